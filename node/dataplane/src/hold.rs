@@ -352,5 +352,4 @@ impl Holds {
 }
 
 #[cfg(test)]
-#[path = "hold/tests.rs"]
 mod tests;

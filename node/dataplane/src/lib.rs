@@ -4,39 +4,20 @@
 //! [`Xfrm`] has the kernel carry them. What keeps protected packets in besides, and the dead-man
 //! switch in front of both, are the machine's ([`evergate_host`]).
 
-mod child;
 mod config;
 mod contract;
 mod counters;
-mod delivery;
-mod departure;
-mod early;
-mod exit;
 mod gate;
 mod hold;
-mod inbound;
-mod intake;
-mod link;
 mod marks;
 #[cfg(test)]
 #[path = "../../host/src/namespace.rs"]
 mod namespace;
-mod outbound;
-mod passage;
-mod path;
-mod reserve;
-mod sender;
-mod share;
 mod sockets;
 mod stop;
 mod sys;
-mod tables;
 mod tap;
-mod tcp;
-mod train;
-mod tun;
 mod userspace;
-mod virtio;
 mod xfrm;
 
 pub use config::{MAX_WORKERS, PlaneConfig};

@@ -506,5 +506,4 @@ fn describe(route: &Route) -> String {
 }
 
 #[cfg(test)]
-#[path = "protection/tests.rs"]
 mod tests;

@@ -207,5 +207,4 @@ impl Hints {
 pub(crate) type Installed = BTreeMap<(IpNet, u32), Target>;
 
 #[cfg(test)]
-#[path = "routes/tests.rs"]
 mod tests;

@@ -4,7 +4,7 @@
 //! once for a path (from one of our addresses to one of a peer's), for all Child SAs that take it;
 //! each notes the answer where its packets find it without a lock.
 
-use crate::{Outer, link::Way};
+use crate::{Outer, userspace::link::Way};
 use arc_swap::ArcSwapOption;
 use std::{
     collections::HashMap,

@@ -1,26 +1,47 @@
-//! The plane in user space: a TUN device, sockets, and threads between them: for each worker one in
-//! each direction.
+//! The data plane in user space: a TUN device, sockets, and two threads per worker between them.
+//!
+//! [`tx`] carries packets from the device to peers, [`rx`] from peers to the device, and [`tcp`]
+//! has the connections of RFC 9329. All of them work on the state in [`context`].
 
+mod child;
+mod context;
+mod direction;
+mod early;
+mod link;
+mod passage;
+mod path;
+mod reserve;
+mod rx;
+mod sender;
+mod tables;
+mod tcp;
+mod tun;
+mod tx;
+mod virtio;
+
+use self::{
+    context::{Shared, lock},
+    direction::Direction,
+    link::Links,
+    passage::Passage,
+    path::Paths,
+    rx::Inbound,
+    sender::Waiters,
+    tables::Tables,
+    tcp::{Ends, Tcp},
+    tun::Tun,
+    tx::Outbound,
+};
 use crate::{
     Capabilities, Capture, ChildSa, ChildStats, DataPlane, DropReason, Encryption, Hold,
     MAX_WORKERS, Outer, Packet, PlaneConfig, PlaneError, PlaneEvent, Subjects, Totals,
     contract::{ranges, refused},
     counters::{Control, Events, Lanes},
-    early::Early,
     hold::{Holds, Inbox, Room},
-    inbound::Inbound,
-    link::{self, Links},
     marks,
-    outbound::Outbound,
-    passage::{Pass, Passage},
-    path::Paths,
-    sender::Waiters,
     sockets::{Esp, Sockets},
     stop::Stop,
-    tables::Tables,
-    tap::{MaybeTapped, Taps},
-    tcp::{self, Ends, Tcp},
-    tun::Tun,
+    tap::MaybeTapped,
 };
 use evergate_esp::ReplayWindow;
 use evergate_host::{
@@ -34,10 +55,9 @@ use std::{
     io,
     net::{IpAddr, SocketAddr},
     ops::Range,
-    os::fd::AsFd,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
     thread::{self, JoinHandle},
-    time::{Duration, Instant, SystemTime},
+    time::{Duration, Instant},
 };
 use tokio::sync::mpsc;
 
@@ -65,60 +85,6 @@ pub struct Userspace {
     shared: Arc<Shared>,
     protection: Mutex<Protection>,
     threads: Mutex<Vec<JoinHandle<()>>>,
-}
-
-/// What the threads share.
-pub(crate) struct Shared {
-    pub(crate) config: PlaneConfig,
-    pub(crate) tun: Tun,
-    pub(crate) sockets: Sockets,
-    pub(crate) tcp: Tcp,
-    pub(crate) traffic: Lanes,
-    /// How many there are.
-    pub(crate) workers: usize,
-    pub(crate) control: Control,
-    pub(crate) events: Events,
-    pub(crate) tables: Tables,
-    pub(crate) paths: Paths,
-    /// Where plain ESP goes by packet sockets.
-    pub(crate) links: Option<Links>,
-    /// What came before its Child SA.
-    early: Mutex<Early>,
-    passage: Passage,
-    pub(crate) taps: Arc<Taps>,
-    /// Workers that wait to send.
-    pub(crate) waiters: Waiters,
-    room: Arc<Room>,
-    /// What is to go through as if the device had it.
-    pub(crate) clear: Inbox,
-    /// What is to go through as if the sockets had it.
-    pub(crate) outer: Inbox,
-    started: Instant,
-    /// Readable from the moment that the plane stops.
-    stop: Stop,
-}
-
-/// What a thread of the plane does.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Direction {
-    /// From the device to the peers.
-    Out,
-    /// From the peers to the device.
-    In,
-    /// The same for those that come by TCP. There is one such thread.
-    Tcp,
-}
-
-/// The time, read once for a batch.
-#[derive(Clone, Copy)]
-pub(crate) struct Clock {
-    pub(crate) instant: Instant,
-    /// Since the plane started.
-    pub(crate) ms: u64,
-    /// Since the Unix epoch.
-    pub(crate) unix_ms: u64,
-    /// Since the machine started.
-    pub(crate) boot: Duration,
 }
 
 impl Userspace {
@@ -454,66 +420,9 @@ impl Drop for Userspace {
     }
 }
 
-impl Shared {
-    pub(crate) fn early(&self) -> MutexGuard<'_, Early> {
-        lock(&self.early)
-    }
-
-    /// Held during a batch of packets.
-    pub(crate) fn enter(&self, direction: Direction, worker: usize) -> Pass<'_> {
-        self.passage.enter(self.lane(direction, worker))
-    }
-
-    fn lane(&self, direction: Direction, worker: usize) -> usize {
-        match direction {
-            Direction::Out => worker,
-            Direction::In => self.workers + worker,
-            Direction::Tcp => 2 * self.workers,
-        }
-    }
-
-    /// Readable from the moment that the plane stops.
-    pub(crate) fn stopped(&self) -> &Stop {
-        &self.stop
-    }
-
-    pub(crate) fn clock(&self) -> Clock {
-        let instant = Instant::now();
-        let unix = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
-        let ms = |d: Duration| u64::try_from(d.as_millis()).unwrap_or(u64::MAX);
-        Clock {
-            instant,
-            ms: ms(instant.saturating_duration_since(self.started)),
-            unix_ms: unix.map_or(0, ms),
-            boot: evergate_host::boot_time(),
-        }
-    }
-
-    /// Waits until one of at most 63 descriptors has something to read; which of them, as bits.
-    /// `None` once the plane stops. Somebody on the way has said something of plain ESP: perhaps
-    /// that a packet was too large. Who sends by packet sockets is not told when they send.
-    pub(crate) fn narrower(&self, clock: &Clock) {
-        if self
-            .links
-            .as_ref()
-            .is_some_and(|l| l.may_look_again(clock.ms))
-        {
-            self.paths.forget_all();
-        }
-    }
-
-    pub(crate) fn wait(&self, fds: &[&dyn AsFd], timeout: Option<Duration>) -> Option<u64> {
-        self.stop.wait(fds, timeout)
-    }
-}
-
 fn failed(what: &str, source: io::Error) -> PlaneError {
     PlaneError::Io {
         what: what.to_owned(),
         source,
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -3,7 +3,7 @@
 use crate::{
     PlaneError,
     sys::{self, Queue},
-    virtio,
+    userspace::virtio,
 };
 use std::{
     fs::{File, OpenOptions},

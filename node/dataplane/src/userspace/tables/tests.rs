@@ -1,5 +1,5 @@
 use super::*;
-use crate::child::tests::{child_sa, ip, net};
+use crate::userspace::child::tests::{child_sa, ip, net};
 use zeroize::Zeroizing;
 
 fn packet(source: &str, destination: &str) -> PacketSelectors {

@@ -1,6 +1,9 @@
 //! Sealed packets that wait to leave together.
 
-use crate::{Gate, child::Child, exit::Destination};
+use crate::{
+    Gate,
+    userspace::{child::Child, tx::exit::Destination},
+};
 use evergate_esp::{HEADROOM, TAILROOM};
 use std::{ops::Range, sync::Arc};
 
@@ -179,7 +182,7 @@ impl Run {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{child::tests::child_sa, exit::Exit};
+    use crate::userspace::{child::tests::child_sa, tx::exit::Exit};
 
     /// Child SAs with one gate.
     fn children() -> [Arc<Child>; 2] {

@@ -3,10 +3,7 @@
 use crate::{
     ChildSa, ChildStats, DropReason, Encapsulation, Gate, Outer, PlaneError,
     counters::{Counter, Traffic},
-    path::Path,
-    reserve::Reserve,
-    sender::Sender,
-    userspace::Direction,
+    userspace::{direction::Direction, path::Path, reserve::Reserve, sender::Sender},
 };
 use arc_swap::ArcSwap;
 use evergate_esp::{
@@ -219,5 +216,4 @@ fn time(unix_ms: u64) -> Option<SystemTime> {
 }
 
 #[cfg(test)]
-#[path = "child/tests.rs"]
 pub(crate) mod tests;

@@ -1,7 +1,7 @@
 use super::*;
 use crate::{
     Encryption,
-    path::{MIN_PATH_MTU_V4, PATH_MTU_LIFETIME, Paths},
+    userspace::path::{MIN_PATH_MTU_V4, PATH_MTU_LIFETIME, Paths},
 };
 use evergate_model::{HeaderPolicy, HwOffload, Marks, selector::TrafficSelector};
 use std::net::IpAddr;

@@ -1,18 +1,27 @@
 //! From the TUN device to the peers.
 
+mod departure;
+mod exit;
+mod intake;
+mod train;
+
 use crate::{
     DropReason, Packet, PlaneEvent,
-    child::Child,
     counters::RateLimit,
-    departure,
-    exit::{Destination, ask_path_mtu, destination},
     hold::Holds,
-    intake::Intake,
-    sender::Claims,
     tap::{MaybeTapped, Note, Tapped},
-    train::Train,
-    userspace::{Clock, Direction, Shared},
-    virtio::{self, Left},
+    userspace::{
+        child::Child,
+        context::{Clock, Shared},
+        direction::Direction,
+        sender::Claims,
+        tx::{
+            exit::{Destination, ask_path_mtu, destination},
+            intake::Intake,
+            train::Train,
+        },
+        virtio::{self, Left},
+    },
 };
 use evergate_esp::{
     SequenceNumber, SequenceNumbers, fragment, icmp, mss,

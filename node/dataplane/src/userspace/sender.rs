@@ -5,7 +5,7 @@
 //! that of their numbers, by whole trains. Peers have replay windows of 32 packets, and would drop
 //! what is overtaken.
 
-use crate::child::Child;
+use crate::userspace::child::Child;
 use std::{
     sync::{
         Arc, Condvar, Mutex, PoisonError,
@@ -119,7 +119,7 @@ impl Claims {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::child::tests::child_sa;
+    use crate::userspace::child::tests::child_sa;
 
     #[test]
     fn one_sends_at_a_time_and_everybody_gets_a_turn() {

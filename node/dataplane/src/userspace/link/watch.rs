@@ -1,6 +1,6 @@
 //! Notices when a way may have changed.
 
-use crate::userspace::Shared;
+use crate::userspace::context::Shared;
 use evergate_host::rtnl;
 use netlink_sys::{Socket, protocols::NETLINK_ROUTE};
 use std::{io, sync::Arc, thread, time::Duration};

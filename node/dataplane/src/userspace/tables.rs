@@ -1,6 +1,9 @@
 //! From packets to Child SAs.
 
-use crate::{ChildSa, PlaneError, child::Child, userspace::Direction};
+use crate::{
+    ChildSa, PlaneError,
+    userspace::{child::Child, direction::Direction},
+};
 use evergate_esp::{Action, Entry, Policies, PolicyId, Sad, Spd, packet::PacketSelectors};
 use std::{
     collections::{BTreeSet, HashMap},

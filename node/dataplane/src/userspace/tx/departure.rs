@@ -2,14 +2,18 @@
 
 use crate::{
     DropReason,
-    exit::Exit,
-    link::{self, Header},
-    sockets::{OuterSocket, Role},
+    sockets::{self, OuterSocket, Role},
     sys::{BATCH, Outgoing, To},
     tap::{MaybeTapped, Tapped},
-    tcp::Ends,
-    train::{MAX_PACKETS, Run, Train},
-    userspace::Shared,
+    userspace::{
+        context::Shared,
+        link::Header,
+        tcp::Ends,
+        tx::{
+            exit::Exit,
+            train::{MAX_PACKETS, Run, Train},
+        },
+    },
 };
 use evergate_model::{TcpEnd, Transport};
 use smallvec::SmallVec;
@@ -147,7 +151,7 @@ impl<'t> Departure<'t> {
             None => (To::Host(run.to.remote), run.to.local),
             // The source is in the header.
             Some(hop) => {
-                let ethertype = link::ethertype(run.to.local.is_ipv4());
+                let ethertype = sockets::ethertype(run.to.local.is_ipv4());
                 let to = To::Neighbour(ethertype, hop.device, hop.mac);
                 (to, Ipv4Addr::UNSPECIFIED.into())
             }

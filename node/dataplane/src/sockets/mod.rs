@@ -16,9 +16,14 @@
 //! stay in their order: at the NAT port and to packet sockets the kernel distributes them, ESP
 //! right on IP is filtered by each raw socket.
 
+mod packet;
+mod share;
+
+pub(crate) use packet::ethertype;
+
 use crate::{
-    PlaneConfig, PlaneError, link,
-    share::{Share, chooser},
+    PlaneConfig, PlaneError,
+    sockets::share::{Share, chooser},
     sys::{self, Fanout, RecvBatch, Ring},
 };
 use evergate_host::hop::Device;
@@ -62,7 +67,7 @@ pub(crate) enum Role {
     Nat,
     /// ESP right on IP.
     Esp,
-    /// The same by a packet socket of this interface ([`link`](crate::link)).
+    /// The same by a packet socket of this interface.
     Link(u32),
 }
 
@@ -210,9 +215,9 @@ impl OuterSocket {
         enlarge(&socket);
         socket.set_write_timeout(Some(SEND_TIMEOUT))?;
         // Before it is bound: it receives nothing yet.
-        socket.attach_filter(&link::filter(ipv4))?;
+        socket.attach_filter(&packet::filter(ipv4))?;
         let ring = Ring::new(socket.as_fd(), device.mtu as usize)?;
-        sys::bind_link(socket.as_fd(), link::ethertype(ipv4), device.index)?;
+        sys::bind_link(socket.as_fd(), ethertype(ipv4), device.index)?;
         Ok(Self {
             socket,
             role: Role::Link(device.index),

@@ -7,9 +7,11 @@ use super::{
 use crate::{
     DatagramKind, DropReason, PlaneEvent,
     counters::RateLimit,
-    delivery::Delivery,
-    inbound::{Origin, Turn, Verdict},
-    userspace::{Clock, Direction, Shared},
+    userspace::{
+        context::{Clock, Shared},
+        direction::Direction,
+        rx::{Origin, Turn, Verdict, delivery::Delivery},
+    },
 };
 use evergate_esp::udp;
 use evergate_model::TcpEnd;

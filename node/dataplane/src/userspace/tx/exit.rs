@@ -2,11 +2,13 @@
 
 use crate::{
     Encapsulation,
-    child::Child,
-    path::Path,
     sockets::Role,
-    tcp::Ends,
-    userspace::{Clock, Shared},
+    userspace::{
+        child::Child,
+        context::{Clock, Shared},
+        path::Path,
+        tcp::Ends,
+    },
 };
 use evergate_esp::tunnel;
 use evergate_host::hop::Hop;

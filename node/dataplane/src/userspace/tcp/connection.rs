@@ -252,7 +252,7 @@ fn is_taken(error: &io::Error) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tcp::stream::Stream;
+    use crate::userspace::tcp::stream::Stream;
     use std::{
         io::Write,
         net::{TcpListener, TcpStream},

@@ -1,6 +1,9 @@
 //! Opened packets go to the kernel: those of one flow together.
 
-use crate::{DropReason, child::Child, userspace::Shared, virtio};
+use crate::{
+    DropReason,
+    userspace::{child::Child, context::Shared, virtio},
+};
 use evergate_esp::{
     packet::{Inner, PacketSelectors},
     segment::{Kind, Large},

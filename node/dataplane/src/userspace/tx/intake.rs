@@ -1,7 +1,7 @@
 //! What the TUN device has: several small packets at a time, so that memory is waited for once for
 //! all their Child SAs, and not for each.
 
-use crate::{tables::Tables, train::MAX_INNER, tun::Tun, virtio};
+use crate::userspace::{tables::Tables, tun::Tun, tx::train::MAX_INNER, virtio};
 use evergate_esp::packet;
 use std::io;
 

@@ -1,16 +1,21 @@
 //! From the peers to the TUN device, and IKE to the server.
 
+pub(super) mod delivery;
+
 use crate::{
     Datagram, DatagramKind, DropReason, Packet, PlaneEvent,
-    child::Child,
     counters::{RateLimit, hand_on_ike},
-    delivery::{Delivery, Stock, deliver},
     hold::Holds,
-    link,
     sockets::{OuterSocket, Role},
     sys::{BATCH, Frames, Received, RecvBatch},
     tap::{MaybeTapped, Tapped},
-    userspace::{Clock, Direction, Shared},
+    userspace::{
+        child::Child,
+        context::{Clock, Shared},
+        direction::Direction,
+        link,
+        rx::delivery::{Delivery, Stock, deliver},
+    },
 };
 use evergate_esp::{
     AHEAD, OpenError, icmp, mss,

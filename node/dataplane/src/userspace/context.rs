@@ -1,0 +1,127 @@
+//! State shared by all threads of the user-space plane. It knows neither `rx` nor `tx`.
+
+use crate::{
+    PlaneConfig,
+    counters::{Control, Events, Lanes},
+    hold::{Inbox, Room},
+    sockets::Sockets,
+    stop::Stop,
+    tap::Taps,
+    userspace::{
+        direction::Direction,
+        early::Early,
+        link::Links,
+        passage::{Pass, Passage},
+        path::Paths,
+        sender::Waiters,
+        tables::Tables,
+        tcp::Tcp,
+        tun::Tun,
+    },
+};
+use std::{
+    os::fd::AsFd,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::{Duration, Instant, SystemTime},
+};
+
+/// What the threads share.
+pub(crate) struct Shared {
+    pub(super) config: PlaneConfig,
+    pub(super) tun: Tun,
+    pub(super) sockets: Sockets,
+    pub(super) tcp: Tcp,
+    pub(super) traffic: Lanes,
+    /// How many there are.
+    pub(super) workers: usize,
+    pub(super) control: Control,
+    pub(super) events: Events,
+    pub(super) tables: Tables,
+    pub(super) paths: Paths,
+    /// Where plain ESP goes by packet sockets.
+    pub(super) links: Option<Links>,
+    /// What came before its Child SA.
+    pub(super) early: Mutex<Early>,
+    pub(super) passage: Passage,
+    pub(super) taps: Arc<Taps>,
+    /// Workers that wait to send.
+    pub(super) waiters: Waiters,
+    pub(super) room: Arc<Room>,
+    /// What is to go through as if the device had it.
+    pub(super) clear: Inbox,
+    /// What is to go through as if the sockets had it.
+    pub(super) outer: Inbox,
+    pub(super) started: Instant,
+    /// Readable from the moment that the plane stops.
+    pub(super) stop: Stop,
+}
+
+/// The time, read once for a batch.
+#[derive(Clone, Copy)]
+pub(crate) struct Clock {
+    pub(crate) instant: Instant,
+    /// Since the plane started.
+    pub(crate) ms: u64,
+    /// Since the Unix epoch.
+    pub(crate) unix_ms: u64,
+    /// Since the machine started.
+    pub(crate) boot: Duration,
+}
+
+impl Shared {
+    pub(crate) fn early(&self) -> MutexGuard<'_, Early> {
+        lock(&self.early)
+    }
+
+    /// Held during a batch of packets.
+    pub(crate) fn enter(&self, direction: Direction, worker: usize) -> Pass<'_> {
+        self.passage.enter(self.lane(direction, worker))
+    }
+
+    pub(super) fn lane(&self, direction: Direction, worker: usize) -> usize {
+        match direction {
+            Direction::Out => worker,
+            Direction::In => self.workers + worker,
+            Direction::Tcp => 2 * self.workers,
+        }
+    }
+
+    /// Readable from the moment that the plane stops.
+    pub(crate) fn stopped(&self) -> &Stop {
+        &self.stop
+    }
+
+    pub(crate) fn clock(&self) -> Clock {
+        let instant = Instant::now();
+        let unix = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
+        let ms = |d: Duration| u64::try_from(d.as_millis()).unwrap_or(u64::MAX);
+        Clock {
+            instant,
+            ms: ms(instant.saturating_duration_since(self.started)),
+            unix_ms: unix.map_or(0, ms),
+            boot: evergate_host::boot_time(),
+        }
+    }
+
+    /// Forgets path MTUs after an ICMP error about plain ESP: packet sockets report no such error
+    /// when they send.
+    pub(crate) fn narrower(&self, clock: &Clock) {
+        if self
+            .links
+            .as_ref()
+            .is_some_and(|l| l.may_look_again(clock.ms))
+        {
+            self.paths.forget_all();
+        }
+    }
+
+    /// Waits until one of at most 63 descriptors is readable, and returns the readable ones as
+    /// bits. Returns `None` once the plane stops.
+    pub(crate) fn wait(&self, fds: &[&dyn AsFd], timeout: Option<Duration>) -> Option<u64> {
+        self.stop.wait(fds, timeout)
+    }
+}
+
+pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
