@@ -23,22 +23,22 @@ pub struct Decoded {
 /// `ikev2_decryption_table` and `esp_sa`, in the format of Wireshark.
 pub fn decode(capture: &Path, profile: &Path) -> Result<Decoded> {
     let mut decoded = Decoded::default();
-    let protected = "isakmp.nextpayload == 46 || isakmp.nextpayload == 53";
-    let of_ike = ["isakmp.enc.decrypted", "isakmp.ikev2.integrity_checksum"];
-    for line in fields(capture, profile, protected, &of_ike)? {
-        let (decrypted, wrong) = line.split_once('\t').unwrap_or((&line, ""));
-        if !decrypted.is_empty() && wrong.is_empty() {
-            decoded.ike += 1;
-        } else {
-            decoded.ike_failed += 1;
-        }
-    }
-    for line in fields(capture, profile, "esp", &["esp.icv_good"])? {
-        if matches!(line.as_str(), "1" | "True") {
-            decoded.esp += 1;
-        } else {
-            decoded.esp_failed += 1;
-        }
+    // One pass for both protocols: starting tshark costs more than the rest of most drills.
+    let protected = "isakmp.nextpayload == 46 || isakmp.nextpayload == 53 || esp";
+    let columns = [
+        "esp.spi",
+        "esp.icv_good",
+        "isakmp.enc.decrypted",
+        "isakmp.ikev2.integrity_checksum",
+    ];
+    for line in fields(capture, profile, protected, &columns)? {
+        let count = match line.split('\t').collect::<Vec<_>>()[..] {
+            ["", _, decrypted, ""] if !decrypted.is_empty() => &mut decoded.ike,
+            ["", ..] => &mut decoded.ike_failed,
+            [_, "1" | "True", ..] => &mut decoded.esp,
+            _ => &mut decoded.esp_failed,
+        };
+        *count += 1;
     }
     Ok(decoded)
 }

@@ -19,7 +19,7 @@ use nix::sys::statfs::{TMPFS_MAGIC, statfs};
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use tempfile::TempDir;
+use tempfile::{NamedTempFile, TempDir};
 
 /// The outer address family of a drill.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -116,10 +116,7 @@ impl Lab {
     pub fn add_peer(&mut self, n: u8) -> Result<String> {
         let host = format!("peer{n}");
         self.add_outer(&host, n)?;
-        for address in inside(n) {
-            let length = if address.contains(':') { 128 } else { 32 };
-            self.ip(&host, &format!("addr add {address}/{length} dev lo"))?;
-        }
+        self.add_inside(&host, n)?;
         Ok(host)
     }
 
@@ -138,11 +135,8 @@ impl Lab {
         self.ip(&host, &format!("addr add {BEHIND_NAT}/24 dev up0"))?;
         self.ip(&host, "link set up0 gso_max_segs 1 up")?;
         self.ip(&host, "route add 192.0.2.0/24 via 172.16.0.1")?;
-        for address in inside(n) {
-            let length = if address.contains(':') { 128 } else { 32 };
-            self.ip(&host, &format!("addr add {address}/{length} dev lo"))?;
-        }
-        self.exec(&nat, &["sysctl", "-qw", "net.ipv4.ip_forward=1"])?;
+        self.add_inside(&host, n)?;
+        self.sysctl(&nat, &["net.ipv4.ip_forward=1"])?;
         self.exec(&nat, &["nft", "add table ip nat"])?;
         self.exec(
             &nat,
@@ -162,11 +156,9 @@ impl Lab {
         run(&["ip", "netns", "add", &self.namespace(host)])?;
         self.hosts.push(host.to_owned());
         self.ip(host, "link set lo up")?;
-        self.exec(
+        self.sysctl(
             host,
             &[
-                "sysctl",
-                "-qw",
                 "net.ipv6.conf.all.accept_dad=0",
                 "net.ipv6.conf.default.accept_dad=0",
                 "net.ipv6.conf.default.router_solicitations=0",
@@ -186,12 +178,19 @@ impl Lab {
         // Captures are to show packets as they would be on a wire, not several in one.
         let port = format!("link set p{n} master br0 gso_max_segs 1 up");
         self.ip("inet", &port)?;
-        for (family, length) in [(Family::V4, 24), (Family::V6, 64)] {
-            let address = family.outer(n);
-            let nodad = if family == Family::V6 { " nodad" } else { "" };
-            self.ip(host, &format!("addr add {address}/{length} dev up0{nodad}"))?;
-        }
-        self.ip(host, "link set up0 gso_max_segs 1 up")
+        self.ip_batch(
+            host,
+            &[
+                &format!("addr add {}/24 dev up0", Family::V4.outer(n)),
+                &format!("addr add {}/64 dev up0 nodad", Family::V6.outer(n)),
+                "link set up0 gso_max_segs 1 up",
+            ],
+        )
+    }
+
+    fn add_inside(&self, host: &str, n: u8) -> Result<()> {
+        let [v4, v6] = inside(n).map(|address| format!("addr add {address} dev lo"));
+        self.ip_batch(host, &[&v4, &v6])
     }
 
     fn add_protected(&mut self) -> Result<()> {
@@ -201,27 +200,27 @@ impl Lab {
             "ip link add in0 netns {gw} type veth peer name eth0 netns {host}"
         )))?;
         for (ns, dev, [v4, v6]) in [("gw", "in0", GATEWAY_INSIDE), ("host", "eth0", PROTECTED)] {
-            self.ip(ns, &format!("addr add {v4}/24 dev {dev}"))?;
-            self.ip(ns, &format!("addr add {v6}/64 dev {dev} nodad"))?;
-            self.ip(ns, &format!("link set {dev} up"))?;
+            self.ip_batch(
+                ns,
+                &[
+                    &format!("addr add {v4}/24 dev {dev}"),
+                    &format!("addr add {v6}/64 dev {dev} nodad"),
+                    &format!("link set {dev} up"),
+                ],
+            )?;
         }
-        self.exec(
+        self.sysctl(
             "gw",
-            &[
-                "sysctl",
-                "-qw",
-                "net.ipv4.ip_forward=1",
-                "net.ipv6.conf.all.forwarding=1",
-            ],
+            &["net.ipv4.ip_forward=1", "net.ipv6.conf.all.forwarding=1"],
         )?;
         // Inner networks only: there is no way to the internet segment from here.
-        self.ip(
+        let [v4, v6] = GATEWAY_INSIDE;
+        self.ip_batch(
             "host",
-            &format!("route add 10.0.0.0/8 via {}", GATEWAY_INSIDE[0]),
-        )?;
-        self.ip(
-            "host",
-            &format!("route add fd00::/8 via {}", GATEWAY_INSIDE[1]),
+            &[
+                &format!("route add 10.0.0.0/8 via {v4}"),
+                &format!("route add fd00::/8 via {v6}"),
+            ],
         )
     }
 
@@ -250,6 +249,26 @@ impl Lab {
         let mut command = vec!["ip", "-n", &namespace];
         command.extend(words(args));
         run(&command).map(drop)
+    }
+
+    /// Runs several `ip` commands in one process: starting one is expensive in the guest.
+    fn ip_batch(&self, host: &str, commands: &[&str]) -> Result<()> {
+        let file = NamedTempFile::new_in(self.dir())?;
+        std::fs::write(&file, commands.join("\n") + "\n")?;
+        self.ip(host, &format!("-batch {}", file.path().display()))
+            .with_context(|| commands.join("; "))
+    }
+
+    /// Sets kernel parameters of `host`, each given as `net.NAME=VALUE`.
+    pub fn sysctl(&self, host: &str, settings: &[&str]) -> Result<()> {
+        self.on(host, || {
+            for setting in settings {
+                let (name, value) = setting.split_once('=').context("expected NAME=VALUE")?;
+                let path = Path::new("/proc/sys").join(name.replace('.', "/"));
+                std::fs::write(path, value).with_context(|| format!("{host}: {setting}"))?;
+            }
+            Ok(())
+        })
     }
 
     /// Runs a short command on `host`.

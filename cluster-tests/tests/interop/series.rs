@@ -70,10 +70,11 @@ impl Series {
         };
         let mut results = Vec::new();
         for (name, _, ike, esp) in self.rows {
-            let played = one(&duo, &setup.peer, case, (ike, esp), !self.changes_keys);
+            let played = one(&duo, &setup.peer, case, (ike, esp));
             results.push((*name, played.with_context(|| format!("{ike} / {esp}"))));
         }
-        match duo.finish() {
+        // The capture holds all rows, so Wireshark reads it once.
+        match play::dissected(&duo, !self.changes_keys).and_then(|()| duo.finish()) {
             Ok(_) => results,
             Err(error) => failed(&error),
         }
@@ -87,13 +88,7 @@ impl Series {
     }
 }
 
-fn one(
-    duo: &Duo,
-    peer: &Connection,
-    case: Case,
-    (ike, esp): (&str, &str),
-    keys: bool,
-) -> Result<()> {
+fn one(duo: &Duo, peer: &Connection, case: Case, (ike, esp): (&str, &str)) -> Result<()> {
     duo.peer.load(&[Connection {
         proposals: vec![ike.into()],
         esp: vec![esp.into()],
@@ -104,6 +99,5 @@ fn one(
     play::between_networks(duo)?;
     play::rekey(duo, 1, case.by, &first)?;
     play::between_networks(duo)?;
-    play::end(duo, case.by)?;
-    play::dissected(duo, keys)
+    play::end(duo, case.by)
 }
