@@ -1,7 +1,8 @@
 //! Who else uses the machine.
 
+use crate::task::Task;
 use anyhow::{Context, Result};
-use evergate_cluster_tests::{PATIENCE, secs};
+use evergate_cluster_tests::{PATIENCE, process::run, secs};
 use std::{fs, thread};
 
 /// What others may take of the processors, in hundredths, before it matters.
@@ -10,18 +11,38 @@ const QUIET: u64 = 20;
 /// How patient drills are in company: members keep their leases, and waits are as much longer.
 const PATIENT: &str = "4";
 
-/// The environment of drills that are about times and gaps, looked for while nothing of ours runs.
-/// In company they have patience, because a member that has to wait for a processor loses its
-/// leases.
-pub(crate) fn environment() -> Vec<(String, String)> {
-    let others = others().unwrap_or_default();
-    if others <= QUIET {
-        return Vec::new();
+/// Priority that the runner claims in company, in steps of niceness.
+const HEADROOM: u8 = 10;
+
+/// Evidence that other programs keep the CPUs busy.
+pub(crate) struct Company(());
+
+impl Company {
+    /// Watches the CPUs for a second. Nothing of ours may run meanwhile.
+    pub(crate) fn detect() -> Option<Self> {
+        let others = others().ok().filter(|&others| others > QUIET)?;
+        println!(
+            "other programs use {others} % of the CPUs: timed drills are {PATIENT} times as patient"
+        );
+        Some(Self(()))
     }
-    println!(
-        "others take {others} % of the processors: drills of times and gaps are {PATIENT} times as patient"
-    );
-    vec![(PATIENCE.to_owned(), PATIENT.to_owned())]
+
+    /// Gives a drill longer leases and waits: a member that waits for a CPU loses short leases.
+    pub(crate) fn make_patient(&self, task: &mut Task) {
+        task.environment
+            .push((PATIENCE.to_owned(), PATIENT.to_owned()));
+    }
+
+    /// Keeps tasks from running below the priority of the other programs, where they would starve.
+    /// The runner raises its own priority if it may, so that its tasks keep their order.
+    pub(crate) fn keep_level<'a>(&self, tasks: impl Iterator<Item = &'a mut Task>) {
+        let (priority, id) = (format!("-{HEADROOM}"), std::process::id().to_string());
+        let headroom =
+            run(&["renice", "--priority", &priority, "--pid", &id]).map_or(0, |_| HEADROOM);
+        for task in tasks {
+            task.niceness = task.niceness.min(headroom);
+        }
+    }
 }
 
 /// What of the processors is taken in a second, in hundredths.

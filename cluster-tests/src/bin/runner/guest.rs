@@ -15,7 +15,7 @@ use std::time::Duration;
 pub(crate) const PLAY: &str = "--play";
 
 /// So many drills at a time: each waits for processes to start more than it works.
-const LANES: usize = 2;
+const LANES: usize = 3;
 
 /// Plays these in the guest. What it does not tell of has failed.
 pub(crate) fn play(tasks: &[Task]) -> Vec<Played> {

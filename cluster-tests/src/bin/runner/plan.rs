@@ -3,10 +3,15 @@
 use crate::built::Suite;
 use crate::play::{again, play, say};
 use crate::task::{Part, Task};
-use crate::{company, guest, report};
+use crate::{
+    company::Company,
+    guest,
+    report::{self, Stages},
+};
 use anyhow::Context;
 use evergate_cluster_tests::Result;
 use evergate_cluster_tests::promise::Promise;
+use std::panic::resume_unwind;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::thread;
@@ -23,6 +28,9 @@ const PLANTS_ALONE: &str = "plants";
 /// Drills of times and gaps, whose members have the leases that are usual: one for each processor
 /// at a time, and nothing beside them that does not give way.
 const TIMED: [&str; 3] = ["cluster_many::", "cluster_takeover::", "cluster_cut::"];
+
+/// Patient drills that run side by side on each CPU. A drill waits for most of its time.
+const DRILLS_PER_CPU: usize = 4;
 
 /// The longest come first, so that nobody waits for one of them in the end.
 const LONG: [&str; 8] = [
@@ -140,29 +148,32 @@ impl Plan {
         let Self {
             units,
             mut timed,
-            drills,
+            mut drills,
             guest,
-            beside,
+            mut beside,
         } = self;
-        if !timed.is_empty() {
-            let environment = company::environment();
-            for task in &mut timed {
-                task.environment.extend_from_slice(&environment);
-            }
+        if !timed.is_empty()
+            && let Some(company) = Company::detect()
+        {
+            timed.iter_mut().for_each(|task| company.make_patient(task));
+            company.keep_level(drills.iter_mut().chain(&mut beside));
         }
+        let mut stages = Stages::after_build();
         let mut played = thread::scope(|scope| {
-            let beside = scope.spawn(|| play(beside, 1, say));
-            let mut played = play(units, processors, say);
-            played.extend(play(timed, processors, say));
-            played.extend(play(drills, 3 * processors, say));
-            // Its processors are emulated, and peers wait for an answer for no longer than
-            // elsewhere.
-            played.extend(guest::play(&guest));
-            played.extend(beside.join().unwrap_or_default());
+            let beside = scope.spawn(|| play(beside, processors, say));
+            let mut played = stages.time("unit tests", || play(units, processors, say));
+            played.extend(stages.time("timed drills", || play(timed, processors, say)));
+            let lanes = DRILLS_PER_CPU * processors;
+            played.extend(stages.time("other drills", || play(drills, lanes, say)));
+            // The guest runs after the other drills: its CPUs are emulated, and its peers wait no
+            // longer for an answer than elsewhere.
+            played.extend(stages.time("guest", || guest::play(&guest)));
+            let rest = stages.time("rest of simulation and fuzzing", || beside.join());
+            played.extend(rest.unwrap_or_else(|panic| resume_unwind(panic)));
             played
         });
-        again(&mut played);
-        Ok(report::say(&played))
+        stages.time("repeats", || again(&mut played));
+        Ok(report::say(&played, &stages))
     }
 }
 

@@ -1,7 +1,8 @@
 //! Many tasks, several at a time.
 
 use crate::task::{Outcome, Part, Played, Task};
-use crate::{company, guest};
+use crate::{company::Company, guest};
+use std::panic::resume_unwind;
 use std::sync::{Mutex, PoisonError};
 use std::thread;
 
@@ -23,8 +24,11 @@ pub(crate) fn play(tasks: Vec<Task>, lanes: usize, tell: impl Fn(&Played) + Sync
     };
     thread::scope(|scope| {
         let lanes: Vec<_> = (0..lanes).map(|_| scope.spawn(lane)).collect();
-        let joined = lanes.into_iter().filter_map(|lane| lane.join().ok());
-        joined.flatten().collect()
+        // A lane that panicked must not take its failures out of the report.
+        let joined = lanes.into_iter().map(|lane| lane.join());
+        joined
+            .flat_map(|lane| lane.unwrap_or_else(|panic| resume_unwind(panic)))
+            .collect()
     })
 }
 
@@ -34,7 +38,7 @@ pub(crate) fn again(played: &mut [Played]) {
     if !played.iter().any(has_failed) {
         return;
     }
-    let environment = company::environment();
+    let company = Company::detect();
     for this in played {
         if let Outcome::Failed(why) = &this.outcome
             && this.task.again
@@ -42,7 +46,9 @@ pub(crate) fn again(played: &mut [Played]) {
             println!("again, by itself: {}", this.task.name);
             let before = Some(why.clone());
             let mut task = this.task.clone();
-            task.environment.extend_from_slice(&environment);
+            if let Some(company) = &company {
+                company.make_patient(&mut task);
+            }
             task.niceness = 0;
             let mut second = match task.part {
                 Part::Guest => guest::play(&[task]),
