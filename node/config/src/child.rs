@@ -42,19 +42,7 @@ impl Check<'_> {
         self.for_the_plane(&c);
         let marks = marks::of(&c);
         let rekey_time = c.rekey_time.map_or(Duration::from_secs(3600), |t| t.0);
-        let life_time = match c.life_time {
-            None => rekey_time * 11 / 10,
-            Some(life) => {
-                let value = life.get_ref().0;
-                if !value.is_zero() && value <= rekey_time {
-                    self.error(
-                        life.span(),
-                        "life_time is not longer than rekey_time, expected time to rekey",
-                    );
-                }
-                value
-            }
-        };
+        let life_time = self.child_life_time(c.life_time, rekey_time);
         let rand_time = self.rand_time(
             c.rand_time,
             life_time.saturating_sub(rekey_time),
@@ -117,6 +105,27 @@ impl Check<'_> {
             marks,
             hw_offload: c.hw_offload.map_or(HwOffload::No, |o| o.into_inner().0),
             updown: c.updown.map(|program| self.program(program)),
+        }
+    }
+
+    /// The hard lifetime of a Child SA, which must leave time to rekey.
+    fn child_life_time(
+        &mut self,
+        given: Option<Spanned<Text<Duration>>>,
+        rekey_time: Duration,
+    ) -> Duration {
+        match given {
+            None => rekey_time * 11 / 10,
+            Some(life) => {
+                let value = life.get_ref().0;
+                if !value.is_zero() && value <= rekey_time {
+                    self.error(
+                        life.span(),
+                        "life_time is not longer than rekey_time, expected time to rekey",
+                    );
+                }
+                value
+            }
         }
     }
 

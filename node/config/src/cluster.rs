@@ -129,33 +129,7 @@ impl Check<'_> {
             .collect();
         // All members must have them in the same order.
         members.sort_by(|a, b| a.name.cmp(&b.name));
-        let mut wrong = Vec::new();
-        if members.windows(2).any(|pair| pair[0].name == pair[1].name) {
-            wrong.push("members has a name twice, expected each once".to_owned());
-        }
-        let own = member
-            .map(|m| m.get_ref().name.as_str())
-            .unwrap_or_default();
-        if members.is_empty() == cluster.join.is_empty() {
-            let what = "there are both members and join, or none of them, expected the members that form a cluster, or some to ask of the cluster that this one joins";
-            wrong.push(what.to_owned());
-        } else if cluster.join.is_empty() && members.iter().all(|m| m.name != own) {
-            wrong.push(format!(
-                "members does not have this member, expected {own:?} among them"
-            ));
-        }
-        let voters = members.len();
-        if voters > MAX_VOTERS {
-            wrong.push(format!(
-                "{voters} members vote, expected at most {MAX_VOTERS}: others can join later as learners"
-            ));
-        }
-        let mut addresses = members.iter().map(|m| &m.address).chain(&cluster.join);
-        if let Some(bad) = addresses.find(|address| !is_endpoint(address)) {
-            wrong.push(format!(
-                "{bad:?} is not where a member is reached, expected a host and a port"
-            ));
-        }
+        let mut wrong = Self::member_problems(&members, &cluster.join, member);
         if gateways.is_empty() {
             wrong.push(
                 "there are no gateways, expected a [gateways.NAME] table with addresses that move"
@@ -195,6 +169,42 @@ impl Check<'_> {
             lease,
             pace,
         })
+    }
+
+    /// Checks the sorted list of members and the addresses to join through.
+    fn member_problems(
+        members: &[Node],
+        join: &[String],
+        member: Option<&Spanned<Member>>,
+    ) -> Vec<String> {
+        let mut wrong = Vec::new();
+        if members.windows(2).any(|pair| pair[0].name == pair[1].name) {
+            wrong.push("members has a name twice, expected each once".to_owned());
+        }
+        let own = member
+            .map(|m| m.get_ref().name.as_str())
+            .unwrap_or_default();
+        if members.is_empty() == join.is_empty() {
+            let what = "there are both members and join, or none of them, expected the members that form a cluster, or some to ask of the cluster that this one joins";
+            wrong.push(what.to_owned());
+        } else if join.is_empty() && members.iter().all(|m| m.name != own) {
+            wrong.push(format!(
+                "members does not have this member, expected {own:?} among them"
+            ));
+        }
+        let voters = members.len();
+        if voters > MAX_VOTERS {
+            wrong.push(format!(
+                "{voters} members vote, expected at most {MAX_VOTERS}: others can join later as learners"
+            ));
+        }
+        let mut addresses = members.iter().map(|m| &m.address).chain(join);
+        if let Some(bad) = addresses.find(|address| !is_endpoint(address)) {
+            wrong.push(format!(
+                "{bad:?} is not where a member is reached, expected a host and a port"
+            ));
+        }
+        wrong
     }
 }
 

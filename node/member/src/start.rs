@@ -41,7 +41,7 @@ use evergate_gateway::{
     service::Parts,
 };
 use evergate_host::upkeep::Upkeep;
-use evergate_state::{Place, State};
+use evergate_state::{Owner, Place, State};
 use std::{sync::Arc, thread};
 use tokio::sync::Notify;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
@@ -85,19 +85,7 @@ pub async fn start_on(
     machine: &dyn Machine,
 ) -> anyhow::Result<Arc<Running>> {
     let member = member_of(config)?;
-    let clock = Arc::new(Clock::unset());
-    let raft = cluster::raft_config(member, config.cluster.as_ref(), keys, &clock, machine)?;
-    let replica = Replica::join(raft).await.with_context(|| {
-        let directory = member.state_dir.display();
-        format!("cannot go on with the state in {directory}")
-    })?;
-    let (me, timing) = match &config.cluster {
-        Some(cluster) => (register(&replica, &member.name).await?, cluster.lease),
-        None => (take_all(&replica, &member.name).await?, Timing::ALONE),
-    };
-    // With that, all is here that was written before. Until now this process has had no time of its
-    // own, or all members would follow it.
-    clock.go_on(replica.read(State::clock), config.cluster.is_none());
+    let (replica, me, timing, clock) = join_cluster(config, keys, machine).await?;
     let membership = Arc::new(Membership::new(&replica, me.clone(), timing));
     policy::apply_file(&replica, config, member).await?;
     let cookies = cookies::at_start(&replica).await?;
@@ -114,14 +102,7 @@ pub async fn start_on(
         policy: Arc::new(ArcSwap::new(
             replica.read(|s| abilities::narrowed(s.policy(), s.abilities())),
         )),
-        local: Arc::new(Local {
-            ports: Ports {
-                ike: member.ike_port,
-                nat: member.nat_port,
-            },
-            addresses: ArcSwap::from_pointee(machine.addresses()),
-            clock,
-        }),
+        local: local(member, machine, clock),
         events: Arc::new(Events::new(&admission)),
         admission,
         exchanges: Arc::new(Exchanges::start().context("no threads for new peers")?),
@@ -176,6 +157,41 @@ pub async fn start_on(
         tasks,
         keep_closed: config.dataplane.keep_closed,
     }))
+}
+
+/// Joins the cluster, registers this process, and sets its clock from the replicated state.
+async fn join_cluster(
+    config: &Config,
+    keys: KeyRing,
+    machine: &dyn Machine,
+) -> anyhow::Result<(Replica, Owner, Timing, Arc<Clock>)> {
+    let member = member_of(config)?;
+    let clock = Arc::new(Clock::unset());
+    let raft = cluster::raft_config(member, config.cluster.as_ref(), keys, &clock, machine)?;
+    let replica = Replica::join(raft).await.with_context(|| {
+        let directory = member.state_dir.display();
+        format!("cannot go on with the state in {directory}")
+    })?;
+    let (me, timing) = match &config.cluster {
+        Some(cluster) => (register(&replica, &member.name).await?, cluster.lease),
+        None => (take_all(&replica, &member.name).await?, Timing::ALONE),
+    };
+    // With that, all is here that was written before. Until now this process has had no time of its
+    // own, or all members would follow it.
+    clock.go_on(replica.read(State::clock), config.cluster.is_none());
+    Ok((replica, me, timing, clock))
+}
+
+/// This host's ports, addresses and clock.
+fn local(member: &Member, machine: &dyn Machine, clock: Arc<Clock>) -> Arc<Local> {
+    Arc::new(Local {
+        ports: Ports {
+            ike: member.ike_port,
+            nat: member.nat_port,
+        },
+        addresses: ArcSwap::from_pointee(machine.addresses()),
+        clock,
+    })
 }
 
 /// Starts the data plane.

@@ -52,18 +52,7 @@ pub(super) fn status(s: &GetStatusResponse, as_json: bool) -> String {
         ("member", s.member.clone()),
         ("version", s.version.clone()),
         ("uptime", duration(s.uptime_ms)),
-        (
-            "cluster",
-            match (s.without_majority_ms, s.leads, s.leader.as_str()) {
-                (Some(ms), ..) => format!(
-                    "most members have not answered for {}: nothing is committed",
-                    duration(ms)
-                ),
-                (_, true, _) => "leads".to_owned(),
-                (_, false, "") => "no leader".to_owned(),
-                (_, false, leader) => format!("follows {leader}"),
-            } + &format!(", generation {}", s.generation),
-        ),
+        ("cluster", cluster_line(s)),
         ("gateways", gateways.join(", ")),
         (
             "policy",
@@ -109,6 +98,20 @@ pub(super) fn status(s: &GetStatusResponse, as_json: bool) -> String {
             let _ = writeln!(out, "{name:<12}{value}");
             out
         })
+}
+
+/// The member's role in the cluster, and the cluster's generation.
+fn cluster_line(s: &GetStatusResponse) -> String {
+    let role = match (s.without_majority_ms, s.leads, s.leader.as_str()) {
+        (Some(ms), ..) => format!(
+            "most members have not answered for {}: nothing is committed",
+            duration(ms)
+        ),
+        (_, true, _) => "leads".to_owned(),
+        (_, false, "") => "no leader".to_owned(),
+        (_, false, leader) => format!("follows {leader}"),
+    };
+    format!("{role}, generation {}", s.generation)
 }
 
 fn sorted(map: &std::collections::HashMap<String, u64>) -> BTreeMap<&str, u64> {
@@ -166,40 +169,7 @@ pub(super) fn sas(sas: &[IkeSa], as_json: bool) -> String {
             String::new(),
         );
     }
-    let head = [
-        "IKE SA",
-        "CONNECTION",
-        "PHASE",
-        "ROLE",
-        "MEMBER",
-        "LOCAL",
-        "REMOTE",
-        "PEER",
-        "SUITE",
-    ];
-    let ikes = sas.iter().map(|sa| {
-        [
-            spi64(sa.id),
-            sa.connection.clone(),
-            phase(sa).to_owned(),
-            if sa.initiator {
-                "initiator"
-            } else {
-                "responder"
-            }
-            .to_owned(),
-            sa.member.clone(),
-            sa.local.clone(),
-            if sa.tcp {
-                format!("{} (TCP)", sa.remote)
-            } else {
-                sa.remote.clone()
-            },
-            sa.remote_id.clone(),
-            sa.suite.clone(),
-        ]
-    });
-    let mut out = table(head, ikes.collect());
+    let mut out = ike_table(sas);
     let head = [
         "CHILD SA",
         "NAME",
@@ -241,6 +211,43 @@ pub(super) fn sas(sas: &[IkeSa], as_json: bool) -> String {
         out += &table(["DROPPED FOR", "NAME", "PACKETS", "REASON"], drops);
     }
     out
+}
+
+fn ike_table(sas: &[IkeSa]) -> String {
+    let head = [
+        "IKE SA",
+        "CONNECTION",
+        "PHASE",
+        "ROLE",
+        "MEMBER",
+        "LOCAL",
+        "REMOTE",
+        "PEER",
+        "SUITE",
+    ];
+    let ikes = sas.iter().map(|sa| {
+        [
+            spi64(sa.id),
+            sa.connection.clone(),
+            phase(sa).to_owned(),
+            if sa.initiator {
+                "initiator"
+            } else {
+                "responder"
+            }
+            .to_owned(),
+            sa.member.clone(),
+            sa.local.clone(),
+            if sa.tcp {
+                format!("{} (TCP)", sa.remote)
+            } else {
+                sa.remote.clone()
+            },
+            sa.remote_id.clone(),
+            sa.suite.clone(),
+        ]
+    });
+    table(head, ikes.collect())
 }
 
 /// What was dropped for each Child SA, and why.

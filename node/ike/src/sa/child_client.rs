@@ -11,12 +11,15 @@ use super::{
     turn::{EstablishedTurn, at_most_one, find_error, only},
 };
 use crate::{
-    crypto::KeyPair,
+    crypto::{Group, KeyPair},
     proposal,
     record::{ChildGoal, ChildOffer, CloseReason, Fate, FollowUp, Goal, Task},
     wire::{self, ExchangeType, KeyExchange, Notify, NotifyType, Payload, Protocol},
 };
-use evergate_model::selector::{SelectorTemplate, TrafficSelector};
+use evergate_model::{
+    Secret,
+    selector::{SelectorTemplate, TrafficSelector},
+};
 use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
     time::Duration,
@@ -201,32 +204,8 @@ impl EstablishedTurn<'_, '_> {
         let spi_out = child_spi(&chosen.peer_spi)
             .ok_or(Failure::Invalid("an SPI that no Child SA can have"))?;
         let (mode, (local_ts, remote_ts)) = self.agreed_mode(&offer, payloads, (ts_i, ts_r))?;
-        let within = |ts: &[TrafficSelector], offered: &[TrafficSelector]| {
-            !ts.is_empty() && ts.iter().all(|t| offered.iter().any(|o| o.contains(t)))
-        };
-        if !within(&local_ts, &offer.local_ts) || !within(&remote_ts, &offer.remote_ts) {
-            return Err(Failure::NoSelectors);
-        }
-        // What the peer may not have it is not sent, whatever it has agreed to.
-        let (remote_ts, others) = self.without_others(remote_ts);
-        match others {
-            Some(address) if remote_ts.is_empty() => return Err(Failure::NotItsOwn(address)),
-            Some(address) => self.fail(Failure::NotItsOwn(address)),
-            None => {}
-        }
-        let shared = match (chosen.suite.group, &offer.key, ke) {
-            (None, _, None) => None,
-            (Some(group), Some(key), Some(ke))
-                if key.group() == group && ke.group == group.id() =>
-            {
-                Some(key.agree(&ke.data)?)
-            }
-            _ => {
-                return Err(Failure::Invalid(
-                    "its KE payload does not fit what was agreed",
-                ));
-            }
-        };
+        let remote_ts = self.accept_selectors(&offer, &local_ts, remote_ts)?;
+        let shared = Self::child_secret(chosen.suite.group, offer.key.as_ref(), ke)?;
         if let Some(secret) = shared
             .clone()
             .filter(|_| !chosen.suite.additional.is_empty())
@@ -273,6 +252,51 @@ impl EstablishedTurn<'_, '_> {
             self.supersede(offer.replaces);
         }
         Ok(())
+    }
+
+    /// Checks the responder's selectors against the offer, and returns the usable remote ones.
+    fn accept_selectors(
+        &mut self,
+        offer: &ChildOffer,
+        local_ts: &[TrafficSelector],
+        remote_ts: Vec<TrafficSelector>,
+    ) -> Result<Vec<TrafficSelector>, Failure> {
+        let within = |ts: &[TrafficSelector], offered: &[TrafficSelector]| {
+            !ts.is_empty() && ts.iter().all(|t| offered.iter().any(|o| o.contains(t)))
+        };
+        if !within(local_ts, &offer.local_ts) || !within(&remote_ts, &offer.remote_ts) {
+            return Err(Failure::NoSelectors);
+        }
+        // What the peer may not have it is not sent, whatever it has agreed to.
+        let (remote_ts, others) = self.without_others(remote_ts);
+        match others {
+            Some(address) if remote_ts.is_empty() => return Err(Failure::NotItsOwn(address)),
+            Some(address) => self.fail(Failure::NotItsOwn(address)),
+            None => {}
+        }
+        Ok(remote_ts)
+    }
+
+    /// Completes the key exchange of a Child SA, if one was agreed.
+    fn child_secret(
+        group: Option<Group>,
+        key: Option<&KeyPair>,
+        ke: Option<&KeyExchange>,
+    ) -> Result<Option<Secret>, Failure> {
+        let shared = match (group, key, ke) {
+            (None, _, None) => None,
+            (Some(group), Some(key), Some(ke))
+                if key.group() == group && ke.group == group.id() =>
+            {
+                Some(key.agree(&ke.data)?)
+            }
+            _ => {
+                return Err(Failure::Invalid(
+                    "its KE payload does not fit what was agreed",
+                ));
+            }
+        };
+        Ok(shared)
     }
 
     /// What becomes of a Child SA that we made to replace another, given the lower of its nonces.

@@ -377,22 +377,14 @@ fn half_open(
     let id = env.spis.ike(env.rng);
     let nonce_r = nonce(env.rng);
     let (spi_i, nonce_i) = (request.header.initiator_spi, request.nonce_i.to_vec());
-    let keys = IkeKeys::initial(
-        suite,
-        &shared,
-        Exchanged {
-            nonce_i: &nonce_i,
-            nonce_r: &nonce_r,
-            spi_i,
-            spi_r: id.0,
-        },
-    );
-    let (nat_local, nat_remote) = nat::detect(
-        &request.header,
-        request.payloads,
-        request.ends.local,
-        request.ends.remote,
-    );
+    let exchanged = Exchanged {
+        nonce_i: &nonce_i,
+        nonce_r: &nonce_r,
+        spi_i,
+        spi_r: id.0,
+    };
+    let keys = IkeKeys::initial(suite, &shared, exchanged);
+
     let mut record = Record {
         id,
         gateway,
@@ -400,13 +392,7 @@ fn half_open(
         role: Role::Responder,
         remote_spi: spi_i,
         connection: connection.name.clone(),
-        path: Path {
-            transport: request.ends.transport,
-            local: request.ends.local,
-            remote: request.ends.remote,
-            nat_local: nat_local || connection.encap,
-            nat_remote,
-        },
+        path: initial_path(request, connection),
         fragmentation: connection.fragmentation != Fragmentation::No
             && find_notify(request.payloads, NotifyType::IKEV2_FRAGMENTATION_SUPPORTED).is_some(),
         created: env.now,
@@ -457,6 +443,24 @@ fn half_open(
     }
     record.inbound = InboundWindow::after_first(vec![response]);
     Ok(record)
+}
+
+/// The path that a first message came by, with the result of NAT detection.
+fn initial_path(request: &Request<'_>, connection: &Connection) -> Path {
+    let (nat_local, nat_remote) = nat::detect(
+        &request.header,
+        request.payloads,
+        request.ends.local,
+        request.ends.remote,
+    );
+
+    Path {
+        transport: request.ends.transport,
+        local: request.ends.local,
+        remote: request.ends.remote,
+        nat_local: nat_local || connection.encap,
+        nat_remote,
+    }
 }
 
 /// What else we take from the peer: IKE_AUTH without a Child SA (RFC 6023 §3), and messages in

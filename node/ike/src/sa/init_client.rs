@@ -369,6 +369,17 @@ impl Turn<'_, '_> {
             && find_notify(payloads, NotifyType::IKEV2_FRAGMENTATION_SUPPORTED).is_some();
         self.record.path.nat_local |= nat_local;
         self.record.path.nat_remote |= nat_remote;
+        self.float_ports(config, payloads);
+        let intent = Intent {
+            child,
+            initial_contact,
+            childless,
+        };
+        Ok((negotiated, intent))
+    }
+
+    /// Moves to the NAT traversal port if a NAT or MOBIKE calls for it.
+    fn float_ports(&mut self, config: &Connection, payloads: &[Payload]) {
         // A peer that may support MOBIKE is met at the NAT traversal port at once, NAT or not (RFC
         // 4555 §3.3).
         let may_move = config.mobike && nat::supported(payloads);
@@ -379,11 +390,5 @@ impl Turn<'_, '_> {
                 self.record.path.remote.set_port(4500);
             }
         }
-        let intent = Intent {
-            child,
-            initial_contact,
-            childless,
-        };
-        Ok((negotiated, intent))
     }
 }

@@ -90,30 +90,7 @@ fn put(epoch: u32, record: Record) -> Command {
 /// A new SA with one Child SA; all of its secrets are this text.
 fn sa(id: u32, secret: &[u8]) -> Record {
     let secret = || Secret::new(secret.to_vec());
-    let child = Child {
-        name: "net".into(),
-        spi_in: 1000 + id,
-        spi_out: 1,
-        suite: EspSuite {
-            encryption: Encryption::ChaCha20Poly1305,
-            integrity: None,
-            additional: Default::default(),
-            group: None,
-            esn: true,
-        },
-        key_in: secret(),
-        key_out: secret(),
-        mode: Mode::Tunnel,
-        local_ts: vec![],
-        remote_ts: vec![],
-        created: UnixMillis(0),
-        rekey_at: None,
-        expires_at: None,
-        initiated: false,
-        lowest_nonce: vec![3; 32],
-        replaces: None,
-        fate: Fate::Live,
-    };
+    let child = child(id, secret);
     let established = Established {
         suite: IkeSuite {
             encryption: Encryption::AesGcm16 { key_bits: 256 },
@@ -176,6 +153,33 @@ fn sa(id: u32, secret: &[u8]) -> Record {
         outbound: OutboundWindow::default(),
         succeeds: None,
         phase: Phase::Established(Box::new(established)),
+    }
+}
+
+fn child(id: u32, secret: impl Fn() -> Secret) -> Child {
+    Child {
+        name: "net".into(),
+        spi_in: 1000 + id,
+        spi_out: 1,
+        suite: EspSuite {
+            encryption: Encryption::ChaCha20Poly1305,
+            integrity: None,
+            additional: Default::default(),
+            group: None,
+            esn: true,
+        },
+        key_in: secret(),
+        key_out: secret(),
+        mode: Mode::Tunnel,
+        local_ts: vec![],
+        remote_ts: vec![],
+        created: UnixMillis(0),
+        rekey_at: None,
+        expires_at: None,
+        initiated: false,
+        lowest_nonce: vec![3; 32],
+        replaces: None,
+        fate: Fate::Live,
     }
 }
 
