@@ -59,6 +59,7 @@ impl Worker {
     /// Carries out effects, in their order.
     pub(super) fn perform(&mut self, id: SaId, effects: Vec<Effect>) {
         let mut settling = false;
+        let mut commands = Vec::new();
         for effect in effects {
             match effect {
                 Effect::RemoveChild { spi_in, .. } => {
@@ -76,9 +77,11 @@ impl Worker {
                         }
                     });
                 }
+                Effect::Tell { sa, command } => commands.push((sa, command)),
                 other => self.effect(id, other),
             }
         }
+        self.tell(commands);
     }
 
     fn effect(&mut self, id: SaId, effect: Effect) {
@@ -128,7 +131,7 @@ impl Worker {
                 }
             }
             Effect::Ask(question) => self.ask(id, question),
-            Effect::Tell { sa, command } => self.tell(sa, command),
+            Effect::Tell { sa, command } => self.tell(vec![(sa, command)]),
             Effect::FindWays => self.roam(id),
             Effect::Forget => self.forget(id),
             Effect::Report(event) => self.happened(id, event),
@@ -171,18 +174,26 @@ impl Worker {
         self.service.events.publish(event, slot.is_stranger());
     }
 
-    /// Gives another IKE SA a command.
-    fn tell(&self, sa: SaId, command: Command) {
-        let Some(worker) = self.service.workers.of(sa).cloned() else {
+    /// Sends commands to other IKE SAs, in order.
+    fn tell(&self, commands: Vec<(SaId, Command)>) {
+        if commands.is_empty() {
             return;
-        };
-        let message = Message::Command {
-            sa,
-            command,
-            watcher: None,
-            reply: None,
-        };
-        tokio::spawn(async move { worker.send(message).await });
+        }
+        let service = Arc::clone(&self.service);
+        // A single task sends them all: separate tasks could overtake each other.
+        tokio::spawn(async move {
+            for (sa, command) in commands {
+                let message = Message::Command {
+                    sa,
+                    command,
+                    watcher: None,
+                    reply: None,
+                };
+                if let Some(worker) = service.workers.of(sa) {
+                    let _ = worker.send(message).await;
+                }
+            }
+        });
     }
 
     fn assign(&self, id: SaId, addresses: &[IpAddr]) {
