@@ -23,7 +23,7 @@ use zeroize::Zeroizing;
 
 /// What carries packets between the protected networks and the peers.
 ///
-/// Fail closed (DESIGN, invariant 8): a packet to a protected prefix for which there is no sending
+/// Fail closed (invariant 8): a packet to a protected prefix for which there is no sending
 /// Child SA, or no sequence number left, is dropped and counted. What [`DataPlane::protect`] set up
 /// outlives the process, so that a killed one lets nothing out either.
 pub trait DataPlane: Send + Sync {
@@ -324,7 +324,7 @@ pub struct ChildSa {
 }
 
 impl fmt::Debug for ChildSa {
-    /// Without keys (DESIGN, invariant 7).
+    /// Without keys (invariant 7).
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("ChildSa")
             .field("spi_in", &format_args!("{:08x}", self.spi_in))

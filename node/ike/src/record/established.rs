@@ -39,7 +39,7 @@ pub struct Established {
     pub expires_at: Option<UnixMillis>,
     /// Virtual addresses that the peer has from our pools.
     pub peer_vips: Vec<IpAddr>,
-    /// Virtual addresses and DNS servers that we have from the peer.
+    /// Virtual addresses that we have from the peer.
     pub our_vips: Vec<IpAddr>,
     /// Whether both ends support Message ID synchronisation (RFC 6311).
     pub message_id_sync: bool,
