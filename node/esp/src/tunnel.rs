@@ -1,6 +1,6 @@
 //! DSCP, ECN and DF across the tunnel (RFC 6040, RFC 2983, RFC 4301 §5.1.2).
 
-use crate::packet::{self, Inner};
+use crate::packet;
 use evergate_model::HeaderPolicy;
 
 /// The ECN field (RFC 3168 §5).
@@ -24,18 +24,6 @@ pub enum OuterDscp {
     Copy,
     /// Always this.
     Fixed(u8),
-}
-
-/// What the DF bit of an outer IPv4 header becomes (RFC 4301 §8.1).
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum OuterDf {
-    /// That of the inner header; set for IPv6 inside.
-    #[default]
-    Copy,
-    /// Always set.
-    Set,
-    /// Always clear.
-    Clear,
 }
 
 /// The traffic class of the outer header.
@@ -133,15 +121,6 @@ pub fn decapsulate(
         packet::set_traffic_class(packet, combined);
     }
     Ok(())
-}
-
-/// Whether the outer IPv4 header has DF.
-pub fn outer_df(inner: &Inner, policy: OuterDf) -> bool {
-    match policy {
-        OuterDf::Copy => inner.dont_fragment,
-        OuterDf::Set => true,
-        OuterDf::Clear => false,
-    }
 }
 
 fn traffic_class(packet: &[u8]) -> Option<u8> {

@@ -97,17 +97,6 @@ fn the_outer_header_copies_ecn_and_dscp() {
 }
 
 #[test]
-fn df_follows_the_policy() {
-    let mut inner = packet::parse(&v4(0)).unwrap();
-    assert!(inner.dont_fragment);
-    assert!(outer_df(&inner, OuterDf::Copy));
-    assert!(!outer_df(&inner, OuterDf::Clear));
-    inner.dont_fragment = false;
-    assert!(!outer_df(&inner, OuterDf::Copy));
-    assert!(outer_df(&inner, OuterDf::Set));
-}
-
-#[test]
 fn what_is_no_packet_stays_as_it_is() {
     for bytes in [vec![], vec![0x45], vec![0x10; 40]] {
         let mut packet = bytes.clone();
