@@ -1,0 +1,150 @@
+//! Prefixes that cover selectors, and the index of prefix lengths that a look-up has to try.
+
+use crate::prefixes::{self, Place, Tree};
+use evergate_model::selector::TrafficSelector;
+use std::{collections::BTreeMap, net::IpAddr};
+
+/// So many pairs of lengths of prefixes are all tried for each packet: that is faster than finding
+/// out which ones may match.
+pub(super) const FEW: usize = 8;
+
+/// How many rules there are of each pair of lengths, remote and local; only of those that there
+/// are.
+pub(super) type Lengths = BTreeMap<(u32, u32), usize>;
+
+/// Pairs of lengths of prefixes, remote and local, for each family of addresses.
+#[derive(Debug, Default)]
+pub(super) struct KnownLengths {
+    pub(super) v4: Known,
+    pub(super) v6: Known,
+}
+
+/// What is known of the pairs of lengths of one family.
+#[derive(Debug)]
+pub(super) enum Known {
+    /// All that there are, in order.
+    Few(Vec<(u32, u32)>),
+    /// There are too many to try them all: remote prefixes, with the lengths of local ones.
+    Many(Tree),
+}
+
+impl Default for Known {
+    fn default() -> Self {
+        Self::Few(Vec::new())
+    }
+}
+
+impl Known {
+    pub(super) fn new(lengths: &Lengths, tree: Option<&Tree>) -> Self {
+        match tree {
+            Some(tree) if lengths.len() > FEW => Self::Many(tree.clone()),
+            _ => Self::Few(lengths.keys().copied().collect()),
+        }
+    }
+
+    /// Shows the pairs of lengths that rules for this remote address may have.
+    #[inline]
+    pub(super) fn around(&self, remote: IpAddr, mut show: impl FnMut(u32, u32)) {
+        match self {
+            Self::Few(all) => all.iter().for_each(|&(remote, local)| show(remote, local)),
+            Self::Many(tree) => prefixes::around(tree, remote, show),
+        }
+    }
+
+    /// The last of them.
+    #[inline]
+    pub(super) fn narrowest(&self, remote: IpAddr) -> Option<(u32, u32)> {
+        match self {
+            Self::Few(all) => all.last().copied(),
+            Self::Many(tree) => {
+                let mut last = None;
+                prefixes::around(tree, remote, |remote, local| last = Some((remote, local)));
+                last
+            }
+        }
+    }
+}
+
+/// Prefixes of remote addresses, with the lengths of local ones that go with them.
+#[derive(Debug, Default)]
+pub(super) struct Trees {
+    pub(super) v4: Tree,
+    pub(super) v6: Tree,
+}
+
+impl Trees {
+    pub(super) fn of(&mut self, pair: &Pair) -> &mut Tree {
+        match pair.remote.address {
+            IpAddr::V4(_) => &mut self.v4,
+            IpAddr::V6(_) => &mut self.v6,
+        }
+    }
+
+    pub(super) fn add(&mut self, pair: &Pair) {
+        let tree = self.of(pair);
+        *tree = Some(prefixes::with(tree, pair.remote.place(), pair.local.len));
+    }
+
+    pub(super) fn remove(&mut self, pair: &Pair) {
+        let tree = self.of(pair);
+        *tree = prefixes::without(tree, pair.remote.place(), pair.local.len);
+    }
+}
+
+/// An address without the bits behind the first `len`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Prefix {
+    pub(super) address: IpAddr,
+    pub(super) len: u32,
+}
+
+impl Prefix {
+    #[inline]
+    pub(super) fn new(address: IpAddr, len: u32) -> Self {
+        let address = match address {
+            IpAddr::V4(a) => {
+                let mask = u32::MAX.checked_shl(32 - len.min(32)).unwrap_or(0);
+                IpAddr::V4((u32::from(a) & mask).into())
+            }
+            IpAddr::V6(a) => {
+                let mask = u128::MAX.checked_shl(128 - len.min(128)).unwrap_or(0);
+                IpAddr::V6((u128::from(a) & mask).into())
+            }
+        };
+        Self { address, len }
+    }
+
+    /// The narrowest that contains a selector's addresses; `None` if they are of different
+    /// families, and none can match.
+    pub(super) fn covering(selector: &TrafficSelector) -> Option<Self> {
+        let len = match (selector.start, selector.end) {
+            (IpAddr::V4(a), IpAddr::V4(b)) => (u32::from(a) ^ u32::from(b)).leading_zeros(),
+            (IpAddr::V6(a), IpAddr::V6(b)) => (u128::from(a) ^ u128::from(b)).leading_zeros(),
+            _ => return None,
+        };
+        Some(Self::new(selector.start, len))
+    }
+
+    fn place(&self) -> Place {
+        Place::new(self.address, self.len)
+    }
+}
+
+/// The prefixes around a pair of selectors.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Pair {
+    pub(super) remote: Prefix,
+    pub(super) local: Prefix,
+}
+
+impl Pair {
+    /// `None` if no packet can match both.
+    pub(super) fn covering(remote: &TrafficSelector, local: &TrafficSelector) -> Option<Self> {
+        let (remote, local) = (Prefix::covering(remote)?, Prefix::covering(local)?);
+        Some(Self { remote, local })
+    }
+
+    pub(super) fn lens(&self) -> (u32, u32) {
+        (self.remote.len, self.local.len)
+    }
+}

@@ -1,0 +1,307 @@
+//! Revocation by CRL and OCSP.
+
+use super::*;
+
+/// Who may be revoked, and what is known then.
+fn revocable(policy: RevocationPolicy, with_uri: bool) -> (Issued, Issued, Case) {
+    let root = root("root");
+    let between = root.intermediate("between", |_| {});
+    let peer = between.issue_with(KeyKind::P256, &["peer.test"], |p| {
+        p.serial_number = Some(vec![1, 2, 3].into());
+        if with_uri {
+            p.crl_distribution_points = vec![rcgen::CrlDistributionPoint {
+                uris: vec![
+                    "http://crl.test/between.crl".to_owned(),
+                    "ldap://crl.test/".to_owned(),
+                ],
+            }];
+        }
+    });
+    let mut case = Case::new(peer, "peer.test", &[&between], &[&root]);
+    if let RemoteAuth::Pubkey { revocation, .. } = &mut case.policy.connections[0].auth.remote {
+        *revocation = policy;
+    }
+    (root, between, case)
+}
+
+#[test]
+fn who_is_revoked_is_refused_under_every_policy() {
+    for policy in [
+        RevocationPolicy::Strict,
+        RevocationPolicy::IfUri,
+        RevocationPolicy::Relaxed,
+    ] {
+        let (root, between, mut case) = revocable(policy, true);
+        let nobody = || root.crl(&[], 2027);
+        case.crls = Some(vec![nobody(), between.crl(&[], 2027)]);
+        assert!(case.run().is_ok(), "{policy:?}: {:?}", case.run());
+        case.crls = Some(vec![nobody(), between.crl(&[&[1, 2, 3]], 2027)]);
+        assert_eq!(
+            case.run().err(),
+            Some(CertificateError::Revoked),
+            "{policy:?}"
+        );
+        // The authority between.
+        let serial = between.certificate().serial;
+        case.crls = Some(vec![root.crl(&[&serial], 2027), between.crl(&[], 2027)]);
+        assert_eq!(
+            case.run().err(),
+            Some(CertificateError::Revoked),
+            "{policy:?}"
+        );
+    }
+}
+
+#[test]
+fn what_is_not_known_counts_as_the_policy_says() {
+    use RevocationPolicy::{IfUri, Relaxed, Strict};
+    for (policy, with_uri, good) in [
+        (Strict, true, false),
+        (Strict, false, false),
+        (IfUri, true, false),
+        (IfUri, false, true),
+        (Relaxed, true, true),
+        (Relaxed, false, true),
+    ] {
+        let (root, between, mut case) = revocable(policy, with_uri);
+        let want = (!good).then_some(CertificateError::RevocationUnknown);
+        let stranger = testing::root("between");
+        for crls in [
+            vec![],
+            // Over; of the root only; of another authority of the same name.
+            vec![root.crl(&[], 2027), between.crl(&[], 2025)],
+            vec![root.crl(&[], 2027)],
+            vec![root.crl(&[], 2027), stranger.crl(&[&[1, 2, 3]], 2027)],
+        ] {
+            case.crls = Some(crls);
+            assert_eq!(case.run().err(), want, "{policy:?} {with_uri}");
+        }
+        // An old list that names the peer is enough to refuse it.
+        if policy == Relaxed {
+            case.crls = Some(vec![between.crl(&[&[1, 2, 3]], 2025)]);
+            assert_eq!(case.run().err(), Some(CertificateError::Revoked));
+        }
+    }
+}
+
+#[test]
+fn lists_are_looked_for_where_certificates_and_authorities_say() {
+    let (_, _, mut case) = revocable(RevocationPolicy::Strict, true);
+    case.policy.authorities[0].crl_uris = vec!["file:/root.crl".to_owned()];
+    let uris = |case: &Case| {
+        let verified = case.question().run(&case.policy, case.now, None).unwrap();
+        let sources = case.question().sources(&verified, &case.policy);
+        sources.map(|s| s.crl_uris)
+    };
+    let expected = ["file:/root.crl", "http://crl.test/between.crl"].map(str::to_owned);
+    assert_eq!(uris(&case), Some(expected.to_vec()));
+    // Nothing to look at, and nothing that has to be.
+    let (_, _, case) = revocable(RevocationPolicy::IfUri, false);
+    assert_eq!(uris(&case), None);
+}
+
+/// Anybody can make a certificate and send it along.
+#[test]
+fn what_is_not_in_the_chain_names_no_place() {
+    let (_, _, mut case) = revocable(RevocationPolicy::Strict, true);
+    let bogus = root_with("bogus", |p| {
+        let uris = vec!["http://anywhere.test/forged.crl".to_owned()];
+        p.crl_distribution_points = vec![rcgen::CrlDistributionPoint { uris }];
+    });
+    for at in 1..=2 {
+        case.chain.insert(at, bogus.der.clone());
+        let verified = case.question().run(&case.policy, case.now, None).unwrap();
+        let sources = case.question().sources(&verified, &case.policy).unwrap();
+        assert_eq!(sources.crl_uris, ["http://crl.test/between.crl"]);
+        case.chain.remove(at);
+    }
+}
+
+/// A list that somebody else made in an issuer's name is as if it were not there, and takes no
+/// other with it.
+#[test]
+fn each_list_counts_by_itself() {
+    use RevocationPolicy::{IfUri, Relaxed, Strict};
+    for policy in [Strict, IfUri, Relaxed] {
+        let (root, between, mut case) = revocable(policy, true);
+        let (false_root, false_between) = (testing::root("root"), testing::root("between"));
+        let serial = between.certificate().serial;
+        let forged = || {
+            [
+                false_root.crl_of(&[&serial], 2025, 2030),
+                false_between.crl_of(&[&[1, 2, 3]], 2025, 2030),
+            ]
+        };
+        for (good, expected) in [
+            ([root.crl(&[], 2027), between.crl(&[], 2027)], None),
+            (
+                [root.crl(&[], 2027), between.crl(&[&[1, 2, 3]], 2027)],
+                Some(CertificateError::Revoked),
+            ),
+            (
+                [root.crl(&[&serial], 2027), between.crl(&[], 2027)],
+                Some(CertificateError::Revoked),
+            ),
+        ] {
+            let mut lists: Vec<Crl> = good.into_iter().chain(forged()).collect();
+            for _ in 0..lists.len() {
+                lists.rotate_left(1);
+                case.crls = Some(std::mem::take(&mut lists));
+                assert_eq!(case.run().err(), expected, "{policy:?}");
+                lists = case.crls.take().unwrap();
+            }
+        }
+    }
+}
+
+#[test]
+fn the_newest_list_of_an_issuer_counts() {
+    let (_, between, mut case) = revocable(RevocationPolicy::Relaxed, true);
+    let (older, newer) = (2024, 2025);
+    for (first, second, expected) in [
+        (older, newer, Some(CertificateError::Revoked)),
+        (newer, older, None),
+    ] {
+        let lists = || {
+            [
+                between.crl_of(&[], first, 2027),
+                between.crl_of(&[&[1, 2, 3]], second, 2027),
+            ]
+        };
+        case.crls = Some(lists().into());
+        assert_eq!(case.run().err(), expected);
+        case.crls = Some(lists().into_iter().rev().collect());
+        assert_eq!(case.run().err(), expected);
+    }
+}
+
+/// An authority between may have a certificate of another root, too. What becomes known of the one
+/// leads to the other, whose places are then looked at.
+#[test]
+fn another_chain_holds_where_one_was_revoked() {
+    let (first, second) = (root("first"), root("second"));
+    let named = |place: &str| rcgen::CrlDistributionPoint {
+        uris: vec![format!("http://crl.test/{place}")],
+    };
+    let between = first.intermediate("between", |p| p.crl_distribution_points = vec![named("1")]);
+    let crossed = second.certifies(&between, |p| p.crl_distribution_points = vec![named("2")]);
+    let peer = between.issue(KeyKind::P256, &["peer.test"]);
+    let mut case = Case::new(peer, "peer.test", &[&between, &crossed], &[&first, &second]);
+    let places = |case: &Case| {
+        let lists: Vec<&Crl> = case.crls.iter().flatten().collect();
+        let known = Known {
+            crls: &lists,
+            answers: &[],
+        };
+        let verified = case.question().run(&case.policy, case.now, Some(known))?;
+        let sources = case.question().sources(&verified, &case.policy);
+        Ok(sources.map(|s| s.crl_uris).unwrap_or_default())
+    };
+    assert_eq!(places(&case), Ok(vec!["http://crl.test/1".to_owned()]));
+    let of_first = || first.crl(&[&between.certificate().serial], 2027);
+    case.crls = Some(vec![of_first()]);
+    assert_eq!(places(&case), Ok(vec!["http://crl.test/2".to_owned()]));
+    case.crls = Some(vec![
+        of_first(),
+        second.crl(&[&crossed.certificate().serial], 2027),
+    ]);
+    assert_eq!(places(&case), Err(CertificateError::Revoked));
+}
+
+/// What is to be asked about the certificates of a case: the peer's own, and the one between it and
+/// the root.
+fn inquiries(case: &Case) -> Vec<Inquiry> {
+    let verified = case.question().run(&case.policy, case.now, None).unwrap();
+    let sources = case.question().sources(&verified, &case.policy).unwrap();
+    assert_eq!(sources.certificates.len(), 2);
+    sources.inquiries
+}
+
+fn answer(inquiry: &Inquiry, revoked: bool, until: UnixMillis) -> Answer {
+    Answer {
+        id: inquiry.id.clone(),
+        revoked,
+        until,
+    }
+}
+
+#[test]
+fn responders_are_asked_about_each_certificate_that_has_some() {
+    let (_, _, mut case) = revocable(RevocationPolicy::Strict, false);
+    assert_eq!(inquiries(&case), []);
+    case.policy.authorities[0].ocsp_uris = vec!["http://ocsp.test/root".to_owned()];
+    let [inquiry] = &inquiries(&case)[..] else {
+        panic!();
+    };
+    assert_eq!(inquiry.uris, ["http://ocsp.test/root"]);
+}
+
+#[test]
+fn what_responders_say_counts_as_the_policy_says() {
+    use RevocationPolicy::{IfUri, Relaxed, Strict};
+    let (now, past) = (NOW, UnixMillis(NOW.0 - 1));
+    for policy in [Strict, IfUri, Relaxed] {
+        let (root, between, mut case) = revocable(policy, true);
+        case.crls = Some(vec![]);
+        case.policy.authorities[0].ocsp_uris = vec!["http://ocsp.test/root".to_owned()];
+        let of_between = inquiries(&case).remove(0);
+        let path = [case.peer.certificate(), between.certificate()];
+        let of_peer = Inquiry::new(&path[0], &path[1], vec![]).unwrap();
+        assert_eq!(
+            Inquiry::new(&path[1], &root.certificate(), of_between.uris.clone()),
+            Some(of_between.clone())
+        );
+        let mut run = |answers: &[Answer], crls: Vec<Crl>| {
+            case.answers = answers.to_vec();
+            case.crls = Some(crls);
+            case.run().err()
+        };
+        let good = [
+            answer(&of_peer, false, now),
+            answer(&of_between, false, now),
+        ];
+        assert_eq!(run(&good, vec![]), None, "{policy:?}");
+        for revoked in [&of_peer, &of_between] {
+            let mut answers = good.clone();
+            let at = usize::from(revoked == &of_between);
+            answers[at] = answer(revoked, true, now);
+            assert_eq!(run(&answers, vec![]), Some(CertificateError::Revoked));
+            // What was said before still holds where nothing has to be up to date.
+            answers[at].until = past;
+            let expected = match policy {
+                Relaxed => Some(CertificateError::Revoked),
+                Strict => Some(CertificateError::RevocationUnknown),
+                IfUri => (at == 0).then_some(CertificateError::RevocationUnknown),
+            };
+            assert_eq!(run(&answers, vec![]), expected, "{policy:?}");
+        }
+        // One certificate by a responder, the other by a list.
+        let lists = || vec![root.crl(&[], 2030)];
+        let strict = (policy == Strict).then_some(CertificateError::RevocationUnknown);
+        assert_eq!(run(&good[..1], lists()), None, "{policy:?}");
+        assert_eq!(run(&good[..1], vec![]), strict, "{policy:?}");
+        assert_eq!(
+            run(&good[1..], lists()),
+            (policy != Relaxed).then_some(CertificateError::RevocationUnknown)
+        );
+        // A responder's word does not outweigh a list.
+        let serial = path[1].serial.clone();
+        let revoked = root.crl(&[&serial], 2030);
+        assert_eq!(run(&good, vec![revoked]), Some(CertificateError::Revoked));
+    }
+}
+
+#[test]
+fn lists_that_are_none_are_refused() {
+    for bytes in [
+        &b""[..],
+        b"\x30\x03\x02\x01\x01",
+        b"-----BEGIN X509 CRL-----\n",
+        &[0xff; 64],
+    ] {
+        assert!(matches!(
+            Crl::parse(bytes),
+            Err(CertificateError::Malformed(_))
+        ));
+    }
+}
