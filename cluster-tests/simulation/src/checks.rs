@@ -13,6 +13,7 @@ use evergate_ike::{
 };
 use evergate_model::SaId;
 use evergate_state::State;
+use evergate_testkit::seen::{Seen, Sight};
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
     net::IpAddr,
@@ -41,8 +42,8 @@ type MessageName = (u64, u64, bool, bool, u32, u8);
 /// What was seen so far.
 #[derive(Default)]
 pub(crate) struct Checks {
-    ike_ivs: HashMap<IkeIv, u64>,
-    esp_ivs: HashMap<(u64, u64), u64>,
+    ike_ivs: Seen<IkeIv>,
+    esp_ivs: Seen<(u64, u64)>,
     reserved: HashMap<u64, Vec<(Range<u64>, HostId)>>,
     messages: HashMap<MessageName, Vec<u8>>,
     first_answers: HashMap<(IpAddr, u64), HashSet<u64>>,
@@ -95,8 +96,7 @@ impl Checks {
         if let Some(at) = iv_at(message) {
             let iv: [u8; 8] = message[at..at + 8].try_into().unwrap_or_default();
             let name = (i, r, header.from_initiator, iv);
-            let digest = digest(message);
-            if *self.ike_ivs.entry(name).or_insert(digest) != digest {
+            if self.ike_ivs.see(name, message) == Sight::Other {
                 violated("1, no IV twice", &format!("IKE SA {i:016x}, IV {iv:02x?}"));
             }
         }
@@ -161,7 +161,7 @@ impl Checks {
     pub(crate) fn esp(&mut self, packet: &Esp, host: HostId) {
         self.esp += 1;
         let name = (packet.key, packet.sequence);
-        if self.esp_ivs.insert(name, packet.id).is_some() {
+        if self.esp_ivs.see(name, &packet.id.to_be_bytes()) != Sight::First {
             violated(
                 "1, no IV twice",
                 &format!(

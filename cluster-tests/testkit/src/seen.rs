@@ -2,12 +2,14 @@
 
 use std::collections::HashMap;
 use std::collections::hash_map::{DefaultHasher, Entry};
-use std::hash::{Hash, Hasher};
+use std::hash::{BuildHasherDefault, Hash, Hasher};
 
 /// What was seen first under each name: not the bytes, but enough to tell whether they are the
 /// same.
-#[derive(Debug)]
-pub struct Seen<K>(HashMap<K, u64>);
+///
+/// The hasher has a fixed key, so that fuzzing and simulation runs are reproducible.
+#[derive(Clone, Debug)]
+pub struct Seen<K>(HashMap<K, u64, BuildHasherDefault<DefaultHasher>>);
 
 /// What some bytes are to those that were seen first under their name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -22,7 +24,7 @@ pub enum Sight {
 
 impl<K> Default for Seen<K> {
     fn default() -> Self {
-        Self(HashMap::new())
+        Self(HashMap::default())
     }
 }
 

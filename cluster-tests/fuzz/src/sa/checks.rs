@@ -4,7 +4,8 @@ use evergate_ike::{
     record::{Phase, Record},
     wire::{ExchangeType, Header, Message},
 };
-use std::collections::{BTreeMap, BTreeSet};
+use evergate_testkit::seen::{Seen, Sight};
+use std::collections::BTreeSet;
 
 /// Of so many records one is looked at that closely, or this would be a third of all work. Which
 /// ones follows from the records, so a finding comes again.
@@ -54,8 +55,8 @@ type Said = (u64, u64, bool, bool, u8, u32, u16);
 /// Everything that was ever sent.
 #[derive(Clone, Default)]
 pub(super) struct Log {
-    sealed: BTreeMap<Sealed, Vec<u8>>,
-    said: BTreeMap<Said, Vec<u8>>,
+    sealed: Seen<Sealed>,
+    said: Seen<Said>,
     /// All messages, by receiver.
     genuine: BTreeSet<(bool, Vec<u8>)>,
 }
@@ -72,8 +73,8 @@ impl Log {
         if let Some(protected) = &message.protected {
             let iv = *protected.body.first_chunk().expect("an IV");
             let key = (h.initiator_spi, h.responder_spi, h.from_initiator, iv);
-            let before = self.sealed.insert(key, bytes.to_vec());
-            assert!(before.is_none_or(|b| b == bytes), "an IV was used twice");
+            let sight = self.sealed.see(key, bytes);
+            assert!(sight != Sight::Other, "an IV was used twice");
             // Empty messages, and answers to a return routability check, may come with another IV
             // from a successor.
             if h.exchange != ExchangeType::INFORMATIONAL {
@@ -87,11 +88,8 @@ impl Log {
                     h.message_id,
                     fragment,
                 );
-                let before = self.said.insert(key, bytes.to_vec());
-                assert!(
-                    before.is_none_or(|b| b == bytes),
-                    "the same message in other words"
-                );
+                let sight = self.said.see(key, bytes);
+                assert!(sight != Sight::Other, "the same message in other words");
             }
         }
         self.genuine.insert((to_b, bytes.to_vec()));
