@@ -93,7 +93,7 @@ pub(crate) fn missing(world: &World, since: u64) -> Option<String> {
             }
         }
     }
-    std::mem::forget((members, peers));
+    conductor::leak_foreign((members, peers));
     missing
 }
 
@@ -127,5 +127,5 @@ pub(crate) fn same_state(world: &World) {
             break;
         }
     }
-    std::mem::forget(members);
+    conductor::leak_foreign(members);
 }

@@ -140,7 +140,7 @@ impl Host {
             return;
         };
         // What belongs to a dead process is never touched again: its locks may be held for ever.
-        std::mem::forget((
+        conductor::leak_foreign((
             this.plane.take(),
             this.door.take(),
             this.member.take(),
@@ -280,7 +280,7 @@ async fn add(member: Arc<Running>, host: HostId, replaces: Option<HostId>) {
             written.expect("the file of a token");
         }
         // It was let in, and nobody was told.
-        Err(e) if e.contains("member already") => {}
+        Err(e) if e.to_string().contains("member already") => {}
         Err(e) => {
             say!("{name} is not let in: {e}");
             let again = Act::Join { host, replaces };

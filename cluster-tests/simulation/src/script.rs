@@ -199,7 +199,7 @@ fn order(world: &World, host: HostId, order: Order) {
     let orders = world.scene().hosts[host].orders.clone();
     if let Some(orders) = orders {
         let _ = orders.send(order);
-        std::mem::forget(orders);
+        conductor::leak_foreign(orders);
     }
 }
 
@@ -263,7 +263,7 @@ fn late_packets(world: &World, host: HostId, span: u64) {
             world.schedule(conductor::now() + span, Event::Late(datagram));
         }
     }
-    std::mem::forget(plane);
+    conductor::leak_foreign(plane);
 }
 
 fn inner_address(world: &World, at: usize, peer: &Peer) -> Option<std::net::Ipv4Addr> {
@@ -314,7 +314,7 @@ fn traffic(world: &World, at: usize) {
                 world.leave(datagram, false);
             }
         }
-        std::mem::forget(plane);
+        conductor::leak_foreign(plane);
     }
 }
 
@@ -333,7 +333,7 @@ fn move_gateway(world: &World, gateway: IpAddr, to: HostId) {
     };
     let process = world.scene().hosts[asked].process;
     if process.is_none_or(|p| conductor::paused_until(p).is_some()) {
-        std::mem::forget(member);
+        conductor::leak_foreign(member);
         return;
     }
     let id = member.replica.read(|state| {
@@ -341,7 +341,7 @@ fn move_gateway(world: &World, gateway: IpAddr, to: HostId) {
         let has = |nets: &[ipnet::IpNet]| nets.iter().any(|n| n.addr() == gateway);
         all.iter().find(|g| has(&g.outer)).map(|g| g.id)
     });
-    std::mem::forget(member);
+    conductor::leak_foreign(member);
     if let Some(id) = id {
         order(world, asked, Order::Move(id, name));
     }
@@ -360,7 +360,7 @@ fn look(world: &World) {
         let all = member.replica.cluster().members();
         looked += usize::from(all.len() > 1);
         there.extend(all.into_iter().map(|m| m.name));
-        std::mem::forget(member);
+        conductor::leak_foreign(member);
     }
     // One alone could believe what is not committed.
     if looked > 1 {
@@ -382,12 +382,51 @@ pub(crate) struct Script {
     pub(crate) to: u64,
 }
 
+/// The kinds of faults that can occur repeatedly in a run.
+#[derive(Clone, Copy)]
+enum FaultKind {
+    Kill,
+    Pause,
+    Stop,
+    Cut,
+    Weather,
+    ClockJump,
+    SlowDisk,
+    TornAppend,
+    FullDisk,
+    DeadlySend,
+    DeadlyAppend,
+    KillPeer,
+    Move,
+}
+
+impl FaultKind {
+    /// All kinds. Changing the order changes what each seed plays.
+    const ALL: [Self; 13] = [
+        Self::Kill,
+        Self::Pause,
+        Self::Stop,
+        Self::Cut,
+        Self::Weather,
+        Self::ClockJump,
+        Self::SlowDisk,
+        Self::TornAppend,
+        Self::FullDisk,
+        Self::DeadlySend,
+        Self::DeadlyAppend,
+        Self::KillPeer,
+        Self::Move,
+    ];
+}
+
 impl Script {
     /// Draws what happens.
     pub(crate) fn draw(&self, random: &mut Random) -> Vec<(u64, Act)> {
         let mut acts = Vec::new();
         // Which kinds of faults there are: with all at once each would hide others.
-        let kinds: Vec<u64> = (0..random.range(2, 6)).map(|_| random.below(13)).collect();
+        let kinds: Vec<FaultKind> = (0..random.range(2, 6))
+            .map(|_| *random.pick(&FaultKind::ALL))
+            .collect();
         self.rare(random, &mut acts);
         for _ in 0..random.range(4, 14) {
             let at = random.range(self.from, self.to);
@@ -452,17 +491,17 @@ impl Script {
         }
     }
 
-    fn fault(&self, kind: u64, at: u64, random: &mut Random, acts: &mut Vec<(u64, Act)>) {
+    fn fault(&self, kind: FaultKind, at: u64, random: &mut Random, acts: &mut Vec<(u64, Act)>) {
         let host = self.member(random);
         match kind {
-            0 => acts.push((
+            FaultKind::Kill => acts.push((
                 at,
                 Act::Kill {
                     host,
                     machine: random.one_in(3),
                 },
             )),
-            1 => {
+            FaultKind::Pause => {
                 let span = random.range(20, 2500) * MILLI;
                 acts.push((
                     at,
@@ -472,52 +511,41 @@ impl Script {
                     },
                 ));
             }
-            2 => acts.push((at, Act::Stop(host))),
-            3 => self.cut(at, random, acts),
-            4 => {
-                let rate = |random: &mut Random| *random.pick(&[0, 3, 10, 30]);
-                let weather = Weather {
-                    loss: rate(random),
-                    duplication: rate(random),
-                    late: rate(random),
-                    delay: random.range(1, 80) * MILLI,
-                };
-                acts.push((at, Act::Weather(weather)));
-                let end = at + random.range(500, 4000) * MILLI;
-                acts.push((end, Act::Weather(Weather::FINE)));
-            }
-            5 => {
+            FaultKind::Stop => acts.push((at, Act::Stop(host))),
+            FaultKind::Cut => self.cut(at, random, acts),
+            FaultKind::Weather => Self::weather(at, random, acts),
+            FaultKind::ClockJump => {
                 const DAY: u64 = 24 * 3600 * SECOND;
                 let span = i64::try_from(random.below(2 * DAY)).unwrap_or_default();
                 let by = span - i64::try_from(DAY).unwrap_or_default();
                 acts.push((at, Act::Jump { host, by }));
             }
-            6 => {
+            FaultKind::SlowDisk => {
                 let delay = random.range(5, 400) * MILLI;
                 acts.push((at, Act::SlowDisk { host, delay }));
                 let end = at + random.range(300, 2500) * MILLI;
                 acts.push((end, Act::SlowDisk { host, delay: 0 }));
             }
-            7 => {
+            FaultKind::TornAppend => {
                 let written = usize::try_from(random.below(3)).unwrap_or_default();
                 acts.push((at, Act::TornAppend { host, written }));
             }
-            8 => acts.push((at, Act::FullDisk(host))),
-            9 => acts.push((
+            FaultKind::FullDisk => acts.push((at, Act::FullDisk(host))),
+            FaultKind::DeadlySend => acts.push((
                 at,
                 Act::DeadlySend {
                     host,
                     deadly: Self::deadly(random),
                 },
             )),
-            10 => acts.push((
+            FaultKind::DeadlyAppend => acts.push((
                 at,
                 Act::DeadlyAppend {
                     host,
                     deadly: Self::deadly(random),
                 },
             )),
-            11 => {
+            FaultKind::KillPeer => {
                 let host = self.members
                     + usize::try_from(random.below((self.hosts - self.members) as u64))
                         .unwrap_or_default();
@@ -529,11 +557,25 @@ impl Script {
                     },
                 ));
             }
-            _ => {
+            FaultKind::Move => {
                 let gateway = *random.pick(&self.gateways);
                 acts.push((at, Act::Move { gateway, to: host }));
             }
         }
+    }
+
+    /// The network loses, duplicates and delays packets for a while.
+    fn weather(at: u64, random: &mut Random, acts: &mut Vec<(u64, Act)>) {
+        let rate = |random: &mut Random| *random.pick(&[0, 3, 10, 30]);
+        let weather = Weather {
+            loss: rate(random),
+            duplication: rate(random),
+            late: rate(random),
+            delay: random.range(1, 80) * MILLI,
+        };
+        acts.push((at, Act::Weather(weather)));
+        let end = at + random.range(500, 4000) * MILLI;
+        acts.push((end, Act::Weather(Weather::FINE)));
     }
 
     /// Some hosts do not hear others for a while, perhaps again and again.

@@ -145,7 +145,7 @@ impl Connection {
             }
             // Nothing of a dead process is touched, also not to drop it.
             let reader = self.both().ways[1 - side].reader.take();
-            std::mem::forget(reader);
+            conductor::leak_foreign(reader);
             if kernel_lives {
                 self.send(side, Vec::new(), world);
             }

@@ -319,7 +319,7 @@ impl World {
             }
         }
         // Nothing of a member is dropped by somebody else.
-        std::mem::forget(member);
+        conductor::leak_foreign(member);
         self.leave(datagram.clone(), false);
         if deadly.is_some() {
             self.died_of(datagram.host, "after it has sent");
@@ -377,7 +377,7 @@ impl World {
             Some(until) => self.schedule(until, Event::Arrival(datagram)),
             None => plane.receive(datagram),
         }
-        std::mem::forget(plane);
+        conductor::leak_foreign(plane);
     }
 
     /// A data plane got sequence numbers.

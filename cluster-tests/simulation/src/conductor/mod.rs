@@ -148,3 +148,9 @@ pub(crate) fn since_pause(process: Pid) -> Option<u64> {
 pub(crate) fn paused_until(process: Pid) -> Option<u64> {
     core().paused_until(process)
 }
+
+/// Leaks a value that belongs to another simulated process. That process may be dead or paused
+/// while it holds a lock, so running the value's destructor here could block for ever.
+pub(crate) fn leak_foreign<T>(value: T) {
+    std::mem::forget(value);
+}
