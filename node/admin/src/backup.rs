@@ -1,5 +1,6 @@
 //! Backups of the cluster.
 
+use crate::AdminError;
 use evergate_cluster::Backup;
 use evergate_gateway::clock;
 use evergate_member::running::Running;
@@ -7,7 +8,6 @@ use evergate_proto::admin::BackupChunk;
 use evergate_state::{Command, State};
 use futures::{StreamExt, stream::BoxStream};
 use std::{sync::Arc, time::Duration};
-use tonic::Status;
 use tracing::info;
 
 /// How long it may take until it is certain that this member has all that was committed: with a
@@ -23,7 +23,7 @@ const PART: usize = 64 << 10;
 /// If there is no majority.
 pub(super) async fn take(
     node: &Arc<Running>,
-) -> Result<BoxStream<'static, Result<BackupChunk, Status>>, Status> {
+) -> Result<BoxStream<'static, Result<BackupChunk, AdminError>>, AdminError> {
     // An entry without effect: what was committed before it is applied here when it is.
     let nothing = Command::PutSas {
         epoch: 0,
@@ -31,8 +31,10 @@ pub(super) async fn take(
     };
     let proposed = tokio::time::timeout(CERTAIN, node.gateways.parts.log.propose(nothing)).await;
     proposed
-        .map_err(|_| Status::unavailable("most members do not answer: what is here may be old"))?
-        .map_err(|e| Status::unavailable(e.to_string()))?;
+        .map_err(|_| {
+            AdminError::Unavailable("most members do not answer: what is here may be old".into())
+        })?
+        .map_err(|e| AdminError::Unavailable(e.to_string()))?;
     let cluster = node.replica.cluster();
     let mut members: Vec<String> = cluster.members().into_iter().map(|m| m.name).collect();
     members.sort();
@@ -45,7 +47,7 @@ pub(super) async fn take(
     let (ring, _) = node.replica.keys();
     let file = backup
         .seal(&ring)
-        .map_err(|e| Status::internal(e.to_string()))?;
+        .map_err(|e| AdminError::Internal(e.to_string()))?;
     info!(
         event = "backup",
         policy = backup.state.policy_version(),

@@ -1,5 +1,6 @@
 //! What operators ask of the cluster.
 
+use crate::AdminError;
 use evergate_cluster::raft::MemberStatus;
 use evergate_ike::{
     config::GatewayConfig,
@@ -17,7 +18,6 @@ use std::{
     sync::Arc,
     time::{Duration, Instant},
 };
-use tonic::Status;
 
 /// No call waits longer than this, whatever its deadline is.
 const LONGEST: Duration = Duration::from_secs(60);
@@ -146,11 +146,11 @@ fn count(n: usize) -> u32 {
 pub(super) async fn move_gateway(
     node: &Arc<Running>,
     request: MoveGatewayRequest,
-) -> Result<MoveGatewayResponse, Status> {
+) -> Result<MoveGatewayResponse, AdminError> {
     let policy = node.gateways.parts.policy.load_full();
     let gateway = policy.gateways.iter().find(|g| g.name == request.gateway);
     let gateway = gateway
-        .ok_or_else(|| Status::not_found(format!("there is no gateway {:?}", request.gateway)))?
+        .ok_or_else(|| AdminError::NotFound(format!("there is no gateway {:?}", request.gateway)))?
         .id;
     if node.replica.read(|s| s.member(&request.member).is_none()) {
         return Err(no_member(&request.member));
@@ -168,11 +168,11 @@ pub(super) async fn move_gateway(
         node.membership
             .ask_to_move(gateway, &request.member)
             .await
-            .map_err(Status::failed_precondition)?;
+            .map_err(|e| AdminError::Refused(e.to_string()))?;
         let mut applied = node.replica.applied();
         let moved = applied.wait_for(|_| node.replica.read(there).is_some());
         if tokio::time::timeout(AGAIN, moved).await.is_err() && Instant::now() >= deadline {
-            return Err(Status::deadline_exceeded("the gateway has not moved yet"));
+            return Err(AdminError::TimedOut("the gateway has not moved yet".into()));
         }
     }
 }
@@ -181,10 +181,10 @@ pub(super) async fn move_gateway(
 pub(super) async fn drain(
     node: &Arc<Running>,
     request: DrainMemberRequest,
-) -> Result<DrainMemberResponse, Status> {
+) -> Result<DrainMemberResponse, AdminError> {
     if !request.undo && node.membership.is_alone() {
-        return Err(Status::failed_precondition(
-            "this member is alone: nobody else could have its gateways",
+        return Err(AdminError::Refused(
+            "this member is alone: nobody else could have its gateways".into(),
         ));
     }
     let has = |state: &State| {
@@ -201,10 +201,10 @@ pub(super) async fn drain(
     match node.gateways.parts.log.propose(command).await {
         Ok(Outcome::Refused(Refusal::UnknownMember(name))) => return Err(no_member(&name)),
         Ok(Outcome::Refused(refusal)) => {
-            return Err(Status::failed_precondition(refusal.to_string()));
+            return Err(AdminError::Refused(refusal.to_string()));
         }
         Ok(_) => {}
-        Err(failed) => return Err(Status::unavailable(failed.to_string())),
+        Err(failed) => return Err(AdminError::Unavailable(failed.to_string())),
     }
     if request.undo {
         return Ok(DrainMemberResponse { moved: 0 });
@@ -213,13 +213,13 @@ pub(super) async fn drain(
     let empty = applied.wait_for(|_| node.replica.read(has) == 0);
     match tokio::time::timeout(LONGEST, empty).await {
         Ok(Ok(_)) => Ok(DrainMemberResponse { moved: before }),
-        Ok(Err(_)) => Err(Status::unavailable("the member is stopping")),
-        Err(_) => Err(Status::deadline_exceeded(
-            "it still has gateways; the attempt goes on",
+        Ok(Err(_)) => Err(AdminError::Unavailable("the member is stopping".into())),
+        Err(_) => Err(AdminError::TimedOut(
+            "it still has gateways; the attempt goes on".into(),
         )),
     }
 }
 
-pub(super) fn no_member(name: &str) -> Status {
-    Status::not_found(format!("there is no member {name:?}"))
+pub(super) fn no_member(name: &str) -> AdminError {
+    AdminError::NotFound(format!("there is no member {name:?}"))
 }

@@ -3,6 +3,7 @@
 //! another member is done here or not at all.
 
 use super::{listing, members, operations};
+use crate::AdminError;
 use crate::doctor::{self, Doctor};
 use evergate_cluster::raft::ForwardHandler;
 use evergate_gateway::operations::LONGEST;
@@ -14,9 +15,7 @@ use evergate_proto::{
         ChildStats, InitiateRequest, InitiateResponse, ListSasRequest, RekeyRequest, RekeyResponse,
         TerminateRequest, TerminateResponse, rekey_request, terminate_request,
     },
-    forward::{
-        CallReply, CallRequest, Counters, Refusal, call_reply::Result as Answer, call_request::Call,
-    },
+    forward::{CallReply, CallRequest, Counters, call_reply::Result as Answer, call_request::Call},
 };
 use futures::{FutureExt, future::join_all};
 use std::{
@@ -24,7 +23,6 @@ use std::{
     sync::Arc,
     time::Duration,
 };
-use tonic::{Code, Status};
 use tracing::{debug, info};
 
 /// Another member is waited for a little longer than it waits itself, so that its own reason is
@@ -48,7 +46,7 @@ enum Place {
 pub(super) async fn initiate(
     node: &Arc<Running>,
     request: InitiateRequest,
-) -> Result<InitiateResponse, Status> {
+) -> Result<InitiateResponse, AdminError> {
     let gateway = operations::gateway_of_initiation(node, &request)?;
     match place(node, gateway)? {
         Place::Here => operations::initiate(node, request).await,
@@ -63,7 +61,7 @@ pub(super) async fn initiate(
 pub(super) async fn rekey(
     node: &Arc<Running>,
     request: RekeyRequest,
-) -> Result<RekeyResponse, Status> {
+) -> Result<RekeyResponse, AdminError> {
     let sa = match request.target {
         Some(rekey_request::Target::Ike(id)) => SaId(id),
         Some(rekey_request::Target::Child(spi)) => operations::owner(node, spi)?,
@@ -83,7 +81,7 @@ pub(super) async fn rekey(
 pub(super) async fn terminate(
     node: &Arc<Running>,
     request: TerminateRequest,
-) -> Result<TerminateResponse, Status> {
+) -> Result<TerminateResponse, AdminError> {
     let gateways = match &request.target {
         Some(terminate_request::Target::Ike(id)) => {
             BTreeSet::from([operations::gateway_of_sa(node, SaId(*id))?])
@@ -166,14 +164,11 @@ pub(super) fn answer_others(node: &Arc<Running>, doctor: &Arc<Doctor>) {
                 Some(node) if !node.health.has_failed() => {
                     answer(&node, &doctor, &from, request).await
                 }
-                _ => Err(Status::unavailable("this member no longer serves anything")),
+                _ => Err(AdminError::Unavailable(
+                    "this member no longer serves anything".into(),
+                )),
             };
-            let refused = |status: Status| {
-                Answer::Refusal(Refusal {
-                    code: status.code().into(),
-                    message: status.message().to_owned(),
-                })
-            };
+            let refused = |error: AdminError| Answer::Refusal(error.into());
             CallReply {
                 result: Some(result.unwrap_or_else(refused)),
             }
@@ -188,7 +183,7 @@ async fn answer(
     doctor: &Arc<Doctor>,
     from: &str,
     request: CallRequest,
-) -> Result<Answer, Status> {
+) -> Result<Answer, AdminError> {
     let said = |what: &str| {
         info!(
             event = "forwarded",
@@ -217,7 +212,9 @@ async fn answer(
             members::here(node, call).await
         }
         Some(Call::Examine(_)) => Ok(Answer::Examination(doctor::examine(node, doctor).await)),
-        None => Err(Status::unimplemented("this member knows no such call")),
+        None => Err(AdminError::Unsupported(
+            "this member knows no such call".into(),
+        )),
     }
 }
 
@@ -235,7 +232,7 @@ fn count(node: &Running, request: &ListSasRequest) -> Counters {
 }
 
 /// Who serves a gateway; an error if nobody does.
-fn place(node: &Running, gateway: GatewayId) -> Result<Place, Status> {
+fn place(node: &Running, gateway: GatewayId) -> Result<Place, AdminError> {
     if node.gateways.get(gateway).is_some() {
         return Ok(Place::Here);
     }
@@ -254,10 +251,10 @@ async fn ask(
     gateway: GatewayId,
     member: &str,
     call: Call,
-) -> Result<Answer, Status> {
+) -> Result<Answer, AdminError> {
     let name = operations::name_of(node, gateway);
     let silent = |why: &dyn std::fmt::Display| {
-        Status::unavailable(format!(
+        AdminError::Unavailable(format!(
             "gateway {name:?} is served by {member}, which does not answer: {why}"
         ))
     };
@@ -265,21 +262,12 @@ async fn ask(
     let cluster = &node.membership.cluster;
     let reply = cluster.forward(member, request, ANSWER).await;
     match reply.map_err(|e| silent(&e))?.result {
-        Some(Answer::Refusal(refusal)) => Err(refused(refusal)),
+        Some(Answer::Refusal(refusal)) => Err(refusal.into()),
         Some(answer) => Ok(answer),
         None => Err(nonsense(member)),
     }
 }
 
-/// What another member refuses, this one refuses.
-pub(super) fn refused(refusal: Refusal) -> Status {
-    let code = match Code::from(refusal.code) {
-        Code::Ok => Code::Unknown,
-        code => code,
-    };
-    Status::new(code, refusal.message)
-}
-
-pub(super) fn nonsense(member: &str) -> Status {
-    Status::internal(format!("{member} gave an answer to another question"))
+pub(super) fn nonsense(member: &str) -> AdminError {
+    AdminError::Internal(format!("{member} gave an answer to another question"))
 }

@@ -6,6 +6,7 @@ mod capture;
 pub mod check;
 mod cluster;
 mod doctor;
+mod error;
 mod forward;
 mod host;
 mod listing;
@@ -14,6 +15,7 @@ mod operations;
 mod subject;
 
 pub use doctor::Surroundings;
+pub use error::AdminError;
 
 use anyhow::Context;
 use doctor::Doctor;
@@ -38,7 +40,7 @@ use evergate_proto::admin::{
     admin_server::{Admin, AdminServer},
 };
 use evergate_state::Refusal;
-use futures::{StreamExt, stream::BoxStream};
+use futures::{StreamExt, TryStreamExt, stream::BoxStream};
 use std::{
     collections::HashMap,
     fs, io,
@@ -62,13 +64,13 @@ pub fn answer_others(node: &Arc<Running>) {
 /// Lets a member in, which may replace another one: yields the token with which it may join.
 ///
 /// # Errors
-/// Why not, as a sentence.
+/// If the leader refuses or does not answer.
 pub async fn add_member(
     node: &Arc<Running>,
     name: &str,
     address: &str,
     replaces: Option<&str>,
-) -> Result<String, String> {
+) -> Result<String, AdminError> {
     let request = AddMemberRequest {
         name: name.to_owned(),
         address: address.to_owned(),
@@ -76,20 +78,20 @@ pub async fn add_member(
         ..AddMemberRequest::default()
     };
     let added = members::add(node, request).await;
-    added.map(|a| a.token).map_err(|s| s.message().to_owned())
+    added.map(|a| a.token)
 }
 
 /// Removes a member.
 ///
 /// # Errors
-/// Why not, as a sentence; it may still happen.
-pub async fn remove_member(node: &Arc<Running>, name: &str) -> Result<(), String> {
+/// If the leader refuses or does not answer; it may still happen.
+pub async fn remove_member(node: &Arc<Running>, name: &str) -> Result<(), AdminError> {
     let request = RemoveMemberRequest {
         name: name.to_owned(),
         ..RemoveMemberRequest::default()
     };
     let removed = members::remove(node, request).await;
-    removed.map(drop).map_err(|s| s.message().to_owned())
+    removed.map(drop)
 }
 
 /// Serves the API until the member is told to stop; then the socket is removed.
@@ -232,6 +234,7 @@ impl Admin for Service {
         forward::initiate(self.active()?, request.into_inner())
             .await
             .map(Response::new)
+            .map_err(Status::from)
     }
 
     async fn terminate(
@@ -241,6 +244,7 @@ impl Admin for Service {
         forward::terminate(self.active()?, request.into_inner())
             .await
             .map(Response::new)
+            .map_err(Status::from)
     }
 
     async fn rekey(
@@ -250,6 +254,7 @@ impl Admin for Service {
         forward::rekey(self.active()?, request.into_inner())
             .await
             .map(Response::new)
+            .map_err(Status::from)
     }
 
     async fn list_members(
@@ -289,6 +294,7 @@ impl Admin for Service {
         cluster::move_gateway(self.active()?, request.into_inner())
             .await
             .map(Response::new)
+            .map_err(Status::from)
     }
 
     async fn drain_member(
@@ -298,6 +304,7 @@ impl Admin for Service {
         cluster::drain(self.active()?, request.into_inner())
             .await
             .map(Response::new)
+            .map_err(Status::from)
     }
 
     async fn add_member(
@@ -307,6 +314,7 @@ impl Admin for Service {
         members::add(self.active()?, request.into_inner())
             .await
             .map(Response::new)
+            .map_err(Status::from)
     }
 
     async fn promote_member(
@@ -316,6 +324,7 @@ impl Admin for Service {
         members::promote(self.active()?, request.into_inner())
             .await
             .map(Response::new)
+            .map_err(Status::from)
     }
 
     async fn remove_member(
@@ -325,6 +334,7 @@ impl Admin for Service {
         members::remove(self.active()?, request.into_inner())
             .await
             .map(Response::new)
+            .map_err(Status::from)
     }
 
     type BackupStream = BoxStream<'static, Result<BackupChunk, Status>>;
@@ -333,17 +343,20 @@ impl Admin for Service {
         &self,
         _: Request<BackupRequest>,
     ) -> Result<Response<Self::BackupStream>, Status> {
-        backup::take(self.active()?).await.map(Response::new)
+        let chunks = backup::take(self.active()?).await?;
+        Ok(Response::new(chunks.err_into().boxed()))
     }
 
-    type CaptureStream = ReceiverStream<Result<CaptureChunk, Status>>;
+    type CaptureStream = BoxStream<'static, Result<CaptureChunk, Status>>;
 
     async fn capture(
         &self,
         request: Request<CaptureRequest>,
     ) -> Result<Response<Self::CaptureStream>, Status> {
         let chunks = capture::begin(self.active()?, &request.into_inner())?;
-        Ok(Response::new(ReceiverStream::new(chunks)))
+        Ok(Response::new(
+            ReceiverStream::new(chunks).err_into().boxed(),
+        ))
     }
 
     async fn apply_config(

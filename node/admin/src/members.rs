@@ -1,10 +1,8 @@
 //! Members come and go because an operator says so. Only the leader does that; whoever is asked has
 //! it do it.
 
-use super::{
-    cluster::no_member,
-    forward::{nonsense, refused},
-};
+use super::{cluster::no_member, forward::nonsense};
+use crate::AdminError;
 use evergate_cluster::{
     pki,
     raft::{JoinToken, MAX_VOTERS, MemberStatus},
@@ -25,7 +23,6 @@ use std::{
     time::{Duration, Instant},
 };
 use tokio::time::{sleep, timeout};
-use tonic::{Code, Status};
 use tracing::info;
 
 /// How long a token is good unless it is said, and at most.
@@ -55,7 +52,7 @@ const LOOK_AGAIN: Duration = Duration::from_millis(50);
 pub(super) async fn add(
     node: &Arc<Running>,
     request: AddMemberRequest,
-) -> Result<AddMemberResponse, Status> {
+) -> Result<AddMemberResponse, AdminError> {
     match at_leader(node, Call::AddMember(request)).await? {
         Answer::AddMember(done) => Ok(done),
         _ => Err(nonsense("the leader")),
@@ -66,7 +63,7 @@ pub(super) async fn add(
 pub(super) async fn promote(
     node: &Arc<Running>,
     request: PromoteMemberRequest,
-) -> Result<PromoteMemberResponse, Status> {
+) -> Result<PromoteMemberResponse, AdminError> {
     match at_leader(node, Call::PromoteMember(request)).await? {
         Answer::PromoteMember(done) => Ok(done),
         _ => Err(nonsense("the leader")),
@@ -77,28 +74,28 @@ pub(super) async fn promote(
 pub(super) async fn remove(
     node: &Arc<Running>,
     request: RemoveMemberRequest,
-) -> Result<RemoveMemberResponse, Status> {
+) -> Result<RemoveMemberResponse, AdminError> {
     match at_leader(node, Call::RemoveMember(request)).await? {
         Answer::RemoveMember(done) => Ok(done),
         _ => Err(nonsense("the leader")),
     }
 }
 
-/// Has the leader do it. A member that leads no more says `ABORTED`, and the next one is asked.
-async fn at_leader(node: &Arc<Running>, call: Call) -> Result<Answer, Status> {
+/// Has the leader do it. A member that leads no more says so, and the next one is asked.
+async fn at_leader(node: &Arc<Running>, call: Call) -> Result<Answer, AdminError> {
     let cluster = &node.membership.cluster;
     if !cluster.has_links() {
-        return Err(Status::failed_precondition(
-            "this member has no [cluster] table: it cannot have others beside it",
+        return Err(AdminError::Refused(
+            "this member has no [cluster] table: it cannot have others beside it".into(),
         ));
     }
     let deadline = Instant::now() + LEADER;
     loop {
         let leader = cluster.leader().borrow().clone();
         let why = match leader {
-            None => Status::unavailable("there is no leader: most members do not answer"),
+            None => "there is no leader: most members do not answer".to_owned(),
             Some(leader) if leader.id == cluster.id() => match here(node, call.clone()).await {
-                Err(status) if status.code() == Code::Aborted => status,
+                Err(AdminError::Superseded(why)) => why,
                 done => return done,
             },
             Some(leader) => {
@@ -107,24 +104,18 @@ async fn at_leader(node: &Arc<Running>, call: Call) -> Result<Answer, Status> {
                 };
                 let asked = cluster.forward(&leader.name, request, LONGEST).await;
                 match asked.map(|reply| reply.result) {
-                    Ok(Some(Answer::Refusal(refusal))) => match refused(refusal) {
-                        status if status.code() == Code::Aborted => status,
-                        status => return Err(status),
+                    Ok(Some(Answer::Refusal(refusal))) => match refusal.into() {
+                        AdminError::Superseded(why) => why,
+                        error => return Err(error),
                     },
                     Ok(Some(answer)) => return Ok(answer),
                     Ok(None) => return Err(nonsense(&leader.name)),
-                    Err(e) => Status::unavailable(format!(
-                        "the leader, {}, does not answer: {e}",
-                        leader.name
-                    )),
+                    Err(e) => format!("the leader, {}, does not answer: {e}", leader.name),
                 }
             }
         };
         if Instant::now() >= deadline {
-            return Err(match why.code() {
-                Code::Aborted => Status::unavailable(why.message().to_owned()),
-                _ => why,
-            });
+            return Err(AdminError::Unavailable(why));
         }
         sleep(LOOK_AGAIN * 4).await;
     }
@@ -133,25 +124,27 @@ async fn at_leader(node: &Arc<Running>, call: Call) -> Result<Answer, Status> {
 /// Does it, if this member leads.
 ///
 /// # Errors
-/// `ABORTED` if it does not, or no more.
-pub(super) async fn here(node: &Arc<Running>, call: Call) -> Result<Answer, Status> {
+/// [`AdminError::Superseded`] if it does not, or no more.
+pub(super) async fn here(node: &Arc<Running>, call: Call) -> Result<Answer, AdminError> {
     let membership = &node.membership;
     if !membership.leads() {
-        return Err(Status::aborted("this member does not lead"));
+        return Err(AdminError::Superseded("this member does not lead".into()));
     }
     if !membership.has_majority() {
-        return Err(Status::aborted("most members do not answer the leader"));
+        return Err(AdminError::Superseded(
+            "most members do not answer the leader".into(),
+        ));
     }
     let _one = membership
         .changing
         .try_lock()
-        .map_err(|_| Status::failed_precondition("another change of the members is being made"))?;
+        .map_err(|_| AdminError::Refused("another change of the members is being made".into()))?;
     let desk = Desk { node };
     match call {
         Call::AddMember(request) => desk.add(request).await.map(Answer::AddMember),
         Call::PromoteMember(request) => desk.promote(&request).await.map(Answer::PromoteMember),
         Call::RemoveMember(request) => desk.remove(&request).await.map(Answer::RemoveMember),
-        _ => Err(Status::unimplemented("not about members")),
+        _ => Err(AdminError::Unsupported("not about members".into())),
     }
 }
 
@@ -166,9 +159,9 @@ impl Desk<'_> {
     }
 
     /// Nothing else may be under way.
-    fn check_quiet(&self, but: &str) -> Result<(), Status> {
+    fn check_quiet(&self, but: &str) -> Result<(), AdminError> {
         let under_way = |what: String| {
-            Status::failed_precondition(format!(
+            AdminError::Refused(format!(
                 "another change of the members is under way: {what}"
             ))
         };
@@ -192,15 +185,17 @@ impl Desk<'_> {
     }
 
     /// Commits a command.
-    async fn commit(&self, command: Command) -> Result<(), Status> {
+    async fn commit(&self, command: Command) -> Result<(), AdminError> {
         let proposed = timeout(COMMIT, self.node.gateways.parts.log.propose(command)).await;
         let proposed = proposed.map_err(|_| {
-            Status::unavailable("most members do not answer; what was asked may still be done")
+            AdminError::Unavailable(
+                "most members do not answer; what was asked may still be done".into(),
+            )
         })?;
         match proposed {
-            Ok(Outcome::Refused(refusal)) => Err(Status::failed_precondition(refusal.to_string())),
+            Ok(Outcome::Refused(refusal)) => Err(AdminError::Refused(refusal.to_string())),
             Ok(_) => Ok(()),
-            Err(e) => Err(Status::unavailable(e.to_string())),
+            Err(e) => Err(AdminError::Unavailable(e.to_string())),
         }
     }
 
@@ -215,7 +210,7 @@ impl Desk<'_> {
         true
     }
 
-    async fn add(&self, request: AddMemberRequest) -> Result<AddMemberResponse, Status> {
+    async fn add(&self, request: AddMemberRequest) -> Result<AddMemberResponse, AdminError> {
         let AddMemberRequest {
             name,
             address,
@@ -233,7 +228,7 @@ impl Desk<'_> {
         if !learner && old.is_none() {
             let voters = self.voters_to_be(&members, &name) + 1;
             if voters > MAX_VOTERS {
-                return Err(Status::failed_precondition(format!(
+                return Err(AdminError::Refused(format!(
                     "a cluster has at most {MAX_VOTERS} voters: add {name:?} as a learner"
                 )));
             }
@@ -244,11 +239,11 @@ impl Desk<'_> {
             seconds => Duration::from_secs(seconds),
         };
         if life > MAX_TOKEN_LIFE {
-            return Err(Status::invalid_argument(
-                "a token is good for at most 7 days",
+            return Err(AdminError::Invalid(
+                "a token is good for at most 7 days".into(),
             ));
         }
-        let token = JoinToken::generate().map_err(|e| Status::internal(e.to_string()))?;
+        let token = JoinToken::generate().map_err(|e| AdminError::Internal(e.to_string()))?;
         let now = self
             .node
             .gateways
@@ -297,7 +292,7 @@ impl Desk<'_> {
     async fn promote(
         &self,
         request: &PromoteMemberRequest,
-    ) -> Result<PromoteMemberResponse, Status> {
+    ) -> Result<PromoteMemberResponse, AdminError> {
         let name = &request.name;
         self.check_quiet("")?;
         let members = self.members();
@@ -305,15 +300,15 @@ impl Desk<'_> {
         let member = member.ok_or_else(|| no_member(name))?;
         if member.voter {
             let why = format!("{name:?} votes already");
-            return Err(Status::failed_precondition(why));
+            return Err(AdminError::Refused(why));
         }
         if !is_live(member) {
             let why = format!("{name:?} does not answer: it would count, and not vote");
-            return Err(Status::failed_precondition(why));
+            return Err(AdminError::Refused(why));
         }
         let voters = self.voters_to_be(&members, name) + 1;
         if voters > MAX_VOTERS {
-            return Err(Status::failed_precondition(format!(
+            return Err(AdminError::Refused(format!(
                 "a cluster has at most {MAX_VOTERS} voters"
             )));
         }
@@ -336,12 +331,15 @@ impl Desk<'_> {
             let warnings = even(voters).into_iter().collect();
             return Ok(PromoteMemberResponse { warnings });
         }
-        Err(Status::deadline_exceeded(format!(
+        Err(AdminError::TimedOut(format!(
             "{name:?} does not vote yet; the attempt goes on"
         )))
     }
 
-    async fn remove(&self, request: &RemoveMemberRequest) -> Result<RemoveMemberResponse, Status> {
+    async fn remove(
+        &self,
+        request: &RemoveMemberRequest,
+    ) -> Result<RemoveMemberResponse, AdminError> {
         let RemoveMemberRequest { name, force } = request;
         let members = self.members();
         let mut nodes: Vec<u64> = members
@@ -368,12 +366,14 @@ impl Desk<'_> {
         let cluster = &self.node.membership.cluster;
         if nodes.contains(&cluster.id()) {
             if self.node.replica.read(|s| s.gateways_of(name)) > 0 {
-                return Err(Status::failed_precondition(
-                    "the leader has gateways that nobody else takes: no other member can lead before that",
+                return Err(AdminError::Refused("the leader has gateways that nobody else takes: no other member can lead before that".into(),
                 ));
             }
-            cluster.step_down().await.map_err(Status::unavailable)?;
-            return Err(Status::aborted("another member leads now"));
+            cluster
+                .step_down()
+                .await
+                .map_err(|e| AdminError::Unavailable(e.to_string()))?;
+            return Err(AdminError::Superseded("another member leads now".into()));
         }
         info!(
             event = "member-removed",
@@ -391,7 +391,7 @@ impl Desk<'_> {
         }
         let gone = || self.members().iter().all(|m| m.name != *name);
         if !self.wait(COMMIT * 2, gone).await {
-            return Err(Status::deadline_exceeded(format!(
+            return Err(AdminError::TimedOut(format!(
                 "{name:?} is not gone yet, because too few members answer; the attempt goes on"
             )));
         }
@@ -402,7 +402,7 @@ impl Desk<'_> {
         })
     }
 
-    async fn withdraw(&self, name: &str) -> Result<RemoveMemberResponse, Status> {
+    async fn withdraw(&self, name: &str) -> Result<RemoveMemberResponse, AdminError> {
         info!(
             event = "token-withdrawn",
             member = name,
@@ -417,7 +417,7 @@ impl Desk<'_> {
     }
 
     /// Waits until a member has no gateways; yields how many it had.
-    async fn drain(&self, name: &str, force: bool) -> Result<u32, Status> {
+    async fn drain(&self, name: &str, force: bool) -> Result<u32, AdminError> {
         let has = || self.node.replica.read(|s| s.gateways_of(name));
         let before = has();
         let command = Command::SetDraining {
@@ -428,14 +428,14 @@ impl Desk<'_> {
             // It never ran.
             Ok(Ok(Outcome::Refused(Refusal::UnknownMember(_)))) => return Ok(0),
             Ok(Ok(_)) => {}
-            Ok(Err(e)) => return Err(Status::unavailable(e.to_string())),
-            Err(_) => return Err(Status::unavailable("most members do not answer")),
+            Ok(Err(e)) => return Err(AdminError::Unavailable(e.to_string())),
+            Err(_) => return Err(AdminError::Unavailable("most members do not answer".into())),
         }
         let limit = if force { DRAIN_BY_FORCE } else { DRAIN };
         if self.wait(limit, || has() == 0).await || force {
             return Ok(u32::try_from(before).unwrap_or(u32::MAX));
         }
-        Err(Status::failed_precondition(format!(
+        Err(AdminError::Refused(format!(
             "{name:?} still has {} gateways, which nobody else takes: it is not removed, but drains",
             has()
         )))
@@ -448,25 +448,25 @@ fn check_newcomer(
     name: &str,
     address: &str,
     replaces: Option<&str>,
-) -> Result<(), Status> {
+) -> Result<(), AdminError> {
     if !pki::is_name(name) {
-        return Err(Status::invalid_argument(format!(
+        return Err(AdminError::Invalid(format!(
             "{name:?} is no name for a member: letters, digits, hyphens and dots, as in a host name"
         )));
     }
     if !is_endpoint(address) {
-        return Err(Status::invalid_argument(format!(
+        return Err(AdminError::Invalid(format!(
             "{address:?} is not where a member is reached, expected a host and a port"
         )));
     }
     if members.iter().any(|m| m.name == name) {
-        return Err(Status::failed_precondition(format!(
+        return Err(AdminError::Refused(format!(
             "{name:?} is a member already: one that has another address is replaced by a member of another name (`ctl member replace {name} NEW ADDRESS`)"
         )));
     }
     let same = |m: &&MemberStatus| m.address == address && Some(m.name.as_str()) != replaces;
     if let Some(other) = members.iter().find(same) {
-        return Err(Status::failed_precondition(format!(
+        return Err(AdminError::Refused(format!(
             "{address} is the address of {:?}",
             other.name
         )));
@@ -483,20 +483,20 @@ fn is_live(member: &MemberStatus) -> bool {
 
 /// Refuses what would leave too few voters that answer, by force as well: the change itself could
 /// not be made. Yields how many there will be.
-fn check_majority(members: &[MemberStatus], name: &str) -> Result<usize, Status> {
+fn check_majority(members: &[MemberStatus], name: &str) -> Result<usize, AdminError> {
     let rest: Vec<&MemberStatus> = members
         .iter()
         .filter(|m| m.voter && m.name != name)
         .collect();
     if rest.is_empty() {
         let why = format!("{name:?} is the only voter: a cluster needs one");
-        return Err(Status::failed_precondition(why));
+        return Err(AdminError::Refused(why));
     }
     let votes = members.iter().any(|m| m.voter && m.name == name);
     let live = rest.iter().filter(|m| is_live(m)).count();
     let needed = rest.len() / 2 + 1;
     if votes && live < needed {
-        return Err(Status::failed_precondition(format!(
+        return Err(AdminError::Refused(format!(
             "of the {} voters that stay only {live} answer, and {needed} must: without {name:?} the cluster would stand still: start one of those that do not answer, or remove it first",
             rest.len()
         )));
@@ -545,7 +545,7 @@ mod tests {
         let refused = check_majority(&two, "b").unwrap_err();
         assert!(
             refused
-                .message()
+                .to_string()
                 .contains("of the 2 voters that stay only 1 answer")
         );
         let one = [member("a", true, true), member("b", false, true)];
@@ -558,7 +558,7 @@ mod tests {
         let members = [member("a", true, true), member("b", true, true)];
         let check = |name, address, old| {
             let checked = check_newcomer(&members, name, address, old);
-            checked.map_err(|e| e.message().to_owned())
+            checked.map_err(|e| e.to_string())
         };
         assert_eq!(check("c", "c:4510", None), Ok(()));
         assert_eq!(check("c", "b:4510", Some("b")), Ok(()));

@@ -1,5 +1,6 @@
 //! What operators ask of SAs that are served here, in the words of the API.
 
+use crate::AdminError;
 use evergate_gateway::{
     operations::{self, OperationError, Renewal, is_usable},
     service::Service,
@@ -15,21 +16,21 @@ use evergate_proto::admin::{
     TerminateResponse, rekey_request, terminate_request,
 };
 use std::{collections::BTreeSet, sync::Arc};
-use tonic::Status;
 
-/// Why an operation was not done, as the API says it.
-fn status(error: OperationError) -> Status {
-    let said = error.to_string();
-    match error {
-        OperationError::NoConnection(_)
-        | OperationError::NoChild { .. }
-        | OperationError::NoSa(_) => Status::not_found(said),
-        OperationError::Failed(_) | OperationError::IkeClosed | OperationError::ChildClosed => {
-            Status::failed_precondition(said)
+impl From<OperationError> for AdminError {
+    fn from(error: OperationError) -> Self {
+        let said = error.to_string();
+        match error {
+            OperationError::NoConnection(_)
+            | OperationError::NoChild { .. }
+            | OperationError::NoSa(_) => Self::NotFound(said),
+            OperationError::Failed(_) | OperationError::IkeClosed | OperationError::ChildClosed => {
+                Self::Refused(said)
+            }
+            OperationError::Lost => Self::Superseded(said),
+            OperationError::Stopping => Self::Unavailable(said),
+            OperationError::TimedOut => Self::TimedOut(said),
         }
-        OperationError::Lost => Status::aborted(said),
-        OperationError::Stopping => Status::unavailable(said),
-        OperationError::TimedOut => Status::deadline_exceeded(said),
     }
 }
 
@@ -37,17 +38,17 @@ fn status(error: OperationError) -> Status {
 pub(super) async fn initiate(
     node: &Arc<Running>,
     request: InitiateRequest,
-) -> Result<InitiateResponse, Status> {
+) -> Result<InitiateResponse, AdminError> {
     let service = serving(node, gateway_of_initiation(node, &request)?)?;
     let (connection, child) = (&request.connection, request.child.as_deref());
     let up = operations::initiate(&service, connection, child).await;
-    let (ike, child) = up.map_err(status)?;
+    let (ike, child) = up?;
     Ok(InitiateResponse { ike: ike.0, child })
 }
 
-fn connection<'a>(policy: &'a Policy, name: &str) -> Result<&'a Connection, Status> {
+fn connection<'a>(policy: &'a Policy, name: &str) -> Result<&'a Connection, AdminError> {
     let found = policy.connection(name);
-    found.ok_or_else(|| Status::not_found(format!("there is no connection {name:?}")))
+    found.ok_or_else(|| AdminError::NotFound(format!("there is no connection {name:?}")))
 }
 
 /// The gateway in which [`initiate`] makes the Child SA: that of the IKE SA which is there, else
@@ -55,7 +56,7 @@ fn connection<'a>(policy: &'a Policy, name: &str) -> Result<&'a Connection, Stat
 pub(super) fn gateway_of_initiation(
     node: &Running,
     request: &InitiateRequest,
-) -> Result<GatewayId, Status> {
+) -> Result<GatewayId, AdminError> {
     let policy = node.gateways.parts.policy.load();
     let connection = connection(&policy, &request.connection)?;
     match established(node, &connection.name) {
@@ -65,24 +66,24 @@ pub(super) fn gateway_of_initiation(
 }
 
 /// The gateway of an IKE SA.
-pub(super) fn gateway_of_sa(node: &Running, sa: SaId) -> Result<GatewayId, Status> {
+pub(super) fn gateway_of_sa(node: &Running, sa: SaId) -> Result<GatewayId, AdminError> {
     let gateway = node
         .replica
         .read(|state| state.sa(sa).map(|record| record.gateway));
-    gateway.ok_or_else(|| Status::not_found(format!("there is no IKE SA 0x{sa}")))
+    gateway.ok_or_else(|| AdminError::NotFound(format!("there is no IKE SA 0x{sa}")))
 }
 
 /// The gateways that have IKE SAs of a connection.
 pub(super) fn gateways_with(
     node: &Running,
     connection: &str,
-) -> Result<BTreeSet<GatewayId>, Status> {
+) -> Result<BTreeSet<GatewayId>, AdminError> {
     let gateways: BTreeSet<GatewayId> = node.replica.read(|state| {
         let all = state.sas_for(connection).filter(is_open);
         all.map(|r| r.gateway).collect()
     });
     if gateways.is_empty() {
-        return Err(Status::not_found(format!(
+        return Err(AdminError::NotFound(format!(
             "connection {connection:?} has no IKE SA"
         )));
     }
@@ -106,10 +107,10 @@ fn established(node: &Running, connection: &str) -> Option<SaId> {
 pub(super) async fn terminate(
     node: &Arc<Running>,
     request: TerminateRequest,
-) -> Result<TerminateResponse, Status> {
+) -> Result<TerminateResponse, AdminError> {
     let target = request
         .target
-        .ok_or_else(|| Status::invalid_argument("nothing is named that should be terminated"))?;
+        .ok_or_else(|| AdminError::Invalid("nothing is named that should be terminated".into()))?;
     let (sas, child) = match target {
         terminate_request::Target::Ike(id) => (vec![SaId(id)], None),
         terminate_request::Target::Child(spi) => (vec![owner(node, spi)?], Some(spi)),
@@ -120,7 +121,7 @@ pub(super) async fn terminate(
                 own.map(|r| r.id).collect::<Vec<_>>()
             });
             if sas.is_empty() {
-                return Err(Status::not_found(format!(
+                return Err(AdminError::NotFound(format!(
                     "connection {name:?} has no IKE SA here"
                 )));
             }
@@ -131,14 +132,14 @@ pub(super) async fn terminate(
     for sa in sas {
         let service = serving(node, gateway_of_sa(node, sa)?)?;
         let begun = operations::delete(&service, sa, child).await;
-        under_way.push(begun.map_err(status)?.done());
+        under_way.push(begun?.done());
     }
     let count = u32::try_from(under_way.len()).unwrap_or(u32::MAX);
     for done in futures::future::join_all(under_way).await {
         match done {
             // One that is no longer served is gone.
             Err(OperationError::Lost) => {}
-            done => done.map_err(status)?,
+            done => done?,
         }
     }
     Ok(TerminateResponse { count })
@@ -148,10 +149,10 @@ pub(super) async fn terminate(
 pub(super) async fn rekey(
     node: &Arc<Running>,
     request: RekeyRequest,
-) -> Result<RekeyResponse, Status> {
+) -> Result<RekeyResponse, AdminError> {
     let target = request
         .target
-        .ok_or_else(|| Status::invalid_argument("nothing is named that should be rekeyed"))?;
+        .ok_or_else(|| AdminError::Invalid("nothing is named that should be rekeyed".into()))?;
     let (sa, renewal) = match target {
         rekey_request::Target::Ike(id) if request.reauth => (SaId(id), Renewal::Reauthenticate),
         rekey_request::Target::Ike(id) => (SaId(id), Renewal::Rekey),
@@ -159,30 +160,30 @@ pub(super) async fn rekey(
     };
     let service = serving(node, gateway_of_sa(node, sa)?)?;
     let renewed = operations::renew(&service, sa, renewal).await;
-    let spi = renewed.map_err(status)?;
+    let spi = renewed?;
     Ok(RekeyResponse { spi })
 }
 
 /// The IKE SA that a Child SA belongs to.
-pub(super) fn owner(node: &Running, spi: u32) -> Result<SaId, Status> {
+pub(super) fn owner(node: &Running, spi: u32) -> Result<SaId, AdminError> {
     node.replica
         .read(|state| state.spi_owner(spi))
-        .ok_or_else(|| Status::not_found(format!("there is no Child SA 0x{spi:08x}")))
+        .ok_or_else(|| AdminError::NotFound(format!("there is no Child SA 0x{spi:08x}")))
 }
 
 /// What serves a gateway here.
-fn serving(node: &Running, gateway: GatewayId) -> Result<Arc<Service>, Status> {
+fn serving(node: &Running, gateway: GatewayId) -> Result<Arc<Service>, AdminError> {
     let service = node.gateways.get(gateway);
     service.ok_or_else(|| not_served(node, gateway))
 }
 
 /// A gateway is not served, or not here where it was just before.
-pub(crate) fn not_served(node: &Running, gateway: GatewayId) -> Status {
+pub(crate) fn not_served(node: &Running, gateway: GatewayId) -> AdminError {
     let name = name_of(node, gateway);
     let owner = node
         .replica
         .read(|s| Some(s.gateway(gateway)?.owner.as_ref()?.member.clone()));
-    Status::unavailable(match owner {
+    AdminError::Unavailable(match owner {
         Some(member) if member != node.name => {
             format!("gateway {name:?} was just taken over by {member}: ask again")
         }

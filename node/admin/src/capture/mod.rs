@@ -2,6 +2,7 @@
 
 mod pcapng;
 
+use crate::AdminError;
 use crate::operations;
 use evergate_dataplane::{Capture, PlaneError, Subjects};
 use evergate_gateway::wireshark;
@@ -20,7 +21,6 @@ use tokio::{
     sync::mpsc,
     time::{MissedTickBehavior, interval, sleep},
 };
-use tonic::Status;
 use tracing::{info, warn};
 
 /// Packets of a capture at most.
@@ -44,7 +44,7 @@ const LOOK: Duration = Duration::from_millis(200);
 /// A slow reader gets so long for the end.
 const FAREWELL: Duration = Duration::from_secs(10);
 
-type Chunks = mpsc::Sender<Result<CaptureChunk, Status>>;
+type Chunks = mpsc::Sender<Result<CaptureChunk, AdminError>>;
 
 /// Begins a capture.
 ///
@@ -53,10 +53,10 @@ type Chunks = mpsc::Sender<Result<CaptureChunk, Status>>;
 pub(crate) fn begin(
     node: &Arc<Running>,
     request: &CaptureRequest,
-) -> Result<mpsc::Receiver<Result<CaptureChunk, Status>>, Status> {
+) -> Result<mpsc::Receiver<Result<CaptureChunk, AdminError>>, AdminError> {
     let target = request
         .target
-        .ok_or_else(|| Status::invalid_argument("no SA is named"))?;
+        .ok_or_else(|| AdminError::Invalid("no SA is named".into()))?;
     let mut before = Before::default();
     let subject = match target {
         Target::Ike(id) => {
@@ -66,7 +66,7 @@ pub(crate) fn begin(
         Target::Child(spi) => format!("Child SA 0x{spi:08x}"),
     };
     let scene = look(node, target, &before);
-    let scene = scene.ok_or_else(|| Status::not_found(format!("there is no {subject}")))?;
+    let scene = scene.ok_or_else(|| AdminError::NotFound(format!("there is no {subject}")))?;
     served_here(node, scene.gateway)?;
     let bounds = Bounds::of(request);
     let capture = node
@@ -75,8 +75,8 @@ pub(crate) fn begin(
         .plane
         .capture(scene.subjects(), bounds.snaplen as usize);
     let capture = capture.map_err(|e| match e {
-        PlaneError::Limit(_) => Status::resource_exhausted(e.to_string()),
-        _ => Status::failed_precondition(e.to_string()),
+        PlaneError::Limit(_) => AdminError::Exhausted(e.to_string()),
+        _ => AdminError::Refused(e.to_string()),
     })?;
     if request.keys {
         warn!(
@@ -110,7 +110,7 @@ pub(crate) fn begin(
 }
 
 /// Fails if another member has the gateway, or none.
-fn served_here(node: &Running, gateway: GatewayId) -> Result<(), Status> {
+fn served_here(node: &Running, gateway: GatewayId) -> Result<(), AdminError> {
     if node.gateways.get(gateway).is_some() {
         return Ok(());
     }
@@ -118,7 +118,7 @@ fn served_here(node: &Running, gateway: GatewayId) -> Result<(), Status> {
         .replica
         .read(|s| Some(s.gateway(gateway)?.owner.as_ref()?.member.clone()));
     Err(match owner {
-        Some(member) if member != node.name => Status::failed_precondition(format!(
+        Some(member) if member != node.name => AdminError::Refused(format!(
             "member {member} serves this SA, and its packets are there: ask it"
         )),
         _ => operations::not_served(node, gateway),

@@ -10,6 +10,7 @@ mod rules;
 pub(crate) use dropped::{Dropped, remember};
 pub use own::Surroundings;
 
+use crate::AdminError;
 use crate::subject::{Subject, severity};
 use evergate_config::review;
 use evergate_gateway::clock::calendar;
@@ -112,7 +113,7 @@ async fn shared(node: &Arc<Running>) -> Vec<(Subject, Severity, String)> {
     spawn_blocking(look).await.unwrap_or_default()
 }
 
-async fn ask(node: &Running, member: &str) -> Result<Examination, String> {
+async fn ask(node: &Running, member: &str) -> Result<Examination, AdminError> {
     let request = CallRequest {
         call: Some(Call::Examine(evergate_proto::forward::ExamineRequest {})),
     };
@@ -120,10 +121,10 @@ async fn ask(node: &Running, member: &str) -> Result<Examination, String> {
     match cluster.forward(member, request, ANSWER).await {
         Ok(reply) => match reply.result {
             Some(Answer::Examination(told)) => Ok(told),
-            Some(Answer::Refusal(refusal)) => Err(refusal.message),
-            _ => Err("it gave an answer to another question".into()),
+            Some(Answer::Refusal(refusal)) => Err(refusal.into()),
+            _ => Err(crate::forward::nonsense("it")),
         },
-        Err(error) => Err(error.to_string()),
+        Err(error) => Err(AdminError::Unavailable(error.to_string())),
     }
 }
 

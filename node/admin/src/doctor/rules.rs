@@ -4,6 +4,7 @@
 mod tests;
 
 use super::{name_of, own::some};
+use crate::AdminError;
 use crate::subject::Subject;
 use evergate_cluster::raft::MemberStatus;
 use evergate_member::cluster::ADVICE;
@@ -31,7 +32,7 @@ const LEAST_FREE: u64 = 10;
 
 /// What a member said, or why it did not; and the time here when it did, in milliseconds.
 pub(super) struct Seen {
-    pub(super) told: Result<Examination, String>,
+    pub(super) told: Result<Examination, AdminError>,
     pub(super) here: u64,
 }
 

@@ -14,8 +14,24 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
     time::{Duration, Instant},
 };
-use tonic::Status;
 use tracing::{info, warn};
+
+/// The reason why a request to join was not granted.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum EnrolmentError {
+    /// The caller may not join.
+    #[error("{0}")]
+    Denied(String),
+    /// The caller presented too many wrong tokens.
+    #[error("{0}")]
+    TooManyAttempts(String),
+    /// The cluster cannot decide now. A later attempt may succeed.
+    #[error("{0}")]
+    Unavailable(String),
+    /// An unexpected failure.
+    #[error("{0}")]
+    Internal(String),
+}
 
 /// So many wrong tokens of one name are looked at in so long a time: nobody guesses 256 bits, but
 /// each costs the leader a round of messages.
@@ -57,19 +73,20 @@ impl Admission {
     /// Answers a joiner whose certificate has this name.
     ///
     /// # Errors
-    /// Why not: for good (`PERMISSION_DENIED`), or not now.
+    /// Why not: for good ([`EnrolmentError::Denied`]), or not now.
     pub(crate) async fn join(
         &self,
         name: &str,
         node: NodeId,
         token: &[u8],
-    ) -> Result<Answer, Status> {
-        let starting = || Status::unavailable("this member is starting, or joins itself");
+    ) -> Result<Answer, EnrolmentError> {
+        let starting =
+            || EnrolmentError::Unavailable("this member is starting, or joins itself".into());
         let raft = self.known.raft().ok_or_else(starting)?;
         let membership = self.known.membership().ok_or_else(starting)?;
         let roster = self.known.latest();
         if let Some(dismissed) = self.shared.read(|s| s.dismissed(node).map(str::to_owned)) {
-            return Err(Status::permission_denied(format!(
+            return Err(EnrolmentError::Denied(format!(
                 "{dismissed:?} was removed from the cluster"
             )));
         }
@@ -103,7 +120,7 @@ impl Admission {
         node: NodeId,
         token: &JoinToken,
         roster: Roster,
-    ) -> Result<Answer, Status> {
+    ) -> Result<Answer, EnrolmentError> {
         self.check_rate(name)?;
         let digest = token.digest();
         let admitted = Stage::Admitted { node };
@@ -117,13 +134,13 @@ impl Admission {
             if known || checked.is_ok() {
                 return Ok(Answer::Ask(roster));
             }
-            return Err(Status::unavailable(
-                "this member does not lead, and knows no such token",
+            return Err(EnrolmentError::Unavailable(
+                "this member does not lead, and knows no such token".into(),
             ));
         }
         raft.ensure_linearizable(openraft::ReadPolicy::ReadIndex)
             .await
-            .map_err(|e| Status::unavailable(e.to_string()))?;
+            .map_err(|e| EnrolmentError::Unavailable(e.to_string()))?;
         let command = Command::Admit {
             member: name.to_owned(),
             digest,
@@ -144,7 +161,7 @@ impl Admission {
         };
         match outcome {
             Outcome::Refused(refusal @ Refusal::ChangeUnderWay(_)) => {
-                Err(Status::unavailable(refusal.to_string()))
+                Err(EnrolmentError::Unavailable(refusal.to_string()))
             }
             Outcome::Refused(refusal) => Err(self.refuse(name, &refusal.to_string())),
             _ => {
@@ -159,20 +176,20 @@ impl Admission {
         }
     }
 
-    async fn commit(&self, command: Command) -> Result<Outcome, Status> {
+    async fn commit(&self, command: Command) -> Result<Outcome, EnrolmentError> {
         let proposed = tokio::time::timeout(COMMIT, self.shared.propose(vec![command])).await;
         let outcomes = proposed
-            .map_err(|_| Status::unavailable("most members do not answer"))?
-            .map_err(|e| Status::unavailable(e.to_string()))?;
-        let none = || Status::internal("a command has no outcome");
+            .map_err(|_| EnrolmentError::Unavailable("most members do not answer".into()))?
+            .map_err(|e| EnrolmentError::Unavailable(e.to_string()))?;
+        let none = || EnrolmentError::Internal("a command has no outcome".into());
         outcomes.into_iter().next().ok_or_else(none)
     }
 
-    fn check_rate(&self, name: &str) -> Result<(), Status> {
+    fn check_rate(&self, name: &str) -> Result<(), EnrolmentError> {
         let wrong = self.wrong.lock().unwrap_or_else(PoisonError::into_inner);
         match wrong.get(name) {
             Some((since, count)) if *count >= WRONG_TOKENS && since.elapsed() < WRONG_TOKENS_IN => {
-                Err(Status::resource_exhausted(format!(
+                Err(EnrolmentError::TooManyAttempts(format!(
                     "too many tokens of {name:?} were wrong: none is looked at for {} s",
                     WRONG_TOKENS_IN.as_secs()
                 )))
@@ -182,7 +199,7 @@ impl Admission {
     }
 
     /// Says no, and counts it.
-    fn refuse(&self, name: &str, why: &str) -> Status {
+    fn refuse(&self, name: &str, why: &str) -> EnrolmentError {
         let mut wrong = self.wrong.lock().unwrap_or_else(PoisonError::into_inner);
         wrong.retain(|_, (since, _)| since.elapsed() < WRONG_TOKENS_IN);
         let count = if wrong.len() < MAX_NAMES || wrong.contains_key(name) {
@@ -202,7 +219,7 @@ impl Admission {
                 "{name:?} may not join: {why}"
             );
         }
-        Status::permission_denied(why.to_owned())
+        EnrolmentError::Denied(why.to_owned())
     }
 }
 
@@ -213,7 +230,7 @@ async fn take_in_again(
     id: NodeId,
     node: Node,
     learners: BTreeSet<NodeId>,
-) -> Result<(), Status> {
+) -> Result<(), EnrolmentError> {
     info!(
         event = "member-rejoins",
         member = node.name,
@@ -228,5 +245,5 @@ async fn take_in_again(
     let changed = raft.change_membership(change, false).await;
     changed
         .map(drop)
-        .map_err(|e| Status::unavailable(e.to_string()))
+        .map_err(|e| EnrolmentError::Unavailable(e.to_string()))
 }

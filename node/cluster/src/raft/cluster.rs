@@ -76,6 +76,12 @@ pub enum ClusterError {
     /// There is no such member.
     #[error("there is no member {0:?}")]
     NoSuchMember(String),
+    /// Leadership cannot be transferred, because no other voter answers.
+    #[error("no other voter answers that could lead")]
+    NoOtherVoter,
+    /// A command was not committed.
+    #[error(transparent)]
+    Proposal(#[from] crate::ProposeError),
     /// It did not work (out).
     #[error("{0}")]
     Failed(String),
@@ -266,17 +272,20 @@ impl Cluster {
     }
 
     /// Lets a member learn. Returns when that is committed.
-    pub(super) async fn add_learner(&self, id: NodeId, node: Node) -> Result<(), String> {
+    pub(super) async fn add_learner(&self, id: NodeId, node: Node) -> Result<(), ClusterError> {
         let raft = self.0.raft.clone();
         let added = raft.add_learner(id, node, false).await;
-        added.map(drop).map_err(|e| e.to_string())
+        added.map(drop).map_err(failed)
     }
 
     /// Changes who is a member. Returns when that is committed.
-    pub(super) async fn change(&self, change: ChangeMembers<NodeId, Node>) -> Result<(), String> {
+    pub(super) async fn change(
+        &self,
+        change: ChangeMembers<NodeId, Node>,
+    ) -> Result<(), ClusterError> {
         let raft = self.0.raft.clone();
         let changed = raft.change_membership(change, false).await;
-        changed.map(drop).map_err(|e| e.to_string())
+        changed.map(drop).map_err(failed)
     }
 
     /// Has the voter lead that has most of the log, if this member leads. It has to have no virtual
@@ -285,11 +294,8 @@ impl Cluster {
     /// # Errors
     /// If there is no other voter that answers, or it does not take over; then this member leads
     /// on.
-    pub async fn step_down(&self) -> Result<(), String> {
-        let others = self.members().into_iter();
-        let others = others.filter(|m| m.voter && m.id != self.0.id && m.acknowledged.is_some());
-        let next = others.max_by_key(|m| m.next_index);
-        let next = next.ok_or("no other voter answers that could lead")?.name;
+    pub async fn step_down(&self) -> Result<(), ClusterError> {
+        let next = self.next_leader().ok_or(ClusterError::NoOtherVoter)?.name;
         let grants = self.0.services.step_down.get();
         if let Some(stop) = &grants {
             stop(true);
@@ -305,7 +311,15 @@ impl Cluster {
         {
             stop(false);
         }
-        transferred.map_err(|e| e.to_string())
+        transferred
+    }
+
+    /// The best successor of this leader: the other responsive voter with the longest log.
+    pub(super) fn next_leader(&self) -> Option<MemberStatus> {
+        let others = self.members().into_iter();
+        others
+            .filter(|m| m.voter && m.id != self.0.id && m.acknowledged.is_some())
+            .max_by_key(|m| m.next_index)
     }
 
     /// Who is told that leadership is about to be transferred.
@@ -322,21 +336,6 @@ impl Cluster {
         self.0
             .raft
             .ensure_linearizable(openraft::ReadPolicy::ReadIndex)
-            .await
-            .map(drop)
-            .map_err(failed)
-    }
-
-    /// Returns when all that was committed before this member started is applied here: from then on
-    /// its state is not older than what it showed before. That needs a leader, so there is no end
-    /// to it without one.
-    ///
-    /// # Errors
-    /// If Raft failed.
-    pub async fn recovered(&self) -> Result<(), ClusterError> {
-        self.0
-            .raft
-            .wait_for_recovery(None)
             .await
             .map(drop)
             .map_err(failed)

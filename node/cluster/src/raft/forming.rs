@@ -22,7 +22,6 @@ use evergate_store::{Generation, KeyRing, Snapshots};
 use openraft::{ChangeMembers, async_runtime::WatchReceiver as _};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::{sync::watch, task::JoinSet, time};
-use tonic::Code;
 
 /// How often a new member asks the others.
 const ASK_AGAIN: Duration = Duration::from_millis(100);
@@ -159,7 +158,7 @@ async fn meet(
                     forming &= answer.forming;
                     generation = generation.max(from_proto(answer.generation));
                 }
-                Err(status) if status.code() == Code::PermissionDenied => {
+                Err(status) if status.is_denied() => {
                     stranger = Some((node, status));
                 }
                 Err(status) => silent = Some((node, status)),
@@ -212,10 +211,7 @@ async fn enter(
                 }
                 Err(status) => {
                     let why = format!("{who}: {}", status.message());
-                    if matches!(
-                        status.code(),
-                        Code::PermissionDenied | Code::FailedPrecondition | Code::ResourceExhausted
-                    ) {
+                    if status.is_final() {
                         return Err(JoinError::Refused(why));
                     }
                     if why != said {
@@ -255,7 +251,7 @@ async fn join(configured: Vec<Node>, request: JoinRequest, peers: Peers, known: 
     while !taken_in() {
         for node in others(&configured, &known.latest(), &request.name) {
             let answer = peers.peer(&node).join(request.clone()).await;
-            match answer.and_then(|reply| decode::<Roster>(&reply.members)) {
+            match answer.and_then(|reply| Ok(decode::<Roster>(&reply.members)?)) {
                 Ok(roster) => known.tell(roster),
                 Err(status) => {
                     tracing::debug!(member = node.name, %status, "not taken in yet");

@@ -4,8 +4,8 @@ use super::{
     Cluster,
     forming::key_check,
     roster::{Known, Roster},
-    succession::{self, Succession},
-    transport::{Peers, REMOVED, decode},
+    succession::Succession,
+    transport::{Peers, decode},
     types::{Node, NodeId, Raft},
 };
 use crate::replica::Shared;
@@ -110,11 +110,11 @@ impl Keeper {
                             self.known.tell(roster);
                         }
                     }
-                    Err(status) if status.metadata().contains_key(REMOVED) => {
+                    Err(status) if status.is_removal() => {
                         return self.removed();
                     }
                     Err(status) => {
-                        if let Some(later) = succession::later(&status) {
+                        if let Some(later) = status.later_generation() {
                             return self.succession.end(later).await;
                         }
                     }

@@ -397,12 +397,7 @@ impl Member {
         if !self.cluster.is_leader() || acked.is_none_or(|at| at.elapsed() > limit) {
             return;
         }
-        let others = self
-            .cluster
-            .members()
-            .into_iter()
-            .filter(|m| m.voter && m.id != self.own.member && m.acknowledged.is_some());
-        let Some(next) = others.max_by_key(|m| m.next_index) else {
+        let Some(next) = self.cluster.next_leader() else {
             return;
         };
         if let Err(error) = self.cluster.transfer_leader(&next.name).await {

@@ -49,7 +49,7 @@ mod writer;
 pub use cluster::{Cluster, ClusterError, Leader, MemberStatus};
 pub use config::{Entrance, JoinError, LinkSource, RaftConfig};
 pub use founding::{Estate, Heir};
-pub use transport::{ForwardHandler, LeaseHandler, RelayHandler, StepDownHandler};
+pub use transport::{ForwardHandler, HandlerRefusal, LeaseHandler, RelayHandler, StepDownHandler};
 
 /// What connections between members are made of, and what members prove themselves with.
 pub use evergate_links::{

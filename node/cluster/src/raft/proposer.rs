@@ -19,7 +19,11 @@ use tokio::{
     time,
 };
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::Status;
+
+/// Raft did not accept a batch into the log.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(crate) struct BatchRejected(String);
 
 /// The longest pause after a leader refused batches.
 const PAUSE: Duration = Duration::from_millis(10);
@@ -152,20 +156,25 @@ impl Forwarder {
         };
         let (batches, receiver) = mpsc::channel(1);
         let broken = Arc::clone(broken);
-        let ended = move |status: Status| {
+        let ended = move |status: &dyn std::fmt::Display| {
             tracing::debug!(%status, "the leader takes no more proposals");
             broken.notify_one();
         };
         let call = if leader.id == self.own.member {
             let raft = self.raft.clone();
             let batches = ReceiverStream::new(receiver).map(Ok);
-            tokio::spawn(async move { ended(log_batches(&raft, batches).await) })
+            tokio::spawn(async move {
+                match log_batches::<BatchRejected>(&raft, batches).await {
+                    Ok(()) => ended(&"there are no more"),
+                    Err(error) => ended(&error),
+                }
+            })
         } else if let Some(peers) = &self.peers {
             let mut peer = peers.proposals(&Node {
                 name: leader.name.clone(),
                 address: leader.address.clone(),
             });
-            tokio::spawn(async move { ended(peer.propose(receiver).await) })
+            tokio::spawn(async move { ended(&peer.propose(receiver).await) })
         } else {
             return Route::None;
         };
@@ -188,30 +197,28 @@ impl Forwarder {
 /// On the leader: logs batches in their order, until there are no more, or Raft refuses one. A
 /// leader that is new, or was not answered for too long, refuses until most members have answered
 /// it.
-pub(super) async fn log_batches(
+pub(super) async fn log_batches<E: From<BatchRejected>>(
     raft: &Raft,
-    batches: impl Stream<Item = Result<Batch, Status>>,
-) -> Status {
+    batches: impl Stream<Item = Result<Batch, E>>,
+) -> Result<(), E> {
     let mut batches = pin!(batches);
     let mut under_way = FuturesUnordered::new();
     loop {
         tokio::select! {
             batch = batches.next() => {
-                let batch = match batch {
-                    None => return Status::ok("there are no more"),
-                    Some(Err(status)) => return status,
-                    Some(Ok(batch)) => batch,
+                let Some(batch) = batch.transpose()? else {
+                    return Ok(());
                 };
                 let (responder, answer) = ProgressResponder::complete_only();
                 if let Err(error) = raft.client_write_ff(batch, Some(responder)).await {
-                    return Status::unavailable(error.to_string());
+                    return Err(BatchRejected(error.to_string()).into());
                 }
                 under_way.push(answer);
             }
             Some(answer) = under_way.next() => match answer {
                 Ok(Ok(_)) => {}
-                Ok(Err(error)) => return Status::unavailable(error.to_string()),
-                Err(_) => return Status::unavailable("raft has ended"),
+                Ok(Err(error)) => return Err(BatchRejected(error.to_string()).into()),
+                Err(_) => return Err(BatchRejected("raft has ended".into()).into()),
             },
         }
     }

@@ -7,7 +7,7 @@
 //! voter more than before: with four voters of whom one is dead no other may die.
 
 use super::{
-    cluster::{Cluster, MemberStatus},
+    cluster::{Cluster, ClusterError, MemberStatus},
     types::{Node, NodeId},
 };
 use crate::replica::Shared;
@@ -236,7 +236,7 @@ async fn finish(cluster: &Cluster) {
 }
 
 /// Takes a step. The next look sees what came of it.
-async fn take(cluster: &Cluster, shared: &Shared, step: Step) -> Result<(), String> {
+async fn take(cluster: &Cluster, shared: &Shared, step: Step) -> Result<(), ClusterError> {
     match step {
         Step::Learn(id, node) => {
             info!(
@@ -293,7 +293,7 @@ async fn take(cluster: &Cluster, shared: &Shared, step: Step) -> Result<(), Stri
     }
 }
 
-async fn propose(shared: &Shared, command: Command) -> Result<(), String> {
-    let outcomes = shared.propose(vec![command]).await;
-    outcomes.map(drop).map_err(|e| e.to_string())
+async fn propose(shared: &Shared, command: Command) -> Result<(), ClusterError> {
+    shared.propose(vec![command]).await?;
+    Ok(())
 }

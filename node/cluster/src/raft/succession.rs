@@ -5,7 +5,7 @@ use super::{
     JoinError,
     log::{Identity, LogStore},
     roster::Roster,
-    transport::{Peers, SUPERSEDED},
+    transport::Peers,
     types::{Node, NodeId},
 };
 use crate::replica::Failed;
@@ -16,7 +16,18 @@ use std::{
     sync::{Arc, OnceLock},
     time::Duration,
 };
-use tonic::Status;
+
+/// A call came from a member of another generation of the cluster.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "this is generation {} of the cluster, and the other member is of generation {}",
+    own.number,
+    theirs.number
+)]
+pub(crate) struct GenerationMismatch {
+    pub(crate) own: Generation,
+    pub(crate) theirs: Generation,
+}
 
 /// A member that starts asks the others whether there is a later generation, but waits no longer
 /// than this: what does not answer may be dead.
@@ -92,7 +103,7 @@ impl Succession {
     ///
     /// # Errors
     /// If they are not the same.
-    pub(crate) async fn check(&self, theirs: Generation) -> Result<(), Status> {
+    pub(crate) async fn check(&self, theirs: Generation) -> Result<(), GenerationMismatch> {
         let Some(own) = self.own.get() else {
             return Ok(());
         };
@@ -106,21 +117,10 @@ impl Succession {
     ///
     /// # Errors
     /// If it is not: the refusal says which one this is.
-    pub(crate) fn agree(&self, theirs: Option<Generation>) -> Result<(), Status> {
+    pub(crate) fn agree(&self, theirs: Option<Generation>) -> Result<(), GenerationMismatch> {
         let theirs = theirs.unwrap_or_default();
         match self.own.get() {
-            Some(own) if own != theirs => {
-                let mut refusal = Status::permission_denied(format!(
-                    "this is generation {} of the cluster, and the other member is of generation {}",
-                    own.number, theirs.number
-                ));
-                if own > theirs
-                    && let Ok(own) = own.to_string().parse()
-                {
-                    refusal.metadata_mut().insert(SUPERSEDED, own);
-                }
-                Err(refusal)
-            }
+            Some(own) if own != theirs => Err(GenerationMismatch { own, theirs }),
             _ => Ok(()),
         }
     }
@@ -164,7 +164,7 @@ impl Succession {
             // Each for itself: who does not answer must not make those unheard who do.
             async move {
                 let told = tokio::time::timeout(ASK, peer.hello(request)).await.ok()?;
-                later(&told.err()?)
+                told.err()?.later_generation()
             }
         });
         let told = futures::future::join_all(asked).await;
@@ -186,12 +186,6 @@ pub(super) fn others(configured: &[Node], stored: &Roster, own: &str) -> Vec<Nod
     all.sort_by(|a, b| (&a.name, &a.address).cmp(&(&b.name, &b.address)));
     all.dedup();
     all
-}
-
-/// The later generation that a refusal tells of.
-pub(super) fn later(refusal: &Status) -> Option<Generation> {
-    let told = refusal.metadata().get(SUPERSEDED)?;
-    told.to_str().ok()?.parse().ok()
 }
 
 /// What is said of a member that is of a former generation.

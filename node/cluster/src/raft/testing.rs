@@ -108,7 +108,7 @@ impl Caller {
     /// # Errors
     /// If the member refuses, or is not reached.
     pub async fn hello(&self, member: &Node) -> Result<HelloReply, Status> {
-        self.0.peer(member).hello(HelloRequest::default()).await
+        Ok(self.0.peer(member).hello(HelloRequest::default()).await?)
     }
 
     /// Asks a member for what operators ask for.
@@ -121,6 +121,6 @@ impl Caller {
         call: CallRequest,
         deadline: Duration,
     ) -> Result<CallReply, Status> {
-        self.0.forward(member, call, deadline).await
+        Ok(self.0.forward(member, call, deadline).await?)
     }
 }

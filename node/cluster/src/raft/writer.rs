@@ -9,7 +9,10 @@ use openraft::storage::IOFlushed;
 use std::{
     io,
     ops::Range,
-    sync::mpsc::{self, RecvTimeoutError},
+    sync::{
+        Arc,
+        mpsc::{self, RecvTimeoutError},
+    },
     time::{Duration, Instant},
 };
 use tokio::sync::oneshot;
@@ -65,7 +68,7 @@ pub(super) struct Writer {
     /// Who is told when nothing can be written any more.
     pub(super) failed: Failed,
     /// Why nothing is written any more: what the disk holds is unknown.
-    pub(super) broken: Option<String>,
+    pub(super) broken: Option<Arc<StoreError>>,
     /// When the end of the log is to be made durable, if it is not.
     pub(super) settle_at: Option<Instant>,
 }
@@ -129,7 +132,7 @@ impl Writer {
         ops.recv().ok()
     }
 
-    fn set(&mut self, change: impl FnOnce(&mut Meta)) -> Result<(), String> {
+    fn set(&mut self, change: impl FnOnce(&mut Meta)) -> Result<(), Arc<StoreError>> {
         self.guarded(|store| {
             let before = store.meta();
             let mut meta = before;
@@ -146,7 +149,7 @@ impl Writer {
     fn guarded(
         &mut self,
         work: impl FnOnce(&mut dyn Store) -> Result<(), StoreError>,
-    ) -> Result<(), String> {
+    ) -> Result<(), Arc<StoreError>> {
         if let Some(why) = &self.broken {
             return Err(why.clone());
         }
@@ -154,7 +157,7 @@ impl Writer {
             let why = e.to_string();
             tracing::error!(%why, "the log cannot be used");
             self.failed.set(&why);
-            self.broken.insert(why).clone()
+            self.broken.insert(Arc::new(e)).clone()
         })
     }
 }

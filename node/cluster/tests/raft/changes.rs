@@ -191,7 +191,7 @@ async fn packets_go_from_member_to_member_until_it_takes_no_more() {
     let (told, mut came) = mpsc::unbounded_channel();
     to.on_relay(Arc::new(move |who, first, mut packets| {
         if first == "no" {
-            return Err("not here".to_owned());
+            return Err("not here".into());
         }
         let told = told.clone();
         Ok(Box::pin(async move {

@@ -1,7 +1,7 @@
 //! What the leader does: it grants leases, and assigns virtual gateways that nobody has.
 
 use super::{
-    Context, Membership,
+    Context, CoordinationError, Membership,
     lease::at,
     message::{Answer, Ask, HandOver, decode, encode},
     now,
@@ -77,7 +77,7 @@ pub(super) fn answer(context: &Context) {
     let of = Arc::downgrade(membership);
     let handler = move |name: String, request: Bytes| {
         let answered = grant(&gateways, &of, &name, &request);
-        futures::future::ready(answered).boxed()
+        futures::future::ready(answered.map_err(Into::into)).boxed()
     };
     membership.cluster.on_renew_leases(Arc::new(handler));
     let of = Arc::downgrade(membership);
@@ -100,9 +100,9 @@ fn grant(
     membership: &Weak<Membership>,
     name: &str,
     request: &[u8],
-) -> Result<Bytes, String> {
+) -> Result<Bytes, CoordinationError> {
     let (Some(gateways), Some(membership)) = (gateways.upgrade(), membership.upgrade()) else {
-        return Err("the member is stopping".to_owned());
+        return Err(CoordinationError::Stopping);
     };
     let log = &gateways.parts.log;
     let request = match decode(request)? {
@@ -111,25 +111,26 @@ fn grant(
         Ask::Leave(owner) => {
             is_own(name, &owner)?;
             let mut leading = membership.leading();
-            let leading = leading.as_mut().ok_or("not the leader, or not yet")?;
+            let leading = leading.as_mut().ok_or(CoordinationError::NotGranting)?;
             leading.leaving.insert(owner);
             membership.plan.notify_one();
             return Ok(Bytes::new());
         }
     };
     is_own(name, &request.owner)?;
-    let until = membership.quorum_until().ok_or("not the leader")?;
+    let until = membership
+        .quorum_until()
+        .ok_or(CoordinationError::NotLeader)?;
     // First of all its own leases get a bound, then others get theirs.
     membership.holder().lead(until);
     let mut leading = membership.leading();
-    let leading = leading.as_mut().ok_or("not the leader, or not yet")?;
+    let leading = leading.as_mut().ok_or(CoordinationError::NotGranting)?;
     let owner = &request.owner;
     let was_live = leading.grantor.is_live(owner, now());
     let grant = log.read(|state| {
         let epoch_of = |gateway| state.epoch_of(gateway, owner);
         leading.grantor.grant(&request, now(), until, epoch_of)
-    });
-    let grant = grant.map_err(|e| e.to_string())?;
+    })?;
     if !was_live {
         membership.plan.notify_one();
     }
@@ -148,9 +149,12 @@ fn grant(
 }
 
 /// A member speaks for its own processes only; its name is that of its certificate.
-fn is_own(name: &str, owner: &Owner) -> Result<(), String> {
+fn is_own(name: &str, owner: &Owner) -> Result<(), CoordinationError> {
     if owner.member != name {
-        return Err(format!("{name:?} asks for {:?}", owner.member));
+        return Err(CoordinationError::WrongCaller {
+            caller: name.to_owned(),
+            claimed: owner.member.clone(),
+        });
     }
     Ok(())
 }
@@ -161,15 +165,15 @@ fn ask_to_move(
     membership: &Membership,
     gateway: GatewayId,
     member: &str,
-) -> Result<Bytes, String> {
+) -> Result<Bytes, CoordinationError> {
     let mut leading = membership.leading();
-    let leading = leading.as_mut().ok_or("not the leader, or not yet")?;
+    let leading = leading.as_mut().ok_or(CoordinationError::NotGranting)?;
     let at = now();
     let mut live = leading.grantor.live(at);
     let to = live
         .find(|owner| owner.member == member && log.read(|s| s.is_current(owner)))
         .cloned()
-        .ok_or_else(|| format!("member {member:?} does not run, as far as the leader knows"))?;
+        .ok_or_else(|| CoordinationError::TargetDown(member.to_owned()))?;
     let epoch = log.read(|s| s.epoch(gateway));
     info!(
         event = "moving",

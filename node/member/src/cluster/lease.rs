@@ -3,7 +3,7 @@
 //! All this runs on a thread of its own, so that nothing which workers do delays a renewal.
 
 use super::{
-    Context, Membership, leader,
+    Context, CoordinationError, Membership, leader,
     message::{Answer, Ask, decode, encode},
     now,
 };
@@ -119,7 +119,7 @@ struct Keeper {
 }
 
 /// An answer, and for how many gateways it was asked.
-type Asked = BoxFuture<'static, (usize, Result<Answer, String>)>;
+type Asked = BoxFuture<'static, (usize, Result<Answer, CoordinationError>)>;
 
 impl Keeper {
     async fn run(mut self, stop: CancellationToken) {
@@ -191,13 +191,13 @@ impl Keeper {
         let (cluster, deadline) = (membership.cluster.clone(), membership.timing.grant);
         let asked = async move {
             let answer = cluster.renew_leases(&leader, ask, deadline).await;
-            let answer = answer.map_err(|e| e.to_string());
+            let answer = answer.map_err(CoordinationError::from);
             (asked_for, answer.and_then(|a| decode(&a)))
         };
         Some(asked.boxed())
     }
 
-    fn answered(&mut self, asked_for: usize, answer: Result<Answer, String>) {
+    fn answered(&mut self, asked_for: usize, answer: Result<Answer, CoordinationError>) {
         if answer
             .as_ref()
             .is_ok_and(|a| a.grant.gateways.len() >= asked_for)

@@ -1,5 +1,6 @@
 //! What members say to the leader about leases, and what it answers.
 
+use super::CoordinationError;
 use evergate_cluster::lease::{Grant, Request};
 use evergate_model::GatewayId;
 use evergate_state::Owner;
@@ -42,17 +43,17 @@ pub(super) struct HandOver {
 }
 
 /// Writes a message.
-pub(super) fn encode<T: Serialize>(message: &T) -> Result<bytes::Bytes, String> {
+pub(super) fn encode<T: Serialize>(message: &T) -> Result<bytes::Bytes, CoordinationError> {
     postcard::to_stdvec(message)
         .map(Into::into)
-        .map_err(|e| e.to_string())
+        .map_err(CoordinationError::from)
 }
 
 /// Reads a message.
-pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
+pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CoordinationError> {
     match postcard::take_from_bytes(bytes) {
         Ok((message, [])) => Ok(message),
-        Ok(_) => Err("there is something behind the message".to_owned()),
-        Err(e) => Err(e.to_string()),
+        Ok(_) => Err(CoordinationError::TrailingBytes("message")),
+        Err(e) => Err(e.into()),
     }
 }

@@ -10,6 +10,7 @@
 //! - `linger`, `relay`: what comes for a gateway that was handed over, and its way to the
 //!   successor.
 
+mod error;
 mod follow;
 mod leader;
 mod lease;
@@ -19,6 +20,7 @@ mod quorum;
 mod relay;
 
 use crate::{gateways::Gateways, health::Health, machine::Machine};
+pub use error::CoordinationError;
 use evergate_cluster::{
     KeyRing, Replica,
     lease::{BootTime, Holder, Timing},
@@ -145,19 +147,23 @@ impl Membership {
     /// Asks the leader to move a gateway to a member.
     ///
     /// # Errors
-    /// Why that cannot be, as a sentence.
-    pub async fn ask_to_move(&self, gateway: GatewayId, member: &str) -> Result<(), String> {
+    /// If there is no leader, or it refuses or does not answer.
+    pub async fn ask_to_move(
+        &self,
+        gateway: GatewayId,
+        member: &str,
+    ) -> Result<(), CoordinationError> {
         let member = member.to_owned();
         self.ask(&Ask::Move { gateway, member }).await
     }
 
     /// Asks the leader for something that is not a lease.
-    async fn ask(&self, ask: &Ask) -> Result<(), String> {
+    async fn ask(&self, ask: &Ask) -> Result<(), CoordinationError> {
         let leader = self.cluster.leader().borrow().clone();
-        let leader = leader.ok_or("there is no leader at the moment")?;
+        let leader = leader.ok_or(CoordinationError::NoLeader)?;
         let ask = encode(ask)?;
         let asked = self.cluster.renew_leases(&leader, ask, PATIENCE).await;
-        asked.map(drop).map_err(|e| e.to_string())
+        asked.map(drop).map_err(CoordinationError::from)
     }
 
     /// Whether this member leads, and most members have answered it just now.

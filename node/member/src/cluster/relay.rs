@@ -1,7 +1,7 @@
 //! Packets on their way from the member that handed a virtual gateway over to its successor.
 
 use super::{
-    Context, Membership,
+    Context, CoordinationError, Membership,
     message::{decode, encode},
 };
 use crate::{gateways::Gateways, handovers::Relayed, health::Health};
@@ -127,16 +127,16 @@ impl From<Wire<'_>> for Packet {
     }
 }
 
-fn write(packets: &[Packet]) -> Result<Bytes, String> {
+fn write(packets: &[Packet]) -> Result<Bytes, CoordinationError> {
     let wire: Vec<Wire<'_>> = packets.iter().map(Wire::from).collect();
     encode(&wire)
 }
 
-fn read(bytes: &[u8]) -> Result<Vec<Packet>, String> {
+fn read(bytes: &[u8]) -> Result<Vec<Packet>, CoordinationError> {
     match postcard::take_from_bytes::<Vec<Wire<'_>>>(bytes) {
         Ok((wire, [])) => Ok(wire.into_iter().map(Packet::from).collect()),
-        Ok(_) => Err("there is something behind the packets".to_owned()),
-        Err(e) => Err(e.to_string()),
+        Ok(_) => Err(CoordinationError::TrailingBytes("packets")),
+        Err(e) => Err(e.into()),
     }
 }
 
@@ -159,13 +159,13 @@ impl Relay {
         to: &str,
         gateway: GatewayId,
         epoch: u32,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, CoordinationError> {
         let head = Head { gateway, epoch };
         let (packets, receiver) = mpsc::channel(PORTIONS);
         let opened = membership
             .cluster
             .relay(to, encode(&head)?, receiver, ANSWER);
-        let end = opened.await.map_err(|e| e.to_string())?;
+        let end = opened.await?;
         Ok(Self { head, packets, end })
     }
 
@@ -244,7 +244,7 @@ pub(super) fn answer(context: &Context) {
     // The cluster outlives the member: it must not keep it alive.
     let (gateways, health) = (Arc::downgrade(&context.gateways), context.health.clone());
     let handler = move |from: String, head: Bytes, packets| {
-        take((gateways.clone(), &health), &from, &head, packets)
+        take((gateways.clone(), &health), &from, &head, packets).map_err(Into::into)
     };
     let cluster = &context.membership.cluster;
     cluster.on_relay(Arc::new(handler));
@@ -255,13 +255,13 @@ fn take(
     from: &str,
     head: &[u8],
     mut packets: BoxStream<'static, Bytes>,
-) -> Result<BoxFuture<'static, ()>, String> {
+) -> Result<BoxFuture<'static, ()>, CoordinationError> {
     let head: Head = decode(head)?;
     let Head { gateway, epoch } = head;
     {
-        let gateways = gateways.upgrade().ok_or("the member is stopping")?;
+        let gateways = gateways.upgrade().ok_or(CoordinationError::Stopping)?;
         if gateways.handovers.is_past(gateway, epoch) || health.has_failed() {
-            return Err(format!("epoch {epoch} of gateway {} is over", gateway.0));
+            return Err(CoordinationError::EpochOver { gateway, epoch });
         }
     }
     let from = from.to_owned();

@@ -205,7 +205,7 @@ fn what_is_replicated_tells_of_more() {
 fn lost_members_are_counted() {
     let mut facts = cluster();
     let silent = || Seen {
-        told: Err("connection refused".into()),
+        told: Err(AdminError::Unavailable("connection refused".into())),
         here: 0,
     };
     facts.returning.insert("m2".into());

@@ -1,6 +1,8 @@
 //! The calling side.
 
-use super::{GENERATION, MAX_MESSAGE, SNAPSHOT_PART, TO_NODE, decode, encode};
+use super::{
+    GENERATION, MAX_MESSAGE, SNAPSHOT_PART, TO_NODE, decode, encode, error::MemberCallError,
+};
 use crate::raft::{
     succession::OwnGeneration,
     types::{Batch, Node, NodeId, Snapshot, TypeConfig, Vote},
@@ -217,13 +219,13 @@ impl Peers {
         &self,
         node: &Node,
         request: &HelloRequest,
-    ) -> Result<HelloReply, Status> {
+    ) -> Result<HelloReply, MemberCallError> {
         let calls = WARM.map(|purpose| {
             let mut peer = Peer(self.client(node, purpose));
             let request = request.clone();
             async move { peer.hello(request).await }
         });
-        let mut last = Err(Status::unavailable("nothing was asked"));
+        let mut last = Err(Status::unavailable("nothing was asked").into());
         for (purpose, answer) in WARM.iter().zip(futures::future::join_all(calls).await) {
             if let Err(status) = &answer {
                 tracing::debug!(member = node.name, ?purpose, %status, "no connection");
@@ -271,24 +273,30 @@ pub(crate) struct Peer(Client);
 
 impl Peer {
     /// Sends batches to it as to the leader, in order, until it says why it takes no more.
-    pub(crate) async fn propose(&mut self, batches: mpsc::Receiver<Batch>) -> Status {
+    pub(crate) async fn propose(&mut self, batches: mpsc::Receiver<Batch>) -> MemberCallError {
         let stream = ReceiverStream::new(batches).map(|batch| Payload {
             value: encode(&batch).unwrap_or_default(),
         });
         match self.0.propose(stream).await {
-            Ok(_) => Status::cancelled("it takes no more"),
-            Err(status) => status,
+            Ok(_) => Status::cancelled("it takes no more").into(),
+            Err(status) => status.into(),
         }
     }
 
     /// Asks how far it is.
-    pub(crate) async fn hello(&mut self, request: HelloRequest) -> Result<HelloReply, Status> {
+    pub(crate) async fn hello(
+        &mut self,
+        request: HelloRequest,
+    ) -> Result<HelloReply, MemberCallError> {
         let reply = within(CONNECT, self.0.hello(request)).await?;
         Ok(reply.into_inner())
     }
 
     /// Asks to be taken in.
-    pub(crate) async fn join(&mut self, request: JoinRequest) -> Result<JoinReply, Status> {
+    pub(crate) async fn join(
+        &mut self,
+        request: JoinRequest,
+    ) -> Result<JoinReply, MemberCallError> {
         let reply = within(JOIN, self.0.join(request)).await?;
         Ok(reply.into_inner())
     }
@@ -300,7 +308,7 @@ impl Peer {
         first: Bytes,
         packets: mpsc::Receiver<Bytes>,
         deadline: Duration,
-    ) -> Result<impl Future<Output = ()> + Send + 'static, Status> {
+    ) -> Result<impl Future<Output = ()> + Send + 'static, MemberCallError> {
         let payload = |value| Payload { value };
         let first = stream::once(std::future::ready(payload(first)));
         let stream = first.chain(ReceiverStream::new(packets).map(payload));
@@ -316,7 +324,7 @@ impl Peer {
         &mut self,
         value: Bytes,
         deadline: Duration,
-    ) -> Result<Bytes, Status> {
+    ) -> Result<Bytes, MemberCallError> {
         let reply = within(deadline, self.0.renew_leases(Payload { value })).await?;
         Ok(reply.into_inner().value)
     }

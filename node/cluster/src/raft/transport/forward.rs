@@ -3,6 +3,7 @@
 use super::{
     MAX_MESSAGE,
     client::{Peers, within},
+    error::MemberCallError,
     server::Handler,
 };
 use crate::raft::types::Node;
@@ -47,7 +48,7 @@ impl Peers {
         node: &Node,
         call: CallRequest,
         deadline: Duration,
-    ) -> Result<CallReply, Status> {
+    ) -> Result<CallReply, MemberCallError> {
         let mut client = ForwardClient::new(self.for_operators(node))
             .max_decoding_message_size(MAX_MESSAGE)
             .max_encoding_message_size(MAX_MESSAGE);

@@ -5,6 +5,7 @@
 //! entries never delays a heartbeat.
 
 mod client;
+mod error;
 mod forward;
 mod server;
 mod services;
@@ -13,7 +14,7 @@ pub(crate) use client::{Network, Peers};
 pub use forward::ForwardHandler;
 pub(crate) use server::{Handler, serve};
 pub(crate) use services::Services;
-pub use services::{LeaseHandler, RelayHandler, StepDownHandler};
+pub use services::{HandlerRefusal, LeaseHandler, RelayHandler, StepDownHandler};
 
 use serde::{Serialize, de::DeserializeOwned};
 use tonic::Status;
@@ -26,13 +27,13 @@ pub(crate) const MAX_MESSAGE: usize = 16 << 20;
 const TO_NODE: &str = "to-node";
 
 /// Metadata of the refusal of a member that was removed.
-pub(crate) const REMOVED: &str = "removed";
+const REMOVED: &str = "removed";
 
 /// Metadata of every call: the generation of the member that calls.
 const GENERATION: &str = "generation";
 
 /// Metadata of the refusal of a member of a former generation: the later one.
-pub(crate) const SUPERSEDED: &str = "superseded";
+const SUPERSEDED: &str = "superseded";
 
 /// A part of a snapshot.
 pub(crate) const SNAPSHOT_PART: usize = 256 * 1024;

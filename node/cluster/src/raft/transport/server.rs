@@ -427,10 +427,7 @@ impl Member for Handler {
             }
             Ok(batch)
         });
-        let status = log_batches(&raft, batches).await;
-        if status.code() != tonic::Code::Ok {
-            return Err(status);
-        }
+        log_batches(&raft, batches).await?;
         Ok(Response::new(ProposeEnd {}))
     }
 
@@ -443,7 +440,7 @@ impl Member for Handler {
             .ok_or_else(|| Status::unavailable("leases are not granted here"))?;
         let value = handler(caller, request.into_inner().value)
             .await
-            .map_err(Status::failed_precondition)?;
+            .map_err(|e| Status::failed_precondition(e.to_string()))?;
         Ok(Response::new(Payload { value }))
     }
 
@@ -468,8 +465,8 @@ impl Member for Handler {
         let rest = payloads.scan((), |(), payload| {
             std::future::ready(payload.ok().map(|p| p.value))
         });
-        let taken =
-            handler(caller, first.value, rest.boxed()).map_err(Status::failed_precondition)?;
+        let taken = handler(caller, first.value, rest.boxed())
+            .map_err(|e| Status::failed_precondition(e.to_string()))?;
         let end = stream::once(async move {
             taken.await;
             Ok(RelayEnd {})
@@ -485,7 +482,7 @@ impl Member for Handler {
         if let Err(refusal) = self.known_caller(&request) {
             // A member of a former generation may be none of this one, and does not know.
             let former = theirs.map_or(Ok(()), |g| self.succession.agree(Some(g)));
-            return Err(self.stranger(&request, former.err().unwrap_or(refusal)));
+            return Err(self.stranger(&request, former.err().map_or(refusal, Status::from)));
         }
         let HelloRequest {
             key_check, members, ..

@@ -5,14 +5,21 @@ use bytes::Bytes;
 use futures::{future::BoxFuture, stream::BoxStream};
 use std::sync::{Arc, PoisonError, RwLock};
 
+/// The error of a handler. Its type is up to the handler; the caller receives its message.
+pub type HandlerRefusal = Box<dyn std::error::Error + Send + Sync>;
+
 /// Answers what belongs to leases: who asks, and what.
 pub type LeaseHandler =
-    Arc<dyn Fn(String, Bytes) -> BoxFuture<'static, Result<Bytes, String>> + Send + Sync>;
+    Arc<dyn Fn(String, Bytes) -> BoxFuture<'static, Result<Bytes, HandlerRefusal>> + Send + Sync>;
 
 /// Takes packets of a gateway: gets who sends them, what the first payload says, and the payloads
 /// behind it. What it returns is over when it takes no more.
 pub type RelayHandler = Arc<
-    dyn Fn(String, Bytes, BoxStream<'static, Bytes>) -> Result<BoxFuture<'static, ()>, String>
+    dyn Fn(
+            String,
+            Bytes,
+            BoxStream<'static, Bytes>,
+        ) -> Result<BoxFuture<'static, ()>, HandlerRefusal>
         + Send
         + Sync,
 >;

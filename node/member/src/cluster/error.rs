@@ -1,0 +1,52 @@
+//! Errors of requests between members.
+
+use evergate_cluster::{lease::Denied, raft::ClusterError};
+use evergate_model::GatewayId;
+
+/// The failure of a request for leases, for a move of a gateway, or for a relay of its packets.
+#[derive(Debug, thiserror::Error)]
+pub enum CoordinationError {
+    /// The member that was asked is shutting down.
+    #[error("the member is stopping")]
+    Stopping,
+    /// No leader is known.
+    #[error("there is no leader at the moment")]
+    NoLeader,
+    /// The member that was asked cannot prove that it leads.
+    #[error("not the leader")]
+    NotLeader,
+    /// The member that was asked does not grant leases in this term.
+    #[error("not the leader, or not yet")]
+    NotGranting,
+    /// A member spoke for a process of another member.
+    #[error("{caller:?} asks for {claimed:?}")]
+    WrongCaller {
+        /// The name in the caller's certificate.
+        caller: String,
+        /// The name in the request.
+        claimed: String,
+    },
+    /// The member that should receive a gateway is not running.
+    #[error("member {0:?} does not run, as far as the leader knows")]
+    TargetDown(String),
+    /// Packets were offered for an epoch that has ended.
+    #[error("epoch {epoch} of gateway {} is over", gateway.0)]
+    EpochOver {
+        /// The gateway that the packets are for.
+        gateway: GatewayId,
+        /// The epoch that has ended.
+        epoch: u32,
+    },
+    /// The leader denied the leases.
+    #[error(transparent)]
+    Denied(#[from] Denied),
+    /// A payload has extra bytes after the named content.
+    #[error("there is something behind the {0}")]
+    TrailingBytes(&'static str),
+    /// A payload cannot be encoded or decoded.
+    #[error(transparent)]
+    Encoding(#[from] postcard::Error),
+    /// The call failed, or the other member refused it.
+    #[error(transparent)]
+    Call(#[from] ClusterError),
+}
