@@ -112,12 +112,17 @@ pub fn load(path: &Path) -> Result<Config, LoadError> {
     })
 }
 
+/// A text is not a duration. The message says what was expected.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct InvalidDuration(String);
+
 /// Reads a duration as it stands in a configuration.
 ///
 /// # Errors
 /// If it is none.
-pub fn duration(text: &str) -> Result<Duration, String> {
-    <Duration as values::Textual>::read(text)
+pub fn duration(text: &str) -> Result<Duration, InvalidDuration> {
+    <Duration as values::Textual>::read(text).map_err(InvalidDuration)
 }
 
 /// Reads a configuration from text. Relative paths of secrets count from `directory`.

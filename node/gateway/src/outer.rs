@@ -3,7 +3,7 @@
 use crate::service::Service;
 use evergate_ike::config::{Connection, Policy};
 use ipnet::IpNet;
-use std::{net::IpAddr, sync::Arc, time::Duration};
+use std::{io, net::IpAddr, sync::Arc, time::Duration};
 use tokio::{sync::Semaphore, time::timeout};
 use tracing::warn;
 
@@ -30,7 +30,7 @@ pub(crate) async fn pairs(
     for name in &connection.remote_names {
         match resolve(service, &connection.name, name).await {
             Ok(found) => remotes.extend(found),
-            Err(why) => unknown = Some(why),
+            Err(why) => unknown = Some(why.to_string()),
         }
     }
     let policy = service.policy.load_full();
@@ -45,8 +45,20 @@ pub(crate) async fn pairs(
     (pairs, unknown)
 }
 
+/// A peer's host name could not be resolved.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot look up {name:?}: {cause}")]
+struct NameLookupError {
+    name: String,
+    cause: io::Error,
+}
+
 /// What a name stands for.
-async fn resolve(service: &Service, connection: &str, name: &str) -> Result<Vec<IpAddr>, String> {
+async fn resolve(
+    service: &Service,
+    connection: &str,
+    name: &str,
+) -> Result<Vec<IpAddr>, NameLookupError> {
     let resolving = service.resolve(name.to_owned());
     // The look-up keeps its place until it ends, also when nobody waits any more.
     let looking = tokio::spawn(async move {
@@ -54,13 +66,16 @@ async fn resolve(service: &Service, connection: &str, name: &str) -> Result<Vec<
         let found = resolving.await;
         found.map(|all| all.into_iter().take(MAX_RESOLVED).collect())
     });
-    let why = match timeout(RESOLVE, looking).await {
+    let cause = match timeout(RESOLVE, looking).await {
         Ok(Ok(Ok(addresses))) => return Ok(addresses),
-        Ok(Ok(Err(e))) => e.to_string(),
-        Ok(Err(e)) => e.to_string(),
-        Err(_) => "nobody answers".to_owned(),
+        Ok(Ok(Err(e))) => e,
+        Ok(Err(e)) => io::Error::other(e),
+        Err(_) => io::Error::new(io::ErrorKind::TimedOut, "nobody answers"),
     };
-    let why = format!("cannot look up {name:?}: {why}");
+    let why = NameLookupError {
+        name: name.to_owned(),
+        cause,
+    };
     warn!(
         event = "resolve-failed",
         gateway = service.gateway.0,

@@ -1,6 +1,6 @@
 //! `evergate ctl backup`.
 
-use super::{Arguments, Client, said, tables, timed};
+use super::{Arguments, Client, CtlError, said, tables, timed};
 use evergate_proto::admin::BackupRequest;
 use serde_json::json;
 use std::{
@@ -15,10 +15,10 @@ pub(super) async fn run(
     client: &mut Client,
     arguments: &Arguments,
     file: &Path,
-) -> Result<String, String> {
-    let failed = |e: io::Error| format!("cannot write {}: {e}", file.display());
+) -> Result<String, CtlError> {
+    let failed = |e: io::Error| CtlError::file("write", file.display(), e);
     if fs::exists(file).map_err(failed)? {
-        return Err(format!("{} exists already", file.display()));
+        return Err(CtlError::FileExists(file.to_owned()));
     }
     let called = client.backup(timed(arguments, BackupRequest {})).await;
     let mut chunks = called.map_err(|s| said(arguments, &s))?.into_inner();

@@ -1,6 +1,6 @@
 //! `evergate ctl capture`.
 
-use super::{Arguments, Client, said, spi64, tables};
+use super::{Arguments, Client, CtlError, said, spi64, tables};
 use evergate_proto::admin::{
     CaptureChunk, CaptureEnd, CaptureEndReason, CaptureRequest, capture_request::Target,
 };
@@ -50,9 +50,9 @@ pub(super) async fn run(
     client: &mut Client,
     arguments: &Arguments,
     options: &Options,
-) -> Result<String, String> {
+) -> Result<String, CtlError> {
     if options.write.is_none() && io::stdout().is_terminal() {
-        return Err("a capture is not for a terminal: name a file by --write, or pipe it".into());
+        return Err(CtlError::CaptureToTerminal);
     }
     let request = CaptureRequest {
         target: Some(match u32::try_from(options.sa) {
@@ -73,7 +73,7 @@ pub(super) async fn run(
             _ = tokio::signal::ctrl_c() => break None,
         };
         let Some(chunk) = chunk else {
-            return Err("the capture broke off: the member ended the call".into());
+            return Err(CtlError::CaptureInterrupted);
         };
         files.take(&chunk)?;
         if chunk.end.is_some() {
@@ -115,7 +115,7 @@ struct Files {
     keys: Option<[(File, PathBuf); 2]>,
 }
 
-fn private(path: &Path) -> Result<File, String> {
+fn private(path: &Path) -> Result<File, CtlError> {
     let mut options = OpenOptions::new();
     let opened = options.write(true).create(true).truncate(true).mode(0o600);
     let opened = opened.open(path).and_then(|file| {
@@ -126,11 +126,11 @@ fn private(path: &Path) -> Result<File, String> {
         }
         Ok(file)
     });
-    opened.map_err(|e| format!("cannot write {}: {e}", path.display()))
+    opened.map_err(|e| CtlError::file("write", path.display(), e))
 }
 
 impl Files {
-    fn open(options: &Options) -> Result<Self, String> {
+    fn open(options: &Options) -> Result<Self, CtlError> {
         let Some(path) = &options.write else {
             return Ok(Self {
                 capture: Box::new(io::stdout()),
@@ -145,26 +145,26 @@ impl Files {
         })
     }
 
-    fn take(&mut self, chunk: &CaptureChunk) -> Result<(), String> {
+    fn take(&mut self, chunk: &CaptureChunk) -> Result<(), CtlError> {
         let written = self.capture.write_all(&chunk.pcapng);
         written
             .and_then(|()| self.capture.flush())
-            .map_err(|e| format!("cannot write {}: {e}", self.name))?;
+            .map_err(|e| CtlError::file("write", &self.name, e))?;
         let lines = [&chunk.esp_sa, &chunk.ikev2_decryption_table];
         for ((file, path), lines) in self.keys.iter_mut().flatten().zip(lines) {
             let written = file.write_all(lines.as_bytes());
-            written.map_err(|e| format!("cannot write {}: {e}", path.display()))?;
+            written.map_err(|e| CtlError::file("write", path.display(), e))?;
         }
         Ok(())
     }
 }
 
 /// The tables of keys beside a capture, and what makes Wireshark use them.
-fn keys(capture: &Path) -> Result<[(File, PathBuf); 2], String> {
+fn keys(capture: &Path) -> Result<[(File, PathBuf); 2], CtlError> {
     let mut directory = capture.as_os_str().to_owned();
     directory.push(".keys");
     let directory = PathBuf::from(directory);
-    let failed = |e| format!("cannot make {}: {e}", directory.display());
+    let failed = |e| CtlError::file("make", directory.display(), e);
     if !fs::exists(&directory).map_err(failed)? {
         let made = DirBuilder::new().mode(0o700).create(&directory);
         made.map_err(failed)?;
@@ -175,7 +175,7 @@ fn keys(capture: &Path) -> Result<[(File, PathBuf); 2], String> {
         .map_err(failed)?;
     let table = |name| {
         let path = directory.join(name);
-        Ok::<_, String>((private(&path)?, path))
+        Ok::<_, CtlError>((private(&path)?, path))
     };
     Ok([table(ESP_TABLE)?, table(IKE_TABLE)?])
 }

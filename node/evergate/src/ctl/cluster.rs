@@ -1,6 +1,6 @@
 //! Commands about the cluster.
 
-use super::{Arguments, Client, Command, tables::either, timed};
+use super::{Arguments, Client, Command, CtlArgumentError, tables::either, timed};
 use evergate_proto::admin::{
     AddMemberRequest, AddMemberResponse, DiagnoseRequest, DrainMemberRequest, ListGatewaysRequest,
     ListKeysRequest, ListMembersRequest, MoveGatewayRequest, PromoteMemberRequest,
@@ -54,10 +54,10 @@ pub(super) enum MemberCommand {
     },
 }
 
-fn duration(text: &str) -> Result<Duration, String> {
+fn duration(text: &str) -> Result<Duration, CtlArgumentError> {
     let read = evergate_config::duration(text)?;
     match read.as_secs() {
-        0 => Err("expected a second at least".to_owned()),
+        0 => Err(CtlArgumentError::TooShort),
         _ => Ok(read),
     }
 }

@@ -4,8 +4,10 @@ mod backup;
 mod capture;
 mod cluster;
 mod commits;
+mod error;
 mod tables;
 
+use error::{CtlArgumentError, CtlError};
 use evergate_config::changes::{self, Change, by_kind};
 use evergate_proto::admin::{
     ApplyConfigRequest, ChangeKind, GetStatusRequest, InitiateRequest, ListSasRequest,
@@ -166,16 +168,16 @@ struct Apply {
     force: bool,
 }
 
-fn spi64(text: &str) -> Result<u64, String> {
+fn spi64(text: &str) -> Result<u64, CtlArgumentError> {
     let parsed = match text.strip_prefix("0x") {
         Some(hex) => u64::from_str_radix(hex, 16),
         None => text.parse(),
     };
-    parsed.map_err(|_| "expected 0x and hexadecimal digits, or a decimal number".to_owned())
+    parsed.map_err(|_| CtlArgumentError::NotANumber)
 }
 
-fn spi32(text: &str) -> Result<u32, String> {
-    u32::try_from(spi64(text)?).map_err(|_| "expected a number of 32 bits".to_owned())
+fn spi32(text: &str) -> Result<u32, CtlArgumentError> {
+    u32::try_from(spi64(text)?).map_err(|_| CtlArgumentError::TooLarge)
 }
 
 /// Carries out a command; what went wrong goes to the standard error.
@@ -185,7 +187,7 @@ pub(crate) fn run(arguments: &Arguments) -> ExitCode {
         .build();
     let done = match runtime {
         Ok(runtime) => runtime.block_on(call(arguments)),
-        Err(e) => Err(e.to_string()),
+        Err(e) => Err(CtlError::Runtime(e)),
     };
     match done {
         Ok(text) => match write!(std::io::stdout(), "{text}") {
@@ -199,7 +201,7 @@ pub(crate) fn run(arguments: &Arguments) -> ExitCode {
     }
 }
 
-async fn call(arguments: &Arguments) -> Result<String, String> {
+async fn call(arguments: &Arguments) -> Result<String, CtlError> {
     let mut client = connect(&arguments.socket).await?;
     let called = match &arguments.command {
         Command::Status => status(&mut client, arguments).await,
@@ -398,7 +400,7 @@ fn read_change(told: &PolicyChange) -> Change {
 ///
 /// # Errors
 /// If nobody answers there.
-async fn connect(socket: &Path) -> Result<AdminClient<Channel>, String> {
+async fn connect(socket: &Path) -> Result<AdminClient<Channel>, CtlError> {
     let path = socket.to_owned();
     // The address is of no meaning: the connector goes to the socket.
     let endpoint = Endpoint::from_static("http://evergate").connect_timeout(Duration::from_secs(5));
@@ -411,7 +413,10 @@ async fn connect(socket: &Path) -> Result<AdminClient<Channel>, String> {
         .await
         .map_err(|e| {
             let cause = std::error::Error::source(&e).map_or_else(|| e.to_string(), innermost);
-            format!("cannot reach a member at {}: {cause}", socket.display())
+            CtlError::Unreachable {
+                socket: socket.to_owned(),
+                cause,
+            }
         })?;
     Ok(AdminClient::new(channel))
 }
@@ -430,9 +435,9 @@ fn timed<T>(arguments: &Arguments, message: T) -> Request<T> {
 }
 
 /// The document of a file, and from where its paths count.
-fn document(wanted: &Apply) -> Result<ApplyConfigRequest, String> {
+fn document(wanted: &Apply) -> Result<ApplyConfigRequest, CtlError> {
     let file = &wanted.file;
-    let wrong = |e| format!("cannot read {}: {e}", file.display());
+    let wrong = |e| CtlError::file("read", file.display(), e);
     let toml = fs::read_to_string(file).map_err(wrong)?;
     let absolute = file.canonicalize().map_err(wrong)?;
     let directory = absolute.parent().unwrap_or(Path::new("/"));
@@ -445,20 +450,17 @@ fn document(wanted: &Apply) -> Result<ApplyConfigRequest, String> {
     })
 }
 
-fn said(arguments: &Arguments, status: &Status) -> String {
+fn said(arguments: &Arguments, status: &Status) -> CtlError {
     match status.code() {
-        Code::Cancelled | Code::DeadlineExceeded => {
-            format!(
-                "no answer within {} s; what was asked goes on",
-                arguments.timeout
-            )
-        }
-        _ => status.message().to_owned(),
+        Code::Cancelled | Code::DeadlineExceeded => CtlError::TimedOut {
+            seconds: arguments.timeout,
+        },
+        _ => CtlError::Refused(status.message().to_owned()),
     }
 }
 
 /// Problems of a document come a line each, with the place in the file.
-fn in_file(name: &dyn std::fmt::Display, arguments: &Arguments, status: &Status) -> String {
+fn in_file(name: &dyn std::fmt::Display, arguments: &Arguments, status: &Status) -> CtlError {
     if status.code() != Code::InvalidArgument {
         return said(arguments, status);
     }
@@ -467,7 +469,10 @@ fn in_file(name: &dyn std::fmt::Display, arguments: &Arguments, status: &Status)
         .lines()
         .map(|line| format!("{name}:{line}"))
         .collect();
-    format!("{name} is not applied\n{}", lines.join("\n"))
+    CtlError::InvalidDocument {
+        name: name.to_string(),
+        lines,
+    }
 }
 
 #[cfg(test)]

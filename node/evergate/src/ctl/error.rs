@@ -1,0 +1,51 @@
+//! Errors of `evergate ctl`.
+
+use std::{fmt::Display, io, path::PathBuf};
+
+/// The failure of a command.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum CtlError {
+    #[error(transparent)]
+    Runtime(io::Error),
+    #[error("cannot reach a member at {}: {cause}", socket.display())]
+    Unreachable { socket: PathBuf, cause: String },
+    #[error("no answer within {seconds} s; what was asked goes on")]
+    TimedOut { seconds: u64 },
+    #[error("{0}")]
+    Refused(String),
+    #[error("{name} is not applied\n{}", lines.join("\n"))]
+    InvalidDocument { name: String, lines: Vec<String> },
+    #[error("cannot {verb} {name}: {cause}")]
+    File {
+        verb: &'static str,
+        name: String,
+        cause: io::Error,
+    },
+    #[error("{} exists already", .0.display())]
+    FileExists(PathBuf),
+    #[error("a capture is not for a terminal: name a file by --write, or pipe it")]
+    CaptureToTerminal,
+    #[error("the capture broke off: the member ended the call")]
+    CaptureInterrupted,
+}
+
+impl CtlError {
+    /// A failed file operation, such as "read" or "write".
+    pub(super) fn file(verb: &'static str, name: impl Display, cause: io::Error) -> Self {
+        let name = name.to_string();
+        Self::File { verb, name, cause }
+    }
+}
+
+/// An invalid value on the command line.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum CtlArgumentError {
+    #[error("expected 0x and hexadecimal digits, or a decimal number")]
+    NotANumber,
+    #[error("expected a number of 32 bits")]
+    TooLarge,
+    #[error("expected a second at least")]
+    TooShort,
+    #[error(transparent)]
+    Duration(#[from] evergate_config::InvalidDuration),
+}
