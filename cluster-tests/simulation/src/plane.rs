@@ -8,8 +8,8 @@ use crate::{
     world::{Datagram, world},
 };
 use evergate_dataplane::{
-    Capabilities, ChildSa, ChildStats, DataPlane, DatagramKind, Hold, Outer, Packet, PlaneError,
-    PlaneEvent, Totals,
+    ActivityMarker, Capabilities, ChildSa, ChildStats, DataPlane, DatagramKind, Hold, Outer,
+    Packet, PlaneError, PlaneEvent, Totals,
 };
 use evergate_host::protection::Protected;
 use evergate_model::{Endpoints, TcpEnd, selector::TrafficSelector};
@@ -83,6 +83,7 @@ struct Installed {
     numbers: VecDeque<Range<u64>>,
     told_low: bool,
     edge: u64,
+    activity: ActivityMarker,
     seen: BTreeSet<u64>,
     received: bool,
     stats: ChildStats,
@@ -117,6 +118,7 @@ impl Installed {
             return false;
         }
         self.edge = self.edge.max(sequence);
+        self.activity.mark();
         let floor = self.edge.saturating_sub(window);
         self.seen = self.seen.split_off(&floor);
         true
@@ -341,6 +343,7 @@ impl DataPlane for Plane {
             numbers,
             told_low: false,
             edge: sa.replay_edge.unwrap_or(0),
+            activity: sa.activity.marker(spi_in),
             seen: BTreeSet::new(),
             received: false,
             stats: ChildStats::default(),
@@ -398,9 +401,12 @@ impl DataPlane for Plane {
         })
     }
 
-    fn replay_edges(&self) -> Vec<(u32, u64)> {
+    fn replay_edges(&self, spis: &[u32]) -> Vec<(u32, u64)> {
         let content = self.content();
-        let received = content.children.iter().filter(|(_, c)| c.received);
+        let received = content
+            .children
+            .iter()
+            .filter(|(spi, c)| c.received && spis.contains(spi));
         received.map(|(spi, c)| (*spi, c.edge)).collect()
     }
 

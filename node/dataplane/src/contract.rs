@@ -3,7 +3,7 @@
 //! All methods return quickly: none waits for the network, a peer or the log. They may be called
 //! from any thread. A Child SA is named by its inbound SPI, which is unique in the cluster.
 
-use crate::{Capture, Cipher, Encryption, Gate, Hold, Packet, Subjects};
+use crate::{Capture, Cipher, Encryption, Gate, Hold, InboundActivity, Packet, Subjects};
 use evergate_host::{
     HostError,
     protection::{Protected, Restored},
@@ -87,9 +87,9 @@ pub trait DataPlane: Send + Sync {
         })
     }
 
-    /// The right edges of the replay windows of all Child SAs that have received anything, by
-    /// inbound SPI: what a successor should know.
-    fn replay_edges(&self) -> Vec<(u32, u64)>;
+    /// Returns the right edges of the replay windows of these Child SAs, by inbound SPI. Those that
+    /// are unknown or have received nothing are left out.
+    fn replay_edges(&self, spis: &[u32]) -> Vec<(u32, u64)>;
 
     /// What the plane did since it started.
     fn totals(&self) -> Totals;
@@ -321,6 +321,8 @@ pub struct ChildSa {
     pub source_hint: Option<IpAddr>,
     /// Nothing is sent while it is closed.
     pub gate: Arc<Gate>,
+    /// The list in which the plane notes that this Child SA has received packets.
+    pub activity: Arc<InboundActivity>,
 }
 
 impl fmt::Debug for ChildSa {

@@ -4,6 +4,7 @@
 //! [`Xfrm`] has the kernel carry them. What keeps protected packets in besides, and the dead-man
 //! switch in front of both, are the machine's ([`evergate_host`]).
 
+mod activity;
 mod config;
 mod contract;
 mod counters;
@@ -20,6 +21,7 @@ mod tap;
 mod userspace;
 mod xfrm;
 
+pub use activity::{ActivityMarker, InboundActivity};
 pub use config::{MAX_WORKERS, PlaneConfig};
 pub use contract::{
     Capabilities, ChildSa, ChildStats, DataPlane, DropReason, Drops, Encapsulation, LastPackets,

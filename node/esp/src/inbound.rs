@@ -263,11 +263,6 @@ impl<S> Sad<S> {
         removed.map(|(_, sa)| sa)
     }
 
-    /// Shows all SAs, in no particular order.
-    pub fn for_each(&self, mut look: impl FnMut(u32, &Arc<S>)) {
-        self.by_spi.for_each(|(spi, sa)| look(*spi, sa));
-    }
-
     /// How many SAs there are.
     pub fn len(&self) -> usize {
         self.by_spi.len()

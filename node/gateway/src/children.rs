@@ -82,6 +82,7 @@ pub(crate) fn install(
         marks,
         offload,
         gate: Arc::clone(&service.gate),
+        activity: Arc::clone(&service.activity),
     })
 }
 

@@ -6,7 +6,7 @@
 
 use crate::service::Service;
 use evergate_state::{Command, Outcome};
-use std::{collections::HashMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
@@ -20,7 +20,7 @@ const AT_ONCE: usize = 16_384;
 pub(crate) async fn run(service: Arc<Service>, stop: CancellationToken) {
     let mut period = interval(PERIOD);
     period.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut reported: HashMap<u32, u64> = HashMap::new();
+    let mut reported: BTreeMap<u32, u64> = BTreeMap::new();
     loop {
         tokio::select! {
             () = stop.cancelled() => return report(&service, &mut reported).await,
@@ -31,9 +31,9 @@ pub(crate) async fn run(service: Arc<Service>, stop: CancellationToken) {
 }
 
 /// Reports what has changed since the last time.
-async fn report(service: &Service, reported: &mut HashMap<u32, u64>) {
-    let all = service.plane.replay_edges();
-    let mut changed = changes(reported, &all);
+async fn report(service: &Service, reported: &mut BTreeMap<u32, u64>) {
+    let active = service.activity.take();
+    let mut changed = changes(reported, &active, |spis| service.plane.replay_edges(spis));
     service.log.read(|state| {
         changed.retain(|(spi, _)| {
             let owner = state.spi_owner(*spi).and_then(|sa| state.sa(sa));
@@ -56,11 +56,19 @@ async fn report(service: &Service, reported: &mut HashMap<u32, u64>) {
     }
 }
 
-/// What differs from what was reported, which is now `all`.
-fn changes(reported: &mut HashMap<u32, u64>, all: &[(u32, u64)]) -> Vec<(u32, u64)> {
-    let before = std::mem::replace(reported, all.iter().copied().collect());
-    let differs = |(spi, edge): &&(u32, u64)| before.get(spi) != Some(edge);
-    all.iter().filter(differs).copied().collect()
+/// Returns the edges that have moved, among the `active` Child SAs and those of the last round.
+/// `reported` keeps the edges of the active ones for the next round.
+fn changes(
+    reported: &mut BTreeMap<u32, u64>,
+    active: &[u32],
+    edges_of: impl Fn(&[u32]) -> Vec<(u32, u64)>,
+) -> Vec<(u32, u64)> {
+    let mut edges = edges_of(active);
+    let before = std::mem::replace(reported, edges.iter().copied().collect());
+    let now_idle = before.keys().filter(|spi| !reported.contains_key(spi));
+    edges.extend(edges_of(&now_idle.copied().collect::<Vec<_>>()));
+    edges.retain(|(spi, edge)| before.get(spi) != Some(edge));
+    edges
 }
 
 #[cfg(test)]
@@ -69,10 +77,20 @@ mod tests {
 
     #[test]
     fn only_what_changed_is_reported() {
-        let mut reported = HashMap::new();
-        assert_eq!(changes(&mut reported, &[(1, 5), (2, 7)]), [(1, 5), (2, 7)]);
-        assert_eq!(changes(&mut reported, &[(1, 5), (2, 8)]), [(2, 8)]);
-        assert_eq!(changes(&mut reported, &[(2, 8)]), []);
-        assert_eq!(reported.len(), 1, "what is gone is forgotten");
+        let mut reported = BTreeMap::new();
+        let mut round = |active: &[u32], edges: [u64; 2]| {
+            changes(&mut reported, active, |spis| {
+                spis.iter().map(|&spi| (spi, edges[spi as usize])).collect()
+            })
+        };
+        assert_eq!(round(&[0, 1], [5, 7]), [(0, 5), (1, 7)]);
+        assert_eq!(round(&[0, 1], [5, 8]), [(1, 8)]);
+        assert_eq!(
+            round(&[], [6, 8]),
+            [(0, 6)],
+            "a packet that came as the round ended"
+        );
+        assert_eq!(round(&[], [9, 9]), [], "idle Child SAs are not looked at");
+        assert!(reported.is_empty());
     }
 }

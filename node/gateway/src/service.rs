@@ -18,7 +18,7 @@ use crate::{
     trap::{Packet, Trapped},
 };
 use arc_swap::ArcSwap;
-use evergate_dataplane::{DataPlane, Gate, PlaneError};
+use evergate_dataplane::{DataPlane, Gate, InboundActivity, PlaneError};
 use evergate_faults::Plant;
 use evergate_host::boot_time;
 use evergate_ike::{
@@ -91,6 +91,8 @@ pub struct Service {
     pub(crate) ivs: IvCounter,
     /// Nothing is sent while it is closed.
     pub gate: Arc<Gate>,
+    /// The Child SAs that have received packets since their replay edges were last reported.
+    pub(crate) activity: Arc<InboundActivity>,
     /// Another process has the gateway, or the log failed: nothing may be sent any more.
     pub passive: CancellationToken,
     /// The queues of its workers.
@@ -134,6 +136,7 @@ impl Service {
             epoch,
             ivs: IvCounter::new(of_ivs),
             gate: Arc::new(gate),
+            activity: Arc::default(),
             passive: parts.failed.child_token(),
             workers: Mailboxes::new(parts.workers),
             inits: Arc::default(),

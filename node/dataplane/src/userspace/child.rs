@@ -1,7 +1,7 @@
 //! A Child SA in the plane.
 
 use crate::{
-    ChildSa, ChildStats, DropReason, Encapsulation, Gate, Outer, PlaneError,
+    ActivityMarker, ChildSa, ChildStats, DropReason, Encapsulation, Gate, Outer, PlaneError,
     counters::{Counter, Traffic},
     userspace::{direction::Direction, path::Path, reserve::Reserve, sender::Sender},
 };
@@ -40,6 +40,7 @@ pub(crate) struct Child {
     pub(crate) traffic: Traffic,
     /// Unix milliseconds; 0 for never.
     pub(crate) last_inbound: Counter,
+    pub(crate) activity: ActivityMarker,
     /// Unix milliseconds; 0 for never.
     pub(crate) last_outbound: Counter,
     pub(crate) reserve: Reserve,
@@ -89,6 +90,7 @@ impl Child {
             traffic: Traffic::default(),
             reserve: Reserve::default(),
             last_inbound: Counter::default(),
+            activity: sa.activity.marker(sa.spi_in),
             last_outbound: Counter::default(),
             gives_way: AtomicBool::new(false),
             source_hint: sa.source_hint,

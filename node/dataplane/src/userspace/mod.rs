@@ -260,8 +260,8 @@ impl DataPlane for Userspace {
         Some(child.stats(self.shared.tables.is_sending(spi_in)))
     }
 
-    fn replay_edges(&self) -> Vec<(u32, u64)> {
-        self.shared.tables.replay_edges()
+    fn replay_edges(&self, spis: &[u32]) -> Vec<(u32, u64)> {
+        self.shared.tables.replay_edges(spis)
     }
 
     fn totals(&self) -> Totals {

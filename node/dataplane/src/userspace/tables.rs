@@ -94,16 +94,13 @@ impl Tables {
         self.policies.lookup(packet)?.sa
     }
 
-    /// The right edges of all Child SAs that have received anything, by SPI. The many that have not
-    /// cost little.
-    pub(crate) fn replay_edges(&self) -> Vec<(u32, u64)> {
-        let mut edges = Vec::new();
-        self.sad.for_each(|spi, child| {
-            if child.last_inbound.get() != 0 {
-                edges.push((spi, child.replay_edge()));
-            }
-        });
-        edges
+    /// See [`DataPlane::replay_edges`](crate::DataPlane::replay_edges).
+    pub(crate) fn replay_edges(&self, spis: &[u32]) -> Vec<(u32, u64)> {
+        let children = spis.iter().filter_map(|&spi| self.inbound(spi));
+        let received = children.filter(|child| child.last_inbound.get() != 0);
+        received
+            .map(|child| (child.spi_in, child.replay_edge()))
+            .collect()
     }
 
     pub(crate) fn is_sending(&self, spi_in: u32) -> bool {

@@ -1,7 +1,7 @@
 //! A Child SA: what it is to be, and what is known of it.
 
 use super::{flows::Flows, half::Half, numbers::Numbers};
-use crate::ChildSa;
+use crate::{ActivityMarker, ChildSa};
 use std::{
     net::SocketAddr,
     time::{Instant, SystemTime},
@@ -17,6 +17,7 @@ pub(super) struct Child {
     pub(super) outbound: Half,
     /// The highest number received, as far as is known.
     pub(super) edge: u64,
+    activity: ActivityMarker,
     pub(super) last_inbound: Option<SystemTime>,
     /// And how much had been received then.
     pub(super) packets_then: u64,
@@ -42,6 +43,11 @@ pub(super) struct Child {
 impl Child {
     /// One of which the kernel has nothing yet.
     pub(super) fn new(sa: ChildSa, flows: Flows, reqid: u32, numbers: Numbers, edge: u64) -> Self {
+        let activity = sa.activity.marker(sa.spi_in);
+        // The kernel may have gone on receiving after the previous process died.
+        if edge > sa.replay_edge.unwrap_or(0) {
+            activity.mark();
+        }
         Self {
             reqid,
             flows,
@@ -49,6 +55,7 @@ impl Child {
             inbound: Half::default(),
             outbound: Half::default(),
             edge,
+            activity,
             last_inbound: None,
             packets_then: 0,
             last_outbound: None,
@@ -61,6 +68,14 @@ impl Child {
             closed: false,
             asks: false,
             sa,
+        }
+    }
+
+    /// Notes the highest sequence number that the kernel has received.
+    pub(super) fn advance_edge(&mut self, edge: u64) {
+        if edge > self.edge {
+            self.edge = edge;
+            self.activity.mark();
         }
     }
 }

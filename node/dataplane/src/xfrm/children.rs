@@ -441,7 +441,7 @@ impl Children {
             let told = told.map_err(failed)?;
             if let Some(child) = self.all.get_mut(&spi_in) {
                 child.inbound.ended(told.as_ref());
-                child.edge = child.edge.max(told.map_or(0, |t| t.edge));
+                child.advance_edge(told.map_or(0, |t| t.edge));
             }
         }
         Ok(())

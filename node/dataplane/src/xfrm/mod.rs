@@ -260,10 +260,12 @@ impl DataPlane for Xfrm {
         })
     }
 
-    fn replay_edges(&self) -> Vec<(u32, u64)> {
+    fn replay_edges(&self, spis: &[u32]) -> Vec<(u32, u64)> {
         let children = self.shared.children();
-        let received = children.iter().filter(|(_, c)| c.edge > 0);
-        received.map(|(spi, c)| (spi, c.edge)).collect()
+        let edges = spis
+            .iter()
+            .filter_map(|&spi| Some((spi, children.get(spi)?.edge)));
+        edges.filter(|&(_, edge)| edge > 0).collect()
     }
 
     fn totals(&self) -> Totals {
@@ -466,7 +468,7 @@ fn stats(children: &mut Children, spi_in: u32) -> Option<ChildStats> {
     let (told_in, told_out) = (ask(id_in, in_is_there), ask(id_out, out_is_there));
     let child = children.get_mut(spi_in)?;
     if let Some(told) = &told_in {
-        child.edge = child.edge.max(told.edge);
+        child.advance_edge(told.edge);
         monitor::note_inbound(child, told.packets);
     }
     let (received, sent) = (

@@ -229,7 +229,7 @@ fn received(children: &mut Children, id: StateId, told: &Told) {
     let Some(child) = child.filter(|c| StateId::inbound(&c.sa) == id) else {
         return;
     };
-    child.edge = child.edge.max(told.edge);
+    child.advance_edge(told.edge);
     if !note_inbound(child, told.packets) {
         return;
     }

@@ -255,6 +255,7 @@ impl Case {
             offload: HwOffload::No,
             source_hint: Some(format!("10.{n}.0.1").parse().unwrap()),
             gate: Arc::default(),
+            activity: Arc::default(),
         }
     }
 

@@ -557,13 +557,11 @@ impl Follower {
 /// done.
 async fn commit_end(replica: &Replica, service: &Service, last: Command) -> bool {
     let gateway = service.gateway;
-    let mut edges = service.plane.replay_edges();
-    service.log.read(|state| {
-        edges.retain(|(spi, _)| {
-            let owner = state.spi_owner(*spi).and_then(|sa| state.sa(sa));
-            owner.is_some_and(|record| record.gateway == gateway)
-        });
+    let spis: Vec<u32> = service.log.read(|state| {
+        let children = state.sas_of(gateway).flat_map(|sa| sa.children());
+        children.map(|child| child.spi_in).collect()
     });
+    let edges = service.plane.replay_edges(&spis);
     let report = Command::ReportReceived {
         gateway,
         epoch: service.epoch,

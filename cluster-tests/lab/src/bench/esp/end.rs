@@ -216,6 +216,7 @@ fn install(options: &EndOptions, plane: &Userspace) -> anyhow::Result<()> {
             offload: HwOffload::No,
             source_hint: None,
             gate: Arc::clone(&gate),
+            activity: Arc::default(),
         })?;
     }
     Ok(())

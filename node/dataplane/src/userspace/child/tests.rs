@@ -42,6 +42,7 @@ pub(crate) fn child_sa(spi_in: u32) -> ChildSa {
         offload: HwOffload::No,
         source_hint: None,
         gate: Arc::default(),
+        activity: Arc::default(),
     }
 }
 

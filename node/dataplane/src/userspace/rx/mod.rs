@@ -559,6 +559,7 @@ fn open<'p>(
         OpenError::Padding => DropReason::MalformedPayload,
     })?;
     child.last_inbound.set(clock.unix_ms);
+    child.activity.mark();
     if let Some(transport) = by
         && last.remote != Some(origin.remote)
     {

@@ -56,6 +56,7 @@ fn child(n: u32, gate: &Arc<Gate>) -> ChildSa {
         offload: HwOffload::No,
         source_hint: None,
         gate: Arc::clone(gate),
+        activity: Arc::default(),
     }
 }
 

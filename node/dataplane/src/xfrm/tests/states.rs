@@ -41,6 +41,7 @@ fn child(encapsulation: Encapsulation) -> ChildSa {
         offload: HwOffload::No,
         source_hint: None,
         gate: Arc::new(Gate::default()),
+        activity: Arc::default(),
     }
 }
 
