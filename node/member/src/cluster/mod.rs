@@ -187,9 +187,10 @@ impl Membership {
             return self.leads().then_some(BootTime::FOREVER);
         }
         let acked = self.cluster.last_quorum_acked()?;
-        // Read after the other: what is told is rather too early than too late.
+        // The boot-time clock is read first, so a stall between the readings shortens the lease.
+        let boot = boot_time();
         let ago = Instant::now().saturating_duration_since(acked);
-        let sent = boot_time().checked_sub(ago)?;
+        let sent = boot.checked_sub(ago)?;
         Some(self.timing.quorum_until(BootTime(sent)))
     }
 
