@@ -16,11 +16,14 @@ const MAX_EARLY: usize = 64;
 pub(super) struct Early(VecDeque<(SaId, Queued)>);
 
 impl Early {
-    /// Lets a message wait for its SA. Of too many the oldest is lost: yields whether one was.
+    /// Lets a message wait for its SA. Returns whether one was dropped for lack of room: the oldest
+    /// datagram, which the peer retransmits, or the oldest message if no datagram waits.
     pub(super) fn put(&mut self, sa: SaId, message: Queued) -> bool {
         let full = self.0.len() == MAX_EARLY;
         if full {
-            self.0.pop_front();
+            let mut waiting = self.0.iter();
+            let datagram = waiting.position(|(_, m)| matches!(m, Queued::Datagram { .. }));
+            self.0.remove(datagram.unwrap_or(0));
         }
         self.0.push_back((sa, message));
         full
@@ -38,6 +41,8 @@ impl Early {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use evergate_ike::sa::Command;
+    use evergate_model::Endpoints;
 
     fn waiting(early: &mut Early, sa: u64) -> Vec<bool> {
         let taken = early.take(SaId(sa));
@@ -56,6 +61,20 @@ mod tests {
         assert_eq!(waiting(&mut early, 1), [true, false]);
         assert_eq!(waiting(&mut early, 1), [false; 0]);
         assert_eq!(waiting(&mut early, 2), [true]);
+    }
+
+    #[test]
+    fn datagrams_are_dropped_before_commands() {
+        let address = "192.0.2.1:500".parse().unwrap();
+        let datagram = || Queued::Datagram {
+            bytes: Vec::new(),
+            ends: Endpoints::udp(address, address),
+        };
+        let mut early = Early::default();
+        assert!(!early.put(SaId(1), Queued::Command(Command::Delete)));
+        let lost = (0..MAX_EARLY).filter(|_| early.put(SaId(2), datagram()));
+        assert_eq!(lost.count(), 1);
+        assert_eq!(early.take(SaId(1)).len(), 1);
     }
 
     #[test]

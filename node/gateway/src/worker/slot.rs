@@ -19,6 +19,10 @@ use std::{
 /// much meanwhile.
 const MAX_QUEUED: usize = 32;
 
+/// Queue length up to which commands and route changes are accepted. Nobody retransmits them, so
+/// they have room that datagrams cannot fill.
+const MAX_QUEUED_LOCAL: usize = 256;
+
 /// An input that can wait.
 #[derive(Debug)]
 pub(super) enum Queued {
@@ -36,6 +40,21 @@ pub(super) enum Queued {
 }
 
 impl Queued {
+    /// Whether this input may join a queue of the given length.
+    fn fits_behind(&self, waiting: usize) -> bool {
+        match self {
+            Self::Datagram { .. } | Self::EspFrom(..) | Self::Connected(..) => waiting < MAX_QUEUED,
+            Self::Command(_) | Self::Roam(_) => waiting < MAX_QUEUED_LOCAL,
+            // Answers are bounded by the SA's questions, and it asks none during a commit.
+            Self::Addresses(_)
+            | Self::Verified(_)
+            | Self::Signed(_)
+            | Self::Exists(..)
+            | Self::Exchanged(_)
+            | Self::NotUnique(_) => true,
+        }
+    }
+
     pub(super) fn as_input(&self) -> Input<'_> {
         match self {
             Self::Datagram { bytes, ends } => Input::Datagram { bytes, ends: *ends },
@@ -104,7 +123,7 @@ impl Slot {
 
     /// Lets an input wait for the commit; false if too many do.
     pub(super) fn enqueue(&mut self, input: Queued) -> bool {
-        let room = self.queue.len() < MAX_QUEUED;
+        let room = input.fits_behind(self.queue.len());
         if room {
             self.queue.push_back(input);
         }
@@ -131,5 +150,25 @@ impl Slot {
     /// Whether its peer has not authenticated to this process, and began it.
     pub(super) fn is_stranger(&self) -> bool {
         self.permit.is_some()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn datagrams_leave_room_for_commands_and_answers() {
+        let address = "192.0.2.1:500".parse().unwrap();
+        let datagram = Queued::Datagram {
+            bytes: Vec::new(),
+            ends: Endpoints::udp(address, address),
+        };
+        assert!(datagram.fits_behind(MAX_QUEUED - 1));
+        assert!(!datagram.fits_behind(MAX_QUEUED));
+        let command = Queued::Command(sa::Command::Delete);
+        assert!(command.fits_behind(MAX_QUEUED));
+        assert!(!command.fits_behind(MAX_QUEUED_LOCAL));
+        assert!(Queued::Signed(None).fits_behind(MAX_QUEUED_LOCAL));
     }
 }
