@@ -338,6 +338,7 @@ impl Leases {
         }
         if let Some(before) = lease.pending.replace(Pending { sa: wish.sa, until }) {
             self.index.expiries.remove(&(before.until, address));
+            self.index.unmark_sa(before.sa, address);
         }
         self.index.expiries.insert((until, address));
         self.index.mark(wish.sa, address);

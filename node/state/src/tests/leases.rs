@@ -251,3 +251,18 @@ fn gaps_are_found_at_the_edges_of_the_space() {
     set.remove(1);
     assert_eq!(set.lowest_absent(0, 5), Some(1));
 }
+
+#[test]
+fn an_sa_whose_pending_lease_was_replaced_has_no_claim_to_the_address() {
+    let mut state = with_pools();
+    let first = leased(&["10.0.0.1"]);
+    assert_eq!(apply(&mut state, ask(1, "a", ANY4, None)), first);
+    let same = Some(ip("10.0.0.1"));
+    assert_eq!(apply(&mut state, ask(2, "a", same, None)), first);
+    apply(&mut state, put(1, vec![closed(2, 1)]));
+    assert_eq!(apply(&mut state, ask(3, "b", ANY4, None)), first);
+    assert_eq!(
+        apply(&mut state, ask(1, "a", ANY4, None)),
+        leased(&["10.0.0.2"])
+    );
+}
