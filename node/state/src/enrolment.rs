@@ -147,15 +147,18 @@ impl State {
         }
         let all = &mut self.body.enrolments.under_way;
         // Tokens that expired make place.
-        all.retain(|_, e| !matches!(e.stage, Stage::Invited { until, .. } if until <= now));
-        match all.get(name) {
+        let is_live =
+            |e: &Enrolment| !matches!(e.stage, Stage::Invited { until, .. } if until <= now);
+        let live = all.values().filter(|e| is_live(e)).count();
+        match all.get(name).filter(|e| is_live(e)) {
             Some(Enrolment {
                 stage: Stage::Admitted { .. },
                 ..
             }) => return Err(Refusal::ChangeUnderWay(name.to_owned())),
-            None if all.len() >= MAX_INVITATIONS => return Err(Refusal::Limit("open tokens")),
+            None if live >= MAX_INVITATIONS => return Err(Refusal::Limit("open tokens")),
             _ => {}
         }
+        all.retain(|_, e| is_live(e));
         all.insert(name.to_owned(), wanted.clone());
         Ok(Outcome::Applied)
     }

@@ -138,3 +138,14 @@ fn who_is_dismissed_is_forgotten_but_its_gateways_wait_for_its_lease() {
     let copy = State::from_snapshot(&state.to_snapshot()).unwrap();
     assert!(copy == state);
 }
+
+#[test]
+fn a_refused_invitation_keeps_expired_tokens() {
+    let mut state = State::new();
+    at(&mut state, 1, invite("m4", 100)).unwrap();
+    at(&mut state, 2, invite("m5", 100)).unwrap();
+    at(&mut state, 3, admit("m4", DIGEST, 9)).unwrap();
+    let refused = at(&mut state, 100, invite("m4", 200));
+    assert_eq!(refused, Err(Refusal::ChangeUnderWay("m4".into())));
+    assert!(state.enrolment("m5").is_some());
+}
