@@ -62,6 +62,13 @@ pub(crate) struct Waiters {
     released: Condvar,
 }
 
+impl Waiters {
+    /// Whether any worker is waiting for a claim.
+    pub(crate) fn any(&self) -> bool {
+        self.count.load(Ordering::Acquire) > 0
+    }
+}
+
 impl Claims {
     /// None, of this worker.
     pub(crate) fn new(worker: usize) -> Self {
@@ -109,7 +116,7 @@ impl Claims {
         for child in self.children.drain(..) {
             child.sender.release();
         }
-        if waiters.count.load(Ordering::Acquire) > 0 {
+        if waiters.any() {
             let _lock = waiters.lock.lock().unwrap_or_else(PoisonError::into_inner);
             waiters.released.notify_all();
         }

@@ -50,6 +50,8 @@ pub(crate) struct Outbound {
     intake: Intake,
     train: Train,
     claims: Claims,
+    /// A full batch was sent under the current claims: waiting workers are due a turn.
+    should_yield: bool,
     /// Packets for transport mode of which the kernel has made fragments.
     fragments: Reassembler,
     limit: RateLimit,
@@ -82,6 +84,7 @@ impl Outbound {
             intake: Intake::new(),
             train: Train::new(),
             claims: Claims::new(worker),
+            should_yield: false,
             fragments: Reassembler::default(),
             limit: RateLimit::share(clock.instant, shared.workers),
             clock,
@@ -215,6 +218,9 @@ impl Outbound {
 
     /// From now on until what is sealed departs, nobody else sends on this Child SA.
     fn claim(&mut self, child: &Arc<Child>) {
+        if self.should_yield && self.shared.waiters.any() {
+            self.depart();
+        }
         if self.shared.workers > 1 && !self.claims.claim(child) {
             self.depart();
             self.claims.wait(child, &self.shared.waiters);
@@ -487,7 +493,9 @@ impl Outbound {
         put: impl FnOnce(&mut [u8]),
     ) {
         if self.train.is_full() {
-            self.depart();
+            // The claims are kept, or another worker could overtake the numbers already taken.
+            self.flush();
+            self.should_yield = true;
         }
         let (buffer, inner) = self.train.room(child.outbound.head_len(), len);
         put(&mut buffer[inner.clone()]);
@@ -498,12 +506,18 @@ impl Outbound {
         }
     }
 
-    /// Sends what is sealed.
+    /// Sends the sealed packets and releases the claims.
     fn depart(&mut self) {
+        self.flush();
+        self.claims.release(&self.shared.waiters);
+        self.should_yield = false;
+    }
+
+    /// Sends the sealed packets and keeps the claims.
+    fn flush(&mut self) {
         let (train, unix_ms) = (&self.train, self.clock.unix_ms);
         departure::depart(&self.shared, self.worker, train, &self.tapped, unix_ms);
         self.train.clear();
-        self.claims.release(&self.shared.waiters);
     }
 }
 
