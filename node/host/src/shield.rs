@@ -50,6 +50,8 @@ pub(crate) struct Shield {
     /// Whether it was made again, and something of it is still missing.
     is_hollow: bool,
     sources: Vec<IpNet>,
+    /// The bypassed hosts that the kernel's network sets leave out.
+    bypassed_hosts: BTreeSet<IpNet>,
 }
 
 impl Shield {
@@ -62,6 +64,7 @@ impl Shield {
             kept: true,
             is_hollow: false,
             sources: Vec::new(),
+            bypassed_hosts: BTreeSet::new(),
         };
         // In a user namespace it may not: then few prefixes have to do.
         if let Err(error) = shield.nftables.make_room(ROOM) {
@@ -166,7 +169,8 @@ impl Shield {
             }
         }
         self.nftables.commit(transaction)?;
-        let is_exception = |net: &IpNet| all.get(*net) == Some(&Said::Bypass);
+        let is_exception =
+            |net: &IpNet| self.bypassed_hosts.contains(net) || all.get(*net) == Some(&Said::Bypass);
         match changed.iter().all(|net| is_host(net) && !is_exception(net)) {
             true => Ok(()),
             false => self.set_nets(all),
@@ -183,7 +187,9 @@ impl Shield {
         for net in NEIGHBOURS.iter().filter_map(|net| net.parse().ok()) {
             wide.insert(net, false);
         }
-        self.fill(NETS, &ranges(&wide))
+        self.fill(NETS, &ranges(&wide))?;
+        self.bypassed_hosts = wide.iter().map(|(net, _)| net).filter(is_host).collect();
+        Ok(())
     }
 
     fn fill(&mut self, sets: [&str; 2], ranges: &[(IpAddr, Option<IpAddr>)]) -> io::Result<()> {
@@ -377,6 +383,24 @@ mod tests {
             assert!(shield.is_gone(), "it may be empty");
             shield.restore(&all).unwrap();
             assert!(!shield.is_gone());
+        });
+    }
+
+    #[test]
+    fn removing_a_host_bypass_rebuilds_the_network_sets() {
+        in_namespace(|| {
+            let mut shield = Shield::make(&ProtectionConfig::default()).unwrap();
+            let mut all = map(&["10.2.0.0/16", "fd00::/64"], |_| Said::Protect(None));
+            shield.set(&all).unwrap();
+            for host in ["10.2.0.9/32", "fd00::9/128"] {
+                let host: IpNet = host.parse().unwrap();
+                all.insert(host, Said::Bypass);
+                shield.change(&[host], &all).unwrap();
+                assert!(shield.bypassed_hosts.contains(&host));
+                all.remove(host);
+                shield.change(&[host], &all).unwrap();
+                assert!(shield.bypassed_hosts.is_empty());
+            }
         });
     }
 
