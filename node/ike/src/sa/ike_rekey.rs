@@ -12,7 +12,7 @@ use crate::{
     crypto::{Exchanged, IkeKeys, IkeSuite, KeyPair},
     proposal,
     record::{
-        Child, Established, Fate, FollowUp, Goal, IkeGoal, IkeOffer, InboundWindow, OutboundWindow,
+        Child, Established, FollowUp, Goal, IkeGoal, IkeOffer, InboundWindow, OutboundWindow,
         Phase, Record, Rival, Role, Task,
     },
     wire::{self, ExchangeType, KeyExchange, Notify, NotifyType, Payload},
@@ -363,7 +363,6 @@ impl EstablishedTurn<'_, '_> {
     fn hand_over(&mut self, mut new: Record, delete_at: UnixMillis) {
         let est = self.established();
         let children: Vec<Child> = std::mem::take(&mut est.children);
-        debug_assert!(children.iter().filter(|c| c.fate == Fate::Live).count() <= children.len());
         est.our_vips = Vec::new();
         est.follow_ups.clear();
         est.replaced_by = Some(new.id);
