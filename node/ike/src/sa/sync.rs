@@ -311,7 +311,11 @@ impl EstablishedTurn<'_, '_> {
             }],
             Task::DeleteChildren(spis) => spis.into_iter().map(Command::DeleteChild).collect(),
             Task::DeleteIke => vec![Command::Delete],
-            Task::AskToReauthenticate => vec![Command::Reauthenticate],
+            Task::AskToReauthenticate => {
+                // The peer may not have seen the request, so it no longer counts as asked.
+                self.established().reauth_at = None;
+                vec![Command::Reauthenticate]
+            }
         };
         for command in again {
             self.session.commands.want(command);

@@ -457,6 +457,30 @@ fn nothing_is_made_while_message_ids_are_synchronised() {
     assert_eq!(pair.a.children().len(), 2, "{:?}", pair.a.events);
 }
 
+#[test]
+fn a_request_to_reauthenticate_is_repeated_after_a_synchronisation() {
+    let mut pair = far_behind(false, |_| {});
+    let synchronisation = (0..240).find_map(|_| {
+        let now = pair.now + Duration::from_millis(500);
+        pair.now = now;
+        pair.wake(now);
+        pair.settle_if(|p| !synchronises(p, false));
+        pair.sent.iter().find(|p| synchronises(p, false)).cloned()
+    });
+    let asked = |pair: &Pair| {
+        let events = pair.b.events.iter();
+        events
+            .filter(|e| matches!(e, Event::AskedToReauthenticate))
+            .count()
+    };
+    pair.command(true, Command::Reauthenticate);
+    assert_eq!(asked(&pair), 1);
+    pair.wire.clear();
+    pair.deliver(&synchronisation.expect("a synchronises"));
+    pair.pass(Duration::from_secs(10));
+    assert_eq!(asked(&pair), 2, "{:?}", pair.b.events);
+}
+
 /// Why the IKE SA of `a` ended that an operator deleted there, when its process lives on, or dies
 /// once the request has left.
 fn end_of_deletion(dies: bool) -> Vec<CloseReason> {
