@@ -3,7 +3,7 @@
 //! [`tx`] carries packets from the device to peers, [`rx`] from peers to the device, and [`tcp`]
 //! has the connections of RFC 9329. All of them work on the state in [`context`].
 
-mod child;
+pub(crate) mod child;
 mod context;
 mod direction;
 mod early;

@@ -241,6 +241,8 @@ fn received(children: &mut Children, id: StateId, told: &Told) {
 /// Notes when a Child SA has last received something, by how much it has; whether that is more than
 /// before.
 pub(super) fn note_inbound(child: &mut Child, packets: u64) -> bool {
+    // The kernel counts per state, while `packets_then` includes the earlier states.
+    let packets = child.inbound.packets + packets;
     let more = packets > child.packets_then;
     if more {
         child.packets_then = packets;
@@ -292,4 +294,27 @@ fn tell_needs(shared: &Shared, children: &mut Children) {
             rate,
         })
     });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        userspace::child::tests::child_sa,
+        xfrm::{flows::Flows, numbers::Numbers},
+    };
+
+    #[test]
+    fn the_first_packet_of_a_replacement_state_is_noticed() {
+        let sa = child_sa(0x1000);
+        let flows = Flows::of(&sa).unwrap();
+        let numbers = Numbers::new(1..1000, false, Instant::now()).unwrap();
+        let mut child = Child::new(sa, flows, 1, numbers, 0);
+        assert!(note_inbound(&mut child, 100));
+        // That state ends, and the next one counts from zero.
+        child.inbound.packets = 100;
+        assert!(!note_inbound(&mut child, 0));
+        assert!(note_inbound(&mut child, 1));
+        assert!(!note_inbound(&mut child, 1));
+    }
 }
