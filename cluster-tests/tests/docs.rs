@@ -439,7 +439,8 @@ fn listed(text: &str, head: &[&str]) -> BTreeSet<String> {
 #[test]
 fn every_log_event_is_listed() -> Result<()> {
     let text = read("docs/operations/reference.md")?;
-    let events = names_after("event = \"", "node")?;
+    let mut events = names_after("event = \"", "node")?;
+    events.extend(names_after("event = \"", "cluster-tests/faults")?);
     ensure!(events.len() > 30, "only {events:?} were found");
     let listed = listed(&text, &["event", "level"]);
     let difference: Vec<_> = events.symmetric_difference(&listed).collect();

@@ -18,6 +18,7 @@ use evergate_cluster::{
     store::{Disk, Moment, Storage},
 };
 use evergate_dataplane::PlaneError;
+use evergate_faults::Faults;
 use evergate_host::{HostError, Switch};
 use evergate_ike::config::Policy;
 use evergate_member::{
@@ -171,7 +172,7 @@ async fn start(
         Err(problems) => bail!("{}", evergate_config::render("configuration", &problems)),
     };
     let key = ClusterKey::from_bytes([7; 32]);
-    let member = start_on(&config, key.into(), machine).await?;
+    let member = start_on(&config, key.into(), machine, &Faults::from_env()?).await?;
     evergate_admin::answer_others(&member);
     Ok(member)
 }

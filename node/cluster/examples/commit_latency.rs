@@ -1,9 +1,9 @@
 //! Prints how long it takes until a proposal is committed, durable on most members, and applied
 //! where it was made: for a member that is alone, and for three members in one process, over mutual
-//! TLS on loopback, each with its own log on the disk. With the feature `drills` also how long it
+//! TLS on loopback, each with its own log on the disk. With the feature `testing` also how long it
 //! takes after the leader was killed.
 //!
-//! `cargo run --release --features drills --example commit_latency [DIRECTORY]`
+//! `cargo run --release --features testing --example commit_latency [DIRECTORY]`
 
 #![allow(clippy::print_stdout, clippy::unwrap_used, missing_docs)]
 
@@ -202,7 +202,7 @@ async fn main() {
         "term {before:?}, and {idle:?} later {:?}",
         term(&replicas[leader])
     );
-    #[cfg(feature = "drills")]
+    #[cfg(feature = "testing")]
     {
         let mut gaps = Vec::new();
         for _ in 0..20 {

@@ -5,13 +5,12 @@
 //! that is alone.
 
 mod entry;
-mod level;
 mod queue;
 pub mod raft;
 mod replica;
 
 pub use queue::ProposeError;
-pub use replica::{Config, Replica, Stats};
+pub use replica::{ApplyEntry, Config, Replica, Stats};
 
 /// How members reach one another.
 pub use evergate_links::{names, pki};

@@ -1,12 +1,11 @@
 //! The replicated state as a server sees it.
 
 use crate::{
-    level,
     queue::{Proposal, ProposeError, Queue},
     raft::{self, Cluster, JoinError, Life, RaftConfig},
 };
 use evergate_model::UnixMillis;
-use evergate_state::{Command, KeyId, Level, Outcome, State};
+use evergate_state::{Command, Entry, KeyId, Level, Outcome, State};
 use evergate_store::{Histogram, KeyRing, Latencies, sealed::Sealed};
 use std::{
     fmt,
@@ -17,6 +16,9 @@ use std::{
     time::{Duration, Instant},
 };
 use tokio::sync::{Semaphore, oneshot, watch};
+
+/// The state machine's transition function, with the signature of [`State::apply_in_term`].
+pub type ApplyEntry = Arc<dyn Fn(&mut State, &Entry, Option<u64>) -> Vec<Outcome> + Send + Sync>;
 
 /// How a replica works.
 pub struct Config {
@@ -36,6 +38,8 @@ pub struct Config {
     /// Up to which level this process understands the replicated format: the latest, unless it
     /// plays another version of the program.
     pub level: Level,
+    /// Applies committed entries. It must be deterministic, and the same on all members.
+    pub apply: ApplyEntry,
 }
 
 impl Config {
@@ -49,7 +53,8 @@ impl Config {
             tick: Duration::from_millis(50),
             snapshot_bytes: 4 << 20,
             snapshot_entries: 100_000,
-            level: level::understood(),
+            level: Level::LATEST,
+            apply: Arc::new(State::apply_in_term),
         }
     }
 }
@@ -75,7 +80,7 @@ struct Handle {
     lazy: Arc<Semaphore>,
     cluster: Cluster,
     #[cfg_attr(
-        not(feature = "drills"),
+        not(feature = "testing"),
         expect(dead_code, reason = "only tests kill members")
     )]
     life: Life,
@@ -93,6 +98,7 @@ pub(crate) struct Shared {
     latencies: Histogram,
     /// Up to which level the replicated format is understood here.
     pub(crate) level: Level,
+    pub(crate) apply: ApplyEntry,
     pub(crate) ring: KeyRing,
     pub(crate) sealed: Sealed,
     /// Places for proposals that somebody waits for.
@@ -115,6 +121,7 @@ impl Shared {
             snapshots: AtomicU64::new(0),
             latencies: Histogram::default(),
             level: config.level,
+            apply: Arc::clone(&config.apply),
             ring: config.keys.clone(),
             sealed: Sealed::default(),
         }
@@ -228,13 +235,13 @@ impl Replica {
     }
 
     /// Becomes true when the log is closed.
-    #[cfg(feature = "drills")]
+    #[cfg(feature = "testing")]
     pub fn ended(&self) -> watch::Receiver<bool> {
         self.0.shared.ended.subscribe()
     }
 
     /// Ends the member at once, as if by `kill -9`.
-    #[cfg(feature = "drills")]
+    #[cfg(feature = "testing")]
     pub fn abort(&self) {
         self.0.life.abort();
     }

@@ -18,8 +18,6 @@ use tracing::{error, info};
 /// # Errors
 /// If it cannot start.
 pub(crate) fn until_signal(config: Config) -> anyhow::Result<()> {
-    #[cfg(feature = "drills")]
-    evergate_gateway::keylog::announce();
     let key_file = config
         .member
         .as_ref()
@@ -70,7 +68,11 @@ async fn start_all(
     keys: KeyRing,
     reload: Arc<Notify>,
 ) -> anyhow::Result<Arc<Running>> {
-    let running = start(config, keys, reload).await?;
+    #[cfg(feature = "drills")]
+    let decorator = evergate_faults::Faults::from_env()?;
+    #[cfg(not(feature = "drills"))]
+    let decorator = evergate_member::decorator::Undecorated;
+    let running = start(config, keys, reload, &decorator).await?;
     let surroundings = Surroundings {
         file: config.file.clone(),
         tun: config.dataplane.tun.clone(),

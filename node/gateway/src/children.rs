@@ -2,7 +2,6 @@
 
 use crate::service::Service;
 use evergate_dataplane::{ChildSa, Outer, PlaneError};
-use evergate_faults::Plant;
 use evergate_host::local_address_within;
 use evergate_ike::record::{Child, Fate, Path, Phase, Record};
 use evergate_model::{HeaderPolicy, selector::TrafficSelector};
@@ -39,8 +38,6 @@ pub(crate) fn install(
     let reservation = service
         .log
         .read(|state| state.reservation_in(child.spi_in, service.epoch));
-    let first = Plant::Reservation.is_there().then_some(1..1 << 16);
-    let reservation = first.or(reservation);
     let policy = service.policy.load();
     let config = policy
         .connection(connection)
@@ -55,11 +52,6 @@ pub(crate) fn install(
     service
         .protection
         .hold(&service.plane, child.spi_in, &child.remote_ts);
-    #[cfg(feature = "drills")]
-    crate::keylog::child(child, path);
-    if Plant::Log.is_there() {
-        tracing::info!("child {:02x?}", child.key_out.expose());
-    }
     service.plane.install(ChildSa {
         spi_in: child.spi_in,
         spi_out: child.spi_out,

@@ -7,7 +7,6 @@
 //! set, or that is wrong on one member, changes nothing. Only certificates are judged by the
 //! calendar.
 
-use crate::drills;
 use evergate_host::boot_time;
 use evergate_ike::env::Entropy;
 use evergate_model::UnixMillis;
@@ -32,6 +31,8 @@ pub struct Clock {
     offset: AtomicU64,
     /// Nobody seems to have written anything for long before.
     away: AtomicBool,
+    /// Reads the system's clock.
+    calendar: fn() -> UnixMillis,
 }
 
 impl Clock {
@@ -49,13 +50,25 @@ impl Clock {
             started: boot_time(),
             offset: AtomicU64::new(0),
             away: AtomicBool::new(false),
+            calendar,
         }
+    }
+
+    /// Replaces the source of calendar time, which is [`calendar`] by default.
+    #[must_use]
+    pub fn with_calendar(self, calendar: fn() -> UnixMillis) -> Self {
+        Self { calendar, ..self }
+    }
+
+    /// The calendar time, by which certificates are judged.
+    pub(crate) fn calendar(&self) -> UnixMillis {
+        (self.calendar)()
     }
 
     /// Goes on from when the state was written last. Who is `alone` knows nothing better of the
     /// time since then than what the system's clock says; others are told by each other.
     pub fn go_on(&self, written: UnixMillis, alone: bool) {
-        let calendar = calendar();
+        let calendar = self.calendar();
         if written == UnixMillis::default() {
             return self.follow(calendar);
         }
@@ -105,7 +118,7 @@ impl Clock {
     /// written as it is in the record, so that it says the same each time.
     pub fn shown(&self, at: UnixMillis) -> u64 {
         const SAME: u64 = 10_000;
-        let (calendar, now) = (calendar().0, self.now().0);
+        let (calendar, now) = (self.calendar().0, self.now().0);
         match calendar.abs_diff(now) {
             ..SAME => at.0,
             _ => (calendar + at.0).saturating_sub(now),
@@ -122,7 +135,7 @@ impl Clock {
 /// What the system's clock says: by this certificates are judged, and nothing else that decides
 /// over a tunnel.
 pub fn calendar() -> UnixMillis {
-    millis(SystemTime::now()) + drills::clock_ahead()
+    millis(SystemTime::now())
 }
 
 /// A time of the system's clock as the core writes it.

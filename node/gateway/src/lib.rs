@@ -11,7 +11,6 @@ pub mod children;
 pub mod clock;
 pub mod counters;
 pub mod cover;
-mod drills;
 pub mod events;
 pub mod exchanges;
 mod further;
@@ -19,8 +18,6 @@ pub mod half_open;
 pub mod hooks;
 mod initiation;
 mod inits;
-#[cfg(feature = "drills")]
-pub mod keylog;
 pub mod lacking;
 pub mod local;
 pub mod log;

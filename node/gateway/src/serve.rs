@@ -7,7 +7,6 @@ use crate::{
     starter, volume,
     worker::Worker,
 };
-use evergate_faults::Plant;
 use evergate_ike::record::Record;
 use std::{sync::Arc, thread};
 use tokio::{runtime::Handle, sync::mpsc};
@@ -32,10 +31,6 @@ pub fn prepare(service: &Arc<Service>) -> Prepared {
         let own = state.sas_of(service.gateway);
         own.cloned().collect()
     });
-    let sas = match Plant::Amnesia.is_there() {
-        true => Vec::new(),
-        false => sas,
-    };
     let children: usize = sas.iter().map(|r| r.children().len()).sum();
     let count = service.workers.count();
     let mut shares: Vec<Vec<Arc<Record>>> = vec![Vec::new(); count];

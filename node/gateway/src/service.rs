@@ -5,7 +5,6 @@ use crate::{
     admission::Admission,
     authenticator::Authenticator,
     counters::IkeDrop,
-    drills,
     events::Events,
     exchanges::Exchanges,
     half_open::GiveWay,
@@ -19,13 +18,11 @@ use crate::{
 };
 use arc_swap::ArcSwap;
 use evergate_dataplane::{DataPlane, Gate, InboundActivity, PlaneError};
-use evergate_faults::Plant;
 use evergate_host::boot_time;
 use evergate_ike::{
     config::{GatewayConfig, Policy, Pool},
     record::Phase,
     sa::{self, IvCounter},
-    wire::Header,
 };
 use evergate_model::{Endpoints, GatewayId, SaId, Transport};
 use evergate_state::State;
@@ -52,6 +49,9 @@ pub trait Process: Send + Sync {
     fn hold_back(&self, gateway: GatewayId, ends: Endpoints, message: Vec<u8>) -> Option<Vec<u8>>;
 }
 
+/// Decides whether an address is somebody else's, so that a peer may not claim it in a selector.
+pub type TakenRule = fn(&Service, &Policy, IpAddr) -> bool;
+
 /// What the services of a process have in common.
 #[derive(Clone)]
 pub struct Parts {
@@ -75,6 +75,10 @@ pub struct Parts {
     pub events: Arc<Events>,
     /// The process.
     pub process: Arc<dyn Process>,
+    /// Creates the IV counter of an epoch: [`IvCounter::new`].
+    pub ivs: fn(u32) -> IvCounter,
+    /// Decides which addresses peers may not claim: [`Service::is_taken`].
+    pub taken: TakenRule,
     /// The process may serve nothing any more.
     pub failed: CancellationToken,
     /// Workers of each gateway.
@@ -89,6 +93,8 @@ pub struct Service {
     pub epoch: u32,
     /// The IVs of that epoch.
     pub(crate) ivs: IvCounter,
+    /// Decides which addresses peers may not claim.
+    pub(crate) taken: TakenRule,
     /// Nothing is sent while it is closed.
     pub gate: Arc<Gate>,
     /// The Child SAs that have received packets since their replay edges were last reported.
@@ -127,14 +133,14 @@ pub struct Service {
 impl Service {
     /// What serves a gateway in an epoch of this process, before any part of it runs.
     pub fn new(parts: &Parts, gateway: GatewayId, epoch: u32, gate: Gate) -> Arc<Self> {
-        let of_ivs = if Plant::Iv.is_there() { 1 } else { epoch };
         let parts = parts.clone();
         // The records of its SAs are not younger than the entry by which it was assigned.
         parts.local.clock.follow(parts.log.read(State::clock));
         Arc::new(Self {
             gateway,
             epoch,
-            ivs: IvCounter::new(of_ivs),
+            ivs: (parts.ivs)(epoch),
+            taken: parts.taken,
             gate: Arc::new(gate),
             activity: Arc::default(),
             passive: parts.failed.child_token(),
@@ -171,7 +177,7 @@ impl Service {
 
     /// Whether an address is a virtual gateway's or a member's, as far as it is known here, one of
     /// a pool, or leased to a peer.
-    pub(crate) fn is_taken(&self, policy: &Policy, address: IpAddr) -> bool {
+    pub fn is_taken(&self, policy: &Policy, address: IpAddr) -> bool {
         let of_gateway = |g: &GatewayConfig| {
             let mut nets = g.outer.iter().chain(&g.inner);
             nets.any(|n| n.addr() == address)
@@ -180,9 +186,6 @@ impl Service {
             let same = p.first.is_ipv4() == address.is_ipv4();
             same && p.first <= address && address <= p.last
         };
-        if Plant::Greed.is_there() {
-            return false;
-        }
         policy.gateways.iter().any(of_gateway)
             || policy.pools.iter().any(in_pool)
             || self.local.addresses.load().contains(&address)
@@ -260,14 +263,6 @@ impl Service {
         if let Err(e) = self.send_ike(ends, datagram) {
             let admission = &self.admission;
             admission.dropped(IkeDrop::SendFailed, ends.local, ends.remote, &e);
-            return;
-        }
-        if let Ok(header) = Header::parse(datagram) {
-            let point = match header.is_response {
-                false => "request-sent",
-                true => "response-sent",
-            };
-            drills::pass(point, Some(header.exchange));
         }
     }
 

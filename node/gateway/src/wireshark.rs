@@ -19,7 +19,7 @@ fn parts(key: &Secret, encryption: Encryption) -> (String, String) {
 }
 
 /// Suite and keys of an IKE SA, as far as it has any.
-pub(crate) fn ike_keys(record: &Record) -> Option<(IkeSuite, &IkeKeys)> {
+fn ike_keys(record: &Record) -> Option<(IkeSuite, &IkeKeys)> {
     match &record.phase {
         Phase::HalfOpen(h) => Some((h.negotiated.suite, &h.negotiated.keys)),
         Phase::Intermediate(i) => Some((i.negotiated.suite, &i.negotiated.keys)),

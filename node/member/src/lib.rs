@@ -8,6 +8,7 @@ mod abilities;
 pub mod cluster;
 mod cookies;
 pub mod credentials;
+pub mod decorator;
 mod dispatch;
 pub mod founding;
 mod front;

@@ -8,6 +8,7 @@ use crate::{
     cluster::{self, Membership},
     cookies,
     credentials::Credentials,
+    decorator::PartDecorator,
     dispatch::Dispatcher,
     gateways::Gateways,
     handovers::Handovers,
@@ -38,9 +39,10 @@ use evergate_gateway::{
     log::Log,
     newcomers::Newcomers,
     protection::Protection,
-    service::Parts,
+    service::{Parts, Service},
 };
 use evergate_host::upkeep::Upkeep;
+use evergate_ike::sa::IvCounter;
 use evergate_state::{Owner, Place, State};
 use std::{sync::Arc, thread};
 use tokio::sync::Notify;
@@ -55,10 +57,11 @@ pub async fn start(
     config: &Config,
     keys: KeyRing,
     now: Arc<Notify>,
+    decorator: &dyn PartDecorator,
 ) -> anyhow::Result<Arc<Running>> {
     let member = member_of(config)?;
     let kernel = Kernel::new(config, member);
-    let running = start_on(config, keys, &kernel).await?;
+    let running = start_on(config, keys, &kernel, decorator).await?;
     let (stop, tasks) = (&running.stopping, &running.tasks);
     let tun = config.dataplane.tun.clone();
     tasks.spawn(network::watch(running.context(), tun, stop.clone()));
@@ -83,9 +86,10 @@ pub async fn start_on(
     config: &Config,
     keys: KeyRing,
     machine: &dyn Machine,
+    decorator: &dyn PartDecorator,
 ) -> anyhow::Result<Arc<Running>> {
     let member = member_of(config)?;
-    let (replica, me, timing, clock) = join_cluster(config, keys, machine).await?;
+    let (replica, me, timing, clock) = join_cluster(config, keys, machine, decorator).await?;
     let membership = Arc::new(Membership::new(&replica, me.clone(), timing));
     policy::apply_file(&replica, config, member).await?;
     let cookies = cookies::at_start(&replica).await?;
@@ -95,7 +99,7 @@ pub async fn start_on(
     let (health, credentials) = (Health::default(), Arc::new(Credentials::new()));
     let handovers = Arc::<Handovers>::default();
     let admission = Arc::new(Admission::new(limits(config), cookies));
-    let parts = Parts {
+    let parts = decorator.parts(Parts {
         log: Log::new(MemberLog(replica.clone())),
         plane,
         protection: Arc::new(Protection::default()),
@@ -111,11 +115,14 @@ pub async fn start_on(
             cluster: membership.cluster.clone(),
             handovers: Arc::clone(&handovers),
         }),
+        ivs: IvCounter::new,
+        taken: Service::is_taken,
         failed: health.token().clone(),
         workers: member
             .workers
             .unwrap_or_else(|| thread::available_parallelism().map_or(1, usize::from)),
-    };
+    });
+    let from_plane = decorator.plane_events(from_plane, &parts.log);
     // Before anything is served: programs hear of all.
     let events = parts.events.subscribe();
     let context = cluster::Context {
@@ -132,7 +139,7 @@ pub async fn start_on(
     };
     let (stop, tasks) = (CancellationToken::new(), TaskTracker::new());
     protect(&context);
-    let over = cluster::serve(&context, machine, &stop, &tasks)?;
+    let over = cluster::serve(&context, machine, decorator, &stop, &tasks)?;
     // Gateways may have to be handed over after `stop`.
     tasks.spawn(dispatcher.run(from_plane, over));
     keep_up(&context, &stop, &tasks);
@@ -164,11 +171,13 @@ async fn join_cluster(
     config: &Config,
     keys: KeyRing,
     machine: &dyn Machine,
+    decorator: &dyn PartDecorator,
 ) -> anyhow::Result<(Replica, Owner, Timing, Arc<Clock>)> {
     let member = member_of(config)?;
-    let clock = Arc::new(Clock::unset());
+    let clock = Arc::new(decorator.clock(Clock::unset()));
     let raft = cluster::raft_config(member, config.cluster.as_ref(), keys, &clock, machine)?;
-    let replica = Replica::join(raft).await.with_context(|| {
+    let replica = Replica::join(decorator.raft(raft)).await;
+    let replica = replica.with_context(|| {
         let directory = member.state_dir.display();
         format!("cannot go on with the state in {directory}")
     })?;

@@ -18,4 +18,6 @@ pub use generation::{Generation, NoGeneration};
 pub use key::{ClusterKey, KeyError};
 pub use keyring::{KeyRing, RingError};
 pub use latency::{Histogram, Latencies};
-pub use storage::{Disk, Meta, Moment, Opened, Snapshots, Storage, Store, StoreError};
+pub use storage::{
+    Disk, Meta, Moment, Opened, Snapshots, Storage, StorageBackend, Store, StoreError,
+};

@@ -16,7 +16,6 @@ use aws_lc_rs::{
     hkdf::{self, HKDF_SHA256},
     rand::{SecureRandom, SystemRandom},
 };
-use evergate_faults::Plant;
 use evergate_state::KeyId;
 use zeroize::Zeroize;
 
@@ -159,10 +158,6 @@ impl Sealer {
         blob.extend(self.salt);
         blob.extend(counter.to_be_bytes());
         write(&mut blob);
-        if Plant::Seal.is_there() {
-            blob.extend([0; TAG]);
-            return Ok(blob);
-        }
         let (_, body) = blob.split_at_mut(HEADER);
         match self
             .key
@@ -190,9 +185,6 @@ impl Sealer {
         blob: &'a mut [u8],
     ) -> Result<&'a [u8], SealError> {
         let salt = salt_of(blob).ok_or(SealError::Malformed)?;
-        if Plant::Seal.is_there() {
-            return Ok(&blob[HEADER..blob.len() - TAG]);
-        }
         let (header, body) = blob.split_at_mut(HEADER);
         let counter = header[1 + SALT..]
             .try_into()

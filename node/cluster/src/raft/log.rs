@@ -9,7 +9,7 @@ use super::{
     writer::{Append, Done, Op, Writer},
 };
 use crate::replica::Failed;
-use evergate_store::{Generation, Meta, Snapshots, Storage, StoreError};
+use evergate_store::{Generation, Meta, Snapshots, Storage, StoreError, seal::Place};
 use openraft::{
     EntryPayload, LogState, OptionalSend, RaftLogReader, StoredMembership,
     entry::RaftEntry,
@@ -263,7 +263,7 @@ impl LogStore {
     }
 
     /// Bytes of proposals that are in memory.
-    #[cfg(feature = "drills")]
+    #[cfg(feature = "testing")]
     pub fn resident(&self) -> usize {
         self.shared.lock().resident
     }
@@ -335,6 +335,15 @@ fn damaged(index: u64) -> io::Error {
 pub(super) fn decode(index: u64, bytes: &[u8]) -> Option<Entry> {
     let entry: Entry = postcard::from_bytes(bytes).ok()?;
     (entry.index() == index).then_some(entry)
+}
+
+/// The sealed proposals in a stored log entry, and the place that they are sealed for. `None` for
+/// Raft's own entries, and for bytes that are not the entry with this index.
+pub fn sealed_proposals(index: u64, stored: &[u8]) -> Option<(Place, Vec<u8>)> {
+    match decode(index, stored)?.payload {
+        EntryPayload::Normal(batch) => Some((batch.place(), batch.sealed.into())),
+        EntryPayload::Blank | EntryPayload::Membership(_) => None,
+    }
 }
 
 fn next(id: Option<&LogId>) -> u64 {
@@ -464,12 +473,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         I::IntoIter: OptionalSend,
     {
         let mut encoded = Vec::new();
-        let mut proposals = false;
         let mut memory = self.shared.lock();
         let mut first = None;
         for entry in entries {
             first.get_or_insert(entry.index());
-            proposals |= matches!(entry.payload, EntryPayload::Normal(_));
             encoded.push(encode(&entry)?);
             memory.insert(entry);
         }
@@ -484,7 +491,6 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             first,
             entries: encoded,
             committed,
-            proposals,
             done: vec![callback],
         });
         // Before anybody can ask the writer for what is let go of.

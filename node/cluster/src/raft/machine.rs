@@ -7,9 +7,7 @@ use super::{
 };
 use crate::{entry, replica::Shared};
 use bytes::Bytes;
-use evergate_faults::Plant;
-use evergate_ike::identity::Identity;
-use evergate_state::{Command, Entry, KeyId, Level, SnapshotError, State};
+use evergate_state::{Entry, KeyId, Level, SnapshotError, State};
 use evergate_store::{
     self as store, StoreError,
     seal::{Kind, Sealer},
@@ -258,7 +256,7 @@ impl Machine {
     }
 
     /// How many batches were carried out.
-    #[cfg(feature = "drills")]
+    #[cfg(feature = "testing")]
     pub fn commits(&self) -> u64 {
         self.shared.commits.load(Ordering::Relaxed)
     }
@@ -316,20 +314,13 @@ impl Machine {
         let own = batch.member == self.own.member && batch.incarnation == self.own.incarnation;
         // What this process proposed it has at hand.
         let entry = own.then(|| self.own.window.entry(batch.number)).flatten();
-        let mut entry = match entry {
+        let entry = match entry {
             Some(entry) => entry,
             None => self.open_batch(batch)?,
         };
         self.shared
             .sealed
             .entry(at.index, &batch.sealed, &self.shared.ring);
-        // Until somebody has told the time it is zero, which means that nobody knows it.
-        if Plant::Apply.is_there() && own && entry.at.0 != 0 {
-            entry.at.0 += 1;
-        }
-        if Plant::Address.is_there() {
-            same_for_all(&mut entry);
-        }
         let (outcomes, before) = {
             let mut state = self
                 .shared
@@ -338,7 +329,7 @@ impl Machine {
                 .unwrap_or_else(PoisonError::into_inner);
             let before = (state.level(), state.sealing_key());
             let term = at.leader_id.term;
-            (state.apply_in_term(&entry, Some(term)), before)
+            ((self.shared.apply)(&mut state, &entry, Some(term)), before)
         };
         self.follow_format(before)?;
         self.shared.commits.fetch_add(1, Ordering::Relaxed);
@@ -514,19 +505,4 @@ async fn blocking<T: Send + 'static>(
     tokio::task::spawn_blocking(work)
         .await
         .map_err(io::Error::other)?
-}
-
-/// A planted bug: all peers look like one, which may have what it has already.
-fn same_for_all(entry: &mut Entry) {
-    for command in &mut entry.commands {
-        if let Command::LeaseAddresses {
-            identity,
-            takes_over,
-            ..
-        } = command
-        {
-            *identity = Identity::Fqdn("anybody".to_owned());
-            *takes_over = true;
-        }
-    }
 }

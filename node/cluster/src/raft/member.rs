@@ -49,14 +49,14 @@ const LOOK_AGAIN: Duration = Duration::from_millis(5);
 pub(crate) struct Life {
     /// Ends it at once, as if by `kill -9`.
     #[cfg_attr(
-        not(feature = "drills"),
+        not(feature = "testing"),
         expect(dead_code, reason = "only tests kill members")
     )]
     abort: Arc<Notify>,
 }
 
 impl Life {
-    #[cfg(feature = "drills")]
+    #[cfg(feature = "testing")]
     pub(crate) fn abort(&self) {
         self.abort.notify_one();
     }

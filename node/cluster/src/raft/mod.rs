@@ -26,9 +26,9 @@ mod forming;
 mod founding;
 mod liveness;
 // What is public in the modules with this attribute is for `testing` alone.
-#[cfg_attr(not(feature = "drills"), allow(unreachable_pub))]
+#[cfg_attr(not(feature = "testing"), allow(unreachable_pub))]
 mod log;
-#[cfg_attr(not(feature = "drills"), allow(unreachable_pub))]
+#[cfg_attr(not(feature = "testing"), allow(unreachable_pub))]
 mod machine;
 mod member;
 mod meta;
@@ -37,11 +37,11 @@ mod reseal;
 mod roster;
 mod steward;
 mod succession;
-#[cfg(feature = "drills")]
+#[cfg(feature = "testing")]
 #[doc(hidden)]
 pub mod testing;
 mod transport;
-#[cfg_attr(not(feature = "drills"), allow(unreachable_pub))]
+#[cfg_attr(not(feature = "testing"), allow(unreachable_pub))]
 mod types;
 mod window;
 mod writer;
@@ -49,6 +49,7 @@ mod writer;
 pub use cluster::{Cluster, ClusterError, Leader, MemberStatus};
 pub use config::{Entrance, JoinError, LinkSource, RaftConfig};
 pub use founding::{Estate, Heir};
+pub use log::sealed_proposals;
 pub use transport::{ForwardHandler, HandlerRefusal, LeaseHandler, RelayHandler, StepDownHandler};
 
 /// What connections between members are made of, and what members prove themselves with.

@@ -80,7 +80,10 @@ pub fn purged(cluster: &Cluster) -> Option<u64> {
 
 /// Has Raft panic in a member. Whether it did.
 pub async fn break_raft(cluster: &Cluster) -> bool {
-    let panics = cluster.0.raft.with_raft_state(|_| panic!("planted"));
+    let panics = cluster
+        .0
+        .raft
+        .with_raft_state(|_| panic!("a test breaks Raft"));
     panics.await.is_err()
 }
 

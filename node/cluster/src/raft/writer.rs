@@ -3,7 +3,6 @@
 
 use super::types::{NodeId, TypeConfig};
 use crate::replica::Failed;
-use evergate_faults::failpoint;
 use evergate_store::{Generation, Meta, Store, StoreError};
 use openraft::storage::IOFlushed;
 use std::{
@@ -50,8 +49,6 @@ pub(super) struct Append {
     pub(super) entries: Vec<Vec<u8>>,
     /// What is known to be committed: term and index.
     pub(super) committed: Option<(u64, u64)>,
-    /// There are proposals among them.
-    pub(super) proposals: bool,
     /// Who is told when they are durable.
     pub(super) done: Vec<IOFlushed<TypeConfig>>,
 }
@@ -82,7 +79,9 @@ impl Writer {
                 Op::End => break,
                 Op::Append(mut append) => {
                     held = append.gather(ops);
-                    let result = self.guarded(|store| write(store, &append));
+                    let result = self.guarded(|store| {
+                        store.append(append.first, &append.entries, append.committed)
+                    });
                     self.settle_at
                         .get_or_insert_with(|| Instant::now() + SETTLE);
                     for done in append.done {
@@ -162,18 +161,6 @@ impl Writer {
     }
 }
 
-/// The failure points count appends that have proposals among them.
-fn write(store: &mut dyn Store, append: &Append) -> Result<(), StoreError> {
-    if append.proposals {
-        failpoint::hit("before-append");
-    }
-    store.append(append.first, &append.entries, append.committed)?;
-    if append.proposals {
-        failpoint::hit("after-append");
-    }
-    Ok(())
-}
-
 impl Append {
     fn bytes(&self) -> usize {
         self.entries.iter().map(Vec::len).sum()
@@ -189,7 +176,6 @@ impl Append {
                     bytes += next.bytes();
                     self.entries.extend(next.entries);
                     self.committed = next.committed;
-                    self.proposals |= next.proposals;
                     self.done.extend(next.done);
                 }
                 other => return Some(other),

@@ -4,6 +4,7 @@
 #![allow(clippy::print_stdout)]
 
 use evergate_cluster::{Config, Replica, raft::RaftConfig};
+use evergate_faults::Faults;
 use evergate_ike::record::{
     CloseReason, Closed, InboundWindow, OutboundWindow, Path, Phase, Record, Role,
 };
@@ -28,6 +29,7 @@ async fn open(dir: &std::path::Path) -> Replica {
         ..Config::new(ClusterKey::from_bytes([7; 32]), || UnixMillis(1))
     };
     let storage = Storage::Directory(dir.to_owned());
+    let storage = Faults::from_env().unwrap().storage(storage, &config.keys);
     let raft = RaftConfig::single(config, storage, "a");
     Replica::join(raft).await.unwrap()
 }

@@ -4,7 +4,6 @@ use super::Asked;
 use crate::{
     clock::SystemEntropy,
     counters::IkeDrop,
-    drills,
     half_open::Permit,
     inits::Claim,
     mailbox::{Message, Newcomer},
@@ -15,7 +14,7 @@ use evergate_ike::{
     env::Entropy,
     record::Phase,
     sa::{Env, Failure, InitAnswer, SpiSource, answer_init, greet},
-    wire::{ExchangeType, MAX_INIT},
+    wire::MAX_INIT,
 };
 use evergate_model::{Endpoints, SaId};
 use std::{sync::Arc, time::Instant};
@@ -81,7 +80,6 @@ impl First {
 
     /// Answers what costs next to nothing. What takes a key exchange waits for it.
     pub(super) fn look(self, asked: &mut Asked) {
-        drills::pass("request-arrived", Some(ExchangeType::IKE_SA_INIT));
         let service = Arc::clone(&self.service);
         if service.workers.are_closed() {
             return service.pass_on_message(self.ends, self.bytes);

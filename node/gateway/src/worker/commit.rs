@@ -4,12 +4,10 @@ use super::{
     Worker,
     slot::{Committing, Queued},
 };
-use crate::{clock, counters::IkeDrop, drills, log::LogFailed, mailbox::Message, transport};
-use evergate_faults::Plant;
+use crate::{counters::IkeDrop, log::LogFailed, mailbox::Message, transport};
 use evergate_ike::{
     record::{Phase, Record},
     sa::{Effect, NoAddress, Question},
-    wire::{ExchangeType, Header},
 };
 use evergate_model::SaId;
 use evergate_state::{Command, Counters, Outcome, Refusal};
@@ -58,19 +56,9 @@ fn unspecified(address: IpAddr) -> IpAddr {
     }
 }
 
-/// The exchange that effects belong to: that of the first message which they send.
-fn exchange_of_effects(effects: &[Effect]) -> Option<ExchangeType> {
-    effects.iter().find_map(|effect| match effect {
-        Effect::Send { datagram, .. } => drills::exchange_of(datagram),
-        _ => None,
-    })
-}
-
 impl Worker {
     /// Proposes new records; the effects wait.
     pub(super) fn commit(&mut self, id: SaId, mut records: Vec<Record>, effects: Vec<Effect>) {
-        let exchange = exchange_of_effects(&effects);
-        drills::pass("before-commit", exchange);
         let failed = self.fails(id, &mut records);
         let records: Vec<Arc<Record>> = records.into_iter().map(Arc::new).collect();
         let command = match failed {
@@ -84,15 +72,10 @@ impl Worker {
                 records: records.clone(),
             },
         };
-        self.send_early(&effects);
         let Some(slot) = self.slots.get_mut(&id) else {
             return;
         };
-        slot.committing = Some(Box::new(Committing {
-            records,
-            effects,
-            exchange,
-        }));
+        slot.committing = Some(Box::new(Committing { records, effects }));
         let proposal = self.service.log.propose(command);
         self.pending.push(
             proposal
@@ -122,22 +105,6 @@ impl Worker {
             permit.fail();
         }
         true
-    }
-
-    /// Two planted bugs: messages leave before what they tell is committed.
-    fn send_early(&self, effects: &[Effect]) {
-        if !Plant::EarlyReply.is_there() && !Plant::EarlyRequest.is_there() {
-            return;
-        }
-        for effect in effects {
-            let Effect::Send { datagram, ends } = effect else {
-                continue;
-            };
-            let is_response = Header::parse(datagram).is_ok_and(|h| h.is_response);
-            if is_response == Plant::EarlyReply.is_there() {
-                self.service.send_message(*ends, datagram);
-            }
-        }
     }
 
     /// Whether something waits for the next tick.
@@ -253,7 +220,7 @@ impl Worker {
                 exchange.map(count).boxed()
             }
             Question::Verify(question) => authenticator
-                .verify(policy, clock::calendar(), *question)
+                .verify(policy, self.service.local.clock.calendar(), *question)
                 .map(move |answer| answered(Queued::Verified(answer)))
                 .boxed(),
             Question::Sign {
@@ -325,15 +292,9 @@ impl Worker {
         let Some(slot) = self.slots.get_mut(&id) else {
             return;
         };
-        let Some(Committing {
-            records,
-            effects,
-            exchange,
-        }) = slot.committing.take().map(|c| *c)
-        else {
+        let Some(Committing { records, effects }) = slot.committing.take().map(|c| *c) else {
             return;
         };
-        drills::pass("after-commit", exchange);
         let mut records = records.into_iter();
         if let Some(own) = records.next() {
             own.offered_children()
@@ -351,7 +312,6 @@ impl Worker {
             self.share(id);
         }
         self.share(id);
-        self.log_keys(id);
         self.perform(id, effects);
         self.resume_inputs(id);
     }
@@ -410,21 +370,4 @@ impl Worker {
         }
         self.reschedule(id);
     }
-}
-
-/// A planted bug: what answers a repeated request is made anew, with another IV. Whatever else is
-/// in them is of no interest.
-pub(super) fn answer_anew(mut effects: Vec<Effect>) -> Vec<Effect> {
-    const IV: std::ops::Range<usize> = 32..40;
-    if Plant::Answer.is_there() {
-        for effect in &mut effects {
-            let Effect::Send { datagram, .. } = effect else {
-                continue;
-            };
-            if Header::parse(datagram).is_ok_and(|h| h.is_response) && datagram.len() > IV.end {
-                datagram[IV].fill(0xee);
-            }
-        }
-    }
-    effects
 }

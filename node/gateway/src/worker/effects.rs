@@ -219,17 +219,4 @@ impl Worker {
             self.plane_said(record.id, "install", child.spi_in, done);
         }
     }
-
-    /// Writes the keys of an SA to the key log of the drills, once.
-    #[cfg(feature = "drills")]
-    pub(super) fn log_keys(&mut self, id: SaId) {
-        if let Some(slot) = self.slots.get_mut(&id) {
-            slot.keys_logged = slot.keys_logged || crate::keylog::ike(slot.sa.record());
-        }
-    }
-
-    /// There is no key log.
-    #[cfg(not(feature = "drills"))]
-    #[expect(clippy::unused_self, reason = "the drills' one needs it")]
-    pub(super) fn log_keys(&mut self, _id: SaId) {}
 }

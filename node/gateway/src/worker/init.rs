@@ -5,13 +5,12 @@ use super::{
     commit::Done,
     slot::{Committing, Slot},
 };
-use crate::{counters::IkeDrop, drills, events::Watcher, mailbox::Newcomer};
+use crate::{counters::IkeDrop, events::Watcher, mailbox::Newcomer};
 use evergate_ike::{
     config::Policy,
     identity::{IdPattern, Identity},
     record::{Phase, Record},
     sa::{Effect, Env, Failure, IkeSa, initiate},
-    wire::ExchangeType,
 };
 use evergate_model::SaId;
 use evergate_state::{Command, State};
@@ -19,8 +18,6 @@ use futures::FutureExt;
 use std::{net::IpAddr, sync::Arc};
 use tokio::sync::oneshot;
 use tracing::{info, warn};
-
-const INIT: Option<ExchangeType> = Some(ExchangeType::IKE_SA_INIT);
 
 impl Worker {
     /// A half-open SA. Its response waits for the record like any other: a peer that sends IKE_AUTH
@@ -64,18 +61,13 @@ impl Worker {
 
     /// An SA that starts with the commit of its first record.
     fn propose_new(&mut self, mut slot: Slot, record: Record, effects: Vec<Effect>) {
-        drills::pass("before-commit", INIT);
         let id = record.id;
         let records = vec![Arc::new(record)];
         let proposal = self.service.log.propose(Command::PutSas {
             epoch: self.service.epoch,
             records: records.clone(),
         });
-        slot.committing = Some(Box::new(Committing {
-            records,
-            effects,
-            exchange: INIT,
-        }));
+        slot.committing = Some(Box::new(Committing { records, effects }));
         self.insert(id, slot);
         self.pending.push(
             proposal

@@ -20,7 +20,6 @@ use crate::{
     children,
     clock::SystemEntropy,
     counters::IkeDrop,
-    drills,
     half_open::Permit,
     mailbox::{Message, worker_of},
     service::Service,
@@ -31,7 +30,6 @@ use early::Early;
 use evergate_ike::{
     record::Record,
     sa::{Change, Env, IkeSa, Input, Timer},
-    wire::Header,
 };
 use evergate_model::{Endpoints, SaId};
 use futures::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
@@ -260,11 +258,6 @@ impl Worker {
         if !slot.permit.as_ref().is_none_or(hears) {
             return self.service.admission.drops.count(IkeDrop::SaBusy);
         }
-        if let Ok(header) = Header::parse(&bytes)
-            && !header.is_response
-        {
-            drills::pass("request-arrived", Some(header.exchange));
-        }
         self.feed(sa, Queued::Datagram { bytes, ends });
     }
 
@@ -302,7 +295,7 @@ impl Worker {
         let service = Arc::clone(&self.service);
         let policy = service.policy.load_full();
         let addresses = service.outer_addresses(&policy);
-        let taken = |address| service.is_taken(&policy, address);
+        let taken = |address| (service.taken)(&service, &policy, address);
         let Some(slot) = self.slots.get_mut(&id) else {
             return;
         };
@@ -318,7 +311,7 @@ impl Worker {
         };
         let step = slot.sa.step(input, &mut env);
         match step.change {
-            Change::None => self.perform(id, commit::answer_anew(step.effects)),
+            Change::None => self.perform(id, step.effects),
             Change::Lazy(record) => {
                 slot.sa.adopt(*record);
                 self.dirty.insert(id);
@@ -403,7 +396,6 @@ impl Worker {
             slot.claim = self.service.inits.claim(first, id);
         }
         self.slots.insert(id, Box::new(slot));
-        self.log_keys(id);
         self.reschedule(id);
     }
 

@@ -6,7 +6,6 @@ use evergate_ike::{
     crypto::BadPublicValue,
     record::{Phase, Record},
     sa::{self, Effect, IkeSa, Input, NoAddress, Ways},
-    wire::ExchangeType,
 };
 use evergate_model::{Endpoints, SaId, Secret, Transport, UnixMillis};
 use std::{
@@ -80,7 +79,6 @@ impl Queued {
 pub(super) struct Committing {
     pub(super) records: Vec<Arc<Record>>,
     pub(super) effects: Vec<Effect>,
-    pub(super) exchange: Option<ExchangeType>,
 }
 
 /// One IKE SA in a worker.
@@ -98,12 +96,6 @@ pub(super) struct Slot {
     pub(super) not_before: UnixMillis,
     /// The counters that were last proposed, of the peer's requests and ours.
     pub(super) proposed: (u32, u32),
-    /// Its keys were written to the key log.
-    #[cfg_attr(
-        not(feature = "drills"),
-        expect(dead_code, reason = "only the drills have a key log")
-    )]
-    pub(super) keys_logged: bool,
 }
 
 impl Slot {
@@ -117,7 +109,6 @@ impl Slot {
             claim: None,
             not_before: UnixMillis::default(),
             proposed,
-            keys_logged: false,
         }
     }
 

@@ -9,7 +9,6 @@ use super::{
 };
 use crate::{front::addresses, gateways::Gateways, health::Health};
 use anyhow::Context as _;
-use evergate_faults::Plant;
 use evergate_gateway::service::Service;
 use evergate_host::{
     Switch,
@@ -235,23 +234,12 @@ impl Keeper {
             let holder = self.membership.holder();
             for service in &services {
                 let at = now();
-                let mut left = holder.remaining(service.gateway, service.epoch, at);
-                if Plant::Lease.is_there() {
-                    left = self.membership.timing.grant;
-                }
-                let stays_open = Plant::Gate.is_there();
+                let left = holder.remaining(service.gateway, service.epoch, at);
                 if left.is_zero() || service.passive.is_cancelled() {
-                    if !stays_open {
-                        service.gate.close();
-                    }
+                    service.gate.close();
                     continue;
                 }
-                let open = if stays_open {
-                    Duration::MAX / 2
-                } else {
-                    at.after(left).0
-                };
-                service.gate.open_until(open);
+                service.gate.open_until(at.after(left).0);
                 let config = policy.gateway(service.gateway);
                 let addresses: Vec<IpAddr> = config
                     .map(|g| {

@@ -19,7 +19,7 @@ mod message;
 mod quorum;
 mod relay;
 
-use crate::{gateways::Gateways, health::Health, machine::Machine};
+use crate::{decorator::PartDecorator, gateways::Gateways, health::Health, machine::Machine};
 pub use error::CoordinationError;
 use evergate_cluster::{
     KeyRing, Replica,
@@ -292,11 +292,13 @@ fn entrance(config: &ClusterConfig) -> anyhow::Result<Option<Entrance>> {
 pub(crate) fn serve(
     context: &Context,
     machine: &dyn Machine,
+    decorator: &dyn PartDecorator,
     stop: &CancellationToken,
     tasks: &TaskTracker,
 ) -> anyhow::Result<CancellationToken> {
     let policy = context.gateways.parts.policy.load_full();
     let (front, switch) = machine.front(&policy, context.membership.is_alone())?;
+    let switch = switch.map(|switch| decorator.switch(switch));
     leader::answer(context);
     relay::answer(context);
     // Leases are renewed, and granted, until everything is given up.

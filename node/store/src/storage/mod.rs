@@ -81,6 +81,15 @@ pub struct Opened {
     pub entries: Vec<(u64, Vec<u8>)>,
 }
 
+/// Storage that is implemented outside this crate. `Display` names its location in messages.
+pub trait StorageBackend: fmt::Debug + fmt::Display + Send + Sync {
+    /// Opens the log and the snapshots.
+    ///
+    /// # Errors
+    /// As for [`Storage::open`].
+    fn open(&self) -> Result<Opened, StoreError>;
+}
+
 /// Where a member's log and snapshots are.
 #[derive(Clone, Debug)]
 pub enum Storage {
@@ -88,6 +97,8 @@ pub enum Storage {
     Directory(PathBuf),
     /// In memory.
     Memory(Disk),
+    /// In a backend that the caller supplies.
+    Other(Arc<dyn StorageBackend>),
 }
 
 impl Storage {
@@ -99,6 +110,7 @@ impl Storage {
         match self {
             Self::Directory(dir) => sled::open(dir),
             Self::Memory(disk) => disk.open(),
+            Self::Other(backend) => backend.open(),
         }
     }
 }
@@ -108,6 +120,7 @@ impl fmt::Display for Storage {
         match self {
             Self::Directory(dir) => dir.display().fmt(f),
             Self::Memory(_) => f.write_str("memory"),
+            Self::Other(backend) => fmt::Display::fmt(backend, f),
         }
     }
 }

@@ -430,6 +430,8 @@ impl Host {
             exchanges: Arc::new(Exchanges::start().unwrap()),
             authenticator: Arc::new(Nobody),
             process: Arc::new(Alone),
+            ivs: evergate_ike::sa::IvCounter::new,
+            taken: Service::is_taken,
             failed: CancellationToken::new(),
             workers: 3,
         };

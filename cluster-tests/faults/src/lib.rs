@@ -1,0 +1,136 @@
+//! Faults for the drills and the simulation, as decorators around the parts of a member.
+//!
+//! No library crate of the gateway knows this one. The simulation, and the binary when it has the
+//! feature `drills`, start members with [`Faults`], which these environment variables configure:
+//!
+//! - `EVERGATE_PLANT`: a bug for a checker to find (`plant.rs`).
+//! - `EVERGATE_FAILPOINT`: a point at which the process kills itself (`failpoint.rs`).
+//! - `EVERGATE_KEYLOG`: a directory that the keys of all SAs are written to (`keylog.rs`).
+//! - `EVERGATE_CLOCK_AHEAD`: seconds by which the system's clock is ahead.
+//! - `EVERGATE_LEVEL`: the format level that the member understands, to play another version.
+
+mod failpoint;
+mod keylog;
+mod log;
+mod plane;
+mod plant;
+mod store;
+mod unsent;
+
+use anyhow::Context;
+use evergate_cluster::raft::RaftConfig;
+use evergate_dataplane::PlaneEvent;
+use evergate_gateway::{
+    clock::{Clock, calendar},
+    log::Log,
+    service::Parts,
+};
+use evergate_host::Switch;
+use evergate_member::decorator::PartDecorator;
+use evergate_model::UnixMillis;
+use evergate_state::Level;
+use evergate_store::{KeyRing, Storage};
+use failpoint::FailPoint;
+use keylog::KeyLog;
+use plant::Plant;
+use std::{
+    env,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+use tokio::sync::mpsc::Receiver;
+
+/// The faults of one member. Parts that no fault concerns are left unwrapped.
+pub struct Faults {
+    plant: Option<Plant>,
+    fail_point: Option<FailPoint>,
+    key_log: Option<Arc<KeyLog>>,
+    level: Option<Level>,
+}
+
+impl Faults {
+    /// Reads the faults from the environment, and opens the key log if one is asked for.
+    ///
+    /// # Errors
+    /// If a variable names no plant, fail point or level.
+    pub fn from_env() -> anyhow::Result<Self> {
+        let key_log = env::var_os("EVERGATE_KEYLOG").and_then(|at| KeyLog::open(at.as_ref()));
+        Ok(Self {
+            plant: variable("EVERGATE_PLANT", Plant::parse)?,
+            fail_point: variable("EVERGATE_FAILPOINT", FailPoint::parse)?,
+            key_log: key_log.map(Arc::new),
+            level: variable("EVERGATE_LEVEL", |text| text.parse().ok().map(Level))?,
+        })
+    }
+
+    /// Wraps storage whose entries are sealed with `keys`.
+    pub fn storage(&self, mut storage: Storage, keys: &KeyRing) -> Storage {
+        if self.plant == Some(Plant::Seal) {
+            storage = plant::store_plaintext(storage, keys.clone());
+        }
+        match &self.fail_point {
+            Some(point) => point.around_appends(storage),
+            None => storage,
+        }
+    }
+}
+
+impl PartDecorator for Faults {
+    fn clock(&self, clock: Clock) -> Clock {
+        clock.with_calendar(calendar_ahead)
+    }
+
+    fn raft(&self, mut config: RaftConfig) -> RaftConfig {
+        config.storage = self.storage(config.storage, &config.replica.keys);
+        if let Some(level) = self.level {
+            config.replica.level = level;
+        }
+        if self.plant == Some(Plant::Apply) {
+            config.replica.apply = plant::skew_time(config.replica.apply, &config.name);
+        }
+        config
+    }
+
+    fn parts(&self, mut parts: Parts) -> Parts {
+        if let Some(plant) = self.plant {
+            plant.wrap(&mut parts);
+        }
+        if let Some(key_log) = &self.key_log {
+            key_log.wrap(&mut parts);
+        }
+        if let Some(point) = &self.fail_point {
+            point.around_commits(&mut parts);
+            point.after_sends(&mut parts);
+        }
+        parts
+    }
+
+    fn plane_events(&self, events: Receiver<PlaneEvent>, log: &Log) -> Receiver<PlaneEvent> {
+        match &self.fail_point {
+            Some(point) => point.on_arrivals(events, log.clone()),
+            None => events,
+        }
+    }
+
+    fn switch(&self, switch: Box<dyn Switch>) -> Box<dyn Switch> {
+        match self.plant {
+            Some(Plant::Lease) => Box::new(plant::LateSwitch(switch)),
+            _ => switch,
+        }
+    }
+}
+
+/// Parses an environment variable, if it is set.
+fn variable<T>(name: &str, parse: fn(&str) -> Option<T>) -> anyhow::Result<Option<T>> {
+    let parse = |text: String| parse(&text).with_context(|| format!("{name}: there is no {text}"));
+    env::var(name).ok().map(parse).transpose()
+}
+
+fn calendar_ahead() -> UnixMillis {
+    let seconds = env::var("EVERGATE_CLOCK_AHEAD").ok();
+    calendar() + Duration::from_secs(seconds.and_then(|s| s.parse().ok()).unwrap_or(0))
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,35 @@
+//! A decorator for the replicated log.
+
+use evergate_gateway::{
+    log::{Log, LogFailed, Replicated},
+    service::Parts,
+};
+use evergate_state::{Command, Outcome, State};
+use futures::future::BoxFuture;
+
+/// The outcome of a proposal, once it is decided.
+pub(crate) type PendingOutcome = BoxFuture<'static, Result<Outcome, LogFailed>>;
+
+/// Routes every proposal through `propose`, which is given the wrapped log.
+pub(crate) fn on_propose(
+    parts: &mut Parts,
+    propose: impl Fn(&Log, Command) -> PendingOutcome + Send + Sync + 'static,
+) {
+    let inner = parts.log.clone();
+    parts.log = Log::new(InterceptedLog { inner, propose });
+}
+
+struct InterceptedLog<F> {
+    inner: Log,
+    propose: F,
+}
+
+impl<F: Fn(&Log, Command) -> PendingOutcome + Send + Sync> Replicated for InterceptedLog<F> {
+    fn propose(&self, command: Command) -> PendingOutcome {
+        (self.propose)(&self.inner, command)
+    }
+
+    fn show(&self, to: &mut dyn FnMut(&State)) {
+        self.inner.read(to);
+    }
+}

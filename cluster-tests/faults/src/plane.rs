@@ -1,0 +1,106 @@
+//! A decorator for the data plane.
+
+use evergate_dataplane::{
+    Capabilities, Capture, ChildSa, ChildStats, DataPlane, Hold, LastPackets, Outer, Packet,
+    PlaneError, Subjects, Totals,
+};
+use evergate_gateway::service::Parts;
+use evergate_host::protection::{Protected, Restored};
+use evergate_model::{Endpoints, TcpEnd};
+use ipnet::IpNet;
+use std::{
+    net::{IpAddr, SocketAddr},
+    ops::Range,
+    sync::Arc,
+    time::Duration,
+};
+
+type PlaneResult = Result<(), PlaneError>;
+type SendHook = dyn Fn(&dyn DataPlane, Endpoints, &[u8]) -> PlaneResult + Send + Sync;
+
+/// Lets `install` see and change every Child SA before it is installed.
+pub(crate) fn on_install(
+    parts: &mut Parts,
+    install: impl Fn(&mut ChildSa) + Send + Sync + 'static,
+) {
+    parts.plane = Arc::new(InterceptedPlane {
+        inner: Arc::clone(&parts.plane),
+        install: Box::new(install),
+        send: Box::new(|plane, ends, message| plane.send_ike(ends, message)),
+    });
+}
+
+/// Routes every outgoing IKE datagram through `send`, which is given the wrapped plane.
+pub(crate) fn on_send(
+    parts: &mut Parts,
+    send: impl Fn(&dyn DataPlane, Endpoints, &[u8]) -> PlaneResult + Send + Sync + 'static,
+) {
+    parts.plane = Arc::new(InterceptedPlane {
+        inner: Arc::clone(&parts.plane),
+        install: Box::new(|_| {}),
+        send: Box::new(send),
+    });
+}
+
+struct InterceptedPlane {
+    inner: Arc<dyn DataPlane>,
+    install: Box<dyn Fn(&mut ChildSa) + Send + Sync>,
+    send: Box<SendHook>,
+}
+
+macro_rules! forward {
+    ($(fn $name:ident($($argument:ident: $type:ty),*) $(-> $result:ty)?;)*) => {
+        $(fn $name(&self, $($argument: $type),*) $(-> $result)? {
+            self.inner.$name($($argument),*)
+        })*
+    };
+}
+
+// A default method that is not forwarded would silently hide the wrapped plane's own.
+#[deny(clippy::missing_trait_methods)]
+impl DataPlane for InterceptedPlane {
+    fn install(&self, mut child: ChildSa) -> PlaneResult {
+        (self.install)(&mut child);
+        self.inner.install(child)
+    }
+
+    fn send_ike(&self, ends: Endpoints, message: &[u8]) -> PlaneResult {
+        (self.send)(&*self.inner, ends, message)
+    }
+
+    forward! {
+        fn capabilities() -> Capabilities;
+        fn expect(spi_in: u32);
+        fn set_outbound(spi_in: u32, active: bool) -> PlaneResult;
+        fn move_child(spi_in: u32, outer: Outer) -> PlaneResult;
+        fn remove(spi_in: u32, grace: Duration) -> PlaneResult;
+        fn extend(spi_in: u32, range: Range<u64>) -> PlaneResult;
+        fn stats(spi_in: u32) -> Option<ChildStats>;
+        fn last_packets(spi_in: u32) -> Option<LastPackets>;
+        fn replay_edges(spis: &[u32]) -> Vec<(u32, u64)>;
+        fn totals() -> Totals;
+        fn protect(prefixes: Vec<Protected>) -> PlaneResult;
+        fn open_up() -> PlaneResult;
+        fn protect_more(prefixes: &[Protected]) -> PlaneResult;
+        fn unprotect(prefixes: &[IpNet]) -> PlaneResult;
+        fn protect_from(sources: &[IpNet]);
+        fn restore() -> Restored;
+        fn is_disturbed() -> bool;
+        fn unshielded() -> Option<String>;
+        fn port() -> u32;
+        fn assign_address(address: IpAddr) -> PlaneResult;
+        fn release_address(address: IpAddr) -> PlaneResult;
+        fn claim(owner: u64, local: SocketAddr, remote: SocketAddr, end: TcpEnd);
+        fn disclaim(owner: u64);
+        fn keepalive(local: SocketAddr, remote: SocketAddr) -> PlaneResult;
+        fn queue() -> Arc<Hold>;
+        fn hold(addresses: &[IpAddr], hold: &Arc<Hold>);
+        fn unhold(addresses: &[IpAddr], hold: &Arc<Hold>);
+        fn resume(addresses: &[IpAddr], hold: &Arc<Hold>);
+        fn feed(packets: Vec<Packet>);
+        fn lost_in_handover(packets: usize);
+        fn source_to(from: Option<IpAddr>, to: IpAddr) -> Option<IpAddr>;
+        fn capture(subjects: Subjects, snaplen: usize) -> Result<Capture, PlaneError>;
+        fn shutdown();
+    }
+}

@@ -1,0 +1,240 @@
+//! Planted bugs. Each proves that a checker of the simulation or the drills finds what it is for.
+
+use crate::{
+    lock,
+    log::{self, PendingOutcome},
+    plane, store,
+    unsent::SendHistory,
+};
+use evergate_cluster::{ApplyEntry, raft::sealed_proposals};
+use evergate_gateway::{
+    log::{Log, Replicated},
+    service::Parts,
+};
+use evergate_host::{HostError, Switch};
+use evergate_ike::{
+    identity::Identity,
+    sa::IvCounter,
+    wire::{ExchangeType, Header},
+};
+use evergate_model::SaId;
+use evergate_state::{Command, Entry, State};
+use evergate_store::{
+    KeyRing, Storage,
+    seal::{Kind, Sealer},
+};
+use std::{
+    collections::BTreeSet,
+    net::IpAddr,
+    ops::Range,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+/// What is wrong with this process.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Plant {
+    /// Responses leave before what they tell is committed.
+    EarlyReply,
+    /// Requests leave before they are committed.
+    EarlyRequest,
+    /// Child SAs are installed with the first sequence numbers, whatever is reserved.
+    Reservation,
+    /// IVs of IKE messages begin anew in each epoch.
+    Iv,
+    /// The dead-man switch lets addresses speak long after their lease.
+    Lease,
+    /// Whoever takes a gateway over knows nothing of its SAs.
+    Amnesia,
+    /// What is applied depends on who applies it.
+    Apply,
+    /// A repeated request is answered anew, with other bytes.
+    Answer,
+    /// Pools do not look who has an address.
+    Address,
+    /// The data plane goes on sending after its lease, and only the dead-man switch stops it.
+    Gate,
+    /// Log entries reach the disk in the clear.
+    Seal,
+    /// A key is in a line of the log.
+    Log,
+    /// Peers get whatever addresses they ask for, within what their connection names.
+    Greed,
+    /// The member panics while it starts.
+    Panic,
+}
+
+impl Plant {
+    /// The plant with this name.
+    pub(crate) fn parse(name: &str) -> Option<Self> {
+        Some(match name {
+            "early-reply" => Self::EarlyReply,
+            "early-request" => Self::EarlyRequest,
+            "reservation" => Self::Reservation,
+            "iv" => Self::Iv,
+            "lease" => Self::Lease,
+            "amnesia" => Self::Amnesia,
+            "apply" => Self::Apply,
+            "answer" => Self::Answer,
+            "address" => Self::Address,
+            "gate" => Self::Gate,
+            "seal" => Self::Seal,
+            "log" => Self::Log,
+            "greed" => Self::Greed,
+            "panic" => Self::Panic,
+            _ => return None,
+        })
+    }
+
+    /// Plants the bug, if it belongs in the parts that gateways are served with.
+    pub(crate) fn wrap(self, parts: &mut Parts) {
+        match self {
+            Self::EarlyReply => send_early(parts, |header| header.is_response),
+            Self::EarlyRequest => send_early(parts, |header| !header.is_response),
+            Self::Reservation => plane::on_install(parts, |child| child.reservation = 1..1 << 16),
+            Self::Iv => parts.ivs = |_| IvCounter::new(1),
+            Self::Amnesia => {
+                parts.log = Log::new(ForgetfulLog {
+                    inner: parts.log.clone(),
+                    own: Mutex::default(),
+                });
+            }
+            Self::Answer => answer_anew(parts),
+            Self::Address => log::on_propose(parts, lease_to_anybody),
+            Self::Gate => plane::on_install(parts, |child| child.gate = Arc::default()),
+            Self::Log => plane::on_install(parts, |child| {
+                tracing::info!("child {:02x?}", child.key_out.as_slice());
+            }),
+            Self::Greed => parts.taken = |_, _, _| false,
+            Self::Panic => panic!("a planted panic"),
+            Self::Lease | Self::Apply | Self::Seal => {}
+        }
+    }
+}
+
+/// Sends the chosen messages as soon as their record is proposed.
+fn send_early(parts: &mut Parts, chosen: fn(&Header) -> bool) {
+    let history = SendHistory::record(parts);
+    let plane = Arc::clone(&parts.plane);
+    log::on_propose(parts, move |log, command| {
+        for unsent in history.waiting_for(&command, log) {
+            // Without a committed SA, the checker does not tell invariant 4 from invariant 3.
+            if chosen(&unsent.header) && unsent.header.exchange != ExchangeType::IKE_SA_INIT {
+                let _ = plane.send_ike(unsent.ends, &unsent.bytes);
+            }
+        }
+        log.propose(command)
+    });
+}
+
+/// Gives a response another IV when it is repeated.
+fn answer_anew(parts: &mut Parts) {
+    const IV: Range<usize> = 32..40;
+    let sent = Mutex::new(BTreeSet::new());
+    plane::on_send(parts, move |plane, ends, message| {
+        let mut message = message.to_vec();
+        let is_response = Header::parse(&message).is_ok_and(|header| header.is_response);
+        if is_response && message.len() > IV.end && !lock(&sent).insert(message.clone()) {
+            message[IV].fill(0xee);
+        }
+        plane.send_ike(ends, &message)
+    });
+}
+
+/// Makes all peers look like one to the pools, so that each takes over another's address.
+fn lease_to_anybody(log: &Log, mut command: Command) -> PendingOutcome {
+    if let Command::LeaseAddresses {
+        identity,
+        takes_over,
+        ..
+    } = &mut command
+    {
+        *identity = Identity::Fqdn("anybody".to_owned());
+        *takes_over = true;
+    }
+    log.propose(command)
+}
+
+/// A log that shows only the SAs that this process has proposed.
+struct ForgetfulLog {
+    inner: Log,
+    own: Mutex<BTreeSet<SaId>>,
+}
+
+impl Replicated for ForgetfulLog {
+    fn propose(&self, command: Command) -> PendingOutcome {
+        if let Command::PutSas { records, .. } = &command {
+            lock(&self.own).extend(records.iter().map(|record| record.id));
+        }
+        self.inner.propose(command)
+    }
+
+    fn show(&self, to: &mut dyn FnMut(&State)) {
+        let mut state = self.inner.read(State::clone);
+        let foreign = state.sas().filter(|r| !lock(&self.own).contains(&r.id));
+        let removals = foreign.map(|record| Command::RemoveSas {
+            gateway: record.gateway,
+            epoch: state.epoch(record.gateway),
+            sas: vec![record.id],
+        });
+        let entry = Entry {
+            at: state.clock(),
+            commands: removals.collect(),
+        };
+        state.apply(&entry);
+        to(&state);
+    }
+}
+
+/// Applies entries with a time that is off by up to two milliseconds, depending on the member.
+pub(crate) fn skew_time(apply: ApplyEntry, member: &str) -> ApplyEntry {
+    let skew = member.bytes().map(u64::from).sum::<u64>() % 3;
+    Arc::new(move |state, entry, term| {
+        let mut entry = entry.clone();
+        // Zero means that nobody knows the time yet.
+        if entry.at.0 != 0 {
+            entry.at.0 += skew;
+        }
+        apply(state, &entry, term)
+    })
+}
+
+/// Stores the plaintext of each entry behind it, where readers of the log ignore it.
+pub(crate) fn store_plaintext(storage: Storage, keys: KeyRing) -> Storage {
+    store::on_append(storage, move |first, entries, write| {
+        let mut entries = entries.to_vec();
+        for (index, entry) in (first..).zip(&mut entries) {
+            if let Some((place, mut sealed)) = sealed_proposals(index, entry)
+                && let Ok(mut sealer) = Sealer::new(keys.clone())
+                && let Ok(plain) = sealer.open(Kind::Entry, place, &mut sealed)
+            {
+                entry.extend(plain);
+            }
+        }
+        write(&entries)
+    })
+}
+
+/// A dead-man switch that takes every lease for ten times as long as it is.
+pub(crate) struct LateSwitch(pub(crate) Box<dyn Switch>);
+
+impl Switch for LateSwitch {
+    fn refresh(&mut self, changes: &[(IpAddr, Duration)]) -> Result<(), HostError> {
+        let longer = changes
+            .iter()
+            .map(|(a, left)| (*a, left.saturating_mul(10)));
+        self.0.refresh(&longer.collect::<Vec<_>>())
+    }
+
+    fn guard(&mut self, addresses: &[IpAddr]) -> Result<(), HostError> {
+        self.0.guard(addresses)
+    }
+
+    fn restore(&mut self) -> Result<bool, HostError> {
+        self.0.restore()
+    }
+
+    fn close(self: Box<Self>) {
+        self.0.close();
+    }
+}

@@ -1,0 +1,76 @@
+//! Finds the IKE datagrams that wait for a proposal to be committed.
+//!
+//! A record holds its SA's responses and pending requests, so that a successor can repeat them.
+//! Those that wait are in the proposed record but not in the committed one, and have not been sent:
+//! liveness checks are sent without a commit, and reach the log with a later record.
+
+use crate::{lock, plane};
+use evergate_gateway::{log::Log, service::Parts};
+use evergate_ike::{
+    record::{Phase, Record},
+    wire::Header,
+};
+use evergate_model::Endpoints;
+use evergate_state::Command;
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, Mutex},
+};
+
+/// A datagram that may leave once its proposal is committed.
+pub(crate) struct UnsentDatagram {
+    pub(crate) header: Header,
+    pub(crate) ends: Endpoints,
+    pub(crate) bytes: Vec<u8>,
+}
+
+/// Every IKE datagram that a member has sent. It only grows: a member with a fault is short-lived.
+pub(crate) struct SendHistory(Arc<Mutex<BTreeSet<Vec<u8>>>>);
+
+impl SendHistory {
+    /// Starts to record what the data plane sends.
+    pub(crate) fn record(parts: &mut Parts) -> Self {
+        let history = Self(Arc::default());
+        let sent = Arc::clone(&history.0);
+        plane::on_send(parts, move |plane, ends, message| {
+            lock(&sent).insert(message.to_vec());
+            plane.send_ike(ends, message)
+        });
+        history
+    }
+
+    /// The datagrams that wait for a command, responses first.
+    pub(crate) fn waiting_for(&self, command: &Command, log: &Log) -> Vec<UnsentDatagram> {
+        let Command::PutSas { records, .. } = command else {
+            return Vec::new();
+        };
+        // Further records are those of SAs that the first one has created.
+        let Some(record) = records.first() else {
+            return Vec::new();
+        };
+        let committed = log.read(|state| state.sa(record.id).cloned());
+        let committed = committed.as_deref().map(datagrams).unwrap_or_default();
+        datagrams(record)
+            .into_iter()
+            .filter(|bytes| !committed.contains(bytes) && !lock(&self.0).contains(*bytes))
+            .filter_map(|bytes| {
+                Some(UnsentDatagram {
+                    header: Header::parse(bytes).ok()?,
+                    ends: record.path.ends(),
+                    bytes: bytes.clone(),
+                })
+            })
+            .collect()
+    }
+}
+
+fn datagrams(record: &Record) -> Vec<&Vec<u8>> {
+    let answered = record.inbound.answered.iter();
+    let mut all: Vec<_> = answered.flat_map(|a| &a.response).collect();
+    if let Phase::Established(established) = &record.phase {
+        all.extend(established.sync_answer.iter().map(|a| &a.datagram));
+        all.extend(established.sync_request.iter().map(|r| &r.datagram));
+    }
+    all.extend(record.outbound.pending.iter().flat_map(|p| &p.datagrams));
+    all
+}
