@@ -1,7 +1,7 @@
-//! Policy: what connections, children and secrets there are, in the vocabulary of swanctl.conf.
+//! Policy: connections, children and secrets, in the vocabulary of swanctl.conf.
 //!
-//! These are plain values. Reading them from text, with errors that say where, is the
-//! part of `evergate-config`; the whole [`Policy`] is replicated as one versioned document.
+//! These are plain values. `evergate-config` parses them from text and reports error locations. The
+//! whole [`Policy`] is replicated as one versioned document.
 
 mod authentication;
 mod rounds;
@@ -38,29 +38,27 @@ pub struct Policy {
     pub authorities: Vec<Authority>,
     /// Pools of virtual addresses.
     pub pools: Vec<Pool>,
-    /// How requests are repeated.
+    /// Retransmission schedule for requests.
     pub retransmit: Retransmit,
-    /// Virtual gateways. When there is none, number 0 exists, with whatever addresses its member
-    /// has.
+    /// Virtual gateways. If empty, gateway 0 exists implicitly and uses its member's addresses.
     pub gateways: Vec<GatewayConfig>,
 }
 
-/// A virtual gateway: what one member at a time serves.
+/// A virtual gateway, served by one member at a time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GatewayConfig {
-    /// Its number, which SAs are marked with: another number is another gateway.
+    /// The ID that its SAs are tagged with. Changing it makes this a different gateway.
     pub id: GatewayId,
     /// Its name.
     pub name: String,
-    /// Addresses that peers connect to, with the lengths of their prefixes on the link.
+    /// Addresses that peers connect to, with their on-link prefix lengths.
     pub outer: Vec<IpNet>,
-    /// Addresses that the protected network routes to, with the lengths of their prefixes on the
-    /// link.
+    /// Addresses that the protected network routes to, with their on-link prefix lengths.
     pub inner: Vec<IpNet>,
 }
 
 impl Policy {
-    /// The numbers of the virtual gateways that there are.
+    /// The IDs of all virtual gateways.
     pub fn gateway_ids(&self) -> Vec<GatewayId> {
         if self.gateways.is_empty() {
             return vec![GatewayId(0)];
@@ -68,13 +66,13 @@ impl Policy {
         self.gateways.iter().map(|g| g.id).collect()
     }
 
-    /// The virtual gateway of this number, if it is configured.
+    /// The virtual gateway with this ID, if it is configured.
     pub fn gateway(&self, id: GatewayId) -> Option<&GatewayConfig> {
         self.gateways.iter().find(|g| g.id == id)
     }
 
-    /// The gateway whose SAs a connection's are when we initiate them: the one that has an address
-    /// which the connection names as ours, else the first.
+    /// The gateway that initiates this connection: the one that has one of its local addresses, or
+    /// else the first.
     pub fn gateway_of(&self, connection: &Connection) -> GatewayId {
         let names = |net: &IpNet| {
             let ours = connection.local_addrs.iter();
@@ -87,14 +85,14 @@ impl Policy {
     }
 }
 
-/// How a request of ours is repeated while it is not answered (RFC 7296 §2.1, §2.4).
+/// Retransmission schedule for unanswered requests (RFC 7296 §2.1, §2.4).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Retransmit {
-    /// Wait this long before the first repetition.
+    /// Timeout before the first retransmission.
     pub timeout: Duration,
-    /// Each wait is this many hundredths of the one before.
+    /// Each timeout as a percentage of the previous one.
     pub growth_percent: u32,
-    /// Give the peer up after this many repetitions.
+    /// Number of retransmissions before giving up on the peer.
     pub tries: u32,
 }
 
@@ -110,7 +108,7 @@ impl Default for Retransmit {
 }
 
 impl Retransmit {
-    /// How long to wait after the request was sent `sent` times (from 1); `None` if it is time to
+    /// The timeout after the request has been sent `sent` times (from 1); `None` if it is time to
     /// give up.
     pub fn wait(&self, sent: u32) -> Option<Duration> {
         if sent > self.tries + 1 {
@@ -123,14 +121,13 @@ impl Retransmit {
         Some(wait)
     }
 
-    /// How long a request is repeated until the peer is given up.
+    /// Total time until we give up on the peer.
     pub fn total(&self) -> Duration {
         (1..).map_while(|sent| self.wait(sent)).sum()
     }
 }
 
-/// The longest IP packet that an IKE message makes before it is sent in fragments, unless
-/// configured otherwise: what every IPv6 link carries.
+/// Default IP packet size above which an IKE message is fragmented: the IPv6 minimum MTU.
 pub const FRAGMENT_SIZE: u16 = 1280;
 
 /// A connection: which peers, how they authenticate, which Child SAs they may have.
@@ -143,16 +140,16 @@ pub struct Connection {
     pub local_addrs: Vec<IpNet>,
     /// The peer's addresses; empty means any. When we initiate, single addresses are tried in turn.
     pub remote_addrs: Vec<IpNet>,
-    /// Names of the peer, which stand for more addresses to initiate to. With any, peers may come
-    /// from anywhere.
+    /// Host names of the peer, which resolve to further addresses to initiate to. If any is set,
+    /// peers may connect from any address.
     pub remote_names: Vec<String>,
     /// The port to initiate to.
     pub remote_port: u16,
     /// Acceptable IKE proposals, in order of preference; never empty.
     pub proposals: Vec<IkeProposal>,
-    /// What we call ourselves; our address if not given.
+    /// Our identity; defaults to our address.
     pub local_id: Option<Identity>,
-    /// What the peer may call itself.
+    /// Accepted peer identities.
     pub remote_id: IdPattern,
     /// How both ends authenticate.
     pub auth: Authentication,
@@ -164,45 +161,44 @@ pub struct Connection {
     pub pools: Vec<String>,
     /// Rekey the IKE SA after this time; zero means never.
     pub rekey_time: Duration,
-    /// Authenticate again after this time, with a new IKE SA and its Child SAs before the old ones
-    /// go; zero means never. Where the peer began the connection it is told to do so (RFC 4478).
+    /// Reauthenticate after this time, creating the new IKE SA and Child SAs before deleting the
+    /// old ones; zero means never. If the peer initiated the connection, it is asked to
+    /// reauthenticate (RFC 4478).
     pub reauth_time: Duration,
-    /// Delete the IKE SA this long after it should have been rekeyed, or authenticated again.
+    /// Delete the IKE SA this long after its rekey or reauthentication was due.
     pub over_time: Duration,
     /// Subtract up to this much from these times, at random.
     pub rand_time: Duration,
-    /// How many bytes its Child SAs may carry together.
+    /// Byte limits for all its Child SAs combined.
     pub bytes: IkeVolume,
-    /// How many packets they may carry together.
+    /// Packet limits for all its Child SAs combined.
     pub packets: IkeVolume,
-    /// Check that the peer lives after this much silence; zero means never.
+    /// Send a liveness check after this much silence; zero means never.
     pub dpd_delay: Duration,
     /// Whether to announce and use Message ID synchronisation (RFC 6311).
     pub message_id_sync: bool,
-    /// How many requests the peer may have under way at a time (RFC 7296 §2.3); at least one.
+    /// Number of requests the peer may have in flight (RFC 7296 §2.3); at least one.
     pub window_size: u8,
-    /// How often setting it up is tried in a row, each time at all addresses; zero means without
-    /// end.
+    /// Number of consecutive setup attempts, each trying all addresses; zero means unlimited.
     pub keyingtries: u32,
-    /// Whether we set up IKE SAs by TCP (RFC 9329). Peers may, whatever this is, if we listen for
-    /// them.
+    /// Whether we initiate IKE SAs over TCP (RFC 9329). Peers may do so regardless, if we listen on
+    /// TCP.
     pub enable_tcp: EnableTcp,
     /// Port of the peer for TCP.
     pub tcp_remote_port: u16,
     /// Whether addresses may change during the life of an IKE SA, where the peer agrees (MOBIKE,
     /// RFC 4555).
     pub mobike: bool,
-    /// Whether Child SAs go to a new address of the peer only after it has answered from there (RFC
+    /// Whether Child SAs move to a new peer address only after a return routability check (RFC
     /// 4555 §3.7).
     pub return_routability: bool,
     /// Whether IKE SAs are set up without a Child SA.
     pub childless: Childless,
-    /// How many IKE SAs a peer may have.
+    /// Uniqueness policy for a peer's IKE SAs.
     pub unique: Unique,
-    /// Whether long messages are sent in fragments, and taken (RFC 7383).
+    /// Whether IKE fragments are sent and accepted (RFC 7383).
     pub fragmentation: Fragmentation,
-    /// The longest IP packet that a message of ours may make before it is sent in fragments, in
-    /// bytes.
+    /// IP packet size in bytes above which our messages are fragmented.
     pub fragment_size: u16,
     /// The Child SAs that it may have.
     pub children: Vec<ChildConfig>,
@@ -213,11 +209,11 @@ pub struct Connection {
 pub struct ChildConfig {
     /// Name, unique in its connection.
     pub name: String,
-    /// Our side's traffic.
+    /// Local traffic selectors.
     pub local_ts: Vec<SelectorTemplate>,
-    /// The peer's side's traffic.
+    /// Remote traffic selectors.
     pub remote_ts: Vec<SelectorTemplate>,
-    /// How it carries packets.
+    /// Tunnel or transport mode.
     pub mode: Mode,
     /// Acceptable ESP proposals; never empty.
     pub esp_proposals: Vec<EspProposal>,
@@ -227,91 +223,92 @@ pub struct ChildConfig {
     pub life_time: Duration,
     /// Subtract up to this much from the rekey time, at random.
     pub rand_time: Duration,
-    /// How many bytes it may carry in either direction.
+    /// Byte limits for either direction.
     pub bytes: Volume,
-    /// How many packets it may carry in either direction.
+    /// Packet limits for either direction.
     pub packets: Volume,
-    /// What to do when the configuration is loaded.
+    /// Action when the configuration is loaded.
     pub start_action: StartAction,
-    /// What to do when it was closed, but not by us.
+    /// Action when the Child SA is closed other than by us.
     pub close_action: StartAction,
-    /// What to do when its peer is silent.
+    /// Action when the peer stops responding.
     pub dpd_action: StartAction,
     /// Size of the anti-replay window in packets.
     pub replay_window: u32,
-    /// What crosses between inner and outer headers.
+    /// Fields copied between inner and outer headers.
     pub headers: HeaderPolicy,
     /// Firewall marks of its packets.
     pub marks: Marks,
     /// Whether the network card encrypts and decrypts.
     pub hw_offload: HwOffload,
-    /// The program that is run when it comes or goes, if any: an absolute path.
+    /// Absolute path of the program to run when the Child SA goes up or down, if any.
     pub updown: Option<String>,
 }
 
-/// How a Child SA carries packets (RFC 4303 §3.1).
+/// The encapsulation mode of a Child SA (RFC 4303 §3.1).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Mode {
-    /// Whole, with an IP header of their own.
+    /// Encapsulates whole packets, including their IP header.
     #[default]
     Tunnel,
-    /// Without their IP header, where it is between the two ends themselves and the peer agrees
-    /// (RFC 7296 §1.3.1); else as a tunnel.
+    /// Omits the inner IP header if the traffic is between the endpoints themselves and the peer
+    /// agrees (RFC 7296 §1.3.1); otherwise falls back to tunnel mode.
     Transport,
 }
 
-/// How much a Child SA may carry; zero means any amount.
+/// Traffic limits of a Child SA; zero means unlimited.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Volume {
-    /// Rekey after so much.
+    /// Rekey after this volume.
     pub rekey: u64,
-    /// Delete after so much.
+    /// Delete after this volume.
     pub life: u64,
-    /// Subtract up to so much from what it is rekeyed after, at random.
+    /// Maximum random amount subtracted from the rekey limit.
     pub rand: u64,
 }
 
-/// How much the Child SAs of an IKE SA may carry together, those included that it had before, in
-/// both directions; zero means any amount.
+/// Traffic limits of an IKE SA, summed over both directions of all its current and past Child SAs;
+/// zero means unlimited.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IkeVolume {
-    /// Rekey the IKE SA after so much since it has its keys: that many bytes one key exchange
-    /// protects, where those of Child SAs have none of their own.
+    /// Rekey the IKE SA after this volume under its current keys. This bounds the data protected by
+    /// one key exchange when Child SAs have none of their own.
     pub rekey: u64,
-    /// Authenticate again after so much since the last time; a rekey does not prolong it.
+    /// Reauthenticate after this volume since the last authentication; a rekey does not reset the
+    /// count.
     pub reauth: u64,
-    /// Delete it so much after it should have been rekeyed, or authenticated again.
+    /// Delete the IKE SA once it exceeds the rekey or reauthentication limit by this volume.
     pub over: u64,
-    /// Subtract up to so much from these, at random.
+    /// Maximum random amount subtracted from these limits.
     pub rand: u64,
 }
 
-/// Whether IKE_AUTH may be without a Child SA, which then comes with a CREATE_CHILD_SA (RFC 6023).
+/// Whether IKE_AUTH may omit the Child SA, which CREATE_CHILD_SA then creates (RFC 6023).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Childless {
-    /// The peer may do so.
+    /// Accept childless initiation.
     #[default]
     Allow,
-    /// The peer may, and we do where the peer supports it.
+    /// Accept it, and use it if the peer supports it.
     Prefer,
-    /// The peer must, and so do we.
+    /// Require it of both ends.
     Force,
-    /// Nobody may.
+    /// Neither accept nor use it.
     Never,
 }
 
-/// What happens to the IKE SAs that a peer has when it authenticates anew: SAs between the same two
-/// identities, of the same virtual gateway.
+/// Policy for a peer's existing IKE SAs when it authenticates again. Applies to SAs between the
+/// same two identities on the same virtual gateway.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Unique {
-    /// They stay, unless the peer says that it has no other (INITIAL_CONTACT, RFC 7296 §2.4).
+    /// Keep them, unless the peer sends INITIAL_CONTACT (RFC 7296 §2.4).
     #[default]
     No,
-    /// They stay, and the new one is refused, unless the peer says that it has no other.
+    /// Keep them and reject the new SA, unless the peer sends INITIAL_CONTACT.
     Keep,
-    /// They go.
+    /// Delete them.
     Replace,
-    /// They stay, whatever the peer says.
+    /// Keep them, even on INITIAL_CONTACT.
     Never,
 }
 
@@ -321,7 +318,7 @@ pub enum EnableTcp {
     /// Never.
     #[default]
     No,
-    /// When the peer does not answer by UDP.
+    /// If the peer does not respond over UDP.
     Fallback,
     /// Always, and never UDP.
     Yes,
@@ -330,16 +327,16 @@ pub enum EnableTcp {
 /// Whether IKE messages are fragmented (RFC 7383).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Fragmentation {
-    /// Long ones are sent in fragments if the peer takes them.
+    /// Fragment long messages if the peer supports it.
     #[default]
     Yes,
-    /// Fragments are taken, but none are sent.
+    /// Accept fragments, but send none.
     Accept,
-    /// Neither is announced, taken or sent.
+    /// Do not announce support, or accept or send fragments.
     No,
 }
 
-/// What to do about a Child SA that is not up.
+/// The action to take for a Child SA that is not up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StartAction {
     /// Wait for the peer or a command.
@@ -350,7 +347,7 @@ pub enum StartAction {
     Start,
 }
 
-/// A pre-shared key and whose it is.
+/// A pre-shared key and the identities it belongs to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SharedSecret {
     /// Unique name.
@@ -381,7 +378,7 @@ impl Policy {
         self.connections.iter().find(|c| c.name == name)
     }
 
-    /// The connections that are meant for this pair of addresses, in order.
+    /// The connections that match this pair of addresses, in order.
     pub fn candidates(
         &self,
         local: SocketAddr,
@@ -392,7 +389,7 @@ impl Policy {
             .filter(move |c| c.covers(local.ip(), remote.ip()))
     }
 
-    /// The pre-shared key between these identities: the most specific that fits.
+    /// The most specific pre-shared key that matches these identities.
     pub fn secret(&self, local: &Identity, remote: &Identity) -> Option<&Secret> {
         self.secrets
             .iter()
@@ -418,8 +415,8 @@ impl Connection {
 }
 
 impl SharedSecret {
-    /// How well the secret fits a pair of identities: exact matches count more than patterns;
-    /// `None` if it does not.
+    /// Scores the secret against a pair of identities, ranking exact matches above patterns; `None`
+    /// if it does not match.
     fn fit(&self, local: &Identity, remote: &Identity) -> Option<u32> {
         let score = |id: &Identity| {
             self.ids

@@ -1,4 +1,4 @@
-//! What the core needs from outside: randomness.
+//! The randomness source that the caller provides.
 
 /// A source of cryptographically secure random bytes.
 pub trait Entropy {

@@ -1,4 +1,4 @@
-//! Identities (RFC 7296 §3.5): what they mean, how they are written, when they match.
+//! Identities (RFC 7296 §3.5): representation, text form and matching.
 
 mod dn;
 #[cfg(test)]
@@ -11,19 +11,19 @@ use crate::wire::{IdType, Identification};
 use serde::{Deserialize, Serialize};
 use std::net::IpAddr;
 
-/// An identity. Names are in lower case where case does not matter, so that equal values are equal
-/// identities; what a peer authenticates is the payload as it came, not [`Identity::to_wire`].
+/// An IKE identity. Case-insensitive names are stored in lower case so that equal identities
+/// compare equal. Authentication covers the payload as received, not [`Identity::to_wire`].
 #[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Identity {
     /// An address.
     Address(IpAddr),
-    /// A domain name, compared without case.
+    /// A domain name, compared case-insensitively.
     Fqdn(String),
-    /// An e-mail address; the domain is compared without case.
+    /// An e-mail address; the domain is case-insensitive.
     Email(String),
     /// DER of a distinguished name.
     Dn(Vec<u8>),
-    /// Opaque bytes; written `keyid:` and text, or `0x` hex after it.
+    /// Opaque bytes, written as `keyid:` followed by text or `0x` and hex.
     KeyId(Vec<u8>),
     /// A type that we do not know; it matches only itself.
     Other {
@@ -34,7 +34,7 @@ pub enum Identity {
     },
 }
 
-/// What a peer may call itself.
+/// A pattern of accepted peer identities.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum IdPattern {
     /// Anything (`%any`).
@@ -49,14 +49,14 @@ pub enum IdPattern {
     Dn(DnPattern),
 }
 
-/// Why a text is not an identity.
+/// A string could not be parsed as an identity.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} is not an identity")]
 pub struct IdentityError(pub String);
 
 impl Identity {
-    /// The identity that a payload holds. Data that is not what its type says (an address of the
-    /// wrong length, a name that is not UTF-8) makes it [`Identity::Other`].
+    /// Decodes an ID payload. Data that is invalid for its type (an address of the wrong length, a
+    /// non-UTF-8 name) becomes [`Identity::Other`].
     pub fn from_wire(id: &Identification) -> Self {
         Self::from_parts(id.kind, &id.data)
     }
@@ -105,7 +105,7 @@ impl Identity {
         Self::Fqdn(name.to_ascii_lowercase())
     }
 
-    /// An e-mail address, its domain in lower case; the mailbox is its host's to interpret.
+    /// An e-mail address with its domain in lower case. Only the host may interpret the local part.
     fn email(name: &str) -> Self {
         let Some((mailbox, domain)) = name.rsplit_once('@') else {
             return Self::Email(name.to_owned());
@@ -121,7 +121,7 @@ impl Identity {
         }
     }
 
-    /// The same identity as parsing would have made it.
+    /// Normalises the identity as parsing would.
     fn normalised(&self) -> Self {
         match self {
             Self::Fqdn(name) => Self::fqdn(name),
@@ -132,7 +132,7 @@ impl Identity {
 }
 
 impl IdPattern {
-    /// Whether `id` is one of those meant.
+    /// Whether `id` matches the pattern.
     pub fn matches(&self, id: &Identity) -> bool {
         match (self, id) {
             (Self::Any, _) => true,

@@ -1,8 +1,8 @@
 //! IKEv2 (RFC 7296) without I/O, clock or randomness of its own.
 //!
-//! Time, entropy and policy come in as arguments; what should happen goes out as values. So one
-//! process can run both ends of every exchange in virtual time, and a member that takes over an SA
-//! continues from its [`record::Record`] as if it had always been there.
+//! Time, entropy and policy are passed in as arguments, and effects are returned as values. One
+//! process can therefore run both ends of any exchange in virtual time, and a member that takes
+//! over an SA simply continues from its [`record::Record`].
 
 pub mod certificate;
 pub mod config;

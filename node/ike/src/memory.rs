@@ -1,5 +1,5 @@
-//! The allocator of the tests: how much memory something takes, and whether secrets are wiped
-//! before their memory is given back.
+//! A test allocator that measures memory use and checks that secrets are wiped before they are
+//! freed.
 
 #![allow(unsafe_code)] // an allocator is nothing else
 
@@ -8,21 +8,21 @@ use std::{
     cell::Cell,
 };
 
-/// So much of a secret is looked for: more than chance could repeat.
+/// Length of the secret prefix to search for; too long to match by chance.
 const NEEDLE: usize = 16;
 
-/// What is looked for in memory that is given back.
+/// Byte patterns to search for in freed memory.
 struct Needles {
-    /// Bytes that one begins with, so that most places are passed over quickly.
+    /// The patterns' first bytes, used to skip most offsets quickly.
     first: [bool; 256],
     all: Vec<[u8; NEEDLE]>,
 }
 
 thread_local! {
-    /// Bytes that this thread holds, and the most that it held.
+    /// Current and peak bytes allocated by this thread.
     static HELD: Cell<(isize, isize)> = const { Cell::new((0, 0)) };
     static NEEDLES: Cell<Option<&'static Needles>> = const { Cell::new(None) };
-    /// Blocks that held one.
+    /// Number of freed blocks that contained a secret.
     static LEAKS: Cell<usize> = const { Cell::new(0) };
 }
 
@@ -31,7 +31,7 @@ struct Watching;
 #[global_allocator]
 static ALLOCATOR: Watching = Watching;
 
-/// While a thread ends its counters are gone, and nobody asks for them.
+/// Updates the counters, unless the thread is exiting and has already destroyed them.
 fn count(change: isize) {
     let _ = HELD.try_with(|held| {
         let (now, most) = held.get();
@@ -40,7 +40,7 @@ fn count(change: isize) {
     });
 }
 
-/// Looks at a block that is about to be given back.
+/// Scans a block that is about to be freed.
 fn look(needles: &Needles, block: &[u8]) {
     let holds_one = block
         .windows(NEEDLE)
@@ -50,20 +50,19 @@ fn look(needles: &Needles, block: &[u8]) {
     }
 }
 
-// SAFETY: all memory is the system allocator's, with the same layouts; what is added only counts
-// and reads.
+// SAFETY: all memory comes from the system allocator, with the same layouts; this wrapper only
+// counts and reads.
 unsafe impl GlobalAlloc for Watching {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         count(layout.size().cast_signed());
-        // So that what is read later was written once.
-        // SAFETY: the caller's promises are the system allocator's.
+        // SAFETY: the caller upholds the system allocator's contract. The block is zeroed so that
+        // later scans read initialised memory.
         unsafe { System.alloc_zeroed(layout) }
     }
 
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
         if let Ok(Some(needles)) = NEEDLES.try_with(Cell::get) {
-            // SAFETY: the block has this size, was zeroed when it was made, and nobody else has it
-            // any more.
+            // SAFETY: the block has this size, was zeroed on allocation, and is no longer in use.
             look(needles, unsafe {
                 std::slice::from_raw_parts(block, layout.size())
             });
@@ -72,11 +71,11 @@ unsafe impl GlobalAlloc for Watching {
         // SAFETY: as for `alloc`.
         unsafe { System.dealloc(block, layout) }
     }
-    // The default `realloc` makes, copies and gives back: what grows leaves its former block
+    // The default `realloc` allocates, copies and frees, so a growing buffer leaves its old block
     // behind.
 }
 
-/// Does something that may take so many bytes at once and no more.
+/// Runs `work` and asserts that its peak allocation is at most `bytes`.
 #[track_caller]
 pub(crate) fn within<T>(bytes: usize, work: impl FnOnce() -> T) -> T {
     let (before, _) = HELD.get();
@@ -90,7 +89,7 @@ pub(crate) fn within<T>(bytes: usize, work: impl FnOnce() -> T) -> T {
     result
 }
 
-/// How many blocks with one of these secrets in them are given back during something.
+/// Counts the blocks freed during `work` that contain one of these secrets.
 pub(crate) fn leaks(secrets: &[Vec<u8>], work: impl FnOnce()) -> usize {
     let all: Vec<[u8; NEEDLE]> = secrets
         .iter()
@@ -115,7 +114,7 @@ fn what_is_not_wiped_is_found() {
         drop(Zeroizing::new(secret.clone()));
     });
     assert_eq!(wiped, 0);
-    // The first block is given back as it is when there is no room.
+    // Growing frees the first block without wiping it.
     let grown = leaks(std::slice::from_ref(&secret), || {
         let mut growing = Zeroizing::new(secret.clone());
         growing.extend([0; 4096]);

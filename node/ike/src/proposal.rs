@@ -18,8 +18,8 @@ pub use renewal::{
     without_key_exchange,
 };
 
-/// What we offer or accept for an IKE SA: alternatives in order of preference, as in
-/// `aes256gcm16-chacha20poly1305-prfsha384-x25519-ecp256`. All ciphers are AEADs, or none is.
+/// An IKE proposal to offer or accept: alternatives in order of preference, as in
+/// `aes256gcm16-chacha20poly1305-prfsha384-x25519-ecp256`. Either all ciphers are AEADs or none is.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IkeProposal {
     /// Ciphers.
@@ -34,15 +34,15 @@ pub struct IkeProposal {
     pub additional: Menus,
 }
 
-/// What we offer or accept for a Child SA, as in `aes256gcm16-x25519-esn-noesn`.
+/// A Child SA proposal to offer or accept, as in `aes256gcm16-x25519-esn-noesn`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EspProposal {
     /// Ciphers.
     pub encryption: Vec<Encryption>,
     /// Integrity algorithms; none if the ciphers are AEADs.
     pub integrity: Vec<Integrity>,
-    /// Key exchange methods; none means that there is one only where the peer wants it
-    /// ([`with_key_exchange`]). A peer that has none of these is not refused.
+    /// Key exchange methods. If empty, PFS is used only when the peer wants it
+    /// ([`with_key_exchange`]). A peer that supports none of these is not rejected.
     pub groups: Vec<Group>,
     /// Additional key exchange methods.
     pub additional: Menus,
@@ -51,11 +51,11 @@ pub struct EspProposal {
     pub esn: Vec<bool>,
 }
 
-/// The methods for each additional key exchange (RFC 9370), in order of preference; none where
-/// there is to be no such exchange. `None` among them: it may be left out.
+/// The methods for each additional key exchange (RFC 9370), in order of preference. An empty list
+/// disables that exchange; a `None` entry makes it optional.
 pub type Menus = [Vec<Option<Group>>; ADDITIONAL];
 
-/// Why a text is not a proposal.
+/// An error from parsing a proposal.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposalError {
     /// A keyword is unknown.
@@ -64,18 +64,18 @@ pub enum ProposalError {
     /// A kind of algorithm is missing.
     #[error("{0} is missing")]
     Missing(&'static str),
-    /// A keyword has no place in this kind of proposal.
+    /// A keyword is not allowed in this kind of proposal.
     #[error("{0:?} has no place in this kind of proposal")]
     Misplaced(String),
-    /// Ciphers that authenticate stand beside ciphers that do not.
+    /// AEAD and non-AEAD ciphers are mixed.
     #[error(
         "ciphers with and without integrity algorithm cannot be in one proposal: write two proposals"
     )]
     Mixed,
 }
 
-/// The AEADs that we support by default, best first: AES-256 has hardware almost everywhere,
-/// ChaCha20 is fast without.
+/// The default AEADs, best first: AES-256 is hardware-accelerated almost everywhere, and ChaCha20
+/// is fast in software.
 const AEADS: [Encryption; 3] = [
     Encryption::AesGcm16 { key_bits: 256 },
     Encryption::ChaCha20Poly1305,
@@ -94,9 +94,9 @@ const HMACS: [Integrity; 3] = [
     Integrity::HmacSha512,
 ];
 
-/// What we accept where the configuration names nothing, best first: against recordings that a
-/// quantum computer may open one day, a classical key exchange and ML-KEM together where the peer
-/// has it; nothing that RFC 8247 or RFC 8221 call obsolete.
+/// The default IKE proposals, best first. A hybrid of a classical key exchange and ML-KEM is
+/// preferred, to protect recorded traffic from future quantum computers. Algorithms deprecated by
+/// RFC 8247 or RFC 8221 are excluded.
 pub fn default_ike() -> Vec<IkeProposal> {
     let aead = IkeProposal {
         encryption: AEADS.to_vec(),
@@ -121,8 +121,8 @@ pub fn default_ike() -> Vec<IkeProposal> {
     vec![hybrid, aead, cbc]
 }
 
-/// What we accept for Child SAs where the configuration names nothing. Extended sequence numbers
-/// come first (RFC 4303 §2.2.1 makes them the default).
+/// The default Child SA proposals. Extended sequence numbers come first (RFC 4303 §2.2.1 makes them
+/// the default).
 pub fn default_esp() -> Vec<EspProposal> {
     let aead = EspProposal {
         encryption: AEADS.to_vec(),
@@ -139,7 +139,7 @@ pub fn default_esp() -> Vec<EspProposal> {
     vec![aead, cbc]
 }
 
-/// A proposal in text, or what `default` stands for.
+/// Parses an IKE proposal, or the keyword `default`.
 ///
 /// # Errors
 /// See [`ProposalError`].
@@ -150,7 +150,7 @@ pub fn parse_ike(text: &str) -> Result<Vec<IkeProposal>, ProposalError> {
     }
 }
 
-/// A proposal for Child SAs in text, or what `default` stands for.
+/// Parses a Child SA proposal, or the keyword `default`.
 ///
 /// # Errors
 /// See [`ProposalError`].

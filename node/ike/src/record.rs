@@ -1,8 +1,8 @@
-//! The record of an IKE SA: all that another member needs to go on with it.
+//! The record of an IKE SA: everything another member needs to take it over.
 //!
-//! A record is plain data. It changes only by steps ([`crate::sa`]), and a change counts only once
-//! it is committed. What a successor does not need (retransmission counts, when the peer was last
-//! heard, how many messages were sealed) is in the SA's session instead and never here.
+//! A record is plain data. Only steps ([`crate::sa`]) change it, and a change takes effect only
+//! once committed. State that a successor does not need (retransmission counts, when the peer was
+//! last heard, the number of sealed messages) lives in the SA's session instead.
 
 mod child;
 mod established;
@@ -35,37 +35,37 @@ use evergate_model::{GatewayId, SaId, UnixMillis};
 use serde::{Deserialize, Serialize};
 use std::net::IpAddr;
 
-/// Which end of the IKE SA we are: fixes the direction of keys and the I flag.
+/// Our role in the IKE SA, which determines the key directions and the I flag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Role {
     /// We sent its first message.
     Initiator,
-    /// The peer did.
+    /// The peer sent its first message.
     Responder,
 }
 
-/// The replicated state of one IKE SA with its Child SAs. There may be a hundred thousand: what few
-/// of them have stands in boxes.
+/// The replicated state of an IKE SA and its Child SAs. There may be a hundred thousand records, so
+/// rarely used fields are boxed.
 ///
-/// `P` is how far the SA is. A step of an established one has [`Established`] there, so that
-/// nothing in it can find the SA in another phase.
+/// `P` is the SA's phase. Steps of an established SA use [`Established`], so the type rules out any
+/// other phase.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record<P = Phase> {
-    /// Its name, and our SPI.
+    /// The SA's ID, which is also our SPI.
     pub id: SaId,
     /// The virtual gateway that it belongs to.
     pub gateway: GatewayId,
-    /// Grows by one with every committed change.
+    /// Incremented with every committed change.
     pub revision: u64,
-    /// Which end we are.
+    /// Our role.
     pub role: Role,
     /// The peer's SPI; zero while not known.
     pub remote_spi: u64,
-    /// Name of the connection; a guess by addresses until the peer has authenticated.
+    /// Name of the connection; guessed from the addresses until the peer has authenticated.
     pub connection: String,
     /// Addresses.
     pub path: Path,
-    /// Whether both ends take messages in fragments (RFC 7383).
+    /// Whether both ends support fragmentation (RFC 7383).
     pub fragmentation: bool,
     /// When it was created.
     pub created: UnixMillis,
@@ -73,14 +73,14 @@ pub struct Record<P = Phase> {
     pub inbound: InboundWindow,
     /// Our requests.
     pub outbound: OutboundWindow,
-    /// The IKE SA whose place this one takes by a new authentication, until that is done.
+    /// The IKE SA that this one replaces, while reauthentication is in progress.
     pub succeeds: Option<Box<Succession>>,
-    /// How far it is.
+    /// The current phase.
     pub phase: P,
 }
 
 impl<P> Record<P> {
-    /// Puts the SA into another phase, and yields the one that it was in.
+    /// Replaces the phase and returns the previous one.
     pub(crate) fn replace_phase<Q>(self, phase: Q) -> (Record<Q>, P) {
         let record = Record {
             id: self.id,
@@ -114,7 +114,7 @@ impl<P: AnyPhase> Record<P> {
         self.phase.established().map_or(&[], |e| &e.children)
     }
 
-    /// Virtual addresses that we have from its peer.
+    /// Virtual addresses assigned to us by the peer.
     pub fn our_vips(&self) -> &[IpAddr] {
         self.phase.established().map_or(&[], |e| &e.our_vips)
     }
@@ -143,8 +143,8 @@ impl Record {
         }
     }
 
-    /// Our inbound SPIs of the Child SAs that requests of ours under way ask for: the peer may use
-    /// one before we know that it agrees.
+    /// Our inbound SPIs in pending Child SA requests. The peer may use one before its response
+    /// arrives.
     pub fn offered_children(&self) -> impl Iterator<Item = u32> {
         let in_auth = match &self.phase {
             Phase::AuthSent(sent) => Some(sent.child.spi_in),
@@ -155,8 +155,8 @@ impl Record {
             .chain(self.outbound.tasks().filter_map(Task::child_spi))
     }
 
-    /// IKE SAs that may take its place, and that the peer may know already: those we have asked
-    /// for, and one of the peer's that waits for the end of a collision.
+    /// Possible replacement IKE SAs that the peer may already know: those we requested, and the
+    /// peer's own in an unresolved rekey collision.
     pub fn coming(&self) -> impl Iterator<Item = SaId> {
         let rival = match &self.phase {
             Phase::Established(e) => e.rival.as_ref().map(|rival| rival.record.id),

@@ -1,4 +1,4 @@
-//! Lists of revoked certificates (RFC 5280 §5).
+//! Certificate revocation lists (RFC 5280 §5).
 
 use super::{Certificate, CertificateError, malformed, whole_points};
 use crate::signature::Scheme;
@@ -11,8 +11,7 @@ use x509_cert::{
     ext::pkix::{IssuingDistributionPoint, name::DistributionPointName},
 };
 
-/// A list of revoked certificates. Its signature is verified where it is used, with the key of the
-/// issuer in the path.
+/// A CRL. Its signature is verified on use, with the issuer's key from the certification path.
 #[derive(Debug)]
 pub struct Crl {
     parsed: CertRevocationList<'static>,
@@ -21,11 +20,11 @@ pub struct Crl {
     issuer: Vec<u8>,
     pub(super) this_update: UnixMillis,
     next_update: Option<UnixMillis>,
-    /// Which certificates of its issuer it is about, unless all (RFC 5280 §5.2.5).
+    /// The subset of the issuer's certificates that it covers; `None` for all (RFC 5280 §5.2.5).
     scope: Option<IssuingDistributionPoint>,
 }
 
-/// A list as it was signed.
+/// The signed envelope of a CRL.
 #[derive(Sequence)]
 struct SignedList {
     tbs: Any,
@@ -42,10 +41,10 @@ impl PartialEq for Crl {
 impl Eq for Crl {}
 
 impl Crl {
-    /// Reads a list, in DER or PEM.
+    /// Parses a CRL from DER or PEM.
     ///
     /// # Errors
-    /// If it is none, or of a kind that is not supported (indirect, delta).
+    /// If the input is not a CRL, or is of an unsupported kind (indirect, delta).
     pub fn parse(bytes: &[u8]) -> Result<Self, CertificateError> {
         let der = if bytes.starts_with(b"-----BEGIN") {
             let pem = CertificateRevocationListDer::from_pem_slice(bytes);
@@ -72,12 +71,13 @@ impl Crl {
         })
     }
 
-    /// When there will be a newer one.
+    /// The time at which the next CRL is due.
     pub fn next_update(&self) -> Option<UnixMillis> {
         self.next_update
     }
 
-    /// Whether it is about this certificate, if its issuer signed it (RFC 5280 §6.3.3 (b)).
+    /// Whether the CRL covers this certificate, assuming its issuer signed it (RFC 5280 §6.3.3
+    /// (b)).
     pub(super) fn covers(&self, certificate: &Certificate) -> bool {
         let Some(scope) = &self.scope else {
             return self.issuer == certificate.issuer;
@@ -107,17 +107,17 @@ impl Crl {
         scheme.is_some_and(|(scheme, signature)| scheme.verify(spki, &tbs, signature))
     }
 
-    /// Whether it has a certificate of its issuer.
+    /// Whether the CRL lists this certificate, which must have the same issuer.
     pub(super) fn names(&self, certificate: &Certificate) -> bool {
-        // It has serial numbers as in DER, where a zero goes before what would be negative.
+        // The CRL stores serial numbers as in DER, with a leading zero if the top bit is set.
         let padded = [&[0], &certificate.serial[..]].concat();
         let serials = [&certificate.serial[..], &padded];
-        // What cannot be read may be the one.
+        // An unreadable entry could be this certificate, so it counts as a match.
         let has = |serial: &[u8]| !matches!(self.parsed.find_serial(serial), Ok(None));
         serials.into_iter().any(has)
     }
 
-    /// Whether it is the newest one at a time.
+    /// Whether the CRL is still current at `now`.
     pub(super) fn is_current(&self, now: UnixMillis) -> bool {
         self.next_update.is_none_or(|next| now <= next)
     }

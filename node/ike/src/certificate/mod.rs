@@ -1,8 +1,8 @@
-//! Certificates (RFC 5280) as IKE uses them (RFC 4945): what one says, whether a chain of them
-//! leads to an authority, and whether it is of whom it should be.
+//! Certificates (RFC 5280) as used by IKE (RFC 4945): parsing, path validation and identity
+//! matching.
 //!
-//! Everything here is a function of its arguments: certificates, time, what is known of
-//! revocations. Fetching is not done here.
+//! Everything here is a pure function of the certificates, the time and the revocation data.
+//! Nothing is fetched.
 
 mod crl;
 mod names;
@@ -33,15 +33,14 @@ use x509_cert::{
     },
 };
 
-/// Longest certificate in bytes: one with hundreds of names is shorter, and a peer can send some of
-/// them before it has authenticated.
+/// Maximum certificate size in bytes. Large enough for hundreds of names, but bounded because an
+/// unauthenticated peer can send several.
 pub const MAX_CERTIFICATE: usize = 16_384;
-/// Certificates that are taken from one message: the peer's own and those between it and an
-/// authority.
+/// Maximum number of certificates in one message: the peer's own plus intermediates.
 pub const MAX_CERTIFICATES: usize = 8;
-/// Longest raw public key in bytes: RSA with 8192 bits is shorter.
+/// Maximum raw public key size in bytes; enough for 8192-bit RSA.
 pub const MAX_RAW_KEY: usize = 2048;
-/// URIs that are taken from one certificate, for each purpose.
+/// Maximum number of URIs used from one certificate, per purpose.
 const MAX_URIS: usize = 4;
 
 /// Why a certificate is not accepted.
@@ -53,72 +52,72 @@ pub enum CertificateError {
     /// It was sent as hash and URL, which is never followed.
     #[error("it was sent as hash and URL, which is not followed")]
     HashAndUrl,
-    /// There are more than we take.
+    /// The peer sent too many certificates.
     #[error("there are more than {MAX_CERTIFICATES}")]
     TooMany,
-    /// One is longer than we take.
+    /// A certificate exceeds the size limit.
     #[error("it is longer than {MAX_CERTIFICATE} bytes")]
     TooLong,
-    /// There is more than one raw public key, or one that is longer than we take.
+    /// The peer sent more than one raw public key, or one that exceeds the size limit.
     #[error("there is more than one raw public key, or it is longer than {MAX_RAW_KEY} bytes")]
     RawKey,
-    /// It is no X.509 certificate in DER.
+    /// Not a DER-encoded X.509 certificate.
     #[error("it is malformed: {0}")]
     Malformed(String),
     /// The key cannot be used.
     #[error("its key is of a kind that is not supported")]
     Key,
-    /// No configured authority issued it, or the chain is incomplete.
+    /// No configured CA issued it, or the chain is incomplete.
     #[error("no authority that is trusted here issued it, or a certificate between is missing")]
     UnknownIssuer,
-    /// It is over.
+    /// The certificate has expired.
     #[error("it, or one of its issuers, has expired")]
     Expired,
-    /// It has not begun.
+    /// The certificate is not valid yet.
     #[error("it, or one of its issuers, is not valid yet")]
     NotYetValid,
-    /// An issuer is no certification authority, or one that may not issue this.
+    /// An issuer is not a CA, or may not issue this certificate.
     #[error("one of its issuers is no authority for it: {0}")]
     Issuer(String),
-    /// The names that an issuer may certify do not contain it.
+    /// The certificate violates an issuer's name constraints.
     #[error("the name constraints of an issuer do not allow it")]
     NameConstraints,
-    /// It is for other purposes than IKE (RFC 4945 §5.1.3.12).
+    /// The extended key usage does not allow IKE (RFC 4945 §5.1.3.12).
     #[error("its extended key usage names neither ipsecIKE nor anyExtendedKeyUsage")]
     ExtendedKeyUsage,
     /// Its key is not for signatures (RFC 4945 §5.1.3.2).
     #[error("its key usage does not include digital signatures")]
     KeyUsage,
-    /// A signature in the chain is wrong, or by an algorithm that is not accepted.
+    /// A signature in the chain is invalid or uses an unaccepted algorithm.
     #[error("a signature in its chain is not valid")]
     Signature,
     /// It was revoked.
     #[error("it, or one of its issuers, was revoked")]
     Revoked,
-    /// It is not known whether it was revoked, and the policy wants to know.
+    /// The revocation status is unknown, and the policy requires it.
     #[error("it cannot be told whether it was revoked")]
     RevocationUnknown,
-    /// The connection names the certificates that it accepts, and this is another.
+    /// The certificate is not among those pinned by the connection.
     #[error("it is none of those that the connection names")]
     NotPinned,
-    /// The connection names the public keys that it accepts, and the peer has another.
+    /// The peer's public key is not among those pinned by the connection.
     #[error("its public key is none of those that the connection names")]
     NotNamedKey,
-    /// It is of somebody else.
+    /// The certificate does not match the peer's identity.
     #[error("it does not name {0}")]
     Identity(Identity),
-    /// The AUTH payload is by a method or algorithm that the connection does not accept.
+    /// The AUTH payload uses a method or algorithm that the connection does not accept.
     #[error("the signature is by a scheme that the connection does not accept")]
     Scheme,
-    /// The AUTH payload is not a signature with its key.
+    /// The AUTH payload does not verify with the certificate's key.
     #[error("the AUTH payload does not verify with its key")]
     Auth,
-    /// Anything else that path validation refuses.
+    /// Any other path validation failure.
     #[error("its chain does not hold: {0}")]
     Chain(String),
 }
 
-/// What a certificate says, as far as it matters here.
+/// A parsed certificate, reduced to the fields that IKE needs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Certificate {
     /// The certificate itself.
@@ -137,31 +136,30 @@ pub struct Certificate {
     pub key_id: Option<Vec<u8>>,
     /// The identities among its subject alternative names.
     pub names: Vec<Identity>,
-    /// When it begins.
+    /// Start of the validity period.
     pub not_before: UnixMillis,
-    /// When it ends.
+    /// End of the validity period.
     pub not_after: UnixMillis,
-    /// Whether it is of a certification authority.
+    /// Whether this is a CA certificate.
     pub is_ca: bool,
     /// Whether its key may sign (RFC 4945 §5.1.3.2): digitalSignature or nonRepudiation, or no key
     /// usage at all.
     pub may_sign: bool,
     /// Whether its key may sign certificates.
     pub may_certify: bool,
-    /// Whether its key may sign lists of revoked certificates.
+    /// Whether its key may sign CRLs.
     pub may_revoke: bool,
-    /// Where lists of revoked certificates are, by HTTP.
+    /// HTTP URIs of its CRL distribution points.
     pub crl_uris: Vec<String>,
-    /// Where OCSP is answered, by HTTP.
+    /// HTTP URIs of its OCSP responders.
     pub ocsp_uris: Vec<String>,
 }
 
 impl Certificate {
-    /// Reads a certificate.
+    /// Parses a certificate.
     ///
     /// # Errors
-    /// If it is too long, not an X.509 certificate in DER, or has a key of a kind that we do not
-    /// know.
+    /// If it is too long, is not a DER-encoded X.509 certificate, or has an unsupported key type.
     pub fn parse(der: &[u8]) -> Result<Self, CertificateError> {
         if der.len() > MAX_CERTIFICATE {
             return Err(CertificateError::TooLong);
@@ -209,17 +207,16 @@ impl Certificate {
         self.subject == self.issuer
     }
 
-    /// What CERTREQ payloads name an authority by: the SHA-1 hash of its public key (RFC 7296
-    /// §3.7).
+    /// The SHA-1 hash of the public key, which identifies a CA in CERTREQ payloads (RFC 7296 §3.7).
     pub fn key_hash(&self) -> [u8; KEY_HASH_LEN] {
         key_hash(&self.spki)
     }
 }
 
-/// Length of the name of an authority in CERTREQ payloads (RFC 7296 §3.7).
+/// Length of a CA's key hash in CERTREQ payloads (RFC 7296 §3.7).
 pub const KEY_HASH_LEN: usize = 20;
 
-/// The SHA-1 hash of a SubjectPublicKeyInfo: a name of it, no more.
+/// The SHA-1 hash of a SubjectPublicKeyInfo, used only as an identifier.
 fn key_hash(spki: &[u8]) -> [u8; KEY_HASH_LEN] {
     let hash = digest::digest(&digest::SHA1_FOR_LEGACY_USE_ONLY, spki);
     let mut name = [0; KEY_HASH_LEN];
@@ -246,13 +243,13 @@ fn uris<'a>(names: impl Iterator<Item = &'a GeneralName>) -> impl Iterator<Item 
     })
 }
 
-/// Where its CRLs are (RFC 5280 §4.2.1.13): whole ones, by its own issuer.
+/// URIs of the complete CRLs published by the certificate's own issuer (RFC 5280 §4.2.1.13).
 fn crl_uris(tbs: &x509_cert::TbsCertificate) -> Result<Vec<String>, CertificateError> {
     let names = crl_names(tbs).map_err(malformed)?.unwrap_or_default();
     Ok(uris(names.iter()).take(MAX_URIS).collect())
 }
 
-/// The names of the places of such lists; `None` if the certificate says nothing of that.
+/// Distribution point names of the issuer's complete CRLs; `None` if the extension is absent.
 fn crl_names(tbs: &x509_cert::TbsCertificate) -> Result<Option<Vec<GeneralName>>, der::Error> {
     let Some((_, points)) = tbs.get_extension::<CrlDistributionPoints>()? else {
         return Ok(None);
@@ -266,13 +263,13 @@ fn crl_names(tbs: &x509_cert::TbsCertificate) -> Result<Option<Vec<GeneralName>>
     Ok(Some(names.flatten().collect()))
 }
 
-/// The same for a certificate that was read before.
+/// Like `crl_names`, for the DER of a previously parsed certificate.
 fn whole_points(certificate: &[u8]) -> Option<Vec<GeneralName>> {
     let parsed = x509_cert::Certificate::from_der(certificate).ok()?;
     crl_names(parsed.tbs_certificate()).ok()?
 }
 
-/// Where OCSP is answered (RFC 5280 §4.2.2.1).
+/// URIs of the OCSP responders (RFC 5280 §4.2.2.1).
 fn ocsp_uris(tbs: &x509_cert::TbsCertificate) -> Result<Vec<String>, CertificateError> {
     const OCSP: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.6.1.5.5.7.48.1");
     let access = tbs

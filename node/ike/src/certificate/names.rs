@@ -1,4 +1,4 @@
-//! Whom a certificate names (RFC 4945 §3.1, §5.1.3.6).
+//! Identities in a certificate (RFC 4945 §3.1, §5.1.3.6).
 
 use super::{Certificate, CertificateError, malformed};
 use crate::identity::Identity;
@@ -9,7 +9,7 @@ use x509_cert::{
     ext::pkix::{SubjectAltName, name::GeneralName},
 };
 
-/// Names that are taken from one certificate. Name by name is compared, so there is a bound.
+/// Maximum number of names used from one certificate. Bounded because matching is a linear search.
 const MAX_NAMES: usize = 256;
 
 /// The identities among the subject alternative names.
@@ -41,10 +41,10 @@ fn identity(name: &GeneralName) -> Option<Identity> {
 }
 
 impl Certificate {
-    /// Whether the certificate confirms an identity, by its type: names and addresses as they stand
-    /// in the subject alternative names, without wildcards (RFC 4945 §3.1.1 to §3.1.3), a
-    /// distinguished name as its subject (§3.1.5) or an alternative one, as RFC 5280 §7.1 compares
-    /// them, a key ID as its subject key identifier.
+    /// Whether the certificate matches an identity. Names and addresses must appear in the subject
+    /// alternative names, without wildcards (RFC 4945 §3.1.1 to §3.1.3). A distinguished name must
+    /// match the subject (§3.1.5) or an alternative name under RFC 5280 §7.1. A key ID must equal
+    /// the subject key identifier.
     pub fn confirms(&self, id: &Identity) -> bool {
         match id {
             Identity::Fqdn(name) => self
@@ -56,9 +56,9 @@ impl Certificate {
                 .iter()
                 .any(|n| matches!(n, Identity::Email(own) if own.eq_ignore_ascii_case(name))),
             Identity::Address(_) => self.names.contains(id),
-            // Senders ought to take it from their certificate byte for byte (§3.1.5), but
-            // strongSwan makes it from text, with other types of strings. That it means the same is
-            // enough.
+            // Senders should copy the DN from their certificate byte for byte (§3.1.5), but
+            // strongSwan builds it from text, with different string types. Accept any equivalent
+            // DN.
             Identity::Dn(_) => {
                 let subject = self.subject_id();
                 subject.iter().chain(&self.names).any(|name| name.means(id))

@@ -1,5 +1,5 @@
-//! From a peer's certificate to an authority (RFC 5280 §6), with IKE's rules (RFC 4945 §5.1.3). The
-//! path itself is found and verified by webpki.
+//! Certification path validation (RFC 5280 §6) with IKE's rules (RFC 4945 §5.1.3). webpki builds
+//! and verifies the path itself.
 
 use super::{
     Certificate, CertificateError, Crl, malformed,
@@ -14,7 +14,7 @@ use webpki::{
     anchor_from_trusted_cert,
 };
 
-/// Certificates between a peer's own and an authority, at most; webpki's bound.
+/// Maximum number of intermediate certificates; webpki's limit.
 pub const MAX_DEPTH: usize = 6;
 
 /// IKE's rules for extended key usages (RFC 4945 §5.1.3.12): none at all, ipsecIKE, or any.
@@ -39,34 +39,33 @@ impl ExtendedKeyUsageValidator for IkeUsage {
     }
 }
 
-/// What is known of revocations.
+/// The available revocation data.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Known<'a> {
-    /// Lists of revoked certificates.
+    /// CRLs.
     pub crls: &'a [&'a Crl],
-    /// What OCSP responders say.
+    /// Statuses reported by OCSP responders.
     pub answers: &'a [&'a Answer],
 }
 
-/// What a certificate is judged by.
+/// Inputs to path validation.
 #[derive(Clone, Copy)]
 pub(super) struct Judge<'a> {
-    /// Certificates that may be between.
+    /// Candidate intermediate certificates.
     pub(super) others: &'a [&'a [u8]],
-    /// Authorities.
+    /// Trust anchors.
     pub(super) anchors: &'a [&'a [u8]],
-    /// The present.
+    /// The current time.
     pub(super) now: UnixMillis,
-    /// What is known of revocations, and what is made of it; none where revocations do not count
-    /// yet.
+    /// Revocation data and policy; `None` to skip revocation checks for now.
     pub(super) revocation: Option<(Known<'a>, RevocationPolicy)>,
 }
 
-/// Verifies that `leaf` was issued by one of the authorities, perhaps with others between, and was
-/// not revoked. Returns its issuers, up to the authority.
+/// Verifies that `leaf` chains to a trust anchor and is not revoked. Returns its issuers, up to the
+/// anchor.
 ///
 /// # Errors
-/// Why it was not.
+/// If no valid path exists.
 pub(super) fn verify(
     leaf: &Certificate,
     judge: Judge<'_>,
@@ -81,7 +80,7 @@ pub(super) fn verify(
     let told = Told::of(known, policy, judge.now);
     let mut others = judge.others.to_vec();
     while let Some((objection, certificate)) = told.objection(leaf, &issuers, policy) {
-        // Where an authority between has several certificates, another one may hold.
+        // An intermediate CA may have several certificates, so try a path without this one.
         let before = others.len();
         others.retain(|der| *der != certificate.der);
         let others = &others[..];
@@ -91,7 +90,7 @@ pub(super) fn verify(
     Ok(issuers)
 }
 
-/// What counts of what is known.
+/// Checks revocation against the data that the policy accepts.
 struct Told<'a> {
     /// The newest first.
     crls: Vec<&'a Crl>,
@@ -100,8 +99,7 @@ struct Told<'a> {
 
 impl<'a> Told<'a> {
     fn of(known: Known<'a>, policy: RevocationPolicy, now: UnixMillis) -> Self {
-        // What is old still says what was revoked; only who does not need to be up to date looks at
-        // it.
+        // Stale data still shows what was revoked, but only the relaxed policy uses it.
         let relaxed = policy == RevocationPolicy::Relaxed;
         let (crls, answers) = (known.crls.iter().copied(), known.answers.iter().copied());
         let mut crls: Vec<&Crl> = crls.filter(|c| relaxed || c.is_current(now)).collect();
@@ -112,8 +110,8 @@ impl<'a> Told<'a> {
         }
     }
 
-    /// The first certificate of a path that the policy objects to, and why. The authority at the
-    /// end of it nobody revokes.
+    /// Returns the first certificate in the path that the policy rejects, and why. The trust anchor
+    /// cannot be revoked.
     fn objection<'c>(
         &self,
         leaf: &'c Certificate,
@@ -142,9 +140,8 @@ impl<'a> Told<'a> {
         })
     }
 
-    /// Whether a certificate was revoked, by the newest list that its issuer signed. Each list
-    /// counts by itself: one that anybody else made, and gave the issuer's name, is as if it were
-    /// not there.
+    /// Whether the newest CRL signed by the issuer revokes the certificate. Each CRL is verified
+    /// separately, so one forged under the issuer's name is ignored.
     fn by_list(
         &self,
         certificate: &Certificate,
@@ -165,7 +162,7 @@ impl<'a> Told<'a> {
     }
 }
 
-/// Finds a path, and returns the issuers in it, up to the authority.
+/// Builds a path and returns its issuers, up to the trust anchor.
 fn find(leaf: &Certificate, judge: Judge<'_>) -> Result<Vec<Certificate>, CertificateError> {
     let ders = |all: &[&[u8]]| -> Vec<CertificateDer<'static>> {
         all.iter()
@@ -173,7 +170,7 @@ fn find(leaf: &Certificate, judge: Judge<'_>) -> Result<Vec<Certificate>, Certif
             .collect()
     };
     let (authorities, others) = (ders(judge.anchors), ders(judge.others));
-    // An authority that webpki cannot read was refused when it was configured.
+    // CAs that webpki cannot parse were already rejected at configuration time.
     let anchors: Vec<_> = authorities
         .iter()
         .filter_map(|der| anchor_from_trusted_cert(der).ok())
@@ -205,9 +202,9 @@ fn find(leaf: &Certificate, judge: Judge<'_>) -> Result<Vec<Certificate>, Certif
     Ok(issuers)
 }
 
-/// The authority at which a path ends.
+/// Finds the CA certificate of a trust anchor.
 fn authority(anchor: &TrustAnchor<'_>, all: &[&[u8]]) -> Option<Certificate> {
-    // webpki has what is inside of both without the outermost tag and length.
+    // webpki stores both fields without the outermost tag and length.
     let is_it = |c: &Certificate| {
         c.subject.ends_with(&anchor.subject) && c.spki.ends_with(&anchor.subject_public_key_info)
     };
@@ -215,10 +212,10 @@ fn authority(anchor: &TrustAnchor<'_>, all: &[&[u8]]) -> Option<Certificate> {
     parsed.find(is_it)
 }
 
-/// Whether a certificate can be an authority.
+/// Checks that a certificate can serve as a trust anchor.
 ///
 /// # Errors
-/// Why not.
+/// If webpki cannot parse it.
 pub(crate) fn check_anchor(der: &[u8]) -> Result<(), CertificateError> {
     anchor_from_trusted_cert(&CertificateDer::from(der))
         .map(drop)
@@ -231,7 +228,7 @@ fn error(error: Error) -> CertificateError {
         Error::CertExpired { .. } => CertificateError::Expired,
         Error::CertNotValidYet { .. } => CertificateError::NotYetValid,
         Error::NameConstraintViolation => CertificateError::NameConstraints,
-        // What our own validator says.
+        // Returned by our own EKU validator.
         Error::EmptyEkuExtension => CertificateError::ExtendedKeyUsage,
         Error::InvalidSignatureForPublicKey | Error::SignatureAlgorithmMismatch => {
             CertificateError::Signature

@@ -1,4 +1,4 @@
-//! Authorities and certificates for tests.
+//! CAs and certificates for tests.
 
 use super::Certificate;
 use crate::{
@@ -14,14 +14,14 @@ use rcgen::{
     KeyUsagePurpose, PublicKeyData, SigningKey, date_time_ymd,
 };
 
-/// A certificate with its private key, and how it issues others.
+/// A certificate with its private key, able to issue others.
 pub(crate) struct Issued {
     pub(crate) params: CertificateParams,
     pub(crate) key: KeyPair,
     pub(crate) der: Vec<u8>,
 }
 
-/// Keys of every kind.
+/// Generates a key of the given kind.
 pub(crate) fn key(kind: KeyKind) -> KeyPair {
     let algorithm = match kind {
         KeyKind::Rsa => &rcgen::PKCS_RSA_SHA256,
@@ -33,7 +33,7 @@ pub(crate) fn key(kind: KeyKind) -> KeyPair {
     KeyPair::generate_for(algorithm).unwrap()
 }
 
-/// 1970-01-01 to 2090-01-01, so that it holds at the times of tests.
+/// Parameters valid from 1970-01-01 to 2090-01-01, which covers the times used in tests.
 fn params(name: &str) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
@@ -53,12 +53,12 @@ fn authority(name: &str) -> CertificateParams {
     params
 }
 
-/// A root.
+/// Creates a root CA.
 pub(crate) fn root(name: &str) -> Issued {
     root_with(name, |_| {})
 }
 
-/// A root that differs.
+/// Creates a root CA with modified parameters.
 pub(crate) fn root_with(name: &str, change: impl FnOnce(&mut CertificateParams)) -> Issued {
     let (mut params, key) = (authority(name), key(KeyKind::P256));
     change(&mut params);
@@ -67,7 +67,7 @@ pub(crate) fn root_with(name: &str, change: impl FnOnce(&mut CertificateParams))
 }
 
 impl Issued {
-    /// An authority below this one.
+    /// Issues an intermediate CA.
     pub(crate) fn intermediate(
         &self,
         name: &str,
@@ -78,7 +78,7 @@ impl Issued {
         self.sign(params, key(KeyKind::P256))
     }
 
-    /// A certificate for an authority that has one of another issuer.
+    /// Cross-certifies a CA that already has a certificate from another issuer.
     pub(crate) fn certifies(
         &self,
         other: &Self,
@@ -89,12 +89,12 @@ impl Issued {
         self.sign(params, other.key.serialize_der().try_into().unwrap())
     }
 
-    /// A certificate of a peer with these names (DNS, address or e-mail).
+    /// Issues a peer certificate with these names (DNS, address or e-mail).
     pub(crate) fn issue(&self, kind: KeyKind, names: &[&str]) -> Self {
         self.issue_with(kind, names, |_| {})
     }
 
-    /// One that differs.
+    /// Issues a peer certificate with modified parameters.
     pub(crate) fn issue_with(
         &self,
         kind: KeyKind,
@@ -132,7 +132,7 @@ impl Issued {
         }
     }
 
-    /// It as a credential, with others after it.
+    /// This certificate as a credential, followed by `chain`.
     pub(crate) fn credential(&self, name: &str, chain: &[&Issued]) -> Credential {
         let own = self.certificate();
         let others = chain.iter().map(|c| c.der.clone());
@@ -157,12 +157,12 @@ impl Issued {
         }
     }
 
-    /// A list of what it revoked, by serial numbers, that is current until this year.
+    /// Issues a CRL for these serial numbers, current until the year `until`.
     pub(crate) fn crl(&self, revoked: &[&[u8]], until: i32) -> super::Crl {
         self.crl_of(revoked, 2024, until)
     }
 
-    /// One that was made in this year.
+    /// Issues a CRL dated `year`.
     pub(crate) fn crl_of(&self, revoked: &[&[u8]], year: i32, until: i32) -> super::Crl {
         let revoked = revoked.iter().map(|serial| rcgen::RevokedCertParams {
             serial_number: serial.to_vec().into(),
@@ -198,7 +198,7 @@ fn san(name: &str) -> rcgen::SanType {
     rcgen::SanType::DnsName(text)
 }
 
-/// An end that signs with a credential, and wants signatures of the other.
+/// Authentication settings that sign with `credential` and require a signature from the peer.
 pub(crate) fn signing(credential: Credential) -> Authentication {
     Authentication {
         local: LocalAuth::Pubkey {
@@ -214,7 +214,7 @@ pub(crate) fn signing(credential: Credential) -> Authentication {
     }
 }
 
-/// Any signature by a certificate of the policy's authorities.
+/// Accepts a signature by any certificate issued by the policy's CAs.
 pub(crate) fn pubkey() -> RemoteAuth {
     RemoteAuth::Pubkey {
         constraint: Constraint::default(),

@@ -124,7 +124,7 @@ fn an_intermediate_may_be_known_here_instead_of_sent() {
     );
     let missing = Case::new(peer(), "peer.test", &[], &[&root]);
     assert_eq!(missing.run(), Err(CertificateError::UnknownIssuer));
-    // Without its own issuer an authority is the end of the path.
+    // A CA whose issuer is not configured is a trust anchor.
     assert!(
         Case::new(peer(), "peer.test", &[], &[&between])
             .run()
@@ -158,7 +158,7 @@ fn time_counts_for_every_certificate_of_the_path() {
     let peer = between.issue(KeyKind::P256, &["peer.test"]);
     let case = Case::new(peer, "peer.test", &[&between], &[&good]);
     assert_eq!(case.run(), Err(CertificateError::Expired));
-    // The authority's own, which webpki does not look at.
+    // The trust anchor's own validity, which webpki does not check.
     let old = root_with("old", expires);
     let peer = old.issue(KeyKind::P256, &["peer.test"]);
     let case = Case::new(peer, "peer.test", &[], &[&old]);
@@ -226,7 +226,7 @@ fn who_may_not_issue_did_not() {
         "{:?}",
         case.run()
     );
-    // An authority whose key is not for certificates.
+    // A CA whose key may not sign certificates.
     let crl_only = root.intermediate("crl", |p| p.key_usages = vec![KeyUsagePurpose::CrlSign]);
     let peer = crl_only.issue(KeyKind::P256, &["peer.test"]);
     let case = Case::new(peer, "peer.test", &[&crl_only], &[&root]);
@@ -235,7 +235,7 @@ fn who_may_not_issue_did_not() {
         "{:?}",
         case.run()
     );
-    // One that may have no authority below it.
+    // A CA with a path length constraint of zero.
     let last = root.intermediate("last", |p| {
         p.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     });
@@ -247,7 +247,7 @@ fn who_may_not_issue_did_not() {
         "{:?}",
         case.run()
     );
-    // An ordinary certificate cannot be configured as an authority.
+    // An ordinary certificate cannot be configured as a CA.
     assert!(crate::config::Authority::new("x".to_owned(), &user.certificate()).is_err());
 }
 
@@ -319,7 +319,7 @@ fn identities_are_confirmed_by_their_type() {
         let want = (!good).then(|| CertificateError::Identity(case.id.clone()));
         assert_eq!(case.run().err(), want, "{id}");
     }
-    // A wildcard in a certificate names nobody (RFC 4945 §3.1.2).
+    // A wildcard in a certificate matches no identity (RFC 4945 §3.1.2).
     let case = Case::new(
         root.issue(KeyKind::P256, &["*.test"]),
         "peer.test",
@@ -369,7 +369,7 @@ fn a_certificate_that_the_connection_names_needs_no_authority() {
     assert!(case.run().is_ok());
     case.now = UnixMillis(4_102_444_800_000); // 2100
     assert_eq!(case.run().err(), Some(CertificateError::Expired));
-    // Another one of the same name, by an authority that is trusted otherwise.
+    // A different certificate with the same name, from an otherwise trusted CA.
     let mut case = Case::new(
         other.issue(KeyKind::Ed25519, &["peer.test"]),
         "peer.test",
@@ -380,7 +380,7 @@ fn a_certificate_that_the_connection_names_needs_no_authority() {
     assert_eq!(case.run().err(), Some(CertificateError::NotPinned));
 }
 
-/// A peer whose connection names its public key (RFC 7670), and another peer.
+/// A peer whose connection pins its public key (RFC 7670), and another peer.
 fn with_named_key() -> (Case, Issued) {
     let root = root("root");
     let peer = root.issue(KeyKind::P256, &["peer.test"]);
@@ -396,7 +396,7 @@ fn with_named_key() -> (Case, Issued) {
 fn a_public_key_that_the_connection_names_needs_no_certificate() {
     let (mut case, _) = with_named_key();
     let run = |case: &Case| case.question().run(&case.policy, case.now, None);
-    // Whether it is shown or not, with a certificate or not: it is known, and whose it is.
+    // The pinned key identifies the peer, whether or not it sends the key or a certificate.
     for shown in [None, Some(case.peer.certificate().spki)] {
         case.raw_key = shown;
         for chain in [vec![], vec![case.peer.der.clone()]] {
@@ -412,18 +412,18 @@ fn a_public_key_that_the_connection_names_needs_no_certificate() {
 fn another_public_key_than_those_that_are_named_is_refused() {
     let (mut case, other) = with_named_key();
     let run = |case: &Case| case.question().run(&case.policy, case.now, None).err();
-    // Named, but of somebody else than who signs.
+    // A pinned key, but not the signer's.
     case.raw_key = Some(other.certificate().spki);
     assert_eq!(run(&case), Some(CertificateError::Auth));
     let stranger = root("root").issue(KeyKind::P256, &["peer.test"]);
     case.raw_key = Some(stranger.certificate().spki);
     assert_eq!(run(&case), Some(CertificateError::NotNamedKey));
-    // The authorities of the policy do not count beside keys that are named.
+    // The policy's CAs are ignored when keys are pinned.
     case.raw_key = None;
     case.policy.connections[0].auth.remote = named_keys(&[&other]);
     case.chain = vec![case.peer.der.clone()];
     assert_eq!(run(&case), Some(CertificateError::Auth));
-    // Unless the connection names some, too.
+    // Unless the connection lists CAs too.
     let authority = case.policy.authorities[0].clone();
     if let RemoteAuth::Pubkey { authorities, .. } = &mut case.policy.connections[0].auth.remote {
         authorities.push(authority);

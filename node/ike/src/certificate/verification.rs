@@ -1,8 +1,8 @@
-//! Whether a peer is who it says it is: its certificate, and its signature with the key in there.
+//! Peer verification: checks the peer's certificate and its signature with the certified key.
 //!
-//! This costs up to milliseconds, so it is not done within a step: it leaves as
-//! [`crate::sa::Question::Verify`], and whoever answers that runs [`Verification::run`] where it
-//! holds nobody up.
+//! This can take milliseconds, so it does not run inside a step. The step emits
+//! [`crate::sa::Question::Verify`], and the caller runs [`Verification::run`] where it blocks
+//! nothing else.
 
 use super::{
     Certificate, CertificateError, MAX_CERTIFICATES,
@@ -16,9 +16,9 @@ use crate::{
 };
 use evergate_model::UnixMillis;
 
-/// Lists of revoked certificates that are looked at for one peer.
+/// Maximum number of CRLs consulted for one peer.
 const MAX_CRLS: usize = 16;
-/// Responders that may be asked about one certificate: each may cost a time-out.
+/// Maximum number of responders queried for one certificate; each may cost a timeout.
 const MAX_RESPONDERS: usize = 2;
 
 /// Encodings of CERT payloads (RFC 7296 §3.6).
@@ -27,29 +27,29 @@ pub(crate) mod encoding {
     pub(crate) const X509: u8 = 4;
     /// Raw public key (RFC 7670 §3).
     pub(crate) const RAW_KEY: u8 = 15;
-    /// Hash and URL of one.
+    /// Hash and URL of a certificate.
     pub(crate) const HASH_AND_URL: u8 = 12;
-    /// Hash and URL of several.
+    /// Hash and URL of a certificate bundle.
     pub(crate) const HASH_AND_URL_BUNDLE: u8 = 13;
 }
 
-/// What a peer sent to show who it is.
+/// The credentials that a peer presented.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Evidence {
     /// Its certificates, its own first, in DER.
     pub certificates: Vec<Vec<u8>>,
     /// Its raw public key, SubjectPublicKeyInfo in DER (RFC 7670 §3).
     pub raw_key: Option<Vec<u8>>,
-    /// Whether there were some that would have had to be fetched.
+    /// Whether any certificate was sent as hash and URL.
     pub hash_and_url: bool,
 }
 
 impl Evidence {
-    /// From CERT payloads: their encodings and data. Those of encodings that we do not know are
-    /// passed over (RFC 7296 §3.6).
+    /// Collects credentials from the encodings and data of CERT payloads. Unknown encodings are
+    /// skipped (RFC 7296 §3.6).
     ///
     /// # Errors
-    /// If there are more, or longer ones, than we take.
+    /// If they exceed the count or size limits.
     pub fn collect<'a>(
         payloads: impl Iterator<Item = (u8, &'a [u8])>,
     ) -> Result<Self, CertificateError> {
@@ -81,48 +81,48 @@ impl Evidence {
     }
 }
 
-/// The question whether a peer is who it says.
+/// A request to verify a peer's identity.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Verification {
-    /// Who it says it is.
+    /// The claimed identity.
     pub id: Identity,
-    /// What it sent.
+    /// The credentials that the peer presented.
     pub evidence: Evidence,
     /// Its AUTH payload.
     pub signed: Signed,
-    /// What the AUTH payload is over (RFC 7296 §2.15).
+    /// The octets signed by the AUTH payload (RFC 7296 §2.15).
     pub octets: Vec<u8>,
-    /// The connections that it may be for, in their order: the first that accepts it is the one.
+    /// Candidate connections, in order. The first that accepts the peer is selected.
     pub candidates: Vec<String>,
-    /// In which round it authenticates, from 0 (RFC 4739).
+    /// The authentication round, from 0 (RFC 4739).
     pub round: usize,
 }
 
-/// A peer is who it says.
+/// The result of a successful verification.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Verified {
-    /// The connection that accepts it.
+    /// The connection that accepts the peer.
     pub connection: String,
-    /// Its certificate; none if the connection names its public key.
+    /// The peer's certificate; `None` if the connection pins its public key.
     pub certificate: Option<Certificate>,
-    /// The issuers of that, up to the authority; none if the connection names the certificate
-    /// itself.
+    /// The certificate's issuers, up to the trust anchor; empty if the connection pins the
+    /// certificate.
     pub issuers: Vec<Certificate>,
 }
 
-/// Where it is known whether the certificates of a peer's chain were revoked.
+/// Sources of revocation data for a peer's chain.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Sources {
-    /// What to ask OCSP responders, a question for each certificate that has some.
+    /// OCSP queries, one for each certificate that has responders.
     pub inquiries: Vec<Inquiry>,
-    /// Places of lists. They are not needed if responders tell of each certificate.
+    /// CRL URIs. Not needed if OCSP covers every certificate.
     pub crl_uris: Vec<String>,
-    /// The certificates that something has to be known of.
+    /// The certificates whose status is needed.
     pub certificates: Vec<CertificateId>,
 }
 
 impl Sources {
-    /// Adds those of another chain; `false` if there is no other among them.
+    /// Merges the sources of another chain. Returns `false` if none was new.
     pub fn add(&mut self, more: Self) -> bool {
         fn add<T: PartialEq>(to: &mut Vec<T>, more: Vec<T>) -> bool {
             let before = to.len();
@@ -141,10 +141,10 @@ impl Sources {
 }
 
 impl Verification {
-    /// Answers the question. `known` is what is known of revocations; without it they do not count.
+    /// Verifies the peer. `known` holds the revocation data; without it, revocation is not checked.
     ///
     /// # Errors
-    /// Why no connection accepts the peer: what the first one objects to.
+    /// If no connection accepts the peer; the error is that of the first candidate.
     pub fn run(
         &self,
         policy: &Policy,
@@ -170,7 +170,7 @@ impl Verification {
         Err(first.unwrap_or(CertificateError::Missing))
     }
 
-    /// Whether a connection that wants this accepts the peer.
+    /// Verifies the peer against one connection's requirements.
     fn by(
         &self,
         wanted: &RemoteAuth,
@@ -198,7 +198,8 @@ impl Verification {
             }
         }
         let certificate = self.certificate(pinned)?;
-        // The cheapest first, and nothing about the chain is said to who does not have the key.
+        // Check the signature first: it is cheapest, and a peer without the key learns nothing
+        // about the chain.
         if self
             .signed
             .verify(&certificate.spki, &self.octets, constraint)
@@ -219,9 +220,9 @@ impl Verification {
         Ok((Some(certificate), issuers))
     }
 
-    /// Whether the signature is by one of the public keys that a connection names (RFC 7670): by
-    /// the one that the peer showed, if it did. The connection says whose they are, so that nothing
-    /// else has to confirm the identity.
+    /// Verifies the signature against the connection's pinned public keys (RFC 7670), or only the
+    /// presented one if the peer sent a key. The connection binds these keys to the identity, so no
+    /// further check is needed.
     fn by_raw_key(
         &self,
         named: &[Vec<u8>],
@@ -236,8 +237,8 @@ impl Verification {
         possible.find(signs).map(drop).ok_or(CertificateError::Auth)
     }
 
-    /// The certificate that the peer is to be judged by: its own, or, where it sent none, the one
-    /// that the connection names for it.
+    /// The certificate to verify: the one the peer sent, or else the pinned one that matches its
+    /// identity.
     fn certificate(&self, pinned: &[Vec<u8>]) -> Result<Certificate, CertificateError> {
         if let Some(own) = self.evidence.certificates.first() {
             if !pinned.is_empty() && !pinned.contains(own) {
@@ -278,7 +279,8 @@ impl Verification {
             revocation,
         };
         let found = path::verify(certificate, judge);
-        // webpki does not look at the time of an authority; without it the path has no end.
+        // webpki ignores a trust anchor's validity period, so invalid anchors were left out above.
+        // Check whether that is why no path was found.
         if found == Err(CertificateError::UnknownIssuer) && valid.len() < trusted.len() {
             let anchors: Vec<&[u8]> = trusted.iter().map(|a| &a.certificate[..]).collect();
             let anchors = &anchors[..];
@@ -288,9 +290,9 @@ impl Verification {
         found
     }
 
-    /// Where it is known whether the certificates of the chain were revoked: as is configured, and
-    /// as they say. `None` if nothing has to be known: the connection that accepts the peer names
-    /// its certificates, or there are no places and none are required.
+    /// The revocation sources for the chain, from the configuration and the certificates. Returns
+    /// `None` if no check is needed: the connection pins its certificates, or there are no sources
+    /// and none are required.
     pub fn sources(&self, verified: &Verified, policy: &Policy) -> Option<Sources> {
         let connection = policy.connection(&verified.connection)?;
         let RemoteAuth::Pubkey {
@@ -325,9 +327,8 @@ impl Verification {
     }
 }
 
-/// Places of lists: those that are configured for the authorities of a chain, those that its
-/// certificates name, and those of all other authorities. Whatever else a peer sends along names
-/// none: anybody can make a certificate.
+/// Collects CRL URIs: those configured for the chain's CAs, those in its certificates, then those
+/// of all other CAs. Other certificates sent by the peer are ignored, since anyone can create one.
 fn crl_uris<'a>(
     path: &[&Certificate],
     authorities: impl Iterator<Item = &'a Authority>,
@@ -345,8 +346,8 @@ fn crl_uris<'a>(
     uris
 }
 
-/// What to ask about a certificate: the responders of its issuer as configured, then those that it
-/// names itself.
+/// Builds the OCSP query for a certificate: the responders configured for its issuer first, then
+/// those in the certificate.
 fn inquiry<'a>(
     certificate: &Certificate,
     issuer: &Certificate,
@@ -366,7 +367,7 @@ fn inquiry<'a>(
     Inquiry::new(certificate, issuer, uris)
 }
 
-/// A certificate that is trusted because the connection names it.
+/// Checks the key usage and validity period of a pinned certificate.
 fn valid_by_itself(certificate: &Certificate, now: UnixMillis) -> Result<(), CertificateError> {
     if !certificate.may_sign {
         return Err(CertificateError::KeyUsage);

@@ -1,4 +1,4 @@
-//! How the ends of a connection authenticate, and what with: keys, certificates, authorities.
+//! Authentication settings of a connection: methods, keys, certificates and CAs.
 
 use super::{LocalRound, Policy, RemoteRound};
 use crate::{
@@ -8,31 +8,31 @@ use crate::{
 use evergate_model::{Secret, UnixMillis};
 use serde::{Deserialize, Serialize};
 
-/// How both ends of a connection authenticate. The default is with pre-shared keys.
+/// Authentication settings for both ends of a connection. Defaults to pre-shared keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Authentication {
-    /// How we do.
+    /// Our authentication method.
     pub local: LocalAuth,
-    /// How the peer does.
+    /// The peer's authentication method.
     pub remote: RemoteAuth,
-    /// Further rounds in which we do (RFC 4739), in their order.
+    /// Our additional authentication rounds (RFC 4739), in order.
     pub more_local: Vec<LocalRound>,
-    /// Further rounds in which the peer does.
+    /// The peer's additional authentication rounds.
     pub more_remote: Vec<RemoteRound>,
     /// When our certificate is sent.
     pub send_cert: SendCert,
-    /// Whether the peer is told which authorities are trusted.
+    /// Whether to send a CERTREQ listing the trusted CAs.
     pub send_certreq: bool,
     /// Post-quantum pre-shared keys (RFC 8784), if any are to be used.
     pub ppk: Option<PpkUse>,
 }
 
-/// How post-quantum pre-shared keys are used (RFC 8784).
+/// Settings for post-quantum pre-shared keys (RFC 8784).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PpkUse {
-    /// The one that we name when we initiate.
+    /// The PPK identity that we send as initiator.
     pub id: Option<Vec<u8>>,
-    /// Whether peers that have none are refused.
+    /// Whether peers without a PPK are rejected.
     pub required: bool,
 }
 
@@ -47,7 +47,7 @@ pub struct Ppk {
     pub secret: Secret,
 }
 
-/// How we authenticate.
+/// Our authentication method.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LocalAuth {
     /// With a pre-shared key.
@@ -55,17 +55,17 @@ pub enum LocalAuth {
     Psk,
     /// With a signature.
     Pubkey {
-        /// Which signatures we make.
+        /// The signature schemes that we may use.
         constraint: Constraint,
         /// Our certificates and raw public keys, the preferred one first; never empty.
         credentials: Vec<Credential>,
     },
 }
 
-/// A certificate of ours, or a raw public key.
+/// A local certificate or raw public key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Credential {
-    /// What peers are shown.
+    /// The public part, presented to peers.
     pub shown: Shown,
     /// DER of the certificate's subject; empty without one.
     pub subject: Vec<u8>,
@@ -73,20 +73,20 @@ pub struct Credential {
     pub key: KeyKind,
     /// The name of its private key.
     pub private_key: String,
-    /// The names by which a CERTREQ may ask for it: those of its issuers, as far as they are known.
+    /// Key hashes of its known issuers, matched against CERTREQ payloads.
     pub issuers: Vec<[u8; KEY_HASH_LEN]>,
 }
 
-/// What a peer is shown of a credential.
+/// The public part of a credential.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Shown {
-    /// The certificate, and those between it and an authority, in DER.
+    /// The certificate and its intermediates, in DER.
     Chain(Vec<Vec<u8>>),
     /// DER of the SubjectPublicKeyInfo (RFC 7670).
     RawKey(Vec<u8>),
 }
 
-/// How the peer authenticates.
+/// The authentication method required of the peer.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RemoteAuth {
     /// With a pre-shared key.
@@ -94,29 +94,29 @@ pub enum RemoteAuth {
     Psk,
     /// With a signature.
     Pubkey {
-        /// Which signatures are accepted.
+        /// The accepted signature schemes.
         constraint: Constraint,
-        /// The authorities that may have issued its certificate; empty for all of the policy.
+        /// The CAs trusted for this peer; empty for all CAs of the policy.
         authorities: Vec<Authority>,
-        /// The certificates that are accepted, whoever issued them; empty for any that an authority
-        /// issued.
+        /// Pinned certificates, accepted regardless of issuer; empty to accept any issued by a
+        /// trusted CA.
         certificates: Vec<Vec<u8>>,
         /// The public keys that are accepted without a certificate (RFC 7670), as
         /// SubjectPublicKeyInfo in DER.
         raw_keys: Vec<Vec<u8>>,
-        /// What is made of revocations.
+        /// The revocation policy.
         revocation: RevocationPolicy,
     },
 }
 
-/// What is made of lists of revoked certificates.
+/// Strictness of revocation checking.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RevocationPolicy {
-    /// A current list has to say that no certificate of the chain is revoked.
+    /// Require a current, unrevoked status for every certificate in the chain.
     Strict,
-    /// It has to for those certificates that name a place where there is a list.
+    /// Require a status only for certificates that contain a CRL or OCSP URI.
     IfUri,
-    /// Only what is known to be revoked is refused.
+    /// Reject only certificates known to be revoked.
     #[default]
     Relaxed,
 }
@@ -144,20 +144,19 @@ pub struct Authority {
     pub subject: Vec<u8>,
     /// DER of its issuer.
     pub issuer: Vec<u8>,
-    /// What CERTREQ payloads name it by.
+    /// The hash that identifies it in CERTREQ payloads.
     pub key_hash: [u8; KEY_HASH_LEN],
-    /// When its certificate begins.
+    /// Start of its certificate's validity period.
     pub not_before: UnixMillis,
-    /// When its certificate ends.
+    /// End of its certificate's validity period.
     pub not_after: UnixMillis,
-    /// Where lists of what it revoked are, besides those that certificates name (`http://` or
-    /// `file:`).
+    /// CRL URIs in addition to those in certificates (`http://` or `file:`).
     pub crl_uris: Vec<String>,
-    /// Where its responders are, besides those that certificates name (OCSP, `http://`).
+    /// OCSP responder URIs in addition to those in certificates (`http://`).
     pub ocsp_uris: Vec<String>,
 }
 
-/// A private key of ours.
+/// A local private key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PrivateKey {
     /// Unique name.
@@ -181,10 +180,10 @@ impl Authentication {
 }
 
 impl Authority {
-    /// An authority with this certificate.
+    /// Creates a CA from its certificate.
     ///
     /// # Errors
-    /// If it is not a certificate of an authority.
+    /// If it is not a CA certificate.
     pub fn new(name: String, certificate: &Certificate) -> Result<Self, CertificateError> {
         if !certificate.is_ca || !certificate.may_certify {
             return Err(CertificateError::Issuer(
@@ -205,14 +204,14 @@ impl Authority {
         })
     }
 
-    /// Whether its certificate is valid at a time.
+    /// Whether its certificate is valid at `now`.
     pub fn is_valid(&self, now: UnixMillis) -> bool {
         self.not_before <= now && now <= self.not_after
     }
 }
 
 impl Policy {
-    /// The post-quantum pre-shared key that a peer names so.
+    /// The post-quantum pre-shared key with this identity.
     pub fn ppk(&self, id: &[u8]) -> Option<&Secret> {
         let named = |ppk: &&Ppk| ppk.ids.iter().any(|own| own == id);
         self.ppks.iter().find(named).map(|ppk| &ppk.secret)
@@ -223,8 +222,8 @@ impl Policy {
         self.private_keys.iter().find(|k| k.name == name)
     }
 
-    /// The authorities at which paths may end: those whose own issuer is not among them. The others
-    /// are links of chains that peers may leave out.
+    /// The trust anchors: CAs not issued by another configured CA. The rest are intermediates,
+    /// which peers may omit from their chains.
     pub fn anchors(&self) -> impl Iterator<Item = &Authority> {
         let all = &self.authorities;
         all.iter().filter(move |a| {
@@ -234,7 +233,7 @@ impl Policy {
 }
 
 impl RemoteAuth {
-    /// Whether the peer may show a certificate.
+    /// Whether the peer may present a certificate.
     pub fn takes_certificates(&self, policy: &Policy) -> bool {
         match self {
             Self::Psk => false,
@@ -248,12 +247,12 @@ impl RemoteAuth {
         }
     }
 
-    /// Whether the peer may show a raw public key (RFC 7670).
+    /// Whether the peer may present a raw public key (RFC 7670).
     pub fn takes_raw_keys(&self) -> bool {
         matches!(self, Self::Pubkey { raw_keys, .. } if !raw_keys.is_empty())
     }
 
-    /// The authorities that are trusted for this peer, in a policy.
+    /// The CAs trusted for this peer under `policy`.
     pub fn anchors<'a>(&'a self, policy: &'a Policy) -> Vec<&'a Authority> {
         match self {
             Self::Psk => Vec::new(),
@@ -261,7 +260,7 @@ impl RemoteAuth {
             Self::Pubkey { authorities, .. } if !authorities.is_empty() => {
                 authorities.iter().collect()
             }
-            // Who names keys does not trust all authorities besides.
+            // Pinning raw keys disables the default of trusting all CAs.
             Self::Pubkey { raw_keys, .. } if !raw_keys.is_empty() => Vec::new(),
             Self::Pubkey { .. } => policy.anchors().collect(),
         }

@@ -1,34 +1,33 @@
-//! Several rounds of authentication (RFC 4739).
+//! Multiple authentication rounds (RFC 4739).
 
 use super::{Connection, LocalAuth, RemoteAuth};
 use crate::identity::{IdPattern, Identity};
 use serde::{Deserialize, Serialize};
 use std::net::IpAddr;
 
-/// Rounds that either end of a connection may have. Two are what people use: a machine, then who
-/// sits at it.
+/// Maximum number of rounds for either end. Two is typical: the machine, then its user.
 pub const MAX_ROUNDS: usize = 4;
 
-/// A further round in which we authenticate.
+/// An additional local authentication round.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LocalRound {
-    /// What we call ourselves in it.
+    /// Our identity in this round.
     pub id: Option<Identity>,
-    /// How we authenticate.
+    /// Our authentication method.
     pub auth: LocalAuth,
 }
 
-/// A further round in which the peer authenticates.
+/// An additional authentication round of the peer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RemoteRound {
-    /// What the peer may call itself in it.
+    /// Accepted peer identities in this round.
     pub id: IdPattern,
-    /// How it authenticates.
+    /// The peer's authentication method.
     pub auth: RemoteAuth,
 }
 
 impl Connection {
-    /// How many rounds there are in which we authenticate, and in which the peer does.
+    /// The number of local and remote authentication rounds.
     pub fn rounds(&self) -> (usize, usize) {
         let auth = &self.auth;
         (1 + auth.more_local.len(), 1 + auth.more_remote.len())
@@ -39,33 +38,33 @@ impl Connection {
         self.rounds() != (1, 1)
     }
 
-    /// How we authenticate in a round, counted from 0; in those after the last one as in that.
+    /// Our authentication method in `round`, counted from 0 and clamped to the last round.
     pub fn local_auth(&self, round: usize) -> &LocalAuth {
         let more = &self.auth.more_local;
         last_of(more, round).map_or(&self.auth.local, |r| &r.auth)
     }
 
-    /// How the peer authenticates in a round, counted likewise.
+    /// The peer's authentication method in `round`, counted from 0 and clamped to the last round.
     pub fn remote_auth(&self, round: usize) -> &RemoteAuth {
         let more = &self.auth.more_remote;
         last_of(more, round).map_or(&self.auth.remote, |r| &r.auth)
     }
 
-    /// How the peer authenticates in each of its rounds.
+    /// The peer's authentication method for each round.
     pub fn remote_auths(&self) -> impl Iterator<Item = &RemoteAuth> {
         let more = self.auth.more_remote.iter().map(|r| &r.auth);
         std::iter::once(&self.auth.remote).chain(more)
     }
 
-    /// What the peer may call itself in a round, counted likewise.
+    /// The accepted peer identities in `round`, counted from 0 and clamped to the last round.
     pub fn remote_id_in(&self, round: usize) -> &IdPattern {
         let more = &self.auth.more_remote;
         last_of(more, round).map_or(&self.remote_id, |r| &r.id)
     }
 
-    /// What we call ourselves in a round, counted likewise: as configured, or the subject of our
-    /// first certificate, or our address. A distinguished name that means the subject is sent as it
-    /// stands there (RFC 4945 §3.1.5).
+    /// Our identity in `round` (from 0, clamped): the configured one, else the subject of our first
+    /// certificate, else our address. A distinguished name equivalent to the subject is sent in the
+    /// certificate's encoding (RFC 4945 §3.1.5).
     pub fn own_identity(&self, round: usize, local: IpAddr) -> Identity {
         let more = &self.auth.more_local;
         let id = last_of(more, round).map_or(&self.local_id, |r| &r.id);
@@ -85,7 +84,8 @@ impl Connection {
     }
 }
 
-/// What holds in a round, given what holds in those after the first; `None` for the first.
+/// Selects the settings for `round` from those of the additional rounds; `None` for the first
+/// round.
 fn last_of<T>(more: &[T], round: usize) -> Option<&T> {
     let at = round.min(more.len()).checked_sub(1)?;
     more.get(at)

@@ -15,11 +15,11 @@ use serde::{Deserialize, Serialize};
 use subtle::ConstantTimeEq;
 use zeroize::Zeroizing;
 
-/// What an uncompressed point begins with everywhere but in IKE (RFC 5903 §7).
+/// The prefix byte of an uncompressed point, which IKE omits (RFC 5903 §7).
 const UNCOMPRESSED: u8 = 0x04;
 
-/// Draws of an ECP scalar before we call the source broken: each fails with probability 1/2 at
-/// most.
+/// Attempts to draw an ECP scalar before the RNG is considered broken; each fails with probability
+/// at most 1/2.
 const SCALAR_DRAWS: usize = 64;
 
 /// A key exchange method.
@@ -53,7 +53,7 @@ pub enum Group {
     MlKem1024,
 }
 
-/// How a method is computed.
+/// The implementation behind a key exchange method.
 enum Math {
     Modp(Modp),
     /// Points on the wire have no leading byte.
@@ -63,14 +63,14 @@ enum Math {
     Kem(MlKem),
 }
 
-/// The peer's public value is not acceptable: wrong length, not on the curve, it leads to an
-/// all-zero shared secret (RFC 6989, RFC 8031 §5), or it is no encapsulation key (FIPS 203 §7.2).
+/// The peer's public value is invalid: it has the wrong length, is not on the curve, produces an
+/// all-zero shared secret (RFC 6989, RFC 8031 §5), or is not an encapsulation key (FIPS 203 §7.2).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the peer's public value is not a valid element of {0:?}")]
 pub struct BadPublicValue(pub Group);
 
-/// A key pair for one exchange. It can be stored, because a request that was committed before
-/// it was sent must be completed by whoever takes over.
+/// A key pair for one exchange. Serializable, because the member that takes over must complete any
+/// committed request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyPair {
     group: Group,
@@ -120,10 +120,10 @@ impl Group {
         Self::ALL.into_iter().find(|group| group.id() == id)
     }
 
-    /// Whether this method can stand in for `other` where key exchanges cost too much: a curve that
-    /// is no weaker than a MODP group.
+    /// Whether this method is a cheaper substitute for `other`: a curve at least as strong as that
+    /// MODP group.
     pub fn spares(self, other: Self) -> bool {
-        // In bits, by NIST SP 800-57 part 1, table 2.
+        // Strength in bits, per NIST SP 800-57 part 1, table 2.
         let modp = match other {
             Self::Modp2048 => 112,
             Self::Modp3072 => 128,
@@ -194,8 +194,8 @@ impl Group {
         }
     }
 
-    /// The responder's part: what goes into its KE payload, and the shared secret with the
-    /// initiator, whose public value is `peer`.
+    /// Performs the responder's side of the exchange with the initiator's public value `peer`.
+    /// Returns the KE payload data and the shared secret.
     ///
     /// # Errors
     /// If the value is not acceptable for the group.
@@ -216,10 +216,10 @@ impl Group {
 }
 
 impl KeyPair {
-    /// A fresh pair.
+    /// Generates a key pair.
     ///
     /// # Panics
-    /// If `rng` is so broken that it yields no valid scalar.
+    /// If `rng` is so broken that it produces no valid scalar.
     pub fn generate(group: Group, rng: &mut dyn Entropy) -> Self {
         let mut private = Zeroizing::new(vec![0; group.private_len()]);
         for _ in 0..SCALAR_DRAWS {
@@ -234,7 +234,7 @@ impl KeyPair {
         panic!("the source of randomness yields no valid scalar");
     }
 
-    /// The pair with this private value, if it is one of the group.
+    /// Builds the pair from a private value, if that is valid for the group.
     fn from_private(group: Group, private: &[u8]) -> Option<Self> {
         let public = match group.math() {
             Math::Modp(modp) => modp.public(private)?,
@@ -262,7 +262,7 @@ impl KeyPair {
         self.group
     }
 
-    /// The public value as it stands in a KE payload.
+    /// The public value as encoded in a KE payload.
     pub fn public(&self) -> &[u8] {
         &self.public
     }
@@ -301,7 +301,7 @@ impl KeyPair {
     }
 }
 
-/// Checks the peer's value and agrees; an all-zero result is an error too.
+/// Validates the peer's value and computes the shared secret; an all-zero result is also an error.
 fn derive(key: &PrivateKey, peer: &[u8], bad: BadPublicValue) -> Result<Secret, BadPublicValue> {
     let peer = UnparsedPublicKey::new(key.algorithm(), peer);
     agreement::agree(key, peer, bad, |secret| Ok(Secret::new(secret.to_vec())))

@@ -4,7 +4,7 @@ use super::{EspSuite, IkeSuite, Prf};
 use evergate_model::Secret;
 use serde::{Deserialize, Serialize};
 
-/// The nonces and SPIs that go into every derivation, in the initiator's and responder's order.
+/// The nonces and SPIs that go into every key derivation.
 #[derive(Clone, Copy)]
 pub struct Exchanged<'a> {
     /// Nonce of the exchange's initiator.
@@ -17,8 +17,8 @@ pub struct Exchanged<'a> {
     pub spi_r: u64,
 }
 
-/// The keys of an IKE SA. A key that encrypts is followed by its salt and, if it is not of an AEAD,
-/// by the integrity key (SK_ai, SK_ar).
+/// The keys of an IKE SA. Each encryption key is followed by its salt and, for non-AEAD ciphers,
+/// the integrity key (SK_ai, SK_ar).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IkeKeys {
     /// Derives keys of Child SAs and of the next IKE SA.
@@ -69,13 +69,13 @@ impl IkeKeys {
         Self::expand(suite, &seed, exchanged)
     }
 
-    /// Keys after an additional key exchange of the initial exchanges (RFC 9370 §2.2.2): each takes
-    /// the place of the ones before.
+    /// Replacement keys after an additional key exchange during the initial exchanges (RFC
+    /// 9370 §2.2.2).
     pub fn updated(&self, suite: IkeSuite, shared: &Secret, exchanged: Exchanged<'_>) -> Self {
         Self::rekeyed(suite, suite.prf, &self.d, &[shared], exchanged)
     }
 
-    /// What is needed of them once both ends are authenticated: the keys of AUTH are used no more.
+    /// Drops the AUTH keys, which are not needed once both ends are authenticated.
     pub fn of_established(self) -> Self {
         Self {
             pi: Secret::default(),
@@ -148,8 +148,7 @@ fn with_secrets<'a>(shared: &[&'a Secret], nonce_i: &'a [u8], nonce_r: &'a [u8])
 }
 
 impl IkeKeys {
-    /// The keys with a post-quantum pre-shared key mixed in (RFC 8784 §3): those from which others
-    /// come, and those of AUTH.
+    /// Mixes a post-quantum pre-shared key into SK_d and the AUTH keys (RFC 8784 §3).
     pub fn with_ppk(&self, prf: Prf, ppk: &Secret) -> Self {
         let mixed = |key: &Secret| prf.expand(ppk.expose(), &[key.expose()], key.len());
         Self {
@@ -161,9 +160,10 @@ impl IkeKeys {
     }
 }
 
-/// What AUTH covers (RFC 7296 §2.15): of the party that sent `message` (its whole IKE_SA_INIT
-/// message), got `nonce` from the other, has `sk_p`, and calls itself `id_body` (the body of its ID
-/// payload after the generic header); `int_auth` is what IKE_INTERMEDIATE adds (RFC 9242 §3.3.2).
+/// The octets covered by AUTH (RFC 7296 §2.15). `message` is the signer's whole IKE_SA_INIT
+/// message, `nonce` the other end's nonce, `sk_p` the signer's key, and `id_body` its ID payload
+/// without the generic header. `int_auth` is the contribution of IKE_INTERMEDIATE (RFC
+/// 9242 §3.3.2).
 pub fn signed_octets(
     prf: Prf,
     message: &[u8],

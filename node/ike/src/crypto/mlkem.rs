@@ -1,8 +1,8 @@
-//! ML-KEM (FIPS 203) with randomness from outside.
+//! ML-KEM (FIPS 203) with caller-supplied randomness.
 //!
-//! The safe interface of the library draws its own randomness and cannot store a private key, so
-//! this calls C directly. Everything unsafe is in this file. A private key is its seed (`d | z`);
-//! the rest is made from it again when it is needed, which costs some 20 µs.
+//! The library's safe interface draws its own randomness and cannot store a private key, so this
+//! module calls C directly. The unsafe code is confined to this file. A private key is stored as
+//! its seed (`d | z`) and expanded on demand, which takes about 20 µs.
 
 use aws_lc_sys::{
     EVP_PKEY, EVP_PKEY_CTX, EVP_PKEY_CTX_free, EVP_PKEY_CTX_kem_set_params, EVP_PKEY_CTX_new,
@@ -30,7 +30,7 @@ pub(super) enum MlKem {
 }
 
 impl MlKem {
-    /// Length of an encapsulation key in bytes: what the initiator sends.
+    /// Length in bytes of the encapsulation key, sent by the initiator.
     pub(super) fn public_len(self) -> usize {
         match self {
             Self::MlKem512 => 800,
@@ -39,7 +39,7 @@ impl MlKem {
         }
     }
 
-    /// Length of a ciphertext in bytes: what the responder sends.
+    /// Length in bytes of the ciphertext, sent by the responder.
     pub(super) fn ciphertext_len(self) -> usize {
         match self {
             Self::MlKem512 => 768,
@@ -69,8 +69,8 @@ impl MlKem {
         public: &[u8],
         message: &[u8; MESSAGE_LEN],
     ) -> Option<(Vec<u8>, Secret)> {
-        // SAFETY: pointer and length are of one slice, which is copied; null means that it is not a
-        // key.
+        // SAFETY: pointer and length come from one slice, which is copied; null means the key is
+        // invalid.
         let key =
             unsafe { EVP_PKEY_kem_new_raw_public_key(self.nid(), public.as_ptr(), public.len()) };
         let key = Key(NonNull::new(key)?);
@@ -79,8 +79,8 @@ impl MlKem {
         let mut shared = Zeroizing::new([0; SHARED_LEN]);
         let (mut ciphertext_len, mut shared_len, mut message_len) =
             (ciphertext.len(), shared.len(), message.len());
-        // SAFETY: all pointers are of live buffers with the lengths that are passed; the context's
-        // key is alive.
+        // SAFETY: all pointers refer to live buffers of the lengths passed; the context's key is
+        // alive.
         let ok = unsafe {
             EVP_PKEY_encapsulate_deterministic(
                 context.0.as_ptr(),
@@ -96,8 +96,8 @@ impl MlKem {
         whole.then(|| (ciphertext, Secret::new(shared.to_vec())))
     }
 
-    /// The shared secret in a ciphertext. A ciphertext of the right length that was made for
-    /// another key yields another secret (implicit rejection, FIPS 203 §6.3).
+    /// Decapsulates the shared secret. A ciphertext of the right length made for another key
+    /// produces a different secret (implicit rejection, FIPS 203 §6.3).
     #[allow(unsafe_code)]
     pub(super) fn decapsulate(self, seed: &[u8], ciphertext: &[u8]) -> Option<Secret> {
         if ciphertext.len() != self.ciphertext_len() {
@@ -107,8 +107,8 @@ impl MlKem {
         let context = Context::of(&key)?;
         let mut shared = Zeroizing::new([0; SHARED_LEN]);
         let mut shared_len = shared.len();
-        // SAFETY: all pointers are of live buffers with the lengths that are passed; the context's
-        // key is alive.
+        // SAFETY: all pointers refer to live buffers of the lengths passed; the context's key is
+        // alive.
         let ok = unsafe {
             EVP_PKEY_decapsulate(
                 context.0.as_ptr(),
@@ -127,7 +127,8 @@ impl MlKem {
         let context = Context::for_generation(self.nid())?;
         let mut key = ptr::null_mut();
         let mut seed_len = seed.len();
-        // SAFETY: pointer and length are of one slice; `key` receives a new object or stays null.
+        // SAFETY: pointer and length come from one slice; `key` receives a new object or stays
+        // null.
         let ok = unsafe {
             EVP_PKEY_keygen_deterministic(
                 context.0.as_ptr(),
@@ -165,18 +166,18 @@ impl Drop for Key {
     }
 }
 
-/// Owns an operation.
+/// Owns an operation context.
 struct Context(NonNull<EVP_PKEY_CTX>);
 
 impl Context {
-    /// An operation with a key; the context holds a reference to it.
+    /// Creates a context that holds a reference to `key`.
     #[allow(unsafe_code)]
     fn of(key: &Key) -> Option<Self> {
         // SAFETY: the key is alive, and the context takes a reference of its own.
         NonNull::new(unsafe { EVP_PKEY_CTX_new(key.0.as_ptr(), ptr::null_mut()) }).map(Self)
     }
 
-    /// The generation of a key.
+    /// Creates a key generation context.
     #[allow(unsafe_code)]
     fn for_generation(nid: i32) -> Option<Self> {
         // SAFETY: a known constant; null means that memory ran out.

@@ -1,6 +1,6 @@
 //! Algorithms, key schedule, and the protection of IKE messages.
 //!
-//! Keys come and go as [`Secret`]; nothing here keeps state or draws randomness of its own.
+//! Keys are passed as [`Secret`]. Nothing here keeps state or draws its own randomness.
 
 mod group;
 mod keys;
@@ -19,7 +19,7 @@ pub use protect::*;
 
 use serde::{Deserialize, Serialize};
 
-/// What an IKE SA was negotiated with.
+/// The negotiated algorithms of an IKE SA.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IkeSuite {
     /// Encrypts messages.
@@ -30,29 +30,29 @@ pub struct IkeSuite {
     pub prf: Prf,
     /// The key exchange of IKE_SA_INIT, or of the last IKE rekey.
     pub group: Group,
-    /// The key exchanges after it.
+    /// The additional key exchanges.
     pub additional: Additional,
 }
 
-/// What a Child SA was negotiated with.
+/// The negotiated algorithms of a Child SA.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EspSuite {
     /// Encrypts packets.
     pub encryption: Encryption,
     /// Authenticates packets, if `encryption` does not.
     pub integrity: Option<Integrity>,
-    /// A key exchange of its own (perfect forward secrecy), if agreed.
+    /// The key exchange method for perfect forward secrecy, if negotiated.
     pub group: Option<Group>,
-    /// The key exchanges after it.
+    /// The additional key exchanges.
     pub additional: Additional,
     /// Extended (64-bit) sequence numbers (RFC 4303 §2.2.1).
     pub esn: bool,
 }
 
-/// How many additional key exchanges there are at most (RFC 9370 §2.2.1).
+/// Maximum number of additional key exchanges (RFC 9370 §2.2.1).
 pub const ADDITIONAL: usize = 7;
 
-/// The additional key exchanges that were agreed on (RFC 9370): one of each kind, or none.
+/// The negotiated additional key exchanges (RFC 9370): at most one per transform type.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Additional(pub [Option<Group>; ADDITIONAL]);
 
@@ -69,7 +69,7 @@ impl Additional {
 }
 
 impl IkeSuite {
-    /// What protects messages.
+    /// The cipher that protects messages.
     pub fn cipher(self) -> Cipher {
         Cipher {
             encryption: self.encryption,
@@ -79,7 +79,7 @@ impl IkeSuite {
 }
 
 impl EspSuite {
-    /// What protects packets.
+    /// The cipher that protects packets.
     pub fn cipher(self) -> Cipher {
         Cipher {
             encryption: self.encryption,

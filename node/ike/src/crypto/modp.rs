@@ -1,8 +1,8 @@
 //! The MODP groups of RFC 3526.
 //!
-//! The one place of this crate that calls C directly: nothing safe offers a modular exponentiation
-//! in constant time that is as fast. Everything unsafe is in [`Modp`] and in the owners of what it
-//! allocates.
+//! Calls C directly, because no safe interface offers an equally fast constant-time modular
+//! exponentiation. The unsafe code is confined to [`Modp`] and the wrappers that own its
+//! allocations.
 
 use aws_lc_sys::{
     BIGNUM, BN_CTX, BN_CTX_free, BN_CTX_new, BN_MONT_CTX, BN_MONT_CTX_free,
@@ -129,7 +129,7 @@ impl Number {
 
     #[allow(unsafe_code)]
     fn from_bytes(bytes: &[u8]) -> Option<Self> {
-        // SAFETY: pointer and length are of one slice; a null result argument asks for a new
+        // SAFETY: pointer and length come from one slice; a null result argument allocates a new
         // number.
         NonNull::new(unsafe { BN_bin2bn(bytes.as_ptr(), bytes.len(), ptr::null_mut()) }).map(Self)
     }

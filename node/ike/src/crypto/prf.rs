@@ -8,7 +8,7 @@ use zeroize::Zeroizing;
 /// A pseudo-random function.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Prf {
-    /// HMAC-SHA1: only where the configuration names it.
+    /// HMAC-SHA1; used only if explicitly configured.
     HmacSha1,
     /// HMAC-SHA2-256.
     HmacSha256,
@@ -22,7 +22,7 @@ pub enum Prf {
     AesCmac,
 }
 
-/// A function with its key.
+/// A keyed PRF.
 #[allow(clippy::large_enum_variant)] // the large one is the usual one, and lives on the stack
 enum Keyed<'k> {
     Hmac(hmac::Key),
@@ -41,8 +41,8 @@ impl Prf {
         }
     }
 
-    /// How much of each nonce goes into the key of SKEYSEED, in bytes: all, except with the two
-    /// functions that had a fixed key length once (RFC 7296 §2.14).
+    /// Bytes of each nonce used in the SKEYSEED key: all, except for the two PRFs that originally
+    /// had a fixed key length (RFC 7296 §2.14).
     pub fn nonce_share(self) -> usize {
         match self {
             Self::AesXcbc | Self::AesCmac => 8,

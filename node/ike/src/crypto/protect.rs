@@ -10,15 +10,15 @@ use zeroize::Zeroizing;
 const GENERIC_LEN: usize = 4;
 /// Length of Fragment Number and Total Fragments (RFC 7383 §2.5).
 const FRAGMENT_LEN: usize = 4;
-/// Where the IKE header names the first payload.
+/// Offset of the Next Payload field in the IKE header.
 const NEXT_PAYLOAD: usize = 16;
-/// Where the IKE header holds the length of the message.
+/// Offset of the Length field in the IKE header.
 const LENGTH: usize = 24;
 
 /// Why a protected message could not be opened.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OpenError {
-    /// It was not sealed with this key, or was changed on its way. Never answered.
+    /// The message was sealed with another key or modified in transit. Never answered.
     #[error("the integrity check failed")]
     Integrity,
     /// It is authentic, but its content is malformed.
@@ -26,11 +26,11 @@ pub enum OpenError {
     Content(#[from] ParseError),
 }
 
-/// Seals `payloads` into one message. `iv` must never have been used with `key` for other bytes: it
-/// is the IV, or what the IV is made from ([`Key::seal`]).
+/// Seals `payloads` into one message. `iv` is the IV or its seed ([`Key::seal`]), and must never
+/// have been used with `key` for different data.
 ///
 /// # Panics
-/// If `key` is not key material of `cipher`, which no key schedule of ours yields.
+/// If `key` is not valid key material for `cipher`, which our key schedule never produces.
 pub fn seal(
     cipher: impl Into<Cipher>,
     key: &Secret,
@@ -50,9 +50,9 @@ pub fn seal(
     )
 }
 
-/// Seals one fragment of a message (RFC 7383 §2.5): `number` of `total`, from 1, with its part of
-/// the payloads, the first of which in all is `first`. `iv` must never have been used with `key`
-/// for other bytes; each fragment has its own.
+/// Seals fragment `number` (from 1) of `total` (RFC 7383 §2.5). `first` is the first payload type
+/// of the whole message. Each fragment needs its own `iv`, which must never have been used with
+/// `key` for different data.
 ///
 /// # Panics
 /// As [`seal`].
@@ -65,7 +65,7 @@ pub fn seal_fragment(
     (number, total): (u16, u16),
     content: &[u8],
 ) -> Vec<u8> {
-    // Only the first one says what the payloads begin with.
+    // Only the first fragment carries the first payload type.
     let next = if number == 1 {
         first
     } else {
@@ -83,7 +83,7 @@ pub fn seal_fragment(
     )
 }
 
-/// How much of the payloads one fragment can carry in a message of `len` bytes.
+/// The number of payload bytes that fit in a fragment of `len` bytes.
 pub fn fragment_capacity(cipher: impl Into<Cipher>, len: usize) -> usize {
     let cipher = cipher.into();
     let around = HEADER_LEN + GENERIC_LEN + FRAGMENT_LEN;
@@ -139,8 +139,8 @@ fn seal_content(
     message
 }
 
-/// Padding and Pad Length: as much as the cipher needs. AEADs and counter mode need none (RFC 5282
-/// §3, RFC 5930 §2).
+/// Appends the minimum padding and the Pad Length. AEADs and counter mode need no padding (RFC
+/// 5282 §3, RFC 5930 §2).
 fn pad(content: &mut Vec<u8>, block: usize) {
     let pad_len = (content.len() + 1).next_multiple_of(block) - content.len() - 1;
     content.resize(content.len() + pad_len, 0);
@@ -156,8 +156,8 @@ fn associated(head: &[u8]) -> Associated<'_> {
     }
 }
 
-/// Opens the protected part of a message in one piece. Of fragments (RFC 7383) only one that is a
-/// whole message is opened; for others there is [`open_content`].
+/// Opens the protected part of an unfragmented or single-fragment message (RFC 7383). Use
+/// [`open_content`] for other fragments.
 ///
 /// # Errors
 /// See [`OpenError`].
@@ -173,8 +173,7 @@ pub fn open(
     Ok(parse_content(protected.first, &content)?)
 }
 
-/// Opens the protected part of a message, or of one fragment, and leaves the payloads in it as
-/// bytes.
+/// Opens the protected part of a message or fragment without parsing its payloads.
 ///
 /// # Errors
 /// See [`OpenError`].
@@ -209,8 +208,7 @@ pub fn parse_content(first: PayloadType, content: &[u8]) -> Result<Vec<Payload>,
     wire::parse_chain(first, content)
 }
 
-/// A message of ours up to the generic header of its Encrypted payload; the lengths are not right
-/// yet.
+/// Encodes a message up to the generic header of its Encrypted payload, with placeholder lengths.
 pub fn associated_data(header: &Header, first: PayloadType) -> Vec<u8> {
     let mut bytes = wire::emit(header, &[]);
     bytes[NEXT_PAYLOAD] = PayloadType::SK.0;
@@ -218,9 +216,9 @@ pub fn associated_data(header: &Header, first: PayloadType) -> Vec<u8> {
     bytes
 }
 
-/// What AUTH covers of an IKE_INTERMEDIATE message: everything up to the generic header of the
-/// Encrypted payload, with lengths as if nothing were encrypted, and the payloads (RFC 9242
-/// §3.3.2).
+/// The octets of an IKE_INTERMEDIATE message covered by AUTH: everything up to the Encrypted
+/// payload's generic header, with lengths as if unencrypted, followed by the payloads (RFC
+/// 9242 §3.3.2).
 pub fn intermediate_octets(associated: &[u8], content: &[u8]) -> Vec<u8> {
     let mut octets = [associated, content].concat();
     let total = saturate_u32(octets.len());
@@ -244,8 +242,7 @@ fn invalid(what: &'static str, offset: usize) -> OpenError {
     OpenError::Content(ParseError::Invalid { what, offset })
 }
 
-/// A message beyond these lengths could not leave in a datagram anyway, so that saturating loses
-/// nothing.
+/// Saturating is harmless: a longer message would not fit in a datagram anyway.
 fn saturate_u16(len: usize) -> u16 {
     u16::try_from(len).unwrap_or(u16::MAX)
 }

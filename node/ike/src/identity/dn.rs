@@ -1,5 +1,5 @@
-//! Distinguished names: as text in the order of their DER (`C=CH, O=Example, CN=gw`, as strongSwan
-//! writes them), and when they are the same.
+//! Distinguished names: comparison, and a text form in DER order (`C=CH, O=Example, CN=gw`, as in
+//! strongSwan).
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -12,10 +12,10 @@ use x509_cert::{
     name::{RdnSequence, RelativeDistinguishedName},
 };
 
-/// Relative names in one name; real ones have up to about ten.
+/// Maximum number of RDNs in a name; real names have up to about ten.
 const MAX_PARTS: usize = 32;
 
-/// Attribute types that have a short name (RFC 4519, RFC 2985), and how their values are written.
+/// Attribute types with a short name (RFC 4519, RFC 2985), and their string types.
 const TYPES: [(&str, &str, Tag); 17] = [
     ("C", "2.5.4.6", Tag::PrintableString),
     ("ST", "2.5.4.8", Tag::Utf8String),
@@ -36,23 +36,23 @@ const TYPES: [(&str, &str, Tag); 17] = [
     ("UID", "0.9.2342.19200300.100.1.1", Tag::Utf8String),
 ];
 
-/// One relative name: its type, dotted, and its value.
+/// An RDN: its type as a dotted OID, and its value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Part {
     kind: String,
     value: String,
 }
 
-/// A distinguished name in which some values do not matter.
+/// A distinguished name with wildcards.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct DnPattern {
-    /// Types, dotted, and values, in order; without a value any is meant.
+    /// Dotted OIDs and values, in order; `None` matches any value.
     parts: Vec<(String, Option<String>)>,
-    /// Whether there may be other relative names between and after these.
+    /// Whether other RDNs may appear between and after these.
     open: bool,
 }
 
-/// DER of a name that is written as text; `None` if it is no such text.
+/// Converts a name from text to DER; `None` if the text is invalid.
 pub(super) fn from_text(text: &str) -> Option<Vec<u8>> {
     let parts: Option<Vec<(String, Option<String>)>> = split(text)?.into_iter().map(pair).collect();
     let mut names = RdnSequence::default();
@@ -77,8 +77,7 @@ pub(super) fn to_text(der: &[u8]) -> Option<String> {
     Some(written.collect::<Vec<_>>().join(", "))
 }
 
-/// Whether two names in DER are the same (RFC 5280 §7.1): values are compared without case, and any
-/// blanks are one.
+/// Whether two DER names are equivalent (RFC 5280 §7.1), ignoring case and collapsing whitespace.
 pub(super) fn same(a: &[u8], b: &[u8]) -> bool {
     if a == b {
         return true;
@@ -91,8 +90,8 @@ pub(super) fn same(a: &[u8], b: &[u8]) -> bool {
 }
 
 impl DnPattern {
-    /// Reads `C=CH, O=Example, CN=*`: the value `*` is any; a last part `*` stands for any other
-    /// parts, between and after the ones before.
+    /// Parses `C=CH, O=Example, CN=*`. The value `*` matches anything; a final `*` allows other
+    /// RDNs between and after the listed ones.
     pub(super) fn from_text(text: &str) -> Option<Self> {
         let mut parts = split(text)?;
         let open = parts.last().is_some_and(|p| p == "*");
@@ -141,7 +140,7 @@ impl fmt::Display for DnPattern {
     }
 }
 
-/// The parts of a text, at commas that are not escaped.
+/// Splits the text at unescaped commas.
 fn split(text: &str) -> Option<Vec<String>> {
     let (mut parts, mut current, mut escape) = (Vec::new(), String::new(), false);
     for c in text.chars() {
@@ -194,7 +193,7 @@ fn escaped(value: &str) -> String {
     text
 }
 
-/// A value as the type wants it: printable where that suffices, as most authorities write it.
+/// Encodes an attribute value, as PrintableString where possible, as most CAs do.
 fn any(kind: &str, value: &str) -> Option<Any> {
     let printable = value
         .chars()
@@ -212,7 +211,7 @@ fn any(kind: &str, value: &str) -> Option<Any> {
     Any::new(tag, value.as_bytes()).ok()
 }
 
-/// The parts of a name in DER; `None` if it is none, or has parts that are not one string each.
+/// The RDNs of a DER name; `None` if it is malformed or an RDN is not a single string.
 fn parts(der: &[u8]) -> Option<Vec<Part>> {
     let names = RdnSequence::from_der(der).ok()?;
     if names.len() > MAX_PARTS || names.is_empty() {
@@ -240,7 +239,7 @@ fn part(name: &RelativeDistinguishedName) -> Option<Part> {
     })
 }
 
-/// A value as it is compared.
+/// Normalises a value for comparison.
 fn folded(value: &str) -> String {
     let words: Vec<String> = value.split_whitespace().map(str::to_lowercase).collect();
     words.join(" ")

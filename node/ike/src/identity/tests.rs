@@ -109,7 +109,7 @@ fn payloads_are_read_and_written() {
         (IdType::KEY_ID, &[0, 1], "keyid:0x0001"),
         (IdType::KEY_ID, b"0x", "keyid:0x3078"),
         (IdType::DER_ASN1_GN, &[1], "{10}:0x01"),
-        // Data that is not what its type says.
+        // Data that is invalid for its type.
         (IdType::IPV4_ADDR, &[192, 0, 2], "{1}:0xc00002"),
         (IdType::IPV6_ADDR, &[0; 4], "{5}:0x00000000"),
         (IdType::FQDN, &[0xff], "{2}:0xff"),
@@ -227,8 +227,8 @@ fn distinguished_names_are_written_in_the_order_of_their_der() {
     // SEQUENCE { SET { SEQUENCE { OID 2.5.4.3, PrintableString "gw" } } }
     let der = b"\x30\x0d\x31\x0b\x30\x09\x06\x03\x55\x04\x03\x13\x02gw";
     assert_eq!(dn("CN=gw"), Identity::Dn(der.to_vec()));
-    // Another type of string is another payload, so it is shown as what it is; but it means the
-    // same.
+    // A different string type changes the payload, so it is shown as hex, but the name is
+    // equivalent.
     let mut utf8 = der.to_vec();
     utf8[11] = 0x0c;
     let utf8 = Identity::Dn(utf8);

@@ -1,5 +1,5 @@
-//! Identities as text. What is written can be read back, and holds no character that could pass for
-//! something else in a log: a name that has any is written as `{type}:0x` and hex.
+//! The text form of identities. Output round-trips and contains no characters that could mislead in
+//! a log: a name with such characters is written as `{type}:0x` and hex.
 
 use super::{DnPattern, IdPattern, Identity, IdentityError, dn};
 use crate::wire::{IdType, MAX_ID_LEN};
@@ -25,7 +25,7 @@ impl FromStr for Identity {
     }
 }
 
-/// An identity with its type in front; nothing if there is no such prefix.
+/// Parses an identity with a type prefix; `None` if there is no prefix.
 fn prefixed(text: &str) -> Option<Option<Identity>> {
     if let Some(rest) = text.strip_prefix("@#") {
         return Some(unhex(rest).map(Identity::KeyId));
@@ -88,8 +88,8 @@ fn bare(text: &str) -> Option<Identity> {
     }
 }
 
-/// Whether a text without a prefix can be meant as a name. Anything else needs the prefix, so that
-/// a mistyped address, pattern or distinguished name is not taken for one.
+/// Whether unprefixed text is accepted as a domain name. Anything else needs the prefix, so that a
+/// mistyped address, pattern or distinguished name is not mistaken for one.
 fn is_name(text: &str) -> bool {
     !text.is_empty()
         && text
@@ -97,7 +97,7 @@ fn is_name(text: &str) -> bool {
             .all(|c| c.is_alphanumeric() || matches!(c, '.' | '-' | '_'))
 }
 
-/// The text, if it is not empty and shows what it is.
+/// Returns the text if it is non-empty and printable.
 fn printable(text: &str) -> Option<&str> {
     let shows =
         |c: char| c == ' ' || c.is_ascii_graphic() || (!c.is_ascii() && c.is_alphanumeric());

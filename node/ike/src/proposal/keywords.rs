@@ -1,17 +1,18 @@
-//! Proposals as text: strongSwan's keywords, joined by dashes, in any order of kinds.
+//! The text form of proposals: strongSwan's keywords, joined by dashes, with transform types in any
+//! order.
 
 use super::{EspProposal, IkeProposal, Menus, ProposalError};
 use crate::crypto::{ADDITIONAL, Encryption, Group, Integrity, Prf};
 use std::{fmt, str::FromStr};
 
-/// What a keyword stands for.
+/// A parsed keyword.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Word {
     Encryption(Encryption),
     Integrity(Integrity),
     Prf(Prf),
     Group(Group),
-    /// Which of the additional key exchanges, from zero, and how; `None`: not at all.
+    /// The index of an additional key exchange, from zero, and its method; `None` skips it.
     Additional(usize, Option<Group>),
     Esn(bool),
 }
@@ -50,7 +51,7 @@ const GROUPS: [(&str, Group); 13] = [
     ("mlkem1024", Group::MlKem1024),
 ];
 
-/// Other names of the same things.
+/// Keyword aliases.
 const ALIASES: [(&str, &str); 6] = [
     ("sha", "sha1"),
     ("sha2_256", "sha256"),
@@ -60,7 +61,7 @@ const ALIASES: [(&str, &str); 6] = [
     ("curve448", "x448"),
 ];
 
-/// "Not at all" in the place of an additional key exchange.
+/// The keyword that skips an additional key exchange.
 const NONE: &str = "none";
 
 fn named<T: Copy>(table: &[(&'static str, T)], text: &str) -> Option<T> {
@@ -131,7 +132,7 @@ impl Word {
     }
 }
 
-/// Appends what is not there yet: a keyword that is named twice counts where it stands first.
+/// Appends `item` unless present, so a duplicate keyword keeps its first position.
 fn add<T: PartialEq>(list: &mut Vec<T>, item: T) {
     if !list.contains(&item) {
         list.push(item);
@@ -146,7 +147,7 @@ fn required<T>(list: &[T], what: &'static str) -> Result<(), ProposalError> {
     }
 }
 
-/// Ciphers need integrity algorithms, or have none: then those that are named are left out, as
+/// Requires an integrity algorithm for non-AEAD ciphers. For AEADs, drops any that are listed, as
 /// strongSwan does.
 fn settle(encryption: &[Encryption], integrity: &mut Vec<Integrity>) -> Result<(), ProposalError> {
     required(encryption, "an encryption algorithm")?;
@@ -161,7 +162,7 @@ fn settle(encryption: &[Encryption], integrity: &mut Vec<Integrity>) -> Result<(
     required(integrity, "an integrity algorithm (such as sha256)")
 }
 
-/// The pseudo-random function that goes with an integrity algorithm where none is named.
+/// The default PRF for an integrity algorithm.
 fn prf_of(integrity: Integrity) -> Prf {
     match integrity {
         Integrity::HmacSha1 => Prf::HmacSha1,

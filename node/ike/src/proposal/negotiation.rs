@@ -12,9 +12,9 @@ use crate::{
 /// Transform ID of "no integrity algorithm" and of "no key exchange".
 const NONE: u16 = 0;
 
-/// The proposals as an SA payload offers them, numbered from 1. `spi` is empty in IKE_SA_INIT,
-/// eight bytes in an IKE rekey. `first_group` (the group of our KE payload) is moved to the front
-/// where it occurs.
+/// Encodes proposals for an SA payload, numbered from 1. `spi` is empty in IKE_SA_INIT and eight
+/// bytes in an IKE rekey. `first_group` (the group of our KE payload) is moved to the front
+/// wherever it occurs.
 pub fn offer_ike(
     proposals: &[IkeProposal],
     spi: &[u8],
@@ -38,8 +38,8 @@ pub fn offer_ike(
     (1..=u8::MAX).zip(proposals).map(offer).collect()
 }
 
-/// The proposals for a Child SA as an SA payload offers them. Without `with_groups` (IKE_AUTH, RFC
-/// 7296 §1.2) no key exchange method is named.
+/// Encodes Child SA proposals for an SA payload. Without `with_groups` (IKE_AUTH, RFC 7296 §1.2),
+/// key exchange methods are omitted.
 pub fn offer_esp(proposals: &[EspProposal], spi: u32, with_groups: bool) -> Vec<wire::Proposal> {
     let offer = |(number, ours): (u8, &EspProposal)| {
         let groups = if with_groups { &ours.groups[..] } else { &[] };
@@ -69,10 +69,10 @@ pub struct Chosen<S> {
     pub number: u8,
 }
 
-/// Chooses from what a peer offers for an IKE SA: our order of proposals counts first, then our
-/// order of algorithms; among groups the one of the peer's KE payload (`ke_group`) wins if it is
-/// acceptable in the chosen proposal (it spares a round trip). Additional key exchanges are chosen
-/// only if there are exchanges for them (`with_additional`).
+/// Selects from the peer's IKE proposals, by our proposal order and then our algorithm order. The
+/// group of the peer's KE payload (`ke_group`) wins if the selected proposal allows it, which saves
+/// a round trip. Additional key exchanges are selected only if an exchange can carry them
+/// (`with_additional`).
 pub fn choose_ike(
     ours: &[IkeProposal],
     offered: &[wire::Proposal],
@@ -87,13 +87,13 @@ pub fn choose_ike(
     })
 }
 
-/// A group that costs us a small part of the one in `suite`, which was chosen from what a peer
-/// offers for an IKE SA. It is no weaker, and with it the suite is the same otherwise, additional
-/// key exchanges most of all: it is what we would have chosen if the peer had begun with that
-/// group. So who makes us busy has no say in how others are protected.
+/// Finds a much cheaper group than the one in `suite`, the suite selected from the peer's offer.
+/// The group is no weaker and leaves the rest of the suite unchanged, including additional key
+/// exchanges: the result is what we would have selected had the peer started with it. An attacker
+/// therefore cannot downgrade other peers by loading us.
 ///
-/// Each proposal of the peer has the group: Android gives up where it is asked for one that some of
-/// its proposals lack.
+/// The group must appear in all of the peer's proposals: Android gives up if asked for one that
+/// some of them lack.
 pub fn sparing_group(
     ours: &[IkeProposal],
     offered: &[wire::Proposal],
@@ -113,10 +113,10 @@ pub fn sparing_group(
     })
 }
 
-/// Chooses from what a peer offers for a Child SA. `ke_group` is the group of the peer's KE
-/// payload. Without `with_groups` (IKE_AUTH) key exchange methods are ignored on both sides. With
-/// it, a group is chosen if our proposal has any; a peer without any (or with NONE) is acceptable
-/// only if ours has none either.
+/// Selects from the peer's Child SA proposals. `ke_group` is the group of the peer's KE payload.
+/// Without `with_groups` (IKE_AUTH), key exchange methods are ignored on both sides. With it, a
+/// group is selected if our proposal has any; an offer with no group (or NONE) is acceptable only
+/// if ours has none either.
 pub fn choose_esp(
     ours: &[EspProposal],
     offered: &[wire::Proposal],
@@ -163,16 +163,15 @@ pub fn answer_esp(chosen: &Chosen<EspSuite>, spi: u32) -> wire::Proposal {
     }
 }
 
-/// Reads a responder's answer to our offer: it must be one proposal that we offered, one transform
-/// of each kind.
+/// Validates the responder's selection: one proposal that we offered, with one transform of each
+/// type.
 pub fn accepted_ike(ours: &[IkeProposal], answer: &[wire::Proposal]) -> Option<Chosen<IkeSuite>> {
     let (menu, ours) = accepted(ours, answer, Protocol::IKE)?;
     let suite = menu.ike(ours, None)?;
     (!menu.answers_unasked(&ours.additional)).then(|| menu.chosen(suite))
 }
 
-/// Reads a responder's answer to our offer for a Child SA. A KE transform of NONE means as much as
-/// none at all.
+/// Validates the responder's selection for a Child SA. A KE transform of NONE is treated as absent.
 pub fn accepted_esp(
     ours: &[EspProposal],
     answer: &[wire::Proposal],
@@ -193,7 +192,7 @@ pub fn accepted_esp(
     Some(menu.chosen(suite))
 }
 
-/// A peer's proposal, with all that is acceptable in principle sorted by kind.
+/// A peer's proposal, with its supported transforms grouped by type.
 struct Menu {
     number: u8,
     spi: Vec<u8>,
@@ -202,20 +201,20 @@ struct Menu {
     /// Whether there was a transform for integrity other than NONE, acceptable or not.
     wants_integrity: bool,
     prf: Vec<Prf>,
-    /// Key exchange methods, NONE and unknown ones among them.
+    /// Key exchange methods, including NONE and unknown ones.
     groups: Vec<u16>,
     /// Whether there was a transform for key exchange, acceptable or not.
     wants_group: bool,
-    /// As `groups` and `wants_group`.
+    /// Like `groups` and `wants_group`, for each additional key exchange.
     additional: [Vec<u16>; ADDITIONAL],
     wants_additional: [bool; ADDITIONAL],
     esn: Vec<bool>,
 }
 
 impl Menu {
-    /// Reads a proposal for `protocol`. There is none if it is for another protocol, cannot have
-    /// the SPI that it has, or holds a kind of transform that the protocol has not (RFC 7296
-    /// §3.3.3, §3.3.6).
+    /// Parses a proposal for `protocol`. Returns `None` if it is for another protocol, has an
+    /// invalid SPI, or contains a transform type that the protocol does not allow (RFC
+    /// 7296 §3.3.3, §3.3.6).
     fn read(proposal: &wire::Proposal, protocol: Protocol) -> Option<Self> {
         if proposal.protocol != protocol || !spi_is_possible(&proposal.spi, protocol) {
             return None;
@@ -239,8 +238,8 @@ impl Menu {
         Some(menu)
     }
 
-    /// Adds a transform. One that is not acceptable is passed over; nothing comes back if that
-    /// makes the proposal as a whole unacceptable.
+    /// Adds a transform, skipping unacceptable ones. Returns `None` if the transform invalidates
+    /// the whole proposal.
     fn add(&mut self, transform: &Transform, protocol: Protocol) -> Option<()> {
         let plain = transform.key_bits.is_none() && !transform.unknown_attribute;
         match transform.kind {
@@ -275,7 +274,7 @@ impl Menu {
         Some(())
     }
 
-    /// What of ours it offers.
+    /// Matches the offer against one of our IKE proposals.
     fn ike(&self, ours: &IkeProposal, ke_group: Option<u16>) -> Option<IkeSuite> {
         let (encryption, integrity) = self.cipher(&ours.encryption, &ours.integrity)?;
         let group = choose_group(&ours.groups, self, ke_group)?;
@@ -288,7 +287,7 @@ impl Menu {
         })
     }
 
-    /// What of ours it offers for a Child SA.
+    /// Matches the offer against one of our Child SA proposals.
     fn esp(
         &self,
         ours: &EspProposal,
@@ -325,8 +324,8 @@ impl Menu {
         })
     }
 
-    /// Our first choice for each additional key exchange. No method comes twice in all (RFC 9370
-    /// §2.2.1).
+    /// Selects our preferred method for each additional key exchange, using no method twice (RFC
+    /// 9370 §2.2.1).
     fn additional(&self, ours: &Menus, group: Option<Group>) -> Option<Additional> {
         let mut chosen = Additional::default();
         for (at, menu) in ours.iter().enumerate() {
@@ -368,8 +367,7 @@ fn menus(offered: &[wire::Proposal], protocol: Protocol) -> Vec<Menu> {
         .collect()
 }
 
-/// Whether an SA of `protocol` can have this SPI: the right length, and not zero, which stands for
-/// none.
+/// Whether the SPI is valid for `protocol`: the right length, and not zero, which means no SPI.
 fn spi_is_possible(spi: &[u8], protocol: Protocol) -> bool {
     match (protocol, spi.len()) {
         (Protocol::IKE, 0) => true,
@@ -378,8 +376,7 @@ fn spi_is_possible(spi: &[u8], protocol: Protocol) -> bool {
     }
 }
 
-/// An answer as a menu without alternatives, and the proposal of ours that it answers by its
-/// number.
+/// Parses a response that has no alternatives, and looks up our proposal with the same number.
 fn accepted<'a, P>(
     ours: &'a [P],
     answer: &[wire::Proposal],
@@ -423,10 +420,10 @@ fn choose_optional_group(
     (!menu.wants_group || menu.groups.contains(&NONE)).then_some(None)
 }
 
-/// Makes a cipher with a key length in bits, if it has different ones.
+/// Constructs a cipher from a key length in bits, which fixed-length ciphers ignore.
 type OfKeyBits = fn(u16) -> Encryption;
 
-/// Ciphers by their numbers.
+/// Ciphers by transform ID.
 const ENCRYPTIONS: [(u16, OfKeyBits); 12] = [
     (encr::AES_GCM_16, |key_bits| Encryption::AesGcm16 {
         key_bits,
@@ -486,7 +483,7 @@ fn id_of<T: PartialEq>(table: &[(u16, T)], item: &T) -> u16 {
     found.map_or(NONE, |(id, _)| *id)
 }
 
-/// Whether transforms of a cipher say the key length: AES must, ChaCha20 must not (RFC 5282 §7.2,
+/// Whether a cipher's transform carries a key length: AES must, ChaCha20 must not (RFC 5282 §7.2,
 /// RFC 7296 §3.3.5, RFC 7634 §2).
 fn says_key_length(encryption: Encryption) -> bool {
     !matches!(
@@ -538,13 +535,13 @@ fn integrity_transform(integrity: Integrity) -> Transform {
     transform(TransformType::INTEG, id_of(&INTEGRITIES, &integrity), None)
 }
 
-/// The transform type of an additional key exchange, by its place from zero.
+/// The transform type of the additional key exchange with this zero-based index.
 fn additional_kind(at: usize) -> TransformType {
     let at = u8::try_from(at).expect("there are seven");
     TransformType(TransformType::ADDKE1.0 + at)
 }
 
-/// All that we offer for additional key exchanges.
+/// The transforms that we offer for additional key exchanges.
 fn additional_transforms(menus: &Menus) -> impl Iterator<Item = Transform> {
     let of = |(at, menu): (usize, &Vec<Option<Group>>)| {
         let ids = menu.iter().map(|g| g.map_or(NONE, Group::id));
@@ -554,7 +551,7 @@ fn additional_transforms(menus: &Menus) -> impl Iterator<Item = Transform> {
     menus.iter().enumerate().flat_map(of)
 }
 
-/// What we answer of additional key exchanges: those that are carried out.
+/// The response transforms for the selected additional key exchanges.
 fn answered_additional(additional: Additional) -> impl Iterator<Item = Transform> {
     let of = |(at, group): (usize, Option<Group>)| {
         group.map(|g| transform(additional_kind(at), g.id(), None))

@@ -1,5 +1,5 @@
-//! What is offered and accepted where an SA takes the place of another, or is added to one: it
-//! should be as that one, because that is known to work.
+//! Proposals for rekeying or adding an SA. They prefer the existing SA's algorithms, which are
+//! known to work.
 
 use super::{Chosen, EspProposal, IkeProposal, Menus, choose_ike};
 use crate::{
@@ -8,7 +8,7 @@ use crate::{
 };
 
 impl From<IkeSuite> for IkeProposal {
-    /// This suite, and nothing else.
+    /// A proposal for exactly this suite.
     fn from(suite: IkeSuite) -> Self {
         Self {
             encryption: vec![suite.encryption],
@@ -21,7 +21,7 @@ impl From<IkeSuite> for IkeProposal {
 }
 
 impl IkeProposal {
-    /// Whether this suite is one of those that it stands for.
+    /// Whether the proposal allows this suite.
     pub fn permits(&self, suite: IkeSuite) -> bool {
         self.groups.contains(&suite.group) && self.permits_but_group(suite)
     }
@@ -37,9 +37,9 @@ impl IkeProposal {
     }
 }
 
-/// What of ours has this PRF, with no other beside it. An IKE SA keeps its PRF as long as it is
-/// rekeyed: when it changes, peers derive keys in different ways (RFC 7296 §2.18 is read in two),
-/// and the new SA is dead from the beginning.
+/// Restricts our proposals to this PRF. An IKE SA keeps its PRF across rekeys: RFC 7296 §2.18 has
+/// two readings, so after a PRF change peers may derive different keys, leaving the new SA
+/// unusable.
 pub fn with_prf(ours: &[IkeProposal], prf: Prf) -> Vec<IkeProposal> {
     let having = ours.iter().filter(|p| p.prf.contains(&prf));
     let alone = |p: &IkeProposal| IkeProposal {
@@ -49,8 +49,8 @@ pub fn with_prf(ours: &[IkeProposal], prf: Prf) -> Vec<IkeProposal> {
     having.map(alone).collect()
 }
 
-/// Chooses from what a peer offers in place of an IKE SA with `suite`: the same with whichever key
-/// exchange, else what has its PRF, else what there is.
+/// Selects from the peer's proposals for rekeying an IKE SA with `suite`. Prefers the same suite
+/// with any group, then the same PRF, then any match.
 pub fn choose_ike_again(
     ours: &[IkeProposal],
     suite: IkeSuite,
@@ -68,9 +68,8 @@ pub fn choose_ike_again(
         .or_else(|| choose(ours))
 }
 
-/// What a key exchange may be by where policy leaves it to the peer whether a Child SA has one,
-/// besides what the IKE SA may have: any is better than none. The largest groups cost too much to
-/// have them without being asked.
+/// Groups accepted in addition to the IKE SA's when the policy leaves PFS to the peer: any is
+/// better than none. The largest groups are too expensive to enable by default.
 const OTHERS: [Group; 8] = [
     Group::Curve25519,
     Group::Ecp256,
@@ -82,14 +81,13 @@ const OTHERS: [Group; 8] = [
     Group::Modp4096,
 ];
 
-/// The groups for the key exchange of a Child SA whose proposals name none: first those of the IKE
-/// SA.
+/// The PFS groups for a Child SA whose proposals list none, starting with those of the IKE SA.
 pub fn groups_for_child(ike: &[IkeProposal]) -> Vec<Group> {
     distinct(ike.iter().flat_map(|p| &p.groups).chain(&OTHERS))
 }
 
-/// The proposals for a Child SA that has a key exchange of its own. Where one of ours names none,
-/// it may be by many methods ([`groups_for_child`]), because many peers insist on one.
+/// The proposals for a Child SA with PFS. Those that list no group get a wide choice
+/// ([`groups_for_child`]), because many peers insist on PFS.
 pub fn with_key_exchange(ours: &[EspProposal], ike: &[IkeProposal]) -> Vec<EspProposal> {
     let groups = groups_for_child(ike);
     let additional = all_additional(ike);
@@ -112,7 +110,7 @@ pub fn with_key_exchange(ours: &[EspProposal], ike: &[IkeProposal]) -> Vec<EspPr
     all
 }
 
-/// The same proposals, in the same places, without any key exchange.
+/// The same proposals, in the same order, without any key exchange.
 pub fn without_key_exchange(ours: &[EspProposal]) -> Vec<EspProposal> {
     let without = |p: &EspProposal| EspProposal {
         groups: Vec::new(),
@@ -122,7 +120,7 @@ pub fn without_key_exchange(ours: &[EspProposal]) -> Vec<EspProposal> {
     ours.iter().map(without).collect()
 }
 
-/// The same proposals with a group before all others, where they have it.
+/// The same proposals with `group` moved to the front wherever it occurs.
 pub fn beginning_with(mut proposals: Vec<EspProposal>, group: Group) -> Vec<EspProposal> {
     for proposal in &mut proposals {
         proposal.groups.sort_by_key(|g| *g != group);
@@ -130,7 +128,7 @@ pub fn beginning_with(mut proposals: Vec<EspProposal>, group: Group) -> Vec<EspP
     proposals
 }
 
-/// The additional key exchanges that any of these has, together.
+/// The union of the additional key exchanges of these proposals.
 fn all_additional(ike: &[IkeProposal]) -> Menus {
     let is_hybrid = |menus: &&Menus| menus.iter().any(|menu| !menu.is_empty());
     let hybrid: Vec<&Menus> = ike
@@ -193,7 +191,7 @@ mod tests {
         assert!(!ike("aes256gcm16-prfsha256-x25519-ke1_mlkem768").permits(hybrid));
     }
 
-    /// Whatever order the peer and we have.
+    /// Holds regardless of either end's proposal order.
     #[test]
     fn the_suite_in_use_is_chosen_again_then_its_prf() {
         let chosen = |in_use: &str, offered: &[&str], group| {
@@ -205,7 +203,7 @@ mod tests {
         let in_use = "aes128-sha256-prfsha256-x25519";
         let best = "aes256gcm16-prfsha384-prfsha256-x25519";
         assert_eq!(chosen(in_use, &[best, in_use], 31), Some(in_use.to_owned()));
-        // Another key exchange costs no round trip.
+        // A different group costs no extra round trip.
         assert_eq!(
             chosen(in_use, &["aes128-sha256-prfsha256-x25519-modp2048"], 14),
             Some("aes128-sha256-prfsha256-modp2048".to_owned())
@@ -254,7 +252,7 @@ mod tests {
             of_ike[..3],
             [Group::Modp8192, Group::Ecp384, Group::Curve25519]
         );
-        // What is named counts as it is.
+        // Explicitly configured groups are left unchanged.
         let named: Vec<EspProposal> = vec!["aes256gcm16-x448-ke1_mlkem768".parse().unwrap()];
         assert_eq!(with_key_exchange(&named, &default_ike()), named);
         assert_eq!(text(&without_key_exchange(&named)), ["aes256gcm16-noesn"]);

@@ -27,14 +27,14 @@ fn t(kind: TransformType, id: u16, key_bits: Option<u16>) -> Transform {
     }
 }
 
-/// A proposal for an IKE SA with AES-GCM-256, SHA-384 and Curve25519, and what is added.
+/// An IKE proposal with AES-GCM-256, SHA-384, Curve25519 and `extra`.
 fn ike_with(extra: &[Transform]) -> wire::Proposal {
     let mut proposal = offer_ike(&[ike("aes256gcm16-prfsha384-x25519")], &[], None).remove(0);
     proposal.transforms.extend_from_slice(extra);
     proposal
 }
 
-/// A proposal for ESP with AES-GCM-256 and 32-bit sequence numbers, and what is added.
+/// An ESP proposal with AES-GCM-256, 32-bit sequence numbers and `extra`.
 fn esp_with(extra: &[Transform]) -> wire::Proposal {
     let mut proposal = offer_esp(&[esp("aes256gcm16")], 0x100, false).remove(0);
     proposal.transforms.extend_from_slice(extra);
@@ -211,8 +211,7 @@ fn ciphers_without_integrity_need_an_integrity_algorithm() {
     );
     assert_eq!(chosen("aes128-sha512-prfsha256-x25519"), None);
     assert_eq!(chosen("aes256gcm16-prfsha256-x25519"), Some((AES256, None)));
-    // An AEAD beside others in one proposal with integrity algorithms is passed over (RFC 7296
-    // §3.3).
+    // An AEAD in a mixed proposal with integrity algorithms is skipped (RFC 7296 §3.3).
     let mut mixed = offer_ike(&[ike("aes128-sha256-x25519")], &[], None).remove(0);
     let aead = t(TransformType::ENCR, 20, Some(256));
     for more in [
@@ -315,7 +314,7 @@ fn our_order_counts_but_the_peers_key_exchange_is_used() {
     };
     assert_eq!(suite(14), expected(Group::Modp2048));
     assert_eq!(suite(19), expected(Group::Ecp256));
-    // A KE payload of a group that is not offered, or that we have not, decides nothing.
+    // A KE payload whose group is not offered or not supported has no effect.
     assert_eq!(suite(31), expected(Group::Ecp256));
     assert_eq!(suite(1), expected(Group::Ecp256));
 }
@@ -362,11 +361,11 @@ fn ike_proposals_with_something_strange_are_not_acceptable() {
         t(TransformType(6), 36, None),
         t(TransformType(6), 0, None)
     ]));
-    // Kinds that we do not know, or that IKE has not.
+    // Transform types that are unknown or invalid for IKE.
     assert!(!good(&[t(TransformType(13), 0, None)]));
     assert!(!good(&[t(TransformType(250), 1, None)]));
     assert!(!good(&[t(TransformType::ESN, 0, None)]));
-    // Algorithms that we do not know are passed over.
+    // Unknown algorithms are skipped.
     assert!(good(&[
         t(TransformType::ENCR, 999, None),
         t(TransformType::PRF, 999, None),
@@ -409,7 +408,7 @@ fn transforms_must_be_exactly_as_they_should() {
     assert_eq!(cipher(20, None), None);
     assert_eq!(cipher(28, None), Some(Encryption::ChaCha20Poly1305));
     assert_eq!(cipher(28, Some(256)), None);
-    // Without any one kind.
+    // Each transform type missing in turn.
     for missing in 0..3 {
         let mut proposal = base.clone();
         proposal.transforms.remove(missing);
@@ -551,7 +550,7 @@ fn the_answer_must_be_one_of_ours_without_alternatives() {
     refused(&[ike_with(&[t(TransformType::ENCR, 20, Some(128))])]);
     refused(&[ike_with(&[t(TransformType::PRF, 6, None)])]);
     refused(&[ike_with(&[t(TransformType::KE, 19, None)])]);
-    // What we did not offer.
+    // Algorithms that we did not offer.
     refused(&offer_ike(
         &[ike("chacha20poly1305-prfsha384-x25519")],
         &[],
@@ -604,7 +603,7 @@ fn some<T: Clone + std::fmt::Debug + 'static>(all: &[T]) -> impl Strategy<Value 
     subsequence(all.to_vec(), 1..=all.len()).prop_shuffle()
 }
 
-/// AEADs, or ciphers that are none with integrity algorithms.
+/// AEADs, or non-AEAD ciphers with integrity algorithms.
 fn ciphers() -> impl Strategy<Value = (Vec<Encryption>, Vec<Integrity>)> {
     prop_oneof![
         some(&AEADS).prop_map(|aeads| (aeads, vec![])),

@@ -9,9 +9,9 @@ use serde::{Deserialize, Serialize};
 pub struct Child {
     /// Name in the configuration.
     pub name: String,
-    /// Our SPI: of packets to us. Unique in the cluster.
+    /// Our (inbound) SPI, unique in the cluster.
     pub spi_in: u32,
-    /// The peer's SPI: of packets to the peer.
+    /// The peer's (outbound) SPI.
     pub spi_out: u32,
     /// The suite.
     pub suite: EspSuite,
@@ -19,13 +19,13 @@ pub struct Child {
     pub key_in: Secret,
     /// Key and salt for packets to the peer.
     pub key_out: Secret,
-    /// How it carries packets.
+    /// Tunnel or transport mode.
     pub mode: Mode,
-    /// Our side's traffic.
+    /// Local traffic selectors.
     pub local_ts: Vec<TrafficSelector>,
-    /// The peer's side's traffic.
+    /// Remote traffic selectors.
     pub remote_ts: Vec<TrafficSelector>,
-    /// When it was made.
+    /// Creation time.
     pub created: UnixMillis,
     /// When to rekey it, if ever.
     pub rekey_at: Option<UnixMillis>,
@@ -33,20 +33,20 @@ pub struct Child {
     pub expires_at: Option<UnixMillis>,
     /// Whether we initiated the exchange that made it.
     pub initiated: bool,
-    /// The lower one of the two nonces that made it (RFC 7296 §2.8.1), if it was made to replace
-    /// another: nothing else can have a rival.
+    /// The lower of its two nonces (RFC 7296 §2.8.1). Set only if a rekey created it, since only
+    /// rekeys can collide.
     pub lowest_nonce: Vec<u8>,
     /// Our inbound SPI of the Child SA that it replaces, while that one exists.
     pub replaces: Option<u32>,
-    /// How far it is.
+    /// The lifecycle state.
     pub fate: Fate,
 }
 
-/// How far a Child SA is.
+/// The lifecycle state of a Child SA.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Fate {
-    /// Receives; does not send yet, because the peer, who made it to replace another, has not
-    /// deleted that yet (RFC 7296 §2.8).
+    /// Created by the peer's rekey. Receives, but does not send until the peer deletes the old SA
+    /// (RFC 7296 §2.8).
     Standby,
     /// Sends and receives.
     Live,

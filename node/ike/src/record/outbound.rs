@@ -1,25 +1,24 @@
-//! The window of our requests (RFC 7296 §2.2, §2.3), and what may be under way side by side.
+//! The window of our requests (RFC 7296 §2.2, §2.3), and the rules for concurrent requests.
 
 use super::{Goal, PendingRequest, Task};
 use serde::{Deserialize, Serialize};
 
-/// However many requests the peer lets us have under way, so many we have: each is in the record,
-/// whole.
+/// Maximum number of our requests in flight, whatever the peer's window size. Each is stored in
+/// full in the record.
 pub const MAX_UNDER_WAY: u8 = 8;
 
-/// Message IDs of our requests, and those requests that are not answered yet.
+/// Our Message IDs and pending requests.
 ///
-/// Answers come in any order. All requests but empty ones are committed before they are sent, and
-/// so is the use that was made of an answer: a request that is in `pending` is repeated by whoever
-/// serves the SA, and one below `next` that is not is done with.
+/// Responses arrive in any order. Every non-empty request is committed before it is sent, and the
+/// result of its response is committed too. The member serving the SA retransmits any request in
+/// `pending`; all others below `next` are complete.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OutboundWindow {
     /// The Message ID of our next request.
     pub next: u32,
-    /// How many requests the peer lets us have under way; at least one, and at most
-    /// [`MAX_UNDER_WAY`].
+    /// The peer's window size: at least one, and at most [`MAX_UNDER_WAY`].
     pub size: u8,
-    /// The requests that are not answered yet, in the order of their Message IDs.
+    /// Unanswered requests, ordered by Message ID.
     pub pending: Vec<PendingRequest>,
 }
 
@@ -34,12 +33,12 @@ impl Default for OutboundWindow {
 }
 
 impl OutboundWindow {
-    /// A request that is under way, by its Message ID.
+    /// The pending request with this Message ID.
     pub fn get(&self, id: u32) -> Option<&PendingRequest> {
         self.pending.iter().find(|p| p.id == id)
     }
 
-    /// What is under way is for.
+    /// The tasks of all pending requests.
     pub fn tasks(&self) -> impl Iterator<Item = &Task> {
         self.pending.iter().map(|p| &p.task)
     }
@@ -53,42 +52,42 @@ impl OutboundWindow {
         spis.flatten().copied().collect()
     }
 
-    /// The Message ID of the last request. While an IKE SA is set up there is one at a time.
+    /// The Message ID of the last request. During setup, only one is in flight at a time.
     pub(crate) fn last_id(&self) -> u32 {
         self.next.wrapping_sub(1)
     }
 
-    /// The next request has this Message ID, and none is under way any more.
+    /// Sets the next Message ID and drops all pending requests.
     pub(crate) fn restart(&mut self, next: u32) {
         self.next = next;
         self.pending.clear();
     }
 
-    /// A request is about to be sent: it has the Message ID [`Self::next`].
+    /// Adds a request about to be sent, whose Message ID is [`Self::next`].
     pub(crate) fn push(&mut self, request: PendingRequest) {
         self.next = request.id.wrapping_add(1);
         self.pending.push(request);
     }
 
-    /// A request was answered.
+    /// Removes and returns an answered request.
     pub(crate) fn take(&mut self, id: u32) -> Option<PendingRequest> {
         let at = self.pending.iter().position(|p| p.id == id)?;
         Some(self.pending.remove(at))
     }
 
-    /// Whether the peer has answered any request, as far as the one who asks knows.
+    /// Whether the peer has answered any request, according to this record.
     pub(crate) fn has_answers(&self) -> bool {
         u32::try_from(self.pending.len()).is_ok_and(|pending| pending < self.next)
     }
 
-    /// The peer lets us have so many requests under way. It cannot take that back (RFC 7296 §2.3).
+    /// Applies the peer's window size, which can only grow (RFC 7296 §2.3).
     pub(crate) fn widen(&mut self, size: u32) {
         let size = u8::try_from(size).unwrap_or(u8::MAX).min(MAX_UNDER_WAY);
         self.size = self.size.max(size);
     }
 
-    /// Whether one more request fits into the window, once this one is answered if one is named. It
-    /// is the oldest that counts: what was answered out of order makes no room.
+    /// Whether another request fits in the window, treating `answered` as complete. The window
+    /// starts at the oldest pending request, so out-of-order responses free no room.
     pub(crate) fn has_room_without(&self, answered: Option<u32>) -> bool {
         let oldest = self.pending.iter().map(|p| p.id);
         let oldest = oldest.filter(|id| Some(*id) != answered).min();
@@ -101,21 +100,22 @@ impl OutboundWindow {
         self.has_room_without(None) && self.is_apart(scope)
     }
 
-    /// Whether nothing that is under way has a part of this scope for itself.
+    /// Whether no pending request conflicts with this scope.
     pub(crate) fn is_apart(&self, scope: &Scope) -> bool {
         let mut tasks = self.tasks();
         tasks.all(|task| Scope::of(task).is_apart_from(scope))
     }
 
-    /// Requests below this Message ID are done with, or can be repeated by whoever has this record:
-    /// only an empty one, which changes nothing, may have been answered since without this being
-    /// committed.
+    /// The Message ID below which every request is complete or can be retransmitted from this
+    /// record. Only an empty request, which changes nothing, can have been answered since without a
+    /// commit.
     pub fn accounted(&self) -> u32 {
         let mut empty = self.pending.iter().filter(|p| p.task == Task::Liveness);
         empty.next().map_or(self.next, |p| p.id)
     }
 
-    /// Empty requests below this were answered, as somebody says who has served the SA.
+    /// Marks empty requests below `accounted` as answered, as reported by a member that served the
+    /// SA.
     pub fn skip_to(&mut self, accounted: u32) {
         self.next = self.next.max(accounted);
         self.pending
@@ -123,27 +123,27 @@ impl OutboundWindow {
     }
 }
 
-/// What a request of ours has for itself while it is under way. This decides what may run side by
-/// side.
+/// The state that a pending request holds exclusively. Determines which requests may run
+/// concurrently.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Scope {
-    /// Everything: the IKE SA is set up, replaced, deleted, or its addresses change. In whatever
-    /// order the peer took it, what was under way beside it would mean something else then.
+    /// The whole IKE SA: setup, rekey, deletion or address change. These would change the meaning
+    /// of any concurrent request, in either processing order.
     IkeSa,
     /// Child SAs.
     Children {
-        /// Those that there are, by our inbound SPIs: they are replaced or deleted.
+        /// Existing Child SAs being rekeyed or deleted, by inbound SPI.
         spis: Vec<u32>,
-        /// The name in the configuration of one that is asked for.
+        /// The configured name of a Child SA being created.
         new: Option<String>,
     },
-    /// Nothing: the request is empty. Still there is only one at a time, so that a successor is
-    /// uncertain of one Message ID at most.
+    /// Nothing: the request is empty. Only one is allowed at a time, so that a successor is unsure
+    /// of at most one Message ID.
     Empty,
 }
 
 impl Scope {
-    /// What a task has for itself.
+    /// The scope of a task.
     pub fn of(task: &Task) -> Self {
         match task {
             Task::Connect
@@ -161,7 +161,7 @@ impl Scope {
         }
     }
 
-    /// A Child SA that is asked for, in the place of another or for itself.
+    /// The scope of creating or rekeying a Child SA.
     pub fn child(name: &str, replaces: Option<u32>) -> Self {
         match replaces {
             Some(spi) => Self::children(vec![spi]),
@@ -172,7 +172,7 @@ impl Scope {
         }
     }
 
-    /// Child SAs that there are.
+    /// A scope covering existing Child SAs.
     pub fn children(spis: Vec<u32>) -> Self {
         Self::Children { spis, new: None }
     }

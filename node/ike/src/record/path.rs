@@ -1,26 +1,26 @@
-//! By what, and between which addresses, an IKE SA and its Child SAs send.
+//! The transport and addresses of an IKE SA and its Child SAs.
 
 use evergate_model::{Endpoints, Transport};
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 
-/// Where messages go, and what is known of NATs between.
+/// The network path of an SA: transport, addresses and NAT status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Path {
-    /// By what.
+    /// UDP or TCP.
     pub transport: Transport,
     /// Our address and port.
     pub local: SocketAddr,
     /// The peer's address and port.
     pub remote: SocketAddr,
-    /// A NAT is in front of us.
+    /// We are behind a NAT.
     pub nat_local: bool,
-    /// A NAT is in front of the peer.
+    /// The peer is behind a NAT.
     pub nat_remote: bool,
 }
 
 impl Path {
-    /// Where messages of the IKE SA go.
+    /// The endpoints for IKE messages.
     pub fn ends(&self) -> Endpoints {
         Endpoints {
             local: self.local,
@@ -34,8 +34,8 @@ impl Path {
         self.transport == Transport::Udp && (self.nat_local || self.nat_remote)
     }
 
-    /// Whether a mapping of a NAT in front of us has to be kept open by keepalives; those of TCP
-    /// last longer (RFC 9329 §6.6).
+    /// Whether our NAT mapping needs keepalives. TCP mappings last longer and do not (RFC
+    /// 9329 §6.6).
     pub fn wants_keepalives(&self) -> bool {
         self.transport == Transport::Udp && self.nat_local
     }

@@ -1,11 +1,11 @@
-//! How far an IKE SA is.
+//! The phases of an IKE SA.
 
 use super::{AuthSent, Established, HalfOpen, InitSent, Intermediate};
 use crate::crypto::{IkeKeys, IkeSuite};
 use evergate_model::UnixMillis;
 use serde::{Deserialize, Serialize};
 
-/// How far an IKE SA is. Each variant has just what is valid there.
+/// The phase of an IKE SA. Each variant holds only the state valid in that phase.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Phase {
     /// We sent IKE_SA_INIT.
@@ -18,7 +18,7 @@ pub enum Phase {
     AuthSent(Box<AuthSent>),
     /// Both ends are authenticated.
     Established(Box<Established>),
-    /// Gone, but its last response may be asked for again.
+    /// Closed, but kept so that its last response can be retransmitted.
     Closed(Box<Closed>),
 }
 
@@ -31,11 +31,11 @@ pub enum CloseReason {
     DeletedByUs,
     /// The peer did not answer.
     PeerSilent,
-    /// Another IKE SA took its place.
+    /// A rekey replaced it.
     Rekeyed,
-    /// The peer authenticated anew, and has no use for this one.
+    /// The peer authenticated again and no longer needs this SA.
     Displaced,
-    /// We authenticated anew, and another IKE SA took its place.
+    /// We reauthenticated, and the new IKE SA replaced it.
     Reauthenticated,
     /// Its lifetime ended.
     Expired,
@@ -46,7 +46,7 @@ pub enum CloseReason {
 /// A tombstone.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Closed {
-    /// What protected it: retransmitted requests are still verified before they are answered.
+    /// Suite and keys, kept to verify retransmitted requests before answering them.
     pub protection: Option<(IkeSuite, IkeKeys)>,
     /// Why it ended.
     pub reason: CloseReason,
@@ -60,12 +60,12 @@ impl From<Box<Established>> for Phase {
     }
 }
 
-/// The phase of an SA, known by its value ([`Phase`]) or by its type ([`Established`]).
+/// The phase of an SA, known at run time ([`Phase`]) or at compile time ([`Established`]).
 pub trait AnyPhase {
-    /// What an established SA has.
+    /// The established state, if the SA is established.
     fn established(&self) -> Option<&Established>;
 
-    /// The same, to be changed.
+    /// Mutable access to the established state.
     fn established_mut(&mut self) -> Option<&mut Established>;
 
     /// Suite and keys, once there are any.

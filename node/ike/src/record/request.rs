@@ -1,29 +1,29 @@
-//! Requests of ours, with all that is needed to use what is answered.
+//! Our pending requests, with the state needed to process their responses.
 
 use super::{MobikePurpose, MobikeRequest};
 use crate::crypto::{EspSuite, IkeSuite, KeyPair};
 use evergate_model::{Mode, SaId, Secret, UnixMillis, selector::TrafficSelector};
 use serde::{Deserialize, Serialize};
 
-/// A message of ours as it was sent: one datagram, or its fragments in their order (RFC 7383).
-/// Repeating it is sending all of them again.
+/// A message as sent: one datagram, or its fragments in order (RFC 7383). A retransmission sends
+/// all of them.
 pub type Datagrams = Vec<Vec<u8>>;
 
-/// A request of our own, as it was first sent.
+/// An unanswered request, as first sent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PendingRequest {
     /// Its Message ID.
     pub id: u32,
     /// The whole message; a successor sends the same bytes.
     pub datagrams: Datagrams,
-    /// What it is for.
+    /// The purpose of the request.
     pub task: Task,
-    /// Child SAs, by the peer's SPIs, that the peer has deleted since and that we do not know: the
-    /// response, which may still be on its way, may tell of one of them.
+    /// The peer's SPIs of unknown Child SAs that it has deleted since. The response, possibly still
+    /// in flight, may create one of them.
     pub deleted: Vec<u32>,
 }
 
-/// What a request of ours is for, with all that is needed to use the response.
+/// The purpose of a request, with the state needed to process the response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Task {
     /// IKE_SA_INIT or IKE_AUTH: the phase has the rest.
@@ -34,20 +34,20 @@ pub enum Task {
     CreateChild(ChildOffer),
     /// CREATE_CHILD_SA for a new IKE SA that replaces this one.
     RekeyIke(IkeOffer),
-    /// IKE_FOLLOWUP_KE: a CREATE_CHILD_SA goes on with an additional key exchange, for which this
-    /// is our key pair.
+    /// IKE_FOLLOWUP_KE: continues a CREATE_CHILD_SA with an additional key exchange, using this key
+    /// pair.
     FollowUp(Box<FollowUp>, KeyPair),
     /// Deletes Child SAs, named by our inbound SPIs.
     DeleteChildren(Vec<u32>),
     /// Deletes this IKE SA.
     DeleteIke,
-    /// Tells or asks something about addresses (RFC 4555).
+    /// A MOBIKE exchange (RFC 4555).
     Mobike(MobikeRequest),
-    /// Asks who began this IKE SA to authenticate again (RFC 4478 §2).
+    /// Asks the original initiator to reauthenticate (RFC 4478 §2).
     AskToReauthenticate,
 }
 
-/// What we offered for a Child SA.
+/// Our offer for a Child SA.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChildOffer {
     /// Name in the configuration.
@@ -58,9 +58,9 @@ pub struct ChildOffer {
     pub nonce: Vec<u8>,
     /// Our key pair, if a key exchange is offered.
     pub key: Option<KeyPair>,
-    /// Our side's traffic, as offered.
+    /// Offered local traffic selectors.
     pub local_ts: Vec<TrafficSelector>,
-    /// The peer's side's traffic, as offered.
+    /// Offered remote traffic selectors.
     pub remote_ts: Vec<TrafficSelector>,
     /// Whether transport mode was asked for.
     pub transport: bool,
@@ -68,10 +68,10 @@ pub struct ChildOffer {
     pub replaces: Option<u32>,
 }
 
-/// What we offered for a new IKE SA.
+/// Our offer for a new IKE SA.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IkeOffer {
-    /// The new SA's name, and our SPI.
+    /// The new SA's ID, which is also our SPI.
     pub id: SaId,
     /// Our nonce.
     pub nonce: Vec<u8>,
@@ -79,25 +79,25 @@ pub struct IkeOffer {
     pub key: KeyPair,
 }
 
-/// A CREATE_CHILD_SA with additional key exchanges that is not finished (RFC 9370 §2.2.4).
+/// A CREATE_CHILD_SA with additional key exchanges outstanding (RFC 9370 §2.2.4).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FollowUp {
-    /// What names it on the wire, chosen by the responder; empty at the initiator.
+    /// The responder-chosen value that links the exchanges on the wire; empty at the initiator.
     pub link: Vec<u8>,
-    /// What it will make.
+    /// The SA to create.
     pub goal: Goal,
-    /// The secrets of the exchanges that are done, in their order; never empty.
+    /// The secrets of the completed key exchanges, in order; never empty.
     pub secrets: Vec<Secret>,
     /// When a responder forgets it.
     pub expires_at: UnixMillis,
 }
 
-/// What a CREATE_CHILD_SA agreed on.
+/// The SA negotiated by a CREATE_CHILD_SA.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Goal {
     /// A Child SA.
     Child(ChildGoal),
-    /// An IKE SA that replaces the one that it belongs to.
+    /// An IKE SA that replaces the current one.
     Ike(IkeGoal),
 }
 
@@ -112,11 +112,11 @@ pub struct ChildGoal {
     pub spi_in: u32,
     /// The peer's SPI.
     pub spi_out: u32,
-    /// How it will carry packets.
+    /// Tunnel or transport mode.
     pub mode: Mode,
-    /// Our side's traffic.
+    /// Local traffic selectors.
     pub local_ts: Vec<TrafficSelector>,
-    /// The peer's side's traffic.
+    /// Remote traffic selectors.
     pub remote_ts: Vec<TrafficSelector>,
     /// The nonce of the exchange's initiator.
     pub nonce_i: Vec<u8>,
@@ -129,7 +129,7 @@ pub struct ChildGoal {
 /// An IKE SA that both ends agreed on.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IkeGoal {
-    /// Its name, and our SPI.
+    /// The SA's ID, which is also our SPI.
     pub id: SaId,
     /// The peer's SPI.
     pub remote_spi: u64,
@@ -142,7 +142,7 @@ pub struct IkeGoal {
 }
 
 impl FollowUp {
-    /// Our SPI of the Child SA that it will make, if it is to make one.
+    /// Our SPI of the Child SA being created, if any.
     pub fn child_spi(&self) -> Option<u32> {
         match &self.goal {
             Goal::Child(goal) => Some(goal.spi_in),
@@ -152,7 +152,7 @@ impl FollowUp {
 }
 
 impl Task {
-    /// Our SPI of the Child SA that it asks for, if it asks for one.
+    /// Our SPI of the requested Child SA, if any.
     pub fn child_spi(&self) -> Option<u32> {
         match self {
             Self::CreateChild(offer) => Some(offer.spi_in),
@@ -161,7 +161,7 @@ impl Task {
         }
     }
 
-    /// The IKE SA that it asks for, if it asks for one.
+    /// The requested IKE SA, if any.
     pub(super) fn ike_spi(&self) -> Option<SaId> {
         match self {
             Self::RekeyIke(offer) => Some(offer.id),
@@ -173,7 +173,7 @@ impl Task {
         }
     }
 
-    /// Whether it asks no more than whether the peer is there.
+    /// Whether the request only probes the peer.
     pub(crate) fn only_asks(&self) -> bool {
         match self {
             Self::Liveness => true,
@@ -182,12 +182,12 @@ impl Task {
         }
     }
 
-    /// Whether its response may tell of a Child SA that the peer has made already.
+    /// Whether the response may confirm a Child SA that the peer has already created.
     pub fn makes_child(&self) -> bool {
         self.child_spi().is_some()
     }
 
-    /// Whether it is to replace the IKE SA.
+    /// Whether it rekeys the IKE SA.
     pub fn is_ike_rekey(&self) -> bool {
         match self {
             Self::RekeyIke(_) => true,
@@ -196,7 +196,7 @@ impl Task {
         }
     }
 
-    /// Whether the peer cannot replace the IKE SA meanwhile (RFC 7296 §2.25.2).
+    /// Whether it blocks an IKE rekey by the peer while pending (RFC 7296 §2.25.2).
     pub fn forbids_ike_rekey(&self) -> bool {
         match self {
             Self::CreateChild(_) | Self::DeleteChildren(_) | Self::DeleteIke => true,

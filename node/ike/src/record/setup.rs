@@ -14,25 +14,24 @@ use std::net::IpAddr;
 pub struct InitSent {
     /// The child to set up with the SA, by name.
     pub child: String,
-    /// Where else the peer may be, if it does not answer: from which address of ours to which of
-    /// its own.
+    /// Further (local, remote) address pairs to try if the peer does not respond.
     pub others: Vec<(IpAddr, IpAddr)>,
-    /// Where it did not answer: there it is tried by TCP, if the connection is for that (RFC 9329
-    /// §5.1).
+    /// Address pairs that got no response. Retried over TCP if the connection allows it (RFC
+    /// 9329 §5.1).
     pub silent: Vec<(IpAddr, IpAddr)>,
     /// Our key pair.
     pub key: KeyPair,
     /// Our nonce.
     pub nonce: Vec<u8>,
-    /// We have no other IKE SA with this peer, and will say so (RFC 7296 §2.4).
+    /// Whether to send INITIAL_CONTACT: we have no other IKE SA with this peer (RFC 7296 §2.4).
     pub initial_contact: bool,
     /// The cookie that the responder asked us to return.
     pub cookie: Option<Vec<u8>>,
-    /// How often the request was made anew (cookie or other group); bounded.
+    /// Number of restarts for a cookie or a different group; bounded.
     pub restarts: u8,
 }
 
-/// What IKE_SA_INIT yielded, until both ends are authenticated.
+/// The result of IKE_SA_INIT, kept until both ends are authenticated.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Negotiated {
     /// The suite.
@@ -43,9 +42,9 @@ pub struct Negotiated {
     pub nonce_i: Vec<u8>,
     /// The responder's nonce.
     pub nonce_r: Vec<u8>,
-    /// The IKE_SA_INIT request, whole: AUTH covers it.
+    /// The encoded IKE_SA_INIT request, covered by AUTH.
     pub init_request: Vec<u8>,
-    /// The IKE_SA_INIT response, whole: AUTH covers it.
+    /// The encoded IKE_SA_INIT response, covered by AUTH.
     pub init_response: Vec<u8>,
     /// The additional key exchanges so far.
     pub intermediates: Intermediates,
@@ -55,79 +54,79 @@ pub struct Negotiated {
 /// 9370).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Intermediates {
-    /// How many are done.
+    /// Number of completed exchanges.
     pub done: u32,
-    /// What AUTH will cover of the initiator's messages (IntAuth_i, RFC 9242 §3.3.2).
+    /// The MAC of the initiator's messages, covered by AUTH (IntAuth_i, RFC 9242 §3.3.2).
     pub auth_i: Secret,
-    /// What AUTH will cover of the responder's messages (IntAuth_r).
+    /// The MAC of the responder's messages, covered by AUTH (IntAuth_r).
     pub auth_r: Secret,
-    /// The keys before the last one: its request is protected with them when it is repeated.
+    /// The keys before the last exchange, which protect retransmissions of its request.
     pub previous: Option<IkeKeys>,
 }
 
 /// We sent IKE_INTERMEDIATE.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Intermediate {
-    /// What was negotiated.
+    /// The negotiated state.
     pub negotiated: Negotiated,
-    /// What IKE_AUTH will ask for.
+    /// Parameters for the IKE_AUTH request.
     pub intent: Intent,
     /// Our key pair.
     pub key: KeyPair,
 }
 
-/// What IKE_AUTH will ask for.
+/// Parameters for the upcoming IKE_AUTH request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Intent {
     /// The child to set up with the SA, by name.
     pub child: String,
     /// Whether to say that this is our only IKE SA with the peer (INITIAL_CONTACT).
     pub initial_contact: bool,
-    /// Whether to do without a Child SA (RFC 6023).
+    /// Whether to omit the Child SA (RFC 6023).
     pub childless: bool,
 }
 
 /// We answered IKE_SA_INIT.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HalfOpen {
-    /// What was negotiated.
+    /// The negotiated state.
     pub negotiated: Negotiated,
-    /// What the peer has shown so far, and we.
+    /// Authentication progress of both ends.
     pub rounds: Rounds,
     /// When to forget it.
     pub expires_at: UnixMillis,
 }
 
-/// How far authentication is that has several rounds (RFC 4739): one for each IKE_AUTH, in which
-/// each end authenticates that has not finished.
+/// Progress of multi-round authentication (RFC 4739). Each IKE_AUTH exchange is one round for every
+/// end that has not finished.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rounds {
-    /// Exchanges that are done.
+    /// Number of completed exchanges.
     pub done: u32,
-    /// Whether we have said that we authenticate again.
+    /// Whether we announced another round.
     pub ours_follow: bool,
-    /// Whether the peer has said so.
+    /// Whether the peer announced another round.
     pub theirs_follow: bool,
-    /// What the peer called itself last; none before the first exchange.
+    /// The peer's latest identity; `None` before the first exchange.
     pub remote_id: Option<Identity>,
-    /// At a responder: what the first request asks for, which is granted after the last; type of
-    /// the first payload, and the chain.
+    /// Responder only: payloads of the first request, processed after the last round. Stored as the
+    /// first payload type and the encoded chain.
     pub request: (u8, Vec<u8>),
 }
 
 /// We sent IKE_AUTH.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuthSent {
-    /// What was negotiated.
+    /// The negotiated state.
     pub negotiated: Negotiated,
-    /// What we called ourselves.
+    /// Our identity.
     pub local_id: Identity,
-    /// What we have shown so far, and the peer.
+    /// Authentication progress of both ends.
     pub rounds: Rounds,
-    /// We have no other IKE SA with this peer, and say so.
+    /// Whether to send INITIAL_CONTACT: we have no other IKE SA with this peer.
     pub initial_contact: bool,
-    /// The child is asked for once the IKE SA is there (RFC 6023), not with it.
+    /// Whether the child is requested only after the IKE SA is established (RFC 6023).
     pub childless: bool,
-    /// The child that we asked for with it.
+    /// The Child SA offered in IKE_AUTH.
     pub child: ChildOffer,
 }

@@ -1,18 +1,17 @@
-//! A new authentication that takes the place of an IKE SA while that goes on (make before break).
+//! Make-before-break reauthentication: a new IKE SA replaces one that is still in use.
 
 use evergate_model::SaId;
 use serde::{Deserialize, Serialize};
 use std::net::IpAddr;
 
-/// What an IKE SA takes over from another one by a new authentication.
+/// The state that a new IKE SA inherits through reauthentication.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Succession {
-    /// The IKE SA whose place it takes; itself, if it only has Child SAs that cannot be had in
-    /// another one.
+    /// The IKE SA being replaced; the SA's own ID if it exists only for Child SAs that another IKE
+    /// SA could not create.
     pub old: SaId,
-    /// The Child SAs that it must have before the other one goes, by their names in the
-    /// configuration.
+    /// Configured names of the Child SAs to create before the old IKE SA is deleted.
     pub children: Vec<String>,
-    /// The virtual addresses that we have from the peer: it is asked for the same.
+    /// Our current virtual addresses, which are requested again.
     pub addresses: Vec<IpAddr>,
 }

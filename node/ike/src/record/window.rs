@@ -3,7 +3,7 @@
 use super::Datagrams;
 use serde::{Deserialize, Serialize};
 
-/// A request of the peer that was answered, and the response, whole, which may be asked for again.
+/// A response cached for retransmission.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Answered {
     /// Its Message ID.
@@ -12,20 +12,20 @@ pub struct Answered {
     pub response: Datagrams,
 }
 
-/// Message IDs of the peer's requests, and the responses that may be asked for again.
+/// The peer's Message IDs and our cached responses.
 ///
-/// The peer may have as many requests under way as we said, and they may come in any order. Those
-/// that came before one that is missing are `answered`, and the hole stays open. A harmless
-/// exchange of a former epoch may be missing from `answered` though it took place: then its
-/// request, if it is repeated, is answered again, with the same meaning.
+/// The peer may fill our announced window with requests in any order. Requests that overtake a
+/// missing one go into `answered`, and the gap stays open. An exchange without side effects from an
+/// earlier epoch may be missing from `answered`; if its request is retransmitted, it gets a new,
+/// equivalent response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InboundWindow {
-    /// The lowest Message ID of a request that has not come.
+    /// The lowest Message ID not yet received.
     pub next: u32,
-    /// How many requests the peer may have under way; at least one.
+    /// Number of requests the peer may have in flight; at least one.
     pub size: u8,
-    /// The requests that may be repeated, in their order: one less than `size` before the highest,
-    /// and that.
+    /// Responses to requests that may be retransmitted, in order: the last `size` Message IDs, up
+    /// to the highest answered.
     pub answered: Vec<Answered>,
 }
 
@@ -40,35 +40,34 @@ impl Default for InboundWindow {
 }
 
 impl InboundWindow {
-    /// What there is after the first request with its response.
+    /// The window after the first request has been answered.
     pub fn after_first(response: Datagrams) -> Self {
         let mut window = Self::default();
         window.answer(0, response);
         window
     }
 
-    /// The window of an SA whose Message IDs were synchronised.
+    /// Resets the window after Message ID synchronisation.
     pub fn restart(&mut self, next: u32) {
         self.next = next;
         self.answered.clear();
     }
 
-    /// The response to a request that was answered, if it is known.
+    /// The cached response to a request, if any.
     pub fn response(&self, id: u32) -> Option<&Datagrams> {
         let found = self.answered.iter().find(|a| a.id == id);
         found.map(|a| &a.response)
     }
 
-    /// Whether a request is a repeated one: answered, and not so long ago that the peer cannot
-    /// repeat it.
+    /// Whether a request is a retransmission: already answered, and still within the window.
     pub fn is_repeated(&self, id: u32) -> bool {
         let end = self.end();
         self.response(id).is_some()
             || (id < self.next && id.saturating_add(self.size.into()) >= end)
     }
 
-    /// How far a request is beyond what the peer may send, if all that it has sent has come; `None`
-    /// if it is older than what it may repeat.
+    /// The distance of a request beyond the window, assuming we received everything the peer sent;
+    /// `None` if it is below the next expected Message ID.
     pub fn ahead(&self, id: u32) -> Option<u32> {
         let last = self.end().saturating_add(u32::from(self.size) - 1);
         (id >= self.next).then(|| id.saturating_sub(last))
@@ -80,8 +79,8 @@ impl InboundWindow {
         highest.max(self.next)
     }
 
-    /// A request was answered. What the peer cannot repeat any more, as it has got the answers, is
-    /// forgotten; and so are holes that it cannot fill.
+    /// Caches a response. Drops responses that the peer must have received, and gaps that it can no
+    /// longer fill.
     pub fn answer(&mut self, id: u32, response: Datagrams) {
         self.answered.retain(|a| a.id != id);
         let at = self.answered.partition_point(|a| a.id < id);
@@ -92,14 +91,14 @@ impl InboundWindow {
         self.pass_answered();
     }
 
-    /// What comes next is what has not come. Message IDs end (RFC 7296 §2.2), and so does this.
+    /// Advances `next` past answered requests, stopping at the last Message ID (RFC 7296 §2.2).
     fn pass_answered(&mut self) {
         while self.next < u32::MAX && self.response(self.next).is_some() {
             self.next += 1;
         }
     }
 
-    /// Requests below this were answered, by somebody whose responses are not known.
+    /// Marks requests below `next` as answered by another member, whose responses are unknown.
     pub fn skip_to(&mut self, next: u32) {
         if next > self.next {
             self.next = next;
@@ -157,7 +156,7 @@ mod tests {
         assert_eq!(w.response(2), Some(&vec![vec![2]]));
         answer(&mut w, 1);
         assert_eq!((w.next, known(&w)), (4, vec![0, 1, 2, 3]));
-        // With the next one the first cannot be repeated any more.
+        // The next request moves the first out of the window.
         answer(&mut w, 4);
         assert_eq!(known(&w), [1, 2, 3, 4]);
         assert!(!w.is_repeated(0) && w.is_repeated(1));

@@ -1,9 +1,8 @@
-//! IKE_AUTH as responder (RFC 7296 §1.2, §2.15, §2.21.2), and what both ends share.
+//! IKE_AUTH as responder (RFC 7296 §1.2, §2.15, §2.21.2), and code shared by both roles.
 //!
-//! A request is answered in one step, or in several: whether a certificate and a signature are
-//! good, what our own signature is, and which virtual addresses there are, is asked of the outside
-//! ([`super::Question`]), and the request waits for the answers in the session. Nothing is
-//! committed meanwhile, so a successor starts with the request that the peer sends again.
+//! A request may take several steps. Peer verification, signing and virtual address allocation are
+//! delegated to the caller ([`super::Question`]) while the request waits in the session. Nothing is
+//! committed meanwhile, so a successor starts over from the peer's retransmission.
 
 mod established;
 mod own;
@@ -45,7 +44,7 @@ fn id_body(id: &Identification) -> Vec<u8> {
     body
 }
 
-/// What the initiator signs (RFC 7296 §2.15).
+/// The octets signed by the initiator (RFC 7296 §2.15).
 pub(super) fn octets_of_initiator(n: &Negotiated, id: &Identification) -> Vec<u8> {
     let (message, nonce) = (&n.init_request, &n.nonce_r);
     crypto::signed_octets(
@@ -58,7 +57,7 @@ pub(super) fn octets_of_initiator(n: &Negotiated, id: &Identification) -> Vec<u8
     )
 }
 
-/// What the responder signs.
+/// The octets signed by the responder.
 pub(super) fn octets_of_responder(n: &Negotiated, id: &Identification) -> Vec<u8> {
     let (message, nonce) = (&n.init_response, &n.nonce_i);
     crypto::signed_octets(
@@ -79,7 +78,7 @@ impl<'e> Turn<'_, 'e> {
         remote: SocketAddr,
     ) {
         if self.session.setup.parked.is_some() {
-            // The same request again, while the answer to it waits for what only the outside knows.
+            // A retransmission of the request that is waiting for the caller.
             return;
         }
         let Phase::HalfOpen(half) = &self.record.phase else {
@@ -97,7 +96,7 @@ impl<'e> Turn<'_, 'e> {
         let identified = self.unexpected_nat(&payloads).and_then(|()| {
             let auth = auth?;
             if half.rounds.done > 0 {
-                // Keys were mixed in the first round.
+                // Any PPK was mixed in during the first round.
                 let identified = self.identify_again(&half, &payloads, auth)?;
                 return Ok((identified, ppk::Mixed::plain(negotiated)));
             }
@@ -119,7 +118,7 @@ impl<'e> Turn<'_, 'e> {
         }
     }
 
-    /// The peer is who it says: what is left to ask for is asked for, or the answer is given.
+    /// Continues with a verified peer: requests any remaining inputs, or responds.
     fn proceed(&mut self, verified: VerifiedRequest) {
         match self.ask_the_rest(&verified) {
             Ok((own, leases)) => self.answer_or_park(verified, own, leases),
@@ -127,7 +126,7 @@ impl<'e> Turn<'_, 'e> {
         }
     }
 
-    /// Asks for our own signature, if we sign, and for addresses, if there are any to be asked for.
+    /// Requests our signature and the peer's virtual addresses, as needed.
     fn ask_the_rest(&mut self, verified: &VerifiedRequest) -> Result<(Own, bool), Refused> {
         let VerifiedRequest { request, peer } = verified;
         let connection = self.connection_named(&peer.connection)?;
@@ -137,8 +136,8 @@ impl<'e> Turn<'_, 'e> {
         Ok((own, leases))
     }
 
-    /// Answers the request: all that it has waited for is there. `own` is our part of
-    /// authentication, unless our key cannot be used.
+    /// Responds once all inputs are available. `own` holds our authentication payloads, or `None`
+    /// if our key is unusable.
     fn answer_request(
         &mut self,
         verified: VerifiedRequest,
@@ -185,9 +184,9 @@ impl<'e> Turn<'_, 'e> {
         Ok(())
     }
 
-    /// A request came from there before both ends are authenticated. The peer's address stays that
-    /// of IKE_SA_INIT, where it was shown to be: it has read the response. A NAT may have given it
-    /// another port, and TCP shows an address by itself.
+    /// Updates the path from a request received before authentication. The peer keeps its
+    /// IKE_SA_INIT address, which it proved by reading our response. A NAT may change its port, and
+    /// TCP proves an address by itself.
     pub(super) fn heard_before_auth(&mut self, local: SocketAddr, remote: SocketAddr) {
         let path = &mut self.record.path;
         path.local = local;
@@ -196,8 +195,8 @@ impl<'e> Turn<'_, 'e> {
         }
     }
 
-    /// Whether the peer asks for virtual addresses that a pool could give: then they are asked for,
-    /// and the exchange waits.
+    /// Requests virtual addresses if the peer wants some and a suitable pool exists. Returns
+    /// whether the exchange must wait for them.
     fn ask_for_addresses(
         &mut self,
         connection: &Connection,
@@ -239,21 +238,20 @@ impl<'e> Turn<'_, 'e> {
     }
 }
 
-/// `time` less a random part of up to `spread`, at most half of it: so that not all SAs are rekeyed
-/// at once.
+/// `time` minus a random jitter of up to `spread`, capped at half of `time`, so that SAs do not all
+/// rekey at once.
 pub(super) fn randomised(time: Duration, spread: Duration, rng: &mut dyn Entropy) -> Duration {
     less_a_part(time, spread, rng.next_u32())
 }
 
-/// The same with a random number that is there already.
+/// Subtracts jitter using the given random number.
 pub(super) fn less_a_part(time: Duration, spread: Duration, random: u32) -> Duration {
     let spread = spread.min(time / 2);
     let part = f64::from(random) / f64::from(u32::MAX);
     time - spread.mul_f64(part)
 }
 
-/// Whether the suite that was chosen when only addresses were known is one of this connection's
-/// too.
+/// Whether this connection allows the suite, which was selected when only the addresses were known.
 pub(super) fn allows(connection: &Connection, suite: IkeSuite) -> bool {
     connection.proposals.iter().any(|p| p.permits(suite))
 }

@@ -23,16 +23,16 @@ use crate::{
 use std::net::IpAddr;
 use subtle::ConstantTimeEq;
 
-/// What is known of a responder at once.
+/// The immediate result of identifying a responder.
 enum Responder {
-    /// Who it is.
+    /// The responder is verified.
     Verified(Identity),
-    /// Who it says it is; somebody has to verify that.
+    /// The caller must verify the claimed identity.
     Question(Box<Verification>),
 }
 
 impl<'e> Turn<'_, 'e> {
-    /// IKE_SA_INIT is done: what we will ask for in IKE_AUTH.
+    /// Prepares the IKE_AUTH request after IKE_SA_INIT.
     pub(super) fn prepare_auth(&mut self, negotiated: Negotiated, intent: Intent) {
         let Intent {
             child,
@@ -54,7 +54,7 @@ impl<'e> Turn<'_, 'e> {
         let transport = config
             .child(&child)
             .is_some_and(|c| self.asks_for_transport(c, None, (&local_ts, &remote_ts)));
-        // A virtual address that we are to get is not what the packet had.
+        // The triggering packet cannot have used a virtual address that we have yet to receive.
         let (local_ts, remote_ts) = match transport || !config.vips.is_empty() {
             true => (local_ts, remote_ts),
             false => self.session.first_the_flow(&child, (local_ts, remote_ts)),
@@ -80,10 +80,10 @@ impl<'e> Turn<'_, 'e> {
         }));
     }
 
-    /// Makes our AUTH payload and sends IKE_AUTH; or asks for a signature first.
+    /// Builds our AUTH payload and sends IKE_AUTH, requesting a signature first if needed.
     pub(super) fn auth_start(&mut self, config: &Connection) {
         if self.session.setup.parked.is_some() {
-            // The same response again, while the request that follows it waits for a signature.
+            // A duplicate response, while the next request waits for its signature.
             return self.repeat_from_now();
         }
         match self.own_auth_as_initiator(config) {
@@ -91,7 +91,7 @@ impl<'e> Turn<'_, 'e> {
             Ok(Own::Unsigned(signer)) => {
                 let record = Box::new(self.record.clone());
                 let without_ppk = self.octets_without_ppk(config);
-                // Until it is there the request before is still the pending one.
+                // The previous request stays pending until the signature arrives.
                 self.repeat_from_now();
                 self.park(Parked::SigningOwn(Unsent { record, signer }, without_ppk));
             }
@@ -125,8 +125,8 @@ impl<'e> Turn<'_, 'e> {
         }
     }
 
-    /// What AUTH would cover without the post-quantum pre-shared key, if there is one that the peer
-    /// may do without (RFC 8784 §3).
+    /// The octets that AUTH would cover without the PPK, if an optional PPK is in use (RFC
+    /// 8784 §3).
     fn octets_without_ppk(&self, config: &Connection) -> Option<Vec<u8>> {
         let Phase::AuthSent(state) = &self.record.phase else {
             return None;
@@ -136,7 +136,7 @@ impl<'e> Turn<'_, 'e> {
         is_mixed.then(|| octets_of_initiator(&state.negotiated, &state.local_id.to_wire()))
     }
 
-    /// The AUTH payload of our pre-shared key by these keys.
+    /// Computes our PSK AUTH payload with these keys.
     fn psk_auth_as_initiator(
         &self,
         config: &Connection,
@@ -160,8 +160,8 @@ impl<'e> Turn<'_, 'e> {
         })
     }
 
-    /// The notifies of a post-quantum pre-shared key (RFC 8784 §3): its name, and, where a peer may
-    /// do without it, AUTH without it, which `signed` is if we sign.
+    /// The PPK notifies (RFC 8784 §3): PPK_IDENTITY and, if the PPK is optional, NO_PPK_AUTH.
+    /// `signed` is the latter's data when we use signatures.
     fn ppk_notifies(&self, config: &Connection, signed: Option<Vec<u8>>) -> Vec<Payload> {
         let Phase::AuthSent(state) = &self.record.phase else {
             return Vec::new();
@@ -178,8 +178,8 @@ impl<'e> Turn<'_, 'e> {
         std::iter::once(named).chain(without).collect()
     }
 
-    /// The keys with a post-quantum pre-shared key, and the notify that names it, in the first
-    /// round (RFC 8784 §3); later ones go on with the keys of that.
+    /// The keys with the PPK mixed in, and the PPK_IDENTITY notify (RFC 8784 §3). First round only;
+    /// later rounds reuse its keys.
     fn mixed(
         &self,
         config: &Connection,
@@ -191,7 +191,7 @@ impl<'e> Turn<'_, 'e> {
         ppk::of_initiator(&state.negotiated, self.env.policy, config)
     }
 
-    /// What IKE_AUTH goes on from, with the keys that its response says (RFC 8784 §3).
+    /// The IKE_AUTH state, with the keys selected by the response (RFC 8784 §3).
     fn state_after(&self, config: &Connection, payloads: &[Payload]) -> Result<AuthSent, Failure> {
         let Phase::AuthSent(state) = &self.record.phase else {
             return Err(Failure::Invalid("not waiting for IKE_AUTH"));
@@ -211,8 +211,8 @@ impl<'e> Turn<'_, 'e> {
         Ok(state)
     }
 
-    /// Sends IKE_AUTH. `own` is our part of authentication, unless our key cannot be used, and
-    /// `without_ppk` what AUTH would be without a post-quantum pre-shared key, if we sign that.
+    /// Sends IKE_AUTH. `own` holds our authentication payloads, or `None` if our key is unusable.
+    /// `without_ppk` is the signed AUTH data without the PPK, if any.
     pub(super) fn auth_send(&mut self, own: Option<Vec<Payload>>, without_ppk: Option<Vec<u8>>) {
         let policy = self.env.policy;
         let Some(config) = policy.connection(&self.record.connection) else {
@@ -267,7 +267,7 @@ impl<'e> Turn<'_, 'e> {
         self.commit();
     }
 
-    /// What the first IKE_AUTH asks for besides authentication.
+    /// The non-authentication payloads of the first IKE_AUTH request.
     fn first_wishes(
         &self,
         config: &Connection,
@@ -304,7 +304,7 @@ impl<'e> Turn<'_, 'e> {
         payloads
     }
 
-    /// The response to our IKE_AUTH.
+    /// Handles the response to our IKE_AUTH.
     pub(super) fn auth_response(&mut self, payloads: Vec<Payload>) {
         let policy = self.env.policy;
         let Some(config) = policy.connection(&self.record.connection) else {
@@ -320,8 +320,7 @@ impl<'e> Turn<'_, 'e> {
             }
             Ok(Responder::Question(question)) => {
                 self.ask(Question::Verify(question));
-                // Until it is answered the response has not come: our request is still the pending
-                // one.
+                // Our request stays pending until verification completes.
                 self.repeat_from_now();
                 self.park(Parked::VerifyingResponse(payloads));
             }
@@ -329,17 +328,17 @@ impl<'e> Turn<'_, 'e> {
         }
     }
 
-    /// The responder is not who it should be, or refused.
+    /// Aborts because the responder failed authentication or refused us.
     fn reject_responder(&mut self, failure: Failure) {
         if !matches!(failure, Failure::PeerRefused(_)) {
-            // The peer believes that all is well: it has to be told (RFC 7296 §2.21.2).
+            // The peer considers the SA established, so notify it (RFC 7296 §2.21.2).
             let told = [notify(NotifyType::AUTHENTICATION_FAILED, Vec::new())];
             self.request(ExchangeType::INFORMATIONAL, &told, Task::DeleteIke);
         }
         self.give_up(failure);
     }
 
-    /// The answer to the question whether the responder is who it says.
+    /// Handles the result of verifying the responder.
     pub(super) fn verified_responder(
         &mut self,
         payloads: Vec<Payload>,
@@ -367,8 +366,7 @@ impl<'e> Turn<'_, 'e> {
         }
     }
 
-    /// The responder is who it says, in this round: the IKE SA is there, or the next round begins
-    /// (RFC 4739).
+    /// Completes a verified round: establishes the IKE SA or starts the next round (RFC 4739).
     fn authenticated_responder(
         &mut self,
         config: &'e Connection,
@@ -406,7 +404,7 @@ impl<'e> Turn<'_, 'e> {
     ) -> Result<Responder, Failure> {
         let auth = at_most_one!(payloads, Auth).map_err(Failure::Invalid)?;
         if let (false, Some(id)) = (state.rounds.theirs(), &state.rounds.remote_id) {
-            // Other errors are about the Child SA, which is answered for in the last round.
+            // Other errors concern the Child SA, which is handled in the last round.
             let fatal = [
                 NotifyType::AUTHENTICATION_FAILED,
                 NotifyType::INVALID_SYNTAX,
@@ -456,7 +454,7 @@ impl<'e> Turn<'_, 'e> {
     }
 }
 
-/// Who we expect to reach, as far as it is known before the peer says.
+/// The peer's expected identity, before it has sent one.
 fn expected_identity(pattern: &IdPattern, remote: IpAddr) -> Identity {
     match pattern {
         IdPattern::Exact(id) => id.clone(),

@@ -1,5 +1,5 @@
-//! Child SAs: made in IKE_AUTH and CREATE_CHILD_SA, replaced, and what happens when both ends
-//! replace one at the same time (RFC 7296 §1.3.1, §1.3.3, §2.8, §2.9, §2.17, §2.25.1).
+//! Child SAs: creation in IKE_AUTH and CREATE_CHILD_SA, rekeying, and rekey collisions (RFC
+//! 7296 §1.3.1, §1.3.3, §2.8, §2.9, §2.17, §2.25.1).
 
 use super::{
     Effect, Event, Failure,
@@ -21,7 +21,7 @@ use evergate_model::{
 };
 use std::time::Duration;
 
-/// Child SAs of one IKE SA: more than anyone has use for.
+/// Maximum number of Child SAs per IKE SA; well above practical needs.
 const MAX_CHILDREN: usize = 64;
 
 /// The peer's request for a Child SA.
@@ -29,13 +29,13 @@ pub(super) struct ChildRequest<'a> {
     pub(super) payloads: &'a [Payload],
     pub(super) nonce_i: &'a [u8],
     pub(super) nonce_r: &'a [u8],
-    /// In IKE_AUTH no nonces and no key exchange are part of it.
+    /// Whether the request is part of IKE_AUTH, which carries no nonces or key exchange.
     pub(super) in_auth: bool,
     /// Our inbound SPI of the Child SA that it replaces.
     pub(super) replaces: Option<u32>,
 }
 
-/// What both ends agreed on for a Child SA.
+/// The negotiated parameters of a Child SA.
 pub(super) struct Terms {
     pub(super) suite: EspSuite,
     pub(super) spi_in: u32,
@@ -45,7 +45,7 @@ pub(super) struct Terms {
     pub(super) remote_ts: Vec<TrafficSelector>,
 }
 
-/// How a Child SA came to be.
+/// Details of the exchange that created a Child SA.
 pub(super) struct Origin<'a> {
     pub(super) initiated: bool,
     pub(super) nonce_i: &'a [u8],
@@ -57,7 +57,7 @@ pub(super) struct Origin<'a> {
 }
 
 impl<'e> EstablishedTurn<'_, 'e> {
-    /// A CREATE_CHILD_SA request: a new Child SA, or one or the other replaced.
+    /// Handles a CREATE_CHILD_SA request: a new Child SA, a Child SA rekey or an IKE SA rekey.
     pub(super) fn create_child_request(&mut self, id: u32, payloads: &[Payload]) {
         let for_ike = payloads
             .iter()
@@ -128,8 +128,8 @@ impl<'e> EstablishedTurn<'_, 'e> {
             .iter()
             .find(|c| Some(c.spi_out) == named);
         let Some(child) = child else {
-            // It may be the one that the response to our own request tells of, which is still on
-            // its way: "not found" would make the peer drop it.
+            // A response still in flight may create this SA, and "not found" would make the peer
+            // drop it.
             if self.record.outbound.tasks().any(Task::makes_child) {
                 let failure =
                     Failure::Invalid("it wants to rekey a Child SA that we may not know yet");
@@ -148,8 +148,8 @@ impl<'e> EstablishedTurn<'_, 'e> {
         Ok((child.spi_in, child.name.clone()))
     }
 
-    /// Accepts the peer's request for a Child SA on the first of `configs` that fits, and says what
-    /// to answer.
+    /// Accepts the peer's Child SA request with the first matching entry of `configs`, and returns
+    /// the response payloads.
     pub(super) fn accept_child(
         &mut self,
         request: &ChildRequest<'_>,
@@ -218,8 +218,8 @@ impl<'e> EstablishedTurn<'_, 'e> {
         Err(failure)
     }
 
-    /// The peer may begin its offer with the selectors of a packet, which waits for this Child SA:
-    /// what carries that comes first (RFC 7296 §2.9).
+    /// Moves to the front the configurations that cover the triggering packet, whose selectors the
+    /// peer may list first (RFC 7296 §2.9).
     fn first_for_packet(
         &mut self,
         request: &ChildRequest<'_>,
@@ -240,8 +240,8 @@ impl<'e> EstablishedTurn<'_, 'e> {
         configs
     }
 
-    /// Adds the Child SA of the peer's request, or waits for its additional key exchanges, and says
-    /// so.
+    /// Adds the requested Child SA, or returns the notify that asks for its additional key
+    /// exchanges.
     fn make_or_await(
         &mut self,
         config: &ChildConfig,
@@ -279,7 +279,7 @@ impl<'e> EstablishedTurn<'_, 'e> {
         None
     }
 
-    /// Our part of the Child SA's own key exchange, if one was chosen.
+    /// Performs our side of the PFS key exchange, if one was selected.
     fn answer_key_exchange(
         &mut self,
         suite: EspSuite,
@@ -360,7 +360,7 @@ impl<'e> EstablishedTurn<'_, 'e> {
             child.spi_out,
             child.replaces,
         );
-        // Most SAs have one for ever, and there are many.
+        // IKE SAs are numerous and most have only one child, so do not over-allocate.
         self.established().children.reserve_exact(1);
         self.established().children.push(child);
         self.install(spi_in);
@@ -372,8 +372,8 @@ impl<'e> EstablishedTurn<'_, 'e> {
         });
     }
 
-    /// Has the data plane do what the record says of a Child SA; of an SA that ends in this step it
-    /// gets none any more.
+    /// Installs or updates a Child SA in the data plane from the record, unless the IKE SA closes
+    /// in this step.
     pub(super) fn install(&mut self, spi_in: u32) {
         if self.is_closed() {
             return;
@@ -389,8 +389,8 @@ impl<'e> EstablishedTurn<'_, 'e> {
         }
     }
 
-    /// Takes a Child SA out of record and data plane. One that the peer made in its place sends
-    /// from now on.
+    /// Removes a Child SA from the record and the data plane. A replacement created by the peer
+    /// starts sending.
     pub(super) fn remove_child(&mut self, spi_in: u32, reason: CloseReason) {
         let est = self.established();
         let Some(at) = est.children.iter().position(|c| c.spi_in == spi_in) else {
@@ -409,7 +409,7 @@ impl<'e> EstablishedTurn<'_, 'e> {
                 successor = Some(child.spi_in);
             }
         }
-        // First the new one, so that there is always one to send on.
+        // Install the new SA first, so that there is always one to send on.
         if let Some(spi) = successor {
             self.install(spi);
         }
@@ -425,7 +425,7 @@ impl<'e> EstablishedTurn<'_, 'e> {
     }
 }
 
-/// A peer's SPI of a Child SA: four bytes, not of the reserved ones (RFC 4303 §2.1).
+/// Parses a peer's Child SA SPI: four bytes, outside the reserved range (RFC 4303 §2.1).
 pub(super) fn child_spi(bytes: &[u8]) -> Option<u32> {
     <[u8; 4]>::try_from(bytes)
         .ok()

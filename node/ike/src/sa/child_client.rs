@@ -25,7 +25,7 @@ use std::{
     time::Duration,
 };
 
-/// How long to wait before something that policy has no more is tried again.
+/// Delay before retrying something that the policy no longer allows.
 const RETRY_REFUSED: Duration = Duration::from_secs(10);
 
 impl EstablishedTurn<'_, '_> {
@@ -102,7 +102,7 @@ impl EstablishedTurn<'_, '_> {
         self.commit();
     }
 
-    /// The response to our CREATE_CHILD_SA for a Child SA.
+    /// Handles the response to our CREATE_CHILD_SA for a Child SA.
     pub(super) fn child_response(&mut self, offer: ChildOffer, payloads: &[Payload]) {
         if let Some(error) = find_error(payloads) {
             return self.child_refused(&offer, error);
@@ -118,7 +118,7 @@ impl EstablishedTurn<'_, '_> {
             if let Some(old) = replaces {
                 self.child_not_replaced(old);
             }
-            // The peer has a Child SA now that we cannot have.
+            // The peer has created a Child SA that we cannot accept.
             self.delete_children(vec![spi_in]);
         } else if replaces.is_none() {
             self.look_for_flow(spi_in);
@@ -127,7 +127,7 @@ impl EstablishedTurn<'_, '_> {
 
     fn child_refused(&mut self, offer: &ChildOffer, error: &Notify) {
         match error.kind {
-            // The peer does not have it: neither have we (RFC 7296 §2.25.1).
+            // The peer no longer has the SA, so remove it too (RFC 7296 §2.25.1).
             NotifyType::CHILD_SA_NOT_FOUND => {
                 if let Some(old) = offer.replaces {
                     self.remove_child(old, CloseReason::DeletedByPeer);
@@ -152,8 +152,8 @@ impl EstablishedTurn<'_, '_> {
         }
     }
 
-    /// The peer cannot make a Child SA now. What was due is due as it was, and so is what a new
-    /// authentication needs; what somebody wants is asked for again.
+    /// Schedules a retry after a temporary failure. Due rekeys and children needed for
+    /// reauthentication are retried automatically; commands are requeued.
     pub(super) fn ask_again(&mut self, name: &str, replaces: Option<u32>, wait: Duration) {
         let now = self.env.now;
         let at = now + wait;
@@ -164,7 +164,7 @@ impl EstablishedTurn<'_, '_> {
         };
         let command = match replaces {
             Some(spi) if due(spi) => return,
-            // If it is gone by then, who wants this is told so.
+            // If the SA is gone by then, the requester is notified.
             Some(spi) => Command::RekeyChild(spi),
             None if self.record.succeeds.is_some() => return,
             None => Command::CreateChild(name.to_owned()),
@@ -172,12 +172,12 @@ impl EstablishedTurn<'_, '_> {
         self.session.commands.want_again(command, at);
     }
 
-    /// A short while, random so that two ends that collided do not collide again.
+    /// A short delay, randomised so that the two ends do not collide again.
     pub(super) fn soon(&mut self) -> Duration {
         Duration::from_millis(300 + u64::from(self.env.rng.next_u32() % 1200))
     }
 
-    /// The peer agreed to our Child SA: checks what it chose, and adds it.
+    /// Validates the peer's selection for our Child SA and adds the SA.
     pub(super) fn complete_child(
         &mut self,
         offer: ChildOffer,
@@ -267,7 +267,7 @@ impl EstablishedTurn<'_, '_> {
         if !within(local_ts, &offer.local_ts) || !within(&remote_ts, &offer.remote_ts) {
             return Err(Failure::NoSelectors);
         }
-        // What the peer may not have it is not sent, whatever it has agreed to.
+        // Never send the peer traffic that it is not entitled to, whatever it agreed to.
         let (remote_ts, others) = self.without_others(remote_ts);
         match others {
             Some(address) if remote_ts.is_empty() => return Err(Failure::NotItsOwn(address)),
@@ -299,9 +299,8 @@ impl EstablishedTurn<'_, '_> {
         Ok(shared)
     }
 
-    /// What becomes of a Child SA that we made to replace another, given the lower of its nonces.
-    /// If the peer replaced the same one meanwhile, of the two new ones that with the lowest of all
-    /// nonces goes, by who made it (RFC 7296 §2.8.1).
+    /// The initial state of a Child SA created by our rekey, given its lower nonce. In a collision,
+    /// the new SA with the lowest nonce is deleted by its creator (RFC 7296 §2.8.1).
     pub(super) fn fate_of_replacement(
         &mut self,
         replaces: Option<u32>,
@@ -315,7 +314,7 @@ impl EstablishedTurn<'_, '_> {
         let made = (est.children.iter())
             .find(|c| c.replaces == Some(old) && !c.initiated)
             .map(|c| &c.lowest_nonce);
-        // The peer's may lack an additional key exchange. What it decides is the same.
+        // The peer's rekey counts even if an additional key exchange is still outstanding.
         let unfinished = || {
             let mut goals = (est.follow_ups.iter()).filter(|f| f.expires_at > now);
             goals.find_map(|f| match &f.goal {
@@ -334,8 +333,8 @@ impl EstablishedTurn<'_, '_> {
         }
     }
 
-    /// A Child SA of ours has taken the place of another, which is now ours to delete. What the
-    /// peer made in its place is the peer's to delete.
+    /// Marks the Child SA that we rekeyed for deletion by us. The peer deletes any replacement that
+    /// it created.
     pub(super) fn supersede(&mut self, replaced: Option<u32>) {
         let Some(old) = replaced else { return };
         self.session.pacing.overlaps_until = self.env.now + OVERLAP;
@@ -349,13 +348,13 @@ impl EstablishedTurn<'_, '_> {
         self.install(old);
     }
 
-    /// The peer has deleted what we asked it to.
+    /// Handles the response to our deletion of Child SAs.
     pub(super) fn children_deleted(&mut self, spis: &[u32]) {
         let (now, inherited) = (self.env.now, !self.session.retirement.deletes);
         for spi in spis {
             let child = self.record.children().iter().find(|c| c.spi_in == *spi);
             let reason = match child {
-                // Also one that was of no use: it has no heir.
+                // This includes an unusable SA, which has no replacement.
                 Some(c) if c.expires_at.is_some_and(|at| at <= now) => CloseReason::Expired,
                 Some(c) if c.fate == Fate::Replaced => CloseReason::Rekeyed,
                 _ if inherited => CloseReason::Expired,
@@ -366,8 +365,8 @@ impl EstablishedTurn<'_, '_> {
     }
 }
 
-/// The selectors that we offer for one end: its virtual addresses (any, where any is asked for), or
-/// its outer address.
+/// The selectors that we offer for one end: its virtual addresses (the full range if any address is
+/// requested), or its outer address.
 pub(super) fn offered_selectors(
     templates: &[SelectorTemplate],
     vips: &[IpAddr],

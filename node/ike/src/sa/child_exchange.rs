@@ -1,9 +1,9 @@
-//! The key exchange that a Child SA has of its own (perfect forward secrecy, RFC 7296 §1.3.1).
+//! Perfect forward secrecy (PFS): a Child SA's own key exchange (RFC 7296 §1.3.1).
 //!
-//! In IKE_AUTH there is none, so that two ends which differ about it have a tunnel until its first
-//! rekey. So whether there is one, and by which method, is no condition: each end asks first for
-//! what its policy has, then for what the other may have. Where policy names methods and the peer
-//! does none at all, the IKE SA is rekeyed for it, which never is without one.
+//! IKE_AUTH has no such key exchange, so a PFS mismatch would only break the tunnel at its first
+//! rekey. PFS and its group are therefore preferences: each end tries its own policy first, then
+//! what the other may support. If the policy lists groups and the peer does no PFS, the IKE SA is
+//! rekeyed instead, which always includes a key exchange.
 
 use super::{init::named_group, turn::EstablishedTurn};
 use crate::{
@@ -16,18 +16,18 @@ use crate::{
 use evergate_model::UnixMillis;
 use std::time::Duration;
 
-/// Stands for no key exchange where a group is named (RFC 7296 §3.3.2).
+/// The group number that means no key exchange (RFC 7296 §3.3.2).
 const NONE: u16 = 0;
 
-/// How long after a Child SA the IKE SA has the key exchange that this one lacks: by then what was
-/// replaced is deleted, which a rekey of the IKE SA would meet.
+/// Delay before the IKE rekey that compensates for a Child SA without PFS. By then the old Child SA
+/// is deleted, so the two exchanges do not collide.
 const AFTER_CHILD: Duration = Duration::from_secs(5);
 
 impl EstablishedTurn<'_, '_> {
     // ---- as responder ----
 
-    /// Chooses from what the peer offers for a Child SA: as policy has it, else with whatever key
-    /// exchange the peer wants, or none.
+    /// Selects from the peer's Child SA proposals: per policy if possible, otherwise with the
+    /// peer's choice of key exchange, or none.
     pub(super) fn choose_esp(
         &self,
         config: &ChildConfig,
@@ -52,7 +52,7 @@ impl EstablishedTurn<'_, '_> {
 
     // ---- as initiator ----
 
-    /// The group of the key exchange to ask for; `None` for none.
+    /// The PFS group to request; `None` for no key exchange.
     pub(super) fn group_to_ask(
         &mut self,
         connection: &Connection,
@@ -66,9 +66,9 @@ impl EstablishedTurn<'_, '_> {
         }
     }
 
-    /// That of the Child SA which is replaced, or of another one in this IKE SA; else, where policy
-    /// names any, that of the IKE SA. To these the peer has agreed, and some refuse any other
-    /// without naming their own.
+    /// The group of the Child SA being rekeyed or of a sibling; otherwise, if the policy lists
+    /// groups, that of the IKE SA. The peer has already accepted these, and some peers reject
+    /// others without suggesting an alternative.
     fn group_in_use(
         &mut self,
         connection: &Connection,
@@ -89,17 +89,17 @@ impl EstablishedTurn<'_, '_> {
         in_use.or_else(|| ours.first().copied().filter(|_| names_any(config)))
     }
 
-    /// What a peer that refused may agree to, if anything is left to be tried, as it stands in
-    /// [`group_hint`](super::session::Renewal::group_hint): the group that it names; a key exchange
-    /// instead of none, and the other way round; and where policy names groups, first any other.
+    /// The next [`group_hint`](super::session::Renewal::group_hint) to try after a refusal, if any:
+    /// the group that the peer suggests, or else toggling PFS. If the policy lists groups, an
+    /// unlisted one is tried before dropping PFS.
     pub(super) fn other_exchange(&mut self, offer: &ChildOffer, error: &Notify) -> Option<u16> {
         let policy = self.env.policy;
         let connection = policy.connection(&self.record.connection)?;
         let config = connection.child(&offer.name)?;
         let tried = offer.key.as_ref().map(KeyPair::group);
-        // What policy does not name is asked for once what it names was refused. A peer that wants
-        // a group of the latter all the same differs about what comes with it, and would refuse
-        // that again, without end.
+        // Unlisted groups are tried only after the listed ones were refused. A peer that then asks
+        // for a listed group objects to the rest of that proposal, and would refuse it again
+        // forever.
         let is_named = |group: Group| named(config).any(|n| n == group);
         let is_refused = |group| is_named(group) && tried.is_some_and(|t| !is_named(t));
         if error.kind == NotifyType::INVALID_KE_PAYLOAD {
@@ -130,10 +130,9 @@ impl EstablishedTurn<'_, '_> {
 
     // ---- both ends ----
 
-    /// The newest Child SA was agreed on in CREATE_CHILD_SA. If policy wants a key exchange for
-    /// each, and this one has none, and comes from the same as another: then the IKE SA has another
-    /// one soon. Where it was the peer that asked without one, it may still agree to one: it is
-    /// asked by a rekey after that.
+    /// Schedules an early IKE rekey if the policy wants PFS but the Child SA just created by
+    /// CREATE_CHILD_SA has none and shares its key source with another. If the peer initiated it,
+    /// the peer may still accept PFS, so we then rekey the Child SA too.
     pub(super) fn make_up_for_exchange(
         &mut self,
         config: &ChildConfig,
@@ -158,20 +157,20 @@ impl EstablishedTurn<'_, '_> {
     }
 }
 
-/// Whether an error that a peer answers to a request for a Child SA, with a key exchange or
-/// without, may be about that.
+/// Whether an error response to a Child SA request may concern PFS. `with` tells whether the
+/// request had a key exchange.
 fn is_about_exchange(kind: NotifyType, with: bool) -> bool {
     match kind {
         NotifyType::NO_PROPOSAL_CHOSEN | NotifyType::INVALID_KE_PAYLOAD => true,
-        // Libreswan 4 says of a group that it does not want that the payload is wrong.
+        // Libreswan 4 reports an unwanted group as a syntax error.
         NotifyType::INVALID_SYNTAX => with,
-        // Windows has words of its own for it, as others may (RFC 7296 §3.10.1).
+        // Windows uses private error types for this, and others may too (RFC 7296 §3.10.1).
         NotifyType(8192..=16383) => with,
         _ => false,
     }
 }
 
-/// What is offered with a key exchange of this group, or with none.
+/// The proposals to offer with this PFS group, or without PFS.
 pub(super) fn offered(
     connection: &Connection,
     config: &ChildConfig,
@@ -191,18 +190,18 @@ pub(super) fn offered(
     }
 }
 
-/// The groups that policy names for key exchanges of a Child SA.
+/// The PFS groups listed in the policy.
 fn named(config: &ChildConfig) -> impl Iterator<Item = Group> {
     let proposals = config.esp_proposals.iter();
     proposals.flat_map(|p| p.groups.iter().copied())
 }
 
-/// Whether policy says by which methods a Child SA has a key exchange of its own.
+/// Whether the policy lists any PFS group.
 fn names_any(config: &ChildConfig) -> bool {
     named(config).next().is_some()
 }
 
-/// The groups by which there may be one, if the peer wants it so.
+/// All PFS groups that we accept at the peer's request.
 fn all_groups(connection: &Connection, config: &ChildConfig) -> Vec<Group> {
     let others = proposal::groups_for_child(&connection.proposals);
     named(config).chain(others).collect()

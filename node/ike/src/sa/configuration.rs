@@ -55,8 +55,8 @@ pub(super) fn wants_address(request: &Configuration) -> bool {
     request.attributes.iter().any(|a| kinds.contains(&a.kind))
 }
 
-/// The address that a request names, the unspecified one if it names none; `None` if it asks for
-/// none of this kind.
+/// The requested address, or the unspecified address if any will do; `None` if this kind is not
+/// requested.
 pub(super) fn wished(request: &Configuration, kind: CfgAttrType) -> Option<IpAddr> {
     request.attributes.iter().find(|a| a.kind == kind).map(|a| {
         address(a).unwrap_or(match kind {
@@ -81,7 +81,7 @@ fn address(a: &CfgAttribute) -> Option<IpAddr> {
     }
 }
 
-/// Virtual addresses that a reply gives us.
+/// The virtual addresses assigned by a reply.
 pub(super) fn assigned(reply: &Configuration) -> Vec<IpAddr> {
     let kinds = [
         CfgAttrType::INTERNAL_IP4_ADDRESS,

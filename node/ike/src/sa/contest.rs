@@ -1,10 +1,10 @@
-//! A peer authenticates on another IKE SA where the one that it has is to be kept
-//! ([`Unique::Keep`](crate::config::Unique)).
+//! Uniqueness check for a peer that authenticates a second IKE SA under
+//! [`Unique::Keep`](crate::config::Unique).
 //!
-//! That one is kept if its peer lives, and only that peer can show it: so it is asked. Meanwhile
-//! the new one is not answered, because a peer that was refused may give up for good, as strongSwan
-//! does, and one that hears nothing asks again. So who has crashed and comes from elsewhere is let
-//! in as soon as it is clear that nobody is there any more.
+//! The existing SA is kept only if its peer passes a liveness check. Meanwhile the new request goes
+//! unanswered: a rejected peer may give up for good, as strongSwan does, while an unanswered one
+//! retransmits. A peer that crashed and returns from another address is thus admitted as soon as
+//! the old SA proves dead.
 
 use super::{
     Command, Displaced, Effect, Failure,
@@ -17,22 +17,21 @@ use crate::{
 use evergate_model::{SaId, UnixMillis};
 use std::time::Duration;
 
-/// So long the peer of the older IKE SA has to show that it lives: it is asked three times. Some of
-/// those who wait for us meanwhile give up after 15 s, and ask for the last time after half of that
-/// (Android).
+/// Time allowed for the older IKE SA's peer to respond; covers three transmissions. Some waiting
+/// initiators (Android) give up after 15 s and retransmit for the last time after half that.
 const SHOWS_LIFE: Duration = Duration::from_secs(7);
 
-/// Another IKE SA is to be in the place of this one.
+/// A liveness check that decides whether a new IKE SA replaces this one.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Contest {
-    /// Which.
+    /// The new IKE SA.
     by: SaId,
-    /// Whatever the peer says from then on shows that it lives.
+    /// Start of the check. Any later message from the peer proves liveness.
     since: UnixMillis,
 }
 
 impl Contest {
-    /// When it is over.
+    /// The deadline of the check.
     pub(super) fn until(self) -> UnixMillis {
         self.since + SHOWS_LIFE
     }
@@ -41,7 +40,7 @@ impl Contest {
 impl Turn<'_, '_> {
     // ---- the new IKE SA ----
 
-    /// Authenticated, but the peer has another IKE SA, which is kept if it lives.
+    /// Defers an authenticated request and starts a liveness check on the peer's existing IKE SA.
     pub(super) fn not_unique(&mut self, kept: SaId) {
         if matches!(self.record.phase, Phase::HalfOpen(_)) {
             self.keep_waiting();
@@ -50,10 +49,10 @@ impl Turn<'_, '_> {
         }
     }
 
-    /// The other one lives.
+    /// Rejects this SA because the existing one is alive.
     pub(super) fn is_one_too_many(&mut self) {
         if matches!(self.record.phase, Phase::HalfOpen(_)) {
-            // The record is that of before the request, which may have come by other addresses.
+            // The record predates the request, which may have arrived on other addresses.
             self.arrived = self.session.setup.answering.take().map(|ends| *ends);
             let refused = Refused::new(NotifyType::AUTHENTICATION_FAILED, Failure::NotUnique);
             self.refuse(ExchangeType::IKE_AUTH, self.record.inbound.next, refused);
@@ -62,10 +61,10 @@ impl Turn<'_, '_> {
 }
 
 impl EstablishedTurn<'_, '_> {
-    // ---- the one that there is ----
+    // ---- the existing IKE SA ----
 
-    /// The peer is asked whether it lives. If it is being asked something already, that goes out at
-    /// once: its next turn may be far off.
+    /// Starts the liveness check. Pending requests are retransmitted immediately, since their next
+    /// timeout may be far off.
     pub(super) fn contest(&mut self, by: SaId) {
         let asked = self.record.outbound.pending.iter();
         let asked: Vec<_> = asked.map(|p| p.datagrams.clone()).collect();
@@ -84,7 +83,7 @@ impl EstablishedTurn<'_, '_> {
         self.session.retirement.contest = Some(Contest { by, since });
     }
 
-    /// Says how it has ended, once that is clear.
+    /// Acts on the outcome of the check, once it is known.
     pub(super) fn settle_contest(&mut self) {
         let Some(contest) = self.session.retirement.contest else {
             return;

@@ -1,12 +1,12 @@
-//! What a peer may receive: packets for addresses that were leased to it, that its connection
-//! names, or at which it was shown to be reachable. Never those for a member, for a virtual
-//! gateway, or for an address that is leased to somebody else.
+//! Authorization of a peer's traffic selectors. A peer may receive packets for addresses leased to
+//! it, listed in its connection, or at which it proved reachable. It never receives packets for a
+//! member, a virtual gateway, or another peer's lease.
 //!
-//! Whatever makes a Child SA asks here, whichever end begins it and by whatever exchange. Where a
-//! datagram came from shows nothing: anybody writes any source address, and reads the answer by
-//! repeating the request from its own. IKE_SA_INIT shows an address, because nobody gets further
-//! without its response, and so does COOKIE2 (RFC 4555 §3.7). Without MOBIKE a peer behind a NAT is
-//! followed (RFC 7296 §2.23), and nothing shows that it is there.
+//! Every Child SA is checked here, regardless of initiator or exchange. A source address proves
+//! nothing: a peer can spoof it, then obtain the response by retransmitting from its real address.
+//! IKE_SA_INIT does prove an address, since the response is needed to continue, and so does COOKIE2
+//! (RFC 4555 §3.7). Without MOBIKE, we follow a NATed peer to a new address (RFC 7296 §2.23)
+//! without proof.
 
 use super::{
     Failure,
@@ -21,8 +21,8 @@ use evergate_model::selector::{SelectorTemplate, TrafficSelector, narrow};
 use std::net::IpAddr;
 
 impl EstablishedTurn<'_, '_> {
-    /// What a child of this configuration may carry: our side's traffic, and the peer's. Nothing on
-    /// the peer's side if it may have no Child SA at all.
+    /// The local and remote selectors allowed by this child configuration. The remote list is empty
+    /// if the peer may have no Child SA.
     pub(super) fn allowed_selectors(&mut self, config: &ChildConfig) -> Sides {
         let (ours, theirs) = self.addresses_of_ends();
         let remote = match self.lacks_address() {
@@ -32,8 +32,8 @@ impl EstablishedTurn<'_, '_> {
         (resolve(&config.local_ts, &ours), remote)
     }
 
-    /// The same for a Child SA in the place of another: addresses may have changed since that was
-    /// made, and who replaces it keeps its selectors (RFC 7296 §2.9.2).
+    /// The selectors allowed for a rekey, which keeps the old SA's selectors even if addresses have
+    /// changed since (RFC 7296 §2.9.2).
     pub(super) fn allowed_in_place_of(
         &mut self,
         config: &ChildConfig,
@@ -56,8 +56,8 @@ impl EstablishedTurn<'_, '_> {
         (local, remote)
     }
 
-    /// What `dynamic` stands for on either side: virtual addresses, else the outer one. Of a peer
-    /// whose address nobody has shown it is what its Child SAs have.
+    /// Resolves `dynamic` for both ends: the virtual addresses, or else the outer address. If the
+    /// peer's address is unverified, uses those in its existing Child SAs.
     fn addresses_of_ends(&self) -> (Vec<IpAddr>, Vec<IpAddr>) {
         let or = |vips: &[IpAddr], others: Vec<IpAddr>| match vips {
             [] => others,
@@ -76,7 +76,7 @@ impl EstablishedTurn<'_, '_> {
         )
     }
 
-    /// The outer address at which the peer was shown to be reachable last, if that is known.
+    /// The peer's last verified outer address, if known.
     fn shown_address(&self) -> Option<IpAddr> {
         let path = self.record.children_path();
         let address = path.remote.ip();
@@ -95,8 +95,8 @@ impl EstablishedTurn<'_, '_> {
         &self.record.phase.our_vips
     }
 
-    /// Whether the peer has to have a virtual address before it may have a Child SA, and has none:
-    /// it began, and its connection has pools.
+    /// Whether the peer lacks a required virtual address. One is required if the peer initiated and
+    /// its connection has pools.
     fn lacks_address(&self) -> bool {
         let e = &self.record.phase;
         let connection = self.env.policy.connection(&self.record.connection);
@@ -104,8 +104,7 @@ impl EstablishedTurn<'_, '_> {
         !e.initiated && e.peer_vips.is_empty() && connection.is_some_and(has_pools)
     }
 
-    /// Refuses a Child SA to a peer that has to have a virtual address first, and has none (RFC
-    /// 7296 §2.19).
+    /// Refuses a Child SA if the peer lacks a required virtual address (RFC 7296 §2.19).
     pub(super) fn needs_address(&self) -> Result<(), Refused> {
         if self.lacks_address() {
             let failure = Failure::NoAddress(self.record.phase.remote_id.clone());
@@ -114,8 +113,8 @@ impl EstablishedTurn<'_, '_> {
         Ok(())
     }
 
-    /// A peer that has just moved may ask for its new address before it has shown that it is there:
-    /// it is to ask again, not to do without.
+    /// Makes a selector rejection temporary while the peer's new address is being verified, so that
+    /// the peer retries.
     pub(super) fn until_checked(&self, refused: Refused) -> Refused {
         let (path, shown) = (self.record.path, self.record.children_path());
         let is_moving = path.remote.ip() != shown.remote.ip();
@@ -128,8 +127,8 @@ impl EstablishedTurn<'_, '_> {
         }
     }
 
-    /// Leaves out the selectors that would take somebody else's packets, and names an address of
-    /// those.
+    /// Removes selectors that would capture another party's packets, and returns one conflicting
+    /// address.
     pub(super) fn without_others(
         &self,
         remote_ts: Vec<TrafficSelector>,
@@ -144,8 +143,8 @@ impl EstablishedTurn<'_, '_> {
         (own, address)
     }
 
-    /// An address in a selector that is somebody else's. Only single addresses can take packets
-    /// from others: they go by the narrowest selector, and whoever has an address has it by itself.
+    /// Finds an address in the selector that belongs to another party. Only host selectors can
+    /// capture such packets: the narrowest selector wins, and the owner has a host selector.
     fn of_another(&self, selector: &TrafficSelector) -> Option<IpAddr> {
         let leased = self.record.peer_vips();
         let networks = selector.networks().into_iter();
@@ -156,13 +155,13 @@ impl EstablishedTurn<'_, '_> {
     }
 }
 
-/// What templates stand for if an end has these addresses.
+/// Resolves selector templates against an end's addresses.
 fn resolve(templates: &[SelectorTemplate], addresses: &[IpAddr]) -> Vec<TrafficSelector> {
     let resolved = templates.iter().flat_map(|t| t.resolve(addresses));
     resolved.collect()
 }
 
-/// The single addresses among selectors.
+/// The addresses of the single-host selectors.
 fn hosts_of(selectors: &[TrafficSelector]) -> Vec<IpAddr> {
     let hosts = selectors.iter().filter(|ts| ts.start == ts.end);
     hosts.map(|ts| ts.start).collect()

@@ -7,11 +7,11 @@ use super::{
 use crate::record::CloseReason;
 use std::time::Duration;
 
-/// How often a NAT mapping is kept open (RFC 3948 §4: default 20 s).
+/// NAT keepalive interval (RFC 3948 §4: default 20 s).
 const KEEPALIVE: Duration = Duration::from_secs(20);
 
-/// How long an IKE SA stays whose peer seems to authenticate again: time enough to set up all Child
-/// SAs of the new one.
+/// Grace period for an IKE SA whose peer appears to be reauthenticating; long enough to set up all
+/// Child SAs of the new one.
 const LINGERS_DISPLACED: Duration = Duration::from_secs(10);
 
 impl EstablishedTurn<'_, '_> {
@@ -29,7 +29,7 @@ impl EstablishedTurn<'_, '_> {
             Input::Roam(ways) => self.roam(ways),
             Input::EspFrom(remote, transport) => self.esp_from(remote, transport),
             Input::Connected { local, remote } => self.connected(local, remote),
-            // They are late: only while an SA is set up it waits for them.
+            // Stale answers: an SA only waits for these during setup.
             Input::NotUnique(_)
             | Input::Addresses(_)
             | Input::Verified(_)
@@ -39,14 +39,14 @@ impl EstablishedTurn<'_, '_> {
         self.conclude()
     }
 
-    /// Begins what is due, and ends the step.
+    /// Starts any due exchanges and finishes the step.
     pub(super) fn conclude(mut self) -> Step {
         self.settle_contest();
         self.pursue();
         self.finish()
     }
 
-    /// The time of something on the agenda has come.
+    /// Handles expired timers.
     fn timeout(&mut self) {
         let now = self.env.now;
         self.session.reassembly.expire(now);
@@ -65,7 +65,7 @@ impl EstablishedTurn<'_, '_> {
         }
     }
 
-    /// An operator wants something.
+    /// Handles a command.
     fn command(&mut self, command: Command) {
         match command {
             Command::Displace(how) => self.displace(how),
@@ -86,8 +86,8 @@ impl EstablishedTurn<'_, '_> {
         }
     }
 
-    /// The peer has another IKE SA, which takes the place of this one. If it has forgotten this
-    /// one, nobody would answer a deletion.
+    /// Retires this IKE SA in favour of the peer's new one. If the peer has forgotten it, no Delete
+    /// is sent, since it would go unanswered.
     pub(super) fn displace(&mut self, how: Displaced) {
         self.report(Event::Displaced);
         let wait = match how {
@@ -100,7 +100,7 @@ impl EstablishedTurn<'_, '_> {
 }
 
 impl<P> Turn<'_, '_, P> {
-    /// Whether it is time for a keepalive, which is the last one then.
+    /// Whether a keepalive is due. If so, schedules the next.
     pub(super) fn is_keepalive_due(&mut self) -> bool {
         let now = self.env.now;
         if self.session.pacing.keepalive_at.is_none_or(|at| at > now) {

@@ -1,5 +1,4 @@
-//! Messages of an SA: which are new, which are repeated, which are none of ours (RFC 7296 §2.1 to
-//! §2.3).
+//! Message dispatch: separates new, retransmitted and foreign messages (RFC 7296 §2.1 to §2.3).
 
 use super::{
     Failure,
@@ -14,7 +13,7 @@ use evergate_model::Endpoints;
 use std::net::SocketAddr;
 
 impl EstablishedTurn<'_, '_> {
-    /// A datagram came for this SA.
+    /// Handles a datagram for this SA.
     pub(super) fn datagram(&mut self, bytes: &[u8], local: SocketAddr, remote: SocketAddr) {
         let Some(message) = self.parse(bytes).filter(|m| self.has_spis_of(m)) else {
             return;
@@ -46,9 +45,9 @@ impl EstablishedTurn<'_, '_> {
         }
     }
 
-    /// Uses the answer to the request `id`. If it leads to another request at once, for which there
-    /// is no room in the window before an older one is answered, it waits, and it is as if it had
-    /// not come yet: a successor repeats its request.
+    /// Processes the response to request `id`. If that triggers another request for which the
+    /// window has no room, the response is deferred and treated as not received, so a successor
+    /// retransmits its request.
     fn use_answer(&mut self, id: u32, header: Header, payloads: Vec<Payload>) {
         if self.record.outbound.has_room_without(Some(id)) {
             return self.answered(id, &header, &payloads);
@@ -61,13 +60,13 @@ impl EstablishedTurn<'_, '_> {
         }
     }
 
-    /// The request of an answer that has waited and need not wait any more.
+    /// The Message ID of a deferred response that can now be processed.
     fn next_waiting(&self) -> Option<u32> {
         let mut waiting = self.session.requests.answers.keys().copied();
         waiting.find(|id| self.record.outbound.has_room_without(Some(*id)))
     }
 
-    /// The request `id` was answered.
+    /// Completes request `id` with its response.
     fn answered(&mut self, id: u32, header: &Header, payloads: &[Payload]) {
         let Some(pending) = self.complete(id) else {
             return;
@@ -77,7 +76,7 @@ impl EstablishedTurn<'_, '_> {
         {
             roaming.settled();
         }
-        // What an empty exchange moves is replicated by its Message ID only.
+        // An empty exchange replicates only its Message ID, so it must change nothing else.
         if pending.task != Task::Liveness {
             self.note_window_size(payloads);
         }
@@ -147,8 +146,8 @@ impl EstablishedTurn<'_, '_> {
         self.probe_beside_answer(id);
     }
 
-    /// Answers a request with what a handler makes of it. When it refuses, everything that it did
-    /// is undone first.
+    /// Responds with the handler's result. If the handler refuses the request, its changes are
+    /// rolled back first.
     pub(super) fn answer(
         &mut self,
         exchange: ExchangeType,
@@ -166,7 +165,7 @@ impl EstablishedTurn<'_, '_> {
         }
     }
 
-    /// Repeats the requests whose time it is, or gives the peer up.
+    /// Retransmits due requests, or gives up on the peer.
     pub(super) fn retransmit(&mut self) {
         let due = self.due_repeats();
         if due.iter().any(|(_, r)| r.sent >= super::mobike::UNANSWERED) {
@@ -181,7 +180,7 @@ impl EstablishedTurn<'_, '_> {
 }
 
 impl<P: AnyPhase> Turn<'_, '_, P> {
-    /// The message in a datagram, if the peer of this SA can have sent it.
+    /// Parses a datagram, ignoring messages that this SA's peer cannot have sent.
     pub(super) fn parse<'m>(&mut self, bytes: &'m [u8]) -> Option<Message<'m>> {
         let message = match Message::parse(bytes) {
             Ok(message) => message,
@@ -209,7 +208,7 @@ impl<P: AnyPhase> Turn<'_, '_, P> {
         is_same
     }
 
-    /// The payloads of a response to a request that is under way; others are late or repeated.
+    /// Decrypts a response to a pending request, ignoring late or duplicate ones.
     pub(super) fn open_response(&mut self, message: &Message<'_>) -> Option<Vec<Payload>> {
         self.record.outbound.get(message.header.message_id)?;
         match self.open(message)? {
@@ -217,7 +216,7 @@ impl<P: AnyPhase> Turn<'_, '_, P> {
                 self.session.heard = self.now();
                 Some(payloads)
             }
-            // Authentic nonsense: there is no way to go on with such a peer (RFC 7296 §2.21.3).
+            // An authentic but malformed response is fatal (RFC 7296 §2.21.3).
             Err(error) => {
                 self.fail(Failure::Malformed(error));
                 self.close(CloseReason::SetupFailed);
@@ -226,7 +225,7 @@ impl<P: AnyPhase> Turn<'_, '_, P> {
         }
     }
 
-    /// How far a new request is beyond those that we know of; `None` if the peer cannot have sent
+    /// The distance of a new request beyond the known window; `None` if the peer cannot have sent
     /// it.
     pub(super) fn steps_ahead(&mut self, id: u32) -> Option<u32> {
         let ahead = self.record.inbound.ahead(id);
@@ -252,8 +251,7 @@ impl<P: AnyPhase> Turn<'_, '_, P> {
         Some(payloads)
     }
 
-    /// The peer did not get our response, or repeats its request for other reasons: the same bytes
-    /// again, from whoever serves it.
+    /// Answers a retransmitted request with the same bytes, whichever member serves the SA.
     pub(super) fn repeated_request(
         &mut self,
         message: &Message<'_>,
@@ -261,8 +259,7 @@ impl<P: AnyPhase> Turn<'_, '_, P> {
         remote: SocketAddr,
     ) {
         let id = message.header.message_id;
-        // Of a message in fragments the first one asks for the response, so that it goes out once
-        // (RFC 7383 §2.6.1).
+        // Only the first fragment triggers the response, so that it is sent once (RFC 7383 §2.6.1).
         if let Some((number, _)) = message.protected.and_then(|p| p.fragment) {
             if number == 1 && message.protected.is_some_and(|p| self.is_authentic(&p)) {
                 self.repeat_response(id, local, remote);
@@ -275,8 +272,8 @@ impl<P: AnyPhase> Turn<'_, '_, P> {
         if self.record.inbound.response(id).is_some() {
             return self.repeat_response(id, local, remote);
         }
-        // The response was to a harmless exchange of a former epoch: it means the same, and if it
-        // is empty, it is the same byte for byte.
+        // The response belonged to a side-effect-free exchange in an earlier epoch. Rebuild it: the
+        // result is equivalent, and byte-identical if empty.
         let harmless = match (message.header.exchange, opened) {
             (ExchangeType::INFORMATIONAL, Ok(payloads)) => super::mobike::harmless(&payloads),
             _ => None,
@@ -299,8 +296,8 @@ impl<P: AnyPhase> Turn<'_, '_, P> {
         }
     }
 
-    /// An authentic request that cannot be parsed: an unknown critical payload costs only the
-    /// exchange (RFC 7296 §2.5), anything else the SA (§2.21.2, §2.21.3).
+    /// Handles an authentic but unparsable request. An unknown critical payload fails only the
+    /// exchange (RFC 7296 §2.5); anything else closes the SA (§2.21.2, §2.21.3).
     pub(super) fn malformed_request(&mut self, exchange: ExchangeType, id: u32, error: ParseError) {
         let refused = match error {
             ParseError::UnknownCritical(kind) => Refused::with_data(
@@ -313,8 +310,8 @@ impl<P: AnyPhase> Turn<'_, '_, P> {
         self.refuse(exchange, id, refused);
     }
 
-    /// Answers a request with an error notify. Also a refusal is committed: a successor must not
-    /// carry out what was refused.
+    /// Responds with an error notify. Refusals are committed too, so that a successor cannot carry
+    /// out a refused request.
     pub(super) fn refuse(&mut self, exchange: ExchangeType, id: u32, refused: Refused) {
         if exchange == ExchangeType::IKE_AUTH && refused.failure.is_trouble_of_ours() {
             return self.stay_silent(refused.failure);
@@ -329,9 +326,9 @@ impl<P: AnyPhase> Turn<'_, '_, P> {
         }
     }
 
-    /// Leaves IKE_AUTH unanswered, as if the request had not come. A peer that is refused may give
-    /// up for good, as strongSwan does, whoever is to blame; one that hears nothing asks again, and
-    /// is served as soon as the trouble is over.
+    /// Drops an IKE_AUTH request without responding. A rejected peer may give up for good
+    /// regardless of the cause, as strongSwan does; an unanswered one retransmits and is served
+    /// once the problem clears.
     fn stay_silent(&mut self, failure: Failure) {
         let said = self.session.setup.unanswered.as_deref() == Some(&failure);
         if !said {
@@ -340,7 +337,7 @@ impl<P: AnyPhase> Turn<'_, '_, P> {
         }
     }
 
-    /// The requests that are to be repeated now.
+    /// The requests due for retransmission.
     pub(super) fn due_repeats(&self) -> Vec<(u32, Repeat)> {
         let now = self.env.now;
         let due = self
@@ -352,7 +349,7 @@ impl<P: AnyPhase> Turn<'_, '_, P> {
         due.map(|(id, r)| (*id, *r)).collect()
     }
 
-    /// Repeats a request; `false` if the peer was given up instead.
+    /// Retransmits a request. Returns `false` if we gave up on the peer instead.
     pub(super) fn repeat_request(&mut self, id: u32, repeat: Repeat) -> bool {
         let Some(pending) = self.record.outbound.get(id) else {
             self.session.requests.repeats.remove(&id);
@@ -369,8 +366,8 @@ impl<P: AnyPhase> Turn<'_, '_, P> {
         true
     }
 
-    /// What follows when a request is sent for the time `sent`; `None` if the peer is to be given
-    /// up instead.
+    /// The retransmission state after transmission number `sent`; `None` if we should give up on
+    /// the peer.
     fn next_repeat(&self, sent: u32, task: &Task) -> Option<Repeat> {
         let now = self.env.now;
         let times = self.env.policy.retransmit;
@@ -382,15 +379,13 @@ impl<P: AnyPhase> Turn<'_, '_, P> {
             return after(sent, wait);
         }
         let e = self.record.phase.established()?;
-        // Who was away may have come back during the last wait, which is the longest: it is asked
-        // once more.
+        // The peer may have come back during the last and longest timeout, so try once more.
         let last = times.tries + 2;
         if sent <= last {
             return after(sent, times.timeout);
         }
-        // Whatever keeps a peer from answering: if it is heard, it lives, and an SA that works is
-        // not ended by asking whether it does (RFC 7296 §2.4). But keys are not used for longer
-        // than they may be because of that.
+        // A peer that we hear from is alive, and an unanswered liveness check must not close a
+        // working SA (RFC 7296 §2.4). This never extends key lifetimes, though.
         let longest = times.wait(times.tries + 1)?;
         let lives = task.only_asks() && self.session.heard + longest > now;
         if lives && !e.has_expired(now) {

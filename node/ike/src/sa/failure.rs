@@ -1,4 +1,4 @@
-//! What can go wrong, and what an operator reads of it.
+//! Failures and their operator-facing messages.
 
 use crate::{
     certificate::CertificateError, crypto::BadPublicValue, identity::Identity,
@@ -6,7 +6,7 @@ use crate::{
 };
 use std::net::IpAddr;
 
-/// What can go wrong between us and a peer, one variant each.
+/// A failure in an exchange with a peer.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Failure {
     /// Nothing that the peer offers is acceptable for the IKE SA.
@@ -28,15 +28,15 @@ pub enum Failure {
     UnknownIdentity {
         /// The peer's address.
         remote: IpAddr,
-        /// What it calls itself.
+        /// The peer's identity.
         id: Identity,
     },
     /// There is no pre-shared key for the pair of identities.
     #[error("no pre-shared key for {local} and {remote}")]
     NoSecret {
-        /// What we call ourselves.
+        /// Our identity.
         local: Identity,
-        /// What the peer calls itself.
+        /// The peer's identity.
         remote: Identity,
     },
     /// The peer's AUTH payload is wrong.
@@ -45,20 +45,20 @@ pub enum Failure {
     /// The peer uses a method that the connection does not accept.
     #[error("{0} authenticates with a method that is not accepted")]
     BadAuthMethod(Identity),
-    /// The peer's AUTH payload is no signature that can be verified.
+    /// The peer's AUTH payload is not a verifiable signature.
     #[error("{id} did not authenticate: {error}")]
     BadSignature {
-        /// What the peer calls itself.
+        /// The peer's identity.
         id: Identity,
-        /// What is wrong.
+        /// The cause.
         error: SignatureError,
     },
     /// The peer's certificate is not accepted.
     #[error("the certificate of {id} is not accepted: {error}")]
     Certificate {
-        /// What the peer calls itself.
+        /// The peer's identity.
         id: Identity,
-        /// Why.
+        /// The cause.
         error: Box<CertificateError>,
     },
     /// None of our keys can sign in a way that both the peer and the connection accept.
@@ -74,24 +74,24 @@ pub enum Failure {
     /// The peer authenticates in fewer or more rounds than the connection wants (RFC 4739).
     #[error("the peer authenticates in fewer or more rounds than the connection wants")]
     Rounds,
-    /// Our private key did not sign.
+    /// Signing with our private key failed.
     #[error("our private key cannot be used to sign")]
     Signing,
     /// No traffic selectors are acceptable.
     #[error("no acceptable traffic selectors")]
     NoSelectors,
-    /// The peer narrows Child SAs so much that some packets have none.
+    /// The peer narrows Child SAs so far that some packets match none.
     #[error(
         "some packets that policy leads to the peer are dropped: it gives no Child SA that carries them"
     )]
     Narrowed,
-    /// The peer wants what is for somebody else.
+    /// The peer requested traffic for another party's address.
     #[error("it asks for packets to {0}, which is another's address")]
     NotItsOwn(IpAddr),
-    /// The peer has an IKE SA already, and may have one only.
+    /// The peer already has an IKE SA and may have only one.
     #[error("the peer has an IKE SA already, which is kept")]
     NotUnique,
-    /// The peer takes no IKE_AUTH without a Child SA, which the connection asks for.
+    /// The connection requires childless IKE_AUTH, which the peer does not support.
     #[error("the peer does not support IKE SAs without a Child SA, which the connection asks for")]
     NoChildless,
     /// No virtual address is left, or none is configured.
@@ -109,15 +109,15 @@ pub enum Failure {
     /// The peer's public value is not acceptable.
     #[error("{0}")]
     BadPublicValue(#[from] BadPublicValue),
-    /// It was not sealed with the SA's keys, or was changed on its way.
+    /// The message was not sealed with the SA's keys, or was modified in transit.
     #[error("the integrity check failed")]
     Integrity,
     /// The Message ID is outside the window.
     #[error("Message ID {given} where {expected} was expected")]
     MessageId {
-        /// What came.
+        /// The received Message ID.
         given: u32,
-        /// What should have come.
+        /// The expected Message ID.
         expected: u32,
     },
     /// The peer wants to use addresses that the connection does not allow.
@@ -128,16 +128,16 @@ pub enum Failure {
         /// The peer's address.
         remote: IpAddr,
     },
-    /// The peer allows no NAT, and there is one.
+    /// A NAT was detected although the peer forbids it.
     #[error("a NAT changed the addresses of a message whose sender allows none")]
     UnexpectedNat,
-    /// What should prove that the peer receives at its address does not.
+    /// The return routability check failed: COOKIE2 does not match.
     #[error("the peer returned another COOKIE2 than it was sent")]
     Cookie2,
-    /// The same where it returns nothing.
+    /// The return routability check failed: COOKIE2 is missing.
     #[error("the peer did not return the COOKIE2 that it was sent")]
     NoCookie2,
-    /// A new authentication came to nothing; the IKE SA goes on as long as it may.
+    /// Reauthentication failed; the IKE SA stays up until it expires.
     #[error("authenticating again failed")]
     NotReauthenticated,
     /// The peer does not answer.
@@ -146,14 +146,14 @@ pub enum Failure {
     /// The configuration that the SA came from is gone.
     #[error("connection {0:?} is no longer configured")]
     Unconfigured(String),
-    /// The command makes no sense for this SA now.
+    /// The command is not valid in the SA's current state.
     #[error("{0}")]
     Command(&'static str),
 }
 
 impl Failure {
-    /// Whether a peer that is everything it should be cannot be served because of it, at present.
-    /// Then it is better not answered than refused.
+    /// Whether this is a temporary local problem that affects a legitimate peer. Such requests are
+    /// dropped rather than refused.
     pub(super) fn is_trouble_of_ours(&self) -> bool {
         match self {
             Self::NoAddress(_) | Self::Signing | Self::Unconfigured(_) => true,

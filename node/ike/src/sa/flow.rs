@@ -1,8 +1,8 @@
-//! Child SAs that a packet asks for (RFC 7296 §2.9).
+//! Child SAs triggered by a packet (RFC 7296 §2.9).
 //!
-//! We begin with its own selectors: a peer that narrows what is offered keeps those. Some keep
-//! nothing else, and would have a Child SA for each flow: they are offered the widest first that
-//! has the packet.
+//! The packet's own selectors are offered first, so that a peer that narrows the offer keeps them.
+//! Some peers keep nothing else, which would mean one Child SA per flow; these are offered the
+//! widest selector covering the packet first.
 
 use super::{
     Command, Failure, pursue::OVERLAP, session::Session, transport_mode::Sides,
@@ -11,16 +11,16 @@ use super::{
 use crate::record::{Child, Fate};
 use evergate_model::selector::{MAX_SELECTORS, TrafficSelector};
 
-/// Child SAs of one name in an IKE SA that packets may ask for: a peer that gives one for each flow
-/// has no end of them.
+/// Maximum number of packet-triggered Child SAs with the same name in one IKE SA. Bounds peers that
+/// create one per flow.
 const MAX_ALIKE: usize = 16;
 
-/// A packet, or those of its flow, by selectors that have nothing else.
+/// The narrowest selectors that match a packet's flow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Flow {
-    /// Of our side.
+    /// The local selector.
     pub local: TrafficSelector,
-    /// Of the peer's.
+    /// The remote selector.
     pub remote: TrafficSelector,
 }
 
@@ -36,24 +36,24 @@ impl Flow {
     }
 }
 
-/// What a session knows of packets that ask for Child SAs.
+/// Session state for packet-triggered Child SAs.
 #[derive(Debug, Default)]
 pub(super) struct Flows {
-    /// The last, and the name of its child in the configuration.
+    /// The latest triggering flow, with its child's configured name.
     wanted: Option<(String, Flow)>,
-    /// Of several selectors the peer takes only the first.
+    /// Whether the peer accepts only the first of several selectors.
     takes_first: bool,
-    /// It was said that the peer has no other Child SA for us.
+    /// Whether the peer's excessive narrowing has been reported.
     is_said: bool,
 }
 
 impl Session {
-    /// A packet asks for a child of this name.
+    /// Records the flow that triggered the named child.
     pub(super) fn want_flow(&mut self, name: String, flow: Flow) {
         self.flows.get_or_insert_default().wanted = Some((name, flow));
     }
 
-    /// What to offer for a child: first what has the packet that asks for it, if one does.
+    /// Orders the selectors to offer so that the first covers the triggering packet, if any.
     pub(super) fn first_the_flow(&self, name: &str, (mut local, mut remote): Sides) -> Sides {
         let known = self.flows.as_deref();
         let wanted = known.and_then(|f| Some((f, f.wanted.as_ref()?)));
@@ -77,8 +77,8 @@ impl Session {
 }
 
 impl EstablishedTurn<'_, '_> {
-    /// A packet asks for a Child SA of this name; `false` if there are too many already, or if
-    /// there is one, and policy has nothing to offer that would carry it.
+    /// Records a packet's request for the named Child SA. Returns `false` if there are too many
+    /// already, or if one exists and the policy does not cover the flow.
     pub(super) fn note_flow(&mut self, name: &str, flow: Flow) -> bool {
         let alike = self.record.children().iter().filter(|c| c.name == name);
         let alike = alike.count();
@@ -95,7 +95,7 @@ impl EstablishedTurn<'_, '_> {
         has_room
     }
 
-    /// What another IKE SA is told in the place of this command: with the packet that it is for.
+    /// Attaches the triggering flow to a command being forwarded to another IKE SA.
     pub(super) fn with_flow(&self, command: Command) -> Command {
         let flows = self.session.flows.as_deref();
         match (command, flows.and_then(|f| f.wanted.as_ref())) {
@@ -106,7 +106,7 @@ impl EstablishedTurn<'_, '_> {
         }
     }
 
-    /// Whether policy lets a child of this name carry it, between these two ends.
+    /// Whether the policy lets the named child carry the flow between these endpoints.
     fn may_offer(&mut self, name: &str, flow: &Flow) -> bool {
         let policy = self.env.policy;
         let connection = policy.connection(&self.record.connection);
@@ -117,10 +117,10 @@ impl EstablishedTurn<'_, '_> {
         flow.is_within(&local, &remote)
     }
 
-    /// The peer has agreed to a Child SA that may be for a packet. One without it that carries
-    /// nothing more than others do is of no use, and goes again; those go on sending, as the peer
-    /// would drop what is under way on it when it is deleted. What takes the place of another is
-    /// for no packet: it carries what that one did.
+    /// Checks a new Child SA against the triggering packet. If it covers neither the packet nor any
+    /// new traffic, it is deleted. The existing SAs keep sending meanwhile, since the peer would
+    /// drop packets in flight on the deleted one. Rekeys have no triggering packet: they carry the
+    /// old SA's traffic.
     pub(super) fn look_for_flow(&mut self, spi_in: u32) {
         let Some(mut flows) = self.session.flows.take() else {
             return;

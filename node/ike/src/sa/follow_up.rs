@@ -1,8 +1,8 @@
 //! Additional key exchanges of CREATE_CHILD_SA: one IKE_FOLLOWUP_KE for each (RFC 9370 §2.2.4).
 //!
-//! What CREATE_CHILD_SA agreed on waits in the record, on both ends, with the secrets of the
-//! exchanges so far; only the last one makes the Child SA or the IKE SA. A responder keeps as many
-//! such things for each IKE SA as the initiator may have requests under way: the newest.
+//! Both ends keep the result of CREATE_CHILD_SA in the record, with the secrets so far; only the
+//! last exchange creates the Child SA or IKE SA. For each IKE SA, a responder keeps the newest such
+//! entries, up to its window size.
 
 use super::{
     Failure,
@@ -18,18 +18,17 @@ use crate::{
 use evergate_model::{Secret, UnixMillis};
 use std::time::Duration;
 
-/// How long a responder waits for the next exchange: longer than an initiator goes on repeating one
-/// request.
+/// The responder's timeout for the next exchange; longer than an initiator retransmits a request.
 const PATIENCE: Duration = Duration::from_secs(180);
 
-/// Length of what names an unfinished exchange on the wire, in bytes.
+/// Length in bytes of the value that links follow-up exchanges.
 const LINK_LEN: usize = 8;
 
-/// How long to wait before something that failed is tried again.
+/// Delay before retrying after a failure.
 const RETRY: Duration = Duration::from_secs(10);
 
 impl FollowUp {
-    /// After the first key exchange, whose secret is `shared`.
+    /// The state after the first key exchange, whose secret is `shared`.
     pub(super) fn new(goal: Goal, shared: Secret) -> Box<Self> {
         Box::new(Self {
             link: Vec::new(),
@@ -39,7 +38,7 @@ impl FollowUp {
         })
     }
 
-    /// The method of the next exchange, while there is one to come.
+    /// The method of the next key exchange, if any remains.
     pub(super) fn next_exchange(&self) -> Option<Group> {
         let additional = match &self.goal {
             Goal::Child(goal) => goal.suite.additional,
@@ -56,7 +55,7 @@ impl FollowUp {
 impl EstablishedTurn<'_, '_> {
     // ---- as responder ----
 
-    /// Keeps what is not finished, and says so.
+    /// Stores the unfinished exchange and returns its ADDITIONAL_KEY_EXCHANGE notify.
     pub(super) fn await_follow_up(&mut self, mut follow_up: Box<FollowUp>) -> Payload {
         let mut link = vec![0; LINK_LEN];
         self.env.rng.fill(&mut link);
@@ -71,7 +70,7 @@ impl EstablishedTurn<'_, '_> {
         notify(NotifyType::ADDITIONAL_KEY_EXCHANGE, link)
     }
 
-    /// The peer goes on with its CREATE_CHILD_SA.
+    /// Handles the peer's IKE_FOLLOWUP_KE request.
     pub(super) fn follow_up_request(&mut self, id: u32, payloads: &[Payload]) {
         self.answer(ExchangeType::IKE_FOLLOWUP_KE, id, |turn| {
             turn.answer_follow_up(payloads)
@@ -112,7 +111,7 @@ impl EstablishedTurn<'_, '_> {
         Ok(answer)
     }
 
-    /// What was begun may have become impossible meanwhile (RFC 7296 §2.25).
+    /// Refuses to continue if a conflicting exchange has started since (RFC 7296 §2.25).
     fn refuse_if_busy(&mut self, goal: &Goal) -> Result<(), Refused> {
         let forbids: fn(&Task) -> bool = match goal {
             Goal::Child(_) => |task| task.is_ike_rekey() || *task == Task::DeleteIke,
@@ -132,7 +131,7 @@ impl EstablishedTurn<'_, '_> {
         match &follow_up.goal {
             Goal::Child(goal) => {
                 let est = self.established();
-                // What it should replace may have gone meanwhile.
+                // The SA to be replaced may have been deleted since.
                 let replaces = goal
                     .replaces
                     .filter(|old| est.children.iter().any(|c| c.spi_in == *old));
@@ -152,7 +151,7 @@ impl EstablishedTurn<'_, '_> {
 
     // ---- as initiator ----
 
-    /// The next exchange of a CREATE_CHILD_SA of ours.
+    /// Sends the next IKE_FOLLOWUP_KE for our CREATE_CHILD_SA.
     pub(super) fn start_follow_up(&mut self, follow_up: Box<FollowUp>, group: Group, link: &[u8]) {
         let key = KeyPair::generate(group, self.env.rng);
         let payloads = [
@@ -167,8 +166,8 @@ impl EstablishedTurn<'_, '_> {
         self.commit();
     }
 
-    /// The first key exchange is done, or another: the next one, if `payloads` say that the peer
-    /// waits for it, or the end.
+    /// Starts the next key exchange if `payloads` show that the peer expects one; otherwise creates
+    /// the SA.
     pub(super) fn go_on(
         &mut self,
         follow_up: Box<FollowUp>,
@@ -190,7 +189,7 @@ impl EstablishedTurn<'_, '_> {
         }
     }
 
-    /// The response to our IKE_FOLLOWUP_KE.
+    /// Handles the response to our IKE_FOLLOWUP_KE.
     pub(super) fn follow_up_response(
         &mut self,
         mut follow_up: Box<FollowUp>,
@@ -234,7 +233,7 @@ impl EstablishedTurn<'_, '_> {
         }
     }
 
-    /// The peer may have now what we cannot have.
+    /// Cleans up after a failure; the peer may have created an SA that we cannot accept.
     pub(super) fn follow_up_failed(&mut self, goal: &Goal, failure: Failure) {
         self.fail(failure);
         self.session.pacing.not_before = Some(self.env.now + RETRY);
@@ -318,7 +317,7 @@ impl EstablishedTurn<'_, '_> {
     }
 }
 
-/// What an agreement on an IKE SA makes, seen from one end.
+/// The parameters of a negotiated IKE SA for the given role.
 pub(super) fn new_ike_of<'a>(
     goal: &'a IkeGoal,
     role: Role,

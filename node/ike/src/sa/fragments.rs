@@ -1,9 +1,9 @@
-//! IKE fragmentation (RFC 7383): messages that are too long for one datagram are sent in parts,
-//! each protected by itself.
+//! IKE fragmentation (RFC 7383): messages too long for one datagram are split into individually
+//! protected fragments.
 //!
-//! What is sent is part of the record, all fragments of it, so that every repetition is the same.
-//! What is being put together is not: a message counts when it is whole, and a successor gets it
-//! again, because the peer repeats what was not answered.
+//! All sent fragments are stored in the record, so retransmissions are identical. Reassembly state
+//! is not: a message counts only when complete, and the peer retransmits unanswered ones to a
+//! successor.
 
 use super::{
     Failure,
@@ -19,22 +19,21 @@ use evergate_model::UnixMillis;
 use std::{collections::BTreeMap, net::IpAddr};
 use zeroize::Zeroizing;
 
-/// Fragments of one message: with the smallest datagrams that peers are configured for, they make
-/// the longest message.
+/// Maximum fragments per message; enough for the longest message at the smallest fragment size that
+/// peers use.
 const MAX_FRAGMENTS: u16 = 64;
 
-/// Bytes of the payloads of all messages that one SA puts together at a time: above any chain of
-/// certificates that peers have, and what a peer that has not authenticated yet can make us keep.
+/// Maximum payload bytes in reassembly per SA. Exceeds any real certificate chain, and bounds the
+/// memory that an unauthenticated peer can tie up.
 const MAX_REASSEMBLED: usize = 1 << 15;
 
-/// Messages that one SA puts together at a time: as many as there are with a full window in each
-/// direction.
+/// Maximum messages in reassembly per SA: a full window in each direction.
 const MAX_PARTIAL: usize = 16;
 
 /// Length of a UDP header, and of the non-ESP marker (RFC 3948 §2.2).
 const UDP_AND_MARKER: usize = 8 + 4;
 
-/// Which message a fragment is of.
+/// Identifies the message that a fragment belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Name {
     is_response: bool,
@@ -52,7 +51,7 @@ impl Name {
     }
 }
 
-/// A message of which not all fragments are here.
+/// A partially reassembled message.
 #[derive(Debug)]
 struct Partial {
     total: u16,
@@ -67,16 +66,16 @@ impl Partial {
     }
 }
 
-/// The payloads of a message that is whole: the type of the first, and the bytes of all.
+/// A complete message's first payload type and encoded payloads.
 pub(super) type Whole = (PayloadType, Zeroizing<Vec<u8>>);
 
-/// What an SA has of messages that came in fragments. Only authentic ones get in here.
+/// An SA's reassembly buffer. Holds only authenticated fragments.
 #[derive(Debug, Default)]
 pub(super) struct Reassembly(BTreeMap<Name, Partial>);
 
 impl Reassembly {
-    /// Whether a fragment is one that is missing: not there yet, and not of a set that a smaller
-    /// one has replaced (RFC 7383 §2.6).
+    /// Whether a fragment is needed: not a duplicate, and not from a set superseded by smaller
+    /// fragments (RFC 7383 §2.6).
     fn misses(&self, name: Name, number: u16, total: u16) -> bool {
         total <= MAX_FRAGMENTS
             && self.0.get(&name).is_none_or(|p| {
@@ -84,7 +83,7 @@ impl Reassembly {
             })
     }
 
-    /// Takes a fragment that is missing; returns the message if it was the last one.
+    /// Adds a missing fragment and returns the message if it is now complete.
     fn add(
         &mut self,
         name: Name,
@@ -93,8 +92,8 @@ impl Reassembly {
         content: Zeroizing<Vec<u8>>,
         expires_at: UnixMillis,
     ) -> Result<Option<Whole>, Failure> {
-        // A larger number of fragments is a new attempt with smaller ones: what is here of the
-        // former is void.
+        // A higher fragment count means a retry with smaller fragments, so discard the earlier
+        // ones.
         self.0.retain(|n, p| *n != name || p.total >= total);
         let held: usize = self.0.values().map(Partial::len).sum();
         if held + content.len() > MAX_REASSEMBLED {
@@ -125,20 +124,20 @@ impl Reassembly {
         Ok(whole)
     }
 
-    /// When the first of what is incomplete is given up.
+    /// The earliest expiry time of an incomplete message.
     pub(super) fn expires_at(&self) -> Option<UnixMillis> {
         self.0.values().map(|p| p.expires_at).min()
     }
 
-    /// Gives up what is incomplete for too long.
+    /// Drops expired incomplete messages.
     pub(super) fn expire(&mut self, now: UnixMillis) {
         self.0.retain(|_, p| p.expires_at > now);
     }
 }
 
 impl<P: AnyPhase> Turn<'_, '_, P> {
-    /// Opens the protected part of a message. What cannot be verified is reported and ignored; of a
-    /// message in fragments only the last one to come yields something.
+    /// Opens the protected part of a message. Unverifiable messages are reported and ignored. A
+    /// fragmented message is returned when its last fragment arrives.
     pub(super) fn open(
         &mut self,
         message: &Message<'_>,
@@ -147,7 +146,7 @@ impl<P: AnyPhase> Turn<'_, '_, P> {
         Some(crypto::parse_content(first, &content))
     }
 
-    /// The same, with the payloads as bytes.
+    /// Opens a message without parsing its payloads.
     pub(super) fn open_whole(&mut self, message: &Message<'_>) -> Option<Whole> {
         let Some(protected) = &message.protected else {
             self.ignore(Failure::Invalid("the message is not protected"));
@@ -175,7 +174,7 @@ impl<P: AnyPhase> Turn<'_, '_, P> {
             return None;
         }
         let content = self.open_content(protected)?;
-        // A peer that is silent for so long has given the exchange up (RFC 7383 §2.6).
+        // A peer silent for this long has abandoned the exchange (RFC 7383 §2.6).
         let patience = self.env.policy.retransmit.total();
         let added = self.session.reassembly.add(
             name,
@@ -213,8 +212,8 @@ impl<P: AnyPhase> Turn<'_, '_, P> {
         }
     }
 
-    /// Seals a message of ours in as many datagrams as it takes. `None` if there are no keys, or no
-    /// IVs left: then nothing may be sent.
+    /// Seals a message, fragmenting it as needed. Returns `None` if there are no keys or no IVs
+    /// left, in which case nothing may be sent.
     pub(super) fn seal(
         &mut self,
         exchange: ExchangeType,
@@ -238,7 +237,7 @@ impl<P: AnyPhase> Turn<'_, '_, P> {
         let parts: Vec<&[u8]> = content
             .chunks(crypto::fragment_capacity(cipher, room).max(1))
             .collect();
-        // More than the peer could count: it has to take the message as it is.
+        // The fragment count overflows its field, so send the message unfragmented.
         let Ok(total) = u16::try_from(parts.len()) else {
             return Some(vec![whole]);
         };
@@ -254,13 +253,13 @@ impl<P: AnyPhase> Turn<'_, '_, P> {
             .collect()
     }
 
-    /// How long a message of ours may be; `None` if it may have any length.
+    /// The maximum unfragmented message length; `None` if unlimited.
     fn room(&self, is_response: bool) -> Option<usize> {
         let connection = self.env.policy.connection(&self.record.connection)?;
         if !self.record.fragmentation || connection.fragmentation != Fragmentation::Yes {
             return None;
         }
-        // A response goes the way of its request. TCP cuts by itself (RFC 9329 §7.5).
+        // A response uses its request's transport. TCP does its own segmentation (RFC 9329 §7.5).
         let transport = if is_response {
             self.transport
         } else {
@@ -320,7 +319,7 @@ mod tests {
         }
         assert!(add(&mut r, of(17), (1, 9), 0).is_err(), "too many messages");
         assert!(add(&mut r, of(0), (2, 9), 1).is_err(), "too many bytes");
-        // What became too long is gone, and there is room again.
+        // The oversized message was dropped, which frees its space.
         assert_eq!(add(&mut r, of(17), (1, 9), 1), Ok(None));
         r.expire(UnixMillis(10));
         assert_eq!(r.expires_at(), None);

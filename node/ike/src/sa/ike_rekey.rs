@@ -1,5 +1,4 @@
-//! A new IKE SA in the place of an old one, and what happens when both ends make one at the same
-//! time (RFC 7296 §1.3.2, §2.8.2, §2.18, §2.25.2).
+//! IKE SA rekeying and rekey collisions (RFC 7296 §1.3.2, §2.8.2, §2.18, §2.25.2).
 
 use super::{
     Command, Effect, Event, Failure,
@@ -20,13 +19,13 @@ use crate::{
 use evergate_model::{SaId, Secret, UnixMillis};
 use std::time::Duration;
 
-/// How long an IKE SA that the peer has replaced waits for the peer to delete it.
+/// Time to wait for the peer to delete an IKE SA that it has rekeyed.
 const REPLACED_LINGERS: Duration = Duration::from_secs(60);
 
-/// How long to wait before a refused rekey is tried again.
+/// Delay before retrying a refused rekey.
 const RETRY_REFUSED: Duration = Duration::from_secs(10);
 
-/// The new SA of a rekey, as far as both ends agree on it.
+/// The negotiated parameters of a rekeyed IKE SA.
 pub(super) struct NewIke<'a> {
     pub(super) id: SaId,
     pub(super) role: Role,
@@ -41,7 +40,7 @@ pub(super) struct NewIke<'a> {
 impl EstablishedTurn<'_, '_> {
     // ---- as responder ----
 
-    /// The peer replaces this IKE SA.
+    /// Handles the peer's request to rekey this IKE SA.
     pub(super) fn ike_rekey_request(
         &mut self,
         payloads: &[Payload],
@@ -105,8 +104,7 @@ impl EstablishedTurn<'_, '_> {
         Ok(answer)
     }
 
-    /// The peer's new IKE SA is complete: it takes the place of this one, unless a rekey of our own
-    /// is under way.
+    /// Replaces this IKE SA with the peer's new one, unless our own rekey is pending.
     pub(super) fn accept_ike(&mut self, goal: &IkeGoal, secrets: &[&Secret]) {
         let record = self.new_ike(&new_ike_of(goal, Role::Responder, secrets));
         if self.record.outbound.tasks().any(Task::is_ike_rekey) {
@@ -123,8 +121,8 @@ impl EstablishedTurn<'_, '_> {
 
     // ---- as initiator ----
 
-    /// Asks to replace this IKE SA: with the suite that it has, or, if the peer does not want that
-    /// again, with others that have its PRF.
+    /// Starts an IKE rekey, offering the current suite or, if the peer refused that, others with
+    /// the same PRF.
     pub(super) fn start_ike_rekey(&mut self) {
         let policy = self.env.policy;
         let Some(connection) = policy.connection(&self.record.connection) else {
@@ -134,7 +132,7 @@ impl EstablishedTurn<'_, '_> {
         let suite = self.established().suite;
         let others = proposal::with_prf(&connection.proposals, suite.prf);
         if others.is_empty() {
-            // Policy wants another PRF, which only a new authentication brings.
+            // The policy requires a different PRF, which takes a reauthentication.
             self.established().rekey_at = None;
             self.commit();
             return self.start_reauthentication();
@@ -178,7 +176,7 @@ impl EstablishedTurn<'_, '_> {
         self.commit();
     }
 
-    /// The response to our rekey of the IKE SA.
+    /// Handles the response to our IKE rekey.
     pub(super) fn ike_rekey_response(&mut self, offer: IkeOffer, payloads: &[Payload]) {
         if let Some(error) = find_error(payloads) {
             return self.ike_rekey_refused(&offer, error);
@@ -223,7 +221,7 @@ impl EstablishedTurn<'_, '_> {
         let now = self.env.now;
         let at = now + self.soon();
         self.session.pacing.not_before = Some(at);
-        // What is due remains so, and what somebody wants is asked for again.
+        // A due rekey is retried automatically; a commanded one is requeued.
         if self.established().rekey_at.is_none_or(|due| due > now) {
             self.session.commands.want_again(Command::RekeyIke, at);
         }
@@ -264,13 +262,13 @@ impl EstablishedTurn<'_, '_> {
         Ok(FollowUp::new(Goal::Ike(goal), shared))
     }
 
-    /// Which of two new IKE SAs remains, if the peer has made one too: that with the lowest of all
-    /// nonces goes, by who made it (RFC 7296 §2.8.2).
+    /// Resolves any rekey collision: the new IKE SA with the lowest nonce is deleted by its creator
+    /// (RFC 7296 §2.8.2).
     pub(super) fn decide_ike(&mut self, ours: Record, lowest_nonce: &[u8]) {
         let now = self.env.now;
         match self.established().rival.take() {
             Some(rival) if lowest_nonce < &rival.lowest_nonce[..] => {
-                // Ours goes. The peer deletes the old one.
+                // Ours loses. The peer deletes the old SA.
                 self.hand_over(rival.record, now + REPLACED_LINGERS);
                 let mut redundant = ours;
                 if let Phase::Established(e) = &mut redundant.phase {
@@ -281,8 +279,7 @@ impl EstablishedTurn<'_, '_> {
                 self.created.push(redundant);
             }
             Some(rival) => {
-                // Ours remains; the peer deletes the one that it made, and it must be there to be
-                // deleted.
+                // Ours wins. Keep the peer's new SA so that the peer can delete it.
                 let mut redundant = rival.record;
                 if let Phase::Established(e) = &mut redundant.phase {
                     e.expires_at = Some(now + REPLACED_LINGERS);
@@ -296,8 +293,7 @@ impl EstablishedTurn<'_, '_> {
         }
     }
 
-    /// If the peer has made an IKE SA while ours was under way, and ours came to nothing, that one
-    /// takes the place of this.
+    /// Adopts the IKE SA from the peer's colliding rekey, if any, after ours failed.
     pub(super) fn rival_remains(&mut self) -> bool {
         let Some(rival) = self.established().rival.take() else {
             return false;
@@ -358,8 +354,8 @@ impl EstablishedTurn<'_, '_> {
         }
     }
 
-    /// The new IKE SA inherits Child SAs and addresses; the old one is deleted at `delete_at` if
-    /// the peer does not do so before.
+    /// Moves Child SAs and addresses to the new IKE SA. The old one is deleted at `delete_at`
+    /// unless the peer deletes it first.
     fn hand_over(&mut self, mut new: Record, delete_at: UnixMillis) {
         let est = self.established();
         let children: Vec<Child> = std::mem::take(&mut est.children);
@@ -378,7 +374,7 @@ impl EstablishedTurn<'_, '_> {
         new.succeeds = self.record.succeeds.take();
         self.created.push(new);
         self.report(Event::IkeRekeyed { by });
-        // What is wanted of this one and has not been begun is wanted of the new one.
+        // Forward queued commands to the new SA.
         for command in std::mem::take(&mut self.session.commands.waiting) {
             if command != Command::RekeyIke {
                 let command = self.with_flow(command);
@@ -388,7 +384,7 @@ impl EstablishedTurn<'_, '_> {
     }
 }
 
-/// A peer's SPI of an IKE SA: eight bytes, not zero (RFC 7296 §3.1).
+/// Parses a peer's IKE SPI: eight bytes, not zero (RFC 7296 §3.1).
 fn ike_spi(bytes: &[u8]) -> Option<u64> {
     <[u8; 8]>::try_from(bytes)
         .ok()

@@ -7,15 +7,15 @@ use crate::{
     wire::{Delete, ExchangeType, NotifyType, Payload, Protocol},
 };
 
-/// So many Child SAs that we do not know are remembered as deleted while a request of ours is under
-/// way: it makes one, and a peer has no reason to name others.
+/// Maximum number of unknown, deleted Child SAs remembered per pending request. A request creates
+/// only one, and a peer has no reason to name others.
 const MAX_DELETED: usize = 16;
 
 impl EstablishedTurn<'_, '_> {
-    /// The peer's INFORMATIONAL request.
+    /// Handles the peer's INFORMATIONAL request.
     pub(super) fn informational(&mut self, id: u32, payloads: &[Payload]) {
-        // By its shape a liveness check: it changes nothing, so the answer need not wait (unless
-        // the peer has moved).
+        // A liveness check changes nothing, so respond without waiting for a commit (unless the
+        // peer has moved).
         if let Some(answer) = super::mobike::harmless(payloads) {
             self.commit_lazily();
             return self.respond(ExchangeType::INFORMATIONAL, id, &answer);
@@ -50,12 +50,12 @@ impl EstablishedTurn<'_, '_> {
         self.respond(ExchangeType::INFORMATIONAL, id, &answer);
     }
 
-    /// The peer deletes this IKE SA.
+    /// Handles the peer's deletion of this IKE SA.
     fn delete_request(&mut self, id: u32) {
         let before = self.effects.len();
         self.respond(ExchangeType::INFORMATIONAL, id, &[]);
-        // First the Child SAs go, because with the response the peer receives nothing any more:
-        // another IKE SA may have the same traffic.
+        // Remove the Child SAs before responding: the peer stops receiving once it has the
+        // response, and another IKE SA may cover the same traffic.
         let response = self.effects.split_off(before);
         self.rival_remains();
         let replaced = self.established().replaced_by.is_some();
@@ -67,8 +67,8 @@ impl EstablishedTurn<'_, '_> {
         self.effects.extend(response);
     }
 
-    /// Deletes the Child SAs that the peer names, and says what to answer: our halves, except those
-    /// that a Delete of our own under way names.
+    /// Deletes the Child SAs listed by the peer. The response lists our SPIs, except those already
+    /// in a pending Delete of ours.
     fn delete_peers_children(&mut self, payloads: &[Payload]) -> Vec<Payload> {
         let named: Vec<u32> = payloads
             .iter()
@@ -109,12 +109,11 @@ impl EstablishedTurn<'_, '_> {
         }
     }
 
-    /// The peer has deleted a Child SA that we do not know. It may have made it by a request of
-    /// ours whose response is still on its way.
+    /// Remembers the deletion of an unknown Child SA, which a response still in flight may create.
     fn deleted_early(&mut self, spi_out: u32) {
         let pending = self.record.outbound.pending.iter_mut();
         for pending in pending.filter(|p| p.task.makes_child()) {
-            // One request makes one: whatever is named before the last few is another.
+            // A request creates only one SA, so keeping the last few SPIs is enough.
             if pending.deleted.len() == MAX_DELETED {
                 pending.deleted.remove(0);
             }
@@ -122,7 +121,7 @@ impl EstablishedTurn<'_, '_> {
         }
     }
 
-    /// Our request was answered: what the peer has made by it, and deleted since, goes.
+    /// Removes Child SAs that a response just created but the peer has already deleted.
     pub(super) fn deleted_meanwhile(&mut self, deleted: &[u32]) {
         let children = self.record.children().iter();
         let gone: Vec<u32> = children
@@ -160,15 +159,14 @@ impl EstablishedTurn<'_, '_> {
         self.commit();
     }
 
-    /// Asks whether the peer lives. It changes nothing, so it need not be committed before it is
-    /// sent.
+    /// Sends a liveness check. It changes nothing, so it need not be committed first.
     pub(super) fn check_liveness(&mut self) {
         self.request(ExchangeType::INFORMATIONAL, &[], Task::Liveness);
         self.commit_lazily();
     }
 
-    /// Why an IKE SA that we asked the peer to delete ends. What a predecessor has asked for counts
-    /// as expired, also where our clock is behind its own: what should be up comes up again then,
+    /// The close reason for an IKE SA that we deleted. A deletion started by a predecessor counts
+    /// as expiry, even if our clock is behind, so that connections that should be up are restarted,
     /// as after any takeover.
     pub(super) fn delete_reason(&mut self) -> CloseReason {
         let (now, retired) = (self.env.now, self.session.retirement.retired);

@@ -1,5 +1,5 @@
-//! IKE_SA_INIT as responder (RFC 7296 §1.2, §2.6): nothing is kept of a request until its cookie
-//! came back, where one is demanded.
+//! IKE_SA_INIT as responder (RFC 7296 §1.2, §2.6). When a cookie is required, no state is kept
+//! until it is returned.
 
 use super::{
     Env, Failure,
@@ -32,33 +32,33 @@ use subtle::ConstantTimeEq;
 /// Length of our nonces: enough for every PRF (RFC 7296 §2.10).
 pub(super) const NONCE_LEN: usize = 32;
 
-/// Answers to an IKE_SA_INIT request. `S` is what there is of a half-open SA.
+/// The outcome of an IKE_SA_INIT request. `S` represents the half-open SA.
 #[derive(Debug)]
 pub enum InitAnswer<S = Box<Record>> {
     /// Send this and keep nothing: a cookie request or an error notify.
     Stateless {
         /// The message.
         datagram: Vec<u8>,
-        /// What went wrong, unless it is a cookie request.
+        /// The failure to report, if any; `None` for a cookie request.
         failure: Option<Failure>,
     },
     /// A half-open SA: replicate the record, then send the response, which is in its `inbound`.
     HalfOpen(S),
-    /// Say nothing.
+    /// Drop the request.
     Silent(Failure),
 }
 
 /// Cluster-wide secrets of stateless cookies (RFC 7296 §2.6).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CookieSecrets {
-    /// The one that is issued.
+    /// The secret for new cookies.
     pub current: Secret,
-    /// The one before, still accepted.
+    /// The previous secret, still accepted.
     pub previous: Secret,
 }
 
 impl CookieSecrets {
-    /// The cookie for a request. It says when it was made.
+    /// Computes the cookie for a request, including its creation time.
     pub(super) fn cookie(
         secret: &Secret,
         made: UnixMillis,
@@ -70,8 +70,7 @@ impl CookieSecrets {
             IpAddr::V4(v4) => v4.to_ipv6_mapped(),
             IpAddr::V6(v6) => v6,
         };
-        // What has always the same length goes first, so that nothing can be taken for a part of
-        // its neighbour.
+        // Fixed-length fields go first, so that the concatenation is unambiguous.
         let made = made.0.to_be_bytes();
         let code = Prf::HmacSha256.compute(
             secret.expose(),
@@ -80,7 +79,7 @@ impl CookieSecrets {
         [&made, code.expose()].concat()
     }
 
-    /// When a cookie was made, if it is the one for this request.
+    /// The cookie's creation time, if it is valid for this request.
     pub(super) fn made(
         &self,
         cookie: &[u8],
@@ -98,7 +97,7 @@ impl CookieSecrets {
     }
 }
 
-/// What an IKE_SA_INIT request asks for.
+/// A parsed IKE_SA_INIT request.
 struct Request<'a> {
     header: Header,
     payloads: &'a [Payload],
@@ -108,13 +107,13 @@ struct Request<'a> {
     ends: Endpoints,
 }
 
-/// Answers an IKE_SA_INIT request as far as that costs next to nothing; for the rest, which begins
-/// with a key exchange, there is [`answer_init`].
+/// Runs the cheap checks on an IKE_SA_INIT request. [`answer_init`] does the rest, starting with
+/// the key exchange.
 ///
-/// Who is `under_load` wants a cookie first (RFC 7296 §2.6), and then a group that costs less, if
-/// there is one ([`proposal::sparing_group`]). The cookie says when the peer was `asked` for it:
-/// who sends the same message again has to get the same one. If the request is worth a half-open
-/// SA, the answer is that time, out of the cookie that was returned; without one it is `asked`.
+/// When `under_load`, requires a cookie (RFC 7296 §2.6), then a cheaper group if there is one
+/// ([`proposal::sparing_group`]). The cookie embeds the time `asked`, and a retransmitted request
+/// must get the same cookie. If the request qualifies for a half-open SA, returns the time from its
+/// cookie, or `asked` if it has none.
 pub fn greet(
     bytes: &[u8],
     ends: Endpoints,
@@ -133,8 +132,8 @@ pub fn greet(
     considered.unwrap_or_else(|answer| answer)
 }
 
-/// Answers an IKE_SA_INIT request (RFC 7296 §1.2). `under_load` is as for [`greet`].
-/// A half-open SA waits for IKE_AUTH for `patience`.
+/// Answers an IKE_SA_INIT request (RFC 7296 §1.2). `under_load` is as for [`greet`]. `patience` is
+/// how long the half-open SA waits for IKE_AUTH.
 pub fn answer_init(
     bytes: &[u8],
     ends: Endpoints,
@@ -170,8 +169,8 @@ fn parse<S>(bytes: &[u8]) -> Result<Message<'_>, InitAnswer<S>> {
     Message::parse(bytes).map_err(|error| unparsable(bytes, error))
 }
 
-/// Whether a request is worth a key exchange: for which connection, and what is chosen of its
-/// offer. Otherwise that is the answer.
+/// Selects the connection and suite if the request qualifies for a key exchange; otherwise returns
+/// the rejection.
 fn consider<'m, 'p, S>(
     message: &'m Message<'_>,
     ends: Endpoints,
@@ -181,8 +180,8 @@ fn consider<'m, 'p, S>(
     asked: UnixMillis,
 ) -> Result<(Request<'m>, &'p Connection, Chosen<IkeSuite>), InitAnswer<S>> {
     let request = read(message, ends).map_err(|what| InitAnswer::Silent(Failure::Invalid(what)))?;
-    // Who sends by TCP has shown where it is, and the state that a cookie would save is there
-    // already (RFC 9329 §6.3).
+    // TCP has already proved the address and allocated the state that a cookie would save (RFC
+    // 9329 §6.3).
     let demand_cookie = under_load && !request.ends.transport.is_tcp();
     if demand_cookie && request.cookie_made(cookies).is_none() {
         let cookie = CookieSecrets::cookie(
@@ -217,9 +216,9 @@ fn consider<'m, 'p, S>(
     Ok((request, connection, chosen))
 }
 
-/// Answers a request that belongs to no SA (RFC 7296 §1.5, §2.5, §2.21.4): of another major
-/// version, or for an IKE SA that does not exist. It is not protected, so a peer takes it as a hint
-/// only. Who sends it limits the rate, and knows that no member has the SA.
+/// Answers a request with another major version or for an unknown IKE SA (RFC
+/// 7296 §1.5, §2.5, §2.21.4). The response is unprotected, so peers treat it only as a hint. The
+/// caller must rate-limit it and ensure that no member has the SA.
 pub fn answer_stray(bytes: &[u8]) -> Option<Vec<u8>> {
     let (major, header) = Header::parse_any_version(bytes).ok()?;
     let kind = match major {
@@ -241,8 +240,8 @@ pub fn answer_stray(bytes: &[u8]) -> Option<Vec<u8>> {
     Some(wire::emit(&answer, &[notify(kind, Vec::new())]))
 }
 
-/// Only one thing wrong with a first message is worth an answer: a critical payload that we do not
-/// know (RFC 7296 §2.5).
+/// Handles an unparsable first message. Only an unknown critical payload gets a response (RFC
+/// 7296 §2.5).
 fn unparsable<S>(bytes: &[u8], error: ParseError) -> InitAnswer<S> {
     match (Header::parse(bytes), &error) {
         (Ok(h), ParseError::UnknownCritical(kind))
@@ -296,7 +295,7 @@ fn read<'a>(message: &'a Message<'_>, ends: Endpoints) -> Result<Request<'a>, &'
 }
 
 impl Request<'_> {
-    /// When the cookie was made that it returns, if it is ours.
+    /// The creation time of the request's cookie, if valid.
     fn cookie_made(&self, cookies: &CookieSecrets) -> Option<UnixMillis> {
         let cookie = find_notify(self.payloads, NotifyType::COOKIE)?;
         let spi_i = self.header.initiator_spi;
@@ -309,8 +308,8 @@ impl Request<'_> {
         find_notify(self.payloads, NotifyType::INTERMEDIATE_EXCHANGE_SUPPORTED).is_some()
     }
 
-    /// A first connection that fits, and what it accepts of the offer. Which connection it really
-    /// is shows when the peer has authenticated.
+    /// Selects the first matching connection and a suite. The connection is provisional until the
+    /// peer authenticates.
     fn choose<'p>(
         &self,
         policy: &'p Policy,
@@ -463,8 +462,8 @@ fn initial_path(request: &Request<'_>, connection: &Connection) -> Path {
     }
 }
 
-/// What else we take from the peer: IKE_AUTH without a Child SA (RFC 6023 §3), and messages in
-/// fragments (RFC 7383 §2.3).
+/// Notifies that announce support for childless IKE_AUTH (RFC 6023 §3) and fragmentation (RFC
+/// 7383 §2.3).
 fn capabilities(connection: &Connection, fragmentation: bool) -> impl Iterator<Item = Payload> {
     let childless =
         (connection.childless != Childless::Never).then_some(NotifyType::CHILDLESS_IKEV2_SUPPORTED);
@@ -473,9 +472,9 @@ fn capabilities(connection: &Connection, fragmentation: bool) -> impl Iterator<I
     supported.map(|kind| notify(kind, Vec::new()))
 }
 
-/// What the peer has to know before it authenticates, where signatures are possible: which hashes
-/// we know (RFC 7427 §4), and which authorities its certificate may be of (RFC 7296 §1.2, §3.7).
-/// Which connection it is for is not known yet.
+/// Payloads that the peer needs before authenticating with a signature: our supported hashes (RFC
+/// 7427 §4) and trusted CAs (RFC 7296 §1.2, §3.7). Covers all candidate connections, since none is
+/// selected yet.
 fn authentication(request: &Request<'_>, env: &Env<'_>) -> Vec<Payload> {
     let candidates = || {
         env.policy
@@ -496,7 +495,7 @@ fn authentication(request: &Request<'_>, env: &Env<'_>) -> Vec<Payload> {
     payloads
 }
 
-/// Announces the hashes that we know for signatures.
+/// Announces the signature hashes that we support.
 pub(super) fn signature_hashes() -> Payload {
     notify(NotifyType::SIGNATURE_HASH_ALGORITHMS, Hash::announcement())
 }

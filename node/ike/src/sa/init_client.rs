@@ -25,19 +25,18 @@ use std::net::{IpAddr, SocketAddr};
 /// Longest cookie in bytes (RFC 7296 §2.6).
 const MAX_COOKIE: usize = 64;
 
-/// How often a request is made anew because of cookies or groups, before the peer is considered
-/// broken.
+/// Maximum number of restarts for cookies or groups before the peer is considered broken.
 const MAX_RESTARTS: u8 = 4;
 
-/// So many addresses of a peer are tried besides the first: more than one peer has.
+/// Maximum number of fallback addresses; more than any one peer has.
 const MAX_OTHERS: usize = 15;
 
-/// Starts an SA of our own: a record whose pending request is to be committed and then sent.
-/// `pairs` are addresses of ours and the peer's, to be tried in this order; `ike_port` is our port.
-/// `alone` says that nobody in the cluster has an IKE SA with the peer, which it will be told.
+/// Initiates an IKE SA. Returns a record whose pending request must be committed and then sent.
+/// `pairs` are the (local, remote) addresses to try, in order; `ike_port` is our port. `alone`
+/// means that no member has an IKE SA with the peer, so INITIAL_CONTACT is sent.
 ///
 /// # Errors
-/// If the connection or the child does not exist, or it is not clear from where to where.
+/// If the connection or child does not exist, or there is no address pair.
 pub fn initiate(
     connection: &str,
     child: &str,
@@ -80,7 +79,7 @@ pub fn initiate(
     )
 }
 
-/// A new SA of our own, whose pending request is the first message.
+/// Creates an initiator record with IKE_SA_INIT as its pending request.
 pub(super) fn first_record(
     config: &Connection,
     (child, alone): (&str, bool),
@@ -129,24 +128,24 @@ pub(super) fn first_record(
     Ok(record)
 }
 
-/// Whether the responder takes IKE_AUTH without a Child SA (RFC 6023 §3).
+/// Whether the responder supports childless IKE_AUTH (RFC 6023 §3).
 fn supports_childless(payloads: &[Payload]) -> bool {
     find_notify(payloads, NotifyType::CHILDLESS_IKEV2_SUPPORTED).is_some()
 }
 
-/// The address that a network of one address stands for.
+/// The address of a single-host prefix.
 fn single(net: &IpNet) -> Option<IpAddr> {
     (net.prefix_len() == net.max_prefix_len() && !net.addr().is_unspecified()).then(|| net.addr())
 }
 
 impl Connection {
-    /// The addresses to initiate to that the connection names.
+    /// The configured host addresses to initiate to.
     pub fn remote_hosts(&self) -> impl Iterator<Item = IpAddr> + '_ {
         self.remote_addrs.iter().filter_map(single)
     }
 }
 
-/// Makes the pending request what the phase says.
+/// Rebuilds the pending IKE_SA_INIT request from the phase.
 pub(super) fn make_request(record: &mut Record, config: &Connection, rng: &mut dyn Entropy) {
     let Phase::InitSent(init) = &record.phase else {
         return;
@@ -207,8 +206,8 @@ pub(super) fn make_request(record: &mut Record, config: &Connection, rng: &mut d
 }
 
 impl Turn<'_, '_> {
-    /// The response to our IKE_SA_INIT. It is not authenticated: what does not fit is ignored,
-    /// since a better one may follow.
+    /// Handles the response to our IKE_SA_INIT. It is unauthenticated, so an invalid one is
+    /// ignored: a valid one may follow.
     pub(super) fn init_response(
         &mut self,
         message: &Message<'_>,
@@ -257,13 +256,12 @@ impl Turn<'_, '_> {
         }
     }
 
-    /// The request again, with a cookie or another group, as a new first message.
+    /// Restarts IKE_SA_INIT with a cookie or a different group.
     fn restart(&mut self, config: &Connection, cookie: Option<Vec<u8>>, group: Option<Group>) {
         let Phase::InitSent(init) = &mut self.record.phase else {
             return;
         };
-        // A request that arrives twice is answered twice, and what the first answer has led to is
-        // under way.
+        // A duplicated request gets two responses, and we have already acted on the first.
         let has_cookie = cookie.is_none() || cookie == init.cookie;
         let has_group = group.is_none_or(|group| group == init.key.group());
         if has_cookie && has_group {
@@ -290,7 +288,7 @@ impl Turn<'_, '_> {
         }
     }
 
-    /// Setting up failed before there was anything to keep.
+    /// Handles a setup failure: tries the next address, or discards the SA.
     pub(super) fn give_up(&mut self, failure: Failure) {
         let Err(failure) = self.try_next_address(failure) else {
             return;
@@ -380,7 +378,7 @@ impl Turn<'_, '_> {
 
     /// Moves to the NAT traversal port if a NAT or MOBIKE calls for it.
     fn float_ports(&mut self, config: &Connection, payloads: &[Payload]) {
-        // A peer that may support MOBIKE is met at the NAT traversal port at once, NAT or not (RFC
+        // If the peer may support MOBIKE, switch to the NAT traversal port even without a NAT (RFC
         // 4555 §3.3).
         let may_move = config.mobike && nat::supported(payloads);
         if !self.record.path.transport.is_tcp() && (self.record.path.encapsulated() || may_move) {

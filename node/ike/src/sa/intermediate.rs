@@ -1,11 +1,11 @@
 //! Additional key exchanges before IKE_AUTH: one IKE_INTERMEDIATE for each (RFC 9242, RFC 9370
 //! §2.2.2).
 //!
-//! Both ends know from IKE_SA_INIT how many there will be, so no peer can make us do more. Each is
-//! committed with its keys before it is answered, so a successor goes on with the next.
+//! IKE_SA_INIT fixes the number of exchanges, so a peer cannot force more. Each is committed with
+//! its keys before it is answered, so a successor can continue with the next.
 //!
-//! As responder we have somebody else compute our part ([`Question::KeyExchange`]): the peer may be
-//! anybody, and it can cost milliseconds.
+//! As responder, we delegate the computation to the caller ([`Question::KeyExchange`]): the peer is
+//! unauthenticated, and it can take milliseconds.
 
 use super::{
     Failure, Question,
@@ -29,7 +29,7 @@ type Opened = Result<Vec<Payload>, ParseError>;
 pub(super) struct Waiting {
     /// Its Message ID.
     id: u32,
-    /// What AUTH will cover of it.
+    /// The request's octets covered by AUTH.
     octets: Vec<u8>,
     local: SocketAddr,
     remote: SocketAddr,
@@ -38,14 +38,14 @@ pub(super) struct Waiting {
 /// Our public value and the shared secret.
 pub(super) type Exchange = (Vec<u8>, Secret);
 
-/// What AUTH will cover of both messages of an exchange.
+/// The octets of an exchange's two messages covered by AUTH.
 struct Octets {
     request: Vec<u8>,
     response: Vec<u8>,
 }
 
 impl Negotiated {
-    /// The method of the next additional key exchange, while there is one to come.
+    /// The method of the next additional key exchange, if any remains.
     pub(super) fn next_exchange(&self) -> Option<Group> {
         let done = usize::try_from(self.intermediates.done).ok()?;
         self.suite.additional.methods().nth(done)
@@ -56,7 +56,7 @@ impl Negotiated {
         1 + self.intermediates.done
     }
 
-    /// What IKE_INTERMEDIATE adds to what AUTH covers (RFC 9242 §3.3.2); nothing if there was none.
+    /// The IntAuth suffix of the signed octets (RFC 9242 §3.3.2); empty without IKE_INTERMEDIATE.
     pub(super) fn int_auth(&self) -> Vec<u8> {
         let done = &self.intermediates;
         if done.done == 0 {
@@ -66,8 +66,8 @@ impl Negotiated {
         [i, r, &self.auth_id().to_be_bytes()].concat()
     }
 
-    /// An exchange is done: both messages are accounted for under the keys that protected them, and
-    /// new keys take their place.
+    /// Completes an exchange: adds both messages to IntAuth under the current keys, then derives
+    /// new keys.
     fn advance(&mut self, octets: &Octets, shared: &Secret, (spi_i, spi_r): (u64, u64)) {
         let prf = self.suite.prf;
         let done = &mut self.intermediates;
@@ -97,7 +97,7 @@ fn ke(group: Group, data: Vec<u8>) -> Payload {
 }
 
 impl Turn<'_, '_> {
-    /// What AUTH covers of a message of ours.
+    /// The octets of our message covered by AUTH.
     fn own_octets(&self, is_response: bool, id: u32, payloads: &[Payload]) -> Vec<u8> {
         let header = header(
             &self.record,
@@ -109,13 +109,13 @@ impl Turn<'_, '_> {
         crypto::intermediate_octets(&crypto::associated_data(&header, first), &chain)
     }
 
-    /// What AUTH covers of a message of the peer, and its payloads.
+    /// Opens the peer's message, returning the octets covered by AUTH and the payloads.
     fn open_intermediate(&mut self, message: &Message<'_>) -> Option<(Vec<u8>, Opened)> {
         let (first, content) = self.open_whole(message)?;
         let payloads = crypto::parse_content(first, &content);
         let octets = match &message.protected {
             Some(p) if p.fragment.is_none() => crypto::intermediate_octets(p.associated, &content),
-            // As if it had come in one piece (RFC 9242 §3.3.2).
+            // Treat it as unfragmented (RFC 9242 §3.3.2).
             _ => {
                 let associated = crypto::associated_data(&message.header, first);
                 crypto::intermediate_octets(&associated, &content)
@@ -131,7 +131,7 @@ impl Turn<'_, '_> {
 
     // ---- as responder ----
 
-    /// The peer's part of the next additional key exchange.
+    /// Handles the peer's IKE_INTERMEDIATE request.
     pub(super) fn intermediate_request(
         &mut self,
         message: &Message<'_>,
@@ -169,7 +169,7 @@ impl Turn<'_, '_> {
         }
     }
 
-    /// What the peer asks for, if it is the key exchange whose turn it is.
+    /// Builds the key exchange request for the caller, if the peer used the expected method.
     fn agreed_exchange(&self, payloads: &[Payload]) -> Result<Question, Refused> {
         let Phase::HalfOpen(half) = &self.record.phase else {
             return Err(Refused::syntax("IKE_INTERMEDIATE after IKE_AUTH"));
@@ -184,8 +184,8 @@ impl Turn<'_, '_> {
         Ok(Question::KeyExchange { group, theirs })
     }
 
-    /// Our part of a key exchange was computed. If nobody had time for it, it is as if the request
-    /// had not come: the peer sends it again.
+    /// Handles the key exchange result. If the caller was too busy, the request is dropped and the
+    /// peer retransmits it.
     pub(super) fn exchanged(
         &mut self,
         waiting: Waiting,
@@ -232,7 +232,7 @@ impl Turn<'_, '_> {
 
     // ---- as initiator ----
 
-    /// Goes on with the next additional key exchange, or with IKE_AUTH.
+    /// Continues with the next additional key exchange, or with IKE_AUTH.
     pub(super) fn proceed_to_auth(
         &mut self,
         config: &Connection,
@@ -256,7 +256,7 @@ impl Turn<'_, '_> {
         self.commit();
     }
 
-    /// The response to our IKE_INTERMEDIATE.
+    /// Handles the response to our IKE_INTERMEDIATE.
     pub(super) fn intermediate_response(&mut self, message: &Message<'_>) {
         let Phase::Intermediate(state) = &self.record.phase else {
             return;

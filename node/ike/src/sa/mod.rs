@@ -1,9 +1,9 @@
 //! The state machine of one IKE SA.
 //!
-//! [`IkeSa::step`] takes an input and says what should change and what should happen. It does not
-//! send, and it does not change the record: the caller commits the change, gives it back with
-//! [`IkeSa::adopt`], and only then carries out the effects (commit before reply). If the change is
-//! refused, effects are dropped.
+//! [`IkeSa::step`] takes an input and returns a change and a list of effects. It neither sends nor
+//! modifies the record: the caller commits the change, applies it with [`IkeSa::adopt`], and only
+//! then carries out the effects (commit before reply). If the change is rejected, the effects are
+//! dropped.
 
 mod auth;
 mod auth_client;
@@ -66,11 +66,11 @@ use std::{
     time::Duration,
 };
 
-/// What a step may look at besides its SA.
+/// The environment available to a step.
 pub struct Env<'a> {
-    /// The present.
+    /// The current time.
     pub now: UnixMillis,
-    /// IVs of the epoch under which everything is done.
+    /// The IV counter of the current epoch.
     pub ivs: &'a IvCounter,
     /// The configuration.
     pub policy: &'a Policy,
@@ -78,148 +78,145 @@ pub struct Env<'a> {
     pub rng: &'a mut dyn Entropy,
     /// Fresh SPIs.
     pub spis: &'a mut dyn SpiSource,
-    /// Port of ours for IKE and ESP in UDP (4500 unless configured otherwise).
+    /// Our port for UDP-encapsulated IKE and ESP (4500 by default).
     pub nat_port: u16,
-    /// Outer addresses that we have now: what a peer may be told of (RFC 4555 §3.4).
+    /// Our current outer addresses, which may be announced to peers (RFC 4555 §3.4).
     pub addresses: &'a [IpAddr],
-    /// Whether an address is a member's or a virtual gateway's, one of a pool, or leased to
-    /// whatever peer: nobody receives what is for it but who has the lease.
+    /// Whether an address belongs to a member, a virtual gateway, a pool or a lease. No peer but
+    /// the lease holder may receive its traffic.
     pub taken: &'a dyn Fn(IpAddr) -> bool,
 }
 
-/// Chooses SPIs that nobody in the cluster uses.
+/// Allocates SPIs that are unique in the cluster.
 pub trait SpiSource {
-    /// An SPI for an IKE SA; it never was zero.
+    /// A non-zero IKE SPI.
     fn ike(&mut self, rng: &mut dyn Entropy) -> SaId;
-    /// An SPI for packets to us, above 255 (RFC 4303 §2.1).
+    /// An inbound ESP SPI, above 255 (RFC 4303 §2.1).
     fn child(&mut self, rng: &mut dyn Entropy) -> u32;
 }
 
-/// What happens to an IKE SA.
+/// An input to the IKE SA state machine.
 #[derive(Debug)]
 pub enum Input<'a> {
-    /// A datagram came for it (without non-ESP marker).
+    /// A received datagram, without the non-ESP marker.
     Datagram {
         /// The bytes.
         bytes: &'a [u8],
-        /// Where it arrived, where it came from, and by what.
+        /// Its addresses and transport.
         ends: Endpoints,
     },
-    /// The time that [`IkeSa::next_timeout`] named has come.
+    /// The deadline from [`IkeSa::next_timeout`] has passed.
     Timeout,
-    /// The change was refused because the peer has this other IKE SA, which is to be kept if it
-    /// lives ([`Unique::Keep`](crate::config::Unique)).
+    /// The change was rejected because the peer has this other IKE SA, which is kept if alive
+    /// ([`Unique::Keep`](crate::config::Unique)).
     NotUnique(SaId),
     /// The answer to [`Question::Addresses`].
     Addresses(Result<Vec<IpAddr>, NoAddress>),
     /// The answer to [`Question::Verify`].
     Verified(Result<Box<Verified>, CertificateError>),
-    /// The answer to [`Question::Sign`]: the signature, of ECDSA in ASN.1 form; `None` if there is
-    /// none.
+    /// The answer to [`Question::Sign`]: the signature (ASN.1 for ECDSA), or `None` if signing
+    /// failed.
     Signed(Option<Vec<u8>>),
     /// The answer to [`Question::Exists`], with the IKE SA that it is about.
     Exists(SaId, bool),
     /// The answer to [`Question::KeyExchange`]: our public value and the shared secret; `None` if
-    /// nobody had time for it.
+    /// the caller was too busy.
     Exchanged(Option<Result<(Vec<u8>, Secret), BadPublicValue>>),
-    /// An operator or the configuration wants something.
+    /// A command from an operator or the configuration.
     Command(Command),
     /// Our addresses or routes may have changed, or [`Effect::FindWays`] is answered.
     Roam(Ways),
-    /// The peer's newest authentic ESP packet came from there.
+    /// The source of the peer's newest authentic ESP packet.
     EspFrom(SocketAddr, Transport),
-    /// A TCP connection of ours between these addresses is there (again): what waits for an answer
-    /// goes out (RFC 9329 §6.2).
+    /// Our TCP connection between these addresses is (re)established, so pending requests are sent
+    /// (RFC 9329 §6.2).
     Connected {
-        /// Our address and port, as the record has them.
+        /// Our address and port, as stored in the record.
         local: SocketAddr,
-        /// The peer's.
+        /// The peer's address and port.
         remote: SocketAddr,
     },
 }
 
-/// No virtual address could be had.
+/// No virtual address is available.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NoAddress;
 
-/// What an operator may ask of an SA.
+/// A command to an IKE SA.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
     /// Set up a Child SA.
     CreateChild(String),
-    /// The same because of a packet, which it should carry. An IKE SA that is being set up for the
-    /// child takes note of it.
+    /// Set up a Child SA for a triggering packet. An IKE SA still being set up for that child
+    /// records the flow.
     CreateChildFor(String, Flow),
     /// Rekey a Child SA, by our inbound SPI.
     RekeyChild(u32),
     /// Rekey the IKE SA.
     RekeyIke,
-    /// Replace a Child SA, by our inbound SPI, or with none this IKE SA, because it has carried as
-    /// much as it should: as if its time had come, only that there is none left to wait in if the
-    /// peer refuses.
+    /// Rekey a Child SA (by inbound SPI) or the IKE SA (`None`) that reached its volume limit. Like
+    /// a timed rekey, but with no grace period if the peer refuses.
     Spent(Option<u32>),
-    /// Authenticate again, with a new IKE SA in the place of this one; where the peer began it, ask
-    /// the peer to.
+    /// Reauthenticate with a new IKE SA, or ask the peer to if it is the original initiator.
     Reauthenticate,
-    /// That new IKE SA is complete: this one goes.
+    /// Delete this SA because its reauthenticated replacement is complete.
     Retire,
     /// Delete a Child SA, by our inbound SPI.
     DeleteChild(u32),
     /// Delete the IKE SA.
     Delete,
-    /// The peer has authenticated anew, on another IKE SA: this one goes.
+    /// Close this SA because the peer has authenticated a new one.
     Displace(Displaced),
-    /// The same, but this one is to be kept, and the other, which is named, refused: if the peer of
-    /// this one lives.
+    /// Check liveness because the peer has authenticated the given new IKE SA. If this SA is alive,
+    /// it is kept and the new one rejected.
     Contest(SaId),
-    /// It does: the IKE SA that is told so is refused.
+    /// Reject this new IKE SA because the existing one is alive.
     NotUnique,
 }
 
-/// How an IKE SA goes whose peer has authenticated anew.
+/// The way to close an IKE SA that a new authentication has replaced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Displaced {
-    /// The peer said that it does not know of this one any more: there is nobody to tell.
+    /// Close silently: the peer has reported that it no longer has this SA.
     Forgotten,
-    /// It is told at once.
+    /// Send a Delete immediately.
     Told,
-    /// It is told after a while: it seems to be the same peer at the same address, which
-    /// authenticates again and deletes this one itself once it uses the other.
+    /// Send a Delete after a delay: the peer appears to be reauthenticating from the same address,
+    /// and will delete this SA itself after switching.
     Later,
 }
 
-/// What a step wants.
+/// The output of a step.
 #[derive(Debug, Default)]
 pub struct Step {
-    /// What should be replicated.
+    /// The change to replicate.
     pub change: Change,
-    /// What should happen once the change is committed, in this order.
+    /// Effects to carry out, in order, once the change is committed.
     pub effects: Vec<Effect>,
 }
 
-/// What should be replicated.
+/// A record change to replicate.
 #[derive(Debug, Default)]
 pub enum Change {
     /// Nothing.
     #[default]
     None,
-    /// The SA's new record, to be adopted at once and replicated soon: harmless exchanges and
-    /// half-open SAs.
+    /// The SA's new record, adopted immediately and replicated later. Used for exchanges without
+    /// side effects and for extending a half-open SA's timeout.
     Lazy(Box<Record>),
-    /// New records, all or none, before any effect. The first is the SA's own; others are SAs that
-    /// it created.
+    /// Records to commit atomically before any effect. The first is the SA's own; the rest are SAs
+    /// that it created.
     Barrier(Vec<Record>),
 }
 
-/// What should happen.
+/// An action for the caller to carry out.
 #[derive(Clone, Debug)]
 pub enum Effect {
-    /// Send a message. The non-ESP marker is added by who sends, according to transport and local
-    /// port.
+    /// Send a message. The caller adds the non-ESP marker, depending on transport and local port.
     Send {
         /// The message.
         datagram: Vec<u8>,
-        /// From where to where, and by what.
+        /// The addresses and transport.
         ends: Endpoints,
     },
     /// Send a NAT keepalive (RFC 3948 §2.3).
@@ -229,9 +226,9 @@ pub enum Effect {
         /// The peer's address and port.
         remote: SocketAddr,
     },
-    /// Make the data plane's pair of SAs what this says: its fate decides whether it sends.
+    /// Install or update a Child SA in the data plane. Its state determines whether it sends.
     InstallChild {
-        /// The SA's IKE SA.
+        /// The parent IKE SA.
         ike: SaId,
         /// The Child SA.
         child: Box<Child>,
@@ -240,12 +237,12 @@ pub enum Effect {
         /// Name of the connection.
         connection: String,
     },
-    /// Take a Child SA out of the data plane; packets still under way to us are accepted for
+    /// Remove a Child SA from the data plane; inbound packets still in flight are accepted for
     /// `grace`.
     RemoveChild {
         /// Our inbound SPI.
         spi_in: u32,
-        /// How long to go on receiving.
+        /// Time to keep receiving.
         grace: Duration,
     },
     /// The outer addresses of the Child SAs changed.
@@ -260,50 +257,49 @@ pub enum Effect {
         /// Addresses.
         addresses: Vec<IpAddr>,
     },
-    /// Our virtual addresses are no longer ours.
+    /// Release our virtual addresses.
     ReleaseAddresses {
         /// Addresses.
         addresses: Vec<IpAddr>,
     },
-    /// Something to be answered from outside with an input.
+    /// A question for the caller, to be answered with an input.
     Ask(Question),
-    /// The way to the peer seems to be broken: [`Input::Roam`] should name others.
+    /// The path to the peer appears broken; supply alternatives with [`Input::Roam`].
     FindWays,
-    /// Another IKE SA of ours gets a command: one whose place this one takes, or one that takes the
-    /// place of this.
+    /// Send a command to another of our IKE SAs: the one that this SA replaces, or its replacement.
     Tell {
-        /// Which.
+        /// The target SA.
         sa: SaId,
-        /// What.
+        /// The command.
         command: Command,
     },
     /// Forget this SA entirely (its record as well, lazily).
     Forget,
-    /// Something an operator wants to know.
+    /// Report an event to the operator.
     Report(Event),
 }
 
-/// What only the outside can decide.
+/// Work or a decision delegated to the caller.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Question {
     /// Virtual addresses for a peer; answered by [`Input::Addresses`].
     Addresses {
-        /// The connection that it has authenticated for.
+        /// The connection that the peer authenticated for.
         connection: String,
         /// Names of the pools, in order.
         pools: Vec<String>,
-        /// Who asks: it gets the same address again where possible.
+        /// The peer's identity, which gets the same address again where possible.
         identity: Identity,
-        /// Whether an IPv4 address is wanted, and which.
+        /// The requested IPv4 address, if any.
         v4: Option<IpAddr>,
-        /// Whether an IPv6 address is wanted, and which.
+        /// The requested IPv6 address, if any.
         v6: Option<IpAddr>,
-        /// The SA will displace those that the peer has, so it may have their addresses.
+        /// Whether the SA displaces the peer's existing SAs, and so may reuse their addresses.
         takes_over: bool,
     },
-    /// Whether there is such an IKE SA, and it is not closed; answered by [`Input::Exists`].
+    /// Whether this IKE SA exists and is not closed; answered by [`Input::Exists`].
     Exists(SaId),
-    /// Our part of a key exchange with a peer that has not authenticated ([`Group::answer`]);
+    /// Compute our side of a key exchange with an unauthenticated peer ([`Group::answer`]);
     /// answered by [`Input::Exchanged`].
     KeyExchange {
         /// The method.
@@ -311,27 +307,27 @@ pub enum Question {
         /// The peer's public value.
         theirs: Vec<u8>,
     },
-    /// Whether a peer is who it says; answered by [`Input::Verified`].
+    /// Verify a peer's identity; answered by [`Input::Verified`].
     Verify(Box<Verification>),
-    /// A signature of ours; answered by [`Input::Signed`].
+    /// Sign with our private key; answered by [`Input::Signed`].
     Sign {
         /// The name of the private key.
         key: String,
         /// The algorithm.
         scheme: Scheme,
-        /// What is signed.
+        /// The data to sign.
         octets: Vec<u8>,
     },
 }
 
-/// What an operator may want to know. Each is one log line and one metric.
+/// An event for operators. Each maps to one log line and one metric.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
     /// An IKE SA was established.
     IkeEstablished {
         /// The connection.
         connection: String,
-        /// Who the peer is.
+        /// The peer's identity.
         remote_id: Identity,
     },
     /// A Child SA was established.
@@ -351,69 +347,70 @@ pub enum Event {
         name: String,
         /// Our SPI.
         spi_in: u32,
-        /// Why.
+        /// The close reason.
         reason: CloseReason,
     },
     /// An IKE SA was replaced by another.
     IkeRekeyed {
-        /// The new one.
+        /// The new IKE SA.
         by: SaId,
     },
-    /// We authenticate again.
+    /// We started reauthentication.
     Reauthenticating {
         /// The new IKE SA.
         by: SaId,
     },
-    /// We ask the peer, who began the IKE SA, to authenticate again.
+    /// We asked the peer, as original initiator, to reauthenticate.
     AskedToReauthenticate,
     /// An IKE SA ended.
     IkeClosed {
-        /// Why.
+        /// The close reason.
         reason: CloseReason,
     },
-    /// The peer has authenticated anew, and this IKE SA goes.
+    /// The peer authenticated a new IKE SA, which replaces this one.
     Displaced,
     /// The peer's address changed.
     PeerMoved {
-        /// The new one.
+        /// The new address.
         to: SocketAddr,
     },
-    /// An address of the peer is given up for another while setting up an IKE SA.
+    /// IKE SA setup moved on to the peer's next address.
     NextAddress {
-        /// The one that failed.
+        /// The address that failed.
         from: IpAddr,
-        /// The next one.
+        /// The next address.
         to: IpAddr,
         /// Why it failed.
         why: Failure,
     },
-    /// The peer does not answer by UDP: another IKE SA is set up by TCP instead (RFC 9329 §5.1).
+    /// The peer does not respond over UDP, so a new IKE SA is set up over TCP (RFC 9329 §5.1).
     OverTcp {
-        /// That one.
+        /// The new IKE SA.
         by: SaId,
     },
-    /// We use other addresses from now on.
+    /// We switched to new addresses.
     Moved {
-        /// Ours.
+        /// Our address and port.
         local: SocketAddr,
-        /// The peer's.
+        /// The peer's address and port.
         remote: SocketAddr,
-        /// By what.
+        /// The transport.
         transport: Transport,
     },
-    /// Something came that anyone could have sent, and was ignored. Who logs it limits the rate.
+    /// A message that anyone could have sent was ignored. Logging of this event must be
+    /// rate-limited.
     Ignored {
-        /// What it was.
+        /// The reason.
         what: Failure,
     },
-    /// Something was refused or failed; `what` says so in a line.
+    /// An operation was refused or failed.
     Failed {
-        /// What failed and why.
+        /// The failure.
         what: Failure,
     },
 }
 
-/// Why an SA wants to be woken.
+/// The reason for an SA's next timeout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Timer {
     /// A request of ours was not answered.
@@ -424,12 +421,12 @@ pub enum Timer {
     Keepalive,
     /// The IKE SA is due for a rekey.
     RekeyIke,
-    /// The IKE SA is due for a new authentication, or one is under way.
+    /// Reauthentication is due or in progress.
     Reauthenticate,
     /// A Child SA is due for a rekey.
     RekeyChild,
     /// A Child SA, the IKE SA, a half-open SA or a tombstone ends.
     Expire,
-    /// Something that had to wait is tried again.
+    /// Deferred work is retried.
     Retry,
 }

@@ -8,7 +8,8 @@ use crate::{
 use aws_lc_rs::digest;
 use std::net::{IpAddr, SocketAddr};
 
-/// SHA-1 over SPIs, address and port, as the RFC fixes it; nothing rests on its strength.
+/// SHA-1 over SPIs, address and port, as the RFC specifies; security does not depend on its
+/// strength.
 fn hash(spi_i: u64, spi_r: u64, address: SocketAddr) -> Vec<u8> {
     let mut context = digest::Context::new(&digest::SHA1_FOR_LEGACY_USE_ONLY);
     context.update(&spi_i.to_be_bytes());
@@ -21,8 +22,8 @@ fn hash(spi_i: u64, spi_r: u64, address: SocketAddr) -> Vec<u8> {
     context.finish().as_ref().to_vec()
 }
 
-/// The two notifies of our message with this header. With `pretend`, the source is made not to
-/// match, so that the peer sees a NAT.
+/// The two NAT detection notifies for a message with this header. `pretend` randomises the source
+/// hash so that the peer detects a NAT.
 pub(super) fn notifies(
     header: &Header,
     local: SocketAddr,
@@ -41,12 +42,12 @@ pub(super) fn notifies(
     ]
 }
 
-/// Whether the peer looks for NATs at all.
+/// Whether the peer supports NAT detection.
 pub(super) fn supported(payloads: &[Payload]) -> bool {
     find_notify(payloads, NotifyType::NAT_DETECTION_DESTINATION_IP).is_some()
 }
 
-/// What the peer's message says of NATs: in front of us, and in front of the peer.
+/// Detects from the peer's message whether we and the peer, respectively, are behind a NAT.
 pub(super) fn detect(
     header: &Header,
     payloads: &[Payload],

@@ -1,17 +1,16 @@
-//! An initiator that tries several addresses of its peer, one after the other (RFC 7296 §2.1, RFC
-//! 4555 §3.1).
+//! Initiator fallback across the peer's addresses (RFC 7296 §2.1, RFC 4555 §3.1).
 
 use super::{Event, Failure, init_client::make_request, tcp, turn::Turn};
 use crate::record::Phase;
 use std::net::SocketAddr;
 
-/// An address that does not answer so many sendings is left for the next; the last one is asked as
-/// often as any request.
+/// Number of unanswered transmissions before trying the next address. The last address gets the
+/// full retransmission schedule.
 pub(super) const SENDINGS: u32 = 3;
 
 impl Turn<'_, '_> {
-    /// Goes to the next address, if nothing has been agreed on yet and there is one: with a new
-    /// first message, since it depends on the addresses.
+    /// Moves to the next address, if any, while IKE_SA_INIT is pending. The request is rebuilt,
+    /// since it depends on the addresses.
     pub(super) fn try_next_address(&mut self, failed: Failure) -> Result<(), Failure> {
         let policy = self.env.policy;
         let config = policy.connection(&self.record.connection);

@@ -1,5 +1,5 @@
-//! What an SA does by itself, and when: one agenda, from which both the next wake-up and what is
-//! done at it are taken.
+//! Scheduling of an SA's own actions. A single agenda determines both the next timeout and the
+//! action to take.
 
 use super::{
     Command, Failure, Timer, reauthentication::Succeed, session::Session, turn::EstablishedTurn,
@@ -11,17 +11,16 @@ use crate::{
 use evergate_model::UnixMillis;
 use std::time::Duration;
 
-/// How long a Child SA that was replaced stays before we delete it, and an IKE SA whose peer has a
-/// new one from us. What we sent on the old one is still under way when the new one begins, and not
-/// only on the network: in a peer, ESP and IKE go different ways, and a peer that is told to delete
-/// an SA may drop what waits for it.
+/// Delay before deleting a replaced Child SA or a reauthenticated IKE SA. Packets sent on the old
+/// SA are still in flight when the new one starts, on the network and inside the peer: it processes
+/// ESP and IKE separately, and may drop queued packets on a Delete.
 pub(super) const OVERLAP: Duration = Duration::from_secs(1);
 
-/// How soon to look again whether the completion of our last request is committed.
+/// Polling interval while waiting for our last request's completion to be committed.
 const UNTIL_COMMITTED: Duration = Duration::from_millis(30);
 
-/// Something that an established SA does by itself, or was told to: each is an exchange, or ends as
-/// a question to the outside.
+/// A scheduled or commanded action of an established SA. Each leads to an exchange or a question to
+/// the caller.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Due {
     Command,
@@ -29,11 +28,11 @@ enum Due {
     DeleteChildren(Vec<u32>),
     RekeyIke,
     Reauthenticate,
-    /// The new IKE SA of a new authentication, or the old one, is looked after.
+    /// Advance a reauthentication, on the old or the new IKE SA.
     Succeed(Succeed),
     RekeyChild(u32),
     Liveness,
-    /// Something about addresses is to be told or asked.
+    /// Send a MOBIKE request.
     Mobike(MobikePurpose),
 }
 
@@ -49,11 +48,11 @@ impl Due {
         }
     }
 
-    /// What the request for it will have for itself; `None` if there will be none.
+    /// The scope of the resulting request; `None` if no request is sent.
     fn scope<P>(&self, e: &Established, record: &Record<P>, session: &Session) -> Option<Scope> {
         match self {
             Self::Succeed(Succeed::Retire | Succeed::Look) => None,
-            // A new authentication takes over the Child SAs that there are.
+            // Reauthentication takes over all existing Child SAs.
             Self::DeleteIke | Self::RekeyIke | Self::Reauthenticate | Self::Mobike(_) => {
                 Some(Scope::IkeSa)
             }
@@ -74,8 +73,8 @@ impl Due {
     }
 }
 
-/// Everything that an established SA is to begin, in order of importance, and when. While Message
-/// IDs are being synchronised it begins nothing.
+/// The actions of an established SA with their due times, in priority order. Empty during Message
+/// ID synchronisation.
 fn agenda<P>(
     e: &Established,
     record: &Record<P>,
@@ -90,8 +89,8 @@ fn agenda<P>(
     wanted
 }
 
-/// Of what an SA wants, leaves what can be begun beside what is under way. What waits to be alone
-/// holds back what became due after it, or it might wait for ever.
+/// Keeps only the actions that can run alongside pending requests. To avoid starvation, an action
+/// that needs the whole SA blocks those due after it.
 fn retain_startable<P>(
     wanted: &mut Vec<(UnixMillis, Due)>,
     e: &Established,
@@ -136,7 +135,7 @@ fn requests<P>(
     if session.speak && e.replaced_by.is_none() {
         due.push((UnixMillis(0), Due::Liveness));
     }
-    // First what decides whether anything else arrives.
+    // Address updates come first, since other requests depend on a working path.
     if let Some(purpose) = super::mobike::wanted(e, &record.path, session) {
         due.push((UnixMillis(0), Due::Mobike(purpose)));
     }
@@ -183,7 +182,7 @@ fn requests<P>(
             due.push((at.max(wait), Due::Reauthenticate));
         }
         for child in e.children.iter().filter(|c| c.fate == Fate::Live) {
-            // One that the peer is replacing already is left to it.
+            // Skip SAs that the peer is already rekeying.
             let taken = e.children.iter().any(|c| c.replaces == Some(child.spi_in));
             if let (Some(at), false) = (child.rekey_at, taken) {
                 due.push((at.max(wait), Due::RekeyChild(child.spi_in)));
@@ -202,7 +201,7 @@ fn requests<P>(
     due
 }
 
-/// When the SA wants to be woken, and what for.
+/// The SA's next timeout and its reason.
 pub(super) fn next_timeout(
     record: &Record,
     session: &Session,
@@ -211,7 +210,7 @@ pub(super) fn next_timeout(
     let repeat = session.requests.repeats.values().map(|r| r.at).min();
     let mut timers = vec![
         (repeat, Timer::Retransmit),
-        // Fragments of a message that is incomplete for too long are dropped.
+        // Reassembly timeout.
         (session.reassembly.expires_at(), Timer::Expire),
     ];
     match &record.phase {
@@ -228,9 +227,9 @@ pub(super) fn next_timeout(
             timers.extend([
                 (sync.map(|repeat| repeat.at), Timer::Retransmit),
                 (session.pacing.keepalive_at, Timer::Keepalive),
-                // The peer's ESP came from elsewhere a moment ago.
+                // A rate-limited address update from ESP is pending.
                 (esp, Timer::Retry),
-                // The peer has not shown that it lives.
+                // Deadline of the uniqueness liveness check.
                 (contest, Timer::Liveness),
             ]);
             let due = agenda(e, record, session, policy).into_iter();
@@ -244,8 +243,8 @@ pub(super) fn next_timeout(
 }
 
 impl EstablishedTurn<'_, '_> {
-    /// A successor sends the empty request that its predecessor may have sent beside what it
-    /// repeats, before anything else gets that Message ID.
+    /// After a takeover, sends the empty request that the predecessor may have sent alongside the
+    /// pending ones, before another request can take its Message ID.
     pub(super) fn probe_beside(&mut self) {
         let outbound = &self.record.outbound;
         let may_ask = !outbound.pending.is_empty() && outbound.admits(&Scope::Empty);
@@ -254,9 +253,9 @@ impl EstablishedTurn<'_, '_> {
         }
     }
 
-    /// Starts what is due, the most important first, as far as it may run beside what is under way.
+    /// Starts due actions in priority order, as far as pending requests allow.
     pub(super) fn pursue(&mut self) {
-        // Commands that make no sense any more are dropped.
+        // Obsolete commands are dropped.
         for _ in 0..=self.session.commands.waiting.len() + usize::from(MAX_UNDER_WAY) {
             if self.is_closed() {
                 return;
@@ -282,8 +281,7 @@ impl EstablishedTurn<'_, '_> {
                 Due::RekeyChild(spi) => self.rekey_child(spi),
                 Due::Command => self.next_command(),
                 Due::Mobike(purpose) => self.ask_mobike(purpose),
-                // Behind a NAT the same question shows whether its mapping is still the same (RFC
-                // 4555 §3.8).
+                // Behind a NAT, the liveness check also detects mapping changes (RFC 4555 §3.8).
                 Due::Liveness
                     if super::mobike::watches_nat(&self.record.phase, &self.record.path) =>
                 {
@@ -302,8 +300,8 @@ impl EstablishedTurn<'_, '_> {
         }
     }
 
-    /// An empty request may only be sent once all before it are accounted for in what is committed:
-    /// so that a successor is uncertain of one Message ID at most.
+    /// Sends an empty request only if committed state accounts for all earlier ones, so that a
+    /// successor is unsure of at most one Message ID.
     fn liveness_if_allowed(&mut self) {
         if self.session.message_ids.committed >= self.record.outbound.next {
             self.session.message_ids.blocked_until = None;
@@ -332,7 +330,7 @@ impl EstablishedTurn<'_, '_> {
             Some(Command::RekeyChild(spi)) => self.rekey_child(spi),
             Some(Command::RekeyIke) => self.start_ike_rekey(),
             Some(Command::Reauthenticate) => self.start_reauthentication(),
-            // One that is gone meanwhile is what was wanted.
+            // Nothing to do if the SA is already gone.
             Some(Command::DeleteChild(spi))
                 if self.record.children().iter().any(|c| c.spi_in == spi) =>
             {

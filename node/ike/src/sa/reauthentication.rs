@@ -1,8 +1,8 @@
-//! Authenticating again (RFC 7296 §2.8.3, RFC 4478), make before break: a new IKE SA is
-//! authenticated in full, and gets its Child SAs, before the old one is deleted.
+//! Make-before-break reauthentication (RFC 7296 §2.8.3, RFC 4478): a new IKE SA is fully
+//! authenticated and gets its Child SAs before the old one is deleted.
 //!
-//! Both are in the records, each names the other, and each looks from time to time how the other
-//! fares: so it does not matter what a process that dies in the middle of it had done.
+//! The two records refer to each other, and each SA polls the other, so reauthentication survives a
+//! crash at any point.
 
 use super::{
     Command, Effect, Event, Failure, Question,
@@ -20,31 +20,30 @@ use crate::{
 use evergate_model::{SaId, UnixMillis};
 use std::{net::IpAddr, time::Duration};
 
-/// How often the two IKE SAs look how the other fares.
+/// Interval at which the two IKE SAs poll each other.
 const LOOK: Duration = Duration::from_secs(5);
 
-/// How long to wait after a new authentication came to nothing, or was asked for.
+/// Delay after a reauthentication failed or was requested of the peer.
 const RETRY: Duration = Duration::from_secs(30);
 
-/// A peer that does not authenticate again is asked no more than so often before its time is over.
+/// Maximum number of times a peer is asked to reauthenticate before its SA expires.
 const ASKED: u32 = 10;
 
-/// However short a lifetime the peer names: so often it can make us authenticate again, and no
-/// more.
+/// Minimum reauthentication interval, however short a lifetime the peer announces.
 const SHORTEST: Duration = Duration::from_secs(2);
 
-/// What is to be done for a new authentication that is under way.
+/// The next action of a reauthentication in progress.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Succeed {
     /// The new IKE SA lacks a Child SA that the old one has.
     Child(String),
-    /// The new IKE SA is complete: the old one is told to go, or there is none any more.
+    /// The new IKE SA is complete: retire the old one, if it still exists.
     Retire,
-    /// The old IKE SA looks whether there is still a new one.
+    /// The old IKE SA checks that the new one still exists.
     Look,
 }
 
-/// What an established SA has to do for a new authentication, and when.
+/// The SA's next reauthentication action and its due time.
 pub(super) fn wanted<P>(
     e: &Established,
     record: &Record<P>,
@@ -63,10 +62,9 @@ pub(super) fn wanted<P>(
     Some((wait, Succeed::Child(next.clone())))
 }
 
-/// When a peer that began the IKE SA is to be asked to authenticate again, if ever (RFC 4478 §2).
-/// It is not told in advance when that will be: strongSwan takes a margin of its own off the time
-/// that it is told, and where nothing is left it authenticates again at once, and is told the same
-/// again, without end.
+/// The time at which to ask an initiating peer to reauthenticate, if ever (RFC 4478 §2). The
+/// lifetime is not announced in advance: strongSwan subtracts its own margin and, if nothing is
+/// left, reauthenticates immediately in an endless loop.
 pub(super) fn time_to_ask<P>(
     e: &Established,
     record: &Record<P>,
@@ -82,13 +80,14 @@ pub(super) fn time_to_ask<P>(
 }
 
 impl Turn<'_, '_> {
-    /// When to authenticate again on an SA that we begin.
+    /// The reauthentication time of an SA that we initiate.
     pub(super) fn time_to_authenticate(&mut self, c: &Connection) -> Option<UnixMillis> {
         (!c.reauth_time.is_zero())
             .then(|| self.env.now + randomised(c.reauth_time, c.rand_time, self.env.rng))
     }
 
-    /// The virtual addresses to ask for: those that we have, where the configuration wants any.
+    /// The virtual addresses to request, substituting our current ones where the configuration
+    /// accepts any.
     pub(super) fn wished_addresses(&self, config: &Connection) -> Vec<IpAddr> {
         let had: &[IpAddr] = self.record.succeeds.as_ref().map_or(&[], |s| &s.addresses);
         let same = |wanted: &IpAddr| {
@@ -105,13 +104,12 @@ impl Turn<'_, '_> {
 impl EstablishedTurn<'_, '_> {
     // ---- the old IKE SA ----
 
-    /// Begins a new IKE SA in the place of this one, with Child SAs of the same names, between the
-    /// same addresses.
+    /// Starts a replacement IKE SA with the same children and addresses.
     pub(super) fn start_reauthentication(&mut self) {
         self.authenticate_anew(None);
     }
 
-    /// The same, with a Child SA that cannot be had in this one.
+    /// Starts reauthentication, optionally adding a Child SA that this IKE SA could not create.
     pub(super) fn authenticate_anew(&mut self, wanted: Option<&str>) {
         let policy = self.env.policy;
         let Some(config) = policy.connection(&self.record.connection) else {
@@ -133,8 +131,7 @@ impl EstablishedTurn<'_, '_> {
                 children.push(child.name.clone());
             }
         }
-        // One without any is replaced by one with the first that there is: it has to ask for
-        // something.
+        // IKE_AUTH must request some child, so fall back to the first configured one.
         let first = children
             .first()
             .or(config.children.first().map(|c| &c.name));
@@ -161,8 +158,8 @@ impl EstablishedTurn<'_, '_> {
         }
     }
 
-    /// A new IKE SA with these Child SAs, the first with its authentication, between the addresses
-    /// of this one. It takes the place of `old`, or of none.
+    /// Creates an IKE SA on the same addresses with these Child SAs, `first` being requested in
+    /// IKE_AUTH. It replaces `old`, if given.
     pub(super) fn new_ike_sa(
         &mut self,
         config: &Connection,
@@ -194,12 +191,12 @@ impl EstablishedTurn<'_, '_> {
         self.commit();
     }
 
-    /// The new IKE SA is complete.
+    /// Schedules this SA's deletion once its replacement is complete.
     pub(super) fn retire(&mut self) {
         if self.established().successor.is_none() {
             return;
         }
-        // It is told until it is gone.
+        // The command is repeated until this SA is gone.
         if !self.session.retirement.retired {
             self.session.retirement.retired = true;
             self.session.commands.waiting.clear();
@@ -210,7 +207,7 @@ impl EstablishedTurn<'_, '_> {
 
     // ---- both ----
 
-    /// Looks after a new authentication that is under way.
+    /// Advances a reauthentication in progress.
     pub(super) fn succeed(&mut self, step: Succeed) {
         self.session.pacing.look_at = self.env.now + LOOK;
         let old = self.record.succeeds.as_ref().map(|s| s.old);
@@ -241,7 +238,7 @@ impl EstablishedTurn<'_, '_> {
         }
     }
 
-    /// How the other IKE SA fares.
+    /// Handles the result of polling the other IKE SA.
     pub(super) fn exists(&mut self, other: SaId, exists: bool) {
         if exists {
             return;
@@ -261,7 +258,8 @@ impl EstablishedTurn<'_, '_> {
             let has_children = !est.children.is_empty();
             let config = self.env.policy.connection(&self.record.connection);
             self.fail(Failure::NotReauthenticated);
-            // One that has nothing to lose was to have what somebody wanted, who asks again.
+            // An SA without children was reauthenticating only to create a requested one; the
+            // requester will retry.
             match has_children || config.is_some_and(|c| !c.reauth_time.is_zero()) {
                 true => self.try_again_later(),
                 false => self.commit(),
@@ -271,8 +269,8 @@ impl EstablishedTurn<'_, '_> {
 
     // ---- the new IKE SA ----
 
-    /// The peer does not let us have a Child SA that the old IKE SA has. Without any the new IKE SA
-    /// is of no use, and the old one goes on.
+    /// Gives up on an inherited Child SA that the peer refuses. If none remains, the new IKE SA is
+    /// deleted and the old one stays.
     pub(super) fn cannot_take_over(&mut self, name: &str) {
         let Some(succession) = &mut self.record.succeeds else {
             return;
@@ -284,25 +282,24 @@ impl EstablishedTurn<'_, '_> {
         }
     }
 
-    // ---- how long an authentication is good for (RFC 4478) ----
+    // ---- authentication lifetime (RFC 4478) ----
 
-    /// Authenticating again is up to who began the IKE SA, and that is the peer: it is asked to do
-    /// so immediately, which a lifetime of zero says (RFC 4478 §2, §3). How long it may take is up
-    /// to whoever wants this; but a peer that is asked twice may authenticate twice, as strongSwan
-    /// does.
+    /// Asks the peer, as original initiator, to reauthenticate immediately by sending a lifetime of
+    /// zero (RFC 4478 §2, §3). Any deadline is up to the requester. A peer asked twice may
+    /// reauthenticate twice, as strongSwan does.
     fn ask_to_reauthenticate(&mut self) {
         let lifetime = notify(NotifyType::AUTH_LIFETIME, vec![0; 4]);
         let task = Task::AskToReauthenticate;
         self.request(ExchangeType::INFORMATIONAL, &[lifetime], task);
         self.report(Event::AskedToReauthenticate);
-        // It may be asked again after that.
+        // The peer may be asked again after this delay.
         let connection = self.env.policy.connection(&self.record.connection);
         let patience = connection.map_or(RETRY, |c| c.over_time / ASKED);
         self.try_again_after(patience.max(RETRY));
     }
 
-    /// Follows the peer where it wants us to authenticate again sooner than we would. A part of the
-    /// time is left for doing it.
+    /// Brings reauthentication forward to meet the peer's AUTH_LIFETIME, leaving a margin to
+    /// complete it.
     pub(super) fn note_authentication_lifetime(&mut self, payloads: &[Payload]) {
         let Some(said) = find_notify(payloads, NotifyType::AUTH_LIFETIME) else {
             return;

@@ -1,20 +1,18 @@
-//! What becomes of an SA that the peer does not let us replace, and of a Child SA that it does not
-//! let us have in this IKE SA.
+//! Fallbacks for when the peer refuses a rekey or a new Child SA.
 //!
-//! Asked the same again, a peer says the same again. Some rekey by themselves and refuse ours
-//! (Windows behind a NAT), some make no Child SA but in IKE_AUTH, and some want a key exchange that
-//! we have not. So the peer gets time to begin itself; and before the end comes, a new IKE SA takes
-//! the place of this one, make before break, because in IKE_AUTH a Child SA has no key exchange of
-//! its own to differ about. A new authentication is up to who began the IKE SA (RFC 4478 §2): where
-//! that is the peer, everything is left to it, and time alone ends nothing that it only does not
-//! let us replace.
+//! Repeating the request gets the same answer. Some peers rekey themselves but refuse our rekeys
+//! (Windows behind a NAT), some create Child SAs only in IKE_AUTH, and some require a key exchange
+//! that we lack. The peer therefore gets time to rekey first. Before expiry we reauthenticate,
+//! make-before-break, since a Child SA in IKE_AUTH has no key exchange to disagree on. Only the
+//! original initiator can reauthenticate (RFC 4478 §2). If that is the peer, we leave everything to
+//! it, and an SA does not time out merely because the peer refuses our rekeys.
 //!
-//! What has carried as much as it should has no time to wait in: it is replaced by a new
-//! authentication at once, which the peer is asked for where that is up to it.
+//! An SA that reached its volume limit gets no grace period: we reauthenticate immediately, or ask
+//! the peer to.
 //!
-//! What has no end, and has not carried too much, was only to have another key exchange
-//! (`make_up_for_exchange`). A new authentication would bring Child SAs that lack the same, and so
-//! on for ever: it is let be.
+//! An SA with no expiry and within its volume limit was rekeyed only for a fresh key exchange
+//! (`make_up_for_exchange`). It is left alone: reauthentication would create Child SAs with the
+//! same deficiency, in an endless loop.
 
 use super::{Command, Event, pursue::OVERLAP, turn::EstablishedTurn};
 use crate::{
@@ -25,17 +23,16 @@ use crate::{
 use evergate_model::UnixMillis;
 use std::time::Duration;
 
-/// How long after a new IKE SA was begun for a Child SA the next one may be: if that was in vain,
-/// too, the two ends have nothing in common.
+/// Minimum interval between IKE SAs started for a refused Child SA. If that attempt fails too, the
+/// two ends are incompatible.
 const ANEW_AGAIN: Duration = Duration::from_secs(120);
 
-/// When a peer that refused is asked again to replace what has carried enough, where time asks for
-/// nothing.
+/// Retry interval for a refused volume-triggered rekey when no rekey time is configured.
 const SPENT_AGAIN: Duration = Duration::from_secs(600);
 
 impl EstablishedTurn<'_, '_> {
-    /// A Child SA, by our inbound SPI, or with none the IKE SA, has carried as much as it should.
-    /// It may be said over and over; once is enough.
+    /// Handles a Child SA (by inbound SPI) or the IKE SA (`None`) reaching its volume limit.
+    /// Idempotent.
     pub(super) fn spent(&mut self, what: Option<u32>) {
         if self.session.renewal.spent.contains(&what) {
             return;
@@ -59,7 +56,8 @@ impl EstablishedTurn<'_, '_> {
         self.commit();
     }
 
-    /// The peer did not replace a Child SA. If that was not due, somebody wanted it, who is told.
+    /// Handles a failed Child SA rekey. If the rekey was commanded rather than due, the requester
+    /// is only notified.
     pub(super) fn child_not_replaced(&mut self, spi_in: u32) {
         let (now, policy) = (self.env.now, self.env.policy);
         let connection = policy.connection(&self.record.connection);
@@ -92,12 +90,12 @@ impl EstablishedTurn<'_, '_> {
         }
         match connection.filter(|c| self.may_be_beside(c, &name)) {
             Some(connection) => self.begin_beside(connection, &name),
-            // Once nothing else is under way.
+            // Starts once no other request is pending.
             None => self.established().reauth_at = Some(now),
         }
     }
 
-    /// The peer did not replace the IKE SA.
+    /// Handles a failed IKE SA rekey.
     pub(super) fn ike_not_replaced(&mut self) {
         let (now, policy) = (self.env.now, self.env.policy);
         let connection = policy.connection(&self.record.connection);
@@ -125,8 +123,8 @@ impl EstablishedTurn<'_, '_> {
         self.commit();
     }
 
-    /// Has the peer, who began the IKE SA, asked to authenticate again, if that cannot wait and was
-    /// not done yet.
+    /// Asks the initiating peer to reauthenticate if a volume limit was reached and it has not been
+    /// asked yet.
     fn want_authentication(&mut self, is_spent: bool) {
         let now = self.env.now;
         if is_spent && !self.established().reauthenticates(now) {
@@ -134,9 +132,8 @@ impl EstablishedTurn<'_, '_> {
         }
     }
 
-    /// The peer does not let us have a new Child SA in this IKE SA: it may in another, where it
-    /// comes with the authentication. But a further one of the same name is no reason for that: the
-    /// other IKE SA would have the first one, too, and no more.
+    /// Retries a refused Child SA in the IKE_AUTH of a new IKE SA. Skipped if a child of that name
+    /// exists, since the new IKE SA would only duplicate it.
     pub(super) fn child_not_had(&mut self, name: &str, why: NotifyType) {
         let now = self.env.now;
         let policy = self.env.policy;
@@ -165,8 +162,8 @@ impl EstablishedTurn<'_, '_> {
         }
     }
 
-    /// A new IKE SA for one Child SA: the others stay where they are, as the peer might not let us
-    /// have them there.
+    /// Starts a separate IKE SA for one Child SA. The others stay, since the peer might refuse them
+    /// on the new IKE SA.
     fn begin_beside(&mut self, connection: &Connection, name: &str) {
         self.session.renewal.anew_after = self.env.now + ANEW_AGAIN;
         match self.new_ike_sa(connection, name, None, vec![name.to_owned()]) {
@@ -183,15 +180,15 @@ impl EstablishedTurn<'_, '_> {
         children.any(|c| c.name != name && c.fate == Fate::Live)
     }
 
-    /// Whether there are other Child SAs, and a second IKE SA may be beside the one that has them.
-    /// With another one there would be other virtual addresses.
+    /// Whether other Child SAs exist and a parallel IKE SA is allowed. Not with virtual addresses,
+    /// since the new SA would get different ones.
     fn may_be_beside(&mut self, connection: &Connection, name: &str) -> bool {
         let several = matches!(connection.unique, Unique::No | Unique::Never);
         several && self.established().our_vips.is_empty() && self.has_others(name)
     }
 }
 
-/// When to ask a peer again that refused, and began the IKE SA itself.
+/// The retry time after a refusal by a peer that initiated the IKE SA.
 fn time_to_ask_again(now: UnixMillis, rekey: Duration, is_spent: bool) -> Option<UnixMillis> {
     match rekey.is_zero() {
         true => is_spent.then(|| now + SPENT_AGAIN),
@@ -199,8 +196,8 @@ fn time_to_ask_again(now: UnixMillis, rekey: Duration, is_spent: bool) -> Option
     }
 }
 
-/// When to ask a peer again that refused: it has half of the time that is left to rekey by itself.
-/// `None` if it has had that, or if there is no end: then it is our turn.
+/// The retry time after a refusal, which gives the peer half the remaining lifetime to rekey
+/// itself. `None` if it has had that time or the SA never expires: then we must act.
 fn time_for_the_peer(
     now: UnixMillis,
     expires_at: Option<UnixMillis>,

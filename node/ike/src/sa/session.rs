@@ -1,4 +1,4 @@
-//! One IKE SA on the member that serves it: the record, and what only this member knows.
+//! An IKE SA on the member that serves it: the record plus local session state.
 
 use super::{
     Command, Env, Failure, Input, Step, Timer, auth::Parked, fragments::Reassembly, sync::Doubt,
@@ -19,17 +19,15 @@ use std::{
     time::Duration,
 };
 
-/// Commands that may wait on one SA; more are refused, since nobody waits for that many with good
-/// reason.
+/// Maximum number of queued commands per SA; well above any legitimate need.
 const MAX_WANTED: usize = 32;
 
-/// After so long without a word from a peer to which packets go, there is reason to doubt that it
-/// lives.
+/// Silence after which we check the liveness of a peer that we are sending packets to.
 pub const SILENCE: Duration = Duration::from_secs(20);
 
-/// The IVs of one epoch of a virtual gateway: `epoch || counter`, 24 and 40 bits (RFC 5282 §3.1
-/// wants no more than that an IV is never repeated under a key). One counter serves all SAs of the
-/// gateway, so that nothing that happens to an SA in this process can wind it back.
+/// IV generator for one epoch of a virtual gateway: `epoch || counter`, 24 and 40 bits (RFC
+/// 5282 §3.1 only requires IVs to be unique per key). All SAs of the gateway share one counter, so
+/// no per-SA event in this process can rewind it.
 #[derive(Debug)]
 pub struct IvCounter {
     epoch: u32,
@@ -39,10 +37,10 @@ pub struct IvCounter {
 impl IvCounter {
     const COUNTER_BITS: u32 = 40;
 
-    /// No epoch: these IVs belong to messages whose content follows from the IV.
+    /// The epoch value reserved for messages whose content is determined by the IV.
     const RESERVED: u32 = (1 << (64 - Self::COUNTER_BITS)) - 1;
 
-    /// The IVs of an epoch. There must be one such counter for it in the cluster, ever.
+    /// Creates the counter for an epoch. Only one may ever exist per epoch in the cluster.
     pub fn new(epoch: u32) -> Self {
         Self {
             epoch,
@@ -50,32 +48,31 @@ impl IvCounter {
         }
     }
 
-    /// An IV that was never given out before; `None` when epoch or counter do not fit their bits:
-    /// then nothing may be sealed.
+    /// Returns a fresh IV, or `None` if the epoch or counter overflows, in which case nothing may
+    /// be sealed.
     pub fn next(&self) -> Option<[u8; 8]> {
         let counter = self.next.fetch_add(1, Ordering::Relaxed);
         (self.epoch < Self::RESERVED && counter < 1 << Self::COUNTER_BITS)
             .then(|| ((u64::from(self.epoch) << Self::COUNTER_BITS) | counter).to_be_bytes())
     }
 
-    /// The IV of an empty INFORMATIONAL message. All that the AEAD covers of such a message follows
-    /// from its Message ID and whether it is a response, and so does this IV: whoever serves the SA
-    /// seals the same bytes, without having been told of them. A peer that compares a repeated
-    /// request with the one that it answered (strongSwan does) finds them equal after a takeover,
-    /// too.
+    /// The IV of an empty INFORMATIONAL message. Both the IV and the whole AEAD input are
+    /// determined by the Message ID and the response flag, so every member produces the same bytes
+    /// without replication. Peers that compare a retransmission with the original (strongSwan does)
+    /// find them equal even after a takeover.
     pub(super) fn of_empty(message_id: u32, is_response: bool) -> [u8; 8] {
         let low = (u64::from(is_response) << 32) | u64::from(message_id);
         ((u64::from(Self::RESERVED) << Self::COUNTER_BITS) | low).to_be_bytes()
     }
 }
 
-/// What only the member that serves an SA knows: a successor starts with a fresh one.
+/// State local to the member that serves an SA. A successor starts with a fresh session.
 #[derive(Debug)]
 pub(super) struct Session {
-    /// When the peer was last heard, authentically.
+    /// Time of the last authentic packet from the peer.
     pub(super) heard: UnixMillis,
-    /// The peer is to hear from us: only so it learns of a new TCP connection, and we whether it is
-    /// there after a long time.
+    /// Whether to send a request soon, to announce a new TCP connection or check liveness after a
+    /// long silence.
     pub(super) speak: bool,
     pub(super) requests: Requests,
     pub(super) message_ids: MessageIds,
@@ -84,118 +81,113 @@ pub(super) struct Session {
     pub(super) renewal: Renewal,
     pub(super) retirement: Retirement,
     pub(super) setup: Setup,
-    /// Messages of which not all fragments are here.
+    /// Partially reassembled messages.
     pub(super) reassembly: Reassembly,
-    /// Packets that ask for Child SAs.
+    /// Flows that trigger Child SAs.
     pub(super) flows: Option<Box<super::flow::Flows>>,
-    /// Where the peer and we are, as far as only this process knows.
+    /// Local roaming state.
     pub(super) roaming: Option<Box<super::mobike::Roaming>>,
 }
 
-/// Our requests that are under way: what the record does not say of them.
+/// Unreplicated state of our pending requests.
 #[derive(Debug)]
 pub(super) struct Requests {
-    /// How often each was sent, and when to send it again, by its Message ID.
+    /// Retransmission state, by Message ID.
     pub(super) repeats: BTreeMap<u32, Repeat>,
-    /// Answers that cannot be used before an older one is there, by the Message IDs of their
-    /// requests.
+    /// Responses deferred until an older one arrives, by Message ID.
     pub(super) answers: BTreeMap<u32, (Header, Vec<Payload>)>,
 }
 
-/// What is certain of Message IDs, of which a predecessor may have used more than is committed.
+/// Message ID tracking across takeovers; a predecessor may have used more IDs than it committed.
 #[derive(Debug)]
 pub(super) struct MessageIds {
-    /// Ours below this are accounted for in what is committed
+    /// Committed state accounts for all our Message IDs below this
     /// ([`crate::record::OutboundWindow::accounted`]).
     pub(super) committed: u32,
-    /// No empty request is started before this: that the last one was answered is not committed
-    /// yet.
+    /// Earliest time for the next empty request, while the last one's completion is uncommitted.
     pub(super) blocked_until: Option<UnixMillis>,
-    /// The peer may have answered a request of ours that we do not know of: the first new one must
-    /// be an empty one.
+    /// The peer may have answered a request unknown to us, so our first new request must be empty.
     pub(super) uncertain: bool,
-    /// Whether that first request arrives, though it is not answered.
+    /// Evidence that this first request arrives but goes unanswered.
     pub(super) doubt: Doubt,
-    /// They were synchronised (or at least that was asked for) in this epoch.
+    /// Whether synchronisation was completed or requested in this epoch.
     pub(super) synced: bool,
-    /// Repetition of the synchronisation request; while there is one, no other request is started.
+    /// Retransmission state of the synchronisation request. Blocks other requests while set.
     pub(super) sync_repeat: Option<Repeat>,
-    /// How far the peer's may still run ahead. A successor does not know how many harmless requests
-    /// were answered, but that the peer goes on only after answers: an authentic one with a higher
-    /// ID shows that there was nothing else below it.
+    /// The distance by which the peer's Message IDs may still run ahead. A successor does not know
+    /// how many side-effect-free requests were answered. But the peer advances only after
+    /// responses, so an authentic request with a higher ID shows that the gap held nothing else.
     pub(super) ahead: u32,
 }
 
-/// What operators and the configuration asked for and did not happen yet.
+/// Queued commands from operators and the configuration.
 #[derive(Debug, Default)]
 pub(super) struct Commands {
-    /// In their order.
+    /// The commands, in order.
     pub(super) waiting: VecDeque<Command>,
-    /// They are not begun before this: the peer could not serve the first of them.
+    /// Earliest start time, set when the peer could not serve the first command.
     pub(super) not_before: Option<UnixMillis>,
 }
 
-/// When what an SA does by itself may be done, or is to be.
+/// Timers for the SA's own actions.
 #[derive(Debug)]
 pub(super) struct Pacing {
-    /// Nothing is started by itself before this: the peer asked us to wait.
+    /// Earliest time for automatic actions, set when the peer asks us to wait.
     pub(super) not_before: Option<UnixMillis>,
     /// Child SAs that were replaced are not deleted before this: see [`super::pursue::OVERLAP`].
     pub(super) overlaps_until: UnixMillis,
-    /// When to look again how the other IKE SA of a new authentication fares.
+    /// The next time to poll the other IKE SA of a reauthentication.
     pub(super) look_at: UnixMillis,
     /// When to send a NAT keepalive.
     pub(super) keepalive_at: Option<UnixMillis>,
 }
 
-/// What is known of SAs that are to be replaced, and of how the peer takes that.
+/// Rekey state: the SAs that are due, and lessons from the peer's refusals.
 #[derive(Debug)]
 pub(super) struct Renewal {
-    /// What is due because of what it has carried: Child SAs, by our inbound SPIs, and with none
-    /// the IKE SA.
+    /// SAs that reached their volume limit: Child SAs by inbound SPI, `None` for the IKE SA.
     pub(super) spent: Vec<Option<u32>>,
-    /// The group that our next CREATE_CHILD_SA is to have, because the peer refused another one;
-    /// zero for none.
+    /// The group for our next CREATE_CHILD_SA after the peer refused another; zero for no key
+    /// exchange.
     pub(super) group_hint: Option<u16>,
-    /// The peer does not want the suite of this IKE SA again in one that replaces it.
+    /// Whether the peer refused the current suite for an IKE rekey.
     pub(super) other_suite: bool,
-    /// No new IKE SA is begun before this for a Child SA that cannot be had in this one.
+    /// Earliest time to start another IKE SA for a refused Child SA.
     pub(super) anew_after: UnixMillis,
 }
 
-/// Why and when the SA goes.
+/// The reason and timing of the SA's deletion.
 #[derive(Debug, Default)]
 pub(super) struct Retirement {
-    /// This process has asked the peer to delete something itself. Why its predecessor did is not
-    /// known.
+    /// Whether this process sent a Delete itself. The reason for a predecessor's Delete is unknown.
     pub(super) deletes: bool,
-    /// Another IKE SA has taken the place of this one by a new authentication.
+    /// Whether reauthentication has replaced this IKE SA.
     pub(super) retired: bool,
-    /// When it is deleted, because its peer has authenticated anew.
+    /// The deletion time, set when the peer authenticates a new IKE SA.
     pub(super) displaced_at: Option<UnixMillis>,
-    /// Whether it stays depends on whether its peer lives.
+    /// The liveness check that decides whether this SA is kept.
     pub(super) contest: Option<super::contest::Contest>,
 }
 
-/// How the SA is being set up, and what is known of that later.
+/// State of the SA's setup, some of which is used later.
 #[derive(Debug, Default)]
 pub(super) struct Setup {
     /// There is another IKE SA with the peer.
     pub(super) has_company: bool,
-    /// IKE_AUTH or IKE_INTERMEDIATE, while it waits for answers from outside.
+    /// The IKE_AUTH or IKE_INTERMEDIATE exchange that is waiting for the caller.
     pub(super) parked: Option<Box<Parked>>,
-    /// Where the IKE_AUTH request came from whose answer is being committed: ours, and the peer's.
+    /// Local and remote address of the IKE_AUTH request whose response is being committed.
     pub(super) answering: Option<Box<(SocketAddr, SocketAddr)>>,
-    /// Why IKE_AUTH is not answered. It is said once, however often the peer asks.
+    /// The reason IKE_AUTH is unanswered, kept so that it is reported only once.
     pub(super) unanswered: Option<Box<Failure>>,
-    /// The peer's address when it authenticated: there it got the response to IKE_SA_INIT.
+    /// The peer's address at authentication, proved by the IKE_SA_INIT response.
     pub(super) authenticated_at: Option<IpAddr>,
 }
 
-/// Repetition of a pending request.
+/// Retransmission state of a pending request.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Repeat {
-    /// How often it was sent by this process.
+    /// Number of transmissions by this process.
     pub(super) sent: u32,
     /// When to send it again.
     pub(super) at: UnixMillis,
@@ -209,8 +201,7 @@ pub struct IkeSa {
 }
 
 impl IkeSa {
-    /// An SA that this process has just created: its first request, if it has one, is about to be
-    /// sent.
+    /// Wraps an SA that this process just created. Its first request, if any, is about to be sent.
     pub fn created(record: impl Into<Arc<Record>>, now: UnixMillis) -> Self {
         let mut sa = Self::resume(record, now);
         sa.session.message_ids.uncertain = false;
@@ -219,7 +210,7 @@ impl IkeSa {
         sa
     }
 
-    /// An SA as a record says, served from now on by this process, after a takeover or a restart.
+    /// Resumes an SA from its record after a takeover or restart.
     pub fn resume(record: impl Into<Arc<Record>>, now: UnixMillis) -> Self {
         let record = record.into();
         let established = matches!(record.phase, Phase::Established(_));
@@ -269,13 +260,13 @@ impl IkeSa {
         &self.record
     }
 
-    /// The same, for whoever keeps it: nothing is copied.
+    /// The record as a shared pointer, without copying.
     pub fn shared_record(&self) -> Arc<Record> {
         Arc::clone(&self.record)
     }
 
-    /// Handles an input. While a [`super::Change::Barrier`] of this SA is not decided, the caller
-    /// holds further inputs back.
+    /// Handles an input. The caller must hold back further inputs while a
+    /// [`super::Change::Barrier`] of this SA is undecided.
     pub fn step(&mut self, input: Input<'_>, env: &mut Env<'_>) -> Step {
         let (record, phase) = Record::clone(&self.record).replace_phase(());
         match phase {
@@ -290,7 +281,7 @@ impl IkeSa {
         }
     }
 
-    /// Makes a committed (or lazily replicated) change this SA's own.
+    /// Applies a committed (or lazily replicated) change.
     pub fn adopt(&mut self, record: impl Into<Arc<Record>>) {
         let record = record.into();
         if record.revision > self.record.revision {
@@ -305,11 +296,12 @@ impl IkeSa {
         self.record = record;
     }
 
-    /// Has the record in common with whoever has the same one: of tens of thousands of SAs, each
-    /// would be there twice. Nothing changes if it is another one.
+    /// Shares the allocation of an equal record, to avoid storing each of tens of thousands of SAs
+    /// twice. Does nothing if the records differ.
     ///
-    /// It may lack answers to harmless requests, whose Message IDs alone are replicated. They are
-    /// forgotten here, too: a request that is repeated is answered again, as after a takeover.
+    /// `record` may lack responses to side-effect-free requests, for which only Message IDs are
+    /// replicated. Those are dropped here too; a retransmission gets a new response, as after a
+    /// takeover.
     pub fn share(&mut self, record: &Arc<Record>) {
         if *record == self.record || self.differs_in_answers(record) {
             self.record = Arc::clone(record);
@@ -333,30 +325,29 @@ impl IkeSa {
         }
     }
 
-    /// Tells that up to this Message ID of ours all is accounted for in what is committed: an empty
-    /// request may only be sent once all before it are.
+    /// Records that committed state accounts for our Message IDs below `next`. An empty request may
+    /// be sent only once all earlier ones are accounted for.
     pub fn outbound_committed(&mut self, next: u32) {
         self.session.message_ids.committed = self.session.message_ids.committed.max(next);
     }
 
-    /// Has the peer asked whether it is still there.
+    /// Requests a liveness check.
     pub fn ask(&mut self) {
         self.session.speak = matches!(self.record.phase, Phase::Established(_));
     }
 
-    /// Tells that packets go to the peer, and none come: if it has been silent here, too, it is
-    /// asked whether it lives (RFC 7296 §2.4).
+    /// Reports outbound traffic with no inbound traffic. Triggers a liveness check if IKE has been
+    /// silent too (RFC 7296 §2.4).
     pub fn doubt(&mut self, now: UnixMillis) {
         self.session.speak |= self.session.heard + SILENCE <= now;
     }
 
-    /// Tells that the data plane received authentic packets from the peer at that time.
+    /// Records that the data plane received authentic packets from the peer at time `at`.
     pub fn heard(&mut self, at: UnixMillis) {
         self.session.heard = self.session.heard.max(at);
     }
 
-    /// Whether it may be about to tell its peer that there is no other IKE SA with it
-    /// (INITIAL_CONTACT).
+    /// Whether the SA may be about to send INITIAL_CONTACT.
     pub fn claims_to_be_alone(&self) -> bool {
         let claims = match &self.record.phase {
             Phase::InitSent(sent) => sent.initial_contact,
@@ -367,8 +358,7 @@ impl IkeSa {
         claims && !self.session.setup.has_company
     }
 
-    /// Tells that there is another IKE SA with its peer by now, or will be: so the peer is not told
-    /// that there is none.
+    /// Suppresses INITIAL_CONTACT because another IKE SA with the peer exists or soon will.
     pub fn has_company(&mut self) {
         self.session.setup.has_company = true;
     }
@@ -380,14 +370,14 @@ impl IkeSa {
 }
 
 impl Session {
-    /// Where the peer and we are; there is something to be noted.
+    /// The roaming state, created on first use.
     pub(super) fn roaming(&mut self) -> &mut super::mobike::Roaming {
         self.roaming.get_or_insert_default()
     }
 }
 
 impl Requests {
-    /// None is under way any more.
+    /// Clears the state of all pending requests.
     pub(super) fn forget(&mut self) {
         self.repeats.clear();
         self.answers.clear();
@@ -395,7 +385,7 @@ impl Requests {
 }
 
 impl Commands {
-    /// Remembers a command until it can be carried out; false if there are too many.
+    /// Queues a command; returns false if the queue is full.
     pub(super) fn want(&mut self, command: Command) -> bool {
         if self.waiting.contains(&command) {
             return true;
@@ -407,7 +397,7 @@ impl Commands {
         true
     }
 
-    /// Puts a command that could not be served back, to be tried at that time.
+    /// Requeues a failed command for retry at time `at`.
     pub(super) fn want_again(&mut self, command: Command, at: UnixMillis) {
         if self.waiting.len() < MAX_WANTED && !self.waiting.contains(&command) {
             self.waiting.push_front(command);

@@ -1,5 +1,5 @@
-//! Steps of an IKE SA that is not established: it is being set up, or it is gone and its last
-//! response may be asked for again.
+//! Steps of an IKE SA that is not established: either being set up, or closed and kept for
+//! retransmissions.
 
 use super::{Command, Effect, Failure, Input, Step, auth::Answer, next_address, turn::Turn};
 use crate::{
@@ -9,7 +9,7 @@ use crate::{
 };
 use std::{net::SocketAddr, time::Duration};
 
-/// Peers repeat a request after this time at the latest: strongSwan after 42 s.
+/// Upper bound on a peer's retransmission interval; strongSwan's is 42 s.
 const LONGEST_PAUSE: Duration = Duration::from_secs(60);
 
 impl Turn<'_, '_> {
@@ -33,7 +33,7 @@ impl Turn<'_, '_> {
                     self.retransmit();
                 }
             }
-            // They are about what only an established SA has.
+            // These apply only to established SAs.
             Input::Exists(..) | Input::Roam(_) | Input::EspFrom(..) => {}
         }
         match self.authenticated.take() {
@@ -71,7 +71,7 @@ impl Turn<'_, '_> {
         let Some(payloads) = self.open_response(message) else {
             return;
         };
-        // The same response may come again, while it is not known yet whether it is good.
+        // A duplicate may arrive while the response is still being verified.
         if self.session.setup.parked.is_none() && self.complete(id).is_some() {
             self.auth_response(payloads);
         }
@@ -87,8 +87,7 @@ impl Turn<'_, '_> {
         };
         let is_half_open = matches!(self.record.phase, Phase::HalfOpen(_));
         if is_half_open && self.transport != self.record.path.transport {
-            // An SA stays with the transport that it began with until MOBIKE changes that (RFC 9329
-            // §5).
+            // An SA keeps its initial transport until MOBIKE changes it (RFC 9329 §5).
             return self.ignore(Failure::Invalid("another transport than before"));
         }
         if is_half_open && exchange == ExchangeType::IKE_INTERMEDIATE {
@@ -107,7 +106,8 @@ impl Turn<'_, '_> {
         }
     }
 
-    /// A repeated request, which may also be of IKE_SA_INIT, or protected with former keys.
+    /// Handles a retransmitted request, which may be IKE_SA_INIT or protected with the previous
+    /// keys.
     fn repeated_while_set_up(
         &mut self,
         message: &Message<'_>,
@@ -129,8 +129,8 @@ impl Turn<'_, '_> {
         self.repeated_request(message, local, remote);
     }
 
-    /// Whether this is the last IKE_INTERMEDIATE request again: it is protected with the keys of
-    /// before.
+    /// Whether this is a retransmission of the last IKE_INTERMEDIATE request, which uses the
+    /// previous keys.
     fn is_repeated_intermediate(&self, message: &Message<'_>) -> bool {
         let Phase::HalfOpen(half) = &self.record.phase else {
             return false;
@@ -145,8 +145,8 @@ impl Turn<'_, '_> {
             && crypto::open_content(cipher, self.opening_key(keys), protected).is_ok()
     }
 
-    /// The peer is who it says, and waits for something of ours: its half-open IKE SA is kept for
-    /// as long as it goes on asking.
+    /// Extends the half-open SA of a verified peer that is waiting on us, for as long as it
+    /// retransmits.
     pub(super) fn keep_waiting(&mut self) {
         let until = self.env.now + LONGEST_PAUSE;
         if let Phase::HalfOpen(half) = &mut self.record.phase {
@@ -159,7 +159,7 @@ impl Turn<'_, '_> {
         let now = self.env.now;
         self.session.reassembly.expire(now);
         self.retransmit();
-        // What is said meanwhile keeps the mapping of a NAT open, too.
+        // Setup messages keep the NAT mapping open, so only reschedule the keepalive.
         self.is_keepalive_due();
         let is_over = match &self.record.phase {
             Phase::HalfOpen(half) => half.expires_at <= now,
@@ -171,7 +171,7 @@ impl Turn<'_, '_> {
         }
     }
 
-    /// Repeats the requests whose time it is, tries another address of the peer, or gives it up.
+    /// Retransmits due requests, tries the peer's next address, or gives up.
     fn retransmit(&mut self) {
         for (id, repeat) in self.due_repeats() {
             if repeat.sent >= next_address::SENDINGS
@@ -185,7 +185,7 @@ impl Turn<'_, '_> {
         }
     }
 
-    /// An operator wants something.
+    /// Handles a command.
     fn command(&mut self, command: Command) {
         match (command, &self.record.phase) {
             (Command::NotUnique, _) => self.is_one_too_many(),

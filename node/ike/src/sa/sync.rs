@@ -1,12 +1,11 @@
 //! Message ID synchronisation (RFC 6311 §5.1, §6.3), as the cluster and as its peer.
 //!
-//! As the cluster we should never need it: a successor explains the difference between what is
-//! committed and what its predecessor did by harmless exchanges. It is the last resort where that
-//! fails, because it ends IKE SAs: strongSwan, which announces that it can synchronise, drops an
-//! IKE SA without a word if it cannot answer, and it cannot where that has an AEAD, or where a
-//! request of its own is under way. So a peer is asked once in an epoch, only while no request of
-//! this epoch was answered, right after an answer of ours, and only if it is certain that our
-//! requests arrive: silence says nothing of Message IDs.
+//! As the cluster we should never need it: any gap between committed state and a predecessor's
+//! actions consists of exchanges without side effects. It is a last resort because it can kill IKE
+//! SAs. strongSwan announces support, but silently drops the SA when it cannot respond, which
+//! happens with an AEAD or while its own request is pending. We therefore ask at most once per
+//! epoch, only while no request of this epoch has been answered, right after one of our responses,
+//! and only if our requests are known to arrive: silence alone says nothing about Message IDs.
 
 use super::{
     Command, Failure,
@@ -18,22 +17,20 @@ use crate::{
     wire::{ExchangeType, Header, Message, NotifyType, Payload},
 };
 
-/// So many times the first request of a successor has to arrive without being answered before it
-/// counts as not understood.
+/// Number of times a successor's first request must arrive unanswered before it counts as rejected.
 const UNHEEDED: u32 = 2;
 
-/// How far the Message ID that we announce is above those that may have been used, as far as we
-/// know: if we knew, there would be nothing to announce.
+/// Safety margin added to the highest Message ID known to be used, since the true value is unknown.
 const MARGIN: u32 = 16;
 
-/// Whether the first request of a successor arrives, though it is not answered. It goes out again
-/// beside an answer of ours, and once the peer has got that, which its next request shows, it has
-/// very likely got both.
+/// Tracks whether a successor's unanswered first request reaches the peer. It is retransmitted
+/// along with one of our responses; the peer's next request then shows that both very likely
+/// arrived.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Doubt {
-    /// The request of the peer whose answer it went with.
+    /// The Message ID of the response that the probe was sent with.
     beside: Option<u32>,
-    /// How often it has arrived.
+    /// Number of inferred deliveries.
     arrived: u32,
 }
 
@@ -58,8 +55,8 @@ impl SyncData {
         })
     }
 
-    /// The only notify of this kind among payloads that hold nothing else but, perhaps, replay
-    /// counters.
+    /// Extracts the synchronisation notify from a message that holds nothing else, except possibly
+    /// replay counters.
     fn find(payloads: &[Payload]) -> Option<Self> {
         let allowed = [
             NotifyType::IKEV2_MESSAGE_ID_SYNC,
@@ -84,8 +81,8 @@ impl SyncData {
     }
 }
 
-/// Whether a peer that has announced it can be asked for new Message IDs, as far as is known of
-/// peers. strongSwan announces it only where it began the IKE SA.
+/// Whether it is safe to request synchronisation, given known peer behaviour. strongSwan announces
+/// support only as initiator.
 fn may_be_asked(e: &Established) -> bool {
     e.message_id_sync && (e.initiated || e.suite.integrity.is_some())
 }
@@ -93,8 +90,8 @@ fn may_be_asked(e: &Established) -> bool {
 impl EstablishedTurn<'_, '_> {
     // ---- as the cluster ----
 
-    /// The peer's request `id` was answered. If the first request of a successor is not, it goes
-    /// out again beside that, or it is found that Message IDs differ.
+    /// After answering request `id`, retransmits a successor's unanswered first request, or
+    /// concludes that Message IDs are out of sync.
     pub(super) fn probe_beside_answer(&mut self, id: u32) {
         if !self.session.message_ids.uncertain || self.session.message_ids.synced {
             return;
@@ -121,9 +118,9 @@ impl EstablishedTurn<'_, '_> {
         }
     }
 
-    /// Whether the last request of the peer that we answered made something, and the peer may not
-    /// know the answer. Synchronising would have it abandon that request, and what was made would
-    /// be ours alone. If it goes on, it repeats the request and gets the answer, or sends another.
+    /// Whether our last response created state that the peer may not know about. Synchronising
+    /// would make the peer abandon that request, leaving the state on our side only. A live peer
+    /// will either retransmit and get the response, or send a new request.
     pub(super) fn is_unconfirmed(&self) -> bool {
         let header = |datagrams: &Datagrams| Header::parse(datagrams.first()?).ok();
         let headers = self.record.inbound.answered.iter();
@@ -138,14 +135,14 @@ impl EstablishedTurn<'_, '_> {
             })
     }
 
-    /// Whether the peer is being asked for new Message IDs. When it hears of that it abandons its
-    /// requests and begins them again: what one of them made here meanwhile would be ours alone, so
-    /// it waits. Deletions and addresses may be said twice.
+    /// Whether our synchronisation request is pending. The peer will abandon and restart its
+    /// requests, so those that create state must wait, or the state would exist on our side only.
+    /// Deletions and address updates are safe to repeat.
     pub(super) fn is_synchronising(&self) -> bool {
         self.record.phase.sync_request.is_some() && self.session.message_ids.sync_repeat.is_some()
     }
 
-    /// Asks the peer to agree on new Message IDs, if it can and nothing else is under way.
+    /// Requests Message ID synchronisation, if the peer supports it and nothing else is pending.
     fn start_sync(&mut self) {
         let unfinished = self.record.outbound.tasks().any(|t| *t != Task::Liveness);
         if !may_be_asked(&self.record.phase) || unfinished {
@@ -185,8 +182,8 @@ impl EstablishedTurn<'_, '_> {
         self.send(&[datagram]);
     }
 
-    /// Repeats our synchronisation request, or does without: if the peer does not answer anything
-    /// else either, it is gone.
+    /// Retransmits our synchronisation request, or abandons it. The peer counts as dead only if it
+    /// answers nothing else either.
     pub(super) fn repeat_sync(&mut self) {
         let Some(repeat) = self
             .session
@@ -209,7 +206,7 @@ impl EstablishedTurn<'_, '_> {
         self.send(&[datagram]);
     }
 
-    /// The peer's answer to our synchronisation: both windows start anew.
+    /// Handles the synchronisation response by resetting both windows.
     pub(super) fn sync_response(&mut self, payloads: &[Payload]) {
         let Some(data) = SyncData::find(payloads) else {
             return;
@@ -233,8 +230,8 @@ impl EstablishedTurn<'_, '_> {
 
     // ---- as its peer ----
 
-    /// A synchronisation request, if this is one. It stands outside the windows: its Message ID is
-    /// zero.
+    /// Handles the message if it is a synchronisation request, which has Message ID zero and
+    /// bypasses the windows.
     pub(super) fn sync_request(&mut self, message: &Message<'_>) -> bool {
         let zero = message.header.message_id == 0
             && message.header.exchange == ExchangeType::INFORMATIONAL
@@ -253,7 +250,7 @@ impl EstablishedTurn<'_, '_> {
             self.send(&[answer.datagram]); // repeated: the response was lost
             return true;
         }
-        // At most what was seen already: a replay.
+        // An already seen Message ID indicates a replay.
         if data.send < self.record.inbound.end() {
             self.ignore(Failure::MessageId {
                 given: data.send,
@@ -285,7 +282,7 @@ impl EstablishedTurn<'_, '_> {
         true
     }
 
-    /// What was under way is begun again under a new Message ID.
+    /// Requeues pending requests to be restarted with new Message IDs.
     fn abandon_pending(&mut self) {
         self.session.requests.forget();
         for pending in std::mem::take(&mut self.record.outbound.pending) {
@@ -295,7 +292,7 @@ impl EstablishedTurn<'_, '_> {
 
     fn want_again(&mut self, task: Task) {
         let again = match task {
-            // What MOBIKE wants to say is still to be said: that is in the record.
+            // Outstanding MOBIKE updates are derived from the record again.
             Task::Connect | Task::Liveness | Task::Mobike(_) => return,
             Task::CreateChild(offer) => vec![
                 offer

@@ -1,9 +1,9 @@
-//! TCP encapsulation (RFC 9329), as far as the state machine is concerned: which transport an SA
-//! uses, and which connection.
+//! The state machine's part of TCP encapsulation (RFC 9329): selecting an SA's transport and
+//! connection.
 //!
-//! A connection is no part of the record. It dies with the member that has it, and so does nothing
-//! else: its originator makes another, to the same address, and says something there; the first
-//! authentic message makes that one the path.
+//! TCP connections are not part of the record, so they, and only they, are lost with their member.
+//! The originator reconnects to the same address and sends a message; the first authentic one makes
+//! the new connection the path.
 
 use super::{
     Effect, Event, Failure,
@@ -18,11 +18,11 @@ use crate::{
 use evergate_model::{TcpEnd, Transport};
 use std::net::{IpAddr, SocketAddr};
 
-/// The first port that clients use (RFC 6335 §6), and how many there are.
+/// The start and size of the ephemeral port range (RFC 6335 §6).
 const FIRST_PORT: u16 = 49_152;
 const PORTS: u16 = 16_384;
 
-/// The ends of a connection of our own. Its port names it, since each IKE SA has one for itself
+/// The endpoints of an outgoing connection. Each IKE SA has its own, identified by the local port
 /// (RFC 9329 §6.1).
 pub(super) fn ends(
     config: &Connection,
@@ -40,9 +40,8 @@ pub(super) fn ends(
 }
 
 impl Turn<'_, '_> {
-    /// The peer was silent at all its addresses: they are tried once more by TCP, if the connection
-    /// is for that. It is another IKE SA, since the first message and with it our SPI must be
-    /// another (RFC 9329 §5.1).
+    /// Retries all addresses over TCP after none responded, if the connection allows it. This
+    /// creates a new IKE SA, since the first message and our SPI must change (RFC 9329 §5.1).
     pub(super) fn fall_back_to_tcp(&mut self, failed: Failure) -> Result<(), Failure> {
         let policy = self.env.policy;
         let config = policy.connection(&self.record.connection);
@@ -76,13 +75,13 @@ impl Turn<'_, '_> {
 }
 
 impl<P> Turn<'_, '_, P> {
-    /// Whether the SA uses this connection, which is ours.
+    /// Whether the SA uses this outgoing connection.
     pub(super) fn uses_connection(&self, local: SocketAddr, remote: SocketAddr) -> bool {
         let (path, ours) = (self.record.path, Transport::Tcp(TcpEnd::Originator));
         (path.transport, path.local, path.remote) == (ours, local, remote)
     }
 
-    /// Requests that wait for their answers are due again.
+    /// Makes all pending requests due for retransmission.
     pub(super) fn hasten_repeats(&mut self) {
         let now = self.env.now;
         let repeats = self.session.requests.repeats.values_mut();
@@ -91,9 +90,8 @@ impl<P> Turn<'_, '_, P> {
 }
 
 impl EstablishedTurn<'_, '_> {
-    /// A connection of ours is there, the first or another. A request that waits for its answer is
-    /// sent there (RFC 9329 §6.2); else the peer is told something, so that it sends there: it
-    /// cannot know otherwise.
+    /// Handles a (re)established outgoing connection. Retransmits pending requests on it (RFC
+    /// 9329 §6.2), or else sends a new request, since the peer has no other way to learn of it.
     pub(super) fn connected(&mut self, local: SocketAddr, remote: SocketAddr) {
         if !self.uses_connection(local, remote) {
             return;
@@ -111,8 +109,8 @@ impl EstablishedTurn<'_, '_> {
         }
     }
 
-    /// The peer sent something new and authentic by this connection, so it gets what is for it
-    /// there (RFC 9329 §6.1). Only the responder of connections lets itself be led.
+    /// Switches to the connection that carried the peer's fresh, authentic message (RFC 9329 §6.1).
+    /// Only the TCP responder does this.
     pub(super) fn follow_connection(&mut self, local: SocketAddr, remote: SocketAddr) {
         let path = self.record.path;
         let led = path.transport == Transport::Tcp(TcpEnd::Responder);

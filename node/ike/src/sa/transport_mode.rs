@@ -1,9 +1,9 @@
-//! Transport mode (RFC 7296 §1.3.1), and what NATs mean for it (§2.23.1).
+//! Transport mode (RFC 7296 §1.3.1) and its NAT handling (§2.23.1).
 //!
-//! It is asked for and agreed to where the configuration has it and the Child SA is between the two
-//! ends themselves. In all other cases the Child SA is a tunnel, as swanctl has it. Each end says
-//! selectors with the addresses that it has in its packets; who hears them puts those in their
-//! place that it has itself, and keeps the others for the checksums.
+//! Transport mode is requested and accepted if it is configured and the Child SA is between the IKE
+//! endpoints themselves. Otherwise the SA uses tunnel mode, as in swanctl. Each end sends selectors
+//! with the addresses that it sees; the receiver substitutes its own view and keeps the originals
+//! for checksum fixup.
 
 use super::{
     Failure,
@@ -20,22 +20,22 @@ use evergate_model::{
 };
 use std::net::IpAddr;
 
-/// What a Child SA carries: our side's traffic, and the peer's.
+/// A Child SA's local and remote traffic selectors.
 pub(super) type Sides = (Vec<TrafficSelector>, Vec<TrafficSelector>);
 
-/// The notify that asks for transport mode, and agrees to it.
+/// The notify that requests or accepts transport mode.
 pub(super) fn payload() -> Payload {
     notify(NotifyType::USE_TRANSPORT_MODE, Vec::new())
 }
 
-/// Whether a message says so.
+/// Whether the payloads contain USE_TRANSPORT_MODE.
 fn is_said(payloads: &[Payload]) -> bool {
     find_notify(payloads, NotifyType::USE_TRANSPORT_MODE).is_some()
 }
 
 impl<P> Turn<'_, '_, P> {
-    /// Whether to ask for transport mode: for a new Child SA if the configuration has it, for one
-    /// in the place of another if that has it.
+    /// Whether to request transport mode. A new Child SA follows the configuration; a rekey follows
+    /// the old SA.
     pub(super) fn asks_for_transport(
         &self,
         config: &ChildConfig,
@@ -51,9 +51,8 @@ impl<P> Turn<'_, '_, P> {
 }
 
 impl EstablishedTurn<'_, '_> {
-    /// What to offer in place of a Child SA: what it carries, and what policy has besides by now
-    /// (RFC 7296 §2.9.2). If it is in transport mode, and one of the two hosts has another address
-    /// by now, it is between the new addresses.
+    /// The selectors to offer in a rekey: the old SA's, plus any added to the policy since (RFC
+    /// 7296 §2.9.2). In transport mode, uses the new addresses if either host has moved.
     pub(super) fn offered_again(&mut self, config: &ChildConfig, old: &Child) -> Sides {
         let path = self.record.path;
         if old.mode == Mode::Tunnel {
@@ -66,8 +65,7 @@ impl EstablishedTurn<'_, '_> {
         self.allowed_selectors(config)
     }
 
-    /// What the peer's answer to our offer says of the mode, and the selectors with our own
-    /// addresses in them.
+    /// The mode from the peer's response, and the selectors after address substitution.
     pub(super) fn agreed_mode(
         &self,
         offer: &ChildOffer,
@@ -85,8 +83,8 @@ impl EstablishedTurn<'_, '_> {
         }
     }
 
-    /// What becomes of the peer's request for transport mode on this configuration; `None` if it is
-    /// a tunnel.
+    /// Evaluates the peer's transport mode request against this configuration; `None` means tunnel
+    /// mode.
     pub(super) fn grants_transport(
         &mut self,
         config: &ChildConfig,
@@ -104,8 +102,8 @@ impl EstablishedTurn<'_, '_> {
     }
 }
 
-/// What the peer says of an SA in transport mode, with our own addresses in it; `None` if it is not
-/// between two hosts.
+/// Substitutes our view of the addresses into the peer's transport mode selectors; `None` unless
+/// they are host-to-host.
 fn substituted(
     path: &Path,
     ours: &[TrafficSelector],
@@ -115,8 +113,8 @@ fn substituted(
         local: only_address(ours)?,
         remote: only_address(theirs)?,
     };
-    // Only a NAT is a reason: without one, an address that is not that of the IKE SA is somebody
-    // else's.
+    // Substitute only behind a NAT. Without one, an address other than the IKE SA's belongs to
+    // another host.
     let place = |all: &[TrafficSelector], nat: bool, address: IpAddr| {
         let mut all = all.to_vec();
         for ts in all.iter_mut().filter(|_| nat) {
@@ -129,7 +127,7 @@ fn substituted(
     Some((seen, (ours, theirs)))
 }
 
-/// The one address that all these selectors have.
+/// The single host address shared by all these selectors, if any.
 fn only_address(all: &[TrafficSelector]) -> Option<IpAddr> {
     let address = all.first()?.start;
     let same = |ts: &TrafficSelector| ts.start == address && ts.end == address;

@@ -1,4 +1,4 @@
-//! One step in the making: the next version of the record, and what goes with it.
+//! The context of a step in progress: the next version of the record and its effects.
 
 use super::{
     Change, Effect, Env, Event, Failure, IvCounter, Question, Step, auth::Authenticated,
@@ -15,15 +15,14 @@ use crate::{
 use evergate_model::{Endpoints, Secret, Transport, UnixMillis};
 use std::{net::SocketAddr, time::Duration};
 
-/// How long a tombstone answers retransmissions: longer than any peer goes on repeating one
+/// Lifetime of a tombstone, which answers retransmissions; longer than any peer retransmits a
 /// request.
 const TOMBSTONE: Duration = Duration::from_secs(180);
 
-/// How long packets of a Child SA that was deleted are still accepted: what was under way when the
-/// peer agreed.
+/// Grace period for inbound packets still in flight when a Child SA is deleted.
 pub(super) const INBOUND_GRACE: Duration = Duration::from_secs(5);
 
-/// What must happen before the effects.
+/// The replication required before a step's effects may run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Durability {
     Nothing,
@@ -31,9 +30,9 @@ enum Durability {
     Barrier,
 }
 
-/// One step in the making. Handlers change `record`, a copy; nothing counts until it is committed.
+/// A step in progress. Handlers modify `record`, a copy that takes effect only once committed.
 ///
-/// `P` is the phase of the SA, as its value ([`Phase`]), or as a type ([`EstablishedTurn`]).
+/// `P` is the SA's phase, known at run time ([`Phase`]) or at compile time ([`EstablishedTurn`]).
 pub(super) struct Turn<'t, 'e, P = Phase> {
     pub(super) session: &'t mut Session,
     pub(super) env: &'t mut Env<'e>,
@@ -43,25 +42,25 @@ pub(super) struct Turn<'t, 'e, P = Phase> {
     pub(super) created: Vec<Record>,
     /// A request could not be made because the window is full.
     pub(super) crowded: bool,
-    /// Where the request that is being answered arrived and came from: there its response goes (RFC
+    /// Local and remote address of the request being answered, which its response uses (RFC
     /// 7296 §2.11).
     pub(super) arrived: Option<(SocketAddr, SocketAddr)>,
-    /// By what the message came that is worked on, or, if it is something else, what the SA uses.
+    /// The transport of the message being processed, or the SA's transport for other inputs.
     pub(super) transport: Transport,
-    /// Both ends are authenticated now: the step goes on as one of an established SA.
+    /// Set once both ends are authenticated; the step then continues with an established SA.
     pub(super) authenticated: Option<Authenticated<'e>>,
-    /// What remains of an SA that ends in this step.
+    /// The tombstone, if the SA closes in this step.
     closed: Option<Box<Closed>>,
     durability: Durability,
     revision: u64,
 }
 
-/// A step of an established SA. What needs one is a method of this type, so it cannot be called for
-/// another. An SA that ends in the step has no Child SAs any more, and is else as it was until the
-/// step is over.
+/// A step of an established SA. Handlers that need this phase are methods of this type, so they
+/// cannot run in another. An SA closed during the step loses its Child SAs but is otherwise
+/// unchanged until the step ends.
 pub(super) type EstablishedTurn<'t, 'e> = Turn<'t, 'e, Box<Established>>;
 
-/// What can be undone of a step.
+/// A point within a step to roll back to.
 pub(super) struct Savepoint<P> {
     record: Record<P>,
     effects: usize,
@@ -86,7 +85,7 @@ impl<'t, 'e, P> Turn<'t, 'e, P> {
         }
     }
 
-    /// Goes on with the step in another phase of the SA.
+    /// Continues the step in another phase.
     pub(super) fn into_phase<Q>(self, phase: Q) -> Turn<'t, 'e, Q> {
         Turn {
             session: self.session,
@@ -127,7 +126,7 @@ impl<'t, 'e, P> Turn<'t, 'e, P> {
         }
     }
 
-    /// What there is now, to be returned to with [`Self::undo`].
+    /// Captures the current state for [`Self::undo`].
     pub(super) fn savepoint(&self) -> Savepoint<P>
     where
         P: Clone,
@@ -139,7 +138,7 @@ impl<'t, 'e, P> Turn<'t, 'e, P> {
         }
     }
 
-    /// Undoes what was done to the record since, and what should have happened because of it.
+    /// Rolls the record and effects back to a savepoint.
     pub(super) fn undo(&mut self, since: Savepoint<P>) {
         self.record = since.record;
         self.effects.truncate(since.effects);
@@ -166,7 +165,7 @@ impl<'t, 'e, P> Turn<'t, 'e, P> {
         self.env.now
     }
 
-    /// Asks the outside.
+    /// Emits a question for the caller.
     pub(super) fn ask(&mut self, question: Question) {
         self.effects.push(Effect::Ask(question));
     }
@@ -185,7 +184,7 @@ impl<'t, 'e, P> Turn<'t, 'e, P> {
 }
 
 impl EstablishedTurn<'_, '_> {
-    /// What the established SA has.
+    /// The SA's established state.
     pub(super) fn established(&mut self) -> &mut Established {
         &mut self.record.phase
     }
@@ -205,8 +204,8 @@ impl<P: AnyPhase> Turn<'_, '_, P> {
         }
     }
 
-    /// Seals a message of ours in one piece. `None` if there are no keys, or no IVs left: then
-    /// nothing may be sent.
+    /// Seals a message without fragmenting it. Returns `None` if there are no keys or no IVs left,
+    /// in which case nothing may be sent.
     pub(super) fn seal_whole(
         &mut self,
         exchange: ExchangeType,
@@ -257,7 +256,7 @@ impl<P: AnyPhase> Turn<'_, '_, P> {
         self.record.inbound.answer(id, datagrams);
     }
 
-    /// Sends a request of ours: committed whole before it is first sent (the caller commits).
+    /// Queues a request. The caller must commit it in full before it is first sent.
     pub(super) fn request(&mut self, exchange: ExchangeType, payloads: &[Payload], task: Task) {
         if !self.record.outbound.has_room_without(None) {
             self.crowded = true;
@@ -278,8 +277,8 @@ impl<P: AnyPhase> Turn<'_, '_, P> {
         self.repeat_from_now();
     }
 
-    /// The last request is being sent for the first time, or its answer is being worked on: wait
-    /// from now.
+    /// Restarts the last request's retransmission timer, on first transmission or while its
+    /// response is being processed.
     pub(super) fn repeat_from_now(&mut self) {
         let id = self.record.outbound.last_id();
         let wait = self.env.policy.retransmit.wait(1).unwrap_or_default();
@@ -290,20 +289,20 @@ impl<P: AnyPhase> Turn<'_, '_, P> {
         self.session.requests.repeats.insert(id, repeat);
     }
 
-    /// Takes a pending request off: it was answered.
+    /// Removes and returns an answered request.
     pub(super) fn complete(&mut self, id: u32) -> Option<PendingRequest> {
         self.session.requests.repeats.remove(&id);
         self.record.outbound.take(id)
     }
 
-    /// Ends the SA: a tombstone stays, the data plane is told.
+    /// Closes the SA, leaving a tombstone and notifying the data plane.
     pub(super) fn close(&mut self, reason: CloseReason) {
         let protection = self.protection().map(|(suite, keys)| (suite, keys.clone()));
         if let Some(e) = self.record.phase.established_mut() {
             let gone = std::mem::take(&mut e.children);
             let addresses = std::mem::take(&mut e.our_vips);
-            // What the peer sent before it went over to another IKE SA, or before it deleted this
-            // one, may come after its request.
+            // Packets that the peer sent before switching IKE SAs or deleting this one may arrive
+            // after its request.
             let grace = match reason {
                 CloseReason::DeletedByPeer | CloseReason::Reauthenticated => INBOUND_GRACE,
                 _ => Duration::ZERO,
@@ -383,7 +382,7 @@ pub(super) fn find_error(payloads: &[Payload]) -> Option<&Notify> {
     })
 }
 
-/// Why a request of the peer is refused: what it is told, and what the operator is.
+/// A refusal of the peer's request: the notify to send and the failure to report.
 #[derive(Debug)]
 pub(super) struct Refused {
     pub(super) notify: Notify,
@@ -411,7 +410,7 @@ impl Refused {
         Self::syntax_because(Failure::Invalid(what))
     }
 
-    /// The same for another reason.
+    /// An INVALID_SYNTAX refusal with a specific failure.
     pub(super) fn syntax_because(failure: Failure) -> Self {
         Self::new(NotifyType::INVALID_SYNTAX, failure)
     }

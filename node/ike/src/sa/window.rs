@@ -1,4 +1,4 @@
-//! How many requests may be under way (RFC 7296 §2.3): what we let the peer have, and the peer us.
+//! Window size negotiation in both directions (RFC 7296 §2.3).
 
 use super::{
     Failure,
@@ -9,14 +9,14 @@ use crate::{
     wire::{NotifyType, Payload},
 };
 
-/// Says how many requests the peer may have under way, unless it is the usual one.
+/// The SET_WINDOW_SIZE notify, unless the size is the default of one.
 pub(super) fn window_size(connection: &Connection) -> Option<Payload> {
     let size = u32::from(connection.window_size).to_be_bytes();
     (connection.window_size > 1).then(|| notify(NotifyType::SET_WINDOW_SIZE, size.to_vec()))
 }
 
 impl EstablishedTurn<'_, '_> {
-    /// Follows what the peer says of its window, if it says something.
+    /// Applies the peer's SET_WINDOW_SIZE, if present.
     pub(super) fn note_window_size(&mut self, payloads: &[Payload]) {
         let Some(said) = find_notify(payloads, NotifyType::SET_WINDOW_SIZE) else {
             return;
@@ -27,8 +27,8 @@ impl EstablishedTurn<'_, '_> {
         }
     }
 
-    /// What an exchange about a Child SA says of our window, if the peer may have more under way
-    /// than it knows: an IKE SA that came of a rekey begins with one request. The caller commits.
+    /// The SET_WINDOW_SIZE notify for a Child SA exchange, if the configured window exceeds the
+    /// announced one: a rekeyed IKE SA starts at one. The caller commits.
     pub(super) fn widen_window(&mut self) -> Option<Payload> {
         let connection = self.env.policy.connection(&self.record.connection)?;
         if connection.window_size <= self.record.inbound.size {

@@ -1,5 +1,5 @@
-//! Which signatures are meant, in the words of strongSwan: `pubkey`, `rsa`,
-//! `rsa/pss-sha256-sha384`, `ecdsa`, `ed25519`.
+//! Signature constraints in strongSwan's syntax: `pubkey`, `rsa`, `rsa/pss-sha256-sha384`, `ecdsa`,
+//! `ed25519`.
 
 use super::{Hash, Scheme};
 use serde::{Deserialize, Serialize};
@@ -16,7 +16,7 @@ pub enum KeyFamily {
     Ed25519,
 }
 
-/// Which signatures are acceptable. The default is all that we know.
+/// The acceptable signature schemes. Defaults to all supported ones.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Constraint {
     family: Option<KeyFamily>,
@@ -26,13 +26,13 @@ pub struct Constraint {
     hashes: Vec<Hash>,
 }
 
-/// Why a text is no constraint.
+/// A string could not be parsed as a constraint.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} is no kind of signature")]
 pub struct ConstraintError(pub String);
 
 impl Constraint {
-    /// Whether signatures of this scheme are meant.
+    /// Whether this scheme is allowed.
     pub fn allows(&self, scheme: Scheme) -> bool {
         let family = match scheme {
             Scheme::RsaPkcs1(_) | Scheme::RsaPss(_) => KeyFamily::Rsa,

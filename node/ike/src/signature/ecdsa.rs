@@ -1,5 +1,5 @@
-//! The two forms of ECDSA signatures: `r` and `s` one after the other, each as long as the field
-//! (RFC 4754 §7), and ASN.1 (RFC 3279 §2.2.3).
+//! The two encodings of ECDSA signatures: `r` and `s` concatenated at field length (RFC 4754 §7),
+//! and ASN.1 (RFC 3279 §2.2.3).
 
 use super::KeyKind;
 use x509_cert::der::{Decode, Encode, Sequence, asn1::UintRef};

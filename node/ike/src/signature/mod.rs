@@ -1,8 +1,8 @@
 //! Signatures in AUTH payloads: Digital Signature (RFC 7427, RFC 8420) and the older methods (RFC
 //! 7296 §3.8, RFC 4754).
 //!
-//! Verification is a function of its arguments and happens here. Signing needs randomness and a
-//! private key, so it is a question that leaves the state machine ([`crate::sa::Question::Sign`]).
+//! Verification is a pure function and happens here. Signing needs randomness and a private key, so
+//! it is delegated to the caller ([`crate::sa::Question::Sign`]).
 
 mod constraint;
 mod ecdsa;
@@ -35,12 +35,12 @@ pub enum Hash {
     Sha384,
     /// SHA2-512.
     Sha512,
-    /// None: what is signed goes in as it is (RFC 8420).
+    /// No hash: the message is signed directly (RFC 8420).
     Identity,
 }
 
 impl Hash {
-    /// All that are announced.
+    /// All hashes that we announce.
     pub const ALL: [Self; 4] = [Self::Sha256, Self::Sha384, Self::Sha512, Self::Identity];
 
     /// Its IANA number.
@@ -61,7 +61,7 @@ impl Hash {
             .collect()
     }
 
-    /// Those of an announcement that we know.
+    /// Parses an announcement, keeping the hashes that we support.
     pub fn announced(data: &[u8]) -> Vec<Self> {
         let ids = data
             .chunks_exact(2)
@@ -85,7 +85,7 @@ impl fmt::Display for Hash {
     }
 }
 
-/// What a public key is for.
+/// The algorithm of a public key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum KeyKind {
     /// RSA.
@@ -203,7 +203,7 @@ impl Scheme {
         })
     }
 
-    /// Whether `signature` over `message` is of the key in this SubjectPublicKeyInfo.
+    /// Verifies `signature` over `message` with the key in this SubjectPublicKeyInfo.
     pub fn verify(self, spki: &[u8], message: &[u8], signature: &[u8]) -> bool {
         let spki = SubjectPublicKeyInfoDer::from(spki);
         let Some(algorithm) = KeyKind::of(&spki).and_then(|key| self.algorithm(key)) else {
@@ -213,7 +213,7 @@ impl Scheme {
             .is_ok_and(|key| key.verify_signature(algorithm, message, signature).is_ok())
     }
 
-    /// Those with which a key of this kind can sign for us, the best first.
+    /// The schemes that we can sign with for this kind of key, best first.
     fn of_key(key: KeyKind, pss: bool) -> Vec<Self> {
         use Hash::{Sha256, Sha384, Sha512};
         let rsa = |hash| {
@@ -248,7 +248,7 @@ impl fmt::Display for Scheme {
     }
 }
 
-/// How we sign: the authentication method of the AUTH payload, and the algorithm.
+/// The authentication method and algorithm selected for our signature.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Choice {
     /// The method.
@@ -258,9 +258,9 @@ pub struct Choice {
 }
 
 impl Choice {
-    /// How a key of this kind signs for a peer that announced these hashes, if it did (RFC 7427
-    /// §4). To one that did not, the older methods are used: RSA with SHA2-256 (RFC 7296 §3.8
-    /// leaves the hash to the signer), and ECDSA with the curve's own hash (RFC 4754).
+    /// Selects a scheme from the key kind and the peer's announced hashes (RFC 7427 §4). Without an
+    /// announcement, uses the legacy methods: RSA with SHA2-256 (RFC 7296 §3.8 leaves the hash to
+    /// the signer), or ECDSA with the curve's own hash (RFC 4754).
     pub fn make(key: KeyKind, peer: Option<&[Hash]>, constraint: &Constraint) -> Option<Self> {
         let schemes = Scheme::of_key(key, constraint.pss());
         let mut allowed = schemes.into_iter().filter(|s| constraint.allows(*s));
@@ -280,7 +280,7 @@ impl Choice {
         }
     }
 
-    /// The data of the AUTH payload with this signature (in ASN.1 form if it is of ECDSA).
+    /// Encodes a signature (ASN.1 for ECDSA) as AUTH payload data.
     pub fn auth_data(self, key: KeyKind, signature: &[u8]) -> Option<Vec<u8>> {
         match self.method {
             AuthMethod::SIGNATURE => {
@@ -311,23 +311,23 @@ fn old_method(key: KeyKind, scheme: Scheme) -> Option<AuthMethod> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Signed {
     schemes: Vec<Scheme>,
-    /// In ASN.1 form if it is of ECDSA.
+    /// The signature; ASN.1 for ECDSA.
     signature: Vec<u8>,
 }
 
-/// Why an AUTH payload is no signature that can be verified.
+/// An error from parsing the signature in an AUTH payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SignatureError {
-    /// The AlgorithmIdentifier is missing, cut, or not one that we know.
+    /// The AlgorithmIdentifier is missing, truncated or unsupported.
     #[error("its signature algorithm is not one that is accepted")]
     Algorithm,
-    /// The signature is longer than any, or not of its form.
+    /// The signature is too long or malformed.
     #[error("its signature is malformed")]
     Form,
 }
 
 impl Signed {
-    /// Whether a method is one of signatures.
+    /// Whether this is a signature method.
     pub fn is_method(method: AuthMethod) -> bool {
         matches!(
             method,
@@ -342,7 +342,7 @@ impl Signed {
     /// Reads the data of an AUTH payload.
     ///
     /// # Errors
-    /// If it is not of a known form.
+    /// If the algorithm is unsupported or the signature is malformed.
     pub fn parse(method: AuthMethod, data: &[u8]) -> Result<Self, SignatureError> {
         let (schemes, signature) = match method {
             AuthMethod::SIGNATURE => {
@@ -353,7 +353,7 @@ impl Signed {
                 let scheme = identifier::parse(identifier).ok_or(SignatureError::Algorithm)?;
                 (vec![scheme], signature.to_vec())
             }
-            // The hash is in the signature (RFC 7296 §3.8): whichever verifies it is the one.
+            // The hash is identified inside the signature (RFC 7296 §3.8), so try each.
             AuthMethod::RSA => {
                 let all = [Hash::Sha256, Hash::Sha384, Hash::Sha512];
                 (all.map(Scheme::RsaPkcs1).to_vec(), data.to_vec())
@@ -378,8 +378,8 @@ impl Signed {
         Ok(Self { schemes, signature })
     }
 
-    /// The scheme under which the signature over `message` is of this key; `None` if it is not, or
-    /// not by a scheme that is allowed.
+    /// Verifies the signature over `message` and returns the scheme used; `None` if no allowed
+    /// scheme verifies it.
     pub fn verify(&self, spki: &[u8], message: &[u8], constraint: &Constraint) -> Option<Scheme> {
         let mut allowed = self.schemes.iter().filter(|s| constraint.allows(**s));
         allowed
@@ -387,7 +387,7 @@ impl Signed {
             .copied()
     }
 
-    /// Whether any of the schemes that it can be of is allowed.
+    /// Whether any of its possible schemes is allowed.
     pub fn is_allowed(&self, constraint: &Constraint) -> bool {
         self.schemes.iter().any(|s| constraint.allows(*s))
     }

@@ -103,7 +103,7 @@ fn both_forms_of_ecdsa_signatures_are_one() {
 fn announcements_say_what_is_known() {
     let all = Hash::announced(&Hash::announcement());
     assert_eq!(all, Hash::ALL);
-    // SHA-1, something new, and SHA2-256 twice.
+    // SHA-1, an unknown hash, and SHA2-256 twice.
     let data = [0, 1, 0, 99, 0, 2, 0, 2, 7];
     assert_eq!(Hash::announced(&data), [Hash::Sha256]);
 }

@@ -2,7 +2,7 @@
 
 use super::ParseError;
 
-/// A position in bytes of which nothing is read twice and nothing beyond the end.
+/// A forward-only, bounds-checked byte reader.
 #[derive(Clone, Debug)]
 pub(super) struct Cursor<'a> {
     rest: &'a [u8],
@@ -10,7 +10,7 @@ pub(super) struct Cursor<'a> {
 }
 
 impl<'a> Cursor<'a> {
-    /// Reads `bytes`, which stand at `offset` in the message.
+    /// Creates a cursor over `bytes`, located at `offset` in the message.
     pub(super) fn new(bytes: &'a [u8], offset: usize) -> Self {
         Self {
             rest: bytes,
@@ -23,7 +23,7 @@ impl<'a> Cursor<'a> {
         self.offset
     }
 
-    /// How many bytes are left.
+    /// The number of bytes left.
     pub(super) fn remaining(&self) -> usize {
         self.rest.len()
     }
@@ -88,7 +88,7 @@ impl<'a> Cursor<'a> {
         self.array(what).map(u64::from_be_bytes)
     }
 
-    /// Nothing may be left.
+    /// Fails if any bytes remain.
     pub(super) fn finish(&self, what: &'static str) -> Result<(), ParseError> {
         if self.is_empty() {
             return Ok(());
@@ -100,11 +100,11 @@ impl<'a> Cursor<'a> {
     }
 }
 
-/// Writes a structure that begins with `head`, whose 16-bit length field is at `length_at` from
-/// its start, and whose rest `body` writes.
+/// Writes `head`, calls `body` for the rest, then fills in the 16-bit length field at offset
+/// `length_at`.
 ///
 /// # Panics
-/// If the structure is longer than 65,535 bytes. What was parsed never is.
+/// If the structure exceeds 65,535 bytes. Parsed structures never do.
 pub(super) fn with_length(
     out: &mut Vec<u8>,
     head: &[u8],
@@ -118,10 +118,10 @@ pub(super) fn with_length(
     out[start + length_at..start + length_at + 2].copy_from_slice(&length.to_be_bytes());
 }
 
-/// A count as the byte that it is on the wire.
+/// Converts a count to its one-byte wire form.
 ///
 /// # Panics
-/// If it is above 255. What was parsed never is.
+/// If the count exceeds 255. Parsed counts never do.
 pub(super) fn count_u8(count: usize) -> u8 {
     u8::try_from(count).expect("a list is shorter than 256")
 }

@@ -34,7 +34,7 @@ pub struct Header {
     pub message_id: u32,
 }
 
-/// A header with what a message's other parts decide.
+/// A header including its version, first payload type and length.
 pub(super) struct RawHeader {
     pub(super) header: Header,
     pub(super) major_version: u8,
@@ -52,8 +52,8 @@ impl Header {
         RawHeader::parse_v2(datagram).map(|raw| raw.header)
     }
 
-    /// Parses the header whatever its major version is, which comes first in the answer: the
-    /// INVALID_MAJOR_VERSION notify copies SPIs and Message ID from it (RFC 7296 §2.5).
+    /// Parses a header of any major version and returns both. The INVALID_MAJOR_VERSION response
+    /// copies the SPIs and Message ID from it (RFC 7296 §2.5).
     ///
     /// # Errors
     /// If there are too few bytes.

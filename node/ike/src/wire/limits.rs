@@ -1,17 +1,16 @@
-//! How much of everything a message may hold. Whoever can send a datagram can fill it, so each
-//! list has a bound of its own, above what real peers send and far below what hurts.
+//! Limits on message contents. Anyone can send a full datagram, so each list has its own bound:
+//! above what real peers send, and far below what would do harm.
 
-/// Bytes of a first message (IKE_SA_INIT), which stands in the record of a peer that has not
-/// authenticated yet: the longest that peers send, with every suite apart and a post-quantum key,
-/// has about 3,000.
+/// Maximum IKE_SA_INIT size in bytes; the message is stored in an unauthenticated peer's record.
+/// The largest real ones, with one proposal per suite and a post-quantum key, take about 3,000.
 pub const MAX_INIT: usize = 8192;
 /// Payloads in one chain. IKE_AUTH with a long certificate chain and its notifies has about 30.
 pub const MAX_PAYLOADS: usize = 64;
-/// Proposals in one SA payload. Peers that offer every suite apart have about 20.
+/// Proposals in one SA payload. Peers that offer one per suite send about 20.
 pub const MAX_PROPOSALS: usize = 32;
 /// Transforms in one proposal. strongSwan's longest default has about 35.
 pub const MAX_TRANSFORMS: usize = 64;
-/// Attributes of one transform. Only one type exists (RFC 7296 §3.3.5); the rest is room.
+/// Attributes of one transform. Only one type exists (RFC 7296 §3.3.5); the rest is headroom.
 pub const MAX_TRANSFORM_ATTRIBUTES: usize = 8;
 /// Attributes in one CP payload. Split tunnelling lists a sub-network in each.
 pub const MAX_CFG_ATTRIBUTES: usize = 64;

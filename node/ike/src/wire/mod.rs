@@ -1,4 +1,4 @@
-//! IKEv2 messages on the wire (RFC 7296 §3): parsed once into types that cannot be wrong.
+//! The IKEv2 wire format (RFC 7296 §3), parsed once into validated types.
 //!
 //! Emitting is the exact inverse of parsing. Nothing here knows keys, SAs or policy; the protected
 //! part of a message is only delimited ([`Protected`]), `crypto` opens it.

@@ -21,11 +21,11 @@ pub enum Payload {
         /// Certificate data.
         data: Vec<u8>,
     },
-    /// Certificate request: encoding and authorities.
+    /// Certificate request: encoding and CAs.
     CertReq {
         /// Certificate encoding (RFC 7296 §3.7).
         encoding: u8,
-        /// Concatenated hashes of authorities' keys.
+        /// Concatenated hashes of the CAs' keys.
         data: Vec<u8>,
     },
     /// Authentication data.
@@ -71,13 +71,13 @@ pub struct Proposal {
 /// A transform (RFC 7296 §3.3.2).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Transform {
-    /// What it is for.
+    /// The transform type.
     pub kind: TransformType,
     /// The algorithm.
     pub id: u16,
     /// The Key Length attribute in bits, where present.
     pub key_bits: Option<u16>,
-    /// Whether an attribute was present that we do not know: then the transform is not acceptable.
+    /// Whether an unknown attribute was present, which makes the transform unacceptable.
     pub unknown_attribute: bool,
 }
 
@@ -95,7 +95,7 @@ pub struct KeyExchange {
 pub struct Identification {
     /// The type of identity.
     pub kind: IdType,
-    /// Three reserved bytes: not ours to interpret, but the AUTH computation covers them.
+    /// Three reserved bytes, kept because AUTH covers them.
     pub reserved: [u8; 3],
     /// The identity.
     pub data: Vec<u8>,
@@ -155,29 +155,29 @@ pub struct CfgAttribute {
     pub value: Vec<u8>,
 }
 
-/// Why bytes are not a message.
+/// An error from parsing a message.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ParseError {
-    /// Something ends before its length says; `what` names it, `offset` is where it began.
+    /// A structure is shorter than its declared length.
     #[error("{what} at offset {offset} is truncated")]
     Truncated {
-        /// What was being read.
+        /// The name of the structure.
         what: &'static str,
         /// Offset from the start of the message (or of the decrypted chain).
         offset: usize,
     },
-    /// A field has a value that it must not have.
+    /// A field has an invalid value.
     #[error("{what} at offset {offset} is invalid")]
     Invalid {
-        /// What was being read.
+        /// The name of the field.
         what: &'static str,
         /// Offset from the start of the message (or of the decrypted chain).
         offset: usize,
     },
-    /// There are more of something than we accept.
+    /// A list exceeds its limit.
     #[error("too many {what}")]
     TooMany {
-        /// What there are too many of.
+        /// The name of the list's elements.
         what: &'static str,
     },
     /// An unknown payload has its critical bit set (RFC 7296 §2.5).
@@ -188,7 +188,7 @@ pub enum ParseError {
     MajorVersion(u8),
 }
 
-/// A message as it came: its header, the payloads in clear, and the protected part if any.
+/// A received message: header, cleartext payloads, and the protected part if any.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Message<'a> {
     /// The header.
@@ -211,8 +211,7 @@ impl Message<'_> {
 pub struct Protected<'a> {
     /// Type of the first payload inside.
     pub first: PayloadType,
-    /// From the first byte of the message to the last before the IV: what the AEAD authenticates
-    /// besides the ciphertext.
+    /// The AEAD's associated data: the message up to the IV.
     pub associated: &'a [u8],
     /// IV, ciphertext and ICV.
     pub body: &'a [u8],

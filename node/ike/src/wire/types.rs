@@ -104,7 +104,7 @@ iana! {
         INVALID_SPI = 11,
         /// No proposal was acceptable.
         NO_PROPOSAL_CHOSEN = 14,
-        /// The KE payload was of another group than the chosen one; the data names that.
+        /// The KE payload's group differs from the selected one, which is given in the data.
         INVALID_KE_PAYLOAD = 17,
         /// Authentication failed.
         AUTHENTICATION_FAILED = 24,
@@ -128,7 +128,7 @@ iana! {
         TEMPORARY_FAILURE = 43,
         /// The Child SA that should be rekeyed or deleted does not exist.
         CHILD_SA_NOT_FOUND = 44,
-        /// The additional key exchange that is to go on is not known (RFC 9370).
+        /// The additional key exchange to continue is unknown (RFC 9370).
         STATE_NOT_FOUND = 47,
         /// This IKE SA is the only one with the peer.
         INITIAL_CONTACT = 16384,
@@ -146,7 +146,7 @@ iana! {
         COOKIE = 16390,
         /// Transport mode is asked for.
         USE_TRANSPORT_MODE = 16391,
-        /// No HTTP look-up of certificates.
+        /// Certificate lookup over HTTP is supported.
         HTTP_CERT_LOOKUP_SUPPORTED = 16392,
         /// This CREATE_CHILD_SA rekeys the named Child SA.
         REKEY_SA = 16393,
@@ -168,7 +168,7 @@ iana! {
         COOKIE2 = 16401,
         /// The addresses that the sender put into the IP header (RFC 4555 §4.2.6).
         NO_NATS_ALLOWED = 16402,
-        /// How long the authentication is good for, in seconds (RFC 4478 §3).
+        /// The authentication lifetime in seconds (RFC 4478 §3).
         AUTH_LIFETIME = 16403,
         /// Several rounds of authentication are supported (RFC 4739 §3.1).
         MULTIPLE_AUTH_SUPPORTED = 16404,
@@ -182,9 +182,9 @@ iana! {
         SIGNATURE_HASH_ALGORITHMS = 16431,
         /// A post-quantum pre-shared key can be mixed in (RFC 8784 §3).
         USE_PPK = 16435,
-        /// Which one, or that it is (RFC 8784 §3).
+        /// Identifies the PPK in a request, or confirms its use in a response (RFC 8784 §3).
         PPK_IDENTITY = 16436,
-        /// The AUTH data without it (RFC 8784 §3).
+        /// The AUTH data computed without the PPK (RFC 8784 §3).
         NO_PPK_AUTH = 16437,
         /// Message ID synchronisation (RFC 6311 §5.1).
         IKEV2_MESSAGE_ID_SYNC_SUPPORTED = 16420,
@@ -196,7 +196,7 @@ iana! {
         IPSEC_REPLAY_COUNTER_SYNC = 16423,
         /// IKE_INTERMEDIATE is supported (RFC 9242 §3.1).
         INTERMEDIATE_EXCHANGE_SUPPORTED = 16438,
-        /// Names an additional key exchange under way (RFC 9370).
+        /// Identifies an additional key exchange in progress (RFC 9370).
         ADDITIONAL_KEY_EXCHANGE = 16441,
     }
 }
@@ -289,7 +289,7 @@ iana! {
         INTERNAL_IP6_DNS = 10,
         /// A protected IPv4 sub-network.
         INTERNAL_IP4_SUBNET = 13,
-        /// Which attributes are supported.
+        /// The supported attributes.
         SUPPORTED_ATTRIBUTES = 14,
         /// A protected IPv6 sub-network.
         INTERNAL_IP6_SUBNET = 15,

@@ -1,5 +1,5 @@
-//! The messages of OCSP (RFC 6960 §4.1, §4.2) as far as they are used: requests are not signed and
-//! ask about one certificate.
+//! The subset of OCSP messages that we use (RFC 6960 §4.1, §4.2): requests are unsigned and cover
+//! one certificate.
 
 use x509_cert::{
     der::{
@@ -14,7 +14,7 @@ use x509_cert::{
 
 /// A basic response (id-pkix-ocsp-basic).
 pub(super) const BASIC: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.6.1.5.5.7.48.1.1");
-/// The extension with a nonce (id-pkix-ocsp-nonce).
+/// The nonce extension (id-pkix-ocsp-nonce).
 pub(super) const NONCE: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.6.1.5.5.7.48.1.2");
 
 #[derive(Clone, Debug, PartialEq, Eq, Sequence)]

@@ -1,5 +1,4 @@
-//! Asking whether a certificate was revoked (OCSP, RFC 6960): what is sent, and whether an answer
-//! can be relied on. Sending is not done here.
+//! OCSP (RFC 6960): builds requests and validates responses. Performs no I/O.
 
 mod asn1;
 #[cfg(test)]
@@ -29,40 +28,40 @@ use x509_cert::{
     spki::{AlgorithmIdentifierOwned, SubjectPublicKeyInfoOwned},
 };
 
-/// Longest answer in bytes: one about a single certificate, with the certificate of its responder,
-/// has about two thousand.
+/// Maximum response size in bytes. A response for one certificate, including the responder's
+/// certificate, takes about 2,000.
 pub const MAX_ANSWER: usize = 65_536;
 /// Length of nonces (RFC 9654 §2.1).
 pub const NONCE_LEN: usize = 32;
-/// Certificates that are looked at in an answer: that of its responder.
+/// Maximum number of certificates in a response that are searched for the responder's.
 const MAX_RESPONDERS: usize = 4;
-/// So much may the clock of a responder be ahead of ours.
+/// Maximum time by which a responder's clock may be ahead of ours.
 const SKEW: Duration = Duration::from_secs(300);
-/// An answer that names no time for the next one, and returns no nonce, is taken for so long.
+/// Validity period of a response without a next-update time.
 const MAX_AGE: Duration = Duration::from_secs(3600);
 
-/// Why an answer says nothing.
+/// Why an OCSP response is unusable.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OcspError {
-    /// It is no OCSP response, or not of the basic type.
+    /// Not an OCSP response, or not of the basic type.
     #[error("it is no basic OCSP response: {0}")]
     Malformed(String),
-    /// The responder does not answer.
+    /// The responder returned an error status.
     #[error("the responder refuses: {0}")]
     Refused(&'static str),
-    /// It is about other certificates.
+    /// The response covers only other certificates.
     #[error("it is not about that certificate")]
     Other,
     /// The responder does not know the certificate.
     #[error("the responder does not know the certificate")]
     Unknown,
-    /// It answers another request.
+    /// The nonce does not match the request.
     #[error("its nonce is another")]
     Nonce,
-    /// It is not for now.
+    /// The response has expired or is not valid yet.
     #[error("it is too old, or not valid yet")]
     Time,
-    /// It is signed by nobody who may.
+    /// The signer is not an authorized responder.
     #[error("it is signed neither by the issuer nor by a responder of the issuer's")]
     Responder,
     /// The signature is wrong.
@@ -70,7 +69,7 @@ pub enum OcspError {
     Signature,
 }
 
-/// What names a certificate in OCSP: hashes of its issuer's name and key, and its serial number.
+/// An OCSP certificate identifier: hashes of the issuer's name and key, and the serial number.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct CertificateId {
     issuer_name: Vec<u8>,
@@ -79,7 +78,7 @@ pub struct CertificateId {
 }
 
 impl CertificateId {
-    /// The name of a certificate of this issuer.
+    /// Computes the identifier of `certificate`, issued by `issuer`.
     pub fn of(certificate: &Certificate, issuer: &Certificate) -> Option<Self> {
         Some(Self {
             issuer_name: sha1(&issuer.subject),
@@ -100,48 +99,49 @@ impl CertificateId {
 
 const SHA1: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.14.3.2.26");
 
-/// SHA-1 as all responders know it (RFC 5019 §2.1.1): it makes names, and protects nothing.
+/// SHA-1, which all responders support (RFC 5019 §2.1.1). Used only for identifiers, not for
+/// security.
 fn sha1(data: &[u8]) -> Vec<u8> {
     let hash = digest::digest(&digest::SHA1_FOR_LEGACY_USE_ONLY, data);
     hash.as_ref().to_vec()
 }
 
-/// The hash of the key in a SubjectPublicKeyInfo, without what is around it (RFC 6960 §4.1.1).
+/// The hash of the bare public key in a SubjectPublicKeyInfo (RFC 6960 §4.1.1).
 fn key_hash(spki: &[u8]) -> Option<Vec<u8>> {
     let info = SubjectPublicKeyInfoOwned::from_der(spki).ok()?;
     Some(sha1(info.subject_public_key.raw_bytes()))
 }
 
-/// What is to be asked about a certificate, and whom.
+/// An OCSP query for one certificate, with the responders to send it to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Inquiry {
-    /// What names the certificate.
+    /// The certificate's identifier.
     pub id: CertificateId,
-    /// Where responders are (`http://`), in the order in which they are asked.
+    /// Responder URIs (`http://`), in the order in which they are tried.
     pub uris: Vec<String>,
     issuer: Certificate,
 }
 
-/// What a responder says of a certificate.
+/// A certificate's status, as reported by a responder.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Answer {
-    /// What names the certificate.
+    /// The certificate's identifier.
     pub id: CertificateId,
     /// Whether it was revoked; else it is good.
     pub revoked: bool,
-    /// When there will be news, or the answer has to be asked for again.
+    /// The time at which the status must be refreshed.
     pub until: UnixMillis,
 }
 
 impl Answer {
-    /// Whether it is the newest one at a time.
+    /// Whether the status is still current at `now`.
     pub(super) fn is_current(&self, now: UnixMillis) -> bool {
         now <= self.until
     }
 }
 
 impl Inquiry {
-    /// About a certificate of this issuer.
+    /// Creates a query for `certificate`, issued by `issuer`.
     pub fn new(certificate: &Certificate, issuer: &Certificate, uris: Vec<String>) -> Option<Self> {
         Some(Self {
             id: CertificateId::of(certificate, issuer)?,
@@ -150,8 +150,8 @@ impl Inquiry {
         })
     }
 
-    /// What is sent, with a nonce that nobody can foresee; `None` for a serial number that no
-    /// certificate may have.
+    /// Encodes the request. The nonce must be unpredictable. Returns `None` if the serial number is
+    /// invalid.
     pub fn request(&self, nonce: &[u8; NONCE_LEN]) -> Option<Vec<u8>> {
         let octets = |bytes: &[u8]| OctetString::new(bytes).ok();
         let id = CertId {
@@ -177,10 +177,10 @@ impl Inquiry {
         request.to_der().ok()
     }
 
-    /// Reads the answer to a request with this nonce (RFC 6960 §3.2).
+    /// Parses and validates the response to the request with this nonce (RFC 6960 §3.2).
     ///
     /// # Errors
-    /// Why it cannot be relied on.
+    /// If the response cannot be trusted.
     pub fn read(
         &self,
         response: &[u8],
@@ -194,7 +194,7 @@ impl Inquiry {
         let single = single.ok_or(OcspError::Other)?;
         self.check_signature(&basic, &tbs, &data.responder, now)?;
         let fresh = returned_nonce(&data)?;
-        // Responders that answer from a store return none (RFC 6960 §4.4.1).
+        // Responders that serve pre-produced responses return no nonce (RFC 6960 §4.4.1).
         if fresh.as_ref().is_some_and(|n| n.as_bytes() != nonce) {
             return Err(OcspError::Nonce);
         }
@@ -211,8 +211,7 @@ impl Inquiry {
         })
     }
 
-    /// The issuer signed it, or a responder to which the issuer gave that right (RFC 6960
-    /// §4.2.2.2).
+    /// Checks that the issuer or its delegated responder signed the response (RFC 6960 §4.2.2.2).
     fn check_signature(
         &self,
         basic: &BasicResponse,
@@ -237,7 +236,7 @@ impl Inquiry {
         signs(&delegate.ok_or(OcspError::Responder)?.spki)
     }
 
-    /// Whether the issuer itself issued this certificate, for signing answers, and it is valid.
+    /// Whether `responder` is a valid OCSP signing certificate issued directly by the issuer.
     fn delegated(&self, responder: &Certificate, now: UnixMillis) -> bool {
         let issuer = CertificateDer::from(&self.issuer.der[..]);
         let der = CertificateDer::from(&responder.der[..]);
@@ -249,8 +248,8 @@ impl Inquiry {
         };
         let time = UnixTime::since_unix_epoch(Duration::from_millis(now.0));
         let (anchors, usage) = ([anchor], OcspSigning);
-        // Its own revocation is not looked at: its issuer keeps such certificates short-lived (RFC
-        // 6960 §4.2.2.2.1).
+        // The responder's own revocation status is not checked: issuers keep such certificates
+        // short-lived (RFC 6960 §4.2.2.2.1).
         responder.may_sign
             && certificate
                 .verify_for_usage(
@@ -266,7 +265,8 @@ impl Inquiry {
     }
 }
 
-/// A responder's certificate has to name the purpose (RFC 6960 §4.2.2.2); "any" is not enough.
+/// Requires the OCSP signing purpose in a responder's certificate (RFC 6960 §4.2.2.2); "any" is not
+/// enough.
 struct OcspSigning;
 
 impl ExtendedKeyUsageValidator for OcspSigning {
@@ -306,7 +306,7 @@ fn basic(response: &[u8]) -> Result<BasicResponse, OcspError> {
     BasicResponse::from_der(bytes.response.as_bytes()).map_err(bad)
 }
 
-/// Whether a responder that calls itself so has this certificate.
+/// Whether the responder ID refers to this certificate.
 fn names(responder: &ResponderId, certificate: &Certificate) -> bool {
     match responder {
         ResponderId::ByName(name) => name.to_der().is_ok_and(|n| n == certificate.subject),
@@ -325,7 +325,7 @@ fn returned_nonce(data: &ResponseData) -> Result<Option<OctetString>, OcspError>
         .map_err(bad)
 }
 
-/// How long an answer counts; `None` if it does not now.
+/// The expiry time of a response; `None` if it is not valid at `now`.
 fn valid_until(single: &SingleResponse, now: UnixMillis) -> Option<UnixMillis> {
     let this = millis(&single.this_update);
     let next = single.next_update.as_ref().map(millis);

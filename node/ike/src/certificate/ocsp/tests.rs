@@ -14,7 +14,7 @@ fn year(year: u16) -> GeneralizedTime {
     GeneralizedTime::from_date_time(DateTime::new(year, 6, 1, 0, 0, 0).unwrap())
 }
 
-/// What a responder says, and how.
+/// A builder for OCSP responses.
 struct Response<'a> {
     id: CertId,
     status: CertStatus,
@@ -22,7 +22,7 @@ struct Response<'a> {
     next_update: Option<GeneralizedTime>,
     nonce: Option<Vec<u8>>,
     signer: &'a Issued,
-    /// Whom it says that it is by; the signer unless given.
+    /// The claimed responder ID; defaults to the signer.
     responder: Option<ResponderId>,
     certs: Vec<&'a Issued>,
 }
@@ -90,7 +90,7 @@ fn successful(kind: ObjectIdentifier, response: &[u8]) -> Vec<u8> {
     response.to_der().unwrap()
 }
 
-/// A root, and a question about a certificate that it issued.
+/// A root CA and a query for a certificate that it issued.
 fn case() -> (Issued, Inquiry, Vec<u8>) {
     let root = root("root");
     let peer = root.issue(KeyKind::P256, &["peer.test"]).certificate();
@@ -105,7 +105,7 @@ fn read(inquiry: &Inquiry, response: &Response<'_>) -> Result<bool, OcspError> {
     Ok(answer.revoked)
 }
 
-/// A responder's certificate by this authority, for these purposes.
+/// A responder certificate issued by this CA for these purposes.
 fn responder(issuer: &Issued, purposes: &[ExtendedKeyUsagePurpose]) -> Issued {
     responder_with(issuer, purposes, |_| {})
 }
@@ -133,7 +133,7 @@ fn what_the_issuer_signed_is_believed() {
     assert_eq!(read(&inquiry, &response), Ok(true));
     response.status = CertStatus::Unknown(Null);
     assert_eq!(read(&inquiry, &response), Err(OcspError::Unknown));
-    // It may call itself by its key.
+    // The responder may identify itself by key hash.
     response.status = CertStatus::Good(Null);
     let key = key_hash(&root.certificate().spki).unwrap();
     response.responder = Some(ResponderId::ByKey(OctetString::new(key).unwrap()));
@@ -145,7 +145,7 @@ fn a_responder_that_the_issuer_appointed_is_believed() {
     let (root, inquiry, request) = case();
     let delegate = responder(&root, &[ExtendedKeyUsagePurpose::OcspSigning]);
     let mut response = Response::new(&request, &delegate);
-    // Its certificate has to be there.
+    // The delegate's certificate must be included.
     assert_eq!(read(&inquiry, &response), Err(OcspError::Responder));
     response.certs = vec![&root, &delegate];
     assert_eq!(read(&inquiry, &response), Ok(false));
@@ -161,7 +161,7 @@ fn who_was_not_appointed_is_not_believed() {
         responder(&root, &[]),
         responder(&root, &[Any, ClientAuth]),
         responder(&other, &[OcspSigning]),
-        // The issuer itself has to have issued it.
+        // It must be issued directly by the issuer.
         responder(&between, &[OcspSigning]),
         responder_with(&root, &[OcspSigning], |p| {
             p.not_after = date_time_ymd(2025, 1, 1);
@@ -174,7 +174,7 @@ fn who_was_not_appointed_is_not_believed() {
         response.certs = vec![&delegate, &between];
         assert_eq!(read(&inquiry, &response), Err(OcspError::Responder));
     }
-    // Somebody who says that it is the issuer.
+    // An impostor that claims to be the issuer.
     let mut response = Response::new(&request, &other);
     response.responder = Some(Response::by_name(&root));
     assert_eq!(read(&inquiry, &response), Err(OcspError::Signature));
@@ -186,7 +186,7 @@ fn an_answer_is_to_this_request_and_about_this_certificate() {
     let mut response = Response::new(&request, &root);
     response.nonce = Some(vec![8; NONCE_LEN]);
     assert_eq!(read(&inquiry, &response), Err(OcspError::Nonce));
-    // Answers from a store have none.
+    // Pre-produced responses have no nonce.
     response.nonce = None;
     assert_eq!(read(&inquiry, &response), Ok(false));
     let peer = root.issue(KeyKind::P256, &["other.test"]).certificate();
@@ -208,7 +208,7 @@ fn an_answer_is_for_now() {
         response.next_update = next.map(year);
         assert_eq!(read(&inquiry, &response).is_ok(), good, "{this} {next:?}");
     }
-    // Without a time for the next one it counts for an hour.
+    // Without a next-update time, it is valid for an hour.
     response.this_update =
         GeneralizedTime::from_unix_duration(Duration::from_millis(NOW.0)).unwrap();
     let answer = inquiry.read(&response.bytes(), &NONCE_SENT, NOW).unwrap();
@@ -246,7 +246,7 @@ fn what_is_no_answer_is_refused() {
         let read = inquiry.read(bytes, &NONCE_SENT, NOW);
         assert!(matches!(read, Err(OcspError::Malformed(_))), "{read:?}");
     }
-    // Not one bit of what is signed may differ.
+    // No bit of the signed data may change.
     for at in 0..good.len() {
         let mut bytes = good.clone();
         bytes[at] ^= 1;

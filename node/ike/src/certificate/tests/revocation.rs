@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// Who may be revoked, and what is known then.
+/// A root, an intermediate and a peer for revocation tests.
 fn revocable(policy: RevocationPolicy, with_uri: bool) -> (Issued, Issued, Case) {
     let root = root("root");
     let between = root.intermediate("between", |_| {});
@@ -41,7 +41,7 @@ fn who_is_revoked_is_refused_under_every_policy() {
             Some(CertificateError::Revoked),
             "{policy:?}"
         );
-        // The authority between.
+        // The intermediate CA is revoked.
         let serial = between.certificate().serial;
         case.crls = Some(vec![root.crl(&[&serial], 2027), between.crl(&[], 2027)]);
         assert_eq!(
@@ -68,7 +68,7 @@ fn what_is_not_known_counts_as_the_policy_says() {
         let stranger = testing::root("between");
         for crls in [
             vec![],
-            // Over; of the root only; of another authority of the same name.
+            // An expired CRL; only the root's; one from another CA with the same name.
             vec![root.crl(&[], 2027), between.crl(&[], 2025)],
             vec![root.crl(&[], 2027)],
             vec![root.crl(&[], 2027), stranger.crl(&[&[1, 2, 3]], 2027)],
@@ -76,7 +76,7 @@ fn what_is_not_known_counts_as_the_policy_says() {
             case.crls = Some(crls);
             assert_eq!(case.run().err(), want, "{policy:?} {with_uri}");
         }
-        // An old list that names the peer is enough to refuse it.
+        // A stale CRL that lists the peer is enough to reject it.
         if policy == Relaxed {
             case.crls = Some(vec![between.crl(&[&[1, 2, 3]], 2025)]);
             assert_eq!(case.run().err(), Some(CertificateError::Revoked));
@@ -95,7 +95,7 @@ fn lists_are_looked_for_where_certificates_and_authorities_say() {
     };
     let expected = ["file:/root.crl", "http://crl.test/between.crl"].map(str::to_owned);
     assert_eq!(uris(&case), Some(expected.to_vec()));
-    // Nothing to look at, and nothing that has to be.
+    // There are no sources, and none are required.
     let (_, _, case) = revocable(RevocationPolicy::IfUri, false);
     assert_eq!(uris(&case), None);
 }
@@ -117,8 +117,7 @@ fn what_is_not_in_the_chain_names_no_place() {
     }
 }
 
-/// A list that somebody else made in an issuer's name is as if it were not there, and takes no
-/// other with it.
+/// A CRL forged under an issuer's name is ignored and does not affect other CRLs.
 #[test]
 fn each_list_counts_by_itself() {
     use RevocationPolicy::{IfUri, Relaxed, Strict};
@@ -175,8 +174,8 @@ fn the_newest_list_of_an_issuer_counts() {
     }
 }
 
-/// An authority between may have a certificate of another root, too. What becomes known of the one
-/// leads to the other, whose places are then looked at.
+/// An intermediate CA may be cross-signed. If one path is revoked, the other is used and its
+/// revocation sources are consulted.
 #[test]
 fn another_chain_holds_where_one_was_revoked() {
     let (first, second) = (root("first"), root("second"));
@@ -208,8 +207,7 @@ fn another_chain_holds_where_one_was_revoked() {
     assert_eq!(places(&case), Err(CertificateError::Revoked));
 }
 
-/// What is to be asked about the certificates of a case: the peer's own, and the one between it and
-/// the root.
+/// The OCSP queries for the peer's certificate and the intermediate.
 fn inquiries(case: &Case) -> Vec<Inquiry> {
     let verified = case.question().run(&case.policy, case.now, None).unwrap();
     let sources = case.question().sources(&verified, &case.policy).unwrap();
@@ -266,7 +264,7 @@ fn what_responders_say_counts_as_the_policy_says() {
             let at = usize::from(revoked == &of_between);
             answers[at] = answer(revoked, true, now);
             assert_eq!(run(&answers, vec![]), Some(CertificateError::Revoked));
-            // What was said before still holds where nothing has to be up to date.
+            // Stale responses still count under the relaxed policy.
             answers[at].until = past;
             let expected = match policy {
                 Relaxed => Some(CertificateError::Revoked),
@@ -275,7 +273,7 @@ fn what_responders_say_counts_as_the_policy_says() {
             };
             assert_eq!(run(&answers, vec![]), expected, "{policy:?}");
         }
-        // One certificate by a responder, the other by a list.
+        // One certificate is covered by OCSP, the other by a CRL.
         let lists = || vec![root.crl(&[], 2030)];
         let strict = (policy == Strict).then_some(CertificateError::RevocationUnknown);
         assert_eq!(run(&good[..1], lists()), None, "{policy:?}");
@@ -284,7 +282,7 @@ fn what_responders_say_counts_as_the_policy_says() {
             run(&good[1..], lists()),
             (policy != Relaxed).then_some(CertificateError::RevocationUnknown)
         );
-        // A responder's word does not outweigh a list.
+        // An OCSP response does not override a CRL.
         let serial = path[1].serial.clone();
         let revoked = root.crl(&[&serial], 2030);
         assert_eq!(run(&good, vec![revoked]), Some(CertificateError::Revoked));

@@ -3,7 +3,7 @@
 
 use super::*;
 
-/// Yields the given bytes, then counts up.
+/// Returns the given bytes, then counts up.
 struct Scripted(Vec<u8>, u8);
 
 impl Entropy for Scripted {

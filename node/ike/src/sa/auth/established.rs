@@ -1,4 +1,4 @@
-//! The end of IKE_AUTH: both ends are authenticated, and the IKE SA is there.
+//! Completion of IKE_AUTH: establishes the IKE SA once both ends are authenticated.
 
 use super::{parked::VerifiedRequest, randomised};
 use crate::{
@@ -18,26 +18,26 @@ use crate::{
 use evergate_model::UnixMillis;
 use std::net::IpAddr;
 
-/// What is left to do for an IKE SA whose ends are both authenticated.
+/// The remaining work once both ends are authenticated.
 pub(in crate::sa) enum Authenticated<'e> {
-    /// The peer's IKE_AUTH request is to be answered.
+    /// Respond to the peer's IKE_AUTH request.
     AsResponder {
-        /// The connection that it is for.
+        /// The selected connection.
         connection: &'e Connection,
         /// The request.
         verified: VerifiedRequest,
-        /// Our part of authentication.
+        /// Our authentication payloads.
         own: Vec<Payload>,
-        /// The virtual addresses that the peer has got, if it wanted any.
+        /// The virtual addresses leased to the peer, if it requested any.
         leased: Option<Vec<IpAddr>>,
     },
-    /// The response to our IKE_AUTH request is to be used.
+    /// Process the response to our IKE_AUTH request.
     AsInitiator {
-        /// The connection that it is for.
+        /// The selected connection.
         connection: &'e Connection,
-        /// What we have asked for.
+        /// The state of our request.
         asked: Box<AuthSent>,
-        /// What the peer calls itself.
+        /// The peer's identity.
         remote_id: Identity,
         /// The response.
         payloads: Vec<Payload>,
@@ -45,7 +45,7 @@ pub(in crate::sa) enum Authenticated<'e> {
 }
 
 impl<'t, 'e> Turn<'t, 'e> {
-    /// Makes the SA an established one, and ends IKE_AUTH.
+    /// Establishes the SA and completes IKE_AUTH.
     pub(in crate::sa) fn establish(
         self,
         authenticated: Authenticated<'e>,
@@ -81,8 +81,8 @@ impl<'t, 'e> Turn<'t, 'e> {
         }
     }
 
-    /// The established SA, as far as it follows from the keys, from the identities of both ends,
-    /// ours first, and from what the peer's message says.
+    /// Builds the established state from the keys, the local and remote identities, and the peer's
+    /// payloads.
     fn into_established(
         mut self,
         connection: &Connection,
@@ -100,7 +100,8 @@ impl<'t, 'e> Turn<'t, 'e> {
         let message_id_sync = connection.message_id_sync
             && find_notify(payloads, NotifyType::IKEV2_MESSAGE_ID_SYNC_SUPPORTED).is_some();
         self.record.connection = connection.name.clone();
-        // Until here it is one (RFC 7296 §2.3), and what came before cannot be repeated any more.
+        // The window size was one until now (RFC 7296 §2.3), so earlier requests can no longer be
+        // retransmitted.
         self.record.inbound.size = connection.window_size.max(1);
         self.record.inbound.answered.clear();
         self.report(Event::IkeEstablished {
@@ -134,7 +135,7 @@ impl<'t, 'e> Turn<'t, 'e> {
 }
 
 impl<'e> EstablishedTurn<'_, 'e> {
-    /// Answers the IKE_AUTH request that has made the SA an established one.
+    /// Responds to the IKE_AUTH request that established the SA.
     fn answer_auth(
         &mut self,
         connection: &'e Connection,
@@ -150,7 +151,7 @@ impl<'e> EstablishedTurn<'_, 'e> {
             answer.push(Payload::IdR(est.local_id.to_wire()));
             answer.extend(own);
         }
-        // A Child SA that cannot be does not end the IKE SA (RFC 7296 §1.2, §2.21.2).
+        // A failed Child SA does not close the IKE SA (RFC 7296 §1.2, §2.21.2).
         let granted = self
             .grant_addresses(connection, payloads, leased)
             .and_then(|reply| {
@@ -180,8 +181,8 @@ impl<'e> EstablishedTurn<'_, 'e> {
         self.follow_authenticated(connection, request.local, request.remote);
     }
 
-    /// Uses what the response to our IKE_AUTH request grants: virtual addresses, and the Child SA
-    /// that we have asked for with it, or are to ask for now (RFC 6023).
+    /// Applies the IKE_AUTH response: assigns virtual addresses and completes the Child SA, or
+    /// requests it now if childless (RFC 6023).
     fn use_auth_response(
         &mut self,
         config: &Connection,
@@ -204,7 +205,7 @@ impl<'e> EstablishedTurn<'_, 'e> {
             if self.record.succeeds.is_some() {
                 return; // all Child SAs that it takes over are asked for
             }
-            // It is asked for in the same step, so that it is committed with the IKE SA.
+            // Request it in this step, so that it is committed with the IKE SA.
             self.session.commands.want(Command::CreateChild(child.name));
             return;
         }
@@ -214,7 +215,7 @@ impl<'e> EstablishedTurn<'_, 'e> {
             self.cannot_take_over(&name);
             self.fail(failure);
             if !refused {
-                // The peer has a Child SA now that we cannot have.
+                // The peer has created a Child SA that we cannot accept.
                 self.delete_children(vec![spi_in]);
             }
         } else {
@@ -222,8 +223,8 @@ impl<'e> EstablishedTurn<'_, 'e> {
         }
     }
 
-    /// Gives the peer the virtual addresses that were leased to it, and says which. Refuses it a
-    /// Child SA if it has to have some, and has none.
+    /// Assigns the leased virtual addresses and builds the reply. Refuses the Child SA if the peer
+    /// needs an address and has none.
     fn grant_addresses(
         &mut self,
         connection: &Connection,
@@ -249,7 +250,7 @@ impl<'e> EstablishedTurn<'_, 'e> {
         Err(Refused::new(missing, Failure::NoAddress(remote_id)))
     }
 
-    /// The Child SA that is asked for with IKE_AUTH, or none if none is (RFC 6023 §3).
+    /// Creates the Child SA requested in IKE_AUTH, if any (RFC 6023 §3).
     fn first_child(
         &mut self,
         connection: &'e Connection,
@@ -278,8 +279,7 @@ impl<'e> EstablishedTurn<'_, 'e> {
 }
 
 impl<P> Turn<'_, '_, P> {
-    /// When an IKE SA that is made now should be rekeyed, and when deleted, if its ends were
-    /// authenticated at that time.
+    /// The rekey and expiry times of an IKE SA created now, given its authentication time.
     pub(in crate::sa) fn ike_times(
         &mut self,
         c: &Connection,
@@ -296,7 +296,7 @@ impl<P> Turn<'_, '_, P> {
     }
 }
 
-/// Whether an IKE_AUTH request has nothing of a Child SA (RFC 6023 §5).
+/// Whether an IKE_AUTH request has no Child SA payloads (RFC 6023 §5).
 fn is_childless(payloads: &[Payload]) -> bool {
     let of_child = |p: &Payload| matches!(p, Payload::Sa(_) | Payload::TsI(_) | Payload::TsR(_));
     !payloads.iter().any(of_child)

@@ -13,26 +13,26 @@ use crate::{
     wire::{Auth, AuthMethod, Message, NotifyType, Payload},
 };
 
-/// Our part of authentication in one message.
+/// Our authentication payloads for one message.
 #[derive(Debug)]
 pub(in crate::sa) enum Own {
-    /// The payloads; none if we have authenticated before (RFC 4739).
+    /// The payloads; empty if we have finished our rounds (RFC 4739).
     Ready(Vec<Payload>),
-    /// A signature is asked for.
+    /// Waiting for a signature.
     Unsigned(Signer),
 }
 
-/// What makes an AUTH payload of a signature of ours.
+/// Builds our AUTH payload from a signature.
 #[derive(Debug)]
 pub(in crate::sa) struct Signer {
     choice: Choice,
     credential: Box<Credential>,
-    /// Whether the certificate goes with it.
+    /// Whether to send the certificate too.
     send: bool,
 }
 
 impl Signer {
-    /// The question for a signature over these octets.
+    /// The request to sign these octets.
     pub(super) fn question(&self, octets: Vec<u8>) -> Question {
         Question::Sign {
             key: self.credential.private_key.clone(),
@@ -41,7 +41,7 @@ impl Signer {
         }
     }
 
-    /// What the AUTH payload has of a signature; `None` if that is not of the key.
+    /// Encodes a signature as AUTH data; `None` if it does not fit the key.
     pub(super) fn auth_data(&self, signature: &[u8]) -> Option<Vec<u8>> {
         self.choice.auth_data(self.credential.key, signature)
     }
@@ -76,7 +76,7 @@ pub(in crate::sa) fn announced_hashes(init: &[u8]) -> Option<Vec<Hash>> {
 }
 
 impl Turn<'_, '_> {
-    /// Our part of authentication as responder.
+    /// Prepares our authentication payloads as responder.
     pub(super) fn own_auth_as_responder(
         &mut self,
         connection: &Connection,
@@ -115,8 +115,8 @@ impl Turn<'_, '_> {
         }
     }
 
-    /// Asks for a signature over `octets` that the peer can verify. `asked` is what its CERTREQ
-    /// payloads ask for.
+    /// Requests a signature over `octets` that the peer can verify. `asked` holds the peer's
+    /// certificate requests.
     pub(in crate::sa) fn ask_for_signature(
         &mut self,
         (local, send): (&LocalAuth, SendCert),

@@ -1,6 +1,6 @@
-//! IKE_AUTH and IKE_INTERMEDIATE while they wait for answers from outside. Each state is a type
-//! that has what is known by then, and its answer consumes it. Only the session holds it: whoever
-//! takes over begins anew.
+//! Wait states of IKE_AUTH and IKE_INTERMEDIATE. Each holds the data known so far and is consumed
+//! by the caller's answer. They live only in the session, so the exchange restarts after a
+//! takeover.
 
 use super::{
     Peer,
@@ -22,38 +22,38 @@ use crate::{
 };
 use std::net::{IpAddr, SocketAddr};
 
-/// An exchange that waits: whose message, and for what.
+/// An exchange waiting for an answer from the caller.
 #[derive(Debug)]
 pub(in crate::sa) enum Parked {
-    /// The peer's IKE_INTERMEDIATE, for our part of its key exchange.
+    /// The peer's IKE_INTERMEDIATE awaits our side of the key exchange.
     Exchanging(Waiting),
-    /// The peer's IKE_AUTH, for whether the peer is who it says.
+    /// The peer's IKE_AUTH awaits peer verification.
     Verifying(Box<Request>),
-    /// The IKE_AUTH of a verified peer, for our signature and its virtual addresses.
+    /// A verified IKE_AUTH awaits our signature and the peer's virtual addresses.
     SigningAndLeasing(VerifiedRequest, Signer),
-    /// The same, for our signature. Addresses are there, if it wants any.
+    /// A verified IKE_AUTH awaits only our signature.
     Signing(VerifiedRequest, Signer, Option<Leased>),
-    /// The same, for its virtual addresses. Our part of authentication is there.
+    /// A verified IKE_AUTH awaits only the peer's virtual addresses.
     Leasing(VerifiedRequest, Option<Vec<Payload>>),
-    /// Our IKE_AUTH, for our signature. If there are octets, they are to be signed, too: what AUTH
-    /// covers without a post-quantum pre-shared key (RFC 8784 §3).
+    /// Our IKE_AUTH awaits our signature. The octets, if present, need a second signature for AUTH
+    /// without the PPK (RFC 8784 §3).
     SigningOwn(Unsent, Option<Vec<u8>>),
-    /// Our IKE_AUTH, whose signature is there, for that second one.
+    /// Our IKE_AUTH awaits the second signature, without the PPK.
     SigningWithoutPpk(Unsent, Vec<u8>),
-    /// The response to our IKE_AUTH, for whether the responder is who it says.
+    /// The response to our IKE_AUTH awaits verification of the responder.
     VerifyingResponse(Vec<Payload>),
 }
 
-/// An answer from outside to a question that an exchange waits for.
+/// The caller's answer to a waiting exchange.
 #[derive(Debug)]
 pub(in crate::sa) enum Answer {
-    /// To [`Question::KeyExchange`].
+    /// Answers [`Question::KeyExchange`].
     Exchanged(Option<Result<Exchange, BadPublicValue>>),
-    /// To [`Question::Verify`].
+    /// Answers [`Question::Verify`].
     Verified(Result<Box<Verified>, CertificateError>),
-    /// To [`Question::Sign`].
+    /// Answers [`Question::Sign`].
     Signed(Option<Vec<u8>>),
-    /// To [`Question::Addresses`].
+    /// Answers [`Question::Addresses`].
     Leased(Leased),
 }
 
@@ -65,30 +65,30 @@ type Leased = Result<Vec<IpAddr>, NoAddress>;
 pub(in crate::sa) struct Request {
     /// Its Message ID.
     pub(in crate::sa) id: u32,
-    /// How far authentication was when it came.
+    /// Authentication progress when the request arrived.
     pub(in crate::sa) rounds: Rounds,
-    /// What the first request asked for, if this is not the first.
+    /// The first request's payloads, in later rounds.
     pub(in crate::sa) first: Option<Vec<Payload>>,
     pub(in crate::sa) payloads: Vec<Payload>,
     pub(in crate::sa) local: SocketAddr,
     pub(in crate::sa) remote: SocketAddr,
-    /// The keys that authentication covers.
+    /// The keys used for authentication.
     pub(in crate::sa) mixed: Mixed,
 }
 
-/// The IKE_AUTH request of a peer that is who it says.
+/// An IKE_AUTH request from a verified peer.
 #[derive(Debug)]
 pub(in crate::sa) struct VerifiedRequest {
     pub(super) request: Box<Request>,
     pub(super) peer: Peer,
 }
 
-/// An IKE_AUTH request of ours that lacks a signature.
+/// Our IKE_AUTH request, waiting for a signature.
 #[derive(Debug)]
 pub(in crate::sa) struct Unsent {
-    /// The record as it will be when the request is made.
+    /// The record to apply when the request is sent.
     pub(in crate::sa) record: Box<Record>,
-    /// What makes AUTH payloads of signatures.
+    /// Builds AUTH payloads from signatures.
     pub(in crate::sa) signer: Signer,
 }
 
@@ -114,13 +114,13 @@ impl Request {
 }
 
 impl Turn<'_, '_> {
-    /// Lets an exchange wait. What the step did to the record so far is not part of it: the
-    /// exchange has not happened.
+    /// Suspends an exchange. The step's changes to the record are not kept, since the exchange has
+    /// not completed.
     pub(in crate::sa) fn park(&mut self, parked: Parked) {
         self.session.setup.parked = Some(Box::new(parked));
     }
 
-    /// Lets the exchange that waits go on with an answer. One that it does not wait for is late.
+    /// Resumes the suspended exchange. An unexpected answer is stale and ignored.
     pub(in crate::sa) fn unpark(&mut self, answer: Answer) {
         let Some(parked) = self.session.setup.parked.take() else {
             return;
@@ -159,7 +159,7 @@ impl Turn<'_, '_> {
         }
     }
 
-    /// The peer is who it says: the request is answered, or waits for what the answer needs.
+    /// Responds to a verified request, or suspends it until the missing inputs arrive.
     pub(super) fn answer_or_park(&mut self, request: VerifiedRequest, own: Own, leases: bool) {
         match (own, leases) {
             (Own::Ready(own), false) => self.answer_request(request, Some(own), None),
@@ -171,7 +171,7 @@ impl Turn<'_, '_> {
         }
     }
 
-    /// Our signature is there, or there is none: IKE_AUTH is sent, unless another one is wanted.
+    /// Handles the signing result: sends IKE_AUTH, unless a second signature is needed.
     fn signed_own(
         &mut self,
         unsent: Unsent,

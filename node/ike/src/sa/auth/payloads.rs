@@ -6,13 +6,13 @@ use crate::{
     wire::Payload,
 };
 
-/// Authorities that we ask for in one message: IKE_SA_INIT has to fit into one datagram.
+/// Maximum number of CAs in our CERTREQ; IKE_SA_INIT must fit in one datagram.
 const MAX_AUTHORITIES: usize = 32;
-/// Authorities that are looked at of what a peer asks for.
+/// Maximum number of CAs read from a peer's CERTREQ.
 const MAX_REQUESTED: usize = 256;
 
-/// The requests for certificates that some authority of these connections' peers has issued, and
-/// for raw public keys (RFC 7670 §3); none if no peer signs.
+/// Builds CERTREQ payloads for the CAs that these connections trust, and for raw public keys (RFC
+/// 7670 §3). Empty if no peer uses signatures.
 pub(in crate::sa) fn certificate_requests<'a>(
     policy: &Policy,
     connections: impl Iterator<Item = &'a Connection>,
@@ -35,12 +35,12 @@ pub(in crate::sa) fn certificate_requests<'a>(
     certificates.into_iter().chain(raw_keys)
 }
 
-/// What a peer's CERTREQ payloads ask for.
+/// The contents of a peer's CERTREQ payloads.
 #[derive(Debug, Default)]
 pub(in crate::sa) struct Requested {
-    /// The authorities of X.509 certificates; `None` if it asks for no such certificate at all.
+    /// The requested CAs; `None` if no X.509 certificate is requested.
     authorities: Option<Vec<[u8; KEY_HASH_LEN]>>,
-    /// A raw public key.
+    /// Whether a raw public key is requested.
     raw_key: bool,
 }
 
@@ -65,7 +65,7 @@ impl Requested {
         requested
     }
 
-    /// Whether this credential is one of those that it asks for most of all.
+    /// Whether the credential is an exact match: a requested raw key, or issued by a requested CA.
     pub(super) fn names(&self, credential: &Credential) -> bool {
         match (&credential.shown, &self.authorities) {
             (Shown::RawKey(_), _) => self.raw_key,
@@ -74,7 +74,7 @@ impl Requested {
         }
     }
 
-    /// Whether it asks for credentials of this kind.
+    /// Whether the peer requests this kind of credential.
     pub(super) fn wants(&self, credential: &Credential) -> bool {
         match credential.shown {
             Shown::RawKey(_) => self.raw_key,

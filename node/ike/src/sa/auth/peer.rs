@@ -1,4 +1,4 @@
-//! Who the peer is, and for which connection (RFC 7296 §2.15, §3.5, §3.8).
+//! Peer identification and connection selection (RFC 7296 §2.15, §3.5, §3.8).
 
 use super::{
     allows, octets_of_initiator,
@@ -23,28 +23,28 @@ use subtle::ConstantTimeEq;
 /// A peer whose AUTH payload verified.
 #[derive(Debug)]
 pub(in crate::sa) struct Peer {
-    /// The connection that it is for.
+    /// The selected connection.
     pub(in crate::sa) connection: String,
-    /// What we call ourselves.
+    /// Our identity.
     pub(in crate::sa) local_id: Identity,
-    /// What it calls itself.
+    /// The peer's identity.
     pub(in crate::sa) remote_id: Identity,
 }
 
-/// What is known of a peer at once.
+/// The immediate result of identifying a peer.
 pub(in crate::sa) enum Identified {
-    /// Who it is.
+    /// The peer is verified.
     Peer(Peer),
-    /// Who it says it is; somebody has to verify that.
+    /// The caller must verify the claimed identity.
     Question(Box<Verification>),
 }
 
-/// What an initiator calls itself.
+/// The initiator's claimed identity.
 pub(super) fn claimed(payloads: &[Payload]) -> Result<Identity, &'static str> {
     only!(payloads, IdI).map(Identity::from_wire)
 }
 
-/// What a peer sent in CERT payloads.
+/// Collects the peer's CERT payloads.
 pub(in crate::sa) fn evidence(
     payloads: &[Payload],
 ) -> Result<Evidence, crate::certificate::CertificateError> {
@@ -54,7 +54,7 @@ pub(in crate::sa) fn evidence(
     }))
 }
 
-/// The question whether a peer that calls itself `id` has signed `octets`.
+/// Builds the request to verify that the peer claiming `id` signed `octets`.
 pub(in crate::sa) fn verification(
     id: &Identity,
     auth: &Auth,
@@ -89,8 +89,7 @@ pub(in crate::sa) fn accepts(wanted: &RemoteAuth, method: AuthMethod) -> bool {
 }
 
 impl<'e> Turn<'_, 'e> {
-    /// Finds the connections that this peer can be for, and verifies that it is who it says, as far
-    /// as that is cheap.
+    /// Finds the matching connections, and verifies the peer if that is cheap.
     pub(super) fn identify(
         &self,
         mixed: &Mixed,
@@ -140,7 +139,7 @@ impl<'e> Turn<'_, 'e> {
         question.map(Identified::Question).map_err(denied)
     }
 
-    /// The connections that are for this pair of addresses, identities and this suite.
+    /// The connections that match the addresses, identities and suite.
     fn fitting(
         &self,
         negotiated: &Negotiated,
@@ -163,7 +162,7 @@ impl<'e> Turn<'_, 'e> {
             .collect())
     }
 
-    /// Whether AUTH is by the pre-shared key of these identities, ours and the peer's.
+    /// Verifies AUTH with the pre-shared key for the local and remote identities.
     pub(super) fn verify_psk(
         &self,
         negotiated: &Negotiated,

@@ -1,5 +1,5 @@
-//! Post-quantum pre-shared keys (RFC 8784): mixed into the keys of an IKE SA, so that who can break
-//! its key exchange later still lacks them.
+//! Post-quantum pre-shared keys (RFC 8784). A PPK is mixed into the IKE SA's keys so that breaking
+//! the key exchange later does not reveal them.
 
 use crate::{
     config::{Connection, Policy, PpkUse},
@@ -14,17 +14,17 @@ use crate::{
 /// The only type of PPK_ID that we use: fixed (RFC 8784 §5.1).
 const FIXED: u8 = 2;
 
-/// Whether an IKE_SA_INIT message says that its sender can use such a key.
+/// Whether an IKE_SA_INIT message announces PPK support.
 pub(in crate::sa) fn announced(init: &[u8]) -> bool {
     Message::parse(init).is_ok_and(|m| find_notify(&m.payloads, NotifyType::USE_PPK).is_some())
 }
 
-/// Says it.
+/// The USE_PPK notify.
 pub(in crate::sa) fn announcement() -> Payload {
     notify(NotifyType::USE_PPK, Vec::new())
 }
 
-/// The keys of an IKE SA, and whether a post-quantum pre-shared key is among them.
+/// The keys of an IKE SA, and whether a PPK is mixed in.
 #[derive(Debug)]
 pub(in crate::sa) struct Mixed {
     pub(in crate::sa) negotiated: Negotiated,
@@ -32,7 +32,7 @@ pub(in crate::sa) struct Mixed {
 }
 
 impl Mixed {
-    /// Without.
+    /// The keys without a PPK.
     pub(in crate::sa) fn plain(negotiated: Negotiated) -> Self {
         Self {
             negotiated,
@@ -40,7 +40,7 @@ impl Mixed {
         }
     }
 
-    /// With the key that is named so, if it is known.
+    /// Mixes in the PPK with this identity, if it is known.
     fn with(negotiated: &Negotiated, policy: &Policy, id: &[u8]) -> Option<Self> {
         let ppk = policy.ppk(id)?;
         let mut mixed = negotiated.clone();
@@ -52,7 +52,7 @@ impl Mixed {
     }
 }
 
-/// What an initiator chose: the keys, and the AUTH payload that is by them (RFC 8784 §3).
+/// Selects the keys and the matching AUTH payload from the initiator's request (RFC 8784 §3).
 pub(super) fn of_request(
     negotiated: &Negotiated,
     policy: &Policy,
@@ -60,7 +60,7 @@ pub(super) fn of_request(
     auth: Option<&Auth>,
 ) -> Result<(Mixed, Option<Auth>), Refused> {
     let plain = || Mixed::plain(negotiated.clone());
-    // Both ends have to have said that they can.
+    // Both ends must have announced support.
     let both = announced(&negotiated.init_request) && announced(&negotiated.init_response);
     let named = find_notify(payloads, NotifyType::PPK_IDENTITY).filter(|_| both);
     let (Some(named), Some(auth)) = (named, auth) else {
@@ -88,13 +88,13 @@ pub(super) fn of_request(
     }
 }
 
-/// Whether a connection lets a peer in with these keys.
+/// Whether these keys meet the connection's PPK requirement.
 pub(in crate::sa) fn suffices(connection: &Connection, mixed: &Mixed) -> bool {
     mixed.used || !matches!(&connection.auth.ppk, Some(PpkUse { required: true, .. }))
 }
 
-/// What an initiator does: the keys with the key that it names, and the notify that names it.
-/// `None` without such a key.
+/// The initiator's keys with its PPK mixed in, and the PPK_IDENTITY notify; `None` if no PPK is
+/// used.
 pub(in crate::sa) fn of_initiator(
     negotiated: &Negotiated,
     policy: &Policy,

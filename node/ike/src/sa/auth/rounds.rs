@@ -1,9 +1,8 @@
-//! Several rounds of authentication (RFC 4739): one for each IKE_AUTH, in which either end
-//! authenticates that has not finished. What the first request asks for besides is granted with the
-//! last response.
+//! Multiple authentication rounds (RFC 4739). Each IKE_AUTH exchange is one round for every end
+//! that has not finished. The first request's other payloads are answered in the last response.
 //!
-//! Each round is committed before it is answered, like any other exchange, so that a successor goes
-//! on with the next one.
+//! Like any exchange, each round is committed before it is answered, so a successor can continue
+//! with the next.
 
 use super::{Identified, Peer, accepts, octets_of_initiator, parked::Request, verification};
 use crate::{
@@ -21,60 +20,60 @@ use crate::{
 };
 
 impl Rounds {
-    /// The number of the round that is under way.
+    /// The index of the current round.
     pub(in crate::sa) fn current(&self) -> usize {
         self.done as usize
     }
 
-    /// Whether we authenticate in the round that is under way.
+    /// Whether we authenticate in the current round.
     pub(in crate::sa) fn ours(&self) -> bool {
         self.done == 0 || self.ours_follow
     }
 
-    /// Whether the peer does.
+    /// Whether the peer authenticates in the current round.
     pub(in crate::sa) fn theirs(&self) -> bool {
         self.done == 0 || self.theirs_follow
     }
 
-    /// The Message ID of the IKE_AUTH that is under way.
+    /// The Message ID of the current IKE_AUTH exchange.
     pub(in crate::sa) fn message_id(&self, negotiated: &Negotiated) -> u32 {
         negotiated.auth_id() + self.done
     }
 
-    /// What the first request asks for.
+    /// The saved payloads of the first request.
     fn first_request(&self) -> Vec<Payload> {
         let (kind, chain) = &self.request;
         parse_chain(PayloadType(*kind), chain).unwrap_or_default()
     }
 }
 
-/// Whether an IKE_SA_INIT response says that its sender takes several rounds.
+/// Whether an IKE_SA_INIT response announces support for multiple rounds.
 pub(in crate::sa) fn announced(init: &[u8]) -> bool {
     Message::parse(init).is_ok_and(|m| supported(&m.payloads))
 }
 
-/// Whether a message says so (RFC 4739 §3.1).
+/// Whether the payloads contain MULTIPLE_AUTH_SUPPORTED (RFC 4739 §3.1).
 pub(in crate::sa) fn supported(payloads: &[Payload]) -> bool {
     find_notify(payloads, NotifyType::MULTIPLE_AUTH_SUPPORTED).is_some()
 }
 
-/// Whether the sender of a message authenticates again (RFC 4739 §3.2).
+/// Whether the sender announces another round (RFC 4739 §3.2).
 pub(in crate::sa) fn follows(payloads: &[Payload]) -> bool {
     find_notify(payloads, NotifyType::ANOTHER_AUTH_FOLLOWS).is_some()
 }
 
-/// Whether another round of a peer has to follow this one.
+/// Whether the connection requires another round of the peer after this one.
 pub(in crate::sa) fn wants_another(connection: &Connection, round: usize) -> bool {
     round + 1 < connection.rounds().1
 }
 
-/// Says that we authenticate again.
+/// The ANOTHER_AUTH_FOLLOWS notify.
 pub(in crate::sa) fn another() -> Payload {
     notify(NotifyType::ANOTHER_AUTH_FOLLOWS, Vec::new())
 }
 
 impl Request {
-    /// What the first request asks for: this one, unless there were others before.
+    /// The payloads of the first request, which may be this one.
     pub(super) fn first(&self) -> &[Payload] {
         self.first.as_deref().unwrap_or(&self.payloads)
     }
@@ -86,7 +85,7 @@ impl Request {
             && supported(self.first())
     }
 
-    /// Whether nobody authenticates after this.
+    /// Whether this is the last round for both ends.
     pub(super) fn is_last(&self, connection: &Connection) -> bool {
         let they_follow = self.rounds.theirs() && follows(&self.payloads);
         !(self.we_follow(connection) || they_follow)
@@ -94,7 +93,7 @@ impl Request {
 }
 
 impl<'e> Turn<'_, 'e> {
-    /// What a request in a round after the first says of the peer.
+    /// Identifies the peer in a round after the first.
     pub(super) fn identify_again(
         &self,
         half: &HalfOpen,
@@ -143,8 +142,7 @@ impl<'e> Turn<'_, 'e> {
             .map_err(denied)
     }
 
-    /// The payloads of our AUTH, if this is not the last round: it is answered, and waits for the
-    /// next.
+    /// Responds to a non-final round with our authentication payloads and waits for the next.
     pub(super) fn next_round(
         &mut self,
         connection: &Connection,
@@ -188,7 +186,7 @@ impl<'e> Turn<'_, 'e> {
     }
 }
 
-/// What a request asks for besides authentication, as it is kept for the last round.
+/// Encodes a request's non-authentication payloads, to be kept for the last round.
 fn wishes(payloads: &[Payload]) -> (u8, Vec<u8>) {
     let kept = payloads.iter().filter(|p| {
         matches!(
@@ -206,7 +204,7 @@ fn wishes(payloads: &[Payload]) -> (u8, Vec<u8>) {
     (kind.0, chain)
 }
 
-/// Rounds for a request that has just come.
+/// The round state and saved payloads for a new request.
 pub(super) fn of_request(half: &HalfOpen) -> (Rounds, Option<Vec<Payload>>) {
     let rounds = half.rounds.clone();
     let first = (rounds.done > 0).then(|| rounds.first_request());

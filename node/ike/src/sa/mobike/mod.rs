@@ -1,11 +1,10 @@
-//! MOBIKE (RFC 4555): the outer addresses of an IKE SA change while it and its Child SAs go on.
+//! MOBIKE (RFC 4555): changes the outer addresses of an IKE SA while it and its Child SAs stay up.
 //!
-//! Who began the first IKE SA of a series is its *initiator* here, whichever end has rekeyed it
-//! since, and decides which addresses are used. All that the peer is told of is in the record
-//! ([`Mobike`]): what is still to be said follows from it, so a successor goes on wherever its
-//! predecessor was. A request that comes after a newer one, which is possible where there is a
-//! window, is only answered, as is a repeated one: so an address that was left is not taken up
-//! again because of a message that was late.
+//! The *initiator* here is the initiator of the original IKE SA, regardless of rekeys; it chooses
+//! the addresses. The record ([`Mobike`]) tracks what the peer has been sent, so a successor can
+//! derive the outstanding updates. Retransmitted requests, and those overtaken by a newer one
+//! within the window, are answered but not applied, so a late message cannot restore an old
+//! address.
 
 mod notifies;
 mod request;
@@ -30,18 +29,16 @@ use crate::{
 };
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
-/// How an SA may be reached, as the member that serves it knows: from which address of ours to
-/// which of the peer's.
+/// The address pairs available to an SA, as seen by the member that serves it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Ways {
-    /// Outer addresses that we have.
+    /// Our outer addresses.
     pub own: Vec<IpAddr>,
-    /// Pairs of an address of ours and one of the peer's between which there is a route, best
-    /// first. None while we are offline.
+    /// Routable (local, remote) address pairs, best first. Empty while we are offline.
     pub pairs: Vec<(IpAddr, IpAddr)>,
 }
 
-/// Where a request was sent that went to several addresses.
+/// Placeholder addresses for a request that was sent on several paths.
 const NOWHERE: (SocketAddr, SocketAddr) = {
     let nowhere = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
     (nowhere, nowhere)
@@ -50,7 +47,7 @@ const NOWHERE: (SocketAddr, SocketAddr) = {
 /// Length of a COOKIE2 of ours (RFC 4555 §4.2.5 allows 8 to 64).
 const COOKIE_LEN: usize = 16;
 
-/// What is to be told or asked, if nothing is under way.
+/// The next MOBIKE request to send once nothing is pending.
 pub(super) fn wanted(e: &Established, path: &Path, session: &Session) -> Option<MobikePurpose> {
     let mobike = e.mobike.as_ref().filter(|_| e.replaced_by.is_none())?;
     if mobike.pending_update {
@@ -63,9 +60,9 @@ pub(super) fn wanted(e: &Established, path: &Path, session: &Session) -> Option<
     (mobike.told.as_ref() != Some(&others)).then_some(MobikePurpose::Announce)
 }
 
-/// Whether the peer of an SA need not be told anything while these are our addresses: it decides
-/// which are used, ours is still there, and it knows the others. It saves a step where there are
-/// many SAs.
+/// Whether the peer needs no update when our addresses are `own`: it chooses the path, our current
+/// address remains, and it knows the others. Lets the caller skip a step, which matters with many
+/// SAs.
 pub fn knows_our_addresses(record: &Record, own: &[IpAddr], policy: &Policy) -> bool {
     let Phase::Established(e) = &record.phase else {
         return true;
@@ -80,7 +77,7 @@ pub fn knows_our_addresses(record: &Record, own: &[IpAddr], policy: &Policy) -> 
 }
 
 impl<P> Turn<'_, '_, P> {
-    /// What our IKE_AUTH request says of MOBIKE.
+    /// The MOBIKE notifies for our IKE_AUTH message.
     pub(super) fn offer_mobike(&self, connection: &Connection) -> Vec<Payload> {
         if !connection.mobike {
             return Vec::new();
@@ -90,7 +87,7 @@ impl<P> Turn<'_, '_, P> {
         payloads
     }
 
-    /// Our outer addresses besides the one in use, as far as the connection is for them.
+    /// Our additional outer addresses that the connection allows.
     fn others(&self, connection: &Connection) -> Vec<IpAddr> {
         notifies::others(self.env.addresses, self.record.path.local.ip(), connection)
     }
@@ -99,7 +96,7 @@ impl<P> Turn<'_, '_, P> {
 impl EstablishedTurn<'_, '_> {
     // ---- in IKE_AUTH ----
 
-    /// The peer's IKE_AUTH request, which may want MOBIKE; and what our response says of it.
+    /// Negotiates MOBIKE from the peer's IKE_AUTH request and returns the response payloads.
     pub(super) fn accept_mobike(
         &mut self,
         connection: &Connection,
@@ -112,7 +109,7 @@ impl EstablishedTurn<'_, '_> {
         self.offer_mobike(connection)
     }
 
-    /// The response to our IKE_AUTH request, which may agree to MOBIKE.
+    /// Enables MOBIKE if the IKE_AUTH response accepts it.
     pub(super) fn mobike_accepted(&mut self, connection: &Connection, payloads: &[Payload]) {
         let others = self.others(connection);
         self.begin_mobike(connection, payloads, true, others);
@@ -143,7 +140,7 @@ impl EstablishedTurn<'_, '_> {
 
     // ---- our requests ----
 
-    /// Tells or asks something about addresses.
+    /// Sends a MOBIKE request.
     pub(super) fn ask_mobike(&mut self, purpose: MobikePurpose) {
         let path = self.record.path;
         let connection = self.env.policy.connection(&self.record.connection);
@@ -154,8 +151,8 @@ impl EstablishedTurn<'_, '_> {
         if purpose == MobikePurpose::Update {
             payloads.push(notify(NotifyType::UPDATE_SA_ADDRESSES, Vec::new()));
         }
-        // Libreswan returns COOKIE2 only beside these, which any INFORMATIONAL request may have
-        // (RFC 4555 §3.8).
+        // Libreswan echoes COOKIE2 only alongside NAT detection notifies, which any INFORMATIONAL
+        // request may carry (RFC 4555 §3.8).
         if purpose != MobikePurpose::Announce {
             let header = header(&self.record, ExchangeType::INFORMATIONAL, false, 0);
             payloads.extend(nat::notifies(
@@ -190,9 +187,9 @@ impl EstablishedTurn<'_, '_> {
         self.commit();
     }
 
-    /// The path is another. What is under way is sent there, too, so an answer does not tell which
-    /// address it reached: a peer that has read a COOKIE2 at its own address could return it for
-    /// any other.
+    /// Invalidates pending MOBIKE requests after a path change. They are retransmitted on the new
+    /// path, so a response does not show which address they reached: a peer could read COOKIE2 at
+    /// its own address and echo it for any other.
     pub(super) fn outdate_questions(&mut self) {
         for pending in &mut self.record.outbound.pending {
             if let Task::Mobike(asked) = &mut pending.task {
@@ -201,7 +198,7 @@ impl EstablishedTurn<'_, '_> {
         }
     }
 
-    /// The Child SAs use the path of the record now.
+    /// Moves the Child SAs to the record's path.
     pub(super) fn move_children(&mut self) {
         if let Some(mobike) = self.mobike() {
             mobike.children_path = None;
@@ -211,12 +208,12 @@ impl EstablishedTurn<'_, '_> {
         self.effects.push(Effect::MoveChildren { spis_in, path });
     }
 
-    /// What MOBIKE keeps of the established SA.
+    /// The SA's MOBIKE state.
     fn mobike(&mut self) -> Option<&mut Mobike> {
         self.record.phase.mobike.as_deref_mut()
     }
 
-    /// What waits for an answer is sent again at once: the way is another.
+    /// Retransmits pending requests immediately after a path change.
     pub(super) fn repeat_at_once(&mut self) {
         let at = self.env.now;
         for repeat in self.session.requests.repeats.values_mut() {

@@ -1,4 +1,4 @@
-//! The notifies of RFC 4555 §4, read and written.
+//! Encoding and decoding of the notifies of RFC 4555 §4.
 
 use super::super::turn::{find_notify, notify};
 use crate::{
@@ -8,15 +8,13 @@ use crate::{
 use evergate_model::selector::SelectorTemplate;
 use std::net::{IpAddr, SocketAddr};
 
-/// So many other addresses of a peer are kept, and so many of ours told: more than a host has
-/// uplinks.
+/// Maximum number of additional addresses stored or announced; more than a host has uplinks.
 pub(in crate::sa) const MAX_ADDRESSES: usize = 16;
 
 /// Lengths of COOKIE2 (RFC 4555 §4.2.5).
 const COOKIE: std::ops::RangeInclusive<usize> = 8..=64;
 
-/// The answer to a request that is harmless by its shape: empty, or nothing but COOKIE2. It changes
-/// nothing.
+/// The response to a request without side effects: one that is empty or contains only COOKIE2.
 pub(in crate::sa) fn harmless(payloads: &[Payload]) -> Option<Vec<Payload>> {
     match payloads {
         [] => Some(Vec::new()),
@@ -41,7 +39,8 @@ pub(super) fn additional(addresses: &[IpAddr]) -> impl Iterator<Item = Payload> 
     })
 }
 
-/// The same where the list replaces another: an empty one has to be said, too (RFC 4555 §3.6).
+/// Notifies that replace the previous address list. An empty list must be announced explicitly (RFC
+/// 4555 §3.6).
 pub(super) fn complete(addresses: &[IpAddr]) -> Vec<Payload> {
     match addresses {
         [] => vec![notify(NotifyType::NO_ADDITIONAL_ADDRESSES, Vec::new())],
@@ -49,8 +48,7 @@ pub(super) fn complete(addresses: &[IpAddr]) -> Vec<Payload> {
     }
 }
 
-/// The sender's other addresses, if the message says anything of them. What is no address is passed
-/// over.
+/// The sender's additional addresses, if the message lists them. Invalid entries are skipped.
 pub(super) fn addresses(payloads: &[Payload]) -> Option<Vec<IpAddr>> {
     let mut found: Option<Vec<IpAddr>> = None;
     for payload in payloads {
@@ -82,8 +80,8 @@ fn usable(address: &IpAddr) -> bool {
     !address.is_unspecified() && !address.is_multicast() && !address.is_loopback()
 }
 
-/// Which of our addresses besides `used` a peer of the connection is told of: those that the
-/// connection is for, and that lie outside of what it protects.
+/// Our addresses to announce besides `used`: those allowed by the connection and outside its
+/// protected networks.
 pub(super) fn others(own: &[IpAddr], used: IpAddr, connection: &Connection) -> Vec<IpAddr> {
     let inside = |address: &IpAddr| {
         let mut selectors = connection.children.iter().flat_map(|c| &c.local_ts);

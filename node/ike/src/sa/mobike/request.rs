@@ -1,5 +1,5 @@
-//! The peer's requests about addresses (RFC 4555 §3.5 to §3.9), and peers that are followed without
-//! being told (RFC 7296 §2.23).
+//! The peer's MOBIKE requests (RFC 4555 §3.5 to §3.9), and implicit address updates (RFC
+//! 7296 §2.23).
 
 use super::{
     super::{
@@ -17,11 +17,11 @@ use evergate_model::Transport;
 use std::net::SocketAddr;
 
 impl Turn<'_, '_> {
-    /// Refuses an IKE_AUTH request whose sender allows no NAT, if there is one (RFC 4555 §3.9).
+    /// Refuses an IKE_AUTH request that forbids NATs but passed through one (RFC 4555 §3.9).
     pub(in crate::sa) fn unexpected_nat(&self, payloads: &[Payload]) -> Result<(), Refused> {
         let path = self.record.path;
         let (local, remote) = self.arrived.unwrap_or((path.local, path.remote));
-        // By TCP it does not count (RFC 9329 §7.1).
+        // This does not apply over TCP (RFC 9329 §7.1).
         if !path.transport.is_tcp() && notifies::unexpected_nat(payloads, local, remote) {
             let kind = NotifyType::UNEXPECTED_NAT_DETECTED;
             return Err(Refused::new(kind, Failure::UnexpectedNat));
@@ -31,7 +31,7 @@ impl Turn<'_, '_> {
 }
 
 impl EstablishedTurn<'_, '_> {
-    /// Does what the INFORMATIONAL request `id` says of addresses, and yields what to answer.
+    /// Applies the MOBIKE notifies of INFORMATIONAL request `id` and returns the response payloads.
     pub(in crate::sa) fn mobike_request(&mut self, id: u32, payloads: &[Payload]) -> Vec<Payload> {
         let (Some((local, remote)), true) = (self.arrived, self.mobike().is_some()) else {
             return notifies::cookie(payloads).into_iter().collect();
@@ -72,7 +72,7 @@ impl EstablishedTurn<'_, '_> {
         Ok(())
     }
 
-    /// Whether the peer has said something newer of addresses; if not, this is the newest.
+    /// Whether a newer address update has been processed. If not, records this one as the newest.
     fn is_outdated(&mut self, id: u32) -> bool {
         let Some(mobike) = self.mobike() else {
             return false;
@@ -84,7 +84,7 @@ impl EstablishedTurn<'_, '_> {
         outdated
     }
 
-    /// The peer decides which addresses are used: those of its message (RFC 4555 §3.5).
+    /// Switches to the addresses of the peer's update message (RFC 4555 §3.5).
     fn update_from_peer(
         &mut self,
         payloads: &[Payload],
@@ -122,10 +122,10 @@ impl EstablishedTurn<'_, '_> {
         }
         self.record.path = path;
         self.outdate_questions();
-        // A peer that sends by TCP has shown already that it receives there (RFC 9329 §7.1).
+        // TCP has already proved return routability (RFC 9329 §7.1).
         let check = !path.transport.is_tcp() && connection.is_none_or(|c| c.return_routability);
         if check && (path.transport, remote) != (children.transport, children.remote) {
-            // They follow when the peer has shown that it receives there.
+            // The Child SAs move after the return routability check.
             if let Some(mobike) = self.mobike() {
                 mobike.children_path = Some(children);
             }
@@ -139,8 +139,8 @@ impl EstablishedTurn<'_, '_> {
         Ok(())
     }
 
-    /// The peer's other addresses. If we decide, and the one in use is not its any more, we go
-    /// where the message came from (RFC 4555 §3.5, §3.6).
+    /// Stores the peer's additional addresses. As initiator, moves to the message's source if the
+    /// peer no longer has the current address (RFC 4555 §3.5, §3.6).
     fn list_from_peer(
         &mut self,
         list: Vec<std::net::IpAddr>,
@@ -158,7 +158,7 @@ impl EstablishedTurn<'_, '_> {
         }
     }
 
-    /// Where we see the peer, and where we think to be ourselves.
+    /// The NAT detection notifies for a response.
     fn nat_answer(&mut self, local: SocketAddr, remote: SocketAddr) -> Vec<Payload> {
         let connection = self.env.policy.connection(&self.record.connection);
         let encap = connection.is_some_and(|c| c.encap);
@@ -166,11 +166,11 @@ impl EstablishedTurn<'_, '_> {
         nat::notifies(&header, local, remote, encap, self.env.rng).into()
     }
 
-    /// A peer behind a NAT is followed to where its authentic, fresh requests come from (RFC 7296
-    /// §2.23). With MOBIKE it says itself when its address is another, and other requests move
-    /// nothing (RFC 4555 §3.8).
+    /// Follows a NATed peer to the source of its fresh, authentic requests (RFC 7296 §2.23). With
+    /// MOBIKE, the peer announces address changes, and other requests do not change the path (RFC
+    /// 4555 §3.8).
     pub(in crate::sa) fn follow(&mut self, id: u32, local: SocketAddr, remote: SocketAddr) {
-        // One that comes after a newer one may be from where the peer was.
+        // A reordered request may come from the peer's old address.
         let newest = id >= self.record.inbound.end();
         let same = self.transport == self.record.path.transport;
         if newest && same && self.transport.is_tcp() {
@@ -189,7 +189,7 @@ impl EstablishedTurn<'_, '_> {
         }
     }
 
-    /// The peer's newest authentic ESP packet came from there: its NAT has another mapping (RFC
+    /// Handles a NAT mapping change, seen in the source of the newest authentic ESP packet (RFC
     /// 7296 §2.23, RFC 4555 §3.8).
     pub(in crate::sa) fn esp_from(&mut self, remote: SocketAddr, transport: Transport) {
         if transport == self.record.path.transport {
@@ -198,8 +198,8 @@ impl EstablishedTurn<'_, '_> {
         }
     }
 
-    /// Follows ESP, but not more often than is good for the log: who can change addresses on the
-    /// way could cause a commit with every packet.
+    /// Follows the ESP source address. Rate-limited, because an on-path attacker could otherwise
+    /// force a commit to the log for every packet.
     pub(in crate::sa) fn follow_esp(&mut self) {
         let now = self.env.now;
         let Some(remote) = self.session.roaming.as_mut().and_then(|r| r.follow(now)) else {
@@ -209,8 +209,8 @@ impl EstablishedTurn<'_, '_> {
         if path.transport.is_tcp() {
             return self.follow_connection(path.local, remote);
         }
-        // With MOBIKE another address is told; only the port may change without the peer's
-        // knowledge. So ESP that was late does not lead back.
+        // With MOBIKE, address changes are announced and only the port can change without the peer
+        // knowing. Late ESP packets thus cannot restore an old address.
         let may = match self.mobike() {
             Some(mobike) => !mobike.initiator && remote.ip() == path.remote.ip(),
             None => true,
@@ -225,9 +225,8 @@ impl EstablishedTurn<'_, '_> {
         }
     }
 
-    /// The peer has authenticated from another address than that of IKE_SA_INIT. With MOBIKE that
-    /// is the one that it wants to use (RFC 4555 §3.3), and behind a NAT it has another by now;
-    /// else it stays where it was.
+    /// Handles an IKE_AUTH from a different address than IKE_SA_INIT. The path moves only with
+    /// MOBIKE (RFC 4555 §3.3) or if the peer is behind a NAT.
     pub(in crate::sa) fn follow_authenticated(
         &mut self,
         connection: &Connection,
@@ -241,8 +240,8 @@ impl EstablishedTurn<'_, '_> {
         }
     }
 
-    /// With MOBIKE it is checked, like an address that the peer has named, whether the peer
-    /// receives there.
+    /// Moves to a new peer address. With MOBIKE, return routability is checked as for an explicit
+    /// update.
     fn follow_to(&mut self, remote: SocketAddr) {
         let before = self.record.children_path();
         let connection = self.env.policy.connection(&self.record.connection);

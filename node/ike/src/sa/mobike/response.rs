@@ -1,4 +1,4 @@
-//! The peer's answers to our requests about addresses (RFC 4555 §3.5, §3.7, §3.8).
+//! Responses to our MOBIKE requests (RFC 4555 §3.5, §3.7, §3.8).
 
 use super::super::{
     Failure, nat,
@@ -11,7 +11,7 @@ use crate::{
 use subtle::ConstantTimeEq;
 
 impl EstablishedTurn<'_, '_> {
-    /// The peer's answer to a request about addresses.
+    /// Handles the response to a MOBIKE request.
     pub(in crate::sa) fn mobike_response(
         &mut self,
         asked: &MobikeRequest,
@@ -38,8 +38,8 @@ impl EstablishedTurn<'_, '_> {
         }
         let path = self.record.path;
         if asked.sent != (path.local, path.remote) {
-            // It went to several addresses: which of them works it does not tell. What is to be
-            // asked is asked again.
+            // The request was sent on several paths, so the response does not show which works. It
+            // will be reissued if still needed.
             return;
         }
         match (asked.purpose, refused) {
@@ -47,7 +47,7 @@ impl EstablishedTurn<'_, '_> {
             (MobikePurpose::Update, Some(kind)) => self.update_refused(kind),
             (MobikePurpose::Check, _) => self.move_children(),
             (MobikePurpose::Announce, Some(kind)) => {
-                // Said again only when there is news.
+                // Announce again only when the addresses change.
                 if let Some(mobike) = self.mobike() {
                     mobike.told = asked.told.clone();
                 }
@@ -58,7 +58,7 @@ impl EstablishedTurn<'_, '_> {
         }
     }
 
-    /// The peer uses the new addresses.
+    /// Completes an address update that the peer accepted.
     fn updated(&mut self, header: &Header, payloads: &[Payload]) {
         let path = self.record.path;
         let encap = self
@@ -82,7 +82,7 @@ impl EstablishedTurn<'_, '_> {
         self.move_children();
     }
 
-    /// The peer does not want these addresses: others are tried, as far as there are any.
+    /// Tries other addresses, if any, after the peer refused an update.
     fn update_refused(&mut self, kind: NotifyType) {
         self.fail(Failure::PeerRefused(kind));
         if let Some(mobike) = self.mobike() {
@@ -91,7 +91,7 @@ impl EstablishedTurn<'_, '_> {
         self.find_ways();
     }
 
-    /// Whether the peer sees us where it saw us before.
+    /// Schedules an update if our NAT mapping has changed.
     fn nat_probed(&mut self, payloads: &[Payload]) {
         let seen = destination(payloads);
         if let Some(mobike) = self.mobike()
@@ -103,7 +103,7 @@ impl EstablishedTurn<'_, '_> {
     }
 }
 
-/// Whether liveness checks of an SA should watch a NAT in front of us (RFC 4555 §3.8).
+/// Whether liveness checks should also detect changes in our NAT mapping (RFC 4555 §3.8).
 pub(in crate::sa) fn watches_nat(e: &Established, path: &Path) -> bool {
     path.nat_local && e.mobike.as_ref().is_some_and(|m| m.initiator)
 }

@@ -1,4 +1,5 @@
-//! Our own addresses and routes change (RFC 4555 §3.5, §3.6), or the way to the peer is broken.
+//! Path selection when our addresses or routes change (RFC 4555 §3.5, §3.6), or the current path
+//! fails.
 
 use super::{
     super::{Effect, Event, tcp, turn::EstablishedTurn},
@@ -14,30 +15,30 @@ use std::{
     time::Duration,
 };
 
-/// After so many unanswered sendings another way is looked for.
+/// Number of unanswered transmissions before another path is tried.
 pub(in crate::sa) const UNANSWERED: u32 = 3;
 
-/// So many ways that did not work are remembered; then they are tried again.
+/// Maximum number of failed paths remembered; beyond that, all are tried again.
 const MAX_TRIED: usize = 64;
 
-/// ESP from elsewhere is followed no more often than this.
+/// Minimum interval between address updates triggered by ESP.
 const FOLLOW_AGAIN: Duration = Duration::from_secs(1);
 
-/// What only the member that serves the SA knows of addresses.
+/// Roaming state local to the member that serves the SA.
 #[derive(Debug, Default)]
 pub(in crate::sa) struct Roaming {
-    /// Other outer addresses of ours that the peer should know of, if that was found out.
+    /// Our additional outer addresses to announce, once known.
     others: Option<Vec<IpAddr>>,
-    /// Ways that did not work since the last one that did.
+    /// Paths that have failed since the last success.
     tried: Vec<Way>,
-    /// The pairs that there were then: with others, all are worth a try again.
+    /// The address pairs available at that time. If they change, all paths are tried again.
     pairs: Vec<(IpAddr, IpAddr)>,
-    /// Where the peer's newest ESP came from, if it is still to be followed.
+    /// The source of the peer's newest ESP packet, if not yet applied.
     esp: Option<SocketAddr>,
     not_before: UnixMillis,
 }
 
-/// A way to the peer.
+/// A candidate path to the peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Way {
     local: IpAddr,
@@ -46,7 +47,7 @@ struct Way {
 }
 
 impl Way {
-    /// The one that a path goes.
+    /// The candidate that `path` uses.
     fn of(path: &Path) -> Self {
         Self {
             local: path.local.ip(),
@@ -55,8 +56,8 @@ impl Way {
         }
     }
 
-    /// All between these pairs, in the order in which they are tried: UDP comes before TCP (RFC
-    /// 9329 §7.1). Who does not decide, or has lost its configuration, keeps its transport.
+    /// All candidates for these pairs, in the order tried: UDP before TCP (RFC 9329 §7.1). A MOBIKE
+    /// responder, or an SA whose connection was removed, keeps its transport.
     fn all(
         pairs: &[(IpAddr, IpAddr)],
         decides: bool,
@@ -82,14 +83,14 @@ impl Way {
 }
 
 impl Roaming {
-    /// Our other addresses, if they are known and the SA may tell of them.
+    /// Our additional addresses to announce, if known.
     pub(super) fn others(&self, path: &Path) -> Option<Vec<IpAddr>> {
         let used = path.local.ip();
         let others = self.others.as_ref()?;
         Some(others.iter().copied().filter(|a| *a != used).collect())
     }
 
-    /// A way works.
+    /// Clears the failed paths once one works.
     pub(in crate::sa) fn settled(&mut self) {
         self.tried.clear();
     }
@@ -98,17 +99,17 @@ impl Roaming {
         self.esp = Some(remote);
     }
 
-    /// The addresses were decided on otherwise: what ESP said before is old.
+    /// Discards the pending ESP source, which another address update has superseded.
     pub(super) fn forget_esp(&mut self) {
         self.esp = None;
     }
 
-    /// When ESP is to be followed.
+    /// The time at which the pending ESP source may be applied.
     pub(in crate::sa) fn follow_at(&self) -> Option<UnixMillis> {
         self.esp.map(|_| self.not_before)
     }
 
-    /// Where to follow ESP to, if it is time.
+    /// Takes the pending ESP source, if the rate limit allows.
     pub(super) fn follow(&mut self, now: UnixMillis) -> Option<SocketAddr> {
         if now < self.not_before {
             return None;
@@ -120,7 +121,7 @@ impl Roaming {
 }
 
 impl EstablishedTurn<'_, '_> {
-    /// The ways to the peer may have changed.
+    /// Re-evaluates the path after a possible address or route change.
     pub(in crate::sa) fn roam(&mut self, ways: Ways) {
         let e = &self.record.phase;
         let (Some(mobike), None) = (&e.mobike, e.replaced_by) else {
@@ -147,14 +148,14 @@ impl EstablishedTurn<'_, '_> {
             roaming.pairs.clone_from(&ways.pairs);
         }
         let all = Way::all(&ways.pairs, initiator, connection, path.transport);
-        // Who decides keeps a way as long as there is one; the other end keeps it as long as it has
-        // the address.
+        // The initiator keeps a path while it is usable; the responder keeps it while it has the
+        // local address.
         let stays = match initiator {
             true => all.contains(&current) && !roaming.tried.contains(&current),
             false => ways.own.contains(&current.local),
         };
-        // When all were tried it stays at the last: an SA whose peer is nowhere comes to its end.
-        // It does so by TCP, if that may be used at all.
+        // Once all paths have been tried, stay on the last, over TCP if allowed, so that an SA with
+        // an unreachable peer times out.
         let mut others = all.iter().filter(|way| **way != current);
         let next = others.find(|way| !roaming.tried.contains(way));
         let last = all
@@ -166,7 +167,7 @@ impl EstablishedTurn<'_, '_> {
         }
     }
 
-    /// Addresses with ports.
+    /// The socket addresses for a candidate path.
     fn ends_of(&mut self, way: Way) -> (SocketAddr, SocketAddr) {
         let connection = self.env.policy.connection(&self.record.connection);
         if let (true, Some(connection)) = (way.transport.is_tcp(), connection) {
@@ -182,8 +183,8 @@ impl EstablishedTurn<'_, '_> {
         (local, SocketAddr::new(way.remote, remote_port))
     }
 
-    /// The IKE SA uses these addresses from now on. Who decides tells the peer with the next
-    /// request; the other end says which addresses it has.
+    /// Moves the IKE SA to these addresses. The initiator then sends an update; the responder
+    /// announces its addresses.
     pub(super) fn move_to(&mut self, local: SocketAddr, remote: SocketAddr, transport: Transport) {
         let before = self.record.children_path();
         if let Some(roaming) = &mut self.session.roaming {
@@ -215,7 +216,7 @@ impl EstablishedTurn<'_, '_> {
         self.commit();
     }
 
-    /// The way in use does not seem to work: others are looked for, if it is ours to choose (RFC
+    /// Marks the current path as failed and requests alternatives, if we are the initiator (RFC
     /// 4555 §3.5).
     pub(in crate::sa) fn find_ways(&mut self) {
         if !self.mobike().is_some_and(|m| m.initiator) {

@@ -74,8 +74,8 @@ fn a_wrong_key_is_refused_and_nothing_remains() {
 
 #[test]
 fn a_responder_with_a_wrong_key_is_told() {
-    // The initiator's key is right at the responder, the responder's own is not what the initiator
-    // expects.
+    // The responder accepts the initiator's key, but the initiator expects a different one from the
+    // responder.
     let mut pair = Pair::new();
     pair.start();
     pair.settle_if(|p| !(p.exchange() == ExchangeType::IKE_AUTH && p.is_response()));
@@ -216,8 +216,8 @@ fn a_silent_peer_is_given_up() {
     assert!(pair.a.plane.is_empty());
 }
 
-/// Its packets come, though it does not answer: the tunnel works, and asking does not end it. Nor
-/// does it last for longer than it may.
+/// Unanswered liveness checks do not close a tunnel that still receives packets, but its lifetime
+/// still applies.
 #[test]
 fn a_peer_that_is_heard_is_not_given_up() {
     for life in [0, 400] {
@@ -398,7 +398,7 @@ fn a_child_may_come_after_the_ike_sa() {
     }
 }
 
-/// Whoever dies between IKE_AUTH and CREATE_CHILD_SA, the child comes.
+/// The Child SA is created even if either end dies between IKE_AUTH and CREATE_CHILD_SA.
 #[test]
 fn a_child_after_the_ike_sa_survives_a_takeover() {
     for b in [false, true] {
@@ -427,7 +427,7 @@ fn who_never_wants_it_is_not_asked_without_a_child() {
     );
     pair.connect();
     assert_eq!(pair.sent.len(), 4);
-    // And who insists does not go on.
+    // An initiator that requires childless mode does not continue.
     let mut pair = Pair::with(
         |a| a.childless = Childless::Force,
         |b| b.childless = Childless::Never,
@@ -438,14 +438,15 @@ fn who_never_wants_it_is_not_asked_without_a_child() {
         what: Failure::NoChildless,
     };
     assert!(pair.a.events.contains(&ignored), "{:?}", pair.a.events);
-    // Who is asked with one and insists on none refuses the child.
+    // A responder that requires childless mode refuses the child.
     let mut pair = Pair::with(|_| {}, |b| b.childless = Childless::Force);
     pair.start();
     pair.settle();
     assert!(pair.a.children().is_empty() && pair.b.children().is_empty());
 }
 
-/// What the peer has sent before its request may come after it; who deletes it wants nothing more.
+/// Packets sent before the peer's Delete may arrive after it. The deleting end needs no grace
+/// period.
 #[test]
 fn what_was_under_way_when_the_peer_deleted_the_ike_sa_is_taken() {
     let mut pair = Pair::new();
@@ -457,8 +458,7 @@ fn what_was_under_way_when_the_peer_deleted_the_ike_sa_is_taken() {
     assert_eq!(graces(&pair.b), [Duration::from_secs(5)]);
 }
 
-/// What a cookie is made of does not run into each other: neither address, SPI nor nonce can take
-/// from its neighbour.
+/// Cookie inputs are unambiguous: bytes cannot shift between address, SPI and nonce.
 #[test]
 fn a_cookie_is_good_for_one_address_only() {
     let secret = || Secret::new(vec![1; 32]);
@@ -480,7 +480,7 @@ fn a_cookie_is_good_for_one_address_only() {
     assert_eq!(cookies.made(&older, from("192.0.2.66"), 7, &nonce), None);
 }
 
-/// The cookie that was returned is good for the message with another group, too (RFC 7296 §2.6.1).
+/// A cookie stays valid for the retry with another group (RFC 7296 §2.6.1).
 #[test]
 fn a_cookie_and_another_group_cost_a_round_trip_each() {
     let mut pair = Pair::with(
@@ -493,8 +493,8 @@ fn a_cookie_and_another_group_cost_a_round_trip_each() {
     assert_eq!(pair.sent.iter().filter(first).count(), 3);
 }
 
-/// A first message that arrives twice is answered twice. The second answer must not replace the key
-/// that the first one has led to: the responder may have used it already.
+/// A duplicated IKE_SA_INIT gets two responses. The second must not replace the key generated after
+/// the first, which the responder may already have used.
 #[test]
 fn what_is_asked_for_twice_is_done_once() {
     for under_load in [false, true] {

@@ -52,26 +52,26 @@ impl SpiSource for Spis {
     }
 }
 
-/// What an end lets its peer have by CREATE_CHILD_SA, whatever its policy says.
+/// The CREATE_CHILD_SA requests that an end accepts, regardless of its policy.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Grants {
     /// Nothing.
     Nothing,
-    /// Child SAs that have no key exchange of their own, and no other IKE SA.
+    /// Child SAs without PFS, and no IKE rekey.
     Children,
-    /// No Child SA that has a key exchange of its own.
+    /// Anything except Child SAs with PFS.
     Plain,
-    /// What policy has.
+    /// Everything that the policy allows.
     All,
 }
 
-/// One end: what a member is to its SAs.
+/// One end, standing in for the member that serves its SAs.
 pub(super) struct End {
     pub(super) address: SocketAddr,
     pub(super) policy: Policy,
     pub(super) sas: BTreeMap<SaId, IkeSa>,
     pub(super) committed: BTreeMap<SaId, Record>,
-    /// Whether harmless exchanges are replicated in time.
+    /// Whether exchanges without side effects are replicated in time.
     pub(super) lazy: bool,
     /// Outer addresses that it has besides `address`.
     pub(super) addresses: Vec<IpAddr>,
@@ -79,26 +79,26 @@ pub(super) struct End {
     pub(super) taken: Vec<IpAddr>,
     /// The source that others see instead of ours: a NAT.
     pub(super) nat: Option<SocketAddr>,
-    /// From where to where each message was sent.
+    /// The endpoints of each sent message.
     paths: BTreeMap<Vec<u8>, Endpoints>,
     /// The data plane: Child SAs by our SPI.
     pub(super) plane: BTreeMap<u32, Child>,
     /// Their outer addresses.
     pub(super) plane_paths: BTreeMap<u32, Path>,
-    /// How long Child SAs that were removed go on receiving.
+    /// Grace periods of removed Child SAs.
     pub(super) graces: BTreeMap<u32, Duration>,
-    /// It was asked for other ways to the peer.
+    /// Number of requests for alternative paths.
     pub(super) ways_wanted: u32,
     pub(super) events: Vec<Event>,
     rng: TestRng,
     epoch: u32,
     ivs: IvCounter,
-    /// It is under attack, or thinks so.
+    /// Whether it considers itself under load.
     pub(super) under_load: bool,
     pub(super) grants: Grants,
-    /// Of a peer's IKE SAs it keeps the first, as members do with [`Unique::Keep`].
+    /// Whether it keeps a peer's first IKE SA, as members do with [`Unique::Keep`].
     pub(super) keeps: bool,
-    /// Messages that this end sends are lost, because it is not there.
+    /// Whether this end is down, so that its messages are lost.
     pub(super) dead: bool,
     /// Its private keys, by their names.
     pub(super) keys: BTreeMap<String, KeyPair>,
@@ -153,7 +153,7 @@ impl End {
         self.established().children()
     }
 
-    /// Another process goes on from what is committed.
+    /// Simulates a takeover from the committed state.
     pub(super) fn take_over(&mut self, now: UnixMillis) {
         self.epoch += 1;
         self.ivs = IvCounter::new(self.epoch);
@@ -172,7 +172,7 @@ impl End {
     }
 }
 
-/// A message under way.
+/// A message in flight.
 #[derive(Clone)]
 pub(super) struct Packet {
     pub(super) to_b: bool,
@@ -358,7 +358,7 @@ impl Pair {
         }
     }
 
-    /// Delivers everything, and what comes of it.
+    /// Delivers messages until none is left.
     pub(super) fn settle(&mut self) {
         for _ in 0..1000 {
             let Some(packet) = self.wire.pop_front() else {
@@ -402,7 +402,7 @@ impl Pair {
         }
     }
 
-    /// Wakes both ends if they want to be woken by then; nothing is delivered.
+    /// Fires both ends' timers up to `until`, without delivering anything.
     pub(super) fn wake(&mut self, until: UnixMillis) {
         for b in [false, true] {
             while let Some((at, id)) = self.end(b).next_timeout().filter(|(at, _)| *at <= until) {
@@ -414,7 +414,7 @@ impl Pair {
         }
     }
 
-    /// How many messages of `a` went to an address.
+    /// The number of messages that `a` sent to an address.
     pub(super) fn sent_to(&self, address: IpAddr) -> usize {
         let to = |p: &&Packet| {
             let path = self.a.paths.get(&p.bytes);
@@ -423,7 +423,7 @@ impl Pair {
         self.sent.iter().filter(|p| p.to_b).filter(to).count()
     }
 
-    /// Lets time pass, waking both ends when they want to be woken, delivering everything at once.
+    /// Advances time, firing timers and delivering messages immediately.
     pub(super) fn pass(&mut self, time: Duration) {
         let until = self.now + time;
         for _ in 0..10_000 {
@@ -489,7 +489,7 @@ impl Pair {
     }
 }
 
-/// What the other end calls it.
+/// The transport as seen from the other end.
 pub(super) fn other_end(transport: Transport) -> Transport {
     match transport {
         Transport::Udp => Transport::Udp,

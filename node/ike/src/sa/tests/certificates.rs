@@ -44,14 +44,14 @@ pub(super) fn failures(events: &[Event]) -> Vec<&Failure> {
     failed.collect()
 }
 
-/// How many fragments the first of these packets is one of.
+/// The total fragment count in the first of these packets.
 fn fragments(packets: &[&Packet]) -> usize {
     let message = Message::parse(&packets[0].bytes).unwrap();
     let fragment = message.protected.and_then(|p| p.fragment);
     fragment.map_or(1, |(_, total)| usize::from(total))
 }
 
-/// The same with small fragments, and more key exchanges before IKE_AUTH.
+/// A pair with small fragments and additional key exchanges before IKE_AUTH.
 fn fragmented_pair() -> Pair {
     let mut pair = pair(KeyKind::Rsa, KeyKind::P256);
     for at_b in [false, true] {
@@ -63,7 +63,7 @@ fn fragmented_pair() -> Pair {
     pair
 }
 
-/// Two ends with raw public keys (RFC 7670), each of which names the other's.
+/// Two ends that pin each other's raw public keys (RFC 7670).
 fn raw_pair() -> Pair {
     let mut pair = Pair::new();
     let root = root("nobody's");
@@ -80,8 +80,7 @@ fn raw_pair() -> Pair {
     pair
 }
 
-/// Pairs in which messages are in one piece, or not, and either end as the one that something
-/// happens to.
+/// Pairs with and without fragmentation, each with either end under test.
 fn every_pair() -> [(fn() -> Pair, bool); 6] {
     let plain: fn() -> Pair = || pair(KeyKind::P256, KeyKind::P256);
     [
@@ -94,7 +93,7 @@ fn every_pair() -> [(fn() -> Pair, bool); 6] {
     ]
 }
 
-/// The pair does not connect: why, at each end.
+/// Asserts that the pair fails to connect, and returns each end's failures.
 fn refused(mut pair: Pair) -> (Vec<Failure>, Vec<Failure>) {
     pair.start();
     pair.settle();
@@ -155,7 +154,8 @@ fn raw_public_keys_authenticate_both_ends() {
     }
 }
 
-/// An initiator with both shows what it is asked for, whichever it prefers.
+/// An initiator with both kinds of credential presents the requested one, regardless of its
+/// preference.
 #[test]
 fn who_has_both_shows_what_is_asked_for() {
     for (make, at_first) in every_pair() {
@@ -274,7 +274,7 @@ fn without_a_configured_identity_it_is_the_subject() {
 fn a_connection_whose_authority_it_is_takes_the_peer() {
     let mut pair = pair(KeyKind::P256, KeyKind::P256);
     let other = root("other");
-    // The first connection that fits by addresses and identity trusts another authority.
+    // The first connection that matches the addresses and identity trusts another CA.
     let mut first = pair.b.policy.connections[0].clone();
     first.name = "first".to_owned();
     if let RemoteAuth::Pubkey { authorities, .. } = &mut first.auth.remote {
@@ -337,7 +337,7 @@ fn certificates_go_in_fragments() {
     }
 }
 
-/// What waits for an answer is not repeated, and a late answer is one.
+/// A pending question is not asked again, and a late answer still counts.
 #[test]
 fn while_a_question_is_open_repetitions_change_nothing() {
     for (make, at_b) in every_pair() {
@@ -361,8 +361,8 @@ fn while_a_question_is_open_repetitions_change_nothing() {
     }
 }
 
-/// Whoever takes over while certificates are being verified, or signatures made, goes on with what
-/// the peer sends again.
+/// After a takeover during verification or signing, the successor continues from the peer's
+/// retransmission.
 #[test]
 fn a_successor_goes_on_wherever_the_question_was_left() {
     for (make, at_b) in every_pair() {
@@ -399,8 +399,7 @@ fn a_successor_goes_on_wherever_the_question_was_left() {
     }
 }
 
-/// The answer is committed with the signature in it: it comes out the same however often it is
-/// asked for.
+/// The response is committed with its signature, so retransmissions are identical.
 #[test]
 fn the_response_is_the_same_after_a_takeover() {
     let mut pair = pair(KeyKind::P256, KeyKind::P256);

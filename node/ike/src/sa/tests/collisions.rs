@@ -1,4 +1,4 @@
-//! Both ends at the same time (RFC 7296 §2.8.1, §2.8.2, §2.25).
+//! Exchange collisions (RFC 7296 §2.8.1, §2.8.2, §2.25).
 
 use super::bench::Pair;
 use crate::{
@@ -38,7 +38,7 @@ fn both_rekey_the_same_child() {
         pair.now.0 += seed;
         pair.connect();
         for _ in 0..seed {
-            // Moves the random numbers on, so that either end's nonce is the lowest.
+            // Advance the RNG, so that each end gets the lowest nonce in some run.
             pair.command(false, Command::RekeyIke);
             pair.settle();
         }
@@ -141,7 +141,7 @@ fn collisions_with_loss() {
     }
 }
 
-/// What one end does.
+/// An action by one end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Act {
     CreateChild,
@@ -173,8 +173,7 @@ impl Act {
     }
 }
 
-/// How many Child SAs may be left when both ends have acted at the same time; `None` if the IKE SA
-/// is gone.
+/// The possible numbers of Child SAs left after a collision; `None` if the IKE SA is gone.
 fn left(a: Act, b: Act) -> Option<&'static [usize]> {
     use Act::{CreateChild, DeleteChild, DeleteIke, RekeyChild, RekeyIke};
     match (a.min(b), a.max(b)) {
@@ -182,8 +181,8 @@ fn left(a: Act, b: Act) -> Option<&'static [usize]> {
         (CreateChild, CreateChild) => Some(&[3]),
         (CreateChild, RekeyChild) => Some(&[2]),
         (CreateChild, DeleteChild) => Some(&[1]),
-        // A Child SA that comes while the IKE SA is being replaced is refused (RFC 7296 §2.25.2);
-        // whoever wanted it asks again, on the new one.
+        // A Child SA requested during an IKE rekey is refused (RFC 7296 §2.25.2) and retried on the
+        // new IKE SA.
         (CreateChild, RekeyIke) => Some(&[2]),
         (RekeyChild, RekeyChild | RekeyIke) | (RekeyIke, RekeyIke) => Some(&[1]),
         (RekeyChild | DeleteChild, _) => Some(&[0]),
@@ -191,8 +190,7 @@ fn left(a: Act, b: Act) -> Option<&'static [usize]> {
     }
 }
 
-/// Delivers everything, at each step to the end that the next bit of `order` names, if there is
-/// something for it.
+/// Delivers all messages, each time preferring the end selected by the next bit of `order`.
 fn deliver_in(pair: &mut Pair, mut order: u32) {
     while !pair.wire.is_empty() {
         let to_b = order & 1 == 1;
@@ -203,8 +201,7 @@ fn deliver_in(pair: &mut Pair, mut order: u32) {
     }
 }
 
-/// Whatever both ends do at the same time, and in whatever order their messages arrive, they end up
-/// with the same (RFC 7296 §2.25).
+/// Both ends converge after any collision, in any delivery order (RFC 7296 §2.25).
 #[test]
 fn any_two_acts_in_any_order() {
     for a in ACTS {
@@ -269,8 +266,7 @@ fn the_peer_deletes_a_child_that_we_do_not_know_yet() {
     }
 }
 
-/// `a` wants something that `b` cannot do while it does something of its own that has not reached
-/// `a` yet.
+/// `b` refuses a request from `a` because its own conflicting request is still in flight.
 fn refused_for_now(own: Command, wanted: impl Fn(u32) -> Command) -> Pair {
     let mut pair = Pair::new();
     pair.connect();

@@ -1,4 +1,4 @@
-//! A peer that has an IKE SA already authenticates on another one, where the first is kept.
+//! A peer authenticates a second IKE SA under a policy that keeps the first.
 
 use super::bench::Pair;
 use crate::{
@@ -12,7 +12,7 @@ fn secs(n: u64) -> Duration {
     Duration::from_secs(n)
 }
 
-/// What `a` was refused.
+/// The refusals that `a` received.
 fn refusals(pair: &Pair) -> Vec<&Event> {
     let refused = |e: &&Event| {
         let what = Failure::PeerRefused(NotifyType::AUTHENTICATION_FAILED);
@@ -21,7 +21,7 @@ fn refusals(pair: &Pair) -> Vec<&Event> {
     pair.a.events.iter().filter(refused).collect()
 }
 
-/// The peer of the first IKE SA is there: it stays, and the second is refused at once.
+/// If the first IKE SA's peer is alive, that SA stays and the second is refused immediately.
 #[test]
 fn who_lives_keeps_what_there_is() {
     let mut pair = Pair::new();
@@ -36,8 +36,8 @@ fn who_lives_keeps_what_there_is() {
     assert_eq!(pair.b.established().id, first);
 }
 
-/// It has crashed, and comes again without saying so: it is not refused, only kept waiting until it
-/// is clear that the first one is of no use.
+/// A crashed peer that returns without INITIAL_CONTACT is not refused, only delayed until the first
+/// SA proves dead.
 #[test]
 fn who_has_forgotten_the_first_is_let_in() {
     for b_is_busy in [false, true] {
@@ -49,7 +49,7 @@ fn who_has_forgotten_the_first_is_let_in() {
         pair.a.committed.clear();
         pair.a.plane.clear();
         if b_is_busy {
-            // A request to who is not there any more: the next time that it is sent is far off.
+            // A request to the dead peer is pending, and its next retransmission is far off.
             pair.command(true, Command::RekeyIke);
             pair.settle();
             pair.pass(secs(30));
@@ -65,7 +65,7 @@ fn who_has_forgotten_the_first_is_let_in() {
     }
 }
 
-/// An outage of a few seconds is no reason to end it, even while somebody else waits for its place.
+/// An outage of a few seconds does not close the SA, even while another waits to replace it.
 #[test]
 fn who_is_back_in_time_stays() {
     let mut pair = Pair::new();

@@ -1,4 +1,4 @@
-//! A peer with a valid login that wants what is for others.
+//! An authenticated peer that tries to capture others' traffic.
 
 use super::{
     bench::{Packet, Pair},
@@ -15,16 +15,17 @@ use std::{
     time::Duration,
 };
 
-/// Where the peer is.
+/// The peer's real address.
 const OWN: &str = "192.0.2.1";
-/// Where it is not.
+/// An address that the peer does not own.
 const VICTIM: &str = "8.8.8.8";
 
 fn ip(text: &str) -> IpAddr {
     text.parse().unwrap()
 }
 
-/// A gateway for peers from anywhere, which get what is for them; `a` is one.
+/// A gateway that accepts peers from any address and routes their own traffic to them; `a` is such
+/// a peer.
 fn with(peer: impl Fn(&mut Connection), gateway: impl Fn(&mut Connection)) -> Pair {
     let both = |c: &mut Connection| {
         c.mobike = true;
@@ -62,7 +63,7 @@ fn said(events: &[Event], failure: &Failure) -> bool {
     events.iter().any(is_it)
 }
 
-/// `a` asks for packets to this address, with what it has, and with a new Child SA.
+/// `a` requests a new Child SA for packets to this address.
 fn asks_for(pair: &mut Pair, address: &str) {
     pair.a.policy.connections[0].children[0].local_ts = vec![address.parse().unwrap()];
     pair.command(false, Command::CreateChild("net".into()));
@@ -75,7 +76,7 @@ fn authenticating_from_an_address_does_not_show_it() {
     for mobike in [true, false] {
         let both = |c: &mut Connection| c.mobike = mobike;
         let mut pair = with(both, both);
-        // The request bears another source; its response is read by repeating it.
+        // The request has a spoofed source; the response is obtained by retransmitting it.
         let spoofed: SocketAddr = SocketAddr::new(ip(VICTIM), 4500);
         while let Some(packet) = pair.wire.pop_front() {
             let auth = packet.exchange() == ExchangeType::IKE_AUTH && packet.to_b;
@@ -123,7 +124,7 @@ fn saying_that_it_has_moved_does_not_show_an_address() {
     }
 }
 
-/// `a` says that it is elsewhere, and counts that as answered.
+/// `a` sends an address update and treats it as answered.
 fn update(pair: &mut Pair, to: &str) -> Packet {
     let remote = pair.a.established().path.remote.ip();
     pair.a.address = SocketAddr::new(ip(to), 4500);
@@ -147,7 +148,7 @@ fn a_cookie_that_was_read_at_one_address_shows_no_other() {
     let moves = [VICTIM, OWN, VICTIM].map(|to| update(&mut pair, to));
     pair.deliver(&moves[0]);
     pair.wire.clear();
-    // Back home, where the question comes again and is read; but the answer waits.
+    // Move back to the real address and read the retransmitted check, but hold the response.
     pair.deliver(&moves[1]);
     pair.wire.clear();
     let now = pair.now;
@@ -231,7 +232,7 @@ fn a_peer_that_has_moved_keeps_its_selectors_through_rekeys() {
         assert_eq!(receives(&pair), [ip(OWN)]);
         pair.check_agreement();
     }
-    // What is new goes to where it is now.
+    // New Child SAs use the current address.
     let moved = update(&mut pair, "203.0.113.9");
     pair.deliver(&moved);
     pair.settle();
@@ -256,7 +257,7 @@ fn nobody_gets_the_address_of_another_out_of_a_network() {
         let why = Failure::NotItsOwn(ip(address));
         assert_eq!(said(&pair.b.events, &why), refused);
     }
-    // With others beside it, only that one is left out; and a wider one takes nothing from anybody.
+    // Only the conflicting selector is removed; a wider one captures nobody's traffic.
     let all = ["10.77.0.2", "10.5.5.5", "10.78.0.0/16"];
     let all = all.map(|ts| ts.parse().unwrap()).to_vec();
     let mut pair = with(|c| c.children[0].local_ts.clone_from(&all), network);
@@ -267,7 +268,7 @@ fn nobody_gets_the_address_of_another_out_of_a_network() {
 
 #[test]
 fn who_answers_gets_no_address_of_another_either() {
-    // `a` begins, and would take whatever is in the network; `b` wants one address of it.
+    // `a` initiates and accepts the whole network; `b` narrows it to one address.
     let mut pair = Pair::with(
         |c| c.children[0].remote_ts = vec!["10.0.0.0/8".parse().unwrap()],
         |c| c.children[0].local_ts = vec!["10.77.0.2".parse().unwrap()],

@@ -1,4 +1,4 @@
-//! Child SAs that packets ask for, and peers that narrow them (RFC 7296 §2.9).
+//! Packet-triggered Child SAs, and peers that narrow them (RFC 7296 §2.9).
 
 use super::bench::{Grants, Pair};
 use crate::{
@@ -26,7 +26,7 @@ fn flow(to: &str) -> Flow {
     }
 }
 
-/// `b` has two children, and each of them a part of what `a` wants with one.
+/// `b` has two children, each covering part of the single child of `a`.
 fn narrowing() -> Pair {
     Pair::with(
         |_| {},
@@ -41,7 +41,7 @@ fn narrowing() -> Pair {
     )
 }
 
-/// What `a` may send to.
+/// The remote selectors of `a`.
 fn destinations(pair: &Pair) -> Vec<String> {
     let children = pair.a.children().iter();
     let mut all: Vec<_> = children.map(|c| c.remote_ts[0].to_string()).collect();
@@ -71,8 +71,8 @@ fn the_first_child_sa_has_the_packet_that_asked_for_it() {
     }
 }
 
-/// What the first one does not carry comes with others in the same IKE SA; and what the peer has
-/// nothing for does not pile them up.
+/// Traffic outside the first Child SA gets further ones in the same IKE SA. Traffic that the peer
+/// does not cover does not accumulate SAs.
 #[test]
 fn what_was_left_out_comes_with_another() {
     let mut pair = narrowing();
@@ -93,7 +93,7 @@ fn what_was_left_out_comes_with_another() {
     assert_eq!(said, 1);
 }
 
-/// What was asked for in vain takes no packets from the Child SA that carries them already.
+/// A redundant Child SA takes no packets from the one that already carries them.
 #[test]
 fn what_is_of_no_use_does_not_send() {
     let mut pair = narrowing();
@@ -107,7 +107,7 @@ fn what_is_of_no_use_does_not_send() {
     assert_eq!(sends.map(|c| c.spi_in).collect::<Vec<_>>(), [first]);
     pair.pass(Duration::from_secs(2));
     pair.check_agreement();
-    // Nothing took its place, whoever keeps account of that.
+    // It is not reported as rekeyed, since nothing replaced it.
     let reasons = pair.a.events.iter().filter_map(|e| match e {
         Event::ChildClosed { reason, .. } => Some(*reason),
         _ => None,
@@ -115,8 +115,7 @@ fn what_is_of_no_use_does_not_send() {
     assert_eq!(reasons.collect::<Vec<_>>(), [CloseReason::Expired]);
 }
 
-/// While a rekey is under way a packet asks for what the peer has left out: the Child SA that takes
-/// the place of the first has nothing to do with that, and stays.
+/// A packet that triggers a Child SA during a rekey does not affect the rekeyed SA.
 #[test]
 fn a_packet_has_no_say_in_a_rekey() {
     let mut pair = narrowing();
@@ -131,7 +130,7 @@ fn a_packet_has_no_say_in_a_rekey() {
     assert_eq!(destinations(&pair), ["10.2.1.0/24", "10.2.2.0/24"]);
 }
 
-/// What waits for the end of an IKE rekey is asked for in the new IKE SA, and for the same packet.
+/// A request queued during an IKE rekey moves to the new IKE SA with its triggering packet.
 #[test]
 fn a_packet_is_remembered_through_a_rekey_of_the_ike_sa() {
     let mut pair = narrowing();
@@ -145,7 +144,7 @@ fn a_packet_is_remembered_through_a_rekey_of_the_ike_sa() {
     assert_eq!(destinations(&pair), ["10.2.1.0/24", "10.2.2.0/24"]);
 }
 
-/// A peer that allows one Child SA for each IKE SA is asked in vain, and that is all.
+/// A refusal by a peer that allows one Child SA per IKE SA has no further effect.
 #[test]
 fn who_refuses_further_ones_is_not_authenticated_anew() {
     let mut pair = narrowing();
@@ -159,7 +158,7 @@ fn who_refuses_further_ones_is_not_authenticated_anew() {
     }
 }
 
-/// Where only our own address may send, another host's packets ask for nothing: no Child SA could
+/// If only our own address may send, another host's packets trigger nothing: no Child SA could
 /// carry them.
 #[test]
 fn what_policy_has_not_is_not_asked_for() {
@@ -174,8 +173,7 @@ fn what_policy_has_not_is_not_asked_for() {
     assert_eq!(pair.sent.len(), sent);
 }
 
-/// A peer that keeps the first selectors and nothing else is not asked for one Child SA after the
-/// other.
+/// A peer that keeps only the first selectors is not asked for one Child SA per flow.
 #[test]
 fn who_takes_only_the_first_is_offered_the_widest_first() {
     let mut pair = Pair::new();
@@ -198,7 +196,7 @@ fn who_takes_only_the_first_is_offered_the_widest_first() {
     assert!(destinations(&pair).contains(&"10.2.0.0/16".to_owned()));
 }
 
-/// However finely a peer divides what it is asked for.
+/// The limit holds however finely the peer narrows.
 #[test]
 fn there_is_an_end_to_child_sas_for_packets() {
     let mut pair = Pair::with(

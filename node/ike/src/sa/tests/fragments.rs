@@ -8,7 +8,7 @@ use crate::{
 };
 use std::{collections::BTreeMap, time::Duration};
 
-/// The size of fragments here, and what is left of it for a message over IPv4.
+/// The fragment size in these tests, and the room it leaves for IKE over IPv4.
 const SIZE: u16 = 576;
 const ROOM: usize = 576 - 20 - 8;
 
@@ -32,7 +32,7 @@ fn long_pair() -> Pair {
     Pair::with(long, long)
 }
 
-/// Number and total, of a fragment.
+/// A fragment's number and total count.
 fn place(packet: &Packet) -> Option<(u16, u16)> {
     Message::parse(&packet.bytes)
         .unwrap()
@@ -72,7 +72,7 @@ fn long_messages_go_in_fragments_both_ways() {
         }
     }
     assert!(pair.sent.iter().all(|p| p.bytes.len() <= ROOM));
-    // Only the first says what the payloads begin with (RFC 7383 §2.5).
+    // Only the first fragment carries the first payload type (RFC 7383 §2.5).
     for packet in pair.sent.iter().filter(|p| place(p).is_some()) {
         let first = Message::parse(&packet.bytes)
             .unwrap()
@@ -173,8 +173,7 @@ fn every_fragment_may_be_lost_once() {
     }
 }
 
-/// The end that answers, or asks, dies after each of its fragments; what its successor sends makes
-/// the message whole.
+/// Either end dies after any of its fragments, and its successor's fragments complete the message.
 #[test]
 fn a_successor_sends_the_same_fragments() {
     for (by_b, victim_is_b) in [(false, false), (false, true), (true, false), (true, true)] {
@@ -239,7 +238,7 @@ fn an_incomplete_message_is_given_up() {
     pair.pass(Duration::from_secs(600));
     let ignored = |p: &Pair| p.b.events.len();
     let before = ignored(&pair);
-    // Its first fragment is new again: it is not taken for one that is there.
+    // The first fragment is accepted again, not treated as a duplicate.
     pair.deliver(&first);
     assert_eq!(ignored(&pair), before);
     pair.deliver(&first);

@@ -21,7 +21,7 @@ fn hybrid() -> Pair {
     pair(IKE, ESP)
 }
 
-/// How many messages there were, whether in one piece or in fragments.
+/// The number of messages, counting a fragmented one once.
 fn count(pair: &Pair, exchange: ExchangeType) -> usize {
     let of = |p: &Packet| {
         let h = Header::parse(&p.bytes).unwrap();
@@ -146,8 +146,8 @@ fn every_message_may_be_lost_once() {
     }
 }
 
-/// Either end is killed after each of its messages of the initial exchanges, whether it left or
-/// not, and another goes on.
+/// Either end is killed at each message of the initial exchanges, sent or not, and a successor
+/// continues.
 #[test]
 fn a_successor_goes_on_between_the_exchanges() {
     for victim_is_b in [false, true] {
@@ -270,8 +270,8 @@ fn a_link_that_nobody_knows_is_refused() {
     assert_ne!(pair.a.children()[0].spi_in, spi);
 }
 
-/// Our part costs milliseconds, and the peer may be anybody: so it is computed elsewhere, once for
-/// each request.
+/// The key exchange takes milliseconds and the peer is unauthenticated, so the caller computes it,
+/// once per request.
 #[test]
 fn a_request_waits_for_our_part_of_its_key_exchange() {
     let mut pair = hybrid();
@@ -284,7 +284,7 @@ fn a_request_waits_for_our_part_of_its_key_exchange() {
     let (id, question) = pair.b.questions.remove(0);
     assert!(matches!(question, Question::KeyExchange { .. }));
     assert_eq!(pair.b.questions, []);
-    // Nobody had time for it.
+    // The caller was too busy.
     let now = pair.now;
     assert!(pair.b.step(id, Input::Exchanged(None), now).is_empty());
     pair.b.answers = true;

@@ -41,7 +41,7 @@ fn the_last_address_is_asked_as_often_as_any() {
     pair.wire.clear();
     pair.sent.clear();
     pair.pass(Duration::from_secs(600));
-    // Three times at the first, and the whole sequence at the second.
+    // Three transmissions to the first address, and the full schedule to the second.
     let tries = pair.a.policy.retransmit.tries as usize;
     let counts = [66, 67].map(|n| pair.sent_to(IpAddr::from([192, 0, 2, n])));
     assert_eq!(counts, [3, 1 + tries]);

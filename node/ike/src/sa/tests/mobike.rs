@@ -1,4 +1,4 @@
-//! Addresses change under an IKE SA (RFC 4555).
+//! MOBIKE address changes (RFC 4555).
 
 use super::{
     bench::{Packet, Pair},
@@ -55,7 +55,7 @@ fn ip(text: &str) -> IpAddr {
     text.parse().unwrap()
 }
 
-/// `a` is at another address from now on, and knows it.
+/// Moves `a` to another address and notifies its SA.
 fn roam(pair: &mut Pair, to: &str) {
     let remote = pair.a.established().path.remote.ip();
     pair.a.address = SocketAddr::new(ip(to), 4500);
@@ -124,7 +124,7 @@ fn the_initiator_roams_and_the_same_sas_go_on() {
         pair.check_agreement();
         assert_eq!(pair.b.plane.keys().copied().collect::<Vec<_>>(), spis);
     }
-    // And either end can go on as ever.
+    // Both ends still work normally.
     pair.command(true, Command::RekeyIke);
     pair.settle();
     pair.command(false, Command::RekeyIke);
@@ -140,13 +140,13 @@ fn the_initiator_roams_and_the_same_sas_go_on() {
 fn traffic_goes_to_the_new_address_after_the_peer_has_answered_from_there() {
     let mut pair = pair();
     roam(&mut pair, NEW);
-    // The update arrives, what should prove the new address does not.
+    // The update arrives, but the return routability check does not.
     let update = pair.wire.pop_front().unwrap();
     pair.deliver(&update);
     assert_eq!(pair.b.established().path.remote.ip(), ip(NEW));
     assert_eq!(paths(&pair.b)[0].remote.ip(), ip("192.0.2.1"));
     assert!(mobike(&pair.b).children_path.is_some());
-    // Whoever takes over then goes on with the check, and with the old address until then.
+    // A successor continues the check and uses the old address until it completes.
     let now = pair.now;
     pair.b.take_over(now);
     assert_eq!(paths(&pair.b)[0].remote.ip(), ip("192.0.2.1"));
@@ -167,7 +167,7 @@ fn a_check_that_went_to_several_addresses_is_made_again() {
     roam(&mut pair, NEW);
     let update = pair.wire.pop_front().unwrap();
     pair.deliver(&update);
-    // Response and check are under way; the peer moves on before it gets them.
+    // The peer moves again while the response and the check are in flight.
     roam(&mut pair, "203.0.113.9");
     pair.settle();
     pair.pass(Duration::from_secs(10));
@@ -250,7 +250,7 @@ fn a_kill_at_any_moment_of_a_move_leaves_both_ends_agreed() {
     }
 }
 
-/// `a` moves and says so, and counts the request as answered.
+/// `a` moves, sends an update, and treats it as answered.
 fn update(pair: &mut Pair, to: &str) -> Packet {
     roam(pair, to);
     let packet = pair.wire.pop_back().unwrap();
@@ -355,7 +355,7 @@ fn esp_from_elsewhere_is_followed_behind_a_nat_only_and_not_too_often() {
         pair.settle();
         assert_eq!(pair.b.established().path.remote, elsewhere);
         assert_eq!(paths(&pair.b)[0].remote, elsewhere);
-        // What comes from many places within a second is followed once.
+        // Many source changes within a second cause one update.
         let revision = pair.b.established().revision;
         for port in 1112..1115 {
             pair.input(
@@ -385,14 +385,14 @@ fn esp_that_was_late_does_not_revert_addresses() {
     pair.a.nat = Some(at(1111));
     pair.input(true, Input::EspFrom(at(1111), Transport::Udp));
     pair.settle();
-    // This one has to wait, and meanwhile the peer says that it is elsewhere.
+    // This change is rate-limited, and meanwhile the peer announces another address.
     pair.input(true, Input::EspFrom(at(1112), Transport::Udp));
     let elsewhere: SocketAddr = "203.0.113.1:5555".parse().unwrap();
     pair.a.nat = Some(elsewhere);
     roam(&mut pair, NEW);
     pair.settle();
     assert_eq!(pair.b.established().path.remote, elsewhere);
-    // Nor does what was still under way from there.
+    // Late packets from the old address do not move the path either.
     pair.pass(Duration::from_secs(2));
     pair.input(true, Input::EspFrom(at(1111), Transport::Udp));
     pair.pass(Duration::from_secs(2));
@@ -404,7 +404,7 @@ fn esp_that_was_late_does_not_revert_addresses() {
 fn the_responder_says_which_addresses_it_has_and_the_initiator_goes_there() {
     let mut pair = pair();
     let other = "192.0.2.22";
-    // One more address: the peer is told.
+    // A new address is announced to the peer.
     let ways = Ways {
         own: vec![ip("192.0.2.2"), ip(other)],
         pairs: vec![],
@@ -412,7 +412,7 @@ fn the_responder_says_which_addresses_it_has_and_the_initiator_goes_there() {
     pair.input(true, Input::Roam(ways));
     pair.settle();
     assert_eq!(mobike(&pair.a).peer_addresses, [ip(other)]);
-    // The first one goes: the responder uses the other, and the initiator follows.
+    // The first address is removed: the responder uses the other, and the initiator follows.
     pair.b.address = SocketAddr::new(ip(other), 4500);
     let ways = Ways {
         own: vec![ip(other)],
@@ -438,7 +438,7 @@ fn a_silent_way_is_left_for_another_that_the_peer_named() {
     pair.b.addresses = vec![ip(other)];
     pair.input(true, Input::Roam(Ways { own, pairs: vec![] }));
     pair.settle();
-    // What goes to the first address is lost from now on.
+    // Packets to the first address are now lost.
     pair.b.address = SocketAddr::new(ip(other), 4500);
     pair.b.addresses.clear();
     pair.command(false, Command::RekeyIke);
@@ -487,7 +487,7 @@ fn cookie2_comes_back_as_it_is_and_must() {
     }
 }
 
-/// Libreswan returns COOKIE2 only beside NAT_DETECTION notifies.
+/// Libreswan echoes COOKIE2 only alongside NAT_DETECTION notifies.
 #[test]
 fn a_check_looks_for_nats_too() {
     let mut pair = pair();

@@ -36,8 +36,8 @@ fn failures(events: &[Event]) -> Vec<&Failure> {
     failed.collect()
 }
 
-/// The keys of Child SAs of two runs that are the same but for the pre-shared key differ, if one
-/// was used.
+/// Connects and returns a Child SA key, which differs between otherwise identical runs if a PPK was
+/// used.
 fn child_key(pair: &mut Pair) -> Secret {
     pair.connect();
     pair.a.children()[0].key_in.clone()
@@ -58,7 +58,7 @@ fn it_is_mixed_in_where_both_ends_know_it() {
 fn without_it_ends_that_do_not_require_it_go_on() {
     let plain = child_key(&mut pair(false, Some(false), false));
     assert_ne!(plain, child_key(&mut pair(false, Some(false), true)));
-    // A responder that has never heard of it.
+    // A responder without PPK support.
     pair(false, None, false).connect();
 }
 
@@ -79,7 +79,7 @@ fn who_requires_it_goes_without_it_nowhere() {
         );
         assert!(pair.a.plane.is_empty() && pair.b.plane.is_empty());
     }
-    // Nor does a peer that does not name one.
+    // A peer that sends no PPK identity is rejected too.
     let mut pair = pair(false, Some(true), true);
     pair.a.policy.connections[0].auth.ppk = None;
     pair.start();
@@ -103,7 +103,7 @@ fn another_key_of_the_same_name_does_not_authenticate() {
     ));
 }
 
-/// Both ends have certificates besides.
+/// Adds certificates to both ends.
 fn certified(mut pair: Pair) -> Pair {
     let root = root("root");
     for (at_b, name) in [(false, "a.test"), (true, "b.test")] {
@@ -125,7 +125,7 @@ fn it_goes_together_with_certificates() {
     certified(pair(true, Some(true), true)).connect();
 }
 
-/// Who signs does it twice where the peer may do without the key.
+/// With an optional PPK, the initiator signs twice.
 #[test]
 fn without_it_ends_that_sign_go_on_where_it_is_not_required() {
     for b_knows in [false, true] {
@@ -137,7 +137,7 @@ fn without_it_ends_that_sign_go_on_where_it_is_not_required() {
     assert!(pair.a.plane.is_empty() && pair.b.plane.is_empty());
 }
 
-/// A successor begins anew with both signatures, wherever the questions for them were left.
+/// A successor redoes both signatures, whichever was pending.
 #[test]
 fn a_successor_signs_twice_again() {
     for answered in 0..3 {

@@ -1,5 +1,4 @@
-//! A new authentication takes the place of an IKE SA while that goes on (RFC 7296 §2.8.3, RFC
-//! 4478).
+//! Make-before-break reauthentication (RFC 7296 §2.8.3, RFC 4478).
 
 use super::bench::{Packet, Pair};
 use crate::{
@@ -14,7 +13,7 @@ fn secs(n: u64) -> Duration {
     Duration::from_secs(n)
 }
 
-/// How often `a` has authenticated.
+/// The number of times `a` has authenticated.
 fn ups(pair: &Pair) -> usize {
     let up = |e: &&Event| matches!(e, Event::IkeEstablished { .. });
     pair.a.events.iter().filter(up).count()
@@ -130,8 +129,8 @@ fn all_child_sas_are_there_before() {
     }
 }
 
-/// It says nothing before: what a peer makes of a time that it is told is up to the peer, and may
-/// be to authenticate again at once.
+/// The responder announces no lifetime in advance, since a peer might react by reauthenticating
+/// immediately.
 #[test]
 fn a_responder_asks_when_the_time_has_come() {
     let mut pair = Pair::with(|_| {}, |b| b.reauth_time = secs(1000));
@@ -194,7 +193,7 @@ fn when_it_fails_the_old_one_goes_on_until_its_time_is_over() {
     assert_eq!(pair.a.committed.values().filter(open).count(), 0);
 }
 
-/// Who did not begin the IKE SA asks the peer for a new authentication, as often as a rekey of it.
+/// The responder asks the initiator to reauthenticate, and can do so repeatedly.
 #[test]
 fn a_responder_asks_for_it_and_does_not_begin_it() {
     let mut pair = Pair::new();
@@ -204,7 +203,7 @@ fn a_responder_asks_for_it_and_does_not_begin_it() {
         pair.command(true, Command::Reauthenticate);
         pair.settle();
         assert_eq!(pair.b.established().id, of_b, "it begins nothing itself");
-        // The peer takes its time, which is 2 s at least; and it is not asked twice.
+        // The peer takes at least 2 s, and is not asked twice.
         pair.command(true, Command::Reauthenticate);
         pair.settle();
         pair.pass(secs(1));
@@ -218,7 +217,7 @@ fn a_responder_asks_for_it_and_does_not_begin_it() {
     }
 }
 
-/// A peer that does not do it, here because it cannot, is asked again, but not soon.
+/// A peer that fails to reauthenticate is asked again after a delay.
 #[test]
 fn a_peer_that_does_not_do_it_is_asked_again() {
     let mut pair = Pair::new();
@@ -234,7 +233,7 @@ fn a_peer_that_does_not_do_it_is_asked_again() {
     }
 }
 
-/// A rekey does not change whose it is, whoever asked for that.
+/// A rekey by either end does not change which one reauthenticates.
 #[test]
 fn after_a_rekey_by_the_responder_it_is_still_up_to_the_initiator() {
     let mut pair = Pair::new();
@@ -250,7 +249,7 @@ fn after_a_rekey_by_the_responder_it_is_still_up_to_the_initiator() {
     pair.check_agreement();
 }
 
-/// What it asked for is committed before it is sent, and a successor repeats it.
+/// The request is committed before it is sent, and a successor retransmits it.
 #[test]
 fn a_request_for_it_outlasts_a_takeover() {
     let mut pair = Pair::new();
@@ -280,8 +279,7 @@ fn what_the_peer_does_to_the_old_one_meanwhile_comes_to_nothing() {
     assert_eq!(ups(&pair), 2);
 }
 
-/// Whoever dies after whichever message: at the end there is one IKE SA, the new one, with its
-/// Child SA.
+/// If either end dies after any message, only the new IKE SA and its Child SA remain.
 #[test]
 fn whoever_dies_in_the_middle_of_it() {
     for victim_is_b in [false, true] {
@@ -322,7 +320,7 @@ fn whoever_dies_in_the_middle_of_it() {
     }
 }
 
-/// The process that began it dies before the first message of the new IKE SA was sent.
+/// The initiator dies before sending the new IKE SA's first message.
 #[test]
 fn a_successor_goes_on_with_what_was_only_committed() {
     let mut pair = Pair::new();

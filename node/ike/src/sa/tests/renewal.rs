@@ -1,5 +1,5 @@
-//! SAs are replaced by others like them, whatever the peer prefers, and where the peer does not let
-//! us, a new authentication does it in time.
+//! Rekeys keep the SA's algorithms regardless of peer preference, and fall back to timely
+//! reauthentication if refused.
 
 use super::bench::{Grants, Packet, Pair};
 use crate::{
@@ -23,7 +23,7 @@ fn suite(pair: &Pair) -> IkeSuite {
     }
 }
 
-/// How often `a` has authenticated.
+/// The number of times `a` has authenticated.
 fn ups(pair: &Pair) -> usize {
     let up = |e: &&Event| matches!(e, Event::IkeEstablished { .. });
     pair.a.events.iter().filter(up).count()
@@ -60,8 +60,8 @@ fn rekey_ike(pair: &mut Pair, b: bool) {
     assert_ne!(pair.a.established().id, old, "by b: {b}");
 }
 
-/// Both have our defaults, in different orders: whoever begins, and whoever rekeys, the suite is
-/// that of the beginning.
+/// Both ends use our defaults in different orders. The initial suite survives, whichever end
+/// initiates or rekeys.
 #[test]
 fn the_suite_of_an_ike_sa_outlasts_rekeys_by_either_end() {
     let reversed = |c: &mut Connection| {
@@ -90,8 +90,8 @@ fn the_suite_of_an_ike_sa_outlasts_rekeys_by_either_end() {
     }
 }
 
-/// A peer that has the suite no more gets another with the same PRF; and where policy has no such
-/// PRF any more, a new IKE SA brings the other one.
+/// If the peer drops the suite, another with the same PRF is used. If the policy drops the PRF,
+/// reauthentication switches to the new one.
 #[test]
 fn a_prf_changes_only_with_a_new_authentication() {
     let both = "aes256gcm16-prfsha384-x25519";
@@ -124,8 +124,7 @@ fn a_prf_changes_only_with_a_new_authentication() {
     assert_eq!(ups(&pair), 2);
 }
 
-/// One end leaves it to the other whether Child SAs have a key exchange, and the other insists on
-/// one, or has none: both rekey.
+/// One end leaves PFS open, and the other either requires it or has none. Both can rekey.
 #[test]
 fn a_key_exchange_is_up_to_the_end_that_says_something_of_it() {
     for (theirs, group) in [
@@ -150,7 +149,7 @@ fn a_key_exchange_is_up_to_the_end_that_says_something_of_it() {
             pair.connect();
             for b in [false, true, false, true] {
                 rekey_child(&mut pair, b);
-                // Who asks without one at first is asked for one soon.
+                // A rekey without PFS is soon followed by one with it.
                 pair.pass(secs(10));
                 pair.check_agreement();
                 let chosen = pair.a.children()[0].suite.group;
@@ -163,7 +162,7 @@ fn a_key_exchange_is_up_to_the_end_that_says_something_of_it() {
     }
 }
 
-/// Once the peer has agreed to a key exchange, or to none, there are no attempts that it refuses.
+/// Once the PFS setting is negotiated, no further attempts are refused.
 #[test]
 fn what_was_agreed_on_is_asked_for_first() {
     let mut pair = Pair::with(
@@ -190,8 +189,8 @@ fn what_was_agreed_on_is_asked_for_first() {
     assert!(failures(&pair).is_empty(), "{:?}", failures(&pair));
 }
 
-/// One end names a group, and the other does no key exchange for Child SAs, whichever of them
-/// began: both rekey. The IKE SA has one instead, for each second Child SA.
+/// One end lists a PFS group and the other does no PFS, in either role. Both can rekey, and the IKE
+/// SA is rekeyed instead for every second Child SA.
 #[test]
 fn a_peer_without_key_exchanges_has_them_with_the_ike_sa() {
     for a_demands in [true, false] {
@@ -212,7 +211,7 @@ fn a_peer_without_key_exchanges_has_them_with_the_ike_sa() {
             let child = &pair.a.children()[0];
             let (spi, group) = (child.spi_in, child.suite.group);
             assert_eq!(group, None);
-            // That is all.
+            // No further rekeys follow.
             pair.pass(secs(100));
             assert_eq!(pair.a.children()[0].spi_in, spi);
         }
@@ -221,8 +220,7 @@ fn a_peer_without_key_exchanges_has_them_with_the_ike_sa() {
     }
 }
 
-/// The same where the peer does not let the IKE SA be rekeyed either: nothing is asked for over and
-/// over.
+/// If the peer refuses both PFS and IKE rekeys, there is no retry loop.
 #[test]
 fn what_cannot_be_made_up_for_is_let_be() {
     let mut pair = Pair::with(
@@ -241,8 +239,8 @@ fn what_cannot_be_made_up_for_is_let_be() {
     assert!(failures(&pair).len() < 50, "{:?}", failures(&pair));
 }
 
-/// Nor is there one new authentication after the other for it, where nothing has an end: the second
-/// Child SA would lack a key exchange of its own each time.
+/// SAs without a lifetime cause no reauthentication loop, even though the second Child SA would
+/// lack PFS each time.
 #[test]
 fn what_has_no_end_stays_without_another_key_exchange() {
     let mut pair = Pair::with(with_more, |b| {
@@ -273,8 +271,7 @@ fn another_key_exchange_is_better_than_none() {
     assert!(failures(&pair).is_empty(), "{:?}", failures(&pair));
 }
 
-/// They have the group in common, and differ about the additional key exchange that one of them
-/// wants with it: they do not go on about that for ever.
+/// The ends share a group but disagree on an additional key exchange. Negotiation still terminates.
 #[test]
 fn who_differs_only_about_additional_key_exchanges_rekeys_all_the_same() {
     for b in [false, true] {
@@ -290,7 +287,7 @@ fn who_differs_only_about_additional_key_exchanges_rekeys_all_the_same() {
     }
 }
 
-/// The group of the IKE SA comes first, as some peers refuse any other without a word about theirs.
+/// The IKE SA's group is tried first, since some peers refuse others without suggesting their own.
 #[test]
 fn a_key_exchange_begins_with_the_group_in_use() {
     let mut pair = Pair::with(
@@ -308,7 +305,7 @@ fn a_key_exchange_begins_with_the_group_in_use() {
     assert_eq!(pair.a.children()[0].suite.group, Some(Group::Modp2048));
 }
 
-/// Times as by default, in seconds instead of minutes.
+/// The default lifetimes, in seconds instead of minutes.
 fn times(c: &mut ChildConfig) {
     (c.rekey_time, c.life_time) = (secs(60), secs(66));
 }
@@ -326,7 +323,7 @@ fn pass_without_a_gap(pair: &mut Pair, seconds: u64) {
     }
 }
 
-/// From `b` no Child SA can be had but in IKE_AUTH.
+/// A pair in which `b` creates Child SAs only in IKE_AUTH.
 fn incompatible() -> Pair {
     let mut pair = Pair::with(
         |a| {
@@ -346,11 +343,11 @@ fn where_nothing_is_rekeyed_a_new_authentication_comes_before_the_end() {
     pass_without_a_gap(&mut pair, 200);
     pair.check_agreement();
     assert_eq!(ups(&pair), 4, "every 63 s");
-    // It is not asked for over and over.
+    // There is no retry loop.
     assert!(failures(&pair).len() < 25, "{:?}", failures(&pair));
 }
 
-/// The peer began the IKE SA: it may rekey whenever it likes, and nothing ends before it does.
+/// A peer that initiated the IKE SA may rekey at any time, and nothing expires before it does.
 #[test]
 fn a_peer_that_refuses_our_rekeys_is_left_to_begin_them() {
     let mut pair = Pair::with(
@@ -367,11 +364,11 @@ fn a_peer_that_refuses_our_rekeys_is_left_to_begin_them() {
     assert_eq!(pair.a.children()[0].spi_in, spi);
     assert_eq!(ups(&pair), 1);
     assert!(failures(&pair).len() < 30, "{:?}", failures(&pair));
-    // Now it does.
+    // Now the peer rekeys.
     rekey_child(&mut pair, false);
 }
 
-/// A Child SA that the peer does not let us have in the IKE SA comes with another one.
+/// A refused Child SA is created with a new IKE SA.
 #[test]
 fn a_child_sa_that_cannot_be_had_comes_with_a_new_ike_sa() {
     let mut pair = incompatible();
@@ -402,7 +399,7 @@ fn with_more(c: &mut Connection) {
     c.children.push(second);
 }
 
-/// The first Child SA stays where it is, since the new IKE SA could not have it.
+/// The first Child SA stays on the old IKE SA, since the new one could not create it.
 #[test]
 fn a_second_one_comes_beside_the_first() {
     let mut pair = incompatible();
@@ -421,7 +418,7 @@ fn a_second_one_comes_beside_the_first() {
     assert_eq!(pair.a.committed.values().filter(succeeds).count(), 0);
 }
 
-/// A network that policy has gained, at both ends, comes with the next rekey.
+/// A network added to both policies takes effect at the next rekey.
 #[test]
 fn a_network_that_was_added_comes_with_the_next_rekey() {
     for b in [false, true] {
@@ -441,8 +438,8 @@ fn a_network_that_was_added_comes_with_the_next_rekey() {
     }
 }
 
-/// What has carried enough is replaced as what is old enough, though the peer refuses: by whoever
-/// began, and without waiting.
+/// If a volume-triggered rekey is refused, the original initiator reauthenticates as for a timed
+/// one, but without waiting.
 #[test]
 fn what_is_due_by_volume_comes_with_a_new_authentication_too() {
     for of_ike in [false, true] {
@@ -452,7 +449,7 @@ fn what_is_due_by_volume_comes_with_a_new_authentication_too() {
             pair.connect();
             let spi = pair.end(b).children()[0].spi_in;
             let what = (!of_ike).then_some(spi);
-            // It is said for as long as it is so.
+            // The command is repeated while the limit is exceeded.
             pair.command(b, Command::Spent(what));
             pair.command(b, Command::Spent(what));
             pair.settle();
@@ -465,7 +462,7 @@ fn what_is_due_by_volume_comes_with_a_new_authentication_too() {
     }
 }
 
-/// Where the peer does not refuse, it is a rekey.
+/// If the peer accepts, a normal rekey takes place.
 #[test]
 fn what_is_due_by_volume_is_rekeyed() {
     for b in [false, true] {

@@ -12,8 +12,7 @@ use crate::{
 use evergate_model::Secret;
 use std::time::Duration;
 
-/// In which rounds each end authenticates, and how: with a key of its own, or with the pre-shared
-/// one.
+/// Each end's authentication method per round: its own key, or the pre-shared key.
 type Plan<'p> = (&'p [Way], &'p [Way]);
 
 #[derive(Clone, Copy, PartialEq)]
@@ -31,7 +30,7 @@ fn name(at_b: bool, round: usize) -> Identity {
     }
 }
 
-/// Two ends that authenticate so.
+/// Two ends that authenticate according to this plan.
 fn pair((a, b): Plan<'_>) -> Pair {
     let mut pair = Pair::new();
     let root = root("nobody's");
@@ -63,7 +62,7 @@ fn pair((a, b): Plan<'_>) -> Pair {
         });
         connection.auth.more_remote = more.collect();
         end.policy.private_keys = vec![own.private_key("key")];
-        // The secret is for whom it is, and for nobody else.
+        // Each secret applies to exactly one pair of identities.
         end.policy.secrets = (0..4)
             .flat_map(|i| (0..4).map(move |j| (i, j)))
             .map(|(i, j)| SharedSecret {
@@ -81,7 +80,7 @@ fn pair((a, b): Plan<'_>) -> Pair {
     pair
 }
 
-/// Plans of which each has something of its own.
+/// Plans that each cover a distinct case.
 const PLANS: [Plan<'static>; 7] = [
     (&[Key, Psk], &[Key]),
     (&[Psk, Key], &[Psk]),
@@ -119,7 +118,7 @@ fn each_end_authenticates_in_all_of_its_rounds() {
         let mut pair = pair(plan);
         pair.connect();
         assert_eq!(exchanges(&pair), plan.0.len().max(plan.1.len()), "plan {n}");
-        // Each is to the other who it said it was last.
+        // Each end is known by its last identity.
         let (a, b) = (name(false, plan.0.len() - 1), name(true, plan.1.len() - 1));
         let (ours, theirs) = pair.a.established().identities().unwrap();
         assert_eq!((ours, theirs), (&a, &b), "plan {n}");
@@ -180,7 +179,7 @@ fn somebody_else_in_a_later_round_is_refused() {
     }
 }
 
-/// Fewer rounds than are wanted do not do, and more neither.
+/// Both too few and too many rounds are rejected.
 #[test]
 fn the_number_of_rounds_has_to_be_that_of_the_connection() {
     let more = |at_b: bool, more: bool| {
@@ -206,7 +205,7 @@ fn the_number_of_rounds_has_to_be_that_of_the_connection() {
             more(at_b, too_many);
         }
     }
-    // Nor does one who authenticates twice where once is wanted.
+    // Two rounds are also rejected where one is expected.
     let mut pair = pair((&[Key, Psk], &[Key, Psk]));
     pair.b.policy.connections[0].auth.more_remote.clear();
     assert_eq!(refused(pair).1, [Failure::Rounds]);
@@ -228,7 +227,7 @@ fn nothing_is_granted_before_the_last_round() {
         let up = |e: &&Event| matches!(e, Event::IkeEstablished { .. });
         assert_eq!(end.events.iter().filter(up).count(), 0);
     }
-    // And it goes on from there.
+    // Authentication then continues.
     pair.pass(Duration::from_secs(10));
     pair.check_agreement();
 }
@@ -253,8 +252,7 @@ fn a_post_quantum_key_is_mixed_in_once() {
     }
 }
 
-/// Whichever end dies after (or with) whichever message, its successor goes on, and nobody has to
-/// begin anew.
+/// If either end dies at any message, its successor continues without a restart.
 #[test]
 fn a_successor_goes_on_in_the_middle_of_any_round() {
     for plan in PLANS {
@@ -298,7 +296,7 @@ fn killed(plan: Plan<'_>, victim_is_b: bool, after: usize, sent: bool) {
     }
 }
 
-/// A successor that takes over while a signature or a verification of a later round is asked for.
+/// A takeover while a later round waits for signing or verification.
 #[test]
 fn a_successor_goes_on_wherever_the_question_was_left() {
     for plan in PLANS {

@@ -1,4 +1,4 @@
-//! Whatever happens to an SA, its keys are wiped before their memory is given back.
+//! Keys are wiped before their memory is freed, whatever happens to an SA.
 
 use super::bench::{End, Pair};
 use crate::{
@@ -36,7 +36,7 @@ fn secrets(end: &End) -> Vec<Vec<u8>> {
     all
 }
 
-/// A tunnel comes up, both ends rekey and are taken over, and it ends; `look` is called between.
+/// Sets up a tunnel, rekeys and takes over both ends, then closes it, calling `look` between steps.
 fn course(change: impl Fn(&mut Connection) + Copy, mut look: impl FnMut(&Pair)) {
     let mut pair = Pair::with(change, change);
     pair.start();
@@ -72,7 +72,7 @@ fn wiped(change: impl Fn(&mut Connection) + Copy) {
     known.sort();
     known.dedup();
     assert!(known.len() >= 20, "few keys: {}", known.len());
-    // Everything is a function of its inputs: the same keys again.
+    // The run is deterministic, so it produces the same keys.
     let mut seen = 0;
     let left = leaks(&known, || {
         course(change, |pair| {

@@ -77,7 +77,7 @@ fn every_suite_can_do_everything() {
     }
 }
 
-/// The largest groups by themselves, because they take long.
+/// The largest groups are tested separately because they are slow.
 #[test]
 fn the_largest_modp_groups() {
     for group in ["modp4096", "modp6144", "modp8192"] {
@@ -86,7 +86,7 @@ fn the_largest_modp_groups() {
     }
 }
 
-/// Empty messages come out the same from whoever serves the SA, also where the IV is random (RFC
+/// Every member produces identical empty messages, even for ciphers with random IVs (RFC
 /// 7296 §3.14).
 #[test]
 fn a_successor_repeats_empty_messages_byte_for_byte() {
@@ -111,8 +111,8 @@ fn a_successor_repeats_empty_messages_byte_for_byte() {
     }
 }
 
-/// Under load a curve is asked for in the place of a MODP group, if it is no weaker and nothing
-/// else changes by it.
+/// Under load, a curve is requested instead of a MODP group if it is no weaker and the suite is
+/// otherwise unchanged.
 #[test]
 fn under_load_a_group_is_chosen_that_costs_little() {
     let begins_with = |theirs: &str, ours: &str, under_load: bool| {
@@ -133,7 +133,7 @@ fn under_load_a_group_is_chosen_that_costs_little() {
     let all = "modp3072-x25519";
     assert_eq!(begins_with(all, all, false), (Group::Modp3072, 0, 1));
     assert_eq!(begins_with(all, all, true), (Group::Curve25519, 0, 3));
-    // What our policy does not have, what is weaker, and what is in another proposal.
+    // Curves that are outside our policy, weaker, or in another proposal.
     let modp = "modp3072";
     assert_eq!(begins_with(all, modp, true), (Group::Modp3072, 0, 2));
     let strong = "modp4096-x25519";
@@ -142,7 +142,7 @@ fn under_load_a_group_is_chosen_that_costs_little() {
     assert_eq!(begins_with(strong, strong, true), (Group::Ecp384, 0, 3));
     let apart = "modp3072 x25519";
     assert_eq!(begins_with(all, apart, true), (Group::Modp3072, 0, 2));
-    // What some proposals of the peer lack.
+    // A curve missing from some of the peer's proposals.
     let most = "modp3072-x25519 modp3072";
     assert_eq!(begins_with(most, all, true), (Group::Modp3072, 0, 2));
     // Additional key exchanges stay.

@@ -1,4 +1,4 @@
-//! A successor goes on from what is committed, whatever was under way.
+//! A successor continues from the committed state, whatever was in flight.
 
 use super::bench::{Packet, Pair};
 use crate::{
@@ -14,7 +14,7 @@ fn kill_everywhere(scenario: impl Fn(&mut Pair), expect_children: usize) {
     kill_everywhere_in(Pair::new, scenario, expect_children);
 }
 
-/// The same between two ends that `make` makes.
+/// Like `kill_everywhere`, with a pair built by `make`.
 pub(super) fn kill_everywhere_in(
     make: impl Fn() -> Pair,
     scenario: impl Fn(&mut Pair),
@@ -153,8 +153,8 @@ fn after_liveness_checks_that_nobody_knows_of() {
     }
 }
 
-/// What is replicated of a liveness check is its Message ID, and the member that answered it keeps
-/// no more: if it is repeated, it is answered again, in the same words.
+/// Only a liveness check's Message ID is replicated or kept. A retransmission gets a rebuilt,
+/// identical response.
 #[test]
 fn answers_to_liveness_checks_are_not_kept() {
     let mut pair = Pair::with(|a| a.dpd_delay = Duration::from_secs(10), |_| {});
@@ -174,7 +174,7 @@ fn answers_to_liveness_checks_are_not_kept() {
     assert!(again.is_response() && again.bytes == response.bytes);
 }
 
-/// Whatever harmless requests were answered and are not replicated: the peer goes on where it is.
+/// The peer can continue after any number of unreplicated liveness checks.
 #[test]
 fn a_peer_is_as_far_ahead_as_it_is() {
     let mut pair = Pair::with(|a| a.dpd_delay = Duration::from_secs(10), |_| {});
@@ -221,8 +221,8 @@ fn with_hmac(c: &mut Connection) {
     c.proposals = vec!["aes256-sha256-x25519".parse().unwrap()];
 }
 
-/// One end has taken over, and what it knows of its Message IDs is older than it ever should be.
-/// The other one asks whether it lives.
+/// One end has taken over with Message IDs staler than should ever occur. The other sends liveness
+/// checks.
 fn far_behind(at_b: bool, change: impl Fn(&mut Connection)) -> Pair {
     let of = |behind: bool| {
         let change = &change;
@@ -244,7 +244,7 @@ fn far_behind(at_b: bool, change: impl Fn(&mut Connection)) -> Pair {
     pair
 }
 
-/// Whether an end that has long used Message ID zero asks for new ones.
+/// Whether the packet is a synchronisation request, recognised by reusing Message ID zero.
 fn synchronises(packet: &Packet, from_b: bool) -> bool {
     packet.to_b != from_b && !packet.is_response() && packet.message_id() == 0
 }
@@ -254,7 +254,7 @@ fn synchronisations(pair: &Pair, by_b: bool) -> usize {
     all.filter(|p| synchronises(p, by_b)).count()
 }
 
-/// Lets time pass until `b` has answered so many requests since [`far_behind`].
+/// Advances time until `b` has answered `count` requests since [`far_behind`].
 fn until_answered(pair: &mut Pair, count: usize) {
     let answers = |pair: &Pair| {
         let all = pair.sent.iter();
@@ -269,7 +269,7 @@ fn until_answered(pair: &mut Pair, count: usize) {
     panic!("{} requests were answered", answers(pair));
 }
 
-/// With Message ID synchronisation (RFC 6311) even that is survived.
+/// Message ID synchronisation (RFC 6311) recovers even from stale Message IDs.
 #[test]
 fn ends_that_are_far_apart_synchronise() {
     for at_b in [false, true] {
@@ -290,8 +290,8 @@ fn ends_that_are_far_apart_synchronise() {
     }
 }
 
-/// strongSwan is the initiator that announces it, and with an AEAD it would drop the IKE SA. So
-/// that goes on, as the peer lives, until the peer renews it.
+/// strongSwan announces support as initiator, but would drop an IKE SA that uses an AEAD. The peer
+/// is alive, so the SA stays up until the peer rekeys it.
 #[test]
 fn a_peer_that_may_not_be_able_is_not_asked_to_synchronise() {
     let mut pair = far_behind(true, |_| {});
@@ -308,8 +308,8 @@ fn a_peer_that_may_not_be_able_is_not_asked_to_synchronise() {
     assert_eq!(established(&pair), 1);
 }
 
-/// A peer that does not answer is not there. At a takeover or long after it, nothing but an empty
-/// request waits for it, and then everything goes on.
+/// During a peer outage, at a takeover or long after, only an empty request is pending. The SA
+/// recovers when the peer returns.
 #[test]
 fn silence_says_nothing_of_message_ids() {
     for outage in [4, 10, 30, 120] {
@@ -342,7 +342,7 @@ fn silence_says_nothing_of_message_ids() {
     }
 }
 
-/// A synchronisation that was recorded and is played again later does nothing.
+/// A replayed synchronisation request has no effect.
 #[test]
 fn a_replayed_synchronisation_is_ignored() {
     let mut pair = far_behind(true, with_hmac);
@@ -358,7 +358,7 @@ fn a_replayed_synchronisation_is_ignored() {
     assert_eq!(state.outbound.next, pair.a.established().outbound.next);
 }
 
-/// How often the two ends authenticated.
+/// The number of times the two ends authenticated.
 fn established(pair: &Pair) -> usize {
     pair.a
         .events
@@ -367,8 +367,7 @@ fn established(pair: &Pair) -> usize {
         .count()
 }
 
-/// What a predecessor said in harmless exchanges comes out of its successor the same, byte for
-/// byte, without having been replicated.
+/// A successor reproduces its predecessor's liveness messages byte for byte, without replication.
 #[test]
 fn harmless_messages_are_the_same_from_anyone() {
     let dpd = |seconds| move |c: &mut Connection| c.dpd_delay = Duration::from_secs(seconds);
@@ -412,14 +411,12 @@ fn nothing_passes(pair: &mut Pair, time: Duration) {
     pair.wire.clear();
 }
 
-/// A synchronisation makes the peer abandon its request. That must not be one that was carried out
-/// already.
+/// Synchronisation must not make the peer abandon a request that was already carried out.
 #[test]
 fn nothing_is_synchronised_while_the_peer_may_wait_for_an_answer() {
     let mut pair = far_behind(true, with_hmac);
     until_answered(&mut pair, 2);
-    // With the next request it is certain that Message IDs differ; but the answer to this one is
-    // lost.
+    // The next request proves that Message IDs differ, but its response is lost.
     pair.command(false, Command::CreateChild("net".into()));
     let request = pair.wire.pop_front().unwrap();
     pair.deliver(&request);
@@ -436,7 +433,7 @@ fn nothing_is_synchronised_while_the_peer_may_wait_for_an_answer() {
 fn nothing_is_made_while_message_ids_are_synchronised() {
     let mut pair = far_behind(true, with_hmac);
     until_answered(&mut pair, 2);
-    // The peer's request, which it will abandon, comes before it hears of the synchronisation.
+    // The peer sends a request, which it will abandon, before it learns of the synchronisation.
     let synchronisation = loop {
         if let Some(found) = pair.sent.iter().find(|p| synchronises(p, true)) {
             break found.clone();
@@ -481,8 +478,8 @@ fn a_request_to_reauthenticate_is_repeated_after_a_synchronisation() {
     assert_eq!(asked(&pair), 2, "{:?}", pair.b.events);
 }
 
-/// Why the IKE SA of `a` ended that an operator deleted there, when its process lives on, or dies
-/// once the request has left.
+/// The close reasons after an operator deletes the IKE SA at `a`, optionally with a takeover after
+/// the request is sent.
 fn end_of_deletion(dies: bool) -> Vec<CloseReason> {
     let mut pair = Pair::new();
     pair.connect();
@@ -503,6 +500,7 @@ fn end_of_deletion(dies: bool) -> Vec<CloseReason> {
 #[test]
 fn a_deletion_that_a_predecessor_began_is_not_ours() {
     assert_eq!(end_of_deletion(false), [CloseReason::DeletedByUs]);
-    // It may have expired by the other's clock: what should be up comes up again.
+    // It may have expired by the predecessor's clock, so connections that should be up are
+    // restarted.
     assert_eq!(end_of_deletion(true), [CloseReason::Expired]);
 }

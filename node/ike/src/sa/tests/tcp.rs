@@ -32,13 +32,13 @@ fn path(pair: &mut Pair, b: bool) -> Path {
     pair.end(b).established().path
 }
 
-/// The originator of `a`'s connection has made another, from this port; the SA says something.
+/// Notifies the SA of `a` that its TCP connection was re-established, so that it sends a message.
 fn reconnect(pair: &mut Pair) {
     let Path { local, remote, .. } = path(pair, false);
     pair.input(false, Input::Connected { local, remote });
 }
 
-/// A peer comes from another port from now on, as after a NAT has forgotten the connection before.
+/// Changes the peer's source port, as when a NAT has dropped the previous connection.
 fn behind_nat(pair: &mut Pair, port: u16) -> SocketAddr {
     let nat = SocketAddr::new("192.0.2.1".parse().unwrap(), port);
     pair.a.nat = Some(nat);
@@ -162,7 +162,7 @@ fn esp_by_another_connection_is_followed_and_by_udp_is_not() {
     assert_eq!(path(&mut pair, true), before);
     pair.input(true, Input::EspFrom(elsewhere, RESPONDER));
     assert_eq!(path(&mut pair, true).remote, elsewhere);
-    // The originator is not led by anybody.
+    // The originator never follows another address.
     let before = path(&mut pair, false);
     pair.input(false, Input::EspFrom(elsewhere, ORIGINATOR));
     assert_eq!(path(&mut pair, false), before);
@@ -219,7 +219,7 @@ fn another_connection_than_ours_moves_nothing() {
         },
     );
     assert!(pair.wire.is_empty());
-    // The responder has none of its own.
+    // The responder has no outgoing connection.
     let Path { local, remote, .. } = path(&mut pair, true);
     pair.input(true, Input::Connected { local, remote });
     assert!(pair.wire.is_empty());
@@ -249,7 +249,7 @@ fn roam(pair: &mut Pair, to: &str) {
     pair.input(false, Input::Roam(ways));
 }
 
-/// What the worker of `a` does when it is asked for other ways.
+/// Answers a request from `a` for alternative paths, as its worker would.
 fn answer_for_ways(pair: &mut Pair, address: &str) {
     while pair.a.ways_wanted == 0 {
         pair.pass(Duration::from_secs(1));

@@ -1,4 +1,4 @@
-//! Transport mode: asked for, agreed to, declined, kept, and through NATs.
+//! Transport mode: negotiation, refusal, rekeying and NAT traversal.
 
 use super::{
     bench::{End, Pair},
@@ -242,7 +242,7 @@ fn without_mobike_nothing_shows_the_new_address_of_a_nat() {
     pair.settle();
     let remote = pair.b.established().path.remote.ip();
     assert_eq!(remote, ip("203.0.113.9"), "the IKE SA follows");
-    // Anybody can write a source address: packets for it are another's.
+    // Source addresses can be spoofed, so the new one is not used as a selector.
     assert_eq!(at(&pair.b), (seen(B, A), ip(B), ip("198.51.100.1")));
 }
 
@@ -262,7 +262,7 @@ fn behind_a_nat_without_transport_mode_the_selectors_are_those_of_the_peer() {
 
 #[test]
 fn without_a_nat_nobody_gets_away_with_another_address() {
-    // `a` says that it is somebody else.
+    // `a` claims another host's address.
     let mut pair = Pair::with(transport, transport);
     pair.a.policy.connections[0].children[0].local_ts = vec!["10.9.9.9".parse().unwrap()];
     pair.start();

@@ -1,5 +1,5 @@
-//! Trouble of ours is no refusal of the peer: it is not answered, asks again, and is served when
-//! the trouble is over.
+//! Local failures do not reject the peer: it gets no response, retransmits, and is served once the
+//! problem clears.
 
 use super::{
     bench::Pair,
@@ -18,12 +18,12 @@ fn pass(pair: &mut Pair, seconds: u64) {
     pair.pass(Duration::from_secs(seconds));
 }
 
-/// What the responder has warned of.
+/// The failures reported by the responder.
 fn warnings(pair: &Pair) -> Vec<&Failure> {
     failures(&pair.b.events)
 }
 
-/// The initiator does not know of any trouble, and has what it asked for.
+/// Asserts that the initiator saw no failure and got its Child SA.
 fn is_served(pair: &Pair) {
     pair.check_agreement();
     assert_eq!(pair.a.children().len(), 1);
@@ -47,8 +47,7 @@ fn a_pool_without_room() {
     pair.start();
     pair.settle();
     let id = *pair.b.sas.keys().next().unwrap();
-    // Each time the request comes again. It does so more seldom than half-open IKE SAs usually
-    // last.
+    // Fail each retransmission. The intervals grow beyond the usual half-open timeout.
     for seconds in [3, 4, 7, 12, 22, 40] {
         let (now, full) = (pair.now, Input::Addresses(Err(NoAddress)));
         assert!(pair.b.step(id, full, now).is_empty(), "it is silent");

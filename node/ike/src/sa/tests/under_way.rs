@@ -1,4 +1,4 @@
-//! Several requests of ours under way at once (RFC 7296 §2.3).
+//! Several of our requests in flight at once (RFC 7296 §2.3).
 
 use super::bench::{End, Packet, Pair, TestRng};
 use crate::{
@@ -13,7 +13,7 @@ use std::time::Duration;
 /// A rekey of a Child SA with two key exchanges, one after the other.
 const HYBRID: &str = "aes256gcm16-x25519-ke1_ecp256";
 
-/// Two ends that let each other have four requests under way, with so many Child SAs.
+/// Two ends with a window size of four and `children` Child SAs.
 fn wide(children: usize, change: impl Fn(&mut Connection)) -> Pair {
     let both = |c: &mut Connection| {
         c.window_size = 4;
@@ -37,7 +37,7 @@ fn spis(end: &End) -> Vec<u32> {
     end.children().iter().map(|c| c.spi_in).collect()
 }
 
-/// An end begins to rekey these Child SAs; what it sends is not delivered.
+/// Starts rekeying these Child SAs and returns the undelivered requests.
 fn rekey(pair: &mut Pair, b: bool, spis: &[u32]) -> Vec<Packet> {
     let before = pair.wire.len();
     for spi in spis {
@@ -51,8 +51,7 @@ fn pending(end: &End) -> Vec<u32> {
     pending.iter().map(|p| p.id).collect()
 }
 
-/// Everything is delivered from now on, and comes to rest with so many Child SAs, none of which are
-/// those of before.
+/// Delivers everything and checks that every Child SA in `before` was replaced.
 fn finish(pair: &mut Pair, before: &[u32]) {
     pair.settle();
     pair.pass(Duration::from_secs(60));
@@ -92,8 +91,8 @@ fn no_more_are_under_way_than_the_peer_allows() {
     let before = spis(&pair.a);
     let requests = rekey(&mut pair, false, &before);
     assert_eq!(requests.len(), 4);
-    // What is answered out of order makes no room: the peer keeps its answers for as long as the
-    // first may be repeated.
+    // Out-of-order responses free no room: the peer keeps its responses while the first request may
+    // be retransmitted.
     pair.deliver(&requests[2]);
     pair.settle();
     assert_eq!(pending(&pair.a).len(), 3);
@@ -169,7 +168,7 @@ fn two_exchanges_do_not_meet_at_one_child_sa() {
 
 // ---- takeovers ----
 
-/// The later of two requests was answered, and that was committed or not; then a successor goes on.
+/// A takeover after the later of two requests was answered, with or without a commit.
 #[test]
 fn a_successor_repeats_what_is_not_answered() {
     for committed in [true, false] {
@@ -216,7 +215,7 @@ fn rekey_all(pair: &mut Pair) {
     }
 }
 
-/// An empty request that nobody knows of was answered beside one that is known.
+/// An unreplicated empty request was answered alongside a committed request.
 #[test]
 fn a_successor_finds_the_message_id_of_a_check_that_nobody_knows_of() {
     for answered in [false, true] {
@@ -243,7 +242,7 @@ fn a_successor_finds_the_message_id_of_a_check_that_nobody_knows_of() {
                 pair.settle();
             }
             pair.a.take_over(at);
-            // The answer to what its predecessor sent is the first that the successor sees.
+            // The successor's first input is the response to its predecessor's request.
             pair.deliver(&lost[0]);
             pair.a.lazy = true;
             finish_some(&mut pair, &before[..1]);
@@ -264,7 +263,7 @@ fn finish_some(pair: &mut Pair, gone: &[u32]) {
     );
 }
 
-/// The same with two key exchanges in each rekey.
+/// Like `wide`, with two key exchanges in each rekey.
 fn hybrid_pair(children: usize, change: impl Fn(&mut Connection)) -> Pair {
     let both = |c: &mut Connection| {
         c.window_size = 4;
@@ -274,7 +273,7 @@ fn hybrid_pair(children: usize, change: impl Fn(&mut Connection)) -> Pair {
     with_children(Pair::with(both, both), children)
 }
 
-/// What an answer leads to needs room in the window; until then it is as if it had not come.
+/// A response that triggers another request is deferred until the window has room.
 #[test]
 fn an_answer_that_leads_to_another_exchange_waits_for_room() {
     for killed in [false, true] {
@@ -353,8 +352,8 @@ fn the_peer_cannot_replace_the_ike_sa_under_several_requests() {
     finish(&mut pair, &before);
 }
 
-/// An IKE SA that came of a rekey begins with a window of one; with the first exchange about a
-/// Child SA both ends say what they take.
+/// A rekeyed IKE SA starts with a window of one. Both ends announce their sizes in the first Child
+/// SA exchange.
 #[test]
 fn after_a_rekey_of_the_ike_sa_the_windows_open_again() {
     let mut pair = wide(3, |_| {});
@@ -377,8 +376,7 @@ fn after_a_rekey_of_the_ike_sa_the_windows_open_again() {
     finish(&mut pair, &before);
 }
 
-/// Whatever happens in whatever order to either end: in the end both agree, with as many Child SAs
-/// as there were.
+/// After any sequence of events, both ends agree and have the same number of Child SAs as before.
 #[test]
 fn anything_in_any_order() {
     for (seed, window) in (1..=150_u64).zip([1, 2, 4].into_iter().cycle()) {

@@ -1,10 +1,9 @@
-//! Several requests of the peer under way at once (RFC 7296 §2.3).
+//! Several of the peer's requests in flight at once (RFC 7296 §2.3).
 
 use super::bench::{End, Packet, Pair};
 use crate::sa::Command;
 
-/// `a` makes a request of its own, which is not delivered, and makes the next one without waiting
-/// for its answer.
+/// Returns an undelivered request from `a`, which will not wait for its response.
 fn request(pair: &mut Pair) -> Packet {
     pair.command(false, Command::CreateChild("net".into()));
     let packet = pair.wire.pop_back().unwrap();
@@ -23,7 +22,7 @@ pub(super) fn forget_request(end: &mut End) {
     sa.adopt(record);
 }
 
-/// Delivers a request and yields the response.
+/// Delivers a request and returns the response.
 fn response(pair: &mut Pair, request: &Packet) -> Option<Vec<u8>> {
     pair.deliver(request);
     pair.wire.pop_back().map(|p| p.bytes)
@@ -71,7 +70,7 @@ fn no_more_than_the_window_may_be_under_way() {
     let requests: Vec<Packet> = (0..4).map(|_| request(&mut pair)).collect();
     assert_eq!(response(&mut pair, &requests[2]), None);
     assert!(response(&mut pair, &requests[1]).is_some());
-    // With this one the peer says that it has the answer to the one two before.
+    // This request implicitly acknowledges the response two requests earlier.
     assert!(response(&mut pair, &requests[3]).is_some());
     assert!(response(&mut pair, &requests[2]).is_some());
     assert_eq!(response(&mut pair, &requests[0]), None);

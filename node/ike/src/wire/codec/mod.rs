@@ -55,7 +55,7 @@ impl<'a> Message<'a> {
     }
 }
 
-/// A message without protection.
+/// Encodes an unprotected message.
 ///
 /// # Panics
 /// As [`emit_chain`].
@@ -67,22 +67,21 @@ pub fn emit(header: &Header, payloads: &[Payload]) -> Vec<u8> {
     out
 }
 
-/// A chain of payloads, as it stands inside an Encrypted payload, and the type of the first.
+/// Encodes a payload chain for an Encrypted payload, and returns it with the first payload's type.
 ///
-/// Reserved fields are sent as zero. Attributes of transforms that we do not know were not kept and
-/// are not emitted: a transform that had any is never accepted, so it is never sent back.
+/// Reserved fields are sent as zero. Unknown transform attributes are neither stored nor emitted:
+/// such a transform is never accepted, so it is never sent back.
 ///
 /// # Panics
-/// If a payload is longer than 65,535 bytes or a list in it than 255 elements. What was parsed
-/// never is.
+/// If a payload exceeds 65,535 bytes or a list exceeds 255 elements. Parsed payloads never do.
 pub fn emit_chain(payloads: &[Payload]) -> (PayloadType, Vec<u8>) {
     let mut out = Vec::new();
     emit_into(&mut out, payloads);
     (first_kind(payloads), out)
 }
 
-/// Parses a chain of payloads as it stands inside an Encrypted payload. Offsets in errors count
-/// from the start of `bytes`.
+/// Parses the payload chain from inside an Encrypted payload. Error offsets are relative to the
+/// start of `bytes`.
 ///
 /// # Errors
 /// If it is malformed.
@@ -104,7 +103,7 @@ pub fn parse_chain(first: PayloadType, bytes: &[u8]) -> Result<Vec<Payload>, Par
     Ok(payloads)
 }
 
-/// The length field says exactly how long the datagram is.
+/// Checks that the length field matches the datagram exactly.
 fn check_length(actual: usize, length: u32) -> Result<(), ParseError> {
     let length = usize::try_from(length).unwrap_or(usize::MAX);
     if length < HEADER_LEN {
@@ -126,7 +125,7 @@ fn check_length(actual: usize, length: u32) -> Result<(), ParseError> {
     }
 }
 
-/// There may be one payload more.
+/// Checks that another payload is within the limit.
 fn check_count(payloads: usize) -> Result<(), ParseError> {
     if payloads < MAX_PAYLOADS {
         Ok(())

@@ -14,7 +14,7 @@ const MORE_PROPOSALS: u8 = 2;
 const MORE_TRANSFORMS: u8 = 3;
 /// Type of the Key Length attribute (RFC 7296 §3.3.5).
 const KEY_LENGTH: u16 = 14;
-/// The bit that says that an attribute's value is the two bytes after its type.
+/// The flag for a short attribute, whose value is the two bytes after its type.
 const SHORT_FORMAT: u16 = 0x8000;
 
 fn invalid<T>(what: &'static str, offset: usize) -> Result<T, ParseError> {
@@ -48,8 +48,8 @@ pub(super) fn parse(c: &mut Cursor<'_>) -> Result<Vec<Proposal>, ParseError> {
     Ok(proposals)
 }
 
-/// Reads what proposals and transforms begin with: whether another follows, a reserved byte, and
-/// the length; the rest of the substructure comes back.
+/// Reads the common header of proposals and transforms. Returns whether another follows, and the
+/// body.
 fn substructure<'a>(
     c: &mut Cursor<'a>,
     more: u8,
@@ -80,8 +80,7 @@ fn parse_proposal(c: &mut Cursor<'_>) -> Result<Proposal, ParseError> {
     let fits = match protocol {
         Protocol::IKE => matches!(spi_len, 0 | 8),
         Protocol::AH | Protocol::ESP => spi_len == 4,
-        // A protocol that we do not know is skipped when we choose; how long its SPI is, is not
-        // ours.
+        // Unknown protocols are skipped during selection, so accept any SPI length.
         _ => true,
     };
     if !fits {
@@ -147,8 +146,8 @@ fn parse_transform(c: &mut Cursor<'_>) -> Result<Transform, ParseError> {
     })
 }
 
-/// Parses an attribute: a key length, or nothing that we know. A key length in the long format is
-/// not one (RFC 7296 §3.3.5: its format is fixed).
+/// Parses an attribute and returns it if it is a key length. A long-format key length counts as
+/// unknown (RFC 7296 §3.3.5 fixes its format).
 fn parse_attribute(c: &mut Cursor<'_>) -> Result<Option<u16>, ParseError> {
     const WHAT: &str = "transform attribute";
     let kind = c.u16(WHAT)?;

@@ -1,4 +1,4 @@
-//! Malformed bytes, and what is said about them.
+//! Malformed input and the resulting errors.
 
 use super::{hex, sa_init};
 use crate::wire::*;
@@ -27,7 +27,7 @@ fn every_truncation_is_refused() {
             "message"
         };
         assert_eq!(Message::parse(cut), Err(truncated(want, 0)), "{len}");
-        // With a length field that agrees, the payloads must notice.
+        // If the length field matches, payload parsing must detect the truncation.
         if len >= HEADER_LEN {
             let mut cut = cut.to_vec();
             cut[24..28].copy_from_slice(&u32::try_from(len).unwrap().to_be_bytes());
@@ -248,7 +248,7 @@ fn proposals_nest_exactly() {
         // No proposal; a proposal shorter than its own header.
         ("00 00 0004", truncated("proposal", 4)),
         ("00 00 0008 00 00 0003", invalid("length of a proposal", 6)),
-        // The flag says more where there is none, last where there is more, or nonsense.
+        // The "Last Substruc" flag is wrong in either direction, or invalid.
         (
             "00 00 0014 02 00 0010 01 01 00 01 00 00 0008 02 00 0005",
             truncated("proposal", 20),
@@ -282,7 +282,7 @@ fn proposals_nest_exactly() {
             "00 00 0014 00 00 0010 01 01 00 02 03 00 0008 02 00 0005",
             truncated("transform", 20),
         ),
-        // Lengths that lie.
+        // Incorrect lengths.
         (
             "00 00 0014 00 00 0010 01 01 00 01 00 00 0009 02 00 0005",
             truncated("transform", 12),

@@ -4,7 +4,7 @@ mod errors;
 mod properties;
 mod vectors;
 
-/// Bytes from hex digits; blanks are for the reader.
+/// Decodes hex digits, ignoring whitespace.
 fn hex(text: &str) -> Vec<u8> {
     let digits: Vec<u32> = text.chars().filter_map(|c| c.to_digit(16)).collect();
     assert_eq!(digits.len() % 2, 0, "odd number of digits");

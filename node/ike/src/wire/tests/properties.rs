@@ -1,4 +1,4 @@
-//! Emitting and parsing are inverse, and no bytes do harm.
+//! Emitting and parsing are inverses, and arbitrary input is handled safely.
 
 use crate::{memory::within, wire::*};
 use evergate_model::selector::{MAX_SELECTORS, TrafficSelector};
@@ -116,7 +116,7 @@ fn configuration() -> impl Strategy<Value = Payload> {
     })
 }
 
-/// The types that we do not know.
+/// Payloads of unknown types.
 fn unknown() -> impl Strategy<Value = Payload> {
     let kind = prop_oneof![1..=32u8, 49..=52u8, 54..=255u8].prop_map(PayloadType);
     (kind, bytes(40)).prop_map(|(kind, data)| Payload::Unknown { kind, data })
@@ -178,8 +178,8 @@ fn message() -> impl Strategy<Value = Vec<u8>> {
     )
 }
 
-/// A message that ends with an Encrypted payload. There is no emitter for that here, so a payload
-/// of a type that is not known takes its place and is renamed.
+/// A message that ends with an Encrypted payload. The codec cannot emit one, so an unknown payload
+/// is emitted and its type patched.
 fn sealed(
     header: &Header,
     mut payloads: Vec<Payload>,
@@ -238,8 +238,7 @@ fn heap(payloads: &[Payload]) -> usize {
     size_of_val(payloads) + payloads.iter().map(inner).sum::<usize>()
 }
 
-/// Whether something was left out when `payloads` was parsed, so that emitting cannot bring it
-/// back.
+/// Whether parsing `payloads` dropped data that emitting cannot restore.
 fn lossy(payloads: &[Payload]) -> bool {
     payloads.iter().any(|payload| match payload {
         Payload::Sa(list) => list
@@ -251,13 +250,12 @@ fn lossy(payloads: &[Payload]) -> bool {
     })
 }
 
-/// How much memory parsing so many bytes may take at once, the vectors that grow meanwhile
-/// included.
+/// The peak memory allowed for parsing `len` bytes, including vector growth.
 fn justified(len: usize) -> usize {
     256 + 128 * len
 }
 
-/// What must hold for any bytes at all.
+/// Checks the properties that must hold for arbitrary input.
 fn harmless(bytes: &[u8]) -> Result<(), TestCaseError> {
     let _ = Header::parse(bytes);
     let Ok(message) = within(justified(bytes.len()), || Message::parse(bytes)) else {

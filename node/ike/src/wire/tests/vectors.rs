@@ -328,7 +328,7 @@ fn the_answer_to_an_offer_may_have_any_number() {
 #[test]
 fn attributes_that_are_not_a_key_length_are_unknown() {
     for (attributes, key_bits) in [
-        // In the long format, of another type, twice.
+        // Long format, unknown type, and duplicate.
         ("000e 0002 0100", None),
         ("800d 0100", None),
         ("800e 0100 000f 0000", Some(256)),

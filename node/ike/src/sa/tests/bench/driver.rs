@@ -50,7 +50,7 @@ impl End {
         }
     }
 
-    /// What its peer has to grant at least, if a message of this end is a CREATE_CHILD_SA request.
+    /// The minimum that the peer must grant, if the packet is a CREATE_CHILD_SA request.
     pub(super) fn asks_for(&self, packet: &Packet) -> Option<Grants> {
         let pending = |sa: &IkeSa| {
             let pending = sa.record().outbound.pending.iter();
@@ -65,8 +65,7 @@ impl End {
         self.sas.values().find_map(pending)
     }
 
-    /// The IKE SA that the peer has already, if one is about to be established beside it and that
-    /// is to be kept.
+    /// The peer's existing IKE SA, if it must be kept instead of the one being established.
     pub(super) fn kept_instead(&self, new: &Record) -> Option<SaId> {
         let before = self.committed.get(&new.id).map(|r| &r.phase);
         let is_new = matches!(before, Some(Phase::HalfOpen(_))) && new.identities().is_some();
@@ -75,7 +74,7 @@ impl End {
         kept.map(|r| r.id)
     }
 
-    /// A step as if policy had no proposal that anybody offers.
+    /// Runs a step with a policy that matches no offered proposal.
     pub(super) fn step_refusing(
         &mut self,
         id: SaId,
