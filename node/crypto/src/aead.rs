@@ -1,7 +1,8 @@
-//! Ciphers that authenticate by themselves: AES-GCM with tags of all lengths, ChaCha20-Poly1305.
+//! AEAD ciphers: AES-GCM with every tag length, and ChaCha20-Poly1305.
 //!
-//! The safe interface of the library offers whole tags only, and keeps a key behind two pointers
-//! more than a packet needs: with many SAs, each is a wait for memory. So this calls C directly.
+//! This module calls the C API directly. The library's safe interface supports only full-length
+//! tags and keeps the key behind two extra pointers, each of which costs a cache miss when there
+//! are many SAs.
 
 use crate::Forged;
 use aws_lc_sys::{
@@ -15,24 +16,22 @@ use zeroize::Zeroize;
 /// Length of the nonce in bytes.
 pub(crate) const NONCE_LEN: usize = 12;
 
-/// Which cipher.
+/// The AEAD algorithm.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Algorithm {
     AesGcm,
     ChaCha20Poly1305,
 }
 
-/// An expanded key, for tags of one length: all that a packet needs, in one piece that begins with
-/// a cache line. Wiped when dropped.
+/// An expanded key for one tag length, in a single cache-line-aligned allocation. Wiped on drop.
 #[repr(C, align(64))]
 pub(crate) struct Aead {
-    /// Was initialised where it is, and is not moved: it is only ever behind the box that
-    /// [`Self::new`] makes.
+    /// Initialised in place and never moved: it only exists in the box that [`Self::new`] creates.
     context: MaybeUninit<EVP_AEAD_CTX>,
 }
 
-// SAFETY: after it was made a context is only read: the library's header says that seal and open
-// may be called concurrently on one context, and it is bound to no thread.
+// SAFETY: a context is read-only after initialisation. The library's header allows concurrent seal
+// and open calls on one context, and it is not bound to a thread.
 #[allow(unsafe_code)]
 unsafe impl Send for Aead {}
 // SAFETY: see above.
@@ -41,7 +40,7 @@ unsafe impl Sync for Aead {}
 
 #[allow(unsafe_code)]
 fn table(algorithm: Algorithm, key_len: usize) -> Option<*const EVP_AEAD> {
-    // SAFETY: these take no argument and yield static tables.
+    // SAFETY: these take no arguments and return static tables.
     unsafe {
         match (algorithm, key_len) {
             (Algorithm::AesGcm, 16) => Some(EVP_aead_aes_128_gcm()),
@@ -54,7 +53,7 @@ fn table(algorithm: Algorithm, key_len: usize) -> Option<*const EVP_AEAD> {
 }
 
 impl Aead {
-    /// A key; `None` if the cipher has none of this length, or no such tags.
+    /// Expands a key. Returns `None` if the cipher does not support the key or tag length.
     #[allow(unsafe_code)]
     pub(crate) fn new(algorithm: Algorithm, key: &[u8], tag_len: usize) -> Option<Box<Self>> {
         let table = table(algorithm, key.len())?;
@@ -62,9 +61,9 @@ impl Aead {
             context: MaybeUninit::zeroed(),
         });
         let context = aead.context.as_mut_ptr();
-        // SAFETY: there is room for a context, which this initialises; pointer and length are of
-        // one slice, which is copied. If it fails it leaves a context that may be cleaned up, as a
-        // zeroed one may.
+        // SAFETY: `context` has room for the context that this call initialises. Pointer and length
+        // come from one slice, which is copied. After a failure the context is safe to clean up,
+        // like a zeroed one.
         let ok = unsafe {
             EVP_AEAD_CTX_init(
                 context,
@@ -148,8 +147,8 @@ impl Aead {
 impl Drop for Aead {
     #[allow(unsafe_code)]
     fn drop(&mut self) {
-        // SAFETY: `new` has initialised it, or left zeroes, which this takes for a context without
-        // a key. It does not wipe.
+        // SAFETY: `new` either initialised the context or left it zeroed, which cleanup treats as
+        // having no key. Cleanup does not wipe it.
         unsafe { EVP_AEAD_CTX_cleanup(self.context.as_mut_ptr()) }
         self.context.zeroize();
     }

@@ -1,19 +1,19 @@
-//! What two ends agreed on.
+//! The negotiated cipher of an SA.
 
 use crate::{Encryption, Integrity};
 use serde::{Deserialize, Serialize};
 
-/// How the bytes of an SA are protected.
+/// The algorithms that protect an SA's traffic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Cipher {
-    /// Encrypts.
+    /// The encryption algorithm.
     pub encryption: Encryption,
-    /// Authenticates; absent if `encryption` does.
+    /// The integrity algorithm; `None` if `encryption` is an AEAD.
     pub integrity: Option<Integrity>,
 }
 
 impl From<Encryption> for Cipher {
-    /// Encryption alone: whole only with an AEAD.
+    /// A cipher without an integrity algorithm, which is valid only for an AEAD.
     fn from(encryption: Encryption) -> Self {
         Self {
             encryption,
@@ -23,8 +23,7 @@ impl From<Encryption> for Cipher {
 }
 
 impl Cipher {
-    /// Whether this is encryption that authenticates, or encryption that does not with an integrity
-    /// algorithm.
+    /// Whether this is either an AEAD alone, or a non-AEAD cipher with an integrity algorithm.
     pub fn is_whole(self) -> bool {
         self.encryption.exists() && self.encryption.is_aead() == self.integrity.is_none()
     }
@@ -51,7 +50,7 @@ impl Cipher {
             .map_or(self.encryption.icv_len(), Integrity::icv_len)
     }
 
-    /// What ciphertexts are a multiple of, in bytes.
+    /// Block size in bytes. Ciphertext lengths are a multiple of it.
     pub fn block(self) -> usize {
         self.encryption.block()
     }

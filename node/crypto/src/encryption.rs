@@ -111,8 +111,7 @@ impl Encryption {
         }
     }
 
-    /// Length of the ICV that the algorithm itself yields, in bytes; zero if it needs an integrity
-    /// algorithm.
+    /// Length of the algorithm's own ICV in bytes; zero if it needs an integrity algorithm.
     pub fn icv_len(self) -> usize {
         match self {
             Self::AesGcm12 { .. } | Self::AesCcm12 { .. } => 12,
@@ -122,7 +121,7 @@ impl Encryption {
         }
     }
 
-    /// What ciphertexts are a multiple of, in bytes.
+    /// Block size in bytes. Ciphertext lengths are a multiple of it.
     pub fn block(self) -> usize {
         match self {
             Self::AesCbc { .. } => 16,

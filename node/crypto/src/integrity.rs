@@ -44,8 +44,8 @@ impl Integrity {
     }
 }
 
-/// An integrity algorithm with its key, ready for use. Small: what is moved into memory with room
-/// to spare takes with it what was on the stack.
+/// A keyed integrity algorithm. Kept small, because moving a value with unused space to the heap
+/// copies stale stack contents along with it.
 pub(crate) enum Mac {
     Hmac(Box<hmac::Key>),
     Aes(Prepared),
@@ -65,7 +65,7 @@ impl Mac {
         }
     }
 
-    /// The MAC of all parts, cut to the length of `out`.
+    /// Computes the MAC over all parts, truncated to the length of `out`.
     pub(crate) fn compute(&self, parts: &[&[u8]], out: &mut [u8]) {
         let len = out.len();
         match self {

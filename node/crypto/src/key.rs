@@ -19,43 +19,42 @@ use zeroize::Zeroizing;
 /// Length of the IV of all counter modes: the unique number.
 const NUMBER_LEN: usize = 8;
 
-/// The key material is not a key of the cipher. Its bytes are not told.
+/// The key material does not fit the cipher. The error does not contain the key bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{len} bytes are no key material of {cipher:?}")]
 pub struct KeyError {
     /// The cipher.
     pub cipher: Cipher,
-    /// How many bytes there were.
+    /// Length of the supplied material in bytes.
     pub len: usize,
 }
 
-/// It was not sealed with this key, or was changed.
+/// The message was modified, or was not sealed with this key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the integrity check failed")]
 pub struct Forged;
 
-/// What is authenticated besides the ciphertext.
+/// Data that is authenticated in addition to the ciphertext.
 #[derive(Clone, Copy, Debug)]
 pub struct Associated<'a> {
-    /// What an AEAD covers.
+    /// Associated data for an AEAD.
     pub aead: &'a [u8],
-    /// What an integrity algorithm covers: everything before the IV. The IV and the ciphertext
-    /// follow.
+    /// Input to an integrity algorithm that precedes the IV and the ciphertext.
     pub before: &'a [u8],
-    /// What it covers after the ciphertext (the high half of an extended sequence number, RFC 4303
-    /// §2.2.1).
+    /// Input to an integrity algorithm that follows the ciphertext (the high half of an extended
+    /// sequence number, RFC 4303 §2.2.1).
     pub after: &'a [u8],
 }
 
-/// The key of one direction, with its salt and integrity key. Key schedules are computed for the
-/// first packet, so that taking over an SA costs nothing before.
+/// The key for one direction, with its salt and integrity key. Key schedules are computed on the
+/// first packet, so taking over an SA has no up-front cost.
 #[repr(C)] // what each packet needs lies together
 pub struct Key {
     cipher: Cipher,
     shape: Shape,
     expanded: OnceLock<Expanded>,
-    /// The salt again, as each packet needs it: it is in `material`, too, which most do not need
-    /// any more.
+    /// A copy of the salt, which every packet needs, so that most packets need not touch
+    /// `material`.
     salt: Zeroizing<[u8; MAX_SALT_LEN]>,
     material: Zeroizing<Vec<u8>>,
 }
@@ -63,15 +62,14 @@ pub struct Key {
 /// The longest salt, in bytes.
 const MAX_SALT_LEN: usize = 4;
 
-/// The lengths of what a cipher makes of a packet, in bytes: what [`Cipher`] says of itself, once
-/// for all packets.
+/// Per-packet lengths of a [`Cipher`] in bytes, computed once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Shape {
-    /// Of the IV on the wire.
+    /// Length of the IV on the wire.
     pub iv_len: usize,
-    /// Of the integrity check value.
+    /// Length of the integrity check value.
     pub icv_len: usize,
-    /// What ciphertexts are a multiple of: a power of two.
+    /// Block size, a power of two. Ciphertext lengths are a multiple of it.
     pub block: usize,
 }
 
@@ -87,7 +85,7 @@ impl Shape {
     }
 }
 
-/// A key that is ready for use. In boxes: many SAs never carry a packet.
+/// An expanded key. Boxed, because many SAs never carry a packet.
 enum Expanded {
     /// AES-GCM, ChaCha20-Poly1305.
     Aead(Box<Aead>),
@@ -96,11 +94,11 @@ enum Expanded {
     Cbc(Box<Cbc>),
 }
 
-/// A key of CBC.
+/// An expanded CBC key.
 struct Cbc {
     cipher: Box<dyn Plain>,
     mac: Mac,
-    /// The cipher that makes IVs.
+    /// The cipher that generates IVs.
     ivs: Aes256,
 }
 
@@ -126,14 +124,14 @@ impl Key {
         })
     }
 
-    /// Has the key fetched into the cache, for use soon. Expands nothing.
+    /// Prefetches the expanded key into the cache. Does not expand it.
     pub fn warm(&self) {
         if let Some(Expanded::Aead(key)) = self.expanded.get() {
             prefetch(&**key);
         }
     }
 
-    /// The lengths of what it makes.
+    /// Returns the cipher's IV, ICV and block lengths.
     pub fn shape(&self) -> Shape {
         self.shape
     }
@@ -146,10 +144,10 @@ impl Key {
     /// Encrypts `text` in place, and writes IV and ICV, which have the cipher's lengths. `number`
     /// must be new for this key.
     ///
-    /// In counter modes the IV is the number (RFC 4106 §3.1, RFC 4309 §3.1, RFC 3686 §3.1, RFC 7634
-    /// §2). In CBC it is the number encrypted under a key that serves nothing else: nobody without
-    /// the keys can predict it, and no two numbers have the same (RFC 3602 §3, RFC 7296 §3.14). So
-    /// it needs no source of randomness, and nothing that could be rolled back.
+    /// In counter modes the IV is the number (RFC 4106 §3.1, RFC 4309 §3.1, RFC 3686 §3.1, RFC
+    /// 7634 §2). In CBC it is the number encrypted under a dedicated key, which makes it unique and
+    /// unpredictable without the keys (RFC 3602 §3, RFC 7296 §3.14). Sealing therefore needs no
+    /// randomness and no state that could be rolled back.
     ///
     /// # Panics
     /// If the lengths are not the cipher's, or `text` is not whole blocks.
@@ -188,15 +186,15 @@ impl Key {
         }
     }
 
-    /// Decrypts ciphertext and ICV (`sealed`) in place: the text then stands before the ICV.
-    /// `number` counts only for ciphers whose IV is not on the wire. Nothing is decrypted before
-    /// the integrity check.
+    /// Decrypts `sealed` (ciphertext and ICV) in place, leaving the plaintext in front of the ICV.
+    /// `number` is used only by ciphers with an implicit IV. Nothing is decrypted before the
+    /// integrity check.
     ///
     /// # Errors
-    /// If it was not sealed with this key, or was changed.
+    /// If the message was modified, or was not sealed with this key.
     ///
     /// # Panics
-    /// If `iv` has not the cipher's length.
+    /// If `iv` has the wrong length for the cipher.
     pub fn open(
         &self,
         number: u64,
@@ -275,7 +273,7 @@ impl Key {
         }
     }
 
-    /// The cipher that makes the IVs of CBC, with a key derived from all key material.
+    /// Returns the cipher that generates CBC IVs, with a key derived from the entire key material.
     fn iv_cipher(&self) -> Aes256 {
         let material = hmac::Key::new(hmac::HMAC_SHA256, &self.material);
         let tag = hmac::sign(&material, b"Evergate: IVs of CBC");

@@ -1,10 +1,10 @@
-//! How bytes are protected in IKEv2 and ESP, without I/O, clock or randomness of its own: ciphers,
-//! integrity algorithms, and the MACs made of AES that are pseudo-random functions too.
+//! Symmetric cryptography for IKEv2 and ESP: ciphers, integrity algorithms, and the AES-based MACs
+//! that also serve as pseudo-random functions. Uses no I/O, clock or randomness.
 //!
-//! A [`Cipher`] is what two ends agreed on, a [`Key`] seals and opens with it. Whoever seals names
-//! a number that was never used with the key before (the *unique* number: ESP's sequence number,
-//! the counter of IKE messages); the IV on the wire is a function of key and number, so the law "no
-//! IV twice" is a law about numbers alone.
+//! A [`Cipher`] names the negotiated algorithms, and a [`Key`] seals and opens with them. To seal,
+//! the caller supplies a number never used with that key before (the *unique* number: the ESP
+//! sequence number or the IKE message counter). The IV is a function of key and number, so unique
+//! numbers are enough to guarantee unique IVs.
 
 mod aead;
 mod cipher;
@@ -28,5 +28,5 @@ pub use memory::{prefetch, prefetch_some};
 pub const MAX_IV_LEN: usize = 16;
 /// Length of the longest integrity check value (HMAC-SHA2-512-256), in bytes.
 pub const MAX_ICV_LEN: usize = 32;
-/// The largest block that a cipher wants filled with padding (CBC), in bytes.
+/// The largest block size that requires padding (CBC), in bytes.
 pub const MAX_BLOCK: usize = 16;

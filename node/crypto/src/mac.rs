@@ -28,7 +28,7 @@ impl Prepared {
         Self::Cmac(Box::new(Cmac::new(&(*block_of(key)).into())))
     }
 
-    /// The whole MAC of all parts.
+    /// Computes the untruncated MAC over all parts.
     pub(crate) fn compute(&self, parts: &[&[u8]]) -> [u8; BLOCK] {
         match self {
             Self::Xcbc(key) => key.compute(parts),
@@ -41,8 +41,8 @@ impl Prepared {
     }
 }
 
-/// AES-XCBC-MAC with all 128 bits of output, of all parts: the PRF of RFC 4434, with its rules for
-/// keys of other lengths than 16 bytes (§2).
+/// Computes the full 128-bit AES-XCBC-MAC over all parts. This is the PRF of RFC 4434, including
+/// its rules for keys that are not 16 bytes long (§2).
 pub fn xcbc(key: &[u8], parts: &[&[u8]]) -> [u8; BLOCK] {
     let key = match key.len() {
         ..=BLOCK => block_of(key),
@@ -51,8 +51,8 @@ pub fn xcbc(key: &[u8], parts: &[&[u8]]) -> [u8; BLOCK] {
     Xcbc::new(&key).compute(parts)
 }
 
-/// AES-CMAC with all 128 bits of output, of all parts: the PRF of RFC 4615, with its rule for keys
-/// of other lengths than 16 bytes (§3).
+/// Computes the full 128-bit AES-CMAC over all parts. This is the PRF of RFC 4615, including its
+/// rule for keys that are not 16 bytes long (§3).
 pub fn cmac(key: &[u8], parts: &[&[u8]]) -> [u8; BLOCK] {
     let key = match key.len() {
         BLOCK => block_of(key),
@@ -61,7 +61,7 @@ pub fn cmac(key: &[u8], parts: &[&[u8]]) -> [u8; BLOCK] {
     Prepared::cmac(&*key).compute(parts)
 }
 
-/// `bytes` with zeros behind them; what is beyond a block is cut off.
+/// Zero-pads or truncates `bytes` to one block.
 fn block_of(bytes: &[u8]) -> Zeroizing<[u8; BLOCK]> {
     let mut block = Zeroizing::new([0; BLOCK]);
     let len = bytes.len().min(BLOCK);

@@ -1,15 +1,14 @@
-//! Memory, which is waited for where there are many SAs.
+//! Prefetching, to hide memory latency when there are many SAs.
 
-/// What processors that we know fetch at a time, in bytes.
+/// Cache line size of the CPUs we know, in bytes.
 const LINE: usize = 64;
 
-/// Begins to fetch a value into the cache, and does not wait for it. Nothing but time depends on
-/// it.
+/// Starts loading a value into the cache without waiting for it. Affects only performance.
 pub fn prefetch<T>(value: &T) {
     prefetch_some(value, size_of::<T>());
 }
 
-/// The same for its first so many bytes.
+/// Prefetches at most the first `most` bytes of a value.
 #[allow(unsafe_code)]
 pub fn prefetch_some<T>(value: &T, most: usize) {
     let start = std::ptr::from_ref(value).cast::<u8>();
@@ -17,8 +16,7 @@ pub fn prefetch_some<T>(value: &T, most: usize) {
     for offset in (0..before + size_of::<T>().min(most)).step_by(LINE) {
         let line = start.wrapping_sub(before).wrapping_add(offset);
         #[cfg(target_arch = "x86_64")]
-        // SAFETY: it is a hint, which reads nothing that a program could see and faults at no
-        // address.
+        // SAFETY: a prefetch is only a hint. It performs no observable read and never faults.
         unsafe {
             use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
             _mm_prefetch::<_MM_HINT_T0>(line.cast());

@@ -18,7 +18,7 @@ use ctr::{Ctr32BE, CtrCore};
 /// Length of a block of AES in bytes.
 pub(crate) const BLOCK: usize = 16;
 
-/// An AEAD whose tag stands apart.
+/// An AEAD with a detached tag.
 pub(crate) trait Detached: Send + Sync {
     /// Encrypts `text` in place and writes the tag.
     fn seal(&self, nonce: &[u8], aad: &[u8], text: &mut [u8], tag: &mut [u8]);
@@ -74,7 +74,7 @@ pub(crate) trait Plain: Send + Sync {
 /// AES-CBC; texts are whole blocks.
 struct Cbc<C>(C);
 
-/// AES in counter mode; the last four bytes of the block count (RFC 3686 §4).
+/// AES in counter mode; the last four bytes of the block are the counter (RFC 3686 §4).
 struct Ctr<C>(C);
 
 impl<C> Plain for Cbc<C>
@@ -108,7 +108,7 @@ where
     }
 }
 
-/// AES-CBC with a key of this length, if there is such a one.
+/// Creates an AES-CBC cipher; `None` if the key length is invalid.
 pub(crate) fn cbc(key: &[u8]) -> Option<Box<dyn Plain>> {
     Some(match key.len() {
         16 => Box::new(Cbc(Aes128::new_from_slice(key).ok()?)),
@@ -118,7 +118,7 @@ pub(crate) fn cbc(key: &[u8]) -> Option<Box<dyn Plain>> {
     })
 }
 
-/// AES in counter mode with a key of this length, if there is such a one.
+/// Creates an AES-CTR cipher; `None` if the key length is invalid.
 pub(crate) fn ctr(key: &[u8]) -> Option<Box<dyn Plain>> {
     Some(match key.len() {
         16 => Box::new(Ctr(Aes128::new_from_slice(key).ok()?)),

@@ -104,7 +104,7 @@ fn cbc_of_rfc3602() {
     }
 }
 
-/// Seals with counter mode under `key`, nonce and IV, and yields the ciphertext.
+/// Seals with counter mode under `key`, nonce and IV, and returns the ciphertext.
 fn counter_mode(key: &str, nonce: &str, iv: &str, text: &[u8]) -> Vec<u8> {
     let material = [hex(key), hex(nonce), vec![7; 32]].concat();
     let key_bits = u16::try_from(hex(key).len() * 8).unwrap();
@@ -269,7 +269,7 @@ fn keys_do_not_show() {
     }
 }
 
-/// Every cipher that there is.
+/// All supported ciphers.
 fn ciphers() -> Vec<Cipher> {
     let mut all = vec![
         Encryption::ChaCha20Poly1305.into(),

@@ -1,11 +1,11 @@
-//! How a plane is set up.
+//! Data plane configuration.
 
 use evergate_host::ProtectionConfig;
 
-/// How a plane is set up.
+/// Configuration of a data plane.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PlaneConfig {
-    /// The device that protected prefixes are routed to, and what leads there.
+    /// The device for protected prefixes, and the routing that leads to it.
     pub protection: ProtectionConfig,
     /// The device's MTU: the largest inner packet. At least 1280 where IPv6 is to pass.
     pub tun_mtu: u32,
@@ -13,25 +13,25 @@ pub struct PlaneConfig {
     pub ike_port: u16,
     /// Port of IKE and ESP in UDP.
     pub nat_port: u16,
-    /// TCP port on which peers are listened for (RFC 9329); none if they are not.
+    /// TCP port to listen on for peers (RFC 9329); `None` disables listening.
     pub tcp_port: Option<u16>,
-    /// So many TCP connections there may be, and so many with one address of a peer.
+    /// Maximum number of TCP connections.
     pub tcp_connections: usize,
-    /// See there.
+    /// Maximum number of TCP connections per peer address.
     pub tcp_connections_per_address: usize,
-    /// Interfaces on which plain ESP goes by packet sockets, if packets are carried in user space:
-    /// faster, and unseen by firewall rules of IP.
+    /// Interfaces on which the user-space plane uses packet sockets for plain ESP. This is faster,
+    /// and bypasses IP firewall rules.
     pub link_devices: Vec<String>,
-    /// Room in the queue of events.
+    /// Capacity of the event queue.
     pub event_queue: usize,
     /// Threads in each direction that packets are spread over, by flow; at least 1 and at most
     /// [`MAX_WORKERS`]: clamped.
     pub workers: usize,
 }
 
-/// Workers that a plane can have: above what a kernel's device and one port are good for.
+/// Maximum number of workers: more than one kernel device and one port can keep busy.
 pub const MAX_WORKERS: usize = 64;
-/// Workers that a plane has by default at most: each has buffers of some megabytes.
+/// Cap on the default number of workers, since each has several megabytes of buffers.
 const USUAL_WORKERS: usize = 16;
 
 impl Default for PlaneConfig {

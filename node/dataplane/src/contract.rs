@@ -1,4 +1,4 @@
-//! What every data plane does: the contract.
+//! The contract that every data plane implements.
 //!
 //! All methods return quickly: none waits for the network, a peer or the log. They may be called
 //! from any thread. A Child SA is named by its inbound SPI, which is unique in the cluster.
@@ -21,19 +21,18 @@ use std::{
 };
 use zeroize::Zeroizing;
 
-/// What carries packets between the protected networks and the peers.
+/// A data plane, which carries packets between the protected networks and the peers.
 ///
 /// Fail closed (invariant 8): a packet to a protected prefix for which there is no sending
 /// Child SA, or no sequence number left, is dropped and counted. What [`DataPlane::protect`] set up
 /// outlives the process, so that a killed one lets nothing out either.
 pub trait DataPlane: Send + Sync {
-    /// What it can do. Proposals use only what every member's plane can do.
+    /// Returns the supported features. Proposals use only those that every member's plane supports.
     fn capabilities(&self) -> Capabilities;
 
     /// Starts to receive on a Child SA, and to send if `outbound_active`.
     ///
-    /// Of several sending Child SAs that match a packet the one that was last installed or
-    /// activated sends it.
+    /// If several sending Child SAs match a packet, the newest by [`ChildSa::made`] is used.
     ///
     /// # Errors
     /// [`PlaneError::SpiInUse`] if the SPI is installed (also if in grace),
@@ -42,8 +41,8 @@ pub trait DataPlane: Send + Sync {
     /// many.
     fn install(&self, child: ChildSa) -> Result<(), PlaneError>;
 
-    /// A Child SA with this SPI is asked for: packets that come before it is installed wait for it,
-    /// for a while and within bounds.
+    /// Announces that a Child SA with this SPI has been requested. Packets that arrive before it is
+    /// installed are buffered, within time and size limits.
     fn expect(&self, spi_in: u32) {
         let _ = spi_in;
     }
@@ -54,8 +53,8 @@ pub trait DataPlane: Send + Sync {
     /// [`PlaneError::NoSuchChild`].
     fn set_outbound(&self, spi_in: u32, active: bool) -> Result<(), PlaneError>;
 
-    /// Changes outer addresses and encapsulation (MOBIKE, a moved NAT mapping). What was learnt of
-    /// the path is forgotten.
+    /// Changes outer addresses and encapsulation (MOBIKE, a changed NAT mapping). Discards cached
+    /// path state.
     ///
     /// # Errors
     /// [`PlaneError::NoSuchChild`].
@@ -67,18 +66,18 @@ pub trait DataPlane: Send + Sync {
     /// [`PlaneError::NoSuchChild`].
     fn remove(&self, spi_in: u32, grace: Duration) -> Result<(), PlaneError>;
 
-    /// Gives a Child SA more outbound sequence numbers, besides what it has.
+    /// Adds outbound sequence numbers to a Child SA's reservation.
     ///
     /// # Errors
     /// [`PlaneError::NoSuchChild`]; [`PlaneError::Reservation`] if the range is empty, does not lie
     /// above all that it had before, or ends above 2^32 without ESN. Nothing changes then.
     fn extend(&self, spi_in: u32, range: Range<u64>) -> Result<(), PlaneError>;
 
-    /// What a Child SA did. `None` if there is none.
+    /// Returns a Child SA's statistics, or `None` if it does not exist.
     fn stats(&self, spi_in: u32) -> Option<ChildStats>;
 
-    /// When a Child SA last received and sent something, as far as that is known without asking
-    /// anybody, and [`LastPackets::LATE`] at most behind. `None` if there is none.
+    /// Returns the cached times at which a Child SA last received and sent a packet, which lag by
+    /// at most [`LastPackets::LATE`]. `None` if the SA does not exist.
     fn last_packets(&self, spi_in: u32) -> Option<LastPackets> {
         let stats = self.stats(spi_in)?;
         Some(LastPackets {
@@ -91,11 +90,11 @@ pub trait DataPlane: Send + Sync {
     /// are unknown or have received nothing are left out.
     fn replay_edges(&self, spis: &[u32]) -> Vec<(u32, u64)>;
 
-    /// What the plane did since it started.
+    /// Returns the plane's counters since it started.
     fn totals(&self) -> Totals;
 
-    /// Sets which destinations are protected by policy, in place of what was set before, also by a
-    /// former process.
+    /// Sets the destinations protected by policy. Replaces the previous set, including one left by
+    /// an earlier process.
     ///
     /// The plane routes them into itself, and blackholes them with a worse metric, so that they
     /// stay closed without it.
@@ -104,8 +103,8 @@ pub trait DataPlane: Send + Sync {
     /// [`PlaneError::Host`] when the kernel refuses a route. Protection that could be set up stays.
     fn protect(&self, prefixes: Vec<Protected>) -> Result<(), PlaneError>;
 
-    /// Protects nothing any more and leaves nothing of protection in the kernel, for a process that
-    /// ends: what was protected takes the routes that others have set.
+    /// Removes all protection from the kernel, for a process that is exiting. Formerly protected
+    /// traffic then follows the host's other routes.
     ///
     /// # Errors
     /// [`PlaneError::Host`] when the kernel refuses.
@@ -113,58 +112,56 @@ pub trait DataPlane: Send + Sync {
         self.protect(Vec::new())
     }
 
-    /// Says something of a few more prefixes, in place of what was said of them before. The work
-    /// does not depend on how many there are already, unless a change before failed: that is tried
-    /// again with all.
+    /// Adds or updates a few prefixes. The cost is independent of the number of existing prefixes,
+    /// unless an earlier change failed, in which case all are applied again.
     ///
     /// # Errors
     /// As [`DataPlane::protect`].
     fn protect_more(&self, prefixes: &[Protected]) -> Result<(), PlaneError>;
 
-    /// Takes a few prefixes out: for their addresses counts what was said of a prefix around them,
-    /// if anything. Ones that are not there are no error. The work is as with
-    /// [`DataPlane::protect_more`].
+    /// Removes a few prefixes; their addresses fall back to the enclosing prefix, if any. Unknown
+    /// prefixes are ignored. Costs the same as [`DataPlane::protect_more`].
     ///
     /// # Errors
     /// As [`DataPlane::protect`]; they stay protected then.
     fn unprotect(&self, prefixes: &[IpNet]) -> Result<(), PlaneError>;
 
-    /// Says which networks our side's are. Where the plane can, packets from there to protected
-    /// prefixes leave by its device or not at all, whatever becomes of the routes.
+    /// Sets the local networks. Where the plane supports it, packets from them to protected
+    /// prefixes leave through its device or not at all, regardless of the routes.
     fn protect_from(&self, sources: &[IpNet]) {
         let _ = sources;
     }
 
-    /// Compares what the kernel has of rules, routes and inner addresses with what the plane has
-    /// set there, and puts back what others have taken away. The work grows with how much there is.
+    /// Compares the kernel's rules, routes and inner addresses with those the plane installed, and
+    /// restores any that others removed. The cost grows with their number.
     fn restore(&self) -> Restored {
         Restored::default()
     }
 
-    /// Whether something is gone that the kernel does not tell of, so that [`DataPlane::restore`]
-    /// has to be called. It is cheap.
+    /// Cheaply checks for removals that the kernel does not report. If it returns true, call
+    /// [`DataPlane::restore`].
     fn is_disturbed(&self) -> bool {
         false
     }
 
-    /// Why only routes keep protected packets in, which others may remove, if that is so.
+    /// Returns the reason if protection relies only on routes, which others may remove.
     fn unshielded(&self) -> Option<String> {
         None
     }
 
-    /// The netlink port from which the plane changes rules and routes, so that others can tell its
-    /// changes from those of strangers. Zero if there is none.
+    /// The netlink port used to change rules and routes, which distinguishes the plane's changes
+    /// from those of other programs. Zero if there is none.
     fn port(&self) -> u32 {
         0
     }
 
-    /// Takes an inner (virtual) address as our own. Taking it again is no error.
+    /// Assigns an inner (virtual) address to this host. Idempotent.
     ///
     /// # Errors
     /// [`PlaneError::Host`].
     fn assign_address(&self, address: IpAddr) -> Result<(), PlaneError>;
 
-    /// Gives an inner address up. One that is not there is no error.
+    /// Releases an inner address. Idempotent.
     ///
     /// # Errors
     /// [`PlaneError::Host`].
@@ -174,19 +171,20 @@ pub trait DataPlane: Send + Sync {
     /// NAT port, and on the latter the non-ESP marker (RFC 3948 §2.2) is put in front. An
     /// unspecified address of ours lets the kernel choose. May be fragmented on the way.
     ///
-    /// With TCP it goes by the connection between these ends. If there is none, and it is ours to
-    /// make, it will be there soon, which [`PlaneEvent::Connected`] tells; this message is lost.
+    /// With TCP the message uses the connection between these endpoints. If there is none and we
+    /// are the originator, one is opened and reported by [`PlaneEvent::Connected`]; this message is
+    /// lost.
     ///
     /// # Errors
-    /// [`PlaneError::Io`] with what the kernel said; retransmission is the caller's.
+    /// [`PlaneError::Io`] with the kernel's error. The caller is responsible for retransmission.
     fn send_ike(&self, ends: Endpoints, message: &[u8]) -> Result<(), PlaneError>;
 
-    /// An IKE SA, named by a number of its own, uses the TCP connection between these ends from now
-    /// on, and none that it has claimed before. It is made if it is ours to make, and made again
-    /// when it breaks. A connection that nobody claims is closed after a while.
+    /// Claims the TCP connection between these endpoints for the IKE SA identified by `owner`,
+    /// replacing its previous claim. If we are the originator, the connection is opened, and
+    /// reopened when it breaks. Unclaimed connections are closed after a while.
     fn claim(&self, owner: u64, local: SocketAddr, remote: SocketAddr, end: TcpEnd);
 
-    /// An IKE SA uses no TCP connection any more.
+    /// Releases an IKE SA's claim on its TCP connection.
     fn disclaim(&self, owner: u64);
 
     /// Sends a NAT keepalive (RFC 3948 §2.3). `local` has the NAT port.
@@ -198,33 +196,33 @@ pub trait DataPlane: Send + Sync {
     /// A queue for packets that are held back, see [`DataPlane::hold`].
     fn queue(&self) -> Arc<Hold>;
 
-    /// Ends the TCP connections of these outer addresses of ours on our side, so that their
-    /// originators make others, and holds back whatever comes for them, in place of what was done
-    /// with it before: ESP and IKE that was sent to them, and packets out of the device for Child
-    /// SAs that have one of them. When this returns, the plane does nothing more with any such
-    /// packet: what it has sealed is with the kernel, and [`DataPlane::replay_edges`] covers all
-    /// that it has delivered. Waits for packets that are being worked on.
+    /// Holds back all traffic for these local outer addresses, replacing any earlier hold: ESP and
+    /// IKE sent to them, and packets from the device for Child SAs that use them. Also closes their
+    /// TCP connections, so that the originators reconnect. Waits for packets being processed. After
+    /// it returns the plane processes no more such packets: everything sealed has been passed to
+    /// the kernel, and [`DataPlane::replay_edges`] covers everything delivered.
     fn hold(&self, addresses: &[IpAddr], hold: &Arc<Hold>);
 
-    /// Ends that, for the addresses for which this hold is in force. What waits in it stays there.
+    /// Ends this hold for those addresses to which it still applies. Queued packets stay in the
+    /// queue.
     fn unhold(&self, addresses: &[IpAddr], hold: &Arc<Hold>);
 
-    /// Ends that, and lets what waits through the plane, before anything that comes later.
+    /// Ends the hold and processes the queued packets ahead of any later ones.
     fn resume(&self, addresses: &[IpAddr], hold: &Arc<Hold>);
 
-    /// Lets packets through the plane as if they had just come by its device and its sockets.
-    /// Bounded with what is held back.
+    /// Injects packets as if they had just arrived on the device or the sockets. They share the
+    /// bound on held packets.
     fn feed(&self, packets: Vec<Packet>);
 
-    /// Counts packets that were held back elsewhere for this member, and came to nothing.
+    /// Counts packets that were held elsewhere for this member and then lost.
     fn lost_in_handover(&self, packets: usize);
 
-    /// The source address of outer packets to a peer, as the kernel routes them now; with `from`,
-    /// whether they may come from there. `None` if there is no way.
+    /// Returns the source address the kernel currently uses for outer packets to a peer. With
+    /// `from`, checks that this source is usable. `None` if there is no route.
     fn source_to(&self, from: Option<IpAddr>, to: IpAddr) -> Option<IpAddr>;
 
-    /// Begins to copy the packets of some SAs, of each at most so many bytes. What is not read in
-    /// time is missing and counted; traffic does not wait.
+    /// Starts capturing the packets of some SAs, up to `snaplen` bytes each. Packets not read in
+    /// time are left out and counted; a capture never delays traffic.
     ///
     /// # Errors
     /// [`PlaneError::Unsupported`] if the plane never sees packets; [`PlaneError::Limit`] if there
@@ -236,12 +234,12 @@ pub trait DataPlane: Send + Sync {
         ))
     }
 
-    /// Stops all threads and waits for them. What [`DataPlane::protect`] set up stays closed: to
-    /// undo it, protect nothing before. Methods that are called afterwards fail or do nothing.
+    /// Stops and joins all threads. Prefixes set by [`DataPlane::protect`] stay blocked; to avoid
+    /// that, protect an empty set first. Later calls to any method fail or do nothing.
     fn shutdown(&self);
 }
 
-/// What a plane can do.
+/// The features that a plane supports.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Capabilities {
     /// Name of the implementation, as in the configuration.
@@ -254,7 +252,7 @@ pub struct Capabilities {
     pub max_replay_window: u32,
     /// ESP in UDP (RFC 3948).
     pub udp_encapsulation: bool,
-    /// ESP right on IP.
+    /// ESP directly over IP.
     pub plain_esp: bool,
     /// [`Mode::Transport`].
     pub transport_mode: bool,
@@ -262,16 +260,16 @@ pub struct Capabilities {
     pub tcp: bool,
     /// [`ChildSa::marks`].
     pub marks: bool,
-    /// [`HwOffload::Crypto`]. What may be left out every plane can.
+    /// [`HwOffload::Crypto`]. Every plane accepts optional offload.
     pub offload: bool,
 }
 
 /// A Child SA: a pair of ESP SAs.
 #[derive(Clone)]
 pub struct ChildSa {
-    /// Our SPI: of packets to us. The name of the pair.
+    /// Our (inbound) SPI, which identifies the pair.
     pub spi_in: u32,
-    /// The peer's SPI: of packets to the peer.
+    /// The peer's (outbound) SPI.
     pub spi_out: u32,
     /// The cipher of both directions.
     pub cipher: Cipher,
@@ -287,35 +285,35 @@ pub struct ChildSa {
     /// After a takeover or restart: the highest sequence number known to be received. It and all
     /// below are refused.
     pub replay_edge: Option<u64>,
-    /// How it carries packets. In transport mode the selectors have the addresses of the ends.
+    /// Tunnel or transport mode. In transport mode the selectors hold the endpoint addresses.
     pub mode: Mode,
     /// Outer addresses.
     pub outer: Outer,
-    /// Our side's traffic.
+    /// Local traffic selectors.
     pub local_ts: Vec<TrafficSelector>,
-    /// The peer's side's traffic.
+    /// Remote traffic selectors.
     pub remote_ts: Vec<TrafficSelector>,
-    /// Whether it sends already.
+    /// Whether the SA starts sending immediately.
     pub outbound_active: bool,
-    /// When it was made, in milliseconds since the same moment for all Child SAs. Of those with the
-    /// same selectors the youngest sends, in whatever order they were installed.
+    /// Creation time, in milliseconds since an origin common to all Child SAs. Among SAs with the
+    /// same selectors the newest sends, regardless of installation order.
     pub made: u64,
-    /// For so long it leaves packets to another sending Child SA with the same selectors, if there
-    /// is one: unless its peer sends on it before, which shows that it has it. One that does not
-    /// send yet begins to when its peer sends on it, unless this is zero.
+    /// Time for which this SA defers to another sending Child SA with the same selectors, if any.
+    /// It ends early when the peer sends on this SA, which proves the peer has it. Unless this is
+    /// zero, such a packet also activates an SA that is not sending yet.
     pub gives_way: Duration,
     /// The sequence numbers that may be sent. May be empty. Number 0 is never used (RFC 4303
     /// §3.3.3).
     pub reservation: Range<u64>,
-    /// What crosses between inner and outer headers. In transport mode there is one header, and
-    /// this does not count.
+    /// The fields copied between inner and outer headers. Ignored in transport mode, which has a
+    /// single header.
     pub headers: HeaderPolicy,
-    /// Firewall marks of its packets. One that the plane cannot do is refused
-    /// ([`PlaneError::Unsupported`]): marks say which packets may pass.
+    /// Firewall marks of its packets. Marks decide which packets may pass, so an unsupported one is
+    /// rejected ([`PlaneError::Unsupported`]).
     pub marks: Marks,
     /// Whether the network card encrypts and decrypts.
     pub offload: HwOffload,
-    /// The address of this host that its own packets into the tunnel should have, see
+    /// The source address for this host's own packets into the tunnel, see
     /// [`evergate_host::local_address_within`]: becomes the preferred source of routes to protected
     /// prefixes that `remote_ts` overlaps and that name none.
     pub source_hint: Option<IpAddr>,
@@ -346,44 +344,44 @@ impl fmt::Debug for ChildSa {
 /// Outer addresses of a Child SA.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Outer {
-    /// Ours. The port is that of IKE and counts only if encapsulated: in UDP packets leave from the
-    /// NAT port.
+    /// The local address. The port is IKE's and matters only with encapsulation; in UDP, packets
+    /// leave from the NAT port.
     pub local: SocketAddr,
-    /// The peer's. The port counts only if encapsulated.
+    /// The peer's address. The port matters only with encapsulation.
     pub remote: SocketAddr,
-    /// What is between the outer IP header and ESP.
+    /// The encapsulation between the outer IP header and ESP.
     pub encapsulation: Encapsulation,
 }
 
-/// What is between the outer IP header and ESP.
+/// The encapsulation between the outer IP header and ESP.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Encapsulation {
-    /// Nothing.
+    /// Plain ESP.
     None,
     /// UDP (RFC 3948).
     Udp,
-    /// TCP (RFC 9329), of which we are this end.
+    /// TCP (RFC 9329), with our role in the connection.
     Tcp(TcpEnd),
 }
 
-/// What a Child SA did. Bytes are those of inner packets.
+/// Statistics of a Child SA. Byte counts refer to inner packets.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ChildStats {
     /// Inner packets received and delivered.
     pub packets_in: u64,
-    /// Their bytes.
+    /// Bytes received and delivered.
     pub bytes_in: u64,
     /// Inner packets sent.
     pub packets_out: u64,
-    /// Their bytes.
+    /// Bytes sent.
     pub bytes_out: u64,
-    /// When the last authentic packet arrived: proof that the peer lives.
+    /// Arrival time of the last authentic packet, which proves that the peer is alive.
     pub last_inbound: Option<SystemTime>,
     /// When the last packet was sent.
     pub last_outbound: Option<SystemTime>,
     /// The sequence number that the next outbound packet takes; `None` if none is left.
     pub next_sequence: Option<u64>,
-    /// How many outbound sequence numbers are left.
+    /// Number of outbound sequence numbers left.
     pub remaining: u64,
     /// The right edge of the anti-replay window: the highest sequence number received.
     pub replay_edge: u64,
@@ -391,44 +389,44 @@ pub struct ChildStats {
     pub path_mtu: Option<u32>,
     /// Whether it sends.
     pub outbound_active: bool,
-    /// Where the last authentic packet came from, if it came in UDP or TCP.
+    /// Source of the last authentic packet, if it arrived over UDP or TCP.
     pub seen_remote: Option<SocketAddr>,
     /// Dropped packets that could be attributed to it.
     pub drops: Drops,
 }
 
-/// When a Child SA last received an authentic packet, and sent one.
+/// The times at which a Child SA last received an authentic packet and last sent one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LastPackets {
-    /// Received.
+    /// Time of the last packet received.
     pub inbound: Option<SystemTime>,
-    /// Sent.
+    /// Time of the last packet sent.
     pub outbound: Option<SystemTime>,
 }
 
 impl LastPackets {
-    /// While packets pass, the times are behind by no more than this.
+    /// Maximum lag of these times while traffic flows.
     pub const LATE: Duration = Duration::from_secs(15);
 
-    /// Whether nothing passes at present, in either direction.
+    /// Whether the SA is currently idle in both directions.
     pub fn is_idle(self, now: SystemTime) -> bool {
-        // A clock that was put back says nothing.
+        // A clock that was set back is no evidence of idleness.
         let ago = |at: SystemTime| now.duration_since(at).unwrap_or_default();
         let last = self.inbound.max(self.outbound);
         last.is_none_or(|at| ago(at) > Self::LATE)
     }
 }
 
-/// What a plane did since it started.
+/// A plane's counters since it started.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Totals {
     /// Inner packets received and delivered.
     pub packets_in: u64,
-    /// Their bytes.
+    /// Bytes received and delivered.
     pub bytes_in: u64,
     /// Inner packets sent.
     pub packets_out: u64,
-    /// Their bytes.
+    /// Bytes sent.
     pub bytes_out: u64,
     /// IKE messages received and handed on.
     pub ike_in: u64,
@@ -438,7 +436,7 @@ pub struct Totals {
     pub keepalives_in: u64,
     /// NAT keepalives sent.
     pub keepalives_out: u64,
-    /// TCP connections that there are now.
+    /// Current number of TCP connections.
     pub tcp_connections: usize,
     /// Packets that were dropped.
     pub drops: Drops,
@@ -451,7 +449,7 @@ macro_rules! drop_reasons {
         pub enum DropReason { $($(#[$doc])* $name,)* }
 
         impl DropReason {
-            /// All of them.
+            /// All drop reasons.
             pub const ALL: &'static [Self] = &[$(Self::$name,)*];
 
             /// The name for metrics.
@@ -465,7 +463,7 @@ macro_rules! drop_reasons {
 drop_reasons! {
     /// Outbound: no sending Child SA matches.
     NoChild = "no_child",
-    /// Outbound: the lease of the virtual gateway is over.
+    /// Outbound: the virtual gateway's lease has expired.
     NoLease = "no_lease",
     /// Outbound: the reservation is used up.
     Exhausted = "exhausted",
@@ -473,21 +471,20 @@ drop_reasons! {
     TooBig = "too_big",
     /// Outbound: not a whole IPv4 or IPv6 packet.
     MalformedInner = "malformed_inner",
-    /// Outbound: transport mode cannot carry it, because it has options or extension headers for
-    /// routers, or is a fragment of a packet that did not become whole (RFC 4303 §3.1.1).
+    /// Outbound: transport mode cannot carry the packet, because it has options or extension
+    /// headers for routers, or is a fragment that could not be reassembled (RFC 4303 §3.1.1).
     NotTransportable = "not_transportable",
     /// Outbound: the kernel did not take the packet.
     SendFailed = "send_failed",
     /// Outbound: there is no TCP connection to the peer now.
     NotConnected = "not_connected",
-    /// Outbound: the TCP connection takes no more, because the path or the peer is slower than what
-    /// is to be sent.
+    /// Outbound: the TCP connection is full, because the path or the peer cannot keep up.
     TcpFull = "tcp_full",
-    /// Inbound: the kernel had no room for it, because packets come faster than they are taken.
+    /// Inbound: the kernel's buffer overflowed, because packets arrive faster than they are read.
     Overrun = "overrun",
     /// Inbound: no SA has the SPI.
     UnknownSpi = "unknown_spi",
-    /// Inbound: shorter than ESP can be.
+    /// Inbound: too short for ESP.
     MalformedOuter = "malformed_outer",
     /// Inbound: received before, or left of the window.
     Replay = "replay",
@@ -497,34 +494,34 @@ drop_reasons! {
     MalformedPayload = "malformed_payload",
     /// Inbound: not within the selectors of its SA.
     SelectorMismatch = "selector_mismatch",
-    /// Inbound: congestion experienced outside, but inside not capable of ECN (RFC 6040 §4.2).
+    /// Inbound: the outer header signals congestion, but the inner packet is not ECN-capable (RFC
+    /// 6040 §4.2).
     Ecn = "ecn",
     /// Inbound: a dummy packet (RFC 4303 §2.6), dropped as it should be.
     Dummy = "dummy",
     /// Inbound: the TUN device did not take the packet.
     TunFailed = "tun_failed",
-    /// Held back during a handover: there was no room for it.
+    /// The hold queue was full during a handover.
     HoldFull = "hold_full",
     /// Held back during a handover that failed, or that was over already.
     HandoverFailed = "handover_failed",
-    /// A TCP connection that was closed at once: there are as many as there may be, in all or from
-    /// that address.
+    /// A TCP connection was closed immediately, because the total or per-address limit was reached.
     TcpRefused = "tcp_refused",
-    /// A TCP connection that was closed because its stream is not of IKE and ESP, or nothing in it
-    /// means anything.
+    /// A TCP connection was closed because its stream is not IKE and ESP, or carries no valid
+    /// messages.
     TcpCorrupt = "tcp_corrupt",
     /// An IKE message for which the queue had no room.
     IkeQueueFull = "ike_queue_full",
-    /// An IKE message or datagram that cannot be one, by its length.
+    /// An IKE message or datagram with an invalid length.
     IkeMalformed = "ike_malformed",
 }
 
-/// How many packets were dropped, by reason.
+/// Dropped packet counts, by reason.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Drops([u64; DropReason::ALL.len()]);
 
 impl Drops {
-    /// How many for this reason.
+    /// Returns the count for this reason.
     pub fn get(&self, reason: DropReason) -> u64 {
         self.0[reason as usize]
     }
@@ -539,7 +536,7 @@ impl Drops {
         self.0.iter().sum()
     }
 
-    /// These, for these reasons.
+    /// Builds the counts from pairs of reason and count.
     pub(crate) fn of(counts: &[(DropReason, u64)]) -> Self {
         let mut drops = Self::default();
         for (reason, count) in counts {
@@ -548,7 +545,7 @@ impl Drops {
         drops
     }
 
-    /// With others.
+    /// Adds an array of counts.
     pub(crate) fn plus(mut self, others: [u64; DropReason::ALL.len()]) -> Self {
         for (count, other) in self.0.iter_mut().zip(others) {
             *count += other;
@@ -556,7 +553,7 @@ impl Drops {
         self
     }
 
-    /// These and those.
+    /// Returns the sum of both.
     pub(crate) fn and(&self, other: &Self) -> Self {
         Self(std::array::from_fn(|i| self.0[i] + other.0[i]))
     }
@@ -566,21 +563,21 @@ impl Drops {
     }
 }
 
-/// What the plane tells. Comes by a bounded queue.
+/// An event reported by the plane through a bounded queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PlaneEvent {
     /// An IKE message, without the non-ESP marker. Dropped and counted if the queue is full.
     Ike {
-        /// Where it was sent to, where it came from, and by what.
+        /// The message's destination, source and transport.
         ends: Endpoints,
         /// The message.
         bytes: Vec<u8>,
     },
     /// A Child SA will soon be out of sequence numbers. Comes once until [`DataPlane::extend`].
     LowReservation {
-        /// Which.
+        /// Inbound SPI of the Child SA.
         spi_in: u32,
-        /// How many are left.
+        /// Number of sequence numbers left.
         remaining: u64,
         /// Peak rate so far, in packets per second.
         rate: u64,
@@ -588,30 +585,30 @@ pub enum PlaneEvent {
     /// An authentic ESP packet came by UDP or TCP from another address than the Child SA's. Once
     /// per new address. Advisory: nothing was changed.
     PeerMoved {
-        /// Which.
+        /// Inbound SPI of the Child SA.
         spi_in: u32,
-        /// The address that it came from.
+        /// The packet's source address.
         remote: SocketAddr,
-        /// By what it came.
+        /// The transport it arrived on.
         transport: Transport,
     },
-    /// A TCP connection of our own was made, or made again.
+    /// An outgoing TCP connection was established or re-established.
     Connected {
-        /// Our end, as it is called.
+        /// The nominal local endpoint.
         local: SocketAddr,
-        /// The peer's.
+        /// The peer's endpoint.
         remote: SocketAddr,
     },
-    /// ESP with an SPI that no SA has. Limited in rate.
+    /// ESP arrived with an unknown SPI. Rate-limited.
     UnknownSpi {
         /// The SPI.
         spi: u32,
-        /// Where it was sent to; port 0 if plain.
+        /// Destination address; port 0 for plain ESP.
         local: SocketAddr,
-        /// Where it came from; port 0 if plain.
+        /// Source address; port 0 for plain ESP.
         remote: SocketAddr,
     },
-    /// A protected packet had no sending Child SA. Limited in rate.
+    /// A protected packet had no sending Child SA. Rate-limited.
     NoChild {
         /// Inner source.
         src: IpAddr,
@@ -624,7 +621,7 @@ pub enum PlaneEvent {
     },
 }
 
-/// Why the plane refused.
+/// An error returned by the data plane.
 #[derive(Debug, thiserror::Error)]
 pub enum PlaneError {
     /// No Child SA has this inbound SPI.
@@ -642,7 +639,7 @@ pub enum PlaneError {
     /// The range of sequence numbers is impossible.
     #[error("range {}..{} of sequence numbers cannot be used", .0.start, .0.end)]
     Reservation(Range<u64>),
-    /// This plane cannot do it.
+    /// This plane does not support the operation.
     #[error("{0}")]
     Unsupported(&'static str),
     /// A bound is reached.
@@ -654,14 +651,14 @@ pub enum PlaneError {
     /// A socket or device failed.
     #[error("{what}: {source}")]
     Io {
-        /// What was tried.
+        /// The operation that failed.
         what: String,
-        /// What the kernel said.
+        /// The kernel's error.
         source: io::Error,
     },
 }
 
-/// What the kernel was asked for, and what it said.
+/// Builds the error for a request that the kernel rejected.
 pub(crate) fn refused(what: &str, source: io::Error) -> PlaneError {
     evergate_host::refused(what, source).into()
 }

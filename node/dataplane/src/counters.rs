@@ -14,7 +14,7 @@ use std::{
 };
 use tokio::sync::mpsc;
 
-/// A counter. Nothing is ordered by it.
+/// An atomic counter with relaxed ordering.
 #[derive(Debug, Default)]
 pub(crate) struct Counter(AtomicU64);
 
@@ -39,7 +39,7 @@ pub(crate) struct Traffic {
     pub(crate) bytes_in: Counter,
     pub(crate) packets_out: Counter,
     pub(crate) bytes_out: Counter,
-    /// In a box, which most Child SAs never need.
+    /// Allocated lazily, since most Child SAs never drop a packet.
     drops: OnceLock<Box<DropCounters>>,
 }
 
@@ -72,16 +72,15 @@ impl Traffic {
 }
 
 thread_local! {
-    /// Which of [`Lanes`] this thread counts in.
+    /// This thread's index into [`Lanes`].
     static LANE: Cell<usize> = const { Cell::new(usize::MAX) };
 }
 
-/// What a whole plane counts: each of its threads by itself, so that they do not wait for each
-/// other's cache lines.
+/// Plane-wide counters, sharded by thread to avoid contention on cache lines.
 #[derive(Debug)]
 pub(crate) struct Lanes {
     lanes: Box<[Lane]>,
-    /// What other threads count.
+    /// Counters for threads without a shard.
     others: Arc<Traffic>,
 }
 
@@ -97,17 +96,17 @@ impl Lanes {
         }
     }
 
-    /// This thread counts here from now on.
+    /// Assigns a shard to the calling thread.
     pub(crate) fn choose(lane: usize) {
         LANE.set(lane);
     }
 
-    /// Where all count that have no lane.
+    /// Returns the counters shared by threads without a shard.
     pub(crate) fn others(&self) -> &Arc<Traffic> {
         &self.others
     }
 
-    /// What all have counted.
+    /// Sums all shards.
     pub(crate) fn sum(&self) -> Totals {
         let all = || self.lanes.iter().map(|l| &l.0).chain([&*self.others]);
         let sum = |count: fn(&Traffic) -> &Counter| all().map(|t| count(t).get()).sum();
@@ -126,13 +125,13 @@ impl Lanes {
 impl Deref for Lanes {
     type Target = Traffic;
 
-    /// That of this thread.
+    /// Returns the calling thread's shard.
     fn deref(&self) -> &Traffic {
         self.lanes.get(LANE.get()).map_or(&*self.others, |l| &l.0)
     }
 }
 
-/// What the plane counts of IKE.
+/// The plane's IKE counters.
 #[derive(Debug, Default)]
 pub(crate) struct Control {
     pub(crate) ike_in: Counter,
@@ -144,17 +143,17 @@ pub(crate) struct Control {
 /// The IKE header (RFC 7296 §3.1): nothing shorter is IKE.
 const IKE_HEADER_LEN: usize = 28;
 
-/// First messages of IKE SAs may have this part of the queue of events: anybody can send them, as
-/// fast as he likes, and what comes from peers has to find room and not to wait for long.
+/// Initial IKE requests may fill only one part in this many of the event queue. Anyone can send
+/// them at any rate, and they must not crowd out or delay messages from known peers.
 const OF_STRANGERS: usize = 16;
 
-/// Whether a message is a first one: a request without an SPI of ours (RFC 7296 §3.1).
+/// Whether a message is an initial request, which has no responder SPI (RFC 7296 §3.1).
 fn is_first(message: &[u8]) -> bool {
     const RESPONSE: u8 = 0x20;
     message.get(8..16) == Some(&[0; 8]) && message.get(19).is_some_and(|f| f & RESPONSE == 0)
 }
 
-/// Hands an IKE message on, and counts it; else it is dropped and counted.
+/// Forwards an IKE message to the event queue or drops it, and counts the outcome.
 pub(crate) fn hand_on_ike(
     events: &Events,
     control: &Control,
@@ -184,13 +183,13 @@ pub(crate) fn hand_on_ike(
 pub(crate) struct Events(pub(crate) mpsc::Sender<PlaneEvent>);
 
 impl Events {
-    /// Tells it unless the queue is full (or nobody listens any more).
+    /// Queues the event, unless the queue is full or closed.
     #[must_use]
     pub(crate) fn tell(&self, event: PlaneEvent) -> bool {
         self.0.try_send(event).is_ok()
     }
 
-    /// The same for what may have a part of the queue only.
+    /// Queues an event from an unauthenticated peer, which may use only part of the queue.
     fn tell_of_stranger(&self, event: PlaneEvent) -> bool {
         let most = self.0.max_capacity();
         let waiting = most - self.0.capacity();
@@ -223,7 +222,7 @@ impl RateLimit {
         }
     }
 
-    /// One of so many that are limited together.
+    /// Creates one of `of` limiters that share the overall rate.
     pub(crate) fn share(now: Instant, of: usize) -> Self {
         let of = u32::try_from(of.max(1)).unwrap_or(u32::MAX);
         Self {
@@ -283,7 +282,7 @@ mod tests {
         (0..30).for_each(|_| send(&first));
         let dropped = || traffic.drops().get(DropReason::IkeQueueFull);
         assert_eq!((control.ike_in.get(), dropped()), (10, 20));
-        // An answer that refuses a first message of ours names no SPI either.
+        // A response that rejects our initial request has no responder SPI either.
         let mut answer = first;
         answer[19] = 0x20;
         let mut known = first;

@@ -1,36 +1,37 @@
-//! What lets packets of a virtual gateway out only while its lease runs.
+//! The gate, which lets a virtual gateway's packets out only while its lease is valid.
 
 use std::{
     sync::atomic::{AtomicU64, Ordering},
     time::Duration,
 };
 
-/// Open until a time, which a renewed lease moves on. All Child SAs of a virtual gateway share one.
+/// A gate that is open until a deadline, which each lease renewal extends. All Child SAs of a
+/// virtual gateway share one.
 ///
-/// It is a check before a send, and so no fence: a process may be stopped in between. What then
-/// comes too late, the dead-man switch holds back.
+/// The gate is not a fence: the process may be suspended between the check and the send. The
+/// dead-man switch blocks such late packets.
 #[derive(Debug)]
 pub struct Gate(AtomicU64);
 
-/// What is not a time.
+/// Sentinel values that are not deadlines.
 const CLOSED: u64 = 0;
 const SHUT: u64 = 1;
 
 impl Default for Gate {
-    /// One that is always open: for gateways that nobody else can have.
+    /// Creates a gate that is always open, for gateways that no other member can own.
     fn default() -> Self {
         Self(AtomicU64::new(u64::MAX))
     }
 }
 
 impl Gate {
-    /// One that is closed.
+    /// Creates a closed gate.
     pub fn closed() -> Self {
         Self(AtomicU64::new(CLOSED))
     }
 
-    /// Opens it until a time on the boot-time clock, or closes it if that is past. One that was
-    /// shut stays so.
+    /// Opens the gate until a deadline on the boot-time clock; a past deadline closes it. A gate
+    /// that was shut stays shut.
     pub fn open_until(&self, time: Duration) {
         let until = micros(time).max(SHUT + 1);
         self.set(until);
@@ -41,7 +42,7 @@ impl Gate {
         self.set(CLOSED);
     }
 
-    /// Closes it for good, whoever wants to open it at the same moment.
+    /// Closes the gate permanently, even against a concurrent attempt to open it.
     pub fn shut(&self) {
         self.0.store(SHUT, Ordering::Release);
     }
@@ -53,7 +54,7 @@ impl Gate {
 
     fn set(&self, until: u64) {
         let unless_shut = |before| (before != SHUT).then_some(until);
-        // Refused means that it is shut.
+        // The update fails only if the gate is shut.
         let _ = self
             .0
             .fetch_update(Ordering::AcqRel, Ordering::Acquire, unless_shut);
@@ -66,7 +67,7 @@ impl Gate {
     }
 }
 
-/// Rounded down: a lease ends rather too early than too late.
+/// Converts to microseconds, rounding down so that a lease never ends late.
 fn micros(time: Duration) -> u64 {
     u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }

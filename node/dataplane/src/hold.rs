@@ -1,9 +1,9 @@
 //! Packets that are held back while a virtual gateway goes from one member to another.
 //!
-//! From the moment that its former owner may not send any more until its successor may, nobody can
-//! use a packet. So what comes for the gateway meanwhile waits in a [`Hold`]; from the former owner
-//! it goes to the successor, and there through the plane as if it had come by that one's own device
-//! and sockets.
+//! No member can process packets between the moment the previous owner must stop sending and the
+//! moment its successor may start. The gateway's traffic waits in a [`Hold`] during that gap. The
+//! previous owner forwards it to the successor, whose plane processes it as if it had arrived on
+//! its own device and sockets.
 
 use crate::{DropReason, PlaneError, counters::Traffic};
 use evergate_model::TcpEnd;
@@ -20,28 +20,28 @@ use std::{
 };
 use tokio::sync::Notify;
 
-/// Packets that one plane holds back, of all virtual gateways: those of half a second at 1 Gbit/s.
+/// Maximum packets held per plane, across all virtual gateways: half a second at 1 Gbit/s.
 const MAX_HELD: usize = 65_536;
-/// Their bytes: the same time.
+/// Maximum bytes held per plane, sized for the same time.
 const MAX_HELD_BYTES: usize = 64 << 20;
 
 /// A packet on its way in or out, before the plane has done anything with it.
 #[derive(Clone, PartialEq, Eq)]
 pub enum Packet {
-    /// What the kernel routed into the device: an inner packet in the clear, which policy protects.
+    /// A cleartext inner packet that policy protects, which the kernel routed into the device.
     Clear(Vec<u8>),
-    /// What came by an outer socket.
+    /// A datagram received on an outer socket.
     Outer(Datagram),
 }
 
-/// What came by an outer socket.
+/// A datagram received on an outer socket.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Datagram {
-    /// What it is.
+    /// Protocol and encapsulation.
     pub kind: DatagramKind,
-    /// Where it was sent to; port 0 for plain ESP.
+    /// Destination address; port 0 for plain ESP.
     pub local: SocketAddr,
-    /// Where it came from; port 0 for plain ESP.
+    /// Source address; port 0 for plain ESP.
     pub remote: SocketAddr,
     /// The traffic class of its IP header.
     pub traffic_class: u8,
@@ -49,14 +49,14 @@ pub struct Datagram {
     pub bytes: Vec<u8>,
 }
 
-/// What a datagram is.
+/// The protocol and encapsulation of a datagram.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DatagramKind {
     /// An IKE message.
     Ike,
     /// ESP in UDP (RFC 3948).
     EspInUdp,
-    /// ESP right on IP.
+    /// ESP directly over IP.
     Esp,
     /// An IKE message in TCP (RFC 9329).
     IkeInTcp(TcpEnd),
@@ -65,7 +65,7 @@ pub enum DatagramKind {
 }
 
 impl Packet {
-    /// How many bytes it has.
+    /// Returns the packet's size in bytes.
     pub fn size(&self) -> usize {
         match self {
             Self::Clear(bytes) => bytes.len(),
@@ -75,7 +75,7 @@ impl Packet {
 }
 
 impl fmt::Debug for Packet {
-    /// Without what users say.
+    /// Omits user data.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Clear(bytes) => write!(f, "Clear({} bytes)", bytes.len()),
@@ -96,7 +96,7 @@ impl fmt::Debug for Datagram {
     }
 }
 
-/// The bounds of all queues of one plane together.
+/// The capacity budget shared by all queues of a plane.
 #[derive(Debug, Default)]
 pub(crate) struct Room {
     packets: AtomicUsize,
@@ -112,7 +112,7 @@ impl Room {
         })
     }
 
-    /// Takes room for a packet, if there is enough.
+    /// Reserves capacity for a packet, if available.
     fn take(&self, size: usize) -> bool {
         let packets = self.packets.fetch_add(1, Ordering::Relaxed);
         let bytes = self.bytes.fetch_add(size, Ordering::Relaxed);
@@ -139,7 +139,7 @@ struct Queue {
 #[derive(Debug, Default)]
 struct Waiting {
     packets: VecDeque<Packet>,
-    /// Nobody takes anything out of it any more.
+    /// The queue has no consumer any more.
     closed: bool,
 }
 
@@ -155,7 +155,7 @@ impl Queue {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Puts a packet at the end; else it is dropped and counted.
+    /// Appends a packet, or drops and counts it if the queue is full or closed.
     fn push(&self, packet: Packet) {
         let mut waiting = self.waiting();
         if waiting.closed {
@@ -171,7 +171,8 @@ impl Queue {
         self.waiting().packets.is_empty()
     }
 
-    /// Takes packets from the front, up to so many, and so many bytes if there is more than one.
+    /// Takes up to `most` packets and `most_bytes` bytes from the front. A single packet may exceed
+    /// the byte limit.
     fn take(&self, most: usize, most_bytes: usize) -> Vec<Packet> {
         let mut waiting = self.waiting();
         let mut taken = Vec::new();
@@ -198,14 +199,14 @@ impl Queue {
 }
 
 impl Drop for Queue {
-    /// What nobody took is lost.
+    /// Counts the remaining packets as lost.
     fn drop(&mut self) {
         self.close();
     }
 }
 
-/// What is held back for a virtual gateway, in the order in which it came. Bounded together with
-/// all others of its plane.
+/// The packets held back for a virtual gateway, in arrival order. All holds of a plane share one
+/// budget.
 #[derive(Debug)]
 pub struct Hold {
     queue: Queue,
@@ -213,7 +214,7 @@ pub struct Hold {
 }
 
 impl Default for Hold {
-    /// One that belongs to no plane.
+    /// Creates a hold that belongs to no plane.
     fn default() -> Self {
         Self::new(Arc::default())
     }
@@ -233,13 +234,12 @@ impl Hold {
         self.news.notify_one();
     }
 
-    /// Takes what waits, from the front, but not more than about so many bytes.
+    /// Takes queued packets from the front, up to about `most_bytes`.
     pub fn take(&self, most_bytes: usize) -> Vec<Packet> {
         self.queue.take(usize::MAX, most_bytes)
     }
 
-    /// Waits until there is something, and takes it. Nothing is lost if the future is dropped. One
-    /// task may wait at a time.
+    /// Waits for packets and takes them. Cancel-safe. Only one task may wait at a time.
     pub async fn next(&self, most_bytes: usize) -> Vec<Packet> {
         loop {
             let taken = self.take(most_bytes);
@@ -250,20 +250,20 @@ impl Hold {
         }
     }
 
-    /// Nobody will take what is held back: it is dropped and counted, and so is what comes later.
+    /// Closes the hold. Queued and future packets are dropped and counted.
     pub fn close(&self) {
         self.queue.close();
     }
 }
 
-/// Packets that go through the plane before anything that comes later: whichever of its threads has
-/// its turn next takes them all, and the others wait for that.
+/// Packets to process ahead of any later ones. The next thread to start a batch drains them all
+/// while the others wait.
 pub(crate) struct Inbox {
     queue: Queue,
     event: EventFd,
-    /// Something may wait, or be under way.
+    /// Packets may be queued or being processed.
     news: AtomicBool,
-    /// Had by the thread that takes them.
+    /// Held by the draining thread.
     taking: Mutex<()>,
 }
 
@@ -285,12 +285,12 @@ impl Inbox {
     pub(crate) fn push(&self, packet: Packet) {
         self.queue.push(packet);
         self.news.store(true, Ordering::Release);
-        // Fails only when the counter is at its end: then it is readable.
+        // Fails only if the counter is saturated, in which case it is readable anyway.
         let _ = self.event.write(1);
     }
 
-    /// Hands `work` all that waits, in portions of so many. When this returns there is nothing that
-    /// waited, nor is another thread at it.
+    /// Passes all queued packets to `work`, `portion` at a time. On return, no earlier packet is
+    /// still queued or being processed by another thread.
     pub(crate) fn empty(&self, portion: usize, mut work: impl FnMut(Vec<Packet>)) {
         if !self.news.load(Ordering::Acquire) {
             return;
@@ -309,7 +309,8 @@ impl Inbox {
         }
     }
 
-    /// The descriptor is not readable any more until something comes. Before [`Inbox::empty`].
+    /// Clears the descriptor's readiness until the next packet arrives. Call before
+    /// [`Inbox::empty`].
     pub(crate) fn calm(&self) {
         // There is nothing to read if it was not woken.
         let _ = self.event.read();
@@ -322,12 +323,12 @@ impl AsFd for Inbox {
     }
 }
 
-/// For which of our outer addresses packets are held back.
+/// The active holds, by local outer address.
 #[derive(Clone, Default)]
 pub(crate) struct Holds(HashMap<IpAddr, Arc<Hold>>);
 
 impl Holds {
-    /// Where packets wait that go to or from this outer address.
+    /// Returns the hold for packets to or from this outer address.
     pub(crate) fn of(&self, local: IpAddr) -> Option<&Hold> {
         if self.0.is_empty() {
             return None;
@@ -340,7 +341,7 @@ impl Holds {
         self.0.extend(entries);
     }
 
-    /// Takes a hold away where another has not taken its place.
+    /// Removes a hold from those addresses where it has not been replaced.
     pub(crate) fn remove(&mut self, addresses: &[IpAddr], hold: &Arc<Hold>) {
         let same = |other: &Arc<Hold>| Arc::ptr_eq(other, hold);
         for address in addresses {

@@ -1,11 +1,10 @@
-//! Firewall marks of single Child SAs, and what network cards may do for them. Only a plane whose
-//! packets are the kernel's can.
+//! Checks for per-SA firewall marks and hardware offload, which only a kernel plane supports.
 
 use crate::PlaneError;
 use evergate_model::{HwOffload, Mark, Marks};
 
-/// That a plane can do marks of Child SAs which has this mark on all outer packets, and theirs
-/// beside it; without one it can do none.
+/// Checks that the plane supports a Child SA's marks. `ours` is the plane's own mark on all outer
+/// packets, which they must not overlap; `None` means that it supports no marks.
 ///
 /// # Errors
 /// [`PlaneError::Unsupported`].
@@ -23,7 +22,7 @@ pub(crate) fn check(marks: Marks, ours: Option<Mark>) -> Result<(), PlaneError> 
     Ok(())
 }
 
-/// That a plane without the help of network cards can do it.
+/// Checks that a plane without hardware offload can honour this setting.
 ///
 /// # Errors
 /// [`PlaneError::Unsupported`].

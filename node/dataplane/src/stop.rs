@@ -1,4 +1,4 @@
-//! How threads of a plane wait, and are stopped.
+//! Waiting and shutdown for a plane's threads.
 
 use nix::{
     poll::{PollFd, PollFlags, PollTimeout, poll},
@@ -7,7 +7,7 @@ use nix::{
 use smallvec::SmallVec;
 use std::{io, os::fd::AsFd, time::Duration};
 
-/// What a plane's threads wait on besides their own.
+/// The stop signal, which a plane's threads poll along with their own descriptors.
 pub(crate) struct Stop(EventFd);
 
 impl Stop {
@@ -16,13 +16,13 @@ impl Stop {
         Ok(Self(event?))
     }
 
-    /// Stops all who wait, now and later.
+    /// Stops all current and future waiters.
     pub(crate) fn stop(&self) -> io::Result<()> {
         self.0.write(1).map(|_| ()).map_err(io::Error::from)
     }
 
-    /// Waits until one of at most 63 descriptors has something to read; which of them, as bits.
-    /// `None` once the plane stops.
+    /// Waits until one of at most 63 descriptors is readable, and returns the ready ones as a bit
+    /// mask. `None` once the plane stops.
     pub(crate) fn wait(&self, fds: &[&dyn AsFd], timeout: Option<Duration>) -> Option<u64> {
         let poll_in = |fd| PollFd::new(fd, PollFlags::POLLIN);
         let mut all: SmallVec<[PollFd<'_>; 64]> =

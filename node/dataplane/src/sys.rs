@@ -1,7 +1,7 @@
-//! What the standard library has no safe call for: batches of datagrams with their control
-//! messages, the TUN ioctl.
+//! System calls that the standard library has no safe wrapper for: datagram batches with control
+//! messages, and the TUN ioctl.
 //!
-//! The only module of the crate with unsafe code, with what is below it.
+//! This module and its submodules contain all of the crate's unsafe code.
 #![allow(unsafe_code)]
 
 mod fanout;
@@ -23,22 +23,22 @@ use std::{
 pub(crate) const BATCH: usize = 32;
 /// The largest datagram.
 const MAX_DATAGRAM: usize = 65_536;
-/// Room for the control messages of one datagram: packet information, traffic class, length of
-/// segments, how many were lost; aligned as `cmsghdr`.
+/// Buffer for one datagram's control messages (packet information, traffic class, segment size,
+/// overflow count), aligned for `cmsghdr`.
 type Control = [u64; 16];
 
-/// Which of a device's queues it is.
+/// The role of a queue on a TUN device.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Queue {
-    /// There is no other.
+    /// The device's only queue.
     Only,
-    /// It makes the device.
+    /// The first of several queues, which creates the device.
     First,
-    /// It joins the device.
+    /// A further queue, which attaches to the existing device.
     Another,
 }
 
-/// From now on the device gives no packets to this queue. It takes them all the same.
+/// Stops the device from delivering packets to this queue. Writes to it still work.
 pub(crate) fn detach_tun_queue(fd: BorrowedFd<'_>) -> io::Result<()> {
     // SAFETY: ifreq is plain data, for which zeros are valid.
     let mut request: libc::ifreq = unsafe { mem::zeroed() };
@@ -47,11 +47,11 @@ pub(crate) fn detach_tun_queue(fd: BorrowedFd<'_>) -> io::Result<()> {
     check(unsafe { libc::ioctl(fd.as_raw_fd(), libc::TUNSETQUEUE, &mut request) }).map(|_| ())
 }
 
-/// Makes an open `/dev/net/tun` the device with this name, for IP packets with a `virtio_net_hdr`
-/// before each.
+/// Attaches an open `/dev/net/tun` to the named device, for IP packets that are each preceded by a
+/// `virtio_net_hdr`.
 ///
-/// With `queue` it is one queue of several: the first of them makes the device, which must not be
-/// there, and others join it.
+/// `queue` selects the role: the first queue creates the device, which must not exist, and the
+/// others attach to it.
 pub(crate) fn attach_tun(fd: BorrowedFd<'_>, name: &str, queue: Queue) -> io::Result<()> {
     // SAFETY: ifreq is plain data, for which zeros are valid.
     let mut request: libc::ifreq = unsafe { mem::zeroed() };
@@ -74,8 +74,8 @@ pub(crate) fn attach_tun(fd: BorrowedFd<'_>, name: &str, queue: Queue) -> io::Re
     check(unsafe { libc::ioctl(fd.as_raw_fd(), libc::TUNSETIFF, &mut request) }).map(|_| ())
 }
 
-/// Says what we do for the kernel with packets that we read: complete checksums, cut TCP, and cut
-/// UDP if `udp`.
+/// Advertises our offloads to the kernel: checksums, TCP segmentation, and UDP segmentation if
+/// `udp`.
 pub(crate) fn set_tun_offload(fd: BorrowedFd<'_>, udp: bool) -> io::Result<()> {
     let tcp = libc::TUN_F_CSUM | libc::TUN_F_TSO4 | libc::TUN_F_TSO6;
     let udp = if udp {
@@ -104,19 +104,19 @@ pub(crate) fn bind_link(fd: BorrowedFd<'_>, ethertype: u16, device: u32) -> io::
 /// A datagram that came in.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Received {
-    /// How many bytes of the buffer it fills.
+    /// Length in bytes.
     pub(crate) len: usize,
-    /// Where it came from; unspecified if a packet socket received it.
+    /// Source address; unspecified if a packet socket received it.
     pub(crate) remote: SocketAddr,
     /// The address that it was sent to.
     pub(crate) local: Option<IpAddr>,
     /// Traffic class of its IP header.
     pub(crate) traffic_class: u8,
-    /// Several datagrams of one flow came together: each but the last has so many bytes.
+    /// Segment size if several datagrams of one flow were coalesced. The last may be shorter.
     pub(crate) segment: Option<usize>,
 }
 
-/// What came in, and its bytes.
+/// A received datagram's metadata and bytes.
 pub(crate) type Arrived<'b> = (Received, &'b mut [u8]);
 
 /// Buffers for datagrams that come in together.
@@ -141,12 +141,12 @@ impl RecvBatch {
         }
     }
 
-    /// Receives what is there, without waiting; how many datagrams.
+    /// Receives without blocking and returns the number of datagrams.
     pub(crate) fn recv(&mut self, fd: BorrowedFd<'_>) -> io::Result<usize> {
         self.recv_flags(fd, libc::MSG_DONTWAIT)
     }
 
-    /// Empties a socket's queue of errors, as far as one batch goes. Yields whether there was any.
+    /// Drains up to one batch from a socket's error queue. Returns whether there were any errors.
     pub(crate) fn discard_errors(&mut self, fd: BorrowedFd<'_>) -> bool {
         let found = self.recv_flags(fd, libc::MSG_DONTWAIT | libc::MSG_ERRQUEUE);
         self.received.clear();
@@ -207,15 +207,15 @@ impl RecvBatch {
         })
     }
 
-    /// The bytes of each datagram of the last call; of those that came together, all.
+    /// Returns the bytes of each datagram from the last call. Coalesced datagrams form one slice.
     pub(crate) fn peek(&self) -> impl Iterator<Item = &[u8]> {
         let buffers = self.data.chunks_exact(MAX_DATAGRAM);
         let both = self.received.iter().zip(buffers);
         both.filter_map(|(received, buffer)| received.map(|received| &buffer[..received.len]))
     }
 
-    /// How many datagrams the socket of the last call has had no room for since it was opened.
-    /// `None` if none, or if it is not to say so.
+    /// Returns the total overflow count of the socket used in the last call. `None` if it is zero
+    /// or reporting is off.
     pub(crate) fn lost(&self) -> Option<u32> {
         self.lost
     }
@@ -235,7 +235,7 @@ impl RecvBatch {
     }
 }
 
-/// What control messages said of a datagram.
+/// Datagram metadata parsed from control messages.
 #[derive(Default)]
 struct Told {
     local: Option<IpAddr>,
@@ -286,34 +286,34 @@ fn control_messages(header: &libc::msghdr) -> Told {
     told
 }
 
-/// Where a datagram goes.
+/// The destination of a datagram.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum To {
     /// To a host.
     Host(SocketAddr),
-    /// By a packet socket: to a neighbour with this address on an interface, as a packet of this
-    /// Ethernet type.
+    /// A neighbour reached through a packet socket: Ethernet type, interface and link address.
     Neighbour(u16, u32, [u8; 6]),
 }
 
 /// A datagram to be sent.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Outgoing<'a> {
-    /// Its bytes, behind what `prefix` is.
+    /// The payload, sent after `prefix`.
     pub(crate) data: &'a [u8],
-    /// Bytes before them.
+    /// Bytes sent before the payload.
     pub(crate) prefix: &'a [u8],
-    /// Where it goes.
+    /// The destination.
     pub(crate) to: To,
     /// Source address; unspecified lets the kernel choose.
     pub(crate) from: IpAddr,
     /// Traffic class of its IP header; `None` for the socket's.
     pub(crate) traffic_class: Option<u8>,
-    /// It is several datagrams, each but the last of so many bytes.
+    /// Segment size if this is several datagrams (GSO). The last may be shorter.
     pub(crate) segment: Option<usize>,
 }
 
-/// Sends at most [`BATCH`] datagrams; how many were taken. An error is about the first of them.
+/// Sends at most [`BATCH`] datagrams and returns how many were accepted. An error refers to the
+/// first.
 pub(crate) fn send(fd: BorrowedFd<'_>, messages: &[Outgoing<'_>], wait: bool) -> io::Result<usize> {
     let count = messages.len().min(BATCH);
     // SAFETY: all are plain data with pointers and lengths, for which zeros are valid.
@@ -488,14 +488,14 @@ mod tests {
     fn what_a_socket_has_no_room_for_is_told() {
         let server = UdpSocket::bind("127.0.0.1:0").unwrap();
         set_option(server.as_fd(), libc::SOL_SOCKET, libc::SO_RXQ_OVFL, 1).unwrap();
-        // The least that there is: a datagram or two.
+        // The minimum buffer size holds a datagram or two.
         set_option(server.as_fd(), libc::SOL_SOCKET, libc::SO_RCVBUF, 0).unwrap();
         let client = UdpSocket::bind("127.0.0.1:0").unwrap();
         client.connect(server.local_addr().unwrap()).unwrap();
         let mut batch = RecvBatch::new();
         let end = Instant::now() + Duration::from_secs(30);
         let (mut sent, mut arrived, mut lost) = (0, 0, 0);
-        // What comes later says what was lost before it.
+        // Later datagrams report the losses before them.
         while arrived + lost != sent || lost == 0 {
             assert!(Instant::now() < end, "{arrived} and {lost} lost of {sent}");
             for _ in 0..if sent == 0 { 100 } else { 1 } {

@@ -1,5 +1,5 @@
-//! What sealing and opening a packet costs beside what the cryptographic library alone needs for
-//! the same bytes.
+//! The cost of sealing and opening a packet, compared with the bare cryptographic library on the
+//! same bytes.
 //!
 //! `cargo bench -p evergate-esp`. Runs alternate, medians are printed; only ratios mean anything on
 //! a machine that others use, too.
@@ -56,7 +56,7 @@ fn main() {
     }
 }
 
-/// Nanoseconds a packet, bare and as ESP: sealing, and opening.
+/// Returns nanoseconds per packet, bare and as ESP, for sealing and for opening.
 fn measure(
     encryption: Encryption,
     algorithm: &'static Algorithm,
@@ -125,7 +125,7 @@ fn nonce(i: usize) -> Nonce {
     Nonce::assume_unique_for_key(nonce)
 }
 
-/// As long as that of ESP with extended sequence numbers.
+/// Associated data of the same length as ESP's with extended sequence numbers.
 fn aad(i: usize) -> Aad<[u8; 12]> {
     let mut aad = [3; 12];
     aad[4..].copy_from_slice(&(i as u64).to_be_bytes());

@@ -1,5 +1,4 @@
-//! What a packet costs when packets are spread over many SAs, and what it costs to install one
-//! among many.
+//! The per-packet cost with traffic spread over many SAs, and the cost of installing one more.
 //!
 //! `cargo bench -p evergate-esp --bench many`. Loads alternate, medians are printed; only ratios
 //! mean anything on a machine that others use, too.
@@ -18,8 +17,8 @@ use std::{
 };
 
 const SIZES: [u32; 4] = [1, 1000, 10_000, 100_000];
-/// Packets of a run: so many that what sending has touched does not wait in the nearest cache when
-/// they are opened.
+/// Packets per run: enough that data touched by sending has left the nearest cache before they are
+/// opened.
 const PACKETS: usize = 8192;
 const RUNS: usize = 101;
 /// The length of an inner packet.
@@ -78,8 +77,7 @@ impl Plane {
         self.spd.insert(entry);
     }
 
-    /// Sends a packet to each of these peers; `ahead`: in batches, after all their SAs were looked
-    /// up.
+    /// Sends a packet to each of these peers. With `ahead`, prefetches the SAs of each batch.
     fn send(&self, peers: &[u32], packets: &mut [Packet], ahead: bool) {
         for (peers, packets) in peers.chunks(AHEAD).zip(packets.chunks_mut(AHEAD)) {
             if ahead {
@@ -114,7 +112,7 @@ impl Plane {
         }
     }
 
-    /// Opens packets as they come in batches; `ahead`: after all their SAs were looked up.
+    /// Opens packets in batches. With `ahead`, prefetches the SAs of each batch.
     fn receive(&self, packets: &mut [Packet], ahead: bool) {
         for batch in packets.chunks_mut(AHEAD) {
             if ahead {
@@ -138,7 +136,7 @@ impl Plane {
             let sa = self.sad.get(spi_of(sealed).unwrap()).unwrap();
             let opened = sa.inbound.open(sealed).unwrap();
             let inner = packet::parse(&sealed[opened.payload]).unwrap();
-            // It is our own: it has the addresses the other way round.
+            // This is our own outbound packet, so its addresses are reversed.
             assert!(!sa.inbound.admits(&inner.selectors));
         }
     }
@@ -171,7 +169,7 @@ fn main() {
             plane.install(n);
             last.push(began.elapsed());
         }
-        // Of the last tenth, since making room is paid for by those before.
+        // Use the last tenth, since earlier installs pay for growing the tables.
         let all: Duration = last.iter().sum();
         let mut last = last.split_off(last.len() - last.len().div_ceil(10));
         last.sort_unstable();
@@ -227,7 +225,7 @@ fn main() {
     }
 }
 
-/// Of the nanoseconds for a packet.
+/// Returns the median nanoseconds per packet.
 fn median(mut runs: Vec<Duration>) -> f64 {
     runs.sort_unstable();
     runs[RUNS / 2].as_secs_f64() * 1e9 / PACKETS as f64

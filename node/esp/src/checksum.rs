@@ -9,9 +9,9 @@ pub(crate) fn checksum(bytes: &[u8], initial: u64) -> u16 {
 /// The one's complement sum of the 16-bit words of `bytes`; a last odd byte is the high half of
 /// one.
 pub(crate) fn sum(bytes: &[u8]) -> u16 {
-    // Words may be added as they lie in memory, and several at a time: the sum only comes out with
-    // its bytes in the same order (RFC 1071 §2 (B), (C)). Halves of 64 bits cannot overflow for any
-    // length that a packet has, and this is a loop that compilers make vectors of.
+    // Words can be added in native byte order and several at a time; the sum then has the same byte
+    // order (RFC 1071 §2 (B), (C)). The 64-bit accumulators cannot overflow at any packet length,
+    // and compilers vectorise this loop.
     let (wide, rest) = bytes.as_chunks::<32>();
     let mut sums = [0_u64; 8];
     for chunk in wide {
@@ -37,7 +37,7 @@ pub(crate) fn update(checksum: u16, old: u16, new: u16) -> u16 {
     !fold(u64::from(!checksum) + u64::from(!old) + u64::from(new))
 }
 
-/// The checksum after words that it covers changed from `old` to `new`, as many or not.
+/// Updates a checksum after covered words changed from `old` to `new`, which may differ in length.
 pub(crate) fn update_words(
     checksum: u16,
     old: impl Iterator<Item = u16>,
@@ -99,7 +99,7 @@ mod tests {
         assert_eq!(update(0xdd2f, 0x5555, 0x3285), 0x0000);
     }
 
-    /// As RFC 1071 §1 says it, word by word.
+    /// The word-by-word reference algorithm of RFC 1071 §1.
     fn word_by_word(bytes: &[u8]) -> u16 {
         let words = bytes.chunks(2).map(|pair| match *pair {
             [high, low] => u64::from(u16::from_be_bytes([high, low])),

@@ -16,8 +16,7 @@ pub enum FragmentError {
     MtuTooSmall,
 }
 
-/// No link has less, and the longest header fits into it with eight bytes of payload (RFC 791
-/// §3.2).
+/// The minimum MTU, which fits the longest header plus eight bytes of payload (RFC 791 §3.2).
 const MIN_MTU: usize = 68;
 
 const MORE: u16 = 0x2000;

@@ -7,9 +7,9 @@ use crate::{
 };
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-/// No IPv4 link has less (RFC 791 §3.2).
+/// The minimum IPv4 MTU (RFC 791 §3.2).
 const MIN_MTU_V4: usize = 68;
-/// No IPv6 link has less (RFC 8200 §5).
+/// The minimum IPv6 MTU (RFC 8200 §5).
 const MIN_MTU_V6: usize = 1280;
 /// An IPv4 error is no longer than this (RFC 1812 §4.3.2.3).
 const MAX_LEN_V4: usize = 576;
@@ -24,13 +24,13 @@ const IPV6_HEADER_LEN: u16 = 40;
 /// Internetwork control, which RFC 1812 §4.3.2.5 asks for.
 const PRECEDENCE: u8 = 0xc0;
 
-/// The message for the sender of `packet`, which is larger than `mtu` bytes: a whole IP packet from
-/// `source`.
+/// Builds the ICMP error for the sender of `packet`, which exceeds `mtu` bytes, as a complete IP
+/// packet from `source`.
 ///
-/// `None` where none may be sent: about ICMP errors, packets to or from groups, fragments but the
-/// first (RFC 1122 §3.2.2, RFC 4443 §2.4), about IPv4 packets that may be fragmented, about IPv6
-/// packets of at most 1280 bytes (the outer packet must be fragmented for them), about what fits,
-/// and if `source` is of another family.
+/// Returns `None` if no error may be sent: for ICMP errors, packets to or from group addresses and
+/// non-initial fragments (RFC 1122 §3.2.2, RFC 4443 §2.4), for fragmentable IPv4 packets, for IPv6
+/// packets of at most 1280 bytes (the outer packet must be fragmented instead), for packets that
+/// fit, and if `source` is of another family.
 pub fn too_big(packet: &[u8], mtu: usize, source: IpAddr) -> Option<Vec<u8>> {
     let inner = packet::parse(packet).ok()?;
     if inner.fragment == Fragment::Later || !inner.dont_fragment || is_icmp_error(&inner) {
@@ -52,12 +52,11 @@ pub fn too_big(packet: &[u8], mtu: usize, source: IpAddr) -> Option<Vec<u8>> {
     }
 }
 
-/// What a packet would be that answers the one that an ICMP error is about: by the Child SA for
-/// that it may go, and by that it may have come, if policy has nothing for the message itself (RFC
-/// 4301 §6.2).
+/// Returns the selectors of a reply to the packet quoted in an ICMP error. If no policy matches the
+/// error itself, it may be sent and received on that reply's Child SA (RFC 4301 §6.2).
 ///
-/// `None` if the packet is no ICMP error, is a fragment, does not go to the sender of the packet
-/// that it is about, or quotes too little of that.
+/// `None` if the packet is not an ICMP error, is a fragment, is not addressed to the quoted
+/// packet's sender, or quotes too little.
 pub fn answers(packet: &[u8], inner: &Inner) -> Option<PacketSelectors> {
     let (type_and_code, _) = inner.selectors.ports?;
     let is_error = match inner.selectors.protocol {
@@ -71,7 +70,7 @@ pub fn answers(packet: &[u8], inner: &Inner) -> Option<PacketSelectors> {
     }
     let quoted = packet.get(inner.upper_offset + ICMP_HEADER_LEN..inner.total_len)?;
     let mut whole = quoted.to_vec();
-    // The quotation may end early, while its header says how long the packet was.
+    // The quoted packet may be truncated while its header still has the original length.
     let len = saturate(quoted.len());
     match quoted.first()? >> 4 {
         4 => whole.get_mut(2..4)?.copy_from_slice(&len.to_be_bytes()),

@@ -7,37 +7,36 @@ use crate::{
 use evergate_crypto::prefetch_some;
 use std::{mem::offset_of, ops::Range, sync::Arc};
 
-/// Why an ESP packet was dropped. Counting is the caller's.
+/// The reason an ESP packet was dropped. The caller counts drops.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OpenError {
-    /// It is too short, or of another SPI.
+    /// The packet is too short or has a different SPI.
     #[error("the packet is malformed")]
     Malformed,
-    /// Its sequence number is refused.
+    /// The replay window rejected its sequence number.
     #[error(transparent)]
     Replayed(#[from] Replayed),
-    /// It was not sealed with this key, or was changed on its way.
+    /// The packet was modified, or was not sealed with this key.
     #[error("the integrity check failed")]
     Integrity,
-    /// It is authentic, but its padding is not what RFC 4303 §2.4 demands.
+    /// The packet is authentic, but its padding violates RFC 4303 §2.4.
     #[error("the padding is invalid")]
     Padding,
 }
 
-/// What an ESP packet held.
+/// The result of opening an ESP packet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Opened {
-    /// What the payload is: [`protocol::IPV4`], [`protocol::IPV6`], or
-    /// [`protocol::NO_NEXT_HEADER`].
+    /// The payload type: [`protocol::IPV4`], [`protocol::IPV6`], or [`protocol::NO_NEXT_HEADER`].
     pub next_header: u8,
-    /// Where the payload is in the buffer.
+    /// The payload's range in the buffer.
     pub payload: Range<usize>,
     /// The sequence number in full.
     pub seq: u64,
 }
 
 impl Opened {
-    /// Whether this is a dummy packet, to be dropped without a word (RFC 4303 §2.6).
+    /// Whether this is a dummy packet, to be dropped silently (RFC 4303 §2.6).
     pub fn is_dummy(&self) -> bool {
         self.next_header == protocol::NO_NEXT_HEADER
     }
@@ -50,10 +49,10 @@ pub struct InboundSa {
     spi: u32,
     esn: bool,
     key: Key,
-    /// What most packets match.
+    /// The first selector pair, which most packets match.
     first: Option<First>,
     selectors: Arc<Selectors>,
-    /// Last, as it is long.
+    /// Placed last because it is large.
     window: ReplayWindow,
 }
 
@@ -93,7 +92,7 @@ impl InboundSa {
         self.esn
     }
 
-    /// What inner packets must match.
+    /// The selectors that inner packets must match.
     pub fn selectors(&self) -> &Arc<Selectors> {
         &self.selectors
     }
@@ -115,14 +114,13 @@ impl InboundSa {
             || self.selectors.match_inbound(packet)
     }
 
-    /// Has the memory of this fetched, as far as each packet needs it.
+    /// Prefetches the fields that every packet needs.
     pub fn fetch(&self) {
         prefetch_some(self, offset_of!(Self, window) + ReplayWindow::EDGES_LEN);
     }
 
-    /// Has all else fetched that opening a packet needs, so that they are in the cache when that is
-    /// done soon. A processor fetches those of several SAs at a time, which it cannot while it
-    /// decrypts.
+    /// Prefetches the remaining data needed to open a packet. A CPU can load this for several SAs
+    /// in parallel, but not while it decrypts.
     pub fn warm(&self) {
         self.key.warm();
         self.window.warm();
@@ -149,7 +147,7 @@ impl InboundSa {
         self.key
             .open(seq, &aad.associated(header), iv, sealed)
             .map_err(|_| OpenError::Integrity)?;
-        // A copy may have been faster in another thread: the window decides again.
+        // Another thread may have accepted a duplicate meanwhile, so the window checks again.
         self.window.update(seq)?;
         let (payload_len, next_header) = strip(&sealed[..text_len]).ok_or(OpenError::Padding)?;
         Ok(Opened {
@@ -159,7 +157,7 @@ impl InboundSa {
         })
     }
 
-    /// The whole sequence number, if the window would take it.
+    /// Returns the full sequence number if the window would accept it.
     fn check(&self, low: u32) -> Result<u64, Replayed> {
         let window = &self.window;
         let seq = if self.esn {
@@ -200,11 +198,11 @@ fn strip(text: &[u8]) -> Option<(usize, u8)> {
     regular.then_some((payload_len, next_header))
 }
 
-/// So many packets are looked at ahead at a time: more than memory can answer for at once, and few
-/// enough for the nearest caches.
+/// Number of packets prefetched at a time: enough to saturate memory, few enough for the nearest
+/// caches.
 pub const AHEAD: usize = 32;
 
-/// Inbound SAs by SPI. `S` is what the data plane keeps for one. Looking one up takes no lock.
+/// Inbound SAs by SPI, with lock-free lookup. `S` is the data plane's per-SA state.
 pub struct Sad<S = InboundSa> {
     by_spi: Table<(u32, Arc<S>)>,
 }
@@ -217,13 +215,13 @@ impl<S> Default for Sad<S> {
     }
 }
 
-/// SPIs are chosen here: nobody else has a say in what meets in one place. All their bits count.
+/// Hashes all bits of an SPI. We choose the SPIs, so nobody can force collisions.
 fn hash(spi: u32) -> u32 {
     spi.wrapping_mul(0x9e37_79b1).rotate_left(16)
 }
 
 impl<S> Sad<S> {
-    /// Adds an SA; yields the one that had this SPI before.
+    /// Adds an SA and returns the previous one with this SPI.
     pub fn insert(&self, spi: u32, sa: Arc<S>) -> Option<Arc<S>> {
         let is = |(other, _): &(u32, Arc<S>)| *other == spi;
         let item = (spi, sa);
@@ -240,9 +238,9 @@ impl<S> Sad<S> {
         self.by_spi.find(hash(spi), is)
     }
 
-    /// Has what leads to these SAs fetched into the cache, for all at once: with many SAs, most of
-    /// the time goes by until memory has answered. Then `fetch` is to do the same for their own
-    /// memory, and at last `warm` for what they point to. At most [`AHEAD`] are looked at.
+    /// Prefetches the table entries of up to [`AHEAD`] SAs at once, since memory latency dominates
+    /// when there are many. Then calls `fetch` to prefetch each SA itself, and finally `warm` for
+    /// the data it points to.
     pub fn look_ahead(&self, spis: &[u32], fetch: impl Fn(&S), warm: impl Fn(&S)) {
         let mut hashes = [0; AHEAD];
         let spis = &spis[..spis.len().min(AHEAD)];
@@ -263,12 +261,12 @@ impl<S> Sad<S> {
         removed.map(|(_, sa)| sa)
     }
 
-    /// How many SAs there are.
+    /// Returns the number of SAs.
     pub fn len(&self) -> usize {
         self.by_spi.len()
     }
 
-    /// Whether there is none.
+    /// Whether there are no SAs.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }

@@ -41,14 +41,14 @@ pub use spd::*;
 
 /// Length of the ESP header, SPI and low half of the sequence number, in bytes.
 pub const ESP_HEADER_LEN: usize = 8;
-/// Free bytes that [`OutboundSa::seal`] needs at most before the inner packet: header and IV.
+/// Maximum space that [`OutboundSa::seal`] needs before the inner packet: header and IV.
 pub const HEADROOM: usize = ESP_HEADER_LEN + MAX_IV_LEN;
-/// Free bytes that [`OutboundSa::seal`] needs at most behind the inner packet: padding, Pad Length,
-/// Next Header, ICV.
+/// Maximum space that [`OutboundSa::seal`] needs after the inner packet: padding, Pad Length, Next
+/// Header, ICV.
 pub const TAILROOM: usize = evergate_crypto::MAX_BLOCK - 1 + 2 + MAX_ICV_LEN;
 
-/// What payload, padding, Pad Length and Next Header together are a multiple of: words at least
-/// (RFC 4303 §2.4).
+/// The alignment of payload, padding, Pad Length and Next Header together: at least four bytes (RFC
+/// 4303 §2.4).
 const fn alignment(block: usize) -> usize {
     if block > 4 { block } else { 4 }
 }

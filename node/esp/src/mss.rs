@@ -15,8 +15,8 @@ const OPTION_NOP: u8 = 1;
 const OPTION_MSS: u8 = 2;
 
 /// Lowers the MSS option of a TCP SYN (whole or first fragment, IPv4 or IPv6) so that segments fit
-/// into inner packets of `mtu` bytes, and corrects the TCP checksum. Yields whether anything was
-/// changed. Other packets stay as they are.
+/// into inner packets of `mtu` bytes, and corrects the TCP checksum. Returns whether anything
+/// changed. Other packets are left alone.
 pub fn clamp(packet: &mut [u8], mtu: usize) -> bool {
     let Ok(inner) = packet::parse(packet) else {
         return false;
@@ -47,7 +47,7 @@ pub fn clamp(packet: &mut [u8], mtu: usize) -> bool {
     }
 }
 
-/// Whether [`clamp`] may have something to do with a packet: whether it is a TCP SYN.
+/// Whether the packet is a TCP SYN, which [`clamp`] may change.
 pub fn concerns(packet: &[u8], inner: &packet::Inner) -> bool {
     inner.selectors.protocol == TCP
         && inner.fragment != Fragment::Later
@@ -56,7 +56,7 @@ pub fn concerns(packet: &[u8], inner: &packet::Inner) -> bool {
             .is_some_and(|flags| flags & SYN != 0)
 }
 
-/// Where the value of the MSS option of a SYN is, in a TCP header.
+/// Returns the offset of the MSS option's value in a SYN's TCP header.
 fn mss_offset(tcp: &[u8]) -> Option<usize> {
     let header: &[u8; TCP_HEADER_LEN] = tcp.first_chunk()?;
     if header[13] & SYN == 0 {

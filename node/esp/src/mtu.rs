@@ -1,4 +1,4 @@
-//! What fits into one ESP packet.
+//! Size calculations for ESP packets.
 
 use crate::{Cipher, ESP_HEADER_LEN, alignment};
 

@@ -7,7 +7,7 @@ use crate::{
 use evergate_crypto::{Associated, prefetch_some};
 use std::{mem::offset_of, ops::Range};
 
-/// Why a packet could not be sealed: the caller's buffer is the reason, never the packet's content.
+/// A failure to seal a packet. The cause is always the caller's buffer, never the packet's content.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SealError {
     /// The buffer lacks [`HEADROOM`](crate::HEADROOM) or [`TAILROOM`](crate::TAILROOM), or the
@@ -38,12 +38,12 @@ impl OutboundSa {
         }
     }
 
-    /// Has the memory of this fetched, as far as each packet needs it.
+    /// Prefetches the fields that every packet needs.
     pub fn fetch(&self) {
         prefetch_some(self, offset_of!(Self, sequence) + Allocator::HOT_LEN);
     }
 
-    /// Has all else fetched that sealing a packet needs, as
+    /// Prefetches the remaining data needed to seal a packet, like
     /// [`InboundSa::warm`](crate::InboundSa::warm).
     pub fn warm(&self) {
         self.key.warm();
@@ -86,36 +86,36 @@ impl OutboundSa {
         ESP_HEADER_LEN + self.key.shape().iv_len
     }
 
-    /// Adds a reserved range, `start` included and `end` not, for use after what is already there.
-    /// It may begin beyond the end of the last one (a jump), never before.
+    /// Queues a reserved half-open range (`start` included, `end` excluded) after the existing
+    /// ones. It may start beyond the end of the last one (a jump), but never before.
     ///
     /// # Errors
-    /// If it overlaps what was ever reserved here, contains 0, passes the 32-bit space without ESN,
-    /// or too many disjoint ranges wait.
+    /// If the range overlaps an earlier one, contains 0, exceeds the 32-bit space without ESN, or
+    /// too many disjoint ranges are queued.
     pub fn extend(&self, range: Range<u64>) -> Result<(), RangeError> {
         self.sequence.extend(range)
     }
 
-    /// Drops all that is reserved and not used; nothing is sent until [`Self::extend`]. A number
-    /// that another thread takes at this moment may still go out.
+    /// Discards all unused reserved numbers; nothing is sent until [`Self::extend`]. A number taken
+    /// concurrently by another thread may still be sent.
     pub fn revoke(&self) {
         self.sequence.revoke();
     }
 
-    /// How many reserved numbers are left.
+    /// Returns the count of reserved numbers left.
     pub fn remaining(&self) -> u64 {
         self.sequence.remaining()
     }
 
-    /// The number that would be taken next; where a new range may begin if nothing is left.
+    /// Returns the next number, or the lowest start of a new range if none is left.
     pub fn peek_seq(&self) -> u64 {
         self.sequence.next()
     }
 
-    /// Seals the packet at `inner` in `buf` in place: [`HEADROOM`](crate::HEADROOM) bytes before it
-    /// and up to [`TAILROOM`](crate::TAILROOM) behind it are overwritten. Yields where the ESP
-    /// packet is. `next_header` is [`protocol::IPV4`](crate::protocol::IPV4),
-    /// [`protocol::IPV6`](crate::protocol::IPV6) or
+    /// Seals the packet at `inner` in `buf` in place and returns the range of the ESP packet.
+    /// Overwrites [`HEADROOM`](crate::HEADROOM) bytes before it and up to
+    /// [`TAILROOM`](crate::TAILROOM) after it. `next_header` is
+    /// [`protocol::IPV4`](crate::protocol::IPV4), [`protocol::IPV6`](crate::protocol::IPV6) or
     /// [`protocol::NO_NEXT_HEADER`](crate::protocol::NO_NEXT_HEADER).
     ///
     /// # Errors
@@ -167,7 +167,7 @@ impl OutboundSa {
     }
 }
 
-/// Padding 1, 2, 3, …, its length, and what was padded (RFC 4303 §2.4 to §2.6).
+/// Writes the padding 1, 2, 3, …, Pad Length and Next Header (RFC 4303 §2.4 to §2.6).
 fn write_trailer(trailer: &mut [u8], next_header: u8) {
     let pad_len = trailer.len() - 2;
     for (value, byte) in (1..).zip(&mut trailer[..pad_len]) {
@@ -177,9 +177,9 @@ fn write_trailer(trailer: &mut [u8], next_header: u8) {
     trailer[pad_len + 1] = next_header;
 }
 
-/// What is authenticated besides the ciphertext: SPI and the whole sequence number (RFC 4106 §5,
-/// RFC 7634 §2.1). With an integrity algorithm it is the header, and the high half of an extended
-/// sequence number behind the ciphertext (RFC 4303 §2.8, §3.3.2.1).
+/// The associated data: SPI and full sequence number (RFC 4106 §5, RFC 7634 §2.1). An integrity
+/// algorithm instead covers the header and, after the ciphertext, the high half of an extended
+/// sequence number (RFC 4303 §2.8, §3.3.2.1).
 pub(crate) struct Aad {
     bytes: [u8; 12],
     len: usize,

@@ -1,16 +1,16 @@
-//! Inner packets: what policy looks at (RFC 4301 §4.4.1.1).
+//! Parses inner packets for policy matching (RFC 4301 §4.4.1.1).
 
 use crate::{checksum, protocol};
 use std::net::IpAddr;
 
-/// What policy looks at.
+/// The fields of a packet that policy matches on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct PacketSelectors {
     /// Source address.
     pub source: IpAddr,
     /// Destination address.
     pub destination: IpAddr,
-    /// The upper-layer protocol; for a non-first IPv6 fragment, what its fragment header names.
+    /// The upper-layer protocol; for a non-first IPv6 fragment, the one in its fragment header.
     pub protocol: u8,
     /// Source and destination port; `None` if the protocol has none, or they are not in this
     /// fragment. For ICMP both are type and code as one number.
@@ -20,20 +20,20 @@ pub struct PacketSelectors {
 /// Whether a packet is a fragment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fragment {
-    /// It is whole.
+    /// Not a fragment.
     No,
-    /// It is the first of several.
+    /// The first fragment.
     First,
-    /// It is one of the others.
+    /// Any later fragment.
     Later,
 }
 
 /// An inner packet, parsed as far as we need it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Inner {
-    /// What policy looks at.
+    /// The fields that policy matches on.
     pub selectors: PacketSelectors,
-    /// Length as the IP header says, in bytes; what is behind it in the buffer is no part of the
+    /// Length in bytes according to the IP header. Trailing bytes in the buffer are not part of the
     /// packet.
     pub total_len: usize,
     /// Offset of the upper-layer header (after options and extension headers), in bytes.
@@ -48,13 +48,13 @@ pub struct Inner {
     pub fragment: Fragment,
 }
 
-/// Why bytes are no IP packet.
+/// A failure to parse an IP packet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PacketError {
-    /// It ends before its header or its length says.
+    /// The packet is shorter than its header or its stated length.
     #[error("the packet is truncated")]
     Truncated,
-    /// It is neither IPv4 nor IPv6.
+    /// The version is neither 4 nor 6.
     #[error("IP version {0} is unknown")]
     Version(u8),
     /// A length or offset contradicts the rest.
@@ -65,7 +65,7 @@ pub enum PacketError {
     TooManyHeaders,
 }
 
-/// Extension headers that we walk before we call a packet hostile.
+/// Maximum number of extension headers before a packet is considered hostile.
 const MAX_EXTENSION_HEADERS: usize = 8;
 /// No reassembled packet is longer than this.
 const MAX_LEN: usize = 65535;
@@ -107,8 +107,8 @@ pub fn next_header(packet: &[u8]) -> Option<u8> {
     }
 }
 
-/// Writes the traffic class into an IPv4 or IPv6 header and keeps the IPv4 header checksum right.
-/// Bytes that are no IP header stay as they are.
+/// Sets the traffic class of an IPv4 or IPv6 header and updates the IPv4 checksum. Does nothing if
+/// the bytes are not an IP header.
 pub fn set_traffic_class(packet: &mut [u8], traffic_class: u8) {
     match packet.first().map(|first| first >> 4) {
         Some(4) if packet.len() >= 20 => {
@@ -195,7 +195,7 @@ fn parse_v6(packet: &[u8]) -> Result<Inner, PacketError> {
     })
 }
 
-/// Where the extension headers of an IPv6 packet lead.
+/// The result of walking an IPv6 packet's extension headers.
 struct Walked {
     protocol: u8,
     /// At most the length of the packet.
@@ -243,7 +243,7 @@ fn classify_fragment(offset: usize, more: bool, len: usize) -> Result<Fragment, 
     }
 }
 
-/// Ports, or type and code, where `upper` shows them.
+/// Returns the ports, or ICMP type and code, if `upper` contains them.
 fn ports(protocol: u8, fragment: Fragment, upper: &[u8]) -> Option<(u16, u16)> {
     if fragment == Fragment::Later {
         return None;

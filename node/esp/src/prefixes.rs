@@ -1,26 +1,25 @@
-//! Which prefixes there are around an address.
+//! A trie that finds the prefixes containing an address.
 //!
-//! A tree of prefixes, each below the next wider one that is there. Whoever looks for those around
-//! an address comes past them and past the places where others part from them, and past nothing
-//! else: of networks elsewhere there may be any number, of any lengths. Nodes never change; a
-//! change makes those anew that lead to it, so that a reader sees the tree as it was or as it is.
+//! Each prefix is stored below the next wider one. A lookup visits only the prefixes that contain
+//! the address and the branch points between them, however many other networks there are. Nodes are
+//! immutable: an update copies the path that leads to it, so a reader sees either the old tree or
+//! the new one.
 
 use std::{net::IpAddr, sync::Arc};
 
-/// A tree, or what is below a node of one.
+/// A tree or subtree.
 pub(crate) type Tree = Option<Arc<Node>>;
 
-/// A prefix, or a place where prefixes part.
+/// A prefix or a branch point.
 #[derive(Debug)]
 pub(crate) struct Node {
     at: Place,
-    /// What is there with this prefix: lengths of prefixes on the other side, in order, and how
-    /// often each was added.
+    /// The other side's prefix lengths used with this prefix, sorted and reference-counted.
     others: Arc<[(u32, usize)]>,
     below: [Tree; 2],
 }
 
-/// The first bits of an address, from the highest one on.
+/// The leading bits of an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Place {
     bits: u128,
@@ -28,13 +27,13 @@ pub(crate) struct Place {
 }
 
 impl Place {
-    /// The first `len` bits of an address; those behind them have to be zero.
+    /// Takes the first `len` bits of an address. The remaining bits must be zero.
     pub(crate) fn new(address: IpAddr, len: u32) -> Self {
         let bits = bits(address);
         Self { bits, len }
     }
 
-    /// As much as both have in common.
+    /// Returns the longest common prefix.
     fn common(self, other: Self) -> Self {
         let same = (self.bits ^ other.bits).leading_zeros();
         let len = same.min(self.len).min(other.len);
@@ -45,7 +44,7 @@ impl Place {
         }
     }
 
-    /// On which side something is that begins with these bits and goes on.
+    /// Returns the child index for a longer prefix that starts with this one.
     fn side(self, bits: u128) -> usize {
         usize::from(bits << self.len >> 127 == 1)
     }
@@ -58,8 +57,7 @@ fn bits(address: IpAddr) -> u128 {
     }
 }
 
-/// Shows all prefixes around an address, the widest first, each with every length of the other
-/// side.
+/// Visits all prefixes containing an address, widest first, once for each length of the other side.
 pub(crate) fn around(tree: &Tree, address: IpAddr, mut show: impl FnMut(u32, u32)) {
     let address = bits(address);
     let mut next = tree.as_deref();
@@ -71,7 +69,7 @@ pub(crate) fn around(tree: &Tree, address: IpAddr, mut show: impl FnMut(u32, u32
         for (other, _) in node.others.iter() {
             show(node.at.len, *other);
         }
-        // An address has no more bits than that, and nothing is below it.
+        // A full-length prefix has no children.
         next = match node.at.len {
             128 => None,
             _ => node.below[node.at.side(address)].as_deref(),
@@ -79,7 +77,7 @@ pub(crate) fn around(tree: &Tree, address: IpAddr, mut show: impl FnMut(u32, u32
     }
 }
 
-/// The tree with a prefix, and a length of the other side.
+/// Returns the tree with a prefix and a length of the other side added.
 pub(crate) fn with(tree: &Tree, at: Place, other: u32) -> Arc<Node> {
     let leaf = || Node {
         at,
@@ -114,7 +112,7 @@ pub(crate) fn with(tree: &Tree, at: Place, other: u32) -> Arc<Node> {
     Arc::new(new)
 }
 
-/// The tree without what was added once. What is not there changes nothing.
+/// Returns the tree with one such entry removed. A missing entry is ignored.
 pub(crate) fn without(tree: &Tree, at: Place, other: u32) -> Tree {
     let node = tree.as_ref()?;
     let new = if node.at == at {
@@ -127,7 +125,7 @@ pub(crate) fn without(tree: &Tree, at: Place, other: u32) -> Tree {
     } else {
         return Some(Arc::clone(node));
     };
-    // Where nothing is, and nothing parts any more, there is no node.
+    // Drop a node that has no entries and is no longer a branch point.
     match (&new.others[..], &new.below) {
         ([], [None, one] | [one, None]) => one.clone(),
         _ => Some(Arc::new(new)),

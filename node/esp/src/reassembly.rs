@@ -1,8 +1,7 @@
-//! Packets of this host that its kernel has cut, put together again: transport mode covers whole
-//! ones (RFC 4303 §3.1.1).
+//! Reassembles packets that the local kernel fragmented, since transport mode protects whole
+//! packets (RFC 4303 §3.1.1).
 //!
-//! The kernel hands the fragments of a packet over one after the other, so nothing but that is
-//! taken.
+//! The kernel delivers a packet's fragments in order, so only that order is supported.
 
 use crate::{
     checksum,
@@ -10,10 +9,10 @@ use crate::{
 };
 use std::{collections::VecDeque, net::IpAddr};
 
-/// So many packets may be unfinished; with another one the oldest is given up. A kernel finishes
-/// one before it begins the next, unless it drops a fragment or works on several processors.
+/// Maximum number of incomplete packets; one more evicts the oldest. The kernel finishes one packet
+/// before starting the next, unless it drops a fragment or uses several CPUs.
 const UNFINISHED: usize = 32;
-/// No packet is longer.
+/// Maximum packet length.
 const MAX_LEN: usize = 65_535;
 
 const IPV4_HEADER_LEN: usize = 20;
@@ -21,7 +20,7 @@ const IPV6_HEADER_LEN: usize = 40;
 const FRAGMENT_HEADER_LEN: usize = 8;
 const FRAGMENT: u8 = 44;
 
-/// What the fragments of a packet have in common.
+/// The key shared by all fragments of a packet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Name {
     source: IpAddr,
@@ -30,7 +29,7 @@ struct Name {
     protocol: u8,
 }
 
-/// A fragment: what it is part of, and which part.
+/// A parsed fragment.
 struct Part<'a> {
     name: Name,
     /// Offset of its bytes in the whole payload.
@@ -39,7 +38,7 @@ struct Part<'a> {
     bytes: &'a [u8],
 }
 
-/// A packet that is not whole yet.
+/// A partly reassembled packet.
 struct Unfinished {
     name: Name,
     /// Header and payload so far.
@@ -47,32 +46,31 @@ struct Unfinished {
     header_len: usize,
 }
 
-/// What became of a fragment.
+/// The outcome of adding a fragment.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Added {
-    /// More have to come.
+    /// More fragments are needed.
     Waits,
-    /// The packet is whole.
+    /// The packet is complete.
     Whole(Vec<u8>),
-    /// It does not go on where another has ended, or has options or extension headers; nothing
-    /// waits for the rest.
+    /// The fragment is out of order, or has options or extension headers. The packet is abandoned.
     Lost,
 }
 
-/// Packets that are not whole yet.
+/// Reassembly state for incomplete packets.
 #[derive(Default)]
 pub struct Reassembler {
     unfinished: VecDeque<Unfinished>,
 }
 
 impl Reassembler {
-    /// Whether a fragment is of a packet whose first one was added.
+    /// Whether a fragment belongs to a packet whose first fragment was added.
     pub fn waits_for(&self, packet: &[u8], inner: &Inner) -> bool {
         inner.fragment == Fragment::Later
             && part(packet, inner).is_some_and(|part| self.position(&part.name).is_some())
     }
 
-    /// Adds a fragment. Yields besides whether another packet had to be given up.
+    /// Adds a fragment. Also returns whether another packet was evicted.
     pub fn add(&mut self, packet: &[u8], inner: &Inner) -> (Added, bool) {
         let Some(part) = part(packet, inner) else {
             return (Added::Lost, false);
@@ -98,7 +96,7 @@ impl Reassembler {
         (Added::Whole(before.packet), false)
     }
 
-    /// Begins a packet with its first fragment.
+    /// Starts a packet from its first fragment.
     fn begin(&mut self, packet: &[u8], part: &Part<'_>, before: Option<usize>) -> bool {
         let stale = before.and_then(|at| self.unfinished.remove(at)).is_some();
         let full = self.unfinished.len() >= UNFINISHED && self.unfinished.pop_front().is_some();
@@ -122,8 +120,7 @@ impl Reassembler {
     }
 }
 
-/// A fragment without options, or with no other extension header than that which says that it is
-/// one.
+/// Parses a fragment that has no IPv4 options and no extension header except the fragment header.
 fn part<'a>(packet: &'a [u8], inner: &Inner) -> Option<Part<'a>> {
     let packet = packet.get(..inner.total_len)?;
     let (source, destination) = (inner.selectors.source, inner.selectors.destination);
@@ -161,7 +158,7 @@ fn part<'a>(packet: &'a [u8], inner: &Inner) -> Option<Part<'a>> {
     })
 }
 
-/// Makes the header that of a whole packet.
+/// Rewrites the header for the reassembled packet.
 fn finish(packet: &mut [u8], header_len: usize) {
     let len = |len: usize| u16::try_from(len).unwrap_or(u16::MAX).to_be_bytes();
     if header_len == IPV6_HEADER_LEN {

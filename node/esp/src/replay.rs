@@ -9,10 +9,10 @@ use std::{
 /// Why a sequence number is refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Replayed {
-    /// It was seen before.
+    /// The number was received before.
     #[error("the sequence number was received before")]
     Duplicate,
-    /// It is left of the window: whether it was seen is not known.
+    /// The number is left of the window, so it may have been received.
     #[error("the sequence number is older than the window")]
     TooOld,
     /// Zero is never sent.
@@ -20,32 +20,31 @@ pub enum Replayed {
     Zero,
 }
 
-/// Which sequence numbers were received. `size` numbers up to the right edge are remembered one by
-/// one; all before them are refused.
+/// Tracks received sequence numbers. The last `size` numbers up to the right edge are tracked
+/// individually; older ones are rejected.
 ///
-/// Several threads may use it at once, without a lock. The ring is made of words, each of which
-/// says for which 32 numbers it stands (its *block*) and which of them were received; a word
-/// changes in one atomic step. The right edge is moved before a word goes on to a later block. So
-/// whoever finds another block in a word, and then an edge that still has the own number in the
-/// window, knows that the other block is an old one. And whoever sets a mark has found it unset in
-/// the very word that it is in: no number is accepted twice, however threads overtake each other.
+/// The window is thread-safe and lock-free. Each word of the ring holds the index of a *block* of
+/// 32 numbers and a bitmap of those received, and is updated atomically. The right edge advances
+/// before a word is reused for a later block. A thread that finds a different block in a word, and
+/// then an edge that still has its number in the window, therefore knows that the other block is
+/// older. A bit is set only in the same word value in which it was found clear, so no interleaving
+/// accepts a number twice.
 #[derive(Debug)]
 #[repr(C)] // the edges lie with what is before them
 pub struct ReplayWindow {
     right_edge: AtomicU64,
-    /// All up to here are refused.
+    /// All numbers up to this one are rejected.
     floor: AtomicU64,
     ring: Ring,
 }
 
-/// Numbers of one word.
+/// Sequence numbers per word.
 const BLOCK: u64 = 32;
-/// Words of a window of the usual size. One more than it spans in whole blocks: it may begin in the
-/// middle of one.
+/// Words in a default-size window: one more than its size in blocks, because it may start
+/// mid-block.
 const USUAL: usize = ReplayWindow::DEFAULT_SIZE / 32 + 1;
 
-/// The words of a window. That of the usual size is no memory of its own, which would have to be
-/// waited for.
+/// The words of a window. The default size is stored inline to avoid a cache miss.
 #[derive(Debug)]
 #[expect(
     clippy::large_enum_variant,
@@ -71,9 +70,9 @@ impl Ring {
         }
     }
 
-    /// The word for a block, which later blocks will need too.
+    /// Returns the word for a block, which later blocks reuse.
     fn word(&self, block: u64) -> &AtomicU64 {
-        // That the one length is known makes no division of it.
+        // The constant length avoids a division.
         let (words, place) = match self {
             Self::Usual(words) => (&words[..], block % USUAL as u64),
             Self::Other(words) => (&words[..], block % words.len() as u64),
@@ -82,9 +81,9 @@ impl Ring {
     }
 }
 
-/// What becomes of a word, of this block or an older one, when `seq` is marked. It bears its block
-/// modulo 2^32: one that is so much older looks the same, and up to 32 numbers might be refused;
-/// never the other way round.
+/// Marks `seq` in a word of the same or an older block. The word stores its block modulo 2^32, so a
+/// block exactly that much older looks the same. That can wrongly reject up to 32 numbers, but
+/// never accept a replay.
 fn mark(word: u64, seq: u64) -> Result<u64, Replayed> {
     let [tag, marks] = halves(word);
     let (block, mark) = (halves(seq / BLOCK)[1], 1 << (seq % BLOCK));
@@ -96,10 +95,9 @@ fn mark(word: u64, seq: u64) -> Result<u64, Replayed> {
 }
 
 impl ReplayWindow {
-    /// What each packet needs of it lies in so many bytes at its beginning; and one word of the
-    /// ring.
+    /// Length of the leading fields that every packet needs, in addition to one word of the ring.
     pub(crate) const EDGES_LEN: usize = offset_of!(Self, ring);
-    /// The size that the configuration has by default.
+    /// The default size.
     pub const DEFAULT_SIZE: usize = 1024;
     /// The smallest size.
     pub const MIN_SIZE: usize = 64;
@@ -118,7 +116,7 @@ impl ReplayWindow {
         }
     }
 
-    /// How many numbers are remembered one by one.
+    /// Returns the window size in sequence numbers.
     pub fn size(&self) -> usize {
         (self.ring.len() - 1) * 32
     }
@@ -128,7 +126,7 @@ impl ReplayWindow {
         self.right_edge.load(Ordering::Acquire)
     }
 
-    /// Has the place fetched where the next number will most probably be marked.
+    /// Prefetches the word in which the next number will most likely be marked.
     pub(crate) fn warm(&self) {
         prefetch(self.word(self.right_edge()));
     }
@@ -166,7 +164,7 @@ impl ReplayWindow {
     /// Marks `seq`, of an authentic packet, as received, after checking it again.
     ///
     /// # Errors
-    /// See [`Replayed`]; another thread may have been faster with a copy.
+    /// See [`Replayed`]; another thread may have accepted a duplicate first.
     pub fn update(&self, seq: u64) -> Result<(), Replayed> {
         if seq > self.right_edge() {
             self.right_edge.fetch_max(seq, Ordering::AcqRel);
@@ -174,7 +172,7 @@ impl ReplayWindow {
         let word = self.word(seq);
         let mut before = word.load(Ordering::Acquire);
         loop {
-            // After the word was read: see above.
+            // Must follow the read of the word; see the type's documentation.
             self.check_edges(seq)?;
             let marked = mark(before, seq)?;
             match word.compare_exchange_weak(before, marked, Ordering::AcqRel, Ordering::Acquire) {

@@ -1,8 +1,8 @@
-//! Large packets: several segments of one flow behind one header, as the kernel hands them over and
-//! takes them (TSO, USO and GRO).
+//! GSO packets: several segments of one flow under one header, as exchanged with the kernel (TSO,
+//! USO and GRO).
 //!
-//! Outside of this host nobody sees them. [`Segments`] cuts one into the packets that it stands
-//! for; [`Large`] puts packets together.
+//! They never leave this host. [`Segments`] splits one into ordinary packets, and [`Large`]
+//! coalesces packets into one.
 
 use crate::{
     checksum::{checksum, fold, sum},
@@ -21,22 +21,22 @@ const PSH: u8 = 0x08;
 const ACK: u8 = 0x10;
 const CWR: u8 = 0x80;
 
-/// Segments of one large packet that we make: what kernels take at least (UDP_MAX_SEGMENTS).
+/// Maximum segments that we coalesce: the number that all kernels accept (UDP_MAX_SEGMENTS).
 const MAX_SEGMENTS: usize = 64;
 /// The longest IP packet.
 const MAX_LEN: usize = 65_535;
 
-/// What the segments are.
+/// The protocol of the segments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// TCP segments that follow each other.
+    /// Consecutive TCP segments.
     Tcp,
     /// UDP datagrams of one flow.
     Udp,
 }
 
 impl Kind {
-    /// Where the checksum is in the upper-layer header, in bytes.
+    /// Returns the checksum's offset in the upper-layer header, in bytes.
     pub fn checksum_offset(self) -> usize {
         match self {
             Self::Tcp => 16,
@@ -53,29 +53,29 @@ impl Kind {
     }
 }
 
-/// It is no large packet of the kind that was said.
+/// The packet is not a valid GSO packet of the stated kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the headers of a large packet are not those of its kind")]
 pub struct NotLarge;
 
-/// Computes a checksum that was left to the device: over all from `start` on, put `offset` behind
-/// it, where the sum of the pseudo-header is (RFC 9293 §3.1, RFC 768).
+/// Computes an offloaded checksum over the bytes from `start` on. Stores it `offset` bytes after
+/// `start`, in the field that holds the pseudo-header sum (RFC 9293 §3.1, RFC 768).
 ///
 /// # Errors
-/// If that is not inside the packet.
+/// If that field is outside the packet.
 pub fn complete_checksum(packet: &mut [u8], start: usize, offset: usize) -> Result<(), NotLarge> {
     let covered = packet.get_mut(start..).ok_or(NotLarge)?;
     if offset.checked_add(2).is_none_or(|end| end > covered.len()) {
         return Err(NotLarge);
     }
     let check = !sum(covered);
-    // In UDP zero means that there is none; in TCP both zeros are the same.
+    // In UDP zero means no checksum; in TCP both forms of zero are equivalent.
     let check = if check == 0 { 0xffff } else { check };
     put_u16(covered, offset, check);
     Ok(())
 }
 
-/// The segments of a large packet.
+/// The segments of a GSO packet.
 #[derive(Clone, Copy, Debug)]
 pub struct Segments<'p> {
     packet: &'p [u8],
@@ -93,7 +93,7 @@ impl<'p> Segments<'p> {
     /// the sum of the pseudo-header, as kernels leave it.
     ///
     /// # Errors
-    /// If the headers are not there, or `size` is zero.
+    /// If the headers are missing or `size` is zero.
     pub fn new(packet: &'p [u8], inner: &Inner, kind: Kind, size: usize) -> Result<Self, NotLarge> {
         let upper = inner.upper_offset;
         let packet = packet.get(..inner.total_len).ok_or(NotLarge)?;
@@ -115,14 +115,14 @@ impl<'p> Segments<'p> {
         })
     }
 
-    /// How many there are.
+    /// Returns the number of segments.
     pub fn count(&self) -> usize {
         (self.packet.len() - self.header_len)
             .div_ceil(self.size)
             .max(1)
     }
 
-    /// The length of the longest, in bytes.
+    /// The length of the longest segment, in bytes.
     pub fn max_len(&self) -> usize {
         self.packet.len().min(self.header_len + self.size)
     }
@@ -132,7 +132,7 @@ impl<'p> Segments<'p> {
         self.header_len + self.payload(i).len()
     }
 
-    /// Whether there is none: never.
+    /// Always false.
     pub fn is_empty(&self) -> bool {
         false
     }
@@ -143,10 +143,10 @@ impl<'p> Segments<'p> {
         &payload[start..payload.len().min(start + self.size)]
     }
 
-    /// Writes segment `i` into `out`, which has its length.
+    /// Writes segment `i` into `out`, which must have the segment's length.
     ///
     /// # Panics
-    /// If it has not.
+    /// If `out` has a different length.
     pub fn write(&self, i: usize, out: &mut [u8]) {
         let payload = self.payload(i);
         let (header, rest) = out.split_at_mut(self.header_len);
@@ -176,8 +176,8 @@ impl<'p> Segments<'p> {
     }
 }
 
-/// Packets of one flow that follow each other, about to become one large packet. The first stays
-/// where it is and lends its headers.
+/// Coalesces consecutive packets of one flow into a GSO packet. The first stays in place and
+/// supplies the headers.
 #[derive(Clone, Copy, Debug)]
 pub struct Large {
     kind: Kind,
@@ -189,14 +189,14 @@ pub struct Large {
     count: usize,
     next_sequence: u32,
     push: bool,
-    /// Nothing may follow any more.
+    /// No more packets may be appended.
     complete: bool,
     /// Whether the checksum of the first was verified.
     verified: bool,
 }
 
 impl Large {
-    /// Begins with a packet, if others could follow it.
+    /// Starts from a first packet, if it can be coalesced.
     pub fn begin(packet: &[u8], inner: &Inner) -> Option<Self> {
         let kind = Kind::of(inner.selectors.protocol)?;
         let upper = inner.upper_offset;
@@ -220,7 +220,7 @@ impl Large {
                 next_sequence = u32_at(packet, upper + 4).wrapping_add(low_half(size));
             }
             Kind::Udp if u16_at(packet, upper + 6) != 0 => {
-                // What is behind the datagram is not for us to judge.
+                // Leave packets with bytes after the datagram alone.
                 let whole = usize::from(u16_at(packet, upper + 4)) == packet.len() - upper;
                 whole.then_some(())?;
             }
@@ -242,12 +242,12 @@ impl Large {
         })
     }
 
-    /// What the segments are.
+    /// The protocol of the segments.
     pub fn kind(&self) -> Kind {
         self.kind
     }
 
-    /// Where the upper-layer header is, in bytes.
+    /// Offset of the upper-layer header, in bytes.
     pub fn upper_offset(&self) -> usize {
         self.upper
     }
@@ -262,19 +262,19 @@ impl Large {
         self.size
     }
 
-    /// How many packets it stands for.
+    /// Number of coalesced packets.
     pub fn count(&self) -> usize {
         self.count
     }
 
-    /// Whether nothing can follow any more.
+    /// Whether no more packets can be appended.
     pub fn is_complete(&self) -> bool {
         self.complete
     }
 
-    /// Takes `packet` as the next, if it goes on where the last ended and differs from `first` in
-    /// nothing that could not be made again: yields where the payload is that goes behind all the
-    /// others. Checksums are verified, because those of a large packet are not any more.
+    /// Appends `packet` if it continues the flow and differs from `first` only in fields that
+    /// segmentation can recreate. Returns the range of the payload to append. Verifies checksums,
+    /// because the kernel skips that for a GSO packet.
     pub fn follow(&mut self, first: &[u8], packet: &[u8], inner: &Inner) -> Option<Range<usize>> {
         let next = Self::begin(packet, inner)?;
         let fits = self.len + next.size <= MAX_LEN && self.count < MAX_SEGMENTS;
@@ -299,15 +299,15 @@ impl Large {
         Some(self.header_len..packet.len())
     }
 
-    /// Whether everything but lengths, identification, sequence number and checksums is the same,
-    /// and those go on.
+    /// Whether the headers match apart from lengths, checksums, and consecutive identifications and
+    /// sequence numbers.
     fn same_headers(&self, first: &[u8], packet: &[u8]) -> bool {
         let same = |range: Range<usize>| first[range.clone()] == packet[range];
         let network = if self.ipv4 {
             let (flags, id) = (u16_at(first, 6), u16_at(first, 4));
             let dont_fragment = flags & 0x4000 != 0;
-            // An identification means something only where routers may fragment (RFC 6864 §4.1);
-            // then it must go on.
+            // The identification matters only if routers may fragment (RFC 6864 §4.1); then it must
+            // be consecutive.
             let id_goes_on = u16_at(packet, 4) == id.wrapping_add(saturate(self.count));
             same(0..2) && same(6..10) && same(12..20) && (dont_fragment || id_goes_on)
         } else {
@@ -319,7 +319,7 @@ impl Large {
             Kind::Tcp => {
                 let sequence = self.header_len - at >= TCP_HEADER_LEN
                     && u32_at(packet, at + 4) == self.next_sequence;
-                // PSH differs; the window must not, so that none is lost.
+                // PSH may differ. The window must not, or an update would be lost.
                 sequence
                     && same(at..at + 4)
                     && same(at + 8..at + 13)
@@ -330,8 +330,8 @@ impl Large {
         network && transport
     }
 
-    /// Makes the headers of the first packet those of the large one: lengths, PSH, and the sum of
-    /// the pseudo-header as checksum.
+    /// Rewrites the first packet's headers for the GSO packet: lengths, PSH, and the pseudo-header
+    /// sum as checksum.
     pub fn finish(&self, first: &mut [u8]) {
         let upper_len = self.len - self.upper;
         let pseudo = pseudo_sum(first, self.ipv4, self.kind, upper_len);

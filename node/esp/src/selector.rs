@@ -4,17 +4,17 @@ use crate::packet::PacketSelectors;
 use evergate_model::selector::TrafficSelector;
 use std::net::IpAddr;
 
-/// The selectors of an SA or a policy: any of one side together with any of the other.
+/// The selectors of an SA or a policy. Any local selector combines with any remote one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Selectors {
-    /// Our side: source of what we send, destination of what we receive.
+    /// Our side: the outbound source and the inbound destination.
     pub local: Vec<TrafficSelector>,
     /// The peer's side.
     pub remote: Vec<TrafficSelector>,
 }
 
 impl Selectors {
-    /// Whether a packet that we would send is meant.
+    /// Whether an outbound packet matches.
     pub fn match_outbound(&self, packet: &PacketSelectors) -> bool {
         let (source_port, destination_port) = packet.ports.unzip();
         any(&self.local, packet.source, packet.protocol, source_port)
@@ -26,7 +26,7 @@ impl Selectors {
             )
     }
 
-    /// Whether a packet that we received is meant.
+    /// Whether an inbound packet matches.
     pub fn match_inbound(&self, packet: &PacketSelectors) -> bool {
         let (source_port, destination_port) = packet.ports.unzip();
         any(&self.remote, packet.source, packet.protocol, source_port)
@@ -39,7 +39,7 @@ impl Selectors {
     }
 }
 
-/// The first pair of [`Selectors`], where it takes no pointer to look at it.
+/// The first pair of [`Selectors`], stored inline to avoid following a pointer.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct First {
     local: TrafficSelector,

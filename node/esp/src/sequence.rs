@@ -10,8 +10,8 @@ use std::{
     },
 };
 
-/// Ranges that may wait behind the one in use. One is enough for a background extension; the bound
-/// only keeps a caller that extends without end from growing memory.
+/// Maximum ranges queued after the one in use. A background extension needs only one; the bound
+/// limits memory if a caller keeps extending.
 const MAX_WAITING: usize = 16;
 
 /// One past the last sequence number of an SA without ESN: it must not wrap (RFC 4303 §3.3.3).
@@ -33,8 +33,8 @@ impl SequenceNumber {
     }
 }
 
-/// Sequence numbers that follow each other, taken out of a reservation together. Each is yielded
-/// once; those that are not are lost, which only makes a gap.
+/// Consecutive sequence numbers taken from a reservation together. Each is returned once; unused
+/// ones are lost, which only leaves a gap.
 #[derive(Debug, PartialEq, Eq)]
 pub struct SequenceNumbers(Range<u64>);
 
@@ -64,7 +64,7 @@ pub struct Exhausted;
 /// Why a range cannot be reserved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RangeError {
-    /// It holds 0, or ends before it starts.
+    /// The range contains 0, or ends before it starts.
     #[error("{start}..{end} is no range of sequence numbers")]
     Invalid {
         /// First number.
@@ -72,7 +72,7 @@ pub enum RangeError {
         /// One past the last number.
         end: u64,
     },
-    /// It begins before the end of an earlier range.
+    /// The range starts before the end of an earlier one.
     #[error("the range begins at {start}, before {floor}, where the last one ended")]
     Overlap {
         /// First number.
@@ -105,12 +105,12 @@ pub(crate) struct Allocator {
 #[derive(Debug)]
 struct Waiting {
     ranges: VecDeque<Range<u64>>,
-    /// Where a new range may begin.
+    /// The lowest allowed start of a new range.
     floor: u64,
 }
 
 impl Allocator {
-    /// What each packet needs of it lies in so many bytes at its beginning.
+    /// Length of the leading fields that every packet needs.
     pub(crate) const HOT_LEN: usize = offset_of!(Self, waiting);
 
     pub(crate) fn new(esn: bool) -> Self {
@@ -140,8 +140,9 @@ impl Allocator {
         }
     }
 
-    /// Takes from the range in use. `next` is read before `end`: [`Self::advance`] moves `next`
-    /// first, so whoever sees the new `end` with an old `next` fails to exchange it.
+    /// Takes from the range in use. `next` is read before `end`, and [`Self::advance`] writes
+    /// `next` first, so a thread that sees the new `end` with an old `next` fails its
+    /// compare-exchange.
     fn take_from_current(&self, most: u64) -> Option<Range<u64>> {
         let mut next = self.next.load(Ordering::Acquire);
         loop {
@@ -160,7 +161,7 @@ impl Allocator {
         }
     }
 
-    /// Goes on to the next waiting range, unless another thread just did.
+    /// Advances to the next queued range, unless another thread just did.
     fn advance(&self) -> Result<(), Exhausted> {
         let mut waiting = self.lock();
         if self.next.load(Ordering::Acquire) < self.end.load(Ordering::Acquire) {
@@ -193,7 +194,7 @@ impl Allocator {
             Some(last) if last.end == start => last.end = end,
             _ if count >= MAX_WAITING => return Err(RangeError::TooMany),
             _ => {
-                // Most SAs have one, and there are many.
+                // Save memory: there are many SAs, and most have one range.
                 if count == 0 {
                     waiting.ranges.reserve_exact(1);
                 }
@@ -231,7 +232,7 @@ impl Allocator {
             .map_or(waiting.floor, |range| range.start)
     }
 
-    /// A panic elsewhere leaves the ranges whole: no operation on them stops half way.
+    /// Ignores poisoning: no operation on the ranges stops halfway.
     fn lock(&self) -> MutexGuard<'_, Waiting> {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -17,27 +17,28 @@ use std::{
 /// Names a policy. Chosen by the caller; one per Child SA configuration and peer.
 pub type PolicyId = u64;
 
-/// What happens to packets of a policy.
+/// The action for packets that match a policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Action {
-    /// They leave through an SA, or not at all.
+    /// Send through an SA, or drop.
     Protect,
-    /// They leave as they are.
+    /// Send unprotected.
     Bypass,
-    /// They are dropped.
+    /// Drop.
     Discard,
 }
 
-/// A policy with its SAs. `S` is what the data plane keeps for an outbound SA.
+/// A policy with its SAs. `S` is the data plane's state for an outbound SA.
 #[derive(Clone, Debug)]
 pub struct Entry<S = OutboundSa> {
-    /// Its name.
+    /// The policy's id.
     pub id: PolicyId,
-    /// What happens to its packets.
+    /// The action for matching packets.
     pub action: Action,
-    /// Lower goes first, as in the kernel; among equals the narrower selectors, then the lower id.
+    /// Lower values take precedence, as in the kernel. Ties go to the narrower selectors, then the
+    /// lower id.
     pub priority: u32,
-    /// What packets it is for.
+    /// The packets that the policy matches.
     pub selectors: Arc<Selectors>,
     sas: Vec<Installed<S>>,
 }
@@ -84,10 +85,10 @@ impl<S> Entry<S> {
             .map(|installed| &installed.sa)
     }
 
-    /// Adds an SA, newer than all there are. During a rekey the responder adds it inactive until
-    /// the initiator is known to have it (RFC 7296 §2.8).
+    /// Adds an SA as the newest. During a rekey the responder adds it inactive until the initiator
+    /// is known to have it (RFC 7296 §2.8).
     pub fn add(&mut self, sa: Arc<S>, active: bool) {
-        // Most policies have one SA, for long.
+        // Most policies have a single SA most of the time.
         if self.sas.is_empty() {
             self.sas.reserve_exact(1);
         }
@@ -123,41 +124,40 @@ impl<S> Entry<S> {
     }
 }
 
-/// Policies by selectors: the side of whoever changes them.
+/// The write side of the policy database.
 ///
-/// They are found by the narrowest prefixes that contain a range of remote and one of local
-/// addresses: a look-up takes one step for each pair of lengths of such prefixes that there is,
-/// however many policies there are. Where there are more than [`FEW`] such pairs, it takes one for
-/// each that is there around the packet's remote address. So peers, who have a say in selectors,
-/// can make it longer for nobody else.
+/// Policies are indexed by the narrowest prefixes that contain their remote and local ranges. A
+/// lookup takes one step per distinct pair of prefix lengths, regardless of the number of policies.
+/// With more than [`FEW`] pairs, it tries only those whose remote prefix contains the packet's
+/// address. A peer's choice of selectors thus cannot slow down lookups for others.
 #[derive(Debug)]
 pub struct Spd<S = OutboundSa> {
     entries: HashMap<PolicyId, Entry<S>>,
     rules: Arc<Policies<S>>,
-    /// Which lengths of prefixes there are together, and how many rules of each.
+    /// The pairs of prefix lengths in use, with their rule counts.
     v4: Lengths,
     v6: Lengths,
-    /// The prefixes of remote addresses, since there were many pairs of lengths for the first time.
+    /// Tries of remote prefixes, maintained once there have been many pairs of lengths.
     trees: Option<Trees>,
 }
 
-/// Policies by selectors: the side of those who look them up. They take no lock, and see each
-/// change whole as far as one pair of selectors goes.
+/// The read side of the policy database. Lookups are lock-free, and each change is atomic per
+/// selector pair.
 pub struct Policies<S = OutboundSa> {
-    /// By prefixes; what goes first comes first, so that of equal selectors the newest policy joins
-    /// most cheaply.
+    /// Rules by prefix, in order of precedence, so that the newest of several equal policies is
+    /// cheapest to insert.
     rules: Table<Rule<S>>,
     lengths: ArcSwap<KnownLengths>,
-    /// Peers have a say in selectors, and must not choose what meets in one place.
+    /// Keyed, because peers influence selectors and must not be able to force collisions.
     hasher: RandomState,
 }
 
 /// The policy that a packet falls under.
 #[derive(Clone, Debug)]
 pub struct Found<S = OutboundSa> {
-    /// Its name.
+    /// The policy's id.
     pub id: PolicyId,
-    /// What happens to its packets.
+    /// The action for the packet.
     pub action: Action,
     /// The SA to send with, see [`Entry::active`].
     pub sa: Option<Arc<S>>,
@@ -169,7 +169,7 @@ fn pairs(selectors: &Selectors) -> impl Iterator<Item = (TrafficSelector, Traffi
     all.flat_map(|remote| selectors.local.iter().map(|local| (*remote, *local)))
 }
 
-/// One pair of selectors of a policy, with all that a packet needs to know of that.
+/// One selector pair of a policy, with everything a lookup needs.
 #[derive(Debug)]
 struct Rule<S> {
     remote: TrafficSelector,
@@ -189,8 +189,8 @@ impl<S> Clone for Rule<S> {
     }
 }
 
-/// What goes first when several rules match: priority, then the narrower selectors, then the id, so
-/// that the order in which policies came does not matter.
+/// Precedence among matching rules: priority, then narrower selectors, then id. It is independent
+/// of insertion order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
     priority: u32,
@@ -217,7 +217,8 @@ impl<S> Rule<S> {
         self.id == id && self.local == *local && self.remote == *remote
     }
 
-    /// Made when it is needed: there is a rule for each Child SA, and this is as big as all of it.
+    /// Computes the rank on demand. Storing it would double the size of a rule, and every Child SA
+    /// has one.
     fn rank(&self) -> Rank {
         let (local, remote) = (&self.local, &self.remote);
         Rank {
@@ -285,10 +286,9 @@ impl<S> Policies<S> {
         best.map(|(_, found)| found)
     }
 
-    /// Has what is needed to look up the policies of these packets fetched into the cache, for all
-    /// at once; `fetch` is to do the same for their SAs' own memory, and `warm` for what those
-    /// point to. Where policies of several kinds may match, those are looked at that have the
-    /// longest prefixes. At most [`AHEAD`] packets are looked at.
+    /// Prefetches the lookup data for up to [`AHEAD`] packets at once. `fetch` should prefetch each
+    /// SA itself, and `warm` the data it points to. If several prefix lengths may match, only the
+    /// longest are prefetched.
     pub fn look_ahead(&self, packets: &[PacketSelectors], fetch: impl Fn(&S), warm: impl Fn(&S)) {
         let lengths = self.lengths.load();
         let mut hashes = [0; AHEAD];
@@ -326,7 +326,7 @@ impl<S> Policies<S> {
         (hash >> 32) as u32
     }
 
-    /// Whether there is none.
+    /// Whether there are no policies.
     pub fn is_empty(&self) -> bool {
         self.rules.len() == 0
     }
@@ -351,14 +351,14 @@ impl<S> Default for Spd<S> {
 }
 
 impl<S> Spd<S> {
-    /// Where packets are looked up.
+    /// Returns the read side, for lookups.
     pub fn policies(&self) -> &Arc<Policies<S>> {
         &self.rules
     }
 
-    /// Adds a policy; yields the one that had this id before, which goes first: packets may find
-    /// neither for a moment. The work is proportional to the product of the numbers of selectors on
-    /// both sides.
+    /// Adds a policy and returns the previous one with this id. That one is removed first, so
+    /// lookups may briefly find neither. The cost is proportional to the product of the local and
+    /// remote selector counts.
     pub fn insert(&mut self, entry: Entry<S>) -> Option<Entry<S>> {
         let before = self.remove(entry.id);
         let mut added = Vec::new();
@@ -397,7 +397,7 @@ impl<S> Spd<S> {
         Some(entry)
     }
 
-    /// Rules with these prefixes are there.
+    /// Updates the length index for added rules.
     fn added(&mut self, pairs: &[Pair]) {
         let mut news = false;
         for pair in pairs {
@@ -424,7 +424,7 @@ impl<S> Spd<S> {
         }
     }
 
-    /// Rules with these prefixes are gone.
+    /// Updates the length index for removed rules.
     fn removed(&mut self, pairs: &[Pair]) {
         let mut news = self.v4.len() > FEW || self.v6.len() > FEW;
         for pair in pairs {
@@ -464,8 +464,8 @@ impl<S> Spd<S> {
         self.entries.get(&id)
     }
 
-    /// Changes the SAs of a policy, and lets packets know; `false` if there is no such policy, or
-    /// if `change` says so.
+    /// Changes a policy's SAs and publishes the result. Returns `false` if there is no such policy
+    /// or `change` returns `false`.
     fn change(&mut self, id: PolicyId, change: impl FnOnce(&mut Entry<S>) -> bool) -> bool {
         let Some(entry) = self.entries.get_mut(&id) else {
             return false;
@@ -484,9 +484,8 @@ impl<S> Spd<S> {
         changed
     }
 
-    /// Adds an SA to a policy, newer than all that it has; `false` if there is no such policy.
-    /// During a rekey the responder adds it inactive until the initiator is known to have it (RFC
-    /// 7296 §2.8).
+    /// Adds an SA to a policy as its newest; `false` if there is no such policy. During a rekey the
+    /// responder adds it inactive until the initiator is known to have it (RFC 7296 §2.8).
     pub fn add_sa(&mut self, id: PolicyId, sa: Arc<S>, active: bool) -> bool {
         self.change(id, |entry| {
             entry.add(sa, active);
@@ -502,7 +501,7 @@ impl<S> Spd<S> {
         })
     }
 
-    /// The policy that goes first of those with just these selectors.
+    /// Returns the highest-ranked policy with exactly these selectors.
     pub fn same(&self, selectors: &Selectors) -> Option<PolicyId> {
         let pair = pairs(selectors).find_map(|(remote, local)| Pair::covering(&remote, &local))?;
         self.rules.rules.find(self.rules.hash(&pair), |rule| {
@@ -532,18 +531,18 @@ impl<S> Spd<S> {
         self.entries.values()
     }
 
-    /// How many policies there are.
+    /// Returns the number of policies.
     pub fn len(&self) -> usize {
         self.entries.len()
     }
 
-    /// Whether there is none.
+    /// Whether there are no policies.
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
 }
 
-/// How many addresses more than one there are.
+/// Returns the number of addresses minus one.
 fn address_span(selector: &TrafficSelector) -> u128 {
     number(selector.end).saturating_sub(number(selector.start))
 }
@@ -555,7 +554,7 @@ fn number(address: IpAddr) -> u128 {
     }
 }
 
-/// How many ports more than one there are; opaque counts as one.
+/// Returns the number of ports minus one; opaque counts as one port.
 fn port_span(selector: &TrafficSelector) -> u32 {
     u32::from(selector.end_port.saturating_sub(selector.start_port))
 }

@@ -1,9 +1,8 @@
 //! A hash table that is read without a lock.
 //!
-//! A bucket is a chain of nodes that never change. Whoever changes the table makes the nodes in
-//! front of the change anew and then exchanges the head of the chain, so that a reader sees the
-//! chain as it was or as it is. A table that becomes full gets twice as many buckets, made anew
-//! beside the old ones: so adding an item costs the same however many there are, taken together.
+//! A bucket is a chain of immutable nodes. A writer copies the nodes before the change and then
+//! swaps the chain's head, so a reader sees either the old chain or the new one. A full table is
+//! rebuilt with twice as many buckets, so insertion takes amortised constant time.
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use evergate_crypto::prefetch;
@@ -15,11 +14,11 @@ const FIRST: usize = 64;
 /// Items by a hash, which the owner computes. One thread at a time changes it; the others read.
 pub(crate) struct Table<T> {
     buckets: ArcSwap<Buckets<T>>,
-    /// How many items there are. Held while something changes.
+    /// The number of items. Also serves as the writer lock.
     count: Mutex<usize>,
 }
 
-/// As many as a power of two.
+/// The buckets. Their number is a power of two.
 type Buckets<T> = Box<[ArcSwapOption<Node<T>>]>;
 
 struct Node<T> {
@@ -31,7 +30,7 @@ struct Node<T> {
 type Chain<T> = Option<Arc<Node<T>>>;
 
 impl<T> Drop for Node<T> {
-    /// A long chain would take a long stack.
+    /// Drops iteratively, so that a long chain cannot overflow the stack.
     fn drop(&mut self) {
         let mut next = self.next.take();
         while let Some(mut node) = next.and_then(Arc::into_inner) {
@@ -58,8 +57,8 @@ fn of<T>(buckets: &Buckets<T>, hash: u32) -> &ArcSwapOption<Node<T>> {
 }
 
 impl<T: Clone> Table<T> {
-    /// What `look` makes of the first of the items with this hash (and maybe others) of which it
-    /// makes something.
+    /// Calls `look` on the items in this hash's bucket and returns its first result that is not
+    /// `None`.
     pub(crate) fn find<R>(&self, hash: u32, mut look: impl FnMut(&T) -> Option<R>) -> Option<R> {
         let buckets = self.buckets.load();
         let head = of(&buckets, hash).load();
@@ -74,9 +73,8 @@ impl<T: Clone> Table<T> {
         None
     }
 
-    /// Prepares to find items with these hashes: has fetched at once what all of them need, first
-    /// the buckets, then what is first in them. Of the items there `first` is to have fetched what
-    /// they point to, and then `next` what that points to.
+    /// Prefetches the buckets for all these hashes, then their first nodes. For each matching item,
+    /// `first` should prefetch what it points to, and `next` the level after that.
     pub(crate) fn look_ahead(&self, hashes: &[u32], first: impl Fn(&T), next: impl Fn(&T)) {
         let buckets = self.buckets.load();
         for hash in hashes {
@@ -101,7 +99,7 @@ impl<T: Clone> Table<T> {
         }
     }
 
-    /// Shows all items, in no particular order.
+    /// Visits all items, in no particular order.
     pub(crate) fn for_each(&self, mut look: impl FnMut(&T)) {
         for bucket in self.buckets.load().iter() {
             let head = bucket.load();
@@ -113,8 +111,8 @@ impl<T: Clone> Table<T> {
         }
     }
 
-    /// Adds an item before the first of which this is said, of those with this hash and maybe
-    /// others; else as the last.
+    /// Inserts an item before the first one in its bucket that satisfies `before`, or else at the
+    /// end.
     pub(crate) fn insert_before(&self, hash: u32, item: T, before: impl Fn(&T) -> bool) {
         let mut count = self.changing();
         if *count >= self.buckets.load().len() {
@@ -125,7 +123,7 @@ impl<T: Clone> Table<T> {
         *count += 1;
     }
 
-    /// Puts an item in the place of the one of which this is said; yields that, or does nothing.
+    /// Replaces the item that satisfies `is` and returns it. Does nothing if there is none.
     pub(crate) fn replace(&self, hash: u32, item: T, is: impl Fn(&T) -> bool) -> Option<T> {
         let _count = self.changing();
         let (ahead, found) = self.split(hash, is);
@@ -134,7 +132,7 @@ impl<T: Clone> Table<T> {
         Some(found.item.clone())
     }
 
-    /// Removes the item of which this is said, and yields it.
+    /// Removes and returns the item that satisfies `is`.
     pub(crate) fn remove(&self, hash: u32, is: impl Fn(&T) -> bool) -> Option<T> {
         let mut count = self.changing();
         let (ahead, found) = self.split(hash, is);
@@ -144,17 +142,17 @@ impl<T: Clone> Table<T> {
         Some(found.item.clone())
     }
 
-    /// How many items there are.
+    /// Returns the number of items.
     pub(crate) fn len(&self) -> usize {
         *self.changing()
     }
 
-    /// A panic elsewhere leaves the table whole: what is exchanged last is the head of a chain.
+    /// Ignores poisoning: a chain's head is swapped last, so a panic leaves the table consistent.
     fn changing(&self) -> MutexGuard<'_, usize> {
         self.count.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The nodes ahead of the first of which this is said, and the chain from there on.
+    /// Splits a chain at the first item that satisfies `is`.
     fn split(&self, hash: u32, is: impl Fn(&T) -> bool) -> (Vec<Arc<Node<T>>>, Chain<T>) {
         let mut ahead = Vec::new();
         let mut next = of(&self.buckets.load(), hash).load_full();
@@ -171,7 +169,8 @@ impl<T: Clone> Table<T> {
         of(&self.buckets.load(), hash).store(chain);
     }
 
-    /// Whoever still reads the old buckets sees the table as it was when they began.
+    /// Doubles the buckets. Readers of the old ones still see the table as it was when they
+    /// started.
     fn grow(&self) {
         let old = self.buckets.load();
         let new = empty(old.len() * 2);

@@ -1,9 +1,9 @@
-//! Transport mode (RFC 4303 §3.1.1): ESP stands between the IP header of a packet and what that
-//! carries, and covers the latter only.
+//! Transport mode (RFC 4303 §3.1.1): ESP sits between a packet's IP header and its payload, and
+//! protects only the payload.
 //!
-//! It is between the two hosts themselves. A NAT between them changes the addresses in the header,
-//! which ESP does not cover, while the checksums of what it covers were made with those of the
-//! sender; [`Ends`] knows both (RFC 3948 §3.1.2, RFC 7296 §2.23.1).
+//! It runs host to host. A NAT rewrites the addresses in the unprotected header, while the
+//! protected checksums were computed with the sender's addresses. [`Ends`] holds both sets (RFC
+//! 3948 §3.1.2, RFC 7296 §2.23.1).
 
 use crate::{
     checksum,
@@ -17,30 +17,29 @@ use std::{
 /// The addresses of a pair of SAs in transport mode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Ends {
-    /// Ours, in the packets of this host.
+    /// Our address as this host sees it.
     pub local: IpAddr,
-    /// The peer's there, of the same family.
+    /// The peer's address as this host sees it, of the same family.
     pub remote: IpAddr,
-    /// Ours as the peer has it in its packets: another one if a NAT is in front of us.
+    /// Our address as the peer sees it. Differs if we are behind a NAT.
     pub local_there: IpAddr,
-    /// The peer's own as it has it there: another one if a NAT is in front of it.
+    /// The peer's address as the peer sees it. Differs if it is behind a NAT.
     pub remote_there: IpAddr,
 }
 
 /// Why a packet cannot go in transport mode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TransportError {
-    /// It is a fragment: only whole packets can be covered (RFC 4303 §3.1.1).
+    /// The packet is a fragment; only whole packets can be protected (RFC 4303 §3.1.1).
     #[error("a fragment cannot be covered")]
     Fragment,
-    /// It has IPv4 options, or IPv6 headers that routers look at: they would have to go in front of
-    /// ESP.
+    /// The packet has IPv4 options or IPv6 headers for routers, which would have to precede ESP.
     #[error("it has options or extension headers for routers")]
     Options,
-    /// It would be longer than any packet is.
+    /// The packet would exceed the maximum length.
     #[error("it is too long")]
     TooLong,
-    /// What was inside ESP does not make an IP packet.
+    /// The ESP payload does not form a valid IP packet.
     #[error(transparent)]
     Packet(#[from] PacketError),
 }
@@ -53,7 +52,7 @@ const UDP_LITE: u8 = 136;
 
 const IPV4_HEADER_LEN: usize = 20;
 const IPV6_HEADER_LEN: usize = 40;
-/// Where IPv4 has its checksum.
+/// Offset of the IPv4 header checksum.
 const IPV4_CHECKSUM: usize = 10;
 /// The hop limit of rebuilt headers; the packet is at its destination.
 const HOP_LIMIT: u8 = 64;
@@ -63,8 +62,8 @@ const ROUTING: u8 = 43;
 const FRAGMENT: u8 = 44;
 const DESTINATION_OPTIONS: u8 = 60;
 
-/// What ESP covers of a packet that we send: its bytes, and their Next Header. IPv6 destination
-/// options are covered, as RFC 4303 §3.1.1 prefers it.
+/// Returns the range of an outbound packet that ESP protects, and its Next Header. This includes
+/// IPv6 destination options, as RFC 4303 §3.1.1 prefers.
 ///
 /// # Errors
 /// If it cannot go in transport mode.
@@ -95,12 +94,11 @@ pub fn covered(packet: &[u8], inner: &Inner) -> Result<(Range<usize>, u8), Trans
     }
 }
 
-/// The packet that this host is to see for what came inside ESP: with an IP header in front, and a
-/// checksum as if the peer had made it with our addresses. `traffic_class` is that of the header
-/// that it came with.
+/// Rebuilds the IP packet for a decrypted payload: prepends a header and adjusts the checksum to
+/// the addresses as we see them. `traffic_class` comes from the received header.
 ///
 /// # Errors
-/// If that makes no IP packet.
+/// If the result is not a valid IP packet.
 pub fn restore(
     payload: &[u8],
     next_header: u8,
@@ -127,7 +125,7 @@ fn header(
             let total = u16::try_from(IPV4_HEADER_LEN + payload_len).map_err(too_long)?;
             return Ok(header_v4(total, next_header, (source, destination), traffic_class).into());
         }
-        // Never of two families: then both are, for what that is worth, IPv6.
+        // Mixed families do not occur; if they did, both would be treated as IPv6.
         (source, destination) => (v6(source), v6(destination)),
     };
     let len = u16::try_from(payload_len).map_err(too_long)?;
@@ -168,8 +166,8 @@ fn header_v4(
     header
 }
 
-/// Brings a checksum that covers the addresses from those that the peer used to those that we have
-/// (RFC 3948 §3.1.2, RFC 1624).
+/// Adjusts a checksum that covers the addresses, from the peer's view of them to ours (RFC
+/// 3948 §3.1.2, RFC 1624).
 fn correct(packet: &mut [u8], inner: &Inner, ends: &Ends) {
     let at = match inner.selectors.protocol {
         TCP => 16,

@@ -16,13 +16,13 @@ pub enum Ecn {
     Ce = 3,
 }
 
-/// What the DSCP of the outer header becomes.
+/// The policy for the outer header's DSCP.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum OuterDscp {
-    /// That of the inner header.
+    /// Copy it from the inner header.
     #[default]
     Copy,
-    /// Always this.
+    /// Use this fixed value.
     Fixed(u8),
 }
 
@@ -36,7 +36,7 @@ pub fn outwards(policy: HeaderPolicy, inner: u8) -> u8 {
     if policy.ecn { class } else { class & !ECN }
 }
 
-/// Brings what it should have of the outer header into the inner packet.
+/// Applies the outer traffic class to the inner packet, as far as the policy allows.
 ///
 /// # Errors
 /// As [`decapsulate`].
@@ -85,7 +85,7 @@ pub fn outer_traffic_class(inner: u8, dscp: OuterDscp) -> u8 {
     dscp << 2 | Ecn::of(inner) as u8
 }
 
-/// The ECN field of the packet that goes on; `None` if it must be dropped (RFC 6040 §4.2).
+/// Returns the ECN field of the decapsulated packet; `None` if it must be dropped (RFC 6040 §4.2).
 pub fn combine_ecn(inner: Ecn, outer: Ecn) -> Option<Ecn> {
     match (inner, outer) {
         (Ecn::NotEct, Ecn::Ce) => None,

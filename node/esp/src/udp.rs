@@ -1,4 +1,4 @@
-//! What a datagram at port 4500 is (RFC 3948 §2).
+//! Classification of datagrams on port 4500 (RFC 3948 §2).
 
 /// The content of a datagram at port 4500.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -9,11 +9,11 @@ pub enum Datagram<'a> {
     Ike(&'a [u8]),
     /// An ESP packet.
     Esp(&'a [u8]),
-    /// Nothing that we know.
+    /// Unrecognised content.
     Unknown,
 }
 
-/// Tells what a datagram at port 4500 is.
+/// Classifies a datagram received on port 4500.
 pub fn classify(datagram: &[u8]) -> Datagram<'_> {
     match datagram {
         [0xff] => Datagram::Keepalive,

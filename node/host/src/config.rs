@@ -1,13 +1,13 @@
-//! How protected prefixes are led to the device of the tunnels.
+//! Configuration for routing protected prefixes to the tunnel device.
 
-/// The device of the tunnels, and the rule and table that lead to it.
+/// The tunnel device, and the rule and table that lead to it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProtectionConfig {
     /// Name of the device that protected prefixes are routed to.
     pub tun_name: String,
-    /// Mark of outer packets: those do not take the routes into the tunnel. Not zero.
+    /// The non-zero mark that keeps outer packets from being routed into the tunnel.
     pub mark: u32,
-    /// Which bits of a mark are that one. The others are for who else marks packets.
+    /// The bits that this mark uses. The rest are free for other programs.
     pub mark_mask: u32,
     /// Routing table for protected prefixes.
     pub route_table: u32,

@@ -1,4 +1,4 @@
-//! Why something could not be done to the machine.
+//! Errors from configuring the host.
 
 use std::io;
 
@@ -6,13 +6,13 @@ use std::io;
 #[derive(Debug, thiserror::Error)]
 #[error("{what}: {source}")]
 pub struct HostError {
-    /// What was tried.
+    /// The operation that failed.
     pub what: String,
-    /// What the kernel said.
+    /// The kernel's error.
     pub source: io::Error,
 }
 
-/// What was tried, and what the kernel said.
+/// Builds an error from the failed operation and the kernel's error.
 pub fn refused(what: &str, source: io::Error) -> HostError {
     HostError {
         what: what.to_owned(),

@@ -1,5 +1,4 @@
-//! Where a packet for a peer goes next, as the kernel would have it: by which interface, and to
-//! which neighbour there.
+//! Next-hop lookup: the interface and neighbour that the kernel would use for a peer.
 
 use crate::{rtnl::Rtnl, ways};
 use netlink_packet_core::NLM_F_REPLACE;
@@ -17,9 +16,9 @@ use std::{collections::HashSet, io, net::IpAddr};
 /// An interface.
 #[derive(Clone, Copy, Debug)]
 pub struct Device {
-    /// Its number.
+    /// The interface index.
     pub index: u32,
-    /// As it was when it was asked for: longer packets come, too, but cost more.
+    /// The MTU at the time of the query. Longer packets are still received, at a higher cost.
     pub mtu: u32,
     /// Whether it is a bridge.
     pub is_bridge: bool,
@@ -30,11 +29,11 @@ pub struct Device {
 pub struct Hop {
     /// The interface.
     pub device: u32,
-    /// The neighbour's address there.
+    /// The neighbour's link address.
     pub mac: [u8; 6],
 }
 
-/// Whom the kernel is asked by.
+/// Resolves next hops by querying the kernel.
 pub struct Asker {
     rtnl: Rtnl,
     /// The mark of outer packets: routes may depend on it.
@@ -42,10 +41,10 @@ pub struct Asker {
 }
 
 impl Asker {
-    /// One in the network namespace of the calling thread.
+    /// Opens a resolver in the network namespace of the calling thread.
     ///
     /// # Errors
-    /// What the kernel says.
+    /// If the kernel returns an error.
     pub fn open(mark: u32) -> io::Result<Self> {
         Ok(Self {
             rtnl: Rtnl::open()?,
@@ -53,12 +52,11 @@ impl Asker {
         })
     }
 
-    /// The next hop from one of our addresses to a peer. `None` if the kernel has no plain way
-    /// there, or does not know the neighbour: then it is for the kernel to find it, as it does for
-    /// packets that go through IP.
+    /// Returns the next hop from a local address to a peer. `None` if there is no simple route or
+    /// the neighbour is unknown; the IP stack must then resolve it as usual.
     ///
     /// # Errors
-    /// What the kernel says.
+    /// If the kernel returns an error.
     pub fn hop(&mut self, from: IpAddr, to: IpAddr) -> io::Result<Option<Hop>> {
         let Some((device, neighbour)) = self.route(from, to)? else {
             return Ok(None);
@@ -66,10 +64,10 @@ impl Asker {
         self.neighbour(device, neighbour)
     }
 
-    /// An interface.
+    /// Looks up an Ethernet interface.
     ///
     /// # Errors
-    /// What the kernel says, or that it has no addresses of Ethernet.
+    /// If the kernel returns an error or the interface is not Ethernet.
     pub fn ethernet(&mut self, index: u32) -> io::Result<Device> {
         let mut question = LinkMessage::default();
         question.header.index = index;
@@ -102,7 +100,7 @@ impl Asker {
     /// All addresses of this host.
     ///
     /// # Errors
-    /// What the kernel says.
+    /// If the kernel returns an error.
     pub fn locals(&mut self) -> io::Result<HashSet<IpAddr>> {
         let all = RouteNetlinkMessage::GetAddress(AddressMessage::default());
         let mut found = HashSet::new();
@@ -110,7 +108,7 @@ impl Asker {
             let RouteNetlinkMessage::NewAddress(message) = answer else {
                 continue;
             };
-            // Of a point-to-point link the other is the peer's.
+            // On a point-to-point link, the non-local attribute is the remote end's address.
             let of = |own: bool| {
                 message.attributes.iter().find_map(|a| match a {
                     AddressAttribute::Local(a) if own => Some(*a),
@@ -123,7 +121,7 @@ impl Asker {
         Ok(found)
     }
 
-    /// The interface of the route, and whose turn it is there.
+    /// Returns the route's interface and next-hop address.
     fn route(&mut self, from: IpAddr, to: IpAddr) -> io::Result<Option<(u32, IpAddr)>> {
         let question = ways::question(Some(from), to, self.mark);
         let Some(RouteNetlinkMessage::NewRoute(route)) = self.rtnl.get(question)? else {
@@ -138,8 +136,7 @@ impl Asker {
                 RouteAttribute::Oif(index) => device = Some(*index),
                 RouteAttribute::Gateway(RouteAddress::Inet(a)) => neighbour = (*a).into(),
                 RouteAttribute::Gateway(RouteAddress::Inet6(a)) => neighbour = (*a).into(),
-                // Something else than the packet itself would leave, or its neighbour is of another
-                // family.
+                // The route encapsulates the packet, or its next hop is of another family.
                 RouteAttribute::Encap(_) | RouteAttribute::Via(_) => return Ok(None),
                 _ => {}
             }
@@ -177,8 +174,7 @@ impl Asker {
             return Ok(None);
         }
         if found.header.state == NeighbourState::Stale {
-            // Nobody else tells the kernel that it is used, and so to be asked whether it is there
-            // still.
+            // Mark the entry as used, so that the kernel probes the neighbour. Nothing else would.
             let mut used = question();
             used.header.flags = NeighbourFlags::Use;
             let used = RouteNetlinkMessage::NewNeighbour(used);

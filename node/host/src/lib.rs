@@ -1,11 +1,10 @@
-//! The machine: what a member sets there, and what becomes of it.
+//! Host networking: the kernel state that a member installs and maintains.
 //!
-//! What others change or remove is put back: [`NetworkWatch`] hears of it,
-//! [`protection::Protection`] and [`Addresses`] know what should be there, and [`upkeep::Upkeep`]
-//! what could not be mended. In front of everything that sends stands the [`DeadMan`] switch.
+//! State that other programs change or remove is restored: [`NetworkWatch`] detects the change,
+//! [`protection::Protection`] and [`Addresses`] hold the desired state, and [`upkeep::Upkeep`]
+//! tracks failed repairs. The [`DeadMan`] switch fences all sending.
 //!
-//! This crate knows nothing of tunnels but the device that leads to them, and the mark of packets
-//! that have left them.
+//! All this crate knows about tunnels is their device and the mark on outer packets.
 
 mod addresses;
 mod clock;

@@ -11,13 +11,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The kernel is asked again after this time: asking takes as long as a good part of a handshake.
+/// Lifetime of the cached addresses. A query takes a sizeable part of a handshake's time.
 const LIFETIME: Duration = Duration::from_secs(1);
 
 /// Counts changes that this process made.
 static CHANGES: AtomicU64 = AtomicU64::new(0);
 
-/// What the kernel said.
+/// The cached addresses.
 struct Known {
     addresses: Vec<IpAddr>,
     asked: Instant,
@@ -25,11 +25,11 @@ struct Known {
 }
 
 thread_local! {
-    /// Of each thread, because each can be in a network namespace of its own.
+    /// Cached per thread, because each thread can be in its own network namespace.
     static KNOWN: RefCell<Option<Known>> = const { RefCell::new(None) };
 }
 
-/// The addresses of this host are others now: nobody should believe the old ones.
+/// Invalidates the caches after the host's addresses have changed.
 pub(crate) fn changed() {
     CHANGES.fetch_add(1, Ordering::Release);
 }
@@ -37,8 +37,8 @@ pub(crate) fn changed() {
 /// An address of this host, of the named family, that lies within one of the ranges; loopback and
 /// link-local addresses do not count.
 ///
-/// What others than this process changed in the last second may not be seen yet. A thread that
-/// moves to another network namespace waits as long.
+/// Changes made by other processes may take a second to show, as may a thread's move to another
+/// network namespace.
 pub fn local_address_within(ranges: &[RangeInclusive<IpAddr>], ipv6: bool) -> Option<IpAddr> {
     KNOWN.with_borrow_mut(|known| {
         let (now, changes) = (Instant::now(), CHANGES.load(Ordering::Acquire));
@@ -70,7 +70,7 @@ pub fn host_addresses(without: &str) -> Vec<IpAddr> {
 pub struct Link {
     /// Its name.
     pub name: String,
-    /// Whether it is up, and there is something at its other end, as far as the kernel knows.
+    /// Whether the link is up and has a carrier.
     pub carries: bool,
     /// Its addresses, with the lengths of their prefixes; loopback and link-local addresses do not
     /// count.
@@ -84,7 +84,7 @@ pub fn host_links() -> Vec<Link> {
     };
     let mut links: BTreeMap<String, Link> = BTreeMap::new();
     for interface in interfaces {
-        // An address with a label is listed by that, which begins with the name of its link.
+        // A labelled address is listed under its label, which starts with the link name.
         let name = interface.interface_name.split(':').next();
         let name = name.unwrap_or_default().to_owned();
         let link = links.entry(name.clone()).or_default();
@@ -116,7 +116,7 @@ pub fn host_networks(without: &str) -> Vec<IpNet> {
     networks.into_iter().collect()
 }
 
-/// The number of the device that has this address.
+/// Returns the index of the device that has this address.
 pub fn device_with(address: IpAddr) -> Option<u32> {
     let mut interfaces = nix::ifaddrs::getifaddrs().ok()?;
     let has = |i: &nix::ifaddrs::InterfaceAddress| of(i) == Some(address);
@@ -131,7 +131,7 @@ fn of(interface: &nix::ifaddrs::InterfaceAddress) -> Option<IpAddr> {
     v4.or(v6)
 }
 
-/// All addresses that count.
+/// Lists all addresses except loopback and link-local ones.
 fn ask() -> Option<Vec<IpAddr>> {
     addresses(|_| true)
 }

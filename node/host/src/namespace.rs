@@ -2,7 +2,7 @@
 
 use nix::sched::{CloneFlags, unshare};
 
-/// Runs a test in a network namespace of its own. Without root there is none.
+/// Runs a test in its own network namespace. Skips it without root.
 pub(crate) fn in_namespace(test: impl FnOnce() + Send + 'static) {
     let tested = std::thread::spawn(move || match unshare(CloneFlags::CLONE_NEWNET) {
         Ok(()) => test(),

@@ -22,20 +22,20 @@ use std::{io, net::IpAddr};
 /// The protocol number of our routes and rules.
 pub(crate) const ROUTE_PROTOCOL: u8 = 182;
 
-/// What a device has carried.
+/// A device's traffic counters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Carried {
-    /// Packets that came out of it.
+    /// Packets received.
     pub packets_in: u64,
-    /// Their bytes.
+    /// Bytes received.
     pub bytes_in: u64,
-    /// Packets that went into it.
+    /// Packets sent.
     pub packets_out: u64,
-    /// Their bytes.
+    /// Bytes sent.
     pub bytes_out: u64,
 }
 
-/// A socket to the kernel, and what our own rules and routes look like.
+/// An rtnetlink socket, with the parameters of our rules and routes.
 pub struct Netlink {
     rtnl: Rtnl,
     table: u32,
@@ -49,7 +49,7 @@ impl Netlink {
     /// Opens it in the network namespace of the calling thread.
     ///
     /// # Errors
-    /// What the kernel says.
+    /// If the kernel returns an error.
     pub fn open(config: &ProtectionConfig) -> Result<Self, HostError> {
         let rtnl = Rtnl::open().map_err(|source| refused("open netlink socket", source))?;
         Ok(Self {
@@ -62,12 +62,12 @@ impl Netlink {
         })
     }
 
-    /// The port that it speaks from.
+    /// Returns the socket's netlink port.
     pub(crate) fn port(&self) -> u32 {
         self.rtnl.port()
     }
 
-    /// Brings a device up again that somebody has taken down; whether somebody had.
+    /// Brings a device back up, and returns whether it was down.
     pub(crate) fn raise(&mut self, index: u32) -> Result<bool, HostError> {
         let what = "bring the device of the tunnels up";
         let mut link = LinkMessage::default();
@@ -84,7 +84,7 @@ impl Netlink {
         raised.map(|()| true).map_err(|e| refused(what, e))
     }
 
-    /// What a device has carried; nothing if it is gone.
+    /// Returns a device's counters, or zeros if it is gone.
     pub fn carried(&mut self, index: u32) -> Carried {
         let mut question = LinkMessage::default();
         question.header.index = index;
@@ -107,7 +107,7 @@ impl Netlink {
     /// Removes a device; one that is not there is no error.
     ///
     /// # Errors
-    /// What the kernel says.
+    /// If the kernel returns an error.
     pub fn remove_device(&mut self, index: u32) -> Result<(), HostError> {
         let mut link = LinkMessage::default();
         link.header.index = index;
@@ -119,8 +119,8 @@ impl Netlink {
         }
     }
 
-    /// The index of a device, after it was given its MTU and brought up. It gets no link-local
-    /// address: the kernel would speak from it.
+    /// Sets a device's MTU, brings it up and returns its index. It gets no link-local address, from
+    /// which the kernel would send packets.
     ///
     /// # Errors
     /// If there is no such device, or the kernel does not take the MTU.
@@ -148,18 +148,17 @@ impl Netlink {
         Ok(index)
     }
 
-    /// Makes the rules that lead to the protection table, where they are not there yet, in place of
-    /// those for another mark.
+    /// Adds any missing rules for the protection table, and removes those for another mark.
     ///
     /// # Errors
-    /// What the kernel says.
+    /// If the kernel returns an error.
     pub fn add_rules(&mut self) -> Result<(), HostError> {
         self.add_missing_rules()?;
         self.remove_rules_of_other_marks()
     }
 
-    /// A former process may have had another mark, and outer packets of ours are not to go by its
-    /// rule.
+    /// Removes an earlier process's rules for a different mark, which would catch our outer
+    /// packets.
     fn remove_rules_of_other_marks(&mut self) -> Result<(), HostError> {
         for family in [AddressFamily::Inet, AddressFamily::Inet6] {
             let mut question = RuleMessage::default();
@@ -191,7 +190,7 @@ impl Netlink {
         ours && !same
     }
 
-    /// Makes those that are not there; how many there were.
+    /// Adds the missing rules and returns their number.
     pub(crate) fn add_missing_rules(&mut self) -> Result<usize, HostError> {
         let mut missing = 0;
         for family in [AddressFamily::Inet, AddressFamily::Inet6] {
@@ -206,7 +205,7 @@ impl Netlink {
         Ok(missing)
     }
 
-    /// Removes them; one that is not there is no error.
+    /// Removes the rules, ignoring missing ones.
     pub(crate) fn remove_rules(&mut self) -> Result<(), HostError> {
         for family in [AddressFamily::Inet, AddressFamily::Inet6] {
             let rule = RouteNetlinkMessage::DelRule(self.rule(family));
@@ -236,7 +235,7 @@ impl Netlink {
         rule
     }
 
-    /// Our own routes, as a former process may have left them.
+    /// Lists our routes, including any left by an earlier process.
     pub(crate) fn own_routes(&mut self) -> Result<Vec<Route>, HostError> {
         let mut found = Vec::new();
         for family in [AddressFamily::Inet, AddressFamily::Inet6] {
@@ -289,7 +288,7 @@ impl Netlink {
         })
     }
 
-    /// Makes a route, in place of another with the same prefix and metric.
+    /// Adds a route, replacing one with the same prefix and metric.
     pub(crate) fn add_route(&mut self, route: &Route, device: u32) -> io::Result<()> {
         let message = self.route_message(route, device);
         self.rtnl.ask(
@@ -338,7 +337,7 @@ impl Netlink {
         message
     }
 
-    /// Gives the device an address of its own. One that it has is no error; whether it was new.
+    /// Adds an address to the device and returns whether it was new.
     pub(crate) fn add_address(&mut self, address: IpAddr, device: u32) -> Result<bool, HostError> {
         let message = address_message(address, device);
         match self.rtnl.ask(
@@ -352,7 +351,7 @@ impl Netlink {
         }
     }
 
-    /// Takes an address from the device; one that it does not have is no error.
+    /// Removes an address from the device, if present.
     pub(crate) fn remove_address(&mut self, address: IpAddr, device: u32) -> Result<(), HostError> {
         let message = address_message(address, device);
         match self.rtnl.ask(RouteNetlinkMessage::DelAddress(message), 0) {
@@ -374,7 +373,8 @@ fn address_message(address: IpAddr, device: u32) -> AddressMessage {
         AddressAttribute::Address(address),
     ];
     if address.is_ipv6() {
-        // Nobody else can have it on this device, and it is needed now.
+        // Skip duplicate address detection: no other host is on this device, and the address is
+        // needed now.
         message.header.flags = AddressHeaderFlags::Nodad;
         let flags = AddressAttribute::Flags(AddressFlags::Nodad);
         message.attributes.push(flags);

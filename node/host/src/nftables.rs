@@ -1,5 +1,5 @@
-//! As much of the kernel's nf_tables protocol as is needed here: tables, base chains, sets with
-//! time-outs, a few expressions, and transactions.
+//! A minimal nf_tables client: tables, base chains, sets with timeouts, a few expressions, and
+//! transactions.
 
 use crate::rtnl;
 use netlink_sys::{Socket, protocols::NETLINK_NETFILTER};
@@ -27,13 +27,14 @@ const NESTED: u16 = 0x8000;
 const ERROR: u16 = 2;
 const SET_INTERVAL: u32 = 4;
 const SET_TIMEOUT: u32 = 0x10;
-/// An element is the first behind an interval.
+/// Element flag: the exclusive end of an interval.
 const INTERVAL_END: u32 = 1;
 /// The multicast group of changes.
 const CHANGES: u32 = 7;
-/// Nobody else can change the table, and it goes with the socket that made it.
+/// Table flag: only the creating socket can change the table, which is removed when that socket
+/// closes.
 const TABLE_OWNER: u32 = 2;
-/// It stays when that socket is closed, for everybody to change.
+/// Table flag: the table outlives that socket, after which anyone can change it.
 const TABLE_PERSIST: u32 = 4;
 const FIB_ADDRESS_TYPE: u32 = 3;
 const FIB_DESTINATION: u32 = 2;
@@ -46,18 +47,18 @@ const NAME: usize = 16;
 const ACCEPT: u32 = 1;
 const DROP: u32 = 0;
 
-/// Which packets a table sees.
+/// The family of packets that a table sees.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Family {
     /// IPv4 and IPv6.
     Inet = 1,
     /// ARP.
     Arp = 3,
-    /// What passes one interface.
+    /// All traffic on one interface.
     Netdev = 5,
 }
 
-/// What a set holds.
+/// The key type of a set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Key {
     /// IPv4 addresses.
@@ -66,60 +67,60 @@ pub enum Key {
     V6,
 }
 
-/// Where something is in a packet.
+/// The base of an offset into a packet.
 #[derive(Clone, Copy, Debug)]
 pub enum Base {
-    /// From the IP header on.
+    /// The IP header.
     Network = 1,
-    /// From what is behind it on.
+    /// The transport header.
     Transport = 2,
 }
 
 /// One expression of a rule.
 #[derive(Clone, Copy, Debug)]
 pub enum Expression<'a> {
-    /// The packet is of this family (inet tables): 2 or 10.
+    /// Matches the protocol family (inet tables): 2 or 10.
     NfProto(u8),
-    /// The Ethernet type is this.
+    /// Matches the Ethernet type.
     EtherType(u16),
-    /// The protocol after the IP header is this.
+    /// Matches the transport protocol.
     L4Proto(u8),
-    /// A byte of the packet is this.
+    /// Matches one byte of the packet.
     Byte(Base, u32, u8),
-    /// None of these bits of two bytes of the packet is set.
+    /// Matches if none of these bits is set in a 16-bit field.
     NoBits(Base, u32, u16),
-    /// It came by this interface.
+    /// Matches the input interface by index.
     From(u32),
-    /// It leaves by the interface of this name.
+    /// Matches the output interface by name.
     To(&'a str),
-    /// These bits of its mark, the second number, are the first.
+    /// Matches the packet's mark, given as value and mask.
     Mark(u32, u32),
-    /// Its frame was for this host.
+    /// Matches frames addressed to this host.
     ForHost,
-    /// Its destination is an address of this host.
+    /// Matches a local destination address.
     Local,
-    /// It has this priority, as the kernel notes it beside the packet.
+    /// Matches the priority in the packet's metadata.
     Priority(u32),
-    /// It is given this priority.
+    /// Sets the packet's priority.
     SetPriority(u32),
-    /// Bytes of the packet are in a set, or are not.
+    /// Looks up a field of the packet in a set.
     In {
-        /// From where on the bytes are counted.
+        /// The base of the offset.
         base: Base,
-        /// The first of them.
+        /// Offset of the field.
         offset: u32,
-        /// What they are.
+        /// Type of the field.
         key: Key,
         /// The name of the set.
         set: &'a str,
-        /// They are not.
+        /// Match if the field is not in the set.
         inverted: bool,
     },
-    /// Counts packets that come so far.
+    /// Counts the packets that reach this point.
     Count,
-    /// Lets them pass this chain.
+    /// Accepts the packet in this chain.
     Accept,
-    /// Drops them.
+    /// Drops the packet.
     Drop,
 }
 
@@ -146,10 +147,10 @@ pub struct Nftables {
 }
 
 impl Nftables {
-    /// One in the network namespace of the calling thread.
+    /// Opens a socket in the network namespace of the calling thread.
     ///
     /// # Errors
-    /// What the kernel says.
+    /// If the kernel returns an error.
     pub fn open() -> io::Result<Self> {
         Ok(Self {
             socket: rtnl::open(NETLINK_NETFILTER)?,
@@ -157,21 +158,21 @@ impl Nftables {
         })
     }
 
-    /// The port that it speaks from.
+    /// Returns the socket's netlink port.
     pub(crate) fn port(&self) -> u32 {
         rtnl::port(&self.socket).unwrap_or(0)
     }
 
-    /// Lets a transaction have so many bytes.
+    /// Sets the send buffer size, which limits the size of a transaction.
     pub(crate) fn make_room(&self, bytes: i32) -> io::Result<()> {
         let socket = std::os::fd::AsFd::as_fd(&self.socket);
         crate::sys::set_option(socket, libc::SOL_SOCKET, libc::SO_SNDBUFFORCE, bytes)
     }
 
-    /// Carries a transaction out: all of it or nothing.
+    /// Commits a transaction atomically.
     ///
     /// # Errors
-    /// What the kernel says of the first message that it refuses.
+    /// The kernel's error for the first rejected message.
     pub fn commit(&mut self, transaction: Transaction) -> io::Result<()> {
         let Transaction { messages } = transaction;
         let Some(last) = messages.len().checked_sub(1) else {
@@ -191,11 +192,11 @@ impl Nftables {
         self.result(first, acknowledged)
     }
 
-    /// Whether there is a table of this name. That is no transaction: after one, whoever lists
-    /// rules meanwhile has to begin again.
+    /// Whether a table of this name exists. Avoids a transaction, which would force concurrent rule
+    /// dumps to restart.
     ///
     /// # Errors
-    /// What the kernel says.
+    /// If the kernel returns an error.
     pub(crate) fn has_table(&mut self, family: Family, table: &str) -> io::Result<bool> {
         let named = Attributes::default().string(1, table).0;
         let (kind, flags) = (SUBSYSTEM << 8 | GET_TABLE, REQUEST | ACK);
@@ -229,8 +230,8 @@ impl Nftables {
         out.extend(body);
     }
 
-    /// Reads answers until the last message is acknowledged. Its acknowledgement may come although
-    /// an earlier one failed, and a failure of the whole is reported for the beginning.
+    /// Reads replies until the last message is acknowledged. That can happen even if an earlier one
+    /// failed; a failure of the whole batch is reported for its first message.
     fn result(&self, first: u32, acknowledged: u32) -> io::Result<()> {
         let mut failed: Option<io::Error> = None;
         loop {
@@ -255,14 +256,14 @@ impl Nftables {
     }
 }
 
-/// Hears of changes of nf_tables, in the network namespace in which it was made.
+/// Listens for nf_tables changes in the network namespace in which it was opened.
 pub(crate) struct Changes(Socket);
 
-/// What others have done to a table.
+/// Changes that other programs made to a table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Others {
     Nothing,
-    /// There was more to hear than there was room for.
+    /// Unknown, because notifications were lost to overflow.
     Anything,
     Changed,
 }
@@ -272,7 +273,7 @@ impl Changes {
         rtnl::listen(NETLINK_NETFILTER, &[CHANGES]).map(Self)
     }
 
-    /// What others than this port have done to tables of this name since the last call.
+    /// Returns the changes that other ports made to tables of this name since the last call.
     pub(crate) fn of(&self, table: &str, port: u32) -> Others {
         let mut seen = Others::Nothing;
         loop {
@@ -297,7 +298,7 @@ fn concerns(mut messages: &[u8], table: &str, port: u32) -> bool {
         let len = (number(0) as usize).max(20);
         let kind = u16::from_ne_bytes([header[4], header[5]]);
         let of_tables = kind >> 8 == SUBSYSTEM && kind & 0xff <= DELETE_ELEMENT;
-        // The first attribute of everything that is in a table is the table's name.
+        // The first attribute of every object in a table is the table's name.
         let name = messages.get(24..len).unwrap_or(&[]);
         let named = name
             .strip_prefix(table.as_bytes())
@@ -331,7 +332,7 @@ impl Answer {
     }
 }
 
-/// What is to be done at once.
+/// A set of changes to apply atomically.
 #[derive(Default)]
 pub struct Transaction {
     messages: Vec<Message>,
@@ -366,8 +367,8 @@ impl Transaction {
         self.push(family, NEW_TABLE, CREATE, body);
     }
 
-    /// One that nobody else can change or remove as long as the socket is open that makes it, and
-    /// that stays after it (since Linux 6.9).
+    /// Adds a table that only this socket can change or remove while it is open, and that persists
+    /// afterwards (since Linux 6.9).
     pub(crate) fn add_kept_table(&mut self, family: Family, table: &str) {
         let body = Attributes::default()
             .string(1, table)
@@ -375,8 +376,8 @@ impl Transaction {
         self.push(family, NEW_TABLE, CREATE, body);
     }
 
-    /// One that nobody has yet, and that is gone when the socket is closed that makes it (since
-    /// Linux 5.12).
+    /// Adds a table that must not exist yet and is removed when this socket closes (since Linux
+    /// 5.12).
     pub fn add_own_table(&mut self, family: Family, table: &str) {
         let body = Attributes::default()
             .string(1, table)
@@ -384,8 +385,8 @@ impl Transaction {
         self.push(family, NEW_TABLE, CREATE | EXCLUSIVE, body);
     }
 
-    /// A base chain. Hook numbers depend on the family; a chain of a netdev table names its
-    /// interfaces. Of several at a hook the one with the lowest priority comes first.
+    /// Adds a base chain. Hook numbers depend on the family, and a netdev chain names its
+    /// interfaces. Chains on one hook run in ascending order of priority.
     pub fn add_chain(
         &mut self,
         family: Family,
@@ -441,7 +442,7 @@ impl Transaction {
         self.push(family, NEW_SET, CREATE, body);
     }
 
-    /// A rule behind those that a chain has.
+    /// Appends a rule to a chain.
     pub fn add_rule(&mut self, family: Family, table: &str, chain: &str, rule: &[Expression<'_>]) {
         let expressions = rule.iter().fold(Attributes::default(), encode);
         let body = Attributes::default()
@@ -451,7 +452,7 @@ impl Transaction {
         self.push(family, NEW_RULE, CREATE | APPEND, body);
     }
 
-    /// An element that is not there yet, or (without a time-out) may be.
+    /// Adds an element. With a timeout, it must not exist yet.
     pub(crate) fn add_element(
         &mut self,
         family: Family,
@@ -464,8 +465,8 @@ impl Transaction {
         self.push(family, NEW_ELEMENT, CREATE, body);
     }
 
-    /// A range, from its first address up to the first one behind it, if there is one. It must not
-    /// touch another.
+    /// Adds the range from `first` up to the exclusive end `behind`, if any. It must not touch
+    /// another range.
     pub(crate) fn add_interval(
         &mut self,
         family: Family,
@@ -590,7 +591,7 @@ fn encode(list: Attributes, expression: &Expression<'_>) -> Attributes {
     }
 }
 
-/// Leaves these bits of what was looked at.
+/// Masks the loaded value with these bits.
 fn masked(list: Attributes, bits: &[u8]) -> Attributes {
     let data = |value: &[u8]| Attributes::default().bytes(1, value);
     let masked = Attributes::default()

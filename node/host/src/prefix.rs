@@ -1,17 +1,15 @@
-//! Prefixes with values, found by what contains them and by what they contain, however many there
-//! are.
+//! A prefix map with efficient lookup of enclosing and enclosed prefixes.
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use std::{collections::BTreeMap, net::IpAddr};
 
 /// Values by prefix. Host bits of keys do not count.
 ///
-/// What takes time grows with the logarithm of the number of prefixes, and with the number of
-/// results.
+/// Operations take time logarithmic in the number of prefixes and linear in the number of results.
 #[derive(Clone, Debug)]
 pub struct PrefixMap<V> {
     entries: BTreeMap<IpNet, V>,
-    /// How many there are of each length: only lengths that there are need looking up.
+    /// Number of prefixes of each length, so that lookups can skip unused lengths.
     v4: [u32; 33],
     v6: [u32; 129],
 }
@@ -27,7 +25,7 @@ impl<V> Default for PrefixMap<V> {
 }
 
 impl<V> PrefixMap<V> {
-    /// Sets the value of a prefix; yields the one before.
+    /// Sets the value of a prefix and returns the previous one.
     pub fn insert(&mut self, prefix: IpNet, value: V) -> Option<V> {
         let before = self.entries.insert(prefix.trunc(), value);
         if before.is_none() {
@@ -36,7 +34,7 @@ impl<V> PrefixMap<V> {
         before
     }
 
-    /// The value of a prefix, made if there is none.
+    /// Returns the value of a prefix, inserting the default if there is none.
     pub fn or_default(&mut self, prefix: IpNet) -> &mut V
     where
         V: Default,
@@ -47,7 +45,7 @@ impl<V> PrefixMap<V> {
         self.entries.entry(prefix.trunc()).or_default()
     }
 
-    /// Takes a prefix out.
+    /// Removes a prefix.
     pub fn remove(&mut self, prefix: IpNet) -> Option<V> {
         let before = self.entries.remove(&prefix.trunc());
         if before.is_some() {
@@ -56,12 +54,12 @@ impl<V> PrefixMap<V> {
         before
     }
 
-    /// The value of this very prefix.
+    /// Returns the value of exactly this prefix.
     pub fn get(&self, prefix: IpNet) -> Option<&V> {
         self.entries.get(&prefix.trunc())
     }
 
-    /// The value of this very prefix, to be changed.
+    /// Returns the value of exactly this prefix, mutably.
     pub fn get_mut(&mut self, prefix: IpNet) -> Option<&mut V> {
         self.entries.get_mut(&prefix.trunc())
     }
@@ -82,8 +80,7 @@ impl<V> PrefixMap<V> {
 
     /// The prefixes that this one contains, itself included, in order.
     pub fn within(&self, prefix: IpNet) -> impl Iterator<Item = (IpNet, &V)> {
-        // Of those at the same address the wider ones come first, so that all in this range are
-        // within.
+        // Wider prefixes at the same address sort first, so everything in this range is enclosed.
         let last = IpNet::from(prefix.broadcast());
         self.entries
             .range(prefix.trunc()..=last)
@@ -95,12 +92,12 @@ impl<V> PrefixMap<V> {
         self.entries.iter().map(|(p, v)| (*p, v))
     }
 
-    /// How many prefixes there are.
+    /// Returns the number of prefixes.
     pub fn len(&self) -> usize {
         self.entries.len()
     }
 
-    /// Whether there is none.
+    /// Whether the map is empty.
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }

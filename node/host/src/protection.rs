@@ -1,5 +1,4 @@
-//! Brings routes and inner addresses into the kernel, remembers what is there, and puts back what
-//! others take away.
+//! Installs routes and inner addresses, tracks them, and restores those that other programs remove.
 
 use crate::{
     HostError, ProtectionConfig, local,
@@ -12,38 +11,38 @@ use crate::{
 use ipnet::IpNet;
 use std::{collections::BTreeSet, io, net::IpAddr, ops::RangeInclusive};
 
-/// The priority of the rule for the main table: with ours behind it the host's own routes count
-/// first.
+/// Priority of the main table's rule. If ours comes after it, the host's own routes take
+/// precedence.
 pub const MAIN_TABLE: u32 = 32_766;
 /// The metric of routes into the device.
 const METRIC: u32 = 100;
 
-/// A destination prefix, and what policy says of it.
+/// A destination prefix and its policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Protected {
     /// The prefix.
     pub prefix: IpNet,
     /// Preferred source address of this host's own packets to it.
     pub source: Option<IpAddr>,
-    /// The opposite: the prefix is *not* protected though a shorter one that contains it is. Needed
-    /// for our own side's networks where the peer's side is everything (`0.0.0.0/0`), else packets
-    /// to them would be led back into the tunnel.
+    /// Exempts the prefix from a shorter protected one that contains it. Needed for local networks
+    /// when the peer's side is everything (`0.0.0.0/0`), or packets to them would be routed back
+    /// into the tunnel.
     pub bypass: bool,
 }
 
-/// What others had taken away from the kernel.
+/// The result of restoring kernel state that other programs removed.
 #[derive(Debug, Default)]
 pub struct Restored {
-    /// What is there again, in words.
+    /// Descriptions of the restored items.
     pub back: Vec<String>,
-    /// What is not.
+    /// Errors for items that could not be restored.
     pub failed: Vec<HostError>,
-    /// The device of the tunnels is no more: they carry nothing.
+    /// The tunnel device is gone, so the tunnels carry nothing.
     pub deviceless: bool,
 }
 
 impl Restored {
-    /// Notes what became of one thing: whether it had been missing.
+    /// Records the result for one item; `Ok(true)` means that it was missing.
     fn note(&mut self, done: Result<bool, HostError>, what: &str) {
         match done {
             Ok(true) => self.back.push(what.to_owned()),
@@ -53,40 +52,41 @@ impl Restored {
     }
 }
 
-/// The kernel's side: makes and removes routes and addresses.
+/// The kernel operations on routes and addresses.
 pub trait Kernel {
-    /// Makes a route, in place of another with the same prefix and metric.
+    /// Adds a route, replacing one with the same prefix and metric.
     fn add_route(&mut self, route: &Route) -> io::Result<()>;
     /// Removes a route; one that is not there is no error.
     fn remove_route(&mut self, route: &Route) -> io::Result<()>;
-    /// Takes an address. One that is there is no error; whether it was new.
+    /// Adds an address and returns whether it was new.
     fn add_address(&mut self, address: IpAddr) -> Result<bool, HostError>;
-    /// Gives an address up; one that is not there is no error.
+    /// Removes an address, if present.
     fn remove_address(&mut self, address: IpAddr) -> Result<(), HostError>;
-    /// The routes of ours that are there.
+    /// Lists our installed routes.
     fn routes(&mut self) -> Result<Vec<Route>, HostError>;
-    /// Makes the rules that are missing; how many there were.
+    /// Adds the missing rules and returns their number.
     fn add_missing_rules(&mut self) -> Result<usize, HostError>;
-    /// Brings the device up; whether it was down.
+    /// Brings the device up and returns whether it was down.
     fn raise_device(&mut self) -> Result<bool, HostError>;
-    /// Sets the second line behind the routes: these prefixes have changed, or all.
+    /// Updates the shield, the firewall that backs up the routes, for the changed prefixes or for
+    /// all.
     fn shield(&mut self, changed: Option<&[IpNet]>, all: &PrefixMap<Said>);
-    /// Makes that line again if others have taken it away; whether they had.
+    /// Recreates the shield if another program removed it, and returns whether one had.
     fn restore_shield(&mut self, all: &PrefixMap<Said>) -> Result<bool, HostError> {
         let _ = all;
         Ok(false)
     }
 }
 
-/// The kernel, with the device of the tunnels.
+/// The real kernel backend, bound to the tunnel device.
 pub struct Device {
-    /// Whom the kernel is asked by.
+    /// The netlink socket.
     pub netlink: Netlink,
-    /// The number of the device.
+    /// The device's index.
     pub index: u32,
-    /// `None` where there is none.
+    /// `None` if the shield is disabled or unavailable.
     shield: Option<Shield>,
-    /// Why there is none, though there should be.
+    /// The reason why a wanted shield is unavailable.
     lacks_shield: Option<String>,
 }
 
@@ -151,7 +151,7 @@ impl Kernel for Device {
     }
 }
 
-/// What the kernel has for us.
+/// The protection that we maintain in the kernel.
 pub struct Protection<K = Device> {
     kernel: K,
     metric: u32,
@@ -160,26 +160,26 @@ pub struct Protection<K = Device> {
     installed: Installed,
     /// The inner addresses that are ours.
     addresses: BTreeSet<IpAddr>,
-    /// What a former process left stays until protection is first set.
+    /// Whether protection has been set. Until then, an earlier process's routes stay.
     set: bool,
-    /// Everything was taken away, for good.
+    /// Protection was removed permanently.
     open: bool,
     /// Something failed: the next change tries everything again.
     incomplete: bool,
 }
 
 impl Protection {
-    /// Takes over what a former process left.
+    /// Adopts the routes left by an earlier process.
     ///
     /// # Errors
-    /// If the kernel does not tell which routes there are.
+    /// If the routes cannot be listed.
     pub fn new(
         mut netlink: Netlink,
         device: u32,
         config: &ProtectionConfig,
     ) -> Result<Self, HostError> {
         let routes = netlink.own_routes()?;
-        // Whose rule is behind that of the main table wants others' routes to count.
+        // A rule after the main table's means that other routes should apply, so use no shield.
         let shield = (config.rule_priority < MAIN_TABLE).then(|| Shield::make(config));
         let (shield, error) = match shield.transpose() {
             Ok(shield) => (shield, None),
@@ -197,8 +197,8 @@ impl Protection {
         Ok(Self::over(kernel, routes, METRIC))
     }
 
-    /// Packets from these networks do not leave to protected prefixes but by the device, whatever
-    /// routes say.
+    /// Lets packets from these networks reach protected prefixes only through the device,
+    /// regardless of routes.
     pub fn protect_from(&mut self, sources: &[IpNet]) {
         if let Some(shield) = &mut self.kernel.shield
             && let Err(error) = shield.set_sources(sources)
@@ -207,17 +207,17 @@ impl Protection {
         }
     }
 
-    /// Why only routes keep protected packets in, if that is so and not meant.
+    /// Returns the reason if protection unintentionally relies on routes alone.
     pub fn unshielded(&self) -> Option<String> {
         self.kernel.lacks_shield.clone()
     }
 
-    /// Whether the second line is gone. The kernel does not tell of that, so somebody has to look.
+    /// Whether the shield is gone. The kernel does not report this, so it must be polled.
     pub fn is_bare(&mut self) -> bool {
         self.kernel.shield.as_mut().is_some_and(Shield::is_gone)
     }
 
-    /// Takes the second line away; the routes stay.
+    /// Removes the shield and keeps the routes.
     pub fn lower_shield(&mut self) {
         if let Some(mut shield) = self.kernel.shield.take()
             && let Err(error) = shield.remove()
@@ -236,11 +236,10 @@ impl Protection {
         self.kernel.netlink.port()
     }
 
-    /// Protects nothing any more, and removes the rules that lead here: first the routes, so that
-    /// nothing is left for them to find.
+    /// Removes all protection: first the routes, then the rules that lead to them.
     ///
     /// # Errors
-    /// What the kernel refuses.
+    /// If the kernel rejects a change.
     pub fn open_up(&mut self) -> Result<(), HostError> {
         self.open = true;
         self.protect(&[])?;
@@ -266,7 +265,7 @@ impl<K: Kernel> Protection<K> {
     /// Protects these prefixes, and no others.
     ///
     /// # Errors
-    /// What the kernel refuses. What it does not stays.
+    /// If the kernel rejects a change. The accepted changes remain.
     pub fn protect(&mut self, prefixes: &[Protected]) -> Result<(), HostError> {
         self.protected = routes::said(prefixes);
         self.set = true;
@@ -274,7 +273,7 @@ impl<K: Kernel> Protection<K> {
         self.apply_all()
     }
 
-    /// Says something of these prefixes, in place of what was said of them before.
+    /// Adds these prefixes or replaces their policy.
     ///
     /// # Errors
     /// As [`Self::protect`].
@@ -288,7 +287,7 @@ impl<K: Kernel> Protection<K> {
         self.apply(changed.into_iter().collect())
     }
 
-    /// Says nothing of these prefixes any more.
+    /// Removes these prefixes.
     ///
     /// # Errors
     /// As [`Self::protect`]; they stay protected then.
@@ -301,7 +300,7 @@ impl<K: Kernel> Protection<K> {
         self.apply(changed.into_iter().collect())
     }
 
-    /// A tunnel wants this source for the host's own packets to its other side.
+    /// Adds a tunnel's preferred source for the host's own packets to its remote side.
     ///
     /// # Errors
     /// As [`Self::protect`].
@@ -314,7 +313,7 @@ impl<K: Kernel> Protection<K> {
         self.follow(&news)
     }
 
-    /// It wants it no more.
+    /// Removes a source hint.
     ///
     /// # Errors
     /// As [`Self::protect`].
@@ -327,7 +326,7 @@ impl<K: Kernel> Protection<K> {
         self.follow(&news)
     }
 
-    /// Lets routes follow changed hints.
+    /// Updates the routes affected by changed hints.
     fn follow(&mut self, news: &[IpNet]) -> Result<(), HostError> {
         let concerned = news.iter().flat_map(|prefix| {
             let around = self.protected.around(*prefix);
@@ -359,7 +358,7 @@ impl<K: Kernel> Protection<K> {
         self.apply_to(&prefixes)
     }
 
-    /// New routes come before old ones go: there is no moment without protection.
+    /// Adds new routes before removing old ones, so that protection has no gap.
     fn apply_to(&mut self, prefixes: &BTreeSet<IpNet>) -> Result<(), HostError> {
         let mut result = Ok(());
         let mut stale = Vec::new();
@@ -405,7 +404,7 @@ impl<K: Kernel> Protection<K> {
         result
     }
 
-    /// A source that this host does not have (yet, or any more) must not keep the route away.
+    /// Adds a route. If the host does not currently have its source address, adds it without one.
     fn add(&mut self, route: Route) -> io::Result<Route> {
         let Err(error) = self.kernel.add_route(&route) else {
             return Ok(route);
@@ -422,13 +421,13 @@ impl<K: Kernel> Protection<K> {
         Ok(plain)
     }
 
-    /// Puts back what others have taken away.
+    /// Restores everything that other programs have removed.
     pub fn restore(&mut self) -> Restored {
         let mut restored = Restored::default();
         if self.open {
             return restored;
         }
-        // Rules first: without them all is open. Then what routes need.
+        // Rules first, since nothing is protected without them. Then the prerequisites of routes.
         let rules = self.kernel.add_missing_rules();
         restored.note(
             rules.map(|n| n > 0),
@@ -463,20 +462,21 @@ impl<K: Kernel> Protection<K> {
         restored
     }
 
-    /// Takes an address on the device. Routes that had to go without this source can have it now.
+    /// Assigns an address to the device, and updates routes that lacked it as their source.
     ///
     /// # Errors
-    /// What the kernel refuses.
+    /// If the kernel rejects a change.
     pub fn assign(&mut self, address: IpAddr) -> Result<(), HostError> {
         self.kernel.add_address(address)?;
         self.addresses.insert(address);
         self.apply_all()
     }
 
-    /// Gives it up. The kernel removes routes whose source goes; they are made again without it.
+    /// Releases an address. The kernel removes routes with that source, so they are added again
+    /// without it.
     ///
     /// # Errors
-    /// What the kernel refuses.
+    /// If the kernel rejects a change.
     pub fn release(&mut self, address: IpAddr) -> Result<(), HostError> {
         self.addresses.remove(&address);
         self.kernel.remove_address(address)?;

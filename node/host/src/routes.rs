@@ -1,10 +1,10 @@
-//! Which routes protect the prefixes of policy. Pure; [`crate::netlink`] brings them into the
-//! kernel.
+//! Computes the routes that protect the policy's prefixes. No I/O; [`crate::netlink`] installs
+//! them.
 //!
-//! They stand in a table of their own, which a rule looks up before the main table for everything
-//! without the mark of outer packets. So a protected prefix may contain the peer's outer address.
-//! Each prefix has a route into the TUN device, which goes away with it, and a blackhole with a
-//! worse metric, which stays: a killed process leaves nothing that lets protected packets out.
+//! The routes are in a separate table, which a rule consults before the main table for all packets
+//! without the outer mark. A protected prefix may therefore contain the peer's outer address. Each
+//! prefix has a route into the TUN device, which disappears with the device, and a blackhole with a
+//! worse metric, which stays. Protected packets thus cannot leak after the process is killed.
 
 use crate::{
     prefix::{PrefixMap, covering},
@@ -13,42 +13,42 @@ use crate::{
 use ipnet::IpNet;
 use std::{collections::BTreeMap, net::IpAddr, ops::RangeInclusive};
 
-/// How much worse the metric of a blackhole is.
+/// The amount added to a blackhole's metric.
 const BLACKHOLE_METRIC: u32 = 1000;
 
-/// What a route does.
+/// The action of a route.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Target {
-    /// Into the TUN device, the host's own packets with this source.
+    /// Routes into the TUN device, with this source for the host's own packets.
     Tun(Option<IpAddr>),
     /// Drops.
     Blackhole,
-    /// Not in this table: what the next table says (`throw`).
+    /// Continues with the next table (`throw`).
     Bypass,
 }
 
 /// A route of the protection table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Route {
-    /// Where packets go to.
+    /// The destination prefix.
     pub prefix: IpNet,
-    /// Of several for a prefix the one with the least counts.
+    /// The metric. The lowest for a prefix wins.
     pub metric: u32,
-    /// What becomes of them.
+    /// The route's action.
     pub target: Target,
 }
 
-/// What policy says of a prefix.
+/// The policy for a prefix.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Said {
-    /// It is protected, and the host's own packets to it should have this source.
+    /// Protected, with this preferred source for the host's own packets.
     Protect(Option<IpAddr>),
-    /// It is not, though a wider one is.
+    /// Exempt from a wider protected prefix.
     Bypass,
 }
 
 impl Said {
-    /// What an entry says, and the prefix of which it does.
+    /// Returns an entry's prefix and policy.
     pub(crate) fn of(entry: &Protected) -> (IpNet, Self) {
         let same_family = |a: &IpAddr| a.is_ipv4() == entry.prefix.addr().is_ipv4();
         let said = if entry.bypass {
@@ -59,7 +59,7 @@ impl Said {
         (entry.prefix.trunc(), said)
     }
 
-    /// Of several entries for a prefix a protecting one wins, and one with a source.
+    /// Merges two policies for one prefix. Protection wins over bypass, and a source over none.
     fn and(self, other: Self) -> Self {
         match (self, other) {
             (Self::Protect(a), Self::Protect(b)) => Self::Protect(a.or(b)),
@@ -69,7 +69,7 @@ impl Said {
     }
 }
 
-/// What these entries say together.
+/// Merges these entries into one policy per prefix.
 pub(crate) fn said(entries: &[Protected]) -> PrefixMap<Said> {
     let mut all = PrefixMap::default();
     for (prefix, said) in entries.iter().map(Said::of) {
@@ -81,8 +81,8 @@ pub(crate) fn said(entries: &[Protected]) -> PrefixMap<Said> {
     all
 }
 
-/// The routes for a prefix, the blackhole first: by the time that another leads elsewhere, it is
-/// closed.
+/// Returns the routes for a prefix. The blackhole comes first, so that it is in place before the
+/// other route.
 pub(crate) fn desired(prefix: IpNet, said: Said, hints: &Hints, metric: u32) -> Vec<Route> {
     let route = |metric, target| Route {
         prefix,
@@ -102,8 +102,8 @@ pub(crate) fn desired(prefix: IpNet, said: Said, hints: &Hints, metric: u32) -> 
     }
 }
 
-/// Wishes of tunnels for source addresses: of the host's own packets to what is on their other
-/// side. Equal wishes are counted.
+/// The tunnels' preferred sources for the host's own packets to their remote sides. Equal hints are
+/// reference-counted.
 #[derive(Debug, Default)]
 pub(crate) struct Hints {
     /// By the narrowest prefix that contains the addresses on the other side.
@@ -136,8 +136,8 @@ fn useful(
 }
 
 impl Hints {
-    /// Adds a wish. Yields prefixes: what is around them or within them may have another source
-    /// now.
+    /// Adds a hint and returns the changed prefixes. Routes that enclose them or lie within them
+    /// may need a new source.
     pub(crate) fn add(&mut self, remote: &[RangeInclusive<IpAddr>], source: IpAddr) -> Vec<IpNet> {
         let mut news = Vec::new();
         for (prefix, range) in useful(remote, source) {
@@ -146,7 +146,7 @@ impl Hints {
                 wish.count += 1;
                 continue;
             }
-            // Most have one and keep it.
+            // Most prefixes only ever have one hint.
             wishes.reserve_exact(1);
             wishes.push(Wish {
                 start: *range.start(),
@@ -159,7 +159,7 @@ impl Hints {
         news
     }
 
-    /// Takes back a wish that was added. Yields prefixes as [`Self::add`] does.
+    /// Removes a hint. Returns prefixes like [`Self::add`].
     pub(crate) fn remove(
         &mut self,
         remote: &[RangeInclusive<IpAddr>],
@@ -186,8 +186,8 @@ impl Hints {
         news
     }
 
-    /// The source for a prefix: of the narrowest range around it, else of one within it; of the
-    /// last that was added.
+    /// Returns the source for a prefix, from the narrowest enclosing range or else an enclosed one.
+    /// The newest hint wins.
     pub(crate) fn source(&self, prefix: IpNet) -> Option<IpAddr> {
         let (first, last) = (prefix.network(), prefix.broadcast());
         let overlaps = |w: &&Wish| w.start <= last && first <= w.end;
@@ -203,7 +203,7 @@ impl Hints {
     }
 }
 
-/// What the kernel has, by prefix and metric, as it knows routes.
+/// The installed routes, keyed by prefix and metric as in the kernel.
 pub(crate) type Installed = BTreeMap<(IpNet, u32), Target>;
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Questions to netlink, one at a time.
+//! Synchronous netlink requests.
 
 use netlink_packet_core::{
     NLM_F_ACK, NLM_F_DUMP, NLM_F_REQUEST, NetlinkDeserializable, NetlinkHeader, NetlinkMessage,
@@ -9,8 +9,8 @@ use netlink_sys::{Socket, SocketAddr, protocols::NETLINK_ROUTE};
 use std::{io, marker::PhantomData, os::fd::AsFd};
 use zeroize::Zeroizing;
 
-/// How long the kernel may take to answer, in milliseconds. It answers within the call that asks;
-/// this only bounds a fault.
+/// Reply timeout in milliseconds. The kernel replies during the sending call, so this only bounds a
+/// fault.
 const TIMEOUT_MS: u16 = 2_000;
 
 /// A netlink socket, bound and connected to the kernel, in the network namespace of the thread that
@@ -22,11 +22,11 @@ pub(crate) fn open(protocol: isize) -> io::Result<Socket> {
     Ok(socket)
 }
 
-/// A socket that hears what the kernel tells these multicast groups, in the network namespace of
-/// the thread that calls. It does not wait.
+/// Opens a non-blocking socket subscribed to these multicast groups, in the calling thread's
+/// network namespace.
 ///
 /// # Errors
-/// What the kernel says.
+/// If the kernel returns an error.
 pub fn listen(protocol: isize, groups: &[u32]) -> io::Result<Socket> {
     let mut socket = Socket::new(protocol)?;
     socket.bind(&SocketAddr::new(0, 0))?;
@@ -47,14 +47,14 @@ pub(crate) fn wait_readable(socket: &Socket) -> io::Result<()> {
     Ok(())
 }
 
-/// The port of a socket: what its requests change is told with that.
+/// Returns a socket's port, which appears in notifications of the changes it makes.
 pub(crate) fn port(socket: &Socket) -> io::Result<u32> {
     let mut address = SocketAddr::new(0, 0);
     socket.get_address(&mut address)?;
     Ok(address.port_number())
 }
 
-/// A socket on which messages of one family are asked.
+/// A request socket for one netlink family.
 pub struct Requests<M> {
     socket: Socket,
     sequence: u32,
@@ -65,21 +65,20 @@ pub struct Requests<M> {
 pub type Rtnl = Requests<RouteNetlinkMessage>;
 
 impl Rtnl {
-    /// One in the network namespace of the calling thread.
+    /// Opens a socket in the network namespace of the calling thread.
     ///
     /// # Errors
-    /// What the kernel says.
+    /// If the kernel returns an error.
     pub fn open() -> io::Result<Self> {
         Self::open_for(NETLINK_ROUTE)
     }
 }
 
 impl<M: NetlinkSerializable + NetlinkDeserializable> Requests<M> {
-    /// One for another protocol than that of routes, in the network namespace of the calling
-    /// thread.
+    /// Opens a socket for the given netlink protocol in the calling thread's network namespace.
     ///
     /// # Errors
-    /// What the kernel says.
+    /// If the kernel returns an error.
     pub fn open_for(protocol: isize) -> io::Result<Self> {
         Ok(Self {
             socket: open(protocol)?,
@@ -88,24 +87,25 @@ impl<M: NetlinkSerializable + NetlinkDeserializable> Requests<M> {
         })
     }
 
-    /// The port that it speaks from: what its requests change is told with that. Zero if it is not
-    /// known.
+    /// Returns the socket's port, which appears in notifications of the changes it makes. Zero if
+    /// unknown.
     pub fn port(&self) -> u32 {
         port(&self.socket).unwrap_or(0)
     }
 
-    /// Has something done.
+    /// Sends a request and waits for its acknowledgement.
     ///
     /// # Errors
-    /// What the kernel says.
+    /// If the kernel returns an error.
     pub fn ask(&mut self, message: M, flags: u16) -> io::Result<()> {
         self.ask_with(message, flags, |_| {})
     }
 
-    /// Has something done; what was asked is given back, so that what is secret in it can be wiped.
+    /// Sends a request and waits for its acknowledgement. Passes the message to `back`, so that its
+    /// secrets can be wiped.
     ///
     /// # Errors
-    /// What the kernel says.
+    /// If the kernel returns an error.
     pub fn ask_with(
         &mut self,
         message: M,
@@ -116,19 +116,19 @@ impl<M: NetlinkSerializable + NetlinkDeserializable> Requests<M> {
         self.answers().map(|_| ())
     }
 
-    /// Asks for one thing.
+    /// Queries a single object.
     ///
     /// # Errors
-    /// What the kernel says.
+    /// If the kernel returns an error.
     pub fn get(&mut self, message: M) -> io::Result<Option<M>> {
         self.send(message, NLM_F_REQUEST | NLM_F_ACK, |_| {})?;
         self.answers().map(|answers| answers.into_iter().next())
     }
 
-    /// Has something listed.
+    /// Requests a dump.
     ///
     /// # Errors
-    /// What the kernel says.
+    /// If the kernel returns an error.
     pub fn dump(&mut self, message: M) -> io::Result<Vec<M>> {
         self.send(message, NLM_F_REQUEST | NLM_F_DUMP, |_| {})?;
         self.answers()
@@ -150,8 +150,8 @@ impl<M: NetlinkSerializable + NetlinkDeserializable> Requests<M> {
         self.socket.send(&bytes, 0).map(|_| ())
     }
 
-    /// Collects what answers the last request, until its end or error. Late answers to a former one
-    /// are skipped.
+    /// Collects the replies to the last request until it ends or fails. Skips late replies to
+    /// earlier requests.
     fn answers(&mut self) -> io::Result<Vec<M>> {
         let mut collected = Vec::new();
         loop {

@@ -1,11 +1,11 @@
-//! The second line of what keeps protected packets in. Routes are the first, and say where packets
-//! go; but anybody may remove routes and rules, and until they are put back packets take others. So
-//! nf_tables drops what goes from our side's networks to protected prefixes by anything but the
-//! device of the tunnels.
+//! The shield: a second line of defence against leaks of protected packets. Routes are the first,
+//! but any program can remove routes and rules, and packets take other routes until they are
+//! restored. nf_tables therefore drops packets from local networks to protected prefixes unless
+//! they leave through the tunnel device.
 //!
-//! Left to the routes alone is what comes from elsewhere, as most of the host's own packets do, and
-//! whoever has everything on our side, too: who tunnels so says by routes what is for a tunnel.
-//! Outer packets are known by their mark.
+//! Packets from other sources, such as most of the host's own, rely on the routes alone. So do
+//! tunnels whose local side is everything, since routes select their traffic. Outer packets are
+//! recognised by their mark.
 
 use crate::{
     ProtectionConfig,
@@ -20,24 +20,24 @@ use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
 };
 
-/// Where packets are looked at: those that are forwarded, and those of this host.
+/// The chains and hooks, for forwarded and locally generated packets.
 const CHAINS: [(&str, u32); 2] = [("forward", 2), ("output", 3)];
-/// Before the rules of most others.
+/// Hook priority, ahead of most other rules.
 const PRIORITY: i32 = -10;
-/// Of each family: our side's networks; protected ones; and protected hosts, which come and go by
-/// themselves.
+/// Set names per family: local networks, protected networks, and protected hosts, which change
+/// individually.
 const SOURCES: [&str; 2] = ["sources4", "sources6"];
 const NETS: [&str; 2] = ["nets4", "nets6"];
 const HOSTS: [&str; 2] = ["hosts4", "hosts6"];
-/// Elements that are told at once: what a socket takes.
+/// Elements per transaction, sized to fit the socket buffer.
 const AT_ONCE: usize = 500;
-/// Bytes of a transaction: those of some 50,000 prefixes.
+/// Maximum transaction size in bytes, enough for about 50,000 prefixes.
 const ROOM: i32 = 16 << 20;
-/// Where an IPv4 header has source and destination, and an IPv6 header.
+/// Offsets of source and destination in the IPv4 and IPv6 headers.
 const PLACES: [(u32, u32); 2] = [(12, 16), (8, 24)];
-/// What goes to neighbours, whatever is protected: multicast, broadcast, and addresses of a link.
+/// Destinations that are always exempt: multicast, broadcast and link-local.
 const NEIGHBOURS: [&str; 3] = ["224.0.0.0/3", "ff00::/8", "fe80::/10"];
-/// Messages by which neighbours find each other (RFC 4861 §4).
+/// Neighbour discovery message types (RFC 4861 §4).
 const DISCOVERY: std::ops::RangeInclusive<u8> = 133..=137;
 
 /// The rules, in the network namespace in which they were made.
@@ -45,9 +45,9 @@ pub(crate) struct Shield {
     nftables: Nftables,
     table: String,
     config: ProtectionConfig,
-    /// Whether nobody else can touch the table.
+    /// Whether the table is protected from other programs.
     kept: bool,
-    /// Whether it was made again, and something of it is still missing.
+    /// Whether the table was recreated but not completely refilled.
     is_hollow: bool,
     sources: Vec<IpNet>,
     /// The bypassed hosts that the kernel's network sets leave out.
@@ -55,7 +55,7 @@ pub(crate) struct Shield {
 }
 
 impl Shield {
-    /// Makes them in place of those of a former process. Nothing is dropped yet.
+    /// Creates the rules, replacing those of an earlier process. Nothing is dropped yet.
     pub(crate) fn make(config: &ProtectionConfig) -> io::Result<Self> {
         let mut shield = Self {
             nftables: Nftables::open()?,
@@ -66,7 +66,7 @@ impl Shield {
             sources: Vec::new(),
             bypassed_hosts: BTreeSet::new(),
         };
-        // In a user namespace it may not: then few prefixes have to do.
+        // This is not permitted in a user namespace, which limits the number of prefixes there.
         if let Err(error) = shield.nftables.make_room(ROOM) {
             tracing::debug!(%error, "transactions with nf_tables stay small");
         }
@@ -78,8 +78,8 @@ impl Shield {
         Ok(shield)
     }
 
-    /// Whether others have taken the rules away, as those do who load a firewall and remove
-    /// everything first; or were not made again as a whole.
+    /// Whether the rules were removed, as by a firewall reload that flushes everything, or were
+    /// only partly restored.
     pub(crate) fn is_gone(&mut self) -> bool {
         if self.kept || self.is_hollow {
             return self.is_hollow;
@@ -88,7 +88,7 @@ impl Shield {
         there.is_ok_and(|is_there| !is_there)
     }
 
-    /// Makes them again.
+    /// Recreates the rules.
     pub(crate) fn restore(&mut self, all: &PrefixMap<Said>) -> io::Result<()> {
         self.is_hollow = true;
         self.make_table()?;
@@ -120,7 +120,7 @@ impl Shield {
         self.nftables.commit(transaction)
     }
 
-    /// Packets from these networks are looked at.
+    /// Sets the source networks that the shield applies to.
     pub(crate) fn set_sources(&mut self, sources: &[IpNet]) -> io::Result<()> {
         let some = sources.iter().filter(|net| net.prefix_len() > 0);
         self.sources = some.copied().collect();
@@ -132,7 +132,7 @@ impl Shield {
         self.fill(SOURCES, &ranges(&all))
     }
 
-    /// They may not leave to what is protected here, in place of what was before.
+    /// Replaces the set of protected destinations.
     pub(crate) fn set(&mut self, all: &PrefixMap<Said>) -> io::Result<()> {
         self.set_nets(all)?;
         let mut transaction = Transaction::default();
@@ -155,7 +155,8 @@ impl Shield {
         Ok(())
     }
 
-    /// Something else is said of these prefixes. Hosts are told one by one, all else as a whole.
+    /// Applies changes to these prefixes. Hosts are updated individually; the network sets are
+    /// rebuilt.
     pub(crate) fn change(&mut self, changed: &[IpNet], all: &PrefixMap<Said>) -> io::Result<()> {
         let mut transaction = Transaction::default();
         for net in changed.iter().filter(|net| is_host(net)) {
@@ -197,7 +198,7 @@ impl Shield {
         for set in sets {
             transaction.empty_set(Family::Inet, &self.table, set);
         }
-        // All at once: until the last is there, something would be open.
+        // Use one transaction, since a partly filled set would leave gaps.
         for (first, end) in ranges {
             let set = sets[usize::from(first.is_ipv6())];
             let end = end.map(octets);
@@ -207,7 +208,7 @@ impl Shield {
         self.nftables.commit(transaction)
     }
 
-    /// Takes the rules away.
+    /// Removes the rules.
     pub(crate) fn remove(&mut self) -> io::Result<()> {
         let mut transaction = Transaction::default();
         transaction.remove_table(Family::Inet, &self.table);
@@ -257,7 +258,7 @@ fn is_host(net: &IpNet) -> bool {
     net.prefix_len() == net.max_prefix_len()
 }
 
-/// A protected address by itself.
+/// Returns the address if the prefix is a single protected host.
 fn host(net: IpNet, said: Said) -> Option<IpAddr> {
     (is_host(&net) && said != Said::Bypass).then(|| net.addr())
 }
@@ -269,10 +270,10 @@ fn octets(address: IpAddr) -> Vec<u8> {
     }
 }
 
-/// The addresses of which the narrowest prefix around them says yes, as ranges that do not touch:
-/// the first of each, and the first behind it if there is one.
+/// Returns the addresses whose narrowest enclosing prefix maps to true, as non-adjacent ranges:
+/// each with its start and its exclusive end, if any.
 fn ranges(said: &PrefixMap<bool>) -> Vec<(IpAddr, Option<IpAddr>)> {
-    // Where something may change: where prefixes begin, and behind where they end.
+    // The value can change only at the start of a prefix and just past its end.
     let begins = said.iter().map(|(net, _)| net.network());
     let ends = said.iter().filter_map(|(net, _)| next(net.broadcast()));
     let turns: BTreeSet<IpAddr> = begins.chain(ends).collect();
@@ -280,7 +281,7 @@ fn ranges(said: &PrefixMap<bool>) -> Vec<(IpAddr, Option<IpAddr>)> {
     let mut open = false;
     for turn in turns {
         let yes = said.around(turn.into()).next().is_some_and(|(_, yes)| *yes);
-        // The other family begins behind the last address of the first.
+        // IPv6 addresses sort after the last IPv4 address.
         let other = ranges
             .last()
             .is_some_and(|(first, _)| first.is_ipv4() != turn.is_ipv4());
@@ -298,7 +299,7 @@ fn ranges(said: &PrefixMap<bool>) -> Vec<(IpAddr, Option<IpAddr>)> {
     ranges
 }
 
-/// The address behind this one.
+/// Returns the next address.
 fn next(address: IpAddr) -> Option<IpAddr> {
     match address {
         IpAddr::V4(a) => u32::from(a)
@@ -359,7 +360,7 @@ mod tests {
     fn what_others_take_away_is_noticed_and_made_again() {
         in_namespace(|| {
             let mut shield = Shield::make(&ProtectionConfig::default()).unwrap();
-            // As on a kernel where anybody can.
+            // Simulate a kernel on which anyone can change the table.
             shield.kept = false;
             shield.make_table().unwrap();
             shield
@@ -376,7 +377,7 @@ mod tests {
             let all = map(&["10.2.0.0/16"], |_| Said::Protect(None));
             shield.restore(&all).unwrap();
             assert!(!shield.is_gone());
-            // Something of it fails: here the kernel does not take the name.
+            // Make the restore fail with a name that the kernel rejects.
             let name = std::mem::replace(&mut shield.table, "x".repeat(999));
             assert!(shield.restore(&all).is_err());
             shield.table = name;

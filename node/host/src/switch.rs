@@ -1,11 +1,10 @@
-//! The dead-man switch as its user sees it, so that a simulation can have one of its own.
+//! The dead-man switch as a trait, so that a simulation can supply its own.
 
 use crate::{Addresses, AddressesConfig, DeadMan, HostError};
 use std::{net::IpAddr, time::Duration};
 use tracing::{info, warn};
 
-/// The dead-man switch: addresses that it guards speak only for as long as they were last allowed
-/// to.
+/// The dead-man switch. A guarded address can send only until its last refresh expires.
 pub trait Switch: Send {
     /// Guards more addresses.
     ///
@@ -13,13 +12,13 @@ pub trait Switch: Send {
     /// If the kernel refuses.
     fn guard(&mut self, addresses: &[IpAddr]) -> Result<(), HostError>;
 
-    /// Lets addresses speak for so long from now on; none at all with zero.
+    /// Allows each address to send for the given time from now. Zero silences it.
     ///
     /// # Errors
     /// If the kernel refuses.
     fn refresh(&mut self, changes: &[(IpAddr, Duration)]) -> Result<(), HostError>;
 
-    /// Makes it again if others have taken it away; whether they had.
+    /// Recreates the switch if another program removed it, and returns whether one had.
     ///
     /// # Errors
     /// If the kernel refuses.
@@ -27,7 +26,7 @@ pub trait Switch: Send {
         Ok(false)
     }
 
-    /// Takes the switch away, if none of its addresses is left here.
+    /// Removes the switch if none of its addresses remains on this host.
     fn close(self: Box<Self>);
 }
 
@@ -49,9 +48,8 @@ impl Switch for DeadMan {
     }
 }
 
-/// Takes the dead-man switch away, once nothing of this process speaks any more and all its
-/// addresses are gone. Where one is left, which may be a failure of ours or another program's
-/// doing, it stays, and the address silent.
+/// Removes the dead-man switch once the process has stopped sending and its addresses are gone. If
+/// one remains, through our failure or another program, the switch stays to keep it silent.
 fn close(switch: DeadMan) {
     let removed = Addresses::open(AddressesConfig::default())
         .and_then(|mut addresses| switch.remove_after(&mut addresses));

@@ -1,4 +1,4 @@
-//! What the standard library has no safe call for: socket options, and addresses of links.
+//! Calls that the standard library has no safe wrapper for: socket options and link addresses.
 //!
 //! The only module of the crate with unsafe code.
 #![allow(unsafe_code)]
@@ -12,19 +12,19 @@ use std::{
 /// Sets an integer socket option.
 ///
 /// # Errors
-/// What the kernel says.
+/// If the kernel returns an error.
 pub fn set_option(fd: BorrowedFd<'_>, level: i32, name: i32, value: i32) -> io::Result<()> {
     set_option_bytes(fd, level, name, &value.to_ne_bytes())
 }
 
-/// Sets a socket option whose value is a structure, given as it lies in memory.
+/// Sets a socket option from the raw bytes of a structure.
 ///
 /// # Errors
-/// What the kernel says.
+/// If the kernel returns an error.
 pub fn set_option_bytes(fd: BorrowedFd<'_>, level: i32, name: i32, value: &[u8]) -> io::Result<()> {
     let len = libc::socklen_t::try_from(value.len())
         .map_err(|_| io::Error::from(io::ErrorKind::InvalidInput))?;
-    // SAFETY: the pointer is to so many live bytes, which the kernel copies.
+    // SAFETY: the pointer refers to `len` live bytes, which the kernel copies.
     let result =
         unsafe { libc::setsockopt(fd.as_raw_fd(), level, name, value.as_ptr().cast(), len) };
     check(result).map(|_| ())
@@ -33,15 +33,15 @@ pub fn set_option_bytes(fd: BorrowedFd<'_>, level: i32, name: i32, value: &[u8])
 /// Reads an integer socket option.
 ///
 /// # Errors
-/// What the kernel says.
+/// If the kernel returns an error.
 pub fn option(fd: BorrowedFd<'_>, level: i32, name: i32) -> io::Result<i32> {
     option_bytes(fd, level, name).map(i32::from_ne_bytes)
 }
 
-/// Reads a socket option of so many bytes, as it lies in memory.
+/// Reads a socket option as `N` raw bytes.
 ///
 /// # Errors
-/// What the kernel says.
+/// If the kernel returns an error.
 pub fn option_bytes<const N: usize>(
     fd: BorrowedFd<'_>,
     level: i32,
@@ -62,10 +62,10 @@ pub fn option_bytes<const N: usize>(
     check(result).map(|_| value)
 }
 
-/// An address of a link: where a packet socket sends.
+/// Builds the link-layer address for a packet socket.
 ///
 /// # Errors
-/// If there cannot be such a device.
+/// If the device index is out of range.
 pub fn link_address(ethertype: u16, device: u32, mac: [u8; 6]) -> io::Result<SockAddr> {
     let mut link = libc::sockaddr_ll {
         sll_family: u16::try_from(libc::AF_PACKET).map_err(io::Error::other)?,
@@ -94,10 +94,10 @@ pub fn socklen<T>() -> libc::socklen_t {
     libc::socklen_t::try_from(size_of::<T>()).expect("a small type")
 }
 
-/// What a system call yielded, if it did not fail.
+/// Converts a system call's return value into a result.
 ///
 /// # Errors
-/// What the kernel said, if it did. To be called before anything else calls the system.
+/// The last OS error, if the call failed. Call this before any other system call.
 pub fn check(result: i32) -> io::Result<i32> {
     if result < 0 {
         return Err(io::Error::last_os_error());

@@ -1,6 +1,6 @@
-//! What others do to what this member has set in the kernel: rules, routes, addresses, the tables
-//! of the dead-man switch. Whoever has set it puts it back, and tells here what became of it: the
-//! log hears of it once, and `ctl doctor` for as long as something is wrong.
+//! Tracks other programs' interference with this member's kernel state: rules, routes, addresses
+//! and the dead-man switch's tables. The component that owns the state restores it and reports the
+//! outcome here. It is logged once, and `ctl doctor` shows it for as long as the problem lasts.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -10,17 +10,17 @@ use std::{
 };
 use tracing::{error, info, warn};
 
-/// So long nothing more is said of what was put back.
+/// Minimum interval between log messages about restored state.
 const QUIET: Duration = Duration::from_secs(10);
 
-/// Who has taken something away so often within such a time will do it again.
+/// The number of repairs, and the time window, that indicate recurring interference.
 const OFTEN: usize = 3;
 const LATELY: Duration = Duration::from_secs(60);
 
-/// What is looked after by itself.
+/// A separately maintained part of the kernel state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Part {
-    /// What keeps protected packets from leaving in the clear.
+    /// The protection against cleartext leaks.
     Protection,
     /// Addresses of virtual gateways.
     Addresses,
@@ -28,24 +28,23 @@ pub enum Part {
     Switch,
 }
 
-/// What became of all of it.
+/// The repair status of all parts.
 #[derive(Debug, Default)]
 pub struct Upkeep(Mutex<Inner>);
 
 #[derive(Debug, Default)]
 struct Inner {
-    /// When something was put back, the latest last; and what that was.
+    /// Times of recent repairs, oldest first, and a description of the latest.
     lately: VecDeque<Instant>,
     last: String,
-    /// When that was said.
+    /// Time of the last log message.
     said: Option<Instant>,
-    /// What cannot be put back.
+    /// The parts that cannot be restored, with the reason.
     broken: BTreeMap<Part, String>,
 }
 
 impl Upkeep {
-    /// Somebody looked whether a part is as it should be: this had to be put back, and this could
-    /// not be.
+    /// Records the check of a part: the items restored and those that could not be.
     pub fn note(&self, part: Part, back: &[String], failed: &[impl Display]) {
         self.note_at(part, back, failed, Instant::now());
     }
@@ -76,12 +75,12 @@ impl Upkeep {
         }
     }
 
-    /// Whether a part is not as it should be, and has to be looked at again.
+    /// Whether a part is broken and must be checked again.
     pub fn is_broken(&self, part: Part) -> bool {
         self.lock().broken.contains_key(&part)
     }
 
-    /// What is wrong now, in words.
+    /// Describes the current problems.
     pub fn troubles(&self) -> Vec<String> {
         self.troubles_at(Instant::now())
     }

@@ -7,49 +7,49 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use std::{io, os::fd::AsFd, time::Duration};
 
 /// Multicast groups of rtnetlink: links, and addresses, routes and rules of both families. A link
-/// that goes down takes IPv4 routes with it without a word.
+/// that goes down removes its IPv4 routes without notification.
 const GROUPS: [u32; 7] = [1, 5, 7, 8, 9, 11, 19];
 
-/// Of `netlink` messages: header, in it the port of who has caused it, and where a route's protocol
-/// and an address's or link's device stand behind it.
+/// Layout of `netlink` messages: header length, and offsets of the originating port, a route's
+/// protocol, and an address's or link's device.
 const HEADER: usize = 16;
 const PORT: usize = 12;
 const ROUTE_PROTOCOL: usize = HEADER + 5;
 const DEVICE: usize = HEADER + 4;
 
-/// So much is read before somebody else has their turn; more is read with the next call.
+/// Maximum number of datagrams read per call.
 const AT_ONCE: usize = 1024;
 
-/// A socket that tells of changes, in the network namespace of the thread that opened it.
+/// A socket that reports changes in the network namespace of the thread that opened it.
 pub struct NetworkWatch {
     socket: Socket,
-    /// The device of the tunnels: what happens there is ours.
+    /// The tunnel device. Changes to it concern our own state.
     device: Option<u32>,
     /// The port from which our own rules and routes are changed.
     port: u32,
 }
 
-/// What has changed.
+/// A summary of the changes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Heard {
     /// Something that outer packets may depend on.
     pub network: bool,
-    /// Among it addresses, or interfaces that have some.
+    /// The changes include addresses, or interfaces that have them.
     pub addresses: bool,
-    /// Something of our own, by somebody else
+    /// Another program changed our own state
     /// ([`Protection::restore`](crate::protection::Protection::restore)).
     pub own: bool,
 }
 
 impl Heard {
-    /// Who knows what.
+    /// Anything may have changed.
     const ALL: Self = Self {
         network: true,
         addresses: true,
         own: true,
     };
 
-    /// Whether anything has.
+    /// Whether anything has changed.
     pub fn anything(self) -> bool {
         self != Self::default()
     }
@@ -62,11 +62,11 @@ impl Heard {
 }
 
 impl NetworkWatch {
-    /// Begins to watch. What is done from this port
-    /// ([`Protection::port`](crate::protection::Protection::port)) does not count.
+    /// Starts watching. Ignores changes made from this port
+    /// ([`Protection::port`](crate::protection::Protection::port)).
     ///
     /// # Errors
-    /// What the kernel says.
+    /// If the kernel returns an error.
     pub fn open(tun: &str, port: u32) -> io::Result<Self> {
         Ok(Self {
             socket: rtnl::listen(NETLINK_ROUTE, &GROUPS)?,
@@ -75,10 +75,10 @@ impl NetworkWatch {
         })
     }
 
-    /// Waits until something may have changed, but not longer than `timeout`; what has.
+    /// Waits up to `timeout` for changes and returns them.
     ///
     /// # Errors
-    /// What the kernel says.
+    /// If the kernel returns an error.
     pub fn wait(&self, timeout: Duration) -> io::Result<Heard> {
         let mut fds = [PollFd::new(self.socket.as_fd(), PollFlags::POLLIN)];
         let timeout = PollTimeout::try_from(timeout).unwrap_or(PollTimeout::MAX);
@@ -89,14 +89,14 @@ impl NetworkWatch {
         }
     }
 
-    /// What has changed since the last call.
+    /// Returns the changes since the last call.
     fn changed(&self) -> Heard {
         let mut changed = Heard::default();
         for _ in 0..AT_ONCE {
             match self.socket.recv_from_full() {
                 Ok((datagram, _)) => changed.add(self.read(&datagram)),
                 Err(e) if e.kind() == io::ErrorKind::WouldBlock => break,
-                // There was more than the socket could hold.
+                // The socket overflowed.
                 Err(_) => changed = Heard::ALL,
             }
         }
@@ -139,7 +139,7 @@ impl NetworkWatch {
                 Some(_) => network,
                 None => Heard::default(),
             },
-            // Whose a rule was is not looked at: there are few, and they seldom change.
+            // A rule's owner is not checked: rules are few and rarely change.
             libc::RTM_NEWRULE | libc::RTM_DELRULE => Heard {
                 network: by_others,
                 ..own
@@ -199,7 +199,7 @@ mod tests {
         assert_eq!(by(9, address(7)), nothing);
         assert_eq!(by(8, address(7)), heard(false, false, true));
         assert_eq!(by(9, address(2)), heard(true, true, false));
-        // Several in a datagram count together, and what is cut off is passed over.
+        // Messages in one datagram are merged, and truncated ones are skipped.
         let both = [route(protocol), message(libc::RTM_DELLINK, DEVICE, 2)].concat();
         assert_eq!(watch.read(&both), Heard::ALL);
         assert_eq!(watch.read(&both[..40]), heard(false, false, true));

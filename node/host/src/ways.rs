@@ -1,4 +1,4 @@
-//! Which way packets take, as the kernel decides now.
+//! Route lookups in the kernel.
 
 use crate::rtnl::Rtnl;
 use netlink_packet_route::{
@@ -7,21 +7,20 @@ use netlink_packet_route::{
 };
 use std::{io, net::IpAddr};
 
-/// Asks the kernel, in the network namespace of the thread that opened it.
+/// Looks up routes in the network namespace of the thread that opened it.
 pub struct Ways(Rtnl);
 
 impl Ways {
-    /// Whom to ask.
+    /// Opens the netlink socket.
     ///
     /// # Errors
-    /// What the kernel says.
+    /// If the kernel returns an error.
     pub fn open() -> io::Result<Self> {
         Rtnl::open().map(Self)
     }
 
-    /// The device by which packets without a mark go to an address, if they go anywhere: for one of
-    /// this host that of loopback. `from` is an address of this host, if it matters from which they
-    /// come.
+    /// Returns the output device for unmarked packets to an address, if there is a route; loopback
+    /// for a local address. `from` is an optional local source address.
     pub fn device(&mut self, from: Option<IpAddr>, to: IpAddr) -> Option<String> {
         let answer = self.0.get(question(from, to, 0)).ok()??;
         let RouteNetlinkMessage::NewRoute(route) = answer else {
@@ -38,12 +37,12 @@ impl Ways {
         name.into_string().ok()
     }
 
-    /// Whether a device is one of those by which packets without a mark may go to an address: of
-    /// several ways that are as good the kernel chooses one for each flow.
+    /// Whether unmarked packets to an address may use this device. With multipath routes, the
+    /// kernel picks one path per flow.
     pub fn may_take(&mut self, device: &str, from: Option<IpAddr>, to: IpAddr) -> bool {
         let mut question = question(from, to, 0);
         if let RouteNetlinkMessage::GetRoute(route) = &mut question {
-            // The route as it is, not what is chosen of it.
+            // Request the whole route, not only the chosen next hop.
             route.header.flags |= RouteFlags::FibMatch;
         }
         let Ok(wanted) = nix::net::if_::if_nametoindex(device) else {
@@ -60,7 +59,7 @@ impl Ways {
     }
 }
 
-/// The question for the route of a packet with this mark.
+/// Builds the route query for a packet with this mark.
 pub(crate) fn question(from: Option<IpAddr>, to: IpAddr, mark: u32) -> RouteNetlinkMessage {
     let mut question = RouteMessage::default();
     let (family, bits) = match to {
@@ -126,7 +125,7 @@ mod tests {
             let mut may_take = |device, to: &str| ways.may_take(device, None, to.parse().unwrap());
             assert!(may_take("way0", "192.0.2.9") && !may_take("way1", "192.0.2.9"));
             let several = "route add 203.0.113.0/24 nexthop dev way0 nexthop dev way1";
-            // Not every kernel can.
+            // Not every kernel supports multipath.
             let made = Command::new("ip").args(several.split(' ')).status();
             if made.unwrap().success() {
                 assert!(may_take("way0", "203.0.113.1") && may_take("way1", "203.0.113.1"));

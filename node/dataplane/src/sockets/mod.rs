@@ -1,20 +1,20 @@
-//! The outer sockets: IKE, ESP in UDP, ESP right on IP.
+//! The outer sockets: IKE, ESP in UDP, and plain ESP.
 //!
-//! Each is bound to the wildcard of its family and knows by packet information which address a
-//! datagram was sent to; replies name their source likewise. All bear the mark that keeps outer
+//! Each is bound to the wildcard address of its family, and uses packet information to learn a
+//! datagram's destination and to set the source of replies. All carry the mark that keeps outer
 //! packets out of the tunnel.
 //!
-//! **Fragments.** ESP goes out with DF (path MTU discovery), IKE must get through in fragments (RFC
-//! 7296 §2). Both share the NAT port, and Linux has no DF per datagram, only per socket. So DF is
-//! on for sockets that carry ESP, and whoever has a datagram that may be fragmented turns it off
-//! for the moment of that one call, under a lock. ESP that another thread sends at that moment goes
-//! without DF: at worst it is fragmented, nothing is lost. The IKE port never sets DF. Datagrams so
-//! small that every path takes them skip all that.
+//! **Fragments.** ESP is sent with DF (path MTU discovery), while IKE must be fragmentable (RFC
+//! 7296 §2). Both share the NAT port, and Linux sets DF per socket, not per datagram. DF is
+//! therefore on for sockets that carry ESP, and is turned off under a lock for the one call that
+//! sends a fragmentable datagram. ESP that another thread sends at that moment lacks DF: at worst
+//! it is fragmented, and nothing is lost. The IKE port never sets DF. Datagrams small enough for
+//! any path skip all this.
 //!
-//! **Several workers** have a set of sockets each, but for the IKE port. Which of them a packet
-//! comes to depends on nothing but where it comes from (and was sent to), so the packets of a peer
-//! stay in their order: at the NAT port and to packet sockets the kernel distributes them, ESP
-//! right on IP is filtered by each raw socket.
+//! **Several workers** each have their own sockets, except for the IKE port. The choice of worker
+//! depends only on a packet's source (and destination), so a peer's packets stay in order. The
+//! kernel distributes packets for the NAT port and for packet sockets; for plain ESP each raw
+//! socket has a filter.
 
 mod packet;
 mod share;
@@ -42,15 +42,15 @@ use std::{
     time::Duration,
 };
 
-/// Linux never believes in a path MTU below 552; headers taken off, this always fits.
+/// A payload size that always fits, since Linux never accepts a path MTU below 552.
 const ALWAYS_FITS: usize = 500;
 /// Receive and send buffers, in bytes: some milliseconds of traffic at full speed.
 const BUFFER: usize = 4 << 20;
-/// How long a full send buffer may hold the sending thread up.
+/// Maximum time that a full send buffer may block the sending thread.
 const SEND_TIMEOUT: Duration = Duration::from_millis(100);
-/// Sockets that path MTUs are asked with: outer addresses that a member has, and more.
+/// Maximum number of sockets for path MTU queries: more than a member has outer addresses.
 const MAX_ASKERS: usize = 256;
-/// Of `linux/udp.h` and `linux/in.h`, `linux/in6.h`: what libc has no names for.
+/// Constants from `linux/udp.h`, `linux/in.h` and `linux/in6.h` that libc lacks.
 const UDP_ENCAP: i32 = 100;
 const UDP_ENCAP_ESPINUDP: i32 = 2;
 const IP_XFRM_POLICY: i32 = 17;
@@ -58,25 +58,25 @@ const IPV6_XFRM_POLICY: i32 = 35;
 /// The non-ESP marker (RFC 3948 §2.2).
 const NON_ESP_MARKER: &[u8] = &[0; 4];
 
-/// What a socket is for.
+/// The purpose of a socket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Role {
     /// IKE port.
     Ike,
     /// NAT port: IKE behind a marker, ESP, keepalives.
     Nat,
-    /// ESP right on IP.
+    /// ESP directly over IP.
     Esp,
     /// The same by a packet socket of this interface.
     Link(u32),
 }
 
-/// Who carries ESP.
+/// The component that processes ESP.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Esp {
-    /// Whoever has the sockets.
+    /// The owner of the sockets.
     Ours,
-    /// The kernel: it takes ESP out of UDP, and what remains on the sockets is IKE.
+    /// The kernel, which decapsulates ESP in UDP and leaves only IKE on the sockets.
     Kernel,
 }
 
@@ -94,19 +94,19 @@ pub(crate) struct OuterSocket {
     socket: Socket,
     pub(crate) role: Role,
     pub(crate) ipv4: bool,
-    /// The local port; 0 for ESP right on IP.
+    /// The local port; 0 for plain ESP.
     pub(crate) port: u16,
     /// Whether datagrams leave with DF, unless they may be fragmented.
     sets_df: bool,
     /// Held while DF is off.
     unset_df: Mutex<()>,
-    /// Whether the kernel cuts several datagrams out of one message.
+    /// Whether the kernel can segment one message into several datagrams (GSO).
     cuts: AtomicBool,
-    /// Whether errors come by a queue.
+    /// Whether errors are reported through the error queue.
     queues_errors: bool,
-    /// Where a packet socket has what it received.
+    /// A packet socket's receive ring.
     ring: Option<Mutex<Ring>>,
-    /// How many datagrams the kernel has said that it had no room for.
+    /// The overflow count that the kernel last reported.
     lost: AtomicU32,
 }
 
@@ -188,7 +188,7 @@ impl OuterSocket {
         Ok(opened)
     }
 
-    /// Takes its port, which the NAT ports of several workers share.
+    /// Binds the port. Workers share the NAT port.
     fn bind(&self, share: Share) -> io::Result<()> {
         let shares_port = self.role == Role::Nat && share.of > 1;
         if shares_port && share.part > 0 {
@@ -202,7 +202,7 @@ impl OuterSocket {
         let address = SocketAddr::new(any, self.port);
         self.socket.bind(&SockAddr::from(address))?;
         if shares_port && share.part == 0 {
-            // Only now, so that the port is not taken from somebody else who shares it.
+            // Set after binding, so that we do not join another program's shared port.
             self.socket.set_reuse_port(true)?;
         }
         Ok(())
@@ -232,12 +232,13 @@ impl OuterSocket {
         })
     }
 
-    /// ESP in UDP goes through the kernel's states (RFC 3948), and does not come here.
+    /// Has the kernel's states process ESP in UDP (RFC 3948) instead of delivering it to this
+    /// socket.
     fn leave_esp_to_kernel(&self) -> io::Result<()> {
         sys::set_option(self.as_fd(), libc::SOL_UDP, UDP_ENCAP, UDP_ENCAP_ESPINUDP)
     }
 
-    /// IKE goes in the clear, whatever the kernel's policies say.
+    /// Exempts IKE from the kernel's IPsec policies.
     fn pass_policies(&self) -> io::Result<()> {
         let (level, name) = if self.ipv4 {
             (libc::IPPROTO_IP, IP_XFRM_POLICY)
@@ -262,8 +263,7 @@ impl OuterSocket {
         Ok(())
     }
 
-    /// Datagrams of one flow come and go together where the kernel can do that (Linux 4.18 and
-    /// 5.0).
+    /// Enables UDP GSO and GRO where the kernel supports them (Linux 4.18 and 5.0).
     fn take_together(&self) {
         let option = |name, value| sys::set_option(self.as_fd(), libc::SOL_UDP, name, value);
         self.cuts
@@ -273,13 +273,13 @@ impl OuterSocket {
         }
     }
 
-    /// Where the socket has what it received, if not in its queue. One thread reads it.
+    /// Returns the socket's receive ring, if it has one. Only one thread reads it.
     pub(crate) fn ring(&self) -> Option<MutexGuard<'_, Ring>> {
         let ring = self.ring.as_ref()?;
         Some(ring.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// How many more datagrams the kernel has had no room for, now that it has told so with a
+    /// Returns the number of datagrams lost to overflow since the last call, as reported with this
     /// batch.
     pub(crate) fn newly_lost(&self, batch: &RecvBatch) -> usize {
         let Some(all) = batch.lost() else {
@@ -294,8 +294,7 @@ impl OuterSocket {
         self.cuts.load(Ordering::Relaxed)
     }
 
-    /// The kernel refused several datagrams in one message. What cannot be otherwise the next time
-    /// is not tried again.
+    /// Handles a rejected GSO message, and disables GSO if the failure is permanent.
     pub(crate) fn could_not_cut(&self, error: &io::Error) {
         // The device that the route leads to has no checksum offload.
         if error.raw_os_error() == Some(libc::EIO) {
@@ -330,19 +329,19 @@ impl OuterSocket {
         sys::set_option(self.as_fd(), level, name, value)
     }
 
-    /// Whether errors come by a queue, to be discarded. Only so does the kernel believe a "packet
-    /// too big" about what went out by a raw IPv6 socket; elsewhere it does without, but tells of
-    /// it what packet sockets would not be told.
+    /// Whether the socket has an error queue, which must be drained. On raw IPv6 sockets the kernel
+    /// honours "packet too big" only with one. Elsewhere the queue reports errors that packet
+    /// sockets would not see.
     pub(crate) fn queues_errors(&self) -> bool {
         self.queues_errors
     }
 
-    /// Sends what must not be fragmented; how many datagrams the kernel took. An error is about the
-    /// first.
+    /// Sends datagrams that must not be fragmented, and returns how many the kernel accepted. An
+    /// error refers to the first.
     pub(crate) fn send(&self, messages: &[sys::Outgoing<'_>]) -> io::Result<usize> {
         let sent = sys::send(self.as_fd(), messages, true);
         if sent.is_err() && self.queues_errors() {
-            // That may have been about another datagram, sent long ago. Told once, it is gone.
+            // The error may belong to a much earlier datagram. Reporting clears it, so retry.
             return sys::send(self.as_fd(), messages, true);
         }
         sent
@@ -368,7 +367,7 @@ impl AsFd for OuterSocket {
     }
 }
 
-/// Bounded by the kernel's limits without the privilege; then buffers are what the kernel gives.
+/// Enlarges the socket buffers. Without the privilege, the kernel's limits cap them.
 fn enlarge(socket: &Socket) {
     let _ = socket.set_recv_buffer_size(BUFFER);
     let _ = sys::set_option(
@@ -418,13 +417,13 @@ impl SocketSet {
         &self.0
     }
 
-    /// The place in [`Self::all`] of the socket for this use.
+    /// Returns the index in [`Self::all`] of the socket for this role.
     pub(crate) fn index(&self, role: Role, ipv4: bool) -> Option<usize> {
         self.0.iter().position(|s| s.role == role && s.ipv4 == ipv4)
     }
 }
 
-/// Has the kernel hand what packet sockets receive to one of them each, however many there are.
+/// Joins the workers' packet sockets into fanout groups, so that each packet reaches only one.
 fn spread(sets: &[SocketSet]) -> io::Result<()> {
     let Some((first, others)) = sets.split_first().filter(|(_, others)| !others.is_empty()) else {
         return Ok(());
@@ -447,14 +446,13 @@ pub(crate) struct Sockets {
     ike_port: u16,
     nat_port: u16,
     mark: u32,
-    /// What the kernel is asked for path MTUs with: one socket for each of our addresses, whatever
-    /// the number of peers.
+    /// Sockets for path MTU queries: one per local address, regardless of the number of peers.
     askers: Mutex<HashMap<IpAddr, Socket>>,
 }
 
 impl Sockets {
-    /// Opens them all in the network namespace of the calling thread, for so many workers, with
-    /// packet sockets on these interfaces. A host without IPv6 has only those for IPv4.
+    /// Opens the sockets for `workers` workers in the calling thread's network namespace, with
+    /// packet sockets on these interfaces. A host without IPv6 gets only IPv4 sockets.
     pub(crate) fn open(
         config: &PlaneConfig,
         esp: Esp,
@@ -477,7 +475,7 @@ impl Sockets {
         })
     }
 
-    /// Those of a worker.
+    /// Returns a worker's sockets.
     pub(crate) fn of(&self, worker: usize) -> &SocketSet {
         &self.sets[worker]
     }
@@ -512,7 +510,7 @@ impl Sockets {
         if local.is_ipv4() != remote.is_ipv4() {
             return Err(io::Error::from(io::ErrorKind::InvalidInput));
         }
-        // The first worker has one for every use.
+        // The first worker has a socket for every role.
         let set = self.of(0);
         let socket = set
             .index(role, remote.is_ipv4())
@@ -527,7 +525,8 @@ impl Sockets {
         })
     }
 
-    /// The address from which the kernel sends to a peer; from another only if it can.
+    /// Returns the kernel's source address for a peer. With `from`, fails unless that address is
+    /// usable.
     pub(crate) fn source_to(&self, from: Option<IpAddr>, to: IpAddr) -> io::Result<IpAddr> {
         let domain = Domain::for_address(SocketAddr::new(to, 0));
         let socket = Socket::new(domain, Type::DGRAM, Some(Protocol::UDP))?;
@@ -542,22 +541,22 @@ impl Sockets {
             .ok_or_else(|| io::ErrorKind::AddrNotAvailable.into())
     }
 
-    /// The MTU of the path from here to there as the kernel knows it: of the route, or less if a
-    /// router said so (RFC 1191, RFC 8201).
+    /// Returns the kernel's MTU for this path: the route's, or less if a router reported so (RFC
+    /// 1191, RFC 8201).
     pub(crate) fn path_mtu(&self, from: IpAddr, to: IpAddr) -> io::Result<u32> {
         let mut askers = self.askers.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(socket) = askers.get(&from) {
             if let Ok(mtu) = self.ask(socket, to) {
                 return Ok(mtu);
             }
-            // The address may have been away meanwhile.
+            // The address may have been removed in the meantime.
             askers.remove(&from);
         }
         let domain = Domain::for_address(SocketAddr::new(to, 0));
         let socket = Socket::new(domain, Type::DGRAM, Some(Protocol::UDP))?;
         socket.set_mark(self.mark)?;
         if from.is_unspecified() {
-            // It would keep the source that the kernel chooses for this peer.
+            // Not cached, because the socket would keep the source chosen for this peer.
             return self.ask(&socket, to);
         }
         socket.bind(&SockAddr::from(SocketAddr::new(from, 0)))?;

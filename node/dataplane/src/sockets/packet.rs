@@ -8,12 +8,12 @@ pub(crate) fn ethertype(ipv4: bool) -> u16 {
     if ipv4 { 0x0800 } else { 0x86dd }
 }
 
-/// What a packet socket lets through: packets for this host that [`parse`] takes.
+/// Builds the packet socket's filter, which passes packets for this host that [`parse`] accepts.
 pub(crate) fn filter(ipv4: bool) -> Vec<SockFilter> {
     let op = |code: u32, yes, no, k| SockFilter::new(u16::try_from(code).unwrap_or(0), yes, no, k);
     let network = |at: u32| libc::SKF_NET_OFF.cast_unsigned() + at;
     let byte = |at| op(libc::BPF_LD | libc::BPF_B | libc::BPF_ABS, 0, 0, at);
-    // Or it goes no further.
+    // Rejects the packet unless the value matches.
     let is = |value| {
         [
             op(libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K, 1, 0, value),

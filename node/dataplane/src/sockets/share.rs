@@ -1,9 +1,9 @@
-//! Which worker a packet of plain ESP comes to, as programs of the kernel's packet filter: always
-//! the same for packets from one address.
+//! BPF programs that steer plain ESP to workers. Packets from one address always reach the same
+//! worker.
 
 use socket2::SockFilter;
 
-/// Which packets come to a worker: this part of so many.
+/// A worker's share of the packets: shard `part` out of `of`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Share {
     pub(crate) part: u32,
@@ -11,7 +11,7 @@ pub(crate) struct Share {
 }
 
 impl Share {
-    /// For a socket: lets those packets through that are of this part.
+    /// Builds a socket filter that passes this shard's packets.
     pub(crate) fn filter(self, ipv4: bool) -> Vec<SockFilter> {
         let mut program = part(ipv4, self.of);
         let is_ours = libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K;
@@ -24,16 +24,16 @@ impl Share {
     }
 }
 
-/// For a group of so many sockets: yields which part a packet is of.
+/// Builds a program for a group of `of` sockets that returns a packet's shard.
 pub(crate) fn chooser(ipv4: bool, of: u32) -> Vec<SockFilter> {
     let mut program = part(ipv4, of);
     program.push(op(libc::BPF_RET | libc::BPF_A, 0));
     program
 }
 
-/// Computes the part from the source address.
+/// Computes the shard from the source address.
 fn part(ipv4: bool, of: u32) -> Vec<SockFilter> {
-    // Counted from the IP header, wherever a family's packets begin.
+    // Offsets are relative to the IP header, wherever the socket's data starts.
     let load = |at: u32| {
         let header = libc::SKF_NET_OFF.cast_unsigned();
         op(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, header + at)
@@ -50,7 +50,7 @@ fn part(ipv4: bool, of: u32) -> Vec<SockFilter> {
         ]
     };
     program.extend([
-        // All bits of the address count.
+        // Mix in all bits of the address.
         compute(libc::BPF_MUL, 0x9e37_79b1),
         compute(libc::BPF_RSH, 16),
         compute(libc::BPF_MOD, of),

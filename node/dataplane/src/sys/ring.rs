@@ -1,6 +1,5 @@
-//! The receive ring of a packet socket (`PACKET_RX_RING`, the second version of its format): memory
-//! in which the kernel puts what comes, and takes note of what has been read, without a system
-//! call.
+//! The receive ring of a packet socket (`PACKET_RX_RING`, format version 2): shared memory through
+//! which packets are received and released without system calls.
 
 use evergate_host::sys::{option_bytes, set_option, set_option_bytes};
 use std::{
@@ -12,20 +11,20 @@ use std::{
     sync::atomic::{AtomicU32, Ordering},
 };
 
-/// Bytes of a ring: some milliseconds of traffic at full speed, and little enough to stay in the
-/// cache of a processor.
+/// Ring size in bytes: a few milliseconds of traffic at full speed, yet small enough to stay in the
+/// CPU cache.
 const SIZE: usize = 2 << 20;
-/// Packets of a ring where they are so large that fewer would fit.
+/// Minimum number of slots, which applies to large packets.
 const MIN_SLOTS: usize = 64;
-/// Bytes of a slot, at least.
+/// Minimum slot size in bytes.
 const MIN_SLOT: usize = 2048;
-/// What the kernel allocates in one piece, at least.
+/// Minimum size of a block that the kernel allocates contiguously.
 const MIN_BLOCK: usize = 64 << 10;
-/// What the kernel puts in front of a packet, at most: its header, the address of the link, and 16
-/// bytes that it leaves free, each aligned.
+/// Maximum overhead before a packet: the kernel's header, the link address and 16 unused bytes,
+/// each aligned.
 const FRONT: usize = 128;
-/// Packets that are taken at a time, at most: as many as leave together (`delivery.rs`), and some
-/// of another flow.
+/// Maximum packets taken at a time: as many as are coalesced (`delivery.rs`), plus some of another
+/// flow.
 const AT_ONCE: usize = 96;
 
 /// A ring.
@@ -37,23 +36,23 @@ pub(crate) struct Ring {
     next: usize,
 }
 
-// SAFETY: the memory is not bound to a thread, and whoever has the ring is the only one here who
-// uses it.
+// SAFETY: the mapping is not bound to a thread, and only the ring's owner accesses it in this
+// process.
 unsafe impl Send for Ring {}
 
 impl Ring {
-    /// Gives a packet socket that is not bound yet a ring, for packets of up to `longest` bytes. A
-    /// longer one gets into the socket's queue.
+    /// Sets up a ring on an unbound packet socket, for packets of up to `longest` bytes. Longer
+    /// ones go to the socket's queue.
     ///
     /// # Errors
-    /// What the kernel says: above all that it has no memory.
+    /// The kernel's error, most likely lack of memory.
     pub(crate) fn new(socket: BorrowedFd<'_>, longest: usize) -> io::Result<Self> {
         let option = |name, value| set_option(socket, libc::SOL_PACKET, name, value);
         option(
             libc::PACKET_VERSION,
             libc::tpacket_versions::TPACKET_V2 as i32,
         )?;
-        // Any other number than none.
+        // Any non-zero value enables it.
         option(libc::PACKET_COPY_THRESH, 1)?;
         let slot = (FRONT + longest).next_power_of_two().max(MIN_SLOT);
         let len = SIZE.max(slot * MIN_SLOTS);
@@ -65,7 +64,7 @@ impl Ring {
             request.extend(number.to_ne_bytes());
         }
         set_option_bytes(socket, libc::SOL_PACKET, libc::PACKET_RX_RING, &request)?;
-        // SAFETY: it is for the kernel to choose where, so nothing that is there is replaced.
+        // SAFETY: the kernel chooses the address, so no existing mapping is replaced.
         let memory = unsafe {
             libc::mmap(
                 ptr::null_mut(),
@@ -88,41 +87,41 @@ impl Ring {
         })
     }
 
-    /// What has come, as far as one turn goes.
+    /// Takes up to one batch of received packets.
     pub(crate) fn take(&mut self) -> Frames<'_> {
         let most = self.slots.min(AT_ONCE);
-        // What the kernel wrote before it gave the slot away is seen behind this.
+        // The acquire load makes the kernel's writes to the slot visible.
         let is_ours =
             |i: &usize| self.status(*i).load(Ordering::Acquire) & libc::TP_STATUS_USER != 0;
         let count = (0..most).take_while(is_ours).count();
         Frames { ring: self, count }
     }
 
-    /// The slot that is so many behind the next.
+    /// Returns the slot `i` positions after the next one.
     fn at(&self, i: usize) -> NonNull<u8> {
         let slot = (self.next + i) % self.slots;
-        // SAFETY: the memory consists of so many slots of this size.
+        // SAFETY: the mapping consists of `slots` slots of this size.
         unsafe { self.memory.add(slot * self.slot) }
     }
 
-    /// Whose a slot is.
+    /// Returns a slot's status word, which indicates its owner.
     fn status(&self, i: usize) -> &AtomicU32 {
         let status = offset_of!(libc::tpacket2_hdr, tp_status);
-        // SAFETY: every slot begins with such a header, aligned as a page is and more than large
-        // enough for it; and nobody here uses the status otherwise.
+        // SAFETY: every slot starts with this header, is aligned like a page and is more than large
+        // enough. Nothing else here uses the status.
         unsafe { AtomicU32::from_ptr(self.at(i).add(status).cast().as_ptr()) }
     }
 }
 
 impl Drop for Ring {
     fn drop(&mut self) {
-        // SAFETY: it was mapped with this length, and who borrowed from it is gone. An error would
-        // be that it is not mapped.
+        // SAFETY: the memory was mapped with this length and no borrows remain. The only possible
+        // error is that it is not mapped.
         unsafe { libc::munmap(self.memory.as_ptr().cast(), self.slot * self.slots) };
     }
 }
 
-/// Packets in a ring. Their slots are the kernel's again once this is gone.
+/// Packets in a ring. Their slots return to the kernel on drop.
 pub(crate) struct Frames<'r> {
     ring: &'r mut Ring,
     count: usize,
@@ -133,14 +132,13 @@ impl Frames<'_> {
     pub(crate) fn packets(&mut self) -> impl Iterator<Item = &mut [u8]> {
         (0..self.count).filter_map(|i| {
             let (start, len) = self.place(i)?;
-            // SAFETY: `place` says what lies within the slot. The kernel does not touch it before
-            // it gets it back, each slot is yielded once, and nobody else has access while this is
-            // borrowed.
+            // SAFETY: `place` returns a range within the slot. The kernel does not touch the slot
+            // until it is released, each slot is returned once, and the borrow is exclusive.
             Some(unsafe { slice::from_raw_parts_mut(self.ring.at(i).add(start).as_ptr(), len) })
         })
     }
 
-    /// The same, to be looked at.
+    /// Returns the packets read-only.
     pub(crate) fn peek(&self) -> impl Iterator<Item = &[u8]> {
         (0..self.count).filter_map(|i| {
             let (start, len) = self.place(i)?;
@@ -149,8 +147,8 @@ impl Frames<'_> {
         })
     }
 
-    /// How many packets there was no slot for, since that was asked for the last time. It is the
-    /// socket's ring.
+    /// Returns the number of packets dropped for lack of a slot since the last query. `socket` must
+    /// own this ring.
     pub(crate) fn lost(&self, socket: BorrowedFd<'_>) -> io::Result<u32> {
         let says = |i| self.ring.status(i).load(Ordering::Relaxed) & libc::TP_STATUS_LOSING != 0;
         if !(0..self.count).any(says) {
@@ -163,13 +161,13 @@ impl Frames<'_> {
         Ok(drops.map_or(0, |d| u32::from_ne_bytes(*d)))
     }
 
-    /// How many slots are filled.
+    /// Returns the number of filled slots.
     pub(crate) fn count(&self) -> usize {
         self.count
     }
 
-    /// Whether there may be packets in the socket's queue: there were some that did not fit; or
-    /// none, and still something was to be read.
+    /// Whether the socket's queue may hold packets: some did not fit a slot, or the socket was
+    /// readable with an empty ring.
     pub(crate) fn may_be_queued(&self) -> bool {
         self.count == 0 || (0..self.count).any(|i| self.is_queued(i))
     }
@@ -178,7 +176,7 @@ impl Frames<'_> {
         self.ring.status(i).load(Ordering::Relaxed) & libc::TP_STATUS_COPY != 0
     }
 
-    /// Where the packet is in its slot, and its length.
+    /// Returns the packet's offset in its slot and its length.
     fn place(&self, i: usize) -> Option<(usize, usize)> {
         // SAFETY: every slot begins with a header that the kernel has filled.
         let header = unsafe { self.ring.at(i).cast::<libc::tpacket2_hdr>().read() };
@@ -192,7 +190,7 @@ impl Drop for Frames<'_> {
     fn drop(&mut self) {
         for i in 0..self.count {
             let status = self.ring.status(i);
-            // What was done with the packet was before.
+            // The release store orders our use of the packet before the slot's reuse.
             status.store(libc::TP_STATUS_KERNEL, Ordering::Release);
         }
         self.ring.next = (self.ring.next + self.count) % self.ring.slots;
@@ -232,7 +230,7 @@ mod tests {
         let socket = Socket::new(Domain::PACKET, Type::DGRAM, None).unwrap();
         let mut ring = Ring::new(socket.as_fd(), 1500).unwrap();
         bind_link(socket.as_fd(), IPV4, LOOPBACK).unwrap();
-        // Nobody reads it, but that it is there keeps ICMP errors away.
+        // Never read; it only prevents ICMP errors.
         let unread = UdpSocket::bind("127.0.0.1:0").unwrap();
         let sender = UdpSocket::bind("127.0.0.1:0").unwrap();
         let mut sent: usize = 0;
@@ -244,8 +242,8 @@ mod tests {
         let end = Instant::now() + Duration::from_secs(30);
         for i in 0..ring.slots + 500 {
             send();
-            // Not faster than they arrive: what the kernel drops on the way there
-            // (`netdev_max_backlog`) is not lost by the ring.
+            // Pace the sends: packets dropped before the ring (`netdev_max_backlog`) do not count
+            // as its losses.
             while i < ring.slots && i % 100 == 99 && is_free(&ring, i) {
                 assert!(Instant::now() < end, "packet {i} does not arrive");
                 std::thread::yield_now();

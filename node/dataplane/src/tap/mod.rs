@@ -1,7 +1,7 @@
-//! Captures: copies of the packets of chosen SAs, for whoever asks for them.
+//! Packet captures of selected SAs.
 //!
-//! The threads of the plane look once in a batch whether there is any. What a capture's reader does
-//! not take in time is missing from the capture, and counted; traffic never waits for it.
+//! The plane's threads check for captures once per batch. Packets that the reader does not take in
+//! time are left out and counted; a capture never delays traffic.
 
 mod outer;
 
@@ -19,14 +19,14 @@ use std::{
 };
 use tokio::sync::mpsc;
 
-/// Captures at a time: each copies packets, and is asked for by a person.
+/// Maximum number of concurrent captures. Each copies packets and is started by a person.
 pub const MAX_CAPTURES: usize = 8;
-/// Packets that wait for the reader of a capture: some milliseconds of a busy tunnel.
+/// Maximum packets queued for a capture's reader: a few milliseconds of a busy tunnel.
 pub const CAPTURE_QUEUE: usize = 4096;
-/// Their bytes.
+/// Maximum bytes queued for a capture's reader.
 pub const CAPTURE_QUEUE_BYTES: usize = 8 << 20;
 
-/// Which SAs a capture is of.
+/// The SAs to capture.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Subjects {
     /// Child SAs, by their inbound SPIs: their packets in the clear and as ESP.
@@ -38,17 +38,17 @@ pub struct Subjects {
 /// A packet of a capture.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Frame {
-    /// When it passed.
+    /// Capture time.
     pub at: SystemTime,
-    /// On which side of the encryption.
+    /// Whether it was captured in the clear or encrypted.
     pub side: Side,
-    /// To the peer; otherwise from there.
+    /// True if sent to the peer, false if received from it.
     pub outbound: bool,
     /// A whole IP packet, or the beginning of one.
     pub bytes: Vec<u8>,
-    /// How long the packet was.
+    /// Original length of the packet.
     pub len: usize,
-    /// What is remarkable about it.
+    /// An optional annotation.
     pub note: Option<Note>,
 }
 
@@ -57,22 +57,22 @@ pub struct Frame {
 pub enum Side {
     /// Packets of the protected networks.
     Clear,
-    /// ESP and IKE. The outer IP header, which the kernel makes and takes off, is made again from
-    /// what is known of it: addresses, ports, traffic class and lengths are those of the wire;
-    /// identification, time to live and DF are not.
+    /// ESP and IKE. The kernel adds and strips the outer IP header, so it is reconstructed:
+    /// addresses, ports, traffic class and lengths match the wire; identification, time to live and
+    /// DF do not.
     Encrypted,
 }
 
-/// What is remarkable about a packet of a capture.
+/// An annotation on a captured packet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Note {
-    /// It went no further.
+    /// The packet was dropped.
     Dropped(DropReason),
-    /// It was in a TCP connection (RFC 9329), and is shown as it would be in UDP.
+    /// The packet travelled over TCP (RFC 9329) and is shown as it would be in UDP.
     InTcp,
 }
 
-/// A capture that is under way. It ends when this is dropped.
+/// A running capture. It ends on drop.
 pub struct Capture {
     tap: Arc<Tap>,
     frames: mpsc::Receiver<Frame>,
@@ -92,18 +92,18 @@ struct Tap {
 /// All captures of a plane.
 #[derive(Default)]
 pub(crate) struct Taps {
-    /// Whether there is any.
+    /// Whether any capture is running.
     any: AtomicBool,
     all: ArcSwap<Vec<Arc<Tap>>>,
     change: Mutex<()>,
 }
 
-/// The captures that there were when a batch began.
+/// The captures that were running at the start of a batch.
 #[derive(Clone)]
 pub(crate) struct Tapped(Arc<Vec<Arc<Tap>>>);
 
 impl Capture {
-    /// The next packet; waits for it.
+    /// Waits for the next packet.
     pub async fn next(&mut self) -> Option<Frame> {
         let frame = self.frames.recv().await?;
         let len = frame.bytes.len();
@@ -111,14 +111,14 @@ impl Capture {
         Some(frame)
     }
 
-    /// It is of these SAs from now on.
+    /// Replaces the set of captured SAs.
     pub fn follow(&self, subjects: Subjects) {
         if **self.tap.subjects.load() != subjects {
             self.tap.subjects.store(Arc::new(subjects));
         }
     }
 
-    /// How many packets are missing because they were not read in time.
+    /// Returns the number of packets missed because they were not read in time.
     pub fn lost(&self) -> u64 {
         self.tap.lost.load(Ordering::Relaxed)
     }
@@ -133,7 +133,7 @@ impl Drop for Capture {
 }
 
 impl Taps {
-    /// Begins a capture.
+    /// Starts a capture.
     pub(crate) fn begin(
         self: &Arc<Self>,
         subjects: Subjects,
@@ -173,20 +173,20 @@ impl Taps {
         changed
     }
 
-    /// The captures that there are now: most often none.
+    /// Returns the running captures, usually none.
     pub(crate) fn now(&self) -> Option<Tapped> {
         let any = self.any.load(Ordering::Relaxed);
         any.then(|| Tapped(self.all.load_full()))
     }
 }
 
-/// What the threads of the plane tell, whether or not somebody wants to know. Ends are ours and the
-/// peer's.
+/// Capture hooks, which the plane's threads call whether or not a capture is running. Endpoint
+/// pairs are local, then remote.
 pub(crate) trait MaybeTapped {
     /// Captures a packet of a Child SA in the clear.
     fn clear(&self, spi_in: u32, outbound: bool, packet: &[u8], note: Option<Note>);
-    /// A copy of an ESP packet of a Child SA that is about to be opened in its place; `None` if
-    /// nobody wants it.
+    /// Copies an ESP packet before it is decrypted in place. `None` if its Child SA is not being
+    /// captured.
     fn before_opening(
         &self,
         spi_in: u32,
@@ -215,7 +215,7 @@ pub(crate) trait MaybeTapped {
     );
 }
 
-/// An ESP packet as it came, and what will be known of it once it is opened.
+/// A copy of a received ESP packet, kept until the result of opening it is known.
 pub(crate) struct Closed {
     spi_in: u32,
     packet: Vec<u8>,
@@ -224,7 +224,7 @@ pub(crate) struct Closed {
 }
 
 impl Closed {
-    /// It is open, or was dropped.
+    /// Records the packet once it has been opened or dropped.
     pub(crate) fn opened(self, tapped: Option<&Tapped>, dropped: Option<DropReason>) {
         let Some(tapped) = tapped else {
             return;

@@ -1,4 +1,4 @@
-//! The outer headers of a packet, made again for a capture.
+//! Reconstructs a packet's outer headers for a capture.
 
 use evergate_esp::protocol;
 use std::net::IpAddr;
@@ -6,9 +6,8 @@ use std::net::IpAddr;
 const TTL: u8 = 64;
 const UDP_HEADER_LEN: usize = 8;
 
-/// An IP packet with these addresses (from, to), with UDP in it if there are ports, that holds a
-/// marker and a payload. `None` if the addresses are of different families, or it would be longer
-/// than a packet can be.
+/// Builds an IP packet around a marker and a payload, with a UDP header if ports are given. `None`
+/// if the address families differ or the packet would be too long.
 pub(super) fn wrap(
     (from, to): (IpAddr, IpAddr),
     ports: Option<(u16, u16)>,
@@ -68,7 +67,7 @@ pub(super) fn wrap(
     Some(packet)
 }
 
-/// The one's complement sum of the 16-bit words (RFC 1071), and what is added to it.
+/// The one's complement sum of the 16-bit words (RFC 1071), plus `initial`.
 fn sum(bytes: &[u8], initial: u32) -> u16 {
     let (words, odd) = bytes.as_chunks::<2>();
     let words = words.iter().map(|w| u32::from(u16::from_be_bytes(*w)));

@@ -25,15 +25,15 @@ use std::{
 /// Length of a TCP header with timestamps, and of the length before each message (RFC 9329 §3).
 const TCP_AND_LENGTH: usize = 20 + 12 + 2;
 
-/// A Child SA. What packets need lies together, in the order that is written here.
+/// A Child SA. The field order is fixed to keep the per-packet fields together.
 #[repr(C)]
 pub(crate) struct Child {
     pub(crate) spi_in: u32,
-    /// Another Child SA sends in its place, as long as there is one.
+    /// Whether this SA defers to another sending Child SA, as long as one exists.
     pub(crate) gives_way: AtomicBool,
     pub(crate) sender: Sender,
     pub(crate) headers: HeaderPolicy,
-    /// The ends, in transport mode; apart, because few have any.
+    /// The endpoint addresses in transport mode. Boxed, because few SAs use it.
     pub(crate) transport: Option<Box<Ends>>,
     pub(crate) path: ArcSwap<Path>,
     pub(crate) gate: Arc<Gate>,
@@ -46,14 +46,14 @@ pub(crate) struct Child {
     pub(crate) reserve: Reserve,
     pub(crate) outbound: OutboundSa,
     pub(crate) inbound: InboundSa,
-    /// The source that routes to its peer's side should have.
+    /// Preferred source address for routes to the peer's networks.
     pub(crate) source_hint: Option<IpAddr>,
-    /// When it was made; see [`ChildSa::made`].
+    /// Creation time; see [`ChildSa::made`].
     pub(crate) made: u64,
 }
 
-/// The addresses of both ends, in transport mode: as this host has them, which its selectors say,
-/// and as the peer has them.
+/// Returns both transport-mode endpoint addresses, as seen by this host (from the selectors) and as
+/// seen by the peer.
 fn ends(sa: &ChildSa) -> Option<Ends> {
     let Mode::Transport(seen) = sa.mode else {
         return None;
@@ -115,12 +115,12 @@ impl Child {
         Ok(())
     }
 
-    /// What was learnt of the path before is not taken for the new one.
+    /// Switches to a new path and discards what was learnt about the old one.
     pub(crate) fn move_to(&self, outer: Outer) {
         self.path.store(Path::new(outer));
     }
 
-    /// Has the memory of this fetched that packets in this direction need.
+    /// Prefetches the fields that packets in this direction need.
     pub(crate) fn fetch(&self, direction: Direction) {
         prefetch_some(self, offset_of!(Self, outbound));
         match direction {
@@ -129,7 +129,7 @@ impl Child {
         }
     }
 
-    /// The same for what this points to.
+    /// Prefetches the data that those fields point to.
     pub(crate) fn warm(&self, direction: Direction) {
         match direction {
             Direction::Out => self.outbound.warm(),
@@ -140,7 +140,7 @@ impl Child {
 
     /// The largest inner packet for this path MTU.
     pub(crate) fn max_inner(&self, outer: &Outer, path_mtu: u32) -> usize {
-        // What transport mode carries is counted with the IP header that stays outside.
+        // In transport mode the inner size includes the IP header, which stays outside ESP.
         let outside = match &self.transport {
             None => 0,
             Some(ends) if ends.local.is_ipv4() => mtu::Family::V4.header_len(),
@@ -161,8 +161,8 @@ impl Child {
         match outer.encapsulation {
             Encapsulation::None => mtu::max_inner(path_mtu, cipher, family, false),
             Encapsulation::Udp => mtu::max_inner(path_mtu, cipher, family, true),
-            // Whatever fits a segment: a stream takes more, but then one that is lost holds up two
-            // packets (RFC 9329 §9.4).
+            // Limit packets to one segment. The stream could carry larger ones, but a lost segment
+            // would then delay two packets (RFC 9329 §9.4).
             Encapsulation::Tcp(_) => mtu::max_inner(
                 path_mtu.saturating_sub(TCP_AND_LENGTH),
                 cipher,
@@ -172,8 +172,8 @@ impl Child {
         }
     }
 
-    /// Whether its peer sends on it while another sends to the peer: true once. So the peer has it,
-    /// and what it replaces is over (RFC 7296 §2.8).
+    /// Returns true, once, when the peer sends on this SA while it still defers to another. That
+    /// proves the peer has installed it, so the SA it replaces is obsolete (RFC 7296 §2.8).
     pub(crate) fn is_shown_to_be_there(&self) -> bool {
         self.gives_way.load(Ordering::Relaxed) && self.gives_way.swap(false, Ordering::Relaxed)
     }

@@ -38,18 +38,18 @@ pub(crate) struct Shared {
     pub(super) events: Events,
     pub(super) tables: Tables,
     pub(super) paths: Paths,
-    /// Where plain ESP goes by packet sockets.
+    /// The interfaces that use packet sockets for plain ESP.
     pub(super) links: Option<Links>,
-    /// What came before its Child SA.
+    /// ESP that arrived before its Child SA was installed.
     pub(super) early: Mutex<Early>,
     pub(super) passage: Passage,
     pub(super) taps: Arc<Taps>,
     /// Workers that wait to send.
     pub(super) waiters: Waiters,
     pub(super) room: Arc<Room>,
-    /// What is to go through as if the device had it.
+    /// Injected packets, processed as if read from the device.
     pub(super) clear: Inbox,
-    /// What is to go through as if the sockets had it.
+    /// Injected packets, processed as if read from the sockets.
     pub(super) outer: Inbox,
     pub(super) started: Instant,
     /// Readable from the moment that the plane stops.
@@ -73,7 +73,7 @@ impl Shared {
         lock(&self.early)
     }
 
-    /// Held during a batch of packets.
+    /// Returns the guard to hold during a batch of packets.
     pub(crate) fn enter(&self, direction: Direction, worker: usize) -> Pass<'_> {
         self.passage.enter(self.lane(direction, worker))
     }

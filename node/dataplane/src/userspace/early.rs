@@ -1,8 +1,7 @@
-//! ESP that comes before its Child SA is there.
+//! Buffering of ESP that arrives before its Child SA is installed.
 //!
-//! A peer may send as soon as it has answered our request for a Child SA, and its answer is still
-//! to be read and committed here. What comes meanwhile waits, so that a tunnel that is made in the
-//! place of another loses nothing.
+//! A peer may send as soon as it has answered our Child SA request, before we have read and
+//! committed the response. Those packets are buffered, so that replacing a tunnel loses nothing.
 
 use crate::Datagram;
 use std::{
@@ -10,19 +9,19 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// SPIs that are expected at a time: more requests of ours are not under way.
+/// Maximum number of announced SPIs. We never have more requests in flight.
 const MAX_EXPECTED: usize = 4096;
-/// Packets that wait for one Child SA: what comes in a few milliseconds.
+/// Maximum packets buffered per Child SA: a few milliseconds of traffic.
 const MAX_WAITING: usize = 256;
-/// Packets that wait in all: bounds the memory.
+/// Maximum packets buffered in total, which bounds memory use.
 const MAX_EARLY: usize = 4096;
-/// How long an SPI is expected: as long as a request of ours is repeated while it can still be
-/// answered in good time.
+/// Lifetime of an announced SPI: as long as a retransmitted request can still get a timely
+/// response.
 const EXPECTED_FOR: Duration = Duration::from_secs(30);
-/// How often what is over is forgotten.
+/// Interval between sweeps of expired entries.
 const SWEEP: Duration = Duration::from_secs(1);
 
-/// What waits.
+/// The buffered packets, by SPI.
 #[derive(Default)]
 pub(crate) struct Early {
     expected: BTreeMap<u32, (Instant, Vec<Datagram>)>,
@@ -31,7 +30,7 @@ pub(crate) struct Early {
 }
 
 impl Early {
-    /// From now on packets with this SPI wait. If too many SPIs are expected this one is not.
+    /// Starts buffering packets with this SPI, unless too many SPIs are announced already.
     pub(crate) fn expect(&mut self, spi: u32, now: Instant) {
         self.expire(now);
         if self.expected.len() < MAX_EXPECTED {
@@ -39,7 +38,7 @@ impl Early {
         }
     }
 
-    /// Lets a packet wait; `false` if its SPI is not expected, or too many wait.
+    /// Buffers a packet. Returns `false` if its SPI was not announced or the buffer is full.
     pub(crate) fn keep(&mut self, spi: u32, packet: impl FnOnce() -> Datagram) -> bool {
         let Some((_, packets)) = self.expected.get_mut(&spi) else {
             return false;
@@ -52,7 +51,7 @@ impl Early {
         room
     }
 
-    /// The Child SA is there: what has waited for it.
+    /// Takes the packets buffered for a Child SA that is now installed.
     pub(crate) fn take(&mut self, spi: u32) -> Vec<Datagram> {
         let packets = self.expected.remove(&spi).map(|(_, packets)| packets);
         let packets = packets.unwrap_or_default();
@@ -60,7 +59,7 @@ impl Early {
         packets
     }
 
-    /// Forgets what nobody came for, once a second.
+    /// Removes expired entries, at most once a second.
     fn expire(&mut self, now: Instant) {
         let swept = self.swept.get_or_insert(now);
         if now.saturating_duration_since(*swept) < SWEEP {

@@ -78,9 +78,9 @@ static ENCRYPTION: &[Encryption] = &[
 
 /// The plane in user space: a TUN device and sockets.
 ///
-/// Where a protected prefix contains a peer's outer address, the reverse path filter of the outer
-/// interface must not be strict (`rp_filter` 0 or 2): what it looks up bears no mark. Forwarding
-/// between the protected network and the device is the operator's.
+/// If a protected prefix contains a peer's outer address, the outer interface's reverse path filter
+/// must not be strict (`rp_filter` 0 or 2), because its lookups carry no mark. The operator must
+/// set up forwarding between the protected network and the device.
 pub struct Userspace {
     shared: Arc<Shared>,
     protection: Mutex<Protection>,
@@ -185,8 +185,8 @@ impl Userspace {
         Ok(())
     }
 
-    /// Lets routes follow the sources that Child SAs ask for. Only the host's own packets profit:
-    /// no reason to fail.
+    /// Logs a failure to apply a Child SA's source hint to the routes. It affects only the host's
+    /// own packets, so it is not fatal.
     fn follow_hint(followed: Result<(), HostError>) {
         if let Err(error) = followed {
             tracing::warn!(%error, "routes do not follow the Child SAs");
@@ -214,7 +214,7 @@ impl DataPlane for Userspace {
         marks::check(child.marks, None)?;
         marks::check_offload(child.offload)?;
         self.shared.tables.install(&child, Instant::now())?;
-        // What comes from now on finds it; what came before waits here.
+        // New packets now find the SA. Inject those that arrived early.
         let waited = self.shared.early().take(child.spi_in);
         self.feed(waited.into_iter().map(Packet::Outer).collect());
         if let Some(source) = child.source_hint {
@@ -371,7 +371,7 @@ impl DataPlane for Userspace {
 
     fn resume(&self, addresses: &[IpAddr], hold: &Arc<Hold>) {
         let remove = |holds: &mut Holds| holds.remove(addresses, hold);
-        // The threads look there first, once they go on.
+        // The threads drain the inboxes first when they resume.
         let feed = || self.feed(hold.take(usize::MAX));
         self.shared.passage.change(remove, feed);
     }

@@ -1,8 +1,8 @@
-//! Who works on packets, and how to know that nobody does.
+//! Synchronises packet batches with changes to the holds.
 //!
-//! Each thread of the plane has a lane of its own, and goes through its gate for each batch of
-//! packets: a lock that nobody else wants, unless what is held back changes. Whoever changes that
-//! closes all lanes first, and so knows that no packet is half-way under the old rule.
+//! Each thread of the plane has its own slot, which it locks for every batch. The lock is
+//! uncontended unless the holds change. A change locks all slots first, which guarantees that no
+//! packet is still being processed under the old holds.
 
 use crate::hold::Holds;
 use arc_swap::{ArcSwap, Guard};
@@ -11,18 +11,18 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-/// The lanes of all threads, and what they have to hold back.
+/// The slots of all threads, and the holds that they must apply.
 pub(crate) struct Passage {
     lanes: Box<[Lane]>,
     holds: ArcSwap<Holds>,
 }
 
-/// Alone in its cache lines: its thread takes it all the time.
+/// A thread's lock, on its own cache lines because the thread takes it constantly.
 #[derive(Default)]
 #[repr(align(128))]
 struct Lane(Mutex<()>);
 
-/// A thread works on a batch, as long as it has this.
+/// A guard that a thread holds while it processes a batch.
 pub(crate) struct Pass<'p> {
     holds: Guard<Arc<Holds>>,
     _lane: MutexGuard<'p, ()>,
@@ -44,20 +44,21 @@ impl Passage {
         }
     }
 
-    /// Lets the thread of this lane through. What is held back stays as it is meanwhile.
+    /// Locks this slot for a batch. The holds cannot change while the guard lives.
     pub(crate) fn enter(&self, lane: usize) -> Pass<'_> {
         let lane = lock(&self.lanes[lane].0);
         Pass {
-            // After the lane was taken: whoever closes all lanes changes it before it opens them.
+            // Loaded after locking the slot, since a change is stored before the slots are
+            // unlocked.
             holds: self.holds.load(),
             _lane: lane,
         }
     }
 
-    /// Changes what is held back, while no thread works on packets; it waits for those that do.
-    /// What `then` does is done before they go on.
+    /// Waits for running batches, then changes the holds and runs `then` before any thread
+    /// continues.
     pub(crate) fn change(&self, change: impl FnOnce(&mut Holds), then: impl FnOnce()) {
-        // All in the same order, so that two of these do not wait for each other.
+        // Always lock in the same order, so that concurrent changes cannot deadlock.
         let _closed: Vec<_> = self.lanes.iter().map(|lane| lock(&lane.0)).collect();
         let mut holds = Holds::clone(&self.holds.load());
         change(&mut holds);

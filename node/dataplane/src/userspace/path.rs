@@ -1,8 +1,8 @@
-//! The paths to the peers, and how large a packet may be on them (RFC 1191, RFC 8201).
+//! Paths to the peers and their MTUs (RFC 1191, RFC 8201).
 //!
-//! The kernel knows the MTU of a path: that of the route, or less if a router said so. It is asked
-//! once for a path (from one of our addresses to one of a peer's), for all Child SAs that take it;
-//! each notes the answer where its packets find it without a lock.
+//! The kernel knows a path's MTU: the route's, or less if a router reported so. It is queried once
+//! per pair of local and peer address, for all Child SAs on that path. Each SA caches the result
+//! for lock-free access.
 
 use crate::{Outer, userspace::link::Way};
 use arc_swap::ArcSwapOption;
@@ -15,27 +15,25 @@ use std::{
     },
 };
 
-/// What was learnt of a path is believed for so many seconds (RFC 8201 §4: at least five minutes,
-/// ten recommended).
+/// Lifetime of a cached path MTU in seconds (RFC 8201 §4: at least five minutes, ten recommended).
 pub(crate) const PATH_MTU_LIFETIME: u64 = 600;
-/// No path has less (RFC 1122 §3.3.2, RFC 8200 §5).
+/// Minimum path MTUs (RFC 1122 §3.3.2, RFC 8200 §5).
 pub(crate) const MIN_PATH_MTU_V4: u32 = 576;
 const MIN_PATH_MTU_V6: u32 = 1280;
-/// No packet is longer.
+/// Maximum packet length.
 const MAX_PATH_MTU: u32 = 65_535;
-/// Paths of which something is known: as many as there can be Child SAs. Beyond that all is asked
-/// again.
+/// Maximum number of cached paths, equal to the limit on Child SAs. Beyond it the cache is cleared.
 const MAX_PATHS: usize = 1 << 20;
-/// So many paths are kept without looking which of them are out of date.
+/// Number of paths kept without pruning expired ones.
 const FEW_PATHS: usize = 1024;
 
-/// What is between a Child SA and its peer. A Child SA that moves gets another.
+/// The path between a Child SA and its peer. Replaced when the SA moves.
 #[derive(Debug)]
 pub(crate) struct Path {
     pub(crate) outer: Outer,
-    /// What was learnt last, see [`Note`].
+    /// The cached MTU, see [`Note`].
     mtu: AtomicU64,
-    /// Where the last authentic packet came from, by UDP or TCP.
+    /// Source of the last authentic packet received over UDP or TCP.
     seen: ArcSwapOption<SocketAddr>,
     /// The next hop, where plain ESP goes by packet sockets.
     pub(crate) way: Way,
@@ -51,8 +49,8 @@ impl Path {
         })
     }
 
-    /// Notes where an authentic packet came from. Yields whether that is news, and not where the
-    /// peer is thought to be.
+    /// Records the source of an authentic packet. Returns whether it is new and differs from the
+    /// peer's expected address.
     pub(crate) fn saw(&self, remote: SocketAddr) -> bool {
         if self.seen.load().as_deref() == Some(&remote) {
             return false;
@@ -61,12 +59,12 @@ impl Path {
         before.as_deref() != Some(&remote) && remote != self.outer.remote
     }
 
-    /// Where the last authentic packet came from.
+    /// Returns the source of the last authentic packet.
     pub(crate) fn seen(&self) -> Option<SocketAddr> {
         self.seen.load().as_deref().copied()
     }
 
-    /// The MTU that was learnt last, whether or not it is still believed.
+    /// Returns the last known MTU, even if it has expired.
     pub(crate) fn last_mtu(&self) -> Option<u32> {
         Note::read(self.mtu.load(Ordering::Relaxed)).map(|note| note.mtu)
     }
@@ -76,14 +74,14 @@ impl Path {
     }
 }
 
-/// What was learnt of a path. In one word, so that it is read and written whole: 16 bits of MTU, 16
-/// of the round, 32 of the time.
+/// A cached path MTU, packed into one word for atomic access: 16 bits of MTU, 16 of round and 32 of
+/// time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Note {
     mtu: u32,
     /// The [round](Paths::round) in which it was learnt.
     round: u64,
-    /// Until when it is believed, in seconds since the plane started.
+    /// Expiry time, in seconds since the plane started.
     until: u64,
 }
 
@@ -93,7 +91,7 @@ impl Note {
         mtu << 48 | (self.round & 0xffff) << 32 | self.until.min(u64::from(u32::MAX))
     }
 
-    /// `None` if nothing was ever noted.
+    /// Unpacks an entry; `None` if none was ever stored.
     fn read(word: u64) -> Option<Self> {
         let mtu = u32::from((word >> 48) as u16);
         (mtu > 0).then_some(Self {
@@ -104,38 +102,38 @@ impl Note {
     }
 }
 
-/// What is known of all paths.
+/// The MTU cache for all paths.
 #[derive(Debug, Default)]
 pub(crate) struct Paths {
     known: Mutex<Known>,
-    /// Grows when a path turns out to be narrower than was known. Whatever a Child SA has noted
-    /// before is looked up again then.
+    /// Incremented when a path MTU turns out smaller than cached. This invalidates every Child SA's
+    /// copy.
     round: AtomicU64,
 }
 
 #[derive(Debug, Default)]
 struct Known {
     mtus: HashMap<(IpAddr, IpAddr), Note>,
-    /// How many there may be before those that are out of date are looked for.
+    /// The size at which expired entries are pruned.
     enough: usize,
 }
 
 impl Paths {
-    /// The MTU of a path at `now_ms` since the plane started. `ask` asks the kernel; what that says
-    /// cannot be below what every path has.
+    /// Returns a path's MTU at `now_ms` since the plane started. `ask` queries the kernel; its
+    /// result is raised to the minimum MTU.
     pub(crate) fn mtu(&self, path: &Path, now_ms: u64, ask: impl FnOnce() -> u32) -> u32 {
         let noted = self.noted(path, now_ms);
         noted.unwrap_or_else(|| self.learn(path, now_ms / 1000, ask))
     }
 
-    /// What is noted of a path and still believed.
+    /// Returns the path's cached MTU, if still valid.
     pub(crate) fn noted(&self, path: &Path, now_ms: u64) -> Option<u32> {
         let note = Note::read(path.mtu.load(Ordering::Relaxed))?;
         let round = self.round.load(Ordering::Relaxed) & 0xffff;
         (note.round == round && now_ms / 1000 < note.until).then_some(note.mtu)
     }
 
-    /// The other Child SAs of the path may have asked before.
+    /// Looks up the MTU, reusing the result of another Child SA on the same path if possible.
     fn learn(&self, path: &Path, now: u64, ask: impl FnOnce() -> u32) -> u32 {
         let round = self.round.load(Ordering::Relaxed);
         let known = self.known().mtus.get(&path.ends()).copied();
@@ -158,20 +156,19 @@ impl Paths {
         note.mtu
     }
 
-    /// A packet was too big after all: the kernel is to be asked again, for all Child SAs of the
-    /// path.
+    /// Invalidates a path's MTU for all its Child SAs, after a packet proved too big.
     pub(crate) fn forget(&self, path: &Path) {
         self.known().mtus.remove(&path.ends());
         self.round.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Some path may be narrower than was known: the kernel is to be asked again, for all of them.
+    /// Invalidates all cached MTUs, because one of them may have shrunk.
     pub(crate) fn forget_all(&self) {
         self.known().mtus.clear();
         self.round.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Every operation leaves it whole.
+    /// Ignores poisoning: every operation leaves the state consistent.
     fn known(&self) -> MutexGuard<'_, Known> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -1,14 +1,14 @@
-//! When a Child SA asks for more sequence numbers.
+//! Decides when a Child SA requests more sequence numbers.
 
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
 /// Rates are measured over this time.
 const WINDOW_MS: u64 = 100;
-/// An extension takes less than this; so many seconds at peak rate must be left when it is asked
-/// for.
+/// Seconds at peak rate that must remain when an extension is requested. An extension takes less
+/// than this.
 const LEAD_SECONDS: u64 = 2;
 
-/// Counts what is left of a reservation and how fast it goes.
+/// Tracks the remainder of a reservation and its rate of use.
 #[derive(Debug, Default)]
 pub(crate) struct Reserve {
     left: AtomicI64,
@@ -21,7 +21,7 @@ pub(crate) struct Reserve {
 }
 
 impl Reserve {
-    /// More numbers are there.
+    /// Records an extension by `count` numbers.
     pub(crate) fn extended(&self, count: u64) {
         if self.floor.load(Ordering::Relaxed) == 0 {
             self.floor.store(count.div_ceil(4), Ordering::Relaxed);
@@ -34,7 +34,8 @@ impl Reserve {
         self.told.store(false, Ordering::Release);
     }
 
-    /// So many were used at `now_ms`. Yields what is left when that is to be told, now.
+    /// Records that `count` numbers were used at `now_ms`. Returns the remainder if a low
+    /// reservation should be reported now.
     pub(crate) fn used(&self, count: u64, now_ms: u64) -> Option<u64> {
         let used = i64::try_from(count).unwrap_or(i64::MAX);
         let left = self
@@ -48,12 +49,12 @@ impl Reserve {
         self.should_tell().then_some(left)
     }
 
-    /// None was left for a packet. Yields whether that is to be told, now.
+    /// Returns whether a shortage should be reported now, and marks it as reported.
     pub(crate) fn should_tell(&self) -> bool {
         !self.told.swap(true, Ordering::AcqRel)
     }
 
-    /// It could not be told: try again with the next packet.
+    /// Records that the report failed, so that the next packet retries it.
     pub(crate) fn not_told(&self) {
         self.told.store(false, Ordering::Release);
     }
@@ -63,14 +64,14 @@ impl Reserve {
         self.peak.load(Ordering::Relaxed)
     }
 
-    /// Below this, more is needed.
+    /// The threshold below which more numbers are requested.
     pub(crate) fn low_water(&self) -> u64 {
         self.floor
             .load(Ordering::Relaxed)
             .max(self.peak().saturating_mul(LEAD_SECONDS))
     }
 
-    /// Relaxed: a packet more or less in a window matters to nobody.
+    /// Updates the peak rate. Relaxed ordering suffices, since the count need not be exact.
     fn measure(&self, used: u64, now_ms: u64) {
         let start = self.window_start.load(Ordering::Relaxed);
         let count = self.window_count.fetch_add(used, Ordering::Relaxed) + used;

@@ -1,9 +1,8 @@
-//! One worker at a time sends on a Child SA: from its first sequence number until its packets have
-//! left.
+//! The sender lock: one worker at a time sends on a Child SA, from taking its first sequence number
+//! until its packets are transmitted.
 //!
-//! Numbers are given to several without harm, but then packets would leave in another order than
-//! that of their numbers, by whole trains. Peers have replay windows of 32 packets, and would drop
-//! what is overtaken.
+//! Several workers could safely take numbers at once, but whole batches would then leave out of
+//! order. Peers with a replay window of 32 packets would drop the overtaken ones.
 
 use crate::userspace::child::Child;
 use std::{
@@ -14,18 +13,18 @@ use std::{
     time::Duration,
 };
 
-/// Another worker waits for it.
+/// Flag: another worker is waiting for the lock.
 const WANTED: u8 = 0x80;
-/// A wake-up that was missed costs so much. A train takes less to leave.
+/// Wait timeout, which bounds the cost of a missed wake-up. Transmitting a batch takes less.
 const LOOK_AGAIN: Duration = Duration::from_millis(1);
 
-/// Who sends: a worker's number plus one, or nobody, and whether another waits.
+/// A Child SA's sender lock: the holder's worker number plus one (zero if free), and whether
+/// another worker is waiting.
 #[derive(Debug, Default)]
 pub(crate) struct Sender(AtomicU8);
 
 impl Sender {
-    /// Becomes the one who sends. Yields whether it is; one that does not wait stands back behind
-    /// those who do.
+    /// Tries to take the lock and returns whether it succeeded. Waiting workers have priority.
     fn claim(&self, me: u8, waits: bool) -> bool {
         let free = |now: u8| match (now & !WANTED == 0, now & WANTED != 0) {
             (true, false) => Some(me),
@@ -48,7 +47,7 @@ impl Sender {
     }
 }
 
-/// The Child SAs that a worker sends on until its train leaves.
+/// The sender locks that a worker holds until its batch is transmitted.
 pub(crate) struct Claims {
     me: u8,
     children: Vec<Arc<Child>>,
@@ -70,7 +69,7 @@ impl Waiters {
 }
 
 impl Claims {
-    /// None, of this worker.
+    /// Creates an empty set for this worker.
     pub(crate) fn new(worker: usize) -> Self {
         let me = u8::try_from(worker + 1).unwrap_or(!WANTED) & !WANTED;
         Self {
@@ -81,7 +80,7 @@ impl Claims {
 
     /// Makes this worker the one that sends on a Child SA, if no other is.
     pub(crate) fn claim(&mut self, child: &Arc<Child>) -> bool {
-        // Only this worker writes its own number, and takes it away.
+        // Only this worker sets and clears its own number.
         if child.sender.is(self.me) {
             return true;
         }
@@ -92,8 +91,7 @@ impl Claims {
         claimed
     }
 
-    /// The same, and waits for the other. This worker has nothing claimed meanwhile, so that two do
-    /// not wait for each other.
+    /// Waits for the lock and takes it. To prevent deadlock, this worker must hold no other lock.
     pub(crate) fn wait(&mut self, child: &Arc<Child>, waiters: &Waiters) {
         debug_assert!(self.children.is_empty());
         waiters.count.fetch_add(1, Ordering::AcqRel);
@@ -111,7 +109,7 @@ impl Claims {
         self.children.push(Arc::clone(child));
     }
 
-    /// Its packets have left.
+    /// Releases all locks once the packets are transmitted.
     pub(crate) fn release(&mut self, waiters: &Waiters) {
         for child in self.children.drain(..) {
             child.sender.release();

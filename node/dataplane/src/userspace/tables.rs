@@ -1,4 +1,4 @@
-//! From packets to Child SAs.
+//! Lookup tables from packets to Child SAs.
 
 use crate::{
     ChildSa, PlaneError,
@@ -11,31 +11,31 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How many Child SAs there can be: several times what one member is to carry.
+/// Maximum number of Child SAs: several times a member's intended load.
 const MAX_CHILDREN: usize = 1 << 20;
 
-/// Bits for the order of what was made in the same millisecond: more than can be activated in one.
-/// Above them times have room until the year 2527.
+/// Bits that order SAs created in the same millisecond, enough for more activations than fit in
+/// one. The remaining bits hold times up to the year 2527.
 const ACTIVATIONS: u32 = 20;
 
-/// From packets to Child SAs. Packets find theirs without a lock.
+/// Maps packets to Child SAs. Lookups are lock-free.
 pub(crate) struct Tables {
     sad: Sad<Child>,
     policies: Arc<Policies<Child>>,
     changing: Mutex<Changing>,
 }
 
-/// What only those need who change something.
+/// State needed only for updates.
 #[derive(Default)]
 struct Changing {
     spd: Spd<Child>,
     /// The policy of each Child SA that sends.
     sending: HashMap<u32, PolicyId>,
-    /// Those that only receive any more, and until when.
+    /// Removed SAs that still receive, with the end of their grace period.
     leaving: HashMap<u32, Instant>,
-    /// The same in the order of time.
+    /// The same SAs, ordered by time.
     ends: BTreeSet<(Instant, u32)>,
-    /// Those that give way to others, and until when.
+    /// SAs that defer to another, with their deadline.
     behind: BTreeSet<(Instant, u32)>,
     activations: u64,
 }
@@ -77,13 +77,13 @@ impl Tables {
         self.sad.get(spi)
     }
 
-    /// Has all memory fetched that opening packets with these SPIs takes: see [`Sad::look_ahead`].
+    /// Prefetches the state needed to open packets with these SPIs; see [`Sad::look_ahead`].
     pub(crate) fn look_ahead_in(&self, spis: &[u32]) {
         let (fetch, warm) = ahead(Direction::In);
         self.sad.look_ahead(spis, fetch, warm);
     }
 
-    /// Has all memory fetched that sending these packets takes.
+    /// Prefetches the state needed to send these packets.
     pub(crate) fn look_ahead_out(&self, packets: &[PacketSelectors]) {
         let (fetch, warm) = ahead(Direction::Out);
         self.policies.look_ahead(packets, fetch, warm);
@@ -119,7 +119,7 @@ impl Tables {
         Ok(())
     }
 
-    /// A Child SA that is not about to go.
+    /// Returns a Child SA that is not being removed.
     pub(crate) fn staying(&self, spi_in: u32) -> Result<Arc<Child>, PlaneError> {
         self.staying_of(&self.changing(), spi_in)
     }
@@ -130,8 +130,8 @@ impl Tables {
         child.ok_or(PlaneError::NoSuchChild(spi_in))
     }
 
-    /// Stops sending at once, receiving at `until`; another call for the same can only bring that
-    /// forward. Yields the Child SA the first time.
+    /// Stops sending at once and receiving at `until`; a later call can only shorten that time.
+    /// Returns the Child SA on the first call.
     pub(crate) fn remove(
         &self,
         spi_in: u32,
@@ -141,8 +141,8 @@ impl Tables {
         let child = self.sad.get(spi_in);
         let child = child.ok_or(PlaneError::NoSuchChild(spi_in))?;
         changing.deactivate(&child);
-        // In this order: whoever has looked it up and finds no number left looks again, and does
-        // not find it.
+        // Order matters: a worker that finds no number left repeats the lookup, and must not find
+        // this SA again.
         child.outbound.revoke();
         let first = changing.leaves(spi_in, until);
         Ok(first.then_some(child))
@@ -155,7 +155,7 @@ impl Tables {
         first.into_iter().flatten().any(|(until, _)| *until <= now)
     }
 
-    /// Forgets those whose grace is over, and lets those send that gave way for long enough.
+    /// Removes SAs whose grace period has ended, and promotes those that have deferred long enough.
     pub(crate) fn sweep(&self, now: Instant) {
         let pop = |set: &mut BTreeSet<(Instant, u32)>| {
             let due = set.first().is_some_and(|(until, _)| *until <= now);
@@ -175,12 +175,12 @@ impl Tables {
         }
     }
 
-    /// A Child SA that gave way sends from now on.
+    /// Promotes a deferring Child SA to sender.
     pub(crate) fn bring_forward(&self, child: &Arc<Child>) {
         self.changing().bring_forward(child);
     }
 
-    /// No operation stops half way.
+    /// Ignores poisoning: no operation stops halfway.
     fn changing(&self) -> MutexGuard<'_, Changing> {
         self.changing.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -197,7 +197,7 @@ impl Changing {
         self.sending.contains_key(&spi_in)
     }
 
-    /// Notes when it goes, not later than was noted before. Yields whether nothing was.
+    /// Schedules removal, no later than any previous deadline. Returns true if there was none.
     fn leaves(&mut self, spi_in: u32, until: Instant) -> bool {
         let before = self.leaving.get(&spi_in).copied();
         let until = before.map_or(until, |t| until.min(t));
@@ -209,8 +209,7 @@ impl Changing {
         before.is_none()
     }
 
-    /// Puts a Child SA behind one that has the same selectors, if there is one: that goes on
-    /// sending.
+    /// Makes a Child SA defer to one with the same selectors, if there is one, which keeps sending.
     fn goes_behind(&mut self, child: &Arc<Child>, now: Instant, wait: Duration) -> bool {
         let same = self.spd.same(child.inbound.selectors());
         let (Some(id), false) = (same, wait.is_zero()) else {
@@ -223,8 +222,8 @@ impl Changing {
         self.spd.add_behind(id, Arc::clone(child))
     }
 
-    /// A Child SA that gave way, or did not send yet, sends from now on. It has its new place
-    /// before it leaves the old one: there are packets all the time.
+    /// Promotes a deferring or inactive Child SA to sender. It joins its new policy before leaving
+    /// the old one, because lookups run concurrently.
     fn bring_forward(&mut self, child: &Arc<Child>) {
         if self.leaving.contains_key(&child.spi_in) {
             return;

@@ -11,24 +11,22 @@ use std::{
     os::{fd::AsFd, unix::fs::OpenOptionsExt},
 };
 
-/// A TUN device, which goes away with this. Packets pass it with a header that says what is left to
-/// be done ([`virtio`]), so that TCP segments and UDP datagrams of one flow pass it together.
+/// A TUN device, removed on drop. Each packet has an offload header ([`virtio`]), so that TCP
+/// segments and UDP datagrams of one flow can pass as a single packet.
 ///
-/// It may have several queues: the kernel chooses by flow which of them a packet takes. It would
-/// let a flow follow the queue that packets of the opposite direction were last written to, and on
-/// the way from one to the other packets would overtake each other. So all are written to a queue
-/// of their own that none are read from.
+/// The device may have several queues, and the kernel picks one per flow. It would move a flow to
+/// the queue on which the reverse direction was last written, which reorders packets. All writes
+/// therefore use a separate queue that is never read.
 pub(crate) struct Tun {
     queues: Vec<File>,
-    /// If there are several.
+    /// The write-only queue, if there are several queues.
     writing: Option<File>,
-    /// Whether the kernel takes and gives large packets of UDP (since Linux 6.2).
+    /// Whether the kernel supports UDP GSO on the device (since Linux 6.2).
     large_udp: bool,
 }
 
 impl Tun {
-    /// Makes a device in the network namespace of the calling thread, with so many queues to read
-    /// from.
+    /// Creates a device with `queues` read queues in the calling thread's network namespace.
     pub(crate) fn create(name: &str, queues: usize) -> Result<Self, PlaneError> {
         let failed = |source| PlaneError::Io {
             what: format!("create TUN device {name}"),
@@ -61,18 +59,17 @@ impl Tun {
         })
     }
 
-    /// Whether large packets of UDP may be written.
+    /// Whether UDP GSO packets may be written.
     pub(crate) fn takes_large_udp(&self) -> bool {
         self.large_udp
     }
 
-    /// A queue, to wait for packets.
+    /// Returns a queue's descriptor, for polling.
     pub(crate) fn queue(&self, queue: usize) -> &dyn AsFd {
         &self.queues[queue]
     }
 
-    /// The next packet that the kernel routed into this queue of the device, and what is left to do
-    /// with it; `None` if there is none now.
+    /// Reads the next packet and its offload header from this queue. `None` if the queue is empty.
     pub(crate) fn read(
         &self,
         queue: usize,
@@ -96,7 +93,7 @@ impl Tun {
         self.write_parts(&[IoSlice::new(&header), IoSlice::new(packet)])
     }
 
-    /// The same with a header, and in parts.
+    /// Writes a packet given as an offload header and several slices.
     pub(crate) fn write_parts(&self, parts: &[IoSlice<'_>]) -> io::Result<()> {
         let mut file = self.writing.as_ref().unwrap_or(&self.queues[0]);
         file.write_vectored(parts).map(|_| ())

@@ -1,4 +1,4 @@
-//! The header that stands before each packet of the TUN device (`struct virtio_net_hdr`): what was
+//! The offload header before each TUN packet (`struct virtio_net_hdr`), which describes the work
 //! left to the device.
 
 use evergate_esp::segment::{Kind, Large};
@@ -11,28 +11,28 @@ const GSO_NONE: u8 = 0;
 const GSO_TCPV4: u8 = 1;
 const GSO_TCPV6: u8 = 4;
 const GSO_UDP_L4: u8 = 5;
-/// A flag beside the type: segments after the first are marked otherwise. We do not offer to take
-/// such.
+/// A flag on the GSO type: segments after the first are marked differently. We do not advertise
+/// support for it.
 const GSO_ECN: u8 = 0x80;
 
-/// What the kernel left to us with a packet.
+/// The work that the kernel offloaded to us for a packet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Left {
     /// Nothing.
     Nothing,
-    /// The checksum: from `start` on, to be put `offset` behind that.
+    /// Compute the checksum from `start` on, and store it `offset` bytes after `start`.
     Checksum {
-        /// See there.
+        /// Start of the checksummed bytes.
         start: usize,
-        /// See there.
+        /// Position of the checksum field, relative to `start`.
         offset: usize,
     },
-    /// To cut it into segments with so many bytes of payload.
+    /// Split the packet into segments with this payload size.
     Segments(Kind, usize),
 }
 
-/// What a header says. `None` if it says what we did not offer to do. Its numbers are those of the
-/// host.
+/// Parses a header, which is in host byte order. `None` if it requests an offload that we did not
+/// advertise.
 pub(crate) fn parse(header: &[u8; LEN]) -> Option<Left> {
     let number = |at: usize| usize::from(u16::from_ne_bytes([header[at], header[at + 1]]));
     let checksum = header[0] & NEEDS_CSUM != 0;
@@ -48,7 +48,7 @@ pub(crate) fn parse(header: &[u8; LEN]) -> Option<Left> {
     }
 }
 
-/// The header of a large packet that we hand over.
+/// Builds the header for a coalesced packet that we write.
 pub(crate) fn of_large(large: &Large, ipv4: bool) -> [u8; LEN] {
     let mut header = [0; LEN];
     let mut put = |at: usize, value: usize| {

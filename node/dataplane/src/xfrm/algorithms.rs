@@ -1,10 +1,10 @@
-//! What the kernel calls ciphers, and how it wants their keys.
+//! The kernel's cipher names and key formats.
 
 use crate::{Cipher, Encryption, Integrity, PlaneError};
 use netlink_packet_xfrm::{Alg, AlgAead, AlgAuth, XfrmAttrs};
 use zeroize::Zeroize;
 
-/// What the kernel can do: all but what needs an IV that is not on the wire (RFC 8750).
+/// The ciphers that the kernel supports: all except those with an implicit IV (RFC 8750).
 pub(super) static ENCRYPTION: &[Encryption] = &[
     Encryption::AesGcm16 { key_bits: 256 },
     Encryption::AesGcm12 { key_bits: 256 },
@@ -49,7 +49,7 @@ pub(super) fn attributes(cipher: Cipher, material: &[u8]) -> Result<Vec<XfrmAttr
     ])
 }
 
-/// The key material in what the kernel tells of a state; empty if it does not tell.
+/// Extracts the key material from a state's attributes; empty if the kernel omits it.
 pub(super) fn material(attributes: &[XfrmAttrs]) -> Vec<u8> {
     let mut parts: [&[u8]; 2] = [&[]; 2];
     for attribute in attributes {

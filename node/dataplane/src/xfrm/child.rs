@@ -1,4 +1,4 @@
-//! A Child SA: what it is to be, and what is known of it.
+//! The desired and observed state of a Child SA.
 
 use super::{flows::Flows, half::Half, numbers::Numbers};
 use crate::{ActivityMarker, ChildSa};
@@ -19,29 +19,29 @@ pub(super) struct Child {
     pub(super) edge: u64,
     activity: ActivityMarker,
     pub(super) last_inbound: Option<SystemTime>,
-    /// And how much had been received then.
+    /// The inbound packet count at that time.
     pub(super) packets_then: u64,
     pub(super) last_outbound: Option<SystemTime>,
-    /// And how much had been sent then.
+    /// The outbound packet count at that time.
     pub(super) sent_then: u64,
-    /// Where the peer was seen, if elsewhere.
+    /// The peer's observed address, if it differs.
     pub(super) seen: Option<SocketAddr>,
     /// May send.
     pub(super) active: bool,
-    /// Sends only if no other does, until then.
+    /// Until this time, sends only if no other SA does.
     pub(super) gives_way: Option<Instant>,
-    /// Only receives any more, and only until then.
+    /// Removed, and only receives until this time.
     pub(super) leaving: Option<Instant>,
     /// Has no states while its addresses are held.
     pub(super) held: bool,
     /// Sends nothing, because its states are being replaced.
     pub(super) closed: bool,
-    /// It has asked for numbers, or is about to.
+    /// More sequence numbers have been or are about to be requested.
     pub(super) asks: bool,
 }
 
 impl Child {
-    /// One of which the kernel has nothing yet.
+    /// Creates a Child SA that has no kernel state yet.
     pub(super) fn new(sa: ChildSa, flows: Flows, reqid: u32, numbers: Numbers, edge: u64) -> Self {
         let activity = sa.activity.marker(sa.spi_in);
         // The kernel may have gone on receiving after the previous process died.

@@ -1,4 +1,4 @@
-//! Child SAs: what they are to be, and what the kernel has of them.
+//! The Child SAs and their kernel states.
 
 use super::{
     Tag,
@@ -25,7 +25,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How many Child SAs there can be: several times what one member is to carry.
+/// Maximum number of Child SAs: several times a member's intended load.
 const MAX_CHILDREN: usize = 1 << 18;
 
 /// All Child SAs.
@@ -34,21 +34,21 @@ pub(super) struct Children {
     tag: Tag,
     nat_port: u16,
     pub(super) all: HashMap<u32, Child>,
-    /// The names of those that send with these states.
+    /// Maps each outbound state to its Child SA's inbound SPI.
     by_outbound: HashMap<StateId, u32>,
     kinds: Kinds,
     pub(super) gates: Gates,
     pub(super) spd: Spd,
     leftovers: Leftovers,
-    /// When something is to be done with one.
+    /// Timers, as deadline and inbound SPI.
     due: BTreeSet<(Instant, u32)>,
-    /// Those that may need more numbers and have not said so.
+    /// SAs whose need for more sequence numbers has not been reported yet.
     needy: BTreeSet<u32>,
-    /// The number of the trap for what no Child SA sends.
+    /// The `reqid` of the trap for traffic without a Child SA.
     pub(super) trap: u32,
 }
 
-/// The source that the host's own packets to these selectors were to have.
+/// The preferred source for the host's own packets to these selectors.
 pub(super) type Hint = (Vec<TrafficSelector>, IpAddr);
 
 impl Children {
@@ -69,7 +69,7 @@ impl Children {
         }
     }
 
-    /// A Child SA needs more numbers: once until it gets some.
+    /// Marks a Child SA as needing more sequence numbers, once until it is extended.
     pub(super) fn need(&mut self, spi_in: u32) {
         let child = self.all.get_mut(&spi_in);
         if let Some(child) = child.filter(|c| !c.asks && c.leaving.is_none()) {
@@ -78,7 +78,8 @@ impl Children {
         }
     }
 
-    /// Those that need numbers and have not said so; those for which `tell` yields true have.
+    /// Reports each SA that needs sequence numbers. If `tell` returns false, the report stays
+    /// pending.
     pub(super) fn tell_needs(&mut self, mut tell: impl FnMut(u32, u64, u64) -> bool) {
         for spi_in in std::mem::take(&mut self.needy) {
             let Some(child) = self.all.get(&spi_in).filter(|c| c.leaving.is_none()) else {
@@ -112,7 +113,7 @@ impl Children {
         self.all.iter().map(|(spi, child)| (*spi, child))
     }
 
-    /// The name of the Child SA that sends with this state.
+    /// Returns the inbound SPI of the Child SA that sends with this state.
     pub(super) fn sender(&self, id: StateId) -> Option<u32> {
         self.by_outbound.get(&id).copied()
     }
@@ -163,14 +164,14 @@ impl Children {
         self.settle()
     }
 
-    /// Whether one that was made later sends one of these flows.
+    /// Whether a newer Child SA sends one of these flows.
     fn has_younger(&self, spi_in: u32, flows: &[Flow]) -> bool {
         let made = |spi: u32| self.all.get(&spi).map_or(0, |child| child.sa.made);
         let mut senders = flows.iter().flat_map(|flow| self.spd.senders(flow));
         senders.any(|other| made(other) > made(spi_in))
     }
 
-    /// One that is not about to go.
+    /// Returns a Child SA that is not being removed.
     fn child(&mut self, spi_in: u32) -> Result<&mut Child, PlaneError> {
         let child = self.all.get_mut(&spi_in).filter(|c| c.leaving.is_none());
         child.ok_or(PlaneError::NoSuchChild(spi_in))
@@ -189,7 +190,7 @@ impl Children {
         self.settle()
     }
 
-    /// The peer has shown that it has the Child SA.
+    /// Promotes a deferring Child SA once the peer has proved that it has it.
     pub(super) fn bring_forward(&mut self, spi_in: u32) -> Result<(), PlaneError> {
         match self.all.get(&spi_in).is_some_and(|c| c.gives_way.is_some()) {
             true => self.set_outbound(spi_in, true),
@@ -197,8 +198,8 @@ impl Children {
         }
     }
 
-    /// Other states take the place of those that there are: with other addresses, and with what is
-    /// left of the numbers. Between the two nothing is sent or received.
+    /// Replaces the states with ones for the new addresses and the remaining sequence numbers.
+    /// Nothing is sent or received in between.
     pub(super) fn move_to(&mut self, spi_in: u32, outer: Outer) -> Result<(), PlaneError> {
         if matches!(outer.encapsulation, Encapsulation::Tcp(_)) {
             return Err(NO_TCP);
@@ -213,9 +214,8 @@ impl Children {
         })
     }
 
-    /// Has other states take the place of those that a Child SA has. Meanwhile policy lets nothing
-    /// to it: for a packet the kernel would make a state by itself as soon as there is none, and
-    /// that one would be in the way.
+    /// Replaces a Child SA's states while policy blocks its traffic. Otherwise a packet in the gap
+    /// would make the kernel create a state of its own, which would conflict with the new one.
     fn replace(
         &mut self,
         spi_in: u32,
@@ -270,7 +270,7 @@ impl Children {
         }
     }
 
-    /// Does what is due.
+    /// Handles expired timers.
     pub(super) fn sweep(&mut self, now: Instant) {
         while let Some(&(at, spi_in)) = self.due.first().filter(|(at, _)| *at <= now) {
             self.due.remove(&(at, spi_in));
@@ -290,7 +290,7 @@ impl Children {
         }
     }
 
-    /// Its grace is over.
+    /// Removes a Child SA whose grace period has ended.
     fn let_go(&mut self, spi_in: u32) -> Result<(), PlaneError> {
         let Some(child) = self.all.get(&spi_in) else {
             return Ok(());
@@ -333,8 +333,8 @@ impl Children {
         if more == More::Raise && is_there && self.raise(spi_in)? {
             return Ok(());
         }
-        // The state is gone or about to go, or the numbers leave a gap: another one begins with
-        // what is new.
+        // The state is gone or expiring, or the new range leaves a gap. Start a new state at the
+        // new range.
         self.replace(spi_in, |children| {
             if is_there {
                 let id = StateId::outbound(&children.child(spi_in)?.sa);
@@ -347,7 +347,7 @@ impl Children {
         })
     }
 
-    /// Tells the state of its new limits; whether it is still there to be told.
+    /// Updates the state's limits. Returns false if the state no longer exists.
     fn raise(&mut self, spi_in: u32) -> Result<bool, PlaneError> {
         let child = &self.all[&spi_in];
         let Some(limits) = child.numbers.limits() else {
@@ -356,7 +356,7 @@ impl Children {
         let message = self.description(child).outbound(limits)?;
         match self.kernel.update_state(message) {
             Ok(()) => Ok(true),
-            // It has counted all that it might.
+            // The state has reached its hard limit.
             Err(e) if matches!(e.raw_os_error(), Some(libc::ESRCH | libc::EINVAL)) => Ok(false),
             Err(e) => Err(refused("raise the limits of a state", e)),
         }
@@ -371,7 +371,7 @@ impl Children {
         }
     }
 
-    /// Makes the states that a Child SA should have and has not.
+    /// Creates a Child SA's missing states.
     fn make_states(&mut self, spi_in: u32) -> Result<(), PlaneError> {
         let child = &self.all[&spi_in];
         if child.held {
@@ -420,7 +420,7 @@ impl Children {
         Ok(())
     }
 
-    /// Ends the states of a Child SA; what is known of them then is all that they did.
+    /// Removes a Child SA's states and records their final counters.
     fn end_states(&mut self, spi_in: u32, witness: &Witness) -> Result<(), PlaneError> {
         let child = &self.all[&spi_in];
         let (id_in, id_out) = (StateId::inbound(&child.sa), StateId::outbound(&child.sa));
@@ -447,8 +447,8 @@ impl Children {
         Ok(())
     }
 
-    /// The kernel has removed a sending state, because it has counted all that it might. What it
-    /// told of may be over: another state is there by now.
+    /// Handles the kernel's removal of an outbound state that reached its hard limit. The event may
+    /// be stale if a new state exists by now.
     pub(super) fn exhausted(&mut self, spi_in: u32, told: &Told) -> Result<(), PlaneError> {
         let Some(child) = self.all.get(&spi_in) else {
             return Ok(());
@@ -469,7 +469,7 @@ impl Children {
         self.settle()
     }
 
-    /// Ends the states of all Child SAs with these addresses of ours, until they are let go.
+    /// Removes the states of all Child SAs on these local addresses until the hold ends.
     pub(super) fn hold(&mut self, addresses: &[IpAddr]) {
         let witness = Witness::open();
         self.each_at(addresses, |children, spi_in| {
@@ -479,7 +479,7 @@ impl Children {
         });
     }
 
-    /// Gives them states again, unless they are about to go.
+    /// Recreates the states of held Child SAs, unless they are about to be removed.
     pub(super) fn unhold(&mut self, addresses: &[IpAddr]) {
         self.each_at(addresses, |children, spi_in| {
             let Some(child) = children.all.get_mut(&spi_in).filter(|c| c.held) else {
@@ -517,7 +517,8 @@ impl Children {
         }
     }
 
-    /// Tells the kernel of leases that are there or over, at this time on the boot-time clock.
+    /// Updates the kernel's policies for leases that started or ended. `now` is on the boot-time
+    /// clock.
     pub(super) fn look_at_gates(&mut self, now: Duration) {
         let changed = self.gates.look(now);
         if changed.is_empty() {
@@ -534,11 +535,11 @@ impl Children {
         }
     }
 
-    /// Ends all.
+    /// Removes all our states and policies.
     pub(super) fn clear(&mut self) -> io::Result<()> {
         self.kernel.remove_policies()?;
         for (id, _) in self.kernel.states()? {
-            // Embryonic ones have no name, and go by themselves.
+            // Embryonic states have no SPI and expire on their own.
             if id.spi != 0 {
                 self.kernel.remove_state(id)?;
             }
@@ -548,7 +549,7 @@ impl Children {
         Ok(())
     }
 
-    /// When the next thing is due.
+    /// Returns the time until the next timer.
     pub(super) fn next_due(&self) -> Option<Duration> {
         let (at, _) = self.due.first()?;
         Some(at.saturating_duration_since(Instant::now()))

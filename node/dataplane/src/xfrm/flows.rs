@@ -6,29 +6,29 @@ use ipnet::{IpNet, Ipv4Subnets, Ipv6Subnets};
 use netlink_packet_xfrm as xfrm;
 use std::net::IpAddr;
 
-/// The traffic of a Child SA may take so many policies in each direction: its selectors are what
-/// peers propose, and each is memory of the kernel.
+/// Maximum policies per Child SA and direction. Peers propose the selectors, and each policy uses
+/// kernel memory.
 pub(super) const MAX_FLOWS: usize = 256;
 
 const ICMP: u8 = 1;
 const ICMP_V6: u8 = 58;
 
-/// What one policy is for, in each direction.
+/// The traffic that one policy matches, in either direction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct Flow {
     pub(super) local: IpNet,
     pub(super) remote: IpNet,
     /// 0 is any.
     pub(super) protocol: u8,
-    /// Of ICMP: the type.
+    /// The local port, or the ICMP type.
     pub(super) local_port: Ports,
-    /// Of ICMP: the code.
+    /// The remote port, or the ICMP code.
     pub(super) remote_port: Ports,
-    /// What its packets must have.
+    /// The mark that packets must carry.
     pub(super) mark: Mark,
 }
 
-/// What a Child SA sends and what it receives: the same selectors, but marks of their own.
+/// A Child SA's outbound and inbound flows, which share selectors but have separate marks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Flows {
     pub(super) sent: Vec<Flow>,
@@ -64,13 +64,13 @@ impl Ports {
     }
 }
 
-/// Which way packets go.
+/// The direction of a policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) enum Direction {
     Out,
     /// To this host.
     In,
-    /// To others behind it.
+    /// Forwarded to hosts behind this one.
     Forward,
 }
 
@@ -85,7 +85,7 @@ impl Direction {
 }
 
 impl Flow {
-    /// All of one family.
+    /// The flow that matches a whole address family.
     pub(super) fn everything(ipv4: bool) -> Self {
         let any = match ipv4 {
             true => IpNet::V4(ipnet::Ipv4Net::default()),
@@ -101,7 +101,8 @@ impl Flow {
         }
     }
 
-    /// The narrower, the lower, which goes first; a mark counts least.
+    /// Returns the policy priority. Narrower flows get lower values and so take precedence; a mark
+    /// weighs least.
     pub(super) fn priority(&self) -> u32 {
         let lens = u32::from(self.local.prefix_len()) + u32::from(self.remote.prefix_len());
         let ports = self.local_port.mask.count_ones() + self.remote_port.mask.count_ones();
@@ -115,7 +116,7 @@ impl Flow {
             Direction::Out => (self.local, self.remote),
             Direction::In | Direction::Forward => (self.remote, self.local),
         };
-        // Type and code stand in this order, whichever way the message goes.
+        // Type and code keep this order in both directions.
         let (source_port, destination_port) = match direction {
             _ if is_icmp(self.protocol) => (self.local_port, self.remote_port),
             Direction::Out => (self.local_port, self.remote_port),
@@ -137,7 +138,7 @@ impl Flow {
     }
 }
 
-/// Behind the last that a flow can have: for what no Child SA is there.
+/// A priority that ranks after every flow, for traffic without a Child SA.
 pub(super) const LOWEST_PRIORITY: u32 = 1 << 16;
 
 /// The kernel's number of an address family.
@@ -148,7 +149,7 @@ pub(super) fn family(address: IpAddr) -> u16 {
     }
 }
 
-/// An address that the kernel tells.
+/// Converts an address from the kernel's format.
 pub(super) fn address(address: &xfrm::Address, family: u16) -> IpAddr {
     match family {
         xfrm::AF_INET => address.to_ipv4().into(),
@@ -156,7 +157,7 @@ pub(super) fn address(address: &xfrm::Address, family: u16) -> IpAddr {
     }
 }
 
-/// The flows of these selectors: any of one side together with any of the other.
+/// Returns the flows for every combination of a local and a remote selector.
 fn flows(local: &[TrafficSelector], remote: &[TrafficSelector]) -> Result<Vec<Flow>, PlaneError> {
     let mut all = Vec::new();
     for ours in local {
@@ -178,7 +179,7 @@ fn pair(
         (a, b) if a == b => a,
         (0, b) => b,
         (a, 0) => a,
-        // Nothing is of both.
+        // No packet matches both protocols.
         _ => return Ok(()),
     };
     if ours.start.is_ipv4() != theirs.start.is_ipv4() {
@@ -217,7 +218,7 @@ fn is_icmp(protocol: u8) -> bool {
     matches!(protocol, ICMP | ICMP_V6)
 }
 
-/// The prefixes of a range of addresses; no more than are too many.
+/// Splits an address range into prefixes, stopping just past the limit.
 fn networks(selector: &TrafficSelector) -> Vec<IpNet> {
     match (selector.start, selector.end) {
         (IpAddr::V4(start), IpAddr::V4(end)) => Ipv4Subnets::new(start, end, 0)
@@ -256,12 +257,12 @@ fn ports(selector: &TrafficSelector) -> Result<Vec<Ports>, PlaneError> {
     Ok(all)
 }
 
-/// What is said of ports cannot be seen by the kernel.
+/// The error for opaque port selectors, which the kernel cannot match.
 const OPAQUE: PlaneError =
     PlaneError::Unsupported("the kernel has no policies for packets without visible ports");
 
-/// Type and code (RFC 4301 §4.4.1.1): all, those of one type, or one. Which side's selector says it
-/// does not matter.
+/// Converts an ICMP type and code selector (RFC 4301 §4.4.1.1): any, one type, or one type and
+/// code. Either side's selector may specify it.
 fn icmp(ours: &TrafficSelector, theirs: &TrafficSelector) -> Result<(Ports, Ports), PlaneError> {
     let any = |s: &TrafficSelector| (s.start_port, s.end_port) == (0, u16::MAX);
     let says = if any(ours) { theirs } else { ours };

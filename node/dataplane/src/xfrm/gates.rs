@@ -1,14 +1,15 @@
-//! Which virtual gateways the kernel may send for, as far as it was told.
+//! Tracks the virtual gateways that the kernel is allowed to send for.
 //!
-//! In user space each packet looks at its gate. The kernel cannot, so policies say it, a little
-//! later: what must not leave in between, and what a process that was stopped cannot say, the
-//! dead-man switch holds back. So this is what keeps numbers from being spent, packets from another
-//! gateway's wider selectors, and the lease in force should somebody remove the switch.
+//! In user space each packet checks its gate. The kernel cannot do that, so policies mirror the
+//! gates with a short delay. The dead-man switch covers that delay, and the case of a suspended
+//! process. The policies avoid wasting sequence numbers, keep packets from matching another
+//! gateway's wider selectors, and enforce the lease if someone removes the switch.
 
 use crate::Gate;
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
-/// A lease that comes back so soon changes no policy: there may be as many as there are Child SAs.
+/// A lease that is regained within this time changes no policies, of which there may be as many as
+/// Child SAs.
 const PATIENCE: Duration = Duration::from_millis(500);
 
 /// The gates of all Child SAs.
@@ -17,11 +18,11 @@ pub(super) struct Gates(HashMap<usize, Entry>);
 
 struct Entry {
     gate: Arc<Gate>,
-    /// How many Child SAs have it.
+    /// Number of Child SAs with this gate.
     users: usize,
-    /// What the kernel was told, or is about to be.
+    /// The state that the kernel has, or is about to get.
     open: bool,
-    /// When it was first seen closed, on the boot-time clock.
+    /// The time at which it was first seen closed, on the boot-time clock.
     closed: Option<Duration>,
 }
 
@@ -30,7 +31,7 @@ fn name(gate: &Arc<Gate>) -> usize {
 }
 
 impl Gates {
-    /// A Child SA has this gate.
+    /// Registers a Child SA with this gate.
     pub(super) fn enter(&mut self, gate: &Arc<Gate>, now: Duration) {
         let entry = self.0.entry(name(gate)).or_insert_with(|| Entry {
             gate: Arc::clone(gate),
@@ -41,7 +42,7 @@ impl Gates {
         entry.users += 1;
     }
 
-    /// It is gone.
+    /// Unregisters a Child SA.
     pub(super) fn leave(&mut self, gate: &Arc<Gate>) {
         if let Some(entry) = self.0.get_mut(&name(gate)) {
             entry.users -= 1;
@@ -56,9 +57,9 @@ impl Gates {
         self.0.get(&name(gate)).is_some_and(|e| e.open)
     }
 
-    /// Looks at all gates at this time on the boot-time clock, and yields those of which the kernel
-    /// is to be told something else. Of one that is shut it is not: its Child SAs are about to go,
-    /// and a handover should not wait for this.
+    /// Polls all gates at this time on the boot-time clock, and returns those whose policies need
+    /// updating. Shut gates are skipped: their Child SAs are about to be removed, and a handover
+    /// should not wait for the update.
     pub(super) fn look(&mut self, now: Duration) -> Vec<Arc<Gate>> {
         let mut changed = Vec::new();
         for entry in self.0.values_mut().filter(|e| !e.gate.is_shut()) {

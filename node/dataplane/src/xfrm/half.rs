@@ -1,4 +1,4 @@
-//! One direction of a Child SA: what its states have carried, one after the other.
+//! One direction of a Child SA, with counters summed over its successive kernel states.
 
 use super::states::Told;
 
@@ -6,7 +6,7 @@ use super::states::Told;
 #[derive(Default)]
 pub(super) struct Half {
     pub(super) is_there: bool,
-    /// What states before this one have carried.
+    /// Totals of the previous states.
     pub(super) packets: u64,
     bytes: u64,
     replayed: u64,
@@ -14,7 +14,7 @@ pub(super) struct Half {
 }
 
 impl Half {
-    /// The state is gone; what it told at its end, if that is known.
+    /// Records that the state is gone, with its final counters if known.
     pub(super) fn ended(&mut self, told: Option<&Told>) {
         self.is_there = false;
         if let Some(told) = told {
@@ -25,7 +25,7 @@ impl Half {
         }
     }
 
-    /// With what the state that is there has carried.
+    /// Returns the totals including the current state.
     pub(super) fn carried(&self, told: Option<&Told>) -> Carried {
         let none = Told::default();
         let told = told.unwrap_or(&none);
@@ -38,7 +38,7 @@ impl Half {
     }
 }
 
-/// What the states of a direction have carried, one after the other.
+/// Counters summed over all states of one direction.
 pub(super) struct Carried {
     pub(super) packets: u64,
     pub(super) bytes: u64,

@@ -1,4 +1,4 @@
-//! IKE, which comes by sockets as everywhere.
+//! Receives IKE, which uses sockets in this plane too.
 
 use super::Shared;
 use crate::{
@@ -60,7 +60,8 @@ impl Receiver {
             let message = match socket.role {
                 Role::Nat => match udp::classify(bytes) {
                     udp::Datagram::Ike(message) => message,
-                    // ESP that is here was not for the kernel's states: it has counted it.
+                    // Besides IKE there are keepalives, and ESP that the kernel has counted but not
+                    // passed to a state.
                     udp::Datagram::Keepalive => {
                         self.shared.control.keepalives_in.add(1);
                         continue;
@@ -87,7 +88,7 @@ impl Receiver {
     }
 }
 
-/// Hands an IKE message on.
+/// Forwards an IKE message to the event queue.
 pub(super) fn deliver(shared: &Shared, local: SocketAddr, remote: SocketAddr, message: &[u8]) {
     let ends = Endpoints::udp(local, remote);
     hand_on_ike(

@@ -1,8 +1,7 @@
-//! The XFRM interface: what is routed into it is for the kernel's policies with the same `if_id`,
-//! and for no others.
+//! The XFRM interface. Packets routed into it match only kernel policies with the same `if_id`.
 //!
-//! No packet comes to it that is more than one segment: the device behind it counts each as one
-//! packet, so packets and sequence numbers are the same number.
+//! The interface is limited to single segments, so each counted packet uses exactly one sequence
+//! number.
 
 use crate::{PlaneError, contract::refused};
 use evergate_host::rtnl::Rtnl;
@@ -13,8 +12,8 @@ use netlink_packet_route::{
 };
 use std::io;
 
-/// Makes it, or takes one over that a former process left, in the network namespace of the calling
-/// thread.
+/// Creates the interface in the calling thread's network namespace, or adopts one left by an
+/// earlier process.
 pub(super) fn make(name: &str, if_id: u32) -> Result<(), PlaneError> {
     let mut rtnl = Rtnl::open().map_err(|e| refused("open netlink socket", e))?;
     let mut link = LinkMessage::default();
@@ -44,7 +43,7 @@ pub(super) fn make(name: &str, if_id: u32) -> Result<(), PlaneError> {
         .map_err(|e| refused(&format!("limit {name} to single segments"), e))
 }
 
-/// That a device which is there is the one that we would make.
+/// Checks that an existing device matches the one we would create.
 fn ensure_ours(rtnl: &mut Rtnl, name: &str, if_id: u32) -> Result<(), PlaneError> {
     let mut question = LinkMessage::default();
     question.attributes = vec![LinkAttribute::IfName(name.to_owned())];

@@ -1,4 +1,4 @@
-//! Questions to the kernel about states and policies.
+//! Netlink requests for the kernel's states and policies.
 
 use super::{
     Tag, algorithms,
@@ -19,13 +19,13 @@ pub(super) struct Kernel {
     tag: Tag,
 }
 
-/// Hears of states that are removed. Of all of them, with their keys: so it lives no longer than is
-/// needed, and whoever has it reads it empty with each.
+/// Listens for state deletions. It receives all of them, including keys, so it should be
+/// short-lived and drained after each deletion.
 pub(super) struct Witness(Option<Socket>);
 
 impl Witness {
-    /// One in the network namespace of the calling thread. If the kernel gives none, states are
-    /// removed all the same, and say nothing.
+    /// Opens a listener in the calling thread's network namespace. If that fails, states are still
+    /// removed, but their final values are unknown.
     pub(super) fn open() -> Self {
         let opened = Self::listen();
         if let Err(error) = &opened {
@@ -48,8 +48,8 @@ impl Kernel {
         })
     }
 
-    /// Makes a state. One of ours that is there already gives way: an embryonic one, of a packet
-    /// that came before.
+    /// Adds a state. Replaces an existing one of ours, which is an embryonic state created by an
+    /// earlier packet.
     pub(super) fn add_state(&mut self, message: state::ModifyMessage) -> io::Result<()> {
         let id = StateId::of_info(&message.user_sa_info);
         let mut again = message.clone();
@@ -62,12 +62,12 @@ impl Kernel {
         if let Ok(true) = cleared {
             return self.say_state(XfrmMessage::AddSa(again));
         }
-        // Whatever happened, the keys do not stay behind.
+        // Wipe the keys regardless of the outcome.
         algorithms::wipe(&mut again.nlas);
         cleared.and(added)
     }
 
-    /// Removes a state if it is ours; whether it was.
+    /// Removes a state if it is ours, and returns whether it was.
     fn clear_away(&mut self, id: StateId) -> io::Result<bool> {
         let ours = self.state(id)?.is_some_and(|t| t.if_id == self.tag.if_id);
         if ours {
@@ -76,7 +76,7 @@ impl Kernel {
         Ok(ours)
     }
 
-    /// Changes limits and ports of encapsulation of a state; it must be there.
+    /// Updates the limits and encapsulation ports of an existing state.
     pub(super) fn update_state(&mut self, message: state::ModifyMessage) -> io::Result<()> {
         self.say_state(XfrmMessage::UpdateSa(message))
     }
@@ -97,14 +97,13 @@ impl Kernel {
         }
     }
 
-    /// Removes a state, and yields what it was at its very end: the kernel tells that of what it
-    /// removes, after the last packet. `None` if there was no such state, or the kernel could not
-    /// tell.
+    /// Removes a state and returns its final values, which the kernel reports after the last
+    /// packet. `None` if the state did not exist or no report arrived.
     pub(super) fn end_state(&mut self, id: StateId) -> io::Result<Option<Told>> {
         self.end_state_before(&Witness::open(), id)
     }
 
-    /// The same of one of many.
+    /// Like [`Self::end_state`], with a listener shared between many removals.
     pub(super) fn end_state_before(
         &mut self,
         witness: &Witness,
@@ -115,8 +114,8 @@ impl Kernel {
             return Ok(None);
         };
         loop {
-            // What it says was said within the request, so nothing is waited for. The sockets of
-            // others are full, too, if this one is.
+            // The notification is sent during the request, so there is no need to wait. If this
+            // socket is full, so are those of other listeners.
             let datagram = match witness.recv_from_full() {
                 Ok((datagram, from)) if from.port_number() == 0 => Zeroizing::new(datagram),
                 Ok(_) => continue,
@@ -142,7 +141,7 @@ impl Kernel {
         }
     }
 
-    /// What a state is now. `None` if there is none.
+    /// Returns a state's current values, or `None` if it does not exist.
     pub(super) fn state(&mut self, id: StateId) -> io::Result<Option<Told>> {
         match self.requests.get(XfrmMessage::GetSa(id.request())) {
             Ok(Some(XfrmMessage::AddSa(mut m))) => Ok(Some(Told::of(&m.user_sa_info, &mut m.nlas))),
@@ -167,7 +166,7 @@ impl Kernel {
         Ok(told.filter(|(_, t)| t.if_id == tag.if_id).collect())
     }
 
-    /// Makes a policy what it should be; without a rule there is none.
+    /// Sets a policy, or removes it if `rule` is `None`.
     pub(super) fn set_policy(&mut self, id: PolicyId, rule: Option<&Rule>) -> io::Result<()> {
         match rule {
             Some(rule) => {
@@ -200,7 +199,8 @@ impl Kernel {
         Ok(removed)
     }
 
-    /// From which lengths of prefixes on policies are hashed. `None` if the kernel does not tell.
+    /// Returns the minimum prefix lengths at which policies are hashed. `None` if the kernel does
+    /// not report them.
     pub(super) fn thresholds(&mut self) -> io::Result<Option<OfVersions>> {
         let request = XfrmMessage::GetSpdInfo(policy::GetSpdInfoMessage::default());
         Ok(match self.requests.get(request)? {
@@ -209,7 +209,7 @@ impl Kernel {
         })
     }
 
-    /// Sets them, for everybody in this network namespace.
+    /// Sets the hash thresholds for the whole network namespace.
     pub(super) fn set_thresholds(&mut self, chosen: OfVersions) -> io::Result<()> {
         let message = policy::NewSpdInfoMessage {
             flags: 0,

@@ -1,11 +1,10 @@
-//! Kinds of Child SAs.
+//! Allocation of `reqid`s to Child SAs.
 
 use crate::ChildSa;
 use evergate_model::{Marks, selector::TrafficSelector};
 use std::collections::{HashMap, hash_map};
 
-/// Our kinds of Child SAs have numbers (`reqid`) from here on, so that people can tell them from
-/// those of others.
+/// Our first `reqid`, chosen so that operators can tell ours from those of other programs.
 const FIRST_KIND: u32 = 0xE600_0001;
 
 type Key = (Vec<TrafficSelector>, Vec<TrafficSelector>, Marks);
@@ -14,7 +13,8 @@ fn key(sa: &ChildSa) -> Key {
     (sa.local_ts.clone(), sa.remote_ts.clone(), sa.marks)
 }
 
-/// Child SAs with the same selectors and marks are of one kind: what one receives any may receive.
+/// Assigns one `reqid` to Child SAs with the same selectors and marks, which may all receive the
+/// same traffic.
 #[derive(Default)]
 pub(super) struct Kinds {
     numbers: HashMap<Key, (u32, usize)>,
@@ -22,7 +22,7 @@ pub(super) struct Kinds {
 }
 
 impl Kinds {
-    /// The number of a Child SA's kind, which there is until the last of them leaves.
+    /// Returns a Child SA's `reqid`, which stays allocated until its last user leaves.
     pub(super) fn enter(&mut self, sa: &ChildSa) -> u32 {
         let key = key(sa);
         let next = &mut self.next;

@@ -1,9 +1,8 @@
-//! What a former process left in the kernel.
+//! Cleanup of kernel state left by an earlier process.
 //!
-//! A killed process leaves its states and policies, and the kernel goes on with them. The next one
-//! begins by removing them: what they may use is of an epoch that is over. How far they have
-//! received is better known to them than to any report, and so it is remembered for their
-//! successors.
+//! A killed process leaves its states and policies, and the kernel keeps using them. The next
+//! process removes them first, because their reservations belong to a past epoch. Their replay
+//! edges are more accurate than any report, so they are kept for the states that replace them.
 
 use super::{
     Tag,
@@ -15,13 +14,13 @@ use std::{collections::HashMap, io};
 use subtle::ConstantTimeEq;
 use zeroize::Zeroizing;
 
-/// How far states of a former process had received, by SPI. With their keys, by which it is certain
-/// that they were of the same Child SA.
+/// The replay edges of an earlier process's states, by SPI. The keys are kept to confirm that an
+/// edge belongs to the same Child SA.
 #[derive(Default)]
 pub(super) struct Leftovers(HashMap<StateId, (u64, Zeroizing<Vec<u8>>)>);
 
 impl Leftovers {
-    /// Removes all that is ours from the kernel.
+    /// Removes all our states and policies from the kernel.
     pub(super) fn clear(kernel: &mut Kernel, tag: Tag) -> io::Result<Self> {
         let policies = kernel.remove_policies()?;
         let mut edges = HashMap::new();
@@ -49,7 +48,7 @@ impl Leftovers {
         Ok(Self(edges))
     }
 
-    /// How far a Child SA had received. Asked once.
+    /// Takes the replay edge left for a Child SA.
     pub(super) fn edge(&mut self, sa: &ChildSa) -> Option<u64> {
         let (edge, key) = self.0.remove(&StateId::inbound(sa))?;
         bool::from(key.ct_eq(&sa.key_in)).then_some(edge)

@@ -1,18 +1,17 @@
-//! The plane in the kernel: its IPsec (`xfrm`) carries the packets, and this tells it how.
+//! The kernel plane, which configures the kernel's IPsec (`xfrm`) to carry the packets.
 //!
 //! Protected prefixes are routed to an XFRM interface, as the user-space plane routes them to its
 //! TUN device. Everything that is ours in the kernel bears the interface's number (`if_id`): only
 //! packets that are routed there meet our policies, and nothing else that uses the kernel's IPsec
 //! is touched.
 //!
-//! - [`children`], [`child`]: the Child SAs, and the states that they have; [`half`]: what these
-//!   have carried; [`offload`]: with a network card
+//! - [`children`], [`child`]: the Child SAs and their states; [`half`]: their counters;
+//!   [`offload`]: hardware offload
 //! - [`numbers`]: why a state uses no sequence number twice
-//! - [`spd`], [`flows`], [`policies`], [`rules`], [`kinds`]: who sends and receives what;
-//!   [`gates`]: and who may send now
-//! - [`interface`]: the device that leads to all this; [`monitor`]: what the kernel tells by itself
-//! - [`thresholds`]: which policies the kernel hashes
-//! - [`leftovers`]: what a former process left
+//! - [`spd`], [`flows`], [`policies`], [`rules`], [`kinds`]: policies; [`gates`]: lease enforcement
+//! - [`interface`]: the XFRM device; [`monitor`]: kernel events
+//! - [`thresholds`]: policy hashing
+//! - [`leftovers`]: cleanup after an earlier process
 
 mod algorithms;
 mod child;
@@ -70,50 +69,49 @@ use std::{
 };
 use tokio::sync::mpsc;
 
-/// What ours are known by.
+/// The values that identify our policies, states and packets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Tag {
-    /// Of policies and states.
+    /// The interface id on policies and states.
     if_id: u32,
-    /// Of packets when they leave: they do not take the routes into the tunnel again.
+    /// The mark on outer packets, which keeps them from being routed into the tunnel again.
     mark: Mark,
 }
 
 /// The plane in the kernel.
 ///
-/// Needs Linux 5.8 with `CONFIG_XFRM_INTERFACE`. Forwarding between the protected network and the
-/// device is the operator's.
+/// Needs Linux 5.8 with `CONFIG_XFRM_INTERFACE`. The operator must set up forwarding between the
+/// protected network and the device.
 pub struct Xfrm {
     shared: Arc<Shared>,
     protection: Mutex<Protection>,
     threads: Mutex<Vec<JoinHandle<()>>>,
     statistics: Mutex<Option<Statistics>>,
     room: Arc<Room>,
-    /// What the device had carried before.
+    /// The device's counters at startup.
     before: Carried,
-    /// Of all outer packets.
+    /// The mark on all outer packets.
     outer_mark: Mark,
 }
 
-/// What the threads share.
+/// State shared by the plane's threads.
 struct Shared {
     sockets: Sockets,
     traffic: Arc<Traffic>,
     control: Control,
     events: Events,
-    /// Taken by whoever tells the kernel of states and policies, so that they are told in the order
-    /// in which they are thought.
+    /// Locked while updating states and policies, so that the kernel gets changes in the order they
+    /// were decided.
     children: Mutex<Children>,
-    /// Read for as long as a message is handed on.
+    /// Read-locked while a message is forwarded.
     holds: RwLock<Holds>,
     stop: Stop,
 }
 
 impl Xfrm {
-    /// Opens sockets, makes the device, removes what a former process left of states and policies,
-    /// and starts the threads, all in the network namespace of the calling thread. Needs
-    /// `CAP_NET_ADMIN` there. Protection that a former process left stays until
-    /// [`DataPlane::protect`] replaces it.
+    /// Opens the sockets, creates the device, removes an earlier process's states and policies, and
+    /// starts the threads, all in the calling thread's network namespace. Needs `CAP_NET_ADMIN`
+    /// there. Protection left by an earlier process stays until [`DataPlane::protect`] replaces it.
     ///
     /// # Errors
     /// If a port is taken, another device has the name, the kernel has no XFRM interfaces or too
@@ -177,8 +175,8 @@ impl Xfrm {
         Ok(())
     }
 
-    /// Lets routes follow the sources that Child SAs ask for. Only the host's own packets profit:
-    /// no reason to fail.
+    /// Logs a failure to apply a Child SA's source hint to the routes. It affects only the host's
+    /// own packets, so it is not fatal.
     fn follow_hint(followed: Result<(), HostError>) {
         if let Err(error) = followed {
             tracing::warn!(%error, "routes do not follow the Child SAs");
@@ -186,7 +184,7 @@ impl Xfrm {
     }
 }
 
-/// Removes what a former process left, and has packets told of for which there is no Child SA.
+/// Removes an earlier process's leftovers, and sets the trap for packets without a Child SA.
 fn begin(mut kernel: Kernel, tag: Tag, nat_port: u16) -> Result<Children, PlaneError> {
     let leftovers = Leftovers::clear(&mut kernel, tag);
     let leftovers = leftovers.map_err(|e| refused("remove old states and policies", e))?;
@@ -250,7 +248,7 @@ impl DataPlane for Xfrm {
         stats(&mut self.shared.children(), spi_in)
     }
 
-    /// What the monitor has heard. [`Self::stats`] asks the kernel twice.
+    /// Uses the monitor's cached values, whereas [`Self::stats`] queries the kernel twice.
     fn last_packets(&self, spi_in: u32) -> Option<LastPackets> {
         let children = self.shared.children();
         let child = children.get(spi_in)?;
@@ -366,8 +364,8 @@ impl DataPlane for Xfrm {
         Arc::new(Hold::new(Arc::clone(&self.room)))
     }
 
-    /// IKE is held back. ESP cannot be: the states end, so that what comes now is dropped, and what
-    /// came before is known.
+    /// Holds back IKE. ESP cannot be held, so the states are removed: new packets are dropped and
+    /// the replay edges are final.
     fn hold(&self, addresses: &[IpAddr], hold: &Arc<Hold>) {
         self.shared.holds_mut().insert(addresses, hold);
         self.shared.children().hold(addresses);
@@ -389,7 +387,7 @@ impl DataPlane for Xfrm {
         self.feed(hold.take(usize::MAX));
     }
 
-    /// IKE goes through. ESP, which another plane held back, has no way into the kernel.
+    /// Injects IKE. ESP held by another plane cannot be injected into the kernel.
     fn feed(&self, packets: Vec<Packet>) {
         for packet in packets {
             match packet {
@@ -456,7 +454,7 @@ impl Shared {
     }
 }
 
-/// What a Child SA did, as its states say now.
+/// Reads a Child SA's statistics from its kernel states.
 fn stats(children: &mut Children, spi_in: u32) -> Option<ChildStats> {
     let child = children.get(spi_in)?;
     let (id_in, id_out) = (StateId::inbound(&child.sa), StateId::outbound(&child.sa));
@@ -497,7 +495,7 @@ fn stats(children: &mut Children, spi_in: u32) -> Option<ChildStats> {
     })
 }
 
-/// Notes when a Child SA has last sent something, by how much it has.
+/// Updates a Child SA's last-sent time if its packet count has grown.
 fn note_outbound(child: &mut Child, packets: u64) {
     if packets > child.sent_then {
         child.sent_then = packets;

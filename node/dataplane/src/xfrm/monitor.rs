@@ -1,4 +1,4 @@
-//! What the kernel tells by itself, and what is due.
+//! Kernel events and timers.
 
 use super::{
     Shared,
@@ -25,11 +25,11 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 
-/// Room for events, in bytes: those of many SAs that receive at once.
+/// Event buffer size in bytes, enough for many SAs that receive at once.
 const BUFFER: i32 = 4 << 20;
-/// So many are taken in before something else has its turn.
+/// Maximum number of events read before doing other work.
 const AT_ONCE: usize = 1024;
-/// How often it is looked for what is due.
+/// Interval between timer sweeps.
 const SWEEP: Duration = Duration::from_millis(100);
 
 /// The thread that listens to the kernel.
@@ -37,12 +37,12 @@ pub(super) struct Monitor {
     shared: Arc<Shared>,
     socket: Socket,
     limit: RateLimit,
-    /// The trap that is set, and whether it has told of something.
+    /// The current trap's `reqid`, and whether it has fired.
     armed: (u32, bool),
 }
 
 impl Monitor {
-    /// Begins to listen, in the network namespace of the calling thread.
+    /// Starts listening in the network namespace of the calling thread.
     pub(super) fn open(shared: Arc<Shared>) -> io::Result<Self> {
         let groups = [
             XFRMNLGRP_ACQUIRE,
@@ -51,7 +51,7 @@ impl Monitor {
             XFRMNLGRP_MAPPING,
         ];
         let socket = rtnl::listen(NETLINK_XFRM, &groups)?;
-        // Without the privilege it is what the kernel gives.
+        // Without the privilege, the kernel's default size applies.
         let _ = crate::sys::set_option(
             socket.as_fd(),
             libc::SOL_SOCKET,
@@ -85,7 +85,7 @@ impl Monitor {
         }
     }
 
-    /// What the trap has told of it can tell of again.
+    /// Re-arms the trap, so that it can report the same flows again.
     fn arm_again(&mut self, children: &mut Children) {
         let number = trap::number(boot_time());
         let (before, sprung) = self.armed;
@@ -155,12 +155,12 @@ impl Monitor {
         }
     }
 
-    /// A packet for which there is no Child SA.
+    /// Handles a packet that has no Child SA.
     fn trapped(&mut self, selector: &netlink_packet_xfrm::Selector) {
         let (src, dst, protocol, ports) = policies::packet_of(selector);
         self.shared.traffic.dropped(DropReason::NoChild);
         if self.limit.admit((src, dst, protocol), Instant::now()) {
-            // Advisory: the next packet tells again, once the kernel has forgotten this one.
+            // Advisory: the next packet reports it again, once this acquire has expired.
             let _ = self.shared.events.tell(PlaneEvent::NoChild {
                 src,
                 dst,
@@ -170,7 +170,7 @@ impl Monitor {
         }
     }
 
-    /// An authentic packet came in UDP from elsewhere.
+    /// Handles an authentic UDP packet from a new address.
     fn moved(&mut self, mapping: &UserMapping) {
         let new = address(&mapping.new_saddr, mapping.id.family);
         let remote = net::SocketAddr::new(new, mapping.new_sport);
@@ -185,7 +185,7 @@ impl Monitor {
             return;
         }
         drop(children);
-        // Advisory: it is told again when the peer is seen elsewhere again.
+        // Advisory: reported again when the peer next moves.
         let _ = self.shared.events.tell(PlaneEvent::PeerMoved {
             spi_in,
             remote,
@@ -193,7 +193,7 @@ impl Monitor {
         });
     }
 
-    /// What was told was lost: the states know it, too.
+    /// Resynchronises from the states after events were lost.
     fn look_at_all(&mut self) {
         let mut children = self.shared.children();
         let all = match children.kernel.states() {
@@ -222,7 +222,7 @@ impl Monitor {
     }
 }
 
-/// A receiving state has received something.
+/// Handles activity on an inbound state.
 fn received(children: &mut Children, id: StateId, told: &Told) {
     let spi_in = id.spi;
     let child = children.get_mut(spi_in);
@@ -238,8 +238,8 @@ fn received(children: &mut Children, id: StateId, told: &Told) {
     }
 }
 
-/// Notes when a Child SA has last received something, by how much it has; whether that is more than
-/// before.
+/// Updates a Child SA's last-received time if its packet count has grown, and returns whether it
+/// has.
 pub(super) fn note_inbound(child: &mut Child, packets: u64) -> bool {
     // The kernel counts per state, while `packets_then` includes the earlier states.
     let packets = child.inbound.packets + packets;
@@ -251,16 +251,16 @@ pub(super) fn note_inbound(child: &mut Child, packets: u64) -> bool {
     more
 }
 
-/// A sending state sends.
+/// Handles activity on an outbound state.
 fn sent(children: &mut Children, spi_in: u32, told: &Told) {
     if let Some(child) = children.get_mut(spi_in) {
-        // The packet that it is told for may not be counted yet.
+        // The packet that triggered the event may not be counted yet.
         child.sent_then = child.sent_then.max(child.outbound.packets + told.packets);
         child.last_outbound = Some(SystemTime::now());
     }
 }
 
-/// A sending state has reached a limit.
+/// Handles an outbound state that has reached a limit.
 fn expired(children: &mut Children, id: StateId, told: &Told, hard: bool) {
     let Some(spi_in) = children.sender(id) else {
         return;
@@ -285,7 +285,7 @@ fn exhausted(children: &mut Children, spi_in: u32, told: &Told) {
     }
 }
 
-/// Asks for numbers. What the queue has no room for is asked for again.
+/// Requests more sequence numbers. Requests that do not fit the queue are retried.
 fn tell_needs(shared: &Shared, children: &mut Children) {
     children.tell_needs(|spi_in, remaining, rate| {
         shared.events.tell(PlaneEvent::LowReservation {

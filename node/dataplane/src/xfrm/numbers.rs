@@ -1,62 +1,62 @@
-//! Which outbound sequence numbers a state in the kernel uses.
+//! The outbound sequence numbers of a kernel state.
 //!
-//! **The law.** A state takes the numbers one after the other, one for each packet that it counts,
-//! beginning where it was made to begin; and it dies of its hard limit before it counts a packet
-//! more than it may. So a state that begins before number `first` and may count `n` packets uses
-//! nothing but `first..first + n`, whatever this process does or does not do. One count is one
-//! number because no packet of several segments comes to a state of ours: see [`super::interface`].
+//! **Invariant.** A state uses consecutive numbers from its configured start, one per counted
+//! packet, and its hard limit removes it before it counts one packet too many. A state that starts
+//! at `first` with a limit of `n` packets thus uses only `first..first + n`, whatever this process
+//! does. Each count is one number because no multi-segment packet reaches our states: see
+//! [`super::interface`].
 //!
-//! A new state with the same keys begins behind all that the one before can have used: where that
-//! is not known for sure, behind its limit.
+//! A new state with the same keys starts after every number that its predecessor may have used: if
+//! that is uncertain, after the predecessor's limit.
 
 use std::{
     ops::Range,
     time::{Duration, Instant},
 };
 
-/// An extension takes less than this; so many seconds at peak rate must be left when it is asked
-/// for.
+/// Seconds at peak rate that must remain when an extension is requested. An extension takes less
+/// than this.
 const LEAD_SECONDS: u64 = 2;
 
-/// The numbers that a state has, or would have if there was one.
+/// The sequence number range of the current or next state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Numbers {
-    /// Where the state begins; below it are only numbers of others, and such that were used.
+    /// The state's first number. Lower ones are used up or belong to others.
     first: u64,
     end: u64,
-    /// So many must be left, else more is asked for.
+    /// The low-water mark below which more numbers are requested.
     low: u64,
-    /// How many the fastest use was, in a second.
+    /// Peak rate in packets per second.
     peak: u64,
     measured: (Instant, u64),
 }
 
-/// What a state is to be told.
+/// The start and packet limits to configure on a state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Limits {
     /// The number before its first.
     pub(super) before: u64,
-    /// So many packets, then it tells.
+    /// Packet count at which the kernel notifies us.
     pub(super) soft: u64,
-    /// So many packets, and no more.
+    /// Maximum packet count.
     pub(super) hard: u64,
 }
 
-/// How a state gets more numbers.
+/// The way in which a state gets more numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum More {
-    /// They follow its own: its limits are raised.
+    /// The new range is contiguous, so the limits are raised.
     Raise,
-    /// They do not: another state takes its place.
+    /// The new range is not contiguous, so the state is replaced.
     Restart,
 }
 
-/// A range that cannot be.
+/// The range is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Impossible;
 
 impl Numbers {
-    /// The first numbers. There may be none. Number 0 is never used (RFC 4303 §3.3.3).
+    /// Creates the initial range, which may be empty. Number 0 is never used (RFC 4303 §3.3.3).
     pub(super) fn new(range: Range<u64>, esn: bool, now: Instant) -> Result<Self, Impossible> {
         if range.is_empty() {
             let at = range.start.max(1);
@@ -87,23 +87,22 @@ impl Numbers {
         })
     }
 
-    /// How many are left after a state has counted so many packets.
+    /// Returns the numbers left after `counted` packets.
     pub(super) fn left(&self, counted: u64) -> u64 {
         (self.end - self.first).saturating_sub(counted)
     }
 
-    /// The number that comes after so many packets; `None` if none is left.
+    /// Returns the next number after `counted` packets; `None` if none is left.
     pub(super) fn next(&self, counted: u64) -> Option<u64> {
         (self.left(counted) > 0).then(|| self.first.saturating_add(counted))
     }
 
-    /// Packets in a second, at most so far.
+    /// Returns the peak rate in packets per second.
     pub(super) fn peak(&self) -> u64 {
         self.peak
     }
 
-    /// The state has counted so many packets by now: how fast that was, and what should therefore
-    /// be left when more is asked for.
+    /// Updates the peak rate from the state's packet count. The rate determines the low-water mark.
     pub(super) fn measure(&mut self, counted: u64, now: Instant) {
         let (since, before) = self.measured;
         let elapsed = now.saturating_duration_since(since);
@@ -115,7 +114,7 @@ impl Numbers {
         self.measured = (now, counted);
     }
 
-    /// More numbers, which must lie above all that there were.
+    /// Adds a range, which must lie above all previous ones.
     pub(super) fn extend(&mut self, range: Range<u64>, esn: bool) -> Result<More, Impossible> {
         possible(&range, esn)?;
         if range.start < self.end {
@@ -131,28 +130,28 @@ impl Numbers {
         Ok(More::Raise)
     }
 
-    /// Uses nothing of what there was before this range, which was taken by [`Self::extend`]: the
-    /// state that had it died meanwhile.
+    /// Discards the numbers before this range, already added by [`Self::extend`], because their
+    /// state has expired in the meantime.
     pub(super) fn restart(&mut self, range: &Range<u64>) {
         self.first = range.start.max(1).max(self.first);
         self.measured.1 = 0;
     }
 
-    /// The state is gone; its last number, if that is known for sure. Else all it could have used
-    /// counts as used.
+    /// Records that the state is gone, with its last number if known for certain. Otherwise its
+    /// whole range counts as used.
     pub(super) fn ended(&mut self, last: Option<u64>) {
         let next = last.map_or(self.end, |last| last.saturating_add(1));
         self.first = next.clamp(self.first, self.end);
         self.measured.1 = 0;
     }
 
-    /// None are left: the Child SA sends no more.
+    /// Discards the remaining numbers, so that the Child SA stops sending.
     pub(super) fn revoke(&mut self) {
         self.first = self.end;
     }
 }
 
-/// That a range is not empty, and within the space of sequence numbers.
+/// Checks that a range is non-empty and within the sequence number space.
 fn possible(range: &Range<u64>, esn: bool) -> Result<(), Impossible> {
     let fits = esn || range.end <= 1 << 32;
     (!range.is_empty() && fits && range.end > 1)

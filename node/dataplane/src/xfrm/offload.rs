@@ -1,9 +1,8 @@
-//! The help of network cards: the kernel is asked to have one encrypt or decrypt what a state is
-//! for.
+//! Hardware offload: has a network card encrypt or decrypt a state's packets.
 //!
-//! Only that: sequence numbers and limits stay with the kernel, whose count they are
-//! ([`super::numbers`]). A kernel says nothing where the card has no such help, and goes on by
-//! itself; so it is looked at what has become of a state.
+//! Only cryptography is offloaded; the kernel keeps the sequence numbers and limits
+//! ([`super::numbers`]). It silently falls back to software if the card lacks support, so the state
+//! is read back to check.
 
 use super::{algorithms, kernel::Kernel, states::StateId};
 use crate::{ChildSa, PlaneError, contract::refused};
@@ -13,7 +12,7 @@ use netlink_packet_xfrm as xfrm;
 use netlink_packet_xfrm::{XfrmAttrs, state};
 use std::net::IpAddr;
 
-/// What is wanted of a state.
+/// The offload requested for a state.
 pub(super) struct Wish {
     offload: HwOffload,
     /// Our outer address, which the card has.
@@ -22,7 +21,7 @@ pub(super) struct Wish {
 }
 
 impl Wish {
-    /// Of the receiving state of a Child SA.
+    /// The request for a Child SA's inbound state.
     pub(super) fn inbound(sa: &ChildSa) -> Self {
         Self {
             offload: sa.offload,
@@ -31,7 +30,7 @@ impl Wish {
         }
     }
 
-    /// Of the sending one.
+    /// The request for its outbound state.
     pub(super) fn outbound(sa: &ChildSa) -> Self {
         Self {
             inbound: false,
@@ -93,8 +92,8 @@ impl Wish {
         ))
     }
 
-    /// Names the device that has our outer address; if none has, the kernel looks for the one to
-    /// the peer.
+    /// Selects the device that has our outer address. If none has it, the kernel picks the device
+    /// towards the peer.
     fn with_card(&self, mut message: state::ModifyMessage) -> state::ModifyMessage {
         let mut flags = 0;
         if self.inbound {

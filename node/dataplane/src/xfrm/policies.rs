@@ -1,4 +1,4 @@
-//! Policies of the kernel: what they are told.
+//! Netlink messages for kernel policies.
 
 use super::{
     Tag,
@@ -12,32 +12,32 @@ use std::net::{IpAddr, Ipv4Addr};
 /// ESP's IP protocol.
 const ESP: u8 = 50;
 
-/// So many kinds of Child SAs may receive the same traffic at a time: the kernel has as many
-/// templates (`XFRM_MAX_DEPTH`).
+/// Maximum number of `reqid`s that may receive the same traffic: the kernel's template limit
+/// (`XFRM_MAX_DEPTH`).
 pub(super) const MAX_RECEIVERS: usize = 6;
 
-/// Which policy: the kernel has one of each.
+/// The unique key of a kernel policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct PolicyId {
     pub(super) flow: Flow,
     pub(super) direction: Direction,
 }
 
-/// What becomes of packets.
+/// The action of a policy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Rule {
-    /// This Child SA sends them.
+    /// Send packets on this Child SA.
     Send { outer: Outer, spi: u32, reqid: u32 },
-    /// They must have come by a Child SA of one of these kinds.
+    /// Accept packets only from a Child SA with one of these `reqid`s.
     Receive(Vec<u32>),
-    /// Nobody sends them. They are dropped, and that is told.
+    /// Drop and report packets, because no SA sends them.
     Trap(u32),
-    /// Who would send them may not now. They are dropped.
+    /// Drop packets, because their SA may not send now.
     Closed,
 }
 
 impl PolicyId {
-    /// The request that makes the policy, or takes the place of what it was.
+    /// Builds the request that creates or replaces the policy.
     pub(super) fn put(self, rule: &Rule, tag: Tag) -> policy::ModifyMessage {
         let priority = match rule {
             Rule::Trap(_) => LOWEST_PRIORITY,
@@ -75,7 +75,7 @@ impl PolicyId {
         }
     }
 
-    /// What it is known by, besides its selector.
+    /// Returns the attributes that identify the policy besides its selector.
     fn identity(self, tag: Tag) -> Vec<XfrmAttrs> {
         let mark = self.flow.mark;
         let mut nlas = vec![XfrmAttrs::IfId(tag.if_id)];
@@ -95,15 +95,15 @@ impl Rule {
                 template.spi(*spi);
                 vec![template]
             }
-            // With addresses that nobody has: no state will ever fit.
+            // Use addresses that no state will ever match.
             Self::Trap(reqid) => {
                 let nobody = IpAddr::from(Ipv4Addr::LOCALHOST);
                 vec![template(nobody, nobody, *reqid)]
             }
             Self::Closed => Vec::new(),
             Self::Receive(reqids) => {
-                // Of optional templates that are of tunnels any may fit; that none does the kernel
-                // takes for a mismatch.
+                // Any one of several optional tunnel templates may match. If none does, the kernel
+                // treats it as a mismatch.
                 let optional = reqids.len() > 1;
                 let any = IpAddr::from(Ipv4Addr::UNSPECIFIED);
                 let templates = reqids.iter().rev().take(MAX_RECEIVERS);
@@ -131,7 +131,7 @@ fn template(source: IpAddr, destination: IpAddr, reqid: u32) -> xfrm::UserTempla
     template
 }
 
-/// Whether a policy that the kernel told of is ours, and the request that removes it.
+/// Returns the request that removes a dumped policy, if it is ours.
 pub(super) fn removal_of_ours(
     found: &policy::ModifyMessage,
     tag: Tag,
@@ -157,7 +157,7 @@ pub(super) fn removal_of_ours(
         })
 }
 
-/// What an acquire is about: source, destination, protocol and ports of the packet.
+/// Returns the source, destination, protocol and ports of the packet that triggered an acquire.
 pub(super) fn packet_of(selector: &xfrm::Selector) -> (IpAddr, IpAddr, u8, Option<(u16, u16)>) {
     let ports = (selector.sport_mask | selector.dport_mask != 0)
         .then_some((selector.sport, selector.dport));

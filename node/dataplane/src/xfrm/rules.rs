@@ -1,4 +1,4 @@
-//! From Child SAs to the policies that the kernel is told.
+//! Derives kernel policies from the Child SAs.
 
 use super::{
     children::Children,
@@ -8,7 +8,7 @@ use super::{
 use crate::{PlaneError, contract::refused};
 
 impl Children {
-    /// Sets a trap with this number for what no Child SA sends.
+    /// Sets a trap with this `reqid` for traffic without a Child SA.
     pub(super) fn arm(&mut self, number: u32) -> Result<(), PlaneError> {
         self.trap = number;
         self.spd
@@ -16,8 +16,8 @@ impl Children {
         self.settle()
     }
 
-    /// Brings the policies in line with the Child SAs. What the kernel refused is tried again with
-    /// the next change.
+    /// Brings the policies in line with the Child SAs. Rejected updates are retried with the next
+    /// change.
     pub(super) fn settle(&mut self) -> Result<(), PlaneError> {
         let mut result = Ok(());
         for id in self.spd.take_dirty() {
@@ -30,11 +30,12 @@ impl Children {
         result
     }
 
-    /// What a policy should be.
+    /// Returns the desired rule for a policy.
     fn rule(&self, id: &PolicyId) -> Option<Rule> {
         match id.direction {
             Direction::Out => {
-                // One that has no state would only be waited for, though another could send.
+                // Skip SAs without a state: the kernel would wait for one even though another SA
+                // could send.
                 let mut senders = self
                     .spd
                     .senders(&id.flow)

@@ -1,4 +1,4 @@
-//! Who sends and who receives what: from Child SAs to the policies that there should be. Pure.
+//! The desired policies: the Child SAs that send and receive each flow. No I/O.
 
 use super::{
     flows::{Direction, Flow},
@@ -6,24 +6,24 @@ use super::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The policies of all Child SAs. Only the kernel knows what else there is.
+/// The policies of all Child SAs. Other kernel policies are not tracked.
 #[derive(Debug, Default)]
 pub(super) struct Spd {
     entries: BTreeMap<Flow, Entry>,
-    /// What may differ from what the kernel has.
+    /// Policies that may differ from the kernel's.
     dirty: BTreeSet<PolicyId>,
 }
 
 #[derive(Debug, Default)]
 struct Entry {
-    /// Child SAs that may send, by our SPIs; the last does.
+    /// Inbound SPIs of the Child SAs that may send. The last one is used.
     senders: Vec<u32>,
-    /// Kinds of Child SAs that receive, each with their number.
+    /// The receiving `reqid`s, each with its number of Child SAs.
     receivers: Vec<(u32, usize)>,
 }
 
 impl Spd {
-    /// A Child SA receives these flows.
+    /// Adds a receiver for these flows.
     pub(super) fn receive(&mut self, flows: &[Flow], reqid: u32) {
         for flow in flows {
             let receivers = &mut self.entries.entry(*flow).or_default().receivers;
@@ -37,7 +37,7 @@ impl Spd {
         }
     }
 
-    /// It does so no more.
+    /// Removes a receiver from these flows.
     pub(super) fn receive_no_more(&mut self, flows: &[Flow], reqid: u32) {
         for flow in flows {
             let Some(entry) = self.entries.get_mut(flow) else {
@@ -54,7 +54,7 @@ impl Spd {
         }
     }
 
-    /// A Child SA sends these flows: before all others, or once there is no other.
+    /// Adds a sender for these flows, with the highest or the lowest precedence.
     pub(super) fn send(&mut self, flows: &[Flow], spi_in: u32, before_others: bool) {
         for flow in flows {
             let senders = &mut self.entries.entry(*flow).or_default().senders;
@@ -65,7 +65,7 @@ impl Spd {
         }
     }
 
-    /// It does so no more.
+    /// Removes a sender from these flows.
     pub(super) fn send_no_more(&mut self, flows: &[Flow], spi_in: u32) {
         for flow in flows {
             if let Some(entry) = self.entries.get_mut(flow) {
@@ -75,14 +75,14 @@ impl Spd {
         }
     }
 
-    /// Something about who sends these flows has changed.
+    /// Marks the outbound policies of these flows as dirty.
     pub(super) fn refresh(&mut self, flows: &[Flow]) {
         for flow in flows {
             self.touch(*flow, &[Direction::Out]);
         }
     }
 
-    /// Whether others may send one of these flows.
+    /// Whether any of these flows has a sender.
     pub(super) fn is_sent(&self, flows: &[Flow]) -> bool {
         flows.iter().any(|flow| {
             self.entries
@@ -91,7 +91,7 @@ impl Spd {
         })
     }
 
-    /// Child SAs that may send a flow; the first does, if it can.
+    /// Returns the Child SAs that may send a flow, in order of precedence.
     pub(super) fn senders(&self, flow: &Flow) -> impl Iterator<Item = u32> + '_ {
         let entry = self.entries.get(flow);
         entry
@@ -99,7 +99,7 @@ impl Spd {
             .flat_map(|e| e.senders.iter().rev().copied())
     }
 
-    /// Kinds of Child SAs that receive a flow.
+    /// Returns the `reqid`s that receive a flow.
     pub(super) fn receivers(&self, flow: &Flow) -> Vec<u32> {
         let entry = self.entries.get(flow);
         let receivers = entry.into_iter().flat_map(|e| &e.receivers);
@@ -112,8 +112,7 @@ impl Spd {
         }
     }
 
-    /// The policies that are to be looked at again: those of receiving first, so that what is sent
-    /// is answered.
+    /// Takes the dirty policies, inbound first so that replies to outbound packets are accepted.
     pub(super) fn take_dirty(&mut self) -> Vec<PolicyId> {
         let mut dirty: Vec<_> = std::mem::take(&mut self.dirty).into_iter().collect();
         dirty.sort_by_key(|id| id.direction == Direction::Out);
@@ -126,7 +125,7 @@ impl Spd {
         dirty
     }
 
-    /// It was looked at in vain: it is to be looked at again.
+    /// Marks a policy as dirty again after a failed update.
     pub(super) fn try_again(&mut self, id: PolicyId) {
         self.dirty.insert(id);
     }

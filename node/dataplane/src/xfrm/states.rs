@@ -1,4 +1,4 @@
-//! States of the kernel: what they are told, and what they tell.
+//! Building and parsing netlink messages for kernel states.
 
 use super::{
     Tag, algorithms,
@@ -14,20 +14,20 @@ use zeroize::Zeroizing;
 
 /// The largest anti-replay window of the kernel, in packets (`XFRMA_REPLAY_ESN_MAX`).
 pub(super) const MAX_WINDOW: u32 = 4096;
-/// The kernel tells how far a state has received when so many packets came since it last did,
+/// Number of received packets after which the kernel reports a state's replay edge.
 const REPLAY_THRESHOLD: u32 = 32_768;
-/// or so much later, in ticks of the kernel's timer: 100 ms where it has 250 a second, as most
-/// have.
+/// Time after which it reports the edge anyway, in kernel ticks: 100 ms at the usual 250 Hz.
 const REPLAY_TICKS: u32 = 25;
-/// The kernel tells that a state sends, too, when it begins to and then so much later each time, in
-/// the same ticks: 5 s, or 12.5 s where it has 100 a second.
+/// Interval of activity reports for an outbound state, after one when it starts sending. In kernel
+/// ticks: 5 s, or 12.5 s at 100 Hz.
 const SENDING_TICKS: u32 = 1250;
-/// A peer that was seen elsewhere is told of so often, in seconds; every time if it moved on.
+/// Interval between reports of the same changed peer address, in seconds. A further move is always
+/// reported.
 const MAPPING_SECONDS: u32 = 1;
 /// ESP's IP protocol.
 const ESP: u8 = 50;
 
-/// Which state.
+/// The key of a kernel state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct StateId {
     pub(super) destination: IpAddr,
@@ -35,7 +35,7 @@ pub(super) struct StateId {
 }
 
 impl StateId {
-    /// That receives for a Child SA.
+    /// The key of a Child SA's inbound state.
     pub(super) fn inbound(sa: &ChildSa) -> Self {
         Self {
             destination: sa.outer.local.ip(),
@@ -43,7 +43,7 @@ impl StateId {
         }
     }
 
-    /// That sends for it.
+    /// The key of its outbound state.
     pub(super) fn outbound(sa: &ChildSa) -> Self {
         Self {
             destination: sa.outer.remote.ip(),
@@ -65,7 +65,7 @@ impl StateId {
         }
     }
 
-    /// The request that is about it.
+    /// Builds a get or delete request for the state.
     pub(super) fn request(self) -> state::DelGetMessage {
         state::DelGetMessage {
             user_sa_id: xfrm::UserSaId {
@@ -79,7 +79,7 @@ impl StateId {
     }
 }
 
-/// What is said to the kernel of both states of a Child SA.
+/// The parameters for both kernel states of a Child SA.
 pub(super) struct Description<'a> {
     pub(super) sa: &'a ChildSa,
     pub(super) reqid: u32,
@@ -88,7 +88,7 @@ pub(super) struct Description<'a> {
 }
 
 impl Description<'_> {
-    /// The receiving state, which refuses all up to the edge.
+    /// Builds the inbound state, which rejects all numbers up to `edge`.
     pub(super) fn inbound(&self, edge: u64) -> Result<state::ModifyMessage, PlaneError> {
         let sa = self.sa;
         let (from, to) = (sa.outer.remote.ip(), sa.outer.local.ip());
@@ -103,7 +103,7 @@ impl Description<'_> {
             XfrmAttrs::ReplayStateEsn(xfrm::ReplayEsn {
                 seq: low(edge),
                 seq_hi: high(edge),
-                // What lies within the window below a known edge was received, for all we know.
+                // Treat the whole window below a known edge as received.
                 bmp: vec![if edge > 0 { u32::MAX } else { 0 }; words(window)],
                 ..replay(window)
             }),
@@ -119,7 +119,7 @@ impl Description<'_> {
         Ok(message)
     }
 
-    /// The sending state, with these numbers.
+    /// Builds the outbound state with these limits.
     pub(super) fn outbound(&self, limits: Limits) -> Result<state::ModifyMessage, PlaneError> {
         let sa = self.sa;
         let mut message = self.state(StateId::outbound(sa), sa.outer.local.ip(), &sa.key_out)?;
@@ -136,7 +136,7 @@ impl Description<'_> {
                 bmp: vec![0; words(1)],
                 ..replay(1)
             }),
-            // However much it sends: its limits are told by themselves.
+            // No reports by packet count: reaching a limit has its own event.
             XfrmAttrs::ReplayThreshold(0),
             XfrmAttrs::EventTimeThreshold(SENDING_TICKS),
         ]);
@@ -162,7 +162,7 @@ impl Description<'_> {
         let mut info = xfrm::UserSaInfo {
             reqid: self.reqid,
             mode: xfrm::XFRM_MODE_TUNNEL,
-            // What is inside may be of the other family than what is outside.
+            // The inner and outer address families may differ.
             flags: xfrm::XFRM_STATE_AF_UNSPEC,
             ..xfrm::UserSaInfo::default()
         };
@@ -189,9 +189,9 @@ impl Description<'_> {
         })
     }
 
-    /// The mark of outer packets: ours, by which they take no routes into the tunnel, and beside it
-    /// what was asked for. The bits of neither are those of the clear packet then; else there are
-    /// none.
+    /// Returns the mark for outer packets: ours, which keeps them out of the tunnel's routes,
+    /// combined with the requested one. With a requested mark, bits outside both masks come from
+    /// the cleartext packet; without one they are cleared.
     fn outer_mark(&self) -> Mark {
         let (Tag { mark: ours, .. }, set) = (self.tag, self.sa.marks.set_mark_out);
         match set.is_none() {
@@ -216,7 +216,7 @@ impl Description<'_> {
     }
 }
 
-/// Has packets of a state get a mark.
+/// Returns the attributes that set a mark on a state's packets.
 fn set_mark(mark: Mark) -> Vec<XfrmAttrs> {
     match mark.is_none() {
         true => Vec::new(),
@@ -235,7 +235,7 @@ fn replay(window: u32) -> xfrm::ReplayEsn {
     }
 }
 
-/// How many words hold so many bits.
+/// Returns the number of bitmap words for a window.
 fn words(window: u32) -> usize {
     window.div_ceil(32) as usize
 }
@@ -248,7 +248,7 @@ fn high(number: u64) -> u32 {
     low(number >> 32)
 }
 
-/// What a state tells.
+/// A state's values as reported by the kernel.
 #[derive(Default)]
 pub(super) struct Told {
     pub(super) if_id: u32,
@@ -264,7 +264,7 @@ pub(super) struct Told {
     pub(super) forged: u64,
     /// Whether a network card encrypts or decrypts.
     pub(super) offloaded: bool,
-    /// Keys, as [`ChildSa`] has them; empty where the kernel does not tell.
+    /// Keys in the format of [`ChildSa`]; empty if the kernel omits them.
     pub(super) key: Zeroizing<Vec<u8>>,
 }
 
@@ -283,12 +283,12 @@ impl Told {
         told
     }
 
-    /// Whether it is none yet: the kernel makes it for a packet, and waits for its keys.
+    /// Whether this is a placeholder that the kernel created for a packet and that has no keys yet.
     pub(super) fn is_embryonic(&self) -> bool {
         self.key.is_empty()
     }
 
-    /// What events and answers have alike.
+    /// Reads the attributes common to events and replies.
     pub(super) fn read(&mut self, attributes: &[XfrmAttrs]) {
         for attribute in attributes {
             match attribute {

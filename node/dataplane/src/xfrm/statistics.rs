@@ -1,4 +1,4 @@
-//! What the kernel counts for all of a network namespace.
+//! The kernel's IPsec counters for a network namespace.
 
 use crate::DropReason;
 use std::{
@@ -6,17 +6,17 @@ use std::{
     io::{self, Read, Seek},
 };
 
-/// `/proc/net/xfrm_stat`, and what it said at the start.
+/// `/proc/net/xfrm_stat` and its values at startup.
 ///
-/// It counts for whoever uses the kernel's IPsec in this network namespace: what other programs
-/// drop is among it.
+/// The counters cover all users of the kernel's IPsec in this network namespace, so they include
+/// other programs' drops.
 pub(super) struct Statistics {
     file: File,
     start: [u64; DropReason::ALL.len()],
 }
 
 impl Statistics {
-    /// Those of the network namespace of the calling thread. The kernel may have none.
+    /// Opens the counters of the calling thread's network namespace. The kernel may lack them.
     pub(super) fn open() -> io::Result<Self> {
         let mut opened = Self {
             file: File::open("/proc/thread-self/net/xfrm_stat")?,
@@ -61,8 +61,8 @@ fn counts(text: &str) -> [u64; DropReason::ALL.len()] {
     counts
 }
 
-/// What the kernel's counter is in our words. What is counted elsewhere, or is no packet of a
-/// tunnel, is left out.
+/// Maps a kernel counter to a drop reason. Omits those counted elsewhere or unrelated to tunnel
+/// packets.
 fn reason(name: &str) -> Option<DropReason> {
     Some(match name {
         "XfrmInHdrError" | "XfrmInBufferError" => DropReason::MalformedOuter,

@@ -1,11 +1,10 @@
-//! Which policies the kernel finds by a hash, and which it searches for.
+//! The thresholds that decide which policies the kernel hashes.
 //!
-//! Linux hashes a policy if its prefixes are at least as long as two thresholds of the network
-//! namespace: one for our side, one for that of peers. At first they are those of single addresses.
-//! Where one side is a prefix, as behind every concentrator, each policy that is set is compared
-//! with all the others then (`xfrm_policy_insert_inexact_list`, Linux before 6.12), so many cost
-//! with the square of their number. With a threshold of nothing for our side those of single peers
-//! are hashed. What a packet meets is the same either way.
+//! Linux hashes a policy if its prefixes are at least as long as two per-namespace thresholds, one
+//! local and one remote. By default only single addresses qualify. If one side is a network, as on
+//! any concentrator, each new policy is compared with all others
+//! (`xfrm_policy_insert_inexact_list`, Linux before 6.12), which takes quadratic time. A local
+//! threshold of zero gets the policies of single peers hashed. Packet matching is unaffected.
 
 use super::kernel::Kernel;
 use netlink_packet_xfrm::policy::{SpdHThresh, SpdInfoAttrs};
@@ -14,18 +13,18 @@ use std::io;
 /// The thresholds of one IP version, in bits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Thresholds {
-    /// Of the source where packets are sent, of the destination where they are received.
+    /// Threshold for the outbound source and the inbound destination.
     pub(super) local: u8,
-    /// Of the other side.
+    /// Threshold for the peer's side.
     pub(super) remote: u8,
 }
 
-/// Those of IPv4 and of IPv6.
+/// The thresholds for IPv4 and IPv6.
 pub(super) type OfVersions = (Thresholds, Thresholds);
 
-/// What a namespace begins with.
+/// The defaults of a new namespace.
 const INITIAL: OfVersions = (Thresholds::both(32), Thresholds::both(128));
-/// What serves many peers.
+/// Thresholds suited to many peers.
 const MANY_PEERS: OfVersions = (
     Thresholds {
         local: 0,
@@ -46,8 +45,8 @@ impl Thresholds {
     }
 }
 
-/// Has policies of single peers hashed, unless somebody has chosen thresholds already: those belong
-/// to all who set policies here.
+/// Enables hashing of single-peer policies, unless someone has already chosen thresholds, which the
+/// whole namespace shares.
 pub(super) fn choose(kernel: &mut Kernel) -> io::Result<()> {
     match kernel.thresholds()? {
         Some(INITIAL) => kernel.set_thresholds(MANY_PEERS),
@@ -63,7 +62,7 @@ pub(super) fn choose(kernel: &mut Kernel) -> io::Result<()> {
     }
 }
 
-/// What the kernel says of them.
+/// Parses the thresholds from the kernel's attributes.
 pub(super) fn told(attributes: &[SpdInfoAttrs]) -> Option<OfVersions> {
     let of = |t: &SpdHThresh| Thresholds {
         local: t.lbits,
@@ -80,7 +79,7 @@ pub(super) fn told(attributes: &[SpdInfoAttrs]) -> Option<OfVersions> {
     ipv4.zip(ipv6)
 }
 
-/// What the kernel is told.
+/// Builds the attributes that set the thresholds.
 pub(super) fn telling((ipv4, ipv6): OfVersions) -> Vec<SpdInfoAttrs> {
     let of = |t: Thresholds| SpdHThresh {
         lbits: t.local,

@@ -1,19 +1,19 @@
-//! Packets for which there is no Child SA: the kernel tells of them.
+//! Acquires: the kernel's reports of packets that have no Child SA.
 //!
-//! It does so once for each flow, and then makes the flow wait for an SA until it forgets
-//! (`net.core.xfrm_acq_expires`, 30 s). That is too long where a tunnel was closed or its set-up
-//! has failed. So the trap gets another number from time to time, which makes it another one for
-//! the kernel.
+//! The kernel reports each flow once, then waits for an SA until the acquire expires
+//! (`net.core.xfrm_acq_expires`, 30 s). That is too long if a tunnel was closed or failed to come
+//! up. The trap's `reqid` therefore changes periodically, which makes it a new trap to the kernel.
 
 use std::time::Duration;
 
-/// A flow is told of again after this time.
+/// Time after which a flow is reported again.
 const AGAIN: Duration = Duration::from_secs(5);
-/// The numbers of traps: there are more than the kernel remembers.
+/// The `reqid` range for traps, large enough to outlast the kernel's acquires.
 const FIRST: u32 = 0xE5FF_F000;
 const COUNT: u64 = 0x1000;
 
-/// The number of the trap at a time on the boot-time clock: another process has others.
+/// Returns the trap's `reqid` at a time on the boot-time clock, so that a later process uses
+/// different ones.
 pub(super) fn number(now: Duration) -> u32 {
     let turn = now.as_secs() / AGAIN.as_secs() % COUNT;
     FIRST + u32::try_from(turn).unwrap_or(0)

@@ -1,5 +1,4 @@
-//! The threads of a plane take no memory for a packet: all that they need was taken before, and is
-//! used again.
+//! Checks that a plane's threads do not allocate per packet, but reuse their buffers.
 #![allow(clippy::unwrap_used, dead_code)]
 
 #[path = "../tunnel/gateways.rs"]
@@ -13,18 +12,18 @@ use std::{
     sync::atomic::{AtomicBool, AtomicUsize, Ordering},
 };
 
-/// Whether it counts.
+/// Whether counting is enabled.
 static COUNTING: AtomicBool = AtomicBool::new(false);
-/// How often a thread of a plane asked for memory meanwhile.
+/// Number of allocations by plane threads while counting.
 static COUNT: AtomicUsize = AtomicUsize::new(0);
 
-/// The system's allocator, which counts what planes ask for.
+/// Wraps the system allocator and counts the planes' allocations.
 struct Counting;
 
 #[global_allocator]
 static ALLOCATOR: Counting = Counting;
 
-// SAFETY: everything is left to the system's allocator; what is done beside it takes no memory.
+// SAFETY: every call is delegated to the system allocator, and the bookkeeping does not allocate.
 #[allow(unsafe_code)]
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
@@ -51,7 +50,7 @@ fn note() {
     }
 }
 
-/// By the name that the kernel has for it: asking Rust for it might take memory.
+/// Recognises a plane thread by its kernel name, since asking Rust for the name might allocate.
 fn is_of_a_plane() -> bool {
     let mut name = [0_u8; 16];
     // SAFETY: it writes at most 16 bytes.

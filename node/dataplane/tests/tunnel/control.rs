@@ -43,7 +43,7 @@ fn ike_arrives_with_both_addresses_in_fragments_too() {
                 }
             }
             assert_eq!(pair.a.plane.totals().ike_out, 10);
-            // Counted behind the event.
+            // The counter is updated after the event is sent.
             eventually("ten are counted", || pair.b.plane.totals().ike_in == 10);
 
             let local: SocketAddr = "192.0.2.1:4500".parse().unwrap();
@@ -180,7 +180,7 @@ fn strays_are_counted_and_told_sparingly() {
     });
 }
 
-/// How often something is told since then at most: once a second, however long that took here.
+/// Maximum number of events since `start`, at one per second of actual time.
 fn sparing(start: Instant) -> usize {
     2 + usize::try_from(start.elapsed().as_secs()).unwrap()
 }

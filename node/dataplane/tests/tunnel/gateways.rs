@@ -24,8 +24,7 @@ pub(crate) struct Gateway {
 
 impl Gateway {
     pub(crate) fn start(host: Host, config: PlaneConfig) -> Self {
-        // What an ended plane had open, children that other tests start have, too, until they come
-        // to executing their programs.
+        // Processes forked by other tests keep a stopped plane's descriptors open until they exec.
         let end = Instant::now() + PATIENCE;
         let (plane, events) = host.run(move || {
             loop {
@@ -42,7 +41,8 @@ impl Gateway {
         }
     }
 
-    /// Ends the plane, and waits until its device is gone: children of other tests keep that, too.
+    /// Stops the plane and waits until its device is gone. Processes forked by other tests may
+    /// still hold it.
     pub(crate) fn end(self) -> Host {
         let Self {
             host,
@@ -58,7 +58,7 @@ impl Gateway {
         host
     }
 
-    /// The next event that is meant; others are skipped.
+    /// Returns the next matching event, skipping others.
     pub(crate) fn event(&mut self, meant: impl Fn(&PlaneEvent) -> bool) -> PlaneEvent {
         let end = Instant::now() + PATIENCE;
         while Instant::now() < end {
@@ -71,7 +71,7 @@ impl Gateway {
         panic!("the event did not come");
     }
 
-    /// Events that are there already.
+    /// Returns the events already queued.
     pub(crate) fn events_now(&mut self) -> Vec<PlaneEvent> {
         std::iter::from_fn(|| self.events.try_recv().ok()).collect()
     }
@@ -126,7 +126,7 @@ impl Pair {
             host.ip(&format!(
                 "-6 route add default via 2001:db8:{n}::ff dev wire"
             ));
-            // What the cases call the gateways by.
+            // The gateway addresses that the test cases use.
             host.address(&format!("192.0.2.{n}/32"), "lo");
             router.ip(&format!(
                 "route add 192.0.2.{n}/32 via 192.0.2.{} dev {to}",
@@ -189,7 +189,7 @@ pub(crate) fn range(first: &str, last: &str) -> TrafficSelector {
     TrafficSelector::addresses(first.parse().unwrap(), last.parse().unwrap())
 }
 
-/// What differs between Child SAs.
+/// The Child SA parameters that tests vary.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Case {
     pub(crate) outer_v6: bool,
@@ -233,7 +233,8 @@ impl Case {
             key_out: key(peer),
             esn: self.esn,
             replay_window: 1024,
-            // Far from the beginning the receiver must know about where (RFC 4303, Appendix A2).
+            // With a high first number, the receiver must know the approximate position (RFC 4303,
+            // Appendix A2).
             replay_edge: (self.first > 1).then(|| self.first - 1),
             mode: Mode::Tunnel,
             outer: Outer {
@@ -274,7 +275,7 @@ pub(crate) fn exchange(from: &UdpSocket, to: &UdpSocket, count: u32) {
     for i in 0..count {
         from.send_to(&datagram(i), to.local_addr().unwrap())
             .unwrap();
-        // The first of each few answers for the socket's buffer.
+        // Receive after every few datagrams, so that the socket's buffer does not overflow.
         if i % 16 == 15 || i + 1 == count {
             for expected in (i / 16 * 16)..=i {
                 let mut buffer = [0; 2048];
@@ -294,7 +295,7 @@ fn datagram(i: u32) -> Vec<u8> {
     bytes
 }
 
-/// Nothing more is there.
+/// Asserts that no more datagrams are queued.
 pub(crate) fn assert_silent(socket: &UdpSocket) {
     socket.set_nonblocking(true).unwrap();
     assert!(
@@ -314,7 +315,7 @@ pub(crate) fn uninterrupted<T>(mut call: impl FnMut() -> io::Result<T>) -> io::R
     }
 }
 
-/// Waits until something is so.
+/// Waits until a condition holds.
 pub(crate) fn eventually(what: &str, is_so: impl Fn() -> bool) {
     let end = Instant::now() + Duration::from_secs(30);
     while !is_so() {

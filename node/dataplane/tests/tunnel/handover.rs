@@ -72,7 +72,8 @@ fn what_is_held_back_goes_through_in_its_order_later() {
                 send(&a, to_b, 40..50);
                 arrive(&b, 40..50);
                 assert_eq!(pair.b.plane.totals().drops.total(), 0);
-                // Counted when the kernel has it: the application may be faster.
+                // A packet is counted after it is written to the kernel, so the application may see
+                // it first.
                 eventually("the count", || pair.b.stats(0x1001).packets_in == 50);
             }
         },
@@ -103,8 +104,8 @@ fn another_plane_goes_on_with_what_was_held_back() {
                 held.extend(hold.take(100));
                 std::thread::yield_now();
             }
-            // Another process with the same SAs: where the one before stopped, and with numbers of
-            // its own.
+            // Simulate a successor with the same SAs, the previous replay edge and its own
+            // reservation.
             let edge = pair.b.stats(0x1001).replay_edge;
             pair.b.plane.unhold(&OUTER, &hold);
             pair.b.plane.remove(0x1001, Duration::ZERO).unwrap();
@@ -118,7 +119,7 @@ fn another_plane_goes_on_with_what_was_held_back() {
             arrive(&b, 1..20);
             arrive(&a, 1..20);
             assert_eq!(pair.b.stats(0x1001).next_sequence, Some(1019));
-            // Whoever sends a copy gets nothing through.
+            // Replayed copies do not get through.
             let outer = |p: &Packet| matches!(p, Packet::Outer(_));
             held.retain(outer);
             pair.b.plane.feed(held);

@@ -1,4 +1,4 @@
-//! What crosses between inner and outer headers, where it is chosen.
+//! Configurable copying of fields between inner and outer headers.
 
 use crate::{
     gateways::{Case, Pair, uninterrupted},
@@ -37,7 +37,7 @@ fn ecn_stays_inside_and_dscp_comes_inwards() {
         assert_eq!(packet[1], 0xb8, "DSCP EF, and not capable of ECN");
         uninterrupted(|| to.recv(&mut [0; 100])).unwrap();
 
-        // A router has another opinion of its class, and marks congestion.
+        // A router rewrites the DSCP and marks congestion.
         packet[1] = 0x28 | 3;
         pair.b.plane.remove(0x1001, Duration::ZERO).unwrap();
         let end = ChildSa {
@@ -68,7 +68,7 @@ fn without_df_outside_the_first_packet_arrives_whole() {
             let pair = Pair::routed(1300);
             connect(&pair, case, headers);
             let (from, to) = (pair.a.host.udp("10.1.0.1:0"), pair.b.host.udp("10.2.0.1:0"));
-            // None of them fits, and nobody has to learn that.
+            // Oversized packets arrive without the sender having to learn the MTU.
             for len in [1340, 1372, 100, 1300] {
                 let sent = from.send_to(&vec![6; len], to.local_addr().unwrap());
                 assert_eq!(sent.unwrap(), len);

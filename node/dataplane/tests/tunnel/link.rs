@@ -16,7 +16,7 @@ fn config(devices: &[&str]) -> PlaneConfig {
     }
 }
 
-/// Drops plain ESP wherever IP has it: only packet sockets still get it through.
+/// Drops plain ESP in the IP stack, so that only packet sockets can carry it.
 fn close_ip(host: &Host) {
     nft(
         host,
@@ -41,15 +41,14 @@ fn nft(host: &Host, command: &'static str) {
     });
 }
 
-/// The next hops are known: IP looked for the neighbours, and what is sent from now on needs it no
-/// more.
+/// Has the IP stack resolve the neighbours, so that later packets can bypass it.
 fn acquaint(pair: &Pair) {
     let (from, to) = (pair.a.host.udp("10.1.0.1:0"), pair.b.host.udp("10.2.0.1:0"));
     exchange(&from, &to, 1);
     exchange(&to, &from, 1);
     close_ip(&pair.a.host);
     close_ip(&pair.b.host);
-    // What is lost until a way is looked for again is that of the test, and so it is waited for.
+    // The test's own rules drop packets until the next hop is looked up again, so wait for that.
     to.set_nonblocking(true).unwrap();
     from.set_nonblocking(true).unwrap();
     for (near, far) in [(&from, &to), (&to, &from)] {
@@ -145,7 +144,7 @@ fn a_neighbour_with_another_address_is_followed() {
             from.send_to(b"?", to.local_addr().unwrap()).unwrap();
             to.recv(&mut [0; 16]).is_ok()
         });
-        // Nothing else uses it, and still the kernel is to look whether it is there.
+        // The kernel must probe the neighbour even though nothing else uses it.
         eventually("the kernel's look at the neighbour", || {
             from.send_to(b"?", to.local_addr().unwrap()).unwrap();
             let neighbour = pair.a.host.ip_output("neigh show 192.0.2.2 dev wire");
@@ -190,7 +189,7 @@ fn a_narrower_path_is_noticed() {
             let (from, to) = (pair.a.host.udp("10.1.0.1:0"), pair.b.host.udp("10.2.0.1:0"));
             discover(&from, true);
             arrives(&from, &to, 100).unwrap();
-            // Lost on the way, which a router tells the host; then answered by the plane.
+            // A router drops the packet and notifies the host; then the plane answers the sender.
             let before = pair.a.stats(0x1000);
             assert_eq!(before.path_mtu, Some(1500));
             let sent = send_until_refused(&from, &to, 1330);

@@ -35,8 +35,8 @@ fn every_kind_of_child_carries_both_families_both_ways() {
                     exchange(from, to, 40);
                 }
                 for (gateway, spi) in [(&pair.a, spi), (&pair.b, spi + 1)] {
-                    // Counted when the kernel has it: the application may be faster. Bytes are
-                    // counted last.
+                    // A packet is counted after it is written to the kernel, so the application may
+                    // see it first. Bytes are counted last.
                     eventually("the count", || {
                         let stats = gateway.stats(spi);
                         let packets = stats.packets_in.min(stats.packets_out);
@@ -55,7 +55,7 @@ fn every_kind_of_child_carries_both_families_both_ways() {
                 }
                 spi += 2;
             }
-            // What the plane counts comes behind what its Child SAs count.
+            // The plane's totals are updated after the Child SAs' counters.
             eventually("the count of all", || {
                 pair.a.plane.totals().packets_in >= 80 * 40
             });
@@ -128,8 +128,8 @@ fn copies_are_dropped() {
             exchange(&from, &to, 1);
             let mut packet = wire.first(|p| outer(p, protocol));
             if protocol == UDP {
-                // Without a checksum, as RFC 3948 has it: it was left to the device, and damage is
-                // for ESP to notice.
+                // Clear the checksum, as in RFC 3948: it was offloaded, and ESP should detect the
+                // damage.
                 packet[26..28].fill(0);
             }
             let mut damaged = packet.clone();
@@ -312,14 +312,14 @@ fn a_rekey_loses_nothing() {
     });
 }
 
-/// What is under way when its Child SA is taken away goes by the next one.
+/// Packets in flight when their Child SA is removed use the next one.
 #[test]
 fn a_rekey_under_a_flood_loses_nothing() {
     privileged("packets::a_rekey_under_a_flood_loses_nothing", || {
         let pair = Pair::new();
         let (from, to) = (pair.a.host.udp("10.1.0.1:0"), pair.b.host.udp("10.2.0.1:0"));
         let ample = |n, spi| ChildSa {
-            // However long the next one is waited for.
+            // Enough for any delay before the next rekey.
             reservation: 1..1_000_000_000,
             ..Case::IN_UDP.end(n, spi)
         };

@@ -13,7 +13,8 @@ fn leaks(gateway: &Gateway, from: &str, to: &str) -> bool {
     let wire = gateway.host.capture("wire");
     let socket = gateway.host.udp(&format!("{from}:0"));
     let _ = socket.send_to(b"in the clear", format!("{to}:9"));
-    // The link serves in order: what comes later proves that the former is not to come.
+    // The link preserves order, so the marker's arrival proves that the earlier packet is not
+    // coming.
     let marker = gateway.host.udp("192.0.2.1:0");
     marker.send_to(b"the marker", "192.0.2.2:9").unwrap();
     let contains = |p: &Vec<u8>, text: &[u8]| p.windows(text.len()).any(|w| w == text);
@@ -120,7 +121,7 @@ fn own_packets_have_the_hinted_source() {
             assert_eq!(source.ip(), expected.parse::<IpAddr>().unwrap());
         };
         ping("10.1.0.1");
-        // A virtual address wins when policy names it, and its end is survived.
+        // A virtual address named by policy takes precedence, and the route survives its removal.
         let virtual_address: IpAddr = "10.1.0.77".parse().unwrap();
         let protect = |source| {
             let mut prefixes = protected(&["10.2.0.0/16"]);
@@ -151,14 +152,14 @@ fn own_packets_have_the_hinted_source() {
     });
 }
 
-/// What is said of a datagram that came to nothing with this time to live.
+/// Returns the error reported for an undeliverable datagram with this time to live.
 fn said_of(from: &std::net::UdpSocket, to: &str, ttl: u32) -> Option<nix::errno::Errno> {
     use nix::sys::socket::{setsockopt, sockopt::Ipv4RecvErr};
     setsockopt(from, Ipv4RecvErr, &true).unwrap();
     from.set_ttl(ttl).unwrap();
     from.connect(to).unwrap();
     for _ in 0..200 {
-        // It is said with the next call.
+        // The next call reports the error.
         if let Err(error) = from.send(b"how far") {
             return error.raw_os_error().map(nix::errno::Errno::from_raw);
         }
@@ -182,7 +183,7 @@ fn errors_of_routers_come_back_by_narrow_selectors() {
         };
         pair.a.plane.install(udp_only(1)).unwrap();
         pair.b.plane.install(udp_only(2)).unwrap();
-        // Behind b there is a way to go on, and one that is none.
+        // Give b one usable route and one unreachable route.
         pair.b.host.sysctl("ipv4/conf/all/forwarding", "1");
         pair.b.host.ip("route add unreachable 10.2.7.0/24");
         pair.b.host.ip("route add 10.2.8.0/24 dev wire");
@@ -196,7 +197,7 @@ fn errors_of_routers_come_back_by_narrow_selectors() {
             said_of(&too_far, "10.2.8.1:9", 1),
             Some(Errno::EHOSTUNREACH)
         );
-        // What is told arrives before it is counted.
+        // The ICMP error arrives before it is counted.
         eventually("errors by the Child SA for UDP", || {
             pair.b.stats(0x1001).packets_out >= 2
         });

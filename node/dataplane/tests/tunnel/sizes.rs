@@ -38,8 +38,8 @@ pub(crate) fn discover(socket: &UdpSocket, on: bool) {
     assert_eq!(result, 0);
 }
 
-/// Sends until the kernel refuses the size, and yields how often it did not. Each time it waits
-/// longer for what is said of the packet: a slow machine is no reason for many.
+/// Sends until the kernel rejects the size, and returns the number of accepted sends. The wait for
+/// the ICMP error grows each time, so that a slow machine does not inflate the count.
 pub(crate) fn send_until_refused(from: &UdpSocket, to: &UdpSocket, len: usize) -> usize {
     let (end, mut pause) = (Instant::now() + PATIENCE, Duration::from_millis(20));
     for sent in 0.. {
@@ -56,8 +56,7 @@ pub(crate) fn send_until_refused(from: &UdpSocket, to: &UdpSocket, len: usize) -
     unreachable!()
 }
 
-/// Sends a datagram and waits for it; what was sent before to find the path MTU may come late and
-/// is passed over.
+/// Sends a datagram and waits for it, skipping late path MTU probes.
 pub(crate) fn arrives(from: &UdpSocket, to: &UdpSocket, len: usize) -> io::Result<()> {
     uninterrupted(|| from.send_to(&vec![6; len], to.local_addr()?))?;
     let mut buffer = vec![0; 65_536];
@@ -134,7 +133,7 @@ fn ipv6_inside_has_its_1280_bytes_on_any_path() {
                 pair.a.host.udp("[fd01::1]:0"),
                 pair.b.host.udp("[fd02::1]:0"),
             );
-            // The kernel fragments for us once it is told; until then it is lost.
+            // The kernel fragments once it knows the path MTU; until then packets are lost.
             let end = Instant::now() + PATIENCE;
             while pair.a.stats(0x1000).path_mtu != Some(1300) {
                 assert!(

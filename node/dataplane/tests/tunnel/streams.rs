@@ -1,4 +1,4 @@
-//! Streams: packets that pass the devices together, and apart on the wire.
+//! Streams: packets that are coalesced on the devices and separate on the wire.
 
 use crate::{
     gateways::{Case, Gateway, Pair, eventually},
@@ -58,7 +58,7 @@ fn connect(from: &Gateway, to: &Gateway, from_ip: &str, to_ip: &str) -> (TcpStre
     (client, server)
 }
 
-/// Sends a stream and checks what comes.
+/// Sends a stream and verifies the received bytes.
 fn stream(mut from: &TcpStream, mut to: &TcpStream) {
     let bytes = bytes();
     thread::scope(|scope| {
@@ -151,7 +151,7 @@ fn datagrams_that_leave_together_arrive_one_by_one() {
                         }
                     }
                 }
-                // They arrive before who sent them has counted them.
+                // Packets arrive before their sender has counted them.
                 eventually("all is counted", || {
                     pair.b.stats(0x1001).packets_in == 400
                         && pair.a.stats(0x1000).packets_out == 400
@@ -161,7 +161,8 @@ fn datagrams_that_leave_together_arrive_one_by_one() {
     );
 }
 
-/// The device is wider than the path: senders are told, and streams go on with smaller segments.
+/// The device MTU exceeds the path MTU: senders are notified, and streams continue with smaller
+/// segments.
 #[test]
 fn streams_find_a_narrow_path() {
     privileged("streams::streams_find_a_narrow_path", || {
@@ -203,11 +204,11 @@ fn a_reservation_that_ends_within_a_large_packet_is_used_up_and_no_more() {
                 let stats = pair.a.stats(0x1000);
                 stats.remaining == 0 && stats.drops.get(DropReason::Exhausted) > 0
             });
-            // What has its number may still be on its way.
+            // Packets that got a sequence number may still be in flight.
             eventually("all that has a number has arrived", || {
                 pair.a.stats(0x1000).packets_out == 99 && pair.b.stats(0x1001).replay_edge == 99
             });
-            // A jump, and it goes on.
+            // Traffic continues after a jump in sequence numbers.
             pair.a.plane.extend(0x1000, 5000..1_000_000).unwrap();
             assert!(receiver.join().unwrap() == bytes() && sender.join().unwrap());
             eventually("numbers go on behind the jump", || {

@@ -9,7 +9,7 @@ use std::{collections::HashMap, net::UdpSocket, path::PathBuf, thread};
 
 const WORKERS: usize = 4;
 const FLOWS: u16 = 16;
-/// Of each flow.
+/// Bursts per flow.
 const BURSTS: u32 = 30;
 const BURST: u32 = 16;
 
@@ -26,8 +26,8 @@ fn namespace(gateway: &Gateway) -> PathBuf {
     gateway.host.run(ours)
 }
 
-/// For how many nanoseconds threads of these gateways whose name begins so had a processor. Tests
-/// beside this one have planes, too, which come and go.
+/// Returns the CPU time in nanoseconds of these gateways' threads with this name prefix. Excludes
+/// the planes of concurrent tests.
 fn worked(pair: &Pair, name: &str) -> HashMap<String, u64> {
     let namespaces = [namespace(&pair.a), namespace(&pair.b)];
     let is_ours = |namespace| namespaces.contains(&namespace);
@@ -47,19 +47,19 @@ fn worked(pair: &Pair, name: &str) -> HashMap<String, u64> {
     worked
 }
 
-/// The same before there is work: each worker has begun, and so has its name.
+/// Returns the baseline CPU times, once every worker has started and set its name.
 fn worked_before(pair: &Pair, name: &str) -> HashMap<String, u64> {
     eventually("the workers begin", || worked(pair, name).len() == WORKERS);
     worked(pair, name)
 }
 
-/// How many workers had work: more than it takes to begin.
+/// Returns the number of workers that used more CPU time than startup takes.
 fn busy(before: &HashMap<String, u64>, after: &HashMap<String, u64>) -> usize {
     let grew = |(name, worked): &(&String, &u64)| **worked > before[*name] + 300_000;
     after.iter().filter(grew).count()
 }
 
-/// Sends numbers in bursts that every queue on the way takes; each comes back by the same flow.
+/// Sends numbers in bursts that fit every queue on the path. Each is echoed on the same flow.
 fn talk(near: &UdpSocket, far: &UdpSocket) {
     for burst in 0..BURSTS {
         let numbers = burst * BURST..(burst + 1) * BURST;
@@ -122,7 +122,7 @@ fn flows_are_spread_and_none_is_reordered() {
     privileged("workers::flows_are_spread_and_none_is_reordered", || {
         for case in [Case::PLAIN, Case::IN_UDP] {
             let pair = several();
-            // All flows in one Child SA, of which the smallest window sees every packet that was
+            // All flows share one Child SA with the smallest window, which detects any packet
             // overtaken by 64 others.
             for (gateway, n) in [(&pair.a, 1), (&pair.b, 2)] {
                 let end = ChildSa {

@@ -155,7 +155,7 @@ mod about {
         }
     }
 
-    /// An ICMP message to the sender of a datagram, of which it quotes so many bytes.
+    /// An ICMP message to a datagram's sender that quotes `quoted` bytes of it.
     fn message(v6: bool, kind: u8, datagram: &[u8], quoted: usize) -> Vec<u8> {
         let mut message = match v6 {
             false => {

@@ -2,7 +2,7 @@ use super::*;
 use crate::checksum::checksum;
 use proptest::prelude::*;
 
-/// A TCP packet with a right checksum.
+/// A TCP packet with a valid checksum.
 fn packet(v6: bool, flags: u8, options: &[u8], payload: &[u8]) -> Vec<u8> {
     let padded = options.len().next_multiple_of(4);
     let mut tcp = vec![

@@ -261,7 +261,7 @@ fn next_seq_feeds_seal_in_order() {
     assert_eq!(sa.next_seq(), Err(Exhausted));
 }
 
-/// One of each family, and each way to authenticate.
+/// One cipher of each family and each authentication method.
 fn ciphers() -> Vec<Cipher> {
     let key_bits = 256;
     let alone = [

@@ -12,7 +12,7 @@ fn shown(tree: &Tree, address: IpAddr) -> Vec<(u32, u32)> {
     all
 }
 
-/// Addresses of which many begin alike.
+/// Addresses that often share a prefix.
 fn any_address() -> impl Strategy<Value = IpAddr> {
     let v6 = (0..4_u128, 0..128_u32).prop_map(|(a, shift)| IpAddr::V6((a << shift).into()));
     let v4 = any::<u8>().prop_map(|n| IpAddr::from([10, n % 2, n / 16, n]));
@@ -51,7 +51,7 @@ proptest! {
     }
 }
 
-/// Nodes that somebody who looks for an address comes past.
+/// Returns the number of nodes that a lookup visits.
 fn steps(tree: &Tree, address: IpAddr) -> usize {
     let (mut count, mut next) = (0, tree.as_deref());
     while let Some(node) = next {

@@ -23,7 +23,7 @@ fn whole(payload: &[u8], v6: bool) -> Vec<u8> {
     restore(payload, UDP, &ends, 0x28).unwrap()
 }
 
-/// The fragments of a packet, of so many bytes of payload.
+/// Splits a packet into fragments with `size` bytes of payload.
 fn cut(packet: &[u8], id: u32, size: usize) -> Vec<Vec<u8>> {
     if packet[0] >> 4 == 4 {
         let mut packet = packet.to_vec();
@@ -51,7 +51,7 @@ fn add(reassembler: &mut Reassembler, packet: &[u8]) -> Added {
     reassembler.add(packet, &inner).0
 }
 
-/// What counts of a packet: all but identification and checksum of IPv4.
+/// Normalises a packet for comparison by clearing the IPv4 identification and checksum.
 fn essence(packet: &[u8]) -> Vec<u8> {
     let mut packet = packet.to_vec();
     if packet[0] >> 4 == 4 {
@@ -133,7 +133,7 @@ fn no_packet_grows_beyond_what_a_header_can_say() {
     assert_eq!(add(&mut reassembler, &first), Added::Waits);
     let mut so_far = 64;
     loop {
-        // Fragments that go on and on.
+        // An endless series of fragments.
         let mut next = whole(&[2; 1024], false);
         next[4..6].copy_from_slice(&[0, 1]);
         let field = 0x2000 | u16::try_from(so_far / 8).unwrap();

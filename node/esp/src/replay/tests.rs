@@ -63,8 +63,8 @@ fn resuming_far_away_is_no_different() {
     }
 }
 
-/// Each of several threads tries every number, roughly in order and with leaps: of all tries for
-/// one number one is accepted at most, and most numbers are by somebody.
+/// Several threads each try every number, roughly in order. No number is accepted twice, and most
+/// are accepted once.
 #[test]
 fn no_number_twice_among_threads() {
     const NUMBERS: u64 = 200_000;
@@ -106,17 +106,17 @@ fn esn_inference_across_subspaces() {
     assert_eq!(window.infer(0xffff_ffff), Ok(0x4_ffff_ffff));
     assert_eq!(window.infer(0x10u32.wrapping_sub(63)), Ok(0x4_ffff_ffd1));
     assert_eq!(window.infer(0x10u32.wrapping_sub(64)), Ok(0x5_ffff_ffd0));
-    // Before the beginning there is nothing.
+    // There are no numbers before the start of the space.
     let window = ReplayWindow::new(64);
     assert_eq!(window.infer(0xffff_ffff), Err(Replayed::TooOld));
     assert_eq!(window.infer(1), Ok(1));
-    // And behind the end neither.
+    // Nor are there any after its end.
     let window = ReplayWindow::new(64);
     window.update(u64::MAX).unwrap();
     assert_eq!(window.infer(0), Err(Replayed::TooOld));
 }
 
-/// Remembers everything.
+/// A reference model that remembers every number.
 struct Model {
     seen: HashSet<u64>,
     edge: u64,
@@ -178,8 +178,7 @@ proptest! {
         }
     }
 
-    /// What the sender means is what the receiver infers, as long as they are less than 2^32 - size
-    /// apart.
+    /// The receiver infers the sender's number as long as they are less than 2^32 - size apart.
     #[test]
     fn esn_is_inferred_as_meant(edge in 2000u64..1 << 40, ahead in -1023i64..4_294_966_000) {
         let window = ReplayWindow::new(1024);

@@ -2,7 +2,7 @@ use super::*;
 use crate::packet;
 use proptest::prelude::*;
 
-/// A packet with right checksums.
+/// A packet with valid checksums.
 #[derive(Clone, Debug)]
 struct Case {
     ipv4: bool,
@@ -53,7 +53,7 @@ impl Case {
         out
     }
 
-    /// The same as a kernel leaves it to the device.
+    /// The packet with its checksum left for the device to complete.
     fn unfinished(&self) -> Vec<u8> {
         let mut out = self.packet();
         let sum = fold(pseudo_sum(
@@ -66,7 +66,7 @@ impl Case {
         out
     }
 
-    /// What it is cut into.
+    /// Returns the packet's segments.
     fn cut(&self, size: usize) -> Vec<Vec<u8>> {
         let large = self.unfinished();
         let inner = packet::parse(&large).unwrap();
@@ -103,7 +103,7 @@ fn begin(packet: &[u8]) -> Option<Large> {
     Large::begin(packet, &packet::parse(packet).unwrap())
 }
 
-/// Puts together as many as go together.
+/// Coalesces as many packets as possible.
 fn join(packets: &[Vec<u8>]) -> (Large, Vec<u8>) {
     let mut first = packets[0].clone();
     let mut large = begin(&first).unwrap();
@@ -149,7 +149,7 @@ proptest! {
         prop_assert_eq!(joined, case.unfinished());
     }
 
-    /// Whatever bytes come, nothing panics.
+    /// No input causes a panic.
     #[test]
     fn nothing_panics(bytes in proptest::collection::vec(any::<u8>(), 0..120), size in 0usize..200, flip in any::<(usize, u8)>(), case in case()) {
         let mut real = case.packet();

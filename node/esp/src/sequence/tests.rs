@@ -129,8 +129,8 @@ fn waiting_ranges_are_bounded() {
     allocator.extend(10_000..10_001).unwrap();
 }
 
-/// Several threads take while one extends, always with a jump: no number comes twice, and none from
-/// outside the ranges, however the change from one range to the next falls.
+/// Several threads take numbers while one extends, always with a jump. No number repeats or falls
+/// outside the ranges, whatever the timing of range changes.
 #[test]
 fn no_number_twice_among_threads() {
     const RANGES: u64 = 30_000;

@@ -4,12 +4,10 @@ use crate::prefixes::{self, Place, Tree};
 use evergate_model::selector::TrafficSelector;
 use std::{collections::BTreeMap, net::IpAddr};
 
-/// So many pairs of lengths of prefixes are all tried for each packet: that is faster than finding
-/// out which ones may match.
+/// Up to this many pairs of prefix lengths, trying all is faster than working out which may match.
 pub(super) const FEW: usize = 8;
 
-/// How many rules there are of each pair of lengths, remote and local; only of those that there
-/// are.
+/// Rule counts for each pair of remote and local prefix lengths in use.
 pub(super) type Lengths = BTreeMap<(u32, u32), usize>;
 
 /// Pairs of lengths of prefixes, remote and local, for each family of addresses.
@@ -19,12 +17,12 @@ pub(super) struct KnownLengths {
     pub(super) v6: Known,
 }
 
-/// What is known of the pairs of lengths of one family.
+/// The index of prefix length pairs for one address family.
 #[derive(Debug)]
 pub(super) enum Known {
-    /// All that there are, in order.
+    /// All pairs, sorted.
     Few(Vec<(u32, u32)>),
-    /// There are too many to try them all: remote prefixes, with the lengths of local ones.
+    /// Too many pairs to try all: a trie of remote prefixes with their local lengths.
     Many(Tree),
 }
 
@@ -42,7 +40,7 @@ impl Known {
         }
     }
 
-    /// Shows the pairs of lengths that rules for this remote address may have.
+    /// Visits the length pairs that rules for this remote address may have.
     #[inline]
     pub(super) fn around(&self, remote: IpAddr, mut show: impl FnMut(u32, u32)) {
         match self {
@@ -51,7 +49,7 @@ impl Known {
         }
     }
 
-    /// The last of them.
+    /// Returns the narrowest such pair.
     #[inline]
     pub(super) fn narrowest(&self, remote: IpAddr) -> Option<(u32, u32)> {
         match self {
@@ -91,7 +89,7 @@ impl Trees {
     }
 }
 
-/// An address without the bits behind the first `len`.
+/// An address truncated to its first `len` bits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Prefix {
     pub(super) address: IpAddr,
@@ -114,8 +112,8 @@ impl Prefix {
         Self { address, len }
     }
 
-    /// The narrowest that contains a selector's addresses; `None` if they are of different
-    /// families, and none can match.
+    /// Returns the narrowest prefix that contains a selector's range. `None` if its bounds are of
+    /// different families, so that nothing matches.
     pub(super) fn covering(selector: &TrafficSelector) -> Option<Self> {
         let len = match (selector.start, selector.end) {
             (IpAddr::V4(a), IpAddr::V4(b)) => (u32::from(a) ^ u32::from(b)).leading_zeros(),
@@ -130,7 +128,7 @@ impl Prefix {
     }
 }
 
-/// The prefixes around a pair of selectors.
+/// The prefixes that cover a pair of selectors.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Pair {
     pub(super) remote: Prefix,

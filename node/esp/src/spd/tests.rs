@@ -167,7 +167,7 @@ fn the_newest_active_sa_sends() {
     assert!(!spd.add_sa(9, first, true));
 }
 
-/// The same question answered by looking at every policy.
+/// A reference lookup that scans every policy.
 fn scanned(entries: &[Entry<u32>], packet: &PacketSelectors) -> Option<PolicyId> {
     let rules = entries.iter().flat_map(|entry| {
         let pairs = entry.selectors.remote.iter().flat_map(|remote| {
@@ -230,7 +230,7 @@ proptest! {
     }
 }
 
-/// Around an address there is what its own peers negotiated, whatever others did.
+/// A lookup tries only the selectors that cover its address, whatever other peers negotiated.
 #[test]
 fn selectors_of_another_site_cost_a_look_up_nothing() {
     let mut spd = Spd::default();

@@ -64,7 +64,7 @@ fn a_long_chain_takes_no_long_stack() {
     drop(table);
 }
 
-/// What stays is found at every moment, whatever is changed beside it.
+/// Unchanged items are always found during concurrent updates.
 #[test]
 fn readers_are_never_told_that_nothing_is_there() {
     let table = Table::default();

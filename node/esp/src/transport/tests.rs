@@ -5,7 +5,7 @@ fn ip(text: &str) -> IpAddr {
     text.parse().unwrap()
 }
 
-/// Two hosts that see each other as they are.
+/// Two hosts with no NAT between them.
 fn plain(local: &str, remote: &str) -> Ends {
     Ends {
         local: ip(local),
@@ -15,7 +15,7 @@ fn plain(local: &str, remote: &str) -> Ends {
     }
 }
 
-/// What the peer has: the ends of `ours` from the other side.
+/// Returns `ours` from the peer's point of view.
 fn there(ours: &Ends) -> Ends {
     Ends {
         local: ours.remote_there,
@@ -53,7 +53,7 @@ fn upper(protocol: u8, from: &Ends, body: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// Whether the checksum fits the header that it is behind.
+/// Whether the transport checksum matches the IP header.
 fn is_right(packet: &[u8]) -> bool {
     let inner = packet::parse(packet).unwrap();
     let bytes = &packet[inner.upper_offset..inner.total_len];
@@ -104,7 +104,7 @@ fn nats_at_both_ends_are_accounted_for() {
         let packet = restore(&payload, protocol, &ends, 0).unwrap();
         assert!(is_right(&packet), "protocol {protocol}");
     }
-    // The same addresses do not make it right: the correction does.
+    // Without the correction, the checksum is wrong.
     let same = Ends {
         local_there: ends.local,
         remote_there: ends.remote,

@@ -1,5 +1,5 @@
-//! Telling the neighbours that an address has moved: gratuitous ARP (RFC 5227 §2.3, RFC 5944 §4.6)
-//! and unsolicited neighbour advertisements (RFC 4861 §7.2.6).
+//! Announces a moved address to the neighbours: gratuitous ARP (RFC 5227 §2.3, RFC 5944 §4.6) and
+//! unsolicited neighbour advertisements (RFC 4861 §7.2.6).
 //!
 //! These are sent by packet sockets, which no `output` hook sees: only the `egress` hook of the
 //! [`DeadMan`](crate::DeadMan) holds them back.
@@ -14,8 +14,8 @@ use std::{
     time::Duration,
 };
 
-/// When to announce an address, counted from when it was taken: at once, and again for those that
-/// missed it, spaced more and more.
+/// Announcement times after an address is taken: at once, then at growing intervals for neighbours
+/// that missed it.
 pub const ANNOUNCEMENTS: [Duration; 6] = [
     Duration::ZERO,
     Duration::from_millis(20),
@@ -41,7 +41,7 @@ impl Announcer {
     /// Opens the socket. It receives nothing.
     ///
     /// # Errors
-    /// If the process lacks the right to (`CAP_NET_RAW`).
+    /// If the process lacks `CAP_NET_RAW`.
     pub fn open() -> Result<Self, HostError> {
         let open = || {
             let socket = Socket::new(Domain::PACKET, Type::DGRAM, None)?;
@@ -71,7 +71,7 @@ impl Announcer {
         };
         match taken.address.addr() {
             IpAddr::V4(address) => {
-                // Some update their caches by requests only, some by replies only.
+                // Some hosts update their caches only on requests, others only on replies.
                 for operation in [Operation::Request, Operation::Reply] {
                     let packet = gratuitous_arp(operation, address, mac);
                     self.put(&packet, ETHERTYPE_ARP, taken.device, BROADCAST)?;

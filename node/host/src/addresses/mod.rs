@@ -1,10 +1,9 @@
-//! Taking and leaving the addresses of virtual gateways.
+//! Adds and removes the addresses of virtual gateways.
 //!
-//! What this process has on the interfaces is made equal to what is wanted ([`Addresses::set`]); so
-//! what a former process left behind goes with the first call, and an address that went away is
-//! made again with the next. Addresses of ours are marked by their origin (`IFA_PROTO`, Linux
-//! 5.18); a kernel that knows no such marks has ours told by the list of all addresses of virtual
-//! gateways.
+//! [`Addresses::set`] reconciles the interfaces with the desired addresses. The first call thus
+//! removes an earlier process's leftovers, and each call restores missing addresses. Our addresses
+//! are marked by their origin (`IFA_PROTO`, Linux 5.18). On older kernels they are recognised from
+//! the list of all virtual gateway addresses.
 
 mod announce;
 
@@ -21,19 +20,19 @@ use netlink_packet_route::{
 };
 use std::{io, net::IpAddr};
 
-/// Where addresses go.
+/// The interfaces and the mark for virtual gateway addresses.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AddressesConfig {
-    /// Interface of outer addresses. Unless given, it is the one with the longest prefix that the
-    /// address is in.
+    /// Interface for outer addresses. Defaults to the one with the longest prefix that contains the
+    /// address.
     pub outer_interface: Option<String>,
-    /// The same for inner addresses.
+    /// Interface for inner addresses, with the same default.
     pub inner_interface: Option<String>,
     /// The mark of addresses that are ours.
     pub origin: u8,
 }
 
-/// Which side of a virtual gateway an address is on.
+/// The side of a virtual gateway that an address is on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Side {
     /// Towards peers.
@@ -51,14 +50,14 @@ pub struct Taken {
     pub device: u32,
 }
 
-/// What [`Addresses::set`] did.
+/// The changes made by [`Addresses::set`].
 #[derive(Debug, Default)]
 pub struct Changed {
-    /// What was put on an interface, and should be announced.
+    /// Added addresses, which should be announced.
     pub added: Vec<Taken>,
-    /// What was taken away.
+    /// Removed addresses.
     pub removed: Vec<IpNet>,
-    /// What did not work. The rest was done nevertheless.
+    /// Failures. The other changes were still made.
     pub errors: Vec<HostError>,
 }
 
@@ -76,15 +75,15 @@ struct Present {
 }
 
 impl AddressesConfig {
-    /// The mark unless another is given: not in use by any well-known program.
+    /// The default mark, which no well-known program uses.
     pub const ORIGIN: u8 = 0xe6;
 }
 
 impl Addresses {
-    /// Nothing is changed yet.
+    /// Opens the netlink socket without changing anything.
     ///
     /// # Errors
-    /// If there is no netlink.
+    /// If the socket cannot be opened.
     pub fn open(config: AddressesConfig) -> Result<Self, HostError> {
         let rtnl = Rtnl::open().map_err(|e| refused("open netlink socket", e))?;
         Ok(Self { config, rtnl })
@@ -99,12 +98,11 @@ impl Addresses {
         self.choose(address, side, &present)
     }
 
-    /// Makes the addresses that this process has exactly these. First what is not wanted goes.
-    /// `all` are the addresses of all virtual gateways: on kernels without marks, those of them
-    /// that are there count as ours.
+    /// Sets this process's addresses to exactly `wanted`, removing unwanted ones first. `all` lists
+    /// the addresses of all virtual gateways, which count as ours on kernels without marks.
     ///
     /// # Errors
-    /// If addresses cannot be listed. What fails for one address is in the result.
+    /// If addresses cannot be listed. Per-address failures are in the result.
     pub fn set(&mut self, wanted: &[(IpNet, Side)], all: &[IpNet]) -> Result<Changed, HostError> {
         let mut changed = Changed::default();
         let present = self.present()?;
@@ -148,7 +146,7 @@ impl Addresses {
         Ok(changed)
     }
 
-    /// Which of these are on any interface, whoever put them there.
+    /// Returns those of these addresses that are on any interface, whoever added them.
     ///
     /// # Errors
     /// If addresses cannot be listed.
@@ -197,8 +195,8 @@ impl Addresses {
         let origin = AddressProtocol::from(self.config.origin);
         message.attributes.push(AddressAttribute::Protocol(origin));
         if place.address.addr().is_ipv6() {
-            // The former owner does not answer any more, and the address is needed now (RFC 4862
-            // §5.4 would take a second).
+            // Skip duplicate address detection, which takes a second (RFC 4862 §5.4). The previous
+            // owner no longer answers, and the address is needed now.
             message.header.flags = AddressHeaderFlags::Nodad;
             let flags = AddressAttribute::Flags(AddressFlags::Nodad);
             message.attributes.push(flags);
@@ -256,7 +254,7 @@ fn message(address: IpNet, device: u32) -> AddressMessage {
     message
 }
 
-/// When an address goes, others of its prefix shall stay. Where that cannot be set, they are made
+/// Keeps the other addresses of a prefix when one is removed. If that cannot be set, they are added
 /// again.
 fn promote_secondaries(device: u32) {
     if let Ok(name) = nix::net::if_::if_indextoname(device)

@@ -1,25 +1,25 @@
-//! The dead-man switch: the kernel itself stops what speaks from the addresses of a virtual gateway
-//! when the process that has the lease does not say in time that it still has it.
+//! The dead-man switch: the kernel blocks traffic from a virtual gateway's addresses unless the
+//! process keeps confirming its lease in time.
 //!
-//! A check of the lease before a packet is sent is no fence: a process that is stopped between the
-//! two sends when it is continued, and its kernel goes on to answer ARP meanwhile. So from a
-//! *guarded* address nothing leaves (IKE, ESP, ARP, neighbour advertisements, or anything else)
-//! unless the address is also in a set of *live* ones, whose elements end by themselves. The rules
-//! outlive the process on purpose: a killed one leaves addresses behind, and nobody else there to
-//! fall silent. Only a process that ends in good order, with none of the addresses left on any
-//! interface, takes them along ([`DeadMan::remove_after`]).
+//! Checking the lease before sending is not a fence: a process suspended between check and send
+//! will send when it resumes, and its kernel keeps answering ARP meanwhile. So nothing leaves from
+//! a *guarded* address (IKE, ESP, ARP, neighbour advertisements or anything else) unless it is also
+//! in the *live* set, whose elements expire. The rules deliberately outlive the process, because a
+//! killed process leaves its addresses behind with nothing else to silence them. They are removed
+//! only on a clean exit with none of the addresses left on any interface
+//! ([`DeadMan::remove_after`]).
 //!
-//! There are three tables, made and refreshed in one transaction each: `inet` and `arp` see what
-//! leaves through IP and ARP on any interface, raw sockets included; `netdev` sees at the `egress`
-//! hook of the named interfaces also what packet sockets send (our own announcements). Needs Linux
-//! 5.16 for the last; without it the others work.
+//! There are three tables; creating or refreshing them takes one transaction. `inet` and `arp` see
+//! IP and ARP output on any interface, including raw sockets. `netdev` uses the `egress` hook of
+//! the named interfaces and also sees packet sockets (our own announcements). It needs Linux 5.16;
+//! the other two work without it.
 //!
-//! Other programs flush rules: `flush ruleset` is the first line of most files of nftables. Since
-//! Linux 6.9 nobody else can touch the tables while this process lives, be it stopped. Before that,
-//! they are made again as soon as it is heard that somebody has ([`DeadMan::restore`]).
+//! Other programs flush rules: most nftables files start with `flush ruleset`. Since Linux 6.9 no
+//! one else can change the tables while this process exists, even if it is suspended. On older
+//! kernels they are recreated as soon as a change is noticed ([`DeadMan::restore`]).
 //!
-//! A refresh is one message of about 200 bytes for each address and table, spoken directly to the
-//! kernel: it takes tens of microseconds, where a start of `nft` takes milliseconds.
+//! A refresh sends about 200 bytes per address and table directly to the kernel. That takes tens of
+//! microseconds, whereas starting `nft` takes milliseconds.
 
 use crate::{
     Addresses, HostError, boot_time,
@@ -33,11 +33,11 @@ use std::{
     time::Duration,
 };
 
-/// What the switch is made of.
+/// Configuration of the dead-man switch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DeadManConfig {
-    /// The name of its tables. Each process of a network namespace has its own; a former process of
-    /// the same member had the same.
+    /// The name of its tables: unique per process in a network namespace, and stable across
+    /// restarts of a member.
     pub table: String,
     /// Interfaces on which guarded addresses are announced.
     pub devices: Vec<String>,
@@ -49,12 +49,12 @@ pub struct DeadMan {
     changes: Changes,
     config: DeadManConfig,
     families: Vec<Family>,
-    /// Whether nobody else can touch the tables.
+    /// Whether the tables are protected from other programs.
     kept: bool,
     guarded: BTreeSet<IpAddr>,
-    /// Until when addresses may speak, by the boot-time clock.
+    /// The deadline until which each address may send, on the boot-time clock.
     live: BTreeMap<IpAddr, Duration>,
-    /// Others had taken the tables away, and nobody was told yet.
+    /// Another program removed the tables, and this has not been reported yet.
     lost: bool,
 }
 
@@ -62,22 +62,22 @@ const CHAIN: &str = "out";
 const GUARDED: [&str; 2] = ["guarded4", "guarded6"];
 const LIVE: [&str; 2] = ["live4", "live6"];
 
-/// Where an IPv4 header has the source address; where an ARP packet for Ethernet and IPv4 has that
-/// of the sender; the same of an IPv6 header; where a neighbour advertisement has its target.
+/// Offsets of the IPv4 source address, the ARP sender address (Ethernet and IPv4), the IPv6 source
+/// address and the neighbour advertisement target.
 const V4_SOURCE: u32 = 12;
 const ARP_SENDER: u32 = 14;
 const V6_SOURCE: u32 = 8;
 const ND_TARGET: u32 = 8;
 
 impl DeadMan {
-    /// Makes the tables anew: all these addresses are guarded, and none is live.
+    /// Creates or replaces the tables, with all these addresses guarded and none live.
     ///
     /// # Errors
-    /// If the kernel has no nf_tables, the process lacks the right to (`CAP_NET_ADMIN`), or an
-    /// interface is not there.
+    /// If the kernel has no nf_tables, the process lacks `CAP_NET_ADMIN`, or an interface does not
+    /// exist.
     pub fn install(config: DeadManConfig, guarded: &[IpAddr]) -> Result<Self, HostError> {
         for name in &config.devices {
-            // Some kernels take the names of interfaces that may come.
+            // Some kernels accept the names of interfaces that do not exist yet.
             nix::net::if_::if_nametoindex(name.as_str())
                 .map_err(|e| refused(&format!("find interface {name}"), e.into()))?;
         }
@@ -101,8 +101,8 @@ impl DeadMan {
         Ok(switch)
     }
 
-    /// Older kernels know no tables that are kept, and still older ones no hook for what leaves an
-    /// interface.
+    /// Creates the tables, with fallbacks for older kernels that lack persistent owned tables or
+    /// the egress hook.
     fn make_as_possible(&mut self) -> io::Result<()> {
         loop {
             match self.make() {
@@ -116,17 +116,17 @@ impl DeadMan {
         }
     }
 
-    /// Whether packets of packet sockets are held back too. If not, announcements are only as safe
-    /// as the look at the clock before them.
+    /// Whether packet sockets are blocked too. If not, announcements are protected only by the
+    /// clock check before them.
     pub fn guards_packet_sockets(&self) -> bool {
         self.families.contains(&Family::Netdev)
     }
 
-    /// Lets each of these addresses speak for so long from now on, in one transaction; what it had
-    /// left before does not count. A time of zero ends it.
+    /// Allows each address to send for the given time from now, replacing its previous deadline, in
+    /// one transaction. Zero silences it.
     ///
     /// # Errors
-    /// If the kernel refuses: then all is as before, and ends when it was to end.
+    /// If the kernel refuses. The previous deadlines then still apply.
     pub fn refresh(&mut self, live: &[(IpAddr, Duration)]) -> Result<(), HostError> {
         let (mut transaction, before, now) =
             (Transaction::default(), self.live.clone(), boot_time());
@@ -152,8 +152,8 @@ impl DeadMan {
         })
     }
 
-    /// Makes the tables again if others have taken them away or changed them since the last call;
-    /// whether they had. Those addresses may speak that might before.
+    /// Recreates the tables if another program has removed or changed them since the last call, and
+    /// returns whether one had. Live addresses stay live.
     ///
     /// # Errors
     /// If the kernel refuses.
@@ -166,7 +166,7 @@ impl DeadMan {
         Ok(std::mem::take(&mut self.lost) || others == Others::Changed)
     }
 
-    /// Commits what changes the tables. If they are gone, they are made as they should be by now.
+    /// Commits a transaction. If the tables are gone, recreates them in the desired state.
     fn commit(&mut self, transaction: Transaction) -> io::Result<()> {
         match self.nftables.commit(transaction) {
             Err(e) if e.raw_os_error() == Some(libc::ENOENT) => {
@@ -181,7 +181,7 @@ impl DeadMan {
     /// Silences addresses at once.
     ///
     /// # Errors
-    /// If the kernel refuses: then they fall silent when their time is over.
+    /// If the kernel refuses. The addresses then fall silent at their deadlines.
     pub fn silence(&mut self, addresses: &[IpAddr]) -> Result<(), HostError> {
         let ended: Vec<_> = addresses.iter().map(|a| (*a, Duration::ZERO)).collect();
         self.refresh(&ended)
@@ -204,7 +204,7 @@ impl DeadMan {
         })
     }
 
-    /// Guards addresses no more, because they are those of no virtual gateway any more.
+    /// Stops guarding addresses that no longer belong to any virtual gateway.
     ///
     /// # Errors
     /// If the kernel refuses.
@@ -224,12 +224,11 @@ impl DeadMan {
         })
     }
 
-    /// Removes the tables, unless a guarded address is still on an interface, whoever put it there:
-    /// then they stay, it stays silent, and the result names it. For a process that will send
-    /// nothing any more.
+    /// Removes the tables once the process has stopped sending. If a guarded address is still on an
+    /// interface, whoever added it, the tables stay to keep it silent and the address is returned.
     ///
     /// # Errors
-    /// If addresses cannot be listed, or the kernel refuses; then they stay, too.
+    /// If addresses cannot be listed or the kernel refuses. The tables then stay.
     pub fn remove_after(self, addresses: &mut Addresses) -> Result<Vec<IpAddr>, HostError> {
         let guarded: Vec<IpAddr> = self.guarded.iter().copied().collect();
         let left = addresses.found(&guarded)?;
@@ -253,7 +252,7 @@ impl DeadMan {
             .map_err(|e| refused("remove the dead-man switch", e))
     }
 
-    /// Makes the tables anew, in place of what is there.
+    /// Creates the tables, replacing existing ones.
     fn make(&mut self) -> io::Result<()> {
         let table = &self.config.table;
         let mut transaction = Transaction::default();
@@ -313,7 +312,7 @@ impl std::fmt::Debug for DeadMan {
     }
 }
 
-/// What a chain drops.
+/// Returns the drop rules for a family's chain.
 fn rules(family: Family) -> Vec<Vec<Expression<'static>>> {
     let v4 = |base, offset| silent(Key::V4, base, offset);
     let v6 = |base, offset| silent(Key::V6, base, offset);
@@ -350,7 +349,7 @@ fn rules(family: Family) -> Vec<Vec<Expression<'static>>> {
     }
 }
 
-/// An address that is guarded and not live: drop.
+/// Builds a rule that drops packets whose address is guarded and not live.
 fn silent(key: Key, base: Base, offset: u32) -> Vec<Expression<'static>> {
     let i = usize::from(key == Key::V6);
     let member = |set, inverted| Expression::In {
@@ -368,7 +367,7 @@ fn silent(key: Key, base: Base, offset: u32) -> Vec<Expression<'static>> {
     ]
 }
 
-/// The kernel counts in jiffies and rounds down; less than a millisecond is nothing.
+/// The kernel counts in jiffies and rounds down, so less than a millisecond counts as zero.
 fn timeout(lease: Duration) -> Option<Duration> {
     (lease.as_millis() > 0).then_some(lease)
 }

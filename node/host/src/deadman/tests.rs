@@ -12,7 +12,7 @@ fn switch() -> DeadMan {
     DeadMan::install(config, &[ADDRESS]).unwrap()
 }
 
-/// What somebody else can do.
+/// Removes the tables as another program would.
 fn remove_tables() -> io::Result<()> {
     let mut transaction = Transaction::default();
     for family in [Family::Inet, Family::Arp] {
@@ -33,7 +33,7 @@ fn is_there() -> bool {
 fn tables_that_others_take_away_are_made_again() {
     in_namespace(|| {
         let mut switch = switch();
-        // As on a kernel where anybody can.
+        // Simulate a kernel on which anyone can change the tables.
         switch.kept = false;
         switch.make().unwrap();
         assert!(!switch.restore().unwrap(), "nobody did anything");
@@ -43,10 +43,10 @@ fn tables_that_others_take_away_are_made_again() {
         assert!(!is_there());
         assert!(switch.restore().unwrap());
         assert!(is_there());
-        // That somebody adds something is a change, too.
+        // An addition also counts as a change.
         assert!(switch.restore().unwrap());
         assert!(!switch.restore().unwrap());
-        // Whoever refreshes it first finds out, and what it wanted is done.
+        // The next update notices the loss and still takes effect.
         remove_tables().unwrap();
         switch.guard(&[[192, 0, 2, 7].into()]).unwrap();
         assert!(is_there());
@@ -64,7 +64,7 @@ fn where_the_kernel_can_it_lets_nobody_else_touch_them() {
             return eprintln!("skipped: this kernel does not keep tables");
         }
         assert!(remove_tables().is_err() && !is_there());
-        // They outlive the process, and then they are anybody's.
+        // The tables outlive the process, after which anyone can change them.
         drop(switch);
         assert!(is_there());
         remove_tables().unwrap();

@@ -1,24 +1,24 @@
 use super::*;
 use std::{cell::RefCell, rc::Rc};
 
-/// A kernel that only remembers.
+/// A fake kernel that only records state.
 #[derive(Clone, Default)]
 struct Fake(Rc<RefCell<Inner>>);
 
 #[derive(Default)]
 struct Inner {
     routes: Installed,
-    /// How often it was asked for anything.
+    /// Number of requests.
     asked: usize,
     addresses: BTreeSet<IpAddr>,
     refuses: bool,
-    /// Without its rules.
+    /// Whether the rules are missing.
     ruleless: bool,
     down: bool,
 }
 
 impl Fake {
-    /// The targets of what is there, as text.
+    /// Returns the installed routes as text.
     fn shown(&self) -> Vec<String> {
         let inner = self.0.borrow();
         let text = |((prefix, _), target): (&(IpNet, u32), &Target)| match target {
@@ -267,7 +267,7 @@ fn what_others_take_away_is_put_back() {
     let all = fake.shown();
     let restored = protection.restore();
     assert!(restored.back.is_empty() && restored.failed.is_empty());
-    // As when a link is configured by somebody who knows only what he has made himself.
+    // Simulate a network manager that removes everything it did not create.
     {
         let mut inner = fake.0.borrow_mut();
         inner.ruleless = true;
@@ -283,7 +283,7 @@ fn what_others_take_away_is_put_back() {
     for what in ["rule", "device", "10.1.0.1", "3 of 5 protected routes"] {
         assert!(back.contains(what), "{back}");
     }
-    // What is not possible is said, until it is.
+    // A failure is reported until the restore succeeds.
     fake.0.borrow_mut().routes.clear();
     fake.0.borrow_mut().refuses = true;
     assert_eq!(protection.restore().failed.len(), 1);

@@ -13,7 +13,7 @@ use std::{
 const V4: &str = "192.0.2.100/24";
 const V6: &str = "2001:db8::100/64";
 
-/// Makes the addresses of a host exactly these, as a process that starts now.
+/// Sets a host's addresses to exactly these, as a newly started process would.
 fn set(host: &Host, wanted: &[&str]) -> Changed {
     let wanted: Vec<_> = wanted
         .iter()
@@ -28,7 +28,7 @@ fn set(host: &Host, wanted: &[&str]) -> Changed {
     })
 }
 
-/// Takes addresses, and says so.
+/// Adds addresses and announces them.
 fn take(host: &Host, wanted: &[&str]) {
     let changed = set(host, wanted);
     assert!(changed.errors.is_empty(), "{:?}", changed.errors);
@@ -46,7 +46,7 @@ fn has(host: &Host, address: &str) -> bool {
     text.contains(&format!(" {address} "))
 }
 
-/// Whether a datagram gets to whoever has the address, in good time.
+/// Whether a datagram reaches the address's owner in time.
 fn reaches(link: &Link, member: usize, address: &str) -> bool {
     let server = link.members[member].udp(&format!("{address}:7"));
     let client = link.neighbour.udp(if address.contains('[') {
@@ -81,7 +81,7 @@ fn neighbours_follow_an_address_that_moves() {
         for address in ["192.0.2.100", "2001:db8::100"] {
             assert_eq!(link.cached(address), Some(mac(a)), "{address}");
         }
-        // The first is gone without a word.
+        // The first member disappears silently.
         a.ip("link set wire down");
         take(b, &[V4, V6]);
         let end = Instant::now() + Duration::from_secs(2);

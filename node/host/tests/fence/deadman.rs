@@ -54,14 +54,14 @@ fn guarded() -> (Link, DeadMan) {
     (link, switch)
 }
 
-/// What kinds of packets the neighbour gets from the addresses for so long.
+/// Returns the kinds of packets that the neighbour receives from the addresses within this time.
 fn heard(capture: &Capture, within: Duration) -> BTreeSet<&'static str> {
     let end = Instant::now() + within;
     let packets = capture.until(|_| Instant::now() >= end);
     packets.iter().filter_map(|p| spoken(p)).collect()
 }
 
-/// The same until it gets all of these, however slowly: `renew` is called now and then.
+/// Collects packet kinds until all wanted ones have arrived, calling `renew` periodically.
 fn heard_all(
     capture: &Capture,
     wanted: &BTreeSet<&'static str>,
@@ -102,8 +102,8 @@ fn spoken(packet: &[u8]) -> Option<&'static str> {
     None
 }
 
-/// Everything that a member says: IKE and ESP over UDP (4 and 6), raw ESP, announcements. What is
-/// refused is refused.
+/// Sends every kind of member traffic: IKE and ESP over UDP (IPv4 and IPv6), raw ESP, and
+/// announcements. Ignores send errors.
 struct Voice {
     sockets: [UdpSocket; 2],
     raw: Socket,
@@ -140,7 +140,7 @@ impl Voice {
     }
 }
 
-/// A member that speaks every few milliseconds until this is dropped.
+/// A member that sends every few milliseconds until this is dropped.
 struct Speaker {
     stop: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
@@ -197,7 +197,7 @@ fn all_falls_silent_by_itself() {
         refresh(&mut switch, Duration::from_secs(3600));
         let fresh = link.neighbour.capture("wire");
         assert_eq!(heard_all(&fresh, &everything, || ()), everything);
-        // A shorter time takes the place of a longer one, and zero ends it.
+        // A shorter time replaces a longer one, and zero silences the address.
         refresh(&mut switch, LEASE);
         thread::sleep(LEASE + LEASE / 3);
         let after = link.neighbour.capture("wire");
@@ -209,13 +209,13 @@ fn all_falls_silent_by_itself() {
     });
 }
 
-/// Whether the neighbour can find out who has an address. That takes it no time, but perhaps the
-/// machine.
+/// Whether the neighbour can resolve an address. Resolution is instant, but the machine may be
+/// slow.
 fn resolves(link: &Link, address: &str) -> bool {
     resolves_within(link, address, PATIENCE)
 }
 
-/// Whether it cannot.
+/// Whether the neighbour cannot resolve an address.
 fn is_silent(link: &Link, address: &str) -> bool {
     !resolves_within(link, address, Duration::from_millis(700))
 }
@@ -251,17 +251,17 @@ fn the_kernel_answers_for_an_address_only_during_the_lease() {
                 thread::sleep(LEASE + LEASE / 3);
                 assert!(is_silent(&link, address), "{address} after its lease");
             }
-            // Its own addresses are its own.
+            // The member's own addresses are unaffected.
             assert!(resolves(&link, "192.0.2.1"));
             assert!(resolves(&link, "2001:db8::1"));
         },
     );
 }
 
-/// What [`a_stopped_process_is_silent_when_it_goes_on`] has stopped: refreshes and speaks; once it
-/// was stopped it knows that its lease is over, but speaks on, as a thread may that had looked just
-/// before. It stops itself when its input ends: another would now and then stop it just before a
-/// refresh, which it would then go on with.
+/// The child process of [`a_stopped_process_is_silent_when_it_goes_on`]. It refreshes and sends.
+/// After being stopped it knows that its lease has ended but keeps sending, like a thread that had
+/// just checked the lease. It stops itself when its input ends, because an outside signal would
+/// sometimes land just before a refresh, which it would then complete.
 #[test]
 fn child() {
     if std::env::var_os(CHILD).is_none() {
@@ -353,7 +353,7 @@ fn addresses_are_guarded_while_they_should_be() {
     );
 }
 
-/// Whoever ends in good order takes the switch along, but not from an address that is still there.
+/// A clean exit removes the switch, unless a guarded address remains.
 #[test]
 fn the_switch_goes_when_no_guarded_address_is_left() {
     privileged(

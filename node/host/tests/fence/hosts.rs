@@ -1,4 +1,4 @@
-//! Hosts in network namespaces, as threads of this process, and what they are wired with.
+//! Test hosts, each a thread in its own network namespace, and the links between them.
 
 use socket2::{Domain, Protocol, Socket, Type};
 use std::{
@@ -12,7 +12,7 @@ use std::{
 
 type Job = Box<dyn FnOnce() + Send>;
 
-/// How long what is to come is waited for: longer than a busy machine stands still.
+/// Timeout for expected events, longer than any stall of a busy machine.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
 
 /// A host: a thread in a network namespace of its own, which lives as long as this.
@@ -39,7 +39,7 @@ impl Host {
         host
     }
 
-    /// Runs something on the host; what it opens belongs to the host.
+    /// Runs a closure in the host's namespace. Anything it opens belongs to the host.
     pub(crate) fn run<T: Send + 'static>(&self, f: impl FnOnce() -> T + Send + 'static) -> T {
         let (answer, result) = mpsc::channel();
         self.jobs
@@ -61,7 +61,7 @@ impl Host {
         });
     }
 
-    /// What `ip` prints.
+    /// Returns the output of `ip`.
     pub(crate) fn ip_output(&self, arguments: &str) -> String {
         let arguments: Vec<String> = arguments.split(' ').map(Into::into).collect();
         self.run(move || {
@@ -77,7 +77,7 @@ impl Host {
         self.run(move || std::fs::write(&path, value).expect("set a sysctl"));
     }
 
-    /// Gives the host an address. IPv6 without waiting for duplicates.
+    /// Adds an address to the host, without duplicate address detection for IPv6.
     pub(crate) fn address(&self, address: &str, device: &str) {
         let nodad = if address.contains(':') { " nodad" } else { "" };
         self.ip(&format!("addr add {address} dev {device}{nodad}"));
@@ -93,7 +93,7 @@ impl Host {
         })
     }
 
-    /// Everything that passes a device of the host from now on.
+    /// Starts capturing on one of the host's devices.
     pub(crate) fn capture(&self, device: &'static str) -> Capture {
         self.run(move || {
             let all = i32::from(u16::try_from(libc::ETH_P_ALL).expect("16 bits").to_be());
@@ -137,7 +137,7 @@ pub(crate) struct Capture {
 }
 
 impl Capture {
-    /// The packets that pass until `enough` says so of them, or patience is at its end.
+    /// Collects packets until `enough` returns true or the timeout expires.
     pub(crate) fn until(&self, enough: impl Fn(&[Vec<u8>]) -> bool) -> Vec<Vec<u8>> {
         use nix::sys::socket::{LinkAddr, recvfrom};
         let end = Instant::now() + PATIENCE;
@@ -155,7 +155,7 @@ impl Capture {
         packets
     }
 
-    /// The first that is meant.
+    /// Returns the first matching packet.
     pub(crate) fn first(&self, meant: impl Fn(&[u8]) -> bool) -> Vec<u8> {
         let found = self.until(|packets| packets.last().is_some_and(|p| meant(p)));
         let last = found.into_iter().next_back().filter(|p| meant(p));
@@ -163,8 +163,8 @@ impl Capture {
     }
 }
 
-/// Runs a test with the rights that it needs: as root right here, otherwise again as root of a user
-/// namespace. Where neither is possible it says so and passes over.
+/// Runs a test with privileges: directly as root, or else again as root of a user namespace. If
+/// neither is possible, reports that and skips the test.
 pub(crate) fn privileged(test_name: &str, test: impl FnOnce()) {
     const INSIDE: &str = "DATAPLANE_TEST_IN_NAMESPACE";
     if nix::unistd::geteuid().is_root() || std::env::var_os(INSIDE).is_some() {

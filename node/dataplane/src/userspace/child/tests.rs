@@ -73,7 +73,7 @@ fn path_mtu_is_forgotten_with_time_and_moves() {
     };
     child.move_to(moved);
     assert_eq!(paths.noted(&child.path.load(), 0), None);
-    // What was asked before the move is about the old path.
+    // A query from before the move applies to the old path.
     paths.forget(&way);
     paths.mtu(&way, 0, || 1400);
     assert_eq!(paths.noted(&child.path.load(), 0), None);

@@ -1,12 +1,12 @@
-//! Takes away from IP what packet sockets have received.
+//! Keeps packets received by packet sockets out of the IP stack.
 //!
-//! They get copies: the packets themselves go on to IP, which would spend as much on them as ever,
-//! and hand them to the raw sockets a second time.
+//! Packet sockets get copies. The originals would continue through the IP stack at full cost and be
+//! delivered again to the raw sockets.
 //!
-//! So the first of IP's hooks drops them. With a bridge that is too early: where the kernel has
-//! IP's rules see what passes bridges (`br_netfilter`), this hook comes before the bridge itself
-//! has the packet, and not again behind it. There the packet is given a priority, and the next hook
-//! drops what has it. It cannot do without the first: fragments are put together between them.
+//! The first IP hook therefore drops them. With a bridge that is too early: under `br_netfilter`
+//! this hook runs before the bridge receives the packet, and not again afterwards. In that case the
+//! first hook tags the packet with a priority, and the next hook drops tagged packets. Both hooks
+//! are needed, because fragments are reassembled between them.
 
 use evergate_esp::protocol;
 use evergate_host::{
@@ -17,16 +17,16 @@ use std::io;
 
 const CHAIN: &str = "in";
 const PREROUTING: u32 = 0;
-/// What came by a bridge.
+/// The chain for packets that arrived through a bridge.
 const BEHIND: &str = "behind";
 const INPUT: u32 = 1;
-/// What nobody else gives a packet that is for this host.
+/// A priority value that nothing else sets on packets for this host.
 const SEEN: u32 = 0xe5b0_0032;
-/// Before fragments are put together (`NF_IP_PRI_CONNTRACK_DEFRAG` is -400): those are IP's.
+/// Hook priority ahead of reassembly (`NF_IP_PRI_CONNTRACK_DEFRAG` is -400), since fragments are
+/// left to the IP stack.
 const FIRST: i32 = -450;
 
-/// Rules that drop it, for as long as this lives; and no longer than the process, however that
-/// ends.
+/// The drop rules. They are removed when this is dropped or the process ends, even by a crash.
 pub(super) struct Aside {
     _nftables: Nftables,
 }
@@ -64,7 +64,7 @@ impl Aside {
     }
 }
 
-/// What [`super::filter`] lets through.
+/// Matches the same packets as [`super::filter`].
 const V4: [Expression<'static>; 4] = [
     Expression::NfProto(2),
     Expression::Byte(Base::Network, 0, 0x45),

@@ -4,11 +4,11 @@
 use evergate_esp::protocol;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-/// Lengths of the headers.
+/// Length of the IPv4 header.
 pub(crate) const V4: usize = 20;
-/// See there.
+/// Length of the IPv6 header.
 pub(crate) const V6: usize = 40;
-/// As many hops as Linux gives unless told otherwise (RFC 1700).
+/// Linux's default hop limit (RFC 1700).
 const TTL: u8 = 64;
 /// Flags and offset of IPv4: "don't fragment".
 const DF: u8 = 0x40;
@@ -20,20 +20,20 @@ pub(crate) struct Header {
     len: usize,
 }
 
-/// What the header of a received packet says.
+/// The parsed IP header of a received packet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Parsed {
     pub(crate) source: IpAddr,
     pub(crate) destination: IpAddr,
     pub(crate) traffic_class: u8,
-    /// Where ESP is in the packet: what is behind that is padding of the link.
+    /// The range of ESP within the packet. Anything after it is link-layer padding.
     pub(crate) start: usize,
     pub(crate) end: usize,
 }
 
 impl Header {
-    /// The header in front of so many bytes of ESP. `None` if a packet cannot be that long, or the
-    /// addresses are of different families.
+    /// Builds the header for `len` bytes of ESP. `None` if the packet would be too long or the
+    /// address families differ.
     pub(crate) fn new(from: IpAddr, to: IpAddr, traffic_class: u8, len: usize) -> Option<Self> {
         let mut bytes = [0; V6];
         let header_len = match (from, to) {
@@ -76,9 +76,9 @@ impl Header {
     }
 }
 
-/// Reads the header of a packet without options or extension headers that is no fragment and holds
-/// ESP. `None` if it is not such a one, is shorter than it says, its checksum is wrong (RFC 1122
-/// §3.2.1.2), or no host can have sent it (RFC 1122 §3.2.1.3, RFC 4291 §2.5.2, §2.7).
+/// Parses the header of an unfragmented ESP packet without options or extension headers. Returns
+/// `None` for any other packet, a truncated one, a wrong checksum (RFC 1122 §3.2.1.2) or an invalid
+/// source address (RFC 1122 §3.2.1.3, RFC 4291 §2.5.2, §2.7).
 pub(crate) fn parse(packet: &[u8]) -> Option<Parsed> {
     let (source, destination, traffic_class, start, end) = match packet.first()? >> 4 {
         4 => {
@@ -163,7 +163,7 @@ mod tests {
         ] {
             let mut packet = packet(from, to, b"payload");
             let len = packet.len();
-            // Ethernet fills short frames up.
+            // Ethernet pads short frames.
             packet.extend([0; 20]);
             let parsed = parse(&packet).unwrap();
             assert_eq!(

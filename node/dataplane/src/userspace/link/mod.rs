@@ -1,16 +1,15 @@
-//! Plain ESP by packet sockets, on interfaces that are named for it.
+//! Plain ESP over packet sockets, on the configured interfaces.
 //!
-//! A raw socket takes each packet through all of IP: rules and routes, netfilter, the neighbour;
-//! and on the other side again. In both directions that costs more than all else that is done with
-//! a packet. A packet socket hands it to the interface, and is handed what the interface received.
-//! What IP would have done has then to be done here ([`header`], [`hop`](evergate_host::hop)), and
-//! some of it is not: firewall rules of IP do not see these packets. So it is done where the
-//! operator asks for it.
+//! A raw socket passes each packet through the whole IP stack: rules, routes, netfilter and
+//! neighbour lookup. In both directions that costs more than all other processing of the packet. A
+//! packet socket exchanges packets directly with the interface. The stack's work must then be done
+//! here ([`header`], [`hop`](evergate_host::hop)), and some of it is skipped: IP firewall rules do
+//! not see these packets. The feature is therefore opt-in.
 //!
-//! Ways are the kernel's: it is asked for route and neighbour of each path, and tells when any of
-//! them changes ([`watch`]). Where it has no plain answer (there is no neighbour yet, the route
-//! leads elsewhere, the packet may be fragmented) a packet goes by the raw socket as ever. The
-//! `egress` hook of the [`DeadMan`](evergate_host::DeadMan) sees what leaves here, too.
+//! Routing remains the kernel's job: we query the route and neighbour of each path, and it reports
+//! changes ([`watch`]). Without a simple answer (no neighbour yet, a route through another
+//! interface, a fragmentable packet) the raw socket is used. The `egress` hook of the
+//! [`DeadMan`](evergate_host::DeadMan) also sees packets sent from here.
 
 mod aside;
 mod header;
@@ -32,27 +31,26 @@ use std::{
 };
 pub(crate) use watch::Watch;
 
-/// The kernel is asked for the way of a path again after so long, in milliseconds, whether or not
-/// it told of a change...
+/// Lifetime of a cached next hop in milliseconds, even if the kernel reports no change.
 const LIFETIME: u64 = 5_000;
-/// ... and not sooner than after this, however much changes.
+/// Minimum interval between lookups in milliseconds, however much changes.
 const AT_MOST_EVERY: u64 = 100;
 
-/// The interfaces on which plain ESP goes by packet sockets, and what is known of ways by them.
+/// The interfaces that use packet sockets for plain ESP, and their next-hop state.
 pub(crate) struct Links {
     devices: Vec<Device>,
-    /// Grows whenever a way may have changed.
+    /// Incremented whenever a next hop may have changed.
     round: AtomicU64,
     /// Our addresses.
     locals: ArcSwap<HashSet<IpAddr>>,
     asker: Mutex<Asker>,
-    /// When all paths were last looked at again, in milliseconds since the plane started.
+    /// Time of the last refresh of all paths, in milliseconds since the plane started.
     looked: AtomicU64,
-    /// For as long as there are packet sockets.
+    /// Kept alive as long as the packet sockets exist.
     _aside: Aside,
 }
 
-/// What is known of the way of a path.
+/// A path's cached next hop.
 #[derive(Debug, Default)]
 pub(crate) struct Way(ArcSwapOption<Known>);
 
@@ -60,7 +58,7 @@ pub(crate) struct Way(ArcSwapOption<Known>);
 struct Known {
     hop: Option<Hop>,
     round: u64,
-    /// When it was asked for, in milliseconds since the plane started.
+    /// Time of the lookup, in milliseconds since the plane started.
     asked: u64,
 }
 
@@ -104,7 +102,7 @@ impl Links {
         &self.devices
     }
 
-    /// Something in the host's network has changed.
+    /// Handles a change in the host's network.
     fn changed(&self) {
         match self.asker().locals() {
             Ok(locals) => self.locals.store(Arc::new(locals)),
@@ -118,7 +116,8 @@ impl Links {
         self.locals.load().contains(&address)
     }
 
-    /// Whether it was long enough ago that all paths were looked at again; if so, that is now.
+    /// Whether enough time has passed to refresh all paths again. If so, records `now` as the last
+    /// refresh.
     pub(crate) fn may_look_again(&self, now: u64) -> bool {
         let before = self.looked.load(Ordering::Relaxed);
         let since = now.saturating_sub(before);
@@ -129,8 +128,8 @@ impl Links {
                 .is_ok()
     }
 
-    /// The next hop of a path at `now` milliseconds since the plane started, if it is by one of the
-    /// interfaces.
+    /// Returns a path's next hop if it is on one of these interfaces. `now` is in milliseconds
+    /// since the plane started.
     pub(crate) fn hop(&self, path: &Path, now: u64) -> Option<Hop> {
         let round = self.round.load(Ordering::Acquire);
         let known = path.way.0.load();
@@ -150,14 +149,14 @@ impl Links {
         hop
     }
 
-    /// Every operation leaves it whole.
+    /// Ignores poisoning: every operation leaves the state consistent.
     fn asker(&self) -> MutexGuard<'_, Asker> {
         self.asker.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Way {
-    /// It did not work: the kernel is asked for another, after a while.
+    /// Discards a next hop that failed. It is looked up again after a while.
     pub(crate) fn forget(&self) {
         if let Some(known) = self.0.load().as_deref() {
             let known = Known {
@@ -170,7 +169,7 @@ impl Way {
 }
 
 impl Known {
-    /// Whether it is believed at this time.
+    /// Whether the entry is still valid.
     fn holds(self, round: u64, now: u64) -> bool {
         let age = now.saturating_sub(self.asked);
         age < AT_MOST_EVERY || self.round == round && age < LIFETIME

@@ -1,4 +1,4 @@
-//! Notices when a way may have changed.
+//! Watches for changes that may affect next hops.
 
 use crate::userspace::context::Shared;
 use evergate_host::rtnl;
@@ -8,9 +8,9 @@ use std::{io, sync::Arc, thread, time::Duration};
 /// Multicast groups of rtnetlink: links and neighbours; addresses, routes and rules of both
 /// families.
 const GROUPS: [u32; 8] = [1, 3, 5, 7, 8, 9, 11, 19];
-/// So much is read before it is acted upon...
+/// Maximum number of notifications read before acting on them.
 const AT_ONCE: usize = 1024;
-/// ... and so long nothing is read then: where there are many neighbours, some change all the time.
+/// Pause after a change. With many neighbours, some are always changing.
 const SETTLE: Duration = Duration::from_millis(10);
 
 /// Listens to the kernel, on a thread of its own.
@@ -20,7 +20,7 @@ pub(crate) struct Watch {
 }
 
 impl Watch {
-    /// Begins to listen, in the network namespace of the calling thread.
+    /// Starts listening in the network namespace of the calling thread.
     pub(crate) fn open(shared: Arc<Shared>) -> io::Result<Self> {
         let socket = rtnl::listen(NETLINK_ROUTE, &GROUPS)?;
         Ok(Self { shared, socket })
@@ -29,7 +29,7 @@ impl Watch {
     /// Runs until the plane stops.
     pub(crate) fn run(self) {
         while self.shared.wait(&[&self.socket], None).is_some() {
-            // What it is does not matter: whoever needs a way asks for it again.
+            // The content is irrelevant: next hops are looked up again on demand.
             let told = (0..AT_ONCE).map(|_| self.socket.recv_from_full());
             let told = told.take_while(|t| !is_all(t));
             if told.count() > 0
@@ -42,7 +42,7 @@ impl Watch {
     }
 }
 
-/// Whether there is nothing more. Another error is that more was told than the socket holds.
+/// Whether the socket is drained. Any other error means that it overflowed.
 fn is_all<T>(told: &io::Result<T>) -> bool {
     told.as_ref()
         .is_err_and(|e| e.kind() == io::ErrorKind::WouldBlock)

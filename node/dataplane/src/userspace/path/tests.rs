@@ -27,7 +27,7 @@ fn what_one_child_sa_learns_serves_all_of_the_path() {
         assert_eq!(paths.mtu(child, 0, nobody), 1400);
         assert_eq!(paths.noted(child, 0), Some(1400));
     }
-    // Another peer, another address of ours: another path.
+    // A different peer or local address is a different path.
     for (local, remote) in [("192.0.2.1", "192.0.2.3"), ("192.0.2.9", "192.0.2.2")] {
         assert_eq!(paths.mtu(&path(local, remote, 1), 0, || 1300), 1300);
     }
@@ -42,7 +42,7 @@ fn it_is_asked_again_after_a_time_and_when_it_was_wrong() {
     assert_eq!(paths.mtu(&b, 0, nobody), 1500);
     assert_eq!(paths.mtu(&elsewhere, 0, || 9000), 9000);
     paths.forget(&a);
-    // Neither believes it any more; that of the other path is looked up again, and is known.
+    // Both copies are invalid now. The other path is looked up again and hits the cache.
     assert_eq!(paths.noted(&b, 0), None);
     assert_eq!(paths.mtu(&b, 0, || 1280), 1280);
     assert_eq!(paths.mtu(&a, 0, nobody), 1280);

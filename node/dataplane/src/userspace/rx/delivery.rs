@@ -1,4 +1,4 @@
-//! Opened packets go to the kernel: those of one flow together.
+//! Writes decrypted packets to the kernel, coalescing those of one flow.
 
 use crate::{
     DropReason,
@@ -14,24 +14,23 @@ use std::{
     sync::Arc,
 };
 
-/// Flows that are put together at a time; when another comes, the one that has waited for longest
-/// goes.
+/// Maximum number of flows coalesced at a time. A further flow flushes the oldest.
 const FLOWS: usize = 8;
-/// Parts of one packet: what [`Large`] puts together at most.
+/// Maximum number of segments that [`Large`] coalesces into one packet.
 const PARTS: usize = 64;
 
 /// Packets on their way to the TUN device. They stay in the buffers that they were opened in.
 ///
-/// A packet that could be followed by others of its flow waits for them, at most until
-/// [`Self::finish`]. The order within a flow stays.
+/// A packet that can be coalesced waits for more of its flow, at most until [`Self::finish`]. Order
+/// within a flow is preserved.
 #[derive(Default)]
 pub(crate) struct Delivery<'p> {
     waiting: Vec<Waiting<'p>>,
-    /// Lists without items, for packets that others follow.
+    /// Empty segment lists, kept for reuse.
     spare: Vec<Vec<IoSlice<'p>>>,
 }
 
-/// The memory of a delivery, for the next.
+/// A writer's allocations, kept for the next batch.
 #[derive(Default)]
 pub(crate) struct Stock {
     waiting: Vec<Waiting<'static>>,
@@ -39,7 +38,7 @@ pub(crate) struct Stock {
 }
 
 impl Stock {
-    /// A delivery that takes no memory of its own.
+    /// Creates a writer that reuses these allocations.
     pub(crate) fn take<'p>(&mut self) -> Delivery<'p> {
         let spare = mem::take(&mut self.spare);
         Delivery {
@@ -49,11 +48,11 @@ impl Stock {
     }
 }
 
-/// The memory of a list, for items that differ in nothing but what they borrow.
+/// Reuses a vector's allocation for an item type that differs only in its lifetime.
 fn recycle<A, B>(mut list: Vec<A>) -> Vec<B> {
     list.clear();
     let none = |_| unreachable!("there are no items");
-    // The library collects into the memory that it iterates over.
+    // The standard library collects in place.
     list.into_iter().map(none).collect()
 }
 
@@ -92,8 +91,8 @@ impl<'p> Delivery<'p> {
             },
             None => packet,
         };
-        // What it cannot follow goes before it; where ports do not show, all between the same
-        // hosts.
+        // Flush earlier packets of this flow first. If the ports are unknown, flush all between the
+        // same hosts.
         self.let_go(shared, inner);
         let large = Large::begin(packet, inner).filter(|l| {
             !l.is_complete() && (l.kind() == Kind::Tcp || shared.tun.takes_large_udp())
@@ -140,7 +139,7 @@ impl<'p> Delivery<'p> {
         self.spare.push(behind);
     }
 
-    /// Delivers all that waits for more, and gives the memory back.
+    /// Flushes all pending packets and returns the allocations.
     pub(crate) fn finish(mut self, shared: &Shared) -> Stock {
         let mut all = mem::take(&mut self.waiting);
         for waiting in all.drain(..) {
@@ -154,7 +153,7 @@ impl<'p> Delivery<'p> {
 }
 
 impl<'p> Waiting<'p> {
-    /// Takes a packet that goes behind the others; else gives it back.
+    /// Appends a packet, or returns it if it cannot be coalesced.
     fn follow(&mut self, packet: &'p mut [u8], inner: &Inner) -> Result<(), &'p mut [u8]> {
         let Some(payload) = self.large.follow(self.first, packet, inner) else {
             return Err(packet);
@@ -167,7 +166,7 @@ impl<'p> Waiting<'p> {
         Ok(())
     }
 
-    /// Yields the list of those behind the first.
+    /// Writes the packet and returns the segment list for reuse.
     fn write(self, shared: &Shared) -> Vec<IoSlice<'p>> {
         if self.behind.is_empty() {
             let written = shared.tun.write(self.first);
@@ -192,7 +191,7 @@ pub(crate) fn deliver(shared: &Shared, child: &Child, packet: &[u8]) {
     count(shared, child, 1, packet.len(), shared.tun.write(packet));
 }
 
-/// Counts packets that the kernel has now, or not.
+/// Counts packets as delivered or dropped, depending on the result of the write.
 fn count(shared: &Shared, child: &Child, packets: usize, bytes: usize, written: io::Result<()>) {
     match written {
         Ok(()) => {

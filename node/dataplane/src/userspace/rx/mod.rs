@@ -1,4 +1,4 @@
-//! From the peers to the TUN device, and IKE to the server.
+//! The receive path: ESP from the peers to the TUN device, and IKE to the server.
 
 pub(super) mod delivery;
 
@@ -31,13 +31,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Behind a turn with so many packets of a ring there are more to come...
+/// A batch of at least this many ring packets indicates that more will follow.
 const BUSY: usize = 4;
-/// ... and they are waited for, as a network card waits before it interrupts: whoever takes each by
-/// itself spends more on taking than on opening, and what leaves for the device one by one costs
-/// the kernel as much again as ten together. The kernel adds up to as much.
+/// Delay after a busy batch, like a network card's interrupt coalescing. Fetching packets one by
+/// one costs more than decrypting them, and writing them to the device singly costs the kernel
+/// twice as much as ten at a time. The kernel may add up to the same delay again.
 const COALESCE: Duration = Duration::from_micros(50);
-/// How often SAs are looked through whose grace may be over.
+/// Interval between sweeps for SAs whose grace period has ended.
 const SWEEP: Duration = Duration::from_millis(100);
 
 /// The thread that reads a worker's outer sockets.
@@ -51,7 +51,7 @@ pub(crate) struct Inbound {
     swept: Instant,
 }
 
-/// Where an outer packet came from.
+/// The addresses and traffic class of a received outer packet.
 #[derive(Clone, Copy)]
 pub(crate) struct Origin {
     pub(crate) local: SocketAddr,
@@ -59,36 +59,36 @@ pub(crate) struct Origin {
     pub(crate) traffic_class: u8,
 }
 
-/// What is needed to work on a batch of datagrams.
+/// Context for processing a batch of datagrams.
 pub(crate) struct Turn<'a> {
     pub(crate) shared: &'a Shared,
     limit: &'a mut RateLimit,
     clock: &'a Clock,
     holds: &'a Holds,
-    /// The captures that there are.
+    /// The active captures.
     tapped: Option<Tapped>,
-    /// Whose packet was the last: most often that is whose the next is.
+    /// The previous packet's Child SA, which the next packet usually shares.
     last: Option<Last>,
-    /// An address of ours that a packet was for: most often the next is, too.
+    /// The last destination found to be local, which the next packet usually shares.
     local: Option<IpAddr>,
 }
 
-/// A Child SA that was looked up in this turn.
+/// A Child SA that was looked up in this batch.
 #[derive(Clone)]
 struct Last {
     child: Arc<Child>,
-    /// Where its peer was seen in this turn.
+    /// The peer's address as seen in this batch.
     remote: Option<SocketAddr>,
 }
 
-/// What a packet says of whoever sent it.
+/// The evidence that a packet gives about its sender.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
-    /// It is a peer.
+    /// The sender is an authenticated peer.
     Authentic,
-    /// That is not known here.
+    /// The packet proves nothing either way.
     Open,
-    /// Nothing good.
+    /// The packet is invalid.
     Meaningless,
 }
 
@@ -111,7 +111,7 @@ impl Inbound {
         let shared = Arc::clone(&self.shared);
         let sockets = shared.sockets.of(self.worker).all();
         let mut fds: Vec<&dyn AsFd> = sockets.iter().map(|s| s as &dyn AsFd).collect();
-        // What is for all is done by the first.
+        // The first worker does the plane-wide tasks.
         let sweep = (self.worker == 0).then_some(SWEEP);
         if self.worker == 0 {
             fds.push(&shared.outer);
@@ -137,7 +137,7 @@ impl Inbound {
         }
     }
 
-    /// What was held back comes before what the sockets have.
+    /// Processes injected packets, which go ahead of those in the sockets.
     fn fed(&mut self, holds: &Holds) {
         let (shared, stock) = (&self.shared, &mut self.stock);
         shared.outer.empty(BATCH, |mut packets| {
@@ -158,8 +158,8 @@ impl Inbound {
         });
     }
 
-    /// One batch: whoever has more is called again, and does not keep the others waiting. Yields
-    /// whether it is worth while to let more come first.
+    /// Reads a single batch, so that a busy socket cannot starve the others. Returns whether to let
+    /// more packets accumulate before the next read.
     fn read(&mut self, socket: &OuterSocket) -> bool {
         let Some(mut ring) = socket.ring() else {
             self.read_queue(socket);
@@ -178,7 +178,7 @@ impl Inbound {
         busy
     }
 
-    /// What a packet socket has in its ring.
+    /// Processes the packets in a packet socket's ring.
     fn frames(&mut self, socket: &OuterSocket, frames: &mut Frames<'_>) {
         let shared = Arc::clone(&self.shared);
         let holds = shared.enter(Direction::In, self.worker);
@@ -192,7 +192,7 @@ impl Inbound {
         self.stock = delivery.finish(&shared);
     }
 
-    /// What a socket has in its queue.
+    /// Processes the packets in a socket's queue.
     fn read_queue(&mut self, socket: &OuterSocket) {
         if socket.queues_errors() && self.batch.discard_errors(socket.as_fd()) {
             self.shared.narrower(&self.clock);
@@ -221,7 +221,7 @@ impl Inbound {
         self.overrun(socket.newly_lost(&self.batch));
     }
 
-    /// So many packets came too fast.
+    /// Counts packets lost to a receive buffer overrun.
     fn overrun(&self, packets: usize) {
         let traffic = &self.shared.traffic;
         traffic.dropped_many(DropReason::Overrun, packets);
@@ -239,8 +239,8 @@ impl Inbound {
     }
 }
 
-/// Where packets are of many Child SAs, most of the time goes by until memory has what each needs:
-/// so all are asked for first.
+/// Prefetches the Child SAs of a batch. When packets belong to many SAs, cache misses would
+/// otherwise take most of the time.
 fn look_ahead<'b>(
     shared: &Shared,
     socket: &OuterSocket,
@@ -276,7 +276,7 @@ fn origin(socket: &OuterSocket, received: &Received) -> Origin {
     };
     let mut remote = received.remote;
     if socket.role == Role::Esp {
-        // Raw sockets have the protocol there.
+        // Raw sockets put the protocol in the port field.
         remote.set_port(0);
     }
     Origin {
@@ -309,7 +309,7 @@ impl<'a> Turn<'a> {
         }
     }
 
-    /// Works on what came by a socket.
+    /// Processes a datagram from a socket.
     fn datagram<'p>(
         &mut self,
         socket: &OuterSocket,
@@ -348,7 +348,7 @@ impl<'a> Turn<'a> {
         }
     }
 
-    /// Works on what a packet socket received.
+    /// Processes a packet from a packet socket.
     fn frame<'p>(&mut self, packet: &'p mut [u8], delivery: &mut Delivery<'p>) {
         let Some(parsed) = link::parse(packet) else {
             return self.shared.traffic.dropped(DropReason::MalformedOuter);
@@ -364,8 +364,8 @@ impl<'a> Turn<'a> {
         }
     }
 
-    /// Whether a packet is for this host, and not one to be forwarded. An address that has just
-    /// come may not be known as ours yet; but then it is that of a Child SA.
+    /// Whether a packet is for this host rather than to be forwarded. A newly added address may not
+    /// be known as local yet, so the Child SA's address is checked too.
     fn is_ours(&mut self, destination: IpAddr, esp: &[u8]) -> bool {
         if self.local == Some(destination) {
             return true;
@@ -380,7 +380,7 @@ impl<'a> Turn<'a> {
             .is_some_and(|child| child.path.load().outer.local.ip() == destination)
     }
 
-    /// Works on a datagram, unless it is held back.
+    /// Processes a datagram, unless it must be held back.
     pub(crate) fn take<'p>(
         &mut self,
         kind: DatagramKind,
@@ -428,7 +428,7 @@ impl<'a> Turn<'a> {
         Verdict::Open
     }
 
-    /// ESP by UDP or TCP, or right on IP.
+    /// Processes ESP received over UDP, TCP or plain IP.
     fn esp<'p>(
         &mut self,
         origin: &Origin,
@@ -500,7 +500,7 @@ impl<'a> Turn<'a> {
             .limit
             .admit((spi, origin.remote.ip()), self.clock.instant)
         {
-            // Advisory: the next packet tells again.
+            // Advisory: the next packet reports it again.
             let _ = self.shared.events.tell(PlaneEvent::UnknownSpi {
                 spi,
                 local: origin.local,
@@ -510,7 +510,7 @@ impl<'a> Turn<'a> {
     }
 }
 
-/// An ESP packet as it came.
+/// Copies an ESP packet as received, for buffering.
 fn early(origin: &Origin, by: Option<Transport>, packet: &[u8]) -> Datagram {
     Datagram {
         kind: match by {
@@ -525,11 +525,11 @@ fn early(origin: &Origin, by: Option<Transport>, packet: &[u8]) -> Datagram {
     }
 }
 
-/// What an ESP packet holds.
+/// The decrypted content of an ESP packet.
 enum Content<'p> {
     /// A whole packet.
     Inside(&'p mut [u8]),
-    /// One whose IP header is not inside, and was made anew: transport mode.
+    /// A transport-mode packet with a rebuilt IP header.
     Restored(Vec<u8>),
 }
 
@@ -542,7 +542,7 @@ impl Content<'_> {
     }
 }
 
-/// Opens a packet. Yields what it holds, ready for the kernel.
+/// Opens a packet and returns its content, ready for the kernel.
 fn open<'p>(
     shared: &Shared,
     last: &mut Last,
@@ -585,7 +585,7 @@ fn open<'p>(
         return Err(DropReason::MalformedPayload);
     }
     let inner = packet::parse(payload).map_err(|_| DropReason::MalformedPayload)?;
-    // What is behind it is traffic flow confidentiality padding (RFC 4303 §2.7).
+    // Any trailing bytes are traffic flow confidentiality padding (RFC 4303 §2.7).
     let payload = &mut payload[..inner.total_len];
     if !admits(child, payload, &inner) {
         return Err(DropReason::SelectorMismatch);
@@ -596,14 +596,15 @@ fn open<'p>(
     Ok((Content::Inside(payload), inner))
 }
 
-/// Whether a packet is within the selectors of its Child SA, or is an error about one that went by
-/// it (RFC 4301 §6.2).
+/// Whether a packet matches its Child SA's selectors, or is an ICMP error about a packet sent on
+/// that SA (RFC 4301 §6.2).
 fn admits(child: &Child, packet: &[u8], inner: &Inner) -> bool {
     child.inbound.admits(&inner.selectors)
         || icmp::answers(packet, inner).is_some_and(|answers| child.inbound.admits(&answers))
 }
 
-/// The peer's segments are limited by what we announce, ours by what it does: both pass here.
+/// Clamps the TCP MSS. Each side's announcement limits the other's segments, so both directions are
+/// clamped.
 fn clamp(shared: &Shared, child: &Child, clock: &Clock, packet: &mut [u8], inner: &Inner) {
     if mss::concerns(packet, inner) {
         let path = child.path.load();
@@ -613,8 +614,8 @@ fn clamp(shared: &Shared, child: &Child, clock: &Clock, packet: &mut [u8], inner
     }
 }
 
-/// An old packet from a former address, overtaken on its way, is no news (RFC 7296 §2.23): only the
-/// newest counts.
+/// Reports a changed peer address. Only the newest packet counts, so a reordered one from an old
+/// address is ignored (RFC 7296 §2.23).
 fn note_remote(
     shared: &Shared,
     child: &Child,

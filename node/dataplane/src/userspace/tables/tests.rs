@@ -29,7 +29,7 @@ fn the_last_that_was_activated_sends() {
     assert_eq!(sender(&tables), Some(0x1000));
     tables.set_outbound(0x1001, true).unwrap();
     assert_eq!(sender(&tables), Some(0x1001));
-    // No news: nothing changes.
+    // Already active, so nothing changes.
     tables.set_outbound(0x1000, true).unwrap();
     assert_eq!(sender(&tables), Some(0x1001));
     tables.set_outbound(0x1001, false).unwrap();
@@ -94,7 +94,7 @@ fn impossible_ones_are_refused_and_leave_nothing() {
     ));
 }
 
-/// One that gives way, of the same traffic as the others here.
+/// A deferring SA with the same selectors as the others here.
 fn modest(spi_in: u32) -> ChildSa {
     ChildSa {
         gives_way: Duration::from_secs(10),
@@ -135,7 +135,7 @@ fn it_gives_way_for_a_time_and_until_its_peer_uses_it() {
     assert!(child.is_shown_to_be_there() && !child.is_shown_to_be_there());
     tables.bring_forward(&child);
     assert_eq!(sender(&tables), Some(0x1002));
-    // Other traffic is no concern of it.
+    // An SA with different selectors does not defer.
     let narrow = ChildSa {
         remote_ts: net("10.2.0.0", "10.2.0.255"),
         ..modest(0x1003)
@@ -144,7 +144,7 @@ fn it_gives_way_for_a_time_and_until_its_peer_uses_it() {
     assert_eq!(sender(&tables), Some(0x1003));
 }
 
-/// A successor installs what there is in any order.
+/// A successor installs the existing SAs in any order.
 #[test]
 fn of_several_the_youngest_sends_in_whatever_order_they_come() {
     let of = |made: u64| ChildSa {
@@ -162,7 +162,7 @@ fn of_several_the_youngest_sends_in_whatever_order_they_come() {
     }
 }
 
-/// The peer has replaced one, and its Delete does not come (RFC 7296 §2.8).
+/// The peer has rekeyed an SA, and its Delete does not arrive (RFC 7296 §2.8).
 #[test]
 fn one_that_does_not_send_yet_does_once_its_peer_sends_on_it() {
     let now = Instant::now();
@@ -177,7 +177,7 @@ fn one_that_does_not_send_yet_does_once_its_peer_sends_on_it() {
         tables.install(&sa, now).unwrap();
         tables.staying(spi_in).unwrap()
     };
-    // One that was replaced receives what was under way, and no more.
+    // A replaced SA only receives the packets still in flight.
     assert!(!standby(0x1001, 0).is_shown_to_be_there());
     let new = standby(0x1002, 5);
     tables.sweep(now + Duration::from_secs(60));
@@ -188,7 +188,7 @@ fn one_that_does_not_send_yet_does_once_its_peer_sends_on_it() {
     tables.set_outbound(0x1002, true).unwrap();
     tables.set_outbound(0x1000, false).unwrap();
     assert_eq!(sender(&tables), Some(0x1002));
-    // What is about to go is not brought back by what comes late.
+    // A late packet does not revive an SA that is being removed.
     let late = standby(0x1003, 5);
     tables.remove(0x1003, now + Duration::from_secs(5)).unwrap();
     tables.bring_forward(&late);
@@ -196,7 +196,7 @@ fn one_that_does_not_send_yet_does_once_its_peer_sends_on_it() {
     assert_eq!(sender(&tables), Some(0x1002));
 }
 
-/// What a packet sees of a rekey: there is always somebody who sends, and nobody waits.
+/// During a rekey, lookups always find a sender and never block.
 #[test]
 fn packets_find_a_sender_all_the_time() {
     let now = Instant::now();

@@ -18,25 +18,24 @@ use std::{
     time::Duration,
 };
 
-/// Bytes that the kernel holds of a connection without having sent them: more would only be delay.
+/// Maximum unsent bytes in the kernel per connection. More would only add latency.
 const NOT_SENT: i32 = 128 << 10;
-/// Bytes that wait here for the kernel to have room. A reader that is slower loses packets.
+/// Maximum bytes buffered here while the kernel's buffer is full. A slower receiver loses packets.
 pub(super) const WAITING: usize = 64 << 10;
-/// The same for IKE, which is not lost because of ESP: a whole message more.
+/// The limit for IKE: one full message more, so that ESP cannot crowd it out.
 pub(super) const WAITING_IKE: usize = WAITING + MAX_MESSAGE;
-/// What of that stays when it is empty.
+/// Capacity that an empty buffer retains.
 const SHRUNK: usize = 2 << 10;
-/// A connection is dead when what was sent is not acknowledged for so long. Its originator makes
-/// another.
+/// Time after which unacknowledged data marks a connection as dead. Its originator then reconnects.
 const UNACKNOWLEDGED: Duration = Duration::from_secs(10);
-/// The kernel asks whether the other end still knows an idle connection. The originator asks soon:
-/// so it learns of a takeover, which the peer cannot tell it (RFC 9329 §7.4).
+/// Idle time before TCP keepalive probes. The originator probes early to detect a takeover, which
+/// the peer cannot announce (RFC 9329 §7.4).
 const IDLE_ORIGINATOR: Duration = Duration::from_secs(3);
 const IDLE_RESPONDER: Duration = Duration::from_secs(60);
 const ASK_AGAIN: Duration = Duration::from_secs(1);
 const QUESTIONS: u32 = 5;
 
-/// How far it is: the peer has not answered, it can be used, nothing more is sent by it.
+/// Connection states: awaiting the peer's answer, usable, and closed for sending.
 const CONNECTING: u8 = 0;
 const OPEN: u8 = 1;
 const FINISHED: u8 = 2;
@@ -44,9 +43,9 @@ const FINISHED: u8 = 2;
 /// One connection.
 #[derive(Debug)]
 pub(super) struct Connection {
-    /// What it is called by; see [`Ends`].
+    /// The endpoints that identify it; see [`Ends`].
     pub(super) ends: Ends,
-    /// Which of them we are.
+    /// Our role in the connection.
     pub(super) end: TcpEnd,
     socket: Socket,
     state: AtomicU8,
@@ -54,14 +53,14 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    /// One that somebody made to us.
+    /// Wraps an accepted connection.
     pub(super) fn accepted(socket: Socket, ends: Ends) -> io::Result<Self> {
         let connection = Self::new(socket, ends, TcpEnd::Responder)?;
         connection.state.store(OPEN, Ordering::Release);
         Ok(connection)
     }
 
-    /// Begins to make one. It leaves from the port that it is called by, if that is free.
+    /// Starts connecting, from the nominal local port if it is free.
     pub(super) fn dial(ends: Ends, mark: u32) -> io::Result<Self> {
         let domain = Domain::for_address(ends.remote);
         let socket = Socket::new(domain, Type::STREAM, Some(Protocol::TCP))?;
@@ -114,7 +113,7 @@ impl Connection {
         }
     }
 
-    /// Whether something can be sent by it.
+    /// Whether the connection can send.
     pub(super) fn is_open(&self) -> bool {
         self.state.load(Ordering::Acquire) == OPEN
     }
@@ -124,15 +123,15 @@ impl Connection {
         self.state.load(Ordering::Acquire) == CONNECTING
     }
 
-    /// It is there, or it is not: sends what every stream begins with.
+    /// Completes a connection attempt and sends the stream prefix.
     ///
     /// # Errors
-    /// Why it is not.
+    /// If the attempt failed.
     pub(super) fn complete(&self) -> io::Result<()> {
         if let Some(error) = self.socket.take_error()? {
             return Err(error);
         }
-        // Tells apart a connection that is still being made.
+        // Fails if the connection is still being established.
         self.socket.peer_addr()?;
         let mut out = self.out();
         out.extend(PREFIX);
@@ -141,8 +140,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Sends messages, each with the marker before it. How many were taken: the rest found no room,
-    /// as it would on the way of a datagram.
+    /// Sends messages, each preceded by the marker, and returns how many were accepted. The rest
+    /// are dropped for lack of space, as datagrams would be.
     pub(super) fn send<'m>(
         &self,
         marker: &[u8],
@@ -169,15 +168,15 @@ impl Connection {
         taken
     }
 
-    /// The kernel has room.
+    /// Writes buffered data once the socket is writable.
     pub(super) fn flush(&self) {
         if self.is_open() {
             self.write(&mut self.out());
         }
     }
 
-    /// Writes as much as the kernel takes. If it takes nothing any more, the thread that reads sees
-    /// the end, and closes.
+    /// Writes as much as the kernel accepts. After a write error, the reading thread sees the end
+    /// of the stream and closes the connection.
     fn write(&self, out: &mut Vec<u8>) {
         let mut written = 0;
         while written < out.len() {
@@ -203,7 +202,7 @@ impl Connection {
         }
     }
 
-    /// Reads what there is; nothing at the end of the stream.
+    /// Reads the available bytes. Returns zero at the end of the stream.
     pub(super) fn read(&self, buffer: &mut [u8]) -> io::Result<usize> {
         loop {
             match (&self.socket).read(buffer) {
@@ -213,19 +212,19 @@ impl Connection {
         }
     }
 
-    /// Says that nothing more will come by it. What the peer still sends is read.
+    /// Shuts down the sending side. Data from the peer is still read.
     pub(super) fn finish(&self) {
         self.flush();
         self.state.store(FINISHED, Ordering::Release);
         let _ = self.socket.shutdown(Shutdown::Write);
     }
 
-    /// It will end with a reset.
+    /// Makes the connection close with a reset.
     pub(super) fn will_reset(&self) {
         let _ = self.socket.set_linger(Some(Duration::ZERO));
     }
 
-    /// Whose it is, for the limit.
+    /// The peer's address, for the per-address limit.
     pub(super) fn peer(&self) -> IpAddr {
         self.ends.remote.ip()
     }
@@ -293,7 +292,7 @@ mod tests {
             connection.send(&[0; 4], [&ike[..]].into_iter(), WAITING_IKE),
             1
         );
-        // What was taken arrives whole.
+        // Every accepted message arrives intact.
         other.set_nonblocking(true).unwrap();
         let (mut stream, mut buffer) = (Stream::new(false), vec![0; 1 << 16]);
         let mut arrived = Vec::new();

@@ -1,14 +1,14 @@
 //! IKE and ESP in TCP (RFC 9329).
 //!
-//! A connection is known by its two ends, as the records of IKE SAs have them, and belongs to the
-//! IKE SAs that *claim* it. Nobody opens one: it is made when something is to be sent by one that
-//! is ours to make, and made again as long as an IKE SA claims it. One that nobody claims is closed
-//! after a while, so strangers hold little, and not for long. What cannot be sent at once is lost,
-//! as with datagrams; memory is bounded per connection, and so are connections, in all and per
-//! address.
+//! A connection is identified by its two endpoints, as stored in the IKE SA records, and belongs to
+//! the IKE SAs that *claim* it. There is no explicit open: as originator we connect when there is
+//! something to send, and reconnect as long as an IKE SA claims the connection. Unclaimed
+//! connections are closed after a while, so unauthenticated peers hold few resources, and only
+//! briefly. Messages that cannot be sent at once are lost, like datagrams. Memory is bounded per
+//! connection, and connections are bounded in total and per address.
 //!
-//! One thread ([`run`]) accepts, dials and reads; what it reads goes the same way as what sockets
-//! have, holds included. Sending is done by whoever has something to send.
+//! One thread ([`run`]) accepts, dials and reads. Its messages take the same path as datagrams,
+//! including holds. Any thread may send.
 
 mod connection;
 mod run;
@@ -37,14 +37,15 @@ use std::{
 const BACKLOG: i32 = 1024;
 /// The non-ESP marker (RFC 9329 §3.1).
 const NON_ESP_MARKER: &[u8] = &[0; 4];
-/// Waits between attempts: of the first, which span a takeover, and of the others.
+/// Delay between connection attempts: short for the first ones, which span a takeover, and long
+/// afterwards.
 const DIAL_AGAIN: Duration = Duration::from_millis(250);
 const DIAL_SELDOM: Duration = Duration::from_secs(5);
-/// How many are the first.
+/// Number of attempts with the short delay.
 const SOON: u32 = 40;
 
-/// The two ends of a connection, ours first. Of one that we make, our port is the one that it
-/// should have, and need not be the one that it has.
+/// The local and remote endpoints of a connection. For an outgoing connection the local port is
+/// nominal and may differ from the actual one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Ends {
     pub(crate) local: SocketAddr,
@@ -63,20 +64,20 @@ pub(crate) struct Tcp {
 #[derive(Debug, Default)]
 struct Table {
     connections: HashMap<Ends, Arc<Connection>>,
-    /// Which connection each IKE SA claims, and how many claim it.
+    /// The connection that each IKE SA claims, and the number of claims per connection.
     claims: HashMap<u64, Ends>,
     claimed: HashMap<Ends, usize>,
-    /// Those that are to be made, until they are in `connections`: ends are in one of the two, so
-    /// that nobody makes them twice.
+    /// Pending connection attempts. Endpoints stay here until they are in `connections`, so that
+    /// they are never dialled twice.
     dials: HashMap<Ends, Dial>,
     per_address: HashMap<IpAddr, usize>,
 }
 
-/// A connection that is to be made.
+/// A scheduled connection attempt.
 #[derive(Clone, Copy, Debug)]
 struct Dial {
     at: Instant,
-    /// How often it was tried in vain.
+    /// Number of failed attempts.
     attempts: u32,
 }
 
@@ -118,11 +119,11 @@ impl Tcp {
     }
 
     fn wake(&self) {
-        // Fails only when the counter is at its end: then it is readable.
+        // Fails only if the counter is saturated, in which case it is readable anyway.
         let _ = self.wake.write(1);
     }
 
-    /// The connection, if there is one. If it is ours to make, it will be there soon.
+    /// Returns the connection if it exists. Otherwise, as originator, schedules an attempt.
     fn connection(&self, ends: Ends, end: TcpEnd) -> Option<Arc<Connection>> {
         let mut table = self.table();
         if let Some(connection) = table.connections.get(&ends) {
@@ -137,7 +138,7 @@ impl Tcp {
     /// Sends an IKE message.
     ///
     /// # Errors
-    /// If there is no connection, or it takes no more.
+    /// If there is no connection or its buffer is full.
     pub(crate) fn send_ike(&self, ends: Ends, end: TcpEnd, message: &[u8]) -> io::Result<()> {
         let connection = self
             .connection(ends, end)
@@ -149,7 +150,7 @@ impl Tcp {
         }
     }
 
-    /// Sends ESP packets. How many were taken; `None` if there is no connection.
+    /// Sends ESP packets and returns how many were accepted, or `None` if there is no connection.
     pub(crate) fn send_esp<'p>(
         &self,
         ends: Ends,
@@ -160,7 +161,7 @@ impl Tcp {
         Some(connection.send(&[], packets, WAITING))
     }
 
-    /// An IKE SA uses this connection from now on, and no other.
+    /// Claims this connection for an IKE SA, replacing its previous claim.
     pub(crate) fn claim(&self, owner: u64, ends: Ends, end: TcpEnd) {
         let mut table = self.table();
         if table.claims.get(&owner) != Some(&ends) {
@@ -174,13 +175,12 @@ impl Tcp {
         }
     }
 
-    /// An IKE SA uses none any more.
+    /// Releases an IKE SA's claim.
     pub(crate) fn disclaim(&self, owner: u64) {
         self.table().disclaim(owner);
     }
 
-    /// Tells the peers of connections of these addresses of ours that nothing more will come by
-    /// them.
+    /// Shuts down the sending side of all connections on these local addresses.
     pub(crate) fn farewell(&self, addresses: &[IpAddr]) {
         let table = self.table();
         let all = table.connections.values();
@@ -189,14 +189,14 @@ impl Tcp {
         }
     }
 
-    /// How many connections there are.
+    /// Returns the number of connections.
     pub(crate) fn count(&self) -> usize {
         self.table().connections.len()
     }
 }
 
 impl Table {
-    /// A connection is to be made. Whether that is news.
+    /// Schedules a connection attempt. Returns false if one is already scheduled.
     fn dial(&mut self, ends: Ends) -> bool {
         let now = Dial {
             at: Instant::now(),
@@ -207,13 +207,13 @@ impl Table {
         self.dials.len() > before
     }
 
-    /// Those that are due, and how often they were tried in vain.
+    /// Returns the attempts that are due, each with its failure count.
     fn due(&self, now: Instant) -> impl Iterator<Item = (Ends, u32)> {
         let due = self.dials.iter().filter(move |(_, dial)| dial.at <= now);
         due.map(|(ends, dial)| (*ends, dial.attempts))
     }
 
-    /// There is none, or no longer: it is to be made after a while, if an IKE SA claims it.
+    /// Schedules a retry of a failed or closed connection, if an IKE SA claims it.
     fn dial_again(&mut self, ends: Ends, attempts: u32, now: Instant) {
         if self.is_claimed(&ends) {
             let at = now + pause(attempts);
@@ -261,7 +261,7 @@ impl Table {
     }
 }
 
-/// How long to wait before an attempt.
+/// Returns the delay before an attempt.
 fn pause(attempts: u32) -> Duration {
     match attempts {
         0 => Duration::ZERO,
@@ -291,7 +291,7 @@ fn listen(ipv4: bool, port: u16, mark: u32) -> io::Result<Socket> {
 mod tests {
     use super::*;
 
-    /// Ends that nothing listens at.
+    /// Endpoints with no listener.
     fn ends() -> Ends {
         let loopback = |port| SocketAddr::new(Ipv4Addr::LOCALHOST.into(), port);
         Ends {

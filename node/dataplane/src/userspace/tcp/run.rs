@@ -24,20 +24,20 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The originator has so long to say that the stream is one of IKE.
+/// Time allowed for the originator to send the stream prefix.
 const PREFIX_TIME: Duration = Duration::from_secs(5);
-/// So long a connection is kept that no IKE SA claims: setting one up takes no longer.
+/// Lifetime of a connection that no IKE SA has claimed: enough to establish one.
 const UNCLAIMED: Duration = Duration::from_secs(30);
-/// So long one that none claims any more (RFC 9329 §6.1: a few seconds).
+/// Lifetime of a connection after its last claim is released (RFC 9329 §6.1: a few seconds).
 const DISCLAIMED: Duration = Duration::from_secs(5);
-/// So long one attempt to connect takes. The kernel's own repetitions come later and later, and a
-/// successor that has just taken the address should not have to wait for the next.
+/// Timeout of one connection attempt. The kernel's retransmissions back off, and a successor that
+/// has just taken over the address should not have to wait for the next one.
 const CONNECT: Duration = Duration::from_secs(1);
-/// One that lived for so long was good: the next attempt is not counted with those before.
+/// A connection that lasts this long resets the failure count.
 const GOOD: Duration = Duration::from_secs(5);
-/// How often connections and dials are looked through.
+/// Interval between sweeps of connections and dials.
 const SWEEP: Duration = Duration::from_millis(100);
-/// After so many messages in a row that mean nothing the stream is corrupt (RFC 9329 §6.1).
+/// Number of consecutive invalid messages after which the stream counts as corrupt (RFC 9329 §6.1).
 const MEANINGLESS: u32 = 32;
 /// Bytes that are read from one connection before the others get their turn.
 const AT_ONCE: usize = 256 << 10;
@@ -51,12 +51,12 @@ const WAKE: u64 = 1;
 const LISTENERS: u64 = 2;
 const FIRST_CONNECTION: u64 = 16;
 
-/// The thread's own.
+/// State of the TCP thread.
 pub(crate) struct Runner {
     shared: Arc<Shared>,
     readers: HashMap<u64, Reader>,
     next_token: u64,
-    /// Those that have more than they were allowed to give.
+    /// Connections that used up their read budget and have more data.
     busy: Vec<u64>,
     buffer: Vec<u8>,
     limit: RateLimit,
@@ -69,10 +69,10 @@ struct Reader {
     connection: Arc<Connection>,
     stream: Stream,
     opened: Instant,
-    /// Since when nobody claims it.
+    /// The time since which it has been unclaimed.
     unclaimed: Option<Instant>,
     was_claimed: bool,
-    /// Messages in a row that meant nothing.
+    /// Number of consecutive invalid messages.
     meaningless: u32,
     attempts: u32,
 }
@@ -97,17 +97,17 @@ enum Ended {
 }
 
 impl Ended {
-    /// Whether the other end should not take it for an orderly end.
+    /// Whether the connection should be reset rather than closed gracefully.
     fn is_abrupt(&self) -> bool {
         !matches!(self, Self::ByPeer | Self::Unclaimed)
     }
 }
 
 impl Runner {
-    /// Registers what is to be waited for.
+    /// Registers the descriptors with epoll.
     ///
     /// # Errors
-    /// What the kernel says.
+    /// The kernel's error.
     pub(crate) fn new(shared: Arc<Shared>) -> io::Result<Self> {
         let tcp = &shared.tcp;
         tcp.watch(shared.stopped(), STOP, EpollFlags::EPOLLIN)?;
@@ -164,7 +164,7 @@ impl Runner {
         }
     }
 
-    /// Without connections there is nothing to look through.
+    /// Returns the epoll timeout. Without connections no sweep is needed.
     fn timeout(&self) -> EpollTimeout {
         if !self.busy.is_empty() {
             return EpollTimeout::ZERO;
@@ -187,7 +187,7 @@ impl Runner {
             let accepted = match listener.accept() {
                 Ok((socket, remote)) => (socket.local_addr(), remote.as_socket(), socket),
                 Err(e) if e.kind() == io::ErrorKind::WouldBlock => return,
-                // One that ended already, or no descriptors: others wait in the kernel.
+                // The connection was aborted or descriptors ran out. Others remain in the backlog.
                 Err(error) => {
                     tracing::debug!(%error, "cannot accept a TCP connection");
                     return;
@@ -265,7 +265,7 @@ impl Runner {
         }
     }
 
-    /// A connection of our own is there.
+    /// Handles an established outgoing connection.
     fn connected(&mut self, token: u64) {
         let Some(reader) = self.readers.get_mut(&token) else {
             return;
@@ -273,7 +273,7 @@ impl Runner {
         let Ends { local, remote } = reader.connection.ends;
         reader.opened = self.clock.instant;
         tracing::debug!(%local, %remote, "TCP connection made");
-        // If the queue is full, the next repetition of a request goes by it all the same.
+        // If the queue is full, the request's next retransmission uses the connection anyway.
         let _ = self
             .shared
             .events
@@ -340,8 +340,8 @@ impl Runner {
         }
     }
 
-    /// Makes connections that are due. Ours come from addresses of virtual gateways: while one is
-    /// handed over nothing is begun.
+    /// Starts the connection attempts that are due, except from addresses of a virtual gateway that
+    /// is being handed over.
     fn dial(&mut self) {
         let now = self.clock.instant;
         let due: Vec<(Ends, u32)> = {
@@ -362,7 +362,7 @@ impl Runner {
         }
     }
 
-    /// Closes what is over.
+    /// Closes connections that have timed out.
     fn sweep(&mut self) {
         let now = self.clock.instant;
         if now.saturating_duration_since(self.swept) < SWEEP {
@@ -386,19 +386,19 @@ impl Runner {
 }
 
 impl Reader {
-    /// Takes what came.
+    /// Processes received bytes.
     fn take(&mut self, bytes: &[u8], turn: &mut Turn<'_>) -> Result<(), Ended> {
         let Ends { local, remote } = self.connection.ends;
         let origin = Origin {
             local,
             remote,
-            // Not known of a stream: as if not congested (RFC 9329 §9.5).
+            // Unknown for a stream, so assume no congestion (RFC 9329 §9.5).
             traffic_class: 0,
         };
         let end = self.connection.end;
         self.stream.put(bytes);
         while let Some(message) = self.stream.next()? {
-            // One by one: the next message may lie where this one did.
+            // Deliver one by one, since the next message may reuse this buffer.
             let mut delivery = Delivery::default();
             let verdict = match udp::classify(message) {
                 udp::Datagram::Keepalive => {
@@ -431,7 +431,7 @@ impl Reader {
         Ok(())
     }
 
-    /// Why it is over, if it is.
+    /// Returns the reason to close the connection, if it has timed out.
     fn over(&mut self, claimed: bool, now: Instant) -> Option<Ended> {
         let since = |at: Instant| now.saturating_duration_since(at);
         if self.connection.is_connecting() && since(self.opened) >= CONNECT {
@@ -440,7 +440,7 @@ impl Reader {
         if self.stream.prefix_due() && since(self.opened) >= PREFIX_TIME {
             return Some(Ended::NoPrefix);
         }
-        // What is finished waits for the other end to finish, too, but not for ever.
+        // A half-closed connection waits a limited time for the other end to close.
         let finished = !self.connection.is_open() && !self.connection.is_connecting();
         if claimed && !finished {
             (self.unclaimed, self.was_claimed) = (None, true);

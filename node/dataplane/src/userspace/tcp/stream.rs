@@ -1,16 +1,16 @@
 //! Messages in a stream of bytes (RFC 9329 §3, §4).
 
-/// What the originator's stream begins with (RFC 9329 §4).
+/// The prefix of the originator's stream (RFC 9329 §4).
 pub(super) const PREFIX: &[u8] = b"IKETCP";
-/// Length of the length before each message, which counts itself.
+/// Size of the length field before each message. The length includes the field itself.
 const LENGTH: usize = 2;
 /// The longest message.
 pub(super) const MAX_MESSAGE: usize = u16::MAX as usize - LENGTH;
 
-/// The stream is none of IKE and ESP: nothing more can be found in it.
+/// A framing error: the stream is not IKE and ESP and cannot be parsed further.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Corrupt {
-    /// It begins otherwise.
+    /// The prefix is wrong.
     #[error("it does not begin with \"IKETCP\"")]
     Prefix,
     /// A message is shorter than its own length field.
@@ -18,18 +18,19 @@ pub(super) enum Corrupt {
     Length(u16),
 }
 
-/// What came by a connection and was not taken out yet. It holds less than one message beyond what
-/// was put in last.
+/// A connection's received but unconsumed bytes. Holds less than one message in addition to the
+/// latest input.
 #[derive(Debug)]
 pub(super) struct Stream {
     prefix_due: bool,
     bytes: Vec<u8>,
-    /// What is before this was taken out.
+    /// Offset of the first unconsumed byte.
     start: usize,
 }
 
 impl Stream {
-    /// An empty one, which must begin with the prefix if the other end is the originator.
+    /// Creates an empty stream, which must start with the prefix if the other end is the
+    /// originator.
     pub(super) fn new(prefix_due: bool) -> Self {
         Self {
             prefix_due,
@@ -38,19 +39,20 @@ impl Stream {
         }
     }
 
-    /// Whether the other end has still to say what the stream is.
+    /// Whether the prefix is still outstanding.
     pub(super) fn prefix_due(&self) -> bool {
         self.prefix_due
     }
 
-    /// More of it came.
+    /// Appends received bytes.
     pub(super) fn put(&mut self, bytes: &[u8]) {
         self.bytes.drain(..self.start);
         self.start = 0;
         self.bytes.extend_from_slice(bytes);
     }
 
-    /// The next message; `None` until more comes. Empty ones are passed over (RFC 9329 §3).
+    /// Returns the next message, or `None` if more data is needed. Skips empty messages (RFC
+    /// 9329 §3).
     pub(super) fn next(&mut self) -> Result<Option<&mut [u8]>, Corrupt> {
         if self.prefix_due && !self.take_prefix()? {
             return Ok(None);
@@ -94,8 +96,7 @@ impl Stream {
     }
 }
 
-/// Puts a message at the end of what is to be sent: the non-ESP marker, if there is one, and the
-/// rest. False if it is too long.
+/// Appends a framed message, including the non-ESP marker if any. Returns false if it is too long.
 pub(super) fn frame(out: &mut Vec<u8>, marker: &[u8], message: &[u8]) -> bool {
     let len = framed(marker, message);
     let Ok(length) = u16::try_from(len) else {
@@ -107,7 +108,7 @@ pub(super) fn frame(out: &mut Vec<u8>, marker: &[u8], message: &[u8]) -> bool {
     true
 }
 
-/// How many bytes it takes.
+/// Returns the framed length in bytes.
 pub(super) fn framed(marker: &[u8], message: &[u8]) -> usize {
     LENGTH + marker.len() + message.len()
 }

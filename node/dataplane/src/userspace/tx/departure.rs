@@ -1,4 +1,4 @@
-//! Sealed packets leave: by as few system calls as there are.
+//! Transmits sealed packets with as few system calls as possible.
 
 use crate::{
     DropReason,
@@ -27,11 +27,11 @@ use std::{
 struct Message<'t> {
     run: &'t Run,
     packets: Range<usize>,
-    /// The IP header, if IP does not make it.
+    /// The IP header, if the IP stack does not add it.
     header: Option<Header>,
 }
 
-/// Everything that has to be known here.
+/// Context for transmitting one batch.
 struct Departure<'t> {
     shared: &'t Shared,
     train: &'t Train,
@@ -39,8 +39,8 @@ struct Departure<'t> {
     unix_ms: u64,
 }
 
-/// Sends all packets of a train by this worker's sockets. The order within an SA stays: it uses one
-/// socket.
+/// Sends all packets of a batch on this worker's sockets. Each SA uses one socket, so its order is
+/// preserved.
 pub(crate) fn depart(
     shared: &Shared,
     worker: usize,
@@ -90,7 +90,7 @@ impl<'t> Departure<'t> {
                 messages.extend((0..run.count).map(|i| self.message(run, i..i + 1)));
             }
         }
-        // Those that may be fragmented, which is rare, go one by one.
+        // Fragmentable packets are rare and are sent one by one.
         for group in messages.chunk_by(|a, b| a.run.to.fragmentable == b.run.to.fragmentable) {
             self.send(socket, group);
         }
@@ -115,7 +115,7 @@ impl<'t> Departure<'t> {
                             self.show(message.run, message.packets.clone(), socket.role);
                         }
                     }
-                    // A count of zero does not occur; if it did, nothing would go on.
+                    // The count is never zero, but guarantee progress anyway.
                     next += count.max(1);
                 }
                 Err(e) if e.kind() == io::ErrorKind::Interrupted => {}
@@ -127,14 +127,14 @@ impl<'t> Departure<'t> {
         }
     }
 
-    /// The first of them did not leave.
+    /// Handles a message that could not be sent.
     fn failed(&self, socket: &OuterSocket, message: &Message<'t>, error: &io::Error) {
         let Message { run, packets, .. } = message;
         if packets.len() == 1 {
             return self.lost(run, packets.start, error);
         }
-        // Kernels say in several ways that they cannot cut it like this, or that a packet is too
-        // long for the path. Alone each gets an answer of its own.
+        // Kernels report failed segmentation and oversized packets in several ways. Retry the
+        // packets one by one to get a result for each.
         socket.could_not_cut(error);
         let alone = packets.clone().map(|i| self.message(run, i..i + 1));
         self.send(socket, &alone.collect::<SmallVec<[_; MAX_PACKETS]>>());
@@ -147,7 +147,7 @@ impl<'t> Departure<'t> {
             header,
         } = message;
         let (to, from) = match run.to.hop.filter(|_| header.is_some()) {
-            // A packet socket refuses it: nothing leaves without a header.
+            // A packet socket rejects this address, so nothing leaves without a header.
             None => (To::Host(run.to.remote), run.to.local),
             // The source is in the header.
             Some(hop) => {
@@ -180,7 +180,7 @@ impl<'t> Departure<'t> {
         }
     }
 
-    /// Sends by a connection what it takes.
+    /// Sends as many packets as the TCP connection accepts.
     fn by_tcp(&self, ends: Ends, end: TcpEnd, run: &Run) {
         let packets = (0..run.count).map(|i| self.train.bytes(run, i..i + 1));
         let taken = self.shared.tcp.send_esp(ends, end, packets);
@@ -231,11 +231,11 @@ impl<'t> Departure<'t> {
         }
     }
 
-    /// A packet did not leave.
+    /// Handles a packet that could not be sent.
     fn lost(&self, run: &Run, packet: usize, error: &io::Error) {
         let reason = if error.raw_os_error() == Some(libc::EMSGSIZE) {
-            // A router reported a smaller MTU since we asked. The packet is encrypted in its place,
-            // so it is lost; its sender learns of the limit with the next one.
+            // A router has reported a smaller MTU since our lookup. The packet was encrypted in
+            // place, so it is lost; its sender learns the limit with the next one.
             for (child, _) in self.train.children(run, packet..packet + 1) {
                 self.shared.paths.forget(&child.path.load());
             }

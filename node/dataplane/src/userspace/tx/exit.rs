@@ -1,4 +1,4 @@
-//! How sealed packets leave: by which socket or connection, to whom, and how long they may be.
+//! Egress of sealed packets: socket or connection, destination and size limit.
 
 use crate::{
     Encapsulation,
@@ -15,20 +15,20 @@ use evergate_host::hop::Hop;
 use evergate_model::TcpEnd;
 use std::net::{IpAddr, SocketAddr};
 
-/// How a packet leaves.
+/// The parameters for sending one packet.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Destination {
     pub(crate) exit: Exit,
     pub(crate) remote: SocketAddr,
     pub(crate) local: IpAddr,
     pub(crate) traffic_class: u8,
-    /// It is larger than the path, and goes in fragments.
+    /// The packet exceeds the path MTU and may be fragmented.
     pub(crate) fragmentable: bool,
-    /// The neighbour that it goes to, by a packet socket.
+    /// The next hop, when sending on a packet socket.
     pub(crate) hop: Option<Hop>,
 }
 
-/// By what it leaves.
+/// The socket or connection that a packet is sent on.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Exit {
     /// One of the worker's outer sockets.
@@ -37,7 +37,8 @@ pub(crate) enum Exit {
     Tcp(Ends, TcpEnd),
 }
 
-/// The way for an inner packet of this traffic class. `None` if there is no socket of the family.
+/// Returns the destination for an inner packet of this traffic class, or `None` if there is no
+/// socket for the address family.
 pub(crate) fn destination(
     shared: &Shared,
     worker: usize,
@@ -57,7 +58,7 @@ pub(crate) fn destination(
     let exit = match outer.encapsulation {
         Encapsulation::Udp => Exit::Socket(socket(Role::Nat)?),
         Encapsulation::None => {
-            // In raw sockets a port would be a protocol.
+            // A raw socket would interpret the port as a protocol.
             remote.set_port(0);
             hop = shared.links.as_ref().and_then(|l| l.hop(path, clock.ms));
             let link = hop.and_then(|hop| socket(Role::Link(hop.device)));
@@ -83,7 +84,7 @@ pub(crate) fn destination(
         local: outer.local.ip(),
         traffic_class: match child.transport {
             None => tunnel::outwards(child.headers, class),
-            // The header is that of the packet.
+            // Transport mode keeps the packet's own header.
             Some(_) => class,
         },
         fragmentable: false,
@@ -92,8 +93,8 @@ pub(crate) fn destination(
 }
 
 impl Destination {
-    /// The same for a packet that may be fragmented: IP does that. `None` if there is no socket of
-    /// the family.
+    /// Adapts the destination so that the IP stack can fragment the packet. `None` if there is no
+    /// socket for the address family.
     pub(crate) fn fragmentable(self, shared: &Shared, worker: usize) -> Option<Self> {
         let exit = match self.hop {
             None => self.exit,
@@ -111,8 +112,8 @@ impl Destination {
     }
 }
 
-/// Without an answer the path is taken to be as wide as the narrowest Ethernet; the next error asks
-/// again.
+/// Queries the kernel for the path MTU. Falls back to the standard Ethernet MTU; the next error
+/// triggers a new query.
 pub(crate) fn ask_path_mtu(shared: &Shared, path: &Path) -> u32 {
     let (from, to) = (path.outer.local.ip(), path.outer.remote.ip());
     shared.sockets.path_mtu(from, to).unwrap_or_else(|error| {

@@ -1,17 +1,17 @@
-//! What the TUN device has: several small packets at a time, so that memory is waited for once for
-//! all their Child SAs, and not for each.
+//! Reads several small packets at a time from the TUN device, so that the cache misses for their
+//! Child SAs overlap.
 
 use crate::userspace::{tables::Tables, tun::Tun, tx::train::MAX_INNER, virtio};
 use evergate_esp::packet;
 use std::io;
 
-/// Packets that are read before the first is worked on, at most.
+/// Maximum number of packets read before processing starts.
 const SLOTS: usize = 16;
-/// Behind one that is longer than this, the device is not asked for another: it stands for many,
-/// and is to be in the cache still when it is cut.
+/// Reading stops after a packet longer than this. It is a GSO packet and should still be in the
+/// cache when it is segmented.
 const SMALL: usize = 2048;
 
-/// Packets as they were read.
+/// Buffers for packets read from the TUN device.
 #[derive(Default)]
 pub(crate) struct Intake {
     slots: Vec<Slot>,
@@ -20,13 +20,13 @@ pub(crate) struct Intake {
 
 struct Slot {
     header: [u8; virtio::LEN],
-    /// As long as the longest packet: pages that none has reached cost nothing.
+    /// Sized for the longest packet; untouched pages cost nothing.
     bytes: Vec<u8>,
     len: usize,
 }
 
 impl Intake {
-    /// An empty one.
+    /// Creates an empty reader.
     pub(crate) fn new() -> Self {
         let slot = |_| Slot {
             header: [0; virtio::LEN],
@@ -39,11 +39,11 @@ impl Intake {
         }
     }
 
-    /// Reads from a queue, `most` packets or fewer, in the place of those of before. Yields whether
-    /// there may be more.
+    /// Reads up to `most` packets from a queue, replacing the previous ones. Returns whether there
+    /// may be more.
     ///
     /// # Errors
-    /// If the device cannot be read. What was read before that is here.
+    /// If the device cannot be read. Packets read before the error remain available.
     pub(crate) fn fill(&mut self, tun: &Tun, queue: usize, most: usize) -> io::Result<bool> {
         self.filled = 0;
         for slot in self.slots.iter_mut().take(most) {
@@ -59,19 +59,19 @@ impl Intake {
         Ok(true)
     }
 
-    /// How many packets are here.
+    /// Returns the number of buffered packets.
     pub(crate) fn len(&self) -> usize {
         self.filled
     }
 
-    /// The packets that are here, in the order in which they came.
+    /// Returns the buffered packets in arrival order.
     pub(crate) fn packets(&mut self) -> impl Iterator<Item = (&[u8; virtio::LEN], &mut [u8])> {
         let filled = self.slots[..self.filled].iter_mut();
         filled.map(|slot| (&slot.header, &mut slot.bytes[..slot.len]))
     }
 
-    /// Has the memory fetched that sending these packets takes. Those of one flow that follow each
-    /// other count once, and one alone is not worth it.
+    /// Prefetches the state needed to send these packets. Consecutive packets of one flow count
+    /// once, and a single flow is not worth prefetching.
     pub(crate) fn look_ahead(&self, tables: &Tables) {
         let all = self.slots[..self.filled].iter();
         let mut selectors = all.filter_map(|slot| {

@@ -1,4 +1,4 @@
-//! From the TUN device to the peers.
+//! The transmit path, from the TUN device to the peers.
 
 mod departure;
 mod exit;
@@ -33,12 +33,12 @@ use evergate_esp::{
 };
 use std::{io, mem, net::IpAddr, sync::Arc};
 
-/// Packets that are read from the device before the clock is read again and whoever wants to hold
-/// them back gets a turn. A large one counts once.
+/// Maximum packets read from the device before the clock is refreshed and a hold can take effect. A
+/// GSO packet counts once.
 const READS: usize = 64;
-/// Packets that were held back and are taken at a time.
+/// Number of injected packets processed at a time.
 const FED: usize = 32;
-/// IPv6 promises every packet of this size a way (RFC 8200 §5): where the path is narrower, outer
+/// The minimum IPv6 MTU (RFC 8200 §5). If the path cannot carry an inner packet of this size, outer
 /// packets are fragmented.
 const MIN_MTU_V6: usize = 1280;
 
@@ -52,7 +52,7 @@ pub(crate) struct Outbound {
     claims: Claims,
     /// A full batch was sent under the current claims: waiting workers are due a turn.
     should_yield: bool,
-    /// Packets for transport mode of which the kernel has made fragments.
+    /// Reassembles transport-mode packets that the kernel has fragmented.
     fragments: Reassembler,
     limit: RateLimit,
     clock: Clock,
@@ -60,17 +60,17 @@ pub(crate) struct Outbound {
     tapped: Option<Tapped>,
 }
 
-/// What came of a packet.
+/// The outcome of an attempt to send a packet.
 #[derive(Clone, Copy, PartialEq, Eq)]
 #[must_use]
 enum Attempt {
-    /// It is seen to: on its way, held back or counted.
+    /// The packet was sent, held back, or dropped and counted.
     Done,
-    /// Its Child SA sends no more, and another has taken its place since: it goes by that.
+    /// Its Child SA was replaced in the meantime; retry with the new one.
     Overtaken,
 }
 
-/// Where a packet goes, and how long it may be.
+/// A packet's Child SA, destination and size limit.
 struct Exits {
     child: Arc<Child>,
     to: Destination,
@@ -113,7 +113,7 @@ impl Outbound {
         }
     }
 
-    /// What was held back comes before what the device has.
+    /// Processes injected packets, which go ahead of those in the device.
     fn fed(&mut self, shared: &Shared, holds: &Holds) {
         shared.clear.empty(FED, |packets| {
             for packet in packets {
@@ -140,7 +140,7 @@ impl Outbound {
         let shared = Arc::clone(&self.shared);
         let (mut left, mut more) = (READS, Ok(true));
         while left > 0 && matches!(more, Ok(true)) {
-            // Out of the way of the packets in it.
+            // Moved out, so that `self` can be borrowed while its packets are processed.
             let mut intake = mem::take(&mut self.intake);
             more = intake.fill(&shared.tun, self.worker, left);
             intake.look_ahead(&shared.tables);
@@ -153,7 +153,7 @@ impl Outbound {
         more.map(|_| ())
     }
 
-    /// A packet as the device gave it.
+    /// Handles a packet read from the device.
     fn arrived(&mut self, header: &[u8; virtio::LEN], packet: &mut [u8], holds: &Holds) {
         match virtio::parse(header) {
             Some(Left::Nothing) => self.packet(packet, holds),
@@ -168,8 +168,8 @@ impl Outbound {
         }
     }
 
-    /// The Child SA for a packet, unless it waits or must not go; then `held` is told so, or it was
-    /// counted so many times.
+    /// Selects the Child SA and destination for a packet. Returns `None` if it must be held back
+    /// (`held` is called) or dropped (counted `count` times).
     fn exits(
         &mut self,
         bytes: &[u8],
@@ -180,7 +180,8 @@ impl Outbound {
     ) -> Option<Exits> {
         let tables = &self.shared.tables;
         let child = tables.outbound(&inner.selectors).or_else(|| {
-            // An error goes the way of what answers the packet that it is about (RFC 4301 §6.2).
+            // An ICMP error uses the SA that a reply to the quoted packet would use (RFC
+            // 4301 §6.2).
             let answers = icmp::answers(bytes, inner)?;
             tables.outbound(&answers)
         });
@@ -216,7 +217,7 @@ impl Outbound {
         Some(Exits { child, to, limit })
     }
 
-    /// From now on until what is sealed departs, nobody else sends on this Child SA.
+    /// Makes this worker the only sender on the Child SA until the batch is transmitted.
     fn claim(&mut self, child: &Arc<Child>) {
         if self.should_yield && self.shared.waiters.any() {
             self.depart();
@@ -231,8 +232,8 @@ impl Outbound {
         self.packet_of(bytes, holds, false);
     }
 
-    /// A fragment that is for transport mode. Once the packet is whole it goes on, and may be cut
-    /// again behind ESP.
+    /// Handles a fragment in transport mode. The reassembled packet is sent on, and may be
+    /// fragmented again after encryption.
     fn fragment(&mut self, bytes: &[u8], inner: &Inner, holds: &Holds) {
         let (added, given_up) = self.fragments.add(bytes, inner);
         if given_up {
@@ -245,7 +246,7 @@ impl Outbound {
         }
     }
 
-    /// `was_cut`: the kernel had made fragments of it, and so may we.
+    /// Sends a packet. `was_cut` means that the kernel had fragmented it, so we may too.
     fn packet_of(&mut self, bytes: &mut [u8], holds: &Holds, was_cut: bool) {
         let Ok(inner) = packet::parse(bytes) else {
             return self.shared.traffic.dropped(DropReason::MalformedInner);
@@ -253,7 +254,7 @@ impl Outbound {
         while self.attempt(bytes, &inner, holds, was_cut) == Attempt::Overtaken {}
     }
 
-    /// Sends a packet by the Child SA that is for it now, or sees to what becomes of it otherwise.
+    /// Sends a packet on its current Child SA, or holds or drops it.
     fn attempt(
         &mut self,
         bytes: &mut [u8],
@@ -286,7 +287,7 @@ impl Outbound {
             || inner.total_len > limit
                 && match ipv6 {
                     true => was_cut || inner.total_len <= MIN_MTU_V6,
-                    // Transport mode covers whole packets: they are cut behind it, not before (RFC
+                    // Transport mode protects whole packets, so fragment after encryption (RFC
                     // 4303 §3.3.4).
                     false => child.transport.is_some() && !inner.dont_fragment,
                 };
@@ -313,7 +314,7 @@ impl Outbound {
         }
     }
 
-    /// A packet that stands for many.
+    /// Segments and sends a GSO packet.
     fn large(&mut self, bytes: &[u8], kind: Kind, size: usize, holds: &Holds) {
         let parsed = packet::parse(bytes);
         let segments = parsed.map(|inner| (inner, Segments::new(bytes, &inner, kind, size)));
@@ -333,8 +334,8 @@ impl Outbound {
         };
         let alone = exits.child.transport.is_some() || may_be_cut(&exits.child);
         if segments.max_len() > exits.limit || alone {
-            // Seldom: the path is narrower than the device says, and its senders are about to be
-            // told; or the headers stay outside, or have no DF.
+            // Slow path: the path MTU is below the device's and senders are about to be notified,
+            // or the SA uses transport mode or does not set DF.
             return each(0, &mut |mut packet| self.packet(&mut packet, holds));
         }
         let (mut next, next_header) = (0, packet::next_header(bytes));
@@ -360,8 +361,8 @@ impl Outbound {
         }
     }
 
-    /// So many packets of a Child SA go no further. Of those in a large packet a capture has it
-    /// instead.
+    /// Drops `count` packets of a Child SA. A capture records a GSO packet once instead of its
+    /// segments.
     fn refused(&self, child: &Child, reason: DropReason, count: usize, packet: &[u8]) {
         child.dropped_many(reason, count, &self.shared.traffic);
         let note = Some(Note::Dropped(reason));
@@ -375,7 +376,7 @@ impl Outbound {
         if is_housekeeping(dst) || !self.limit.admit((src, dst), self.clock.instant) {
             return;
         }
-        // Advisory: the next packet tells again.
+        // Advisory: the next packet reports it again.
         let _ = self.shared.events.tell(PlaneEvent::NoChild {
             src,
             dst,
@@ -384,7 +385,7 @@ impl Outbound {
         });
     }
 
-    /// Tells the sender, or cuts the packet, before encryption (RFC 4301 §8).
+    /// Notifies the sender of an oversized packet, or fragments it before encryption (RFC 4301 §8).
     fn too_big(
         &mut self,
         bytes: &[u8],
@@ -395,8 +396,8 @@ impl Outbound {
     ) -> Attempt {
         if inner.dont_fragment {
             self.refused(child, DropReason::TooBig, 1, bytes);
-            // In the destination's name: that passes the reverse path filter, and no host cares
-            // which router speaks.
+            // Use the destination as the source: it passes the reverse path filter, and hosts do
+            // not check which router reports.
             let source = inner.selectors.destination;
             if let Some(message) = icmp::too_big(bytes, limit, source)
                 && let Err(error) = self.shared.tun.write(&message)
@@ -416,7 +417,7 @@ impl Outbound {
                 next_header: protocol::IPV4,
                 inner_len: fragment.len(),
             };
-            // Then those that are under way go again, which hurts nobody.
+            // The retry duplicates the fragments already sealed, which is harmless.
             if self.seal_one(child, to, &covered, inner) == Attempt::Overtaken {
                 return Attempt::Overtaken;
             }
@@ -424,7 +425,7 @@ impl Outbound {
         Attempt::Done
     }
 
-    /// Takes sequence numbers, up to so many. `None` if there is not one.
+    /// Takes up to `most` sequence numbers. `None` if none is left.
     fn numbers(&self, child: &Child, most: usize) -> Option<SequenceNumbers> {
         let numbers = child.outbound.next_seqs(most).ok()?;
         if let Some(remaining) = child.reserve.used(numbers.len() as u64, self.clock.ms) {
@@ -433,8 +434,8 @@ impl Outbound {
         Some(numbers)
     }
 
-    /// There is no number for so many packets: they are lost, unless the Child SA was replaced
-    /// since they were given to it.
+    /// Handles `count` packets for which no sequence number is left. They are dropped unless the
+    /// Child SA was replaced since the lookup.
     fn no_number(
         &self,
         child: &Arc<Child>,
@@ -481,8 +482,8 @@ impl Outbound {
         Attempt::Done
     }
 
-    /// Puts so many bytes, which are or stand for an inner packet of this length, behind the others
-    /// and encrypts them there.
+    /// Appends `len` bytes to the batch and encrypts them in place. They represent an inner packet
+    /// of `inner_len` bytes.
     fn seal(
         &mut self,
         child: &Arc<Child>,
@@ -521,12 +522,12 @@ impl Outbound {
     }
 }
 
-/// Whether its packets may be cut on their way, whatever those inside say.
+/// Whether the SA's outer packets may be fragmented regardless of the inner DF bit.
 fn may_be_cut(child: &Child) -> bool {
     !child.headers.df && child.transport.is_none()
 }
 
-/// What ESP covers of a packet, and what that is.
+/// The part of a packet that ESP protects, and its protocol.
 struct Covered<'b> {
     bytes: &'b [u8],
     /// The whole packet.
@@ -535,7 +536,7 @@ struct Covered<'b> {
     inner_len: usize,
 }
 
-/// What ESP covers of a packet that goes by this Child SA.
+/// Returns the part of a packet that ESP protects on this Child SA.
 fn covered<'b>(child: &Child, packet: &'b [u8], inner: &Inner) -> Result<Covered<'b>, DropReason> {
     let (range, next_header) = match child.transport {
         None => {
@@ -552,8 +553,8 @@ fn covered<'b>(child: &Child, packet: &'b [u8], inner: &Inner) -> Result<Covered
     })
 }
 
-/// Whether nobody would want a tunnel for it: neighbour and group management that the kernel sends
-/// by itself.
+/// Whether this is the kernel's own neighbour or group management traffic, which should not trigger
+/// a tunnel.
 fn is_housekeeping(dst: IpAddr) -> bool {
     match dst {
         IpAddr::V4(a) => a.is_multicast() || a.is_broadcast() || a.is_link_local(),

@@ -1,4 +1,4 @@
-//! Sealed packets that wait to leave together.
+//! Batches of sealed packets awaiting transmission.
 
 use crate::{
     Gate,
@@ -7,40 +7,39 @@ use crate::{
 use evergate_esp::{HEADROOM, TAILROOM};
 use std::{ops::Range, sync::Arc};
 
-/// Bytes of packets that leave together: what fits the cache of one core beside the rest.
+/// Batch capacity in bytes, sized to fit one core's cache alongside other data.
 const CAPACITY: usize = 256 << 10;
 /// The largest inner packet.
 pub(crate) const MAX_INNER: usize = 65_535;
-/// Packets that leave together at most.
+/// Maximum packets per batch.
 pub(crate) const MAX_PACKETS: usize = 256;
-/// Packets that the kernel takes as one to cut (UDP_MAX_SEGMENTS of older kernels)...
+/// Maximum segments per GSO message (UDP_MAX_SEGMENTS of older kernels).
 const MAX_SEGMENTS: usize = 64;
-/// ... and their bytes: a UDP datagram over IPv4.
+/// Maximum bytes per GSO message: one UDP datagram over IPv4.
 const MAX_BYTES: usize = 65_507;
 
-/// Packets that go to one place, one behind the other: all as long as the first, only the last may
-/// be shorter. They may be of several Child SAs, whose gate is the same.
+/// Consecutive packets with one destination and equal length; only the last may be shorter. They
+/// may belong to several Child SAs that share a gate.
 pub(crate) struct Run {
     pub(crate) to: Destination,
-    /// Where they are.
+    /// Their range in the batch buffer.
     bytes: Range<usize>,
     /// The length of each but the last.
     pub(crate) segment: usize,
     pub(crate) count: usize,
-    /// Which of all packets of the train is its first.
+    /// Index of the run's first packet in the batch.
     first: usize,
-    /// The last was shorter.
+    /// The last packet was shorter, so no more can follow.
     complete: bool,
 }
 
-/// Packets of one Child SA that follow each other in a train: from those of the group before up to
-/// this one.
+/// Consecutive packets of one Child SA in a batch, from the end of the previous group up to `end`.
 struct Group {
     child: Arc<Child>,
     end: usize,
 }
 
-/// What was sealed since the last departure. Its memory is used again and again.
+/// The packets sealed since the last transmission. The buffers are reused.
 pub(crate) struct Train {
     bytes: Vec<u8>,
     used: usize,
@@ -62,7 +61,7 @@ impl Train {
         }
     }
 
-    /// Whether it must leave before anything is added.
+    /// Whether the batch must be transmitted before adding to it.
     pub(crate) fn is_full(&self) -> bool {
         self.used >= CAPACITY || self.inner_lens.len() >= MAX_PACKETS
     }
@@ -71,14 +70,14 @@ impl Train {
         &self.runs
     }
 
-    /// Where the next inner packet goes if its ESP header has this length, and the buffer with room
-    /// around that.
+    /// Returns the buffer and the range for the next inner packet, leaving room for an ESP header
+    /// of `head_len` bytes and the trailer.
     pub(crate) fn room(&mut self, head_len: usize, inner_len: usize) -> (&mut [u8], Range<usize>) {
         let start = self.used + head_len;
         (&mut self.bytes, start..start + inner_len)
     }
 
-    /// What was put there is sealed and goes.
+    /// Adds a packet that was sealed in the buffer.
     pub(crate) fn add(
         &mut self,
         child: &Arc<Child>,
@@ -109,7 +108,7 @@ impl Train {
         });
     }
 
-    /// Notes whose packet this is. Yields whether the gate of the one before is the same.
+    /// Records a packet's Child SA. Returns whether the previous packet has the same gate.
     fn belongs_to(&mut self, child: &Arc<Child>, packet: usize) -> bool {
         let end = packet + 1;
         let same_gate = match self.groups.last_mut() {
@@ -139,13 +138,13 @@ impl Train {
         &self.bytes[start..end.min(run.bytes.end)]
     }
 
-    /// How many bytes their inner packets have.
+    /// Returns the total inner length of these packets.
     pub(crate) fn inner_bytes(&self, run: &Run, packets: Range<usize>) -> usize {
         let lens = &self.inner_lens[run.first + packets.start..run.first + packets.end];
         lens.iter().sum()
     }
 
-    /// Whose packets of a run these are: each Child SA with those that follow each other.
+    /// Splits these packets of a run into consecutive ranges by Child SA.
     pub(crate) fn children(
         &self,
         run: &Run,
@@ -162,7 +161,7 @@ impl Train {
         })
     }
 
-    /// What lets a run out.
+    /// Returns the gate of a run.
     pub(crate) fn gate(&self, run: &Run) -> &Gate {
         let at = self.groups.partition_point(|g| g.end <= run.first);
         &self.groups[at].child.gate
@@ -213,7 +212,7 @@ mod tests {
         train.runs().iter().map(|r| (r.count, r.segment)).collect()
     }
 
-    /// Whose packets they are: `a`'s or others'.
+    /// Returns the packet ranges, and whether each belongs to `a`.
     fn owners(
         train: &Train,
         run: usize,
@@ -288,7 +287,7 @@ mod tests {
             add(&mut train, &child, 0, 0, 40);
         }
         assert_eq!(shape(&train).len(), MAX_PACKETS / MAX_SEGMENTS);
-        // What is added just before it is full finds room, however long it is.
+        // A packet of any length fits as long as the batch is not full.
         train.clear();
         for _ in 0..4 {
             add(&mut train, &child, 0, 0, MAX_INNER - 4);

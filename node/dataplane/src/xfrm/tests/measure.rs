@@ -1,5 +1,5 @@
-//! What a takeover costs in the kernel, and what it would cost if standby members had the states
-//! already. `cluster-tests/measure-states` runs it.
+//! Measures the kernel cost of a takeover, with and without states preinstalled on standby members.
+//! `cluster-tests/measure-states` runs it.
 
 use super::*;
 use crate::{
@@ -61,8 +61,8 @@ fn child(n: u32, gate: &Arc<Gate>) -> ChildSa {
 }
 
 impl Kernel {
-    /// Tells a state that is there of other numbers, as a standby's would have to be told at a
-    /// takeover: one for each state, no key in it.
+    /// Sets new sequence numbers on an existing state, as a standby would at a takeover: one
+    /// message per state, without keys.
     fn renumber(&mut self, id: StateId, source: IpAddr, window: u32) -> io::Result<()> {
         let message = xfrm::NewAsyncEventMessage {
             id: xfrm::AsyncEventId {
@@ -88,7 +88,7 @@ impl Kernel {
     }
 }
 
-/// What the kernel has in its own memory, in KiB.
+/// Returns the kernel's slab memory in KiB.
 fn slab() -> i64 {
     let text = std::fs::read_to_string("/proc/meminfo").unwrap();
     let line = text.lines().find_map(|l| l.strip_prefix("Slab:")).unwrap();

@@ -45,11 +45,11 @@ fn a_new_state_begins_behind_all_that_the_old_one_may_have_used() {
     assert_eq!(unknown.limits(), None);
     assert_eq!(unknown.extend(101..111, false), Ok(More::Restart));
     assert_eq!(unknown.limits().unwrap().before, 100);
-    // A state that never sent says the number before its first.
+    // A state that never sent reports the number before its first.
     let mut fresh = numbers(65_537..65_600);
     fresh.ended(Some(65_536));
     assert_eq!(fresh.limits().unwrap().before, 65_536);
-    // Whatever is said, nothing goes back.
+    // No report can move the numbers backwards.
     fresh.ended(Some(3));
     assert_eq!(fresh.limits().unwrap().before, 65_536);
 }
