@@ -13,8 +13,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     tonic_prost_build::configure()
         .bytes(".evergate.cluster.v1")
         .compile_fds(compile("cluster.proto")?)?;
-    // Its messages hold those of admin.proto, which are generated already; the directory is its own
-    // so that they stay.
+    // Its messages embed those of admin.proto, which are already generated. A separate directory
+    // avoids overwriting them.
     let forward = out.join("forward");
     fs::create_dir_all(&forward)?;
     tonic_prost_build::configure()

@@ -10,21 +10,21 @@ use futures::{StreamExt, stream::BoxStream};
 use std::{sync::Arc, time::Duration};
 use tracing::info;
 
-/// How long it may take until it is certain that this member has all that was committed: with a
-/// majority it is milliseconds.
+/// Timeout for confirming that this member has every committed entry. With a quorum this takes
+/// milliseconds.
 const CERTAIN: Duration = Duration::from_secs(5);
 
-/// Bytes of a message.
+/// Size of one backup chunk, in bytes.
 const PART: usize = 64 << 10;
 
-/// Takes a backup of all that was committed before it was asked for.
+/// Takes a backup of everything committed before the request.
 ///
 /// # Errors
 /// If there is no majority.
 pub(super) async fn take(
     node: &Arc<Running>,
 ) -> Result<BoxStream<'static, Result<BackupChunk, AdminError>>, AdminError> {
-    // An entry without effect: what was committed before it is applied here when it is.
+    // A no-op entry: once it is applied here, so is everything committed before it.
     let nothing = Command::PutSas {
         epoch: 0,
         records: Vec::new(),

@@ -1,4 +1,4 @@
-//! Whether a member could run on this host: what `evergate check` says besides the file.
+//! Host checks of `evergate check`: whether a member could run on this host.
 
 use crate::host;
 use evergate_cluster::KeyRing;
@@ -10,7 +10,7 @@ use std::{
     path::Path,
 };
 
-/// What would go wrong if the member ran on this host, or would be reached otherwise than now.
+/// Lists the problems and routing changes to expect if the member ran on this host.
 pub fn here(config: &Config, member: &Member) -> Vec<String> {
     let (policy, plane) = (&config.policy, &config.dataplane);
     let mut found = ports::taken(&[member.ike_port, member.nat_port]);
@@ -33,7 +33,7 @@ pub fn here(config: &Config, member: &Member) -> Vec<String> {
     found
 }
 
-/// The addresses of members, as far as they are not names.
+/// Returns the members' IP addresses, skipping host names.
 fn members(config: &Config) -> BTreeSet<IpAddr> {
     let cluster = config.cluster.iter();
     let named = cluster.flat_map(|c| c.members.iter().map(|m| &m.address).chain(&c.join));
@@ -41,14 +41,14 @@ fn members(config: &Config) -> BTreeSet<IpAddr> {
     addresses.map(|at: SocketAddr| at.ip()).collect()
 }
 
-/// The address from which this host speaks to another.
+/// Returns the source address this host uses for a destination.
 fn source(to: IpAddr) -> Option<IpAddr> {
     let socket = UdpSocket::bind(("0.0.0.0", 0)).ok()?;
     socket.connect((to, 500)).ok()?;
     socket.local_addr().ok().map(|at| at.ip())
 }
 
-/// What is wrong with the files that a member proves itself with.
+/// Checks the member's credential files and returns the problem, if any.
 fn credentials(cluster: &ClusterConfig, name: &str) -> Option<String> {
     let credentials = match reload::credentials(cluster) {
         Ok(credentials) => credentials,

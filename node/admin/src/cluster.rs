@@ -1,4 +1,4 @@
-//! What operators ask of the cluster.
+//! Operator requests concerning the cluster.
 
 use crate::AdminError;
 use evergate_cluster::raft::MemberStatus;
@@ -19,10 +19,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// No call waits longer than this, whatever its deadline is.
+/// Maximum time a call waits, regardless of its deadline.
 const LONGEST: Duration = Duration::from_secs(60);
 
-/// How often to ask the leader again.
+/// Retry interval for requests to the leader.
 const AGAIN: Duration = Duration::from_millis(500);
 
 /// The members.
@@ -92,7 +92,7 @@ pub(super) fn keys(node: &Running) -> ListKeysResponse {
     ListKeysResponse { keys }
 }
 
-/// How far a member of Raft is.
+/// Returns whether a Raft member is joining or leaving.
 fn way(state: &State, member: &MemberStatus) -> Way {
     let joins = |e: &Enrolment| e.stage == Stage::Admitted { node: member.id };
     if state.dismissed(member.id).is_some() {
@@ -142,7 +142,7 @@ fn count(n: usize) -> u32 {
     u32::try_from(n).unwrap_or(u32::MAX)
 }
 
-/// Moves a gateway, and waits until it is there.
+/// Moves a gateway and waits for the move to complete.
 pub(super) async fn move_gateway(
     node: &Arc<Running>,
     request: MoveGatewayRequest,
@@ -177,7 +177,7 @@ pub(super) async fn move_gateway(
     }
 }
 
-/// Lets a member have no gateways, and waits until it has none; or lets it have some again.
+/// Drains a member and waits until it has no gateways, or undoes the drain.
 pub(super) async fn drain(
     node: &Arc<Running>,
     request: DrainMemberRequest,

@@ -1,6 +1,5 @@
-//! Who does what an operator asks for: the member that serves the SA, or the gateway that it will
-//! belong to. What another member serves is forwarded to it, and one hop only: what came from
-//! another member is done here or not at all.
+//! Routes an operator's request to the member that serves the SA, or the gateway the SA will belong
+//! to. Requests are forwarded at most once: a request from another member is handled here or fails.
 
 use super::{listing, members, operations};
 use crate::AdminError;
@@ -25,16 +24,16 @@ use std::{
 };
 use tracing::{debug, info};
 
-/// Another member is waited for a little longer than it waits itself, so that its own reason is
-/// heard.
+/// Timeout for a forwarded request. Slightly longer than the other member's own, so that its error
+/// gets through.
 const ANSWER: Duration = LONGEST.saturating_add(Duration::from_secs(5));
-/// A listing waits so long for what other members counted.
+/// Time a listing waits for other members' counters.
 const COUNTERS: Duration = Duration::from_secs(1);
-/// A member tells the counters of so many Child SAs at once: with every reason of a drop they fit
-/// into a message between members.
+/// Maximum number of Child SAs per counter reply. This many fit into one cluster message, even with
+/// every drop reason.
 const MAX_COUNTED: usize = 32_768;
 
-/// Who serves a gateway.
+/// The member that serves a gateway.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Place {
     Here,
@@ -93,7 +92,7 @@ pub(super) async fn terminate(
         Some(terminate_request::Target::Connection(name)) => operations::gateways_with(node, name)?,
         None => return operations::terminate(node, request).await,
     };
-    // Nothing is done unless all of it can be.
+    // Do nothing unless every gateway is served.
     let mut places: BTreeMap<Place, GatewayId> = BTreeMap::new();
     for gateway in gateways {
         places.insert(place(node, gateway)?, gateway);
@@ -119,8 +118,8 @@ pub(super) async fn terminate(
     Ok(TerminateResponse { count })
 }
 
-/// What the data planes of other members counted for the Child SAs of these records, by their SPIs.
-/// Who does not answer in time leaves none.
+/// Fetches other members' data plane counters for the Child SAs of these records, by SPI. Members
+/// that time out are skipped.
 pub(super) async fn counters(
     node: &Arc<Running>,
     request: &ListSasRequest,
@@ -149,7 +148,7 @@ pub(super) async fn counters(
     join_all(calls).await.into_iter().flatten().collect()
 }
 
-/// Answers other members that were asked for what this one serves.
+/// Installs the handler for requests forwarded by other members.
 pub(super) fn answer_others(node: &Arc<Running>, doctor: &Arc<Doctor>) {
     // The cluster outlives the member: it must not keep it alive.
     let (weak, doctor) = (Arc::downgrade(node), Arc::clone(doctor));
@@ -157,7 +156,7 @@ pub(super) fn answer_others(node: &Arc<Running>, doctor: &Arc<Doctor>) {
         let (node, doctor) = (weak.upgrade(), Arc::clone(&doctor));
         async move {
             let result = match node {
-                // Also of who serves nothing more: why, is what is asked.
+                // A failed member answers this too: the caller wants to know why it failed.
                 Some(node) if matches!(request.call, Some(Call::Examine(_))) => {
                     Ok(Answer::Examination(doctor::examine(&node, &doctor).await))
                 }
@@ -218,7 +217,7 @@ async fn answer(
     }
 }
 
-/// What was counted here.
+/// Returns the local counters.
 fn count(node: &Running, request: &ListSasRequest) -> Counters {
     let records = listing::select(node, request);
     let here = records
@@ -231,7 +230,7 @@ fn count(node: &Running, request: &ListSasRequest) -> Counters {
     }
 }
 
-/// Who serves a gateway; an error if nobody does.
+/// Returns the member that serves a gateway, or an error if there is none.
 fn place(node: &Running, gateway: GatewayId) -> Result<Place, AdminError> {
     if node.gateways.get(gateway).is_some() {
         return Ok(Place::Here);
@@ -245,7 +244,7 @@ fn place(node: &Running, gateway: GatewayId) -> Result<Place, AdminError> {
         .ok_or_else(|| operations::not_served(node, gateway))
 }
 
-/// Has another member do something for a gateway.
+/// Forwards a call for a gateway to another member.
 async fn ask(
     node: &Running,
     gateway: GatewayId,

@@ -1,5 +1,5 @@
-//! The administration API of a member: gRPC on a Unix socket, packet captures, and what is found
-//! out about a member by itself and by others ([`check`], `ctl doctor`).
+//! A member's administration API: gRPC on a Unix socket, packet captures and diagnostics
+//! ([`check`], `ctl doctor`).
 
 mod backup;
 mod capture;
@@ -53,15 +53,15 @@ use tokio_stream::wrappers::{ReceiverStream, UnixListenerStream};
 use tonic::{Request, Response, Status, transport::Server};
 use tracing::{error, warn};
 
-/// A policy document may have this many bytes.
+/// Maximum size of a policy document, in bytes.
 const MAX_DOCUMENT: usize = 16 << 20;
 
-/// Answers other members, whose operators ask for what this one has to do. [`serve`] does so, too.
+/// Handles operator requests forwarded by other members. [`serve`] does this too.
 pub fn answer_others(node: &Arc<Running>) {
     forward::answer_others(node, &Arc::default());
 }
 
-/// Lets a member in, which may replace another one: yields the token with which it may join.
+/// Invites a member, optionally as a replacement for another. Returns its join token.
 ///
 /// # Errors
 /// If the leader refuses or does not answer.
@@ -94,7 +94,7 @@ pub async fn remove_member(node: &Arc<Running>, name: &str) -> Result<(), AdminE
     removed.map(drop)
 }
 
-/// Serves the API until the member is told to stop; then the socket is removed.
+/// Serves the API until the member stops, then removes the socket.
 ///
 /// # Errors
 /// If the socket cannot be made, or another process listens on it.
@@ -132,7 +132,7 @@ pub async fn serve(
             UnixListenerStream::new(listener),
             stop.clone().cancelled_owned(),
         );
-        // Calls under way do not hold the stop up: their answers may take as long as a peer likes.
+        // Calls in flight do not delay shutdown: a peer can stall them arbitrarily.
         tokio::select! {
             served = served => if let Err(e) = served {
                 error!(event = "admin-failed", "the administration API ended: {e}");
@@ -144,7 +144,7 @@ pub async fn serve(
     Ok(())
 }
 
-/// Makes the socket for its owner alone. What a dead process left there is replaced.
+/// Creates the socket with owner-only access, replacing a stale one.
 async fn listen(path: &Path) -> io::Result<UnixListener> {
     if let Some(directory) = path.parent() {
         fs::create_dir_all(directory)?;
@@ -159,7 +159,7 @@ async fn listen(path: &Path) -> io::Result<UnixListener> {
         fs::remove_file(path)?;
     }
     let listener = UnixListener::bind(path)?;
-    // The umask has let nobody else in meanwhile.
+    // Until now the umask has kept other users out.
     fs::set_permissions(path, fs::Permissions::from_mode(0o600))?;
     Ok(listener)
 }
@@ -174,14 +174,14 @@ fn remove(path: &PathBuf) {
     }
 }
 
-/// The service.
+/// The gRPC service.
 struct Service {
     node: Arc<Running>,
     doctor: Arc<Doctor>,
 }
 
 impl Service {
-    /// A member whose log or data plane failed lists what it knows, but does nothing.
+    /// Fails if the member's log or data plane has failed: it then only answers queries.
     fn active(&self) -> Result<&Arc<Running>, Status> {
         if self.node.health.has_failed() {
             return Err(Status::unavailable("this member no longer serves anything"));
@@ -213,7 +213,7 @@ impl Admin for Service {
         } else {
             HashMap::new()
         };
-        // Converted one by one, as fast as they are read.
+        // Convert lazily, at the reader's pace.
         let all = futures::stream::iter(records).map(move |record| {
             let mut sa = listing::ike_sa(&node, &record);
             for child in &mut sa.children {
@@ -370,8 +370,7 @@ impl Admin for Service {
             let lines: Vec<String> = problems.iter().map(ToString::to_string).collect();
             Status::invalid_argument(lines.join("\n"))
         })?;
-        // What will bite is judged by all that is in force then: the document need not have
-        // everything.
+        // The document may be partial, so derive warnings from the whole resulting policy.
         let whole = node
             .replica
             .read(|state| config.said.over(&config.policy, state.policy()));
@@ -406,7 +405,7 @@ impl Admin for Service {
     }
 }
 
-/// A change of the policy, as the API has it.
+/// Converts a policy change to its API type.
 fn told(change: Change) -> PolicyChange {
     let kind = match change.kind {
         changes::ChangeKind::Added => ChangeKind::Added,
@@ -441,7 +440,7 @@ mod tests {
         );
         drop(first);
         assert!(path.exists());
-        // Children that other tests start have it, too, until they execute their programs.
+        // Child processes of other tests hold the socket too, until they exec.
         let end = Instant::now() + Duration::from_secs(20);
         while let Err(error) = listen(&path).await {
             assert_eq!(error.kind(), io::ErrorKind::AddrInUse);

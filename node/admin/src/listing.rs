@@ -1,4 +1,4 @@
-//! What there is: status and SAs, from the replicated state and the data plane.
+//! Status and SA listings, from the replicated state and the data plane.
 
 use evergate_dataplane::{ChildStats, Drops};
 use evergate_gateway::{clock::millis, service::Service};
@@ -12,7 +12,7 @@ use evergate_model::Mode;
 use evergate_proto::admin::{self, ChildFate, GetStatusResponse, IkePhase, IkeSa, ListSasRequest};
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
-/// What this member is and does.
+/// Returns this member's status.
 pub(super) fn status(node: &Running) -> GetStatusResponse {
     let totals = node.gateways.parts.plane.totals();
     let mut status = GetStatusResponse {
@@ -214,7 +214,7 @@ fn child_sa(node: &Running, child: &Child) -> admin::ChildSa {
     }
 }
 
-/// What the data plane here counted for a Child SA.
+/// Returns the local data plane's counters for a Child SA.
 pub(super) fn counted(node: &Running, spi_in: u32) -> Option<admin::ChildStats> {
     node.gateways
         .parts

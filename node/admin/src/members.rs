@@ -1,5 +1,5 @@
-//! Members come and go because an operator says so. Only the leader does that; whoever is asked has
-//! it do it.
+//! Membership changes requested by operators. Only the leader makes them; other members forward the
+//! request.
 
 use super::{cluster::no_member, forward::nonsense};
 use crate::AdminError;
@@ -25,30 +25,30 @@ use std::{
 use tokio::time::{sleep, timeout};
 use tracing::info;
 
-/// How long a token is good unless it is said, and at most.
+/// Default and maximum lifetime of a join token.
 const TOKEN_LIFE: Duration = Duration::from_secs(3600);
 const MAX_TOKEN_LIFE: Duration = Duration::from_secs(7 * 24 * 3600);
 
-/// So long a leader is looked for, which may be elected just now.
+/// Time to wait for a leader, in case an election is in progress.
 const LEADER: Duration = Duration::from_secs(5);
 
-/// No change takes longer than this.
+/// Maximum duration of a membership change.
 const LONGEST: Duration = Duration::from_secs(60);
 
-/// How long the gateways of a member that goes may take to move, and what is left of that by force.
+/// Time allowed for draining a leaving member, normally and when forced.
 const DRAIN: Duration = Duration::from_secs(30);
 const DRAIN_BY_FORCE: Duration = Duration::from_secs(3);
 
-/// What is proposed is committed within this time, or most members do not answer.
+/// Commit timeout. Exceeding it means there is no quorum.
 const COMMIT: Duration = Duration::from_secs(5);
 
-/// A member that has acknowledged nothing for so long counts as dead.
+/// Time without an acknowledgement after which a member counts as dead.
 const DEAD: Duration = Duration::from_secs(1);
 
-/// How often to look whether something is done.
+/// Polling interval while waiting for completion.
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
 
-/// Makes a token.
+/// Creates a join token.
 pub(super) async fn add(
     node: &Arc<Running>,
     request: AddMemberRequest,
@@ -59,7 +59,7 @@ pub(super) async fn add(
     }
 }
 
-/// Lets a learner vote.
+/// Promotes a learner to voter.
 pub(super) async fn promote(
     node: &Arc<Running>,
     request: PromoteMemberRequest,
@@ -121,7 +121,7 @@ async fn at_leader(node: &Arc<Running>, call: Call) -> Result<Answer, AdminError
     }
 }
 
-/// Does it, if this member leads.
+/// Runs the call locally, if this member is the leader.
 ///
 /// # Errors
 /// [`AdminError::Superseded`] if it does not, or no more.
@@ -148,7 +148,7 @@ pub(super) async fn here(node: &Arc<Running>, call: Call) -> Result<Answer, Admi
     }
 }
 
-/// The leader.
+/// Makes membership changes on the leader.
 struct Desk<'a> {
     node: &'a Arc<Running>,
 }
@@ -158,7 +158,7 @@ impl Desk<'_> {
         self.node.membership.cluster.members()
     }
 
-    /// Nothing else may be under way.
+    /// Fails if another membership change is in progress.
     fn check_quiet(&self, but: &str) -> Result<(), AdminError> {
         let under_way = |what: String| {
             AdminError::Refused(format!(
@@ -222,7 +222,7 @@ impl Desk<'_> {
         let replaces = Some(replaces).filter(|old| !old.is_empty());
         check_newcomer(&members, &name, &address, replaces.as_deref())?;
         let old = members.iter().find(|m| Some(&m.name) == replaces.as_ref());
-        // Who takes the place of a learner learns.
+        // A learner's replacement is a learner too.
         let learner = learner || old.is_some_and(|m| !m.voter);
         let mut warnings = Vec::new();
         if !learner && old.is_none() {
@@ -278,7 +278,7 @@ impl Desk<'_> {
         })
     }
 
-    /// Voters that there will be when all have come that may, but for one.
+    /// Counts the voters once all invited members, except the given one, have joined.
     fn voters_to_be(&self, members: &[MemberStatus], but: &str) -> usize {
         let voters = members.iter().filter(|m| m.voter).count();
         let coming = self.node.replica.read(|state| {
@@ -382,7 +382,7 @@ impl Desk<'_> {
             "an operator removes {name:?}"
         );
         if nodes.is_empty() {
-            // What was left of it.
+            // It has no Raft node; remove its leftover registration.
             nodes.push(0);
         }
         for node in nodes {
@@ -416,7 +416,7 @@ impl Desk<'_> {
         })
     }
 
-    /// Waits until a member has no gateways; yields how many it had.
+    /// Drains a member and returns how many gateways it had.
     async fn drain(&self, name: &str, force: bool) -> Result<u32, AdminError> {
         let has = || self.node.replica.read(|s| s.gateways_of(name));
         let before = has();
@@ -442,7 +442,7 @@ impl Desk<'_> {
     }
 }
 
-/// What a newcomer must not be.
+/// Validates a new member.
 fn check_newcomer(
     members: &[MemberStatus],
     name: &str,
@@ -481,8 +481,8 @@ fn is_live(member: &MemberStatus) -> bool {
     member.acknowledged.is_some_and(|ago| ago < DEAD)
 }
 
-/// Refuses what would leave too few voters that answer, by force as well: the change itself could
-/// not be made. Yields how many there will be.
+/// Refuses a removal that would leave too few live voters, even if forced: the change itself could
+/// not commit. Returns the number of remaining voters.
 fn check_majority(members: &[MemberStatus], name: &str) -> Result<usize, AdminError> {
     let rest: Vec<&MemberStatus> = members
         .iter()
@@ -504,7 +504,7 @@ fn check_majority(members: &[MemberStatus], name: &str) -> Result<usize, AdminEr
     Ok(rest.len())
 }
 
-/// An even number of voters is one more to lose, and none more that may be lost.
+/// Warns about an even number of voters: one more can fail, but no more failures are tolerated.
 fn even(voters: usize) -> Option<String> {
     let even = voters.is_multiple_of(2);
     even.then(|| {

@@ -1,4 +1,4 @@
-//! What operators ask of SAs that are served here, in the words of the API.
+//! API handlers for operations on locally served SAs.
 
 use crate::AdminError;
 use evergate_gateway::{
@@ -51,8 +51,8 @@ fn connection<'a>(policy: &'a Policy, name: &str) -> Result<&'a Connection, Admi
     found.ok_or_else(|| AdminError::NotFound(format!("there is no connection {name:?}")))
 }
 
-/// The gateway in which [`initiate`] makes the Child SA: that of the IKE SA which is there, else
-/// the one that has an address of the connection.
+/// Returns the gateway in which [`initiate`] creates the Child SA: that of the existing IKE SA, or
+/// else the one with an address of the connection.
 pub(super) fn gateway_of_initiation(
     node: &Running,
     request: &InitiateRequest,
@@ -102,8 +102,8 @@ fn established(node: &Running, connection: &str) -> Option<SaId> {
     })
 }
 
-/// Deletes SAs, and waits until their peers know, or are given up. Of a connection those that are
-/// served here.
+/// Deletes SAs and waits until their peers acknowledge or time out. For a connection, only locally
+/// served SAs are deleted.
 pub(super) async fn terminate(
     node: &Arc<Running>,
     request: TerminateRequest,
@@ -137,7 +137,7 @@ pub(super) async fn terminate(
     let count = u32::try_from(under_way.len()).unwrap_or(u32::MAX);
     for done in futures::future::join_all(under_way).await {
         match done {
-            // One that is no longer served is gone.
+            // An SA that is no longer served counts as deleted.
             Err(OperationError::Lost) => {}
             done => done?,
         }
@@ -171,13 +171,13 @@ pub(super) fn owner(node: &Running, spi: u32) -> Result<SaId, AdminError> {
         .ok_or_else(|| AdminError::NotFound(format!("there is no Child SA 0x{spi:08x}")))
 }
 
-/// What serves a gateway here.
+/// Returns the local service of a gateway.
 fn serving(node: &Running, gateway: GatewayId) -> Result<Arc<Service>, AdminError> {
     let service = node.gateways.get(gateway);
     service.ok_or_else(|| not_served(node, gateway))
 }
 
-/// A gateway is not served, or not here where it was just before.
+/// Builds the error for a gateway that is not served, or has just moved away.
 pub(crate) fn not_served(node: &Running, gateway: GatewayId) -> AdminError {
     let name = name_of(node, gateway);
     let owner = node
@@ -191,7 +191,7 @@ pub(crate) fn not_served(node: &Running, gateway: GatewayId) -> AdminError {
     })
 }
 
-/// The name of a gateway, for people.
+/// Returns a gateway's display name.
 pub(super) fn name_of(node: &Running, gateway: GatewayId) -> String {
     let policy = node.gateways.parts.policy.load();
     let config = policy.gateway(gateway);

@@ -1,8 +1,8 @@
-//! What findings are about, in a word.
+//! Subjects of findings.
 
 use evergate_proto::admin::{Finding, Severity};
 
-/// What a finding is about. The table in docs/operations/troubleshooting.md has each.
+/// The subject of a finding. Each is listed in the table in docs/operations/troubleshooting.md.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Subject {
     Quorum,
@@ -36,7 +36,7 @@ pub(crate) enum Subject {
 }
 
 impl Subject {
-    /// As it is shown.
+    /// Returns the display label.
     pub(crate) fn label(self) -> &'static str {
         match self {
             Self::Quorum => "quorum",
@@ -70,7 +70,7 @@ impl Subject {
         }
     }
 
-    /// A finding about this. Of whom, is said by who collects them.
+    /// Creates a finding on this subject. The collector fills in the member.
     pub(crate) fn finding(self, severity: Severity, text: String) -> Finding {
         Finding {
             severity: severity.into(),
@@ -81,7 +81,7 @@ impl Subject {
     }
 }
 
-/// How bad it is what a review of the policy finds.
+/// Converts a policy review severity to its API type.
 pub(crate) fn severity(found: evergate_config::Severity) -> Severity {
     match found {
         evergate_config::Severity::Error => Severity::Error,

@@ -12,7 +12,7 @@ pub(crate) struct Arguments {
     file: PathBuf,
 }
 
-/// Prints problems, one a line; fails if one of them is an error.
+/// Prints problems, one per line, and fails if any is an error.
 pub(crate) fn run(arguments: &Arguments) -> ExitCode {
     let mut out = std::io::stdout().lock();
     let path = arguments.file.display().to_string();

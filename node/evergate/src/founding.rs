@@ -1,4 +1,4 @@
-//! `evergate recover` and `evergate restore`: how a later generation of a cluster begins.
+//! `evergate recover` and `evergate restore`: start a new generation of a cluster.
 
 use crate::run::keep_secrets;
 use evergate_config::Config;
@@ -11,8 +11,8 @@ pub(crate) struct Recover {
     /// The configuration file of this member
     #[arg(long, default_value = "/etc/evergate/evergate.toml")]
     config: PathBuf,
-    /// Do it: the other members are dead, and none of them will be started again with what it has.
-    /// Without this it is only said what would be done
+    /// Confirm that the other members are dead and will not be restarted with their state. Without
+    /// this flag, only show what would be done
     #[arg(long)]
     the_others_are_gone: bool,
 }
@@ -23,26 +23,26 @@ pub(crate) struct Restore {
     /// The configuration file of this member
     #[arg(long, default_value = "/etc/evergate/evergate.toml")]
     config: PathBuf,
-    /// Do it: no member of the former cluster runs, and none will be started again with what it
-    /// has. Without this it is only said what would be done
+    /// Confirm that no member of the former cluster is running or will be restarted with its state.
+    /// Without this flag, only show what would be done
     #[arg(long)]
     the_others_are_gone: bool,
-    /// What `evergate ctl backup` made
+    /// A file written by `evergate ctl backup`
     backup: PathBuf,
 }
 
-/// Makes what one member has the beginning of a later generation.
+/// Starts a new generation from one member's state.
 ///
 /// # Errors
-/// If there is nothing to go on with, another member answers, or the directory cannot be used.
+/// If there is no state to recover, another member answers, or the directory cannot be used.
 pub(crate) fn recover(arguments: &Recover) -> anyhow::Result<()> {
     founding::recover(begin(&arguments.config)?, arguments.the_others_are_gone)
 }
 
-/// Begins a later generation from a backup, in an empty directory.
+/// Starts a new generation from a backup, in an empty directory.
 ///
 /// # Errors
-/// If the backup is no good, a former member answers, or the directory is not empty.
+/// If the backup is invalid, a former member answers, or the directory is not empty.
 pub(crate) fn restore(arguments: &Restore) -> anyhow::Result<()> {
     let config = begin(&arguments.config)?;
     founding::restore(config, &arguments.backup, arguments.the_others_are_gone)

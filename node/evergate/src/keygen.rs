@@ -1,5 +1,4 @@
-//! `evergate keygen`: makes the key under which a cluster's state is sealed, and the files of a
-//! rotation.
+//! `evergate keygen`: generates and rotates the key that seals a cluster's state.
 
 use evergate_cluster::ClusterKey;
 use std::{
@@ -12,13 +11,13 @@ use std::{
 #[derive(Debug, clap::Args)]
 #[group(required = true, multiple = false)]
 pub(crate) struct Arguments {
-    /// Make this file, which must not exist, with a new key
+    /// Write a new key to this file, which must not exist
     #[arg(long)]
     out: Option<PathBuf>,
-    /// Put a new key before the one that this file has: the first step of a rotation
+    /// Prepend a new key to this file: the first step of a rotation
     #[arg(long, value_name = "FILE")]
     rotate: Option<PathBuf>,
-    /// Leave in this file its first key alone: the last step of a rotation
+    /// Keep only the first key in this file: the last step of a rotation
     #[arg(long, value_name = "FILE")]
     prune: Option<PathBuf>,
 }
@@ -30,7 +29,7 @@ pub(crate) fn run(arguments: &Arguments) -> ExitCode {
         (Some(path), _, _) => ClusterKey::create_file(path),
         (_, Some(path), _) => ClusterKey::add_to_file(path),
         (_, _, Some(path)) => ClusterKey::prune_file(path),
-        // The arguments do not allow it.
+        // The argument parser rules this out.
         (None, None, None) => return ExitCode::FAILURE,
     };
     match done {

@@ -1,5 +1,5 @@
-//! The `evergate` binary. Its commands speak to a member, start one, or read its files; what shows
-//! and measures the gateway is of the lab.
+//! The `evergate` binary. Its commands talk to a member, start one, or read its files. The demo and
+//! benchmarks come from the lab crate.
 
 mod check;
 mod ctl;
@@ -28,21 +28,22 @@ struct Arguments {
 enum Command {
     /// Run a member
     Run(run::Arguments),
-    /// Say what is wrong with a configuration file, if anything
+    /// Check a configuration file
     Check(check::Arguments),
     /// Administer a running member
     Ctl(ctl::Arguments),
-    /// Show on this machine alone that a killed member's tunnels go on
+    /// Demonstrate on this machine that tunnels survive a killed member
     Demo(demo::Args),
-    /// Load a responder, and say what it costs
+    /// Benchmark a responder under load
     Bench(bench::Args),
-    /// Make a cluster key
+    /// Generate a cluster key
     Keygen(keygen::Arguments),
-    /// Go on with one member of a cluster that has lost most of them for good, which must not run
+    /// Recover a cluster that has permanently lost its majority from one member, which must be
+    /// stopped
     Recover(founding::Recover),
-    /// Begin a cluster again from a backup, with one member that has no state
+    /// Restore a cluster from a backup, on one member that has no state
     Restore(founding::Restore),
-    /// Make certificates for the members of a cluster
+    /// Create certificates for the members of a cluster
     #[command(subcommand)]
     Pki(pki::Command),
 }
@@ -61,7 +62,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// Says what went wrong, with everything that led to it.
+/// Prints an error with its chain of causes.
 fn finish(result: anyhow::Result<()>) -> ExitCode {
     match result {
         Ok(()) => ExitCode::SUCCESS,

@@ -1,4 +1,4 @@
-//! A member of this machine, from its start until it is told to stop.
+//! Runs a member on this machine, from startup to shutdown.
 
 use anyhow::Context;
 use evergate_admin::Surroundings;
@@ -12,8 +12,8 @@ use tokio::{
 };
 use tracing::{error, info};
 
-/// Runs a member until SIGTERM or SIGINT. After SIGHUP it looks at once at the files that may
-/// change meanwhile.
+/// Runs a member until SIGTERM or SIGINT. SIGHUP triggers an immediate check of the reloadable
+/// files.
 ///
 /// # Errors
 /// If it cannot start.
@@ -31,7 +31,7 @@ pub(crate) fn until_signal(config: Config) -> anyhow::Result<()> {
 }
 
 async fn until_stopped(config: Config, keys: KeyRing) -> anyhow::Result<()> {
-    // Taken first, so that a signal during the start is not lost.
+    // Registered first, so that a signal during startup is not lost.
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut hangup = signal(SignalKind::hangup())?;

@@ -1,4 +1,4 @@
-//! `evergate pki`: certificates for the members of a cluster that has no authority of its own.
+//! `evergate pki`: member certificates for a cluster without an existing CA.
 
 use evergate_cluster::pki;
 use std::{
@@ -7,25 +7,25 @@ use std::{
     process::ExitCode,
 };
 
-/// What `evergate pki` can do.
+/// Subcommands of `evergate pki`.
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
-    /// Make an authority: ca.pem, and ca.key, which no member needs
+    /// Create a CA: ca.pem, and ca.key, which no member needs
     Init {
-        /// The directory to make it in
+        /// The directory to create it in
         directory: PathBuf,
     },
-    /// Make a certificate for a member: NAME.pem and NAME.key
+    /// Issue a certificate for a member: NAME.pem and NAME.key
     Issue {
         /// The name of the member, as in its configuration
         #[arg(long)]
         name: String,
-        /// The directory of the authority
+        /// The directory of the CA
         directory: PathBuf,
     },
 }
 
-/// Makes files that only their owner can read. What is there already is left alone.
+/// Creates files that only their owner can read. Existing files are left alone.
 pub(crate) fn run(command: &Command) -> ExitCode {
     let made = match command {
         Command::Init { directory } => pki::init(directory),

@@ -19,27 +19,27 @@ pub(crate) struct Arguments {
     /// The configuration file
     #[arg(long, default_value = "/etc/evergate/evergate.toml")]
     config: PathBuf,
-    /// The file with the token that a new member joins a cluster with, instead of `join_token_file`
+    /// File with a new member's join token; overrides `join_token_file`
     #[arg(long)]
     join_token_file: Option<PathBuf>,
-    /// How log lines are written
+    /// Log format
     #[arg(long, value_enum, default_value_t = LogFormat::Human)]
     log_format: LogFormat,
-    /// What is logged, as in "info" or "info,evergate=debug"
+    /// Log filter, such as "info" or "info,evergate=debug"
     #[arg(long, env = "EVERGATE_LOG", default_value = "info")]
     log: String,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum LogFormat {
-    /// Lines to read
+    /// Human-readable lines
     Human,
-    /// One JSON object a line
+    /// One JSON object per line
     Json,
 }
 
-/// Runs a member until SIGTERM or SIGINT. After SIGHUP it looks at once at the files that may
-/// change meanwhile.
+/// Runs a member until SIGTERM or SIGINT. SIGHUP triggers an immediate check of the reloadable
+/// files.
 pub(crate) fn run(arguments: &Arguments) -> ExitCode {
     match member(arguments) {
         Ok(()) => ExitCode::SUCCESS,
@@ -50,17 +50,17 @@ pub(crate) fn run(arguments: &Arguments) -> ExitCode {
     }
 }
 
-/// Buffers of the log and of snapshots come from the system and go back to it. After the first few
-/// of a size glibc would keep them, between what stays: with 10,000 IKE SAs that is a tenth of the
-/// memory. And threads share as many arenas as there are processors, not eight times as many: what
-/// one thread frees another can use, which is a twentieth.
+/// Tunes glibc's allocator. Log and snapshot buffers are mapped from the system and returned to it;
+/// by default glibc keeps them among long-lived allocations after the first few of a size, which
+/// costs a tenth of the memory with 10,000 IKE SAs. Threads share one arena per CPU instead of
+/// eight, so one can reuse what another frees, which saves a twentieth.
 fn spare_memory() {
     #[cfg(target_env = "gnu")]
     {
         const LARGE: libc::c_int = 128 << 10;
         let processors = std::thread::available_parallelism().map_or(2, usize::from);
         let arenas = libc::c_int::try_from(processors.max(2)).unwrap_or(libc::c_int::MAX);
-        // SAFETY: it sets numbers of the allocator, and concerns no memory that there is.
+        // SAFETY: the calls only set allocator parameters and touch no existing memory.
         #[allow(unsafe_code)]
         unsafe {
             libc::mallopt(libc::M_MMAP_THRESHOLD, LARGE);
@@ -85,8 +85,7 @@ fn member(arguments: &Arguments) -> anyhow::Result<()> {
     until_signal(config)
 }
 
-/// What this process makes is for its owner alone, and so is its memory. Called before there are
-/// threads.
+/// Makes this process's new files and its memory private. Called before any thread is spawned.
 ///
 /// # Errors
 /// If core dumps cannot be forbidden.
@@ -105,7 +104,7 @@ fn start_logging(arguments: &Arguments) -> anyhow::Result<()> {
     let mut filter = EnvFilter::try_new(&arguments.log)
         .with_context(|| format!("{:?} is no log filter", arguments.log))?;
     if !arguments.log.contains("openraft") {
-        // It warns of every message that a dead member does not get.
+        // It warns about every message it cannot deliver to a dead member.
         filter = filter.add_directive("openraft=error".parse()?);
     }
     let builder = tracing_subscriber::fmt()

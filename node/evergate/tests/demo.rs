@@ -15,9 +15,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// A machine that does something else at the same time may take its time; what must be held to a
-/// second is measured where nothing else runs. A takeover that hangs, or peers that start anew,
-/// take longer than this.
+/// A generous limit for busy machines; the one-second bound is measured on an idle one. A hung
+/// takeover, or peers that reconnect, take longer than this.
 const LONGEST_GAP_MS: u32 = 5000;
 
 /// A demo that keeps its files in a directory of the test.
@@ -74,8 +73,8 @@ fn processes_of(dir: &Path) -> usize {
     named.count()
 }
 
-/// Waits until there are so many. For a moment there may be more: a process that starts a program
-/// is there twice until that is executed.
+/// Waits for this number of processes. There may briefly be more, as a process appears twice
+/// between fork and exec.
 fn await_processes(dir: &Path, count: usize) {
     let deadline = Instant::now() + Duration::from_secs(30);
     while processes_of(dir) != count {
@@ -85,7 +84,7 @@ fn await_processes(dir: &Path, count: usize) {
     }
 }
 
-/// What must hold after two kills, whoever goes on.
+/// Checks the invariants after two kills, whichever member took over.
 fn assert_held(output: &Output, report: &Value) {
     assert!(output.status.success(), "{report:#}");
     for (name, value) in [
@@ -121,8 +120,7 @@ fn another_member_goes_on_with_the_tunnels_of_a_killed_one() {
     }
     let [first, second] = [0, 1].map(|n| takeovers[n]["epoch"].as_u64().unwrap());
     assert!(first < second);
-    // The second kill hit who had taken over at the first, unless a machine that stood still has
-    // cost that one its lease.
+    // The second kill hit the first successor, unless a machine stall cost that member its lease.
     if second == first + 1 {
         assert_eq!(takeovers[0]["successor"], takeovers[1]["killed"]);
     }
@@ -177,7 +175,7 @@ fn an_interrupted_demo_takes_strongswan_along() {
     assert_eq!(processes_of(&keep), 0);
 }
 
-/// A gap that is longer than what is allowed is a failure.
+/// A gap above the limit fails the demo.
 #[test]
 fn a_gap_that_is_too_long_fails_the_demo() {
     let output = Command::new(env!("CARGO_BIN_EXE_evergate"))
@@ -191,8 +189,7 @@ fn a_gap_that_is_too_long_fails_the_demo() {
     assert_eq!(report["same_spis"], true, "{report:#}");
 }
 
-/// The state of an earlier moment is put back, so that the member opens the same reservation again:
-/// the one thing that must never happen.
+/// Rolls the state back so that the member reuses a reservation, which must never happen.
 #[cfg(feature = "drills")]
 #[test]
 fn ivs_that_are_used_again_are_found() {
@@ -215,7 +212,7 @@ fn an_interrupted_demo_leaves_nothing_behind() {
         let keep = dir.path().join("demo");
         let mut demo = Demo::start(&keep, 3, 100);
         demo.wait_for("up;");
-        // The command, itself again inside, the members and the peer.
+        // The command, its inner copy, the members and the peer.
         await_processes(&keep, 6);
         let pid = Pid::from_raw(demo.process.id().try_into().unwrap());
         kill(pid, signal).unwrap();
@@ -226,7 +223,7 @@ fn an_interrupted_demo_leaves_nothing_behind() {
             Some(130)
         };
         assert_eq!(status.code(), expected);
-        // Who is killed cannot wait for the others.
+        // A killed process cannot wait for its children.
         await_processes(&keep, 0);
     }
 }

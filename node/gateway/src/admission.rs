@@ -1,5 +1,4 @@
-//! What bounds the load that strangers can cause, in the whole process, and counts what was
-//! dropped.
+//! Process-wide limits on the load from unauthenticated peers, and drop counters.
 
 use crate::{
     counters::{IkeDrop, IkeDrops},
@@ -11,13 +10,13 @@ use evergate_ike::sa::CookieSecrets;
 use std::{fmt::Display, net::SocketAddr, sync::Arc, time::Instant};
 use tracing::{Level, debug, enabled};
 
-/// Answers a second to messages that belong to no SA.
+/// Maximum responses per second to messages that belong to no SA.
 const STRAY_ANSWERS: u32 = 5;
 
-/// Log lines a second about what anyone on the network can cause.
+/// Maximum log lines per second that unauthenticated peers can cause.
 const STRANGER_LINES: u32 = 5;
 
-/// Who is let in, and what is said to and of all others.
+/// Admission control for unauthenticated peers, with rate limits on responses and log lines.
 pub struct Admission {
     /// Bounds half-open SAs.
     pub(crate) half_open: Arc<HalfOpenLimits>,
@@ -25,14 +24,14 @@ pub struct Admission {
     pub cookies: ArcSwap<CookieSecrets>,
     /// Bounds answers to messages that belong to no SA.
     pub(crate) stray_answers: RateLimit,
-    /// Bounds log lines that strangers can cause.
+    /// Limits log lines caused by unauthenticated peers.
     pub(crate) stranger_lines: Arc<RateLimit>,
-    /// What was dropped.
+    /// Drop counters.
     pub drops: IkeDrops,
 }
 
 impl Admission {
-    /// Nobody has come yet.
+    /// Creates the initial state.
     pub fn new(limits: Limits, cookies: CookieSecrets) -> Self {
         Self {
             half_open: HalfOpenLimits::new(limits),
@@ -43,7 +42,7 @@ impl Admission {
         }
     }
 
-    /// Counts a message that was dropped, and says so unless it was said too often just now.
+    /// Counts a dropped message and logs it, subject to the rate limit.
     pub fn dropped(
         &self,
         reason: IkeDrop,

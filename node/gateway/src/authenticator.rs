@@ -1,4 +1,4 @@
-//! What IKE SAs ask about credentials.
+//! Credential operations needed by IKE SAs.
 
 use evergate_ike::{
     certificate::{CertificateError, Verification, Verified},
@@ -9,9 +9,9 @@ use evergate_model::UnixMillis;
 use futures::future::BoxFuture;
 use std::sync::Arc;
 
-/// Signs for us, and finds out who peers are. Both may take a while, and hold nobody up.
+/// Creates our signatures and verifies peers. Both may be slow, and neither blocks the caller.
 pub trait Authenticator: Send + Sync {
-    /// Signs with the private key of this name; `None` if that fails, which the log says.
+    /// Signs with the named private key. Logs the error and returns `None` on failure.
     fn sign(
         &self,
         policy: Arc<Policy>,
@@ -20,7 +20,7 @@ pub trait Authenticator: Send + Sync {
         octets: Vec<u8>,
     ) -> BoxFuture<'static, Option<Vec<u8>>>;
 
-    /// Finds out whether a peer is who it says. Certificates are judged by the time `now`.
+    /// Verifies a peer's identity. Certificates are validated at time `now`.
     fn verify(
         &self,
         policy: Arc<Policy>,

@@ -1,4 +1,4 @@
-//! Child SAs on their way from records to the data plane.
+//! Installs Child SAs from records into the data plane.
 
 use crate::service::Service;
 use evergate_dataplane::{ChildSa, Outer, PlaneError};
@@ -8,22 +8,21 @@ use evergate_model::{HeaderPolicy, selector::TrafficSelector};
 use std::{net::IpAddr, sync::Arc, time::Duration};
 use zeroize::Zeroizing;
 
-/// The anti-replay window of a Child SA that the policy does not know any more, in packets.
+/// Anti-replay window, in packets, of a Child SA that is no longer in the policy.
 const DEFAULT_WINDOW: u32 = 1024;
 
-/// How long a Child SA that the peer asked for leaves the sending to an older one for the same
-/// traffic: until the peer uses it, or deletes the other, there is no telling whether it has it
-/// (make before break). A peer that has not got our answer asks for it again after four seconds at
-/// the latest.
+/// Time for which a peer-initiated Child SA leaves sending to an older one for the same traffic.
+/// Until the peer uses the new SA or deletes the old one, it may not have installed it (make before
+/// break). A peer that missed our response retransmits within four seconds.
 const GIVES_WAY: Duration = Duration::from_secs(5);
 
 /// No sequence numbers at all.
 const NOTHING: std::ops::Range<u64> = 1..1;
 
-/// Makes the data plane's pair of SAs what the record says.
+/// Installs or updates the data plane's SA pair to match the record.
 ///
 /// # Errors
-/// What the plane refuses.
+/// If the data plane rejects the SA.
 pub(crate) fn install(
     service: &Service,
     child: &Child,
@@ -34,7 +33,8 @@ pub(crate) fn install(
     if service.plane.stats(child.spi_in).is_some() {
         return service.plane.set_outbound(child.spi_in, outbound_active);
     }
-    // Only numbers of our own epoch: another process that has the gateway by now uses others.
+    // Use only our own epoch's sequence numbers: a process that has since taken over uses different
+    // ones.
     let reservation = service
         .log
         .read(|state| state.reservation_in(child.spi_in, service.epoch));
@@ -42,8 +42,8 @@ pub(crate) fn install(
     let config = policy
         .connection(connection)
         .and_then(|c| c.child(&child.name));
-    // What not all planes can do is left out of the policy that is negotiated by, but an SA that
-    // there is must not lose it without a word.
+    // The negotiation policy omits features that some data planes lack, but an existing SA must not
+    // silently lose them.
     let (marks, offload) = service.log.read(|state| {
         let connection = state.policy().connection(connection);
         let wanted = connection.and_then(|c| c.child(&child.name));
@@ -78,7 +78,7 @@ pub(crate) fn install(
     })
 }
 
-/// How long a Child SA still leaves the sending to others.
+/// Returns the remaining time for which a Child SA leaves sending to others.
 fn gives_way(service: &Service, child: &Child) -> Duration {
     match (child.fate, child.initiated) {
         // Until the peer sends on it, or deletes what it replaces (RFC 7296 §2.8).
@@ -93,14 +93,14 @@ fn gives_way(service: &Service, child: &Child) -> Duration {
 /// Takes a Child SA out of the data plane.
 ///
 /// # Errors
-/// If it is not there.
+/// If it is not installed.
 pub(crate) fn remove(service: &Service, spi_in: u32, grace: Duration) -> Result<(), PlaneError> {
     let removed = service.plane.remove(spi_in, grace);
     service.protection.release(&service.plane, spi_in);
     removed
 }
 
-/// Takes what an IKE SA has out of the data plane: somebody else may serve it now.
+/// Removes an IKE SA's state from the data plane, as another process may serve it now.
 pub fn uninstall(service: &Service, record: &Record) {
     service.plane.disclaim(record.id.0);
     for child in record.children() {
@@ -113,7 +113,7 @@ pub fn uninstall(service: &Service, record: &Record) {
     }
 }
 
-/// Outer addresses as the plane wants them.
+/// Converts a path to the data plane's outer addresses.
 pub(crate) fn outer(path: &Path) -> Outer {
     Outer {
         local: path.local,
@@ -122,8 +122,8 @@ pub(crate) fn outer(path: &Path) -> Outer {
     }
 }
 
-/// The address of this host that its own packets into the tunnel have, if one lies within our
-/// side's selectors.
+/// Returns the source address for locally generated tunnel traffic: a host address within the local
+/// selectors, if any.
 fn source_hint(local_ts: &[TrafficSelector]) -> Option<IpAddr> {
     let ranges: Vec<_> = local_ts.iter().map(TrafficSelector::range).collect();
     local_address_within(&ranges, false).or_else(|| local_address_within(&ranges, true))

@@ -1,11 +1,10 @@
-//! Time and randomness as the core wants them.
+//! Time and randomness for the protocol core.
 //!
-//! Lifetimes are durations, and records carry them from member to member as points in time. So
-//! members need one time, and no calendar: the first process of a cluster takes it from its
-//! system's clock, and from then on it goes on as time passes, by the clock that counts from the
-//! boot, and from process to process by when the state was written last. A system's clock that is
-//! set, or that is wrong on one member, changes nothing. Only certificates are judged by the
-//! calendar.
+//! Lifetimes are durations, but records carry them between members as timestamps. Members therefore
+//! need a shared timeline, not wall-clock time. A cluster's first process initializes it from the
+//! system clock. It then advances with the boot-time clock, and passes between processes through
+//! the time of the last state write. A system clock that is stepped, or wrong on one member, has no
+//! effect. Only certificate validation uses wall-clock time.
 
 use evergate_host::boot_time;
 use evergate_ike::env::Entropy;
@@ -15,28 +14,28 @@ use std::{
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
 
-/// So much of the time in which nobody wrote anything counts at a start, as the system's clock has
-/// it. What it says beyond may as well be its own fault.
+/// Maximum downtime since the last write, measured by the system clock, that counts at startup.
+/// Anything longer may be a clock error.
 const AWAY: Duration = Duration::from_secs(60);
 
-/// So long after its start a process has just started.
+/// Uptime in milliseconds below which a process counts as freshly started.
 const JUST: u64 = 60_000;
 
-/// The time of the replicated records. It never goes back.
+/// The monotonic clock of the replicated records.
 #[derive(Debug)]
 pub struct Clock {
-    /// When the process started, by the clock that counts from the boot.
+    /// Process start time, on the boot-time clock.
     started: Duration,
     /// The time of `started` in milliseconds; zero as long as it is not known.
     offset: AtomicU64,
-    /// Nobody seems to have written anything for long before.
+    /// Whether the state appeared long unwritten at startup.
     away: AtomicBool,
     /// Reads the system's clock.
     calendar: fn() -> UnixMillis,
 }
 
 impl Clock {
-    /// One that begins with what the system's clock says.
+    /// Creates a clock initialized from the system clock.
     #[cfg(test)]
     pub(crate) fn new() -> Self {
         let clock = Self::unset();
@@ -44,7 +43,7 @@ impl Clock {
         clock
     }
 
-    /// One that waits for what the state says, and says zero until then: nobody's time.
+    /// Creates a clock that reads zero, meaning unknown, until it is set from the state.
     pub fn unset() -> Self {
         Self {
             started: boot_time(),
@@ -65,8 +64,8 @@ impl Clock {
         (self.calendar)()
     }
 
-    /// Goes on from when the state was written last. Who is `alone` knows nothing better of the
-    /// time since then than what the system's clock says; others are told by each other.
+    /// Resumes from the time of the last state write. A member that is `alone` must estimate the
+    /// downtime from the system clock; clustered members learn the time from each other.
     pub fn go_on(&self, written: UnixMillis, alone: bool) {
         let calendar = self.calendar();
         if written == UnixMillis::default() {
@@ -78,20 +77,19 @@ impl Clock {
         self.away.store(away > AWAY, Ordering::Relaxed);
     }
 
-    /// Whether this process has just started, long after anybody served something here: peers may
-    /// have given up meanwhile.
+    /// Whether this process has just started after a long downtime, during which peers may have
+    /// given up.
     pub(crate) fn was_away(&self) -> bool {
         self.away.load(Ordering::Relaxed) && self.uptime_millis() < JUST
     }
 
-    /// Somebody knows that it is so late: clocks do not run equally fast, and the fastest one
-    /// counts.
+    /// Advances the clock to at least the given time. Clocks drift, and the fastest one wins.
     pub fn follow(&self, at: UnixMillis) {
         let offset = at.0.saturating_sub(self.uptime_millis());
         self.offset.fetch_max(offset, Ordering::Relaxed);
     }
 
-    /// The present.
+    /// Returns the current time.
     pub fn now(&self) -> UnixMillis {
         match self.offset.load(Ordering::Relaxed) {
             0 => UnixMillis::default(),
@@ -99,23 +97,23 @@ impl Clock {
         }
     }
 
-    /// The instant at which it will be `at`, as far as can be told now.
+    /// Estimates the instant at which the clock will read `at`.
     pub(crate) fn instant_of(&self, at: UnixMillis) -> Instant {
-        // Nobody sleeps longer than this in one go, and it never overflows.
+        // Cap a single sleep, which also prevents overflow.
         const LONGEST: Duration = Duration::from_secs(24 * 3600);
         Instant::now() + at.since(self.now()).min(LONGEST)
     }
 
-    /// When something was that the system's clock has seen; `None` if that is still to come by it,
-    /// because it was set back since.
+    /// Converts a past system time to this clock. Returns `None` if it lies in the future because
+    /// the system clock was set back.
     pub(crate) fn time_of(&self, seen: SystemTime) -> Option<UnixMillis> {
         let ago = SystemTime::now().duration_since(seen).ok()?;
         let ago = u64::try_from(ago.as_millis()).unwrap_or(u64::MAX);
         Some(UnixMillis(self.now().0.saturating_sub(ago)))
     }
 
-    /// The same time by the system's clock, for people. As long as both are about the same it is
-    /// written as it is in the record, so that it says the same each time.
+    /// Converts a time to the system clock for display. While the clocks roughly agree, the value
+    /// is left unchanged so that the output is stable.
     pub fn shown(&self, at: UnixMillis) -> u64 {
         const SAME: u64 = 10_000;
         let (calendar, now) = (self.calendar().0, self.now().0);
@@ -132,13 +130,12 @@ impl Clock {
     }
 }
 
-/// What the system's clock says: by this certificates are judged, and nothing else that decides
-/// over a tunnel.
+/// Returns wall-clock time. Certificate validation is its only use that affects tunnels.
 pub fn calendar() -> UnixMillis {
     millis(SystemTime::now())
 }
 
-/// A time of the system's clock as the core writes it.
+/// Converts a system time to the core's representation.
 pub fn millis(time: SystemTime) -> UnixMillis {
     let since = time.duration_since(UNIX_EPOCH).unwrap_or_default();
     UnixMillis(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
@@ -150,7 +147,7 @@ pub struct SystemEntropy;
 
 impl Entropy for SystemEntropy {
     /// # Panics
-    /// If there is no randomness: nothing may go on then.
+    /// If no randomness is available, since continuing would be insecure.
     fn fill(&mut self, buf: &mut [u8]) {
         aws_lc_rs::rand::fill(buf).expect("the system has a source of randomness");
     }
@@ -178,13 +175,13 @@ mod tests {
             clock.go_on(written, true);
             assert!(clock.was_away(), "long ago, or the clock is wrong");
             is(&clock, written + AWAY);
-            // Where there are others, a clock that is wrong moves nobody's time.
+            // In a cluster, a wrong system clock does not move the shared time.
             let clock = Clock::unset();
             clock.go_on(written, false);
             assert!(clock.was_away());
             is(&clock, written);
         }
-        // A member that is behind of the others, and one that was just restarted.
+        // A member whose clock is behind the others, and one that was just restarted.
         let clock = Clock::unset();
         clock.go_on(calendar + 5 * HOUR, false);
         assert!(!clock.was_away());

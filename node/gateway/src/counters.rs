@@ -28,27 +28,27 @@ ike_drops! {
     UnknownSpi = "unknown_spi",
     /// The queue of a worker was full.
     WorkerBusy = "worker_busy",
-    /// First messages or key exchanges came faster than they were served.
+    /// IKE_SA_INIT requests or key exchanges arrived faster than they were processed.
     NewcomersBusy = "newcomers_busy",
-    /// Too much waited for one SA's commit.
+    /// Too many inputs were queued behind one SA's commit.
     SaBusy = "sa_busy",
     /// There were too many half-open SAs.
     HalfOpenLimit = "half_open_limit",
-    /// A repeated first message of an SA that is past it.
+    /// A retransmitted IKE_SA_INIT request for an SA that is past that exchange.
     LateInit = "late_init",
-    /// A first message that is not worth an answer.
+    /// An IKE_SA_INIT request that warrants no response.
     BadInit = "bad_init",
     /// The SA ignored it: not authentic, out of the window, or out of place.
     Ignored = "ignored",
     /// For an address of a virtual gateway that this process does not serve.
     NotServed = "not_served",
-    /// A message of ours that was not sent, because the lease of the virtual gateway is over.
+    /// An outgoing message was not sent because the virtual gateway's lease has expired.
     NoLease = "no_lease",
-    /// A message of ours that the kernel did not take.
+    /// The kernel rejected an outgoing message.
     SendFailed = "send_failed",
 }
 
-/// How often each happened.
+/// Drop counters, by reason.
 #[derive(Debug)]
 pub struct IkeDrops([AtomicU64; IkeDrop::ALL.len()]);
 
@@ -59,12 +59,12 @@ impl Default for IkeDrops {
 }
 
 impl IkeDrops {
-    /// Counts one.
+    /// Counts one drop.
     pub(crate) fn count(&self, reason: IkeDrop) {
         self.0[reason as usize].fetch_add(1, Ordering::Relaxed);
     }
 
-    /// What happened at all, and how often.
+    /// Returns the nonzero counters with their labels.
     pub fn nonzero(&self) -> impl Iterator<Item = (&'static str, u64)> + '_ {
         IkeDrop::ALL
             .iter()

@@ -1,4 +1,4 @@
-//! Which prefixes a policy protects, and what that cuts off or leaves out.
+//! The prefixes a policy protects, and the networks this cuts off or exempts.
 
 use evergate_host::prefix::PrefixMap;
 use evergate_ike::config::{Connection, Policy, Pool};
@@ -9,7 +9,7 @@ use std::{
     net::IpAddr,
 };
 
-/// Our side's networks.
+/// Returns the networks of the local selectors.
 pub(crate) fn own_networks(policy: &Policy) -> BTreeSet<IpNet> {
     let children = policy.connections.iter().flat_map(|c| &c.children);
     let networks = children.flat_map(|c| &c.local_ts).flat_map(|t| match t {
@@ -19,7 +19,7 @@ pub(crate) fn own_networks(policy: &Policy) -> BTreeSet<IpNet> {
     networks.collect()
 }
 
-/// What a policy protects, and the exceptions.
+/// Returns the prefixes a policy protects, and the exceptions.
 fn wanted(policy: &Policy) -> PrefixMap<bool> {
     let mut protected = BTreeSet::new();
     for connection in &policy.connections {
@@ -46,8 +46,7 @@ fn wanted(policy: &Policy) -> PrefixMap<bool> {
     wanted
 }
 
-/// What a policy protects, whatever SAs there are: prefixes, and of each whether it is an exception
-/// from a wider one.
+/// The prefixes a policy protects regardless of SAs. A flag marks exceptions from a wider prefix.
 #[derive(Debug, Default)]
 pub struct Cover(pub(crate) PrefixMap<bool>);
 
@@ -57,7 +56,7 @@ impl Cover {
         Self(wanted(policy))
     }
 
-    /// Whether it protects all of a network, or leaves that out.
+    /// Whether the whole network is protected rather than exempt.
     pub fn has(&self, net: IpNet) -> bool {
         // The narrowest prefix that contains it decides.
         let narrowest = self.0.around(net).next();
@@ -65,11 +64,11 @@ impl Cover {
     }
 }
 
-/// Says which of these networks on links of this host a policy leads into tunnels: who is there, an
-/// operator perhaps, does not reach this host any more.
+/// Describes the on-link networks that a policy routes into tunnels. Hosts there, perhaps an
+/// operator's, can no longer reach this host.
 pub fn cut_off(policy: &Policy, links: &[IpNet]) -> Vec<String> {
     let cover = Cover::of(policy);
-    // A network that is named itself is meant.
+    // A network that is listed explicitly is protected on purpose.
     let is_cut_off = |net: &&IpNet| cover.has(**net) && cover.0.get(**net).is_none();
     let say = |net: &IpNet| {
         format!(
@@ -79,7 +78,7 @@ pub fn cut_off(policy: &Policy, links: &[IpNet]) -> Vec<String> {
     links.iter().filter(is_cut_off).map(say).collect()
 }
 
-/// Says which members are in protected networks, and how they are reached all the same.
+/// Describes the members inside protected networks, which are still reached directly.
 pub fn excepted(policy: &Policy, members: &BTreeSet<IpAddr>) -> Vec<String> {
     let cover = Cover::of(policy);
     let mut within: BTreeMap<IpNet, Vec<String>> = BTreeMap::new();
@@ -98,8 +97,8 @@ pub fn excepted(policy: &Policy, members: &BTreeSet<IpAddr>) -> Vec<String> {
     within.into_iter().map(say).collect()
 }
 
-/// What `dynamic` may stand for on the peer's side: addresses of its pools, else its outer address
-/// where it is known.
+/// Expands a remote `dynamic` selector: the connection's pools, or else the peer's outer address if
+/// known.
 fn dynamic(policy: &Policy, connection: &Connection) -> Vec<IpNet> {
     let pools = policy
         .pools

@@ -1,8 +1,8 @@
 //! Key exchanges with peers that have not authenticated.
 //!
-//! Anybody can ask for one, and it takes up to milliseconds. So they have threads of their own,
-//! which get what established SAs leave of the processors, and a queue that takes no more than it
-//! has room for: what is left out, a peer that is there sends again.
+//! Anyone can request one, and it can take milliseconds. They therefore run on dedicated threads,
+//! on the CPU time that established SAs leave, behind a bounded queue. A real peer retransmits a
+//! dropped request.
 
 use crate::clock::SystemEntropy;
 use evergate_ike::crypto::{BadPublicValue, Group};
@@ -15,26 +15,24 @@ use std::{
 };
 use tokio::sync::{mpsc, oneshot};
 
-/// Key exchanges that wait. With the most expensive group that is in use everywhere (MODP-3072)
-/// that is a second or two on one processor: who waits longer asks again.
+/// Capacity of the key exchange queue. With the most expensive common group (MODP-3072) this is a
+/// second or two on one CPU; a peer that waits longer retransmits.
 const EXCHANGES: usize = 256;
 
-/// So many of these places are for additional key exchanges: who asks for one has had the first
-/// already.
+/// Queue slots reserved for additional key exchanges, whose peers have already completed the first.
 const FURTHER: usize = 64;
 
-/// How much others go before these threads (`nice`): where a processor has more to do than it can,
-/// they get a quarter of what a usual thread gets.
+/// The `nice` increment of these threads: on an overloaded CPU they get a quarter of a normal
+/// thread's share.
 const NICE: i32 = 5;
 
-/// Nanoseconds that one of them may have before another thread that wants the processor gets it,
-/// where the kernel lets us choose that (Linux 6.12).
+/// Time slice of these threads in nanoseconds, where the kernel lets us set it (Linux 6.12).
 const TURN: u64 = 100_000;
 
 /// Our public value, and the shared secret.
 type Exchanged = Result<(Vec<u8>, Secret), BadPublicValue>;
 
-/// What takes a key exchange.
+/// A job that performs a key exchange.
 type Work = Box<dyn FnOnce() + Send>;
 
 /// Threads for key exchanges. They end when this is dropped.
@@ -44,7 +42,7 @@ impl Exchanges {
     /// Starts the threads.
     ///
     /// # Errors
-    /// If the system gives none.
+    /// If a thread cannot be spawned.
     pub fn start() -> io::Result<Self> {
         let (work, waiting) = mpsc::channel(EXCHANGES);
         let waiting = Arc::new(Mutex::new(waiting));
@@ -65,12 +63,12 @@ impl Exchanges {
         self.0.capacity() > FURTHER
     }
 
-    /// Does something that takes a first key exchange. False if there is no room.
+    /// Queues a job for an initial key exchange. Returns false if the queue is full.
     pub(crate) fn first(&self, work: impl FnOnce() + Send + 'static) -> bool {
         self.0.try_send(Box::new(work)).is_ok()
     }
 
-    /// Our part of an additional key exchange; `None` if there is no room.
+    /// Computes our side of an additional key exchange. Returns `None` if the queue is full.
     pub(crate) fn further(
         &self,
         group: Group,
@@ -81,22 +79,22 @@ impl Exchanges {
             // The SA may have gone meanwhile.
             let _ = reply.send(group.answer(&theirs, &mut SystemEntropy));
         };
-        // If it is not taken, nobody will reply.
+        // If the queue rejects the job, the reply channel closes.
         let _ = self.0.try_send(Box::new(work));
         async move { answer.await.ok() }
     }
 }
 
-/// Who has the lock waits for work, and the others for the lock.
+/// Waits for the next job. The lock holder waits on the queue, the other threads on the lock.
 fn next(waiting: &Mutex<mpsc::Receiver<Work>>) -> Option<Work> {
     let mut waiting = waiting.lock().unwrap_or_else(PoisonError::into_inner);
     waiting.blocking_recv()
 }
 
-/// Starts a thread that lets others go before it.
+/// Spawns a low-priority thread.
 ///
 /// # Errors
-/// If the system gives none.
+/// If the thread cannot be spawned.
 pub(crate) fn spawn(name: String, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
     let behind_others = move || {
         give_way();
@@ -108,12 +106,10 @@ pub(crate) fn spawn(name: String, work: impl FnOnce() + Send + 'static) -> io::R
         .map(drop)
 }
 
-/// Lets other threads go before this one. Where that is not allowed, it is as important as they
-/// are.
+/// Lowers this thread's priority, if permitted.
 fn give_way() {
     const MOST: i32 = 19;
-    // SAFETY: the kernel reads numbers of this thread, and a structure that is there until it has
-    // answered.
+    // SAFETY: the kernel only reads this thread's parameters and a struct that outlives the call.
     #[allow(unsafe_code)]
     unsafe {
         let nice = libc::getpriority(libc::PRIO_PROCESS, 0);

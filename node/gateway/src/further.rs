@@ -1,5 +1,5 @@
-//! Packets of a child that has a Child SA which does not carry them, because the peer has narrowed
-//! it: they ask for further ones in the same IKE SA (RFC 7296 §2.9).
+//! Additional Child SAs after narrowing. Packets that match a child but none of its Child SAs,
+//! because the peer narrowed them, trigger more Child SAs in the same IKE SA (RFC 7296 §2.9).
 
 use crate::lacking::Target;
 use evergate_ike::{
@@ -14,24 +14,24 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How long a packet that has asked rests at first, and at most: if the same asks again, the peer
-/// has given nothing that carries it.
+/// Initial and maximum backoff per address pair. If the same pair triggers again, the peer granted
+/// nothing that carries it.
 const FIRST_REST: Duration = Duration::from_secs(5);
 const LONGEST_REST: Duration = Duration::from_secs(3600);
 
-/// The same for all packets of a child, as long as nothing comes of it: there are many that the
-/// peer wants none of.
+/// Initial and maximum backoff per child while requests gain nothing: the peer may reject many
+/// address pairs.
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
 const LONGEST_PAUSE: Duration = Duration::from_secs(60);
 
-/// So many pairs of addresses that have asked are remembered, the last.
+/// Number of recent address pairs remembered.
 const MAX_ASKED: usize = 64;
 
-/// When something may be next, and how long the wait before that was.
+/// The time of the next permitted attempt, and the delay leading up to it.
 type Wait = (Instant, Duration);
 
-/// The wait after this one, if it is over. Who has asked for nothing since, for as long as the
-/// longest, had what it wanted: it begins anew.
+/// Returns the next backoff if the current one has elapsed. A quiet period as long as the maximum
+/// backoff implies success and resets it.
 fn next(
     before: Option<Wait>,
     (first, longest): (Duration, Duration),
@@ -45,17 +45,17 @@ fn next(
     Some((now + wait, wait))
 }
 
-/// What has asked for further Child SAs of one child.
+/// Backoff state for one child's requests for additional Child SAs.
 #[derive(Debug, Default)]
 pub(crate) struct Asked {
     pairs: HashMap<(IpAddr, IpAddr), Wait>,
     pause: Option<Wait>,
-    /// How many Child SAs there were when the last one asked.
+    /// Number of Child SAs at the last request.
     alike: usize,
 }
 
 impl Asked {
-    /// The packet that may ask now, if any may; then it has.
+    /// Picks a packet that may trigger a request now, if any, and starts its backoff.
     pub(crate) fn choose(&mut self, left: &LeftOut, now: Instant) -> Option<Flow> {
         if left.alike > self.alike {
             self.pause = None;
@@ -89,13 +89,13 @@ impl Asked {
 #[derive(Debug)]
 pub(crate) struct LeftOut {
     flows: Vec<Flow>,
-    /// How many Child SAs there are.
+    /// Number of existing Child SAs.
     alike: usize,
-    /// An IKE SA in which another can be asked for now.
+    /// An IKE SA in which another Child SA can be requested now.
     pub(crate) place: Option<SaId>,
 }
 
-/// Of these packets, by child, those that no Child SA carries though there is one.
+/// Returns, for each child that has a Child SA, the packets that none of its Child SAs carries.
 pub(crate) fn left_out<'a>(
     state: &State,
     traffic: &'a HashMap<Target, Vec<Flow>>,
@@ -152,7 +152,7 @@ mod tests {
         let one = flow([10, 1, 0, 1]);
         let mut now = Instant::now();
         for rest in [5, 10, 20, 40] {
-            // Others have got what they asked for meanwhile.
+            // Other requests have succeeded in the meantime.
             asked.alike = 0;
             assert_eq!(asked.choose(&left(vec![one], 1), now), Some(one));
             now += Duration::from_secs(rest) - Duration::from_millis(1);
@@ -160,7 +160,7 @@ mod tests {
             assert_eq!(asked.choose(&left(vec![one], 1), now), None);
             now += Duration::from_millis(1);
         }
-        // It has got something, which ends much later, and again soon after that.
+        // The request succeeded. The SA ends much later, and again soon after that.
         now += LONGEST_REST;
         for _ in 0..2 {
             asked.alike = 0;

@@ -1,4 +1,4 @@
-//! Half-open IKE SAs: how many there may be, in the whole process and of one source.
+//! Limits on half-open IKE SAs, per process and per source.
 
 use crate::rate::RateLimit;
 use std::{
@@ -9,43 +9,43 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// So many times what one network of 64 bits may have, one of 56 bits may: that is what providers
-/// give a customer at most, or to 256 of them.
+/// The limit of a /56 as a multiple of that of a /64. Providers assign at most a /56 to one
+/// customer, or share it among 256.
 const PER_SITE: usize = 4;
 
-/// A source that has as many half-open IKE SAs as it may gets another one so long after the last...
+/// Minimum interval between new half-open IKE SAs for a source that is at its limit.
 const NEXT: Duration = Duration::from_secs(1);
 
-/// ... or so long, if the peer still asks for it so long after it got its cookie. Who tries to log
-/// in again and again begins anew instead, and so he is not in the way of others behind the same
-/// address.
+/// The shorter interval for a peer that is still retransmitting some time after it got its cookie,
+/// and that time. A client that keeps retrying its login starts over instead, so it does not block
+/// others behind the same address.
 const NEXT_OF_PATIENT: Duration = Duration::from_millis(100);
 const PATIENT: Duration = Duration::from_millis(500);
 
-/// So many messages in a second are looked at that come for an SA whose peer has not authenticated:
-/// one in as many fragments as there may be, and once more.
+/// Messages per second processed for an SA with an unauthenticated peer: one maximally fragmented
+/// message and one retransmission.
 const HEARD: u32 = 128;
 
-/// How many half-open IKE SAs there may be. Zero switches one of the first three off.
+/// Limits on half-open IKE SAs. Zero disables any of the first three.
 #[derive(Clone, Debug)]
 pub struct Limits {
-    /// From so many on, cookies are demanded (RFC 7296 §2.6).
+    /// Total count at which cookies are required (RFC 7296 §2.6).
     pub cookie_threshold: usize,
-    /// From so many of one address on, cookies are demanded of it.
+    /// Per-address count at which that address must return cookies.
     pub cookie_threshold_ip: usize,
-    /// So many may one address have.
+    /// Maximum number per address.
     pub block_threshold: usize,
-    /// So many there may be in all.
+    /// Maximum number in total.
     pub half_open: usize,
-    /// So long one waits for IKE_AUTH.
+    /// Time a half-open SA waits for IKE_AUTH.
     pub timeout: Duration,
 }
 
-/// Has an IKE SA make room, if it still can. Called while another one is admitted, so it must not
-/// wait.
+/// Callback that evicts an IKE SA, if still possible. It runs while another SA is admitted and must
+/// not block.
 pub(crate) type GiveWay = Box<dyn Fn() + Send + Sync>;
 
-/// Counts half-open IKE SAs of the whole process, and those that failed while they were.
+/// Counts the process's half-open IKE SAs, including those that failed while half-open.
 #[derive(Debug)]
 pub(crate) struct HalfOpenLimits {
     limits: Limits,
@@ -56,11 +56,11 @@ pub(crate) struct HalfOpenLimits {
 struct Counts {
     total: usize,
     by_source: HashMap<Source, OfSource>,
-    /// Where those came from that failed.
+    /// Source addresses of the failed SAs.
     failed: HashMap<SocketAddr, usize>,
-    /// All of them, in the order in which they came.
+    /// All SAs, in order of arrival.
     in_order: BTreeMap<u64, GiveWay>,
-    /// How many there were.
+    /// Number of SAs admitted so far.
     ever: u64,
 }
 
@@ -75,15 +75,14 @@ impl fmt::Debug for Counts {
 #[derive(Debug, Default)]
 struct OfSource {
     count: usize,
-    /// When it got one beyond what it may have.
+    /// Time of the last admission beyond the limit.
     last: Option<Instant>,
 }
 
-/// An address of IPv4, or a network of IPv6 whose addresses one host can have all: the first so
-/// many bits.
+/// An IPv4 address, or an IPv6 network that a single host may control, with its prefix length.
 type Source = (IpAddr, u32);
 
-/// What an address is counted by, and how much more than a single one each may have.
+/// Returns the sources an address counts towards, each with its limit multiplier.
 fn sources(address: IpAddr) -> impl Iterator<Item = (Source, usize)> {
     let network = |address: Ipv6Addr, len: u32| {
         let bits = u128::from(address) & (u128::MAX << (128 - len));
@@ -96,11 +95,11 @@ fn sources(address: IpAddr) -> impl Iterator<Item = (Source, usize)> {
     std::iter::once((first, 1)).chain(second.map(|site| (site, PER_SITE)))
 }
 
-/// The right to one half-open IKE SA, until it is dropped.
+/// A permit for one half-open IKE SA, released on drop.
 #[derive(Debug)]
 pub(crate) struct Permit {
     limits: Arc<HalfOpenLimits>,
-    /// Where its first message came from.
+    /// Source of the IKE_SA_INIT request.
     remote: SocketAddr,
     number: u64,
     failed: bool,
@@ -112,7 +111,7 @@ fn reached(limit: usize, count: usize) -> bool {
 }
 
 impl Counts {
-    /// The sources of an address that have so many, or as many more as they may.
+    /// Returns the sources of an address that have reached the limit times their multiplier.
     fn with(&self, address: IpAddr, limit: usize) -> impl Iterator<Item = Source> {
         sources(address).filter_map(move |(source, times)| {
             let count = self.by_source.get(&source).map_or(0, |s| s.count);
@@ -129,7 +128,7 @@ impl HalfOpenLimits {
         })
     }
 
-    /// How long a half-open IKE SA waits for IKE_AUTH.
+    /// Returns the time a half-open IKE SA waits for IKE_AUTH.
     pub(crate) fn patience(&self) -> Duration {
         self.limits.timeout
     }
@@ -138,8 +137,8 @@ impl HalfOpenLimits {
         self.counts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether a request from there has to return a cookie (RFC 7296 §2.6): there are many
-    /// half-open IKE SAs, in all or of its source.
+    /// Whether a request from this address must return a cookie (RFC 7296 §2.6), because there are
+    /// many half-open IKE SAs in total or from its source.
     pub(crate) fn wants_cookie(&self, remote: IpAddr) -> bool {
         let (counts, limits) = (self.counts(), &self.limits);
         let of_source = |limit| counts.with(remote, limit).next().is_some();
@@ -149,8 +148,8 @@ impl HalfOpenLimits {
             || of_source(limits.block_threshold)
     }
 
-    /// Counts one more, if its source may have it now. The peer was asked for the cookie that it
-    /// returned so long ago. `give_way` has the IKE SA go when there are too many.
+    /// Admits an SA if the limits of its source allow it. `waited` is the age of the cookie the
+    /// peer returned. `give_way` evicts the IKE SA when there are too many.
     pub(crate) fn admit(
         self: &Arc<Self>,
         remote: SocketAddr,
@@ -181,7 +180,7 @@ impl HalfOpenLimits {
         Some(self.permit(remote, give_way))
     }
 
-    /// Counts one more, whatever the limits say.
+    /// Issues a permit regardless of the limits.
     pub(crate) fn permit(self: &Arc<Self>, remote: SocketAddr, give_way: GiveWay) -> Permit {
         let mut counts = self.counts();
         counts.total += 1;
@@ -200,7 +199,7 @@ impl HalfOpenLimits {
         }
     }
 
-    /// Has the oldest of all go if there are too many. Each is told once.
+    /// Evicts the oldest SA if there are too many. Each SA is notified only once.
     pub(crate) fn make_room(&self) {
         let mut counts = self.counts();
         let too_many = counts.in_order.len() > self.limits.half_open;
@@ -213,12 +212,12 @@ impl HalfOpenLimits {
 }
 
 impl Permit {
-    /// Whether the SA was told to go, as the oldest.
+    /// Whether the SA was chosen for eviction as the oldest.
     pub(crate) fn gives_way(&self) -> bool {
         !self.limits.counts().in_order.contains_key(&self.number)
     }
 
-    /// Whether one more message for the SA is looked at.
+    /// Whether the rate limit allows another message for the SA.
     pub(crate) fn hears(&self, now: Instant) -> bool {
         self.messages.pass(now).is_some()
     }
@@ -253,7 +252,8 @@ impl Drop for Permit {
                 failed.remove();
             }
         }
-        // It may be the last that holds a queue, with others in it.
+        // Unlock first: the callback may hold the last handle of a queue that contains other
+        // permits.
         drop(counts);
         drop(give_way);
     }
@@ -281,7 +281,7 @@ mod tests {
         })
     }
 
-    /// Stays, whatever it is told.
+    /// An eviction callback that does nothing.
     fn stays() -> GiveWay {
         Box::new(|| {})
     }
@@ -319,7 +319,7 @@ mod tests {
         assert!(limits.wants_cookie(remote.ip()));
     }
 
-    /// Who fails again and again is in nobody's way, not even behind the same address.
+    /// A client that keeps failing blocks no one else, even behind the same address.
     #[test]
     fn a_source_that_has_enough_gets_one_after_the_other() {
         let limits = limits(0, 2, 100);
@@ -359,7 +359,7 @@ mod tests {
             .map(|a| limits.permit(at(a), stays()))
             .collect();
         assert!(wants("2001:db8::9") && !wants("2001:db8:0:1::9"));
-        // Who has many of these networks has them side by side.
+        // An attacker with many of these networks has adjacent ones.
         permits.extend((1..10).map(|n| limits.permit(at(&format!("2001:db8:0:{n}::1")), stays())));
         assert!(wants("2001:db8:0:ff::9") && !wants("2001:db8:0:100::9"));
         assert!(!wants("192.0.2.1"));

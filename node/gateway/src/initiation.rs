@@ -1,4 +1,4 @@
-//! How an IKE SA is begun: for whoever wants one, an operator or the configuration.
+//! Initiates IKE SAs on behalf of an operator or the configuration.
 
 use crate::{events::Watcher, mailbox::Message, outer, service::Service};
 use evergate_ike::sa::Failure;
@@ -6,8 +6,8 @@ use evergate_model::SaId;
 use std::sync::Arc;
 use tokio::sync::oneshot;
 
-/// Sets up an IKE SA with a Child SA: finds out between which addresses, then a worker begins.
-/// Yields its name once its first message is committed; `None` if the member is stopping.
+/// Sets up an IKE SA with a Child SA: selects the addresses, then has a worker initiate. Returns
+/// the SA's ID once its first message is committed, or `None` if the member is stopping.
 pub(crate) async fn begin(
     service: &Arc<Service>,
     connection: &str,

@@ -1,4 +1,4 @@
-//! Which first messages have an IKE SA already.
+//! Tracks the IKE_SA_INIT requests that already have an IKE SA.
 
 use crate::rate::RateLimit;
 use evergate_model::SaId;
@@ -9,27 +9,26 @@ use std::{
     time::Instant,
 };
 
-/// So many times in a second a repeated first message is answered: a peer that hears nothing
-/// repeats it once or twice. Whoever sends it may have made up where it comes from, and the answer
-/// is longer.
+/// Maximum responses per second to a retransmitted IKE_SA_INIT request. A real peer retransmits
+/// once or twice; the source may be spoofed, and the response is larger than the request.
 const REPETITIONS: u32 = 3;
 
-/// Where a first message came from, and the peer's SPI in it.
+/// Source address and initiator SPI of an IKE_SA_INIT request.
 pub(crate) type Key = (SocketAddr, u64);
 
-/// The first messages whose IKE SA is there or is being made, so that one that comes again gets the
-/// same answer and makes no second SA (RFC 7296 §2.1).
+/// IKE_SA_INIT requests whose IKE SA exists or is being created, so that a retransmission gets the
+/// same response and creates no second SA (RFC 7296 §2.1).
 #[derive(Debug, Default)]
 pub(crate) struct Inits(Mutex<HashMap<Key, Known>>);
 
 #[derive(Debug)]
 struct Known {
     sa: SaId,
-    /// Counts how often it came again.
+    /// Rate limit for retransmissions.
     repetitions: Option<Box<RateLimit>>,
 }
 
-/// A first message has an IKE SA for as long as this is there.
+/// Binds an IKE_SA_INIT request to its IKE SA until dropped.
 #[derive(Debug)]
 pub(crate) struct Claim {
     inits: Arc<Inits>,
@@ -41,7 +40,7 @@ impl Inits {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The SA of a first message, if it has one, and whether it may be answered once more.
+    /// Returns the SA of a request, if any, and whether the response may be retransmitted.
     pub(crate) fn find(&self, key: Key, now: Instant) -> Option<(SaId, bool)> {
         let mut all = self.known();
         let known = all.get_mut(&key)?;
@@ -50,7 +49,7 @@ impl Inits {
         Some((known.sa, repetitions.pass(now).is_some()))
     }
 
-    /// Notes the SA of a first message, unless it has one.
+    /// Registers the SA of a request, unless it already has one.
     pub(crate) fn claim(self: &Arc<Self>, key: Key, sa: SaId) -> Option<Claim> {
         match self.known().entry(key) {
             Entry::Occupied(_) => None,

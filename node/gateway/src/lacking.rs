@@ -1,4 +1,4 @@
-//! Child SAs that the configuration wants up, and that are not.
+//! Child SAs that are configured to be up but are down.
 
 use std::{
     collections::BTreeMap,
@@ -7,26 +7,27 @@ use std::{
     time::Instant,
 };
 
-/// A connection and a child of it.
+/// The names of a connection and one of its children.
 pub type Target = (String, String);
 
-/// What is wanted up and is not, for operators. Bounded by what is configured: only that is noted.
+/// The missing Child SAs, for reporting to operators. Only configured children are tracked, which
+/// bounds the size.
 #[derive(Debug, Default)]
 pub struct Lacking(Mutex<BTreeMap<Target, Lack>>);
 
-/// A Child SA that is wanted, and not up.
+/// A Child SA that should be up but is down.
 #[derive(Clone, Debug)]
 pub struct Lack {
-    /// What is wanted.
+    /// The connection and child.
     pub target: Target,
-    /// Since when, as far as this process knows.
+    /// The time this process first saw it down.
     pub since: Instant,
     /// Why the last attempt failed.
     pub why: Option<String>,
 }
 
 impl Lacking {
-    /// These are wanted, and not up since now. Of those before, some may `still` not be.
+    /// Adds newly missing targets, and keeps earlier ones that are `still` missing.
     pub(crate) fn note(&self, news: Vec<Target>, still: impl Fn(&Target) -> bool) {
         let mut lacking = self.lock();
         lacking.retain(|target, _| still(target));
@@ -40,7 +41,7 @@ impl Lacking {
         }
     }
 
-    /// An attempt of a connection failed.
+    /// Records why a connection attempt failed.
     pub(crate) fn failed(&self, connection: &str, why: &dyn Display) {
         let mut lacking = self.lock();
         let first = (connection.to_owned(), String::new());
@@ -50,7 +51,7 @@ impl Lacking {
         }
     }
 
-    /// All that is wanted, and not up.
+    /// Returns all missing Child SAs.
     pub fn all(&self) -> Vec<Lack> {
         self.lock().values().cloned().collect()
     }

@@ -1,9 +1,10 @@
 //! Serves one virtual gateway: its IKE SAs, their Child SAs, and peers that have none yet.
 //!
-//! A [`Service`](service::Service) has a gateway in one epoch. It is made of parts that the process
-//! has once ([`Parts`](service::Parts)): among them the replicated log and who authenticates peers,
-//! both behind traits. [`serve`] takes its SAs over and starts its workers; [`routing`] brings them
-//! messages, [`operations`] what operators want, and [`events`] tells what happens.
+//! A [`Service`](service::Service) serves one gateway in one epoch. It is built from process-wide
+//! components ([`Parts`](service::Parts)), including the replicated log and the authenticator, both
+//! behind traits. [`serve`] takes over its SAs and starts its workers, [`routing`] delivers
+//! messages to them, [`operations`] delivers operator commands, and [`events`] reports what
+//! happens.
 
 pub mod admission;
 pub mod authenticator;

@@ -1,24 +1,24 @@
-//! What is local to a member, and shared by the virtual gateways that it serves.
+//! Member-local state, shared by the virtual gateways the member serves.
 
 use crate::clock::Clock;
 use arc_swap::ArcSwap;
 use std::{net::IpAddr, sync::Arc};
 
-/// What is local to a member.
+/// A member's ports, addresses and clock.
 pub struct Local {
     /// Our UDP ports.
     pub ports: Ports,
     /// Addresses of this host that a peer could use.
     pub addresses: ArcSwap<Vec<IpAddr>>,
-    /// The time.
+    /// The clock.
     pub clock: Arc<Clock>,
 }
 
 /// UDP ports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ports {
-    /// Of IKE.
+    /// The IKE port.
     pub ike: u16,
-    /// Of IKE and ESP behind NATs.
+    /// The NAT traversal port, for IKE and ESP.
     pub nat: u16,
 }

@@ -1,21 +1,21 @@
-//! The replicated log, as those see it who serve a virtual gateway.
+//! A gateway service's interface to the replicated log.
 
 use evergate_state::{Command, Outcome, State};
 use futures::future::BoxFuture;
 use std::sync::Arc;
 
-/// The log does not answer: what was proposed may or may not be committed.
+/// The log failed to respond: the proposal may or may not be committed.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("the log failed: {0}")]
 pub struct LogFailed(pub String);
 
-/// A log, and the state that it leads to. Tests can have one in memory.
+/// A log and its state machine. Tests can implement it in memory.
 pub trait Replicated: Send + Sync {
-    /// Proposes a command. The future says what became of it, once it was applied here.
+    /// Proposes a command. The future resolves to its outcome once it is applied locally.
     fn propose(&self, command: Command) -> BoxFuture<'static, Result<Outcome, LogFailed>>;
 
-    /// Shows the state as of the last entry that was applied here, once. Nothing is applied
-    /// meanwhile.
+    /// Calls the closure once with the state as of the last locally applied entry. Nothing is
+    /// applied during the call.
     fn show(&self, to: &mut dyn FnMut(&State));
 }
 
@@ -24,20 +24,20 @@ pub trait Replicated: Send + Sync {
 pub struct Log(Arc<dyn Replicated>);
 
 impl Log {
-    /// What stands behind it is up to the caller.
+    /// Wraps a log implementation.
     pub fn new(log: impl Replicated + 'static) -> Self {
         Self(Arc::new(log))
     }
 
-    /// Proposes a command. The future says what became of it, once it was applied here.
+    /// Proposes a command. The future resolves to its outcome once it is applied locally.
     pub fn propose(&self, command: Command) -> BoxFuture<'static, Result<Outcome, LogFailed>> {
         self.0.propose(command)
     }
 
-    /// Looks at the replicated state. Nothing is applied meanwhile: be brief.
+    /// Reads the replicated state. Keep the closure short: nothing is applied while it runs.
     ///
     /// # Panics
-    /// If the log shows no state.
+    /// If the log implementation does not call the closure.
     pub fn read<T>(&self, look: impl FnOnce(&State) -> T) -> T {
         let (mut look, mut seen) = (Some(look), None);
         self.0.show(&mut |state| {

@@ -1,4 +1,4 @@
-//! The queues of a gateway's workers, and what they are told.
+//! The queues of a gateway's workers, and their messages.
 
 use crate::{events::Watcher, half_open::Permit, inits::Claim};
 use evergate_ike::{
@@ -13,21 +13,21 @@ use std::{
 };
 use tokio::sync::{mpsc, oneshot};
 
-/// Room in the queue of a worker.
+/// Capacity of a worker's queue.
 const QUEUE: usize = 1024;
 
-/// What a worker is told.
+/// A message to a worker.
 pub(crate) enum Message {
-    /// A message for an SA of its own.
+    /// An IKE message for one of the worker's SAs.
     Datagram {
         /// The SA.
         sa: SaId,
         /// The message.
         bytes: Vec<u8>,
-        /// Where it arrived, where it came from, and by what.
+        /// Local address, remote address and transport.
         ends: Endpoints,
     },
-    /// An SA that a peer's first message has made.
+    /// An SA created by a peer's IKE_SA_INIT request.
     Newcomer(Box<Newcomer>),
     /// Set up an IKE SA with a Child SA.
     Initiate {
@@ -35,63 +35,63 @@ pub(crate) enum Message {
         connection: String,
         /// The child.
         child: String,
-        /// Addresses of ours and of the peer, in the order in which they are tried.
+        /// Pairs of local and remote addresses, in the order to try them.
         pairs: Vec<(IpAddr, IpAddr)>,
-        /// Who waits for the outcome.
+        /// Watcher for the outcome.
         watcher: Option<Watcher>,
-        /// Gets its name once its first message is committed.
+        /// Receives the SA's ID once its first message is committed.
         reply: oneshot::Sender<Result<SaId, Failure>>,
     },
-    /// An operator wants something of an SA.
+    /// An operator's command to an SA.
     Command {
         /// The SA.
         sa: SaId,
-        /// What.
+        /// The command.
         command: sa::Command,
-        /// Who waits for the outcome.
+        /// Watcher for the outcome.
         watcher: Option<Watcher>,
-        /// Whether there is such an SA.
+        /// Receives whether the SA exists.
         reply: Option<oneshot::Sender<bool>>,
     },
     /// An SA that another worker's step created.
     Admit(Box<Record>),
-    /// A half-open SA, or one that failed, makes room for another.
+    /// Evict a half-open or failed SA to make room for another.
     GiveWay(SaId),
-    /// The policy is another: timers may be as well.
+    /// The policy changed, which may affect timers.
     PolicyChanged,
-    /// Packets go to the SA's peer, and none have come for long.
+    /// Packets are being sent to the SA's peer, but none has arrived for a long time.
     OneSided(SaId),
-    /// Addresses or routes of this host are others.
+    /// This host's addresses or routes changed.
     NetworkChanged,
-    /// The newest authentic ESP packet of an SA's peer came from elsewhere.
+    /// The peer's newest authentic ESP packet came from a different address.
     EspFrom {
         /// The SA.
         sa: SaId,
-        /// Where it came from.
+        /// The packet's source.
         remote: SocketAddr,
-        /// By what.
+        /// The packet's transport.
         transport: Transport,
     },
-    /// A TCP connection of our own is there (again).
+    /// An outgoing TCP connection was established or re-established.
     Connected {
-        /// Our end.
+        /// The local address.
         local: SocketAddr,
-        /// The peer's.
+        /// The remote address.
         remote: SocketAddr,
     },
 }
 
-/// A half-open SA that nobody knows of yet.
+/// A new half-open SA that is not committed yet.
 pub(crate) struct Newcomer {
     /// The SA.
     pub(crate) record: Record,
-    /// Counts it.
+    /// Its half-open permit.
     pub(crate) permit: Permit,
-    /// Its first message has no other.
+    /// Keeps its IKE_SA_INIT request from creating a second SA.
     pub(crate) claim: Claim,
 }
 
-/// Where the messages of an SA go, among `workers`.
+/// Returns the index of an SA's worker, out of `workers`.
 pub(crate) fn worker_of(sa: SaId, workers: usize) -> usize {
     let workers = u64::try_from(workers).expect("a number of workers fits");
     usize::try_from(sa.0 % workers).expect("smaller than the number of workers")
@@ -105,7 +105,7 @@ pub(crate) struct Mailboxes {
 }
 
 impl Mailboxes {
-    /// There will be so many workers.
+    /// Creates unopened mailboxes for this many workers.
     pub(crate) fn new(workers: usize) -> Self {
         Self {
             workers,
@@ -113,7 +113,7 @@ impl Mailboxes {
         }
     }
 
-    /// Opens the queues, and yields where messages come out, worker by worker. Called once.
+    /// Opens the queues and returns one receiver per worker. Called once.
     pub(crate) fn open(&self) -> Vec<mpsc::Receiver<Message>> {
         let channels = (0..self.workers).map(|_| mpsc::channel(QUEUE));
         let (queues, inboxes) = channels.unzip();
@@ -121,7 +121,7 @@ impl Mailboxes {
         inboxes
     }
 
-    /// How many workers there are.
+    /// Returns the number of workers.
     pub(crate) fn count(&self) -> usize {
         self.workers
     }
@@ -131,19 +131,19 @@ impl Mailboxes {
         self.queues.get().map_or(&[], Vec::as_slice)
     }
 
-    /// That of the worker which serves an SA.
+    /// Returns the queue of the worker that serves an SA.
     pub(crate) fn of(&self, sa: SaId) -> Option<&mpsc::Sender<Message>> {
         self.all().get(worker_of(sa, self.workers))
     }
 
-    /// That of the worker which initiates a connection: they spread over the workers by name.
+    /// Returns the queue of the worker that initiates a connection, chosen by hashing its name.
     pub(crate) fn of_connection(&self, name: &str) -> Option<&mpsc::Sender<Message>> {
         let mut hasher = DefaultHasher::new();
         name.hash(&mut hasher);
         self.of(SaId(hasher.finish()))
     }
 
-    /// Whether no worker takes anything any more.
+    /// Whether all queues are closed.
     pub(crate) fn are_closed(&self) -> bool {
         let all = self.all();
         !all.is_empty() && all.iter().all(mpsc::Sender::is_closed)

@@ -1,9 +1,9 @@
-//! Peers that are sent packets and send none: a reason to ask whether they live (RFC 7296 §2.4),
-//! also without `dpd_delay`.
+//! Liveness checks for peers that are sent packets but send none (RFC 7296 §2.4), even without
+//! `dpd_delay`.
 //!
-//! Who has lost everything, and only listens, says nothing. It is asked only where something can be
-//! done about it: where the tunnel would be begun anew, or the peer has another one by now.
-//! Otherwise a path that is down for some minutes would end what lives on when it is back.
+//! A responder-only peer that lost its state stays silent. It is checked only if there is a remedy:
+//! the tunnel would be initiated again, or the peer has another one by now. Otherwise a path outage
+//! of a few minutes would close SAs that could have survived it.
 
 use crate::{mailbox::Message, service::Service};
 use evergate_dataplane::LastPackets;
@@ -21,14 +21,14 @@ use std::{
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
-/// So often a part of all IKE SAs is looked at.
+/// Interval between scans, each of which covers one shard of the IKE SAs.
 const PERIOD: Duration = Duration::from_secs(1);
-/// So many parts there are: it matters little when within a few seconds an SA's turn comes.
+/// Number of shards. A few seconds' delay in scanning an SA matters little.
 const PARTS: u64 = 5;
-/// So long traffic may go one way.
+/// Time for which traffic may be outbound only.
 const ONE_SIDED: Duration = SILENCE;
 
-/// Looks until the member stops.
+/// Scans until the member stops.
 pub(crate) async fn run(service: Arc<Service>, stop: CancellationToken) {
     let mut period = interval(PERIOD);
     period.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -46,7 +46,7 @@ pub(crate) async fn run(service: Arc<Service>, stop: CancellationToken) {
     }
 }
 
-/// The IKE SAs of a part whose peers are to be asked.
+/// Returns the IKE SAs in a shard that need a liveness check.
 fn silent(service: &Service, part: u64) -> Vec<SaId> {
     let records: Vec<Arc<Record>> = service.log.read(|state| {
         let own = state.sas_of(service.gateway);
@@ -67,20 +67,20 @@ fn silent(service: &Service, part: u64) -> Vec<SaId> {
     asked.map(|record| record.id).collect()
 }
 
-/// Whether Child SAs with these times carry packets to the peer and have had none from it for long.
+/// Whether these packet times show recent outbound traffic but no recent inbound traffic.
 fn is_one_sided(times: impl Iterator<Item = LastPackets>, now: SystemTime) -> bool {
     let last = times.fold(LastPackets::default(), |last, child| LastPackets {
         inbound: last.inbound.max(child.inbound),
         outbound: last.outbound.max(child.outbound),
     });
-    // A clock that was put back says nothing.
+    // Draw no conclusions from a clock that was set back.
     let ago = |at: SystemTime| now.duration_since(at).unwrap_or_default();
     let sends = last.outbound.is_some_and(|at| ago(at) < ONE_SIDED);
     sends && last.inbound.is_none_or(|at| ago(at) >= ONE_SIDED)
 }
 
-/// Whether something is done about it if the peer is gone: a Child SA is begun anew, or another IKE
-/// SA with the peer takes over.
+/// Whether detecting a dead peer would help: a Child SA would be initiated again, or another IKE SA
+/// with the peer would take over.
 fn has_remedy(state: &State, policy: &Policy, record: &Record) -> bool {
     let Phase::Established(established) = &record.phase else {
         return false;
@@ -109,7 +109,7 @@ mod tests {
             (vec![(None, ago(1))], true),
             (vec![(ago(19), ago(1))], false),
             (vec![(ago(40), ago(30))], false),
-            // What another Child SA receives shows as well that the peer lives.
+            // Traffic received on another Child SA also proves liveness.
             (vec![(None, ago(1)), (ago(2), None)], false),
             (vec![(ago(30), None), (None, ago(1))], true),
         ] {

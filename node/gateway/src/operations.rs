@@ -1,4 +1,4 @@
-//! What operators ask of SAs, and the wait until it is done.
+//! Operator commands on SAs, and waiting for their completion.
 
 use crate::{events::Watcher, initiation, mailbox::Message, service::Service};
 use evergate_ike::{
@@ -10,16 +10,16 @@ use evergate_model::SaId;
 use std::{sync::Arc, time::Duration};
 use tokio::{sync::oneshot, time::timeout};
 
-/// Nobody waits longer than this: a request to a peer is given up before.
+/// Maximum wait for an operation. Requests to a peer time out sooner.
 pub const LONGEST: Duration = Duration::from_secs(300);
 
-/// Why an operation was not done.
+/// The reason an operation failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OperationError {
     /// No such connection is configured.
     #[error("there is no connection {0:?}")]
     NoConnection(String),
-    /// It has no such child.
+    /// The connection has no such child.
     #[error("connection {connection:?} has no child {child:?}")]
     NoChild {
         /// The connection.
@@ -27,7 +27,7 @@ pub enum OperationError {
         /// The child.
         child: String,
     },
-    /// The gateway does not have the IKE SA, or too many operations on it are under way.
+    /// The gateway does not have the IKE SA, or too many operations on it are pending.
     #[error("there is no IKE SA 0x{0}, or too many wait for it")]
     NoSa(SaId),
     /// The IKE SA cannot do it, or the peer refuses.
@@ -42,7 +42,7 @@ pub enum OperationError {
     /// This process does not serve the IKE SA any more.
     #[error("the SA is no longer served")]
     Lost,
-    /// Its workers are ending.
+    /// The workers are shutting down.
     #[error("the member is stopping")]
     Stopping,
     /// The peer has not answered yet.
@@ -50,17 +50,17 @@ pub enum OperationError {
     TimedOut,
 }
 
-/// What an operation leads to.
+/// The result of an operation.
 type Outcome<T> = Result<T, OperationError>;
 
-/// An operation that is under way.
+/// A pending operation.
 pub struct UnderWay<T>(oneshot::Receiver<Outcome<T>>);
 
 impl<T> UnderWay<T> {
     /// Waits until it is done.
     ///
     /// # Errors
-    /// Why it was not, or cannot be waited for.
+    /// If the operation fails, times out or loses its SA.
     pub async fn done(self) -> Outcome<T> {
         match timeout(LONGEST, self.0).await {
             Ok(Ok(decided)) => decided,
@@ -70,12 +70,11 @@ impl<T> UnderWay<T> {
     }
 }
 
-/// Sets up a Child SA, in the IKE SA that the connection has with the gateway or in a new one; the
-/// first one of the connection if no `child` is named. Yields the IKE SA, and our SPI of the Child
-/// SA.
+/// Sets up a Child SA in the connection's existing IKE SA on this gateway, or in a new one. `child`
+/// defaults to the connection's first. Returns the IKE SA and our SPI of the Child SA.
 ///
 /// # Errors
-/// If it is not configured, or not set up.
+/// If it is not configured, or setup fails.
 pub async fn initiate(
     service: &Arc<Service>,
     connection: &str,
@@ -107,7 +106,7 @@ pub async fn initiate(
     UnderWay(outcome).done().await
 }
 
-/// The child that is meant. An exception from what is protected has nothing to set up.
+/// Looks up the requested child. Bypass children have nothing to set up and are skipped.
 fn child_of<'p>(
     policy: &'p Policy,
     connection: &str,
@@ -139,7 +138,7 @@ fn established(service: &Service, connection: &str) -> Option<SaId> {
     })
 }
 
-/// Deletes an IKE SA, or only one `child` of it. It is done when the peer knows, or is given up.
+/// Deletes an IKE SA, or only one `child` of it. Completes when the peer acknowledges or times out.
 ///
 /// # Errors
 /// If the gateway does not have it.
@@ -160,18 +159,18 @@ pub async fn delete(service: &Service, sa: SaId, child: Option<u32>) -> Outcome<
     Ok(UnderWay(outcome))
 }
 
-/// What takes the place of an SA.
+/// The way to replace an SA.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Renewal {
-    /// An IKE SA with new keys.
+    /// Rekey the IKE SA.
     Rekey,
-    /// An IKE SA with a new authentication.
+    /// Reauthenticate with a new IKE SA.
     Reauthenticate,
-    /// Another Child SA in the place of this one.
+    /// Rekey this Child SA.
     Child(u32),
 }
 
-/// Replaces an SA. Yields our SPI of the new one; zero if the peer was asked to make it.
+/// Replaces an SA. Returns our SPI of the new one, or zero if the peer was asked to create it.
 ///
 /// # Errors
 /// If the gateway does not have the SA, or it is not replaced.

@@ -1,4 +1,4 @@
-//! Outer addresses: which of ours lead to which of a peer's, and what names stand for.
+//! Outer addresses: source address selection and name resolution.
 
 use crate::service::Service;
 use evergate_ike::config::{Connection, Policy};
@@ -7,20 +7,20 @@ use std::{io, net::IpAddr, sync::Arc, time::Duration};
 use tokio::{sync::Semaphore, time::timeout};
 use tracing::warn;
 
-/// So long may it take to find out what a name stands for.
+/// Timeout for resolving a name.
 const RESOLVE: Duration = Duration::from_secs(5);
 
-/// So many names are looked up at the same time; each look-up keeps a thread.
+/// Maximum number of concurrent lookups. Each occupies a thread.
 const RESOLVERS: usize = 8;
 
-/// So many addresses of one name are used.
+/// Maximum number of addresses used per name.
 const MAX_RESOLVED: usize = 8;
 
 static RESOLVING: Semaphore = Semaphore::const_new(RESOLVERS);
 
-/// Pairs of an address of ours and one of the peer's to initiate with, in the order in which they
-/// are to be tried: first the addresses that the configuration names, then what its names stand for
-/// now. The last name that could not be looked up comes with the reason.
+/// Returns pairs of local and remote addresses to initiate with, in the order to try them:
+/// configured addresses first, then freshly resolved names. Also returns the last resolution error,
+/// if any.
 pub(crate) async fn pairs(
     service: &Arc<Service>,
     connection: &Connection,
@@ -53,14 +53,14 @@ struct NameLookupError {
     cause: io::Error,
 }
 
-/// What a name stands for.
+/// Resolves a name.
 async fn resolve(
     service: &Service,
     connection: &str,
     name: &str,
 ) -> Result<Vec<IpAddr>, NameLookupError> {
     let resolving = service.resolve(name.to_owned());
-    // The look-up keeps its place until it ends, also when nobody waits any more.
+    // The lookup holds its permit until it finishes, even after the caller has timed out.
     let looking = tokio::spawn(async move {
         let _place = RESOLVING.acquire().await;
         let found = resolving.await;
@@ -103,7 +103,7 @@ pub(crate) fn sources(
     if let Some(chosen) = chosen.filter(|a| own.contains(a) && allowed(a)) {
         return vec![chosen];
     }
-    // The kernel would take one that the connection or the gateway is not for.
+    // The kernel's choice does not fit the connection or the gateway.
     let mut fitting: Vec<IpAddr> = own
         .iter()
         .copied()
@@ -111,8 +111,8 @@ pub(crate) fn sources(
         .collect();
     fitting.sort_by_key(|a| Some(*a) != used);
     if fitting.is_empty() && used.is_none() {
-        // What the configuration names may not be on this host yet; the message is repeated until
-        // then.
+        // A configured address may not be on this host yet; the message is retransmitted until it
+        // is.
         let hosts = named
             .iter()
             .filter(|n| n.prefix_len() == n.max_prefix_len());

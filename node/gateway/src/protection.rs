@@ -1,7 +1,7 @@
-//! Which prefixes the data plane protects: what the policy says, whether a Child SA is up or not,
-//! and besides that what Child SAs of peers at unforeseen addresses negotiated, while they are
-//! there. That is so on every member, whichever serves them: packets for a peer may be routed over
-//! any.
+//! Tracks the prefixes the data plane protects: those in the policy, whether or not a Child SA is
+//! up, plus those negotiated by existing Child SAs of peers at unforeseen addresses. Every member
+//! protects them, whichever serves the SAs, because packets for a peer may be routed through any
+//! member.
 //!
 //! A selector that is limited to a protocol or port protects its whole prefix: routes know no
 //! ports, and what does not match a Child SA is dropped rather than let out (fail closed).
@@ -23,7 +23,7 @@ use std::{
 };
 use tracing::error;
 
-/// What is protected, and why.
+/// The protected prefixes and their origins.
 #[derive(Debug, Default)]
 pub struct Protection {
     inner: Mutex<Inner>,
@@ -31,32 +31,31 @@ pub struct Protection {
 
 #[derive(Debug, Default)]
 struct Inner {
-    /// By policy.
+    /// Prefixes from the policy.
     policy: Cover,
-    /// Members, each as a prefix of its own: never protected, as nothing of the cluster would work
-    /// any more.
+    /// Host prefixes of members. Never protected, as that would break the cluster.
     members: BTreeSet<IpNet>,
-    /// By Child SAs that are in the data plane, named by our SPIs.
+    /// Prefixes of Child SAs in the local data plane, by our SPI.
     children: HashMap<u32, Vec<IpNet>>,
-    /// By IKE SAs of the cluster, whoever serves them: what the policy does not cover.
+    /// Prefixes outside the policy that IKE SAs anywhere in the cluster need.
     cluster: HashMap<SaId, Vec<IpNet>>,
-    /// How many changes of IKE SAs were looked at.
+    /// Number of IKE SA changes processed.
     seen: u64,
-    /// There was a policy. Before that, what a former process left stays.
+    /// Whether a policy was set. Until then, a previous process's protection stays in place.
     begun: bool,
-    /// How often each of these prefixes is held, whether the policy covers it or not.
+    /// Reference count per prefix, whether or not the policy covers it.
     held: BTreeMap<IpNet, usize>,
 }
 
 /// IKE SAs, and their records if they are still there.
 type Records = Vec<(SaId, Option<Arc<Record>>)>;
 
-/// IKE SAs, and the peer's side of their Child SAs.
+/// IKE SAs with the remote prefixes of their Child SAs.
 type Needs = Vec<(SaId, BTreeSet<IpNet>)>;
 
 impl Protection {
-    /// Protects what a policy wants, in place of what the one before wanted, and what the SAs of
-    /// the cluster need besides.
+    /// Replaces the protected prefixes with those of a new policy, plus those the cluster's SAs
+    /// need.
     pub fn set_policy(&self, plane: &Arc<dyn DataPlane>, policy: &Policy, log: &Log) {
         let mut inner = self.lock();
         inner.policy = Cover::of(policy);
@@ -69,7 +68,7 @@ impl Protection {
         report(plane.protect(inner.all()));
     }
 
-    /// Leaves these addresses out, whatever the policy or an SA says: those of members.
+    /// Exempts the members' addresses, regardless of policy and SAs.
     pub fn except(&self, plane: &Arc<dyn DataPlane>, members: BTreeSet<IpAddr>) {
         let mut inner = self.lock();
         let members = members.into_iter().map(IpNet::from).collect();
@@ -81,13 +80,13 @@ impl Protection {
         }
     }
 
-    /// Who is left out.
+    /// Returns the exempt addresses.
     pub fn members(&self) -> BTreeSet<IpAddr> {
         self.lock().members.iter().map(IpNet::addr).collect()
     }
 
-    /// Protects what SAs of the cluster need that came since the last look, whichever member serves
-    /// them: what their peers are sent may be routed over this one.
+    /// Updates protection for SAs that changed since the last call, whichever member serves them:
+    /// traffic to their peers may be routed through this member.
     pub fn follow(&self, plane: &Arc<dyn DataPlane>, log: &Log) {
         let mut inner = self.lock();
         let seen = inner.seen;
@@ -109,7 +108,7 @@ impl Protection {
         released.tell(plane);
     }
 
-    /// Protects the peer's side of a Child SA as long as it is there, where the policy does not.
+    /// Protects a Child SA's remote prefixes for its lifetime, where the policy does not.
     pub(crate) fn hold(
         &self,
         plane: &Arc<dyn DataPlane>,
@@ -123,7 +122,7 @@ impl Protection {
         }
     }
 
-    /// The Child SA is gone.
+    /// Releases the prefixes of a removed Child SA.
     pub(crate) fn release(&self, plane: &Arc<dyn DataPlane>, spi_in: u32) {
         let mut inner = self.lock();
         inner.release(spi_in).tell(plane);
@@ -149,12 +148,12 @@ fn needs(records: Records) -> Needs {
         .collect()
 }
 
-/// What only SAs had protected.
+/// Released prefixes that only SAs had protected.
 #[derive(Debug, Default)]
 struct Released {
-    /// What the policy says of prefixes of its own.
+    /// Prefixes that revert to their policy entry.
     again: Vec<Protected>,
-    /// Of these it says nothing.
+    /// Prefixes without a policy entry.
     gone: Vec<IpNet>,
 }
 
@@ -175,12 +174,12 @@ impl Inner {
         self.policy.has(*net)
     }
 
-    /// Whether nothing need be said of a prefix because an SA holds it.
+    /// Whether an SA holding this prefix makes no difference to the data plane.
     fn is_settled(&self, net: &IpNet) -> bool {
         self.covered(net) || self.members.contains(net)
     }
 
-    /// Somebody needs a prefix protected. Yields it if it was not so far.
+    /// Takes a reference to a prefix. Returns the prefix if it is newly protected.
     fn take(&mut self, prefix: IpNet) -> Option<Protected> {
         let holders = self.held.entry(prefix).or_insert(0);
         *holders += 1;
@@ -188,7 +187,7 @@ impl Inner {
         (first && !self.is_settled(&prefix)).then(|| entry(prefix, false))
     }
 
-    /// Somebody needs it no more.
+    /// Drops a reference to a prefix.
     fn give_back(&mut self, prefix: IpNet, released: &mut Released) {
         if let Some(holders) = self.held.get_mut(&prefix).filter(|n| **n > 1) {
             *holders -= 1;
@@ -202,8 +201,8 @@ impl Inner {
         }
     }
 
-    /// Notes what a Child SA needs. Yields what was not protected so far. What the policy covers
-    /// today is noted too: another policy may not.
+    /// Records a Child SA's prefixes and returns the newly protected ones. Those the policy covers
+    /// are recorded too, as a later policy may not cover them.
     fn hold(&mut self, spi_in: u32, remote_ts: &[TrafficSelector]) -> Vec<Protected> {
         if self.children.contains_key(&spi_in) {
             return Vec::new();
@@ -226,13 +225,12 @@ impl Inner {
         released
     }
 
-    /// Follows IKE SAs that have changed. Yields what is to be protected from now on, and what no
-    /// longer.
+    /// Applies IKE SA changes. Returns the newly protected and the released prefixes.
     fn look_at(&mut self, news: Needs) -> (Vec<Protected>, Released) {
         let (mut more, mut released) = (Vec::new(), Released::default());
         for (id, needed) in news {
-            // That is little: a peer at an address that nobody could foresee, or what a former
-            // policy allowed.
+            // These are rare: a peer at an unforeseen address, or selectors an earlier policy
+            // allowed.
             let beyond_policy = needed.into_iter().filter(|net| !self.is_settled(net));
             let needed: Vec<IpNet> = beyond_policy.collect();
             let before = self.cluster.get(&id).map_or(&[][..], Vec::as_slice);
@@ -248,7 +246,7 @@ impl Inner {
                 self.give_back(prefix, &mut released);
             }
         }
-        // One may have given back what another one took, or the other way round.
+        // One SA may have released a prefix that another took, or vice versa.
         more.retain(|p| self.held.contains_key(&p.prefix));
         released
             .again
@@ -257,7 +255,7 @@ impl Inner {
         (more, released)
     }
 
-    /// The same where these are all that there are.
+    /// Applies a complete list of IKE SAs, releasing the prefixes of all others.
     fn look_at_all(&mut self, mut all: Needs) -> (Vec<Protected>, Released) {
         let there: HashSet<SaId> = all.iter().map(|(id, _)| *id).collect();
         let gone = self.cluster.keys().filter(|id| !there.contains(id));
@@ -265,8 +263,8 @@ impl Inner {
         self.look_at(all)
     }
 
-    /// Everything that is to be protected: where an SA is, an exception does not count, unless it
-    /// is for a member.
+    /// Returns all protection entries. An SA overrides an exception, unless the exception is for a
+    /// member.
     fn all(&self) -> Vec<Protected> {
         let policy = self
             .policy
@@ -397,7 +395,7 @@ mod tests {
         assert_eq!(text(&more), [dave], "the policy covers the other");
         let (more, released) = inner.look_at(needs_of(&[(1, &[dave])]));
         assert!(more.is_empty() && released.gone.is_empty(), "as it was");
-        // He moves, and somebody else comes to where he was.
+        // The peer moves, and another takes its old address.
         let (more, released) = inner.look_at(needs_of(&[(1, &["192.0.2.10/32"]), (3, &[dave])]));
         assert_eq!(text(&more), ["192.0.2.10/32", dave]);
         assert!(released.gone.is_empty());

@@ -1,5 +1,5 @@
-//! Bounds of what a stranger can cause: lines in the log and their length, and anything else that
-//! may happen only so often.
+//! Limits on what unauthenticated peers can cause: the number and length of log lines, and other
+//! rate-limited events.
 
 use std::{
     fmt::{self, Write},
@@ -7,11 +7,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// So many letters of a line that a stranger causes are written: a name of usual length is whole,
-/// one of thousands is not.
+/// Maximum characters logged of untrusted text. Enough for a name of normal length, but not one of
+/// thousands.
 const MAX_LINE: usize = 240;
 
-/// Text that strangers have a say in, cut short.
+/// Truncates text that unauthenticated peers can influence.
 pub(crate) struct Short<T>(pub(crate) T);
 
 impl<T: fmt::Display> fmt::Display for Short<T> {
@@ -20,7 +20,7 @@ impl<T: fmt::Display> fmt::Display for Short<T> {
         impl Write for Cut<'_, '_> {
             fn write_str(&mut self, text: &str) -> fmt::Result {
                 for letter in text.chars() {
-                    // An error ends it all, also the making of what is not written.
+                    // The error also aborts formatting of the rest.
                     self.1 = self.1.checked_sub(1).ok_or(fmt::Error)?;
                     self.0.write_char(letter)?;
                 }
@@ -34,7 +34,7 @@ impl<T: fmt::Display> fmt::Display for Short<T> {
     }
 }
 
-/// Lets so many events through in a second, and counts the others.
+/// Allows a fixed number of events per second and counts the rest.
 #[derive(Debug)]
 pub(crate) struct RateLimit {
     per_second: u32,
@@ -60,7 +60,7 @@ impl RateLimit {
         }
     }
 
-    /// Whether an event may pass; if so, how many could not since the last one that could.
+    /// If the event is allowed, returns the number suppressed since the last allowed one.
     pub(crate) fn pass(&self, now: Instant) -> Option<u64> {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         if now.saturating_duration_since(state.began) >= Duration::from_secs(1) {

@@ -1,8 +1,8 @@
-//! Reports how far the packets of peers have come, so that a successor refuses what was received
-//! before it.
+//! Replicates the edges of anti-replay windows, so that a successor rejects packets received before
+//! the takeover.
 //!
-//! Reports are advisory: they are coalesced, nobody waits for them, and what is received after the
-//! last one can be received again after a takeover, if somebody recorded it.
+//! Reports are advisory: they are coalesced and nothing waits for them. Packets received after the
+//! last report can be replayed after a takeover.
 
 use crate::service::Service;
 use evergate_state::{Command, Outcome};
@@ -10,10 +10,10 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
-/// Reports are made this often: so long a recording can be of use to an attacker.
+/// Reporting interval, which bounds how long a recorded packet is useful to an attacker.
 const PERIOD: Duration = Duration::from_millis(100);
 
-/// So many go into one command, which must fit into an entry of the log.
+/// Maximum number of edges per command, which must fit into one log entry.
 const AT_ONCE: usize = 16_384;
 
 /// Reports until the member stops.

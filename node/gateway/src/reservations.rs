@@ -1,4 +1,4 @@
-//! Sequence numbers of Child SAs: more are reserved before those that there are run out.
+//! Extends the sequence number reservations of Child SAs before they run out.
 
 use crate::{mailbox::Message, service::Service};
 use evergate_ike::sa;
@@ -6,13 +6,13 @@ use evergate_state::{Command, Outcome};
 use std::sync::Arc;
 use tracing::{info, warn};
 
-/// The least that a reservation is extended by.
+/// Minimum extension of a reservation.
 const LEAST_EXTENSION: u64 = 1 << 16;
 
-/// A reservation is extended by what so many seconds at twice the observed peak rate need.
+/// An extension covers this many seconds at twice the observed peak rate.
 const EXTENSION_SECONDS: u64 = 10;
 
-/// A 32-bit space of sequence numbers that has less than this left is rekeyed.
+/// An SA with 32-bit sequence numbers is rekeyed when fewer than this remain.
 const SPACE_LEFT: u64 = 1 << 30;
 
 /// Reserves more sequence numbers for a Child SA.
@@ -49,7 +49,7 @@ pub async fn extend(service: Arc<Service>, spi_in: u32, rate: u64) {
     }
 }
 
-/// A Child SA whose 32-bit space of sequence numbers comes to its end is replaced in time.
+/// Rekeys a Child SA before its 32-bit sequence numbers run out.
 async fn rekey_if_short(service: &Service, spi_in: u32, end: u64) {
     let owner = service.log.read(|state| {
         let sa = state.spi_owner(spi_in)?;

@@ -1,4 +1,4 @@
-//! Which part of a gateway's service an IKE message is for.
+//! Routes IKE messages within a gateway service.
 
 use crate::{
     counters::IkeDrop,
@@ -14,16 +14,16 @@ use tokio::sync::mpsc::error::TrySendError;
 /// The major version of IKE that we speak.
 const VERSION: u8 = 2;
 
-/// Where an IKE message goes.
+/// The destination of an IKE message.
 #[derive(Debug, PartialEq, Eq)]
 enum Way {
-    /// A first message, of a peer that has no SA yet.
+    /// An IKE_SA_INIT request from a peer without an SA.
     Init(Header),
-    /// To the SA that has this SPI of ours.
+    /// The SA with this local SPI.
     Sa(SaId),
     /// A request of another major version.
     OtherVersion,
-    /// Nowhere.
+    /// The message is dropped.
     Drop(IkeDrop, &'static str),
 }
 
@@ -68,8 +68,8 @@ impl Way {
     }
 }
 
-/// Brings an IKE message to the worker that serves its SA, or, if it is the first one of a peer, to
-/// `newcomers`. Nothing waits here: what there is no room for is dropped, and counted.
+/// Delivers an IKE message to its SA's worker, or an IKE_SA_INIT request to `newcomers`. Never
+/// blocks: if a queue is full, the message is dropped and counted.
 pub fn route(service: &Arc<Service>, newcomers: &Newcomers, ends: Endpoints, bytes: Vec<u8>) {
     let Endpoints { local, remote, .. } = ends;
     let admission = &service.admission;
@@ -101,13 +101,13 @@ pub fn route(service: &Arc<Service>, newcomers: &Newcomers, ends: Endpoints, byt
     };
     match queue.try_send(message) {
         Ok(()) => {}
-        // It has ended since we looked: the gateway is being handed over.
+        // The worker has just exited: the gateway is being handed over.
         Err(TrySendError::Closed(message)) => service.pass_on(message),
         Err(TrySendError::Full(_)) => busy(),
     }
 }
 
-/// A first message does not get in the way of established SAs.
+/// Queues an IKE_SA_INIT request separately, so that it cannot delay established SAs.
 fn greet(newcomers: &Newcomers, first: First) {
     if first.is_too_long() {
         return first.dropped(IkeDrop::BadInit, &"a first message that is too long");
@@ -166,7 +166,7 @@ mod tests {
             ..header(1, 0, true, false)
         };
         assert_eq!(way(init), Way::Init(init));
-        // The response to our own first message belongs to its SA.
+        // The response to our own IKE_SA_INIT request belongs to its SA.
         assert_eq!(
             way(Header {
                 responder_spi: 7,

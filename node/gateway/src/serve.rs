@@ -1,4 +1,4 @@
-//! How a virtual gateway comes to be served: its SAs first, then its workers and all others.
+//! Starts serving a virtual gateway: installs its SAs, then starts its workers and other tasks.
 
 use crate::{
     mailbox::{Message, worker_of},
@@ -13,7 +13,8 @@ use tokio::{runtime::Handle, sync::mpsc};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing::info;
 
-/// For so many SAs threads are worth their while: each SA takes some ten microseconds.
+/// Number of SAs from which takeover is worth running on threads. Each SA takes tens of
+/// microseconds.
 const MANY: usize = 1024;
 
 /// A virtual gateway whose Child SAs are installed, but which is not served yet.
@@ -24,8 +25,8 @@ pub struct Prepared {
     workers: Vec<(Worker, mpsc::Receiver<Message>)>,
 }
 
-/// Takes the SAs of the gateway over: what is committed of them goes into the data plane. Nothing
-/// is done for them until the gateway is served.
+/// Takes over the gateway's SAs by installing their committed state in the data plane. They are not
+/// processed until the gateway is served.
 pub fn prepare(service: &Arc<Service>) -> Prepared {
     let sas: Vec<Arc<Record>> = service.log.read(|state| {
         let own = state.sas_of(service.gateway);
@@ -56,8 +57,8 @@ pub fn prepare(service: &Arc<Service>) -> Prepared {
     }
 }
 
-/// The workers with what each has. Many SAs are taken over by all processors at once: until that is
-/// done, none of them passes traffic.
+/// Creates the workers with their SAs. Large sets are taken over on all CPUs in parallel, because
+/// none passes traffic until all are done.
 fn resume(service: &Arc<Service>, shares: Vec<Vec<Arc<Record>>>) -> Vec<Worker> {
     let many = shares.iter().map(Vec::len).sum::<usize>() >= MANY;
     let shares = shares.into_iter().enumerate();
@@ -85,7 +86,7 @@ fn resume(service: &Arc<Service>, shares: Vec<Vec<Arc<Record>>>) -> Vec<Worker> 
 }
 
 impl Prepared {
-    /// What it is for.
+    /// Returns the gateway's service.
     pub fn service(&self) -> &Arc<Service> {
         &self.service
     }

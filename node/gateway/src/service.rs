@@ -1,5 +1,4 @@
-//! What serves one virtual gateway in one epoch: the parts that its workers and all others work
-//! with.
+//! The service of one virtual gateway in one epoch: state shared by its workers and other tasks.
 
 use crate::{
     admission::Admission,
@@ -36,42 +35,41 @@ use std::{
 use tokio_util::sync::CancellationToken;
 use tracing::error;
 
-/// The process that serves a virtual gateway, as the gateway's service sees it.
+/// A gateway service's interface to the process that hosts it.
 pub trait Process: Send + Sync {
     /// Whether a member of the cluster has this address.
     fn is_member(&self, address: IpAddr) -> bool;
 
-    /// The addresses of a host.
+    /// Resolves a host name.
     fn resolve(&self, name: String) -> BoxFuture<'static, io::Result<Vec<IpAddr>>>;
 
-    /// Holds an IKE message back for whoever serves the gateway next. Yields it if there is no such
-    /// successor.
+    /// Queues an IKE message for the gateway's successor, or returns it if there is none.
     fn hold_back(&self, gateway: GatewayId, ends: Endpoints, message: Vec<u8>) -> Option<Vec<u8>>;
 }
 
 /// Decides whether an address is somebody else's, so that a peer may not claim it in a selector.
 pub type TakenRule = fn(&Service, &Policy, IpAddr) -> bool;
 
-/// What the services of a process have in common.
+/// Process-wide components, shared by all gateway services.
 #[derive(Clone)]
 pub struct Parts {
     /// The replicated log.
     pub log: Log,
-    /// What carries packets.
+    /// The data plane.
     pub plane: Arc<dyn DataPlane>,
-    /// Which prefixes the plane protects.
+    /// The protected prefixes.
     pub protection: Arc<Protection>,
     /// The policy that is in force.
     pub policy: Arc<ArcSwap<Policy>>,
     /// Ports, addresses and time.
     pub local: Arc<Local>,
-    /// Bounds what strangers can cause.
+    /// Admission control for unauthenticated peers.
     pub admission: Arc<Admission>,
-    /// Threads for key exchanges with strangers.
+    /// Threads for key exchanges with unauthenticated peers.
     pub exchanges: Arc<Exchanges>,
-    /// Signs, and finds out who peers are.
+    /// Creates signatures and verifies peers.
     pub authenticator: Arc<dyn Authenticator>,
-    /// Where events are published.
+    /// The event bus.
     pub events: Arc<Events>,
     /// The process.
     pub process: Arc<dyn Process>,
@@ -79,9 +77,9 @@ pub struct Parts {
     pub ivs: fn(u32) -> IvCounter,
     /// Decides which addresses peers may not claim: [`Service::is_taken`].
     pub taken: TakenRule,
-    /// The process may serve nothing any more.
+    /// Cancelled when the process must stop serving altogether.
     pub failed: CancellationToken,
-    /// Workers of each gateway.
+    /// Number of workers per gateway.
     pub workers: usize,
 }
 
@@ -99,42 +97,43 @@ pub struct Service {
     pub gate: Arc<Gate>,
     /// The Child SAs that have received packets since their replay edges were last reported.
     pub(crate) activity: Arc<InboundActivity>,
-    /// Another process has the gateway, or the log failed: nothing may be sent any more.
+    /// Cancelled when another process owns the gateway or the log has failed. Nothing may be sent
+    /// afterwards.
     pub passive: CancellationToken,
     /// The queues of its workers.
     pub(crate) workers: Mailboxes,
-    /// The first messages that have an SA.
+    /// The IKE_SA_INIT requests that have an SA.
     pub(crate) inits: Arc<Inits>,
-    /// Packets that want Child SAs up.
+    /// Pending acquires: packets that need a Child SA.
     pub(crate) trapped: Trapped,
-    /// Child SAs that are wanted, and not up.
+    /// Child SAs that should be up but are down.
     pub lacking: Lacking,
     /// The replicated log.
     pub log: Log,
-    /// What carries packets.
+    /// The data plane.
     pub plane: Arc<dyn DataPlane>,
-    /// Which prefixes the plane protects.
+    /// The protected prefixes.
     pub(crate) protection: Arc<Protection>,
     /// The policy that is in force.
     pub policy: Arc<ArcSwap<Policy>>,
     /// Ports, addresses and time.
     pub(crate) local: Arc<Local>,
-    /// Bounds what strangers can cause.
+    /// Admission control for unauthenticated peers.
     pub(crate) admission: Arc<Admission>,
-    /// Threads for key exchanges with strangers.
+    /// Threads for key exchanges with unauthenticated peers.
     pub(crate) exchanges: Arc<Exchanges>,
-    /// Signs, and finds out who peers are.
+    /// Creates signatures and verifies peers.
     pub(crate) authenticator: Arc<dyn Authenticator>,
-    /// Where events are published.
+    /// The event bus.
     pub(crate) events: Arc<Events>,
     process: Arc<dyn Process>,
 }
 
 impl Service {
-    /// What serves a gateway in an epoch of this process, before any part of it runs.
+    /// Creates the service for a gateway and epoch, without starting it.
     pub fn new(parts: &Parts, gateway: GatewayId, epoch: u32, gate: Gate) -> Arc<Self> {
         let parts = parts.clone();
-        // The records of its SAs are not younger than the entry by which it was assigned.
+        // No record of the gateway is newer than the entry that assigned it.
         parts.local.clock.follow(parts.log.read(State::clock));
         Arc::new(Self {
             gateway,
@@ -161,7 +160,7 @@ impl Service {
         })
     }
 
-    /// The addresses of a host.
+    /// Resolves a host name.
     pub(crate) fn resolve(&self, name: String) -> BoxFuture<'static, io::Result<Vec<IpAddr>>> {
         self.process.resolve(name)
     }
@@ -175,8 +174,8 @@ impl Service {
         }
     }
 
-    /// Whether an address is a virtual gateway's or a member's, as far as it is known here, one of
-    /// a pool, or leased to a peer.
+    /// Whether an address belongs to a virtual gateway, a known member or a pool, or is leased to a
+    /// peer.
     pub fn is_taken(&self, policy: &Policy, address: IpAddr) -> bool {
         let of_gateway = |g: &GatewayConfig| {
             let mut nets = g.outer.iter().chain(&g.inner);
@@ -193,35 +192,35 @@ impl Service {
             || self.process.is_member(address)
     }
 
-    /// Tells the service that the policy in force is another.
+    /// Notifies the service that the policy changed.
     pub async fn policy_changed(&self) {
         for worker in self.workers.all() {
             let _ = worker.send(Message::PolicyChanged).await;
         }
     }
 
-    /// Tells the service that addresses or routes of this host are others.
+    /// Notifies the service that this host's addresses or routes changed.
     pub async fn network_changed(&self) {
         for worker in self.workers.all() {
             let _ = worker.send(Message::NetworkChanged).await;
         }
     }
 
-    /// Tells the service that there is a TCP connection of our own (again). Any worker may have the
-    /// SA whose connection it is. Only connections of our own are told of, so no stranger can cause
-    /// this.
+    /// Notifies all workers that an outgoing TCP connection was established or re-established, as
+    /// any of them may own its SA. Incoming connections are not reported, so unauthenticated peers
+    /// cannot trigger this.
     pub fn connected(&self, local: SocketAddr, remote: SocketAddr) {
         for worker in self.workers.all() {
-            // If there is no room, the next repetition goes by the connection.
+            // If the queue is full, the next retransmission uses the connection.
             let _ = worker.try_send(Message::Connected { local, remote });
         }
     }
 
-    /// Tells the service that authentic ESP packets of an IKE SA's peer come from elsewhere. The
-    /// worker of the SA decides whether the peer is followed.
+    /// Notifies the service that a peer's authentic ESP packets come from a new address. The SA's
+    /// worker decides whether to follow the peer.
     pub fn esp_from(&self, sa: SaId, remote: SocketAddr, transport: Transport) {
         if let Some(worker) = self.workers.of(sa) {
-            // If there is no room, the next IKE message or another address tells it again.
+            // If the queue is full, the next IKE message or address change reports it again.
             let _ = worker.try_send(Message::EspFrom {
                 sa,
                 remote,
@@ -230,23 +229,22 @@ impl Service {
         }
     }
 
-    /// Tells the service that a packet had no Child SA: the one that would have been for it is
-    /// wanted now.
+    /// Requests the matching Child SA for a packet that had none.
     pub fn trapped(&self, target: Target, packet: &Packet) {
         if self.may_send() {
             self.trapped.put(target, packet);
         }
     }
 
-    /// Whether anything may be sent: the gateway is this process's, and its lease runs.
+    /// Whether sending is allowed: this process owns the gateway and its lease is valid.
     pub fn may_send(&self) -> bool {
         !self.passive.is_cancelled() && self.gate.is_open(boot_time())
     }
 
-    /// Sends an IKE message, if anything may be sent.
+    /// Sends an IKE message, if sending is allowed.
     ///
     /// # Errors
-    /// What the plane says, or that there is no lease.
+    /// If the data plane fails or there is no lease.
     pub(crate) fn send_ike(&self, ends: Endpoints, message: &[u8]) -> Result<(), PlaneError> {
         if !self.may_send() {
             self.admission.drops.count(IkeDrop::NoLease);
@@ -258,7 +256,7 @@ impl Service {
         self.plane.send_ike(ends, message)
     }
 
-    /// Sends an IKE message. One that the kernel does not take is repeated by whoever waits for it.
+    /// Sends an IKE message. If the kernel rejects it, retransmission recovers the loss.
     pub(crate) fn send_message(&self, ends: Endpoints, datagram: &[u8]) {
         if let Err(e) = self.send_ike(ends, datagram) {
             let admission = &self.admission;
@@ -266,10 +264,10 @@ impl Service {
         }
     }
 
-    /// Sends a NAT keepalive, if anything may be sent.
+    /// Sends a NAT keepalive, if sending is allowed.
     ///
     /// # Errors
-    /// What the plane says.
+    /// If the data plane fails.
     pub(crate) fn keepalive(
         &self,
         local: SocketAddr,
@@ -281,9 +279,9 @@ impl Service {
         self.plane.keepalive(local, remote)
     }
 
-    /// Tells the sender of a request that belongs to no SA (RFC 7296 §2.21.4), a few times a
-    /// second. Only a process that holds the gateway's epoch may say so, and this one has had all
-    /// SAs of the gateway since it took it.
+    /// Responds to a request for an unknown SA (RFC 7296 §2.21.4), at most a few times per second.
+    /// Only the holder of the gateway's epoch may do so: it has known all the gateway's SAs since
+    /// the takeover.
     pub(crate) fn answer_stray(&self, bytes: &[u8], ends: Endpoints) {
         if !self.may_send() || self.admission.stray_answers.pass(Instant::now()).is_none() {
             return;
@@ -293,8 +291,8 @@ impl Service {
         }
     }
 
-    /// Has a half-open IKE SA make room for others, when it is called. If its worker has no time
-    /// for that, the SA goes when its peer has waited for too long.
+    /// Returns a callback that evicts a half-open IKE SA. If the worker's queue is full, the SA
+    /// times out instead.
     pub(crate) fn give_way(&self, sa: SaId) -> GiveWay {
         let worker = self.workers.of(sa).cloned();
         Box::new(move || {
@@ -304,8 +302,8 @@ impl Service {
         })
     }
 
-    /// What no worker takes any more: if the gateway is being handed over, its successor gets the
-    /// message that it was.
+    /// Handles a message whose worker has exited. During a handover, the original IKE message goes
+    /// to the successor.
     pub(crate) fn pass_on(&self, message: Message) {
         match message {
             Message::Datagram { bytes, ends, .. } => self.pass_on_message(ends, bytes),
@@ -319,7 +317,7 @@ impl Service {
         }
     }
 
-    /// The same for a message that no worker has seen.
+    /// Passes a raw IKE message to the successor, if there is one.
     pub(crate) fn pass_on_message(&self, ends: Endpoints, bytes: Vec<u8>) {
         let left = self.process.hold_back(self.gateway, ends, bytes);
         if left.is_some() {
@@ -329,7 +327,7 @@ impl Service {
         }
     }
 
-    /// Stops serving the gateway, for good: somebody else may have it.
+    /// Permanently stops serving the gateway, as another process may own it.
     pub(crate) fn go_passive(&self, why: &dyn std::fmt::Display) {
         if !self.passive.is_cancelled() {
             error!(
@@ -342,7 +340,7 @@ impl Service {
         }
     }
 
-    /// Sends nothing more under this epoch, and ends.
+    /// Stops all sending in this epoch and shuts the service down.
     pub fn stop_sending(&self) {
         self.gate.shut();
         self.passive.cancel();

@@ -1,10 +1,10 @@
-//! What the data plane is told of how the SAs of a record go.
+//! Passes the transport of a record's SAs to the data plane.
 
 use evergate_dataplane::{DataPlane, Encapsulation};
 use evergate_ike::record::{Path, Phase, Record};
 use evergate_model::{TcpEnd, Transport};
 
-/// What is around the ESP packets of an SA.
+/// Returns the encapsulation of an SA's ESP packets.
 pub(crate) fn encapsulation(path: &Path) -> Encapsulation {
     match path.transport {
         Transport::Tcp(end) => Encapsulation::Tcp(end),
@@ -13,8 +13,8 @@ pub(crate) fn encapsulation(path: &Path) -> Encapsulation {
     }
 }
 
-/// Lets an IKE SA have the TCP connection that its record names, or none. One that a peer has not
-/// authenticated yet has no claim on its connection, and so neither has a stranger.
+/// Claims the TCP connection named in an IKE SA's record, or releases its claim. A half-open SA
+/// claims nothing, so an unauthenticated peer cannot pin a connection.
 pub(crate) fn claim(plane: &dyn DataPlane, record: &Record) {
     let Path { local, remote, .. } = record.path;
     match (record.path.transport, &record.phase) {

@@ -1,6 +1,6 @@
-//! Packets that had no Child SA, and the Child SAs that are made because of them (`trap`).
+//! Acquires: packets that had no Child SA and trigger the creation of one (`trap`).
 //!
-//! The packet itself was dropped: what protocols repeat comes when the tunnel is there.
+//! The triggering packet is dropped; its retransmissions pass once the tunnel is up.
 
 use crate::lacking::Target;
 use evergate_ike::{
@@ -18,16 +18,16 @@ use std::{
 };
 use tokio::sync::Notify;
 
-/// So many packets without a Child SA are remembered of one child: those of others come again.
+/// Maximum number of triggering flows remembered per child. Others will trigger again.
 const MAX_FLOWS: usize = 16;
 
-/// Every port, also where it is not known.
+/// The full port range, also used for unknown ports.
 const ANY: (u16, u16) = (0, u16::MAX);
 
 /// Protocols that have ports: TCP, UDP, DCCP, SCTP and UDP-Lite.
 const WITH_PORTS: [u8; 5] = [6, 17, 33, 132, 136];
 
-/// What is known of a packet.
+/// The header fields of a triggering packet.
 #[derive(Clone, Copy, Debug)]
 pub struct Packet {
     /// Inner source.
@@ -41,14 +41,14 @@ pub struct Packet {
 }
 
 impl Packet {
-    /// The child that it is for, if there is one, and the gateway that has its connection.
+    /// Returns the child that matches the packet, if any, and the gateway of its connection.
     pub fn target(&self, policy: &Policy) -> Option<(GatewayId, Target)> {
         let (connection, child) = child_for(policy, self)?;
         let target = (connection.name.clone(), child.name.clone());
         Some((policy.gateway_of(connection), target))
     }
 
-    /// The selectors that have nothing but packets like this.
+    /// Returns the narrowest selectors that match this packet.
     fn flow(&self) -> Flow {
         let selector = |address: IpAddr, port: Option<u16>| {
             let (start_port, end_port) = port.map_or(ANY, |port| (port, port));
@@ -69,8 +69,7 @@ impl Packet {
     }
 }
 
-/// Packets that had no Child SA, by the child that they are for, until somebody looks at them.
-/// Bounded by what is configured.
+/// Unprocessed acquires, by child. The configuration bounds their number.
 #[derive(Debug, Default)]
 pub(crate) struct Trapped {
     flows: Mutex<HashMap<Target, Vec<Flow>>>,
@@ -78,7 +77,7 @@ pub(crate) struct Trapped {
 }
 
 impl Trapped {
-    /// Adds a packet that is for a child.
+    /// Adds a triggering packet for a child.
     pub(crate) fn put(&self, target: Target, packet: &Packet) {
         let flow = packet.flow();
         let mut all = self.lock();
@@ -90,7 +89,7 @@ impl Trapped {
         self.notify.notify_one();
     }
 
-    /// Waits until there are some.
+    /// Waits for an acquire.
     pub(crate) async fn come(&self) {
         self.notify.notified().await;
     }
@@ -105,8 +104,8 @@ impl Trapped {
     }
 }
 
-/// The child that a packet is for. What waits for traffic comes first: something wider that is
-/// always to be up may not get the packet, as its peer is away or has narrowed it.
+/// Returns the child that matches a packet. Trap children take precedence: a wider always-on child
+/// may not carry the packet, because its peer is down or has narrowed it.
 fn child_for<'p>(policy: &'p Policy, packet: &Packet) -> Option<(&'p Connection, &'p ChildConfig)> {
     let all = policy.connections.iter();
     let all = all.flat_map(|connection| connection.children.iter().map(move |c| (connection, c)));

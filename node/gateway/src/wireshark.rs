@@ -1,5 +1,5 @@
-//! Keys of SAs as Wireshark's tables take them. It has none for a block of pcapng: keys of IKE and
-//! ESP are in files of a profile.
+//! Formats SA keys for Wireshark's tables. Wireshark reads IKE and ESP keys from profile files, not
+//! from a pcapng block.
 
 use base16ct::HexDisplay;
 use evergate_ike::{
@@ -8,7 +8,7 @@ use evergate_ike::{
 };
 use evergate_model::Secret;
 
-/// What a key is made of: what encrypts with its salt, and what authenticates.
+/// Splits key material into the encryption key with its salt, and the integrity key.
 fn parts(key: &Secret, encryption: Encryption) -> (String, String) {
     let key = key.expose();
     let (encrypts, authenticates) = key
@@ -18,7 +18,7 @@ fn parts(key: &Secret, encryption: Encryption) -> (String, String) {
     (hex(encrypts), hex(authenticates))
 }
 
-/// Suite and keys of an IKE SA, as far as it has any.
+/// Returns the suite and keys of an IKE SA, if it has any.
 fn ike_keys(record: &Record) -> Option<(IkeSuite, &IkeKeys)> {
     match &record.phase {
         Phase::HalfOpen(h) => Some((h.negotiated.suite, &h.negotiated.keys)),

@@ -1,4 +1,4 @@
-//! The policy as far as the data planes of all members can carry it out.
+//! Restricts the policy to the capabilities of all members' data planes.
 
 use evergate_dataplane::Capabilities;
 use evergate_ike::config::{ChildConfig, EnableTcp, Mode, Policy};
@@ -7,7 +7,7 @@ use evergate_state::Abilities;
 use std::sync::Arc;
 use tracing::warn;
 
-/// What a data plane can do, as it is told to others.
+/// Converts data plane capabilities to the form announced to other members.
 pub(crate) fn of(plane: &Capabilities) -> Abilities {
     let all = [
         (
@@ -23,7 +23,7 @@ pub(crate) fn of(plane: &Capabilities) -> Abilities {
     can.map(|(ability, _)| ability).collect()
 }
 
-/// A policy without what not all members can do. Children that cannot be without it are left out.
+/// Removes features that some members lack from a policy, along with children that require them.
 pub(crate) fn narrowed(policy: &Arc<Policy>, can: Abilities) -> Arc<Policy> {
     if can.has(Abilities::KNOWN) {
         return Arc::clone(policy);
@@ -52,7 +52,7 @@ pub(crate) fn narrowed(policy: &Arc<Policy>, can: Abilities) -> Arc<Policy> {
     Arc::new(narrow)
 }
 
-/// Takes out what a Child SA can be without.
+/// Removes unsupported optional features from a child.
 fn narrow_child(child: &mut ChildConfig, can: Abilities) {
     if !can.has(Abilities::TRANSPORT_MODE) {
         child.mode = Mode::Tunnel;
@@ -65,8 +65,8 @@ fn narrow_child(child: &mut ChildConfig, can: Abilities) {
     }
 }
 
-/// What a child needs and not all members can do. Marks say which packets may pass, so it is not
-/// without them.
+/// Returns a feature that a child requires and some members lack. Marks are required because they
+/// decide which packets may pass.
 fn lack(child: &ChildConfig, can: Abilities) -> Option<&'static str> {
     if child.esp_proposals.is_empty() {
         Some("any of its proposals")

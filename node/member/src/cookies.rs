@@ -16,8 +16,8 @@ const COOKIE_LIFE: Duration = Duration::from_secs(600);
 /// Length of a cookie secret in bytes.
 const COOKIE_SECRET: usize = 32;
 
-/// The cookie secrets at the start: those that are there, as peers may have cookies, else fresh
-/// ones.
+/// Returns the cookie secrets at startup: the existing ones, since peers may hold cookies, or else
+/// fresh ones.
 pub(crate) async fn at_start(replica: &Replica) -> anyhow::Result<CookieSecrets> {
     if let Some(there) = replica.read(|s| s.cookie_secrets().cloned()) {
         return Ok(there);
@@ -27,7 +27,7 @@ pub(crate) async fn at_start(replica: &Replica) -> anyhow::Result<CookieSecrets>
     Ok(fresh)
 }
 
-/// New cookie secrets; what was issued under the ones before stays good for a while.
+/// Generates new cookie secrets. Cookies issued under the previous secret stay valid for a while.
 pub(crate) fn fresh(before: Option<&CookieSecrets>) -> CookieSecrets {
     let draw = || {
         let mut bytes = vec![0; COOKIE_SECRET];
@@ -40,7 +40,7 @@ pub(crate) fn fresh(before: Option<&CookieSecrets>) -> CookieSecrets {
     }
 }
 
-/// Changes the cookie secrets from time to time; of several members the leader does.
+/// Rotates the cookie secrets periodically. In a cluster, only the leader does.
 pub(crate) async fn change(context: Context, stop: CancellationToken) {
     let parts = &context.gateways.parts;
     let in_use = &parts.admission.cookies;
@@ -57,7 +57,7 @@ pub(crate) async fn change(context: Context, stop: CancellationToken) {
         }
         let fresh = fresh(Some(&in_use.load()));
         let proposed = parts.log.propose(Command::SetCookieSecrets(fresh.clone()));
-        // Without a majority it would hold up the end.
+        // Without a majority the proposal would block shutdown.
         let Some(proposed) = stop.run_until_cancelled(proposed).await else {
             return;
         };

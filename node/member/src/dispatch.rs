@@ -1,5 +1,5 @@
-//! From the data plane to the gateways: finds out whose an IKE message is, and serves what the
-//! plane wants itself.
+//! Dispatches data plane events: routes IKE messages to their gateway and handles the data plane's
+//! own requests.
 
 use crate::{gateways::Gateways, health::Health};
 use evergate_dataplane::PlaneEvent;
@@ -12,11 +12,11 @@ use tracing::{debug, trace};
 
 /// Reads the data plane's events until it ends.
 pub(crate) struct Dispatcher {
-    /// Whom messages are for.
+    /// The gateways that receive the messages.
     pub(crate) gateways: Arc<Gateways>,
     /// Serves peers that have not authenticated.
     pub(crate) newcomers: Newcomers,
-    /// Ends with it.
+    /// The member's health. The dispatcher stops when it fails.
     pub(crate) health: Health,
 }
 
@@ -120,8 +120,7 @@ impl Dispatcher {
         }
     }
 
-    /// A packet had no Child SA: the one that would have been for it is wanted now, if its gateway
-    /// is served here.
+    /// Requests the matching Child SA for a packet that had none, if its gateway is served here.
     fn trapped(&self, packet: &trap::Packet) {
         let policy = self.gateways.parts.policy.load_full();
         if let Some((gateway, target)) = packet.target(&policy)

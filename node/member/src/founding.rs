@@ -1,5 +1,5 @@
-//! `evergate recover` and `evergate restore`: how a later generation of a cluster begins, on a
-//! member that does not run.
+//! `evergate recover` and `evergate restore`: start a new generation of a cluster on a stopped
+//! member.
 
 use crate::{own, policy};
 use anyhow::{Context, bail, ensure};
@@ -21,10 +21,10 @@ use std::{
 };
 use tracing::info;
 
-/// How long it is waited whether another member listens.
+/// Timeout for probing whether another member is listening.
 const LISTENS: Duration = Duration::from_secs(1);
 
-/// What both need.
+/// Local inputs shared by both commands.
 struct Here {
     config: Config,
     member: Member,
@@ -36,7 +36,8 @@ impl Here {
     fn open(config: Config) -> anyhow::Result<Self> {
         let member = config.member.clone();
         let member = member.context("the configuration has no [member] table")?;
-        // A killed member leaves protected routes behind: others would seem not to listen.
+        // A killed member leaves protected routes behind. Without the mark, other members would
+        // seem unreachable.
         own::bear(config.dataplane.mark.0.value);
         Ok(Self {
             keys: KeyRing::from_file(&member.key_file)?,
@@ -46,14 +47,14 @@ impl Here {
         })
     }
 
-    /// What is in the directory, which no process may use.
+    /// Opens the state directory, which must not be in use.
     fn estate(&self) -> anyhow::Result<Estate> {
         let runtime = tokio::runtime::Builder::new_current_thread().build()?;
         let opened = runtime.block_on(Estate::open(&self.storage, &self.keys));
         opened.with_context(|| format!("cannot use {}", self.member.state_dir.display()))
     }
 
-    /// Waits until no lease of the former generation can run any more.
+    /// Waits until all leases of the previous generation have expired.
     fn outwait_leases(&self) {
         if let Some(cluster) = &self.config.cluster {
             thread::sleep(cluster.lease.surely(cluster.lease.grant));
@@ -75,11 +76,11 @@ impl Here {
     }
 }
 
-/// Makes what one member has the beginning of a later generation; if it is not certain that the
-/// others are gone, it is only said what would be done.
+/// Starts a new generation from one member's state. Unless the others are confirmed gone, only
+/// prints what would be done.
 ///
 /// # Errors
-/// If there is nothing to go on with, another member answers, or the directory cannot be used.
+/// If there is no state to recover, another member answers, or the directory cannot be used.
 pub fn recover(config: Config, the_others_are_gone: bool) -> anyhow::Result<()> {
     let here = Here::open(config)?;
     ensure!(
@@ -116,7 +117,7 @@ pub fn recover(config: Config, the_others_are_gone: bool) -> anyhow::Result<()> 
     };
     say(&remains(&estate, name))?;
     say(&prospects(&heir))?;
-    // After a recovery that broke off they are in the configuration only.
+    // After an interrupted recovery, only the configuration lists the other members.
     let configured = configured(&here);
     let unknown = |node: &Node| others.iter().all(|known| known.address != node.address);
     let more: Vec<Node> = configured.into_iter().filter(unknown).collect();
@@ -133,11 +134,11 @@ pub fn recover(config: Config, the_others_are_gone: bool) -> anyhow::Result<()> 
     here.found(estate, &heir)
 }
 
-/// Begins a later generation from a backup, in an empty directory; if it is not certain that no
-/// former member runs, it is only said what would be done.
+/// Starts a new generation from a backup, in an empty directory. Unless the former members are
+/// confirmed gone, only prints what would be done.
 ///
 /// # Errors
-/// If the backup is no good, a former member answers, or the directory is not empty.
+/// If the backup is invalid, a former member answers, or the directory is not empty.
 pub fn restore(config: Config, backup: &Path, the_others_are_gone: bool) -> anyhow::Result<()> {
     let here = Here::open(config)?;
     let file = backup.display();
@@ -173,7 +174,7 @@ pub fn restore(config: Config, backup: &Path, the_others_are_gone: bool) -> anyh
     if !the_others_are_gone {
         return say(NOT_DONE);
     }
-    // What was restored stays, whatever the file says that has not been looked at since.
+    // The restored policy takes precedence over the file, which may be out of date.
     policy::note_file(&here.config.policy, &here.member)?;
     here.found(estate, &heir)
 }
@@ -185,7 +186,7 @@ fn following(former: Generation) -> Generation {
     former.next(clock::millis(SystemTime::now()))
 }
 
-/// Where other members reach a member.
+/// Returns a member's cluster address.
 fn address(name: &str, cluster: Option<&ClusterConfig>) -> anyhow::Result<String> {
     let Some(cluster) = cluster else {
         return Ok(String::new());
@@ -201,7 +202,7 @@ fn address(name: &str, cluster: Option<&ClusterConfig>) -> anyhow::Result<String
     Ok(cluster.listen.to_string())
 }
 
-/// What there is.
+/// Describes the surviving state.
 fn remains(estate: &Estate, name: &str) -> String {
     let members = estate.members();
     let voters = members.iter().filter(|(_, votes)| *votes).count();
@@ -227,7 +228,7 @@ fn remains(estate: &Estate, name: &str) -> String {
     text
 }
 
-/// What there will be.
+/// Describes the new generation.
 fn prospects(heir: &Heir) -> String {
     let policy = heir.state.policy();
     let gateways: Vec<&str> = policy.gateways.iter().map(|g| g.name.as_str()).collect();
@@ -252,7 +253,7 @@ fn prospects(heir: &Heir) -> String {
     )
 }
 
-/// The members that listen where they should be.
+/// Returns the members that are listening at their addresses.
 fn look_for<'a>(others: impl Iterator<Item = &'a Node>) -> anyhow::Result<Vec<String>> {
     let mut found = Vec::new();
     for node in others {
@@ -270,7 +271,7 @@ fn look_for<'a>(others: impl Iterator<Item = &'a Node>) -> anyhow::Result<Vec<St
     Ok(found)
 }
 
-/// The members that the configuration names, but this one.
+/// Returns the other members named in the configuration.
 fn configured(here: &Here) -> Vec<Node> {
     let Some(cluster) = &here.config.cluster else {
         return Vec::new();
@@ -292,7 +293,7 @@ fn listens(address: &str) -> bool {
         .is_ok_and(|mut all| all.any(listens))
 }
 
-/// How long ago that was, for people.
+/// Formats the time elapsed since a timestamp.
 fn ago(then_ms: u64) -> String {
     let now = clock::millis(SystemTime::now()).0;
     let minutes = now.saturating_sub(then_ms) / 60_000;

@@ -24,7 +24,7 @@ const TABLE: &str = "evergate";
 struct KernelFront {
     addresses: Addresses,
     announcer: Arc<Announcer>,
-    /// What it has.
+    /// The addresses held, by gateway.
     held: BTreeMap<GatewayId, Vec<(IpNet, Side)>>,
 }
 
@@ -47,13 +47,14 @@ fn of(policy: &Policy, gateway: GatewayId) -> Vec<(IpNet, Side)> {
         .collect()
 }
 
-/// Gives up what a former process of this member left behind, and puts the dead-man switch in front
-/// of all addresses of virtual gateways. A member that is `alone` needs no switch if no address
+/// Removes addresses left by a previous process of this member, and guards all virtual gateway
+/// addresses with the dead-man switch. A member that is `alone` needs no switch if no address
 /// moves.
 ///
 /// # Errors
-/// If there is no netlink or no packet socket; or no nf_tables, and there are addresses that move;
-/// or it does not see what leaves by one of the `links`, which are interfaces with packet sockets.
+/// If netlink or packet sockets are unavailable; if addresses move and nf_tables is unavailable; or
+/// if the switch cannot see traffic leaving one of the `links`, the interfaces that use packet
+/// sockets.
 pub(crate) fn open(
     config: AddressesConfig,
     links: &[String],
@@ -78,8 +79,7 @@ pub(crate) fn open(
         table: TABLE.to_owned(),
         devices: devices.into_iter().collect(),
     };
-    // Fail closed: where nothing stops a process that was stopped itself, two could speak from one
-    // address.
+    // Fail closed: unless something silences a suspended process, two could send from one address.
     let switch = (!alone || !guarded.is_empty())
         .then(|| DeadMan::install(config, &guarded).context("cannot make the dead-man switch"))
         .transpose()?;
@@ -111,7 +111,7 @@ impl Front for KernelFront {
         let stayed = self.held.insert(gateway, places.clone()).is_some();
         let mut taken = self.set(policy);
         if stayed {
-            // Another member may have had them meanwhile: the neighbours are told of all.
+            // Another member may have held them in the meantime, so announce them all.
             taken = self.places(&places);
         }
         self.announce(&taken);
@@ -137,7 +137,7 @@ impl Front for KernelFront {
 }
 
 impl KernelFront {
-    /// Tells the neighbours where addresses are.
+    /// Announces addresses to the neighbours.
     fn announce(&self, taken: &[Taken]) {
         for address in taken {
             if let Err(e) = self.announcer.announce(address) {
@@ -146,7 +146,7 @@ impl KernelFront {
         }
     }
 
-    /// Where addresses are.
+    /// Finds the interface of each address.
     fn places(&mut self, addresses: &[(IpNet, Side)]) -> Vec<Taken> {
         let mut place = |&(address, side): &(IpNet, Side)| {
             let device = self.addresses.interface(address, side).ok()?;
@@ -155,7 +155,7 @@ impl KernelFront {
         addresses.iter().filter_map(&mut place).collect()
     }
 
-    /// Makes the kernel have what is held.
+    /// Synchronizes the kernel with the held addresses.
     fn set(&mut self, policy: &Policy) -> Vec<Taken> {
         let wanted: Vec<(IpNet, Side)> = self.held.values().flatten().copied().collect();
         let all: Vec<IpNet> = addresses(policy).collect();

@@ -14,15 +14,15 @@ use std::{
 
 /// The virtual gateways that this process serves, each by a [`Service`].
 pub struct Gateways {
-    /// What the services have in common.
+    /// Components shared by the services.
     pub parts: Parts,
-    /// What is held back for gateways that come or go.
+    /// Packets held for gateways that are being taken or handed over.
     pub(crate) handovers: Arc<Handovers>,
     services: RwLock<BTreeMap<GatewayId, Arc<Service>>>,
 }
 
 impl Gateways {
-    /// None is served yet.
+    /// Creates an empty set.
     pub(crate) fn new(parts: Parts, handovers: Arc<Handovers>) -> Self {
         Self {
             parts,
@@ -31,12 +31,12 @@ impl Gateways {
         }
     }
 
-    /// What will serve a gateway in an epoch. Messages do not go there yet.
+    /// Creates the service for a gateway and epoch, without registering it.
     pub(crate) fn service(&self, gateway: GatewayId, epoch: u32, gate: Gate) -> Arc<Service> {
         Service::new(&self.parts, gateway, epoch, gate)
     }
 
-    /// Messages for a gateway go to this service from now on.
+    /// Registers a service to receive its gateway's messages.
     pub(crate) fn enlist(&self, service: &Arc<Service>) {
         let mut services = self
             .services
@@ -45,7 +45,7 @@ impl Gateways {
         services.insert(service.gateway, Arc::clone(service));
     }
 
-    /// Messages for a gateway go nowhere any more.
+    /// Unregisters a gateway's service.
     pub(crate) fn dismiss(&self, gateway: GatewayId) {
         let mut services = self
             .services
@@ -56,13 +56,13 @@ impl Gateways {
         self.parts.events.release(gateway);
     }
 
-    /// What serves a gateway here.
+    /// Returns the local service of a gateway.
     pub fn get(&self, gateway: GatewayId) -> Option<Arc<Service>> {
         let services = self.services.read().unwrap_or_else(PoisonError::into_inner);
         services.get(&gateway).cloned()
     }
 
-    /// All that is served here.
+    /// Returns all local services.
     pub fn all(&self) -> Vec<Arc<Service>> {
         let services = self.services.read().unwrap_or_else(PoisonError::into_inner);
         services.values().cloned().collect()
@@ -81,15 +81,15 @@ impl Gateways {
         }
     }
 
-    /// What serves a Child SA.
+    /// Returns the local service that owns a Child SA.
     pub(crate) fn of_child(&self, spi_in: u32) -> Option<Arc<Service>> {
         let log = &self.parts.log;
         let gateway = log.read(|state| Some(state.sa(state.spi_owner(spi_in)?)?.gateway))?;
         self.get(gateway)
     }
 
-    /// Makes a policy the one in force, as far as all members can carry it out: routes and timers
-    /// follow.
+    /// Activates a policy, restricted to the capabilities of all members, and updates routes and
+    /// timers.
     pub(crate) async fn adopt_policy(&self, policy: &Arc<Policy>) {
         let parts = &self.parts;
         let policy = abilities::narrowed(policy, parts.log.read(State::abilities));

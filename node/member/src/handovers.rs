@@ -1,4 +1,4 @@
-//! What is held back for virtual gateways that come or go.
+//! Holds packets for virtual gateways that are being taken or handed over.
 
 use evergate_dataplane::{Datagram, DatagramKind, Hold, Packet};
 use evergate_model::{Endpoints, GatewayId, Transport};
@@ -8,8 +8,7 @@ use std::{
 };
 use tokio::sync::watch;
 
-/// The gateways of this process, from the moment that it gets them until nothing more comes for
-/// them.
+/// The hold queues of this process's gateways, from assignment until packets stop arriving.
 #[derive(Debug, Default)]
 pub(crate) struct Handovers {
     entries: Mutex<BTreeMap<GatewayId, Entry>>,
@@ -20,18 +19,18 @@ pub(crate) struct Handovers {
 #[derive(Debug)]
 struct Entry {
     epoch: u32,
-    /// Where packets wait: before it is served, and after.
+    /// The queue for packets that arrive before or after the gateway is served.
     hold: Option<Arc<Hold>>,
 }
 
-/// What became of relayed packets.
+/// The outcome of delivering relayed packets.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Relayed {
-    /// They go through, or wait until they may.
+    /// They were processed or queued.
     Taken,
     /// This process does not know yet that it has the gateway in that epoch.
     Early(Vec<Packet>),
-    /// It had it, or never will: it has a later one.
+    /// This process already has the gateway in a later epoch.
     Late(Vec<Packet>),
 }
 
@@ -40,14 +39,14 @@ impl Handovers {
         self.entries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// From now on, packets for a gateway wait here.
+    /// Starts holding a gateway's packets in this queue.
     pub(crate) fn hold(&self, gateway: GatewayId, epoch: u32, hold: &Arc<Hold>) {
         let hold = Some(Arc::clone(hold));
         self.entries().insert(gateway, Entry { epoch, hold });
         self.changed.send_replace(());
     }
 
-    /// The gateway is served: what waits goes through, by `resume`, before what comes later.
+    /// Marks the gateway as served, passing the held packets to `resume` ahead of any later ones.
     pub(crate) fn open(&self, gateway: GatewayId, epoch: u32, resume: impl FnOnce(&Arc<Hold>)) {
         let mut entries = self.entries();
         let entry = entries.get_mut(&gateway).filter(|e| e.epoch == epoch);
@@ -56,7 +55,7 @@ impl Handovers {
         }
     }
 
-    /// Nothing more comes for the gateway in this epoch, or nobody cares.
+    /// Stops tracking the gateway in this epoch.
     pub(crate) fn end(&self, gateway: GatewayId, epoch: u32) {
         let mut entries = self.entries();
         if entries.get(&gateway).is_some_and(|e| e.epoch == epoch) {
@@ -64,7 +63,7 @@ impl Handovers {
         }
     }
 
-    /// Holds an IKE message back. Yields it if the gateway is served, or is none of ours.
+    /// Holds an IKE message, or returns it if the gateway is served or is not ours.
     pub(crate) fn hold_back(
         &self,
         gateway: GatewayId,
@@ -95,8 +94,8 @@ impl Handovers {
             .is_some_and(|e| e.epoch > epoch)
     }
 
-    /// Takes packets that another member held back for this process, which has the gateway in that
-    /// epoch. If it is served they go through, by `feed`.
+    /// Accepts packets that another member held for this process's epoch of a gateway. If the
+    /// gateway is served, they go straight to `feed`.
     pub(crate) fn relayed(
         &self,
         gateway: GatewayId,
@@ -118,7 +117,7 @@ impl Handovers {
         }
     }
 
-    /// Is told when this process gets a gateway.
+    /// Returns a receiver that is notified when this process gets a gateway.
     pub(crate) fn changed(&self) -> watch::Receiver<()> {
         self.changed.subscribe()
     }

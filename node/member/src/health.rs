@@ -4,13 +4,13 @@ use std::fmt::Display;
 use tokio_util::sync::CancellationToken;
 use tracing::error;
 
-/// Whether this process knows what it may do. Once its log or data plane has failed, it serves
-/// nothing any more, for good.
+/// The process-wide failure flag. Once its log or data plane has failed, the process stops serving
+/// permanently.
 #[derive(Clone, Debug, Default)]
 pub struct Health(CancellationToken);
 
 impl Health {
-    /// Nothing is served any more.
+    /// Marks the process as failed, which stops all serving.
     pub(crate) fn fail(&self, why: &dyn Display) {
         if !self.has_failed() {
             error!(event = "passive", "no longer serving: {why}");
@@ -18,17 +18,17 @@ impl Health {
         }
     }
 
-    /// Whether nothing may be served any more.
+    /// Whether the process has failed.
     pub fn has_failed(&self) -> bool {
         self.0.is_cancelled()
     }
 
-    /// Returns when nothing may be served any more.
+    /// Waits until the process fails.
     pub async fn failed(&self) {
         self.0.cancelled().await;
     }
 
-    /// Is cancelled when nothing may be served any more.
+    /// Returns a token that is cancelled on failure.
     pub(crate) fn token(&self) -> &CancellationToken {
         &self.0
     }

@@ -16,7 +16,7 @@ use evergate_host::{AddressesConfig, ProtectionConfig, host_addresses};
 use evergate_ike::config::Policy;
 use std::net::IpAddr;
 
-// What a configuration may ask for, a data plane has.
+// The configuration's worker limit must match the data plane's.
 const _: () = assert!(MAX_PLANE_WORKERS == MAX_WORKERS);
 
 /// The real machine.
@@ -26,7 +26,7 @@ pub(crate) struct Kernel<'a> {
 }
 
 impl<'a> Kernel<'a> {
-    /// As the configuration wants it.
+    /// Creates the machine from the configuration.
     pub(crate) fn new(config: &'a Config, member: &'a Member) -> Self {
         own::bear(config.dataplane.mark.0.value);
         Self { config, member }
@@ -67,7 +67,7 @@ impl Machine for Kernel<'_> {
         };
         let listener = std::net::TcpListener::bind(config.listen)
             .with_context(|| format!("cannot listen on {}", config.listen))?;
-        // Connections that are taken and made get it from there.
+        // Accepted and outgoing connections take their mark from the listener.
         own::mark(&listener);
         Ok(Some((
             LinkSource::Tcp(listener),

@@ -1,5 +1,5 @@
-//! The cluster keys of a running member: taken from their file, and told to the cluster, so that
-//! all members go over to a new one together.
+//! Loads a running member's cluster keys from their file and announces them, so that all members
+//! switch to a new key together.
 
 use crate::registration::commit;
 use evergate_cluster::{ClusterKey, KeyRing, Replica};
@@ -9,11 +9,11 @@ use tokio::time::{self, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-/// How often it is looked at what is to be told.
+/// Interval between checks for changes to announce.
 const LOOK: Duration = Duration::from_secs(2);
 
-/// Tells the cluster which keys this member, whose process is `me`, has and needs, whenever that is
-/// something else than what is known.
+/// Announces the keys that this member (process `me`) has and needs, whenever they differ from the
+/// replicated state.
 pub(crate) async fn announce(replica: Replica, me: Owner, stop: CancellationToken) {
     let mut look = time::interval(LOOK);
     look.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -27,7 +27,7 @@ pub(crate) async fn announce(replica: Replica, me: Owner, stop: CancellationToke
         };
         tokio::select! {
             told = commit(&replica, command) => if let Err(error) = told {
-                // Without a majority, or because a newer process of this member runs.
+                // There is no majority, or a newer process of this member is running.
                 tracing::debug!(%error, "the cluster was not told of the keys");
             },
             () = stop.cancelled() => return,
@@ -49,7 +49,7 @@ fn news(replica: &Replica, me: &Owner) -> Option<Command> {
     })
 }
 
-/// Takes the keys of the file, if it has others.
+/// Reloads the keys from the file, if they changed.
 pub(crate) fn reload(replica: &Replica, path: &Path) {
     let (ring, needed) = replica.keys();
     match take(&ring, path, &needed) {
@@ -69,7 +69,7 @@ pub(crate) fn reload(replica: &Replica, path: &Path) {
     }
 }
 
-/// The keys of the file; `None` if they are those that there are.
+/// Loads the file's keys and returns their IDs, or `None` if they are unchanged.
 fn take(ring: &KeyRing, path: &Path, needed: &[KeyId]) -> anyhow::Result<Option<Vec<KeyId>>> {
     let before = ring.ids();
     ring.replace(ClusterKey::all_from_file(path)?, needed)?;

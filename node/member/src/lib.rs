@@ -1,8 +1,7 @@
 //! A member of a cluster: a process that serves the virtual gateways which it has a lease for.
 //!
-//! [`start`] puts its parts together, and yields them as one [`Running`](running::Running).
-//! [`machine`] is what a member has of the machine that it runs on: the simulation puts one of its
-//! own there.
+//! [`start`] assembles the components and returns them as a [`Running`](running::Running).
+//! [`machine`] abstracts the host, so that the simulation can substitute its own.
 
 mod abilities;
 pub mod cluster;

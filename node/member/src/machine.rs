@@ -1,5 +1,5 @@
-//! What a member has of the machine that it runs on. The simulation puts a machine of its own in
-//! the place of the real one; everything else of a member is the same there.
+//! A member's interface to its host. The simulation substitutes its own machine and runs the rest
+//! of the member unchanged.
 
 use evergate_cluster::{
     raft::{Credentials, LinkSource},
@@ -13,52 +13,52 @@ use std::{net::IpAddr, sync::Arc};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-/// A data plane, and what it tells.
+/// A data plane and its event stream.
 pub type Plane = (Arc<dyn DataPlane>, mpsc::Receiver<PlaneEvent>);
 
-/// What moves addresses, and the dead-man switch where there is one.
+/// The address manager and the optional dead-man switch.
 pub type Fronts = (Box<dyn Front>, Option<Box<dyn Switch>>);
 
-/// What a member has of its machine. Called while it starts, in this order.
+/// Host resources of a member. The methods are called during startup, in this order.
 pub trait Machine: Send + Sync {
-    /// Where its log and its snapshots are.
+    /// Returns the storage for the log and snapshots.
     fn storage(&self) -> Storage;
 
-    /// How it meets other members; `None` if there are none.
+    /// Returns the links to other members, or `None` if there are none.
     ///
     /// # Errors
     /// If credentials cannot be read, or the address cannot be listened on.
     fn links(&self) -> anyhow::Result<Option<(LinkSource, Credentials)>>;
 
-    /// What carries packets.
+    /// Starts the data plane.
     ///
     /// # Errors
-    /// What the system refuses.
+    /// If the system refuses an operation.
     fn plane(&self) -> Result<Plane, PlaneError>;
 
     /// Addresses that a peer could use.
     fn addresses(&self) -> Vec<IpAddr>;
 
-    /// What moves the addresses of virtual gateways, and keeps them silent without a lease. A
-    /// member that is `alone` needs no switch if no address moves.
+    /// Creates the manager that moves virtual gateway addresses, and the switch that silences them
+    /// without a lease. A member that is `alone` needs no switch if no address moves.
     ///
     /// # Errors
-    /// What the system refuses.
+    /// If the system refuses an operation.
     fn front(&self, policy: &Policy, alone: bool) -> anyhow::Result<Fronts>;
 }
 
 /// Moves the addresses of virtual gateways.
 pub trait Front: Send {
-    /// Takes the addresses of a gateway, and tells the neighbours; again from time to time, until
-    /// `stop`.
+    /// Adds a gateway's addresses and announces them to the neighbours, repeating the announcement
+    /// until `stop`.
     fn take(&mut self, policy: &Policy, gateway: GatewayId, stop: &CancellationToken);
 
-    /// Puts addresses back that others have taken away, and says which.
+    /// Restores addresses that other programs removed, and returns them.
     fn restore(&mut self, policy: &Policy) -> Vec<String> {
         let _ = policy;
         Vec::new()
     }
 
-    /// Gives the addresses of a gateway up.
+    /// Removes a gateway's addresses.
     fn leave(&mut self, policy: &Policy, gateway: GatewayId);
 }

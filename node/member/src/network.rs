@@ -1,5 +1,5 @@
-//! Addresses and routes of this host: when they change, IKE SAs may have to go other ways, and what
-//! others take away of ours is put back.
+//! Watches this host's addresses and routes, so that IKE SAs can change paths and settings removed
+//! by other programs are restored.
 
 use crate::cluster::Context;
 use evergate_host::{NetworkWatch, host_addresses, upkeep::Part};
@@ -8,10 +8,10 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
-/// What changes at about the same time is looked at once.
+/// Debounce interval for changes.
 const SETTLE: Duration = Duration::from_millis(100);
 
-/// How soon the thread that waits for the kernel notices that the member stops.
+/// Interval at which the watcher thread checks for shutdown.
 const LOOK_UP: Duration = Duration::from_millis(500);
 
 /// Watches until told to stop.
@@ -37,8 +37,8 @@ pub(crate) async fn watch(context: Context, tun: String, stop: CancellationToken
     }
 }
 
-/// Starts the thread that waits for the kernel. It ends with the member, or when nobody listens any
-/// more.
+/// Starts the thread that waits for kernel notifications. It exits when the member stops or the
+/// receiver is dropped.
 fn spawn(
     context: &Context,
     tun: &str,
@@ -51,7 +51,7 @@ fn spawn(
         while !stop.is_cancelled() && !tell.is_closed() {
             match watch.wait(LOOK_UP) {
                 Ok(heard) => {
-                    // At once: until then protected packets may go anywhere.
+                    // Restore immediately: until then, protected packets may leak.
                     let is_lacking = || {
                         context.upkeep.is_broken(Part::Protection)
                             || context.gateways.parts.plane.is_disturbed()
@@ -66,7 +66,7 @@ fn spawn(
                         thread::sleep(SETTLE);
                     }
                     if heard.network {
-                        // One that was not looked at yet is as good.
+                        // If the channel is full, the pending notification is enough.
                         let _ = tell.try_send(());
                     }
                 }
@@ -86,8 +86,8 @@ fn spawn(
         .map(drop)
 }
 
-/// Puts back what others have taken away of what keeps protected packets in. Without its device the
-/// plane carries nothing, and never will again.
+/// Restores leak protection that other programs removed. If the tunnel device is gone, the data
+/// plane has failed permanently.
 fn restore(context: &Context) {
     let restored = context.gateways.parts.plane.restore();
     let (back, failed) = (&restored.back, &restored.failed);

@@ -1,6 +1,6 @@
-//! Connections of the member itself, to other members and for what it fetches. None of them may
-//! take a protected route: it could lead into a tunnel that is only there once the connection is.
-//! So they bear the mark by which the data plane's rule knows outer packets.
+//! The member's own connections, to other members and for fetches. They must not take a protected
+//! route, which could lead into a tunnel that itself depends on the connection. They therefore
+//! carry the mark by which the data plane's rule recognizes outer packets.
 
 use evergate_cluster::{names, raft};
 use socket2::{Domain, SockRef, Socket, Type};
@@ -17,19 +17,18 @@ use std::{
 use tokio::net::{TcpSocket, TcpStream};
 use tracing::warn;
 
-/// The mark of this process. There is one data plane in it; zero until that is known, and where
-/// there is none.
+/// The mark of this process's single data plane. Zero until it is known, or if there is none.
 static MARK: AtomicU32 = AtomicU32::new(0);
 
-/// Whether it was said that marks cannot be set.
+/// Ensures that a failure to set marks is logged only once.
 static REFUSED: Once = Once::new();
 
-/// From now on connections of this process bear this mark.
+/// Sets the mark for this process's future connections.
 pub(crate) fn bear(mark: u32) {
     MARK.store(mark, Ordering::Relaxed);
 }
 
-/// Marks a socket. A process that may set no marks goes without them, and says so once.
+/// Marks a socket. Without permission to do so, leaves it unmarked and warns once.
 pub(crate) fn mark(socket: &impl AsFd) {
     let mark = MARK.load(Ordering::Relaxed);
     if mark != 0
@@ -56,15 +55,15 @@ pub(crate) async fn connect(host: (&str, u16)) -> io::Result<TcpStream> {
     raft::connect(host, MARK.load(Ordering::Relaxed), prepare).await
 }
 
-/// The addresses of a host.
+/// Resolves a host name.
 ///
 /// # Errors
-/// If nobody knows any.
+/// If the name does not resolve.
 pub(crate) async fn resolve(name: &str) -> io::Result<Vec<IpAddr>> {
     names::resolve(name, MARK.load(Ordering::Relaxed)).await
 }
 
-/// Whether somebody listens there.
+/// Whether the address accepts a TCP connection.
 pub(crate) fn is_heard(at: SocketAddr, within: Duration) -> bool {
     let Ok(socket) = Socket::new(Domain::for_address(at), Type::STREAM, None) else {
         return false;

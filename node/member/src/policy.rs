@@ -1,10 +1,10 @@
-//! The policy on its way from files into the replicated state.
+//! Applies policies from files to the replicated state.
 //!
-//! A member remembers which policy it last applied from its file. At the start the file wins if it
-//! says something else than then; otherwise what an operator applied meanwhile stays. One that has
-//! never applied any, in a cluster that has a policy, is new there and takes that. In any case a
-//! file changes only what it speaks of, and virtual gateways and connections of a cluster that have
-//! IKE SAs are only removed if an operator says so, who was told of them.
+//! A member remembers the policy it last applied from its file. At startup the file wins if it has
+//! changed since then; otherwise any policy an operator applied in the meantime stays. A member
+//! that has never applied one is new, and adopts the cluster's policy if there is one. A file only
+//! changes the tables it contains. In a cluster, virtual gateways and connections with IKE SAs are
+//! removed only if an operator confirms it.
 
 use crate::gateways::Gateways;
 use anyhow::Context;
@@ -19,11 +19,11 @@ use evergate_state::{Command, Outcome, Refusal, State};
 use std::{fs, path::Path, sync::Arc};
 use tracing::{info, warn};
 
-/// Where the digest of the policy stands that was last applied from the file.
+/// Name of the file holding the digest of the policy last applied from the configuration file.
 const APPLIED: &str = "policy-of-file";
 
-/// A digest of a policy, to know it again. It covers secrets, so that it stays in a file that only
-/// the owner can read.
+/// Returns a digest that identifies a policy. It covers secrets, so it is stored in a file that
+/// only the owner can read.
 fn fingerprint(policy: &Policy) -> anyhow::Result<Vec<u8>> {
     let text = zeroize::Zeroizing::new(serde_json::to_vec(policy)?);
     Ok(digest::digest(&digest::SHA256, &text).as_ref().to_vec())
@@ -35,7 +35,7 @@ pub fn was_applied(policy: &Policy, member: &Member) -> bool {
     applied.is_some() && fingerprint(policy).ok() == applied
 }
 
-/// What another policy would change, with the IKE SAs of what it removes.
+/// Returns the changes a new policy would make, with IKE SA counts for removals.
 fn changes_to(state: &State, policy: &Policy) -> Vec<Change> {
     let present = state.policy();
     let mut changes = changes::between(present, policy);
@@ -43,14 +43,14 @@ fn changes_to(state: &State, policy: &Policy) -> Vec<Change> {
     changes
 }
 
-/// What a file must not remove at a start. The file of a member that is alone is its operator's
-/// word; that of one of several may be about that member only.
+/// Describes removals that prevent applying a file at startup. A standalone member's file is
+/// authoritative; a clustered member's may describe only that member.
 fn objection(config: &Config, changes: &[Change]) -> Option<String> {
     changes::in_use(changes).filter(|_| config.cluster.is_some())
 }
 
-/// What the policy of a file that has changed would change if its member started now; and what is
-/// in use of what it removes, if it is not applied for that.
+/// Returns the changes a modified file would make if its member started now, and the removals of
+/// items in use that would block it.
 pub fn at_next_start(state: &State, config: &Config) -> (Vec<Change>, Option<String>) {
     let policy = config.said.over(&config.policy, state.policy());
     let changes = changes_to(state, &policy);
@@ -58,8 +58,8 @@ pub fn at_next_start(state: &State, config: &Config) -> (Vec<Change>, Option<Str
     (changes, used)
 }
 
-/// Applies the policy of the configuration file at the start, if it is not what was applied from
-/// there before, and the member is not new in a cluster that has one.
+/// Applies the configuration file's policy at startup, unless it is unchanged or the member is new
+/// to a cluster that has a policy.
 ///
 /// # Errors
 /// If the log fails or the state directory cannot be written.
@@ -98,7 +98,7 @@ pub(crate) async fn apply_file(
         }
         let changes = replica.read(|state| changes_to(state, &policy));
         if let Some(used) = objection(config, &changes) {
-            // The next start looks again.
+            // Checked again at the next start.
             warn!(
                 event = "policy-kept",
                 version,
@@ -113,7 +113,7 @@ pub(crate) async fn apply_file(
             };
             let outcome = replica.propose(vec![command]).await?.into_iter().next();
             match outcome {
-                // Another member was faster, perhaps with the same.
+                // Another member was faster, perhaps with the same policy.
                 Some(Outcome::Refused(Refusal::StalePolicy { .. })) => continue,
                 Some(Outcome::Refused(refusal)) => {
                     return Err(refusal).context("cannot apply the policy of the file");
@@ -132,7 +132,7 @@ pub(crate) async fn apply_file(
     }
 }
 
-/// The policy of the file counts as applied: what is replicated stays when the member starts.
+/// Marks the file's policy as applied, so that the replicated policy stays when the member starts.
 ///
 /// # Errors
 /// If the state directory cannot be written.
@@ -142,7 +142,7 @@ pub(crate) fn note_file(policy: &Policy, member: &Member) -> anyhow::Result<()> 
         .with_context(|| format!("cannot write {}", path.display()))
 }
 
-/// Writes a small file as a whole.
+/// Writes a small file atomically.
 fn write_private(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
     use std::{io::Write, os::unix::fs::OpenOptionsExt};
     let beside = path.with_extension("new");
@@ -158,22 +158,22 @@ fn write_private(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
     fs::rename(&beside, path)
 }
 
-/// What became of a policy that an operator applied.
+/// The result of applying a policy.
 pub struct Applied {
-    /// The version that there is now.
+    /// The current version.
     pub version: u64,
-    /// What is different from before, or would be.
+    /// The changes that were, or would be, made.
     pub changes: Vec<Change>,
 }
 
-/// How an operator wants a policy applied.
+/// Options for applying a policy.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Terms {
-    /// Only in place of this version.
+    /// Apply only if this is the current version.
     pub expected: Option<u64>,
-    /// Not at all: he wants to know what it would change.
+    /// Only report the changes.
     pub dry_run: bool,
-    /// Also if it removes what has IKE SAs.
+    /// Apply even if it removes items that have IKE SAs.
     pub force: bool,
 }
 
@@ -183,7 +183,7 @@ pub enum ApplyError {
     /// It was refused.
     #[error(transparent)]
     Refused(#[from] Refusal),
-    /// It removes what has IKE SAs.
+    /// It removes items that have IKE SAs.
     #[error(
         "it removes what is in use: {0}; nothing was changed, and with --force it is done all the same"
     )]
@@ -193,10 +193,11 @@ pub enum ApplyError {
     Log(String),
 }
 
-/// Replaces what a document speaks of in the policy at run time; workers, routes and timers follow.
+/// Replaces the policy tables present in a document at run time, and updates workers, routes and
+/// timers.
 ///
 /// # Errors
-/// If the version is not the expected one, it removes what has IKE SAs, or the log fails.
+/// If the version is not the expected one, items with IKE SAs would be removed, or the log fails.
 pub async fn apply(
     gateways: &Gateways,
     (said, given): (Said, &Policy),
@@ -209,7 +210,8 @@ pub async fn apply(
         (state.policy_version(), policy, changes)
     });
     let expected = terms.expected.unwrap_or(version);
-    // Also if the expected one is only not here yet: the policy was made from the one before it.
+    // Refuse even if the expected version just has not arrived here yet: the policy was derived
+    // from an earlier one.
     if expected != version {
         return Err(Refusal::StalePolicy {
             given: expected,
@@ -262,7 +264,7 @@ mod tests {
         parse(&text, Path::new(".")).unwrap()
     }
 
-    /// A member with its own directory, and what it applied there last.
+    /// A member with its own state directory, which records the policy it last applied.
     fn member() -> (tempfile::TempDir, Member) {
         let dir = tempfile::tempdir().unwrap();
         let text = format!(
@@ -296,7 +298,7 @@ mod tests {
         assert_eq!(now(), (1, named("a")));
         apply_file(&replica, &secret("a"), &member).await.unwrap();
         assert_eq!(now(), (1, named("a")));
-        // An operator applies another; the file is as it was.
+        // An operator applies another policy; the file is unchanged.
         let set = Command::SetPolicy {
             expected: 1,
             policy: Arc::new(secret("b").policy),
@@ -325,7 +327,7 @@ mod tests {
                 assert_eq!(names(), ["a"]);
             }
         }
-        // Its file counts once it is changed; but only for what it speaks of.
+        // Its file applies once it changes, but only for the tables it contains.
         apply_file(&replica, &secret("b"), &second.1).await.unwrap();
         let text = "[pools.p]\naddrs = '10.9.0.4-10.9.0.7'";
         let pools = parse(text, Path::new(".")).unwrap();

@@ -1,4 +1,4 @@
-//! Who has a port.
+//! Finds the process that holds a port.
 
 use std::{
     ffi::OsStr,
@@ -6,10 +6,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// What a member is called among processes.
+/// The process name of a member.
 const MEMBER: &str = "evergate";
 
-/// The programs besides this one that have some of these UDP ports, in words.
+/// Describes other programs that hold any of these UDP ports.
 pub fn taken(ports: &[u16]) -> Vec<String> {
     let read = |name: &str| fs::read_to_string(format!("/proc/net/{name}")).unwrap_or_default();
     let sockets = read("udp") + &read("udp6");
@@ -26,7 +26,7 @@ pub fn taken(ports: &[u16]) -> Vec<String> {
                     "UDP port {port} is taken by {name} (process {pid})"
                 ));
             }
-            // A member's sockets are shown to nobody without CAP_SYS_PTRACE, as in a container.
+            // A member's sockets are invisible without CAP_SYS_PTRACE, for example in a container.
             None if is_member_there() => {}
             None => found.push(format!("UDP port {port} is taken by another program")),
         }
@@ -45,7 +45,7 @@ fn inodes_at(sockets: &str, port: u16) -> Vec<String> {
     at_port.collect()
 }
 
-/// The name and number of a process that has this socket, if we may know.
+/// Returns the name and PID of a process that holds this socket, if visible to us.
 fn holder(inode: &str) -> Option<(String, String)> {
     let wanted = format!("socket:[{inode}]");
     let has = |process: &Path| {

@@ -1,4 +1,4 @@
-//! This process, as the services of its gateways see it.
+//! This process's implementations of the traits that gateway services use.
 
 use crate::{handovers::Handovers, own};
 use evergate_cluster::{Replica, raft::Cluster};
@@ -35,11 +35,11 @@ impl Replicated for MemberLog {
     }
 }
 
-/// A member of a cluster.
+/// The process interface of a cluster member.
 pub(crate) struct OfCluster {
-    /// Who else is a member, and where.
+    /// The source of the member list and addresses.
     pub(crate) cluster: Cluster,
-    /// Gateways that go to others.
+    /// Hold queues of gateways being handed over.
     pub(crate) handovers: Arc<Handovers>,
 }
 

@@ -1,5 +1,5 @@
-//! Members reach each other whatever is protected: else a policy that contains the network between
-//! them would end the majority.
+//! Keeps members reachable regardless of the protected prefixes. Otherwise a policy that covers the
+//! network between them would break quorum.
 
 use crate::own;
 use evergate_cluster::raft::Cluster;
@@ -12,26 +12,26 @@ use std::{
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-/// How often it is looked who is a member, and where.
+/// Interval between checks of the member list.
 const LOOK: Duration = Duration::from_secs(2);
 
-/// Every so many times names that are known are looked up again.
+/// Number of rounds after which known names are resolved again.
 const AGAIN: u32 = 30;
 
-/// So long may it take to find the address of a member.
+/// Timeout for resolving a member's name.
 const RESOLVE: Duration = Duration::from_secs(1);
 
-/// Where members are, as far as that is known without asking a resolver.
+/// Returns the member addresses that need no name resolution.
 pub fn known_members(cluster: &Cluster) -> BTreeSet<IpAddr> {
     let members = cluster.members();
     let known = members.iter().filter_map(|m| m.address.parse().ok());
     known.map(|at: SocketAddr| at.ip()).collect()
 }
 
-/// Leaves members out of what is protected, wherever they are. Marks alone would not do: the
-/// reverse path filter looks up where packets come from, and those bear none.
+/// Keeps member addresses exempt from protection. Marks alone are not enough: the reverse path
+/// filter looks up the source of incoming packets, which carry no mark.
 pub(crate) async fn keep(cluster: Cluster, parts: Parts, stop: CancellationToken) {
-    // What names stand for. One that cannot be looked up stands for what it did.
+    // Resolved names. If a lookup fails, the previous result stays.
     let mut named: BTreeMap<String, BTreeSet<IpAddr>> = BTreeMap::new();
     let mut round = 0_u32;
     loop {

@@ -1,5 +1,5 @@
-//! How a process makes itself known to its cluster: as the one of its member, with what it can do
-//! and where it stands.
+//! Registers a process with its cluster as the member's current incarnation, with its capabilities,
+//! zone and weight.
 
 use crate::{abilities, health::Health};
 use anyhow::Context;
@@ -16,7 +16,7 @@ use tracing::{debug, warn};
 /// The only virtual gateway of a member that is alone.
 pub(crate) const GATEWAY: GatewayId = GatewayId(0);
 
-/// Where a member stands is told again so soon, when not all members understood it.
+/// Delay before a member announces its zone and weight again, if older members could not read them.
 const PLACE_AGAIN: Duration = Duration::from_secs(5);
 
 /// Proposes a command that must not be refused.
@@ -39,7 +39,7 @@ async fn commit_all(replica: &Replica, commands: Vec<Command>) -> anyhow::Result
     Ok(outcomes)
 }
 
-/// Makes this process the one of its member.
+/// Registers this process as its member's current incarnation.
 ///
 /// # Errors
 /// If the log fails.
@@ -50,8 +50,8 @@ pub(crate) async fn register(replica: &Replica, member: &str) -> anyhow::Result<
     Ok(me)
 }
 
-/// Makes this process the one of its member, and the only gateway of a member that is alone its
-/// own, in a new epoch: there is nobody else to be asked, and nobody who could still have it.
+/// Registers a standalone member's process and assigns it the only gateway in a new epoch. No other
+/// member needs to agree or could still own it.
 ///
 /// # Errors
 /// If the log fails.
@@ -69,8 +69,8 @@ pub(crate) async fn take_all(replica: &Replica, member: &str) -> anyhow::Result<
     Ok(me)
 }
 
-/// Tells all members what this one's data plane can do, if that is not known. Nothing is negotiated
-/// before.
+/// Announces this member's data plane capabilities, unless already known. Nothing is negotiated
+/// before that.
 pub(crate) async fn describe(
     replica: &Replica,
     me: &Owner,
@@ -91,7 +91,7 @@ pub(crate) async fn describe(
     Ok(())
 }
 
-/// Who this process is, and which format it understands.
+/// Returns the commands that announce this process and its format version.
 fn registration(replica: &Replica, me: &Owner) -> [Command; 2] {
     let (member, incarnation) = (&me.member, me.incarnation);
     [
@@ -116,7 +116,7 @@ fn new_process(member: &str) -> Owner {
     }
 }
 
-/// Tells all members where this one stands, as soon as all of them understand it.
+/// Announces this member's zone and weight, as soon as all members can read them.
 pub(crate) async fn put_in_place(
     (log, health): (Log, Health),
     me: Owner,

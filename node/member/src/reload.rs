@@ -1,5 +1,4 @@
-//! Files that may change while a member runs: the cluster keys, and what it proves itself with to
-//! other members.
+//! Reloads files that may change at run time: the cluster keys and the member's TLS credentials.
 
 use crate::{cluster::Membership, keys};
 use anyhow::Context;
@@ -22,18 +21,18 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 use zeroize::Zeroizing;
 
-/// How often the files are looked at.
+/// Polling interval for the files.
 const LOOK: Duration = Duration::from_secs(2);
 
-/// Where the files are.
+/// Paths of the reloadable files.
 pub(crate) struct Files {
     keys: PathBuf,
-    /// Of a member that has others.
+    /// Credential paths, if the member is in a cluster.
     credentials: Option<ClusterConfig>,
 }
 
 impl Files {
-    /// As the configuration says.
+    /// Takes the paths from the configuration.
     pub(crate) fn new(member: &Member, cluster: Option<&ClusterConfig>) -> Self {
         Self {
             keys: member.key_file.clone(),
@@ -42,7 +41,7 @@ impl Files {
     }
 }
 
-/// Reads what members prove themselves with.
+/// Reads the member's TLS credentials.
 ///
 /// # Errors
 /// If a file cannot be read.
@@ -56,7 +55,7 @@ pub fn credentials(config: &ClusterConfig) -> anyhow::Result<Credentials> {
     })
 }
 
-/// What changes when a file is replaced or written: its number, time and length.
+/// A file's inode, modification time and length, which change when it is replaced or written.
 type Stamp = (u64, i64, i64, u64);
 
 fn stamp(path: &Path) -> io::Result<Stamp> {
@@ -64,7 +63,7 @@ fn stamp(path: &Path) -> io::Result<Stamp> {
     Ok((meta.ino(), meta.mtime(), meta.mtime_nsec(), meta.len()))
 }
 
-/// Files, and how they were when they were looked at last.
+/// Files and their stamps at the last check.
 struct Watched {
     paths: Vec<PathBuf>,
     seen: Vec<Option<Stamp>>,
@@ -80,14 +79,14 @@ impl Watched {
         watched
     }
 
-    /// Whether one of them is another since the last time.
+    /// Whether any file changed since the last call.
     fn has_changed(&mut self) -> bool {
         let now: Vec<Option<Stamp>> = self.paths.iter().map(|p| stamp(p).ok()).collect();
         std::mem::replace(&mut self.seen, now) != self.seen
     }
 }
 
-/// Reads the files whenever they are others, or someone asks for that.
+/// Reloads the files when they change, or on request.
 pub(crate) async fn watch(
     (replica, membership): (Replica, Arc<Membership>),
     files: Files,
@@ -136,7 +135,7 @@ fn renew(membership: &Membership, config: &ClusterConfig) {
     }
 }
 
-/// Remembers when certificates end, for who asks how this member is.
+/// Records certificate expiry times for diagnostics.
 fn note_expiry(membership: &Membership, config: &ClusterConfig) {
     let ends = |path: &Path| fs::read(path).map(|pem| expiries(&pem)).unwrap_or_default();
     let own = ends(&config.cert).first().copied().unwrap_or_default();
@@ -147,7 +146,7 @@ fn note_expiry(membership: &Membership, config: &ClusterConfig) {
         .store(authority, Ordering::Relaxed);
 }
 
-/// When each certificate ends, in milliseconds of Unix time.
+/// Returns the expiry of each certificate, in Unix milliseconds.
 fn expiries(pem: &[u8]) -> Vec<u64> {
     let all = CertificateDer::pem_slice_iter(pem).filter_map(Result::ok);
     let parsed = all.filter_map(|der| Certificate::parse(&der).ok());

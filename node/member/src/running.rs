@@ -1,4 +1,4 @@
-//! A member that runs: its parts, and how it stops.
+//! A running member: its components and its shutdown.
 
 use crate::{
     cluster::{Context, Membership},
@@ -14,40 +14,40 @@ use tokio::{task::spawn_blocking, time::timeout};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing::{error, info, warn};
 
-/// A stop waits so long for what is under way.
+/// Time that shutdown waits for running tasks.
 const FAREWELL: Duration = Duration::from_secs(5);
 
-/// A running member. Who works for it gets the parts that it needs; all of them are for who shows
-/// the whole.
+/// A running member. Its tasks get only the components they need; the full set is for code that
+/// reports on the whole member.
 pub struct Running {
     /// The member's name.
     pub name: String,
     /// The replicated state.
     pub replica: Replica,
-    /// Its part in the cluster, which may be of one.
+    /// Membership in the cluster, which may have a single member.
     pub membership: Arc<Membership>,
     /// The virtual gateways that it serves.
     pub gateways: Arc<Gateways>,
-    /// Signs, and finds out who peers are.
+    /// Creates signatures and verifies peers.
     pub credentials: Arc<Credentials>,
-    /// What others do to what was set in the kernel.
+    /// Tracks outside changes to our kernel configuration.
     pub upkeep: Arc<Upkeep>,
     /// Whether it may serve anything.
     pub health: Health,
-    /// Where its log is.
+    /// The directory of its log.
     pub state_dir: PathBuf,
-    /// Tells its tasks to end.
+    /// Cancelled to stop its tasks.
     pub stopping: CancellationToken,
-    /// Tasks that a stop waits for.
+    /// Tasks that shutdown waits for.
     pub tasks: TaskTracker,
-    /// Programs that hear of Child SAs.
+    /// Programs notified of Child SA events.
     pub(crate) hooks: Hooks,
-    /// Protected packets stay in when it has stopped.
+    /// Whether protected packets stay blocked after shutdown.
     pub(crate) keep_closed: bool,
 }
 
 impl Running {
-    /// What it takes to serve gateways.
+    /// Returns the components needed to serve gateways.
     pub(crate) fn context(&self) -> Context {
         Context {
             membership: Arc::clone(&self.membership),
@@ -58,8 +58,8 @@ impl Running {
         }
     }
 
-    /// Stops in an orderly way. Peers are told nothing: their SAs wait in the log for the next
-    /// start, or another member serves them.
+    /// Shuts down gracefully. Peers are not notified: their SAs stay in the log for the next start,
+    /// or another member serves them.
     pub async fn stop(&self) {
         self.stopping.cancel();
         self.tasks.close();

@@ -1,7 +1,7 @@
-//! How a member starts.
+//! Member startup.
 //!
-//! The order matters: nothing is sealed or sent before the gateway's epoch is this process's own,
-//! and nothing is received before the SAs that others may ask for are there.
+//! The order matters: nothing is sealed or sent before this process owns the gateway's epoch, and
+//! nothing is received before the SAs that peers may address are installed.
 
 use crate::{
     abilities,
@@ -48,11 +48,11 @@ use std::{sync::Arc, thread};
 use tokio::sync::Notify;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-/// Starts a member on this machine, without the administration API. Files that may change while it
-/// runs are looked at when `now` is notified, and by themselves now and then.
+/// Starts a member on this machine, without the administration API. Reloadable files are checked
+/// periodically and when `now` is notified.
 ///
 /// # Errors
-/// If its state cannot be opened, or device or ports cannot be had.
+/// If its state cannot be opened, or the device or ports are unavailable.
 pub async fn start(
     config: &Config,
     keys: KeyRing,
@@ -78,7 +78,7 @@ fn member_of(config: &Config) -> anyhow::Result<&Member> {
     member.context("the configuration has no [member] table")
 }
 
-/// Starts a member on a machine, without what watches this host and without the administration API.
+/// Starts a member on a machine, without the host watchers and the administration API.
 ///
 /// # Errors
 /// If its state cannot be opened, or the machine refuses something.
@@ -123,7 +123,7 @@ pub async fn start_on(
             .unwrap_or_else(|| thread::available_parallelism().map_or(1, usize::from)),
     });
     let from_plane = decorator.plane_events(from_plane, &parts.log);
-    // Before anything is served: programs hear of all.
+    // Subscribe before serving anything, so that hooks see every event.
     let events = parts.events.subscribe();
     let context = cluster::Context {
         membership,
@@ -185,8 +185,8 @@ async fn join_cluster(
         Some(cluster) => (register(&replica, &member.name).await?, cluster.lease),
         None => (take_all(&replica, &member.name).await?, Timing::ALONE),
     };
-    // With that, all is here that was written before. Until now this process has had no time of its
-    // own, or all members would follow it.
+    // All earlier writes are applied now. The clock stayed unset until here, because all members
+    // would have followed it.
     clock.go_on(replica.read(State::clock), config.cluster.is_none());
     Ok((replica, me, timing, clock))
 }
@@ -206,7 +206,7 @@ fn local(member: &Member, machine: &dyn Machine, clock: Arc<Clock>) -> Arc<Local
 /// Starts the data plane.
 fn plane(machine: &dyn Machine, member: &Member) -> anyhow::Result<Plane> {
     let plane = machine.plane().map_err(|error| {
-        // Most of all another IKE daemon.
+        // The most likely cause is another IKE daemon.
         let taken = ports::taken(&[member.ike_port, member.nat_port]);
         match taken.is_empty() {
             true => error.into(),
@@ -216,7 +216,7 @@ fn plane(machine: &dyn Machine, member: &Member) -> anyhow::Result<Plane> {
     plane.context("cannot start the data plane")
 }
 
-/// What bounds half-open IKE SAs.
+/// Returns the configured limits on half-open IKE SAs.
 fn limits(config: &Config) -> Limits {
     let limits = &config.limits;
     Limits {
@@ -228,7 +228,7 @@ fn limits(config: &Config) -> Limits {
     }
 }
 
-/// Protects what the policy wants, and leaves members out.
+/// Protects the policy's prefixes, exempting the members.
 fn protect(context: &cluster::Context) {
     let parts = &context.gateways.parts;
     let members = reach::known_members(&context.membership.cluster);
@@ -237,7 +237,7 @@ fn protect(context: &cluster::Context) {
     (parts.protection).set_policy(&parts.plane, &policy, &parts.log);
 }
 
-/// Starts what a process does once, whatever it serves.
+/// Starts the process-wide background tasks.
 fn keep_up(context: &cluster::Context, stop: &CancellationToken, tasks: &TaskTracker) {
     let (replica, parts) = (&context.replica, &context.gateways.parts);
     let me = context.membership.me.clone();
@@ -257,7 +257,7 @@ fn keep_up(context: &cluster::Context, stop: &CancellationToken, tasks: &TaskTra
     tasks.spawn(time::keep(log, clock, stop.clone()));
 }
 
-/// Protects what SAs need that come and go, also those of other members.
+/// Updates the protected prefixes as SAs change, including those of other members.
 async fn protect_for_all(replica: Replica, parts: Parts, stop: CancellationToken) {
     let mut applied = replica.applied();
     loop {

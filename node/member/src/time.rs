@@ -5,13 +5,13 @@ use evergate_state::{Command, State};
 use std::{sync::Arc, time::Duration};
 use tokio_util::sync::CancellationToken;
 
-/// The log says at least so often how late it is, so that a process that starts knows it.
+/// Maximum interval between timestamps in the log, so that a starting process learns the time.
 const TOLD: Duration = Duration::from_secs(60);
 
-/// So often it is looked whether it does, and whether other members' clocks have run faster.
+/// Interval between checks for a stale timestamp and for faster clocks on other members.
 const LOOK: Duration = Duration::from_secs(20);
 
-/// Keeps the clocks of all members together, until told to stop.
+/// Keeps the members' clocks in sync until cancelled.
 pub(crate) async fn keep(log: Log, clock: Arc<Clock>, stop: CancellationToken) {
     let mut period = tokio::time::interval(LOOK);
     loop {
@@ -24,7 +24,7 @@ pub(crate) async fn keep(log: Log, clock: Arc<Clock>, stop: CancellationToken) {
         if clock.now().since(written) < TOLD {
             continue;
         }
-        // Nothing has happened for a while. An entry that changes nothing says how late it is.
+        // The log has been idle for a while. Record the time with a no-op entry.
         let nothing = Command::PutSas {
             epoch: 0,
             records: Vec::new(),

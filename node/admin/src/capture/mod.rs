@@ -23,30 +23,30 @@ use tokio::{
 };
 use tracing::{info, warn};
 
-/// Packets of a capture at most.
+/// Maximum number of packets in a capture.
 const MAX_PACKETS: u64 = 1_000_000;
-/// Bytes of a capture at most.
+/// Maximum size of a capture, in bytes.
 const MAX_BYTES: u64 = 1 << 30;
-/// Seconds of a capture at most: one that was forgotten ends.
+/// Maximum duration of a capture in seconds, so that a forgotten one ends.
 const MAX_SECONDS: u32 = 3600;
-/// Seconds of a capture for which none are given.
+/// Default duration of a capture, in seconds.
 const SECONDS: u32 = 60;
-/// No packet is longer.
+/// Maximum packet length.
 const MAX_SNAPLEN: u32 = 65_575;
-/// Bytes in a message, about.
+/// Approximate size of a chunk, in bytes.
 const CHUNK: usize = 65_536;
-/// Messages that wait for a reader; the rest waits in the data plane.
+/// Number of chunks queued for the reader; the rest waits in the data plane.
 const CHUNKS: usize = 4;
-/// IKE SAs that replaced each other are followed so far at once.
+/// Maximum number of successor IKE SAs followed in one step.
 const MAX_SUCCESSORS: usize = 8;
-/// How often SAs are looked for that have come or gone.
+/// Interval between checks for added or removed SAs.
 const LOOK: Duration = Duration::from_millis(200);
-/// A slow reader gets so long for the end.
+/// Time a slow reader has to accept the final chunk.
 const FAREWELL: Duration = Duration::from_secs(10);
 
 type Chunks = mpsc::Sender<Result<CaptureChunk, AdminError>>;
 
-/// Begins a capture.
+/// Starts a capture.
 ///
 /// # Errors
 /// As `Capture` in admin.proto.
@@ -109,7 +109,7 @@ pub(crate) fn begin(
     Ok(receiver)
 }
 
-/// Fails if another member has the gateway, or none.
+/// Fails unless this member serves the gateway.
 fn served_here(node: &Running, gateway: GatewayId) -> Result<(), AdminError> {
     if node.gateways.get(gateway).is_some() {
         return Ok(());
@@ -125,7 +125,7 @@ fn served_here(node: &Running, gateway: GatewayId) -> Result<(), AdminError> {
     })
 }
 
-/// How much there may be.
+/// Limits of a capture.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Bounds {
     packets: u64,
@@ -153,7 +153,7 @@ impl Bounds {
     }
 }
 
-/// What a capture is of, at the moment.
+/// The SAs that a capture currently covers.
 struct Scene {
     gateway: GatewayId,
     /// The IKE SA, and those that have replaced it.
@@ -177,7 +177,7 @@ impl Scene {
         all.filter(|c| self.child.is_none_or(|spi| spi == c.spi_in))
     }
 
-    /// By this what there is next will be found.
+    /// Returns the IDs that the next lookup starts from.
     fn remembered(&self) -> Before {
         let newest = self.records.len().saturating_sub(MAX_SUCCESSORS);
         Before {
@@ -187,7 +187,7 @@ impl Scene {
     }
 }
 
-/// What a capture was of.
+/// The SAs that a capture covered at the previous lookup.
 #[derive(Default)]
 struct Before {
     /// The IKE SAs, the oldest first.
@@ -195,7 +195,7 @@ struct Before {
     children: Vec<u32>,
 }
 
-/// Looks for what a capture is of, which was this so far. `None` if nothing of it is left.
+/// Finds the SAs to capture, starting from the previous ones. Returns `None` if none is left.
 fn look(node: &Running, target: Target, before: &Before) -> Option<Scene> {
     node.replica.read(|state| {
         if let Target::Child(spi) = target {
@@ -205,14 +205,14 @@ fn look(node: &Running, target: Target, before: &Before) -> Option<Scene> {
                 records: vec![Arc::clone(record)],
                 child: Some(spi),
             };
-            // One that is only offered is not there yet.
+            // A Child SA that is only proposed does not exist yet.
             let is_there = scene.children().next().is_some();
             return is_there.then_some(scene);
         }
         let known = before.ids.iter().filter_map(|id| state.sa(*id));
         let mut records: Vec<_> = known.cloned().collect();
-        // An IKE SA names its successor as long as it is not deleted. Then its Child SAs tell: they
-        // have gone over.
+        // An IKE SA names its successor until it is deleted. After that, the successor is found
+        // through the Child SAs it inherited.
         let mut heirs = before
             .children
             .iter()
@@ -236,7 +236,7 @@ fn look(node: &Running, target: Target, before: &Before) -> Option<Scene> {
     })
 }
 
-/// Keys that were told already, by SPIs.
+/// SAs whose keys were already exported, by SPI.
 #[derive(Default)]
 struct Keys {
     ike: HashSet<SaId>,
@@ -244,7 +244,7 @@ struct Keys {
 }
 
 impl Keys {
-    /// Lines for those SAs whose keys were not told.
+    /// Returns key table lines for the SAs whose keys were not exported yet.
     fn news(&mut self, scene: &Scene) -> CaptureChunk {
         let mut chunk = CaptureChunk::default();
         for record in &scene.records {
@@ -263,7 +263,7 @@ impl Keys {
     }
 }
 
-/// A capture under way.
+/// A running capture.
 struct Task {
     node: Arc<Running>,
     target: Target,
@@ -276,7 +276,7 @@ struct Task {
 }
 
 impl Task {
-    /// Captures until the end; yields why it ended.
+    /// Runs the capture to completion and returns why it ended.
     async fn run(mut self, scene: Scene, mut capture: Capture, out: Chunks) -> &'static str {
         let mut told = self.keys.as_mut().map(|keys| keys.news(&scene));
         let deadline = sleep(self.bounds.time);
@@ -322,7 +322,7 @@ impl Task {
         }
     }
 
-    /// Goes on with the SAs that there are now.
+    /// Updates the capture to cover the current SAs.
     fn follow(&mut self, capture: &Capture) -> Result<Option<CaptureChunk>, CaptureEndReason> {
         let scene = look(&self.node, self.target, &self.before).ok_or(CaptureEndReason::Gone)?;
         if served_here(&self.node, scene.gateway).is_err() {
@@ -343,7 +343,7 @@ impl Task {
     }
 }
 
-/// What is told, and what is told besides.
+/// Merges new key table lines into the pending ones.
 fn merged(told: Option<CaptureChunk>, news: Option<CaptureChunk>) -> Option<CaptureChunk> {
     match (told, news) {
         (Some(mut told), Some(news)) => {

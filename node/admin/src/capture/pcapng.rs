@@ -1,5 +1,5 @@
-//! Capture files in the format pcapng (draft-ietf-opsawg-pcapng): one section, an interface for
-//! each side of the encryption, packets, and at the end how many there were.
+//! Capture files in pcapng format (draft-ietf-opsawg-pcapng): one section, one interface each for
+//! cleartext and ciphertext, the packets, and final statistics.
 
 use evergate_dataplane::{Frame, FrameSide, Note};
 use std::time::{Duration, SystemTime};
@@ -21,28 +21,28 @@ const EPB_FLAGS: u16 = 2;
 const ISB_IFRECV: u16 = 4;
 const ISB_IFDROP: u16 = 5;
 
-/// What both sides are called, in the order of their interfaces.
+/// Names and descriptions of the two sides, in interface order.
 const INTERFACES: [(&str, &str); 2] = [
     ("clear", "packets of the protected networks"),
     ("encrypted", "ESP and IKE, with outer headers made again"),
 ];
 
-/// Writes a capture file into memory, from where it is taken in parts.
+/// Writes a capture file to a buffer that is drained in chunks.
 #[derive(Debug, Default)]
 pub(super) struct Writer {
     out: Vec<u8>,
-    /// Packets of each interface.
+    /// Packet count per interface.
     packets: [u64; INTERFACES.len()],
 }
 
 impl Writer {
-    /// Begins a file. Of each packet there are at most `snaplen` bytes.
+    /// Starts a file with at most `snaplen` bytes per packet.
     pub(super) fn begin(snaplen: u32) -> Self {
         let mut writer = Self::default();
         writer.block(SECTION_HEADER, |out| {
             out.extend(0x1a2b_3c4d_u32.to_le_bytes());
             out.extend([1, 0, 0, 0]);
-            // Its length is not known.
+            // The section length is unknown.
             out.extend((-1_i64).to_le_bytes());
             let name = concat!("evergate ", env!("CARGO_PKG_VERSION"));
             option(out, SHB_USERAPPL, name.as_bytes());
@@ -94,13 +94,13 @@ impl Writer {
         });
     }
 
-    /// How many packets there are.
+    /// Returns the number of packets written.
     pub(super) fn count(&self) -> u64 {
         self.packets.iter().sum()
     }
 
-    /// Ends the file: says how many packets there are, and how many are missing. Which side they
-    /// were of is not known.
+    /// Ends the file with the counts of captured and lost packets. Losses cannot be attributed to a
+    /// side.
     pub(super) fn end(&mut self, at: SystemTime, lost: u64) {
         for (interface, packets) in (0_u32..).zip(self.packets) {
             self.block(INTERFACE_STATISTICS, |out| {
@@ -118,12 +118,12 @@ impl Writer {
         }
     }
 
-    /// How many bytes wait to be taken.
+    /// Returns the number of buffered bytes.
     pub(super) fn len(&self) -> usize {
         self.out.len()
     }
 
-    /// What was written since the last time.
+    /// Takes the bytes written since the last call.
     pub(super) fn take(&mut self) -> Vec<u8> {
         std::mem::take(&mut self.out)
     }

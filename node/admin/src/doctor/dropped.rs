@@ -1,4 +1,4 @@
-//! What was dropped just now. Counters since the start say little of the present.
+//! Recent packet drops. Totals since startup say little about the present.
 
 use super::Doctor;
 use evergate_dataplane::{DataPlane, Drops};
@@ -11,13 +11,13 @@ use std::{
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
-/// Counters are remembered this often: what is said covers up to twice this time.
+/// Sampling interval of the counters. A report covers up to twice this time.
 const PERIOD: Duration = Duration::from_secs(5);
 
-/// Fewer packets than this are no trouble.
+/// Minimum number of drops worth reporting.
 const MANY: u64 = 5;
 
-/// Why packets are dropped that somebody would miss, and the usual causes.
+/// Drop reasons that affect legitimate traffic, with their usual causes.
 const REASONS: [(&str, &str); 4] = [
     (
         "no_child",
@@ -39,7 +39,7 @@ const REASONS: [(&str, &str); 4] = [
 
 type Counts = BTreeMap<&'static str, u64>;
 
-/// Counters of the data plane as they were, the older ones first.
+/// Earlier samples of the data plane's counters, oldest first.
 #[derive(Debug, Default)]
 pub(crate) struct Dropped(Mutex<[Counts; 2]>);
 
@@ -47,7 +47,7 @@ fn counts(drops: &Drops) -> Counts {
     drops.iter().map(|(r, count)| (r.label(), count)).collect()
 }
 
-/// Remembers what was dropped, until told to stop.
+/// Samples the drop counters until cancelled.
 pub(crate) async fn remember(
     doctor: Arc<Doctor>,
     plane: Arc<dyn DataPlane>,
@@ -67,7 +67,7 @@ impl Dropped {
         seen[1] = now;
     }
 
-    /// What was dropped lately, in words.
+    /// Describes recent drops.
     pub(super) fn lately(&self, drops: &Drops) -> Vec<(Severity, String)> {
         self.since(&counts(drops))
     }

@@ -1,6 +1,6 @@
-//! `evergate ctl doctor`: what is wrong with the cluster, in words. Each member examines itself,
-//! one asks all of them, and [`rules`] judge what they say. What the policy itself shows, and the
-//! replicated state, is the same for all: who is asked looks at that.
+//! `evergate ctl doctor`: diagnoses the cluster. Each member examines itself, one collects the
+//! reports, and [`rules`] evaluates them. The policy and the replicated state are the same
+//! everywhere, so only the queried member checks those.
 
 mod dropped;
 mod own;
@@ -31,19 +31,19 @@ use std::{
 };
 use tokio::task::spawn_blocking;
 
-/// Another member is waited for so long.
+/// Timeout for another member's reply.
 const ANSWER: Duration = Duration::from_secs(2);
 
-/// What is remembered of a member for who asks what is wrong.
+/// Per-member state kept for diagnosis.
 #[derive(Default)]
 pub(crate) struct Doctor {
-    /// Where it runs, if that is a real machine.
+    /// The host environment, if the member runs on a real machine.
     pub(crate) surroundings: Option<Surroundings>,
-    /// What was dropped some seconds ago.
+    /// Drop counters from a few seconds ago.
     pub(crate) dropped: Dropped,
 }
 
-/// What this member finds out about itself.
+/// Runs this member's self-checks.
 pub(crate) async fn examine(node: &Arc<Running>, doctor: &Arc<Doctor>) -> Examination {
     let findings = own::findings(node, doctor).await;
     let cluster = node.replica.cluster();
@@ -72,7 +72,7 @@ pub(crate) async fn examine(node: &Arc<Running>, doctor: &Arc<Doctor>) -> Examin
     }
 }
 
-/// Asks all members, and says what is wrong.
+/// Queries all members and returns the findings.
 pub(crate) async fn diagnose(node: &Arc<Running>, doctor: &Arc<Doctor>) -> DiagnoseResponse {
     let members = node.replica.cluster().members();
     let asked = members.iter().map(|member| async {
@@ -82,7 +82,7 @@ pub(crate) async fn diagnose(node: &Arc<Running>, doctor: &Arc<Doctor>) -> Diagn
         } else {
             ask(node, &member.name).await
         };
-        // The clock of the other one is compared with the middle of the question and its answer.
+        // Compare the other member's clock with the midpoint between request and reply.
         let here = before.midpoint(unix_ms());
         (member.name.clone(), Seen { told, here })
     });
@@ -99,7 +99,7 @@ pub(crate) async fn diagnose(node: &Arc<Running>, doctor: &Arc<Doctor>) -> Diagn
     }
 }
 
-/// What the policy and the replicated state show: subjects, and what is wrong.
+/// Returns the findings from the policy and the replicated state, with their subjects.
 async fn shared(node: &Arc<Running>) -> Vec<(Subject, Severity, String)> {
     let node = Arc::clone(node);
     let look = move || {
@@ -136,7 +136,7 @@ fn cut_off(node: &Running, doctor: &Doctor) -> Vec<String> {
     said.unwrap_or_default()
 }
 
-/// Why this member serves nothing.
+/// Returns the reason this member stopped serving.
 fn failure(node: &Running) -> String {
     let log = node.replica.failed().borrow().clone();
     match log {
@@ -183,7 +183,7 @@ fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// The name of a gateway, for people.
+/// Returns a gateway's display name.
 fn name_of(policy: &evergate_ike::config::Policy, id: GatewayId) -> String {
     let found = policy.gateway(id);
     found.map_or_else(|| id.0.to_string(), |g| g.name.clone())

@@ -1,5 +1,5 @@
-//! What a member finds wrong with itself, its host and what it serves, besides what members compare
-//! with each other.
+//! A member's checks of itself, its host and its gateways that need no comparison with other
+//! members.
 
 use super::Doctor;
 use crate::{
@@ -24,30 +24,30 @@ use std::{
 };
 use tokio::{task::spawn_blocking, time::timeout};
 
-/// A tunnel that is wanted may take so long to come up.
+/// Grace period for a configured tunnel to come up.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// So long lists of revoked certificates are waited for: others wait for all that a member says.
+/// Timeout for fetching CRLs. Other members are waiting for this member's full report.
 const LISTS: Duration = Duration::from_secs(1);
 
-/// So many findings of one kind are told one by one.
+/// Maximum number of findings of one kind listed individually.
 const EACH: usize = 8;
 
-/// So many peers are taken from the SAs that there are.
+/// Maximum number of peers sampled from existing SAs.
 const PEERS: usize = 16;
 
-/// What a member knows of where it runs, on a real machine.
+/// The environment of a member that runs on a real machine.
 pub struct Surroundings {
     /// Its configuration file.
     pub file: Option<PathBuf>,
-    /// The device of the tunnels.
+    /// The tunnel device.
     pub tun: String,
-    /// The table of protected routes, and the priority of the rule that leads there.
+    /// The table of protected routes; also the priority of the rule that selects it.
     pub route_table: u32,
 }
 
 impl Surroundings {
-    /// Who is reached otherwise with a policy than without it, in words.
+    /// Describes the destinations whose routing the policy changes.
     pub(crate) fn reached_otherwise(
         &self,
         policy: &Policy,
@@ -57,7 +57,7 @@ impl Surroundings {
     }
 }
 
-/// Everything.
+/// Runs all local checks.
 pub(super) async fn findings(node: &Arc<Running>, doctor: &Arc<Doctor>) -> Vec<Finding> {
     let policy = node.gateways.parts.policy.load_full();
     let mut all = Vec::new();
@@ -80,7 +80,7 @@ pub(super) async fn findings(node: &Arc<Running>, doctor: &Arc<Doctor>) -> Vec<F
     all
 }
 
-/// The first of many, and how many more there are.
+/// Truncates a list of findings and appends the number omitted.
 pub(super) fn some(mut found: Vec<(Severity, String)>) -> impl Iterator<Item = (Severity, String)> {
     let more = found.len().saturating_sub(EACH);
     found.truncate(EACH);
@@ -90,7 +90,7 @@ pub(super) fn some(mut found: Vec<(Severity, String)>) -> impl Iterator<Item = (
     found.into_iter().chain(rest)
 }
 
-/// Tunnels that the configuration wants up, and that are not.
+/// Reports tunnels that are configured to be up but are down.
 fn missing(node: &Running) -> Vec<(Severity, String)> {
     let services = node.gateways.all();
     let lacking = services.iter().flat_map(|s| s.lacking.all());
@@ -110,7 +110,7 @@ fn missing(node: &Running) -> Vec<(Severity, String)> {
     long.map(say).collect()
 }
 
-/// Only routes are between protected packets and everybody.
+/// Warns if only routes keep protected packets from leaking.
 fn unshielded(node: &Running) -> Vec<(Severity, String)> {
     let say = |why: String| {
         let text = format!(
@@ -127,7 +127,7 @@ fn unshielded(node: &Running) -> Vec<(Severity, String)> {
         .collect()
 }
 
-/// The authority of members' certificates.
+/// Checks the expiry of the CA that issues member certificates.
 fn authority(node: &Running) -> Vec<(Severity, String)> {
     let ends = node.membership.authority_ends.load(Ordering::Relaxed);
     if ends == 0 {
@@ -143,7 +143,7 @@ fn authority(node: &Running) -> Vec<(Severity, String)> {
     found.map(say).into_iter().collect()
 }
 
-/// Lists of revoked certificates that cannot be had, or are over.
+/// Reports CRLs that are unavailable or expired.
 async fn lists(node: &Arc<Running>, policy: &Arc<Policy>) -> Vec<(Severity, String)> {
     let uris: BTreeSet<String> = policy
         .authorities
@@ -154,7 +154,7 @@ async fn lists(node: &Arc<Running>, policy: &Arc<Policy>) -> Vec<(Severity, Stri
     if !uris.is_empty() {
         let here = Arc::clone(node);
         let uris: Vec<String> = uris.into_iter().collect();
-        // What takes longer is there the next time.
+        // A slower fetch continues, so that its result is available next time.
         let looking = tokio::spawn(async move { here.credentials.look_at(&uris, now).await });
         let _ = timeout(LISTS, looking).await;
     }
@@ -182,7 +182,7 @@ async fn lists(node: &Arc<Running>, policy: &Arc<Policy>) -> Vec<(Severity, Stri
     troubles.map(say).collect()
 }
 
-/// What is found by looking at the host, which takes a while.
+/// Inspects the host, which takes a while.
 fn on_host(node: &Running, doctor: &Doctor, policy: &Policy) -> Vec<Finding> {
     let Some(surroundings) = &doctor.surroundings else {
         return Vec::new();
@@ -214,7 +214,7 @@ fn on_host(node: &Running, doctor: &Doctor, policy: &Policy) -> Vec<Finding> {
     found
 }
 
-/// What the configuration file would do at the next start.
+/// Describes the effect the configuration file would have at the next start.
 fn file(node: &Running, path: &Path) -> Option<String> {
     let config = match evergate_config::load(path) {
         Ok(config) => config,

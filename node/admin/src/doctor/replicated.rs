@@ -1,5 +1,4 @@
-//! What the replicated state shows: pools that are used up, and SAs of what is no longer
-//! configured.
+//! Checks of the replicated state: exhausted pools, and SAs whose configuration was removed.
 
 use crate::subject::Subject;
 use evergate_ike::{
@@ -12,7 +11,7 @@ use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 /// An established IKE SA: its connection, and the names of its children.
 type Carrying<'a> = (&'a str, Vec<&'a str>);
 
-/// Subjects and texts.
+/// Returns the subject and text of each finding.
 pub(super) fn troubles(state: &State) -> Vec<(Subject, String)> {
     let policy = state.policy();
     let leased = state.leases().map(|(address, _)| address);

@@ -1,4 +1,4 @@
-//! What is wrong, from what members say: no I/O.
+//! Rules that derive findings from the members' reports. No I/O.
 
 #[cfg(test)]
 mod tests;
@@ -15,39 +15,38 @@ use evergate_proto::{
 use evergate_state::{Abilities, KeyId, Level, State};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Clocks that differ by more give entries and lifetimes wrong times.
+/// Maximum clock skew. Beyond it, entries and lifetimes get wrong times.
 const CLOCKS_MS: u64 = 5_000;
 
-/// Who is further behind has more to read than is kept in memory for it.
+/// Maximum replication lag. A member further behind needs more entries than are kept in memory.
 const BEHIND: u64 = 1_000;
 
 const DAY_MS: u64 = 86_400_000;
 
-/// A certificate that ends sooner is to be replaced.
+/// A certificate that expires within this many days should be replaced.
 const SOON_DAYS: u64 = 30;
 
-/// A log and two snapshots need room: a disk of which less than this part is free is said to be
-/// nearly full.
+/// A disk with less than 1/N free is reported as nearly full: it must hold a log and two snapshots.
 const LEAST_FREE: u64 = 10;
 
-/// What a member said, or why it did not; and the time here when it did, in milliseconds.
+/// A member's report or the reason it is missing, and the local time of the report in milliseconds.
 pub(super) struct Seen {
     pub(super) told: Result<Examination, AdminError>,
     pub(super) here: u64,
 }
 
-/// A virtual gateway, and who has it.
+/// A virtual gateway and its owner.
 struct Owned {
     name: String,
     owner: Option<String>,
     addresses: Vec<String>,
 }
 
-/// What members say and what is replicated.
+/// Input to the rules: the members' reports and the replicated state.
 pub(super) struct Facts {
     asked: String,
     voters: BTreeSet<String>,
-    /// Voters that lost what they had, and learn again as another node.
+    /// Voters that lost their state and are catching up as a learner with a new node ID.
     returning: BTreeSet<String>,
     members: BTreeMap<String, Seen>,
     gateways: Vec<Owned>,
@@ -55,7 +54,7 @@ pub(super) struct Facts {
     abilities: BTreeMap<String, Abilities>,
     first_keys: BTreeMap<String, KeyId>,
     levels: BTreeMap<String, Level>,
-    /// What is the same for all members: subjects, and what is wrong.
+    /// Cluster-wide findings, with their subjects.
     pub(super) shared: Vec<(Subject, Severity, String)>,
 }
 
@@ -109,7 +108,7 @@ impl Facts {
         }
     }
 
-    /// Who answered.
+    /// Returns the members that replied.
     pub(super) fn answered(&self) -> Vec<String> {
         self.examined().map(|(name, _)| name.to_owned()).collect()
     }
@@ -120,7 +119,7 @@ impl Facts {
     }
 }
 
-/// What is wrong, the worst first.
+/// Returns all findings, most severe first.
 pub(super) fn judge(facts: &Facts) -> Vec<Finding> {
     let mut found = Found(Vec::new());
     quorum(facts, &mut found);
@@ -349,7 +348,7 @@ fn addresses(facts: &Facts, found: &mut Found) {
     }
 }
 
-/// What other programs do to members, and what policy does to their hosts.
+/// Reports interference by other programs, and the policy's effects on the members' hosts.
 fn kernels(facts: &Facts, found: &mut Found) {
     for (name, told) in facts.examined() {
         for trouble in &told.kernel {
@@ -361,7 +360,7 @@ fn kernels(facts: &Facts, found: &mut Found) {
     }
 }
 
-/// What members find by themselves, and what is the same for all.
+/// Adds the members' own findings and the cluster-wide ones.
 fn told(facts: &Facts, found: &mut Found) {
     for (name, told) in facts.examined() {
         found.0.extend(told.findings.iter().map(|f| Finding {
@@ -408,7 +407,7 @@ fn certificates(facts: &Facts, found: &mut Found) {
     }
 }
 
-/// Where members are not alike.
+/// Reports differences between members.
 fn differences(facts: &Facts, found: &mut Found) {
     let lacks = [
         (Abilities::IMPLICIT_IV, "ciphers with implicit IVs"),

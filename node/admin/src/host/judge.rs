@@ -1,4 +1,4 @@
-//! What is wrong with a host: no I/O.
+//! Derives findings from a host snapshot. No I/O.
 
 use super::{Back, Host};
 use crate::subject::Subject;
@@ -10,7 +10,7 @@ use evergate_proto::admin::{Finding, Severity};
 use ipnet::IpNet;
 use std::{collections::BTreeSet, net::IpAddr};
 
-/// What is wrong with a host for this policy. `tun` is the device of the tunnels.
+/// Checks a host against a policy. `tun` is the tunnel device.
 pub(crate) fn judge(host: &Host, policy: &Policy, tun: &str) -> Vec<Finding> {
     let mut found = Vec::new();
     let mut add = |severity, subject: Subject, text| found.push(subject.finding(severity, text));
@@ -45,7 +45,7 @@ pub(crate) fn judge(host: &Host, policy: &Policy, tun: &str) -> Vec<Finding> {
     found
 }
 
-/// Where addresses of ours are, or would be, and nothing is at the other end.
+/// Reports links without carrier that have, or would have, one of our addresses.
 fn dead_links(host: &Host, policy: &Policy) -> Vec<String> {
     let of_gateways = policy
         .gateways
@@ -65,7 +65,7 @@ fn dead_links(host: &Host, policy: &Policy) -> Vec<String> {
     dead.into_iter().collect()
 }
 
-/// The link that has an address, or would have it: that with the longest prefix around it.
+/// Returns the link that has an address, or else the one with the longest prefix containing it.
 fn link_of(host: &Host, address: IpAddr) -> Option<&Link> {
     let has = |link: &&Link| link.addresses.iter().any(|net| net.addr() == address);
     let near = |link: &&Link| {
@@ -77,7 +77,7 @@ fn link_of(host: &Host, address: IpAddr) -> Option<&Link> {
     links().find(has).or_else(nearest)
 }
 
-/// Protected packets that leave by something else than the device of the tunnels.
+/// Reports protected networks that are not routed to the tunnel device.
 fn other_ways(host: &Host, tun: &str) -> Vec<String> {
     let others = host.ways.iter().filter(|(_, by)| by != tun && by != "lo");
     let others = others.filter(|_| !host.own_routes_first);
@@ -89,7 +89,7 @@ fn other_ways(host: &Host, tun: &str) -> Vec<String> {
     others.map(say).collect()
 }
 
-/// Peers whose packets the kernel drops, because it would answer them by another way.
+/// Reports peers whose packets the kernel's reverse path filter drops.
 fn filtered(host: &Host, policy: &Policy, tun: &str) -> Vec<String> {
     let cover = Cover::of(policy);
     let mut found: BTreeSet<String> = BTreeSet::new();
@@ -103,7 +103,7 @@ fn filtered(host: &Host, policy: &Policy, tun: &str) -> Vec<String> {
         let Some(link) = link_of(host, *local).filter(|l| host.strict.contains(&l.name)) else {
             continue;
         };
-        // Routes of a member that does not run are not there yet.
+        // If the member is not running, its routes are not installed yet.
         let by = match !host.own_routes_first && cover.has((*peer).into()) {
             true => Some(tun),
             false => by.as_deref(),
@@ -111,11 +111,11 @@ fn filtered(host: &Host, policy: &Policy, tun: &str) -> Vec<String> {
         let Some(by) = by.filter(|by| *by != link.name && *by != "lo") else {
             continue;
         };
-        // Packets for an address by itself, as lo and dummy devices have them, come by any link.
+        // Packets for a host address, as found on lo and dummy devices, may arrive on any link.
         let is_single =
             |net: &IpNet| net.addr() == *local && net.prefix_len() == net.max_prefix_len();
         let is_by_itself = link.addresses.iter().any(is_single);
-        // Where the address is not here now, rules for it may not be, either.
+        // If the address is not assigned here yet, its rules may be missing too.
         if (*is_here && !is_by_itself) || by == tun {
             found.insert(format!(
                 "what comes for {local} by {0} from peers such as {peer} is dropped: the way back to them is by {by}, and rp_filter of {0} is 1 (strict); set net.ipv4.conf.{0}.rp_filter to 2",
@@ -126,7 +126,7 @@ fn filtered(host: &Host, policy: &Policy, tun: &str) -> Vec<String> {
     found.into_iter().take(4).collect()
 }
 
-/// Networks of our side that the host does not forward to.
+/// Reports local networks that the host does not forward to.
 fn not_forwarded(host: &Host, policy: &Policy) -> Vec<String> {
     let gateways = policy
         .gateways
@@ -135,7 +135,7 @@ fn not_forwarded(host: &Host, policy: &Policy) -> Vec<String> {
     let links = host.links.iter().flat_map(|l| &l.addresses);
     let own: BTreeSet<IpAddr> = gateways.chain(links).map(IpNet::addr).collect();
     let children = policy.connections.iter().flat_map(|c| &c.children);
-    // Those without a peer's side are exceptions.
+    // Children without remote selectors are exceptions.
     let real = children.filter(|c| !c.remote_ts.is_empty());
     let nets = real.flat_map(|c| &c.local_ts).flat_map(|t| match t {
         SelectorTemplate::Fixed(ts) => ts.networks(),
@@ -156,7 +156,7 @@ fn not_forwarded(host: &Host, policy: &Policy) -> Vec<String> {
     .collect()
 }
 
-/// Names that have to be known before there is a tunnel, and may only be known behind it.
+/// Reports names that must resolve before a tunnel is up, but may only resolve through it.
 fn circular_names(host: &Host, policy: &Policy) -> Vec<String> {
     let named = policy
         .connections
@@ -179,8 +179,8 @@ fn circular_names(host: &Host, policy: &Policy) -> Vec<String> {
         (None, None) => return Vec::new(),
     };
     let cover = Cover::of(policy);
-    // The member's own questions take the host's routes. These lead to servers on its links, and to
-    // all others if everything is tunnelled; to what is behind a peer there may be none.
+    // The member's own DNS queries use the host's routes. Those reach on-link servers, and all
+    // others if everything is tunnelled, but maybe not servers behind a peer.
     let is_near = |server: &IpAddr| {
         let mut links = host.links.iter().flat_map(|l| &l.addresses);
         links.any(|net| net.contains(server))
@@ -222,7 +222,7 @@ mod tests {
         text.parse().unwrap()
     }
 
-    /// A host that has the gateway, and is well.
+    /// A healthy host that owns the gateway.
     fn well() -> Host {
         Host {
             links: vec![link("out", "192.0.2.2/24"), link("in", "10.10.2.1/24")],
@@ -267,7 +267,7 @@ mod tests {
             "link",
             "nobody reaches 192.0.2.2 by it",
         );
-        // It would not have the address of a gateway that is elsewhere now.
+        // This link would not get the address of a gateway that is currently served elsewhere.
         let bridge = Link {
             carries: false,
             ..link("br0", "192.0.0.1/16")
@@ -282,7 +282,7 @@ mod tests {
             "routing",
             "10.10.0.0/16 take out",
         );
-        // Who wants the host's own routes to count first means that.
+        // Giving the host's own routes precedence is deliberate.
         assert_eq!(
             found(|h| (h.ways[0].1 = "out".into(), h.heed_priority(40_000)).1),
             []
@@ -337,7 +337,7 @@ mod tests {
         assert_eq!(found(|h| (by("other")(h), h.strict.clear()).1), []);
         let alone = |h: &mut Host| h.links[0].addresses = vec!["192.0.2.2/32".parse().unwrap()];
         assert_eq!(found(|h| (by("other")(h), alone(h)).1), []);
-        // It need not run for that.
+        // This is detected even if the member is not running.
         let within = |h: &mut Host| h.backs[0].peer = ip("10.10.7.7");
         only(within, "rp_filter", "is by evergate0");
         assert_eq!(found(|h| (within(h), h.heed_priority(40_000)).1), []);

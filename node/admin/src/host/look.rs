@@ -1,4 +1,4 @@
-//! Takes the picture: all I/O is here.
+//! Takes the host snapshot. All I/O is here.
 
 use super::{Back, Host};
 use evergate_gateway::cover::Cover;
@@ -8,15 +8,15 @@ use evergate_model::selector::SelectorTemplate;
 use ipnet::IpNet;
 use std::{collections::BTreeSet, fs, net::IpAddr, os::unix::fs::PermissionsExt, str::FromStr};
 
-/// So many peers and networks are looked at: what is wrong is mostly so for all of them.
+/// Number of peers and networks sampled. A problem usually affects all of them.
 const SAMPLES: usize = 32;
 
-/// Stands for anybody: an address that nobody has (RFC 7600 §6).
+/// Placeholder for an arbitrary peer: the IPv4 dummy address (RFC 7600 §6).
 const ANYBODY: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 0, 8));
 
-/// Looks at the host, in the network namespace of the calling thread. `tun` is the device of the
-/// tunnels; `peers` are pairs of an address of ours and one of a peer, of IPv4; `members` are
-/// reached directly, whatever is protected.
+/// Inspects the host in the calling thread's network namespace. `tun` is the tunnel device; `peers`
+/// are pairs of local and remote IPv4 addresses; `members` are reached directly, even inside
+/// protected networks.
 pub(crate) fn look(
     policy: &Policy,
     tun: &str,
@@ -27,7 +27,7 @@ pub(crate) fn look(
     let setting = |name: &str| read::<u32>(&format!("/proc/sys/net/{name}"));
     let filter = |link: &str| setting(&format!("ipv4/conf/{link}/rp_filter")).unwrap_or(0);
     let for_all = filter("all");
-    // Nothing comes by lo, though it may have addresses of ours.
+    // No peer traffic arrives on lo, though it may have our addresses.
     let is_strict = |link: &&Link| link.name != "lo" && for_all.max(filter(&link.name)) == 1;
     let forwards = [
         setting(&format!("ipv4/conf/{tun}/forwarding")).or_else(|| setting("ipv4/ip_forward")),
@@ -44,7 +44,7 @@ pub(crate) fn look(
         let own = links.iter().find(has);
         let from = own.map(|_| local);
         let by = ways.as_mut().and_then(|ways| match own {
-            // The kernel takes what comes by any of several ways back.
+            // With several reverse paths, the kernel accepts packets on any of them.
             Some(link) if ways.may_take(&link.name, from, peer) => Some(link.name.clone()),
             _ => ways.device(from, peer),
         });
@@ -97,8 +97,8 @@ fn read<T: FromStr>(path: &str) -> Option<T> {
     fs::read_to_string(path).ok()?.trim().parse().ok()
 }
 
-/// Pairs of an address of ours and one of a peer, as the policy has them. `source` says from which
-/// address the host would speak to a peer.
+/// Returns pairs of local and remote addresses from the policy. `source` gives the source address
+/// the host would use for a peer.
 pub(crate) fn peers(
     policy: &Policy,
     source: impl Fn(IpAddr) -> Option<IpAddr>,
@@ -158,7 +158,7 @@ fn protected(policy: &Policy, members: &BTreeSet<IpAddr>) -> Vec<(IpNet, IpAddr)
     hosts.take(SAMPLES).collect()
 }
 
-/// Whom the resolver of the system asks. Where that is a program on this host, whom that asks.
+/// Returns the system resolver's name servers, or the upstream servers of a local stub resolver.
 fn name_servers() -> Vec<IpAddr> {
     let of = |path: &str| servers_in(&fs::read_to_string(path).unwrap_or_default());
     let servers = of("/etc/resolv.conf");

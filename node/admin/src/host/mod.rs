@@ -1,5 +1,5 @@
-//! What a member's host is like, as far as tunnels depend on it: settings of the kernel, links,
-//! ways, and other programs. [`look`] takes a picture, and [`judge`] says what is wrong with that.
+//! Host properties that tunnels depend on: kernel settings, links, routes and other programs.
+//! [`look`] takes a snapshot and [`judge`] evaluates it.
 
 mod judge;
 mod look;
@@ -13,39 +13,39 @@ use evergate_ike::config::Policy;
 use ipnet::IpNet;
 use std::{collections::BTreeSet, net::IpAddr};
 
-/// A picture of the host. What is not known is left out.
+/// A snapshot of the host. Unknown values are omitted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Host {
-    /// Its links, the device of the tunnels included.
+    /// All links, including the tunnel device.
     links: Vec<Link>,
-    /// Links that take a packet only if the way back to its sender is the same (`rp_filter` is 1).
+    /// Links with strict reverse path filtering (`rp_filter` is 1).
     strict: Vec<String>,
-    /// Whether it forwards packets out of tunnels, of IPv4 and of IPv6.
+    /// Whether packets from tunnels are forwarded, for IPv4 and IPv6.
     forwards: [Option<bool>; 2],
-    /// Whom it asks for the addresses of names.
+    /// The DNS servers in use.
     name_servers: Vec<IpAddr>,
-    /// The ways back to some peers.
+    /// Reverse paths to a sample of peers.
     backs: Vec<Back>,
-    /// By what packets go to some protected networks.
+    /// Output devices for a sample of protected networks.
     ways: Vec<(IpNet, String)>,
-    /// Connections that its firewall knows, and as many as it can.
+    /// Current and maximum number of conntrack entries.
     tracked: Option<(u64, u64)>,
     /// Programs that the policy names, and that cannot be run here.
     programs: Vec<String>,
-    /// Its own routes count before those into tunnels.
+    /// Whether the host's own routes take precedence over tunnel routes.
     own_routes_first: bool,
 }
 
 impl Host {
-    /// Protected packets may take any way that there is, if the rule that leads into tunnels has
-    /// this priority: that is how it is meant.
+    /// Records the priority of the rule for tunnel routes. If it comes after the main table,
+    /// protected packets are meant to take any existing route.
     pub(crate) fn heed_priority(&mut self, priority: u32) {
         self.own_routes_first = priority >= MAIN_TABLE;
     }
 }
 
-/// Who is reached otherwise with a policy than without it: networks on links of this host, and
-/// members. `tun` is the device of the tunnels, and `priority` that of the rule that leads there.
+/// Describes the on-link networks and members whose routing the policy changes. `tun` is the tunnel
+/// device, and `priority` that of the rule that routes to it.
 pub(crate) fn reached_otherwise(
     policy: &Policy,
     members: &BTreeSet<IpAddr>,
@@ -59,14 +59,14 @@ pub(crate) fn reached_otherwise(
     said
 }
 
-/// The way back to a peer.
+/// The reverse path to a peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Back {
-    /// An address of it, or one that stands for many.
+    /// The peer's address, or a representative one.
     peer: IpAddr,
     /// Our address, and whether this host has it now.
     local: IpAddr,
     is_here: bool,
-    /// The link that packets from here would leave by, if there is a way.
+    /// The output link, if there is a route.
     by: Option<String>,
 }

@@ -10,7 +10,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Has a backup taken, and puts it into a file that must not exist: whole, or not at all.
+/// Takes a backup and writes it atomically to a file that must not exist.
 pub(super) async fn run(
     client: &mut Client,
     arguments: &Arguments,

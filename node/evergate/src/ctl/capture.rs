@@ -13,12 +13,12 @@ use std::{
 };
 use tonic::Request;
 
-/// The file of a profile in which Wireshark looks for keys of IKE SAs.
+/// The Wireshark profile file for IKE SA keys.
 const IKE_TABLE: &str = "ikev2_decryption_table";
-/// The one with keys of Child SAs.
+/// The Wireshark profile file for Child SA keys.
 const ESP_TABLE: &str = "esp_sa";
 
-/// What Wireshark needs to know besides the keys.
+/// Wireshark preferences needed to use the keys.
 const PREFERENCES: &str =
     "esp.enable_encryption_decode: TRUE\nesp.enable_authentication_check: TRUE\n";
 
@@ -27,13 +27,13 @@ pub(super) struct Options {
     /// A Child SA, or an IKE SA with all its Child SAs, by our SPI (0x and hexadecimal, or decimal)
     #[arg(long, value_parser = spi64)]
     sa: u64,
-    /// End after so many packets
+    /// Stop after this many packets
     #[arg(long, default_value_t = 0, hide_default_value = true)]
     count: u64,
-    /// End after so many seconds, at most 3600
+    /// Stop after this many seconds, at most 3600
     #[arg(long, default_value_t = 60)]
     seconds: u32,
-    /// Keep so many bytes of each packet
+    /// Keep this many bytes of each packet
     #[arg(long, default_value_t = 0, hide_default_value = true)]
     snaplen: u32,
     /// Write to this file, instead of the standard output
@@ -108,7 +108,7 @@ fn summary(arguments: &Arguments, end: Option<&CaptureEnd>) -> String {
     tables::either(arguments.json, &value, line)
 }
 
-/// Where a capture goes. All is for its owner alone: it has the packets in the clear.
+/// Output files of a capture. Access is owner-only because they contain cleartext packets.
 struct Files {
     capture: Box<dyn Write>,
     name: String,
@@ -119,8 +119,8 @@ fn private(path: &Path) -> Result<File, CtlError> {
     let mut options = OpenOptions::new();
     let opened = options.write(true).create(true).truncate(true).mode(0o600);
     let opened = opened.open(path).and_then(|file| {
-        // One that was there has the mode that it had. What is no file, like a pipe, is somebody's
-        // wish.
+        // An existing file keeps its old mode, so set it. Leave pipes and other special files as
+        // the user set them up.
         if file.metadata()?.is_file() {
             file.set_permissions(Permissions::from_mode(0o600))?;
         }
@@ -159,7 +159,7 @@ impl Files {
     }
 }
 
-/// The tables of keys beside a capture, and what makes Wireshark use them.
+/// Creates the key tables next to a capture, and the preferences that make Wireshark use them.
 fn keys(capture: &Path) -> Result<[(File, PathBuf); 2], CtlError> {
     let mut directory = capture.as_os_str().to_owned();
     directory.push(".keys");

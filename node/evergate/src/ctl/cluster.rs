@@ -13,42 +13,41 @@ use tonic::Status;
 /// `evergate ctl member`
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum MemberCommand {
-    /// Make a token with which a new member may join, once
+    /// Create a single-use join token for a new member
     Add {
         /// Its name, as in its certificate
         name: String,
-        /// Where other members reach it: host and port
+        /// Address for other members to connect to: host and port
         address: String,
-        /// It does not vote
+        /// Add it as a non-voting learner
         #[arg(long)]
         learner: bool,
-        /// How long the token is good, as in 30m or 1d; an hour if left out
+        /// Token lifetime, such as 30m or 1d; one hour by default
         #[arg(long, value_parser = duration)]
         valid_for: Option<Duration>,
     },
-    /// Let a learner vote; wait until it does
+    /// Promote a learner to voter and wait for completion
     Promote {
         /// The member
         name: String,
     },
-    /// Hand its virtual gateways over and remove a member, or withdraw a token; wait until it is
-    /// gone
+    /// Drain and remove a member, or withdraw its token, and wait for completion
     Remove {
         /// The member
         name: String,
-        /// Also if nobody takes its gateways
+        /// Remove it even if no other member takes its gateways
         #[arg(long)]
         force: bool,
     },
-    /// Make a token for a new member that takes the place of another one
+    /// Create a join token for a new member that replaces an existing one
     Replace {
-        /// The member that goes
+        /// The member to replace
         old: String,
-        /// The name of the new one
+        /// Name of the new member
         new: String,
-        /// Where other members reach the new one: host and port
+        /// Address of the new member: host and port
         address: String,
-        /// How long the token is good, as in 30m or 1d; an hour if left out
+        /// Token lifetime, such as 30m or 1d; one hour by default
         #[arg(long, value_parser = duration)]
         valid_for: Option<Duration>,
     },
@@ -127,7 +126,7 @@ async fn member(
     }
 }
 
-/// The token alone goes to the standard output's first line.
+/// Requests a join token. The first line of output holds only the token.
 async fn add(
     client: &mut Client,
     arguments: &Arguments,
@@ -145,7 +144,7 @@ fn warned(warnings: &[String]) -> String {
     warnings.iter().map(|w| format!("warning: {w}\n")).collect()
 }
 
-/// Carries such a command out.
+/// Runs a cluster command.
 pub(super) async fn call(client: &mut Client, arguments: &Arguments) -> Result<String, Status> {
     match &arguments.command {
         Command::Members => members(client, arguments).await,
@@ -270,7 +269,7 @@ fn shown(text: &str) -> String {
     if text.is_empty() { "-" } else { text }.to_owned()
 }
 
-/// How far a member is, in a word.
+/// Returns the label of a membership stage.
 fn way(way: Way) -> &'static str {
     match way {
         Way::Unspecified => "in",

@@ -1,10 +1,9 @@
-//! How long commits take, as `status` shows it.
+//! Commit latencies, as shown by `status`.
 
 use evergate_proto::admin::Commits;
 use serde_json::{Value, json};
 
-/// The time that so many of a hundred proposals did not exceed, in microseconds; zero if there were
-/// none.
+/// Returns a percentile of proposal latency in microseconds, or zero if there were no proposals.
 fn percentile(commits: &Commits, percent: u64) -> u64 {
     let total: u64 = commits.latencies.iter().map(|l| l.count).sum();
     let mut below = 0_u64;
@@ -15,7 +14,7 @@ fn percentile(commits: &Commits, percent: u64) -> u64 {
     found.map_or(0, |latency| latency.micros)
 }
 
-/// In a line.
+/// Formats the statistics as one line.
 pub(super) fn text(commits: &Commits) -> String {
     let ms = |percent| percentile(commits, percent) as f64 / 1000.0;
     format!(
@@ -28,7 +27,7 @@ pub(super) fn text(commits: &Commits) -> String {
     )
 }
 
-/// With the histogram, of which whoever looks again can take the difference.
+/// Formats the statistics as JSON, with the histogram so that two samples can be subtracted.
 pub(super) fn json(commits: &Commits) -> Value {
     let latencies = commits.latencies.iter();
     let latencies: Vec<Value> = latencies.map(|l| json!([l.micros, l.count])).collect();

@@ -40,7 +40,7 @@ pub(crate) struct Arguments {
         env = "EVERGATE_SOCKET"
     )]
     socket: PathBuf,
-    /// Answer in JSON
+    /// Print JSON
     #[arg(long, global = true)]
     json: bool,
     /// Seconds to wait for an answer
@@ -52,20 +52,20 @@ pub(crate) struct Arguments {
 
 #[derive(Debug, clap::Subcommand)]
 enum Command {
-    /// What the member is and does
+    /// Show the member's status
     Status,
-    /// The IKE SAs with their Child SAs
+    /// List IKE SAs with their Child SAs
     Sas {
         /// Only those of this connection
         #[arg(long)]
         connection: Option<String>,
-        /// Only the one with this SPI of ours
+        /// Only the one with this local SPI
         #[arg(long, value_parser = spi64)]
         ike: Option<u64>,
         /// Only established ones
         #[arg(long)]
         established: bool,
-        /// Also those that are gone, but still answer retransmissions
+        /// Include closed SAs that still answer retransmissions
         #[arg(long, conflicts_with = "established")]
         all: bool,
     },
@@ -73,7 +73,7 @@ enum Command {
     Initiate {
         /// The connection
         connection: String,
-        /// The child; the connection's first if left out
+        /// The child; the connection's first by default
         child: Option<String>,
     },
     /// Delete SAs
@@ -82,21 +82,21 @@ enum Command {
     Rekey(Rekey),
     /// Capture the packets of an SA, in the clear and encrypted, as a file for Wireshark
     Capture(capture::Options),
-    /// The members of the cluster
+    /// List the members of the cluster
     Members,
-    /// Let members come and go
+    /// Add, promote, replace or remove members
     #[command(subcommand)]
     Member(cluster::MemberCommand),
-    /// The virtual gateways, and who has them
+    /// List the virtual gateways and their owners
     Gateways,
-    /// Move a virtual gateway to another member; wait until it is there
+    /// Move a virtual gateway to another member and wait for completion
     Move {
         /// The gateway
         gateway: String,
-        /// The member that should have it
+        /// The target member
         member: String,
     },
-    /// Take all virtual gateways away from a member; wait until it has none
+    /// Move all virtual gateways off a member and wait for completion
     Drain {
         /// The member
         member: String,
@@ -104,17 +104,17 @@ enum Command {
         #[arg(long)]
         undo: bool,
     },
-    /// What is wrong with the cluster
+    /// Diagnose problems in the cluster
     Doctor,
-    /// The cluster keys that members have
+    /// List the members' cluster keys
     Keys,
-    /// Write what the cluster is configured to do, with its secrets and without its SAs, to a file
-    /// that the cluster key opens
+    /// Back up the cluster's configuration, with secrets but without SAs, to a file sealed with the
+    /// cluster key
     Backup {
         /// The file, which must not exist
         file: PathBuf,
     },
-    /// The policy document
+    /// Manage the policy document
     #[command(subcommand)]
     Config(ConfigCommand),
 }
@@ -141,15 +141,14 @@ struct Rekey {
     /// A Child SA, by our SPI (0x and hexadecimal, or decimal)
     #[arg(long, value_parser = spi32)]
     child: Option<u32>,
-    /// Authenticate again, with a new IKE SA in the place of this one
+    /// Reauthenticate, replacing this IKE SA with a new one
     #[arg(long, requires = "ike")]
     reauth: bool,
 }
 
 #[derive(Debug, clap::Subcommand)]
 enum ConfigCommand {
-    /// Replace those tables of the policy that a file has: all that is not in such a table is
-    /// removed
+    /// Replace the policy tables present in a file; entries missing from those tables are removed
     Apply(Apply),
 }
 
@@ -157,13 +156,13 @@ enum ConfigCommand {
 struct Apply {
     /// The file
     file: PathBuf,
-    /// Only if the policy has this version now
+    /// Apply only if this is the current policy version
     #[arg(long)]
     expected_version: Option<u64>,
-    /// Only say what it would change
+    /// Show the changes without applying them
     #[arg(long)]
     dry_run: bool,
-    /// Also if it removes virtual gateways or connections that have IKE SAs
+    /// Apply even if it removes virtual gateways or connections that have IKE SAs
     #[arg(long)]
     force: bool,
 }
@@ -180,7 +179,7 @@ fn spi32(text: &str) -> Result<u32, CtlArgumentError> {
     u32::try_from(spi64(text)?).map_err(|_| CtlArgumentError::TooLarge)
 }
 
-/// Carries out a command; what went wrong goes to the standard error.
+/// Runs a command, printing errors to standard error.
 pub(crate) fn run(arguments: &Arguments) -> ExitCode {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -382,7 +381,7 @@ async fn apply(
     Ok(tables::either(arguments.json, &value, text))
 }
 
-/// A change of the policy, as the API tells it.
+/// Converts a policy change from its API type.
 fn read_change(told: &PolicyChange) -> Change {
     Change {
         kind: match told.kind() {
@@ -396,13 +395,13 @@ fn read_change(told: &PolicyChange) -> Change {
     }
 }
 
-/// A client of the member behind a socket.
+/// Connects to a member's admin socket.
 ///
 /// # Errors
-/// If nobody answers there.
+/// If the connection fails.
 async fn connect(socket: &Path) -> Result<AdminClient<Channel>, CtlError> {
     let path = socket.to_owned();
-    // The address is of no meaning: the connector goes to the socket.
+    // The URI is a placeholder: the connector uses the socket.
     let endpoint = Endpoint::from_static("http://evergate").connect_timeout(Duration::from_secs(5));
     let connector = tower::service_fn(move |_: Uri| {
         let path = path.clone();
@@ -434,7 +433,7 @@ fn timed<T>(arguments: &Arguments, message: T) -> Request<T> {
     request
 }
 
-/// The document of a file, and from where its paths count.
+/// Builds a request from a file, with the base directory for its relative paths.
 fn document(wanted: &Apply) -> Result<ApplyConfigRequest, CtlError> {
     let file = &wanted.file;
     let wrong = |e| CtlError::file("read", file.display(), e);
@@ -459,7 +458,7 @@ fn said(arguments: &Arguments, status: &Status) -> CtlError {
     }
 }
 
-/// Problems of a document come a line each, with the place in the file.
+/// Formats a document's problems, one per line, with their locations in the file.
 fn in_file(name: &dyn std::fmt::Display, arguments: &Arguments, status: &Status) -> CtlError {
     if status.code() != Code::InvalidArgument {
         return said(arguments, status);

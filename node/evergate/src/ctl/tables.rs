@@ -1,12 +1,12 @@
-//! Answers as tables and as JSON. The names of JSON's fields are part of the interface: they only
-//! ever grow.
+//! Output as tables and as JSON. JSON field names are part of the interface: fields are only ever
+//! added.
 
 use super::commits;
 use evergate_proto::admin::{ChildFate, ChildSa, GetStatusResponse, IkePhase, IkeSa};
 use serde_json::{Value, json};
 use std::{collections::BTreeMap, fmt::Write};
 
-/// An SPI of an IKE SA as it is written everywhere.
+/// Formats an IKE SPI in the canonical form.
 pub(super) fn spi64(spi: u64) -> String {
     format!("0x{spi:016x}")
 }
@@ -16,7 +16,7 @@ pub(super) fn spi32(spi: u32) -> String {
     format!("0x{spi:08x}")
 }
 
-/// The answer in the form that is wanted.
+/// Returns the output in the requested format.
 pub(super) fn either(as_json: bool, value: &Value, text: String) -> String {
     if as_json {
         format!("{value:#}\n")
@@ -25,7 +25,7 @@ pub(super) fn either(as_json: bool, value: &Value, text: String) -> String {
     }
 }
 
-/// The answer of `status`.
+/// Formats the output of `status`.
 pub(super) fn status(s: &GetStatusResponse, as_json: bool) -> String {
     if as_json {
         return either(true, &status_json(s), String::new());
@@ -160,7 +160,7 @@ fn status_json(s: &GetStatusResponse) -> Value {
     })
 }
 
-/// The answer of `sas`.
+/// Formats the output of `sas`.
 pub(super) fn sas(sas: &[IkeSa], as_json: bool) -> String {
     if as_json {
         return either(
@@ -186,7 +186,7 @@ pub(super) fn sas(sas: &[IkeSa], as_json: bool) -> String {
         .map(|(sa, c)| {
             let bytes = match &c.stats {
                 Some(stats) => format!("{}/{}", stats.bytes_in, stats.bytes_out),
-                // Whoever serves it did not say.
+                // The serving member reported no counters.
                 None => "-".to_owned(),
             };
             [
@@ -250,7 +250,7 @@ fn ike_table(sas: &[IkeSa]) -> String {
     table(head, ikes.collect())
 }
 
-/// What was dropped for each Child SA, and why.
+/// Returns drop counts per Child SA and reason.
 fn drops(sas: &[IkeSa]) -> Vec<[String; 4]> {
     let children = sas.iter().flat_map(|sa| &sa.children);
     let counted = children.filter_map(|c| Some((c, c.stats.as_ref()?)));

@@ -1,4 +1,4 @@
-//! Events of SAs as log lines: one each, with fields.
+//! Logs SA events, one structured line each.
 
 use super::SaEvent;
 use crate::rate::{RateLimit, Short};
@@ -6,8 +6,8 @@ use evergate_ike::{record::CloseReason, sa::Event};
 use std::time::Instant;
 use tracing::{Level, debug, enabled, info, warn};
 
-/// Writes an event to the log. Of a stranger, whose peer has not authenticated, it says what
-/// failed, and no more, and not more often than `stranger_lines` allow.
+/// Logs an event. For an unauthenticated peer only failures are logged, rate-limited by
+/// `stranger_lines`.
 pub(super) fn write(event: &SaEvent, is_stranger: bool, stranger_lines: &RateLimit) {
     let record = &event.record;
     let (sa, connection, peer) = (record.id, record.connection.as_str(), record.path.remote);
@@ -59,7 +59,7 @@ pub(super) fn write(event: &SaEvent, is_stranger: bool, stranger_lines: &RateLim
             }
         }
         Event::IkeClosed { .. } if is_stranger => {}
-        // Where something failed, a warning has said what.
+        // Any failure was already logged as a warning.
         Event::IkeClosed { reason } => {
             let reason = reason_name(*reason);
             info!(event = "ike-closed", %sa, connection, %peer, reason, "IKE SA closed");
@@ -97,7 +97,7 @@ pub(super) fn write(event: &SaEvent, is_stranger: bool, stranger_lines: &RateLim
     }
 }
 
-/// Says that a subscriber was too slow, and reads the state instead of so many events.
+/// Logs that a slow subscriber missed events and reads the state instead.
 pub(crate) fn missed(subscriber: &str, missed: u64) {
     info!(
         event = "events-missed",

@@ -1,13 +1,13 @@
-//! What happens to virtual gateways and their SAs: one stream of events for whoever wants to know.
+//! A single stream of events about virtual gateways and their SAs.
 //!
-//! An event is published once, by the worker that it happens to, and nobody waits for a subscriber.
-//! The stream is bounded: a subscriber that falls behind is told how much it has missed, and reads
-//! the replicated state, which is never older than the events.
+//! Each event is published once, by the worker it occurs on, and publishing never waits for
+//! subscribers. The stream is bounded: a lagging subscriber learns how many events it missed and
+//! reads the replicated state, which is never older than the events.
 //!
-//! Two hear of an event while it is published, because they must not be late:
-//! - the log ([`log`]): its lines stand in the order in which messages leave, and say what happened
-//!   before a peer can know it;
-//! - whoever waits for the outcome of a command ([`watchers`]): that has to get it in any case.
+//! Two consumers must not lag, so they are called synchronously:
+//! - the log ([`log`]), whose lines follow the order of outgoing messages and appear before a peer
+//!   can learn of the event;
+//! - callers waiting for the outcome of a command ([`watchers`]), which must never miss it.
 
 mod log;
 #[cfg(test)]
@@ -30,10 +30,10 @@ use tokio::sync::broadcast::{
 };
 use watchers::Watchers;
 
-/// Events that a subscriber may be behind: what a few thousand SAs cause that end at the same time.
+/// Maximum subscriber lag, in events. Enough for a few thousand SAs closing at once.
 const BEHIND: usize = 8192;
 
-/// Something that happened to a virtual gateway which this process serves.
+/// An event of a virtual gateway that this process serves.
 #[derive(Clone, Debug)]
 pub enum Event {
     /// This process serves the gateway from now on.
@@ -42,45 +42,45 @@ pub enum Event {
         gateway: GatewayId,
         /// The epoch under which it is served.
         epoch: u32,
-        /// The IKE SAs that former processes, or other members, have set up.
+        /// The IKE SAs set up by earlier processes or other members.
         sas: Vec<Arc<Record>>,
     },
-    /// This process serves the gateway no longer. Its SAs are not gone: another process goes on
-    /// with them.
+    /// This process no longer serves the gateway. Its SAs continue in another process.
     Released {
         /// The gateway.
         gateway: GatewayId,
         /// The epoch that is over.
         epoch: u32,
     },
-    /// Something happened to an IKE SA whose peer has authenticated, or which we began.
+    /// An event of an IKE SA that we initiated or whose peer has authenticated.
     Sa(SaEvent),
 }
 
-/// Something that happened to an IKE SA or one of its Child SAs.
+/// An event of an IKE SA or one of its Child SAs.
 #[derive(Clone, Debug)]
 pub struct SaEvent {
     /// The epoch under which its gateway is served.
     pub epoch: u32,
     /// The IKE SA after the event.
     pub record: Arc<Record>,
-    /// What happened.
+    /// The event.
     pub what: sa::Event,
 }
 
-/// Where events are published, once in a process.
+/// The process-wide event bus.
 #[derive(Debug)]
 pub struct Events {
     stream: broadcast::Sender<Arc<Event>>,
-    /// The gateways that are served, with their epochs: what the events so far add up to.
+    /// The served gateways and their epochs, according to the events so far.
     served: Mutex<BTreeMap<GatewayId, u32>>,
     watchers: Watchers,
-    /// Bounds log lines that strangers can cause.
+    /// Limits log lines caused by unauthenticated peers.
     stranger_lines: Arc<RateLimit>,
 }
 
 impl Events {
-    /// A stream without subscribers. `admission` bounds log lines that strangers can cause.
+    /// Creates a bus without subscribers. `admission` limits log lines caused by unauthenticated
+    /// peers.
     pub fn new(admission: &Admission) -> Self {
         Self::with(Arc::clone(&admission.stranger_lines))
     }
@@ -114,9 +114,9 @@ impl Events {
         }
     }
 
-    /// Publishes what happened to an IKE SA. A stranger's peer has not authenticated, and can cause
-    /// as many events as it likes: they are only for the log, which bounds them, and for operators'
-    /// commands. Else nonsense could keep subscribers from hearing the rest.
+    /// Publishes an IKE SA event. An unauthenticated peer can cause any number of events, so those
+    /// go only to the rate-limited log and to command watchers. Otherwise junk could make
+    /// subscribers miss real events.
     pub(crate) fn publish(&self, event: SaEvent, is_stranger: bool) {
         log::write(&event, is_stranger, &self.stranger_lines);
         self.watchers.tell(event.record.id, &event.what);
@@ -125,7 +125,7 @@ impl Events {
         }
     }
 
-    /// Tells all events from now on.
+    /// Subscribes to all future events.
     pub fn subscribe(&self) -> Subscription {
         Subscription(self.stream.subscribe())
     }
@@ -135,12 +135,13 @@ impl Events {
         self.served_now().clone()
     }
 
-    /// Lets somebody wait for what a command to an IKE SA leads to; false if too many do.
+    /// Registers a watcher for the outcome of a command to an IKE SA. Returns false if it has too
+    /// many.
     pub(crate) fn watch(&self, sa: SaId, watcher: Watcher) -> bool {
         self.watchers.watch(sa, watcher)
     }
 
-    /// An IKE SA is no longer served: whoever waits for it learns that.
+    /// Notifies the watchers of an IKE SA that it is no longer served.
     pub(crate) fn unwatch(&self, sa: SaId) {
         self.watchers.forget(sa);
     }
@@ -150,27 +151,26 @@ impl Events {
     }
 
     fn send(&self, event: Event) {
-        // Without a subscriber it is for nobody.
+        // Without subscribers the event is discarded.
         let _ = self.stream.send(Arc::new(event));
     }
 }
 
-/// What a subscriber hears.
+/// An item received by a subscriber.
 #[derive(Clone, Debug)]
 pub enum Heard {
     /// The next event.
     Event(Arc<Event>),
-    /// It was too slow, and so many events are lost: the state says what they have led to.
+    /// The subscriber lagged and lost this many events. The state reflects their effects.
     Missed(u64),
 }
 
-/// The events since somebody subscribed.
+/// A subscriber's end of the event stream.
 #[derive(Debug)]
 pub struct Subscription(broadcast::Receiver<Arc<Event>>);
 
 impl Subscription {
-    /// Waits for the next event; `None` if there will be none. Nothing is lost if nobody waits for
-    /// the answer.
+    /// Waits for the next event, or returns `None` once the stream is closed. Cancel safe.
     pub async fn next(&mut self) -> Option<Heard> {
         match self.0.recv().await {
             Ok(event) => Some(Heard::Event(event)),
@@ -179,7 +179,7 @@ impl Subscription {
         }
     }
 
-    /// The next event, if it has come already.
+    /// Returns the next event if one is ready.
     pub(crate) fn try_next(&mut self) -> Option<Heard> {
         match self.0.try_recv() {
             Ok(event) => Some(Heard::Event(event)),

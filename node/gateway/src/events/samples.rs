@@ -1,4 +1,4 @@
-//! Records for tests of who hears events.
+//! Sample records for tests of event subscribers.
 
 use evergate_ike::{
     crypto::{Encryption, EspSuite, Group, IkeKeys, IkeSuite, Prf},

@@ -1,8 +1,8 @@
-//! Who waits for what a command leads to.
+//! Watchers that wait for the outcome of a command.
 //!
-//! A command to an IKE SA has one outcome, and whoever gave it must learn it, however busy the
-//! process is. So nothing is queued here: a [`Watcher`] sees each event while it is published, and
-//! the first one that decides yields the outcome.
+//! A command to an IKE SA has one outcome, and the caller must receive it however busy the process
+//! is. Nothing is queued here: a [`Watcher`] sees each event as it is published, and the first
+//! decisive one produces the outcome.
 
 use evergate_ike::sa::Event;
 use evergate_model::SaId;
@@ -13,18 +13,18 @@ use std::{
 };
 use tokio::sync::oneshot;
 
-/// Commands to one IKE SA whose outcome somebody waits for.
+/// Maximum number of watchers per IKE SA.
 const MAX_WATCHERS: usize = 16;
 
-/// Waits for the outcome of a command. If the IKE SA is served no longer before there is one, this
-/// is dropped, and the outcome's receiver is told.
+/// Waits for the outcome of a command. If the IKE SA stops being served first, the watcher is
+/// dropped, which notifies the receiver.
 pub(crate) struct Watcher(Box<dyn Watch>);
 
 trait Watch: Send {
-    /// Sees an event of an IKE SA. Whether it waits for others.
+    /// Handles an IKE SA event. Returns whether to keep watching.
     fn sees(&mut self, sa: SaId, event: &Event) -> bool;
 
-    /// Whether nobody wants the outcome any more.
+    /// Whether the outcome was delivered or its receiver dropped.
     fn is_over(&self) -> bool;
 }
 
@@ -59,8 +59,8 @@ impl fmt::Debug for Watcher {
 }
 
 impl Watcher {
-    /// A watcher, and where the outcome comes. `decide` yields it for the event that decides; it is
-    /// called by the worker of the IKE SA, so it must not wait for anything.
+    /// Creates a watcher and the receiver for its outcome. `decide` returns the outcome for the
+    /// decisive event. It runs on the IKE SA's worker and must not block.
     pub(crate) fn new<T: Send + 'static>(
         decide: impl Fn(SaId, &Event) -> Option<T> + Send + 'static,
     ) -> (Self, oneshot::Receiver<T>) {
@@ -82,7 +82,7 @@ impl Watchers {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Adds one; false if the IKE SA has too many.
+    /// Adds a watcher. Returns false if the IKE SA has too many.
     pub(super) fn watch(&self, sa: SaId, watcher: Watcher) -> bool {
         let mut all = self.lock();
         all.retain(|_, of_sa| {
@@ -97,8 +97,7 @@ impl Watchers {
         has_room
     }
 
-    /// Shows an event to those who wait for its IKE SA. If another one takes its place, they wait
-    /// for that.
+    /// Passes an event to the IKE SA's watchers. If the SA is replaced, they move to its successor.
     pub(super) fn tell(&self, sa: SaId, event: &Event) {
         let mut all = self.lock();
         let Some(mut of_sa) = all.remove(&sa) else {
@@ -114,7 +113,7 @@ impl Watchers {
         }
     }
 
-    /// Drops those of an IKE SA.
+    /// Drops the watchers of an IKE SA.
     pub(super) fn forget(&self, sa: SaId) {
         self.lock().remove(&sa);
     }
@@ -134,7 +133,7 @@ mod tests {
         }
     }
 
-    /// Waits until an IKE SA is closed, and yields which.
+    /// Waits until an IKE SA is closed, and returns its ID.
     fn end() -> (Watcher, oneshot::Receiver<SaId>) {
         Watcher::new(|sa, event| matches!(event, Event::IkeClosed { .. }).then_some(sa))
     }
@@ -146,7 +145,7 @@ mod tests {
         watchers.tell(OLD, &Event::IkeRekeyed { by: NEW });
         watchers.tell(OLD, &closed());
         assert!(outcome.try_recv().is_err(), "it waits for the new one");
-        // However much happens before.
+        // Any number of events may come first.
         for _ in 0..100_000 {
             watchers.tell(NEW, &Event::Displaced);
         }

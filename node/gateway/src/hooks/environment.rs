@@ -1,25 +1,25 @@
-//! What a program is told by its environment: the names that scripts for other implementations
-//! know, and some of our own.
+//! Environment variables for hook programs: those that scripts for other implementations expect,
+//! and some of our own.
 
 use crate::events::reason_name;
 use evergate_ike::record::{Child, CloseReason, Established, Record};
 use evergate_model::{Mode, selector::TrafficSelector};
 use std::net::{IpAddr, SocketAddr};
 
-/// What happened to a Child SA.
+/// A Child SA event reported to a hook.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verb {
     /// It was set up.
     Up,
     /// It is gone, for this reason if that is known.
     Down(Option<CloseReason>),
-    /// This process serves it now, and has not set it up.
+    /// This process took it over.
     Takeover,
-    /// This process does not serve it any more; it is not gone.
+    /// This process no longer serves it, but it still exists.
     Release,
 }
 
-/// An end of the traffic.
+/// One side of the protected traffic.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Client {
     first: IpAddr,
@@ -28,19 +28,19 @@ struct Client {
     port: u16,
 }
 
-/// Both ends of the traffic.
+/// A pair of local and remote selectors.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Ends {
     mine: Client,
     peer: Client,
 }
 
-/// What is the same for all pairs of ends of a Child SA.
+/// Properties shared by all selector pairs of a Child SA.
 #[derive(Clone, Debug)]
 pub(super) struct Facts {
     pub(super) connection: String,
     pub(super) child: String,
-    /// Ours and the peer's.
+    /// Our SPI and the peer's.
     pub(super) spis: (u32, u32),
     ike: u64,
     mode: Mode,
@@ -70,7 +70,8 @@ impl Ends {
 }
 
 impl Client {
-    /// The smallest network around it, as a script can use it for a route or a rule.
+    /// Widens the selector to the smallest enclosing network, which a script can use in a route or
+    /// rule.
     fn new(ts: &TrafficSelector) -> Self {
         Self {
             first: ts.start,
@@ -97,7 +98,7 @@ fn around(start: IpAddr, end: IpAddr) -> String {
 }
 
 impl Verb {
-    /// `PLUTO_VERB`: with the kind of our end.
+    /// Returns `PLUTO_VERB`, including the suffix for the type of the local side.
     fn name(self, ends: &Ends, local: IpAddr) -> String {
         let what = match self {
             Self::Up => "up",
@@ -113,7 +114,7 @@ impl Verb {
 }
 
 impl Facts {
-    /// What a program is told of a Child SA that this member serves in an epoch.
+    /// Collects the properties of a Child SA that this member serves in an epoch.
     pub(super) fn new(
         (member, epoch): (&str, u32),
         record: &Record,

@@ -1,4 +1,5 @@
-//! Which Child SAs programs know of: each that came also goes, whatever was missed in between.
+//! Tracks the Child SAs reported to hooks, so that the end of each is reported too, even if events
+//! were missed.
 
 use super::{
     environment::{Ends, Facts, Verb},
@@ -16,11 +17,11 @@ use std::{
     sync::Arc,
 };
 
-/// Pairs of selectors of a Child SA for which a program is run: each is a run of its own, as with
-/// other implementations.
+/// Maximum number of selector pairs per Child SA for which the hook runs. It runs once per pair, as
+/// in other implementations.
 const MAX_PAIRS: usize = 16;
 
-/// What was told to programs and has not ended.
+/// The Child SAs that hooks currently know as up.
 pub(super) struct Ledger {
     /// The member's name.
     member: String,
@@ -28,11 +29,11 @@ pub(super) struct Ledger {
     served: BTreeMap<GatewayId, u32>,
     /// Child SAs that have a program, by their inbound SPIs.
     up: HashMap<u32, Up>,
-    /// How many are the same to a program: while a new authentication replaces one, there are two.
+    /// Number of Child SAs that look identical to a hook. There are two during reauthentication.
     same: HashMap<Traffic, usize>,
 }
 
-/// What a program sees of a Child SA.
+/// The identity of a Child SA as a hook sees it.
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct Traffic {
     connection: String,
@@ -41,7 +42,7 @@ struct Traffic {
     pairs: Vec<Ends>,
 }
 
-/// A Child SA that came.
+/// A Child SA that is up.
 struct Up {
     gateway: GatewayId,
     program: String,
@@ -50,18 +51,18 @@ struct Up {
 }
 
 impl Up {
-    /// The runs that tell a program what happened.
+    /// Returns the hook jobs that report an event.
     fn jobs(&self, verb: Verb) -> impl Iterator<Item = Job> {
         self.traffic.pairs.iter().map(move |ends| Job {
             program: self.program.clone(),
-            // What happens to a child happens in this order, whichever IKE SA it is of.
+            // Keep a child's events in order, even across IKE SAs.
             subject: format!("{}/{}", self.facts.connection, self.facts.child),
             environment: self.facts.environment(verb, ends),
         })
     }
 }
 
-/// The Child SAs of an IKE SA that no other one of it replaces.
+/// Returns the Child SAs of an IKE SA that have not been replaced.
 fn current(record: &Record) -> impl Iterator<Item = &Child> {
     let all = record.children();
     let is_replaced = |spi| all.iter().any(|c| c.replaces == Some(spi));
@@ -70,7 +71,7 @@ fn current(record: &Record) -> impl Iterator<Item = &Child> {
 }
 
 impl Ledger {
-    /// A member that serves nothing.
+    /// Creates an empty ledger.
     pub(super) fn new(member: &str) -> Self {
         Self {
             member: member.to_owned(),
@@ -80,7 +81,7 @@ impl Ledger {
         }
     }
 
-    /// What is to be run because of an event. `policy` says which programs there are.
+    /// Returns the jobs to run for an event. `policy` names the programs.
     pub(super) fn hear(&mut self, event: &Event, policy: &Policy) -> Vec<Job> {
         let mut jobs = Vec::new();
         match event {
@@ -89,7 +90,7 @@ impl Ledger {
                 epoch,
                 sas,
             } => {
-                // What the state said after a miss may be newer.
+                // The state read after missed events may be newer.
                 if self.served.get(gateway).is_none_or(|known| known < epoch) {
                     self.served.insert(*gateway, *epoch);
                     for record in sas {
@@ -104,7 +105,7 @@ impl Ledger {
                 }
             }
             Event::Sa(event) => {
-                // Workers of a gateway that was lost may still have said something.
+                // Workers of a lost gateway may still have published events.
                 if self.served.get(&event.record.gateway) == Some(&event.epoch) {
                     self.of_sa(event, policy, &mut jobs);
                 }
@@ -113,8 +114,8 @@ impl Ledger {
         jobs
     }
 
-    /// What is to be run after events were missed: `served` are the gateways that this process
-    /// serves, with their epochs, and `sas` the IKE SAs of these at least.
+    /// Returns the jobs to run after missed events. `served` lists this process's gateways with
+    /// their epochs; `sas` includes at least their IKE SAs.
     pub(super) fn catch_up(
         &mut self,
         served: BTreeMap<GatewayId, u32>,
@@ -124,7 +125,7 @@ impl Ledger {
         let mut jobs = Vec::new();
         let is_served = |up: &Up| served.contains_key(&up.gateway);
         self.go(|up| !is_served(up), Verb::Release, &mut jobs);
-        // First what came, so that it is no news if something takes the place of another.
+        // Handle additions first, so that a replacement runs no hook.
         let mut there = HashSet::new();
         for record in sas {
             if let Some(epoch) = served.get(&record.gateway) {
@@ -163,7 +164,7 @@ impl Ledger {
                 let Some(up) = self.up.get(spi_in) else {
                     return;
                 };
-                // Of two that were made to replace one, the other is not known yet.
+                // If two SAs were created to replace one, the other is not tracked yet.
                 let takes_over = |c: &&Child| {
                     let is_known = self.up.contains_key(&c.spi_in);
                     *reason == CloseReason::Rekeyed && c.name == up.facts.child && !is_known
@@ -190,7 +191,7 @@ impl Ledger {
         }
     }
 
-    /// A Child SA is up. A program hears of it unless it knows one like that.
+    /// Adds a Child SA. The hook runs unless an identical one is already up.
     fn come(
         &mut self,
         record: &Record,
@@ -235,10 +236,10 @@ impl Ledger {
         jobs
     }
 
-    /// A Child SA took the place of another: nothing has changed but its SPIs.
+    /// Replaces a rekeyed Child SA. Only its SPIs change.
     fn replace(&mut self, old: u32, child: &Child) -> Vec<Job> {
         if self.up.contains_key(&child.spi_in) {
-            // The state has told of it, after a miss.
+            // Already added from the state, after missed events.
             return self.remove(old, Verb::Down(Some(CloseReason::Rekeyed)));
         }
         if let Some(mut up) = self.up.remove(&old) {
@@ -248,7 +249,7 @@ impl Ledger {
         Vec::new()
     }
 
-    /// A Child SA is up no longer. A program hears of it if it was the last one like that.
+    /// Removes a Child SA. The hook runs if no identical one remains.
     fn remove(&mut self, spi_in: u32, verb: Verb) -> Vec<Job> {
         let Some(up) = self.up.remove(&spi_in) else {
             return Vec::new();
@@ -263,7 +264,7 @@ impl Ledger {
         up.jobs(verb).collect()
     }
 
-    /// The same for all of which something is true.
+    /// Removes all Child SAs that match a predicate.
     fn go(&mut self, which: impl Fn(&Up) -> bool, verb: Verb, jobs: &mut Vec<Job>) {
         let gone = self.up.iter().filter(|(_, up)| which(up));
         let gone: Vec<u32> = gone.map(|(spi_in, _)| *spi_in).collect();

@@ -1,8 +1,9 @@
-//! Programs that an operator wants to be run when Child SAs come and go (`updown`).
+//! Operator-configured programs that run when Child SAs go up or down (`updown`).
 //!
-//! They hear of [`events`](crate::events) like everybody else, and nobody waits for them: they run
-//! elsewhere ([`Runner`]), a few at a time. What they know of is in a [`Ledger`], so that each
-//! Child SA that came also goes: a standby runs nothing, a successor says that it has taken over.
+//! Hooks are an ordinary subscriber of [`events`](crate::events), and nothing waits for them: a
+//! [`Runner`] runs a few at a time in the background. A [`Ledger`] tracks what was reported, so
+//! that the end of each reported Child SA is reported too. A standby runs nothing; a successor
+//! reports the takeover.
 
 mod environment;
 mod ledger;
@@ -25,7 +26,7 @@ pub struct Hooks {
 }
 
 impl Hooks {
-    /// Runs programs by these events from now on. They are told the member's name.
+    /// Starts running hooks for these events, passing them the member's name.
     pub fn start(parts: &Parts, member: &str, events: Subscription) -> Self {
         let hooks = Self {
             over: CancellationToken::new(),
@@ -41,8 +42,7 @@ impl Hooks {
         hooks
     }
 
-    /// Hears what has happened so far, and waits, for a while, until all programs have ended that
-    /// were to be run because of it.
+    /// Processes the remaining events and waits, with a timeout, for their programs to exit.
     pub async fn finish(&self) {
         self.over.cancel();
         self.task.close();
@@ -50,7 +50,7 @@ impl Hooks {
     }
 }
 
-/// Hears events until it is `over`, and there are no more.
+/// Processes events until `over` is cancelled and none are left.
 async fn hear(parts: Parts, mut ledger: Ledger, mut stream: Subscription, over: CancellationToken) {
     let runner = Runner::default();
     loop {

@@ -1,5 +1,5 @@
-//! Runs programs: a few at a time, each for a bounded time, those about one subject one after the
-//! other.
+//! Runs hook programs with bounded concurrency and a timeout. Jobs with the same subject run in
+//! sequence.
 
 use crate::rate::RateLimit;
 use nix::{
@@ -20,39 +20,39 @@ use tokio::{
 };
 use tracing::{info, warn};
 
-/// Programs that run at a time.
+/// Maximum number of concurrent programs.
 const LANES: usize = 4;
-/// Runs that wait behind one of them.
+/// Maximum number of queued jobs per lane.
 const QUEUE: usize = 4096;
-/// A program that runs for longer is killed, with all that it has started in its process group.
+/// Timeout after which a program and its process group are killed.
 const LONGEST: Duration = Duration::from_secs(30);
-/// Bytes that are shown of what a program writes, of each of both outputs.
+/// Maximum bytes logged from each of a program's stdout and stderr.
 const MAX_OUTPUT: usize = 4096;
-/// What a program has started may keep its outputs open: so long they are read after its end.
+/// Time to keep reading output after a program exits, since its children may hold the pipes open.
 const AFTERWARDS: Duration = Duration::from_millis(200);
-/// Lines a second that say that something is not run.
+/// Maximum log lines per second about dropped jobs.
 const LINES: u32 = 20;
-/// A stop of the member waits so long for what was begun.
+/// Time that shutdown waits for pending jobs.
 const FAREWELL: Duration = Duration::from_secs(5);
-/// Where programs find others.
+/// Search path passed to the programs.
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// A run of a program.
+/// One invocation of a program.
 #[derive(Debug)]
 pub(super) struct Job {
     pub(super) program: String,
-    /// Runs with the same subject keep their order.
+    /// Jobs with the same subject run in order.
     pub(super) subject: String,
     pub(super) environment: Vec<(String, String)>,
 }
 
 enum Order {
     Run(Job),
-    /// Tell that all before has ended.
+    /// Signals that all earlier jobs have finished.
     Tell(oneshot::Sender<()>),
 }
 
-/// Runs programs, once there is one to run.
+/// Runs programs. Its tasks start with the first job.
 pub(super) struct Runner {
     lanes: OnceLock<Vec<mpsc::Sender<Order>>>,
     hasher: RandomState,
@@ -70,8 +70,7 @@ impl Default for Runner {
 }
 
 impl Runner {
-    /// Has a program run. Does not wait; if too many wait already, it is left out, with a line in
-    /// the log.
+    /// Queues a job without blocking. If the queue is full, the job is dropped and logged.
     pub(super) fn run(&self, job: Job) {
         let lanes = self.lanes.get_or_init(begin);
         let hash = self.hasher.hash_one(&job.subject).to_le_bytes()[0];
@@ -93,7 +92,7 @@ impl Runner {
         }
     }
 
-    /// Waits, for a while, until all that waits has run.
+    /// Waits, with a timeout, until all queued jobs have run.
     pub(super) async fn finish(&self) {
         let all = async {
             for lane in self.lanes.get().into_iter().flatten() {
@@ -134,7 +133,7 @@ fn verb(job: &Job) -> &str {
     verbs.next().map_or("", |(_, value)| value)
 }
 
-/// Runs a program to its end, or kills it; its output and what went wrong become lines in the log.
+/// Runs a program until it exits or is killed, and logs its output and any failure.
 async fn run(job: Job, longest: Duration) {
     let (program, subject, verb) = (job.program.as_str(), job.subject.as_str(), verb(&job));
     let failed = |why: &dyn std::fmt::Display| {
@@ -184,7 +183,7 @@ async fn run(job: Job, longest: Duration) {
     }
 }
 
-/// Waits for its end. `None` if it had to be killed.
+/// Waits for the program to exit. Returns `None` if it had to be killed.
 async fn wait(child: &mut Child, longest: Duration) -> Option<std::io::Result<ExitStatus>> {
     // It leads a process group of its own.
     let group = child.id().and_then(|id| i32::try_from(id).ok());
@@ -199,8 +198,7 @@ async fn wait(child: &mut Child, longest: Duration) -> Option<std::io::Result<Ex
     None
 }
 
-/// The beginning of an output. What is behind it is read all the same, so that nobody waits for it
-/// to be read.
+/// Returns the start of an output stream. The rest is drained so that the writer never blocks.
 async fn shown(output: impl AsyncRead + Unpin) -> String {
     let mut begin = Vec::new();
     let mut output = output.take(MAX_OUTPUT as u64);
@@ -215,9 +213,8 @@ mod tests {
     use super::*;
     use std::{fs, path::Path};
 
-    /// Another process writes it. What is open here, children that other tests start have open,
-    /// too, until they execute their programs; and a file that is open to be written is not
-    /// executed.
+    /// Writes the script from a subprocess. Children of other tests inherit our open files until
+    /// they exec, and a file that is open for writing cannot be executed.
     fn script(directory: &Path, text: &str) -> String {
         let path = directory.join("hook");
         let write = "printf '#!/bin/sh\\n%s\\n' \"$2\" > \"$1\" && chmod 755 \"$1\"";
@@ -250,7 +247,7 @@ mod tests {
         for value in ["a", "b", "c; exit", "$(d)"] {
             runner.run(job(&program, "net", value));
         }
-        // It waits for a while each time, which may be too short on a slow machine.
+        // Each call has a timeout, which may be too short on a slow machine.
         for _ in 0..4 {
             runner.finish().await;
         }
@@ -293,7 +290,7 @@ mod tests {
     #[tokio::test]
     async fn so_many_wait_and_no_more() {
         let runner = Runner::default();
-        // Nothing runs here until this test waits for something, which it does not.
+        // No job runs, because this test never awaits.
         for _ in 0..QUEUE + 100 {
             runner.run(job("/nonexistent", "net", ""));
         }

@@ -1,15 +1,15 @@
-//! Who was asked for a cookie, and when.
+//! Timestamps of recent cookie challenges.
 
 use crate::inits::Key;
 use evergate_model::UnixMillis;
 use std::{collections::HashMap, mem};
 
-/// So many first messages are remembered at least, and twice as many at most.
+/// Minimum number of requests remembered. The maximum is twice this.
 const REMEMBERED: usize = 4096;
 
-/// When the senders of first messages were asked for a cookie, which says so. One that comes again
-/// before its sender has the answer gets the same cookie again: with another one the sender would
-/// make another first message, and authenticate by that, while the IKE SA is of the one before.
+/// The time at which each IKE_SA_INIT request was challenged, which the cookie encodes. A
+/// retransmission that crosses our response must get the same cookie. Otherwise the initiator would
+/// build a new request and compute its AUTH over that, while the IKE SA holds the earlier one.
 #[derive(Debug, Default)]
 pub(super) struct Asked {
     last: HashMap<Key, UnixMillis>,
@@ -17,7 +17,7 @@ pub(super) struct Asked {
 }
 
 impl Asked {
-    /// When the sender was asked: `now`, unless that is known.
+    /// Returns the time of the challenge, recording `now` if there was none.
     pub(super) fn at(&mut self, key: Key, now: UnixMillis) -> UnixMillis {
         let known = self.last.get(&key).or_else(|| self.before.get(&key));
         if let Some(at) = known {

@@ -1,4 +1,4 @@
-//! First messages of IKE SAs (RFC 7296 §1.2).
+//! Handling of IKE_SA_INIT requests (RFC 7296 §1.2).
 
 use super::Asked;
 use crate::{
@@ -21,19 +21,19 @@ use std::{sync::Arc, time::Instant};
 use tokio::sync::mpsc;
 use tracing::warn;
 
-/// A first message as it came.
+/// A received IKE_SA_INIT request.
 pub(crate) struct First {
-    /// Whom it is for.
+    /// The gateway service it is addressed to.
     pub(crate) service: Arc<Service>,
     /// The message.
     pub(crate) bytes: Vec<u8>,
-    /// The peer's SPI in it.
+    /// The initiator's SPI.
     pub(crate) initiator_spi: u64,
-    /// Where it arrived, where it came from, and by what.
+    /// Local address, remote address and transport.
     pub(crate) ends: Endpoints,
 }
 
-/// A first message that is worth a key exchange.
+/// A request admitted to the key exchange.
 struct Accepted {
     first: First,
     sa: SaId,
@@ -41,7 +41,7 @@ struct Accepted {
     claim: Claim,
 }
 
-/// The SPI that was drawn for an SA.
+/// An SPI source that returns the SPI already chosen for an SA.
 struct Drawn(SaId);
 
 impl SpiSource for Drawn {
@@ -49,14 +49,14 @@ impl SpiSource for Drawn {
         self.0
     }
 
-    /// IKE_SA_INIT makes no Child SA. It would be one that RFC 4303 §2.1 does not reserve.
+    /// Unused, as IKE_SA_INIT creates no Child SA. Avoids the SPIs reserved by RFC 4303 §2.1.
     fn child(&mut self, rng: &mut dyn Entropy) -> u32 {
         rng.next_u32() | 0x100
     }
 }
 
-/// Any SPI: which worker has the SA follows from it. The upper half is never zero, as those that
-/// workers choose.
+/// Generates a random SPI, which determines the SA's worker. As with SPIs chosen by workers, the
+/// upper half is never zero.
 fn draw() -> SaId {
     loop {
         let spi = SystemEntropy.next_u64();
@@ -67,18 +67,18 @@ fn draw() -> SaId {
 }
 
 impl First {
-    /// Whether it is so long that nobody looks at it: it would stand in a record.
+    /// Whether the request is too long to accept: it would be stored in a record.
     pub(crate) fn is_too_long(&self) -> bool {
         self.bytes.len() > MAX_INIT
     }
 
-    /// Counts that it is dropped.
+    /// Counts the request as dropped.
     pub(crate) fn dropped(&self, reason: IkeDrop, why: &dyn std::fmt::Display) {
         let admission = &self.service.admission;
         admission.dropped(reason, self.ends.local, self.ends.remote, why);
     }
 
-    /// Answers what costs next to nothing. What takes a key exchange waits for it.
+    /// Sends cheap responses immediately, and queues requests that need a key exchange.
     pub(super) fn look(self, asked: &mut Asked) {
         let service = Arc::clone(&self.service);
         if service.workers.are_closed() {
@@ -132,8 +132,8 @@ impl First {
         }
     }
 
-    /// The same first message again gets the same answer, until the peer is past it (RFC 7296
-    /// §2.1). While that is being computed or committed, it is yet to be sent.
+    /// Answers a retransmitted request with the same response, until the peer is past IKE_SA_INIT
+    /// (RFC 7296 §2.1). A response still being computed or committed will be sent anyway.
     fn repeated(&self, sa: SaId, may_repeat: bool) {
         let record = may_repeat.then(|| self.service.log.read(|state| state.sa(sa).cloned()));
         let record = record.flatten();
@@ -153,7 +153,7 @@ impl First {
         }
     }
 
-    /// Sends or drops what there is to it without a half-open SA.
+    /// Handles stateless responses and drops. Otherwise returns the half-open SA.
     fn half_open<S>(&self, answer: InitAnswer<S>) -> Option<S> {
         match answer {
             InitAnswer::Stateless { datagram, failure } => {

@@ -1,10 +1,9 @@
-//! Peers that have not authenticated: the first messages of IKE SAs.
+//! IKE_SA_INIT requests from unauthenticated peers.
 //!
-//! Anybody can send them, as fast as he likes. So one thread of its own looks at them, and answers
-//! what costs next to nothing ([`First`]); its queue takes no more than it has room for: what is
-//! dropped, a peer that is there sends again. What is worth a key exchange waits for one of the
-//! [`Exchanges`](crate::exchanges::Exchanges). The worker that has the SA gets it with its keys,
-//! and commits it before it is answered.
+//! Anyone can send these at any rate, so a dedicated thread screens them and sends the cheap
+//! responses ([`First`]). Its queue is bounded; a real peer retransmits a dropped request. Admitted
+//! requests are queued for [`Exchanges`](crate::exchanges::Exchanges). The SA's worker then
+//! receives it with its keys, and commits it before responding.
 
 mod asked;
 mod first;
@@ -16,7 +15,7 @@ use asked::Asked;
 use std::io;
 use tokio::sync::mpsc;
 
-/// First messages that wait to be looked at: some milliseconds of them.
+/// Capacity of the request queue: a few milliseconds of work.
 const FIRST: usize = 1024;
 
 /// Serves peers that have not authenticated. Its thread ends when this is dropped.
@@ -26,7 +25,7 @@ impl Newcomers {
     /// Starts the thread.
     ///
     /// # Errors
-    /// If the system gives none.
+    /// If the thread cannot be spawned.
     pub fn start() -> io::Result<Self> {
         let (first, mut inbox) = mpsc::channel::<First>(FIRST);
         spawn("newcomers".to_owned(), move || {
@@ -38,7 +37,7 @@ impl Newcomers {
         Ok(Self(first))
     }
 
-    /// Takes a first message. Yields it if there is no room.
+    /// Queues a request, or returns it if the queue is full.
     pub(crate) fn take(&self, first: First) -> Result<(), First> {
         self.0
             .try_send(first)

@@ -1,4 +1,4 @@
-//! What is wanted of one Child SA, and when it is tried again.
+//! The desired state and retry schedule of one Child SA.
 
 use crate::further;
 use evergate_ike::{
@@ -9,18 +9,18 @@ use evergate_ike::{
 use evergate_model::SaId;
 use std::time::{Duration, Instant};
 
-/// How long to wait after the first failure, and at most.
+/// Initial and maximum retry delay.
 pub(super) const FIRST_WAIT: Duration = Duration::from_secs(1);
 const LONGEST_WAIT: Duration = Duration::from_secs(60);
 
-/// What is wanted of a Child SA, the least first.
+/// The desired state of a Child SA, from least to most active.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Mode {
-    /// Nothing, until somebody asks.
+    /// Stay down until requested.
     Rests,
-    /// That it comes up when there is traffic.
+    /// Come up on traffic.
     Trapped,
-    /// That it is up.
+    /// Stay up.
     Wanted,
 }
 
@@ -34,13 +34,13 @@ impl From<StartAction> for Mode {
     }
 }
 
-/// What the configuration says of a Child SA.
+/// The configured actions of a Child SA.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Actions {
     start: StartAction,
     close: StartAction,
     dpd: StartAction,
-    /// Attempts in a row; zero means that there is no end.
+    /// Maximum consecutive attempts; zero means unlimited.
     tries: u32,
 }
 
@@ -58,9 +58,9 @@ impl Actions {
         [self.start, self.close, self.dpd] != [StartAction::None; 3]
     }
 
-    /// What is wanted after an end. A trap of the configuration stays. If nobody heard why it
-    /// ended, it is the most that could be wanted: then nothing stays down that is to come up
-    /// again, and an operator ends once more what he has ended, as after a takeover.
+    /// Returns the mode after the SA closed. A configured trap stays in place. If the reason was
+    /// missed, the most active configured mode applies: nothing stays down that should restart,
+    /// though an operator may have to terminate the SA again, as after a takeover.
     pub(super) fn after(self, why: Option<CloseReason>) -> Mode {
         let mode = match why {
             None => [self.start, self.close, self.dpd]
@@ -78,35 +78,35 @@ impl Actions {
     }
 }
 
-/// What there is of a Child SA.
+/// The current status of a Child SA.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Standing {
     Down,
-    /// Its IKE SA is there and idle: the child can be made in it.
+    /// Its IKE SA is up and idle, so the child can be created in it.
     IkeUp(SaId),
     UnderWay,
     Up,
 }
 
-/// A Child SA that may be wanted.
+/// The desired state and retry state of a configured child.
 #[derive(Debug)]
 pub(super) struct Desire {
     pub(super) actions: Actions,
     pub(super) mode: Mode,
-    /// There was traffic: a packet of it.
+    /// The packet that triggered an acquire, if any.
     pub(super) triggered: Option<Flow>,
-    /// Packets that have asked for further Child SAs.
+    /// Backoff for packets that requested additional Child SAs.
     pub(super) further: further::Asked,
-    /// An attempt is being begun.
+    /// Whether an attempt is being started.
     pub(super) busy: bool,
     pub(super) attempts: u32,
-    /// It was tried as often as it may be.
+    /// Whether all attempts are used up.
     pub(super) gave_up: bool,
-    /// That it is wanted and not up is known to who asks ([`crate::lacking::Lacking`]).
+    /// Whether it is reported as missing in [`crate::lacking::Lacking`].
     pub(super) is_lacking: bool,
-    /// It was up at the last look.
+    /// Whether it was up at the last check.
     pub(super) was_up: bool,
-    /// When the next attempt may be, and how long the wait before it is.
+    /// The earliest time of the next attempt, and the delay leading up to it.
     pub(super) next: Option<(Instant, Duration)>,
 }
 
@@ -133,8 +133,8 @@ impl Desire {
         self.next = None;
     }
 
-    /// Whether it is time to try; if so, the next time comes after twice the wait. `jitter` from 0
-    /// to 1 spreads those that failed together.
+    /// Returns whether an attempt is due, and if so doubles the delay. `jitter`, from 0 to 1,
+    /// spreads out children that failed together.
     pub(super) fn due(&mut self, now: Instant, jitter: f64) -> bool {
         let has_traffic = self.triggered.is_some();
         let wanted = self.mode == Mode::Wanted || (self.mode == Mode::Trapped && has_traffic);
@@ -147,17 +147,17 @@ impl Desire {
         };
         self.next = Some((now + wait.mul_f64(0.75 + jitter / 2.0), wait));
         self.attempts = self.attempts.saturating_add(1);
-        // Traffic that goes on asks again.
+        // Continuing traffic triggers again.
         self.triggered = None;
         true
     }
 
-    /// Whether it is wanted up, and is not.
+    /// Whether it should be up but is not.
     pub(super) fn lacks(&self, standing: Standing) -> bool {
         standing != Standing::Up && (self.mode == Mode::Wanted || self.gave_up)
     }
 
-    /// Whether it was tried as often as it may be.
+    /// Whether all attempts are used up.
     pub(super) fn exhausted(&self) -> bool {
         self.mode == Mode::Wanted && self.actions.tries != 0 && self.attempts >= self.actions.tries
     }

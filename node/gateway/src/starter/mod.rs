@@ -1,9 +1,9 @@
-//! Child SAs that the configuration wants up: from the start on, on traffic, or again when they
-//! ended (`start_action`, `close_action`, `dpd_action`).
+//! Initiates Child SAs as configured: at startup, on traffic, or after they close (`start_action`,
+//! `close_action`, `dpd_action`).
 //!
-//! Only who serves the gateway of a connection does this. A successor begins with `start_action`
-//! again: what is up stays, what is under way is in the records, and what ended meanwhile is begun
-//! anew.
+//! Only the member that serves a connection's gateway does this. A successor starts over with
+//! `start_action`: established SAs stay, pending ones are in the records, and those that closed in
+//! the meantime are initiated again.
 
 mod desire;
 
@@ -37,23 +37,23 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-/// How often to look, besides when something happened.
+/// Interval between checks, in addition to those triggered by events.
 const PERIOD: Duration = Duration::from_millis(500);
-/// So many attempts may be begun at once; the others come with the next look.
+/// Maximum number of attempts started at once. The rest wait for the next check.
 const AT_ONCE: usize = 64;
 
-/// What happened since the last look.
+/// Child SA events since the last check.
 #[derive(Debug, Default)]
 struct News {
     /// Child SAs that ended, and why.
     ended: HashMap<Target, CloseReason>,
-    /// Some may have ended besides, of which nobody heard.
+    /// Whether events were missed, so that other Child SAs may have closed.
     missed: bool,
-    /// Packets came for them, and there was no Child SA.
+    /// Packets that had no Child SA, by child.
     traffic: HashMap<Target, Vec<Flow>>,
 }
 
-/// What is wanted, and what is being begun.
+/// State of the initiator task: the intents and the attempts being started.
 struct Desk {
     service: Arc<Service>,
     news: News,
@@ -62,8 +62,8 @@ struct Desk {
     rng: SystemEntropy,
 }
 
-/// Brings up what the policy wants up, until told to stop. `events` begin before those of the
-/// gateway do.
+/// Brings up the Child SAs that the policy requires, until cancelled. `events` must be subscribed
+/// before the gateway publishes any.
 pub(crate) async fn run(service: Arc<Service>, mut events: Subscription, stop: CancellationToken) {
     let mut period = interval(PERIOD);
     period.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -88,8 +88,9 @@ pub(crate) async fn run(service: Arc<Service>, mut events: Subscription, stop: C
                 false
             }
         };
-        // The state shows what events have led to, so these are heard before it is looked at: who
-        // took a Child SA down does not want it up again. Each takes less time than to cause it.
+        // The state already reflects queued events, so drain them before reading it: a Child SA
+        // that was taken down on purpose must not restart. Handling an event is faster than causing
+        // one.
         while let Some(heard) = events.try_next() {
             is_reason |= desk.hear(&heard);
         }
@@ -100,7 +101,7 @@ pub(crate) async fn run(service: Arc<Service>, mut events: Subscription, stop: C
 }
 
 impl Desk {
-    /// Notes an event. Whether it is a reason to look.
+    /// Records an event. Returns whether it warrants a check.
     fn hear(&mut self, heard: &Heard) -> bool {
         let event = match heard {
             Heard::Event(event) => event,
@@ -149,7 +150,7 @@ impl Desk {
             false => HashMap::new(),
         };
         let now = Instant::now();
-        // One IKE SA is begun for a connection, and its other children follow in there.
+        // Initiate only one IKE SA per connection; the other children are created in it.
         let busy = self.desires.iter().filter(|(_, desire)| desire.busy);
         let mut begun: HashSet<String> = busy.map(|((name, _), _)| name.clone()).collect();
         for (target, desire) in &mut self.desires {
@@ -157,7 +158,7 @@ impl Desk {
             let vanished = desire.was_up && standing < Standing::UnderWay;
             note(desire, target, &news, standing);
             if vanished && !news.missed && !news.ended.contains_key(target) {
-                // The state shows its end a moment before its worker says why it ended.
+                // The state shows the closure a moment before the worker publishes its reason.
                 desire.next = Some((now + PERIOD, FIRST_WAIT));
             }
             let is_lacking = desire.lacks(standing);
@@ -205,7 +206,7 @@ impl Desk {
         self.service.lacking.note(lacking, still);
     }
 
-    /// Makes the desires those of the policy. What is configured as before goes on as it is.
+    /// Updates the intents from the policy. Children with unchanged configuration keep their state.
     fn follow(&mut self, policy: &Policy) {
         let mut before = std::mem::take(&mut self.desires);
         for connection in &policy.connections {
@@ -226,7 +227,7 @@ impl Desk {
     }
 }
 
-/// Notes what happened to a Child SA. One that is up has been replaced.
+/// Applies recent events to an intent. If the child is still up, any closed SA was replaced.
 fn note(desire: &mut Desire, target: &Target, news: &News, standing: Standing) {
     let was_up = std::mem::replace(&mut desire.was_up, standing == Standing::Up);
     if standing >= Standing::UnderWay {
@@ -242,7 +243,7 @@ fn note(desire: &mut Desire, target: &Target, news: &News, standing: Standing) {
     desire.triggered = newest.or(desire.triggered);
 }
 
-/// What there is of each.
+/// Returns the current status of each child.
 fn standings(state: &State, desires: &BTreeMap<Target, Desire>) -> HashMap<Target, Standing> {
     let best = |(connection, child): &Target| {
         let sas = state.sas_for(connection);
@@ -266,8 +267,8 @@ fn of_record(record: &Record, child: &str) -> Standing {
     }
 }
 
-/// Begins an attempt, because of a packet if there is one; yields for what. What goes wrong is in
-/// the log already.
+/// Starts an attempt, for the triggering packet if there is one, and returns its target. Errors are
+/// logged elsewhere.
 fn begin(
     service: &Arc<Service>,
     target: &Target,
@@ -283,7 +284,8 @@ fn begin(
         };
         let sa = match sa {
             Some(sa) => Some(sa),
-            // Its first message asks for the child; the packet is named later.
+            // The initial exchange requests the child; the triggering packet is supplied
+            // afterwards.
             None => match initiation::begin(&service, connection, child, None).await {
                 Some(Ok(sa)) => Some(sa),
                 _ => None,
@@ -322,11 +324,11 @@ mod tests {
             (actions(Trap, Nothing, Trap), Mode::Trapped),
         ] {
             let mut desire = Desire::new(all);
-            // An operator has ended it, which was heard: whatever is missed later, it rests.
+            // An operator's termination was seen, so it stays idle whatever is missed later.
             desire.mode = Mode::Rests;
             note(&mut desire, &target, &missed, Standing::Down);
             assert_eq!(desire.mode, Mode::Rests);
-            // It was up at the last look, and is not any more.
+            // It was up at the last check and is down now.
             note(&mut desire, &target, &News::default(), Standing::Up);
             note(&mut desire, &target, &missed, Standing::Down);
             assert_eq!(desire.mode, expected);

@@ -1,4 +1,4 @@
-//! What a Child SA carries, in whichever direction it is more: it is rekeyed after so much, or
+//! Volume limits of a Child SA, counted in its busier direction. On reaching them it is rekeyed or
 //! deleted.
 
 use super::{AT_ONCE, Asked, Due, REPORTS, ask, margin, moving, report};
@@ -15,14 +15,14 @@ use std::{
     time::Instant,
 };
 
-/// Counts for all Child SAs of a gateway, and does what becomes due.
+/// Tracks the usage of all Child SAs of a gateway and enforces their limits.
 #[derive(Default)]
 pub(super) struct Each {
     asked: Asked<u32>,
     counts: Counts,
 }
 
-/// What was carried by Child SAs before this epoch, and what was reported last.
+/// Usage per Child SA: before this epoch, and as last reported.
 type Counts = HashMap<u32, (Carried, Carried)>;
 
 impl Each {
@@ -63,7 +63,7 @@ impl Each {
     }
 }
 
-/// Whether any Child SA may carry only so much.
+/// Whether any child has a volume limit.
 fn is_limited(policy: &Policy) -> bool {
     let limited = |c: &ChildConfig| c.bytes != Volume::default() || c.packets != Volume::default();
     policy
@@ -72,22 +72,22 @@ fn is_limited(policy: &Policy) -> bool {
         .any(|c| c.children.iter().any(limited))
 }
 
-/// A Child SA that may carry only so much.
+/// A Child SA with its volume limits.
 #[derive(Clone, Copy, Debug)]
 struct Limited {
     sa: SaId,
-    /// Whether we began the IKE SA.
+    /// Whether we initiated the IKE SA.
     initiated: bool,
     spi_in: u32,
     bytes: Volume,
     packets: Volume,
-    /// Before this epoch, as far as it was reported; and with it what this process has carried.
+    /// Reported usage before this epoch, and the total including this process.
     before: Carried,
     carried: Carried,
 }
 
 impl Limited {
-    /// Asks how much it has carried here; `false` if that is none of the plane's, or what it was.
+    /// Reads the local usage. Returns `false` if the SA is not in the data plane or is idle.
     fn count(&mut self, service: &Service) -> bool {
         let Some(stats) = moving(service, self.spi_in) else {
             return false;
@@ -99,12 +99,12 @@ impl Limited {
         true
     }
 
-    /// What is due; `late` if that has been so for a while.
+    /// Returns the action that is due. `late` means it has been due for a while.
     fn due(&self, late: bool) -> Option<Due> {
         let by_bytes = of_volume(self.bytes, self.spi_in, self.carried.bytes);
         let by_packets = of_volume(self.packets, self.spi_in, self.carried.packets);
-        // What is to be replaced has time for that, however fast it carries. Only who began the IKE
-        // SA can replace what the peer refuses to: else that is left to the peer.
+        // An SA due for rekeying gets time for it, whatever its rate. Only the IKE SA's initiator
+        // can replace an SA that the peer refuses to rekey; otherwise that is left to the peer.
         let is_replaced = self.bytes.rekey.max(self.packets.rekey) != 0;
         let stays = is_replaced && !(late && self.initiated);
         match by_bytes.max(by_packets)? {
@@ -114,7 +114,7 @@ impl Limited {
     }
 }
 
-/// All Child SAs of the gateway that may carry only so much.
+/// Returns the gateway's Child SAs with their volume limits.
 fn all_limited(service: &Service, policy: &Policy) -> Vec<Limited> {
     let mut found = Vec::new();
     service.log.read(|state| {
@@ -141,12 +141,12 @@ fn all_limited(service: &Service, policy: &Policy) -> Vec<Limited> {
     found
 }
 
-/// Adds what was carried before this epoch, and says of which Child SAs enough has come together
-/// for a report.
+/// Adds the usage from earlier epochs, and returns the Child SAs whose usage has grown enough to
+/// report.
 fn reports(limited: &mut [Limited], counts: &mut Counts) -> Vec<(u32, Carried)> {
     let mut due = Vec::new();
     for child in limited {
-        // What is known the first time is of former epochs: this one has not reported yet.
+        // The first value seen is from earlier epochs, as this one has not reported yet.
         let (before, reported) = counts
             .entry(child.spi_in)
             .or_insert((child.before, child.before));
@@ -165,8 +165,8 @@ fn reports(limited: &mut [Limited], counts: &mut Counts) -> Vec<(u32, Carried)> 
     due
 }
 
-/// What is due when `carried` went over a Child SA. The random part of its margin comes from its
-/// SPI, so that it is always the same.
+/// Returns the action due for a Child SA with usage `carried`. The random margin is derived from
+/// the SPI, so it is stable.
 fn of_volume(volume: Volume, spi_in: u32, carried: u64) -> Option<Due> {
     let margin = margin(volume.rand, spi_in);
     if volume.life != 0 && carried >= volume.life {
@@ -251,7 +251,7 @@ mod tests {
         };
         assert_eq!(look(6000, 50), (None, None));
         assert_eq!(look(6000, 150), (Some(6150), None));
-        // The state has the report by now, but what was before stays what it was.
+        // The state now includes the report, but the baseline is unchanged.
         assert_eq!(look(6150, 200), (None, None));
         assert_eq!(look(6150, 400), (Some(6400), Some(Due::Rekey)));
     }

@@ -1,10 +1,9 @@
-//! What may carry only so much: a Child SA that has carried so many bytes or packets is replaced,
-//! and the IKE SA of those that have carried so many together is rekeyed or authenticated again.
-//! What has carried too many is deleted.
+//! Volume-based lifetimes. A Child SA is rekeyed after a number of bytes or packets; an IKE SA is
+//! rekeyed or reauthenticated based on the total of its Child SAs. An SA past its hard limit is
+//! deleted.
 //!
-//! What is counted is what was carried in this epoch and those before: it is reported from time to
-//! time, and whoever takes over counts on from the last report. Reports are advisory, like those of
-//! what was received.
+//! Usage accumulates across epochs: it is reported periodically, and a successor continues from the
+//! last report. Reports are advisory, like those of replay edges.
 
 mod child;
 mod together;
@@ -23,21 +22,20 @@ use std::{
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
-/// So often it is looked.
+/// Interval between checks.
 const PERIOD: Duration = Duration::from_secs(1);
 
-/// What was asked for and has not happened is asked for again after this. So much time there is to
-/// replace what has carried more than it may, before it goes.
+/// Retry interval for an action that has not taken effect. Also the time allowed for replacing an
+/// SA past its limit before it is deleted.
 const AGAIN: Duration = Duration::from_secs(10);
 
-/// A report is made when this part more of what is allowed was carried: so many reports there are
-/// in the life of an SA.
+/// Number of reports over an SA's lifetime: one whenever usage grows by that fraction of the limit.
 const REPORTS: u64 = 64;
 
-/// So many go into one report, which must fit into an entry of the log.
+/// Maximum number of SAs per report, which must fit into one log entry.
 const AT_ONCE: usize = 16_384;
 
-/// What has become due for an SA.
+/// An action that is due for an SA.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Due {
     Rekey,
@@ -45,7 +43,7 @@ enum Due {
     Delete,
 }
 
-/// Looks until the member stops.
+/// Checks usage until the member stops.
 pub(crate) async fn run(service: Arc<Service>, stop: CancellationToken) {
     let mut period = interval(PERIOD);
     period.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -64,7 +62,8 @@ pub(crate) async fn run(service: Arc<Service>, stop: CancellationToken) {
     }
 }
 
-/// What was asked for: what last and when, and since when it has had time to happen.
+/// Requested actions by SA: the latest action, when it was requested, and the start of its grace
+/// period.
 #[derive(Debug)]
 struct Asked<Id>(HashMap<Id, (Due, Instant, Instant)>);
 
@@ -80,20 +79,21 @@ impl<Id: Eq + Hash> Asked<Id> {
         self.0.retain(|id, _| is_there(id));
     }
 
-    /// Whether something was asked for so long ago that it should have happened.
+    /// Whether a requested action is overdue.
     fn is_late(&self, id: &Id, now: Instant) -> bool {
         let first = self.0.get(id).map(|(.., first)| *first);
         first.is_some_and(|first| now.saturating_duration_since(first) >= AGAIN)
     }
 
-    /// Whether it was not asked for of late, nor anything that matters more; from now on it was.
+    /// Records a request and returns true, unless the same or a stronger action was requested
+    /// recently.
     fn is_new(&mut self, id: Id, due: Due, now: Instant) -> bool {
         let before = self.0.get(&id).copied();
         let asked = |(before, at, _)| before >= due && now.saturating_duration_since(at) < AGAIN;
         if before.is_some_and(asked) {
             return false;
         }
-        // A new authentication has its own time, however long ago a rekey was refused.
+        // Reauthentication gets its own grace period, however long ago a rekey was refused.
         let goes_on = |before: Due| before == due || due != Due::Reauthenticate;
         let before = before.filter(|(before, ..)| goes_on(*before));
         let first = before.map_or(now, |(.., first)| first);
@@ -102,8 +102,8 @@ impl<Id: Eq + Hash> Asked<Id> {
     }
 }
 
-/// What a Child SA has carried, if anything passes. Counts that stand still are not asked for:
-/// there may be a hundred thousand, and in the kernel each costs two questions.
+/// Returns a Child SA's counters unless it is idle. There may be a hundred thousand idle SAs, and
+/// with the kernel data plane each costs two queries.
 fn moving(service: &Service, spi_in: u32) -> Option<ChildStats> {
     let last = service.plane.last_packets(spi_in)?;
     let passes = !last.is_idle(SystemTime::now());
@@ -122,7 +122,7 @@ async fn ask(service: &Service, sa: SaId, command: Command) {
     }
 }
 
-/// Reports what was carried; false if that came to nothing and the member is passive now.
+/// Reports usage. Returns false if the log failed and the member is now passive.
 async fn report(service: &Service, command: Replicated) -> bool {
     match service.log.propose(command).await {
         Ok(Outcome::Refused(refusal)) => {
@@ -137,7 +137,7 @@ async fn report(service: &Service, command: Replicated) -> bool {
     }
 }
 
-/// A part of `spread`, at random, but always the same for the same number.
+/// Returns a fraction of `spread` determined by the given random number.
 fn margin(spread: u64, random: u32) -> u64 {
     let margin = u128::from(spread) * u128::from(random) / u128::from(u32::MAX);
     u64::try_from(margin).unwrap_or(u64::MAX)

@@ -1,5 +1,5 @@
-//! What the Child SAs of an IKE SA carry together, in both directions: the IKE SA is rekeyed after
-//! so much, authenticated again, or deleted.
+//! Volume limits of an IKE SA, counted over all its Child SAs in both directions. On reaching them
+//! it is rekeyed, reauthenticated or deleted.
 
 use super::{AT_ONCE, Asked, Due, REPORTS, ask, margin, moving, report};
 use crate::service::Service;
@@ -15,26 +15,26 @@ use std::{
     time::Instant,
 };
 
-/// Counts for all IKE SAs of a gateway, and does what becomes due.
+/// Tracks the usage of all IKE SAs of a gateway and enforces their limits.
 #[derive(Default)]
 pub(super) struct Together {
     asked: Asked<SaId>,
     counts: Counts,
 }
 
-/// An IKE SA whose Child SAs may carry only so much together.
+/// An IKE SA with a limit on the total volume of its Child SAs.
 #[derive(Clone, Debug)]
 struct Limited {
     sa: SaId,
-    /// Whether we began it.
+    /// Whether we initiated it.
     initiated: bool,
     bytes: IkeVolume,
     packets: IkeVolume,
     /// Its Child SAs, by our inbound SPIs.
     children: Vec<u32>,
-    /// As far as it was reported.
+    /// The usage reported so far.
     reported: CarriedTogether,
-    /// A new authentication is under way, or the peer was asked for it.
+    /// Whether reauthentication is in progress or was requested from the peer.
     is_ending: bool,
 }
 
@@ -85,7 +85,7 @@ fn is_limited(c: &Connection) -> bool {
     c.bytes != IkeVolume::default() || c.packets != IkeVolume::default()
 }
 
-/// All IKE SAs of the gateway whose Child SAs may carry only so much together.
+/// Returns the gateway's IKE SAs that have a volume limit.
 fn all_limited(service: &Service, policy: &Policy) -> Vec<Limited> {
     let of = |record: &Record, reported: CarriedTogether, now| {
         let Phase::Established(e) = &record.phase else {
@@ -111,13 +111,13 @@ fn all_limited(service: &Service, policy: &Policy) -> Vec<Limited> {
 }
 
 impl Limited {
-    /// What is due; `late` if something has been for a while.
+    /// Returns the action that is due. `late` means one has been due for a while.
     fn due(&self, carried: CarriedTogether, late: bool) -> Option<Due> {
         // The upper half of an SPI for IKE is random.
         let random = u32::try_from(self.sa.0 >> 32).unwrap_or(u32::MAX);
         let (all, present) = (carried.all, carried.since_rekey());
-        // There is time to replace it, however fast it carries. Only who began it can replace what
-        // the peer refuses to let us rekey: else that is left to the peer.
+        // The SA gets time to be replaced, whatever its rate. Only its initiator can replace an SA
+        // that the peer refuses to rekey; otherwise that is left to the peer.
         let due = |volume: IkeVolume, all, present| {
             let of = |volume: IkeVolume, may_go: bool| {
                 let over = if may_go { volume.over } else { u64::MAX };
@@ -138,7 +138,7 @@ impl Limited {
         (due == Due::Delete || !self.is_ending).then_some(due)
     }
 
-    /// Whether enough has come together for a report.
+    /// Whether usage has grown enough to report.
     fn is_to_be_reported(&self, now: Carried, before: Carried) -> bool {
         let grown = |volume: IkeVolume, more: u64| {
             let limits = [volume.rekey, volume.reauth].into_iter();
@@ -150,8 +150,8 @@ impl Limited {
     }
 }
 
-/// What is due when so much was carried since the authentication, and so much of it with the
-/// present keys.
+/// Returns the action due, given the usage since authentication and the usage under the current
+/// keys.
 fn of_volume(volume: IkeVolume, random: u32, all: u64, present: u64) -> Option<Due> {
     let reached = |limit: u64, carried: u64, due: Due| {
         let margin = margin(volume.rand.min(limit / 2), random);
@@ -167,23 +167,22 @@ fn of_volume(volume: IkeVolume, random: u32, all: u64, present: u64) -> Option<D
     rekey.max(reached(volume.reauth, all, Due::Reauthenticate))
 }
 
-/// What was counted so far.
+/// Usage counted so far.
 #[derive(Default)]
 struct Counts {
-    /// What a Child SA had carried in this process when it was last looked at, and of which IKE SA
-    /// it was.
+    /// Each Child SA's IKE SA, and its usage in this process at the last check.
     seen: HashMap<u32, (SaId, Carried)>,
-    /// By IKE SA: how much, and how much of it was reported.
+    /// Total and reported usage, by IKE SA.
     tallies: HashMap<SaId, (CarriedTogether, Carried)>,
 }
 
 impl Counts {
-    /// What an IKE SA is known to have carried.
+    /// Returns the known usage of an IKE SA.
     fn of(&self, sa: SaId) -> CarriedTogether {
         self.tallies.get(&sa).map(|t| t.0).unwrap_or_default()
     }
 
-    /// Adds what was carried since the last time, and says what is to be reported.
+    /// Adds the usage since the last call and returns the reports that are due.
     fn count(
         &mut self,
         limited: &[Limited],
@@ -213,8 +212,8 @@ impl Counts {
         due
     }
 
-    /// What is known of an IKE SA. One that is new here goes on with what the one had whose Child
-    /// SAs it has; or, if it has none of those, with what was reported.
+    /// Returns the tally of an IKE SA. A new one inherits the tally of its Child SAs' previous
+    /// owner, or else starts from the reported usage.
     fn tally(&mut self, ike: &Limited) -> (CarriedTogether, Carried) {
         if let Some(tally) = self.tallies.get(&ike.sa) {
             return *tally;
@@ -254,7 +253,7 @@ mod tests {
         }
     }
 
-    /// An IKE SA of which nothing was reported.
+    /// An IKE SA without reported usage.
     fn new(sa: u64, children: &[u32]) -> Limited {
         ike(sa, children, CarriedTogether::default())
     }
@@ -299,7 +298,7 @@ mod tests {
             Some(bytes(if spi == 10 { 15 } else { 4 }))
         });
         assert_eq!(counts.of(SaId(1)).all, bytes(21 + 5 + 4));
-        // One of which the plane knows nothing adds nothing.
+        // A Child SA unknown to the data plane adds nothing.
         counts.count(&[new(1, &[10])], |_| None);
         assert_eq!(counts.of(SaId(1)).all, bytes(30));
     }
@@ -354,7 +353,7 @@ mod tests {
         let (said, known) = look(reported, 60);
         assert_eq!(said, [(SaId(1), bytes(2560))]);
         assert_eq!(known.since_rekey(), bytes(560));
-        // The state has the report by now, but what was before stays what it was.
+        // The state now includes the report, but the baseline is unchanged.
         let (said, known) = look(known, 61);
         assert_eq!((said.len(), known.all), (0, bytes(2561)));
     }

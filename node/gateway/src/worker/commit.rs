@@ -1,4 +1,4 @@
-//! Commit before reply: what is proposed, and what happens when it was decided.
+//! Commit before reply: proposes changes and handles their outcomes.
 
 use super::{
     Worker,
@@ -19,13 +19,13 @@ use std::{
 };
 use tracing::warn;
 
-/// An SA whose change was refused rests this long before its timers run again.
+/// Delay before an SA's timers run again after a change was refused.
 const REST: Duration = Duration::from_secs(1);
 
-/// So many Message IDs go into one command.
+/// Maximum number of Message ID updates per command.
 const COUNTERS_AT_ONCE: usize = 4096;
 
-/// A proposal that was decided.
+/// A completed proposal or query.
 pub(super) enum Done {
     /// New records of an SA.
     Put {
@@ -44,11 +44,11 @@ pub(super) enum Done {
         sa: SaId,
         outcome: Result<Outcome, LogFailed>,
     },
-    /// A question of an SA was answered outside of the log.
+    /// An SA's query was answered without the log.
     Answered { sa: SaId, answer: Queued },
 }
 
-/// Any address of the same family.
+/// Returns the unspecified address of the same family.
 fn unspecified(address: IpAddr) -> IpAddr {
     match address {
         IpAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
@@ -57,7 +57,7 @@ fn unspecified(address: IpAddr) -> IpAddr {
 }
 
 impl Worker {
-    /// Proposes new records; the effects wait.
+    /// Proposes new records and defers the effects until they commit.
     pub(super) fn commit(&mut self, id: SaId, mut records: Vec<Record>, effects: Vec<Effect>) {
         let failed = self.fails(id, &mut records);
         let records: Vec<Arc<Record>> = records.into_iter().map(Arc::new).collect();
@@ -84,10 +84,10 @@ impl Worker {
         );
     }
 
-    /// Whether an SA ends whose peer has not authenticated. Then nothing of it is replicated any
-    /// more: a successor that does not know it can't carry out what was refused. Here it stays as
-    /// long as a half-open one, to repeat its answer, and is counted as one: so failures are not
-    /// free.
+    /// Returns whether an SA is closing before its peer has authenticated. If so, it leaves the
+    /// replicated state: a successor that does not know it cannot carry out the refused request.
+    /// Locally it is kept and counted like a half-open SA, so that it can retransmit its response
+    /// and failures are not free.
     fn fails(&mut self, id: SaId, records: &mut [Record]) -> bool {
         let slot = self.slots.get_mut(&id);
         let Some(slot) = slot.filter(|slot| slot.is_half_open()) else {
@@ -107,12 +107,12 @@ impl Worker {
         true
     }
 
-    /// Whether something waits for the next tick.
+    /// Whether changes are waiting for the next tick.
     pub(super) fn has_changes(&self) -> bool {
         !self.dirty.is_empty() || !self.forgotten.is_empty()
     }
 
-    /// Proposes what came together since the last tick.
+    /// Proposes the changes accumulated since the last tick.
     pub(super) fn propose_changes(&mut self) {
         self.propose_counters();
         if !self.forgotten.is_empty() {
@@ -126,7 +126,7 @@ impl Worker {
         }
     }
 
-    /// Message IDs that moved.
+    /// Proposes the Message IDs that advanced.
     fn propose_counters(&mut self) {
         let mut counters = Vec::new();
         while counters.len() < COUNTERS_AT_ONCE
@@ -161,7 +161,7 @@ impl Worker {
         );
     }
 
-    /// Asks for what only the outside can decide.
+    /// Starts a query that the state machine cannot answer itself.
     pub(super) fn ask(&mut self, id: SaId, question: Question) {
         let authenticator = &self.service.authenticator;
         let policy = self.service.policy.load_full();
@@ -180,8 +180,8 @@ impl Worker {
                     .service
                     .log
                     .read(|state| state.is_namesake(id, &connection, &identity, &named));
-                // What another of the same name has is not for this one, even if it asks for just
-                // that.
+                // An address leased to another peer with the same identity is not granted, even on
+                // explicit request.
                 let asks = |wish: Option<IpAddr>| match namesake {
                     true => wish.map(unspecified),
                     false => wish,
@@ -235,7 +235,7 @@ impl Worker {
         self.pending.push(answer);
     }
 
-    /// A proposal was decided.
+    /// Handles a completed proposal or query.
     pub(super) fn done(&mut self, done: Done) {
         match done {
             Done::Put { sa, outcome } => match self.decided(outcome) {
@@ -275,19 +275,19 @@ impl Worker {
         }
     }
 
-    /// What was decided; `None` if it means that this process serves the gateway no longer.
+    /// Returns the outcome, or `None` if it means that this process no longer serves the gateway.
     fn decided(&self, outcome: Result<Outcome, LogFailed>) -> Option<Result<Outcome, Refusal>> {
         match outcome {
             Ok(Outcome::Refused(refusal)) if refusal.is_loss() => self.service.go_passive(&refusal),
             Ok(Outcome::Refused(refusal)) => return Some(Err(refusal)),
             Ok(outcome) => return Some(Ok(outcome)),
-            // Time-outs and failures decide nothing: the change may be in the log.
+            // Timeouts and failures are inconclusive: the change may be in the log.
             Err(failed) => self.service.go_passive(&failed),
         }
         None
     }
 
-    /// A change is committed: it counts now, and what follows from it happens.
+    /// Adopts a committed change and performs its effects.
     fn applied(&mut self, id: SaId) {
         let Some(slot) = self.slots.get_mut(&id) else {
             return;
@@ -316,7 +316,7 @@ impl Worker {
         self.resume_inputs(id);
     }
 
-    /// Has the record in common with the replicated state.
+    /// Shares the record's allocation with the replicated state.
     fn share(&mut self, id: SaId) {
         let replicated = self.service.log.read(|state| state.sa(id).cloned());
         if let Some((slot, replicated)) = self.slots.get_mut(&id).zip(replicated) {
@@ -324,14 +324,14 @@ impl Worker {
         }
     }
 
-    /// A change is refused: nothing of it happens, and the SA stays as it was.
+    /// Discards a refused change and its effects, leaving the SA as it was.
     fn refused(&mut self, id: SaId, refusal: &Refusal) {
         let rest_until = self.service.local.clock.now() + REST;
         let Some(slot) = self.slots.get_mut(&id) else {
             return;
         };
         slot.committing = None;
-        // No accident: the policy says so.
+        // This refusal is expected: the policy requires it.
         if let Refusal::NotUnique(kept) = refusal {
             self.feed(id, Queued::NotUnique(*kept));
             return self.resume_inputs(id);
@@ -339,14 +339,14 @@ impl Worker {
         let record = slot.sa.record();
         warn!(event = "refused", sa = %id, connection = record.connection, peer = %record.path.remote, "a change was refused: {refusal}");
         slot.not_before = rest_until;
-        // What this process just made up and nobody has heard of is gone with its first record.
+        // A new SA that was never committed or announced is dropped with its first record.
         if self.service.log.read(|state| state.sa(id).is_none()) {
             return self.remove(id);
         }
         self.resume_inputs(id);
     }
 
-    /// Tells SAs that their peer has authenticated anew; each to the worker that has it.
+    /// Notifies SAs, through their workers, that their peer has authenticated again.
     pub(super) fn displace(&self, sas: &[SaId]) {
         for &sa in sas {
             let how = self.service.log.read(|state| state.displaced(sa));

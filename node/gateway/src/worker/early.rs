@@ -1,17 +1,18 @@
-//! Messages for IKE SAs that are not there yet.
+//! Messages for IKE SAs that do not exist yet.
 //!
-//! The peer knows the new IKE SA of a rekey before its record is committed here, and may ask for
-//! something on it at once (RFC 7296 §2.8). It would be told that there is no such SA, or have to
-//! ask again.
+//! After a rekey, the peer knows the new IKE SA before its record is committed here, and may send a
+//! request on it at once (RFC 7296 §2.8). Without this queue it would get an unknown-SA error or
+//! have to retransmit.
 
 use super::slot::Queued;
 use evergate_model::SaId;
 use std::collections::VecDeque;
 
-/// Messages that wait, of all SAs. They are done within a commit; what waits in vain is pushed out.
+/// Maximum number of queued messages across all SAs. They wait for one commit; stale ones are
+/// pushed out.
 const MAX_EARLY: usize = 64;
 
-/// What came too early, in the order of its arrival.
+/// Early messages, in order of arrival.
 #[derive(Debug, Default)]
 pub(super) struct Early(VecDeque<(SaId, Queued)>);
 
@@ -29,7 +30,7 @@ impl Early {
         full
     }
 
-    /// What waits for an SA that is there now.
+    /// Takes the messages queued for an SA that now exists.
     pub(super) fn take(&mut self, sa: SaId) -> Vec<Queued> {
         let (its, others) = self.0.drain(..).partition(|(id, _)| *id == sa);
         self.0 = others;

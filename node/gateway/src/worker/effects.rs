@@ -1,4 +1,4 @@
-//! What happens once a change is committed.
+//! Performs the effects of committed changes.
 
 use super::Worker;
 use crate::{children, counters::IkeDrop, events::SaEvent, mailbox::Message, service::Service};
@@ -17,13 +17,13 @@ use std::{
 };
 use tracing::{debug, error};
 
-/// How long the answer to a Delete waits where we have just sent on the Child SA that goes. In a
-/// peer, ESP and IKE go different ways, and with our answer it drops what still waits for that SA:
-/// the last packets before another SA took over. Far less than a peer waits for an answer (RFC 7296
-/// §2.1).
+/// Delay of the response to a Delete if we have just sent on that Child SA. ESP and IKE take
+/// different paths inside the peer, and on our response it drops packets still queued for the SA:
+/// the last ones before its successor took over. The delay is far below a peer's retransmission
+/// timeout (RFC 7296 §2.1).
 const SETTLES: Duration = Duration::from_millis(200);
 
-/// Whether an IKE SA besides this one has a virtual address from the same or another peer.
+/// Whether another IKE SA also has this virtual address, from any peer.
 fn has_another(state: &State, id: SaId, address: IpAddr) -> bool {
     state.sas_with(address).any(|record| record.id != id)
 }
@@ -35,15 +35,15 @@ pub(super) fn last_inbound(service: &Service, record: &Record) -> Option<UnixMil
     times.max().and_then(|at| service.local.clock.time_of(at))
 }
 
-/// Whether what was sent on a Child SA may not have reached the peer yet.
+/// Whether packets sent on a Child SA may still be in flight.
 fn is_settling(service: &Service, spi_in: u32) -> bool {
     let sent = service.plane.stats(spi_in).and_then(|s| s.last_outbound);
     let ago = sent.and_then(|at| SystemTime::now().duration_since(at).ok());
     ago.is_some_and(|ago| ago < SETTLES)
 }
 
-/// Whether a response may still be asked for. It may not once Message IDs were synchronised (RFC
-/// 6311 §5.1): then the peer has begun its request again.
+/// Whether a response is still valid. It is not after Message ID synchronisation (RFC 6311 §5.1),
+/// which makes the peer restart its request.
 pub(super) fn still_answers(service: &Service, id: SaId, response: &[u8]) -> bool {
     let Ok(header) = Header::parse(response) else {
         return false;
@@ -117,7 +117,7 @@ impl Worker {
             Effect::AssignAddresses { addresses } => self.assign(id, &addresses),
             Effect::ReleaseAddresses { addresses } => {
                 for address in addresses {
-                    // Another IKE SA has it too when we have authenticated again.
+                    // After reauthentication, another IKE SA has the address too.
                     if self
                         .service
                         .log
@@ -140,7 +140,7 @@ impl Worker {
 
     fn plane_said(&self, id: SaId, what: &'static str, spi_in: u32, done: Result<(), PlaneError>) {
         match done {
-            // What is gone needs no removing.
+            // Already removed.
             Err(PlaneError::NoSuchChild(_)) if what == "remove" => {}
             Err(e) => {
                 let spi_in = format_args!("{spi_in:08x}");
@@ -158,7 +158,7 @@ impl Worker {
         self.remove(id);
     }
 
-    /// Something happened to an IKE SA: whoever wants to know hears of it.
+    /// Publishes an IKE SA event.
     fn happened(&self, id: SaId, what: Event) {
         let Some(slot) = self.slots.get(&id) else {
             return;
@@ -204,8 +204,8 @@ impl Worker {
         }
     }
 
-    /// What an SA that this process has taken over has in the data plane: our virtual addresses,
-    /// then its Child SAs.
+    /// Installs an SA in the data plane after a takeover: our virtual addresses, then its Child
+    /// SAs.
     pub(super) fn install_all(&self, record: &Record) {
         if let Phase::Established(e) = &record.phase {
             self.assign(record.id, &e.our_vips);

@@ -1,4 +1,4 @@
-//! New IKE SAs: those that first messages of peers have made, and our own.
+//! Creation of IKE SAs, as responder and as initiator.
 
 use super::{
     Worker,
@@ -20,9 +20,9 @@ use tokio::sync::oneshot;
 use tracing::{info, warn};
 
 impl Worker {
-    /// A half-open SA. Its response waits for the record like any other: a peer that sends IKE_AUTH
-    /// at once must find an SA also when this process dies in between. It costs a moment, but no
-    /// more writes: what comes at the same time goes into one.
+    /// Adds a half-open SA. Like any other, its response waits for the commit: a peer that sends
+    /// IKE_AUTH at once must find the SA even if this process dies in between. This adds a short
+    /// delay but no writes, as concurrent proposals are batched.
     pub(super) fn newcomer(&mut self, newcomer: Newcomer) {
         let Newcomer {
             record,
@@ -32,8 +32,7 @@ impl Worker {
         if permit.gives_way() {
             return self.service.admission.drops.count(IkeDrop::HalfOpenLimit);
         }
-        // Its SPI was drawn by somebody who did not look whether there is another: if there is, the
-        // peer begins anew.
+        // The SPI was chosen without a collision check. On a collision, the peer starts over.
         if !self.spis.admit(record.id) {
             return;
         }
@@ -50,7 +49,7 @@ impl Worker {
         self.propose_new(slot, record, effects.collect());
     }
 
-    /// Forgets an SA of a stranger; by now it may have become another's.
+    /// Evicts an SA, unless its peer has authenticated in the meantime.
     pub(super) fn give_way(&mut self, id: SaId) {
         let slot = self.slots.get(&id);
         if slot.is_some_and(|slot| slot.is_stranger() && slot.committing.is_none()) {
@@ -59,7 +58,7 @@ impl Worker {
         }
     }
 
-    /// An SA that starts with the commit of its first record.
+    /// Adds a new SA and proposes its first record.
     fn propose_new(&mut self, mut slot: Slot, record: Record, effects: Vec<Effect>) {
         let id = record.id;
         let records = vec![Arc::new(record)];
@@ -76,7 +75,7 @@ impl Worker {
         );
     }
 
-    /// Starts an IKE SA of our own: its first message is committed before it leaves.
+    /// Initiates an IKE SA. Its first message is committed before it is sent.
     pub(super) fn initiate(
         &mut self,
         connection: &str,
@@ -133,8 +132,8 @@ impl Worker {
 }
 
 impl Worker {
-    /// An SA that is about to tell its peer that it is the only one learns whether it still is: the
-    /// peer drops all others at once, without a word (RFC 7296 §2.4).
+    /// Rechecks that an SA about to send INITIAL_CONTACT is still the only one, because the peer
+    /// then silently drops all others (RFC 7296 §2.4).
     pub(super) fn look_for_company(&mut self, id: SaId) {
         let Some(slot) = self.slots.get(&id) else {
             return;
@@ -152,8 +151,7 @@ impl Worker {
         }
     }
 
-    /// Whether nobody has an IKE SA with the peer of a connection, or is about to have one besides
-    /// `own`.
+    /// Whether no IKE SA with a connection's peer exists or is being set up, other than `own`.
     fn is_alone(
         &self,
         policy: &Policy,
@@ -194,9 +192,8 @@ fn is_tried_by_others(state: &State, policy: &Policy, connection: &str, own: Opt
     attempts.any(|record| is_attempt(record, own))
 }
 
-/// Whether nobody has an IKE SA with the peer of a connection, as far as its identity is known
-/// before it has authenticated: then the peer may forget those that it believes to have (RFC 7296
-/// §2.4).
+/// Whether no IKE SA exists with a connection's peer, as far as its identity is known before
+/// authentication. If so, the peer may discard any it still has (RFC 7296 §2.4).
 fn is_alone(state: &State, policy: &Policy, connection: &str, local: Option<IpAddr>) -> bool {
     let Some(connection) = policy.connection(connection) else {
         return false;

@@ -1,5 +1,4 @@
-//! The workers: each owns a set of IKE SAs and does everything that happens to them, one thing
-//! after another.
+//! Workers. Each owns a set of IKE SAs and processes their inputs sequentially.
 //!
 //! An input goes to the SA's state machine. If the step changes the record, the change is proposed
 //! and the SA's effects and further inputs wait until it is applied; other SAs of the worker go on
@@ -48,22 +47,22 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-/// Message IDs of harmless exchanges are proposed this often.
+/// Interval at which the Message IDs of exchanges that change nothing else are proposed.
 const TICK: Duration = Duration::from_millis(20);
 
-/// So many timers are served before other things get their turn.
+/// Maximum number of timers fired before other work gets a turn.
 const TIMERS_AT_ONCE: usize = 64;
 
-/// A stopping worker waits this long for what it has proposed.
+/// Time a stopping worker waits for its pending proposals.
 const DRAIN: Duration = Duration::from_secs(3);
 
 /// One worker.
 pub(crate) struct Worker {
     service: Arc<Service>,
-    // In boxes: the table is moved when it grows.
+    // Boxed because the table moves its entries when it grows.
     slots: HashMap<SaId, Box<Slot>>,
     timers: Timers,
-    /// SAs whose Message IDs moved by harmless exchanges.
+    /// SAs whose Message IDs advanced without any other change.
     dirty: BTreeSet<SaId>,
     /// SAs whose records are to be removed.
     forgotten: Vec<SaId>,
@@ -75,7 +74,7 @@ pub(crate) struct Worker {
 }
 
 impl Worker {
-    /// A worker that serves the SAs of these records from now on; their Child SAs are installed.
+    /// Creates a worker for these records and installs their Child SAs.
     pub(crate) fn resume(service: Arc<Service>, index: usize, records: Vec<Arc<Record>>) -> Self {
         let spis = Spis::new(Arc::clone(&service), index);
         let mut worker = Self {
@@ -107,16 +106,15 @@ impl Worker {
         worker
     }
 
-    /// Serves until told to stop, or until somebody else serves the gateway.
+    /// Runs until cancelled, or until the gateway is lost.
     pub(crate) async fn run(mut self, mut inbox: mpsc::Receiver<Message>, stop: CancellationToken) {
         let service = Arc::clone(&self.service);
-        // A former process may have died before it told them.
+        // A previous process may have died before notifying displaced SAs.
         let all: Vec<SaId> = self.slots.keys().copied().collect();
         self.displace(&all);
         let mut tick = interval(TICK);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        // Since its predecessor looked, this host may have got other addresses; or it is another
-        // host.
+        // The host, or its addresses, may have changed since the predecessor last checked.
         self.roam_all();
         loop {
             let wake = self
@@ -136,18 +134,18 @@ impl Worker {
             }
         }
         self.drain().await;
-        // Whoever waits for the outcome of a command learns that it does not come from here.
+        // Notify command watchers that no outcome will come from this process.
         for sa in self.slots.keys() {
             service.events.unwatch(*sa);
         }
-        // What comes later finds the queue closed.
+        // Later senders find the queue closed.
         inbox.close();
         while let Ok(message) = inbox.try_recv() {
             service.pass_on(message);
         }
     }
 
-    /// Lets what was proposed come to its end, and tells the log what it does not know yet.
+    /// Proposes outstanding changes and waits for all pending proposals.
     async fn drain(&mut self) {
         self.propose_changes();
         let all = async {
@@ -168,8 +166,8 @@ impl Worker {
         }
     }
 
-    /// Somebody else may serve the SAs now: the data plane lets go of them, nothing is sent any
-    /// more.
+    /// Removes the SAs from the data plane without sending anything, as another process may serve
+    /// them now.
     fn abandon(self) {
         for slot in self.slots.into_values() {
             let record = slot.sa.record();
@@ -197,7 +195,7 @@ impl Worker {
             } => {
                 let is_there = self.slots.contains_key(&sa);
                 let watched = |watcher| self.service.events.watch(sa, watcher);
-                // The state may show the next IKE SA of a rekey before this worker has it.
+                // After a rekey, the state may show the new IKE SA before this worker has it.
                 let known = (is_there || self.spis.is_coming(sa)) && watcher.is_none_or(watched);
                 if let Some(reply) = reply {
                     let _ = reply.send(known);
@@ -228,7 +226,7 @@ impl Worker {
         }
     }
 
-    /// The peer is asked whether it lives, unless it has said something by IKE.
+    /// Schedules a liveness check, unless the peer was heard over IKE.
     fn one_sided(&mut self, sa: SaId) {
         let now = self.service.local.clock.now();
         if let Some(slot) = self.slots.get_mut(&sa) {
@@ -237,7 +235,7 @@ impl Worker {
         }
     }
 
-    /// The SA whose TCP connection it is has one again.
+    /// Notifies an SA that its TCP connection is up again.
     fn connected(&mut self, local: SocketAddr, remote: SocketAddr) {
         let has = |slot: &Slot| {
             let path = slot.sa.record().path;
@@ -253,7 +251,7 @@ impl Worker {
         let Some(slot) = self.slots.get(&sa) else {
             return self.stranger(sa, bytes, ends);
         };
-        // Whoever began it may have no keys, and send what he likes.
+        // An unauthenticated initiator may have no keys and can send anything.
         let hears = |permit: &Permit| permit.hears(Instant::now());
         if !slot.permit.as_ref().is_none_or(hears) {
             return self.service.admission.drops.count(IkeDrop::SaBusy);
@@ -261,7 +259,7 @@ impl Worker {
         self.feed(sa, Queued::Datagram { bytes, ends });
     }
 
-    /// A message for an IKE SA that is not there, or not yet.
+    /// Handles a message for an IKE SA that does not exist, or not yet.
     fn stranger(&mut self, sa: SaId, bytes: Vec<u8>, ends: Endpoints) {
         if self.spis.is_coming(sa) {
             if self.early.put(sa, Queued::Datagram { bytes, ends }) {
@@ -322,7 +320,7 @@ impl Worker {
         self.reschedule(id);
     }
 
-    /// Serves timers that are due.
+    /// Fires the timers that are due.
     fn fire(&mut self) {
         for _ in 0..TIMERS_AT_ONCE {
             let now = self.service.local.clock.now();
@@ -333,7 +331,7 @@ impl Worker {
             let Some(slot) = self.slots.get_mut(&id).filter(|s| s.committing.is_none()) else {
                 continue;
             };
-            // Whether the peer is to be asked, or given up.
+            // Inbound ESP affects whether the peer is probed or declared dead.
             if let Some((_, Timer::Liveness | Timer::Retransmit)) = slot.sa.next_timeout(&policy)
                 && let Some(at) = effects::last_inbound(&self.service, slot.sa.record())
             {
@@ -352,7 +350,7 @@ impl Worker {
         }
     }
 
-    /// Makes the timer of an SA what the SA wants.
+    /// Sets an SA's timer to its next timeout.
     fn reschedule(&mut self, id: SaId) {
         let policy = self.service.policy.load();
         let at = self
@@ -366,12 +364,12 @@ impl Worker {
         self.timers.set(id, at);
     }
 
-    /// An SA that a step has created.
+    /// Adds an SA that a step has created.
     fn admit(&mut self, record: Record) {
         let id = record.id;
         let own = worker_of(id, self.service.workers.count()) == self.index;
         if !own {
-            // It was named when there was another number of workers.
+            // Its SPI was chosen with a different number of workers.
             if let Some(worker) = self.service.workers.of(id) {
                 let worker = worker.clone();
                 tokio::spawn(async move { worker.send(Message::Admit(Box::new(record))).await });
@@ -388,7 +386,7 @@ impl Worker {
     fn insert(&mut self, id: SaId, mut slot: Slot) {
         let record = slot.sa.record();
         transport::claim(&*self.service.plane, record);
-        // What a predecessor had is counted, too.
+        // Half-open SAs inherited from a predecessor count too.
         if slot.is_half_open() && slot.permit.is_none() {
             let first = (record.path.remote, record.remote_spi);
             let half_open = &self.service.admission.half_open;

@@ -1,5 +1,4 @@
-//! Where the SAs of a worker can be reached, when addresses or routes of this host change (RFC 4555
-//! §3.5).
+//! Updates the paths of a worker's SAs when this host's addresses or routes change (RFC 4555 §3.5).
 
 use super::{Worker, slot::Queued};
 use crate::{outer, service::Service};
@@ -11,7 +10,7 @@ use evergate_ike::{
 use evergate_model::SaId;
 
 impl Worker {
-    /// Looks at the ways of all SAs that can move.
+    /// Re-evaluates the paths of all SAs that can move.
     pub(super) fn roam_all(&mut self) {
         let policy = self.service.policy.load_full();
         let own = self.service.outer_addresses(&policy);
@@ -26,7 +25,7 @@ impl Worker {
         }
     }
 
-    /// Tells an SA how it can be reached.
+    /// Passes an SA its candidate paths.
     pub(super) fn roam(&mut self, id: SaId) {
         let policy = self.service.policy.load_full();
         let Some(slot) = self.slots.get(&id) else {
@@ -37,7 +36,7 @@ impl Worker {
     }
 }
 
-/// How an SA can be reached: at the address that its peer has now, then at its others.
+/// Returns an SA's candidate paths: to the peer's current address first, then to its others.
 fn ways(service: &Service, policy: &Policy, record: &Record) -> Ways {
     let own = service.outer_addresses(policy);
     let mobike = match &record.phase {
@@ -51,7 +50,7 @@ fn ways(service: &Service, policy: &Policy, record: &Record) -> Ways {
         };
     };
     let current = record.path.remote.ip();
-    // Routes are asked for only where the answer counts.
+    // Look up routes only if the result matters.
     let stays = !mobike.initiator && own.contains(&record.path.local.ip());
     let connection = policy.connection(&record.connection);
     let mut pairs = Vec::new();

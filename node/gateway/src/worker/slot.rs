@@ -14,15 +14,15 @@ use std::{
     sync::Arc,
 };
 
-/// So much may wait while a change of the SA is being committed; a peer has no reason to send as
-/// much meanwhile.
+/// Maximum number of inputs queued while a change is being committed. A peer has no reason to send
+/// this many.
 const MAX_QUEUED: usize = 32;
 
 /// Queue length up to which commands and route changes are accepted. Nobody retransmits them, so
 /// they have room that datagrams cannot fill.
 const MAX_QUEUED_LOCAL: usize = 256;
 
-/// An input that can wait.
+/// An owned input that can be queued.
 #[derive(Debug)]
 pub(super) enum Queued {
     Datagram { bytes: Vec<u8>, ends: Endpoints },
@@ -74,7 +74,7 @@ impl Queued {
     }
 }
 
-/// A change that is being committed, and what happens after that.
+/// A change being committed, and its deferred effects.
 #[derive(Debug)]
 pub(super) struct Committing {
     pub(super) records: Vec<Arc<Record>>,
@@ -85,16 +85,16 @@ pub(super) struct Committing {
 #[derive(Debug)]
 pub(super) struct Slot {
     pub(super) sa: IkeSa,
-    /// While this is there, inputs wait.
+    /// The pending commit. Inputs are queued while it is set.
     pub(super) committing: Option<Box<Committing>>,
     queue: VecDeque<Queued>,
-    /// Counts it among the half-open ones; also once it failed, until it is forgotten.
+    /// The half-open permit. A failed SA keeps it until it is removed.
     pub(super) permit: Option<Permit>,
-    /// The first message that made it makes no other.
+    /// Keeps its IKE_SA_INIT request from creating a second SA.
     pub(super) claim: Option<Claim>,
-    /// Timers rest until then, because a change was refused.
+    /// Timers are suspended until this time after a refused change.
     pub(super) not_before: UnixMillis,
-    /// The counters that were last proposed, of the peer's requests and ours.
+    /// The inbound and outbound Message IDs last proposed.
     pub(super) proposed: (u32, u32),
 }
 
@@ -112,7 +112,7 @@ impl Slot {
         }
     }
 
-    /// Lets an input wait for the commit; false if too many do.
+    /// Queues an input until the commit completes. Returns false if the queue is full.
     pub(super) fn enqueue(&mut self, input: Queued) -> bool {
         let room = input.fits_behind(self.queue.len());
         if room {
@@ -121,7 +121,7 @@ impl Slot {
         room
     }
 
-    /// The next input that waited, unless the wait goes on.
+    /// Returns the next queued input, unless a commit is pending.
     pub(super) fn dequeue(&mut self) -> Option<Queued> {
         if self.committing.is_some() {
             return None;
@@ -138,7 +138,7 @@ impl Slot {
         matches!(self.sa.record().phase, Phase::HalfOpen(_))
     }
 
-    /// Whether its peer has not authenticated to this process, and began it.
+    /// Whether the peer initiated the SA and has not authenticated to this process.
     pub(super) fn is_stranger(&self) -> bool {
         self.permit.is_some()
     }

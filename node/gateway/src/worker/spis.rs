@@ -1,5 +1,5 @@
-//! SPIs: those of a worker are congruent to its index, so that a message finds the worker of its SA
-//! by the SPI alone, and no two workers choose the same one.
+//! SPI allocation. A worker's SPIs are congruent to its index, so the SPI alone routes a message to
+//! its worker, and no two workers choose the same one.
 
 use crate::service::Service;
 use evergate_ike::{env::Entropy, sa::SpiSource};
@@ -9,14 +9,13 @@ use std::{
     sync::Arc,
 };
 
-/// So many SPIs are remembered as given out, until they must have come into the state or have been
-/// abandoned.
+/// Number of recently allocated SPIs remembered. Older ones are in the state or abandoned by then.
 const REMEMBERED: usize = 8192;
 
 /// The smallest SPI of a Child SA (RFC 4303 §2.1).
 const FIRST_CHILD: u32 = 256;
 
-/// The SPIs that one worker gives out.
+/// The SPI allocator of one worker.
 pub(super) struct Spis {
     service: Arc<Service>,
     index: usize,
@@ -42,22 +41,22 @@ impl Spis {
         u64::try_from(self.service.workers.count()).expect("a number of workers fits")
     }
 
-    /// Whether there may soon be an IKE SA of this name.
+    /// Whether an IKE SA with this SPI may exist soon.
     pub(super) fn is_coming(&self, sa: SaId) -> bool {
         self.recent.contains(&sa.0)
     }
 
-    /// That IKE SA was there, and is no more.
+    /// Forgets the SPI of a removed IKE SA.
     pub(super) fn gone(&mut self, sa: SaId) {
         self.recent.remove(&sa.0);
     }
 
-    /// Remembers the SPI of an IKE SA that somebody else has drawn; false if it is in use.
+    /// Reserves an IKE SPI that was chosen elsewhere. Returns false if it is in use.
     pub(super) fn admit(&mut self, sa: SaId) -> bool {
         self.service.log.read(|state| state.sa(sa).is_none()) && self.take(sa.0)
     }
 
-    /// Remembers an SPI as given out; false if it was given out just before.
+    /// Marks an SPI as allocated. Returns false if it was allocated recently.
     pub(super) fn take(&mut self, spi: u64) -> bool {
         if !self.recent.insert(spi) {
             return false;
@@ -76,13 +75,13 @@ impl SpiSource for Spis {
     fn ike(&mut self, rng: &mut dyn Entropy) -> SaId {
         loop {
             let drawn = rng.next_u64();
-            // Cut to a multiple of the number of workers; what would overflow is drawn again.
+            // Round down to a multiple of the worker count, and retry on overflow.
             let Some(spi) = (drawn - drawn % self.workers()).checked_add(self.index()) else {
                 continue;
             };
             let id = SaId(spi);
-            // The upper half is never zero, so that no SPI for IKE is taken for one of a Child SA
-            // in what is remembered.
+            // The upper half is never zero, so IKE and Child SA SPIs cannot collide in the set of
+            // recent SPIs.
             if spi >> 32 != 0 && self.admit(id) {
                 return id;
             }
@@ -98,7 +97,7 @@ impl SpiSource for Spis {
             };
             let fresh = spi >= FIRST_CHILD
                 && !self.service.log.read(|state| state.spi_in_use(spi))
-                // The data plane may still receive for one that the state has forgotten.
+                // The data plane may still receive on an SPI that is gone from the state.
                 && self.service.plane.stats(spi).is_none();
             if fresh && self.take(u64::from(spi)) {
                 return spi;

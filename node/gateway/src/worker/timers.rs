@@ -1,4 +1,4 @@
-//! When SAs want to be woken.
+//! Timers of SAs.
 
 use evergate_model::{SaId, UnixMillis};
 use std::collections::{BTreeSet, HashMap};
@@ -11,7 +11,7 @@ pub(super) struct Timers {
 }
 
 impl Timers {
-    /// Sets or takes away the deadline of an SA.
+    /// Sets or clears the deadline of an SA.
     pub(super) fn set(&mut self, sa: SaId, at: Option<UnixMillis>) {
         let before = match at {
             Some(at) => self.deadlines.insert(sa, at),
@@ -33,7 +33,7 @@ impl Timers {
         self.order.first().map(|(at, _)| *at)
     }
 
-    /// Takes away the earliest deadline if it has come.
+    /// Removes the earliest deadline if it has passed.
     pub(super) fn pop(&mut self, now: UnixMillis) -> Option<SaId> {
         let (at, sa) = *self.order.first().filter(|(at, _)| *at <= now)?;
         self.order.remove(&(at, sa));

@@ -1,11 +1,11 @@
-//! Serves virtual gateways as the replicated state and the leases say.
+//! Serves virtual gateways according to the replicated state and the leases.
 //!
-//! A gateway that was assigned to this process is *prepared*: its SAs go into the data plane, from
-//! which nothing is sent yet. When the lease is there it is *served*: the addresses are taken and
-//! announced, and workers run. When the assignment is over, everything stops at once. While only
-//! the lease is over, the gate is closed, and nothing else changes.
+//! A gateway assigned to this process is first *prepared*: its SAs are installed in the data plane,
+//! but nothing is sent yet. Once the lease is granted it is *served*: its addresses are added and
+//! announced, and its workers run. When the assignment ends, everything stops at once. If only the
+//! lease expires, the gate closes and nothing else changes.
 //!
-//! A gateway that is handed over *lingers*: what still comes for it is relayed to its successor.
+//! After a handover, packets that still arrive for the gateway are *relayed* to its successor.
 
 use super::{
     Context, Membership,
@@ -39,40 +39,40 @@ use tokio::{
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing::{info, warn};
 
-/// How often to look, besides when something has changed.
+/// Interval between checks, in addition to those triggered by changes.
 const PERIOD: Duration = Duration::from_millis(50);
 
-/// A gateway that is given up in good order takes no longer than this.
+/// Timeout for gracefully releasing a gateway.
 const FAREWELL: Duration = Duration::from_secs(3);
 
-/// When a lease has been over for so long, there is no majority to wait for.
+/// Time without a lease after which waiting for a majority is pointless.
 const HOPELESS: Duration = Duration::from_millis(200);
 
-/// A process that is about to end waits so long for others to take its gateways.
+/// Time a stopping process waits for others to take its gateways.
 const LEAVING: Duration = Duration::from_secs(1);
 
-/// How often it asks meanwhile.
+/// Polling interval during that wait.
 const ASK_AGAIN: Duration = Duration::from_millis(10);
 
-/// How far a gateway is.
+/// The lifecycle stage of a gateway.
 enum Stage {
     Prepared(Prepared),
     Served,
-    /// It ends; its SAs are being taken out of the data plane.
+    /// Stopping; its SAs are being removed from the data plane.
     Ending,
 }
 
-/// A gateway that is, or was, this process's own.
+/// A gateway that is or was assigned to this process.
 struct Post {
     service: Arc<Service>,
     stage: Stage,
     stop: CancellationToken,
     tasks: TaskTracker,
-    /// What came for it before it is served.
+    /// Packets that arrived before it is served.
     held: Held,
 }
 
-/// Serves gateways.
+/// Starts and stops gateway services.
 struct Follower {
     membership: Arc<Membership>,
     gateways: Arc<Gateways>,
@@ -81,23 +81,23 @@ struct Follower {
     health: Health,
     front: Box<dyn Front>,
     posts: BTreeMap<GatewayId, Post>,
-    /// Gateways that others have now, whose packets still come here.
+    /// Gateways that were handed over, but whose packets still arrive here.
     lingering: BTreeMap<GatewayId, Linger>,
-    /// The last epoch of each gateway that this process has begun.
+    /// The last epoch this process started, by gateway.
     begun: BTreeMap<GatewayId, u32>,
-    /// The last epoch of each gateway that it gave back.
+    /// The last epoch this process released, by gateway.
     given_back: BTreeMap<GatewayId, u32>,
-    /// A post has ended.
+    /// Notified when a gateway's tasks have ended.
     ended: Arc<Notify>,
-    /// Nothing new is taken: the process is about to end.
+    /// Whether the process is stopping and accepts no new gateways.
     leaving: bool,
-    /// When there was a lease while something was given up.
+    /// The last time a lease was valid while releasing a gateway.
     leased: Option<Instant>,
-    /// The version of the policy that is in force, and what all members can do of it.
+    /// The active policy version and the capabilities common to all members.
     policy: (u64, Abilities),
 }
 
-/// Serves whatever this process gets, until told to stop; then it gives everything up.
+/// Serves the gateways assigned to this process until cancelled, then releases them all.
 pub(super) async fn run(context: Context, front: Box<dyn Front>, stop: CancellationToken) {
     let Context {
         membership,
@@ -166,7 +166,7 @@ impl Follower {
             if failed || self.leaving || self.posts.contains_key(&gateway) {
                 continue;
             }
-            // An epoch is begun once: counters of IVs and reservations would begin anew.
+            // Never start an epoch twice: IV counters and reservations would restart.
             if self.begun.get(&gateway).is_some_and(|e| epoch <= *e) {
                 self.ask_for_another(gateway, epoch);
             } else {
@@ -186,7 +186,7 @@ impl Follower {
         }
     }
 
-    /// Follows what is replicated besides: the policy, and cookie secrets.
+    /// Adopts changes to the replicated policy and cookie secrets.
     async fn adopt(&mut self) {
         let (known, policy, cookies) = self.replica.read(|state| {
             let known = (state.policy_version(), state.abilities());
@@ -197,7 +197,7 @@ impl Follower {
         if let Some(policy) = policy {
             self.policy = known;
             self.gateways.adopt_policy(&policy).await;
-            // Addresses may be others.
+            // The addresses may have changed.
             for (gateway, post) in &self.posts {
                 if matches!(post.stage, Stage::Served) {
                     self.front.take(&policy, *gateway, &post.service.passive);
@@ -210,7 +210,7 @@ impl Follower {
         }
     }
 
-    /// Puts back what others have taken away of the addresses that are held here.
+    /// Restores gateway addresses that other programs removed.
     fn restore_addresses(&mut self) {
         let changed = &self.membership.addresses_changed;
         if changed.swap(false, Ordering::Acquire) {
@@ -220,7 +220,7 @@ impl Follower {
         }
     }
 
-    /// Stops what is somebody else's, or was assigned anew.
+    /// Stops gateways that were lost or reassigned.
     fn lose(&mut self, own: &BTreeMap<GatewayId, u32>) {
         let lost: Vec<GatewayId> = self
             .posts
@@ -258,10 +258,10 @@ impl Follower {
         self.front
             .leave(&self.gateways.parts.policy.load(), gateway);
         self.gateways.dismiss(gateway);
-        // The keeper of leases silences what is not served.
+        // The lease keeper silences the addresses of gateways that are not served.
         self.membership.renew.notify_one();
         if let Stage::Prepared(prepared) = std::mem::replace(&mut post.stage, Stage::Ending) {
-            // They take their SAs out of the data plane.
+            // The workers remove their SAs from the data plane.
             prepared.run(&post.stop, &post.tasks);
         }
         post.tasks.close();
@@ -272,14 +272,14 @@ impl Follower {
         });
     }
 
-    /// Forgets what has ended.
+    /// Forgets gateways that have fully stopped.
     fn clear(&mut self) {
         self.posts
             .retain(|_, post| !matches!(post.stage, Stage::Ending) || !post.tasks.is_empty());
     }
 
-    /// Gives a gateway back whose epoch has ended here though the state says that it is ours, so
-    /// that somebody gets it in a new one.
+    /// Releases a gateway that is still assigned to us but whose epoch has ended locally, so that
+    /// it is reassigned in a new epoch.
     fn ask_for_another(&mut self, gateway: GatewayId, epoch: u32) {
         if self.given_back.insert(gateway, epoch) == Some(epoch) {
             return;
@@ -302,7 +302,7 @@ impl Follower {
         self.begun.insert(gateway, epoch);
         let started = Instant::now();
         let service = self.gateways.service(gateway, epoch, Gate::closed());
-        // What comes before the lease is there waits.
+        // Hold packets that arrive before the lease.
         let held = Held::new(&service, &self.gateways.handovers);
         held.ike(&service);
         held.packets(&service);
@@ -330,7 +330,7 @@ impl Follower {
         self.membership.renew.notify_one();
     }
 
-    /// Serves what is prepared and may act.
+    /// Starts serving prepared gateways that have a lease.
     fn serve(&mut self) {
         let policy = self.gateways.parts.policy.load_full();
         for (gateway, post) in &mut self.posts {
@@ -358,7 +358,7 @@ impl Follower {
         }
     }
 
-    /// Gives a gateway to another process, or to nobody in particular.
+    /// Hands a gateway over to another process.
     async fn hand_over(&mut self, wanted: HandOver) {
         let HandOver { gateway, epoch, to } = wanted;
         let serves = self
@@ -395,9 +395,9 @@ impl Follower {
         }
     }
 
-    /// Gives a gateway up in good order: what its workers have under way is committed, then nothing
-    /// is sent any more, and how far peers' packets have come is said in the same entry as the end.
-    /// What comes from then on is held back for the successor.
+    /// Releases a gateway gracefully: commits its workers' pending changes, stops sending, and
+    /// commits the replay edges in the same entry that ends the epoch. Later packets are held for
+    /// the successor.
     async fn leave(&mut self, gateway: GatewayId, last: Command, relay: Option<Relay>) {
         let Some(post) = self.posts.get_mut(&gateway) else {
             return;
@@ -418,7 +418,8 @@ impl Follower {
         let started = Instant::now();
         held.packets(&service);
         service.stop_sending();
-        // Addresses that may speak for as long as the lease runs must not stay.
+        // Addresses that were not silenced could send until the lease expires, so they must be
+        // removed.
         let silent = self.membership.silenced().await;
         let relay = relay.filter(|_| silent);
         if relay.is_none() {
@@ -466,8 +467,8 @@ impl Follower {
         }
     }
 
-    /// Ends what has lingered long enough. What this yields ends when successors have all that
-    /// came.
+    /// Ends expired handover relays. The returned tasks finish once the successors have received
+    /// all packets.
     fn linger_no_longer(&mut self) -> Vec<JoinHandle<()>> {
         let now = Instant::now();
         let over = self
@@ -482,7 +483,8 @@ impl Follower {
         over.into_iter().map(end).collect()
     }
 
-    /// Waits for what needs a majority, but no longer than is worth it.
+    /// Waits for an operation that needs a majority, giving up on timeout or soon after the lease
+    /// expires.
     async fn while_leased<T>(
         &mut self,
         service: &Service,
@@ -506,8 +508,8 @@ impl Follower {
         }
     }
 
-    /// Gives everything up, so that others need not wait for leases to end: to others by handover
-    /// if there are any, else to nobody.
+    /// Gives up all gateways so that others need not wait for the leases to expire: by handover if
+    /// there are other members, or else by releasing them.
     async fn give_up(mut self) {
         self.leaving = true;
         let wanted = Ask::Leave(self.membership.me.clone());
@@ -546,15 +548,15 @@ impl Follower {
                 let _ = relayed.await;
             }
         }
-        // What was prepared, and never served, says nothing either: the dead-man switch may go now.
+        // Stop prepared but unserved gateways from sending too, so that the dead-man switch can be
+        // removed.
         for post in self.posts.values() {
             post.service.stop_sending();
         }
     }
 }
 
-/// Commits how far peers' packets have come, together with the end of this epoch. Whether it was
-/// done.
+/// Commits the replay edges together with the end of this epoch. Returns whether it succeeded.
 async fn commit_end(replica: &Replica, service: &Service, last: Command) -> bool {
     let gateway = service.gateway;
     let spis: Vec<u32> = service.log.read(|state| {

@@ -1,4 +1,4 @@
-//! What the leader does: it grants leases, and assigns virtual gateways that nobody has.
+//! The leader's duties: granting leases and assigning unowned virtual gateways.
 
 use super::{
     Context, CoordinationError, Membership,
@@ -26,50 +26,49 @@ use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
-/// The leader looks this often who should have what while something is under way, and whenever it
-/// is told that something has changed.
+/// Interval between placement checks while changes are in progress. Notifications trigger a check
+/// too.
 const PERIOD: Duration = Duration::from_millis(5);
 
-/// While everything is where it should be, it looks when the next lease could be over, or this
-/// late: nobody tells it of a policy that is another.
+/// Maximum interval while placement is stable, unless a lease could expire sooner. Policy changes
+/// send no notification.
 const CALM_PERIOD: Duration = Duration::from_millis(50);
 
-/// Timers are as coarse as that: what is waited for is over when they end.
+/// Timer granularity, added so that a deadline has passed when the timer fires.
 const GRAIN: Duration = Duration::from_millis(1);
 
-/// So long a new leader waits for others to ask before it assigns gateways that were never
-/// assigned: members start at about the same time.
+/// Time a new leader waits for other members before the first assignment of a gateway, since
+/// members start at about the same time.
 const GATHER: Duration = Duration::from_secs(2);
 
-/// While members are missing, gateways are spread over the others when nobody came or went for so
-/// long.
+/// While members are missing, the time the live set must be stable before gateways are rebalanced.
 const SETTLED: Duration = Duration::from_secs(2);
 
-/// Handovers that were not done after so long are planned anew.
+/// Timeout after which an unfinished handover is planned again.
 const HANDOVER: Duration = Duration::from_secs(5);
 
-/// What a process is as the leader of one term.
+/// The leader's state for one term.
 pub(super) struct Leading {
     term: u64,
     since: BootTime,
     grantor: Grantor,
-    /// Handovers that were asked for: in which epoch, who gets it, and when it was asked.
+    /// Requested handovers: epoch, new owner and time of the request.
     moving: BTreeMap<GatewayId, (u32, Owner, BootTime)>,
     /// Assignments that are being committed.
     assigning: BTreeSet<GatewayId>,
-    /// Processes that said that they are about to end.
+    /// Processes that announced their shutdown.
     leaving: BTreeSet<Owner>,
-    /// Who could have gateways at the last look, and whether gateways are spread over them: that is
-    /// done when somebody came or went, not against an operator who moved one.
+    /// The candidates at the last check, and whether rebalancing is pending. Only a change of
+    /// candidates triggers it, so that it does not undo an operator's move.
     candidates: Vec<Candidate>,
     spreading: bool,
-    /// When somebody came or went last.
+    /// Time of the last change of candidates.
     changed: BootTime,
-    /// Everything was where it should be at the last look.
+    /// Whether placement was stable at the last check.
     calm: bool,
 }
 
-/// Answers requests for leases from now on.
+/// Installs the handler for lease requests.
 pub(super) fn answer(context: &Context) {
     let membership = &context.membership;
     // The cluster outlives the member: it must not keep it alive.
@@ -88,7 +87,7 @@ pub(super) fn answer(context: &Context) {
         let mut leading = membership.leading();
         match leading.as_mut() {
             Some(leading) if stop => leading.grantor.stop(),
-            // It leads on, and knows nothing of what it granted before.
+            // It remains leader, but starts over without a record of earlier grants.
             _ => *leading = None,
         }
         membership.plan.notify_one();
@@ -121,7 +120,7 @@ fn grant(
     let until = membership
         .quorum_until()
         .ok_or(CoordinationError::NotLeader)?;
-    // First of all its own leases get a bound, then others get theirs.
+    // Bound the leader's own leases before granting any to others.
     membership.holder().lead(until);
     let mut leading = membership.leading();
     let leading = leading.as_mut().ok_or(CoordinationError::NotGranting)?;
@@ -148,7 +147,7 @@ fn grant(
     encode(&Answer { grant, hand_over })
 }
 
-/// A member speaks for its own processes only; its name is that of its certificate.
+/// Checks that a member, named by its certificate, acts only for its own processes.
 fn is_own(name: &str, owner: &Owner) -> Result<(), CoordinationError> {
     if owner.member != name {
         return Err(CoordinationError::WrongCaller {
@@ -159,7 +158,7 @@ fn is_own(name: &str, owner: &Owner) -> Result<(), CoordinationError> {
     Ok(())
 }
 
-/// Moves a gateway because an operator wants it.
+/// Moves a gateway at an operator's request.
 fn ask_to_move(
     log: &Log,
     membership: &Membership,
@@ -188,10 +187,10 @@ fn ask_to_move(
     Ok(Bytes::new())
 }
 
-/// What became of an assignment.
+/// The pending outcome of assignments.
 type Assigned = BoxFuture<'static, (Vec<(GatewayId, u32)>, bool)>;
 
-/// Leads whenever this member is the leader, until told to stop.
+/// Performs the leader's duties whenever this member leads, until cancelled.
 pub(super) async fn run(context: Context, stop: CancellationToken) {
     let Context {
         membership,
@@ -200,7 +199,7 @@ pub(super) async fn run(context: Context, stop: CancellationToken) {
     } = context;
     let mut leader = membership.cluster.leader();
     let mut assigned: FuturesUnordered<Assigned> = FuturesUnordered::new();
-    // When to look again.
+    // Time of the next check.
     let mut next = None;
     loop {
         tokio::select! {
@@ -239,8 +238,8 @@ pub(super) async fn run(context: Context, stop: CancellationToken) {
     }
 }
 
-/// Begins to lead once everything is applied that was committed before; false if that cannot be
-/// said yet.
+/// Starts leading once all previously committed entries are applied. Returns false if that is not
+/// confirmed yet.
 async fn elected(membership: &Membership, term: u64) -> bool {
     let since = now();
     let applied = timeout(
@@ -277,7 +276,7 @@ async fn elected(membership: &Membership, term: u64) -> bool {
     true
 }
 
-/// Looks who should have what, and starts what follows.
+/// Computes the placement and starts the resulting actions.
 fn look(replica: &Replica, membership: &Membership) -> Option<Assigned> {
     if membership.quorum_until().is_none_or(|until| until <= now()) {
         return None;
@@ -321,7 +320,7 @@ fn look(replica: &Replica, membership: &Membership) -> Option<Assigned> {
 }
 
 impl Leading {
-    /// The gateways to assign now: in which epoch, and to whom.
+    /// Returns the gateways to assign now, with their epochs and new owners.
     fn choose(
         &mut self,
         state: &State,
@@ -349,9 +348,8 @@ impl Leading {
         if balance && actions.is_empty() {
             self.spreading = false;
         }
-        // Who lives asks at once when there is a new leader; what was never assigned has more time.
-        // As long as others may serve something without having asked yet, nobody can say who has
-        // least.
+        // Live members contact a new leader at once; first assignments wait longer. While a member
+        // that has not made contact may still serve gateways, the least loaded one is unknown.
         let unheard = seats.iter().any(|s| s.holding == Holding::Uncertain);
         let since = self.since;
         let patient = |epoch: u32| {
@@ -381,7 +379,7 @@ impl Leading {
         chosen
     }
 
-    /// How long nothing happens that it is not told of.
+    /// Returns how long the leader can sleep unless notified.
     fn pause(&self, at: BootTime) -> Duration {
         match self.grantor.next_end(at) {
             Some(end) if self.calm => CALM_PERIOD.min(at.until(end)) + GRAIN,
@@ -389,7 +387,7 @@ impl Leading {
         }
     }
 
-    /// Forgets what is over.
+    /// Discards stale entries.
     fn forget(&mut self, state: &State, live: &[Candidate], at: BootTime) {
         self.leaving.retain(|owner| state.is_current(owner));
         self.moving.retain(|gateway, (epoch, to, asked)| {
@@ -404,7 +402,8 @@ impl Leading {
         });
     }
 
-    /// Whether gateways are to be spread over those that live: once, after somebody came or went.
+    /// Whether to rebalance gateways over the live members, which happens once after each change
+    /// among them.
     fn balances(&mut self, live: &[Candidate], complete: bool, at: BootTime) -> bool {
         if self.candidates != live {
             self.candidates = live.to_vec();
@@ -414,7 +413,7 @@ impl Leading {
         self.spreading && settled
     }
 
-    /// Takes a gateway away from a silent owner, if its lease is over.
+    /// Starts reassigning a gateway from a silent owner, if its lease has expired.
     fn begin_assignment(
         &mut self,
         state: &State,
@@ -442,7 +441,7 @@ impl Leading {
         true
     }
 
-    /// The answer to the owner's next request for leases asks it to hand the gateway over.
+    /// Schedules a handover. The owner learns of it in the reply to its next lease request.
     fn begin_handover(
         &mut self,
         gateway: GatewayId,
@@ -465,7 +464,7 @@ impl Leading {
         self.moving.insert(gateway, (epoch, to, at));
     }
 
-    /// Who can have gateways.
+    /// Returns the candidates for gateways.
     fn live(&self, state: &State, at: BootTime) -> Vec<Candidate> {
         let live = self
             .grantor
@@ -495,7 +494,7 @@ impl Leading {
         }
     }
 
-    /// Assignments were applied or refused; if that is not known they may be proposed again, but
+    /// Handles the outcome of assignments. If it is unknown, they may be proposed again, but
     /// nothing is granted under the old epochs.
     fn assigned(&mut self, gateways: &[(GatewayId, u32)], decided: bool) {
         for (gateway, epoch) in gateways {

@@ -1,6 +1,6 @@
-//! Leases of this process: asked for all the time, and what follows from them.
+//! Continuously renews this process's leases and enforces them.
 //!
-//! All this runs on a thread of its own, so that nothing which workers do delays a renewal.
+//! This runs on a dedicated thread, so that workers cannot delay a renewal.
 
 use super::{
     Context, CoordinationError, Membership, leader,
@@ -30,23 +30,22 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
-/// So many requests may be unanswered: those of a whole lease, and some that were made for another
-/// reason.
+/// Maximum number of requests in flight: one lease duration's worth, plus a few extra ones.
 const OUTSTANDING: usize = 12;
 
-/// What was refused is asked for again so soon, and then after twice as long each time: a new
-/// leader does not grant anything until it knows all that was committed before.
+/// Initial retry delay after a refusal, doubled each time. A new leader grants nothing until it has
+/// applied all earlier commits.
 const ASK_AGAIN: Duration = Duration::from_millis(5);
 
-/// A member of several whose dead-man switch cannot be set for so long serves nothing any more: its
-/// addresses are silent, or nothing would silence them.
+/// Time after which a clustered member stops serving if its dead-man switch cannot be set: either
+/// its addresses are silent, or nothing would silence them.
 const SWITCHLESS: Duration = Duration::from_secs(3);
 
-/// Starts to ask for leases, and to lead whenever this member is the leader. It is told to stop
-/// once everything is given up; `ended` says when the dead-man switch is dealt with.
+/// Starts the thread that renews leases and performs the leader's duties. It is stopped once all
+/// gateways are released; `ended` signals that the dead-man switch is cleaned up.
 ///
 /// # Errors
-/// If the system gives no thread.
+/// If the thread cannot be spawned.
 pub(super) fn spawn(
     context: &Context,
     switch: Option<Box<dyn Switch>>,
@@ -88,7 +87,7 @@ pub(super) fn spawn(
     Ok(())
 }
 
-/// At a time, or never.
+/// Sleeps until the given time, or forever if there is none.
 pub(super) async fn at(time: Option<Instant>) {
     match time {
         Some(time) => sleep_until(time).await,
@@ -102,22 +101,22 @@ struct Keeper {
     gateways: Arc<Gateways>,
     upkeep: Arc<Upkeep>,
     health: Health,
-    /// Without one there is no address to silence.
+    /// The dead-man switch, absent if there is no address to silence.
     switch: Option<Box<dyn Switch>>,
     /// The addresses that the switch guards.
     guarded: BTreeSet<IpAddr>,
-    /// The gateways whose addresses the switch lets speak, and which addresses those are.
+    /// The addresses that the switch allows to send, by gateway.
     live: BTreeMap<GatewayId, Vec<IpAddr>>,
-    /// The gateways of which it was said that their lease is over.
+    /// The gateways whose lease expiry was logged.
     silent: BTreeSet<GatewayId>,
-    /// Since when the switch cannot be set.
+    /// The time since which setting the switch has failed.
     switchless: Option<Instant>,
-    /// When to ask again because not everything was granted, and how long the wait for that is.
+    /// Time and delay of the next retry after an incomplete grant.
     again: Option<Instant>,
     patience: Duration,
 }
 
-/// An answer, and for how many gateways it was asked.
+/// A pending reply, with the number of gateways requested.
 type Asked = BoxFuture<'static, (usize, Result<Answer, CoordinationError>)>;
 
 impl Keeper {
@@ -142,7 +141,8 @@ impl Keeper {
                     if changed.is_err() {
                         break;
                     }
-                    // Whoever led before has nothing more to say, and may be too dead to say so.
+                    // Replies from the previous leader are irrelevant, and may never come if it is
+                    // dead.
                     answers.clear();
                     self.patience = ASK_AGAIN;
                 }
@@ -155,8 +155,8 @@ impl Keeper {
             }
             self.apply();
         }
-        // Everything was given up. If this loop ended for another reason, the addresses may be
-        // here, and then the switch stays.
+        // All gateways were released. If the loop ended for another reason, the addresses may still
+        // be here, so the switch stays.
         if let Some(switch) = self.switch.take()
             && stop.is_cancelled()
         {
@@ -175,8 +175,8 @@ impl Keeper {
         }
     }
 
-    /// Asks the leader for what the state says is our own. Who serves nothing any more does not
-    /// ask, so that others get it.
+    /// Requests leases for the gateways assigned to us. A failed member does not, so that others
+    /// get them.
     fn ask(&self) -> Option<Asked> {
         if self.health.has_failed() {
             return None;
@@ -222,10 +222,11 @@ impl Keeper {
         }
     }
 
-    /// Opens gates for as long as leases last, and lets the addresses speak.
+    /// Opens the gates and the dead-man switch for the duration of the leases.
     fn apply(&mut self) {
         let policy = self.gateways.parts.policy.load_full();
-        // Asked before the services are looked at: those that wait have stopped theirs before.
+        // Take the waiters before reading the services: each stopped its service before it started
+        // waiting.
         let waiting = std::mem::take(&mut *self.membership.silence());
         let services = self.gateways.all();
         let mut live = BTreeMap::new();
@@ -274,8 +275,7 @@ impl Keeper {
         }
     }
 
-    /// Says which leases are over without the gateway being another's, and which of these there are
-    /// again.
+    /// Logs the expiry and recovery of leases for gateways that are still ours.
     fn say(&mut self, services: &[Arc<Service>], live: &BTreeMap<GatewayId, Vec<IpAddr>>) {
         for service in services {
             let (gateway, epoch) = (service.gateway, service.epoch);
@@ -304,7 +304,7 @@ impl Keeper {
         }
     }
 
-    /// Whether the switch does what is wanted.
+    /// Updates the dead-man switch. Returns whether it succeeded.
     fn switch(
         &mut self,
         policy: &evergate_ike::config::Policy,
@@ -316,7 +316,7 @@ impl Keeper {
         let all: BTreeSet<IpAddr> = addresses(policy).map(|n| n.addr()).collect();
         let more: Vec<IpAddr> = all.difference(&self.guarded).copied().collect();
         let set = switch.guard(&more).and_then(|()| switch.refresh(changes));
-        // Others may have taken it away, also if there was nothing to be set.
+        // Another program may have removed the switch, even if there was nothing to update.
         let done = set.and_then(|()| switch.restore());
         match &done {
             Ok(restored) => {

@@ -1,8 +1,8 @@
-//! A gateway that was handed over, as long as packets for it still come here.
+//! Relays packets that still arrive for a gateway after its handover.
 //!
-//! Neighbours learn by an announcement where its addresses are now, and until the last one has,
-//! packets come to the former owner. So that keeps the addresses for a while, which the dead-man
-//! switch has silenced, and relays what it receives.
+//! Neighbours learn the new location of the addresses from announcements, and until all have,
+//! packets reach the former owner. It therefore keeps the addresses for a while, silenced by the
+//! dead-man switch, and relays what it receives.
 
 use super::relay::Relay;
 use crate::handovers::Handovers;
@@ -17,11 +17,11 @@ use std::{
 use tokio::task::{JoinHandle, block_in_place};
 use tokio_util::sync::CancellationToken;
 
-/// So long packets are relayed: the first four announcements of the successor are over by then, and
-/// what was under way has come.
+/// Duration of relaying. It covers the successor's first four announcements and the packets in
+/// flight.
 const LINGER: Duration = Duration::from_secs(1);
 
-/// What is held back for a gateway, and for which of its outer addresses.
+/// The queue of packets held for a gateway, and the outer addresses it covers.
 #[derive(Clone)]
 pub(super) struct Held {
     handovers: Arc<Handovers>,
@@ -30,7 +30,7 @@ pub(super) struct Held {
 }
 
 impl Held {
-    /// Nothing is held back yet.
+    /// Creates a queue that does not hold packets yet.
     pub(super) fn new(service: &Service, handovers: &Arc<Handovers>) -> Self {
         let policy = service.policy.load();
         let gateway = policy.gateway(service.gateway).into_iter();
@@ -42,17 +42,17 @@ impl Held {
         }
     }
 
-    /// IKE messages that the plane has received already wait from now on.
+    /// Starts holding IKE messages that the data plane has already received.
     pub(super) fn ike(&self, service: &Service) {
         (self.handovers).hold(service.gateway, service.epoch, &self.hold);
     }
 
-    /// All packets wait from now on, and none is being worked on when this returns.
+    /// Starts holding all packets. None is being processed when this returns.
     pub(super) fn packets(&self, service: &Service) {
         block_in_place(|| service.plane.hold(&self.addresses, &self.hold));
     }
 
-    /// The gateway is served: what waits goes through.
+    /// Releases the held packets once the gateway is served.
     pub(super) fn resume(&self, service: &Service) {
         block_in_place(|| {
             let resume = |hold: &Arc<Hold>| service.plane.resume(&self.addresses, hold);
@@ -60,33 +60,34 @@ impl Held {
         });
     }
 
-    /// Nothing is held back any more.
+    /// Stops holding packets.
     fn end(&self, service: &Service) {
         block_in_place(|| service.plane.unhold(&self.addresses, &self.hold));
         self.handovers.end(service.gateway, service.epoch);
     }
 
-    /// The gateway is lost: what waits is dropped.
+    /// Drops the held packets of a lost gateway.
     pub(super) fn give_up(&self, service: &Service) {
         self.end(service);
         self.hold.close();
     }
 }
 
-/// A gateway that was handed over.
+/// The relay for a gateway that was handed over.
 pub(super) struct Linger {
     service: Arc<Service>,
     held: Held,
-    /// Its SAs at the end: the plane still has their Child SAs, so that it knows whose packets are.
+    /// The gateway's final SAs. Their Child SAs stay in the data plane so that it can attribute
+    /// packets.
     records: Vec<Arc<Record>>,
-    /// When it ends.
+    /// The time at which relaying ends.
     pub(super) until: Instant,
     stop: CancellationToken,
     relay: JoinHandle<()>,
 }
 
 impl Linger {
-    /// Begins to relay what is held back.
+    /// Starts relaying the held packets.
     pub(super) fn start(
         service: Arc<Service>,
         held: Held,
@@ -109,7 +110,7 @@ impl Linger {
         }
     }
 
-    /// The gateway comes back: what waits is for this process itself.
+    /// Requeues the held packets locally, because the gateway has returned to this process.
     pub(super) fn turn_back(self, held: &Held) {
         for packet in self.held.hold.take(usize::MAX) {
             held.hold.push(packet);
@@ -117,7 +118,7 @@ impl Linger {
         drop(self.end());
     }
 
-    /// Ends it. What this yields is over when the successor has all that came.
+    /// Ends relaying. The returned task finishes once the successor has received all packets.
     pub(super) fn end(self) -> JoinHandle<()> {
         self.held.end(&self.service);
         self.stop.cancel();

@@ -1,4 +1,4 @@
-//! What members say to the leader about leases, and what it answers.
+//! Lease messages between members and the leader.
 
 use super::CoordinationError;
 use evergate_cluster::lease::{Grant, Request};
@@ -6,39 +6,39 @@ use evergate_model::GatewayId;
 use evergate_state::Owner;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-/// What a member asks of the leader.
+/// A member's request to the leader.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum Ask {
-    /// Its leases.
+    /// Renew the member's leases.
     Leases(Request),
-    /// That a gateway is moved.
+    /// Move a gateway.
     Move {
-        /// Which.
+        /// The gateway to move.
         gateway: GatewayId,
         /// The member that should get it.
         member: String,
     },
-    /// That all its gateways go to others: the process is about to end.
+    /// Hand over all gateways of a stopping process.
     Leave(Owner),
 }
 
-/// Its leases, and more.
+/// The leader's reply to a lease request.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Answer {
-    /// Its leases.
+    /// The granted leases.
     pub(super) grant: Grant,
-    /// What it should give to others.
+    /// The gateways to hand over.
     pub(super) hand_over: Vec<HandOver>,
 }
 
 /// A gateway that should go to another process.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct HandOver {
-    /// Which.
+    /// The gateway to hand over.
     pub(super) gateway: GatewayId,
     /// The epoch that ends.
     pub(super) epoch: u32,
-    /// Who gets it.
+    /// The new owner.
     pub(super) to: Owner,
 }
 

@@ -1,13 +1,12 @@
-//! This process as one of several: which virtual gateways are its own, and until when it may act
-//! for them.
+//! This process's role in the cluster: the virtual gateways it owns, and how long it may act for
+//! them.
 //!
-//! - `lease`: asks the leader for leases, all the time, on a thread of its own; opens gates and
-//!   keeps the dead-man switch alive.
-//! - `leader`: what the leader does besides: it grants leases, and assigns virtual gateways that
-//!   nobody has.
-//! - `follow`: starts and stops to serve virtual gateways as the replicated state says.
-//! - `quorum`: whether most members answer.
-//! - `linger`, `relay`: what comes for a gateway that was handed over, and its way to the
+//! - `lease`: continuously renews leases on a dedicated thread, opens gates and keeps the dead-man
+//!   switch alive.
+//! - `leader`: grants leases and assigns unowned virtual gateways.
+//! - `follow`: starts and stops serving virtual gateways according to the replicated state.
+//! - `quorum`: tracks whether a majority is reachable.
+//! - `linger`, `relay`: hold packets for a gateway that was handed over and send them to the
 //!   successor.
 
 mod error;
@@ -49,28 +48,28 @@ use tokio::{
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing::{debug, info};
 
-/// What an operator wants of the leader is answered within this time.
+/// Timeout for an operator's request to the leader.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// Addresses are silenced within this time; else they are taken away.
+/// Timeout for silencing addresses, after which they are removed instead.
 const SILENCE: Duration = Duration::from_millis(100);
 
-/// What it takes to serve the virtual gateways that this process gets.
+/// The components needed to serve this process's virtual gateways.
 #[derive(Clone)]
 pub(crate) struct Context {
-    /// Its part in the cluster, which may be of one.
+    /// Membership in the cluster, which may have a single member.
     pub(crate) membership: Arc<Membership>,
-    /// What is served.
+    /// The served gateways.
     pub(crate) gateways: Arc<Gateways>,
     /// The replicated state.
     pub(crate) replica: Replica,
-    /// What others do to what was set in the kernel.
+    /// Tracks outside changes to our kernel configuration.
     pub(crate) upkeep: Arc<Upkeep>,
     /// Whether anything may be served.
     pub(crate) health: Health,
 }
 
-/// The part of a process in its cluster.
+/// A process's membership in its cluster.
 pub struct Membership {
     /// This process.
     pub(crate) me: Owner,
@@ -78,33 +77,32 @@ pub struct Membership {
     pub cluster: Cluster,
     timing: Timing,
     holder: Mutex<Holder>,
-    /// What it is as the leader.
+    /// Leader state, while this member leads.
     leading: Mutex<Option<Leading>>,
-    /// What the leader asked to be handed over.
+    /// Handovers requested by the leader.
     hand_over: Mutex<Vec<HandOver>>,
-    /// When the certificate of this member ends, in milliseconds of Unix time; zero if that is not
-    /// known.
+    /// Expiry of this member's certificate in Unix milliseconds, or zero if unknown.
     pub certificate_ends: AtomicU64,
-    /// The same for the first to end of those that its authority has.
+    /// The earliest expiry among the CA certificates, in the same form.
     pub authority_ends: AtomicU64,
-    /// Whether most members answer.
+    /// Tracks whether a majority is reachable.
     pub quorum: Quorum,
-    /// Leases are to be renewed at once.
+    /// Triggers an immediate lease renewal.
     renew: Notify,
-    /// Who waits until the addresses of what is not served any more are silent.
+    /// Waiters to notify once the addresses of stopped gateways are silenced.
     silence: Mutex<Vec<oneshot::Sender<()>>>,
-    /// Leases have changed, or there is something to hand over.
+    /// Notified when leases change or a handover is requested.
     changed: Notify,
-    /// Others have changed addresses of this host, perhaps those of gateways.
+    /// Set when another program changed this host's addresses, possibly those of gateways.
     addresses_changed: AtomicBool,
-    /// The leader should look again who should have what.
+    /// Triggers a placement check on the leader.
     plan: Notify,
-    /// One change of the members is made at a time.
+    /// Serializes membership changes.
     pub changing: tokio::sync::Mutex<()>,
 }
 
 impl Membership {
-    /// A process that is part of a cluster now.
+    /// Creates the membership of a process that has joined a cluster.
     pub(crate) fn new(replica: &Replica, me: Owner, timing: Timing) -> Self {
         if !replica.cluster().is_alone() {
             info!(event = "joined", member = me.member, "part of the cluster");
@@ -133,13 +131,13 @@ impl Membership {
         self.cluster.is_leader()
     }
 
-    /// Addresses of this host have changed: those of gateways may have to be put back.
+    /// Signals that this host's addresses changed, so gateway addresses may need restoring.
     pub(crate) fn look_at_addresses(&self) {
         self.addresses_changed.store(true, Ordering::Release);
         self.changed.notify_one();
     }
 
-    /// Whether there is nobody else who could have a gateway.
+    /// Whether there is no other member that could own a gateway.
     pub fn is_alone(&self) -> bool {
         self.cluster.is_alone()
     }
@@ -166,13 +164,13 @@ impl Membership {
         asked.map(drop).map_err(CoordinationError::from)
     }
 
-    /// Whether this member leads, and most members have answered it just now.
+    /// Whether this member leads and a majority has acknowledged it recently.
     pub fn has_majority(&self) -> bool {
         self.leads() && self.quorum_until().is_some_and(|until| until > now())
     }
 
-    /// How long a lease is, and what is left of the one that ends first, of the gateways that are
-    /// served. A member that is alone has one for ever.
+    /// Returns the lease duration and the shortest remaining lease of the served gateways. A sole
+    /// member's lease never expires.
     pub fn headroom(&self, gateways: &Gateways) -> (Duration, Option<Duration>) {
         let own = gateways.all().into_iter().map(|s| (s.gateway, s.epoch));
         let (now, holder) = (now(), self.holder());
@@ -180,8 +178,8 @@ impl Membership {
         (self.timing.grant, left.min().filter(|_| !self.is_alone()))
     }
 
-    /// Until when nobody else can be the leader, if this process is: the boot-time clock. `None` if
-    /// it may not be any more.
+    /// Returns the boot time until which no other process can become leader, or `None` if this one
+    /// may no longer lead.
     fn quorum_until(&self) -> Option<BootTime> {
         if self.is_alone() {
             return self.leads().then_some(BootTime::FOREVER);
@@ -194,8 +192,8 @@ impl Membership {
         Some(self.timing.quorum_until(BootTime(sent)))
     }
 
-    /// Waits until the dead-man switch has silenced the addresses of gateways that this process has
-    /// stopped to serve. False if it has not.
+    /// Waits until the dead-man switch has silenced the addresses of stopped gateways. Returns
+    /// false if it has not.
     async fn silenced(&self) -> bool {
         let (told, silent) = oneshot::channel();
         self.silence().push(told);
@@ -215,7 +213,7 @@ impl Membership {
         self.leading.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The gateways that the state says are this process's own, with their epochs.
+    /// Returns the gateways assigned to this process, with their epochs.
     fn own(&self, state: &State) -> Vec<(GatewayId, u32)> {
         let configured = state.policy().gateway_ids();
         let own = configured.into_iter().filter_map(|id| {
@@ -230,7 +228,7 @@ fn now() -> BootTime {
     BootTime(boot_time())
 }
 
-/// How this member commits: with the others, or as the only voter.
+/// Builds the Raft configuration, for a cluster or a single voter.
 ///
 /// # Errors
 /// If credentials cannot be read, or the address cannot be listened on.
@@ -265,7 +263,8 @@ pub(crate) fn raft_config(
     })
 }
 
-/// How a member comes into a cluster that is there. Its token may be gone once it is in.
+/// Returns the settings for joining an existing cluster. The token file may be gone once the member
+/// has joined.
 fn entrance(config: &ClusterConfig) -> anyhow::Result<Option<Entrance>> {
     if config.join.is_empty() {
         return Ok(None);
@@ -284,8 +283,8 @@ fn entrance(config: &ClusterConfig) -> anyhow::Result<Option<Entrance>> {
     }))
 }
 
-/// Serves whatever virtual gateways this process gets, until told to stop. What this yields is
-/// cancelled when everything is given up.
+/// Serves the virtual gateways assigned to this process until cancelled. The returned token is
+/// cancelled once all are released.
 ///
 /// # Errors
 /// If addresses cannot be moved, or there is no dead-man switch.
@@ -301,7 +300,7 @@ pub(crate) fn serve(
     let switch = switch.map(|switch| decorator.switch(switch));
     leader::answer(context);
     relay::answer(context);
-    // Leases are renewed, and granted, until everything is given up.
+    // Leases are renewed and granted until all gateways are released.
     let over = CancellationToken::new();
     let ended = CancellationToken::new();
     lease::spawn(context, switch, &over, &ended)?;

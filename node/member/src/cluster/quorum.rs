@@ -1,4 +1,4 @@
-//! Whether most members answer, and since when they do not: said in the log, and to operators.
+//! Tracks loss of quorum, for the log and for operators.
 
 use super::Membership;
 use std::{
@@ -7,22 +7,22 @@ use std::{
 };
 use tracing::{error, info};
 
-/// An election takes less. What lasts longer is said.
+/// Minimum duration of a reported outage. An election takes less.
 const LONGER: Duration = Duration::from_secs(1);
 
-/// A leader that has not answered for so long may be none: it is asked all the time.
+/// Silence after which the leader, which is polled constantly, is presumed gone.
 const HEARD: Duration = Duration::from_millis(500);
 
-/// What is to be done about it.
+/// Advice for operators when quorum is lost.
 pub const ADVICE: &str = "start the others, or join the network between them; if most of them are gone for good, see `evergate recover`";
 
-/// Since when most members do not answer.
+/// Tracks how long quorum has been lost.
 #[derive(Default)]
 pub struct Quorum(Mutex<Lost>);
 
 #[derive(Default)]
 struct Lost {
-    /// When the leader answered last.
+    /// Time of the leader's last reply.
     heard: Option<Instant>,
     since: Option<Instant>,
     said: bool,
@@ -33,18 +33,18 @@ impl Quorum {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// For how long most members have not answered, if that is longer than an election takes.
+    /// Returns how long quorum has been lost, if longer than an election takes.
     pub fn lost_for(&self) -> Option<Duration> {
         let since = self.lock().since?.elapsed();
         (since > LONGER).then_some(since)
     }
 
-    /// The leader has answered.
+    /// Records a reply from the leader.
     pub(super) fn heard(&self) {
         self.lock().heard = Some(Instant::now());
     }
 
-    /// Says what has changed. A member that follows a leader leaves it to that one to count.
+    /// Logs loss and recovery of quorum. A follower relies on its leader to count the majority.
     pub(super) fn look(&self, membership: &Membership) {
         let leads = membership.leads();
         let counted = leads && (membership.is_alone() || membership.has_majority());

@@ -1,4 +1,4 @@
-//! Packets on their way from the member that handed a virtual gateway over to its successor.
+//! Carries packets from a virtual gateway's former owner to its successor.
 
 use super::{
     Context, CoordinationError, Membership,
@@ -22,32 +22,31 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-/// A successor answers within this time; else a gateway is handed over without what comes
-/// meanwhile.
+/// Timeout for the successor's reply, after which the handover proceeds without a relay.
 const ANSWER: Duration = Duration::from_millis(500);
 
-/// Bytes of packets in one message, about.
+/// Approximate number of packet bytes per message.
 const PORTION: usize = 256 << 10;
 
-/// Messages that wait to be sent. What does not fit stays in the hold, which is bounded.
+/// Number of messages queued for sending. Further packets stay in the bounded hold queue.
 const PORTIONS: usize = 4;
 
-/// So long packets wait for their receiver to learn that it has the gateway: it applies the log a
-/// little later than others, or never.
+/// Time packets wait for the receiver to learn that it owns the gateway. It may apply the log
+/// slightly later than others, or never.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// At the end the successor has this time to take what is under way.
+/// Time the successor has at the end to accept the packets in flight.
 const LAST: Duration = Duration::from_millis(500);
 
-/// What packets are of.
+/// Identifies the gateway and epoch of relayed packets.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct Head {
     gateway: GatewayId,
-    /// The epoch in which the receiver has it.
+    /// The receiver's epoch.
     epoch: u32,
 }
 
-/// A packet between members.
+/// The wire format of a relayed packet.
 #[derive(Serialize, Deserialize)]
 enum Wire<'a> {
     #[serde(borrow)]
@@ -75,7 +74,7 @@ enum Kind {
     EspInTcp(TcpEnd),
 }
 
-/// Bytes, written at once.
+/// Bytes that are serialized as one block.
 #[derive(Deserialize)]
 struct Raw<'a>(&'a [u8]);
 
@@ -140,20 +139,20 @@ fn read(bytes: &[u8]) -> Result<Vec<Packet>, CoordinationError> {
     }
 }
 
-/// The way to the successor.
+/// A packet stream to the successor.
 pub(super) struct Relay {
     head: Head,
     packets: mpsc::Sender<Bytes>,
-    /// Over when the successor takes no more.
+    /// Completes when the successor stops accepting packets.
     end: BoxFuture<'static, ()>,
 }
 
 impl Relay {
-    /// Opens the way to a member that will have a gateway in an epoch. When this returns, that
-    /// member has answered.
+    /// Opens a stream to the member that will own a gateway in an epoch. Returns once that member
+    /// has replied.
     ///
     /// # Errors
-    /// Why packets cannot go there.
+    /// If the stream cannot be opened.
     pub(super) async fn open(
         membership: &Membership,
         to: &str,
@@ -169,8 +168,7 @@ impl Relay {
         Ok(Self { head, packets, end })
     }
 
-    /// Sends what is held back, until told to stop; then the rest. Whatever does not get there is
-    /// counted.
+    /// Sends held packets until cancelled, then flushes the rest. Undelivered packets are counted.
     pub(super) async fn run(
         mut self,
         plane: Arc<dyn DataPlane>,
@@ -216,7 +214,7 @@ impl Relay {
         );
     }
 
-    /// Sends some packets; false if they do not get there.
+    /// Sends a batch of packets. Returns false on failure.
     async fn send(
         &mut self,
         plane: &dyn DataPlane,
@@ -239,7 +237,7 @@ impl Relay {
     }
 }
 
-/// Takes packets of gateways that were handed over to this process from now on.
+/// Installs the handler for packets relayed to this process.
 pub(super) fn answer(context: &Context) {
     // The cluster outlives the member: it must not keep it alive.
     let (gateways, health) = (Arc::downgrade(&context.gateways), context.health.clone());
@@ -286,7 +284,7 @@ fn take(
     Ok(taken.boxed())
 }
 
-/// Brings packets to where they wait or go through; false if that cannot be.
+/// Queues relayed packets or feeds them to the data plane. Returns false if neither is possible.
 async fn deliver(gateways: &Weak<Gateways>, head: Head, mut packets: Vec<Packet>) -> bool {
     let until = Instant::now() + PATIENCE;
     loop {

@@ -19,16 +19,16 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-/// Keys that are kept ready for use.
+/// Maximum number of cached keys.
 const MAX_READY: usize = 256;
 
-/// Why a private key does not sign. Nothing of the key is in it.
+/// A signing error. It contains no key material.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SignError {
     /// No such key is configured.
     #[error("there is no such key")]
     Unknown,
-    /// What the policy holds is no key of its kind.
+    /// The policy's data is not a valid key of its kind.
     #[error("it is damaged")]
     Damaged,
     /// The key cannot make this signature.
@@ -106,10 +106,10 @@ impl Signer {
     }
 }
 
-/// Ready keys by their public keys, which are no secrets, and what they sign with.
+/// Parsed keys, by public key (which is not secret) and signature scheme.
 type Ready = HashMap<(Vec<u8>, Scheme), Arc<Signer>>;
 
-/// Keys that were used before, parsed and checked: that costs more than a signature.
+/// A cache of parsed and validated keys. Preparing a key costs more than a signature.
 #[derive(Default)]
 pub struct KeyStore(Mutex<Ready>);
 
@@ -117,7 +117,7 @@ impl KeyStore {
     /// Signs with the private key that has this name.
     ///
     /// # Errors
-    /// If there is none, or it cannot do this.
+    /// If the key does not exist or cannot make this signature.
     pub fn sign_by_name(
         &self,
         policy: &Policy,
@@ -132,7 +132,7 @@ impl KeyStore {
     /// Signs.
     ///
     /// # Errors
-    /// If the key cannot do this.
+    /// If the key cannot make this signature.
     pub(super) fn sign(
         &self,
         key: &PrivateKey,

@@ -1,8 +1,7 @@
-//! What the outside answers about credentials: signatures with our private keys, and whether peers
-//! are who they say.
+//! Credential operations for IKE SAs: signing with our private keys and verifying peers.
 //!
-//! Both cost up to milliseconds, so they run on threads of their own, as many at a time as there
-//! are processors; the worker that asked goes on with its other SAs.
+//! Both can take milliseconds, so they run on separate threads, at most one per CPU, while the
+//! calling worker continues with its other SAs.
 
 mod keys;
 mod revocation;
@@ -27,12 +26,12 @@ use std::{sync::Arc, thread};
 use tokio::{sync::Semaphore, task};
 use tracing::error;
 
-/// Answers questions about credentials.
+/// Creates signatures and verifies peers' certificates.
 pub struct Credentials {
     keys: Arc<KeyStore>,
     revocations: Arc<Revocations>,
     responders: Arc<Responders>,
-    /// So many threads may be busy. What waits for one is bounded by the number of half-open SAs.
+    /// Limits the number of busy threads. The number of half-open SAs bounds the waiters.
     threads: Arc<Semaphore>,
 }
 
@@ -47,12 +46,12 @@ impl Credentials {
         }
     }
 
-    /// Looks for lists of revocations, so that it is known of them whether they can be had.
+    /// Fetches CRLs to find out whether they are available.
     pub async fn look_at(&self, uris: &[String], now: UnixMillis) {
         self.revocations.at(uris, now).await;
     }
 
-    /// What is wrong with the lists of revocations that were looked for.
+    /// Describes problems with the CRLs requested so far.
     pub fn troubles(&self, now: UnixMillis) -> Vec<String> {
         self.revocations.troubles(now)
     }
@@ -78,7 +77,7 @@ impl Authenticator for Credentials {
         signed.map(Option::flatten).boxed()
     }
 
-    /// What is known of revocations is looked for once everything else holds.
+    /// Fetches revocation data only after all other checks pass.
     fn verify(
         &self,
         policy: Arc<Policy>,
@@ -107,8 +106,7 @@ impl Authenticator for Credentials {
         let verified = async move {
             let (mut verified, mut more) = run(None).await?;
             let mut asked: Option<Sources> = None;
-            // What becomes known may lead to another chain, of which something else has to be
-            // known.
+            // Revocation data may lead to a different chain, which needs data of its own.
             while let Some(sources) = more {
                 let first = asked.is_none();
                 let all = asked.get_or_insert_default();
@@ -124,15 +122,15 @@ impl Authenticator for Credentials {
     }
 }
 
-/// What is known of the revocations of a chain.
+/// Revocation data for a chain.
 struct Told {
     crls: Vec<Arc<Crl>>,
     answers: Vec<Arc<Answer>>,
 }
 
 impl Told {
-    /// Responders are asked first, since their answers are short and new; lists are for what they
-    /// do not tell.
+    /// Queries OCSP responders first, since their responses are small and fresh, and falls back to
+    /// CRLs.
     async fn find(
         sources: &Sources,
         responders: &Responders,
@@ -158,7 +156,7 @@ impl Told {
     }
 }
 
-/// Runs something on a thread of its own; `None` if it panicked or the process ends.
+/// Runs work on a blocking thread. Returns `None` if it panics or the process is stopping.
 async fn busy<T: Send + 'static>(
     threads: Arc<Semaphore>,
     work: impl FnOnce() -> T + Send + 'static,

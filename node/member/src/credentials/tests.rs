@@ -30,7 +30,7 @@ fn signatures_verify_under_their_public_key() {
     cases.push((key(&PKCS_ECDSA_P384_SHA384), Scheme::Ecdsa(Hash::Sha384)));
     cases.push((key(&PKCS_ED25519), Scheme::Ed25519));
     for (key, scheme) in cases {
-        // Twice: made ready, and ready.
+        // Twice: uncached, then cached.
         for _ in 0..2 {
             let signature = store.sign(&key, scheme, b"octets").unwrap();
             assert!(scheme.verify(&key.spki, b"octets", &signature), "{scheme}");

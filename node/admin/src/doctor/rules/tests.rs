@@ -16,7 +16,7 @@ fn well(applied: u64) -> Seen {
     }
 }
 
-/// Three members, and a gateway with `m1`.
+/// Three members, and a gateway owned by `m1`.
 fn cluster() -> Facts {
     let names = || ["m1", "m2", "m3"].map(str::to_owned);
     let mut members: BTreeMap<String, Seen> =
@@ -46,7 +46,7 @@ fn change(members: &mut BTreeMap<String, Seen>, name: &str, how: impl FnOnce(&mu
     how(members.get_mut(name).unwrap().told.as_mut().unwrap());
 }
 
-/// Subject, member and text of what is found.
+/// Returns the subject, member and text of each finding.
 fn found(facts: &Facts) -> Vec<(String, String, String)> {
     let all = judge(facts).into_iter();
     all.map(|f| (f.subject, f.member, f.text)).collect()

@@ -1,4 +1,4 @@
-//! Histories of Child SAs, heard whole or with gaps.
+//! Child SA histories, received in full or with gaps.
 
 use super::*;
 use crate::events::samples::{child, established};
@@ -33,7 +33,7 @@ fn verbs(jobs: &[Job]) -> Vec<&str> {
 struct World {
     sas: BTreeMap<SaId, Record>,
     served: BTreeMap<GatewayId, u32>,
-    /// What was published and not heard yet.
+    /// Events published but not yet received.
     events: VecDeque<Event>,
     epoch: u32,
     spi: u32,
@@ -61,7 +61,7 @@ impl World {
         self.spi
     }
 
-    /// Only who serves the gateway of an IKE SA hears of it.
+    /// Publishes an event only if this process serves the IKE SA's gateway.
     fn publish(&mut self, sa: SaId, what: sa::Event) {
         let record = self.sas[&sa].clone();
         if let Some(epoch) = self.served.get(&record.gateway) {
@@ -117,7 +117,7 @@ impl World {
         }
     }
 
-    /// Something happens to an IKE SA, or there is another one.
+    /// Randomly changes an IKE SA or creates one.
     fn step(&mut self) {
         let gateway = GATEWAYS[self.draw(GATEWAYS.len())];
         let name = NAMES[self.draw(NAMES.len())];
@@ -178,7 +178,7 @@ impl World {
     }
 }
 
-/// What a program that is told of everything believes to be up.
+/// The children that a hook receiving every job believes to be up.
 #[derive(Default)]
 struct Believed(BTreeSet<String>);
 
@@ -223,7 +223,7 @@ fn a_rekey_is_no_news_and_an_end_has_its_reason() {
     assert!(ledger.up.is_empty() && ledger.same.is_empty());
 }
 
-/// A worker of a gateway that was lost a moment ago may still have something to say.
+/// A worker of a gateway that was just lost may still publish events.
 #[test]
 fn what_comes_after_the_end_of_an_epoch_is_not_heard() {
     let (policy, mut world, mut ledger) = (policy(), World::new(1), Ledger::new("m"));
@@ -260,7 +260,7 @@ fn what_came_goes_and_what_is_up_is_known_whatever_was_missed() {
                 }
             }
         }
-        // What was replaced goes in the end.
+        // Replaced SAs are eventually deleted.
         let is_replaced = |c: &Child| c.fate == Fate::Replaced;
         for sa in world.sas.keys().copied().collect::<Vec<_>>() {
             while let Some(at) = world

@@ -1,5 +1,4 @@
-//! Gateways in one process: their workers are real, logs are in memory, and wires and data planes
-//! are not there.
+//! In-process gateways with real workers, in-memory logs, and a fake network and data planes.
 
 use crate::{
     admission::Admission,
@@ -53,21 +52,21 @@ pub(super) const B: &str = "192.0.2.2";
 
 type Check = Box<dyn Fn(&[u8]) + Send + Sync>;
 
-/// A wire between members. Nothing is lost on it.
+/// A lossless network between members.
 #[derive(Default)]
 pub(super) struct Net {
     ends: Mutex<HashMap<IpAddr, mpsc::Sender<PlaneEvent>>>,
-    /// Everything that was sent: from, to, what.
+    /// All sent messages: source, destination and bytes.
     pub(super) sent: Mutex<Vec<Message>>,
-    /// Looks at what a member sends, at the moment when it leaves.
+    /// Callbacks that inspect a member's messages as they are sent.
     checks: Mutex<HashMap<IpAddr, Check>>,
-    /// Who is behind a NAT: so much higher are its ports on the other side.
+    /// Port offsets of the hosts behind a NAT.
     translated: Mutex<HashMap<IpAddr, u16>>,
-    /// Whose next message arrives after the one behind it, and that message.
+    /// Hosts whose next two messages are swapped, with the delayed message.
     swaps: Mutex<HashMap<IpAddr, Option<Message>>>,
 }
 
-/// From, to, what.
+/// Source, destination and bytes.
 type Message = (SocketAddr, SocketAddr, Vec<u8>);
 
 impl Net {
@@ -113,13 +112,13 @@ impl Net {
         }
     }
 
-    /// The next message of this member is overtaken by the one behind it.
+    /// Swaps this member's next two messages.
     pub(super) fn swap_next(&self, from: &str) {
         let mut swaps = self.swaps.lock().unwrap();
         swaps.insert(from.parse().unwrap(), None);
     }
 
-    /// From now on a host is behind a NAT that has the same address.
+    /// Puts a host behind a NAT that changes only its ports.
     pub(super) fn translate(&self, host: &str, by: u16) {
         let mut translated = self.translated.lock().unwrap();
         translated.insert(host.parse().unwrap(), by);
@@ -142,7 +141,7 @@ impl Net {
     }
 }
 
-/// A data plane that only remembers.
+/// A data plane that only records calls.
 #[derive(Default)]
 pub(super) struct Plane {
     net: Arc<Net>,
@@ -255,7 +254,7 @@ impl DataPlane for Plane {
     fn shutdown(&self) {}
 }
 
-/// A log in memory. It survives whoever writes it.
+/// An in-memory log that outlives its writers.
 #[derive(Clone, Default)]
 pub(super) struct Disk(Arc<OnDisk>);
 
@@ -266,7 +265,7 @@ struct OnDisk {
 }
 
 impl Disk {
-    /// From now on nothing is written.
+    /// Makes all further writes fail.
     pub(super) fn fill(&self) {
         self.0.is_full.store(true, Ordering::Relaxed);
     }
@@ -282,7 +281,7 @@ impl Disk {
         Ok(self.0.state.write().unwrap().apply(&entry).remove(0))
     }
 
-    /// A new process of a member takes the gateway; yields its epoch.
+    /// Assigns the gateway to a new process of a member and returns its epoch.
     pub(super) fn take(&self, member: &str) -> u32 {
         let epoch = self.0.state.read().unwrap().epoch(GATEWAY);
         let (member, incarnation) = (member.to_owned(), u128::from(epoch) + 1);
@@ -316,7 +315,7 @@ impl Replicated for Disk {
         let disk = self.clone();
         let written = async move {
             let outcome = disk.commit(command);
-            // A disk takes a moment: whoever goes on before it has written is found out.
+            // Simulate write latency, to expose code that does not wait for the commit.
             tokio::time::sleep(Duration::from_millis(1)).await;
             outcome
         };
@@ -328,7 +327,7 @@ impl Replicated for Disk {
     }
 }
 
-/// Nobody has certificates here.
+/// An authenticator without certificates.
 struct Nobody;
 
 impl Authenticator for Nobody {
@@ -353,7 +352,7 @@ impl Authenticator for Nobody {
     }
 }
 
-/// A process without others beside it.
+/// A standalone process.
 struct Alone;
 
 impl Process for Alone {
@@ -452,8 +451,7 @@ impl Host {
 
     /// Kills the member.
     pub(super) async fn kill(&self, net: &Net) {
-        // From here on the old process cannot commit, and what it sends nobody gets: that is what
-        // being dead means.
+        // Simulate death: the old process can no longer commit, and nothing it sends arrives.
         net.ends
             .lock()
             .unwrap()
@@ -502,7 +500,7 @@ impl Host {
     }
 }
 
-/// Brings messages to their gateway.
+/// Routes messages to their gateway.
 async fn hear(
     service: Arc<Service>,
     mut events: mpsc::Receiver<PlaneEvent>,
@@ -526,7 +524,7 @@ fn half_open_limits(limits: &Limits) -> half_open::Limits {
     }
 }
 
-/// A configuration of one end: who it is, and who the other is.
+/// Builds one end's configuration from the local and remote addresses.
 pub(super) fn config(local: &str, remote: &str, more: &str) -> String {
     let (id, peer) = if local == A {
         ("a.test", "b.test")

@@ -1,4 +1,4 @@
-//! Gateways as wholes, over a wire in memory.
+//! End-to-end gateway tests over an in-memory network.
 
 mod lab;
 mod unauthenticated;
@@ -32,7 +32,7 @@ async fn pair(more_a: &str, more_b: &str) -> (Arc<Net>, Host, Host) {
     (net, a, b)
 }
 
-/// A pair where `b` takes anybody, with these groups, and asks for no cookies.
+/// A pair in which `b` accepts any peer with these groups and requires no cookies.
 async fn pair_with(groups: &str) -> (Arc<Net>, Host, Host) {
     let net = Arc::new(Net::default());
     let a = Host::start(&net, A, &config(A, B, "")).await;
@@ -46,7 +46,7 @@ async fn up(host: &Host) -> Result<(SaId, u32), OperationError> {
     initiate(&host.service, "c", None).await
 }
 
-/// Deletes all IKE SAs, and waits until the peer knows. Yields how many there were.
+/// Deletes all IKE SAs, waits for the peer's acknowledgement, and returns their number.
 async fn down(host: &Host) -> usize {
     let all = host.established();
     for record in &all {
@@ -64,7 +64,7 @@ async fn tunnel() -> (Arc<Net>, Host, Host) {
     (net, a, b)
 }
 
-/// Both ends come to send on the same pair of SPIs, and on no other.
+/// Waits until both ends send on the same single pair of SPIs.
 async fn agree(a: &Host, b: &Host) {
     until("both ends send on the same Child SA", || {
         let (of_a, of_b) = (a.sending(), b.sending());
@@ -81,7 +81,7 @@ async fn rekey_child(host: &Host, spi: u32) -> Result<u32, OperationError> {
     Ok(u32::try_from(new).unwrap())
 }
 
-/// Rekeys the only IKE SA; yields the new one.
+/// Rekeys the only IKE SA and returns the new one.
 async fn rekey_ike(host: &Host) -> SaId {
     let renewed = renew(&host.service, host.only().0, Renewal::Rekey).await;
     SaId(renewed.unwrap())
@@ -129,8 +129,8 @@ async fn rekeys_from_either_side_leave_one_pair() {
     }
 }
 
-/// An answer to a Delete waits for what is under way (RFC 7296 §1.4.1). It is not sent when nobody
-/// may ask for it any more (RFC 6311 §5.1).
+/// The response to a Delete waits for packets in flight (RFC 7296 §1.4.1). It is not sent once it
+/// can no longer be requested (RFC 6311 §5.1).
 #[tokio::test]
 async fn an_answer_that_comes_too_late_is_known() {
     let (net, _a, b) = tunnel().await;
@@ -154,12 +154,12 @@ async fn an_answer_that_comes_too_late_is_known() {
     assert!(!still_answers(&b.service, id, &last[..5]));
 }
 
-/// Commit before reply: whatever tells the peer that state changed leaves after the change is in
+/// Commit before reply: a message that reveals a state change is sent only after the change is in
 /// the log.
 #[tokio::test]
 async fn nothing_leaves_before_it_is_committed() {
     let (net, a, b) = pair("", "").await;
-    // A slow machine sends again what is not answered in time: the same bytes.
+    // A slow machine may retransmit identical bytes.
     let seen = Arc::new(Mutex::new(BTreeSet::new()));
     for (address, host) in [(A, &a), (B, &b)] {
         let (log, seen) = (host.service.log.clone(), Arc::clone(&seen));
@@ -225,7 +225,7 @@ async fn a_killed_member_goes_on_with_the_same_sas_and_other_sequence_numbers() 
         new.1.start >= old.1.end && !new.1.is_empty(),
         "{old:?} {new:?}"
     );
-    // Not only the records are there: both ends can still talk, in both directions.
+    // Beyond having the records, both ends can still run exchanges in both directions.
     let spi = rekey_child(&b, before.1).await.unwrap();
     agree(&a, &b).await;
     assert_eq!(b.sending()[0].0, spi);
@@ -347,7 +347,7 @@ async fn what_should_be_started_is_started_again_when_it_is_down() {
     agree(&a, &b).await;
 }
 
-/// Packets that come for a Child SA wake who starts it, at whatever moment.
+/// Packets for a Child SA can wake the initiator task at any moment.
 #[tokio::test]
 async fn what_is_taken_down_stays_down_while_packets_come_for_it() {
     let net = Arc::new(Net::default());
@@ -378,7 +378,7 @@ async fn what_is_taken_down_stays_down_while_packets_come_for_it() {
         let deleted = async {
             let gone = delete(&a.service, sa, Some(spi)).await.unwrap();
             gone.done().await.unwrap();
-            // What was begun before this is up before it.
+            // Any child initiated earlier is up before this one.
             initiate(&a.service, "c", Some("y")).await.unwrap()
         };
         let (sa, spi) = tokio::select! {
@@ -388,12 +388,12 @@ async fn what_is_taken_down_stays_down_while_packets_come_for_it() {
         assert_eq!(a.only(), (sa, spi), "it was begun again");
         let gone = delete(&a.service, sa, Some(spi)).await.unwrap();
         gone.done().await.unwrap();
-        // Its successor begins with what is configured.
+        // The successor starts from the configuration.
         a = a.killed_and_started(&net).await;
     }
 }
 
-/// An operator does not wait for minutes for what another member will see.
+/// An operator does not wait minutes for an outcome that only another member will see.
 #[tokio::test]
 async fn who_waits_for_an_outcome_learns_that_the_gateway_is_served_elsewhere() {
     let (net, a, b) = tunnel().await;
@@ -403,8 +403,7 @@ async fn who_waits_for_an_outcome_learns_that_the_gateway_is_served_elsewhere() 
     assert_eq!(gone.done().await, Err(OperationError::Lost));
 }
 
-/// All children of a connection that start by themselves are in one IKE SA, also if they are down
-/// together.
+/// All auto-starting children of a connection share one IKE SA, even if they are all down at once.
 #[tokio::test]
 async fn children_that_start_together_share_an_ike_sa() {
     let net = Arc::new(Net::default());
@@ -445,8 +444,8 @@ async fn failures_reach_who_asked() {
     assert_eq!(unknown, Err(expected));
 }
 
-/// Two hosts of one name: the second one is refused as long as the first lives, and let in when
-/// that has died without a word.
+/// Two hosts with one identity: the second is refused while the first is alive, and admitted after
+/// it has died silently.
 #[tokio::test]
 async fn who_is_kept_has_to_live() {
     const C: &str = "192.0.2.3";
@@ -458,7 +457,7 @@ async fn who_is_kept_has_to_live() {
     let b = Host::start(&net, B, &to).await;
     let a = Host::start(&net, A, &config(A, B, "")).await;
     up(&a).await.unwrap();
-    // Neither says that it is alone: its own state knows of no other.
+    // Neither sends INITIAL_CONTACT, although its own state has no other SA.
     let other = config(A, B, "unique = 'never'").replace(A, C);
     let quick = other + "[retransmit]\ntimeout = '500ms'\nbase = 1.0\ntries = 60\n";
     let c = Host::start(&net, C, &quick).await;

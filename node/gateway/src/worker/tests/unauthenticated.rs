@@ -2,12 +2,12 @@
 
 use super::*;
 
-/// The first message of a member that is then left alone, and where it came from.
+/// Returns the IKE_SA_INIT request of a throwaway member, with its addresses.
 async fn first_message(net: &Arc<Net>, remote: &'static str) -> (SocketAddr, SocketAddr, Vec<u8>) {
     first_message_with(net, remote, "x25519").await
 }
 
-/// The same with this group.
+/// Returns such a request for the given group.
 async fn first_message_with(
     net: &Arc<Net>,
     remote: &'static str,
@@ -33,7 +33,7 @@ async fn first_message_with(
         !net.sent_by(remote).is_empty()
     })
     .await;
-    // It would send it again.
+    // Prevent retransmissions.
     host.kill(net).await;
     let sent = net.sent.lock().unwrap();
     sent.iter()
@@ -45,7 +45,7 @@ async fn first_message_with(
 #[tokio::test]
 async fn a_repeated_first_message_gets_the_same_bytes_and_no_second_sa() {
     let net = Arc::new(Net::default());
-    // The peer that asks is cut off: nobody is at its address when B answers.
+    // The initiator is unreachable: no host has its address when B responds.
     let (from, to, message) = first_message(&net, "192.0.2.77").await;
     let from = SocketAddr::new("192.0.2.78".parse().unwrap(), from.port());
     let b = Host::start(&net, B, &config(B, "0.0.0.0/0", "")).await;
@@ -64,7 +64,7 @@ async fn a_repeated_first_message_gets_the_same_bytes_and_no_second_sa() {
         .log
         .read(|s| s.sas().all(|r| matches!(r.phase, Phase::HalfOpen(_))));
     assert!(half_open);
-    // Whoever repeats it on and on may have made up where it comes from.
+    // Endless retransmissions may have a spoofed source.
     for _ in 0..20 {
         net.send(from, to, &message);
     }
@@ -79,7 +79,7 @@ async fn a_repeated_first_message_gets_the_same_bytes_and_no_second_sa() {
     .await;
     let (answered, before) = (net.sent_by(B).len(), dropped());
     assert!(before > 10, "{before}");
-    // The same SPI with another content is not the same message.
+    // The same SPI with different content is not a retransmission.
     let mut other = message.clone();
     *other.last_mut().unwrap() ^= 1;
     net.send(from, to, &other);
@@ -87,8 +87,8 @@ async fn a_repeated_first_message_gets_the_same_bytes_and_no_second_sa() {
     assert_eq!(net.sent_by(B).len(), answered);
 }
 
-/// Strangers can have us do the most expensive key exchange that the policy has. What peers ask for
-/// does not wait for that.
+/// Unauthenticated peers can trigger the policy's most expensive key exchange. Established peers'
+/// requests do not wait for it.
 #[tokio::test]
 async fn key_exchanges_of_strangers_keep_no_peer_waiting() {
     const STRANGERS: u8 = 16;
@@ -103,7 +103,7 @@ async fn key_exchanges_of_strangers_keep_no_peer_waiting() {
         net.send(SocketAddr::new(at(host), from.port()), to, &message);
     }
     rekey_child(&a, a.only().1).await.unwrap();
-    // Whoever wrote the first one may get his answer meanwhile, too.
+    // The original sender may also get its response in the meantime.
     let is_theirs = |to: SocketAddr| (0..STRANGERS).any(|host| to.ip() == at(host));
     let answered = || {
         let sent = net.sent.lock().unwrap();
@@ -136,7 +136,7 @@ async fn cookies_are_demanded_under_load_and_sources_are_limited() {
     until("an SA", || net.sent_by(B).len() == 1).await;
     flood(1, 2);
     until("another", || net.sent_by(B).len() == 2).await;
-    // Its source has as many as it may.
+    // Its source is at the limit.
     flood(1, 3);
     until("a cookie for that source", || net.sent_by(B).len() == 3).await;
     flood(2, 1);
@@ -153,7 +153,7 @@ async fn cookies_are_demanded_under_load_and_sources_are_limited() {
     .await;
 }
 
-/// It would stand whole in a record of somebody who has shown nothing yet.
+/// The whole request would be stored in the record of an unauthenticated peer.
 #[tokio::test]
 async fn a_first_message_that_is_too_long_makes_no_sa() {
     let net = Arc::new(Net::default());
@@ -179,7 +179,7 @@ async fn a_first_message_that_is_too_long_makes_no_sa() {
     until("a usual one is answered", || net.sent_by(B).len() == 1).await;
 }
 
-/// A host whose peer has another secret.
+/// A host whose secret differs from its peer's.
 async fn stranger(net: &Arc<Net>) -> Host {
     let wrong = config(A, B, "").replace("secret = 'secret'", "secret = 'other'");
     Host::start(net, A, &wrong).await
@@ -194,7 +194,7 @@ async fn who_fails_leaves_nothing_that_is_replicated_and_counts_as_half_open() {
         up(&a).await.unwrap_err();
         assert_eq!(b.service.log.read(|s| s.sas().len()), 0, "after {n}");
     }
-    // Its answer is still there for who did not get it.
+    // The response can still be retransmitted.
     let (from, to, request) = {
         let sent = net.sent.lock().unwrap();
         let is_auth = |m: &[u8]| Header::parse(m).unwrap().exchange == ExchangeType::IKE_AUTH;
@@ -223,13 +223,13 @@ async fn who_fails_leaves_nothing_that_is_replicated_and_counts_as_half_open() {
     }
 }
 
-/// Many hosts may be behind one address. One of them that tries again and again to log in with a
-/// wrong secret keeps itself out, and none of the others.
+/// Many hosts may share one address. One that keeps retrying with a wrong secret locks out only
+/// itself.
 #[tokio::test]
 async fn who_fails_keeps_nobody_else_out_behind_its_address() {
     let net = Arc::new(Net::default());
     let a = stranger(&net).await;
-    // Failures count for longer than anybody asks, so who gets in does so beside them.
+    // Failures outlast every attempt here, so a peer that gets in does so while they still count.
     let limits = limits(0, 2) + "half_open_timeout = '10m'\n";
     let b = Host::start(&net, B, &(limits + &config(B, A, ""))).await;
     for _ in 0..2 {
@@ -242,7 +242,7 @@ async fn who_fails_keeps_nobody_else_out_behind_its_address() {
     agree(&a, &b).await;
 }
 
-/// Each costs a worker that has established SAs, too.
+/// Each message costs time on a worker that also has established SAs.
 #[tokio::test]
 async fn a_flood_for_a_half_open_sa_is_not_looked_at() {
     let net = Arc::new(Net::default());
@@ -317,7 +317,7 @@ async fn a_cookie_that_comes_back_is_accepted() {
     up(&a).await.unwrap();
     agree(&a, &b).await;
     let sent = net.sent_by(A).into_iter();
-    // On a slow machine one may be sent again as it is.
+    // On a slow machine, one may be retransmitted unchanged.
     let inits: BTreeSet<_> = sent
         .filter(|m| Header::parse(m).unwrap().exchange == ExchangeType::IKE_SA_INIT)
         .collect();
@@ -328,8 +328,7 @@ async fn a_cookie_that_comes_back_is_accepted() {
     );
 }
 
-/// A peer authenticates by the last first message that it has sent, and each cookie makes another
-/// one.
+/// A peer's AUTH covers its latest IKE_SA_INIT request, and each new cookie changes that request.
 #[tokio::test]
 async fn a_first_message_that_comes_twice_gets_the_same_cookie() {
     let net = Arc::new(Net::default());
@@ -339,7 +338,7 @@ async fn a_first_message_that_comes_twice_gets_the_same_cookie() {
         let from = SocketAddr::new([198, 51, 100, host].into(), from.port());
         net.send(from, to, &message);
         until("an answer", || net.sent_by(B).len() == answers).await;
-        // What says another time is another cookie.
+        // A different timestamp would give a different cookie.
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     let answers = net.sent_by(B);

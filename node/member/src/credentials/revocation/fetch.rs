@@ -8,10 +8,10 @@ use hyper_util::rt::TokioIo;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// A request takes no longer than this: the peer whose certificate is in question waits.
+/// Request timeout. The peer whose certificate is being checked is waiting.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Why nothing was fetched.
+/// The reason a fetch failed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum FetchError {
     #[error("the URI is not one of HTTP")]
@@ -28,15 +28,15 @@ pub(super) enum FetchError {
     Body,
 }
 
-/// What a POST sends: its type, and it.
+/// Content type and body of a POST.
 type Content = (&'static str, Vec<u8>);
 
-/// Gets what is there, up to `limit` bytes.
+/// Sends a GET and returns the response body, up to `limit` bytes.
 pub(super) async fn get(uri: &str, limit: usize) -> Result<Vec<u8>, FetchError> {
     bounded(exchange(uri, None, limit)).await
 }
 
-/// Sends something of this type, and returns the answer, up to `limit` bytes.
+/// Sends a POST with this content type and returns the response body, up to `limit` bytes.
 pub(super) async fn post(
     uri: &str,
     kind: &'static str,

@@ -1,8 +1,8 @@
-//! What is known of revocations: lists (RFC 5280 §5) from files and by HTTP, and answers of OCSP
-//! responders (RFC 6960), both kept until they are over.
+//! Revocation data: CRLs (RFC 5280 §5) from files and over HTTP, and OCSP responses (RFC 6960),
+//! both cached until they expire.
 //!
-//! What is fetched is named by the configuration or by certificates whose chain already holds, so
-//! strangers cannot make a member connect anywhere.
+//! URIs come only from the configuration or from certificates with a validated chain, so
+//! unauthenticated peers cannot make a member connect to arbitrary hosts.
 
 mod fetch;
 mod ocsp;
@@ -22,38 +22,38 @@ use std::{
 use tokio::{fs, sync::Mutex, task};
 use tracing::{info, warn};
 
-/// Longest list in bytes: hundreds of thousands of certificates.
+/// Maximum CRL size in bytes, enough for hundreds of thousands of certificates.
 pub(super) const MAX_CRL: usize = 8_388_608;
-/// Lists that are kept.
+/// Maximum number of cached CRLs.
 const MAX_CACHED: usize = 64;
-/// A list by HTTP is fetched again after so long, even if it says that there is no newer one yet.
+/// Refresh interval for CRLs fetched over HTTP, even if their next update is later.
 const REFRESH: Duration = Duration::from_secs(3600);
-/// A file is looked at again after so long.
+/// Refresh interval for CRL files.
 const REREAD: Duration = Duration::from_secs(10);
-/// After a failure the same list is not tried again for so long.
+/// Delay before retrying a CRL after a failure.
 const BACK_OFF: Duration = Duration::from_secs(30);
 
-/// What is known of one list.
+/// The cache entry of one CRL.
 #[derive(Default)]
 struct Entry {
     crl: Option<Arc<Crl>>,
-    /// Why it could not be had the last time, if so.
+    /// The error of the last fetch, if it failed.
     failure: Option<String>,
-    /// When it was looked for the last time.
+    /// Time of the last fetch.
     looked: UnixMillis,
-    /// When to look again.
+    /// Time of the next fetch.
     again: UnixMillis,
 }
 
-/// The lists that are known.
+/// The CRL cache.
 #[derive(Default)]
 pub(crate) struct Revocations {
     entries: StdMutex<HashMap<String, Arc<Mutex<Entry>>>>,
 }
 
 impl Revocations {
-    /// The lists at these places (`http://` or `file:`), as far as they can be had. Who asks for
-    /// the same one at the same time waits for the same answer.
+    /// Returns the available CRLs at these URIs (`http://` or `file:`). Concurrent requests for one
+    /// URI share a fetch.
     pub(crate) async fn at(&self, uris: &[String], now: UnixMillis) -> Vec<Arc<Crl>> {
         let all = join_all(uris.iter().map(|uri| self.one(uri, now))).await;
         all.into_iter().flatten().collect()
@@ -87,7 +87,7 @@ impl Revocations {
                 entry.crl = Some(Arc::new(crl));
                 entry.failure = None;
             }
-            // What there was stays: whether it is over is judged where it is used.
+            // Keep the previous CRL: expiry is checked where it is used.
             Err(e) => {
                 entry.again = now + BACK_OFF;
                 warn!(
@@ -100,8 +100,8 @@ impl Revocations {
         entry.crl.clone()
     }
 
-    /// What is wrong with the lists, in words. One that is being looked for is left out, and so is
-    /// one that nobody has needed for an hour: its authority may be gone.
+    /// Describes problems with the CRLs. Skips those being fetched, and those unused for an hour,
+    /// whose CA may be gone.
     pub(crate) fn troubles(&self, now: UnixMillis) -> Vec<String> {
         let entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
         let trouble = |(uri, entry): (&String, &Arc<Mutex<Entry>>)| {
@@ -110,7 +110,7 @@ impl Revocations {
                 .ok()
                 .filter(|e| now <= e.looked + REFRESH)?;
             let ended = entry.crl.as_ref().and_then(|crl| crl.next_update());
-            // If it has ended since, there may be a newer one by now.
+            // If it expired after the last fetch, a newer one may exist by now.
             match (&entry.failure, ended.filter(|ended| *ended < entry.looked)) {
                 (Some(why), _) => Some(format!(
                     "the list of revoked certificates at {uri} cannot be had: {why}"
@@ -127,14 +127,15 @@ impl Revocations {
         all
     }
 
-    /// The entry of a place; a new one takes the place of the one that is looked at again first.
+    /// Returns the entry for a URI. If the cache is full, evicts the entry that is next due for
+    /// refresh.
     fn entry(&self, uri: &str) -> Option<Arc<Mutex<Entry>>> {
         let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(entry) = entries.get(uri) {
             return Some(Arc::clone(entry));
         }
         if entries.len() >= MAX_CACHED {
-            // One that is in use is left alone.
+            // Never evict an entry that is in use.
             let idle = entries.iter().filter(|(_, e)| Arc::strong_count(e) == 1);
             let first =
                 idle.min_by_key(|(_, e)| e.try_lock().map_or(UnixMillis(u64::MAX), |e| e.again));
@@ -147,7 +148,7 @@ impl Revocations {
     }
 }
 
-/// Why there is no list.
+/// The reason a CRL could not be loaded.
 #[derive(Debug, thiserror::Error)]
 enum LoadError {
     #[error("{0}")]

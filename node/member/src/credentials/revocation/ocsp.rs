@@ -1,4 +1,4 @@
-//! Answers of OCSP responders (RFC 6960), by HTTP.
+//! Fetches OCSP responses (RFC 6960) over HTTP.
 
 #[cfg(test)]
 mod tests;
@@ -17,26 +17,26 @@ use std::{
 use tokio::{sync::Mutex, task};
 use tracing::{debug, warn};
 
-/// Certificates whose answers are kept: about a kilobyte each.
+/// Maximum number of cached responses, about a kilobyte each.
 const MAX_ANSWERS: usize = 4096;
 
-/// What is known of one certificate.
+/// The cache entry of one certificate.
 #[derive(Default)]
 struct Entry {
     answer: Option<Arc<Answer>>,
-    /// When to ask again.
+    /// Time of the next query.
     again: UnixMillis,
 }
 
-/// What responders have said.
+/// The OCSP response cache.
 #[derive(Default)]
 pub(crate) struct Responders {
     entries: StdMutex<HashMap<CertificateId, Arc<Mutex<Entry>>>>,
 }
 
 impl Responders {
-    /// What responders say of these certificates, as far as it can be had. Who asks about the same
-    /// one at the same time waits for the same answer.
+    /// Returns the available OCSP responses for these certificates. Concurrent requests for one
+    /// certificate share a query.
     pub(crate) async fn ask(&self, inquiries: &[Inquiry], now: UnixMillis) -> Vec<Arc<Answer>> {
         let all = join_all(inquiries.iter().map(|inquiry| self.one(inquiry, now))).await;
         all.into_iter().flatten().collect()
@@ -62,7 +62,7 @@ impl Responders {
                     entry.answer = Some(Arc::new(answer));
                     break;
                 }
-                // What there was stays: whether it is over is judged where it is used.
+                // Keep the previous response: expiry is checked where it is used.
                 Err(e) => warn!(
                     event = "ocsp-failed",
                     uri, "a responder does not tell whether a certificate was revoked: {e}"
@@ -72,15 +72,15 @@ impl Responders {
         entry.answer.clone()
     }
 
-    /// The entry of a certificate; a new one takes the place of the one that is asked about again
-    /// first.
+    /// Returns the entry for a certificate. If the cache is full, evicts the entry that is next due
+    /// for refresh.
     fn entry(&self, id: &CertificateId) -> Option<Arc<Mutex<Entry>>> {
         let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(entry) = entries.get(id) {
             return Some(Arc::clone(entry));
         }
         if entries.len() >= MAX_ANSWERS {
-            // One that is in use is left alone.
+            // Never evict an entry that is in use.
             let idle = entries.iter().filter(|(_, e)| Arc::strong_count(e) == 1);
             let first =
                 idle.min_by_key(|(_, e)| e.try_lock().map_or(UnixMillis(u64::MAX), |e| e.again));
@@ -93,7 +93,7 @@ impl Responders {
     }
 }
 
-/// Why there is no answer.
+/// The reason an OCSP query failed.
 #[derive(Debug, thiserror::Error)]
 enum AskError {
     #[error("the request cannot be made")]

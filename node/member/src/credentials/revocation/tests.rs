@@ -11,7 +11,7 @@ use tokio::{
 
 const NOW: UnixMillis = UnixMillis(1_767_225_600_000);
 
-/// A list with one certificate.
+/// A CRL with one certificate.
 fn list() -> Vec<u8> {
     let mut params = CertificateParams::default();
     params.is_ca = IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
@@ -96,7 +96,7 @@ async fn a_failure_is_not_repeated_at_once_and_keeps_what_there_was() {
 async fn a_list_is_over_when_there_is_no_newer_one() {
     let (uri, _) = server(ok(&list())).await;
     let (revocations, uris) = (Revocations::default(), [uri]);
-    // It ends with the year.
+    // The CRL expires at the end of the year.
     let end = NOW.0 + 365 * 86_400_000;
     let troubles = |at: u64| revocations.troubles(UnixMillis(at)).len();
     revocations.at(&uris, UnixMillis(end - 600_000)).await;
@@ -119,7 +119,7 @@ async fn files_are_read_again_when_they_change() {
     std::fs::write(&path, list()).unwrap();
     let second = revocations.at(&uris, later + REREAD).await;
     assert_ne!(first, second);
-    // Unreadable now: what there was stays.
+    // The file is unreadable now, so the cached CRL stays.
     std::fs::write(&path, b"no list").unwrap();
     let third = revocations.at(&uris, later + REREAD + REREAD).await;
     assert_eq!(second, third);

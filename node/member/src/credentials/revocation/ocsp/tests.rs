@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 const NOW: UnixMillis = UnixMillis(1_767_225_600_000);
 
-/// A question about certificate number `n` of some authority.
+/// An OCSP query for certificate number `n` of an arbitrary CA.
 fn inquiry(n: u64, uris: &[&str]) -> Inquiry {
     let key = KeyPair::generate().unwrap();
     let params = CertificateParams::default();
