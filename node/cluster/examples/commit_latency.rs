@@ -70,7 +70,7 @@ impl Cluster {
     }
 }
 
-/// A command of the size of a small record, with nothing to it.
+/// A dummy command the size of a small record.
 fn command() -> Command {
     let secret = || Secret::new(vec![1; 200]);
     Command::SetCookieSecrets(CookieSecrets {
@@ -222,6 +222,6 @@ async fn main() {
     for replica in &replicas {
         replica.close().await;
     }
-    // Left behind if something failed, to be looked at.
+    // On failure the directory is kept for inspection.
     std::fs::remove_dir_all(dir).unwrap();
 }

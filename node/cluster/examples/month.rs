@@ -1,9 +1,9 @@
-//! Prints how big the store of a member is while a month's load goes through it, day by day.
+//! Prints the size of a member's store, day by day, under a month's load.
 //!
 //! `cargo run --release -p evergate-cluster --example month [MIB_A_DAY [DIRECTORY]]`
 //!
-//! A month is thirty days of 72 MiB, unless it is said: what the records of a thousand SAs come to
-//! that are rekeyed every hour. The state is one of 3 MiB.
+//! By default a month is thirty days of 72 MiB: the records of a thousand SAs rekeyed every hour.
+//! The state is 3 MiB.
 
 #![allow(clippy::print_stdout, clippy::unwrap_used, missing_docs)]
 
@@ -24,13 +24,13 @@ use std::{
     },
 };
 
-/// Bytes of an entry: many small records that went together.
+/// Entry size in bytes: a batch of many small records.
 const ENTRY: usize = 64 << 10;
 
 /// Bytes of the state; it must fit into an entry.
 const STATE: usize = 3 << 20;
 
-/// A state of about so many bytes.
+/// A state of roughly the given size.
 fn policy(bytes: usize) -> Command {
     let secret = |n| SharedSecret {
         name: format!("s{n}"),
@@ -54,7 +54,7 @@ fn entry() -> Command {
     })
 }
 
-/// Bytes that a directory really takes.
+/// Disk usage of a directory, in bytes.
 fn size(dir: &Path) -> u64 {
     let entries = fs::read_dir(dir).unwrap().filter_map(Result::ok);
     let of = |e: fs::DirEntry| match e.metadata() {

@@ -1,12 +1,11 @@
-//! What a batch of proposals is in the log, before it is sealed: a version, the time, and the
-//! commands.
+//! Plaintext format of a log entry: a version, the time, and the commands of a batch of proposals.
 
 use crate::queue::Proposal;
 use evergate_model::UnixMillis;
 use evergate_state::{Entry, Level};
 use evergate_store::seal::{Kind, Place, SealError, Sealer};
 
-/// What an entry begins with.
+/// The first byte of an entry.
 pub(crate) const FORMAT: u8 = 2;
 
 /// An entry with these proposals, sealed.
@@ -25,8 +24,8 @@ pub(crate) fn seal(
     })
 }
 
-/// What was sealed; `None` if another version of the program wrote it, or it holds what is not
-/// known at a level of the format.
+/// Decodes an unsealed entry. Returns `None` if another program version wrote it, or if it holds
+/// commands unknown at the given format version.
 pub(crate) fn decode(plain: &[u8], known: Level) -> Option<Entry> {
     let (&format, rest) = plain.split_first()?;
     let (entry, rest): (Entry, _) = postcard::take_from_bytes(rest).ok()?;

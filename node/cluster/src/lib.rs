@@ -1,8 +1,8 @@
-//! How the members of a cluster agree on one log.
+//! The replicated log of a cluster.
 //!
-//! [`Replica`] is all that a server sees: it proposes commands, is told what became of them once
-//! they are durable and applied, and reads the state. Behind it stands [`raft`], also for a member
-//! that is alone.
+//! [`Replica`] is the server's only interface: it proposes commands, returns their outcomes once
+//! they are durable and applied, and reads the state. It is backed by [`raft`], even on a
+//! standalone member.
 
 mod entry;
 mod queue;
@@ -12,17 +12,17 @@ mod replica;
 pub use queue::ProposeError;
 pub use replica::{ApplyEntry, Config, Replica, Stats};
 
-/// How members reach one another.
+/// Links between members.
 pub use evergate_links::{names, pki};
-/// Who has which virtual gateway.
+/// Ownership of virtual gateways.
 pub use evergate_ownership::{lease, placement};
-/// What is on a member's disk, and the keys that it is sealed with.
+/// A member's on-disk data and the keys that seal it.
 pub use evergate_store::{
     Backup, BackupError, ClusterKey, Generation, KeyError, KeyRing, Latencies, NoGeneration,
     RingError,
 };
 
-/// Where a member keeps its log and its snapshots.
+/// Storage for a member's log and snapshots.
 pub mod store {
     pub use evergate_store::{Disk, Moment, Storage, StoreError};
 }

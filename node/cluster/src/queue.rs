@@ -1,4 +1,4 @@
-//! What waits to be committed: one queue, in the order of arrival, bounded.
+//! Bounded FIFO queue of proposals waiting to be committed.
 
 use evergate_state::{Command, Level, Outcome};
 use std::{
@@ -9,8 +9,8 @@ use std::{
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use zeroize::Zeroizing;
 
-/// Bytes of commands that one entry holds at most, so that an entry neither stalls those behind it
-/// nor needs endless memory. A proposal must fit.
+/// Maximum bytes of commands per entry. Bounds memory use and the delay for later entries. A
+/// proposal must fit into one entry.
 pub(crate) const MAX_ENTRY: usize = 4 << 20;
 
 /// Why a proposal has no outcome.
@@ -23,17 +23,17 @@ pub enum ProposeError {
     /// The member is stopping.
     #[error("this member is stopping")]
     Closed,
-    /// Too many lazy proposals wait.
+    /// Too many lazy proposals are queued.
     #[error("too many proposals wait to be committed")]
     Busy,
     /// The proposal does not fit into an entry.
     #[error("the proposal has {0} bytes, more than an entry can hold")]
     TooBig(usize),
-    /// The proposal was committed, but this member was so far behind that it took it over with a
-    /// snapshot, which does not say what became of it.
+    /// The proposal was committed, but this member lagged and received it in a snapshot, which
+    /// carries no outcomes.
     #[error("the proposal was committed, but its outcome is not known here")]
     OutcomeUnknown,
-    /// Some member does not understand it.
+    /// Some member does not support the proposal's format version.
     #[error(
         "not all members have a version of the program that knows this ({0} of the replicated format): upgrade them first"
     )]
@@ -43,16 +43,16 @@ pub enum ProposeError {
     Unencodable,
 }
 
-/// Where the outcomes of a proposal go.
+/// Channel for the outcomes of a proposal.
 pub(crate) type Answer = oneshot::Sender<Result<Vec<Outcome>, ProposeError>>;
 
-/// A proposal that waits.
+/// A queued proposal.
 pub(crate) struct Proposal {
     pub(crate) commands: Vec<Command>,
-    /// The commands one after the other as they will stand in the log, encoded by who proposes, not
-    /// by the one thread that writes.
+    /// The commands, concatenated in log format. The proposer encodes them to spare the single
+    /// writer thread.
     pub(crate) encoded: Zeroizing<Vec<u8>>,
-    /// Nobody waits for a lazy proposal.
+    /// `None` for a lazy proposal.
     pub(crate) answer: Option<Answer>,
     /// Its place in the queue.
     pub(crate) _permit: OwnedSemaphorePermit,
@@ -81,7 +81,7 @@ impl Proposal {
         })
     }
 
-    /// Tells the outcomes to who waits, if anybody still does.
+    /// Sends the outcomes to the proposer, if it is still waiting.
     pub(crate) fn finish(self, result: Result<Vec<Outcome>, ProposeError>) {
         if let Some(answer) = self.answer {
             let _ = answer.send(result);
@@ -98,11 +98,11 @@ pub(crate) struct Queue {
 #[derive(Default)]
 struct Inner {
     waiting: VecDeque<Proposal>,
-    /// When the lazy proposals that wait must go at the latest, if nobody else takes them along.
+    /// Deadline for flushing queued lazy proposals, unless an eager one flushes them first.
     due: Option<Instant>,
-    /// Somebody waits for an answer.
+    /// A proposer is waiting for its outcome.
     eager: bool,
-    /// Why nothing more is accepted.
+    /// The reason the queue was closed.
     ended: Option<ProposeError>,
 }
 
@@ -118,7 +118,7 @@ impl Queue {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Appends a proposal. A lazy one waits up to `tick` for others to go along with.
+    /// Appends a proposal. A lazy one waits up to `tick` to be batched with others.
     pub(crate) fn push(&self, proposal: Proposal, tick: Duration) -> Result<(), ProposeError> {
         let mut inner = self.lock();
         if let Some(why) = &inner.ended {
@@ -162,14 +162,14 @@ impl Queue {
         }
     }
 
-    /// Accepts nothing more. What waits is still taken.
+    /// Closes the queue. Queued proposals can still be taken.
     pub(crate) fn end(&self, why: ProposeError) {
         let mut inner = self.lock();
         inner.ended.get_or_insert(why);
         self.changed.notify_one();
     }
 
-    /// Accepts nothing more and refuses what waits.
+    /// Closes the queue and fails all queued proposals.
     pub(crate) fn fail(&self, why: &ProposeError) {
         let mut inner = self.lock();
         inner.ended = Some(why.clone());

@@ -20,30 +20,31 @@ use tokio::sync::{Semaphore, oneshot, watch};
 /// The state machine's transition function, with the signature of [`State::apply_in_term`].
 pub type ApplyEntry = Arc<dyn Fn(&mut State, &Entry, Option<u64>) -> Vec<Outcome> + Send + Sync>;
 
-/// How a replica works.
+/// Replica settings.
 pub struct Config {
-    /// Seal what is stored.
+    /// Keys that seal stored data.
     pub keys: KeyRing,
-    /// The time that entries get.
+    /// Clock for entry timestamps.
     pub clock: Box<dyn Fn() -> UnixMillis + Send>,
-    /// Proposals that may wait; further ones wait for their place. As many lazy ones may wait
-    /// besides.
+    /// Maximum queued proposals; further ones wait for a slot. Lazy proposals have a separate limit
+    /// of the same size.
     pub queue: usize,
-    /// How long a lazy proposal waits for others to go along with.
+    /// Time a lazy proposal waits to be batched with others.
     pub tick: Duration,
-    /// A snapshot is made when the log has so many bytes, and half as many as the snapshot before.
+    /// Log size in bytes that triggers a snapshot, provided it is also half the size of the
+    /// previous snapshot.
     pub snapshot_bytes: u64,
-    /// A snapshot is made when the log has so many entries.
+    /// Number of log entries that triggers a snapshot.
     pub snapshot_entries: u64,
-    /// Up to which level this process understands the replicated format: the latest, unless it
-    /// plays another version of the program.
+    /// The highest supported version of the replicated format: the latest, unless emulating another
+    /// release.
     pub level: Level,
     /// Applies committed entries. It must be deterministic, and the same on all members.
     pub apply: ApplyEntry,
 }
 
 impl Config {
-    /// The usual values.
+    /// Default settings.
     pub fn new(keys: impl Into<KeyRing>, clock: impl Fn() -> UnixMillis + Send + 'static) -> Self {
         Self {
             keys: keys.into(),
@@ -70,8 +71,8 @@ impl fmt::Debug for Config {
     }
 }
 
-/// A member's copy of the replicated state. Clones are the same replica; when the last is dropped,
-/// what waits is committed and the log is closed ([`Replica::close`] waits for that).
+/// A member's copy of the replicated state. Clones share the replica. When the last is dropped,
+/// pending proposals are committed and the log is closed ([`Replica::close`] waits for that).
 #[derive(Clone)]
 pub struct Replica(Arc<Handle>);
 
@@ -86,7 +87,7 @@ struct Handle {
     life: Life,
 }
 
-/// What the handles and the parts of a member share.
+/// State shared by a replica's handles and tasks.
 pub(crate) struct Shared {
     pub(crate) queue: Queue,
     pub(crate) state: RwLock<State>,
@@ -96,14 +97,14 @@ pub(crate) struct Shared {
     pub(crate) commits: AtomicU64,
     pub(crate) snapshots: AtomicU64,
     latencies: Histogram,
-    /// Up to which level the replicated format is understood here.
+    /// The highest supported version of the replicated format.
     pub(crate) level: Level,
     pub(crate) apply: ApplyEntry,
     pub(crate) ring: KeyRing,
     pub(crate) sealed: Sealed,
-    /// Places for proposals that somebody waits for.
+    /// Queue slots for awaited proposals.
     eager: Arc<Semaphore>,
-    /// How long a proposal waits for others at most.
+    /// Maximum batching delay.
     tick: Duration,
 }
 
@@ -144,8 +145,8 @@ impl Shared {
         let (answer, outcome) = oneshot::channel();
         let proposal = Proposal::new(commands, Some(answer), permit)?;
         self.queue.push(proposal, self.tick)?;
-        // No proposal is dropped without an answer; should that change, not to know is the safe
-        // reading.
+        // Every proposal gets a response. Should that change, treating the outcome as unknown is
+        // safe.
         let outcome = outcome.await;
         if matches!(outcome, Ok(Ok(_))) {
             self.latencies.count(began.elapsed());
@@ -153,7 +154,7 @@ impl Shared {
         outcome.unwrap_or_else(|_| Err(ProposeError::Failed("the member ended".into())))
     }
 
-    /// What is newer than the level that is written, an older member could not read.
+    /// Rejects commands newer than the active format version, which older members could not read.
     fn check_level(&self, commands: &[Command]) -> Result<(), ProposeError> {
         let needed = commands.iter().map(Command::level).max();
         let needed = needed.filter(|level| *level > Level::FIRST);
@@ -175,12 +176,12 @@ fn places(config: &Config) -> Arc<Semaphore> {
     ))
 }
 
-/// Why nothing can be committed here any more. Clones are the same.
+/// The fatal error that prevents further commits. Clones share it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Failed(watch::Sender<Option<Arc<str>>>);
 
 impl Failed {
-    /// The first reason stays: what comes after it follows from it.
+    /// Keeps the first reason, since later ones are consequences.
     pub(crate) fn set(&self, why: &str) {
         self.0.send_if_modified(|reason| {
             let first = reason.is_none();
@@ -198,7 +199,7 @@ impl Failed {
     }
 }
 
-/// What a replica did since it was opened.
+/// Counters since the replica was opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stats {
     /// Entries that were committed.
@@ -210,10 +211,9 @@ pub struct Stats {
 }
 
 impl Replica {
-    /// Starts a member. One that is alone returns when its state is as it was after the last entry
-    /// that became durable. One of several has the state as of the last entry that is known to be
-    /// committed; what follows becomes visible as soon as there is a leader, and if its log is
-    /// empty it waits here until it could ask all others.
+    /// Starts a member. A standalone member returns with every durable entry applied. A cluster
+    /// member returns with the entries known to be committed applied; the rest follow once there is
+    /// a leader. If its log is empty, it waits here until it has reached all others.
     ///
     /// # Errors
     /// If the log cannot be opened, is damaged, is shorter than it was, or is sealed with another
@@ -229,7 +229,7 @@ impl Replica {
         })))
     }
 
-    /// The cluster that this replica is part of; it may be the only one.
+    /// The replica's cluster, which may have just this member.
     pub fn cluster(&self) -> &Cluster {
         &self.0.cluster
     }
@@ -246,10 +246,10 @@ impl Replica {
         self.0.life.abort();
     }
 
-    /// Proposes commands and waits until they are durable and applied here; one outcome for each,
-    /// in order. They stand together in one entry. Proposals are committed in the order in which
-    /// their futures are first polled. There is no time-out, and a future that is dropped after its
-    /// first poll withdraws nothing: the commands may still be committed.
+    /// Proposes commands as part of one entry and waits until they are durable and applied locally.
+    /// Returns one outcome each, in order. Proposals commit in the order their futures are first
+    /// polled. There is no timeout, and dropping the future after its first poll does not cancel:
+    /// the commands may still be committed.
     ///
     /// # Errors
     /// If the commands do not fit into an entry, or not all members understand them yet: then
@@ -259,11 +259,12 @@ impl Replica {
         self.0.shared.propose(commands).await
     }
 
-    /// Proposes commands that nobody waits for. They keep their order among all proposals, go along
-    /// with the next batch, and wait for one no longer than a tick. Refusals are only logged.
+    /// Proposes commands without waiting. They keep their order among all proposals and join the
+    /// next batch, after at most one tick. Refusals are only logged.
     ///
     /// # Errors
-    /// If too many wait already: then nothing was proposed. Or as for [`Replica::propose`].
+    /// If the queue is full, in which case nothing was proposed. Otherwise as for
+    /// [`Replica::propose`].
     pub fn propose_lazy(&self, commands: Vec<Command>) -> Result<(), ProposeError> {
         if commands.is_empty() {
             return Ok(());
@@ -278,14 +279,13 @@ impl Replica {
             .push(Proposal::new(commands, None, permit)?, self.0.shared.tick)
     }
 
-    /// The cluster keys of this member, and those without which something that it has could not be
-    /// opened.
+    /// This member's cluster keys, and those needed to open its stored data.
     pub fn keys(&self) -> (KeyRing, Vec<KeyId>) {
         let shared = &self.0.shared;
         (shared.ring.clone(), self.0.cluster.keys_needed(shared))
     }
 
-    /// Up to which level this process understands the replicated format.
+    /// The highest supported version of the replicated format.
     pub fn level(&self) -> Level {
         self.0.shared.level
     }
@@ -296,8 +296,8 @@ impl Replica {
         self.0.shared.read(read)
     }
 
-    /// Becomes the reason when storage has failed. The member must stop serving then: nothing that
-    /// it would have to commit can be.
+    /// Watches for a storage failure. The member must then stop serving, since it can no longer
+    /// commit.
     pub fn failed(&self) -> watch::Receiver<Option<Arc<str>>> {
         self.0.shared.failed.subscribe()
     }
@@ -307,7 +307,7 @@ impl Replica {
         self.0.shared.applied.subscribe()
     }
 
-    /// What it did since it was opened.
+    /// Counters since the replica was opened.
     pub fn stats(&self) -> Stats {
         let shared = &self.0.shared;
         Stats {
@@ -317,13 +317,13 @@ impl Replica {
         }
     }
 
-    /// How long each proposal that somebody waited for took since it was opened: from when it was
-    /// made until it was durable and applied here.
+    /// Latencies of awaited proposals since the replica was opened, from submission until durable
+    /// and applied locally.
     pub fn latencies(&self) -> Latencies {
         self.0.shared.latencies.read()
     }
 
-    /// Accepts nothing more, commits what waits, and returns when the log is closed.
+    /// Stops accepting proposals, commits pending ones, and waits for the log to close.
     pub async fn close(&self) {
         self.0.shared.queue.end(ProposeError::Closed);
         // Fails only if the sender is gone, and it is in `shared`.

@@ -1,4 +1,4 @@
-//! What is different between two policies, by names: who applies a document hears what it does.
+//! Differences between two policies, by name, reported to the operator who applies a document.
 
 use evergate_ike::{
     config::Policy,
@@ -7,34 +7,34 @@ use evergate_ike::{
 use evergate_model::GatewayId;
 use std::{collections::BTreeMap, sync::Arc};
 
-/// So many names of a kind are told.
+/// Maximum number of names listed per kind of change.
 const NAMES: usize = 12;
 
-/// A part of a policy that is different from before.
+/// A changed part of a policy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
-    /// What became of it.
+    /// The kind of change.
     pub kind: ChangeKind,
     /// Its table, in the singular: "connection".
     pub table: String,
     /// Its name; empty if the table is meant as a whole.
     pub name: String,
-    /// How many IKE SAs a virtual gateway or a connection has that is removed.
+    /// Number of IKE SAs of a removed virtual gateway or connection.
     pub ike_sas: u32,
 }
 
-/// What became of a part of a policy.
+/// The kind of change to a part of a policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ChangeKind {
-    /// It was not there before.
+    /// Present only in the new policy.
     Added,
-    /// It is another one now.
+    /// Present in both, with different contents.
     Changed,
-    /// It is there no more.
+    /// Present only in the old policy.
     Removed,
 }
 
-/// What a policy has that another one had not, or otherwise, or has no more.
+/// Lists the parts added, changed and removed between two policies.
 pub fn between(before: &Policy, after: &Policy) -> Vec<Change> {
     let mut all = Vec::new();
     let (b, a) = (before, after);
@@ -69,7 +69,7 @@ pub fn between(before: &Policy, after: &Policy) -> Vec<Change> {
         all.push(change(ChangeKind::Changed, "retransmission", ""));
     }
     if all.is_empty() && before != after {
-        // They are tried in their order.
+        // Order matters, because tables are tried in order.
         all.push(change(ChangeKind::Changed, "order of its tables", ""));
     }
     all
@@ -84,7 +84,7 @@ fn change(kind: ChangeKind, table: &str, name: &str) -> Change {
     }
 }
 
-/// Compares tables. A name may stand for several things, as a file may have several authorities.
+/// Compares tables. One name may cover several items, as a file may hold several CAs.
 fn compare<T: PartialEq>(
     table: &str,
     (before, after): (&[T], &[T]),
@@ -110,7 +110,7 @@ fn compare<T: PartialEq>(
     all.extend(gone.map(|name| change(ChangeKind::Removed, table, name)));
 }
 
-/// Counts the IKE SAs of what is removed. `before` is the policy that still has it.
+/// Counts the IKE SAs of removed parts. `before` is the policy that still has them.
 pub fn count_sas<'a>(
     changes: &mut [Change],
     before: &Policy,
@@ -158,7 +158,7 @@ fn count<'a>(
     }
 }
 
-/// What is removed though it has IKE SAs, in words; `None` if nothing is.
+/// Describes the removed parts that still have IKE SAs; `None` if there are none.
 pub fn in_use(changes: &[Change]) -> Option<String> {
     let used: Vec<&Change> = changes.iter().filter(|c| c.ike_sas > 0).collect();
     (!used.is_empty()).then(|| names(&used))
@@ -195,7 +195,7 @@ fn names(changes: &[&Change]) -> String {
             (name, count) => format!("{table} {name:?} ({count} IKE SAs)"),
         }
     };
-    // What has SAs comes first, so that it is among those that are named.
+    // Sort parts with SAs first, so that they survive truncation.
     let mut sorted = changes.to_vec();
     sorted.sort_by_key(|c| c.ike_sas == 0);
     let mut said: Vec<String> = sorted.iter().take(NAMES).map(name).collect();

@@ -14,9 +14,9 @@ use evergate_model::{HeaderPolicy, HwOffload, selector::SelectorTemplate};
 use std::{ops::RangeInclusive, time::Duration};
 use toml::Spanned;
 
-/// What the anti-replay window may be, in packets.
+/// Allowed anti-replay window sizes, in packets.
 const REPLAY_WINDOW: RangeInclusive<u32> = 64..=4096;
-/// Bytes in the path of a program.
+/// Maximum length of a program path, in bytes.
 const MAX_PROGRAM: usize = 255;
 
 impl Check<'_> {
@@ -56,7 +56,7 @@ impl Check<'_> {
             }]
         };
         let start_action = self.action(c.start_action, StartAction::None, "start", reachable);
-        // What is wanted from the start on is wanted again, unless the file says otherwise.
+        // The close and DPD actions default to the start action.
         let close_action = self.action(c.close_action, start_action, "close", reachable);
         let dpd_action = c
             .dpd_action
@@ -77,8 +77,8 @@ impl Check<'_> {
                 let what = "mode is \"pass\": that makes an exception of remote_ts, expected networks there, and no start_action";
                 self.error(span, what);
             }
-            // Nothing is negotiated for it. Our side's networks are exceptions from what the peers'
-            // side is, and so are these.
+            // Nothing is negotiated for a pass child. Like local networks, these are excluded from
+            // the peers' selectors.
             local_ts = std::mem::take(&mut remote_ts);
         }
         ChildConfig {
@@ -129,8 +129,8 @@ impl Check<'_> {
         }
     }
 
-    /// What the data plane cannot do. In a cluster it may be meant for other members, and is left
-    /// out while this one is there.
+    /// Reports settings the data plane does not support. In a cluster they may be meant for other
+    /// members, so the child is only skipped while this member is present.
     fn for_the_plane(&mut self, c: &document::Child) {
         let found = self.plane.as_ref().map(|plane| marks::problems(c, plane));
         for (span, what) in found.unwrap_or_default() {
@@ -145,7 +145,8 @@ impl Check<'_> {
         }
     }
 
-    /// A program that is run: named by a path that means the same wherever the member was started.
+    /// Validates a program path. It must be absolute, so that it is independent of the working
+    /// directory.
     fn program(&mut self, path: Spanned<String>) -> String {
         let is_path = path.get_ref().starts_with('/')
             && path.get_ref().len() <= MAX_PROGRAM
@@ -159,7 +160,7 @@ impl Check<'_> {
         path.into_inner()
     }
 
-    /// An action that leads to initiating needs somewhere to go.
+    /// Validates an action. One that initiates needs a peer address.
     fn action(
         &mut self,
         given: Option<Spanned<Text<StartAction>>>,

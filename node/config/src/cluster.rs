@@ -15,15 +15,15 @@ use ipnet::IpNet;
 use std::{net::SocketAddr, path::PathBuf, time::Duration};
 use toml::Spanned;
 
-/// Length of a zone's name, as of other names.
+/// Maximum length of a zone name, as for other names.
 const MAX_ZONE: usize = 64;
 
-/// The other members, and how they are talked to.
+/// The other members, and how to reach them.
 #[derive(Clone, Debug)]
 pub struct ClusterConfig {
-    /// Where other members are listened for.
+    /// Listen address for other members.
     pub listen: SocketAddr,
-    /// The certificate of the members' authority.
+    /// The certificate of the cluster CA.
     pub ca: PathBuf,
     /// This member's certificate.
     pub cert: PathBuf,
@@ -35,15 +35,15 @@ pub struct ClusterConfig {
     pub join: Vec<String>,
     /// The file with the token that it joins with.
     pub join_token_file: Option<PathBuf>,
-    /// The pace of leases.
+    /// Lease timing.
     pub lease: lease::Timing,
-    /// The pace of elections.
+    /// Election timing.
     pub pace: election::Timing,
 }
 
 impl Check<'_> {
-    /// Virtual gateways. Their numbers follow from their names, so that another order of the
-    /// document is no other gateway.
+    /// Validates virtual gateways. IDs derive from names, so reordering the document does not
+    /// change them.
     pub(super) fn gateways(
         &mut self,
         gateways: Vec<(Spanned<String>, Spanned<document::Gateway>)>,
@@ -87,7 +87,7 @@ impl Check<'_> {
         done
     }
 
-    /// Where a member stands.
+    /// Validates a member's zone and weight.
     pub(super) fn place(&mut self, member: Option<&Spanned<Member>>) {
         let Some(member) = member else { return };
         let Member { zone, weight, .. } = member.get_ref();
@@ -102,7 +102,7 @@ impl Check<'_> {
         }
     }
 
-    /// `[cluster]`, which needs virtual gateways, and which they need.
+    /// Validates `[cluster]`. It and virtual gateways require each other.
     pub(super) fn cluster(
         &mut self,
         cluster: Option<Spanned<document::Cluster>>,
@@ -239,8 +239,7 @@ pub fn is_endpoint(address: &str) -> bool {
     parts.is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok_and(|p| p != 0))
 }
 
-/// The number of a gateway (FNV-1a of its name). Never 0, which is the gateway of a member that is
-/// alone.
+/// A gateway's ID (FNV-1a of its name). Never 0, which is the gateway of a standalone member.
 fn number(name: &str) -> GatewayId {
     let hash = name.bytes().fold(0x811c_9dc5_u32, |hash, byte| {
         (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193)

@@ -1,4 +1,4 @@
-//! `[connections.NAME]`: what a connection is, and what it names elsewhere in the document.
+//! `[connections.NAME]`: validation of a connection and its references to other tables.
 
 use super::{
     credentials::Known,
@@ -17,10 +17,9 @@ use toml::Spanned;
 
 /// The TCP port that every implementation supports (RFC 9329 §2).
 const TCP_PORT: u16 = 4500;
-/// What the size of fragments may be, in bytes: every IPv4 host takes a packet of 576 (RFC 791
-/// §3.1).
+/// Allowed fragment sizes, in bytes. Every IPv4 host accepts a 576-byte packet (RFC 791 §3.1).
 const FRAGMENT_SIZES: RangeInclusive<u16> = 576..=u16::MAX;
-/// What the window of requests may be: each response of it is kept in the record of the IKE SA.
+/// Allowed request window sizes. Each response in the window is kept in the IKE SA's record.
 const WINDOW_SIZES: RangeInclusive<u8> = 1..=8;
 
 impl Check<'_> {
@@ -132,7 +131,7 @@ impl Check<'_> {
     }
 }
 
-/// The addresses of a peer, and the names that stand for more.
+/// Splits a peer's addresses into networks and DNS names.
 fn remotes_of(given: Vec<Text<Remote>>) -> (Vec<IpNet>, Vec<String>) {
     let (mut addresses, mut names) = (Vec::new(), Vec::new());
     for remote in given {
@@ -144,7 +143,7 @@ fn remotes_of(given: Vec<Text<Remote>>) -> (Vec<IpNet>, Vec<String>) {
     (addresses, names)
 }
 
-/// The names of the pools that there are, for a message.
+/// The names of the defined pools, for an error message.
 fn known(pools: &[Pool]) -> String {
     if pools.is_empty() {
         return "a [pools.NAME] table for it".to_owned();

@@ -1,5 +1,4 @@
-//! Certificates, private keys and authorities: read from the files that the document names, and
-//! matched with each other.
+//! Certificates, private keys and CAs: loaded from the files the document names, and matched up.
 
 use super::{
     document,
@@ -21,16 +20,16 @@ use rustls_pki_types::{CertificateDer, SubjectPublicKeyInfoDer, pem::PemObject};
 use std::{fs, io::Read, path::PathBuf};
 use toml::Spanned;
 
-/// Longest file of certificates or keys, in bytes: what is read is replicated.
+/// Maximum size of a certificate or key file, in bytes, since its contents are replicated.
 const MAX_FILE: u64 = 1_048_576;
 
-/// Longest name of a post-quantum pre-shared key, in bytes: as other identities.
+/// Maximum length of a post-quantum pre-shared key's ID, in bytes, as for other identities.
 const MAX_PPK_ID: usize = 2048;
 
-/// Public keys that one connection may name for its peer: a signature is tried with each of them.
+/// Maximum public keys a connection may list for its peer. A signature is checked against each.
 const MAX_PUBKEYS: usize = 16;
 
-/// What connections may refer to.
+/// Credentials that connections may refer to.
 pub(super) struct Known<'a> {
     pub(super) keys: &'a [PrivateKey],
     pub(super) ppks: &'a [Ppk],
@@ -38,13 +37,13 @@ pub(super) struct Known<'a> {
 }
 
 impl Check<'_> {
-    /// What a file holds, certificates and keys or a secret.
+    /// Reads a file of certificates, keys or a secret.
     pub(super) fn file(&mut self, file: &Spanned<PathBuf>) -> Option<Vec<u8>> {
         let path = self.directory.join(file.get_ref());
         let mut bytes = Vec::new();
         let read = fs::File::open(&path)
             .and_then(|f| {
-                // At once: a vector that grows would leave parts of a secret behind.
+                // Allocate up front: a growing vector would leave parts of a secret behind.
                 let len = f.metadata()?.len().min(MAX_FILE);
                 bytes.reserve_exact(usize::try_from(len).unwrap_or_default() + 1);
                 f.take(MAX_FILE + 1).read_to_end(&mut bytes)
@@ -166,7 +165,7 @@ impl Check<'_> {
             .ok()
     }
 
-    /// How the ends of a connection authenticate.
+    /// Builds a connection's authentication settings.
     pub(super) fn authentication(
         &mut self,
         name: &Spanned<String>,
@@ -228,7 +227,7 @@ impl Check<'_> {
         done
     }
 
-    /// Which post-quantum pre-shared key a connection uses.
+    /// Resolves a connection's post-quantum pre-shared key.
     pub(super) fn ppk_use(
         &mut self,
         id: Option<Spanned<String>>,
@@ -286,7 +285,7 @@ impl Check<'_> {
         }
     }
 
-    /// The first certificate of a file, with its key and those between it and an authority.
+    /// The first certificate in a file, with its key and intermediate certificates.
     fn credential(&mut self, file: &Spanned<PathBuf>, known: &Known<'_>) -> Option<Credential> {
         let mut certificates = self.certificates(file).into_iter();
         let own = certificates.next()?;
@@ -322,7 +321,7 @@ impl Check<'_> {
         })
     }
 
-    /// The private key of a public one, which a file holds.
+    /// Finds the private key that matches a public key from a file.
     fn private_key_of<'k>(
         &mut self,
         spki: &[u8],
@@ -391,8 +390,7 @@ impl Check<'_> {
     }
 }
 
-/// A certificate, and those after it on the way to a root, which is left out; and the names of its
-/// issuers.
+/// Builds a certificate's chain, excluding the root, and the key hashes of its issuers.
 fn chain(
     own: &Certificate,
     beside: &[Certificate],

@@ -1,4 +1,4 @@
-//! The document as it is written: every key that there is, and its default.
+//! The TOML schema: every key and its default.
 
 use super::headers::CopyDscp;
 use super::marks::{FirewallMark, SetMark};
@@ -40,7 +40,7 @@ pub(super) struct Document {
     pub(super) pools: Option<Named<Pool>>,
 }
 
-/// `[member]`: who this member is and where it keeps its things.
+/// `[member]`: this member's name, paths and ports.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Member {
@@ -61,20 +61,20 @@ pub struct Member {
     /// UDP port of IKE and ESP behind NATs.
     #[serde(default = "nat_port")]
     pub nat_port: u16,
-    /// Whether peers are listened for by TCP (RFC 9329).
+    /// Whether to accept peers over TCP (RFC 9329).
     #[serde(default)]
     pub listen_tcp: bool,
-    /// On which port.
+    /// TCP port to listen on.
     #[serde(default = "nat_port")]
     pub tcp_port: u16,
-    /// Workers that serve IKE SAs; one for each core unless given.
+    /// Number of IKE workers. Defaults to one per core.
     pub workers: Option<usize>,
-    /// Interface of the outer addresses of virtual gateways; the one whose network they are in
-    /// unless given.
+    /// Interface for the virtual gateways' outer addresses. Defaults to the one whose network
+    /// contains them.
     pub outer_interface: Option<String>,
-    /// Interface of their inner addresses; the one whose network they are in unless given.
+    /// Interface for their inner addresses. Defaults to the one whose network contains them.
     pub inner_interface: Option<String>,
-    /// What fails together with it: gateways are spread over zones.
+    /// Failure domain. Gateways are spread across zones.
     #[serde(default)]
     pub zone: String,
     /// Its share of the virtual gateways, in proportion to that of others.
@@ -86,13 +86,13 @@ fn weight() -> u32 {
     evergate_state::Place::USUAL_WEIGHT
 }
 
-/// `[cluster]`: the other members, and how they are talked to.
+/// `[cluster]`: the other members, and how to reach them.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Cluster {
-    /// Where other members are listened for.
+    /// Listen address for other members.
     pub(super) listen: Text<SocketAddr>,
-    /// The certificate of the members' authority.
+    /// The certificate of the cluster CA.
     pub(super) ca: PathBuf,
     /// This member's certificate.
     pub(super) cert: PathBuf,
@@ -106,15 +106,15 @@ pub(super) struct Cluster {
     pub(super) join: Vec<String>,
     /// The file with the token that it joins with.
     pub(super) join_token_file: Option<PathBuf>,
-    /// How long a lease lasts.
+    /// Lease duration.
     pub(super) lease: Option<Text<Duration>>,
-    /// How often it is renewed.
+    /// Lease renewal interval.
     pub(super) renew: Option<Text<Duration>>,
-    /// How often the leader says that it is there.
+    /// The leader's heartbeat interval.
     pub(super) heartbeat: Option<Text<Duration>>,
-    /// The shortest time after which a leader that is not heard is replaced.
+    /// Minimum election timeout.
     pub(super) election_min: Option<Text<Duration>>,
-    /// The longest.
+    /// Maximum election timeout.
     pub(super) election_max: Option<Text<Duration>>,
 }
 
@@ -124,7 +124,7 @@ pub(super) struct Cluster {
 pub(super) struct ClusterMember {
     /// Its name.
     pub(super) name: String,
-    /// Where other members reach it: host and port.
+    /// Host and port at which other members reach it.
     pub(super) address: String,
 }
 
@@ -140,21 +140,21 @@ pub(super) struct Gateway {
     pub(super) inner: Vec<Text<IpNet>>,
 }
 
-/// `[dataplane]`: how packets go.
+/// `[dataplane]`: packet processing.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Dataplane {
-    /// What carries the packets.
+    /// The data plane implementation.
     pub kind: PlaneKind,
     /// Name of the device that protected prefixes are routed to.
     pub tun: String,
     /// Its MTU in bytes.
     pub mtu: u16,
-    /// Threads in each direction that packets are spread over; by the number of cores unless given.
+    /// Packet threads per direction. The default depends on the number of cores.
     pub workers: Option<usize>,
-    /// Interfaces on which plain ESP goes by packet sockets.
+    /// Interfaces on which plain ESP uses packet sockets.
     pub link_devices: Vec<String>,
-    /// Mark of outer packets: those do not take the routes into the tunnel.
+    /// Firewall mark for outer packets, which keeps them off the tunnel routes.
     pub mark: FirewallMark,
     /// Routing table for protected prefixes, and priority of the rule that leads to it.
     pub route_table: u32,
@@ -163,7 +163,7 @@ pub struct Dataplane {
     pub keep_closed: bool,
 }
 
-/// What carries the packets.
+/// The data plane implementation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum PlaneKind {
@@ -174,36 +174,35 @@ pub enum PlaneKind {
     Xfrm,
 }
 
-/// `[limits]`: what bounds the load that strangers can cause. Zero switches one of the first three
-/// off.
+/// `[limits]`: limits on load from unauthenticated peers. Zero disables any of the first three.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Limits {
-    /// From so many half-open IKE SAs on, cookies are demanded (RFC 7296 §2.6).
+    /// Number of half-open IKE SAs at which cookies become required (RFC 7296 §2.6).
     pub cookie_threshold: usize,
-    /// From so many half-open IKE SAs of one address on, cookies are demanded of it.
+    /// Number of half-open IKE SAs from one address at which it must present cookies.
     pub cookie_threshold_ip: usize,
-    /// So many half-open IKE SAs may one address have.
+    /// Maximum half-open IKE SAs per address.
     pub block_threshold: usize,
-    /// So many half-open IKE SAs there may be in all.
+    /// Maximum half-open IKE SAs in total.
     pub half_open: usize,
-    /// So long one waits for IKE_AUTH.
+    /// Time a half-open IKE SA waits for IKE_AUTH.
     pub half_open_timeout: Text<Duration>,
-    /// So many TCP connections there may be.
+    /// Maximum TCP connections in total.
     pub tcp_connections: usize,
-    /// So many may one address have.
+    /// Maximum TCP connections per address.
     pub tcp_connections_per_address: usize,
 }
 
-/// `[retransmit]`: how requests are repeated; replicated with the policy.
+/// `[retransmit]`: retransmission of requests; replicated with the policy.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Retransmit {
-    /// Wait this long before the first repetition.
+    /// Timeout before the first retransmission.
     pub(super) timeout: Option<Text<Duration>>,
-    /// Each wait is so many times the one before.
+    /// Factor by which the timeout grows each time.
     pub(super) base: Option<f64>,
-    /// Give up after so many repetitions.
+    /// Number of retransmissions before giving up.
     pub(super) tries: Option<u32>,
 }
 

@@ -1,4 +1,4 @@
-//! Which way DSCP is copied between inner and outer headers.
+//! DSCP copying between inner and outer headers.
 
 use serde::{
     Deserialize, Deserializer,
@@ -6,7 +6,7 @@ use serde::{
 };
 use std::fmt;
 
-/// Which way DSCP is copied, as swanctl.conf says it.
+/// Directions in which DSCP is copied, as in swanctl.conf.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct CopyDscp {
     /// From the inner to the outer header.

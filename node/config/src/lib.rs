@@ -1,13 +1,13 @@
 //! Configuration: TOML in the vocabulary of swanctl.conf.
 //!
-//! Whoever reads, judges or compares configurations does it here: a member, `evergate check`, the
-//! administration API. Besides the files that a document names there is no I/O, and the time is an
-//! argument.
+//! All parsing, validation and comparison of configurations happens here, for members,
+//! `evergate check` and the administration API. The only I/O is reading the files a document names,
+//! and the time is an argument.
 //!
-//! A file has a local part (`[member]`, `[dataplane]`, `[limits]`), which only the process that
-//! reads it uses, and the policy (`[connections]`, `[secrets]`, `[authorities]`, `[pools]`), which
-//! is replicated as one versioned document. Reading goes in two steps: every value by itself while
-//! it is parsed, then the document as a whole. Whatever is wrong has a place.
+//! A file has a local part (`[member]`, `[dataplane]`, `[limits]`), used only by the process that
+//! reads it, and the policy (`[connections]`, `[secrets]`, `[authorities]`, `[pools]`), which is
+//! replicated as one versioned document. Each value is checked as it is parsed, then the document
+//! as a whole. Every problem has a source location.
 
 pub mod changes;
 mod child;
@@ -52,41 +52,41 @@ use std::{
 pub struct Config {
     /// The file that it was read from, if any.
     pub file: Option<PathBuf>,
-    /// Who this member is; absent in a file that only holds policy.
+    /// This member's settings; absent in a policy-only file.
     pub member: Option<Member>,
     /// The other members; absent where there are none.
     pub cluster: Option<ClusterConfig>,
     /// The data plane's settings.
     pub dataplane: Dataplane,
-    /// What bounds the load that strangers can cause.
+    /// Limits on load from unauthenticated peers.
     pub limits: Limits,
-    /// What is replicated.
+    /// The replicated policy.
     pub policy: Policy,
-    /// Which parts of that it speaks of.
+    /// The policy tables present in the file.
     pub said: Said,
-    /// What is allowed, but probably not meant, as far as the document shows it by itself.
+    /// Settings that are valid but probably unintended, judging by the document alone.
     pub warnings: Vec<Problem>,
-    /// Where its tables are.
+    /// Source locations of its tables.
     pub places: Places,
 }
 
-/// Why there is no configuration.
+/// An error loading a configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum LoadError {
     /// The file cannot be read.
     #[error("cannot read {path}: {error}")]
     Unreadable {
-        /// Which file.
+        /// The file's path.
         path: String,
-        /// Why.
+        /// The I/O error.
         error: io::Error,
     },
     /// The file is wrong; warnings are listed too.
     #[error("{}", render(path, problems))]
     Invalid {
-        /// Which file.
+        /// The file's path.
         path: String,
-        /// What is wrong where.
+        /// The problems, with their locations.
         problems: Vec<Problem>,
     },
 }
@@ -117,18 +117,18 @@ pub fn load(path: &Path) -> Result<Config, LoadError> {
 #[error("{0}")]
 pub struct InvalidDuration(String);
 
-/// Reads a duration as it stands in a configuration.
+/// Parses a duration in configuration syntax.
 ///
 /// # Errors
-/// If it is none.
+/// If the text is not a duration.
 pub fn duration(text: &str) -> Result<Duration, InvalidDuration> {
     <Duration as values::Textual>::read(text).map_err(InvalidDuration)
 }
 
-/// Reads a configuration from text. Relative paths of secrets count from `directory`.
+/// Parses a configuration. Relative paths of secrets are resolved against `directory`.
 ///
 /// # Errors
-/// All that is wrong, at least one [`Severity::Error`] among it.
+/// All problems found, including at least one [`Severity::Error`].
 pub fn parse(text: &str, directory: &Path) -> Result<Config, Vec<Problem>> {
     let document: Document = toml::from_str(text).map_err(|e| {
         vec![Problem::at(

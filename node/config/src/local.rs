@@ -1,4 +1,4 @@
-//! What is not replicated: the member, its data plane, its limits.
+//! Local settings, which are not replicated: member, data plane and limits.
 
 use super::{
     document::{Dataplane, Document, Limits, Member, PlaneKind},
@@ -7,18 +7,18 @@ use super::{
 use std::{ops::RangeInclusive, time::Duration};
 use toml::Spanned;
 
-/// What the MTU of the TUN device may be: IPv6 needs 1280 (RFC 8200 §5).
+/// Allowed MTUs of the TUN device. IPv6 needs 1280 (RFC 8200 §5).
 const MTU: RangeInclusive<u16> = 1280..=65_000;
 /// How long a half-open IKE SA may wait for IKE_AUTH.
 const HALF_OPEN_TIMEOUT: RangeInclusive<Duration> =
     Duration::from_secs(1)..=Duration::from_secs(600);
-/// Longest name of a network device, in bytes (IFNAMSIZ without its end).
+/// Maximum length of a network device name, in bytes (IFNAMSIZ without the terminator).
 const MAX_DEVICE_NAME: usize = 15;
-/// Each has two sockets for each worker.
+/// Maximum number of link devices. Each needs two sockets per worker.
 const MAX_LINK_DEVICES: usize = 16;
-/// Most workers that can be asked for.
+/// Maximum number of IKE workers.
 const MAX_WORKERS: usize = 256;
-/// Most workers of a data plane that can be asked for.
+/// Maximum number of data plane workers.
 pub const MAX_PLANE_WORKERS: usize = 64;
 
 impl Check<'_> {
@@ -107,7 +107,7 @@ impl Check<'_> {
     }
 }
 
-/// Whether the kernel takes a name for a device (`dev_valid_name`).
+/// Whether the kernel accepts this as a device name (`dev_valid_name`).
 fn is_device(name: &str) -> bool {
     let fits = |c: char| c.is_ascii_graphic() && c != '/' && c != ':';
     !name.is_empty() && name.len() <= MAX_DEVICE_NAME && name.chars().all(fits)

@@ -1,4 +1,4 @@
-//! Firewall marks and the help of network cards, as swanctl.conf says them.
+//! Firewall marks and hardware offload, in swanctl.conf syntax.
 
 use super::{
     document::{self, Dataplane, PlaneKind},
@@ -11,12 +11,12 @@ use serde::{
 };
 use std::fmt;
 
-/// A mark, or such a one that is the same as that of the other key.
+/// A mark to set: explicit, or copied from the corresponding match key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SetMark {
-    /// This one.
+    /// An explicit mark.
     To(Mark),
-    /// The value of `mark_in` or `mark_out`, and these bits of it.
+    /// The value of `mark_in` or `mark_out`, under this mask.
     Same(u32),
 }
 
@@ -38,7 +38,7 @@ impl SetMark {
     }
 }
 
-/// What is said in one text.
+/// Parses a mark with an optional mask.
 fn read(text: &str) -> Result<SetMark, String> {
     let (value, mask) = text.split_once('/').unwrap_or((text, "0xffffffff"));
     let mask = number(mask)?;
@@ -141,7 +141,7 @@ pub(super) fn of(c: &document::Child) -> Marks {
     }
 }
 
-/// What the data plane of this file cannot do of it: where, and why.
+/// Settings of a child that this file's data plane does not support, with location and reason.
 pub(super) fn problems(
     c: &document::Child,
     plane: &Dataplane,

@@ -14,22 +14,22 @@ use pkcs8::{EncryptedPrivateKeyInfoRef, SecretDocument};
 use rustls_pki_types::pem::{PemObject, SectionKind};
 use zeroize::Zeroizing;
 
-/// Why a private key cannot be read. Nothing of the key is in it.
+/// An error reading a private key. Contains no key material.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum KeyError {
     /// The file holds no key that we know.
     #[error("it holds no private key in PEM (PKCS #8, PKCS #1 or SEC 1)")]
     NoKey,
-    /// The old encryption of OpenSSL, which is weak.
+    /// The key uses OpenSSL's weak legacy encryption.
     #[error("it is encrypted in the old way of OpenSSL; convert it with \"openssl pkcs8 -topk8\"")]
     OldEncryption,
     /// It is encrypted, and there is no passphrase.
     #[error("it is encrypted, and no passphrase is given")]
     NoPassphrase,
-    /// It does not open.
+    /// Decryption failed.
     #[error("it cannot be decrypted: the passphrase is wrong, or the encryption is not supported")]
     Decryption,
-    /// It is not of a kind that we can use.
+    /// The key type is not supported.
     #[error(
         "it is no RSA key of 2048 to 8192 bits, ECDSA key on P-256, P-384 or P-521, or Ed25519 key"
     )]
@@ -159,7 +159,7 @@ mod tests {
             (file!("ed25519.pem"), None, KeyKind::Ed25519),
             (file!("encrypted.pem"), Some(&pass), KeyKind::Ed25519),
             (file!("scrypt.pem"), Some(&pass), KeyKind::P256),
-            // One that is not encrypted needs none.
+            // An unencrypted key ignores the passphrase.
             (file!("sec1.pem"), Some(&pass), KeyKind::P256),
         ] {
             let key = read_private_key("k", file, pass).unwrap();

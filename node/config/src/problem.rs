@@ -1,20 +1,20 @@
-//! What is wrong with a configuration, and where.
+//! Configuration problems and their locations.
 
 use std::{collections::BTreeMap, fmt, ops::Range};
 
-/// How bad a problem is.
+/// The severity of a problem.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Severity {
-    /// It cannot work. A document that shows this by itself is not used.
+    /// The configuration cannot work. If this is evident from the document alone, it is rejected.
     Error,
-    /// It works, but is probably not meant, or not for long.
+    /// The configuration works, but is probably unintended or will stop working soon.
     Warning,
 }
 
-/// A problem and its place. Lines and columns count from one, columns in characters.
+/// A problem and its location. Lines and columns start at one; columns count characters.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Problem {
-    /// How bad it is.
+    /// The severity.
     pub severity: Severity,
     /// Line.
     pub line: usize,
@@ -43,7 +43,7 @@ impl Problem {
     }
 }
 
-/// A table of a document: what it is for, as messages call it, and its name.
+/// Identifies a table by its kind, as used in messages, and its name.
 pub type Table = (&'static str, String);
 
 /// Lines and columns of the names of tables.
@@ -51,7 +51,7 @@ pub type Table = (&'static str, String);
 pub struct Places(BTreeMap<Table, (usize, usize)>);
 
 impl Places {
-    /// From the bytes of `text` at which the names stand. It is read once, however many there are.
+    /// Converts byte offsets in `text` to lines and columns, in a single pass.
     pub(super) fn new(text: &str, mut names: Vec<(Table, usize)>) -> Self {
         names.sort_by_key(|(_, at)| *at);
         let (mut line, mut line_start, mut seen) = (1, 0, 0);

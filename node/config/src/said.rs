@@ -1,12 +1,11 @@
-//! Which parts of the policy a file speaks of. What it does not say is not changed: a member's own
-//! file may have nothing of what the cluster is configured to do, and who applies another
-//! connection does not mean to remove virtual gateways. An empty table says that there is to be
-//! nothing.
+//! The policy tables present in a file. Absent tables are left unchanged: a member's own file may
+//! hold no policy at all, and applying a connection must not remove virtual gateways. An empty
+//! table clears that part.
 
 use super::document::Document;
 use evergate_ike::config::Policy;
 
-/// Which tables of the policy a document has.
+/// The policy tables present in a document.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Said {
     gateways: bool,
@@ -31,7 +30,7 @@ impl Said {
         }
     }
 
-    /// What a document makes of the policy that there is.
+    /// Merges a document into the current policy.
     pub fn over(self, given: &Policy, present: &Policy) -> Policy {
         fn choose<T: Clone>(said: bool, given: &T, present: &T) -> T {
             if said { given } else { present }.clone()
@@ -40,7 +39,7 @@ impl Said {
             connections: choose(self.connections, &given.connections, &present.connections),
             secrets: choose(self.secrets, &given.secrets, &present.secrets),
             ppks: choose(self.ppks, &given.ppks, &present.ppks),
-            // They stand among the secrets.
+            // Private keys are defined in the secrets table.
             private_keys: choose(self.secrets, &given.private_keys, &present.private_keys),
             authorities: choose(self.authorities, &given.authorities, &present.authorities),
             pools: choose(self.pools, &given.pools, &present.pools),

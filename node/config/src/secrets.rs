@@ -30,7 +30,7 @@ impl Check<'_> {
         (done, keys)
     }
 
-    /// A secret that is written there, or in a file.
+    /// Reads a secret given inline or in a file.
     pub(super) fn secret(
         &mut self,
         secret: Option<Text<Secret>>,
@@ -93,7 +93,8 @@ impl Check<'_> {
     }
 }
 
-/// What a secret in a file has that other programs, or people, do not take for a part of it.
+/// Detects contents of a secret file that people or other programs would not consider part of the
+/// secret.
 fn unlike(secret: &[u8]) -> Option<&'static str> {
     let quoted = |q: &u8| matches!(q, b'"' | b'\'') && secret.len() > 1 && secret.last() == Some(q);
     if secret.last().is_some_and(u8::is_ascii_whitespace) {

@@ -1,10 +1,10 @@
-//! When IKE SAs and Child SAs are replaced.
+//! Lifetimes of IKE SAs and Child SAs.
 
 use super::{validate::Check, values::Text};
 use std::time::Duration;
 use toml::Spanned;
 
-/// When an IKE SA is replaced without anything said about it.
+/// Default IKE SA rekey time.
 const REKEY_TIME: Duration = Duration::from_secs(4 * 3600);
 
 /// The times of the IKE SAs of a connection.
@@ -16,7 +16,7 @@ pub(super) struct IkeTimes {
 }
 
 impl Check<'_> {
-    /// When IKE SAs are rekeyed, authenticated again and deleted, with what is not given.
+    /// Rekey, reauthentication and deletion times of IKE SAs, with defaults filled in.
     pub(super) fn ike_times(
         &mut self,
         rekey: Option<Text<Duration>>,
@@ -25,7 +25,7 @@ impl Check<'_> {
         rand: Option<Spanned<Text<Duration>>>,
     ) -> IkeTimes {
         let reauth = reauth.map_or(Duration::ZERO, |t| t.0);
-        // Who wants new authentications gets new keys with them.
+        // Reauthentication already provides new keys.
         let unless_given = match reauth.is_zero() {
             true => REKEY_TIME,
             false => Duration::ZERO,

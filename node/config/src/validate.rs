@@ -1,5 +1,4 @@
-//! The document as a whole: references, defaults that depend on others, and what contradicts
-//! itself.
+//! Whole-document validation: references, dependent defaults and contradictions.
 
 use super::{
     Config, Places, Problem, Severity,
@@ -47,7 +46,7 @@ pub(super) fn validate(
         ppks: &ppks,
         authorities: &authorities,
     };
-    // A file of policy alone is for members of any kind.
+    // A policy-only file applies to members with any data plane.
     let planes = document.member.is_some() || document.dataplane.is_some();
     let plane = document.dataplane.as_ref().map(Spanned::get_ref);
     check.plane = planes.then(|| plane.cloned().unwrap_or_default());
@@ -93,10 +92,10 @@ pub(super) struct Check<'a> {
     pub(super) directory: &'a Path,
     /// The data plane of the member whose file it is.
     pub(super) plane: Option<Dataplane>,
-    /// Whether there are other members, which may have others.
+    /// Whether there are other members, which may use other data planes.
     pub(super) clustered: bool,
     problems: Vec<Problem>,
-    /// The names of tables, and where they stand in bytes.
+    /// Table names and their byte offsets.
     names: Vec<(Table, usize)>,
 }
 
@@ -115,7 +114,7 @@ impl Check<'_> {
         self.problems.push(problem);
     }
 
-    /// Every wait stays below a day.
+    /// Validates retransmission settings. Every timeout must be under a day.
     fn retransmit(&mut self, given: Option<Spanned<document::Retransmit>>) -> Retransmit {
         const LONGEST: f64 = 86_400.0;
         let default = Retransmit::default();

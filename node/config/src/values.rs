@@ -1,4 +1,4 @@
-//! Values that are written as text, each parsed once into what it means.
+//! Typed values parsed from TOML strings.
 
 use base64ct::{Base64Unpadded, Encoding};
 use evergate_ike::{
@@ -26,7 +26,7 @@ use std::{
 use toml::Spanned;
 use zeroize::Zeroizing;
 
-/// A table, or an array of tables: what holds in each round of authentication, in their order.
+/// A table, or an array of tables: the settings of each authentication round, in order.
 #[derive(Debug)]
 pub(super) struct Rounds<T>(pub(super) Vec<T>);
 
@@ -66,9 +66,9 @@ impl<'de, T: Deserialize<'de>> Deserialize<'de> for Rounds<T> {
     }
 }
 
-/// Something that is written as a text.
+/// A type parsed from a string.
 pub(super) trait Textual: Sized {
-    /// What is expected, for messages: "expected …".
+    /// Description of valid input, for "expected …" messages.
     const EXPECTED: &'static str;
 
     /// Reads it; the error says what is wrong, without "expected …".
@@ -215,7 +215,7 @@ impl Textual for Outer {
     }
 }
 
-/// The same of a peer, which may also be a name.
+/// A peer's outer addresses, or its DNS name.
 #[derive(Clone, Debug)]
 pub(super) enum Remote {
     /// Addresses.
@@ -232,7 +232,7 @@ impl Textual for Remote {
         if let Ok(Outer(nets)) = Outer::read(text) {
             return Ok(Self::Nets(nets));
         }
-        // What looks like a mistyped address is none (RFC 3696 §2: a top-level domain is not all
+        // Do not accept a mistyped address as a name (RFC 3696 §2: a top-level domain is not all
         // digits).
         let label = |l: &str| {
             (1..=63).contains(&l.len())
@@ -305,7 +305,7 @@ impl Textual for SelectorTemplate {
     }
 }
 
-/// How an end authenticates.
+/// An authentication method.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Auth {
     /// With a pre-shared key.
@@ -328,12 +328,12 @@ impl Textual for Auth {
     }
 }
 
-/// What becomes of a child's traffic.
+/// The handling of a child's traffic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Carried {
-    /// It is protected.
+    /// Protected in this mode.
     By(Mode),
-    /// It is an exception from what others protect.
+    /// Exempt from protection by other children.
     Pass,
 }
 
@@ -422,8 +422,8 @@ impl Textual for Fragmentation {
 
     fn read(text: &str) -> Result<Self, String> {
         match text {
-            // Forcing it is about IKEv1: in IKEv2 the first messages are never fragmented (RFC 7383
-            // §2.1).
+            // Forcing applies only to IKEv1: IKEv2 never fragments the first messages (RFC
+            // 7383 §2.1).
             "yes" | "force" => Ok(Self::Yes),
             "accept" => Ok(Self::Accept),
             "no" => Ok(Self::No),
@@ -432,7 +432,7 @@ impl Textual for Fragmentation {
     }
 }
 
-/// Where a list of revoked certificates is.
+/// The URI of a CRL.
 #[derive(Clone, Debug)]
 pub(super) struct CrlUri(pub(super) String);
 
@@ -449,7 +449,7 @@ impl Textual for CrlUri {
     }
 }
 
-/// Where an OCSP responder is.
+/// The URI of an OCSP responder.
 #[derive(Clone, Debug)]
 pub(super) struct OcspUri(pub(super) String);
 
@@ -476,7 +476,7 @@ impl Textual for StartAction {
     }
 }
 
-/// What to do when a peer is silent, in swanctl's words.
+/// The action on a DPD timeout, in swanctl's terms.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct DpdAction(pub(super) StartAction);
 

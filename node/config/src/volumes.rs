@@ -1,15 +1,14 @@
-//! How much IKE SAs and Child SAs may carry before they are replaced.
+//! Volume limits of IKE SAs and Child SAs.
 
 use super::validate::Check;
 use evergate_ike::config::{IkeVolume, Volume};
 use toml::Spanned;
 
-/// What is said of an IKE SA: when it is rekeyed, authenticated again, deleted; and the spread.
+/// Configured IKE SA limits: rekey, reauthentication, deletion and jitter.
 type OfIke = (Option<u64>, Option<u64>, Option<u64>, Option<Spanned<u64>>);
 
 impl Check<'_> {
-    /// How much the Child SAs of an IKE SA may carry together, in `unit`; the defaults are as those
-    /// of times.
+    /// Combined volume limits for an IKE SA's Child SAs, in `unit`. Defaults work as for times.
     pub(super) fn ike_volume(&mut self, unit: &str, given: OfIke) -> IkeVolume {
         let (rekey, reauth, over, rand) = given;
         let (rekey, reauth) = (rekey.unwrap_or_default(), reauth.unwrap_or_default());
@@ -30,7 +29,7 @@ impl Check<'_> {
         }
     }
 
-    /// How much a Child SA may carry, in `unit`; the defaults are as those of times.
+    /// Volume limits for a Child SA, in `unit`. Defaults work as for times.
     pub(super) fn volume(
         &mut self,
         unit: &str,

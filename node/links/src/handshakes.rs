@@ -1,6 +1,5 @@
-//! Who may begin a TLS handshake with this member. Anybody can connect, and a handshake takes
-//! processor time and a place; so strangers have a few places of their own, and members never wait
-//! for them.
+//! Limits on incoming TLS handshakes. Anyone can connect, and a handshake costs CPU time and a
+//! slot, so unknown sources get a small separate pool and never delay members.
 
 use std::{
     collections::{HashMap, VecDeque, hash_map::Entry},
@@ -9,26 +8,25 @@ use std::{
     time::Duration,
 };
 
-/// Handshakes with members under way at once.
+/// Maximum concurrent handshakes with members.
 const HANDSHAKES: usize = 64;
 
-/// The same with strangers: somebody who wants to join is one.
+/// Maximum concurrent handshakes with unknown sources, including joiners.
 const STRANGERS: usize = 32;
 
-/// So many of them from one address, or one network of IPv6.
+/// Maximum per unknown address or IPv6 network.
 const OF_SOURCE: usize = 8;
 
-/// A stranger who is refused keeps his place for so long at least. So the number of places also
-/// bounds how many there are in a second.
+/// Minimum time a rejected unknown source holds its slot, so that the slot count also limits the
+/// rate.
 pub const AT_LEAST: Duration = Duration::from_secs(1);
 
-/// Addresses that are remembered because somebody with a certificate of the authority came from
-/// there.
+/// Number of addresses remembered for having presented a certificate from the CA.
 const PROVEN: usize = 256;
 
-/// The places for handshakes.
+/// The pool of handshake slots.
 pub struct Handshakes {
-    /// Where the members are reached, `host:port`.
+    /// Returns the members' addresses, as `host:port`.
     members: Box<dyn Fn() -> Vec<String> + Send + Sync>,
     taken: Mutex<Taken>,
 }
@@ -38,18 +36,18 @@ struct Taken {
     members: usize,
     strangers: usize,
     by_source: HashMap<IpAddr, usize>,
-    /// The last ones from where a handshake succeeded.
+    /// The most recent sources of successful handshakes.
     proven: VecDeque<IpAddr>,
 }
 
-/// A place, until it is dropped.
+/// A handshake slot, released on drop.
 pub struct Place {
     of: Arc<Handshakes>,
-    /// Where the other end is, if it is a stranger.
+    /// The remote address, if the source is unknown.
     pub stranger: Option<IpAddr>,
 }
 
-/// What an address is counted by: one host can have all addresses in a network of 64 bits.
+/// The accounting key for an address. One host can own a whole /64.
 fn source(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(v6) => IpAddr::V6((u128::from(v6) & (u128::MAX << 64)).into()),
@@ -58,8 +56,8 @@ fn source(address: IpAddr) -> IpAddr {
 }
 
 impl Handshakes {
-    /// None is taken. `members` says where the members are reached (`host:port`): they are no
-    /// strangers.
+    /// Creates a pool with all slots free. `members` returns the members' addresses (`host:port`),
+    /// which count as known sources.
     pub fn new(members: impl Fn() -> Vec<String> + Send + Sync + 'static) -> Arc<Self> {
         Arc::new(Self {
             members: Box::new(members),
@@ -71,15 +69,15 @@ impl Handshakes {
         self.taken.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether a member is reached there, as far as its address is no name.
+    /// Whether a member has this IP address. Host names are not resolved.
     fn has_member(&self, address: IpAddr) -> bool {
         let members = (self.members)();
         let mut addresses = members.iter().filter_map(|at| at.parse().ok());
         addresses.any(|at: SocketAddr| at.ip().to_canonical() == address)
     }
 
-    /// A place for who has connected from there; `None` if there is none. What has no address is no
-    /// network that strangers reach.
+    /// Takes a slot for a connection from this address; `None` if none is free. Transports without
+    /// addresses are unreachable for outsiders.
     pub fn begin(self: &Arc<Self>, from: Option<IpAddr>) -> Option<Place> {
         let from = from.map(|from| from.to_canonical());
         let stranger = from.filter(|from| !self.has_member(*from));
@@ -106,8 +104,7 @@ impl Handshakes {
 }
 
 impl Place {
-    /// The other end has a certificate of the authority: whoever comes from there is no stranger
-    /// any more.
+    /// Marks the source as known after it presented a certificate from the CA.
     pub fn proven(&self) {
         let Some(from) = self.stranger else {
             return;

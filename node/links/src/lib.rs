@@ -1,9 +1,9 @@
-//! How members reach one another, and know whom they talk to.
+//! Connections and authentication between members.
 //!
-//! A member is found by its name ([`names`]) and reached over whatever carries bytes ([`Links`]).
-//! Both ends of a connection show certificates of the cluster's own authority ([`tls`], [`pki`]),
-//! and strangers may begin only so many handshakes ([`handshakes`]). Whoever wants to become a
-//! member has a [`JoinToken`]. What members say to one another is the business of others.
+//! A member is resolved by name ([`names`]) and reached over any byte stream ([`Links`]). Both ends
+//! present certificates from the cluster's own CA ([`tls`], [`pki`]), and handshakes from unknown
+//! sources are limited ([`handshakes`]). New members need a [`JoinToken`]. The protocols on top
+//! belong to other crates.
 
 pub mod handshakes;
 mod links;

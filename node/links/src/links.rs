@@ -1,5 +1,4 @@
-//! What connections between members are made of. Everything above (TLS, gRPC) is the same whatever
-//! carries the bytes.
+//! Byte streams between members. The layers above (TLS, gRPC) are independent of the transport.
 
 use crate::names;
 use futures::{FutureExt, future::BoxFuture};
@@ -15,14 +14,12 @@ use tokio::{
     time,
 };
 
-/// How long to wait for a connection, before another attempt: TCP by itself repeats its first
-/// segment after a second, and until then calls would wait for it although the network is there
-/// again.
+/// Connect timeout before retrying. TCP retransmits its SYN only after a second, which would stall
+/// calls after the network has recovered.
 const DIAL: Duration = Duration::from_millis(250);
 
-/// How long what was sent may stay unacknowledged before a connection is given up. On a network
-/// that was cut, TCP waits longer and longer between its attempts, and would go on long after the
-/// network is there again; a new connection is there at once.
+/// Time sent data may stay unacknowledged before the connection is dropped. During a partition TCP
+/// backs off and would resume long after it heals; a new connection works at once.
 const UNACKNOWLEDGED: Duration = Duration::from_millis(1000);
 
 /// A connection: bytes both ways, in order.
@@ -33,17 +30,16 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 /// A connection of whatever kind.
 pub type BoxStream = Box<dyn Stream>;
 
-/// A connection that was taken, and where its other end is, if it comes by a network with
-/// addresses.
+/// An accepted connection and its remote address, if the transport has addresses.
 pub type Accepted = (BoxStream, Option<IpAddr>);
 
-/// Makes and takes connections between members.
+/// Dials and accepts connections between members.
 pub trait Links: fmt::Debug + Send + Sync {
-    /// The next connection that another member has made, or anybody. It is not polled again before
-    /// it has answered.
+    /// Accepts the next connection, from a member or anyone else. Only one call is pending at a
+    /// time.
     fn accept(&self) -> BoxFuture<'_, io::Result<Accepted>>;
 
-    /// Makes a connection to a member that is reached there (`host:port`), within a bounded time.
+    /// Connects to a member at `host:port`, within a bounded time.
     fn dial(&self, address: String) -> BoxFuture<'static, io::Result<BoxStream>>;
 }
 
@@ -51,13 +47,13 @@ pub trait Links: fmt::Debug + Send + Sync {
 #[derive(Debug)]
 pub struct Tcp {
     listener: TcpListener,
-    /// The firewall mark of the listener. The kernel gives it to connections that are taken, and
-    /// those that are made get it, too.
+    /// The listener's firewall mark. Accepted connections inherit it, and it is set on outgoing
+    /// ones.
     mark: u32,
 }
 
 impl Tcp {
-    /// Takes connections from this listener. Belongs to the runtime on which it is called.
+    /// Accepts connections from this listener. Bound to the current runtime.
     ///
     /// # Errors
     /// If the system refuses.
@@ -73,7 +69,7 @@ impl Links for Tcp {
     fn accept(&self) -> BoxFuture<'_, io::Result<Accepted>> {
         let accepted = async {
             let (tcp, from) = self.listener.accept().await?;
-            // What cannot be prepared is dead, and shows it when it is used.
+            // If this fails the socket is dead, which shows on first use.
             let _ = prepare(&tcp);
             Ok((Box::new(tcp) as BoxStream, Some(from.ip())))
         };
@@ -93,16 +89,15 @@ impl Links for Tcp {
     }
 }
 
-/// Name or address of a host, and the port there, of `host:port`.
+/// Splits `host:port` into host and port.
 fn host_of(address: &str) -> Option<(&str, u16)> {
     let (host, port) = address.rsplit_once(':')?;
     let host = host.trim_start_matches('[').trim_end_matches(']');
     Some((host, port.parse().ok()?))
 }
 
-/// Connects to the first address of a host that takes the connection, by a socket that was prepared
-/// before: what is set there counts for the very first packet. Questions for its name bear the
-/// mark.
+/// Connects to the first address of a host that accepts. The socket is prepared first, so its
+/// options apply from the first packet. DNS queries carry the mark.
 ///
 /// # Errors
 /// If the host has no address, none answers, or a socket cannot be prepared.
@@ -135,8 +130,7 @@ pub async fn connect(
     Err(failed)
 }
 
-/// Gives a socket a firewall mark, if there is one to be given: to set even none takes a right that
-/// not everybody has.
+/// Sets a socket's firewall mark unless it is zero, since even setting zero needs privileges.
 fn set_mark(socket: &TcpSocket, mark: u32) -> io::Result<()> {
     match mark {
         0 => Ok(()),
@@ -144,7 +138,7 @@ fn set_mark(socket: &TcpSocket, mark: u32) -> io::Result<()> {
     }
 }
 
-/// What every connection between members gets.
+/// Sets the socket options for member connections.
 fn prepare(tcp: &TcpStream) -> io::Result<()> {
     tcp.set_nodelay(true)?;
     SockRef::from(tcp).set_tcp_user_timeout(Some(UNACKNOWLEDGED))

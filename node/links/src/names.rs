@@ -1,10 +1,9 @@
-//! What names of hosts stand for, asked in a way that takes no protected route.
+//! Host name resolution that bypasses protected routes.
 //!
-//! The system's resolver can't be told to mark what it sends, so its questions may go into a tunnel
-//! that only comes up once they are answered. So name servers are asked by sockets that bear a
-//! mark, unless `/etc/hosts` has the name. The system's resolver is asked, too, if that yields
-//! nothing at once: it knows more ways to find a name, and name servers that are only reached
-//! through a tunnel.
+//! The system resolver cannot mark its packets, so its queries may enter a tunnel that needs their
+//! answer to come up. Name servers are therefore queried over marked sockets, unless `/etc/hosts`
+//! has the name. If that gives no quick result, the system resolver is tried too: it has more
+//! lookup methods, and can use name servers reachable only through a tunnel.
 
 use futures::{FutureExt, future, future::BoxFuture};
 use hickory_resolver::{
@@ -31,21 +30,21 @@ use tokio::{
     task, time,
 };
 
-/// Where systemd-resolved has the name servers that it asks itself.
+/// The file listing systemd-resolved's upstream name servers.
 const BEHIND_STUB: &str = "/run/systemd/resolve/resolv.conf";
-/// Where systemd-resolved is asked.
+/// The address of systemd-resolved's stub resolver.
 const STUB: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 53));
 
-/// How long a name server has time to answer.
+/// Timeout for a name server's response.
 const ANSWER: Duration = Duration::from_secs(1);
-/// The system's resolver is asked after this, or once the others have failed. Members wait no
-/// longer than 250 ms for a connection.
+/// Delay before also trying the system resolver, unless the marked lookup fails sooner. Members
+/// wait at most 250 ms for a connection.
 const HEAD_START: Duration = Duration::from_millis(100);
 
-/// The addresses of a host. Questions bear this mark, if it is not zero.
+/// Resolves a host name. Queries carry this mark, unless it is zero.
 ///
 /// # Errors
-/// If nobody knows any.
+/// If no address is found.
 pub async fn resolve(name: &str, mark: u32) -> io::Result<Vec<IpAddr>> {
     if let Ok(address) = name.parse() {
         return Ok(vec![address]);
@@ -68,10 +67,10 @@ pub async fn resolve(name: &str, mark: u32) -> io::Result<Vec<IpAddr>> {
     }
 }
 
-/// The same without the system's resolver.
+/// Resolves a host name without the system resolver.
 async fn resolve_marked(name: &str, mark: u32) -> io::Result<Vec<IpAddr>> {
     let wanted = name.to_owned();
-    // Files are read on a thread that may wait for them.
+    // Read the files on a blocking thread.
     let read = move || {
         let hosts = Hosts::from_system().unwrap_or_default();
         (in_hosts(&hosts, &wanted), configuration())
@@ -84,8 +83,8 @@ async fn resolve_marked(name: &str, mark: u32) -> io::Result<Vec<IpAddr>> {
     ask(config, options, name, mark).await
 }
 
-/// The addresses that `/etc/hosts` has for a host. If it has any, no others count, also not of the
-/// other family: so it is with the system's resolver, and so one can say where a peer is.
+/// Looks up a host in `/etc/hosts`. As with the system resolver, a match overrides DNS for both
+/// families, so operators can pin a peer's address.
 fn in_hosts(hosts: &Hosts, name: &str) -> Vec<IpAddr> {
     let Ok(name) = Name::from_utf8(name) else {
         return Vec::new();
@@ -99,7 +98,7 @@ fn in_hosts(hosts: &Hosts, name: &str) -> Vec<IpAddr> {
     found
 }
 
-/// The name servers of this host, and how they are to be asked.
+/// This host's name servers and resolver options.
 fn configuration() -> Result<(ResolverConfig, ResolverOpts), NetError> {
     let found = read_system_conf()?;
     let is_stub = found.0.name_servers().iter().any(|s| s.ip == STUB);
@@ -124,7 +123,7 @@ async fn ask(
     Ok(found.iter().collect())
 }
 
-/// Sockets that bear a mark.
+/// Provides marked sockets.
 #[derive(Clone)]
 struct Marked {
     tokio: TokioRuntimeProvider,
@@ -148,7 +147,7 @@ impl RuntimeProvider for Marked {
         self.tokio.create_handle()
     }
 
-    /// An answer that is too long for a datagram is for the system's resolver.
+    /// Responses too large for UDP are left to the system resolver.
     fn connect_tcp(
         &self,
         _: SocketAddr,
@@ -189,7 +188,7 @@ mod tests {
 
     const MARK: u32 = 0xe6;
 
-    /// Answers each question with an IPv4 address.
+    /// Answers each query with an IPv4 address.
     async fn serve(socket: UdpSocket) {
         let mut asked = [0; 512];
         loop {

@@ -13,15 +13,15 @@ use std::{
 use time::{Duration, OffsetDateTime};
 use zeroize::Zeroizing;
 
-/// How long certificates are valid, in days. Members that were not touched for years must not stop
-/// at once.
+/// Certificate lifetimes, in days. Long, so that members left untouched for years do not suddenly
+/// stop.
 const AUTHORITY_DAYS: i64 = 20 * 365;
 const MEMBER_DAYS: i64 = 5 * 365;
 
-/// Clocks may differ by so much.
+/// Allowed clock skew.
 const SKEW: Duration = Duration::hours(24);
 
-/// The files of an authority in its directory.
+/// The CA's file names in its directory.
 const AUTHORITY: (&str, &str) = ("ca.pem", "ca.key");
 
 /// A certificate and its private key, in PEM.
@@ -40,26 +40,26 @@ impl fmt::Debug for Pair {
     }
 }
 
-/// Why there is no certificate.
+/// An error creating a certificate.
 #[derive(Debug, thiserror::Error)]
 pub enum PkiError {
-    /// A file.
+    /// A file operation failed.
     #[error("{path}: {source}")]
     Io {
-        /// Which.
+        /// The file's path.
         path: PathBuf,
-        /// Why.
+        /// The I/O error.
         source: io::Error,
     },
-    /// A certificate cannot be made, or the authority's cannot be read.
+    /// A certificate cannot be created, or the CA's cannot be read.
     #[error("certificate: {0}")]
     Certificate(#[from] rcgen::Error),
-    /// The name cannot stand in a certificate.
+    /// The name is not valid in a certificate.
     #[error("{0:?} is no name for a member: letters, digits, hyphens and dots, as in a host name")]
     Name(String),
 }
 
-/// Makes an authority.
+/// Creates a CA.
 ///
 /// # Errors
 /// If the cryptography fails.
@@ -82,7 +82,7 @@ pub fn authority() -> Result<Pair, PkiError> {
 /// Makes a certificate for a member, with its name as a DNS name.
 ///
 /// # Errors
-/// If the name cannot be one, or the authority cannot be read.
+/// If the name is not a valid DNS name, or the CA cannot be read.
 pub fn issue(authority: &Pair, name: &str) -> Result<Pair, PkiError> {
     if !is_name(name) {
         return Err(PkiError::Name(name.to_owned()));
@@ -106,7 +106,7 @@ pub fn issue(authority: &Pair, name: &str) -> Result<Pair, PkiError> {
     })
 }
 
-/// Whether a member can have this name: it stands in its certificate as a DNS name.
+/// Whether this is a valid member name. It appears in the certificate as a DNS name.
 pub fn is_name(name: &str) -> bool {
     let label = |l: &str| !l.is_empty() && !l.starts_with('-') && !l.ends_with('-');
     let allowed = |c: u8| c.is_ascii_alphanumeric() || c == b'-' || c == b'.';
@@ -119,7 +119,7 @@ fn validity(params: &mut CertificateParams, days: i64) {
     params.not_after = now + Duration::days(days);
 }
 
-/// Makes an authority in a directory: `ca.pem` and `ca.key`. One that is there is left alone.
+/// Creates a CA in a directory: `ca.pem` and `ca.key`. Never overwrites an existing one.
 ///
 /// # Errors
 /// If there is one already, or it cannot be written.
@@ -134,11 +134,11 @@ pub fn init(dir: &Path) -> Result<Pair, PkiError> {
     Ok(made)
 }
 
-/// Makes a certificate for a member in the authority's directory: `NAME.pem` and `NAME.key`. One
-/// that is there is left alone.
+/// Issues a member certificate in the CA's directory: `NAME.pem` and `NAME.key`. Never overwrites
+/// an existing one.
 ///
 /// # Errors
-/// If there is no authority, there is one for the member already, or it cannot be written.
+/// If there is no CA, the member already has a certificate, or writing fails.
 pub fn issue_in(dir: &Path, name: &str) -> Result<Pair, PkiError> {
     let read = |file: &str| {
         let path = dir.join(file);

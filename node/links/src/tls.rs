@@ -14,10 +14,10 @@ use rustls::{
 use std::{fmt, sync::Arc};
 use zeroize::Zeroizing;
 
-/// What a member proves itself with, in PEM.
+/// A member's TLS credentials, in PEM.
 #[derive(Clone)]
 pub struct Credentials {
-    /// The certificate of the cluster's authority.
+    /// The certificate of the cluster CA.
     pub authority: Vec<u8>,
     /// The member's certificate (with intermediate ones, if any). It names the member as a DNS
     /// name.
@@ -35,7 +35,7 @@ impl fmt::Debug for Credentials {
 /// Why credentials cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
-    /// Something in them is not PEM, or not what it should be.
+    /// A part is not valid PEM, or has the wrong type.
     #[error("{0}: {1}")]
     Unreadable(&'static str, String),
     /// They do not fit together.
@@ -46,35 +46,34 @@ pub enum TlsError {
     WrongName(String),
 }
 
-/// TLS with the latest credentials. Connections that there are stay as they were made. Clones are
-/// the same.
+/// TLS configuration with the latest credentials, shared between clones. Renewal does not affect
+/// existing connections.
 #[derive(Clone)]
 pub struct Tls {
     member: Arc<str>,
     sides: Arc<ArcSwap<Sides>>,
 }
 
-/// Both sides.
+/// Server and client configurations.
 pub struct Sides {
-    /// Of who is called.
+    /// For accepting connections.
     pub server: Arc<ServerConfig>,
-    /// Of who calls a member by its name.
+    /// For connecting to a member by name.
     pub client: Arc<ClientConfig>,
-    /// Of a client that does not know the name of whom it calls, only that the authority gave it
-    /// one.
+    /// For connecting to a member of unknown name; any name certified by the CA is accepted.
     pub stranger: Arc<ClientConfig>,
 }
 
 impl Tls {
-    /// As they are now.
+    /// The current configurations.
     pub fn sides(&self) -> Arc<Sides> {
         self.sides.load_full()
     }
 
-    /// Connections that are made from now on have these credentials.
+    /// Uses these credentials for new connections.
     ///
     /// # Errors
-    /// If they cannot be used, or are another member's. Then the former ones stay.
+    /// If they are unusable or belong to another member. The old ones then stay in use.
     pub fn renew(&self, credentials: &Credentials) -> Result<(), TlsError> {
         let sides = credentials.sides(&self.member)?;
         self.sides.store(Arc::new(sides));
@@ -86,12 +85,12 @@ impl Credentials {
     /// Whether a member of this name can use them.
     ///
     /// # Errors
-    /// Why not.
+    /// If they are unusable or belong to another member.
     pub fn check(&self, name: &str) -> Result<(), TlsError> {
         self.sides(name).map(drop)
     }
 
-    /// TLS with these credentials, until there are others.
+    /// Creates a renewable TLS configuration with these credentials.
     ///
     /// # Errors
     /// If a member of this name cannot use them.
@@ -159,8 +158,8 @@ impl Credentials {
     }
 }
 
-/// Believes whoever has a certificate of the authority for some name: who joins knows addresses
-/// only. What it then says is worth as much as the word of a member.
+/// Accepts a certificate from the CA for any name, since a joiner knows only addresses. The server
+/// is then trusted like any member.
 #[derive(Debug)]
 struct AnyMember(Arc<WebPkiServerVerifier>);
 

@@ -14,21 +14,21 @@ use std::{
 };
 use zeroize::Zeroizing;
 
-/// Length in bytes: nobody guesses it.
+/// Token length in bytes, too long to guess.
 const LEN: usize = 32;
 
-/// What the text of a token begins with, so that it is not taken for something else.
+/// Prefix that makes a token's text recognizable.
 const PREFIX: &str = "evergate-join-";
 
 /// A file that is longer than this holds something else.
 const MAX_FILE: u64 = 1024;
 
-/// A token: whoever bears it, and a certificate of the member that it was made for, joins the
-/// cluster with it, once. Wiped when dropped, never shown but by [`JoinToken::reveal`].
+/// A single-use join token, valid together with a certificate for the member it was issued to.
+/// Wiped on drop, and shown only by [`JoinToken::reveal`].
 #[derive(Clone)]
 pub struct JoinToken(Zeroizing<[u8; LEN]>);
 
-/// Why there is no token.
+/// An error loading or generating a token.
 #[derive(Debug, thiserror::Error)]
 pub enum TokenError {
     /// The file cannot be read.
@@ -36,10 +36,10 @@ pub enum TokenError {
     Io {
         /// The file.
         path: PathBuf,
-        /// Why.
+        /// The I/O error.
         source: io::Error,
     },
-    /// Others than its owner may read it.
+    /// The file is accessible to users other than its owner.
     #[error(
         "join token {path} has mode {mode:04o}: others than its owner can get at it; chmod 0600 it"
     )]
@@ -49,7 +49,7 @@ pub enum TokenError {
         /// Its mode.
         mode: u32,
     },
-    /// It holds something else.
+    /// The file does not contain a token.
     #[error(
         "join token {0}: not what `evergate ctl member add` printed, which begins with \"{PREFIX}\""
     )]
@@ -60,7 +60,7 @@ pub enum TokenError {
 }
 
 impl JoinToken {
-    /// A new one.
+    /// Generates a token.
     ///
     /// # Errors
     /// If the system has no randomness.
@@ -72,13 +72,13 @@ impl JoinToken {
         Ok(Self(bytes))
     }
 
-    /// One that another member was sent.
+    /// Builds a token from received bytes.
     pub fn from_slice(bytes: &[u8]) -> Option<Self> {
         let bytes = Zeroizing::new(<[u8; LEN]>::try_from(bytes).ok()?);
         Some(Self(bytes))
     }
 
-    /// Reads the text of one.
+    /// Parses a token's text form.
     pub fn parse(text: &str) -> Option<Self> {
         let digits = text.trim().strip_prefix(PREFIX)?;
         let mut bytes = Zeroizing::new([0; LEN]);
@@ -108,20 +108,20 @@ impl JoinToken {
         Self::parse(&text).ok_or_else(|| TokenError::Malformed(path.to_owned()))
     }
 
-    /// Its text, for who joins.
+    /// The text form, for the joining member.
     pub fn reveal(&self) -> Zeroizing<String> {
         let mut text = Zeroizing::new(String::with_capacity(PREFIX.len() + 2 * LEN));
-        // There is room for all of it, so that nothing is copied.
+        // The capacity suffices, so no reallocation leaves a copy.
         let _ = write!(text, "{PREFIX}{:x}", HexDisplay(&*self.0));
         text
     }
 
-    /// Its bytes, for the member that is asked to let its bearer in.
+    /// The raw bytes, for the join request.
     pub fn expose(&self) -> &[u8] {
         &*self.0
     }
 
-    /// What is kept of it: its SHA-256.
+    /// The token's SHA-256, which is all that is stored.
     pub fn digest(&self) -> [u8; 32] {
         let hash = digest::digest(&digest::SHA256, &*self.0);
         let mut out = [0; 32];

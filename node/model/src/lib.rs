@@ -1,8 +1,8 @@
-//! Words that all layers share: how SAs and gateways are named, when something is, by what and
-//! between which addresses packets go, and what a Child SA does with them.
+//! Types shared by all layers: SA and gateway IDs, time, transports and endpoints, and a Child SA's
+//! packet handling.
 //!
-//! Plain values, without I/O, clock or randomness. What is replicated of them is written as it
-//! stands here, so a change of their fields is a change of the replicated format.
+//! Plain values, without I/O, clock or randomness. Replicated types are serialized as defined here,
+//! so changing their fields changes the replicated format.
 
 mod names;
 mod packets;

@@ -1,4 +1,4 @@
-//! How SAs and gateways are named.
+//! Identifiers of SAs and gateways.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;

@@ -1,41 +1,40 @@
-//! What a Child SA does with packets.
+//! Packet handling options of a Child SA.
 
 use serde::{Deserialize, Serialize};
 use std::net::IpAddr;
 
-/// How a Child SA carries packets (RFC 4303 §3.1).
+/// A Child SA's encapsulation mode (RFC 4303 §3.1).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Mode {
-    /// Whole, with an IP header of their own.
+    /// Whole packets, including their own IP header.
     Tunnel,
-    /// Without their IP header. The selectors of either side have one address, that of the end as
-    /// we have it.
+    /// Packets without their IP header. Each side's selectors hold one address: that endpoint's, as
+    /// we see it.
     Transport(Seen),
 }
 
-/// The addresses of both ends as the peer has them, which are others behind a NAT (RFC 7296
-/// §2.23.1). Checksums of the peer are made with these.
+/// Both endpoint addresses as the peer sees them, which differ from ours behind a NAT (RFC
+/// 7296 §2.23.1). The peer computes checksums with these.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Seen {
-    /// Ours.
+    /// Our address.
     pub local: IpAddr,
-    /// The peer's own.
+    /// The peer's own address.
     pub remote: IpAddr,
 }
 
-/// What crosses between the inner and the outer header of a tunnel (RFC 4301 §5.1.2).
+/// Fields copied between a tunnel's inner and outer headers (RFC 4301 §5.1.2).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HeaderPolicy {
-    /// The inner DSCP goes to the outer header; otherwise that has zero (RFC 2983 §3).
+    /// Copy the inner DSCP to the outer header, which otherwise gets zero (RFC 2983 §3).
     pub dscp_out: bool,
-    /// The outer DSCP comes to the inner header (RFC 2983 §4.2).
+    /// Copy the outer DSCP to the inner header (RFC 2983 §4.2).
     pub dscp_in: bool,
-    /// ECN goes outwards and comes inwards (RFC 6040 §4); otherwise the outer header says that it
-    /// is not ECN-capable, and congestion that is marked there all the same is not looked at.
+    /// Propagate ECN in both directions (RFC 6040 §4). Otherwise the outer header is not
+    /// ECN-capable, and congestion marks on it are ignored.
     pub ecn: bool,
-    /// The outer packet has DF where the inner one has, and a packet that does not fit is cut
-    /// before it is sealed or its sender is told. Otherwise outer packets may be cut on their way
-    /// (RFC 4301 §8.1).
+    /// Copy DF to the outer header; an oversized packet is fragmented before encryption or its
+    /// sender is notified. Otherwise outer packets may be fragmented in transit (RFC 4301 §8.1).
     pub df: bool,
 }
 
@@ -50,34 +49,34 @@ impl Default for HeaderPolicy {
     }
 }
 
-/// A firewall mark: some bits of a packet's, and what they are. Without bits it says nothing.
+/// A firewall mark, as value and mask. An empty mask means no mark.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 pub struct Mark {
-    /// What the bits are; zero elsewhere.
+    /// The value; zero outside the mask.
     pub value: u32,
-    /// Which bits.
+    /// The significant bits.
     pub mask: u32,
 }
 
 impl Mark {
-    /// Whether it says nothing.
+    /// Whether the mask is empty.
     pub const fn is_none(self) -> bool {
         self.mask == 0
     }
 }
 
-/// The marks of a Child SA's packets, as swanctl.conf says them.
+/// The marks of a Child SA's packets, as in swanctl.conf.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Marks {
-    /// `mark_in`: what packets from the peer must have when they come out of the tunnel.
+    /// `mark_in`: required on packets from the peer as they leave the tunnel.
     pub mark_in: Mark,
-    /// `mark_out`: what packets must have to go into the tunnel.
+    /// `mark_out`: required on packets to enter the tunnel.
     pub mark_out: Mark,
-    /// `set_mark_in`: what packets from the peer get when they are decrypted.
+    /// `set_mark_in`: set on packets from the peer on decryption.
     pub set_mark_in: Mark,
-    /// `set_mark_out`: what packets get when they are encrypted.
+    /// `set_mark_out`: set on packets on encryption.
     pub set_mark_out: Mark,
 }
 
@@ -91,11 +90,11 @@ impl Marks {
 /// Whether the network card is to encrypt and decrypt.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum HwOffload {
-    /// It is not.
+    /// No offload.
     #[default]
     No,
-    /// If it can.
+    /// Offload if supported.
     Auto,
-    /// It is; without it there is no Child SA.
+    /// Offload is required; the Child SA fails without it.
     Crypto,
 }

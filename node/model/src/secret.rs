@@ -22,7 +22,7 @@ impl Secret {
         if bytes.len() == bytes.capacity() {
             return Self(bytes.into_boxed_slice());
         }
-        // To give back what is too much might move the rest, and leave a copy behind.
+        // Shrinking in place might reallocate and leave a copy behind.
         let exact = Self(bytes.as_slice().into());
         bytes.zeroize();
         exact

@@ -11,7 +11,7 @@ use std::{
     ops::RangeInclusive,
 };
 
-/// Traffic selectors of one end, in one TS payload and as narrowing yields them: at most so many.
+/// Maximum traffic selectors per side, in a TS payload and after narrowing.
 pub const MAX_SELECTORS: usize = 64;
 
 /// Every port, whether known or not.
@@ -108,7 +108,7 @@ impl TrafficSelector {
         self.start..=self.end
     }
 
-    /// Whether a packet with this address, protocol and port on this side is meant.
+    /// Whether a packet with this address, protocol and port on this side matches.
     #[inline]
     pub fn matches(&self, address: IpAddr, protocol: u8, port: Option<u16>) -> bool {
         if self.protocol != 0 && self.protocol != protocol {
@@ -134,7 +134,7 @@ impl TrafficSelector {
             && common_ports(self.ports(), other.ports()) == Some(other.ports())
     }
 
-    /// What both have in common.
+    /// The intersection of two selectors.
     pub fn intersect(&self, other: &Self) -> Option<Self> {
         let protocol = match (self.protocol, other.protocol) {
             (0, p) | (p, 0) => p,
@@ -152,8 +152,8 @@ impl TrafficSelector {
         })
     }
 
-    /// The networks that the address range consists of, smallest number of them: at most 62 of
-    /// IPv4, 254 of IPv6.
+    /// The minimal set of networks that covers the address range: at most 62 for IPv4, 254 for
+    /// IPv6.
     pub fn networks(&self) -> Vec<IpNet> {
         match (self.start, self.end) {
             (IpAddr::V4(start), IpAddr::V4(end)) => {
@@ -176,7 +176,8 @@ impl TrafficSelector {
         (self.start_port, self.end_port)
     }
 
-    /// Addresses of different families compare, but mean nothing to each other.
+    /// Whether all addresses are of one family. Ordering across families is defined but
+    /// meaningless.
     fn same_family(&self, other: &Self) -> bool {
         let v4 = self.start.is_ipv4();
         [self.end, other.start, other.end]
@@ -185,7 +186,7 @@ impl TrafficSelector {
     }
 }
 
-/// What two port ranges have in common. ANY includes OPAQUE (RFC 7296 §3.13.1); no other range
+/// The intersection of two port ranges. ANY includes OPAQUE (RFC 7296 §3.13.1); no other range
 /// does.
 fn common_ports(a: (u16, u16), b: (u16, u16)) -> Option<(u16, u16)> {
     match (a, b) {
@@ -210,7 +211,8 @@ fn cover<E: std::fmt::Debug>(
     let mut networks = Vec::new();
     let mut next = (start <= end).then_some(start);
     while let Some(at) = next {
-        // As many low bits may vary as are zero in the first address, and as fit before the end.
+        // The block size is limited by the first address's alignment and by the distance to the
+        // end.
         let aligned = at.trailing_zeros();
         let fitting = (end - at).checked_add(1).map_or(128, u128::ilog2);
         let host_bits = aligned.min(fitting).min(width.into());
@@ -242,9 +244,9 @@ pub fn narrow(offered: &[TrafficSelector], allowed: &[TrafficSelector]) -> Vec<T
     out
 }
 
-/// What to offer for one end in place of a Child SA that carries `carried`, now that policy is
-/// `templates`: first what it carries, as far as policy still has that, then what policy has
-/// besides (RFC 7296 §2.9.2). An address that stands for the end itself stays as it is.
+/// The selectors to offer for one side when rekeying a Child SA that has `carried`, under the
+/// current policy `templates`: first the existing ones that policy still allows, then the rest of
+/// the policy (RFC 7296 §2.9.2). Dynamic addresses are kept unchanged.
 pub fn renewed(
     carried: &[TrafficSelector],
     templates: &[SelectorTemplate],

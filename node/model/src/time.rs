@@ -1,4 +1,4 @@
-//! When something is.
+//! Wall-clock time.
 
 use serde::{Deserialize, Serialize};
 use std::{ops, time::Duration};

@@ -1,28 +1,28 @@
-//! By what IKE and ESP go, and between which addresses.
+//! Transports and endpoints of IKE and ESP.
 
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 
-/// What carries the messages of an IKE SA and the packets of its Child SAs.
+/// The transport for an IKE SA's messages and its Child SAs' packets.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 pub enum Transport {
-    /// IKE in UDP; ESP in UDP, or right on IP.
+    /// IKE over UDP; ESP over UDP or directly over IP.
     #[default]
     Udp,
-    /// Both in one TCP connection (RFC 9329), of which we are this end. It is not part of the
-    /// state: who takes an SA over has none, and its originator makes another.
+    /// Both over one TCP connection (RFC 9329), with our role in it. The connection is not
+    /// replicated: after a takeover, the originator opens a new one.
     Tcp(TcpEnd),
 }
 
 /// An end of a TCP connection. Rekeys do not change it (RFC 9329 §1.2).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum TcpEnd {
-    /// It makes the connection, and makes it again when it breaks. Its port names the connection;
-    /// it leaves from there if that is possible.
+    /// Opens the connection and reopens it when it breaks. Its port identifies the connection, and
+    /// is used as the source port if possible.
     Originator,
-    /// It waits for connections.
+    /// Accepts connections.
     Responder,
 }
 
@@ -33,19 +33,19 @@ impl Transport {
     }
 }
 
-/// Between which addresses a message goes, or has come, and by what.
+/// The addresses and transport of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Endpoints {
     /// Our address and port.
     pub local: SocketAddr,
-    /// The peer's.
+    /// The peer's address and port.
     pub remote: SocketAddr,
-    /// By what.
+    /// The transport protocol.
     pub transport: Transport,
 }
 
 impl Endpoints {
-    /// By UDP.
+    /// Endpoints that use UDP.
     pub fn udp(local: SocketAddr, remote: SocketAddr) -> Self {
         Self {
             local,

@@ -1,9 +1,9 @@
-//! Who follows this member, by the answers to its heartbeats.
+//! Tracks followers by their heartbeat acknowledgements.
 //!
-//! Raft gives up waiting for the answer to a heartbeat when the next one is due, and then does not
-//! count it. On a busy machine that would cost leases although everybody follows: so answers are
-//! counted here however late they come. They count from when the heartbeat was sent, so a late one
-//! proves no more than it should.
+//! Raft stops waiting for a heartbeat response when the next heartbeat is due, and then ignores it.
+//! On a busy machine that would cost leases although all members follow, so late responses are
+//! counted here. They count from the heartbeat's send time, so a late one proves no more than it
+//! should.
 
 use crate::election::NodeId;
 use std::{
@@ -12,8 +12,7 @@ use std::{
     time::Instant,
 };
 
-/// The latest heartbeat that each member has answered, and the vote of its leader. Clones are the
-/// same.
+/// The latest heartbeat each member acknowledged, with the leader's vote. Clones share the data.
 #[derive(Clone)]
 pub struct Acks<Vote>(Arc<Mutex<BTreeMap<NodeId, (Vote, Instant)>>>);
 
@@ -24,15 +23,14 @@ impl<Vote> Default for Acks<Vote> {
 }
 
 impl<Vote: Copy + PartialEq> Acks<Vote> {
-    /// A member follows: it has answered a heartbeat of the leader with this vote that was sent
-    /// then.
+    /// Records that a member acknowledged a heartbeat sent at this time under this vote.
     pub fn answered(&self, member: NodeId, vote: &Vote, sent: Instant) {
         let mut latest = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         latest
             .entry(member)
             .and_modify(|(of, at)| {
-                // Answers come in any order; the vote is one leader's, which has one after the
-                // other.
+                // Responses arrive in any order, but all votes are this leader's and follow one
+                // another in time.
                 if of == vote {
                     *at = sent.max(*at);
                 } else if sent > *at {
@@ -42,8 +40,8 @@ impl<Vote: Copy + PartialEq> Acks<Vote> {
             .or_insert_with(|| (*vote, sent));
     }
 
-    /// When the latest heartbeat was sent that most members of each set (`own` among them) have
-    /// answered under this vote.
+    /// Send time of the latest heartbeat acknowledged under this vote by a majority of each set,
+    /// counting `own`.
     pub fn quorum(
         &self,
         vote: &Vote,
@@ -74,7 +72,7 @@ mod tests {
     use super::*;
     use std::time::Duration;
 
-    /// Of the leader of a term, and its node.
+    /// A leader's vote: term and node.
     fn vote(term: u64) -> (u64, NodeId) {
         (term, 1)
     }

@@ -1,33 +1,32 @@
-//! Who takes part in elections of a leader, and their pace.
+//! Participants and timing of leader elections.
 
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-/// Members that vote: a majority of more takes longer to answer than it is worth.
+/// Maximum number of voters. A larger quorum is not worth its latency.
 pub const MAX_VOTERS: usize = 7;
 
-/// Names a member to Raft. A member that lost its disk comes back under another one.
+/// A member's Raft ID. A member that lost its disk returns with a new one.
 pub type NodeId = u64;
 
-/// Who a node is.
+/// A node's name and address.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Node {
     /// The member's name, which is in its certificate.
     pub name: String,
-    /// Where other members reach it: `host:port`.
+    /// The `host:port` at which other members reach it.
     pub address: String,
 }
 
-/// The pace of elections. A leader that died is missed after `election_max` plus a random time
-/// between the other two, and replaced a few round trips and disk writes later.
+/// Election timing. A dead leader is detected after `election_max` plus a random time between the
+/// minimum and maximum timeouts, and replaced a few round trips and disk writes later.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timing {
-    /// The leader tells the others this often that it is there; whoever does not answer as fast is
-    /// not counted.
+    /// Heartbeat interval. Responses that take longer are not counted.
     pub heartbeat: Duration,
     /// The shortest time after which a member stands for election.
     pub election_min: Duration,
-    /// The longest; also how long a member believes in a leader that it does not hear.
+    /// The maximum election timeout; also how long a member keeps following a silent leader.
     pub election_max: Duration,
 }
 

@@ -1,7 +1,7 @@
-//! Which member has which virtual gateway.
+//! Ownership of virtual gateways.
 //!
-//! The leader that the members have elected ([`election`], [`Acks`]) decides who should have a
-//! gateway ([`placement`]) and grants the right to act for it for a while ([`lease`]).
+//! The elected leader ([`election`], [`Acks`]) chooses each gateway's owner ([`placement`]) and
+//! grants it a time-limited right to serve the gateway ([`lease`]).
 //!
 //! Pure: there is no I/O here, and clocks are arguments.
 

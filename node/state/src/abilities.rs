@@ -1,5 +1,5 @@
-//! What the data planes of members can do. A Child SA may come to any member, so only what all of
-//! them can is negotiated.
+//! Data plane capabilities of members. A Child SA may move to any member, so only features that all
+//! support are negotiated.
 
 use crate::{
     command::{Outcome, Refusal},
@@ -7,13 +7,13 @@ use crate::{
 };
 use serde::{Deserialize, Serialize};
 
-/// What not every data plane can do, a bit for each. Bits that another version of the program gives
-/// a meaning are kept as they are, so that members of both have equal states.
+/// Bit set of optional data plane features. Unknown bits from other program versions are preserved,
+/// so that all members have equal state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Abilities(u32);
 
 impl Abilities {
-    /// None of it.
+    /// No capabilities.
     pub const NONE: Self = Self(0);
     /// Ciphers whose IV is not on the wire (RFC 8750).
     pub const IMPLICIT_IV: Self = Self(1 << 0);
@@ -23,9 +23,9 @@ impl Abilities {
     pub const TCP: Self = Self(1 << 2);
     /// Firewall marks of single Child SAs.
     pub const MARKS: Self = Self(1 << 3);
-    /// Having network cards encrypt and decrypt.
+    /// Crypto offload to network cards.
     pub const OFFLOAD: Self = Self(1 << 4);
-    /// All that there is a name for here.
+    /// All capabilities known to this version.
     pub const KNOWN: Self = Self(
         Self::IMPLICIT_IV.0
             | Self::TRANSPORT_MODE.0
@@ -33,15 +33,15 @@ impl Abilities {
             | Self::MARKS.0
             | Self::OFFLOAD.0,
     );
-    /// What is assumed of a member that has not said otherwise.
+    /// The default for a member that has not reported its capabilities.
     pub const ALL: Self = Self(u32::MAX);
 
-    /// Whether all of these are among them.
+    /// Whether all the given capabilities are present.
     pub fn has(self, these: Self) -> bool {
         self.0 & these.0 == these.0
     }
 
-    /// What both can do.
+    /// The intersection of two sets.
     #[must_use]
     pub fn and(self, other: Self) -> Self {
         Self(self.0 & other.0)
@@ -61,7 +61,7 @@ impl FromIterator<Self> for Abilities {
 }
 
 impl State {
-    /// What all members can do.
+    /// The capabilities common to all members.
     pub fn abilities(&self) -> Abilities {
         let all = self.body.members.values().map(|m| m.abilities);
         all.fold(Abilities::ALL, Abilities::and)

@@ -1,4 +1,4 @@
-//! What commands do. Each checks everything before it changes anything.
+//! Command execution. Each command is fully validated before it changes anything.
 
 use crate::{
     command::{Command, Counters, Entry, Outcome, Refusal},
@@ -18,7 +18,7 @@ use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 /// The records of one [`Command::PutSas`]: the last one of each SA.
 pub(crate) type Batch<'a> = BTreeMap<SaId, &'a Arc<Record>>;
 
-/// An SPI of ours that a record has.
+/// One of our SPIs in a record.
 #[derive(Clone, Copy)]
 pub(crate) struct SpiUse {
     pub(crate) spi: u32,
@@ -26,7 +26,7 @@ pub(crate) struct SpiUse {
     pub(crate) esn: Option<bool>,
 }
 
-/// The SPIs of ours that a record has: of its Child SAs and of what it offers at the moment.
+/// Our SPIs in a record: those of its Child SAs and of pending offers.
 pub(crate) fn spis_of(record: &Record) -> impl Iterator<Item = SpiUse> {
     let children = record.children().iter().map(|c| SpiUse {
         spi: c.spi_in,
@@ -41,20 +41,19 @@ pub(crate) fn spis_of(record: &Record) -> impl Iterator<Item = SpiUse> {
     children.chain(offered.map(|spi| SpiUse { spi, esn: None }))
 }
 
-/// The pools that there are, of these names.
+/// The existing pools with these names.
 fn named<'a>(policy: &'a Policy, names: &[String]) -> Vec<&'a Pool> {
     let found = |name: &String| policy.pools.iter().find(|p| p.name == *name);
     names.iter().filter_map(found).collect()
 }
 
 impl State {
-    /// Carries out an entry of whatever term. There is one outcome for each of its commands, in
-    /// their order.
+    /// Applies an entry without a term. Returns one outcome per command, in order.
     pub fn apply(&mut self, entry: &Entry) -> Vec<Outcome> {
         self.apply_in_term(entry, None)
     }
 
-    /// Carries out an entry that was logged in a term of Raft.
+    /// Applies an entry that was logged in the given Raft term.
     pub fn apply_in_term(&mut self, entry: &Entry, term: Option<u64>) -> Vec<Outcome> {
         self.body.clock = self.body.clock.max(entry.at);
         self.body.leases.expire(self.body.clock);
@@ -90,7 +89,7 @@ impl State {
                 incarnation,
                 expected_epoch,
             } => self.assign(*gateway, member, *incarnation, *expected_epoch),
-            // Only in its term.
+            // Valid only in its own term.
             Command::AssignInTerm { term, .. } => Err(Refusal::StaleTerm { given: *term }),
             Command::ReleaseGateway { gateway, epoch } => self.release(*gateway, *epoch),
             Command::PutSas { epoch, records } => self.put_sas(*epoch, records),
@@ -163,7 +162,7 @@ impl State {
         }
     }
 
-    /// What is about members and not about what they serve.
+    /// Applies membership commands.
     fn change_members(&mut self, command: &Command) -> Result<Outcome, Refusal> {
         match command {
             Command::RegisterMember {
@@ -204,7 +203,7 @@ impl State {
                 incarnation,
                 place,
             } => self.put_in_place(member, *incarnation, place),
-            // All others are about what members serve.
+            // The remaining commands do not concern membership.
             _ => Ok(Outcome::Applied),
         }
     }
@@ -243,8 +242,7 @@ impl State {
         let displaced = self.check_unique(&batch)?;
 
         self.move_spis(gateway, epoch, &batch, &spis);
-        // First what is held, then what is released, so that an address that moves between records
-        // is never free.
+        // Claim before releasing, so that an address moving between records is never free.
         for claim in &claims {
             self.body.leases.hold(claim);
         }
@@ -270,7 +268,7 @@ impl State {
         Ok(self.displace(displaced))
     }
 
-    /// Gateways, revisions and limits. Returns the last record of each SA.
+    /// Checks gateways, revisions and limits. Returns the last record of each SA.
     fn check_records<'a>(
         &self,
         gateway: GatewayId,
@@ -310,7 +308,7 @@ impl State {
         Ok(batch)
     }
 
-    /// Refuses an SA that another gateway has.
+    /// Refuses an SA that belongs to another gateway.
     fn check_gateway(&self, given: GatewayId, sa: SaId) -> Result<(), Refusal> {
         match self.sa(sa) {
             Some(record) if record.gateway != given => Err(Refusal::WrongGateway { sa, given }),
@@ -327,8 +325,7 @@ impl State {
                 let elsewhere = self
                     .spi_owner(used.spi)
                     .is_some_and(|owner| !batch.contains_key(&owner));
-                // The numbers of a Child SA are counted on; they would not fit an SA with other
-                // sequence numbers.
+                // A Child SA's reservation carries over, so its ESN setting must not change.
                 let unlike = self
                     .body
                     .reservations
@@ -350,8 +347,8 @@ impl State {
         Ok(claimed)
     }
 
-    /// Makes SPIs and reservations what they are after a batch. Over the batch as a whole, because
-    /// an IKE rekey moves Child SAs between records, and they must go on where they are.
+    /// Updates SPIs and reservations for a batch as a whole, because an IKE rekey moves Child SAs
+    /// between records and their reservations must survive.
     fn move_spis(
         &mut self,
         gateway: GatewayId,
@@ -487,7 +484,7 @@ impl State {
     }
 }
 
-/// The addresses that a record has.
+/// The addresses held by a record.
 fn claims_of(record: &Record) -> impl Iterator<Item = Claim<'_>> {
     let identity = match &record.phase {
         Phase::Established(e) => Some(&e.remote_id),
@@ -503,8 +500,7 @@ fn claims_of(record: &Record) -> impl Iterator<Item = Claim<'_>> {
     })
 }
 
-/// Moves Message IDs forward by harmless exchanges. What they say is only believed where the record
-/// leaves room for it.
+/// Advances Message IDs after exchanges that changed no state, as far as the record allows.
 fn raise(record: &mut Arc<Record>, counted: &Counters) {
     if matches!(record.phase, Phase::Closed(_)) {
         return;

@@ -1,5 +1,4 @@
-//! How much was carried: counts that only grow, are reported from time to time, and outlast whoever
-//! counted.
+//! Traffic usage: monotonic counters that are reported periodically and survive takeovers.
 
 use crate::{
     command::{Outcome, Refusal},
@@ -9,8 +8,8 @@ use evergate_ike::record::{Phase, Record};
 use evergate_model::{GatewayId, SaId};
 use serde::{Deserialize, Serialize};
 
-/// How much was carried: by a Child SA in whichever direction it is more, or by several in both
-/// directions together.
+/// Traffic volume: of one Child SA in its busier direction, or of several in both directions
+/// combined.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Carried {
     /// Bytes of inner packets.
@@ -20,7 +19,7 @@ pub struct Carried {
 }
 
 impl Carried {
-    /// Both together.
+    /// The saturating sum.
     #[must_use]
     pub fn plus(self, more: Self) -> Self {
         Self {
@@ -29,7 +28,7 @@ impl Carried {
         }
     }
 
-    /// What came after `before`.
+    /// The increase since `before`.
     #[must_use]
     pub fn since(self, before: Self) -> Self {
         Self {
@@ -44,18 +43,17 @@ impl Carried {
     }
 }
 
-/// What all Child SAs have carried that an IKE SA has or had, in both directions.
+/// Total usage of an IKE SA's past and present Child SAs, in both directions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CarriedTogether {
     /// Since both ends were authenticated.
     pub all: Carried,
-    /// How much of it before the IKE SA got its present keys: a rekey goes on with what was counted
-    /// before.
+    /// The part from before the IKE SA's last rekey; totals carry over a rekey.
     pub before_rekey: Carried,
 }
 
 impl CarriedTogether {
-    /// What an IKE SA goes on with that takes the place of this one by a rekey.
+    /// The initial usage of the IKE SA that replaces this one in a rekey.
     #[must_use]
     pub fn rekeyed(self) -> Self {
         Self {
@@ -64,7 +62,7 @@ impl CarriedTogether {
         }
     }
 
-    /// Since the IKE SA has its present keys.
+    /// Usage since the last rekey.
     pub fn since_rekey(&self) -> Carried {
         self.all.since(self.before_rekey)
     }
@@ -95,7 +93,7 @@ impl State {
     ) -> Result<Outcome, Refusal> {
         self.check_epoch(gateway, epoch)?;
         for &(sa, more) in carried {
-            // One that was replaced has handed on what it had.
+            // A replaced SA has already passed on its usage.
             let there = |r: &Record| r.gateway == gateway && r.identities().is_some();
             if self.sa(sa).is_some_and(|r| there(r)) {
                 let known = self.body.carried_together.entry(sa).or_default();
@@ -105,8 +103,8 @@ impl State {
         Ok(Outcome::Applied)
     }
 
-    /// A record was written: by a rekey another IKE SA goes on with what was counted, and with the
-    /// IKE SA that ends.
+    /// Updates usage after a record is written: a rekey passes it to the new IKE SA, and closing
+    /// drops it.
     pub(crate) fn hand_on_carried(&mut self, record: &Record) {
         let carried = &mut self.body.carried_together;
         if let Some(by) = record.replaced_by()

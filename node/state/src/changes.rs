@@ -1,19 +1,17 @@
-//! Which IKE SAs have changed lately, for whoever follows them without looking at all of them each
-//! time.
+//! Journal of recently changed IKE SAs, so that observers need not scan them all.
 
 use crate::state::State;
 use evergate_model::SaId;
 use std::collections::VecDeque;
 
-/// So many changes are known by name: those of a second in which everybody connects. Whoever missed
-/// more looks at all.
+/// Number of changes kept: one second's worth of a connection storm. An observer that misses more
+/// must rescan.
 const KEPT: usize = 4096;
 
-/// The latest changes. No part of what members agree on: one that began with a snapshot knows
-/// fewer.
+/// The latest changes. Not replicated: a member that started from a snapshot knows fewer.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Changes {
-    /// How many there were before those that are known.
+    /// Number of changes dropped from the journal.
     forgotten: u64,
     latest: VecDeque<SaId>,
 }
@@ -41,21 +39,20 @@ impl Changes {
 }
 
 impl State {
-    /// How many changes of IKE SAs there were so far, to be asked with later.
+    /// Total number of IKE SA changes so far, for use as a cursor.
     pub fn changes(&self) -> u64 {
         self.changes.end()
     }
 
-    /// The IKE SAs that were changed, made or removed since there were so many changes, some of
-    /// them perhaps several times. `None` if that is not known: then it may be any.
+    /// The IKE SAs changed, created or removed since this cursor, possibly with duplicates. `None`
+    /// if unknown, in which case any may have changed.
     pub fn changed_since(&self, changes: u64) -> Option<impl Iterator<Item = SaId> + '_> {
         let known = changes.checked_sub(self.changes.forgotten)?;
         let known = usize::try_from(known).ok()?;
         (known <= self.changes.latest.len()).then(|| self.changes.latest.range(known..).copied())
     }
 
-    /// This state takes the place of another: whoever has followed that one has to look at all of
-    /// this one.
+    /// Marks this state as replacing another, forcing that state's observers to rescan.
     pub fn replace(&mut self, before: &Self) {
         self.changes = Changes {
             forgotten: before.changes() + 1,

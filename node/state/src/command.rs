@@ -1,4 +1,4 @@
-//! What may be asked of the replicated state, and what becomes of it.
+//! Commands on the replicated state, and their outcomes.
 
 use crate::abilities::Abilities;
 use crate::carried::Carried;
@@ -11,45 +11,45 @@ use evergate_model::{GatewayId, SaId, UnixMillis};
 use serde::{Deserialize, Serialize};
 use std::{net::IpAddr, ops::Range, sync::Arc};
 
-/// One batch of commands, as it stands in the log.
+/// A log entry: one batch of commands.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
     /// The proposer's time; apply clamps it to be monotonic.
     pub at: UnixMillis,
-    /// What should change, in order. Each is applied or refused on its own.
+    /// The commands, in order. Each is applied or refused on its own.
     pub commands: Vec<Command>,
 }
 
 /// A change of the replicated state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
-    /// A process of a member says that it is the one now. What an earlier process of the member has
-    /// or does is refused from then on. Its gateways stay marked as its own until they are assigned
-    /// again: its lease may still run.
+    /// Registers a member's current process. Commands from its earlier processes are refused from
+    /// then on. Their gateways keep their recorded owner until reassigned, since the lease may
+    /// still be valid.
     RegisterMember {
         /// The member's name.
         member: String,
-        /// A random number of the process, made when it starts.
+        /// A random ID generated when the process starts.
         incarnation: u128,
     },
     /// Forgets a member, if it has no virtual gateway.
     RemoveMember {
         /// The member's name.
         member: String,
-        /// Its process that is known to be over.
+        /// Its process, which is known to have exited.
         incarnation: u128,
     },
-    /// Whether a member should have no virtual gateways, because it is about to go.
+    /// Sets whether a member should be drained of virtual gateways before it leaves.
     SetDraining {
         /// The member's name.
         member: String,
-        /// Whether.
+        /// Whether to drain it.
         draining: bool,
     },
-    /// A process incarnation gets a virtual gateway: a new epoch, and in the same apply the next
+    /// Assigns a virtual gateway to a process. Atomically starts a new epoch and opens the next
     /// disjoint reservation for each of its Child SAs.
     AssignGateway {
-        /// Which.
+        /// The gateway to assign.
         gateway: GatewayId,
         /// The member's name.
         member: String,
@@ -58,36 +58,35 @@ pub enum Command {
         /// The epoch that the proposer saw; 0 if the gateway was never assigned.
         expected_epoch: u32,
     },
-    /// The owner of a virtual gateway gives it up. It has stopped using the addresses and sends
-    /// nothing more under the epoch when it proposes this, so that the next owner need not wait for
-    /// a lease to end.
+    /// The owner releases a virtual gateway. It has already stopped using the addresses and sending
+    /// under the epoch, so the next owner need not wait for the lease to expire.
     ReleaseGateway {
-        /// Which.
+        /// The gateway to release.
         gateway: GatewayId,
-        /// The epoch in which it had it.
+        /// The owner's epoch.
         epoch: u32,
     },
-    /// New records of SAs, all or none. Each must have the revision after the one that is there (1
-    /// if none is).
+    /// Writes SA records atomically. Each must have the revision after the stored one (1 if there
+    /// is none).
     PutSas {
         /// The epoch of the gateway under which they were made.
         epoch: u32,
         /// The records.
         records: Vec<Arc<Record>>,
     },
-    /// Message IDs of SAs that had harmless exchanges since their last record (coalesced,
-    /// advisory).
+    /// Message IDs advanced since an SA's last record by exchanges that changed no state
+    /// (coalesced, advisory).
     Counters {
         /// The gateway.
         gateway: GatewayId,
         /// The epoch of the gateway under which they were counted.
         epoch: u32,
-        /// What was counted.
+        /// The Message IDs per SA.
         counters: Vec<Counters>,
     },
-    /// How far the packets of peers have come: the right edges of replay windows (coalesced,
-    /// advisory). A successor refuses what lies at or below them; what an attacker can replay after
-    /// a takeover is bounded by the last report.
+    /// Reports the right edges of replay windows (coalesced, advisory). A successor rejects
+    /// sequence numbers at or below them, so the last report bounds what an attacker can replay
+    /// after a takeover.
     ReportReceived {
         /// The gateway.
         gateway: GatewayId,
@@ -97,23 +96,23 @@ pub enum Command {
         /// it.
         edges: Vec<(u32, u64)>,
     },
-    /// How much Child SAs have carried, in all epochs (coalesced, advisory): what a successor
-    /// counts on from.
+    /// Reports Child SA usage across all epochs (coalesced, advisory). A successor continues from
+    /// these values.
     ReportCarried {
         /// The gateway.
         gateway: GatewayId,
         /// The epoch of the gateway.
         epoch: u32,
-        /// Our inbound SPI of the Child SA, and how much.
+        /// Each Child SA's inbound SPI and usage.
         carried: Vec<(u32, Carried)>,
     },
-    /// Forgets SAs: tombstones and half-open SAs whose time is over.
+    /// Removes expired tombstones and half-open SAs.
     RemoveSas {
         /// The gateway.
         gateway: GatewayId,
         /// The epoch of the gateway.
         epoch: u32,
-        /// Which.
+        /// The SAs to remove.
         sas: Vec<SaId>,
     },
     /// More outbound sequence numbers for Child SAs.
@@ -122,7 +121,7 @@ pub enum Command {
         gateway: GatewayId,
         /// The epoch of the gateway.
         epoch: u32,
-        /// Our inbound SPI of the Child SA (its name), and how many numbers more.
+        /// Each Child SA's inbound SPI, and the count of sequence numbers to add.
         children: Vec<(u32, u64)>,
     },
     /// A virtual address for a peer.
@@ -134,7 +133,7 @@ pub enum Command {
         sa: SaId,
         /// The gateway.
         gateway: GatewayId,
-        /// Who it is for.
+        /// The peer's identity.
         identity: Identity,
         /// Names of pools, in order.
         pools: Vec<String>,
@@ -156,32 +155,32 @@ pub enum Command {
     },
     /// New cookie secrets.
     SetCookieSecrets(CookieSecrets),
-    /// How much the Child SAs of IKE SAs have carried together, since both ends were authenticated
-    /// (coalesced, advisory).
+    /// Reports the combined usage of each IKE SA's Child SAs since authentication (coalesced,
+    /// advisory).
     ReportCarriedTogether {
         /// The gateway.
         gateway: GatewayId,
         /// The epoch of the gateway.
         epoch: u32,
-        /// The IKE SA, and how much.
+        /// Each IKE SA and its usage.
         carried: Vec<(SaId, Carried)>,
     },
-    /// What the data plane of a member's process can do.
+    /// Announces the data plane capabilities of a member's process.
     DescribePlane {
         /// The member's name.
         member: String,
         /// Its process, which must be the one that is registered.
         incarnation: u128,
-        /// What it can.
+        /// The capabilities.
         abilities: Abilities,
     },
-    /// The leader of a term assigns a virtual gateway as with [`Command::AssignGateway`], because
-    /// no lease of the former owner runs as far as it knows. That means nothing to a later leader,
-    /// which may have granted one since: so this counts only if it was logged in that term.
+    /// Like [`Command::AssignGateway`], issued by a leader that knows the former owner's lease has
+    /// expired. A later leader may have granted a new lease, so this applies only if it was logged
+    /// in the given term.
     AssignInTerm {
         /// The leader's term.
         term: u64,
-        /// Which.
+        /// The gateway to assign.
         gateway: GatewayId,
         /// The member's name.
         member: String,
@@ -190,16 +189,16 @@ pub enum Command {
         /// The epoch that the leader saw; 0 if the gateway was never assigned.
         expected_epoch: u32,
     },
-    /// Up to which level a member's process understands the replicated format.
+    /// Announces the highest format version that a member's process supports.
     AnnounceLevel {
         /// The member's name.
         member: String,
         /// Its process, which must be the one that is registered.
         incarnation: u128,
-        /// The level.
+        /// The format version.
         level: Level,
     },
-    /// Which cluster keys a member has.
+    /// Announces a member's cluster keys.
     AnnounceKeys {
         /// The member's name.
         member: String,
@@ -208,15 +207,14 @@ pub enum Command {
         /// The keys.
         keys: MemberKeys,
     },
-    /// An operator lets a member come that bears a token.
+    /// An operator invites a member to join with a token.
     Invite {
         /// The member's name.
         member: String,
-        /// How it comes; it must be invited.
+        /// The enrolment, which must be in the invited stage.
         enrolment: Enrolment,
     },
-    /// Uses a token up: its bearer may come as a node of Raft. Again for the same node it changes
-    /// nothing.
+    /// Consumes a token and admits its bearer as a Raft node. Idempotent for the same node.
     Admit {
         /// The member's name.
         member: String,
@@ -225,40 +223,39 @@ pub enum Command {
         /// The node.
         node: u64,
     },
-    /// A member of the cluster comes as another node, because it lost what it had; or its role
-    /// changes.
+    /// Enrols an existing member under a new node ID after data loss, or in a new role.
     Enrol {
         /// The member's name.
         member: String,
-        /// How it comes.
+        /// The enrolment.
         enrolment: Enrolment,
     },
-    /// An enrolment is over: the member is there, or its token is withdrawn.
+    /// Ends an enrolment because the member has joined or its token is withdrawn.
     EndEnrolment {
         /// The member's name.
         member: String,
-        /// The node as which it was admitted; `None` if there is but a token.
+        /// The admitted node; `None` if the token is still unused.
         node: Option<u64>,
     },
-    /// A node of Raft is to go, and its member is forgotten.
+    /// Marks a Raft node for removal and forgets its member.
     Dismiss {
         /// The member's name.
         member: String,
         /// The node.
         node: u64,
     },
-    /// Where a member's process stands, for the placement of virtual gateways.
+    /// Sets a member's zone and weight, for the placement of virtual gateways.
     PlaceMember {
         /// The member's name.
         member: String,
         /// Its process, which must be the one that is registered.
         incarnation: u128,
-        /// Where.
+        /// The zone and weight.
         place: Place,
     },
 }
 
-/// What harmless exchanges moved.
+/// Message IDs advanced by exchanges that changed no state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Counters {
     /// The SA.
@@ -269,21 +266,19 @@ pub struct Counters {
     pub outbound_next: u32,
 }
 
-/// What became of a command.
+/// The result of a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
     /// It was applied.
     Applied,
-    /// Records were written, and with that these SAs are displaced: their peer has authenticated
-    /// anew.
+    /// Records were written and displaced these SAs, whose peer has authenticated again.
     Displaced(Vec<SaId>),
     /// The gateway was assigned.
     Epoch {
         /// The new epoch.
         epoch: u32,
     },
-    /// Sequence numbers were reserved: our inbound SPI and the range that may be used besides what
-    /// was there.
+    /// Sequence numbers were reserved: our inbound SPI and the added range.
     Reserved(Vec<(u32, Range<u64>)>),
     /// Addresses were leased.
     Leased(Vec<IpAddr>),
@@ -299,9 +294,9 @@ pub enum Refusal {
     StaleEpoch {
         /// The gateway.
         gateway: GatewayId,
-        /// What the command said.
+        /// The epoch in the command.
         given: u32,
-        /// What it is.
+        /// The current epoch.
         current: u32,
     },
     /// The epoch is the last one, but its owner gave the gateway up, or a newer process of the same
@@ -322,14 +317,14 @@ pub enum Refusal {
     /// The member has virtual gateways.
     #[error("member {0} has virtual gateways")]
     HasGateways(String),
-    /// The record's revision does not follow the one that is there.
+    /// The record's revision does not follow the stored one.
     #[error("revision {given} of SA {sa} does not follow {current}")]
     StaleRevision {
         /// The SA.
         sa: SaId,
-        /// What the command said.
+        /// The revision in the command.
         given: u64,
-        /// What is there.
+        /// The stored revision.
         current: u64,
     },
     /// The peer has another SA, and its connection keeps that
@@ -339,12 +334,12 @@ pub enum Refusal {
     /// An SPI is in use by another SA.
     #[error("SPI {0:08x} is in use")]
     SpiInUse(u32),
-    /// The policy version is another.
+    /// The policy version does not match.
     #[error("policy is at version {current}, not {given}")]
     StalePolicy {
-        /// What the command said.
+        /// The version in the command.
         given: u64,
-        /// What it is.
+        /// The current version.
         current: u64,
     },
     /// No address is left (or none is configured) in the pools.
@@ -358,13 +353,13 @@ pub enum Refusal {
     WrongGateway {
         /// The SA.
         sa: SaId,
-        /// What the command said.
+        /// The gateway in the command.
         given: GatewayId,
     },
     /// A limit was reached.
     #[error("limit reached: {0}")]
     Limit(&'static str),
-    /// A leader decided it that led no more when it was logged.
+    /// The leader that issued the command no longer led when it was logged.
     #[error("it was decided in term {given}, and logged in another")]
     StaleTerm {
         /// The term of the leader that decided it.
@@ -373,7 +368,7 @@ pub enum Refusal {
     /// There is no token for a member.
     #[error("there is no token for member {0}: it was never made, was used, or was withdrawn")]
     NotInvited(String),
-    /// The token is another one.
+    /// The token does not match.
     #[error("the token for member {0} is another one")]
     WrongToken(String),
     /// The token has expired.
@@ -382,14 +377,14 @@ pub enum Refusal {
     /// The token was used.
     #[error("the token for member {0} was used already")]
     TokenUsed(String),
-    /// Another member is on its way into the cluster.
+    /// Another member's enrolment is in progress.
     #[error("another change of the cluster is under way: {0} joins it, or changes its role")]
     ChangeUnderWay(String),
 }
 
 impl Refusal {
-    /// Whether it means that the asker has lost its virtual gateway (or never had it), and must act
-    /// for it no more.
+    /// Whether the proposer has lost its virtual gateway (or never owned it) and must stop serving
+    /// it.
     pub fn is_loss(&self) -> bool {
         matches!(
             self,

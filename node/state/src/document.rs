@@ -1,10 +1,9 @@
-//! The policy as it stands in the log and in snapshots: a document that names its fields (CBOR, RFC
-//! 8949), in bytes of its own.
+//! Encoding of the policy in the log and in snapshots: an embedded document with named fields
+//! (CBOR, RFC 8949).
 //!
-//! What else is replicated is written by position, because there is much of it. The policy is what
-//! grows with every feature, and there is little of it: a field that is left out has its default,
-//! so an older program and a newer one read the same document alike as long as nobody uses what is
-//! new.
+//! Other replicated data is encoded by position, because there is a lot of it. The policy is small
+//! but grows with every feature. Omitted fields take their defaults, so old and new versions read a
+//! document alike as long as it uses no new features.
 
 use evergate_ike::config::Policy;
 use serde::{Deserializer, Serializer, de, ser};
@@ -18,7 +17,7 @@ use zeroize::Zeroizing;
 pub(crate) fn serialize<S: Serializer>(policy: &Policy, to: S) -> Result<S::Ok, S::Error> {
     let mut length = Length(0);
     ciborium::into_writer(policy, &mut length).map_err(ser::Error::custom)?;
-    // Of its final size from the beginning: what grows leaves copies of secrets behind.
+    // Allocate the final size up front: growing would leave copies of secrets behind.
     let mut bytes = Zeroizing::new(Vec::with_capacity(length.0));
     ciborium::into_writer(policy, &mut *bytes).map_err(ser::Error::custom)?;
     to.serialize_bytes(&bytes)
@@ -47,7 +46,7 @@ impl de::Visitor<'_> for Document {
     }
 }
 
-/// Counts what is written.
+/// A writer that only counts bytes.
 struct Length(usize);
 
 impl Write for Length {

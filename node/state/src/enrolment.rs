@@ -1,5 +1,5 @@
-//! How members come into the cluster and leave it, and where they stand in it. Who votes is Raft's
-//! to know; here is what is intended, so that whoever leads goes on with it.
+//! Joining and removal of members, and their placement settings. Raft tracks the voters; this
+//! records the intent, so that any leader can continue.
 
 use crate::{
     command::{Outcome, Refusal},
@@ -10,47 +10,47 @@ use evergate_model::UnixMillis;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// A member on its way into the cluster. It is forgotten when the member is there as it should be.
+/// A pending join, removed once the member has its intended role.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Enrolment {
-    /// Where other members reach it: `host:port`.
+    /// The `host:port` at which other members reach it.
     pub address: String,
-    /// It is to learn only; else it votes once it has nearly all.
+    /// Whether it stays a learner. Otherwise it is promoted once nearly caught up.
     pub learner: bool,
-    /// The member that goes when it is there.
+    /// The member that it replaces.
     pub replaces: Option<String>,
-    /// How far it is.
+    /// The current stage.
     pub stage: Stage,
 }
 
-/// How far an enrolment is.
+/// The stage of an enrolment.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Stage {
-    /// There is a token for it.
+    /// A token has been issued.
     Invited {
         /// SHA-256 of the token.
         digest: [u8; 32],
         /// When the token expires, by the clock of the log.
         until: UnixMillis,
     },
-    /// It may come as this node of Raft.
+    /// The member may join as this Raft node.
     Admitted {
         /// The node.
         node: u64,
     },
 }
 
-/// Where a member stands, for the placement of virtual gateways.
+/// A member's zone and weight, for the placement of virtual gateways.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Place {
-    /// What fails together; empty if nothing is said of it.
+    /// Failure domain; empty if not configured.
     pub zone: String,
     /// Its share of the gateways, in proportion to that of others.
     pub weight: u32,
 }
 
 impl Place {
-    /// The weight of a member that says nothing.
+    /// The default weight.
     pub const USUAL_WEIGHT: u32 = 100;
 }
 
@@ -63,7 +63,7 @@ impl Default for Place {
     }
 }
 
-/// What a snapshot holds of it.
+/// The replicated enrolment data.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Enrolments {
     under_way: BTreeMap<String, Enrolment>,
@@ -73,39 +73,39 @@ pub(crate) struct Enrolments {
 }
 
 impl State {
-    /// Members on their way into the cluster, in the order of their names.
+    /// Pending enrolments, ordered by name.
     pub fn enrolments(&self) -> impl Iterator<Item = (&str, &Enrolment)> {
         let all = self.body.enrolments.under_way.iter();
         all.map(|(name, e)| (name.as_str(), e))
     }
 
-    /// How far a member is on its way into the cluster.
+    /// A member's pending enrolment.
     pub fn enrolment(&self, name: &str) -> Option<&Enrolment> {
         self.body.enrolments.under_way.get(name)
     }
 
-    /// The member that a node of Raft was, if it was removed.
+    /// The member name of a removed Raft node.
     pub fn dismissed(&self, node: u64) -> Option<&str> {
         let mut all = self.body.enrolments.dismissed.iter();
         all.find(|(n, _)| *n == node).map(|(_, name)| name.as_str())
     }
 
-    /// Where a member stands.
+    /// A member's zone and weight.
     pub fn place(&self, name: &str) -> Place {
         let known = self.body.enrolments.places.get(name);
         known.cloned().unwrap_or_default()
     }
 
-    /// How many virtual gateways a member has, whatever process of it.
+    /// Number of virtual gateways owned by any process of a member.
     pub fn gateways_of(&self, name: &str) -> usize {
         let owners = self.gateways().filter_map(|(_, g)| g.owner.as_ref());
         owners.filter(|o| o.member == name).count()
     }
 
-    /// What a token is good for.
+    /// Validates a join token.
     ///
     /// # Errors
-    /// Why it is good for nothing.
+    /// If it is unknown, wrong, expired or already used.
     pub fn check_token(
         &self,
         name: &str,
@@ -131,7 +131,7 @@ impl State {
         }
     }
 
-    /// Makes a token good. One that was there for the same member is good no more.
+    /// Registers a token, replacing any earlier one for the same member.
     pub(crate) fn invite(&mut self, name: &str, wanted: &Enrolment) -> Result<Outcome, Refusal> {
         let now = self.body.clock;
         let Stage::Invited { .. } = wanted.stage else {
@@ -146,7 +146,7 @@ impl State {
             return Err(Refusal::Limit("length of a name"));
         }
         let all = &mut self.body.enrolments.under_way;
-        // Tokens that expired make place.
+        // Drop expired tokens to make room.
         let is_live =
             |e: &Enrolment| !matches!(e.stage, Stage::Invited { until, .. } if until <= now);
         let live = all.values().filter(|e| is_live(e)).count();
@@ -163,7 +163,7 @@ impl State {
         Ok(Outcome::Applied)
     }
 
-    /// Uses a token up: its bearer may come as this node, and as no other.
+    /// Consumes a token, admitting its bearer as this node only.
     pub(crate) fn admit(
         &mut self,
         name: &str,
@@ -181,7 +181,7 @@ impl State {
         Ok(Outcome::Applied)
     }
 
-    /// A member of the cluster comes as another node, or in another role.
+    /// Enrols an existing member under a new node ID or in a new role.
     pub(crate) fn enrol(&mut self, name: &str, wanted: &Enrolment) -> Result<Outcome, Refusal> {
         self.check_no_other(name)?;
         let all = &mut self.body.enrolments.under_way;
@@ -189,7 +189,7 @@ impl State {
         Ok(Outcome::Applied)
     }
 
-    /// An enrolment is over: done, or its token is withdrawn.
+    /// Ends an enrolment that is complete or whose token is withdrawn.
     pub(crate) fn end_enrolment(
         &mut self,
         name: &str,
@@ -206,8 +206,8 @@ impl State {
         Ok(Outcome::Applied)
     }
 
-    /// A node is to go, and its member is forgotten with it. Gateways that it may still have are
-    /// its process's no more, as that is not registered; whoever assigns them waits for its lease.
+    /// Marks a node for removal and forgets its member. Its process, now unregistered, loses any
+    /// remaining gateways; reassignment still waits for its lease.
     pub(crate) fn dismiss(&mut self, name: &str, node: u64) -> Outcome {
         self.body.members.remove(name);
         self.body.keys.forget(name);
@@ -240,7 +240,7 @@ impl State {
         Ok(Outcome::Applied)
     }
 
-    /// One member comes at a time.
+    /// Ensures that only one member joins at a time.
     fn check_no_other(&self, name: &str) -> Result<(), Refusal> {
         let other = self
             .enrolments()
@@ -252,7 +252,7 @@ impl State {
     }
 }
 
-/// In constant time.
+/// Compares in constant time.
 fn equal(a: &[u8; 32], b: &[u8; 32]) -> bool {
     a.iter().zip(b).fold(0, |diff, (x, y)| diff | (x ^ y)) == 0
 }

@@ -1,14 +1,13 @@
-//! What a cluster hands on to its next generation.
+//! The state that a cluster passes to its next generation.
 
 use crate::state::{Body, Gateway, State};
 use std::sync::Arc;
 
 impl State {
-    /// What the next generation of the cluster begins with: the policy with its secrets, the
-    /// virtual gateways, and which addresses identities had. No SA and nothing that belongs to one;
-    /// no cookie secret; no member and no token, as only who is taken in again is one. Epochs go
-    /// on: there is no key left that their numbers could meet again, and so nobody has to rely on
-    /// that.
+    /// The initial state of the next generation: the policy with its secrets, the virtual gateways,
+    /// and the addresses that identities last had. SAs and their data, cookie secrets, members and
+    /// tokens are dropped; members must join again. Epochs keep counting as a precaution, although
+    /// no key survives under which they could repeat.
     #[must_use]
     pub fn heir(&self) -> Self {
         let gateway = |(id, gateway): (&_, &Gateway)| {

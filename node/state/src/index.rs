@@ -1,5 +1,4 @@
-//! The IKE SAs of a virtual gateway, of a connection, of a peer, or with an address: whoever asks
-//! for a few does not look at all of them.
+//! Indexes of IKE SAs by virtual gateway, connection, peer and address, to avoid full scans.
 
 use crate::{peers::Peers, state::State};
 use evergate_ike::{identity::Identity, record::Record};
@@ -11,7 +10,7 @@ use std::{
     sync::Arc,
 };
 
-/// What IKE SAs are found by. It follows from the records, and is in no snapshot.
+/// The IKE SA indexes. Derived from the records and not part of snapshots.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Index {
     gateways: BTreeSet<(GatewayId, SaId)>,
@@ -22,16 +21,15 @@ pub(crate) struct Index {
     pub(crate) peers: Peers,
 }
 
-/// What is the same as long as a process lives for what is the same. It only narrows a search: what
-/// is found has to be looked at. A name for each of a hundred thousand SAs would be most of what
-/// the state needs.
+/// A hash that is stable for the life of the process. It only narrows a search, so matches must be
+/// verified. Storing a name for each of a hundred thousand SAs would dominate the state's memory.
 pub(crate) fn digest(of: &impl Hash) -> u64 {
     let mut hasher = DefaultHasher::new();
     of.hash(&mut hasher);
     hasher.finish()
 }
 
-/// What a record is found by.
+/// The index keys of a record.
 #[derive(PartialEq)]
 struct Keys<'a> {
     gateway: GatewayId,
@@ -75,7 +73,7 @@ impl Index {
         }
     }
 
-    /// A record takes the place of another version of itself.
+    /// Updates the index for a new revision of a record.
     pub(crate) fn replace(&mut self, before: Option<&Record>, after: &Record) {
         if before.map(Keys::of) == Some(Keys::of(after)) {
             return;
@@ -87,7 +85,7 @@ impl Index {
     }
 }
 
-/// The SAs that a set has for a key, in the order of their names.
+/// The SAs under a key, ordered by ID.
 pub(crate) fn found<K: Copy + Ord>(
     set: &BTreeSet<(K, SaId)>,
     key: K,
@@ -97,19 +95,19 @@ pub(crate) fn found<K: Copy + Ord>(
 }
 
 impl State {
-    /// The records of a virtual gateway, in the order of their names.
+    /// The records of a virtual gateway, ordered by ID.
     pub fn sas_of(&self, gateway: GatewayId) -> impl Iterator<Item = &Arc<Record>> {
         found(&self.index.gateways, gateway).filter_map(|id| self.sa(id))
     }
 
-    /// The records of a connection, of whatever gateway, in the order of their names.
+    /// The records of a connection across all gateways, ordered by ID.
     pub fn sas_for(&self, connection: &str) -> impl Iterator<Item = &Arc<Record>> {
         let all = found(&self.index.connections, digest(&connection));
         let all = all.filter_map(|id| self.sa(id));
         all.filter(move |record| record.connection == connection)
     }
 
-    /// The records that have this virtual address from their peers, in the order of their names.
+    /// The records whose peers assigned us this virtual address, ordered by ID.
     pub fn sas_with(&self, address: IpAddr) -> impl Iterator<Item = &Arc<Record>> {
         found(&self.index.own_addresses, address).filter_map(|id| self.sa(id))
     }

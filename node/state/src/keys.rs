@@ -1,8 +1,7 @@
-//! Which cluster keys members have, and with which one all of them seal.
+//! Members' cluster keys, and the agreed sealing key.
 //!
-//! Keys come to the members from outside, as files. A new one is used when every member has it and
-//! would use it: the same entry of the log says so to all of them. What was sealed before stays
-//! readable to who has the former key.
+//! Keys are distributed out of band, as files. A new key takes effect once every member has it as
+//! its first, at the same log entry everywhere. Older data stays readable with the old key.
 
 use crate::{
     command::{Outcome, Refusal},
@@ -12,7 +11,7 @@ use crate::{
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, fmt};
 
-/// Names a cluster key, and tells nothing of it.
+/// Identifies a cluster key without revealing it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct KeyId(pub [u8; 8]);
 
@@ -31,13 +30,13 @@ impl fmt::Debug for KeyId {
 /// The keys of a member.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberKeys {
-    /// It can open what was sealed with any of these, and would seal with the first.
+    /// The keys it holds. The first is its preferred sealing key.
     pub has: Vec<KeyId>,
-    /// Without these it could not open all that is on its disk.
+    /// The keys needed to open everything on its disk.
     pub needs: Vec<KeyId>,
 }
 
-/// What is replicated of keys.
+/// The replicated key information.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Keys {
     by_member: BTreeMap<String, MemberKeys>,
@@ -51,7 +50,7 @@ impl Keys {
 }
 
 impl State {
-    /// The keys that a member has, if it has said so.
+    /// A member's keys, if it has announced them.
     pub fn keys_of(&self, member: &str) -> Option<&MemberKeys> {
         self.body.keys.by_member.get(member)
     }
@@ -78,7 +77,7 @@ impl State {
         Ok(Outcome::Applied)
     }
 
-    /// The key that all members would use is used.
+    /// Switches to the key that all members prefer, if there is one.
     pub(crate) fn choose_key(&mut self) {
         if let Some(key) = self.key_of_all() {
             self.body.keys.sealing = Some(key);

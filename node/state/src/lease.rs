@@ -1,4 +1,4 @@
-//! Virtual addresses of peers: who has which. Nowhere else is this decided.
+//! Allocation of peers' virtual addresses, which happens only here.
 
 use crate::{
     command::Refusal,
@@ -33,7 +33,7 @@ struct Pending {
 }
 
 impl Lease {
-    /// Whose it is.
+    /// The identity it is leased to.
     pub fn identity(&self) -> &Identity {
         &self.identity
     }
@@ -54,7 +54,7 @@ impl Lease {
     }
 }
 
-/// An address that a record has.
+/// An address held by a record.
 #[derive(Clone, Copy)]
 pub(crate) struct Claim<'a> {
     pub(crate) sa: SaId,
@@ -62,13 +62,13 @@ pub(crate) struct Claim<'a> {
     pub(crate) address: IpAddr,
 }
 
-/// What a peer asks for.
+/// A peer's request for addresses.
 pub(crate) struct Wish<'a> {
     pub(crate) sa: SaId,
     pub(crate) identity: &'a Identity,
-    /// The pools that exist, of those that it may use.
+    /// The permitted pools that exist.
     pub(crate) pools: Vec<&'a Pool>,
-    /// Names of those that it may use.
+    /// Names of the permitted pools.
     pub(crate) names: &'a [String],
     pub(crate) v4: Option<IpAddr>,
     pub(crate) v6: Option<IpAddr>,
@@ -76,10 +76,10 @@ pub(crate) struct Wish<'a> {
     pub(crate) takes_over: bool,
 }
 
-/// What an identity had last.
+/// The addresses an identity last had.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Former {
-    /// When, as a count of leases.
+    /// Recency, as a count of leases.
     stamp: u64,
     v4: Option<Ipv4Addr>,
     v6: Option<Ipv6Addr>,
@@ -95,7 +95,7 @@ pub(crate) struct Leases {
     index: Index,
 }
 
-/// What follows from the rest and makes every question cheap.
+/// Derived indexes for fast lookups.
 #[derive(Clone, Default, PartialEq, Eq)]
 struct Index {
     by_sa: BTreeMap<SaId, BTreeSet<IpAddr>>,
@@ -106,7 +106,7 @@ struct Index {
 }
 
 impl Leases {
-    /// The SAs that have, under this identity, one of these addresses or the last that it had.
+    /// The SAs of this identity that hold one of these addresses, or its most recent one.
     pub(crate) fn holders_of<'a>(
         &'a self,
         identity: &'a Identity,
@@ -131,11 +131,11 @@ impl Leases {
         self.by_address.get(&address)
     }
 
-    /// Gives addresses to an SA: per family the one that it has, that its identity had, that it
-    /// asks for, or the lowest one that is free.
+    /// Leases one address per family to an SA, preferring its current one, then its identity's
+    /// last, the requested one, and the lowest free one.
     ///
     /// # Errors
-    /// If there is no address at all for it, or too many SAs are between asking and having.
+    /// If no address is available, or too many leases are pending.
     pub(crate) fn lease(
         &mut self,
         wish: &Wish<'_>,
@@ -189,7 +189,7 @@ impl Leases {
             && lease.holders.iter().any(|h| batch.contains(h)))
     }
 
-    /// A record has an address now.
+    /// Marks an address as held by a record.
     pub(crate) fn hold(&mut self, claim: &Claim<'_>) {
         let lease = self
             .by_address
@@ -207,7 +207,7 @@ impl Leases {
         self.remember(claim.identity, claim.address);
     }
 
-    /// A record no longer has an address.
+    /// Releases a record's address.
     pub(crate) fn release(&mut self, sa: SaId, address: IpAddr) {
         let Some(lease) = self.by_address.get_mut(&address) else {
             return;
@@ -223,21 +223,21 @@ impl Leases {
         }
     }
 
-    /// An SA is gone: all that it holds or waits for.
+    /// Releases all held and pending addresses of an SA.
     pub(crate) fn release_all(&mut self, sa: SaId) {
         for address in self.index.by_sa.get(&sa).cloned().unwrap_or_default() {
             self.release(sa, address);
         }
     }
 
-    /// All SAs are gone. What identities had last is remembered.
+    /// Releases all addresses, but remembers each identity's last ones.
     pub(crate) fn vacate(&mut self) {
         self.by_address.clear();
         self.reindex();
     }
 
-    /// Frees what no record took in time, at most [`MAX_EXPIRED_PER_ENTRY`] at once; the rest comes
-    /// with later entries.
+    /// Frees expired pending leases, at most [`MAX_EXPIRED_PER_ENTRY`] at once; later entries free
+    /// the rest.
     pub(crate) fn expire(&mut self, now: UnixMillis) {
         for _ in 0..MAX_EXPIRED_PER_ENTRY {
             let Some(&(until, address)) = self
@@ -256,7 +256,7 @@ impl Leases {
         }
     }
 
-    /// Makes anew what is not in a snapshot.
+    /// Rebuilds the indexes, which snapshots omit.
     pub(crate) fn reindex(&mut self) {
         self.index = Index::default();
         for (&address, lease) in &self.by_address {
@@ -296,9 +296,9 @@ impl Leases {
                 .iter()
                 .filter(|p| family(&p.first) && family(&p.last))
         };
-        // An SA that displaces others of its peer gets what they had: to the peer it is the same
-        // tunnel. So it is if the peer names what it has already: it authenticates again, and
-        // deletes the other SA once it has this one.
+        // An SA that displaces others of its peer inherits their address, since to the peer it is
+        // the same tunnel. The same applies if the peer requests an address it already holds: it is
+        // reauthenticating and will delete the old SA.
         let free = |a: &IpAddr| match self.by_address.get(a) {
             None => true,
             Some(lease) => lease.identity == *wish.identity && (wish.takes_over || *a == wanted),
@@ -326,7 +326,7 @@ impl Leases {
             })
     }
 
-    /// The SA that asked has the address for a while, unless its record has it anyway.
+    /// Reserves the address temporarily for the requesting SA, unless its record already holds it.
     fn make_pending(&mut self, wish: &Wish<'_>, address: IpAddr, until: UnixMillis) {
         let lease = self.by_address.entry(address).or_insert_with(|| Lease {
             identity: wish.identity.clone(),
@@ -344,7 +344,7 @@ impl Leases {
         self.index.mark(wish.sa, address);
     }
 
-    /// Keeps in mind what an identity has, to give it again.
+    /// Remembers an identity's address for reuse.
     fn remember(&mut self, identity: &Identity, address: IpAddr) {
         if length(identity) > MAX_FORMER_IDENTITY {
             return;
@@ -411,7 +411,7 @@ fn address(number: u128, v4: bool) -> IpAddr {
     }
 }
 
-/// Length in bytes of what an identity holds.
+/// Length of an identity's data, in bytes.
 fn length(identity: &Identity) -> usize {
     match identity {
         Identity::Address(_) => 16,

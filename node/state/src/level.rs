@@ -1,26 +1,25 @@
-//! Which version of the replicated format is written.
+//! Versioning of the replicated format.
 //!
-//! Members of two versions of the program run side by side while a cluster is upgraded, and all of
-//! them apply the same log. So each process says up to which level it understands the format
-//! ([`Command::AnnounceLevel`](crate::Command::AnnounceLevel)); once all members understand a
-//! level, apply itself goes over to it, at the same entry on all of them. Until then nothing of the
-//! level is proposed, and snapshots are written without it. There is no way back: a program that
-//! does not know the level of a cluster cannot read its log, and says so.
+//! During an upgrade, members of two releases apply the same log. Each process announces the
+//! highest format version it supports ([`Command::AnnounceLevel`](crate::Command::AnnounceLevel)).
+//! Once all support a version, apply switches to it, at the same entry on every member. Until then,
+//! proposals and snapshots use nothing from it. There is no downgrade: a program that does not know
+//! the cluster's version cannot read its log, and reports that.
 //!
 //! # How to change the format
 //!
-//! A new level is a new number in [`Level::LATEST`], and whatever is new belongs to it:
+//! Increment [`Level::LATEST`], and tie every addition to the new version:
 //! - a command is a new variant at the end of [`Command`](crate::Command), and
-//!   [`Command::level`](crate::Command::level) says from which level on there is it;
-//! - a field of the state goes into a struct of that level, which follows in the snapshot what
-//!   earlier levels have, and is written from that level on;
-//! - a field of the policy has `#[serde(default, skip_serializing_if = …)]`, because the policy
-//!   names its fields (see the module `document`), and [`Command::level`](crate::Command::level) of
-//!   [`SetPolicy`](crate::Command::SetPolicy) says which level a policy needs that uses it;
-//! - what changes otherwise needs the old form beside the new one, and writing of both.
+//!   [`Command::level`](crate::Command::level) returns the version that introduced it;
+//! - a state field goes into a struct for that version, which follows the earlier versions' data in
+//!   the snapshot and is written from that version on;
+//! - a policy field has `#[serde(default, skip_serializing_if = …)]`, because the policy names its
+//!   fields (see the module `document`), and [`Command::level`](crate::Command::level) of
+//!   [`SetPolicy`](crate::Command::SetPolicy) returns the version required by a policy that uses
+//!   it;
+//! - any other change must keep the old form beside the new one, and be able to write both.
 //!
-//! `node/state/src/tests/formats` has snapshots and entries of each level, as they were written
-//! then.
+//! `node/state/src/tests/formats` has snapshots and entries of each version, as originally written.
 
 use crate::{
     command::{Command, Outcome, Refusal},
@@ -53,15 +52,14 @@ impl fmt::Display for Level {
 }
 
 impl Command {
-    /// The level of the format from which on there is this command: the first, for all that there
-    /// are so far.
+    /// The format version that introduced this command; so far always the first.
     pub fn level(&self) -> Level {
         Level::FIRST
     }
 }
 
 impl State {
-    /// The level in which the state is written.
+    /// The format version in which the state is written.
     pub fn level(&self) -> Level {
         self.body.level
     }
@@ -77,7 +75,7 @@ impl State {
         Ok(Outcome::Applied)
     }
 
-    /// Goes over to what all members understand.
+    /// Raises the format version to the highest that all members support.
     pub(crate) fn raise_level(&mut self) {
         let all = self.body.members.values().map(|m| m.level).min();
         self.body.level = self.body.level.max(all.unwrap_or_default());

@@ -7,8 +7,8 @@ pub const MAX_SAS: usize = 1_000_000;
 /// Members: far more than a quorum is good for; members that are gone for good are removed.
 pub const MAX_MEMBERS: usize = 256;
 
-/// Former processes of a member that are remembered. A registration that is late by more restarts
-/// than that is not recognised.
+/// Former processes remembered per member. A registration delayed by more restarts than this is not
+/// recognised as stale.
 pub const MAX_FORMER_INCARNATIONS: usize = 8;
 
 /// The last epoch of a virtual gateway: the IVs of IKE messages have 24 bits for it.
@@ -24,7 +24,8 @@ pub const MAX_CHILDREN: usize = 4096;
 /// Virtual addresses of one peer: RFC 7296 knows no more than a few per family.
 pub const MAX_VIPS: usize = 16;
 
-/// Leases that no record holds yet: as many peers may be between IKE_AUTH and its commit at once.
+/// Leases not yet held by a record: the number of peers that may be between IKE_AUTH and its commit
+/// at once.
 pub const MAX_PENDING_LEASES: usize = 65_536;
 
 /// Identities whose former address is remembered; the one that was longest without a lease is
@@ -45,14 +46,14 @@ pub const MAX_EXTENSION: u64 = 1 << 26;
 /// Cluster keys that a member has at a time: one, and during a rotation the one before.
 pub const MAX_KEYS: usize = 4;
 
-/// Tokens with which members may join: a cluster grows by a few.
+/// Outstanding join tokens. A cluster grows by only a few members at a time.
 pub const MAX_INVITATIONS: usize = 16;
 
-/// Nodes that are remembered as removed, so that they are told when they come back.
+/// Removed nodes that are remembered, so that they can be notified if they return.
 pub const MAX_DISMISSED: usize = 64;
 
 /// Length in bytes of the name, address or zone of a member: names of hosts have at most 255.
 pub const MAX_NAME: usize = 320;
 
-/// The greatest weight of a member: shares finer than that are none.
+/// Maximum weight of a member. Finer shares would be meaningless.
 pub const MAX_WEIGHT: u32 = 10_000;

@@ -1,4 +1,4 @@
-//! Members, and which of them has a virtual gateway.
+//! Member registration and ownership of virtual gateways.
 
 use crate::{
     abilities::Abilities,

@@ -1,5 +1,5 @@
-//! How many IKE SAs a peer has, and which of them go when it authenticates anew. Decided here, in
-//! the one order that all members see, so that no two workers or members can decide differently.
+//! IKE SA uniqueness: which of a peer's SAs are displaced when it authenticates again. Decided in
+//! log order, so that no two workers or members can disagree.
 
 use crate::{
     apply::Batch,
@@ -24,7 +24,7 @@ use std::{
 pub(crate) struct Peers(BTreeSet<(u64, SaId)>);
 
 impl Peers {
-    /// The SAs that may be between two identities, ours first, in the order of their names.
+    /// Candidate SAs between two identities (ours first), ordered by ID.
     fn candidates(&self, local: &Identity, remote: &Identity) -> impl Iterator<Item = SaId> {
         found(&self.0, digest(&(local, remote)))
     }
@@ -38,15 +38,15 @@ impl Peers {
     }
 }
 
-/// Whether the peer of `old` seems to authenticate again: nobody else has its address and port. Two
+/// Whether the peer of `old` appears to be reauthenticating, judging by its address and port. Two
 /// hosts behind one NAT have different ports.
 fn again_from_there(old: &Record, new: &Record) -> bool {
     new.role == Role::Responder && old.path.remote == new.path.remote
 }
 
 impl State {
-    /// The established SAs between these identities, ours first, of any gateway, in the order of
-    /// their names.
+    /// The established SAs between these identities (ours first) across all gateways, ordered by
+    /// ID.
     pub fn between(&self, local: &Identity, remote: &Identity) -> impl Iterator<Item = SaId> {
         let found = self.index.peers.candidates(local, remote);
         found.filter(move |id| {
@@ -55,8 +55,8 @@ impl State {
         })
     }
 
-    /// Whether the same thing vouches for the identities of two connections' peers: else a name in
-    /// one of them is somebody else's in the other.
+    /// Whether two connections authenticate their peers with the same trust settings. If not, the
+    /// same identity may denote different peers.
     pub fn vouches_alike(&self, one: &str, other: &str) -> bool {
         let auth = |name: &str| {
             let connection = self.body.policy.connection(name)?;
@@ -65,8 +65,8 @@ impl State {
         one == other || auth(one).is_some_and(|a| auth(other) == Some(a))
     }
 
-    /// Whether somebody of the same name, for whom something else vouches, has an address that this
-    /// SA would get from him: one that it names, or the last that its identity had.
+    /// Whether a peer with the same identity but different trust settings holds an address that
+    /// this SA would take over: a requested one, or the identity's most recent.
     pub fn is_namesake(
         &self,
         sa: SaId,
@@ -91,7 +91,7 @@ impl State {
             if self.authenticates(record) {
                 displaced.extend(self.displaced_by(record, batch)?);
             }
-            // A rekey does not save an SA that is to go.
+            // A displaced SA stays displaced across a rekey.
             if let (Some(&how), Some(new)) =
                 (self.body.displaced.get(&record.id), record.replaced_by())
             {
@@ -101,8 +101,7 @@ impl State {
         Ok(displaced)
     }
 
-    /// Whether with this record both ends have just authenticated. What a rekey makes is no new
-    /// authentication.
+    /// Whether this record completes authentication. A rekey does not count.
     fn authenticates(&self, record: &Record) -> bool {
         let before = self.sa(record.id).map(|r| &r.phase);
         matches!(before, Some(Phase::HalfOpen(_) | Phase::AuthSent(_)))
@@ -123,7 +122,7 @@ impl State {
             .policy
             .connection(&record.connection)
             .map_or(Unique::Never, |c| c.unique);
-        // What we put in its place ourselves is told by it, once it is complete.
+        // Skip an SA that we are replacing ourselves: its successor notifies it once complete.
         let succeeds = record.succeeds.as_ref().map(|s| s.old);
         let others: Vec<&Record> = self
             .between(local, remote)
@@ -132,9 +131,9 @@ impl State {
             .filter(|r| r.gateway == record.gateway)
             .filter(|r| self.vouches_alike(&r.connection, &record.connection))
             .collect();
-        // What was authenticated after this one began its peer can't have forgotten: it was there.
-        // So of two SAs that are set up at the same time the one that says late that it is alone
-        // does not end the other (RFC 7296 §2.4).
+        // The peer cannot have forgotten an SA that authenticated after this one started. So when
+        // two SAs are set up concurrently, a late INITIAL_CONTACT does not delete the other (RFC
+        // 7296 §2.4).
         let known = |r: &Record| match &r.phase {
             Phase::Established(other) => other.authenticated > record.created,
             _ => false,

@@ -1,8 +1,7 @@
-//! Which outbound sequence numbers of a Child SA an epoch may use.
+//! Reservations: the outbound sequence numbers of a Child SA that an epoch may use.
 //!
-//! Numbers only ever come from the end of what was reserved before, whoever reserved it, so that
-//! the ranges of different epochs cannot meet, whatever of them was used. No clock and no lease is
-//! part of the argument.
+//! Each reservation starts at the end of the previous one, whichever member held it, so ranges of
+//! different epochs never overlap, however much was used. This does not depend on clocks or leases.
 
 use crate::limits::MAX_EXTENSION;
 use evergate_model::GatewayId;
@@ -12,7 +11,7 @@ use std::ops::Range;
 /// The first sequence number of an SA (RFC 4303 §2.2).
 const FIRST: u64 = 1;
 
-/// What a takeover opens, and what a new Child SA starts with.
+/// Size of the initial reservation, for a new Child SA or after a takeover.
 const INITIAL: u64 = 1 << 16;
 
 /// The same with extended sequence numbers, whose space is wide enough to be generous.
@@ -28,7 +27,7 @@ pub struct Reservation {
 }
 
 impl Reservation {
-    /// That of a new Child SA.
+    /// The reservation of a new Child SA.
     pub(crate) fn new(gateway: GatewayId, epoch: u32, esn: bool) -> Self {
         let mut new = Self {
             gateway,
@@ -61,7 +60,7 @@ impl Reservation {
         self.range.clone()
     }
 
-    /// A new epoch: the numbers after all that were ever reserved.
+    /// Starts a new epoch with the numbers after all earlier reservations.
     pub(crate) fn take(&mut self, epoch: u32) {
         self.epoch = epoch;
         self.range = self.range.end..self.range.end;

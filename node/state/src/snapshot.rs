@@ -8,25 +8,26 @@ use crate::{
     state::{Body, State},
 };
 
-/// What every snapshot begins with.
+/// The prefix of every snapshot.
 const MAGIC: [u8; 4] = *b"EVGS";
 
-/// The format of what all levels have. Others are refused: a member never guesses at state.
+/// Version of the base layout, shared by all format versions. Others are refused: a member never
+/// guesses at state.
 const VERSION: u16 = 11;
 
-/// Why bytes are not a snapshot.
+/// An error decoding a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SnapshotError {
-    /// They are something else.
+    /// The data is not a snapshot.
     #[error("not a snapshot")]
     NotASnapshot,
-    /// Another version of the program wrote them.
+    /// Another version of the program wrote it.
     #[error("snapshot format {0} is not known here, only {VERSION}")]
     UnknownVersion(u16),
-    /// The cluster writes a later level of the format.
+    /// The cluster uses a later format version.
     #[error("the state is written in {0} of the replicated format, this program knows up to {latest}", latest = Level::LATEST)]
     UnknownLevel(Level),
-    /// They are damaged.
+    /// The snapshot is damaged.
     #[error("snapshot is damaged: {0}")]
     Damaged(&'static str),
 }
@@ -50,7 +51,7 @@ impl State {
         Self::from_snapshot_up_to(bytes, Level::LATEST)
     }
 
-    /// The same for a process that understands the format up to another level than the latest one.
+    /// Decodes a snapshot, accepting only format versions up to the given one.
     ///
     /// # Errors
     /// As for [`State::from_snapshot`].
@@ -82,7 +83,7 @@ impl State {
         Ok(state)
     }
 
-    /// Makes anew what follows from the records.
+    /// Rebuilds the indexes from the records.
     fn reindex(&mut self) -> Result<(), SnapshotError> {
         for record in self.body.sas.values() {
             self.index.add(record);

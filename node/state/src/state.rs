@@ -1,4 +1,4 @@
-//! The state itself, as it is read.
+//! The replicated state and its accessors.
 
 use crate::{
     abilities::Abilities,
@@ -22,7 +22,7 @@ use evergate_model::{GatewayId, SaId, UnixMillis};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, fmt, net::IpAddr, ops::Range, sync::Arc};
 
-/// Who has a virtual gateway.
+/// The owner and epoch of a virtual gateway.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Gateway {
     /// Grows by one with every assignment; the first is 1.
@@ -40,19 +40,19 @@ pub struct Owner {
     pub incarnation: u128,
 }
 
-/// What is known of a member.
+/// A registered member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
     /// Its latest process.
     pub incarnation: u128,
-    /// Processes before, the latest last: a late repetition of their registration must not bring
-    /// them back.
+    /// Earlier processes, oldest first, kept so that a late duplicate registration cannot revive
+    /// them.
     pub(crate) former: Vec<u128>,
     /// Whether it should have no virtual gateways.
     pub draining: bool,
-    /// What its data plane can do.
+    /// Its data plane's capabilities.
     pub abilities: Abilities,
-    /// Up to which level its process understands the replicated format.
+    /// The highest format version its process supports.
     pub level: Level,
 }
 
@@ -61,16 +61,16 @@ pub struct Member {
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct State {
     pub(crate) body: Body,
-    /// Which SA has an SPI of ours, as a Child SA or as an offer under way. Follows from the
+    /// The owning SA of each of our SPIs, for Child SAs and pending offers. Derived from the
     /// records.
     pub(crate) spis: BTreeMap<u32, SaId>,
-    /// What SAs are found by. Follows from the records.
+    /// SA indexes. Derived from the records.
     pub(crate) index: Index,
-    /// Which records have changed lately.
+    /// Recently changed records.
     pub(crate) changes: Changes,
 }
 
-/// What a snapshot holds.
+/// The part of the state stored in snapshots.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Body {
     pub(crate) clock: UnixMillis,
@@ -81,12 +81,11 @@ pub(crate) struct Body {
     /// The highest sequence numbers that were received, by our inbound SPIs; for Child SAs that
     /// have a reservation.
     pub(crate) received: BTreeMap<u32, u64>,
-    /// How much was carried, likewise.
+    /// Child SA usage, keyed likewise.
     pub(crate) carried: BTreeMap<u32, Carried>,
-    /// How much was carried by what IKE SAs have and had; of those that are established and not
-    /// replaced.
+    /// Total usage of each IKE SA that is established and not replaced.
     pub(crate) carried_together: BTreeMap<SaId, CarriedTogether>,
-    /// SAs that are to go, because their peer has authenticated anew; and how.
+    /// SAs to close because their peer has authenticated again, and how to close them.
     pub(crate) displaced: BTreeMap<SaId, Displaced>,
     pub(crate) leases: Leases,
     #[serde(with = "document")]
@@ -109,7 +108,7 @@ impl State {
         self.body.clock
     }
 
-    /// What is known of a member, if a process of it ever registered.
+    /// A member, if one of its processes has registered.
     pub fn member(&self, name: &str) -> Option<&Member> {
         self.body.members.get(name)
     }
@@ -152,32 +151,31 @@ impl State {
         self.body.sas.get(&id)
     }
 
-    /// All records, in the order of their names. Whoever wants those of a gateway or a connection
-    /// asks [`State::sas_of`] or [`State::sas_for`].
+    /// All records, ordered by ID. For one gateway or connection, use [`State::sas_of`] or
+    /// [`State::sas_for`].
     pub fn sas(&self) -> impl ExactSizeIterator<Item = &Arc<Record>> {
         self.body.sas.values()
     }
 
-    /// The outbound sequence numbers of a Child SA (named by our inbound SPI) that the current
-    /// epoch may use. Whoever may have lost the gateway meanwhile asks [`State::reservation_in`]
-    /// instead.
+    /// The outbound sequence numbers of a Child SA (by our inbound SPI) that the current epoch may
+    /// use. Callers that may have lost the gateway must use [`State::reservation_in`] instead.
     pub fn reservation(&self, spi_in: u32) -> Option<Range<u64>> {
         self.body.reservations.get(&spi_in).map(Reservation::range)
     }
 
-    /// The outbound sequence numbers of a Child SA that this epoch may use; `None` if another epoch
-    /// has the gateway: its numbers are not the asker's.
+    /// The outbound sequence numbers of a Child SA that this epoch may use; `None` if the
+    /// reservation belongs to another epoch.
     pub fn reservation_in(&self, spi_in: u32, epoch: u32) -> Option<Range<u64>> {
         let reservation = self.body.reservations.get(&spi_in)?;
         (reservation.epoch() == epoch).then(|| reservation.range())
     }
 
-    /// How much a Child SA is known to have carried.
+    /// The reported usage of a Child SA.
     pub fn carried(&self, spi_in: u32) -> Carried {
         self.body.carried.get(&spi_in).copied().unwrap_or_default()
     }
 
-    /// How much the Child SAs of an IKE SA are known to have carried together.
+    /// The reported total usage of an IKE SA's Child SAs.
     pub fn carried_together(&self, sa: SaId) -> CarriedTogether {
         let known = self.body.carried_together.get(&sa);
         known.copied().unwrap_or_default()
@@ -193,7 +191,7 @@ impl State {
         self.body.reservations.iter().map(|(spi, r)| (*spi, r))
     }
 
-    /// Whether an SA is to go because its peer has authenticated anew; and how.
+    /// Whether and how an SA must be closed because its peer has authenticated again.
     pub fn displaced(&self, id: SaId) -> Option<Displaced> {
         self.body.displaced.get(&id).copied()
     }
@@ -203,7 +201,7 @@ impl State {
         &self.body.policy
     }
 
-    /// How often the policy was set.
+    /// The policy version: the number of times it was set.
     pub fn policy_version(&self) -> u64 {
         self.body.policy_version
     }
@@ -223,17 +221,17 @@ impl State {
         self.body.leases.of(address)
     }
 
-    /// Whether an SPI of ours belongs to a Child SA or to an offer under way.
+    /// Whether one of our SPIs belongs to a Child SA or a pending offer.
     pub fn spi_in_use(&self, spi: u32) -> bool {
         self.spis.contains_key(&spi)
     }
 
-    /// The IKE SA that has this SPI of ours, as a Child SA or as an offer under way.
+    /// The IKE SA that uses this SPI of ours, for a Child SA or a pending offer.
     pub fn spi_owner(&self, spi: u32) -> Option<SaId> {
         self.spis.get(&spi).copied()
     }
 
-    /// Refuses an epoch that is not the gateway's current one, or whose owner is no more.
+    /// Refuses an epoch that is not the gateway's current one, or that no longer has an owner.
     pub(crate) fn check_epoch(&self, gateway: GatewayId, given: u32) -> Result<(), Refusal> {
         let current = self.epoch(gateway);
         if current != given || current == 0 {

@@ -1,11 +1,11 @@
-//! Backups: what a cluster is configured to do, with its secrets, and nothing of what it does. A
-//! cluster that is restored from one is a later generation.
+//! Backups: a cluster's configuration and secrets, without its runtime state. Restoring one starts
+//! a new generation.
 //!
 //! ```text
 //! "EVGBACK" version (1) | name of the cluster key (8) | length (8) | sealed | checksum of all before it (4)
 //! ```
-//! The checksum tells a file that was torn or damaged from one that is sealed with another key.
-//! Version 1 seals generation, time and members (postcard), and a snapshot of the state.
+//! The checksum distinguishes a torn or damaged file from one sealed with another key. Version 1
+//! seals generation, time and members (postcard), and a snapshot of the state.
 
 use crate::{
     Generation, KeyRing,
@@ -16,7 +16,7 @@ use evergate_state::{KeyId, SnapshotError, State};
 use serde::{Deserialize, Serialize};
 use zeroize::{Zeroize, Zeroizing};
 
-/// What a backup begins with, up to the version.
+/// The file's prefix, before the version.
 const MAGIC: [u8; 7] = *b"EVGBACK";
 
 const VERSION: u8 = b'1';
@@ -26,51 +26,51 @@ const HEADER: usize = 8 + 8 + 8;
 
 const CHECKSUM: usize = 4;
 
-/// What a cluster can be restored from.
+/// The data from which a cluster can be restored.
 #[derive(Debug)]
 pub struct Backup {
-    /// The generation that it was taken of.
+    /// The generation it was taken from.
     pub generation: Generation,
-    /// When.
+    /// The time it was taken.
     pub taken: UnixMillis,
-    /// The members that there were.
+    /// The members at that time.
     pub members: Vec<String>,
-    /// What a later generation begins with: [`State::heir`].
+    /// The initial state of the next generation: [`State::heir`].
     pub state: State,
 }
 
-/// Why a file is no good as a backup.
+/// An error reading or writing a backup.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BackupError {
-    /// It is something else.
+    /// The file is not a backup.
     #[error("it is no backup of a cluster")]
     NotABackup,
     /// Another version of the program made it.
     #[error("it is a backup in version {0:?}, which this version of the program does not know")]
     UnknownVersion(char),
-    /// It is shorter or longer than it was.
+    /// The file has the wrong length.
     #[error("it is not whole: it has {found} bytes, and should have {expected}")]
     Torn {
         /// Its length.
         found: u64,
-        /// What its length should be.
+        /// The expected length.
         expected: u64,
     },
-    /// Its bytes are not those that were written.
+    /// The checksum does not match.
     #[error("it is damaged: its checksum is wrong")]
     Damaged,
-    /// There is no such key here.
+    /// The backup's key is not in the key ring.
     #[error("it is sealed with cluster key {0}, which is not in the key file")]
     OtherKey(KeyId),
-    /// It cannot be opened with the key that it names, or not be sealed.
+    /// Sealing failed, or the named key does not open it.
     #[error(transparent)]
     Seal(#[from] SealError),
-    /// What is in it cannot be understood.
+    /// The contents cannot be decoded.
     #[error("what is in it: {0}")]
     Content(#[from] SnapshotError),
 }
 
-/// What stands before the state.
+/// Metadata that precedes the state.
 #[derive(Serialize, Deserialize)]
 struct Head {
     number: u64,
@@ -116,7 +116,7 @@ impl Backup {
     /// Reads a file.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// If the file is invalid, damaged or sealed with an unknown key.
     pub fn open(file: &[u8], ring: &KeyRing) -> Result<Self, BackupError> {
         let (key, mut sealed) = unwrap(file)?;
         if !ring.ids().contains(&key) {
@@ -130,7 +130,7 @@ impl Backup {
     }
 }
 
-/// The key that a file is sealed with, and what is sealed.
+/// Extracts a file's key ID and sealed payload.
 fn unwrap(file: &[u8]) -> Result<(KeyId, Vec<u8>), BackupError> {
     let rest = file.strip_prefix(&MAGIC).ok_or(BackupError::NotABackup)?;
     let (&version, _) = rest.split_first().ok_or(BackupError::NotABackup)?;

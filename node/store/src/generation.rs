@@ -3,12 +3,12 @@
 use evergate_model::UnixMillis;
 use std::{fmt, str::FromStr};
 
-/// Which life of a cluster this is. State that was rolled back would use numbers again, so a
-/// cluster that was restored, or that goes on without its majority, is another one: it has none of
-/// the SAs, and talks to no member of a former generation.
+/// A generation of a cluster. Rolled-back state would reuse sequence numbers, so a cluster that is
+/// restored, or recovered without its majority, starts a new generation: it has none of the SAs and
+/// does not talk to members of older ones.
 ///
-/// The one that was founded later is the later one, whatever the numbers say: two members could
-/// both have been made the first of a second generation.
+/// Generations are ordered by founding time rather than number, since two members could each have
+/// started a second generation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Generation {
     /// When it was founded, in milliseconds of Unix time; zero for the first generation.
@@ -18,13 +18,13 @@ pub struct Generation {
 }
 
 impl Generation {
-    /// Of a cluster that was formed by its members.
+    /// The generation of a newly formed cluster.
     pub const FIRST: Self = Self {
         founded: 0,
         number: 1,
     };
 
-    /// The one after it. It is later also if the clock was set back.
+    /// The next generation. It sorts later even if the clock was set back.
     #[must_use]
     pub fn next(self, now: UnixMillis) -> Self {
         Self {
@@ -40,14 +40,14 @@ impl Default for Generation {
     }
 }
 
-/// As members tell it to each other: `NUMBER@FOUNDED`.
+/// The wire format: `NUMBER@FOUNDED`.
 impl fmt::Display for Generation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}@{}", self.number, self.founded)
     }
 }
 
-/// A text is no generation.
+/// An error parsing a generation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("it is no generation")]
 pub struct NoGeneration;
@@ -77,7 +77,7 @@ mod tests {
         assert_eq!((second.number, third.number), (2, 3));
         // Two were founded from the same one.
         assert!(second < Generation::FIRST.next(UnixMillis(1001)));
-        // From an old backup, when others had gone on twice already.
+        // Restored from an old backup after two newer generations.
         assert!(third < Generation::FIRST.next(UnixMillis(5000)));
     }
 

@@ -1,4 +1,4 @@
-//! The key of a cluster, from which all keys come that seal what leaves memory.
+//! The cluster key, from which all sealing keys are derived.
 
 use aws_lc_rs::rand::{SecureRandom, SystemRandom};
 use base16ct::HexDisplay;
@@ -23,7 +23,7 @@ const MAX_FILE: usize = 1024;
 #[derive(Clone)]
 pub struct ClusterKey(Zeroizing<[u8; LEN]>);
 
-/// Why there is no cluster key.
+/// An error loading or creating a cluster key.
 #[derive(Debug, thiserror::Error)]
 pub enum KeyError {
     /// The file cannot be read or written.
@@ -31,10 +31,10 @@ pub enum KeyError {
     Io {
         /// The file.
         path: PathBuf,
-        /// Why.
+        /// The I/O error.
         source: io::Error,
     },
-    /// Others than its owner may read it.
+    /// The file is accessible to users other than its owner.
     #[error(
         "cluster key {path} has mode {mode:04o}: others than its owner can get at it; chmod 0600 it"
     )]
@@ -44,7 +44,7 @@ pub enum KeyError {
         /// Its mode.
         mode: u32,
     },
-    /// A line holds something else than a key.
+    /// A line is not a valid key.
     #[error("cluster key {path}: line {line} is not 32 bytes in hex or base64")]
     Malformed {
         /// The file.
@@ -76,7 +76,7 @@ impl ClusterKey {
         Ok(Self(bytes))
     }
 
-    /// This key.
+    /// Creates a key from raw bytes.
     pub fn from_bytes(bytes: [u8; LEN]) -> Self {
         Self(Zeroizing::new(bytes))
     }
@@ -142,8 +142,8 @@ impl ClusterKey {
         Ok(key)
     }
 
-    /// Puts a new key before those that a file has, and leaves out what is older than the one that
-    /// was the first: the first step of a rotation. The file is replaced whole.
+    /// First step of a rotation: prepends a new key to the file, keeping only the previous first
+    /// key after it. The file is replaced atomically.
     ///
     /// # Errors
     /// As for [`ClusterKey::from_file`]; or if the file cannot be replaced.
@@ -154,8 +154,7 @@ impl ClusterKey {
         Ok(key)
     }
 
-    /// Leaves in a file its first key alone: the last step of a rotation. The file is replaced
-    /// whole.
+    /// Last step of a rotation: removes all but the first key. The file is replaced atomically.
     ///
     /// # Errors
     /// As for [`ClusterKey::from_file`]; or if the file cannot be replaced.
@@ -177,7 +176,7 @@ impl fmt::Debug for ClusterKey {
     }
 }
 
-/// Writes a file that is not there.
+/// Writes a file that must not exist yet.
 fn write_new(path: &Path, keys: &[ClusterKey]) -> Result<(), KeyError> {
     let io = |source| KeyError::Io {
         path: path.to_owned(),
@@ -185,7 +184,7 @@ fn write_new(path: &Path, keys: &[ClusterKey]) -> Result<(), KeyError> {
     };
     let mut text = Zeroizing::new(String::with_capacity(keys.len() * (2 * LEN + 1)));
     for key in keys {
-        // There is room for all of it, so that nothing is copied.
+        // The capacity suffices, so no reallocation leaves a copy.
         let _ = writeln!(text, "{:x}", HexDisplay(&*key.0));
     }
     let mut file = fs::OpenOptions::new()
@@ -199,7 +198,7 @@ fn write_new(path: &Path, keys: &[ClusterKey]) -> Result<(), KeyError> {
         .map_err(io)
 }
 
-/// Writes beside the file, and renames: there is always a whole one.
+/// Replaces a file atomically, by writing a temporary file and renaming it.
 fn replace_file(path: &Path, keys: &[ClusterKey]) -> Result<(), KeyError> {
     let io = |source| KeyError::Io {
         path: path.to_owned(),

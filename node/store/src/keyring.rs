@@ -1,9 +1,9 @@
 //! The cluster keys of a member: one, and during a rotation the one before.
 //!
-//! All members seal with the same key, which the replicated state names
-//! ([`State::sealing_key`](evergate_state::State::sealing_key)). What was sealed is opened with
-//! whichever key it was sealed with. A blob does not name its key; but it has the salt of whoever
-//! sealed it, and what was found out of a salt is remembered.
+//! All members seal with the key named in the replicated state
+//! ([`State::sealing_key`](evergate_state::State::sealing_key)). A blob is opened with whichever
+//! key sealed it. Blobs carry their sealer's salt rather than a key ID, so the key found for each
+//! salt is cached.
 
 use crate::key::{ClusterKey, KeyError};
 use aws_lc_rs::hmac;
@@ -18,34 +18,34 @@ use std::{
     },
 };
 
-/// Salts whose key is remembered: those of the processes that sealed what is in a log.
+/// Number of salts whose key is cached: enough for the processes that sealed one log's entries.
 const MAX_SALTS: usize = 256;
 
 /// A salt of [`seal`](crate::seal).
 pub(crate) type Salt = [u8; 32];
 
-/// The keys. Clones are the same.
+/// A member's cluster keys. Clones share them.
 #[derive(Clone)]
 pub struct KeyRing(Arc<Shared>);
 
 struct Shared {
     inner: Mutex<Inner>,
-    /// Grows when another key is to be sealed with.
+    /// Incremented when the sealing key may have changed.
     version: AtomicU64,
 }
 
 struct Inner {
-    /// At least one; this member would seal with the first.
+    /// Never empty. The first is this member's preferred sealing key.
     keys: Vec<(KeyId, ClusterKey)>,
-    /// With which all seal.
+    /// The sealing key that all members agreed on.
     agreed: Option<KeyId>,
     salts: VecDeque<(Salt, KeyId)>,
 }
 
-/// Why keys are not taken.
+/// An error replacing the keys.
 #[derive(Debug, thiserror::Error)]
 pub enum RingError {
-    /// There is none.
+    /// No key was given.
     #[error("there is no cluster key")]
     Empty,
     /// There are more than a rotation needs.
@@ -73,7 +73,7 @@ impl KeyRing {
     /// The keys that a file holds, as for [`ClusterKey::from_file`].
     ///
     /// # Errors
-    /// As there; and if there are too many.
+    /// If the file is unusable or holds too many keys.
     pub fn from_file(path: &Path) -> Result<Self, KeyError> {
         let mut keys = ClusterKey::all_from_file(path)?.into_iter();
         let first = keys.next().ok_or_else(|| KeyError::Count {
@@ -88,13 +88,12 @@ impl KeyRing {
         self.0.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The names of the keys; this member would seal with the first.
+    /// The key IDs, with the preferred sealing key first.
     pub fn ids(&self) -> Vec<KeyId> {
         self.lock().keys.iter().map(|(id, _)| *id).collect()
     }
 
-    /// Takes other keys in place of those that there are. `needed` are those without which
-    /// something could not be opened.
+    /// Replaces the keys. `needed` lists those still required to open stored data.
     ///
     /// # Errors
     /// If there is none, there are too many, or a needed one is missing. Then nothing has changed.
@@ -118,7 +117,7 @@ impl KeyRing {
         Ok(())
     }
 
-    /// All members seal with this key from now on; `None` as long as they have not agreed on one.
+    /// Sets the agreed sealing key; `None` until there is one.
     pub fn agree(&self, key: Option<KeyId>) {
         let mut inner = self.lock();
         if inner.agreed != key {
@@ -128,7 +127,7 @@ impl KeyRing {
         }
     }
 
-    /// Grows when there is another key to seal with.
+    /// A counter that increases when the sealing key may have changed.
     pub(crate) fn version(&self) -> u64 {
         self.0.version.load(Ordering::Acquire)
     }
@@ -170,8 +169,8 @@ impl KeyRing {
         known.map(|(_, id)| *id)
     }
 
-    /// Shows to who has the key that is sealed with here that this member has it, and tells nothing
-    /// of it.
+    /// A check value that shows other holders of the sealing key that this member has it, without
+    /// revealing it.
     pub fn check(&self) -> [u8; 32] {
         check(&self.sealing().1)
     }

@@ -1,16 +1,16 @@
-//! How long commits take: a histogram that costs who counts one atomic step.
+//! Commit latency histogram. Recording costs one atomic operation.
 
 use std::{
     sync::atomic::{AtomicU64, Ordering},
     time::Duration,
 };
 
-/// Values that are told apart between one power of two and the next: a value is known to an eighth.
+/// Buckets per power of two, for a precision of one eighth.
 const PARTS: usize = 8;
-/// Powers of two: up to 2^36 µs, which is most of a day. What takes longer counts as that.
+/// Powers of two covered: up to 2^36 µs, most of a day. Longer values are clamped.
 const POWERS: usize = 34;
 
-/// How often something took how long.
+/// A histogram of durations.
 #[derive(Debug)]
 pub struct Histogram([AtomicU64; PARTS * POWERS]);
 
@@ -20,12 +20,11 @@ impl Default for Histogram {
     }
 }
 
-/// How often something took how long, at some moment.
+/// A point-in-time copy of a histogram.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Latencies(Vec<(Duration, u64)>);
 
-/// The place of a value: those below 8 have one each, and from there on each power of two has
-/// eight.
+/// The bucket of a value. Values below 8 have one each; above that, each power of two has eight.
 fn place(micros: u64) -> usize {
     let parts = PARTS as u64;
     if micros < parts {
@@ -37,7 +36,7 @@ fn place(micros: u64) -> usize {
     usize::try_from(place).unwrap_or(usize::MAX)
 }
 
-/// The largest value of a place.
+/// The largest value in a bucket.
 fn largest(place: usize) -> u64 {
     let (power, part) = (place / PARTS, (place % PARTS) as u64);
     match power.checked_sub(1) {
@@ -47,14 +46,14 @@ fn largest(place: usize) -> u64 {
 }
 
 impl Histogram {
-    /// Counts one.
+    /// Records one sample.
     pub fn count(&self, took: Duration) {
         let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
         let at = place(micros).min(self.0.len() - 1);
         self.0[at].fetch_add(1, Ordering::Relaxed);
     }
 
-    /// What was counted.
+    /// Returns the current counts.
     pub fn read(&self) -> Latencies {
         let counts = self.0.iter().map(|n| n.load(Ordering::Relaxed));
         let known = counts.enumerate().filter(|(_, n)| *n > 0);
@@ -72,13 +71,12 @@ impl Latencies {
         &self.0
     }
 
-    /// How many there are.
+    /// The number of samples.
     pub fn total(&self) -> u64 {
         self.0.iter().map(|(_, n)| n).sum()
     }
 
-    /// The value that so many of a hundred do not exceed, rounded up by an eighth at most; zero if
-    /// there are none.
+    /// The given percentile, rounded up by at most an eighth; zero without samples.
     pub fn percentile(&self, percent: u64) -> Duration {
         let rank = u128::from(self.total()) * u128::from(percent);
         let mut below = 0;

@@ -1,8 +1,7 @@
 //! A member's disk: its log and its snapshots ([`Storage`]), sealed before they get there
 //! ([`seal`]) with the keys of the cluster ([`KeyRing`]).
 //!
-//! What the entries of the log mean is the business of whoever writes them: here they are bytes
-//! with an index.
+//! Log entries are opaque to this crate: bytes with an index.
 
 mod backup;
 mod generation;

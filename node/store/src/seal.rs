@@ -1,11 +1,11 @@
-//! Sealing of what leaves memory: log entries and snapshots.
+//! Sealing of data that leaves memory: log entries and snapshots.
 //!
 //! No key and nonce are used twice, whatever is rolled back, copied or restored: each process
 //! incarnation draws 256 random bits, its data key comes from them and the cluster key, and the
 //! nonce under that key is a counter in memory that starts at zero.
 //!
-//! A sealed blob is `version (1) | salt (32) | counter (8) | ciphertext | tag (16)`. What it is and
-//! its place in the log are authenticated with it, so that no blob can stand in for another.
+//! A sealed blob is `version (1) | salt (32) | counter (8) | ciphertext | tag (16)`. Its kind and
+//! log position are authenticated too, so that no blob can be substituted for another.
 
 use crate::{
     key::ClusterKey,
@@ -29,14 +29,13 @@ const TAG: usize = 16;
 /// restart.
 const MAX_OPENED: usize = 32;
 
-/// Blobs under one data key; then there is another, with another salt. So no data key is ever one
-/// for long.
+/// Blobs sealed per data key before a new salt is drawn, so that no data key is used for long.
 const MAX_SEALED: u64 = 1 << 16;
 
-/// What keys are derived for: other uses of the cluster key have other words here.
+/// Key derivation label. Other uses of the cluster key have different labels.
 const CONTEXT: &[u8] = b"evergate stored data v1";
 
-/// What a blob is.
+/// The kind of a blob.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// An entry of the log.
@@ -47,12 +46,12 @@ pub enum Kind {
     Backup,
 }
 
-/// Where a blob belongs.
+/// The position that a blob is bound to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Place {
     /// An index in the log.
     Index(u64),
-    /// A batch of proposals: who made it, in which incarnation, and its number there.
+    /// A batch of proposals: its proposer, incarnation and number.
     Batch {
         /// The node.
         member: u64,
@@ -72,10 +71,10 @@ impl From<u64> for Place {
 /// Why something cannot be sealed or opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SealError {
-    /// Not what [`Sealer::seal`] makes.
+    /// The data was not produced by [`Sealer::seal`].
     #[error("it is not sealed data of a known version")]
     Malformed,
-    /// It does not verify.
+    /// Authentication failed.
     #[error(
         "it does not verify: it is damaged, out of its place, or sealed with another cluster key"
     )]
@@ -88,13 +87,12 @@ pub enum SealError {
 /// Seals and opens, for one process incarnation.
 pub struct Sealer {
     ring: KeyRing,
-    /// The state of the ring for which the data key was made.
+    /// The key ring version for which the data key was derived.
     version: u64,
     salt: Salt,
     key: LessSafeKey,
     next: u64,
-    /// The keys of what was opened last, the latest at the end: a log has runs of a few
-    /// incarnations at a time.
+    /// Recently used data keys, newest last. A log interleaves only a few incarnations at a time.
     opened: Vec<(Salt, LessSafeKey)>,
 }
 
@@ -117,7 +115,7 @@ impl Sealer {
     /// If the system has no randomness.
     pub fn new(ring: impl Into<KeyRing>) -> Result<Self, SealError> {
         let ring = ring.into();
-        // Looked at before: a change in between is seen with the next blob.
+        // Read the version first, so that the next blob notices a concurrent change.
         let version = ring.version();
         let (salt, key) = draw(&ring)?;
         Ok(Self {
@@ -130,7 +128,7 @@ impl Sealer {
         })
     }
 
-    /// Another data key, where there is another cluster key to seal with, or much was sealed.
+    /// Draws a new data key if the cluster key changed or the usage limit is reached.
     fn renew(&mut self) -> Result<(), SealError> {
         let version = self.ring.version();
         if version != self.version || self.next >= MAX_SEALED {
@@ -177,7 +175,8 @@ impl Sealer {
     /// Opens a blob in place and returns what was sealed. The caller wipes it.
     ///
     /// # Errors
-    /// If it is not a blob, or not of this kind, place and any cluster key that there is.
+    /// If the blob is malformed, or does not verify for this kind and position under any known
+    /// cluster key.
     pub fn open<'a>(
         &mut self,
         kind: Kind,
@@ -200,7 +199,7 @@ impl Sealer {
             }
             None => {
                 let (id, key) = self.find_key(&salt, |key| {
-                    // To try is to overwrite.
+                    // A trial decryption overwrites its input.
                     let mut copy = body.to_vec();
                     let opened = key.open_in_place(nonce(counter), aad(kind, place), &mut copy);
                     let opened = opened.is_ok();
@@ -224,7 +223,7 @@ impl Sealer {
         Ok(plain)
     }
 
-    /// The data key of a salt that was not met before, and of which cluster key it is.
+    /// Finds the data key for a new salt, and the cluster key it derives from.
     fn find_key(
         &self,
         salt: &Salt,
@@ -233,7 +232,7 @@ impl Sealer {
         let candidates = self.ring.candidates(salt);
         for (id, cluster) in &candidates {
             let key = derive(cluster, salt)?;
-            // Where there is nothing to choose, a blob that does not open says so by itself.
+            // With a single candidate, skip the trial: opening the blob detects a mismatch.
             if candidates.len() == 1 || opens(&key) {
                 return Ok((*id, key));
             }
@@ -249,8 +248,8 @@ fn salt_of(blob: &[u8]) -> Option<Salt> {
     blob[1..=SALT].try_into().ok()
 }
 
-/// The cluster key with which a blob was sealed, as far as that is known: whoever sealed or opened
-/// something under its data key knows it.
+/// The cluster key that sealed a blob. Known once anything under its data key was sealed or opened
+/// here.
 pub(crate) fn key_of(blob: &[u8], ring: &KeyRing) -> Option<KeyId> {
     ring.key_of(&salt_of(blob)?)
 }
@@ -279,7 +278,7 @@ fn aad(kind: Kind, place: Place) -> Aad<Vec<u8>> {
     let mut bytes = vec![VERSION, kind];
     match place {
         Place::Index(index) => bytes.extend(index.to_be_bytes()),
-        // Of another length than an index: the two cannot be taken for one another.
+        // Differs in length from an index, so the two cannot collide.
         Place::Batch {
             member,
             incarnation,
@@ -392,7 +391,7 @@ mod tests {
         assert!(open(&new, &mut after.clone()).is_ok());
         assert!(open(&old, &mut after.clone()).is_err());
         assert!(open(&new, &mut before.clone()).is_err());
-        // Who has both opens both, in any order.
+        // A ring with both keys opens both blobs, in any order.
         let both = KeyRing::from(new);
         both.replace(vec![ClusterKey::from_bytes([2; 32]), old], &[])
             .unwrap();

@@ -1,5 +1,4 @@
-//! With which cluster keys that is sealed what a member has on its disk, and what is to be done so
-//! that the former ones are needed no more.
+//! Tracks which cluster keys seal a member's on-disk data, and the steps needed to retire old ones.
 
 use crate::{keyring::KeyRing, seal};
 use evergate_state::KeyId;
@@ -8,25 +7,25 @@ use std::{
     sync::{Mutex, MutexGuard, PoisonError},
 };
 
-/// What is on the disk, by the keys that it is sealed with.
+/// The keys in use on disk.
 #[derive(Default)]
 pub struct Sealed(Mutex<Inner>);
 
 #[derive(Default)]
 struct Inner {
     snapshot: Option<KeyId>,
-    /// The last entry that is sealed with a key.
+    /// The last entry sealed with each key.
     entries: BTreeMap<KeyId, u64>,
 }
 
-/// What is to be done next, so that a former key is needed no more.
+/// The next step in retiring an old key.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Next {
-    /// Nothing: it is needed no more.
+    /// No old key is needed any more.
     Nothing,
-    /// Another snapshot is made.
+    /// Take a new snapshot.
     Snapshot,
-    /// The log is purged up to this entry.
+    /// Purge the log up to this entry.
     Purge(u64),
 }
 
@@ -35,20 +34,19 @@ impl Sealed {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// There is this snapshot now, and no other.
+    /// Records the key of the current, and only, snapshot.
     pub fn snapshot(&self, blob: &[u8], ring: &KeyRing) {
         self.lock().snapshot = seal::key_of(blob, ring);
     }
 
-    /// An entry of the log was applied. One that nobody ever opens needs no key.
+    /// Records the key of an applied entry. Entries that are never opened need no key.
     pub fn entry(&self, index: u64, blob: &[u8], ring: &KeyRing) {
         if let Some(key) = seal::key_of(blob, ring) {
             self.lock().entries.insert(key, index);
         }
     }
 
-    /// The keys without which something on the disk could not be opened. The log goes on after
-    /// `purged`.
+    /// The keys needed to open everything on disk. The log starts after `purged`.
     pub fn needed(&self, purged: Option<u64>) -> Vec<KeyId> {
         let mut inner = self.lock();
         inner.entries.retain(|_, last| Some(*last) > purged);
@@ -63,7 +61,7 @@ impl Sealed {
         all
     }
 
-    /// What is to be done, so that nothing but `key` is needed; the snapshot has the entries up to
+    /// The next step toward needing only `key`, given a snapshot that covers entries up to
     /// `snapshot`.
     pub fn next(&self, key: KeyId, snapshot: Option<u64>) -> Next {
         let inner = self.lock();

@@ -1,4 +1,4 @@
-//! Who may join: a member that lost what it had, or who bears a token.
+//! Admission of joining members: those that lost their data, and those that present a token.
 
 use super::{
     roster::{Known, Roster},
@@ -33,15 +33,15 @@ pub(crate) enum EnrolmentError {
     Internal(String),
 }
 
-/// So many wrong tokens of one name are looked at in so long a time: nobody guesses 256 bits, but
-/// each costs the leader a round of messages.
+/// Rate limit on wrong tokens per name. 256 bits cannot be guessed, but each attempt costs the
+/// leader a round of messages.
 const WRONG_TOKENS: u32 = 10;
 const WRONG_TOKENS_IN: Duration = Duration::from_secs(60);
 
-/// Names whose wrong tokens are counted: each needs a certificate of the cluster's authority.
+/// Maximum number of names tracked for wrong tokens. Each needs a certificate from the cluster CA.
 const MAX_NAMES: usize = 64;
 
-/// What is committed within this time; else the joiner asks again.
+/// Commit timeout, after which the joiner retries.
 const COMMIT: Duration = Duration::from_secs(5);
 
 /// Decides who may join.
@@ -49,15 +49,15 @@ const COMMIT: Duration = Duration::from_secs(5);
 pub(crate) struct Admission {
     pub(crate) known: Known,
     pub(crate) shared: Arc<Shared>,
-    /// Wrong tokens by names: since when they are counted, and how many.
+    /// Wrong tokens per name: start of the window, and count.
     wrong: Arc<Mutex<BTreeMap<String, (Instant, u32)>>>,
 }
 
-/// What a joiner is told.
+/// The response to a joiner.
 pub(crate) enum Answer {
-    /// It will be taken in.
+    /// The joiner will be added.
     Admitted(Roster),
-    /// One of these has to be asked, the leader.
+    /// The joiner must ask the leader, which is one of these members.
     Ask(Roster),
 }
 
@@ -129,8 +129,8 @@ impl Admission {
             (known, state.check_token(name, &digest, state.clock()))
         });
         if !raft.is_leader() {
-            // Only who bears a good token is told who there is; whether it is none is for the
-            // leader to say.
+            // Reveal the member list only for a valid token. Only the leader may declare a token
+            // invalid.
             if known || checked.is_ok() {
                 return Ok(Answer::Ask(roster));
             }
@@ -146,8 +146,8 @@ impl Admission {
             digest,
             node,
         };
-        // Looked at before it is proposed: a wrong one costs no commit. Its time is the one of the
-        // entry that uses it up.
+        // Check before proposing, so a wrong token costs no commit. Expiry is checked against the
+        // time of the entry that consumes it.
         let before = self.shared.read(|state| {
             let known = state.enrolment(name).is_some_and(|e| e.stage == admitted);
             match known {
@@ -198,7 +198,7 @@ impl Admission {
         }
     }
 
-    /// Says no, and counts it.
+    /// Refuses the joiner and counts the attempt.
     fn refuse(&self, name: &str, why: &str) -> EnrolmentError {
         let mut wrong = self.wrong.lock().unwrap_or_else(PoisonError::into_inner);
         wrong.retain(|_, (since, _)| since.elapsed() < WRONG_TOKENS_IN);
@@ -223,8 +223,8 @@ impl Admission {
     }
 }
 
-/// A member that lost what it had is another node: it learns, in the place of whatever learned
-/// under its name. If that voted the steward sees to it that this one does.
+/// Adds a member that lost its data as a new learner node, replacing any learner of that name. If
+/// the old node was a voter, the reconciler promotes the new one.
 async fn take_in_again(
     raft: &Raft,
     id: NodeId,

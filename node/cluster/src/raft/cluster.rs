@@ -1,4 +1,4 @@
-//! The cluster as a member sees it: who leads, who is in it, and how to change that.
+//! A member's view of the cluster: leader, membership, and changes to both.
 
 use super::{
     Timing,
@@ -23,14 +23,14 @@ use std::{
 };
 use tokio::sync::{mpsc, watch};
 
-/// Who leads, as far as this member knows.
+/// The leader, as far as this member knows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Leader {
-    /// Its node.
+    /// Raft node ID.
     pub id: NodeId,
-    /// Its name.
+    /// Member name.
     pub name: String,
-    /// Where it is reached.
+    /// Network address.
     pub address: String,
     /// Its term: a later leader has a greater one.
     pub term: u64,
@@ -39,22 +39,22 @@ pub struct Leader {
 /// A member, as this member sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberStatus {
-    /// Its node.
+    /// Raft node ID.
     pub id: NodeId,
-    /// Its name.
+    /// Member name.
     pub name: String,
-    /// Where it is reached.
+    /// Network address.
     pub address: String,
-    /// It votes; else it only learns.
+    /// Whether it is a voter rather than a learner.
     pub voter: bool,
-    /// It leads.
+    /// Whether it is the leader.
     pub leader: bool,
-    /// How long ago it acknowledged something that the leader sent. Only the leader knows; for
-    /// itself it is zero.
+    /// Time since it last acknowledged a message from the leader. Known only on the leader; zero
+    /// for the leader itself.
     pub acknowledged: Option<Duration>,
-    /// The next index that it lacks. Only the leader knows.
+    /// The first log index it is missing. Known only on the leader.
     pub next_index: Option<u64>,
-    /// How many entries of the leader's log it lacks. Only the leader knows.
+    /// Number of entries it lags behind the leader. Known only on the leader.
     pub lag: Option<u64>,
 }
 
@@ -82,12 +82,12 @@ pub enum ClusterError {
     /// A command was not committed.
     #[error(transparent)]
     Proposal(#[from] crate::ProposeError),
-    /// It did not work (out).
+    /// Any other failure.
     #[error("{0}")]
     Failed(String),
 }
 
-/// The cluster. Clones are the same.
+/// A cloneable handle to the cluster.
 #[derive(Clone)]
 pub struct Cluster(pub(super) Arc<Inner>);
 
@@ -101,7 +101,7 @@ pub(super) struct Inner {
     pub(super) timing: Timing,
     pub(super) generation: Generation,
     pub(super) log: LogStore,
-    /// Where Raft runs.
+    /// Raft's runtime.
     pub(super) runtime: tokio::runtime::Handle,
 }
 
@@ -116,29 +116,28 @@ impl Cluster {
         &self.0.name
     }
 
-    /// Which life of the cluster this is.
+    /// The cluster's generation.
     pub fn generation(&self) -> Generation {
         self.0.generation
     }
 
-    /// The pace of elections.
+    /// Election timing.
     pub fn timing(&self) -> Timing {
         self.0.timing
     }
 
-    /// Who leads.
+    /// Watches the current leader.
     pub fn leader(&self) -> watch::Receiver<Option<Leader>> {
         self.0.leader.clone()
     }
 
-    /// Whether this member leads, as far as it knows: another one may lead already. See
+    /// Whether this member believes it is the leader; another may already have been elected. See
     /// [`Cluster::last_quorum_acked`].
     pub fn is_leader(&self) -> bool {
         self.0.raft.is_leader()
     }
 
-    /// Whether there is nobody else, neither as a voter nor as one that learns. A member that has
-    /// not been told yet who there is, is not alone.
+    /// Whether there are no other voters or learners. False while the membership is still unknown.
     pub fn is_alone(&self) -> bool {
         let metrics = self.0.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -146,16 +145,16 @@ impl Cluster {
         nodes.map(|(id, _)| *id).eq([self.0.id])
     }
 
-    /// Whether there could be other members: it can talk to some.
+    /// Whether this member has links, and so could have other members.
     pub fn has_links(&self) -> bool {
         self.0.peers.is_some()
     }
 
-    /// When the last message was sent to which most members have answered: until `election_max`
-    /// after it no other member can lead, but for a transfer of leadership. `None` if this member
-    /// does not lead, or has not been answered yet. A member that is alone is its own majority.
+    /// Send time of the last message acknowledged by a quorum. No other member can lead until
+    /// `election_max` after it, except by leadership transfer. `None` if this member is not the
+    /// leader or has no acknowledgement yet. A standalone member is its own quorum.
     pub fn last_quorum_acked(&self) -> Option<Instant> {
-        // Looked at first: what is told is rather too early than too late.
+        // Read the clock first, so the result errs on the early side.
         let now = Instant::now();
         let leader = self.0.raft.as_leader().ok()?;
         let counted = leader
@@ -164,7 +163,7 @@ impl Cluster {
         counted.max(self.answers(now))
     }
 
-    /// The same, with the answers that came too late for Raft.
+    /// The last quorum acknowledgement, counting responses that arrived too late for Raft.
     fn answers(&self, now: Instant) -> Option<Instant> {
         let metrics = self.0.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -173,22 +172,22 @@ impl Cluster {
         acks.quorum(&metrics.vote, self.0.id, sets, now)
     }
 
-    /// The term of the last entry of the log before the first one of this term: nobody led in
-    /// between. `None` if the log does not tell.
+    /// The term of the last log entry before this term; there was no leader in between. `None` if
+    /// the log does not show it.
     pub fn term_before(&self, term: u64) -> Option<u64> {
         self.0.log.term_before(term)
     }
 
-    /// The cluster keys without which something on this member's disk could not be opened.
+    /// The cluster keys needed to open everything on this member's disk.
     pub(crate) fn keys_needed(&self, shared: &Shared) -> Vec<KeyId> {
         reseal::needed(&self.0.raft, shared)
     }
 
-    /// Connections with other members that are made from now on have these credentials; those that
-    /// there are stay. Nothing on a member that is alone.
+    /// Uses these credentials for new connections to other members; existing connections stay. A
+    /// no-op on a standalone member.
     ///
     /// # Errors
-    /// If they cannot be used, or are another member's. Then the former ones stay.
+    /// If they are unusable or belong to another member. The old ones then stay in use.
     pub fn renew_credentials(&self, credentials: &Credentials) -> Result<(), TlsError> {
         match &self.0.peers {
             Some(peers) => peers.renew(credentials),
@@ -238,9 +237,8 @@ impl Cluster {
             .ok_or_else(|| ClusterError::NoSuchMember(name.to_owned()))
     }
 
-    /// Makes another member the leader, and returns when it is, as far as this member sees. Whoever
-    /// grants leases must have stopped before: the votes of a transfer do not wait until this
-    /// leader's time is over.
+    /// Transfers leadership and returns once this member sees the new leader. Lease granting must
+    /// be stopped first: votes in a transfer do not wait for this leader's timeout.
     ///
     /// # Errors
     /// If this member does not lead, there is no such member, or it did not take over in time.
@@ -264,21 +262,21 @@ impl Cluster {
         }
     }
 
-    /// Whether two configurations count at the moment, because voters come or go.
+    /// Whether a joint configuration is in effect because the voters are changing.
     pub fn is_changing(&self) -> bool {
         let metrics = self.0.raft.metrics();
         let metrics = metrics.borrow_watched();
         metrics.membership_config.get_joint_config().len() > 1
     }
 
-    /// Lets a member learn. Returns when that is committed.
+    /// Adds a learner. Returns once committed.
     pub(super) async fn add_learner(&self, id: NodeId, node: Node) -> Result<(), ClusterError> {
         let raft = self.0.raft.clone();
         let added = raft.add_learner(id, node, false).await;
         added.map(drop).map_err(failed)
     }
 
-    /// Changes who is a member. Returns when that is committed.
+    /// Changes the membership. Returns once committed.
     pub(super) async fn change(
         &self,
         change: ChangeMembers<NodeId, Node>,
@@ -288,12 +286,11 @@ impl Cluster {
         changed.map(drop).map_err(failed)
     }
 
-    /// Has the voter lead that has most of the log, if this member leads. It has to have no virtual
-    /// gateways: its leases are granted by itself.
+    /// If this member leads, transfers leadership to the most up-to-date voter. This member must
+    /// own no virtual gateways, since it grants its own leases.
     ///
     /// # Errors
-    /// If there is no other voter that answers, or it does not take over; then this member leads
-    /// on.
+    /// If no other voter responds or takes over. This member then remains leader.
     pub async fn step_down(&self) -> Result<(), ClusterError> {
         let next = self.next_leader().ok_or(ClusterError::NoOtherVoter)?.name;
         let grants = self.0.services.step_down.get();
@@ -322,13 +319,13 @@ impl Cluster {
             .max_by_key(|m| m.next_index)
     }
 
-    /// Who is told that leadership is about to be transferred.
+    /// Sets the handler called before a leadership transfer.
     pub fn on_step_down(&self, handler: StepDownHandler) {
         self.0.services.step_down.set(handler);
     }
 
-    /// Returns when everything that was committed anywhere before the call is applied here. Only on
-    /// the leader, which proves with a round of messages that it still is.
+    /// Waits until everything committed before the call is applied locally. Works only on the
+    /// leader, which confirms its leadership with a round of messages.
     ///
     /// # Errors
     /// If this member does not lead.
@@ -341,13 +338,14 @@ impl Cluster {
             .map_err(failed)
     }
 
-    /// Answers [`Cluster::renew_leases`] of other members from now on: gets the name of who asks,
-    /// and what it says.
+    /// Sets the handler for other members' [`Cluster::renew_leases`] calls. It receives the
+    /// caller's name and request.
     pub fn on_renew_leases(&self, handler: LeaseHandler) {
         self.0.services.leases.set(handler);
     }
 
-    /// Asks another member (the leader) about leases. Is it this one, its handler is called.
+    /// Sends a lease request to the leader. If this member is the leader, its handler is called
+    /// directly.
     ///
     /// # Errors
     /// If it does not answer within the deadline, or refuses.
@@ -375,16 +373,15 @@ impl Cluster {
             .await
     }
 
-    /// Answers [`Cluster::forward`] of other members from now on.
+    /// Sets the handler for other members' [`Cluster::forward`] calls.
     pub fn on_forward(&self, handler: ForwardHandler) {
         self.0.services.forwarded.set(handler);
     }
 
-    /// Has another member do what an operator asked for.
+    /// Forwards an operator's request to another member.
     ///
     /// # Errors
-    /// If there is no such member, or it does not answer within the deadline; then it may do it
-    /// nevertheless.
+    /// If there is no such member, or it misses the deadline; it may still execute the request.
     pub async fn forward(
         &self,
         member: &str,
@@ -407,14 +404,14 @@ impl Cluster {
         self.spawn(asked).await
     }
 
-    /// Takes packets that other members relay ([`Cluster::relay`]) from now on.
+    /// Sets the handler for packets relayed by other members ([`Cluster::relay`]).
     pub fn on_relay(&self, handler: RelayHandler) {
         self.0.services.relays.set(handler);
     }
 
-    /// Opens a way for packets to another member. The first payload says what they are of; the
-    /// others follow from the channel, in order, until it ends. What this yields is over when the
-    /// other member takes no more, or is gone.
+    /// Opens a packet stream to another member. The first payload identifies the stream; the rest
+    /// come from the channel, in order, until it closes. The returned future completes when the
+    /// other member stops accepting or is gone.
     ///
     /// # Errors
     /// If it does not answer within the deadline, or refuses; or if it is this member.
@@ -441,7 +438,8 @@ impl Cluster {
         .await
     }
 
-    /// On Raft's own threads: connections belong to the runtime on which they are first used.
+    /// Runs a future on Raft's runtime, because connections belong to the runtime that first uses
+    /// them.
     async fn spawn<T: Send + 'static>(
         &self,
         work: impl Future<Output = Result<T, ClusterError>> + Send + 'static,

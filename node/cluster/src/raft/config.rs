@@ -1,4 +1,4 @@
-//! How a replica of a cluster is set up.
+//! Configuration of a replica.
 
 use super::{Node, Timing};
 use crate::Config;
@@ -7,97 +7,96 @@ use evergate_state::SnapshotError;
 use evergate_store::{Storage, StoreError, seal::SealError};
 use std::{io, sync::Arc, time::Duration};
 
-/// How a member of a cluster works.
+/// Raft configuration of a member.
 #[derive(Debug)]
 pub struct RaftConfig {
-    /// What a replica needs in any case. The key must be the same on all members.
+    /// Basic replica settings. The key must be the same on all members.
     pub replica: Config,
-    /// Where the log and the snapshots are.
+    /// Storage for the log and snapshots.
     pub storage: Storage,
     /// This member's name. It must be among the members, and in the certificate.
     pub name: String,
-    /// Where connections with other members come from; `None` on a member that is alone.
+    /// Source of connections to other members; `None` on a standalone member.
     pub links: Option<LinkSource>,
-    /// The members that form the cluster, in the same order and with the same addresses on each of
-    /// them. A member whose log is empty waits until it has asked all others: if none is part of a
-    /// cluster yet they form one, else it joins theirs. Who is a member is Raft's to know from then
-    /// on.
+    /// The initial members, with the same order and addresses on each of them. A member with an
+    /// empty log first queries all others: if none belongs to a cluster yet they form one,
+    /// otherwise it joins theirs. After that, Raft tracks the membership.
     pub members: Vec<Node>,
-    /// How a member whose log is empty comes into a cluster that it has not been part of.
+    /// Settings for joining an existing cluster with an empty log.
     pub entrance: Option<Entrance>,
-    /// What members prove themselves with; `None` on a member that is alone.
+    /// Credentials for authenticating members; `None` on a standalone member.
     pub credentials: Option<Credentials>,
-    /// The pace.
+    /// Heartbeat and election timing.
     pub timing: Timing,
 }
 
-/// How a member comes into a cluster.
+/// Settings for joining an existing cluster.
 #[derive(Debug)]
 pub struct Entrance {
     /// Members to ask, `host:port`.
     pub addresses: Vec<String>,
-    /// What it may join with. Without one it must have been a member, and have lost what it had.
+    /// The join token. Only an existing member that lost its data may join without one.
     pub token: Option<JoinToken>,
 }
 
-/// Where connections with other members come from.
+/// Source of connections to other members.
 #[derive(Debug)]
 pub enum LinkSource {
-    /// TCP; other members are listened for here.
+    /// TCP, with this listener for incoming connections.
     Tcp(std::net::TcpListener),
-    /// Something else.
+    /// A custom transport.
     Other(Arc<dyn Links>),
 }
 
 /// Why a member cannot start.
 #[derive(Debug, thiserror::Error)]
 pub enum JoinError {
-    /// Its log or its snapshots.
+    /// The log or snapshot store failed.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// No key can be made.
+    /// A sealing key cannot be created.
     #[error("sealing: {0}")]
     Seal(#[from] SealError),
     /// The snapshot cannot be opened.
     #[error("snapshot {number}: {source}")]
     Snapshot {
-        /// How many entries are in it.
+        /// Number of entries it covers.
         number: u64,
-        /// Why.
+        /// The sealing error.
         source: SealError,
     },
-    /// The snapshot was opened, but cannot be understood.
+    /// The snapshot was unsealed but cannot be decoded.
     #[error("snapshot {number}: {source}")]
     SnapshotContent {
-        /// How many entries are in it.
+        /// Number of entries it covers.
         number: u64,
-        /// Why.
+        /// The decoding error.
         source: SnapshotError,
     },
     /// The log cannot be applied, or no longer be written.
     #[error("{0}")]
     Log(Arc<str>),
-    /// Its credentials.
+    /// The TLS credentials are unusable.
     #[error(transparent)]
     Tls(#[from] TlsError),
-    /// Its configuration contradicts itself, or what is stored.
+    /// The configuration is inconsistent, or conflicts with the stored data.
     #[error("cluster configuration: {0}")]
     Config(String),
-    /// The cluster does not let it in.
+    /// The cluster refused to admit this member.
     #[error("the cluster refuses this member: {0}")]
     Refused(String),
-    /// There is a later generation of the cluster, and what this member has is of a former one.
+    /// This member's data belongs to a superseded generation of the cluster.
     #[error(
         "generation {later} of this cluster has begun, and this member is of generation {own}: what it has is out of date, and it serves nothing with it. To take \
          part again it needs a token (`evergate ctl member add`) and an empty state_dir; if `evergate recover` did not come to its end here, run that again"
     )]
     Superseded {
-        /// The number of its own.
+        /// This member's generation number.
         own: u64,
-        /// The number of the later one.
+        /// The later generation's number.
         later: u64,
     },
-    /// The system refuses something.
+    /// An operating system error.
     #[error("{0}: {1}")]
     System(&'static str, io::Error),
     /// Raft does not start.
@@ -106,7 +105,7 @@ pub enum JoinError {
 }
 
 impl RaftConfig {
-    /// A member that is alone.
+    /// Configuration for a standalone member.
     pub fn single(replica: Config, storage: Storage, name: &str) -> Self {
         Self {
             replica,
@@ -119,8 +118,7 @@ impl RaftConfig {
             }],
             entrance: None,
             credentials: None,
-            // Nobody listens to its heartbeats, and it elects itself at once: nothing waits for
-            // this.
+            // Timing is irrelevant here: there are no followers, and it elects itself at once.
             timing: Timing {
                 heartbeat: Duration::from_millis(100),
                 election_min: Duration::from_millis(300),
@@ -129,7 +127,7 @@ impl RaftConfig {
         }
     }
 
-    /// Whether it forms a cluster without asking anybody, which others may join later.
+    /// Whether this member bootstraps a cluster by itself, which others may join later.
     pub(super) fn founds_alone(&self) -> bool {
         self.credentials.is_some() && self.members.len() == 1 && self.entrance.is_none()
     }

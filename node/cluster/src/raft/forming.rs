@@ -1,5 +1,5 @@
-//! How a member becomes part of a cluster: as the node that it was, with others that are new as
-//! well, taken in by others, or alone.
+//! Cluster bootstrap: a member restarts as its old node, forms a cluster with other new members,
+//! joins an existing one, or runs alone.
 
 use super::{
     Entrance, JoinError, RaftConfig,
@@ -23,38 +23,38 @@ use openraft::{ChangeMembers, async_runtime::WatchReceiver as _};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::{sync::watch, task::JoinSet, time};
 
-/// How often a new member asks the others.
+/// Retry interval for a new member's queries.
 const ASK_AGAIN: Duration = Duration::from_millis(100);
 
-/// How long a member that forms a cluster alone waits whether others greet it, which they do each
+/// Time a member waits for hellos before forming a cluster alone. Other members send one each
 /// second.
 const GREETING: Duration = Duration::from_millis(2500);
 
-/// Which node this is, and how it begins.
+/// This member's node ID and start mode.
 pub(super) struct Role {
     pub(super) node: NodeId,
     /// The generation of the cluster that it is part of.
     pub(super) generation: Generation,
     begin: Begin,
-    /// It has to ask the members that it is configured with to take it in.
+    /// Whether it must ask the configured members to add it.
     asks: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Begin {
-    /// It goes on.
+    /// Resume as the same node.
     Restart,
     /// All members are new.
     Form,
-    /// The others are a cluster already, of which it was part, and take it in.
+    /// Rejoin an existing cluster that this member was part of.
     Join,
-    /// They let it in already.
+    /// The cluster has already admitted this member.
     Enter,
 }
 
-/// A member with an empty log may have had another one: it could have voted, and have acknowledged
-/// entries. So it asks all others whether there is a cluster, and if there is it comes back under a
-/// new node, which never voted.
+/// Decides how to start. A member with an empty log may have lost one in which it voted and
+/// acknowledged entries. It therefore asks all others whether a cluster exists, and if so rejoins
+/// under a new node ID that has never voted.
 pub(super) async fn decide(
     config: &RaftConfig,
     identity: Identity,
@@ -64,8 +64,8 @@ pub(super) async fn decide(
     known: &Known,
 ) -> Result<Role, JoinError> {
     let restarts = identity.node.is_some() && !identity.pristine;
-    // One that ended right after it was let in may have voted, and know nobody: it would listen to
-    // nobody.
+    // A member that stopped right after admission may have voted yet know no members, so it would
+    // reject every caller.
     let is_stranger = log.membership().is_none() && snapshots.list()?.is_empty();
     if let Some(node) = identity.node
         && restarts
@@ -81,7 +81,7 @@ pub(super) async fn decide(
     if let Some(entrance) = &config.entrance
         && let Some(peers) = peers
     {
-        // The same node again, as far as it has one: then its token is still good.
+        // Reuse the node ID, if any, so that the token stays valid.
         let node = identity.node.map_or_else(new_node, Ok)?;
         log.name(node)
             .await
@@ -111,9 +111,9 @@ pub(super) async fn decide(
     })
 }
 
-/// A member that is to form a cluster alone has nobody to ask whether there is one already, which
-/// it has been part of: it would form a second one, with the same addresses. But the others would
-/// greet it, each second.
+/// Checks that no existing cluster counts this member as its own. A member bootstrapping alone has
+/// nobody to ask, and would form a second cluster with the same addresses. But existing members
+/// would send it a hello each second.
 pub(super) async fn nobody_greets(
     config: &RaftConfig,
     greeted: &watch::Sender<bool>,
@@ -167,7 +167,7 @@ async fn meet(
         match (silent, stranger) {
             _ if !forming => return Ok((Begin::Join, generation)),
             (None, None) => return Ok((Begin::Form, generation)),
-            // They have other members than these.
+            // Their member list differs from ours.
             (_, Some((node, status))) => {
                 return Err(JoinError::Refused(format!(
                     "{:?} says: {}; a member that is new needs a token (`evergate ctl member add`)",
@@ -183,8 +183,8 @@ async fn meet(
     }
 }
 
-/// Asks members until the leader lets this one in, which does not mean that it has been taken in.
-/// Yields the generation of the cluster.
+/// Queries members until the leader admits this one; it may not be in the membership yet. Returns
+/// the cluster's generation.
 async fn enter(
     entrance: &Entrance,
     peers: &Peers,
@@ -242,9 +242,8 @@ fn join_request(
     }
 }
 
-/// Asks one member after the other until it has been taken in: those that it is configured with,
-/// and those that they tell of. One that came later may lead, and is listened to only if it is
-/// known.
+/// Queries the configured members, and those they report, in turn until this one is added. The
+/// leader may be a newer member, whose calls are accepted only once it is known.
 async fn join(configured: Vec<Node>, request: JoinRequest, peers: Peers, known: Known) {
     let has_this = |members: Arc<Membership>| members.get_node(&request.id).is_some();
     let taken_in = || known.membership().is_some_and(has_this);
@@ -262,18 +261,18 @@ async fn join(configured: Vec<Node>, request: JoinRequest, peers: Peers, known: 
     }
 }
 
-/// A node that never was.
+/// Generates a fresh node ID.
 pub(super) fn new_node() -> Result<NodeId, JoinError> {
-    // Those that form a cluster have none of these two bits set.
+    // IDs of initial members have neither of these two bits set.
     Ok(random()? >> 1 | 1 << 62)
 }
 
-/// The node of a member that forms the cluster: the same on all members, from its name.
+/// The node ID of an initial member, derived from its name so that all members agree.
 fn id_of(name: &str) -> NodeId {
     let hash = digest::digest(&digest::SHA256, name.as_bytes());
     let mut bytes = [0; 8];
     bytes.copy_from_slice(&hash.as_ref()[..8]);
-    // Those of members that join later have this bit set.
+    // IDs of members that join later have this bit set.
     (u64::from_be_bytes(bytes) >> 2).max(1)
 }
 
@@ -285,12 +284,12 @@ pub(super) fn random() -> Result<u64, JoinError> {
     Ok(u64::from_be_bytes(bytes))
 }
 
-/// What a member says to show that it has a key that others have, too.
+/// The check value that shows that a member shares a key with the others.
 pub(super) fn key_check(ring: &KeyRing) -> Bytes {
     Bytes::copy_from_slice(&ring.check())
 }
 
-/// A member that has to ask the others to take it in does.
+/// Spawns the join task, if this member needs to ask to be added.
 pub(super) fn ask_to_join(
     tasks: &mut JoinSet<()>,
     config: &RaftConfig,
@@ -326,8 +325,7 @@ async fn start_raft(
             .iter()
             .map(|node| (id_of(&node.name), node.clone()))
             .collect();
-        // Refused if another member was faster and its first entry is here already, which is the
-        // same.
+        // Refused if a faster member's identical first entry has already arrived.
         if let Err(error) = raft.initialize(members).await {
             tracing::debug!(%error, "the cluster is formed by another member");
         }
@@ -335,8 +333,8 @@ async fn start_raft(
     Ok(raft)
 }
 
-/// Starts Raft as soon as that may be. A member that is alone leads then, and has applied all that
-/// was ever durable.
+/// Starts Raft as soon as it is safe. On return, a standalone member is leader and has applied
+/// every durable entry.
 pub(super) async fn go_on(
     config: &RaftConfig,
     role: &Role,
@@ -350,8 +348,8 @@ pub(super) async fn go_on(
         .unwrap_or_else(|| machine.membership().clone());
     let alone = is_alone(config, role.node, &stored)?;
     if role.begin == Begin::Restart && !alone {
-        // Raft forgets over a restart that it believed in a leader: until that time is over it must
-        // not vote for another.
+        // Raft forgets its leader lease across a restart, so it must not vote until that lease
+        // would have expired.
         time::sleep(config.timing.election_max).await;
     }
     if !alone {
@@ -364,12 +362,12 @@ pub(super) async fn go_on(
     Ok(raft)
 }
 
-/// Whether this member is all there is: then it waits for nobody.
+/// Whether this is the only member, and so need not wait for others.
 fn is_alone(config: &RaftConfig, own: NodeId, stored: &Membership) -> Result<bool, JoinError> {
     let names: Vec<&str> = stored.nodes().map(|(_, n)| n.name.as_str()).collect();
     let alone = match names.len() {
         0 => config.members.len() == 1 && config.entrance.is_none(),
-        // Not somebody else, who removed it.
+        // The sole node must be this one, not another that removed it.
         _ => stored.nodes().map(|(id, _)| *id).eq([own]),
     };
     if !alone && config.credentials.is_none() {
@@ -390,8 +388,8 @@ fn is_alone(config: &RaftConfig, own: NodeId, stored: &Membership) -> Result<boo
     Ok(alone)
 }
 
-/// Leads at once, and returns when all is applied that was ever durable: it is committed, as there
-/// is nobody else.
+/// Becomes leader at once and waits until every durable entry is applied. With a single member,
+/// durable implies committed.
 async fn lead_alone(
     config: &RaftConfig,
     node: NodeId,
@@ -400,7 +398,7 @@ async fn lead_alone(
 ) -> Result<(), JoinError> {
     let failed = |e: &dyn std::fmt::Display| JoinError::Raft(e.to_string());
     let led = async {
-        // Else it would wait for the next tick. Does nothing if it leads already.
+        // Avoids waiting for the next tick. A no-op if already leader.
         raft.trigger().elect(false).await.map_err(|e| failed(&e))?;
         raft.wait_for_recovery(None).await.map_err(|e| failed(&e))?;
         let own = config.members.iter().find(|n| n.name == config.name);
@@ -408,7 +406,7 @@ async fn lead_alone(
         if let Some(own) = own
             && stored.get_node(&node).is_some_and(|n| n != own)
         {
-            // Its name is another one now.
+            // The member was renamed.
             let change = ChangeMembers::SetNodes(BTreeMap::from([(node, own.clone())]));
             let changed = raft.change_membership(change, true).await;
             changed.map_err(|e| failed(&e))?;

@@ -1,9 +1,9 @@
-//! How a later generation of a cluster begins: with one member, on a disk that no process uses.
+//! Disaster recovery: starts a new generation of a cluster, offline, from one member's disk.
 //!
-//! It begins with a snapshot in the place of the log, in which this member is the only one, as a
-//! node that never was. So nothing that members of the former generation say is meant for it, and
-//! nobody can lack what came before. What is written is ordered so that a crash in between leaves a
-//! disk that a member does not start from, and from which the same can be done once more.
+//! The log is replaced by a snapshot that lists only this member, under a fresh node ID. Messages
+//! from the old generation are therefore never addressed to it, and no member can miss earlier
+//! state. Writes are ordered so that a crash leaves a disk from which no member starts and on which
+//! recovery can be rerun.
 
 use super::{
     JoinError,
@@ -22,7 +22,7 @@ use futures::stream;
 use openraft::{Membership, StoredMembership, storage::RaftStateMachine};
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc};
 
-/// What is on the disk of a member that does not run.
+/// The on-disk data of a stopped member.
 pub struct Estate {
     opened: Opened,
     machine: Machine,
@@ -30,9 +30,9 @@ pub struct Estate {
     last: Option<LogId>,
 }
 
-/// What the later generation begins with.
+/// Initial contents of a new generation.
 pub struct Heir {
-    /// Which one it is.
+    /// The new generation.
     pub generation: Generation,
     /// Its state: [`State::heir`].
     pub state: State,
@@ -41,8 +41,8 @@ pub struct Heir {
 }
 
 impl Estate {
-    /// Reads everything: what was applied, and all that follows in the log, whether or not it is
-    /// known to be committed. Nobody else can say so any more, and it may have been acknowledged.
+    /// Loads the applied state and replays the rest of the log, whether known to be committed or
+    /// not. No other member is left to confirm those entries, and they may have been acknowledged.
     ///
     /// # Errors
     /// If a process uses it, it is damaged, or it is sealed with another key.
@@ -78,29 +78,29 @@ impl Estate {
         self.opened.store.meta()
     }
 
-    /// Whether there is nothing: no member ever had this disk.
+    /// Whether no member has ever used this disk.
     pub fn is_empty(&self) -> bool {
         let meta = self.meta();
         self.last.is_none() && meta.vote.is_none() && meta.node == 0
     }
 
-    /// Of which generation it is.
+    /// The generation of the stored data.
     pub fn generation(&self) -> Generation {
         self.meta().generation
     }
 
-    /// A later generation that its member was told of, or that was to begin here.
+    /// A later generation that the member learned of, or whose recovery was started here.
     pub fn superseded(&self) -> Option<Generation> {
         self.meta().superseded
     }
 
-    /// Term and index of the last entry of its log. Of two members of a generation the one for
-    /// which this is greater has more.
+    /// Term and index of the last log entry. Within a generation, the member with the greater value
+    /// is more up to date.
     pub fn end(&self) -> Option<(u64, u64)> {
         self.last.map(|id| (id.leader_id.term, id.index))
     }
 
-    /// Which node its member was.
+    /// The member's node ID.
     pub fn node(&self) -> u64 {
         self.meta().node
     }
@@ -114,12 +114,12 @@ impl Estate {
             .collect()
     }
 
-    /// Looks at the state.
+    /// Reads the state.
     pub fn read<R>(&self, read: impl FnOnce(&State) -> R) -> R {
         self.shared.read(read)
     }
 
-    /// Begins the generation of an heir on this disk. What was there is gone.
+    /// Starts the new generation on this disk, replacing its contents.
     ///
     /// # Errors
     /// If it cannot be written. Then it can be tried again, and no member starts from it meanwhile.
@@ -142,8 +142,7 @@ impl Estate {
         Ok(())
     }
 
-    /// Writes the snapshot that the generation of an heir begins with. From here on no member
-    /// starts from what was there.
+    /// Writes the new generation's first snapshot. After this, no member starts from the old data.
     pub(super) fn prepare(mut self, heir: &Heir) -> Result<Prepared, JoinError> {
         let meta = self.meta();
         let (last_term, last_index) = self.end().unzip();
@@ -171,16 +170,16 @@ impl Estate {
     }
 }
 
-/// A disk that has the first snapshot of a generation, and does not say so yet.
+/// A store that holds a generation's first snapshot, but whose metadata is not updated yet.
 pub(super) struct Prepared {
     store: Box<dyn Store>,
-    /// The node that its member will be.
+    /// The member's new node ID.
     node: NodeId,
     /// Term and index of the last entry that counts as being in the snapshot.
     at: (u64, u64),
 }
 
-/// Applies what is in the log. Returns where it ends.
+/// Applies the log and returns its last log ID.
 async fn replay(
     machine: &mut Machine,
     entries: Vec<(u64, Vec<u8>)>,

@@ -1,4 +1,4 @@
-//! What makes elections short, and possible.
+//! Background tasks that keep elections possible and fast.
 
 use super::{
     Cluster,
@@ -22,18 +22,18 @@ use tokio::{
     time::{self, MissedTickBehavior},
 };
 
-/// How often a connection that is not there is tried.
+/// Interval between reconnection attempts.
 const WARM: Duration = Duration::from_secs(1);
 
-/// Why a member that was removed does nothing more.
+/// The failure message of a removed member.
 const REMOVED_TEXT: &str = "this member was removed from the cluster: to come back it needs a new token and an empty state_dir";
 
-/// After so many heartbeats to which no majority has answered, a leader stops sending them; and if
-/// nobody was elected meanwhile, after twice as many the next time, up to the last. A machine that
-/// is so slow that it cannot elect anybody must not be kept from working by that.
+/// Initial and maximum number of heartbeats without a quorum response after which a leader pauses
+/// them. The count doubles each time no other leader is elected, so that pauses do not stall a
+/// machine too slow to hold an election.
 const UNANSWERED: (u32, u32) = (10, 320);
 
-/// Starts what goes on as long as the member lives.
+/// Spawns the tasks that run for the member's lifetime.
 pub(super) fn spawn(
     tasks: &mut JoinSet<()>,
     cluster: &Cluster,
@@ -60,8 +60,8 @@ pub(super) fn spawn(
     tasks.spawn(be_quiet(raft.clone(), cluster.clone()));
 }
 
-/// Keeps the connections to all other members open, so that an election needs no handshakes; and
-/// hears from them who is a member.
+/// Keeps connections to all other members open, so that elections need no handshakes, and learns
+/// the member list from them.
 struct Keeper {
     raft: Raft,
     own: NodeId,
@@ -91,11 +91,11 @@ impl Keeper {
                 (others, !there)
             };
             if alone && self.shared.read(|s| s.dismissed(own).is_some()) {
-                // Whoever asked this member for it has to hear of it.
+                // Leave time to respond to the caller that requested the removal.
                 time::sleep(WARM * 2).await;
                 return self.removed();
             }
-            // With the key that is used now.
+            // Rebuilt each time to use the current key.
             let request = HelloRequest {
                 key_check: key_check(&self.ring),
                 members: Bytes::new(),
@@ -123,7 +123,7 @@ impl Keeper {
         }
     }
 
-    /// Another member says, or the log, that this one is none any more.
+    /// Handles this member's removal, as reported by another member or the log.
     fn removed(&self) {
         tracing::error!(
             event = "removed",
@@ -133,9 +133,8 @@ impl Keeper {
     }
 }
 
-/// A leader that is heard but hears nobody would keep the others from electing one that can do its
-/// work. So when most of them do not answer it is quiet for long enough that they miss it, or until
-/// an answer comes after all.
+/// Pauses heartbeats when no quorum responds, until followers time out or a response arrives.
+/// Otherwise a leader that can send but not receive would prevent the election of a working one.
 async fn be_quiet(raft: Raft, cluster: Cluster) {
     let pace = cluster.timing();
     let mut beat = time::interval(pace.heartbeat);
@@ -143,8 +142,8 @@ async fn be_quiet(raft: Raft, cluster: Cluster) {
     let (mut acked, mut unanswered, mut patience) = (None, 0, UNANSWERED.0);
     loop {
         beat.tick().await;
-        // Answers are looked for, not their age: when a machine stood still for a while, they are
-        // waiting to be read.
+        // Check for new responses, not their age: after a machine stall they are still waiting to
+        // be read.
         let latest = cluster.last_quorum_acked();
         let answered = !raft.is_leader() || alone(&raft) || latest > acked;
         acked = latest;

@@ -1,7 +1,7 @@
-//! The log of a member: its end in memory to be read, all of it in a store to be durable.
+//! A member's Raft log: stored durably in full, with its tail cached in memory.
 //!
-//! What is read is nearly always the end: it is applied, and sent to the others. Who lags behind
-//! gets what is older from the store.
+//! Nearly all reads hit the tail, to apply or replicate it. Lagging members are served from the
+//! store.
 
 use super::{
     meta::{log_id, log_id_parts, vote, vote_parts},
@@ -26,20 +26,20 @@ use std::{
 };
 use tokio::sync::oneshot;
 
-/// Bytes of entries that are sent to another member at once, unless a single one is bigger.
+/// Maximum bytes of entries per message to another member, unless a single entry is larger.
 const MAX_READ: usize = 1 << 20;
 
-/// Bytes of entries that are kept in memory, the newest: a whole message to another member.
+/// Bytes of the newest entries cached in memory: one full message to another member.
 const RESIDENT: usize = 1 << 20;
 
-/// The log, for Raft. Clones read and write the same one.
+/// Raft's log storage. Clones share the same log.
 #[derive(Clone)]
 pub struct LogStore {
     shared: Arc<Shared>,
     writer: mpsc::Sender<Op>,
 }
 
-/// Ends the writer, and waits for it.
+/// Handle to stop and join the writer thread.
 pub struct LogEnd {
     writer: mpsc::Sender<Op>,
     thread: thread::JoinHandle<()>,
@@ -51,7 +51,7 @@ struct Shared(Mutex<InMemory>);
 /// An entry of the log.
 enum Slot {
     Here(Box<Entry>),
-    /// In the store alone: which one, and how big.
+    /// Evicted from memory; only the log ID and size remain.
     Away(LogId, usize),
 }
 
@@ -74,9 +74,9 @@ impl Slot {
 #[derive(Default)]
 struct InMemory {
     entries: BTreeMap<u64, Slot>,
-    /// Bytes of the proposals that are here.
+    /// Bytes of proposals in memory.
     resident: usize,
-    /// No proposal before this one is here.
+    /// All proposals before this index are evicted.
     resident_from: u64,
     vote: Option<Vote>,
     purged: Option<LogId>,
@@ -84,32 +84,32 @@ struct InMemory {
     last: Option<LogId>,
 }
 
-/// Who this process is.
+/// This member's stored identity.
 #[derive(Clone, Copy, Debug)]
 pub struct Identity {
-    /// The node; `None` before it was decided.
+    /// The node ID; `None` until assigned.
     pub node: Option<NodeId>,
-    /// How often it was opened, this time included.
+    /// Number of times the log was opened, including this one.
     pub starts: u64,
-    /// Nothing was ever logged, and nobody voted for.
+    /// No entry or vote was ever stored.
     pub pristine: bool,
-    /// The last entry that was purged: a snapshot must reach at least so far.
+    /// The last purged entry, which a snapshot must cover.
     pub purged: Option<u64>,
-    /// The generation of the cluster; of no meaning if this one is pristine.
+    /// The cluster's generation; meaningless if the log is pristine.
     pub generation: Generation,
     /// A later generation that has begun.
     pub superseded: Option<Generation>,
 }
 
-/// What [`LogStore::open`] opened.
+/// The result of [`LogStore::open`].
 pub struct OpenedLog {
     /// The log.
     pub log: LogStore,
-    /// Who this process is, by what is stored.
+    /// The stored identity.
     pub identity: Identity,
     /// Closes the log.
     pub end: LogEnd,
-    /// The snapshots beside it.
+    /// The snapshot store.
     pub snapshots: Arc<dyn Snapshots>,
 }
 
@@ -123,8 +123,8 @@ impl InMemory {
             .insert(entry.index(), Slot::Here(Box::new(entry)));
     }
 
-    /// Lets go of the oldest proposals. Whoever wants one asks the writer for it, who was told to
-    /// write it before.
+    /// Evicts the oldest proposals. Later reads go through the writer, which already has their
+    /// writes queued.
     fn shed(&mut self) {
         while self.resident > RESIDENT
             && let Some((&index, slot)) = self.entries.range_mut(self.resident_from..).next()
@@ -153,7 +153,7 @@ impl InMemory {
         })
     }
 
-    /// Forgets entries that are in the log no more.
+    /// Accounts for entries removed from the log.
     fn gone(&mut self, gone: BTreeMap<u64, Slot>) {
         let proposal = |slot: &Slot| match slot {
             Slot::Here(entry) if matches!(entry.payload, EntryPayload::Normal(_)) => size(entry),
@@ -162,8 +162,7 @@ impl InMemory {
         self.resident -= gone.values().map(proposal).sum::<usize>();
     }
 
-    /// What is here of these entries, and the range of those that are not, which are the first
-    /// ones.
+    /// Returns the evicted prefix of the range, and the cached entries after it.
     fn read(&self, range: impl RangeBounds<u64>) -> (Option<Range<u64>>, Vec<Entry>) {
         let mut away: Option<Range<u64>> = None;
         let mut here = Vec::new();
@@ -171,7 +170,7 @@ impl InMemory {
         let start = entries.peek().map_or(0, |(index, _)| **index);
         for (&index, slot) in entries {
             match slot {
-                // The few that are kept between those that are not are read once more.
+                // The few cached entries between evicted ones are reread from the store.
                 Slot::Away(..) => {
                     here.clear();
                     away = Some(start..index + 1);
@@ -205,10 +204,9 @@ impl LogStore {
         self.shared.lock().membership()
     }
 
-    /// Whoever led does not lead on in its term after a restart: entries may have reached others
-    /// that never became durable here, and it would give their indices to other ones. With its vote
-    /// as it was before it won, it has to stand for election, in a later term. For a member that
-    /// has others.
+    /// Prevents a restarted leader from resuming its term. Others may hold entries that never
+    /// became durable here, and it would reuse their indices. Resetting its vote to uncommitted
+    /// forces an election in a later term. Not for standalone members.
     pub fn lead_no_more(&self, own: NodeId) {
         let mut log = self.shared.lock();
         if let Some((term, voted, _)) = log.vote.map(|v| vote_parts(&v))
@@ -268,22 +266,22 @@ impl LogStore {
         self.shared.lock().resident
     }
 
-    /// Decides which node this is, durably.
+    /// Persists the node ID.
     pub async fn name(&self, node: NodeId) -> io::Result<()> {
         self.ask(|done| Op::Name(node, done)).await
     }
 
-    /// Decides of which generation of the cluster it is, durably.
+    /// Persists the cluster generation.
     pub(crate) async fn belong(&self, to: Generation) -> io::Result<()> {
         self.ask(|done| Op::Belong(to, done)).await
     }
 
-    /// A later generation has begun, and this log is good for nothing any more.
+    /// Marks this log as superseded by a later generation.
     pub(crate) async fn supersede(&self, by: Generation) -> io::Result<()> {
         self.ask(|done| Op::Supersede(by, done)).await
     }
 
-    /// Entries that may not be in memory.
+    /// Reads entries, from the store if necessary.
     async fn read(&self, range: impl RangeBounds<u64>) -> io::Result<Vec<Entry>> {
         let (away, here) = self.shared.lock().read(range);
         let Some(away) = away else { return Ok(here) };
@@ -291,7 +289,7 @@ impl LogStore {
         let op = Op::Read(away.clone(), done);
         self.writer.send(op).map_err(|_| ended())?;
         let stored = answer.await.map_err(|_| ended())??;
-        // What was purged meanwhile nobody needs.
+        // Skip entries purged in the meantime.
         let purged = self.shared.lock().purged;
         let start = away.start.max(next(purged.as_ref()));
         let mut expected = start..away.end;
@@ -315,7 +313,7 @@ impl LogStore {
 }
 
 impl LogEnd {
-    /// Closes the log. What was not written by now is not.
+    /// Closes the log. Anything not yet written is discarded.
     pub fn close(self) {
         // Fails only if the thread is gone already.
         let _ = self.writer.send(Op::End);
@@ -331,7 +329,7 @@ fn damaged(index: u64) -> io::Error {
     io::Error::other(format!("entry {index} of the log is not as it was written"))
 }
 
-/// An entry out of the store, if it is the one.
+/// Decodes a stored entry and checks its index.
 pub(super) fn decode(index: u64, bytes: &[u8]) -> Option<Entry> {
     let entry: Entry = postcard::from_bytes(bytes).ok()?;
     (entry.index() == index).then_some(entry)
@@ -350,7 +348,7 @@ fn next(id: Option<&LogId>) -> u64 {
     id.map_or(0, |id| id.index + 1)
 }
 
-/// The log in memory, from what the store held.
+/// Builds the in-memory log from the stored entries.
 fn load(
     storage: &Storage,
     meta: Meta,
@@ -384,7 +382,7 @@ fn encode(entry: &Entry) -> io::Result<Vec<u8>> {
     postcard::to_stdvec(entry).map_err(io::Error::other)
 }
 
-/// The bytes of an entry in a message, about.
+/// Approximate wire size of an entry.
 fn size(entry: &Entry) -> usize {
     64 + match &entry.payload {
         EntryPayload::Normal(batch) => batch.sealed.len(),
@@ -484,7 +482,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             callback.io_completed(Ok(()));
             return Ok(());
         };
-        // The log that is read at the next start must reach so far.
+        // The log read at the next start must reach this index.
         let known = memory.committed.filter(|id| id.index < first);
         let committed = known.as_ref().map(log_id_parts);
         let op = Op::Append(Append {
@@ -493,7 +491,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             committed,
             done: vec![callback],
         });
-        // Before anybody can ask the writer for what is let go of.
+        // Queue the write before evicting, so that no read overtakes it.
         self.writer.send(op).map_err(|_| ended())?;
         memory.shed();
         Ok(())

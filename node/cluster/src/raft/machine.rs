@@ -1,4 +1,5 @@
-//! The state machine: applies what is committed, tells proposers, makes and takes snapshots.
+//! The state machine: applies committed entries, notifies proposers, and builds and installs
+//! snapshots.
 
 use super::{
     JoinError,
@@ -29,19 +30,18 @@ use std::{
 use tokio::sync::Notify;
 use zeroize::{Zeroize, Zeroizing};
 
-/// What a snapshot begins with, before it is sealed.
+/// The first byte of an unsealed snapshot.
 const FORMAT: u8 = 1;
 
-/// How far the batches of a member are applied. Its batches are applied in the order of their
-/// numbers, each once: a batch that is not the next one is ignored, and its proposer sends it
-/// again.
+/// The last applied batch of a member. Batches are applied exactly once, in order of their numbers:
+/// one that is out of sequence is ignored, and its proposer resends it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Progress {
     incarnation: Incarnation,
     last: u64,
 }
 
-/// What a snapshot holds besides the state.
+/// Snapshot metadata stored with the state.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 struct Head {
     applied: Option<LogId>,
@@ -57,7 +57,7 @@ pub struct Machine {
     /// Opens batches.
     opener: Sealer,
     own: Own,
-    /// Bytes of batches since the last snapshot, and who is told when they are many.
+    /// Bytes of batches since the last snapshot, the threshold, and the signal for reaching it.
     bytes: u64,
     snapshot_bytes: u64,
     full: Arc<Notify>,
@@ -75,7 +75,7 @@ pub(crate) struct Own {
 pub(crate) struct Snapshots {
     store: Arc<dyn store::Snapshots>,
     current: Mutex<Current>,
-    /// Bytes of the latest one. Beside the lock, which is held while one is written.
+    /// Size of the latest snapshot. Kept outside the lock, which is held during writes.
     size: AtomicU64,
     shared: Arc<Shared>,
 }
@@ -160,15 +160,15 @@ fn parse(plain: &[u8], known: Level) -> Result<(Head, State), SnapshotError> {
     Ok((head, State::from_snapshot_up_to(state, known)?))
 }
 
-/// The name of a snapshot, and what is authenticated with it. Raft counts entries from zero, the
-/// file's names from one.
+/// The number that names a snapshot and is authenticated with it. Raft counts entries from zero,
+/// file names from one.
 fn place(meta: &SnapshotMeta) -> u64 {
     meta.last_log_id.as_ref().map_or(0, |id| id.index + 1)
 }
 
 impl Machine {
-    /// The state as of the latest snapshot. The log goes on after `purged`, so there must be one
-    /// that reaches so far.
+    /// Restores the state from the latest snapshot, which must cover `purged`, since the log starts
+    /// after it.
     ///
     /// # Errors
     /// If there is none.
@@ -223,7 +223,7 @@ impl Machine {
             }
         }
         match failure {
-            // What follows is in the log from its beginning.
+            // The log is complete, so no snapshot is needed.
             _ if least == 0 => Ok((machine, full)),
             Some(error) => Err(error),
             None => Err(StoreError::Damaged {
@@ -234,7 +234,7 @@ impl Machine {
         }
     }
 
-    /// The sealed snapshot that a generation begins with, in which `at` is the last entry.
+    /// Seals the first snapshot of a generation, with `at` as its last entry.
     pub(super) fn first_snapshot(
         &self,
         at: LogId,
@@ -250,12 +250,12 @@ impl Machine {
         Ok(sealed)
     }
 
-    /// Who is a member, as of the last entry that is applied.
+    /// The membership as of the last applied entry.
     pub(super) fn membership(&self) -> &Membership {
         &self.head.membership
     }
 
-    /// How many batches were carried out.
+    /// Number of batches applied.
     #[cfg(feature = "testing")]
     pub fn commits(&self) -> u64 {
         self.shared.commits.load(Ordering::Relaxed)
@@ -292,7 +292,7 @@ impl Machine {
         }
         let progress = self.head.proposers.entry(batch.member).or_default();
         if batch.incarnation > progress.incarnation && batch.number == 1 {
-            // What an earlier process left behind is no longer wanted.
+            // Discard batches left over from an earlier process.
             *progress = Progress {
                 incarnation: batch.incarnation,
                 last: 0,
@@ -312,7 +312,7 @@ impl Machine {
         }
         self.bytes += batch.sealed.len() as u64;
         let own = batch.member == self.own.member && batch.incarnation == self.own.incarnation;
-        // What this process proposed it has at hand.
+        // Our own proposals are still in memory and need no unsealing.
         let entry = own.then(|| self.own.window.entry(batch.number)).flatten();
         let entry = match entry {
             Some(entry) => entry,
@@ -339,14 +339,14 @@ impl Machine {
         Ok(())
     }
 
-    /// How things are written may be another matter from now on.
+    /// Reacts to a change of the format version or sealing key.
     fn follow_format(&self, before: (Level, Option<KeyId>)) -> io::Result<()> {
         let (level, key) = self.shared.read(|s| (s.level(), s.sealing_key()));
         if level != before.0 {
             tracing::info!(event = "format-raised", %level, "the replicated format is at {level}");
         }
         if level > self.shared.level {
-            // It is no member, or was taken for another version of the program.
+            // This process is not a member, or was mistaken for another program version.
             return Err(io::Error::other(SnapshotError::UnknownLevel(level)));
         }
         if let Some(id) = key
@@ -366,8 +366,8 @@ impl Machine {
             .map_err(|e| io::Error::other(format!("{batch}: {e}")))?;
         let entry = entry::decode(plain, self.shared.level);
         blob.zeroize();
-        // The leader looked at it before it was logged: another version of the program is the
-        // leader, or wrote this log.
+        // The leader validated the batch before logging it, so another program version is leader or
+        // wrote this log.
         entry.ok_or_else(|| {
             io::Error::other(format!(
                 "{batch} cannot be understood; another version of the program wrote it"
@@ -411,9 +411,9 @@ impl RaftStateMachine<TypeConfig> for Machine {
                 responder.send(());
             }
         }
-        // In proportion to the latest snapshot: so what snapshots cost does not grow with the
-        // state, for each byte of the log. Half, because sled holds the log in memory, and each
-        // byte of it is one that the SAs take.
+        // Scale the threshold with the latest snapshot, so the snapshot cost per log byte does not
+        // grow with the state. Use half, because sled keeps the log in memory, where it adds to the
+        // footprint of the SAs.
         let size = self.snapshots.size.load(Ordering::Relaxed);
         if self.bytes >= self.snapshot_bytes.max(size / 2) {
             self.bytes = 0;
@@ -475,7 +475,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
     }
 }
 
-/// Makes a snapshot of the state as it was.
+/// Builds a snapshot from a point-in-time copy of the state.
 pub struct Builder {
     head: Head,
     state: State,

@@ -1,4 +1,4 @@
-//! A member from its start to its end.
+//! The lifecycle of a Raft member.
 
 use super::{
     Cluster, JoinError, Leader, RaftConfig,
@@ -34,18 +34,18 @@ use tokio::{
     time,
 };
 
-/// Threads that Raft has for itself, so that nothing that a gateway computes delays a heartbeat.
+/// Dedicated Raft threads, so that gateway work never delays a heartbeat.
 const THREADS: usize = 2;
 
-/// When a member stops, it waits until what it proposed is committed, but no longer than this; and
-/// than that if nothing at all is committed: without a majority nothing ever is.
+/// Time a stopping member waits for its proposals to commit. The second limit applies when there is
+/// no progress, as happens without a majority.
 const FAREWELL: Duration = Duration::from_secs(5);
 const NO_PROGRESS: Duration = Duration::from_millis(500);
 
-/// How often to look meanwhile.
+/// Polling interval during that wait.
 const LOOK_AGAIN: Duration = Duration::from_millis(5);
 
-/// What keeps a member alive.
+/// Handle to a running member.
 pub(crate) struct Life {
     /// Ends it at once, as if by `kill -9`.
     #[cfg_attr(
@@ -74,7 +74,7 @@ pub(crate) async fn start(config: RaftConfig) -> Result<(Arc<Shared>, Cluster, L
     let (ready, started) = oneshot::channel();
     let abort = Arc::new(Notify::new());
     let aborted = Arc::clone(&abort);
-    // The runtime cannot be dropped on a thread of another one, so it has a thread that does.
+    // A runtime cannot be dropped inside another runtime, so it gets a thread of its own.
     thread::Builder::new()
         .name("raft-member".into())
         .spawn(move || live(runtime, config, ready, &aborted))
@@ -87,7 +87,7 @@ pub(crate) async fn start(config: RaftConfig) -> Result<(Arc<Shared>, Cluster, L
 
 type Ready = oneshot::Sender<Result<(Arc<Shared>, Cluster), JoinError>>;
 
-/// The whole life of a member.
+/// Runs a member from start to shutdown.
 fn live(runtime: Runtime, config: RaftConfig, ready: Ready, abort: &Notify) {
     let shared = Arc::new(Shared::new(&config.replica));
     let OpenedLog {
@@ -105,7 +105,7 @@ fn live(runtime: Runtime, config: RaftConfig, ready: Ready, abort: &Notify) {
             let mut ready = ready;
             let begun = tokio::select! {
                 begun = begin(config, log, identity, snapshots, &shared, &window) => begun,
-                // Nobody waits for it any more.
+                // The caller has stopped waiting.
                 () = ready.closed() => return None,
             };
             match begun {
@@ -134,12 +134,12 @@ fn live(runtime: Runtime, config: RaftConfig, ready: Ready, abort: &Notify) {
     end.close();
     shared.ended.send_replace(true);
     if let Some((ready, why)) = refused {
-        // Whoever hears of it can open the log again.
+        // Report the error last, so that the caller can reopen the log.
         drop(ready.send(Err(why)));
     }
 }
 
-/// A member that runs.
+/// A running member.
 struct Member {
     raft: Raft,
     shared: Arc<Shared>,
@@ -265,7 +265,7 @@ fn forwarder(
     }
 }
 
-/// Which node this is, and of which generation, durably.
+/// Persists the node ID and generation.
 async fn belong(role: &Role, log: &LogStore, succession: &Succession) -> Result<(), JoinError> {
     let named = async {
         log.name(role.node).await?;
@@ -284,7 +284,7 @@ async fn belong(role: &Role, log: &LogStore, succession: &Succession) -> Result<
     Ok(())
 }
 
-/// Who this process is among the proposers.
+/// Creates this process's proposer identity.
 fn own(member: NodeId, identity: Identity, window: &Arc<Window>) -> Result<Own, JoinError> {
     Ok(Own {
         member,
@@ -293,7 +293,7 @@ fn own(member: NodeId, identity: Identity, window: &Arc<Window>) -> Result<Own, 
     })
 }
 
-/// Starts what looks after other members.
+/// Spawns the membership and liveness tasks.
 fn look_after(
     tasks: &mut JoinSet<()>,
     cluster: &Cluster,
@@ -352,7 +352,7 @@ fn start_gathering(
 }
 
 impl Member {
-    /// Runs until the last handle is gone or Raft fails, and ends in good order.
+    /// Runs until the last handle is dropped or Raft fails, then shuts down gracefully.
     async fn run(mut self) {
         let mut failed = self.shared.failed.subscribe();
         tokio::select! {
@@ -363,14 +363,14 @@ impl Member {
             self.wait_for_commits().await;
             self.hand_over().await;
         }
-        // First of all whoever watches Raft: that it stops now is no failure.
+        // Stop the observers first, so that they do not report Raft's shutdown as a failure.
         self.tasks.shutdown().await;
         if let Err(error) = self.raft.shutdown().await {
             tracing::warn!(%error, "raft did not end well");
         }
     }
 
-    /// Waits until all that was proposed is applied, as long as there is hope.
+    /// Waits until all proposals are applied, as long as there is progress.
     async fn wait_for_commits(&self) {
         let (begun, mut first, mut progress) = (Instant::now(), None, Instant::now());
         while let Some(next) = self.own.window.first() {
@@ -390,7 +390,7 @@ impl Member {
         }
     }
 
-    /// A leader that goes in good order leaves no gap.
+    /// Transfers leadership on graceful shutdown, to avoid a gap.
     async fn hand_over(&self) {
         let limit = self.cluster.timing().election_max * 2;
         let acked = self.cluster.last_quorum_acked();
@@ -406,7 +406,7 @@ impl Member {
     }
 }
 
-/// Tells who leads, and whether Raft failed.
+/// Publishes the current leader and any Raft failure.
 async fn observe(raft: Raft, leader: watch::Sender<Option<Leader>>, shared: Arc<Shared>) {
     let mut metrics = raft.metrics();
     loop {
@@ -434,7 +434,7 @@ async fn observe(raft: Raft, leader: watch::Sender<Option<Leader>>, shared: Arc<
             return;
         }
         if metrics.changed().await.is_err() {
-            // Whoever ends it in good order has stopped this task before.
+            // A graceful shutdown would have stopped this task first.
             tracing::error!("raft is gone: this member must stop serving");
             return shared
                 .failed
@@ -443,7 +443,7 @@ async fn observe(raft: Raft, leader: watch::Sender<Option<Leader>>, shared: Arc<
     }
 }
 
-/// Makes a snapshot when the log has grown by many bytes.
+/// Triggers a snapshot when the log reaches its size threshold.
 async fn make_snapshots(raft: Raft, full: Arc<Notify>) {
     loop {
         full.notified().await;

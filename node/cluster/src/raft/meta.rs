@@ -1,4 +1,4 @@
-//! Raft's numbers as they are stored, and back.
+//! Conversions between Raft's IDs and votes and their stored form.
 
 use super::types::{LogId, NodeId, Vote};
 use openraft::vote::{RaftCommittedLeaderId, RaftLeaderId};

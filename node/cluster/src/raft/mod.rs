@@ -1,23 +1,22 @@
 //! Raft: the members agree on one log, and each applies it.
 //!
-//! - `log`: the log of a member, in memory and in its store. `writer` writes it, `meta` says how
-//!   numbers are stored.
+//! - `log`: a member's log, in memory and in its store. `writer` writes it; `meta` defines how IDs
+//!   and votes are stored.
 //! - `machine`: applies the log to the state; snapshots.
 //! - `window`, `proposer`: the proposals of this process, until they are applied here.
-//! - `transport`: how members talk. `liveness`: what makes elections short.
-//! - `admission`: who may join. `steward`: the leader brings members in and lets them go. `roster`:
-//!   who may talk to this one.
-//! - `reseal`: how former cluster keys come to be needed no more.
-//! - `founding`: how a later generation of a cluster begins. `succession`: what becomes of members
-//!   of a former one.
-//! - `member`: from the start of a member to its end. `cluster`: what others see of all this.
+//! - `transport`: RPC between members. `liveness`: keeps elections fast.
+//! - `admission`: join requests. `steward`: adds and removes members, on the leader. `roster`: the
+//!   members allowed to call this one.
+//! - `reseal`: retires old cluster keys.
+//! - `founding`: starts a new generation of a cluster. `succession`: stops members of an older one.
+//! - `member`: a member's lifecycle. `cluster`: the public handle.
 //!
-//! A proposal is done when it is applied *here*, whoever leads. It goes to the leader as part of a
-//! sealed, numbered batch, and again after each change of the leader, until it is seen applied; a
-//! batch that comes twice or too early is ignored by all members alike.
+//! A proposal completes when it is applied *locally*, regardless of the leader. It is sent to the
+//! leader in a sealed, numbered batch, and resent after each leader change until it is applied. All
+//! members ignore duplicate and out-of-order batches alike.
 //!
-//! A member that is alone is a cluster with one voter: it listens to nobody, needs no credentials,
-//! elects itself at once, and commits what is durable on its own disk.
+//! A standalone member is a cluster with one voter: it has no listener, needs no credentials,
+//! elects itself at once, and commits whatever is durable on its own disk.
 
 mod admission;
 mod cluster;
@@ -25,7 +24,7 @@ mod config;
 mod forming;
 mod founding;
 mod liveness;
-// What is public in the modules with this attribute is for `testing` alone.
+// Public items in modules with this attribute exist only for `testing`.
 #[cfg_attr(not(feature = "testing"), allow(unreachable_pub))]
 mod log;
 #[cfg_attr(not(feature = "testing"), allow(unreachable_pub))]
@@ -52,11 +51,11 @@ pub use founding::{Estate, Heir};
 pub use log::sealed_proposals;
 pub use transport::{ForwardHandler, HandlerRefusal, LeaseHandler, RelayHandler, StepDownHandler};
 
-/// What connections between members are made of, and what members prove themselves with.
+/// Member links and credentials.
 pub use evergate_links::{
     Accepted, BoxStream, Credentials, JoinToken, Links, Stream, TlsError, TokenError, connect,
 };
-/// Who takes part in elections, and their pace.
+/// Election participants and timing.
 pub use evergate_ownership::election::{MAX_VOTERS, Node, NodeId, Timing};
 
 pub(crate) use member::{Life, start};

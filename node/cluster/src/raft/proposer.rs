@@ -1,5 +1,5 @@
-//! Proposals on their way: sealed and numbered by one thread, sent to the leader by one task, and
-//! sent again until they are seen applied here.
+//! The proposal pipeline: one thread seals and numbers batches, and one task sends them to the
+//! leader, resending until they are applied locally.
 
 use super::{
     cluster::Leader,
@@ -28,7 +28,7 @@ pub(crate) struct BatchRejected(String);
 /// The longest pause after a leader refused batches.
 const PAUSE: Duration = Duration::from_millis(10);
 
-/// Takes what waits, seals and numbers it. Ends when the queue does.
+/// Batches, seals and numbers queued proposals until the queue closes.
 pub(super) fn gather(
     shared: &Shared,
     own: &Own,
@@ -63,7 +63,7 @@ pub(super) fn gather(
     Ok(())
 }
 
-/// Sends batches to whoever leads.
+/// Sends batches to the current leader.
 pub(super) struct Forwarder {
     pub(super) raft: Raft,
     pub(super) own: Own,
@@ -73,7 +73,7 @@ pub(super) struct Forwarder {
     pub(super) patience: Duration,
 }
 
-/// The way to the leader.
+/// The channel to the leader.
 enum Route {
     None,
     Open {
@@ -93,12 +93,12 @@ impl Drop for Route {
 impl Forwarder {
     /// Sends until it is aborted.
     pub(super) async fn run(mut self) {
-        // Signals that the way to the leader broke.
+        // Signals that the channel to the leader broke.
         let broken = Arc::new(Notify::new());
         loop {
             let leader = self.leader.borrow_and_update().clone();
             let mut route = self.route(leader.as_ref(), &broken);
-            // A new leader may know nothing of what the one before was sent.
+            // A new leader may not have the batches sent to its predecessor.
             let mut next = 0;
             let mut waiting_for = self.own.window.first();
             loop {
@@ -124,7 +124,8 @@ impl Forwarder {
                         break;
                     }
                     () = time::sleep(self.patience) => {
-                        // No time-out decides anything: a batch that comes twice is applied once.
+                        // The timeout does not affect correctness: a duplicate batch is applied
+                        // only once.
                         let first = self.own.window.first();
                         if first.is_some() && first == waiting_for {
                             tracing::debug!(?first, "proposals are sent again");
@@ -139,13 +140,12 @@ impl Forwarder {
         }
     }
 
-    /// Waits a little, but not when there is another leader. Whether this goes on: nobody tells who
-    /// leads any more once Raft is over.
+    /// Pauses briefly, or until the leader changes. Returns false once Raft has shut down.
     async fn pause(&mut self) -> bool {
         if let Ok(Err(_)) = time::timeout(PAUSE, self.leader.changed()).await {
             return false;
         }
-        // Whoever it is, it is looked at again.
+        // Make the loop recheck the leader.
         self.leader.mark_changed();
         true
     }
@@ -181,7 +181,7 @@ impl Forwarder {
         Route::Open { batches, call }
     }
 
-    /// Sends what is under way from a number on, and returns the number after it.
+    /// Sends in-flight batches starting at the given number, and returns the next number.
     async fn send(&self, route: &Route, next: u64) -> Result<u64, ()> {
         let mut sent = next;
         if let Route::Open { batches, .. } = route {
@@ -194,9 +194,8 @@ impl Forwarder {
     }
 }
 
-/// On the leader: logs batches in their order, until there are no more, or Raft refuses one. A
-/// leader that is new, or was not answered for too long, refuses until most members have answered
-/// it.
+/// On the leader: logs batches in order until the stream ends or Raft refuses one. A leader that is
+/// new, or has lost contact for too long, refuses until a quorum responds.
 pub(super) async fn log_batches<E: From<BatchRejected>>(
     raft: &Raft,
     batches: impl Stream<Item = Result<Batch, E>>,

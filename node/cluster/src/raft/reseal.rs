@@ -1,4 +1,4 @@
-//! How former cluster keys come to be needed no more on a member's disk.
+//! Reseals a member's on-disk data so that old cluster keys can be retired.
 
 use super::types::Raft;
 use crate::replica::Shared;
@@ -8,23 +8,23 @@ use openraft::async_runtime::WatchReceiver as _;
 use std::{sync::Arc, time::Duration};
 use tokio::time::{self, MissedTickBehavior};
 
-/// How often it is looked at. A rotation is a matter of minutes.
+/// Polling interval. A key rotation takes minutes.
 const LOOK: Duration = Duration::from_secs(1);
 
-/// The keys without which something on this member's disk could not be opened.
+/// The keys needed to open everything on this member's disk.
 pub(super) fn needed(raft: &Raft, shared: &Shared) -> Vec<KeyId> {
     let purged = raft.metrics().borrow_watched().purged.map(|id| id.index);
     shared.sealed.needed(purged)
 }
 
-/// When all have agreed on another key, what is on the disk is sealed with it as soon as that can
-/// be: by a snapshot, and without the log before it.
+/// Once the cluster agrees on a new key, reseals the disk as soon as possible by taking a snapshot
+/// and purging the log before it.
 pub(super) async fn reseal(raft: Raft, shared: Arc<Shared>) {
     let mut look = time::interval(LOOK);
     look.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         look.tick().await;
-        // Only looked at: what is purged is left out.
+        // Called for its side effect: purged entries are forgotten.
         needed(&raft, &shared);
         let Some(key) = shared.read(State::sealing_key) else {
             continue;

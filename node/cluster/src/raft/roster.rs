@@ -1,5 +1,5 @@
-//! Who may talk to this member: the members of the cluster, as Raft has them; before there is a
-//! cluster here, those that it was told of.
+//! The members allowed to call this one: Raft's membership or, until that exists, the configured or
+//! reported members.
 
 use super::types::{Membership, Node, Raft};
 use openraft::async_runtime::WatchReceiver as _;
@@ -7,17 +7,17 @@ use serde::{Deserialize, Serialize};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::watch;
 
-/// Members as one of them knows them.
+/// One member's view of the membership.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Roster {
-    /// The index of the log entry that made them members; `None` if none did.
+    /// Index of the membership log entry, if there is one.
     at: Option<u64>,
-    /// All of them.
+    /// All members.
     pub(crate) nodes: Vec<Node>,
 }
 
 impl Roster {
-    /// Those that a membership has.
+    /// Builds the list from a Raft membership.
     pub(crate) fn of(membership: &Membership) -> Self {
         Self {
             at: membership.log_id().as_ref().map(|id| id.index),
@@ -26,7 +26,7 @@ impl Roster {
     }
 }
 
-/// The latest that is known. Clones are the same.
+/// The latest known member list. Clones share it.
 #[derive(Clone)]
 pub(crate) struct Known {
     told: Arc<Mutex<Roster>>,
@@ -34,7 +34,7 @@ pub(crate) struct Known {
 }
 
 impl Known {
-    /// At first those of the configuration, or those that are stored.
+    /// Starts with the configured or stored members.
     pub(crate) fn new(configured: Vec<Node>, raft: watch::Receiver<Option<Raft>>) -> Self {
         let told = Roster {
             at: None,
@@ -50,8 +50,8 @@ impl Known {
         self.told.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes what another member, which proved to be one, says. Who lags behind hears so of members
-    /// that are to elect a leader with it.
+    /// Adopts a list reported by an authenticated member. This is how a lagging member learns of
+    /// new members it must elect a leader with.
     pub(crate) fn tell(&self, roster: Roster) {
         let mut told = self.told();
         if !roster.nodes.is_empty() && roster.at >= told.at {
@@ -72,7 +72,7 @@ impl Known {
         any.then_some(membership)
     }
 
-    /// The members: those of Raft, unless another member told of later ones.
+    /// Raft's members, unless another member reported a newer list.
     pub(crate) fn latest(&self) -> Roster {
         let own = self.membership().map(|m| Roster::of(&m));
         let told = self.told();

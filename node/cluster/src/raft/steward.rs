@@ -1,10 +1,10 @@
-//! What the leader does for members that come and go, one step after the other. What is intended is
-//! in the replicated state, so that a later leader goes on with it; who votes is in Raft's
-//! membership, and changes only here.
+//! Membership reconciler: the leader adds and removes members step by step. The intent is in the
+//! replicated state, so a later leader can continue. The voter set is in Raft's membership and
+//! changes only here.
 //!
-//! A member that comes learns first, and votes when it has nearly all. One that replaces another
-//! begins to vote in the same change in which the other one ceases to, so that there is never one
-//! voter more than before: with four voters of whom one is dead no other may die.
+//! A new member starts as a learner and is promoted once nearly caught up. A replacement is
+//! promoted in the same change that removes the old voter, so there is never an extra voter: four
+//! voters with one dead tolerate no further failure.
 
 use super::{
     cluster::{Cluster, ClusterError, MemberStatus},
@@ -22,40 +22,40 @@ use std::{
 use tokio::time::{self, MissedTickBehavior};
 use tracing::{info, warn};
 
-/// How often the leader looks.
+/// Reconciliation interval.
 const PERIOD: Duration = Duration::from_millis(100);
 
-/// A learner has nearly all when it lacks no more entries than this: what is logged in some round
-/// trips under load.
+/// Maximum lag, in entries, of a learner that counts as caught up: a few round trips' worth under
+/// load.
 const NEARLY: u64 = 256;
 
-/// A learner learns at least so long, as a leader that was alone leases to itself without end, and
-/// has to notice first that it is not alone any more.
+/// Minimum time as a learner. A leader that was alone grants itself unlimited leases, and must
+/// first notice that it no longer is.
 const LEAST: Duration = Duration::from_secs(1);
 
-/// What to do next.
+/// The next membership action.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Step {
-    /// A member is to learn.
+    /// Add a learner.
     Learn(NodeId, Node),
-    /// A member is to have no gateways: it will be replaced.
+    /// Drain a member that is about to be replaced.
     Drain(String),
-    /// The leader itself is to go: another one has to lead.
+    /// Transfer leadership, because the leader itself is being removed.
     Transfer,
-    /// A node is told that it goes.
+    /// Mark a node as removed.
     Dismiss(NodeId, String),
-    /// Members come and go in one change.
+    /// Promote and remove members in one change.
     Change {
         /// Learners that vote from now on.
         voters: BTreeMap<NodeId, Node>,
-        /// Nodes that go, and whether they vote.
+        /// Nodes to remove, and whether each is a voter.
         gone: BTreeMap<NodeId, bool>,
     },
-    /// A member is in as it should be.
+    /// Complete a member's enrolment.
     Settle(String, NodeId),
 }
 
-/// What the leader sees.
+/// The leader's view of the membership.
 struct View<'a> {
     state: &'a State,
     members: &'a [MemberStatus],
@@ -85,7 +85,7 @@ impl View<'_> {
         {
             return Some(step);
         }
-        // Who is replaced goes when its successor votes.
+        // A replaced member is removed when its successor is promoted.
         let replaced = coming.and_then(|(_, _, e)| e.replaces.as_deref());
         let gone = self
             .members
@@ -100,7 +100,7 @@ impl View<'_> {
         })
     }
 
-    /// A member that lost what it had learns as another node, and is to vote as before.
+    /// Finds a voter that lost its data and rejoined as a learner under a new node ID.
     fn returns(&self) -> Option<(String, NodeId, Enrolment)> {
         let voted = |m: &&MemberStatus| {
             let twice = |other: &MemberStatus| other.voter && other.name == m.name;
@@ -116,7 +116,7 @@ impl View<'_> {
         Some((back.name.clone(), back.id, enrolment))
     }
 
-    /// Brings a member in.
+    /// The next step in adding a member.
     fn bring(&self, name: &str, node: NodeId, enrolment: &Enrolment) -> Option<Step> {
         let wanted = Node {
             name: name.to_owned(),
@@ -153,8 +153,8 @@ impl View<'_> {
         })
     }
 
-    /// What has to be done before a member can be replaced: `None` if that is all done, and nothing
-    /// inside if it is being done.
+    /// The next step in preparing a member's replacement. Returns `None` when done, and an empty
+    /// inner option while a step is in progress.
     fn relieve(&self, old: &MemberStatus) -> Option<Option<Step>> {
         if self.state.dismissed(old.id).is_some() {
             return None;
@@ -171,7 +171,7 @@ impl View<'_> {
     }
 }
 
-/// Looks after members as long as this one leads.
+/// Reconciles the membership whenever this member leads.
 pub(super) async fn run(cluster: Cluster, shared: Arc<Shared>) {
     let mut period = time::interval(PERIOD);
     period.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -217,14 +217,14 @@ pub(super) async fn run(cluster: Cluster, shared: Arc<Shared>) {
     }
 }
 
-/// A leader has died between the two entries of a change of voters: until the second one is logged
-/// two majorities count, and nothing else can be changed. It is for who leads now to log it.
+/// Completes a voter change whose leader died between its two entries. Until the second is logged,
+/// the joint configuration needs two majorities and blocks other changes.
 async fn finish(cluster: &Cluster) {
     info!(
         event = "members-change",
         "a change of the members that a former leader began is finished"
     );
-    // Adds nobody: it only ends what is joint.
+    // An empty change only leaves the joint configuration.
     let nobody = ChangeMembers::AddVoterIds(BTreeSet::new());
     if let Err(why) = cluster.change(nobody).await {
         warn!(
@@ -235,7 +235,7 @@ async fn finish(cluster: &Cluster) {
     }
 }
 
-/// Takes a step. The next look sees what came of it.
+/// Executes a step. The next pass observes the result.
 async fn take(cluster: &Cluster, shared: &Shared, step: Step) -> Result<(), ClusterError> {
     match step {
         Step::Learn(id, node) => {

@@ -1,5 +1,4 @@
-//! The generation of this member's cluster, and what becomes of the member when there is a later
-//! one.
+//! Tracks the cluster's generation, and stops this member when a later one exists.
 
 use super::{
     JoinError,
@@ -29,27 +28,26 @@ pub(crate) struct GenerationMismatch {
     pub(crate) theirs: Generation,
 }
 
-/// A member that starts asks the others whether there is a later generation, but waits no longer
-/// than this: what does not answer may be dead.
+/// Time a starting member waits when asking others about a later generation. They may be dead.
 const ASK: Duration = Duration::from_millis(500);
 
-/// The generation of this member's cluster, once it is known. Clones are the same.
+/// The cluster's generation, once known. Clones share it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct OwnGeneration(Arc<OnceLock<Generation>>);
 
 impl OwnGeneration {
-    /// `None` as long as its log is empty and it was not let in.
+    /// `None` while the log is empty and the member has not been admitted.
     pub(crate) fn get(&self) -> Option<Generation> {
         self.0.get().copied()
     }
 
-    /// It is known from now on.
+    /// Sets the generation.
     pub(super) fn set(&self, generation: Generation) {
-        // A second time it is the same.
+        // A second call sets the same value.
         let _ = self.0.set(generation);
     }
 
-    /// As it stands in messages.
+    /// The generation in wire format.
     pub(crate) fn told(&self) -> Option<proto::Generation> {
         self.get().map(to_proto)
     }
@@ -62,7 +60,7 @@ fn to_proto(generation: Generation) -> proto::Generation {
     }
 }
 
-/// Out of a message. Who says nothing of it is of the first one.
+/// Converts from wire format. A missing value means the first generation.
 pub(super) fn from_proto(told: Option<proto::Generation>) -> Generation {
     told.map_or(Generation::FIRST, |g| Generation {
         founded: g.founded,
@@ -70,7 +68,7 @@ pub(super) fn from_proto(told: Option<proto::Generation>) -> Generation {
     })
 }
 
-/// What makes a member know that it is over.
+/// Detects that this member's generation has been superseded.
 #[derive(Clone)]
 pub(crate) struct Succession {
     pub(crate) own: OwnGeneration,
@@ -82,7 +80,7 @@ impl Succession {
     /// For a member that has, or will have, this log.
     ///
     /// # Errors
-    /// If it is over already.
+    /// If the log is already superseded.
     pub(super) fn new(
         identity: &Identity,
         log: LogStore,
@@ -98,8 +96,7 @@ impl Succession {
         Ok(Self { own, log, failed })
     }
 
-    /// The generation of who asks, which must not be a former one. From a later one this member
-    /// learns that its own is over.
+    /// Checks a caller's generation. An older one is refused; a later one supersedes this member.
     ///
     /// # Errors
     /// If they are not the same.
@@ -113,10 +110,10 @@ impl Succession {
         self.agree(Some(theirs))
     }
 
-    /// Whether a call is one of this generation.
+    /// Checks that a call comes from this generation.
     ///
     /// # Errors
-    /// If it is not: the refusal says which one this is.
+    /// If it does not; the refusal names this generation.
     pub(crate) fn agree(&self, theirs: Option<Generation>) -> Result<(), GenerationMismatch> {
         let theirs = theirs.unwrap_or_default();
         match self.own.get() {
@@ -125,8 +122,8 @@ impl Succession {
         }
     }
 
-    /// A later generation has begun: nothing is served any more, and never again with what is on
-    /// this disk.
+    /// Stops serving because a later generation exists, and marks this disk so that it is never
+    /// served from again.
     pub(super) async fn end(&self, later: Generation) {
         let own = self.own.get().unwrap_or_default();
         let why = superseded(own, later).to_string();
@@ -161,7 +158,8 @@ impl Succession {
         };
         let asked = others.iter().map(|other| {
             let (mut peer, request) = (peers.peer(other), request.clone());
-            // Each for itself: who does not answer must not make those unheard who do.
+            // Time out each call separately, so a silent member does not mask the others'
+            // responses.
             async move {
                 let told = tokio::time::timeout(ASK, peer.hello(request)).await.ok()?;
                 told.err()?.later_generation()
@@ -179,7 +177,7 @@ impl Succession {
     }
 }
 
-/// The members that a starting one may ask: those of its log, and those of its configuration.
+/// The members to query at startup: those in the log and those in the configuration.
 pub(super) fn others(configured: &[Node], stored: &Roster, own: &str) -> Vec<Node> {
     let mut all: Vec<Node> = configured.iter().chain(&stored.nodes).cloned().collect();
     all.retain(|n| n.name != own && !n.address.is_empty());
@@ -188,7 +186,7 @@ pub(super) fn others(configured: &[Node], stored: &Roster, own: &str) -> Vec<Nod
     all
 }
 
-/// What is said of a member that is of a former generation.
+/// The error for a member of a superseded generation.
 fn superseded(own: Generation, later: Generation) -> JoinError {
     JoinError::Superseded {
         own: own.number,

@@ -1,5 +1,5 @@
-//! What the tests of this crate need to see and nobody else does: the log and the state machine
-//! without a Raft around them, what is inside of a member's Raft, and calls by who is no member.
+//! Internals exposed only for this crate's tests: the log and state machine without Raft, a
+//! member's Raft state, and calls from non-members.
 
 use super::{
     Cluster, Estate, Heir, JoinError, Node,
@@ -29,13 +29,13 @@ pub use super::{
     types::{Batch, TypeConfig},
 };
 
-/// What an entry of the log begins with, before it is sealed.
+/// The first byte of an unsealed log entry.
 pub const ENTRY_FORMAT: u8 = entry::FORMAT;
 
-/// How many batches of a member are under way at once.
+/// Maximum number of batches a member has in flight.
 pub const WIDTH: usize = window::WIDTH;
 
-/// Opens the log that is there.
+/// Opens the log in the given storage.
 ///
 /// # Errors
 /// If it is in use, cannot be used, is damaged, or is shorter than it was.
@@ -43,10 +43,11 @@ pub fn open_log(storage: &Storage) -> Result<OpenedLog, StoreError> {
     LogStore::open(storage, Failed::default())
 }
 
-/// The state machine of node 1 as of the latest of these snapshots. The log goes on after `purged`.
+/// The state machine of node 1, restored from the latest of these snapshots. The log starts after
+/// `purged`.
 ///
 /// # Errors
-/// If there is no snapshot that reaches so far, or it cannot be read.
+/// If no snapshot covers that index, or it cannot be read.
 pub fn machine(
     snapshots: Arc<dyn Snapshots>,
     key: &ClusterKey,
@@ -78,7 +79,7 @@ pub fn purged(cluster: &Cluster) -> Option<u64> {
     metrics.purged.map(|id| id.index)
 }
 
-/// Has Raft panic in a member. Whether it did.
+/// Makes a member's Raft panic. Returns whether it did.
 pub async fn break_raft(cluster: &Cluster) -> bool {
     let panics = cluster
         .0
@@ -87,7 +88,7 @@ pub async fn break_raft(cluster: &Cluster) -> bool {
     panics.await.is_err()
 }
 
-/// Somebody who calls members over TCP, with whatever credentials he has.
+/// A client that calls members over TCP with arbitrary credentials.
 pub struct Caller(Peers);
 
 impl Caller {
@@ -106,7 +107,7 @@ impl Caller {
         )))
     }
 
-    /// Greets a member, and shows no cluster key.
+    /// Sends a hello without a cluster key check.
     ///
     /// # Errors
     /// If the member refuses, or is not reached.
@@ -114,7 +115,7 @@ impl Caller {
         Ok(self.0.peer(member).hello(HelloRequest::default()).await?)
     }
 
-    /// Asks a member for what operators ask for.
+    /// Forwards an operator request to a member.
     ///
     /// # Errors
     /// If the member refuses, is not reached, or does not answer within the deadline.

@@ -10,10 +10,10 @@ use openraft::alias;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// One incarnation of a member, ordered: how often it started, then random bits.
+/// Ordered ID of one run of a member: its start count, then random bits.
 pub(crate) type Incarnation = u128;
 
-/// What a log entry carries: proposals of one member, sealed by it.
+/// The payload of a log entry: one member's proposals, sealed by that member.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Batch {
     /// The proposer.
@@ -27,7 +27,7 @@ pub struct Batch {
 }
 
 impl Batch {
-    /// What the entry is sealed with.
+    /// The context that the entry's seal is bound to.
     pub fn place(&self) -> Place {
         Place::Batch {
             member: self.member,
@@ -57,7 +57,7 @@ impl fmt::Display for Batch {
 }
 
 openraft::declare_raft_types!(
-    /// Raft, as it is used here.
+    /// Raft's type configuration.
     pub TypeConfig:
         D = Batch,
         R = (),

@@ -1,4 +1,4 @@
-//! The batches of this process that are under way: sealed and numbered, not yet applied.
+//! This process's in-flight batches: sealed and numbered, but not yet applied.
 
 use super::types::Batch;
 use crate::queue::{Proposal, ProposeError};
@@ -10,11 +10,11 @@ use std::{
 };
 use tokio::sync::Notify;
 
-/// How many batches are under way at once. More than one, so that a proposal need not wait until
-/// the batch before it is committed; few, so that proposals gather to batches under load.
+/// Maximum batches in flight. More than one, so a proposal need not wait for the previous batch to
+/// commit; few, so proposals coalesce under load.
 pub(crate) const WIDTH: usize = 4;
 
-/// The batches under way.
+/// The in-flight batches.
 #[derive(Default)]
 pub(crate) struct Window {
     inner: Mutex<Inner>,
@@ -26,7 +26,7 @@ pub(crate) struct Window {
 #[derive(Default)]
 struct Inner {
     under_way: VecDeque<Pending>,
-    /// Why nothing more is taken.
+    /// The reason the window was closed.
     ended: Option<ProposeError>,
 }
 
@@ -42,7 +42,7 @@ impl Window {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Waits until another batch may be under way; false if none ever may.
+    /// Waits for room for another batch. Returns false if the window is closed.
     pub(crate) fn wait_for_room(&self) -> bool {
         let mut inner = self.lock();
         while inner.under_way.len() >= WIDTH && inner.ended.is_none() {
@@ -88,7 +88,7 @@ impl Window {
         self.lock().under_way.front().map(|p| p.batch.number)
     }
 
-    /// What a batch holds, to be applied; nobody can have it twice.
+    /// Takes a batch's commands for applying. They can be taken only once.
     pub(crate) fn entry(&self, number: u64) -> Option<Entry> {
         let mut inner = self.lock();
         let pending = inner
@@ -106,7 +106,7 @@ impl Window {
         })
     }
 
-    /// How many batches, and commands in them, are not applied.
+    /// Numbers of unapplied batches and commands.
     pub(crate) fn waiting(&self) -> (usize, usize) {
         let inner = self.lock();
         let commands = inner.under_way.iter().flat_map(|p| &p.counts).sum();
@@ -133,8 +133,8 @@ impl Window {
         }
     }
 
-    /// All up to this one were applied, but not here: a snapshot holds what became of them, and not
-    /// their outcomes.
+    /// Completes the batches up to this one, which arrived in a snapshot and so have no known
+    /// outcomes.
     pub(crate) fn skipped(&self, number: u64) {
         while let Some(pending) = self.take(number) {
             refuse(pending.proposals, &ProposeError::OutcomeUnknown);
@@ -151,7 +151,7 @@ impl Window {
         Some(pending)
     }
 
-    /// Takes nothing more, and gives up what is under way.
+    /// Closes the window and fails all in-flight batches.
     pub(crate) fn end(&self, why: &ProposeError) {
         let mut inner = self.lock();
         inner.ended = Some(why.clone());

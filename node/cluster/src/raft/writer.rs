@@ -1,5 +1,5 @@
-//! The thread that writes the log: it takes everything that waits, makes it one record, syncs once,
-//! and then calls all who wait.
+//! The log writer thread. It merges all queued appends into one record, syncs once, and notifies
+//! all waiters.
 
 use super::types::{NodeId, TypeConfig};
 use crate::replica::Failed;
@@ -16,20 +16,20 @@ use std::{
 };
 use tokio::sync::oneshot;
 
-/// What is written at once at most; a group commit gains nothing beyond.
+/// Maximum bytes per group commit; larger groups gain nothing.
 const MAX_GROUP: usize = 8 << 20;
 
-/// How far the log reaches is durable so long after the entries are: a power cut may take it back.
-/// That costs nothing but the certainty to notice it if the disk also lost entries that it had
-/// acknowledged in this time, and saves every commit a second sync.
+/// Delay before the log's end marker is synced; until then a power cut may roll it back. This saves
+/// a second sync per commit. The only cost is that a disk losing entries it acknowledged in this
+/// window may go undetected.
 const SETTLE: Duration = Duration::from_millis(50);
 
-/// What can be asked of the writer.
+/// A request to the writer.
 pub(super) enum Op {
     Append(Append),
     /// Term, node, and whether the node leads.
     Vote((u64, NodeId, bool), Done),
-    /// Nothing from this index on remains.
+    /// Remove all entries from this index on.
     Truncate(u64, Done),
     /// Everything up to this one, by term and index, is in a snapshot.
     Purge((u64, u64), Done),
@@ -38,7 +38,7 @@ pub(super) enum Op {
     Belong(Generation, Done),
     /// A later generation has begun.
     Supersede(Generation, Done),
-    /// Entries of this range, of those that were appended before.
+    /// Read a range of previously appended entries.
     Read(Range<u64>, oneshot::Sender<io::Result<Entries>>),
     End,
 }
@@ -47,31 +47,31 @@ pub(super) enum Op {
 pub(super) struct Append {
     pub(super) first: u64,
     pub(super) entries: Vec<Vec<u8>>,
-    /// What is known to be committed: term and index.
+    /// Term and index of the last entry known to be committed.
     pub(super) committed: Option<(u64, u64)>,
-    /// Who is told when they are durable.
+    /// Callbacks to run once the entries are durable.
     pub(super) done: Vec<IOFlushed<TypeConfig>>,
 }
 
 /// Entries as they are stored, by their indices.
 pub(super) type Entries = Vec<(u64, Vec<u8>)>;
 
-/// Where it is said that something is durable, or why it is not.
+/// Channel that reports durability, or the error.
 pub(super) type Done = oneshot::Sender<io::Result<()>>;
 
-/// Writes.
+/// The log writer.
 pub(super) struct Writer {
     pub(super) store: Box<dyn Store>,
-    /// Who is told when nothing can be written any more.
+    /// Receives the reason when writing fails.
     pub(super) failed: Failed,
-    /// Why nothing is written any more: what the disk holds is unknown.
+    /// The error that stopped all writes, leaving the disk contents unknown.
     pub(super) broken: Option<Arc<StoreError>>,
-    /// When the end of the log is to be made durable, if it is not.
+    /// Deadline for syncing the log's end marker, if one is pending.
     pub(super) settle_at: Option<Instant>,
 }
 
 impl Writer {
-    /// Writes until it is told to end, or nobody is left.
+    /// Writes until stopped or all senders are dropped.
     pub(super) fn run(mut self, ops: &mpsc::Receiver<Op>) {
         let mut held: Option<Op> = None;
         while let Some(op) = held.take().or_else(|| self.next(ops)) {
@@ -95,7 +95,7 @@ impl Writer {
                         entries = store.read(range)?;
                         Ok(())
                     });
-                    // Whoever asked may be gone.
+                    // The caller may be gone.
                     let _ = done.send(result.map(|()| entries).map_err(io::Error::other));
                     continue;
                 }
@@ -106,14 +106,14 @@ impl Writer {
                 Op::Truncate(from, done) => (self.guarded(|s| s.truncate(from)), done),
                 Op::Purge(upto, done) => (self.guarded(|s| s.purge(upto)), done),
             };
-            // Whoever asked may be gone.
+            // The caller may be gone.
             let _ = answer.send(result.map_err(io::Error::other));
         }
-        // What fails is known to who was to be told.
+        // Any failure has already been reported.
         let _ = self.guarded(|store| store.settle());
     }
 
-    /// Waits for what is to be done next. Meanwhile the end of the log becomes durable.
+    /// Waits for the next request, syncing the log's end marker when due.
     fn next(&mut self, ops: &mpsc::Receiver<Op>) -> Option<Op> {
         while let Some(at) = self.settle_at {
             let left = at.saturating_duration_since(Instant::now());
@@ -136,7 +136,7 @@ impl Writer {
             let before = store.meta();
             let mut meta = before;
             change(&mut meta);
-            // What is as it was is durable already, as everything is that is set here.
+            // Unchanged metadata is already durable, like everything set here.
             if meta == before {
                 return Ok(());
             }
@@ -166,8 +166,8 @@ impl Append {
         self.entries.iter().map(Vec::len).sum()
     }
 
-    /// Takes along what waits and follows: it becomes one record. Returns what waits and does not
-    /// follow.
+    /// Merges queued contiguous appends into one record. Returns the first request that cannot be
+    /// merged.
     fn gather(&mut self, ops: &mpsc::Receiver<Op>) -> Option<Op> {
         let mut bytes = self.bytes();
         while bytes < MAX_GROUP {

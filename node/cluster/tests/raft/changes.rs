@@ -1,4 +1,4 @@
-//! Who may be a member, who leads, and a cluster of one.
+//! Member authentication, leadership, and single-member clusters.
 
 use super::lab::{Lab, credentials, epoch, leader, same, snapshot, take, within};
 use evergate_cluster::{
@@ -28,13 +28,12 @@ async fn strangers_are_refused() {
         async move { within(caller.hello(&node)).await }
     };
     let another = pki::authority().unwrap();
-    // Certificates of another authority, and of ours for somebody who is no member. Neither gets as
-    // far as to be asked for the key.
+    // Certificates from a foreign CA, and from ours for a non-member. Neither reaches the key
+    // check.
     let foreign = credentials(&lab.authority, &another, "m1");
     let refused = hello(&foreign, "m1").await;
     assert!(no_connection(&refused.unwrap_err()));
-    // Members wait a second for each other, which is not much on a slow machine: then it is tried
-    // again.
+    // Retry: the one-second timeout is short on a slow machine.
     let answer = async |name: &str| {
         let own = lab.credentials(name);
         within(async {
@@ -51,7 +50,7 @@ async fn strangers_are_refused() {
     assert_eq!(refused.code(), Code::PermissionDenied, "{refused}");
     let member = answer("m1").await;
     assert!(member.message().contains("cluster keys"), "{member}");
-    // A member that is another one than it is expected to be.
+    // A member whose name is not the expected one.
     let caller = Caller::new(&lab.credentials("m1"), "m1").unwrap();
     let wrong = Node {
         name: "m2".into(),
@@ -61,7 +60,7 @@ async fn strangers_are_refused() {
     assert!(no_connection(&refused.unwrap_err()));
 }
 
-/// Anybody can connect, say nothing, and do so again.
+/// Anyone can repeatedly connect and send nothing.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn silent_strangers_keep_no_member_waiting() {
     let mut lab = Lab::new(3);
@@ -81,7 +80,7 @@ async fn silent_strangers_keep_no_member_waiting() {
         let caller = Caller::new(&lab.credentials("m1"), "m1").unwrap();
         let answer = within(caller.hello(&lab.members[0])).await;
         let first = silent.remove(0).into_std().unwrap();
-        // It has its place still, so the member did not wait for one.
+        // The silent connection still holds its slot, so the member did not wait for it.
         let is_open = first
             .peek(&mut [0])
             .is_err_and(|e| e.kind() == ErrorKind::WouldBlock);
@@ -93,9 +92,8 @@ async fn silent_strangers_keep_no_member_waiting() {
     assert!(!waited);
 }
 
-/// The connection fails before anything can be asked: none of the statuses that the service itself
-/// gives. Which it is instead depends on how far the sending had come when the handshake was
-/// refused.
+/// Whether the connection failed before reaching the service. The exact status depends on how much
+/// was sent before the handshake was refused.
 fn no_connection(status: &tonic::Status) -> bool {
     !matches!(
         status.code(),
@@ -113,7 +111,7 @@ async fn leadership_can_be_given_away() {
     let second = (first + 1) % 3;
     let cluster = all[first].cluster();
     within(async {
-        // A member may just have been elected, and not be answered yet, or not by all.
+        // A newly elected leader may not have heard from all members yet.
         while cluster.last_quorum_acked().is_none()
             || cluster.members().iter().any(|m| m.acknowledged.is_none())
         {
@@ -127,7 +125,7 @@ async fn leadership_can_be_given_away() {
     assert_eq!(leader(&all).await, second);
     assert!(cluster.last_quorum_acked().is_none());
     take(all[first], 1, 2).await;
-    // In good order, the leader goes without an election time-out.
+    // A leader that stops gracefully is replaced without an election timeout.
     within(all[second].close()).await;
     let rest: Vec<&Replica> = [first, (first + 2) % 3].map(|n| all[n]).to_vec();
     within(async {
@@ -152,7 +150,7 @@ async fn leases_are_asked_of_the_leader() {
     let replicas = lab.start_all().await;
     let all: Vec<&Replica> = replicas.iter().collect();
     leader(&all).await;
-    // Whoever leads: that may change.
+    // Register on all members, since the leader may change.
     for replica in &all {
         let cluster = replica.cluster();
         let own = cluster.name().to_owned();
@@ -214,7 +212,7 @@ async fn packets_go_from_member_to_member_until_it_takes_no_more() {
 
     let (packets, end) = within(async {
         loop {
-            // No connection within a second, on a slow machine: then it is tried again.
+            // Retry: connecting may take over a second on a slow machine.
             if let (packets, Ok(end)) = relay("yes").await {
                 break (packets, end);
             }

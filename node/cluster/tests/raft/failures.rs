@@ -19,7 +19,7 @@ async fn any_member_proposes_and_all_agree() {
         tasks.push(tokio::spawn(async move {
             for nth in 1..=20 {
                 take(&replica, n, nth).await;
-                // Seen here as soon as it is acknowledged.
+                // Visible locally as soon as it is acknowledged.
                 assert_eq!(epoch(&replica, n), nth);
             }
         }));
@@ -59,7 +59,7 @@ async fn a_killed_leader_neither_loses_nor_doubles_nor_reorders() {
         let streaming = tokio::spawn(async move {
             stream(&proposer, round, 400).await;
         });
-        // In the middle of them.
+        // Wait until the proposals are in mid-stream.
         let watched = replicas[(first + 2) % 3].clone().unwrap();
         within(async {
             while epoch(&watched, round) < 50 {
@@ -89,7 +89,7 @@ async fn a_member_that_lags_takes_a_snapshot() {
     take(&replicas[lagging], 1, 1).await;
     kill(replicas.remove(lagging)).await;
     let mut nth = 1;
-    // Snapshots are made beside that: until what it lacks is in them alone.
+    // Continue until background snapshots have purged the entries it is missing.
     within(async {
         while nth < 60 || replicas.iter().any(|r| purged(r.cluster()) < Some(20)) {
             nth += 1;
@@ -103,7 +103,7 @@ async fn a_member_that_lags_takes_a_snapshot() {
     same(&all).await;
     let back = all[2];
     assert!(back.stats().snapshots > 0);
-    // The log before its snapshot is gone everywhere: what it applied one by one is less than all.
+    // It caught up from a snapshot, so it applied only some entries individually.
     assert!(back.stats().commits < 60, "{:?}", back.stats());
     take(back, 1, nth + 1).await;
 }
@@ -120,7 +120,7 @@ async fn a_restart_of_all_keeps_everything() {
         }
         let all: Vec<&Replica> = replicas.iter().collect();
         same(&all).await;
-        // By a kill, and in good order.
+        // Once by kill, once gracefully.
         for replica in replicas {
             if round == 0 {
                 kill(replica).await;
@@ -172,7 +172,7 @@ async fn without_a_majority_nothing_is_acknowledged() {
     );
     assert!(waits.await.is_err(), "it was acknowledged");
     assert_eq!(epoch(&alone, 1), 1);
-    // With one of the others it goes on, and what was proposed then is still proposed.
+    // With a second member it makes progress, and the earlier proposal is still pending.
     let other = within(lab.start(1)).await.unwrap();
     take(&alone, 1, 3).await;
     same(&[&alone, &other]).await;
@@ -190,7 +190,7 @@ async fn a_member_whose_raft_panics_says_so_and_the_others_go_on() {
     let why = within(failed.wait_for(Option::is_some)).await.unwrap();
     assert!(why.as_ref().unwrap().contains("raft ended"), "{why:?}");
     drop(why);
-    // Nobody waits for an answer.
+    // Proposals fail rather than hang.
     assert!(within(broken.propose(taking(1, 1))).await.is_err());
     let others: Vec<&Replica> = replicas.iter().collect();
     leader(&others).await;

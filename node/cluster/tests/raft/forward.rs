@@ -1,4 +1,4 @@
-//! What operators ask of one member and another does.
+//! Forwarding of operator requests between members.
 
 use super::lab::{Lab, kill, leader, within};
 use evergate_cluster::{
@@ -24,7 +24,7 @@ fn rekey(ike: u64) -> CallRequest {
     }
 }
 
-/// Answers with the number that was asked for, or refuses in the name of who asked.
+/// Echoes the requested number, or refuses and names the caller.
 async fn answer(from: String, request: CallRequest) -> CallReply {
     let result = match request.call {
         Some(Call::Rekey(RekeyRequest {
@@ -49,8 +49,7 @@ async fn a_member_has_another_do_something_and_strangers_cannot() {
     let cluster = |r: &Replica| r.cluster().clone();
     let (a, c) = (cluster(&replicas[0]), cluster(&replicas[2]));
 
-    // A connection is waited for no longer than a second, which is not much on a slow machine: then
-    // it is tried again.
+    // Retry: the one-second connect timeout is short on a slow machine.
     let starting = |e: &ClusterError| e.to_string().contains("is starting");
     within(async {
         while !starting(&a.forward("m2", rekey(7), DEADLINE).await.unwrap_err()) {
@@ -69,7 +68,7 @@ async fn a_member_has_another_do_something_and_strangers_cannot() {
 
     let nobody = a.forward("m9", rekey(7), DEADLINE).await.unwrap_err();
     assert!(matches!(nobody, ClusterError::NoSuchMember(_)), "{nobody}");
-    // Of our authority, but no member.
+    // Certified by our CA, but not a member.
     let eve = Caller::new(&lab.credentials("eve"), "eve").unwrap();
     let refused = within(async {
         loop {

@@ -1,4 +1,4 @@
-//! A cluster goes on as another generation, and members of the former one have no part in it.
+//! Recovery starts a new generation that excludes members of the old one.
 
 use super::{
     lab::{Lab, epoch, kill, same, take, within},
@@ -18,7 +18,7 @@ fn ring() -> KeyRing {
     KeyRing::from(ClusterKey::from_bytes([7; 32]))
 }
 
-/// Begins the next generation with what a member has. Returns it.
+/// Starts the next generation from a member's data, and returns it.
 async fn recover(config: &RaftConfig, member: &Node) -> Generation {
     let estate = Estate::open(&config.storage, &ring()).await.unwrap();
     let generation = estate.generation().next(UnixMillis(1_000));
@@ -31,7 +31,7 @@ async fn recover(config: &RaftConfig, member: &Node) -> Generation {
     generation
 }
 
-/// Waits until a member has failed, and says why.
+/// Waits until a member has failed, and returns the reason.
 async fn failure(replica: &Replica) -> String {
     let mut failed = replica.failed();
     let why = within(failed.wait_for(Option::is_some)).await.unwrap();
@@ -61,19 +61,19 @@ async fn former_members_serve_nothing_whenever_they_come_back() {
     assert!(m0.cluster().is_alone() && m0.cluster().id() != former);
     assert_eq!((epoch(&m0, 1), epoch(&m0, 2)), (1, 1), "they go on");
     take(&m0, 1, 2).await;
-    // One that ran all the time hears of it.
+    // A member that kept running learns of it.
     let why = failure(&m2).await;
     assert!(
         why.contains("generation 2 of this cluster has begun"),
         "{why}"
     );
-    // One that starts again asks before it does anything, and remembers.
+    // A restarting member asks first, and remembers the answer.
     assert!(is_superseded(lab.start(1).await));
     kill(m0).await;
     assert!(is_superseded(lab.start(1).await));
     kill(m2).await;
     assert!(is_superseded(lab.start(2).await));
-    // The generation is what it is over a restart.
+    // The generation survives a restart.
     let m0 = lab.start(0).await.unwrap();
     assert_eq!(m0.cluster().generation(), generation);
     assert_eq!(epoch(&m0, 1), 2);
@@ -87,7 +87,7 @@ async fn a_former_majority_that_was_unheard_ends_when_it_hears() {
     }
     let config = lab.config(0);
     recover(&config, &lab.members[0]).await;
-    // Nobody is there who could tell them.
+    // No member of the new generation is running to notify them.
     let (m1, m2) = (lab.config(1), lab.config(2));
     let (m1, m2) = tokio::join!(Replica::join(m1), Replica::join(m2));
     let (m1, m2) = (m1.unwrap(), m2.unwrap());
@@ -131,7 +131,7 @@ async fn others_join_a_later_generation() {
         })
         .await;
         same(&[&m0, &joined]).await;
-        // It says so again after a restart.
+        // It reports the same generation after a restart.
         kill(joined).await;
         let again = lab.start(n).await.unwrap();
         assert_eq!(again.cluster().generation(), generation);
@@ -150,7 +150,7 @@ async fn a_recovery_that_broke_off_is_begun_again() {
     }
     let config = lab.config(0);
     {
-        // The first thing that is written.
+        // Interrupt recovery after its first write.
         let mut opened = config.storage.open().unwrap();
         let meta = opened.store.meta();
         let superseded = Some(Generation::FIRST.next(UnixMillis(1)));
@@ -159,7 +159,7 @@ async fn a_recovery_that_broke_off_is_begun_again() {
     let storage = config.storage.clone();
     assert!(is_superseded(Replica::join(config).await));
     {
-        // And the second.
+        // Interrupt it after the second.
         let estate = Estate::open(&storage, &ring()).await.unwrap();
         assert_eq!(estate.superseded().map(|g| g.number), Some(2));
         let heir = Heir {

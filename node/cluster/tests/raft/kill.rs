@@ -1,4 +1,4 @@
-//! `kill -9`, again and again: what was acknowledged is there afterwards.
+//! Acknowledged proposals survive repeated `kill -9`.
 
 // The child speaks to the test over its standard output.
 #![allow(clippy::print_stdout)]
@@ -63,7 +63,7 @@ fn record(id: u64) -> Arc<Record> {
     })
 }
 
-/// The child: appends from several tasks and says which SA is acknowledged. Runs until it is
+/// The child process: appends from several tasks and prints each acknowledged SA until it is
 /// killed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn child_appends() {
@@ -133,8 +133,8 @@ fn spawn(dir: &std::path::Path, failpoint: Option<&str>) -> Child {
     process.spawn().unwrap()
 }
 
-/// Reads what the child says until it is dead; kills it `after` its first acknowledgement, if it is
-/// not to die by itself.
+/// Reads the child's output until it exits. Kills it `after` its first acknowledgement, unless it
+/// is meant to die by itself.
 fn watch(mut child: Child, after: Option<Duration>, acknowledged: &mut BTreeSet<u64>) -> u32 {
     let mut epoch = 0;
     let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
@@ -142,8 +142,8 @@ fn watch(mut child: Child, after: Option<Duration>, acknowledged: &mut BTreeSet<
     let mut child = Some(child);
     while let Some(Ok(line)) = lines.next() {
         assert!(!line.contains("failed"), "{line}");
-        // A line that the kill cut off is no acknowledgement of what it seems to say; ids are
-        // checked for their epoch.
+        // A line truncated by the kill is not a valid acknowledgement, so IDs are checked against
+        // their epoch.
         if let Some(n) = line
             .find("epoch ")
             .and_then(|at| line[at + 6..].parse().ok())
@@ -203,7 +203,7 @@ async fn what_was_acknowledged_survives_kills() {
         acknowledged.len()
     );
     assert_eq!(epoch, 20);
-    // Those that were on their way: at most what the tasks of each child had open.
+    // Any extra SAs were in flight: at most those pending in each child's tasks.
     assert!(
         present.len() - acknowledged.len() <= 20 * 4,
         "{} more than acknowledged",
@@ -224,7 +224,7 @@ async fn failpoints_kill_between_append_and_answer() {
         assert!(acknowledged.is_empty());
         let replica = open(dir.path()).await;
         let present = replica.read(|s| s.sas().len());
-        // The first append is the taking of the gateway, the second has at least one SA.
+        // The first append assigns the gateway; the second has at least one SA.
         assert_eq!(present.min(1), durable, "{point}: {present}");
         replica.close().await;
     }

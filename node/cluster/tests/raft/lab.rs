@@ -16,11 +16,10 @@ use std::{
 };
 use tempfile::TempDir;
 
-/// Long enough for a machine that does other things, too.
+/// Long enough for a busy machine.
 const LIMIT: Duration = Duration::from_secs(60);
 
-/// An address of this machine that no other lab has: the port of a member that is down is nobody
-/// else's.
+/// A loopback address unique to this lab, so that nothing else takes a stopped member's port.
 fn own_address() -> Ipv4Addr {
     static LABS: AtomicU16 = AtomicU16::new(0);
     let [a, b] = LABS.fetch_add(1, Ordering::Relaxed).to_be_bytes();
@@ -64,7 +63,7 @@ impl Lab {
         }
     }
 
-    /// Whoever leads goes on leading when the machine stands still for a moment.
+    /// A lab whose leader survives brief machine stalls.
     pub(super) fn patient(count: usize) -> Self {
         Self {
             timing: Timing {
@@ -112,8 +111,8 @@ impl Lab {
         }
     }
 
-    /// One of a cluster that is formed by the first alone: it asks the members with these numbers,
-    /// with a token.
+    /// Configuration for joining a cluster that the first member formed alone, via the given
+    /// members and with a token.
     pub(super) fn joiner(
         &mut self,
         n: usize,
@@ -134,7 +133,7 @@ impl Lab {
         Replica::join(config).await
     }
 
-    /// All members at once.
+    /// Starts all members concurrently.
     pub(super) async fn start_all(&mut self) -> Vec<Replica> {
         let starts: Vec<_> = (0..self.members.len())
             .map(|n| Replica::join(self.config(n)))
@@ -152,7 +151,7 @@ impl Lab {
     }
 }
 
-/// A certificate for a name by one authority, for a member that believes another.
+/// Credentials issued by one CA, for a member that trusts another.
 pub(super) fn credentials(believed: &pki::Pair, by: &pki::Pair, name: &str) -> Credentials {
     let pair = pki::issue(by, name).unwrap();
     Credentials {
@@ -169,8 +168,8 @@ pub(super) async fn kill(replica: Replica) {
     within(ended.wait_for(|e| *e)).await.unwrap();
 }
 
-/// Takes a gateway for the so-manieth time. It is refused if it was not taken just as often before,
-/// so that this sees whatever is lost, doubled or reordered.
+/// Commands for the nth assignment of a gateway. They are refused unless exactly the preceding ones
+/// were applied, which detects loss, duplication and reordering.
 pub(super) fn taking(gateway: u32, nth: u32) -> Vec<Command> {
     vec![
         Command::RegisterMember {
@@ -199,7 +198,7 @@ pub(super) async fn within<T>(future: impl Future<Output = T>) -> T {
     tokio::time::timeout(LIMIT, future).await.expect("in time")
 }
 
-/// Which of them leads, when all agree.
+/// Waits until all agree on a leader, and returns its index.
 pub(super) async fn leader(replicas: &[&Replica]) -> usize {
     within(async {
         loop {

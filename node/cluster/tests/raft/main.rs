@@ -1,7 +1,7 @@
-//! The store under the library's own suite, whole clusters in one process over real TLS, and a
-//! member that is alone on disks that fail.
+//! Tests of the store under the Raft library's own suite, of in-process clusters over real TLS, and
+//! of a standalone member on failing disks.
 
-// Not everything here is a function with an attribute that says that it is a test.
+// Helpers outside test functions unwrap too.
 #![allow(clippy::unwrap_used)]
 
 mod alone;

@@ -1,4 +1,4 @@
-//! Members come and go.
+//! Adding and removing members.
 
 use super::lab::{Lab, kill, leader, same, take, within};
 use evergate_cluster::{
@@ -11,7 +11,7 @@ use evergate_state::{Command, Enrolment, Outcome, Refusal, Stage};
 use openraft::storage::RaftLogStorage as _;
 use std::time::Duration;
 
-/// What an operator asks of a member.
+/// Proposes an operator's command.
 async fn ask(replica: &Replica, command: Command) -> Outcome {
     within(replica.propose(vec![command]))
         .await
@@ -19,7 +19,7 @@ async fn ask(replica: &Replica, command: Command) -> Outcome {
         .remove(0)
 }
 
-/// Lets a member come, and yields its token.
+/// Invites a member and returns its token.
 pub(super) async fn invite(
     replica: &Replica,
     lab: &Lab,
@@ -64,7 +64,7 @@ fn named(list: &[usize]) -> Vec<String> {
     list.iter().map(|n| format!("m{n}")).collect()
 }
 
-/// Waits until all of them see these voters and learners, and nobody is on the way.
+/// Waits until all see these voters and learners, with no change pending.
 async fn settled(replicas: &[&Replica], voters: &[usize], learners: &[usize]) {
     let wanted = (named(voters), named(learners));
     let done = |r: &&Replica| {
@@ -102,7 +102,7 @@ async fn first(lab: &mut Lab) -> Replica {
 
 async fn grow(lab: &mut Lab, replicas: &mut Vec<Replica>, n: usize) {
     let token = invite(&replicas[0], lab, n, |_| {}).await;
-    // Any member is good enough to be asked.
+    // The joiner may contact any member.
     let asked = replicas.len() - 1;
     let config = lab.joiner(n, &[asked], Some(token));
     replicas.push(within(Replica::join(config)).await.unwrap());
@@ -122,14 +122,14 @@ async fn a_cluster_grows_from_one_to_seven_and_shrinks_again() {
     }
     let all: Vec<&Replica> = replicas.iter().collect();
     same(&all).await;
-    // Those that were there first go first, whoever of them leads.
+    // Remove the oldest members first, whichever leads.
     for n in 0..4 {
         dismiss(&replicas[n + 1], n).await;
         let rest: Vec<&Replica> = replicas[n + 1..].iter().collect();
         let voters: Vec<usize> = (n + 1..7).collect();
         settled(&rest, &voters, &[]).await;
         take(rest[0], 1, u32::try_from(n).unwrap() + 8).await;
-        // It is told, and can do nothing more.
+        // The removed member is notified and stops.
         let mut failed = replicas[n].failed();
         let why = within(failed.wait_for(Option::is_some))
             .await
@@ -154,14 +154,14 @@ async fn a_founder_that_lost_its_disk_forms_no_second_cluster() {
     let error = within(Replica::join(config)).await.unwrap_err();
     assert!(matches!(error, JoinError::Config(_)), "{error}");
     assert!(error.to_string().contains("it has lost what it had"));
-    // As one that joins it comes back, and needs no token.
+    // Configured as a joiner, it returns without a token.
     let config = lab.joiner(0, &[1, 2], None);
     let back = within(Replica::join(config)).await.unwrap();
     settled(&[&replicas[0], &replicas[1], &back], &[0, 1, 2], &[]).await;
 }
 
-/// One that came after its configuration was written leads. It hears of that one from those that it
-/// knows.
+/// The leader joined after this member's configuration was written. The member learns of it from
+/// those it knows.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_lost_its_disk_hears_of_a_leader_that_it_is_not_configured_with() {
     let mut lab = Lab::patient(4);
@@ -182,8 +182,8 @@ async fn a_member_that_lost_its_disk_hears_of_a_leader_that_it_is_not_configured
     take(&one, 1, 1).await;
 }
 
-/// Makes what a member leaves that ended before its first entry: it has a node, which has voted for
-/// this one.
+/// Creates the disk of a member that stopped before its first entry: a node ID and a vote for the
+/// given member.
 async fn has_voted(config: &RaftConfig, voted: &Replica) {
     let opened = open_log(&config.storage).unwrap();
     let mut log = opened.log;
@@ -193,8 +193,7 @@ async fn has_voted(config: &RaftConfig, voted: &Replica) {
     opened.end.close();
 }
 
-/// It has a vote, so it stays the node that it was. But it has no entry that says who the others
-/// are.
+/// The member has voted, so it keeps its node ID, but it has no membership entry.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_died_right_after_it_was_let_in_asks_again_who_there_is() {
     let mut lab = Lab::new(2);
@@ -207,7 +206,7 @@ async fn a_member_that_died_right_after_it_was_let_in_asks_again_who_there_is() 
     take(&two, 1, 1).await;
 }
 
-/// The same of one that came back with an empty disk, and died before it was taken in.
+/// The same for a member that returned with an empty disk and died before it was added.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_lost_its_disk_and_died_after_its_vote_is_taken_in() {
     let mut lab = Lab::new(3);
@@ -230,7 +229,7 @@ async fn a_token_is_for_one_member_and_once() {
         assert!(matches!(e, JoinError::Refused(_)), "{e}");
         assert!(e.to_string().contains(why), "{e}");
     };
-    // None at all, and one that was never made.
+    // No token, and one that was never issued.
     let config = lab.joiner(1, &[0], None);
     refused(
         within(Replica::join(config)).await.unwrap_err(),
@@ -241,7 +240,7 @@ async fn a_token_is_for_one_member_and_once() {
         within(Replica::join(config)).await.unwrap_err(),
         "there is no token for member m1",
     );
-    // Another member's.
+    // Another member's token.
     let token = invite(&one, &lab, 1, |_| {}).await;
     let config = lab.joiner(2, &[0], Some(token.clone()));
     refused(
@@ -254,7 +253,7 @@ async fn a_token_is_for_one_member_and_once() {
         within(Replica::join(config)).await.unwrap_err(),
         "is another one",
     );
-    // One that expired.
+    // An expired token.
     let late = invite(&one, &lab, 3, |e| {
         if let Stage::Invited { until, .. } = &mut e.stage {
             *until = UnixMillis(1);
@@ -271,19 +270,19 @@ async fn a_token_is_for_one_member_and_once() {
     let config = lab.joiner(1, &[0], Some(token.clone()));
     let two = within(Replica::join(config)).await.unwrap();
     settled_but_for_tokens(&[&one, &two]).await;
-    // Used up: also for the member itself, once it was removed.
+    // A used token fails even for its own member, after removal.
     dismiss(&one, 1).await;
     within(two.failed().wait_for(Option::is_some))
         .await
         .unwrap();
-    // It fails before its log is closed, and could not be started yet.
+    // It reports failure before its log is closed, so it cannot restart yet.
     within(two.close()).await;
     drop(two);
     let again = lab.start(1).await;
     let e = match again {
         Err(e) => e,
         Ok(back) => {
-            // What it has says that it is a member; the others say what it is.
+            // Its own data says it is a member; the others report its removal.
             let mut failed = back.failed();
             let why = within(failed.wait_for(Option::is_some))
                 .await
@@ -299,7 +298,7 @@ async fn a_token_is_for_one_member_and_once() {
         within(Replica::join(config)).await.unwrap_err(),
         "there is no token",
     );
-    // A list of members in a file is no token either.
+    // A configured member list does not replace a token.
     lab.wipe(1);
     let listed = within(lab.start(1)).await.unwrap_err();
     refused(listed, "needs a token");
@@ -348,7 +347,7 @@ async fn a_learner_learns_until_it_is_promoted_and_outdated_lists_do_no_harm() {
     let all: Vec<&Replica> = replicas.iter().collect();
     settled(&all, &[0, 1], &[2]).await;
     take(all[2], 1, 1).await;
-    // A second change while there is one.
+    // A second change while one is in progress.
     let node = all[2].cluster().id();
     let enrolment = Enrolment {
         address: lab.members[2].address.clone(),
@@ -372,8 +371,8 @@ async fn a_learner_learns_until_it_is_promoted_and_outdated_lists_do_no_harm() {
         }
     })
     .await;
-    // All restart, the first one with the list of one that it had, the others with what they joined
-    // with.
+    // Restart all with their original configurations: a one-member list for the first, join
+    // settings for the others.
     for replica in replicas {
         within(replica.close()).await;
     }

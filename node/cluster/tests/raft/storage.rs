@@ -1,4 +1,4 @@
-//! What Raft asks of a store, and what the store refuses.
+//! Raft's requirements on the store, and the store's error cases.
 
 use evergate_cluster::raft::{
     JoinError,
@@ -32,7 +32,7 @@ fn open(dir: &Path) -> Result<(LogStore, Identity, LogEnd), StoreError> {
     Ok((opened.log, opened.identity, opened.end))
 }
 
-/// The machine of a log that is closed.
+/// Opens the state machine of a closed log.
 fn machine_in(dir: &Path, purged: Option<u64>) -> Result<Machine, JoinError> {
     let storage = Storage::Directory(dir.to_owned());
     let OpenedLog { end, snapshots, .. } = open_log(&storage)?;
@@ -107,7 +107,7 @@ async fn terms(log: &mut LogStore) -> Vec<(u64, u64)> {
         .collect()
 }
 
-/// So many bytes of proposals that most are not in memory.
+/// Uses enough proposal bytes that most are evicted from memory.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_is_not_in_memory_is_read_from_the_store() {
     const ENTRIES: u64 = 40;
@@ -125,8 +125,7 @@ async fn what_is_not_in_memory_is_read_from_the_store() {
             let entry = Entry::new_normal(id(1, index), proposal(index));
             let (done, flushed) = TypeConfig::oneshot();
             log.append([entry], IOFlushed::signal(done)).await.unwrap();
-            // Those that were just appended can be read before they are durable, and who lags far
-            // behind waits for the store.
+            // New entries are readable before they are durable; old ones come from the store.
             let all = log.try_get_log_entries(..).await.unwrap();
             assert_eq!(all.len() as u64, index + 1);
             flushed.await.unwrap().unwrap();
@@ -135,7 +134,7 @@ async fn what_is_not_in_memory_is_read_from_the_store() {
         whole(&mut log, proposal, 0, ENTRIES).await;
         let part = log.limited_get_log_entries(3, ENTRIES).await.unwrap();
         assert_eq!(part.iter().map(|e| e.index()).collect::<Vec<_>>(), [3, 4]);
-        // What comes in the place of others is read, not they.
+        // Reads return the replacements, not the truncated entries.
         log.truncate_after(Some(id(1, 20))).await.unwrap();
         append(&mut log, 2, 21..22).await;
         let last = log.try_get_log_entries(20..).await.unwrap();
@@ -207,7 +206,7 @@ async fn everything_is_there_after_a_restart() {
     );
     end.close();
     drop(log);
-    // What was purged is in no snapshot here.
+    // No snapshot covers the purged entries.
     assert!(matches!(
         machine_in(dir.path(), identity.purged),
         Err(JoinError::Store(StoreError::Damaged { .. }))
@@ -288,7 +287,7 @@ impl Proposer {
 
 type EntryPayload = openraft::alias::PayloadOf<TypeConfig>;
 
-/// Applies a payload, and returns how many batches were carried out by it.
+/// Applies a payload, and returns the number of batches that took effect.
 async fn apply(machine: &mut Machine, index: &mut u64, payload: EntryPayload) -> u64 {
     let entry = Entry {
         log_id: id(1, *index),
@@ -332,11 +331,10 @@ async fn batches_are_carried_out_once_and_in_order() {
         let done = apply(&mut machine, at, one.batch(number)).await;
         assert_eq!(done, carried_out, "batch {number}");
     }
-    // Members do not count for one another.
+    // Each member has its own sequence.
     assert_eq!(apply(&mut machine, at, two.batch(4)).await, 0);
     assert_eq!(apply(&mut machine, at, two.batch(1)).await, 1);
-    // A new process: what the old one left behind comes too late, and the new one begins at its
-    // beginning.
+    // A new process starts at batch one, after which the old one's batches are ignored.
     let mut again = Proposer::new(1, 11);
     assert_eq!(apply(&mut machine, at, again.batch(4)).await, 0);
     assert_eq!(apply(&mut machine, at, one.batch(4)).await, 1);
@@ -361,7 +359,7 @@ async fn batches_are_carried_out_once_and_in_order() {
         let at = &mut at.clone();
         assert_eq!(apply(machine, at, again.batch(2)).await, 0);
         assert_eq!(apply(machine, at, again.batch(3)).await, 1);
-        // Who is removed is forgotten.
+        // A removed member is forgotten.
         apply(machine, at, membership(&[2])).await;
         assert_eq!(apply(machine, at, again.batch(4)).await, 0);
         assert_eq!(apply(machine, at, two.batch(2)).await, 1);

@@ -1,4 +1,4 @@
-//! Certificates that are over or soon will be, and those that do not say what they should.
+//! Finds certificates that have expired, will expire soon, or lack the configured identity.
 
 use super::Concern;
 use crate::Severity;
@@ -11,7 +11,7 @@ use evergate_model::UnixMillis;
 
 const DAY_MS: u64 = 86_400_000;
 
-/// Who replaces a certificate needs some days.
+/// Days of warning before expiry, to allow time for a replacement.
 const SOON_DAYS: u64 = 30;
 
 pub(super) fn review(policy: &Policy, now: UnixMillis) -> Vec<Concern> {
@@ -33,8 +33,8 @@ pub(super) fn review(policy: &Policy, now: UnixMillis) -> Vec<Concern> {
     all
 }
 
-/// How bad it is that a certificate ends when it does, and when that is in words; nothing if it is
-/// good for long.
+/// Severity and description of a problem with a certificate's validity period; none if it stays
+/// valid for long enough.
 pub fn age(
     (begins, ends): (UnixMillis, UnixMillis),
     now: UnixMillis,
@@ -112,7 +112,7 @@ fn of_connection(connection: &Connection, now: UnixMillis) -> Vec<(Severity, Str
     all
 }
 
-/// What peers will say of a chain of ours.
+/// Reasons why peers would reject one of our chains.
 fn of_ours(
     chain: &[Vec<u8>],
     id: Option<&Identity>,
@@ -148,8 +148,7 @@ mod tests {
     };
     use std::fs;
 
-    /// What is said of a connection with certificates of ours and of an authority, on a day of
-    /// 2030.
+    /// Findings for a connection with a local and a CA certificate, on a given day in 2030.
     fn said(local: &str, ends: (i32, u8), day: u8) -> Vec<(String, String)> {
         let dir = tempfile::tempdir().unwrap();
         let write = |name: &str, text: String| fs::write(dir.path().join(name), text).unwrap();

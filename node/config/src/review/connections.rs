@@ -1,4 +1,4 @@
-//! Connections that can never be used, carry nothing, or are for more people than they seem to be.
+//! Finds connections that are unreachable, carry nothing, or admit more peers than they appear to.
 
 use super::Concern;
 use crate::Severity;
@@ -47,12 +47,12 @@ pub(super) fn review(policy: &Policy) -> Vec<Concern> {
     all
 }
 
-/// Connections that stand before others. Most are for one peer, so they are found by its name among
+/// The connections seen so far. Most are for a single peer and are indexed by identity, to scale to
 /// thousands.
 #[derive(Default)]
 struct Before<'a> {
     of_one: HashMap<&'a Identity, Vec<&'a Connection>>,
-    /// Those for several, and for distinguished names, which have several forms.
+    /// Connections for several peers, or for distinguished names, which have several forms.
     others: Vec<&'a Connection>,
 }
 
@@ -66,7 +66,7 @@ impl<'a> Before<'a> {
         }
     }
 
-    /// One that takes all peers of a connection.
+    /// Finds an earlier connection that shadows this one.
     fn taking(&self, connection: &Connection) -> Option<&'a Connection> {
         let same = match &connection.remote_id {
             IdPattern::Exact(id) => self.of_one.get(id),
@@ -77,8 +77,8 @@ impl<'a> Before<'a> {
     }
 }
 
-/// Whether a peer that may use `later` and begins always gets `earlier` instead. Where that depends
-/// on what the peer says, or on its certificate, it does not.
+/// Whether an initiating peer that may use `later` always gets `earlier` instead. False if that
+/// depends on the peer's messages or certificate.
 fn takes_all_of(earlier: &Connection, later: &Connection) -> bool {
     let own = |c: &Connection| c.own_identity(0, Ipv4Addr::UNSPECIFIED.into());
     let (a, b) = (&earlier.auth, &later.auth);
@@ -95,18 +95,19 @@ fn takes_all_of(earlier: &Connection, later: &Connection) -> bool {
             .all(|p| earlier.proposals.contains(p))
 }
 
-/// Names stand for any address.
+/// Whether the peer has DNS names, which match any address.
 fn is_named(connection: &Connection) -> bool {
     !connection.remote_names.is_empty()
 }
 
-/// Whether all addresses of the second list are in the first one. An empty list has all.
+/// Whether the first list covers all addresses of the second. An empty list means all addresses.
 fn contain(all: &[IpNet], some: &[IpNet]) -> bool {
     let one = |net: &IpNet| all.iter().any(|a| a.contains(net));
     all.is_empty() || (!some.is_empty() && some.iter().all(one))
 }
 
-/// Whether whoever fits the second fits the first one, as far as that is easily told.
+/// Whether every identity matching the second pattern matches the first. Only simple cases are
+/// detected.
 fn contains_id(all: &IdPattern, some: &IdPattern) -> bool {
     match (all, some) {
         (IdPattern::Any, _) => true,
@@ -123,8 +124,8 @@ fn is_nowhere(connection: &Connection, policy: &Policy) -> bool {
     !policy.gateways.is_empty() && !own.is_empty() && !outer.any(has)
 }
 
-/// What follows if peers of a connection may call themselves anything, where nobody who vouches for
-/// one of them vouches for its name alone.
+/// Warns if a connection accepts any identity while its trust settings let peers impersonate each
+/// other.
 fn unnamed(connection: &Connection, policy: &Policy) -> Option<String> {
     let name = &connection.name;
     if connection.remote_id != IdPattern::Any {
@@ -138,7 +139,7 @@ fn unnamed(connection: &Connection, policy: &Policy) -> Option<String> {
             "connection {name:?} knows its peers by pubkeys, and has no remote.id: who has one of the keys may call himself anything, also like another peer of it"
         ));
     }
-    // An authority between, and the one above it, are the same people.
+    // An intermediate CA and its issuer count as one party.
     let anchors = connection.auth.remote.anchors(policy);
     let is_root = |a: &&&Authority| {
         a.subject == a.issuer || !anchors.iter().any(|other| other.subject == a.issuer)
@@ -179,7 +180,7 @@ fn of_child(connection: &Connection, child: &ChildConfig) -> Vec<(Severity, Stri
         let text = format!("{name} carries nothing: one side has IPv4 only, and the other IPv6");
         all.push((Severity::Error, text));
     }
-    // Everything on both sides is a tunnel that routes decide over.
+    // A match-all selector on both sides is a route-based tunnel.
     let both = remote
         .iter()
         .find(|net| net.prefix_len() > 0 && local.contains(net));

@@ -1,5 +1,5 @@
-//! What in a policy will bite: members can carry it out, but it hardly does what is meant.
-//! `evergate check`, `ctl config apply` and `ctl doctor` say the same, from here.
+//! Policy lints: settings that members can apply but that probably do not do what was intended.
+//! Shared by `evergate check`, `ctl config apply` and `ctl doctor`.
 //!
 //! There is no I/O, and the time is an argument.
 
@@ -13,14 +13,14 @@ use crate::{Config, Problem, Severity, Table};
 use evergate_ike::config::Policy;
 use evergate_model::UnixMillis;
 
-/// Something that will bite.
+/// A likely mistake in a policy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Concern {
-    /// How much.
+    /// The severity.
     pub severity: Severity,
-    /// Where it stands.
+    /// The table concerned.
     pub table: Table,
-    /// What it is and what follows, with all names that it takes to find it.
+    /// The problem and its consequence, with the names needed to locate it.
     pub text: String,
 }
 
@@ -34,7 +34,7 @@ impl Concern {
     }
 }
 
-/// Looks through a policy, as it is now.
+/// Reviews a policy as of the given time.
 pub fn policy(policy: &Policy, now: UnixMillis) -> Vec<Concern> {
     let mut all = secrets::review(policy);
     all.extend(connections::review(policy));
@@ -42,8 +42,7 @@ pub fn policy(policy: &Policy, now: UnixMillis) -> Vec<Concern> {
     all
 }
 
-/// What of a document will bite in the policy that it makes, or becomes a part of: warnings, in the
-/// order of their places.
+/// Warnings about a document in the context of the resulting policy, in source order.
 pub fn warnings(config: &Config, policy: &Policy, now: UnixMillis) -> Vec<Problem> {
     let found = self::policy(policy, now).into_iter();
     let placed = found.filter_map(|c| config.places.warning(&c.table, c.text));
@@ -58,7 +57,7 @@ mod testing {
     use crate::parse;
     use std::path::Path;
 
-    /// What is said of a document: the table, and the text.
+    /// The findings for a document, as table and text.
     pub(super) fn said(text: &str) -> Vec<(String, String)> {
         let policy = parse(text, Path::new(".")).unwrap().policy;
         let all = super::policy(&policy, UnixMillis(0)).into_iter();
@@ -66,7 +65,7 @@ mod testing {
             .collect()
     }
 
-    /// It is the only thing that is said, of this table, and holds this part.
+    /// Asserts a single finding, for this table and containing this text.
     #[track_caller]
     pub(super) fn only(text: &str, table: &str, part: &str) {
         let all = said(text);

@@ -20,15 +20,15 @@ pub(super) fn review(policy: &Policy) -> Vec<Concern> {
             Concern::new(Severity::Error, "connection", &c.name, text)
         })
         .collect();
-    // What is about secrets alone says nothing of who uses them.
+    // A policy with only secrets does not show who uses them.
     if !policy.connections.is_empty() {
         all.extend(unused(policy));
     }
     all
 }
 
-/// A round in which somebody has a pre-shared key: what we call ourselves in it, if that is said,
-/// and what the peer may.
+/// An authentication round with a pre-shared key: our identity, if configured, and the peer's
+/// identity pattern.
 type Round<'a> = (Option<&'a Identity>, &'a IdPattern);
 
 /// The rounds of a connection in which either end has a pre-shared key.
@@ -47,8 +47,8 @@ fn keyed(connection: &Connection) -> impl Iterator<Item = Round<'_>> {
     })
 }
 
-/// Identities and patterns, so that one is found among thousands. Distinguished names have several
-/// forms, so they are among the patterns.
+/// A set of identities and patterns, indexed to scale to thousands. Distinguished names have
+/// several forms, so they count as patterns.
 #[derive(Default)]
 struct Names<'a> {
     exact: HashSet<&'a Identity>,
@@ -69,8 +69,8 @@ impl<'a> Names<'a> {
         self.exact.contains(id) || self.patterns.iter().any(|p| p.matches(id))
     }
 
-    /// Whether one of them may be what a pattern means, as far as it can be told before a peer
-    /// names itself.
+    /// Whether any of them may match the pattern, as far as is known before a peer identifies
+    /// itself.
     fn may_meet(&self, pattern: &IdPattern) -> bool {
         match pattern {
             IdPattern::Exact(id) => self.have(id),
@@ -79,13 +79,13 @@ impl<'a> Names<'a> {
     }
 }
 
-/// Whose the secrets are.
+/// The owners of the secrets.
 #[derive(Default)]
 struct Keys<'a> {
-    /// There is one for anyone.
+    /// Whether some secret matches any identity.
     open: bool,
     owners: Names<'a>,
-    /// The owners of secrets with one only, which may be us.
+    /// Owners of secrets that list a single identity, which may be ours.
     alone: Names<'a>,
 }
 
@@ -116,8 +116,7 @@ impl<'a> Keys<'a> {
     }
 }
 
-/// Secrets and private keys that nobody asks for: mostly those of peers that are gone, or whose
-/// names are misspelt.
+/// Finds unused secrets and private keys, usually those of removed or misspelt peers.
 fn unused(policy: &Policy) -> Vec<Concern> {
     let mut peers = Names::default();
     let mut ours: HashSet<&Identity> = HashSet::new();
@@ -125,7 +124,7 @@ fn unused(policy: &Policy) -> Vec<Concern> {
     for (local, remote) in policy.connections.iter().flat_map(keyed) {
         peers.add(remote);
         ours.extend(local);
-        // Who has no name has that of its address.
+        // Without a configured identity, the address is used.
         nameless |= local.is_none();
         any = true;
     }
@@ -188,7 +187,7 @@ mod tests {
         ] {
             nothing(&format!("{TWO}[secrets.b]\nids = {ids}\nsecret = 'l'\n"));
         }
-        // A key that names us and somebody else is for him.
+        // A key that lists us and another identity applies only to that identity.
         let other = format!("{TWO}[secrets.b]\nids = ['gw.test', 'c.test']\nsecret = 'l'\n");
         assert_eq!(super::super::testing::said(&other).len(), 2);
     }

@@ -11,7 +11,7 @@ use rcgen::{
 };
 use std::{fs, path::Path};
 
-/// A directory with a root, an intermediate authority, and a certificate of each kind of mistake.
+/// A directory with a root CA, an intermediate CA, and a certificate for each kind of mistake.
 fn files() -> tempfile::TempDir {
     let dir = tempfile::tempdir().unwrap();
     let write = |name: &str, text: String| fs::write(dir.path().join(name), text).unwrap();
@@ -159,7 +159,7 @@ fn certificates_keys_and_authorities_are_matched() {
     let strict = matches!(&more.policy.connections[0].auth.remote, RemoteAuth::Pubkey { revocation, .. } if *revocation == RevocationPolicy::Strict);
     assert!(strict);
     assert!(config.policy.secrets.is_empty());
-    // The same with the intermediate among the authorities.
+    // The same with the intermediate configured as a CA.
     let text =
         text.replace("chain.pem", "own.pem") + "[authorities.between]\ncacert = 'between.pem'\n";
     let config = read(dir.path(), &text).unwrap();
@@ -273,7 +273,7 @@ secret = 'a'
     assert_eq!(names, ["192.0.2.1", "second.test", "second.test"]);
     assert_eq!(connection.remote_id_in(0).to_string(), "peer.test");
     assert_eq!(connection.remote_id_in(1).to_string(), "*@staff.test");
-    // A key that is missing in a later round is missed, too.
+    // A key missing in a later round is reported too.
     let config = read(
         dir.path(),
         &text.replace("alice@", "bob@other.test', 'bob@"),

@@ -1,4 +1,4 @@
-//! Every message and its place.
+//! Every error message and its location.
 
 use super::*;
 

@@ -103,7 +103,7 @@ fn good(text: &str) -> Config {
     parse(text, Path::new("/nonexistent")).unwrap_or_else(|p| panic!("{}", render("test", &p)))
 }
 
-/// All that is said of a document that is not refused.
+/// All warnings for a valid document.
 fn warned(config: &Config) -> Vec<String> {
     let all = review::warnings(config, &config.policy, NOW);
     all.iter().map(ToString::to_string).collect()

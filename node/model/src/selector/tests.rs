@@ -132,7 +132,7 @@ fn dynamic_stands_for_the_addresses() {
 
 #[test]
 fn containment_and_intersection() {
-    // What both have in common, if anything; it is the second one if the first contains it.
+    // The intersection, if any. It equals the second selector if the first contains it.
     for (a, b, common) in [
         ("10.0.0.0/8", "10.1.0.0/16", Some("10.1.0.0/16")),
         ("10.0.0.0/8", "10.0.0.0/8", Some("10.0.0.0/8")),
@@ -208,7 +208,7 @@ fn ranges_are_covered_by_the_fewest_networks() {
         nets("255.255.255.254-255.255.255.255"),
         ["255.255.255.254/31"]
     );
-    // The worst there is.
+    // The worst case.
     assert_eq!(nets("0.0.0.1-255.255.255.254").len(), 62);
     assert_eq!(
         nets("::1-ffff:ffff:ffff:ffff:ffff:ffff:ffff:fffe").len(),
@@ -230,7 +230,7 @@ fn narrowing_keeps_what_is_allowed_in_the_order_of_the_offer() {
         (&["10.0.0.0/8"], &["192.168.0.0/16"], &[]),
         (&[], &["0.0.0.0/0"], &[]),
         (&["0.0.0.0/0"], &[], &[]),
-        // The packet that is the reason, then the policy: the policy includes it (RFC 7296 §2.9).
+        // The triggering packet, then the policy, which includes it (RFC 7296 §2.9).
         (
             &["10.0.0.5[tcp/80]", "10.0.0.0/8"],
             &["10.0.0.0/16"],
@@ -278,7 +278,7 @@ fn narrowing_is_bounded() {
     let offered: Vec<_> = hosts(0).chain(hosts(1)).collect();
     let narrowed = narrow(&offered, &list(&["0.0.0.0/0"]));
     assert_eq!(narrowed, offered[..64]);
-    // A larger one still takes the place of what it contains.
+    // A larger selector still replaces those it contains.
     let with_all: Vec<_> = offered.into_iter().chain(list(&["10.0.0.0/24"])).collect();
     let narrowed = narrow(&with_all, &list(&["0.0.0.0/0"]));
     assert_eq!(narrowed, list(&["10.0.0.0/24"]));
@@ -326,7 +326,7 @@ fn packet() -> impl Strategy<Value = Packet> {
     (protocol, prop::option::of(0..6u16), ip)
 }
 
-/// Whether a packet is meant, said without the algebra.
+/// Reference implementation of packet matching, without the selector algebra.
 fn meant(ts: &TrafficSelector, (protocol, port, ip): Packet) -> bool {
     let (start, end) = ts.ports();
     let port_fits = match port {
@@ -398,7 +398,7 @@ proptest! {
         prop_assert_eq!(nets[0].network(), start);
         prop_assert_eq!(nets[nets.len() - 1].broadcast(), end);
         for pair in nets.windows(2) {
-            // Nothing between them, nothing twice, and no two that could be one.
+            // No gaps, no overlaps, and no two that could be merged.
             let next = match pair[0].broadcast() {
                 IpAddr::V4(ip) => IpAddr::V4(Ipv4Addr::from_bits(ip.to_bits() + 1)),
                 IpAddr::V6(ip) => IpAddr::V6(Ipv6Addr::from_bits(ip.to_bits() + 1)),
@@ -413,7 +413,7 @@ proptest! {
 #[test]
 fn a_rekey_offers_what_there_is_and_what_policy_has_besides() {
     for (carried, policy, want) in [
-        // As ever.
+        // Unchanged policy.
         (
             &["10.1.0.0/16", "10.2.0.0/16"][..],
             &["10.1.0.0/16", "10.2.0.0/16"][..],
@@ -430,13 +430,13 @@ fn a_rekey_offers_what_there_is_and_what_policy_has_besides() {
             &["10.2.0.0/16"],
             &["10.2.0.0/16"],
         ),
-        // The peer has narrowed it: that comes first, for a peer that takes one pair only.
+        // The selector narrowed by the peer comes first, for peers that accept only one pair.
         (
             &["10.1.2.0/24"],
             &["10.0.0.0/8"],
             &["10.1.2.0/24", "10.0.0.0/8"],
         ),
-        // The address of the end itself stays as it is.
+        // A dynamic address is kept.
         (&["192.0.2.7"], &["dynamic"], &["192.0.2.7"]),
         (
             &["192.0.2.7"],

@@ -8,7 +8,7 @@ use std::{fmt, net::IpAddr, str::FromStr};
 const ICMP: u8 = 1;
 const ICMPV6: u8 = 58;
 
-/// Names of protocols; the first of a number is the one that we write.
+/// Protocol names. The first name for a number is used for output.
 const PROTOCOLS: [(&str, u8); 17] = [
     ("icmp", ICMP),
     ("igmp", 2),
@@ -29,7 +29,7 @@ const PROTOCOLS: [(&str, u8); 17] = [
     ("udplite", 136),
 ];
 
-/// Names of services. The machine's own list is not read: every member must understand the same.
+/// Service names. The system's list is not used, so that all members parse alike.
 const SERVICES: [(&str, u16); 23] = [
     ("ftp", 21),
     ("ssh", 22),

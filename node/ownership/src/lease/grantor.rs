@@ -16,20 +16,20 @@ pub enum Denied {
     Stopped,
 }
 
-/// What the leader of one term knows of leases.
+/// The lease state of one term's leader.
 ///
-/// Made when the leader has applied an entry of its own term, so that what it reads of the state
-/// includes every assignment of its predecessors; dropped when it is no leader any more.
+/// Created once the leader has applied an entry of its own term, so that its state includes all
+/// assignments by its predecessors. Dropped when it loses leadership.
 #[derive(Debug)]
 pub struct Grantor {
     timing: Timing,
     term: u64,
     me: Owner,
-    /// Until then, leases of former leaders may run.
+    /// Latest possible expiry of leases from earlier leaders.
     inherited: BootTime,
-    /// The leader before, and until when its own leases may run, which is known.
+    /// The previous leader, and the known bound on its own leases.
     former: Option<(Owner, BootTime)>,
-    /// Until when processes that asked in this term may act.
+    /// Lease expiry of each process that asked in this term.
     until: BTreeMap<Owner, BootTime>,
     /// Gateways that are being assigned to somebody else, with the epoch that ends.
     ending: BTreeSet<(GatewayId, u32)>,
@@ -80,8 +80,8 @@ impl Grantor {
             gateways,
         };
         if request.unheard > self.timing.unheard() {
-            // It is heard but hears nothing, so it has no lease, and others should get what it has.
-            // If it does hear this, its next request says so.
+            // The process can send but not receive, so it holds no lease and its gateways should
+            // move. If this response does arrive, its next request will show that.
             return Ok(answer(Vec::new()));
         }
         let mut gateways = request.gateways.clone();
@@ -94,17 +94,17 @@ impl Grantor {
         Ok(answer(gateways))
     }
 
-    /// Grants nothing more: leadership is about to be transferred, and the votes for that ask for
-    /// no lease. The leader hands its own gateways over before.
+    /// Stops granting before a leadership transfer, whose votes do not wait for the leader's lease.
+    /// The leader hands over its own gateways first.
     pub fn stop(&mut self) {
         self.stopped = true;
     }
 
-    /// When a process may no longer act, if it does not ask again. Its gateways may be reassigned
-    /// from then on.
+    /// The time a process's lease expires unless renewed. Its gateways may be reassigned from then
+    /// on.
     pub fn silent_from(&self, owner: &Owner) -> BootTime {
         match self.until.get(owner) {
-            // What it got in this term lasts longer than anything it got before.
+            // A grant from this term outlasts all earlier ones.
             Some(until) => *until,
             None => match &self.former {
                 Some((former, until)) if former == owner => self.inherited.min(*until),
@@ -113,29 +113,29 @@ impl Grantor {
         }
     }
 
-    /// Whether a process asked in this term and its lease runs.
+    /// Whether a process holds a valid lease from this term.
     pub fn is_live(&self, owner: &Owner, now: BootTime) -> bool {
         self.until.get(owner).is_some_and(|until| now < *until)
     }
 
-    /// Processes whose leases run, in the order of their names.
+    /// Processes with valid leases, ordered by name.
     pub fn live(&self, now: BootTime) -> impl Iterator<Item = &Owner> {
         let running = self.until.iter().filter(move |(_, until)| now < **until);
         running.map(|(owner, _)| owner)
     }
 
-    /// When the next of the leases that run is over, if nobody asks meanwhile.
+    /// The next lease expiry, assuming no renewals.
     pub fn next_end(&self, now: BootTime) -> Option<BootTime> {
         let running = self.until.values().filter(|until| now < **until);
         running.min().copied()
     }
 
-    /// Starts to take a gateway away from a silent owner (`None`: nobody has it). From here on the
-    /// owner gets no lease under this epoch any more, also if it asks again before the assignment
-    /// is committed. Returns false, and does nothing, while a lease of it may run.
+    /// Starts reassigning a gateway from a silent owner (`None`: unowned). The owner gets no
+    /// further lease for this epoch, even if it asks before the assignment commits. Returns false
+    /// and does nothing while its lease may still be valid.
     ///
-    /// Whether the assignment was committed or refused: [`Grantor::settled`]. If that is not known
-    /// (a time-out), it is not settled, and may be proposed again.
+    /// Call [`Grantor::settled`] once the assignment is committed or refused. If the outcome is
+    /// unknown (a timeout), it is not settled and may be proposed again.
     #[must_use]
     pub fn reassign(
         &mut self,
@@ -156,8 +156,7 @@ impl Grantor {
         self.ending.remove(&(gateway, epoch));
     }
 
-    /// Forgets processes whose leases are over and that have nothing, so that restarts do not add
-    /// up.
+    /// Forgets processes with expired leases and no gateways, so that restarts do not accumulate.
     pub fn forget(&mut self, now: BootTime, keep: impl Fn(&Owner) -> bool) {
         let inherited = now < self.inherited;
         self.until

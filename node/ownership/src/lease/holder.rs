@@ -1,4 +1,4 @@
-//! The side of leases of every process, that of the leader included.
+//! The holder's side of leases, run by every process including the leader.
 
 use super::{BootTime, Grant, Request, Timing};
 use evergate_model::GatewayId;
@@ -8,23 +8,23 @@ use std::{
     time::Duration,
 };
 
-/// Requests that may still be answered: more than fit into a lease.
+/// Maximum outstanding requests: more than are sent during one lease.
 const OUTSTANDING: usize = 16;
 
-/// What a process may do.
+/// The leases held by a process.
 #[derive(Debug)]
 pub struct Holder {
     timing: Timing,
     me: Owner,
     next: u64,
-    /// When requests were sent, the latest last.
+    /// Send times of requests, oldest first.
     sent: VecDeque<(u64, BootTime)>,
-    /// When the latest that was answered was sent; at first, when the first was.
+    /// Send time of the latest answered request; initially that of the first request.
     heard: Option<BootTime>,
     leases: BTreeMap<GatewayId, Held>,
     /// The latest term in which something was granted, and its leader.
     grantor: Option<(u64, Owner)>,
-    /// What it is as a leader: the end of its own leases.
+    /// While leading, the upper bound on this process's own leases.
     leading: Option<BootTime>,
 }
 
@@ -66,8 +66,8 @@ impl Holder {
         }
     }
 
-    /// Takes an answer. It counts from when its request was sent; one that comes late, twice or out
-    /// of order is no harm.
+    /// Records a grant. It counts from its request's send time, so late, duplicate or reordered
+    /// grants are harmless.
     pub fn granted(&mut self, grant: &Grant) {
         let Some(&(_, sent)) = self.sent.iter().find(|(id, _)| *id == grant.id) else {
             return;
@@ -95,23 +95,22 @@ impl Holder {
         !self.remaining(gateway, epoch, now).is_zero()
     }
 
-    /// For how long it may: zero if not at all. The dead-man switch gets this.
+    /// Remaining lease time, or zero. Passed to the dead-man switch.
     pub fn remaining(&self, gateway: GatewayId, epoch: u32, now: BootTime) -> Duration {
         let held = self.leases.get(&gateway).filter(|h| h.epoch == epoch);
         held.map_or(Duration::ZERO, |h| now.until(h.until))
     }
 
-    /// Acts for a gateway no more: it was given up or lost. Answers that are under way do not bring
-    /// it back.
+    /// Drops the lease for a gateway that was released or lost. Grants in flight do not restore it.
     pub fn drop_gateway(&mut self, gateway: GatewayId) {
         self.leases.remove(&gateway);
         self.sent.clear();
     }
 
-    /// This process leads, and its quorum lease ends at `quorum_until`. All leases that it has and
-    /// gets end no later than [`Timing::overlap`] after that, so that its successor need not wait
-    /// longer. Called with every new end, and first of all before it grants anything to others; the
-    /// leader's own requests go through its [`Grantor`](super::Grantor) like all others.
+    /// Records that this process leads with a quorum lease ending at `quorum_until`. Its current
+    /// and future leases end at most [`Timing::overlap`] later, so its successor need not wait
+    /// longer. Call this before granting anything to others, and on every extension. The leader's
+    /// own requests go through its [`Grantor`](super::Grantor) like all others.
     pub fn lead(&mut self, quorum_until: BootTime) {
         let end = self.timing.own_until(quorum_until);
         self.leading = Some(end);
@@ -120,17 +119,17 @@ impl Holder {
         }
     }
 
-    /// This process does not lead any more. What it had as a leader still ends when it would have.
+    /// Records the loss of leadership. Leases obtained as leader keep their expiry.
     pub fn follow(&mut self) {
         if self.leading.take().is_some() {
-            // An answer to itself that is under way would count in full.
+            // An in-flight grant to itself would otherwise escape the bound.
             self.sent.clear();
         }
     }
 
-    /// The leader of `term`, if this process knows that it had bounded its own leases: it had, if
-    /// it granted something. `term` is that of the last log entry before the first one of this
-    /// process's own term: nobody can have granted anything after that.
+    /// The leader of `term`, if it is known to have bounded its own leases, which any grant from it
+    /// proves. `term` is that of the last log entry before this process's own term; no later leader
+    /// can have granted anything.
     pub fn former_leader(&self, term: u64) -> Option<Owner> {
         let (granted, leader) = self.grantor.as_ref()?;
         (*granted == term).then(|| leader.clone())

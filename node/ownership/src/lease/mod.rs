@@ -4,21 +4,20 @@
 //! keep two members from answering for one address at the same time, as long as clock *rates*
 //! differ by less than [`Timing::drift_ppm`].
 //!
-//! - A process ([`Holder`]) asks the Raft leader for all gateways that its applied state says are
-//!   its own. What is granted counts for [`Timing::grant`] from the moment the request was *sent*,
-//!   by the clock of the holder: however long request and answer took, the lease is over when the
-//!   leader, which counts from the receipt, thinks so.
-//! - The leader ([`Grantor`]) grants only while its own lease from the quorum is valid
-//!   ([`Timing::quorum_until`]), so that nothing is granted any more when another leader is
-//!   elected. A lease may outlive its leader: a new one grants at once to whoever asks, and leaves
-//!   silent owners alone for as long as a lease of its predecessor may run.
-//! - Nor does a leader whose followers do not answer for a moment lose its own leases with its
-//!   quorum lease: they last [`Timing::overlap`] longer, in which it is elected again, or another
-//!   one is and renews them. So that is how long a new leader leaves the gateways of its
-//!   predecessor alone, if it is certain that it had bounded its own leases so: see
-//!   [`Holder::lead`] and [`Holder::former_leader`].
+//! - A process ([`Holder`]) asks the Raft leader for all gateways it owns in its applied state. A
+//!   grant is valid for [`Timing::grant`] from when the request was *sent*, by the holder's clock.
+//!   The leader counts from receipt, so whatever the message delays, the lease has expired by the
+//!   time the leader thinks so.
+//! - The leader ([`Grantor`]) grants only while its quorum lease is valid
+//!   ([`Timing::quorum_until`]), so it has stopped by the time another leader is elected. A lease
+//!   may outlive its leader: a new leader grants at once on request, and does not reassign from
+//!   silent owners while a lease from its predecessor may be valid.
+//! - A leader's own leases outlast its quorum lease by [`Timing::overlap`], so it keeps them if
+//!   followers are briefly silent: in that time it is re-elected, or a new leader renews them. A
+//!   new leader waits that long before reassigning its predecessor's gateways, provided it knows
+//!   that the predecessor applied this bound: see [`Holder::lead`] and [`Holder::former_leader`].
 //!
-//! Pure: clocks are arguments. Times are of a clock that goes on while the machine is suspended
+//! Pure: time is an argument. Times come from a clock that keeps running during suspend
 //! (`CLOCK_BOOTTIME`), and mean nothing on another machine.
 
 mod grantor;
@@ -39,38 +38,36 @@ use std::time::Duration;
 pub struct BootTime(pub Duration);
 
 impl BootTime {
-    /// The end of time: what a cluster of one has as the end of its quorum lease.
+    /// The maximum time, used as the quorum lease expiry of a single-member cluster.
     pub const FOREVER: Self = Self(Duration::MAX);
 
-    /// So much later.
+    /// Adds a duration, saturating.
     #[must_use]
     pub fn after(self, span: Duration) -> Self {
         Self(self.0.saturating_add(span))
     }
 
-    /// How long it is until then; zero if it is past.
+    /// Time remaining until the given instant; zero if it has passed.
     pub fn until(self, then: Self) -> Duration {
         then.0.saturating_sub(self.0)
     }
 }
 
-/// How long things take. All members must have the same.
+/// Lease timing. Must be the same on all members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Timing {
-    /// A grant lasts so long. After a kill nobody serves for about this long, so it is what the gap
-    /// is made of; and it has to outlast an election, or the death of the leader would silence
-    /// those who live.
+    /// Lease duration. It determines the service gap after a kill. It must outlast an election, or
+    /// the leader's death would stop the surviving members.
     pub grant: Duration,
-    /// A holder asks this often. Two lost messages in a row must not cost the lease.
+    /// Renewal interval. Two lost messages in a row must not cost the lease.
     pub renew: Duration,
-    /// Two clocks differ in rate by no more than so many millionths.
+    /// Maximum rate difference between two clocks, in parts per million.
     pub drift_ppm: u32,
     /// Raft's longest election time-out, which is how long its followers refuse votes after they
     /// heard of a leader.
     pub election_timeout_max: Duration,
-    /// What the leader's own quorum lease ends earlier, for what is neither counted nor bounded
-    /// elsewhere.
+    /// Safety margin subtracted from the leader's quorum lease, for delays not bounded elsewhere.
     pub margin: Duration,
 }
 
@@ -89,8 +86,8 @@ impl Default for Timing {
 }
 
 impl Timing {
-    /// Of a cluster of one: what is granted lasts, since nobody else can have it. There is one
-    /// process at a time, as the store lets a second one not in.
+    /// Timing for a single-member cluster: leases never expire, as there is no other owner. The
+    /// store admits only one process at a time.
     pub const ALONE: Self = Self {
         grant: Duration::MAX,
         renew: Duration::from_secs(1),
@@ -99,51 +96,50 @@ impl Timing {
         margin: Duration::ZERO,
     };
 
-    /// What to wait by the own clock, to be sure that another clock has counted `span`.
+    /// Time to wait on the local clock to be sure that another clock has counted `span`.
     pub fn surely(&self, span: Duration) -> Duration {
         span.saturating_add(self.drift(span))
     }
 
-    /// Until when a leader may grant, if a quorum answered what it sent at `last_quorum_acked`: no
-    /// follower votes for another before that. Of a cluster of one it is not asked: there it is
-    /// [`BootTime::FOREVER`].
+    /// The end of the leader's quorum lease, given that a quorum acknowledged a message sent at
+    /// `last_quorum_acked`. No follower votes for another leader before then. A single-member
+    /// cluster uses [`BootTime::FOREVER`] instead.
     pub fn quorum_until(&self, last_quorum_acked: BootTime) -> BootTime {
         let whole = self.election_timeout_max;
         let sure = whole.saturating_sub(self.drift(whole));
         last_quorum_acked.after(sure.saturating_sub(self.margin))
     }
 
-    /// How much longer than its quorum lease a leader's own leases last, so that they outlast an
-    /// election: its followers stand for election within another time-out, and the rest is for the
-    /// votes and for its request to the new leader.
+    /// Time by which a leader's own leases outlast its quorum lease, to cover an election: one more
+    /// timeout for followers to stand, and the rest for the votes and its request to the new
+    /// leader.
     pub fn overlap(&self) -> Duration {
         self.election_timeout_max * 2
     }
 
-    /// When a leader's own leases end, if its quorum lease ends at `quorum_until`.
+    /// Expiry of a leader's own leases, if its quorum lease ends at `quorum_until`.
     pub(crate) fn own_until(&self, quorum_until: BootTime) -> BootTime {
         let overlap = self.overlap();
         quorum_until.after(overlap.saturating_sub(self.drift(overlap)))
     }
 
-    /// A process that was not answered for longer than this is granted nothing until it hears that:
-    /// what it does not hear of would keep its gateways from others.
+    /// A process without a response for this long is granted nothing until it receives one. Grants
+    /// it never receives would only keep its gateways from others.
     pub(crate) fn unheard(&self) -> Duration {
         self.grant / 2
     }
 
-    /// The shortest grant that outlasts an election: the followers believe in the dead leader for
-    /// one time-out, stand for election within another, and have the time of a third for the votes,
-    /// the first entry, and the request to the new leader. The last request to the old one may have
-    /// been a period ago.
+    /// The shortest lease that outlasts an election: one timeout in which followers still trust the
+    /// dead leader, one to stand for election, and one for the votes, the first entry and the
+    /// request to the new leader. The last renewal may also be one interval old.
     pub fn shortest_grant(&self) -> Duration {
         self.election_timeout_max * 3 + self.renew
     }
 
-    /// What is wrong with the values, if anything.
+    /// Validates the values.
     ///
     /// # Errors
-    /// The sentence for the operator.
+    /// A message for the operator.
     pub fn check(&self) -> Result<(), &'static str> {
         if self.renew.is_zero() || self.renew * 3 > self.grant {
             return Err("a lease must last for at least three renewals");
@@ -163,31 +159,31 @@ impl Timing {
     }
 
     fn drift(&self, span: Duration) -> Duration {
-        // Twice a millionth too much for the rounding.
+        // Add 2 ppm to cover rounding.
         span.mul_f64(f64::from(self.drift_ppm + 2) / 1e6)
     }
 }
 
-/// What a process asks for.
+/// A lease request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Request {
-    /// Grows with every request of the process; the answer repeats it.
+    /// Increases with each request of the process; echoed in the response.
     pub id: u64,
-    /// Who asks.
+    /// The requesting process.
     pub owner: Owner,
-    /// The gateways that it believes to have, with their epochs. May be empty: then it only says
-    /// that it lives.
+    /// The gateways it believes it owns, with their epochs. If empty, the request only signals
+    /// liveness.
     pub gateways: Vec<(GatewayId, u32)>,
-    /// How long ago it sent the latest request that was answered.
+    /// Time since it sent the latest request that was answered.
     pub unheard: Duration,
 }
 
-/// What it gets.
+/// The response to a lease request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Grant {
-    /// The request's.
+    /// The request's ID.
     pub id: u64,
-    /// The Raft term in which it is granted, and the leader of it.
+    /// The Raft term of the grant.
     pub term: u64,
     /// The leader.
     pub leader: Owner,

@@ -1,4 +1,4 @@
-//! Rules one by one; `simulation` has them all at once.
+//! Tests of individual rules; `simulation` tests them together.
 
 mod simulation;
 
@@ -109,7 +109,7 @@ fn only_owners_are_granted_what_is_theirs() {
 fn a_silent_owner_is_waited_for() {
     let mut grantor = grantor(None);
     let a = owner("a");
-    // Nothing was heard of it in this term: what the leader before granted may run.
+    // No request in this term, so the previous leader's grant may still be valid.
     assert!(!grantor.reassign(G1, 3, Some(&a), at(1151)));
     let request = holder().request(at(0), vec![(G1, 3)]);
     grantor
@@ -120,7 +120,7 @@ fn a_silent_owner_is_waited_for() {
     assert!(!grantor.reassign(G1, 3, Some(&a), at(1251)));
     assert!(grantor.reassign(G1, 3, Some(&a), at(1252)));
     assert!(!grantor.is_live(&a, at(1252)));
-    // It is back, but too late for this gateway, until it is known what became of the assignment.
+    // The owner is back, but gets no lease for this gateway until the assignment is settled.
     let grant = |g: &mut Grantor| {
         g.grant(&request, at(1260), at(2000), |_| Some(3))
             .unwrap()
@@ -168,7 +168,7 @@ fn a_process_that_hears_no_answers_is_not_kept_alive_by_its_requests() {
     assert!(!grantor.reassign(G1, 3, Some(&owner("a")), at(1226)));
     assert!(grantor.reassign(G1, 3, Some(&owner("a")), at(1227)));
     grantor.settled(G1, 3);
-    // It hears again, and is granted something again.
+    // Once it receives responses again, it is granted leases again.
     holder.granted(&late);
     let next = holder.request(at(1230), own());
     assert_eq!(granted(&mut grantor, &next, 1230).gateways, []);
@@ -186,7 +186,7 @@ fn nobody_is_not_waited_for_and_a_former_leader_only_as_long_as_its_own_leases_m
     assert!(bounded.reassign(G1, 3, Some(&owner("a")), at(1061)));
     assert!(!bounded.reassign(G2, 3, Some(&owner("b")), at(1061)));
     assert!(bounded.reassign(G2, 3, None, at(1000)));
-    // One that asked in this term is like all others.
+    // Once it has asked in this term, it is treated like any other owner.
     let mut asked = grantor(Some("a"));
     let request = holder().request(at(0), vec![]);
     asked.grant(&request, at(1001), at(2000), |_| None).unwrap();
@@ -213,7 +213,7 @@ fn a_leaders_own_leases_end_a_known_time_after_its_quorum_lease() {
     let next = holder.request(at(210), vec![(G1, 3)]);
     holder.granted(&answer(&next));
     assert_eq!(holder.remaining(G1, 3, at(210)), ms(150));
-    // An answer to itself that is late must not count in full.
+    // A late grant to itself must not escape the bound.
     let late = holder.request(at(390), vec![(G1, 3)]);
     holder.follow();
     holder.granted(&answer(&late));
@@ -282,7 +282,7 @@ fn timings_that_cannot_work_are_refused() {
         ..d
     };
     assert_eq!(shortest.check(), Ok(()));
-    // A quorum lease is shorter than what the followers keep by any clock within the bound.
+    // The quorum lease ends before the followers' timeout, on any clock within the drift bound.
     assert!(d.quorum_until(at(1000)) < at(1090));
     assert_eq!(BootTime::FOREVER.after(ms(1)), BootTime::FOREVER);
 }

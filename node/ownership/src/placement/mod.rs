@@ -1,5 +1,5 @@
-//! Which virtual gateway should be with which member. Pure and deterministic: the leader asks again
-//! whenever something changed.
+//! Placement of virtual gateways on members. Pure and deterministic: the leader reruns it on every
+//! change.
 
 #[cfg(test)]
 mod tests;
@@ -14,20 +14,20 @@ use std::{
 /// A configured virtual gateway, as the leader sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Seat {
-    /// Which.
+    /// The gateway's ID.
     pub gateway: GatewayId,
     /// Its epoch; 0 if it was never assigned.
     pub epoch: u32,
-    /// Who has it.
+    /// Current ownership.
     pub holding: Holding,
 }
 
-/// Whether somebody has a gateway.
+/// The ownership status of a gateway.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Holding {
-    /// Nobody, or somebody whose lease is surely over.
+    /// Unowned, or the owner's lease has certainly expired.
     Free,
-    /// A process that does not answer, but whose lease may still run: nothing can be done but wait.
+    /// The owner is silent but its lease may still be valid, so the leader must wait.
     Uncertain,
     /// A live process.
     Held(Owner),
@@ -36,48 +36,48 @@ pub enum Holding {
 /// A live process of a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Candidate {
-    /// Which.
+    /// The process.
     pub owner: Owner,
     /// It should have no gateways.
     pub draining: bool,
-    /// What fails together with it, and its share.
+    /// Its zone and weight.
     pub place: Place,
 }
 
-/// What should be done.
+/// A placement action.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
     /// Assign a free gateway.
     Assign {
-        /// Which.
+        /// The gateway to assign.
         gateway: GatewayId,
         /// The epoch that ends.
         epoch: u32,
-        /// Who gets it.
+        /// The new owner.
         to: Owner,
     },
     /// Ask the holder of a gateway to hand it over.
     Move {
-        /// Which.
+        /// The gateway to move.
         gateway: GatewayId,
         /// The epoch that ends.
         epoch: u32,
-        /// Who has it.
+        /// The current owner.
         from: Owner,
-        /// Who should get it.
+        /// The intended owner.
         to: Owner,
     },
 }
 
-/// What should be done now. `moving` says of handovers that were asked for who should get the
-/// gateway; such a gateway counts as being there already, and goes there once it is free. With
-/// `balance`, gateways are moved as long as that makes the greatest share smaller: with equal
-/// weights, until no member has two more than another. The same is then done between zones, where
-/// no member has more than its share for that.
+/// Computes the actions to take now. `moving` holds the targets of requested handovers; such a
+/// gateway already counts toward its target and is assigned there once free. With `balance`,
+/// gateways move as long as that reduces the largest share: with equal weights, until no member has
+/// two more than another. Zones are then balanced likewise, without pushing any member above its
+/// share.
 ///
-/// Free gateways go to the member that then has the smallest share for its weight; among such
-/// members to the one whose zone has, then the lowest name. Members that drain get something only
-/// if there is nobody else.
+/// A free gateway goes to the member with the smallest resulting share for its weight; ties are
+/// broken by zone share, then by lowest name. Draining members are used only if there are no
+/// others.
 pub fn plan(
     seats: &[Seat],
     candidates: &[Candidate],
@@ -87,7 +87,7 @@ pub fn plan(
     Plan::new(seats, candidates, moving).run(balance)
 }
 
-/// Gateways for a weight. Shares are compared exactly: as fractions.
+/// Gateways per weight, compared exactly as a fraction.
 #[derive(Clone, Copy, Debug)]
 struct Share {
     count: u64,
@@ -121,7 +121,7 @@ impl PartialEq for Share {
 
 impl Eq for Share {}
 
-/// Who should have some gateways, and what it will have.
+/// The zone and planned share of an eligible member.
 struct Load<'a> {
     zone: &'a str,
     share: Share,
@@ -150,7 +150,7 @@ impl<'a> Plan<'a> {
                 (&c.owner, Load { zone, share })
             })
             .collect();
-        // Who is gone, or should have nothing, does not count as a destination.
+        // Ignore targets that are gone or draining.
         let moving: BTreeMap<GatewayId, &Owner> = moving
             .iter()
             .map(|(gateway, to)| (*gateway, to))
@@ -184,7 +184,7 @@ impl<'a> Plan<'a> {
         self.actions
     }
 
-    /// What a zone will have. Members that say nothing of a zone are in one.
+    /// A zone's planned share. Members without a zone form one zone.
     fn zone(&self, zone: &str) -> Share {
         let members = self.load.values().filter(|l| l.zone == zone);
         members.fold(
@@ -199,7 +199,7 @@ impl<'a> Plan<'a> {
         )
     }
 
-    /// Whoever has least, with one more.
+    /// The member with the smallest share after gaining one gateway.
     fn least(&self) -> Option<&'a Owner> {
         let least = self.load.iter().min_by_key(|(owner, load)| {
             let zone = self.zone(load.zone).with_one_more();
@@ -241,7 +241,7 @@ impl<'a> Plan<'a> {
         }
     }
 
-    /// Gateways that are held, and that nobody was asked to hand over.
+    /// Owned gateways with no handover pending.
     fn resting(&self) -> Vec<(&'a Seat, &'a Owner)> {
         let resting = self.seats.iter().filter_map(|seat| match &seat.holding {
             Holding::Held(owner) if !self.moving.contains_key(&seat.gateway) => {
@@ -288,7 +288,7 @@ impl<'a> Plan<'a> {
         }
     }
 
-    /// Members that have something to give, and their loads.
+    /// Members with movable gateways, and their loads.
     fn givers(
         &self,
         movable: &[(&'a Seat, &'a Owner)],
@@ -298,8 +298,8 @@ impl<'a> Plan<'a> {
         givers.map(|(owner, load)| (*owner, load))
     }
 
-    /// From the member with the greatest share to the one that would have the smallest, if it has
-    /// less then than the other now.
+    /// A move from the most loaded to the least loaded member, if the target's new share is below
+    /// the source's current one.
     fn between_members(&self, movable: &[(&'a Seat, &'a Owner)]) -> Option<(&'a Owner, &'a Owner)> {
         let to = self.least()?;
         let (from, most) = self
@@ -308,8 +308,7 @@ impl<'a> Plan<'a> {
         (most.share > self.load[to].share.with_one_more()).then_some((from, to))
     }
 
-    /// From one zone to another that has less for the weight of its members, between members to
-    /// whom it makes no difference.
+    /// A move to a zone with a smaller share that does not worsen the balance between members.
     fn between_zones(&self, movable: &[(&'a Seat, &'a Owner)]) -> Option<(&'a Owner, &'a Owner)> {
         let better = |from: &Load<'_>, to: &Load<'_>| {
             from.zone != to.zone

@@ -112,10 +112,10 @@ fn a_member_that_comes_gets_its_share_and_then_there_is_rest() {
     let candidates = live(&["a", "b", "c"]);
     let moves = planned(&seats, &candidates);
     assert_eq!(moves, [hand_over(5, "b", "c"), hand_over(4, "a", "c")]);
-    // While they are under way nothing more is asked for.
+    // No further moves are planned while these are pending.
     let moving = [(GatewayId(5), owner("c")), (GatewayId(4), owner("c"))].into();
     assert_eq!(plan(&seats, &candidates, &moving, true), []);
-    // Given up, they go where they were meant to, whoever has least.
+    // Once released, they go to their intended target regardless of load.
     let mut given = seats;
     given[4] = free(4);
     let now = plan(&given, &candidates, &moving, true);
@@ -148,7 +148,7 @@ fn a_draining_member_gives_all_and_gets_nothing() {
             hand_over(2, "a", "b")
         ]
     );
-    // Nobody else: better served by one that is about to go than not at all.
+    // With no other member, a draining one is better than none.
     assert_eq!(
         planned(&[free(5), held(1, "a")], &candidates[..1]),
         [assign(5, "a")]
@@ -179,7 +179,7 @@ fn placed(name: &str, zone: &str, weight: u32) -> Candidate {
     }
 }
 
-/// Who has what once all that is planned is done.
+/// The ownership after all planned actions.
 fn after(seats: &[Seat], actions: &[Action]) -> Vec<Seat> {
     let mut seats = seats.to_vec();
     for action in actions {
@@ -207,7 +207,7 @@ fn gateways_are_spread_by_weight() {
     let candidates = [placed("a", "", 100), placed("b", "", 300)];
     let then = after(&seats, &planned(&seats, &candidates));
     assert_eq!((count(&then, "a"), count(&then, "b")), (2, 6));
-    // As heavy as the other now: two move, and no more.
+    // With equal weights, exactly two gateways move.
     let even = [placed("a", "", 100), placed("b", "", 100)];
     assert_eq!(planned(&then, &even).len(), 2);
 }

@@ -1,4 +1,4 @@
-//! What members say of their data planes.
+//! Members' data plane capabilities.
 
 use super::*;
 use crate::{Abilities, Refusal};
@@ -26,7 +26,7 @@ fn only_what_all_members_can_do_counts() {
     assert_eq!(state.abilities(), no_tcp);
     let kept = State::from_snapshot(&state.to_snapshot()).unwrap();
     assert_eq!(kept.abilities(), no_tcp);
-    // Who is no member's process any more says nothing.
+    // Announcements from a superseded process are refused.
     apply(&mut state, register("b", 3));
     assert_eq!(
         apply(&mut state, describe("b", 2, Abilities::ALL)),
@@ -37,7 +37,7 @@ fn only_what_all_members_can_do_counts() {
         apply(&mut state, describe("c", 1, no_tcp)),
         Outcome::Refused(Refusal::UnknownMember(_))
     ));
-    // And who is removed does not count.
+    // A removed member no longer counts.
     apply(
         &mut state,
         Command::RemoveMember {

@@ -1,4 +1,4 @@
-//! Members that come and go.
+//! Adding and removing members.
 
 use crate::{
     Command, Entry, Outcome, Refusal, State,
@@ -84,7 +84,7 @@ fn one_member_comes_at_a_time_and_open_tokens_are_bounded() {
     at(&mut state, 4, admit("m0", DIGEST, 1)).unwrap();
     let other = at(&mut state, 5, admit("m1", DIGEST, 2));
     assert_eq!(other, Err(Refusal::ChangeUnderWay("m0".into())));
-    // What expired makes place, and what was admitted stays.
+    // Expired tokens make room; admitted members stay.
     at(&mut state, 100, invite("more", 200)).unwrap();
     let names: Vec<&str> = state.enrolments().map(|(name, _)| name).collect();
     assert_eq!(names, ["m0", "more"]);

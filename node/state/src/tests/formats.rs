@@ -1,8 +1,8 @@
-//! What former levels of the format wrote is still read, and means the same.
+//! Data written in earlier format versions is still readable and means the same.
 //!
-//! `formats/level-N.log` has the entries of a history, and `formats/level-N.snapshot` the state
-//! that it leads to, both written by the program when `N` was the latest level. They are made once,
-//! by this test with `EVERGATE_WRITE_FORMATS=1`, and never again.
+//! `formats/level-N.log` has the entries of a history, and `formats/level-N.snapshot` the resulting
+//! state, both written when `N` was the latest format version. They are generated once, by this
+//! test with `EVERGATE_WRITE_FORMATS=1`, and never again.
 
 use super::*;
 use crate::{Abilities, Carried, Counters, Enrolment, KeyId, Level, MemberKeys, Place, Stage};
@@ -199,7 +199,7 @@ fn members() -> Vec<Command> {
     ]
 }
 
-/// Something of everything that there is.
+/// A history that covers every kind of data.
 fn history() -> Vec<Entry> {
     let entries = [begin(), sas(), reports(), keys(), members()];
     let entries = entries.into_iter().zip(1u64..);
@@ -247,8 +247,7 @@ fn what_former_levels_wrote_means_the_same() {
 fn each_command_of_the_latest_level_is_in_its_file() {
     let log = postcard::to_stdvec(&history()).unwrap();
     assert!(fs::read(file(Level::LATEST.0, "log")).unwrap() == log);
-    // A variant that is new makes this not compile: put it into the history of the level that it
-    // belongs to.
+    // A new variant breaks this match: add it to the history of its format version.
     let known = |command: &Command| match command {
         Command::RegisterMember { .. } => 0,
         Command::RemoveMember { .. } => 1,

@@ -1,4 +1,4 @@
-//! What the next generation of a cluster begins with.
+//! The initial state of a cluster's next generation.
 
 use super::*;
 use evergate_ike::sa::CookieSecrets;
@@ -58,21 +58,21 @@ fn an_heir_has_the_policy_and_no_sa() {
     assert_eq!(heir.members().count(), 0);
     assert_eq!(heir.level(), state.level());
     assert!(State::from_snapshot(&heir.to_snapshot()).unwrap() == heir);
-    // To be an heir again changes nothing.
+    // The operation is idempotent.
     assert!(heir.heir() == heir);
 }
 
 #[test]
 fn epochs_and_addresses_go_on_in_the_next_generation() {
     let mut heir = in_service().heir();
-    // What a process of the former generation says is not heard.
+    // Commands from a process of the old generation are refused.
     let refused = apply(
         &mut heir,
         put(1, vec![established(3, 1, "c", vec![], vec![])]),
     );
     assert!(matches!(refused, Outcome::Refused(_)));
     assert_eq!(take(&mut heir, GW), Outcome::Epoch { epoch: 2 });
-    // Who had an address gets it again, whoever comes first.
+    // Each identity gets its old address back, regardless of order.
     let leased = |address| Outcome::Leased(vec![ip(address)]);
     assert_eq!(apply(&mut heir, lease(2, 8, "b")), leased("10.0.0.2"));
     assert_eq!(apply(&mut heir, lease(2, 9, "a")), leased("10.0.0.1"));

@@ -37,8 +37,8 @@ fn a_key_is_used_when_all_members_would_use_it() {
     assert_eq!(state.sealing_key(), Some(OLD), "b would not use it");
     apply(&mut state, announce("b", 1, &[NEW, OLD]));
     assert_eq!(state.sealing_key(), Some(NEW));
-    // Who comes and has said nothing changes nothing, nor does a member that has lost the former
-    // one.
+    // Neither a new member that has announced nothing nor one that dropped the old key changes the
+    // sealing key.
     apply(&mut state, register("c", 1));
     apply(&mut state, announce("a", 1, &[NEW]));
     assert_eq!(state.sealing_key(), Some(NEW));

@@ -1,5 +1,4 @@
-//! Levels of the format: when they are raised, and that what was written in former ones is still
-//! read.
+//! Format versions: when they are raised, and that older ones stay readable.
 
 use super::*;
 use crate::{Level, Refusal};
@@ -23,14 +22,14 @@ fn the_level_is_what_all_members_understand() {
     assert_eq!(state.level(), Level(1), "c has said nothing");
     apply(&mut state, announce("c", 3, 4));
     assert_eq!(state.level(), Level(2));
-    // Another process may be of another version. What was raised stays.
+    // A new process may be another release. The format version never drops.
     apply(&mut state, register("b", 5));
     assert_eq!(state.level(), Level(2));
     assert_eq!(
         apply(&mut state, announce("b", 2, 9)),
         Outcome::Refused(Refusal::Superseded("b".into()))
     );
-    // Who holds the others back is not waited for any more when it is removed.
+    // Removing the outdated member unblocks the upgrade.
     apply(
         &mut state,
         Command::RemoveMember {

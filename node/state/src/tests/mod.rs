@@ -202,7 +202,7 @@ fn record(id: u64, revision: u64, phase: Phase) -> Record {
     }
 }
 
-/// Requests that are under way, the first of which has this Message ID.
+/// Pending requests, starting at this Message ID.
 fn pending<const N: usize>(id: u32, tasks: [Task; N]) -> OutboundWindow {
     let request = |(id, task)| PendingRequest {
         id,

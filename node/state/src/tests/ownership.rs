@@ -50,7 +50,7 @@ fn what_a_leader_decides_counts_in_its_term_only() {
             expected_epoch: 1,
         }],
     };
-    // It was sent again to a later leader, which may have granted the owner of epoch 1 another
+    // The command was resent to a later leader, which may have granted the owner of epoch 1 another
     // lease.
     let stale = [Outcome::Refused(Refusal::StaleTerm { given: 3 })];
     assert_eq!(state.apply_in_term(&entry, Some(4)), stale);
@@ -70,7 +70,7 @@ fn only_the_registered_process_gets_a_gateway() {
     apply(&mut state, register("b", 2));
     let superseded = Refusal::Superseded("b".into());
     assert_eq!(refused(&mut state, assign(GW, "b", 1, 1)), superseded);
-    // Its registration comes again, late.
+    // A late duplicate of its registration.
     assert_eq!(refused(&mut state, register("b", 1)), superseded);
     assert_eq!(apply(&mut state, register("b", 2)), Outcome::Applied);
     assert_eq!(
@@ -99,7 +99,7 @@ fn a_process_that_was_superseded_changes_nothing_more() {
         lost
     );
     assert!(lost.is_loss());
-    // Its lease may still run, so it is still seen to be the owner.
+    // Its lease may still be valid, so it remains the recorded owner.
     assert_eq!(state.gateway(GW).unwrap().owner, Some(owner("a", 1)));
     assert_eq!(state.epoch_of(GW, &owner("a", 1)), None);
     assert_eq!(

@@ -1,5 +1,5 @@
-//! Random histories. What is generated is a wish; it is made a command with a look at the state, so
-//! that most commands are valid, and some are stale on purpose.
+//! Random histories. Generated intents become commands based on the current state, so that most are
+//! valid and some are deliberately stale.
 
 use super::*;
 use crate::Counters;
@@ -11,7 +11,7 @@ use std::{
 
 #[derive(Clone, Debug)]
 enum Wish {
-    /// Gateway, member, whether its process is one before, staleness.
+    /// Gateway, member, whether to use an earlier process, staleness.
     Assign(u32, u8, bool, Stale),
     Release(u32, Stale),
     /// Member, process.
@@ -235,8 +235,7 @@ fn epoch_of(state: &State, gateway: GatewayId) -> u32 {
     state.gateway(gateway).map_or(0, |g| g.epoch)
 }
 
-/// A record of a test, in the gateway of its SA. What else it is found by changes with its
-/// revisions.
+/// Puts a test record in its SA's gateway. Its other index keys vary with the revision.
 fn in_gateway(sa: u64, mut record: Record) -> Record {
     let has_address = record.revision.is_multiple_of(2);
     if let Phase::Established(e) = &mut record.phase {
@@ -253,7 +252,7 @@ fn own_address() -> IpAddr {
     ip("10.9.0.1")
 }
 
-/// What is found by gateway, connection or address is what a look at all finds.
+/// Checks that lookups by gateway, connection and address match a full scan.
 fn check_index(state: &State) {
     for gateway in (0..3).map(GatewayId) {
         let all = state.sas().filter(|r| r.gateway == gateway);
@@ -268,7 +267,7 @@ fn check_index(state: &State) {
     assert!(state.sas_with(own_address()).eq(all), "by address");
 }
 
-/// What was ever reserved, by SPI, life of the Child SA, and epoch.
+/// All ranges ever reserved, by SPI, Child SA instance and epoch.
 #[derive(Default)]
 struct Reserved {
     lives: BTreeMap<u32, u32>,
@@ -279,7 +278,7 @@ impl Reserved {
     fn watch(&mut self, state: &State) {
         let now: BTreeSet<u32> = state.reservations().map(|(spi, _)| spi).collect();
         for (&spi, life) in &mut self.lives {
-            // A Child SA that is gone and comes again has other keys: another life.
+            // A recreated Child SA has new keys, so it is a new instance.
             *life += u32::from(!now.contains(&spi));
         }
         for (spi, r) in state.reservations() {
@@ -300,7 +299,7 @@ impl Reserved {
     }
 }
 
-/// Whether whoever may have made a command has the gateway that it is about.
+/// Whether a command's proposer owns the gateway it concerns.
 fn may_change(state: &State, command: &Command) -> bool {
     let (gateway, epoch) = match command {
         Command::PutSas { epoch, records } => match records.first() {
@@ -325,7 +324,7 @@ fn may_change(state: &State, command: &Command) -> bool {
         })
 }
 
-/// What must hold at any time.
+/// Checks the invariants.
 fn check(state: &State) {
     let mut holders: BTreeMap<IpAddr, BTreeSet<SaId>> = BTreeMap::new();
     let mut children = BTreeSet::new();
@@ -393,7 +392,7 @@ proptest! {
                 prop_assert!(matches!(outcome[0], Outcome::Refused(_)), "stale, but {:?}", outcome);
             }
             if matches!(outcome[0], Outcome::Refused(_)) {
-                // Only the passing of time shows.
+                // Only the passage of time has an effect.
                 let mut idle = before;
                 idle.apply(&Entry { at: UnixMillis(now), commands: vec![] });
                 prop_assert!(idle == state, "refused, but changed: {:?}", outcome);

@@ -509,7 +509,7 @@ fn what_was_carried_together_goes_on_with_the_ike_sa_that_is_rekeyed() {
     apply(&mut state, put(1, vec![replaced, new]));
     let known = state.carried_together(SaId(2));
     assert_eq!((known.all, known.since_rekey()), (bytes(500), bytes(0)));
-    // A late report of the one before counts no more.
+    // A late report for the replaced SA is ignored.
     apply(&mut state, report(1, 1, 900));
     assert_eq!(state.carried_together(SaId(1)).all, bytes(0));
     apply(&mut state, report(1, 2, 700));

@@ -1,4 +1,4 @@
-//! What becomes of the SAs that a peer has when it authenticates anew.
+//! Handling of a peer's existing SAs when it authenticates again.
 
 use super::{rules::refused, *};
 use crate::{Refusal, State};
@@ -79,7 +79,7 @@ fn half_open(id: u64) -> Record {
     record(id, 1, Phase::HalfOpen(Box::new(half)))
 }
 
-/// A peer authenticates on a new SA; it says whether this is its only one.
+/// A peer authenticates on a new SA, with or without INITIAL_CONTACT.
 fn authenticate(id: u64, who: &str, alone: bool, vips: Vec<IpAddr>) -> Command {
     let mut record = established(id, 2, who, vec![], vips);
     if let Phase::Established(e) = &mut record.phase {
@@ -138,7 +138,7 @@ fn without_that_the_policy_decides() {
     assert_eq!(apply(&mut state, new), Outcome::Applied);
 }
 
-/// The peer of an SA is at another address than those of all others.
+/// Moves an SA's peer to an address that no other uses.
 fn move_peer(state: &mut State, id: u64) {
     let mut record = established(id, 3, "a", vec![], vec![]);
     record.path.remote = "198.51.100.9:4500".parse().unwrap();
@@ -218,7 +218,8 @@ fn the_virtual_address_goes_over_to_the_new_sa() {
     apply(&mut state, put(1, vec![half_open(1)]));
     assert_eq!(apply(&mut state, ask(1, "a", true)), leased("10.0.0.1"));
     apply(&mut state, authenticate(1, "a", true, first.clone()));
-    // Nobody else gets it, nor does the peer without displacing what it has, unless it names it.
+    // Other peers do not get the address. The same peer gets it only by displacing its SA or
+    // requesting it.
     assert_eq!(apply(&mut state, ask(2, "b", true)), leased("10.0.0.2"));
     assert_eq!(apply(&mut state, ask(5, "a", false)), leased("10.0.0.3"));
     let mut named = ask(6, "a", false);
@@ -235,8 +236,8 @@ fn the_virtual_address_goes_over_to_the_new_sa() {
     assert_eq!(lease.holders().collect::<Vec<_>>(), [SaId(4)]);
 }
 
-/// A policy with a connection beside `c`, whose peers another thing vouches for, and one for which
-/// the same does.
+/// A policy with two connections besides `c`: one with different trust settings, and one with the
+/// same.
 fn with_others(unique: Unique) -> State {
     let mut state = with(unique);
     let mut policy = (**state.policy()).clone();
@@ -309,7 +310,7 @@ fn a_namesake_is_known_by_what_it_would_get() {
     assert!(!is("devices", "b", address));
 }
 
-/// Two SAs that are set up at the same time, of which one says that it is alone.
+/// Two SAs are set up concurrently, one with INITIAL_CONTACT.
 #[test]
 fn what_was_authenticated_since_then_is_not_forgotten() {
     for (authenticated, expected) in [

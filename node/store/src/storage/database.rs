@@ -1,9 +1,9 @@
-//! sled, as its limits ask: the log of a member, some entries to a record.
+//! A member's log in sled, several entries per record, with workarounds for sled's limitations.
 //!
-//! sled's `flush` leaves the data in the page cache, its big values are never synced at all, it
-//! panics on some damage and silently forgets a damaged tail. So this module syncs behind its back,
-//! keeps values small, and opens it where a panic is caught; whoever uses it compares what it finds
-//! with what must be there.
+//! sled's `flush` leaves data in the page cache, it never syncs large values, it panics on some
+//! corruption, and it silently drops a damaged tail. This module therefore syncs the files itself,
+//! keeps values small and catches panics on open. Callers must check the contents against what they
+//! expect.
 
 use super::{StoreError, snapshot_file};
 use std::{
@@ -19,7 +19,7 @@ use std::{
 /// stay far below.
 const CHUNK: usize = 32 * 1024;
 
-/// sled's cache. The log is written, and read at the start and by who lags.
+/// sled's cache size. The log is read only at startup and for lagging members.
 const CACHE: u64 = 1 << 20;
 
 /// A log entry in a batch is preceded by its length.
@@ -73,7 +73,7 @@ impl Database {
             name.starts_with("snap.") && name.ends_with(".generating")
         })?;
         let config = || {
-            // Flushed by hand, and only by hand.
+            // Flush only explicitly.
             sled::Config::new()
                 .path(dir)
                 .cache_capacity(CACHE)
@@ -82,7 +82,7 @@ impl Database {
         };
         let db = match config().open() {
             Err(sled::Error::Corruption { .. }) => {
-                // An index of the file, which sled makes anew from the file itself.
+                // These files only index the data file; sled rebuilds them.
                 remove_files(dir, |name| name.starts_with("snap."))?;
                 config().open()
             }
@@ -107,8 +107,8 @@ impl Database {
         Ok((database, batches))
     }
 
-    /// All batches, in order. A batch whose end is missing never became durable, unless `meta`
-    /// knows better; nothing can follow it.
+    /// Reads all batches, in order. An incomplete batch never became durable, unless `meta` says
+    /// otherwise, and must be the last.
     fn read(&mut self) -> Result<Vec<Batch>, StoreError> {
         let damaged = |what: String| StoreError::Damaged {
             path: self.dir.clone(),
@@ -189,7 +189,7 @@ impl Database {
         self.sync()
     }
 
-    /// Removes batches, but for the entries of the first of them before this index, all or nothing.
+    /// Atomically removes batches, keeping the first batch's entries before this index.
     pub(super) fn cut(&mut self, batches: &[(u64, u64)], from: u64) -> Result<(), StoreError> {
         let mut kept = Vec::new();
         let first = match batches.first() {
@@ -255,7 +255,7 @@ impl Database {
         Ok(())
     }
 
-    /// Does something with sled; its panics become errors.
+    /// Runs a sled operation, turning panics into errors.
     fn guarded(&self, work: impl FnOnce(&sled::Db) -> sled::Result<()>) -> Result<(), StoreError> {
         match catch_unwind(AssertUnwindSafe(|| work(&self.db))) {
             Ok(result) => result.map_err(|e| failed(&self.dir, &e)),

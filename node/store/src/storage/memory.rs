@@ -1,4 +1,4 @@
-//! A store in memory that fails and crashes as a test wants.
+//! An in-memory store with fault injection, for tests.
 
 use super::{Meta, Opened, Snapshots, Store, StoreError};
 use std::{
@@ -9,20 +9,20 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-/// What survives a crash. Clones are the same disk.
+/// A simulated disk that survives crashes. Clones share it.
 #[derive(Clone, Debug, Default)]
 pub struct Disk(Arc<Mutex<Content>>);
 
-/// When a disk is looked at.
+/// The point in a write at which the hook is called.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Moment {
     /// Something is about to be written.
     Before,
-    /// It is durable, and nobody knows that yet.
+    /// The write is durable but not yet acknowledged.
     After,
 }
 
-/// Is called whenever something is written, and may take as long as it likes.
+/// A hook called on every write. It may block indefinitely.
 #[derive(Clone)]
 struct Watcher(Arc<dyn Fn(Moment) + Send + Sync>);
 
@@ -42,11 +42,11 @@ struct Content {
     end: u64,
     appends: u64,
     broken: Option<Broken>,
-    /// Which opening owns the disk: what was opened before can no longer write.
+    /// Counts opens. Only the most recently opened store may write.
     opening: u64,
 }
 
-/// What is stored, with the checksum that the real store has, too.
+/// Stored bytes with a checksum, as in the real store.
 #[derive(Clone, Debug)]
 struct Blob {
     bytes: Vec<u8>,
@@ -71,7 +71,7 @@ impl Blob {
 }
 
 impl Content {
-    /// What opening the real store looks at.
+    /// Runs the checks that the real store runs on open.
     fn check(&self) -> Result<(), StoreError> {
         for (index, entry) in &self.entries {
             entry.check(format_args!("entry {index}"))?;
@@ -93,12 +93,12 @@ impl Content {
     }
 }
 
-/// How a disk is broken.
+/// An injected disk fault.
 #[derive(Clone, Copy, Debug)]
 enum Broken {
     /// Nothing is written.
     Full,
-    /// So many entries of the next append are written, and then it fails.
+    /// The next append fails after writing this many entries.
     Torn(usize),
 }
 
@@ -129,8 +129,7 @@ impl Disk {
         })
     }
 
-    /// A bit of what is on it flips, which one follows from `pick`. Nothing happens to an empty
-    /// disk. Whether it was hit.
+    /// Flips one stored bit, chosen by `pick`. Returns whether it did; an empty disk is unaffected.
     pub fn rot(&self, pick: u64) -> bool {
         let mut content = self.lock();
         let Content {
@@ -148,14 +147,14 @@ impl Disk {
         true
     }
 
-    /// The last entries are gone, as if they had never become durable. Whether there was any.
+    /// Drops the last entries, as if they had never become durable. Returns whether there were any.
     pub fn lose_tail(&self, count: u64) -> bool {
         let mut content = self.lock();
         let lost = (0..count).filter_map(|_| content.entries.pop_last());
         lost.count() > 0
     }
 
-    /// Everything on it is gone, and it works.
+    /// Erases the disk and clears its faults.
     pub fn wipe(&self) {
         let mut content = self.lock();
         let (watcher, opening) = (content.watcher.take(), content.opening);
@@ -166,22 +165,22 @@ impl Disk {
         };
     }
 
-    /// From now on nothing can be written any more, or it can again.
+    /// Sets whether all writes fail.
     pub fn set_full(&self, full: bool) {
         self.lock().broken = full.then_some(Broken::Full);
     }
 
-    /// The next append fails after so many of its entries are written.
+    /// Makes the next append fail after writing this many entries.
     pub fn tear_next_append(&self, written: usize) {
         self.lock().broken = Some(Broken::Torn(written));
     }
 
-    /// The disk works again.
+    /// Clears injected faults.
     pub fn mend(&self) {
         self.lock().broken = None;
     }
 
-    /// Has this called on the thread that writes, before and after each time.
+    /// Sets a hook that runs on the writing thread, before and after each write.
     pub fn watch(&self, watcher: Arc<dyn Fn(Moment) + Send + Sync>) {
         self.lock().watcher = Some(Watcher(watcher));
     }
@@ -193,18 +192,18 @@ impl Disk {
         }
     }
 
-    /// How often something was appended.
+    /// The number of appends.
     pub fn appends(&self) -> u64 {
         self.lock().appends
     }
 
-    /// The entries that are on it.
+    /// The stored entries.
     pub fn entries(&self) -> Vec<Vec<u8>> {
         let content = self.lock();
         content.entries.values().map(|e| e.bytes.clone()).collect()
     }
 
-    /// All that is on it, entries and snapshots.
+    /// All stored entries and snapshots.
     pub fn content(&self) -> Vec<Vec<u8>> {
         let content = self.lock();
         let snapshot = content.snapshot.iter().map(|(_, blob)| blob);
@@ -212,7 +211,7 @@ impl Disk {
         all.map(|blob| blob.bytes.clone()).collect()
     }
 
-    /// Changes entries as no disk should.
+    /// Tampers with the stored entries.
     pub fn change(&self, change: impl FnOnce(&mut BTreeMap<u64, Vec<u8>>)) {
         let mut content = self.lock();
         let entries = std::mem::take(&mut content.entries).into_iter();
@@ -245,7 +244,7 @@ impl MemoryStore {
         Ok(content)
     }
 
-    /// For writing something that is no append.
+    /// Locks the contents for a write other than an append.
     fn writable(&self) -> Result<MutexGuard<'_, Content>, StoreError> {
         let content = self.content()?;
         if content.broken.is_some() {
@@ -350,7 +349,7 @@ impl Snapshots for MemoryStore {
     }
 }
 
-/// One of several, any.
+/// Picks an arbitrary element.
 fn pick_of<T>(all: &mut [T], pick: u64) -> Option<&mut T> {
     let count = u64::try_from(all.len()).ok().filter(|n| *n > 0)?;
     all.get_mut(usize::try_from(pick % count).ok()?)

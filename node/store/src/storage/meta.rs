@@ -1,5 +1,5 @@
-//! What must be in the store, kept beside it: a database that lost its tail looks like one that
-//! never had it.
+//! Metadata that records what the store must contain. It is kept separately, because a database
+//! that lost its tail looks like one that never had it.
 //!
 //! Two slots are written in turn, so that a torn write leaves the other one. Both are far enough
 //! apart to be in different sectors and pages.
@@ -14,12 +14,12 @@ use std::{
 
 const SLOT: u64 = 4096;
 
-/// The numbers in the file.
+/// The contents of the metadata file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Meta {
-    /// This node; zero until it is decided.
+    /// This node's ID; zero until assigned.
     pub node: u64,
-    /// How often it started.
+    /// The number of starts.
     pub starts: u64,
     /// Every entry before this index is in the log, unless purged.
     pub durable_next: u64,
@@ -31,18 +31,18 @@ pub struct Meta {
     pub committed: Option<(u64, u64)>,
     /// The generation of the cluster.
     pub generation: Generation,
-    /// A later generation that has begun, or is about to begin here: what is in this store serves
-    /// nothing any more.
+    /// A later generation that has started, or is about to start here. The store must then no
+    /// longer be served from.
     pub superseded: Option<Generation>,
 }
 
-/// What the file begins with, up to the version, which is the last byte.
+/// The file's prefix, before the version byte.
 const MAGIC: [u8; 7] = *b"EVGMETA";
 
 /// The version of the file.
 const VERSION: u8 = b'3';
 
-/// How many numbers it has.
+/// The number of integer fields.
 const COUNT: usize = 18;
 
 /// Magic and version, sequence, numbers, checksum.
@@ -116,10 +116,10 @@ impl Meta {
 pub(super) struct MetaFile {
     file: fs::File,
     path: PathBuf,
-    /// Of the slot that was written last; its parity says which slot that is.
+    /// Sequence number of the last written slot; its parity selects the slot.
     sequence: u64,
     meta: Meta,
-    /// The slot that was written last is not durable yet. The other one is.
+    /// Whether the last written slot is durable. The other one always is.
     settled: bool,
 }
 
@@ -189,14 +189,14 @@ impl MetaFile {
             path: path.to_owned(),
             sequence,
             meta,
-            // What was read may have been written just before a crash of the process.
+            // The data may have been written, but not synced, just before a process crash.
             settled: false,
         };
         opened.settle()?;
         Ok(Some(opened))
     }
 
-    /// What the file says.
+    /// The current metadata.
     pub(super) fn get(&self) -> Meta {
         self.meta
     }
@@ -207,7 +207,7 @@ impl MetaFile {
         self.settle()
     }
 
-    /// Writes so that it survives this process, and a crash of the machine after
+    /// Writes without syncing. The data survives a process crash, and a machine crash after
     /// [`MetaFile::settle`].
     pub(super) fn note(&mut self, meta: Meta) -> Result<(), StoreError> {
         // The slot that is durable stays as it is: a crash may tear the other one, whenever the
@@ -222,7 +222,7 @@ impl MetaFile {
         Ok(())
     }
 
-    /// Makes durable what was noted.
+    /// Syncs pending writes.
     pub(super) fn settle(&mut self) -> Result<(), StoreError> {
         if !self.settled {
             self.file.sync_data().map_err(StoreError::io(&self.path))?;
@@ -310,7 +310,7 @@ mod tests {
         for n in 2..20 {
             file.note(at(n)).unwrap();
             assert_eq!(read(&path).unwrap(), at(n), "it survives the process");
-            // A crash of the machine may tear whatever was not settled.
+            // A machine crash may tear any unsynced write.
             let whole = fs::read(&path).unwrap();
             let latest = usize::try_from(file.sequence % 2 * SLOT).unwrap();
             let mut torn = whole.clone();

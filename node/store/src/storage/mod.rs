@@ -1,8 +1,8 @@
-//! Where a member keeps its log and its snapshots. What goes in is sealed already.
+//! Storage for a member's log and snapshots. All data arrives already sealed.
 //!
-//! A [`Store`] is the durable side of the log, and used by one thread; [`Snapshots`] stand beside
-//! it. Both come out of [`Storage`]: a directory of a member in service, or a disk in memory for
-//! tests that fails as they want.
+//! A [`Store`] is the durable log, used by one thread; [`Snapshots`] are kept alongside. Both are
+//! opened from a [`Storage`]: a directory in production, or an in-memory disk with fault injection
+//! in tests.
 
 mod database;
 mod memory;
@@ -25,15 +25,14 @@ use std::{
 /// store must not be used any more: what the disk holds is unknown then, and only the next opening
 /// finds out.
 pub trait Store: Send {
-    /// What must survive besides the entries.
+    /// The persistent metadata.
     fn meta(&self) -> Meta;
 
-    /// Makes other numbers durable. The end of the log is the store's own business.
+    /// Persists the metadata, except for the end of the log, which the store maintains itself.
     fn set_meta(&mut self, meta: Meta) -> Result<(), StoreError>;
 
-    /// Appends entries from this index on, which is the next one. They are durable when this
-    /// returns; when it fails, any first part of them may be. `committed` becomes durable at some
-    /// time.
+    /// Appends entries at this index, which must be the next. They are durable on return; on
+    /// failure, any prefix may be. `committed` becomes durable eventually.
     fn append(
         &mut self,
         first: u64,
@@ -41,37 +40,37 @@ pub trait Store: Send {
         committed: Option<(u64, u64)>,
     ) -> Result<(), StoreError>;
 
-    /// The entries of this range that are there, in their order.
+    /// The stored entries in this range, in order.
     fn read(&self, range: Range<u64>) -> Result<Vec<(u64, Vec<u8>)>, StoreError>;
 
     /// Removes the entries from this index on.
     fn truncate(&mut self, from: u64) -> Result<(), StoreError>;
 
-    /// Removes the entries up to this one (term and index), which are in a snapshot. If the log
-    /// ends before it, it goes on after it.
+    /// Removes entries up to this one (term and index), which a snapshot covers. A shorter log
+    /// continues after that index.
     fn purge(&mut self, upto: (u64, u64)) -> Result<(), StoreError>;
 
-    /// Makes durable how far the log reaches, so that a log which loses its end is noticed after a
-    /// power cut, too. Called when there is time for it.
+    /// Syncs the log's end marker, so that a lost tail is detected even after a power cut. Called
+    /// off the commit path.
     fn settle(&mut self) -> Result<(), StoreError>;
 }
 
-/// Snapshots, each under the number of entries that are in it.
+/// Snapshot storage, keyed by the number of entries each covers.
 pub trait Snapshots: Send + Sync {
-    /// Where they are, for messages.
+    /// The location, for error messages.
     fn place(&self) -> PathBuf;
 
-    /// The numbers of those that are there, ascending.
+    /// The numbers of the stored snapshots, ascending.
     fn list(&self) -> Result<Vec<u64>, StoreError>;
 
     /// Reads one; the error says so if it is damaged.
     fn read(&self, number: u64) -> Result<Vec<u8>, StoreError>;
 
-    /// Makes one durable, whole or not at all, and removes all others.
+    /// Persists a snapshot atomically and removes all others.
     fn write(&self, number: u64, bytes: &[u8]) -> Result<(), StoreError>;
 }
 
-/// What was opened.
+/// An opened storage.
 pub struct Opened {
     /// The durable side of the log.
     pub store: Box<dyn Store>,
@@ -90,7 +89,7 @@ pub trait StorageBackend: fmt::Debug + fmt::Display + Send + Sync {
     fn open(&self) -> Result<Opened, StoreError>;
 }
 
-/// Where a member's log and snapshots are.
+/// The location of a member's log and snapshots.
 #[derive(Clone, Debug)]
 pub enum Storage {
     /// In a directory, which is made if it does not exist.
@@ -102,10 +101,10 @@ pub enum Storage {
 }
 
 impl Storage {
-    /// Opens what is there. Reads files.
+    /// Opens the storage. Performs file I/O.
     ///
     /// # Errors
-    /// If it is in use or cannot be used, if it is damaged, or if less is there than must be.
+    /// If it is in use, unusable, damaged or missing data.
     pub fn open(&self) -> Result<Opened, StoreError> {
         match self {
             Self::Directory(dir) => sled::open(dir),
@@ -125,7 +124,7 @@ impl fmt::Display for Storage {
     }
 }
 
-/// Why a store does not work.
+/// A storage error.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
     /// A file cannot be read or written.
@@ -133,7 +132,7 @@ pub enum StoreError {
     Io {
         /// The file.
         path: PathBuf,
-        /// Why.
+        /// The I/O error.
         source: io::Error,
     },
     /// The log's database reports an error.
@@ -141,7 +140,7 @@ pub enum StoreError {
     Database {
         /// Its directory.
         path: PathBuf,
-        /// Why.
+        /// The database's error message.
         reason: String,
     },
     /// Another process uses it.
@@ -155,10 +154,10 @@ pub enum StoreError {
     Format {
         /// The file.
         path: PathBuf,
-        /// What it says that it is.
+        /// The format that the file declares.
         format: String,
     },
-    /// What is stored contradicts itself or its checksums.
+    /// The stored data is inconsistent or fails its checksums.
     #[error(
         "{path} is damaged ({what}). State that is rolled back would use sequence numbers again, so this member does not start from it: \
          move the directory away; a member of a cluster then joins again, and the peers of one that is alone set up their tunnels anew"
@@ -166,7 +165,7 @@ pub enum StoreError {
     Damaged {
         /// The file or directory.
         path: PathBuf,
-        /// What is wrong.
+        /// A description of the damage.
         what: String,
     },
     /// Entries that had been durable are missing.
@@ -178,12 +177,12 @@ pub enum StoreError {
     LostTail {
         /// The directory.
         path: PathBuf,
-        /// The last entry that is there.
+        /// The last entry found.
         found: u64,
-        /// The last entry that was there.
+        /// The last entry that had been stored.
         expected: u64,
     },
-    /// A test wants it so.
+    /// A fault injected by a test.
     #[error("{0}")]
     Simulated(&'static str),
 }
@@ -195,7 +194,7 @@ impl StoreError {
     }
 }
 
-/// Makes a directory for its owner alone, unless it is there.
+/// Creates a directory accessible only to its owner, unless it exists.
 fn make_dir(dir: &Path) -> Result<(), StoreError> {
     fs::DirBuilder::new()
         .recursive(true)

@@ -1,13 +1,12 @@
-//! The store of a member in service: the log in sled, snapshots and what must be there in files
-//! beside it.
+//! The production store: the log in sled, with snapshots and metadata in separate files.
 //!
 //! ```text
 //! DIR/meta                    what must be there (see the module `meta`)
 //! DIR/log/                    sled
 //! DIR/snapshots/snapshot-N    the state after N entries
 //! ```
-//! sled silently forgets a damaged tail (see the module `database`), so what is found is compared
-//! with what must be there.
+//! sled silently drops a damaged tail (see the module `database`), so its contents are checked
+//! against the metadata.
 
 use super::{
     Meta, Opened, Store, StoreError,
@@ -34,8 +33,7 @@ struct SledStore {
 /// Opens the store in a directory, which is made if it does not exist, and reads what is in it.
 ///
 /// # Errors
-/// If the directory is in use or cannot be used, if what is there is damaged, or if less is there
-/// than must be.
+/// If the directory is in use, unusable, damaged or missing data.
 pub(super) fn open(dir: &Path) -> Result<Opened, StoreError> {
     let log = dir.join("log");
     let snapshots = dir.join("snapshots");
@@ -43,7 +41,7 @@ pub(super) fn open(dir: &Path) -> Result<Opened, StoreError> {
     make_dir(&snapshots)?;
     let meta = open_meta(dir, &log)?;
     make_dir(&log)?;
-    // Without its name in the directory a log would be gone after a power cut, and be missed.
+    // Sync the directory entry, or a power cut could lose the log.
     sync_dir(dir).map_err(StoreError::io(dir))?;
     let (database, batches) = Database::open(&log)?;
     let mut store = SledStore {
@@ -78,8 +76,7 @@ fn open_meta(dir: &Path, log: &Path) -> Result<MetaFile, StoreError> {
 }
 
 impl SledStore {
-    /// The entries after what was purged; there must be no gap among them, and as many as there
-    /// were.
+    /// Loads the unpurged entries, checking for gaps and a lost tail.
     fn take_in(&mut self, batches: Vec<Batch>) -> Result<Vec<(u64, Vec<u8>)>, StoreError> {
         let meta = self.meta.get();
         let start = meta.purged.map_or(0, |(_, index)| index + 1);
@@ -109,8 +106,8 @@ impl SledStore {
                 expected: meta.durable_next - 1,
             });
         }
-        // What a crash kept from being witnessed is witnessed now: whoever opens this store goes on
-        // from here, and writes `meta` first.
+        // Record entries that a crash kept out of the metadata. The caller continues from here, and
+        // writes `meta` first.
         self.database.sync()?;
         self.meta.note(Meta {
             durable_next: next,
@@ -143,8 +140,8 @@ impl Store for SledStore {
             return Ok(());
         }
         self.database.insert(first, entries)?;
-        // Not durable at once: it survives this process as it is, and a power cut soon (see
-        // `settle`). The entries themselves are durable.
+        // Not synced yet: this survives a process crash now, and a power cut soon (see `settle`).
+        // The entries themselves are durable.
         self.meta.note(Meta {
             durable_next: next,
             committed: self.meta.get().committed.max(committed),

@@ -1,5 +1,4 @@
-//! Snapshots as files of their own: `snapshot-INDEX`, written beside and renamed, so that one is
-//! whole or not there.
+//! Snapshot files, named `snapshot-INDEX` and written atomically by rename.
 
 use super::{Snapshots, StoreError};
 use std::{
@@ -19,7 +18,7 @@ pub(super) struct SnapshotDir(pub(super) PathBuf);
 
 impl SnapshotDir {
     fn path(&self, number: u64) -> PathBuf {
-        // All of one length, so that they are listed in order.
+        // Fixed width, so that names sort in order.
         self.0.join(format!("{PREFIX}{number:020}"))
     }
 
@@ -49,7 +48,7 @@ impl Snapshots for SnapshotDir {
         self.0.clone()
     }
 
-    /// Removes what a crash left half-written, besides.
+    /// Also removes a file left half-written by a crash.
     fn list(&self) -> Result<Vec<u64>, StoreError> {
         let mut found = Vec::new();
         for entry in fs::read_dir(&self.0).map_err(StoreError::io(&self.0))? {

@@ -1,4 +1,4 @@
-//! The calling side.
+//! The RPC client.
 
 use super::{
     GENERATION, MAX_MESSAGE, SNAPSHOT_PART, TO_NODE, decode, encode, error::MemberCallError,
@@ -52,10 +52,10 @@ use tower::service_fn;
 
 type Client = MemberClient<Stamped>;
 
-/// A connection whose calls say of which generation this member is.
+/// A channel that tags each call with this member's generation.
 pub(super) type Stamped = InterceptedService<Channel, Stamp>;
 
-/// Says in each call of which generation this member is, once it knows.
+/// Tags each call with this member's generation, once known.
 #[derive(Clone)]
 pub(super) struct Stamp(OwnGeneration);
 
@@ -75,28 +75,28 @@ type Failure = RPCError<TypeConfig>;
 /// How long to wait for a connection with its handshake.
 const CONNECT: Duration = Duration::from_millis(1000);
 
-/// How late the answer to a heartbeat counts for the leader's lease, which is no longer than that
-/// with usual times.
+/// Time for which a heartbeat response still counts toward the leader's lease, which is no longer
+/// than this with default timing.
 const LATE: Duration = Duration::from_millis(500);
 
-/// How long a member may take to make entries durable before its connection is taken for dead.
-/// Liveness is what heartbeats are for; this is only about connections.
+/// Time a member may take to persist entries before its connection is considered dead. This
+/// concerns only the connection; heartbeats track liveness.
 const APPEND: Duration = Duration::from_secs(2);
 
-/// How long a part of a snapshot may take, and how long its installation.
+/// Timeouts for sending one snapshot chunk, and for installing the snapshot.
 const SNAPSHOT_STALL: Duration = Duration::from_secs(5);
 const SNAPSHOT_INSTALL: Duration = Duration::from_secs(60);
 
-/// How long the leader may take to decide whether somebody may join: it commits that.
+/// Timeout for a join request, which requires a commit on the leader.
 const JOIN: Duration = Duration::from_secs(10);
 
-/// Back-off after failures: from the first to the last.
+/// Initial and maximum back-off after failures.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(160));
 
-/// Stands for a name that is not known.
+/// Placeholder for an unknown member name.
 const STRANGER: &str = "member.invalid";
 
-/// What a connection is for.
+/// The purpose of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Purpose {
     /// Entries, votes.
@@ -105,17 +105,16 @@ enum Purpose {
     Snapshot,
     /// Proposals.
     Propose,
-    /// Leases, and what else is asked of the leader: not behind proposals.
+    /// Leases and other requests to the leader, which must not queue behind proposals.
     Lease,
-    /// What operators want of another member. It may take long, so it has no part in the calls that
-    /// one connection may have under way.
+    /// Forwarded operator requests. They can be slow, so they must not use up another connection's
+    /// limit on concurrent calls.
     Forward,
     /// Packets of gateways that were handed over.
     Relay,
 }
 
-/// Those for which there has to be a connection already when a leader is missed: elections are no
-/// time for handshakes.
+/// Connections kept open in advance, so that an election needs no handshakes.
 const WARM: [Purpose; 4] = [
     Purpose::Bulk,
     Purpose::Heartbeat,
@@ -126,7 +125,7 @@ const WARM: [Purpose; 4] = [
 /// By name, address and purpose.
 type Channels = HashMap<(String, String, Purpose), Channel>;
 
-/// The other members, with a lazy connection for each purpose. Clones are the same.
+/// The other members, with a lazy connection for each purpose. Clones share the connections.
 #[derive(Clone)]
 pub(crate) struct Peers {
     tls: Tls,
@@ -147,12 +146,12 @@ impl Peers {
         }
     }
 
-    /// Connections that are made from now on have these credentials.
+    /// Uses these credentials for new connections.
     pub(crate) fn renew(&self, credentials: &Credentials) -> Result<(), TlsError> {
         self.tls.renew(credentials)
     }
 
-    /// Who has answered heartbeats.
+    /// Heartbeat acknowledgements.
     pub(crate) fn acks(&self) -> &Acks<Vote> {
         &self.acks
     }
@@ -160,15 +159,15 @@ impl Peers {
     fn channel(&self, node: &Node, purpose: Purpose) -> Channel {
         let key = (node.name.clone(), node.address.clone(), purpose);
         let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
-        // Removed members leave theirs behind, which is a few of them in the life of a process;
-        // they cost nothing when nobody calls.
+        // Channels of removed members are never dropped: there are few, and they cost nothing when
+        // unused.
         channels
             .entry(key)
             .or_insert_with(|| connect(node, &self.tls, &self.links, |tls| &tls.client))
             .clone()
     }
 
-    /// The connection for what operators want.
+    /// The connection for forwarded operator requests.
     pub(super) fn for_operators(&self, node: &Node) -> Stamped {
         self.stamped(self.channel(node, Purpose::Forward))
     }
@@ -188,8 +187,8 @@ impl Peers {
         Peer(self.client(node, Purpose::Lease))
     }
 
-    /// Somebody at this address who has a certificate of the authority, for any name. The
-    /// connection is not kept.
+    /// A client for this address that accepts any name certified by the CA. The connection is not
+    /// cached.
     pub(crate) fn stranger(&self, address: &str) -> Peer {
         let node = Node {
             name: STRANGER.to_owned(),
@@ -213,8 +212,8 @@ impl Peers {
         Peer(self.client(node, Purpose::Relay))
     }
 
-    /// Makes the connections to a member that are not there, by asking it how it is. Yields one of
-    /// its answers.
+    /// Opens any missing connections to a member by sending a hello on each. Returns one of the
+    /// responses.
     pub(crate) async fn warm(
         &self,
         node: &Node,
@@ -257,8 +256,7 @@ fn connect(
             io::Result::Ok(TokioIo::new(stream))
         }
     });
-    // Where to and whether with TLS is the connector's business; this is only what stands in the
-    // requests.
+    // The connector picks the address and does TLS; this URI only appears in requests.
     Endpoint::from_static("http://member.invalid")
         .initial_stream_window_size(4 << 20)
         .initial_connection_window_size(8 << 20)
@@ -268,11 +266,12 @@ fn connect(
         .connect_with_connector_lazy(dial)
 }
 
-/// Another member.
+/// A client for another member.
 pub(crate) struct Peer(Client);
 
 impl Peer {
-    /// Sends batches to it as to the leader, in order, until it says why it takes no more.
+    /// Streams batches to the leader, in order, and returns the status with which it stops
+    /// accepting them.
     pub(crate) async fn propose(&mut self, batches: mpsc::Receiver<Batch>) -> MemberCallError {
         let stream = ReceiverStream::new(batches).map(|batch| Payload {
             value: encode(&batch).unwrap_or_default(),
@@ -283,7 +282,7 @@ impl Peer {
         }
     }
 
-    /// Asks how far it is.
+    /// Queries the member's status.
     pub(crate) async fn hello(
         &mut self,
         request: HelloRequest,
@@ -292,7 +291,7 @@ impl Peer {
         Ok(reply.into_inner())
     }
 
-    /// Asks to be taken in.
+    /// Asks to join the cluster.
     pub(crate) async fn join(
         &mut self,
         request: JoinRequest,
@@ -301,8 +300,8 @@ impl Peer {
         Ok(reply.into_inner())
     }
 
-    /// Sends packets of a gateway to it, in order. Yields once it expects them; what it yields ends
-    /// when the other takes no more.
+    /// Streams a gateway's packets, in order. Returns once the member is ready for them; the
+    /// returned future completes when it stops accepting.
     pub(crate) async fn relay(
         &mut self,
         first: Bytes,
@@ -314,12 +313,12 @@ impl Peer {
         let stream = first.chain(ReceiverStream::new(packets).map(payload));
         let mut end = within(deadline, self.0.relay(stream)).await?.into_inner();
         Ok(async move {
-            // Whatever comes is the end of it.
+            // Any message or error ends the relay.
             let _ = end.message().await;
         })
     }
 
-    /// Sends what belongs to leases.
+    /// Sends a lease request.
     pub(crate) async fn renew_leases(
         &mut self,
         value: Bytes,
@@ -363,11 +362,11 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 pub(crate) struct Link {
     /// `None` on a member that is alone, which never calls.
     client: Option<Client>,
-    /// The node that is meant: at its address another one may have taken its place.
+    /// The target node; another may have replaced it at the same address.
     id: NodeId,
     purpose: Purpose,
     acks: Acks<Vote>,
-    /// Calls that failed since one did not.
+    /// Consecutive failed calls.
     failures: AtomicU32,
 }
 
@@ -407,8 +406,7 @@ impl Link {
         request
     }
 
-    /// Waits the longer, the more often it failed: Raft itself would try again at once when a
-    /// stream fails before it was read.
+    /// Exponential back-off. Raft itself would retry at once when a stream fails before it is read.
     async fn back_off(&self) {
         let failures = self.failures.fetch_add(1, Ordering::Relaxed).min(16);
         let wait = BACKOFF.0.saturating_mul(1 << failures).min(BACKOFF.1);
@@ -442,7 +440,7 @@ impl Link {
         }
     }
 
-    /// Sends a heartbeat. Its answer counts for leases also when nobody waits for it any more.
+    /// Sends a heartbeat. The response counts for leases even if the caller has stopped waiting.
     async fn beat(
         &self,
         request: AppendEntriesRequest<TypeConfig>,
@@ -486,7 +484,7 @@ impl Link {
 
 type Answers = tonic::Streaming<Payload>;
 
-/// The next answer on a stream. While nothing is under way there is no deadline.
+/// The next response on a stream. There is no deadline while nothing is in flight.
 async fn next_answer(
     answers: &mut Answers,
     sent: &AtomicU64,
@@ -618,8 +616,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
                     }
                 });
             for part in [first].into_iter().chain(rest) {
-                // Not taken in time: the sender is dropped, and with it the stream ends too early
-                // for the receiver.
+                // On timeout the sender is dropped, and the receiver sees a truncated stream.
                 let taken = time::timeout(SNAPSHOT_STALL, parts.send(part)).await;
                 if !matches!(taken, Ok(Ok(()))) {
                     return Err(Status::deadline_exceeded("the snapshot is not taken"));

@@ -1,4 +1,4 @@
-//! What an operator asked one member for, and another does.
+//! Forwarding of operator requests between members.
 
 use super::{
     MAX_MESSAGE,
@@ -16,11 +16,11 @@ use futures::future::BoxFuture;
 use std::{sync::Arc, time::Duration};
 use tonic::{Request, Response, Status};
 
-/// Does what another member was asked for: gets its name, and what it was asked.
+/// Handles a forwarded request. Receives the forwarding member's name and the request.
 pub type ForwardHandler =
     Arc<dyn Fn(String, CallRequest) -> BoxFuture<'static, CallReply> + Send + Sync>;
 
-/// The answering side.
+/// The server side.
 pub(super) fn service(handler: Handler) -> ForwardServer<Handler> {
     ForwardServer::new(handler)
         .max_decoding_message_size(MAX_MESSAGE)
@@ -42,7 +42,7 @@ impl Forward for Handler {
 }
 
 impl Peers {
-    /// Has another member do something.
+    /// Forwards a request to another member.
     pub(crate) async fn forward(
         &self,
         node: &Node,

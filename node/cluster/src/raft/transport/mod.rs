@@ -1,8 +1,8 @@
-//! How members talk: gRPC over mutual TLS.
+//! Transport between members: gRPC over mutual TLS.
 //!
-//! A member's name is in its certificate, and the certificate comes from the cluster's own
-//! authority. There are several connections to each other member, so that a snapshot or a burst of
-//! entries never delays a heartbeat.
+//! A member's name is in its certificate, issued by the cluster's own CA. There are several
+//! connections to each other member, so that a snapshot or a burst of entries never delays a
+//! heartbeat.
 
 mod client;
 mod error;
@@ -19,26 +19,25 @@ pub use services::{HandlerRefusal, LeaseHandler, RelayHandler, StepDownHandler};
 use serde::{Serialize, de::DeserializeOwned};
 use tonic::Status;
 
-/// The biggest message: an entry of the greatest size with room to spare, or what is read from the
-/// log at once.
+/// Maximum message size: the largest entry or log read, with room to spare.
 pub(crate) const MAX_MESSAGE: usize = 16 << 20;
 
-/// Metadata of every message of Raft's own: the id of the node that is meant.
+/// Metadata key on every Raft message: the target node ID.
 const TO_NODE: &str = "to-node";
 
-/// Metadata of the refusal of a member that was removed.
+/// Metadata key on the refusal sent to a removed member.
 const REMOVED: &str = "removed";
 
-/// Metadata of every call: the generation of the member that calls.
+/// Metadata key on every call: the caller's generation.
 const GENERATION: &str = "generation";
 
-/// Metadata of the refusal of a member of a former generation: the later one.
+/// Metadata key on the refusal sent to a superseded member: the later generation.
 const SUPERSEDED: &str = "superseded";
 
-/// A part of a snapshot.
+/// Snapshot chunk size.
 pub(crate) const SNAPSHOT_PART: usize = 256 * 1024;
 
-/// The biggest snapshot that is taken: about what the greatest permitted number of SAs makes.
+/// Maximum accepted snapshot size: roughly that of the maximum number of SAs.
 pub(crate) const MAX_SNAPSHOT: usize = 8 << 30;
 
 fn encode<T: Serialize>(value: &T) -> Result<bytes::Bytes, Status> {

@@ -1,4 +1,4 @@
-//! The answering side.
+//! The RPC server.
 
 use super::{
     GENERATION, MAX_MESSAGE, MAX_SNAPSHOT, REMOVED, TO_NODE, decode, encode, forward,
@@ -60,40 +60,40 @@ use tonic::{
 };
 use zeroize::{Zeroize, Zeroizing};
 
-/// How long a handshake may take: strangers can start them.
+/// TLS handshake timeout, since unauthenticated clients can start handshakes.
 const HANDSHAKE: Duration = Duration::from_secs(3);
 
-/// Calls of one connection that may be reset before they were looked at: those of some seconds at
-/// the pace of leases and heartbeats.
+/// Calls per connection that may be reset before being accepted: a few seconds' worth of leases and
+/// heartbeats.
 const RESET_CALLS: usize = 1024;
 
-/// Calls under way at once on one connection: members have a few.
+/// Maximum concurrent calls per connection. Members need only a few.
 const CALLS: usize = 64;
 
-/// How long a part of a snapshot may take.
+/// Timeout for receiving one snapshot chunk.
 const STALL: Duration = Duration::from_secs(10);
 
-/// What answers.
+/// Handles RPCs from other members.
 #[derive(Clone)]
 pub(crate) struct Handler {
-    /// Raft, once it runs, and who is a member.
+    /// The known members, and Raft once it runs.
     pub(crate) known: Known,
-    /// Who may become one.
+    /// Decides join requests.
     pub(crate) admission: Admission,
-    /// Looks at proposals before they are logged.
+    /// Unseals proposals to validate them before they are logged.
     pub(crate) opener: Arc<Mutex<Sealer>>,
-    /// Up to which level the replicated format is understood here.
+    /// The highest supported version of the replicated format.
     pub(crate) level: Level,
-    /// What it does besides.
+    /// Handlers for non-Raft calls.
     pub(crate) services: Services,
     /// The generation of this cluster.
     pub(crate) succession: Succession,
     /// The configured members, which form the cluster.
     pub(crate) members: Vec<Node>,
     pub(crate) ring: KeyRing,
-    /// It started with an empty log.
+    /// Whether this member started with an empty log.
     pub(crate) pristine: bool,
-    /// Becomes true when a member of a cluster greets this one.
+    /// Becomes true on a hello from a member of an existing cluster.
     pub(crate) greeted: watch::Sender<bool>,
 }
 
@@ -114,7 +114,7 @@ pub(crate) async fn serve(links: Arc<dyn Links>, tls: Tls, handler: Handler) -> 
             let (link, from) = match links.accept().await {
                 Ok(accepted) => accepted,
                 Err(error) => {
-                    // Too many open files, most of all: it may pass.
+                    // Usually too many open files, which may be transient.
                     tracing::warn!(%error, "member connections cannot be accepted");
                     time::sleep(Duration::from_millis(100)).await;
                     continue;
@@ -134,9 +134,9 @@ pub(crate) async fn serve(links: Arc<dyn Links>, tls: Tls, handler: Handler) -> 
         .max_encoding_message_size(MAX_MESSAGE);
     let serve = Server::builder()
         .concurrency_limit_per_connection(CALLS)
-        // Calls whose deadline passed while the network was cut arrive, reset, all at once when it
-        // is joined again. Those are no attack: only members get here. Closing the connection then
-        // would cost the lease.
+        // When a partition heals, calls that timed out during it arrive all at once, already reset.
+        // This is not an attack, as only members get here, and closing the connection would cost
+        // the lease.
         .http2_max_pending_accept_reset_streams(Some(RESET_CALLS))
         .initial_stream_window_size(4 << 20)
         .initial_connection_window_size(8 << 20)
@@ -151,7 +151,7 @@ pub(crate) async fn serve(links: Arc<dyn Links>, tls: Tls, handler: Handler) -> 
     }
 }
 
-/// Hands a connection on once its other end has shown a certificate.
+/// Passes a connection to the server once the client has presented a certificate.
 async fn welcome(
     acceptor: TlsAcceptor,
     link: Link,
@@ -248,9 +248,9 @@ impl Handler {
             .ok_or_else(|| Status::unavailable("this member is starting"))
     }
 
-    /// Raft, for a message of another member's Raft to this node. A member that lost its disk comes
-    /// back as another node at the same address, and must not answer for the one that it was: the
-    /// leader would see a log that it knows to be there shrink.
+    /// Returns Raft if the message is addressed to this node. A member that lost its disk returns
+    /// as a new node at the same address and must not answer for the old one, or the leader would
+    /// see an acknowledged log shrink.
     fn addressed<T>(&self, request: &Request<T>) -> Result<Raft, Status> {
         self.caller(request)?;
         let raft = self.raft()?;
@@ -263,7 +263,7 @@ impl Handler {
         Ok(raft)
     }
 
-    /// The member at the other end, which must be one of the cluster, in its generation.
+    /// The caller's name. It must be a member of this cluster and generation.
     pub(super) fn caller<T>(&self, request: &Request<T>) -> Result<String, Status> {
         let name = self.known_caller(request)?;
         let theirs = request.metadata().get(GENERATION);
@@ -272,8 +272,7 @@ impl Handler {
         Ok(name)
     }
 
-    /// The member at the other end, which must be one of the cluster, or of those that form it, in
-    /// whatever generation.
+    /// The caller's name. It must be a current or initial member, of any generation.
     fn known_caller<T>(&self, request: &Request<T>) -> Result<String, Status> {
         let refused = || Status::permission_denied("the certificate names no member");
         let certificate = certificate(request)?;
@@ -284,7 +283,7 @@ impl Handler {
             .ok_or_else(refused)
     }
 
-    /// The refusal of a stranger, who may be a member that was removed and does not know.
+    /// Builds the refusal for an unknown caller, which may be a member unaware of its removal.
     fn stranger(&self, request: &Request<HelloRequest>, refusal: Status) -> Status {
         let node = request.get_ref().node;
         let dismissed = |state: &State| state.dismissed(node).map(str::to_owned);
@@ -302,7 +301,7 @@ impl Handler {
         refusal
     }
 
-    /// A batch that its proposer made itself, and that every member will understand.
+    /// Checks that a batch is the caller's own and that every member can decode it.
     fn check(&self, caller: &str, raft: &Raft, value: &[u8]) -> Result<Batch, Status> {
         let batch: Batch = decode(value)?;
         let membership = Arc::clone(&raft.server_metrics().borrow_watched().membership_config);
@@ -461,7 +460,7 @@ impl Member for Handler {
             .await
             .map_err(|_| Status::deadline_exceeded("nothing is said"))??
             .ok_or_else(|| Status::invalid_argument("nothing is said"))?;
-        // It ends with the first failure: the connection's.
+        // The stream ends at the first connection error.
         let rest = payloads.scan((), |(), payload| {
             std::future::ready(payload.ok().map(|p| p.value))
         });
@@ -480,7 +479,7 @@ impl Member for Handler {
         }
         let theirs = generation_of(request.get_ref());
         if let Err(refusal) = self.known_caller(&request) {
-            // A member of a former generation may be none of this one, and does not know.
+            // The caller may be a member of an older generation only, and not know it.
             let former = theirs.map_or(Ok(()), |g| self.succession.agree(Some(g)));
             return Err(self.stranger(&request, former.err().map_or(refusal, Status::from)));
         }
@@ -545,8 +544,7 @@ fn certificate<T>(request: &Request<T>) -> Result<&CertificateDer<'static>, Stat
     certificate.map(|c| &c.0).ok_or_else(none)
 }
 
-/// The generation of who asks; `None` if its log is empty. Former versions of the program do not
-/// say it.
+/// The caller's generation; `None` if its log is empty. Older program versions do not send it.
 fn generation_of(request: &HelloRequest) -> Option<Generation> {
     let told = request.generation.map(|g| from_proto(Some(g)));
     told.or_else(|| (request.node != 0).then_some(Generation::FIRST))
@@ -563,8 +561,7 @@ async fn next_part(parts: &mut Streaming<SnapshotPart>) -> Result<Option<Part>, 
     }
 }
 
-/// The requests up to the first that cannot be understood; then the stream ends, and its sender
-/// begins anew.
+/// Decodes requests. The stream ends at the first malformed one, and the sender starts over.
 fn understood(
     input: Streaming<Payload>,
 ) -> impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + 'static {

@@ -1,4 +1,4 @@
-//! What a member does for others besides Raft. It can be told long after it answers.
+//! Handlers for non-Raft calls. They can be registered long after the server starts.
 
 use super::ForwardHandler;
 use bytes::Bytes;
@@ -8,12 +8,12 @@ use std::sync::{Arc, PoisonError, RwLock};
 /// The error of a handler. Its type is up to the handler; the caller receives its message.
 pub type HandlerRefusal = Box<dyn std::error::Error + Send + Sync>;
 
-/// Answers what belongs to leases: who asks, and what.
+/// Handles lease requests. Receives the caller's name and the request.
 pub type LeaseHandler =
     Arc<dyn Fn(String, Bytes) -> BoxFuture<'static, Result<Bytes, HandlerRefusal>> + Send + Sync>;
 
-/// Takes packets of a gateway: gets who sends them, what the first payload says, and the payloads
-/// behind it. What it returns is over when it takes no more.
+/// Handles a gateway's relayed packets. Receives the sender's name, the first payload and the
+/// remaining ones. The returned future completes when it stops accepting.
 pub type RelayHandler = Arc<
     dyn Fn(
             String,
@@ -24,11 +24,11 @@ pub type RelayHandler = Arc<
         + Sync,
 >;
 
-/// Stops (`true`) granting what leases there are, because leadership is about to be transferred; or
-/// goes on after that failed.
+/// Stops granting leases (`true`) before a leadership transfer, or resumes after the transfer
+/// failed.
 pub type StepDownHandler = Arc<dyn Fn(bool) + Send + Sync>;
 
-/// Something that is set later, and shared by its clones.
+/// A value that is set later and shared between clones.
 pub(crate) struct Later<T>(Arc<RwLock<Option<T>>>);
 
 impl<T: Clone> Later<T> {
@@ -54,11 +54,11 @@ impl<T> Clone for Later<T> {
     }
 }
 
-/// All of it. Clones are the same.
+/// All handlers. Clones share them.
 #[derive(Clone, Default)]
 pub(crate) struct Services {
     pub(crate) leases: Later<LeaseHandler>,
-    /// Does what operators asked other members for.
+    /// Handles operator requests forwarded by other members.
     pub(crate) forwarded: Later<ForwardHandler>,
     pub(crate) relays: Later<RelayHandler>,
     pub(crate) step_down: Later<StepDownHandler>,

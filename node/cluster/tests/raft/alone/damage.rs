@@ -1,5 +1,4 @@
-//! Whatever happens to the files: the same state, or an error that says so. Never another state,
-//! never a panic.
+//! Any file damage must give either the same state or an error, never a different state or a panic.
 
 use super::*;
 use std::{
@@ -66,7 +65,7 @@ async fn recovers(
         Ok(replica) => {
             assert!(snapshot(&replica) == expected, "another state after {what}");
             replica.close().await;
-            // What recovered once stays so.
+            // A recovered store must open again.
             let again = open_dir(config(), dir.path())
                 .await
                 .unwrap_or_else(|e| panic!("{what}: {e}"));
@@ -105,7 +104,7 @@ async fn flipped_and_missing_bytes_never_give_another_state() {
     let (mut recovered, mut refused) = (0, 0);
     for name in &all {
         let content = fs::read(dir.path().join(name)).unwrap();
-        // Where there is something: sled's file is mostly zeros.
+        // Pick non-zero bytes, since sled's file is mostly zeros.
         let places: Vec<usize> = (0..content.len()).filter(|n| content[*n] != 0).collect();
         let rounds = scaled().min(places.len());
         for round in 0..rounds {

@@ -1,5 +1,5 @@
-//! A replica on stores that fail, and on files that are damaged. It is alone, which is no other
-//! code than that of a member of a cluster.
+//! A standalone replica on failing stores and damaged files. It runs the same code as a cluster
+//! member.
 
 mod damage;
 mod replica;
@@ -31,7 +31,7 @@ use std::{
 
 const GW: GatewayId = GatewayId(1);
 
-/// A clock that moves on a little with every look.
+/// A configuration whose clock advances slightly on every read.
 fn config() -> Config {
     let now = AtomicU64::new(1_000_000);
     Config {
@@ -183,7 +183,7 @@ fn child(id: u32, secret: impl Fn() -> Secret) -> Child {
     }
 }
 
-/// Snapshots are made beside what goes on.
+/// Waits for a snapshot, which is written in the background.
 async fn snapshot_written(replica: &Replica) {
     let written = async {
         while purged(replica.cluster()).is_none() {

@@ -47,7 +47,7 @@ async fn a_crash_keeps_what_was_answered() {
         first.propose(vec![put(1, sa(n, b"s"))]).await.unwrap();
     }
     let before = snapshot(&first);
-    // No close: the second opening is the death of the first process.
+    // No close: reopening simulates the death of the first process.
     let second = on_disk(&disk).await;
     assert_eq!(snapshot(&second), before);
     let dead = first.propose(vec![register()]).await;
@@ -65,8 +65,8 @@ async fn many_proposals_share_an_append() {
     let mut all: Vec<_> = (0..50)
         .map(|n| Box::pin(replica.propose(vec![put(1, sa(n, b"s"))])))
         .collect();
-    // While the state is read nothing is applied: so many batches as may be under way take what
-    // they find, and the rest waits for the next.
+    // Reading the state blocks apply, so the window fills up and the remaining proposals wait for
+    // the next batch.
     replica.read(|_| {
         for proposal in &mut all {
             assert!(proposal.as_mut().now_or_never().is_none());
@@ -97,7 +97,7 @@ async fn lazy_proposals_keep_their_place_and_do_not_wait_long() {
             outbound_next: 0,
         }],
     };
-    // A record that is put lazily is there for the proposal after it.
+    // A lazily written record is visible to the next proposal.
     replica.propose_lazy(vec![put(1, sa(1, b"s"))]).unwrap();
     let next = Record {
         revision: 2,
@@ -148,7 +148,7 @@ async fn the_queue_is_bounded() {
         replica.propose_lazy(vec![assign(10)]),
         Err(ProposeError::Busy)
     );
-    // Somebody who waits takes them along, and there is room again.
+    // An eager proposal flushes them and frees the queue.
     let outcome = replica.propose(vec![assign(10)]).await;
     assert_eq!(outcome, Ok(vec![Outcome::Epoch { epoch: 11 }]));
     replica.propose_lazy(vec![assign(11)]).unwrap();
@@ -206,7 +206,7 @@ async fn a_full_disk_ends_the_service() {
     };
     assert!(why.contains("no space left"), "{why}");
     failed.wait_for(Option::is_some).await.unwrap();
-    // Space that comes back does not bring it back: what the disk holds is not known.
+    // Freeing space does not revive the member, since the disk contents are unknown.
     disk.set_full(false);
     assert_eq!(
         replica.propose(vec![register()]).await,
@@ -298,7 +298,7 @@ async fn entries_cannot_change_places() {
     drop(replica);
     let other = Disk::new();
     disk.change(|all| other.change(|others| others.clone_from(all)));
-    // Whole entries.
+    // Swap whole entries.
     disk.change(|all| {
         let (second, third) = (all[&2].clone(), all[&3].clone());
         all.extend([(2, third), (3, second)]);
@@ -307,7 +307,7 @@ async fn entries_cannot_change_places() {
     let text = error.to_string();
     assert!(matches!(error, JoinError::Store(_)), "{text}");
     assert!(text.contains("entry 2 says that it is another"), "{text}");
-    // Only what is sealed in them.
+    // Swap only their sealed payloads.
     other.change(|all| {
         let entry = |n: u64| -> EntryOf<TypeConfig> { postcard::from_bytes(&all[&n]).unwrap() };
         let (mut second, third) = (entry(2), entry(3));
@@ -351,8 +351,8 @@ async fn snapshots_replace_the_log_and_bound_it() {
             replica.propose(vec![put(1, record)]).await,
             Ok(vec![Outcome::Applied])
         );
-        // They are made beside that, and on a slow machine waited for: five times the bytes that
-        // one is for.
+        // Snapshots are written in the background. On a slow machine, wait for one per five times
+        // the threshold.
         let waited = async {
             while replica.stats().snapshots < round / 20 {
                 tokio::time::sleep(Duration::from_millis(5)).await;
@@ -389,7 +389,7 @@ async fn a_store_is_open_once() {
     assert_eq!(snapshot(&again), before);
 }
 
-/// Bytes that a directory really takes.
+/// Disk usage of a directory, in bytes.
 fn size(dir: &std::path::Path) -> u64 {
     use std::os::unix::fs::MetadataExt;
     let entries = std::fs::read_dir(dir).unwrap().map(|e| e.unwrap());

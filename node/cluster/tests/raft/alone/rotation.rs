@@ -1,4 +1,4 @@
-//! Another cluster key, while the member goes on.
+//! Cluster key rotation on a running member.
 
 use super::*;
 use evergate_state::{KeyId, MemberKeys};
@@ -16,7 +16,7 @@ fn with(ring: &KeyRing) -> Config {
     }
 }
 
-/// Says which keys the member has, as its server does.
+/// Announces the member's keys, as the server does.
 async fn announce(replica: &Replica) -> MemberKeys {
     let (ring, needs) = replica.keys();
     let keys = MemberKeys {
@@ -80,7 +80,7 @@ async fn after_a_rotation_the_former_key_opens_nothing_and_is_not_needed() {
     let missing = ring.replace(vec![key(1)], &replica.keys().1);
     assert!(missing.is_err(), "the new one is needed now");
     ring.replace(vec![key(2)], &replica.keys().1).unwrap();
-    // And it goes on with the new one alone.
+    // The member keeps working with only the new key.
     let entry = put(1, sa(50, b"another"));
     replica.propose(vec![entry]).await.unwrap();
     let before = snapshot(&replica);

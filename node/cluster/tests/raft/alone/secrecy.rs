@@ -43,7 +43,7 @@ async fn no_secret_is_in_any_file() {
         found.len()
     );
     for (name, content) in found {
-        // A part of it would do harm as well.
+        // Even a partial leak is harmful.
         for part in [&secret[..8], &secret[10..20], &key[..16]] {
             assert!(!holds(&content, part), "{name}");
         }

@@ -1,6 +1,6 @@
-//! Three processes with clocks that drift, messages that are late, lost and reordered, leaders that
-//! come and go, assignments whose commit takes its time: never do two processes have a lease for
-//! one gateway. Each planted bug is found.
+//! Simulates three processes with drifting clocks, delayed, lost and reordered messages, leader
+//! changes and slow commits. Two processes never hold a lease for the same gateway, and each
+//! planted bug is found.
 
 use super::*;
 use proptest::{prelude::*, test_runner::TestRunner};
@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 const MEMBERS: usize = 3;
 const GATEWAYS: u32 = 4;
 
-/// A bound that is wide enough for its loss to show, and half of it each way: relative to each
-/// other the clocks differ by the bound.
+/// A drift bound large enough that ignoring it shows. Clocks deviate by half of it each way, so
+/// they differ from each other by the full bound.
 const DRIFT_PPM: u32 = 50_000;
 const SLOW_FAST: [f64; 3] = [0.976, 1.0, 1.024];
 
@@ -28,7 +28,7 @@ enum Bug {
 
 #[derive(Clone, Debug)]
 enum Event {
-    /// A process asks (and asks again later).
+    /// A process requests a lease and schedules the next renewal.
     Renew(usize),
     /// A request arrives at a process that may be the leader.
     Asked(usize, Request),
@@ -45,11 +45,11 @@ enum Event {
     },
     /// A process sees what was committed by then.
     Learn(usize, Vec<(usize, u32)>),
-    /// The quorum hears the leader.
+    /// The quorum receives a heartbeat.
     Heartbeat,
     /// The leader is cut off from the quorum (and maybe does not know).
     Cut,
-    /// Somebody is elected.
+    /// A leader is elected.
     Elect,
     /// A process does nothing for a while.
     Pause(usize, u64),
@@ -57,7 +57,7 @@ enum Event {
     Release(usize, u32),
 }
 
-/// An event at a real time in microseconds; ties in the order of making.
+/// An event at a real time in microseconds. Ties are ordered by creation.
 struct At(u64, u64, Event);
 impl PartialEq for At {
     fn eq(&self, other: &Self) -> bool {
@@ -245,7 +245,7 @@ impl World {
         Ok(())
     }
 
-    /// A paused process does what it has to do when it goes on.
+    /// Defers an event until a paused process resumes.
     fn paused(&mut self, n: usize, event: &Event) -> bool {
         let until = self.processes[n].paused_until;
         if until > self.now {
@@ -299,7 +299,7 @@ impl World {
                 *old = new;
             }
         }
-        // Who gets a gateway asks for its lease at once.
+        // A new owner requests its lease at once.
         if got && self.processes[n].paused_until <= self.now {
             self.ask(n);
         }
@@ -316,14 +316,14 @@ impl World {
         let own = (0..GATEWAYS).filter(|g| p.view[*g as usize].0 == n);
         let own = own.map(|g| (GatewayId(g), p.view[g as usize].1)).collect();
         let request = p.holder.request(now, own);
-        // A pause may come between a look at the clock and what follows.
+        // A pause may fall between reading the clock and sending.
         let stopped = if self.random.below(30) == 0 {
             self.random.below(200_000)
         } else {
             0
         };
         for target in 0..MEMBERS {
-            // It asks whoever it takes for the leader; asking all is the worst case.
+            // A process asks its presumed leader; asking all is the worst case.
             let Some(delay) = (if target == n { Some(1) } else { self.delay() }) else {
                 continue;
             };
@@ -409,7 +409,7 @@ impl World {
             if self.bug == Bug::GrantedWhileReassigned {
                 grantor.settled(GatewayId(gateway), epoch);
             }
-            // Sooner than one of whom nothing is known.
+            // Count takeovers that come sooner than for an unknown owner.
             let unknown = grantor.silent_from(&name(MEMBERS));
             self.early += u32::from(holder.is_some_and(|o| grantor.silent_from(&o) < unknown));
             let to = live[usize::try_from(self.random.below(live.len() as u64)).unwrap()];
@@ -431,8 +431,7 @@ impl World {
     }
 
     fn commit(&mut self, term: u64, gateway: u32, epoch: u32, to: usize) {
-        // What a leader before did not get committed is gone, and a comparison that fails changes
-        // nothing.
+        // A former leader's uncommitted assignment is lost, and an epoch mismatch changes nothing.
         if term != self.term || self.cut || self.committed[gateway as usize].1 + 1 != epoch {
             return;
         }
@@ -441,7 +440,7 @@ impl World {
         self.spread();
     }
 
-    /// Everybody hears of what is committed, sooner or later.
+    /// Delivers the committed state to all processes, with random delays.
     fn spread(&mut self) {
         for n in 0..MEMBERS {
             let late = match self.random.below(5) {
@@ -490,12 +489,12 @@ impl World {
     fn elect(&mut self) {
         let before = self.leader;
         if let Some(grantor) = self.grantor.take() {
-            // It goes on in the belief that it leads, until it hears of the new one.
+            // The old leader keeps acting until it learns of the new one.
             self.stale.insert(before, (grantor, self.acked));
         }
         let next = (before + 1 + usize::try_from(self.random.below(2)).unwrap()) % MEMBERS;
         let next = if self.term == 0 { 0 } else { next };
-        // Those that were replaced earlier have heard of it.
+        // Earlier leaders have learned of their replacement by now.
         for n in 0..MEMBERS {
             if n != before || n == next {
                 self.stale.remove(&n);
@@ -532,7 +531,7 @@ impl World {
             return;
         }
         if self.bug == Bug::GoesOnAfterRelease {
-            // It says that it gave the gateway up, and goes on.
+            // The process reports a release but keeps serving.
         } else {
             self.processes[n].holder.drop_gateway(GatewayId(gateway));
         }
@@ -576,7 +575,7 @@ fn never_two_active_members() {
             Ok(())
         })
         .unwrap();
-    // The histories are worth something.
+    // Check that the histories exercise the interesting cases.
     assert!(takeovers > 10 * cases, "{takeovers} takeovers");
     assert!(early > cases / 10, "{early} without waiting");
 }
