@@ -13,7 +13,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
-/// Where a lab has what was on its wire.
+/// The name of a lab's capture file.
 const FILE: &str = "wire.pcap";
 
 /// A running capture.
@@ -24,7 +24,7 @@ pub struct Capture {
 }
 
 impl Capture {
-    /// Starts to capture; when it returns, nothing is missed.
+    /// Starts capturing. No frame is missed once this returns.
     pub fn start(lab: &Lab) -> Result<Self> {
         let (file, log) = (lab.dir().join(FILE), lab.dir().join("tcpdump.log"));
         let namespace = lab.namespace("inet");
@@ -48,8 +48,8 @@ impl Capture {
         loop {
             std::thread::sleep(millis(200));
             let frames = read(&self.file)?;
-            // tcpdump may be behind. All up to now is there when something later is, or when
-            // nothing more comes.
+            // tcpdump may lag. It has caught up once a later frame appears or the file stops
+            // growing.
             let later = frames.last().is_some_and(|(at, _)| *at > asked);
             if later || known == Some(frames.len()) || Instant::now() >= end {
                 return Ok(frames);
@@ -63,8 +63,8 @@ impl Capture {
         self.wait_since(now(), from, exchange, kind)
     }
 
-    /// Waits until `from` has sent such a message since then (microseconds of Unix time): one that
-    /// answers something may be there before it is waited for.
+    /// Waits until `from` has sent such a message since `start` (microseconds of Unix time). Use
+    /// this for replies that may arrive before the wait begins.
     pub fn wait_since(&self, start: u64, from: &str, exchange: Exchange, kind: Kind) -> Result<()> {
         let from: IpAddr = from.parse()?;
         let wanted = |packet: &Packet| match &packet.body {
@@ -85,11 +85,10 @@ impl Capture {
     /// Ends the capture and returns all frames.
     ///
     /// # Errors
-    /// When the kernel dropped a frame: a checker that did not see everything
-    /// has nothing to say.
+    /// If the kernel dropped a frame, because an incomplete capture proves nothing.
     pub fn stop(mut self) -> Result<Vec<Frame>> {
-        // What tcpdump has not read when it is told to end, it leaves. Where the wire is not quiet,
-        // this takes its time.
+        // tcpdump discards unread frames when it is stopped. On a busy wire this wait takes a
+        // while.
         let mut size = 0;
         let quiet = until(secs(3), "the capture grows no more", || {
             std::thread::sleep(millis(200));
@@ -132,18 +131,18 @@ impl Capture {
     }
 }
 
-/// Says which promises are broken on the wire of a lab whose drill did not come to its own verdict.
+/// Reports broken promises in the capture of a drill that ended before its own verdict.
 pub(crate) fn judge(dir: &Path) {
     let mut checker = Checker::default();
     // Without a capture there is nothing to judge.
     for (at, frame) in read(&dir.join(FILE)).unwrap_or_default() {
         checker.frame(at, &frame);
     }
-    // It was said, and the drill has failed anyway.
+    // The violation has been reported, and the drill has failed anyway.
     let _failed = checker.findings().verdict();
 }
 
-/// Now, in the clock of the capture.
+/// The current time on the capture's clock.
 #[must_use]
 pub fn now() -> u64 {
     let since = SystemTime::now()

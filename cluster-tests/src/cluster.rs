@@ -32,7 +32,7 @@ use std::net::Ipv6Addr;
 use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
-/// How many members there are.
+/// The number of members.
 pub const MEMBERS: usize = 3;
 
 /// The host of member number `n`, from 0.
@@ -53,7 +53,7 @@ pub struct Gateway {
 }
 
 impl Gateway {
-    /// The one that all connections of the drills go to.
+    /// The default gateway, used by all drill connections.
     #[must_use]
     pub fn usual() -> Self {
         let text = |list: &[&str]| list.iter().map(|s| (*s).to_owned()).collect();
@@ -64,7 +64,7 @@ impl Gateway {
         }
     }
 
-    /// That one, and others without a peer, so that there are so many.
+    /// Returns `count` gateways: the default one, plus others without a peer.
     #[must_use]
     pub fn several(count: usize) -> Vec<Self> {
         let more = (2..=count).map(|n| Self {
@@ -76,22 +76,21 @@ impl Gateway {
     }
 }
 
-/// How soon members act on what they do not hear.
+/// Timeout profile for the members' failure detection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Pace {
-    /// As configured by default: what is about times and gaps. Such a drill needs the machine for
-    /// itself.
+    /// Default timeouts, for timing-sensitive drills. These need the machine to themselves.
     Usual,
-    /// Six times as patient, for what holds at any speed: a machine that is busy with other drills
-    /// does not make members lose their leases.
+    /// Six times the default timeouts, for drills that do not depend on speed. Members keep their
+    /// leases even when the machine is busy with other drills.
     Patient,
-    /// For `cluster-tests/guest`, where a member that has to wait for a processor may wait for
-    /// seconds.
+    /// For `cluster-tests/guest`, where a member may wait seconds for a CPU.
     Emulated,
 }
 
 impl Pace {
-    /// Where processors are emulated no other will do, and in company none that is impatient.
+    /// Adapts the pace to this machine: always emulated on emulated CPUs, and at least patient
+    /// under other load.
     fn here(self) -> Self {
         match (patience(), self) {
             (EMULATED.., _) => Self::Emulated,
@@ -100,7 +99,7 @@ impl Pace {
         }
     }
 
-    /// No gap of a takeover may be as long as this, with the stalls of a usual machine.
+    /// Upper bound for a takeover gap, allowing for typical machine stalls.
     #[must_use]
     pub fn longest_gap(self) -> Duration {
         match self.here() {
@@ -124,7 +123,7 @@ impl Pace {
     }
 }
 
-/// How many hosts for members there are, and how many members form the cluster.
+/// The number of member hosts and of initial cluster members.
 #[derive(Clone, Copy)]
 pub(crate) struct Plan {
     pub(crate) hosts: usize,
@@ -132,19 +131,19 @@ pub(crate) struct Plan {
     pub(crate) pace: Pace,
 }
 
-/// In which direction a member is cut off.
+/// The direction in which a member is cut off.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OneWay {
-    /// It hears the others, who do not hear it.
+    /// The member receives, but its outgoing packets are dropped.
     Unheard,
-    /// It is heard, and hears nothing.
+    /// The member sends, but its incoming packets are dropped.
     Deaf,
 }
 
 /// Members, a peer, and everything on the wire between them.
 #[derive(Debug)]
 pub struct Trio<P = StrongSwan> {
-    /// The peer on `peer1`: strongSwan, unless it is a member by itself.
+    /// The peer on `peer1`: strongSwan or a standalone member.
     pub peer: P,
     /// The members; a killed one stays in its place.
     pub members: Vec<Member>,
@@ -155,7 +154,7 @@ pub struct Trio<P = StrongSwan> {
 }
 
 impl Trio {
-    /// Starts all, and waits until somebody serves the gateways.
+    /// Starts the members and the peer, and waits until all gateways are served.
     pub fn start(
         pace: Pace,
         esp: Esp,
@@ -185,8 +184,8 @@ impl Trio {
         )
     }
 
-    /// Starts the first of so many members, which forms a cluster alone. The others are to
-    /// [`Trio::join`].
+    /// Sets up `hosts` members and starts the first, which forms a cluster alone. Add the others
+    /// with [`Trio::join`].
     pub fn start_with_one(pace: Pace, esp: Esp, hosts: usize) -> Result<Self> {
         let start = |lab: &Lab, connection: &Connection| {
             StrongSwan::start(lab, "peer1", esp, std::slice::from_ref(connection))
@@ -199,8 +198,8 @@ impl Trio {
         Self::with_plan(plan, &[Gateway::usual()], |_| {}, |_| None, start, &[])
     }
 
-    /// The same with a data plane of its own for each member, by its number from 0, and the
-    /// kernel's for the peer: for `cluster-tests/guest`.
+    /// Starts a cluster for `cluster-tests/guest`, with the given data plane for each member
+    /// (indexed from 0) and the kernel's for the peer.
     pub fn start_in_kernels(planes: [Plane; MEMBERS]) -> Result<Self> {
         let start = |lab: &Lab, connection: &Connection| {
             let connections = std::slice::from_ref(connection);
@@ -219,7 +218,7 @@ impl Trio {
 }
 
 impl Trio<Member> {
-    /// The same with a member of its own as the peer.
+    /// Starts a cluster with a standalone member as the peer.
     pub fn start_against_member(
         pace: Pace,
         gateways: &[Gateway],
@@ -285,7 +284,7 @@ impl<P: Endpoint> Trio<P> {
         Ok(trio)
     }
 
-    /// Lets a member join with a token that another one is asked for: `ctl member ARGUMENTS`.
+    /// Joins a member using a token obtained from another one with `ctl member ARGUMENTS`.
     pub fn join(&mut self, n: usize, through: usize, arguments: &[&str]) -> Result<()> {
         let arguments = [&["member"], arguments].concat();
         let said = self.members[through].ctl(&arguments)?;
@@ -294,8 +293,7 @@ impl<P: Endpoint> Trio<P> {
         self.members[n].start_again(&[])
     }
 
-    /// A member that helped to form the cluster is configured to join it instead, through another
-    /// one.
+    /// Reconfigures an initial member to join the cluster through another member instead.
     pub fn is_to_join(&self, n: usize, through: usize) -> Result<()> {
         let path = self.members[n].dir().join("evergate.toml");
         let token = self.members[n].dir().join("token");
@@ -328,8 +326,8 @@ impl<P: Endpoint> Trio<P> {
         Ok(())
     }
 
-    /// Waits until the numbers of gateways, by the names of members that have any, are as wanted,
-    /// as far as member `n` knows.
+    /// Waits until the gateway counts seen by member `n` satisfy `wanted`. Counts are keyed by
+    /// member name and omit members with no gateway.
     pub fn has_spread(
         &self,
         n: usize,
@@ -364,8 +362,7 @@ impl<P: Endpoint> Trio<P> {
         found.with_context(|| format!("no {name} in {text}"))
     }
 
-    /// Waits until a member sees these members and no others, all of them voters, and none on its
-    /// way.
+    /// Waits until a member sees exactly these members, all voters and none joining or leaving.
     pub fn has_voters(&self, n: usize, names: &[&str]) -> Result<()> {
         until(secs(30), "the members are as wanted", || {
             let text = self.members[n].ctl(&["members", "--json"])?;
@@ -378,7 +375,7 @@ impl<P: Endpoint> Trio<P> {
         })
     }
 
-    /// Waits until all members that run answer.
+    /// Waits until all running members respond.
     pub fn all_serve(&mut self) -> Result<()> {
         for member in &mut self.members {
             if member.process().is_ok() {
@@ -390,8 +387,7 @@ impl<P: Endpoint> Trio<P> {
         Ok(())
     }
 
-    /// Waits until exactly one member that runs says that it serves a gateway, and returns its
-    /// number.
+    /// Waits until exactly one running member reports serving a gateway, and returns its index.
     pub fn active(&mut self, gateway: &str) -> Result<usize> {
         active(&mut self.members, gateway)
     }
@@ -401,7 +397,7 @@ impl<P: Endpoint> Trio<P> {
         serves(&self.members[n], gateway)
     }
 
-    /// The number of the member that leads.
+    /// Returns the leader's index.
     pub fn leader(&mut self) -> Result<usize> {
         leader(&mut self.members)
     }
@@ -414,7 +410,7 @@ impl<P: Endpoint> Trio<P> {
         Flow::start(&self.lab, a, b, millis(interval), 200)
     }
 
-    /// Fails if a datagram was lost or came twice. What members did with packets is said then.
+    /// Fails if a datagram was lost or duplicated, and then prints the members' packet counters.
     pub fn lost_nothing(&self, report: &Report) -> Result<()> {
         let lossless = report.is_lossless();
         if lossless.is_err() {
@@ -441,10 +437,10 @@ impl<P: Endpoint> Trio<P> {
         Ok(agreed)
     }
 
-    /// The peer and the active member still have these SAs, and no others.
+    /// Checks that the peer and the active member still have exactly these SAs.
     ///
     /// # Errors
-    /// For good if one was lost or made anew.
+    /// Fails without retry if an SA was lost or re-established.
     pub fn keeps(&mut self, gateway: &str, before: &Spis) -> Result<()> {
         let agreed = self.agree(gateway, before.child.len());
         before.awaited(agreed, || {
@@ -454,8 +450,9 @@ impl<P: Endpoint> Trio<P> {
         })
     }
 
-    /// The same once they are so. strongSwan only begins a rekey that it is asked for, and one that
-    /// has met an exchange of the member it begins again after up to half a minute.
+    /// Waits until both sides agree on SAs that satisfy `so`. A rekey command to strongSwan only
+    /// starts the rekey, and after a collision with the member's exchange it retries up to half a
+    /// minute later.
     pub fn agree_on(
         &mut self,
         gateway: &str,
@@ -481,8 +478,7 @@ impl<P: Endpoint> Trio<P> {
         self.members[n].start_again(&[])
     }
 
-    /// Waits until a member that was started again has all that the others have: without it there
-    /// may be no majority for what comes next.
+    /// Waits until a restarted member has caught up. The next step may need it for a majority.
     pub fn has_caught_up(&mut self, n: usize) -> Result<()> {
         let name = format!("m{}", n + 1);
         until(secs(60), "the member has caught up", || {
@@ -494,9 +490,8 @@ impl<P: Endpoint> Trio<P> {
         })
     }
 
-    /// Has member `through` see to it that member `to` gets a gateway, and waits until it has it.
-    /// Another member may just begin to lead, and the leader may not have heard of who was started
-    /// a moment ago: then it is asked again.
+    /// Asks member `through` to move a gateway to member `to`, and waits for the move. Retries,
+    /// because the leader may be changing or may not have heard from a newly started member yet.
     pub fn move_to(&self, through: usize, gateway: &str, to: usize) -> Result<()> {
         let name = format!("m{}", to + 1);
         until(secs(30), "the gateway moves", || {
@@ -505,7 +500,7 @@ impl<P: Endpoint> Trio<P> {
         })
     }
 
-    /// The network on which members talk to each other: cut, or joined again.
+    /// Cuts or restores a member's link to the cluster network.
     pub fn cut(&self, n: usize, cut: bool) -> Result<()> {
         let state = if cut { "down" } else { "up" };
         self.lab.ip("gw", &format!("link set rp{n} {state}"))
@@ -521,7 +516,7 @@ impl<P: Endpoint> Trio<P> {
             OneWay::Unheard => format!("iifname rp{n}"),
             OneWay::Deaf => format!("oifname rp{n}"),
         };
-        // Neighbours stay known: without ARP the other direction would fail, too.
+        // Let ARP through, or the other direction would fail too.
         let rules = format!(
             "{table} {{ chain forward {{ type filter hook forward priority 0; {port} ether type ip drop; }}; }}"
         );
@@ -533,19 +528,19 @@ impl<P: Endpoint> Trio<P> {
         self.members[n].process()?.signal(signal)
     }
 
-    /// The Ethernet addresses from which the usual gateway's outer addresses spoke since then
-    /// (microseconds of Unix time), ARP and neighbour advertisements included.
+    /// Returns the MAC addresses that sent from the default gateway's outer addresses after `since`
+    /// (microseconds of Unix time), including ARP and neighbour advertisements.
     pub fn speakers(&self, since: u64) -> Result<BTreeSet<String>> {
         let frames = self.capture.so_far()?;
         let recent = frames.iter().filter(|(at, _)| *at >= since);
         Ok(recent.filter_map(|(_, frame)| speaker(frame)).collect())
     }
 
-    /// Exactly one host spoke from the usual gateway's outer addresses since then
+    /// Checks that exactly one host sent from the default gateway's outer addresses after `since`
     /// ([`Self::speakers`]).
     ///
     /// # Errors
-    /// For good if there were two.
+    /// Fails without retry if there were two.
     pub fn has_one_owner_since(&self, since: u64) -> Result<()> {
         let speakers = self.speakers(since)?;
         Promise::Owner.kept(speakers.len() < 2, format_args!("{speakers:?} speak"))?;
@@ -553,7 +548,7 @@ impl<P: Endpoint> Trio<P> {
         Ok(())
     }
 
-    /// Ends all and judges the wire.
+    /// Stops all processes and checks the capture.
     pub fn finish(self) -> Result<Findings> {
         let Self {
             peer,
@@ -569,14 +564,14 @@ impl<P: Endpoint> Trio<P> {
     }
 }
 
-/// Members that run.
+/// Returns the indices of the running members.
 fn running(members: &mut [Member]) -> Vec<usize> {
     let runs = members.iter_mut().map(|m| m.process().is_ok());
     let numbered = runs.enumerate().filter(|(_, runs)| *runs);
     numbered.map(|(n, _)| n).collect()
 }
 
-/// Waits until exactly one of those that run says that it serves a gateway, and returns its number.
+/// Waits until exactly one running member reports serving a gateway, and returns its index.
 pub fn active(members: &mut [Member], gateway: &str) -> Result<usize> {
     let running = running(members);
     let mut found = 0;
@@ -601,7 +596,7 @@ pub fn serves(member: &Member, gateway: &str) -> Result<bool> {
     Ok(gateways.iter().any(|g| this(&g)))
 }
 
-/// The number of the one that leads.
+/// Returns the leader's index.
 pub fn leader(members: &mut [Member]) -> Result<usize> {
     let running = running(members);
     let mut found = 0;
@@ -617,7 +612,7 @@ pub fn leader(members: &mut [Member]) -> Result<usize> {
     Ok(found)
 }
 
-/// Moves a gateway to, or away from, the member that leads, and says which member it is on.
+/// Moves a gateway to or away from the leader, and returns the member that serves it.
 pub fn place(members: &mut [Member], gateway: &str, on_leader: bool) -> Result<usize> {
     until(secs(20), "the gateway is where it is wanted", || {
         let (leader, active) = (leader(members)?, active(members, gateway)?);
@@ -635,7 +630,7 @@ pub fn place(members: &mut [Member], gateway: &str, on_leader: bool) -> Result<u
     active(members, gateway)
 }
 
-/// Who sends a frame, if it is from an outer address of the usual gateway.
+/// Returns a frame's source MAC address, if it is from an outer address of the default gateway.
 fn speaker(frame: &[u8]) -> Option<String> {
     let source: &[u8] = match frame.get(12..14)? {
         [0x08, 0x00] => frame.get(26..30)?,

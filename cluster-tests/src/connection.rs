@@ -7,11 +7,10 @@ use crate::pki::Certificate;
 use std::fmt::Write;
 use std::path::Path;
 
-/// The pre-shared key of every drill, so that it can be searched for where it
-/// must not be.
+/// The pre-shared key, fixed for all drills so that they can search for leaks of it.
 pub const SECRET: &str = "correct horse battery staple";
 
-/// What carries a member's packets.
+/// A member's data plane.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Plane {
     /// The member itself.
@@ -21,8 +20,8 @@ pub enum Plane {
 }
 
 impl Plane {
-    /// That of members about which a drill says nothing: `EVERGATE_DRILL_DATAPLANE`, as
-    /// `cluster-tests/guest-drills` sets it.
+    /// The default data plane, from `EVERGATE_DRILL_DATAPLANE`, which `cluster-tests/guest-drills`
+    /// sets.
     #[must_use]
     pub fn usual() -> Self {
         match std::env::var("EVERGATE_DRILL_DATAPLANE").as_deref() {
@@ -56,18 +55,17 @@ pub struct Connection {
     pub remote_id: String,
     /// The pre-shared key.
     pub secret: String,
-    /// How this side authenticates.
+    /// Local authentication method.
     pub local_auth: Auth,
-    /// How the other side does.
+    /// Remote authentication method.
     pub remote_auth: Auth,
-    /// Further rounds in which this side authenticates (RFC 4739): how, and as whom.
+    /// Additional local authentication rounds (RFC 4739): method and identity.
     pub local_rounds: Vec<(Auth, String)>,
-    /// Further rounds in which the other side does.
+    /// Additional remote authentication rounds.
     pub remote_rounds: Vec<(Auth, String)>,
     /// Whether a post-quantum pre-shared key is used, and required; it is the same in all drills.
     pub ppk: Option<bool>,
-    /// What a member makes of revocations, and where lists of them are; nothing is written if there
-    /// is no policy.
+    /// A member's revocation policy and CRL URIs. Omitted from the configuration if unset.
     pub revocation: Option<(String, Vec<String>)>,
     /// IKE proposals.
     pub proposals: Vec<String>,
@@ -77,10 +75,9 @@ pub struct Connection {
     pub local_ts: Vec<String>,
     /// Remote selectors; empty means `dynamic`.
     pub remote_ts: Vec<String>,
-    /// Nothing is said but who the two ends are and what goes between them: all else is the default
-    /// of each program.
+    /// Configure only the endpoints and selectors, leaving the rest at each program's defaults.
     pub by_default: bool,
-    /// A child of its own for what is IPv6, named as the other with "-v6".
+    /// Use a separate child for IPv6, named with the suffix "-v6".
     pub split: bool,
     /// `mode` of swanctl: tunnel or transport.
     pub mode: &'static str,
@@ -94,21 +91,20 @@ pub struct Connection {
     pub rekey: u32,
     /// Seconds between authentications; 0 for never.
     pub reauth: u32,
-    /// Packets of all children after which a member rekeys the IKE SA, and after which it
-    /// authenticates again; 0 for any number.
+    /// Packet counts, over all children, after which a member rekeys the IKE SA and
+    /// reauthenticates, respectively; 0 for no limit.
     pub together_packets: (u32, u32),
-    /// How many requests the other side may have under way, on a member.
+    /// Maximum number of requests the other side may have in flight, on a member.
     pub window: u8,
-    /// Whether strongSwan makes the new IKE SA of a new authentication before it breaks the old
-    /// one, which 5.9 does not by itself.
+    /// Whether strongSwan reauthenticates with make-before-break, which is not the default in 5.9.
     pub make_before_break: bool,
     /// Seconds between rekeys of the child; 0 for never.
     pub child_rekey: u32,
-    /// Packets after which the child is rekeyed, on a member; 0 for any number.
+    /// Packets after which the child is rekeyed, on a member; 0 for no limit.
     pub child_rekey_packets: u32,
     /// Seconds between liveness checks; 0 for none.
     pub dpd: u32,
-    /// The same of the other side, if it is not the same.
+    /// The other side's liveness check interval, if different.
     pub remote_dpd: Option<u32>,
     /// RFC 6311, on a member.
     pub message_id_sync: bool,
@@ -122,7 +118,7 @@ pub struct Connection {
     pub limits: String,
     /// `enable_tcp` of a member, which then listens for TCP, too.
     pub enable_tcp: &'static str,
-    /// What a member has as its data plane.
+    /// A member's data plane.
     pub plane: Plane,
     /// More lines of a member's `[dataplane]`.
     pub dataplane: &'static str,
@@ -142,20 +138,19 @@ const PPK: (&str, &str) = (
     "a key of which nobody has heard, long enough for quantum computers",
 );
 
-/// How a side authenticates.
+/// An authentication method.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Auth {
     /// With the pre-shared key.
     Psk,
-    /// With a certificate, in a way that is named as in swanctl.conf.
+    /// With a certificate, using a method named as in swanctl.conf.
     Certificate {
-        /// The way, such as `pubkey` or `rsa/pss-sha256`.
+        /// The method, such as `pubkey` or `rsa/pss-sha256`.
         auth: String,
         /// The certificate of that side.
         certificate: Certificate,
     },
-    /// With the key of this certificate, which the other side knows; the certificate is shown to
-    /// nobody.
+    /// With this certificate's raw key, which the other side knows. The certificate is never sent.
     RawKey(Certificate),
 }
 
@@ -177,7 +172,7 @@ impl Auth {
         }
     }
 
-    /// As swanctl.conf has it, which has no name for Ed25519.
+    /// The method's name in swanctl.conf, which has none for Ed25519.
     fn in_swanctl(&self) -> &str {
         match self.name() {
             "ed25519" => "pubkey",
@@ -250,14 +245,14 @@ impl Connection {
         }
     }
 
-    /// Only what is between the two ends themselves, in transport mode.
+    /// Protects only traffic between the two endpoints, in transport mode.
     pub fn host_to_host(&mut self) {
         self.mode = "transport";
         self.local_ts.clear();
         self.remote_ts.clear();
     }
 
-    /// The same from the other side.
+    /// Returns this connection as seen from the other side.
     #[must_use]
     pub fn mirrored(&self) -> Self {
         Self {
@@ -304,8 +299,7 @@ impl Connection {
         .into()
     }
 
-    /// The rounds of this side, or of the other: the name of its files, how it authenticates, and
-    /// as whom.
+    /// Returns the local or remote authentication rounds: file name, method and identity.
     fn rounds(&self, remote: bool) -> Vec<(String, &Auth, &str)> {
         let (auth, id, more) = if remote {
             (&self.remote_auth, &self.remote_id, &self.remote_rounds)
@@ -325,7 +319,7 @@ impl Connection {
         all.into_iter().map(|(_, _, id)| id.to_owned()).collect()
     }
 
-    /// How both sides authenticate, for swanctl.conf.
+    /// Authentication settings of both sides, for swanctl.conf.
     fn swanctl_ends(&self) -> String {
         let mut out = String::new();
         for (n, (files, auth, id)) in (1..).zip(self.rounds(false)) {
@@ -341,7 +335,7 @@ impl Connection {
             );
         }
         for (n, (files, auth, id)) in (1..).zip(self.rounds(true)) {
-            // Narrower, strongSwan would ask the same of the authorities' signatures.
+            // strongSwan would apply a stricter constraint to the CAs' signatures too.
             let (auth, with) = match auth {
                 Auth::Psk => ("psk", String::new()),
                 Auth::Certificate { .. } => ("pubkey", String::new()),
@@ -355,7 +349,7 @@ impl Connection {
         out
     }
 
-    /// What swanctl.conf says of a connection besides its ends.
+    /// Connection settings for swanctl.conf, excluding the endpoints.
     fn settings(&self) -> String {
         format!(
             "version = 2\n mobike = {mobike}\n proposals = {ike}\n encap = {encap}\n \
@@ -372,7 +366,7 @@ impl Connection {
         )
     }
 
-    /// What it says of a child besides its selectors.
+    /// Child settings for swanctl.conf, excluding the selectors.
     fn child_settings(&self) -> String {
         if self.by_default {
             return String::new();
@@ -421,7 +415,7 @@ impl Connection {
             remote = self.remote,
             ends = self.swanctl_ends(),
         );
-        // charon keeps no more than 255 bytes of an owner: a key without one is for anyone.
+        // charon keeps at most 255 bytes of an owner ID. A key with no owner matches anyone.
         let mut owners = String::new();
         for (n, id) in (1..).zip(self.ids()) {
             if id.len() < 256 {
@@ -471,7 +465,7 @@ impl Connection {
         Ok(())
     }
 
-    /// For a member's configuration.
+    /// Renders the connection for a member's configuration.
     #[must_use]
     pub fn toml(&self) -> String {
         let mut out = String::new();
@@ -505,11 +499,11 @@ impl Connection {
         out
     }
 
-    /// What a member's configuration says of a connection besides its ends.
+    /// Writes a member's connection settings, excluding the endpoints.
     fn toml_settings(&self, out: &mut String) {
         let _ = writeln!(out, "proposals = {}", array(&self.proposals));
         let _ = writeln!(out, "encap = {}", self.encap);
-        // As strongSwan's: two rekeys that cross and are both refused have time to come again.
+        // As for strongSwan: leave time to retry when two rekeys collide and both are refused.
         let _ = writeln!(
             out,
             "rekey_time = \"{}s\"\nrand_time = \"0s\"\nover_time = \"30s\"",
@@ -539,7 +533,7 @@ impl Connection {
         }
     }
 
-    /// How both sides authenticate, for a member.
+    /// Writes the authentication settings of both sides, for a member.
     fn toml_ends(&self, out: &mut String) {
         for (side, remote) in [("local", false), ("remote", true)] {
             let rounds = self.rounds(remote);
@@ -561,7 +555,7 @@ impl Connection {
         }
     }
 
-    /// Private keys of this side, and authorities of the other.
+    /// Writes this side's private keys and the other side's CAs.
     fn toml_keys(&self, out: &mut String) {
         for (files, auth, _) in self.rounds(false) {
             if let Auth::Certificate {

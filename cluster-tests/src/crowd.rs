@@ -1,8 +1,8 @@
 //! Three members around one virtual gateway, and any number of peers, which are simulated by one
 //! `evergate bench` on `peer1`.
 //!
-//! The network is that of [`cluster`](crate::cluster), without a capture: what peers see of IVs,
-//! the bench says.
+//! Uses the network of [`cluster`](crate::cluster) without a capture. The bench reports on the IVs
+//! that peers see.
 
 use crate::cluster::{self, Gateway, MEMBERS, Pace, Plan, configure, host, wire};
 use crate::connection::{Connection, SECRET};
@@ -18,16 +18,16 @@ use std::process::{Child, ChildStdin, Command, Stdio};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::Duration;
 
-/// Where the peers' inner addresses are.
+/// The network of the peers' inner addresses.
 const CLIENT_NET: &str = "10.128.0.0/9";
 
-/// How many packets were dropped, by where and why.
+/// Dropped packet counts by location and reason.
 pub type Drops = BTreeMap<String, u64>;
 
 /// The members.
 #[derive(Debug)]
 pub struct Crowd {
-    /// A killed one stays in its place.
+    /// The members. A killed member keeps its index.
     pub members: Vec<Member>,
     /// The hosts.
     pub lab: Lab,
@@ -93,7 +93,7 @@ impl Crowd {
         cluster::place(&mut self.members, &self.gateway, on_leader)
     }
 
-    /// Starts a member that was killed, and waits until it has all that the others have.
+    /// Restarts a killed member and waits until it has caught up.
     pub fn start_again(&mut self, n: usize) -> Result<()> {
         self.members[n].start_again(&[])?;
         let name = format!("m{}", n + 1);
@@ -127,8 +127,7 @@ impl Crowd {
         Bench::start(command.stderr(File::create(log)?))
     }
 
-    /// The same with traffic to the host behind the gateway, and how many SAs came up: all, or it
-    /// is an error.
+    /// Starts a bench with traffic to the host behind the gateway. Fails unless all SAs come up.
     pub fn traffic(&self, sas: usize, arguments: &[&str]) -> Result<Bench> {
         let count = sas.to_string();
         let basic = ["--to", PROTECTED[0], "--count", &count, "--timeout", "600"];
@@ -138,7 +137,7 @@ impl Crowd {
         Ok(bench)
     }
 
-    /// What the kernel dropped on its way to the peers' sockets, because they were full.
+    /// Number of packets the kernel dropped because the peers' sockets were full.
     pub fn dropped_at_peers(&self) -> Result<u64> {
         self.dropped_by_sockets("peer1")
     }
@@ -152,15 +151,14 @@ impl Crowd {
         Ok(found.context("RcvbufErrors")?.1.parse()?)
     }
 
-    /// What was dropped up to now, by member and reason: by the members themselves that run, and by
-    /// their kernels.
+    /// Drops so far by member and reason, counted by the running members and their kernels.
     pub fn drops(&self) -> Result<Drops> {
         let mut all = Drops::new();
         for (n, member) in self.members.iter().enumerate() {
             let (name, host) = (format!("m{}", n + 1), host(n));
             let mut add = |what: &str, count: u64| all.insert(format!("{name} {what}"), count);
             add("full socket", self.dropped_by_sockets(&host)?);
-            // The device of the data plane is there while the member runs.
+            // The data plane's device exists only while the member runs.
             let devices = "cd /sys/class/net; grep . */statistics/[rt]x_dropped 2>/dev/null; true";
             for line in self.lab.exec(&host, &["sh", "-c", devices])?.lines() {
                 if let Some((device, count)) = line.split_once("/statistics/") {
@@ -180,7 +178,7 @@ impl Crowd {
         Ok(all)
     }
 
-    /// How many IKE SAs and Child SAs a member knows as established.
+    /// Numbers of established IKE SAs and Child SAs known to a member.
     pub fn sas(&self, n: usize) -> Result<(u64, u64)> {
         let status = self.members[n].status()?;
         let number = |key: &str| status[key].as_u64().context("ctl status");
@@ -197,7 +195,7 @@ impl Crowd {
         Ok(text)
     }
 
-    /// How long the members' logs are.
+    /// The current length of each member's log.
     pub fn log_offsets(&self) -> Result<Vec<usize>> {
         let length = |m: &Member| Ok(usize::try_from(m.log_path().metadata()?.len())?);
         self.members.iter().map(length).collect()
@@ -224,7 +222,7 @@ pub struct Bench {
 }
 
 impl Bench {
-    /// Starts one by a command that becomes it.
+    /// Starts a bench from a command that execs it.
     ///
     /// # Errors
     /// If it does not start.
@@ -248,7 +246,7 @@ impl Bench {
         })
     }
 
-    /// The process.
+    /// The process ID.
     #[must_use]
     pub fn pid(&self) -> u32 {
         self.child.id()
@@ -260,7 +258,7 @@ impl Bench {
         writeln!(commands, "{command}").context("the bench has ended")
     }
 
-    /// Its next line.
+    /// Reads the next line of output.
     pub fn line(&mut self, patience: Duration) -> Result<Value> {
         match self.lines.recv_timeout(patience) {
             Ok(line) => serde_json::from_str(&line).context(line),
@@ -269,7 +267,7 @@ impl Bench {
         }
     }
 
-    /// Gives it a command, and returns what it answers.
+    /// Sends a command and returns the response.
     pub fn ask(&mut self, command: &str) -> Result<Value> {
         self.say(command)?;
         self.line(secs(120))

@@ -6,16 +6,16 @@ use crate::process::output;
 use anyhow::{Context, ensure};
 use std::path::Path;
 
-/// What Wireshark made of the capture.
+/// Wireshark's decryption results for a capture.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Decoded {
-    /// Protected IKE messages that were decrypted, with a right integrity check.
+    /// Protected IKE messages that were decrypted and passed the integrity check.
     pub ike: usize,
-    /// Protected IKE messages that were not.
+    /// Protected IKE messages that failed either step.
     pub ike_failed: usize,
-    /// ESP packets that were decrypted, with a right integrity check.
+    /// ESP packets that were decrypted and passed the integrity check.
     pub esp: usize,
-    /// ESP packets that did not.
+    /// ESP packets that failed either step.
     pub esp_failed: usize,
 }
 
@@ -43,8 +43,8 @@ pub fn decode(capture: &Path, profile: &Path) -> Result<Decoded> {
     Ok(decoded)
 }
 
-/// What Wireshark finds wrong with IKE messages of `capture`, inside them too where `profile` has
-/// the keys.
+/// Returns the errors Wireshark finds in the IKE messages of `capture`, including encrypted
+/// payloads if `profile` has the keys.
 pub fn dissect(capture: &Path, profile: &Path) -> Result<Vec<String>> {
     let wrong = "isakmp && (_ws.malformed || _ws.expert.severity == error)";
     fields(

@@ -1,10 +1,8 @@
-//! What the kernel of a host has thrown away because a queue was full: that of a socket, or that of
-//! a TUN device.
+//! Counts packets that a host's kernel dropped because a socket or TUN device queue was full.
 //!
-//! A machine that stalls lets the queues of whoever reads too late run over: strongSwan reads plain
-//! ESP from one raw socket, with room for some 250 packets. What is lost so at the ends of a flow,
-//! at a peer or at the host that counts datagrams, says nothing of the member between them; and the
-//! kernel says how much it was.
+//! When the machine stalls, the queues of slow readers overflow: strongSwan reads plain ESP from
+//! one raw socket that holds about 250 packets. Such loss at the ends of a flow (a peer, or the
+//! host that counts datagrams) is not the member's fault, and the kernel reports its amount.
 
 use crate::Result;
 use anyhow::Context;
@@ -13,16 +11,16 @@ use std::collections::HashMap;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
-/// How many packets the queues of a host have dropped, by queue.
+/// A host's drop counts by queue.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct Counts {
-    /// By the number of the socket.
+    /// By socket inode.
     sockets: HashMap<u64, u64>,
     /// By the name of the device: packets that were routed to it and were not read in time.
     devices: HashMap<String, u64>,
 }
 
-/// How many packets were dropped since the beginning.
+/// Packets dropped since monitoring started.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Dropped {
     /// By sockets that were read too late.
@@ -31,7 +29,7 @@ pub struct Dropped {
     pub by_devices: u64,
 }
 
-/// The queues of one host, from when it is made.
+/// Monitors one host's queues from the time it is created.
 #[derive(Debug)]
 pub(crate) struct Queues {
     namespace: PathBuf,
@@ -39,14 +37,14 @@ pub(crate) struct Queues {
 }
 
 impl Queues {
-    /// Those of the host with this network namespace.
+    /// Starts monitoring the host with this network namespace.
     pub(crate) fn of(namespace: &str) -> Result<Self> {
         let namespace = Path::new("/run/netns").join(namespace);
         let before = Counts::read(&namespace)?;
         Ok(Self { namespace, before })
     }
 
-    /// What they have dropped by now. A socket that is gone counts as one that dropped nothing.
+    /// Returns the drops so far. Closed sockets count as zero.
     pub(crate) fn dropped(&self) -> Result<Dropped> {
         let now = Counts::read(&self.namespace)?;
         Ok(Dropped {
@@ -83,8 +81,8 @@ impl Counts {
         })
     }
 
-    /// Lines of `/proc/net/udp` and its like: the tenth word is the number of the socket, the last
-    /// one what it dropped.
+    /// Parses `/proc/net/udp` or a similar table: the tenth field is the socket's inode, the last
+    /// its drop count.
     fn add_sockets(&mut self, table: &str) -> Result<()> {
         for line in table.lines().skip(1) {
             let words: Vec<&str> = line.split_whitespace().collect();
@@ -98,8 +96,8 @@ impl Counts {
         Ok(())
     }
 
-    /// Lines of `/proc/net/dev`: eight words on receiving, then bytes, packets, errors and drops of
-    /// sending, which for a TUN device is what its process has to read.
+    /// Parses `/proc/net/dev`: eight receive fields, then transmit bytes, packets, errors and
+    /// drops. For a TUN device, transmitted packets are those its process reads.
     fn add_devices(&mut self, table: &str) -> Result<()> {
         for line in table.lines().skip(2) {
             let (name, numbers) = line.split_once(':').with_context(|| line.to_owned())?;

@@ -12,14 +12,14 @@ use crate::sa::{Endpoint, Spis};
 use crate::strongswan::{Esp, StrongSwan};
 use crate::{Result, millis, secs, until};
 
-/// What a drill wants.
+/// A drill's configuration.
 #[derive(Debug, Clone)]
 pub struct Setup {
     /// The connection from the peer's view.
     pub peer: Connection,
     /// The connection from the gateway's view.
     pub gateway: Connection,
-    /// Which strongSwan.
+    /// The strongSwan variant.
     pub esp: Esp,
     /// Pools of the member.
     pub pools: Vec<Pool>,
@@ -52,8 +52,8 @@ impl Setup {
         self
     }
 
-    /// Both sides have certificates of these authorities, with keys of this kind; the way to sign
-    /// is `auth`, named as in swanctl.conf.
+    /// Issues both sides certificates from these CAs, with keys of this kind. `auth` is the
+    /// signature method, named as in swanctl.conf.
     pub fn certify(&mut self, pki: &Pki, key: Key, auth: &str) -> Result<()> {
         let signs = |certificate: Certificate| Auth::Certificate {
             auth: auth.to_owned(),
@@ -65,7 +65,7 @@ impl Setup {
         Ok(())
     }
 
-    /// Both sides have keys of this kind, which each knows of the other; there are no certificates.
+    /// Gives both sides raw keys of this kind and each other's public key, without certificates.
     pub fn exchange_keys(&mut self, pki: &Pki, key: Key) -> Result<()> {
         self.peer.local_auth = Auth::RawKey(pki.issue("peer1.test", key)?);
         self.peer.remote_auth = Auth::RawKey(pki.issue("gw.test", key)?);
@@ -76,7 +76,7 @@ impl Setup {
 
 /// A member and a peer, with nothing established yet.
 ///
-/// The fields end in this order: processes, then the namespaces.
+/// Fields are in drop order: processes, then namespaces.
 #[derive(Debug)]
 pub struct Duo<G = Member> {
     /// strongSwan on `peer1`.
@@ -153,24 +153,25 @@ impl<G: Endpoint> Duo<G> {
         Ok(agreed)
     }
 
-    /// Both sides still have these SAs, and no others.
+    /// Checks that both sides still have exactly these SAs.
     ///
     /// # Errors
-    /// For good if one was lost or made anew.
+    /// Fails without retry if an SA was lost or re-established.
     pub fn keeps(&self, before: &Spis) -> Result<()> {
         before.awaited(self.agree(before.child.len()), || {
             Ok(self.spis()?.common(&Spis::of(&self.peer.sas()?).mirrored()))
         })
     }
 
-    /// The same once the member's SAs are so. strongSwan only begins a rekey that it is asked for,
-    /// and one that has met an exchange of the member it begins again after up to half a minute.
+    /// Waits until the member's SAs satisfy `so` and both sides agree. A rekey command to
+    /// strongSwan only starts the rekey, and after a collision with the member's exchange it
+    /// retries up to half a minute later.
     pub fn agree_on(&self, children: usize, so: impl Fn(&Spis) -> bool) -> Result<Spis> {
         until(secs(60), "the SAs are others", || Ok(so(&self.spis()?)))?;
         self.agree(children)
     }
 
-    /// Ends both sides and judges the wire.
+    /// Stops both sides and checks the capture.
     pub fn finish(self) -> Result<Findings> {
         let Self {
             peer,

@@ -1,4 +1,4 @@
-//! Numbered datagrams both ways between two hosts, and what became of them.
+//! Bidirectional flows of numbered datagrams between two hosts, with delivery statistics.
 
 use crate::checker::MARKER;
 use crate::drops::{Dropped, Queues};
@@ -27,11 +27,11 @@ pub struct Flow {
     stop_receiving: Arc<AtomicBool>,
     started: Instant,
     interval: Duration,
-    /// Of the hosts at both ends.
+    /// Queue monitors for the hosts at both ends.
     queues: [Queues; 2],
 }
 
-/// What one end sent, and what the other end received of it.
+/// Datagrams sent by one end and their arrivals at the other.
 #[derive(Debug, Clone, Default)]
 struct Side {
     sent: Arc<Mutex<Vec<Duration>>>,
@@ -45,15 +45,14 @@ struct Side {
 pub struct Direction {
     /// Datagrams that the sender's kernel took.
     pub sent: u64,
-    /// What the sender's kernel said of those that it refused, and when since the start of the
-    /// flow.
+    /// Send errors from the kernel, each with its time since the start of the flow.
     pub refused: Vec<String>,
-    /// Different datagrams that arrived.
+    /// Distinct datagrams that arrived.
     pub received: u64,
     /// Sent, and never arrived.
     pub lost: u64,
-    /// Packets that the kernels of both ends threw away meanwhile, because a queue was full
-    /// ([`crate::drops`]); of this flow or of another.
+    /// Packets of any flow that the kernels at both ends dropped meanwhile because a queue was full
+    /// ([`crate::drops`]).
     pub dropped_at_ends: u64,
     /// Arrivals of a datagram that had arrived before.
     pub duplicated: u64,
@@ -63,12 +62,11 @@ pub struct Direction {
     pub strangers: u64,
     /// The longest time without an arrival, up to the end.
     pub longest_gap: Duration,
-    /// The same without the time in which the sender did not send, though it should have: then the
-    /// machine had stalled.
+    /// The longest gap, excluding time in which a machine stall kept the sender from sending.
     pub longest_outage: Duration,
-    /// When the lost ones were sent, since the start of the flow.
+    /// Send times of the lost datagrams, since the start of the flow.
     pub lost_at: Vec<Duration>,
-    /// When the last arrived, since the start of the flow.
+    /// Time of the last arrival, since the start of the flow.
     pub last_arrival: Duration,
 }
 
@@ -139,7 +137,7 @@ impl Flow {
         Ok(flow)
     }
 
-    /// How many datagrams have arrived by now, forth and back.
+    /// Number of datagrams received so far in each direction.
     #[must_use]
     pub fn arrived(&self) -> (usize, usize) {
         let count = |side: &Side| lock(&side.arrived).len();
@@ -158,7 +156,7 @@ impl Flow {
         })
     }
 
-    /// The time since the start, in which the report is written.
+    /// Time since the start of the flow, which is the report's time base.
     #[must_use]
     pub fn elapsed(&self) -> Duration {
         self.started.elapsed()
@@ -173,13 +171,13 @@ impl Flow {
         }
         let end = self.started.elapsed();
         std::thread::sleep(millis(500) * patience());
-        // On a machine that stalls they are on their way for longer. Where the last was lost for
-        // good, this is in vain.
+        // Datagrams stay in flight longer on a stalling machine. If the last one was lost, this
+        // times out.
         let arrive = until(secs(3), "the last datagrams arrive", || {
             Ok(self.sides.iter().all(Side::has_all_behind))
         });
         arrive.ok();
-        // While the sockets are there.
+        // Read the counters while the sockets are still open.
         let dropped = self
             .queues
             .each_ref()
@@ -216,8 +214,7 @@ impl Drop for Flow {
 }
 
 impl Direction {
-    /// How often something was lost: what was sent less than this after a lost one, and was lost
-    /// too, counts with it.
+    /// Counts loss bursts. Lost datagrams sent less than `apart` after one another form one burst.
     pub fn losses(&self, apart: Duration) -> usize {
         let follows = |pair: &&[Duration]| pair[1] - pair[0] < apart;
         self.lost_at.len() - self.lost_at.windows(2).filter(follows).count()
@@ -225,8 +222,8 @@ impl Direction {
 }
 
 impl Report {
-    /// Fails if something was lost more often than this, on either way ([`Direction::losses`]).
-    /// Again, the full queues of the ends are not the member's.
+    /// Fails if either direction has more than `times` loss bursts ([`Direction::losses`]). Queue
+    /// overflows at the ends do not count against the member.
     pub fn lost_at_most(&self, times: usize, apart: Duration) -> Result<()> {
         for (name, way) in [("forth", &self.forth), ("back", &self.back)] {
             let losses = way.losses(apart);
@@ -239,8 +236,8 @@ impl Report {
         Ok(())
     }
 
-    /// Fails unless every datagram arrived exactly once. What the kernels of the two ends dropped
-    /// in full queues is not held against the member.
+    /// Fails unless every datagram arrived exactly once. Queue overflows in the kernels at the ends
+    /// do not count against the member.
     pub fn is_lossless(&self) -> Result<()> {
         for (name, way) in [("forth", &self.forth), ("back", &self.back)] {
             ensure!(
@@ -274,17 +271,17 @@ impl Report {
     }
 }
 
-/// A sender that is late by more than this was kept from sending.
+/// A sender delayed by more than this counts as stalled.
 const STALL: Duration = millis(50);
 
-/// Marker, number.
+/// Header length: marker and sequence number.
 const HEADER: usize = MARKER.len() + 8;
 
-/// For so long there may be no route at an end where strongSwan is: it takes its own away during a
-/// rekey, and sets it again.
+/// Maximum time a route may be missing on a strongSwan host, which removes and reinstalls its route
+/// during a rekey.
 const ROUTE_REPLACED: Duration = millis(100);
 
-/// Sends a datagram, again for so long as there is no route.
+/// Sends a datagram, retrying for up to `without_route` while there is no route.
 fn routed(
     socket: &UdpSocket,
     datagram: &[u8],
@@ -324,8 +321,8 @@ fn send_all(
             Ok(_) => lock(&side.sent).push(now),
             Err(error) => lock(&side.refused).push(format!("{now:?}: {error}")),
         }
-        // After a stall of the machine no burst makes up for it: that would
-        // overflow queues, and is another test.
+        // Do not catch up with a burst after a stall: that would overflow queues, which is a
+        // different test.
         next = (next + interval).max(Instant::now());
         std::thread::sleep(next.saturating_duration_since(Instant::now()));
     }
@@ -359,7 +356,7 @@ fn receive(
 }
 
 impl Side {
-    /// Whether what was sent last has arrived.
+    /// Whether the last datagram sent has arrived.
     fn has_all_behind(&self) -> bool {
         let Some(last) = (lock(&self.sent).len() as u64).checked_sub(1) else {
             return true;
@@ -368,7 +365,7 @@ impl Side {
         arrived.iter().rev().any(|(number, _)| *number == last)
     }
 
-    /// When the sender paused for longer than `stall`.
+    /// Returns the intervals in which the sender paused for longer than `stall`.
     fn stalls(&self, stall: Duration) -> Vec<(Duration, Duration)> {
         let sent = lock(&self.sent);
         let pauses = sent.windows(2).map(|two| (two[0], two[1]));
@@ -422,7 +419,7 @@ impl Side {
     }
 }
 
-/// So many are enough to see what it is.
+/// Returns the first few items, enough for diagnosis.
 fn first<T>(list: &[T]) -> &[T] {
     &list[..list.len().min(10)]
 }
@@ -474,7 +471,7 @@ mod tests {
         assert_eq!(way.longest_gap, millis(981));
         assert_eq!(way.longest_outage, millis(10));
         assert!(side.has_all_behind());
-        // While it goes on to send, all of it counts.
+        // While the sender keeps sending, the whole gap counts.
         lock(&side.sent).extend((102..152).map(|n| millis(n * 10)));
         let way = side.direction(millis(1520), STALL);
         assert_eq!(way.longest_outage, millis(508));

@@ -32,30 +32,31 @@ impl Hook {
         Ok(hook)
     }
 
-    /// Where the program is.
+    /// The program's path.
     #[must_use]
     pub fn program(&self) -> PathBuf {
         self.directory.path().join("updown")
     }
 
-    /// If this file is there, it hangs.
+    /// The file whose presence makes the program hang.
     fn hangs_file(&self) -> PathBuf {
         self.directory.path().join("hangs")
     }
 
-    /// Has it hang from now on. The program is not written anew: nobody can run a file that is open
-    /// for writing, and what other drills start has all our files open for a moment.
+    /// Makes the program hang from now on. It is not rewritten, because a file open for writing
+    /// cannot be executed, and processes spawned by other drills briefly inherit all our open
+    /// files.
     pub fn hang(&self) -> Result<()> {
         Ok(fs::write(self.hangs_file(), "")?)
     }
 
-    /// Where it writes its lines.
+    /// The path of the program's output file.
     #[must_use]
     pub fn lines_file(&self) -> PathBuf {
         self.directory.path().join("lines")
     }
 
-    /// Has a member run it for this connection, once for each event: for one pair of selectors.
+    /// Sets the hook on this connection, keeping one selector pair so that it runs once per event.
     pub fn install(&self, connection: &mut Connection) {
         connection.local_ts.truncate(1);
         connection.remote_ts.truncate(1);
@@ -69,7 +70,8 @@ impl Hook {
         text.lines().map(|l| l.trim_end().to_owned()).collect()
     }
 
-    /// Waits until it was run so many times, and yields the lines: there are no more.
+    /// Waits until the program has run `times` times and returns its lines. Fails if there are
+    /// more.
     pub fn ran(&self, times: usize) -> Result<Vec<String>> {
         until(secs(30), "the program is run", || {
             let lines = self.lines();

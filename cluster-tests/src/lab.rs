@@ -56,7 +56,7 @@ pub fn inside(n: u8) -> [String; 2] {
     [format!("10.10.{n}.1"), format!("fd00:10:{n}::1")]
 }
 
-/// A set of namespaces and a directory; both go when it is dropped.
+/// A set of namespaces and a directory, both removed on drop.
 #[derive(Debug)]
 pub struct Lab {
     id: String,
@@ -67,9 +67,9 @@ pub struct Lab {
     attacked: AtomicBool,
 }
 
-/// Where labs are: in memory, if there is room. A member answers nothing before its log is on the
-/// disk, and on a machine whose disk is busy with something else that can take half a minute, which
-/// is longer than peers wait. A kill loses nothing of what was written either way.
+/// The parent directory for labs: in memory, if there is room. A member replies only once its log
+/// is on disk, which on a busy disk can take half a minute, longer than peers wait. Either way, a
+/// kill loses no written data.
 fn scratch() -> &'static str {
     const ROOM: u64 = 1 << 30;
     const MEMORY: &str = "/dev/shm";
@@ -96,7 +96,7 @@ impl Lab {
         let id = format!("eg{}-{serial}", std::process::id());
         let mut lab = Self {
             id: id.clone(),
-            // Short: paths of Unix sockets end after 107 bytes.
+            // Keep it short: Unix socket paths are limited to 107 bytes.
             dir: tempfile::Builder::new().prefix(&id).tempdir_in(scratch())?,
             hosts: Vec::new(),
             mtu,
@@ -145,7 +145,7 @@ impl Lab {
                 "add chain ip nat post { type nat hook postrouting priority 100 ; }",
             ],
         )?;
-        // Other ports, as most NATs give them when there is more than one host.
+        // Translate ports, as most NATs do with more than one host.
         let rule =
             "add rule ip nat post oifname up0 udp sport { 500, 4500 } masquerade to :20000-30000";
         self.exec(&nat, &["nft", rule])?;
@@ -175,7 +175,7 @@ impl Lab {
         run(&words(&format!(
             "ip link add up0 mtu {mtu} netns {host_ns} type veth peer name p{n} mtu {mtu} netns {inet_ns}"
         )))?;
-        // Captures are to show packets as they would be on a wire, not several in one.
+        // Captures must show packets as on a real wire, not coalesced.
         let port = format!("link set p{n} master br0 gso_max_segs 1 up");
         self.ip("inet", &port)?;
         self.ip_batch(
@@ -213,7 +213,7 @@ impl Lab {
             "gw",
             &["net.ipv4.ip_forward=1", "net.ipv6.conf.all.forwarding=1"],
         )?;
-        // Inner networks only: there is no way to the internet segment from here.
+        // Inner networks only: there is no route to the internet segment from here.
         let [v4, v6] = GATEWAY_INSIDE;
         self.ip_batch(
             "host",
@@ -230,7 +230,7 @@ impl Lab {
         format!("{}-{host}", self.id)
     }
 
-    /// Where everything of this lab is written.
+    /// The directory for all of this lab's files.
     #[must_use]
     pub fn dir(&self) -> &Path {
         self.dir.path()
@@ -279,8 +279,8 @@ impl Lab {
         run(&all)
     }
 
-    /// What the kernel of `host` would do with a packet: with XFRM on both ends no log tells. Keys
-    /// are left out.
+    /// Dumps the addresses, routes and XFRM state of `host`, without keys. With XFRM on both ends,
+    /// no log shows what happens to a packet.
     #[must_use]
     pub fn kernel(&self, host: &str) -> String {
         const LOOK: &str = "ip -brief addr; ip route show table all | grep -v 'table local'; \
@@ -290,8 +290,8 @@ impl Lab {
         format!("{host}: {}", found.unwrap_or_else(|e| format!("{e:#}")))
     }
 
-    /// Runs `open` on a thread that is on `host`: the sockets that it makes
-    /// stay there, wherever they are used.
+    /// Runs `open` on a thread in the namespace of `host`. Sockets it creates stay in that
+    /// namespace wherever they are used.
     pub fn on<T: Send>(&self, host: &str, open: impl FnOnce() -> Result<T> + Send) -> Result<T> {
         let path = format!("/run/netns/{}", self.namespace(host));
         std::thread::scope(|scope| {
@@ -306,13 +306,13 @@ impl Lab {
         })
     }
 
-    /// Says that the drill passed: without it the end of every log is printed
-    /// when the lab goes.
+    /// Marks the drill as passed. Otherwise the end of every log is printed when the lab is
+    /// dropped.
     pub fn passed(&mut self) {
         self.passed = true;
     }
 
-    /// Says of each member that panicked that a promise is broken.
+    /// Reports a broken promise for each member that panicked.
     fn any_panicked(&self) -> bool {
         let logs = walk(self.dir.path()).unwrap_or_default();
         let mut any = false;
@@ -327,7 +327,8 @@ impl Lab {
         any
     }
 
-    /// Says that somebody sends what he likes, so that not everybody on the wire can be judged.
+    /// Notes that the drill sends arbitrary packets, so not every sender in the capture can be
+    /// checked.
     pub(crate) fn is_attacked(&self) {
         self.attacked.store(true, Ordering::Relaxed);
     }

@@ -39,12 +39,11 @@ use std::time::{Duration, Instant};
 /// The result of every step of the harness.
 pub type Result<T> = anyhow::Result<T>;
 
-/// The environment variable that says how patient a drill is ([`patience`]).
+/// The environment variable that scales a drill's timeouts ([`patience`]).
 pub const PATIENCE: &str = "EVERGATE_PATIENCE";
 
-/// How many times longer everything may take here than on a machine that is none of the slowest and
-/// has nothing else to do: in `cluster-tests/guest` processors are emulated, and elsewhere
-/// [`PATIENCE`] says it.
+/// The timeout multiplier relative to an idle, reasonably fast machine. It is fixed in
+/// `cluster-tests/guest`, where CPUs are emulated, and read from [`PATIENCE`] elsewhere.
 #[must_use]
 pub fn patience() -> u32 {
     if std::path::Path::new("/run/guest/machine").exists() {
@@ -54,14 +53,14 @@ pub fn patience() -> u32 {
     said.unwrap_or(1)
 }
 
-/// [`patience`] where processors are emulated.
+/// [`patience`] on emulated CPUs.
 pub(crate) const EMULATED: u32 = 8;
 
-/// Tries again when the wait was interrupted: where it has a time limit it may be, without any
-/// signal handler.
+/// Retries an interrupted call. A call with a timeout can be interrupted even without a signal
+/// handler.
 ///
 /// # Errors
-/// Those of the call.
+/// Any other error from the call.
 pub fn uninterrupted<T>(mut call: impl FnMut() -> std::io::Result<T>) -> std::io::Result<T> {
     loop {
         match call() {
@@ -93,8 +92,8 @@ pub fn until(
                 Ok(_) => anyhow::anyhow!(text),
             });
         }
-        // Asking takes time from who is asked, often that of a process: where it is slow, it is
-        // done less often.
+        // Polling puts load on the target and often spawns a process, so poll less often when it is
+        // slow.
         std::thread::sleep((asked.elapsed() * 4).clamp(millis(20), secs(1) * patience()));
     }
 }

@@ -1,6 +1,7 @@
-//! When members said what.
+//! Timestamps of events in member logs.
 
-/// When an event is first in a log after that, in microseconds of Unix time.
+/// Returns the time of an event's first occurrence later than `after`, in microseconds of Unix
+/// time.
 #[must_use]
 pub fn first(log: &str, event: &str, after: u64) -> Option<u64> {
     let name = format!("event=\"{event}\"");

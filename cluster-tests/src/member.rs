@@ -25,14 +25,14 @@ pub struct Pool {
 /// The name of a member's log.
 pub(crate) const LOG: &str = "evergate.log";
 
-/// Names a file that a member has as its `/etc/hosts`.
+/// Environment variable naming a file to mount as a member's `/etc/hosts`.
 pub const HOSTS: &str = "EVERGATE_DRILL_HOSTS";
 
 /// Runs a command with the file $1 as `/etc/hosts`.
 const WITH_HOSTS: &str = r#"h=$1; shift; mount --bind "$h" /etc/hosts && exec "$@""#;
 
-/// Mount options of a disk of its own, in memory, that a member has for its state: what is on it
-/// goes with the process.
+/// Environment variable with mount options for a private in-memory disk that holds a member's
+/// state. Its contents vanish with the process.
 pub const DISK: &str = "EVERGATE_DRILL_DISK";
 
 /// Runs a command with a disk with options $1 in the directory $2.
@@ -133,7 +133,7 @@ impl Member {
         })
     }
 
-    /// Starts the process and waits for nothing.
+    /// Starts the process without waiting for it.
     pub fn spawn(&mut self, env: &[(&str, &str)]) -> Result<()> {
         self.process = None;
         let keys = self.dir.join("keys");
@@ -169,7 +169,7 @@ impl Member {
         self.dir.join(LOG)
     }
 
-    /// What it logged.
+    /// Reads the member's log.
     pub fn log(&self) -> Result<String> {
         Ok(std::fs::read_to_string(self.log_path())?)
     }
@@ -236,8 +236,8 @@ impl Member {
         Ok(text)
     }
 
-    /// `evergate COMMAND --config … ARGS` on the member's host, for what is done to a member that
-    /// does not run; yields all that it says.
+    /// Runs `evergate COMMAND --config … ARGS` on the host of a stopped member and returns all its
+    /// output.
     pub fn offline(&self, arguments: &[&str]) -> Result<String> {
         let (program, config) = (binary()?, self.path("evergate.toml")?);
         let (command, arguments) = arguments.split_first().context("no command")?;
@@ -274,7 +274,7 @@ impl Member {
         Ok(number(&found.context("no such IKE SA")?["id"]).to_string())
     }
 
-    /// Authenticates again, with a new IKE SA in the place of that of this connection.
+    /// Reauthenticates, replacing this connection's IKE SA.
     pub fn reauthenticate(&self, connection: &str) -> Result<()> {
         self.ctl(&["rekey", "--ike", &self.find_ike(connection)?, "--reauth"])
             .map(drop)
@@ -394,7 +394,7 @@ fn lower(value: &Value) -> String {
     value.as_str().unwrap_or_default().to_lowercase()
 }
 
-/// SPIs are numbers or, because JSON numbers of 64 bits get lost, hexadecimal.
+/// SPIs are numbers or hexadecimal strings, because 64-bit JSON numbers lose precision.
 fn number(value: &Value) -> u64 {
     match value {
         Value::String(text) => u64::from_str_radix(text.trim_start_matches("0x"), 16).unwrap_or(0),

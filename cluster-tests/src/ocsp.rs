@@ -1,4 +1,4 @@
-//! An OCSP responder: that of OpenSSL, for the lower authority of a [`Pki`].
+//! OpenSSL's OCSP responder, for the intermediate CA of a [`Pki`].
 
 use crate::Result;
 use crate::lab::Lab;
@@ -13,7 +13,7 @@ use std::fmt::Write;
 /// The port of responders.
 const PORT: u16 = 8889;
 
-/// What a responder knows of a certificate.
+/// A certificate's status at the responder.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Status {
     /// It is good.
@@ -29,8 +29,8 @@ pub struct Responder {
 }
 
 impl Responder {
-    /// Starts one on `host`; of other certificates it knows nothing. Its own certificate is by the
-    /// authority whose certificates it knows.
+    /// Starts a responder on `host` that knows only these certificates. Its own certificate is
+    /// issued by the same CA.
     pub fn start(
         lab: &Lab,
         host: &str,
@@ -42,7 +42,7 @@ impl Responder {
         })?;
         let mut index = String::new();
         for (certificate, status) in known {
-            // Status, end, when it was revoked, serial number, file, subject.
+            // Status, expiry, revocation time, serial number, file, subject.
             let (letter, revoked) = match status {
                 Status::Good => ('V', ""),
                 Status::Revoked => ('R', "250101000000Z"),
@@ -53,7 +53,7 @@ impl Responder {
                 "{letter}\t21200101000000Z\t{revoked}\t{serial}\tunknown\t/CN=x"
             );
         }
-        // One for each: what a log says is of its own responder.
+        // One directory per responder keeps their logs separate.
         let dir = lab.dir_of(&format!("ocsp-{host}"))?;
         let file = dir.join("index.txt");
         std::fs::write(&file, index)?;
@@ -89,7 +89,7 @@ impl Responder {
         Ok(Self { process })
     }
 
-    /// Sends it a signal: one that is stopped accepts connections and does not answer.
+    /// Signals the responder. While stopped, it accepts connections but does not answer.
     pub fn signal(&self, signal: Signal) -> Result<()> {
         self.process.signal(signal)
     }

@@ -1,4 +1,4 @@
-//! Echo requests that go on: whoever has the address answers, also after it went to another host.
+//! Continuous echo requests, answered by whichever host currently holds the address.
 
 use crate::lab::Lab;
 use crate::process::Process;
@@ -24,7 +24,7 @@ impl Pings {
         })
     }
 
-    /// How many answers came by now.
+    /// Number of replies so far.
     pub fn answered(&self) -> Result<usize> {
         let log = std::fs::read_to_string(self.process.log_path())?;
         Ok(log.matches(" bytes from ").count())

@@ -1,4 +1,4 @@
-//! Certificates for drills: a root, an authority below it, and what it issues, as files.
+//! Certificate files for drills: a root CA, an intermediate CA, and the certificates it issues.
 
 use crate::Result;
 use anyhow::Context;
@@ -38,14 +38,14 @@ impl Key {
     }
 }
 
-/// A certificate as files, and whom it is trusted by.
+/// The files of a certificate and its trust chain.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Certificate {
-    /// It alone.
+    /// The certificate alone.
     pub own: PathBuf,
-    /// It and the authority that issued it.
+    /// The certificate and its issuing CA.
     pub chain: PathBuf,
-    /// That authority alone.
+    /// The issuing CA alone.
     pub between: PathBuf,
     /// Its private key.
     pub key: PathBuf,
@@ -57,7 +57,7 @@ pub struct Certificate {
     pub serial: u64,
 }
 
-/// A root, and an authority below it that issues. The files go with it.
+/// A root CA and an issuing intermediate CA. The files are removed on drop.
 #[derive(Debug)]
 pub struct Pki {
     dir: TempDir,
@@ -95,7 +95,7 @@ fn authority(name: &str) -> Result<CertificateParams> {
 }
 
 impl Pki {
-    /// Authorities with keys of this kind; the name is that of the root.
+    /// Creates both CAs with keys of this kind. `name` is the root's name.
     pub fn new(name: &str, key: Key) -> Result<Self> {
         let dir = tempfile::tempdir()?;
         let root_key = KeyPair::generate_for(key.algorithm())?;
@@ -122,12 +122,12 @@ impl Pki {
         self.issue_with(name, key, |_| {})
     }
 
-    /// One that is over.
+    /// Issues an expired certificate.
     pub fn issue_expired(&self, name: &str, key: Key) -> Result<Certificate> {
         self.issue_with(name, key, |p| p.not_after = date_time_ymd(2024, 1, 1))
     }
 
-    /// One that differs.
+    /// Issues a certificate with modified parameters.
     pub fn issue_with(
         &self,
         name: &str,
@@ -161,18 +161,18 @@ impl Pki {
         })
     }
 
-    /// A DNS name among the alternative names of a certificate; none if it is not one.
+    /// Converts a DNS name to a subject alternative name, if it is valid.
     pub fn dns(name: &str) -> Option<SanType> {
         name.try_into().ok().map(SanType::DnsName)
     }
 
-    /// Writes what both authorities revoked: nothing, and these. Returns the files, that of the
-    /// root first.
+    /// Writes an empty CRL for the root, and one with these certificates for the intermediate CA.
+    /// Returns the files in that order.
     pub fn revoke(&self, revoked: &[&Certificate]) -> Result<[PathBuf; 2]> {
         let root = self.dir.path().join("root.crl");
         let between = self.dir.path().join("between.crl");
         std::fs::write(&root, crl(&self.root, &self.root_key, &[])?)?;
-        // In one piece: a member may be reading it.
+        // Replace it atomically: a member may be reading it.
         let new = self.dir.path().join("new.crl");
         std::fs::write(&new, crl(&self.between, &self.between_key, revoked)?)?;
         std::fs::rename(new, &between)?;
@@ -180,7 +180,7 @@ impl Pki {
     }
 }
 
-/// A list of what an authority revoked.
+/// Builds a CA's CRL.
 fn crl(authority: &CertificateParams, key: &KeyPair, revoked: &[&Certificate]) -> Result<Vec<u8>> {
     let revoked = revoked.iter().map(|certificate| RevokedCertParams {
         serial_number: certificate.serial.into(),

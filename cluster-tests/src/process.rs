@@ -46,7 +46,7 @@ impl Process {
         self.child.id()
     }
 
-    /// Where its output goes.
+    /// The path of the process's log.
     #[must_use]
     pub fn log_path(&self) -> &Path {
         &self.log

@@ -1,10 +1,10 @@
-//! Datagrams made by hand, and random numbers that repeat.
+//! Handcrafted datagrams and reproducible random numbers.
 
 use crate::Result;
 use crate::lab::Lab;
 use std::net::UdpSocket;
 
-/// A UDP socket on `host` that sends what it is told.
+/// Opens a UDP socket on `host` for sending arbitrary datagrams.
 pub fn socket(lab: &Lab, host: &str, bind: &str) -> Result<UdpSocket> {
     lab.is_attacked();
     lab.on(host, || Ok(UdpSocket::bind(bind)?))

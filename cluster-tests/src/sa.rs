@@ -1,4 +1,4 @@
-//! What a gateway says about its SAs, the same for every implementation.
+//! An implementation-independent view of a gateway's SAs.
 
 use crate::Result;
 use crate::promise::Promise;
@@ -45,10 +45,10 @@ impl Spis {
         }
     }
 
-    /// Fails for good unless these are the SAs of before: none was lost, and none made anew.
+    /// Fails without retry unless the SAs equal `before`, with none lost or re-established.
     ///
     /// # Errors
-    /// What there is instead.
+    /// If they differ. The error lists the current SAs.
     pub fn are_still(&self, before: &Self) -> Result<()> {
         Promise::Sas.kept(
             self == before,
@@ -65,8 +65,8 @@ impl Spis {
         }
     }
 
-    /// The outcome of a wait for these SAs, of which both sides have `now` in the end. It was in
-    /// vain because the machine is slow, or because one was lost, and that is final.
+    /// Evaluates a wait for these SAs. `now` returns those that both sides have at the end. A
+    /// timeout means either a slow machine or a lost SA, and the latter is final.
     pub(crate) fn awaited(
         &self,
         outcome: Result<Self>,

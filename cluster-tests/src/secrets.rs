@@ -1,4 +1,4 @@
-//! Keys that members had, and a search for them where none may be.
+//! Collects the members' keys and searches for leaks of them.
 
 use crate::Result;
 use crate::lab::walk;
@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
-/// All keys of SAs that a member had, as bytes: what is long and hexadecimal in its key log.
+/// Returns all SA keys a member has had, decoded from the long hexadecimal strings in its key log.
 pub fn keys(member: &Path) -> Result<BTreeSet<Vec<u8>>> {
     let mut found = BTreeSet::new();
     for file in walk(&member.join("keys"))? {
@@ -28,8 +28,8 @@ fn unhex(text: &str) -> Result<Vec<u8>> {
         .collect()
 }
 
-/// Looks for parts of secrets: as bytes, and as a line of a log has them, in hexadecimal digits or
-/// as numbers, with or without something between them.
+/// Searches for parts of secrets, both as raw bytes and as a log would print them: hexadecimal or
+/// decimal, with or without separators.
 #[derive(Debug)]
 pub struct Search {
     bytes: Vec<Vec<u8>>,
@@ -37,7 +37,7 @@ pub struct Search {
 }
 
 impl Search {
-    /// A search for these. Half a key does harm, too.
+    /// Creates a search for these secrets. A partial key is a leak too.
     pub fn new(secrets: impl IntoIterator<Item = Vec<u8>>) -> Self {
         let (mut bytes, mut texts) = (Vec::new(), Vec::new());
         for secret in secrets {
@@ -50,7 +50,7 @@ impl Search {
         Self { bytes, texts }
     }
 
-    /// Whether one of them is there.
+    /// Whether `content` contains any of the secrets.
     #[must_use]
     pub fn finds(&self, content: &[u8]) -> bool {
         let text = content.iter().filter(|b| !b", :".contains(b));

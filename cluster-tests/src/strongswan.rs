@@ -11,15 +11,15 @@ use evergate_testkit::strongswan::sas;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
-/// How the peer sends ESP.
+/// The peer's ESP implementation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Esp {
     /// strongSwan of this machine, which can only do UDP encapsulation.
     InUdp,
     /// strongSwan 6.1 from a root directory, which sends plain ESP.
     Plain,
-    /// strongSwan of this machine, and the kernel does ESP: plain, unless there is a NAT. Where the
-    /// kernel cannot, drills are for `cluster-tests/guest`.
+    /// This machine's strongSwan with kernel ESP, which is plain unless there is a NAT. If the
+    /// kernel lacks ESP, these drills need `cluster-tests/guest`.
     Kernel,
 }
 
@@ -32,7 +32,7 @@ pub struct StrongSwan {
     esp: Esp,
 }
 
-/// Its settings, in the directory of its host.
+/// charon's configuration file, in its host's directory.
 const CONF: &str = "strongswan.conf";
 
 /// An explicit list, so that nothing depends on what else is installed. Where
@@ -73,7 +73,7 @@ impl StrongSwan {
             command.extend(["unshare", "-m", "sh", "-c", IN_ROOT, "-", root, lab_dir]);
         }
         command.push("/usr/sbin/charon-systemd");
-        // Of a charon that was killed.
+        // Left behind by a killed charon.
         let _ = std::fs::remove_file(dir.join("vici.sock"));
         let conf = dir.join(CONF);
         let env = [("STRONGSWAN_CONF", conf.to_str().context("path")?)];
@@ -85,7 +85,7 @@ impl StrongSwan {
             esp,
         };
         let socket = peer.dir.join("vici.sock");
-        // It is there a moment before anything is accepted.
+        // The socket exists shortly before it accepts connections.
         until(secs(60), "charon listens", || {
             Ok(UnixStream::connect(&socket).is_ok())
         })?;
@@ -93,7 +93,7 @@ impl StrongSwan {
         Ok(peer)
     }
 
-    /// Whether one was started on this host.
+    /// Whether charon was started on this host.
     pub(crate) fn is_on(lab: &Lab, host: &str) -> bool {
         lab.dir().join(host).join(CONF).exists()
     }
@@ -114,12 +114,12 @@ impl StrongSwan {
         self.swanctl(&["--load-all", "--noprompt"]).map(drop)
     }
 
-    /// What charon logged.
+    /// Reads charon's log.
     pub fn log(&self) -> Result<String> {
         Ok(std::fs::read_to_string(self.dir.join("charon.log"))?)
     }
 
-    /// How many log lines hold `text`.
+    /// Counts the occurrences of `text` in the log.
     pub fn logged(&self, text: &str) -> Result<usize> {
         Ok(self.log()?.matches(text).count())
     }
@@ -140,14 +140,13 @@ impl StrongSwan {
         &mut self.process
     }
 
-    /// Starts a child; what happens meanwhile is the error's text when the peer
-    /// refuses.
+    /// Initiates a child. If the peer refuses, the error contains the log of the attempt.
     pub fn initiate_within(&self, child: &str, seconds: u32) -> Result<String> {
         let seconds = seconds.to_string();
         self.swanctl(&["--initiate", "--child", child, "--timeout", &seconds])
     }
 
-    /// Has a connection authenticate again.
+    /// Reauthenticates a connection.
     pub fn reauthenticate(&self, connection: &str) -> Result<()> {
         self.swanctl(&["--rekey", "--ike", connection, "--reauth"])
             .map(drop)
@@ -210,12 +209,12 @@ impl Endpoint for StrongSwan {
     }
 }
 
-/// How many seconds the other side has to answer, which may be started again meanwhile.
+/// Response timeout in seconds, long enough for the other side to restart.
 fn answered_within() -> String {
     (30 * patience()).to_string()
 }
 
-/// Where strongSwan 6.1 with its libraries is: `cluster-tests/run` makes it.
+/// The root directory of strongSwan 6.1 and its libraries, created by `cluster-tests/run`.
 #[must_use]
 pub fn forky_root() -> PathBuf {
     match std::env::var_os("EVERGATE_FORKY_ROOT") {
@@ -225,12 +224,12 @@ pub fn forky_root() -> PathBuf {
 }
 
 fn conf(dir: &Path, vici: &str, esp: Esp, connections: &[Connection], charon: &[String]) -> String {
-    // One for all connections.
+    // These settings apply to all connections.
     let fragment_size = connections.iter().map(|c| c.fragment_size).min();
     let make_before_break = connections.iter().any(|c| c.make_before_break);
     let make_before_break = if make_before_break { "yes" } else { "no" };
     let raw = if esp == Esp::Plain { "yes" } else { "no" };
-    // Where the member's ESP is the kernel's, the peer's is, too; what is on the wire stays.
+    // If the member uses kernel ESP, so does the peer. The wire format is unchanged.
     let kernel = match esp {
         Esp::InUdp | Esp::Plain if Plane::usual() == Plane::Userspace => {
             "kernel-libipsec kernel-netlink"

@@ -13,8 +13,8 @@ use std::io::Write;
 use std::net::IpAddr;
 use std::process::{Command, Stdio};
 
-/// The messages of this kind that `from` has sent by now, fragments one by one. What was sent again
-/// is there again: peers repeat what is not answered in time, as when the machine stalls.
+/// Returns the messages of this kind that `from` has sent so far, each fragment separately.
+/// Includes retransmissions, which a machine stall can cause.
 pub fn sent(capture: &Capture, from: &str, exchange: Exchange, kind: Kind) -> Result<Vec<Vec<u8>>> {
     let from: IpAddr = from.parse()?;
     let wanted = |packet: Packet| match packet.body {
@@ -30,14 +30,13 @@ pub fn sent(capture: &Capture, from: &str, exchange: Exchange, kind: Kind) -> Re
     Ok(all.into_iter().filter_map(wanted).collect())
 }
 
-/// How many different messages there are.
+/// Counts distinct messages.
 #[must_use]
 pub fn different(messages: &[Vec<u8>]) -> usize {
     messages.iter().collect::<HashSet<_>>().len()
 }
 
-/// Waits until `from` has sent so many different messages of this kind, and fails if there are
-/// more.
+/// Waits until `from` has sent `count` distinct messages of this kind, and fails if there are more.
 pub fn sent_just(
     capture: &Capture,
     from: &str,
@@ -58,7 +57,7 @@ pub fn sent_just(
     Ok(())
 }
 
-/// A message to lose: the first `count` that fit.
+/// A rule that drops the first `count` matching messages.
 #[derive(Debug, Clone, Copy)]
 pub struct Loss<'a> {
     /// The outer address of the sender.
@@ -67,7 +66,7 @@ pub struct Loss<'a> {
     pub exchange: Exchange,
     /// Request or response.
     pub kind: Kind,
-    /// How many in a row are lost.
+    /// Number of consecutive messages to drop.
     pub count: u32,
 }
 

@@ -1,5 +1,5 @@
-//! The documentation says what is there: names in it exist in the source, its examples are good,
-//! its links lead somewhere, and what the source offers an operator is in it.
+//! Checks the documentation against the source: names exist, examples are valid, links resolve, and
+//! all operator features are documented.
 
 use anyhow::{Context, ensure};
 use evergate_cluster_tests::{
@@ -55,7 +55,7 @@ fn verdict(complaints: &[String]) -> Result<()> {
     Ok(())
 }
 
-/// The cells of a row of a table, if the line is one, but not of the line below the head.
+/// Splits a table row into cells. Returns `None` for other lines and the header separator.
 fn cells(line: &str) -> Option<Vec<&str>> {
     let row = line.strip_prefix("| ")?.trim_end().strip_suffix('|')?;
     (!row.starts_with("---")).then(|| row.split('|').map(str::trim).collect())
@@ -77,7 +77,7 @@ fn rows<'a>(text: &'a str, head: &[&str]) -> Vec<(usize, Vec<&'a str>)> {
     found
 }
 
-/// What stands in backticks.
+/// Returns the spans in backticks.
 fn quoted(cell: &str) -> impl Iterator<Item = &str> {
     cell.split('`').skip(1).step_by(2)
 }
@@ -95,8 +95,8 @@ impl Source {
         text.as_deref()
     }
 
-    /// Resolves what a cell names: `path` `name`, `name`, or `path::name`, where a name belongs to
-    /// the path before it. Yields a complaint for each that `exists` does not find.
+    /// Resolves the references in a cell: `path` `name`, `name`, or `path::name`, where a name
+    /// belongs to the preceding path. Returns a complaint for each that `exists` does not find.
     fn check(&mut self, cell: &str, base: &str, exists: fn(&str, &str) -> bool) -> Vec<String> {
         let mut complaints = Vec::new();
         let mut current = String::new();
@@ -224,7 +224,7 @@ fn what_bounds_a_threat_is_shown_by_a_test() -> Result<()> {
     verdict(&complaints)
 }
 
-/// Fenced blocks: the words behind the fence, and the content.
+/// Returns each fenced block's info string and content.
 fn blocks(text: &str) -> Vec<(&str, String)> {
     let mut found = Vec::new();
     let mut lines = text.lines();
@@ -237,8 +237,8 @@ fn blocks(text: &str) -> Vec<(&str, String)> {
     found
 }
 
-/// Runs `evergate check` on a document in a directory that has the secrets which it names; success,
-/// and what was said.
+/// Runs `evergate check` on a document, in a directory with the secret files it names. Returns
+/// whether it succeeded, and its output.
 fn check(toml: &str) -> Result<(bool, String)> {
     let directory = tempfile::tempdir()?;
     for line in toml.lines() {
@@ -305,7 +305,7 @@ fn wrong_examples_are_refused_as_they_say() -> Result<()> {
     verdict(&complaints)
 }
 
-/// What a heading is called in a link.
+/// Returns a heading's link anchor.
 fn anchor(heading: &str) -> String {
     let kept = heading
         .trim_start_matches('#')
@@ -560,8 +560,7 @@ fn limits_have_the_values_of_the_source() -> Result<()> {
     verdict(&complaints)
 }
 
-/// `cluster-tests/run` compiles no examples in comments, so that there must be none that claim to
-/// work.
+/// `cluster-tests/run` does not compile doctests, so comments must not contain any.
 #[test]
 fn comments_have_no_code_that_nobody_runs() -> Result<()> {
     let mut complaints = Vec::new();
@@ -573,7 +572,7 @@ fn comments_have_no_code_that_nobody_runs() -> Result<()> {
                 let comment = line.strip_prefix("///").or(line.strip_prefix("//!"))?;
                 Some((at, comment.trim().strip_prefix("```")?))
             });
-            // Each second one ends a block.
+            // Every second fence closes a block.
             let opened = comments.step_by(2).filter(|(_, kind)| *kind != "text");
             complaints.extend(
                 opened.map(|(at, _)| format!("{path}:{}: a test is the place for that", at + 1)),
@@ -583,10 +582,10 @@ fn comments_have_no_code_that_nobody_runs() -> Result<()> {
     verdict(&complaints)
 }
 
-/// As many columns as rustfmt gives code.
+/// The line width that rustfmt uses for code.
 const WIDTH: usize = 100;
 
-/// Whether a line is too wide, and has a place to wrap it: what is quoted stays together.
+/// Whether a line is too wide and could be wrapped. Spans in backticks are never split.
 fn is_too_wide(line: &str) -> bool {
     let outside: String = line.trim().split('`').step_by(2).collect();
     let words = outside.trim_start_matches(['/', '!', '-', ' ']);
@@ -605,7 +604,7 @@ fn comments_and_pages_are_wrapped() -> Result<()> {
         for (number, line) in (1..).zip(text.lines()) {
             let words = line.trim_start_matches(['/', '!', ' ']);
             is_quoted ^= words.starts_with("```");
-            // A row of a table is a line.
+            // Table rows cannot be wrapped.
             let is_text = is_page || line.trim_start().starts_with("//");
             if is_text && !is_quoted && !words.starts_with('|') && is_too_wide(line) {
                 complaints.push(format!("{path}:{number}: wider than {WIDTH} columns"));

@@ -1,22 +1,21 @@
-//! Whether libFuzzer is told what values are compared, which is how it finds magic numbers in what
-//! it reads.
+//! Comparison tracing, which lets libFuzzer discover magic numbers in the input.
 
 #![allow(unsafe_code)]
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-// SAFETY: LLVM defines it in everything that it instruments, as a 64-bit number that is zero
+// SAFETY: LLVM defines this symbol in all instrumented code as a zero-initialised 64-bit integer
 // (`-sanitizer-coverage-gated-trace-callbacks`).
 unsafe extern "C" {
     static __sancov_should_track: AtomicU64;
 }
 
-/// From now on it is told.
+/// Enables comparison tracing.
 ///
-/// The target `sa` does without: of what is compared there little comes out of the input, and
-/// telling it is a third of all work.
+/// The `sa` target leaves it off: few of the values it compares come from the input, and tracing
+/// would take a third of the run time.
 pub(crate) fn trace() {
-    // SAFETY: it lives as long as the program, and whoever reads it takes any value.
+    // SAFETY: the static lives as long as the program, and its readers accept any value.
     let gate = unsafe { &__sancov_should_track };
     gate.store(1, Ordering::Relaxed);
 }

@@ -1,4 +1,4 @@
-//! Hands what libFuzzer makes up to `evergate_fuzz::message`.
+//! Passes libFuzzer's input to `evergate_fuzz::message`.
 
 #![no_main]
 

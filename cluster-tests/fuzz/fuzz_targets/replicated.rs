@@ -1,4 +1,4 @@
-//! Hands what libFuzzer makes up to `evergate_fuzz::replicated`.
+//! Passes libFuzzer's input to `evergate_fuzz::replicated`.
 
 #![no_main]
 

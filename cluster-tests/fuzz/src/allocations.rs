@@ -1,4 +1,4 @@
-//! How much memory something takes: no input may cost more than its length justifies.
+//! Allocation tracking: no input may use more memory than its length justifies.
 
 use std::{
     alloc::{GlobalAlloc, Layout, System},
@@ -6,7 +6,7 @@ use std::{
 };
 
 thread_local! {
-    /// Bytes that this thread holds, and the most that it held.
+    /// Current and peak number of bytes allocated by this thread.
     static HELD: Cell<(isize, isize)> = const { Cell::new((0, 0)) };
 }
 
@@ -16,7 +16,7 @@ struct Counting;
 static ALLOCATOR: Counting = Counting;
 
 fn count(change: isize) {
-    // While a thread ends its counter is gone, and nobody asks for it.
+    // The counter is unavailable during thread exit, when nothing reads it anyway.
     let _ = HELD.try_with(|held| {
         let (now, most) = held.get();
         let now = now.wrapping_add(change);
@@ -24,11 +24,11 @@ fn count(change: isize) {
     });
 }
 
-// SAFETY: everything is the system allocator's; only numbers are added.
+// SAFETY: every call is forwarded to the system allocator; this only adds counting.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         count(layout.size().cast_signed());
-        // SAFETY: the caller's promises are the system allocator's.
+        // SAFETY: the caller upholds the same contract that the system allocator requires.
         unsafe { System.alloc(layout) }
     }
 
@@ -39,7 +39,7 @@ unsafe impl GlobalAlloc for Counting {
     }
 
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        // Both are there for a moment.
+        // The old and the new block briefly coexist.
         count(size.cast_signed());
         count(-layout.size().cast_signed());
         // SAFETY: as above.
@@ -47,10 +47,10 @@ unsafe impl GlobalAlloc for Counting {
     }
 }
 
-/// Does something that may take so many bytes at once and no more.
+/// Runs `work` with a limit of `bytes` on its peak allocation.
 ///
 /// # Panics
-/// If it takes more.
+/// If it exceeds the limit.
 pub(crate) fn within<T>(bytes: usize, work: impl FnOnce() -> T) -> T {
     let before = HELD.with(|held| {
         let (now, _) = held.get();

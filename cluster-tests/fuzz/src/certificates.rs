@@ -1,4 +1,4 @@
-//! Certificates, signatures and lists of revoked certificates, as a peer or a server sends them.
+//! Fuzzes certificates, signatures and CRLs, as received from a peer or a server.
 
 use crate::configuration::policy;
 use arbitrary::Unstructured;
@@ -12,27 +12,27 @@ use evergate_ike::{
 use evergate_model::UnixMillis;
 use std::{path::Path, sync::OnceLock};
 
-/// What AUTH is over.
+/// The octets that AUTH signs.
 pub(crate) const OCTETS: &[u8] = b"octets of RFC 7296, section 2.15";
 
-/// Who the peer says it is.
+/// The identity that the peer claims.
 pub(crate) const NAME: &str = "peer.test";
 
-/// The present: 2027.
+/// The current time, fixed in 2027.
 pub(crate) const NOW: UnixMillis = UnixMillis(1_800_000_000_000);
 
-/// What a part of the input is.
+/// Type tags for the parts of the input.
 pub(crate) mod part {
     pub(crate) const CERTIFICATE: u8 = 0;
     pub(crate) const CRL: u8 = 1;
     pub(crate) const AUTH: u8 = 2;
 }
 
-/// Parts, each a byte that says what it is, one that is the encoding of a CERT payload or an
-/// authentication method, two that are its length, and the rest.
+/// Reads the input as a sequence of parts. Each has a type byte, a byte for the CERT payload
+/// encoding or authentication method, a two-byte length, and its data.
 ///
 /// # Panics
-/// If a peer is accepted that has not the certificate of the corpus.
+/// If a peer is accepted without the corpus certificate.
 pub fn certificates(input: &[u8]) {
     let mut rest = Unstructured::new(input);
     let (mut sent, mut crls, mut signed) = (Vec::new(), Vec::new(), None);
@@ -86,7 +86,7 @@ fn next<'a>(rest: &mut Unstructured<'a>) -> Option<(u8, u8, &'a [u8])> {
     Some((kind, detail, rest.bytes(len).ok()?))
 }
 
-/// What is done with a certificate besides verifying it.
+/// Exercises the certificate operations other than verification.
 fn look(certificate: &Certificate) {
     let _ = (certificate.key_hash(), certificate.is_self_issued());
     for id in certificate

@@ -1,4 +1,4 @@
-//! Configuration files: what an operator writes.
+//! Fuzzes the configuration file parser.
 
 use evergate_config::{Severity, parse, render};
 use evergate_ike::config::Policy;
@@ -10,10 +10,10 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-/// The policy that a document of ours says.
+/// Parses one of the harness's own configurations into a policy.
 ///
 /// # Panics
-/// If it is refused.
+/// If the configuration is rejected.
 pub(crate) fn policy(text: &str, directory: &std::path::Path) -> Policy {
     match parse(text, directory) {
         Ok(config) => config.policy,
@@ -21,15 +21,15 @@ pub(crate) fn policy(text: &str, directory: &std::path::Path) -> Policy {
     }
 }
 
-/// Reads a document. Whatever is wrong has a place in it.
+/// Parses a configuration and checks that every problem has a source location.
 ///
 /// # Panics
-/// If a problem has no place.
+/// If a problem has no location.
 pub fn configuration(input: &[u8]) {
     let Ok(text) = std::str::from_utf8(input) else {
         return;
     };
-    // Documents name files, which are read: only those that are made for this.
+    // The parser reads the files that a configuration names. Allow only the fixtures.
     if ["/dev", "/proc", "/sys", "\\", ".."]
         .iter()
         .any(|no| text.contains(no))
@@ -69,7 +69,7 @@ pub fn configuration(input: &[u8]) {
     let _ = render("evergate.toml", &problems);
 }
 
-/// A directory with the files that documents may name.
+/// Returns the directory of fixture files that configurations may name.
 fn files() -> &'static PathBuf {
     static FILES: OnceLock<PathBuf> = OnceLock::new();
     FILES.get_or_init(|| {
@@ -83,7 +83,7 @@ fn files() -> &'static PathBuf {
     })
 }
 
-/// Several processes may do this at once: each file is there whole or not at all.
+/// Creates the fixture files atomically, because several processes may do so at once.
 fn make_files(directory: &std::path::Path) -> std::io::Result<()> {
     fs::create_dir_all(directory)?;
     let key = KeyPair::generate().expect("a key");

@@ -1,4 +1,4 @@
-//! ESP packets and what is in them.
+//! Fuzzes ESP packets and their contents.
 
 use arbitrary::Unstructured;
 use evergate_esp::{
@@ -8,11 +8,11 @@ use evergate_esp::{
 
 const SPI: u32 = 0x0102_0304;
 
-/// The first byte chooses cipher and sequence numbers; the rest is a packet: as ESP, as the content
-/// of ESP, and as an inner packet.
+/// The first byte selects the cipher and sequence numbers. The rest is used as an ESP packet, as an
+/// ESP payload, and as an inner packet.
 ///
 /// # Panics
-/// If a forged packet is accepted, an own one is not, or one is accepted twice.
+/// If a forged or replayed packet is accepted, or a genuine one is rejected.
 pub fn esp(input: &[u8]) {
     let Some((&choice, bytes)) = input.split_first() else {
         return;
@@ -42,7 +42,7 @@ pub fn esp(input: &[u8]) {
     inner(bytes);
 }
 
-/// Seals the bytes as a packet, and opens them twice; changed ones in between.
+/// Seals the bytes, then tries to open a modified copy, the original, and a replay.
 fn round(outbound: &OutboundSa, sa: &InboundSa, bytes: &[u8]) {
     let mut buffer = [&[0; HEADROOM], bytes, &[0; TAILROOM]].concat();
     let seq = outbound.next_seq().expect("there is a reservation");
@@ -90,7 +90,7 @@ fn inner(bytes: &[u8]) {
     transported(bytes);
 }
 
-/// The bytes as what came inside ESP in transport mode, and as a packet that is to go so.
+/// Treats the bytes as an inbound transport-mode payload and as an outbound transport-mode packet.
 fn transported(bytes: &[u8]) {
     let address = |text: &str| text.parse().expect("an address");
     for (local, remote) in [("192.0.2.2", "192.0.2.1"), ("2001:db8::2", "2001:db8::1")] {

@@ -1,4 +1,4 @@
-//! What the fuzz targets do with their input, one function each. `run` builds and runs them.
+//! The fuzz targets, one function each. `run` builds and runs them.
 //!
 //! A target returns if all is well and panics if not: libFuzzer takes a panic as a finding.
 

@@ -1,13 +1,13 @@
-//! Any datagram on the IKE ports: the message parser, and what is answered before there is an SA.
+//! Fuzzes datagrams on the IKE ports: the message parser, and responses sent before an SA exists.
 
 use crate::{allocations::within, sa::Pair};
 use evergate_ike::wire::{Header, Message, Payload, emit};
 
-/// A message costs so many times its length: a payload of four bytes becomes a `Payload`, and a
-/// vector may have twice the room that it needs, and once more while it grows.
+/// Allowed memory use as a multiple of the message length. A four-byte payload becomes a `Payload`,
+/// and a vector may have twice the capacity it needs, plus another copy while it grows.
 const EXPANSION: usize = 128;
 
-/// Errors and empty messages cost something, too.
+/// Fixed allowance, because errors and empty messages also allocate.
 const BASE: usize = 512;
 
 /// Parses a datagram, and answers it as one that belongs to no SA.
@@ -39,9 +39,9 @@ fn inverse(message: &Message<'_>, input: &[u8]) {
     }
 }
 
-/// Whether something was left out by the parser, as RFC 7296 wants it, so that emitting cannot
-/// bring it back: transforms with attributes that we do not know (§3.3.6), and traffic selectors of
-/// types that we do not know (§3.13).
+/// Whether the parser skipped something, as RFC 7296 requires, so that the payloads cannot
+/// round-trip: transforms with unknown attributes (§3.3.6) or traffic selectors of unknown types
+/// (§3.13).
 pub(crate) fn lossy(payloads: &[Payload]) -> bool {
     payloads.iter().any(|payload| match payload {
         Payload::Sa(list) => list

@@ -1,5 +1,4 @@
-//! What a responder says of a certificate (RFC 6960): the answer comes over plain HTTP, so from
-//! anybody.
+//! Fuzzes OCSP responses (RFC 6960). They arrive over plain HTTP, so anyone can forge them.
 
 use crate::certificates::NOW;
 use evergate_ike::certificate::{
@@ -10,7 +9,8 @@ use std::sync::OnceLock;
 
 const NONCE: [u8; NONCE_LEN] = [7; NONCE_LEN];
 
-/// All that the issuer and its responder ever signed. The keys are gone; `openssl ocsp` made them.
+/// Every response that the issuer and its responder ever signed. They were made with
+/// `openssl ocsp`, and the keys were discarded.
 const SIGNED: [&[u8]; 5] = [
     include_bytes!("../trust/ocsp/good-ca.der"),
     include_bytes!("../trust/ocsp/good-ca-key.der"),
@@ -21,7 +21,7 @@ const SIGNED: [&[u8]; 5] = [
 
 struct Known {
     inquiry: Inquiry,
-    /// Whether it was revoked, and until when that counts.
+    /// Revocation status and expiry time of each signed response.
     said: Vec<(bool, u64)>,
 }
 
@@ -48,10 +48,10 @@ fn known() -> &'static Known {
     })
 }
 
-/// An answer.
+/// Reads the input as an OCSP response.
 ///
 /// # Panics
-/// If one is relied on that nobody who may has signed.
+/// If a response is accepted without an authorised signature.
 pub fn ocsp(input: &[u8]) {
     let known = known();
     if let Ok(answer) = known.inquiry.read(input, &NONCE, NOW) {

@@ -1,5 +1,5 @@
-//! What a peer with the keys can say: payloads that are authentic and mean anything, to SAs in
-//! every state.
+//! Fuzzes SAs in every state with arbitrary but authentic payloads, as a peer with the keys could
+//! send them.
 
 use crate::{
     allocations::within,
@@ -13,10 +13,10 @@ use evergate_ike::wire::{PayloadType, emit_chain, parse_chain};
 const EXPANSION: usize = 128;
 const BASE: usize = 512;
 
-/// The first bytes choose the SA, exchange and Message ID; the rest is what the message protects.
+/// The first bytes select the SA, exchange and Message ID; the rest is the message's plaintext.
 ///
 /// # Panics
-/// If the SA does what it never should.
+/// If the SA violates an invariant.
 pub fn payloads(input: &[u8]) {
     let mut choice = Unstructured::new(input);
     let (Ok(state), Ok(exchange), Ok(id), Ok(first)) = (

@@ -1,5 +1,5 @@
-//! What comes from the log, from a snapshot or from another member: after it was opened, so nobody
-//! without the cluster's key can say it, but it may be of another version, or damaged.
+//! Fuzzes decrypted data from the log, a snapshot or another member. Producing it requires the
+//! cluster key, but it may be corrupt or from a different version.
 
 use evergate_ike::record::Record;
 use evergate_state::{Entry, State};
@@ -7,7 +7,7 @@ use evergate_state::{Entry, State};
 /// Reads bytes as a snapshot, as an entry of the log, and as a record.
 ///
 /// # Panics
-/// If what was read is not what is written, or applying is not deterministic.
+/// If a value does not round-trip, or applying an entry is not deterministic.
 pub fn replicated(input: &[u8]) {
     if let Ok((record, _)) = postcard::take_from_bytes::<Record>(input) {
         let bytes = postcard::to_stdvec(&record).expect("plain values");

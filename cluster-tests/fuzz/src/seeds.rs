@@ -1,5 +1,5 @@
-//! Real inputs, to begin with: what two ends say to each other in every setup, the documents of the
-//! manual, a chain of certificates.
+//! Seed corpus of real inputs: the messages of every setup, the manual's configurations, and a
+//! certificate chain.
 
 mod chain;
 
@@ -38,7 +38,7 @@ fn put(root: &Path, target: &str, inputs: impl IntoIterator<Item = Vec<u8>>) -> 
     Ok(())
 }
 
-/// What the ends say in every setup: messages, what they protect, and the records at the end.
+/// Runs every setup and returns the messages, their plaintexts and the resulting records.
 fn conversations() -> (Vec<Vec<u8>>, Vec<Vec<u8>>, Vec<Record>) {
     let (mut messages, mut contents, mut records) = (Vec::new(), Vec::new(), Vec::new());
     for policies in policies() {
@@ -46,7 +46,7 @@ fn conversations() -> (Vec<Vec<u8>>, Vec<Vec<u8>>, Vec<Record>) {
         let mut talk = |pair: &mut Pair, work: &dyn Fn(&mut Pair)| {
             let first = pair.heard.len();
             work(pair);
-            // Before the keys change.
+            // Decrypt before delivery changes the keys.
             while let Some(packet) = pair.wire.pop_front() {
                 contents.extend(content(pair, &packet.bytes));
                 pair.deliver(&packet);
@@ -82,7 +82,7 @@ fn conversations() -> (Vec<Vec<u8>>, Vec<Vec<u8>>, Vec<Record>) {
     (messages, contents, records)
 }
 
-/// What a message protects, as an input of `payloads`.
+/// Returns a message's plaintext as an input for `payloads`.
 fn content(pair: &Pair, bytes: &[u8]) -> Option<Vec<u8>> {
     let message = Message::parse(bytes).ok()?;
     let protected = message.protected?;
@@ -114,7 +114,7 @@ fn content(pair: &Pair, bytes: &[u8]) -> Option<Vec<u8>> {
         _ => 5,
     };
     let response = if message.header.is_response { 0x80 } else { 0 };
-    // Any state: the fuzzer tries others.
+    // Any state will do: the fuzzer tries the others.
     let state = u8::try_from(bytes.len() % 251).unwrap_or_default();
     Some(
         [
@@ -125,14 +125,14 @@ fn content(pair: &Pair, bytes: &[u8]) -> Option<Vec<u8>> {
     )
 }
 
-/// The documents of the manual, and those of the setups.
+/// Returns the configurations from the manual and from the setups.
 fn documents(root: &Path) -> io::Result<Vec<Vec<u8>>> {
     let manual = fs::read_to_string(root.join("../../docs/configuration.md"))?;
     let blocks = manual
         .split("```toml\n")
         .skip(1)
         .filter_map(|rest| rest.split_once("```"));
-    // Their files are those that the target makes.
+    // Point their file names at the target's fixtures.
     let names = [
         ("company-ca.pem", "ca.pem"),
         ("gw.pem", "own.pem"),
@@ -151,7 +151,7 @@ fn documents(root: &Path) -> io::Result<Vec<Vec<u8>>> {
     Ok(renamed.chain(setups).collect())
 }
 
-/// An hour goes by.
+/// The longest time step that one event can encode, about 65 seconds.
 const HOUR: [u8; 3] = [op::PASS, 0xff, 0xff];
 
 /// Sequences of events.
@@ -171,7 +171,8 @@ fn scripts() -> Vec<Vec<u8>> {
     setups.flat_map(of_setup).collect()
 }
 
-/// An end gets a command, and then something happens to its messages or to the ends.
+/// Returns scripts in which an end gets a command, followed by message faults, crashes or
+/// takeovers.
 fn commanded(connected: u8, end: u8, what: u8) -> Vec<Vec<u8>> {
     let (other, command) = (1 - end, [connected, op::COMMAND, end, what, 0]);
     let then = |events: &[u8]| [&command[..], events, &HOUR].concat();
@@ -194,7 +195,7 @@ fn commanded(connected: u8, end: u8, what: u8) -> Vec<Vec<u8>> {
     all
 }
 
-/// The network changes for an end, and changes back.
+/// Returns scripts in which an end's network changes and changes back.
 fn moved(connected: u8, end: u8) -> impl Iterator<Item = Vec<u8>> {
     let changes = [
         (op::ROAM, 1),
@@ -255,7 +256,7 @@ fn packets() -> Vec<Vec<u8>> {
     choices.collect()
 }
 
-/// Records, an entry of the log with each of them, and the state that comes of it.
+/// Returns serialised records, a log entry for each, and the resulting snapshots.
 fn replicated(records: Vec<Record>) -> Vec<Vec<u8>> {
     let bytes = |entry: &Entry| postcard::to_stdvec(entry).expect("plain values");
     let mut all: Vec<Vec<u8>> = Vec::new();

@@ -1,4 +1,4 @@
-//! What shows and measures the gateway: `evergate demo` and `evergate bench`.
+//! The gateway's demo and benchmarks: `evergate demo` and `evergate bench`.
 
 pub mod bench;
 pub mod demo;

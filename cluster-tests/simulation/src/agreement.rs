@@ -1,4 +1,4 @@
-//! What must be once nothing fails any more: every tunnel that should be up is, both ends agree on
+//! Convergence checks for when faults have stopped: every expected tunnel is up, both ends agree on
 //! it, and packets get through.
 
 use crate::{
@@ -10,7 +10,7 @@ use evergate_ike::record::{Established, Fate, Phase, Record};
 use evergate_member::running::Running;
 use std::{collections::BTreeSet, sync::Arc};
 
-/// The SAs of one side, as the other side would name them: IKE SPIs of both, then SPIs of both for
+/// The SAs of one side, in a form comparable with the other's: both IKE SPIs, then both SPIs of
 /// each Child SA.
 type Sas = BTreeSet<Sa>;
 type Sa = (u64, u64, BTreeSet<(u32, u32)>);
@@ -38,7 +38,7 @@ fn of(record: &Record, mirrored: bool) -> Option<Sa> {
     })
 }
 
-/// Members that are on their way out, or are out and still run.
+/// Describes a member that is still leaving, or is removed but still running.
 fn unfinished(hosts: &[Host]) -> Option<String> {
     hosts.iter().find_map(|host| match host.part {
         Part::Leaving => Some(format!("{} is still a member", host.name)),
@@ -47,7 +47,7 @@ fn unfinished(hosts: &[Host]) -> Option<String> {
     })
 }
 
-/// What is not as it should be; packets count from a time on.
+/// Describes the first unmet condition, if any. Only packets delivered from `since` on count.
 pub(crate) fn missing(world: &World, since: u64) -> Option<String> {
     let (members, peers) = {
         let scene = world.scene();
@@ -97,7 +97,7 @@ pub(crate) fn missing(world: &World, since: u64) -> Option<String> {
     missing
 }
 
-/// Waits until all members have applied the same, and compares their states.
+/// Waits until all members have applied the same entries, and compares their states.
 pub(crate) fn same_state(world: &World) {
     const LOOKS: usize = 200;
     let members: Vec<Arc<Running>> = {
@@ -110,7 +110,7 @@ pub(crate) fn same_state(world: &World) {
         let applied =
             || -> Vec<u64> { members.iter().map(|m| m.replica.stats().applied).collect() };
         let before = applied();
-        // Long enough for whoever has applied an entry to say so.
+        // Give members time to report the entries that they have applied.
         world.run_until(conductor::now() + 5 * conductor::MILLI);
         let states: Vec<Vec<u8>> = members
             .iter()

@@ -1,5 +1,4 @@
-//! What must hold at any time: one check for each invariant of the architecture that shows at the
-//! edge of a process.
+//! Safety checks: one for each architectural invariant that is observable from outside a process.
 
 use crate::{
     conductor::{self, Pid},
@@ -28,7 +27,7 @@ const EMPTY: usize = 28 + 4 + 8 + 1 + 16;
 const ENCRYPTED: u8 = 46;
 const FRAGMENT: u8 = 53;
 
-/// Says what is wrong, and ends the simulation.
+/// Reports a violated invariant and ends the simulation.
 pub(crate) fn violated(invariant: &str, what: &str) -> ! {
     trace::fatal(&format!("violated: {invariant}: {what}"))
 }
@@ -36,10 +35,10 @@ pub(crate) fn violated(invariant: &str, what: &str) -> ! {
 /// One direction of one IKE SA, and an IV.
 type IkeIv = (u64, u64, bool, [u8; 8]);
 
-/// One message of an IKE SA: its SPIs, who began it, response or not, Message ID, exchange.
+/// Identifies an IKE message: SPIs, Initiator flag, Response flag, Message ID and exchange.
 type MessageName = (u64, u64, bool, bool, u32, u8);
 
-/// What was seen so far.
+/// The observations that the checks have made so far.
 #[derive(Default)]
 pub(crate) struct Checks {
     ike_ivs: Seen<IkeIv>,
@@ -49,9 +48,9 @@ pub(crate) struct Checks {
     first_answers: HashMap<(IpAddr, u64), HashSet<u64>>,
     /// Responses that were seen to be committed.
     committed: HashSet<u64>,
-    /// Until when which host may speak from which address.
+    /// Deadline until which a host may send from an address.
     open: BTreeMap<(IpAddr, HostId), u64>,
-    /// How much was looked at.
+    /// Numbers of IKE messages and ESP packets checked.
     pub(crate) ike: u64,
     pub(crate) esp: u64,
 }
@@ -62,7 +61,7 @@ fn digest(bytes: &[u8]) -> u64 {
     })
 }
 
-/// Whether a message is encrypted, and where its IV begins.
+/// Returns the offset of a message's IV, or `None` if it is not encrypted.
 fn iv_at(message: &[u8]) -> Option<usize> {
     match *message.get(16)? {
         ENCRYPTED => Some(32),
@@ -71,12 +70,12 @@ fn iv_at(message: &[u8]) -> Option<usize> {
     }
 }
 
-/// An exchange that changes nothing, by its shape.
+/// Whether a message's type and length show that its exchange changes no state.
 fn is_harmless(header: &Header, message: &[u8]) -> bool {
     header.exchange == ExchangeType::INFORMATIONAL && message.len() <= EMPTY
 }
 
-/// The one that RFC 6311 has: Message ID 0, once more.
+/// Whether this is an RFC 6311 synchronisation exchange, which reuses Message ID 0.
 fn is_sync(header: &Header) -> bool {
     header.exchange == ExchangeType::INFORMATIONAL && header.message_id == 0
 }
@@ -86,7 +85,7 @@ fn has(datagrams: &Datagrams, message: &[u8]) -> bool {
 }
 
 impl Checks {
-    /// Invariants 1 and 5, of an IKE message that leaves.
+    /// Checks invariants 1 and 5 for an outgoing IKE message.
     pub(crate) fn ike(&mut self, message: &[u8], remote: IpAddr) {
         self.ike += 1;
         let Ok(header) = Header::parse(message) else {
@@ -141,7 +140,7 @@ impl Checks {
         }
     }
 
-    /// A repeated first message gets the same answer, as long as its SA is there.
+    /// Checks that a retransmitted IKE_SA_INIT request gets the same response while its SA exists.
     fn first_answer(&mut self, header: &Header, message: &[u8], remote: IpAddr) {
         let answers = header.exchange == ExchangeType::IKE_SA_INIT && header.is_response;
         if answers && header.responder_spi != 0 {
@@ -157,7 +156,7 @@ impl Checks {
         }
     }
 
-    /// Invariant 1, of an ESP packet that leaves.
+    /// Checks invariant 1 for an outgoing ESP packet.
     pub(crate) fn esp(&mut self, packet: &Esp, host: HostId) {
         self.esp += 1;
         let name = (packet.key, packet.sequence);
@@ -186,7 +185,7 @@ impl Checks {
         }
     }
 
-    /// Invariant 1: what is given to a data plane was given to none before.
+    /// Invariant 1: a reservation given to a data plane overlaps no earlier one.
     pub(crate) fn reserved(&mut self, host: HostId, key: u64, range: &Range<u64>) {
         if range.is_empty() {
             return;
@@ -202,8 +201,8 @@ impl Checks {
         all.push((range.clone(), host));
     }
 
-    /// Invariant 2: a host may speak from an address until a time, in the place of what was said
-    /// before.
+    /// Checks invariant 2 and records that a host may send from an address until `until`, replacing
+    /// its earlier deadline.
     pub(crate) fn opened(&mut self, address: IpAddr, host: HostId, until: u64) {
         let now = conductor::now();
         let other = self
@@ -224,15 +223,15 @@ impl Checks {
         self.open.insert((address, host), until);
     }
 
-    /// Whether a host may speak from an address.
+    /// Whether a host may send from an address.
     pub(crate) fn is_open(&self, address: IpAddr, host: HostId) -> bool {
         let until = self.open.get(&(address, host)).copied();
         until.is_some_and(|until| until > conductor::now())
     }
 
-    /// Invariant 8: a process does not even try to send without a lease. A thread that had looked
-    /// at the gate before its process was stopped may do so when it goes on; that is what the
-    /// switch is for.
+    /// Invariant 8: a process does not even try to send without a lease. The exception is a thread
+    /// that checked the gate before a pause and sends on resuming; the dead-man switch covers that
+    /// case.
     pub(crate) fn silenced(&self, process: Pid, from: IpAddr) {
         const LATE: u64 = 5 * conductor::MILLI;
         if conductor::since_pause(process).is_none_or(|since| since > LATE) {
@@ -241,26 +240,26 @@ impl Checks {
         }
     }
 
-    /// Whether a response was seen to be committed before. It may be repeated after the record has
-    /// forgotten it, because the peer has it.
+    /// Whether a response was previously seen committed. It may be retransmitted after the record
+    /// has dropped it, because the peer already has it.
     pub(crate) fn was_committed(&self, message: &[u8]) -> bool {
         self.committed.contains(&digest(message))
     }
 
-    /// A response is committed.
+    /// Records a response as committed.
     pub(crate) fn is_committed(&mut self, message: &[u8]) {
         if Header::parse(message).is_ok_and(|h| h.is_response) {
             self.committed.insert(digest(message));
         }
     }
 
-    /// A machine is switched off, and its kernel says nothing any more.
+    /// Records that a machine is powered off and can no longer send.
     pub(crate) fn off(&mut self, host: HostId) {
         self.open.retain(|(_, h), _| *h != host);
     }
 }
 
-/// Invariants 3 and 4: what a message tells is committed, as far as its sender sees.
+/// Invariants 3 and 4: an outgoing message is already committed in its sender's state.
 pub(crate) fn committed(state: &State, message: &[u8], process: Pid) {
     let Ok(header) = Header::parse(message) else {
         return;
@@ -274,7 +273,7 @@ pub(crate) fn committed(state: &State, message: &[u8], process: Pid) {
     };
     let record: Option<&Record> = state.sa(SaId(own)).map(|r| &**r);
     let Some(record) = record else {
-        // Without an SA there are answers of no consequence: cookies, refusals.
+        // Without an SA, only stateless responses are allowed: cookies and refusals.
         let refusal = iv_at(message).is_none() && header.is_response;
         if !refusal {
             let what = format!("process {process} sends {header:?}, but no SA is committed");
@@ -322,7 +321,7 @@ pub(crate) fn addresses(state: &State) {
     }
 }
 
-/// Invariant 9: no peer is sent what is for another one, or for a virtual gateway.
+/// Invariant 9: no peer receives traffic meant for another peer or for a virtual gateway.
 pub(crate) fn entitlement(state: &State) {
     let gateways = &state.policy().gateways;
     for record in state.sas() {

@@ -1,4 +1,4 @@
-//! What members and peers are told: configurations as operators write them.
+//! Configurations for members and peers, written as an operator would.
 
 use crate::conductor::Random;
 use std::{fmt::Write, net::Ipv4Addr, path::Path};
@@ -10,22 +10,22 @@ pub(crate) struct Gateway {
     pub(crate) address: Ipv4Addr,
 }
 
-/// A peer, and what is between it and the cluster.
+/// A peer and the parameters of its connection to the cluster.
 #[derive(Clone, Debug)]
 pub(crate) struct Peer {
     pub(crate) address: Ipv4Addr,
-    /// Where it finds its gateway.
+    /// The address of its gateway.
     pub(crate) gateway: Ipv4Addr,
-    /// Its inner address; `None`: the cluster gives it one.
+    /// Its inner address, or `None` if the cluster assigns one.
     pub(crate) inner: Option<Ipv4Addr>,
-    /// The cluster sets the tunnel up, else the peer does.
+    /// Whether the cluster initiates the tunnel, rather than the peer.
     pub(crate) called: bool,
-    /// It wants what is for others, too: the first addresses of the pool, which its connection is
-    /// wide enough for.
+    /// Whether it also asks for other peers' traffic: the pool's first addresses, which its
+    /// connection's selectors allow.
     greedy: bool,
-    /// Life of IKE SAs and Child SAs in milliseconds, by the cluster and by the peer.
+    /// IKE SA and Child SA rekey times in milliseconds, for the cluster and for the peer.
     lives: [(u64, u64); 2],
-    /// After so much silence either asks whether the other lives, in milliseconds.
+    /// Each side's liveness check delay, in milliseconds.
     dpd: [u64; 2],
     window: u64,
     sync: bool,
@@ -91,8 +91,8 @@ impl Peer {
         );
     }
 
-    /// What is behind it, as the cluster has it or as the peer does: what stands between the quotes
-    /// of a list.
+    /// Returns the peer's networks as configured at the cluster or at the peer, as TOML list items
+    /// without the outermost quotes.
     fn network(&self, side: usize) -> String {
         let network = self.inner.map_or("dynamic".to_owned(), |a| {
             let [a, b, c, _] = a.octets();
@@ -149,7 +149,7 @@ impl Peer {
 
 const RETRANSMIT: &str = "[retransmit]\ntimeout = '400ms'\nbase = 1.4\ntries = 8\n";
 
-/// Where a member listens for others.
+/// Returns a member's cluster listen address.
 pub(crate) fn listens(n: usize) -> String {
     format!("10.77.0.{n}:4510")
 }
@@ -157,7 +157,8 @@ pub(crate) fn listens(n: usize) -> String {
 /// The file with the token of a member that joins.
 pub(crate) const TOKEN: &str = "token";
 
-/// The configuration of a member: one of the first so many, or one that joins them.
+/// Renders a member's configuration. The first `count` members form the cluster; later ones join
+/// it.
 pub(crate) fn member(
     n: usize,
     count: usize,

@@ -1,4 +1,4 @@
-//! A host and the process on it: the real member, on a machine of the simulation.
+//! A host and its process: the real member code on a simulated machine.
 
 use crate::{
     checks::violated,
@@ -39,48 +39,48 @@ use std::{
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-/// Whether a host belongs to the cluster.
+/// A host's membership status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Part {
-    /// Not yet: it is not started.
+    /// Not yet a member, and not started.
     Absent,
-    /// It does, or is a peer.
+    /// A member or a peer.
     In,
-    /// It is being removed, or replaced.
+    /// Being removed or replaced.
     Leaving,
-    /// No more.
+    /// No longer a member.
     Gone,
 }
 
-/// What a process is asked to do.
+/// A command for a process.
 pub(crate) enum Order {
-    /// To end in good order.
+    /// Shut down gracefully.
     Stop,
-    /// To have a gateway moved to a member.
+    /// Move a gateway to a member.
     Move(GatewayId, String),
-    /// To have a host let in, perhaps in the place of another.
+    /// Add a host as a member, optionally replacing another.
     Add(HostId, Option<HostId>),
-    /// To have a host removed.
+    /// Remove a member.
     Remove(HostId),
 }
 
 /// A host, and the process on it.
 pub(crate) struct Host {
     pub(crate) name: String,
-    /// It is one of the cluster's, else a peer.
+    /// Whether the host is a cluster member rather than a peer.
     pub(crate) is_member: bool,
     /// Its address, if it is a peer.
     pub(crate) address: Option<IpAddr>,
-    /// Where it listens for other members; empty if it does not.
+    /// Its cluster listen address; empty if it has none.
     pub(crate) listens: String,
     pub(crate) text: String,
     pub(crate) directory: PathBuf,
     pub(crate) credentials: Option<Credentials>,
     pub(crate) disk: Disk,
-    /// How fast its clocks go.
+    /// Clock drift in parts per million.
     pub(crate) ppm: i64,
     pub(crate) part: Part,
-    /// When somebody was last asked to remove it; zero if nobody was.
+    /// Time of the last request to remove it; zero if there was none.
     pub(crate) asked: u64,
     pub(crate) process: Option<Pid>,
     pub(crate) plane: Option<Arc<Plane>>,
@@ -88,15 +88,15 @@ pub(crate) struct Host {
     /// The member, once it has started.
     pub(crate) member: Option<Arc<Running>>,
     pub(crate) orders: Option<mpsc::UnboundedSender<Order>>,
-    /// Processes that ended with their machine.
+    /// Processes that died because the machine was powered off.
     pub(crate) off: BTreeSet<Pid>,
-    /// Addresses that speak only while they are allowed to.
+    /// Addresses guarded by the dead-man switch.
     pub(crate) guarded: BTreeSet<IpAddr>,
     pub(crate) deadly_send: Option<Deadly>,
     pub(crate) deadly_append: Option<Deadly>,
-    /// Its disk has lost something, which the next start must notice.
+    /// Whether its disk has lost data, which the next start must detect.
     pub(crate) damaged: bool,
-    /// How long its disk takes, in nanoseconds.
+    /// Additional disk latency in nanoseconds.
     pub(crate) disk_delay: u64,
 }
 
@@ -140,7 +140,7 @@ impl Host {
         let Some(process) = this.process.take() else {
             return;
         };
-        // What belongs to a dead process is never touched again: its locks may be held for ever.
+        // Never touch a dead process's objects again: its locks may be held forever.
         conductor::leak_foreign((
             this.plane.take(),
             this.door.take(),
@@ -161,7 +161,7 @@ impl Host {
     }
 }
 
-/// Starts a member, and answers others.
+/// Starts a member and has it serve requests from other members.
 async fn start(
     machine: &SimulatedMachine,
     text: &str,
@@ -177,7 +177,7 @@ async fn start(
     Ok(member)
 }
 
-/// The life of a process.
+/// The main function of a process.
 fn live(
     machine: &SimulatedMachine,
     text: &str,
@@ -228,7 +228,7 @@ fn live(
             }
         }
     });
-    // Whatever the reason, somebody starts it again.
+    // Restart the process, whatever made it exit.
     let again = world().scene().random.range(200, 1500) * conductor::MILLI;
     world().schedule(
         conductor::now() + again,
@@ -237,7 +237,7 @@ fn live(
     Host::kill(world(), machine.host, false);
 }
 
-/// A process has not started. An operator does what it says.
+/// Handles a failed start as an operator would, by following the error message.
 fn not_started(machine: &SimulatedMachine, why: &str) {
     let world = world();
     let mut scene = world.scene();
@@ -261,7 +261,7 @@ fn not_started(machine: &SimulatedMachine, why: &str) {
     }
 }
 
-/// Has a host let in, and starts it.
+/// Adds a host to the cluster and starts it.
 async fn add(member: Arc<Running>, host: HostId, replaces: Option<HostId>) {
     let (name, address, file, old) = {
         let scene = world().scene();
@@ -280,7 +280,7 @@ async fn add(member: Arc<Running>, host: HostId, replaces: Option<HostId>) {
                 .and_then(|mut f| f.write_all(token.as_bytes()));
             written.expect("the file of a token");
         }
-        // It was let in, and nobody was told.
+        // An earlier attempt succeeded, but its response was lost.
         Err(e) if e.to_string().contains("member already") => {}
         Err(e) => {
             say!("{name} is not let in: {e}");
@@ -303,7 +303,7 @@ async fn add(member: Arc<Running>, host: HostId, replaces: Option<HostId>) {
     world().schedule(conductor::now(), Event::Act(Act::Start(host)));
 }
 
-/// Has a host removed. Whether that was done is seen by who is a member.
+/// Requests a host's removal. Success is detected later from the member list.
 async fn remove(member: Arc<Running>, host: HostId) {
     let name = world().scene().hosts[host].name.clone();
     if let Err(e) = evergate_admin::remove_member(&member, &name).await {
@@ -357,7 +357,7 @@ impl Machine for SimulatedMachine {
             .iter()
             .flat_map(|g| outer(policy, g.id))
             .collect();
-        // Leftovers of a former process go, and everything is silent.
+        // Clear what a previous process left behind, so that all addresses are blocked.
         let silent: Vec<_> = all.iter().map(|a| (*a, Duration::ZERO)).collect();
         world().allow(self.host, &silent);
         let switch = (!alone).then(|| Box::new(switch) as Box<dyn Switch>);
@@ -365,7 +365,7 @@ impl Machine for SimulatedMachine {
     }
 }
 
-/// The disk of a host is at work: it takes its time, and the host may die of it.
+/// Delays a disk write, and kills the host if a crash is due at this write.
 fn disk_works(host: HostId, moment: Moment) {
     let world = world();
     let mut scene = world.scene();

@@ -1,13 +1,13 @@
 //! Whole clusters, their peers and the network in one process, in virtual time, from one seed.
 //!
-//! - `conductor`: runs the threads of all processes one at a time, in an order that follows from
-//!   the seed.
-//! - `host`, `plane`, `wire`, `network`: what the machine of a process is made of. `world`: what is
-//!   between them.
-//! - `config`, `script`: who there is, and what happens. `checks`, `secrecy`, `agreement`: what
-//!   must hold then.
+//! - `conductor`: runs the threads of all processes one at a time, in an order determined by the
+//!   seed.
+//! - `host`, `plane`, `wire`, `network`: the parts of a simulated machine. `world`: connects the
+//!   machines.
+//! - `config`, `script`: the participants and the faults. `checks`, `secrecy`, `agreement`: the
+//!   invariants.
 
-// What it says is for people, and its threads panic if it is wrong itself.
+// The output is meant for humans, and bugs in the simulation itself panic.
 #![allow(clippy::print_stdout)]
 
 mod agreement;
@@ -28,35 +28,35 @@ mod world;
 use clap::Parser;
 use std::process::ExitCode;
 
-/// What a simulation ends with when it found something.
+/// Exit status of a simulation with a finding.
 const FOUND: i32 = 1;
 
-/// Plays clusters under faults, in virtual time.
+/// Simulates clusters under faults, in virtual time.
 #[derive(Debug, Parser)]
 #[command(max_term_width = 100)]
 struct Arguments {
-    /// Play this one, and show what happens
+    /// Run this seed and print its trace
     #[arg(long)]
     seed: Option<u64>,
-    /// Play so many
+    /// Number of seeds to run
     #[arg(long, default_value_t = 200)]
     seeds: u64,
-    /// The first of them
+    /// First seed
     #[arg(long, default_value_t = 1)]
     from: u64,
-    /// So many at a time; one for each processor unless given
+    /// Number of parallel runs; defaults to one per CPU
     #[arg(long)]
     jobs: Option<usize>,
-    /// What is shown of the logs of all processes, as in "info" or "debug"
+    /// Log filter for all processes, such as "info" or "debug"
     #[arg(long, default_value = "info,openraft=error")]
     log: String,
-    /// Say nothing of what happens, also with --seed
+    /// Print no trace, even with --seed
     #[arg(long)]
     quiet: bool,
-    /// A cluster that is not well in time after all faults is a finding, too
+    /// Also fail if a cluster does not recover in time after the faults
     #[arg(long)]
     strict: bool,
-    /// Succeed once what begins so is found to be violated, and fail if only other things are
+    /// Succeed once an invariant whose name starts with this is violated, and fail otherwise
     #[arg(long, value_name = "INVARIANT")]
     expect: Option<String>,
 }

@@ -1,22 +1,21 @@
-//! The network between peers and members, and that between members: what is lost on it, and how
-//! long things take.
+//! Loss and delay on the simulated networks, between peers and members and among members.
 
 use crate::conductor::{MICRO, MILLI, Random};
 use std::collections::BTreeMap;
 
-/// One of the hosts.
+/// Index of a host.
 pub(crate) type HostId = usize;
 
-/// What the network does to datagrams.
+/// Network conditions for datagrams.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Weather {
-    /// One in so many is lost; zero: none.
+    /// One in this many is lost; zero means none.
     pub(crate) loss: u64,
-    /// One in so many comes twice.
+    /// One in this many is duplicated.
     pub(crate) duplication: u64,
-    /// One in so many comes much later, after others.
+    /// One in this many is delayed long enough to be reordered.
     pub(crate) late: u64,
-    /// The longest time that a datagram usually takes, in nanoseconds.
+    /// Maximum normal delay of a datagram, in nanoseconds.
     pub(crate) delay: u64,
 }
 
@@ -28,7 +27,7 @@ impl Weather {
         delay: MILLI,
     };
 
-    /// When a datagram arrives, from now on: each time is one copy.
+    /// Returns the delay of each copy of a datagram that arrives.
     pub(crate) fn arrivals(&self, random: &mut Random) -> Vec<u64> {
         let hit = |random: &mut Random, rate| rate != 0 && random.one_in(rate);
         if hit(random, self.loss) {
@@ -45,12 +44,13 @@ impl Weather {
     }
 }
 
-/// Which hosts hear which.
+/// Network partitions, as directed cuts between hosts.
 #[derive(Default)]
 pub(crate) struct Cuts(BTreeMap<(HostId, HostId), u32>);
 
 impl Cuts {
-    /// One way between two hosts is cut, once more; or once less.
+    /// Adds or removes a cut in one direction between two hosts. Cuts are counted, so they may
+    /// overlap.
     pub(crate) fn set(&mut self, from: HostId, to: HostId, cut: bool) {
         let times = self.0.entry((from, to)).or_default();
         *times = if cut {
@@ -60,7 +60,7 @@ impl Cuts {
         };
     }
 
-    /// Nothing is cut any more.
+    /// Removes all cuts.
     pub(crate) fn heal(&mut self) {
         self.0.clear();
     }

@@ -1,5 +1,5 @@
-//! A data plane that keeps to the contract, and encrypts nothing: a packet says which key and which
-//! sequence number it would have.
+//! A data plane that follows the contract without encrypting: each packet names the key and
+//! sequence number that it would use.
 
 use crate::{
     conductor::{self, Pid, Random},
@@ -24,20 +24,20 @@ use std::{
 };
 use tokio::sync::mpsc;
 
-/// With less than this left more is asked for.
+/// Low-water mark below which more sequence numbers are requested.
 const LOW: u64 = 1 << 14;
 
-/// The highest share of a packet in sequence numbers: as if so many had been sent at once.
+/// Maximum sequence numbers that one packet consumes, to simulate a burst.
 const BURST: u64 = 3000;
 
-/// What an ESP packet carries, in the clear.
+/// The contents of a simulated ESP packet, in the clear.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Esp {
     pub(crate) spi: u32,
-    /// Names the key.
+    /// Identifies the key.
     pub(crate) key: u64,
     pub(crate) sequence: u64,
-    /// Names the inner packet.
+    /// Identifies the inner packet.
     pub(crate) id: u64,
     pub(crate) from: Ipv4Addr,
     pub(crate) to: Ipv4Addr,
@@ -68,7 +68,7 @@ impl Esp {
     }
 }
 
-/// Names a key.
+/// Returns a hash that identifies a key.
 fn name_of(key: &[u8]) -> u64 {
     key.iter().fold(0xcbf2_9ce4_8422_2325, |digest, byte| {
         (digest ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
@@ -77,7 +77,7 @@ fn name_of(key: &[u8]) -> u64 {
 
 struct Installed {
     sa: ChildSa,
-    /// When it was installed or activated, among the others.
+    /// Position in the order of installation or activation.
     order: u64,
     since: u64,
     numbers: VecDeque<Range<u64>>,
@@ -87,7 +87,7 @@ struct Installed {
     seen: BTreeSet<u64>,
     received: bool,
     stats: ChildStats,
-    /// It receives until then, and does nothing else.
+    /// End of the grace period after removal, during which the SA only receives.
     removed: Option<u64>,
 }
 
@@ -96,7 +96,7 @@ impl Installed {
         self.numbers.iter().map(|r| r.end - r.start).sum()
     }
 
-    /// The next sequence number, and some more are used up.
+    /// Takes a sequence number, skipping a random number of others.
     fn take(&mut self, random: &mut Random) -> Option<u64> {
         let range = self.numbers.front_mut()?;
         let skip = random.below(BURST).min(range.end - range.start - 1);
@@ -170,7 +170,7 @@ impl Plane {
         Duration::from_nanos(conductor::clocks_of(self.process).0)
     }
 
-    /// An inner packet of the protected network. What leaves, if any does.
+    /// Handles an inner packet from the protected network. Returns the datagram to send, if any.
     pub(crate) fn outbound(
         &self,
         (from, to): (Ipv4Addr, Ipv4Addr),
@@ -227,9 +227,9 @@ impl Plane {
         })
     }
 
-    /// A datagram has come for one of our addresses.
+    /// Handles a datagram for one of our addresses.
     pub(crate) fn receive(&self, datagram: Datagram) {
-        // The ends have changed sides.
+        // Swap the ends to get the receiver's view.
         let (local, remote) = (datagram.remote, datagram.local);
         let is_esp = datagram.esp.is_some();
         let hold = self.content().holds.get(&local.ip()).cloned();
@@ -257,7 +257,7 @@ impl Plane {
     }
 
     fn tell(&self, event: PlaneEvent) {
-        // As the contract says, what finds no room is dropped.
+        // As the contract specifies, events are dropped when the queue is full.
         let _ = self.events.try_send(event);
     }
 

@@ -20,19 +20,19 @@ use std::{
     process::ExitCode,
 };
 
-/// All tunnels are up within this time when nothing fails.
+/// Time within which all tunnels must come up without faults.
 const BEGINNING: u64 = 40 * SECOND;
 
-/// So long faults happen.
+/// Range for the duration of the fault phase, in seconds.
 const FAULTS: (u64, u64) = (4, 11);
 
-/// So long it may take after that until all is as it should be.
+/// Time allowed for recovery after the faults.
 const HEALING: u64 = 45 * SECOND;
 
-/// What is said of a cluster that is not well by then.
+/// Message for a cluster that does not recover in time.
 pub(crate) const UNWELL: &str = "not well in time";
 
-/// Plays a seed to its end.
+/// Runs one seed to completion.
 pub(crate) fn play(seed: u64, loud: bool, strict: bool, log: &str) -> ExitCode {
     let made = trace::begin(loud, log).and_then(|()| {
         let directory = tempfile::Builder::new()
@@ -56,7 +56,7 @@ pub(crate) fn play(seed: u64, loud: bool, strict: bool, log: &str) -> ExitCode {
         Err(e) => trace::fatal(&format!("{e:#}")),
     };
     let summary = run(world, &script, strict, &mut random);
-    // Only files of ours are in there, and nobody needs them.
+    // The directory holds only our own temporary files.
     let _ = std::fs::remove_dir_all(directory.path());
     let happened = happened(world);
     println!(
@@ -66,10 +66,10 @@ pub(crate) fn play(seed: u64, loud: bool, strict: bool, log: &str) -> ExitCode {
     crate::leave(0)
 }
 
-/// What is said before [`happened`].
+/// Prefix printed before the output of [`happened`].
 pub(crate) const FAULTS_WERE: &str = ", faults: ";
 
-/// How often what happened.
+/// Formats the count of each kind of event.
 fn happened(world: &World) -> String {
     let scene = world.scene();
     let all = scene.happened.iter();
@@ -85,14 +85,14 @@ fn search_disks(world: &World) {
     }
 }
 
-/// Who there is.
+/// Creates the hosts, the world and the fault script.
 fn begin(
     seed: u64,
     random: &mut Random,
     directory: &Path,
 ) -> anyhow::Result<(&'static World, Script)> {
     let first = if random.one_in(4) { 5 } else { 3 };
-    // Three may become four.
+    // A cluster of three has a spare host that may join.
     let members = if first == 3 { 4 } else { first };
     let gateways = config::gateways(u8::try_from(random.range(1, 4))?);
     let peers: Vec<Peer> = (1..=u8::try_from(random.range(2, 4))?)
@@ -151,7 +151,7 @@ fn place(directory: &Path, name: &str) -> anyhow::Result<PathBuf> {
 }
 
 fn host(name: String, directory: PathBuf, random: &mut Random) -> Host {
-    // Two of them differ by less than the 1 % that leases allow for.
+    // Any two clock rates differ by less than the 1 % that leases allow for.
     let ppm = i64::try_from(random.below(8000)).unwrap_or_default() - 4000;
     Host {
         name,
@@ -179,7 +179,7 @@ fn host(name: String, directory: PathBuf, random: &mut Random) -> Host {
     }
 }
 
-/// What happens, and what comes of it.
+/// Runs the start-up, fault and recovery phases, and returns a summary.
 fn run(world: &'static World, script: &Script, strict: bool, random: &mut Random) -> String {
     let act = |at: u64, act: Act| world.schedule(at, Event::Act(act));
     for host in 0..script.hosts {
@@ -225,7 +225,7 @@ fn run(world: &'static World, script: &Script, strict: bool, random: &mut Random
     )
 }
 
-/// Nothing fails any more.
+/// Ends all faults and restarts dead processes.
 fn heal(world: &World, hosts: HostId) {
     say!("nothing fails any more");
     world.cancel_faults();
@@ -249,7 +249,7 @@ fn seconds(nanos: u64) -> f64 {
     nanos as f64 / 1e9
 }
 
-/// Waits until all is well, or returns what is not.
+/// Waits for the cluster to converge. On timeout, returns the unmet condition.
 fn until_well(world: &World, since: u64, limit: u64) -> Option<String> {
     let end = conductor::now() + limit;
     loop {

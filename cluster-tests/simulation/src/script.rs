@@ -1,4 +1,4 @@
-//! What happens to a cluster: drawn from the seed before it begins.
+//! The fault script, generated from the seed in advance.
 
 use crate::{
     checks,
@@ -11,69 +11,69 @@ use crate::{
 };
 use std::{collections::BTreeSet, net::IpAddr};
 
-/// Something that happens.
+/// A scripted action.
 #[derive(Clone, Debug)]
 pub(crate) enum Act {
-    /// A process begins, if there is none.
+    /// Starts a process, unless one is running.
     Start(HostId),
-    /// A process ends at once, or its whole machine.
+    /// Kills a process or powers off its machine.
     Kill { host: HostId, machine: bool },
-    /// A process stands still for so long.
+    /// Pauses a process for `span`.
     Pause { host: HostId, span: u64 },
-    /// A process ends in good order.
+    /// Stops a process gracefully.
     Stop(HostId),
-    /// Hosts do not hear others, or do again.
+    /// Cuts or restores links between hosts.
     Cut {
         ways: Vec<(HostId, HostId)>,
         cut: bool,
     },
-    /// The network changes.
+    /// Changes the network conditions.
     Weather(Weather),
-    /// The wall clock of a host moves.
+    /// Shifts a host's wall clock.
     Jump { host: HostId, by: i64 },
-    /// The disk of a host takes so much longer.
+    /// Adds `delay` to a host's disk latency.
     SlowDisk { host: HostId, delay: u64 },
-    /// The next append fails after so many entries.
+    /// Makes the next append fail after `written` entries.
     TornAppend { host: HostId, written: usize },
-    /// The disk of a host is full.
+    /// Fills a host's disk.
     FullDisk(HostId),
-    /// A process dies of a datagram that it sends.
+    /// Crashes a process when it sends a datagram.
     DeadlySend { host: HostId, deadly: Deadly },
-    /// A process or its machine dies of something that it writes.
+    /// Crashes a process or its machine during a disk write.
     DeadlyAppend { host: HostId, deadly: Deadly },
-    /// A gateway is to be handed over.
+    /// Requests a gateway handover.
     Move { gateway: IpAddr, to: HostId },
-    /// The disk of a host loses something, while its process is dead.
+    /// Destroys data on a host's disk while its process is down.
     BadDisk { host: HostId, loss: Loss },
-    /// A host is to become a member, perhaps in the place of another.
+    /// Adds a host as a member, optionally replacing another.
     Join {
         host: HostId,
         replaces: Option<HostId>,
     },
-    /// A host is to be a member no more.
+    /// Removes a member.
     Remove(HostId),
-    /// Packets between a peer and the protected network.
+    /// Sends packets between a peer and the protected network.
     Traffic(usize),
-    /// What is looked at from time to time.
+    /// Runs the periodic checks.
     Look,
 }
 
-/// What a disk loses.
+/// A kind of data loss on disk.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Loss {
-    /// All.
+    /// The disk is wiped.
     Everything,
-    /// A bit of something flips.
+    /// One bit flips.
     Bit(u64),
-    /// The last entries.
+    /// The last entries are lost.
     Tail(u64),
 }
 
-/// How often a peer's traffic has its turn, in milliseconds.
+/// Range for the interval between a peer's packets, in milliseconds.
 const TRAFFIC: (u64, u64) = (30, 90);
 
 impl Act {
-    /// It happens.
+    /// Performs the action.
     pub(crate) fn perform(self, world: &World) {
         match &self {
             Self::Traffic(_) | Self::Look => {}
@@ -146,7 +146,7 @@ impl Act {
         }
     }
 
-    /// What kind of a fault it is; `None`: none, or the end of one.
+    /// Returns the kind of fault, or `None` if the action is not a fault or ends one.
     fn kind(&self) -> Option<&'static str> {
         Some(match self {
             Self::Kill { machine: false, .. } => "kill",
@@ -203,8 +203,8 @@ fn order(world: &World, host: HostId, order: Order) {
     }
 }
 
-/// A machine goes off, and its disk is not what it was when it comes back. One host in a cluster
-/// may have that: with more, what was committed is lost.
+/// Powers off a machine and damages its disk. Limited to one host per cluster, since more would
+/// lose committed entries.
 fn bad_disk(world: &World, host: HostId, loss: Loss) {
     let running = world.scene().hosts[host].process.is_some();
     if !running {
@@ -224,7 +224,7 @@ fn bad_disk(world: &World, host: HostId, loss: Loss) {
     }
 }
 
-/// Gives an order to any member that runs; whether there is one.
+/// Sends a command to a random running member. Returns false if there is none.
 fn ask_any(world: &World, order_of: impl Fn() -> Order) -> bool {
     let hosts: Vec<HostId> = {
         let scene = world.scene();
@@ -245,7 +245,7 @@ fn ask_any(world: &World, order_of: impl Fn() -> Order) -> bool {
     true
 }
 
-/// Packets that had passed the gate when a process was stopped leave when it goes on.
+/// Schedules packets that passed the gate just before a pause to leave when the process resumes.
 fn late_packets(world: &World, host: HostId, span: u64) {
     let (plane, mut random) = {
         let scene = world.scene();
@@ -277,7 +277,7 @@ fn inner_address(world: &World, at: usize, peer: &Peer) -> Option<std::net::Ipv4
     })
 }
 
-/// One packet in each direction, and the next time.
+/// Sends one packet in each direction and schedules the next round.
 fn traffic(world: &World, at: usize) {
     let peer = world.peers()[at].clone();
     let (next, mut random) = {
@@ -347,7 +347,7 @@ fn move_gateway(world: &World, gateway: IpAddr, to: HostId) {
     }
 }
 
-/// Looks at the state of all members.
+/// Checks the state of all members.
 fn look(world: &World) {
     world.schedule(conductor::now() + 150 * MILLI, Event::Act(Act::Look));
     let mut there: BTreeSet<String> = BTreeSet::new();
@@ -362,7 +362,7 @@ fn look(world: &World) {
         there.extend(all.into_iter().map(|m| m.name));
         conductor::leak_foreign(member);
     }
-    // One alone could believe what is not committed.
+    // A single member's view might not be committed.
     if looked > 1 {
         world.gone(&there);
     }
@@ -371,10 +371,10 @@ fn look(world: &World) {
     }
 }
 
-/// Faults between two times.
+/// Parameters for generating faults within a time range.
 pub(crate) struct Script {
     pub(crate) members: usize,
-    /// So many of them form the cluster; one more may join.
+    /// Number of initial members; one more may join.
     pub(crate) first: usize,
     pub(crate) hosts: usize,
     pub(crate) gateways: Vec<IpAddr>,
@@ -420,10 +420,10 @@ impl FaultKind {
 }
 
 impl Script {
-    /// Draws what happens.
+    /// Generates the actions.
     pub(crate) fn draw(&self, random: &mut Random) -> Vec<(u64, Act)> {
         let mut acts = Vec::new();
-        // Which kinds of faults there are: with all at once each would hide others.
+        // Pick only a few kinds of fault: all at once would mask each other.
         let kinds: Vec<FaultKind> = (0..random.range(2, 6))
             .map(|_| *random.pick(&FaultKind::ALL))
             .collect();
@@ -436,7 +436,7 @@ impl Script {
         acts
     }
 
-    /// What happens to a cluster at most once: a disk is lost, members come or go.
+    /// Generates the events that occur at most once: disk loss and membership changes.
     fn rare(&self, random: &mut Random, acts: &mut Vec<(u64, Act)>) {
         let at = |random: &mut Random| random.range(self.from, self.to);
         let host = usize::try_from(random.below(self.first as u64)).unwrap_or_default();
@@ -452,7 +452,7 @@ impl Script {
         if !random.one_in(3) {
             return;
         }
-        // Of two members no disk may be lost: there would be no majority for good.
+        // A two-member cluster must not lose a disk, or it would lose its majority permanently.
         let may_shrink = !loses_disk || self.first > 3;
         let (at, host) = (at(random), (host + 1) % self.first);
         let replaces = random.one_in(2).then_some(host);
@@ -578,13 +578,13 @@ impl Script {
         acts.push((end, Act::Weather(Weather::FINE)));
     }
 
-    /// Some hosts do not hear others for a while, perhaps again and again.
+    /// Generates a temporary partition, possibly repeated.
     fn cut(&self, at: u64, random: &mut Random, acts: &mut Vec<(u64, Act)>) {
         let host = self.member(random);
         let others = match random.below(3) {
-            // From everybody.
+            // Cut off from all hosts.
             0 => (0..self.hosts).collect::<Vec<_>>(),
-            // From the other members.
+            // Cut off from the other members.
             1 => (0..self.members).collect(),
             _ => vec![self.any(random)],
         };

@@ -1,5 +1,5 @@
-//! Invariant 7: keys that data planes were given are in no line of a log, in no stream between
-//! members, and on no disk.
+//! Invariant 7: keys given to data planes never appear in logs, in streams between members, or on
+//! disk.
 
 use crate::checks::violated;
 use std::{
@@ -7,12 +7,12 @@ use std::{
     sync::{Mutex, MutexGuard, PoisonError},
 };
 
-/// So much of a key is enough to know it by.
+/// Length of the prefix that identifies a key.
 const ENOUGH: usize = 12;
 
 struct Secrets {
     known: BTreeSet<[u8; ENOUGH]>,
-    /// Which pairs of bytes keys begin with: nearly all that is searched is passed over by this.
+    /// Filter on the first two bytes of known keys, which rules out nearly all searched positions.
     begins: Vec<bool>,
 }
 
@@ -25,7 +25,7 @@ fn secrets() -> MutexGuard<'static, Secrets> {
     SECRETS.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// This is a key.
+/// Registers a key to search for.
 pub(crate) fn learn(key: &[u8]) {
     let Some(start) = key.first_chunk::<ENOUGH>() else {
         return;
@@ -47,7 +47,7 @@ impl Secrets {
     }
 }
 
-/// Looks for keys in what is written, or sent.
+/// Searches written or sent bytes for keys.
 pub(crate) fn search(where_: &str, bytes: &[u8]) {
     let found = secrets().are_in(bytes);
     if found {
@@ -55,8 +55,7 @@ pub(crate) fn search(where_: &str, bytes: &[u8]) {
     }
 }
 
-/// Looks for keys in a line of a log, also where they are written as hexadecimal digits or as
-/// numbers.
+/// Searches a log line for keys, including in hexadecimal or as lists of numbers.
 pub(crate) fn search_line(line: &str) {
     search("a line of a log", line.as_bytes());
     for bytes in [hex(line), numbers(line)].into_iter().flatten() {
@@ -66,7 +65,7 @@ pub(crate) fn search_line(line: &str) {
     }
 }
 
-/// What could be bytes in hexadecimal digits, with or without something between them.
+/// Decodes runs of hexadecimal digits, with or without separators.
 fn hex(line: &str) -> Vec<Vec<u8>> {
     let runs = line.split(|c: char| !c.is_ascii_hexdigit() && !", :".contains(c));
     let digits = runs.map(|run| {
@@ -75,7 +74,7 @@ fn hex(line: &str) -> Vec<Vec<u8>> {
             .collect::<Vec<_>>()
     });
     let long = digits.filter(|d| d.len() >= 2 * ENOUGH);
-    // Where the first digit of a byte is, is not known.
+    // The byte alignment is unknown, so try both.
     long.flat_map(|d| [pairs(&d), pairs(&d[1..])]).collect()
 }
 
@@ -87,7 +86,7 @@ fn pairs(digits: &[u32]) -> Vec<u8> {
     bytes.map(Result::unwrap_or_default).collect()
 }
 
-/// What could be bytes in a list of numbers.
+/// Decodes lists of decimal numbers as bytes.
 fn numbers(line: &str) -> Vec<Vec<u8>> {
     let lists = line.split(['[', ']', '(', ')']);
     let bytes = lists.map(|list| list.split(", ").map_while(|n| n.parse().ok()).collect());

@@ -1,4 +1,4 @@
-//! Plays seeds, each in a process of its own.
+//! Runs seeds, each in its own process.
 
 use crate::{FOUND, play};
 use nix::{
@@ -13,34 +13,34 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Which seeds are played.
+/// The seeds to run, and their options.
 pub(crate) struct Range<'a> {
     pub(crate) from: u64,
     pub(crate) count: u64,
     pub(crate) jobs: Option<usize>,
     pub(crate) log: &'a str,
     pub(crate) strict: bool,
-    /// What is to be found, if anything is.
+    /// The expected violation, if any.
     pub(crate) expect: Option<&'a str>,
 }
 
-/// Findings that are shown before it ends.
+/// Number of findings after which the run stops.
 const MANY: usize = 5;
 
-/// Of many seeds there is a line after so many.
+/// Number of seeds between progress lines.
 const SOME: u64 = 500;
 
-/// A simulation stands still that has had no processor for so long, or one for longer than this in
-/// all: some seconds are enough. How long it takes says nothing where others want the processor.
+/// A simulation counts as hung if it uses no CPU for this long, or more CPU time than this in
+/// total; a few seconds are normal. Elapsed time is meaningless on a busy machine.
 const TOO_LONG: Duration = Duration::from_secs(300);
 
-/// Plays one here.
+/// Runs one seed in this process.
 pub(crate) fn one(seed: u64, loud: bool, strict: bool, log: &str) -> ExitCode {
     fix_addresses();
     play::play(seed, loud, strict, log)
 }
 
-/// Has the system put this program always at the same addresses: no order may follow from them.
+/// Disables address space randomisation, so that addresses cannot change any ordering between runs.
 #[allow(unsafe_code)]
 fn fix_addresses() {
     const FIXED: &str = "EVERGATE_SIMULATION_FIXED";
@@ -54,14 +54,14 @@ fn fix_addresses() {
     }
     use std::os::unix::process::CommandExt;
     let program = std::env::current_exe().unwrap_or_else(|_| "simulate".into());
-    // Returns only if it failed, and then addresses are what they are.
+    // This returns only on failure, in which case we continue with random addresses.
     let _ = Command::new(program)
         .args(std::env::args_os().skip(1))
         .env(FIXED, "1")
         .exec();
 }
 
-/// The processors that this process may use.
+/// Returns the CPUs that this process may use.
 fn processors() -> Vec<usize> {
     let may_use = sched_getaffinity(Pid::this()).unwrap_or_default();
     (0..CpuSet::count())
@@ -69,13 +69,13 @@ fn processors() -> Vec<usize> {
         .collect()
 }
 
-/// A simulation that runs.
+/// A running simulation.
 struct Running {
     child: Child,
-    /// How much it had of a processor, and when it was seen to have got more.
+    /// CPU time used so far, and when it was last seen to increase.
     used: Duration,
     since: Instant,
-    /// The processor that it has.
+    /// The CPU that it is pinned to.
     processor: Option<usize>,
 }
 
@@ -98,7 +98,8 @@ impl Running {
         })
     }
 
-    /// How it ended: empty if it is well. `None` if it runs; what stands still is ended.
+    /// Returns the outcome, which is empty on success, or `None` while it is running. Kills a hung
+    /// simulation.
     fn outcome(&mut self) -> Option<String> {
         match self.child.try_wait() {
             Ok(None) if self.goes_on() => None,
@@ -113,11 +114,11 @@ impl Running {
         }
     }
 
-    /// Whether it gets further, as far as its use of a processor shows.
+    /// Whether it is making progress, judged by its CPU time.
     fn goes_on(&mut self) -> bool {
         let id = i32::try_from(self.child.id()).unwrap_or_default();
         let clock = clock_getcpuclockid(Pid::from_raw(id));
-        // It may have ended just now: then the next look shows it.
+        // It may have just exited, which the next poll will detect.
         if let Ok(used) = clock.and_then(clock_gettime).map(Duration::from)
             && used > self.used
         {
@@ -128,8 +129,8 @@ impl Running {
     }
 }
 
-/// One thread of a simulation runs at a time: where all are on one processor, handing over to the
-/// next is much cheaper.
+/// Pins a simulation to one CPU. Only one of its threads runs at a time, and switching is much
+/// cheaper on the same CPU.
 #[allow(unsafe_code)]
 fn stay_on(command: &mut Command, processor: usize) {
     use std::os::unix::process::CommandExt;
@@ -140,14 +141,14 @@ fn stay_on(command: &mut Command, processor: usize) {
     // SAFETY: it makes one system call, and allocates nothing.
     unsafe {
         command.pre_exec(move || {
-            // Without it, the simulation is slower.
+            // A failure only makes the simulation slower.
             let _ = sched_setaffinity(Pid::from_raw(0), &set);
             Ok(())
         });
     }
 }
 
-/// Plays many, and says what was found.
+/// Runs a range of seeds and reports the findings.
 pub(crate) fn many(range: &Range<'_>) -> ExitCode {
     let processors = processors();
     let jobs = range.jobs.unwrap_or(processors.len()).max(1);
@@ -157,7 +158,7 @@ pub(crate) fn many(range: &Range<'_>) -> ExitCode {
     let mut unwell = Vec::new();
     let mut faults = BTreeMap::new();
     let end = range.from + range.count;
-    // What is not expected ends nothing.
+    // When a specific violation is expected, other findings do not stop the run.
     let many = if range.expect.is_some() {
         usize::MAX
     } else {
@@ -220,14 +221,14 @@ pub(crate) fn many(range: &Range<'_>) -> ExitCode {
         .map(|(what, n)| format!("{what} {n}"))
         .collect();
     println!("what happened in them: {}", faults.join(", "));
-    // What is expected was not found, or this would have ended there.
+    // An expected violation would have returned earlier, so it was not found.
     match findings.is_empty() && range.expect.is_none() {
         true => ExitCode::SUCCESS,
         false => ExitCode::FAILURE,
     }
 }
 
-/// Adds up what happened in a simulation.
+/// Adds the event counts from a simulation's output to the totals.
 fn count(said: &str, faults: &mut BTreeMap<String, u64>) {
     let Some((_, happened)) = said.rsplit_once(play::FAULTS_WERE) else {
         return;

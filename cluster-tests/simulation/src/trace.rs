@@ -1,4 +1,4 @@
-//! What happened, as lines: of the world, and of the logs of all processes.
+//! The trace: world events and the log lines of all processes.
 
 use crate::conductor::{self, MICRO, SECOND};
 use std::{
@@ -8,13 +8,13 @@ use std::{
 };
 use tracing_subscriber::{EnvFilter, fmt::MakeWriter};
 
-/// So many lines are kept, of which the last are shown when something is wrong.
+/// Number of lines kept. The last of them are printed on a failure.
 const KEPT: usize = 400;
 
 struct Trace {
     names: Vec<String>,
     lines: VecDeque<String>,
-    /// Lines are written at once, too.
+    /// Whether lines are also printed immediately.
     loud: bool,
 }
 
@@ -28,7 +28,7 @@ fn trace() -> MutexGuard<'static, Trace> {
     TRACE.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Begins a trace, with the logs of processes as far as the filter lets them through.
+/// Starts the trace, including the process logs that pass `filter`.
 pub(crate) fn begin(loud: bool, filter: &str) -> anyhow::Result<()> {
     trace().loud = loud;
     let subscriber = tracing_subscriber::fmt()
@@ -83,13 +83,13 @@ pub(crate) fn tail(count: usize) -> Vec<String> {
     trace.lines.iter().skip(skipped).cloned().collect()
 }
 
-/// Adds a line of the world's.
+/// Adds a trace line for a world event.
 macro_rules! say {
     ($($part:tt)*) => { $crate::trace::line(&format!($($part)*)) };
 }
 pub(crate) use say;
 
-/// Makes lines of what processes log.
+/// A log writer that turns process logs into trace lines.
 struct Lines;
 
 struct Line(Vec<u8>);
@@ -120,18 +120,18 @@ impl Drop for Line {
     }
 }
 
-/// How the simulation is called, for reports.
+/// Label that identifies this run in reports.
 static CALLED: Mutex<String> = Mutex::new(String::new());
 
-/// Says how this simulation is called again.
+/// Sets the label needed to reproduce this run.
 pub(crate) fn called(how: String) {
     *CALLED.lock().unwrap_or_else(PoisonError::into_inner) = how;
 }
 
-/// So many lines are shown.
+/// Number of lines printed on a failure.
 const SHOWN: usize = 60;
 
-/// The simulation has found something, and ends.
+/// Reports a finding and ends the simulation.
 pub(crate) fn fatal(what: &str) -> ! {
     let how = CALLED
         .lock()

@@ -1,5 +1,5 @@
-//! Connections between members: streams of bytes as TCP makes them, over the network of the
-//! simulation. TLS and gRPC on them are real.
+//! Connections between members: TCP-like byte streams over the simulated network, carrying real TLS
+//! and gRPC.
 
 use crate::{
     conductor::{self, MILLI, Pid, SECOND},
@@ -18,31 +18,30 @@ use std::{
 };
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// So long what was sent may stay unacknowledged before the connection is given up, as the real one
-/// has it.
+/// Time for which data may stay unacknowledged before the connection is dropped, as in production.
 const UNACKNOWLEDGED: u64 = SECOND;
 
-/// How often TCP tries again.
+/// TCP retransmission interval.
 const AGAIN: u64 = 25 * MILLI;
 
-/// How long it is tried to make a connection.
+/// Connect timeout.
 const DIAL: Duration = Duration::from_millis(250);
 
 /// One direction of a connection.
 #[derive(Default)]
 struct Way {
-    /// Sent, and not yet there.
+    /// Data in flight.
     under_way: VecDeque<Vec<u8>>,
-    /// There, and not yet read.
+    /// Data received but not yet read.
     arrived: VecDeque<u8>,
-    /// The sender has closed it; that comes after what is under way.
+    /// The sender has closed the stream; the close follows the data in flight.
     closed: bool,
-    /// The receiver knows that.
+    /// The close has reached the receiver.
     ended: bool,
     reader: Option<Waker>,
-    /// When the last part is due.
+    /// Arrival time of the last chunk.
     last_due: u64,
-    /// Since when nothing gets through.
+    /// Start of the current stall, if any.
     stalled: Option<u64>,
 }
 
@@ -72,7 +71,7 @@ impl Connection {
         both.broken || both.ways.iter().all(|way| way.ended)
     }
 
-    /// Sends, by the end `side`; nothing is the end.
+    /// Sends bytes from the end `side`. An empty buffer closes the stream.
     fn send(self: &Arc<Self>, side: usize, bytes: Vec<u8>, world: &World) {
         crate::secrecy::search("what a member sends to another", &bytes);
         let delay = world.member_delay();
@@ -91,7 +90,7 @@ impl Connection {
         world.schedule(due, Event::Part(Arc::clone(self), side));
     }
 
-    /// The next part of what `side` has sent arrives, if it can.
+    /// Delivers the next chunk sent by `side`, if the receiver is reachable.
     pub(crate) fn arrive(self: &Arc<Self>, side: usize, world: &World) {
         let (from, to) = (self.ends[side], self.ends[1 - side]);
         // Acknowledgements go the other way.
@@ -126,7 +125,7 @@ impl Connection {
         }
     }
 
-    /// Both ends find that it is no more.
+    /// Resets the connection at both ends.
     fn break_off(&self) {
         let mut both = self.both();
         both.broken = true;
@@ -137,13 +136,14 @@ impl Connection {
         }
     }
 
-    /// The process of an end has died. Its kernel says so, unless that died, too.
+    /// Handles the death of one end's process. Its kernel closes the stream, unless the machine
+    /// died too.
     pub(crate) fn died(self: &Arc<Self>, process: Pid, kernel_lives: bool, world: &World) {
         for side in [0, 1] {
             if self.ends[side].1 != process {
                 continue;
             }
-            // Nothing of a dead process is touched, also not to drop it.
+            // Never touch a dead process's objects, not even to drop them.
             let reader = self.both().ways[1 - side].reader.take();
             conductor::leak_foreign(reader);
             if kernel_lives {
@@ -219,7 +219,7 @@ impl AsyncWrite for End {
     }
 }
 
-/// Where connections to a process wait until it takes them.
+/// The queue of connections waiting for a process to accept them.
 #[derive(Default)]
 pub(crate) struct Door(Mutex<(VecDeque<BoxStream>, Option<Waker>)>);
 

@@ -1,4 +1,4 @@
-//! The world around the processes: hosts, the network between them, and who looks on.
+//! The world around the processes: hosts, the network between them, and the checkers.
 
 use crate::{
     checks::{self, Checks},
@@ -20,64 +20,64 @@ use std::{
     time::Duration,
 };
 
-/// A datagram on its way: `local` is where it comes from.
+/// A datagram in flight; `local` is its source.
 #[derive(Clone, Debug)]
 pub(crate) struct Datagram {
-    /// Who sent it.
+    /// The sending host.
     pub(crate) host: HostId,
     pub(crate) local: SocketAddr,
     pub(crate) remote: SocketAddr,
-    /// What it is, unless it is an IKE message.
+    /// The ESP contents, or `None` for an IKE message.
     pub(crate) esp: Option<Esp>,
     pub(crate) bytes: Vec<u8>,
 }
 
-/// What happens at a time.
+/// A scheduled event.
 pub(crate) enum Event {
-    /// Bytes of a connection between members arrive, of the end with this number.
+    /// A chunk arrives on a connection between members, sent by the end with this index.
     Part(Arc<Connection>, usize),
     /// A datagram arrives.
     Arrival(Datagram),
-    /// A datagram that had been let through before its process was stopped.
+    /// A datagram that passed the gate before its process was paused.
     Late(Datagram),
-    /// Something that the script wants.
+    /// A scripted action.
     Act(Act),
 }
 
-/// When a host dies of what it does.
+/// A trigger that crashes a host at one of its own operations.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Deadly {
-    /// At the how-manieth time from now.
+    /// Countdown of operations until the crash.
     pub(crate) left: u32,
-    /// Before it is done, or after that.
+    /// Whether to crash before the operation rather than after it.
     pub(crate) before: bool,
 }
 
-/// What is known of the world.
+/// The mutable state of the world.
 pub(crate) struct Scene {
     events: BTreeMap<(u64, u64), Event>,
     count: u64,
     pub(crate) random: Random,
     pub(crate) hosts: Vec<Host>,
-    /// Where neighbours believe that an address of a gateway is.
+    /// The host that neighbours believe holds each gateway address.
     pub(crate) taken: BTreeMap<IpAddr, HostId>,
     pub(crate) cuts: Cuts,
     pub(crate) weather: Weather,
     pub(crate) checks: Checks,
     connections: Vec<Arc<Connection>>,
-    /// When something was last delivered, by the flow.
+    /// Time of the last delivery, per flow.
     pub(crate) delivered: BTreeMap<u32, u64>,
     pub(crate) assigned: BTreeMap<HostId, IpAddr>,
     pub(crate) silenced: u64,
-    /// How often what happened.
+    /// Count of each kind of event.
     pub(crate) happened: BTreeMap<&'static str, u64>,
-    /// How many of the hosts are members; the others are peers, in their order.
+    /// Number of hosts that are members; the peers follow them in order.
     pub(crate) members: usize,
     ids: u32,
 }
 
 impl Scene {
-    /// Whether the kernel of its sender lets a datagram through.
+    /// Whether the sender's kernel lets a datagram through.
     fn lets_through(&self, datagram: &Datagram) -> bool {
         let from = datagram.local.ip();
         let guarded = self.hosts[datagram.host].guarded.contains(&from);
@@ -99,7 +99,7 @@ pub(crate) fn world() -> &'static World {
 }
 
 impl World {
-    /// Makes it.
+    /// Creates the global world.
     pub(crate) fn create(
         seed: u64,
         hosts: Vec<Host>,
@@ -134,7 +134,7 @@ impl World {
         &self.peers
     }
 
-    /// Names an inner packet of a flow.
+    /// Returns a new ID for an inner packet of a flow.
     pub(crate) fn next_id(&self, flow: u32) -> u64 {
         let mut scene = self.scene();
         scene.ids += 1;
@@ -148,7 +148,7 @@ impl World {
         scene.hosts.iter().filter_map(of).collect()
     }
 
-    /// What the script still wanted does not happen, but for what goes on for ever, and starts.
+    /// Cancels pending scripted actions, except periodic ones, starts and membership changes.
     pub(crate) fn cancel_faults(&self) {
         let mut scene = self.scene();
         scene.events.retain(|_, event| match event {
@@ -162,8 +162,7 @@ impl World {
         });
     }
 
-    /// Who was to leave, and is none of those that are members as any member sees it, is gone: it
-    /// must not start again.
+    /// Marks leaving hosts as gone once no member lists them, so that they are not restarted.
     pub(crate) fn gone(&self, there: &BTreeSet<String>) {
         let scene = &mut *self.scene();
         for host in &mut scene.hosts {
@@ -175,7 +174,8 @@ impl World {
         }
     }
 
-    /// Who is to be removed, and was not asked for lately: whoever was asked may have died.
+    /// Returns the leaving hosts without a recent removal request. Requests are retried because the
+    /// member handling one may have died.
     pub(crate) fn to_remove(&self) -> Vec<HostId> {
         const AGAIN: u64 = 3 * conductor::SECOND;
         let now = conductor::now();
@@ -190,12 +190,12 @@ impl World {
         .collect()
     }
 
-    /// What is known. Nothing may be woken, or wait, while it is held.
+    /// Locks the world's state. Do not wake anything or block while holding the lock.
     pub(crate) fn scene(&self) -> MutexGuard<'_, Scene> {
         self.scene.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Something happens at a time.
+    /// Schedules an event.
     pub(crate) fn schedule(&self, at: u64, event: Event) {
         let mut scene = self.scene();
         scene.count += 1;
@@ -205,7 +205,7 @@ impl World {
         conductor::wake_world(at);
     }
 
-    /// Lets time pass until then.
+    /// Runs the simulation up to the time `until`.
     pub(crate) fn run_until(&self, until: u64) {
         loop {
             let now = conductor::now();
@@ -236,17 +236,18 @@ impl World {
         }
     }
 
-    /// Whether a host does not hear another.
+    /// Whether the link from one host to another is cut.
     pub(crate) fn is_cut(&self, from: HostId, to: HostId) -> bool {
         self.scene().cuts.is_cut(from, to)
     }
 
-    /// Whether the machine of a process was switched off while it ran: nobody answers for it.
+    /// Whether the process's machine was powered off while it ran, so that no kernel responds for
+    /// it.
     pub(crate) fn is_off(&self, (host, process): (HostId, Pid)) -> bool {
         self.scene().hosts[host].off.contains(&process)
     }
 
-    /// How long bytes take from member to member.
+    /// Returns a random delay for bytes between members.
     pub(crate) fn member_delay(&self) -> u64 {
         let mut scene = self.scene();
         let usual = scene.random.range(80 * MICRO, 400 * MICRO);
@@ -258,7 +259,7 @@ impl World {
         usual
     }
 
-    /// Who listens for other members there.
+    /// Returns the member listening on a cluster address.
     pub(crate) fn door_at(&self, address: &str) -> Option<(HostId, Pid, Arc<Door>)> {
         let scene = self.scene();
         let at = scene.hosts.iter().position(|h| h.listens == address)?;
@@ -266,7 +267,7 @@ impl World {
         Some((at, host.process?, host.door.clone()?))
     }
 
-    /// There is a new connection.
+    /// Registers a new connection.
     pub(crate) fn connected(&self, connection: &Arc<Connection>) {
         let mut scene = self.scene();
         scene.connections.retain(|c| !c.is_over());
@@ -280,12 +281,12 @@ impl World {
         own.cloned().collect()
     }
 
-    /// Something has happened once more.
+    /// Counts an event.
     pub(crate) fn count(&self, what: &'static str) {
         *self.scene().happened.entry(what).or_default() += 1;
     }
 
-    /// A datagram leaves a process.
+    /// Sends a datagram from the current process.
     pub(crate) fn send(&self, datagram: Datagram) {
         let process = conductor::process();
         let mut scene = self.scene();
@@ -304,7 +305,8 @@ impl World {
         if datagram.esp.is_none()
             && let Some(member) = &member
         {
-            // Before anything else: what is wrong in more than one way is this, too.
+            // Run this check first, so that it is the one reported if a message violates several
+            // invariants.
             let known = {
                 let mut scene = self.scene();
                 if scene.lets_through(&datagram) {
@@ -318,7 +320,7 @@ impl World {
                 self.scene().checks.is_committed(&datagram.bytes);
             }
         }
-        // Nothing of a member is dropped by somebody else.
+        // A member's objects must not be dropped from outside it.
         conductor::leak_foreign(member);
         self.leave(datagram.clone(), false);
         if deadly.is_some() {
@@ -334,8 +336,8 @@ impl World {
         Host::kill(self, host, false);
     }
 
-    /// A datagram passes the kernel of its sender, if that lets it, and sets out. It is `late` if
-    /// its process had sent it before it was stopped.
+    /// Puts a datagram on the network if the sender's kernel allows it. It is `late` if its process
+    /// sent it before a pause.
     pub(crate) fn leave(&self, datagram: Datagram, late: bool) {
         let mut scene = self.scene();
         let scene_ = &mut *scene;
@@ -373,25 +375,25 @@ impl World {
         };
         drop(scene);
         match conductor::paused_until(process) {
-            // It waits in a buffer of the kernel.
+            // The datagram waits in a kernel buffer.
             Some(until) => self.schedule(until, Event::Arrival(datagram)),
             None => plane.receive(datagram),
         }
         conductor::leak_foreign(plane);
     }
 
-    /// A data plane got sequence numbers.
+    /// Records a reservation given to a data plane.
     pub(crate) fn reserved(&self, host: HostId, key: u64, range: &Range<u64>) {
         self.scene().checks.reserved(host, key, range);
     }
 
-    /// An inner packet was delivered.
+    /// Records the delivery of an inner packet.
     pub(crate) fn delivered(&self, _: HostId, esp: Esp) {
         let flow = u32::try_from(esp.id >> 32).unwrap_or_default();
         self.scene().delivered.insert(flow, conductor::now());
     }
 
-    /// A host has a virtual address now, or has it no longer.
+    /// Records that a host gained or released a virtual address.
     pub(crate) fn assigned(&self, host: HostId, address: IpAddr, has: bool) {
         let mut scene = self.scene();
         if has {
@@ -406,18 +408,18 @@ impl World {
         self.scene().hosts[host].address
     }
 
-    /// The neighbours hear that a host has these addresses.
+    /// Announces a host's addresses to its neighbours.
     pub(crate) fn announce(&self, host: HostId, addresses: &[IpAddr]) {
         let mut scene = self.scene();
         for address in addresses {
-            // The switch stands in front of announcements, too.
+            // The dead-man switch blocks announcements too.
             if scene.checks.is_open(*address, host) {
                 scene.taken.insert(*address, host);
             }
         }
     }
 
-    /// The kernel of a host lets addresses speak for so long.
+    /// Lets a host send from each address for the given duration.
     pub(crate) fn allow(&self, host: HostId, changes: &[(IpAddr, Duration)]) {
         let process = conductor::process();
         let mut scene = self.scene();

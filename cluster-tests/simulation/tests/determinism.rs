@@ -1,4 +1,4 @@
-//! A seed says all.
+//! Tests that the seed fully determines a run.
 
 use nix::{
     sched::{CpuSet, sched_getaffinity, sched_setaffinity},
@@ -6,7 +6,7 @@ use nix::{
 };
 use std::process::Command;
 
-/// Plays a seed, and returns what it says in the end: figures, and a digest of all that happened.
+/// Runs a seed and returns its summary: statistics and a digest of all events.
 fn play(seed: &str) -> String {
     let played = Command::new(env!("CARGO_BIN_EXE_simulate"))
         .args(["--quiet", "--seed", seed])
@@ -17,7 +17,7 @@ fn play(seed: &str) -> String {
     said
 }
 
-/// What this thread starts from now on has one processor.
+/// Pins this thread, and everything it starts from now on, to one CPU.
 fn have_one_processor() {
     let this = Pid::from_raw(0);
     let all = sched_getaffinity(this).expect("they can be asked for");

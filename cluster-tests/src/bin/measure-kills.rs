@@ -1,4 +1,4 @@
-//! Kills of the active member, and handovers, with traffic on a thousand SAs.
+//! Measures kills of the active member, and handovers, with traffic on a thousand SAs.
 //! `cluster-tests/measure-kills` builds and starts it.
 
 use anyhow::{Context, ensure};
@@ -38,16 +38,16 @@ fn main() -> Result<()> {
     report(&lines)
 }
 
-/// What is to be done.
+/// Parameters of the run.
 struct Plan {
     kills: usize,
     drains: usize,
     sas: usize,
-    /// Nothing new is begun after that.
+    /// Time limit after which no new round starts.
     minutes: u64,
 }
 
-/// A number of the environment.
+/// Reads a setting from the environment.
 fn setting<T: FromStr>(name: &str, usual: T) -> Result<T>
 where
     T::Err: std::error::Error + Send + Sync + 'static,
@@ -74,7 +74,7 @@ fn run(plan: &Plan) -> Result<Vec<Value>> {
         sas: plan.sas,
     };
     let mut lines = vec![run.quiet()?];
-    // Every second one is of the member that leads.
+    // Every second kill hits the leader.
     let kills = (0..plan.kills).map(|n| Some(n % 2 == 1));
     let drains = std::iter::repeat_n(None, plan.drains);
     for (round, what) in (1..).zip(kills.chain(drains)) {
@@ -108,7 +108,7 @@ struct Run {
 }
 
 impl Run {
-    /// The same traffic while nothing happens.
+    /// Measures a baseline: the same traffic without any disruption.
     fn quiet(&mut self) -> Result<Value> {
         let window = self.during(|_| {
             std::thread::sleep(secs(3));
@@ -117,7 +117,7 @@ impl Run {
         Ok(json!({ "what": "quiet", "window": window }))
     }
 
-    /// What peers see while something is done, and for a while after it.
+    /// Measures traffic as peers see it, during an action and shortly after.
     fn during(&mut self, act: impl FnOnce(&mut Crowd) -> Result<()>) -> Result<Value> {
         let before = self.crowd.drops()?;
         self.bench.say("begin")?;
@@ -134,14 +134,13 @@ impl Run {
         Ok(window)
     }
 
-    /// Kills the active member, which leads or does not, and starts it again.
+    /// Kills the active member, as leader or follower, and restarts it.
     fn kill(&mut self, leader: bool) -> Result<Value> {
-        // It is no handover if the gateway is there already; what is moved is moved under traffic,
-        // too.
+        // No handover happens if the gateway is already in place. Any move also runs under traffic.
         let before = self.crowd.active()?;
         let moved = self.during(|crowd| crowd.place(leader).map(drop))?;
         let dead = self.crowd.active()?;
-        // All members are as they were before the last kill, their connections too.
+        // Let all members and their connections recover from the last kill.
         std::thread::sleep(secs(1));
         let offsets = self.crowd.log_offsets()?;
         let pid = self.crowd.pid(dead)?;
@@ -175,7 +174,7 @@ impl Run {
         Ok(json!({ "what": "drain", "from": from + 1, "to": to + 1, "window": window }))
     }
 
-    /// What is left at the end.
+    /// Collects the final state.
     fn finish(mut self) -> Result<Value> {
         let last = self.bench.ask("quit")?;
         let known = (0..MEMBERS).map(|n| self.crowd.sas(n));
@@ -189,7 +188,7 @@ impl Run {
     }
 }
 
-/// What a gap consisted of, in milliseconds.
+/// Breaks a gap down into phases, in milliseconds.
 fn trace(logs: &str, killed: u64, window: &Value) -> Result<Value> {
     let when = |event: &str| log::first(logs, event, killed);
     let between = |from: u64, to: u64| (to as f64 - from as f64).max(0.0) / 1000.0;
@@ -203,7 +202,7 @@ fn trace(logs: &str, killed: u64, window: &Value) -> Result<Value> {
         "detection_ms": between(killed, assigned),
         "commit_ms": between(assigned, prepared),
         "address_ms": between(prepared, taken),
-        // The first packet may come before the line that says so.
+        // The first packet may precede the log line.
         "first_packet_ms": (soonest - between(killed, taken)).max(0.0),
         "last_sa_ms": (last - soonest).max(0.0),
     }))
@@ -271,7 +270,7 @@ fn report(lines: &[Value]) -> Result<()> {
     verdict(&kills, &ends)
 }
 
-/// What must hold whatever the machine does.
+/// Reports on the invariants that must hold regardless of machine load.
 fn verdict(kills: &[&Value], ends: &[&Value]) -> Result<()> {
     let sum = |of: &[&Value], path: &str| -> f64 {
         let all = of.iter().filter_map(|line| line.pointer(path)?.as_f64());

@@ -1,4 +1,5 @@
-//! What ever more peers cost three members. `cluster-tests/measure-scale` builds and starts it.
+//! Measures the cost of a growing number of peers on three members. `cluster-tests/measure-scale`
+//! builds and starts it.
 
 use evergate_cluster_tests::cluster::{MEMBERS, Pace};
 use evergate_cluster_tests::crowd::{Bench, Crowd};
@@ -10,11 +11,11 @@ use std::collections::BTreeMap;
 use std::fs::OpenOptions;
 use std::io::Write;
 
-/// Seconds between two checks of a peer, in milliseconds.
+/// Interval between a peer's liveness checks, in milliseconds.
 const DELAY: u64 = 5000;
-/// How long a load is kept up.
+/// Duration of each load.
 const SPAN: u64 = 10;
-/// New SAs in a second, in bursts of a second.
+/// Rates of new SAs per second, for one-second bursts.
 const BURSTS: [u32; 5] = [125, 250, 500, 1000, 2000];
 
 fn main() -> Result<()> {
@@ -49,20 +50,20 @@ fn main() -> Result<()> {
 struct Scale {
     crowd: Crowd,
     bench: Bench,
-    /// SAs that were asked for.
+    /// Number of SAs requested.
     held: u32,
-    /// What members had before there was an SA.
+    /// The members' resource usage before the first SA.
     empty: Vec<Resources>,
 }
 
-/// What a member has used, and holds.
+/// A member's resource usage.
 #[derive(Clone, Copy, Debug)]
 struct Resources {
-    /// Processor time in seconds.
+    /// CPU time in seconds.
     cpu: f64,
     resident_kib: u64,
     disk_bytes: u64,
-    /// What it sent to other members, with all headers.
+    /// Bytes sent to other members, including all headers.
     wire_bytes: u64,
     entries: u64,
 }
@@ -88,12 +89,12 @@ impl Scale {
         let more = size.saturating_sub(self.held);
         self.held = self.held.max(size);
         let mut lines = vec![self.measure("fill", &format!("connect {more} 0"))?];
-        // Snapshots of it may still be written.
+        // Snapshots may still be in progress.
         std::thread::sleep(secs(3));
         lines.push(self.memory()?);
         lines.push(self.measure("idle", &format!("check 3600000 {SPAN}"))?);
         lines.push(self.measure("check", &format!("check {DELAY} {SPAN}"))?);
-        // Where the active member does not lead, each commit takes the way to the leader first.
+        // If the active member is not the leader, each commit is forwarded to the leader first.
         for leads in [true, false] {
             self.crowd.place(leads)?;
             for rate in BURSTS {
@@ -106,7 +107,7 @@ impl Scale {
         Ok(lines)
     }
 
-    /// What one command gave, and what it cost.
+    /// Runs one command and returns its result and cost.
     fn measure(&mut self, what: &str, command: &str) -> Result<Value> {
         let (before, commits) = self.resources()?;
         self.bench.say(command)?;
@@ -147,7 +148,7 @@ impl Scale {
         }))
     }
 
-    /// What each member used, and its histogram of commits.
+    /// Returns each member's resource usage and commit latency histogram.
     fn resources(&mut self) -> Result<(Vec<Resources>, Vec<Histogram>)> {
         let (mut all, mut commits) = (Vec::new(), Vec::new());
         for n in 0..MEMBERS {
@@ -170,7 +171,7 @@ impl Scale {
     }
 }
 
-/// How often something took so many microseconds.
+/// Sample counts by duration in microseconds.
 type Histogram = BTreeMap<u64, u64>;
 
 fn histogram(value: &Value) -> Histogram {
@@ -180,7 +181,7 @@ fn histogram(value: &Value) -> Histogram {
         .collect()
 }
 
-/// What came between two looks, in milliseconds.
+/// Summarises the samples added between two readings, in milliseconds.
 fn between(before: &Histogram, after: &Histogram) -> Value {
     let counts = after
         .iter()

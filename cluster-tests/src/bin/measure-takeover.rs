@@ -1,6 +1,5 @@
-//! How long traffic is interrupted when the active one of three members is
-//! killed, and in what that time is spent. `cluster-tests/measure-takeover`
-//! builds and starts it.
+//! Measures the traffic gap, by phase, when the active one of three members is killed.
+//! `cluster-tests/measure-takeover` builds and starts it.
 
 use anyhow::{Context, ensure};
 use evergate_cluster_tests::capture::{now, packets};
@@ -14,10 +13,10 @@ use serde_json::{Value, json};
 use std::io::Write;
 use std::net::IpAddr;
 
-/// The goal for every gap, and what it must stay below, in milliseconds.
+/// The goal and the upper limit for every gap, in milliseconds.
 const BOUNDS: (f64, f64) = (500.0, 1000.0);
 
-/// Who is killed.
+/// The member to kill.
 #[derive(Clone, Copy, PartialEq)]
 enum Victim {
     /// The active member, which does not lead.
@@ -28,7 +27,7 @@ enum Victim {
     Bystander,
 }
 
-/// In this order, over and over.
+/// Kills cycle through these in order.
 const VICTIMS: [Victim; 2] = [Victim::Follower, Victim::Leader];
 
 fn main() -> Result<()> {
@@ -80,13 +79,13 @@ fn main() -> Result<()> {
     report("kills of a leader that was not active", &group(false, None))
 }
 
-/// Kills a member under traffic, starts it again, and says what the takeover consisted of, in
+/// Kills a member under traffic, restarts it, and returns the phases of the takeover in
 /// milliseconds.
 fn kill(trio: &mut Trio, gateway: &str, victim: Victim) -> Result<Value> {
     let active = place(&mut trio.members, gateway, victim == Victim::Leader)?;
     let takeover = victim != Victim::Bystander;
     let dead = if takeover { active } else { trio.leader()? };
-    // All members are as they were before the last kill, their connections too.
+    // Let all members and their connections recover from the last kill.
     std::thread::sleep(secs(1));
     let flow = trio.traffic(V4, 1)?;
     flow.runs(500, secs(20))?;
@@ -104,7 +103,7 @@ fn kill(trio: &mut Trio, gateway: &str, victim: Victim) -> Result<Value> {
         }
     }
     let when = |event: &str| log::first(&survivors, event, killed);
-    // The first packet may come before the line that says so.
+    // The first packet may precede the log line.
     let between = |from: u64, to: u64| (to as f64 - from as f64).max(0.0) / 1000.0;
     let mut result = json!({
         "killed": dead + 1,
@@ -131,7 +130,7 @@ fn kill(trio: &mut Trio, gateway: &str, victim: Victim) -> Result<Value> {
     Ok(result)
 }
 
-/// When the gateway sent its first ESP packet after that.
+/// Returns the time of the gateway's first ESP packet later than `after`.
 fn first_packet(trio: &Trio, after: u64) -> Result<u64> {
     let gateway: IpAddr = V4.outer(2).parse()?;
     let mut frames = trio.capture.so_far()?;

@@ -10,7 +10,7 @@ use anyhow::{Context, ensure};
 use std::fmt::Write;
 use std::fs;
 
-/// Makes the host `gw` of the lab two switches, and adds the members' hosts.
+/// Turns the lab's host `gw` into two switches, and adds the members' hosts.
 pub(crate) fn wire(lab: &mut Lab, hosts: usize) -> Result<()> {
     lab.ip("gw", "link del up0")?;
     lab.ip("gw", "addr flush dev in0")?;

@@ -1,11 +1,10 @@
-//! The verdict over a capture: no IV twice, nothing in the clear, and
-//! retransmissions that repeat bytes.
+//! Checks a capture: no IV is reused, nothing is in the clear, and retransmissions are
+//! byte-identical.
 //!
-//! Ciphers are not told apart. Eight bytes are taken for the IV: all of it in
-//! counter modes, the first half in CBC, where two IVs have it in common only
-//! if they are equal (or by a chance of 2^-64 for each pair). Where no IV is on
-//! the wire (RFC 8750) these bytes are ciphertext; there the sequence number is
-//! the IV, and it is looked at for every packet anyway.
+//! The checker does not distinguish ciphers. It treats eight bytes as the IV: the whole IV in
+//! counter modes, and the first half in CBC, where distinct IVs collide with a probability of 2^-64
+//! per pair. With implicit IVs (RFC 8750) these bytes are ciphertext, but the IV is then the
+//! sequence number, which is checked for every packet anyway.
 
 use crate::packet::{Body, Exchange, IkeHeader, Kind, Packet, Parser};
 use crate::promise::Promise;
@@ -15,15 +14,15 @@ use anyhow::Result;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-/// Stands in every datagram of the traffic generator, and nowhere on the wire.
+/// Marker in every datagram of the traffic generator. It must never appear on the wire.
 pub const MARKER: &[u8] = b"evergate-drill-plaintext";
 
-/// One key, as far as the outside can tell them apart.
+/// Identifies a key, as far as an outside observer can.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 enum Key {
-    /// The receiver has chosen the SPI.
+    /// An ESP key. The receiver chooses the SPI.
     Esp { to: IpAddr, spi: u32 },
-    /// Of the original initiator, or of the responder.
+    /// The IKE key of the original initiator or of the responder.
     Ike { spis: (u64, u64), initiator: bool },
 }
 
@@ -33,20 +32,20 @@ const IKE_SA_INIT: u8 = 34;
 /// ICMP and ICMPv6.
 const ICMP: [u8; 2] = [1, 58];
 
-/// Inner addresses of IPv4 are in 10.0.0.0/8, in the drills and in the demo.
+/// First octet of inner IPv4 addresses: the drills and the demo use 10.0.0.0/8.
 const INNER_V4: u8 = 10;
 
-/// Number and total of a fragment of an IKE message.
+/// Fragment number and total count of an IKE fragment.
 type Place = Option<(u16, u16)>;
 
-/// What an IKE message, or a fragment of one, is known by: key, exchange, whether it is a response,
-/// Message ID, and which fragment.
+/// Identifies an IKE message or fragment: key, exchange, Response flag, Message ID and fragment
+/// position.
 type Name = (Key, u8, bool, u32, Place);
 
-/// What was found. Empty lists mean that the invariants held.
+/// The checker's results. Empty lists mean that the invariants held.
 #[derive(Debug, Clone, Default)]
 pub struct Findings {
-    /// Frames looked at.
+    /// Number of frames checked.
     pub frames_checked: u64,
     /// ESP packets by (source, destination, SPI).
     pub esp: BTreeMap<(IpAddr, IpAddr, u32), u64>,
@@ -60,11 +59,11 @@ pub struct Findings {
     pub ike_sealed: u64,
     /// Messages by (source, exchange type, is a response), retransmissions too.
     pub exchanges: BTreeMap<(IpAddr, u8, bool), u64>,
-    /// Those of them that are fragments (RFC 7383).
+    /// The subset of those messages that are fragments (RFC 7383).
     pub ike_fragments: BTreeMap<(IpAddr, u8, bool), u64>,
-    /// When each was on the wire, in microseconds of Unix time.
+    /// Capture time of each message, in microseconds of Unix time.
     pub times: Vec<(u64, IpAddr, u8, bool)>,
-    /// The SPIs of initiators that began an IKE SA.
+    /// Initiator SPIs seen in IKE_SA_INIT requests.
     pub begun: BTreeSet<u64>,
     /// Two different packets under one key and IV.
     pub iv_reuse: Vec<String>,
@@ -72,19 +71,19 @@ pub struct Findings {
     pub sequence_reuse: Vec<String>,
     /// Messages under one Message ID with different bytes.
     pub changed_retransmissions: Vec<String>,
-    /// Messages that were repeated byte for byte.
+    /// Number of byte-identical retransmissions.
     pub retransmissions: u64,
     /// Inner addresses or contents in the clear, once for each frame.
     pub leaks: Vec<String>,
     /// Frames or IKE messages that cannot be parsed.
     pub malformed: u64,
-    /// Packets that are none of IKE, ESP and ICMP. TCP is among them, also where it carries IKE.
+    /// Packets other than IKE, ESP and ICMP. Includes TCP, even if it carries IKE.
     pub others: u64,
     /// Fragments of outer packets.
     pub fragments: u64,
 }
 
-/// Looks at one frame after the other.
+/// Checks captured frames in order.
 #[derive(Default)]
 pub struct Checker {
     parser: Parser,
@@ -92,13 +91,13 @@ pub struct Checker {
     ivs: Seen<(Key, [u8; 8])>,
     sequences: Seen<(Key, u32)>,
     messages: Seen<Name>,
-    /// Hosts that send what they like.
+    /// Attacker hosts, which may send anything.
     hostile: BTreeSet<IpAddr>,
     findings: Findings,
 }
 
 impl Checker {
-    /// A checker that leaves aside what `hostile` addresses sent.
+    /// Creates a checker that ignores packets from `hostile` addresses.
     #[must_use]
     pub fn new(hostile: impl IntoIterator<Item = IpAddr>) -> Self {
         Self {
@@ -120,7 +119,7 @@ impl Checker {
         }
     }
 
-    /// What was found until now.
+    /// Returns the findings so far.
     #[must_use]
     pub fn findings(&self) -> Findings {
         let mut findings = self.findings.clone();
@@ -204,9 +203,9 @@ impl Checker {
             self.findings.ike_sealed += 1;
             self.iv(key, iv, message);
         } else if !header.response || header.spis.1 == 0 || header.exchange != IKE_SA_INIT {
-            // An IKE_SA_INIT request comes again with a cookie or another
-            // group (RFC 7296 §2.6, §1.2), and each gets its own answer. What
-            // is not protected later is not said by the IKE SA (§2.21.4).
+            // An IKE_SA_INIT request may be resent with a cookie or a different group (RFC
+            // 7296 §2.6, §1.2), and each gets its own response. Later unprotected messages do not
+            // come from the IKE SA (§2.21.4).
             return;
         }
         let name = (key, header.exchange, header.response, header.id, place);
@@ -229,10 +228,10 @@ impl Checker {
 }
 
 impl Findings {
-    /// Fails unless every invariant held over a capture that saw something.
+    /// Fails unless the capture is non-empty and every invariant held.
     ///
     /// # Errors
-    /// What was broken, for good: these are promises.
+    /// Describes the violation. The invariants are promises, so breaking one is a final failure.
     pub fn verdict(&self) -> Result<()> {
         for (promise, seen) in [
             (Promise::Ivs, &self.iv_reuse),
@@ -247,7 +246,7 @@ impl Findings {
         Ok(())
     }
 
-    /// How many such messages `from` sent, retransmissions too.
+    /// Counts the matching messages that `from` sent, including retransmissions.
     #[must_use]
     pub fn count(&self, from: &str, exchange: Exchange, kind: Kind) -> u64 {
         let Ok(from) = from.parse::<IpAddr>() else {
@@ -257,7 +256,7 @@ impl Findings {
         self.exchanges.get(&key).copied().unwrap_or(0)
     }
 
-    /// How many fragments of such messages `from` sent, retransmissions too.
+    /// Counts the fragments of matching messages that `from` sent, including retransmissions.
     #[must_use]
     pub fn fragments_of(&self, from: &str, exchange: Exchange, kind: Kind) -> u64 {
         let Ok(from) = from.parse::<IpAddr>() else {
@@ -267,11 +266,11 @@ impl Findings {
         self.ike_fragments.get(&key).copied().unwrap_or(0)
     }
 
-    /// Fails for good if there was an IKE_SA_INIT or IKE_AUTH message, by anyone, after `at`
-    /// (microseconds of Unix time): then an IKE SA was made anew.
+    /// Reports a broken promise if any IKE_SA_INIT or IKE_AUTH message was sent after `at`
+    /// (microseconds of Unix time), which means that an IKE SA was set up again.
     ///
     /// # Errors
-    /// How many there were.
+    /// If there were such messages; the error gives their number.
     pub fn nobody_authenticated_after(&self, at: u64) -> Result<()> {
         let anew = self.authentications_after(at);
         Promise::Sas.kept(
@@ -280,7 +279,7 @@ impl Findings {
         )
     }
 
-    /// How many IKE_SA_INIT and IKE_AUTH messages, by anyone, were on the wire after `at`.
+    /// Counts the IKE_SA_INIT and IKE_AUTH messages from any sender after `at`.
     #[must_use]
     pub fn authentications_after(&self, at: u64) -> usize {
         let initial = |exchange: u8| exchange == 34 || exchange == 35;
@@ -313,8 +312,8 @@ fn is_inner(address: IpAddr) -> bool {
     }
 }
 
-/// What a frame shows that nobody outside may see: inner addresses in its own header (IP or ARP) or
-/// in an IPv4 header anywhere in it, or contents.
+/// Describes a leak in a frame, if any: plaintext contents, or inner addresses in its own header
+/// (IP or ARP) or in an embedded IPv4 header.
 fn in_clear(frame: &[u8]) -> Option<String> {
     let v4 = |at: usize| frame.get(at..at + 4)?.try_into().ok().map(<[u8; 4]>::into);
     let v6 = |at: usize| {
@@ -342,9 +341,9 @@ fn in_clear(frame: &[u8]) -> Option<String> {
     Some(format!("the inner header {header:02x?}"))
 }
 
-/// An IPv4 header without options between two inner addresses: version, length, a protocol that
-/// exists here, addresses, checksum. A single address deep in a ciphertext would be there by
-/// chance.
+/// Whether the bytes are an IPv4 header without options between two inner addresses. Checks
+/// version, length, protocol, addresses and checksum, because an address alone would occur in
+/// ciphertext by chance.
 fn is_inner_header(header: &[u8]) -> bool {
     let inner = |at: usize| header[at] == INNER_V4;
     header[0] == 0x45

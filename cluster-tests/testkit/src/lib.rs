@@ -1,6 +1,6 @@
-//! What the drills, the demo and the benchmarks have in common: they look at gateways from outside.
+//! Tools for observing gateways from outside, shared by the drills, the demo and the benchmarks.
 //!
-//! Nothing of the gateway is in here, so that a change of it compiles no drill anew.
+//! This crate does not depend on the gateway, so changing the gateway does not rebuild the drills.
 
 #[cfg(feature = "full")]
 pub mod checker;

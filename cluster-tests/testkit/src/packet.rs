@@ -1,4 +1,4 @@
-//! What crossed the internet segment, parsed as far as the checker needs.
+//! Packets captured on the internet segment, parsed as far as the checker needs.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 /// One captured frame: microseconds of Unix time, and its bytes.
 pub type Frame = (u64, Vec<u8>);
 
-/// One datagram on the segment, fragments put together.
+/// A reassembled datagram from the segment.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Packet {
     /// Microseconds since the epoch.
@@ -15,7 +15,7 @@ pub struct Packet {
     pub src: IpAddr,
     /// Outer destination.
     pub dst: IpAddr,
-    /// What it carries.
+    /// The payload.
     pub body: Body,
 }
 
@@ -57,7 +57,7 @@ struct Parts {
 #[derive(Default)]
 pub struct Parser {
     parts: HashMap<(IpAddr, IpAddr, u32, u8), Parts>,
-    /// Frames that are no IP and no known neighbour protocol, or that lie or were cut off.
+    /// Frames that are neither IP nor a known neighbour protocol, or are inconsistent or truncated.
     pub malformed: u64,
     /// Fragments seen.
     pub fragments: u64,
@@ -71,14 +71,14 @@ const ESP: u8 = 50;
 const UDP: u8 = 17;
 
 impl Parser {
-    /// The datagram that this frame completes, if it does.
+    /// Returns the datagram that this frame completes, if any.
     pub fn frame(&mut self, at: u64, frame: &[u8]) -> Option<Packet> {
         let parsed = self.parse(at, frame);
         self.malformed += u64::from(parsed.is_none());
         parsed?
     }
 
-    /// `None` if it cannot be parsed; nothing in it if it completes no datagram.
+    /// Returns `None` if the frame is malformed, and `Some(None)` if it completes no datagram.
     fn parse(&mut self, at: u64, frame: &[u8]) -> Option<Option<Packet>> {
         let ip = frame.get(14..)?;
         let datagram = match be16(frame, 12)? {
@@ -112,7 +112,7 @@ impl Parser {
         let src = IpAddr::from(Ipv6Addr::from(<[u8; 16]>::try_from(ip.get(8..24)?).ok()?));
         let dst = IpAddr::from(Ipv6Addr::from(<[u8; 16]>::try_from(ip.get(24..40)?).ok()?));
         let (mut next, mut rest) = (*ip.get(6)?, ip.get(40..40 + length)?);
-        // Hop-by-hop, routing and destination options carry nothing of ours.
+        // Skip the hop-by-hop, routing and destination options headers.
         while matches!(next, 0 | 43 | 60) {
             let skip = (usize::from(*rest.get(1)?) + 1) * 8;
             (next, rest) = (*rest.first()?, rest.get(skip..)?);
@@ -214,7 +214,7 @@ pub enum Kind {
     Response,
 }
 
-/// The fixed header of an IKE message, and what follows from it.
+/// The fixed header of an IKE message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct IkeHeader {
     /// SPIs of initiator and responder.
@@ -235,7 +235,7 @@ pub struct IkeHeader {
 const SK: [u8; 2] = [46, 53];
 
 impl IkeHeader {
-    /// The header of a message whose length field is right.
+    /// Parses the header. Returns `None` if the length field does not match the message.
     #[must_use]
     pub fn parse(message: &[u8]) -> Option<Self> {
         let u64_at = |at: usize| {
@@ -261,7 +261,7 @@ impl IkeHeader {
         })
     }
 
-    /// Its payloads are encrypted.
+    /// Whether the payloads are encrypted.
     #[must_use]
     pub fn is_protected(&self) -> bool {
         SK.contains(&self.next)

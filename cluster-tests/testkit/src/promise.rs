@@ -1,41 +1,41 @@
-//! What Evergate promises on any machine, however slow or busy.
+//! The promises that Evergate keeps on any machine, however slow or busy.
 //!
-//! A drill fails in one of two ways. What is asked here is a promise: a broken one is said at once,
-//! on a line that begins with [`BROKEN`], and `cluster-tests/run` takes it for final, whatever
-//! becomes of the drill. Everything else (a gap, a wait that ran out, a helper that was not ready)
-//! may be the machine's fault, and is played again by itself when the machine is quiet.
+//! A drill can fail in two ways. A broken promise is reported immediately, on a line that starts
+//! with [`BROKEN`], and `cluster-tests/run` treats it as final regardless of the drill's result.
+//! Any other failure (a gap, a timeout, a helper that was not ready) may be the machine's fault, so
+//! the drill is rerun alone when the machine is quiet.
 
 use anyhow::{Error, Result, anyhow};
 use std::collections::BTreeSet;
 use std::fmt::{Debug, Display};
 
-/// How the line begins that says what was broken. The promise's name follows in parentheses, and
-/// then what was seen.
+/// Prefix of the line that reports a broken promise. The promise's name follows in parentheses,
+/// then the observation.
 pub const BROKEN: &str = "BROKEN PROMISE";
 
-/// A promise, by its name in the line that says that it was broken.
+/// A promise that drills check, and report by name if it is broken.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Promise {
     /// No IV and no sequence number is used twice under one key.
     Ivs,
-    /// What is repeated is repeated byte for byte.
+    /// Retransmissions are byte-identical.
     Answers,
     /// Protected traffic never leaves in the clear.
     Secrecy,
     /// An address has one owner at a time.
     Owner,
-    /// SAs are neither lost nor made anew.
+    /// SAs are neither lost nor re-established.
     Sas,
-    /// No key is where none may be.
+    /// Keys never leak.
     Keys,
-    /// Nobody is served who is to be refused.
+    /// Anyone who must be refused is refused.
     Refusals,
     /// No member panics.
     Sound,
 }
 
 impl Promise {
-    /// All of them.
+    /// All promises.
     pub const ALL: [Self; 8] = [
         Self::Ivs,
         Self::Answers,
@@ -62,8 +62,8 @@ impl Promise {
         }
     }
 
-    /// Says that it is broken, and yields that as an error. Whoever drops the error changes
-    /// nothing: it was said.
+    /// Reports the promise as broken and returns an error. The report stands even if the error is
+    /// dropped.
     pub fn broken(self, seen: impl Display) -> Error {
         let seen = seen.to_string().replace('\n', " ");
         let name = self.name();
@@ -71,10 +71,10 @@ impl Promise {
         anyhow!("{name}: {seen}")
     }
 
-    /// Fails for good unless it was kept.
+    /// Reports the promise as broken unless `kept` is true.
     ///
     /// # Errors
-    /// What was seen instead.
+    /// If it was broken; the error contains `seen`.
     pub fn kept(self, kept: bool, seen: impl Display) -> Result<()> {
         match kept {
             true => Ok(()),
@@ -82,7 +82,7 @@ impl Promise {
         }
     }
 
-    /// The promise that a line of a drill's output says is broken, and what was seen.
+    /// Parses a line of a drill's output into the broken promise and the observation.
     #[must_use]
     pub fn read(line: &str) -> Option<(Self, &str)> {
         let (name, seen) = line
@@ -94,10 +94,10 @@ impl Promise {
     }
 }
 
-/// Who is to be refused was refused, and this is how: what was tried has failed.
+/// Checks that an attempt which must be refused has failed, and returns its error.
 ///
 /// # Errors
-/// If it went well, which breaks a promise.
+/// If the attempt succeeded, which breaks a promise.
 pub fn refused<T>(tried: Result<T>) -> Result<Error> {
     match tried {
         Ok(_) => Err(Promise::Refusals.broken("it was accepted")),
@@ -105,7 +105,7 @@ pub fn refused<T>(tried: Result<T>) -> Result<Error> {
     }
 }
 
-/// Nothing is left of who was refused.
+/// Checks that a refused peer has left no SA behind.
 ///
 /// # Errors
 /// If there is an SA, which breaks a promise.

@@ -1,4 +1,4 @@
-//! What a gateway says about its SAs, the same for every implementation.
+//! An implementation-independent view of the SAs that a gateway reports.
 
 /// One IKE SA.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -18,9 +18,9 @@ pub struct IkeSa {
 pub struct ChildSa {
     /// The child's name in the configuration.
     pub name: String,
-    /// The SPI of what this gateway receives.
+    /// The inbound SPI.
     pub spi_in: u32,
-    /// The SPI of what it sends.
+    /// The outbound SPI.
     pub spi_out: u32,
     /// Installed, and neither rekeyed nor being deleted.
     pub installed: bool,

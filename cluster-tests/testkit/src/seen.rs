@@ -1,24 +1,23 @@
-//! Whether something is what it was before.
+//! Detects different bytes appearing under the same name.
 
 use std::collections::HashMap;
 use std::collections::hash_map::{DefaultHasher, Entry};
 use std::hash::{BuildHasherDefault, Hash, Hasher};
 
-/// What was seen first under each name: not the bytes, but enough to tell whether they are the
-/// same.
+/// A hash of the first bytes seen under each name.
 ///
 /// The hasher has a fixed key, so that fuzzing and simulation runs are reproducible.
 #[derive(Clone, Debug)]
 pub struct Seen<K>(HashMap<K, u64, BuildHasherDefault<DefaultHasher>>);
 
-/// What some bytes are to those that were seen first under their name.
+/// The result of comparing bytes with those first seen under their name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Sight {
-    /// There were none.
+    /// The name is new.
     First,
-    /// They are the same.
+    /// The bytes are identical.
     Again,
-    /// They are others.
+    /// The bytes differ.
     Other,
 }
 
@@ -29,7 +28,7 @@ impl<K> Default for Seen<K> {
 }
 
 impl<K: Eq + Hash> Seen<K> {
-    /// Looks at `bytes` under `name`.
+    /// Compares `bytes` with those first seen under `name`, recording them if the name is new.
     pub fn see(&mut self, name: K, bytes: &[u8]) -> Sight {
         let mut hasher = DefaultHasher::new();
         bytes.hash(&mut hasher);
@@ -50,7 +49,7 @@ impl<K: Eq + Hash> Seen<K> {
         self.0.contains_key(name)
     }
 
-    /// How many names there are.
+    /// Returns the number of names.
     #[must_use]
     pub fn names(&self) -> usize {
         self.0.len()

@@ -1,5 +1,4 @@
-//! IKE and ESP in TCP (RFC 9329), as far as the checker needs: what each direction of a connection
-//! carries, put together from segments.
+//! Stream reassembly for IKE and ESP in TCP (RFC 9329), as far as the checker needs it.
 
 use crate::packet::{Body, Frame, packets};
 use anyhow::Result;
@@ -7,23 +6,23 @@ use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
 use std::path::Path;
 
-/// TCP in an IP header.
+/// The IP protocol number of TCP.
 pub const TCP: u8 = 6;
-/// The port of the responders of connections.
+/// The TCP responder's port.
 const PORT: u16 = 4500;
-/// What the originator says first.
+/// The stream prefix that the TCP originator sends.
 const PREFIX: &[u8] = b"IKETCP";
 
 /// One direction of a connection.
 #[derive(Debug, Default)]
 struct Direction {
-    /// The number of the byte that comes next.
+    /// The next expected sequence number.
     next: u32,
-    /// What came too soon, by its number.
+    /// Out-of-order segments, by sequence number.
     early: BTreeMap<u32, Vec<u8>>,
     bytes: Vec<u8>,
     prefix_due: bool,
-    /// Nothing can be found in it any more.
+    /// Whether framing is lost, so that no more messages can be parsed.
     corrupt: bool,
 }
 
@@ -31,12 +30,12 @@ struct Direction {
 #[derive(Debug, Default)]
 pub struct Streams {
     directions: HashMap<(IpAddr, u16, IpAddr, u16), Direction>,
-    /// Streams that are not as the RFC wants them.
+    /// Number of streams that violate the RFC.
     pub malformed: u64,
 }
 
 impl Streams {
-    /// What this segment completes.
+    /// Returns the messages that this segment completes.
     pub fn take(&mut self, src: IpAddr, dst: IpAddr, segment: &[u8]) -> Vec<Body> {
         let Some((from, to, sequence, flags, data)) = parse(segment) else {
             return Vec::new();
@@ -87,7 +86,7 @@ impl Direction {
         self.early.insert(sequence, data.to_vec());
         loop {
             let next = self.next;
-            // What was there before counts once.
+            // Skip bytes that were already received.
             let ready = self.early.iter().find_map(|(at, data)| {
                 let known = usize::try_from(next.wrapping_sub(*at)).ok()?;
                 (known < 1 << 31).then_some((*at, known.min(data.len())))
@@ -131,8 +130,8 @@ impl Direction {
     }
 }
 
-/// Writes what a capture has in TCP over IPv4 to another, as the datagrams at port 4500 that it
-/// would be in UDP: Wireshark knows only those. How many there are.
+/// Writes a capture's messages in TCP over IPv4 to a new capture as UDP datagrams on port 4500, the
+/// only form that Wireshark decodes. Returns their number.
 pub fn as_datagrams(frames: &[Frame], to: &Path) -> Result<usize> {
     let mut streams = Streams::default();
     let mut out = Vec::new();

@@ -1,4 +1,4 @@
-//! What strongSwan says.
+//! Parser for strongSwan's output.
 
 use crate::sa::{ChildSa, IkeSa};
 use anyhow::{Result, bail};
@@ -7,7 +7,7 @@ use serde_json::{Map, Value};
 /// The SAs that `swanctl --list-sas --raw` has printed.
 ///
 /// # Errors
-/// If it is something else.
+/// If the listing cannot be parsed.
 pub fn sas(listing: &str) -> Result<Vec<IkeSa>> {
     listing
         .lines()
@@ -15,7 +15,7 @@ pub fn sas(listing: &str) -> Result<Vec<IkeSa>> {
         .collect()
 }
 
-/// That of one line, if the line is about one.
+/// Parses one line. Returns `None` if it does not describe an SA.
 fn ike_sa(line: &str) -> Result<Option<IkeSa>> {
     let Some(rest) = line.strip_prefix("list-sa event ") else {
         return Ok(None);
@@ -65,7 +65,7 @@ fn text<'a>(map: &'a Map<String, Value>, key: &str) -> &'a str {
     map.get(key).and_then(Value::as_str).unwrap_or_default()
 }
 
-/// `key=value key=[a b] key {...} }`, up to the closing brace.
+/// Parses `key=value key=[a b] key {...} }`, up to the closing brace.
 fn section(rest: &mut &str) -> Map<String, Value> {
     let mut map = Map::new();
     loop {

@@ -1,17 +1,16 @@
-//! What processes use: processor time and memory.
+//! CPU time and memory usage of processes.
 
 use anyhow::{Context, ensure};
 use nix::sys::resource::{UsageWho, getrusage};
 use std::{fs, time::Duration};
 
-/// Ticks of `/proc/PID/stat` per second: the kernel's interface to programs has had this value on
-/// every architecture of today (USER_HZ).
+/// Ticks per second in `/proc/PID/stat` (USER_HZ), the same on all current architectures.
 const TICKS_PER_SECOND: u64 = 100;
 
-/// What some processes have used.
+/// Resource usage of a set of processes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
-    /// Processor time, user and system, all threads.
+    /// User and system CPU time of all threads.
     pub cpu: Duration,
     /// Resident memory in KiB.
     pub rss_kib: u64,
@@ -21,7 +20,7 @@ impl Usage {
     /// The sum over processes.
     ///
     /// # Errors
-    /// If one of them has ended, or is not ours to see.
+    /// If a process has exited or is not accessible.
     pub fn of(pids: &[u32]) -> anyhow::Result<Self> {
         let mut sum = Self::default();
         for pid in pids {
@@ -38,7 +37,7 @@ impl Usage {
     }
 }
 
-/// Processor time of this process, all threads.
+/// Returns the CPU time of all threads of this process.
 pub fn own_cpu() -> Duration {
     let time = |t: nix::sys::time::TimeVal| {
         let micros = t.tv_sec() * 1_000_000 + t.tv_usec();

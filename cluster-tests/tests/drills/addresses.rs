@@ -109,7 +109,7 @@ impl Crowd {
         })
     }
 
-    /// Ends all and judges the wire.
+    /// Stops all processes and checks the capture.
     pub(crate) fn finish(self) -> Result<()> {
         let Self {
             peers,

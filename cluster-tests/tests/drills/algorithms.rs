@@ -76,14 +76,14 @@ const HYBRID: [Row; 5] = [
     ("aes256gcm16-prfsha384-mlkem768", "aes256gcm16-mlkem768"),
 ];
 
-/// Who starts.
+/// The initiator.
 #[derive(Clone, Copy, PartialEq, Debug)]
 enum By {
     Peer,
     Member,
 }
 
-/// One row after the other. The member accepts all of them, and the peer only the one.
+/// Runs the rows in turn. The member accepts all their proposals, the peer only the current row's.
 fn table(esp: Esp, by: By, rows: &[Row]) -> Result<Findings> {
     let mut setup = Setup::new(V4);
     setup.esp = esp;
@@ -148,11 +148,11 @@ tables! {
     prfs_by_the_member: Esp::Plain, By::Member, PRFS;
 }
 
-/// Rows with additional key exchanges: they were really there.
+/// Runs the rows with additional key exchanges and checks that these took place.
 fn hybrid(by: By) -> Result<()> {
     let found = table(Esp::Plain, by, &HYBRID)?;
     let initiator = V4.outer(if by == By::Peer { 1 } else { 2 });
-    // Of the initial exchanges 1, 1, 3, 1 and 0.
+    // The rows' initial exchanges have 1, 1, 3, 1 and 0 of them.
     let intermediate = found.count(&initiator, Exchange::Intermediate, Kind::Request);
     assert!(intermediate >= 6, "{intermediate}");
     for side in [V4.outer(1), V4.outer(2)] {
@@ -173,8 +173,7 @@ fn hybrid_key_exchanges_by_the_member() -> Result<()> {
     hybrid(By::Member)
 }
 
-/// What is configured where nothing is said: with a peer that has ML-KEM it is used, with another
-/// it is not missed.
+/// The default proposals use ML-KEM if the peer supports it, and work without it otherwise.
 #[test]
 fn the_defaults_are_hybrid_where_the_peer_is() -> Result<()> {
     for (esp, ike, intermediate) in [

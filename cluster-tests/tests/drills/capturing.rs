@@ -1,4 +1,5 @@
-//! `ctl capture`: what Wireshark reads in it, and what it costs the traffic when nobody reads it.
+//! `ctl capture`: its output as read by Wireshark, and its effect on traffic when the reader
+//! stalls.
 
 use anyhow::{Context, ensure};
 use evergate_cluster_tests::decrypt::{Decoded, decode};
@@ -36,7 +37,7 @@ impl Capturing {
         Ok(begun)
     }
 
-    /// Waits for its end: what it wrote to the standard output, and to the standard error.
+    /// Waits for exit and returns standard output and standard error.
     fn end(mut self) -> Result<(Vec<u8>, String)> {
         let (mut out, mut said) = (Vec::new(), String::new());
         self.0
@@ -108,12 +109,12 @@ fn wireshark_sees_both_sides_of_a_child_sa() -> Result<()> {
     Ok(())
 }
 
-/// So many packets the member takes at a time, where they had to wait: a capture may end between
-/// both sides of these.
+/// The member's batch size for queued packets. A capture may end between the cleartext and ESP
+/// copies of a batch.
 const BATCH: usize = 64;
 
-/// Each datagram is there in the clear and as ESP, in both directions, and sequence numbers grow by
-/// one. How many there are as ESP.
+/// Checks that each datagram appears both in the clear and as ESP, in both directions, with
+/// consecutive sequence numbers. Returns the number of ESP packets.
 fn both_sides(file: &Path) -> Result<usize> {
     let names = [
         "frame.interface_name",
@@ -188,8 +189,8 @@ fn a_capture_of_an_ike_sa_follows_it_and_has_keys_if_asked() -> Result<()> {
         esp,
         esp_failed,
     } = decode(&file, &keys)?;
-    // Of the new IKE SA a message may pass before its keys are looked for, but they are there in
-    // the end.
+    // A message of the new IKE SA may pass before its keys are looked up, but they are included
+    // eventually.
     assert!(ike >= 6 && esp >= 200, "{ike} messages, {esp} packets");
     assert_eq!((ike_failed, esp_failed), (0, 0));
     for path in walk(&keys)? {

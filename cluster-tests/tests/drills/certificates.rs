@@ -1,5 +1,4 @@
-//! Certificates: every kind of key, from either side, with an authority between; and what is
-//! refused.
+//! Certificates: every key type, from either side, with an intermediate CA, plus rejection cases.
 
 use crate::addresses::Crowd;
 use crate::establish::both_families;
@@ -17,7 +16,7 @@ use rcgen::CrlDistributionPoint;
 use std::io::{Read, Write};
 use std::net::TcpListener;
 
-/// Who starts.
+/// The initiator.
 #[derive(Clone, Copy, PartialEq)]
 enum By {
     Peer,
@@ -73,8 +72,8 @@ matrix! {
     ed25519_by_member: Member, Key::Ed25519, "ed25519", Plain;
 }
 
-/// On a path that carries no more than 1280 bytes at a time, and no fragment of an IP packet:
-/// certificates arrive in fragments of IKE.
+/// Certificates arrive in IKE fragments on a path that has an MTU of 1280 bytes and drops IP
+/// fragments.
 #[test]
 fn certificates_go_in_fragments() -> Result<()> {
     for by in [Peer, Member] {
@@ -184,7 +183,8 @@ fn distinguished_names_as_identities() -> Result<()> {
         setup.peer.local_id = names[0].to_owned();
         setup.peer.remote_id = names[1].to_owned();
         setup.gateway = setup.peer.mirrored();
-        // What the certificates say, which is written in other string types than the text would be.
+        // The certificates encode these names with different string types than the configured text
+        // would get.
         setup.gateway.remote_id = "C=CH, O=Drill, CN=*".to_owned();
         setup.gateway.local_id = names[1].to_owned();
         runs(by, &setup)?.finish()?;
@@ -273,8 +273,8 @@ fn a_member_does_not_trust_a_responder_of_another_authority() -> Result<()> {
     duo.finish().map(drop)
 }
 
-/// A tunnel from a peer whose certificate the member judges by this policy; `uris` are the places
-/// of lists.
+/// Sets up a peer whose certificate the member checks under this revocation policy. `uris` are the
+/// CRL locations.
 pub(crate) fn judged(pki: &Pki, peer: Certificate, policy: &str, uris: &[String]) -> Result<Duo> {
     let mut setup = Setup::new(V4);
     setup.peer.local_auth = Auth::pubkey(peer);
@@ -292,7 +292,8 @@ pub(crate) fn is_refused(duo: &Duo, cause: &str) -> Result<()> {
     })
 }
 
-/// The same where it is nobody's fault: the peer is told nothing, so that it asks again.
+/// Checks the case where revocation status is unavailable: the peer gets no response, so that it
+/// retries.
 pub(crate) fn is_unanswered(duo: &Duo) -> Result<()> {
     is_not_served(duo, 5, "it cannot be told whether it was revoked")?;
     let told = duo.peer.logged("AUTHENTICATION_FAILED")?;
@@ -349,7 +350,7 @@ fn a_list_that_the_certificate_names_is_fetched() -> Result<()> {
     })?;
     let [_, list] = pki.revoke(&[&peer])?;
     let duo = judged(&pki, peer, "ifuri", &[])?;
-    // Nobody is there.
+    // No server is listening yet.
     is_unanswered(&duo)?;
     let listener = duo
         .lab

@@ -1,6 +1,6 @@
-//! A member is stopped, or cut off from the others but not from the peer, and
-//! comes back: another one goes on with its tunnel, and nothing of the former one
-//! comes between. Also when it is cut off in one direction only.
+//! A member is stopped, or cut off from the cluster (in one or both directions) but not from the
+//! peer, and then returns. Another member takes over its tunnel, and the former owner does not
+//! interfere.
 
 use crate::cluster_takeover::start_with_packet_sockets;
 use evergate_cluster_tests::capture::now;
@@ -17,7 +17,7 @@ const PACE: Pace = Pace::Usual;
 
 const G: &str = "g1";
 
-/// Which member has the gateway.
+/// The role of the member that serves the gateway.
 #[derive(Clone, Copy, PartialEq, Debug)]
 enum Role {
     Any,
@@ -48,8 +48,8 @@ fn place(trio: &mut Trio, role: Role) -> Result<usize> {
     trio.active(G)
 }
 
-/// Something is done to the active member under traffic, so that another takes over, and undone
-/// later. Nothing of the former one may come between, and that it is back costs nothing.
+/// Applies a fault to the active member under traffic, forcing a takeover, then undoes it. The
+/// former owner must not interfere, and its return must cause no disruption.
 fn set_aside(
     mut trio: Trio,
     role: Role,
@@ -61,7 +61,7 @@ fn set_aside(
     let flow = trio.traffic(V4, 2)?;
     flow.runs(100, secs(10))?;
     aside(&mut trio, active)?;
-    // Until its lease is over it may go on.
+    // It may keep serving until its lease expires.
     until(secs(10), "another member has the gateway", || {
         for n in (0..MEMBERS).filter(|n| *n != active) {
             if trio.serves(n, G)? {
@@ -93,7 +93,7 @@ fn set_aside(
     Ok(())
 }
 
-/// Stops the active member as a whole, and lets it go on when another has its gateway.
+/// Suspends the active member and resumes it once another has its gateway.
 fn stop_and_go_on(trio: Trio) -> Result<()> {
     let signal = |signal: Signal| move |trio: &mut Trio, n: usize| trio.signal(n, signal);
     set_aside(
@@ -109,13 +109,14 @@ fn a_member_that_was_stopped_and_goes_on_says_nothing_any_more() -> Result<()> {
     stop_and_go_on(start()?)
 }
 
-/// What packet sockets send, no output chain of IP sees.
+/// Packet sockets bypass the IP output chains.
 #[test]
 fn a_member_with_packet_sockets_that_was_stopped_says_nothing_either() -> Result<()> {
     stop_and_go_on(start_with_packet_sockets()?)
 }
 
-/// `flush ruleset` is the first line of most files of nftables, and the dead-man switch is rules.
+/// Most nftables files start with `flush ruleset`, and the dead-man switch consists of nftables
+/// rules.
 #[test]
 fn a_member_whose_rules_are_flushed_says_nothing_when_it_is_stopped() -> Result<()> {
     let flush = |trio: &Trio, n: usize| {
@@ -127,7 +128,7 @@ fn a_member_whose_rules_are_flushed_says_nothing_when_it_is_stopped() -> Result<
         Role::Any,
         |trio, n| {
             flush(trio, n)?;
-            // Where anybody can, it is made again.
+            // If other programs can remove the switch, it is recreated.
             until(secs(10), "the switch is there", || {
                 let tables = trio.lab.exec(&host(n), &["nft", "list", "tables"])?;
                 Ok(tables.lines().filter(|l| l.ends_with(" evergate")).count() == 3)
@@ -220,13 +221,13 @@ fn a_leader_that_is_not_heard_is_replaced_and_nobody_notices() -> Result<()> {
 
 #[test]
 fn a_leader_that_hears_nothing_is_replaced() -> Result<()> {
-    // It has to notice first, so leases may end for a moment.
+    // The leader must notice first, so leases may lapse briefly.
     let gap = gap(&another_leads(OneWay::Deaf)?);
     assert!(gap < PACE.longest_gap() / 2, "{gap:?}");
     Ok(())
 }
 
-/// The last one of three is stopped in good order: there is nobody to agree with.
+/// The last of three members shuts down gracefully without a majority.
 #[test]
 fn a_member_without_a_majority_ends_soon() -> Result<()> {
     let mut trio = start()?;
@@ -237,13 +238,13 @@ fn a_member_without_a_majority_ends_soon() -> Result<()> {
     for n in (0..MEMBERS).filter(|n| *n != last) {
         trio.members[n].kill9()?;
     }
-    // At once, and with traffic whose counters it would like to commit.
+    // Stop it immediately, while it has traffic counters to commit.
     let begun = Instant::now();
     trio.members[last].stop()?;
     let took = begun.elapsed();
     eprintln!("m{} without a majority ended after {took:?}", last + 1);
     drop(flow);
-    // Until its lease is over it waits for the others.
+    // It waits for the others until its lease expires.
     assert!(took < secs(2).max(PACE.longest_gap()), "{took:?}");
     let log = trio.members[last].log()?;
     assert!(log.contains("event=\"handover-failed\""), "{log}");

@@ -55,7 +55,7 @@ fn a_member_whose_disk_is_full_serves_no_more_and_joins_again_with_another() -> 
         Ok((0..MEMBERS).any(|n| n != full && trio.serves(n, G).is_ok_and(|serves| serves)))
     })?;
     flow.runs(100, secs(20))?;
-    // It says itself why, and others that it does not answer.
+    // The member reports the cause, and the others report it as unresponsive.
     let says = |n: usize, parts: [String; 2]| {
         until(secs(20), "the doctor says what is wrong", || {
             let text = trio.members[n].ctl(&["doctor"])?;
@@ -79,7 +79,7 @@ fn a_member_whose_disk_is_full_serves_no_more_and_joins_again_with_another() -> 
         ],
     )?;
     Promise::Owner.kept(!trio.serves(full, G)?, "both serve")?;
-    // With a new disk, which is empty, it is a member again.
+    // It rejoins with a new, empty disk.
     trio.members[full].kill9()?;
     trio.members[full].start_again(&SMALL)?;
     trio.active(G)?;
@@ -91,7 +91,7 @@ fn a_member_whose_disk_is_full_serves_no_more_and_joins_again_with_another() -> 
         Ok(true)
     })?;
     trio.has_voters(asked, &["m1", "m2", "m3"])?;
-    // And counts: the cluster bears the loss of another one.
+    // It counts towards the majority: the cluster survives losing another member.
     trio.members[asked].kill9()?;
     trio.active(G)?;
     flow.runs(100, secs(20))?;

@@ -1,6 +1,5 @@
-//! The active member dies in the middle of an exchange, and another one brings
-//! it to its end: both sides agree, traffic flows, and nobody authenticates
-//! again. No IV twice, which every drill checks.
+//! The active member dies during an exchange and another completes it: both sides agree, traffic
+//! flows, and neither reauthenticates. As in every drill, no IV is reused.
 
 use crate::liveness::{ASKERS, moments};
 use evergate_cluster_tests::capture::now;
@@ -25,7 +24,7 @@ pub(crate) enum By {
     Member,
 }
 
-/// What goes on when the member kills itself.
+/// The exchange in progress when the member kills itself.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub(crate) enum During {
     Establish,
@@ -50,7 +49,7 @@ fn drive(side: &dyn Endpoint, during: During) -> Result<()> {
     }
 }
 
-/// Which strongSwan: only the newer one has ML-KEM.
+/// Selects the strongSwan version: only the newer one has ML-KEM.
 fn peer_of(change: impl Fn(&mut Connection)) -> Esp {
     let mut connection = Connection::peer(1, V4);
     change(&mut connection);
@@ -60,8 +59,8 @@ fn peer_of(change: impl Fn(&mut Connection)) -> Esp {
     }
 }
 
-/// Three members, of which the active one, whose number is returned, is going to die at `point`. It
-/// has to know that from its start, and nothing is established before that.
+/// Starts three members and returns the index of the active one, which will die at `point`. The
+/// failure point must be set at startup, before any SA is established.
 pub(crate) fn armed(point: &str, change: impl Fn(&mut Connection)) -> Result<(Trio, usize)> {
     let mut trio = Trio::start(Pace::Patient, peer_of(&change), &[Gateway::usual()], change)?;
     let doomed = (trio.active(G)? + 1) % trio.members.len();
@@ -95,8 +94,8 @@ pub(crate) fn at_failpoint_with(
     afterwards(trio, doomed, by, during, flow, before)
 }
 
-/// Runs the exchange in which the active member dies. Returns traffic that goes on, and when the
-/// exchange began.
+/// Runs the exchange in which the active member dies. Returns the running flow and the exchange's
+/// start time.
 fn until_dead(
     trio: &mut Trio,
     doomed: usize,
@@ -105,7 +104,8 @@ fn until_dead(
 ) -> Result<(Option<Flow>, u64)> {
     let mut flow = None;
     if during == During::Establish {
-        // The peer repeats its first IKE_AUTH: what meets the failure point came before.
+        // Make the peer retransmit its first IKE_AUTH, so that the step with the failure point
+        // comes earlier.
         let lost = Loss {
             from: &V4.outer(1),
             exchange: Exchange::Auth,
@@ -125,7 +125,7 @@ fn until_dead(
     std::thread::scope(|scope| -> Result<()> {
         let peer = &*peer;
         let driver = match by {
-            // Driving blocks until the exchange is through, which needs the successor.
+            // This blocks until the exchange completes, which needs the successor.
             By::Peer => Some(scope.spawn(move || drive(peer, during))),
             By::Member => {
                 let _dies_with_the_member = drive(member, during);
@@ -141,7 +141,7 @@ fn until_dead(
     Ok((flow, before))
 }
 
-/// What holds after the death of the active member.
+/// Checks the state after the active member's death.
 fn afterwards(
     mut trio: Trio,
     doomed: usize,
@@ -166,8 +166,8 @@ fn afterwards(
     Ok(())
 }
 
-/// The successor of a member that began an exchange brings it to its end, so that there are so many
-/// Child SAs. What was not committed was not begun: it is asked for again.
+/// Waits for the successor to complete the dead member's exchange, leaving `children` Child SAs. An
+/// uncommitted exchange never started, so it is requested again.
 fn comes_up(member: &Member, during: During, children: usize) -> Result<()> {
     std::thread::sleep(secs(3));
     let comes = until(secs(15), "what was begun comes to its end", || {
@@ -180,7 +180,7 @@ fn comes_up(member: &Member, during: During, children: usize) -> Result<()> {
 fn settle(trio: &mut Trio, active: usize, by: By, during: During) -> Result<()> {
     match during {
         During::DeleteChild | During::DeleteIke => {
-            // What was not committed was not begun: it is asked for again.
+            // An uncommitted exchange never started, so request it again.
             let member = &trio.members[active];
             if by == By::Member && !Spis::of(&member.sas()?).child.is_empty() {
                 drive(member, during).ok();
@@ -214,12 +214,12 @@ fn settle(trio: &mut Trio, active: usize, by: By, during: During) -> Result<()> 
             flow.stop().is_lossless()
         }
         During::RekeyChild | During::RekeyIke => {
-            // Exchanges that were cut off come to their end first.
+            // Let interrupted exchanges finish first.
             std::thread::sleep(secs(2));
             let spis = trio.agree(G, 1)?;
             assert_eq!(spis.ike.len(), 1, "{spis:x?}");
             trio.peer.rekey_child(C1)?;
-            // One that meets what is still under way is refused, and strongSwan begins it again
+            // A rekey that collides with a pending exchange is refused, and strongSwan retries it
             // later.
             until(secs(60), "a rekey afterwards", || {
                 let member = Spis::of(&trio.members[active].sas()?);
@@ -239,8 +239,8 @@ macro_rules! failpoints {
     )*};
 }
 
-// A failure point has the name of the exchange in which it is about to send:
-// what follows the answer to an own rekey is the delete of the old SA.
+// A failure point is named after the exchange about to be sent. The response to our own rekey is
+// followed by the delete of the old SA.
 failpoints! {
     the_peers_init_after_commit: By::Peer, Establish, "after-commit:IKE_SA_INIT:1";
     the_peers_auth_before_commit: By::Peer, Establish, "before-commit:IKE_AUTH:1";
@@ -345,7 +345,7 @@ fn asks(c: &mut Connection, asker: u8) {
     c.remote_dpd = Some(other);
 }
 
-/// Kills the active member after a liveness check of the asker, and after the answer to one.
+/// Kills the active member after a liveness request from `asker`, and again after a response.
 fn at_each_moment(
     trio: &mut Trio,
     asker: u8,
@@ -412,7 +412,7 @@ fn without_synchronisation(asker: u8) -> Result<()> {
         c.message_id_sync = false;
     };
     let mut trio = Trio::start(Pace::Patient, Esp::InUdp, &[Gateway::usual()], change)?;
-    // An own member of one in strongSwan's place.
+    // Replace strongSwan with a standalone member.
     trio.peer.process().stop(Signal::SIGTERM)?;
     let mut connection = Connection::peer(1, V4);
     change(&mut connection);

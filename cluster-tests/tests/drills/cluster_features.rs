@@ -1,6 +1,5 @@
-//! Features of IKEv2 that a peer may use, and the active member dies in the middle of each: another
-//! one goes on with what was begun. (Fragments, additional key exchanges, TCP, MOBIKE and
-//! uniqueness have files of their own.)
+//! The active member dies while a peer uses each IKEv2 feature, and another member continues.
+//! (Fragments, additional key exchanges, TCP, MOBIKE and uniqueness have their own files.)
 
 use crate::cluster_exchanges::{By, During, armed, at_failpoint_with};
 use crate::flood::first_message;
@@ -114,7 +113,7 @@ fn while_a_certificate_is_asked_about() -> Result<()> {
     trio.finish().map(drop)
 }
 
-/// Both have a Child SA for each family; the second one is under way.
+/// Both sides use one Child SA per family, and the second is being created.
 fn second_child(by: By, point: &str) -> Result<()> {
     at_failpoint_with(by, During::CreateChild, point, |c| c.split = true)
 }
@@ -143,14 +142,14 @@ fn the_first_child_of_a_childless_sa() -> Result<()> {
     })
 }
 
-/// The member that demanded a cookie dies when it comes. Any other takes it: the peer is not asked
-/// for a second one.
+/// The member that demanded a cookie dies when it arrives. Any other member accepts it without
+/// demanding a new one.
 #[test]
 fn a_cookie_of_a_dead_member() -> Result<()> {
     let point = "request-arrived:IKE_SA_INIT:4";
     let (mut trio, doomed) = armed(point, |c| {
         c.limits = "cookie_threshold = 1".to_owned();
-        // So that a stranger is one that may come.
+        // Let the connection match an unknown sender.
         c.local = "%any".to_owned();
     })?;
     trio.up(G)?;
@@ -173,8 +172,8 @@ fn a_cookie_of_a_dead_member() -> Result<()> {
     })?;
     ensure!(trio.active(G)? != doomed);
     trio.agree(G, 1)?;
-    // Of the first SA, of the stranger's, the cookie, and of the second SA: each as often as it was
-    // asked for, which a busy machine makes more often.
+    // Four responses: for the first SA, the unknown sender's SA, the cookie, and the second SA. A
+    // busy machine may add retransmissions.
     sent_just(&trio.capture, &member, Exchange::SaInit, Kind::Response, 4)?;
     let Trio {
         peer,
@@ -198,7 +197,8 @@ fn up_again(trio: &mut Trio, before: &Spis) -> Result<()> {
     trio.agree(G, 1).map(drop)
 }
 
-/// The first packet of a host asks for the tunnel, and who heard it dies; nobody has to ask again.
+/// A host's first packet triggers the tunnel, and the member that saw it dies. No second trigger is
+/// needed.
 #[test]
 fn a_tunnel_that_a_packet_asked_for() -> Result<()> {
     let (mut trio, doomed) = armed("after-commit:IKE_SA_INIT:1", |c| {
@@ -213,7 +213,7 @@ fn a_tunnel_that_a_packet_asked_for() -> Result<()> {
     trio.finish().map(drop)
 }
 
-/// The first address of the peer is dead, and so is the member before it has found out.
+/// The peer's first address is dead, and the member dies before detecting that.
 #[test]
 fn an_attempt_at_an_address_that_is_dead() -> Result<()> {
     let mut trio = Trio::start(Pace::Patient, Esp::InUdp, &[Gateway::usual()], |c| {
@@ -227,8 +227,8 @@ fn an_attempt_at_an_address_that_is_dead() -> Result<()> {
     trio.finish().map(drop)
 }
 
-/// The peer is dead, and the member dies while it finds out. Its successor finds out as well, and
-/// begins anew (`dpd_action`).
+/// The member dies while detecting a dead peer. Its successor detects it too and reinitiates
+/// (`dpd_action`).
 #[test]
 fn liveness_checks_that_nobody_answers() -> Result<()> {
     let change = |c: &mut Connection| {
@@ -259,8 +259,7 @@ fn liveness_checks_that_nobody_answers() -> Result<()> {
     trio.finish().map(drop)
 }
 
-/// For the IKE SA and for ESP: ciphers with IVs of other kinds than those of the other drills, and
-/// integrity algorithms beside them.
+/// IKE and ESP suites with IV types that other drills do not cover, and their integrity algorithms.
 const SUITES: [(&str, &str); 4] = [
     ("aes256-sha384-ecp384", "aes256-sha256"),
     ("aes128ctr-sha256-x25519", "aes128ccm16"),
@@ -268,7 +267,7 @@ const SUITES: [(&str, &str); 4] = [
     ("chacha20poly1305-prfsha256-x448", "aes192-aesxcbc"),
 ];
 
-/// Two takeovers with each of them; the checker sees to it that no IV comes twice.
+/// Two takeovers per suite. The checker verifies that no IV is reused.
 #[test]
 fn ciphers_of_every_kind() -> Result<()> {
     for (ike, esp) in SUITES {
@@ -288,7 +287,7 @@ fn ciphers_of_every_kind() -> Result<()> {
         }
         flow.stop().has_no_duplicate()?;
         trio.peer.rekey_ike(C1)?;
-        // Two that meet would be in each other's way.
+        // Concurrent rekeys would collide.
         trio.agree_on(G, 1, |now| now.ike.is_disjoint(&spis.ike))?;
         let active = trio.active(G)?;
         trio.members[active].rekey_child(C1)?;

@@ -1,5 +1,5 @@
-//! The active member dies between the fragments of one message (RFC 7383), and another one brings
-//! the exchange to its end. Both sides send the same fragments again, which every drill checks.
+//! The active member dies between the fragments of a message (RFC 7383), and another completes the
+//! exchange. Both sides retransmit identical fragments, which every drill checks.
 
 use crate::cluster_exchanges::{By, During, at_failpoint_with};
 use crate::fragments::{long_identities, many_selectors};

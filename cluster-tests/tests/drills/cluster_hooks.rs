@@ -1,4 +1,4 @@
-//! `updown` in a cluster: who runs programs, and for what.
+//! `updown` in a cluster: which member runs the hook, and for which events.
 
 use anyhow::{Context, ensure};
 use evergate_cluster_tests::cluster::{Gateway, Pace, Trio};
@@ -25,7 +25,7 @@ fn whoever_serves_a_child_sa_says_so_and_standbys_say_nothing() -> Result<()> {
     let name = |n: usize| format!("m{}", n + 1);
     let said = |verb: &str, n: usize| (verb.to_owned(), name(n));
     ensure!(who(&hook.ran(1)?[0]) == said("up-client", first));
-    // A capture is where the packets are.
+    // Only the member that carries the packets can capture them.
     let spi = spis.child.first().context("a child")?.0;
     let standby = &trio.members[(first + 1) % 3];
     let refused = standby.ctl(&[

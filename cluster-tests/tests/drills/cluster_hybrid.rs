@@ -1,5 +1,4 @@
-//! The active member dies in the middle of an additional key exchange (RFC 9370), and another one
-//! brings it to its end.
+//! The active member dies during an additional key exchange (RFC 9370), and another completes it.
 
 use crate::cluster_exchanges::{By, During, at_failpoint_with};
 use evergate_cluster_tests::Result;

@@ -1,6 +1,6 @@
-//! Clusters whose members have their ESP in the kernel, or some of them: a tunnel goes from kernel
-//! to kernel, to a member that carries packets itself, and back. Runs in `cluster-tests/guest`,
-//! where a boot and the start of a cluster take long: so it is one drill.
+//! Clusters in which some or all members use kernel ESP: a tunnel moves between kernels, to a
+//! userspace member, and back. This is a single drill because booting `cluster-tests/guest` and
+//! starting a cluster there is slow.
 
 use crate::cluster_operators::is_told;
 use anyhow::ensure;
@@ -18,11 +18,11 @@ use std::time::Instant;
 
 const G: &str = "g1";
 
-/// The members whose ESP is the kernel's, and the one that carries packets itself.
+/// The members with kernel ESP, and the one with userspace ESP.
 const KERNELS: [usize; 2] = [0, 1];
 const OTHER: usize = 2;
 
-/// So many datagrams each way show that traffic goes on.
+/// Number of datagrams each way that shows traffic is flowing.
 const SOME: usize = 10;
 
 /// A cluster, its tunnel, and traffic through it.
@@ -52,7 +52,7 @@ impl Run {
         until(secs(10), "a kernel has the gateway", || {
             Ok(KERNELS.contains(&trio.active(G)?))
         })?;
-        // The third could, but a tunnel may come to any of them.
+        // The third member supports it, but a tunnel may move to any member.
         for n in KERNELS {
             let says = "cannot do transport mode: no member negotiates that";
             is_told(&trio, OTHER, "abilities", &name(n), says)?;
@@ -66,8 +66,8 @@ impl Run {
         })
     }
 
-    /// Traffic goes on with the same SAs, which this member has now or soon. Until then a kernel
-    /// may go on whose member is dead.
+    /// Checks that this member takes over and traffic continues on the same SAs. Until then a dead
+    /// member's kernel may keep forwarding.
     fn goes_on(&mut self, what: &str, at: usize) -> Result<()> {
         until(secs(20), what, || self.trio.serves(at, G))?;
         let taken = self.started.elapsed();
@@ -89,7 +89,7 @@ impl Run {
         self.trio.members[n].kill9()
     }
 
-    /// What the kernel of a member has sent with states of the gateway, in packets.
+    /// Number of packets a member's kernel has sent with the gateway's XFRM states.
     fn sent(&self, n: usize) -> Result<u64> {
         let states = self.states(n)?;
         let ours = states
@@ -108,8 +108,8 @@ impl Run {
         self.trio.lab.exec(&host(n), &command)
     }
 
-    /// A member hears nothing of the others, so that its lease ends; it says so in its policies,
-    /// and lets go once it hears that it was replaced.
+    /// Cuts a member off until its lease expires. Its policies then block traffic, and it releases
+    /// the gateway once it learns it was replaced.
     fn cut_off(&mut self, n: usize, successor: usize) -> Result<()> {
         self.trio.cut(n, true)?;
         until(secs(20), "another member takes over", || {
@@ -130,8 +130,8 @@ impl Run {
         })
     }
 
-    /// A member is stopped, so that its lease ends. Its kernel goes on with what comes to it, and
-    /// the dead-man switch lets nothing of that out.
+    /// Suspends a member until its lease expires. Its kernel keeps processing packets, but the
+    /// dead-man switch lets none out.
     fn freeze(&mut self, n: usize, successor: usize) -> Result<()> {
         self.trio.signal(n, Signal::SIGSTOP)?;
         until(secs(20), "another member takes over", || {
@@ -139,7 +139,7 @@ impl Run {
         })?;
         self.flow.runs(SOME, secs(20))?;
         let (taken, before) = (now(), self.sent(n)?);
-        // What is inside has not heard that the gateway went away.
+        // Simulate an inside host that has not learned of the gateway's move.
         let [_, to] = inside(1);
         let old = format!("fd00:10:2::{}", 11 + n);
         self.trio
@@ -168,9 +168,9 @@ impl Run {
     }
 }
 
-/// From kernel to kernel by a kill, by a handover and by a cut; then to a member that carries
-/// packets itself by a handover, and from there to a kernel by a kill. In the end a kernel goes on
-/// without its member, and without its lease.
+/// Moves a tunnel between kernels by a kill, a handover and a cut, then to a userspace member by a
+/// handover, and back to a kernel by a kill. Finally a kernel keeps running without its member or
+/// its lease.
 #[test]
 #[ignore = "needs a kernel with ESP: runs in cluster-tests/guest"]
 fn a_tunnel_goes_from_kernel_to_kernel_and_to_another_plane() -> Result<()> {

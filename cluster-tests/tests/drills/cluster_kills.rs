@@ -1,6 +1,6 @@
-//! The active member is killed again and again under the traffic of a hundred peers, while others
-//! are just about to connect. `cluster-tests/measure-kills` does the same with a thousand, and
-//! measures; here it is about what must hold however slow the machine is.
+//! Repeatedly kills the active member under traffic from a hundred peers while others are
+//! connecting. This checks the invariants that hold on any machine; `cluster-tests/measure-kills`
+//! measures the same with a thousand peers.
 
 use anyhow::ensure;
 use evergate_cluster_tests::Result;

@@ -1,6 +1,5 @@
-//! A hundred peers on six virtual gateways, and one of three members dies, first
-//! one that does not lead and then the one that leads: the gateways of the others
-//! see nothing of it, and its own are spread over both.
+//! A hundred peers on six virtual gateways, and one of three members dies: first a follower, then
+//! the leader. The survivors' gateways are unaffected, and the dead member's are spread over both.
 
 use anyhow::{Context, ensure};
 use evergate_cluster_tests::capture::now;
@@ -17,13 +16,13 @@ use std::time::Duration;
 
 const GATEWAYS: usize = 6;
 const PEERS: usize = 100;
-/// With a hundred peers on one small machine an election may take longer than leases of 350 ms. How
-/// long a gap is with those is in `cluster_takeover`.
+/// With a hundred peers on one small machine, an election may outlast 350 ms leases.
+/// `cluster_takeover` covers the gap with those leases.
 const PACE: Pace = Pace::Patient;
 /// Peers whose traffic runs all the time: two of each gateway.
 const WATCHED: usize = 2 * GATEWAYS;
 
-/// The first is the usual one.
+/// Returns gateway `n`. The first is the default gateway.
 fn gateway(n: usize) -> Gateway {
     if n == 0 {
         return Gateway::usual();
@@ -54,7 +53,7 @@ fn gateway_of(peer: usize) -> usize {
     peer % GATEWAYS
 }
 
-/// What a peer protects, and what is protected for it behind the gateways.
+/// A peer's protected address, and its counterpart behind the gateways.
 fn protects(peer: usize) -> (String, String) {
     let of = gateway_of(peer);
     (format!("10.20.{of}.{peer}"), format!("10.30.0.{peer}"))
@@ -75,7 +74,7 @@ fn connection(peer: usize) -> Connection {
     }
 }
 
-/// Addresses and routes of the hundred.
+/// Sets up addresses and routes for all peers.
 fn network(trio: &Trio) -> Result<()> {
     for peer in 0..PEERS {
         let (near, far) = protects(peer);
@@ -106,7 +105,7 @@ fn hundred() -> Result<Trio> {
     network(&trio)?;
     let connections: Vec<Connection> = (0..PEERS).map(connection).collect();
     let more: String = connections.iter().map(|c| c.mirrored().toml()).collect();
-    // The members are to have the hundred from their start on.
+    // The members must have all hundred connections from startup.
     for member in &mut trio.members {
         member.kill9()?;
         let path = member.dir().join("evergate.toml");
@@ -139,7 +138,8 @@ fn hundred() -> Result<Trio> {
     Ok(trio)
 }
 
-/// Who serves each gateway, once every one is served and members have so many (in ascending order).
+/// Waits until all gateways are served and the per-member counts, in ascending order, match
+/// `expected`. Returns each gateway's owner.
 fn spread(trio: &mut Trio, expected: &[usize]) -> Result<Vec<usize>> {
     let mut served = Vec::new();
     until(secs(60), "gateways are spread", || {
@@ -154,7 +154,7 @@ fn spread(trio: &mut Trio, expected: &[usize]) -> Result<Vec<usize>> {
         let mut counts: Vec<usize> = counts.into_values().collect();
         counts.sort_unstable();
         if counts != expected {
-            // Asking is what keeps a small machine busy.
+            // Polling is the main load on a small machine.
             std::thread::sleep(millis(500));
             anyhow::bail!("{served:?}");
         }
@@ -190,8 +190,8 @@ fn announced(frame: &[u8]) -> Option<Ipv4Addr> {
     (arp && frame.get(38..42)? == sender).then(|| sender.into())
 }
 
-/// Waits until announcements of who has the gateways now are over: they are repeated, the last time
-/// 3.5 seconds after the one before.
+/// Waits until the gateways' address announcements have finished. They are repeated, with a final
+/// interval of 3.5 seconds.
 fn all_announced(trio: &Trio) -> Result<()> {
     const QUIET: u64 = 6_000_000;
     until(secs(60), "the announcements are over", || {
@@ -202,13 +202,13 @@ fn all_announced(trio: &Trio) -> Result<()> {
     })
 }
 
-/// What happened when a member died.
+/// Observations after a member's death.
 struct Death {
-    /// When, and until when nothing else was done (microseconds of Unix time).
+    /// The interval from the kill to the next action (microseconds of Unix time).
     during: std::ops::Range<u64>,
-    /// Which gateways it had.
+    /// The gateways it served.
     moved: BTreeSet<usize>,
-    /// Which addresses were announced.
+    /// The addresses that were announced.
     announced: BTreeSet<Ipv4Addr>,
 }
 

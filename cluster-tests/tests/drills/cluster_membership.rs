@@ -12,13 +12,12 @@ use std::{fs, thread, time::Duration};
 
 const G: &str = "g1";
 
-/// Where a member is reached by others.
+/// A member's address on the cluster network.
 fn address(n: usize) -> String {
     format!("10.77.0.{}:4510", 11 + n)
 }
 
-/// The members with these numbers are added, one after the other; the one before is asked each
-/// time.
+/// Adds these members in order, each through the previous one.
 fn grow(trio: &mut Trio, more: std::ops::Range<usize>) -> Result<()> {
     for n in more {
         let name = format!("m{}", n + 1);
@@ -30,14 +29,14 @@ fn grow(trio: &mut Trio, more: std::ops::Range<usize>) -> Result<()> {
     Ok(())
 }
 
-/// Why a command of an operator is refused.
+/// Checks that an operator command is refused for this reason.
 fn refused(trio: &Trio, n: usize, arguments: &[&str], why: &str) -> Result<()> {
     let error = promise::refused(trio.members[n].ctl(arguments))?;
     ensure!(error.to_string().contains(why), "{error:#}");
     Ok(())
 }
 
-/// Waits until a member's process has ended, and said why.
+/// Waits until a member exits, and checks that it logged this reason.
 fn ends_with(trio: &mut Trio, n: usize, why: &str) -> Result<()> {
     trio.members[n].wait_for_end()?;
     let log = trio.members[n].log()?;
@@ -63,7 +62,7 @@ fn one_member_grows_to_three_and_the_first_dies() -> Result<()> {
     flow.stop().has_no_duplicate()?;
     trio.keeps(G, &up)?;
 
-    // Two are left of three: neither may go, and the dead one may.
+    // Two of three are left: only the dead member may be removed.
     refused(
         &trio,
         successor,
@@ -72,7 +71,7 @@ fn one_member_grows_to_three_and_the_first_dies() -> Result<()> {
     )?;
     trio.members[successor].ctl(&["member", "remove", "m1"])?;
     trio.has_voters(1, &["m2", "m3"])?;
-    // Its disk says that it is a member, the others that it is none.
+    // Its stored state still lists it as a member, but the others have removed it.
     trio.members[0].spawn(&[])?;
     ends_with(&mut trio, 0, "was removed from the cluster")?;
     ensure!(trio.active(G)? == successor);
@@ -95,7 +94,7 @@ fn a_member_is_replaced_and_no_packet_is_lost() -> Result<()> {
     trio.has_voters(1, &["m2", "m3", "m4"])?;
     flow.runs(50, secs(10))?;
     flow.stop().is_lossless()?;
-    // It was told, serves nothing, and is good for nothing.
+    // It was notified, serves nothing, and is no longer usable.
     until(secs(10), "the member says that it was removed", || {
         Ok(trio.members[0]
             .log()?
@@ -147,7 +146,7 @@ fn a_token_that_is_no_good_lets_nobody_in() -> Result<()> {
     )?;
     trio.members[0].ctl(&["member", "remove", "m2"])?;
     trio.has_voters(0, &["m1"])?;
-    // What is on its disk is not looked at any more, and its token is used up.
+    // Its stored state is no longer read, and its token is spent.
     trio.members[1].stop()?;
     fs::remove_dir_all(trio.members[1].dir().join("state"))?;
     trio.members[1].spawn(&[])?;
@@ -167,7 +166,7 @@ fn a_learner_serves_and_votes_once_it_is_promoted() -> Result<()> {
     trio.move_to(0, G, 1)?;
     ensure!(trio.active(G)? == 1);
     flow.runs(50, secs(10))?;
-    // One change of the members is made after the other.
+    // Membership changes happen one at a time.
     until(secs(30), "the learner has joined", || {
         Ok(trio.member(0, "m2")?["way"] == "in")
     })?;
@@ -189,21 +188,21 @@ fn who_is_new_takes_the_policy_and_a_file_changes_only_what_it_speaks_of() -> Re
     let mut trio = Trio::start_with_one(Pace::Patient, Esp::InUdp, 2)?;
     let before = trio.up(G)?;
     let flow = trio.traffic(V4, 5)?;
-    // The file of the newcomer has nothing of what peers are served with.
+    // The new member's file contains no policy.
     let path = trio.members[1].dir().join("evergate.toml");
     let text = fs::read_to_string(&path)?;
     let (own, policy) = text.split_once("[connections").context("no connections")?;
     fs::write(&path, own)?;
     grow(&mut trio, 1..2)?;
     flow.runs(50, secs(10))?;
-    // And what an operator applies has nothing of virtual gateways.
+    // The file that the operator applies contains no virtual gateways.
     let path = trio.members[0].dir().join("policy.toml");
     let changed = format!("[retransmit]\ntries = 5\n[connections{policy}");
     fs::write(&path, changed)?;
     let path = path.to_str().context("path")?;
     let said = trio.members[0].ctl(&["config", "apply", path])?;
     ensure!(said.contains("applied"), "{said}");
-    // What has a tunnel is not removed by the way.
+    // A gateway with a tunnel is not removed as a side effect.
     fs::write(
         path,
         "[gateways.other]\nouter = [\"192.0.2.9/24\"]\n[connections]\n",

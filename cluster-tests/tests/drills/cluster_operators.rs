@@ -1,5 +1,4 @@
-//! What operators do with a cluster: ask any member for anything, and stop a
-//! member.
+//! Operator actions on a cluster: sending any command to any member, and stopping a member.
 
 use anyhow::{Context, ensure};
 use evergate_cluster_tests::cluster::{Gateway, MEMBERS, Pace, Trio, host};
@@ -24,14 +23,14 @@ fn start() -> Result<Trio> {
     Trio::start(Pace::Patient, Esp::InUdp, &[Gateway::usual()], |_| {})
 }
 
-/// Waits until a member knows what the active one does.
+/// Waits until a member knows the same SAs as the active one.
 fn knows(trio: &Trio, n: usize, spis: &Spis) -> Result<()> {
     until(secs(20), "a standby member follows", || {
         Ok(Spis::of(&trio.members[n].sas()?) == *spis)
     })
 }
 
-/// What a member says of the packets of the only Child SA: in and out, if it knows.
+/// The inbound and outbound packet counts that a member reports for the only Child SA, if known.
 fn counted(trio: &Trio, n: usize) -> Result<Option<(u64, u64)>> {
     let text = trio.members[n].ctl(&["sas", "--established", "--json"])?;
     let all: Value = serde_json::from_str(&text)?;
@@ -52,7 +51,7 @@ fn any_member_does_what_an_operator_asks() -> Result<()> {
         flow.runs(50, secs(10))?;
         flow.stop().has_no_duplicate()?;
         for other in 0..MEMBERS {
-            // Who serves the SA has a second to say it.
+            // The member serving the SA has one second to report them.
             until(secs(20), &format!("m{} has counters", other + 1), || {
                 let (packets_in, packets_out) = counted(&trio, other)?.context("no counters")?;
                 Ok(packets_in >= 50 && packets_out >= 50)
@@ -75,7 +74,7 @@ fn any_member_does_what_an_operator_asks() -> Result<()> {
         knows(&trio, n, &Spis::default())?;
     }
     ensure!(trio.active(G)? == active, "who asks gets no gateway");
-    // Refusals are those of the member that was asked by the other.
+    // Errors come from the member that the request was forwarded to.
     for n in 0..MEMBERS {
         for (arguments, reason) in [
             (["rekey", "--child", "0x00000001"], "there is no Child SA"),
@@ -95,7 +94,7 @@ fn an_operator_is_told_who_does_not_answer() -> Result<()> {
     trio.up(G)?;
     let active = trio.active(G)?;
     let asked = (active + 1) % MEMBERS;
-    // Two of three do not move: nobody takes over.
+    // With two of three members down, no takeover happens.
     let other = (active + 2) % MEMBERS;
     trio.members[other].kill9()?;
     trio.members[active].kill9()?;
@@ -108,14 +107,14 @@ fn an_operator_is_told_who_does_not_answer() -> Result<()> {
         active + 1
     );
     ensure!(error.to_string().contains(&expected), "{error:#}");
-    // What is not known is not shown as zero.
+    // Unknown counters are not shown as zero.
     ensure!(counted(&trio, asked)?.is_none());
     for n in [active, other] {
         trio.members[n].spawn(&[])?;
     }
     trio.all_serve()?;
     trio.active(G)?;
-    // Who was asked may hear a moment later than others who serves the gateway.
+    // The queried member may learn of the gateway's owner slightly later than the others.
     until(secs(20), "it is done again", || {
         trio.members[asked].rekey_child(C1).map(|()| true)
     })?;
@@ -123,7 +122,7 @@ fn an_operator_is_told_who_does_not_answer() -> Result<()> {
     trio.finish().map(drop)
 }
 
-/// What is found to be wrong: subject, member and text.
+/// Returns the doctor's findings: subject, member and text.
 fn found(trio: &Trio, n: usize) -> Result<Vec<[String; 3]>> {
     let told: Value = serde_json::from_str(&trio.members[n].ctl(&["doctor", "--json"])?)?;
     let all = told["findings"].as_array().context("no findings")?.iter();
@@ -133,7 +132,7 @@ fn found(trio: &Trio, n: usize) -> Result<Vec<[String; 3]>> {
         .collect())
 }
 
-/// Waits until a member says this of another, or of the cluster.
+/// Waits until a member reports this finding about another member or the cluster.
 pub(crate) fn is_told(
     trio: &Trio,
     n: usize,
@@ -209,7 +208,7 @@ fn the_doctor_says_in_words_what_is_wrong() -> Result<()> {
     trio.finish().map(drop)
 }
 
-/// What there is of a gateway on a member's host.
+/// A gateway's kernel state on a member's host.
 struct Left {
     tables: String,
     addresses: String,
@@ -256,7 +255,7 @@ fn a_stopped_member_leaves_nothing_behind() -> Result<()> {
     ensure!(stopped.is_closed(), "{}", stopped.routes);
     ensure!(!stopped.routes.contains("dev evergate"));
 
-    // Whoever is killed leaves the switch in front of what it had.
+    // A killed member leaves the dead-man switch guarding its addresses.
     let second = trio.active(G)?;
     trio.keeps(G, &spis)?;
     trio.start_again(first)?;
@@ -267,7 +266,7 @@ fn a_stopped_member_leaves_nothing_behind() -> Result<()> {
     ensure!(third != second);
     trio.keeps(G, &spis)?;
 
-    // With this, nothing at all is left of a member that ends in good order.
+    // With this setting, a graceful shutdown leaves nothing behind.
     let file = trio.members[second].dir().join("evergate.toml");
     let text = fs::read_to_string(&file)?;
     let opened = text.replace("[dataplane]\n", "[dataplane]\nkeep_closed = false\n");

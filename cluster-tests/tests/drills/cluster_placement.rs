@@ -1,4 +1,4 @@
-//! Which member has how many gateways: by the weights that members are configured with.
+//! Placement of gateways according to the members' configured weights.
 
 use anyhow::ensure;
 use evergate_cluster_tests::cluster::{Gateway, MEMBERS, Pace, Trio};
@@ -20,7 +20,7 @@ fn gateways_are_spread_by_the_weights_that_members_are_configured_with() -> Resu
         let (rack, weight) = (n / 2, (n + 1) * 100);
         trio.configure_member(n, &format!("zone = \"rack{rack}\"\nweight = {weight}"))?;
         trio.start_again(n)?;
-        // The next one hands over what it has, which takes a majority.
+        // The next member hands over its gateways, which needs a majority.
         trio.has_caught_up(n)?;
     }
     let wanted = [("m1", 1), ("m2", 2), ("m3", 3)].map(|(name, n)| (name.to_owned(), n));

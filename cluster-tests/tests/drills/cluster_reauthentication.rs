@@ -1,4 +1,4 @@
-//! One end authenticates again, and the active member dies in the middle of it.
+//! The active member dies during a reauthentication by either end.
 
 use crate::cluster_exchanges::armed;
 use evergate_cluster_tests::cluster::Trio;
@@ -26,7 +26,7 @@ fn the_member_dies_before_it_answers() -> Result<()> {
     renewed(trio, doomed, flow, &before)
 }
 
-/// Another member brings it to its end.
+/// Checks that another member completes the reauthentication.
 fn renewed(mut trio: Trio, doomed: usize, flow: Flow, before: &Spis) -> Result<()> {
     assert_ne!(trio.active(G)?, doomed);
     trio.agree_on(G, 1, |now| {
@@ -38,7 +38,7 @@ fn renewed(mut trio: Trio, doomed: usize, flow: Flow, before: &Spis) -> Result<(
     Ok(())
 }
 
-/// It is the member that authenticates again, and it dies when a request is committed and not sent.
+/// The member reauthenticates, and dies between committing and sending a request.
 fn by_the_member(request: &str) -> Result<()> {
     let (mut trio, doomed) = armed(&format!("after-commit:{request}"), |_| {})?;
     trio.members[doomed].initiate(C1, C1)?;

@@ -1,5 +1,4 @@
-//! A cluster without most of its members: for a while, for good, and when nothing is left but a
-//! backup.
+//! Loss of the majority: temporary, permanent, and with only a backup left.
 
 use anyhow::{Context, ensure};
 use evergate_cluster_tests::capture::now;
@@ -20,7 +19,7 @@ fn start() -> Result<Trio> {
     Trio::start(Pace::Patient, Esp::InUdp, &[Gateway::usual()], |_| {})
 }
 
-/// The members but these.
+/// All members except these.
 fn others(but: &[usize]) -> Vec<usize> {
     (0..MEMBERS).filter(|n| !but.contains(n)).collect()
 }
@@ -29,7 +28,7 @@ fn name(n: usize) -> String {
     format!("m{}", n + 1)
 }
 
-/// What a member that does not run is asked to do is refused.
+/// Checks that an offline command on a stopped member is refused.
 fn refused(trio: &Trio, n: usize, arguments: &[&str], why: &str) -> Result<()> {
     let error = promise::refused(trio.members[n].offline(arguments))?;
     ensure!(error.to_string().contains(why), "{error:#}");
@@ -99,7 +98,7 @@ fn one_of_three_goes_on_as_another_generation() -> Result<()> {
         anyhow::bail!("three members");
     };
     refused(&trio, survivor, &["recover"], "in use by another process")?;
-    // One dies, and one is only cut off, which nobody can tell from here.
+    // One member dies and one is only cut off, which looks the same from here.
     trio.members[owner].kill9()?;
     trio.members[survivor].kill9()?;
     flow.stop().has_no_duplicate()?;
@@ -124,8 +123,8 @@ fn one_of_three_goes_on_as_another_generation() -> Result<()> {
     until(secs(20), "the gateway is served", || {
         trio.serves(survivor, G)
     })?;
-    // Who ran all the time hears of it, and says so; what it has is good for nothing from then on,
-    // whether it is heard or not.
+    // The member that kept running learns of the new generation and logs it. Its state is then
+    // unusable, whether or not it is reachable.
     trio.cut(cut, false)?;
     logs(&trio, cut, "generation 2 of this cluster has begun")?;
     until(secs(10), "it serves nothing", || Ok(!trio.serves(cut, G)?))?;
@@ -134,7 +133,7 @@ fn one_of_three_goes_on_as_another_generation() -> Result<()> {
     trio.members[cut].spawn(&[])?;
     ends_with(&mut trio, cut, "generation 2 of this cluster has begun")?;
     trio.cut(cut, false)?;
-    // So does who starts again with what it had.
+    // The same applies to a member that restarts with its old state.
     trio.members[owner].spawn(&[])?;
     ends_with(&mut trio, owner, "generation 2 of this cluster has begun")?;
 
@@ -197,8 +196,8 @@ fn without_a_majority_the_owner_falls_silent_and_goes_on_later() -> Result<()> {
     )?;
     logs(&trio, owner, "lease-over")?;
     logs(&trio, owner, "majority-lost")?;
-    // What it sent before that was allowed; from now on neither it nor its kernel says anything,
-    // though the protected network goes on to send.
+    // Earlier packets were allowed. From now on neither the member nor its kernel sends anything,
+    // although the protected network keeps sending.
     thread::sleep(secs(1));
     let silent = now();
     thread::sleep(secs(3));

@@ -56,15 +56,15 @@ fn strongswan_6_1_roams_while_members_are_killed() -> Result<()> {
     roams_while_members_are_killed(Esp::Plain)
 }
 
-/// Where the peer is in each family, and how a member names that.
+/// The peer's address in each family, and the endpoint a member reports for it.
 const HOMES: [(&str, &str); 2] = [
     ("192.0.2.1/24", "192.0.2.1:4500"),
     ("2001:db8::1/64", "[2001:db8::1]:4500"),
 ];
 
-/// The peer loses its address of one family at the moment when the member that serves it is killed,
-/// and goes on with the other family: to there so many times, and back. Both ends must be for both
-/// addresses of the gateway: a peer is told only of those that the connection is for.
+/// The peer loses its address in one family just as its member is killed, and switches to the other
+/// family, back and forth `moves` times. Both ends must list both gateway addresses, because only
+/// the connection's addresses are announced to a peer.
 fn changes_family_while_members_are_killed(esp: Esp, moves: usize) -> Result<()> {
     let mut trio = Trio::start(Pace::Patient, esp, &[Gateway::usual()], |c| {
         c.mobike = true;

@@ -15,10 +15,10 @@ use std::{collections::BTreeSet, fs, path::PathBuf};
 
 const G: &str = "g1";
 
-/// So many bytes are to be looked through, of what is at rest and of what goes over the wire.
+/// Minimum number of bytes to search, both at rest and on the wire.
 const ENOUGH: usize = 100_000;
 
-/// What members have at rest, and their logs.
+/// The members' state files and logs.
 fn at_rest(trio: &Trio) -> Result<Vec<PathBuf>> {
     let mut files = Vec::new();
     for member in &trio.members {
@@ -39,7 +39,7 @@ fn size(files: &[PathBuf]) -> Result<usize> {
 #[test]
 fn no_key_leaves_the_memory_of_a_member() -> Result<()> {
     let mut trio = Trio::start(Pace::Patient, Esp::InUdp, &[Gateway::usual()], |_| {})?;
-    // What members say to each other.
+    // Capture the traffic between members.
     let wire = trio.lab.dir().join("members.pcap");
     let log = trio.lab.dir().join("members-tcpdump.log");
     let namespace = trio.lab.namespace("gw");
@@ -65,7 +65,7 @@ fn no_key_leaves_the_memory_of_a_member() -> Result<()> {
         let zero = core.is_some_and(|line| line.split_whitespace().nth(4) == Some("0"));
         ensure!(zero, "m{} may dump its memory: {core:?}", n + 1);
     }
-    // How much members say depends on how often they come to it.
+    // The amount of cluster traffic depends on how often members get to run.
     until(secs(60), "there is enough to look through", || {
         let on_wire = usize::try_from(fs::metadata(&wire)?.len())?;
         Ok(size(&at_rest(&trio)?)? > ENOUGH && on_wire > ENOUGH)

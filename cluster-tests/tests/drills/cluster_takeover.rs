@@ -1,6 +1,5 @@
-//! A member is killed or ends, and another one goes on with its
-//! tunnels: the same SPIs, no new authentication, and no IV twice (which every
-//! drill checks).
+//! A member is killed or shuts down, and another takes over its tunnels: same SPIs, no
+//! reauthentication, and no IV reuse (which every drill checks).
 
 use anyhow::ensure;
 use evergate_cluster_tests::capture::now;
@@ -153,12 +152,12 @@ fn a_member_whose_disk_was_wiped_joins_again_and_takes_over() -> Result<()> {
     Ok(())
 }
 
-/// A handover interrupts traffic for less than this: at least every other one, because a stall of
-/// the machine is in the gap, too.
+/// Limit on a handover's traffic gap. Only half of the handovers must meet it, because gaps include
+/// machine stalls.
 const HANDOVER: Duration = millis(100);
 
-/// Handovers lost nothing, and nothing came twice. The kernel cannot hold ESP back: there, what
-/// comes between two owners is dropped, and nothing else. Yields the longest gap.
+/// Checks that handovers lost and duplicated nothing, and returns the longest gap. The kernel
+/// cannot hold ESP back, so it may drop packets that arrive between two owners, but no others.
 fn lost_nothing(trio: &Trio, handovers: usize, what: &str, report: &Report) -> Result<Duration> {
     let count = |way: &Direction| (way.sent, way.lost, way.reordered);
     eprintln!(
@@ -193,7 +192,7 @@ fn drains(mut trio: Trio, family: Family) -> Result<()> {
         let name = format!("m{}", active + 1);
         trio.members[active].ctl(&["drain", &name])?;
         assert_ne!(trio.active(G)?, active);
-        // The former owner relays for a second; and a peer's whole window is past.
+        // Outlast the former owner's one-second relay and the peer's whole window.
         flow.runs(1200, secs(20))?;
         gaps.push(lost_nothing(
             &trio,
@@ -228,7 +227,7 @@ fn a_drained_member_loses_nothing_of_packet_sockets() -> Result<()> {
     drains(start_with_packet_sockets()?, V4)
 }
 
-/// Faster than neighbours and relays forget where a gateway was.
+/// The gateway moves faster than neighbour and relay entries expire.
 #[test]
 fn a_gateway_that_moves_again_and_again_loses_no_packet() -> Result<()> {
     let mut trio = start(Esp::InUdp)?;
@@ -245,7 +244,7 @@ fn a_gateway_that_moves_again_and_again_loses_no_packet() -> Result<()> {
     flow.runs(1200, secs(20))?;
     lost_nothing(&trio, 20, "20 moves", &flow.stop())?;
     trio.keeps(G, &spis)?;
-    // The peer was always answered by whoever had the gateway, and in the end by one alone.
+    // The current owner always answered the peer, and in the end only one member does.
     let taken = now();
     let flow = trio.traffic(V4, 4)?;
     flow.runs(100, secs(10))?;
@@ -339,7 +338,7 @@ fn a_clock_that_is_a_day_ahead_ends_no_tunnel() -> Result<()> {
     })?;
     let (spis, established) = (trio.up(G)?, now());
     let active = trio.active(G)?;
-    // Whoever takes over has another clock, and so has the former owner when it comes back.
+    // The successor has a different clock, as does the former owner when it returns.
     for n in (0..MEMBERS).filter(|n| *n != active) {
         trio.members[n].kill9()?;
         trio.members[n].start_again(AHEAD)?;

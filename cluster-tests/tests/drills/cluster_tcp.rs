@@ -36,7 +36,7 @@ fn a_peer_behind_a_firewall_survives_a_kill_and_a_drain_by_tcp() -> Result<()> {
     eprintln!("traffic again {:?} after the kill", killed.elapsed());
     trio.keeps(G, &spis)?;
     trio.start_again(active)?;
-    // A drain: the tunnel stays, by another connection.
+    // After a drain the tunnel continues on a new connection.
     let active = trio.active(G)?;
     trio.members[active].ctl(&["drain", &format!("m{}", active + 1)])?;
     flow.runs(100, secs(20))?;

@@ -1,5 +1,5 @@
-//! Transport mode of a virtual gateway: it is with the gateway's address, and so with whichever
-//! member has that.
+//! Transport mode on a virtual gateway: the SA is bound to the gateway's address and follows it
+//! between members.
 
 use anyhow::ensure;
 use evergate_cluster_tests::capture::now;
@@ -17,7 +17,7 @@ const G: &str = "g1";
 /// A cipher that sends no IV (RFC 8750).
 const IMPLICIT: &str = "aes128gcm16iiv";
 
-/// Asks for transport mode and [`IMPLICIT`], and would do without either.
+/// Requests transport mode and [`IMPLICIT`], but requires neither.
 fn what_not_every_plane_can(connection: &mut Connection) {
     connection.host_to_host();
     connection.esp = vec![IMPLICIT.into(), "aes128gcm16".into()];

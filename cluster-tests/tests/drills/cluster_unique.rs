@@ -1,4 +1,4 @@
-//! A peer that lost its state comes again, and the active member dies in the middle of it.
+//! The active member dies while a peer that lost its state reconnects.
 
 use crate::cluster_exchanges::armed;
 use evergate_cluster_tests::connection::Connection;
@@ -10,8 +10,8 @@ use evergate_cluster_tests::{Result, secs};
 
 const G: &str = "g1";
 
-/// The record of the new SA is committed, and with it that the old one goes; whoever goes on sees
-/// to it.
+/// The new SA's record is committed along with the decision to remove the old SA, which the
+/// successor carries out.
 #[test]
 fn the_member_dies_before_it_tells_the_old_sa() -> Result<()> {
     let (mut trio, doomed) = armed("after-commit:IKE_AUTH:2", |_| {})?;

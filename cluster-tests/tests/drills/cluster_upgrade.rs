@@ -1,5 +1,4 @@
-//! What is changed while a cluster goes on: its key, its certificates, and the version of the
-//! program.
+//! Changes to a running cluster: its key, its certificates and the program version.
 
 use anyhow::{Context, ensure};
 use evergate_cluster_tests::cluster::{Gateway, MEMBERS, Pace, Trio};
@@ -16,15 +15,15 @@ use std::{collections::BTreeSet, fs, path::PathBuf};
 
 const G: &str = "g1";
 
-/// The environment in which a member is of a newer version: it knows another level of the
-/// replicated format, which adds nothing.
+/// Environment that makes a member act as a newer release, supporting another version of the
+/// replicated format that adds nothing.
 const NEWER: [(&str, &str); 1] = [("EVERGATE_LEVEL", "2")];
 
 fn key_file(trio: &Trio, n: usize) -> PathBuf {
     trio.members[n].dir().join("cluster.key")
 }
 
-/// Changes the first member's file of keys, and gives the others the same.
+/// Changes the first member's key file and copies it to the others.
 fn change_keys(trio: &mut Trio, how: &str, members: impl Iterator<Item = usize>) -> Result<()> {
     let first = key_file(trio, 0);
     if !how.is_empty() {
@@ -40,14 +39,14 @@ fn change_keys(trio: &mut Trio, how: &str, members: impl Iterator<Item = usize>)
     Ok(())
 }
 
-/// What a member says of the keys of all.
+/// All members' keys, as reported by member `n`.
 fn keys(trio: &Trio, n: usize) -> Result<Vec<Value>> {
     let text = trio.members[n].ctl(&["keys", "--json"])?;
     let all: Value = serde_json::from_str(&text)?;
     Ok(all.as_array().context("no keys")?.clone())
 }
 
-/// The keys for which something holds, according to any member.
+/// The keys that match a predicate on any member.
 fn named(keys: &[Value], which: impl Fn(&Value) -> bool) -> BTreeSet<String> {
     let chosen = keys.iter().filter(|k| which(k));
     chosen
@@ -66,7 +65,7 @@ fn the_cluster_key_changes_under_traffic() -> Result<()> {
         old = named(&all, |k| k["used"] == true && k["needed"] == true);
         Ok(all.len() == MEMBERS && old.len() == 1)
     })?;
-    // The key of who has not all of it yet is not used.
+    // A key is not used until all members have it.
     change_keys(&mut trio, "--rotate", 0..1)?;
     until(secs(20), "one member has another key", || {
         Ok(keys(&trio, 1)?.len() == MEMBERS + 1)
@@ -112,7 +111,7 @@ fn the_cluster_key_changes_under_traffic() -> Result<()> {
     trio.finish().map(drop)
 }
 
-/// Waits until all members have read their files again so many times.
+/// Waits until all members have reloaded their files `times` times.
 fn read_again(trio: &mut Trio, times: usize) -> Result<()> {
     for n in 0..MEMBERS {
         trio.signal(n, Signal::SIGHUP)?;
@@ -144,8 +143,7 @@ fn another_authority_takes_the_place_of_the_first() -> Result<()> {
     let path = new.to_str().context("path")?.to_owned();
     run(&[&binary()?, "pki", "init", &path])?;
     let authority = |dir: &std::path::Path| fs::read_to_string(dir.join("ca.pem"));
-    // Both authorities are believed, then all have a certificate of the new one, then only that is
-    // believed.
+    // Trust both CAs, give all members certificates from the new one, then trust only that.
     fs::write(old.join("ca.pem"), authority(&old)? + &authority(&new)?)?;
     read_again(&mut trio, 1)?;
     for n in 1..=MEMBERS {
@@ -167,7 +165,7 @@ fn another_authority_takes_the_place_of_the_first() -> Result<()> {
     flow.runs(100, secs(20))?;
     trio.start_again(active)?;
     is_well(&trio, active)?;
-    // What cannot be used is refused, and nothing changes.
+    // An invalid file is rejected, and nothing changes.
     fs::write(old.join(format!("m{}.pem", other + 1)), "nothing")?;
     trio.signal(other, Signal::SIGHUP)?;
     until(secs(20), "the file is refused", || {
@@ -179,7 +177,7 @@ fn another_authority_takes_the_place_of_the_first() -> Result<()> {
     trio.finish().map(drop)
 }
 
-/// Whether a member uses a later level of the replicated format than the first.
+/// Whether a member uses a later version of the replicated format than the first.
 fn is_raised(trio: &Trio, n: usize) -> Result<bool> {
     Ok(trio.members[n].log()?.contains("event=\"format-raised\""))
 }
@@ -196,7 +194,7 @@ fn an_upgrade_one_by_one_loses_nothing() -> Result<()> {
         trio.members[n].stop()?;
         trio.members[n].start_again(&NEWER)?;
         trio.members[n].ctl(&["drain", &name, "--undo"])?;
-        // Both versions do all that there is to do.
+        // Both versions are fully functional.
         trio.peer.rekey_child(C1)?;
         trio.agree(G, 1)?;
         flow.runs(50, secs(20))?;
@@ -209,7 +207,7 @@ fn an_upgrade_one_by_one_loses_nothing() -> Result<()> {
     flow.runs(50, secs(20))?;
     flow.stop().is_lossless()?;
     trio.agree(G, 1)?.ike_only().are_still(&up.ike_only())?;
-    // There is no way back, and that is said.
+    // A downgrade is refused with an explanation.
     trio.members[0].stop()?;
     trio.members[0].spawn(&[])?;
     until(secs(20), "the older version says what is wrong", || {

@@ -1,6 +1,6 @@
-//! What a cluster's hosts do besides: they route packets for peers that another
-//! member serves, talk to each other whatever is protected, and run programs that
-//! take away what members need.
+//! Other activity on a cluster's hosts: routing packets for peers that another member serves,
+//! reaching each other regardless of protected prefixes, and running programs that remove what
+//! members need.
 
 use anyhow::ensure;
 use evergate_cluster_tests::cluster::{Gateway, MEMBERS, Pace, Trio, host};
@@ -23,18 +23,18 @@ fn carries(trio: &Trio) -> Result<()> {
     flow.stop().has_no_duplicate()
 }
 
-/// The network between members, and that of the gateway, are parts of everything.
+/// A catch-all selector also covers the cluster network and the gateway's network.
 #[test]
 fn members_reach_each_other_whatever_is_protected() -> Result<()> {
     let mut trio = start(|peer| peer.local_ts = vec!["0.0.0.0/0".into()])?;
     for n in 0..MEMBERS {
-        // As many distributions have it: a packet is dropped if there is no way back to its sender.
+        // As in many distributions, drop packets with no route back to their sender.
         let filter = "net.ipv4.conf.raft0.rp_filter=2";
         trio.lab.exec(&host(n), &["sysctl", "-qw", filter])?;
     }
     let spis = trio.up(G)?;
     carries(&trio)?;
-    // What they leave closed must not keep them from each other.
+    // The prefixes that members leave closed must not block cluster traffic.
     for member in &mut trio.members {
         member.kill9()?;
     }
@@ -102,7 +102,7 @@ fn an_address_that_another_program_removes_is_put_back() -> Result<()> {
     trio.finish().map(drop)
 }
 
-/// Without its device a member carries nothing any more, and it cannot have another.
+/// A member that loses its device can neither carry traffic nor get a new one.
 #[test]
 fn a_member_that_loses_its_device_loses_its_gateway() -> Result<()> {
     let mut trio = start(|_| {})?;

@@ -1,4 +1,4 @@
-//! What SAs have carried counts over a takeover.
+//! SA usage counters survive a takeover.
 
 use crate::cluster_exchanges::armed;
 use evergate_cluster_tests::cluster::{Gateway, Pace, Trio};
@@ -9,15 +9,14 @@ use evergate_cluster_tests::{Result, secs, until};
 
 const G: &str = "g1";
 
-/// After so many packets the Child SA is replaced, or up to a tenth earlier.
+/// Packet count at which the Child SA is rekeyed, or up to a tenth earlier.
 const REKEY: u32 = 3000;
 
-/// So many pass before the kill, and with as many as `REKEY` allows after it nobody would have
-/// counted them.
+/// Packets sent before the kill. If a full `REKEY` passes afterwards, these were not counted.
 const BEFORE: usize = 2000;
 
-/// Kills the active member after so many datagrams in each direction; says how many there were in
-/// all when this came true.
+/// Kills the active member after `before` datagrams in each direction. Returns the total count at
+/// which `done` became true.
 fn counted_on(
     mut trio: Trio,
     before: usize,
@@ -41,8 +40,8 @@ fn counted_on(
     Ok(carried)
 }
 
-/// The successor replaces the Child SA when both members have carried what is allowed, not when it
-/// has done so by itself.
+/// The successor rekeys the Child SA when both members' combined usage reaches the limit, not just
+/// its own.
 #[test]
 fn packets_are_counted_on_by_the_successor() -> Result<()> {
     let trio = Trio::start(Pace::Patient, Esp::InUdp, &[Gateway::usual()], |c| {
@@ -59,8 +58,8 @@ fn packets_are_counted_on_by_the_successor() -> Result<()> {
     Ok(())
 }
 
-/// Likewise for the IKE SA, which the peer is asked to authenticate anew: there packets of both
-/// directions count together.
+/// Likewise for the IKE SA, which the peer is asked to reauthenticate. Here both directions count
+/// together.
 #[test]
 fn packets_of_all_child_sas_are_counted_on_by_the_successor() -> Result<()> {
     let trio = Trio::start(Pace::Patient, Esp::InUdp, &[Gateway::usual()], |c| {

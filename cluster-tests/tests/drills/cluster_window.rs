@@ -1,5 +1,4 @@
-//! Several requests of the cluster are under way at once (RFC 7296 §2.3), and the active member
-//! dies.
+//! The active member dies with several of the cluster's requests in flight (RFC 7296 §2.3).
 
 use evergate_cluster_tests::cluster::{Gateway, Pace, Trio};
 use evergate_cluster_tests::duo::C1;
@@ -13,16 +12,16 @@ use nix::unistd::Pid;
 const G: &str = "g1";
 const SECOND: &str = "c1-v6";
 
-/// What becomes of the answers before the kill.
+/// The responses that are lost before the kill.
 #[derive(Clone, Copy, PartialEq)]
 enum Answers {
-    /// None comes.
+    /// All are lost.
     Lost,
-    /// The first that the peer sends is lost, and another one comes.
+    /// The peer's first response is lost, and another arrives.
     OneLost,
 }
 
-/// How many Child SAs there are that were not there before.
+/// Counts the Child SAs that are not in `before`.
 fn made_since(sas: &[IkeSa], before: &Spis) -> usize {
     let all = sas.iter().flat_map(|sa| &sa.children);
     all.filter(|c| !before.child.contains(&(c.spi_in, c.spi_out)))
@@ -33,9 +32,9 @@ fn the_active_member_dies(answers: Answers) -> Result<()> {
     let mut trio = Trio::start_against_member(Pace::Patient, &[Gateway::usual()], |c| {
         c.window = 4;
         c.split = true;
-        // Long enough for what is looked for: when a lost answer was asked for again it is over.
+        // Long enough to observe the state under test, which ends with the retransmission.
         c.retransmit = "timeout = \"5s\"".to_owned();
-        // strongSwan's user space has none of these.
+        // strongSwan's userspace ESP does not support these.
         c.esp = vec!["aes256gcm16-x25519-esn".into()];
     })?;
     for child in [C1, SECOND] {

@@ -1,5 +1,5 @@
-//! Garbage, and real messages truncated at every length, from a stranger and
-//! from the peer's own address: silence, and the tunnel goes on.
+//! Garbage and real messages truncated at every length, from an attacker's address and the peer's
+//! own: they get no response, and the tunnel keeps working.
 
 use evergate_cluster_tests::capture::packets;
 use evergate_cluster_tests::duo::{C1, Duo, Setup};
@@ -14,8 +14,8 @@ use std::time::Duration;
 
 const MARKER: [u8; 4] = [0; 4];
 
-/// Who sends all this. The receiver's socket buffers have to hold, also while the machine stalls,
-/// and the flow beside is to get its turn.
+/// A paced sender. It must neither overflow the receiver's socket buffers, even during a machine
+/// stall, nor starve the concurrent flow.
 struct Sender<'a> {
     socket: UdpSocket,
     lab: &'a Lab,
@@ -36,13 +36,13 @@ impl Sender<'_> {
     }
 }
 
-/// How many bytes wait in the gateway's UDP sockets.
+/// Number of bytes queued in the gateway's UDP sockets.
 fn unread(lab: &Lab) -> Result<u64> {
     let tables = lab.on("gw", || {
         let table = |name| std::fs::read_to_string(format!("/proc/thread-self/net/{name}"));
         Ok([table("udp")?, table("udp6")?])
     })?;
-    // The fifth word of a line: what waits to be sent, a colon, and what waits to be read.
+    // The fifth field holds the send and receive queue lengths, separated by a colon.
     let waiting = |line: &str| {
         let (_, read) = line.split_whitespace().nth(4)?.split_once(':')?;
         u64::from_str_radix(read, 16).ok()
@@ -93,7 +93,7 @@ fn garbage(to: &Sender<'_>, random: &mut Random) -> Result<()> {
     Ok(())
 }
 
-/// What the peer has sent: a message of each exchange, and an ESP packet.
+/// Returns samples of the peer's traffic: a message of each exchange, and an ESP packet.
 fn recorded(duo: &Duo) -> Result<(Vec<Vec<u8>>, Vec<u8>)> {
     let (mut messages, mut last) = (Vec::new(), None);
     until(secs(20), "something to begin with", || {

@@ -28,7 +28,7 @@ fn wireshark_opens_everything_with_the_key_log() -> Result<()> {
     duo.agree(1)?;
     let report = flow.stop();
     let keys = duo.member.dir().join("keys");
-    // The capture may be a while behind.
+    // The capture may lag.
     let mut decoded = Decoded::default();
     until(secs(30), "the capture has all of it", || {
         decoded = decode(&duo.capture.copy()?, &keys)?;

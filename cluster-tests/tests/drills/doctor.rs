@@ -1,5 +1,5 @@
-//! What a configuration and a host do to tunnels, the doctor says before anybody
-//! has to look at packets.
+//! The doctor reports configuration and host problems that affect tunnels, without any need to
+//! inspect packets.
 
 use anyhow::ensure;
 use evergate_cluster_tests::duo::{Duo, Setup};
@@ -7,7 +7,7 @@ use evergate_cluster_tests::lab::Family::V4;
 use evergate_cluster_tests::{Result, secs, until};
 use std::fs;
 
-/// Waits until the member says all of this.
+/// Waits until the doctor's output contains all of `parts`.
 fn says(duo: &Duo, parts: &[&str]) -> Result<()> {
     until(secs(60), "the doctor says what is wrong", || {
         let told = duo.member.ctl(&["doctor"])?;
@@ -30,7 +30,7 @@ fn what_keeps_a_tunnel_from_working_is_found() -> Result<()> {
             "AUTHENTICATION_FAILED",
         ],
     )?;
-    // What a host's network and other programs do.
+    // Problems caused by the host's network and other programs.
     for args in [
         "route add 10.10.1.0/24 via 192.0.2.1",
         "rule add to 10.10.1.0/24 lookup main priority 100",
@@ -41,7 +41,7 @@ fn what_keeps_a_tunnel_from_working_is_found() -> Result<()> {
     let settings = ["net.ipv4.ip_forward=0", "net.ipv4.conf.up0.rp_filter=1"];
     duo.lab
         .exec("gw", &[&["sysctl", "-qw"], &settings[..]].concat())?;
-    // And what an operator does to the file.
+    // An operator's mistake in the file.
     let file = duo.member.dir().join("evergate.toml");
     fs::write(&file, fs::read_to_string(&file)? + "[conections]\n")?;
     says(

@@ -1,4 +1,4 @@
-//! What the documents show is what the program does.
+//! Checks that the program behaves as the documentation shows.
 
 use evergate_cluster_tests::Result;
 use evergate_cluster_tests::member::binary;

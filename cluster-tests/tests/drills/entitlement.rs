@@ -1,4 +1,5 @@
-//! Peers with a valid login that want packets of others, and one that has moved and wants its own.
+//! Authenticated peers that claim other peers' traffic, and a peer that claims its own after
+//! moving.
 
 use crate::addresses::{Crowd, pools, roaming};
 use crate::mobike::{at, relocate};
@@ -12,8 +13,8 @@ use evergate_cluster_tests::promise::{Promise, refused};
 use evergate_cluster_tests::sa::{Endpoint, Spis};
 use evergate_cluster_tests::{Result, millis, secs};
 
-/// Peer 1 has the first address of a pool, and peer 3 wants something that it may not have. Peer 1
-/// goes on.
+/// Peer 1 has a pool's first address, and peer 3 requests something it is not entitled to. Peer 1
+/// is unaffected.
 fn wants((peer, gateway): (Connection, Connection), notify: &str, cause: &str) -> Result<()> {
     let pools = pools("10.99.0.1-10.99.0.9", "fd00:99::/112");
     let crowd = Crowd::start(&[roaming(1, &["0.0.0.0"]), (peer, gateway)], &pools)?;
@@ -67,8 +68,8 @@ fn without_a_virtual_address_a_peer_that_has_moved_rekeys_as_before() -> Result<
     let (before, established) = (duo.agree(1)?, now());
     relocate(&duo.lab, "peer1", 1, 101)?;
     at(&duo.member, "192.0.2.101:4500")?;
-    // Its ESP cannot change addresses, so it makes the Child SA anew, with the selectors that there
-    // are.
+    // The peer's ESP cannot change addresses, so it rekeys the Child SA with the existing
+    // selectors.
     let moved = duo.agree_on(1, |now| now.child.is_disjoint(&before.child))?;
     duo.peer.rekey_child(C1)?;
     let after = duo.agree_on(1, |now| now.child.is_disjoint(&moved.child))?;

@@ -9,7 +9,7 @@ use evergate_cluster_tests::strongswan::Esp::{self, InUdp, Plain};
 use evergate_cluster_tests::wire::{Exchange, Kind, Loss, lose, sent_just};
 use evergate_cluster_tests::{Result, secs, until};
 
-/// Who starts.
+/// The initiator.
 #[derive(Clone, Copy, PartialEq)]
 enum By {
     Peer,
@@ -213,7 +213,7 @@ fn a_second_child_by_the_member() -> Result<()> {
     two_children(Member, Plain)
 }
 
-/// The peer asks again, and gets the same bytes (RFC 7296 §2.1), at which every drill looks.
+/// The peer retransmits and gets identical bytes (RFC 7296 §2.1), which every drill checks.
 #[test]
 fn an_answer_that_is_lost_is_sent_again() -> Result<()> {
     let duo = Duo::start(&Setup::new(V4))?;

@@ -1,5 +1,5 @@
-//! Many half-open IKE SAs: from the threshold on a cookie is demanded, and who
-//! returns it gets in (RFC 7296 §2.6).
+//! Many half-open IKE SAs: once the threshold is reached a cookie is demanded, and peers that
+//! return it are admitted (RFC 7296 §2.6).
 
 use anyhow::Context;
 use evergate_cluster_tests::capture::{Capture, packets};
@@ -29,7 +29,8 @@ pub(crate) fn first_message(capture: &Capture) -> Result<Vec<u8>> {
     first.context("no IKE_SA_INIT")
 }
 
-/// A lab in which peer 1 was up once, a stranger in it, and the first message of the peer.
+/// Returns a lab in which peer 1 has connected once, an attacker's host, and the peer's first
+/// message.
 fn recorded() -> Result<(Duo, String, Vec<u8>)> {
     let mut setup = Setup::new(V4);
     setup.gateway.remote = "192.0.2.0/24".into();
@@ -49,7 +50,7 @@ fn is_cookie(response: &[u8]) -> bool {
         && response.get(34..36) == Some(&[0x40, 6])
 }
 
-/// An address that begins one IKE SA after the other has to return cookies; nobody else has to.
+/// Only the address that keeps initiating IKE SAs has to return cookies.
 #[test]
 fn a_flood_from_one_address_costs_nobody_else_a_round_trip() -> Result<()> {
     let (duo, stranger, mut message) = recorded()?;
@@ -88,7 +89,7 @@ fn a_flood_from_one_address_costs_nobody_else_a_round_trip() -> Result<()> {
 fn a_flood_of_first_messages_costs_the_peer_one_round_trip() -> Result<()> {
     let (duo, stranger, mut message) = recorded()?;
     let mut random = Random(8);
-    // Each address stays below what one address may have.
+    // Each address stays below the per-address limit.
     let mut hostile = Vec::new();
     for n in 100..110_u8 {
         let address = format!("192.0.2.{n}");
@@ -102,7 +103,7 @@ fn a_flood_of_first_messages_costs_the_peer_one_round_trip() -> Result<()> {
             std::thread::sleep(millis(1));
         }
     }
-    // Of each address three are taken without a cookie: just as many as there may be in all.
+    // Three per address are accepted without a cookie, which exactly reaches the global threshold.
     until(secs(20), "the member is flooded", || {
         let status = duo.member.status()?;
         anyhow::ensure!(status["ike_half_open"].as_u64() >= Some(30), "{status}");
@@ -125,14 +126,14 @@ fn a_flood_of_first_messages_costs_the_peer_one_round_trip() -> Result<()> {
     Ok(())
 }
 
-/// How many different IKE_SA_INIT requests the peer has sent.
+/// Number of distinct IKE_SA_INIT requests the peer has sent.
 fn count(duo: &Duo) -> Result<usize> {
     let peer = V4.outer(1);
     let all = sent(&duo.capture, &peer, Exchange::SaInit, Kind::Request)?;
     Ok(different(&all))
 }
 
-/// There are so many of them.
+/// Checks that the peer has sent exactly `count` distinct IKE_SA_INIT requests.
 fn first_messages(duo: &Duo, count: usize) -> Result<()> {
     let peer = V4.outer(1);
     sent_just(&duo.capture, &peer, Exchange::SaInit, Kind::Request, count)

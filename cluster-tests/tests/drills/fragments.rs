@@ -46,8 +46,8 @@ fn start_with(
 }
 
 fn long_auth(by_peer: bool, outer: Family, esp: Esp) -> Result<()> {
-    // The answer has one identity only: it is fragmented because whoever answers wants smaller
-    // ones.
+    // The response has only one identity. It is fragmented because the responder uses a smaller
+    // fragment size.
     let small_answers = |setup: &mut Setup| {
         let answers = match by_peer {
             true => &mut setup.gateway,
@@ -70,7 +70,7 @@ fn long_auth(by_peer: bool, outer: Family, esp: Esp) -> Result<()> {
     }
     let found = duo.finish()?;
     for (n, kind) in both {
-        // Repetitions count, too.
+        // Retransmissions count too.
         assert!(found.fragments_of(&outer.outer(n), Exchange::Auth, kind) >= 2);
     }
     assert_eq!(found.fragments, 0);
@@ -120,7 +120,7 @@ fn rekeys_by_both_sides_in_small_fragments() -> Result<()> {
     Ok(())
 }
 
-/// What shows that the path is as bad as the drills above say.
+/// Control test: the path is as restrictive as the drills above assume.
 #[test]
 fn without_fragmentation_a_long_auth_does_not_arrive() -> Result<()> {
     let change = |c: &mut Connection| {
@@ -129,7 +129,7 @@ fn without_fragmentation_a_long_auth_does_not_arrive() -> Result<()> {
     };
     let duo = start(V4, InUdp, change)?;
     assert!(duo.peer.initiate_within(C1, 4).is_err());
-    // The peer goes on trying, also if it had not come so far yet.
+    // The peer keeps trying, even if it has not reached IKE_AUTH yet.
     let peer = V4.outer(1);
     until(secs(30), "the peer has sent IKE_AUTH", || {
         let asked = sent(&duo.capture, &peer, Exchange::Auth, Kind::Request)?;

@@ -1,4 +1,4 @@
-//! Headers and errors between the networks: marks on the wire, and what routers say.
+//! Headers and errors between the networks: marks on the wire, and errors from routers.
 
 use anyhow::Context;
 use evergate_cluster_tests::duo::{C1, Duo, Setup};

@@ -1,5 +1,4 @@
-//! `updown`: what a program hears of Child SAs that come and go, and of the processes that serve
-//! them.
+//! `updown`: hook events for Child SAs going up and down, and for the processes that serve them.
 
 use anyhow::Context;
 use evergate_cluster_tests::duo::{C1, Duo, Setup};
@@ -9,7 +8,7 @@ use evergate_cluster_tests::sa::Endpoint;
 use evergate_cluster_tests::{Result, secs, until};
 use std::fs;
 
-/// A setup whose gateway has it.
+/// A setup with the hook installed on the gateway.
 fn setup(hook: &Hook) -> Setup {
     let mut setup = Setup::new(V4);
     hook.install(&mut setup.gateway);
@@ -18,7 +17,7 @@ fn setup(hook: &Hook) -> Setup {
     setup
 }
 
-/// Waits until it was run for these verbs, and for nothing else; and yields the lines.
+/// Waits until the hook has run for exactly these verbs, and returns its lines.
 fn heard(hook: &Hook, verbs: &[&str]) -> Result<Vec<String>> {
     let lines = hook.ran(verbs.len())?;
     let heard: Vec<&str> = lines.iter().filter_map(|l| l.split(' ').next()).collect();
@@ -43,7 +42,7 @@ fn a_program_hears_of_up_takeover_release_and_down() -> Result<()> {
         (words[3], words[4]),
         (networks.0.as_str(), networks.1.as_str())
     );
-    // A new Child SA, or IKE SA, in the place of one is no news.
+    // Rekeying a Child SA or IKE SA does not run the hook.
     duo.peer.rekey_child(C1)?;
     let second = duo.agree_on(1, |now| now.child.is_disjoint(&first.child))?;
     duo.member.rekey_child(C1)?;
@@ -91,7 +90,7 @@ fn a_program_that_hangs_or_is_missing_holds_nothing_up() -> Result<()> {
     duo.member.terminate(C1)?;
     flow.stop().has_no_duplicate()?;
     assert!(!hook.lines_file().exists());
-    // The first one is killed when its time is over, and the other cannot be begun.
+    // The first hook is killed on timeout, and the second cannot be started.
     until(secs(120), "the log says so", || {
         let log = duo.member.log()?;
         Ok(log.contains("killed after 30 s") && log.matches("updown-failed").count() == 2)

@@ -15,12 +15,12 @@ fn up(duo: &Duo) -> Result<Spis> {
     duo.agree(1)
 }
 
-/// Sends so many echo requests, and more if none of them is answered.
+/// Sends `tries` echo requests, and more if none is answered.
 fn pings(duo: &Duo, tries: &str) -> Result<()> {
     pings_within(duo, tries, 30)
 }
 
-/// The same for so many seconds.
+/// The same with a timeout in seconds.
 fn pings_within(duo: &Duo, tries: &str, patience: u64) -> Result<()> {
     let to = &inside(1)[0];
     let command = [
@@ -61,12 +61,12 @@ fn the_first_packet_brings_the_tunnel_up() -> Result<()> {
     pings(&duo, "20")?;
     let second = up(&duo)?;
     assert!(second.ike.is_disjoint(&first.ike));
-    // What was dropped meanwhile never left in clear: there is no way for it.
+    // Packets dropped meanwhile never left in the clear: there is no route for them.
     duo.finish()?;
     Ok(())
 }
 
-/// The peer is killed, and comes back without its SAs once something holds of the member.
+/// Kills the peer, and restarts it without its SAs when `once` returns.
 fn comes_back(duo: Duo, setup: &Setup, once: impl FnOnce(&Member) -> Result<()>) -> Result<Duo> {
     let Duo {
         mut peer,
@@ -107,7 +107,7 @@ fn it_is_started_again_when_its_peer_died_and_came_back() -> Result<()> {
     Ok(())
 }
 
-/// Without `dpd_delay`: traffic that nobody answers is a reason to ask.
+/// Without `dpd_delay`, unanswered traffic triggers a liveness check.
 #[test]
 fn a_peer_that_forgot_everything_is_noticed_by_its_silence() -> Result<()> {
     let mut setup = Setup::new(V4);
@@ -170,8 +170,8 @@ fn a_name_is_looked_up() -> Result<()> {
     Ok(())
 }
 
-/// At the start, and again when the peer has closed both: one IKE SA has them, so none says that it
-/// is alone while there is another.
+/// Both children share one IKE SA, at startup and after the peer closes them, so no IKE SA sends
+/// INITIAL_CONTACT while another exists.
 #[test]
 fn children_that_start_together_are_in_one_ike_sa() -> Result<()> {
     let mut setup = Setup::new(V4).both(|c| c.split = true);

@@ -1,5 +1,5 @@
-//! What the kernel's data plane alone can do for a child: firewall marks, and the help of network
-//! cards. Runs in `cluster-tests/guest`.
+//! Child features specific to the kernel data plane: firewall marks and NIC offload. Runs in
+//! `cluster-tests/guest`.
 
 use crate::kernel_plane::in_kernel;
 use anyhow::{Context, ensure};
@@ -10,8 +10,8 @@ use evergate_cluster_tests::sa::Endpoint;
 use evergate_cluster_tests::strongswan::Esp;
 use evergate_cluster_tests::{Result, secs, until};
 
-/// Of the gateway's firewall: what is sent has all of these marks in one, and so has what came by
-/// the tunnel; the rule that marks what is to go into it is made later.
+/// The gateway's firewall, which counts sent packets and packets from the tunnel that carry the
+/// combined marks. The rule that marks traffic for the tunnel is added later.
 const FIREWALL: &str = "add table inet marks ; add counter inet marks sent ; add counter inet marks received ; \
     add chain inet marks pre { type filter hook prerouting priority mangle ; } ; \
     add chain inet marks out { type filter hook output priority 0 ; } ; \
@@ -19,7 +19,7 @@ const FIREWALL: &str = "add table inet marks ; add counter inet marks sent ; add
     add rule inet marks out ip protocol esp meta mark 0x37e6 counter name sent ; \
     add rule inet marks through iifname evergate0 meta mark and 0xf00 == 0x500 counter name received";
 
-/// What `mark_out` asks for.
+/// The rule that sets the mark `mark_out` requires.
 const MARK: &str = "add rule inet marks pre ip saddr 10.10.2.10 meta mark set 0x700";
 
 fn counted(duo: &Duo, name: &str) -> Result<u64> {
@@ -52,16 +52,16 @@ fn passes(duo: &Duo, when: &str) -> Result<()> {
     Ok(())
 }
 
-/// The child takes what has its mark, gives what it sends and receives others, and goes on so after
-/// a rekey and a restart. That the card is to help if it can changes nothing where it cannot; that
-/// it must leaves no Child SA.
+/// The child matches packets with its mark and sets other marks on those it sends and receives,
+/// also after a rekey and a restart. Without NIC support, optional offload has no effect and
+/// required offload leaves no Child SA.
 #[test]
 #[ignore = "needs a kernel with ESP: runs in cluster-tests/guest"]
 fn a_child_takes_what_is_marked_and_marks_what_it_sends_and_receives() -> Result<()> {
     let mut setup = Setup::new(V4).both(in_kernel);
     setup.esp = Esp::Kernel;
-    // ESP to an address that is protected by itself would be led into the tunnel again, if it lost
-    // our own mark.
+    // ESP to an address that is itself protected would loop back into the tunnel if it lost our
+    // mark.
     setup.peer.local_ts.push("192.0.2.1/32".into());
     setup.gateway.remote_ts.push("192.0.2.1/32".into());
     setup.gateway.dataplane = "mark = \"0xe6/0xff\"\n";

@@ -1,5 +1,5 @@
-//! strongSwan whose ESP is the kernel's, as most peers have it. Few kernels of test machines can do
-//! that: these drills run in `cluster-tests/guest`.
+//! strongSwan with kernel ESP, as most peers use. Few test machines support that, so these drills
+//! run in `cluster-tests/guest`.
 
 use crate::establish::both_families;
 use evergate_cluster_tests::Result;

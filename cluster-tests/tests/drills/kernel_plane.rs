@@ -1,5 +1,4 @@
-//! The member's ESP is the kernel's, and so is that of strongSwan: these drills run in
-//! `cluster-tests/guest`.
+//! Both the member and strongSwan use kernel ESP. These drills run in `cluster-tests/guest`.
 
 use crate::establish::both_families;
 use crate::mobike::{at, relocate};
@@ -12,15 +11,15 @@ use evergate_cluster_tests::strongswan::Esp;
 use evergate_cluster_tests::{Result, secs, until};
 use std::net::UdpSocket;
 
-/// More datagrams than a Child SA may send without asking for more numbers.
+/// More datagrams than a Child SA may send without reserving more sequence numbers.
 const MANY: usize = 34_000;
 
 pub(crate) fn in_kernel(c: &mut Connection) {
     c.plane = Plane::Kernel;
 }
 
-/// Rekeys by both ends, then the member is killed, and the kernel goes on without it, and with its
-/// successor. In the end more numbers are needed than there were.
+/// Both ends rekey, then the member is killed. The kernel keeps forwarding without it and with its
+/// successor. Finally the sequence number reservation must be extended.
 #[test]
 #[ignore = "needs a kernel with ESP: runs in cluster-tests/guest"]
 fn the_kernel_goes_on_while_the_member_does_not() -> Result<()> {
@@ -54,7 +53,7 @@ fn the_kernel_goes_on_while_the_member_does_not() -> Result<()> {
         .lab
         .on("host", || Ok(UdpSocket::bind((PROTECTED[0], 0))?))?;
     for _ in 0..MANY {
-        // What the queues have no room for counts for nothing.
+        // Queue overflows do not matter here.
         let _ = socket.send_to(&[0], (to.as_str(), 9));
     }
     until(secs(10), "the kernel knows of more numbers", || {
@@ -115,7 +114,7 @@ fn nothing_is_left_of_a_tunnel_in_udp() -> Result<()> {
 /// Whether the gateway's kernel has two states, and both are with this address.
 fn states_are_at(duo: &Duo, address: &str) -> Result<bool> {
     let states = duo.lab.exec("gw", &["ip", "xfrm", "state"])?;
-    // Without keys it is what the kernel makes for a packet that came when there was none.
+    // A state without keys is the kernel's placeholder for a packet that found no SA.
     let keyed = states.split("\nsrc ").filter(|s| s.contains("aead"));
     let ends: Vec<&str> = keyed.filter_map(|s| s.lines().next()).collect();
     let there = ends.iter().filter(|e| e.contains(address)).count();
@@ -123,8 +122,8 @@ fn states_are_at(duo: &Duo, address: &str) -> Result<bool> {
     Ok(true)
 }
 
-/// The peer goes to another address under traffic (RFC 4555). Its kernel has the same states there,
-/// and so has ours: the numbers go on.
+/// The peer changes its address under traffic (RFC 4555). Both kernels keep their states, and
+/// sequence numbers continue.
 #[test]
 #[ignore = "needs a kernel with ESP: runs in cluster-tests/guest"]
 fn states_follow_a_peer_that_moves() -> Result<()> {

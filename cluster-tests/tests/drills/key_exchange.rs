@@ -1,5 +1,5 @@
-//! A peer that insists on a key exchange of their own for Child SAs, and a member whose policy
-//! names none; and the other way round: IKE_AUTH shows nothing of it.
+//! A peer that requires a separate key exchange for Child SAs and a member whose policy has none,
+//! and vice versa. IKE_AUTH does not reveal the mismatch.
 
 use anyhow::ensure;
 use evergate_cluster_tests::duo::{C1, Duo, Setup};
@@ -55,7 +55,7 @@ fn both_sides_rekey_with_a_peer_that_has_none() -> Result<()> {
     duo.finish().map(drop)
 }
 
-/// There is no group that both have: the Child SA can only be had with an IKE SA of its own.
+/// With no common group, the Child SA can only be created along with a new IKE SA.
 #[test]
 fn what_the_peer_refuses_comes_with_a_new_ike_sa() -> Result<()> {
     let duo = Duo::start(&insisting("aes256gcm16-modp1536"))?;
@@ -65,7 +65,7 @@ fn what_the_peer_refuses_comes_with_a_new_ike_sa() -> Result<()> {
     until(secs(30), "there is no Child SA", || {
         Ok(duo.spis()?.child.is_empty())
     })?;
-    // It says that the peer refused, and begins anew.
+    // The member reports the peer's refusal and starts over.
     let refused = duo.member.initiate(C1, C1);
     ensure!(refused.is_err(), "the peer has made a Child SA");
     duo.agree_on(1, |now| {

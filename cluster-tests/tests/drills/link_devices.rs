@@ -1,5 +1,5 @@
-//! Plain ESP by packet sockets, on interfaces of several kinds. The firewalls of both ends let no
-//! ESP through, neither out nor in: what arrives went past IP.
+//! Plain ESP over packet sockets, on several interface types. Both firewalls block ESP in both
+//! directions, so any traffic that arrives has bypassed the IP stack.
 
 use anyhow::{Context, ensure};
 use evergate_cluster_tests::connection::Connection;
@@ -12,7 +12,7 @@ use evergate_cluster_tests::member::Member;
 use evergate_cluster_tests::sa::{Endpoint, Spis};
 use evergate_cluster_tests::{Result, millis, secs, until};
 
-/// What is on top of the interface to the wire.
+/// The type of device stacked on the outer interface.
 #[derive(Clone, Copy)]
 enum Kind {
     Nothing,
@@ -48,7 +48,7 @@ fn put_on_top(lab: &Lab, host: &str, n: u8, kind: Kind) -> Result<()> {
     lab.ip(host, &format!("addr add {}/64 dev out0 nodad", V6.outer(n)))
 }
 
-/// From now on IP neither takes nor sends ESP there.
+/// Blocks ESP in the host's IP stack, in both directions.
 fn refuse_esp(lab: &Lab, host: &str) -> Result<()> {
     lab.exec(host, &["nft", "add table inet none"])?;
     for hook in ["input", "output"] {
@@ -61,7 +61,7 @@ fn refuse_esp(lab: &Lab, host: &str) -> Result<()> {
     Ok(())
 }
 
-/// How many packets of ESP have come to IP there.
+/// Number of ESP packets that have reached the host's IP stack.
 fn come_to_ip(lab: &Lab, host: &str) -> Result<u64> {
     let text = lab.exec(host, &["nft", "list chain inet none input"])?;
     let mut words = text.split_whitespace();
@@ -69,7 +69,7 @@ fn come_to_ip(lab: &Lab, host: &str) -> Result<u64> {
     Ok(words.next().context("its value")?.parse()?)
 }
 
-/// Two members with traffic between them, in the order in which they end.
+/// Two members with traffic between them. Fields are in drop order.
 struct Ends {
     members: [Member; 2],
     lab: Lab,
@@ -120,7 +120,7 @@ fn carry(outer: Family, kind: Kind) -> Result<()> {
     let ends = Ends::start(outer, kind, "link_devices = [\"out0\"]\n")?;
     for inner in [V4, V6] {
         let flow = ends.traffic(inner)?;
-        // Until both know their neighbours, and all ways, packets go by IP.
+        // Packets use the IP stack until both members have resolved neighbours and routes.
         flow.runs(20, secs(30))?;
         let begun = flow.elapsed();
         let before = ends.come_to_ip()?;
@@ -158,8 +158,8 @@ rows! {
     a_bond: V4, Kind::Bond;
 }
 
-/// Without packet sockets nothing gets through these firewalls: who sees traffic above has seen
-/// packet sockets.
+/// Control test: without packet sockets nothing passes these firewalls, so the drills above did use
+/// them.
 #[test]
 fn without_packet_sockets_the_firewalls_refuse_all() -> Result<()> {
     let ends = Ends::start(V4, Kind::Nothing, "")?;

@@ -1,5 +1,5 @@
-//! Liveness checks from both sides just before a kill: what is harmless is not
-//! committed before its reply, and the SAs survive all the same.
+//! Liveness checks from both sides just before a kill. Harmless exchanges are not committed before
+//! the reply, yet the SAs survive.
 
 use evergate_cluster_tests::capture::{Capture, now};
 use evergate_cluster_tests::connection::Connection;
@@ -12,11 +12,11 @@ use evergate_cluster_tests::strongswan::Esp;
 use evergate_cluster_tests::wire::{Exchange, Kind};
 use evergate_cluster_tests::{Result, millis, secs, until};
 
-/// The two sides by their numbers. Each asks in a run of its own: of two that ask by the same clock
-/// one would be heard in time, and never have to ask.
+/// Host numbers of the two sides. Each sends its checks in a separate run: with equal timers, one
+/// side's checks would suppress the other's.
 pub(crate) const ASKERS: [u8; 2] = [1, GATEWAY];
 
-/// After which messages the member is killed: the request, and the response.
+/// The messages after which the member is killed: the request and the response.
 pub(crate) fn moments(asker: u8) -> [(String, Kind); 2] {
     let other = if asker == 1 { GATEWAY } else { 1 };
     [
@@ -25,7 +25,8 @@ pub(crate) fn moments(asker: u8) -> [(String, Kind); 2] {
     ]
 }
 
-/// Kills the member at both moments of its asker's checks; they are answered again afterwards.
+/// Kills the member at both points of a liveness check by `asker`, and verifies that checks are
+/// answered afterwards.
 fn kills(asker: u8, capture: &Capture, mut kill: impl FnMut() -> Result<()>) -> Result<()> {
     for (from, kind) in moments(asker) {
         capture.wait_for(&from, Exchange::Informational, kind)?;

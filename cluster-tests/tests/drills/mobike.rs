@@ -26,7 +26,7 @@ fn setup(esp: Esp) -> Setup {
     setup
 }
 
-/// Where a member thinks that its peer is.
+/// The peer's address as known to a member.
 fn remote_of(member: &Member) -> Result<String> {
     let listing: serde_json::Value = serde_json::from_str(&member.ctl(&["sas", "--json"])?)?;
     let first = listing.as_array().and_then(|l| l.first());
@@ -34,7 +34,7 @@ fn remote_of(member: &Member) -> Result<String> {
     Ok(remote.unwrap_or_default().to_owned())
 }
 
-/// Waits until a member has its peer there.
+/// Waits until a member sees its peer at this address.
 pub(crate) fn at(member: &Member, address: &str) -> Result<()> {
     until(secs(30), "the peer is at its new address", || {
         let remote = remote_of(member)?;
@@ -45,7 +45,7 @@ pub(crate) fn at(member: &Member, address: &str) -> Result<()> {
 
 /// A host goes from one address to another, as into another network.
 pub(crate) fn relocate(lab: &Lab, host: &str, old: u8, new: u8) -> Result<()> {
-    // Without it the kernel takes all addresses of the network away with the first.
+    // Otherwise deleting the primary address removes all addresses in its subnet.
     lab.exec(
         host,
         &["sysctl", "-qw", "net.ipv4.conf.all.promote_secondaries=1"],
@@ -111,8 +111,8 @@ fn strongswan_moves_from_ipv4_to_ipv6() -> Result<()> {
     let (spis, established) = (duo.agree(1)?, now());
     let flow = duo.traffic(V4, 5)?;
     flow.runs(50, secs(20))?;
-    // With the last IPv4 address of an interface its IPv4 routes go, and with them that of the
-    // policy if the peer's ESP is its kernel's.
+    // Deleting an interface's last IPv4 address removes its IPv4 routes, including the policy's
+    // route if the peer uses kernel ESP.
     duo.lab.ip("peer1", "addr add 169.254.1.1/32 dev up0")?;
     duo.lab.ip("peer1", "addr del 192.0.2.1/24 dev up0")?;
     at(&duo.member, "[2001:db8::1]:4500")?;
@@ -185,8 +185,8 @@ fn nat_reboots(mobike: bool) -> Result<()> {
     nft("add chain ip nat raw { type filter hook prerouting priority -300 ; }")?;
     for (zone, range) in [(1, "31000-31999"), (2, "32000-32999")] {
         let before = remote_of(&duo.member)?;
-        // In another zone of connection tracking nothing is known of what was before. All at once:
-        // nothing passes as it is.
+        // A new conntrack zone has none of the old mappings. Apply atomically so that no packet
+        // passes untranslated.
         nft(&format!(
             "flush chain ip nat post ; flush chain ip nat raw ; \
              add rule ip nat post oifname up0 udp sport {{ 500, 4500 }} masquerade to :{range} ; \
@@ -227,7 +227,7 @@ fn our_initiator_roams_with_strongswan_as_responder() -> Result<()> {
     flow.runs(50, secs(20))?;
     for (old, new) in [(2, 102), (102, 103)] {
         relocate(&duo.lab, "gw", old, new)?;
-        // It may have said so already.
+        // The update may already have been sent.
         let address = format!("192.0.2.{new}");
         until(secs(30), "the member says where it is", || {
             let all = sent(
@@ -275,7 +275,7 @@ fn two_members_one_roams_and_both_are_killed() -> Result<()> {
     relocate(&lab, "peer1", 1, 101)?;
     at(&member, "192.0.2.101:4500")?;
     flow.runs(50, secs(20))?;
-    // The one that moves is killed before it could say so, and the other one at the same time.
+    // Kill both sides before the moving one can announce its new address.
     peer.kill9()?;
     member.kill9()?;
     relocate(&lab, "peer1", 101, 102)?;

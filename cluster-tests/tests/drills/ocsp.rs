@@ -9,8 +9,8 @@ use evergate_cluster_tests::pki::{Key, Pki};
 use evergate_cluster_tests::promise::has_nothing;
 use evergate_cluster_tests::sa::{Endpoint, Spis};
 
-/// A strict member, and a peer whose certificate names a responder that knows this of it. What
-/// becomes of the authority between stands in a list.
+/// Starts a strict member and a peer whose certificate names a responder that reports this status.
+/// A CRL covers the intermediate CA.
 fn told(pki: &Pki, status: Option<Status>) -> Result<(Duo, Responder)> {
     let peer = pki.issue_with("peer1.test", Key::P256, name_responder)?;
     let [root, _] = pki.revoke(&[])?;

@@ -1,6 +1,5 @@
-//! The way to the peer is broken for a while, at a start or takeover and later: the tunnel goes on.
-//! A member that asks in vain whether the peer lives must not do anything about that silence which
-//! ends an IKE SA that only waits.
+//! The tunnel survives temporary path outages, at a start or takeover and later. A member's
+//! reaction to unanswered liveness checks must not end an IKE SA that is merely waiting.
 
 use evergate_cluster_tests::capture::{Capture, now};
 use evergate_cluster_tests::cluster::{Gateway, Pace, Trio};
@@ -14,20 +13,19 @@ use evergate_cluster_tests::{Result, secs, until};
 
 const G: &str = "g1";
 
-/// The member asks often, and repeats a request after moments: what takes half a minute elsewhere
-/// is over in a second.
+/// Configures frequent checks and fast retransmission, shrinking the usual half minute to a second.
 fn is_impatient(c: &mut Connection) {
     c.dpd = 1;
     c.retransmit = "timeout = \"100ms\"\nbase = 1.4\ntries = 14".into();
 }
 
-/// How often the gateway has to repeat a request in an outage.
+/// Number of retransmissions by the gateway that an outage must last.
 const IN_VAIN: usize = 6;
 
-/// What is broken.
+/// The kind of outage.
 #[derive(Clone, Copy, PartialEq, Debug)]
 enum Broken {
-    /// Something between the two, of which neither is told.
+    /// The path is cut, and neither end is notified.
     Path,
     /// The peer's own interface is down.
     Interface,
@@ -45,14 +43,14 @@ impl Broken {
     }
 }
 
-/// How often the gateway has repeated a question.
+/// Number of INFORMATIONAL requests the gateway has retransmitted.
 fn repeated(capture: &Capture) -> Result<usize> {
     let gateway = V4.outer(GATEWAY);
     let all = sent(capture, &gateway, Exchange::Informational, Kind::Request)?;
     Ok(all.len() - different(&all))
 }
 
-/// Waits until the gateway has asked in vain, several times.
+/// Waits until the gateway has retransmitted several times.
 fn lasts(capture: &Capture) -> Result<()> {
     let before = repeated(capture)?;
     until(secs(30), "the gateway asks in vain", || {
@@ -60,7 +58,7 @@ fn lasts(capture: &Capture) -> Result<()> {
     })
 }
 
-/// Waits until the peer has answered a question.
+/// Waits until the peer has answered an INFORMATIONAL request.
 fn answers(capture: &Capture) -> Result<()> {
     capture.wait_for(&V4.outer(1), Exchange::Informational, Kind::Response)
 }

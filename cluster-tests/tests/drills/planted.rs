@@ -1,5 +1,5 @@
-//! Faults of the lab itself, for promises that no member can be made to break: `cluster-tests/run`
-//! plays them to see that they are found.
+//! Faults planted in the lab itself, for promises that no member can be made to break.
+//! `cluster-tests/run` runs them to verify that they are detected.
 
 use evergate_cluster_tests::capture::{Capture, now};
 use evergate_cluster_tests::cluster::{Gateway, Pace, Trio};
@@ -16,7 +16,7 @@ fn traffic_in_the_clear() -> Result<()> {
     let mut lab = Lab::new(1500)?;
     lab.add_peer(1)?;
     let capture = Capture::start(&lab)?;
-    // A way past the tunnel.
+    // A route that bypasses the tunnel.
     lab.ip("peer1", "route add 10.10.2.0/24 via 192.0.2.2")?;
     let ends = (("peer1", &*inside(1)[0]), ("host", PROTECTED[0]));
     let flow = Flow::start(&lab, ends.0, ends.1, millis(5), 200)?;

@@ -1,5 +1,5 @@
-//! New authentications every few seconds, from either side, under traffic: a new IKE SA with its
-//! Child SA is there before the old one goes, and not one datagram is lost.
+//! Reauthentication every few seconds, from either side, under traffic. The new IKE SA and its
+//! Child SA are up before the old ones are deleted, and no datagram is lost.
 
 use crate::addresses::{pools, roaming};
 use evergate_cluster_tests::duo::{C1, Duo, Setup};
@@ -12,10 +12,10 @@ use evergate_cluster_tests::sa::Endpoint;
 use evergate_cluster_tests::strongswan::Esp;
 use evergate_cluster_tests::{Result, millis, secs, until};
 
-/// So many times the ends authenticate again in a drill.
+/// Number of reauthentications per drill.
 const ROUNDS: usize = 5;
 
-/// Waits until there were so many IKE SAs as there have to be.
+/// Waits until the required number of IKE SAs has been seen.
 fn renewed(duo: &Duo) -> Result<()> {
     let mut seen = duo.agree(1)?.ike;
     until(secs(120), "new IKE SAs", || {
@@ -89,7 +89,7 @@ fn where_a_new_ike_sa_replaces_others() -> Result<()> {
     by_peer(Esp::Plain, "replace")
 }
 
-/// Each look finds that more was carried than is allowed.
+/// A packet limit low enough to be exceeded at every usage check.
 const PACKETS: u32 = 300;
 
 #[test]
@@ -102,7 +102,7 @@ fn by_the_member_after_so_many_packets() -> Result<()> {
     Ok(())
 }
 
-/// A peer that began the IKE SA is asked to.
+/// A peer that initiated the IKE SA is asked to reauthenticate.
 fn asked(esp: Esp) -> Result<()> {
     let mut setup = Setup::new(V4);
     setup.esp = esp;
@@ -125,8 +125,8 @@ fn strongswan_6_1_is_asked_after_so_many_packets() -> Result<()> {
     asked(Esp::Plain)
 }
 
-/// If it were told before, it would authenticate again at once, each time: it takes its own
-/// `over_time` off, which is 30 s.
+/// If notified in advance, the peer would reauthenticate immediately every time, because it
+/// subtracts its own `over_time` of 30 s.
 fn asked_in_time(esp: Esp) -> Result<()> {
     let mut setup = Setup::new(V4);
     setup.esp = esp;

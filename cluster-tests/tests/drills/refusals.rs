@@ -1,5 +1,5 @@
-//! What must not be served: the right notify, one clear line in the log, and
-//! others keep being served.
+//! Requests that must be refused: the right notify, one clear log line, and no effect on other
+//! peers.
 
 use crate::addresses::{Crowd, flow_of, pools, roaming};
 use anyhow::ensure;
@@ -10,7 +10,7 @@ use evergate_cluster_tests::sa::{Endpoint, Spis};
 use evergate_cluster_tests::wire::{Exchange, Kind, different, sent};
 use evergate_cluster_tests::{Result, millis, secs, until};
 
-/// What the peer does wrong, what it is told, and whether its IKE SA stays.
+/// A refusal case: the peer's mistake, the notify it gets, and whether its IKE SA survives.
 struct Refusal<'a> {
     /// Applied to the peer's view.
     wrong: &'a dyn Fn(&mut Connection),
@@ -60,8 +60,8 @@ impl Refusal<'_> {
     }
 }
 
-/// Waits until peer 3 was told `notify`, and the member's log says why behind this place. Then it
-/// says nothing more.
+/// Waits until peer 3 has received `notify` and the member has logged the cause after offset
+/// `before`. Nothing further may be logged.
 pub(crate) fn told(crowd: &Crowd, before: usize, notify: &str, cause: &str) -> Result<()> {
     until(secs(20), "the refusal is in both logs", || {
         let told = crowd.peers[1].logged(notify)? > 0;
@@ -79,8 +79,8 @@ fn one_line(crowd: &Crowd, before: usize, cause: &str) -> Result<()> {
     let log = crowd.member.log()?;
     let about = |line: &&str| line.contains(" WARN ") && line.contains("peer=192.0.2.3:");
     let lines: Vec<&str> = log[before..].lines().filter(about).collect();
-    // Where the machine stalls, a peer repeats its first message, and of that nothing is known if
-    // it was refused: each is refused for itself.
+    // After a machine stall the peer retransmits its first message. Refusals keep no state, so each
+    // copy is refused separately.
     let asked = sent(
         &crowd.capture,
         &V4.outer(3),
@@ -151,8 +151,8 @@ fn no_acceptable_selectors() -> Result<()> {
     .run()
 }
 
-/// A peer that was told of it would never ask again: it is not answered, and served when there is
-/// room, without anybody's doing.
+/// A peer that got an error would never retry. It gets no response instead, and is served
+/// automatically once an address is free.
 #[test]
 fn an_exhausted_pool() -> Result<()> {
     let any = ["0.0.0.0", "::"];

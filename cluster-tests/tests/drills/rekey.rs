@@ -12,8 +12,7 @@ use std::time::{Duration, Instant};
 const MINUTE: Duration = secs(60);
 const PAUSE: Duration = secs(2);
 
-/// How many rekeys there are to be at least. On a machine that cannot do them in a minute they take
-/// longer.
+/// Minimum number of rekeys. The drill runs longer if the machine cannot do them in a minute.
 const REKEYS: u32 = 25;
 
 /// Calls `rekey` every two seconds for a minute under traffic.
@@ -75,7 +74,7 @@ fn both_sides_rekey_by_the_same_clock() -> Result<()> {
     let flow = duo.traffic(V4, 4)?;
     std::thread::sleep(secs(25));
     flow.stop().is_lossless()?;
-    // A rekey may be under way at any time.
+    // A rekey may be in progress at any time.
     until(secs(30), "one IKE SA and one Child SA, and others", || {
         let last = duo.spis()?;
         let others = first.ike.is_disjoint(&last.ike) && first.child.is_disjoint(&last.child);

@@ -19,8 +19,8 @@ fn recorded_packets_are_not_delivered_again() -> Result<()> {
     flow.runs(200, secs(10))?;
     attack(&duo, &stranger)?;
     flow.runs(100, secs(20))?;
-    // What was received shortly before a kill may be received again; the bound
-    // is the interval of the reports, and this waits for longer.
+    // Packets received shortly before a kill may be accepted again. The reporting interval bounds
+    // that window, so wait longer.
     duo.peer
         .process()
         .signal(nix::sys::signal::Signal::SIGSTOP)?;

@@ -1,5 +1,5 @@
-//! `kill -9` of the member and start again: the same SPIs, no new
-//! authentication, traffic goes on, and no IV twice (which every drill checks).
+//! `kill -9` and restart of the member: same SPIs, no reauthentication, traffic resumes, and no IV
+//! reuse (which every drill checks).
 
 use anyhow::Context as _;
 use evergate_cluster_tests::capture::{now, packets};
@@ -56,13 +56,13 @@ fn five_kills(by: By, esp: Esp) -> Result<()> {
     for flow in &flows {
         flow.runs(200, secs(20))?;
     }
-    // What was sent meanwhile, and of each kill what was on its way.
+    // Datagrams sent during the downtime, plus those in flight at each kill.
     let missing = down.as_millis() / u128::from(INTERVAL * u64::from(patience())) + 5 * 50;
     let end = flows[0].elapsed();
     for flow in flows {
         let report = flow.stop();
         report.has_no_duplicate()?;
-        // Nothing but the time of the restarts is missing at the end.
+        // Loss is confined to the restarts.
         for way in [report.forth, report.back] {
             let late = way
                 .lost_at
@@ -122,7 +122,7 @@ fn a_clean_stop_leaves_the_tunnels_to_the_next_start() -> Result<()> {
     Ok(())
 }
 
-/// What goes on when the member kills itself.
+/// The exchange in progress when the member kills itself.
 #[derive(Clone, Copy, PartialEq, Debug)]
 enum During {
     Establish,
@@ -151,7 +151,8 @@ fn at_failpoint(by: By, during: During, point: &str) -> Result<()> {
     let mut duo = Duo::start_with(&Setup::new(V4), &[("EVERGATE_FAILPOINT", point)])?;
     let mut flow = None;
     if during == During::Establish {
-        // The peer repeats its first IKE_AUTH: what meets the failure point came before.
+        // Make the peer retransmit its first IKE_AUTH, so that the step with the failure point
+        // comes earlier.
         let lost = Loss {
             from: &V4.outer(1),
             exchange: Exchange::Auth,
@@ -169,7 +170,7 @@ fn at_failpoint(by: By, during: During, point: &str) -> Result<()> {
     let before = now();
     {
         let Duo { peer, member, .. } = &mut duo;
-        // Driving blocks until the exchange is through, which needs the successor.
+        // This blocks until the exchange completes, which needs the successor.
         std::thread::scope(|scope| -> Result<()> {
             let peer = &*peer;
             let driver = match by {
@@ -213,7 +214,7 @@ fn at_failpoint(by: By, during: During, point: &str) -> Result<()> {
     Ok(())
 }
 
-/// Where a datagram may have been lost: what was on the wire, and what the member counted.
+/// Diagnostics for a lost datagram: the captured packets and the member's counters.
 fn seen(duo: &Duo) -> String {
     let captured = duo
         .capture
@@ -241,7 +242,7 @@ fn seen(duo: &Duo) -> String {
 fn settle(duo: &Duo, by: By, during: During) -> Result<()> {
     match during {
         During::DeleteChild | During::DeleteIke => {
-            // What was not committed was not begun: it is asked for again.
+            // An uncommitted exchange never started, so request it again.
             if by == By::Member && !Spis::of(&duo.member.sas()?).child.is_empty() {
                 drive(duo, by, during).ok();
             }
@@ -257,7 +258,7 @@ fn settle(duo: &Duo, by: By, during: During) -> Result<()> {
         }
         During::Establish => {
             if by == By::Member {
-                // What was begun goes on by itself.
+                // An exchange that has started resumes by itself.
                 let _ = until(secs(15), "it is up, or there is nothing", || {
                     let sas = duo.member.sas()?;
                     Ok(sas.is_empty() || !Spis::of(&sas).child.is_empty())
@@ -273,7 +274,7 @@ fn settle(duo: &Duo, by: By, during: During) -> Result<()> {
             flow.stop().is_lossless().with_context(|| seen(duo))
         }
         During::RekeyChild | During::RekeyIke => {
-            // Exchanges that were cut off come to their end first.
+            // Let interrupted exchanges finish first.
             std::thread::sleep(secs(2));
             let spis = duo.agree(1)?;
             assert_eq!(spis.ike.len(), 1, "{spis:x?}");
@@ -295,8 +296,8 @@ macro_rules! failpoints {
     )*};
 }
 
-// A failure point has the name of the exchange in which it is about to send:
-// what follows the answer to an own rekey is the delete of the old SA.
+// A failure point is named after the exchange about to be sent. The response to our own rekey is
+// followed by the delete of the old SA.
 failpoints! {
     killed_at_the_peers_init_before_commit: By::Peer, Establish, "before-commit:IKE_SA_INIT:1";
     killed_at_the_peers_init_after_commit: By::Peer, Establish, "after-commit:IKE_SA_INIT:1";

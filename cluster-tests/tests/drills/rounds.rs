@@ -1,4 +1,4 @@
-//! Several rounds of authentication (RFC 4739): a machine, then who sits at it.
+//! Multiple authentication rounds (RFC 4739): a machine, then its user.
 
 use crate::certificates::is_refused;
 use crate::establish::both_families;
@@ -12,7 +12,7 @@ use evergate_cluster_tests::promise::has_nothing;
 use evergate_cluster_tests::sa::{Endpoint, Spis};
 use evergate_cluster_tests::strongswan::Esp::{InUdp, Plain};
 
-/// Certificates in the first round; what else there is, `change` says from the peer's view.
+/// Uses certificates in the first round. `change` adds the rest, from the peer's view.
 fn setup(pki: &Pki, change: impl Fn(&mut Setup) -> Result<()>) -> Result<Setup> {
     let mut setup = Setup::new(V4);
     setup.certify(pki, Key::P256, "pubkey")?;
@@ -21,8 +21,8 @@ fn setup(pki: &Pki, change: impl Fn(&mut Setup) -> Result<()>) -> Result<Setup> 
     Ok(setup)
 }
 
-/// Establishes it from either side and with either strongSwan, which has heard these identities of
-/// the member.
+/// Establishes a tunnel from either side with both strongSwan versions, and checks that they
+/// verified these identities of the member.
 fn runs(change: impl Fn(&Pki, &mut Setup) -> Result<()>, verified: &[&str]) -> Result<()> {
     for (by_member, esp) in [(false, InUdp), (true, InUdp), (false, Plain), (true, Plain)] {
         let pki = Pki::new("root", Key::P256)?;

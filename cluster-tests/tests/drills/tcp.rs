@@ -15,7 +15,7 @@ use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
-/// Two members on one wire. The fields end in this order.
+/// Two members on one wire. Fields are in drop order.
 struct Two {
     initiator: Member,
     gateway: Member,
@@ -28,7 +28,7 @@ const ONLY_TCP: &str = "table inet onlytcp { \
     chain out { type filter hook output priority 0; oifname up0 meta l4proto { udp, esp } drop; }; \
     chain in { type filter hook input priority 0; iifname up0 meta l4proto { udp, esp } drop; }; }";
 
-/// Segments no longer than the wire: the capture has room for those.
+/// Limits segments to the MTU, so that they fit in the capture.
 pub(crate) fn no_offload(lab: &Lab, host: &str) -> Result<()> {
     lab.ip(host, "link set up0 gso_max_segs 1")
 }
@@ -37,7 +37,7 @@ pub(crate) fn only_tcp(lab: &Lab, host: &str) -> Result<()> {
     lab.exec(host, &["nft", ONLY_TCP]).map(drop)
 }
 
-/// What lets a connection fall back soon.
+/// Configures a connection to fall back to TCP quickly.
 pub(crate) fn falls_back(c: &mut Connection) {
     c.enable_tcp = "fallback";
     c.retransmit = "timeout = \"300ms\"\nbase = 1.5\ntries = 8".into();
@@ -103,7 +103,7 @@ impl Two {
     fn wireshark_agrees(&self) -> Result<()> {
         let datagrams = self.lab.dir().join("datagrams.pcap");
         let keys = self.gateway.dir().join("keys");
-        // The capture may be a while behind.
+        // The capture may lag.
         until(secs(30), "the capture has all of it", || {
             let count = as_datagrams(&self.capture.so_far()?, &datagrams)?;
             let decoded = decode(&datagrams, &keys)?;
@@ -173,7 +173,7 @@ fn where_udp_is_dropped_everything_goes_by_tcp() -> Result<()> {
     two.gateway.start_again(&[])?;
     flow.runs(100, secs(20))?;
     two.agree()?.are_still(&spis)?;
-    // And so is the initiator, which makes another connection unasked.
+    // Likewise the initiator, which reconnects by itself.
     two.initiator.kill9()?;
     two.initiator.start_again(&[])?;
     flow.runs(100, secs(20))?;
@@ -219,7 +219,7 @@ fn with_udp_there_is_no_tcp_unless_it_is_wanted_only() -> Result<()> {
     two.finish(true)
 }
 
-/// What the gateway does with this stream: whether it ended within the time.
+/// Returns whether the gateway closes this stream within the timeout.
 fn ends(mut stream: TcpStream, within: Duration) -> Result<bool> {
     stream.set_read_timeout(Some(within))?;
     let mut buffer = [0; 64];
@@ -255,8 +255,7 @@ fn malformed_streams_end_and_hurt_nobody() -> Result<()> {
         stream.write_all(bytes)?;
         Ok(stream)
     };
-    // Who does not even say that it is IKE gets five seconds, and who says nothing that makes sense
-    // gets thirty.
+    // A client gets five seconds to send the stream prefix, and thirty to send a valid message.
     let soon = secs(4);
     ensure!(
         ends(with(b"GET / HTTP/1.1\r\n\r\n")?, soon)?,
@@ -264,7 +263,7 @@ fn malformed_streams_end_and_hurt_nobody() -> Result<()> {
     );
     ensure!(ends(with(b"IKETCP\0\0")?, soon)?, "length 0");
     ensure!(ends(with(b"IKETCP\0\x03\xff\0\x01")?, soon)?, "length 1");
-    // ESP of SAs that there are not, on and on.
+    // A long run of ESP for unknown SAs.
     let stranger = [
         &b"IKETCP"[..],
         &b"\0\x1e\0\0\x12\x34aaaaaaaaaaaaaaaaaaaaaaaa".repeat(40),
@@ -279,10 +278,10 @@ fn malformed_streams_end_and_hurt_nobody() -> Result<()> {
     until(secs(10), "they are counted", || {
         Ok(two.drops("tcp_corrupt")? >= 5)
     })?;
-    // More of one address than are allowed are refused; those that are there stay.
+    // Connections over the per-address limit are refused. Existing ones stay open.
     let mut many = Vec::new();
     for _ in 0..70 {
-        // Who is refused notices now or later.
+        // A refused client may notice now or later.
         let mut stream = open()?;
         let _ = stream.write_all(b"IKETCP");
         many.push(stream);

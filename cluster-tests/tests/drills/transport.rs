@@ -16,7 +16,7 @@ use evergate_cluster_tests::{Result, millis, patience, secs, uninterrupted, unti
 use std::io::{Read, Write};
 use std::net::{IpAddr, Shutdown, SocketAddr, TcpListener, TcpStream, UdpSocket};
 
-/// The ends, with nothing established yet. The fields end in this order.
+/// Both ends, with nothing established yet. Fields are in drop order.
 struct Ends<P> {
     peer: P,
     member: Member,
@@ -25,15 +25,15 @@ struct Ends<P> {
     outer: Family,
 }
 
-/// Where the peer is.
+/// The peer's location.
 #[derive(Clone, Copy, PartialEq)]
 enum Place {
     Open,
     BehindNat,
 }
 
-/// With neighbours that everybody knows: for the kernel's policies between two IPv6 addresses,
-/// neighbour discovery between these is traffic, too.
+/// Adds static neighbour entries, because kernel policies between two IPv6 addresses also match
+/// their neighbour discovery.
 fn know_each_other(lab: &Lab) -> Result<()> {
     let mac = |host: &str| -> Result<String> {
         let text = lab.exec(host, &["cat", "/sys/class/net/up0/address"])?;
@@ -95,7 +95,7 @@ impl<P: Endpoint> Ends<P> {
         Ok(agreed)
     }
 
-    /// How the member carries packets, as it says.
+    /// The mode that the member reports.
     fn mode(&self) -> Result<&'static str> {
         let sas = self.member.ctl(&["sas", "--json"])?;
         Ok(match sas.contains("\"mode\": \"transport\"") {
@@ -282,8 +282,8 @@ rows! { kernel:
     in_udp_by_the_kernel: V4, true, "aes128gcm16", false;
 }
 
-/// The peer is behind a NAT: checksums of TCP and UDP are made with other addresses than those that
-/// they are checked with.
+/// The peer is behind a NAT, so TCP and UDP checksums are computed and verified with different
+/// addresses.
 fn through_a_nat<P: Endpoint>(ends: Ends<P>) -> Result<()> {
     ends.peer.initiate(C1, C1)?;
     let mut spis = ends.agree()?;
@@ -316,14 +316,14 @@ fn the_kernel_and_a_nat_in_front_of_it() -> Result<()> {
     through_a_nat(Ends::start(V4, Place::BehindNat, |_| {}, kernel)?)
 }
 
-/// strongSwan in user space has tunnels only: it declines, and the tunnel that there is instead is
-/// as good as any.
+/// strongSwan's userspace ESP supports only tunnel mode. It declines transport mode, and the
+/// resulting tunnel works normally.
 #[test]
 fn a_peer_that_declines_gets_a_tunnel() -> Result<()> {
     let mut setup = Setup::new(V4).both(Connection::host_to_host);
     setup.peer.mode = "tunnel";
-    // As with any tunnel to the other end's own address, what is outside has to be told from what
-    // is inside.
+    // As with any tunnel to the other end's own address, outer packets must be distinguished from
+    // inner ones.
     let mark = "plugins { socket-default { fwmark = 0x42 } kernel-netlink { fwmark = !0x42 } }";
     setup.charon = vec![mark.into()];
     let duo = Duo::start(&setup)?;
@@ -345,7 +345,7 @@ fn a_peer_that_declines_gets_a_tunnel() -> Result<()> {
     Ok(())
 }
 
-/// Packets that transport mode cannot carry are counted, and not let out as they are.
+/// Packets that transport mode cannot carry are counted and never sent in the clear.
 #[test]
 fn what_cannot_be_carried_stays_in() -> Result<()> {
     let ends = Ends::start(V4, Place::Open, |_| {}, member)?;
@@ -353,7 +353,7 @@ fn what_cannot_be_carried_stays_in() -> Result<()> {
     ends.agree()?;
     let namespace = ends.lab.namespace("gw");
     let to = V4.outer(1);
-    // The record of a route is an IPv4 option, for routers.
+    // Record Route is an IPv4 option for routers.
     let ping = [
         "ip", "netns", "exec", &namespace, "ping", "-n", "-R", "-c", "2", "-W", "1", &to,
     ];

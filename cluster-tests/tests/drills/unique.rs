@@ -1,4 +1,4 @@
-//! Peers that come again: with their state lost, and while they have an SA already.
+//! Peers that reconnect, after losing their state or while they still have an SA.
 
 use crate::addresses::{pools, roaming};
 use evergate_cluster_tests::duo::{C1, Duo, Setup};
@@ -29,7 +29,7 @@ fn killed_and_back(esp: Esp) -> Result<()> {
     duo.peer.process().kill9()?;
     duo.peer = StrongSwan::start(&duo.lab, "peer1", esp, std::slice::from_ref(&setup.peer))?;
     duo.peer.initiate(C1, C1)?;
-    // There are no liveness checks here: what has gone has gone by what the peer said.
+    // Liveness checks are off, so only the peer's message can have removed the old SA.
     let after = duo.agree(1)?;
     assert!(after.ike.len() == 1 && after.ike.is_disjoint(&before.ike));
     let got = duo.peer.virtual_addresses()?;
@@ -58,8 +58,8 @@ fn so_does_strongswan_6_1() -> Result<()> {
     killed_and_back(Plain)
 }
 
-/// Two hosts with one identity: neither says that it is alone, because its own state knows of no
-/// other, so strongSwan is told not to.
+/// Two hosts with one identity. Each knows of no other SA and would send INITIAL_CONTACT, so
+/// strongSwan is configured not to.
 fn second_with_the_same_identity(unique: &'static str) -> Result<(Duo, Result<String>)> {
     let mut setup = setup(InUdp, unique);
     setup.gateway.remote = "%any".into();

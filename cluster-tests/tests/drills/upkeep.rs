@@ -1,6 +1,5 @@
-//! The host is not the member's alone: other programs remove what it has set in
-//! the kernel, as one does that configures networks and knows only what it has
-//! made itself. What is protected stays protected.
+//! Other programs on the host, such as network managers that know only their own entries, remove
+//! the member's kernel configuration. Protected traffic stays protected.
 
 use anyhow::ensure;
 use evergate_cluster_tests::duo::{C1, Duo, Setup};
@@ -8,7 +7,7 @@ use evergate_cluster_tests::lab::Family::V4;
 use evergate_cluster_tests::sa::Endpoint;
 use evergate_cluster_tests::{Result, secs, until};
 
-/// What keeps protected packets in, as the kernel lists it.
+/// Lists the kernel rules and routes that keep protected packets from leaking.
 fn protection(duo: &Duo) -> Result<String> {
     let mut all = String::new();
     for family in ["-4", "-6"] {
@@ -23,14 +22,14 @@ fn protection(duo: &Duo) -> Result<String> {
 #[test]
 fn what_another_program_removes_is_put_back() -> Result<()> {
     let duo = Duo::start(&Setup::new(V4))?;
-    // As most hosts have one: without protection packets would leave by it.
+    // Most hosts have such a route. Without protection, packets would leak through it.
     let way = "route add 10.10.1.0/24 via 192.0.2.1";
     duo.lab.ip("gw", way)?;
     duo.peer.initiate(C1, C1)?;
     let spis = duo.agree(1)?;
     let before = protection(&duo)?;
     ensure!(before.contains("lookup 220") && before.contains("blackhole"));
-    // All the while: nothing may leave before it is put back, either.
+    // Run traffic throughout: nothing may leak before the configuration is restored either.
     let flow = duo.traffic(V4, 1)?;
     flow.runs(50, secs(10))?;
     for removes in [
@@ -51,7 +50,7 @@ fn what_another_program_removes_is_put_back() -> Result<()> {
     let log = duo.member.log()?;
     let said = log.matches("event=\"kernel-restored\"").count();
     ensure!((1..=3).contains(&said), "said {said} times: {log}");
-    // Who does it again and again is found.
+    // Repeated interference is reported.
     until(secs(10), "the doctor says so", || {
         let told = duo.member.ctl(&["doctor"]);
         let told = told.unwrap_or_else(|e| e.to_string());

@@ -3,7 +3,7 @@
 use crate::scenario::{Scenario, Version};
 use crate::series::{Row, Series};
 
-/// Whose packets Wireshark can open: these have processes of their own.
+/// Suites that Wireshark can decrypt. Each gets its own processes.
 pub(crate) fn scenarios() -> Vec<Scenario> {
     let suite = |name, what, ike: &'static str, esp: &'static str| {
         Scenario::new(name, what).both(|c| {
@@ -220,7 +220,7 @@ const HYBRID: [Row; 5] = [
     ),
 ];
 
-/// Those that are played one after the other on the same processes.
+/// Suites that run in sequence on the same processes.
 pub(crate) fn series() -> Vec<Series> {
     let of = |name, rows| Series {
         name,

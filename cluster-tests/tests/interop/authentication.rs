@@ -1,4 +1,4 @@
-//! Who is who.
+//! Authentication scenarios.
 
 use crate::scenario::Scenario;
 use anyhow::ensure;
@@ -40,7 +40,7 @@ fn keys() -> Vec<Scenario> {
     ]
 }
 
-/// Each kind of key, in chains with an authority between the root and the ends.
+/// Each key type, in chains with an intermediate CA.
 fn certificates() -> Vec<Scenario> {
     vec![
         Scenario::new(
@@ -101,8 +101,8 @@ fn two_rounds(setup: &Setup) -> Result<Duo> {
     Duo::start(&setup)
 }
 
-/// Both sides with certificates of authorities that are made for this run; they are read when the
-/// sides start.
+/// Starts both sides with certificates from CAs created for this run. The files are read at
+/// startup.
 fn certified(setup: &Setup, key: Key, auth: &str) -> Result<Duo> {
     let pki = Pki::new("root", key)?;
     let mut setup = setup.clone();
@@ -110,7 +110,7 @@ fn certified(setup: &Setup, key: Key, auth: &str) -> Result<Duo> {
     Duo::start(&setup)
 }
 
-/// Both sides signed so, says strongSwan.
+/// Checks in strongSwan's log that both sides signed with this scheme.
 fn signed(duo: &Duo, scheme: &str) -> Result<()> {
     let log = duo.peer.log()?;
     for (whose, ending) in [("peer1.test' (myself)", ""), ("gw.test'", "successful")] {

@@ -1,4 +1,4 @@
-//! What happens as time goes by.
+//! Scenarios for rekeying, reauthentication and liveness checks.
 
 use crate::scenario::{By, Scenario};
 use anyhow::ensure;
@@ -96,7 +96,7 @@ fn several_authentications(duo: &Duo, _: By) -> Result<()> {
     flow.stop().is_lossless()
 }
 
-/// A side asks whether the other lives when there is no traffic, and both stay.
+/// Checks that an idle side sends liveness checks and both sides stay up.
 fn asks(duo: &Duo, address: &str) -> Result<()> {
     let (before, address) = (duo.spis()?, address.parse::<IpAddr>()?);
     let asked = |packet: &Packet| {

@@ -1,8 +1,8 @@
-//! Interoperability with strongSwan 5.9 and 6.1: a table of scenarios, each
-//! played with either side as initiator, as one test each.
+//! Interoperability with strongSwan 5.9 and 6.1: a table of scenarios, each run as one test per
+//! initiator.
 //!
-//! `docs/interop.md` is written from the results by `cluster-tests/interop`. Each
-//! run fails if the page says something else than that all of it goes well.
+//! `cluster-tests/interop` generates `docs/interop.md` from the results. Every run fails unless the
+//! page shows all cases as passing.
 
 mod algorithms;
 mod authentication;
@@ -23,7 +23,7 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-/// What is played for one table of the page.
+/// The tests for one table of the page.
 struct Topic {
     name: &'static str,
     scenarios: Vec<Scenario>,
@@ -55,7 +55,8 @@ impl Topic {
         (self.name, own.chain(others).collect())
     }
 
-    /// The tests, and how many cells they fill. What is not played each time is marked as ignored.
+    /// Returns the tests and the number of cells they fill. Tests outside the default run are
+    /// marked as ignored.
     fn trials(&self, results: &Arc<Mutex<Results>>) -> (Vec<Trial>, usize) {
         let (mut trials, mut cells) = (Vec::new(), 0);
         for (row, scenario) in self.scenarios.iter().enumerate() {
@@ -85,7 +86,7 @@ impl Topic {
     }
 }
 
-/// Notes how rows of a column went; all must have gone well.
+/// Records the results for rows of a column, and fails if any row failed.
 fn note(
     results: &Mutex<Results>,
     case: Case,

@@ -1,4 +1,4 @@
-//! What is between the two.
+//! Scenarios for the network between the two ends.
 
 use crate::scenario::{By, Scenario};
 use anyhow::ensure;
@@ -57,7 +57,7 @@ pub(crate) fn scenarios() -> Vec<Scenario> {
         .both(Connection::host_to_host)
         .with(|s| {
             s.peer.mode = "tunnel";
-            // What is outside has to be told from what is inside.
+            // Outer packets must be distinguished from inner ones.
             let mark = "plugins { socket-default { fwmark = 0x42 } kernel-netlink { fwmark = !0x42 } }";
             s.charon = vec![mark.into()];
         })
@@ -111,8 +111,8 @@ fn behind_nat(setup: &Setup) -> Result<Duo> {
     Duo::with(lab, capture, member, setup)
 }
 
-/// How much of a chain is one certificate's alternative names. strongSwan takes messages of up to
-/// 10,000 bytes.
+/// Number of alternative names used to enlarge a certificate chain. strongSwan accepts messages of
+/// up to 10,000 bytes.
 const NAMES: usize = 145;
 
 fn with_long_chains(setup: &Setup) -> Result<Duo> {
@@ -135,7 +135,7 @@ fn with_long_chains(setup: &Setup) -> Result<Duo> {
     Ok(duo)
 }
 
-/// Both sides sent IKE_AUTH in fragments: so many that there was a chain of 9 KB.
+/// Checks that both sides sent enough IKE_AUTH fragments for a 9 KB chain.
 fn fragments(duo: &Duo, _: By) -> Result<()> {
     const SKF: u8 = 53;
     let all = packets(&duo.capture.so_far()?);
@@ -156,7 +156,7 @@ fn fragments(duo: &Duo, _: By) -> Result<()> {
     Ok(())
 }
 
-/// Where the member thinks that its peer is.
+/// The peer's address as known to the member.
 fn remote(duo: &Duo) -> Result<String> {
     let listing: serde_json::Value = serde_json::from_str(&duo.member.ctl(&["sas", "--json"])?)?;
     let first = listing.as_array().and_then(|list| list.first());
@@ -179,7 +179,7 @@ fn nat_reboots(duo: &Duo, _: By) -> Result<()> {
     let nft = |rule: &str| duo.lab.exec("nat1", &["nft", rule]);
     nft("add chain ip nat raw { type filter hook prerouting priority -300 ; }")?;
     for (zone, range) in [(1, "31000-31999"), (2, "32000-32999")] {
-        // In another zone of connection tracking nothing is known of what was before.
+        // A new conntrack zone has none of the old mappings.
         nft(&format!(
             "flush chain ip nat post ; flush chain ip nat raw ; \
              add rule ip nat post oifname up0 udp sport {{ 500, 4500 }} masquerade to :{range} ; \

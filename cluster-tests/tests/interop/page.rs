@@ -10,21 +10,20 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Whether each case of each scenario went well.
+/// Whether each case of each scenario passed.
 pub(crate) type Results = BTreeMap<(&'static str, Case), bool>;
 
 /// A line of a table.
 pub(crate) struct Line {
     /// Its name, as in the name of a test.
     pub(crate) name: &'static str,
-    /// What it shows.
+    /// Its description.
     pub(crate) what: &'static str,
     /// Columns that are left out, and why.
     pub(crate) without: Vec<(Case, &'static str)>,
 }
 
-/// Whether the page says that all cells that are played go well, as they have to: whichever does
-/// not fails by itself.
+/// Checks that the page shows every tested cell as passing. A failing cell fails its own test.
 pub(crate) fn is_right(table: &[(&'static str, Vec<Line>)]) -> Result<()> {
     let lines = table.iter().flat_map(|(_, lines)| lines);
     let cells = lines.flat_map(|line| Case::ALL.map(|case| ((line.name, case), true)));
@@ -36,7 +35,7 @@ pub(crate) fn is_right(table: &[(&'static str, Vec<Line>)]) -> Result<()> {
     Ok(())
 }
 
-/// Writes the page from what was seen of all `cells`.
+/// Writes the page from the results of all `cells`.
 pub(crate) fn write(
     table: &[(&'static str, Vec<Line>)],
     results: &Results,
@@ -55,7 +54,7 @@ fn path() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/interop.md")
 }
 
-/// What stands above the tables.
+/// The text above the tables.
 const HEAD: &str = "\
 # Interoperability
 

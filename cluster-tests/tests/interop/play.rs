@@ -1,6 +1,5 @@
-//! The course of every scenario: the tunnel comes up, carries traffic, is
-//! rekeyed by both sides, carries traffic again, and ends. Nothing is lost, and
-//! Wireshark decodes all that was said.
+//! The steps of every scenario: the tunnel comes up, carries traffic, is rekeyed by both sides,
+//! carries traffic again, and is deleted. Nothing is lost, and Wireshark decodes every message.
 
 use crate::scenario::{By, Case, Scenario};
 use anyhow::ensure;
@@ -30,7 +29,7 @@ pub(crate) fn play(scenario: &Scenario, case: Case) -> Result<()> {
     duo.finish().map(drop)
 }
 
-/// The responder ends it.
+/// The responder deletes the tunnel.
 pub(crate) fn end(duo: &Duo, by: By) -> Result<()> {
     match by {
         By::Peer => duo.member.terminate(C1)?,
@@ -69,7 +68,7 @@ fn initiate_child(duo: &Duo, by: By, child: &str) -> Result<()> {
     }
 }
 
-/// Waits until both sides agree on SAs that are others than before.
+/// Waits until both sides agree on new SAs.
 fn other_than(duo: &Duo, children: usize, others: impl Fn(&Spis) -> bool) -> Result<Spis> {
     duo.agree_on(children, others)
 }
@@ -86,8 +85,8 @@ pub(crate) fn between_networks(duo: &Duo) -> Result<()> {
     Ok(())
 }
 
-/// Wireshark finds nothing wrong with any message, and, with `keys`, inside them where it can open
-/// them.
+/// Checks that Wireshark finds no error in any message. With `keys`, this includes the payloads it
+/// can decrypt.
 pub(crate) fn dissected(duo: &Duo, keys: bool) -> Result<()> {
     let profile = if keys {
         duo.member.dir().join("keys")
@@ -99,7 +98,7 @@ pub(crate) fn dissected(duo: &Duo, keys: bool) -> Result<()> {
     Ok(())
 }
 
-/// Wireshark opens what it knows the keys and the algorithm of.
+/// Checks that Wireshark decrypts everything whose keys and algorithm it knows.
 fn decoded(duo: &Duo, scenario: &Scenario) -> Result<()> {
     let (capture, keys) = (duo.capture.copy()?, duo.member.dir().join("keys"));
     if scenario.decrypted {

@@ -1,4 +1,4 @@
-//! What is played: two configurations, and what differs from the usual course.
+//! A scenario: two configurations, and any deviations from the standard steps.
 
 use crate::page::Line;
 use crate::play::between_networks;
@@ -8,7 +8,7 @@ use evergate_cluster_tests::duo::{C1, Duo, Setup};
 use evergate_cluster_tests::lab::Family::V4;
 use evergate_cluster_tests::strongswan::Esp;
 
-/// Which strongSwan.
+/// The strongSwan version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Version {
     /// Debian 12's, with ESP in UDP.
@@ -26,7 +26,7 @@ impl Version {
     }
 }
 
-/// Who starts.
+/// The initiator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum By {
     /// strongSwan.
@@ -51,15 +51,15 @@ impl Case {
         Self::of(Version::V6_1, By::Member),
     ];
 
-    /// Whether it is played each time for the row with this number, and not only with the whole
-    /// table. Rows take turns, so that each meets both versions and both initiators, and each
-    /// version has both initiators in every other row.
+    /// Whether this case runs by default for the given row, rather than only with the full table.
+    /// Rows alternate, so that each covers both versions and both initiators, and each version gets
+    /// each initiator in every other row.
     pub(crate) fn is_usual(self, row: usize) -> bool {
         let crossed = (self.version == Version::V5_9) == (self.by == By::Peer);
         crossed == row.is_multiple_of(2)
     }
 
-    /// The usual setup for it.
+    /// The default setup for this case.
     pub(crate) fn setup(self) -> Setup {
         Setup {
             esp: self.version.esp(),
@@ -71,7 +71,7 @@ impl Case {
         Self { version, by }
     }
 
-    /// As in the name of a test.
+    /// The name used in test names.
     pub(crate) fn name(self) -> &'static str {
         match (self.version, self.by) {
             (Version::V5_9, By::Peer) => "5.9_starts",
@@ -85,29 +85,29 @@ impl Case {
 /// A row of the table.
 #[derive(Clone)]
 pub(crate) struct Scenario {
-    /// As in the name of a test.
+    /// The name used in test names.
     pub(crate) name: &'static str,
-    /// What it shows, for the page.
+    /// The description on the page.
     pub(crate) what: &'static str,
     /// Columns that are left out, and why.
     pub(crate) without: Vec<(Case, &'static str)>,
     /// The Child SAs, by name, the first with the IKE SA.
     pub(crate) children: &'static [&'static str],
-    /// Whether Wireshark can open what the member's key log has.
+    /// Whether Wireshark can decrypt the traffic with the member's key log.
     pub(crate) decrypted: bool,
-    /// Timers rekey, so that nobody else does.
+    /// Rekeys are driven by timers, not by the test.
     pub(crate) by_timers: bool,
     setup: Setup,
     /// Carries datagrams both ways: none is lost.
     pub(crate) traffic: fn(&Duo) -> Result<()>,
     /// Makes hosts and starts both sides.
     pub(crate) start: fn(&Setup) -> Result<Duo>,
-    /// What is looked at while the tunnel is up.
+    /// An extra check that runs while the tunnel is up.
     pub(crate) look: fn(&Duo, By) -> Result<()>,
 }
 
 impl Scenario {
-    /// The usual setup, and the usual course.
+    /// Creates a scenario with the default setup and steps.
     pub(crate) fn new(name: &'static str, what: &'static str) -> Self {
         Self {
             name,
@@ -129,32 +129,32 @@ impl Scenario {
         self
     }
 
-    /// Changes anything.
+    /// Modifies the setup.
     pub(crate) fn with(mut self, change: impl Fn(&mut Setup)) -> Self {
         change(&mut self.setup);
         self
     }
 
-    /// Looks at something while the tunnel is up.
+    /// Sets a check to run while the tunnel is up.
     pub(crate) fn look(mut self, look: fn(&Duo, By) -> Result<()>) -> Self {
         self.look = look;
         self
     }
 
-    /// Has these Child SAs.
+    /// Sets the Child SAs.
     pub(crate) fn children(mut self, children: &'static [&'static str]) -> Self {
         self.children = children;
         self
     }
 
-    /// Starts in another way.
+    /// Overrides the start function.
     pub(crate) fn start(mut self, start: fn(&Setup) -> Result<Duo>) -> Self {
         self.start = start;
         self
     }
 
-    /// Wireshark of Debian 12 cannot open it: it does not know the algorithm, or the addresses are
-    /// not those of its table of keys.
+    /// Skips decryption: Debian 12's Wireshark lacks the algorithm, or the addresses do not match
+    /// its key table.
     pub(crate) fn opaque(mut self) -> Self {
         self.decrypted = false;
         self
@@ -167,31 +167,31 @@ impl Scenario {
         self
     }
 
-    /// Both sides rekey after so many seconds: the IKE SA, and the Child SA.
+    /// Sets both sides' rekey intervals for the IKE SA and the Child SA, in seconds.
     pub(crate) fn rekeys_every(mut self, ike: u32, child: u32) -> Self {
         self.by_timers = true;
         self.both(|c| (c.rekey, c.child_rekey) = (ike, child))
     }
 
-    /// Both sides authenticate again by themselves, make before break: nobody rekeys.
+    /// Both sides reauthenticate by themselves, make-before-break, instead of rekeying.
     pub(crate) fn authenticates_again(mut self) -> Self {
         self.by_timers = true;
         self.with(|s| s.peer.make_before_break = true)
     }
 
-    /// Has traffic of another kind than between the protected networks.
+    /// Replaces the default traffic between the protected networks.
     pub(crate) fn traffic(mut self, traffic: fn(&Duo) -> Result<()>) -> Self {
         self.traffic = traffic;
         self
     }
 
-    /// Is not played here at all.
+    /// Skips all cases.
     pub(crate) fn not_here(mut self, why: &'static str) -> Self {
         self.without = Case::ALL.map(|case| (case, why)).into();
         self
     }
 
-    /// The columns that are played.
+    /// The columns that are run.
     pub(crate) fn cases(&self) -> impl Iterator<Item = Case> {
         Case::ALL
             .into_iter()

@@ -1,5 +1,5 @@
-//! Rows that differ in their proposals only: one after the other on the same processes, each with
-//! the whole course.
+//! Rows that differ only in their proposals. They run in sequence on the same processes, each with
+//! all steps.
 
 use crate::page::Line;
 use crate::play;
@@ -12,22 +12,22 @@ use evergate_cluster_tests::duo::{Duo, Setup};
 /// A row of the table: its name, what it shows, and the proposals for the IKE SA and the Child SA.
 pub(crate) type Row = (&'static str, &'static str, &'static str, &'static str);
 
-/// Rows that are played on the same processes.
+/// Rows that run on the same processes.
 #[derive(Clone)]
 pub(crate) struct Series {
-    /// As in the name of a test.
+    /// The name used in test names.
     pub(crate) name: &'static str,
     /// The rows.
     pub(crate) rows: &'static [Row],
-    /// The keys of an IKE SA change while it is set up (RFC 9370 §2.2.2): Wireshark of Debian 12
-    /// knows one set of keys for each, so it looks at what is not encrypted only.
+    /// Whether the IKE SA's keys change during setup (RFC 9370 §2.2.2). Debian 12's Wireshark
+    /// supports one key set per SA, so it checks only the unencrypted parts.
     pub(crate) changes_keys: bool,
     /// A version that is left out, and why.
     pub(crate) without: Option<(Version, &'static str)>,
 }
 
 impl Series {
-    /// The columns that are played.
+    /// The columns that are run.
     pub(crate) fn cases(&self) -> impl Iterator<Item = Case> {
         let without = self.without.map(|(version, _)| version);
         Case::ALL
@@ -55,8 +55,8 @@ impl Series {
             .collect()
     }
 
-    /// Plays all rows of a column. The member accepts the proposals of all of them, and the peer
-    /// only those of the one.
+    /// Runs all rows of a column. The member accepts all their proposals, the peer only the current
+    /// row's.
     pub(crate) fn play(&self, case: Case) -> Vec<(&'static str, Result<()>)> {
         let failed = |why: &anyhow::Error| {
             let all = self.rows.iter();

@@ -7,11 +7,11 @@ use evergate_ike::{
 use evergate_testkit::seen::{Seen, Sight};
 use std::collections::BTreeSet;
 
-/// Of so many records one is looked at that closely, or this would be a third of all work. Which
-/// ones follows from the records, so a finding comes again.
+/// Sampling interval of the serialisation check, which would otherwise take a third of the run
+/// time. The sample depends only on the records, so findings are reproducible.
 const ONE_OF: u64 = 8;
 
-/// A record is what is replicated: it must come back as it was.
+/// Checks that a record round-trips through serialisation, as replication requires.
 ///
 /// # Panics
 /// If it does not.
@@ -32,10 +32,10 @@ pub(super) fn survives_serialisation(record: &Record) {
     );
 }
 
-/// The data plane has the Child SAs of the records, and no other.
+/// Checks that the data plane holds exactly the Child SAs of the records.
 ///
 /// # Panics
-/// If it has others.
+/// If they differ.
 pub(super) fn plane_agrees<'a>(plane: &BTreeSet<u32>, records: impl Iterator<Item = &'a Record>) {
     let recorded: BTreeSet<u32> = records
         .flat_map(|record| record.children().iter().map(|child| child.spi_in))
@@ -46,13 +46,12 @@ pub(super) fn plane_agrees<'a>(plane: &BTreeSet<u32>, records: impl Iterator<Ite
     );
 }
 
-/// Which key, and what it is unique for.
+/// Identifies a key and an IV used with it.
 type Sealed = (u64, u64, bool, [u8; 8]);
-/// Which message of which SA: the SPIs, the sender, whether it is a response, exchange, Message ID,
-/// and the fragment.
+/// Identifies a message: SPIs, sender, response flag, exchange, Message ID and fragment number.
 type Said = (u64, u64, bool, bool, u8, u32, u16);
 
-/// Everything that was ever sent.
+/// History of all sent messages.
 #[derive(Clone, Default)]
 pub(super) struct Log {
     sealed: Seen<Sealed>,
@@ -62,11 +61,11 @@ pub(super) struct Log {
 }
 
 impl Log {
-    /// Notes a message that an end sends.
+    /// Records a message sent by an end.
     ///
     /// # Panics
-    /// If it does not parse, if an IV was used before for other bytes, or if the same message was
-    /// said before in other words.
+    /// If it does not parse, reuses an IV for different bytes, or differs from an earlier
+    /// transmission of the same message.
     pub(super) fn sent(&mut self, to_b: bool, bytes: &[u8]) {
         let message = Message::parse(bytes).expect("we send what parses");
         let h: Header = message.header;
@@ -75,8 +74,8 @@ impl Log {
             let key = (h.initiator_spi, h.responder_spi, h.from_initiator, iv);
             let sight = self.sealed.see(key, bytes);
             assert!(sight != Sight::Other, "an IV was used twice");
-            // Empty messages, and answers to a return routability check, may come with another IV
-            // from a successor.
+            // A successor may resend empty messages and responses to a return routability check
+            // with a different IV.
             if h.exchange != ExchangeType::INFORMATIONAL {
                 let fragment = protected.fragment.map_or(0, |(number, _)| number);
                 let key = (
@@ -100,16 +99,16 @@ impl Log {
         self.genuine.contains(&(to_b, bytes.to_vec()))
     }
 
-    /// A peer with the keys says this, whatever it is.
+    /// Marks arbitrary bytes as sent by a peer that has the keys.
     pub(super) fn vouch(&mut self, to_b: bool, bytes: &[u8]) {
         self.genuine.insert((to_b, bytes.to_vec()));
     }
 }
 
-/// Established SAs that both ends have, have the same Child SAs with the same keys.
+/// Checks that IKE SAs established at both ends have the same Child SAs with the same keys.
 ///
 /// # Panics
-/// If they have others.
+/// If they differ.
 pub(super) fn ends_agree<'a>(
     ours: impl Iterator<Item = &'a Record>,
     theirs: impl Iterator<Item = &'a Record> + Clone,

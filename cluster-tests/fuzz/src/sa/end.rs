@@ -1,4 +1,4 @@
-//! One end: what a member is to its SAs.
+//! One end of the connection, acting as the member that hosts its SAs.
 
 use super::{
     checks::{plane_agrees, survives_serialisation},
@@ -20,7 +20,7 @@ use std::{
     time::Duration,
 };
 
-/// A message on its way.
+/// A message in flight.
 #[derive(Clone, Debug)]
 pub(crate) struct Packet {
     pub(crate) to_b: bool,
@@ -29,12 +29,12 @@ pub(crate) struct Packet {
     pub(crate) bytes: Vec<u8>,
 }
 
-/// When the process dies.
+/// The point at which the process crashes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Crash {
-    /// Before what it wants to commit is committed.
+    /// Before the change is committed.
     BeforeCommit,
-    /// After that, before it acts on it.
+    /// After the commit, before the effects run.
     BeforeEffects,
 }
 
@@ -64,28 +64,28 @@ impl SpiSource for Spis {
     }
 }
 
-/// What a step did, for who looks at it.
+/// The observable outcome of a step.
 pub(crate) struct Done {
     pub(crate) changed: bool,
     pub(crate) acted: bool,
     pub(crate) sent: Vec<(SocketAddr, SocketAddr, Vec<u8>)>,
 }
 
-/// One end: what a member is to its SAs.
+/// One end of the connection, acting as the member that hosts its SAs.
 pub(crate) struct End {
     pub(crate) address: SocketAddr,
     pub(crate) policy: &'static Policy,
     pub(crate) sas: BTreeMap<SaId, IkeSa>,
     pub(crate) committed: BTreeMap<SaId, Record>,
-    /// Harmless exchanges that are not replicated yet.
+    /// Records with lazy changes that are not replicated yet.
     lagging: BTreeMap<SaId, Record>,
-    /// The source that others see instead of ours: a NAT.
+    /// Our translated source address, if we are behind a NAT.
     pub(crate) nat: Option<SocketAddr>,
     /// Outer addresses.
     pub(crate) addresses: Vec<IpAddr>,
     /// Child SAs in the data plane, by our SPI.
     pub(crate) plane: BTreeSet<u32>,
-    /// The process dies with its next commit.
+    /// A crash to inject at the next commit.
     pub(crate) crash: Option<Crash>,
     random: Random,
     epoch: u32,
@@ -112,7 +112,7 @@ impl End {
         }
     }
 
-    /// One like this in an epoch of its own, which has the same SAs.
+    /// Returns a copy with the same SAs in a new epoch.
     pub(crate) fn like(&self, now: UnixMillis) -> Self {
         let mut end = Self {
             address: self.address,
@@ -136,7 +136,7 @@ impl End {
         end
     }
 
-    /// Another process goes on from what is committed.
+    /// Simulates a takeover: a new process resumes from the committed state.
     pub(crate) fn take_over(&mut self, now: UnixMillis) {
         trace!("  {}: taken over", self.address);
         if !Plant::Epoch.is_there() {
@@ -161,7 +161,7 @@ impl End {
         }
     }
 
-    /// Harmless exchanges are replicated.
+    /// Replicates the lazy changes.
     pub(crate) fn replicate(&mut self) {
         for (id, record) in std::mem::take(&mut self.lagging) {
             if let Some(committed) = self.committed.get_mut(&id) {
@@ -209,7 +209,7 @@ impl End {
         out
     }
 
-    /// Answers what belongs to no SA.
+    /// Answers a message that belongs to no SA.
     pub(crate) fn answer_init(
         &mut self,
         bytes: &[u8],
@@ -248,7 +248,7 @@ impl End {
         datagrams.into_iter().map(send).collect()
     }
 
-    /// One step, committed at once, unless the process dies first.
+    /// Runs one step and commits it immediately, unless the process crashes first.
     pub(crate) fn step(&mut self, id: SaId, input: Input<'_>, now: UnixMillis) -> Done {
         let mut done = Done {
             changed: false,
@@ -363,7 +363,7 @@ impl End {
         }
     }
 
-    /// Whether there is an IKE SA, and it is not closed.
+    /// Whether the IKE SA exists and is not closed.
     fn is_open(&self, id: SaId) -> bool {
         let record = self.committed.get(&id);
         record.is_some_and(|r| !matches!(r.phase, Phase::Closed(_)))
@@ -375,7 +375,8 @@ impl End {
         self.sas.iter().filter_map(next).min()
     }
 
-    /// The SA that commands are for: an established one that nothing has replaced, or any.
+    /// Returns the SA that receives commands, preferring an established one that has not been
+    /// replaced.
     pub(crate) fn chosen(&self) -> Option<SaId> {
         let mut all = self.sas.values().map(IkeSa::record);
         let established =
@@ -386,13 +387,13 @@ impl End {
             .map(|r| r.id)
     }
 
-    /// What must hold at any time.
+    /// Checks the invariants that must always hold.
     pub(crate) fn check(&self) {
         plane_agrees(&self.plane, self.sas.values().map(IkeSa::record));
     }
 }
 
-/// What the outside says to the questions of an SA.
+/// Returns a stub answer to an SA's question.
 fn answer(question: &Question) -> Input<'static> {
     match question {
         Question::Verify(_) => {

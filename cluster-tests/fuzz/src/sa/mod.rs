@@ -1,7 +1,6 @@
-//! Two ends of IKE SAs in virtual time, each committing as a member does, and everything that can
-//! happen between and to them.
+//! Two IKE ends in virtual time, with network faults and crashes. Each commits as a member does.
 
-/// Says what happens, where `EVERGATE_FUZZ_TRACE` is set.
+/// Prints a trace line if `EVERGATE_FUZZ_TRACE` is set.
 macro_rules! trace {
     ($($what:tt)*) => {
         if crate::sa::tracing() {

@@ -14,11 +14,11 @@ use evergate_ike::{
 use evergate_model::{Endpoints, SaId, UnixMillis};
 use std::{collections::VecDeque, net::SocketAddr, time::Duration};
 
-/// More messages than two ends exchange about anything.
+/// Upper bound on the messages that two ends need to settle.
 const MAX_MESSAGES: usize = 2000;
-/// How many may be on their way.
+/// Maximum number of messages in flight.
 const MAX_WIRE: usize = 64;
-/// Wakings in a row that change nothing.
+/// Maximum number of consecutive wake-ups without progress.
 const MAX_WAKINGS: usize = 20_000;
 
 type Datagram = (SocketAddr, SocketAddr, Vec<u8>);
@@ -30,11 +30,11 @@ pub(crate) struct Pair {
     pub(crate) now: UnixMillis,
     pub(crate) wire: VecDeque<Packet>,
     log: Log,
-    /// Somebody with the keys, or who could change the first messages, did what no end does.
+    /// Set once an attacker has used the keys or tampered with the unprotected first messages.
     pub(crate) foul: bool,
-    /// Messages that somebody with the keys said.
+    /// Number of messages injected with the keys.
     said: u64,
-    /// What was on the wire, for who collects it.
+    /// Every message sent, for collecting seeds.
     pub(crate) heard: Vec<Vec<u8>>,
 }
 
@@ -62,12 +62,12 @@ impl Pair {
         }
     }
 
-    /// Two ends that have nothing to do with each other.
+    /// Creates two ends without any SAs.
     pub(crate) fn stranger() -> Self {
         Self::new(&super::policies()[0])
     }
 
-    /// A pair with the same SAs as this one, in which nothing is on its way.
+    /// Returns a copy with the same SAs and no messages in flight.
     pub(crate) fn like(&self) -> Self {
         Self {
             a: self.a.like(self.now),
@@ -85,7 +85,7 @@ impl Pair {
         if b { &mut self.b } else { &mut self.a }
     }
 
-    /// A first message for `b`, from anybody.
+    /// Delivers an initial message from an unauthenticated peer to `b`.
     pub(crate) fn first_message(&mut self, bytes: &[u8], demand_cookie: bool) {
         let path = (self.b.address, self.a.address);
         let now = self.now;
@@ -159,10 +159,10 @@ impl Pair {
             self.foul |= !genuine && !out.is_empty();
             return self.send(to_b, out);
         }
-        // What is due is not the message's doing.
+        // Fire due timers first, so that their effects are not attributed to the message.
         self.wake(to_b, now);
-        // Whoever can change the first messages can have an end talk to itself, with the same keys
-        // in both roles.
+        // An attacker who tampers with the first messages can make an end talk to itself, with the
+        // same keys in both roles.
         let genuine =
             self.log.is_genuine(to_b, bytes) || (self.foul && self.log.is_genuine(!to_b, bytes));
         let id = SaId(spi);
@@ -196,7 +196,7 @@ impl Pair {
         self.send(to_b, done.sent);
     }
 
-    /// Delivers everything, and what comes of it.
+    /// Delivers messages until none is in flight.
     pub(crate) fn settle(&mut self) {
         for _ in 0..MAX_MESSAGES {
             let Some(packet) = self.wire.pop_front() else {
@@ -207,7 +207,7 @@ impl Pair {
         panic!("the two ends never stop talking");
     }
 
-    /// An input to the SA that commands are for.
+    /// Feeds an input to the SA that receives commands.
     pub(crate) fn input(&mut self, b: bool, input: Input<'_>) {
         let now = self.now;
         let end = self.end(b);
@@ -234,8 +234,8 @@ impl Pair {
         panic!("an end is woken for ever");
     }
 
-    /// Lets time pass; with `deliver` every message arrives at once, otherwise all that is sent is
-    /// lost or waits.
+    /// Advances time. With `deliver`, messages arrive immediately; otherwise they are queued or
+    /// lost.
     pub(crate) fn pass(&mut self, time: Duration, deliver: bool) {
         let until = self.now + time;
         let mut replicated = self.now;
@@ -248,7 +248,7 @@ impl Pair {
                 .min()
                 .filter(|(at, ..)| *at <= until);
             let at = next.map_or(until, |(at, ..)| at.max(self.now));
-            // The next batch has what was harmless since the last one.
+            // Each batch replicates the lazy changes made since the previous one.
             if at.since(replicated) >= Duration::from_millis(20) {
                 self.a.replicate();
                 self.b.replicate();
@@ -265,7 +265,7 @@ impl Pair {
         panic!("the ends are woken for ever");
     }
 
-    /// Somebody with the keys of the other end says something to this end.
+    /// Injects a message to this end, sealed with the other end's keys.
     pub(crate) fn say(
         &mut self,
         to_b: bool,
@@ -279,7 +279,7 @@ impl Pair {
         };
         let record = self.end(to_b).sas[&sa].record().clone();
         self.said += 1;
-        // Of an epoch that no end has.
+        // Use an IV from an epoch that neither end reaches.
         let iv = (0x00ff_0000 << 40) | self.said;
         let Some(bytes) = seal(&record, exchange, id, iv, first, content) else {
             return;
@@ -296,13 +296,13 @@ impl Pair {
         });
     }
 
-    /// What must hold at any time.
+    /// Checks the invariants that must always hold.
     pub(crate) fn check(&self) {
         self.a.check();
         self.b.check();
     }
 
-    /// What must hold once the network works and all has settled.
+    /// Checks the invariants that must hold once the network works and both ends have settled.
     pub(crate) fn check_agreement(&self) {
         let records = |end: &'_ End| -> Vec<Record> {
             end.sas.values().map(|sa| sa.record().clone()).collect()
@@ -311,14 +311,14 @@ impl Pair {
         ends_agree(a.iter(), b.iter());
     }
 
-    /// The SA of `b` that commands are for.
+    /// Returns the SA that receives commands at the end selected by `b`.
     pub(crate) fn sa_of(&self, b: bool) -> Option<&IkeSa> {
         let end = if b { &self.b } else { &self.a };
         end.chosen().map(|id| &end.sas[&id])
     }
 }
 
-/// A message in a line.
+/// Summarises a message in one line.
 fn summary(bytes: &[u8]) -> String {
     let Ok(h) = Header::parse(bytes) else {
         return "something".to_owned();
@@ -339,7 +339,7 @@ fn summary(bytes: &[u8]) -> String {
     )
 }
 
-/// Exchange types that are tried: those that there are, and others.
+/// Maps a byte to an exchange type, known or unknown.
 fn exchange_of(choice: u8) -> ExchangeType {
     match choice % 8 {
         0 => ExchangeType::IKE_SA_INIT,
@@ -352,8 +352,8 @@ fn exchange_of(choice: u8) -> ExchangeType {
     }
 }
 
-/// A message to the SA of this record, from its peer. The lower half of `id` says how far the
-/// Message ID is from the one that is expected, the highest bit that it is a response.
+/// Builds a message from the peer to this record's SA. The low bits of `id` select the offset from
+/// the expected Message ID; the top bit marks a response.
 fn seal(
     record: &Record,
     exchange: u8,
@@ -396,7 +396,7 @@ fn seal(
     };
     let cipher = suite.cipher();
     let key = Key::new(cipher, material.expose()).ok()?;
-    // The setups have AEADs without blocks: no padding, and its length.
+    // All setups use AEADs without block alignment, so append only a pad length of zero.
     let mut text = [content, &[0]].concat();
     let length = 4 + cipher.iv_len() + text.len() + cipher.icv_len();
     let mut head = emit(&header, &[]);

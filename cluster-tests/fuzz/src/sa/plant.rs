@@ -1,17 +1,17 @@
-//! Bugs for the checkers to find: a checker that finds none is none. The member is an end here, so
-//! its bugs are those of an end. `run` plants each with the environment variable
-//! `EVERGATE_FUZZ_PLANT`, and expects the finding.
+//! Planted bugs, which prove that the checkers work. They are planted in the ends, which stand in
+//! for members here. `run` selects each with the environment variable `EVERGATE_FUZZ_PLANT` and
+//! expects a finding.
 
 use std::sync::OnceLock;
 
-/// What is wrong with both ends.
+/// A bug planted in both ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Plant {
-    /// A process goes on in the epoch of the one before.
+    /// A process reuses its predecessor's epoch.
     Epoch,
-    /// Messages leave before what they tell is committed.
+    /// Messages are sent before their state change is committed.
     Early,
-    /// A process does not know the last response of the one before, and makes another.
+    /// A process forgets its predecessor's last response and builds a new one.
     Forgetful,
     /// The data plane keeps Child SAs that are gone.
     Plane,

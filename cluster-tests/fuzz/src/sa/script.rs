@@ -14,8 +14,7 @@ use evergate_ike::{
 use evergate_model::Transport;
 use std::{net::SocketAddr, path::Path, sync::OnceLock, time::Duration};
 
-/// What the two ends are configured with: keys of the connection, keys of its child, and the keys
-/// of a second child if there is one.
+/// Configurations of the two ends: TOML keys for the connection and for its child.
 pub(crate) const SETUPS: [(&str, &str); 6] = [
     ("", ""),
     (
@@ -40,7 +39,7 @@ pub(crate) const SETUPS: [(&str, &str); 6] = [
     ),
 ];
 
-/// What bytes mean.
+/// Opcodes of the input.
 pub(crate) mod op {
     pub(crate) const DELIVER: u8 = 0;
     pub(crate) const SETTLE: u8 = 1;
@@ -63,10 +62,10 @@ pub(crate) mod op {
     pub(crate) const ALL: u8 = 18;
 }
 
-/// More than any input needs: each may cost a key exchange.
+/// Maximum number of events per input. More are never needed, and each may cost a key exchange.
 const MAX_OPS: usize = 80;
 
-/// The first byte chooses the setup, and whether there is a tunnel already; then come events.
+/// The first byte selects the setup and whether a tunnel already exists; the rest encodes events.
 ///
 /// # Panics
 /// If an invariant does not hold.
@@ -82,7 +81,7 @@ pub fn sa(input: &[u8]) {
         }
         pair.check();
     }
-    // From now on the network works, and nobody dies; a minute is longer than any peer waits in
+    // No more network faults or crashes from here on. A minute is longer than any peer waits in
     // these setups.
     (pair.a.crash, pair.b.crash) = (None, None);
     pair.settle();
@@ -107,7 +106,7 @@ fn start(choice: u8) -> Pair {
 /// Two ends with a tunnel.
 ///
 /// # Panics
-/// If there is none.
+/// If the tunnel does not come up.
 fn connected(policies: &'static [Policy; 2]) -> Pair {
     let mut pair = Pair::new(policies);
     pair.initiate(false, 0);
@@ -211,7 +210,7 @@ fn event(pair: &mut Pair, input: &mut Unstructured<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Something happens to one of the messages on the wire.
+/// Delivers, drops or tampers with one of the messages in flight.
 fn on_the_wire(pair: &mut Pair, what: u8, input: &mut Unstructured<'_>) -> Result<()> {
     let which = usize::from(input.arbitrary::<u8>()?);
     if pair.wire.is_empty() {
@@ -243,7 +242,7 @@ fn on_the_wire(pair: &mut Pair, what: u8, input: &mut Unstructured<'_>) -> Resul
             (packet.from, packet.to) = (packet.to, packet.from);
         }
         _ => {
-            // The header stays, and the rest is anything.
+            // Keep the header and replace the rest with arbitrary bytes.
             let len = usize::from(input.arbitrary::<u8>()?).min(input.len());
             packet.bytes.truncate(28);
             packet.bytes.extend(input.bytes(len)?);
@@ -280,7 +279,7 @@ fn command(pair: &mut Pair, input: &mut Unstructured<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Addresses change.
+/// Applies an address change.
 fn network(pair: &mut Pair, what: u8, input: &mut Unstructured<'_>) -> Result<()> {
     let (b, which) = input.arbitrary::<(bool, u8)>()?;
     match what {
@@ -305,7 +304,7 @@ fn network(pair: &mut Pair, what: u8, input: &mut Unstructured<'_>) -> Result<()
             pair.input(b, Input::Roam(Ways { own, pairs }));
         }
         op::NAT => {
-            // A NAT in front of this end, or another mapping of it, or none any more.
+            // Add, remap or remove a NAT in front of this end.
             let port = 1024 + u16::from(which);
             let nat = SocketAddr::from(([198, 51, 100, 1], port));
             pair.end(b).nat = (which != 0).then_some(nat);

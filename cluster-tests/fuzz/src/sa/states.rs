@@ -1,10 +1,10 @@
-//! SAs in every state, for who wants to say something to one.
+//! Prepared SAs in every state, as targets for injected messages.
 
 use super::{Pair, script::policies};
 use evergate_ike::sa::Command;
 use std::{sync::OnceLock, time::Duration};
 
-/// A pair, and which end is spoken to.
+/// A pair, and the end that receives the injected message.
 struct Prepared {
     pair: Pair,
     to_b: bool,
@@ -14,7 +14,7 @@ struct Prepared {
 pub(crate) struct States;
 
 impl States {
-    /// Lets `work` have a pair in which an SA is in the state of this number.
+    /// Calls `work` with a pair whose SA is in the state selected by `number`.
     pub(crate) fn with(number: u8, work: impl FnOnce(&mut Pair, bool)) {
         static ALL: OnceLock<Vec<Prepared>> = OnceLock::new();
         let all = ALL.get_or_init(|| (0..policies().len()).flat_map(states).collect());
@@ -23,7 +23,7 @@ impl States {
     }
 }
 
-/// What an end has to do when it is spoken to.
+/// Commands that an end may be executing when the injected message arrives.
 const COMMANDS: [Option<Command>; 5] = [
     None,
     Some(Command::RekeyIke),
@@ -32,11 +32,11 @@ const COMMANDS: [Option<Command>; 5] = [
     Some(Command::Delete),
 ];
 
-/// All states of one setup: while it is set up, as each end, and established with and without a
-/// request under way.
+/// Returns all states of one setup: each handshake stage in both roles, and established with and
+/// without a pending request.
 fn states(setup: usize) -> Vec<Prepared> {
     let mut all = Vec::new();
-    // Setting up: every message is the last one that arrives.
+    // Stop the handshake after each message in turn.
     for messages in 1..8 {
         let mut pair = Pair::new(&policies()[setup]);
         pair.initiate(false, 0);

@@ -1,4 +1,4 @@
-//! A chain of certificates, lists of what was revoked, and signatures.
+//! Seeds with a certificate chain, CRLs and signatures.
 
 use crate::certificates::{NAME, OCTETS, part};
 use evergate_ike::{

@@ -1,4 +1,4 @@
-//! The clients that the load pretends to be: one configuration, many identities.
+//! The load generator's simulated clients: one configuration, many identities.
 
 use anyhow::Error;
 use evergate_config::render;
@@ -25,19 +25,20 @@ use toml::Value;
 pub(super) const CONNECTION: &str = "bench";
 pub(super) const CHILD: &str = "bench";
 
-/// Waits of 1, 1.8, 3.2, 5.8, 10 and 19 seconds: short enough that one lost datagram shows, and a
-/// responder that is only slow is not buried in repetitions.
+/// Timeouts of 1, 1.8, 3.2, 5.8, 10 and 19 seconds: a single lost datagram is visible, but a slow
+/// responder is not flooded with retransmissions.
 const RETRANSMIT: Retransmit = Retransmit {
     timeout: Duration::from_secs(1),
     growth_percent: 180,
     tries: 5,
 };
 
-/// Identities by number: a text with `%d` in it, or one identity for all.
+/// Template for client identities. `%d` stands for the client number; without it, all clients share
+/// one identity.
 #[derive(Clone, Debug)]
 pub(super) struct IdTemplate {
     before: String,
-    /// What follows the number, if it is in there.
+    /// The text after `%d`, if the template contains it.
     after: Option<String>,
 }
 
@@ -72,23 +73,23 @@ impl IdTemplate {
     }
 }
 
-/// How both ends authenticate.
+/// The authentication method of both ends.
 #[derive(Clone, Debug)]
 pub(super) enum Proof {
     /// All clients have the same pre-shared key.
     Psk(Secret),
-    /// All have the same certificate.
+    /// All clients have the same certificate.
     Certificate {
-        /// It, and those between it and a root.
+        /// The certificate and its intermediates.
         chain: PathBuf,
         /// Its private key.
         key: PathBuf,
-        /// Who issued that of the responder.
+        /// The CA that issued the responder's certificate.
         authority: PathBuf,
     },
 }
 
-/// What all clients have in common.
+/// Settings shared by all clients.
 #[derive(Clone, Debug)]
 pub(super) struct Common {
     pub(super) local: IpAddr,
@@ -99,15 +100,15 @@ pub(super) struct Common {
     pub(super) proposals: Vec<String>,
     pub(super) esp_proposals: Vec<String>,
     pub(super) remote_ts: Vec<SelectorTemplate>,
-    /// Each client's traffic is that of its own address in this network, if there is one, and of
-    /// its outer address otherwise.
+    /// Network from which each client takes the address for its local traffic selector. If unset,
+    /// the outer address is used.
     pub(super) local_net: Option<IpNet>,
     /// Ask for a virtual address.
     pub(super) vip: bool,
 }
 
 impl Common {
-    /// A configuration file for all of them, but for their identities and a pre-shared key.
+    /// Renders the clients' configuration file, without identities and pre-shared key.
     fn document(&self) -> String {
         let any = match self.local {
             IpAddr::V4(_) => "0.0.0.0",
@@ -154,8 +155,8 @@ fn list<T: ToString>(values: impl IntoIterator<Item = T>) -> Value {
     Value::Array(values.into_iter().map(text).collect())
 }
 
-/// The configuration of one client at a time: tens of thousands would take more memory than their
-/// SAs do.
+/// Holds the configuration of one client at a time: tens of thousands would use more memory than
+/// their SAs.
 #[derive(Debug)]
 pub(super) struct Clients {
     common: Common,
@@ -164,7 +165,7 @@ pub(super) struct Clients {
 
 impl Clients {
     /// # Errors
-    /// If what is asked for makes no configuration: files that cannot be read, most of all.
+    /// If the resulting configuration is invalid, usually because a file cannot be read.
     pub(super) fn new(common: Common) -> anyhow::Result<Self> {
         let config = evergate_config::parse(&common.document(), Path::new("."));
         let config = config.map_err(|problems| Error::msg(render("configuration", &problems)))?;
@@ -183,7 +184,7 @@ impl Clients {
     /// The configuration of a client.
     ///
     /// # Errors
-    /// If there is no such client: the number makes no identity, or there is no address for it.
+    /// If the number gives an invalid identity, or there is no address for it.
     pub(super) fn policy_of(&mut self, number: u32) -> anyhow::Result<&Policy> {
         let identity = self.common.ids.identity(number)?;
         for connection in &mut self.policy.connections {
@@ -200,14 +201,14 @@ impl Clients {
         Ok(&self.policy)
     }
 
-    /// All ask whether the responder is there so long after they heard it; zero for never.
+    /// Sets the idle time after which clients send a liveness check; zero disables it.
     pub(super) fn check_every(&mut self, delay: Duration) {
         for connection in &mut self.policy.connections {
             connection.dpd_delay = delay;
         }
     }
 
-    /// The configuration of the client that was asked for last: its timers are those of all.
+    /// Returns the most recently requested client configuration. All clients have the same timers.
     pub(super) fn policy(&self) -> &Policy {
         &self.policy
     }
@@ -223,7 +224,7 @@ fn all_of(ip: IpAddr) -> TrafficSelector {
     }
 }
 
-/// The address of a client in the clients' network: the first one is left out.
+/// Returns a client's address in the clients' network, skipping the first address.
 fn nth(net: &IpNet, number: u32) -> Option<IpAddr> {
     let ip: IpAddr = match net.network() {
         IpAddr::V4(ip) => Ipv4Addr::from(u32::from(ip).checked_add(number.checked_add(1)?)?).into(),
@@ -234,19 +235,19 @@ fn nth(net: &IpNet, number: u32) -> Option<IpAddr> {
     net.contains(&ip).then_some(ip)
 }
 
-/// SPIs of one thread of the load. Those of Child SAs are counted, not drawn: among tens of
-/// thousands, two would be the same, and a responder may refuse the second.
+/// SPI source of one load thread. Child SA SPIs are sequential: among tens of thousands, random
+/// ones would collide, and a responder may reject the duplicate.
 #[derive(Debug)]
 pub(super) struct Spis {
     next_child: u32,
 }
 
 impl Spis {
-    /// Bits that a thread counts in.
+    /// Width in bits of each thread's SPI range.
     const BITS: u32 = 24;
 
-    /// The SPIs of a thread. All threads have the same random start, so that those of an earlier
-    /// run are not met again.
+    /// Creates a thread's SPI source. All threads share a random start, to avoid the SPIs of an
+    /// earlier run.
     pub(super) fn new(start: u32, thread: u8) -> Self {
         Self {
             next_child: start.wrapping_add(u32::from(thread) << Self::BITS),
@@ -260,7 +261,7 @@ impl SpiSource for Spis {
     }
 
     fn child(&mut self, _: &mut dyn Entropy) -> u32 {
-        // RFC 4303 §2.1 reserves those below.
+        // RFC 4303 §2.1 reserves SPIs below 256.
         self.next_child = self.next_child.wrapping_add(1).max(256);
         self.next_child
     }

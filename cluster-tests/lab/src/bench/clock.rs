@@ -1,10 +1,10 @@
-//! Time and randomness as the core wants them, where no state outlasts the process.
+//! Clock and randomness for the IKE core, for uses in which no state outlives the process.
 
 use evergate_ike::env::Entropy;
 use evergate_model::UnixMillis;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
-/// Begins with the system's clock, and never goes back.
+/// A monotonic clock that starts at the system time.
 #[derive(Debug)]
 pub(super) struct Clock {
     began: Instant,
@@ -20,7 +20,7 @@ impl Clock {
         }
     }
 
-    /// The present.
+    /// Returns the current time.
     pub(super) fn now(&self) -> UnixMillis {
         self.at + self.began.elapsed()
     }
@@ -32,7 +32,7 @@ pub(super) struct SystemEntropy;
 
 impl Entropy for SystemEntropy {
     /// # Panics
-    /// If there is no randomness: nothing may go on then.
+    /// If the system provides no randomness, since continuing would be unsafe.
     fn fill(&mut self, buf: &mut [u8]) {
         aws_lc_rs::rand::fill(buf).expect("the system has a source of randomness");
     }

@@ -1,11 +1,11 @@
-//! Echo requests (RFC 792) through the Child SA of a peer, and their answers.
+//! Echo requests and replies (RFC 792) through a peer's Child SA.
 
 use anyhow::bail;
 use evergate_esp::{InboundSa, Key, OpenError, OutboundSa, ReplayWindow, Selectors, protocol};
 use evergate_ike::record::Child;
 use std::net::{IpAddr, Ipv4Addr};
 
-/// More than is ever asked.
+/// Sequence number reservation, larger than any run needs.
 const RESERVATION: u64 = 1 << 31;
 const WINDOW: usize = 64;
 /// IPv4 header and ICMP header: there is no payload.
@@ -14,19 +14,19 @@ const TOTAL_LEN: [u8; 2] = [0, 28];
 
 /// A Child SA of a peer.
 pub(super) struct Tunnel {
-    /// By which pair of sockets its packets go.
+    /// Index of the socket pair that carries its packets.
     pub(super) link: usize,
     outbound: OutboundSa,
     inbound: InboundSa,
     address: Ipv4Addr,
 }
 
-/// An answer.
+/// An echo reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Answer {
     /// The number of the request.
     pub(super) number: u32,
-    /// The sequence number that it came with.
+    /// The reply's ESP sequence number.
     pub(super) seq: u64,
 }
 
@@ -52,12 +52,12 @@ impl Tunnel {
         })
     }
 
-    /// The SPI of what it receives.
+    /// Returns the inbound SPI.
     pub(super) fn spi(&self) -> u32 {
         self.inbound.spi()
     }
 
-    /// The next packet: an echo request with this number.
+    /// Seals an echo request with this number.
     ///
     /// # Errors
     /// If there are no more sequence numbers.
@@ -72,7 +72,7 @@ impl Tunnel {
         Ok(buffer[sealed].to_vec())
     }
 
-    /// Opens a packet; `None` if it is authentic but no answer.
+    /// Opens a packet. Returns `None` if it is authentic but not an echo reply.
     ///
     /// # Errors
     /// If it is not authentic, or its sequence number is refused.
@@ -86,7 +86,7 @@ impl Tunnel {
     }
 }
 
-/// An echo request whose identifier and sequence number are a number.
+/// Builds an echo request that carries `number` in its identifier and sequence number fields.
 fn request(from: Ipv4Addr, to: Ipv4Addr, number: u32) -> [u8; LEN] {
     let mut packet = [0; LEN];
     packet[0] = 0x45;
@@ -112,7 +112,7 @@ fn answers(packet: &[u8]) -> Option<u32> {
     is_reply.then(|| u32::from_be_bytes([packet[24], packet[25], packet[26], packet[27]]))
 }
 
-/// RFC 1071.
+/// Computes the Internet checksum (RFC 1071).
 fn checksum(bytes: &[u8]) -> [u8; 2] {
     let words = bytes
         .chunks_exact(2)

@@ -27,13 +27,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Left for the responder to finish what a handshake started: what is counted as its cost is
-/// complete then.
+/// Time for the responder to finish the work that handshakes started, so that their full cost is
+/// measured.
 const SETTLE: Duration = Duration::from_millis(300);
-/// Deleting what was set up may take this long.
+/// Timeout for deleting the SAs afterwards.
 const CLEANUP: Duration = Duration::from_secs(30);
 
-/// Arguments of `evergate bench handshake`, and of others that have the same peers.
+/// Arguments of `evergate bench handshake`, shared by the benchmarks that use the same peers.
 #[derive(Debug, clap::Args)]
 #[group(id = "peers")]
 pub(super) struct Options {
@@ -46,10 +46,10 @@ pub(super) struct Options {
     /// Its port for IKE and ESP in UDP
     #[arg(long, default_value_t = 4500)]
     nat_port: u16,
-    /// Local address; that of the route to the responder unless given
+    /// Local address; defaults to the source address of the route to the responder
     #[arg(long, value_name = "ADDR")]
     local: Option<IpAddr>,
-    /// Local port for IKE; any unless given. Only with one pair of sockets
+    /// Local port for IKE; ephemeral by default. Requires a single socket pair
     #[arg(long, default_value_t = 0, hide_default_value = true)]
     local_port: u16,
     /// Local port for IKE and ESP in UDP, likewise
@@ -58,35 +58,36 @@ pub(super) struct Options {
     /// Pre-shared key of all clients
     #[arg(long, value_name = "TEXT", env = "EVERGATE_BENCH_PSK", hide_env_values = true, value_parser = secret, required_unless_present = "cert")]
     psk: Option<Secret>,
-    /// Certificate of all clients, with those between it and a root, in PEM; the responder has one,
+    /// Certificate of all clients, with intermediates, in PEM; the responder must use a certificate
     /// too
     #[arg(long, value_name = "FILE", requires_all = ["key", "cacert"])]
     cert: Option<PathBuf>,
     /// Its private key
     #[arg(long, value_name = "FILE", requires = "cert")]
     key: Option<PathBuf>,
-    /// The authority above the responder's certificate
+    /// CA certificate that verifies the responder's certificate
     #[arg(long, value_name = "FILE", requires = "cert")]
     cacert: Option<PathBuf>,
-    /// Identities of the clients: %d is the number. With a certificate all may have the same
+    /// Client identities, with %d for the client number. With a certificate, all may share one
+    /// identity
     #[arg(long, value_name = "TEXT", default_value = "client-%d.test")]
     id_template: IdTemplate,
     /// Number of the first client
     #[arg(long, value_name = "N", default_value_t = 0)]
     first: u32,
-    /// What the responder must call itself
+    /// Expected identity of the responder
     #[arg(long, value_name = "ID", default_value = "%any")]
     remote_id: IdPattern,
-    /// So many handshakes, each with an identity of its own
+    /// Number of handshakes, each with its own identity
     #[arg(long, value_name = "N", default_value_t = 1000, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     count: u32,
-    /// So many at a time
+    /// Number of concurrent handshakes
     #[arg(long, value_name = "C", default_value_t = 16, value_parser = clap::value_parser!(u16).range(1..=10_000))]
     concurrency: u16,
-    /// Threads that make the load
+    /// Number of load threads
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=64))]
     threads: u8,
-    /// Pairs of sockets of each thread
+    /// Socket pairs per thread
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=64))]
     sockets: u8,
     /// IKE proposals
@@ -105,7 +106,7 @@ pub(super) struct Options {
         default_value = "aes256gcm16"
     )]
     esp_proposals: Vec<String>,
-    /// What the clients want to reach
+    /// Remote traffic selectors of the clients
     #[arg(
         long,
         value_name = "SELECTOR",
@@ -113,21 +114,20 @@ pub(super) struct Options {
         default_value = "0.0.0.0/0"
     )]
     remote_ts: Vec<SelectorTemplate>,
-    /// Each client's traffic is that of its own address in this network; otherwise all have that of
+    /// Give each client its own address in this network as traffic selector; by default all use
     /// their outer address
     #[arg(long, value_name = "NET", conflicts_with = "vip")]
     local_net: Option<IpNet>,
     /// Each client asks for a virtual address
     #[arg(long)]
     vip: bool,
-    /// Begin no handshake and wait for none after so many seconds
+    /// Stop starting and waiting for handshakes after this many seconds
     #[arg(long, value_name = "SECONDS", default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..=86_400))]
     timeout: u64,
     /// Leave the SAs with the responder instead of deleting them afterwards
     #[arg(long)]
     keep: bool,
-    /// A process of the responder, if it is on this machine: processor time and memory are
-    /// reported. May be repeated
+    /// PID of a local responder process whose CPU time and memory to report. May be repeated
     #[arg(long = "responder-pid", value_name = "PID")]
     responder_pids: Vec<u32>,
     /// Print JSON
@@ -142,7 +142,7 @@ fn secret(text: &str) -> Result<Secret, Infallible> {
 /// Runs the load and prints the report.
 ///
 /// # Errors
-/// If it cannot be run, or if not one handshake succeeded.
+/// If it cannot be run, or no handshake succeeds.
 pub(super) fn run(options: &Options) -> anyhow::Result<()> {
     let report = measure(options)?;
     let mut out = std::io::stdout().lock();
@@ -156,7 +156,7 @@ pub(super) fn run(options: &Options) -> anyhow::Result<()> {
 }
 
 impl Options {
-    /// How long handshakes may take.
+    /// Returns the time limit for all handshakes.
     pub(super) fn timeout(&self) -> Duration {
         Duration::from_secs(self.timeout)
     }
@@ -171,10 +171,10 @@ impl Options {
     }
 }
 
-/// What the only thread of a load is to do.
+/// Returns the plan for a single-threaded load.
 ///
 /// # Errors
-/// If the options make no load, or one of several threads.
+/// If the options are invalid or ask for several threads.
 pub(super) fn one_thread(options: &Options) -> anyhow::Result<(Plan, Shared)> {
     let mut plans = plans(options)?;
     ensure!(plans.len() == 1, "this load has one thread");
@@ -226,7 +226,7 @@ pub(super) fn measure(options: &Options) -> anyhow::Result<Report> {
     Ok(Report::new(measured, tally))
 }
 
-/// Does the same on a thread for each.
+/// Runs `what` on each load, one thread per load.
 fn on_threads<'s>(
     loads: &mut [Load<'s>],
     what: impl Fn(&mut Load<'s>) -> anyhow::Result<()> + Sync,
@@ -256,7 +256,7 @@ fn plans(options: &Options) -> anyhow::Result<Vec<Plan>> {
     if fixed && (threads > 1 || options.sockets > 1) {
         bail!("local ports can only be given for one thread with one pair of sockets");
     }
-    // Refused here, where they have a name.
+    // Validate the proposals here, where the error can name them.
     parsed::<IkeProposal>(&options.proposals)?;
     parsed::<EspProposal>(&options.esp_proposals)?;
     let proof = proof(options)?;
@@ -289,7 +289,7 @@ fn plans(options: &Options) -> anyhow::Result<Vec<Plan>> {
             remote,
             remote_nat_port: options.nat_port,
         },
-        // The remainder goes to the first ones.
+        // The first threads take the remainder.
         concurrency: (total + usize::from(threads - 1 - thread)) / usize::from(threads),
     };
     Ok((0..threads).map(plan).collect())
@@ -309,7 +309,7 @@ fn proof(options: &Options) -> anyhow::Result<Proof> {
         .context("neither a pre-shared key nor a certificate is given")
 }
 
-/// The address of the responder, of the family of ours if that is given.
+/// Resolves the responder's address, in the family of the local address if one is given.
 fn resolve(host: &str, port: u16, local: Option<IpAddr>) -> anyhow::Result<SocketAddr> {
     (host, port)
         .to_socket_addrs()

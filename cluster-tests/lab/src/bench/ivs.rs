@@ -1,28 +1,27 @@
-//! What peers see of the law that no IV is used twice: the IVs of the messages and packets that
-//! they receive.
+//! Peer-side detection of IV reuse in received IKE messages and ESP packets.
 
 use evergate_testkit::{
     packet::IkeHeader,
     seen::{Seen, Sight},
 };
 
-/// IVs of IKE messages that are remembered: a hundred takeovers of a thousand SAs several times
-/// over, and some 100 MB. Further ones are only counted.
+/// Maximum number of IKE IVs remembered, about 100 MB: several times enough for a hundred takeovers
+/// of a thousand SAs. Further IVs are only counted.
 const MOST: usize = 2_000_000;
 
-/// The IVs of IKE messages, with what they stood over.
+/// The IVs of IKE messages, and the message each was used for.
 #[derive(Debug, Default)]
 pub(super) struct IkeIvs {
-    /// By both SPIs and the IV.
+    /// Keyed by both SPIs and the IV.
     seen: Seen<((u64, u64), [u8; 8])>,
-    /// How many stood over different messages.
+    /// Number of IVs reused for a different message.
     pub(super) twice: u64,
-    /// How many could not be remembered.
+    /// Number of IVs not checked because the table was full.
     pub(super) unchecked: u64,
 }
 
 impl IkeIvs {
-    /// Takes a message of the gateway's. One that comes again byte for byte is a retransmission.
+    /// Records a message from the gateway. An identical copy counts as a retransmission.
     pub(super) fn see(&mut self, message: &[u8]) {
         let header = IkeHeader::parse(message);
         let Some(name) = header.and_then(|h| Some((h.spis, h.iv(message)?))) else {
@@ -36,17 +35,17 @@ impl IkeIvs {
     }
 }
 
-/// The sequence numbers of one Child SA that came: they are its IVs.
+/// The received sequence numbers of one Child SA, which are also its IVs.
 #[derive(Debug, Default)]
 pub(super) struct Numbers {
-    /// First and last of what came without a hole between, ascending.
+    /// Contiguous ranges of received numbers, as (first, last), in ascending order.
     runs: Vec<(u64, u64)>,
 }
 
 impl Numbers {
-    /// A number came; false if it had come before.
+    /// Records a sequence number. Returns false if it is a duplicate.
     pub(super) fn see(&mut self, number: u64) -> bool {
-        // Most follow the last one.
+        // Fast path: most numbers arrive in order.
         if let Some((_, last)) = self.runs.last_mut()
             && *last + 1 == number
         {
@@ -68,7 +67,7 @@ impl Numbers {
         true
     }
 
-    /// Whether this number had come, of which the lower half is known.
+    /// Whether the sequence number with these low 32 bits has been received.
     pub(super) fn has(&self, low: u32) -> bool {
         let top = self.runs.last().map_or(0, |(_, last)| *last >> 32);
         let number = top << 32 | u64::from(low);

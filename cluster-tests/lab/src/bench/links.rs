@@ -1,4 +1,4 @@
-//! Sockets to the responder: pairs of one for IKE and one for IKE and ESP in UDP.
+//! Socket pairs to the responder: one socket for IKE, one for IKE and ESP in UDP.
 
 use socket2::{Domain, Protocol, Socket, Type};
 use std::{
@@ -7,13 +7,13 @@ use std::{
     os::fd::{AsFd, BorrowedFd},
 };
 
-/// Asked of the kernel for each socket: answers to many requests may come at once.
+/// Receive buffer size requested for each socket, since many responses may arrive at once.
 const BUFFER: usize = 4 << 20;
 
-/// What precedes IKE where ESP is encapsulated (RFC 3948 §2.2).
+/// Prefix of IKE messages on the port that also carries ESP (RFC 3948 §2.2).
 const NON_ESP_MARKER: [u8; 4] = [0; 4];
 
-/// One end of the load's: an address with two ports.
+/// A local endpoint of the load generator: one address with two ports.
 #[derive(Debug)]
 pub(super) struct Link {
     ike: Port,
@@ -27,21 +27,21 @@ struct Port {
     remote: SocketAddr,
 }
 
-/// An IKE message that came in, and from where to where.
+/// A received IKE message, with its source and destination.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Received {
-    /// Length; the message is at `start` of the buffer.
+    /// Offset of the message in the buffer.
     pub(super) start: usize,
     pub(super) end: usize,
     pub(super) local: SocketAddr,
     pub(super) remote: SocketAddr,
 }
 
-/// Where both sockets of a pair lead.
+/// Local and remote addresses of a socket pair.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Ends {
     pub(super) local: IpAddr,
-    /// Ports of ours; zero is any.
+    /// Local ports; zero selects an ephemeral one.
     pub(super) local_ports: (u16, u16),
     pub(super) remote: SocketAddr,
     pub(super) remote_nat_port: u16,
@@ -77,7 +77,7 @@ impl Link {
         }
     }
 
-    /// Keeps a NAT's mapping (RFC 3948 §2.3).
+    /// Sends a NAT keepalive (RFC 3948 §2.3).
     pub(super) fn send_keepalive(&self) -> io::Result<()> {
         self.nat.socket.send(&[0xff]).map(drop)
     }
@@ -93,8 +93,7 @@ impl Link {
         self.receive_with(buffer, &mut |_| {})
     }
 
-    /// Receives an IKE message if one is there. ESP that comes before it is shown, and keepalives
-    /// are dropped.
+    /// Receives an IKE message if one is queued. Other datagrams ahead of it are passed to `esp`.
     pub(super) fn receive_with(
         &self,
         buffer: &mut [u8],
@@ -105,7 +104,7 @@ impl Link {
             .or_else(|| self.nat.receive(buffer, true, esp))
     }
 
-    /// What to wait for.
+    /// Returns the sockets to poll.
     pub(super) fn sockets(&self) -> [BorrowedFd<'_>; 2] {
         [self.ike.socket.as_fd(), self.nat.socket.as_fd()]
     }
@@ -116,8 +115,7 @@ impl Port {
         let domain = Domain::for_address(remote);
         let socket = Socket::new(domain, Type::DGRAM, Some(Protocol::UDP))?;
         socket.set_nonblocking(true)?;
-        // As far as the kernel allows: what does not fit is lost and repeated, which the report
-        // shows.
+        // The kernel may cap the size. Overflows cause retransmissions, which the report shows.
         socket.set_recv_buffer_size(BUFFER)?;
         socket.bind(&SocketAddr::new(local, port).into())?;
         socket.connect(&remote.into())?;
@@ -135,8 +133,8 @@ impl Port {
         marked: bool,
         esp: &mut dyn FnMut(&mut [u8]),
     ) -> Option<Received> {
-        // What is not IKE is passed over, but not for ever: a flood of ESP must not starve the
-        // rest.
+        // Skip a bounded number of non-IKE datagrams, so that an ESP flood cannot starve other
+        // work.
         const MOST: usize = 64;
         for _ in 0..MOST {
             let end = match self.socket.recv(buffer) {

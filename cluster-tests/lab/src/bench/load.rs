@@ -1,4 +1,4 @@
-//! One thread of the load: clients that connect, as many at a time as may be, on a few sockets.
+//! One load thread: connects clients over a few sockets, up to the concurrency limit.
 
 use super::{
     clients::{CHILD, CONNECTION, Clients, Common, Spis},
@@ -24,18 +24,18 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// New clients per turn: making their keys must not keep answers waiting.
+/// Maximum new clients per loop iteration, so that key generation does not delay responses.
 const STARTS_PER_TURN: usize = 4;
-/// Messages read per turn and pair of sockets.
+/// Maximum messages read per loop iteration and socket pair.
 const MESSAGES_PER_TURN: usize = 64;
-/// Timers served per turn.
+/// Maximum timers handled per loop iteration.
 const TIMERS_PER_TURN: usize = 64;
-/// Nobody sleeps longer, so that the deadline is kept.
+/// Maximum sleep, so that the deadline is met.
 const LONGEST_SLEEP: Duration = Duration::from_millis(50);
-/// No message is larger.
+/// Maximum message size.
 const BUFFER: usize = 65_536;
 
-/// What the threads share.
+/// State shared by the load threads.
 #[derive(Debug)]
 pub(super) struct Shared {
     pub(super) clock: Clock,
@@ -55,21 +55,21 @@ impl Shared {
     }
 }
 
-/// What one thread is to do.
+/// Parameters of one load thread.
 #[derive(Clone, Debug)]
 pub(super) struct Plan {
     pub(super) thread: u8,
-    /// Where the SPIs of Child SAs begin, the same for all threads.
+    /// Base for Child SA SPIs, the same for all threads.
     pub(super) first_spi: u32,
     pub(super) common: Common,
-    /// Pairs of sockets.
+    /// Number of socket pairs.
     pub(super) links: usize,
     pub(super) ends: Ends,
-    /// Handshakes (and then deletions) under way at a time.
+    /// Maximum number of concurrent handshakes, and later deletions.
     pub(super) concurrency: usize,
 }
 
-/// A client: its IKE SA, and how far it is.
+/// A client's IKE SA and progress.
 struct Client {
     number: u32,
     link: usize,
@@ -77,23 +77,23 @@ struct Client {
     stage: Stage,
     /// When its first message was sent.
     started: Instant,
-    /// The wake-up that is in the queue.
+    /// Deadline of its entry in the timer queue.
     armed: Option<UnixMillis>,
-    /// What was last said to go wrong.
+    /// The last reported failure.
     failure: Option<String>,
     /// Messages of the handshake that were sent because of a timer, the first included.
     timed_sends: u64,
-    /// When it asked whether the other end is there, and is not answered yet.
+    /// Send time of the pending liveness check, if any.
     asked: Option<Instant>,
 }
 
-/// Liveness checks.
+/// Liveness check statistics.
 #[derive(Debug, Default)]
 pub(super) struct Checks {
     pub(super) begun: u64,
-    /// Messages that were sent again.
+    /// Number of retransmissions.
     pub(super) retransmits: u64,
-    /// From the request to the answer, for those that were answered.
+    /// Round-trip times of the answered checks.
     pub(super) latencies: Vec<Duration>,
 }
 
@@ -104,7 +104,7 @@ enum Stage {
     Deleting,
 }
 
-/// What is left of a step.
+/// Work that remains after a step.
 #[derive(Default)]
 struct Done {
     /// The SA is to be forgotten.
@@ -113,7 +113,8 @@ struct Done {
 }
 
 impl Checks {
-    /// Looks at what a step made of a client whose only requests are checks.
+    /// Updates the statistics after a step. Assumes that the client's only requests are liveness
+    /// checks.
     fn see(&mut self, client: &mut Client, timed: bool) {
         if client.stage != Stage::Up {
             return;
@@ -143,18 +144,18 @@ pub(super) struct Load<'s> {
     spis: Spis,
     local: IpAddr,
     concurrency: usize,
-    /// Private keys that were used before.
+    /// Cache of private keys.
     keys: KeyStore,
     sas: HashMap<SaId, Client>,
     timers: BinaryHeap<Reverse<(UnixMillis, SaId)>>,
-    /// Handshakes, or deletions, under way.
+    /// Number of handshakes or deletions in progress.
     busy: usize,
     buffer: Vec<u8>,
     tally: Tally,
-    /// Clients beyond those that were asked for.
+    /// Number of clients started beyond the configured count.
     more: u32,
     checks: Checks,
-    /// The IVs of the messages that came, if somebody wants to know.
+    /// IVs of received messages, if tracking is enabled.
     ivs_seen: Option<IkeIvs>,
 }
 
@@ -185,7 +186,7 @@ impl<'s> Load<'s> {
         })
     }
 
-    /// Connects clients until none is left or the time is over.
+    /// Connects clients until none is left or the deadline passes.
     pub(super) fn connect_all(&mut self, deadline: Instant) -> anyhow::Result<()> {
         loop {
             let mut started = 0;
@@ -207,7 +208,7 @@ impl<'s> Load<'s> {
         }
     }
 
-    /// Deletes what is up until nothing is left or the time is over.
+    /// Deletes established SAs until none is left or the deadline passes.
     pub(super) fn delete_all(&mut self, deadline: Instant) -> anyhow::Result<()> {
         let up = |c: &Client| c.stage == Stage::Up;
         let mut left: Vec<SaId> = self
@@ -234,7 +235,7 @@ impl<'s> Load<'s> {
         }
     }
 
-    /// Begins so many handshakes beyond those that were asked for.
+    /// Starts `count` handshakes beyond the configured count.
     pub(super) fn begin_more(&mut self, count: u32) -> anyhow::Result<()> {
         for _ in 0..count {
             self.start(self.next_number())?;
@@ -243,12 +244,12 @@ impl<'s> Load<'s> {
         Ok(())
     }
 
-    /// The number of the next of them.
+    /// Returns the number of the next additional client.
     pub(super) fn next_number(&self) -> u32 {
         self.shared.end.saturating_add(self.more)
     }
 
-    /// Begins to delete all that have this number or a higher one.
+    /// Starts deleting the SAs of clients numbered `number` or higher.
     pub(super) fn delete_from(&mut self, number: u32) -> anyhow::Result<()> {
         let is_one = |c: &Client| c.number >= number && c.stage == Stage::Up;
         let these = self.sas.iter().filter(|(_, c)| is_one(c));
@@ -263,8 +264,8 @@ impl<'s> Load<'s> {
         Ok(())
     }
 
-    /// From now on all check whether the other end is there so long after they heard something, the
-    /// first time one after the other; or nobody does.
+    /// Makes every client send a liveness check after `delay` of silence, staggering the first
+    /// ones. `None` disables the checks.
     pub(super) fn check_every(&mut self, delay: Option<Duration>) {
         self.clients.check_every(delay.unwrap_or_default());
         let Some(delay) = delay else { return };
@@ -283,51 +284,51 @@ impl<'s> Load<'s> {
         &self.checks
     }
 
-    /// What was counted up to now.
+    /// Returns the current counters.
     pub(super) fn tally(&self) -> &Tally {
         &self.tally
     }
 
-    /// IKE SAs that there are, up or not.
+    /// Returns the number of IKE SAs, established or not.
     pub(super) fn held(&self) -> usize {
         self.sas.len()
     }
 
-    /// Handshakes, or deletions, that are under way.
+    /// Returns the number of handshakes or deletions in progress.
     pub(super) fn busy(&self) -> usize {
         self.busy
     }
 
-    /// Looks at the IVs of all messages that come from now on.
+    /// Starts tracking the IVs of received messages.
     pub(super) fn watch_ivs(&mut self) {
         self.ivs_seen = Some(IkeIvs::default());
     }
 
-    /// What they were.
+    /// Returns the tracked IVs.
     pub(super) fn ivs_seen(&self) -> Option<&IkeIvs> {
         self.ivs_seen.as_ref()
     }
 
-    /// The Child SAs of those that are connected, and by which pair of sockets each goes.
+    /// Returns the Child SAs of connected clients, each with the index of its socket pair.
     pub(super) fn children(&self) -> impl Iterator<Item = (usize, &Child)> {
         let up = self.sas.values().filter(|c| c.stage == Stage::Up);
         up.flat_map(|c| c.sa.record().children().iter().map(|child| (c.link, child)))
     }
 
-    /// Sends ESP in UDP. What cannot be sent is lost, as anything may be.
+    /// Sends ESP in UDP. A send error is treated as packet loss.
     pub(super) fn send_esp(&mut self, link: usize, packet: &[u8]) {
         if self.links[link].send_esp(packet).is_err() {
             self.tally.send_errors += 1;
         }
     }
 
-    /// Serves the SAs for a moment, and shows the ESP packets that come meanwhile.
+    /// Runs one loop iteration, passing received ESP packets to `esp`.
     pub(super) fn serve(&mut self, esp: &mut dyn FnMut(&mut [u8])) -> anyhow::Result<()> {
         let soon = Instant::now();
         self.turn_with(false, soon, esp)
     }
 
-    /// What was counted.
+    /// Returns the final counters.
     pub(super) fn into_tally(self) -> Tally {
         self.tally
     }
@@ -381,7 +382,7 @@ impl<'s> Load<'s> {
         self.sas.insert(id, client);
     }
 
-    /// Handshakes that did not end in time.
+    /// Drops unfinished handshakes and counts them as timeouts.
     fn abandon(&mut self) {
         for client in self.sas.values().filter(|c| c.stage == Stage::Connecting) {
             self.tally.retransmits += client.timed_sends.saturating_sub(1);
@@ -391,7 +392,7 @@ impl<'s> Load<'s> {
         self.busy = 0;
     }
 
-    /// Reads what has come, serves what is due, and sleeps if there was nothing to do.
+    /// Handles received messages and due timers, and sleeps if there was nothing to do.
     pub(super) fn turn(&mut self, worked: bool, deadline: Instant) -> anyhow::Result<()> {
         self.turn_with(worked, deadline, &mut |_| {})
     }
@@ -476,7 +477,7 @@ impl<'s> Load<'s> {
             .flat_map(Link::sockets)
             .map(|fd| PollFd::new(fd, PollFlags::POLLIN))
             .collect();
-        // Or else it would spin through the rest of a millisecond.
+        // A shorter timeout would busy-loop for the rest of the millisecond.
         let time = time.max(Duration::from_millis(1));
         match poll(
             &mut fds,
@@ -487,8 +488,8 @@ impl<'s> Load<'s> {
         }
     }
 
-    /// Gives a client's SA an input, and does what comes of it. There is nothing to commit to: what
-    /// a step changes is adopted at once.
+    /// Feeds an input to a client's SA and executes the effects. There is no log to commit to, so
+    /// changes are adopted immediately.
     fn step(&mut self, id: SaId, input: Input<'_>) -> anyhow::Result<()> {
         let Some(mut client) = self.sas.remove(&id) else {
             return Ok(()); // late, or none of ours
@@ -543,7 +544,7 @@ impl<'s> Load<'s> {
         Ok(())
     }
 
-    /// What an SA asks the outside.
+    /// Answers an SA's question.
     fn answer(&self, question: Question) -> anyhow::Result<Option<Input<'static>>> {
         let policy = self.clients.policy();
         match question {
@@ -563,12 +564,12 @@ impl<'s> Load<'s> {
                 let signed = self.keys.sign_by_name(policy, &key, scheme, &octets);
                 Ok(Some(Input::Signed(Some(signed?))))
             }
-            // Only responders have pools, and nobody here authenticates again.
+            // Only responders have pools, and these clients never reauthenticate.
             Question::Addresses { .. } | Question::Exists(_) => Ok(None),
         }
     }
 
-    /// Does what a step wants done outside.
+    /// Executes the effects of a step.
     fn carry_out(
         &mut self,
         client: &mut Client,
@@ -611,8 +612,8 @@ impl<'s> Load<'s> {
         done
     }
 
-    /// Counts what came to an end with a step: a handshake, or the SA. True if the SA is not needed
-    /// any more.
+    /// Updates the counters if a step finished the handshake or closed the SA. Returns true if the
+    /// SA can be dropped.
     fn ends(&mut self, client: &mut Client, forget: bool) -> bool {
         let record = client.sa.record();
         let closed = match &record.phase {

@@ -1,4 +1,4 @@
-//! `evergate bench`: load for a responder, or for two data planes, and what it costs.
+//! `evergate bench`: puts load on a responder or on two data planes, and measures the cost.
 
 mod clients;
 mod clock;
@@ -30,28 +30,28 @@ pub struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum What {
-    /// Set up many IKE SAs with any IKEv2 responder, and say how fast it went
+    /// Set up many IKE SAs with any IKEv2 responder and report the rate
     Handshake(Box<handshake::Options>),
-    /// Send through many IKE SAs, kill a process, and say when each SA passes traffic again
+    /// Send through many IKE SAs, kill a process, and report when each SA passes traffic again
     Takeover(Box<takeover::Options>),
-    /// Keep traffic on many SAs while members are killed or drained as standard input says, and say
-    /// how long each SA was without, and what was lost
+    /// Keep traffic on many SAs while members are killed or drained, and report each SA's outage
+    /// and loss. Controlled from standard input
     Traffic(Box<traffic::Options>),
-    /// Let ever more peers ask whether the gateway is there, and new ones come in bursts, as
-    /// standard input says
+    /// Run liveness checks from a growing number of peers, and bursts of new ones. Controlled from
+    /// standard input
     Scale(Box<scale::Options>),
-    /// Send through two data planes of this program, and say how fast it went and what it cost.
-    /// Needs root and iproute2
+    /// Send through two Evergate data planes and report throughput and CPU cost. Needs root and
+    /// iproute2
     Esp(esp::Options),
-    /// One end of that
+    /// One end of the ESP benchmark
     #[command(hide = true)]
     EspEnd(esp::EndOptions),
 }
 
-/// Runs a benchmark and prints what came of it.
+/// Runs a benchmark and prints the results.
 ///
 /// # Errors
-/// If it cannot be run, or if not one handshake succeeded.
+/// If it cannot be run, or no handshake succeeds.
 pub fn run(args: Args) -> anyhow::Result<()> {
     match args.what {
         What::Handshake(options) => handshake::run(&options),
@@ -63,7 +63,7 @@ pub fn run(args: Args) -> anyhow::Result<()> {
     }
 }
 
-/// Lines of standard input, as they come.
+/// Returns a channel that receives the lines of standard input.
 fn commands() -> Receiver<String> {
     let (sender, receiver) = channel();
     thread::spawn(move || {

@@ -1,4 +1,4 @@
-//! What a benchmark found.
+//! Benchmark results.
 
 use evergate_ike::sa::Failure;
 use evergate_testkit::usage::Usage;
@@ -9,10 +9,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Kinds of failure that are told apart: a responder could send ever new ones.
+/// Maximum number of distinct failure reasons, since a responder could keep sending new ones.
 const MAX_REASONS: usize = 32;
 
-/// What one thread counted.
+/// Counters of one thread.
 #[derive(Debug, Default)]
 pub(super) struct Tally {
     pub(super) started: u64,
@@ -28,7 +28,7 @@ pub(super) struct Tally {
 }
 
 impl Tally {
-    /// A handshake that began then is complete.
+    /// Records a completed handshake that started at `began`.
     pub(super) fn succeed(&mut self, began: Instant, encapsulated: bool) {
         let now = Instant::now();
         self.latencies.push(now - began);
@@ -36,7 +36,7 @@ impl Tally {
         self.encapsulated += u64::from(encapsulated);
     }
 
-    /// How long handshakes took that are complete, in the order in which they were.
+    /// Returns the latencies of completed handshakes, in order of completion.
     pub(super) fn latencies(&self) -> &[Duration] {
         &self.latencies
     }
@@ -46,14 +46,14 @@ impl Tally {
         self.failures.values().sum()
     }
 
-    /// A handshake failed.
+    /// Records a failed handshake.
     pub(super) fn fail(&mut self, reason: &str) {
         let known = self.failures.contains_key(reason) || self.failures.len() < MAX_REASONS;
         let reason = if known { reason } else { "other" };
         *self.failures.entry(reason.to_owned()).or_default() += 1;
     }
 
-    /// Takes in what another thread counted.
+    /// Merges another thread's counters.
     pub(super) fn add(&mut self, other: Self) {
         for (reason, count) in other.failures {
             *self.failures.entry(reason).or_default() += count;
@@ -70,7 +70,7 @@ impl Tally {
     }
 }
 
-/// The name of a failure: stable, and without what differs from peer to peer.
+/// Returns a stable name for a failure, without peer-specific details.
 pub(super) fn reason(failure: &Failure) -> String {
     let name = match failure {
         Failure::NoIkeProposal => "no_ike_proposal",
@@ -89,7 +89,7 @@ pub(super) fn reason(failure: &Failure) -> String {
     name.to_owned()
 }
 
-/// What was asked for and what was measured around the load.
+/// Parameters of a run, and measurements taken before and after it.
 #[derive(Debug)]
 pub(super) struct Measured {
     pub(super) against: String,
@@ -100,18 +100,18 @@ pub(super) struct Measured {
     pub(super) esp_proposals: Vec<String>,
     pub(super) began: Instant,
     pub(super) own_cpu: Duration,
-    /// The responder before and after, if it is on this machine.
+    /// The responder's resource usage before and after, if it runs on this machine.
     pub(super) responder: Option<(Usage, Usage)>,
 }
 
-/// The report. The names of its fields are an interface.
+/// The report. Its field names are a stable interface.
 #[derive(Debug, Serialize)]
 pub(super) struct Report {
     /// Address and port of the responder.
     against: String,
-    /// Handshakes that were asked for.
+    /// Number of handshakes requested.
     count: u32,
-    /// Handshakes under way at a time.
+    /// Number of concurrent handshakes.
     concurrency: usize,
     threads: usize,
     proposals: Vec<String>,
@@ -119,20 +119,20 @@ pub(super) struct Report {
     /// IKE SAs with a Child SA that were set up.
     pub(super) established: u64,
     failed: u64,
-    /// Not even begun when the time was over.
+    /// Handshakes not started by the deadline.
     not_started: u64,
     /// Failed handshakes by reason.
     failures: BTreeMap<String, u64>,
-    /// From the first message to the last success.
+    /// Time from the first message to the last success.
     seconds: f64,
     handshakes_per_second: f64,
     latency_ms: Latency,
-    /// Requests of handshakes that were sent again.
+    /// Retransmitted handshake requests.
     retransmits: u64,
-    /// First messages that were made anew, with a cookie or another group.
+    /// Initial requests rebuilt with a cookie or a different group.
     restarts: u64,
     send_errors: u64,
-    /// IKE SAs that found a NAT, or what pretends to be one.
+    /// IKE SAs that detected a NAT, real or faked.
     encapsulated: u64,
     /// IKE SAs that the responder deleted.
     lost: u64,
@@ -143,7 +143,7 @@ pub(super) struct Report {
     responder: Option<Responder>,
 }
 
-/// From the first message of a handshake to the verified response of IKE_AUTH, in milliseconds.
+/// Time from a handshake's first message to the verified IKE_AUTH response, in milliseconds.
 #[derive(Debug, Serialize)]
 struct Latency {
     median: f64,
@@ -152,7 +152,7 @@ struct Latency {
     max: f64,
 }
 
-/// What the handshakes cost the responder.
+/// The responder's resource usage for the handshakes.
 #[derive(Debug, Serialize)]
 struct Responder {
     cpu_seconds: f64,
@@ -218,13 +218,12 @@ impl Responder {
     }
 }
 
-/// Zero where there is nothing to divide by.
+/// Returns `a / b`, or zero if `b` is zero.
 fn ratio(a: f64, b: f64) -> f64 {
     if b > 0.0 { a / b } else { 0.0 }
 }
 
-/// The smallest value that so many of a hundred do not exceed, in milliseconds; zero without
-/// values.
+/// Returns the nearest-rank percentile in milliseconds, or zero if there are no values.
 pub(in crate::bench) fn percentile(sorted: &[Duration], percent: usize) -> f64 {
     let rank = (sorted.len() * percent).div_ceil(100);
     sorted

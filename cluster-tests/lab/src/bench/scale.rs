@@ -1,13 +1,13 @@
-//! `evergate bench scale`: ever more peers that ask whether the gateway is still there, and bursts
-//! of new ones, as standard input says.
+//! `evergate bench scale`: liveness checks from a growing number of peers, and bursts of new peers,
+//! controlled from standard input.
 //!
 //! The peers are those of [`load`](super::load). Each command is answered by one line of JSON:
 //!
-//! - `connect N RATE` sets up so many more IKE SAs, so many in a second whether they are answered
-//!   or not; with a rate of 0 as fast as `--concurrency` at a time goes;
+//! - `connect N RATE` sets up N more IKE SAs at RATE per second, without waiting for responses; a
+//!   rate of 0 goes as fast as `--concurrency` allows;
 //! - `burst N RATE` does the same, and deletes them afterwards;
-//! - `check DELAY SECONDS` lets each peer check so many milliseconds after it heard something, for
-//!   so long;
+//! - `check DELAY SECONDS` makes each peer send a liveness check after DELAY milliseconds of
+//!   silence, for SECONDS;
 //! - `quit`, or the end of the input.
 
 use super::{handshake, load::Load, report::percentile};
@@ -19,10 +19,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Who has not answered so long after the end is counted as silent.
+/// Grace period after which unanswered checks count as failed.
 const GRACE: Duration = Duration::from_secs(2);
 
-/// Handshakes that are begun in a turn: making keys must not keep answers waiting.
+/// Maximum handshakes started per loop iteration, so that key generation does not delay responses.
 const AT_ONCE: u32 = 4;
 
 /// Arguments of `evergate bench scale`.
@@ -32,16 +32,16 @@ pub(super) struct Options {
     peers: handshake::Options,
 }
 
-/// What came of a command. The names of its fields are an interface.
+/// The result of a command. Its field names are a stable interface.
 #[derive(Debug, Serialize)]
 struct Line {
     what: &'static str,
-    /// IKE SAs that there are.
+    /// Current number of IKE SAs.
     sas: usize,
     #[serde(flatten)]
     counts: Counts,
     seconds: f64,
-    /// From the first message to the last, in milliseconds.
+    /// Latency from the first message to the last, in milliseconds.
     median_ms: f64,
     p99_ms: f64,
     worst_ms: f64,
@@ -49,20 +49,20 @@ struct Line {
     deleted: u64,
 }
 
-/// Handshakes, or checks.
+/// Counters for handshakes or liveness checks.
 #[derive(Clone, Copy, Debug, Serialize)]
 struct Counts {
     begun: u64,
     succeeded: usize,
     failed: u64,
-    /// Requests that were sent again.
+    /// Retransmitted requests.
     retransmits: u64,
 }
 
-/// Runs it until standard input ends.
+/// Runs the benchmark until standard input closes.
 ///
 /// # Errors
-/// If the sockets fail, or a command is none.
+/// If the sockets fail, or a command is invalid.
 pub(super) fn run(options: &Options) -> anyhow::Result<()> {
     let (plan, shared) = handshake::one_thread(&options.peers)?;
     let mut bench = Bench {
@@ -79,7 +79,7 @@ pub(super) fn run(options: &Options) -> anyhow::Result<()> {
 
 struct Bench<'s> {
     load: Load<'s>,
-    /// Handshakes at a time, where no rate is given.
+    /// Number of concurrent handshakes if no rate is given.
     concurrency: usize,
     timeout: Duration,
 }
@@ -112,7 +112,7 @@ impl Bench<'_> {
         self.load.serve(&mut |_| {})
     }
 
-    /// What became of all handshakes up to now.
+    /// Returns the counters for all handshakes so far.
     fn handshakes(&self) -> Counts {
         let tally = self.load.tally();
         Counts {
@@ -123,7 +123,7 @@ impl Bench<'_> {
         }
     }
 
-    /// Sets up so many more IKE SAs.
+    /// Sets up `count` more IKE SAs.
     fn connect(&mut self, what: &'static str, count: u32, rate: u32) -> anyhow::Result<()> {
         let (before, began) = (self.handshakes(), Instant::now());
         let (mut begun, deadline) = (0, began + self.timeout);
@@ -152,7 +152,7 @@ impl Bench<'_> {
         self.say(what, counts, began.elapsed(), latencies)
     }
 
-    /// Waits until nothing is under way.
+    /// Waits until no handshake or deletion is in progress.
     fn settle(&mut self, deadline: Instant) -> anyhow::Result<()> {
         while self.load.busy() > 0 && Instant::now() < deadline {
             self.serve()?;
@@ -160,7 +160,7 @@ impl Bench<'_> {
         Ok(())
     }
 
-    /// Lets all peers check.
+    /// Runs liveness checks from all peers.
     fn check(&mut self, delay: u64, seconds: u64) -> anyhow::Result<()> {
         let began = Instant::now();
         self.load.check_every(Some(Duration::from_millis(delay)));

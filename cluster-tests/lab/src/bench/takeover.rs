@@ -1,11 +1,10 @@
-//! `evergate bench takeover`: many peers with traffic on every SA, and how long each is without
-//! after the member that serves them is killed.
+//! `evergate bench takeover`: sends traffic on many SAs and measures each one's outage after the
+//! serving member is killed.
 //!
 //! The peers are those of [`load`](super::load). Each sends echo requests (RFC 792) through its
-//! Child SA to an address behind the gateway. A process of this machine is killed, and from then on
-//! all are asked again, in turn, until each has had an answer to a request that it sent after the
-//! kill. How fast requests can be sent bounds what can be seen; so the same is measured before the
-//! kill, too.
+//! Child SA to an address behind the gateway. After a local process is killed, the peers probe
+//! round-robin until each has a reply to a request sent after the kill. The request rate limits the
+//! resolution, so a baseline is measured before the kill.
 
 use super::{echo::Tunnel, handshake, load::Load};
 use anyhow::{Context, ensure};
@@ -22,9 +21,9 @@ use std::{
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
 
-/// Requests of a turn at most: answers must not wait for long.
+/// Maximum requests per loop iteration, so that replies are read promptly.
 const BURST: usize = 64;
-/// A peer that had no answer is asked again no sooner than this.
+/// Minimum delay before a peer without a reply probes again.
 const AGAIN: Duration = Duration::from_millis(100);
 
 /// Arguments of `evergate bench takeover`.
@@ -35,25 +34,25 @@ pub(super) struct Options {
     /// An address behind the gateway that answers echo requests
     #[arg(long, value_name = "ADDR")]
     to: Ipv4Addr,
-    /// Echo requests of all peers together in a second
+    /// Total echo requests per second, over all peers
     #[arg(long, value_name = "N", default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     rate: u32,
-    /// The process to kill; without one, only what is without a takeover is measured
+    /// The process to kill; if omitted, only the baseline is measured
     #[arg(long, value_name = "PID")]
     kill: Option<i32>,
-    /// Wait so long for the last peer
+    /// Maximum time to wait for the last peer
     #[arg(long, value_name = "SECONDS", default_value_t = 60)]
     patience: u64,
 }
 
 struct Peer {
     tunnel: Tunnel,
-    /// The round in which it had an answer.
+    /// The last round in which it received a reply.
     answered: u32,
     asked: Option<Instant>,
 }
 
-/// When peers had their answers, from the beginning of a round, in milliseconds.
+/// Times from the start of a round to the peers' replies, in milliseconds.
 #[derive(Debug, PartialEq, Serialize)]
 struct Times {
     answered: usize,
@@ -91,7 +90,7 @@ impl Times {
     }
 }
 
-/// Runs it and prints the report, one line of JSON.
+/// Runs the benchmark and prints the report as one line of JSON.
 ///
 /// # Errors
 /// If peers cannot be set up, or the process cannot be killed.
@@ -123,10 +122,10 @@ pub(super) fn run(options: &Options) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Requests and answers of all peers.
+/// Echo state of all peers.
 struct Echo {
     peers: Vec<Peer>,
-    /// Which peer receives with an SPI.
+    /// Peer index by inbound SPI.
     by_spi: HashMap<u32, usize>,
     to: Ipv4Addr,
     rate: f64,
@@ -156,7 +155,7 @@ impl Echo {
         })
     }
 
-    /// Asks all in turn until each has had an answer, or nobody waits any longer.
+    /// Probes round-robin until every peer has a reply or the timeout expires.
     fn round(&mut self, load: &mut Load<'_>) -> anyhow::Result<Times> {
         self.round += 1;
         let (began, mut sent, mut times) = (Instant::now(), 0.0, Vec::new());
@@ -164,7 +163,7 @@ impl Echo {
         while times.len() < self.peers.len() && began.elapsed() < self.patience {
             for _ in 0..BURST {
                 let now = Instant::now();
-                // What could not be sent in time is not made up for.
+                // Do not catch up on requests that could not be sent in time.
                 sent = f64::max(sent, (now - began).as_secs_f64() * self.rate - BURST as f64);
                 if sent >= (now - began).as_secs_f64() * self.rate {
                     break;
@@ -192,7 +191,7 @@ impl Echo {
         Ok(Times::of(times, self.peers.len()))
     }
 
-    /// Whether this is the first answer that a peer has in this round.
+    /// Whether this is a peer's first reply in the current round.
     fn is_answer(&mut self, packet: &mut [u8]) -> bool {
         let peer = spi_of(packet).and_then(|spi| self.by_spi.get(&spi));
         let Some(peer) = peer.and_then(|i| self.peers.get_mut(*i)) else {

@@ -1,4 +1,4 @@
-//! The load against a responder on loopback: the core's own, on a thread.
+//! Tests the load generator over loopback, against the IKE core's responder running on a thread.
 
 use super::{
     clock::{Clock, SystemEntropy},
@@ -49,14 +49,14 @@ impl SpiSource for Spis {
     }
 }
 
-/// What is special about a responder.
+/// Behaviour options of the test responder.
 #[derive(Clone, Copy, Default)]
 struct Quirks {
     encap: bool,
     cookies: bool,
-    /// The first of each so many datagrams is not heard; zero hears everything.
+    /// Drops the first of every `deaf` datagrams; zero drops none.
     deaf: usize,
-    /// Its Child SAs have another cipher than the clients offer.
+    /// Uses an ESP cipher that the clients do not offer.
     other_esp: bool,
 }
 
@@ -160,7 +160,7 @@ impl Responder {
         [&self.ike, &self.nat].map(|s| s.local_addr().unwrap().port().to_string())
     }
 
-    /// Serves until told to stop; returns how many SAs there are then.
+    /// Serves until stopped and returns the number of remaining SAs.
     fn serve(mut self, stop: &AtomicBool) -> usize {
         let mut buffer = [0; 4096];
         let mut count = 0_usize;
@@ -189,7 +189,8 @@ impl Responder {
         self.sas.len()
     }
 
-    /// What a first message was answered that comes once more: the answer was late.
+    /// Returns the stored response to an initial request that was retransmitted because the
+    /// response was late.
     fn answered_before(&self, header: &Header) -> Option<Vec<Vec<u8>>> {
         if header.responder_spi != 0 {
             return None;
@@ -261,7 +262,7 @@ impl Responder {
     }
 }
 
-/// The report as JSON, and how many SAs the responder has in the end.
+/// Runs the load. Returns the JSON report and the responder's final number of SAs.
 fn load(quirks: Quirks, more: &[&str]) -> (Value, usize) {
     let responder = Responder::new(quirks);
     let [port, nat_port] = responder.ports();
@@ -394,13 +395,13 @@ fn silence_ends_with_the_time() {
     assert_eq!(report["established"], 0);
     assert_eq!(report["failures"]["timeout"], 6, "{report}");
     assert_eq!(report["not_started"], 14);
-    // How often depends on the machine, but it is counted.
+    // The number of retransmissions depends on the machine, but the report must match it.
     let arrived = waiting(&ike) + waiting(&nat);
     assert!(arrived > 6, "{report}");
     assert_eq!(report["retransmits"], arrived - 6);
 }
 
-/// How many datagrams nobody has read.
+/// Counts the unread datagrams in a socket.
 fn waiting(socket: &UdpSocket) -> usize {
     socket.set_nonblocking(true).unwrap();
     std::iter::from_fn(|| socket.recv(&mut [0; 4096]).ok()).count()

@@ -26,11 +26,11 @@ use std::{
 const EVERY_PROTOCOL: u16 = 0x0003;
 /// `PACKET_OUTGOING`.
 const OUTGOING: u32 = 4;
-/// Longest frame that can be looked at.
+/// Maximum frame length that can be checked.
 const FRAME_LEN: usize = 9216;
-/// Bytes of frames that may wait to be looked at.
+/// Receive buffer size in bytes.
 const BUFFER: usize = 16 << 20;
-/// How often the thread looks whether it is to end.
+/// Interval at which the thread checks its stop flag.
 const PATIENCE: Duration = Duration::from_millis(50);
 
 /// A running capture.
@@ -46,7 +46,7 @@ struct Shared {
 }
 
 impl Capture {
-    /// Captures whatever comes in on any device of a namespace.
+    /// Captures incoming frames on all devices of a namespace.
     pub(super) fn start(ns: &NetNs) -> Result<Self> {
         let socket = ns.run(open)?;
         let shared = Arc::new(Shared {
@@ -64,14 +64,14 @@ impl Capture {
         })
     }
 
-    /// What was found until now.
+    /// Returns the findings so far.
     pub(super) fn findings(&self) -> Findings {
         let checker = self.shared.checker.lock();
         checker.unwrap_or_else(PoisonError::into_inner).findings()
     }
 
-    /// Ends the capture. Gives what was found, and how many frames were not looked at because the
-    /// machine is too busy.
+    /// Stops the capture. Returns the findings and the number of frames missed because the machine
+    /// was too busy.
     ///
     /// # Errors
     /// If the capture itself failed.
@@ -95,7 +95,7 @@ fn open() -> Result<Socket> {
     let every = Protocol::from(i32::from(EVERY_PROTOCOL.to_be()));
     let socket = Socket::new(Domain::PACKET, Type::RAW, Some(every))
         .context("the kernel makes no packet socket (module af_packet)")?;
-    // Each frame once: not when it leaves the bridge again.
+    // Capture each frame once, by ignoring it when it leaves the bridge.
     socket.attach_filter(&[
         // Load the packet type, SKF_AD_OFF + SKF_AD_PKTTYPE.
         SockFilter::new(0x28, 0, 0, 0xffff_f004),
@@ -103,7 +103,7 @@ fn open() -> Result<Socket> {
         SockFilter::new(0x06, 0, 0, 0),
         SockFilter::new(0x06, 0, 0, u32::MAX),
     ])?;
-    // Only root of the machine gets more than its limit says.
+    // Only the host's root may exceed the system limit.
     if setsockopt(&socket, RcvBufForce, &BUFFER).is_err() {
         socket.set_recv_buffer_size(BUFFER)?;
     }
@@ -132,7 +132,7 @@ fn capture(socket: &Socket, shared: &Shared) -> Result<()> {
                 }
                 (message.bytes, message.flags.contains(MsgFlags::MSG_TRUNC))
             }
-            // What waits in the socket is looked at before the end.
+            // Drain the socket before stopping.
             Err(Errno::EAGAIN) if shared.stop.load(Ordering::Relaxed) => return Ok(()),
             Err(Errno::EAGAIN | Errno::EINTR | Errno::ENETDOWN) => continue,
             Err(error) => return Err(error).context("the capture failed"),
@@ -141,7 +141,7 @@ fn capture(socket: &Socket, shared: &Shared) -> Result<()> {
             .checker
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        // What was cut off is none.
+        // Pass a truncated frame as an empty one.
         let whole = if truncated { 0 } else { length };
         checker.frame(0, &frame[..whole]);
     }

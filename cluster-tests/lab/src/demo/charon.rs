@@ -1,8 +1,8 @@
-//! strongSwan as a peer: the installed charon-systemd, run by hand in a namespace of its own, and
-//! asked by swanctl.
+//! strongSwan as a peer: the installed charon-systemd, run directly in its own namespace and
+//! controlled with swanctl.
 //!
-//! ESP is that of its plugin kernel-libipsec, in user space as ours is, so that it works in
-//! namespaces of users and on any kernel.
+//! Its kernel-libipsec plugin handles ESP in user space, as we do, so it works in user namespaces
+//! and on any kernel.
 
 use super::{
     gateway::{ANSWER, Sa},
@@ -20,18 +20,18 @@ use std::{
 };
 use tokio::time::{sleep, timeout};
 
-/// What there must be, by the names of Debian's packages.
+/// The required Debian packages.
 const PACKAGES: &str = "charon-systemd strongswan-swanctl libcharon-extra-plugins libstrongswan-standard-plugins libstrongswan-extra-plugins";
-/// Where programs of the system are, whether or not the search path of this user says so.
+/// System program directories, which the user's search path may omit.
 const SYSTEM: [&str; 3] = ["/usr/sbin", "/usr/local/sbin", "/sbin"];
-/// An explicit list: whatever else is installed has no part in it. kernel-libipsec comes before
-/// kernel-netlink and gets to do ESP; nothing works without it.
+/// Plugins to load, listed explicitly to exclude any others that are installed. kernel-libipsec is
+/// required, and precedes kernel-netlink so that it handles ESP.
 const PLUGINS: &str = "random nonce openssl kdf drbg sha1 sha2 aes hmac ctr gcm curve25519 kernel-libipsec! kernel-netlink socket-default vici!";
-/// What charon says.
+/// Name of charon's log file.
 const LOG: &str = "charon.log";
-/// How long charon may need until it listens.
+/// Timeout for charon to start listening.
 const PATIENCE: Duration = Duration::from_secs(20);
-/// How often is looked whether something has come about.
+/// Polling interval.
 const GLANCE: Duration = Duration::from_millis(10);
 
 /// The installed strongSwan.
@@ -42,10 +42,10 @@ pub(super) struct Programs {
 }
 
 impl Programs {
-    /// Finds it.
+    /// Locates the programs.
     ///
     /// # Errors
-    /// If it is not there; the error says what to install.
+    /// If one is missing; the error names the packages to install.
     pub(super) fn find() -> Result<Self> {
         let path = env::var_os("PATH").unwrap_or_default();
         let places = env::split_paths(&path).chain(SYSTEM.iter().map(PathBuf::from));
@@ -65,8 +65,8 @@ impl Programs {
         })
     }
 
-    /// Copies of both in a directory. Distributions confine the installed ones by their path
-    /// (AppArmor), to files in /etc.
+    /// Copies both programs into a directory. Distributions use path-based AppArmor profiles to
+    /// confine the installed ones to files in /etc.
     pub(super) fn copy(&self, dir: &Path) -> Result<Self> {
         fs::create_dir_all(dir).with_context(|| format!("cannot make {}", dir.display()))?;
         let copy = |from: &Path, name: &str| {
@@ -83,14 +83,14 @@ impl Programs {
 
     /// Its name and version.
     pub(super) fn version(&self) -> String {
-        // What swanctl says of itself, whether or not it reaches a daemon.
+        // swanctl prints its version even if it cannot reach a daemon.
         let said = Command::new(&self.swanctl).arg("--version").output();
         let said = said.map_or_else(|_| Vec::new(), |o| [o.stdout, o.stderr].concat());
         version(&String::from_utf8_lossy(&said))
     }
 }
 
-/// From a line such as `strongSwan 5.9.8 swanctl`.
+/// Extracts the version from a line such as `strongSwan 5.9.8 swanctl`.
 fn version(said: &str) -> String {
     let line = said.lines().find(|line| line.starts_with("strongSwan"));
     let mut words = line.unwrap_or_default().split_whitespace();
@@ -106,15 +106,14 @@ fn is_program(file: &Path) -> bool {
     fs::metadata(file).is_ok_and(|m| m.is_file() && m.permissions().mode() & 0o111 != 0)
 }
 
-/// A peer that is a charon.
+/// A peer running charon.
 pub(super) struct Charon {
     process: Process,
     programs: Programs,
 }
 
 impl Charon {
-    /// Writes its files; all that it keeps is in a directory of its name in `root`. `config` is its
-    /// swanctl.conf.
+    /// Writes charon's files to the directory `name` in `root`. `config` is its swanctl.conf.
     pub(super) fn new(
         name: &str,
         ns: &NetNs,
@@ -132,14 +131,14 @@ impl Charon {
         Ok(charon)
     }
 
-    /// Starts it. It does nothing until [`Charon::load`].
+    /// Starts charon, which stays idle until [`Charon::load`].
     pub(super) fn start(&mut self) -> Result<()> {
         let mut command = Command::new(&self.programs.charon);
         command.env("STRONGSWAN_CONF", self.settings());
         self.process.start(&mut command)
     }
 
-    /// Waits until it listens, and has it load its connection, which it initiates.
+    /// Waits until charon listens, then loads the connection, which charon initiates.
     ///
     /// # Errors
     /// If it does not start, or refuses its configuration.
@@ -161,10 +160,10 @@ impl Charon {
         self.process.is_started()
     }
 
-    /// Looks whether it still runs, if it was started.
+    /// Checks that charon is still running, if it was started.
     ///
     /// # Errors
-    /// If it ended by itself.
+    /// If it exited unexpectedly.
     pub(super) fn check(&mut self) -> Result<()> {
         self.process.check()
     }
@@ -186,7 +185,7 @@ impl Charon {
         Ok(seen.collect())
     }
 
-    /// Rekeys all of its Child SAs, and waits until there are new ones in their place.
+    /// Rekeys all of its Child SAs and waits until they are replaced.
     ///
     /// # Errors
     /// If the cluster does not answer, or refuses.
@@ -218,8 +217,8 @@ impl Charon {
         format!("unix://{}", self.process.path("vici.sock").display())
     }
 
-    /// Retransmissions come as early as ours: while nobody serves the gateway they are what finds
-    /// the successor.
+    /// Renders strongswan.conf. Retransmissions are as quick as ours, because they are what reaches
+    /// the successor after an outage.
     fn strongswan_conf(&self) -> String {
         format!(
             r"charon-systemd {{
@@ -299,7 +298,7 @@ mod tests {
         assert!(!is_program(&file));
         fs::set_permissions(&file, fs::Permissions::from_mode(0o755)).unwrap();
         assert!(is_program(&file));
-        // The other one is not there.
+        // The second program is missing.
         let error = Programs::among(&[dir.path().to_owned()]).unwrap_err();
         let text = error.to_string();
         assert!(

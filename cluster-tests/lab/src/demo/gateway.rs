@@ -1,4 +1,4 @@
-//! A gateway as a process of its own: started, killed, and asked over its administration API.
+//! A gateway process that can be started, killed, and queried over its administration API.
 
 use super::{network::NetNs, process::Process, topology::KEY_FILE};
 use anyhow::{Context, Error, Result, ensure};
@@ -18,30 +18,30 @@ use std::{
 use tokio::time::timeout;
 use tonic::transport::Channel;
 
-/// Longest wait for an answer of the administration API.
+/// Timeout for administration API calls.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// Longest wait for the answer of a peer, which may need a repetition of the request.
+/// Timeout for a peer's response, allowing for retransmission.
 pub(super) const ANSWER: Duration = Duration::from_secs(20);
-/// Its configuration.
+/// Name of the configuration file.
 const CONFIG_FILE: &str = "evergate.toml";
 
-/// A member, or a peer that is one of ours.
+/// A member, or a peer running Evergate.
 pub(super) struct Gateway(Process);
 
-/// What must not change: SPIs, from the view of one gateway.
+/// The SPIs of an IKE SA and its Child SAs, as one gateway sees them. They must survive a kill.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Sa {
-    /// Of the initiator and of the responder.
+    /// Initiator and responder SPI.
     pub(super) ike: (u64, u64),
-    /// When both ends were authenticated, in milliseconds of Unix time, if the gateway knows:
-    /// whoever authenticates again has other SPIs anyway (RFC 7296 §2.8.3).
+    /// Time of authentication in milliseconds of Unix time, if the gateway knows it.
+    /// Reauthentication changes the SPIs in any case (RFC 7296 §2.8.3).
     pub(super) authenticated_ms: Option<u64>,
-    /// Of the pairs of ESP SAs, the smaller one first, so that both ends say the same.
+    /// SPIs of each ESP SA pair, smaller first, so that both ends' views compare equal.
     pub(super) children: Vec<(u32, u32)>,
 }
 
 impl Gateway {
-    /// Writes its files; all that it keeps is in a directory of its name in `root`.
+    /// Writes the gateway's files to the directory `name` in `root`.
     pub(super) fn new(name: &str, ns: &NetNs, root: &Path, config: &str) -> Result<Self> {
         let process = Process::new(name, ns, root, "evergate.log")?;
         fs::write(process.path(CONFIG_FILE), config)?;
@@ -53,14 +53,14 @@ impl Gateway {
         self.0.name()
     }
 
-    /// Starts it, or starts it again with the state that it had.
+    /// Starts the gateway, or restarts it with its previous state.
     pub(super) fn start(&mut self) -> Result<()> {
         let config = self.0.path(CONFIG_FILE);
         let arguments = ["run".as_ref(), "--config".as_ref(), config.as_os_str()];
         self.0.start(&mut evergate(arguments))
     }
 
-    /// Kills it with SIGKILL; afterwards it is gone.
+    /// Kills the gateway with SIGKILL and waits for it to exit.
     pub(super) fn kill(&mut self) -> Result<()> {
         self.0.kill()
     }
@@ -70,10 +70,10 @@ impl Gateway {
         self.0.is_started()
     }
 
-    /// Looks whether it still runs, if it was started.
+    /// Checks that the gateway is still running, if it was started.
     ///
     /// # Errors
-    /// If it ended by itself.
+    /// If it exited unexpectedly.
     pub(super) fn check(&mut self) -> Result<()> {
         self.0.check()
     }
@@ -83,7 +83,7 @@ impl Gateway {
         self.0.log()
     }
 
-    /// Whether it answers.
+    /// Whether its administration API responds.
     pub(super) async fn serves(&self) -> bool {
         self.is_started() && matches!(timeout(PATIENCE, self.status()).await, Ok(Ok(_)))
     }
@@ -138,7 +138,7 @@ impl Gateway {
         Ok(members?.iter().any(own))
     }
 
-    /// Rekeys all of its Child SAs, one after the other, and says how many.
+    /// Rekeys all of its Child SAs in sequence and returns their number.
     ///
     /// # Errors
     /// If a peer does not answer, or refuses.
@@ -173,7 +173,7 @@ fn is_live(child: &ChildSa) -> bool {
 }
 
 impl Sa {
-    /// From the SPIs of an IKE SA and the pairs of SPIs of its Child SAs.
+    /// Creates a value from the SPIs of an IKE SA and the SPI pairs of its Child SAs.
     pub(super) fn new(
         ike: (u64, u64),
         authenticated_ms: Option<u64>,
@@ -200,7 +200,7 @@ impl Sa {
         Self::new(ike, sa.authenticated_ms, pairs)
     }
 
-    /// For people.
+    /// Returns a human-readable description.
     pub(super) fn describe(&self) -> String {
         let mut text = format!("ike {:016x}/{:016x}", self.ike.0, self.ike.1);
         for (a, b) in &self.children {
@@ -226,7 +226,7 @@ pub(super) fn make_key(dir: &Path) -> Result<()> {
     Ok(())
 }
 
-/// This program, also when its file was replaced meanwhile.
+/// Returns a command that runs this executable, even if its file has been replaced.
 fn evergate<'a>(arguments: impl IntoIterator<Item = &'a OsStr>) -> Command {
     let mut command = Command::new("/proc/self/exe");
     command.arg0("evergate").args(arguments);

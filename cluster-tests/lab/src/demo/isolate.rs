@@ -1,9 +1,8 @@
-//! Namespaces of our own, so that nothing outside is touched and nothing is left behind.
+//! Private namespaces, so that the demo touches nothing outside and leaves nothing behind.
 //!
-//! The command starts itself again as the first process of a new PID namespace. When that process
-//! ends, for whatever reason, the kernel ends every other one in there, and with the last process
-//! go the network namespaces and the file system in memory. It ends when the command does: it holds
-//! the other end of a pipe.
+//! The command re-executes itself as PID 1 of a new PID namespace. When that process exits, for any
+//! reason, the kernel kills all others in the namespace, which releases the network namespaces and
+//! the tmpfs. It watches a pipe from the outer command and exits when that command does.
 
 use anyhow::{Context, Error, Result, anyhow, bail, ensure};
 use nix::{
@@ -26,11 +25,11 @@ use tokio::{
     signal::unix::{SignalKind, signal},
 };
 
-/// The argument by which the command knows that it is inside.
+/// The argument that marks the re-executed inner process.
 pub(super) const INSIDE: &str = "--inside";
-/// The exit status after an interrupt, as shells count it.
+/// The conventional shell exit status after an interrupt.
 const INTERRUPTED: i32 = 130;
-/// Where a file system in memory may be put, if nothing of ours is there.
+/// Candidate mount points for the tmpfs. One that contains this executable is skipped.
 const MOUNT_POINTS: [&str; 4] = ["/run", "/mnt", "/opt", "/tmp"];
 
 const HELP: &str = "the kernel does not let this user make namespaces. Run the demo as root, or allow them:\n\
@@ -39,10 +38,10 @@ const HELP: &str = "the kernel does not let this user make namespaces. Run the d
     \x20 others:  sysctl -w user.max_user_namespaces=10000\n\
     \x20 in a container: start it with --privileged";
 
-/// Runs this command again inside, and does not come back unless it succeeded there.
+/// Re-executes this command in new namespaces. Exits the process if the inner command fails.
 ///
 /// # Errors
-/// If there are no namespaces to be had.
+/// If namespaces cannot be created.
 pub(super) fn run_inside() -> Result<()> {
     check_tun()?;
     separate()?;
@@ -70,14 +69,14 @@ fn check_tun() -> Result<()> {
     }
 }
 
-/// New namespaces for this process (network, mounts) and for its children (process ids); as root
-/// without a user namespace, if possible.
+/// Creates network and mount namespaces for this process and a PID namespace for its children. Root
+/// does without a user namespace if possible.
 fn separate() -> Result<()> {
     let wanted = CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWPID;
     let (user, group) = (geteuid(), getegid());
     if user.is_root() {
         match unshare(wanted) {
-            // Root of a container may lack the capability for it.
+            // Root in a container may lack the required capability.
             Err(Errno::EPERM) => {}
             result => return result.map_err(refused),
         }
@@ -95,12 +94,12 @@ fn refused(error: impl Display) -> Error {
     anyhow!("{error}: {HELP}")
 }
 
-/// The exit status of the process inside.
+/// Runs the inner process and returns its exit status.
 async fn supervise() -> Result<i32> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
     let mut hangup = signal(SignalKind::hangup())?;
-    // In a process group of its own: signals of the terminal come here only.
+    // Use a separate process group, so that terminal signals reach only this process.
     let mut child = Command::new("/proc/self/exe")
         .arg0("evergate")
         .args(env::args_os().skip(1))
@@ -122,8 +121,8 @@ async fn supervise() -> Result<i32> {
     Ok(interrupted)
 }
 
-/// Makes itself at home inside: gives the directory for files, in memory unless `keep` names
-/// another.
+/// Sets up the inner process and returns the directory for files: `keep` if given, otherwise a
+/// tmpfs.
 pub(super) fn settle(keep: Option<&Path>) -> Result<PathBuf> {
     ensure!(getpid().as_raw() == 1, "{INSIDE} is for internal use");
     thread::Builder::new().spawn(end_with_the_pipe)?;
@@ -136,7 +135,7 @@ pub(super) fn settle(keep: Option<&Path>) -> Result<PathBuf> {
         nothing,
     )
     .map_err(refused)?;
-    // Of the new PID namespace, and writable. Where it is refused, the old one will do.
+    // Mount a writable /proc for the new PID namespace. If that fails, the old one will do.
     let _ = mount(
         Some("proc"),
         "/proc",
@@ -164,7 +163,7 @@ pub(super) fn settle(keep: Option<&Path>) -> Result<PathBuf> {
     Ok(PathBuf::from(point))
 }
 
-/// As the first process of its PID namespace it takes all others with it.
+/// Exits when the pipe closes. As this is PID 1, all other processes in the namespace die too.
 fn end_with_the_pipe() {
     let _ = io::stdin().read(&mut [0]);
     process::exit(INTERRUPTED);

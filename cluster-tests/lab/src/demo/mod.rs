@@ -1,6 +1,6 @@
-//! `evergate demo`: the main job on one machine. It makes its own namespaces, starts the members of
-//! a cluster and their peers as real processes, streams numbered packets, kills the active member,
-//! and says whether the peers noticed.
+//! `evergate demo`: shows a takeover on one machine. It creates its own namespaces, starts cluster
+//! members and peers as real processes, streams numbered packets, kills the active member, and
+//! reports whether the peers noticed.
 
 mod capture;
 mod charon;
@@ -30,20 +30,20 @@ use std::{
 /// Arguments of `evergate demo`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// How often the active member is killed
+    /// Number of times to kill the active member
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=1000))]
     kills: u16,
-    /// How many members there are: 1, which is started again after each kill, or at least 3, so
-    /// that a majority is left
+    /// Number of members: 1, which is restarted after each kill, or at least 3, so that a majority
+    /// remains
     #[arg(long, default_value_t = 3, value_parser = members)]
     members: u8,
-    /// How many peers there are
+    /// Number of peers
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=i64::from(topology::MAX_PEERS)))]
     peers: u8,
-    /// Which program the peers are
+    /// The program that the peers run
     #[arg(long, value_enum, default_value_t = peer::Kind::Evergate)]
     peer: peer::Kind,
-    /// A gap of so many milliseconds is a failure [default: 1000 with several members, else none]
+    /// Fail if a gap reaches this many milliseconds [default: 1000 with several members, else none]
     #[arg(long, value_name = "MS")]
     max_gap: Option<u32>,
     /// Encapsulate ESP in UDP as behind a NAT
@@ -55,7 +55,7 @@ pub struct Args {
     /// Keep configurations, state and logs in this directory, instead of in memory only
     #[arg(long, value_name = "DIR")]
     keep: Option<PathBuf>,
-    /// Put back the state of an earlier moment at the second kill
+    /// Restore an earlier state at the second kill
     #[cfg(feature = "drills")]
     #[arg(long, hide = true)]
     roll_back: bool,
@@ -63,7 +63,7 @@ pub struct Args {
     inside: bool,
 }
 
-/// A cluster that loses one member needs a majority of the others.
+/// Parses the member count. A cluster must keep a majority after losing one member.
 fn members(text: &str) -> Result<u8, String> {
     let count = text.parse::<u8>().ok();
     let sensible = |n: &u8| *n == 1 || (3..=topology::MAX_MEMBERS).contains(n);
@@ -72,14 +72,14 @@ fn members(text: &str) -> Result<u8, String> {
         .ok_or_else(|| format!("expected 1, or 3 to {}", topology::MAX_MEMBERS))
 }
 
-/// Runs the demo. It ends the process with another status than 0 if anything did not hold.
+/// Runs the demo. Exits with a non-zero status if any check fails.
 ///
 /// # Errors
-/// If it could not be run to its end.
+/// If the demo cannot run to completion.
 pub fn run(args: Args) -> Result<()> {
     if !args.inside {
         if args.peer == peer::Kind::Strongswan {
-            // Said before anything is made.
+            // Report missing programs before setting anything up.
             charon::Programs::find()?;
         }
         return isolate::run_inside();

@@ -27,7 +27,7 @@ pub(super) const INNER_DEVICE: &str = "lan0";
 const CLUSTER_DEVICE: &str = "cluster0";
 /// The bridge of a segment, and the device of a protected host.
 const BRIDGE: &str = "br0";
-/// Longest packet of every segment in bytes.
+/// MTU of every segment, in bytes.
 const MTU: u32 = 1500;
 
 /// A network namespace. It is gone when the last copy is dropped and no process is left in it.
@@ -35,7 +35,7 @@ const MTU: u32 = 1500;
 pub(super) struct NetNs(Arc<File>);
 
 impl NetNs {
-    /// A new one, with its loopback device up.
+    /// Creates a namespace with its loopback device up.
     pub(super) fn new() -> Result<Self> {
         let file = on_a_thread(|| {
             unshare(CloneFlags::CLONE_NEWNET).context("no network namespace can be made")?;
@@ -46,12 +46,12 @@ impl NetNs {
         Ok(ns)
     }
 
-    /// Moves the calling thread there, for good.
+    /// Moves the calling thread into the namespace permanently.
     pub(super) fn enter(&self) -> Result<()> {
         setns(&*self.0, CloneFlags::CLONE_NEWNET).context("cannot enter a network namespace")
     }
 
-    /// Does something there. Sockets that it makes stay there.
+    /// Runs `work` in the namespace. Sockets that it creates stay in that namespace.
     pub(super) fn run<T: Send>(&self, work: impl FnOnce() -> Result<T> + Send) -> Result<T> {
         on_a_thread(|| {
             self.enter()?;
@@ -88,7 +88,7 @@ impl NetNs {
     }
 }
 
-/// Namespaces belong to threads, so what changes them has a thread of its own.
+/// Runs `work` on a new thread, because namespace changes apply to the calling thread.
 fn on_a_thread<T: Send>(work: impl FnOnce() -> Result<T> + Send) -> Result<T> {
     thread::scope(|scope| {
         let result = scope.spawn(work).join();
@@ -158,7 +158,7 @@ pub(super) struct Network {
 }
 
 impl Network {
-    /// Makes them, and everything between them.
+    /// Creates the namespaces and the links between them.
     pub(super) fn new(topology: &Topology) -> Result<Self> {
         let internet = segment(Some((ROUTER, INTERNET_PREFIX)))?;
         let office = segment(Some((OFFICE, OFFICE_PREFIX)))?;
@@ -195,7 +195,7 @@ impl Network {
     }
 }
 
-/// A namespace with a bridge, and an address on it if somebody is there.
+/// Creates a namespace with a bridge, and optionally a host address on it.
 fn segment(address: Option<(Ipv4Addr, u8)>) -> Result<NetNs> {
     let ns = NetNs::new()?;
     ns.netlink(async |netlink| {
@@ -208,11 +208,12 @@ fn segment(address: Option<(Ipv4Addr, u8)>) -> Result<NetNs> {
     Ok(ns)
 }
 
-/// The namespace of a gateway, connected to both of its segments. It forwards, and its default
-/// route leads out.
+/// Creates a gateway's namespace, connected to both of its segments, with forwarding enabled and a
+/// default route to the internet.
 fn gateway(site: &Site, internet: &NetNs, inside: &NetNs) -> Result<NetNs> {
     let ns = NetNs::new()?;
-    // Inherited from the host; here packets come in where the main table does not expect them.
+    // Disable the reverse-path filter inherited from the host: packets arrive on devices that the
+    // main table does not expect.
     ns.sysctl("ipv4/conf/all/rp_filter", "0")?;
     ns.sysctl("ipv4/conf/default/rp_filter", "0")?;
     ns.sysctl("ipv4/ip_forward", "1")?;
@@ -233,10 +234,10 @@ fn default_route(ns: &NetNs, gateway: Ipv4Addr) -> Result<()> {
     ns.netlink(async |netlink| netlink.route(everything, gateway).await)
 }
 
-/// A cable from `device` of `ns` to the bridge of `segment`.
+/// Connects `device` in `ns` to the bridge of `segment` with a veth pair.
 fn connect(ns: &NetNs, device: &str, segment: &NetNs, port: &str) -> Result<()> {
     const END: &str = "end0";
-    // The checker wants the packets as they would be on a wire, not several in one.
+    // Disable GSO: the checker needs individual packets, as on a wire.
     let plain = || LinkAttribute::GsoMaxSegs(1);
     segment.netlink(async |netlink| {
         let cable = LinkVeth::new(port, END).mtu(MTU).build();

@@ -9,7 +9,7 @@ use super::{
 use anyhow::Result;
 use std::path::Path;
 
-/// Which program the peers are.
+/// The program that the peers run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(super) enum Kind {
     /// Our own initiator
@@ -19,7 +19,7 @@ pub(super) enum Kind {
     Strongswan,
 }
 
-/// A peer. It initiates.
+/// A peer, acting as initiator.
 pub(super) enum Peer {
     /// Our own initiator.
     Evergate(Gateway),
@@ -36,10 +36,10 @@ impl Peer {
         }
     }
 
-    /// Has it initiate, once it was started.
+    /// Makes a started peer initiate its connection.
     pub(super) async fn initiate(&mut self) -> Result<()> {
         match self {
-            // By its configuration.
+            // It is configured to initiate at startup.
             Self::Evergate(_) => Ok(()),
             Self::Strongswan(charon) => charon.load().await,
         }
@@ -53,10 +53,10 @@ impl Peer {
         }
     }
 
-    /// Looks whether it still runs, if it was started.
+    /// Checks that the peer is still running, if it was started.
     ///
     /// # Errors
-    /// If it ended by itself.
+    /// If it exited unexpectedly.
     pub(super) fn check(&mut self) -> Result<()> {
         match self {
             Self::Evergate(gateway) => gateway.check(),
@@ -80,7 +80,7 @@ impl Peer {
         }
     }
 
-    /// Rekeys all of its Child SAs, and says how many.
+    /// Rekeys all of its Child SAs and returns their number.
     ///
     /// # Errors
     /// If the cluster does not answer, or refuses.
@@ -92,7 +92,7 @@ impl Peer {
     }
 }
 
-/// The peers, which do not run yet, and what they are.
+/// Creates the peers without starting them. Also returns their program's name and version.
 pub(super) fn make(
     kind: Kind,
     topology: &Topology,

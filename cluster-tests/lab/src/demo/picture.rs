@@ -1,4 +1,4 @@
-//! Which SAs there are, as members and peers say.
+//! Snapshots of the SAs that members and peers report.
 
 use super::{
     gateway::{Gateway, Sa},
@@ -7,21 +7,20 @@ use super::{
 };
 use anyhow::Result;
 
-/// What all gateways say about their SAs.
+/// A snapshot of the SAs of all gateways.
 #[derive(Debug, Default)]
 pub(super) struct Picture {
-    /// What any member says. An SA of which all members say the same is here once; if one says
-    /// something else, that is here, too.
+    /// The members' SAs, deduplicated. If members disagree about an SA, each version is listed.
     members: Vec<Sa>,
-    /// What the peers say.
+    /// The peers' SAs.
     peers: Vec<Sa>,
 }
 
 impl Picture {
-    /// Asks everyone who runs.
+    /// Queries all running members and peers.
     ///
     /// # Errors
-    /// If somebody does not answer.
+    /// If one does not respond.
     pub(super) async fn take(members: &[Gateway], peers: &[Peer]) -> Result<Self> {
         let mut picture = Self::default();
         for member in members.iter().filter(|m| m.is_started()) {
@@ -47,7 +46,7 @@ impl Picture {
                 .eq(self.peers.iter().map(Sa::spis))
     }
 
-    /// Whether both ends have what both had.
+    /// Whether both ends have the same SPIs in both snapshots.
     pub(super) fn same_spis(&self, after: &Self) -> bool {
         let spis = |sas: &'_ [Sa]| -> Vec<_> {
             sas.iter().map(|sa| (sa.ike, sa.children.clone())).collect()
@@ -56,7 +55,7 @@ impl Picture {
         all.windows(2).all(|pair| spis(pair[0]) == spis(pair[1]))
     }
 
-    /// How many IKE SAs were authenticated that were not before.
+    /// Returns the number of IKE SAs authenticated since this snapshot.
     pub(super) fn authenticated_again(&self, after: &Self) -> u64 {
         let known = |sas: &[Sa], sa: &Sa| {
             sas.iter()

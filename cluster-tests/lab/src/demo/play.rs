@@ -1,4 +1,4 @@
-//! The course of events.
+//! The demo scenario.
 
 #[cfg(feature = "drills")]
 use super::rollback::Rollback;
@@ -22,26 +22,26 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How long anything may take: processes that start, SAs that come up, traffic that flows again.
+/// Timeout for processes to start, SAs to come up and traffic to resume.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// How often is looked whether something has come about.
+/// Polling interval.
 const GLANCE: Duration = Duration::from_millis(5);
-/// How often members are asked what they do.
+/// Interval between status queries to the members.
 const QUESTION: Duration = Duration::from_millis(100);
-/// So many packets in each direction are taken for traffic that flows.
+/// Packets needed in each direction for traffic to count as flowing.
 const FLOWING: usize = 100;
 /// Undisturbed traffic before each kill and after the last.
 const CALM: Duration = Duration::from_secs(1);
-/// The time that packets under way may need to arrive.
+/// Time allowed for packets in flight to arrive.
 const DRAIN: Duration = Duration::from_millis(300);
-/// The longest gap that a cluster may need for a takeover, unless another one is given.
+/// Default limit on the gap caused by a takeover.
 const LONGEST_GAP: Duration = Duration::from_secs(1);
 
-/// Everything that runs. The fields end in this order: processes before the network.
+/// The running demo. Field order matters: the processes are dropped before the network.
 struct Stage {
     members: Vec<Gateway>,
     peers: Vec<Peer>,
-    /// The program that they are, with its version.
+    /// Name and version of the peers' program.
     peer: String,
     traffic: Option<Traffic>,
     capture: Capture,
@@ -56,16 +56,16 @@ struct Stage {
     rollback: Option<Rollback>,
 }
 
-/// Who serves the virtual gateway.
+/// The member that serves the virtual gateway.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Active {
-    /// Which member.
+    /// Index of the member.
     index: usize,
-    /// In which epoch.
+    /// The epoch in which it serves.
     epoch: u32,
 }
 
-/// Plays it, with all files in `root`.
+/// Runs the scenario, with all files in `root`.
 pub(super) async fn play(args: &Args, root: &Path) -> Result<Report> {
     let began = Instant::now();
     let topology = Topology::new(args.members, args.peers);
@@ -78,7 +78,7 @@ pub(super) async fn play(args: &Args, root: &Path) -> Result<Report> {
         }
     };
     let mut kills = Vec::new();
-    // What goes wrong from here on is a result, too.
+    // From here on, errors become part of the report.
     let mut trouble = stage.kill_again_and_again(&mut kills).await.err();
     let after = match stage.picture().await {
         Ok(after) => after,
@@ -125,7 +125,7 @@ pub(super) async fn play(args: &Args, root: &Path) -> Result<Report> {
 }
 
 impl Stage {
-    /// Namespaces, links and files; nothing runs yet but the capture.
+    /// Creates namespaces, links and files, and starts only the capture.
     fn set(args: &Args, topology: &Topology, root: &Path) -> Result<Self> {
         let mut progress = Progress::new();
         let secrets = topology.peers.iter().map(|_| secret());
@@ -169,8 +169,8 @@ impl Stage {
         })
     }
 
-    /// From the start of the processes to traffic that flows. Gives the SAs and the number of
-    /// handshakes until then.
+    /// Starts the processes and waits for traffic to flow. Returns the SAs and the number of
+    /// handshakes so far.
     async fn establish(&mut self, topology: &Topology) -> Result<(Picture, usize)> {
         self.start_all().await?;
         self.traffic = Some(Traffic::start(&self.pairs(topology))?);
@@ -193,8 +193,8 @@ impl Stage {
         self.measure(kills)
     }
 
-    /// After all that, both ends still understand each other's requests: first the peers rekey
-    /// their Child SAs, then the active member does.
+    /// Checks that IKE still works in both directions after the kills: first the peers rekey their
+    /// Child SAs, then the active member does.
     async fn exchange(&mut self, rekeyed: &mut u64) -> Result<()> {
         for index in 0..self.peers.len() {
             *rekeyed += self.peers[index].rekey().await?;
@@ -207,8 +207,8 @@ impl Stage {
         self.wait_for_traffic(since).await
     }
 
-    /// What happened until now belongs to the last kill: also when the killed member came back,
-    /// nothing must stand still.
+    /// Attributes any gap up to now to the last kill: traffic must not stall when the killed member
+    /// rejoins either.
     fn measure(&mut self, kills: &mut [Kill]) -> Result<()> {
         if let Some(last) = kills.last_mut() {
             last.gap = self.gap(last.at)?;
@@ -217,7 +217,7 @@ impl Stage {
         Ok(())
     }
 
-    /// Members first, all at once, then the peers, which initiate.
+    /// Starts all members at once, then the peers, which initiate.
     async fn start_all(&mut self) -> Result<()> {
         for member in &mut self.members {
             member.start()?;
@@ -249,8 +249,8 @@ impl Stage {
         Ok(())
     }
 
-    /// Kills the active member. Alone, it is started again at once; in a cluster another must go on
-    /// first.
+    /// Kills the active member. A single member is restarted immediately; in a cluster, another
+    /// must take over first.
     async fn kill(&mut self, active: Active) -> Result<Kill> {
         let alone = self.members.len() == 1;
         let led = !alone && self.members[active.index].leads().await?;
@@ -265,7 +265,7 @@ impl Stage {
         }
     }
 
-    /// A member that is alone comes back.
+    /// Restarts a single member and waits for traffic.
     async fn restarted(&mut self, active: Active, at: u64) -> Result<Kill> {
         #[cfg(feature = "drills")]
         if let Some(rollback) = &self.rollback {
@@ -294,7 +294,8 @@ impl Stage {
         Ok(kill)
     }
 
-    /// Another member goes on; then the killed one is started again, and joins.
+    /// Waits for another member to take over, then restarts the killed one and waits for it to
+    /// rejoin.
     async fn taken_over(&mut self, active: Active, led: bool, at: u64) -> Result<Kill> {
         self.wait_for_traffic_again(at).await?;
         let now = self.wait_for_active().await?;
@@ -389,7 +390,7 @@ impl Stage {
         Ok(())
     }
 
-    /// Lets it run.
+    /// Lets traffic run undisturbed for a while.
     async fn calm(&mut self) -> Result<()> {
         let until = Instant::now() + CALM;
         while Instant::now() < until {
@@ -398,7 +399,7 @@ impl Stage {
         Ok(())
     }
 
-    /// Shows what is going on, and sleeps for a moment.
+    /// Updates the progress display and sleeps briefly.
     async fn glance(&mut self, end: Instant, what: &str) -> Result<()> {
         if Instant::now() > end {
             bail!("not within {} seconds: {what}", PATIENCE.as_secs());
@@ -424,7 +425,7 @@ impl Stage {
         Ok(())
     }
 
-    /// Which member says that it is active. If several do, the one with the highest epoch is.
+    /// Returns the member that reports being active. If several do, the highest epoch wins.
     async fn ask(&self) -> Option<Active> {
         let mut active: Option<Active> = None;
         for (index, member) in self.members.iter().enumerate() {
@@ -458,7 +459,7 @@ impl Stage {
             .context("no traffic")
     }
 
-    /// The longest gap since then, also if it still lasts.
+    /// Returns the longest gap after `since`, including one still in progress.
     fn gap(&self, since: u64) -> Result<Duration> {
         let traffic = self.traffic.as_ref().context("no traffic")?;
         Ok(traffic.longest_gap(since).max(traffic.silence()))
@@ -468,7 +469,7 @@ impl Stage {
         Picture::take(&self.members, &self.peers).await
     }
 
-    /// Shows what the members and the first peer have to say.
+    /// Prints the logs of the members and the first peer.
     fn show_logs(&mut self) {
         let members = self.members.iter().map(Gateway::log);
         for log in members.chain(self.peers.first().map(Peer::log)) {
@@ -477,7 +478,7 @@ impl Stage {
     }
 }
 
-/// What all members have: the cluster key, and certificates if there are several.
+/// Creates the cluster key, and certificates if there are several members.
 fn make_cluster(topology: &Topology, dir: &Path) -> Result<()> {
     gateway::make_key(dir)?;
     if topology.is_cluster() {
@@ -489,8 +490,8 @@ fn make_cluster(topology: &Topology, dir: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Members that share addresses have a switch in nftables. What the kernel says about it is said
-/// here, where it is understood.
+/// Checks for nftables, which members that share addresses need for the dead-man switch. Failing
+/// here gives a clearer error.
 fn check_nftables() -> Result<()> {
     let config = DeadManConfig {
         table: "evergate".to_owned(),

@@ -22,8 +22,7 @@ pub(super) struct Process {
 }
 
 impl Process {
-    /// Makes its directory, which has its name, in `root`. What it has to say goes to the file
-    /// `log` there.
+    /// Creates the directory `name` in `root`. The process's output goes to the file `log` there.
     pub(super) fn new(name: &str, ns: &NetNs, root: &Path, log: &'static str) -> Result<Self> {
         let dir = root.join(name);
         fs::create_dir_all(&dir).with_context(|| format!("cannot make {}", dir.display()))?;
@@ -46,8 +45,8 @@ impl Process {
         self.dir.join(name)
     }
 
-    /// Starts it in its namespace. In a process group of its own: a terminal's signals are not for
-    /// it.
+    /// Starts the process in its namespace, in its own process group so that terminal signals do
+    /// not reach it.
     pub(super) fn start(&mut self, command: &mut Command) -> Result<()> {
         let log = OpenOptions::new()
             .create(true)
@@ -60,7 +59,7 @@ impl Process {
         Ok(())
     }
 
-    /// Kills it with SIGKILL; afterwards it is gone.
+    /// Kills the process with SIGKILL and waits for it to exit.
     pub(super) fn kill(&mut self) -> Result<()> {
         let mut child = self.child.take().context("it does not run")?;
         child.kill()?;
@@ -73,10 +72,10 @@ impl Process {
         self.child.is_some()
     }
 
-    /// Looks whether it still runs, if it was started.
+    /// Checks that the process is still running, if it was started.
     ///
     /// # Errors
-    /// If it ended by itself.
+    /// If it exited unexpectedly.
     pub(super) fn check(&mut self) -> Result<()> {
         if let Some(child) = &mut self.child
             && let Some(status) = child.try_wait()?

@@ -1,5 +1,4 @@
-//! What is going on, on the standard error output: a line that changes on a terminal, else a line
-//! for each event.
+//! Progress output on standard error: one line per event, and a live status line on a terminal.
 
 use super::traffic::Traffic;
 use std::{
@@ -7,22 +6,22 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How often the line changes.
+/// Refresh interval of the status line.
 const INTERVAL: Duration = Duration::from_millis(80);
-/// Longer than this without a packet is worth to be shown while it lasts.
+/// Minimum time without a packet that is shown as an ongoing gap.
 const SILENCE: Duration = Duration::from_millis(20);
 
-/// Shows what is going on.
+/// The progress display.
 pub(super) struct Progress {
     terminal: bool,
     drawn: Option<Instant>,
 }
 
-/// What the changing line shows.
+/// Contents of the status line.
 pub(super) struct Scene<'a> {
-    /// The active member and its epoch, if one is.
+    /// The active member and its epoch, if any.
     pub(super) active: Option<(&'a str, u32)>,
-    /// Kills until now, and in all.
+    /// Kills so far, and the planned total.
     pub(super) kills: (usize, usize),
     /// The gap of the last kill.
     pub(super) gap: Option<Duration>,
@@ -59,25 +58,24 @@ impl Progress {
         }
     }
 
-    /// Something happened.
+    /// Prints an event.
     pub(super) fn event(&mut self, text: &str) {
         self.clear();
         let _ = writeln!(io::stderr(), "{text}");
     }
 
-    /// Time goes by.
+    /// Redraws the status line if it is due.
     pub(super) fn tick(&mut self, scene: &Scene<'_>) {
         if !self.terminal || self.drawn.is_some_and(|d| d.elapsed() < INTERVAL) {
             return;
         }
-        // Back to the first column, and nothing left of what stood there; what is longer than the
-        // terminal is wide does not go on in the next line.
+        // Return to the first column, clear the line, and print with line wrapping disabled.
         let _ = write!(io::stderr(), "\r\x1b[2K\x1b[?7l{}\x1b[?7h", scene.line());
         let _ = io::stderr().flush();
         self.drawn = Some(Instant::now());
     }
 
-    /// Removes the changing line.
+    /// Removes the status line.
     pub(super) fn clear(&mut self) {
         if self.drawn.take().is_some() {
             let _ = write!(io::stderr(), "\r\x1b[2K");

@@ -1,4 +1,4 @@
-//! What came out, for programs and for people.
+//! The demo's report, as JSON or text.
 
 use super::traffic::Totals;
 use evergate_testkit::checker::Findings;
@@ -8,13 +8,13 @@ use std::time::Duration;
 /// The result of a demo. Times are milliseconds.
 #[derive(Debug, Serialize)]
 pub(super) struct Report {
-    /// Whether everything held.
+    /// Whether all checks passed.
     pub(super) ok: bool,
-    /// What did not, a sentence each.
+    /// The failed checks, one sentence each.
     pub(super) failures: Vec<String>,
     pub(super) members: usize,
     pub(super) peers: usize,
-    /// The program that the peers are, with its version.
+    /// Name and version of the peers' program.
     pub(super) peer: String,
     /// Kills of the active member after which traffic flowed again.
     pub(super) kills: usize,
@@ -25,11 +25,11 @@ pub(super) struct Report {
     /// The longest gap that was allowed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) gap_ms_limit: Option<f64>,
-    /// Who was killed and who took over, for each kill; with several members only.
+    /// The killed member and its successor, for each kill; with several members only.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(super) takeovers: Vec<Takeover>,
-    /// From the start of a new process until packets sent after it had arrived in every direction;
-    /// with a single member only.
+    /// Time from the start of a new process until packets sent after it had arrived in every
+    /// direction; with a single member only.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) restart_to_first_packet_ms_max: Option<f64>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -37,7 +37,7 @@ pub(super) struct Report {
     pub(super) packets_sent: u64,
     pub(super) packets_lost: u64,
     pub(super) packets_duplicated: u64,
-    /// Packets with other contents than were sent.
+    /// Packets that arrived with altered contents.
     pub(super) packets_damaged: u64,
     /// IKE SAs and Child SAs of the members, before the first kill and at the end.
     pub(super) sas_before: usize,
@@ -45,97 +45,97 @@ pub(super) struct Report {
     /// Their SPIs, a line for each IKE SA.
     pub(super) spis_before: Vec<String>,
     pub(super) spis_after: Vec<String>,
-    /// Whether members and peers have the SAs that they had, and each the same as the other.
+    /// Whether members and peers still have their original SAs and agree on them.
     pub(super) same_spis: bool,
-    /// IKE SAs that were begun anew, by what was on the wire and by what members and peers say.
+    /// IKE SAs that were set up again, according to the capture and to members and peers.
     pub(super) reauthentications: u64,
-    /// Child SAs that were rekeyed by request of either side when all of the above had been noted:
-    /// the IKE SAs go on, too.
+    /// Child SAs rekeyed by either side after the measurements above, which shows that the IKE SAs
+    /// still work too.
     pub(super) rekeyed_after: u64,
     /// Different ciphertexts under one key and IV.
     pub(super) iv_reuse: usize,
     /// Frames with inner addresses or contents.
     pub(super) in_clear: usize,
-    /// Frames of which nothing can be said.
+    /// Frames that could not be classified.
     pub(super) unexplained: u64,
     pub(super) frames_checked: u64,
     /// Frames that the machine was too busy to check.
     pub(super) frames_missed: u32,
-    /// Protected packets among them.
+    /// Protected packets among the checked frames.
     pub(super) esp_checked: u64,
     pub(super) ike_checked: u64,
-    /// How long it took.
+    /// Duration of the demo.
     pub(super) seconds: f64,
 }
 
-/// Another member went on.
+/// A takeover by another member.
 #[derive(Debug, Serialize)]
 pub(super) struct Takeover {
-    /// Who was killed.
+    /// The killed member.
     pub(super) killed: String,
     /// Whether it was the leader of the cluster, too.
     pub(super) leader: bool,
-    /// Who took over.
+    /// The member that took over.
     pub(super) successor: String,
     /// The new epoch.
     pub(super) epoch: u32,
     /// The longest time without a packet in some direction, until the next kill.
     pub(super) gap_ms: f64,
-    /// From the new start of the killed member until it was part of the cluster again.
+    /// Time from the killed member's restart until it rejoined the cluster.
     pub(super) rejoin_ms: f64,
 }
 
-/// How a kill went.
+/// The outcome of a kill.
 #[derive(Clone, Debug)]
 pub(super) struct Kill {
-    /// When, in the time of the traffic.
+    /// Time of the kill, on the traffic's clock.
     pub(super) at: u64,
-    /// Who was killed.
+    /// The killed member.
     pub(super) member: String,
     /// The longest time without a packet in some direction, until the next kill.
     pub(super) gap: Duration,
-    /// How it went on.
+    /// The kind of recovery.
     pub(super) restart: Restart,
 }
 
-/// How it went on after a kill.
+/// The recovery after a kill.
 #[derive(Clone, Debug)]
 pub(super) enum Restart {
-    /// The member is alone.
+    /// The only member was restarted.
     Alone {
-        /// From the start of the new process until packets sent after it had arrived.
+        /// Time from the start of the new process until packets sent after it had arrived.
         first_packet: Duration,
     },
-    /// Another took over.
+    /// Another member took over.
     Cluster {
         /// Whether the killed one was the leader.
         led: bool,
-        /// Who.
+        /// The member that took over.
         successor: String,
-        /// In which epoch.
+        /// The new epoch.
         epoch: u32,
-        /// How long the killed one needed to come back.
+        /// Time that the killed member took to rejoin.
         rejoined: Duration,
     },
 }
 
-/// The SAs before or after, as descriptions, and how many they are.
+/// Number and descriptions of the SAs, before or after the kills.
 pub(super) struct Sas {
     pub(super) count: usize,
     pub(super) spis: Vec<String>,
 }
 
-/// What a report is made of.
+/// The inputs of a report.
 pub(super) struct Facts {
     pub(super) members: usize,
     pub(super) peers: usize,
-    /// The program that they are, with its version.
+    /// Name and version of the peers' program.
     pub(super) peer: String,
-    /// Those after which traffic flowed again.
+    /// The kills after which traffic resumed.
     pub(super) kills: Vec<Kill>,
     /// The longest gap that is allowed.
     pub(super) gap_limit: Option<Duration>,
-    /// Why it ended too early.
+    /// The error that ended the demo early, if any.
     pub(super) trouble: Option<String>,
     pub(super) totals: Totals,
     pub(super) before: Sas,
@@ -150,7 +150,7 @@ pub(super) struct Facts {
 }
 
 impl Report {
-    /// Judges the facts.
+    /// Evaluates the facts.
     pub(super) fn new(facts: Facts) -> Self {
         let gaps: Vec<f64> = facts.kills.iter().map(|k| ms(k.gap)).collect();
         let (takeovers, restarts) = split(&facts.kills);
@@ -198,7 +198,7 @@ impl Report {
         }
     }
 
-    /// A short text.
+    /// Renders a short text summary.
     pub(super) fn text(&self) -> String {
         let verdict = match self.failures.as_slice() {
             [] => "Everything held.".to_owned(),
@@ -243,7 +243,7 @@ impl Report {
     }
 }
 
-/// Takeovers, or the times of restarts.
+/// Splits the kills into takeovers and restart times.
 fn split(kills: &[Kill]) -> (Vec<Takeover>, Vec<f64>) {
     let (mut takeovers, mut restarts) = (Vec::new(), Vec::new());
     for kill in kills {
@@ -267,7 +267,7 @@ fn split(kills: &[Kill]) -> (Vec<Takeover>, Vec<f64>) {
     (takeovers, restarts)
 }
 
-/// Frames of which nothing can be said.
+/// Counts the frames that could not be classified.
 fn unexplained(wire: &Findings) -> u64 {
     wire.malformed + wire.fragments + wire.others
 }
@@ -305,7 +305,7 @@ fn failures(facts: &Facts) -> Vec<String> {
         none(facts.totals.damaged, "packets arrived damaged"),
         (facts.trouble.is_none() && facts.rekeyed < 2 * facts.peers as u64)
             .then(|| "not all Child SAs could be rekeyed by both sides".to_owned()),
-        // A check of nothing proves nothing: whatever arrived was seen.
+        // Guard against a vacuous check: the capture must have seen every packet that arrived.
         (facts.frames_missed == 0
             && esp(wire) < facts.totals.sent - facts.totals.lost.min(facts.totals.sent))
         .then(|| "the capture saw fewer protected packets than arrived".to_owned()),
@@ -315,7 +315,7 @@ fn failures(facts: &Facts) -> Vec<String> {
 }
 
 impl Report {
-    /// A line about what came after the kills.
+    /// Renders a line about the restarts or takeovers.
     fn restarts(&self) -> String {
         let restart = self
             .restart_to_first_packet_ms_median
@@ -351,7 +351,7 @@ fn max(values: &[f64]) -> f64 {
     values.iter().copied().fold(0.0, f64::max)
 }
 
-/// The one in the middle, or the mean of both in the middle; 0 of none.
+/// Returns the median, averaging the middle two of an even count, or 0 if there are no values.
 fn median(values: &[f64]) -> f64 {
     let mut sorted = values.to_vec();
     sorted.sort_by(f64::total_cmp);

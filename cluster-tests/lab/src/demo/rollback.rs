@@ -1,6 +1,5 @@
-//! The planted fault of the demo: a member that is started again finds the state of an earlier
-//! moment, so that it opens a reservation for a second time. What looks for IVs that were used
-//! twice must find it.
+//! The demo's planted bug: a member restarts from an earlier state and so uses a reservation twice.
+//! The IV reuse checker must detect this.
 
 use anyhow::{Context, Result};
 use std::{
@@ -8,14 +7,14 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// The state directory of a member, as it was at its first death.
+/// A copy of a member's state directory, taken at its first kill.
 pub(super) struct Rollback {
     state: PathBuf,
     kept: PathBuf,
 }
 
 impl Rollback {
-    /// Of the member whose files are in this directory.
+    /// Creates a rollback for the member whose files are in this directory.
     pub(super) fn new(member: &Path) -> Self {
         Self {
             state: member.join(super::topology::STATE_DIR),
@@ -23,7 +22,8 @@ impl Rollback {
         }
     }
 
-    /// While the member is dead: the first time keeps its state, the others put that back.
+    /// Saves the state on the first call and restores it on later ones. The member must not be
+    /// running.
     pub(super) fn play(&self) -> Result<()> {
         if self.kept.exists() {
             fs::remove_dir_all(&self.state)

@@ -1,5 +1,4 @@
-//! The network with plain routing instead of gateways: what the demo measures must be there, and
-//! what it must notice is noticed.
+//! Tests the demo's measurements and leak detection, using plain routing instead of gateways.
 
 use super::{
     capture::Capture,
@@ -13,13 +12,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Network namespaces of single threads need root; a user namespace cannot be had in a process with
-/// threads.
+/// Per-thread network namespaces need root, because a multithreaded process cannot create a user
+/// namespace.
 fn may_make_namespaces() -> bool {
     nix::unistd::geteuid().is_root()
 }
 
-/// Waits until something is so, however busy the machine is.
+/// Waits for a condition, with a timeout long enough for a busy machine.
 fn eventually(what: &str, is_so: impl Fn() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(20);
     while !is_so() {
@@ -77,7 +76,7 @@ fn unprotected_traffic_is_carried_and_found_in_the_clear() {
     let in_clear = found.leaks.len() as u64;
     assert!(in_clear >= arrived, "{in_clear} {totals:?}");
     assert!(found.others >= arrived, "{} {totals:?}", found.others);
-    // Each frame once, not once for each device that it crosses.
+    // Each frame counts once, not once per device that it crosses.
     assert!(in_clear <= totals.sent + 50, "{in_clear} {totals:?}");
     assert_eq!((found.esp.len(), found.iv_reuse.len()), (0, 0));
 }

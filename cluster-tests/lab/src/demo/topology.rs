@@ -1,4 +1,4 @@
-//! Which hosts there are, and what they are called. Pure.
+//! The demo's hosts, with their names and addresses. No I/O.
 //!
 //! ```text
 //!                        ┌ m1 ┐
@@ -6,14 +6,14 @@
 //!                        └ m3 ┘                       └ p2 192.0.2.102 ─ 10.2.2.10
 //! ```
 //!
-//! The members are connected to each other by a network of their own, too. 192.0.2.1 and 10.1.0.1
-//! are the addresses of the virtual gateway; a member that is alone has them for good.
+//! The members are also connected by a network of their own. 192.0.2.1 and 10.1.0.1 are the
+//! addresses of the virtual gateway; a single member holds them permanently.
 
 use super::network::{INNER_DEVICE, OUTER_DEVICE};
 use std::{fmt::Write, net::Ipv4Addr, path::Path};
 
-/// The outer address of the router that every gateway has as its default route. A packet that
-/// leaves unprotected goes there, and is seen.
+/// Outer address of every gateway's default router. Unprotected packets go there, so the capture
+/// sees them.
 pub(super) const ROUTER: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 254);
 /// Prefix length of the internet segment.
 pub(super) const INTERNET_PREFIX: u8 = 24;
@@ -23,20 +23,20 @@ pub(super) const OFFICE: Ipv4Addr = Ipv4Addr::new(10, 1, 0, 10);
 pub(super) const OFFICE_PREFIX: u8 = 16;
 /// Prefix length of the network behind a peer.
 pub(super) const PEER_PREFIX: u8 = 24;
-/// What addresses and processor time allow.
+/// Maximum number of peers, limited by addresses and CPU time.
 pub(super) const MAX_PEERS: u8 = 32;
-/// More than that show nothing more.
+/// Maximum number of members; more would demonstrate nothing new.
 pub(super) const MAX_MEMBERS: u8 = 7;
 /// Prefix length of the network between members.
 pub(super) const CLUSTER_PREFIX: u8 = 24;
-/// In the directory of all files, where those are that all members have.
+/// Subdirectory for the files that all members share.
 pub(super) const CLUSTER_DIR: &str = "cluster";
-/// The cluster key.
+/// Name of the cluster key file.
 pub(super) const KEY_FILE: &str = "cluster.key";
-/// The name of a gateway's state directory in its own.
+/// Name of a gateway's state subdirectory.
 pub(super) const STATE_DIR: &str = "state";
 
-/// Where members listen for each other.
+/// Port on which members listen for each other.
 const CLUSTER_PORT: u16 = 4510;
 
 /// Outer address of the virtual gateway, and the next hop of the office.
@@ -69,17 +69,17 @@ pub(super) struct Site {
     pub(super) cluster: Option<Ipv4Addr>,
 }
 
-/// What both ends of a connection are configured with.
+/// Settings shared by both ends of a connection.
 #[derive(Clone, Debug)]
 pub(super) struct Agreement {
-    /// UDP encapsulation, although there is no NAT.
+    /// Forces UDP encapsulation, although there is no NAT.
     pub(super) encap: bool,
     /// The pre-shared key of each peer, as hexadecimal digits.
     pub(super) secrets: Vec<String>,
 }
 
 impl Topology {
-    /// So many members and peers.
+    /// Creates a topology with the given numbers of members and peers.
     pub(super) fn new(members: u8, peers: u8) -> Self {
         let alone = members == 1;
         let member = |n: u8| Site {
@@ -141,7 +141,7 @@ impl Topology {
         text
     }
 
-    /// What only members of a cluster have. It follows the table of the member.
+    /// Appends the cluster settings, which must directly follow the member table.
     fn write_cluster(&self, text: &mut String, member: &Site, shared: &Path) {
         let endpoint = |site: &Site| {
             let address = site.cluster.unwrap_or(Ipv4Addr::UNSPECIFIED);
@@ -190,8 +190,8 @@ inner = ["{inner}/{OFFICE_PREFIX}"]
         text
     }
 
-    /// The same for strongSwan: its swanctl.conf. The algorithms are AEADs, whose IVs the checker
-    /// finds on the wire.
+    /// The swanctl.conf of a strongSwan peer. It uses AEADs, whose IVs the checker can find on the
+    /// wire.
     pub(super) fn swanctl_config(&self, index: usize, agreement: &Agreement) -> String {
         let peer = &self.peers[index];
         format!(
@@ -279,7 +279,7 @@ secret = "0x{secret}"
     }
 }
 
-/// Where a gateway keeps its things. It has the cluster key that is in `key_dir`.
+/// Renders the member table with a gateway's paths. The cluster key is in `key_dir`.
 fn local_part(name: &str, root: &Path, key_dir: &Path) -> String {
     let (dir, key_dir) = (root.join(name), key_dir.display());
     let dir = dir.display();
@@ -312,7 +312,7 @@ mod tests {
         }
     }
 
-    /// What a configuration says of connections. There is nothing to warn of.
+    /// Parses a configuration into a policy and asserts that there are no warnings.
     fn policy(text: &str) -> Policy {
         let config = evergate_config::parse(text, Path::new("/run/x")).unwrap();
         let warnings = review::warnings(&config, &config.policy, UnixMillis(0));

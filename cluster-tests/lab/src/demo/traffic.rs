@@ -1,4 +1,4 @@
-//! Numbered packets between protected hosts, and what became of them.
+//! Numbered packets between protected hosts, and their delivery statistics.
 
 use super::network::NetNs;
 use anyhow::{Result, ensure};
@@ -15,16 +15,16 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// One packet in each direction so often.
+/// Interval between packets in each direction.
 pub(super) const INTERVAL: Duration = Duration::from_millis(1);
-/// Bytes of a packet's content.
+/// Payload length in bytes.
 const LENGTH: usize = 128;
 /// The port of the first flow.
 const PORT: u16 = 40_000;
-/// How often a thread looks whether it is to end.
+/// Interval at which a thread checks its stop flag.
 const PATIENCE: Duration = Duration::from_millis(50);
 
-/// Where packets of a flow come from and go to.
+/// An endpoint of a flow.
 #[derive(Clone, Debug)]
 pub(super) struct Host {
     /// Its namespace.
@@ -60,20 +60,20 @@ pub(super) struct Traffic {
     receivers: Switch,
 }
 
-/// Threads that run until they are told to end.
+/// A group of threads with a common stop flag.
 #[derive(Default)]
 struct Switch {
     stop: Arc<AtomicBool>,
     threads: Vec<JoinHandle<()>>,
 }
 
-/// What became of all packets.
+/// Packet counts over all flows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Totals {
     pub(super) sent: u64,
     pub(super) lost: u64,
     pub(super) duplicated: u64,
-    /// Whose content was not what was sent.
+    /// Packets that arrived with altered contents.
     pub(super) damaged: u64,
 }
 
@@ -116,7 +116,7 @@ impl Traffic {
             .spawn(move |stop| direction.send(&from, destination, begin, stop))
     }
 
-    /// The time that all others here are measured in.
+    /// Returns the current time on the clock that all traffic timestamps use.
     pub(super) fn now(&self) -> Nanos {
         nanos(self.begin)
     }
@@ -129,14 +129,14 @@ impl Traffic {
         all.fold((0, 0), |sum, one| (sum.0 + one.0, sum.1 + one.1))
     }
 
-    /// For how long some direction has been silent.
+    /// Returns the longest ongoing silence of any direction.
     pub(super) fn silence(&self) -> Duration {
         let last = |d: &Arc<Direction>| d.arrivals().last().map_or(0, |a| a.at);
         let oldest = self.directions.iter().map(last).min().unwrap_or(0);
         Duration::from_nanos(self.now().saturating_sub(oldest))
     }
 
-    /// Whether so many packets that were sent after `since` have arrived in each direction.
+    /// Whether, in each direction, at least `packets` packets sent after `since` have arrived.
     pub(super) fn flows(&self, since: Nanos, packets: usize) -> bool {
         self.directions.iter().all(|d| {
             let arrivals = d.arrivals();
@@ -145,8 +145,7 @@ impl Traffic {
         })
     }
 
-    /// When each direction had its first packet that was sent after `since`: the last of these
-    /// times.
+    /// Returns the time by which every direction had received a packet sent after `since`.
     pub(super) fn first_packets(&self, since: Nanos) -> Option<Nanos> {
         let first = |d: &Arc<Direction>| first_after(&d.arrivals(), since);
         self.directions
@@ -163,12 +162,12 @@ impl Traffic {
         Duration::from_nanos(self.directions.iter().map(gap).max().unwrap_or(0))
     }
 
-    /// No packet is sent any more. Those under way still arrive.
+    /// Stops sending. Packets in flight still arrive.
     pub(super) fn stop_sending(&mut self) -> Result<()> {
         self.senders.end()
     }
 
-    /// The end of it.
+    /// Stops the traffic and returns the totals.
     pub(super) fn finish(mut self) -> Result<Totals> {
         self.senders.end()?;
         self.receivers.end()?;
@@ -225,7 +224,7 @@ impl Direction {
         let mut next = Instant::now();
         while !stop.load(Ordering::Relaxed) {
             let number = self.sent.fetch_add(1, Ordering::Relaxed);
-            // A packet that cannot even be sent is one that was lost.
+            // A send error counts as packet loss.
             let _ = socket.send_to(&content(number, nanos(begin)), to);
             next += INTERVAL;
             thread::sleep(next.saturating_duration_since(Instant::now()));
@@ -233,7 +232,7 @@ impl Direction {
     }
 
     fn receive(&self, socket: &UdpSocket, from: SocketAddr, begin: Instant, stop: &AtomicBool) {
-        // Longer than what is expected, so that more than that is noticed.
+        // The buffer is larger than a packet, to detect oversized ones.
         let mut buffer = [0; 2 * LENGTH];
         loop {
             match socket.recv_from(&mut buffer) {
@@ -263,7 +262,7 @@ fn nanos(begin: Instant) -> Nanos {
     u64::try_from(begin.elapsed().as_nanos()).unwrap_or(u64::MAX)
 }
 
-/// Marker, number, time, and bytes that follow from the number.
+/// Builds a payload: marker, number, timestamp, and filler derived from the number.
 fn content(number: u64, sent: Nanos) -> [u8; LENGTH] {
     let filler = number.to_le_bytes()[0];
     let mut bytes = [filler; LENGTH];
@@ -272,7 +271,7 @@ fn content(number: u64, sent: Nanos) -> [u8; LENGTH] {
     bytes
 }
 
-/// Number and time, if the content is as it was sent.
+/// Returns a payload's number and timestamp, if it is intact.
 fn numbers(bytes: &[u8]) -> Option<(u64, Nanos)> {
     let field = |at: usize| Some(u64::from_be_bytes(bytes.get(at..at + 8)?.try_into().ok()?));
     let (number, sent) = (field(MARKER.len())?, field(MARKER.len() + 8)?);
@@ -330,7 +329,8 @@ mod tests {
         for i in 0..LENGTH {
             let mut bad = good;
             bad[i] ^= 1;
-            // A changed time is a time, as is the upper part of a number; all else is noticed.
+            // Changes to the timestamp or the number's upper bytes go undetected; all others are
+            // caught.
             let unnoticed = (24..31).contains(&i) || (32..40).contains(&i);
             assert_eq!(numbers(&bad).is_some(), unnoticed, "{i}");
         }
@@ -338,7 +338,7 @@ mod tests {
         assert_eq!(numbers(&[]), None);
     }
 
-    /// What becomes of packets over loopback, and of a copy and something else behind them.
+    /// Sends packets over loopback, then a duplicate and a foreign packet, and returns the totals.
     fn over_loopback() -> Totals {
         let socket = || {
             let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
@@ -371,8 +371,8 @@ mod tests {
     fn packets_over_loopback_all_arrive_and_a_copy_is_noticed() {
         let is_right = |t: &Totals| (t.lost, t.duplicated, t.damaged) == (0, 1, 1);
         let mut all = Vec::new();
-        // A machine that stood still sends what it has missed at once, which is more than a socket
-        // holds: that is no test, and there is another.
+        // After a machine stall the sender catches up in a burst that overflows the socket. Such a
+        // run proves nothing, so retry.
         while !all.last().is_some_and(is_right) {
             assert!(all.len() < 5, "{all:?}");
             all.push(over_loopback());

@@ -1,8 +1,9 @@
-//! The functions of the C library by which a program learns of the world, or waits for it.
+//! Replacements for the libc functions through which a program observes or waits for the outside
+//! world.
 //!
-//! The linker takes a function from the program before it looks into a library, so these stand in
-//! the place of those of the C library for all code of this program (the C library itself uses its
-//! own). For threads that are not of a simulation they do what those do.
+//! The linker prefers the program's symbols to a library's, so these override libc's for all code
+//! in this program (libc itself uses its own). On threads outside the simulation they forward to
+//! the originals.
 
 #![allow(unsafe_code, reason = "these are functions of the C library")]
 
@@ -19,11 +20,11 @@ use std::{
     sync::atomic::{AtomicU32, AtomicUsize, Ordering},
 };
 
-/// The real ones.
+/// The original libc functions.
 pub(super) mod real {
     use super::*;
 
-    /// Looks a function of the C library up, once.
+    /// Defines a wrapper that resolves a libc function on first use.
     macro_rules! real {
         ($name:ident: fn($($arg:ident: $type:ty),*) -> $result:ty) => {
             pub(in super::super) unsafe fn $name($($arg: $type),*) -> $result {
@@ -31,13 +32,13 @@ pub(super) mod real {
                 let mut found = FOUND.load(Ordering::Relaxed);
                 if found == 0 {
                     let name = concat!(stringify!($name), "\0");
-                    // SAFETY: the name ends with a zero.
+                    // SAFETY: the name is NUL-terminated.
                     found = unsafe { libc::dlsym(libc::RTLD_NEXT, name.as_ptr().cast::<c_char>()) } as usize;
                     FOUND.store(found, Ordering::Relaxed);
                 }
-                // SAFETY: it is the function of this name, which has this type.
+                // SAFETY: the symbol is the libc function of this name, which has this signature.
                 let function: unsafe extern "C" fn($($type),*) -> $result = unsafe { std::mem::transmute(found) };
-                // SAFETY: the caller's business.
+                // SAFETY: the caller upholds the original function's contract.
                 unsafe { function($($arg),*) }
             }
         };
@@ -57,25 +58,25 @@ pub(super) mod real {
     pub(in super::super) unsafe fn futex_wait(word: &'static AtomicU32) {
         let operation = libc::FUTEX_WAIT | libc::FUTEX_PRIVATE_FLAG;
         let word = word.as_ptr() as c_long;
-        // SAFETY: the word is there.
+        // SAFETY: the futex word has a static lifetime.
         unsafe { syscall(libc::SYS_futex, word, operation.into(), 0, 0, 0, 0) };
     }
 
     pub(in super::super) unsafe fn futex_wake(word: &'static AtomicU32) {
         let operation = libc::FUTEX_WAKE | libc::FUTEX_PRIVATE_FLAG;
         let word = word.as_ptr() as c_long;
-        // SAFETY: the word is there.
+        // SAFETY: the futex word has a static lifetime.
         unsafe { syscall(libc::SYS_futex, word, operation.into(), 1, 0, 0, 0) };
     }
 }
 
-/// Processors of every simulated machine.
+/// Number of CPUs of every simulated machine.
 const PROCESSORS: usize = 2;
 
 type Start = extern "C" fn(*mut c_void) -> *mut c_void;
 
 fn fail(error: c_int) -> c_long {
-    // SAFETY: it is this thread's.
+    // SAFETY: errno is local to this thread.
     unsafe { *libc::__errno_location() = error };
     -1
 }
@@ -91,7 +92,7 @@ fn nanos(time: timespec) -> u64 {
 }
 
 /// # Safety
-/// As for the system call.
+/// Same contract as the system call.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn syscall(
     n: c_long,
@@ -103,23 +104,23 @@ unsafe extern "C" fn syscall(
     f: c_long,
 ) -> c_long {
     if simulated() && n == libc::SYS_futex {
-        // SAFETY: the caller's business.
+        // SAFETY: the caller upholds the original function's contract.
         return unsafe { futex(a, b, c, d, f) };
     }
-    // Who has a turn is drawn, whatever a thread is worth.
+    // Scheduling is random, so thread priorities are ignored.
     if simulated() && n == libc::SYS_sched_setattr {
         return 0;
     }
     if simulated() && n == libc::SYS_getrandom {
         let length = usize::try_from(b).unwrap_or_default();
-        // SAFETY: the caller's business.
+        // SAFETY: the caller upholds the original function's contract.
         return unsafe { getrandom(a as *mut c_void, length, 0) } as c_long;
     }
-    // SAFETY: the caller's business.
+    // SAFETY: the caller upholds the original function's contract.
     unsafe { real::syscall(n, a, b, c, d, e, f) }
 }
 
-/// What the standard library needs of futex(2).
+/// Emulates the subset of futex(2) that the standard library needs.
 #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)]
 unsafe fn futex(
     address: c_long,
@@ -133,16 +134,16 @@ unsafe fn futex(
     let mask = if by_bits { mask as u32 } else { u32::MAX };
     match command {
         libc::FUTEX_WAIT | libc::FUTEX_WAIT_BITSET => {
-            // SAFETY: the caller says that there is a futex.
+            // SAFETY: the caller guarantees that the address points to a futex word.
             let word = unsafe { &*(address as *const AtomicU32) };
             if word.load(Ordering::SeqCst) != value as u32 {
                 return fail(libc::EAGAIN);
             }
             let timeout = timeout as *const timespec;
-            // SAFETY: the caller's, if it is not null.
+            // SAFETY: the caller passes a valid pointer or null.
             let deadline = unsafe { timeout.as_ref() }.map_or(NEVER, |t| match command {
                 libc::FUTEX_WAIT => core().now.saturating_add(nanos(*t)),
-                // By the monotonic clock: nobody here waits by another.
+                // The deadline is on the monotonic clock: nothing here waits on any other.
                 _ => core().when(nanos(*t)),
             });
             let address = address as usize;
@@ -161,11 +162,11 @@ unsafe fn futex(
 }
 
 /// # Safety
-/// As for the C library's.
+/// Same contract as the libc function.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn clock_gettime(clock: clockid_t, at: *mut timespec) -> c_int {
     if !simulated() {
-        // SAFETY: the caller's business.
+        // SAFETY: the caller upholds the original function's contract.
         return unsafe { real::clock_gettime(clock, at) };
     }
     if core().is_greedy() {
@@ -180,13 +181,13 @@ unsafe extern "C" fn clock_gettime(clock: clockid_t, at: *mut timespec) -> c_int
         tv_sec: i64::try_from(time / super::SECOND).unwrap_or_default(),
         tv_nsec: i64::try_from(time % super::SECOND).unwrap_or_default(),
     };
-    // SAFETY: the caller's business.
+    // SAFETY: the caller upholds the original function's contract.
     unsafe { at.write(time) };
     0
 }
 
 /// # Safety
-/// As for the C library's.
+/// Same contract as the libc function.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn clock_nanosleep(
     clock: clockid_t,
@@ -195,10 +196,10 @@ unsafe extern "C" fn clock_nanosleep(
     left: *mut timespec,
 ) -> c_int {
     if !simulated() {
-        // SAFETY: the caller's business.
+        // SAFETY: the caller upholds the original function's contract.
         return unsafe { real::clock_nanosleep(clock, flags, span, left) };
     }
-    // SAFETY: the caller's business.
+    // SAFETY: the caller upholds the original function's contract.
     let span = nanos(unsafe { *span });
     let until = match flags & libc::TIMER_ABSTIME {
         0 => core().now.saturating_add(span),
@@ -209,23 +210,23 @@ unsafe extern "C" fn clock_nanosleep(
 }
 
 /// # Safety
-/// As for the C library's.
+/// Same contract as the libc function.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn nanosleep(span: *const timespec, left: *mut timespec) -> c_int {
-    // SAFETY: the caller's business.
+    // SAFETY: the caller upholds the original function's contract.
     unsafe { clock_nanosleep(libc::CLOCK_MONOTONIC, 0, span, left) }
 }
 
 /// # Safety
-/// As for the C library's.
+/// Same contract as the libc function.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn getrandom(buffer: *mut c_void, length: size_t, flags: c_uint) -> ssize_t {
     if !simulated() {
-        // SAFETY: the caller's business.
+        // SAFETY: the caller upholds the original function's contract.
         return unsafe { real::getrandom(buffer, length, flags) };
     }
     if length > 0 {
-        // SAFETY: the caller says that there are so many bytes.
+        // SAFETY: the caller guarantees that the buffer holds `length` bytes.
         core().fill(unsafe { std::slice::from_raw_parts_mut(buffer.cast(), length) });
     }
     ssize_t::try_from(length).unwrap_or(ssize_t::MAX)
@@ -236,23 +237,23 @@ unsafe extern "C" {
     fn real_rand_bytes(buffer: *mut u8, length: size_t) -> c_int;
 }
 
-/// In the place of the generator of the cryptographic library.
+/// Replaces the cryptographic library's random generator.
 ///
 /// # Safety
-/// As for that.
+/// Same contract as the replaced function.
 #[unsafe(export_name = "__wrap_aws_lc_0_47_0_RAND_bytes")]
 unsafe extern "C" fn rand_bytes(buffer: *mut u8, length: size_t) -> c_int {
     if !simulated() {
-        // SAFETY: the caller's business.
+        // SAFETY: the caller upholds the original function's contract.
         return unsafe { real_rand_bytes(buffer, length) };
     }
-    // SAFETY: the caller's business.
+    // SAFETY: the caller upholds the original function's contract.
     unsafe { getrandom(buffer.cast(), length, 0) };
     1
 }
 
 /// # Safety
-/// As for the C library's.
+/// Same contract as the libc function.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn epoll_wait(
     fd: c_int,
@@ -261,31 +262,31 @@ unsafe extern "C" fn epoll_wait(
     timeout: c_int,
 ) -> c_int {
     if !simulated() {
-        // SAFETY: the caller's business.
+        // SAFETY: the caller upholds the original function's contract.
         return unsafe { real::epoll_wait(fd, events, most, timeout) };
     }
     let span = u64::try_from(timeout).map(|ms| ms.saturating_mul(super::MILLI));
     let deadline = span.map_or(NEVER, |span| core().now.saturating_add(span));
     loop {
-        // SAFETY: the caller's business.
+        // SAFETY: the caller upholds the original function's contract.
         let found = unsafe { real::epoll_wait(fd, events, most, 0) };
         if found != 0 || timeout == 0 {
             return found;
         }
         if threads::wait_for(State::Poll { fd }, deadline) {
-            // SAFETY: the caller's business.
+            // SAFETY: the caller upholds the original function's contract.
             return unsafe { real::epoll_wait(fd, events, most, 0) };
         }
     }
 }
 
 /// # Safety
-/// As for the C library's.
+/// Same contract as the libc function.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn write(fd: c_int, bytes: *const c_void, length: size_t) -> ssize_t {
-    // SAFETY: the caller's business.
+    // SAFETY: the caller upholds the original function's contract.
     let written = unsafe { real::write(fd, bytes, length) };
-    // Wakers write numbers. What goes to the terminal changes nothing.
+    // Wakers write 8-byte counters. Terminal output wakes nothing.
     if simulated() && length == size_of::<u64>() {
         core().dirty = true;
         threads::maybe_hand_over();
@@ -294,34 +295,33 @@ unsafe extern "C" fn write(fd: c_int, bytes: *const c_void, length: size_t) -> s
 }
 
 /// # Safety
-/// As for the C library's.
+/// Same contract as the libc function.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn sched_yield() -> c_int {
     if !simulated() {
-        // SAFETY: the caller's business.
+        // SAFETY: the caller upholds the original function's contract.
         return unsafe { real::sched_yield() };
     }
     threads::hand_over();
     0
 }
 
-/// How many threads a process makes depends on the processors that it finds: they are as many on
-/// every machine.
+/// Reports a fixed number of CPUs, because that determines how many threads a process creates.
 ///
 /// # Safety
-/// As for the C library's.
+/// Same contract as the libc function.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn sched_getaffinity(
     process: libc::pid_t,
     size: size_t,
     set: *mut libc::cpu_set_t,
 ) -> c_int {
-    // SAFETY: the caller's business.
+    // SAFETY: the caller upholds the original function's contract.
     let outcome = unsafe { real::sched_getaffinity(process, size, set) };
     if simulated() && outcome == 0 {
-        // SAFETY: it was just written to.
+        // SAFETY: the call above has just written the set.
         let set = unsafe { &mut *set };
-        // SAFETY: the numbers are those of processors that a set has room for.
+        // SAFETY: the CPU indices are within the set's capacity.
         unsafe {
             libc::CPU_ZERO(set);
             (0..PROCESSORS).for_each(|processor| libc::CPU_SET(processor, set));
@@ -330,7 +330,7 @@ unsafe extern "C" fn sched_getaffinity(
     outcome
 }
 
-/// What a new thread begins with.
+/// Start-up data for a new thread.
 struct Beginning {
     start: Start,
     argument: *mut c_void,
@@ -339,7 +339,7 @@ struct Beginning {
 }
 
 /// # Safety
-/// As for the C library's.
+/// Same contract as the libc function.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn pthread_create(
     thread: *mut pthread_t,
@@ -348,10 +348,10 @@ unsafe extern "C" fn pthread_create(
     argument: *mut c_void,
 ) -> c_int {
     if !simulated() {
-        // SAFETY: the caller's business.
+        // SAFETY: the caller upholds the original function's contract.
         return unsafe { real::pthread_create(thread, attributes, start, argument) };
     }
-    // Taken: whoever runs before the thread that asked for it goes on makes threads of its own
+    // Clear the override, so that threads scheduled before the caller resumes spawn into their own
     // process.
     let process = core().spawn_as.take();
     let process = process.unwrap_or_else(|| core().process());
@@ -363,21 +363,21 @@ unsafe extern "C" fn pthread_create(
         index,
         turn,
     });
-    // SAFETY: the caller's business; the new thread owns its beginning.
+    // SAFETY: the caller upholds the libc contract; the new thread takes ownership of the box.
     let made =
         unsafe { real::pthread_create(thread, attributes, begin, Box::into_raw(beginning).cast()) };
     if made != 0 {
         core().over(index);
         return made;
     }
-    // SAFETY: it was just written.
+    // SAFETY: the call above has just written the handle.
     core().set_handle(index, unsafe { *thread });
     threads::maybe_hand_over();
     0
 }
 
 extern "C" fn begin(beginning: *mut c_void) -> *mut c_void {
-    // SAFETY: it is the one that was made for this thread.
+    // SAFETY: the pointer is the box that was allocated for this thread.
     let beginning: Box<Beginning> = unsafe { Box::from_raw(beginning.cast()) };
     threads::first_turn(beginning.index, beginning.turn);
     at_exit(beginning.index);
@@ -385,12 +385,12 @@ extern "C" fn begin(beginning: *mut c_void) -> *mut c_void {
 }
 
 thread_local! {
-    /// How often the destructor of `at_exit` has run.
+    /// Number of times that the destructor of `at_exit` has run.
     static ROUNDS: Cell<u32> = const { Cell::new(0) };
 }
 
-/// Another thread has its turn once this one is over with all its destructors. Those of the C
-/// library's keys run after those of Rust's variables.
+/// Arranges to switch threads once this one has run all its destructors. Destructors of pthread
+/// keys run after those of Rust's thread-locals.
 fn at_exit(index: usize) {
     static KEY: AtomicU32 = AtomicU32::new(u32::MAX);
     if KEY.load(Ordering::Relaxed) == u32::MAX {
@@ -400,7 +400,7 @@ fn at_exit(index: usize) {
         assert_eq!(made, 0, "no key for threads");
         KEY.store(key, Ordering::Relaxed);
     }
-    // SAFETY: the key is there. Null would mean that there is nothing to destroy.
+    // SAFETY: the key exists. The value must be non-null, or the destructor would not run.
     unsafe { libc::pthread_setspecific(KEY.load(Ordering::Relaxed), (index + 1) as *const c_void) };
 }
 
@@ -408,7 +408,7 @@ unsafe extern "C" fn over(value: *mut c_void) {
     let index = value as usize - 1;
     ROUNDS.set(ROUNDS.get() + 1);
     if ROUNDS.get() == 1 {
-        // Once more, after the destructors of all other keys.
+        // Register again, to run after the destructors of all other keys.
         return at_exit(index);
     }
     core().over(index);
@@ -416,7 +416,7 @@ unsafe extern "C" fn over(value: *mut c_void) {
 }
 
 /// # Safety
-/// As for the C library's.
+/// Same contract as the libc function.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn pthread_join(thread: pthread_t, value: *mut *mut c_void) -> c_int {
     if simulated()
@@ -426,6 +426,6 @@ unsafe extern "C" fn pthread_join(thread: pthread_t, value: *mut *mut c_void) ->
             threads::wait_for(State::Join(index), NEVER);
         }
     }
-    // SAFETY: the caller's business.
+    // SAFETY: the caller upholds the original function's contract.
     unsafe { real::pthread_join(thread, value) }
 }

@@ -1,17 +1,15 @@
-//! Runs the threads of many processes one at a time, in an order that follows from a seed, and in
-//! virtual time.
+//! Runs the threads of many processes one at a time, in virtual time and in an order determined by
+//! a seed.
 //!
-//! The processes of a simulation are not processes of the system: their threads are ordinary
-//! threads of this one, and the code that they run is the product's own, unchanged. What they would
-//! learn of the real world goes through a few functions of the C library, and those are ours
-//! (`interpose`): clocks, waiting for a futex, for a descriptor or for time, random numbers, and
-//! the creation of threads. A thread that waits hands over to another, so that at any moment
-//! exactly one runs; which one is next is drawn from the seed. When all wait, virtual time jumps to
-//! what is due next.
+//! Simulated processes are not OS processes: their threads are ordinary threads of this one,
+//! running unmodified production code. They observe the outside world through a few libc functions,
+//! which `interpose` replaces: clocks, waits on futexes and descriptors, sleeps, random numbers and
+//! thread creation. A thread that blocks switches to another, chosen from the seed, so exactly one
+//! runs at any moment. When all are blocked, virtual time jumps to the next deadline.
 //!
-//! So a process can be *killed* between any two of its system calls (its threads are never
-//! continued, and nothing of it is destroyed, as with `kill -9`), *paused* for as long as one
-//! likes, and given clocks of its own that drift and jump.
+//! A process can therefore be *killed* between any two system calls (its threads never resume and
+//! no destructors run, as with `kill -9`), *paused* for any length of time, and given its own
+//! clocks that drift and jump.
 
 mod interpose;
 mod random;
@@ -32,15 +30,15 @@ pub(crate) const MICRO: u64 = 1_000;
 
 struct Shared(UnsafeCell<Option<Core>>);
 
-// SAFETY: only the one thread that may run looks at it, and handing over is a release and an
-// acquire.
+// SAFETY: only the single running thread accesses it, and a thread switch is a release-acquire
+// pair.
 #[allow(unsafe_code)]
 unsafe impl Sync for Shared {}
 
 static CORE: Shared = Shared(UnsafeCell::new(None));
 
-/// The state of the conductor. Only for threads of the simulation, and not across anything that may
-/// hand over.
+/// Returns the conductor's state. Call it only from simulated threads, and never hold the reference
+/// across a possible thread switch.
 #[allow(unsafe_code)]
 fn core() -> &'static mut Core {
     // SAFETY: see `Shared`. No reference is held while another thread runs.
@@ -48,10 +46,10 @@ fn core() -> &'static mut Core {
     core.as_mut().expect("a simulation runs")
 }
 
-/// Begins a simulation on this thread, which is the first of the process [`WORLD`].
+/// Starts a simulation. The calling thread becomes the first thread of the process [`WORLD`].
 #[allow(unsafe_code)]
 pub(crate) fn begin(seed: u64) {
-    // SAFETY: nothing else of a simulation runs yet.
+    // SAFETY: no other simulated thread is running yet.
     unsafe { *CORE.0.get() = Some(Core::new(seed)) };
     threads::adopt(0);
 }
@@ -66,7 +64,7 @@ pub(crate) fn digest() -> u64 {
     core().digest
 }
 
-/// Something that happened, for the digest.
+/// Mixes an event into the digest.
 pub(crate) fn note(bytes: &[u8]) {
     for byte in bytes {
         core().fold(u64::from(*byte));
@@ -78,7 +76,7 @@ pub(crate) fn process() -> Pid {
     core().process()
 }
 
-/// A new process, whose clocks are right.
+/// Creates a process with accurate clocks.
 pub(crate) fn new_process() -> Pid {
     core().new_process()
 }
@@ -99,22 +97,22 @@ pub(crate) fn kill(process: Pid) {
     }
 }
 
-/// Stops all threads of a process until a time; its clocks go on.
+/// Pauses all threads of a process until `until`; its clocks keep running.
 pub(crate) fn pause(process: Pid, until: u64) {
     core().pause(process, until);
 }
 
-/// Another thread may run here.
+/// Marks a preemption point, at which another thread may run.
 pub(crate) fn point() {
     threads::maybe_hand_over();
 }
 
-/// Sets how fast the clocks of a process go from now on, in millionths of what is right.
+/// Sets the clock drift of a process from now on, in parts per million.
 pub(crate) fn drift(process: Pid, ppm: i64) {
     core().drift(process, ppm);
 }
 
-/// Moves the wall clock of a process by so many nanoseconds.
+/// Shifts the wall clock of a process; `by` is in nanoseconds.
 pub(crate) fn jump(process: Pid, by: i64) {
     core().jump(process, by);
 }
@@ -124,27 +122,27 @@ pub(crate) fn sleep_until(at: u64) {
     threads::sleep_until(at);
 }
 
-/// The first thread of the world wakes no later than this.
+/// Wakes the world's first thread no later than `at`.
 pub(crate) fn wake_world(at: u64) {
     core().wake_world(at);
 }
 
-/// How long a span of the clocks of a process really takes.
+/// Converts a duration on a process's clocks to virtual time.
 pub(crate) fn real_span(process: Pid, span: u64) -> u64 {
     core().real_span(process, span)
 }
 
-/// What the clocks of a process show: since its machine started, and Unix time, in nanoseconds.
+/// Returns a process's uptime and Unix time, in nanoseconds.
 pub(crate) fn clocks_of(process: Pid) -> (u64, u64) {
     core().clocks_of(process)
 }
 
-/// How long ago a process was last paused, if it ever was.
+/// Returns the time since a process's last pause ended, if it was ever paused.
 pub(crate) fn since_pause(process: Pid) -> Option<u64> {
     core().since_pause(process)
 }
 
-/// Until when a process is paused, if it is.
+/// Returns the end of a process's current pause, if any.
 pub(crate) fn paused_until(process: Pid) -> Option<u64> {
     core().paused_until(process)
 }

@@ -1,4 +1,4 @@
-//! Random numbers that follow from a seed.
+//! Seeded pseudorandom numbers.
 
 /// SplitMix64 (Steele, Lea, Flood: Fast splittable pseudorandom number generators, 2014).
 #[derive(Clone, Debug)]
@@ -17,22 +17,22 @@ impl Random {
         z ^ (z >> 31)
     }
 
-    /// Less than `bound`, which is not zero.
+    /// Returns a number below `bound`, which must not be zero.
     pub(crate) fn below(&mut self, bound: u64) -> u64 {
         self.next() % bound
     }
 
-    /// From `from` on and less than `to`.
+    /// Returns a number from `from` (inclusive) to `to` (exclusive).
     pub(crate) fn range(&mut self, from: u64, to: u64) -> u64 {
         from + self.below((to - from).max(1))
     }
 
-    /// Once in so many times.
+    /// Returns true with a probability of one in `times`.
     pub(crate) fn one_in(&mut self, times: u64) -> bool {
         self.below(times) == 0
     }
 
-    /// One of them.
+    /// Returns a random element.
     pub(crate) fn pick<'a, T>(&mut self, from: &'a [T]) -> &'a T {
         let at = usize::try_from(self.below(from.len() as u64)).unwrap_or_default();
         &from[at]

@@ -1,4 +1,4 @@
-//! Which thread runs.
+//! The thread scheduler.
 
 use super::{SECOND, core, interpose::real, random::Random};
 use std::{
@@ -9,56 +9,57 @@ use std::{
 /// A process of the simulation.
 pub(crate) type Pid = usize;
 
-/// The process that plays the rest of the world.
+/// The process that simulates the rest of the world.
 pub(crate) const WORLD: Pid = 0;
 
 /// Unix time at which every simulation begins: 1 March 2026.
 const EPOCH: u64 = 1_772_323_200 * SECOND;
 
-/// The machines have been up for so long then.
+/// Uptime of the machines when the simulation starts.
 const UPTIME: u64 = 100_000 * SECOND;
 
-/// Who reads a clock so often without waiting for anything keeps others from their work.
+/// Number of clock reads without blocking after which a thread is preempted, so that it cannot
+/// starve others.
 const GREEDY: u32 = 2_000;
 
-/// Not a time.
+/// Sentinel for "no deadline".
 pub(super) const NEVER: u64 = u64::MAX;
 
 thread_local! {
-    /// The index of this thread, plus one; zero if it is not one of the simulation.
+    /// This thread's index plus one; zero if it is not simulated.
     static ME: Cell<usize> = const { Cell::new(0) };
 }
 
-/// What a thread does.
+/// A thread's scheduling state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum State {
-    /// It runs, or could.
+    /// Running or runnable.
     Ready,
-    /// It waits for a futex.
+    /// Waiting on a futex.
     Futex { address: usize, mask: u32 },
-    /// It waits until a descriptor of epoll has something.
+    /// Waiting for an epoll descriptor to become ready.
     Poll { fd: i32 },
-    /// It waits for a time only.
+    /// Sleeping until its deadline.
     Sleep,
-    /// It waits for the end of a thread.
+    /// Waiting for another thread to exit.
     Join(usize),
-    /// It is over.
+    /// Exited.
     Over,
 }
 
 struct Thread {
     process: Pid,
     state: State,
-    /// When it goes on at the latest.
+    /// Time at which its wait expires.
     deadline: u64,
-    /// That time has come.
+    /// Whether the deadline ended the wait.
     timed_out: bool,
     /// Becomes 1 when it may run.
     go: &'static AtomicU32,
     handle: libc::pthread_t,
 }
 
-/// How clocks go, from a moment on.
+/// A process's clocks: a reference reading, drift and wall-clock offset.
 #[derive(Clone, Copy)]
 struct Clock {
     since: u64,
@@ -74,7 +75,7 @@ impl Clock {
         self.reading + u64::try_from(elapsed + drift).unwrap_or_default()
     }
 
-    /// When it will show this.
+    /// Returns the virtual time at which the clock will show `reading`.
     fn when(&self, reading: u64) -> u64 {
         let span = i128::from(reading.saturating_sub(self.reading));
         let rate = 1_000_000 + i128::from(self.ppm);
@@ -94,16 +95,16 @@ struct Process {
 pub(super) struct Core {
     pub(super) now: u64,
     pub(super) digest: u64,
-    /// Whose the thread is that is made next, if it is not of who makes it.
+    /// Process of the next thread created, if different from its creator's.
     pub(super) spawn_as: Option<Pid>,
     /// Descriptors may have become ready.
     pub(super) dirty: bool,
     order: Random,
     entropy: Random,
-    /// How often a clock was read since another thread had its turn.
+    /// Number of clock reads since the last thread switch.
     looks: u32,
     threads: Vec<Thread>,
-    /// Those that are not over, nor of a dead process.
+    /// Threads that have not exited and whose process is alive.
     live: Vec<usize>,
     processes: Vec<Process>,
     ready: Vec<usize>,
@@ -111,12 +112,12 @@ pub(super) struct Core {
     polled: Vec<usize>,
 }
 
-/// This thread is the one with this index from now on.
+/// Registers the calling thread under this index.
 pub(super) fn adopt(index: usize) {
     ME.set(index + 1);
 }
 
-/// The index of this thread, if it is one of the simulation.
+/// Returns this thread's index, if it is simulated.
 pub(super) fn me() -> Option<usize> {
     ME.get().checked_sub(1)
 }
@@ -171,7 +172,7 @@ impl Core {
         self.processes.len() - 1
     }
 
-    /// A thread that will run when it is its turn.
+    /// Adds a runnable thread and returns its index.
     pub(super) fn enter(&mut self, process: Pid) -> usize {
         let index = self.threads.len();
         self.threads.push(Thread {
@@ -186,7 +187,7 @@ impl Core {
         index
     }
 
-    /// What says that it is a thread's turn.
+    /// Returns the futex word that signals a thread's turn.
     pub(super) fn turn_of(&self, index: usize) -> &'static AtomicU32 {
         self.threads[index].go
     }
@@ -196,7 +197,7 @@ impl Core {
     }
 
     pub(super) fn by_handle(&self, handle: libc::pthread_t) -> Option<usize> {
-        // The latest: handles are used again.
+        // Handles are reused, so take the latest match.
         self.threads.iter().rposition(|t| t.handle == handle)
     }
 
@@ -226,16 +227,15 @@ impl Core {
         self.processes[process].clock.wall += by;
     }
 
-    /// What the clocks of this thread's process show: since the machine started, and Unix time.
+    /// Returns the uptime and Unix time of this thread's process.
     pub(super) fn clocks(&mut self) -> (u64, u64) {
-        // Reading a clock takes time, so that who waits by looking at it gets on.
+        // Reading a clock advances time, so that busy-waiting makes progress.
         self.now += 60;
         self.looks += 1;
         self.clocks_of(self.process())
     }
 
-    /// Whether this thread does nothing but look at the clock, as far as one can see: others have a
-    /// turn, too.
+    /// Whether this thread appears to be spinning on the clock and should be preempted.
     pub(super) fn is_greedy(&self) -> bool {
         self.looks > GREEDY
     }
@@ -263,12 +263,12 @@ impl Core {
         (until != 0).then(|| self.now.saturating_sub(until))
     }
 
-    /// When the monotonic clock of this thread's process will show a time.
+    /// Converts a reading of this process's monotonic clock to virtual time.
     pub(super) fn when(&self, monotonic: u64) -> u64 {
         self.processes[self.process()].clock.when(monotonic)
     }
 
-    /// Makes up to so many ready that wait for a futex.
+    /// Wakes up to `most` threads waiting on a futex.
     pub(super) fn wake(&mut self, address: usize, mask: u32, most: u32) -> u32 {
         let mut woken = 0;
         for at in 0..self.live.len() {
@@ -302,7 +302,7 @@ impl Core {
         thread.deadline = NEVER;
     }
 
-    /// Notes that this thread is over, and who waited for that goes on.
+    /// Marks a thread as exited and wakes those joining it.
     pub(super) fn over(&mut self, index: usize) {
         self.threads[index].state = State::Over;
         self.live.retain(|i| *i != index);
@@ -341,7 +341,8 @@ impl Core {
         }
     }
 
-    /// Collects who may run now, and returns when somebody else may.
+    /// Collects the runnable threads and returns the earliest time at which another becomes
+    /// runnable.
     fn expire(&mut self) -> u64 {
         self.ready.clear();
         let mut soonest = NEVER;
@@ -367,7 +368,7 @@ impl Core {
         soonest
     }
 
-    /// Looks which threads wait for a descriptor that has something. Whether there is any.
+    /// Wakes the threads whose descriptors are ready. Returns whether there were any.
     #[allow(unsafe_code)]
     fn look_at_descriptors(&mut self) -> bool {
         self.dirty = false;
@@ -383,7 +384,7 @@ impl Core {
                 self.polled.push(*index);
             }
         }
-        // SAFETY: the array is as long as it says.
+        // SAFETY: the pointer and the length belong to the same vector.
         let found = unsafe { libc::poll(self.fds.as_mut_ptr(), self.fds.len() as u64, 0) };
         for at in 0..self.fds.len() {
             if self.fds[at].revents != 0 {
@@ -404,8 +405,7 @@ impl Core {
     }
 }
 
-/// Lets another thread run; returns when it is this one's turn again. Whether its deadline has
-/// passed.
+/// Lets other threads run until this one is scheduled again. Returns whether its wait timed out.
 pub(super) fn hand_over() -> bool {
     let Some(me) = me() else { return false };
     let next = core().next();
@@ -417,7 +417,7 @@ pub(super) fn hand_over() -> bool {
     std::mem::take(&mut core().threads[me].timed_out)
 }
 
-/// Lets another thread run, and never comes back.
+/// Switches to another thread for the last time.
 pub(super) fn leave() {
     let next = core().next();
     go(core().threads[next].go);
@@ -430,7 +430,7 @@ pub(super) fn maybe_hand_over() {
     }
 }
 
-/// Waits for something, and no longer than until the deadline. Whether that has passed.
+/// Blocks in `state` until woken or until the deadline. Returns whether the wait timed out.
 pub(super) fn wait_for(state: State, deadline: u64) -> bool {
     let Some(me) = me() else { return false };
     let thread = &mut core().threads[me];
@@ -443,7 +443,7 @@ pub(super) fn sleep_until(at: u64) {
     wait_for(State::Sleep, at);
 }
 
-/// Waits for the first turn of a new thread, which is this one from then on.
+/// Waits for a new thread's first turn, then registers the caller as that thread.
 pub(super) fn first_turn(index: usize, own: &'static AtomicU32) {
     wait(own);
     adopt(index);
@@ -452,14 +452,14 @@ pub(super) fn first_turn(index: usize, own: &'static AtomicU32) {
 #[allow(unsafe_code)]
 fn go(turn: &'static AtomicU32) {
     turn.store(1, Ordering::Release);
-    // SAFETY: the word lives for ever.
+    // SAFETY: the futex word has a static lifetime.
     unsafe { real::futex_wake(turn) };
 }
 
 #[allow(unsafe_code)]
 fn wait(turn: &'static AtomicU32) {
     while turn.swap(0, Ordering::Acquire) == 0 {
-        // SAFETY: the word lives for ever.
+        // SAFETY: the futex word has a static lifetime.
         unsafe { real::futex_wait(turn) };
     }
 }

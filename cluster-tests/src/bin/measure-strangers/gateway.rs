@@ -1,5 +1,4 @@
-//! A gateway that is alone, with nothing said about limits, and the clients that `evergate bench`
-//! plays.
+//! A standalone gateway with default limits, and clients simulated by `evergate bench`.
 
 use evergate_cluster_tests::Result;
 use evergate_cluster_tests::connection::SECRET;
@@ -10,7 +9,7 @@ use evergate_cluster_tests::process::run;
 use std::fs::File;
 use std::process::Command;
 
-/// What both builds understand: peers from anywhere, with the usual proposals.
+/// A configuration that both builds accept: peers from any address, with the default proposals.
 const CONFIG: &str = r#"
 [member]
 name = "m1"
@@ -39,7 +38,7 @@ remote_ts = ["fd00:200::/24"]
 ids = ["gw.test", "*.test"]
 "#;
 
-/// The gateway on `gw` of a new lab. The fields end in this order.
+/// The gateway on `gw` of a new lab. Fields are in drop order.
 #[derive(Debug)]
 pub(crate) struct Alone {
     pub(crate) member: Member,
@@ -47,7 +46,7 @@ pub(crate) struct Alone {
 }
 
 impl Alone {
-    /// Starts it beside these peers.
+    /// Starts the gateway in a lab with these peers.
     pub(crate) fn start(peers: &[u8]) -> Result<Self> {
         let mut lab = Lab::new(1500)?;
         for n in peers {
@@ -61,8 +60,8 @@ impl Alone {
         Ok(Self { member, lab })
     }
 
-    /// Starts `evergate bench WHAT` with clients on `host`. They are the measure, so they do not
-    /// wait for a processor.
+    /// Starts `evergate bench WHAT` with clients on `host`. They take the measurements, so they get
+    /// CPU priority.
     pub(crate) fn clients(&self, host: &str, what: &str, arguments: &[&str]) -> Result<Bench> {
         let (namespace, gateway) = (self.lab.namespace(host), Family::V4.outer(GATEWAY));
         let program = std::env::var("BENCH_BIN").or_else(|_| binary())?;

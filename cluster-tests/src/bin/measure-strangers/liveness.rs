@@ -1,21 +1,22 @@
-//! How soon established peers are answered, and new ones let in, while a stranger begins IKE SAs.
+//! Measures latency for established and new peers while an attacker initiates IKE SAs.
 
 use crate::gateway::Alone;
 use crate::stranger::{Manner, Stranger, first_message, settle};
 use evergate_cluster_tests::{Result, secs};
 use serde_json::{Value, json};
 
-/// Peers that are there, and ask once in a second each.
+/// Number of established peers. Each sends one liveness check per second.
 const PEERS: &str = "100";
 const CHECKS: &str = "check 1000 10";
 
 /// New peers, ten in a second.
 const NEW: &str = "burst 50 10";
 
-/// What he offers: of the groups that every gateway has by default the one that costs most.
+/// The attacker's proposal, with the most expensive group that is enabled by default.
 const EXPENSIVE: &str = "aes256gcm16-prfsha256-modp3072";
 
-/// One line: nothing happens, then he does not read answers, then he does.
+/// Returns one result line for three phases: idle, an attacker that ignores responses, and one that
+/// reads them.
 pub(crate) fn measure() -> Result<Value> {
     let mut alone = Alone::start(&[1, 3, 9])?;
     settle(&alone.lab, "peer9", 9)?;

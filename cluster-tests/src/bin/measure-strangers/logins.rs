@@ -1,5 +1,5 @@
-//! What it costs the gateway's disk that somebody tries to log in with a wrong secret, as often as
-//! he can, and whether others behind his address get in.
+//! Measures the disk writes caused by a flood of logins with a wrong secret, and whether other
+//! peers behind the same address can still connect.
 
 use crate::gateway::Alone;
 use anyhow::Context;
@@ -10,11 +10,11 @@ use evergate_cluster_tests::process::{Process, output};
 use evergate_cluster_tests::{Result, secs};
 use serde_json::{Value, json};
 
-/// So many logins, if the gateway lets him; or as many as he can in so many seconds.
+/// Number of login attempts, unless the time limit below is reached first.
 const LOGINS: &str = "10000";
 const SECONDS: &str = "60";
 
-/// One line.
+/// Runs the measurement and returns one result line.
 pub(crate) fn measure() -> Result<Value> {
     let mut alone = Alone::start(&[1])?;
     let (bytes, lines) = (written(alone.member.process()?)?, lines(&alone)?);
@@ -66,7 +66,7 @@ fn handshakes(alone: &Alone, secret: &str, arguments: &[&str]) -> Result<Value> 
         "10.128.0.0/9",
         "--json",
     ];
-    // Where none succeeds it says so at the end.
+    // The bench reports failure on exit if no handshake succeeds.
     let said = output(
         &[&own[..], &what, arguments].concat(),
         &[("EVERGATE_BENCH_PSK", secret)],
@@ -81,8 +81,8 @@ fn lines(alone: &Alone) -> Result<usize> {
     Ok(alone.member.log()?.lines().count())
 }
 
-/// Bytes that a process has written to files up to now. Wakers of its threads write, too: eight
-/// bytes each time.
+/// Bytes that a process has written to files so far, discounting the eight-byte writes of its
+/// thread wakers.
 fn written(process: &Process) -> Result<u64> {
     let path = format!("/proc/{}/io", process.pid());
     let text = std::fs::read_to_string(path)?;

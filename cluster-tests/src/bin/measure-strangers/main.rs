@@ -1,8 +1,8 @@
-//! What a stranger's load does to peers, side by side with another build.
+//! Measures the effect of an attacker's load on peers, compared with another build.
 //! `cluster-tests/measure-strangers` builds and starts it.
 //!
-//! `measure PART BUILD` measures one part with the binary that `EVERGATE_BIN` names, and prints
-//! what came of it as a line of JSON. `report FILE` makes a table of such lines.
+//! `measure PART BUILD` measures one part with the binary in `EVERGATE_BIN` and prints the result
+//! as a line of JSON. `report FILE` formats such lines as a table.
 
 mod gateway;
 mod liveness;

@@ -1,10 +1,10 @@
-//! The table.
+//! The results table.
 
 use crate::say;
 use evergate_cluster_tests::Result;
 use serde_json::Value;
 
-/// A row: what it is, its goal, and how a line of JSON has it.
+/// A row: its label, its goal, and a function that extracts its value from a JSON line.
 type Row = (&'static str, &'static str, fn(&Value) -> Option<f64>);
 
 const LIVENESS: &[Row] = &[

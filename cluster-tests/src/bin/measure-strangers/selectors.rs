@@ -1,4 +1,4 @@
-//! What packets of one site cost the gateway while another site has 100,000 pairs of selectors.
+//! Measures the per-packet cost for one site while another site has 100,000 selector pairs.
 
 use crate::gateway::Alone;
 use anyhow::Context;
@@ -16,16 +16,16 @@ use std::time::Instant;
 const CHILDREN: u32 = 25;
 const SELECTORS: u32 = 64;
 
-/// The networks of a site, and those behind the gateway: 48 bits of each are given.
+/// The /48 networks of a site and behind the gateway.
 const SITE: u128 = 0xfd00_0200 << 96;
 const BEHIND: u128 = 0xfd00_0010_0002 << 80;
 const GIVEN: u32 = 48;
 
-/// Datagrams that are sent each millisecond, for so long.
+/// Datagrams sent per millisecond, and the sending time.
 const EACH: usize = 10;
 const SPAN: u64 = 5;
 
-/// One line.
+/// Runs the measurement and returns one result line.
 pub(crate) fn measure() -> Result<Value> {
     let mut alone = Alone::start(&[1, 3])?;
     let one = site(&alone.lab, 1, 1)?;
@@ -45,7 +45,7 @@ fn network(of: u128, site: u8) -> u128 {
     of | u128::from(site) << 96
 }
 
-/// The network with so many bits that a child has of what is given.
+/// Returns a child's subnet of the given network, with prefix length `bits`.
 fn part(of: u128, child: u32, bits: u32) -> String {
     let free = bits - GIVEN;
     let number = u128::from(child) & ((1 << free) - 1);
@@ -53,8 +53,8 @@ fn part(of: u128, child: u32, bits: u32) -> String {
     format!("\"{address}/{bits}\"")
 }
 
-/// A site whose only child has all of its network, or one with many children, each with networks of
-/// many lengths.
+/// Starts a site with either one child for its whole network, or many children that each have many
+/// prefix lengths.
 fn site(lab: &Lab, n: u8, children: u32) -> Result<Member> {
     let (host, own) = (format!("peer{n}"), network(SITE, n));
     lab.ip(
@@ -68,7 +68,7 @@ fn site(lab: &Lab, n: u8, children: u32) -> Result<Member> {
         Family::V4.outer(n)
     );
     for child in 0..children {
-        // Windows of lengths, so that all come up.
+        // Shift the range of prefix lengths so that all of them occur.
         let first = GIVEN + 1 + child % 17;
         let selectors = |of: u128| match children {
             1 => part(of, 0, GIVEN),
@@ -90,7 +90,7 @@ fn site(lab: &Lab, n: u8, children: u32) -> Result<Member> {
     Ok(member)
 }
 
-/// Sends to site 1, and says what a packet took of the gateway's processor time.
+/// Sends to site 1 and returns the gateway's CPU time per packet.
 fn packets(alone: &mut Alone) -> Result<Value> {
     let to = Ipv6Addr::from(network(SITE, 1) | 1);
     let receiver = alone.lab.on("peer1", || Ok(UdpSocket::bind((to, 7000))?))?;
@@ -122,7 +122,7 @@ fn packets(alone: &mut Alone) -> Result<Value> {
     Ok(json!({ "sent": sent, "received": received, "us": took * 1e6 / received as f64 }))
 }
 
-/// Seconds of processor time that a process has had, in ticks of a hundredth.
+/// CPU time used by a process, in seconds, at a resolution of 10 ms.
 fn processor_time(process: &Process) -> Result<f64> {
     let stat = std::fs::read_to_string(format!("/proc/{}/stat", process.pid()))?;
     // The second field is the program's name in parentheses.

@@ -1,4 +1,4 @@
-//! A stranger who begins IKE SAs as fast as one processor can, from as many addresses as he likes.
+//! An attacker that initiates IKE SAs as fast as one CPU allows, from any number of addresses.
 
 use anyhow::{Context, ensure};
 use evergate_cluster_tests::lab::{Family, GATEWAY, Lab};
@@ -22,24 +22,24 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::Instant;
 
-/// His addresses: 131,072 of them, from the network that is for benchmarks.
+/// The attacker's 131,072 addresses, from the range reserved for benchmarks.
 const NETWORK: &str = "198.18.0.0/15";
 const FIRST: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 0);
 const ADDRESSES: u64 = 1 << 17;
 
-/// New messages between two looks at what has come.
+/// Number of messages sent between polls for responses.
 const AT_ONCE: usize = 16;
 
-/// What he does with answers.
+/// The attacker's handling of responses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Manner {
-    /// He does not read them: he may have made up where he is.
+    /// Ignores responses, as if its source address were spoofed.
     Blind,
-    /// He returns cookies, and has a key exchange done for each.
+    /// Returns cookies, forcing a key exchange for each.
     Present,
 }
 
-/// What he has sent, and got for it.
+/// Counters of messages sent and responses received.
 #[derive(Debug, Default)]
 struct Counts {
     first_messages: u64,
@@ -47,7 +47,7 @@ struct Counts {
     half_open: u64,
 }
 
-/// He is at it until he is stopped.
+/// An attacker that runs until stopped.
 #[derive(Debug)]
 pub(crate) struct Stranger {
     began: Instant,
@@ -55,7 +55,7 @@ pub(crate) struct Stranger {
     thread: JoinHandle<Result<Counts>>,
 }
 
-/// Lets a host of the lab have all these addresses, and the gateway know the way.
+/// Assigns the attacker's addresses to a lab host and gives the gateway a route to them.
 pub(crate) fn settle(lab: &Lab, host: &str, n: u8) -> Result<()> {
     lab.ip(host, &format!("route add local {NETWORK} dev lo"))?;
     let way = format!("route add {NETWORK} via {}", Family::V4.outer(n));
@@ -80,7 +80,7 @@ pub(crate) fn first_message(lab: &Lab, host: &str, proposal: &str) -> Result<Vec
 }
 
 impl Stranger {
-    /// Begins with a copy of `message`, each with an SPI of its own.
+    /// Starts sending copies of `message`, each with its own SPI.
     pub(crate) fn start(lab: &Lab, host: &str, message: &[u8], manner: Manner) -> Result<Self> {
         let socket = lab.on(host, || Ok(UdpSocket::bind("0.0.0.0:0")?))?;
         setsockopt(&socket, sockopt::Ipv4PacketInfo, &true)?;
@@ -94,7 +94,7 @@ impl Stranger {
         })
     }
 
-    /// Ends it, and says what came of it.
+    /// Stops the attack and returns its counters.
     pub(crate) fn stop(self) -> Result<Value> {
         self.over.store(true, Ordering::Relaxed);
         let took = self.began.elapsed().as_secs_f64();
@@ -109,7 +109,7 @@ impl Stranger {
 }
 
 fn flood(socket: &UdpSocket, message: &[u8], manner: Manner, over: &AtomicBool) -> Result<Counts> {
-    // One processor is his, as far as nobody here needs it: elsewhere he would be in nobody's way.
+    // Use one CPU at idle priority: a remote attacker would not compete for local CPU time.
     let thread = gettid().to_string();
     run(&["chrt", "--idle", "--pid", "0", &thread])?;
     let processors = std::thread::available_parallelism()?.get();
@@ -138,7 +138,7 @@ fn flood(socket: &UdpSocket, message: &[u8], manner: Manner, over: &AtomicBool) 
     Ok(counts)
 }
 
-/// Sends from one of the addresses; what finds no room is lost.
+/// Sends from one of the addresses. Drops the message if the buffer is full.
 fn send(socket: &UdpSocket, message: &[u8], source: Ipv4Addr) -> bool {
     let info = libc::in_pktinfo {
         ipi_ifindex: 0,
@@ -157,7 +157,7 @@ fn send(socket: &UdpSocket, message: &[u8], source: Ipv4Addr) -> bool {
     sendmsg(socket.as_raw_fd(), &parts, &from, flags, Some(&to)).is_ok()
 }
 
-/// What has come, and for which of the addresses.
+/// Receives a datagram and returns its length and destination address.
 fn receive(socket: &UdpSocket, buffer: &mut [u8]) -> Option<(usize, Ipv4Addr)> {
     let (mut parts, mut space) = ([IoSliceMut::new(buffer)], cmsg_space!(libc::in_pktinfo));
     let (fd, flags) = (socket.as_raw_fd(), MsgFlags::MSG_DONTWAIT);
@@ -171,7 +171,7 @@ fn receive(socket: &UdpSocket, buffer: &mut [u8]) -> Option<(usize, Ipv4Addr)> {
     Some((received.bytes, here?))
 }
 
-/// The first message again with the cookie that an answer asks for (RFC 7296 §2.6).
+/// Rebuilds the first message with the cookie that a response asks for (RFC 7296 §2.6).
 fn with_cookie(message: &[u8], answer: &[u8]) -> Option<Vec<u8>> {
     const HEADER: usize = 28;
     const NOTIFY: u8 = 41;

@@ -1,4 +1,4 @@
-//! Which test programs cargo has built, and which tests are in them.
+//! Discovery of the test binaries built by cargo and the tests in them.
 
 use anyhow::{Context, ensure};
 use evergate_cluster_tests::Result;
@@ -15,7 +15,7 @@ pub(crate) struct Suite {
     pub(crate) name: String,
     /// The program.
     pub(crate) program: PathBuf,
-    /// Where cargo would start it: the directory of its package.
+    /// The working directory that cargo would use: that of the package.
     pub(crate) directory: PathBuf,
 }
 
@@ -49,8 +49,8 @@ impl Suite {
         self.name.ends_with(&format!(" {target}"))
     }
 
-    /// The names of tests that are played, or of those that are ignored, as far as they hold one of
-    /// `names`, if there are any.
+    /// Lists either the regular or the ignored tests. Unless `names` is empty, a test's name must
+    /// contain one of them.
     pub(crate) fn tests(&self, ignored: bool, names: &[String]) -> Result<Vec<String>> {
         let all = self.list(&[])?;
         let left_out: BTreeSet<String> = self.list(&["--ignored"])?.into_iter().collect();

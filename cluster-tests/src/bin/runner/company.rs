@@ -1,14 +1,14 @@
-//! Who else uses the machine.
+//! Detection of other load on the machine.
 
 use crate::task::Task;
 use anyhow::{Context, Result};
 use evergate_cluster_tests::{PATIENCE, process::run, secs};
 use std::{fs, thread};
 
-/// What others may take of the processors, in hundredths, before it matters.
+/// CPU usage by other processes, in percent, up to which the machine counts as idle.
 const QUIET: u64 = 20;
 
-/// How patient drills are in company: members keep their leases, and waits are as much longer.
+/// Patience factor on a busy machine: members keep their leases, and timeouts are multiplied by it.
 const PATIENT: &str = "4";
 
 /// Priority that the runner claims in company, in steps of niceness.
@@ -45,7 +45,7 @@ impl Company {
     }
 }
 
-/// What of the processors is taken in a second, in hundredths.
+/// Samples CPU usage over one second, in percent.
 fn others() -> Result<u64> {
     let (busy, all) = times()?;
     thread::sleep(secs(1));
@@ -53,8 +53,7 @@ fn others() -> Result<u64> {
     Ok(100 * (busy_then - busy) / (all_then - all).max(1))
 }
 
-/// The times of all processors since the boot: busy, and in all (proc_stat(5)). Waiting for a disk
-/// is no work.
+/// Busy and total time of all CPUs since boot (proc_stat(5)). I/O wait counts as idle.
 fn times() -> Result<(u64, u64)> {
     let text = fs::read_to_string("/proc/stat")?;
     let line = text.lines().next().context("/proc/stat is empty")?;

@@ -14,10 +14,10 @@ use std::time::Duration;
 /// The first argument of this program in the guest.
 pub(crate) const PLAY: &str = "--play";
 
-/// So many drills at a time: each waits for processes to start more than it works.
+/// Number of concurrent drills. Each spends most of its time waiting for processes to start.
 const LANES: usize = 3;
 
-/// Plays these in the guest. What it does not tell of has failed.
+/// Runs tasks in the guest. A task with no reported result has failed.
 pub(crate) fn play(tasks: &[Task]) -> Vec<Played> {
     if tasks.is_empty() {
         return Vec::new();
@@ -68,7 +68,7 @@ fn boot(tasks: &[Task]) -> Result<Vec<Played>> {
     Ok(told)
 }
 
-/// One result a line; a last one that was not finished is left out.
+/// Reads one result per line, skipping an incomplete last line.
 fn read(results: &Path) -> Result<Vec<Played>> {
     let text = fs::read_to_string(results)?;
     let lines = text
@@ -77,13 +77,13 @@ fn read(results: &Path) -> Result<Vec<Played>> {
     Ok(lines.collect())
 }
 
-/// Plays what is in a file, in the guest, and writes down how each went.
+/// Runs the tasks listed in a file, inside the guest, and records each result.
 pub(crate) fn play_here(tasks: &Path, results: &Path) -> Result<()> {
     let tasks: Vec<Task> = serde_json::from_slice(&fs::read(tasks)?)?;
     ensure!(tasks.iter().all(|t| t.part == Part::Guest), "other tasks");
     let file = OpenOptions::new().append(true).open(results)?;
     play::play(tasks, LANES, |played| {
-        // What is missing has failed, as the other side sees it.
+        // The host treats a missing result as a failure.
         let line = serde_json::to_string(played).unwrap_or_default() + "\n";
         let _ = (&file).write_all(line.as_bytes());
     });

@@ -1,14 +1,14 @@
-//! Runs what `cluster-tests/run` has built: each drill in a process of its own, several at a time,
-//! and whatever else there is beside them.
+//! Runs the tests that `cluster-tests/run` has built: each drill in its own process, several at a
+//! time, with the other checks alongside.
 //!
-//! - `built`: which tests there are. `plan`: what of them is played, and what else.
-//! - `task`: one process, and how it went. `play`: many of them. `guest`: those that need another
-//!   kernel.
-//! - `company`: who else uses the machine. `report`: what is said in the end.
+//! - `built`: test discovery. `plan`: selection of tests and other checks.
+//! - `task`: one process and its outcome. `play`: concurrent tasks. `guest`: tasks that need
+//!   another kernel.
+//! - `company`: detection of other load. `report`: the final summary.
 //!
 //! A failure that breaks a promise ([`evergate_cluster_tests::promise`]) is final. Any other may be
-//! the machine's fault: the drill is played again by itself when everything else is over, and if it
-//! passes then it is said to be unsteady.
+//! the machine's fault: the drill is retried alone at the end, and reported as unsteady if it then
+//! passes.
 
 #![allow(clippy::print_stdout)]
 

@@ -1,4 +1,4 @@
-//! What is played, and in which order.
+//! Selection and ordering of tasks.
 
 use crate::built::Suite;
 use crate::play::{again, play, say};
@@ -16,23 +16,23 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::thread;
 
-/// Test programs of which each test is played by itself: they have real processes in namespaces.
+/// Test binaries whose tests each run separately, because they start real processes in namespaces.
 const DRILLS: [&str; 3] = ["drills", "interop", "demo"];
 
-/// Asks for the whole table of interoperability, too.
+/// Argument that adds the full interoperability table.
 const EVERYTHING: &str = "everything";
 
-/// Asks for the drills with planted faults alone.
+/// Argument that selects only the drills with planted bugs.
 const PLANTS_ALONE: &str = "plants";
 
-/// Drills of times and gaps, whose members have the leases that are usual: one for each processor
-/// at a time, and nothing beside them that does not give way.
+/// Timing-sensitive drills, whose members use the default leases. They run one per CPU, with only
+/// low-priority tasks alongside.
 const TIMED: [&str; 3] = ["cluster_many::", "cluster_takeover::", "cluster_cut::"];
 
 /// Patient drills that run side by side on each CPU. A drill waits for most of its time.
 const DRILLS_PER_CPU: usize = 4;
 
-/// The longest come first, so that nobody waits for one of them in the end.
+/// The longest drills start first, so that they do not delay the end of the run.
 const LONG: [&str; 8] = [
     "ciphers",
     "_for_a_minute",
@@ -47,8 +47,7 @@ const LONG: [&str; 8] = [
 /// Drills that break their promise themselves. They have no member that could be at fault.
 const PLANTED: &str = "planted::";
 
-/// Which fault is planted (`EVERGATE_PLANT`), the drill that has to find it, and the promise that
-/// it breaks.
+/// Each planted bug (`EVERGATE_PLANT`), the drill that must find it, and the promise it breaks.
 const PLANTS: [(&str, &str, Promise); 8] = [
     (
         "reservation",
@@ -76,23 +75,23 @@ const PLANTS: [(&str, &str, Promise); 8] = [
     ),
 ];
 
-/// What is played.
+/// The tasks to run.
 #[derive(Default)]
 pub(crate) struct Plan {
-    /// Before anything else.
+    /// Unit tests, which run first.
     units: Vec<Task>,
     /// See [`TIMED`].
     timed: Vec<Task>,
-    /// Everything that is patient.
+    /// Drills that are not timing-sensitive.
     drills: Vec<Task>,
-    /// After them, under another kernel.
+    /// Drills that run afterwards, under another kernel.
     guest: Vec<Task>,
-    /// Beside all, with what of the machine nobody else wants.
+    /// Background tasks that use spare CPU time.
     beside: Vec<Task>,
 }
 
 impl Plan {
-    /// Everything, or the tests whose name holds one of `names`.
+    /// Plans all tests, or those whose name contains one of `names`.
     pub(crate) fn new(suites: &[Suite], names: &[String]) -> Result<Self> {
         let suite = |name| suites.iter().find(|s| s.is(name)).context(name);
         if names == [PLANTS_ALONE] {
@@ -127,7 +126,7 @@ impl Plan {
         plan.guest.retain(|task| !task.name.starts_with(PLANTED));
         plan.drills.sort_by_key(|task| rank(&LONG, &task.name));
         if all {
-            // Some of them wait in vain.
+            // Some of these run until a timeout.
             plan.drills.splice(0..0, planted(drills));
             plan.beside = beside();
         }
@@ -142,7 +141,7 @@ impl Plan {
         parts.iter().all(|part| part.is_empty())
     }
 
-    /// Plays all of it.
+    /// Runs the plan.
     pub(crate) fn play(self) -> Result<ExitCode> {
         let processors = thread::available_parallelism()?.get();
         let Self {
@@ -177,13 +176,14 @@ impl Plan {
     }
 }
 
-/// The first of these that a name holds; their number if it holds none.
+/// Returns the index of the first part that the name contains, or the number of parts if none
+/// matches.
 fn rank(parts: &[&str], name: &str) -> usize {
     let found = parts.iter().position(|part| name.contains(part));
     found.unwrap_or(parts.len())
 }
 
-/// A process for each program with unit tests. They are never repeated.
+/// One process per unit test binary. These are never retried.
 fn units(suites: &[Suite], names: &[String]) -> Result<Vec<Task>> {
     let mut tasks = Vec::new();
     for suite in suites {
@@ -216,7 +216,7 @@ fn tasks(part: Part, suite: &Suite, tests: Vec<String>) -> Vec<Task> {
     tests.into_iter().map(task).collect()
 }
 
-/// Drills that fail because of a planted fault, or the run is worth nothing.
+/// Drills that must fail on a planted bug for the run to be meaningful.
 fn planted(drills: &Suite) -> Vec<Task> {
     let task = |(plant, drill, promise): &(&str, &str, Promise)| {
         let mut task = tasks(Part::Planted, drills, vec![(*drill).to_owned()]).remove(0);
@@ -229,7 +229,7 @@ fn planted(drills: &Suite) -> Vec<Task> {
     PLANTS.iter().map(task).collect()
 }
 
-/// What takes much time of a processor, and has no clock to keep to.
+/// CPU-intensive tasks with no timing constraints.
 fn beside() -> Vec<Task> {
     let here = PathBuf::from(env!("CARGO_MANIFEST_DIR"));
     let task = |part, name, command: &[&str]| {

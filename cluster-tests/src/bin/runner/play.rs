@@ -1,4 +1,4 @@
-//! Many tasks, several at a time.
+//! Concurrent execution of tasks.
 
 use crate::task::{Outcome, Part, Played, Task};
 use crate::{company::Company, guest};
@@ -6,7 +6,7 @@ use std::panic::resume_unwind;
 use std::sync::{Mutex, PoisonError};
 use std::thread;
 
-/// Runs tasks in their order, so many at a time, and tells of each how it went.
+/// Runs tasks in order, `lanes` at a time, and reports each result.
 pub(crate) fn play(tasks: Vec<Task>, lanes: usize, tell: impl Fn(&Played) + Sync) -> Vec<Played> {
     let tasks = Mutex::new(tasks.into_iter());
     let next = || {
@@ -32,7 +32,7 @@ pub(crate) fn play(tasks: Vec<Task>, lanes: usize, tell: impl Fn(&Played) + Sync
     })
 }
 
-/// Plays again, one after the other, what may have failed because the machine was busy.
+/// Retries, one at a time, the tasks that may have failed because the machine was busy.
 pub(crate) fn again(played: &mut [Played]) {
     let has_failed = |this: &Played| matches!(this.outcome, Outcome::Failed(_)) && this.task.again;
     if !played.iter().any(has_failed) {
@@ -61,7 +61,7 @@ pub(crate) fn again(played: &mut [Played]) {
     }
 }
 
-/// One line for what passed, and the end of its output for what did not.
+/// Prints one line per task, plus the end of its output if it failed.
 pub(crate) fn say(played: &Played) {
     let (seconds, cpu) = (played.took.as_secs_f32(), played.cpu.as_secs_f32());
     let name = &played.task.name;

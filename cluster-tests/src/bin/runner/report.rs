@@ -1,11 +1,11 @@
-//! What is said in the end: what ran, how long it took, what is unsteady, and what failed.
+//! The final summary: task counts, durations, unsteady drills and failures.
 
 use crate::task::{Outcome, Part, Played};
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-/// A line is cut here: the whole is in the logs, and above.
+/// Lines are truncated to this length. The full text is in the logs and the earlier output.
 const WIDTH: usize = 300;
 
 /// Wall-clock time of each stage of a run, in order.
@@ -37,7 +37,7 @@ impl Stages {
     }
 }
 
-/// Says it, and whether all is well.
+/// Prints the summary and returns the exit code.
 pub(crate) fn say(played: &[Played], stages: &Stages) -> ExitCode {
     let mut parts: BTreeMap<Part, (usize, Duration, Duration)> = BTreeMap::new();
     for this in played {

@@ -1,4 +1,4 @@
-//! One process, and how it went.
+//! One process and its outcome.
 
 use anyhow::Context;
 use evergate_cluster_tests::process::{run, tail};
@@ -15,10 +15,10 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// What a task is part of, in the order of the report.
+/// Task categories, in report order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) enum Part {
-    /// Tests that need no drill's network; some make one of their own.
+    /// Tests that need no drill network. Some create their own.
     Units,
     /// Whole clusters in virtual time.
     Simulation,
@@ -30,35 +30,35 @@ pub(crate) enum Part {
     Interop,
     /// Drills under another kernel.
     Guest,
-    /// Made-up input.
+    /// Fuzz targets.
     Fuzzing,
 }
 
-/// What is to be run.
+/// A command to run.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Task {
     pub(crate) part: Part,
-    /// The test's name, or what it is.
+    /// The test's name, or a description.
     pub(crate) name: String,
     pub(crate) command: Vec<String>,
     pub(crate) directory: PathBuf,
     /// Environment variables besides ours.
     pub(crate) environment: Vec<(String, String)>,
-    /// How much others go first: 0 to 19.
+    /// The nice value, 0 to 19.
     pub(crate) niceness: u8,
-    /// Whether it is played again when it fails without breaking a promise.
+    /// Whether to retry after a failure that breaks no promise.
     pub(crate) again: bool,
-    /// The promise that a planted fault breaks: then it is right that it fails.
+    /// The promise that a planted bug breaks. If set, the task is expected to fail.
     pub(crate) breaks: Option<String>,
 }
 
-/// How a task went.
+/// The outcome of a task.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Outcome {
     Passed,
     /// It broke a promise, which is final.
     Broken(String),
-    /// Anything else.
+    /// Any other failure.
     Failed(String),
 }
 
@@ -68,22 +68,22 @@ pub(crate) struct Played {
     pub(crate) task: Task,
     pub(crate) outcome: Outcome,
     pub(crate) took: Duration,
-    /// The processor's time that it and all its processes had.
+    /// CPU time used by the task and all its processes.
     pub(crate) cpu: Duration,
-    /// The end of what it said, if it did not pass.
+    /// The end of its output, if it did not pass.
     pub(crate) said: String,
-    /// What it said when it failed first, if it was played again.
+    /// The error of the first attempt, if the task was retried.
     pub(crate) before: Option<String>,
 }
 
-/// What the kernel counts processes' times in, on every architecture that we know of.
+/// The kernel's unit for process times, on every architecture we know of.
 const TICK: Duration = millis(10);
 
-/// Nothing takes as long as this, but what stands still.
+/// Time after which a task is considered hung.
 const LIMIT: Duration = secs(3600);
 
 impl Task {
-    /// A task that is not repeated, and has no environment of its own.
+    /// Creates a task with no retry and no extra environment.
     pub(crate) fn new(part: Part, name: &str, command: &[&str], directory: PathBuf) -> Self {
         Self {
             part,
@@ -97,14 +97,14 @@ impl Task {
         }
     }
 
-    /// Where its output goes.
+    /// The path of the task's log.
     fn log(&self) -> PathBuf {
         let name = |c: char| if c.is_alphanumeric() { c } else { '_' };
         let name: String = self.name.chars().map(name).collect();
         logs().join(format!("{:?}-{name}.log", self.part))
     }
 
-    /// Runs it to its end.
+    /// Runs the task to completion.
     pub(crate) fn run(&self) -> Played {
         let begun = Instant::now();
         let (outcome, cpu) = match self.try_run() {
@@ -128,12 +128,13 @@ impl Task {
         }
     }
 
-    /// How it ended, and the processor's time that it had; nothing if it took too long.
+    /// Returns the exit status and CPU time, or `None` on timeout.
     fn try_run(&self) -> Result<Option<(ExitStatus, Duration)>> {
         let log = self.log();
         fs::create_dir_all(logs())?;
         let out = File::create(&log).with_context(|| log.display().to_string())?;
-        // It ends with us, and has a group of its own, so that all of it can be ended.
+        // The child dies with us, and has its own process group so that it can be killed as a
+        // whole.
         let mut child = Command::new("setpriv")
             .args(["--pdeathsig", "KILL", "nice", "-n"])
             .arg(self.niceness.to_string())
@@ -157,7 +158,7 @@ impl Task {
         Ok(None)
     }
 
-    /// What is said of a broken promise counts, whatever became of the process.
+    /// Determines the outcome. A reported broken promise counts regardless of the exit status.
     fn judge(&self, status: Option<ExitStatus>) -> Outcome {
         let said = fs::read(self.log()).unwrap_or_default();
         let said = String::from_utf8_lossy(&said);
@@ -182,7 +183,7 @@ impl Task {
     }
 }
 
-/// Where all output is kept until the next run.
+/// The directory that keeps all output until the next run.
 pub(crate) fn logs() -> PathBuf {
     PathBuf::from(concat!(
         env!("CARGO_MANIFEST_DIR"),
@@ -190,8 +191,8 @@ pub(crate) fn logs() -> PathBuf {
     ))
 }
 
-/// What a test program says when a test fails: the error that it returned, or what follows the
-/// place of a panic. `FAILED` is the word of other programs.
+/// Extracts the failure reason from test output: the returned error or the panic message. Other
+/// programs print `FAILED`.
 fn why(said: &str) -> Option<String> {
     let mut lines = said.lines();
     while let Some(line) = lines.next() {
@@ -208,18 +209,17 @@ fn why(said: &str) -> Option<String> {
     None
 }
 
-/// Whether a process has ended. It is still there to be asked for what it took.
+/// Whether a process has exited. It is not reaped, so its CPU time can still be read.
 fn has_ended(child: &Child) -> Result<bool> {
     let flags = WaitPidFlag::WEXITED | WaitPidFlag::WNOWAIT | WaitPidFlag::WNOHANG;
     let id = Pid::from_raw(i32::try_from(child.id())?);
     Ok(waitid(Id::Pid(id), flags)? != WaitStatus::StillAlive)
 }
 
-/// The processor's time that a process had, with its children that were waited for
-/// (proc_pid_stat(5): utime to cstime).
+/// CPU time used by a process and its reaped children (proc_pid_stat(5): utime to cstime).
 fn cpu_time(child: &Child) -> Result<Duration> {
     let stat = fs::read_to_string(format!("/proc/{}/stat", child.id()))?;
-    // Its name may hold anything, and ends with the last bracket.
+    // The process name may contain any character, and ends at the last parenthesis.
     let (_, fields) = stat.rsplit_once(')').context("a process without a name")?;
     let mut ticks = 0;
     for field in fields.split_whitespace().skip(11).take(4) {
@@ -228,7 +228,7 @@ fn cpu_time(child: &Child) -> Result<Duration> {
     Ok(TICK * ticks)
 }
 
-/// Ends a process with all that it started, and takes away the namespaces of its labs.
+/// Kills a process and its descendants, and removes the namespaces of its labs.
 fn end_all(child: &mut Child) -> Result<()> {
     let id = child.id();
     killpg(Pid::from_raw(i32::try_from(id)?), Signal::SIGKILL)?;

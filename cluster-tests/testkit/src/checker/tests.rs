@@ -179,7 +179,7 @@ fn an_end_of_an_ike_sa_has_the_same_ivs_on_both_ports_and_in_fragments() {
     assert_eq!(reused([ike_on(500, &request), ike_on(4500, &another)]), 1);
     let response = ike(36, 0x20, 5, 33, 7, b"response");
     assert_eq!(reused([ike_on(500, &request), ike_on(500, &response)]), 0);
-    // Number and total stand before the IV, which is 9.
+    // The fragment number and total precede the IV, which is 9.
     let fragment = |number: u64, text: &[u8]| {
         let rest = [&[0, 0, 0, 9], text].concat();
         let mut message = ike(35, 0x08, 1, 0, number << 48 | 2 << 32, &rest);

@@ -1,4 +1,4 @@
-//! One end: a plane with Child SAs in a network namespace of its own, and what uses them.
+//! One end of the benchmark: a data plane with Child SAs and traffic, in its own network namespace.
 
 use super::{
     CipherName, Encap,
@@ -26,11 +26,11 @@ use zeroize::Zeroizing;
 
 /// The address behind the first end.
 const CLIENT: Ipv4Addr = Ipv4Addr::new(10, 1, 0, 1);
-/// Those behind the second end, from here on.
+/// Base address of the hosts behind the second end.
 const SERVERS: Ipv4Addr = Ipv4Addr::new(10, 128, 0, 0);
 const SERVERS_PREFIX: u8 = 9;
 const FIRST_SPI: u32 = 0x1000;
-/// More than a benchmark uses.
+/// Sequence number reservation, larger than any benchmark needs.
 const RESERVATION: u64 = 1 << 48;
 
 /// Arguments of one end.
@@ -50,7 +50,7 @@ pub(in crate::bench) struct EndOptions {
 }
 
 impl EndOptions {
-    /// The hosts behind the second end that a Child SA is for.
+    /// Returns the hosts behind the second end that a Child SA covers.
     fn hosts_of(&self, sa: u32) -> RangeInclusive<Ipv4Addr> {
         let (sa, sas, hosts) = (u64::from(sa), u64::from(self.sas), u64::from(self.hosts));
         let before = |sa: u64| u32::try_from(sa * hosts / sas).unwrap_or(self.hosts);
@@ -58,15 +58,14 @@ impl EndOptions {
     }
 }
 
-/// What an end has done so far.
+/// Cumulative counters of one end.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Snapshot {
-    /// Processor time of the plane's threads in nanoseconds, with what the kernel does in their
-    /// name.
+    /// CPU time of the data plane's threads in nanoseconds, including kernel time.
     pub(super) plane_cpu_ns: u64,
     /// Payload that the applications have received.
     pub(super) payload: u64,
-    /// Packets of the plane, both ways.
+    /// Packets handled by the data plane, in both directions.
     pub(super) packets: u64,
 }
 
@@ -79,7 +78,7 @@ pub(super) fn ip(line: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Answers commands until there are no more.
+/// Serves commands until standard input closes.
 pub(super) fn run(options: &EndOptions) -> anyhow::Result<()> {
     unshare(CloneFlags::CLONE_NEWNET)
         .context("no network namespace can be made: it takes root, or `unshare -Ur` before it")?;
@@ -94,7 +93,7 @@ pub(super) fn run(options: &EndOptions) -> anyhow::Result<()> {
         link_devices: by_link.then(|| "eg0".to_owned()).into_iter().collect(),
         ..PlaneConfig::default()
     })?;
-    // Nobody has to act on them, but their queue must not be full.
+    // The events need no handling, but their queue must not fill up.
     thread::spawn(move || while events.blocking_recv().is_some() {});
     install(options, &plane)?;
     let sinks = Sinks::open()?;
@@ -170,7 +169,7 @@ fn install(options: &EndOptions, plane: &Userspace) -> anyhow::Result<()> {
         CipherName::Aes256gcm16 => Encryption::AesGcm16 { key_bits: 256 }.into(),
         CipherName::Chacha20poly1305 => Encryption::ChaCha20Poly1305.into(),
     };
-    // As those of a virtual gateway have.
+    // The Child SAs share a gate, like those of a virtual gateway.
     let gate = Arc::<Gate>::default();
     let hosts = |addresses: RangeInclusive<Ipv4Addr>| {
         let (first, last) = addresses.into_inner();
@@ -222,13 +221,13 @@ fn install(options: &EndOptions, plane: &Userspace) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Processor time of the threads of the plane.
+/// Returns the CPU time of the data plane's threads.
 fn plane_cpu() -> anyhow::Result<u64> {
     let mut sum = 0;
     for task in fs::read_dir("/proc/self/task")? {
         let task = task?.path();
         let read = |file: &str| fs::read_to_string(task.join(file));
-        // Threads of a load may just have ended.
+        // A load thread may have just exited.
         let (Ok(name), Ok(stat)) = (read("comm"), read("schedstat")) else {
             continue;
         };

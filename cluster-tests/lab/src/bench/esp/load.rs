@@ -1,4 +1,4 @@
-//! Applications: what sends, and what receives.
+//! Application traffic: senders and receivers.
 
 use anyhow::{Context, bail};
 use std::{
@@ -16,10 +16,10 @@ const PORT: u16 = 7000;
 const CHUNK: usize = 128 << 10;
 /// Payload of a datagram in bytes.
 const DATAGRAM: usize = 1350;
-/// Datagrams are sent in portions, so often.
+/// Interval between bursts of datagrams.
 const PACE: Duration = Duration::from_millis(1);
 
-/// What receives, for as long as the process lives.
+/// TCP and UDP receivers, which run until the process exits.
 pub(super) struct Sinks {
     received: Arc<AtomicU64>,
 }
@@ -48,7 +48,7 @@ impl Sinks {
         Ok(Self { received })
     }
 
-    /// Bytes of payload.
+    /// Returns the number of payload bytes received.
     pub(super) fn received(&self) -> u64 {
         self.received.load(Ordering::Relaxed)
     }
@@ -61,7 +61,7 @@ fn swallow(mut stream: TcpStream, count: &AtomicU64) {
     }
 }
 
-/// What sends until it is dropped.
+/// A traffic generator that sends until it is dropped.
 pub(super) struct Load {
     stop: Arc<AtomicBool>,
     threads: Vec<JoinHandle<()>>,
@@ -118,7 +118,7 @@ fn pour(mut stream: &TcpStream, stop: &AtomicBool) {
     }
 }
 
-/// One after the other to each server.
+/// Sends paced datagrams to the servers, round-robin.
 fn drip(socket: &UdpSocket, servers: &[IpAddr], bytes_per_second: f64, stop: &AtomicBool) {
     let bytes = [0x5a; DATAGRAM];
     let (began, mut sent) = (Instant::now(), 0.0);
@@ -126,8 +126,7 @@ fn drip(socket: &UdpSocket, servers: &[IpAddr], bytes_per_second: f64, stop: &At
     while !stop.load(Ordering::Relaxed) {
         while sent < began.elapsed().as_secs_f64() * bytes_per_second {
             let Some(server) = servers.next() else { return };
-            // What does not fit into the queue of the device is lost, as it would be with any
-            // sender.
+            // Datagrams that overflow the device queue are lost, as with any sender.
             let _ = socket.send_to(&bytes, (*server, PORT));
             sent += DATAGRAM as f64;
         }

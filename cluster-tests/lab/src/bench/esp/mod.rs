@@ -1,4 +1,4 @@
-//! `evergate bench esp`: what two planes carry between them, and what that costs.
+//! `evergate bench esp`: throughput and CPU cost of traffic between two data planes.
 
 mod end;
 mod load;
@@ -15,15 +15,15 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How ESP crosses the wire.
+/// ESP encapsulation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum, serde::Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum Encap {
     /// In UDP.
     Udp,
-    /// Right on IP.
+    /// Directly over IP.
     None,
-    /// The same, by packet sockets.
+    /// Directly over IP, using packet sockets.
     Link,
 }
 
@@ -46,10 +46,11 @@ pub(super) struct Options {
     /// Length of a run
     #[arg(long, value_name = "SECONDS", default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=3600))]
     seconds: u64,
-    /// TCP streams at a time
+    /// Number of concurrent TCP streams
     #[arg(long, value_name = "N", value_delimiter = ',', default_value = "1,8")]
     streams: Vec<u16>,
-    /// Datagrams of 1350 bytes that are offered, in Mbit/s, spread over all Child SAs; none if zero
+    /// Offered UDP load in Mbit/s, as 1350-byte datagrams spread over all Child SAs; zero disables
+    /// it
     #[arg(
         long,
         value_name = "MBIT",
@@ -57,15 +58,15 @@ pub(super) struct Options {
         default_value = "400"
     )]
     udp: Vec<u32>,
-    /// Child SAs that there are
+    /// Number of Child SAs
     #[arg(long, value_name = "N", value_delimiter = ',', default_value = "1")]
     sas: Vec<u32>,
-    /// Hosts behind the second end, spread over the Child SAs and sent to in turn; one for each
-    /// Child SA if not given. With the same hosts whatever the number of SAs, the traffic is the
-    /// same, too
+    /// Number of hosts behind the second end, spread over the Child SAs and addressed round-robin;
+    /// defaults to one per Child SA. A fixed value keeps the traffic identical for any number of
+    /// SAs
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     hosts: Option<u32>,
-    /// Their ciphers
+    /// Ciphers of the Child SAs
     #[arg(
         long,
         value_name = "CIPHER",
@@ -73,7 +74,7 @@ pub(super) struct Options {
         default_value = "aes256gcm16"
     )]
     cipher: Vec<CipherName>,
-    /// How ESP crosses the wire
+    /// ESP encapsulation
     #[arg(
         long,
         value_name = "HOW",
@@ -86,7 +87,7 @@ pub(super) struct Options {
     json: bool,
 }
 
-/// One way to set up the two planes.
+/// One configuration of the two data planes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
 struct Case {
     encap: Encap,
@@ -98,7 +99,7 @@ struct Case {
 /// Runs the loads and prints the report.
 ///
 /// # Errors
-/// If they cannot be run, or nothing came through.
+/// If the loads cannot be run, or no traffic arrives.
 pub(super) fn run(options: &Options) -> anyhow::Result<()> {
     let most = options.sas.iter().max().copied().unwrap_or(1);
     ensure!(
@@ -194,7 +195,7 @@ impl Pair {
 
     fn measure(&mut self, load: &str, time: Duration) -> anyhow::Result<Measured> {
         self.a.ask(load)?;
-        // Windows open, the path MTU is known.
+        // Warm up until the TCP windows are open and the path MTU is known.
         thread::sleep(Duration::from_millis(700));
         let (began, before) = (Instant::now(), self.snapshots()?);
         thread::sleep(time);
@@ -212,7 +213,7 @@ impl Pair {
     }
 }
 
-/// One end. It ends when its input does.
+/// The process of one end. It exits when its input closes.
 struct End {
     process: Child,
     input: Option<ChildStdin>,

@@ -1,10 +1,10 @@
-//! What was found.
+//! Results of the ESP benchmark.
 
 use super::{Case, end::Snapshot};
 use serde::Serialize;
 use std::{fmt, time::Duration};
 
-/// What one run gave.
+/// The result of one run.
 #[derive(Clone, Debug, Serialize)]
 pub(super) struct Measured {
     #[serde(flatten)]
@@ -13,13 +13,13 @@ pub(super) struct Measured {
     load: String,
     /// Payload received.
     pub(super) mbit_per_second: f64,
-    /// Processor seconds of both planes for 10^9 bytes of payload.
+    /// CPU seconds of both data planes per 10^9 bytes of payload.
     cpu_seconds_per_gb: f64,
-    /// Processor nanoseconds of both planes for one packet that one of them sealed or opened.
+    /// CPU nanoseconds of both data planes per packet sealed or opened.
     cpu_ns_per_packet: f64,
 }
 
-/// The report. The names of its fields are an interface.
+/// The report. Its field names are a stable interface.
 #[derive(Debug, Serialize)]
 pub(super) struct Report {
     /// Medians.
@@ -82,7 +82,7 @@ impl Report {
         }
     }
 
-    /// Whether something came through with each load.
+    /// Whether traffic arrived in every run.
     pub(super) fn is_whole(&self) -> bool {
         self.runs.iter().all(|m| m.mbit_per_second > 0.0)
     }

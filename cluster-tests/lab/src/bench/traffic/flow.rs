@@ -1,4 +1,4 @@
-//! Echo requests on every SA at its own pace, and what became of them.
+//! Paced echo requests on every SA, and their statistics.
 
 use super::window::{Gaps, Window};
 use crate::bench::{
@@ -14,34 +14,33 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Requests of a cycle in one turn at most: answers must not wait for long.
+/// Maximum requests per cycle in one loop iteration, so that replies are read promptly.
 const BURST: usize = 32;
 
 /// An SA with its traffic.
 struct Stream {
     tunnel: Tunnel,
-    /// Sequence numbers that came.
+    /// Received sequence numbers.
     numbers: Numbers,
-    /// Requests that were sent: the number of the next one.
+    /// Count of requests sent, which is also the next request's number.
     sent: u32,
-    /// When the newest answer came.
+    /// Arrival time of the latest reply.
     last: Instant,
-    /// What follows is about the present window: its first request and the one behind its last, and
-    /// how many of them were answered.
+    /// Request numbers of the current window. The following fields refer to this window too.
     window: Range<u32>,
     answered: u32,
     /// The longest time between two answers.
     longest: Duration,
-    /// When the first of these answers came.
+    /// Arrival time of the window's first reply.
     first: Option<Instant>,
 }
 
-/// SAs that are asked in turn, each once in an interval.
+/// A group of SAs probed round-robin, each once per interval.
 #[derive(Debug)]
 struct Cycle {
     streams: Range<usize>,
     next: usize,
-    /// Requests in a second, and how many were due since.
+    /// Requests per second. `sent` counts the requests due since `began`.
     rate: f64,
     began: Instant,
     sent: f64,
@@ -58,7 +57,7 @@ impl Cycle {
         }
     }
 
-    /// Who is to ask now. What could not be sent in time is not made up for.
+    /// Returns the stream that is due to send, if any. Does not catch up on missed requests.
     fn due(&mut self, now: Instant) -> Option<usize> {
         let due = (now - self.began).as_secs_f64() * self.rate;
         self.sent = self.sent.max(due - BURST as f64);
@@ -75,23 +74,23 @@ impl Cycle {
     }
 }
 
-/// The traffic of all.
+/// The traffic of all SAs.
 pub(super) struct Flow {
     streams: Vec<Stream>,
     by_spi: HashMap<u32, usize>,
     to: Ipv4Addr,
-    /// The first is that of the SAs that are looked at closely.
+    /// The first cycle holds the closely monitored SAs.
     cycles: [Cycle; 2],
-    /// Sequence numbers that came twice.
+    /// Number of duplicate sequence numbers.
     twice: u64,
-    /// What was not authentic, and what came too late to be judged by the replay window.
+    /// Packets that failed authentication, and packets too old for the replay window.
     forged: u64,
     late: u64,
 }
 
 impl Flow {
-    /// Traffic on all SAs that are up: so many, `close`, are asked at the first interval, and the
-    /// others at the second.
+    /// Creates traffic for all established SAs. The first `close` SAs are probed at the first
+    /// interval, the rest at the second.
     ///
     /// # Errors
     /// If an SA is not for IPv4.
@@ -131,12 +130,12 @@ impl Flow {
         })
     }
 
-    /// How many SAs there are.
+    /// Returns the number of SAs.
     pub(super) fn len(&self) -> usize {
         self.streams.len()
     }
 
-    /// Asks who is due, and takes the answers that are there.
+    /// Sends due requests and handles received replies.
     ///
     /// # Errors
     /// If an SA has no more sequence numbers, or the sockets fail.
@@ -178,8 +177,7 @@ impl Flow {
         }
     }
 
-    /// A window begins: what was sent before does not count, but the silence that there is already
-    /// does.
+    /// Starts a window. Earlier requests do not count, but a gap already in progress does.
     pub(super) fn begin(&mut self) {
         for stream in &mut self.streams {
             stream.window = stream.sent..u32::MAX;
@@ -187,19 +185,19 @@ impl Flow {
         }
     }
 
-    /// What is sent from now on does not count; answers still do.
+    /// Stops counting new requests. Replies to earlier ones still count.
     pub(super) fn stop_counting(&mut self) {
         for stream in &mut self.streams {
             stream.window.end = stream.sent;
         }
     }
 
-    /// How many SAs had no answer yet to a request of this window.
+    /// Returns the number of SAs without a reply in this window.
     pub(super) fn silent(&self) -> usize {
         self.streams.iter().filter(|s| s.first.is_none()).count()
     }
 
-    /// What became of the requests of this window.
+    /// Returns the statistics of this window.
     pub(super) fn found(&self, began: Instant, ivs: Option<&IkeIvs>) -> Window {
         let now = Instant::now();
         let gap = |s: &Stream| s.longest.max(now - s.last);

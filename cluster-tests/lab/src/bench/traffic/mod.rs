@@ -1,14 +1,14 @@
-//! `evergate bench traffic`: many peers with steady traffic on every SA, while somebody else kills,
-//! drains and starts members.
+//! `evergate bench traffic`: steady traffic on many SAs while an external driver kills, drains and
+//! starts members.
 //!
-//! The peers are those of [`load`](super::load), and each sends echo requests to an address behind
-//! the gateway all the time. What is to be looked at is said on standard input, a command a line,
-//! each answered by one line of JSON:
+//! The peers are those of [`load`](super::load). Each continuously sends echo requests to an
+//! address behind the gateway. Commands are read from standard input, one per line, and answered
+//! with one line of JSON:
 //!
-//! - `kill PID` begins some handshakes, kills the process while they are under way, and waits until
-//!   every SA had an answer again and the handshakes are decided;
-//! - `begin`, and later `end`: what happened in between;
-//! - `quit`, or the end of the input: the last line.
+//! - `kill PID` starts some handshakes, kills the process while they are in flight, and waits until
+//!   every SA has a reply again and the handshakes have succeeded or failed;
+//! - `begin`, and later `end`, reports on the time in between;
+//! - `quit`, or the end of the input, prints a final report.
 
 mod flow;
 mod window;
@@ -28,11 +28,11 @@ use std::{
 };
 use window::{HalfOpen, Line};
 
-/// Traffic goes on for so long after the last SA had an answer: a second gap would be seen.
+/// Time for which traffic continues after the last SA recovers, to reveal a second gap.
 const SETTLE: Duration = Duration::from_millis(500);
-/// Answers to what was sent in a window may come so much later.
+/// Grace period for replies to a window's requests.
 const GRACE: Duration = Duration::from_millis(300);
-/// From the first handshakes until the kill: some have sent their second message then.
+/// Delay from the first handshakes to the kill, enough for some to send their second message.
 const HALF_WAY: Duration = Duration::from_millis(4);
 
 /// Arguments of `evergate bench traffic`.
@@ -46,24 +46,24 @@ pub(super) struct Options {
     /// Milliseconds between two requests of an SA
     #[arg(long, value_name = "MS", default_value_t = 100, value_parser = clap::value_parser!(u64).range(1..=60_000))]
     interval: u64,
-    /// So many SAs are looked at more closely
+    /// Number of SAs to monitor closely
     #[arg(long, value_name = "N", default_value_t = 100)]
     close: usize,
-    /// Milliseconds between two requests of these
+    /// Milliseconds between two requests of a closely monitored SA
     #[arg(long, value_name = "MS", default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=60_000))]
     close_interval: u64,
-    /// Handshakes that are under way when a process is killed
+    /// Number of handshakes in flight when a process is killed
     #[arg(long, value_name = "N", default_value_t = 8)]
     half_open: u32,
-    /// Wait so long for the last SA, and for handshakes
+    /// Maximum time to wait for the last SA and for handshakes
     #[arg(long, value_name = "SECONDS", default_value_t = 30)]
     patience: u64,
 }
 
-/// Runs it until standard input ends.
+/// Runs the benchmark until standard input closes.
 ///
 /// # Errors
-/// If peers cannot be set up, a process cannot be killed, or a command is none.
+/// If peers cannot be set up, a process cannot be killed, or a command is invalid.
 pub(super) fn run(options: &Options) -> anyhow::Result<()> {
     let (plan, shared) = handshake::one_thread(&options.peers)?;
     let mut load = Load::new(&plan, &shared)?;
@@ -93,7 +93,7 @@ struct Bench<'s> {
     flow: Flow,
     patience: Duration,
     half_open: u32,
-    /// When the present window began.
+    /// Start of the current window.
     began: Instant,
     stall: Duration,
 }
@@ -135,7 +135,7 @@ impl Bench<'_> {
         (self.began, self.stall) = (Instant::now(), Duration::ZERO);
     }
 
-    /// Reports on the window that began last.
+    /// Ends the current window and reports on it.
     fn end(&mut self, what: &'static str, half_open: Option<HalfOpen>) -> anyhow::Result<()> {
         let took = self.began.elapsed();
         self.flow.stop_counting();
@@ -156,12 +156,12 @@ impl Bench<'_> {
 
     /// Kills a process under traffic and handshakes.
     fn kill(&mut self, pid: i32) -> anyhow::Result<()> {
-        // What came of the last time is deleted.
+        // Wait until the SAs from the previous kill are deleted.
         let deadline = Instant::now() + self.patience;
         while self.load.busy() > 0 && Instant::now() < deadline {
             self.turn()?;
         }
-        // The first ones are some messages ahead of the others.
+        // Give half of the handshakes a head start of a few messages.
         let first = self.load.next_number();
         self.load.begin_more(self.half_open.div_ceil(2))?;
         self.run_for(HALF_WAY)?;

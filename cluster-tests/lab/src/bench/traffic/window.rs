@@ -1,10 +1,10 @@
-//! What traffic shows of a span of time.
+//! Traffic statistics for a time window.
 
 use crate::bench::report::percentile;
 use serde::Serialize;
 use std::time::Duration;
 
-/// Times of many SAs, in milliseconds.
+/// Distribution of a duration over many SAs, in milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 pub(super) struct Gaps {
     pub(super) median_ms: f64,
@@ -23,26 +23,25 @@ impl Gaps {
     }
 }
 
-/// What became of the requests that were sent in a span of time. The names of its fields are an
-/// interface.
+/// Statistics for the requests sent in a time window. The field names are a stable interface.
 #[derive(Clone, Debug, Serialize)]
 pub(super) struct Window {
     pub(super) sas: usize,
     pub(super) seconds: f64,
-    /// The longest time between two answers, of all SAs, and of those that are looked at closely.
+    /// Longest time between two replies, for all SAs and for the closely monitored ones.
     pub(super) gaps: Gaps,
     pub(super) close_gaps: Gaps,
-    /// From the beginning until the first answer to a request that was sent since.
+    /// Time from the start of the window to the first reply to one of its requests.
     pub(super) first_answer: Gaps,
-    /// The soonest of these.
+    /// The minimum of those times.
     pub(super) soonest_ms: f64,
     /// SAs that had no answer at all.
     pub(super) missing: usize,
     pub(super) requests: u64,
     pub(super) unanswered: u64,
     pub(super) unanswered_close: u64,
-    /// Since the start of the program: ESP sequence numbers that came twice, and IVs of IKE
-    /// messages that stood over different ones.
+    /// Duplicate ESP sequence numbers, and IVs reused for different IKE messages, since the program
+    /// started.
     pub(super) numbers_twice: u64,
     pub(super) ike_ivs_twice: u64,
     pub(super) ivs_unchecked: u64,
@@ -51,10 +50,10 @@ pub(super) struct Window {
     pub(super) late: u64,
 }
 
-/// Handshakes that were under way when a process was killed.
+/// Handshakes in flight when a process was killed.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
 pub(super) struct HalfOpen {
-    /// Neither end may know of the SA yet, or only one.
+    /// Number in flight at the kill. Their SAs may be known to only one end, or neither.
     pub(super) at_kill: usize,
     pub(super) completed: usize,
     pub(super) failed: u64,
@@ -65,7 +64,7 @@ pub(super) struct HalfOpen {
 pub(super) struct Line {
     /// `kill` or `window`.
     pub(super) what: &'static str,
-    /// When it began, in microseconds of Unix time.
+    /// Start of the window, in microseconds of Unix time.
     pub(super) began_us: u64,
     #[serde(flatten)]
     pub(super) window: Window,
@@ -73,8 +72,7 @@ pub(super) struct Line {
     pub(super) deleted: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) half_open: Option<HalfOpen>,
-    /// The longest time in which this program itself did nothing: gaps are not known better than
-    /// that.
+    /// The longest stall of this program itself, which limits the accuracy of the gaps.
     pub(super) stall_ms: f64,
 }
 
