@@ -220,7 +220,7 @@ fn a_certificate_of_another_authority() -> Result<()> {
     certificate_is_refused(
         own,
         trusted,
-        "the certificate of peer3.test is not accepted: no authority",
+        "the certificate of peer3.test is not accepted: it was not issued by a trusted CA",
     )
 }
 
@@ -264,7 +264,9 @@ fn a_member_does_not_trust_a_responder_of_another_authority() -> Result<()> {
     refused(duo.member.initiate(C1, C1))?;
     let log = duo.member.log()?;
     assert!(
-        log.contains("the certificate of peer1.test is not accepted: no authority"),
+        log.contains(
+            "the certificate of peer1.test is not accepted: it was not issued by a trusted CA"
+        ),
         "{log}"
     );
     until(secs(20), "nothing is left", || {
@@ -295,7 +297,7 @@ pub(crate) fn is_refused(duo: &Duo, cause: &str) -> Result<()> {
 /// Checks the case where revocation status is unavailable: the peer gets no response, so that it
 /// retries.
 pub(crate) fn is_unanswered(duo: &Duo) -> Result<()> {
-    is_not_served(duo, 5, "it cannot be told whether it was revoked")?;
+    is_not_served(duo, 5, "its revocation status is unknown")?;
     let told = duo.peer.logged("AUTHENTICATION_FAILED")?;
     anyhow::ensure!(told == 0, "the peer was refused");
     Ok(())

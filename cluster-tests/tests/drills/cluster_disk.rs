@@ -67,7 +67,7 @@ fn a_member_whose_disk_is_full_serves_no_more_and_joins_again_with_another() -> 
     says(
         full,
         [
-            format!("{name}: failure: it serves nothing any more"),
+            format!("{name}: failure: it has stopped serving"),
             "No space left".to_owned(),
         ],
     )?;
@@ -75,7 +75,7 @@ fn a_member_whose_disk_is_full_serves_no_more_and_joins_again_with_another() -> 
         asked,
         [
             format!("{name}: quorum: it does not answer"),
-            "no further loss is borne".to_owned(),
+            "one more failure loses the quorum".to_owned(),
         ],
     )?;
     Promise::Owner.kept(!trio.serves(full, G)?, "both serve")?;

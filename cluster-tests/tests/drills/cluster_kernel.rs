@@ -54,7 +54,7 @@ impl Run {
         })?;
         // The third member supports it, but a tunnel may move to any member.
         for n in KERNELS {
-            let says = "cannot do transport mode: no member negotiates that";
+            let says = "does not support transport mode: no member negotiates that";
             is_told(&trio, OTHER, "abilities", &name(n), says)?;
         }
         let spis = trio.up(G)?;

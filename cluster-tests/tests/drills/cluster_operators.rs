@@ -180,14 +180,14 @@ fn the_doctor_says_in_words_what_is_wrong() -> Result<()> {
         asked,
         "quorum",
         &name(other),
-        "does not answer (it votes)",
+        "does not answer (voter)",
     )?;
     is_told(
         &trio,
         asked,
         "quorum",
         &name(asked),
-        "no further loss is borne",
+        "one more failure loses the quorum",
     )?;
     trio.members[active].kill9()?;
     is_told(

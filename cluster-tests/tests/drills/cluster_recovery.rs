@@ -106,7 +106,7 @@ fn one_of_three_goes_on_as_another_generation() -> Result<()> {
         &trio,
         survivor,
         &["recover", DO_IT],
-        &format!("{} still runs", name(cut)),
+        &format!("{} is still running", name(cut)),
     )?;
     trio.cut(cut, true)?;
     let said = trio.members[survivor].offline(&["recover"])?;
@@ -208,14 +208,12 @@ fn without_a_majority_the_owner_falls_silent_and_goes_on_later() -> Result<()> {
     )?;
     let text = trio.members[owner].ctl(&["doctor"])?;
     ensure!(
-        text.contains("nobody serves until 1 more are back") && text.contains("evergate recover"),
+        text.contains("no gateway is served until 1 more are back")
+            && text.contains("evergate recover"),
         "{text}"
     );
     let text = trio.members[owner].ctl(&["status"])?;
-    ensure!(
-        text.contains("most members have not answered for"),
-        "{text}"
-    );
+    ensure!(text.contains("no quorum for"), "{text}");
     flow.stop().has_no_duplicate()?;
 
     trio.start_again(others(&[owner])[0])?;

@@ -26,7 +26,7 @@ fn what_keeps_a_tunnel_from_working_is_found() -> Result<()> {
     says(
         &duo,
         &[
-            "error: m1: tunnel: child \"c1\" of connection \"c1\" is to be up",
+            "error: m1: tunnel: child \"c1\" of connection \"c1\" should be up",
             "AUTHENTICATION_FAILED",
         ],
     )?;
@@ -47,10 +47,10 @@ fn what_keeps_a_tunnel_from_working_is_found() -> Result<()> {
     says(
         &duo,
         &[
-            "routing: packets for 10.10.1.1/32 take",
-            "rp_filter: what comes for 192.0.2.2 by up0",
+            "routing: packets for 10.10.1.1/32 are routed via",
+            "rp_filter: traffic for 192.0.2.2 on up0",
             "forwarding: net.ipv4.ip_forward is 0",
-            "file: it would not start again",
+            "file: a restart would fail",
         ],
     )?;
     duo.finish().map(drop)

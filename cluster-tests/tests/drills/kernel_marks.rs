@@ -99,6 +99,8 @@ fn requires_a_card(duo: &mut Duo) -> Result<()> {
     duo.peer.rekey_child(C1)?;
     until(secs(15), "the plane refuses", || {
         let log = duo.member.log()?;
-        Ok(log.contains("the network card cannot encrypt and decrypt, as hw_offload wants it to"))
+        Ok(log.contains(
+            "the network card does not support the crypto offload that hw_offload requires",
+        ))
     })
 }

@@ -101,7 +101,10 @@ fn who_leaves_out_the_second_round_is_refused() -> Result<()> {
     })?;
     setup.peer.local_rounds.clear();
     let duo = Duo::start(&setup)?;
-    is_refused(&duo, "fewer or more rounds than the connection wants")?;
+    is_refused(
+        &duo,
+        "number of authentication rounds does not match the connection",
+    )?;
     has_nothing(&Spis::of(&duo.member.sas()?).child)?;
     duo.finish().map(drop)
 }

@@ -54,7 +54,7 @@ fn what_another_program_removes_is_put_back() -> Result<()> {
     until(secs(10), "the doctor says so", || {
         let told = duo.member.ctl(&["doctor"]);
         let told = told.unwrap_or_else(|e| e.to_string());
-        ensure!(told.contains("again and again"), "{told}");
+        ensure!(told.contains("repeatedly removed"), "{told}");
         Ok(true)
     })?;
     duo.keeps(&spis)?;

@@ -31,9 +31,7 @@ pub(super) async fn take(
     };
     let proposed = tokio::time::timeout(CERTAIN, node.gateways.parts.log.propose(nothing)).await;
     proposed
-        .map_err(|_| {
-            AdminError::Unavailable("most members do not answer: what is here may be old".into())
-        })?
+        .map_err(|_| AdminError::Unavailable("no quorum: this member's state may be stale".into()))?
         .map_err(|e| AdminError::Unavailable(e.to_string()))?;
     let cluster = node.replica.cluster();
     let mut members: Vec<String> = cluster.members().into_iter().map(|m| m.name).collect();

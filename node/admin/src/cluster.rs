@@ -184,7 +184,7 @@ pub(super) async fn drain(
 ) -> Result<DrainMemberResponse, AdminError> {
     if !request.undo && node.membership.is_alone() {
         return Err(AdminError::Refused(
-            "this member is alone: nobody else could have its gateways".into(),
+            "this member is alone: no other member can take its gateways".into(),
         ));
     }
     let has = |state: &State| {
@@ -215,7 +215,7 @@ pub(super) async fn drain(
         Ok(Ok(_)) => Ok(DrainMemberResponse { moved: before }),
         Ok(Err(_)) => Err(AdminError::Unavailable("the member is stopping".into())),
         Err(_) => Err(AdminError::TimedOut(
-            "it still has gateways; the attempt goes on".into(),
+            "the member still has gateways; still trying".into(),
         )),
     }
 }

@@ -186,7 +186,7 @@ async fn answer(
     let said = |what: &str| {
         info!(
             event = "forwarded",
-            from, "{from} was asked to {what}, and this member does it"
+            from, "handling a request to {what}, forwarded by {from}"
         );
     };
     match request.call {
@@ -207,12 +207,12 @@ async fn answer(
         }
         Some(Call::Count(request)) => Ok(Answer::Count(count(node, &request))),
         Some(call @ (Call::AddMember(_) | Call::PromoteMember(_) | Call::RemoveMember(_))) => {
-            said("change the members");
+            said("change the membership");
             members::here(node, call).await
         }
         Some(Call::Examine(_)) => Ok(Answer::Examination(doctor::examine(node, doctor).await)),
         None => Err(AdminError::Unsupported(
-            "this member knows no such call".into(),
+            "this member does not support this call".into(),
         )),
     }
 }
@@ -268,5 +268,5 @@ async fn ask(
 }
 
 pub(super) fn nonsense(member: &str) -> AdminError {
-    AdminError::Internal(format!("{member} gave an answer to another question"))
+    AdminError::Internal(format!("{member} sent an unexpected response type"))
 }

@@ -117,7 +117,7 @@ pub async fn serve(
     let reflection = tonic_reflection::server::Builder::configure()
         .register_encoded_file_descriptor_set(evergate_proto::DESCRIPTORS)
         .build_v1()
-        .context("the descriptors cannot be served")?;
+        .context("cannot serve gRPC reflection")?;
     let (health_reporter, health) = tonic_health::server::health_reporter();
     health_reporter.set_serving::<AdminServer<Service>>().await;
     let service =

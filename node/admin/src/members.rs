@@ -86,14 +86,14 @@ async fn at_leader(node: &Arc<Running>, call: Call) -> Result<Answer, AdminError
     let cluster = &node.membership.cluster;
     if !cluster.has_links() {
         return Err(AdminError::Refused(
-            "this member has no [cluster] table: it cannot have others beside it".into(),
+            "this member has no [cluster] table: other members cannot join it".into(),
         ));
     }
     let deadline = Instant::now() + LEADER;
     loop {
         let leader = cluster.leader().borrow().clone();
         let why = match leader {
-            None => "there is no leader: most members do not answer".to_owned(),
+            None => "there is no leader: no quorum".to_owned(),
             Some(leader) if leader.id == cluster.id() => match here(node, call.clone()).await {
                 Err(AdminError::Superseded(why)) => why,
                 done => return done,
@@ -128,23 +128,23 @@ async fn at_leader(node: &Arc<Running>, call: Call) -> Result<Answer, AdminError
 pub(super) async fn here(node: &Arc<Running>, call: Call) -> Result<Answer, AdminError> {
     let membership = &node.membership;
     if !membership.leads() {
-        return Err(AdminError::Superseded("this member does not lead".into()));
+        return Err(AdminError::Superseded(
+            "this member is not the leader".into(),
+        ));
     }
     if !membership.has_majority() {
-        return Err(AdminError::Superseded(
-            "most members do not answer the leader".into(),
-        ));
+        return Err(AdminError::Superseded("the leader has no quorum".into()));
     }
     let _one = membership
         .changing
         .try_lock()
-        .map_err(|_| AdminError::Refused("another change of the members is being made".into()))?;
+        .map_err(|_| AdminError::Refused("another membership change is in progress".into()))?;
     let desk = Desk { node };
     match call {
         Call::AddMember(request) => desk.add(request).await.map(Answer::AddMember),
         Call::PromoteMember(request) => desk.promote(&request).await.map(Answer::PromoteMember),
         Call::RemoveMember(request) => desk.remove(&request).await.map(Answer::RemoveMember),
-        _ => Err(AdminError::Unsupported("not about members".into())),
+        _ => Err(AdminError::Unsupported("not a membership request".into())),
     }
 }
 
@@ -161,12 +161,10 @@ impl Desk<'_> {
     /// Fails if another membership change is in progress.
     fn check_quiet(&self, but: &str) -> Result<(), AdminError> {
         let under_way = |what: String| {
-            AdminError::Refused(format!(
-                "another change of the members is under way: {what}"
-            ))
+            AdminError::Refused(format!("another membership change is in progress: {what}"))
         };
         if self.node.membership.cluster.is_changing() {
-            return Err(under_way("voters come or go".to_owned()));
+            return Err(under_way("voters are being added or removed".to_owned()));
         }
         let members = self.members();
         self.node.replica.read(|state| {
@@ -174,7 +172,7 @@ impl Desk<'_> {
                 *name != but && matches!(e.stage, Stage::Admitted { .. })
             };
             if let Some((name, _)) = state.enrolments().find(joins) {
-                return Err(under_way(format!("{name} joins or begins to vote")));
+                return Err(under_way(format!("{name} is joining or being promoted")));
             }
             let goes = |m: &&MemberStatus| m.name != but && state.dismissed(m.id).is_some();
             match members.iter().find(goes) {
@@ -188,9 +186,7 @@ impl Desk<'_> {
     async fn commit(&self, command: Command) -> Result<(), AdminError> {
         let proposed = timeout(COMMIT, self.node.gateways.parts.log.propose(command)).await;
         let proposed = proposed.map_err(|_| {
-            AdminError::Unavailable(
-                "most members do not answer; what was asked may still be done".into(),
-            )
+            AdminError::Unavailable("no quorum; the request may still take effect".into())
         })?;
         match proposed {
             Ok(Outcome::Refused(refusal)) => Err(AdminError::Refused(refusal.to_string())),
@@ -240,7 +236,7 @@ impl Desk<'_> {
         };
         if life > MAX_TOKEN_LIFE {
             return Err(AdminError::Invalid(
-                "a token is good for at most 7 days".into(),
+                "a token is valid for at most 7 days".into(),
             ));
         }
         let token = JoinToken::generate().map_err(|e| AdminError::Internal(e.to_string()))?;
@@ -259,7 +255,7 @@ impl Desk<'_> {
             address,
             learner,
             replaces,
-            "a token is made with which {name:?} may join"
+            "created a join token for {name:?}"
         );
         let enrolment = Enrolment {
             address,
@@ -299,11 +295,11 @@ impl Desk<'_> {
         let member = members.iter().find(|m| m.name == *name);
         let member = member.ok_or_else(|| no_member(name))?;
         if member.voter {
-            let why = format!("{name:?} votes already");
+            let why = format!("{name:?} is already a voter");
             return Err(AdminError::Refused(why));
         }
         if !is_live(member) {
-            let why = format!("{name:?} does not answer: it would count, and not vote");
+            let why = format!("{name:?} does not answer: promoting it would endanger the quorum");
             return Err(AdminError::Refused(why));
         }
         let voters = self.voters_to_be(&members, name) + 1;
@@ -315,7 +311,7 @@ impl Desk<'_> {
         info!(
             event = "member-promoted",
             member = name,
-            "{name:?} is to vote"
+            "promoting {name:?} to voter"
         );
         let enrolment = Enrolment {
             address: member.address.clone(),
@@ -332,7 +328,7 @@ impl Desk<'_> {
             return Ok(PromoteMemberResponse { warnings });
         }
         Err(AdminError::TimedOut(format!(
-            "{name:?} does not vote yet; the attempt goes on"
+            "{name:?} does not vote yet; still trying"
         )))
     }
 
@@ -366,20 +362,22 @@ impl Desk<'_> {
         let cluster = &self.node.membership.cluster;
         if nodes.contains(&cluster.id()) {
             if self.node.replica.read(|s| s.gateways_of(name)) > 0 {
-                return Err(AdminError::Refused("the leader has gateways that nobody else takes: no other member can lead before that".into(),
+                return Err(AdminError::Refused("the leader has gateways that no other member takes: leadership cannot be transferred until they have moved".into(),
                 ));
             }
             cluster
                 .step_down()
                 .await
                 .map_err(|e| AdminError::Unavailable(e.to_string()))?;
-            return Err(AdminError::Superseded("another member leads now".into()));
+            return Err(AdminError::Superseded(
+                "another member is now the leader".into(),
+            ));
         }
         info!(
             event = "member-removed",
             member = name,
             force,
-            "an operator removes {name:?}"
+            "removing {name:?} at an operator's request"
         );
         if nodes.is_empty() {
             // It has no Raft node; remove its leftover registration.
@@ -392,7 +390,7 @@ impl Desk<'_> {
         let gone = || self.members().iter().all(|m| m.name != *name);
         if !self.wait(COMMIT * 2, gone).await {
             return Err(AdminError::TimedOut(format!(
-                "{name:?} is not gone yet, because too few members answer; the attempt goes on"
+                "{name:?} is not removed yet, because too few members answer; still trying"
             )));
         }
         Ok(RemoveMemberResponse {
@@ -406,7 +404,7 @@ impl Desk<'_> {
         info!(
             event = "token-withdrawn",
             member = name,
-            "the token for {name:?} is good no more"
+            "the token for {name:?} was revoked"
         );
         let (member, node) = (name.to_owned(), None);
         self.commit(Command::EndEnrolment { member, node }).await?;
@@ -429,14 +427,14 @@ impl Desk<'_> {
             Ok(Ok(Outcome::Refused(Refusal::UnknownMember(_)))) => return Ok(0),
             Ok(Ok(_)) => {}
             Ok(Err(e)) => return Err(AdminError::Unavailable(e.to_string())),
-            Err(_) => return Err(AdminError::Unavailable("most members do not answer".into())),
+            Err(_) => return Err(AdminError::Unavailable("no quorum".into())),
         }
         let limit = if force { DRAIN_BY_FORCE } else { DRAIN };
         if self.wait(limit, || has() == 0).await || force {
             return Ok(u32::try_from(before).unwrap_or(u32::MAX));
         }
         Err(AdminError::Refused(format!(
-            "{name:?} still has {} gateways, which nobody else takes: it is not removed, but drains",
+            "{name:?} still has {} gateways, which no other member takes: it is draining, but was not removed",
             has()
         )))
     }
@@ -451,17 +449,17 @@ fn check_newcomer(
 ) -> Result<(), AdminError> {
     if !pki::is_name(name) {
         return Err(AdminError::Invalid(format!(
-            "{name:?} is no name for a member: letters, digits, hyphens and dots, as in a host name"
+            "{name:?} is not a valid member name: use letters, digits, hyphens and dots, as in a host name"
         )));
     }
     if !is_endpoint(address) {
         return Err(AdminError::Invalid(format!(
-            "{address:?} is not where a member is reached, expected a host and a port"
+            "{address:?} is not a member address, expected a host and a port"
         )));
     }
     if members.iter().any(|m| m.name == name) {
         return Err(AdminError::Refused(format!(
-            "{name:?} is a member already: one that has another address is replaced by a member of another name (`ctl member replace {name} NEW ADDRESS`)"
+            "{name:?} is a member already: to change its address, replace it under a new name (`ctl member replace {name} NEW ADDRESS`)"
         )));
     }
     let same = |m: &&MemberStatus| m.address == address && Some(m.name.as_str()) != replaces;
@@ -497,7 +495,7 @@ fn check_majority(members: &[MemberStatus], name: &str) -> Result<usize, AdminEr
     let needed = rest.len() / 2 + 1;
     if votes && live < needed {
         return Err(AdminError::Refused(format!(
-            "of the {} voters that stay only {live} answer, and {needed} must: without {name:?} the cluster would stand still: start one of those that do not answer, or remove it first",
+            "removing {name:?} would lose the quorum: of the {} remaining voters only {live} answer, and {needed} are needed; start or remove an unreachable voter first",
             rest.len()
         )));
     }
@@ -509,7 +507,7 @@ fn even(voters: usize) -> Option<String> {
     let even = voters.is_multiple_of(2);
     even.then(|| {
         format!(
-            "{voters} voters bear the loss of no more than {} do",
+            "{voters} voters tolerate no more failures than {}",
             voters - 1
         )
     })
@@ -546,7 +544,7 @@ mod tests {
         assert!(
             refused
                 .to_string()
-                .contains("of the 2 voters that stay only 1 answer")
+                .contains("of the 2 remaining voters only 1 answer")
         );
         let one = [member("a", true, true), member("b", false, true)];
         assert!(check_majority(&one, "a").is_err(), "the only voter");
@@ -563,7 +561,7 @@ mod tests {
         assert_eq!(check("c", "c:4510", None), Ok(()));
         assert_eq!(check("c", "b:4510", Some("b")), Ok(()));
         for (name, address, old, why) in [
-            ("a b", "c:1", None, "is no name for a member"),
+            ("a b", "c:1", None, "is not a valid member name"),
             ("c", "c", None, "expected a host and a port"),
             ("a", "c:1", None, "ctl member replace a NEW ADDRESS"),
             ("c", "b:4510", None, "is the address of \"b\""),

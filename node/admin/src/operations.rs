@@ -110,7 +110,7 @@ pub(super) async fn terminate(
 ) -> Result<TerminateResponse, AdminError> {
     let target = request
         .target
-        .ok_or_else(|| AdminError::Invalid("nothing is named that should be terminated".into()))?;
+        .ok_or_else(|| AdminError::Invalid("specify what to terminate".into()))?;
     let (sas, child) = match target {
         terminate_request::Target::Ike(id) => (vec![SaId(id)], None),
         terminate_request::Target::Child(spi) => (vec![owner(node, spi)?], Some(spi)),
@@ -152,7 +152,7 @@ pub(super) async fn rekey(
 ) -> Result<RekeyResponse, AdminError> {
     let target = request
         .target
-        .ok_or_else(|| AdminError::Invalid("nothing is named that should be rekeyed".into()))?;
+        .ok_or_else(|| AdminError::Invalid("specify what to rekey".into()))?;
     let (sa, renewal) = match target {
         rekey_request::Target::Ike(id) if request.reauth => (SaId(id), Renewal::Reauthenticate),
         rekey_request::Target::Ike(id) => (SaId(id), Renewal::Rekey),
@@ -185,7 +185,7 @@ pub(crate) fn not_served(node: &Running, gateway: GatewayId) -> AdminError {
         .read(|s| Some(s.gateway(gateway)?.owner.as_ref()?.member.clone()));
     AdminError::Unavailable(match owner {
         Some(member) if member != node.name => {
-            format!("gateway {name:?} was just taken over by {member}: ask again")
+            format!("gateway {name:?} was just taken over by {member}: try again")
         }
         _ => format!("gateway {name:?} is not served by any member at the moment"),
     })

@@ -24,7 +24,7 @@ pub enum ProposeError {
     #[error("this member is stopping")]
     Closed,
     /// Too many lazy proposals are queued.
-    #[error("too many proposals wait to be committed")]
+    #[error("too many proposals are waiting to be committed")]
     Busy,
     /// The proposal does not fit into an entry.
     #[error("the proposal has {0} bytes, more than an entry can hold")]
@@ -34,9 +34,7 @@ pub enum ProposeError {
     #[error("the proposal was committed, but its outcome is not known here")]
     OutcomeUnknown,
     /// Some member does not support the proposal's format version.
-    #[error(
-        "not all members have a version of the program that knows this ({0} of the replicated format): upgrade them first"
-    )]
+    #[error("not all members support this ({0} of the replicated format): upgrade them first")]
     NotYet(Level),
     /// The proposal cannot be encoded.
     #[error("the proposal cannot be encoded")]

@@ -74,7 +74,7 @@ impl Check<'_> {
         if let Some(span) = passes {
             let is_fixed = |t: &SelectorTemplate| matches!(t, SelectorTemplate::Fixed(_));
             if !remote_ts.iter().all(is_fixed) || start_action != StartAction::None {
-                let what = "mode is \"pass\": that makes an exception of remote_ts, expected networks there, and no start_action";
+                let what = "mode is \"pass\": remote_ts bypasses the tunnels, expected networks in remote_ts and no start_action";
                 self.error(span, what);
             }
             // Nothing is negotiated for a pass child. Like local networks, these are excluded from
@@ -121,7 +121,7 @@ impl Check<'_> {
                 if !value.is_zero() && value <= rekey_time {
                     self.error(
                         life.span(),
-                        "life_time is not longer than rekey_time, expected time to rekey",
+                        "life_time is not longer than rekey_time, expected a margin for rekeying",
                     );
                 }
                 value
@@ -174,7 +174,7 @@ impl Check<'_> {
         let action = given.get_ref().0;
         if action != StartAction::None && !reachable {
             let message = format!(
-                "{what}_action needs a peer to go to, expected a single address or a name in remote_addrs, and a port"
+                "{what}_action needs a peer to connect to, expected a single address or a name in remote_addrs, and a port"
             );
             self.error(given.span(), message);
         }

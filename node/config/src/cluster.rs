@@ -71,12 +71,12 @@ impl Check<'_> {
             let twice = all.windows(2).any(|pair| pair[0] == pair[1]);
             let taken = done.iter().flat_map(of).any(|a| all.contains(&a));
             if twice || taken {
-                let what = "an address stands here twice, or is another gateway's, expected each in one place";
+                let what = "an address is listed twice or belongs to another gateway, expected each address once";
                 self.error(span.clone(), what);
             }
             if let Some(other) = done.iter().find(|g| g.id == config.id) {
                 let what = format!(
-                    "the name has the same number as {:?}, expected another name for one of them",
+                    "the name hashes to the same gateway ID as {:?}, expected another name for one of them",
                     other.name
                 );
                 self.error(span, what);
@@ -113,7 +113,7 @@ impl Check<'_> {
             if let Some(member) = member
                 && !gateways.is_empty()
             {
-                let what = "there are gateways, but no [cluster], expected one: a member that is alone serves all addresses that it has";
+                let what = "there are gateways, but no [cluster], expected one: a standalone member serves all its addresses";
                 self.error(member.span(), what);
             }
             return None;
@@ -152,7 +152,7 @@ impl Check<'_> {
             || pace.heartbeat * 2 > pace.election_min
             || pace.election_min >= pace.election_max
         {
-            let what = "these times cannot be used, expected election_min to be at least two heartbeats, and election_max more";
+            let what = "invalid timing, expected election_min to be at least two heartbeats, and election_max to be greater";
             wrong.push(what.to_owned());
         }
         for what in wrong {
@@ -185,11 +185,11 @@ impl Check<'_> {
             .map(|m| m.get_ref().name.as_str())
             .unwrap_or_default();
         if members.is_empty() == join.is_empty() {
-            let what = "there are both members and join, or none of them, expected the members that form a cluster, or some to ask of the cluster that this one joins";
+            let what = "both or neither of members and join are set, expected either members (to form a cluster) or join (to join one)";
             wrong.push(what.to_owned());
         } else if join.is_empty() && members.iter().all(|m| m.name != own) {
             wrong.push(format!(
-                "members does not have this member, expected {own:?} among them"
+                "members does not list this member, expected {own:?} among them"
             ));
         }
         let voters = members.len();
@@ -201,7 +201,7 @@ impl Check<'_> {
         let mut addresses = members.iter().map(|m| &m.address).chain(join);
         if let Some(bad) = addresses.find(|address| !is_endpoint(address)) {
             wrong.push(format!(
-                "{bad:?} is not where a member is reached, expected a host and a port"
+                "{bad:?} is not a member address, expected a host and a port"
             ));
         }
         wrong
@@ -303,16 +303,16 @@ mod tests {
             ),
             (
                 document("", twice),
-                "10:1: error: an address stands here twice",
+                "10:1: error: an address is listed twice",
             ),
             (document("x = 1", GATEWAYS), "9:1: error: unknown field `x`"),
             (
                 document("", GATEWAYS).replace("'m1', address", "'m3', address"),
-                "3:1: error: members does not have this member, expected \"m1\"",
+                "3:1: error: members does not list this member, expected \"m1\"",
             ),
             (
                 document("", GATEWAYS).replace("2:4510' }", "2' }"),
-                "3:1: error: \"198.51.100.2\" is not where a member is reached",
+                "3:1: error: \"198.51.100.2\" is not a member address",
             ),
             (
                 format!("[member]\nname = 'm1'\n{GATEWAYS}"),

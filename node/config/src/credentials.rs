@@ -100,7 +100,7 @@ impl Check<'_> {
         let kind = KeyKind::of(&der).filter(|_| der.len() <= MAX_RAW_KEY);
         if kind.is_none() {
             let what = format!(
-                "{} is no public key that can be used, expected a SubjectPublicKeyInfo (BEGIN PUBLIC KEY) of an RSA, ECDSA or Ed25519 key",
+                "{} is not a usable public key, expected a SubjectPublicKeyInfo (BEGIN PUBLIC KEY) of an RSA, ECDSA or Ed25519 key",
                 file.get_ref().display()
             );
             self.error(file.span(), what);
@@ -140,7 +140,7 @@ impl Check<'_> {
     ) -> Option<Authority> {
         Authority::new(name.to_owned(), certificate)
             .map_err(|e| {
-                let what = format!("{} is no authority: {e}", file.get_ref().display());
+                let what = format!("{} is not a CA certificate: {e}", file.get_ref().display());
                 self.error(file.span(), what);
             })
             .ok()
@@ -157,7 +157,7 @@ impl Check<'_> {
         read_private_key(name.get_ref(), &bytes, passphrase)
             .map_err(|e| {
                 let what = format!(
-                    "{} is no private key that can be used: {e}",
+                    "{} is not a usable private key: {e}",
                     file.get_ref().display()
                 );
                 self.error(file.span(), what);
@@ -213,7 +213,7 @@ impl Check<'_> {
             };
             if ids.is_empty() || ids.iter().any(bad) {
                 let what = format!(
-                    "these ids cannot be used, expected texts of 1 to {MAX_PPK_ID} bytes that no other key has"
+                    "invalid ids, expected strings of 1 to {MAX_PPK_ID} bytes that no other key has"
                 );
                 self.error(span.clone(), what);
             }
@@ -269,7 +269,7 @@ impl Check<'_> {
             return LocalAuth::Psk;
         };
         if local.certs.is_empty() && local.pubkeys.is_empty() {
-            let what = "we are to sign, and there is no certificate, expected certs or pubkeys";
+            let what = "local authentication uses signatures, but there is no certificate, expected certs or pubkeys";
             self.error(name.span(), what);
         }
         let mut credentials = Vec::new();
@@ -366,7 +366,7 @@ impl Check<'_> {
             certificates.extend(self.certificates(file).into_iter().map(|c| c.der));
         }
         if remote.pubkeys.len() > MAX_PUBKEYS {
-            let what = format!("these are too many pubkeys, expected up to {MAX_PUBKEYS}");
+            let what = format!("too many pubkeys, expected up to {MAX_PUBKEYS}");
             self.error(remote.pubkeys[MAX_PUBKEYS].span(), what);
         }
         let keys = remote.pubkeys.iter().take(MAX_PUBKEYS);

@@ -44,7 +44,7 @@ impl<'de> Deserialize<'de> for CopyDscp {
                     "no" => (false, false),
                     _ => {
                         return Err(E::custom(format_args!(
-                            "{text:?} is no way to copy DSCP, expected {EXPECTED}"
+                            "{text:?} is not a DSCP copy mode, expected {EXPECTED}"
                         )));
                     }
                 };

@@ -66,7 +66,8 @@ impl Check<'_> {
             self.error(span.clone(), what);
         }
         if d.link_devices.len() > MAX_LINK_DEVICES {
-            let what = format!("link_devices has too many, expected up to {MAX_LINK_DEVICES}");
+            let what =
+                format!("link_devices has too many entries, expected up to {MAX_LINK_DEVICES}");
             self.error(span.clone(), what);
         }
         for name in d.link_devices.iter().filter(|name| !is_device(name)) {
@@ -101,7 +102,7 @@ impl Check<'_> {
             self.error(limits.span(), what);
         }
         if limits.get_ref().half_open == 0 {
-            let what = "half_open is zero, expected how many half-open IKE SAs there may be";
+            let what = "half_open is zero, expected the maximum number of half-open IKE SAs";
             self.error(limits.span(), what);
         }
     }

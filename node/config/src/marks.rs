@@ -45,7 +45,7 @@ fn read(text: &str) -> Result<SetMark, String> {
     match value {
         "%same" => Ok(SetMark::Same(mask)),
         "%unique" | "%unique-dir" => Err(format!(
-            "{value} would be another mark on each member and after each rekey"
+            "{value} would give a different mark on each member and after each rekey"
         )),
         value => {
             let value = number(value)?;
@@ -62,7 +62,7 @@ fn number(text: &str) -> Result<u32, String> {
         Some(digits) => u32::from_str_radix(digits, 16),
         None => text.parse(),
     };
-    parsed.map_err(|_| format!("{text:?} is not a number of 32 bits"))
+    parsed.map_err(|_| format!("{text:?} is not a 32-bit number"))
 }
 
 struct Reader;
@@ -81,7 +81,7 @@ impl Visitor<'_> for Reader {
     fn visit_i64<E: de::Error>(self, number: i64) -> Result<SetMark, E> {
         let value = u32::try_from(number).map_err(|_| {
             E::custom(format_args!(
-                "{number} is not a number of 32 bits, expected {EXPECTED}"
+                "{number} is not a 32-bit number, expected {EXPECTED}"
             ))
         })?;
         let mask = u32::MAX;
@@ -100,7 +100,7 @@ impl<'de> Deserialize<'de> for FirewallMark {
         match SetMark::deserialize(deserializer)? {
             SetMark::To(mark) => Ok(Self(mark)),
             SetMark::Same(_) => Err(de::Error::custom(format_args!(
-                "%same is the same as nothing here, expected {EXPECTED}"
+                "%same has no meaning here, expected {EXPECTED}"
             ))),
         }
     }
@@ -115,10 +115,10 @@ impl Textual for HwOffload {
             "auto" => Ok(Self::Auto),
             "yes" | "crypto" => Ok(Self::Crypto),
             "packet" => Err(
-                "\"packet\" leaves the counting of sequence numbers to the card, which the kernel must see to"
+                "\"packet\" is not supported: the network card would assign sequence numbers, which the kernel must control"
                     .to_owned(),
             ),
-            _ => Err(format!("{text:?} is no help of a network card")),
+            _ => Err(format!("{text:?} is not a hardware offload mode")),
         }
     }
 }
@@ -161,12 +161,12 @@ pub(super) fn problems(
             ),
         ];
         for (name, span) in places {
-            found.extend(span.map(|span| (span, format!("{name} needs a data plane of kind xfrm: in user space packets come and go by a device, where they have no marks of their Child SA"))));
+            found.extend(span.map(|span| (span, format!("{name} needs a data plane of kind xfrm: the userspace data plane does not support per-SA marks"))));
         }
         if let Some(offload) = &c.hw_offload
             && offload.get_ref().0 == HwOffload::Crypto
         {
-            let what = "hw_offload needs a data plane of kind xfrm, or to be \"auto\": network cards help the kernel";
+            let what = "hw_offload needs a data plane of kind xfrm, or to be \"auto\": only the kernel can offload to network cards";
             found.push((offload.span(), what.to_owned()));
         }
     }
@@ -176,7 +176,7 @@ pub(super) fn problems(
         && of(c).set_mark_out.mask & ours.mask != 0
     {
         let what = format!(
-            "set_mark_out has bits of the mark of [dataplane], {:#x}/{:#x}, by which the routes know outer packets, expected bits beside its mask",
+            "set_mark_out overlaps the [dataplane] mark {:#x}/{:#x}, which identifies outer packets for routing, expected bits outside its mask",
             ours.value, ours.mask
         );
         found.push((set.span(), what));

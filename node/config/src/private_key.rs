@@ -21,7 +21,7 @@ pub enum KeyError {
     #[error("it holds no private key in PEM (PKCS #8, PKCS #1 or SEC 1)")]
     NoKey,
     /// The key uses OpenSSL's weak legacy encryption.
-    #[error("it is encrypted in the old way of OpenSSL; convert it with \"openssl pkcs8 -topk8\"")]
+    #[error("it uses legacy OpenSSL encryption; convert it with \"openssl pkcs8 -topk8\"")]
     OldEncryption,
     /// It is encrypted, and there is no passphrase.
     #[error("it is encrypted, and no passphrase is given")]
@@ -31,7 +31,7 @@ pub enum KeyError {
     Decryption,
     /// The key type is not supported.
     #[error(
-        "it is no RSA key of 2048 to 8192 bits, ECDSA key on P-256, P-384 or P-521, or Ed25519 key"
+        "it is not an RSA key of 2048 to 8192 bits, ECDSA key on P-256, P-384 or P-521, or Ed25519 key"
     )]
     Kind,
 }

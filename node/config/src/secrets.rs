@@ -98,7 +98,7 @@ impl Check<'_> {
 fn unlike(secret: &[u8]) -> Option<&'static str> {
     let quoted = |q: &u8| matches!(q, b'"' | b'\'') && secret.len() > 1 && secret.last() == Some(q);
     if secret.last().is_some_and(u8::is_ascii_whitespace) {
-        Some("ends with a blank, or with a line end as Windows has it")
+        Some("ends with whitespace or a Windows line ending")
     } else if secret.first().is_some_and(quoted) {
         Some("has quotation marks around it")
     } else if secret.starts_with(b"0x") || secret.starts_with(b"0s") {

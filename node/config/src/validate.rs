@@ -130,8 +130,8 @@ impl Check<'_> {
         let tries = given.tries.unwrap_or(default.tries);
         let longest = timeout.as_secs_f64() * base.powf(f64::from(tries));
         if timeout.is_zero() || !(1.0..=10.0).contains(&base) || tries > 100 || longest >= LONGEST {
-            let what = "these times cannot be used, expected a timeout above zero, a base from 1 to 10, \
-                        up to 100 tries, and no wait of a day or more";
+            let what = "invalid timing, expected a timeout above zero, a base from 1 to 10, up to \
+                        100 tries, and no wait of a day or more";
             self.error(span, what);
             return default;
         }
@@ -153,7 +153,7 @@ impl Check<'_> {
         self.names.push(((what, n.clone()), name.span().start));
         if n.is_empty() || n.chars().count() > MAX_NAME || n.chars().any(char::is_control) {
             let message = format!(
-                "{n:?} is no name for a {what}, expected 1 to {MAX_NAME} printable characters"
+                "{n:?} is not a valid name for a {what}, expected 1 to {MAX_NAME} printable characters"
             );
             self.error(name.span(), message);
         }

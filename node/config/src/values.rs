@@ -94,7 +94,7 @@ impl<'de, T: Textual> Deserialize<'de> for Text<T> {
             // The values themselves are not shown: they may have been meant as secrets.
             fn visit_i64<E: de::Error>(self, _: i64) -> Result<Self::Value, E> {
                 Err(E::custom(format_args!(
-                    "a number stands here, expected {}",
+                    "found a number, expected {}",
                     T::EXPECTED
                 )))
             }
@@ -211,7 +211,7 @@ impl Textual for Outer {
             .parse::<IpNet>()
             .or_else(|_| text.parse::<IpAddr>().map(IpNet::from));
         net.map(|net| Self(vec![net.trunc()]))
-            .map_err(|_| format!("{text:?} is no address (names are not resolved)"))
+            .map_err(|_| format!("{text:?} is not an address (names are not resolved)"))
     }
 }
 
@@ -321,9 +321,10 @@ impl Textual for Auth {
     fn read(text: &str) -> Result<Self, String> {
         match text {
             "psk" => Ok(Self::Psk),
-            text => text.parse().map(Self::Pubkey).map_err(|_| {
-                format!("{text:?} is not a method of authentication that is supported")
-            }),
+            text => text
+                .parse()
+                .map(Self::Pubkey)
+                .map_err(|_| format!("{text:?} is not a supported authentication method")),
         }
     }
 }
@@ -359,7 +360,7 @@ impl Textual for Childless {
             "prefer" => Ok(Self::Prefer),
             "force" => Ok(Self::Force),
             "never" => Ok(Self::Never),
-            _ => Err(format!("{text:?} is no way to set up IKE SAs")),
+            _ => Err(format!("{text:?} is not a childless mode")),
         }
     }
 }
@@ -399,7 +400,7 @@ impl Textual for Unique {
             "keep" => Ok(Self::Keep),
             "replace" => Ok(Self::Replace),
             "never" => Ok(Self::Never),
-            _ => Err(format!("{text:?} is not a policy of uniqueness")),
+            _ => Err(format!("{text:?} is not a uniqueness policy")),
         }
     }
 }
@@ -412,7 +413,7 @@ impl Textual for RevocationPolicy {
             "strict" => Ok(Self::Strict),
             "ifuri" => Ok(Self::IfUri),
             "relaxed" => Ok(Self::Relaxed),
-            _ => Err(format!("{text:?} is no policy for revocations")),
+            _ => Err(format!("{text:?} is not a revocation policy")),
         }
     }
 }
@@ -427,7 +428,7 @@ impl Textual for Fragmentation {
             "yes" | "force" => Ok(Self::Yes),
             "accept" => Ok(Self::Accept),
             "no" => Ok(Self::No),
-            _ => Err(format!("{text:?} is not a way to fragment")),
+            _ => Err(format!("{text:?} is not a fragmentation mode")),
         }
     }
 }
@@ -445,7 +446,7 @@ impl Textual for CrlUri {
             .map(|p| p.strip_prefix("//").unwrap_or(p));
         let good = text.starts_with("http://") || file.is_some_and(|path| path.starts_with('/'));
         good.then(|| Self(text.to_owned()))
-            .ok_or_else(|| format!("{text:?} is no place for a list of revoked certificates"))
+            .ok_or_else(|| format!("{text:?} is not a CRL URI"))
     }
 }
 
@@ -459,7 +460,7 @@ impl Textual for OcspUri {
     fn read(text: &str) -> Result<Self, String> {
         let good = text.starts_with("http://");
         good.then(|| Self(text.to_owned()))
-            .ok_or_else(|| format!("{text:?} is no place of an OCSP responder"))
+            .ok_or_else(|| format!("{text:?} is not an OCSP responder URI"))
     }
 }
 
@@ -488,7 +489,7 @@ impl Textual for DpdAction {
             "clear" | "none" => Ok(Self(StartAction::None)),
             "trap" => Ok(Self(StartAction::Trap)),
             "restart" | "start" => Ok(Self(StartAction::Start)),
-            _ => Err(format!("{text:?} is no action for silent peers")),
+            _ => Err(format!("{text:?} is not a DPD action")),
         }
     }
 }

@@ -43,7 +43,7 @@ impl Check<'_> {
             && (1..=rekey).contains(life.get_ref())
         {
             let what = format!(
-                "life_{unit} is not more than rekey_{unit}, expected something left to rekey"
+                "life_{unit} is not more than rekey_{unit}, expected a margin for rekeying"
             );
             self.error(life.span(), what);
         }

@@ -21,7 +21,7 @@ const NUMBER_LEN: usize = 8;
 
 /// The key material does not fit the cipher. The error does not contain the key bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{len} bytes are no key material of {cipher:?}")]
+#[error("{len} bytes is not a valid key length for {cipher:?}")]
 pub struct KeyError {
     /// The cipher.
     pub cipher: Cipher,

@@ -230,7 +230,7 @@ pub trait DataPlane: Send + Sync {
     fn capture(&self, subjects: Subjects, snaplen: usize) -> Result<Capture, PlaneError> {
         let _ = (subjects, snaplen);
         Err(PlaneError::Unsupported(
-            "packets pass in the kernel, where this plane does not see them: capture on the XFRM interface and on the outer interface",
+            "the kernel's data plane cannot capture packets: capture on the XFRM interface and on the outer interface",
         ))
     }
 

@@ -271,7 +271,7 @@ impl Inbox {
     pub(crate) fn new(room: Arc<Room>) -> Result<Self, PlaneError> {
         let event = EventFd::from_flags(EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK);
         let event = event.map_err(|e| PlaneError::Io {
-            what: "make an eventfd".to_owned(),
+            what: "create an eventfd".to_owned(),
             source: e.into(),
         })?;
         Ok(Self {

@@ -11,12 +11,12 @@ use evergate_model::{HwOffload, Mark, Marks};
 pub(crate) fn check(marks: Marks, ours: Option<Mark>) -> Result<(), PlaneError> {
     if !marks.is_none() && ours.is_none() {
         return Err(PlaneError::Unsupported(
-            "packets of this plane have no marks of their Child SAs (mark_in, mark_out, set_mark_in, set_mark_out)",
+            "this data plane does not support per-SA marks (mark_in, mark_out, set_mark_in, set_mark_out)",
         ));
     }
     if ours.is_some_and(|ours| marks.set_mark_out.mask & ours.mask != 0) {
         return Err(PlaneError::Unsupported(
-            "set_mark_out has bits of the mark that [dataplane] puts on all outer packets",
+            "set_mark_out overlaps the mark that [dataplane] puts on all outer packets",
         ));
     }
     Ok(())
@@ -29,7 +29,7 @@ pub(crate) fn check(marks: Marks, ours: Option<Mark>) -> Result<(), PlaneError> 
 pub(crate) fn check_offload(offload: HwOffload) -> Result<(), PlaneError> {
     match offload {
         HwOffload::Crypto => Err(PlaneError::Unsupported(
-            "this plane has no help of network cards (hw_offload = \"crypto\")",
+            "this data plane does not support hardware offload (hw_offload = \"crypto\")",
         )),
         HwOffload::No | HwOffload::Auto => Ok(()),
     }

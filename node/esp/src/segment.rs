@@ -55,7 +55,7 @@ impl Kind {
 
 /// The packet is not a valid GSO packet of the stated kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the headers of a large packet are not those of its kind")]
+#[error("the headers of a GSO packet do not match its type")]
 pub struct NotLarge;
 
 /// Computes an offloaded checksum over the bytes from `start` on. Stores it `offset` bytes after

@@ -65,7 +65,7 @@ pub struct Exhausted;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RangeError {
     /// The range contains 0, or ends before it starts.
-    #[error("{start}..{end} is no range of sequence numbers")]
+    #[error("{start}..{end} is not a valid range of sequence numbers")]
     Invalid {
         /// First number.
         start: u64,
@@ -84,7 +84,7 @@ pub enum RangeError {
     #[error("the range ends beyond the 32-bit space")]
     BeyondSpace,
     /// Too many disjoint ranges wait to be used.
-    #[error("too many ranges wait to be used")]
+    #[error("too many ranges are queued")]
     TooMany,
 }
 

@@ -31,7 +31,7 @@ pub struct Ends {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TransportError {
     /// The packet is a fragment; only whole packets can be protected (RFC 4303 §3.1.1).
-    #[error("a fragment cannot be covered")]
+    #[error("transport mode cannot protect a fragment")]
     Fragment,
     /// The packet has IPv4 options or IPv6 headers for routers, which would have to precede ESP.
     #[error("it has options or extension headers for routers")]

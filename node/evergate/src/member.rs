@@ -53,7 +53,7 @@ async fn until_stopped(config: Config, keys: KeyRing) -> anyhow::Result<()> {
     let name = tokio::select! {
         name = &mut stop => name,
         () = running.health.failed() => {
-            error!(event = "passive", "this member serves nothing any more; waiting to be stopped");
+            error!(event = "passive", "this member has stopped serving; waiting to be stopped");
             stop.await
         }
     };

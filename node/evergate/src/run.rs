@@ -91,7 +91,7 @@ fn member(arguments: &Arguments) -> anyhow::Result<()> {
 /// If core dumps cannot be forbidden.
 pub(crate) fn keep_secrets() -> anyhow::Result<()> {
     umask(Mode::from_bits_truncate(0o077));
-    forbid_dumps().context("cannot forbid core dumps")
+    forbid_dumps().context("cannot disable core dumps")
 }
 
 /// Keys must not reach a disk by a core dump, nor another process by a debugger (invariant 7).
@@ -102,7 +102,7 @@ fn forbid_dumps() -> nix::Result<()> {
 
 fn start_logging(arguments: &Arguments) -> anyhow::Result<()> {
     let mut filter = EnvFilter::try_new(&arguments.log)
-        .with_context(|| format!("{:?} is no log filter", arguments.log))?;
+        .with_context(|| format!("{:?} is not a valid log filter", arguments.log))?;
     if !arguments.log.contains("openraft") {
         // It warns about every message it cannot deliver to a dead member.
         filter = filter.add_directive("openraft=error".parse()?);

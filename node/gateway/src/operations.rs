@@ -28,7 +28,7 @@ pub enum OperationError {
         child: String,
     },
     /// The gateway does not have the IKE SA, or too many operations on it are pending.
-    #[error("there is no IKE SA 0x{0}, or too many wait for it")]
+    #[error("there is no IKE SA 0x{0}, or too many requests are queued for it")]
     NoSa(SaId),
     /// The IKE SA cannot do it, or the peer refuses.
     #[error("{0}")]
@@ -46,7 +46,7 @@ pub enum OperationError {
     #[error("the member is stopping")]
     Stopping,
     /// The peer has not answered yet.
-    #[error("no answer; the attempt goes on")]
+    #[error("no answer; still trying")]
     TimedOut,
 }
 

@@ -70,7 +70,7 @@ async fn resolve(
         Ok(Ok(Ok(addresses))) => return Ok(addresses),
         Ok(Ok(Err(e))) => e,
         Ok(Err(e)) => io::Error::other(e),
-        Err(_) => io::Error::new(io::ErrorKind::TimedOut, "nobody answers"),
+        Err(_) => io::Error::new(io::ErrorKind::TimedOut, "no response"),
     };
     let why = NameLookupError {
         name: name.to_owned(),

@@ -33,7 +33,7 @@ pub async fn extend(service: Arc<Service>, spi_in: u32, rate: u64) {
                     warn!(
                         event = "extend-refused",
                         spi_in = format_args!("{spi:08x}"),
-                        "sequence numbers were not taken: {e}"
+                        "the data plane refused a sequence number reservation: {e}"
                     );
                 }
                 rekey_if_short(&service, spi, end).await;
@@ -63,7 +63,7 @@ async fn rekey_if_short(service: &Service, spi_in: u32, end: u64) {
     if let Some(sa) = owner
         && let Some(worker) = service.workers.of(sa)
     {
-        info!(event = "sequence-space-short", %sa, spi_in = format_args!("{spi_in:08x}"), "rekeying before the sequence numbers end");
+        info!(event = "sequence-space-short", %sa, spi_in = format_args!("{spi_in:08x}"), "rekeying before the sequence numbers run out");
         let command = Message::Command {
             sa,
             command: sa::Command::Spent(Some(spi_in)),

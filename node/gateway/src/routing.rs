@@ -110,10 +110,13 @@ pub fn route(service: &Arc<Service>, newcomers: &Newcomers, ends: Endpoints, byt
 /// Queues an IKE_SA_INIT request separately, so that it cannot delay established SAs.
 fn greet(newcomers: &Newcomers, first: First) {
     if first.is_too_long() {
-        return first.dropped(IkeDrop::BadInit, &"a first message that is too long");
+        return first.dropped(IkeDrop::BadInit, &"an IKE_SA_INIT request that is too long");
     }
     if let Err(first) = newcomers.take(first) {
-        first.dropped(IkeDrop::NewcomersBusy, &"too many first messages wait");
+        first.dropped(
+            IkeDrop::NewcomersBusy,
+            &"too many IKE_SA_INIT requests are queued",
+        );
     }
 }
 

@@ -79,7 +79,7 @@ impl Asker {
         if link.header.link_layer_type != LinkLayerType::Ether {
             return Err(io::Error::new(
                 io::ErrorKind::Unsupported,
-                "it is no Ethernet",
+                "it is not an Ethernet device",
             ));
         }
         let mtu = link.attributes.iter().find_map(|a| match a {
@@ -179,7 +179,7 @@ impl Asker {
             used.header.flags = NeighbourFlags::Use;
             let used = RouteNetlinkMessage::NewNeighbour(used);
             if let Err(error) = self.rtnl.ask(used, NLM_F_REPLACE) {
-                tracing::debug!(%address, %error, "the kernel does not look whether a neighbour is there");
+                tracing::debug!(%address, %error, "cannot trigger a neighbour probe");
             }
         }
         let mac = found.attributes.iter().find_map(|a| match a {

@@ -69,7 +69,7 @@ impl Netlink {
 
     /// Brings a device back up, and returns whether it was down.
     pub(crate) fn raise(&mut self, index: u32) -> Result<bool, HostError> {
-        let what = "bring the device of the tunnels up";
+        let what = "bring up the tunnel device";
         let mut link = LinkMessage::default();
         link.header.index = index;
         let there = self.rtnl.get(RouteNetlinkMessage::GetLink(link.clone()));
@@ -113,7 +113,7 @@ impl Netlink {
         link.header.index = index;
         match self.rtnl.ask(RouteNetlinkMessage::DelLink(link), 0) {
             Err(e) if e.raw_os_error() != Some(libc::ENODEV) => {
-                Err(refused("remove the device of the tunnels", e))
+                Err(refused("remove the tunnel device", e))
             }
             _ => Ok(()),
         }

@@ -134,7 +134,7 @@ impl Kernel for Device {
             None => shield.set(all),
         };
         if let Err(error) = set {
-            tracing::warn!(%error, "only routes keep protected packets in: nf_tables does not take the rules");
+            tracing::warn!(%error, "nf_tables refused the rules: only routes prevent cleartext leaks");
         }
     }
 
@@ -147,7 +147,7 @@ impl Kernel for Device {
             return Ok(false);
         };
         let made = shield.restore(all).map(|()| true);
-        made.map_err(|e| refused("make the rules for protected packets again", e))
+        made.map_err(|e| refused("restore the rules for protected packets", e))
     }
 }
 
@@ -186,7 +186,7 @@ impl Protection {
             Err(error) => (None, Some(error)),
         };
         if let Some(error) = &error {
-            tracing::info!(%error, "only routes keep protected packets in: there is no nf_tables");
+            tracing::info!(%error, "nf_tables is unavailable: only routes prevent cleartext leaks");
         }
         let kernel = Device {
             netlink,
@@ -203,7 +203,7 @@ impl Protection {
         if let Some(shield) = &mut self.kernel.shield
             && let Err(error) = shield.set_sources(sources)
         {
-            tracing::warn!(%error, "only routes keep protected packets in: nf_tables does not take our networks");
+            tracing::warn!(%error, "nf_tables refused the local networks: only routes prevent cleartext leaks");
         }
     }
 
@@ -222,7 +222,7 @@ impl Protection {
         if let Some(mut shield) = self.kernel.shield.take()
             && let Err(error) = shield.remove()
         {
-            tracing::debug!(%error, "rules for protected packets stay");
+            tracing::debug!(%error, "cannot remove the rules for protected packets");
         }
     }
 
@@ -412,7 +412,7 @@ impl<K: Kernel> Protection<K> {
         let Target::Tun(Some(source)) = route.target else {
             return Err(error);
         };
-        tracing::debug!(prefix = %route.prefix, %source, %error, "route goes without its source address");
+        tracing::debug!(prefix = %route.prefix, %source, %error, "adding the route without its source address");
         let plain = Route {
             target: Target::Tun(None),
             ..route
@@ -437,7 +437,7 @@ impl<K: Kernel> Protection<K> {
         restored.note(shield, "the rules for protected packets in nf_tables");
         let device = self.kernel.raise_device();
         restored.deviceless = device.as_ref().is_err_and(is_absent);
-        restored.note(device, "the state of the tunnels' device");
+        restored.note(device, "the state of the tunnel device");
         for address in self.addresses.clone() {
             let added = self.kernel.add_address(address);
             restored.note(added, &format!("the address {address}"));

@@ -68,7 +68,7 @@ impl Shield {
         };
         // This is not permitted in a user namespace, which limits the number of prefixes there.
         if let Err(error) = shield.nftables.make_room(ROOM) {
-            tracing::debug!(%error, "transactions with nf_tables stay small");
+            tracing::debug!(%error, "cannot enlarge the buffer for nf_tables transactions");
         }
         // Since Linux 6.9 nobody else can touch it while this process lives.
         if shield.make_table().is_err() {

@@ -65,6 +65,9 @@ fn close(switch: DeadMan) {
             ?left,
             "addresses of gateways are still on an interface: the dead-man switch stays, and keeps them silent"
         ),
-        Err(e) => warn!(event = "switch-kept", "the dead-man switch stays: {e}"),
+        Err(e) => warn!(
+            event = "switch-kept",
+            "cannot remove the dead-man switch: {e}"
+        ),
     }
 }

@@ -60,7 +60,7 @@ impl Upkeep {
                 info!(
                     event = "kernel-mended",
                     ?part,
-                    "what another program has changed in the kernel is as it should be again"
+                    "network configuration changed by another program has been restored"
                 );
             }
             return;
@@ -70,7 +70,7 @@ impl Upkeep {
             error!(
                 event = "kernel-broken",
                 ?part,
-                "another program has changed what this member needs in the kernel, and it cannot be put back: {why}"
+                "network configuration was changed by another program and cannot be restored: {why}"
             );
         }
     }
@@ -89,9 +89,7 @@ impl Upkeep {
         let inner = self.lock();
         let broken = inner.broken.values();
         let mut troubles: Vec<String> = broken
-            .map(|why| {
-                format!("what it needs in the kernel is missing, and cannot be put back: {why}")
-            })
+            .map(|why| format!("network configuration is missing and cannot be restored: {why}"))
             .collect();
         let times = inner
             .lately
@@ -99,7 +97,7 @@ impl Upkeep {
             .filter(|at| now.saturating_duration_since(**at) < LATELY);
         if times.count() >= OFTEN {
             let what = &inner.last;
-            troubles.push(format!("another program removes again and again what it has set in the kernel, and it puts it back each time: {what}"));
+            troubles.push(format!("network configuration is repeatedly removed by another program, and restored each time: {what}"));
         }
         troubles
     }
@@ -118,7 +116,7 @@ impl Inner {
             self.said = Some(now);
             warn!(
                 event = "kernel-restored",
-                "another program removed what this member needs in the kernel; it is back: {what}"
+                "network configuration was removed by another program and has been restored: {what}"
             );
         }
         self.last = what;
@@ -145,7 +143,7 @@ mod tests {
             upkeep.note_at(Part::Protection, &back, NOTHING, now);
         }
         let now = start + Duration::from_secs(2);
-        assert!(upkeep.troubles_at(now)[0].contains("again and again"));
+        assert!(upkeep.troubles_at(now)[0].contains("repeatedly removed"));
         assert_eq!(upkeep.troubles_at(now + LATELY), NOTHING);
     }
 

@@ -65,7 +65,7 @@ pub enum ProposalError {
     #[error("{0} is missing")]
     Missing(&'static str),
     /// A keyword is not allowed in this kind of proposal.
-    #[error("{0:?} has no place in this kind of proposal")]
+    #[error("{0:?} is not allowed in this kind of proposal")]
     Misplaced(String),
     /// AEAD and non-AEAD ciphers are mixed.
     #[error(

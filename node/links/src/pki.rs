@@ -55,7 +55,9 @@ pub enum PkiError {
     #[error("certificate: {0}")]
     Certificate(#[from] rcgen::Error),
     /// The name is not valid in a certificate.
-    #[error("{0:?} is no name for a member: letters, digits, hyphens and dots, as in a host name")]
+    #[error(
+        "{0:?} is not a valid member name: use letters, digits, hyphens and dots, as in a host name"
+    )]
     Name(String),
 }
 

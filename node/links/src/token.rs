@@ -40,9 +40,7 @@ pub enum TokenError {
         source: io::Error,
     },
     /// The file is accessible to users other than its owner.
-    #[error(
-        "join token {path} has mode {mode:04o}: others than its owner can get at it; chmod 0600 it"
-    )]
+    #[error("join token {path} has mode {mode:04o}: group or others can access it; chmod 0600 it")]
     TooOpen {
         /// The file.
         path: PathBuf,

@@ -42,7 +42,7 @@ pub(crate) fn narrowed(policy: &Arc<Policy>, can: Abilities) -> Arc<Policy> {
                     event = "not-for-all-planes",
                     connection = name,
                     child = child.name,
-                    "child {} of connection {name} is left out: not all members can do {lack}",
+                    "child {} of connection {name} is left out: not all members support {lack}",
                     child.name
                 );
             }

@@ -95,7 +95,7 @@ pub fn recover(config: Config, the_others_are_gone: bool) -> anyhow::Result<()> 
     let dismissed = estate.read(|s| s.dismissed(estate.node()).is_some());
     let Some((own, _)) = own.filter(|_| !dismissed) else {
         bail!(
-            "{name} is no member of the cluster that {} is of",
+            "{name} is not a member of the cluster stored in {}",
             here.member.state_dir.display()
         );
     };
@@ -103,7 +103,7 @@ pub fn recover(config: Config, the_others_are_gone: bool) -> anyhow::Result<()> 
     let mut others: Vec<Node> = others.filter(|node| node.name != *name).collect();
     ensure!(
         !others.is_empty() || estate.superseded().is_some(),
-        "{name} is the only member: it needs nobody's consent, and there is nothing to recover"
+        "{name} is the only member: it has a quorum by itself, so there is nothing to recover"
     );
     let next = following(
         estate
@@ -125,7 +125,7 @@ pub fn recover(config: Config, the_others_are_gone: bool) -> anyhow::Result<()> 
     let answers = look_for(others.iter())?;
     ensure!(
         answers.is_empty(),
-        "{} still runs. What it has cannot be brought together with what is here: stop it first. If more than half of the voters run, no recovery is needed",
+        "{} is still running, and its state cannot be merged with this member's: stop it first. If more than half of the voters are running, no recovery is needed",
         answers.join(", ")
     );
     if !the_others_are_gone {
@@ -147,7 +147,7 @@ pub fn restore(config: Config, backup: &Path, the_others_are_gone: bool) -> anyh
     let estate = here.estate()?;
     ensure!(
         estate.is_empty(),
-        "{} is not empty: a member is restored into an empty one",
+        "{} is not empty: restore needs an empty directory",
         here.member.state_dir.display()
     );
     let heir = Heir {
@@ -159,7 +159,7 @@ pub fn restore(config: Config, backup: &Path, the_others_are_gone: bool) -> anyh
         state: backup.state,
     };
     say(&format!(
-        "{file} is of generation {}, taken {}; its members were {}\n",
+        "{file} is from generation {}, taken {}; its members were {}\n",
         backup.generation.number,
         ago(backup.taken.0),
         backup.members.join(", ")
@@ -168,7 +168,7 @@ pub fn restore(config: Config, backup: &Path, the_others_are_gone: bool) -> anyh
     let answers = look_for(configured(&here).iter())?;
     ensure!(
         answers.is_empty(),
-        "{} still runs: stop it first. If more than half of the voters run, nothing need be restored: a member that lost its disk joins again by itself",
+        "{} is still running: stop it first. If more than half of the voters are running, no restore is needed: a member that lost its disk joins again by itself",
         answers.join(", ")
     );
     if !the_others_are_gone {
@@ -179,8 +179,10 @@ pub fn restore(config: Config, backup: &Path, the_others_are_gone: bool) -> anyh
     here.found(estate, &heir)
 }
 
-const NOT_DONE: &str = "Nothing was changed. Addresses of virtual gateways would be used twice if a member of the former generation went on somewhere, unseen from here. If it is \
-     certain that none does, and that none will be started again with what it has, do this once more with --the-others-are-gone\n";
+const NOT_DONE: &str = "Nothing was changed. Virtual gateway addresses would be used twice if a \
+     member of the former generation were still running, unreachable from here. If you are \
+     certain that none is, and that none will be restarted with its old state, repeat this \
+     command with --the-others-are-gone\n";
 
 fn following(former: Generation) -> Generation {
     former.next(clock::millis(SystemTime::now()))
@@ -197,7 +199,7 @@ fn address(name: &str, cluster: Option<&ClusterConfig>) -> anyhow::Result<String
     }
     ensure!(
         !cluster.listen.ip().is_unspecified(),
-        "where others reach {name} is not in the configuration: name it in `members`, or an address in `listen`"
+        "the cluster address of {name} is not configured: add it to `members`, or set an address in `listen`"
     );
     Ok(cluster.listen.to_string())
 }
@@ -210,9 +212,10 @@ fn remains(estate: &Estate, name: &str) -> String {
     names.sort_unstable();
     let (term, index) = estate.end().unwrap_or_default();
     let mut text = format!(
-        "{name} was of generation {}, with {} members, {voters} of them voters: {}\n\
-         its log ends with entry {index} of term {term}, and all of it counts; what others committed after that is lost. Of several survivors take the one with the \
-         greatest term, and of those with the same term the one with the last entry\n",
+        "{name} belonged to generation {}, with {} members, {voters} of them voters: {}\nits log \
+         ends with entry {index} of term {term}, and all of it is kept; what others committed \
+         after that is lost. If several members survive, choose the one with the highest term, \
+         then the highest entry\n",
         estate.generation().number,
         members.len(),
         names.join(", ")
@@ -221,7 +224,7 @@ fn remains(estate: &Estate, name: &str) -> String {
     text += &format!("{sas} IKE SAs end: their peers set up new ones\n");
     if let Some(later) = estate.superseded() {
         text += &format!(
-            "generation {} has begun elsewhere, or was to begin here: what is here is older than that\n",
+            "generation {} has begun elsewhere, or its start here was interrupted: this member's state is older\n",
             later.number
         );
     }
@@ -258,11 +261,7 @@ fn look_for<'a>(others: impl Iterator<Item = &'a Node>) -> anyhow::Result<Vec<St
     let mut found = Vec::new();
     for node in others {
         let listens = listens(&node.address);
-        let what = if listens {
-            "it answers"
-        } else {
-            "nobody answers"
-        };
+        let what = if listens { "it answers" } else { "no response" };
         say(&format!("{} ({}): {what}\n", node.name, node.address))?;
         if listens {
             found.push(node.name.clone());

@@ -81,16 +81,16 @@ pub(crate) fn open(
     };
     // Fail closed: unless something silences a suspended process, two could send from one address.
     let switch = (!alone || !guarded.is_empty())
-        .then(|| DeadMan::install(config, &guarded).context("cannot make the dead-man switch"))
+        .then(|| DeadMan::install(config, &guarded).context("cannot create the dead-man switch"))
         .transpose()?;
     if let Some(switch) = switch.as_ref().filter(|_| !links.is_empty()) {
         ensure!(
             switch.guards_packet_sockets(),
-            "link_devices: this kernel does not stop what packet sockets send (it takes Linux 5.16), so a member that is stopped itself could send beside its successor"
+            "link_devices: this kernel cannot filter what packet sockets send (needs Linux 5.16), so a frozen member could still send after a takeover"
         );
         if let Some(link) = unseen {
             bail!(
-                "link_devices: no address of a virtual gateway is on {link}, so nothing would stop what leaves there from a member that is stopped itself"
+                "link_devices: no address of a virtual gateway is on {link}, so the dead-man switch could not stop a frozen member from sending there"
             );
         }
     }

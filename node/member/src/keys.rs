@@ -28,7 +28,7 @@ pub(crate) async fn announce(replica: Replica, me: Owner, stop: CancellationToke
         tokio::select! {
             told = commit(&replica, command) => if let Err(error) = told {
                 // There is no majority, or a newer process of this member is running.
-                tracing::debug!(%error, "the cluster was not told of the keys");
+                tracing::debug!(%error, "cannot report this member's keys to the cluster");
             },
             () = stop.cancelled() => return,
         }
@@ -64,7 +64,7 @@ pub(crate) fn reload(replica: &Replica, path: &Path) {
             );
         }
         Err(error) => {
-            warn!(event = "cluster-keys-refused", %error, "the cluster keys stay as they were: {error}");
+            warn!(event = "cluster-keys-refused", %error, "cannot reload the cluster keys, keeping the old ones: {error}");
         }
     }
 }

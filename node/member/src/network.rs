@@ -20,7 +20,7 @@ pub(crate) async fn watch(context: Context, tun: String, stop: CancellationToken
     if let Err(e) = spawn(&context, &tun, tell, stop.clone()) {
         warn!(
             event = "network-unwatched",
-            "changes of addresses, routes and rules are not noticed: {e}"
+            "cannot watch addresses, routes and rules for changes: {e}"
         );
         return;
     }
@@ -73,7 +73,7 @@ fn spawn(
                 Err(e) => {
                     warn!(
                         event = "network-unwatched",
-                        "changes of addresses, routes and rules are not noticed any more: {e}"
+                        "no longer watching addresses, routes and rules for changes: {e}"
                     );
                     return;
                 }
@@ -93,9 +93,7 @@ fn restore(context: &Context) {
     let (back, failed) = (&restored.back, &restored.failed);
     context.upkeep.note(Part::Protection, back, failed);
     if restored.deviceless {
-        context
-            .health
-            .fail(&"somebody has removed the device of the tunnels");
+        context.health.fail(&"the tunnel device was removed");
     }
 }
 

@@ -37,7 +37,7 @@ pub(crate) fn mark(socket: &impl AsFd) {
         REFUSED.call_once(|| {
             warn!(
                 event = "unmarked",
-                "connections of this member cannot be marked, and take protected routes where these lead to their other end: {error} (it takes CAP_NET_ADMIN)"
+                "cannot mark this member's own connections, so they follow protected routes that match their destination: {error} (needs CAP_NET_ADMIN)"
             );
         });
     }

@@ -80,7 +80,8 @@ pub(crate) async fn apply_file(
             if !same {
                 info!(
                     event = "policy-kept",
-                    version, "the file is as it was; the policy that was applied since then stays"
+                    version,
+                    "the configuration file is unchanged; keeping the policy that was applied later"
                 );
             }
             return Ok(());
@@ -90,7 +91,7 @@ pub(crate) async fn apply_file(
                 warn!(
                     event = "policy-kept",
                     version,
-                    "this member is new, and takes the policy that there is; its file says something else, which can be applied with `ctl config apply`"
+                    "this new member uses the cluster's policy; its configuration file differs, and can be applied with `ctl config apply`"
                 );
             }
             return write_private(&path, &fingerprint)
@@ -102,7 +103,7 @@ pub(crate) async fn apply_file(
             warn!(
                 event = "policy-kept",
                 version,
-                "the file removes what has IKE SAs, so the policy stays as it is: {used}; `ctl config apply --force` applies it"
+                "the file removes entries that have IKE SAs, so the policy stays as it is: {used}; `ctl config apply --force` applies it"
             );
             return Ok(());
         }
@@ -185,7 +186,7 @@ pub enum ApplyError {
     Refused(#[from] Refusal),
     /// It removes items that have IKE SAs.
     #[error(
-        "it removes what is in use: {0}; nothing was changed, and with --force it is done all the same"
+        "it removes entries that are in use: {0}; nothing was changed, use --force to apply it anyway"
     )]
     InUse(String),
     /// The log failed.

@@ -23,12 +23,12 @@ pub fn taken(ports: &[u16]) -> Vec<String> {
             Some((name, _)) if name == MEMBER => {}
             Some((name, pid)) => {
                 found.push(format!(
-                    "UDP port {port} is taken by {name} (process {pid})"
+                    "UDP port {port} is in use by {name} (process {pid})"
                 ));
             }
             // A member's sockets are invisible without CAP_SYS_PTRACE, for example in a container.
             None if is_member_there() => {}
-            None => found.push(format!("UDP port {port} is taken by another program")),
+            None => found.push(format!("UDP port {port} is in use by another program")),
         }
     }
     found

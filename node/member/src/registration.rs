@@ -87,7 +87,7 @@ pub(crate) async fn describe(
         abilities,
     };
     let committed = commit(replica, described).await;
-    committed.context("cannot tell what the data plane can do")?;
+    committed.context("cannot report the data plane's capabilities")?;
     Ok(())
 }
 

@@ -126,11 +126,11 @@ fn renew(membership: &Membership, config: &ClusterConfig) {
             note_expiry(membership, config);
             info!(
                 event = "credentials",
-                "certificate and key were read again, for new connections with other members"
+                "certificate and key were reloaded for new connections with other members"
             );
         }
         Err(error) => {
-            warn!(event = "credentials-refused", %error, "certificate and key stay as they were: {error:#}");
+            warn!(event = "credentials-refused", %error, "cannot reload the certificate and key, keeping the old ones: {error:#}");
         }
     }
 }

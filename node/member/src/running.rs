@@ -81,7 +81,7 @@ impl Running {
         self.replica.close().await;
         info!(
             event = "stopped",
-            "stopped; tunnels go on with the next start"
+            "stopped; tunnels resume at the next start"
         );
     }
 }

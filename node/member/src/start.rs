@@ -109,7 +109,7 @@ pub async fn start_on(
         local: local(member, machine, clock),
         events: Arc::new(Events::new(&admission)),
         admission,
-        exchanges: Arc::new(Exchanges::start().context("no threads for new peers")?),
+        exchanges: Arc::new(Exchanges::start().context("cannot start the threads for new peers")?),
         authenticator: Arc::clone(&credentials) as _,
         process: Arc::new(OfCluster {
             cluster: membership.cluster.clone(),
@@ -134,7 +134,7 @@ pub async fn start_on(
     };
     let dispatcher = Dispatcher {
         gateways: Arc::clone(&context.gateways),
-        newcomers: Newcomers::start().context("no threads for new peers")?,
+        newcomers: Newcomers::start().context("cannot start the threads for new peers")?,
         health: context.health.clone(),
     };
     let (stop, tasks) = (CancellationToken::new(), TaskTracker::new());
@@ -179,7 +179,7 @@ async fn join_cluster(
     let replica = Replica::join(decorator.raft(raft)).await;
     let replica = replica.with_context(|| {
         let directory = member.state_dir.display();
-        format!("cannot go on with the state in {directory}")
+        format!("cannot resume from the state in {directory}")
     })?;
     let (me, timing) = match &config.cluster {
         Some(cluster) => (register(&replica, &member.name).await?, cluster.lease),

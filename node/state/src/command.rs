@@ -329,7 +329,7 @@ pub enum Refusal {
     },
     /// The peer has another SA, and its connection keeps that
     /// ([`Unique::Keep`](evergate_ike::config::Unique)).
-    #[error("SA {0} is of the same peer, and kept")]
+    #[error("the peer already has SA {0}, which is kept")]
     NotUnique(SaId),
     /// An SPI is in use by another SA.
     #[error("SPI {0:08x} is in use")]
@@ -349,7 +349,7 @@ pub enum Refusal {
     #[error("address {0} is leased to another SA")]
     AddressInUse(IpAddr),
     /// An SA belongs to another gateway than the command says.
-    #[error("SA {sa} is not of gateway {given:?}")]
+    #[error("SA {sa} does not belong to gateway {given:?}")]
     WrongGateway {
         /// The SA.
         sa: SaId,
@@ -366,10 +366,10 @@ pub enum Refusal {
         given: u64,
     },
     /// There is no token for a member.
-    #[error("there is no token for member {0}: it was never made, was used, or was withdrawn")]
+    #[error("there is no token for member {0}: it was never created, was used, or was revoked")]
     NotInvited(String),
     /// The token does not match.
-    #[error("the token for member {0} is another one")]
+    #[error("the token for member {0} does not match")]
     WrongToken(String),
     /// The token has expired.
     #[error("the token for member {0} has expired")]
@@ -378,7 +378,7 @@ pub enum Refusal {
     #[error("the token for member {0} was used already")]
     TokenUsed(String),
     /// Another member's enrolment is in progress.
-    #[error("another change of the cluster is under way: {0} joins it, or changes its role")]
+    #[error("another membership change is in progress: {0} is joining or changing its role")]
     ChangeUnderWay(String),
 }
 

@@ -41,7 +41,7 @@ impl de::Visitor<'_> for Document {
         if bytes.is_empty() {
             Ok(policy)
         } else {
-            Err(E::custom("bytes follow the policy"))
+            Err(E::custom("trailing data after the policy"))
         }
     }
 }

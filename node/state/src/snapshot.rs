@@ -72,7 +72,7 @@ impl State {
             return Err(SnapshotError::UnknownLevel(body.level));
         }
         if !rest.is_empty() {
-            return Err(SnapshotError::Damaged("bytes follow its end"));
+            return Err(SnapshotError::Damaged("it has trailing data"));
         }
         body.leases.reindex();
         let mut state = Self {
@@ -90,7 +90,7 @@ impl State {
             for used in crate::apply::spis_of(record) {
                 let owner = self.spis.insert(used.spi, record.id);
                 if owner.is_some_and(|o| o != record.id) {
-                    return Err(SnapshotError::Damaged("two SAs have one SPI"));
+                    return Err(SnapshotError::Damaged("two SAs have the same SPI"));
                 }
                 if used.esn.is_some() && !self.body.reservations.contains_key(&used.spi) {
                     return Err(SnapshotError::Damaged("a Child SA has no reservation"));

@@ -43,13 +43,13 @@ pub struct Backup {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BackupError {
     /// The file is not a backup.
-    #[error("it is no backup of a cluster")]
+    #[error("it is not a cluster backup")]
     NotABackup,
     /// Another version of the program made it.
     #[error("it is a backup in version {0:?}, which this version of the program does not know")]
     UnknownVersion(char),
     /// The file has the wrong length.
-    #[error("it is not whole: it has {found} bytes, and should have {expected}")]
+    #[error("its size is wrong: it has {found} bytes, and should have {expected}")]
     Torn {
         /// Its length.
         found: u64,
@@ -66,7 +66,7 @@ pub enum BackupError {
     #[error(transparent)]
     Seal(#[from] SealError),
     /// The contents cannot be decoded.
-    #[error("what is in it: {0}")]
+    #[error("invalid content: {0}")]
     Content(#[from] SnapshotError),
 }
 
@@ -156,7 +156,7 @@ fn unwrap(file: &[u8]) -> Result<(KeyId, Vec<u8>), BackupError> {
 }
 
 fn read(plain: &[u8]) -> Result<Backup, BackupError> {
-    let damaged = |_| SnapshotError::Damaged("its head cannot be decoded");
+    let damaged = |_| SnapshotError::Damaged("its header cannot be decoded");
     let (head, state): (Head, &[u8]) = postcard::take_from_bytes(plain).map_err(damaged)?;
     Ok(Backup {
         generation: Generation {

@@ -49,7 +49,7 @@ impl fmt::Display for Generation {
 
 /// An error parsing a generation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("it is no generation")]
+#[error("invalid generation")]
 pub struct NoGeneration;
 
 impl FromStr for Generation {

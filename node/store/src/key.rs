@@ -35,9 +35,7 @@ pub enum KeyError {
         source: io::Error,
     },
     /// The file is accessible to users other than its owner.
-    #[error(
-        "cluster key {path} has mode {mode:04o}: others than its owner can get at it; chmod 0600 it"
-    )]
+    #[error("cluster key {path} has mode {mode:04o}: group or others can access it; chmod 0600 it")]
     TooOpen {
         /// The file.
         path: PathBuf,

@@ -49,7 +49,7 @@ pub enum RingError {
     #[error("there is no cluster key")]
     Empty,
     /// There are more than a rotation needs.
-    #[error("there are {0} cluster keys: a rotation needs two, and {MAX_KEYS} are the most")]
+    #[error("there are {0} cluster keys: a rotation needs two, and the maximum is {MAX_KEYS}")]
     TooMany(usize),
     /// One is missing that is still needed.
     #[error("cluster key {0} is still needed: something is sealed with it")]

@@ -75,9 +75,7 @@ pub enum SealError {
     #[error("it is not sealed data of a known version")]
     Malformed,
     /// Authentication failed.
-    #[error(
-        "it does not verify: it is damaged, out of its place, or sealed with another cluster key"
-    )]
+    #[error("it does not verify: it is damaged, misplaced, or sealed with another cluster key")]
     Unauthentic,
     /// No more may be sealed in this incarnation, or the system has no randomness.
     #[error("no key to seal with")]

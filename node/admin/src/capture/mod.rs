@@ -56,7 +56,7 @@ pub(crate) fn begin(
 ) -> Result<mpsc::Receiver<Result<CaptureChunk, AdminError>>, AdminError> {
     let target = request
         .target
-        .ok_or_else(|| AdminError::Invalid("no SA is named".into()))?;
+        .ok_or_else(|| AdminError::Invalid("no SA was specified".into()))?;
     let mut before = Before::default();
     let subject = match target {
         Target::Ike(id) => {
@@ -81,12 +81,12 @@ pub(crate) fn begin(
     if request.keys {
         warn!(
             event = "capture-keys",
-            subject, "a capture of {subject} begins, which yields its keys"
+            subject, "a capture of {subject} started, including its keys"
         );
     } else {
         info!(
             event = "capture-begun",
-            subject, "a capture of {subject} begins"
+            subject, "a capture of {subject} started"
         );
     }
     let (sender, receiver) = mpsc::channel(CHUNKS);
@@ -119,7 +119,7 @@ fn served_here(node: &Running, gateway: GatewayId) -> Result<(), AdminError> {
         .read(|s| Some(s.gateway(gateway)?.owner.as_ref()?.member.clone()));
     Err(match owner {
         Some(member) if member != node.name => AdminError::Refused(format!(
-            "member {member} serves this SA, and its packets are there: ask it"
+            "member {member} serves this SA: run the capture there"
         )),
         _ => operations::not_served(node, gateway),
     })
@@ -287,14 +287,14 @@ impl Task {
             let waits = self.writer.len() > 0 || told.is_some();
             tokio::select! {
                 () = &mut deadline => break CaptureEndReason::Time,
-                () = out.closed() => return "its reader has gone",
+                () = out.closed() => return "the client disconnected",
                 _ = ticks.tick() => match self.follow(&capture) {
                     Ok(news) => told = merged(told, news),
                     Err(reason) => break reason,
                 },
                 room = out.reserve(), if waits => match room {
                     Ok(room) => room.send(Ok(self.chunk(told.take(), None))),
-                    Err(_) => return "its reader has gone",
+                    Err(_) => return "the client disconnected",
                 },
                 frame = capture.next(), if self.writer.len() < CHUNK => {
                     if let Some(frame) = frame {
@@ -318,7 +318,7 @@ impl Task {
         let last = self.chunk(told, Some(end));
         match out.send_timeout(Ok(last), FAREWELL).await {
             Ok(()) => "it is complete",
-            Err(_) => "its reader takes nothing",
+            Err(_) => "the client stopped reading",
         }
     }
 

@@ -24,7 +24,7 @@ const ISB_IFDROP: u16 = 5;
 /// Names and descriptions of the two sides, in interface order.
 const INTERFACES: [(&str, &str); 2] = [
     ("clear", "packets of the protected networks"),
-    ("encrypted", "ESP and IKE, with outer headers made again"),
+    ("encrypted", "ESP and IKE, with reconstructed outer headers"),
 ];
 
 /// Writes a capture file to a buffer that is drained in chunks.
@@ -87,7 +87,7 @@ impl Writer {
                         format!("dropped: {}", reason.label()).as_bytes(),
                     );
                 }
-                Some(Note::InTcp) => option(out, OPT_COMMENT, b"in TCP, shown as in UDP"),
+                Some(Note::InTcp) => option(out, OPT_COMMENT, b"TCP-encapsulated, shown as UDP"),
                 None => {}
             }
             end_of_options(out);
@@ -108,11 +108,7 @@ impl Writer {
                 timestamp(out, at);
                 option(out, ISB_IFRECV, &packets.to_le_bytes());
                 option(out, ISB_IFDROP, &lost.to_le_bytes());
-                option(
-                    out,
-                    OPT_COMMENT,
-                    b"what was dropped is counted for both interfaces together",
-                );
+                option(out, OPT_COMMENT, b"the drop count covers both interfaces");
                 end_of_options(out);
             });
         }

@@ -21,19 +21,19 @@ const MANY: u64 = 5;
 const REASONS: [(&str, &str); 4] = [
     (
         "no_child",
-        "no Child SA is for them: look at local_ts and remote_ts of both ends, and for a rule that gives them another source before they reach the tunnel (masquerade)",
+        "no Child SA matches them: check local_ts and remote_ts at both ends, and look for a source NAT rule (masquerade) that applies before the tunnel",
     ),
     (
         "selector_mismatch",
-        "peers send what their Child SA is not for: they give packets another source (masquerade), or have other selectors",
+        "peers send packets outside their Child SA's traffic selectors: check their selectors, and look for source NAT (masquerade) there",
     ),
     (
         "send_failed",
-        "the kernel does not take them: a firewall, or no route to the peer",
+        "the kernel refuses to send them: check the firewall and the route to the peer",
     ),
     (
         "overrun",
-        "they come faster than they are taken: the processors have too much to do",
+        "they arrive faster than they are processed: the CPUs are overloaded",
     ),
 ];
 

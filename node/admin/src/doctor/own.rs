@@ -100,10 +100,10 @@ fn missing(node: &Running) -> Vec<(Severity, String)> {
         let why = lack
             .why
             .as_deref()
-            .unwrap_or("the log says why, if anything is tried");
+            .unwrap_or("see the log for failed attempts");
         let seconds = lack.since.elapsed().as_secs();
         let text = format!(
-            "child {child:?} of connection {connection:?} is to be up, and has not been for {seconds} s: {why}"
+            "child {child:?} of connection {connection:?} should be up, but has been down for {seconds} s: {why}"
         );
         (Severity::Error, text)
     };
@@ -114,7 +114,7 @@ fn missing(node: &Running) -> Vec<(Severity, String)> {
 fn unshielded(node: &Running) -> Vec<(Severity, String)> {
     let say = |why: String| {
         let text = format!(
-            "only routes keep protected packets in, and other programs may remove those: nf_tables cannot be used ({why})"
+            "nf_tables cannot be used ({why}): only routes prevent cleartext leaks, and other programs may remove those"
         );
         (Severity::Warning, text)
     };
@@ -136,7 +136,7 @@ fn authority(node: &Running) -> Vec<(Severity, String)> {
     let found = age((UnixMillis(0), UnixMillis(ends)), calendar());
     let say = |(found, when)| {
         let text = format!(
-            "a certificate in its ca file {when}: members whose certificates are of that authority are refused then"
+            "a certificate in its ca file {when}: member certificates from that CA are refused while it is invalid"
         );
         (severity(found), text)
     };
@@ -176,7 +176,7 @@ async fn lists(node: &Arc<Running>, policy: &Arc<Policy>) -> Vec<(Severity, Stri
         }
         None => (
             Severity::Warning,
-            format!("{what}: whoever was revoked since is let in"),
+            format!("{what}: certificates revoked in the meantime are accepted"),
         ),
     };
     troubles.map(say).collect()
@@ -225,14 +225,12 @@ fn file(node: &Running, path: &Path) -> Option<String> {
                 .find(|line| line.contains("error"))
                 .unwrap_or(&error);
             return Some(format!(
-                "it would not start again with its configuration file: {first}"
+                "a restart would fail with its configuration file: {first}"
             ));
         }
     };
     let Some(member) = &config.member else {
-        return Some(
-            "it would not start again: its configuration file has no [member] table".into(),
-        );
+        return Some("a restart would fail: its configuration file has no [member] table".into());
     };
     if policy::was_applied(&config.policy, member) {
         return None;
@@ -243,10 +241,10 @@ fn file(node: &Running, path: &Path) -> Option<String> {
     let what = match used {
         _ if changes.is_empty() => return None,
         Some(used) => format!(
-            "is not applied when it starts again, because it removes what has IKE SAs: {used}; `ctl config apply --force` applies it"
+            "will not be applied at the next start, because it removes entries that have IKE SAs: {used}; `ctl config apply --force` applies it"
         ),
         None => format!(
-            "is applied when it starts again: that {}",
+            "will be applied at the next start: it {}",
             changes::in_words(&changes)
         ),
     };

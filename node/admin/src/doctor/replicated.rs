@@ -48,7 +48,7 @@ fn scarce(policy: &Policy, leased: impl Iterator<Item = IpAddr>) -> Vec<String> 
         let left = size.saturating_sub(used);
         (used > 0 && left < size.div_ceil(10)).then(|| {
             format!(
-                "pool {:?} has {left} of {size} addresses left: a peer that gets none is not answered until one is free",
+                "pool {:?} has {left} of {size} addresses left: when it is exhausted, new peers get no response until an address is free",
                 pool.name
             )
         })
@@ -92,7 +92,7 @@ fn orphans<'a>(policy: &Policy, sas: impl Iterator<Item = Carrying<'a>>) -> Vec<
             None => format!("connection {name:?}"),
         };
         format!(
-            "{what} is no longer configured, and SAs of it ({count}) go on until they are to be rekeyed: `ctl terminate --connection {name}` ends them now"
+            "{what} is no longer configured, but its SAs ({count}) remain until their next rekey: `ctl terminate --connection {name}` ends them now"
         )
     };
     gone.into_iter().map(say).collect()
@@ -134,8 +134,7 @@ mod tests {
         assert!(
             said.len() == 2
                 && said[0].starts_with("child \"z\" of connection \"a\"")
-                && said[1]
-                    .starts_with("connection \"b\" is no longer configured, and SAs of it (2)"),
+                && said[1].starts_with("connection \"b\" is no longer configured, but its SAs (2)"),
             "{said:?}"
         );
     }

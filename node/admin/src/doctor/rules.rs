@@ -158,9 +158,9 @@ fn quorum(facts: &Facts, found: &mut Found) {
     for (name, seen) in &facts.members {
         let Err(why) = &seen.told else { continue };
         let role = if facts.voters.contains(name) {
-            "it votes"
+            "voter"
         } else {
-            "it only learns"
+            "learner"
         };
         found.add(
             Severity::Error,
@@ -170,7 +170,7 @@ fn quorum(facts: &Facts, found: &mut Found) {
         );
     }
     for name in &facts.returning {
-        let text = "it lost what it had, and learns again: it does not vote yet".to_owned();
+        let text = "it lost its state and is catching up: it does not vote yet".to_owned();
         found.add(Severity::Warning, name, Subject::Quorum, text);
     }
     if lost > bears {
@@ -179,7 +179,7 @@ fn quorum(facts: &Facts, found: &mut Found) {
             &facts.asked,
             Subject::Quorum,
             format!(
-                "{lost} of {voters} voters do not answer: nothing can be committed, leases end, and nobody serves until {} more are back: {ADVICE}",
+                "{lost} of {voters} voters do not answer: nothing can be committed, leases expire, and no gateway is served until {} more are back: {ADVICE}",
                 lost - bears
             ),
         );
@@ -188,7 +188,7 @@ fn quorum(facts: &Facts, found: &mut Found) {
             Severity::Warning,
             &facts.asked,
             Subject::Quorum,
-            format!("{lost} of {voters} voters do not answer: no further loss is borne"),
+            format!("{lost} of {voters} voters do not answer: one more failure loses the quorum"),
         );
     }
     if voters > 1 && voters.is_multiple_of(2) {
@@ -197,7 +197,7 @@ fn quorum(facts: &Facts, found: &mut Found) {
             &facts.asked,
             Subject::Quorum,
             format!(
-                "there are {voters} voters: they bear no more losses than {}",
+                "there are {voters} voters: they tolerate no more failures than {}",
                 voters - 1
             ),
         );
@@ -212,7 +212,7 @@ fn quorum(facts: &Facts, found: &mut Found) {
             );
         }
         if !told.failure.is_empty() {
-            let text = format!("it serves nothing any more: {}", told.failure);
+            let text = format!("it has stopped serving: {}", told.failure);
             found.add(Severity::Error, name, Subject::Failure, text);
         }
     }
@@ -222,7 +222,7 @@ fn quorum(facts: &Facts, found: &mut Found) {
         .collect();
     let leaders: Vec<&str> = leaders.into_iter().filter(|l| !l.is_empty()).collect();
     if leaders.len() > 1 {
-        let text = format!("members name different leaders: {}", leaders.join(", "));
+        let text = format!("members disagree about the leader: {}", leaders.join(", "));
         found.add(Severity::Warning, &facts.asked, Subject::Quorum, text);
     }
 }
@@ -242,7 +242,7 @@ fn clocks(facts: &Facts, found: &mut Found) {
                 name,
                 Subject::Clock,
                 format!(
-                    "its clock is {}.{} s {way} that of {}: certificates are judged by it",
+                    "its clock is {}.{} s {way} that of {}: this affects certificate validation",
                     apart / 1000,
                     apart % 1000 / 100,
                     facts.asked
@@ -270,7 +270,7 @@ fn leases(facts: &Facts, found: &mut Found) {
                 name,
                 Subject::Lease,
                 format!(
-                    "of its lease of {} ms only {remaining} ms are left: it is renewed too late, because the network between members or a machine is slow",
+                    "its lease of {} ms has only {remaining} ms left: renewals are late, because a host or the network between members is slow",
                     told.lease_ms
                 ),
             );
@@ -287,7 +287,7 @@ fn replication(facts: &Facts, found: &mut Found) {
     for (name, told) in facts.examined() {
         let behind = most - told.applied;
         if behind > BEHIND {
-            let text = format!("it is {behind} entries of the log behind");
+            let text = format!("it is {behind} log entries behind");
             found.add(Severity::Warning, name, Subject::Replication, text);
         }
     }
@@ -302,10 +302,10 @@ fn addresses(facts: &Facts, found: &mut Found) {
                 Severity::Error,
                 "",
                 Subject::Gateway,
-                format!("nobody has gateway {name}"),
+                format!("gateway {name} has no owner"),
             ),
             Some(owner) if facts.members.get(owner).is_none_or(|s| s.told.is_err()) => {
-                let text = format!("gateway {name} is with {owner}, which does not answer");
+                let text = format!("gateway {name} is owned by {owner}, which does not answer");
                 found.add(Severity::Error, owner, Subject::Gateway, text);
             }
             Some(_) => {}
@@ -328,7 +328,7 @@ fn addresses(facts: &Facts, found: &mut Found) {
                     others[0],
                     Subject::Address,
                     format!(
-                        "{address} of gateway {name} is on interfaces of {}, and the gateway is with {}",
+                        "{address} of gateway {name} is on interfaces of {}, but the gateway is owned by {}",
                         others.join(", "),
                         owner.unwrap_or("nobody")
                     ),
@@ -336,7 +336,9 @@ fn addresses(facts: &Facts, found: &mut Found) {
             } else if owner.is_some_and(|o| facts.members.get(o).is_some_and(|s| s.told.is_ok()))
                 && holders.is_empty()
             {
-                let text = format!("{address} of gateway {name} is on no interface of its owner");
+                let text = format!(
+                    "{address} of gateway {name} is missing from the interfaces of its owner"
+                );
                 found.add(
                     Severity::Error,
                     owner.unwrap_or_default(),
@@ -399,10 +401,11 @@ fn certificates(facts: &Facts, found: &mut Found) {
             continue;
         }
         let (severity, when) = match told.certificate_ends_ms <= told.unix_ms {
-            true => (Severity::Error, "has ended".to_owned()),
-            false => (Severity::Warning, format!("ends in {left} days")),
+            true => (Severity::Error, "has expired".to_owned()),
+            false => (Severity::Warning, format!("expires in {left} days")),
         };
-        let text = format!("its certificate {when}: no new connections with other members then");
+        let text =
+            format!("its certificate {when}: new connections to other members need a valid one");
         found.add(severity, name, Subject::Certificate, text);
     }
 }
@@ -417,7 +420,8 @@ fn differences(facts: &Facts, found: &mut Found) {
     for (name, abilities) in &facts.abilities {
         for (ability, what) in lacks {
             if !abilities.has(ability) {
-                let text = format!("its data plane cannot do {what}: no member negotiates that");
+                let text =
+                    format!("its data plane does not support {what}: no member negotiates that");
                 found.add(Severity::Info, name, Subject::Abilities, text);
             }
         }
@@ -426,13 +430,14 @@ fn differences(facts: &Facts, found: &mut Found) {
     for (name, level) in &facts.levels {
         if *level < latest {
             let text =
-                "it runs an older version than others: what those add is not used yet".to_owned();
+                "it runs an older version than other members: their new features are not used yet"
+                    .to_owned();
             found.add(Severity::Info, name, Subject::Version, text);
         }
     }
     let keys: BTreeSet<KeyId> = facts.first_keys.values().copied().collect();
     if keys.len() > 1 {
-        let text = "members have different cluster keys first: a rotation is under way, or was left half-done (ctl keys)".to_owned();
+        let text = "members differ in their first cluster key: a rotation is in progress or was left unfinished (ctl keys)".to_owned();
         found.add(Severity::Warning, "", Subject::Keys, text);
     }
     for name in &facts.draining {

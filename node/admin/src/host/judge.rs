@@ -30,7 +30,7 @@ pub(crate) fn judge(host: &Host, policy: &Policy, tun: &str) -> Vec<Finding> {
         add(Severity::Warning, Subject::Names, text);
     }
     for program in &host.programs {
-        let text = format!("{program}, which updown names, is not there, or cannot be run");
+        let text = format!("updown program {program} is missing or not executable");
         add(Severity::Error, Subject::Program, text);
     }
     if let Some((count, most)) = host.tracked
@@ -38,7 +38,7 @@ pub(crate) fn judge(host: &Host, policy: &Policy, tun: &str) -> Vec<Finding> {
         && count >= most - most / 20
     {
         let text = format!(
-            "its firewall tracks {count} connections of {most} that it can (net.netfilter.nf_conntrack_max): packets of new ones are dropped, those of peers included"
+            "its conntrack table holds {count} of at most {most} connections (net.netfilter.nf_conntrack_max): when it is full, new connections are dropped, including those of peers"
         );
         add(Severity::Error, Subject::Firewall, text);
     }
@@ -57,7 +57,7 @@ fn dead_links(host: &Host, policy: &Policy) -> Vec<String> {
     for address in of_gateways.chain(named).map(IpNet::addr) {
         if let Some(link) = link_of(host, address).filter(|link| !link.carries) {
             dead.insert(format!(
-                "{} has no link (cable, switch or the port there): nobody reaches {address} by it",
+                "{} has no link, so {address} is unreachable through it: check the cable and the switch port",
                 link.name
             ));
         }
@@ -83,7 +83,7 @@ fn other_ways(host: &Host, tun: &str) -> Vec<String> {
     let others = others.filter(|_| !host.own_routes_first);
     let say = |(net, by): &(IpNet, String)| {
         format!(
-            "packets for {net} take {by} instead of {tun}: a rule of somebody else's for routing is before ours (ip rule)"
+            "packets for {net} are routed via {by} instead of {tun}: another routing rule takes precedence over ours (ip rule)"
         )
     };
     others.map(say).collect()
@@ -118,7 +118,7 @@ fn filtered(host: &Host, policy: &Policy, tun: &str) -> Vec<String> {
         // If the address is not assigned here yet, its rules may be missing too.
         if (*is_here && !is_by_itself) || by == tun {
             found.insert(format!(
-                "what comes for {local} by {0} from peers such as {peer} is dropped: the way back to them is by {by}, and rp_filter of {0} is 1 (strict); set net.ipv4.conf.{0}.rp_filter to 2",
+                "traffic for {local} on {0} from peers such as {peer} is dropped: the return route is via {by}, and rp_filter of {0} is 1 (strict); set net.ipv4.conf.{0}.rp_filter to 2",
                 link.name
             ));
         }
@@ -150,7 +150,7 @@ fn not_forwarded(host: &Host, policy: &Policy) -> Vec<String> {
     off.filter_map(|((_, setting), v4)| {
         let net = behind.iter().find(|net| net.addr().is_ipv4() == v4)?;
         Some(format!(
-            "{setting} is 0: packets between tunnels and {net} go nowhere"
+            "{setting} is 0: packets between tunnels and {net} are not forwarded"
         ))
     })
     .collect()
@@ -193,7 +193,7 @@ fn circular_names(host: &Host, policy: &Policy) -> Vec<String> {
     let servers: Vec<String> = host.name_servers.iter().map(ToString::to_string).collect();
     match !servers.is_empty() && host.name_servers.iter().all(is_behind) {
         true => vec![format!(
-            "names are looked up at {}, behind a tunnel: unless that is reached without it, too, nobody knows {what} before there is one; expected an address, or the name in /etc/hosts",
+            "the name servers ({}) are behind a tunnel: unless they are also reachable without it, {what} cannot be resolved before the tunnel is up; use an address, or add the name to /etc/hosts",
             servers.join(", ")
         )],
         false => Vec::new(),
@@ -265,7 +265,7 @@ mod tests {
         only(
             |h| h.links[0].carries = false,
             "link",
-            "nobody reaches 192.0.2.2 by it",
+            "192.0.2.2 is unreachable through it",
         );
         // This link would not get the address of a gateway that is currently served elsewhere.
         let bridge = Link {
@@ -280,7 +280,7 @@ mod tests {
         only(
             |h| h.ways[0].1 = "out".into(),
             "routing",
-            "10.10.0.0/16 take out",
+            "10.10.0.0/16 are routed via out",
         );
         // Giving the host's own routes precedence is deliberate.
         assert_eq!(
@@ -290,22 +290,22 @@ mod tests {
         only(
             |h| h.forwards[0] = Some(false),
             "forwarding",
-            "10.10.2.0/24 go nowhere",
+            "10.10.2.0/24 are not forwarded",
         );
         only(
             |h| h.programs.push("/no".into()),
             "updown",
-            "/no, which updown names",
+            "updown program /no is missing",
         );
         only(
             |h| h.tracked = Some((65_000, 65_536)),
             "firewall",
-            "65000 connections",
+            "65000 of at most 65536 connections",
         );
         only(
             |h| h.name_servers = vec![ip("10.10.7.53")],
             "names",
-            "nobody knows remote_addrs of connection \"a\"",
+            "remote_addrs of connection \"a\" cannot be resolved",
         );
         assert_eq!(found(|h| h.name_servers.push(ip("10.10.7.53"))), []);
     }
@@ -331,7 +331,7 @@ mod tests {
         only(
             by("evergate0"),
             "rp_filter",
-            "the way back to them is by evergate0",
+            "the return route is via evergate0",
         );
         only(by("other"), "rp_filter", "conf.out.rp_filter to 2");
         assert_eq!(found(|h| (by("other")(h), h.strict.clear()).1), []);
@@ -339,7 +339,7 @@ mod tests {
         assert_eq!(found(|h| (by("other")(h), alone(h)).1), []);
         // This is detected even if the member is not running.
         let within = |h: &mut Host| h.backs[0].peer = ip("10.10.7.7");
-        only(within, "rp_filter", "is by evergate0");
+        only(within, "rp_filter", "is via evergate0");
         assert_eq!(found(|h| (within(h), h.heed_priority(40_000)).1), []);
         // A member that does not serve the gateway yet.
         let waits = |h: &mut Host| {

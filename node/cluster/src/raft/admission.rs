@@ -81,7 +81,7 @@ impl Admission {
         token: &[u8],
     ) -> Result<Answer, EnrolmentError> {
         let starting =
-            || EnrolmentError::Unavailable("this member is starting, or joins itself".into());
+            || EnrolmentError::Unavailable("this member is still starting or joining".into());
         let raft = self.known.raft().ok_or_else(starting)?;
         let membership = self.known.membership().ok_or_else(starting)?;
         let roster = self.known.latest();
@@ -107,7 +107,7 @@ impl Admission {
             return Ok(Answer::Admitted(roster));
         }
         let Some(token) = JoinToken::from_slice(token) else {
-            let why = format!("{name:?} is no member: to join it needs a token");
+            let why = format!("{name:?} is not a member: it needs a token to join");
             return Err(self.refuse(name, &why));
         };
         self.admit(&raft, name, node, &token, roster).await
@@ -135,7 +135,7 @@ impl Admission {
                 return Ok(Answer::Ask(roster));
             }
             return Err(EnrolmentError::Unavailable(
-                "this member does not lead, and knows no such token".into(),
+                "this member is not the leader and does not know this token".into(),
             ));
         }
         raft.ensure_linearizable(openraft::ReadPolicy::ReadIndex)
@@ -179,7 +179,7 @@ impl Admission {
     async fn commit(&self, command: Command) -> Result<Outcome, EnrolmentError> {
         let proposed = tokio::time::timeout(COMMIT, self.shared.propose(vec![command])).await;
         let outcomes = proposed
-            .map_err(|_| EnrolmentError::Unavailable("most members do not answer".into()))?
+            .map_err(|_| EnrolmentError::Unavailable("no quorum".into()))?
             .map_err(|e| EnrolmentError::Unavailable(e.to_string()))?;
         let none = || EnrolmentError::Internal("a command has no outcome".into());
         outcomes.into_iter().next().ok_or_else(none)
@@ -190,7 +190,7 @@ impl Admission {
         match wrong.get(name) {
             Some((since, count)) if *count >= WRONG_TOKENS && since.elapsed() < WRONG_TOKENS_IN => {
                 Err(EnrolmentError::TooManyAttempts(format!(
-                    "too many tokens of {name:?} were wrong: none is looked at for {} s",
+                    "too many wrong tokens for {name:?}: further attempts are refused for {} s",
                     WRONG_TOKENS_IN.as_secs()
                 )))
             }
@@ -235,7 +235,7 @@ async fn take_in_again(
         event = "member-rejoins",
         member = node.name,
         node = id,
-        "{:?} lost what it had, and joins again as another node",
+        "{:?} lost its state and rejoins with a new node ID",
         node.name
     );
     let change = ChangeMembers::Batch(vec![

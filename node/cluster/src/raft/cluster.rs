@@ -77,7 +77,7 @@ pub enum ClusterError {
     #[error("there is no member {0:?}")]
     NoSuchMember(String),
     /// Leadership cannot be transferred, because no other voter answers.
-    #[error("no other voter answers that could lead")]
+    #[error("no other voter is reachable to take over leadership")]
     NoOtherVoter,
     /// A command was not committed.
     #[error(transparent)]
@@ -300,7 +300,7 @@ impl Cluster {
         tracing::info!(
             event = "stepping-down",
             member = next,
-            "this member lets {next:?} lead"
+            "transferring leadership to {next:?}"
         );
         let transferred = self.transfer_leader(&next).await;
         if transferred.is_err()

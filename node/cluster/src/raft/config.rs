@@ -87,8 +87,10 @@ pub enum JoinError {
     Refused(String),
     /// This member's data belongs to a superseded generation of the cluster.
     #[error(
-        "generation {later} of this cluster has begun, and this member is of generation {own}: what it has is out of date, and it serves nothing with it. To take \
-         part again it needs a token (`evergate ctl member add`) and an empty state_dir; if `evergate recover` did not come to its end here, run that again"
+        "generation {later} of this cluster has begun, but this member belongs to generation \
+         {own}: its state is out of date, so it serves nothing. To rejoin, it needs a token \
+         (`evergate ctl member add`) and an empty state_dir; if `evergate recover` was \
+         interrupted here, run it again"
     )]
     Superseded {
         /// This member's generation number.
@@ -137,18 +139,21 @@ impl RaftConfig {
         let own = self.members.iter().filter(|n| n.name == self.name).count();
         if let Some(entrance) = &self.entrance {
             if self.links.is_none() || self.credentials.is_none() {
-                return wrong("to join a cluster needs links and credentials".into());
+                return wrong("joining a cluster needs links and credentials".into());
             }
             if entrance.addresses.is_empty() {
-                return wrong("to join a cluster needs the address of a member".into());
+                return wrong("joining a cluster needs the address of a member".into());
             }
         } else if own != 1 {
-            return wrong(format!("{:?} must be among the members once", self.name));
+            return wrong(format!(
+                "{:?} must be listed in members exactly once",
+                self.name
+            ));
         }
         let mut names: Vec<_> = self.members.iter().map(|n| &n.name).collect();
         names.sort_unstable();
         if names.windows(2).any(|pair| pair[0] == pair[1]) {
-            return wrong("two members have one name".into());
+            return wrong("two members have the same name".into());
         }
         if self.members.len() > 1 && (self.links.is_none() || self.credentials.is_none()) {
             return wrong("several members need links and credentials".into());

@@ -122,8 +122,9 @@ pub(super) async fn nobody_greets(
     match time::timeout(GREETING, heard.wait_for(|greeted| *greeted)).await {
         Err(_) => Ok(()),
         Ok(_) => Err(JoinError::Config(format!(
-            "{} is empty, and {:?} is to form a cluster alone; but members of a cluster take it for one of theirs: it has lost what it had. \
-             Name their addresses in `join`, in the place of `members`",
+            "{} is empty and {:?} is configured to form a cluster alone, but an existing cluster \
+             lists it as a member: it has lost its state. Replace `members` with `join` and the \
+             addresses of that cluster's members",
             config.storage, config.name
         ))),
     }
@@ -170,7 +171,7 @@ async fn meet(
             // Their member list differs from ours.
             (_, Some((node, status))) => {
                 return Err(JoinError::Refused(format!(
-                    "{:?} says: {}; a member that is new needs a token (`evergate ctl member add`)",
+                    "{:?} says: {}; a new member needs a token (`evergate ctl member add`)",
                     node.name,
                     status.message()
                 )));
@@ -215,7 +216,7 @@ async fn enter(
                         return Err(JoinError::Refused(why));
                     }
                     if why != said {
-                        tracing::info!(event = "join-waits", "not let in yet: {why}");
+                        tracing::info!(event = "join-waits", "not admitted yet: {why}");
                         said = why;
                     }
                 }
@@ -253,7 +254,7 @@ async fn join(configured: Vec<Node>, request: JoinRequest, peers: Peers, known: 
             match answer.and_then(|reply| Ok(decode::<Roster>(&reply.members)?)) {
                 Ok(roster) => known.tell(roster),
                 Err(status) => {
-                    tracing::debug!(member = node.name, %status, "not taken in yet");
+                    tracing::debug!(member = node.name, %status, "join request not accepted yet");
                 }
             }
         }
@@ -280,7 +281,7 @@ pub(super) fn random() -> Result<u64, JoinError> {
     let mut bytes = [0; 8];
     SystemRandom::new()
         .fill(&mut bytes)
-        .map_err(|_| JoinError::Config("the system has no randomness".into()))?;
+        .map_err(|_| JoinError::Config("the system's random number generator failed".into()))?;
     Ok(u64::from_be_bytes(bytes))
 }
 
@@ -372,8 +373,8 @@ fn is_alone(config: &RaftConfig, own: NodeId, stored: &Membership) -> Result<boo
     };
     if !alone && config.credentials.is_none() {
         return Err(JoinError::Config(format!(
-            "what is stored in {} is of a member of a cluster ({}), and the configuration of one that is alone: configure the cluster, or \
-             move the directory away",
+            "the state in {} belongs to a cluster member ({}), but the configuration is \
+             standalone: configure the cluster, or move the directory away",
             config.storage,
             names.join(", ")
         )));
@@ -381,7 +382,7 @@ fn is_alone(config: &RaftConfig, own: NodeId, stored: &Membership) -> Result<boo
     let unreachable = stored.nodes().any(|(_, n)| n.address.is_empty());
     if unreachable && (config.members.len() > 1 || config.entrance.is_some()) {
         return Err(JoinError::Config(format!(
-            "what is stored in {} is of a member that was alone, and the configuration of one of several: move the directory away",
+            "the state in {} belongs to a standalone member, but the configuration is for a cluster: move the directory away",
             config.storage
         )));
     }

@@ -191,7 +191,7 @@ async fn replay(
     for (index, bytes) in entries {
         let entry = decode(index, &bytes).ok_or_else(|| StoreError::Damaged {
             path: PathBuf::from(storage.to_string()),
-            what: format!("entry {index} cannot be understood"),
+            what: format!("entry {index} cannot be decoded"),
         })?;
         if Some(entry.log_id) > applied {
             all.push(entry);

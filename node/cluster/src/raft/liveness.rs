@@ -26,7 +26,7 @@ use tokio::{
 const WARM: Duration = Duration::from_secs(1);
 
 /// The failure message of a removed member.
-const REMOVED_TEXT: &str = "this member was removed from the cluster: to come back it needs a new token and an empty state_dir";
+const REMOVED_TEXT: &str = "this member was removed from the cluster: to rejoin, it needs a new token and an empty state_dir";
 
 /// Initial and maximum number of heartbeats without a quorum response after which a leader pauses
 /// them. The count doubles each time no other leader is elected, so that pauses do not stall a
@@ -127,7 +127,7 @@ impl Keeper {
     fn removed(&self) {
         tracing::error!(
             event = "removed",
-            "this member was removed from the cluster and serves nothing: to come back it needs a new token and an empty state_dir"
+            "this member was removed from the cluster and serves nothing: to rejoin, it needs a new token and an empty state_dir"
         );
         self.shared.failed.set(REMOVED_TEXT);
     }
@@ -156,7 +156,7 @@ async fn be_quiet(raft: Raft, cluster: Cluster) {
             continue;
         }
         tracing::info!(
-            "most members do not answer this leader: it is quiet, so that they can elect another one"
+            "this leader has no quorum: it stays silent so that the others can elect a new leader"
         );
         raft.runtime_config().heartbeat(false);
         let until = Instant::now() + pace.election_max * 3;

@@ -326,7 +326,7 @@ fn ended() -> io::Error {
 }
 
 fn damaged(index: u64) -> io::Error {
-    io::Error::other(format!("entry {index} of the log is not as it was written"))
+    io::Error::other(format!("log entry {index} is corrupt"))
 }
 
 /// Decodes a stored entry and checks its index.
@@ -368,9 +368,9 @@ fn load(
     };
     for (index, bytes) in stored {
         let entry: Entry = postcard::from_bytes(&bytes)
-            .map_err(|_| damaged(format!("entry {index} cannot be understood")))?;
+            .map_err(|_| damaged(format!("entry {index} cannot be decoded")))?;
         if entry.index() != index {
-            return Err(damaged(format!("entry {index} says that it is another")));
+            return Err(damaged(format!("entry {index} has the wrong index")));
         }
         memory.insert(entry);
         memory.shed();

@@ -307,7 +307,7 @@ impl Machine {
 
     fn apply_batch(&mut self, batch: &Batch, at: &LogId) -> io::Result<()> {
         if !self.is_next(batch) {
-            tracing::debug!(%batch, "not the next one, ignored");
+            tracing::debug!(%batch, "ignored an out-of-sequence batch");
             return Ok(());
         }
         self.bytes += batch.sealed.len() as u64;
@@ -370,7 +370,7 @@ impl Machine {
         // wrote this log.
         entry.ok_or_else(|| {
             io::Error::other(format!(
-                "{batch} cannot be understood; another version of the program wrote it"
+                "{batch} cannot be decoded; another version of the program wrote it"
             ))
         })
     }
@@ -451,7 +451,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
                 .map_err(io::Error::other)?;
             if head.applied != described.last_log_id || head.membership != described.last_membership
             {
-                return Err(io::Error::other("a snapshot is not what it is said to be"));
+                return Err(io::Error::other("a snapshot does not match its metadata"));
             }
             snapshots
                 .write(&described, &snapshot)

@@ -70,7 +70,7 @@ pub(crate) async fn start(config: RaftConfig) -> Result<(Arc<Shared>, Cluster, L
         .thread_name("raft")
         .enable_all()
         .build()
-        .map_err(|e| JoinError::System("no runtime for raft", e))?;
+        .map_err(|e| JoinError::System("cannot create the raft runtime", e))?;
     let (ready, started) = oneshot::channel();
     let abort = Arc::new(Notify::new());
     let aborted = Arc::clone(&abort);
@@ -78,10 +78,10 @@ pub(crate) async fn start(config: RaftConfig) -> Result<(Arc<Shared>, Cluster, L
     thread::Builder::new()
         .name("raft-member".into())
         .spawn(move || live(runtime, config, ready, &aborted))
-        .map_err(|e| JoinError::System("no thread for raft", e))?;
+        .map_err(|e| JoinError::System("cannot start the raft thread", e))?;
     let (shared, cluster) = started
         .await
-        .map_err(|_| JoinError::Raft("it ended while it started".into()))??;
+        .map_err(|_| JoinError::Raft("it stopped during startup".into()))??;
     Ok((shared, cluster, Life { abort }))
 }
 
@@ -323,7 +323,7 @@ fn open_links(source: LinkSource) -> Result<Arc<dyn Links>, JoinError> {
 fn listen(tasks: &mut JoinSet<()>, links: Arc<dyn Links>, tls: Tls, handler: Handler) {
     tasks.spawn(async move {
         if let Err(error) = serve(links, tls, handler).await {
-            tracing::error!(%error, "members are no longer answered");
+            tracing::error!(%error, "no longer accepting requests from members");
         }
     });
 }
@@ -347,7 +347,7 @@ fn start_gathering(
             // The member may be gone already.
             let _ = done.send(());
         })
-        .map_err(|e| JoinError::System("no thread for proposals", e))?;
+        .map_err(|e| JoinError::System("cannot start the proposal thread", e))?;
     Ok(gathered)
 }
 
@@ -366,7 +366,7 @@ impl Member {
         // Stop the observers first, so that they do not report Raft's shutdown as a failure.
         self.tasks.shutdown().await;
         if let Err(error) = self.raft.shutdown().await {
-            tracing::warn!(%error, "raft did not end well");
+            tracing::warn!(%error, "raft did not shut down cleanly");
         }
     }
 
@@ -382,7 +382,7 @@ impl Member {
                 tracing::warn!(
                     batches,
                     commands,
-                    "{commands} commands were proposed and not committed before the end: most members do not answer"
+                    "{commands} commands were proposed and not committed before shutdown: no quorum"
                 );
                 return;
             }
@@ -401,7 +401,7 @@ impl Member {
             return;
         };
         if let Err(error) = self.cluster.transfer_leader(&next.name).await {
-            tracing::debug!(%error, "leadership is not handed over");
+            tracing::debug!(%error, "leadership transfer failed");
         }
     }
 }
@@ -438,7 +438,7 @@ async fn observe(raft: Raft, leader: watch::Sender<Option<Leader>>, shared: Arc<
             tracing::error!("raft is gone: this member must stop serving");
             return shared
                 .failed
-                .set("raft ended by itself, which is a fault of the program");
+                .set("raft stopped unexpectedly; this is a bug");
         }
     }
 }

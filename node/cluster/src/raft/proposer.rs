@@ -128,7 +128,7 @@ impl Forwarder {
                         // only once.
                         let first = self.own.window.first();
                         if first.is_some() && first == waiting_for {
-                            tracing::debug!(?first, "proposals are sent again");
+                            tracing::debug!(?first, "resending proposals");
                             next = 0;
                         }
                         waiting_for = first;
@@ -157,7 +157,7 @@ impl Forwarder {
         let (batches, receiver) = mpsc::channel(1);
         let broken = Arc::clone(broken);
         let ended = move |status: &dyn std::fmt::Display| {
-            tracing::debug!(%status, "the leader takes no more proposals");
+            tracing::debug!(%status, "the leader no longer accepts proposals");
             broken.notify_one();
         };
         let call = if leader.id == self.own.member {
@@ -165,7 +165,7 @@ impl Forwarder {
             let batches = ReceiverStream::new(receiver).map(Ok);
             tokio::spawn(async move {
                 match log_batches::<BatchRejected>(&raft, batches).await {
-                    Ok(()) => ended(&"there are no more"),
+                    Ok(()) => ended(&"end of the proposal stream"),
                     Err(error) => ended(&error),
                 }
             })

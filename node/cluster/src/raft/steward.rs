@@ -210,7 +210,7 @@ pub(super) async fn run(cluster: Cluster, shared: Arc<Shared>) {
             warn!(
                 event = "membership-failed",
                 ?step,
-                "the members are not changed yet: {why}"
+                "membership change not applied yet: {why}"
             );
             time::sleep(PERIOD * 5).await;
         }
@@ -222,14 +222,14 @@ pub(super) async fn run(cluster: Cluster, shared: Arc<Shared>) {
 async fn finish(cluster: &Cluster) {
     info!(
         event = "members-change",
-        "a change of the members that a former leader began is finished"
+        "completing a membership change started by a former leader"
     );
     // An empty change only leaves the joint configuration.
     let nobody = ChangeMembers::AddVoterIds(BTreeSet::new());
     if let Err(why) = cluster.change(nobody).await {
         warn!(
             event = "membership-failed",
-            "the members are not changed yet: {why}"
+            "membership change not applied yet: {why}"
         );
         time::sleep(PERIOD * 5).await;
     }
@@ -244,7 +244,7 @@ async fn take(cluster: &Cluster, shared: &Shared, step: Step) -> Result<(), Clus
                 member = node.name,
                 node = id,
                 address = node.address,
-                "{:?} learns what the cluster has",
+                "adding {:?} as a learner",
                 node.name
             );
             cluster.add_learner(id, node).await
@@ -275,7 +275,7 @@ async fn take(cluster: &Cluster, shared: &Shared, step: Step) -> Result<(), Clus
                 event = "members-change",
                 votes = named.collect::<Vec<_>>().join(" "),
                 ?gone,
-                "voters come, or members go"
+                "adding voters or removing members"
             );
             let of = |votes: bool| -> BTreeSet<NodeId> {
                 let gone = gone.iter().filter(|(_, v)| **v == votes);

@@ -19,7 +19,7 @@ use std::{
 /// A call came from a member of another generation of the cluster.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "this is generation {} of the cluster, and the other member is of generation {}",
+    "this is generation {} of the cluster, but the other member belongs to generation {}",
     own.number,
     theirs.number
 )]
@@ -134,7 +134,7 @@ impl Succession {
             "{why}"
         );
         if let Err(error) = self.log.supersede(later).await {
-            tracing::warn!(%error, "that this generation is over could not be noted");
+            tracing::warn!(%error, "cannot record that this generation is superseded");
         }
         self.failed.set(&why);
     }

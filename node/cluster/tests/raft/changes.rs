@@ -289,7 +289,7 @@ async fn members_and_those_that_are_alone_are_not_mixed_up() {
     config.members.retain(|m| m.name == "m0");
     let refused = within(Replica::join(config)).await.unwrap_err();
     let text = refused.to_string();
-    assert!(text.contains("of a member of a cluster (m"), "{text}");
+    assert!(text.contains("belongs to a cluster member (m"), "{text}");
 
     lab.wipe(1);
     let RaftConfig {
@@ -305,7 +305,9 @@ async fn members_and_those_that_are_alone_are_not_mixed_up() {
     within(alone.close()).await;
     let refused = within(lab.start(1)).await.unwrap_err();
     assert!(
-        refused.to_string().contains("of a member that was alone"),
+        refused
+            .to_string()
+            .contains("belongs to a standalone member"),
         "{refused}"
     );
 }

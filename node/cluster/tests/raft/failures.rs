@@ -188,7 +188,10 @@ async fn a_member_whose_raft_panics_says_so_and_the_others_go_on() {
     assert!(within(break_raft(broken.cluster())).await);
     let mut failed = broken.failed();
     let why = within(failed.wait_for(Option::is_some)).await.unwrap();
-    assert!(why.as_ref().unwrap().contains("raft ended"), "{why:?}");
+    assert!(
+        why.as_ref().unwrap().contains("raft stopped unexpectedly"),
+        "{why:?}"
+    );
     drop(why);
     // Proposals fail rather than hang.
     assert!(within(broken.propose(taking(1, 1))).await.is_err());

@@ -153,7 +153,7 @@ async fn a_founder_that_lost_its_disk_forms_no_second_cluster() {
     config.members.truncate(1);
     let error = within(Replica::join(config)).await.unwrap_err();
     assert!(matches!(error, JoinError::Config(_)), "{error}");
-    assert!(error.to_string().contains("it has lost what it had"));
+    assert!(error.to_string().contains("it has lost its state"));
     // Configured as a joiner, it returns without a token.
     let config = lab.joiner(0, &[1, 2], None);
     let back = within(Replica::join(config)).await.unwrap();
@@ -251,7 +251,7 @@ async fn a_token_is_for_one_member_and_once() {
     let config = lab.joiner(2, &[0], Some(token.clone()));
     refused(
         within(Replica::join(config)).await.unwrap_err(),
-        "is another one",
+        "does not match",
     );
     // An expired token.
     let late = invite(&one, &lab, 3, |e| {
@@ -327,10 +327,7 @@ async fn wrong_tokens_are_counted() {
         let config = lab.joiner(1, &[0], Some(JoinToken::generate().unwrap()));
         last = within(Replica::join(config)).await.unwrap_err().to_string();
     }
-    assert!(
-        last.contains("too many tokens of \"m1\" were wrong"),
-        "{last}"
-    );
+    assert!(last.contains("too many wrong tokens for \"m1\""), "{last}");
     let config = lab.joiner(1, &[0], Some(right));
     let refused = within(Replica::join(config)).await.unwrap_err().to_string();
     assert!(refused.contains("too many"), "{refused}");

@@ -20,7 +20,7 @@ pub(super) fn review(policy: &Policy, now: UnixMillis) -> Vec<Concern> {
         let name = &authority.name;
         if let Some((severity, when)) = age_of(authority, now) {
             let text = format!(
-                "the certificate of authority {name:?} {when}: whom it vouches for is refused then"
+                "the certificate of authority {name:?} {when}: certificates from this CA are refused while it is invalid"
             );
             all.push(Concern::new(severity, "authority", name, text));
         }
@@ -43,18 +43,18 @@ pub fn age(
     if ends <= now {
         return Some((
             Severity::Error,
-            format!("ended {} days ago", days(ends, now)),
+            format!("expired {} days ago", days(ends, now)),
         ));
     }
     if now < begins {
         let text = format!(
-            "begins in {} days, or the clock is wrong",
+            "becomes valid in {} days, or the clock is wrong",
             days(now, begins)
         );
         return Some((Severity::Error, text));
     }
     let left = days(now, ends);
-    (left < SOON_DAYS).then(|| (Severity::Warning, format!("ends in {left} days")))
+    (left < SOON_DAYS).then(|| (Severity::Warning, format!("expires in {left} days")))
 }
 
 fn age_of(authority: &Authority, now: UnixMillis) -> Option<(Severity, String)> {
@@ -94,7 +94,7 @@ fn of_connection(connection: &Connection, now: UnixMillis) -> Vec<(Severity, Str
         let issuers = authorities.iter().filter_map(|a| age_of(a, now));
         all.extend(issuers.map(|(severity, when)| {
             let text = format!(
-                "a certificate among the cacerts of connection {name:?} {when}: whom it vouches for is refused then"
+                "a certificate among the cacerts of connection {name:?} {when}: certificates from this CA are refused while it is invalid"
             );
             (severity, text)
         }));
@@ -104,7 +104,7 @@ fn of_connection(connection: &Connection, now: UnixMillis) -> Vec<(Severity, Str
         let ages = pinned.filter_map(|c| age((c.not_before, c.not_after), now));
         all.extend(ages.map(|(severity, when)| {
             let text = format!(
-                "a certificate of the peer of connection {name:?} {when}: it is refused then"
+                "a certificate of the peer of connection {name:?} {when}: it is refused while it is invalid"
             );
             (severity, text)
         }));
@@ -131,10 +131,13 @@ fn of_ours(
     let ages = parsed.into_iter().enumerate().filter_map(move |(at, c)| {
         let whose = match at {
             0 => "our certificate",
-            _ => "a certificate between ours and its authority",
+            _ => "an intermediate certificate in our chain",
         };
         let (severity, when) = age((c.not_before, c.not_after), now)?;
-        Some((severity, format!("{whose} {when}: peers refuse us then")))
+        Some((
+            severity,
+            format!("{whose} {when}: peers refuse us while it is invalid"),
+        ))
     });
     misses.into_iter().chain(ages)
 }
@@ -198,17 +201,17 @@ mod tests {
         only(
             &said("gw.test", (2030, 20), 11),
             "Warning connection.c",
-            "our certificate ends in 9 days",
+            "our certificate expires in 9 days",
         );
         only(
             &said("gw.test", (2030, 20), 23),
             this,
-            "our certificate ended 3 days ago",
+            "our certificate expired 3 days ago",
         );
         only(
             &said("gw.test", (2031, 1), 7),
             this,
-            "begins in 3 days, or the clock is wrong",
+            "becomes valid in 3 days, or the clock is wrong",
         );
         only(
             &said("vpn.test", (2031, 1), 11),
@@ -227,7 +230,7 @@ mod tests {
         assert_eq!(age(lasts, at(2030, 5)), None);
         assert_eq!(
             age(lasts, at(2031, 1)),
-            Some((Severity::Error, "ended 0 days ago".to_owned()))
+            Some((Severity::Error, "expired 0 days ago".to_owned()))
         );
     }
 }

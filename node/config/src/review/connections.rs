@@ -23,7 +23,7 @@ pub(super) fn review(policy: &Policy) -> Vec<Concern> {
         let name = &connection.name;
         if let Some(first) = before.taking(connection) {
             let text = format!(
-                "connection {name:?} is for no peer that begins: {:?}, which stands before it, takes them all",
+                "connection {name:?} is never selected as responder: the earlier connection {:?} matches all its peers",
                 first.name
             );
             add(Severity::Warning, text);
@@ -31,7 +31,7 @@ pub(super) fn review(policy: &Policy) -> Vec<Concern> {
         before.add(connection);
         if is_nowhere(connection, policy) {
             let text = format!(
-                "connection {name:?} is served nowhere: its local_addrs have no outer address of a virtual gateway"
+                "connection {name:?} is never served: its local_addrs include no outer address of a virtual gateway"
             );
             add(Severity::Error, text);
         }
@@ -136,7 +136,7 @@ fn unnamed(connection: &Connection, policy: &Policy) -> Option<String> {
     };
     if !raw_keys.is_empty() {
         return Some(format!(
-            "connection {name:?} knows its peers by pubkeys, and has no remote.id: who has one of the keys may call himself anything, also like another peer of it"
+            "connection {name:?} authenticates peers by pubkeys and has no remote.id: the holder of any of the keys can claim any identity, including another peer's"
         ));
     }
     // An intermediate CA and its issuer count as one party.
@@ -151,7 +151,7 @@ fn unnamed(connection: &Connection, policy: &Policy) -> Option<String> {
         .collect();
     (roots.len() > 1).then(|| {
         format!(
-            "connection {name:?} trusts {} authorities, and has no remote.id: each of them can name a peer like one of another's, who then gets its address",
+            "connection {name:?} trusts {} CAs and has no remote.id: any of them can certify the identity of another CA's peer, and the holder then gets that peer's address",
             roots.len()
         )
     })
@@ -185,9 +185,8 @@ fn of_child(connection: &Connection, child: &ChildConfig) -> Vec<(Severity, Stri
         .iter()
         .find(|net| net.prefix_len() > 0 && local.contains(net));
     if let Some(net) = both {
-        let text = format!(
-            "{name} has {net} on both sides: what is for our own side's hosts goes into the tunnel"
-        );
+        let text =
+            format!("{name} has {net} on both sides: traffic for local hosts goes into the tunnel");
         all.push((Severity::Warning, text));
     }
     for (key, templates) in [
@@ -196,7 +195,7 @@ fn of_child(connection: &Connection, child: &ChildConfig) -> Vec<(Severity, Stri
     ] {
         if templates.len() > MAX_SELECTORS {
             let text = format!(
-                "{name} has {} selectors in {key}: peers take {MAX_SELECTORS}, so that some are never carried",
+                "{name} has {} selectors in {key}: peers accept at most {MAX_SELECTORS}, so some are never negotiated",
                 templates.len()
             );
             all.push((Severity::Error, text));
@@ -205,7 +204,7 @@ fn of_child(connection: &Connection, child: &ChildConfig) -> Vec<(Severity, Stri
     let is_of_one = matches!(connection.remote_id, IdPattern::Exact(_));
     if !connection.pools.is_empty() && !is_of_one && !remote.is_empty() {
         let text = format!(
-            "{name} gives each peer all of {}, though they have addresses of pools: any of them can take the others' traffic, expected remote_ts = [\"dynamic\"]",
+            "{name} gives each peer all of {}, though peers get addresses from pools: any of them can take the others' traffic, expected remote_ts = [\"dynamic\"]",
             remote[0]
         );
         all.push((Severity::Warning, text));
@@ -246,12 +245,12 @@ mod tests {
             only(
                 &two(roaming, second),
                 "connection.b",
-                "\"a\", which stands before it, takes them all",
+                "the earlier connection \"a\" matches all its peers",
             );
         }
         nothing(&two("remote.id = 'b.test'", roaming));
         let one = "remote.id = 'b.test'";
-        only(&two(one, one), "connection.b", "takes them all");
+        only(&two(one, one), "connection.b", "matches all its peers");
         for second in [
             "remote.id = 'b.other'",
             "",
@@ -264,7 +263,7 @@ mod tests {
         only(
             &two(&from("192.0.2.0/24"), &from("192.0.2.7")),
             "connection.b",
-            "takes them all",
+            "matches all its peers",
         );
         nothing(&two(&from("192.0.2.7"), &from("192.0.2.0/24")));
         nothing(&two(&from("192.0.2.7"), "remote_addrs = ['peer.test']"));
@@ -278,7 +277,7 @@ mod tests {
                 "[connections.a]\nlocal_addrs = ['{local}']\n[connections.a.children.x]\n{SECRET}{gateways}"
             )
         };
-        only(&with("192.0.2.3"), "connection.a", "is served nowhere");
+        only(&with("192.0.2.3"), "connection.a", "is never served");
         nothing(&with("192.0.2.2"));
         nothing(&with("192.0.2.0/24"));
     }

@@ -14,7 +14,7 @@ pub(super) fn review(policy: &Policy) -> Vec<Concern> {
     let mut all: Vec<Concern> = lacking
         .map(|c| {
             let text = format!(
-                "no secret fits connection {:?}: its peers cannot authenticate",
+                "no secret matches connection {:?}: its peers cannot authenticate",
                 c.name
             );
             Concern::new(Severity::Error, "connection", &c.name, text)
@@ -143,7 +143,7 @@ fn unused(policy: &Policy) -> Vec<Concern> {
     let mut all: Vec<Concern> = secrets
         .map(|s| {
             let text = format!(
-                "secret {:?} fits no connection: nobody whom its ids name can authenticate with it",
+                "secret {:?} matches no connection: none of its ids can authenticate with it",
                 s.name
             );
             Concern::new(Severity::Warning, "secret", &s.name, text)
@@ -160,7 +160,7 @@ fn unused(policy: &Policy) -> Vec<Concern> {
     let keys = policy.private_keys.iter();
     all.extend(keys.filter(|k| !signing.contains(&k.name[..])).map(|k| {
         let text = format!(
-            "the private key {:?} belongs to nothing that a connection names in certs or pubkeys",
+            "the private key {:?} matches nothing in any connection's certs or pubkeys",
             k.name
         );
         Concern::new(Severity::Warning, "secret", &k.name, text)
@@ -178,7 +178,7 @@ mod tests {
 
     #[test]
     fn each_connection_needs_a_secret() {
-        only(TWO, "connection.b", "no secret fits connection \"b\"");
+        only(TWO, "connection.b", "no secret matches connection \"b\"");
         for ids in [
             "['bob@staff.test']",
             "['gw.test']",
@@ -201,7 +201,7 @@ mod tests {
             match ids.contains('*') {
                 // There may be such a peer of the connection that has a pattern.
                 true => nothing(&more),
-                false => only(&more, "secret.c", "fits no connection"),
+                false => only(&more, "secret.c", "matches no connection"),
             }
         }
         nothing("[secrets.c]\nids = ['c.test']\nsecret = 'm'");

@@ -96,7 +96,7 @@ file = 'gw.key'
     for (text, expected) in [
         (
             text.replace("['gw.pub', 'gw", "['own.pem', 'gw"),
-            "own.pem is no public key",
+            "own.pem is not a usable public key",
         ),
         (
             text.replace("gw.key", "other.key"),
@@ -185,7 +185,7 @@ fn what_does_not_fit_together_is_said() {
         (good.replace("gw.key", "missing.key"), "cannot read"),
         (
             good.replace("gw.key", "root.pem"),
-            "root.pem is no private key that can be used",
+            "root.pem is not a usable private key",
         ),
         (good.replace("chain.pem", "gw.key"), "the certificate in"),
         (good.replace("chain.pem", "empty.pem"), "the certificate in"),
@@ -199,7 +199,7 @@ fn what_does_not_fit_together_is_said() {
         ),
         (
             good.replace("root.pem", "own.pem"),
-            "own.pem is no authority",
+            "own.pem is not a CA certificate",
         ),
         (
             good.replace("certs = ['chain.pem']", "certs = []"),
@@ -212,7 +212,7 @@ fn what_does_not_fit_together_is_said() {
         ),
         (
             good.replace("'pubkey'", "'eap'"),
-            "not a method of authentication",
+            "not a supported authentication method",
         ),
         (
             good.replace("'always'", "'perhaps'"),

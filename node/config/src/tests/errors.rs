@@ -73,12 +73,12 @@ fn wrong_values_are_refused_where_they_stand() {
         (
             "dpd_delay = 30",
             13,
-            "a number stands here, expected a duration such as",
+            "found a number, expected a duration such as",
         ),
         (
             "local_addrs = ['192.0.2.1', 'host']",
             29,
-            "\"host\" is no address (names are not resolved), expected an IP",
+            "\"host\" is not an address (names are not resolved), expected an IP",
         ),
         (
             "remote_addrs = ['peer.example', '192.0.2.300']",
@@ -98,7 +98,7 @@ fn wrong_values_are_refused_where_they_stand() {
         (
             "local = { auth = 'eap' }",
             18,
-            "\"eap\" is not a method of authentication that is supported, expected \"psk\"",
+            "\"eap\" is not a supported authentication method, expected \"psk\"",
         ),
         (
             "remote_port = 70000",
@@ -156,17 +156,17 @@ fn wrong_values_of_children_are_refused_where_they_stand() {
         (
             "dpd_action = 'hold'",
             14,
-            "\"hold\" is no action for silent peers, expected \"clear\", \"trap\" or \"restart\"",
+            "\"hold\" is not a DPD action, expected \"clear\", \"trap\" or \"restart\"",
         ),
         (
             "close_action = 'trap'",
             16,
-            "close_action needs a peer to go to, expected a single address or a name in remote_addrs",
+            "close_action needs a peer to connect to, expected a single address or a name in remote_addrs",
         ),
         (
             "start_action = 'start'",
             16,
-            "start_action needs a peer to go to, expected a single address or a name in remote_addrs",
+            "start_action needs a peer to connect to, expected a single address or a name in remote_addrs",
         ),
         (
             "replay_window = 1",
@@ -176,7 +176,7 @@ fn wrong_values_of_children_are_refused_where_they_stand() {
         (
             "life_time = '30m'",
             13,
-            "life_time is not longer than rekey_time, expected time to rekey",
+            "life_time is not longer than rekey_time, expected a margin for rekeying",
         ),
     ];
     for (line, column, expected) in in_child {
@@ -191,7 +191,7 @@ fn wrong_documents_are_refused_where_they_are_wrong() {
     let cases = [
         (
             "[member]\nname = ''",
-            "1:1: error: \"\" is no name for a member, expected 1 to 64 printable characters",
+            "1:1: error: \"\" is not a valid name for a member, expected 1 to 64 printable characters",
         ),
         (
             "[member]\nstate_dir = '/x'",
@@ -235,7 +235,7 @@ fn wrong_documents_are_refused_where_they_are_wrong() {
         ),
         (
             "[connections.c]\nunique = 'yes'",
-            "2:10: error: \"yes\" is not a policy of uniqueness, expected",
+            "2:10: error: \"yes\" is not a uniqueness policy, expected",
         ),
         (
             "[connections.c.children.n]\nrekey_packets = 9\nlife_packets = 9",
@@ -251,7 +251,7 @@ fn wrong_documents_are_refused_where_they_are_wrong() {
         ),
         (
             "[limits]\nhalf_open = 0",
-            "1:1: error: half_open is zero, expected how many",
+            "1:1: error: half_open is zero, expected the maximum number",
         ),
     ];
     all_refused(&cases);
@@ -330,7 +330,7 @@ fn wrong_secrets_and_references_are_refused_where_they_are_wrong() {
         ),
         (
             "[connections.\"\"]",
-            "1:14: error: \"\" is no name for a connection, expected 1 to 64",
+            "1:14: error: \"\" is not a valid name for a connection, expected 1 to 64",
         ),
         (
             "connections = 1",
@@ -396,7 +396,7 @@ fn times_between_repetitions_stay_reasonable() {
     ] {
         let message = refused(&format!("[retransmit]\n{wrong}"));
         assert!(
-            message.starts_with("1:1: error: these times cannot be used, expected a timeout"),
+            message.starts_with("1:1: error: invalid timing, expected a timeout"),
             "{wrong}: {message}"
         );
     }

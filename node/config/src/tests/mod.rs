@@ -307,8 +307,8 @@ fn what_is_probably_not_meant_is_a_warning() {
     assert_eq!(
         warnings(no_secret),
         [
-            "1:14: warning: no secret fits connection \"c\": its peers cannot authenticate",
-            "4:10: warning: secret \"s\" fits no connection: nobody whom its ids name can authenticate with it"
+            "1:14: warning: no secret matches connection \"c\": its peers cannot authenticate",
+            "4:10: warning: secret \"s\" matches no connection: none of its ids can authenticate with it"
         ]
     );
     assert_eq!(
@@ -328,8 +328,8 @@ fn secrets_in_files_lose_one_newline() {
     let config = parse("[secrets.a]\nsecret_file = 'psk'", dir.path()).unwrap();
     assert_eq!(config.policy.secrets[0].secret.expose(), b"geheim\n");
     for (text, part) in [
-        ("geheim\r\n", "ends with a blank"),
-        ("geheim \n", "ends with a blank"),
+        ("geheim\r\n", "ends with whitespace"),
+        ("geheim \n", "ends with whitespace"),
         ("'geheim'\n", "quotation marks"),
         ("0sAP8=\n", "is not decoded"),
         ("geheim", ""),
@@ -447,12 +447,12 @@ fn marks_that_cannot_be_are_refused_where_they_stand() {
         (
             kernel,
             "mark_in = \"%unique\"",
-            "4:11: error: %unique would be another mark on each member",
+            "4:11: error: %unique would give a different mark on each member",
         ),
         (
             kernel,
             "mark_in = \"%same\"",
-            "4:11: error: %same is the same as nothing here",
+            "4:11: error: %same has no meaning here",
         ),
         (
             kernel,
@@ -462,17 +462,17 @@ fn marks_that_cannot_be_are_refused_where_they_stand() {
         (
             kernel,
             "mark_out = -1",
-            "4:12: error: -1 is not a number of 32 bits",
+            "4:12: error: -1 is not a 32-bit number",
         ),
         (
             kernel,
             "set_mark_out = 7",
-            "4:16: error: set_mark_out has bits of the mark of [dataplane], 0xe6/0xffffffff",
+            "4:16: error: set_mark_out overlaps the [dataplane] mark 0xe6/0xffffffff",
         ),
         (
             kernel,
             "hw_offload = \"packet\"",
-            "4:14: error: \"packet\" leaves the counting",
+            "4:14: error: \"packet\" is not supported",
         ),
         (
             "kind = \"userspace\"",

@@ -269,7 +269,7 @@ impl OuterSocket {
         self.cuts
             .store(option(libc::UDP_SEGMENT, 0).is_ok(), Ordering::Relaxed);
         if let Err(error) = option(libc::UDP_GRO, 1) {
-            tracing::info!(%error, "datagrams come one by one");
+            tracing::info!(%error, "UDP receive offload (GRO) is unavailable");
         }
     }
 
@@ -299,7 +299,7 @@ impl OuterSocket {
         // The device that the route leads to has no checksum offload.
         if error.raw_os_error() == Some(libc::EIO) {
             self.cuts.store(false, Ordering::Relaxed);
-            tracing::info!(%error, "datagrams leave one by one");
+            tracing::info!(%error, "UDP segmentation offload (GSO) is unavailable");
         }
     }
 
@@ -463,7 +463,7 @@ impl Sockets {
         let sets = (0..of).map(|part| SocketSet::open(esp, devices, Share { part, of }, config));
         let sets: Vec<_> = sets.collect::<Result<_, _>>()?;
         spread(&sets).map_err(|source| PlaneError::Io {
-            what: "spread what packet sockets receive over the workers".into(),
+            what: "set up packet socket fanout".into(),
             source,
         })?;
         Ok(Self {

@@ -155,7 +155,7 @@ impl Taps {
             room
         });
         if !begun {
-            return Err(PlaneError::Limit("captures at a time"));
+            return Err(PlaneError::Limit("concurrent captures"));
         }
         Ok(Capture {
             tap,

@@ -108,7 +108,7 @@ impl Userspace {
         let tun = Tun::create(name, workers)?;
         let device = netlink.bring_up(name, config.tun_mtu)?;
         let protection = Protection::new(netlink, device, &config.protection)?;
-        let stop = Stop::new().map_err(|e| failed("make an eventfd", e))?;
+        let stop = Stop::new().map_err(|e| failed("create an eventfd", e))?;
         let (sender, receiver) = mpsc::channel(config.event_queue.max(1));
         let traffic = Lanes::new(2 * workers + 1);
         let room = Room::new(Arc::clone(traffic.others()));
@@ -144,7 +144,7 @@ impl Userspace {
         plane.spawn(Direction::Tcp, 0, move || tcp.run())?;
         if plane.shared.links.is_some() {
             let watch = link::Watch::open(Arc::clone(&plane.shared));
-            let watch = watch.map_err(|e| refused("listen to changes of the network", e))?;
+            let watch = watch.map_err(|e| refused("watch for network changes", e))?;
             plane.spawn_named("evergate-link", move || watch.run())?;
         }
         for worker in 0..workers {
@@ -189,7 +189,7 @@ impl Userspace {
     /// own packets, so it is not fatal.
     fn follow_hint(followed: Result<(), HostError>) {
         if let Err(error) = followed {
-            tracing::warn!(%error, "routes do not follow the Child SAs");
+            tracing::warn!(%error, "cannot update the routes of Child SAs");
         }
     }
 }

@@ -253,7 +253,7 @@ impl Children {
         let settled = self.settle();
         if self.all[&spi_in].outbound.is_there {
             let told = self.kernel.end_state(out);
-            let told = told.map_err(|e| refused("remove a sending state", e))?;
+            let told = told.map_err(|e| refused("remove an outbound XFRM state", e))?;
             self.half_ended(spi_in, told.as_ref());
         }
         self.due.insert((until, spi_in));
@@ -285,7 +285,7 @@ impl Children {
                 Ok(())
             };
             if let Err(error) = done {
-                tracing::warn!(spi_in = format_args!("{spi_in:08x}"), %error, "the kernel did not do what is due");
+                tracing::warn!(spi_in = format_args!("{spi_in:08x}"), %error, "cannot apply pending XFRM changes");
             }
         }
     }
@@ -307,7 +307,7 @@ impl Children {
         self.spd.receive_no_more(&flows.received, reqid);
         self.forget(spi_in);
         let settled = self.settle();
-        removed.map_err(|e| refused("remove a receiving state", e))?;
+        removed.map_err(|e| refused("remove an inbound XFRM state", e))?;
         settled
     }
 
@@ -339,7 +339,7 @@ impl Children {
             if is_there {
                 let id = StateId::outbound(&children.child(spi_in)?.sa);
                 let told = children.kernel.end_state(id);
-                let told = told.map_err(|e| refused("remove a sending state", e))?;
+                let told = told.map_err(|e| refused("remove an outbound XFRM state", e))?;
                 children.half_ended(spi_in, told.as_ref());
             }
             children.child(spi_in)?.numbers.restart(&range);
@@ -358,7 +358,7 @@ impl Children {
             Ok(()) => Ok(true),
             // The state has reached its hard limit.
             Err(e) if matches!(e.raw_os_error(), Some(libc::ESRCH | libc::EINVAL)) => Ok(false),
-            Err(e) => Err(refused("raise the limits of a state", e)),
+            Err(e) => Err(refused("raise the limits of an XFRM state", e)),
         }
     }
 
@@ -408,7 +408,7 @@ impl Children {
             // Two peers behind one address that chose the same SPI: the kernel cannot tell them
             // apart.
             let twice = io::Error::from(io::ErrorKind::AlreadyExists);
-            return Err(refused("make a sending state", twice));
+            return Err(refused("add an outbound XFRM state", twice));
         }
         let message = self.description(child).outbound(limits)?;
         let wish = Wish::outbound(&child.sa);
@@ -424,7 +424,7 @@ impl Children {
     fn end_states(&mut self, spi_in: u32, witness: &Witness) -> Result<(), PlaneError> {
         let child = &self.all[&spi_in];
         let (id_in, id_out) = (StateId::inbound(&child.sa), StateId::outbound(&child.sa));
-        let failed = |e| refused("end a state", e);
+        let failed = |e| refused("terminate an XFRM state", e);
         if child.outbound.is_there {
             let told = self.kernel.end_state_before(witness, id_out);
             let told = told.map_err(failed)?;
@@ -454,7 +454,7 @@ impl Children {
             return Ok(());
         };
         let there = self.kernel.state(StateId::outbound(&child.sa));
-        let there = there.map_err(|e| refused("look at a sending state", e))?;
+        let there = there.map_err(|e| refused("query an outbound XFRM state", e))?;
         if there.is_some_and(|t| !t.is_embryonic()) {
             return Ok(());
         }
@@ -531,7 +531,7 @@ impl Children {
             }
         }
         if let Err(error) = self.settle() {
-            tracing::error!(%error, "the kernel did not hear of a lease");
+            tracing::error!(%error, "cannot apply a lease change in the kernel");
         }
     }
 

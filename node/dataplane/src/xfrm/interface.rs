@@ -28,7 +28,7 @@ pub(super) fn make(name: &str, if_id: u32) -> Result<(), PlaneError> {
         RouteNetlinkMessage::NewLink(link),
         NLM_F_CREATE | NLM_F_EXCL,
     );
-    let what = format!("make XFRM interface {name}");
+    let what = format!("create XFRM interface {name}");
     match made {
         Err(e) if e.kind() == io::ErrorKind::AlreadyExists => {
             ensure_ours(&mut rtnl, name, if_id)?;
@@ -48,7 +48,7 @@ fn ensure_ours(rtnl: &mut Rtnl, name: &str, if_id: u32) -> Result<(), PlaneError
     let mut question = LinkMessage::default();
     question.attributes = vec![LinkAttribute::IfName(name.to_owned())];
     let there = rtnl.get(RouteNetlinkMessage::GetLink(question));
-    let there = there.map_err(|e| refused(&format!("look at device {name}"), e))?;
+    let there = there.map_err(|e| refused(&format!("query device {name}"), e))?;
     let attributes = match there {
         Some(RouteNetlinkMessage::NewLink(link)) => link.attributes,
         _ => Vec::new(),
@@ -61,6 +61,6 @@ fn ensure_ours(rtnl: &mut Rtnl, name: &str, if_id: u32) -> Result<(), PlaneError
         return Ok(());
     }
     let what =
-        format!("make XFRM interface {name} with if_id {if_id}: another device has the name");
+        format!("create XFRM interface {name} with if_id {if_id}: another device has the name");
     Err(refused(&what, io::ErrorKind::AlreadyExists.into()))
 }

@@ -29,7 +29,7 @@ impl Witness {
     pub(super) fn open() -> Self {
         let opened = Self::listen();
         if let Err(error) = &opened {
-            tracing::warn!(%error, "what states are at their end is not heard");
+            tracing::warn!(%error, "cannot subscribe to the final counters of XFRM states");
         }
         Self(opened.ok())
     }

@@ -42,7 +42,7 @@ impl Leftovers {
                 if_id = tag.if_id,
                 policies,
                 states,
-                "removed what a former process had left in the kernel"
+                "removed XFRM leftovers of a previous process"
             );
         }
         Ok(Self(edges))

@@ -145,11 +145,11 @@ impl Xfrm {
             events: Events(sender),
             children: Mutex::new(children),
             holds: RwLock::default(),
-            stop: Stop::new().map_err(|e| failed("make an eventfd", e))?,
+            stop: Stop::new().map_err(|e| failed("create an eventfd", e))?,
         });
         let statistics = Statistics::open();
         if let Err(error) = &statistics {
-            tracing::info!(%error, "the kernel does not count what it drops");
+            tracing::info!(%error, "the kernel's XFRM drop counters are unavailable");
         }
         let plane = Arc::new(Self {
             protection: Mutex::new(protection),
@@ -161,7 +161,7 @@ impl Xfrm {
             shared,
         });
         let monitor = Monitor::open(Arc::clone(&plane.shared));
-        let monitor = monitor.map_err(|e| refused("listen to the kernel's IPsec", e))?;
+        let monitor = monitor.map_err(|e| refused("subscribe to XFRM events", e))?;
         let receiver_of_ike = ike::Receiver::new(Arc::clone(&plane.shared));
         plane.spawn("evergate-xfrm", move || monitor.run())?;
         plane.spawn("evergate-ike", move || receiver_of_ike.run())?;
@@ -179,7 +179,7 @@ impl Xfrm {
     /// own packets, so it is not fatal.
     fn follow_hint(followed: Result<(), HostError>) {
         if let Err(error) = followed {
-            tracing::warn!(%error, "routes do not follow the Child SAs");
+            tracing::warn!(%error, "cannot update the routes of Child SAs");
         }
     }
 }
@@ -189,7 +189,7 @@ fn begin(mut kernel: Kernel, tag: Tag, nat_port: u16) -> Result<Children, PlaneE
     let leftovers = Leftovers::clear(&mut kernel, tag);
     let leftovers = leftovers.map_err(|e| refused("remove old states and policies", e))?;
     if let Err(error) = thresholds::choose(&mut kernel) {
-        tracing::warn!(%error, "many peers take long to install: the kernel does not hash their policies");
+        tracing::warn!(%error, "cannot enable XFRM policy hashing: installing many peers will be slow");
     }
     let mut children = Children::new(kernel, tag, nat_port, leftovers);
     children.arm(trap::number(boot_time()))?;

@@ -94,7 +94,9 @@ impl Monitor {
         }
         match children.arm(number) {
             Ok(()) => self.armed = (number, false),
-            Err(error) => tracing::warn!(%error, "packets without Child SAs are not told of"),
+            Err(error) => {
+                tracing::warn!(%error, "cannot rearm acquires: packets without a Child SA are not reported")
+            }
         }
     }
 
@@ -106,7 +108,7 @@ impl Monitor {
                 Ok(_) => {}
                 Err(e) if e.kind() == io::ErrorKind::WouldBlock => return,
                 Err(error) => {
-                    tracing::warn!(%error, "lost what the kernel told; asking");
+                    tracing::warn!(%error, "XFRM events were lost; polling the kernel");
                     return self.look_at_all();
                 }
             }
@@ -234,7 +236,7 @@ fn received(children: &mut Children, id: StateId, told: &Told) {
         return;
     }
     if let Err(error) = children.bring_forward(spi_in) {
-        tracing::warn!(spi_in = format_args!("{spi_in:08x}"), %error, "cannot change who sends");
+        tracing::warn!(spi_in = format_args!("{spi_in:08x}"), %error, "cannot switch the outbound Child SA");
     }
 }
 
@@ -281,7 +283,7 @@ fn expired(children: &mut Children, id: StateId, told: &Told, hard: bool) {
 
 fn exhausted(children: &mut Children, spi_in: u32, told: &Told) {
     if let Err(error) = children.exhausted(spi_in, told) {
-        tracing::warn!(spi_in = format_args!("{spi_in:08x}"), %error, "cannot change who sends");
+        tracing::warn!(spi_in = format_args!("{spi_in:08x}"), %error, "cannot switch the outbound Child SA");
     }
 }
 

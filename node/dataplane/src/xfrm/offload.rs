@@ -64,8 +64,8 @@ impl Wish {
 
     fn what(&self) -> &'static str {
         match self.inbound {
-            true => "make a receiving state",
-            false => "make a sending state",
+            true => "add an inbound XFRM state",
+            false => "add an outbound XFRM state",
         }
     }
 
@@ -88,7 +88,7 @@ impl Wish {
         kernel.remove_state(id).map_err(|e| refused(&what, e))?;
         there.map_err(|e| refused(&what, e))?;
         Err(PlaneError::Unsupported(
-            "the network card cannot encrypt and decrypt, as hw_offload wants it to",
+            "the network card does not support the crypto offload that hw_offload requires",
         ))
     }
 

@@ -53,10 +53,7 @@ pub(super) fn choose(kernel: &mut Kernel) -> io::Result<()> {
         // The kernel has none, or a former process has set them.
         None | Some(MANY_PEERS) => Ok(()),
         Some(found) => {
-            tracing::info!(
-                ?found,
-                "somebody has chosen which policies the kernel hashes"
-            );
+            tracing::info!(?found, "XFRM policy hash thresholds are already set");
             Ok(())
         }
     }

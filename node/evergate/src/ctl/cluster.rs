@@ -117,7 +117,7 @@ async fn member(
                 warnings,
             } = done.into_inner();
             let text = match withdrawn {
-                true => format!("the token for {name} is good no more\n"),
+                true => format!("the token for {name} was revoked\n"),
                 false => format!("{name} is removed, {moved} gateways moved\n"),
             };
             let value = json!({ "member": name, "moved": moved, "withdrawn": withdrawn, "warnings": warnings });
@@ -154,7 +154,7 @@ pub(super) async fn call(client: &mut Client, arguments: &Arguments) -> Result<S
         Command::Keys => keys(client, arguments).await,
         Command::Move { gateway, member } => move_gateway(client, arguments, gateway, member).await,
         Command::Drain { member, undo } => drain(client, arguments, member, *undo).await,
-        _ => Err(Status::internal("not about the cluster")),
+        _ => Err(Status::internal("not a cluster command")),
     }
 }
 
@@ -316,7 +316,7 @@ async fn move_gateway(
     };
     let moved = client.move_gateway(timed(arguments, request)).await?;
     let epoch = moved.into_inner().epoch;
-    let line = format!("gateway {gateway} is with {member}, in epoch {epoch}\n");
+    let line = format!("gateway {gateway} is owned by {member}, in epoch {epoch}\n");
     let value = json!({ "gateway": gateway, "member": member, "epoch": epoch });
     Ok(either(arguments.json, &value, line))
 }

@@ -9,7 +9,7 @@ pub(super) enum CtlError {
     Runtime(io::Error),
     #[error("cannot reach a member at {}: {cause}", socket.display())]
     Unreachable { socket: PathBuf, cause: String },
-    #[error("no answer within {seconds} s; what was asked goes on")]
+    #[error("no answer within {seconds} s; the operation continues")]
     TimedOut { seconds: u64 },
     #[error("{0}")]
     Refused(String),
@@ -23,9 +23,9 @@ pub(super) enum CtlError {
     },
     #[error("{} exists already", .0.display())]
     FileExists(PathBuf),
-    #[error("a capture is not for a terminal: name a file by --write, or pipe it")]
+    #[error("cannot write a capture to a terminal: use --write, or a pipe")]
     CaptureToTerminal,
-    #[error("the capture broke off: the member ended the call")]
+    #[error("the capture was interrupted: the member ended the call")]
     CaptureInterrupted,
 }
 
@@ -42,9 +42,9 @@ impl CtlError {
 pub(super) enum CtlArgumentError {
     #[error("expected 0x and hexadecimal digits, or a decimal number")]
     NotANumber,
-    #[error("expected a number of 32 bits")]
+    #[error("expected a 32-bit number")]
     TooLarge,
-    #[error("expected a second at least")]
+    #[error("expected at least one second")]
     TooShort,
     #[error(transparent)]
     Duration(#[from] evergate_config::InvalidDuration),

@@ -332,7 +332,7 @@ async fn rekey(
         .into_inner()
         .spi;
     if new == 0 {
-        let line = "the peer, who began the IKE SA, was asked to authenticate again\n".to_owned();
+        let line = "the peer initiated the IKE SA and was asked to reauthenticate\n".to_owned();
         let said = json!({ "spi": null });
         return Ok(tables::either(arguments.json, &said, line));
     }

@@ -103,10 +103,7 @@ pub(super) fn status(s: &GetStatusResponse, as_json: bool) -> String {
 /// The member's role in the cluster, and the cluster's generation.
 fn cluster_line(s: &GetStatusResponse) -> String {
     let role = match (s.without_majority_ms, s.leads, s.leader.as_str()) {
-        (Some(ms), ..) => format!(
-            "most members have not answered for {}: nothing is committed",
-            duration(ms)
-        ),
+        (Some(ms), ..) => format!("no quorum for {}: nothing is committed", duration(ms)),
         (_, true, _) => "leads".to_owned(),
         (_, false, "") => "no leader".to_owned(),
         (_, false, leader) => format!("follows {leader}"),

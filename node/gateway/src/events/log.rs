@@ -48,10 +48,10 @@ pub(super) fn write(event: &SaEvent, is_stranger: bool, stranger_lines: &RateLim
             info!(event = "ike-rekeyed", %sa, connection, %peer, %by, "IKE SA rekeyed")
         }
         Event::Reauthenticating { by } => {
-            info!(event = "ike-reauthenticating", %sa, connection, %peer, %by, "authenticating again")
+            info!(event = "ike-reauthenticating", %sa, connection, %peer, %by, "reauthenticating")
         }
         Event::AskedToReauthenticate => {
-            info!(event = "ike-reauthentication-asked", %sa, connection, %peer, "the peer, who began the IKE SA, is asked to authenticate again")
+            info!(event = "ike-reauthentication-asked", %sa, connection, %peer, "asking the peer, which initiated the IKE SA, to reauthenticate")
         }
         Event::Failed { what } if is_stranger => {
             if let Some(suppressed) = stranger_lines.pass(Instant::now()) {
@@ -65,7 +65,7 @@ pub(super) fn write(event: &SaEvent, is_stranger: bool, stranger_lines: &RateLim
             info!(event = "ike-closed", %sa, connection, %peer, reason, "IKE SA closed");
         }
         Event::Displaced => {
-            info!(event = "ike-displaced", %sa, connection, %peer, "the peer has authenticated anew; this IKE SA goes")
+            info!(event = "ike-displaced", %sa, connection, %peer, "the peer has reauthenticated; deleting this IKE SA")
         }
         Event::PeerMoved { to } => {
             info!(event = "peer-moved", %sa, connection, %peer, %to, "the peer's address changed")
@@ -82,7 +82,7 @@ pub(super) fn write(event: &SaEvent, is_stranger: bool, stranger_lines: &RateLim
             transport,
         } => {
             let tcp = transport.is_tcp();
-            info!(event = "moved", %sa, connection, %local, %remote, tcp, "we use other addresses for this IKE SA")
+            info!(event = "moved", %sa, connection, %local, %remote, tcp, "switched this IKE SA to other addresses")
         }
         Event::Ignored { what } => {
             if enabled!(Level::DEBUG)
@@ -103,7 +103,7 @@ pub(crate) fn missed(subscriber: &str, missed: u64) {
         event = "events-missed",
         subscriber,
         missed,
-        "too much happened at once: {subscriber} missed {missed} events, and read the state instead"
+        "event queue overflow: {subscriber} missed {missed} events, and read the state instead"
     );
 }
 

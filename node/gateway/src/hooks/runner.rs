@@ -85,7 +85,7 @@ impl Runner {
                 program = job.program,
                 subject = job.subject,
                 verb = verb(&job),
-                "{} is not run for {}: {QUEUE} runs wait",
+                "{} is not run for {}: {QUEUE} runs are already queued",
                 job.program,
                 job.subject
             );
@@ -105,7 +105,7 @@ impl Runner {
         if timeout(FAREWELL, all).await.is_err() {
             warn!(
                 event = "stop-incomplete",
-                "programs of updown did not end in time"
+                "updown programs did not finish in time"
             );
         }
     }

@@ -107,14 +107,14 @@ impl First {
         };
         let waited = now.since(asked);
         if !service.exchanges.have_room() {
-            return self.dropped(IkeDrop::NewcomersBusy, &"too many key exchanges wait");
+            return self.dropped(IkeDrop::NewcomersBusy, &"too many key exchanges are queued");
         }
         let sa = draw();
         let give_way = service.give_way(sa);
         let permit =
             (admission.half_open).admit(self.ends.remote, waited, give_way, Instant::now());
         let Some(permit) = permit else {
-            let why = "too many half-open IKE SAs, or failures, of this source";
+            let why = "too many half-open IKE SAs or failures from this source";
             return self.dropped(IkeDrop::HalfOpenLimit, &why);
         };
         admission.half_open.make_room();
@@ -146,8 +146,7 @@ impl First {
         match answer {
             Some(datagram) => self.send(datagram),
             None => {
-                let why =
-                    "a first message of an SA that is past it, or one that comes again and again";
+                let why = "an IKE_SA_INIT request that is late or retransmitted too often";
                 self.dropped(IkeDrop::LateInit, &why);
             }
         }

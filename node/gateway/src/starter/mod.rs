@@ -189,7 +189,7 @@ impl Desk {
                 let (connection, child) = target;
                 warn!(
                     event = "gave-up",
-                    connection, child, "not tried again: keyingtries are used up"
+                    connection, child, "giving up: keyingtries are used up"
                 );
                 desire.rest();
             }

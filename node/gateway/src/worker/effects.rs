@@ -126,7 +126,7 @@ impl Worker {
                         continue;
                     }
                     if let Err(e) = self.service.plane.release_address(address) {
-                        error!(event = "address-failed", sa = %id, %address, "cannot give a virtual address up: {e}");
+                        error!(event = "address-failed", sa = %id, %address, "cannot release a virtual address: {e}");
                     }
                 }
             }
@@ -199,7 +199,7 @@ impl Worker {
     fn assign(&self, id: SaId, addresses: &[IpAddr]) {
         for address in addresses {
             if let Err(e) = self.service.plane.assign_address(*address) {
-                error!(event = "address-failed", sa = %id, %address, "cannot take a virtual address: {e}");
+                error!(event = "address-failed", sa = %id, %address, "cannot install a virtual address: {e}");
             }
         }
     }

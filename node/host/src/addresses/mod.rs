@@ -262,7 +262,7 @@ fn promote_secondaries(device: u32) {
     {
         let path = format!("/proc/sys/net/ipv4/conf/{name}/promote_secondaries");
         if let Err(e) = std::fs::write(&path, "1") {
-            tracing::debug!(path, error = %e, "addresses are not promoted");
+            tracing::debug!(path, error = %e, "cannot enable promote_secondaries");
         }
     }
 }

@@ -97,7 +97,7 @@ impl DeadMan {
             switch.families.pop();
         }
         let made = switch.make_as_possible();
-        made.map_err(|e| refused("make the dead-man switch", e))?;
+        made.map_err(|e| refused("create the dead-man switch", e))?;
         Ok(switch)
     }
 
@@ -161,7 +161,7 @@ impl DeadMan {
         let others = self.changes.of(&self.config.table, self.nftables.port());
         if others != Others::Nothing {
             let made = self.make();
-            made.map_err(|e| refused("make the dead-man switch again", e))?;
+            made.map_err(|e| refused("recreate the dead-man switch", e))?;
         }
         Ok(std::mem::take(&mut self.lost) || others == Others::Changed)
     }

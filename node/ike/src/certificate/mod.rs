@@ -50,7 +50,7 @@ pub enum CertificateError {
     #[error("there is none")]
     Missing,
     /// It was sent as hash and URL, which is never followed.
-    #[error("it was sent as hash and URL, which is not followed")]
+    #[error("it was sent as hash and URL, which is not supported")]
     HashAndUrl,
     /// The peer sent too many certificates.
     #[error("there are more than {MAX_CERTIFICATES}")]
@@ -65,10 +65,10 @@ pub enum CertificateError {
     #[error("it is malformed: {0}")]
     Malformed(String),
     /// The key cannot be used.
-    #[error("its key is of a kind that is not supported")]
+    #[error("its key type is not supported")]
     Key,
     /// No configured CA issued it, or the chain is incomplete.
-    #[error("no authority that is trusted here issued it, or a certificate between is missing")]
+    #[error("it was not issued by a trusted CA, or an intermediate certificate is missing")]
     UnknownIssuer,
     /// The certificate has expired.
     #[error("it, or one of its issuers, has expired")]
@@ -77,7 +77,7 @@ pub enum CertificateError {
     #[error("it, or one of its issuers, is not valid yet")]
     NotYetValid,
     /// An issuer is not a CA, or may not issue this certificate.
-    #[error("one of its issuers is no authority for it: {0}")]
+    #[error("one of its issuers is not a valid CA for it: {0}")]
     Issuer(String),
     /// The certificate violates an issuer's name constraints.
     #[error("the name constraints of an issuer do not allow it")]
@@ -95,25 +95,25 @@ pub enum CertificateError {
     #[error("it, or one of its issuers, was revoked")]
     Revoked,
     /// The revocation status is unknown, and the policy requires it.
-    #[error("it cannot be told whether it was revoked")]
+    #[error("its revocation status is unknown")]
     RevocationUnknown,
     /// The certificate is not among those pinned by the connection.
-    #[error("it is none of those that the connection names")]
+    #[error("it is not among the connection's certs")]
     NotPinned,
     /// The peer's public key is not among those pinned by the connection.
-    #[error("its public key is none of those that the connection names")]
+    #[error("its public key is not among the connection's pubkeys")]
     NotNamedKey,
     /// The certificate does not match the peer's identity.
     #[error("it does not name {0}")]
     Identity(Identity),
     /// The AUTH payload uses a method or algorithm that the connection does not accept.
-    #[error("the signature is by a scheme that the connection does not accept")]
+    #[error("the signature uses a scheme that the connection does not accept")]
     Scheme,
     /// The AUTH payload does not verify with the certificate's key.
     #[error("the AUTH payload does not verify with its key")]
     Auth,
     /// Any other path validation failure.
-    #[error("its chain does not hold: {0}")]
+    #[error("its chain is invalid: {0}")]
     Chain(String),
 }
 

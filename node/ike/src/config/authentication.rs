@@ -187,7 +187,7 @@ impl Authority {
     pub fn new(name: String, certificate: &Certificate) -> Result<Self, CertificateError> {
         if !certificate.is_ca || !certificate.may_certify {
             return Err(CertificateError::Issuer(
-                "the certificate is not of a certification authority".to_owned(),
+                "the certificate is not a CA certificate".to_owned(),
             ));
         }
         check_anchor(&certificate.der)?;

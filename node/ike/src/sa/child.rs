@@ -182,7 +182,7 @@ impl<'e> EstablishedTurn<'_, 'e> {
                 continue;
             };
             let Some(spi_out) = child_spi(&chosen.peer_spi) else {
-                return Err(Refused::syntax("an SPI that no Child SA can have"));
+                return Err(Refused::syntax("invalid Child SA SPI"));
             };
             let pair = self.answer_key_exchange(chosen.suite, ke)?;
             let spi_in = self.env.spis.child(self.env.rng);
@@ -293,7 +293,7 @@ impl<'e> EstablishedTurn<'_, 'e> {
             return Err(Refused::with_data(
                 NotifyType::INVALID_KE_PAYLOAD,
                 wanted,
-                Failure::Invalid("its KE payload is of another group"),
+                Failure::Invalid("its KE payload uses a different group"),
             ));
         };
         let (data, shared) = group

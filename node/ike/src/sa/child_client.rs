@@ -201,8 +201,8 @@ impl EstablishedTurn<'_, '_> {
         let offered = child_exchange::offered(connection, config, tried);
         let chosen =
             proposal::accepted_esp(&offered, answer, !in_auth).ok_or(Failure::NoChildProposal)?;
-        let spi_out = child_spi(&chosen.peer_spi)
-            .ok_or(Failure::Invalid("an SPI that no Child SA can have"))?;
+        let spi_out =
+            child_spi(&chosen.peer_spi).ok_or(Failure::Invalid("invalid Child SA SPI"))?;
         let (mode, (local_ts, remote_ts)) = self.agreed_mode(&offer, payloads, (ts_i, ts_r))?;
         let remote_ts = self.accept_selectors(&offer, &local_ts, remote_ts)?;
         let shared = Self::child_secret(chosen.suite.group, offer.key.as_ref(), ke)?;
@@ -292,7 +292,7 @@ impl EstablishedTurn<'_, '_> {
             }
             _ => {
                 return Err(Failure::Invalid(
-                    "its KE payload does not fit what was agreed",
+                    "its KE payload does not match the negotiated group",
                 ));
             }
         };

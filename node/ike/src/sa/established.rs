@@ -80,7 +80,7 @@ impl EstablishedTurn<'_, '_> {
             }
             command => {
                 if !self.session.commands.want(command) {
-                    self.fail(Failure::Command("too many commands wait for this SA"));
+                    self.fail(Failure::Command("too many commands are queued for this SA"));
                 }
             }
         }

@@ -139,7 +139,11 @@ impl EstablishedTurn<'_, '_> {
             ExchangeType::INFORMATIONAL => Self::informational,
             ExchangeType::CREATE_CHILD_SA => Self::create_child_request,
             ExchangeType::IKE_FOLLOWUP_KE => Self::follow_up_request,
-            _ => return self.ignore(Failure::Invalid("this exchange has no place now")),
+            _ => {
+                return self.ignore(Failure::Invalid(
+                    "this exchange is not allowed in the current state",
+                ));
+            }
         };
         self.follow(id, local, remote);
         handler(self, id, &payloads);
@@ -190,7 +194,7 @@ impl<P: AnyPhase> Turn<'_, '_, P> {
             }
         };
         if message.header.from_initiator != (self.record.role == Role::Responder) {
-            self.ignore(Failure::Invalid("the I flag is of the wrong end"));
+            self.ignore(Failure::Invalid("the Initiator flag is wrong"));
             return None;
         }
         Some(message)
@@ -203,7 +207,7 @@ impl<P: AnyPhase> Turn<'_, '_, P> {
         let is_same = (theirs.initiator_spi, theirs.responder_spi)
             == (ours.initiator_spi, ours.responder_spi);
         if !is_same {
-            self.ignore(Failure::Invalid("the peer's SPI is another"));
+            self.ignore(Failure::Invalid("the peer's SPI does not match"));
         }
         is_same
     }

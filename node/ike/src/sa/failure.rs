@@ -24,7 +24,7 @@ pub enum Failure {
         remote: IpAddr,
     },
     /// No connection fits the identity of the peer.
-    #[error("no connection of {remote} is for a peer that calls itself {id}")]
+    #[error("no connection for {remote} matches the peer identity {id}")]
     UnknownIdentity {
         /// The peer's address.
         remote: IpAddr,
@@ -63,7 +63,7 @@ pub enum Failure {
     },
     /// None of our keys can sign in a way that both the peer and the connection accept.
     #[error(
-        "no certificate of ours can be used: the peer and the connection leave no signature algorithm for it"
+        "no local certificate can be used: no signature algorithm for it is acceptable to both the peer and the connection"
     )]
     NoScheme,
     /// A post-quantum pre-shared key is required, and there is none that both ends know.
@@ -72,7 +72,7 @@ pub enum Failure {
     )]
     UnknownPpk,
     /// The peer authenticates in fewer or more rounds than the connection wants (RFC 4739).
-    #[error("the peer authenticates in fewer or more rounds than the connection wants")]
+    #[error("the peer's number of authentication rounds does not match the connection")]
     Rounds,
     /// Signing with our private key failed.
     #[error("our private key cannot be used to sign")]
@@ -82,11 +82,11 @@ pub enum Failure {
     NoSelectors,
     /// The peer narrows Child SAs so far that some packets match none.
     #[error(
-        "some packets that policy leads to the peer are dropped: it gives no Child SA that carries them"
+        "the peer narrowed the traffic selectors: some protected packets have no Child SA and are dropped"
     )]
     Narrowed,
     /// The peer requested traffic for another party's address.
-    #[error("it asks for packets to {0}, which is another's address")]
+    #[error("it requests traffic for {0}, which is not its own address")]
     NotItsOwn(IpAddr),
     /// The peer already has an IKE SA and may have only one.
     #[error("the peer has an IKE SA already, which is kept")]
@@ -129,16 +129,16 @@ pub enum Failure {
         remote: IpAddr,
     },
     /// A NAT was detected although the peer forbids it.
-    #[error("a NAT changed the addresses of a message whose sender allows none")]
+    #[error("a NAT changed the addresses of a message with NO_NATS_ALLOWED")]
     UnexpectedNat,
     /// The return routability check failed: COOKIE2 does not match.
-    #[error("the peer returned another COOKIE2 than it was sent")]
+    #[error("the peer returned the wrong COOKIE2")]
     Cookie2,
     /// The return routability check failed: COOKIE2 is missing.
     #[error("the peer did not return the COOKIE2 that it was sent")]
     NoCookie2,
     /// Reauthentication failed; the IKE SA stays up until it expires.
-    #[error("authenticating again failed")]
+    #[error("reauthentication failed")]
     NotReauthenticated,
     /// The peer does not answer.
     #[error("the peer does not answer")]

@@ -88,12 +88,12 @@ impl EstablishedTurn<'_, '_> {
         let known = known.map(|at| Box::new(waiting.remove(at)));
         let Some((mut follow_up, group)) = known.and_then(|f| f.next_exchange().map(|g| (f, g)))
         else {
-            let failure = Failure::Invalid("it goes on with a key exchange that is not known");
+            let failure = Failure::Invalid("it continues an unknown key exchange");
             return Err(Refused::new(NotifyType::STATE_NOT_FOUND, failure));
         };
         self.refuse_if_busy(&follow_up.goal)?;
         if theirs.group != group.id() {
-            return Err(Refused::syntax("a key exchange by another method"));
+            return Err(Refused::syntax("a key exchange with the wrong method"));
         }
         let (data, shared) = group
             .answer(&theirs.data, self.env.rng)
@@ -219,7 +219,7 @@ impl EstablishedTurn<'_, '_> {
             .map_err(Failure::Invalid)
             .and_then(|theirs| match theirs.group == key.group().id() {
                 true => Ok(key.agree(&theirs.data)?),
-                false => Err(Failure::Invalid("a key exchange by another method")),
+                false => Err(Failure::Invalid("a key exchange with the wrong method")),
             });
         let outcome = match agreed {
             Ok(shared) => {

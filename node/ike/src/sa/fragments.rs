@@ -98,7 +98,7 @@ impl Reassembly {
         let held: usize = self.0.values().map(Partial::len).sum();
         if held + content.len() > MAX_REASSEMBLED {
             self.0.remove(&name);
-            return Err(Failure::Invalid("its fragments make too long a message"));
+            return Err(Failure::Invalid("the reassembled message is too long"));
         }
         if self.0.len() >= MAX_PARTIAL && !self.0.contains_key(&name) {
             return Err(Failure::Invalid("too many of its messages are incomplete"));
@@ -165,12 +165,12 @@ impl<P: AnyPhase> Turn<'_, '_, P> {
         (number, total): (u16, u16),
     ) -> Option<Whole> {
         if !self.record.fragmentation {
-            self.ignore(Failure::Invalid("fragments were not agreed on"));
+            self.ignore(Failure::Invalid("fragmentation was not negotiated"));
             return None;
         }
         let name = Name::of(message);
         if !self.session.reassembly.misses(name, number, total) {
-            self.ignore(Failure::Invalid("a fragment of no use"));
+            self.ignore(Failure::Invalid("an unusable fragment"));
             return None;
         }
         let content = self.open_content(protected)?;

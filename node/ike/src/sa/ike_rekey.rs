@@ -50,7 +50,7 @@ impl EstablishedTurn<'_, '_> {
         let ending = est.replaced_by.is_some() || est.successor.is_some();
         if busy || ending || est.rival.is_some() {
             let failure =
-                Failure::Invalid("it rekeys the IKE SA while another exchange is under way");
+                Failure::Invalid("it rekeys the IKE SA while another exchange is in progress");
             return Err(Refused::new(NotifyType::TEMPORARY_FAILURE, failure));
         }
         let offered = only!(payloads, Sa).map_err(Refused::syntax)?;
@@ -66,15 +66,15 @@ impl EstablishedTurn<'_, '_> {
             .ok_or_else(|| Refused::new(NotifyType::NO_PROPOSAL_CHOSEN, Failure::NoIkeProposal))?;
         let group = chosen.suite.group;
         if group.id() != ke.group {
-            let failure = Failure::Invalid("its KE payload is of another group");
+            let failure = Failure::Invalid("its KE payload uses a different group");
             return Err(Refused::with_data(
                 NotifyType::INVALID_KE_PAYLOAD,
                 group.id().to_be_bytes().to_vec(),
                 failure,
             ));
         }
-        let remote_spi = ike_spi(&chosen.peer_spi)
-            .ok_or_else(|| Refused::syntax("an SPI that no IKE SA can have"))?;
+        let remote_spi =
+            ike_spi(&chosen.peer_spi).ok_or_else(|| Refused::syntax("invalid IKE SA SPI"))?;
         let (public, shared) = group
             .answer(&ke.data, self.env.rng)
             .map_err(|e| Refused::new(NotifyType::INVALID_SYNTAX, e.into()))?;
@@ -244,11 +244,10 @@ impl EstablishedTurn<'_, '_> {
         let chosen = proposal::accepted_ike(&[suite.into()], answer)
             .or_else(|| proposal::accepted_ike(&others, answer))
             .ok_or(Failure::NoIkeProposal)?;
-        let remote_spi =
-            ike_spi(&chosen.peer_spi).ok_or(Failure::Invalid("an SPI that no IKE SA can have"))?;
+        let remote_spi = ike_spi(&chosen.peer_spi).ok_or(Failure::Invalid("invalid IKE SA SPI"))?;
         if chosen.suite.group != offer.key.group() || ke.group != chosen.suite.group.id() {
             return Err(Failure::Invalid(
-                "its KE payload does not fit what was agreed",
+                "its KE payload does not match the negotiated group",
             ));
         }
         let shared = offer.key.agree(&ke.data)?;

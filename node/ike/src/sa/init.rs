@@ -163,7 +163,7 @@ pub fn answer_init(
 
 fn parse<S>(bytes: &[u8]) -> Result<Message<'_>, InitAnswer<S>> {
     if bytes.len() > MAX_INIT {
-        let failure = Failure::Invalid("a first message that is too long");
+        let failure = Failure::Invalid("an IKE_SA_INIT request that is too long");
         return Err(InitAnswer::Silent(failure));
     }
     Message::parse(bytes).map_err(|error| unparsable(bytes, error))
@@ -279,9 +279,7 @@ fn read<'a>(message: &'a Message<'_>, ends: Endpoints) -> Result<Request<'a>, &'
         || header.message_id != 0
         || message.protected.is_some()
     {
-        return Err(
-            "an IKE_SA_INIT request with SPIs, Message ID or protection that it cannot have",
-        );
+        return Err("an IKE_SA_INIT request with invalid SPIs, Message ID or protection");
     }
     let payloads = &message.payloads[..];
     Ok(Request {

@@ -55,7 +55,7 @@ pub fn initiate(
         .ok_or(Failure::Command("the connection has no such child"))?;
     let Some((&(local, remote), others)) = pairs.split_first() else {
         return Err(Failure::Command(
-            "no address of the peer is known, or none of ours from which to reach it",
+            "no peer address is known, or no local address can reach it",
         ));
     };
     let transport = match config.enable_tcp {
@@ -234,7 +234,7 @@ impl Turn<'_, '_> {
         };
         if let Some(cookie) = find_notify(&message.payloads, NotifyType::COOKIE) {
             if !(1..=MAX_COOKIE).contains(&cookie.data.len()) {
-                return self.ignore(Failure::Invalid("a cookie of a length that none may have"));
+                return self.ignore(Failure::Invalid("invalid cookie length"));
             }
             return self.restart(config, Some(cookie.data.clone()), None);
         }
@@ -265,11 +265,13 @@ impl Turn<'_, '_> {
         let has_cookie = cookie.is_none() || cookie == init.cookie;
         let has_group = group.is_none_or(|group| group == init.key.group());
         if has_cookie && has_group {
-            return self.ignore(Failure::Invalid("it asks for what the request has"));
+            return self.ignore(Failure::Invalid(
+                "it asks for a cookie or group that the request already has",
+            ));
         }
         if init.restarts >= MAX_RESTARTS {
             return self.give_up(Failure::Invalid(
-                "it keeps asking for another first message",
+                "it keeps asking for a new IKE_SA_INIT request",
             ));
         }
         init.restarts += 1;
@@ -320,7 +322,9 @@ impl Turn<'_, '_> {
             || suite.group != init.key.group()
             || ke.group != suite.group.id()
         {
-            return Err(Failure::Invalid("SPI or group of the response do not fit"));
+            return Err(Failure::Invalid(
+                "SPI or group of the response do not match",
+            ));
         }
         let intermediate = find_notify(payloads, NotifyType::INTERMEDIATE_EXCHANGE_SUPPORTED);
         if !suite.additional.is_empty() && intermediate.is_none() {

@@ -178,7 +178,7 @@ impl Turn<'_, '_> {
         let group = next.ok_or_else(|| Refused::syntax("a key exchange that was not agreed on"))?;
         let theirs = only!(payloads, Ke).map_err(Refused::syntax)?;
         if theirs.group != group.id() {
-            return Err(Refused::syntax("a key exchange by another method"));
+            return Err(Refused::syntax("a key exchange with the wrong method"));
         }
         let theirs = theirs.data.clone();
         Ok(Question::KeyExchange { group, theirs })
@@ -296,7 +296,7 @@ impl Turn<'_, '_> {
         let theirs = only!(payloads, Ke).map_err(Failure::Invalid)?;
         let group = state.key.group();
         if theirs.group != group.id() {
-            return Err(Failure::Invalid("a key exchange by another method"));
+            return Err(Failure::Invalid("a key exchange with the wrong method"));
         }
         let shared = state.key.agree(&theirs.data)?;
         let ours = [ke(group, state.key.public().to_vec())];

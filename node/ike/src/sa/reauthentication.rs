@@ -119,7 +119,7 @@ impl EstablishedTurn<'_, '_> {
         let now = self.env.now;
         let est = self.established();
         if est.reauthenticates(now) {
-            let why = "a new authentication is under way already";
+            let why = "reauthentication is already in progress";
             return self.fail(Failure::Command(why));
         }
         if !est.initiated {
@@ -305,7 +305,7 @@ impl EstablishedTurn<'_, '_> {
             return;
         };
         let Ok(seconds) = <[u8; 4]>::try_from(&said.data[..]) else {
-            return self.fail(Failure::Invalid("an AUTH_LIFETIME of another length"));
+            return self.fail(Failure::Invalid("invalid AUTH_LIFETIME length"));
         };
         let lifetime = Duration::from_secs(u32::from_be_bytes(seconds).into());
         let policy = self.env.policy;

@@ -88,7 +88,7 @@ impl Turn<'_, '_> {
         let is_half_open = matches!(self.record.phase, Phase::HalfOpen(_));
         if is_half_open && self.transport != self.record.path.transport {
             // An SA keeps its initial transport until MOBIKE changes it (RFC 9329 §5).
-            return self.ignore(Failure::Invalid("another transport than before"));
+            return self.ignore(Failure::Invalid("the transport changed"));
         }
         if is_half_open && exchange == ExchangeType::IKE_INTERMEDIATE {
             return self.intermediate_request(message, local, remote);
@@ -99,7 +99,9 @@ impl Turn<'_, '_> {
                 self.auth_request(payloads, local, remote);
             }
             (Some(Ok(_)), ..) => {
-                self.ignore(Failure::Invalid("this exchange has no place now"));
+                self.ignore(Failure::Invalid(
+                    "this exchange is not allowed in the current state",
+                ));
             }
             (Some(Err(_)), ..) if matches!(self.record.phase, Phase::Closed(_)) => {}
             (Some(Err(error)), ..) => self.malformed_request(exchange, id, error),

@@ -216,7 +216,7 @@ impl EstablishedTurn<'_, '_> {
             || data.receive < self.record.outbound.next
             || data.send < self.record.inbound.end()
         {
-            return self.ignore(Failure::Invalid("a synchronisation that was not asked for"));
+            return self.ignore(Failure::Invalid("an unsolicited synchronisation"));
         }
         self.established().sync_request = None;
         self.session.message_ids.sync_repeat = None;

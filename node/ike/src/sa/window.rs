@@ -23,7 +23,7 @@ impl EstablishedTurn<'_, '_> {
         };
         match <[u8; 4]>::try_from(&said.data[..]).map(u32::from_be_bytes) {
             Ok(size) if size > 0 => self.record.outbound.widen(size),
-            _ => self.fail(Failure::Invalid("a SET_WINDOW_SIZE that is no number")),
+            _ => self.fail(Failure::Invalid("malformed SET_WINDOW_SIZE")),
         }
     }
 

@@ -28,7 +28,7 @@ pub struct Constraint {
 
 /// A string could not be parsed as a constraint.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is no kind of signature")]
+#[error("{0:?} is not a signature scheme")]
 pub struct ConstraintError(pub String);
 
 impl Constraint {

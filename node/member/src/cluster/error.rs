@@ -19,7 +19,7 @@ pub enum CoordinationError {
     #[error("not the leader, or not yet")]
     NotGranting,
     /// A member spoke for a process of another member.
-    #[error("{caller:?} asks for {claimed:?}")]
+    #[error("{caller:?} sent a request on behalf of {claimed:?}")]
     WrongCaller {
         /// The name in the caller's certificate.
         caller: String,
@@ -27,7 +27,7 @@ pub enum CoordinationError {
         claimed: String,
     },
     /// The member that should receive a gateway is not running.
-    #[error("member {0:?} does not run, as far as the leader knows")]
+    #[error("member {0:?} is not running, as far as the leader knows")]
     TargetDown(String),
     /// Packets were offered for an epoch that has ended.
     #[error("epoch {epoch} of gateway {} is over", gateway.0)]
@@ -41,7 +41,7 @@ pub enum CoordinationError {
     #[error(transparent)]
     Denied(#[from] Denied),
     /// A payload has extra bytes after the named content.
-    #[error("there is something behind the {0}")]
+    #[error("trailing data after the {0}")]
     TrailingBytes(&'static str),
     /// A payload cannot be encoded or decoded.
     #[error(transparent)]

@@ -291,7 +291,7 @@ impl Follower {
                 warn!(
                     event = "handover-failed",
                     gateway = gateway.0,
-                    "gateway {} was not given back: {e}",
+                    "gateway {} was not released: {e}",
                     gateway.0
                 );
             }
@@ -316,7 +316,7 @@ impl Follower {
             gateway = gateway.0,
             epoch,
             took_us = micros(started),
-            "gateway {} is ours in epoch {epoch}",
+            "acquired gateway {} in epoch {epoch}",
             gateway.0
         );
         let post = Post {
@@ -372,7 +372,7 @@ impl Follower {
                     event = "relay-failed",
                     gateway = gateway.0,
                     epoch,
-                    "what comes for gateway {} meanwhile is lost: {e}",
+                    "packets for gateway {} are lost during the handover: {e}",
                     gateway.0
                 );
             });
@@ -435,7 +435,7 @@ impl Follower {
             warn!(
                 event = "handover-failed",
                 gateway = gateway.0,
-                "the end of gateway {} was not committed in time: most members do not answer",
+                "the release of gateway {} was not committed in time: no quorum",
                 gateway.0
             );
         }
@@ -450,7 +450,7 @@ impl Follower {
                     gateway = gateway.0,
                     epoch = service.epoch,
                     took_us = micros(started),
-                    "gateway {} is another member's",
+                    "gateway {} belongs to another member",
                     gateway.0
                 );
                 let linger = Linger::start(service, held, records, relay);
@@ -574,7 +574,7 @@ async fn commit_end(replica: &Replica, service: &Service, last: Command) -> bool
         warn!(
             event = "handover-failed",
             gateway = gateway.0,
-            "the end of gateway {} was not committed: {why}",
+            "the release of gateway {} was not committed: {why}",
             gateway.0
         );
         false

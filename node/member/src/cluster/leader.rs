@@ -179,7 +179,7 @@ fn ask_to_move(
         gateway = gateway.0,
         epoch,
         to = member,
-        "an operator moves gateway {} to {member}",
+        "moving gateway {} to {member} at an operator's request",
         gateway.0
     );
     leading.moving.insert(gateway, (epoch, to, at));
@@ -224,7 +224,7 @@ pub(super) async fn run(context: Context, stop: CancellationToken) {
         next = term.map(|_| Instant::now() + PERIOD);
         let Some(term) = term.filter(|_| membership.leads()) else {
             if membership.leading().take().is_some() {
-                info!(event = "follows", "this member does not lead any more");
+                info!(event = "follows", "this member is no longer the leader");
             }
             continue;
         };
@@ -257,7 +257,7 @@ async fn elected(membership: &Membership, term: u64) -> bool {
         event = "leads",
         term,
         former = former.as_ref().map(|f| f.member.as_str()),
-        "this member leads"
+        "this member is now the leader"
     );
     let me = membership.me.clone();
     *membership.leading() = Some(Leading {

@@ -55,7 +55,7 @@ pub(super) fn spawn(
     let runtime = runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .context("no runtime for leases")?;
+        .context("cannot create the lease runtime")?;
     let keeper = Keeper {
         membership: Arc::clone(&context.membership),
         gateways: Arc::clone(&context.gateways),
@@ -83,7 +83,7 @@ pub(super) fn spawn(
                 tokio::join!(keeping, leading);
             });
         })
-        .context("no thread for leases")?;
+        .context("cannot start the lease thread")?;
     Ok(())
 }
 
@@ -289,7 +289,7 @@ impl Keeper {
                     event = "lease-over",
                     gateway = gateway.0,
                     epoch,
-                    "the lease for gateway {} is over: nothing is sent for it until there is another",
+                    "the lease for gateway {} expired: nothing is sent for it until it is renewed",
                     gateway.0
                 );
             } else if is && self.silent.remove(&gateway) {

@@ -105,7 +105,7 @@ impl Membership {
     /// Creates the membership of a process that has joined a cluster.
     pub(crate) fn new(replica: &Replica, me: Owner, timing: Timing) -> Self {
         if !replica.cluster().is_alone() {
-            info!(event = "joined", member = me.member, "part of the cluster");
+            info!(event = "joined", member = me.member, "joined the cluster");
         }
         Self {
             holder: Mutex::new(Holder::new(timing, me.clone())),

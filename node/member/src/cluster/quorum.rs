@@ -14,7 +14,7 @@ const LONGER: Duration = Duration::from_secs(1);
 const HEARD: Duration = Duration::from_millis(500);
 
 /// Advice for operators when quorum is lost.
-pub const ADVICE: &str = "start the others, or join the network between them; if most of them are gone for good, see `evergate recover`";
+pub const ADVICE: &str = "start the other members, or repair the network between them; if most of them are gone for good, see `evergate recover`";
 
 /// Tracks how long quorum has been lost.
 #[derive(Default)]
@@ -59,7 +59,7 @@ impl Quorum {
                 lost.said = true;
                 error!(
                     event = "majority-lost",
-                    "most members do not answer: nothing is committed, no lease is renewed, and nothing is served when leases are over; {ADVICE}"
+                    "no quorum: nothing is committed, no lease is renewed, and nothing is served once leases expire; {ADVICE}"
                 );
             }
             return;
@@ -69,7 +69,7 @@ impl Quorum {
                 event = "majority-back",
                 lost_ms = u64::try_from(lost.since.map_or(0, |s| s.elapsed().as_millis()))
                     .unwrap_or(u64::MAX),
-                "most members answer again"
+                "quorum restored"
             );
         }
         (lost.since, lost.said) = (None, false);

@@ -200,7 +200,7 @@ impl Relay {
                 event = "relay-failed",
                 gateway = gateway.0,
                 epoch,
-                "the successor of gateway {} did not take all packets that came here",
+                "the successor of gateway {} did not accept all relayed packets",
                 gateway.0
             );
         }
@@ -272,7 +272,7 @@ fn take(
                         event = "relay-failed",
                         gateway = gateway.0,
                         epoch,
-                        "{from:?} relays what cannot be understood: {e}"
+                        "cannot decode packets relayed by {from:?}: {e}"
                     );
                 }
             };

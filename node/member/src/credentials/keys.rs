@@ -32,7 +32,7 @@ pub enum SignError {
     #[error("it is damaged")]
     Damaged,
     /// The key cannot make this signature.
-    #[error("it does not sign in this way")]
+    #[error("it does not support this signature scheme")]
     Scheme,
 }
 

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Denied {
     /// The leader has not heard from a quorum for too long: there may be another leader.
-    #[error("the leader may no longer be one")]
+    #[error("the leader may have lost its leadership")]
     NoQuorum,
     /// It is about to hand leadership over.
     #[error("leadership is being transferred")]

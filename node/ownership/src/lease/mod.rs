@@ -145,14 +145,14 @@ impl Timing {
             return Err("a lease must last for at least three renewals");
         }
         if self.drift_ppm > 200_000 {
-            return Err("clocks that differ by more than a fifth cannot be used");
+            return Err("clock rates must not differ by more than 20 %");
         }
         if self.election_timeout_max <= self.margin * 2 {
             return Err("the election time-out leaves a leader no time to grant anything");
         }
         if self.grant < self.shortest_grant() {
             return Err(
-                "a lease must outlast an election, or the death of the leader stops all members: expected at least three times election_max and once renew",
+                "a lease must outlast an election, or the death of the leader stops all members: expected at least three times election_max plus renew",
             );
         }
         Ok(())

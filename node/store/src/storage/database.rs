@@ -150,7 +150,7 @@ impl Database {
     pub(super) fn read_batch(&self, first: u64) -> Result<Vec<Vec<u8>>, StoreError> {
         let damaged = || StoreError::Damaged {
             path: self.dir.clone(),
-            what: format!("entry {first} is not as it was written"),
+            what: format!("entry {first} is corrupt"),
         };
         let mut chunks = Vec::new();
         self.guarded(|db| {

@@ -181,7 +181,7 @@ impl MetaFile {
             },
             None => StoreError::Damaged {
                 path: path.to_owned(),
-                what: "neither of its two halves is whole".into(),
+                what: "both of its copies are corrupt".into(),
             },
         })?;
         let mut opened = Self {

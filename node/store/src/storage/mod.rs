@@ -148,8 +148,9 @@ pub enum StoreError {
     InUse(PathBuf),
     /// Another version of the program wrote it.
     #[error(
-        "{path} was written by another version of the program, in a format that this one does not know ({format}): move the directory \
-         away; a member of a cluster then joins again, and the peers of one that is alone set up their tunnels anew"
+        "{path} was written by another version of the program, in a format that this one does not \
+         know ({format}): move the directory away; a cluster member then rejoins, and the peers \
+         of a standalone member set up new tunnels"
     )]
     Format {
         /// The file.
@@ -159,8 +160,9 @@ pub enum StoreError {
     },
     /// The stored data is inconsistent or fails its checksums.
     #[error(
-        "{path} is damaged ({what}). State that is rolled back would use sequence numbers again, so this member does not start from it: \
-         move the directory away; a member of a cluster then joins again, and the peers of one that is alone set up their tunnels anew"
+        "{path} is damaged ({what}). State that is rolled back would use sequence numbers again, \
+         so this member does not start from it: move the directory away; a cluster member then \
+         rejoins, and the peers of a standalone member set up new tunnels"
     )]
     Damaged {
         /// The file or directory.
@@ -170,9 +172,10 @@ pub enum StoreError {
     },
     /// Entries that had been durable are missing.
     #[error(
-        "the log in {path} ends at entry {found}, but entry {expected} had been stored: the disk lost data, or an old copy was put \
-         back. State that is rolled back would use sequence numbers again, so this member does not start from it: move the directory \
-         away; a member of a cluster then joins again, and the peers of one that is alone set up their tunnels anew"
+        "the log in {path} ends at entry {found}, but entry {expected} had been stored: the disk \
+         lost data, or an old copy was put back. State that is rolled back would use sequence \
+         numbers again, so this member does not start from it: move the directory away; a cluster \
+         member then rejoins, and the peers of a standalone member set up new tunnels"
     )]
     LostTail {
         /// The directory.

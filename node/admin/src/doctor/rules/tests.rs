@@ -94,7 +94,7 @@ fn each_thing_that_is_wrong_is_said_by_itself() {
         &with("m3", |t| t.applied -= 2_000),
         "replication",
         "m3",
-        "entries of the log behind",
+        "log entries behind",
     );
     only(
         &with("m2", |t| t.addresses = vec!["192.0.2.2".into()]),
@@ -106,7 +106,7 @@ fn each_thing_that_is_wrong_is_said_by_itself() {
         &with("m1", |t| t.addresses.clear()),
         "address",
         "m1",
-        "on no interface",
+        "missing from the interfaces",
     );
     only(
         &with("m2", |t| t.kernel = vec!["a rule is missing".into()]),
@@ -130,13 +130,13 @@ fn each_thing_that_is_wrong_is_said_by_itself() {
         &with("m2", |t| t.certificate_ends_ms = t.unix_ms + 3 * DAY_MS),
         "certificate",
         "m2",
-        "ends in 3 days",
+        "expires in 3 days",
     );
     only(
         &with("m2", |t| t.certificate_ends_ms = 1),
         "certificate",
         "m2",
-        "has ended",
+        "has expired",
     );
     only(
         &with("m2", |t| t.failure = "disk full".into()),
@@ -148,7 +148,7 @@ fn each_thing_that_is_wrong_is_said_by_itself() {
         &with("m2", |t| t.leader = "m2".into()),
         "quorum",
         "m1",
-        "different leaders: m1, m2",
+        "disagree about the leader: m1, m2",
     );
     only(
         &with("m2", |t| t.leader.clear()),
@@ -163,10 +163,10 @@ fn what_is_replicated_tells_of_more() {
     let mut facts = cluster();
     facts.gateways[0].owner = None;
     change(&mut facts.members, "m1", |t| t.addresses.clear());
-    only(&facts, "gateway", "", "nobody has gateway east");
+    only(&facts, "gateway", "", "gateway east has no owner");
     let mut facts = cluster();
     facts.first_keys.insert("m2".into(), KeyId([2; 8]));
-    only(&facts, "keys", "", "different cluster keys");
+    only(&facts, "keys", "", "differ in their first cluster key");
     let mut facts = cluster();
     for newer in ["m1", "m2"] {
         facts
@@ -214,14 +214,14 @@ fn lost_members_are_counted() {
         said.len() == 2
             && said
                 .iter()
-                .any(|(_, m, t)| m == "m2" && t.contains("learns again")),
+                .any(|(_, m, t)| m == "m2" && t.contains("is catching up")),
         "{said:?}"
     );
     facts.returning.clear();
     facts.members.insert("m2".into(), silent());
     let said = found(&facts);
     assert!(
-        said.len() == 2 && said[1].2.contains("no further loss"),
+        said.len() == 2 && said[1].2.contains("one more failure"),
         "{said:?}"
     );
     facts.members.insert("m3".into(), silent());

@@ -224,7 +224,7 @@ impl Peers {
             let request = request.clone();
             async move { peer.hello(request).await }
         });
-        let mut last = Err(Status::unavailable("nothing was asked").into());
+        let mut last = Err(Status::unavailable("no request was sent").into());
         for (purpose, answer) in WARM.iter().zip(futures::future::join_all(calls).await) {
             if let Err(status) = &answer {
                 tracing::debug!(member = node.name, ?purpose, %status, "no connection");
@@ -277,7 +277,7 @@ impl Peer {
             value: encode(&batch).unwrap_or_default(),
         });
         match self.0.propose(stream).await {
-            Ok(_) => Status::cancelled("it takes no more").into(),
+            Ok(_) => Status::cancelled("the leader closed the proposal stream").into(),
             Err(status) => status.into(),
         }
     }
@@ -619,7 +619,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
                 // On timeout the sender is dropped, and the receiver sees a truncated stream.
                 let taken = time::timeout(SNAPSHOT_STALL, parts.send(part)).await;
                 if !matches!(taken, Ok(Ok(()))) {
-                    return Err(Status::deadline_exceeded("the snapshot is not taken"));
+                    return Err(Status::deadline_exceeded("the snapshot was not accepted"));
                 }
             }
             drop(parts);

@@ -49,6 +49,6 @@ fn encode<T: Serialize>(value: &T) -> Result<bytes::Bytes, Status> {
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Status> {
     match postcard::take_from_bytes(bytes) {
         Ok((value, [])) => Ok(value),
-        _ => Err(Status::invalid_argument("cannot be understood")),
+        _ => Err(Status::invalid_argument("cannot be decoded")),
     }
 }

@@ -121,7 +121,7 @@ pub(crate) async fn serve(links: Arc<dyn Links>, tls: Tls, handler: Handler) -> 
                 }
             };
             let Some(place) = handshakes.begin(from) else {
-                tracing::debug!(?from, "too many member connections are being made");
+                tracing::debug!(?from, "too many member connections are pending");
                 continue;
             };
             let acceptor = TlsAcceptor::from(Arc::clone(&tls.sides().server));
@@ -167,7 +167,7 @@ async fn welcome(
             return;
         }
         Ok(Err(error)) => tracing::debug!(%error, "member connection is refused"),
-        Err(_) => tracing::debug!("member connection said nothing"),
+        Err(_) => tracing::debug!("member connection timed out in the handshake"),
     }
     if place.stranger.is_some() {
         least.await;
@@ -258,7 +258,9 @@ impl Handler {
         let meant = meant.and_then(|id| id.to_str().ok()?.parse::<NodeId>().ok());
         let id = raft.server_metrics().borrow_watched().id;
         if meant != Some(id) {
-            return Err(Status::failed_precondition("another node is meant"));
+            return Err(Status::failed_precondition(
+                "the request is for another node",
+            ));
         }
         Ok(raft)
     }
@@ -309,7 +311,9 @@ impl Handler {
             .get_node(&batch.member)
             .is_none_or(|n| n.name != caller)
         {
-            return Err(Status::permission_denied("the batch is another member's"));
+            return Err(Status::permission_denied(
+                "the batch belongs to another member",
+            ));
         }
         let mut blob = batch.sealed.to_vec();
         let mut opener = self.opener.lock().unwrap_or_else(PoisonError::into_inner);
@@ -320,7 +324,7 @@ impl Handler {
         blob.zeroize();
         match understood {
             Ok(true) => Ok(batch),
-            Ok(false) => Err(Status::invalid_argument("the batch cannot be understood")),
+            Ok(false) => Err(Status::invalid_argument("the batch cannot be decoded")),
             Err(e) => Err(Status::invalid_argument(e.to_string())),
         }
     }
@@ -379,13 +383,13 @@ impl Member for Handler {
         let raft = self.addressed(&request)?;
         let mut parts = request.into_inner();
         let Some(Part::Description(description)) = next_part(&mut parts).await? else {
-            return Err(Status::invalid_argument("a snapshot without description"));
+            return Err(Status::invalid_argument("snapshot metadata is missing"));
         };
         let (vote, meta): (Vote, SnapshotMeta) = decode(&description)?;
         let mut bytes = BytesMut::new();
         while let Some(part) = next_part(&mut parts).await? {
             let Part::Data(data) = part else {
-                return Err(Status::invalid_argument("a snapshot in a snapshot"));
+                return Err(Status::invalid_argument("snapshot metadata was sent twice"));
             };
             if bytes.len() + data.len() > MAX_SNAPSHOT {
                 return Err(Status::resource_exhausted("the snapshot is too big"));
@@ -454,12 +458,12 @@ impl Member for Handler {
             .services
             .relays
             .get()
-            .ok_or_else(|| Status::unavailable("packets are not taken here"))?;
+            .ok_or_else(|| Status::unavailable("relayed packets are not accepted here"))?;
         let mut payloads = request.into_inner();
         let first = time::timeout(STALL, payloads.message())
             .await
-            .map_err(|_| Status::deadline_exceeded("nothing is said"))??
-            .ok_or_else(|| Status::invalid_argument("nothing is said"))?;
+            .map_err(|_| Status::deadline_exceeded("no message received"))??
+            .ok_or_else(|| Status::invalid_argument("no message received"))?;
         // The stream ends at the first connection error.
         let rest = payloads.scan((), |(), payload| {
             std::future::ready(payload.ok().map(|p| p.value))
@@ -553,11 +557,11 @@ fn generation_of(request: &HelloRequest) -> Option<Generation> {
 async fn next_part(parts: &mut Streaming<SnapshotPart>) -> Result<Option<Part>, Status> {
     let part = time::timeout(STALL, parts.message())
         .await
-        .map_err(|_| Status::deadline_exceeded("the snapshot does not go on"))??;
+        .map_err(|_| Status::deadline_exceeded("the snapshot transfer stalled"))??;
     match part {
         None => Ok(None),
         Some(SnapshotPart { part: Some(part) }) => Ok(Some(part)),
-        Some(_) => Err(Status::invalid_argument("an empty part")),
+        Some(_) => Err(Status::invalid_argument("empty snapshot chunk")),
     }
 }
 

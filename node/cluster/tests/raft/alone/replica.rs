@@ -306,7 +306,7 @@ async fn entries_cannot_change_places() {
     let error = open(config(), Storage::Memory(disk)).await.unwrap_err();
     let text = error.to_string();
     assert!(matches!(error, JoinError::Store(_)), "{text}");
-    assert!(text.contains("entry 2 says that it is another"), "{text}");
+    assert!(text.contains("entry 2 has the wrong index"), "{text}");
     // Swap only their sealed payloads.
     other.change(|all| {
         let entry = |n: u64| -> EntryOf<TypeConfig> { postcard::from_bytes(&all[&n]).unwrap() };
@@ -323,7 +323,7 @@ async fn entries_cannot_change_places() {
     let text = error.to_string();
     assert!(matches!(error, JoinError::Log(_)), "{text}");
     assert!(
-        text.contains("log entry 2") && text.contains("out of its place"),
+        text.contains("log entry 2") && text.contains("misplaced"),
         "{text}"
     );
 }

@@ -79,7 +79,7 @@ impl Links {
             devices.push(device.map_err(|e| refused(&what, e))?);
         }
         let aside = Aside::make(&format!("{}-link", config.protection.tun_name), &devices);
-        let aside = aside.map_err(|e| refused("take plain ESP away from IP", e))?;
+        let aside = aside.map_err(|e| refused("divert plain ESP from the IP stack", e))?;
         let links = Self {
             devices,
             looked: AtomicU64::new(0),
@@ -90,10 +90,7 @@ impl Links {
         };
         links.changed();
         let names = &config.link_devices;
-        tracing::info!(
-            ?names,
-            "plain ESP goes by packet sockets on these interfaces"
-        );
+        tracing::info!(?names, "plain ESP uses packet sockets on these interfaces");
         Ok(Some(links))
     }
 
@@ -106,7 +103,9 @@ impl Links {
     fn changed(&self) {
         match self.asker().locals() {
             Ok(locals) => self.locals.store(Arc::new(locals)),
-            Err(error) => tracing::warn!(%error, "which addresses are ours is as before"),
+            Err(error) => {
+                tracing::warn!(%error, "cannot refresh the local addresses; keeping the old list")
+            }
         }
         self.round.fetch_add(1, Ordering::Release);
     }

@@ -199,7 +199,7 @@ fn count(shared: &Shared, child: &Child, packets: usize, bytes: usize, written: 
             shared.traffic.received(packets, bytes);
         }
         Err(error) => {
-            tracing::debug!(%error, "TUN device takes no packet");
+            tracing::debug!(%error, "cannot write a packet to the TUN device");
             child.dropped_many(DropReason::TunFailed, packets, &shared.traffic);
         }
     }

@@ -168,7 +168,7 @@ impl Inbound {
         let mut frames = ring.take();
         match frames.lost(socket.as_fd()) {
             Ok(lost) => self.overrun(lost as usize),
-            Err(error) => tracing::debug!(%error, "how many packets were lost is not known"),
+            Err(error) => tracing::debug!(%error, "cannot read the count of lost packets"),
         }
         self.frames(socket, &mut frames);
         let busy = frames.count() >= BUSY;

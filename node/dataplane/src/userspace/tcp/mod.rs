@@ -89,9 +89,9 @@ impl Tcp {
             source,
         };
         let epoll = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC)
-            .map_err(|e| failed("make an epoll instance", e.into()))?;
+            .map_err(|e| failed("create an epoll instance", e.into()))?;
         let wake = EventFd::from_flags(EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK)
-            .map_err(|e| failed("make an eventfd", e.into()))?;
+            .map_err(|e| failed("create an eventfd", e.into()))?;
         let mut listeners = Vec::new();
         for ipv4 in [true, false] {
             let Some(port) = config.tcp_port else { break };

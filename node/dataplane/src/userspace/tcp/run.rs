@@ -86,11 +86,11 @@ enum Ended {
     Broken(#[from] io::Error),
     #[error("its stream is corrupt: {0}")]
     Corrupt(#[from] Corrupt),
-    #[error("nothing that came by it means anything")]
+    #[error("it carried no valid messages")]
     Meaningless,
     #[error("no IKE SA uses it")]
     Unclaimed,
-    #[error("it did not say in time that it is for IKE")]
+    #[error("the IKETCP prefix did not arrive in time")]
     NoPrefix,
     #[error("the peer did not answer")]
     NoAnswer,
@@ -140,7 +140,7 @@ impl Runner {
                 Ok(count) => count,
                 Err(nix::errno::Errno::EINTR) => 0,
                 Err(error) => {
-                    tracing::error!(%error, "cannot wait for TCP connections: there are none any more");
+                    tracing::error!(%error, "cannot poll TCP connections: TCP encapsulation stops");
                     return;
                 }
             };
@@ -272,7 +272,7 @@ impl Runner {
         };
         let Ends { local, remote } = reader.connection.ends;
         reader.opened = self.clock.instant;
-        tracing::debug!(%local, %remote, "TCP connection made");
+        tracing::debug!(%local, %remote, "TCP connection established");
         // If the queue is full, the request's next retransmission uses the connection anyway.
         let _ = self
             .shared
@@ -356,7 +356,7 @@ impl Runner {
             let made = Connection::dial(ends, self.shared.config.protection.mark)
                 .and_then(|connection| self.admit(connection, attempts));
             if let Err(error) = made {
-                tracing::debug!(remote = %ends.remote, %error, "cannot make a TCP connection");
+                tracing::debug!(remote = %ends.remote, %error, "cannot open a TCP connection");
                 self.tcp().table().dial_again(ends, attempts + 1, now);
             }
         }

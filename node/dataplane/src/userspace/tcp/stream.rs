@@ -14,7 +14,7 @@ pub(super) enum Corrupt {
     #[error("it does not begin with \"IKETCP\"")]
     Prefix,
     /// A message is shorter than its own length field.
-    #[error("the length of a message is {0}")]
+    #[error("invalid message length {0}")]
     Length(u16),
 }
 

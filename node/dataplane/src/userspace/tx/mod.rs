@@ -107,7 +107,7 @@ impl Outbound {
                 shared.clear.calm();
             }
             if let Err(error) = self.batch() {
-                tracing::error!(%error, "cannot read the TUN device: this worker sends nothing any more");
+                tracing::error!(%error, "cannot read the TUN device: this worker stops sending");
                 return;
             }
         }

@@ -44,7 +44,7 @@ const MAX_AGE: Duration = Duration::from_secs(3600);
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OcspError {
     /// Not an OCSP response, or not of the basic type.
-    #[error("it is no basic OCSP response: {0}")]
+    #[error("it is not a basic OCSP response: {0}")]
     Malformed(String),
     /// The responder returned an error status.
     #[error("the responder refuses: {0}")]
@@ -56,13 +56,13 @@ pub enum OcspError {
     #[error("the responder does not know the certificate")]
     Unknown,
     /// The nonce does not match the request.
-    #[error("its nonce is another")]
+    #[error("its nonce does not match")]
     Nonce,
     /// The response has expired or is not valid yet.
     #[error("it is too old, or not valid yet")]
     Time,
     /// The signer is not an authorized responder.
-    #[error("it is signed neither by the issuer nor by a responder of the issuer's")]
+    #[error("it is signed neither by the issuer nor by a delegated responder")]
     Responder,
     /// The signature is wrong.
     #[error("its signature is not valid")]
@@ -292,17 +292,17 @@ fn basic(response: &[u8]) -> Result<BasicResponse, OcspError> {
     let response = OcspResponse::from_der(response).map_err(bad)?;
     let refused = match response.status {
         ResponseStatus::Successful => None,
-        ResponseStatus::MalformedRequest => Some("it finds the request malformed"),
+        ResponseStatus::MalformedRequest => Some("malformed request"),
         ResponseStatus::InternalError => Some("internal error"),
         ResponseStatus::TryLater => Some("try later"),
-        ResponseStatus::SigRequired => Some("it wants signed requests"),
+        ResponseStatus::SigRequired => Some("requests must be signed"),
         ResponseStatus::Unauthorized => Some("unauthorized"),
     };
     if let Some(why) = refused {
         return Err(OcspError::Refused(why));
     }
     let bytes = response.bytes.filter(|b| b.kind == BASIC);
-    let bytes = bytes.ok_or_else(|| bad("another type"))?;
+    let bytes = bytes.ok_or_else(|| bad("unexpected response type"))?;
     BasicResponse::from_der(bytes.response.as_bytes()).map_err(bad)
 }
 

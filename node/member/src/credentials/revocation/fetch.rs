@@ -14,7 +14,7 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 /// The reason a fetch failed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum FetchError {
-    #[error("the URI is not one of HTTP")]
+    #[error("not an HTTP URI")]
     Uri,
     #[error("no answer within {TIMEOUT:?}")]
     Timeout,
@@ -24,7 +24,7 @@ pub(super) enum FetchError {
     Http(#[from] hyper::Error),
     #[error("the server answers {0}")]
     Status(u16),
-    #[error("the answer is cut, or too long")]
+    #[error("the response is truncated or too long")]
     Body,
 }
 

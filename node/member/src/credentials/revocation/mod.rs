@@ -79,10 +79,7 @@ impl Revocations {
                     .map_or(until, |next| until.min(next.max(now + BACK_OFF)));
                 let same = entry.crl.as_ref().is_some_and(|old| **old == crl);
                 if !same {
-                    info!(
-                        event = "crl-loaded",
-                        uri, "loaded a list of revoked certificates"
-                    );
+                    info!(event = "crl-loaded", uri, "loaded a CRL");
                 }
                 entry.crl = Some(Arc::new(crl));
                 entry.failure = None;
@@ -90,10 +87,7 @@ impl Revocations {
             // Keep the previous CRL: expiry is checked where it is used.
             Err(e) => {
                 entry.again = now + BACK_OFF;
-                warn!(
-                    event = "crl-failed",
-                    uri, "cannot get a list of revoked certificates: {e}"
-                );
+                warn!(event = "crl-failed", uri, "cannot fetch a CRL: {e}");
                 entry.failure = Some(e.to_string());
             }
         }
@@ -112,11 +106,9 @@ impl Revocations {
             let ended = entry.crl.as_ref().and_then(|crl| crl.next_update());
             // If it expired after the last fetch, a newer one may exist by now.
             match (&entry.failure, ended.filter(|ended| *ended < entry.looked)) {
-                (Some(why), _) => Some(format!(
-                    "the list of revoked certificates at {uri} cannot be had: {why}"
-                )),
+                (Some(why), _) => Some(format!("the CRL at {uri} cannot be fetched: {why}")),
                 (None, Some(ended)) => Some(format!(
-                    "the list of revoked certificates at {uri} ended {} hours ago, and there is no newer one",
+                    "the CRL at {uri} expired {} hours ago, and there is no newer one",
                     now.since(ended).as_secs() / 3600
                 )),
                 (None, None) => None,
@@ -157,7 +149,7 @@ enum LoadError {
     Fetch(#[from] fetch::FetchError),
     #[error("it is longer than {MAX_CRL} bytes")]
     TooLong,
-    #[error("it is no list: {0}")]
+    #[error("it is not a CRL: {0}")]
     Malformed(String),
     #[error("only http:// and file: are supported")]
     Scheme,

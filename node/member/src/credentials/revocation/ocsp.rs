@@ -57,16 +57,13 @@ impl Responders {
                         event = "ocsp-answered",
                         uri,
                         revoked = answer.revoked,
-                        "a responder told whether a certificate was revoked"
+                        "received a certificate status by OCSP"
                     );
                     entry.answer = Some(Arc::new(answer));
                     break;
                 }
                 // Keep the previous response: expiry is checked where it is used.
-                Err(e) => warn!(
-                    event = "ocsp-failed",
-                    uri, "a responder does not tell whether a certificate was revoked: {e}"
-                ),
+                Err(e) => warn!(event = "ocsp-failed", uri, "OCSP query failed: {e}"),
             }
         }
         entry.answer.clone()

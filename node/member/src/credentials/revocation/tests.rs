@@ -128,8 +128,8 @@ async fn files_are_read_again_when_they_change() {
 #[tokio::test]
 async fn what_is_no_list_is_an_error() {
     for (answer, expected) in [
-        (ok(b"no list"), "it is no list"),
-        (ok(&vec![0; MAX_CRL + 1]), "cut, or too long"),
+        (ok(b"no list"), "it is not a CRL"),
+        (ok(&vec![0; MAX_CRL + 1]), "truncated or too long"),
         (
             b"HTTP/1.1 302 Found\r\nLocation: http://192.0.2.1/\r\nContent-Length: 0\r\n\r\n"
                 .to_vec(),

@@ -44,8 +44,8 @@ async fn every_responder_is_asked_once_and_then_rests() {
 async fn answers_that_say_nothing_are_errors() {
     for (answer, expected) in [
         (&b"\x30\x03\x0a\x01\x06"[..], "unauthorized"),
-        (b"nonsense", "no basic OCSP response"),
-        (&vec![0x30; MAX_ANSWER + 1], "cut, or too long"),
+        (b"nonsense", "not a basic OCSP response"),
+        (&vec![0x30; MAX_ANSWER + 1], "truncated or too long"),
     ] {
         let head = format!(
             "HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n",
