@@ -164,7 +164,7 @@ fn keys(capture: &Path) -> Result<[(File, PathBuf); 2], CtlError> {
     let mut directory = capture.as_os_str().to_owned();
     directory.push(".keys");
     let directory = PathBuf::from(directory);
-    let failed = |e| CtlError::file("make", directory.display(), e);
+    let failed = |e| CtlError::file("create", directory.display(), e);
     if !fs::exists(&directory).map_err(failed)? {
         let made = DirBuilder::new().mode(0o700).create(&directory);
         made.map_err(failed)?;
