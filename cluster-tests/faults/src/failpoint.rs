@@ -14,7 +14,7 @@
 use crate::{log, plane, store, unsent::SendHistory};
 use evergate_cluster::raft::sealed_proposals;
 use evergate_dataplane::PlaneEvent;
-use evergate_gateway::{log::Log, service::Parts};
+use evergate_gateway::{log::Log, service::ServiceParts};
 use evergate_ike::wire::{ExchangeType, Header};
 use evergate_model::SaId;
 use evergate_state::Outcome;
@@ -64,7 +64,7 @@ impl FailPoint {
     }
 
     /// Adds `before-commit` and `after-commit`, for the exchange of the first message that waits.
-    pub(crate) fn around_commits(&self, parts: &mut Parts) {
+    pub(crate) fn around_commits(&self, parts: &mut ServiceParts) {
         let (point, history) = (self.clone(), SendHistory::record(parts));
         log::on_propose(parts, move |log, command| {
             let waiting = history.waiting_for(&command, log);
@@ -83,7 +83,7 @@ impl FailPoint {
     }
 
     /// Adds `request-sent` and `response-sent`.
-    pub(crate) fn after_sends(&self, parts: &mut Parts) {
+    pub(crate) fn after_sends(&self, parts: &mut ServiceParts) {
         let (point, log) = (self.clone(), parts.log.clone());
         plane::on_send(parts, move |plane, ends, message| {
             plane.send_ike(ends, message)?;

@@ -1,7 +1,7 @@
 //! The key log: keys of SAs in Wireshark's tables, for checkers on the wire.
 
 use crate::{lock, log, plane};
-use evergate_gateway::{log::Log, service::Parts, wireshark};
+use evergate_gateway::{log::Log, service::ServiceParts, wireshark};
 use evergate_ike::record::Record;
 use evergate_model::SaId;
 use evergate_state::Command;
@@ -47,7 +47,7 @@ impl KeyLog {
     }
 
     /// Writes the keys of IKE SAs when they are proposed, and of Child SAs when they are installed.
-    pub(crate) fn wrap(self: &Arc<Self>, parts: &mut Parts) {
+    pub(crate) fn wrap(self: &Arc<Self>, parts: &mut ServiceParts) {
         let (keys, log) = (Arc::clone(self), parts.log.clone());
         plane::on_install(parts, move |child| keys.write_child(child.spi_in, &log));
         let keys = Arc::clone(self);

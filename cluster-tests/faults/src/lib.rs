@@ -21,14 +21,14 @@ use anyhow::Context;
 use evergate_cluster::raft::RaftConfig;
 use evergate_dataplane::PlaneEvent;
 use evergate_gateway::{
-    clock::{Clock, calendar},
+    clock::{ClusterClock, calendar},
     log::Log,
-    service::Parts,
+    service::ServiceParts,
 };
 use evergate_host::Switch;
 use evergate_member::decorator::PartDecorator;
 use evergate_model::UnixMillis;
-use evergate_state::Level;
+use evergate_state::FormatVersion;
 use evergate_store::{KeyRing, Storage};
 use failpoint::FailPoint;
 use keylog::KeyLog;
@@ -45,7 +45,7 @@ pub struct Faults {
     plant: Option<Plant>,
     fail_point: Option<FailPoint>,
     key_log: Option<Arc<KeyLog>>,
-    level: Option<Level>,
+    level: Option<FormatVersion>,
 }
 
 impl Faults {
@@ -59,7 +59,9 @@ impl Faults {
             plant: variable("EVERGATE_PLANT", Plant::parse)?,
             fail_point: variable("EVERGATE_FAILPOINT", FailPoint::parse)?,
             key_log: key_log.map(Arc::new),
-            level: variable("EVERGATE_LEVEL", |text| text.parse().ok().map(Level))?,
+            level: variable("EVERGATE_LEVEL", |text| {
+                text.parse().ok().map(FormatVersion)
+            })?,
         })
     }
 
@@ -76,14 +78,14 @@ impl Faults {
 }
 
 impl PartDecorator for Faults {
-    fn clock(&self, clock: Clock) -> Clock {
+    fn clock(&self, clock: ClusterClock) -> ClusterClock {
         clock.with_calendar(calendar_ahead)
     }
 
     fn raft(&self, mut config: RaftConfig) -> RaftConfig {
         config.storage = self.storage(config.storage, &config.replica.keys);
         if let Some(level) = self.level {
-            config.replica.level = level;
+            config.replica.format_version = level;
         }
         if self.plant == Some(Plant::Apply) {
             config.replica.apply = plant::skew_time(config.replica.apply, &config.name);
@@ -91,7 +93,7 @@ impl PartDecorator for Faults {
         config
     }
 
-    fn parts(&self, mut parts: Parts) -> Parts {
+    fn parts(&self, mut parts: ServiceParts) -> ServiceParts {
         if let Some(plant) = self.plant {
             plant.wrap(&mut parts);
         }

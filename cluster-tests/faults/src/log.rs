@@ -2,7 +2,7 @@
 
 use evergate_gateway::{
     log::{Log, LogFailed, Replicated},
-    service::Parts,
+    service::ServiceParts,
 };
 use evergate_state::{Command, Outcome, State};
 use futures::future::BoxFuture;
@@ -12,7 +12,7 @@ pub(crate) type PendingOutcome = BoxFuture<'static, Result<Outcome, LogFailed>>;
 
 /// Routes every proposal through `propose`, which is given the wrapped log.
 pub(crate) fn on_propose(
-    parts: &mut Parts,
+    parts: &mut ServiceParts,
     propose: impl Fn(&Log, Command) -> PendingOutcome + Send + Sync + 'static,
 ) {
     let inner = parts.log.clone();

@@ -1,11 +1,11 @@
 //! A decorator for the data plane.
 
 use evergate_dataplane::{
-    Capabilities, Capture, ChildSa, ChildStats, DataPlane, Hold, LastPackets, Outer, Packet,
-    PlaneError, Subjects, Totals,
+    Capabilities, Capture, CaptureFilter, ChildSa, ChildStats, DataPlane, HeldPacket, Hold,
+    LastPackets, OuterEndpoints, PlaneError, Totals,
 };
-use evergate_gateway::service::Parts;
-use evergate_host::protection::{Protected, Restored};
+use evergate_gateway::service::ServiceParts;
+use evergate_host::protection::{ProtectedPrefix, Restored};
 use evergate_model::{Endpoints, TcpEnd};
 use ipnet::IpNet;
 use std::{
@@ -20,7 +20,7 @@ type SendHook = dyn Fn(&dyn DataPlane, Endpoints, &[u8]) -> PlaneResult + Send +
 
 /// Lets `install` see and change every Child SA before it is installed.
 pub(crate) fn on_install(
-    parts: &mut Parts,
+    parts: &mut ServiceParts,
     install: impl Fn(&mut ChildSa) + Send + Sync + 'static,
 ) {
     parts.plane = Arc::new(InterceptedPlane {
@@ -32,7 +32,7 @@ pub(crate) fn on_install(
 
 /// Routes every outgoing IKE datagram through `send`, which is given the wrapped plane.
 pub(crate) fn on_send(
-    parts: &mut Parts,
+    parts: &mut ServiceParts,
     send: impl Fn(&dyn DataPlane, Endpoints, &[u8]) -> PlaneResult + Send + Sync + 'static,
 ) {
     parts.plane = Arc::new(InterceptedPlane {
@@ -70,37 +70,37 @@ impl DataPlane for InterceptedPlane {
 
     forward! {
         fn capabilities() -> Capabilities;
-        fn expect(spi_in: u32);
+        fn announce_spi(spi_in: u32);
         fn set_outbound(spi_in: u32, active: bool) -> PlaneResult;
-        fn move_child(spi_in: u32, outer: Outer) -> PlaneResult;
+        fn move_child(spi_in: u32, outer: OuterEndpoints) -> PlaneResult;
         fn remove(spi_in: u32, grace: Duration) -> PlaneResult;
         fn extend(spi_in: u32, range: Range<u64>) -> PlaneResult;
         fn stats(spi_in: u32) -> Option<ChildStats>;
         fn last_packets(spi_in: u32) -> Option<LastPackets>;
         fn replay_edges(spis: &[u32]) -> Vec<(u32, u64)>;
         fn totals() -> Totals;
-        fn protect(prefixes: Vec<Protected>) -> PlaneResult;
-        fn open_up() -> PlaneResult;
-        fn protect_more(prefixes: &[Protected]) -> PlaneResult;
+        fn protect(prefixes: Vec<ProtectedPrefix>) -> PlaneResult;
+        fn unprotect_all() -> PlaneResult;
+        fn protect_more(prefixes: &[ProtectedPrefix]) -> PlaneResult;
         fn unprotect(prefixes: &[IpNet]) -> PlaneResult;
         fn protect_from(sources: &[IpNet]);
         fn restore() -> Restored;
-        fn is_disturbed() -> bool;
+        fn needs_restore() -> bool;
         fn unshielded() -> Option<String>;
         fn port() -> u32;
         fn assign_address(address: IpAddr) -> PlaneResult;
         fn release_address(address: IpAddr) -> PlaneResult;
         fn claim(owner: u64, local: SocketAddr, remote: SocketAddr, end: TcpEnd);
-        fn disclaim(owner: u64);
+        fn release_claim(owner: u64);
         fn keepalive(local: SocketAddr, remote: SocketAddr) -> PlaneResult;
         fn queue() -> Arc<Hold>;
         fn hold(addresses: &[IpAddr], hold: &Arc<Hold>);
         fn unhold(addresses: &[IpAddr], hold: &Arc<Hold>);
         fn resume(addresses: &[IpAddr], hold: &Arc<Hold>);
-        fn feed(packets: Vec<Packet>);
+        fn feed(packets: Vec<HeldPacket>);
         fn lost_in_handover(packets: usize);
         fn source_to(from: Option<IpAddr>, to: IpAddr) -> Option<IpAddr>;
-        fn capture(subjects: Subjects, snaplen: usize) -> Result<Capture, PlaneError>;
+        fn capture(subjects: CaptureFilter, snaplen: usize) -> Result<Capture, PlaneError>;
         fn shutdown();
     }
 }

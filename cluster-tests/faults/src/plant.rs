@@ -9,7 +9,7 @@ use crate::{
 use evergate_cluster::{ApplyEntry, raft::sealed_proposals};
 use evergate_gateway::{
     log::{Log, Replicated},
-    service::Parts,
+    service::ServiceParts,
 };
 use evergate_host::{HostError, Switch};
 use evergate_ike::{
@@ -21,7 +21,7 @@ use evergate_model::SaId;
 use evergate_state::{Command, Entry, State};
 use evergate_store::{
     KeyRing, Storage,
-    seal::{Kind, Sealer},
+    seal::{BlobKind, Sealer},
 };
 use std::{
     collections::BTreeSet,
@@ -87,7 +87,7 @@ impl Plant {
     }
 
     /// Plants the bug, if it belongs in the parts that gateways are served with.
-    pub(crate) fn wrap(self, parts: &mut Parts) {
+    pub(crate) fn wrap(self, parts: &mut ServiceParts) {
         match self {
             Self::EarlyReply => send_early(parts, |header| header.is_response),
             Self::EarlyRequest => send_early(parts, |header| !header.is_response),
@@ -113,7 +113,7 @@ impl Plant {
 }
 
 /// Sends the chosen messages as soon as their record is proposed.
-fn send_early(parts: &mut Parts, chosen: fn(&Header) -> bool) {
+fn send_early(parts: &mut ServiceParts, chosen: fn(&Header) -> bool) {
     let history = SendHistory::record(parts);
     let plane = Arc::clone(&parts.plane);
     log::on_propose(parts, move |log, command| {
@@ -128,7 +128,7 @@ fn send_early(parts: &mut Parts, chosen: fn(&Header) -> bool) {
 }
 
 /// Gives a response another IV when it is repeated.
-fn answer_anew(parts: &mut Parts) {
+fn answer_anew(parts: &mut ServiceParts) {
     const IV: Range<usize> = 32..40;
     let sent = Mutex::new(BTreeSet::new());
     plane::on_send(parts, move |plane, ends, message| {
@@ -206,7 +206,7 @@ pub(crate) fn store_plaintext(storage: Storage, keys: KeyRing) -> Storage {
         for (index, entry) in (first..).zip(&mut entries) {
             if let Some((place, mut sealed)) = sealed_proposals(index, entry)
                 && let Ok(mut sealer) = Sealer::new(keys.clone())
-                && let Ok(plain) = sealer.open(Kind::Entry, place, &mut sealed)
+                && let Ok(plain) = sealer.open(BlobKind::Entry, place, &mut sealed)
             {
                 entry.extend(plain);
             }

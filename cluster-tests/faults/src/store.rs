@@ -1,6 +1,6 @@
 //! A decorator for the stored log.
 
-use evergate_store::{Meta, Opened, Storage, StorageBackend, Store, StoreError};
+use evergate_store::{Meta, OpenedStore, Storage, StorageBackend, Store, StoreError};
 use std::{fmt, ops::Range, sync::Arc};
 
 type StoreResult = Result<(), StoreError>;
@@ -23,7 +23,7 @@ struct InterceptedStorage {
 }
 
 impl StorageBackend for InterceptedStorage {
-    fn open(&self) -> Result<Opened, StoreError> {
+    fn open(&self) -> Result<OpenedStore, StoreError> {
         let mut opened = self.inner.open()?;
         opened.store = Box::new(InterceptedStore {
             inner: opened.store,

@@ -5,7 +5,7 @@
 //! liveness checks are sent without a commit, and reach the log with a later record.
 
 use crate::{lock, plane};
-use evergate_gateway::{log::Log, service::Parts};
+use evergate_gateway::{log::Log, service::ServiceParts};
 use evergate_ike::{
     record::{Phase, Record},
     wire::Header,
@@ -29,7 +29,7 @@ pub(crate) struct SendHistory(Arc<Mutex<BTreeSet<Vec<u8>>>>);
 
 impl SendHistory {
     /// Starts to record what the data plane sends.
-    pub(crate) fn record(parts: &mut Parts) -> Self {
+    pub(crate) fn record(parts: &mut ServiceParts) -> Self {
         let history = Self(Arc::default());
         let sent = Arc::clone(&history.0);
         plane::on_send(parts, move |plane, ends, message| {

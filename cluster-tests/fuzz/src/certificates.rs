@@ -3,10 +3,10 @@
 use crate::configuration::policy;
 use arbitrary::Unstructured;
 use evergate_ike::{
-    certificate::{Certificate, Crl, Evidence, Known, Verification},
-    config::Policy,
+    certificate::{Certificate, Crl, PeerCredentials, RevocationData, Verification},
     identity::Identity,
-    signature::Signed,
+    policy::Policy,
+    signature::PeerSignature,
     wire::AuthMethod,
 };
 use evergate_model::UnixMillis;
@@ -45,10 +45,14 @@ pub fn certificates(input: &[u8]) {
                 sent.push((detail, bytes));
             }
             part::CRL => crls.extend(Crl::parse(bytes)),
-            _ => signed = Signed::parse(AuthMethod(detail), bytes).ok().or(signed),
+            _ => {
+                signed = PeerSignature::parse(AuthMethod(detail), bytes)
+                    .ok()
+                    .or(signed)
+            }
         }
     }
-    let Ok(evidence) = Evidence::collect(sent.into_iter()) else {
+    let Ok(evidence) = PeerCredentials::collect(sent.into_iter()) else {
         return;
     };
     let Some(signed) = signed else { return };
@@ -56,13 +60,13 @@ pub fn certificates(input: &[u8]) {
     for connection in ["strict", "ifuri", "relaxed"] {
         let question = Verification {
             id: NAME.parse::<Identity>().expect("a name"),
-            evidence: evidence.clone(),
+            credentials: evidence.clone(),
             signed: signed.clone(),
             octets: OCTETS.to_vec(),
             candidates: vec![connection.to_owned()],
             round: 0,
         };
-        let known = Known {
+        let known = RevocationData {
             crls: &crls,
             answers: &[],
         };

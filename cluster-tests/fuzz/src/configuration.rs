@@ -1,7 +1,7 @@
 //! Fuzzes the configuration file parser.
 
 use evergate_config::{Severity, parse, render};
-use evergate_ike::config::Policy;
+use evergate_ike::policy::Policy;
 use evergate_state::Command;
 use rcgen::{CertificateParams, KeyPair};
 use std::{

@@ -94,11 +94,11 @@ fn inner(bytes: &[u8]) {
 fn transported(bytes: &[u8]) {
     let address = |text: &str| text.parse().expect("an address");
     for (local, remote) in [("192.0.2.2", "192.0.2.1"), ("2001:db8::2", "2001:db8::1")] {
-        let ends = transport::Ends {
+        let ends = transport::TransportAddresses {
             local: address(local),
             remote: address(remote),
-            local_there: address("10.0.0.2"),
-            remote_there: address("fd00::1"),
+            local_at_peer: address("10.0.0.2"),
+            remote_at_peer: address("fd00::1"),
         };
         let next_header = bytes.first().copied().unwrap_or_default();
         let Ok(restored) = transport::restore(bytes, next_header, &ends, 0) else {

@@ -3,7 +3,7 @@
 use crate::certificates::NOW;
 use evergate_ike::certificate::{
     Certificate,
-    ocsp::{Inquiry, NONCE_LEN},
+    ocsp::{NONCE_LEN, OcspQuery},
 };
 use std::sync::OnceLock;
 
@@ -19,19 +19,19 @@ const SIGNED: [&[u8]; 5] = [
     include_bytes!("../trust/ocsp/revoked-responder.der"),
 ];
 
-struct Known {
-    inquiry: Inquiry,
+struct OcspFixture {
+    inquiry: OcspQuery,
     /// Revocation status and expiry time of each signed response.
     said: Vec<(bool, u64)>,
 }
 
-fn known() -> &'static Known {
-    static KNOWN: OnceLock<Known> = OnceLock::new();
+fn known() -> &'static OcspFixture {
+    static KNOWN: OnceLock<OcspFixture> = OnceLock::new();
     KNOWN.get_or_init(|| {
         let parse = |der: &[u8]| Certificate::parse(der).expect("a certificate");
         let peer = parse(include_bytes!("../trust/ocsp/peer.der"));
         let issuer = parse(include_bytes!("../trust/ocsp/issuer.der"));
-        let inquiry = Inquiry::new(&peer, &issuer, vec![]).expect("they have keys");
+        let inquiry = OcspQuery::new(&peer, &issuer, vec![]).expect("they have keys");
         let said = SIGNED.map(|bytes| {
             let answer = inquiry.read(bytes, &NONCE, NOW);
             let answer = answer.expect("it is signed, and for now");
@@ -41,7 +41,7 @@ fn known() -> &'static Known {
             said.map(|(revoked, _)| revoked),
             [false, false, false, true, true]
         );
-        Known {
+        OcspFixture {
             inquiry,
             said: said.to_vec(),
         }

@@ -7,7 +7,7 @@ use crate::sa::{Pair, SETUPS, document, op, policies};
 use evergate_ike::{
     crypto::open_content,
     record::{Phase, Record, Role},
-    sa::{Command, IkeSa},
+    sa::{IkeSa, SaCommand},
     wire::Message,
 };
 use evergate_model::GatewayId;
@@ -64,20 +64,20 @@ fn conversations() -> (Vec<Vec<u8>>, Vec<Vec<u8>>, Vec<Record>) {
         talk(&mut pair, &|pair| pair.pass(Duration::from_secs(40), true));
         for b in [true, false] {
             talk(&mut pair, &|pair| {
-                pair.command(b, Command::CreateChild("other".to_owned()))
+                pair.command(b, SaCommand::CreateChild("other".to_owned()))
             });
             talk(&mut pair, &|pair| {
                 let child = pair.sa_of(b).map(|sa| sa.record().children()[0].spi_in);
-                pair.command(b, Command::RekeyChild(child.unwrap_or_default()));
+                pair.command(b, SaCommand::RekeyChild(child.unwrap_or_default()));
             });
-            talk(&mut pair, &|pair| pair.command(b, Command::RekeyIke));
+            talk(&mut pair, &|pair| pair.command(b, SaCommand::RekeyIke));
         }
         talk(&mut pair, &|pair| {
             let now = pair.now;
             pair.b.take_over(now);
             pair.pass(Duration::from_secs(60), false);
         });
-        talk(&mut pair, &|pair| pair.command(true, Command::Delete));
+        talk(&mut pair, &|pair| pair.command(true, SaCommand::Delete));
     }
     (messages, contents, records)
 }

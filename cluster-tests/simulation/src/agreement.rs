@@ -3,11 +3,11 @@
 
 use crate::{
     conductor,
-    host::{Host, Part},
+    host::{Host, HostMembership},
     world::World,
 };
-use evergate_ike::record::{Established, Fate, Phase, Record};
-use evergate_member::running::Running;
+use evergate_ike::record::{ChildState, Established, Phase, Record};
+use evergate_member::running::RunningMember;
 use std::{collections::BTreeSet, sync::Arc};
 
 /// The SAs of one side, in a form comparable with the other's: both IKE SPIs, then both SPIs of
@@ -26,7 +26,7 @@ fn of(record: &Record, mirrored: bool) -> Option<Sa> {
     let live = established(record)?
         .children
         .iter()
-        .filter(|c| c.fate == Fate::Live);
+        .filter(|c| c.state == ChildState::Live);
     let children = live.map(|c| match mirrored {
         true => (c.spi_out, c.spi_in),
         false => (c.spi_in, c.spi_out),
@@ -41,8 +41,10 @@ fn of(record: &Record, mirrored: bool) -> Option<Sa> {
 /// Describes a member that is still leaving, or is removed but still running.
 fn unfinished(hosts: &[Host]) -> Option<String> {
     hosts.iter().find_map(|host| match host.part {
-        Part::Leaving => Some(format!("{} is still a member", host.name)),
-        Part::Gone if host.process.is_some() => Some(format!("{} is gone, and runs", host.name)),
+        HostMembership::Leaving => Some(format!("{} is still a member", host.name)),
+        HostMembership::Gone if host.process.is_some() => {
+            Some(format!("{} is gone, and runs", host.name))
+        }
         _ => None,
     })
 }
@@ -51,8 +53,8 @@ fn unfinished(hosts: &[Host]) -> Option<String> {
 pub(crate) fn missing(world: &World, since: u64) -> Option<String> {
     let (members, peers) = {
         let scene = world.scene();
-        let all = |is_member| -> Option<Vec<Arc<Running>>> {
-            let belongs = |h: &&Host| h.is_member == is_member && h.part == Part::In;
+        let all = |is_member| -> Option<Vec<Arc<RunningMember>>> {
+            let belongs = |h: &&Host| h.is_member == is_member && h.part == HostMembership::In;
             let hosts = scene.hosts.iter().filter(belongs);
             hosts.map(|h| h.member.clone()).collect()
         };
@@ -100,9 +102,9 @@ pub(crate) fn missing(world: &World, since: u64) -> Option<String> {
 /// Waits until all members have applied the same entries, and compares their states.
 pub(crate) fn same_state(world: &World) {
     const LOOKS: usize = 200;
-    let members: Vec<Arc<Running>> = {
+    let members: Vec<Arc<RunningMember>> = {
         let scene = world.scene();
-        let belongs = |h: &&Host| h.is_member && h.part == Part::In;
+        let belongs = |h: &&Host| h.is_member && h.part == HostMembership::In;
         let all = scene.hosts.iter().filter(belongs);
         all.filter_map(|h| h.member.clone()).collect()
     };

@@ -8,22 +8,22 @@ use crate::{
     plane::Plane,
     script::Act,
     trace::{self, say},
-    wire::{Door, Wires},
-    world::{Deadly, Event, World, world},
+    wire::{AcceptQueue, Wires},
+    world::{CrashTrigger, Event, World, world},
 };
 use anyhow::bail;
 use evergate_cluster::{
     ClusterKey,
-    raft::{Credentials, LinkSource},
-    store::{Disk, Moment, Storage},
+    raft::{LinkSource, TlsCredentials},
+    store::{Disk, Storage, WritePhase},
 };
 use evergate_dataplane::PlaneError;
 use evergate_faults::Faults;
 use evergate_host::{HostError, Switch};
-use evergate_ike::config::Policy;
+use evergate_ike::policy::Policy;
 use evergate_member::{
-    machine::{self, Front, Fronts, Machine},
-    running::Running,
+    machine::{self, AddressControl, AddressManager, Machine},
+    running::RunningMember,
     start::start_on,
 };
 use evergate_model::GatewayId;
@@ -41,7 +41,7 @@ use tokio_util::sync::CancellationToken;
 
 /// A host's membership status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Part {
+pub(crate) enum HostMembership {
     /// Not yet a member, and not started.
     Absent,
     /// A member or a peer.
@@ -75,25 +75,25 @@ pub(crate) struct Host {
     pub(crate) listens: String,
     pub(crate) text: String,
     pub(crate) directory: PathBuf,
-    pub(crate) credentials: Option<Credentials>,
+    pub(crate) credentials: Option<TlsCredentials>,
     pub(crate) disk: Disk,
     /// Clock drift in parts per million.
     pub(crate) ppm: i64,
-    pub(crate) part: Part,
+    pub(crate) part: HostMembership,
     /// Time of the last request to remove it; zero if there was none.
     pub(crate) asked: u64,
     pub(crate) process: Option<Pid>,
     pub(crate) plane: Option<Arc<Plane>>,
-    pub(crate) door: Option<Arc<Door>>,
+    pub(crate) door: Option<Arc<AcceptQueue>>,
     /// The member, once it has started.
-    pub(crate) member: Option<Arc<Running>>,
+    pub(crate) member: Option<Arc<RunningMember>>,
     pub(crate) orders: Option<mpsc::UnboundedSender<Order>>,
     /// Processes that died because the machine was powered off.
     pub(crate) off: BTreeSet<Pid>,
     /// Addresses guarded by the dead-man switch.
     pub(crate) guarded: BTreeSet<IpAddr>,
-    pub(crate) deadly_send: Option<Deadly>,
-    pub(crate) deadly_append: Option<Deadly>,
+    pub(crate) deadly_send: Option<CrashTrigger>,
+    pub(crate) deadly_append: Option<CrashTrigger>,
     /// Whether its disk has lost data, which the next start must detect.
     pub(crate) damaged: bool,
     /// Additional disk latency in nanoseconds.
@@ -105,7 +105,9 @@ impl Host {
     pub(crate) fn start(world: &World, host: HostId) {
         let mut scene = world.scene();
         let this = &mut scene.hosts[host];
-        if this.process.is_some() || matches!(this.part, Part::Absent | Part::Gone) {
+        if this.process.is_some()
+            || matches!(this.part, HostMembership::Absent | HostMembership::Gone)
+        {
             return;
         }
         let process = conductor::new_process();
@@ -166,7 +168,7 @@ async fn start(
     machine: &SimulatedMachine,
     text: &str,
     directory: &Path,
-) -> anyhow::Result<Arc<Running>> {
+) -> anyhow::Result<Arc<RunningMember>> {
     let config = match evergate_config::parse(text, directory) {
         Ok(config) => config,
         Err(problems) => bail!("{}", evergate_config::render("configuration", &problems)),
@@ -220,7 +222,7 @@ fn live(
                         tokio::spawn(remove(Arc::clone(&member), host));
                     }
                     Some(Order::Move(gateway, to)) => {
-                        if let Err(e) = member.membership.ask_to_move(gateway, &to).await {
+                        if let Err(e) = member.coordinator.ask_to_move(gateway, &to).await {
                             say!("cannot move gateway {}: {e}", gateway.0);
                         }
                     }
@@ -251,7 +253,7 @@ fn not_started(machine: &SimulatedMachine, why: &str) {
         host.disk.wipe();
     } else if why.contains("token") {
         // Clocks that jump make tokens expire.
-        host.part = Part::Absent;
+        host.part = HostMembership::Absent;
         let again = Act::Join {
             host: machine.host,
             replaces: None,
@@ -262,7 +264,7 @@ fn not_started(machine: &SimulatedMachine, why: &str) {
 }
 
 /// Adds a host to the cluster and starts it.
-async fn add(member: Arc<Running>, host: HostId, replaces: Option<HostId>) {
+async fn add(member: Arc<RunningMember>, host: HostId, replaces: Option<HostId>) {
     let (name, address, file, old) = {
         let scene = world().scene();
         let this = &scene.hosts[host];
@@ -290,11 +292,11 @@ async fn add(member: Arc<Running>, host: HostId, replaces: Option<HostId>) {
         }
     }
     let mut scene = world().scene();
-    if scene.hosts[host].part == Part::Absent {
-        scene.hosts[host].part = Part::In;
+    if scene.hosts[host].part == HostMembership::Absent {
+        scene.hosts[host].part = HostMembership::In;
         if let Some(old) = replaces {
             let old = &mut scene.hosts[old];
-            (old.part, old.asked) = (Part::Leaving, conductor::now());
+            (old.part, old.asked) = (HostMembership::Leaving, conductor::now());
         }
         let what = replaces.map_or("member added", |_| "member replaced");
         *scene.happened.entry(what).or_default() += 1;
@@ -304,7 +306,7 @@ async fn add(member: Arc<Running>, host: HostId, replaces: Option<HostId>) {
 }
 
 /// Requests a host's removal. Success is detected later from the member list.
-async fn remove(member: Arc<Running>, host: HostId) {
+async fn remove(member: Arc<RunningMember>, host: HostId) {
     let name = world().scene().hosts[host].name.clone();
     if let Err(e) = evergate_admin::remove_member(&member, &name).await {
         say!("{name} is not removed: {e}");
@@ -315,9 +317,9 @@ async fn remove(member: Arc<Running>, host: HostId) {
 struct SimulatedMachine {
     host: HostId,
     process: Pid,
-    door: Arc<Door>,
+    door: Arc<AcceptQueue>,
     disk: Disk,
-    credentials: Option<Credentials>,
+    credentials: Option<TlsCredentials>,
     address: Option<IpAddr>,
 }
 
@@ -329,7 +331,7 @@ impl Machine for SimulatedMachine {
         Storage::Memory(self.disk.clone())
     }
 
-    fn links(&self) -> anyhow::Result<Option<(LinkSource, Credentials)>> {
+    fn links(&self) -> anyhow::Result<Option<(LinkSource, TlsCredentials)>> {
         let wires = Wires {
             host: self.host,
             process: self.process,
@@ -350,7 +352,7 @@ impl Machine for SimulatedMachine {
         self.address.into_iter().collect()
     }
 
-    fn front(&self, policy: &Policy, alone: bool) -> anyhow::Result<Fronts> {
+    fn address_control(&self, policy: &Policy, alone: bool) -> anyhow::Result<AddressControl> {
         let switch = SimulatedSwitch(self.host);
         let all: Vec<IpAddr> = policy
             .gateways
@@ -366,12 +368,12 @@ impl Machine for SimulatedMachine {
 }
 
 /// Delays a disk write, and kills the host if a crash is due at this write.
-fn disk_works(host: HostId, moment: Moment) {
+fn disk_works(host: HostId, moment: WritePhase) {
     let world = world();
     let mut scene = world.scene();
     let usual = scene.random.range(20 * MICRO, 300 * MICRO);
     let delay = usual + scene.hosts[host].disk_delay;
-    let before = moment == Moment::Before;
+    let before = moment == WritePhase::Before;
     let deadly = &mut scene.hosts[host].deadly_append;
     let dies = match deadly {
         Some(d) if d.before == before => {
@@ -406,7 +408,7 @@ fn outer(policy: &Policy, gateway: GatewayId) -> Vec<IpAddr> {
 
 struct SimulatedFront(HostId);
 
-impl Front for SimulatedFront {
+impl AddressManager for SimulatedFront {
     fn take(&mut self, policy: &Policy, gateway: GatewayId, stop: &CancellationToken) {
         let addresses = outer(policy, gateway);
         let host = self.0;

@@ -8,10 +8,10 @@ use crate::{
     world::{Datagram, world},
 };
 use evergate_dataplane::{
-    ActivityMarker, Capabilities, ChildSa, ChildStats, DataPlane, DatagramKind, Hold, Outer,
-    Packet, PlaneError, PlaneEvent, Totals,
+    ActivityMarker, Capabilities, ChildSa, ChildStats, DataPlane, DatagramKind, HeldPacket, Hold,
+    OuterEndpoints, PlaneError, PlaneEvent, Totals,
 };
-use evergate_host::protection::Protected;
+use evergate_host::protection::ProtectedPrefix;
 use evergate_model::{Endpoints, TcpEnd, selector::TrafficSelector};
 use ipnet::IpNet;
 use std::{
@@ -187,9 +187,9 @@ impl Plane {
             .filter(|c| c.sa.outbound_active && c.removed.is_none() && c.covers(from, to))
             .collect();
         sending.sort_by_key(|c| {
-            let gives_way = u64::try_from(c.sa.gives_way.as_nanos()).unwrap_or(u64::MAX);
+            let gives_way = u64::try_from(c.sa.defer_for.as_nanos()).unwrap_or(u64::MAX);
             let yields = !c.received && now < c.since.saturating_add(gives_way);
-            (yields, Reverse((c.sa.made, c.order)))
+            (yields, Reverse((c.sa.created_at, c.order)))
         });
         let child = sending.into_iter().next()?;
         if held.contains_key(&child.sa.outer.local.ip()) || !child.sa.gate.is_open(boot) {
@@ -239,7 +239,7 @@ impl Plane {
             } else {
                 DatagramKind::Ike
             };
-            return hold.push(Packet::Outer(evergate_dataplane::Datagram {
+            return hold.push(HeldPacket::Outer(evergate_dataplane::OuterDatagram {
                 kind,
                 local,
                 remote,
@@ -363,7 +363,7 @@ impl DataPlane for Plane {
         })
     }
 
-    fn move_child(&self, spi_in: u32, outer: Outer) -> Result<(), PlaneError> {
+    fn move_child(&self, spi_in: u32, outer: OuterEndpoints) -> Result<(), PlaneError> {
         self.with(spi_in, |child, _| child.sa.outer = outer)
     }
 
@@ -414,11 +414,11 @@ impl DataPlane for Plane {
         Totals::default()
     }
 
-    fn protect(&self, _: Vec<Protected>) -> Result<(), PlaneError> {
+    fn protect(&self, _: Vec<ProtectedPrefix>) -> Result<(), PlaneError> {
         Ok(())
     }
 
-    fn protect_more(&self, _: &[Protected]) -> Result<(), PlaneError> {
+    fn protect_more(&self, _: &[ProtectedPrefix]) -> Result<(), PlaneError> {
         Ok(())
     }
 
@@ -450,7 +450,7 @@ impl DataPlane for Plane {
 
     fn claim(&self, _: u64, _: SocketAddr, _: SocketAddr, _: TcpEnd) {}
 
-    fn disclaim(&self, _: u64) {}
+    fn release_claim(&self, _: u64) {}
 
     fn keepalive(&self, _: SocketAddr, _: SocketAddr) -> Result<(), PlaneError> {
         Ok(())
@@ -479,9 +479,9 @@ impl DataPlane for Plane {
         self.feed(hold.take(usize::MAX));
     }
 
-    fn feed(&self, packets: Vec<Packet>) {
+    fn feed(&self, packets: Vec<HeldPacket>) {
         for packet in packets {
-            let Packet::Outer(datagram) = packet else {
+            let HeldPacket::Outer(datagram) = packet else {
                 continue;
             };
             match datagram.kind {

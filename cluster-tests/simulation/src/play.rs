@@ -4,7 +4,7 @@ use crate::{
     agreement,
     conductor::{self, MILLI, Random, SECOND},
     config::{self, Gateway, Peer},
-    host::{Host, Part},
+    host::{Host, HostMembership},
     network::{HostId, Weather},
     script::{Act, Script},
     secrecy,
@@ -12,7 +12,7 @@ use crate::{
     world::{Event, World},
 };
 use anyhow::Context;
-use evergate_cluster::{pki, raft::Credentials, store::Disk};
+use evergate_cluster::{pki, raft::TlsCredentials, store::Disk};
 use std::{
     collections::BTreeSet,
     net::IpAddr,
@@ -105,10 +105,14 @@ fn begin(
         let directory = place(directory, &format!("m{n}"))?;
         hosts.push(Host {
             text: config::member(n, first, &gateways, &peers, &directory),
-            part: if n > first { Part::Absent } else { Part::In },
+            part: if n > first {
+                HostMembership::Absent
+            } else {
+                HostMembership::In
+            },
             listens: config::listens(n),
             is_member: true,
-            credentials: Some(Credentials {
+            credentials: Some(TlsCredentials {
                 authority: authority.certificate.clone().into_bytes(),
                 certificate: pair.certificate.into_bytes(),
                 key: pair.key.as_bytes().to_vec().into(),
@@ -174,7 +178,7 @@ fn host(name: String, directory: PathBuf, random: &mut Random) -> Host {
         deadly_append: None,
         damaged: false,
         disk_delay: 0,
-        part: Part::In,
+        part: HostMembership::In,
         asked: 0,
     }
 }

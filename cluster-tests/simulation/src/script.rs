@@ -4,10 +4,10 @@ use crate::{
     checks,
     conductor::{self, MILLI, Random, SECOND},
     config::{PROTECTED, Peer},
-    host::{Host, Order, Part},
+    host::{Host, HostMembership, Order},
     network::{HostId, Weather},
     trace::say,
-    world::{Deadly, Event, World},
+    world::{CrashTrigger, Event, World},
 };
 use std::{collections::BTreeSet, net::IpAddr};
 
@@ -38,9 +38,9 @@ pub(crate) enum Act {
     /// Fills a host's disk.
     FullDisk(HostId),
     /// Crashes a process when it sends a datagram.
-    DeadlySend { host: HostId, deadly: Deadly },
+    DeadlySend { host: HostId, deadly: CrashTrigger },
     /// Crashes a process or its machine during a disk write.
-    DeadlyAppend { host: HostId, deadly: Deadly },
+    DeadlyAppend { host: HostId, deadly: CrashTrigger },
     /// Requests a gateway handover.
     Move { gateway: IpAddr, to: HostId },
     /// Destroys data on a host's disk while its process is down.
@@ -127,18 +127,18 @@ impl Act {
             }
             Self::BadDisk { host, loss } => bad_disk(world, host, loss),
             Self::Join { host, replaces } => {
-                let absent = world.scene().hosts[host].part == Part::Absent;
+                let absent = world.scene().hosts[host].part == HostMembership::Absent;
                 if absent && !ask_any(world, || Order::Add(host, replaces)) {
                     let again = Event::Act(Self::Join { host, replaces });
                     world.schedule(conductor::now() + SECOND, again);
                 }
             }
             Self::Remove(host) => {
-                if world.scene().hosts[host].part != Part::In {
+                if world.scene().hosts[host].part != HostMembership::In {
                     return;
                 }
                 let this = &mut world.scene().hosts[host];
-                (this.part, this.asked) = (Part::Leaving, 0);
+                (this.part, this.asked) = (HostMembership::Leaving, 0);
             }
             Self::Move { gateway, to } => move_gateway(world, gateway, to),
             Self::Traffic(peer) => traffic(world, peer),
@@ -228,7 +228,7 @@ fn bad_disk(world: &World, host: HostId, loss: Loss) {
 fn ask_any(world: &World, order_of: impl Fn() -> Order) -> bool {
     let hosts: Vec<HostId> = {
         let scene = world.scene();
-        let runs = |h: &Host| h.is_member && h.member.is_some() && h.part == Part::In;
+        let runs = |h: &Host| h.is_member && h.member.is_some() && h.part == HostMembership::In;
         let all = scene.hosts.iter().enumerate();
         all.filter(|(_, h)| runs(h)).map(|(at, _)| at).collect()
     };
@@ -484,8 +484,8 @@ impl Script {
         usize::try_from(random.below(self.hosts as u64)).unwrap_or_default()
     }
 
-    fn deadly(random: &mut Random) -> Deadly {
-        Deadly {
+    fn deadly(random: &mut Random) -> CrashTrigger {
+        CrashTrigger {
             left: u32::try_from(random.range(1, 25)).unwrap_or(1),
             before: random.one_in(2),
         }

@@ -29,7 +29,7 @@ const DIAL: Duration = Duration::from_millis(250);
 
 /// One direction of a connection.
 #[derive(Default)]
-struct Way {
+struct StreamHalf {
     /// Data in flight.
     under_way: VecDeque<Vec<u8>>,
     /// Data received but not yet read.
@@ -45,19 +45,19 @@ struct Way {
     stalled: Option<u64>,
 }
 
-struct Both {
-    ways: [Way; 2],
+struct DuplexState {
+    ways: [StreamHalf; 2],
     broken: bool,
 }
 
 /// A connection.
 pub(crate) struct Connection {
     ends: [(HostId, Pid); 2],
-    both: Mutex<Both>,
+    both: Mutex<DuplexState>,
 }
 
 impl Connection {
-    fn both(&self) -> MutexGuard<'_, Both> {
+    fn both(&self) -> MutexGuard<'_, DuplexState> {
         self.both.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -221,9 +221,9 @@ impl AsyncWrite for End {
 
 /// The queue of connections waiting for a process to accept them.
 #[derive(Default)]
-pub(crate) struct Door(Mutex<(VecDeque<BoxStream>, Option<Waker>)>);
+pub(crate) struct AcceptQueue(Mutex<(VecDeque<BoxStream>, Option<Waker>)>);
 
-impl Door {
+impl AcceptQueue {
     fn put(&self, stream: BoxStream) {
         let mut waiting = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         waiting.0.push_back(stream);
@@ -248,7 +248,7 @@ impl Door {
 pub(crate) struct Wires {
     pub(crate) host: HostId,
     pub(crate) process: Pid,
-    pub(crate) door: Arc<Door>,
+    pub(crate) door: Arc<AcceptQueue>,
 }
 
 impl fmt::Debug for Wires {
@@ -281,7 +281,7 @@ impl Links for Wires {
             }
             let connection = Arc::new(Connection {
                 ends: [own, (host, process)],
-                both: Mutex::new(Both {
+                both: Mutex::new(DuplexState {
                     ways: Default::default(),
                     broken: false,
                 }),

@@ -4,14 +4,14 @@ use crate::{
     checks::{self, Checks},
     conductor::{self, MICRO, Pid, Random},
     config::Peer,
-    host::{Host, Part},
+    host::{Host, HostMembership},
     network::{Cuts, HostId, Weather},
     plane::Esp,
     script::Act,
     trace::say,
-    wire::{Connection, Door},
+    wire::{AcceptQueue, Connection},
 };
-use evergate_member::running::Running;
+use evergate_member::running::RunningMember;
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::{IpAddr, SocketAddr},
@@ -46,7 +46,7 @@ pub(crate) enum Event {
 
 /// A trigger that crashes a host at one of its own operations.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Deadly {
+pub(crate) struct CrashTrigger {
     /// Countdown of operations until the crash.
     pub(crate) left: u32,
     /// Whether to crash before the operation rather than after it.
@@ -54,7 +54,7 @@ pub(crate) struct Deadly {
 }
 
 /// The mutable state of the world.
-pub(crate) struct Scene {
+pub(crate) struct WorldState {
     events: BTreeMap<(u64, u64), Event>,
     count: u64,
     pub(crate) random: Random,
@@ -76,7 +76,7 @@ pub(crate) struct Scene {
     ids: u32,
 }
 
-impl Scene {
+impl WorldState {
     /// Whether the sender's kernel lets a datagram through.
     fn lets_through(&self, datagram: &Datagram) -> bool {
         let from = datagram.local.ip();
@@ -87,7 +87,7 @@ impl Scene {
 
 /// The world.
 pub(crate) struct World {
-    scene: Mutex<Scene>,
+    scene: Mutex<WorldState>,
     peers: Vec<Peer>,
 }
 
@@ -106,7 +106,7 @@ impl World {
         members: usize,
         peers: Vec<Peer>,
     ) -> &'static Self {
-        let scene = Scene {
+        let scene = WorldState {
             events: BTreeMap::new(),
             count: 0,
             random: Random::new(seed ^ 0x5eed),
@@ -142,7 +142,7 @@ impl World {
     }
 
     /// All members and peers that have started, with their processes.
-    pub(crate) fn running(&self) -> Vec<(Arc<Running>, Pid)> {
+    pub(crate) fn running(&self) -> Vec<(Arc<RunningMember>, Pid)> {
         let scene = self.scene();
         let of = |h: &Host| Some((h.member.clone()?, h.process?));
         scene.hosts.iter().filter_map(of).collect()
@@ -166,9 +166,9 @@ impl World {
     pub(crate) fn gone(&self, there: &BTreeSet<String>) {
         let scene = &mut *self.scene();
         for host in &mut scene.hosts {
-            let left = host.part == Part::Leaving && !there.contains(&host.name);
+            let left = host.part == HostMembership::Leaving && !there.contains(&host.name);
             if left {
-                host.part = Part::Gone;
+                host.part = HostMembership::Gone;
                 *scene.happened.entry("member removed").or_default() += 1;
             }
         }
@@ -181,8 +181,9 @@ impl World {
         let now = conductor::now();
         let mut scene = self.scene();
         let hosts = scene.hosts.iter_mut().enumerate();
-        let due = hosts
-            .filter(|(_, h)| h.part == Part::Leaving && (h.asked == 0 || h.asked + AGAIN < now));
+        let due = hosts.filter(|(_, h)| {
+            h.part == HostMembership::Leaving && (h.asked == 0 || h.asked + AGAIN < now)
+        });
         due.map(|(at, host)| {
             host.asked = now;
             at
@@ -191,7 +192,7 @@ impl World {
     }
 
     /// Locks the world's state. Do not wake anything or block while holding the lock.
-    pub(crate) fn scene(&self) -> MutexGuard<'_, Scene> {
+    pub(crate) fn scene(&self) -> MutexGuard<'_, WorldState> {
         self.scene.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -260,7 +261,7 @@ impl World {
     }
 
     /// Returns the member listening on a cluster address.
-    pub(crate) fn door_at(&self, address: &str) -> Option<(HostId, Pid, Arc<Door>)> {
+    pub(crate) fn door_at(&self, address: &str) -> Option<(HostId, Pid, Arc<AcceptQueue>)> {
         let scene = self.scene();
         let at = scene.hosts.iter().position(|h| h.listens == address)?;
         let host = &scene.hosts[at];

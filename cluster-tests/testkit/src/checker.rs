@@ -36,11 +36,11 @@ const ICMP: [u8; 2] = [1, 58];
 const INNER_V4: u8 = 10;
 
 /// Fragment number and total count of an IKE fragment.
-type Place = Option<(u16, u16)>;
+type FragmentPosition = Option<(u16, u16)>;
 
 /// Identifies an IKE message or fragment: key, exchange, Response flag, Message ID and fragment
 /// position.
-type Name = (Key, u8, bool, u32, Place);
+type MessageIdentity = (Key, u8, bool, u32, FragmentPosition);
 
 /// The checker's results. Empty lists mean that the invariants held.
 #[derive(Debug, Clone, Default)]
@@ -90,7 +90,7 @@ pub struct Checker {
     streams: Streams,
     ivs: Seen<(Key, [u8; 8])>,
     sequences: Seen<(Key, u32)>,
-    messages: Seen<Name>,
+    messages: Seen<MessageIdentity>,
     /// Attacker hosts, which may send anything.
     hostile: BTreeSet<IpAddr>,
     findings: Findings,

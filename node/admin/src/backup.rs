@@ -3,7 +3,7 @@
 use crate::AdminError;
 use evergate_cluster::Backup;
 use evergate_gateway::clock;
-use evergate_member::running::Running;
+use evergate_member::running::RunningMember;
 use evergate_proto::admin::BackupChunk;
 use evergate_state::{Command, State};
 use futures::{StreamExt, stream::BoxStream};
@@ -12,24 +12,25 @@ use tracing::info;
 
 /// Timeout for confirming that this member has every committed entry. With a quorum this takes
 /// milliseconds.
-const CERTAIN: Duration = Duration::from_secs(5);
+const BARRIER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Size of one backup chunk, in bytes.
-const PART: usize = 64 << 10;
+const CHUNK_LEN: usize = 64 << 10;
 
 /// Takes a backup of everything committed before the request.
 ///
 /// # Errors
 /// If there is no majority.
 pub(super) async fn take(
-    node: &Arc<Running>,
+    node: &Arc<RunningMember>,
 ) -> Result<BoxStream<'static, Result<BackupChunk, AdminError>>, AdminError> {
     // A no-op entry: once it is applied here, so is everything committed before it.
     let nothing = Command::PutSas {
         epoch: 0,
         records: Vec::new(),
     };
-    let proposed = tokio::time::timeout(CERTAIN, node.gateways.parts.log.propose(nothing)).await;
+    let proposed =
+        tokio::time::timeout(BARRIER_TIMEOUT, node.gateways.parts.log.propose(nothing)).await;
     proposed
         .map_err(|_| AdminError::Unavailable("no quorum: this member's state may be stale".into()))?
         .map_err(|e| AdminError::Unavailable(e.to_string()))?;
@@ -40,7 +41,7 @@ pub(super) async fn take(
         generation: cluster.generation(),
         taken: clock::calendar(),
         members,
-        state: node.replica.read(State::heir),
+        state: node.replica.read(State::next_generation),
     };
     let (ring, _) = node.replica.keys();
     let file = backup
@@ -54,7 +55,7 @@ pub(super) async fn take(
         backup.state.policy_version()
     );
     let parts: Vec<_> = file
-        .chunks(PART)
+        .chunks(CHUNK_LEN)
         .map(|part| {
             Ok(BackupChunk {
                 data: part.to_vec(),

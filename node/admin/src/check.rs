@@ -2,7 +2,7 @@
 
 use crate::host;
 use evergate_cluster::KeyRing;
-use evergate_config::{ClusterConfig, Config, Member, PlaneKind};
+use evergate_config::{ClusterConfig, Config, MemberTable, PlaneKind};
 use evergate_member::{ports, reload};
 use std::{
     collections::BTreeSet,
@@ -11,7 +11,7 @@ use std::{
 };
 
 /// Lists the problems and routing changes to expect if the member ran on this host.
-pub fn here(config: &Config, member: &Member) -> Vec<String> {
+pub fn check_host(config: &Config, member: &MemberTable) -> Vec<String> {
     let (policy, plane) = (&config.policy, &config.dataplane);
     let mut found = ports::taken(&[member.ike_port, member.nat_port]);
     if let Err(error) = KeyRing::from_file(&member.key_file) {

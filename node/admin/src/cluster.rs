@@ -3,32 +3,36 @@
 use crate::AdminError;
 use evergate_cluster::raft::MemberStatus;
 use evergate_ike::{
-    config::GatewayConfig,
+    policy::GatewayConfig,
     record::{Phase, Record},
 };
-use evergate_member::running::Running;
+use evergate_member::running::RunningMember;
 use evergate_model::GatewayId;
 use evergate_proto::admin::{
     ClusterGateway, DrainMemberRequest, DrainMemberResponse, ListGatewaysResponse,
     ListKeysResponse, ListMembersResponse, Member, MemberKey, MoveGatewayRequest,
     MoveGatewayResponse, Way,
 };
-use evergate_state::{Command, Enrolment, Outcome, Place, Refusal, Stage, State};
+use evergate_state::{
+    Command, Enrolment, EnrolmentStage, MemberPlacement, Outcome, Refusal, State,
+};
 use std::{
     sync::Arc,
     time::{Duration, Instant},
 };
 
 /// Maximum time a call waits, regardless of its deadline.
-const LONGEST: Duration = Duration::from_secs(60);
+const MAX_WAIT: Duration = Duration::from_secs(60);
 
 /// Retry interval for requests to the leader.
-const AGAIN: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The members.
-pub(super) fn members(node: &Running) -> ListMembersResponse {
+pub(super) fn members(node: &RunningMember) -> ListMembersResponse {
     let own = |state: &State, name: &str| {
-        let has = |g: &evergate_state::Gateway| g.owner.as_ref().is_some_and(|o| o.member == name);
+        let has = |g: &evergate_state::GatewayOwnership| {
+            g.owner.as_ref().is_some_and(|o| o.member == name)
+        };
         count(state.gateways().filter(|(_, g)| has(g)).count())
     };
     let mut members: Vec<Member> = node.replica.read(|state| {
@@ -39,16 +43,16 @@ pub(super) fn members(node: &Running) -> ListMembersResponse {
         let coming = coming.map(|(name, e)| Member {
             name: name.to_owned(),
             address: e.address.clone(),
-            weight: state.place(name).weight,
+            weight: state.placement(name).weight,
             way: match e.stage {
-                Stage::Invited { .. } => Way::Invited.into(),
-                Stage::Admitted { .. } => Way::Joining.into(),
+                EnrolmentStage::Invited { .. } => Way::Invited.into(),
+                EnrolmentStage::Admitted { .. } => Way::Joining.into(),
             },
             ..Member::default()
         });
         let coming: Vec<Member> = coming.collect();
         let there = all.into_iter().map(|m| {
-            let Place { zone, weight } = state.place(&m.name);
+            let MemberPlacement { zone, weight } = state.placement(&m.name);
             Member {
                 gateways: own(state, &m.name),
                 draining: state.member(&m.name).is_some_and(|known| known.draining),
@@ -72,7 +76,7 @@ pub(super) fn members(node: &Running) -> ListMembersResponse {
 }
 
 /// The cluster keys.
-pub(super) fn keys(node: &Running) -> ListKeysResponse {
+pub(super) fn keys(node: &RunningMember) -> ListKeysResponse {
     let keys = node.replica.read(|state| {
         let of = |name: &str| {
             let keys = state.keys_of(name).cloned().unwrap_or_default();
@@ -94,7 +98,7 @@ pub(super) fn keys(node: &Running) -> ListKeysResponse {
 
 /// Returns whether a Raft member is joining or leaving.
 fn way(state: &State, member: &MemberStatus) -> Way {
-    let joins = |e: &Enrolment| e.stage == Stage::Admitted { node: member.id };
+    let joins = |e: &Enrolment| e.stage == EnrolmentStage::Admitted { node: member.id };
     if state.dismissed(member.id).is_some() {
         Way::Leaving
     } else if state.enrolment(&member.name).is_some_and(joins) {
@@ -105,7 +109,7 @@ fn way(state: &State, member: &MemberStatus) -> Way {
 }
 
 /// The virtual gateways.
-pub(super) fn gateways(node: &Running) -> ListGatewaysResponse {
+pub(super) fn gateways(node: &RunningMember) -> ListGatewaysResponse {
     let gateways = node.replica.read(|state| {
         let policy = state.policy();
         if policy.gateways.is_empty() {
@@ -144,7 +148,7 @@ fn count(n: usize) -> u32 {
 
 /// Moves a gateway and waits for the move to complete.
 pub(super) async fn move_gateway(
-    node: &Arc<Running>,
+    node: &Arc<RunningMember>,
     request: MoveGatewayRequest,
 ) -> Result<MoveGatewayResponse, AdminError> {
     let policy = node.gateways.parts.policy.load_full();
@@ -160,18 +164,19 @@ pub(super) async fn move_gateway(
         let owner = has.owner.as_ref()?;
         (owner.member == request.member && state.is_current(owner)).then_some(has.epoch)
     };
-    let deadline = Instant::now() + LONGEST;
+    let deadline = Instant::now() + MAX_WAIT;
     loop {
         if let Some(epoch) = node.replica.read(there) {
             return Ok(MoveGatewayResponse { epoch });
         }
-        node.membership
+        node.coordinator
             .ask_to_move(gateway, &request.member)
             .await
             .map_err(|e| AdminError::Refused(e.to_string()))?;
         let mut applied = node.replica.applied();
         let moved = applied.wait_for(|_| node.replica.read(there).is_some());
-        if tokio::time::timeout(AGAIN, moved).await.is_err() && Instant::now() >= deadline {
+        if tokio::time::timeout(RETRY_INTERVAL, moved).await.is_err() && Instant::now() >= deadline
+        {
             return Err(AdminError::TimedOut("the gateway has not moved yet".into()));
         }
     }
@@ -179,16 +184,16 @@ pub(super) async fn move_gateway(
 
 /// Drains a member and waits until it has no gateways, or undoes the drain.
 pub(super) async fn drain(
-    node: &Arc<Running>,
+    node: &Arc<RunningMember>,
     request: DrainMemberRequest,
 ) -> Result<DrainMemberResponse, AdminError> {
-    if !request.undo && node.membership.is_alone() {
+    if !request.undo && node.coordinator.is_alone() {
         return Err(AdminError::Refused(
             "this member is alone: no other member can take its gateways".into(),
         ));
     }
     let has = |state: &State| {
-        let own = |g: &evergate_state::Gateway| {
+        let own = |g: &evergate_state::GatewayOwnership| {
             g.owner.as_ref().is_some_and(|o| o.member == request.member)
         };
         count(state.gateways().filter(|(_, g)| own(g)).count())
@@ -211,7 +216,7 @@ pub(super) async fn drain(
     }
     let mut applied = node.replica.applied();
     let empty = applied.wait_for(|_| node.replica.read(has) == 0);
-    match tokio::time::timeout(LONGEST, empty).await {
+    match tokio::time::timeout(MAX_WAIT, empty).await {
         Ok(Ok(_)) => Ok(DrainMemberResponse { moved: before }),
         Ok(Err(_)) => Err(AdminError::Unavailable("the member is stopping".into())),
         Err(_) => Err(AdminError::TimedOut(

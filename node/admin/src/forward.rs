@@ -5,9 +5,9 @@ use super::{listing, members, operations};
 use crate::AdminError;
 use crate::doctor::{self, Doctor};
 use evergate_cluster::raft::ForwardHandler;
-use evergate_gateway::operations::LONGEST;
+use evergate_gateway::operations::OPERATION_TIMEOUT;
 use evergate_ike::record::Record;
-use evergate_member::running::Running;
+use evergate_member::running::RunningMember;
 use evergate_model::{GatewayId, SaId};
 use evergate_proto::{
     admin::{
@@ -26,16 +26,16 @@ use tracing::{debug, info};
 
 /// Timeout for a forwarded request. Slightly longer than the other member's own, so that its error
 /// gets through.
-const ANSWER: Duration = LONGEST.saturating_add(Duration::from_secs(5));
+const REPLY_TIMEOUT: Duration = OPERATION_TIMEOUT.saturating_add(Duration::from_secs(5));
 /// Time a listing waits for other members' counters.
-const COUNTERS: Duration = Duration::from_secs(1);
+const COUNTERS_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum number of Child SAs per counter reply. This many fit into one cluster message, even with
 /// every drop reason.
 const MAX_COUNTED: usize = 32_768;
 
 /// The member that serves a gateway.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Place {
+enum ServedBy {
     Here,
     /// Another member.
     At(String),
@@ -43,22 +43,22 @@ enum Place {
 
 /// Sets up a Child SA, here or at the member that serves its gateway.
 pub(super) async fn initiate(
-    node: &Arc<Running>,
+    node: &Arc<RunningMember>,
     request: InitiateRequest,
 ) -> Result<InitiateResponse, AdminError> {
     let gateway = operations::gateway_of_initiation(node, &request)?;
-    match place(node, gateway)? {
-        Place::Here => operations::initiate(node, request).await,
-        Place::At(member) => match ask(node, gateway, &member, Call::Initiate(request)).await? {
+    match served_by(node, gateway)? {
+        ServedBy::Here => operations::initiate(node, request).await,
+        ServedBy::At(member) => match ask(node, gateway, &member, Call::Initiate(request)).await? {
             Answer::Initiate(done) => Ok(done),
-            _ => Err(nonsense(&member)),
+            _ => Err(unexpected_reply(&member)),
         },
     }
 }
 
 /// Rekeys an SA, here or at the member that serves it.
 pub(super) async fn rekey(
-    node: &Arc<Running>,
+    node: &Arc<RunningMember>,
     request: RekeyRequest,
 ) -> Result<RekeyResponse, AdminError> {
     let sa = match request.target {
@@ -67,18 +67,18 @@ pub(super) async fn rekey(
         None => return operations::rekey(node, request).await,
     };
     let gateway = operations::gateway_of_sa(node, sa)?;
-    match place(node, gateway)? {
-        Place::Here => operations::rekey(node, request).await,
-        Place::At(member) => match ask(node, gateway, &member, Call::Rekey(request)).await? {
+    match served_by(node, gateway)? {
+        ServedBy::Here => operations::rekey(node, request).await,
+        ServedBy::At(member) => match ask(node, gateway, &member, Call::Rekey(request)).await? {
             Answer::Rekey(done) => Ok(done),
-            _ => Err(nonsense(&member)),
+            _ => Err(unexpected_reply(&member)),
         },
     }
 }
 
 /// Deletes SAs, each where it is served: those of a connection may be at several members.
 pub(super) async fn terminate(
-    node: &Arc<Running>,
+    node: &Arc<RunningMember>,
     request: TerminateRequest,
 ) -> Result<TerminateResponse, AdminError> {
     let gateways = match &request.target {
@@ -93,19 +93,19 @@ pub(super) async fn terminate(
         None => return operations::terminate(node, request).await,
     };
     // Do nothing unless every gateway is served.
-    let mut places: BTreeMap<Place, GatewayId> = BTreeMap::new();
+    let mut places: BTreeMap<ServedBy, GatewayId> = BTreeMap::new();
     for gateway in gateways {
-        places.insert(place(node, gateway)?, gateway);
+        places.insert(served_by(node, gateway)?, gateway);
     }
     let calls = places.into_iter().map(|(place, gateway)| {
         let request = request.clone();
         async move {
             match place {
-                Place::Here => operations::terminate(node, request).await,
-                Place::At(member) => {
+                ServedBy::Here => operations::terminate(node, request).await,
+                ServedBy::At(member) => {
                     match ask(node, gateway, &member, Call::Terminate(request)).await? {
                         Answer::Terminate(done) => Ok(done),
-                        _ => Err(nonsense(&member)),
+                        _ => Err(unexpected_reply(&member)),
                     }
                 }
             }
@@ -121,22 +121,25 @@ pub(super) async fn terminate(
 /// Fetches other members' data plane counters for the Child SAs of these records, by SPI. Members
 /// that time out are skipped.
 pub(super) async fn counters(
-    node: &Arc<Running>,
+    node: &Arc<RunningMember>,
     request: &ListSasRequest,
     records: &[Arc<Record>],
 ) -> HashMap<u32, ChildStats> {
-    let membership = &node.membership;
+    let coordinator = &node.coordinator;
     let gateways: BTreeSet<GatewayId> = records.iter().map(|r| r.gateway).collect();
-    let places = gateways.into_iter().filter_map(|g| place(node, g).ok());
-    let members: BTreeSet<Place> = places.filter(|p| *p != Place::Here).collect();
+    let places = gateways.into_iter().filter_map(|g| served_by(node, g).ok());
+    let members: BTreeSet<ServedBy> = places.filter(|p| *p != ServedBy::Here).collect();
     let calls = members.into_iter().map(|place| async move {
-        let Place::At(member) = place else {
+        let ServedBy::At(member) = place else {
             return HashMap::new();
         };
         let call = CallRequest {
             call: Some(Call::Count(request.clone())),
         };
-        let told = membership.cluster.forward(&member, call, COUNTERS).await;
+        let told = coordinator
+            .cluster
+            .forward(&member, call, COUNTERS_TIMEOUT)
+            .await;
         match told.map(|reply| reply.result) {
             Ok(Some(Answer::Count(counters))) => counters.children,
             told => {
@@ -149,7 +152,7 @@ pub(super) async fn counters(
 }
 
 /// Installs the handler for requests forwarded by other members.
-pub(super) fn answer_others(node: &Arc<Running>, doctor: &Arc<Doctor>) {
+pub(super) fn answer_others(node: &Arc<RunningMember>, doctor: &Arc<Doctor>) {
     // The cluster outlives the member: it must not keep it alive.
     let (weak, doctor) = (Arc::downgrade(node), Arc::clone(doctor));
     let handler: ForwardHandler = Arc::new(move |from, request| {
@@ -174,11 +177,11 @@ pub(super) fn answer_others(node: &Arc<Running>, doctor: &Arc<Doctor>) {
         }
         .boxed()
     });
-    node.membership.cluster.on_forward(handler);
+    node.coordinator.cluster.on_forward(handler);
 }
 
 async fn answer(
-    node: &Arc<Running>,
+    node: &Arc<RunningMember>,
     doctor: &Arc<Doctor>,
     from: &str,
     request: CallRequest,
@@ -208,7 +211,7 @@ async fn answer(
         Some(Call::Count(request)) => Ok(Answer::Count(count(node, &request))),
         Some(call @ (Call::AddMember(_) | Call::PromoteMember(_) | Call::RemoveMember(_))) => {
             said("change the membership");
-            members::here(node, call).await
+            members::run_as_leader(node, call).await
         }
         Some(Call::Examine(_)) => Ok(Answer::Examination(doctor::examine(node, doctor).await)),
         None => Err(AdminError::Unsupported(
@@ -218,7 +221,7 @@ async fn answer(
 }
 
 /// Returns the local counters.
-fn count(node: &Running, request: &ListSasRequest) -> Counters {
+fn count(node: &RunningMember, request: &ListSasRequest) -> Counters {
     let records = listing::select(node, request);
     let here = records
         .iter()
@@ -231,22 +234,22 @@ fn count(node: &Running, request: &ListSasRequest) -> Counters {
 }
 
 /// Returns the member that serves a gateway, or an error if there is none.
-fn place(node: &Running, gateway: GatewayId) -> Result<Place, AdminError> {
+fn served_by(node: &RunningMember, gateway: GatewayId) -> Result<ServedBy, AdminError> {
     if node.gateways.get(gateway).is_some() {
-        return Ok(Place::Here);
+        return Ok(ServedBy::Here);
     }
     let owner = node
         .replica
         .read(|s| Some(s.gateway(gateway)?.owner.as_ref()?.member.clone()));
     owner
         .filter(|member| *member != node.name)
-        .map(Place::At)
+        .map(ServedBy::At)
         .ok_or_else(|| operations::not_served(node, gateway))
 }
 
 /// Forwards a call for a gateway to another member.
 async fn ask(
-    node: &Running,
+    node: &RunningMember,
     gateway: GatewayId,
     member: &str,
     call: Call,
@@ -258,15 +261,15 @@ async fn ask(
         ))
     };
     let request = CallRequest { call: Some(call) };
-    let cluster = &node.membership.cluster;
-    let reply = cluster.forward(member, request, ANSWER).await;
+    let cluster = &node.coordinator.cluster;
+    let reply = cluster.forward(member, request, REPLY_TIMEOUT).await;
     match reply.map_err(|e| silent(&e))?.result {
         Some(Answer::Refusal(refusal)) => Err(refusal.into()),
         Some(answer) => Ok(answer),
-        None => Err(nonsense(member)),
+        None => Err(unexpected_reply(member)),
     }
 }
 
-pub(super) fn nonsense(member: &str) -> AdminError {
+pub(super) fn unexpected_reply(member: &str) -> AdminError {
     AdminError::Internal(format!("{member} sent an unexpected response type"))
 }

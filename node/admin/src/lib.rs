@@ -14,20 +14,20 @@ mod members;
 mod operations;
 mod subject;
 
-pub use doctor::Surroundings;
+pub use doctor::HostEnvironment;
 pub use error::AdminError;
 
 use anyhow::Context;
 use doctor::Doctor;
 use evergate_config::{
-    changes::{self, Change},
+    changes::{self, TableChange},
     review,
 };
 use evergate_gateway::clock::calendar;
 use evergate_member::{
-    policy::{self, ApplyError, Terms},
+    policy::{self, ApplyError, ApplyOptions},
     reach,
-    running::Running,
+    running::RunningMember,
 };
 use evergate_proto::admin::{
     AddMemberRequest, AddMemberResponse, ApplyConfigRequest, ApplyConfigResponse, BackupChunk,
@@ -57,7 +57,7 @@ use tracing::{error, warn};
 const MAX_DOCUMENT: usize = 16 << 20;
 
 /// Handles operator requests forwarded by other members. [`serve`] does this too.
-pub fn answer_others(node: &Arc<Running>) {
+pub fn answer_others(node: &Arc<RunningMember>) {
     forward::answer_others(node, &Arc::default());
 }
 
@@ -66,7 +66,7 @@ pub fn answer_others(node: &Arc<Running>) {
 /// # Errors
 /// If the leader refuses or does not answer.
 pub async fn add_member(
-    node: &Arc<Running>,
+    node: &Arc<RunningMember>,
     name: &str,
     address: &str,
     replaces: Option<&str>,
@@ -85,7 +85,7 @@ pub async fn add_member(
 ///
 /// # Errors
 /// If the leader refuses or does not answer; it may still happen.
-pub async fn remove_member(node: &Arc<Running>, name: &str) -> Result<(), AdminError> {
+pub async fn remove_member(node: &Arc<RunningMember>, name: &str) -> Result<(), AdminError> {
     let request = RemoveMemberRequest {
         name: name.to_owned(),
         ..RemoveMemberRequest::default()
@@ -99,13 +99,13 @@ pub async fn remove_member(node: &Arc<Running>, name: &str) -> Result<(), AdminE
 /// # Errors
 /// If the socket cannot be made, or another process listens on it.
 pub async fn serve(
-    node: Arc<Running>,
-    surroundings: Surroundings,
+    node: Arc<RunningMember>,
+    surroundings: HostEnvironment,
     socket: &Path,
 ) -> anyhow::Result<()> {
     let (stop, tasks) = (node.stopping.clone(), node.tasks.clone());
     let doctor = Arc::new(Doctor {
-        surroundings: Some(surroundings),
+        environment: Some(surroundings),
         ..Doctor::default()
     });
     forward::answer_others(&node, &doctor);
@@ -119,9 +119,11 @@ pub async fn serve(
         .build_v1()
         .context("cannot serve gRPC reflection")?;
     let (health_reporter, health) = tonic_health::server::health_reporter();
-    health_reporter.set_serving::<AdminServer<Service>>().await;
+    health_reporter
+        .set_serving::<AdminServer<AdminService>>()
+        .await;
     let service =
-        AdminServer::new(Service { node, doctor }).max_decoding_message_size(MAX_DOCUMENT);
+        AdminServer::new(AdminService { node, doctor }).max_decoding_message_size(MAX_DOCUMENT);
     let server = Server::builder()
         .add_service(health)
         .add_service(reflection)
@@ -175,14 +177,14 @@ fn remove(path: &PathBuf) {
 }
 
 /// The gRPC service.
-struct Service {
-    node: Arc<Running>,
+struct AdminService {
+    node: Arc<RunningMember>,
     doctor: Arc<Doctor>,
 }
 
-impl Service {
+impl AdminService {
     /// Fails if the member's log or data plane has failed: it then only answers queries.
-    fn active(&self) -> Result<&Arc<Running>, Status> {
+    fn active(&self) -> Result<&Arc<RunningMember>, Status> {
         if self.node.health.has_failed() {
             return Err(Status::unavailable("this member no longer serves anything"));
         }
@@ -191,7 +193,7 @@ impl Service {
 }
 
 #[tonic::async_trait]
-impl Admin for Service {
+impl Admin for AdminService {
     async fn get_status(
         &self,
         _: Request<GetStatusRequest>,
@@ -373,20 +375,25 @@ impl Admin for Service {
         // The document may be partial, so derive warnings from the whole resulting policy.
         let whole = node
             .replica
-            .read(|state| config.said.over(&config.policy, state.policy()));
+            .read(|state| config.present_tables.merge(&config.policy, state.policy()));
         let found = review::warnings(&config, &whole, calendar());
         let mut warnings: Vec<String> = found.iter().map(ToString::to_string).collect();
-        if let Some(here) = &self.doctor.surroundings {
+        if let Some(here) = &self.doctor.environment {
             warnings.extend(
-                here.reached_otherwise(&whole, &reach::known_members(&node.membership.cluster)),
+                here.reached_otherwise(&whole, &reach::known_members(&node.coordinator.cluster)),
             );
         }
-        let terms = Terms {
+        let terms = ApplyOptions {
             expected: request.expected_version,
             dry_run: request.dry_run,
             force: request.force,
         };
-        let applied = policy::apply(&node.gateways, (config.said, &config.policy), terms).await;
+        let applied = policy::apply(
+            &node.gateways,
+            (config.present_tables, &config.policy),
+            terms,
+        )
+        .await;
         let applied = applied.map_err(|e| match e {
             ApplyError::Refused(refusal @ Refusal::StalePolicy { .. }) => {
                 Status::aborted(refusal.to_string())
@@ -400,13 +407,13 @@ impl Admin for Service {
             version: applied.version,
             warnings,
             changed: !applied.changes.is_empty(),
-            changes: applied.changes.into_iter().map(told).collect(),
+            changes: applied.changes.into_iter().map(change_to_proto).collect(),
         }))
     }
 }
 
 /// Converts a policy change to its API type.
-fn told(change: Change) -> PolicyChange {
+fn change_to_proto(change: TableChange) -> PolicyChange {
     let kind = match change.kind {
         changes::ChangeKind::Added => ChangeKind::Added,
         changes::ChangeKind::Changed => ChangeKind::Changed,

@@ -1,19 +1,19 @@
 //! Status and SA listings, from the replicated state and the data plane.
 
 use evergate_dataplane::{ChildStats, Drops};
-use evergate_gateway::{clock::millis, service::Service};
+use evergate_gateway::{clock::millis, service::GatewayService};
 use evergate_ike::{
     crypto::{EspSuite, IkeSuite},
     proposal::{EspProposal, IkeProposal},
-    record::{Child, Fate, Phase, Record, Role},
+    record::{ChildRecord, ChildState, Phase, Record, Role},
 };
-use evergate_member::running::Running;
+use evergate_member::running::RunningMember;
 use evergate_model::Mode;
 use evergate_proto::admin::{self, ChildFate, GetStatusResponse, IkePhase, IkeSa, ListSasRequest};
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
 /// Returns this member's status.
-pub(super) fn status(node: &Running) -> GetStatusResponse {
+pub(super) fn status(node: &RunningMember) -> GetStatusResponse {
     let totals = node.gateways.parts.plane.totals();
     let mut status = GetStatusResponse {
         member: node.name.clone(),
@@ -48,7 +48,7 @@ pub(super) fn status(node: &Running) -> GetStatusResponse {
         status.leader.clone_from(&leader.name);
     }
     status.generation = cluster.generation().number;
-    let lost = node.membership.quorum.lost_for();
+    let lost = node.coordinator.quorum.lost_for();
     status.without_majority_ms =
         lost.map(|lost| u64::try_from(lost.as_millis()).unwrap_or(u64::MAX));
     node.replica.read(|state| {
@@ -74,7 +74,7 @@ pub(super) fn status(node: &Running) -> GetStatusResponse {
 }
 
 /// A virtual gateway that this process serves.
-fn gateway(service: &Service) -> admin::Gateway {
+fn gateway(service: &GatewayService) -> admin::Gateway {
     let policy = service.policy.load();
     let config = policy.gateways.iter().find(|g| g.id == service.gateway);
     admin::Gateway {
@@ -98,7 +98,7 @@ fn drops(drops: &Drops) -> HashMap<String, u64> {
 }
 
 /// The records that a request asks for.
-pub(super) fn select(node: &Running, request: &ListSasRequest) -> Vec<Arc<Record>> {
+pub(super) fn select(node: &RunningMember, request: &ListSasRequest) -> Vec<Arc<Record>> {
     let wanted = |record: &&Arc<Record>| {
         let of_phase = match &record.phase {
             Phase::Established(_) => true,
@@ -127,7 +127,7 @@ fn phase(record: &Record) -> IkePhase {
 }
 
 /// An IKE SA as operators see it.
-pub(super) fn ike_sa(node: &Running, record: &Record) -> IkeSa {
+pub(super) fn ike_sa(node: &RunningMember, record: &Record) -> IkeSa {
     let mut sa = IkeSa {
         id: record.id.0,
         remote_spi: record.remote_spi,
@@ -188,11 +188,11 @@ pub(super) fn ike_sa(node: &Running, record: &Record) -> IkeSa {
     sa
 }
 
-fn child_sa(node: &Running, child: &Child) -> admin::ChildSa {
-    let fate = match child.fate {
-        Fate::Standby => ChildFate::Standby,
-        Fate::Live => ChildFate::Live,
-        Fate::Replaced => ChildFate::Replaced,
+fn child_sa(node: &RunningMember, child: &ChildRecord) -> admin::ChildSa {
+    let fate = match child.state {
+        ChildState::Standby => ChildFate::Standby,
+        ChildState::Live => ChildFate::Live,
+        ChildState::Replaced => ChildFate::Replaced,
     };
     admin::ChildSa {
         name: child.name.clone(),
@@ -215,7 +215,7 @@ fn child_sa(node: &Running, child: &Child) -> admin::ChildSa {
 }
 
 /// Returns the local data plane's counters for a Child SA.
-pub(super) fn counted(node: &Running, spi_in: u32) -> Option<admin::ChildStats> {
+pub(super) fn counted(node: &RunningMember, spi_in: u32) -> Option<admin::ChildStats> {
     node.gateways
         .parts
         .plane
@@ -223,7 +223,7 @@ pub(super) fn counted(node: &Running, spi_in: u32) -> Option<admin::ChildStats> 
         .map(|s| child_stats(&s))
 }
 
-fn commits(node: &Running) -> admin::Commits {
+fn commits(node: &RunningMember) -> admin::Commits {
     let (stats, latencies) = (node.replica.stats(), node.replica.latencies());
     let latency = |(took, count): &(Duration, u64)| admin::Latency {
         micros: u64::try_from(took.as_micros()).unwrap_or(u64::MAX),

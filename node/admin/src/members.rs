@@ -1,14 +1,14 @@
 //! Membership changes requested by operators. Only the leader makes them; other members forward the
 //! request.
 
-use super::{cluster::no_member, forward::nonsense};
+use super::{cluster::no_member, forward::unexpected_reply};
 use crate::AdminError;
 use evergate_cluster::{
     pki,
     raft::{JoinToken, MAX_VOTERS, MemberStatus},
 };
 use evergate_config::is_endpoint;
-use evergate_member::running::Running;
+use evergate_member::running::RunningMember;
 use evergate_model::UnixMillis;
 use evergate_proto::{
     admin::{
@@ -17,7 +17,7 @@ use evergate_proto::{
     },
     forward::{CallRequest, call_reply::Result as Answer, call_request::Call},
 };
-use evergate_state::{Command, Enrolment, Outcome, Refusal, Stage, State};
+use evergate_state::{Command, Enrolment, EnrolmentStage, Outcome, Refusal, State};
 use std::{
     sync::Arc,
     time::{Duration, Instant},
@@ -30,86 +30,88 @@ const TOKEN_LIFE: Duration = Duration::from_secs(3600);
 const MAX_TOKEN_LIFE: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// Time to wait for a leader, in case an election is in progress.
-const LEADER: Duration = Duration::from_secs(5);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Maximum duration of a membership change.
-const LONGEST: Duration = Duration::from_secs(60);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Time allowed for draining a leaving member, normally and when forced.
 const DRAIN: Duration = Duration::from_secs(30);
 const DRAIN_BY_FORCE: Duration = Duration::from_secs(3);
 
 /// Commit timeout. Exceeding it means there is no quorum.
-const COMMIT: Duration = Duration::from_secs(5);
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Time without an acknowledgement after which a member counts as dead.
 const DEAD: Duration = Duration::from_secs(1);
 
 /// Polling interval while waiting for completion.
-const LOOK_AGAIN: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Creates a join token.
 pub(super) async fn add(
-    node: &Arc<Running>,
+    node: &Arc<RunningMember>,
     request: AddMemberRequest,
 ) -> Result<AddMemberResponse, AdminError> {
     match at_leader(node, Call::AddMember(request)).await? {
         Answer::AddMember(done) => Ok(done),
-        _ => Err(nonsense("the leader")),
+        _ => Err(unexpected_reply("the leader")),
     }
 }
 
 /// Promotes a learner to voter.
 pub(super) async fn promote(
-    node: &Arc<Running>,
+    node: &Arc<RunningMember>,
     request: PromoteMemberRequest,
 ) -> Result<PromoteMemberResponse, AdminError> {
     match at_leader(node, Call::PromoteMember(request)).await? {
         Answer::PromoteMember(done) => Ok(done),
-        _ => Err(nonsense("the leader")),
+        _ => Err(unexpected_reply("the leader")),
     }
 }
 
 /// Removes a member.
 pub(super) async fn remove(
-    node: &Arc<Running>,
+    node: &Arc<RunningMember>,
     request: RemoveMemberRequest,
 ) -> Result<RemoveMemberResponse, AdminError> {
     match at_leader(node, Call::RemoveMember(request)).await? {
         Answer::RemoveMember(done) => Ok(done),
-        _ => Err(nonsense("the leader")),
+        _ => Err(unexpected_reply("the leader")),
     }
 }
 
 /// Has the leader do it. A member that leads no more says so, and the next one is asked.
-async fn at_leader(node: &Arc<Running>, call: Call) -> Result<Answer, AdminError> {
-    let cluster = &node.membership.cluster;
+async fn at_leader(node: &Arc<RunningMember>, call: Call) -> Result<Answer, AdminError> {
+    let cluster = &node.coordinator.cluster;
     if !cluster.has_links() {
         return Err(AdminError::Refused(
             "this member has no [cluster] table: other members cannot join it".into(),
         ));
     }
-    let deadline = Instant::now() + LEADER;
+    let deadline = Instant::now() + LEADER_TIMEOUT;
     loop {
         let leader = cluster.leader().borrow().clone();
         let why = match leader {
             None => "there is no leader: no quorum".to_owned(),
-            Some(leader) if leader.id == cluster.id() => match here(node, call.clone()).await {
-                Err(AdminError::Superseded(why)) => why,
-                done => return done,
-            },
+            Some(leader) if leader.id == cluster.id() => {
+                match run_as_leader(node, call.clone()).await {
+                    Err(AdminError::Superseded(why)) => why,
+                    done => return done,
+                }
+            }
             Some(leader) => {
                 let request = CallRequest {
                     call: Some(call.clone()),
                 };
-                let asked = cluster.forward(&leader.name, request, LONGEST).await;
+                let asked = cluster.forward(&leader.name, request, CHANGE_TIMEOUT).await;
                 match asked.map(|reply| reply.result) {
                     Ok(Some(Answer::Refusal(refusal))) => match refusal.into() {
                         AdminError::Superseded(why) => why,
                         error => return Err(error),
                     },
                     Ok(Some(answer)) => return Ok(answer),
-                    Ok(None) => return Err(nonsense(&leader.name)),
+                    Ok(None) => return Err(unexpected_reply(&leader.name)),
                     Err(e) => format!("the leader, {}, does not answer: {e}", leader.name),
                 }
             }
@@ -117,7 +119,7 @@ async fn at_leader(node: &Arc<Running>, call: Call) -> Result<Answer, AdminError
         if Instant::now() >= deadline {
             return Err(AdminError::Unavailable(why));
         }
-        sleep(LOOK_AGAIN * 4).await;
+        sleep(POLL_INTERVAL * 4).await;
     }
 }
 
@@ -125,37 +127,40 @@ async fn at_leader(node: &Arc<Running>, call: Call) -> Result<Answer, AdminError
 ///
 /// # Errors
 /// [`AdminError::Superseded`] if it does not, or no more.
-pub(super) async fn here(node: &Arc<Running>, call: Call) -> Result<Answer, AdminError> {
-    let membership = &node.membership;
-    if !membership.leads() {
+pub(super) async fn run_as_leader(
+    node: &Arc<RunningMember>,
+    call: Call,
+) -> Result<Answer, AdminError> {
+    let coordinator = &node.coordinator;
+    if !coordinator.leads() {
         return Err(AdminError::Superseded(
             "this member is not the leader".into(),
         ));
     }
-    if !membership.has_majority() {
+    if !coordinator.has_majority() {
         return Err(AdminError::Superseded("the leader has no quorum".into()));
     }
-    let _one = membership
+    let _one = coordinator
         .changing
         .try_lock()
         .map_err(|_| AdminError::Refused("another membership change is in progress".into()))?;
-    let desk = Desk { node };
+    let editor = MembershipEditor { node };
     match call {
-        Call::AddMember(request) => desk.add(request).await.map(Answer::AddMember),
-        Call::PromoteMember(request) => desk.promote(&request).await.map(Answer::PromoteMember),
-        Call::RemoveMember(request) => desk.remove(&request).await.map(Answer::RemoveMember),
+        Call::AddMember(request) => editor.add(request).await.map(Answer::AddMember),
+        Call::PromoteMember(request) => editor.promote(&request).await.map(Answer::PromoteMember),
+        Call::RemoveMember(request) => editor.remove(&request).await.map(Answer::RemoveMember),
         _ => Err(AdminError::Unsupported("not a membership request".into())),
     }
 }
 
 /// Makes membership changes on the leader.
-struct Desk<'a> {
-    node: &'a Arc<Running>,
+struct MembershipEditor<'a> {
+    node: &'a Arc<RunningMember>,
 }
 
-impl Desk<'_> {
+impl MembershipEditor<'_> {
     fn members(&self) -> Vec<MemberStatus> {
-        self.node.membership.cluster.members()
+        self.node.coordinator.cluster.members()
     }
 
     /// Fails if another membership change is in progress.
@@ -163,13 +168,13 @@ impl Desk<'_> {
         let under_way = |what: String| {
             AdminError::Refused(format!("another membership change is in progress: {what}"))
         };
-        if self.node.membership.cluster.is_changing() {
+        if self.node.coordinator.cluster.is_changing() {
             return Err(under_way("voters are being added or removed".to_owned()));
         }
         let members = self.members();
         self.node.replica.read(|state| {
             let joins = |(name, e): &(&str, &Enrolment)| {
-                *name != but && matches!(e.stage, Stage::Admitted { .. })
+                *name != but && matches!(e.stage, EnrolmentStage::Admitted { .. })
             };
             if let Some((name, _)) = state.enrolments().find(joins) {
                 return Err(under_way(format!("{name} is joining or being promoted")));
@@ -184,7 +189,11 @@ impl Desk<'_> {
 
     /// Commits a command.
     async fn commit(&self, command: Command) -> Result<(), AdminError> {
-        let proposed = timeout(COMMIT, self.node.gateways.parts.log.propose(command)).await;
+        let proposed = timeout(
+            COMMIT_TIMEOUT,
+            self.node.gateways.parts.log.propose(command),
+        )
+        .await;
         let proposed = proposed.map_err(|_| {
             AdminError::Unavailable("no quorum; the request may still take effect".into())
         })?;
@@ -201,7 +210,7 @@ impl Desk<'_> {
             if Instant::now() >= until {
                 return false;
             }
-            sleep(LOOK_AGAIN).await;
+            sleep(POLL_INTERVAL).await;
         }
         true
     }
@@ -261,7 +270,7 @@ impl Desk<'_> {
             address,
             learner,
             replaces,
-            stage: Stage::Invited {
+            stage: EnrolmentStage::Invited {
                 digest: token.digest(),
                 until: UnixMillis(now.0.saturating_add(life)),
             },
@@ -317,13 +326,13 @@ impl Desk<'_> {
             address: member.address.clone(),
             learner: false,
             replaces: None,
-            stage: Stage::Admitted { node: member.id },
+            stage: EnrolmentStage::Admitted { node: member.id },
         };
         let member = name.clone();
         self.commit(Command::Enrol { member, enrolment }).await?;
         let votes = || self.members().iter().any(|m| m.name == *name && m.voter);
         let settled = || votes() && self.node.replica.read(|s| s.enrolment(name).is_none());
-        if self.wait(LONGEST - COMMIT, settled).await {
+        if self.wait(CHANGE_TIMEOUT - COMMIT_TIMEOUT, settled).await {
             let warnings = even(voters).into_iter().collect();
             return Ok(PromoteMemberResponse { warnings });
         }
@@ -348,8 +357,10 @@ impl Desk<'_> {
             .replica
             .read(|s| s.enrolment(name).map(|e| e.stage.clone()));
         match stage {
-            Some(Stage::Invited { .. }) if nodes.is_empty() => return self.withdraw(name).await,
-            Some(Stage::Admitted { node }) if !nodes.contains(&node) => nodes.push(node),
+            Some(EnrolmentStage::Invited { .. }) if nodes.is_empty() => {
+                return self.withdraw(name).await;
+            }
+            Some(EnrolmentStage::Admitted { node }) if !nodes.contains(&node) => nodes.push(node),
             _ => {}
         }
         let registered = self.node.replica.read(|s| s.member(name).is_some());
@@ -359,7 +370,7 @@ impl Desk<'_> {
         self.check_quiet(name)?;
         let voters = check_majority(&members, name)?;
         let moved = self.drain(name, *force).await?;
-        let cluster = &self.node.membership.cluster;
+        let cluster = &self.node.coordinator.cluster;
         if nodes.contains(&cluster.id()) {
             if self.node.replica.read(|s| s.gateways_of(name)) > 0 {
                 return Err(AdminError::Refused("the leader has gateways that no other member takes: leadership cannot be transferred until they have moved".into(),
@@ -388,7 +399,7 @@ impl Desk<'_> {
             self.commit(Command::Dismiss { member, node }).await?;
         }
         let gone = || self.members().iter().all(|m| m.name != *name);
-        if !self.wait(COMMIT * 2, gone).await {
+        if !self.wait(COMMIT_TIMEOUT * 2, gone).await {
             return Err(AdminError::TimedOut(format!(
                 "{name:?} is not removed yet, because too few members answer; still trying"
             )));
@@ -422,7 +433,12 @@ impl Desk<'_> {
             member: name.to_owned(),
             draining: true,
         };
-        match timeout(COMMIT, self.node.gateways.parts.log.propose(command)).await {
+        match timeout(
+            COMMIT_TIMEOUT,
+            self.node.gateways.parts.log.propose(command),
+        )
+        .await
+        {
             // It never ran.
             Ok(Ok(Outcome::Refused(Refusal::UnknownMember(_)))) => return Ok(0),
             Ok(Ok(_)) => {}

@@ -2,14 +2,14 @@
 
 use crate::AdminError;
 use evergate_gateway::{
-    operations::{self, OperationError, Renewal, is_usable},
-    service::Service,
+    operations::{self, OperationError, RekeyKind, is_usable},
+    service::GatewayService,
 };
 use evergate_ike::{
-    config::{Connection, Policy},
+    policy::{Connection, Policy},
     record::{Phase, Record},
 };
-use evergate_member::running::Running;
+use evergate_member::running::RunningMember;
 use evergate_model::{GatewayId, SaId};
 use evergate_proto::admin::{
     InitiateRequest, InitiateResponse, RekeyRequest, RekeyResponse, TerminateRequest,
@@ -36,7 +36,7 @@ impl From<OperationError> for AdminError {
 
 /// Sets up a Child SA, and an IKE SA if there is none.
 pub(super) async fn initiate(
-    node: &Arc<Running>,
+    node: &Arc<RunningMember>,
     request: InitiateRequest,
 ) -> Result<InitiateResponse, AdminError> {
     let service = serving(node, gateway_of_initiation(node, &request)?)?;
@@ -54,7 +54,7 @@ fn connection<'a>(policy: &'a Policy, name: &str) -> Result<&'a Connection, Admi
 /// Returns the gateway in which [`initiate`] creates the Child SA: that of the existing IKE SA, or
 /// else the one with an address of the connection.
 pub(super) fn gateway_of_initiation(
-    node: &Running,
+    node: &RunningMember,
     request: &InitiateRequest,
 ) -> Result<GatewayId, AdminError> {
     let policy = node.gateways.parts.policy.load();
@@ -66,7 +66,7 @@ pub(super) fn gateway_of_initiation(
 }
 
 /// The gateway of an IKE SA.
-pub(super) fn gateway_of_sa(node: &Running, sa: SaId) -> Result<GatewayId, AdminError> {
+pub(super) fn gateway_of_sa(node: &RunningMember, sa: SaId) -> Result<GatewayId, AdminError> {
     let gateway = node
         .replica
         .read(|state| state.sa(sa).map(|record| record.gateway));
@@ -75,7 +75,7 @@ pub(super) fn gateway_of_sa(node: &Running, sa: SaId) -> Result<GatewayId, Admin
 
 /// The gateways that have IKE SAs of a connection.
 pub(super) fn gateways_with(
-    node: &Running,
+    node: &RunningMember,
     connection: &str,
 ) -> Result<BTreeSet<GatewayId>, AdminError> {
     let gateways: BTreeSet<GatewayId> = node.replica.read(|state| {
@@ -95,7 +95,7 @@ fn is_open(record: &&Arc<Record>) -> bool {
 }
 
 /// An IKE SA of a connection in which a Child SA can be made.
-fn established(node: &Running, connection: &str) -> Option<SaId> {
+fn established(node: &RunningMember, connection: &str) -> Option<SaId> {
     node.replica.read(|state| {
         let mut all = state.sas_for(connection);
         all.find(|r| is_usable(r)).map(|r| r.id)
@@ -105,7 +105,7 @@ fn established(node: &Running, connection: &str) -> Option<SaId> {
 /// Deletes SAs and waits until their peers acknowledge or time out. For a connection, only locally
 /// served SAs are deleted.
 pub(super) async fn terminate(
-    node: &Arc<Running>,
+    node: &Arc<RunningMember>,
     request: TerminateRequest,
 ) -> Result<TerminateResponse, AdminError> {
     let target = request
@@ -147,16 +147,16 @@ pub(super) async fn terminate(
 
 /// Rekeys an SA, and waits for the new one.
 pub(super) async fn rekey(
-    node: &Arc<Running>,
+    node: &Arc<RunningMember>,
     request: RekeyRequest,
 ) -> Result<RekeyResponse, AdminError> {
     let target = request
         .target
         .ok_or_else(|| AdminError::Invalid("specify what to rekey".into()))?;
     let (sa, renewal) = match target {
-        rekey_request::Target::Ike(id) if request.reauth => (SaId(id), Renewal::Reauthenticate),
-        rekey_request::Target::Ike(id) => (SaId(id), Renewal::Rekey),
-        rekey_request::Target::Child(spi) => (owner(node, spi)?, Renewal::Child(spi)),
+        rekey_request::Target::Ike(id) if request.reauth => (SaId(id), RekeyKind::Reauthenticate),
+        rekey_request::Target::Ike(id) => (SaId(id), RekeyKind::Rekey),
+        rekey_request::Target::Child(spi) => (owner(node, spi)?, RekeyKind::Child(spi)),
     };
     let service = serving(node, gateway_of_sa(node, sa)?)?;
     let renewed = operations::renew(&service, sa, renewal).await;
@@ -165,20 +165,20 @@ pub(super) async fn rekey(
 }
 
 /// The IKE SA that a Child SA belongs to.
-pub(super) fn owner(node: &Running, spi: u32) -> Result<SaId, AdminError> {
+pub(super) fn owner(node: &RunningMember, spi: u32) -> Result<SaId, AdminError> {
     node.replica
         .read(|state| state.spi_owner(spi))
         .ok_or_else(|| AdminError::NotFound(format!("there is no Child SA 0x{spi:08x}")))
 }
 
 /// Returns the local service of a gateway.
-fn serving(node: &Running, gateway: GatewayId) -> Result<Arc<Service>, AdminError> {
+fn serving(node: &RunningMember, gateway: GatewayId) -> Result<Arc<GatewayService>, AdminError> {
     let service = node.gateways.get(gateway);
     service.ok_or_else(|| not_served(node, gateway))
 }
 
 /// Builds the error for a gateway that is not served, or has just moved away.
-pub(crate) fn not_served(node: &Running, gateway: GatewayId) -> AdminError {
+pub(crate) fn not_served(node: &RunningMember, gateway: GatewayId) -> AdminError {
     let name = name_of(node, gateway);
     let owner = node
         .replica
@@ -192,7 +192,7 @@ pub(crate) fn not_served(node: &Running, gateway: GatewayId) -> AdminError {
 }
 
 /// Returns a gateway's display name.
-pub(super) fn name_of(node: &Running, gateway: GatewayId) -> String {
+pub(super) fn name_of(node: &RunningMember, gateway: GatewayId) -> String {
     let policy = node.gateways.parts.policy.load();
     let config = policy.gateway(gateway);
     config.map_or_else(|| gateway.0.to_string(), |g| g.name.clone())

@@ -8,8 +8,8 @@
 #![allow(clippy::print_stdout, clippy::unwrap_used, missing_docs)]
 
 use evergate_cluster::{
-    ClusterKey, Config, Replica, pki,
-    raft::{Credentials, LinkSource, Node, RaftConfig, Timing},
+    ClusterKey, Replica, ReplicaConfig, pki,
+    raft::{ElectionTiming, LinkSource, RaftConfig, RaftNode, TlsCredentials},
     store::Storage,
 };
 use evergate_ike::sa::CookieSecrets;
@@ -22,8 +22,8 @@ use std::{
 };
 
 struct Cluster {
-    authority: pki::Pair,
-    members: Vec<Node>,
+    authority: pki::PemPair,
+    members: Vec<RaftNode>,
     listeners: Vec<Option<TcpListener>>,
 }
 
@@ -37,7 +37,7 @@ impl Cluster {
             members: listeners
                 .iter()
                 .enumerate()
-                .map(|(n, l)| Node {
+                .map(|(n, l)| RaftNode {
                     name: format!("m{n}"),
                     address: l.local_addr().unwrap().to_string(),
                 })
@@ -59,13 +59,13 @@ impl Cluster {
                 .or_else(|| TcpListener::bind(address).ok())
                 .map(LinkSource::Tcp),
             members: self.members.clone(),
-            entrance: None,
-            credentials: Some(Credentials {
+            join: None,
+            credentials: Some(TlsCredentials {
                 authority: self.authority.certificate.clone().into_bytes(),
                 certificate: pair.certificate.into_bytes(),
                 key: pair.key.as_bytes().to_vec().into(),
             }),
-            timing: Timing::default(),
+            timing: ElectionTiming::default(),
         }
     }
 }
@@ -136,12 +136,12 @@ async fn leading(replicas: &[Replica]) -> usize {
     }
 }
 
-fn replica_config() -> Config {
+fn replica_config() -> ReplicaConfig {
     let clock = || {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
         UnixMillis(now.as_millis().try_into().unwrap())
     };
-    Config::new(ClusterKey::from_bytes([7; 32]), clock)
+    ReplicaConfig::new(ClusterKey::from_bytes([7; 32]), clock)
 }
 
 async fn alone(dir: &Path) {

@@ -7,9 +7,9 @@
 
 #![allow(clippy::print_stdout, clippy::unwrap_used, missing_docs)]
 
-use evergate_cluster::{ClusterKey, Config, Replica, raft::RaftConfig, store::Storage};
+use evergate_cluster::{ClusterKey, Replica, ReplicaConfig, raft::RaftConfig, store::Storage};
 use evergate_ike::{
-    config::{Policy, SharedSecret},
+    policy::{Policy, SharedSecret},
     sa::CookieSecrets,
 };
 use evergate_model::{Secret, UnixMillis};
@@ -74,7 +74,7 @@ async fn main() {
     let dir = std::env::args().nth(2);
     let dir = dir.as_deref().map_or(made.path(), Path::new).join("month");
     let now = AtomicU64::new(0);
-    let config = Config::new(ClusterKey::from_bytes([7; 32]), move || {
+    let config = ReplicaConfig::new(ClusterKey::from_bytes([7; 32]), move || {
         UnixMillis(now.fetch_add(1, Ordering::Relaxed))
     });
     let storage = Storage::Directory(dir.clone());

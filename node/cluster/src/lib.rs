@@ -10,7 +10,7 @@ pub mod raft;
 mod replica;
 
 pub use queue::ProposeError;
-pub use replica::{ApplyEntry, Config, Replica, Stats};
+pub use replica::{ApplyEntry, Replica, ReplicaConfig, Stats};
 
 /// Links between members.
 pub use evergate_links::{names, pki};
@@ -18,11 +18,11 @@ pub use evergate_links::{names, pki};
 pub use evergate_ownership::{lease, placement};
 /// A member's on-disk data and the keys that seal it.
 pub use evergate_store::{
-    Backup, BackupError, ClusterKey, Generation, KeyError, KeyRing, Latencies, NoGeneration,
-    RingError,
+    Backup, BackupError, ClusterKey, ClusterKeyError, Generation, KeyRing, Latencies,
+    ParseGenerationError, RingError,
 };
 
 /// Storage for a member's log and snapshots.
 pub mod store {
-    pub use evergate_store::{Disk, Moment, Storage, StoreError};
+    pub use evergate_store::{Disk, Storage, StoreError, WritePhase};
 }

@@ -1,6 +1,6 @@
 //! Bounded FIFO queue of proposals waiting to be committed.
 
-use evergate_state::{Command, Level, Outcome};
+use evergate_state::{Command, FormatVersion, Outcome};
 use std::{
     collections::VecDeque,
     sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError},
@@ -35,31 +35,31 @@ pub enum ProposeError {
     OutcomeUnknown,
     /// Some member does not support the proposal's format version.
     #[error("not all members support this ({0} of the replicated format): upgrade them first")]
-    NotYet(Level),
+    NotYet(FormatVersion),
     /// The proposal cannot be encoded.
     #[error("the proposal cannot be encoded")]
     Unencodable,
 }
 
 /// Channel for the outcomes of a proposal.
-pub(crate) type Answer = oneshot::Sender<Result<Vec<Outcome>, ProposeError>>;
+pub(crate) type OutcomeSender = oneshot::Sender<Result<Vec<Outcome>, ProposeError>>;
 
 /// A queued proposal.
-pub(crate) struct Proposal {
+pub(crate) struct QueuedProposal {
     pub(crate) commands: Vec<Command>,
     /// The commands, concatenated in log format. The proposer encodes them to spare the single
     /// writer thread.
     pub(crate) encoded: Zeroizing<Vec<u8>>,
     /// `None` for a lazy proposal.
-    pub(crate) answer: Option<Answer>,
+    pub(crate) answer: Option<OutcomeSender>,
     /// Its place in the queue.
     pub(crate) _permit: OwnedSemaphorePermit,
 }
 
-impl Proposal {
+impl QueuedProposal {
     pub(crate) fn new(
         commands: Vec<Command>,
-        answer: Option<Answer>,
+        answer: Option<OutcomeSender>,
         permit: OwnedSemaphorePermit,
     ) -> Result<Self, ProposeError> {
         let encoded = commands
@@ -88,14 +88,14 @@ impl Proposal {
 }
 
 /// The queue.
-pub(crate) struct Queue {
-    inner: Mutex<Inner>,
+pub(crate) struct ProposalQueue {
+    inner: Mutex<ProposalQueueState>,
     changed: Condvar,
 }
 
 #[derive(Default)]
-struct Inner {
-    waiting: VecDeque<Proposal>,
+struct ProposalQueueState {
+    waiting: VecDeque<QueuedProposal>,
     /// Deadline for flushing queued lazy proposals, unless an eager one flushes them first.
     due: Option<Instant>,
     /// A proposer is waiting for its outcome.
@@ -104,7 +104,7 @@ struct Inner {
     ended: Option<ProposeError>,
 }
 
-impl Queue {
+impl ProposalQueue {
     pub(crate) fn new() -> Self {
         Self {
             inner: Mutex::default(),
@@ -112,12 +112,16 @@ impl Queue {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Inner> {
+    fn lock(&self) -> MutexGuard<'_, ProposalQueueState> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Appends a proposal. A lazy one waits up to `tick` to be batched with others.
-    pub(crate) fn push(&self, proposal: Proposal, tick: Duration) -> Result<(), ProposeError> {
+    pub(crate) fn push(
+        &self,
+        proposal: QueuedProposal,
+        tick: Duration,
+    ) -> Result<(), ProposeError> {
         let mut inner = self.lock();
         if let Some(why) = &inner.ended {
             return Err(why.clone());
@@ -134,7 +138,7 @@ impl Queue {
 
     /// Waits until something has to be committed, and takes as much as fits into an entry. `None`
     /// when the queue has ended and is empty.
-    pub(crate) fn take(&self) -> Option<Vec<Proposal>> {
+    pub(crate) fn take(&self) -> Option<Vec<QueuedProposal>> {
         let mut inner = self.lock();
         loop {
             let now = Instant::now();
@@ -179,8 +183,8 @@ impl Queue {
     }
 }
 
-impl Inner {
-    fn drain(&mut self) -> Vec<Proposal> {
+impl ProposalQueueState {
+    fn drain(&mut self) -> Vec<QueuedProposal> {
         let mut bytes = 0;
         let fits = self
             .waiting

@@ -1,12 +1,12 @@
 //! The replicated state as a server sees it.
 
 use crate::{
-    queue::{Proposal, ProposeError, Queue},
-    raft::{self, Cluster, JoinError, Life, RaftConfig},
+    queue::{ProposalQueue, ProposeError, QueuedProposal},
+    raft::{self, Cluster, JoinError, RaftAbortHandle, RaftConfig},
 };
 use evergate_model::UnixMillis;
-use evergate_state::{Command, Entry, KeyId, Level, Outcome, State};
-use evergate_store::{Histogram, KeyRing, Latencies, sealed::Sealed};
+use evergate_state::{Command, Entry, FormatVersion, KeyId, Outcome, State};
+use evergate_store::{Histogram, KeyRing, Latencies, keys_in_use::KeysInUse};
 use std::{
     fmt,
     sync::{
@@ -21,7 +21,7 @@ use tokio::sync::{Semaphore, oneshot, watch};
 pub type ApplyEntry = Arc<dyn Fn(&mut State, &Entry, Option<u64>) -> Vec<Outcome> + Send + Sync>;
 
 /// Replica settings.
-pub struct Config {
+pub struct ReplicaConfig {
     /// Keys that seal stored data.
     pub keys: KeyRing,
     /// Clock for entry timestamps.
@@ -38,12 +38,12 @@ pub struct Config {
     pub snapshot_entries: u64,
     /// The highest supported version of the replicated format: the latest, unless emulating another
     /// release.
-    pub level: Level,
+    pub format_version: FormatVersion,
     /// Applies committed entries. It must be deterministic, and the same on all members.
     pub apply: ApplyEntry,
 }
 
-impl Config {
+impl ReplicaConfig {
     /// Default settings.
     pub fn new(keys: impl Into<KeyRing>, clock: impl Fn() -> UnixMillis + Send + 'static) -> Self {
         Self {
@@ -54,15 +54,15 @@ impl Config {
             tick: Duration::from_millis(50),
             snapshot_bytes: 4 << 20,
             snapshot_entries: 100_000,
-            level: Level::LATEST,
+            format_version: FormatVersion::LATEST,
             apply: Arc::new(State::apply_in_term),
         }
     }
 }
 
-impl fmt::Debug for Config {
+impl fmt::Debug for ReplicaConfig {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Config")
+        f.debug_struct("ReplicaConfig")
             .field("queue", &self.queue)
             .field("tick", &self.tick)
             .field("snapshot_bytes", &self.snapshot_bytes)
@@ -77,54 +77,54 @@ impl fmt::Debug for Config {
 pub struct Replica(Arc<Handle>);
 
 struct Handle {
-    shared: Arc<Shared>,
+    shared: Arc<ReplicaContext>,
     lazy: Arc<Semaphore>,
     cluster: Cluster,
     #[cfg_attr(
         not(feature = "testing"),
         expect(dead_code, reason = "only tests kill members")
     )]
-    life: Life,
+    abort_handle: RaftAbortHandle,
 }
 
 /// State shared by a replica's handles and tasks.
-pub(crate) struct Shared {
-    pub(crate) queue: Queue,
+pub(crate) struct ReplicaContext {
+    pub(crate) queue: ProposalQueue,
     pub(crate) state: RwLock<State>,
     pub(crate) applied: watch::Sender<u64>,
-    pub(crate) failed: Failed,
+    pub(crate) failed: FailureSignal,
     pub(crate) ended: watch::Sender<bool>,
     pub(crate) commits: AtomicU64,
     pub(crate) snapshots: AtomicU64,
     latencies: Histogram,
     /// The highest supported version of the replicated format.
-    pub(crate) level: Level,
+    pub(crate) format_version: FormatVersion,
     pub(crate) apply: ApplyEntry,
     pub(crate) ring: KeyRing,
-    pub(crate) sealed: Sealed,
+    pub(crate) keys_in_use: KeysInUse,
     /// Queue slots for awaited proposals.
     eager: Arc<Semaphore>,
     /// Maximum batching delay.
     tick: Duration,
 }
 
-impl Shared {
-    pub(crate) fn new(config: &Config) -> Self {
+impl ReplicaContext {
+    pub(crate) fn new(config: &ReplicaConfig) -> Self {
         Self {
-            eager: places(config),
+            eager: queue_slots(config),
             tick: config.tick,
-            queue: Queue::new(),
+            queue: ProposalQueue::new(),
             state: RwLock::new(State::new()),
             applied: watch::Sender::new(0),
-            failed: Failed::default(),
+            failed: FailureSignal::default(),
             ended: watch::Sender::new(false),
             commits: AtomicU64::new(0),
             snapshots: AtomicU64::new(0),
             latencies: Histogram::default(),
-            level: config.level,
+            format_version: config.format_version,
             apply: Arc::clone(&config.apply),
             ring: config.keys.clone(),
-            sealed: Sealed::default(),
+            keys_in_use: KeysInUse::default(),
         }
     }
 
@@ -136,14 +136,14 @@ impl Shared {
         if commands.is_empty() {
             return Ok(Vec::new());
         }
-        self.check_level(&commands)?;
+        self.check_format_version(&commands)?;
         let began = Instant::now();
         let permit = Arc::clone(&self.eager)
             .acquire_owned()
             .await
             .map_err(|_| ProposeError::Closed)?;
         let (answer, outcome) = oneshot::channel();
-        let proposal = Proposal::new(commands, Some(answer), permit)?;
+        let proposal = QueuedProposal::new(commands, Some(answer), permit)?;
         self.queue.push(proposal, self.tick)?;
         // Every proposal gets a response. Should that change, treating the outcome as unknown is
         // safe.
@@ -155,11 +155,13 @@ impl Shared {
     }
 
     /// Rejects commands newer than the active format version, which older members could not read.
-    fn check_level(&self, commands: &[Command]) -> Result<(), ProposeError> {
-        let needed = commands.iter().map(Command::level).max();
-        let needed = needed.filter(|level| *level > Level::FIRST);
+    fn check_format_version(&self, commands: &[Command]) -> Result<(), ProposeError> {
+        let needed = commands.iter().map(Command::format_version).max();
+        let needed = needed.filter(|level| *level > FormatVersion::FIRST);
         match needed {
-            Some(level) if level > self.read(State::level) => Err(ProposeError::NotYet(level)),
+            Some(level) if level > self.read(State::format_version) => {
+                Err(ProposeError::NotYet(level))
+            }
             _ => Ok(()),
         }
     }
@@ -170,7 +172,7 @@ impl Shared {
     }
 }
 
-fn places(config: &Config) -> Arc<Semaphore> {
+fn queue_slots(config: &ReplicaConfig) -> Arc<Semaphore> {
     Arc::new(Semaphore::new(
         config.queue.clamp(1, Semaphore::MAX_PERMITS),
     ))
@@ -178,9 +180,9 @@ fn places(config: &Config) -> Arc<Semaphore> {
 
 /// The fatal error that prevents further commits. Clones share it.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Failed(watch::Sender<Option<Arc<str>>>);
+pub(crate) struct FailureSignal(watch::Sender<Option<Arc<str>>>);
 
-impl Failed {
+impl FailureSignal {
     /// Keeps the first reason, since later ones are consequences.
     pub(crate) fn set(&self, why: &str) {
         self.0.send_if_modified(|reason| {
@@ -219,13 +221,13 @@ impl Replica {
     /// If the log cannot be opened, is damaged, is shorter than it was, or is sealed with another
     /// key; or if the configuration or the credentials cannot be used.
     pub async fn join(config: RaftConfig) -> Result<Self, JoinError> {
-        let lazy = places(&config.replica);
-        let (shared, cluster, life) = raft::start(config).await?;
+        let lazy = queue_slots(&config.replica);
+        let (shared, cluster, abort_handle) = raft::start(config).await?;
         Ok(Self(Arc::new(Handle {
             shared,
             lazy,
             cluster,
-            life,
+            abort_handle,
         })))
     }
 
@@ -243,7 +245,7 @@ impl Replica {
     /// Ends the member at once, as if by `kill -9`.
     #[cfg(feature = "testing")]
     pub fn abort(&self) {
-        self.0.life.abort();
+        self.0.abort_handle.abort();
     }
 
     /// Proposes commands as part of one entry and waits until they are durable and applied locally.
@@ -269,14 +271,14 @@ impl Replica {
         if commands.is_empty() {
             return Ok(());
         }
-        self.0.shared.check_level(&commands)?;
+        self.0.shared.check_format_version(&commands)?;
         let permit = Arc::clone(&self.0.lazy)
             .try_acquire_owned()
             .map_err(|_| ProposeError::Busy)?;
-        self.0
-            .shared
-            .queue
-            .push(Proposal::new(commands, None, permit)?, self.0.shared.tick)
+        self.0.shared.queue.push(
+            QueuedProposal::new(commands, None, permit)?,
+            self.0.shared.tick,
+        )
     }
 
     /// This member's cluster keys, and those needed to open its stored data.
@@ -286,8 +288,8 @@ impl Replica {
     }
 
     /// The highest supported version of the replicated format.
-    pub fn level(&self) -> Level {
-        self.0.shared.level
+    pub fn format_version(&self) -> FormatVersion {
+        self.0.shared.format_version
     }
 
     /// Reads the state as of the last entry that was applied here. Nothing is applied meanwhile: be

@@ -1,7 +1,7 @@
 //! Differences between two policies, by name, reported to the operator who applies a document.
 
 use evergate_ike::{
-    config::Policy,
+    policy::Policy,
     record::{Phase, Record},
 };
 use evergate_model::GatewayId;
@@ -12,7 +12,7 @@ const NAMES: usize = 12;
 
 /// A changed part of a policy.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Change {
+pub struct TableChange {
     /// The kind of change.
     pub kind: ChangeKind,
     /// Its table, in the singular: "connection".
@@ -35,7 +35,7 @@ pub enum ChangeKind {
 }
 
 /// Lists the parts added, changed and removed between two policies.
-pub fn between(before: &Policy, after: &Policy) -> Vec<Change> {
+pub fn between(before: &Policy, after: &Policy) -> Vec<TableChange> {
     let mut all = Vec::new();
     let (b, a) = (before, after);
     compare("gateway", (&b.gateways, &a.gateways), |g| &g.name, &mut all);
@@ -75,8 +75,8 @@ pub fn between(before: &Policy, after: &Policy) -> Vec<Change> {
     all
 }
 
-fn change(kind: ChangeKind, table: &str, name: &str) -> Change {
-    Change {
+fn change(kind: ChangeKind, table: &str, name: &str) -> TableChange {
+    TableChange {
         kind,
         table: table.to_owned(),
         name: name.to_owned(),
@@ -89,7 +89,7 @@ fn compare<T: PartialEq>(
     table: &str,
     (before, after): (&[T], &[T]),
     name: fn(&T) -> &str,
-    all: &mut Vec<Change>,
+    all: &mut Vec<TableChange>,
 ) {
     fn by_name<T>(things: &[T], name: fn(&T) -> &str) -> BTreeMap<&str, Vec<&T>> {
         let mut named: BTreeMap<&str, Vec<&T>> = BTreeMap::new();
@@ -112,7 +112,7 @@ fn compare<T: PartialEq>(
 
 /// Counts the IKE SAs of removed parts. `before` is the policy that still has them.
 pub fn count_sas<'a>(
-    changes: &mut [Change],
+    changes: &mut [TableChange],
     before: &Policy,
     sas: impl Iterator<Item = &'a Arc<Record>>,
 ) {
@@ -125,7 +125,7 @@ pub fn count_sas<'a>(
 }
 
 fn count<'a>(
-    changes: &mut [Change],
+    changes: &mut [TableChange],
     before: &Policy,
     sas: impl Iterator<Item = (GatewayId, &'a str)>,
 ) {
@@ -159,13 +159,13 @@ fn count<'a>(
 }
 
 /// Describes the removed parts that still have IKE SAs; `None` if there are none.
-pub fn in_use(changes: &[Change]) -> Option<String> {
-    let used: Vec<&Change> = changes.iter().filter(|c| c.ike_sas > 0).collect();
+pub fn in_use(changes: &[TableChange]) -> Option<String> {
+    let used: Vec<&TableChange> = changes.iter().filter(|c| c.ike_sas > 0).collect();
     (!used.is_empty()).then(|| names(&used))
 }
 
 /// A sentence without its subject: `adds connection "a"; removes gateway "west" (3 IKE SAs)`.
-pub fn in_words(changes: &[Change]) -> String {
+pub fn describe(changes: &[TableChange]) -> String {
     match changes {
         [] => "changes nothing".to_owned(),
         changes => by_kind(changes).join("; "),
@@ -173,22 +173,22 @@ pub fn in_words(changes: &[Change]) -> String {
 }
 
 /// The parts of that sentence.
-pub fn by_kind(changes: &[Change]) -> Vec<String> {
+pub fn by_kind(changes: &[TableChange]) -> Vec<String> {
     let kinds = [
         (ChangeKind::Added, "adds"),
         (ChangeKind::Changed, "changes"),
         (ChangeKind::Removed, "removes"),
     ];
     let parts = kinds.into_iter().filter_map(|(kind, verb)| {
-        let those: Vec<&Change> = changes.iter().filter(|c| c.kind == kind).collect();
+        let those: Vec<&TableChange> = changes.iter().filter(|c| c.kind == kind).collect();
         (!those.is_empty()).then(|| format!("{verb} {}", names(&those)))
     });
     parts.collect()
 }
 
-fn names(changes: &[&Change]) -> String {
-    let name = |change: &&Change| {
-        let Change { table, name, .. } = change;
+fn names(changes: &[&TableChange]) -> String {
+    let name = |change: &&TableChange| {
+        let TableChange { table, name, .. } = change;
         match (&name[..], change.ike_sas) {
             ("", _) => format!("the {table}"),
             (name, 0) => format!("{table} {name:?}"),
@@ -221,7 +221,7 @@ mod tests {
 
     #[test]
     fn what_is_different_is_named() {
-        let said = |after: &str| in_words(&between(&policy(BEFORE), &policy(after)));
+        let said = |after: &str| describe(&between(&policy(BEFORE), &policy(after)));
         assert_eq!(said(BEFORE), "changes nothing");
         let other = BEFORE
             .replace("gateways.west", "gateways.south")

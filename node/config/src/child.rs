@@ -3,11 +3,11 @@
 use super::{
     document, marks,
     problem::Severity,
-    validate::Check,
-    values::{Carried, Named, Text},
+    validate::Validator,
+    values::{ModeSetting, Named, Text},
 };
 use evergate_ike::{
-    config::{ChildConfig, Mode, StartAction},
+    policy::{ChildConfig, ChildMode, StartAction},
     proposal::default_esp,
 };
 use evergate_model::{HeaderPolicy, HwOffload, selector::SelectorTemplate};
@@ -19,11 +19,11 @@ const REPLAY_WINDOW: RangeInclusive<u32> = 64..=4096;
 /// Maximum length of a program path, in bytes.
 const MAX_PROGRAM: usize = 255;
 
-impl Check<'_> {
+impl Validator<'_> {
     pub(super) fn children(
         &mut self,
         connection: &Spanned<String>,
-        children: Named<document::Child>,
+        children: Named<document::ChildTable>,
         reachable: bool,
     ) -> Vec<ChildConfig> {
         if children.0.is_empty() {
@@ -37,9 +37,14 @@ impl Check<'_> {
             .collect()
     }
 
-    fn child(&mut self, name: Spanned<String>, c: document::Child, reachable: bool) -> ChildConfig {
+    fn child(
+        &mut self,
+        name: Spanned<String>,
+        c: document::ChildTable,
+        reachable: bool,
+    ) -> ChildConfig {
         self.name(&name, "child");
-        self.for_the_plane(&c);
+        self.check_plane_support(&c);
         let marks = marks::of(&c);
         let rekey_time = c.rekey_time.map_or(Duration::from_secs(3600), |t| t.0);
         let life_time = self.child_life_time(c.life_time, rekey_time);
@@ -63,11 +68,14 @@ impl Check<'_> {
             .map(|a| Spanned::new(a.span(), Text(a.into_inner().0.0)));
         let dpd_action = self.action(dpd_action, start_action, "dpd", reachable);
         let replay_window = self.within(c.replay_window, "replay_window", REPLAY_WINDOW, 1024);
-        let passes = c.mode.as_ref().filter(|m| m.get_ref().0 == Carried::Pass);
+        let passes = c
+            .mode
+            .as_ref()
+            .filter(|m| m.get_ref().0 == ModeSetting::Pass);
         let passes = passes.map(Spanned::span);
         let mode = match c.mode.map(|m| m.into_inner().0) {
-            Some(Carried::By(mode)) => mode,
-            _ => Mode::default(),
+            Some(ModeSetting::Protect(mode)) => mode,
+            _ => ChildMode::default(),
         };
         let mut local_ts = self.list(c.local_ts, dynamic, "traffic selector");
         let mut remote_ts = self.list(c.remote_ts, dynamic, "traffic selector");
@@ -131,7 +139,7 @@ impl Check<'_> {
 
     /// Reports settings the data plane does not support. In a cluster they may be meant for other
     /// members, so the child is only skipped while this member is present.
-    fn for_the_plane(&mut self, c: &document::Child) {
+    fn check_plane_support(&mut self, c: &document::ChildTable) {
         let found = self.plane.as_ref().map(|plane| marks::problems(c, plane));
         for (span, what) in found.unwrap_or_default() {
             match self.clustered {

@@ -1,13 +1,13 @@
 //! The parts of a configuration that only clusters have.
 
 use super::{
-    document::{self, Member},
-    validate::Check,
+    document::{self, MemberTable},
+    validate::Validator,
 };
-use evergate_ike::config::GatewayConfig;
+use evergate_ike::policy::GatewayConfig;
 use evergate_model::GatewayId;
 use evergate_ownership::{
-    election::{self, MAX_VOTERS, Node},
+    election::{self, MAX_VOTERS, RaftNode},
     lease,
 };
 use evergate_state::MAX_WEIGHT;
@@ -30,23 +30,23 @@ pub struct ClusterConfig {
     /// Its private key.
     pub key: PathBuf,
     /// The members that form the cluster, in the order of their names.
-    pub members: Vec<Node>,
+    pub members: Vec<RaftNode>,
     /// Members of the cluster that this one joins.
     pub join: Vec<String>,
     /// The file with the token that it joins with.
     pub join_token_file: Option<PathBuf>,
     /// Lease timing.
-    pub lease: lease::Timing,
+    pub lease: lease::LeaseTiming,
     /// Election timing.
-    pub pace: election::Timing,
+    pub election: election::ElectionTiming,
 }
 
-impl Check<'_> {
+impl Validator<'_> {
     /// Validates virtual gateways. IDs derive from names, so reordering the document does not
     /// change them.
     pub(super) fn gateways(
         &mut self,
-        gateways: Vec<(Spanned<String>, Spanned<document::Gateway>)>,
+        gateways: Vec<(Spanned<String>, Spanned<document::GatewayTable>)>,
     ) -> Vec<GatewayConfig> {
         let mut done: Vec<GatewayConfig> = Vec::new();
         for (name, gateway) in gateways {
@@ -88,9 +88,9 @@ impl Check<'_> {
     }
 
     /// Validates a member's zone and weight.
-    pub(super) fn place(&mut self, member: Option<&Spanned<Member>>) {
+    pub(super) fn place(&mut self, member: Option<&Spanned<MemberTable>>) {
         let Some(member) = member else { return };
-        let Member { zone, weight, .. } = member.get_ref();
+        let MemberTable { zone, weight, .. } = member.get_ref();
         if !(1..=MAX_WEIGHT).contains(weight) {
             let what = format!("weight is {weight}, expected 1 to {MAX_WEIGHT}");
             self.error(member.span(), what);
@@ -105,8 +105,8 @@ impl Check<'_> {
     /// Validates `[cluster]`. It and virtual gateways require each other.
     pub(super) fn cluster(
         &mut self,
-        cluster: Option<Spanned<document::Cluster>>,
-        member: Option<&Spanned<Member>>,
+        cluster: Option<Spanned<document::ClusterTable>>,
+        member: Option<&Spanned<MemberTable>>,
         gateways: &[GatewayConfig],
     ) -> Option<ClusterConfig> {
         let Some(cluster) = cluster else {
@@ -119,10 +119,10 @@ impl Check<'_> {
             return None;
         };
         let (span, cluster) = (cluster.span(), cluster.into_inner());
-        let mut members: Vec<Node> = cluster
+        let mut members: Vec<RaftNode> = cluster
             .members
             .into_iter()
-            .map(|m| Node {
+            .map(|m| RaftNode {
                 name: m.name,
                 address: m.address,
             })
@@ -167,15 +167,15 @@ impl Check<'_> {
             join: cluster.join,
             join_token_file: cluster.join_token_file.map(|f| self.directory.join(f)),
             lease,
-            pace,
+            election: pace,
         })
     }
 
     /// Checks the sorted list of members and the addresses to join through.
     fn member_problems(
-        members: &[Node],
+        members: &[RaftNode],
         join: &[String],
-        member: Option<&Spanned<Member>>,
+        member: Option<&Spanned<MemberTable>>,
     ) -> Vec<String> {
         let mut wrong = Vec::new();
         if members.windows(2).any(|pair| pair[0].name == pair[1].name) {
@@ -211,15 +211,15 @@ impl Check<'_> {
 fn timing(
     [grant, renew]: [Option<Duration>; 2],
     [heartbeat, election_min, election_max]: [Option<Duration>; 3],
-) -> (lease::Timing, election::Timing) {
-    let usual = election::Timing::default();
-    let pace = election::Timing {
+) -> (lease::LeaseTiming, election::ElectionTiming) {
+    let usual = election::ElectionTiming::default();
+    let pace = election::ElectionTiming {
         heartbeat: heartbeat.unwrap_or(usual.heartbeat),
         election_min: election_min.unwrap_or(usual.election_min),
         election_max: election_max.unwrap_or(usual.election_max),
     };
-    let usual = lease::Timing::default();
-    let lease = lease::Timing {
+    let usual = lease::LeaseTiming::default();
+    let lease = lease::LeaseTiming {
         grant: grant.unwrap_or(usual.grant),
         renew: renew.unwrap_or(usual.renew),
         // That is how long followers refuse to vote.
@@ -272,7 +272,7 @@ mod tests {
         assert_eq!(cluster.lease.grant, Duration::from_millis(400));
         assert_eq!(
             cluster.lease.election_timeout_max,
-            cluster.pace.election_max
+            cluster.election.election_max
         );
         let gateways = config.policy.gateways;
         let ids: Vec<_> = gateways.iter().map(|g| (g.name.as_str(), g.id.0)).collect();

@@ -1,14 +1,14 @@
 //! `[connections.NAME]`: validation of a connection and its references to other tables.
 
 use super::{
-    credentials::Known,
+    credentials::KnownCredentials,
     document,
-    validate::Check,
+    validate::Validator,
     values::{Remote, Text},
 };
 use evergate_ike::{
-    config::{Childless, Connection, EnableTcp, FRAGMENT_SIZE, Fragmentation, Pool, Unique},
     identity::IdPattern,
+    policy::{Childless, Connection, EnableTcp, FRAGMENT_SIZE, Fragmentation, Pool, Unique},
     proposal::default_ike,
 };
 use ipnet::IpNet;
@@ -22,12 +22,12 @@ const FRAGMENT_SIZES: RangeInclusive<u16> = 576..=u16::MAX;
 /// Allowed request window sizes. Each response in the window is kept in the IKE SA's record.
 const WINDOW_SIZES: RangeInclusive<u8> = 1..=8;
 
-impl Check<'_> {
+impl Validator<'_> {
     pub(super) fn connections(
         &mut self,
-        connections: Vec<(Spanned<String>, Spanned<document::Connection>)>,
+        connections: Vec<(Spanned<String>, Spanned<document::ConnectionTable>)>,
         pools: &[Pool],
-        known: &Known<'_>,
+        known: &KnownCredentials<'_>,
     ) -> Vec<Connection> {
         let mut done = Vec::new();
         for (name, connection) in connections {
@@ -40,9 +40,9 @@ impl Check<'_> {
     fn connection(
         &mut self,
         name: &Spanned<String>,
-        c: document::Connection,
+        c: document::ConnectionTable,
         pools: &[Pool],
-        known: &Known<'_>,
+        known: &KnownCredentials<'_>,
     ) -> Connection {
         let certificates = (c.send_cert, c.send_certreq);
         let (locals, remotes) = (&c.local.0, &c.remote.0);

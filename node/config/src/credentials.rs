@@ -3,16 +3,16 @@
 use super::{
     document,
     private_key::read_private_key,
-    validate::Check,
-    values::{Auth, Text},
+    validate::Validator,
+    values::{AuthSetting, Text},
 };
 use evergate_ike::{
     certificate::{Certificate, MAX_RAW_KEY},
-    config::{
-        Authentication, Authority, Credential, LocalAuth, LocalRound, Ppk, PpkUse, PrivateKey,
-        RemoteAuth, RemoteRound, SendCert, Shown,
-    },
     identity::IdPattern,
+    policy::{
+        Authentication, Authority, Credential, LocalAuth, LocalRound, Ppk, PpkUse, PrivateKey,
+        PublicCredential, RemoteAuth, RemoteRound, SendCert,
+    },
     signature::KeyKind,
 };
 use evergate_model::Secret;
@@ -30,13 +30,13 @@ const MAX_PPK_ID: usize = 2048;
 const MAX_PUBKEYS: usize = 16;
 
 /// Credentials that connections may refer to.
-pub(super) struct Known<'a> {
+pub(super) struct KnownCredentials<'a> {
     pub(super) keys: &'a [PrivateKey],
     pub(super) ppks: &'a [Ppk],
     pub(super) authorities: &'a [Authority],
 }
 
-impl Check<'_> {
+impl Validator<'_> {
     /// Reads a file of certificates, keys or a secret.
     pub(super) fn file(&mut self, file: &Spanned<PathBuf>) -> Option<Vec<u8>> {
         let path = self.directory.join(file.get_ref());
@@ -110,12 +110,12 @@ impl Check<'_> {
 
     pub(super) fn authorities(
         &mut self,
-        authorities: Vec<(Spanned<String>, Spanned<document::Authority>)>,
+        authorities: Vec<(Spanned<String>, Spanned<document::AuthorityTable>)>,
     ) -> Vec<Authority> {
         let mut done = Vec::new();
         for (name, authority) in authorities {
             self.name(&name, "authority");
-            let document::Authority {
+            let document::AuthorityTable {
                 cacert,
                 crl_uris,
                 ocsp_uris,
@@ -169,10 +169,10 @@ impl Check<'_> {
     pub(super) fn authentication(
         &mut self,
         name: &Spanned<String>,
-        locals: &[document::Local],
-        remotes: &[document::RemoteEnd],
+        locals: &[document::LocalTable],
+        remotes: &[document::RemoteTable],
         (send_cert, send_certreq): (Option<Text<SendCert>>, bool),
-        known: &Known<'_>,
+        known: &KnownCredentials<'_>,
     ) -> Authentication {
         let mut local = locals.iter().map(|l| LocalRound {
             id: l.id.as_ref().map(|id| id.0.clone()),
@@ -200,7 +200,7 @@ impl Check<'_> {
     /// Post-quantum pre-shared keys.
     pub(super) fn ppks(
         &mut self,
-        ppks: Vec<(Spanned<String>, Spanned<document::Ppk>)>,
+        ppks: Vec<(Spanned<String>, Spanned<document::PpkTable>)>,
     ) -> Vec<Ppk> {
         let mut done: Vec<Ppk> = Vec::new();
         for (name, ppk) in ppks {
@@ -232,7 +232,7 @@ impl Check<'_> {
         &mut self,
         id: Option<Spanned<String>>,
         required: bool,
-        known: &Known<'_>,
+        known: &KnownCredentials<'_>,
     ) -> Option<PpkUse> {
         if let Some(id) = &id
             && !known
@@ -256,10 +256,10 @@ impl Check<'_> {
     fn local_auth(
         &mut self,
         name: &Spanned<String>,
-        local: &document::Local,
-        known: &Known<'_>,
+        local: &document::LocalTable,
+        known: &KnownCredentials<'_>,
     ) -> LocalAuth {
-        let Some(Auth::Pubkey(constraint)) = local.auth.as_ref().map(|t| t.0.clone()) else {
+        let Some(AuthSetting::Pubkey(constraint)) = local.auth.as_ref().map(|t| t.0.clone()) else {
             for (key, files) in [("certs", &local.certs), ("pubkeys", &local.pubkeys)] {
                 for file in files {
                     let what = format!("{key} are for signatures, expected auth = \"pubkey\"");
@@ -286,7 +286,11 @@ impl Check<'_> {
     }
 
     /// The first certificate in a file, with its key and intermediate certificates.
-    fn credential(&mut self, file: &Spanned<PathBuf>, known: &Known<'_>) -> Option<Credential> {
+    fn credential(
+        &mut self,
+        file: &Spanned<PathBuf>,
+        known: &KnownCredentials<'_>,
+    ) -> Option<Credential> {
         let mut certificates = self.certificates(file).into_iter();
         let own = certificates.next()?;
         let key = self.private_key_of(&own.spki, file, known)?;
@@ -300,7 +304,7 @@ impl Check<'_> {
         let beside: Vec<Certificate> = certificates.collect();
         let (chain, issuers) = chain(&own, &beside, known.authorities);
         Some(Credential {
-            shown: Shown::Chain(chain),
+            shown: PublicCredential::Chain(chain),
             subject: own.subject,
             key: key.kind,
             private_key: key.name.clone(),
@@ -309,11 +313,15 @@ impl Check<'_> {
     }
 
     /// A public key of ours, without a certificate.
-    fn raw_key(&mut self, file: &Spanned<PathBuf>, known: &Known<'_>) -> Option<Credential> {
+    fn raw_key(
+        &mut self,
+        file: &Spanned<PathBuf>,
+        known: &KnownCredentials<'_>,
+    ) -> Option<Credential> {
         let (spki, kind) = self.public_key(file)?;
         let private_key = self.private_key_of(&spki, file, known)?.name.clone();
         Some(Credential {
-            shown: Shown::RawKey(spki),
+            shown: PublicCredential::RawKey(spki),
             subject: Vec::new(),
             key: kind,
             private_key,
@@ -326,7 +334,7 @@ impl Check<'_> {
         &mut self,
         spki: &[u8],
         file: &Spanned<PathBuf>,
-        known: &Known<'k>,
+        known: &KnownCredentials<'k>,
     ) -> Option<&'k PrivateKey> {
         let key = known.keys.iter().find(|k| k.spki == spki);
         if key.is_none() {
@@ -342,10 +350,11 @@ impl Check<'_> {
     fn remote_auth(
         &mut self,
         name: &Spanned<String>,
-        remote: &document::RemoteEnd,
-        known: &Known<'_>,
+        remote: &document::RemoteTable,
+        known: &KnownCredentials<'_>,
     ) -> RemoteAuth {
-        let Some(Auth::Pubkey(constraint)) = remote.auth.as_ref().map(|t| t.0.clone()) else {
+        let Some(AuthSetting::Pubkey(constraint)) = remote.auth.as_ref().map(|t| t.0.clone())
+        else {
             let named = remote.certs.iter().chain(&remote.cacerts);
             for file in named.chain(&remote.pubkeys) {
                 self.error(

@@ -3,14 +3,14 @@
 use super::headers::CopyDscp;
 use super::marks::{FirewallMark, SetMark};
 use super::values::{
-    Auth, Carried, CrlUri, DpdAction, Named, OcspUri, Outer, PoolRange, Proposals, Remote, Rounds,
-    Text,
+    AuthSetting, CrlUri, DpdAction, ModeSetting, Named, OcspUri, OuterNets, PoolRange, Proposals,
+    Remote, RoundTables, Text,
 };
 use evergate_ike::{
-    config::{
+    identity::{IdPattern, Identity},
+    policy::{
         Childless, EnableTcp, Fragmentation, RevocationPolicy, SendCert, StartAction, Unique,
     },
-    identity::{IdPattern, Identity},
     proposal::{EspProposal, IkeProposal},
 };
 use evergate_model::{HwOffload, Mark, Secret, selector::SelectorTemplate};
@@ -26,24 +26,24 @@ use toml::Spanned;
 /// A configuration file.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Document {
-    pub(super) member: Option<Spanned<Member>>,
-    pub(super) cluster: Option<Spanned<Cluster>>,
-    pub(super) dataplane: Option<Spanned<Dataplane>>,
-    pub(super) limits: Option<Spanned<Limits>>,
-    pub(super) retransmit: Option<Spanned<Retransmit>>,
-    pub(super) gateways: Option<Named<Spanned<Gateway>>>,
-    pub(super) connections: Option<Named<Spanned<Connection>>>,
-    pub(super) secrets: Option<Named<Spanned<SharedSecret>>>,
-    pub(super) ppks: Option<Named<Spanned<Ppk>>>,
-    pub(super) authorities: Option<Named<Spanned<Authority>>>,
-    pub(super) pools: Option<Named<Pool>>,
+pub(super) struct ConfigFile {
+    pub(super) member: Option<Spanned<MemberTable>>,
+    pub(super) cluster: Option<Spanned<ClusterTable>>,
+    pub(super) dataplane: Option<Spanned<DataplaneTable>>,
+    pub(super) limits: Option<Spanned<LimitsTable>>,
+    pub(super) retransmit: Option<Spanned<RetransmitTable>>,
+    pub(super) gateways: Option<Named<Spanned<GatewayTable>>>,
+    pub(super) connections: Option<Named<Spanned<ConnectionTable>>>,
+    pub(super) secrets: Option<Named<Spanned<SecretTable>>>,
+    pub(super) ppks: Option<Named<Spanned<PpkTable>>>,
+    pub(super) authorities: Option<Named<Spanned<AuthorityTable>>>,
+    pub(super) pools: Option<Named<PoolTable>>,
 }
 
 /// `[member]`: this member's name, paths and ports.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Member {
+pub struct MemberTable {
     /// Its name, unique in the cluster.
     pub name: String,
     /// Directory of its durable state.
@@ -83,13 +83,13 @@ pub struct Member {
 }
 
 fn weight() -> u32 {
-    evergate_state::Place::USUAL_WEIGHT
+    evergate_state::MemberPlacement::DEFAULT_WEIGHT
 }
 
 /// `[cluster]`: the other members, and how to reach them.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Cluster {
+pub(super) struct ClusterTable {
     /// Listen address for other members.
     pub(super) listen: Text<SocketAddr>,
     /// The certificate of the cluster CA.
@@ -100,7 +100,7 @@ pub(super) struct Cluster {
     pub(super) key: PathBuf,
     /// The members that form the cluster, this one included; the same on each.
     #[serde(default)]
-    pub(super) members: Vec<ClusterMember>,
+    pub(super) members: Vec<ClusterMemberTable>,
     /// Members of the cluster that this one joins: hosts and ports.
     #[serde(default)]
     pub(super) join: Vec<String>,
@@ -121,7 +121,7 @@ pub(super) struct Cluster {
 /// `[[cluster.members]]`: a member of the cluster.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct ClusterMember {
+pub(super) struct ClusterMemberTable {
     /// Its name.
     pub(super) name: String,
     /// Host and port at which other members reach it.
@@ -131,7 +131,7 @@ pub(super) struct ClusterMember {
 /// `[gateways.NAME]`: a virtual gateway; replicated with the policy.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Gateway {
+pub(super) struct GatewayTable {
     /// Addresses that peers connect to, with the lengths of their prefixes on the link.
     pub(super) outer: Vec<Text<IpNet>>,
     /// Addresses that the protected network routes to, with the lengths of their prefixes on the
@@ -143,7 +143,7 @@ pub(super) struct Gateway {
 /// `[dataplane]`: packet processing.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct Dataplane {
+pub struct DataplaneTable {
     /// The data plane implementation.
     pub kind: PlaneKind,
     /// Name of the device that protected prefixes are routed to.
@@ -177,7 +177,7 @@ pub enum PlaneKind {
 /// `[limits]`: limits on load from unauthenticated peers. Zero disables any of the first three.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct Limits {
+pub struct LimitsTable {
     /// Number of half-open IKE SAs at which cookies become required (RFC 7296 §2.6).
     pub cookie_threshold: usize,
     /// Number of half-open IKE SAs from one address at which it must present cookies.
@@ -197,7 +197,7 @@ pub struct Limits {
 /// `[retransmit]`: retransmission of requests; replicated with the policy.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Retransmit {
+pub(super) struct RetransmitTable {
     /// Timeout before the first retransmission.
     pub(super) timeout: Option<Text<Duration>>,
     /// Factor by which the timeout grows each time.
@@ -206,7 +206,7 @@ pub(super) struct Retransmit {
     pub(super) tries: Option<u32>,
 }
 
-impl Default for Dataplane {
+impl Default for DataplaneTable {
     fn default() -> Self {
         Self {
             kind: PlaneKind::Userspace,
@@ -224,7 +224,7 @@ impl Default for Dataplane {
     }
 }
 
-impl Default for Limits {
+impl Default for LimitsTable {
     fn default() -> Self {
         Self {
             cookie_threshold: 30,
@@ -241,9 +241,9 @@ impl Default for Limits {
 /// `[connections.NAME]`.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Connection {
+pub(super) struct ConnectionTable {
     #[serde(default)]
-    pub(super) local_addrs: Vec<Text<Outer>>,
+    pub(super) local_addrs: Vec<Text<OuterNets>>,
     #[serde(default)]
     pub(super) remote_addrs: Vec<Text<Remote>>,
     pub(super) remote_port: Option<u16>,
@@ -289,18 +289,18 @@ pub(super) struct Connection {
     #[serde(default = "yes")]
     pub(super) return_routability: bool,
     #[serde(default)]
-    pub(super) local: Rounds<Local>,
+    pub(super) local: RoundTables<LocalTable>,
     #[serde(default)]
-    pub(super) remote: Rounds<RemoteEnd>,
+    pub(super) remote: RoundTables<RemoteTable>,
     #[serde(default)]
-    pub(super) children: Named<Child>,
+    pub(super) children: Named<ChildTable>,
 }
 
 /// `[connections.NAME.local]`: how we authenticate; several in an array are rounds (RFC 4739).
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Local {
-    pub(super) auth: Option<Text<Auth>>,
+pub(super) struct LocalTable {
+    pub(super) auth: Option<Text<AuthSetting>>,
     pub(super) id: Option<Text<Identity>>,
     #[serde(default)]
     pub(super) certs: Vec<Spanned<PathBuf>>,
@@ -311,8 +311,8 @@ pub(super) struct Local {
 /// `[connections.NAME.remote]`: how the peer authenticates, likewise.
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct RemoteEnd {
-    pub(super) auth: Option<Text<Auth>>,
+pub(super) struct RemoteTable {
+    pub(super) auth: Option<Text<AuthSetting>>,
     pub(super) id: Option<Text<IdPattern>>,
     #[serde(default)]
     pub(super) certs: Vec<Spanned<PathBuf>>,
@@ -326,10 +326,10 @@ pub(super) struct RemoteEnd {
 /// `[connections.NAME.children.NAME]`.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Child {
+pub(super) struct ChildTable {
     pub(super) local_ts: Option<Spanned<Vec<Text<SelectorTemplate>>>>,
     pub(super) remote_ts: Option<Spanned<Vec<Text<SelectorTemplate>>>>,
-    pub(super) mode: Option<Spanned<Text<Carried>>>,
+    pub(super) mode: Option<Spanned<Text<ModeSetting>>>,
     pub(super) esp_proposals: Option<Spanned<Vec<Text<Proposals<EspProposal>>>>>,
     pub(super) rekey_time: Option<Text<Duration>>,
     pub(super) life_time: Option<Spanned<Text<Duration>>>,
@@ -361,7 +361,7 @@ pub(super) struct Child {
 /// `[secrets.NAME]`.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct SharedSecret {
+pub(super) struct SecretTable {
     #[serde(default)]
     pub(super) ids: Vec<Text<IdPattern>>,
     pub(super) secret: Option<Text<Secret>>,
@@ -372,7 +372,7 @@ pub(super) struct SharedSecret {
 /// `[ppks.NAME]`.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Ppk {
+pub(super) struct PpkTable {
     pub(super) ids: Vec<String>,
     pub(super) secret: Option<Text<Secret>>,
     pub(super) secret_file: Option<Spanned<PathBuf>>,
@@ -381,7 +381,7 @@ pub(super) struct Ppk {
 /// `[authorities.NAME]`.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Authority {
+pub(super) struct AuthorityTable {
     pub(super) cacert: Spanned<PathBuf>,
     #[serde(default)]
     pub(super) crl_uris: Vec<Text<CrlUri>>,
@@ -392,7 +392,7 @@ pub(super) struct Authority {
 /// `[pools.NAME]`.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Pool {
+pub(super) struct PoolTable {
     pub(super) addrs: Spanned<Text<PoolRange>>,
     #[serde(default)]
     pub(super) dns: Vec<Text<IpAddr>>,

@@ -28,8 +28,8 @@ const EXPECTED: &str = "\"out\", \"in\", \"yes\" or \"no\"";
 
 impl<'de> Deserialize<'de> for CopyDscp {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct Reader;
-        impl Visitor<'_> for Reader {
+        struct CopyDscpVisitor;
+        impl Visitor<'_> for CopyDscpVisitor {
             type Value = CopyDscp;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -59,6 +59,6 @@ impl<'de> Deserialize<'de> for CopyDscp {
                 })
             }
         }
-        deserializer.deserialize_any(Reader)
+        deserializer.deserialize_any(CopyDscpVisitor)
     }
 }

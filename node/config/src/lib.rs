@@ -18,10 +18,10 @@ mod document;
 mod headers;
 mod local;
 mod marks;
+mod present_tables;
 mod private_key;
 mod problem;
 pub mod review;
-mod said;
 mod secrets;
 #[cfg(test)]
 mod tests;
@@ -31,16 +31,16 @@ mod values;
 mod volumes;
 
 pub use cluster::{ClusterConfig, is_endpoint};
-pub use document::{Dataplane, Limits, Member, PlaneKind};
+pub use document::{DataplaneTable, LimitsTable, MemberTable, PlaneKind};
 pub use local::MAX_PLANE_WORKERS;
 pub use marks::FirewallMark;
-pub use private_key::{KeyError, read_private_key};
-pub use problem::{Places, Problem, Severity, Table, render};
-pub use said::Said;
+pub use present_tables::PresentTables;
+pub use private_key::{PrivateKeyError, read_private_key};
+pub use problem::{Problem, Severity, TableLocations, TableRef, render};
 pub use values::Text;
 
-use document::Document;
-use evergate_ike::config::Policy;
+use document::ConfigFile;
+use evergate_ike::policy::Policy;
 use std::{
     fs, io,
     path::{Path, PathBuf},
@@ -53,26 +53,26 @@ pub struct Config {
     /// The file that it was read from, if any.
     pub file: Option<PathBuf>,
     /// This member's settings; absent in a policy-only file.
-    pub member: Option<Member>,
+    pub member: Option<MemberTable>,
     /// The other members; absent where there are none.
     pub cluster: Option<ClusterConfig>,
     /// The data plane's settings.
-    pub dataplane: Dataplane,
+    pub dataplane: DataplaneTable,
     /// Limits on load from unauthenticated peers.
-    pub limits: Limits,
+    pub limits: LimitsTable,
     /// The replicated policy.
     pub policy: Policy,
     /// The policy tables present in the file.
-    pub said: Said,
+    pub present_tables: PresentTables,
     /// Settings that are valid but probably unintended, judging by the document alone.
     pub warnings: Vec<Problem>,
     /// Source locations of its tables.
-    pub places: Places,
+    pub locations: TableLocations,
 }
 
 /// An error loading a configuration.
 #[derive(Debug, thiserror::Error)]
-pub enum LoadError {
+pub enum ConfigLoadError {
     /// The file cannot be read.
     #[error("cannot read {path}: {error}")]
     Unreadable {
@@ -95,14 +95,14 @@ pub enum LoadError {
 ///
 /// # Errors
 /// If it cannot be read or has errors.
-pub fn load(path: &Path) -> Result<Config, LoadError> {
+pub fn load(path: &Path) -> Result<Config, ConfigLoadError> {
     let name = path.display().to_string();
-    let text = fs::read_to_string(path).map_err(|error| LoadError::Unreadable {
+    let text = fs::read_to_string(path).map_err(|error| ConfigLoadError::Unreadable {
         path: name.clone(),
         error,
     })?;
     let directory = path.parent().unwrap_or(Path::new("."));
-    let config = parse(&text, directory).map_err(|problems| LoadError::Invalid {
+    let config = parse(&text, directory).map_err(|problems| ConfigLoadError::Invalid {
         path: name,
         problems,
     })?;
@@ -130,7 +130,7 @@ pub fn duration(text: &str) -> Result<Duration, InvalidDuration> {
 /// # Errors
 /// All problems found, including at least one [`Severity::Error`].
 pub fn parse(text: &str, directory: &Path) -> Result<Config, Vec<Problem>> {
-    let document: Document = toml::from_str(text).map_err(|e| {
+    let document: ConfigFile = toml::from_str(text).map_err(|e| {
         vec![Problem::at(
             text,
             e.span().unwrap_or_default(),

@@ -1,8 +1,8 @@
 //! Local settings, which are not replicated: member, data plane and limits.
 
 use super::{
-    document::{Dataplane, Document, Limits, Member, PlaneKind},
-    validate::Check,
+    document::{ConfigFile, DataplaneTable, LimitsTable, MemberTable, PlaneKind},
+    validate::Validator,
 };
 use std::{ops::RangeInclusive, time::Duration};
 use toml::Spanned;
@@ -21,9 +21,9 @@ const MAX_WORKERS: usize = 256;
 /// Maximum number of data plane workers.
 pub const MAX_PLANE_WORKERS: usize = 64;
 
-impl Check<'_> {
+impl Validator<'_> {
     /// The parts that are not replicated.
-    pub(super) fn local(&mut self, document: &Document) {
+    pub(super) fn local(&mut self, document: &ConfigFile) {
         if let Some(member) = &document.member {
             self.member(member);
         }
@@ -36,7 +36,7 @@ impl Check<'_> {
         }
     }
 
-    fn member(&mut self, member: &Spanned<Member>) {
+    fn member(&mut self, member: &Spanned<MemberTable>) {
         let (span, m) = (member.span(), member.get_ref());
         self.name(&Spanned::new(span.clone(), m.name.clone()), "member");
         if m.ike_port == m.nat_port {
@@ -51,7 +51,7 @@ impl Check<'_> {
         }
     }
 
-    fn dataplane(&mut self, dataplane: &Spanned<Dataplane>, member: Option<&Member>) {
+    fn dataplane(&mut self, dataplane: &Spanned<DataplaneTable>, member: Option<&MemberTable>) {
         let (span, d) = (dataplane.span(), dataplane.get_ref());
         if d.mark.0.value == 0 {
             let what = "mark must not be zero: that is the mark of all other packets";
@@ -95,7 +95,7 @@ impl Check<'_> {
         }
     }
 
-    fn limits(&mut self, limits: &Spanned<Limits>) {
+    fn limits(&mut self, limits: &Spanned<LimitsTable>) {
         if !HALF_OPEN_TIMEOUT.contains(&limits.get_ref().half_open_timeout.0) {
             let (low, high) = (HALF_OPEN_TIMEOUT.start(), HALF_OPEN_TIMEOUT.end());
             let what = format!("half_open_timeout is out of range, expected {low:?} to {high:?}");

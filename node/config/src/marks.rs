@@ -1,7 +1,7 @@
 //! Firewall marks and hardware offload, in swanctl.conf syntax.
 
 use super::{
-    document::{self, Dataplane, PlaneKind},
+    document::{self, DataplaneTable, PlaneKind},
     values::Textual,
 };
 use evergate_model::{HwOffload, Mark, Marks};
@@ -65,9 +65,9 @@ fn number(text: &str) -> Result<u32, String> {
     parsed.map_err(|_| format!("{text:?} is not a 32-bit number"))
 }
 
-struct Reader;
+struct MarkVisitor;
 
-impl Visitor<'_> for Reader {
+impl Visitor<'_> for MarkVisitor {
     type Value = SetMark;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -91,7 +91,7 @@ impl Visitor<'_> for Reader {
 
 impl<'de> Deserialize<'de> for SetMark {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_any(Reader)
+        deserializer.deserialize_any(MarkVisitor)
     }
 }
 
@@ -124,7 +124,7 @@ impl Textual for HwOffload {
 }
 
 /// The marks of a child.
-pub(super) fn of(c: &document::Child) -> Marks {
+pub(super) fn of(c: &document::ChildTable) -> Marks {
     let matched = |m: &Option<toml::Spanned<FirewallMark>>| {
         m.as_ref().map_or_else(Mark::default, |m| m.get_ref().0)
     };
@@ -143,8 +143,8 @@ pub(super) fn of(c: &document::Child) -> Marks {
 
 /// Settings of a child that this file's data plane does not support, with location and reason.
 pub(super) fn problems(
-    c: &document::Child,
-    plane: &Dataplane,
+    c: &document::ChildTable,
+    plane: &DataplaneTable,
 ) -> Vec<(std::ops::Range<usize>, String)> {
     let mut found = Vec::new();
     if plane.kind == PlaneKind::Userspace {

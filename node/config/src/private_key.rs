@@ -8,7 +8,7 @@ use aws_lc_rs::{
         KeyPair, RsaKeyPair,
     },
 };
-use evergate_ike::{config::PrivateKey, signature::KeyKind};
+use evergate_ike::{policy::PrivateKey, signature::KeyKind};
 use evergate_model::Secret;
 use pkcs8::{EncryptedPrivateKeyInfoRef, SecretDocument};
 use rustls_pki_types::pem::{PemObject, SectionKind};
@@ -16,7 +16,7 @@ use zeroize::Zeroizing;
 
 /// An error reading a private key. Contains no key material.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum KeyError {
+pub enum PrivateKeyError {
     /// The file holds no key that we know.
     #[error("it holds no private key in PEM (PKCS #8, PKCS #1 or SEC 1)")]
     NoKey,
@@ -44,19 +44,20 @@ pub fn read_private_key(
     name: &str,
     file: &[u8],
     passphrase: Option<&Secret>,
-) -> Result<PrivateKey, KeyError> {
-    let text = std::str::from_utf8(file).map_err(|_| KeyError::NoKey)?;
+) -> Result<PrivateKey, PrivateKeyError> {
+    let text = std::str::from_utf8(file).map_err(|_| PrivateKeyError::NoKey)?;
     if text.contains("Proc-Type: 4,ENCRYPTED") {
-        return Err(KeyError::OldEncryption);
+        return Err(PrivateKeyError::OldEncryption);
     }
     if let Some(at) = text.find("-----BEGIN ENCRYPTED PRIVATE KEY-----") {
-        let passphrase = passphrase.ok_or(KeyError::NoPassphrase)?;
-        let (_, document) = SecretDocument::from_pem(&text[at..]).map_err(|_| KeyError::NoKey)?;
+        let passphrase = passphrase.ok_or(PrivateKeyError::NoPassphrase)?;
+        let (_, document) =
+            SecretDocument::from_pem(&text[at..]).map_err(|_| PrivateKeyError::NoKey)?;
         let encrypted = EncryptedPrivateKeyInfoRef::try_from(document.as_bytes())
-            .map_err(|_| KeyError::NoKey)?;
+            .map_err(|_| PrivateKeyError::NoKey)?;
         let plain = encrypted
             .decrypt(passphrase.expose())
-            .map_err(|_| KeyError::Decryption)?;
+            .map_err(|_| PrivateKeyError::Decryption)?;
         return of_pkcs8(name, plain.as_bytes());
     }
     for section in <(SectionKind, Vec<u8>)>::pem_slice_iter(file) {
@@ -67,7 +68,7 @@ pub fn read_private_key(
         match kind {
             SectionKind::PrivateKey => return of_pkcs8(name, &der),
             SectionKind::RsaPrivateKey => {
-                let key = RsaKeyPair::from_der(&der).map_err(|_| KeyError::Kind)?;
+                let key = RsaKeyPair::from_der(&der).map_err(|_| PrivateKeyError::Kind)?;
                 return of_rsa(name, &key);
             }
             SectionKind::EcPrivateKey => {
@@ -77,16 +78,19 @@ pub fn read_private_key(
             _ => {}
         }
     }
-    Err(KeyError::NoKey)
+    Err(PrivateKeyError::NoKey)
 }
 
-fn of_pkcs8(name: &str, der: &[u8]) -> Result<PrivateKey, KeyError> {
+fn of_pkcs8(name: &str, der: &[u8]) -> Result<PrivateKey, PrivateKeyError> {
     if let Ok(key) = RsaKeyPair::from_pkcs8(der) {
         return of_rsa(name, &key);
     }
     if let Ok(key) = Ed25519KeyPair::from_pkcs8_maybe_unchecked(der) {
-        let public: PublicKeyX509Der<'_> = key.public_key().as_der().map_err(|_| KeyError::Kind)?;
-        let private: Pkcs8V1Der<'_> = key.as_der().map_err(|_| KeyError::Kind)?;
+        let public: PublicKeyX509Der<'_> = key
+            .public_key()
+            .as_der()
+            .map_err(|_| PrivateKeyError::Kind)?;
+        let private: Pkcs8V1Der<'_> = key.as_der().map_err(|_| PrivateKeyError::Kind)?;
         return Ok(made(
             name,
             KeyKind::Ed25519,
@@ -99,16 +103,19 @@ fn of_pkcs8(name: &str, der: &[u8]) -> Result<PrivateKey, KeyError> {
     })
 }
 
-fn of_rsa(name: &str, key: &RsaKeyPair) -> Result<PrivateKey, KeyError> {
-    let public: PublicKeyX509Der<'_> = key.public_key().as_der().map_err(|_| KeyError::Kind)?;
-    let private: Pkcs8V1Der<'_> = key.as_der().map_err(|_| KeyError::Kind)?;
+fn of_rsa(name: &str, key: &RsaKeyPair) -> Result<PrivateKey, PrivateKeyError> {
+    let public: PublicKeyX509Der<'_> = key
+        .public_key()
+        .as_der()
+        .map_err(|_| PrivateKeyError::Kind)?;
+    let private: Pkcs8V1Der<'_> = key.as_der().map_err(|_| PrivateKeyError::Kind)?;
     Ok(made(name, KeyKind::Rsa, private.as_ref(), public.as_ref()))
 }
 
 fn of_ec(
     name: &str,
     read: impl Fn(&'static EcdsaSigningAlgorithm) -> Option<EcdsaKeyPair>,
-) -> Result<PrivateKey, KeyError> {
+) -> Result<PrivateKey, PrivateKeyError> {
     for (kind, algorithm) in [
         (KeyKind::P256, &ECDSA_P256_SHA256_ASN1_SIGNING),
         (KeyKind::P384, &ECDSA_P384_SHA384_ASN1_SIGNING),
@@ -117,11 +124,14 @@ fn of_ec(
         let Some(key) = read(algorithm) else {
             continue;
         };
-        let public: PublicKeyX509Der<'_> = key.public_key().as_der().map_err(|_| KeyError::Kind)?;
-        let private = key.to_pkcs8v1().map_err(|_| KeyError::Kind)?;
+        let public: PublicKeyX509Der<'_> = key
+            .public_key()
+            .as_der()
+            .map_err(|_| PrivateKeyError::Kind)?;
+        let private = key.to_pkcs8v1().map_err(|_| PrivateKeyError::Kind)?;
         return Ok(made(name, kind, private.as_ref(), public.as_ref()));
     }
-    Err(KeyError::Kind)
+    Err(PrivateKeyError::Kind)
 }
 
 fn made(name: &str, kind: KeyKind, pkcs8: &[u8], spki: &[u8]) -> PrivateKey {
@@ -174,28 +184,28 @@ mod tests {
     #[test]
     fn what_cannot_be_used_is_said_without_showing_it() {
         for (file, pass, error) in [
-            (file!("encrypted.pem"), None, KeyError::NoPassphrase),
-            (file!("encrypted.pem"), Some("wrong"), KeyError::Decryption),
-            (file!("scrypt.pem"), Some(""), KeyError::Decryption),
+            (file!("encrypted.pem"), None, PrivateKeyError::NoPassphrase),
+            (file!("encrypted.pem"), Some("wrong"), PrivateKeyError::Decryption),
+            (file!("scrypt.pem"), Some(""), PrivateKeyError::Decryption),
             (
                 file!("old.pem"),
                 Some("passphrase"),
-                KeyError::OldEncryption,
+                PrivateKeyError::OldEncryption,
             ),
-            (file!("x25519.pem"), None, KeyError::Kind),
-            (file!("small.pem"), None, KeyError::Kind),
-            (&b"no key"[..], None, KeyError::NoKey),
-            (b"", None, KeyError::NoKey),
-            (b"\xff\xfe", None, KeyError::NoKey),
+            (file!("x25519.pem"), None, PrivateKeyError::Kind),
+            (file!("small.pem"), None, PrivateKeyError::Kind),
+            (&b"no key"[..], None, PrivateKeyError::NoKey),
+            (b"", None, PrivateKeyError::NoKey),
+            (b"\xff\xfe", None, PrivateKeyError::NoKey),
             (
                 b"-----BEGIN PRIVATE KEY-----\nAAAA\n-----END PRIVATE KEY-----\n",
                 None,
-                KeyError::Kind,
+                PrivateKeyError::Kind,
             ),
             (
                 b"-----BEGIN ENCRYPTED PRIVATE KEY-----\nAAAA\n-----END ENCRYPTED PRIVATE KEY-----\n",
                 Some("x"),
-                KeyError::NoKey,
+                PrivateKeyError::NoKey,
             ),
         ] {
             let pass = pass.map(passphrase);

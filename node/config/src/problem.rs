@@ -44,15 +44,15 @@ impl Problem {
 }
 
 /// Identifies a table by its kind, as used in messages, and its name.
-pub type Table = (&'static str, String);
+pub type TableRef = (&'static str, String);
 
 /// Lines and columns of the names of tables.
 #[derive(Clone, Debug, Default)]
-pub struct Places(BTreeMap<Table, (usize, usize)>);
+pub struct TableLocations(BTreeMap<TableRef, (usize, usize)>);
 
-impl Places {
+impl TableLocations {
     /// Converts byte offsets in `text` to lines and columns, in a single pass.
-    pub(super) fn new(text: &str, mut names: Vec<(Table, usize)>) -> Self {
+    pub(super) fn new(text: &str, mut names: Vec<(TableRef, usize)>) -> Self {
         names.sort_by_key(|(_, at)| *at);
         let (mut line, mut line_start, mut seen) = (1, 0, 0);
         let places = names.into_iter().map(|(table, at)| {
@@ -69,7 +69,7 @@ impl Places {
     }
 
     /// A warning about a table, if it is in this document.
-    pub fn warning(&self, table: &Table, message: String) -> Option<Problem> {
+    pub fn warning(&self, table: &TableRef, message: String) -> Option<Problem> {
         let (line, column) = *self.0.get(table)?;
         Some(Problem {
             severity: Severity::Warning,

@@ -1,15 +1,15 @@
 //! `[secrets]`: shared ones, and private keys.
 
-use super::{document, problem::Severity, validate::Check, values::Text};
-use evergate_ike::config::{PrivateKey, SharedSecret};
+use super::{document, problem::Severity, validate::Validator, values::Text};
+use evergate_ike::policy::{PrivateKey, SharedSecret};
 use evergate_model::Secret;
 use std::{ops::Range, path::PathBuf};
 use toml::Spanned;
 
-impl Check<'_> {
+impl Validator<'_> {
     pub(super) fn secrets(
         &mut self,
-        secrets: Vec<(Spanned<String>, Spanned<document::SharedSecret>)>,
+        secrets: Vec<(Spanned<String>, Spanned<document::SecretTable>)>,
     ) -> (Vec<SharedSecret>, Vec<PrivateKey>) {
         let (mut done, mut keys) = (Vec::new(), Vec::new());
         for (name, secret) in secrets {
@@ -52,7 +52,7 @@ impl Check<'_> {
         &mut self,
         name: &Spanned<String>,
         file: &Spanned<PathBuf>,
-        secret: &document::SharedSecret,
+        secret: &document::SecretTable,
         span: Range<usize>,
     ) -> Option<PrivateKey> {
         if !secret.ids.is_empty() {
@@ -84,7 +84,7 @@ impl Check<'_> {
             self.error(file.span(), what);
             return None;
         }
-        if let Some(what) = unlike(&bytes) {
+        if let Some(what) = suspicious_content(&bytes) {
             let path = self.directory.join(file.get_ref());
             let what = format!("{} {what}: that is part of the secret", path.display());
             self.problem(file.span(), Severity::Warning, what);
@@ -95,7 +95,7 @@ impl Check<'_> {
 
 /// Detects contents of a secret file that people or other programs would not consider part of the
 /// secret.
-fn unlike(secret: &[u8]) -> Option<&'static str> {
+fn suspicious_content(secret: &[u8]) -> Option<&'static str> {
     let quoted = |q: &u8| matches!(q, b'"' | b'\'') && secret.len() > 1 && secret.last() == Some(q);
     if secret.last().is_some_and(u8::is_ascii_whitespace) {
         Some("ends with whitespace or a Windows line ending")

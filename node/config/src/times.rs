@@ -1,6 +1,6 @@
 //! Lifetimes of IKE SAs and Child SAs.
 
-use super::{validate::Check, values::Text};
+use super::{validate::Validator, values::Text};
 use std::time::Duration;
 use toml::Spanned;
 
@@ -15,7 +15,7 @@ pub(super) struct IkeTimes {
     pub(super) rand: Duration,
 }
 
-impl Check<'_> {
+impl Validator<'_> {
     /// Rekey, reauthentication and deletion times of IKE SAs, with defaults filled in.
     pub(super) fn ike_times(
         &mut self,

@@ -1,14 +1,14 @@
 //! Whole-document validation: references, dependent defaults and contradictions.
 
 use super::{
-    Config, Places, Problem, Severity,
-    credentials::Known,
-    document::{self, Dataplane, Document},
-    problem::Table,
-    said::Said,
+    Config, Problem, Severity, TableLocations,
+    credentials::KnownCredentials,
+    document::{self, ConfigFile, DataplaneTable},
+    present_tables::PresentTables,
+    problem::TableRef,
     values::{Named, PoolRange, Proposals, Text},
 };
-use evergate_ike::config::{Policy, Pool, Retransmit};
+use evergate_ike::policy::{Policy, Pool, RetransmitPolicy};
 use std::{
     ops::{Range, RangeInclusive},
     path::Path,
@@ -20,11 +20,11 @@ const MAX_NAME: usize = 64;
 
 /// Turns a document into a configuration.
 pub(super) fn validate(
-    document: Document,
+    document: ConfigFile,
     text: &str,
     directory: &Path,
 ) -> Result<Config, Vec<Problem>> {
-    let mut check = Check {
+    let mut check = Validator {
         text,
         directory,
         plane: None,
@@ -33,7 +33,7 @@ pub(super) fn validate(
         names: Vec::new(),
     };
     check.local(&document);
-    let said = Said::in_document(&document);
+    let present_tables = PresentTables::in_document(&document);
     let gateways = check.gateways(named(document.gateways));
     check.place(document.member.as_ref());
     let cluster = check.cluster(document.cluster, document.member.as_ref(), &gateways);
@@ -41,7 +41,7 @@ pub(super) fn validate(
     let (secrets, private_keys) = check.secrets(named(document.secrets));
     let authorities = check.authorities(named(document.authorities));
     let ppks = check.ppks(named(document.ppks));
-    let known = Known {
+    let known = KnownCredentials {
         keys: &private_keys,
         ppks: &ppks,
         authorities: &authorities,
@@ -76,9 +76,9 @@ pub(super) fn validate(
             retransmit,
             gateways,
         },
-        said,
+        present_tables,
         warnings: problems,
-        places: Places::new(text, names),
+        locations: TableLocations::new(text, names),
     })
 }
 
@@ -87,19 +87,19 @@ fn named<T>(table: Option<Named<T>>) -> Vec<(Spanned<String>, T)> {
     table.map_or_else(Vec::new, |table| table.0)
 }
 
-pub(super) struct Check<'a> {
+pub(super) struct Validator<'a> {
     text: &'a str,
     pub(super) directory: &'a Path,
     /// The data plane of the member whose file it is.
-    pub(super) plane: Option<Dataplane>,
+    pub(super) plane: Option<DataplaneTable>,
     /// Whether there are other members, which may use other data planes.
     pub(super) clustered: bool,
     problems: Vec<Problem>,
     /// Table names and their byte offsets.
-    names: Vec<(Table, usize)>,
+    names: Vec<(TableRef, usize)>,
 }
 
-impl Check<'_> {
+impl Validator<'_> {
     pub(super) fn error(&mut self, span: Range<usize>, message: impl Into<String>) {
         self.problem(span, Severity::Error, message);
     }
@@ -115,9 +115,12 @@ impl Check<'_> {
     }
 
     /// Validates retransmission settings. Every timeout must be under a day.
-    fn retransmit(&mut self, given: Option<Spanned<document::Retransmit>>) -> Retransmit {
+    fn retransmit(
+        &mut self,
+        given: Option<Spanned<document::RetransmitTable>>,
+    ) -> RetransmitPolicy {
         const LONGEST: f64 = 86_400.0;
-        let default = Retransmit::default();
+        let default = RetransmitPolicy::default();
         let Some(given) = given else {
             return default;
         };
@@ -141,7 +144,7 @@ impl Check<'_> {
             reason = "between 100 and 1000"
         )]
         let growth_percent = (base * 100.0).round() as u32;
-        Retransmit {
+        RetransmitPolicy {
             timeout,
             growth_percent,
             tries,
@@ -159,7 +162,7 @@ impl Check<'_> {
         }
     }
 
-    fn pools(&mut self, pools: Vec<(Spanned<String>, document::Pool)>) -> Vec<Pool> {
+    fn pools(&mut self, pools: Vec<(Spanned<String>, document::PoolTable)>) -> Vec<Pool> {
         let mut done: Vec<Pool> = Vec::new();
         for (name, pool) in pools {
             self.name(&name, "pool");

@@ -2,11 +2,11 @@
 
 use base64ct::{Base64Unpadded, Encoding};
 use evergate_ike::{
-    config::{
-        Childless, EnableTcp, Fragmentation, MAX_ROUNDS, Mode, RevocationPolicy, SendCert,
+    identity::{IdPattern, Identity},
+    policy::{
+        ChildMode, Childless, EnableTcp, Fragmentation, MAX_ROUNDS, RevocationPolicy, SendCert,
         StartAction, Unique,
     },
-    identity::{IdPattern, Identity},
     proposal::{EspProposal, IkeProposal, parse_esp, parse_ike},
     signature::Constraint,
 };
@@ -28,19 +28,19 @@ use zeroize::Zeroizing;
 
 /// A table, or an array of tables: the settings of each authentication round, in order.
 #[derive(Debug)]
-pub(super) struct Rounds<T>(pub(super) Vec<T>);
+pub(super) struct RoundTables<T>(pub(super) Vec<T>);
 
-impl<T: Default> Default for Rounds<T> {
+impl<T: Default> Default for RoundTables<T> {
     fn default() -> Self {
         Self(vec![T::default()])
     }
 }
 
-impl<'de, T: Deserialize<'de>> Deserialize<'de> for Rounds<T> {
+impl<'de, T: Deserialize<'de>> Deserialize<'de> for RoundTables<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         struct Reader<T>(PhantomData<T>);
         impl<'de, T: Deserialize<'de>> Visitor<'de> for Reader<T> {
-            type Value = Rounds<T>;
+            type Value = RoundTables<T>;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 write!(f, "a table, or an array of 1 to {MAX_ROUNDS} tables")
@@ -48,7 +48,7 @@ impl<'de, T: Deserialize<'de>> Deserialize<'de> for Rounds<T> {
 
             fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<Self::Value, A::Error> {
                 let only = T::deserialize(de::value::MapAccessDeserializer::new(map))?;
-                Ok(Rounds(vec![only]))
+                Ok(RoundTables(vec![only]))
             }
 
             fn visit_seq<A: SeqAccess<'de>>(self, mut seq: A) -> Result<Self::Value, A::Error> {
@@ -59,7 +59,7 @@ impl<'de, T: Deserialize<'de>> Deserialize<'de> for Rounds<T> {
                 if all.is_empty() || all.len() > MAX_ROUNDS {
                     return Err(de::Error::invalid_length(all.len(), &self));
                 }
-                Ok(Rounds(all))
+                Ok(RoundTables(all))
             }
         }
         deserializer.deserialize_any(Reader(PhantomData))
@@ -195,9 +195,9 @@ impl Textual for IpNet {
 
 /// Outer addresses as a connection names them: one address, a network, or anything.
 #[derive(Clone, Debug)]
-pub(super) struct Outer(pub(super) Vec<IpNet>);
+pub(super) struct OuterNets(pub(super) Vec<IpNet>);
 
-impl Textual for Outer {
+impl Textual for OuterNets {
     const EXPECTED: &'static str = "an IP address, a network in CIDR notation or \"%any\"";
 
     fn read(text: &str) -> Result<Self, String> {
@@ -229,7 +229,7 @@ impl Textual for Remote {
         "an IP address, a network in CIDR notation, the name of a host or \"%any\"";
 
     fn read(text: &str) -> Result<Self, String> {
-        if let Ok(Outer(nets)) = Outer::read(text) {
+        if let Ok(OuterNets(nets)) = OuterNets::read(text) {
             return Ok(Self::Nets(nets));
         }
         // Do not accept a mistyped address as a name (RFC 3696 §2: a top-level domain is not all
@@ -307,14 +307,14 @@ impl Textual for SelectorTemplate {
 
 /// An authentication method.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Auth {
+pub(super) enum AuthSetting {
     /// With a pre-shared key.
     Psk,
     /// With a signature.
     Pubkey(Constraint),
 }
 
-impl Textual for Auth {
+impl Textual for AuthSetting {
     const EXPECTED: &'static str =
         "\"psk\", \"pubkey\", or a kind of signature such as \"ecdsa\" or \"rsa/pss-sha256\"";
 
@@ -331,20 +331,20 @@ impl Textual for Auth {
 
 /// The handling of a child's traffic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Carried {
+pub(crate) enum ModeSetting {
     /// Protected in this mode.
-    By(Mode),
+    Protect(ChildMode),
     /// Exempt from protection by other children.
     Pass,
 }
 
-impl Textual for Carried {
+impl Textual for ModeSetting {
     const EXPECTED: &'static str = "\"tunnel\", \"transport\" or \"pass\"";
 
     fn read(text: &str) -> Result<Self, String> {
         match text {
-            "tunnel" => Ok(Self::By(Mode::Tunnel)),
-            "transport" => Ok(Self::By(Mode::Transport)),
+            "tunnel" => Ok(Self::Protect(ChildMode::Tunnel)),
+            "transport" => Ok(Self::Protect(ChildMode::Transport)),
             "pass" => Ok(Self::Pass),
             _ => Err(format!("{text:?} is not a mode")),
         }

@@ -1,15 +1,15 @@
 //! Volume limits of IKE SAs and Child SAs.
 
-use super::validate::Check;
-use evergate_ike::config::{IkeVolume, Volume};
+use super::validate::Validator;
+use evergate_ike::policy::{IkeVolume, Volume};
 use toml::Spanned;
 
 /// Configured IKE SA limits: rekey, reauthentication, deletion and jitter.
-type OfIke = (Option<u64>, Option<u64>, Option<u64>, Option<Spanned<u64>>);
+type IkeVolumeSettings = (Option<u64>, Option<u64>, Option<u64>, Option<Spanned<u64>>);
 
-impl Check<'_> {
+impl Validator<'_> {
     /// Combined volume limits for an IKE SA's Child SAs, in `unit`. Defaults work as for times.
-    pub(super) fn ike_volume(&mut self, unit: &str, given: OfIke) -> IkeVolume {
+    pub(super) fn ike_volume(&mut self, unit: &str, given: IkeVolumeSettings) -> IkeVolume {
         let (rekey, reauth, over, rand) = given;
         let (rekey, reauth) = (rekey.unwrap_or_default(), reauth.unwrap_or_default());
         let longer = rekey.max(reauth);

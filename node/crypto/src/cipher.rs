@@ -24,7 +24,7 @@ impl From<Encryption> for Cipher {
 
 impl Cipher {
     /// Whether this is either an AEAD alone, or a non-AEAD cipher with an integrity algorithm.
-    pub fn is_whole(self) -> bool {
+    pub fn is_valid(self) -> bool {
         self.encryption.exists() && self.encryption.is_aead() == self.integrity.is_none()
     }
 

@@ -1,6 +1,6 @@
 //! Integrity algorithms, for encryption algorithms that do not authenticate.
 
-use crate::mac::Prepared;
+use crate::mac::AesMac;
 use aws_lc_rs::hmac;
 use serde::{Deserialize, Serialize};
 
@@ -48,7 +48,7 @@ impl Integrity {
 /// copies stale stack contents along with it.
 pub(crate) enum Mac {
     Hmac(Box<hmac::Key>),
-    Aes(Prepared),
+    Aes(AesMac),
 }
 
 impl Mac {
@@ -60,8 +60,8 @@ impl Mac {
             Integrity::HmacSha256 => hmac(hmac::HMAC_SHA256),
             Integrity::HmacSha384 => hmac(hmac::HMAC_SHA384),
             Integrity::HmacSha512 => hmac(hmac::HMAC_SHA512),
-            Integrity::AesXcbc => Self::Aes(Prepared::xcbc(key)),
-            Integrity::AesCmac => Self::Aes(Prepared::cmac(key)),
+            Integrity::AesXcbc => Self::Aes(AesMac::xcbc(key)),
+            Integrity::AesCmac => Self::Aes(AesMac::cmac(key)),
         }
     }
 

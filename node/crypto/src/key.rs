@@ -5,7 +5,7 @@ use crate::{
     aead::{Aead, Algorithm, NONCE_LEN},
     integrity::Mac,
     memory::prefetch,
-    modes::{self, BLOCK, Detached, Plain},
+    modes::{self, BLOCK, DetachedAead, UnauthenticatedCipher},
 };
 use aes::{
     Aes256,
@@ -22,7 +22,7 @@ const NUMBER_LEN: usize = 8;
 /// The key material does not fit the cipher. The error does not contain the key bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{len} bytes is not a valid key length for {cipher:?}")]
-pub struct KeyError {
+pub struct KeyMaterialError {
     /// The cipher.
     pub cipher: Cipher,
     /// Length of the supplied material in bytes.
@@ -36,7 +36,7 @@ pub struct Forged;
 
 /// Data that is authenticated in addition to the ciphertext.
 #[derive(Clone, Copy, Debug)]
-pub struct Associated<'a> {
+pub struct AssociatedData<'a> {
     /// Associated data for an AEAD.
     pub aead: &'a [u8],
     /// Input to an integrity algorithm that precedes the IV and the ciphertext.
@@ -51,8 +51,8 @@ pub struct Associated<'a> {
 #[repr(C)] // what each packet needs lies together
 pub struct Key {
     cipher: Cipher,
-    shape: Shape,
-    expanded: OnceLock<Expanded>,
+    lengths: CipherLengths,
+    expanded: OnceLock<ExpandedKey>,
     /// A copy of the salt, which every packet needs, so that most packets need not touch
     /// `material`.
     salt: Zeroizing<[u8; MAX_SALT_LEN]>,
@@ -64,7 +64,7 @@ const MAX_SALT_LEN: usize = 4;
 
 /// Per-packet lengths of a [`Cipher`] in bytes, computed once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Shape {
+pub struct CipherLengths {
     /// Length of the IV on the wire.
     pub iv_len: usize,
     /// Length of the integrity check value.
@@ -73,7 +73,7 @@ pub struct Shape {
     pub block: usize,
 }
 
-impl Shape {
+impl CipherLengths {
     fn of(cipher: Cipher) -> Self {
         let block = cipher.block();
         debug_assert!(block.is_power_of_two());
@@ -86,17 +86,17 @@ impl Shape {
 }
 
 /// An expanded key. Boxed, because many SAs never carry a packet.
-enum Expanded {
+enum ExpandedKey {
     /// AES-GCM, ChaCha20-Poly1305.
     Aead(Box<Aead>),
-    Ccm(Box<dyn Detached>),
-    Ctr(Box<(Box<dyn Plain>, Mac)>),
-    Cbc(Box<Cbc>),
+    Ccm(Box<dyn DetachedAead>),
+    Ctr(Box<(Box<dyn UnauthenticatedCipher>, Mac)>),
+    Cbc(Box<CbcKey>),
 }
 
 /// An expanded CBC key.
-struct Cbc {
-    cipher: Box<dyn Plain>,
+struct CbcKey {
+    cipher: Box<dyn UnauthenticatedCipher>,
     mac: Mac,
     /// The cipher that generates IVs.
     ivs: Aes256,
@@ -107,17 +107,17 @@ impl Key {
     ///
     /// # Errors
     /// If the length is wrong or there is no such cipher.
-    pub fn new(cipher: Cipher, material: &[u8]) -> Result<Self, KeyError> {
+    pub fn new(cipher: Cipher, material: &[u8]) -> Result<Self, KeyMaterialError> {
         let len = material.len();
-        if !cipher.is_whole() || len != cipher.material_len() {
-            return Err(KeyError { cipher, len });
+        if !cipher.is_valid() || len != cipher.material_len() {
+            return Err(KeyMaterialError { cipher, len });
         }
         let mut salt = Zeroizing::new([0; MAX_SALT_LEN]);
         let (start, salt_len) = (cipher.encryption.key_len(), cipher.encryption.salt_len());
         salt[..salt_len].copy_from_slice(&material[start..start + salt_len]);
         Ok(Self {
             cipher,
-            shape: Shape::of(cipher),
+            lengths: CipherLengths::of(cipher),
             expanded: OnceLock::new(),
             salt,
             material: Zeroizing::new(material.to_vec()),
@@ -126,14 +126,14 @@ impl Key {
 
     /// Prefetches the expanded key into the cache. Does not expand it.
     pub fn warm(&self) {
-        if let Some(Expanded::Aead(key)) = self.expanded.get() {
+        if let Some(ExpandedKey::Aead(key)) = self.expanded.get() {
             prefetch(&**key);
         }
     }
 
     /// Returns the cipher's IV, ICV and block lengths.
-    pub fn shape(&self) -> Shape {
-        self.shape
+    pub fn lengths(&self) -> CipherLengths {
+        self.lengths
     }
 
     /// The cipher that the key is for.
@@ -154,28 +154,28 @@ impl Key {
     pub fn seal(
         &self,
         number: u64,
-        associated: &Associated<'_>,
+        associated: &AssociatedData<'_>,
         iv: &mut [u8],
         text: &mut [u8],
         icv: &mut [u8],
     ) {
         match self.expanded() {
-            Expanded::Aead(key) => {
+            ExpandedKey::Aead(key) => {
                 iv.copy_from_slice(&number.to_be_bytes()[..iv.len()]);
                 key.seal(&self.nonce(number), associated.aead, text, icv);
             }
-            Expanded::Ccm(key) => {
+            ExpandedKey::Ccm(key) => {
                 iv.copy_from_slice(&number.to_be_bytes()[..iv.len()]);
                 key.seal(&self.nonce::<11>(number), associated.aead, text, icv);
             }
-            Expanded::Ctr(key) => {
+            ExpandedKey::Ctr(key) => {
                 let (cipher, mac) = &**key;
                 iv.copy_from_slice(&number.to_be_bytes());
                 cipher.encrypt(&self.counter_block(number), text);
                 mac.compute(&[associated.before, iv, text, associated.after], icv);
             }
-            Expanded::Cbc(key) => {
-                let Cbc { cipher, mac, ivs } = &**key;
+            ExpandedKey::Cbc(key) => {
+                let CbcKey { cipher, mac, ivs } = &**key;
                 let mut block = [0; BLOCK];
                 block[BLOCK - NUMBER_LEN..].copy_from_slice(&number.to_be_bytes());
                 ivs.encrypt_block((&mut block).into());
@@ -198,7 +198,7 @@ impl Key {
     pub fn open(
         &self,
         number: u64,
-        associated: &Associated<'_>,
+        associated: &AssociatedData<'_>,
         iv: &[u8],
         sealed: &mut [u8],
     ) -> Result<(), Forged> {
@@ -206,20 +206,22 @@ impl Key {
             Ok(iv) => u64::from_be_bytes(iv),
             Err(_) => number,
         };
-        let text_len = sealed.len().checked_sub(self.shape.icv_len);
+        let text_len = sealed.len().checked_sub(self.lengths.icv_len);
         let text_len = text_len.ok_or(Forged)?;
         let (text, icv) = sealed.split_at_mut(text_len);
         match self.expanded() {
-            Expanded::Aead(key) => key.open(&self.nonce(number), associated.aead, text, icv),
-            Expanded::Ccm(key) => key.open(&self.nonce::<11>(number), associated.aead, text, icv),
-            Expanded::Ctr(key) => {
+            ExpandedKey::Aead(key) => key.open(&self.nonce(number), associated.aead, text, icv),
+            ExpandedKey::Ccm(key) => {
+                key.open(&self.nonce::<11>(number), associated.aead, text, icv)
+            }
+            ExpandedKey::Ctr(key) => {
                 let (cipher, mac) = &**key;
                 verify(mac, &[associated.before, iv, text, associated.after], icv)?;
                 cipher.decrypt(&self.counter_block(number), text);
                 Ok(())
             }
-            Expanded::Cbc(key) => {
-                let Cbc { cipher, mac, .. } = &**key;
+            ExpandedKey::Cbc(key) => {
+                let CbcKey { cipher, mac, .. } = &**key;
                 verify(mac, &[associated.before, iv, text, associated.after], icv)?;
                 let iv: &[u8; BLOCK] = iv.try_into().expect("the caller knows the IV's length");
                 if !text.len().is_multiple_of(BLOCK) {
@@ -231,14 +233,14 @@ impl Key {
         }
     }
 
-    fn expanded(&self) -> &Expanded {
+    fn expanded(&self) -> &ExpandedKey {
         self.expanded.get_or_init(|| {
             let expanded = self.expand();
             expanded.expect("the constructor checked cipher and length")
         })
     }
 
-    fn expand(&self) -> Option<Expanded> {
+    fn expand(&self) -> Option<ExpandedKey> {
         let encryption = self.cipher.encryption;
         let key = &self.material[..encryption.key_len()];
         let mac = || {
@@ -248,7 +250,7 @@ impl Key {
         };
         let aead = |algorithm| {
             let key = Aead::new(algorithm, key, encryption.icv_len())?;
-            Some(Expanded::Aead(key))
+            Some(ExpandedKey::Aead(key))
         };
         match encryption {
             Encryption::AesGcm16 { .. }
@@ -262,10 +264,12 @@ impl Key {
             | Encryption::AesCcm12 { .. }
             | Encryption::AesCcm8 { .. }
             | Encryption::AesCcm8Iiv { .. } => {
-                Some(Expanded::Ccm(modes::ccm(key, encryption.icv_len())?))
+                Some(ExpandedKey::Ccm(modes::ccm(key, encryption.icv_len())?))
             }
-            Encryption::AesCtr { .. } => Some(Expanded::Ctr(Box::new((modes::ctr(key)?, mac()?)))),
-            Encryption::AesCbc { .. } => Some(Expanded::Cbc(Box::new(Cbc {
+            Encryption::AesCtr { .. } => {
+                Some(ExpandedKey::Ctr(Box::new((modes::ctr(key)?, mac()?))))
+            }
+            Encryption::AesCbc { .. } => Some(ExpandedKey::Cbc(Box::new(CbcKey {
                 cipher: modes::cbc(key)?,
                 mac: mac()?,
                 ivs: self.iv_cipher(),

@@ -12,12 +12,12 @@ use zeroize::{Zeroize, ZeroizeOnDrop, Zeroizing};
 const BLOCK: usize = 16;
 
 /// A MAC with its key, ready for use.
-pub(crate) enum Prepared {
+pub(crate) enum AesMac {
     Xcbc(Box<Xcbc>),
     Cmac(Box<Cmac<Aes128>>),
 }
 
-impl Prepared {
+impl AesMac {
     /// AES-XCBC-MAC with a key of 16 bytes.
     pub(crate) fn xcbc(key: &[u8]) -> Self {
         Self::Xcbc(Box::new(Xcbc::new(&block_of(key))))
@@ -56,9 +56,9 @@ pub fn xcbc(key: &[u8], parts: &[&[u8]]) -> [u8; BLOCK] {
 pub fn cmac(key: &[u8], parts: &[&[u8]]) -> [u8; BLOCK] {
     let key = match key.len() {
         BLOCK => block_of(key),
-        _ => Zeroizing::new(Prepared::cmac(&[0; BLOCK]).compute(&[key])),
+        _ => Zeroizing::new(AesMac::cmac(&[0; BLOCK]).compute(&[key])),
     };
-    Prepared::cmac(&*key).compute(parts)
+    AesMac::cmac(&*key).compute(parts)
 }
 
 /// Zero-pads or truncates `bytes` to one block.

@@ -1,19 +1,19 @@
 //! Prefetching, to hide memory latency when there are many SAs.
 
 /// Cache line size of the CPUs we know, in bytes.
-const LINE: usize = 64;
+const CACHE_LINE: usize = 64;
 
 /// Starts loading a value into the cache without waiting for it. Affects only performance.
 pub fn prefetch<T>(value: &T) {
-    prefetch_some(value, size_of::<T>());
+    prefetch_prefix(value, size_of::<T>());
 }
 
 /// Prefetches at most the first `most` bytes of a value.
 #[allow(unsafe_code)]
-pub fn prefetch_some<T>(value: &T, most: usize) {
+pub fn prefetch_prefix<T>(value: &T, most: usize) {
     let start = std::ptr::from_ref(value).cast::<u8>();
-    let before = start.addr() % LINE;
-    for offset in (0..before + size_of::<T>().min(most)).step_by(LINE) {
+    let before = start.addr() % CACHE_LINE;
+    for offset in (0..before + size_of::<T>().min(most)).step_by(CACHE_LINE) {
         let line = start.wrapping_sub(before).wrapping_add(offset);
         #[cfg(target_arch = "x86_64")]
         // SAFETY: a prefetch is only a hint. It performs no observable read and never faults.

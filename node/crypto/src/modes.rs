@@ -19,14 +19,14 @@ use ctr::{Ctr32BE, CtrCore};
 pub(crate) const BLOCK: usize = 16;
 
 /// An AEAD with a detached tag.
-pub(crate) trait Detached: Send + Sync {
+pub(crate) trait DetachedAead: Send + Sync {
     /// Encrypts `text` in place and writes the tag.
     fn seal(&self, nonce: &[u8], aad: &[u8], text: &mut [u8], tag: &mut [u8]);
     /// Decrypts `text` in place if the tag is right.
     fn open(&self, nonce: &[u8], aad: &[u8], text: &mut [u8], tag: &[u8]) -> Result<(), Forged>;
 }
 
-impl<A: AeadInOut + Send + Sync> Detached for A {
+impl<A: AeadInOut + Send + Sync> DetachedAead for A {
     fn seal(&self, nonce: &[u8], aad: &[u8], text: &mut [u8], tag: &mut [u8]) {
         let nonce = <&Nonce<A>>::try_from(nonce).expect("the caller knows the nonce's length");
         let sealed = self
@@ -45,8 +45,10 @@ impl<A: AeadInOut + Send + Sync> Detached for A {
 
 /// AES-CCM with nonces of 11 bytes (RFC 4309 §4, RFC 5282 §4); `None` for lengths that do not
 /// exist.
-pub(crate) fn ccm(key: &[u8], tag_len: usize) -> Option<Box<dyn Detached>> {
-    fn of<A: AeadInOut + KeyInit + Send + Sync + 'static>(key: &[u8]) -> Option<Box<dyn Detached>> {
+pub(crate) fn ccm(key: &[u8], tag_len: usize) -> Option<Box<dyn DetachedAead>> {
+    fn of<A: AeadInOut + KeyInit + Send + Sync + 'static>(
+        key: &[u8],
+    ) -> Option<Box<dyn DetachedAead>> {
         Some(Box::new(A::new_from_slice(key).ok()?))
     }
     match (key.len(), tag_len) {
@@ -64,7 +66,7 @@ pub(crate) fn ccm(key: &[u8], tag_len: usize) -> Option<Box<dyn Detached>> {
 }
 
 /// A cipher that does not authenticate.
-pub(crate) trait Plain: Send + Sync {
+pub(crate) trait UnauthenticatedCipher: Send + Sync {
     /// Encrypts in place, from this IV or counter block on.
     fn encrypt(&self, iv: &[u8; BLOCK], text: &mut [u8]);
     /// Decrypts in place.
@@ -72,12 +74,12 @@ pub(crate) trait Plain: Send + Sync {
 }
 
 /// AES-CBC; texts are whole blocks.
-struct Cbc<C>(C);
+struct CbcMode<C>(C);
 
 /// AES in counter mode; the last four bytes of the block are the counter (RFC 3686 §4).
-struct Ctr<C>(C);
+struct CtrMode<C>(C);
 
-impl<C> Plain for Cbc<C>
+impl<C> UnauthenticatedCipher for CbcMode<C>
 where
     C: BlockCipherEncrypt + BlockCipherDecrypt + BlockSizeUser<BlockSize = U16> + Send + Sync,
 {
@@ -94,7 +96,7 @@ where
     }
 }
 
-impl<C> Plain for Ctr<C>
+impl<C> UnauthenticatedCipher for CtrMode<C>
 where
     C: BlockCipherEncrypt + BlockSizeUser<BlockSize = U16> + Send + Sync,
 {
@@ -109,21 +111,21 @@ where
 }
 
 /// Creates an AES-CBC cipher; `None` if the key length is invalid.
-pub(crate) fn cbc(key: &[u8]) -> Option<Box<dyn Plain>> {
+pub(crate) fn cbc(key: &[u8]) -> Option<Box<dyn UnauthenticatedCipher>> {
     Some(match key.len() {
-        16 => Box::new(Cbc(Aes128::new_from_slice(key).ok()?)),
-        24 => Box::new(Cbc(Aes192::new_from_slice(key).ok()?)),
-        32 => Box::new(Cbc(Aes256::new_from_slice(key).ok()?)),
+        16 => Box::new(CbcMode(Aes128::new_from_slice(key).ok()?)),
+        24 => Box::new(CbcMode(Aes192::new_from_slice(key).ok()?)),
+        32 => Box::new(CbcMode(Aes256::new_from_slice(key).ok()?)),
         _ => return None,
     })
 }
 
 /// Creates an AES-CTR cipher; `None` if the key length is invalid.
-pub(crate) fn ctr(key: &[u8]) -> Option<Box<dyn Plain>> {
+pub(crate) fn ctr(key: &[u8]) -> Option<Box<dyn UnauthenticatedCipher>> {
     Some(match key.len() {
-        16 => Box::new(Ctr(Aes128::new_from_slice(key).ok()?)),
-        24 => Box::new(Ctr(Aes192::new_from_slice(key).ok()?)),
-        32 => Box::new(Ctr(Aes256::new_from_slice(key).ok()?)),
+        16 => Box::new(CtrMode(Aes128::new_from_slice(key).ok()?)),
+        24 => Box::new(CtrMode(Aes192::new_from_slice(key).ok()?)),
+        32 => Box::new(CtrMode(Aes256::new_from_slice(key).ok()?)),
         _ => return None,
     })
 }

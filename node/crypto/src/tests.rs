@@ -312,8 +312,8 @@ fn key(cipher: Cipher) -> Key {
     Key::new(cipher, &count(u8::try_from(cipher.material_len()).unwrap())).unwrap()
 }
 
-fn associated(bytes: &[u8]) -> Associated<'_> {
-    Associated {
+fn associated(bytes: &[u8]) -> AssociatedData<'_> {
+    AssociatedData {
         aead: bytes,
         before: bytes,
         after: b"after",

@@ -32,7 +32,7 @@ pub struct PlaneConfig {
 /// Maximum number of workers: more than one kernel device and one port can keep busy.
 pub const MAX_WORKERS: usize = 64;
 /// Cap on the default number of workers, since each has several megabytes of buffers.
-const USUAL_WORKERS: usize = 16;
+const MAX_DEFAULT_WORKERS: usize = 16;
 
 impl Default for PlaneConfig {
     fn default() -> Self {
@@ -46,7 +46,8 @@ impl Default for PlaneConfig {
             tcp_connections_per_address: 64,
             link_devices: Vec::new(),
             event_queue: 4096,
-            workers: std::thread::available_parallelism().map_or(1, |n| n.get().min(USUAL_WORKERS)),
+            workers: std::thread::available_parallelism()
+                .map_or(1, |n| n.get().min(MAX_DEFAULT_WORKERS)),
         }
     }
 }

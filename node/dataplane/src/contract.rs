@@ -3,10 +3,10 @@
 //! All methods return quickly: none waits for the network, a peer or the log. They may be called
 //! from any thread. A Child SA is named by its inbound SPI, which is unique in the cluster.
 
-use crate::{Capture, Cipher, Encryption, Gate, Hold, InboundActivity, Packet, Subjects};
+use crate::{Capture, CaptureFilter, Cipher, Encryption, Gate, HeldPacket, Hold, InboundActivity};
 use evergate_host::{
     HostError,
-    protection::{Protected, Restored},
+    protection::{ProtectedPrefix, Restored},
 };
 use evergate_model::{
     Endpoints, HeaderPolicy, HwOffload, Marks, Mode, TcpEnd, Transport, selector::TrafficSelector,
@@ -32,7 +32,7 @@ pub trait DataPlane: Send + Sync {
 
     /// Starts to receive on a Child SA, and to send if `outbound_active`.
     ///
-    /// If several sending Child SAs match a packet, the newest by [`ChildSa::made`] is used.
+    /// If several sending Child SAs match a packet, the newest by [`ChildSa::created_at`] is used.
     ///
     /// # Errors
     /// [`PlaneError::SpiInUse`] if the SPI is installed (also if in grace),
@@ -43,7 +43,7 @@ pub trait DataPlane: Send + Sync {
 
     /// Announces that a Child SA with this SPI has been requested. Packets that arrive before it is
     /// installed are buffered, within time and size limits.
-    fn expect(&self, spi_in: u32) {
+    fn announce_spi(&self, spi_in: u32) {
         let _ = spi_in;
     }
 
@@ -58,7 +58,7 @@ pub trait DataPlane: Send + Sync {
     ///
     /// # Errors
     /// [`PlaneError::NoSuchChild`].
-    fn move_child(&self, spi_in: u32, outer: Outer) -> Result<(), PlaneError>;
+    fn move_child(&self, spi_in: u32, outer: OuterEndpoints) -> Result<(), PlaneError>;
 
     /// Stops sending at once, and receiving after `grace`.
     ///
@@ -77,7 +77,7 @@ pub trait DataPlane: Send + Sync {
     fn stats(&self, spi_in: u32) -> Option<ChildStats>;
 
     /// Returns the cached times at which a Child SA last received and sent a packet, which lag by
-    /// at most [`LastPackets::LATE`]. `None` if the SA does not exist.
+    /// at most [`LastPackets::MAX_LAG`]. `None` if the SA does not exist.
     fn last_packets(&self, spi_in: u32) -> Option<LastPackets> {
         let stats = self.stats(spi_in)?;
         Some(LastPackets {
@@ -101,14 +101,14 @@ pub trait DataPlane: Send + Sync {
     ///
     /// # Errors
     /// [`PlaneError::Host`] when the kernel refuses a route. Protection that could be set up stays.
-    fn protect(&self, prefixes: Vec<Protected>) -> Result<(), PlaneError>;
+    fn protect(&self, prefixes: Vec<ProtectedPrefix>) -> Result<(), PlaneError>;
 
     /// Removes all protection from the kernel, for a process that is exiting. Formerly protected
     /// traffic then follows the host's other routes.
     ///
     /// # Errors
     /// [`PlaneError::Host`] when the kernel refuses.
-    fn open_up(&self) -> Result<(), PlaneError> {
+    fn unprotect_all(&self) -> Result<(), PlaneError> {
         self.protect(Vec::new())
     }
 
@@ -117,7 +117,7 @@ pub trait DataPlane: Send + Sync {
     ///
     /// # Errors
     /// As [`DataPlane::protect`].
-    fn protect_more(&self, prefixes: &[Protected]) -> Result<(), PlaneError>;
+    fn protect_more(&self, prefixes: &[ProtectedPrefix]) -> Result<(), PlaneError>;
 
     /// Removes a few prefixes; their addresses fall back to the enclosing prefix, if any. Unknown
     /// prefixes are ignored. Costs the same as [`DataPlane::protect_more`].
@@ -140,7 +140,7 @@ pub trait DataPlane: Send + Sync {
 
     /// Cheaply checks for removals that the kernel does not report. If it returns true, call
     /// [`DataPlane::restore`].
-    fn is_disturbed(&self) -> bool {
+    fn needs_restore(&self) -> bool {
         false
     }
 
@@ -185,7 +185,7 @@ pub trait DataPlane: Send + Sync {
     fn claim(&self, owner: u64, local: SocketAddr, remote: SocketAddr, end: TcpEnd);
 
     /// Releases an IKE SA's claim on its TCP connection.
-    fn disclaim(&self, owner: u64);
+    fn release_claim(&self, owner: u64);
 
     /// Sends a NAT keepalive (RFC 3948 §2.3). `local` has the NAT port.
     ///
@@ -212,7 +212,7 @@ pub trait DataPlane: Send + Sync {
 
     /// Injects packets as if they had just arrived on the device or the sockets. They share the
     /// bound on held packets.
-    fn feed(&self, packets: Vec<Packet>);
+    fn feed(&self, packets: Vec<HeldPacket>);
 
     /// Counts packets that were held elsewhere for this member and then lost.
     fn lost_in_handover(&self, packets: usize);
@@ -227,7 +227,7 @@ pub trait DataPlane: Send + Sync {
     /// # Errors
     /// [`PlaneError::Unsupported`] if the plane never sees packets; [`PlaneError::Limit`] if there
     /// are [`crate::MAX_CAPTURES`] already.
-    fn capture(&self, subjects: Subjects, snaplen: usize) -> Result<Capture, PlaneError> {
+    fn capture(&self, subjects: CaptureFilter, snaplen: usize) -> Result<Capture, PlaneError> {
         let _ = (subjects, snaplen);
         Err(PlaneError::Unsupported(
             "the kernel's data plane cannot capture packets: capture on the XFRM interface and on the outer interface",
@@ -288,7 +288,7 @@ pub struct ChildSa {
     /// Tunnel or transport mode. In transport mode the selectors hold the endpoint addresses.
     pub mode: Mode,
     /// Outer addresses.
-    pub outer: Outer,
+    pub outer: OuterEndpoints,
     /// Local traffic selectors.
     pub local_ts: Vec<TrafficSelector>,
     /// Remote traffic selectors.
@@ -297,11 +297,11 @@ pub struct ChildSa {
     pub outbound_active: bool,
     /// Creation time, in milliseconds since an origin common to all Child SAs. Among SAs with the
     /// same selectors the newest sends, regardless of installation order.
-    pub made: u64,
+    pub created_at: u64,
     /// Time for which this SA defers to another sending Child SA with the same selectors, if any.
     /// It ends early when the peer sends on this SA, which proves the peer has it. Unless this is
     /// zero, such a packet also activates an SA that is not sending yet.
-    pub gives_way: Duration,
+    pub defer_for: Duration,
     /// The sequence numbers that may be sent. May be empty. Number 0 is never used (RFC 4303
     /// §3.3.3).
     pub reservation: Range<u64>,
@@ -343,7 +343,7 @@ impl fmt::Debug for ChildSa {
 
 /// Outer addresses of a Child SA.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Outer {
+pub struct OuterEndpoints {
     /// The local address. The port is IKE's and matters only with encapsulation; in UDP, packets
     /// leave from the NAT port.
     pub local: SocketAddr,
@@ -406,14 +406,14 @@ pub struct LastPackets {
 
 impl LastPackets {
     /// Maximum lag of these times while traffic flows.
-    pub const LATE: Duration = Duration::from_secs(15);
+    pub const MAX_LAG: Duration = Duration::from_secs(15);
 
     /// Whether the SA is currently idle in both directions.
     pub fn is_idle(self, now: SystemTime) -> bool {
         // A clock that was set back is no evidence of idleness.
         let ago = |at: SystemTime| now.duration_since(at).unwrap_or_default();
         let last = self.inbound.max(self.outbound);
-        last.is_none_or(|at| ago(at) > Self::LATE)
+        last.is_none_or(|at| ago(at) > Self::MAX_LAG)
     }
 }
 

@@ -34,7 +34,7 @@ impl Counter {
 
 /// Packets and bytes, in and out, and drops: of a Child SA, or of the plane.
 #[derive(Debug, Default)]
-pub(crate) struct Traffic {
+pub(crate) struct TrafficCounters {
     pub(crate) packets_in: Counter,
     pub(crate) bytes_in: Counter,
     pub(crate) packets_out: Counter,
@@ -45,7 +45,7 @@ pub(crate) struct Traffic {
 
 type DropCounters = [Counter; DropReason::ALL.len()];
 
-impl Traffic {
+impl TrafficCounters {
     pub(crate) fn received(&self, packets: usize, bytes: usize) {
         self.packets_in.add(packets as u64);
         self.bytes_in.add(bytes as u64);
@@ -72,45 +72,45 @@ impl Traffic {
 }
 
 thread_local! {
-    /// This thread's index into [`Lanes`].
+    /// This thread's index into [`ShardedCounters`].
     static LANE: Cell<usize> = const { Cell::new(usize::MAX) };
 }
 
 /// Plane-wide counters, sharded by thread to avoid contention on cache lines.
 #[derive(Debug)]
-pub(crate) struct Lanes {
-    lanes: Box<[Lane]>,
+pub(crate) struct ShardedCounters {
+    shards: Box<[CounterShard]>,
     /// Counters for threads without a shard.
-    others: Arc<Traffic>,
+    others: Arc<TrafficCounters>,
 }
 
 #[derive(Debug, Default)]
 #[repr(align(128))]
-struct Lane(Traffic);
+struct CounterShard(TrafficCounters);
 
-impl Lanes {
-    pub(crate) fn new(lanes: usize) -> Self {
+impl ShardedCounters {
+    pub(crate) fn new(shards: usize) -> Self {
         Self {
-            lanes: (0..lanes).map(|_| Lane::default()).collect(),
+            shards: (0..shards).map(|_| CounterShard::default()).collect(),
             others: Arc::default(),
         }
     }
 
     /// Assigns a shard to the calling thread.
-    pub(crate) fn choose(lane: usize) {
-        LANE.set(lane);
+    pub(crate) fn choose(shard: usize) {
+        LANE.set(shard);
     }
 
     /// Returns the counters shared by threads without a shard.
-    pub(crate) fn others(&self) -> &Arc<Traffic> {
+    pub(crate) fn others(&self) -> &Arc<TrafficCounters> {
         &self.others
     }
 
     /// Sums all shards.
     pub(crate) fn sum(&self) -> Totals {
-        let all = || self.lanes.iter().map(|l| &l.0).chain([&*self.others]);
-        let sum = |count: fn(&Traffic) -> &Counter| all().map(|t| count(t).get()).sum();
-        let drops = all().map(Traffic::drops);
+        let all = || self.shards.iter().map(|l| &l.0).chain([&*self.others]);
+        let sum = |count: fn(&TrafficCounters) -> &Counter| all().map(|t| count(t).get()).sum();
+        let drops = all().map(TrafficCounters::drops);
         Totals {
             packets_in: sum(|t| &t.packets_in),
             bytes_in: sum(|t| &t.bytes_in),
@@ -122,18 +122,18 @@ impl Lanes {
     }
 }
 
-impl Deref for Lanes {
-    type Target = Traffic;
+impl Deref for ShardedCounters {
+    type Target = TrafficCounters;
 
     /// Returns the calling thread's shard.
-    fn deref(&self) -> &Traffic {
-        self.lanes.get(LANE.get()).map_or(&*self.others, |l| &l.0)
+    fn deref(&self) -> &TrafficCounters {
+        self.shards.get(LANE.get()).map_or(&*self.others, |l| &l.0)
     }
 }
 
 /// The plane's IKE counters.
 #[derive(Debug, Default)]
-pub(crate) struct Control {
+pub(crate) struct IkeCounters {
     pub(crate) ike_in: Counter,
     pub(crate) ike_out: Counter,
     pub(crate) keepalives_in: Counter,
@@ -145,19 +145,19 @@ const IKE_HEADER_LEN: usize = 28;
 
 /// Initial IKE requests may fill only one part in this many of the event queue. Anyone can send
 /// them at any rate, and they must not crowd out or delay messages from known peers.
-const OF_STRANGERS: usize = 16;
+const UNAUTHENTICATED_SHARE: usize = 16;
 
 /// Whether a message is an initial request, which has no responder SPI (RFC 7296 §3.1).
-fn is_first(message: &[u8]) -> bool {
+fn is_initial_request(message: &[u8]) -> bool {
     const RESPONSE: u8 = 0x20;
     message.get(8..16) == Some(&[0; 8]) && message.get(19).is_some_and(|f| f & RESPONSE == 0)
 }
 
 /// Forwards an IKE message to the event queue or drops it, and counts the outcome.
-pub(crate) fn hand_on_ike(
-    events: &Events,
-    control: &Control,
-    traffic: &Traffic,
+pub(crate) fn forward_ike(
+    events: &PlaneEventSender,
+    control: &IkeCounters,
+    traffic: &TrafficCounters,
     ends: Endpoints,
     message: &[u8],
 ) {
@@ -168,11 +168,11 @@ pub(crate) fn hand_on_ike(
         ends,
         bytes: message.to_vec(),
     };
-    let told = match is_first(message) {
-        true => events.tell_of_stranger(event),
-        false => events.tell(event),
+    let queued = match is_initial_request(message) {
+        true => events.emit_unauthenticated(event),
+        false => events.emit(event),
     };
-    if told {
+    if queued {
         control.ike_in.add(1);
     } else {
         traffic.dropped(DropReason::IkeQueueFull);
@@ -180,26 +180,26 @@ pub(crate) fn hand_on_ike(
 }
 
 /// The sending end of the queue of events.
-pub(crate) struct Events(pub(crate) mpsc::Sender<PlaneEvent>);
+pub(crate) struct PlaneEventSender(pub(crate) mpsc::Sender<PlaneEvent>);
 
-impl Events {
+impl PlaneEventSender {
     /// Queues the event, unless the queue is full or closed.
     #[must_use]
-    pub(crate) fn tell(&self, event: PlaneEvent) -> bool {
+    pub(crate) fn emit(&self, event: PlaneEvent) -> bool {
         self.0.try_send(event).is_ok()
     }
 
     /// Queues an event from an unauthenticated peer, which may use only part of the queue.
-    fn tell_of_stranger(&self, event: PlaneEvent) -> bool {
+    fn emit_unauthenticated(&self, event: PlaneEvent) -> bool {
         let most = self.0.max_capacity();
         let waiting = most - self.0.capacity();
-        waiting < most.div_ceil(OF_STRANGERS) && self.tell(event)
+        waiting < most.div_ceil(UNAUTHENTICATED_SHARE) && self.emit(event)
     }
 }
 
 /// Limits events that anybody can cause: each subject once a second, all together 100 a second.
 /// Memory is fixed; two subjects that share a slot delay each other.
-pub(crate) struct RateLimit {
+pub(crate) struct EventRateLimit {
     hasher: RandomState,
     slots: Vec<Option<(u64, Instant)>>,
     second: Instant,
@@ -207,7 +207,7 @@ pub(crate) struct RateLimit {
     per_second: u32,
 }
 
-impl RateLimit {
+impl EventRateLimit {
     const SLOTS: usize = 256;
     const PER_SECOND: u32 = 100;
     const PERIOD: Duration = Duration::from_secs(1);
@@ -258,7 +258,7 @@ mod tests {
     #[test]
     fn events_are_limited_by_subject_and_in_total() {
         let start = Instant::now();
-        let mut limit = RateLimit::new(start);
+        let mut limit = EventRateLimit::new(start);
         assert!(limit.admit(1, start));
         assert!(!limit.admit(1, start + Duration::from_millis(999)));
         assert!(limit.admit(1, start + Duration::from_secs(1)));
@@ -271,11 +271,11 @@ mod tests {
     #[test]
     fn first_messages_leave_room_for_others() {
         let (sender, mut queue) = mpsc::channel(160);
-        let events = Events(sender);
-        let (control, traffic) = (Control::default(), Traffic::default());
+        let events = PlaneEventSender(sender);
+        let (control, traffic) = (IkeCounters::default(), TrafficCounters::default());
         let at = "192.0.2.1:500".parse().unwrap();
         let send = |message: &[u8]| {
-            hand_on_ike(&events, &control, &traffic, Endpoints::udp(at, at), message);
+            forward_ike(&events, &control, &traffic, Endpoints::udp(at, at), message);
         };
         let mut first = [0; 28];
         first[..8].fill(7);
@@ -294,7 +294,7 @@ mod tests {
 
     #[test]
     fn drops_are_counted_by_reason() {
-        let traffic = Traffic::default();
+        let traffic = TrafficCounters::default();
         traffic.dropped(DropReason::Replay);
         traffic.dropped(DropReason::Replay);
         traffic.dropped(DropReason::IkeMalformed);

@@ -5,7 +5,7 @@
 //! previous owner forwards it to the successor, whose plane processes it as if it had arrived on
 //! its own device and sockets.
 
-use crate::{DropReason, PlaneError, counters::Traffic};
+use crate::{DropReason, PlaneError, counters::TrafficCounters};
 use evergate_model::TcpEnd;
 use nix::sys::eventfd::{EfdFlags, EventFd};
 use std::{
@@ -27,16 +27,16 @@ const MAX_HELD_BYTES: usize = 64 << 20;
 
 /// A packet on its way in or out, before the plane has done anything with it.
 #[derive(Clone, PartialEq, Eq)]
-pub enum Packet {
+pub enum HeldPacket {
     /// A cleartext inner packet that policy protects, which the kernel routed into the device.
     Clear(Vec<u8>),
     /// A datagram received on an outer socket.
-    Outer(Datagram),
+    Outer(OuterDatagram),
 }
 
 /// A datagram received on an outer socket.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Datagram {
+pub struct OuterDatagram {
     /// Protocol and encapsulation.
     pub kind: DatagramKind,
     /// Destination address; port 0 for plain ESP.
@@ -64,7 +64,7 @@ pub enum DatagramKind {
     EspInTcp(TcpEnd),
 }
 
-impl Packet {
+impl HeldPacket {
     /// Returns the packet's size in bytes.
     pub fn size(&self) -> usize {
         match self {
@@ -74,7 +74,7 @@ impl Packet {
     }
 }
 
-impl fmt::Debug for Packet {
+impl fmt::Debug for HeldPacket {
     /// Omits user data.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -84,7 +84,7 @@ impl fmt::Debug for Packet {
     }
 }
 
-impl fmt::Debug for Datagram {
+impl fmt::Debug for OuterDatagram {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { local, remote, .. } = self;
         write!(
@@ -98,14 +98,14 @@ impl fmt::Debug for Datagram {
 
 /// The capacity budget shared by all queues of a plane.
 #[derive(Debug, Default)]
-pub(crate) struct Room {
+pub(crate) struct HoldBudget {
     packets: AtomicUsize,
     bytes: AtomicUsize,
-    traffic: Arc<Traffic>,
+    traffic: Arc<TrafficCounters>,
 }
 
-impl Room {
-    pub(crate) fn new(traffic: Arc<Traffic>) -> Arc<Self> {
+impl HoldBudget {
+    pub(crate) fn new(traffic: Arc<TrafficCounters>) -> Arc<Self> {
         Arc::new(Self {
             traffic,
             ..Self::default()
@@ -113,17 +113,17 @@ impl Room {
     }
 
     /// Reserves capacity for a packet, if available.
-    fn take(&self, size: usize) -> bool {
+    fn reserve(&self, size: usize) -> bool {
         let packets = self.packets.fetch_add(1, Ordering::Relaxed);
         let bytes = self.bytes.fetch_add(size, Ordering::Relaxed);
         let fits = packets < MAX_HELD && bytes.saturating_add(size) <= MAX_HELD_BYTES;
         if !fits {
-            self.give(size);
+            self.release(size);
         }
         fits
     }
 
-    fn give(&self, size: usize) {
+    fn release(&self, size: usize) {
         self.packets.fetch_sub(1, Ordering::Relaxed);
         self.bytes.fetch_sub(size, Ordering::Relaxed);
     }
@@ -131,39 +131,39 @@ impl Room {
 
 /// A queue within the bounds of its plane.
 #[derive(Debug)]
-struct Queue {
-    room: Arc<Room>,
-    waiting: Mutex<Waiting>,
+struct HoldQueue {
+    budget: Arc<HoldBudget>,
+    waiting: Mutex<HoldQueueState>,
 }
 
 #[derive(Debug, Default)]
-struct Waiting {
-    packets: VecDeque<Packet>,
+struct HoldQueueState {
+    packets: VecDeque<HeldPacket>,
     /// The queue has no consumer any more.
     closed: bool,
 }
 
-impl Queue {
-    fn new(room: Arc<Room>) -> Self {
+impl HoldQueue {
+    fn new(budget: Arc<HoldBudget>) -> Self {
         Self {
-            room,
+            budget,
             waiting: Mutex::default(),
         }
     }
 
-    fn waiting(&self) -> MutexGuard<'_, Waiting> {
+    fn waiting(&self) -> MutexGuard<'_, HoldQueueState> {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Appends a packet, or drops and counts it if the queue is full or closed.
-    fn push(&self, packet: Packet) {
+    fn push(&self, packet: HeldPacket) {
         let mut waiting = self.waiting();
         if waiting.closed {
-            self.room.traffic.dropped(DropReason::HandoverFailed);
-        } else if self.room.take(packet.size()) {
+            self.budget.traffic.dropped(DropReason::HandoverFailed);
+        } else if self.budget.reserve(packet.size()) {
             waiting.packets.push_back(packet);
         } else {
-            self.room.traffic.dropped(DropReason::HoldFull);
+            self.budget.traffic.dropped(DropReason::HoldFull);
         }
     }
 
@@ -173,7 +173,7 @@ impl Queue {
 
     /// Takes up to `most` packets and `most_bytes` bytes from the front. A single packet may exceed
     /// the byte limit.
-    fn take(&self, most: usize, most_bytes: usize) -> Vec<Packet> {
+    fn take(&self, most: usize, most_bytes: usize) -> Vec<HeldPacket> {
         let mut waiting = self.waiting();
         let mut taken = Vec::new();
         let mut bytes = 0;
@@ -184,7 +184,7 @@ impl Queue {
             if bytes > most_bytes && !taken.is_empty() {
                 break;
             }
-            self.room.give(next.size());
+            self.budget.release(next.size());
             taken.extend(waiting.packets.pop_front());
         }
         taken
@@ -193,12 +193,12 @@ impl Queue {
     fn close(&self) {
         self.waiting().closed = true;
         for _ in self.take(usize::MAX, usize::MAX) {
-            self.room.traffic.dropped(DropReason::HandoverFailed);
+            self.budget.traffic.dropped(DropReason::HandoverFailed);
         }
     }
 }
 
-impl Drop for Queue {
+impl Drop for HoldQueue {
     /// Counts the remaining packets as lost.
     fn drop(&mut self) {
         self.close();
@@ -209,8 +209,8 @@ impl Drop for Queue {
 /// budget.
 #[derive(Debug)]
 pub struct Hold {
-    queue: Queue,
-    news: Notify,
+    queue: HoldQueue,
+    notify: Notify,
 }
 
 impl Default for Hold {
@@ -221,32 +221,32 @@ impl Default for Hold {
 }
 
 impl Hold {
-    pub(crate) fn new(room: Arc<Room>) -> Self {
+    pub(crate) fn new(budget: Arc<HoldBudget>) -> Self {
         Self {
-            queue: Queue::new(room),
-            news: Notify::new(),
+            queue: HoldQueue::new(budget),
+            notify: Notify::new(),
         }
     }
 
     /// Holds a packet back. It is dropped and counted if there is no room, or the hold is closed.
-    pub fn push(&self, packet: Packet) {
+    pub fn push(&self, packet: HeldPacket) {
         self.queue.push(packet);
-        self.news.notify_one();
+        self.notify.notify_one();
     }
 
     /// Takes queued packets from the front, up to about `most_bytes`.
-    pub fn take(&self, most_bytes: usize) -> Vec<Packet> {
+    pub fn take(&self, most_bytes: usize) -> Vec<HeldPacket> {
         self.queue.take(usize::MAX, most_bytes)
     }
 
     /// Waits for packets and takes them. Cancel-safe. Only one task may wait at a time.
-    pub async fn next(&self, most_bytes: usize) -> Vec<Packet> {
+    pub async fn next(&self, most_bytes: usize) -> Vec<HeldPacket> {
         loop {
             let taken = self.take(most_bytes);
             if !taken.is_empty() {
                 return taken;
             }
-            self.news.notified().await;
+            self.notify.notified().await;
         }
     }
 
@@ -259,40 +259,40 @@ impl Hold {
 /// Packets to process ahead of any later ones. The next thread to start a batch drains them all
 /// while the others wait.
 pub(crate) struct Inbox {
-    queue: Queue,
+    queue: HoldQueue,
     event: EventFd,
     /// Packets may be queued or being processed.
-    news: AtomicBool,
+    pending: AtomicBool,
     /// Held by the draining thread.
     taking: Mutex<()>,
 }
 
 impl Inbox {
-    pub(crate) fn new(room: Arc<Room>) -> Result<Self, PlaneError> {
+    pub(crate) fn new(budget: Arc<HoldBudget>) -> Result<Self, PlaneError> {
         let event = EventFd::from_flags(EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK);
         let event = event.map_err(|e| PlaneError::Io {
             what: "create an eventfd".to_owned(),
             source: e.into(),
         })?;
         Ok(Self {
-            queue: Queue::new(room),
+            queue: HoldQueue::new(budget),
             event,
-            news: AtomicBool::new(false),
+            pending: AtomicBool::new(false),
             taking: Mutex::default(),
         })
     }
 
-    pub(crate) fn push(&self, packet: Packet) {
+    pub(crate) fn push(&self, packet: HeldPacket) {
         self.queue.push(packet);
-        self.news.store(true, Ordering::Release);
+        self.pending.store(true, Ordering::Release);
         // Fails only if the counter is saturated, in which case it is readable anyway.
         let _ = self.event.write(1);
     }
 
     /// Passes all queued packets to `work`, `portion` at a time. On return, no earlier packet is
     /// still queued or being processed by another thread.
-    pub(crate) fn empty(&self, portion: usize, mut work: impl FnMut(Vec<Packet>)) {
-        if !self.news.load(Ordering::Acquire) {
+    pub(crate) fn drain(&self, portion: usize, mut work: impl FnMut(Vec<HeldPacket>)) {
+        if !self.pending.load(Ordering::Acquire) {
             return;
         }
         let _taking = self.taking.lock().unwrap_or_else(PoisonError::into_inner);
@@ -303,15 +303,15 @@ impl Inbox {
             }
             work(packets);
         }
-        self.news.store(false, Ordering::Release);
+        self.pending.store(false, Ordering::Release);
         if !self.queue.is_empty() {
-            self.news.store(true, Ordering::Release);
+            self.pending.store(true, Ordering::Release);
         }
     }
 
     /// Clears the descriptor's readiness until the next packet arrives. Call before
-    /// [`Inbox::empty`].
-    pub(crate) fn calm(&self) {
+    /// [`Inbox::drain`].
+    pub(crate) fn clear_wakeup(&self) {
         // There is nothing to read if it was not woken.
         let _ = self.event.read();
     }

@@ -25,14 +25,14 @@ pub use activity::{ActivityMarker, InboundActivity};
 pub use config::{MAX_WORKERS, PlaneConfig};
 pub use contract::{
     Capabilities, ChildSa, ChildStats, DataPlane, DropReason, Drops, Encapsulation, LastPackets,
-    Outer, PlaneError, PlaneEvent, Totals,
+    OuterEndpoints, PlaneError, PlaneEvent, Totals,
 };
 pub use evergate_esp::{Cipher, Encryption, Integrity};
 pub use gate::Gate;
-pub use hold::{Datagram, DatagramKind, Hold, Packet};
+pub use hold::{DatagramKind, HeldPacket, Hold, OuterDatagram};
 pub use tap::{
-    CAPTURE_QUEUE, CAPTURE_QUEUE_BYTES, Capture, Frame, MAX_CAPTURES, Note, Side as FrameSide,
-    Subjects,
+    CAPTURE_QUEUE, CAPTURE_QUEUE_BYTES, Capture, CaptureFilter, Frame, FrameNote, MAX_CAPTURES,
+    TapSide,
 };
 pub use userspace::Userspace;
 pub use xfrm::Xfrm;

@@ -10,7 +10,7 @@ mod ring;
 use evergate_host::sys::{check, link_address, socklen};
 pub(crate) use evergate_host::sys::{option, set_option, set_option_bytes};
 pub(crate) use fanout::Fanout;
-pub(crate) use ring::{Frames, Ring};
+pub(crate) use ring::{Frames, RxRing};
 use socket2::SockAddr;
 use std::{
     io, mem,
@@ -25,11 +25,11 @@ pub(crate) const BATCH: usize = 32;
 const MAX_DATAGRAM: usize = 65_536;
 /// Buffer for one datagram's control messages (packet information, traffic class, segment size,
 /// overflow count), aligned for `cmsghdr`.
-type Control = [u64; 16];
+type ControlBuffer = [u64; 16];
 
 /// The role of a queue on a TUN device.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Queue {
+pub(crate) enum TunQueueRole {
     /// The device's only queue.
     Only,
     /// The first of several queues, which creates the device.
@@ -52,7 +52,7 @@ pub(crate) fn detach_tun_queue(fd: BorrowedFd<'_>) -> io::Result<()> {
 ///
 /// `queue` selects the role: the first queue creates the device, which must not exist, and the
 /// others attach to it.
-pub(crate) fn attach_tun(fd: BorrowedFd<'_>, name: &str, queue: Queue) -> io::Result<()> {
+pub(crate) fn attach_tun(fd: BorrowedFd<'_>, name: &str, queue: TunQueueRole) -> io::Result<()> {
     // SAFETY: ifreq is plain data, for which zeros are valid.
     let mut request: libc::ifreq = unsafe { mem::zeroed() };
     if name.is_empty() || name.len() >= request.ifr_name.len() {
@@ -65,9 +65,9 @@ pub(crate) fn attach_tun(fd: BorrowedFd<'_>, name: &str, queue: Queue) -> io::Re
         | libc::IFF_NO_PI
         | libc::IFF_VNET_HDR
         | match queue {
-            Queue::Only => libc::IFF_TUN_EXCL,
-            Queue::First => libc::IFF_TUN_EXCL | libc::IFF_MULTI_QUEUE,
-            Queue::Another => libc::IFF_MULTI_QUEUE,
+            TunQueueRole::Only => libc::IFF_TUN_EXCL,
+            TunQueueRole::First => libc::IFF_TUN_EXCL | libc::IFF_MULTI_QUEUE,
+            TunQueueRole::Another => libc::IFF_MULTI_QUEUE,
         };
     request.ifr_ifru.ifru_flags = i16::from_ne_bytes(low_half(flags));
     // SAFETY: TUNSETIFF reads and writes one ifreq, which lives until the call returns.
@@ -123,7 +123,7 @@ pub(crate) type Arrived<'b> = (Received, &'b mut [u8]);
 pub(crate) struct RecvBatch {
     data: Vec<u8>,
     names: Vec<libc::sockaddr_storage>,
-    control: Vec<Control>,
+    control: Vec<ControlBuffer>,
     received: Vec<Option<Received>>,
     lost: Option<u32>,
 }
@@ -168,7 +168,7 @@ impl RecvBatch {
             header.msg_iov = &mut vectors[i];
             header.msg_iovlen = 1;
             header.msg_control = self.control[i].as_mut_ptr().cast();
-            header.msg_controllen = size_of::<Control>();
+            header.msg_controllen = size_of::<ControlBuffer>();
         }
         // SAFETY: every pointer in the headers is to memory of the stated length that lives until
         // the call returns.
@@ -184,15 +184,15 @@ impl RecvBatch {
         let count = usize::try_from(count).unwrap_or(0);
         for (i, header) in headers.iter().take(count).enumerate() {
             let remote = self.remote(i, header.msg_hdr.msg_namelen);
-            let told = control_messages(&header.msg_hdr);
+            let cmsgs = control_messages(&header.msg_hdr);
             self.received.push(remote.map(|remote| Received {
                 len: (header.msg_len as usize).min(MAX_DATAGRAM),
                 remote,
-                local: told.local,
-                traffic_class: told.traffic_class,
-                segment: told.segment,
+                local: cmsgs.local,
+                traffic_class: cmsgs.traffic_class,
+                segment: cmsgs.segment,
             }));
-            self.lost = told.lost.or(self.lost);
+            self.lost = cmsgs.lost.or(self.lost);
         }
         Ok(count)
     }
@@ -237,15 +237,15 @@ impl RecvBatch {
 
 /// Datagram metadata parsed from control messages.
 #[derive(Default)]
-struct Told {
+struct ControlMessages {
     local: Option<IpAddr>,
     traffic_class: u8,
     segment: Option<usize>,
     lost: Option<u32>,
 }
 
-fn control_messages(header: &libc::msghdr) -> Told {
-    let mut told = Told::default();
+fn control_messages(header: &libc::msghdr) -> ControlMessages {
+    let mut cmsgs = ControlMessages::default();
     // SAFETY: the kernel filled the control buffer that the header points to, which is still alive;
     // the macros stay inside the length that it stated, and every value is read unaligned and only
     // if the message is long enough.
@@ -258,37 +258,37 @@ fn control_messages(header: &libc::msghdr) -> Told {
                 (libc::IPPROTO_IP, libc::IP_PKTINFO) if len >= size_of::<libc::in_pktinfo>() => {
                     let info: libc::in_pktinfo = ptr::read_unaligned(data.cast());
                     let octets = info.ipi_addr.s_addr.to_ne_bytes();
-                    told.local = Some(IpAddr::V4(Ipv4Addr::from(octets)));
+                    cmsgs.local = Some(IpAddr::V4(Ipv4Addr::from(octets)));
                 }
                 (libc::IPPROTO_IPV6, libc::IPV6_PKTINFO)
                     if len >= size_of::<libc::in6_pktinfo>() =>
                 {
                     let info: libc::in6_pktinfo = ptr::read_unaligned(data.cast());
-                    told.local = Some(IpAddr::V6(Ipv6Addr::from(info.ipi6_addr.s6_addr)));
+                    cmsgs.local = Some(IpAddr::V6(Ipv6Addr::from(info.ipi6_addr.s6_addr)));
                 }
-                (libc::IPPROTO_IP, libc::IP_TOS) if len >= 1 => told.traffic_class = *data,
+                (libc::IPPROTO_IP, libc::IP_TOS) if len >= 1 => cmsgs.traffic_class = *data,
                 (libc::IPPROTO_IPV6, libc::IPV6_TCLASS) if len >= 4 => {
                     let value: libc::c_int = ptr::read_unaligned(data.cast());
-                    told.traffic_class = u8::try_from(value).unwrap_or(0);
+                    cmsgs.traffic_class = u8::try_from(value).unwrap_or(0);
                 }
                 (libc::SOL_UDP, libc::UDP_GRO) if len >= 4 => {
                     let value: libc::c_int = ptr::read_unaligned(data.cast());
-                    told.segment = usize::try_from(value).ok().filter(|&size| size > 0);
+                    cmsgs.segment = usize::try_from(value).ok().filter(|&size| size > 0);
                 }
                 (libc::SOL_SOCKET, libc::SO_RXQ_OVFL) if len >= 4 => {
-                    told.lost = Some(ptr::read_unaligned(data.cast()));
+                    cmsgs.lost = Some(ptr::read_unaligned(data.cast()));
                 }
                 _ => {}
             }
             message = libc::CMSG_NXTHDR(header, message);
         }
     }
-    told
+    cmsgs
 }
 
 /// The destination of a datagram.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum To {
+pub(crate) enum SendTarget {
     /// To a host.
     Host(SocketAddr),
     /// A neighbour reached through a packet socket: Ethernet type, interface and link address.
@@ -303,7 +303,7 @@ pub(crate) struct Outgoing<'a> {
     /// Bytes sent before the payload.
     pub(crate) prefix: &'a [u8],
     /// The destination.
-    pub(crate) to: To,
+    pub(crate) to: SendTarget,
     /// Source address; unspecified lets the kernel choose.
     pub(crate) from: IpAddr,
     /// Traffic class of its IP header; `None` for the socket's.
@@ -319,12 +319,12 @@ pub(crate) fn send(fd: BorrowedFd<'_>, messages: &[Outgoing<'_>], wait: bool) ->
     // SAFETY: all are plain data with pointers and lengths, for which zeros are valid.
     let (mut vectors, mut headers): ([[libc::iovec; 2]; BATCH], [libc::mmsghdr; BATCH]) =
         unsafe { (mem::zeroed(), mem::zeroed()) };
-    let mut control: [Control; BATCH] = [[0; 16]; BATCH];
+    let mut control: [ControlBuffer; BATCH] = [[0; 16]; BATCH];
     let mut names: [Option<SockAddr>; BATCH] = [const { None }; BATCH];
     for (i, message) in messages.iter().take(count).enumerate() {
         let name = names[i].insert(match message.to {
-            To::Host(host) => SockAddr::from(host),
-            To::Neighbour(ethertype, device, mac) => link_address(ethertype, device, mac)?,
+            SendTarget::Host(host) => SockAddr::from(host),
+            SendTarget::Neighbour(ethertype, device, mac) => link_address(ethertype, device, mac)?,
         });
         for (vector, bytes) in vectors[i].iter_mut().zip([message.prefix, message.data]) {
             vector.iov_base = bytes.as_ptr().cast_mut().cast();
@@ -340,7 +340,7 @@ pub(crate) fn send(fd: BorrowedFd<'_>, messages: &[Outgoing<'_>], wait: bool) ->
             len: 0,
         };
         writer.source(message.from);
-        if let (Some(class), To::Host(host)) = (message.traffic_class, message.to) {
+        if let (Some(class), SendTarget::Host(host)) = (message.traffic_class, message.to) {
             writer.traffic_class(host.is_ipv4(), class);
         }
         if let Some(size) = message.segment.and_then(|size| u16::try_from(size).ok()) {
@@ -366,7 +366,7 @@ pub(crate) fn send(fd: BorrowedFd<'_>, messages: &[Outgoing<'_>], wait: bool) ->
 
 /// Puts control messages into a buffer that is known to be large enough for one of each kind.
 struct ControlWriter<'a> {
-    buffer: &'a mut Control,
+    buffer: &'a mut ControlBuffer,
     len: usize,
 }
 
@@ -410,7 +410,10 @@ impl ControlWriter<'_> {
         // SAFETY: CMSG_SPACE and CMSG_LEN only compute.
         let (space, len) = unsafe { (libc::CMSG_SPACE(size), libc::CMSG_LEN(size)) };
         let end = self.len + space as usize;
-        assert!(end <= size_of::<Control>(), "one message of each kind fits");
+        assert!(
+            end <= size_of::<ControlBuffer>(),
+            "one message of each kind fits"
+        );
         // SAFETY: the buffer is aligned for cmsghdr, every message ends at a multiple of that
         // alignment (CMSG_SPACE), and it was just checked that this one ends inside the buffer.
         unsafe {
@@ -460,7 +463,7 @@ mod tests {
         let message = |data, class| Outgoing {
             data,
             prefix: &[0; 4],
-            to: To::Host(server.local_addr().unwrap()),
+            to: SendTarget::Host(server.local_addr().unwrap()),
             from,
             segment: None,
             traffic_class: Some(class),
@@ -517,7 +520,7 @@ mod tests {
         let message = Outgoing {
             data: &[7; 2500],
             prefix: &[],
-            to: To::Host(server.local_addr().unwrap()),
+            to: SendTarget::Host(server.local_addr().unwrap()),
             from: client.local_addr().unwrap().ip(),
             segment: Some(1000),
             traffic_class: None,

@@ -5,8 +5,8 @@
 #![allow(clippy::disallowed_methods, clippy::print_stdout, clippy::unwrap_used)]
 
 use evergate_esp::{
-    AHEAD, Action, Encryption, Entry, HEADROOM, InboundSa, Key, OutboundSa, ReplayWindow, Sad,
-    Selectors, Spd, TAILROOM, packet, protocol, spi_of,
+    AHEAD, Encryption, HEADROOM, InboundSa, Key, OutboundSa, ReplayWindow, Sad, Selectors, Spd,
+    SpdAction, SpdEntry, TAILROOM, packet, protocol, spi_of,
 };
 use evergate_model::selector::TrafficSelector;
 use std::{
@@ -72,7 +72,7 @@ impl Plane {
         });
         pair.outbound.extend(1..u64::MAX).unwrap();
         self.sad.insert(spi(n), Arc::clone(&pair));
-        let mut entry = Entry::new(u64::MAX - u64::from(n), Action::Protect, 0, selectors);
+        let mut entry = SpdEntry::new(u64::MAX - u64::from(n), SpdAction::Protect, 0, selectors);
         entry.add(pair, true);
         self.spd.insert(entry);
     }

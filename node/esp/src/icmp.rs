@@ -3,7 +3,7 @@
 
 use crate::{
     checksum::checksum,
-    packet::{self, Fragment, Inner, PacketSelectors},
+    packet::{self, Fragment, InnerPacket, PacketSelectors},
 };
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -57,7 +57,7 @@ pub fn too_big(packet: &[u8], mtu: usize, source: IpAddr) -> Option<Vec<u8>> {
 ///
 /// `None` if the packet is not an ICMP error, is a fragment, is not addressed to the quoted
 /// packet's sender, or quotes too little.
-pub fn answers(packet: &[u8], inner: &Inner) -> Option<PacketSelectors> {
+pub fn reply_selectors(packet: &[u8], inner: &InnerPacket) -> Option<PacketSelectors> {
     let (type_and_code, _) = inner.selectors.ports?;
     let is_error = match inner.selectors.protocol {
         // Unreachable, source quench, time exceeded, parameter problem.
@@ -90,7 +90,7 @@ pub fn answers(packet: &[u8], inner: &Inner) -> Option<PacketSelectors> {
 }
 
 /// Whether the packet is an ICMP error or redirect, or an ICMP message of which we cannot tell.
-fn is_icmp_error(inner: &Inner) -> bool {
+fn is_icmp_error(inner: &InnerPacket) -> bool {
     let kind = inner
         .selectors
         .ports

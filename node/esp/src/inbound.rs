@@ -2,14 +2,14 @@
 
 use crate::{
     ESP_HEADER_LEN, Key, ReplayWindow, Replayed, Selectors, outbound::Aad, packet::PacketSelectors,
-    protocol, selector::First, table::Table,
+    protocol, selector::FirstSelectorPair, table::RcuTable,
 };
-use evergate_crypto::prefetch_some;
+use evergate_crypto::prefetch_prefix;
 use std::{mem::offset_of, ops::Range, sync::Arc};
 
 /// The reason an ESP packet was dropped. The caller counts drops.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum OpenError {
+pub enum EspOpenError {
     /// The packet is too short or has a different SPI.
     #[error("the packet is malformed")]
     Malformed,
@@ -26,7 +26,7 @@ pub enum OpenError {
 
 /// The result of opening an ESP packet.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Opened {
+pub struct OpenedPacket {
     /// The payload type: [`protocol::IPV4`], [`protocol::IPV6`], or [`protocol::NO_NEXT_HEADER`].
     pub next_header: u8,
     /// The payload's range in the buffer.
@@ -35,7 +35,7 @@ pub struct Opened {
     pub seq: u64,
 }
 
-impl Opened {
+impl OpenedPacket {
     /// Whether this is a dummy packet, to be dropped silently (RFC 4303 §2.6).
     pub fn is_dummy(&self) -> bool {
         self.next_header == protocol::NO_NEXT_HEADER
@@ -50,7 +50,7 @@ pub struct InboundSa {
     esn: bool,
     key: Key,
     /// The first selector pair, which most packets match.
-    first: Option<First>,
+    first: Option<FirstSelectorPair>,
     selectors: Arc<Selectors>,
     /// Placed last because it is large.
     window: ReplayWindow,
@@ -71,7 +71,7 @@ impl InboundSa {
             spi,
             esn,
             key,
-            first: First::of(&selectors),
+            first: FirstSelectorPair::of(&selectors),
             selectors,
             window,
         }
@@ -116,7 +116,7 @@ impl InboundSa {
 
     /// Prefetches the fields that every packet needs.
     pub fn fetch(&self) {
-        prefetch_some(self, offset_of!(Self, window) + ReplayWindow::EDGES_LEN);
+        prefetch_prefix(self, offset_of!(Self, window) + ReplayWindow::EDGES_LEN);
     }
 
     /// Prefetches the remaining data needed to open a packet. A CPU can load this for several SAs
@@ -129,16 +129,16 @@ impl InboundSa {
     /// Opens an ESP packet (from its SPI on, without a UDP header) in place.
     ///
     /// # Errors
-    /// See [`OpenError`].
-    pub fn open(&self, packet: &mut [u8]) -> Result<Opened, OpenError> {
-        let shape = self.key.shape();
-        let parsed = Parsed::new(packet).filter(|parsed| parsed.spi == self.spi);
-        let parsed = parsed.ok_or(OpenError::Malformed)?;
+    /// See [`EspOpenError`].
+    pub fn open(&self, packet: &mut [u8]) -> Result<OpenedPacket, EspOpenError> {
+        let shape = self.key.lengths();
+        let parsed = EspHeader::new(packet).filter(|parsed| parsed.spi == self.spi);
+        let parsed = parsed.ok_or(EspOpenError::Malformed)?;
         let head_len = ESP_HEADER_LEN + shape.iv_len;
         let text_len = packet.len().checked_sub(head_len + shape.icv_len);
-        let text_len = text_len.ok_or(OpenError::Malformed)?;
+        let text_len = text_len.ok_or(EspOpenError::Malformed)?;
         if text_len < 2 || text_len & (shape.block - 1) != 0 {
-            return Err(OpenError::Malformed);
+            return Err(EspOpenError::Malformed);
         }
         let seq = self.check(parsed.low)?;
         let aad = Aad::new(self.spi, seq, self.esn);
@@ -146,11 +146,11 @@ impl InboundSa {
         let (iv, sealed) = rest.split_at_mut(shape.iv_len);
         self.key
             .open(seq, &aad.associated(header), iv, sealed)
-            .map_err(|_| OpenError::Integrity)?;
+            .map_err(|_| EspOpenError::Integrity)?;
         // Another thread may have accepted a duplicate meanwhile, so the window checks again.
         self.window.update(seq)?;
-        let (payload_len, next_header) = strip(&sealed[..text_len]).ok_or(OpenError::Padding)?;
-        Ok(Opened {
+        let (payload_len, next_header) = strip(&sealed[..text_len]).ok_or(EspOpenError::Padding)?;
+        Ok(OpenedPacket {
             next_header,
             payload: head_len..head_len + payload_len,
             seq,
@@ -171,12 +171,12 @@ impl InboundSa {
 }
 
 /// The ESP header.
-struct Parsed {
+struct EspHeader {
     spi: u32,
     low: u32,
 }
 
-impl Parsed {
+impl EspHeader {
     fn new(packet: &[u8]) -> Option<Self> {
         let (spi, rest) = packet.split_first_chunk()?;
         let (low, _) = rest.split_first_chunk()?;
@@ -204,13 +204,13 @@ pub const AHEAD: usize = 32;
 
 /// Inbound SAs by SPI, with lock-free lookup. `S` is the data plane's per-SA state.
 pub struct Sad<S = InboundSa> {
-    by_spi: Table<(u32, Arc<S>)>,
+    by_spi: RcuTable<(u32, Arc<S>)>,
 }
 
 impl<S> Default for Sad<S> {
     fn default() -> Self {
         Self {
-            by_spi: Table::default(),
+            by_spi: RcuTable::default(),
         }
     }
 }

@@ -30,7 +30,8 @@ pub mod tunnel;
 pub mod udp;
 
 pub use evergate_crypto::{
-    Cipher, Encryption, Integrity, Key, KeyError, MAX_ICV_LEN, MAX_IV_LEN, prefetch, prefetch_some,
+    Cipher, Encryption, Integrity, Key, KeyMaterialError, MAX_ICV_LEN, MAX_IV_LEN, prefetch,
+    prefetch_prefix,
 };
 pub use inbound::*;
 pub use outbound::*;

@@ -48,7 +48,7 @@ pub fn clamp(packet: &mut [u8], mtu: usize) -> bool {
 }
 
 /// Whether the packet is a TCP SYN, which [`clamp`] may change.
-pub fn concerns(packet: &[u8], inner: &packet::Inner) -> bool {
+pub fn is_syn(packet: &[u8], inner: &packet::InnerPacket) -> bool {
     inner.selectors.protocol == TCP
         && inner.fragment != Fragment::Later
         && packet

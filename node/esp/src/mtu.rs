@@ -4,14 +4,14 @@ use crate::{Cipher, ESP_HEADER_LEN, alignment};
 
 /// The family of the outer header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Family {
+pub enum OuterFamily {
     /// IPv4, without options.
     V4,
     /// IPv6, without extension headers.
     V6,
 }
 
-impl Family {
+impl OuterFamily {
     /// Length of the outer IP header in bytes.
     pub fn header_len(self) -> usize {
         match self {
@@ -23,7 +23,7 @@ impl Family {
 
 /// The largest inner packet that fits into `path_mtu` bytes, with the outer IP header and, if
 /// `udp`, RFC 3948 encapsulation. 0 if nothing fits.
-pub fn max_inner(path_mtu: usize, cipher: Cipher, outer: Family, udp: bool) -> usize {
+pub fn max_inner(path_mtu: usize, cipher: Cipher, outer: OuterFamily, udp: bool) -> usize {
     let fixed = outer.header_len()
         + if udp { 8 } else { 0 }
         + ESP_HEADER_LEN
@@ -59,7 +59,7 @@ mod tests {
             Encryption::ChaCha20Poly1305Iiv.into(),
             CBC,
         ] {
-            for outer in [Family::V4, Family::V6] {
+            for outer in [OuterFamily::V4, OuterFamily::V6] {
                 for udp in [false, true] {
                     let on_wire = |inner| {
                         outer.header_len() + if udp { 8 } else { 0 } + esp_len(inner, cipher)
@@ -77,12 +77,12 @@ mod tests {
     #[test]
     fn known_values() {
         let gcm = Encryption::AesGcm16 { key_bits: 128 }.into();
-        assert_eq!(max_inner(1500, gcm, Family::V4, false), 1446);
-        assert_eq!(max_inner(1500, gcm, Family::V4, true), 1438);
-        assert_eq!(max_inner(1500, gcm, Family::V6, false), 1426);
+        assert_eq!(max_inner(1500, gcm, OuterFamily::V4, false), 1446);
+        assert_eq!(max_inner(1500, gcm, OuterFamily::V4, true), 1438);
+        assert_eq!(max_inner(1500, gcm, OuterFamily::V6, false), 1426);
         let iiv = Encryption::AesGcm16Iiv { key_bits: 128 }.into();
-        assert_eq!(max_inner(1500, iiv, Family::V4, false), 1454);
-        assert_eq!(max_inner(1500, CBC, Family::V4, false), 1438);
-        assert_eq!(max_inner(50, gcm, Family::V6, true), 0);
+        assert_eq!(max_inner(1500, iiv, OuterFamily::V4, false), 1454);
+        assert_eq!(max_inner(1500, CBC, OuterFamily::V4, false), 1438);
+        assert_eq!(max_inner(50, gcm, OuterFamily::V6, true), 0);
     }
 }

@@ -4,12 +4,12 @@ use crate::{
     ESP_HEADER_LEN, Exhausted, Key, RangeError, SequenceNumber, SequenceNumbers, alignment,
     sequence::Allocator,
 };
-use evergate_crypto::{Associated, prefetch_some};
+use evergate_crypto::{AssociatedData, prefetch_prefix};
 use std::{mem::offset_of, ops::Range};
 
 /// A failure to seal a packet. The cause is always the caller's buffer, never the packet's content.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum SealError {
+pub enum EspSealError {
     /// The buffer lacks [`HEADROOM`](crate::HEADROOM) or [`TAILROOM`](crate::TAILROOM), or the
     /// range of the inner packet is not inside it.
     #[error("the buffer has no room for the ESP header or trailer")]
@@ -40,7 +40,7 @@ impl OutboundSa {
 
     /// Prefetches the fields that every packet needs.
     pub fn fetch(&self) {
-        prefetch_some(self, offset_of!(Self, sequence) + Allocator::HOT_LEN);
+        prefetch_prefix(self, offset_of!(Self, sequence) + Allocator::HOT_LEN);
     }
 
     /// Prefetches the remaining data needed to seal a packet, like
@@ -83,7 +83,7 @@ impl OutboundSa {
 
     /// Bytes of an ESP packet of this SA before the inner packet: header and IV.
     pub fn head_len(&self) -> usize {
-        ESP_HEADER_LEN + self.key.shape().iv_len
+        ESP_HEADER_LEN + self.key.lengths().iv_len
     }
 
     /// Queues a reserved half-open range (`start` included, `end` excluded) after the existing
@@ -126,7 +126,7 @@ impl OutboundSa {
         next_header: u8,
         buf: &mut [u8],
         inner: Range<usize>,
-    ) -> Result<Range<usize>, SealError> {
+    ) -> Result<Range<usize>, EspSealError> {
         // The IV is a function of key and sequence number, and each number is taken once (RFC 4106
         // §3.1).
         self.seal_numbered(seq.get(), seq.get(), next_header, buf, inner)
@@ -140,19 +140,22 @@ impl OutboundSa {
         next_header: u8,
         buf: &mut [u8],
         inner: Range<usize>,
-    ) -> Result<Range<usize>, SealError> {
-        let shape = self.key.shape();
+    ) -> Result<Range<usize>, EspSealError> {
+        let shape = self.key.lengths();
         let head_len = self.head_len();
-        let start = inner.start.checked_sub(head_len).ok_or(SealError::NoRoom)?;
+        let start = inner
+            .start
+            .checked_sub(head_len)
+            .ok_or(EspSealError::NoRoom)?;
         let inner_len = inner
             .end
             .checked_sub(inner.start)
-            .ok_or(SealError::NoRoom)?;
+            .ok_or(EspSealError::NoRoom)?;
         // As `next_multiple_of`, without a division.
         let mask = alignment(shape.block) - 1;
         let text_len = (inner_len + 2 + mask) & !mask;
         let end = inner.start + text_len + shape.icv_len;
-        let packet = buf.get_mut(start..end).ok_or(SealError::NoRoom)?;
+        let packet = buf.get_mut(start..end).ok_or(EspSealError::NoRoom)?;
 
         let (header, rest) = packet.split_at_mut(ESP_HEADER_LEN);
         let (iv, rest) = rest.split_at_mut(shape.iv_len);
@@ -204,9 +207,9 @@ impl Aad {
     }
 
     /// `header` is the ESP header as it is on the wire.
-    pub(crate) fn associated<'a>(&'a self, header: &'a [u8]) -> Associated<'a> {
+    pub(crate) fn associated<'a>(&'a self, header: &'a [u8]) -> AssociatedData<'a> {
         let esn = self.len == self.bytes.len();
-        Associated {
+        AssociatedData {
             aead: &self.bytes[..self.len],
             before: header,
             after: if esn { &self.high } else { &[] },

@@ -30,7 +30,7 @@ pub enum Fragment {
 
 /// An inner packet, parsed as far as we need it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Inner {
+pub struct InnerPacket {
     /// The fields that policy matches on.
     pub selectors: PacketSelectors,
     /// Length in bytes according to the IP header. Trailing bytes in the buffer are not part of the
@@ -89,7 +89,7 @@ const DESTINATION_OPTIONS: u8 = 60;
 ///
 /// # Errors
 /// See [`PacketError`].
-pub fn parse(packet: &[u8]) -> Result<Inner, PacketError> {
+pub fn parse(packet: &[u8]) -> Result<InnerPacket, PacketError> {
     match packet.first().ok_or(PacketError::Truncated)? >> 4 {
         4 => parse_v4(packet),
         6 => parse_v6(packet),
@@ -123,7 +123,7 @@ pub fn set_traffic_class(packet: &mut [u8], traffic_class: u8) {
     }
 }
 
-fn parse_v4(packet: &[u8]) -> Result<Inner, PacketError> {
+fn parse_v4(packet: &[u8]) -> Result<InnerPacket, PacketError> {
     let header: &[u8; 20] = packet.first_chunk().ok_or(PacketError::Truncated)?;
     let header_len = usize::from(header[0] & 0x0f) * 4;
     let total_len = usize::from(u16_at(header, 2));
@@ -154,7 +154,7 @@ fn parse_v4(packet: &[u8]) -> Result<Inner, PacketError> {
         protocol,
         ports: ports(protocol, fragment, upper),
     };
-    Ok(Inner {
+    Ok(InnerPacket {
         selectors,
         total_len,
         upper_offset: header_len,
@@ -165,7 +165,7 @@ fn parse_v4(packet: &[u8]) -> Result<Inner, PacketError> {
     })
 }
 
-fn parse_v6(packet: &[u8]) -> Result<Inner, PacketError> {
+fn parse_v6(packet: &[u8]) -> Result<InnerPacket, PacketError> {
     let header: &[u8; 40] = packet.first_chunk().ok_or(PacketError::Truncated)?;
     let total_len = header.len() + usize::from(u16_at(header, 4));
     let packet = packet.get(..total_len).ok_or(PacketError::Truncated)?;
@@ -184,7 +184,7 @@ fn parse_v6(packet: &[u8]) -> Result<Inner, PacketError> {
         protocol: walked.protocol,
         ports: ports(walked.protocol, walked.fragment, &packet[walked.offset..]),
     };
-    Ok(Inner {
+    Ok(InnerPacket {
         selectors,
         total_len,
         upper_offset: walked.offset,

@@ -8,12 +8,12 @@
 use std::{net::IpAddr, sync::Arc};
 
 /// A tree or subtree.
-pub(crate) type Tree = Option<Arc<Node>>;
+pub(crate) type Tree = Option<Arc<TrieNode>>;
 
 /// A prefix or a branch point.
 #[derive(Debug)]
-pub(crate) struct Node {
-    at: Place,
+pub(crate) struct TrieNode {
+    at: PrefixBits,
     /// The other side's prefix lengths used with this prefix, sorted and reference-counted.
     others: Arc<[(u32, usize)]>,
     below: [Tree; 2],
@@ -21,12 +21,12 @@ pub(crate) struct Node {
 
 /// The leading bits of an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Place {
+pub(crate) struct PrefixBits {
     bits: u128,
     len: u32,
 }
 
-impl Place {
+impl PrefixBits {
     /// Takes the first `len` bits of an address. The remaining bits must be zero.
     pub(crate) fn new(address: IpAddr, len: u32) -> Self {
         let bits = bits(address);
@@ -58,7 +58,7 @@ fn bits(address: IpAddr) -> u128 {
 }
 
 /// Visits all prefixes containing an address, widest first, once for each length of the other side.
-pub(crate) fn around(tree: &Tree, address: IpAddr, mut show: impl FnMut(u32, u32)) {
+pub(crate) fn around(tree: &Tree, address: IpAddr, mut visit: impl FnMut(u32, u32)) {
     let address = bits(address);
     let mut next = tree.as_deref();
     while let Some(node) = next {
@@ -67,7 +67,7 @@ pub(crate) fn around(tree: &Tree, address: IpAddr, mut show: impl FnMut(u32, u32
             return;
         }
         for (other, _) in node.others.iter() {
-            show(node.at.len, *other);
+            visit(node.at.len, *other);
         }
         // A full-length prefix has no children.
         next = match node.at.len {
@@ -78,8 +78,8 @@ pub(crate) fn around(tree: &Tree, address: IpAddr, mut show: impl FnMut(u32, u32
 }
 
 /// Returns the tree with a prefix and a length of the other side added.
-pub(crate) fn with(tree: &Tree, at: Place, other: u32) -> Arc<Node> {
-    let leaf = || Node {
+pub(crate) fn with(tree: &Tree, at: PrefixBits, other: u32) -> Arc<TrieNode> {
+    let leaf = || TrieNode {
         at,
         others: Arc::new([(other, 1)]),
         below: [None, None],
@@ -98,7 +98,7 @@ pub(crate) fn with(tree: &Tree, at: Place, other: u32) -> Arc<Node> {
     } else if common == at {
         leaf()
     } else {
-        let mut parting = Node {
+        let mut parting = TrieNode {
             at: common,
             others: Arc::new([]),
             below: [None, None],
@@ -113,7 +113,7 @@ pub(crate) fn with(tree: &Tree, at: Place, other: u32) -> Arc<Node> {
 }
 
 /// Returns the tree with one such entry removed. A missing entry is ignored.
-pub(crate) fn without(tree: &Tree, at: Place, other: u32) -> Tree {
+pub(crate) fn without(tree: &Tree, at: PrefixBits, other: u32) -> Tree {
     let node = tree.as_ref()?;
     let new = if node.at == at {
         node.with_others(discounted(&node.others, other))
@@ -132,7 +132,7 @@ pub(crate) fn without(tree: &Tree, at: Place, other: u32) -> Tree {
     }
 }
 
-impl Node {
+impl TrieNode {
     fn with_others(&self, others: Arc<[(u32, usize)]>) -> Self {
         Self {
             at: self.at,

@@ -5,7 +5,7 @@
 
 use crate::{
     checksum,
-    packet::{Fragment, Inner},
+    packet::{Fragment, InnerPacket},
 };
 use std::{collections::VecDeque, net::IpAddr};
 
@@ -22,7 +22,7 @@ const FRAGMENT: u8 = 44;
 
 /// The key shared by all fragments of a packet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Name {
+struct ReassemblyKey {
     source: IpAddr,
     destination: IpAddr,
     id: u32,
@@ -30,8 +30,8 @@ struct Name {
 }
 
 /// A parsed fragment.
-struct Part<'a> {
-    name: Name,
+struct IpFragment<'a> {
+    key: ReassemblyKey,
     /// Offset of its bytes in the whole payload.
     offset: usize,
     more: bool,
@@ -40,7 +40,7 @@ struct Part<'a> {
 
 /// A partly reassembled packet.
 struct Unfinished {
-    name: Name,
+    key: ReassemblyKey,
     /// Header and payload so far.
     packet: Vec<u8>,
     header_len: usize,
@@ -48,7 +48,7 @@ struct Unfinished {
 
 /// The outcome of adding a fragment.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Added {
+pub enum ReassemblyOutcome {
     /// More fragments are needed.
     Waits,
     /// The packet is complete.
@@ -65,71 +65,71 @@ pub struct Reassembler {
 
 impl Reassembler {
     /// Whether a fragment belongs to a packet whose first fragment was added.
-    pub fn waits_for(&self, packet: &[u8], inner: &Inner) -> bool {
+    pub fn waits_for(&self, packet: &[u8], inner: &InnerPacket) -> bool {
         inner.fragment == Fragment::Later
-            && part(packet, inner).is_some_and(|part| self.position(&part.name).is_some())
+            && parse_fragment(packet, inner).is_some_and(|part| self.position(&part.key).is_some())
     }
 
     /// Adds a fragment. Also returns whether another packet was evicted.
-    pub fn add(&mut self, packet: &[u8], inner: &Inner) -> (Added, bool) {
-        let Some(part) = part(packet, inner) else {
-            return (Added::Lost, false);
+    pub fn add(&mut self, packet: &[u8], inner: &InnerPacket) -> (ReassemblyOutcome, bool) {
+        let Some(part) = parse_fragment(packet, inner) else {
+            return (ReassemblyOutcome::Lost, false);
         };
-        let at = self.position(&part.name);
+        let at = self.position(&part.key);
         if part.offset == 0 {
             let given_up = self.begin(packet, &part, at);
-            return (Added::Waits, given_up);
+            return (ReassemblyOutcome::Waits, given_up);
         }
         let Some(mut before) = at.and_then(|at| self.unfinished.remove(at)) else {
-            return (Added::Lost, false);
+            return (ReassemblyOutcome::Lost, false);
         };
         let so_far = before.packet.len() - before.header_len;
         if part.offset != so_far || before.packet.len() + part.bytes.len() > MAX_LEN {
-            return (Added::Lost, false);
+            return (ReassemblyOutcome::Lost, false);
         }
         before.packet.extend_from_slice(part.bytes);
         if part.more {
             self.unfinished.push_back(before);
-            return (Added::Waits, false);
+            return (ReassemblyOutcome::Waits, false);
         }
         finish(&mut before.packet, before.header_len);
-        (Added::Whole(before.packet), false)
+        (ReassemblyOutcome::Whole(before.packet), false)
     }
 
     /// Starts a packet from its first fragment.
-    fn begin(&mut self, packet: &[u8], part: &Part<'_>, before: Option<usize>) -> bool {
+    fn begin(&mut self, packet: &[u8], part: &IpFragment<'_>, before: Option<usize>) -> bool {
         let stale = before.and_then(|at| self.unfinished.remove(at)).is_some();
         let full = self.unfinished.len() >= UNFINISHED && self.unfinished.pop_front().is_some();
-        let (header_len, protocol_at) = match part.name.source {
+        let (header_len, protocol_at) = match part.key.source {
             IpAddr::V4(_) => (IPV4_HEADER_LEN, 9),
             IpAddr::V6(_) => (IPV6_HEADER_LEN, 6),
         };
         let mut whole = packet[..header_len].to_vec();
-        whole[protocol_at] = part.name.protocol;
+        whole[protocol_at] = part.key.protocol;
         whole.extend_from_slice(part.bytes);
         self.unfinished.push_back(Unfinished {
-            name: part.name,
+            key: part.key,
             packet: whole,
             header_len,
         });
         stale || full
     }
 
-    fn position(&self, name: &Name) -> Option<usize> {
-        self.unfinished.iter().position(|u| u.name == *name)
+    fn position(&self, key: &ReassemblyKey) -> Option<usize> {
+        self.unfinished.iter().position(|u| u.key == *key)
     }
 }
 
 /// Parses a fragment that has no IPv4 options and no extension header except the fragment header.
-fn part<'a>(packet: &'a [u8], inner: &Inner) -> Option<Part<'a>> {
+fn parse_fragment<'a>(packet: &'a [u8], inner: &InnerPacket) -> Option<IpFragment<'a>> {
     let packet = packet.get(..inner.total_len)?;
     let (source, destination) = (inner.selectors.source, inner.selectors.destination);
     let word = |at: usize| Some(u16::from_be_bytes([*packet.get(at)?, *packet.get(at + 1)?]));
     if source.is_ipv4() {
         let flags = word(6)?;
         let bytes = packet.get(IPV4_HEADER_LEN..)?;
-        return (packet[0] == 0x45).then_some(Part {
-            name: Name {
+        return (packet[0] == 0x45).then_some(IpFragment {
+            key: ReassemblyKey {
                 source,
                 destination,
                 id: word(4)?.into(),
@@ -145,8 +145,8 @@ fn part<'a>(packet: &'a [u8], inner: &Inner) -> Option<Part<'a>> {
         .split_first_chunk::<FRAGMENT_HEADER_LEN>()?;
     let &[protocol, _, high, low, a, b, c, d] = header;
     let field = u16::from_be_bytes([high, low]);
-    (packet[6] == FRAGMENT).then_some(Part {
-        name: Name {
+    (packet[6] == FRAGMENT).then_some(IpFragment {
+        key: ReassemblyKey {
             source,
             destination,
             id: u32::from_be_bytes([a, b, c, d]),

@@ -35,14 +35,14 @@ pub struct ReplayWindow {
     right_edge: AtomicU64,
     /// All numbers up to this one are rejected.
     floor: AtomicU64,
-    ring: Ring,
+    ring: ReplayRing,
 }
 
 /// Sequence numbers per word.
 const BLOCK: u64 = 32;
 /// Words in a default-size window: one more than its size in blocks, because it may start
 /// mid-block.
-const USUAL: usize = ReplayWindow::DEFAULT_SIZE / 32 + 1;
+const INLINE_WORDS: usize = ReplayWindow::DEFAULT_SIZE / 32 + 1;
 
 /// The words of a window. The default size is stored inline to avoid a cache miss.
 #[derive(Debug)]
@@ -50,14 +50,14 @@ const USUAL: usize = ReplayWindow::DEFAULT_SIZE / 32 + 1;
     clippy::large_enum_variant,
     reason = "the large one is the usual one, and to be where it is"
 )]
-enum Ring {
-    Usual([AtomicU64; USUAL]),
+enum ReplayRing {
+    Usual([AtomicU64; INLINE_WORDS]),
     Other(Box<[AtomicU64]>),
 }
 
-impl Ring {
+impl ReplayRing {
     fn new(words: usize) -> Self {
-        if words == USUAL {
+        if words == INLINE_WORDS {
             return Self::Usual(std::array::from_fn(|_| AtomicU64::new(0)));
         }
         Self::Other((0..words).map(|_| AtomicU64::new(0)).collect())
@@ -74,7 +74,7 @@ impl Ring {
     fn word(&self, block: u64) -> &AtomicU64 {
         // The constant length avoids a division.
         let (words, place) = match self {
-            Self::Usual(words) => (&words[..], block % USUAL as u64),
+            Self::Usual(words) => (&words[..], block % INLINE_WORDS as u64),
             Self::Other(words) => (&words[..], block % words.len() as u64),
         };
         &words[usize::try_from(place).expect("below the length")]
@@ -112,7 +112,7 @@ impl ReplayWindow {
         Self {
             right_edge: AtomicU64::new(0),
             floor: AtomicU64::new(0),
-            ring: Ring::new(usize::try_from(blocks).expect("the size is bounded") + 1),
+            ring: ReplayRing::new(usize::try_from(blocks).expect("the size is bounded") + 1),
         }
     }
 

@@ -1,12 +1,12 @@
 //! GSO packets: several segments of one flow under one header, as exchanged with the kernel (TSO,
 //! USO and GRO).
 //!
-//! They never leave this host. [`Segments`] splits one into ordinary packets, and [`Large`]
+//! They never leave this host. [`Segments`] splits one into ordinary packets, and [`Coalescer`]
 //! coalesces packets into one.
 
 use crate::{
     checksum::{checksum, fold, sum},
-    packet::{Fragment, Inner},
+    packet::{Fragment, InnerPacket},
     protocol,
 };
 use std::ops::Range;
@@ -28,14 +28,14 @@ const MAX_LEN: usize = 65_535;
 
 /// The protocol of the segments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum GsoKind {
     /// Consecutive TCP segments.
     Tcp,
     /// UDP datagrams of one flow.
     Udp,
 }
 
-impl Kind {
+impl GsoKind {
     /// Returns the checksum's offset in the upper-layer header, in bytes.
     pub fn checksum_offset(self) -> usize {
         match self {
@@ -56,17 +56,17 @@ impl Kind {
 /// The packet is not a valid GSO packet of the stated kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the headers of a GSO packet do not match its type")]
-pub struct NotLarge;
+pub struct InvalidGso;
 
 /// Computes an offloaded checksum over the bytes from `start` on. Stores it `offset` bytes after
 /// `start`, in the field that holds the pseudo-header sum (RFC 9293 §3.1, RFC 768).
 ///
 /// # Errors
 /// If that field is outside the packet.
-pub fn complete_checksum(packet: &mut [u8], start: usize, offset: usize) -> Result<(), NotLarge> {
-    let covered = packet.get_mut(start..).ok_or(NotLarge)?;
+pub fn complete_checksum(packet: &mut [u8], start: usize, offset: usize) -> Result<(), InvalidGso> {
+    let covered = packet.get_mut(start..).ok_or(InvalidGso)?;
     if offset.checked_add(2).is_none_or(|end| end > covered.len()) {
-        return Err(NotLarge);
+        return Err(InvalidGso);
     }
     let check = !sum(covered);
     // In UDP zero means no checksum; in TCP both forms of zero are equivalent.
@@ -79,7 +79,7 @@ pub fn complete_checksum(packet: &mut [u8], start: usize, offset: usize) -> Resu
 #[derive(Clone, Copy, Debug)]
 pub struct Segments<'p> {
     packet: &'p [u8],
-    kind: Kind,
+    kind: GsoKind,
     ipv4: bool,
     upper: usize,
     header_len: usize,
@@ -94,13 +94,18 @@ impl<'p> Segments<'p> {
     ///
     /// # Errors
     /// If the headers are missing or `size` is zero.
-    pub fn new(packet: &'p [u8], inner: &Inner, kind: Kind, size: usize) -> Result<Self, NotLarge> {
+    pub fn new(
+        packet: &'p [u8],
+        inner: &InnerPacket,
+        kind: GsoKind,
+        size: usize,
+    ) -> Result<Self, InvalidGso> {
         let upper = inner.upper_offset;
-        let packet = packet.get(..inner.total_len).ok_or(NotLarge)?;
-        let header_len = upper + upper_header_len(packet, upper, kind).ok_or(NotLarge)?;
-        let same_kind = Kind::of(inner.selectors.protocol) == Some(kind);
+        let packet = packet.get(..inner.total_len).ok_or(InvalidGso)?;
+        let header_len = upper + upper_header_len(packet, upper, kind).ok_or(InvalidGso)?;
+        let same_kind = GsoKind::of(inner.selectors.protocol) == Some(kind);
         if !same_kind || size == 0 || header_len > packet.len() || inner.fragment != Fragment::No {
-            return Err(NotLarge);
+            return Err(InvalidGso);
         }
         let length = u64::from(!saturate(packet.len() - upper));
         let pseudo = u64::from(u16_at(packet, upper + kind.checksum_offset())) + length;
@@ -159,7 +164,7 @@ impl<'p> Segments<'p> {
         let upper_len = out.len() - self.upper;
         put_lengths(out, self.ipv4, self.upper, self.kind);
         let segment = &mut out[self.upper..];
-        if self.kind == Kind::Tcp {
+        if self.kind == GsoKind::Tcp {
             let sequence = u32_at(segment, 4).wrapping_add(low_half(i * self.size));
             segment[4..8].copy_from_slice(&sequence.to_be_bytes());
             if i > 0 {
@@ -179,8 +184,8 @@ impl<'p> Segments<'p> {
 /// Coalesces consecutive packets of one flow into a GSO packet. The first stays in place and
 /// supplies the headers.
 #[derive(Clone, Copy, Debug)]
-pub struct Large {
-    kind: Kind,
+pub struct Coalescer {
+    kind: GsoKind,
     ipv4: bool,
     upper: usize,
     header_len: usize,
@@ -195,10 +200,10 @@ pub struct Large {
     verified: bool,
 }
 
-impl Large {
+impl Coalescer {
     /// Starts from a first packet, if it can be coalesced.
-    pub fn begin(packet: &[u8], inner: &Inner) -> Option<Self> {
-        let kind = Kind::of(inner.selectors.protocol)?;
+    pub fn start(packet: &[u8], inner: &InnerPacket) -> Option<Self> {
+        let kind = GsoKind::of(inner.selectors.protocol)?;
         let upper = inner.upper_offset;
         let ipv4 = inner.selectors.source.is_ipv4();
         let plain = if ipv4 {
@@ -216,17 +221,17 @@ impl Large {
             .filter(|&len| len > 0)?;
         let mut next_sequence = 0;
         match kind {
-            Kind::Tcp if packet[upper + 13] & !PSH == ACK => {
+            GsoKind::Tcp if packet[upper + 13] & !PSH == ACK => {
                 next_sequence = u32_at(packet, upper + 4).wrapping_add(low_half(size));
             }
-            Kind::Udp if u16_at(packet, upper + 6) != 0 => {
+            GsoKind::Udp if u16_at(packet, upper + 6) != 0 => {
                 // Leave packets with bytes after the datagram alone.
                 let whole = usize::from(u16_at(packet, upper + 4)) == packet.len() - upper;
                 whole.then_some(())?;
             }
             _ => return None,
         }
-        let push = kind == Kind::Tcp && packet[upper + 13] & PSH != 0;
+        let push = kind == GsoKind::Tcp && packet[upper + 13] & PSH != 0;
         Some(Self {
             kind,
             ipv4,
@@ -243,7 +248,7 @@ impl Large {
     }
 
     /// The protocol of the segments.
-    pub fn kind(&self) -> Kind {
+    pub fn kind(&self) -> GsoKind {
         self.kind
     }
 
@@ -275,8 +280,13 @@ impl Large {
     /// Appends `packet` if it continues the flow and differs from `first` only in fields that
     /// segmentation can recreate. Returns the range of the payload to append. Verifies checksums,
     /// because the kernel skips that for a GSO packet.
-    pub fn follow(&mut self, first: &[u8], packet: &[u8], inner: &Inner) -> Option<Range<usize>> {
-        let next = Self::begin(packet, inner)?;
+    pub fn append(
+        &mut self,
+        first: &[u8],
+        packet: &[u8],
+        inner: &InnerPacket,
+    ) -> Option<Range<usize>> {
+        let next = Self::start(packet, inner)?;
         let fits = self.len + next.size <= MAX_LEN && self.count < MAX_SEGMENTS;
         let same = next.kind == self.kind
             && next.ipv4 == self.ipv4
@@ -315,8 +325,8 @@ impl Large {
         };
         let at = self.upper;
         let transport = match self.kind {
-            Kind::Udp => same(at..at + 4),
-            Kind::Tcp => {
+            GsoKind::Udp => same(at..at + 4),
+            GsoKind::Tcp => {
                 let sequence = self.header_len - at >= TCP_HEADER_LEN
                     && u32_at(packet, at + 4) == self.next_sequence;
                 // PSH may differ. The window must not, or an update would be lost.
@@ -342,9 +352,9 @@ impl Large {
             put_u16(first, 4, saturate(upper_len));
         }
         match self.kind {
-            Kind::Udp => put_u16(first, self.upper + 4, saturate(upper_len)),
-            Kind::Tcp if self.push => first[self.upper + 13] |= PSH,
-            Kind::Tcp => {}
+            GsoKind::Udp => put_u16(first, self.upper + 4, saturate(upper_len)),
+            GsoKind::Tcp if self.push => first[self.upper + 13] |= PSH,
+            GsoKind::Tcp => {}
         }
         put_u16(
             first,
@@ -355,16 +365,16 @@ impl Large {
 }
 
 /// Length of the TCP or UDP header, if it is there.
-fn upper_header_len(packet: &[u8], upper: usize, kind: Kind) -> Option<usize> {
+fn upper_header_len(packet: &[u8], upper: usize, kind: GsoKind) -> Option<usize> {
     let rest = packet.get(upper..)?;
     let len = match kind {
-        Kind::Tcp => {
+        GsoKind::Tcp => {
             rest.get(..TCP_HEADER_LEN)?;
             usize::from(rest[12] >> 4) * 4
         }
-        Kind::Udp => UDP_HEADER_LEN,
+        GsoKind::Udp => UDP_HEADER_LEN,
     };
-    let least = if kind == Kind::Tcp {
+    let least = if kind == GsoKind::Tcp {
         TCP_HEADER_LEN
     } else {
         UDP_HEADER_LEN
@@ -375,29 +385,29 @@ fn upper_header_len(packet: &[u8], upper: usize, kind: Kind) -> Option<usize> {
 /// Whether the checksum of TCP or UDP is right.
 fn is_valid(packet: &[u8], ipv4: bool, upper: usize) -> bool {
     let kind = match if ipv4 { packet[9] } else { packet[6] } {
-        protocol::TCP => Kind::Tcp,
-        _ => Kind::Udp,
+        protocol::TCP => GsoKind::Tcp,
+        _ => GsoKind::Udp,
     };
     let pseudo = pseudo_sum(packet, ipv4, kind, packet.len() - upper);
     checksum(&packet[upper..], pseudo) == 0
 }
 
 /// The sum of the pseudo-header (RFC 9293 §3.1, RFC 8200 §8.1), not folded.
-fn pseudo_sum(packet: &[u8], ipv4: bool, kind: Kind, upper_len: usize) -> u64 {
+fn pseudo_sum(packet: &[u8], ipv4: bool, kind: GsoKind, upper_len: usize) -> u64 {
     let addresses = if ipv4 {
         &packet[12..20]
     } else {
         &packet[8..40]
     };
     let protocol = match kind {
-        Kind::Tcp => protocol::TCP,
-        Kind::Udp => protocol::UDP,
+        GsoKind::Tcp => protocol::TCP,
+        GsoKind::Udp => protocol::UDP,
     };
     u64::from(sum(addresses)) + u64::from(protocol) + upper_len as u64
 }
 
 /// Writes the lengths into the headers of a packet that ends where `packet` does.
-fn put_lengths(packet: &mut [u8], ipv4: bool, upper: usize, kind: Kind) {
+fn put_lengths(packet: &mut [u8], ipv4: bool, upper: usize, kind: GsoKind) {
     let len = packet.len();
     if ipv4 {
         put_u16(packet, 2, saturate(len));
@@ -405,7 +415,7 @@ fn put_lengths(packet: &mut [u8], ipv4: bool, upper: usize, kind: Kind) {
     } else {
         put_u16(packet, 4, saturate(len - IPV6_HEADER_LEN));
     }
-    if kind == Kind::Udp {
+    if kind == GsoKind::Udp {
         put_u16(packet, upper + 4, saturate(len - upper));
     }
 }

@@ -41,12 +41,12 @@ impl Selectors {
 
 /// The first pair of [`Selectors`], stored inline to avoid following a pointer.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct First {
+pub(crate) struct FirstSelectorPair {
     local: TrafficSelector,
     remote: TrafficSelector,
 }
 
-impl First {
+impl FirstSelectorPair {
     pub(crate) fn of(selectors: &Selectors) -> Option<Self> {
         Some(Self {
             local: *selectors.local.first()?,

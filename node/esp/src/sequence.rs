@@ -99,11 +99,11 @@ pub(crate) struct Allocator {
     end: AtomicU64,
     /// One past the last number that can ever be given.
     space: u64,
-    waiting: Mutex<Waiting>,
+    waiting: Mutex<QueuedRanges>,
 }
 
 #[derive(Debug)]
-struct Waiting {
+struct QueuedRanges {
     ranges: VecDeque<Range<u64>>,
     /// The lowest allowed start of a new range.
     floor: u64,
@@ -118,7 +118,7 @@ impl Allocator {
             next: AtomicU64::new(0),
             end: AtomicU64::new(0),
             space: if esn { u64::MAX } else { END_32 },
-            waiting: Mutex::new(Waiting {
+            waiting: Mutex::new(QueuedRanges {
                 ranges: VecDeque::new(),
                 floor: 1,
             }),
@@ -233,7 +233,7 @@ impl Allocator {
     }
 
     /// Ignores poisoning: no operation on the ranges stops halfway.
-    fn lock(&self) -> MutexGuard<'_, Waiting> {
+    fn lock(&self) -> MutexGuard<'_, QueuedRanges> {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

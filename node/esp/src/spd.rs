@@ -2,10 +2,10 @@
 
 mod lengths;
 
-use crate::{AHEAD, OutboundSa, Selectors, packet::PacketSelectors, table::Table};
+use crate::{AHEAD, OutboundSa, Selectors, packet::PacketSelectors, table::RcuTable};
 use arc_swap::ArcSwap;
 use evergate_model::selector::TrafficSelector;
-use lengths::{FEW, Known, KnownLengths, Lengths, Pair, Prefix, Trees};
+use lengths::{FEW, LengthIndex, LengthIndexes, Lengths, Prefix, PrefixPair, Trees};
 use std::{
     collections::{HashMap, btree_map},
     fmt,
@@ -19,7 +19,7 @@ pub type PolicyId = u64;
 
 /// The action for packets that match a policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Action {
+pub enum SpdAction {
     /// Send through an SA, or drop.
     Protect,
     /// Send unprotected.
@@ -30,11 +30,11 @@ pub enum Action {
 
 /// A policy with its SAs. `S` is the data plane's state for an outbound SA.
 #[derive(Clone, Debug)]
-pub struct Entry<S = OutboundSa> {
+pub struct SpdEntry<S = OutboundSa> {
     /// The policy's id.
     pub id: PolicyId,
     /// The action for matching packets.
-    pub action: Action,
+    pub action: SpdAction,
     /// Lower values take precedence, as in the kernel. Ties go to the narrower selectors, then the
     /// lower id.
     pub priority: u32,
@@ -58,11 +58,11 @@ impl<S> Clone for Installed<S> {
     }
 }
 
-impl<S> Entry<S> {
+impl<S> SpdEntry<S> {
     /// A policy without SAs.
     pub fn new(
         id: PolicyId,
-        action: Action,
+        action: SpdAction,
         priority: u32,
         selectors: impl Into<Arc<Selectors>>,
     ) -> Self {
@@ -132,7 +132,7 @@ impl<S> Entry<S> {
 /// address. A peer's choice of selectors thus cannot slow down lookups for others.
 #[derive(Debug)]
 pub struct Spd<S = OutboundSa> {
-    entries: HashMap<PolicyId, Entry<S>>,
+    entries: HashMap<PolicyId, SpdEntry<S>>,
     rules: Arc<Policies<S>>,
     /// The pairs of prefix lengths in use, with their rule counts.
     v4: Lengths,
@@ -146,20 +146,20 @@ pub struct Spd<S = OutboundSa> {
 pub struct Policies<S = OutboundSa> {
     /// Rules by prefix, in order of precedence, so that the newest of several equal policies is
     /// cheapest to insert.
-    rules: Table<Rule<S>>,
-    lengths: ArcSwap<KnownLengths>,
+    rules: RcuTable<SpdRule<S>>,
+    lengths: ArcSwap<LengthIndexes>,
     /// Keyed, because peers influence selectors and must not be able to force collisions.
     hasher: RandomState,
 }
 
 /// The policy that a packet falls under.
 #[derive(Clone, Debug)]
-pub struct Found<S = OutboundSa> {
+pub struct SpdMatch<S = OutboundSa> {
     /// The policy's id.
     pub id: PolicyId,
     /// The action for the packet.
-    pub action: Action,
-    /// The SA to send with, see [`Entry::active`].
+    pub action: SpdAction,
+    /// The SA to send with, see [`SpdEntry::active`].
     pub sa: Option<Arc<S>>,
 }
 
@@ -171,16 +171,16 @@ fn pairs(selectors: &Selectors) -> impl Iterator<Item = (TrafficSelector, Traffi
 
 /// One selector pair of a policy, with everything a lookup needs.
 #[derive(Debug)]
-struct Rule<S> {
+struct SpdRule<S> {
     remote: TrafficSelector,
     local: TrafficSelector,
-    action: Action,
+    action: SpdAction,
     priority: u32,
     id: PolicyId,
     sa: Option<Arc<S>>,
 }
 
-impl<S> Clone for Rule<S> {
+impl<S> Clone for SpdRule<S> {
     fn clone(&self) -> Self {
         Self {
             sa: self.sa.clone(),
@@ -201,8 +201,8 @@ struct Rank {
     id: PolicyId,
 }
 
-impl<S> Rule<S> {
-    fn new(entry: &Entry<S>, local: TrafficSelector, remote: TrafficSelector) -> Self {
+impl<S> SpdRule<S> {
+    fn new(entry: &SpdEntry<S>, local: TrafficSelector, remote: TrafficSelector) -> Self {
         Self {
             remote,
             local,
@@ -231,8 +231,8 @@ impl<S> Rule<S> {
         }
     }
 
-    fn found(&self) -> Found<S> {
-        Found {
+    fn found(&self) -> SpdMatch<S> {
+        SpdMatch {
             id: self.id,
             action: self.action,
             sa: self.sa.clone(),
@@ -252,7 +252,7 @@ impl<S> Rule<S> {
 impl<S> Default for Policies<S> {
     fn default() -> Self {
         Self {
-            rules: Table::default(),
+            rules: RcuTable::default(),
             lengths: ArcSwap::default(),
             hasher: RandomState::new(),
         }
@@ -261,15 +261,15 @@ impl<S> Default for Policies<S> {
 
 impl<S> Policies<S> {
     /// The policy for a packet that we would send.
-    pub fn lookup(&self, packet: &PacketSelectors) -> Option<Found<S>> {
+    pub fn lookup(&self, packet: &PacketSelectors) -> Option<SpdMatch<S>> {
         let lengths = self.lengths.load();
         let lengths = match packet.destination {
             IpAddr::V4(_) => &lengths.v4,
             IpAddr::V6(_) => &lengths.v6,
         };
-        let mut best: Option<(Rank, Found<S>)> = None;
+        let mut best: Option<(Rank, SpdMatch<S>)> = None;
         lengths.around(packet.destination, |remote, local| {
-            let pair = Pair {
+            let pair = PrefixPair {
                 remote: Prefix::new(packet.destination, remote),
                 local: Prefix::new(packet.source, local),
             };
@@ -299,14 +299,14 @@ impl<S> Policies<S> {
                 IpAddr::V6(_) => &lengths.v6,
             };
             if let Some((remote, local)) = lengths.narrowest(packet.destination) {
-                hashes[count] = self.hash(&Pair {
+                hashes[count] = self.hash(&PrefixPair {
                     remote: Prefix::new(packet.destination, remote),
                     local: Prefix::new(packet.source, local),
                 });
                 count += 1;
             }
         }
-        let sa = |rule: &Rule<S>, look: &dyn Fn(&S)| rule.sa.as_deref().map(look);
+        let sa = |rule: &SpdRule<S>, look: &dyn Fn(&S)| rule.sa.as_deref().map(look);
         self.rules.look_ahead(
             &hashes[..count],
             |rule| _ = sa(rule, &fetch),
@@ -314,8 +314,8 @@ impl<S> Policies<S> {
         );
     }
 
-    fn hash(&self, pair: &Pair) -> u32 {
-        let Pair { remote, local } = pair;
+    fn hash(&self, pair: &PrefixPair) -> u32 {
+        let PrefixPair { remote, local } = pair;
         let lens = remote.len << 16 | local.len;
         let hash = match (remote.address, local.address) {
             (IpAddr::V4(r), IpAddr::V4(l)) => {
@@ -359,19 +359,19 @@ impl<S> Spd<S> {
     /// Adds a policy and returns the previous one with this id. That one is removed first, so
     /// lookups may briefly find neither. The cost is proportional to the product of the local and
     /// remote selector counts.
-    pub fn insert(&mut self, entry: Entry<S>) -> Option<Entry<S>> {
+    pub fn insert(&mut self, entry: SpdEntry<S>) -> Option<SpdEntry<S>> {
         let before = self.remove(entry.id);
         let mut added = Vec::new();
         for (remote, local) in pairs(&entry.selectors) {
-            let Some(pair) = Pair::covering(&remote, &local) else {
+            let Some(pair) = PrefixPair::covering(&remote, &local) else {
                 continue;
             };
             let (rules, hash) = (&self.rules.rules, self.rules.hash(&pair));
-            let is_there = |r: &Rule<S>| r.is(entry.id, &local, &remote).then_some(());
+            let is_there = |r: &SpdRule<S>| r.is(entry.id, &local, &remote).then_some(());
             if rules.find(hash, is_there).is_some() {
                 continue;
             }
-            let rule = Rule::new(&entry, local, remote);
+            let rule = SpdRule::new(&entry, local, remote);
             let rank = rule.rank();
             rules.insert_before(hash, rule, |other| other.rank() > rank);
             added.push(pair);
@@ -382,11 +382,11 @@ impl<S> Spd<S> {
     }
 
     /// Removes a policy.
-    pub fn remove(&mut self, id: PolicyId) -> Option<Entry<S>> {
+    pub fn remove(&mut self, id: PolicyId) -> Option<SpdEntry<S>> {
         let entry = self.entries.remove(&id)?;
         let mut removed = Vec::new();
         for (remote, local) in pairs(&entry.selectors) {
-            let Some(pair) = Pair::covering(&remote, &local) else {
+            let Some(pair) = PrefixPair::covering(&remote, &local) else {
                 continue;
             };
             let (rules, hash) = (&self.rules.rules, self.rules.hash(&pair));
@@ -398,12 +398,12 @@ impl<S> Spd<S> {
     }
 
     /// Updates the length index for added rules.
-    fn added(&mut self, pairs: &[Pair]) {
-        let mut news = false;
+    fn added(&mut self, pairs: &[PrefixPair]) {
+        let mut dirty = false;
         for pair in pairs {
             let count = self.lengths(pair).entry(pair.lens()).or_default();
             *count += 1;
-            news |= *count == 1;
+            dirty |= *count == 1;
         }
         let many = self.v4.len() > FEW || self.v6.len() > FEW;
         match &mut self.trees {
@@ -411,7 +411,7 @@ impl<S> Spd<S> {
             None if many => {
                 let mut trees = Trees::default();
                 self.rules.rules.for_each(|rule| {
-                    if let Some(pair) = Pair::covering(&rule.remote, &rule.local) {
+                    if let Some(pair) = PrefixPair::covering(&rule.remote, &rule.local) {
                         trees.add(&pair);
                     }
                 });
@@ -419,40 +419,40 @@ impl<S> Spd<S> {
             }
             None => {}
         }
-        if news || many {
-            self.tell_lengths();
+        if dirty || many {
+            self.publish_lengths();
         }
     }
 
     /// Updates the length index for removed rules.
-    fn removed(&mut self, pairs: &[Pair]) {
-        let mut news = self.v4.len() > FEW || self.v6.len() > FEW;
+    fn removed(&mut self, pairs: &[PrefixPair]) {
+        let mut dirty = self.v4.len() > FEW || self.v6.len() > FEW;
         for pair in pairs {
             if let btree_map::Entry::Occupied(mut count) = self.lengths(pair).entry(pair.lens()) {
                 *count.get_mut() -= 1;
                 if *count.get() == 0 {
                     count.remove();
-                    news = true;
+                    dirty = true;
                 }
             }
             if let Some(trees) = &mut self.trees {
                 trees.remove(pair);
             }
         }
-        if news {
-            self.tell_lengths();
+        if dirty {
+            self.publish_lengths();
         }
     }
 
-    fn tell_lengths(&self) {
+    fn publish_lengths(&self) {
         let trees = self.trees.as_ref();
-        self.rules.lengths.store(Arc::new(KnownLengths {
-            v4: Known::new(&self.v4, trees.map(|t| &t.v4)),
-            v6: Known::new(&self.v6, trees.map(|t| &t.v6)),
+        self.rules.lengths.store(Arc::new(LengthIndexes {
+            v4: LengthIndex::new(&self.v4, trees.map(|t| &t.v4)),
+            v6: LengthIndex::new(&self.v6, trees.map(|t| &t.v6)),
         }));
     }
 
-    fn lengths(&mut self, pair: &Pair) -> &mut Lengths {
+    fn lengths(&mut self, pair: &PrefixPair) -> &mut Lengths {
         match pair.remote.address {
             IpAddr::V4(_) => &mut self.v4,
             IpAddr::V6(_) => &mut self.v6,
@@ -460,13 +460,13 @@ impl<S> Spd<S> {
     }
 
     /// The policy with this id.
-    pub fn get(&self, id: PolicyId) -> Option<&Entry<S>> {
+    pub fn get(&self, id: PolicyId) -> Option<&SpdEntry<S>> {
         self.entries.get(&id)
     }
 
     /// Changes a policy's SAs and publishes the result. Returns `false` if there is no such policy
     /// or `change` returns `false`.
-    fn change(&mut self, id: PolicyId, change: impl FnOnce(&mut Entry<S>) -> bool) -> bool {
+    fn change(&mut self, id: PolicyId, change: impl FnOnce(&mut SpdEntry<S>) -> bool) -> bool {
         let Some(entry) = self.entries.get_mut(&id) else {
             return false;
         };
@@ -474,9 +474,9 @@ impl<S> Spd<S> {
         let changed = change(entry);
         if before.as_ref().map(Arc::as_ptr) != entry.active().map(Arc::as_ptr) {
             for (remote, local) in pairs(&entry.selectors) {
-                if let Some(pair) = Pair::covering(&remote, &local) {
-                    let rule = Rule::new(entry, local, remote);
-                    let is = |other: &Rule<S>| other.is(id, &local, &remote);
+                if let Some(pair) = PrefixPair::covering(&remote, &local) {
+                    let rule = SpdRule::new(entry, local, remote);
+                    let is = |other: &SpdRule<S>| other.is(id, &local, &remote);
                     self.rules.rules.replace(self.rules.hash(&pair), rule, is);
                 }
             }
@@ -503,7 +503,8 @@ impl<S> Spd<S> {
 
     /// Returns the highest-ranked policy with exactly these selectors.
     pub fn same(&self, selectors: &Selectors) -> Option<PolicyId> {
-        let pair = pairs(selectors).find_map(|(remote, local)| Pair::covering(&remote, &local))?;
+        let pair =
+            pairs(selectors).find_map(|(remote, local)| PrefixPair::covering(&remote, &local))?;
         self.rules.rules.find(self.rules.hash(&pair), |rule| {
             let entry = self.entries.get(&rule.id)?;
             (*entry.selectors == *selectors).then_some(rule.id)
@@ -522,12 +523,12 @@ impl<S> Spd<S> {
     }
 
     /// The policy for a packet that we would send.
-    pub fn lookup(&self, packet: &PacketSelectors) -> Option<Found<S>> {
+    pub fn lookup(&self, packet: &PacketSelectors) -> Option<SpdMatch<S>> {
         self.rules.lookup(packet)
     }
 
     /// All policies, in no particular order.
-    pub fn iter(&self) -> impl Iterator<Item = &Entry<S>> {
+    pub fn iter(&self) -> impl Iterator<Item = &SpdEntry<S>> {
         self.entries.values()
     }
 

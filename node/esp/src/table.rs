@@ -12,24 +12,24 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 const FIRST: usize = 64;
 
 /// Items by a hash, which the owner computes. One thread at a time changes it; the others read.
-pub(crate) struct Table<T> {
+pub(crate) struct RcuTable<T> {
     buckets: ArcSwap<Buckets<T>>,
     /// The number of items. Also serves as the writer lock.
     count: Mutex<usize>,
 }
 
 /// The buckets. Their number is a power of two.
-type Buckets<T> = Box<[ArcSwapOption<Node<T>>]>;
+type Buckets<T> = Box<[ArcSwapOption<ChainNode<T>>]>;
 
-struct Node<T> {
+struct ChainNode<T> {
     hash: u32,
     item: T,
     next: Chain<T>,
 }
 
-type Chain<T> = Option<Arc<Node<T>>>;
+type Chain<T> = Option<Arc<ChainNode<T>>>;
 
-impl<T> Drop for Node<T> {
+impl<T> Drop for ChainNode<T> {
     /// Drops iteratively, so that a long chain cannot overflow the stack.
     fn drop(&mut self) {
         let mut next = self.next.take();
@@ -39,7 +39,7 @@ impl<T> Drop for Node<T> {
     }
 }
 
-impl<T> Default for Table<T> {
+impl<T> Default for RcuTable<T> {
     fn default() -> Self {
         Self {
             buckets: ArcSwap::from_pointee(empty(FIRST)),
@@ -52,11 +52,11 @@ fn empty<T>(count: usize) -> Buckets<T> {
     (0..count).map(|_| ArcSwapOption::empty()).collect()
 }
 
-fn of<T>(buckets: &Buckets<T>, hash: u32) -> &ArcSwapOption<Node<T>> {
+fn of<T>(buckets: &Buckets<T>, hash: u32) -> &ArcSwapOption<ChainNode<T>> {
     &buckets[hash as usize & (buckets.len() - 1)]
 }
 
-impl<T: Clone> Table<T> {
+impl<T: Clone> RcuTable<T> {
     /// Calls `look` on the items in this hash's bucket and returns its first result that is not
     /// `None`.
     pub(crate) fn find<R>(&self, hash: u32, mut look: impl FnMut(&T) -> Option<R>) -> Option<R> {
@@ -114,7 +114,7 @@ impl<T: Clone> Table<T> {
     /// Inserts an item before the first one in its bucket that satisfies `before`, or else at the
     /// end.
     pub(crate) fn insert_before(&self, hash: u32, item: T, before: impl Fn(&T) -> bool) {
-        let mut count = self.changing();
+        let mut count = self.write_lock();
         if *count >= self.buckets.load().len() {
             self.grow();
         }
@@ -125,7 +125,7 @@ impl<T: Clone> Table<T> {
 
     /// Replaces the item that satisfies `is` and returns it. Does nothing if there is none.
     pub(crate) fn replace(&self, hash: u32, item: T, is: impl Fn(&T) -> bool) -> Option<T> {
-        let _count = self.changing();
+        let _count = self.write_lock();
         let (ahead, found) = self.split(hash, is);
         let found = found?;
         self.put(hash, &ahead, Some(node(hash, item, found.next.clone())));
@@ -134,7 +134,7 @@ impl<T: Clone> Table<T> {
 
     /// Removes and returns the item that satisfies `is`.
     pub(crate) fn remove(&self, hash: u32, is: impl Fn(&T) -> bool) -> Option<T> {
-        let mut count = self.changing();
+        let mut count = self.write_lock();
         let (ahead, found) = self.split(hash, is);
         let found = found?;
         self.put(hash, &ahead, found.next.clone());
@@ -144,16 +144,16 @@ impl<T: Clone> Table<T> {
 
     /// Returns the number of items.
     pub(crate) fn len(&self) -> usize {
-        *self.changing()
+        *self.write_lock()
     }
 
     /// Ignores poisoning: a chain's head is swapped last, so a panic leaves the table consistent.
-    fn changing(&self) -> MutexGuard<'_, usize> {
+    fn write_lock(&self) -> MutexGuard<'_, usize> {
         self.count.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Splits a chain at the first item that satisfies `is`.
-    fn split(&self, hash: u32, is: impl Fn(&T) -> bool) -> (Vec<Arc<Node<T>>>, Chain<T>) {
+    fn split(&self, hash: u32, is: impl Fn(&T) -> bool) -> (Vec<Arc<ChainNode<T>>>, Chain<T>) {
         let mut ahead = Vec::new();
         let mut next = of(&self.buckets.load(), hash).load_full();
         while let Some(node) = next.take_if(|node| !is(&node.item)) {
@@ -163,8 +163,8 @@ impl<T: Clone> Table<T> {
         (ahead, next)
     }
 
-    fn put(&self, hash: u32, ahead: &[Arc<Node<T>>], behind: Chain<T>) {
-        let again = |behind, n: &Arc<Node<T>>| Some(node(n.hash, n.item.clone(), behind));
+    fn put(&self, hash: u32, ahead: &[Arc<ChainNode<T>>], behind: Chain<T>) {
+        let again = |behind, n: &Arc<ChainNode<T>>| Some(node(n.hash, n.item.clone(), behind));
         let chain = ahead.iter().rev().fold(behind, again);
         of(&self.buckets.load(), hash).store(chain);
     }
@@ -192,8 +192,8 @@ impl<T: Clone> Table<T> {
     }
 }
 
-fn node<T>(hash: u32, item: T, next: Chain<T>) -> Arc<Node<T>> {
-    Arc::new(Node { hash, item, next })
+fn node<T>(hash: u32, item: T, next: Chain<T>) -> Arc<ChainNode<T>> {
+    Arc::new(ChainNode { hash, item, next })
 }
 
 #[cfg(test)]

@@ -2,12 +2,12 @@
 //! protects only the payload.
 //!
 //! It runs host to host. A NAT rewrites the addresses in the unprotected header, while the
-//! protected checksums were computed with the sender's addresses. [`Ends`] holds both sets (RFC
-//! 3948 §3.1.2, RFC 7296 §2.23.1).
+//! protected checksums were computed with the sender's addresses. [`TransportAddresses`] holds both
+//! sets (RFC 3948 §3.1.2, RFC 7296 §2.23.1).
 
 use crate::{
     checksum,
-    packet::{self, Fragment, Inner, PacketError},
+    packet::{self, Fragment, InnerPacket, PacketError},
 };
 use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
@@ -16,15 +16,15 @@ use std::{
 
 /// The addresses of a pair of SAs in transport mode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Ends {
+pub struct TransportAddresses {
     /// Our address as this host sees it.
     pub local: IpAddr,
     /// The peer's address as this host sees it, of the same family.
     pub remote: IpAddr,
     /// Our address as the peer sees it. Differs if we are behind a NAT.
-    pub local_there: IpAddr,
+    pub local_at_peer: IpAddr,
     /// The peer's address as the peer sees it. Differs if it is behind a NAT.
-    pub remote_there: IpAddr,
+    pub remote_at_peer: IpAddr,
 }
 
 /// Why a packet cannot go in transport mode.
@@ -67,7 +67,7 @@ const DESTINATION_OPTIONS: u8 = 60;
 ///
 /// # Errors
 /// If it cannot go in transport mode.
-pub fn covered(packet: &[u8], inner: &Inner) -> Result<(Range<usize>, u8), TransportError> {
+pub fn covered(packet: &[u8], inner: &InnerPacket) -> Result<(Range<usize>, u8), TransportError> {
     if inner.fragment != Fragment::No {
         return Err(TransportError::Fragment);
     }
@@ -102,7 +102,7 @@ pub fn covered(packet: &[u8], inner: &Inner) -> Result<(Range<usize>, u8), Trans
 pub fn restore(
     payload: &[u8],
     next_header: u8,
-    ends: &Ends,
+    ends: &TransportAddresses,
     traffic_class: u8,
 ) -> Result<Vec<u8>, TransportError> {
     let mut packet = header(payload.len(), next_header, ends, traffic_class)?;
@@ -116,7 +116,7 @@ pub fn restore(
 fn header(
     payload_len: usize,
     next_header: u8,
-    ends: &Ends,
+    ends: &TransportAddresses,
     traffic_class: u8,
 ) -> Result<Vec<u8>, TransportError> {
     let too_long = |_| TransportError::TooLong;
@@ -168,7 +168,7 @@ fn header_v4(
 
 /// Adjusts a checksum that covers the addresses, from the peer's view of them to ours (RFC
 /// 3948 §3.1.2, RFC 1624).
-fn correct(packet: &mut [u8], inner: &Inner, ends: &Ends) {
+fn correct(packet: &mut [u8], inner: &InnerPacket, ends: &TransportAddresses) {
     let at = match inner.selectors.protocol {
         TCP => 16,
         UDP | UDP_LITE | DCCP => 6,
@@ -184,7 +184,7 @@ fn correct(packet: &mut [u8], inner: &Inner, ends: &Ends) {
     if none {
         return;
     }
-    let theirs = [ends.remote_there, ends.local_there];
+    let theirs = [ends.remote_at_peer, ends.local_at_peer];
     let ours = [ends.remote, ends.local];
     if theirs == ours {
         return;

@@ -2,7 +2,7 @@
 
 /// The content of a datagram at port 4500.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Datagram<'a> {
+pub enum NatDatagram<'a> {
     /// A NAT keepalive: one byte 0xff.
     Keepalive,
     /// An IKE message, without the non-ESP marker.
@@ -14,12 +14,12 @@ pub enum Datagram<'a> {
 }
 
 /// Classifies a datagram received on port 4500.
-pub fn classify(datagram: &[u8]) -> Datagram<'_> {
+pub fn classify(datagram: &[u8]) -> NatDatagram<'_> {
     match datagram {
-        [0xff] => Datagram::Keepalive,
-        [0, 0, 0, 0, message @ ..] => Datagram::Ike(message),
-        esp if esp.len() > 8 => Datagram::Esp(esp),
-        _ => Datagram::Unknown,
+        [0xff] => NatDatagram::Keepalive,
+        [0, 0, 0, 0, message @ ..] => NatDatagram::Ike(message),
+        esp if esp.len() > 8 => NatDatagram::Esp(esp),
+        _ => NatDatagram::Unknown,
     }
 }
 
@@ -29,12 +29,12 @@ mod tests {
 
     #[test]
     fn datagrams_are_told_apart() {
-        assert_eq!(classify(&[0xff]), Datagram::Keepalive);
-        assert_eq!(classify(&[0, 0, 0, 0, 7, 8]), Datagram::Ike(&[7, 8]));
+        assert_eq!(classify(&[0xff]), NatDatagram::Keepalive);
+        assert_eq!(classify(&[0, 0, 0, 0, 7, 8]), NatDatagram::Ike(&[7, 8]));
         let esp = [0, 0, 1, 0, 0, 0, 0, 1, 9];
-        assert_eq!(classify(&esp), Datagram::Esp(&esp));
+        assert_eq!(classify(&esp), NatDatagram::Esp(&esp));
         for unknown in [&[][..], &[0], &[0xff, 0xff], &esp[..8]] {
-            assert_eq!(classify(unknown), Datagram::Unknown);
+            assert_eq!(classify(unknown), NatDatagram::Unknown);
         }
     }
 }

@@ -1,19 +1,19 @@
 //! `evergate check`.
 
-use evergate_admin::check::here;
-use evergate_config::{LoadError, render, review};
+use evergate_admin::check::check_host;
+use evergate_config::{ConfigLoadError, render, review};
 use evergate_gateway::clock::calendar;
 use std::{io::Write, path::PathBuf, process::ExitCode};
 
 /// Arguments of `evergate check`.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Arguments {
+pub(crate) struct CheckArgs {
     /// The configuration file
     file: PathBuf,
 }
 
 /// Prints problems, one per line, and fails if any is an error.
-pub(crate) fn run(arguments: &Arguments) -> ExitCode {
+pub(crate) fn run(arguments: &CheckArgs) -> ExitCode {
     let mut out = std::io::stdout().lock();
     let path = arguments.file.display().to_string();
     let (text, code) = match evergate_config::load(&arguments.file) {
@@ -24,7 +24,7 @@ pub(crate) fn run(arguments: &Arguments) -> ExitCode {
                 lines.push(render(&path, &warnings));
             }
             if let Some(member) = &config.member {
-                let found = here(&config, member).into_iter();
+                let found = check_host(&config, member).into_iter();
                 lines.extend(
                     found.map(|what| format!("{path}: if {} runs here: {what}", member.name)),
                 );
@@ -41,8 +41,10 @@ pub(crate) fn run(arguments: &Arguments) -> ExitCode {
             ));
             (lines.join("\n"), ExitCode::SUCCESS)
         }
-        Err(error @ LoadError::Invalid { .. }) => (error.to_string(), ExitCode::FAILURE),
-        Err(error @ LoadError::Unreadable { .. }) => (format!("error: {error}"), ExitCode::FAILURE),
+        Err(error @ ConfigLoadError::Invalid { .. }) => (error.to_string(), ExitCode::FAILURE),
+        Err(error @ ConfigLoadError::Unreadable { .. }) => {
+            (format!("error: {error}"), ExitCode::FAILURE)
+        }
     };
     match writeln!(out, "{text}") {
         Ok(()) => code,

@@ -10,7 +10,7 @@ use std::{
 /// Arguments of `evergate keygen`.
 #[derive(Debug, clap::Args)]
 #[group(required = true, multiple = false)]
-pub(crate) struct Arguments {
+pub(crate) struct KeygenArgs {
     /// Write a new key to this file, which must not exist
     #[arg(long)]
     out: Option<PathBuf>,
@@ -24,7 +24,7 @@ pub(crate) struct Arguments {
 
 /// Makes or changes a key file that only its owner can read. With `--out` an existing file is left
 /// alone: overwriting a cluster key would lose the state that is sealed with it.
-pub(crate) fn run(arguments: &Arguments) -> ExitCode {
+pub(crate) fn run(arguments: &KeygenArgs) -> ExitCode {
     let done = match (&arguments.out, &arguments.rotate, &arguments.prune) {
         (Some(path), _, _) => ClusterKey::create_file(path),
         (_, Some(path), _) => ClusterKey::add_to_file(path),

@@ -3,10 +3,10 @@
 
 mod check;
 mod ctl;
-mod founding;
 mod keygen;
 mod member;
 mod pki;
+mod recovery;
 mod run;
 
 use clap::{Parser, Subcommand};
@@ -19,46 +19,46 @@ use std::{
 /// A clustered IKEv2/IPsec gateway.
 #[derive(Debug, Parser)]
 #[command(version, about, max_term_width = 100)]
-struct Arguments {
+struct Cli {
     #[command(subcommand)]
-    command: Command,
+    command: CliCommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum Command {
+enum CliCommand {
     /// Run a member
-    Run(run::Arguments),
+    Run(run::RunArgs),
     /// Check a configuration file
-    Check(check::Arguments),
+    Check(check::CheckArgs),
     /// Administer a running member
-    Ctl(ctl::Arguments),
+    Ctl(ctl::CtlArgs),
     /// Demonstrate on this machine that tunnels survive a killed member
     Demo(demo::Args),
     /// Benchmark a responder under load
     Bench(bench::Args),
     /// Generate a cluster key
-    Keygen(keygen::Arguments),
+    Keygen(keygen::KeygenArgs),
     /// Recover a cluster that has permanently lost its majority from one member, which must be
     /// stopped
-    Recover(founding::Recover),
+    Recover(recovery::Recover),
     /// Restore a cluster from a backup, on one member that has no state
-    Restore(founding::Restore),
+    Restore(recovery::Restore),
     /// Create certificates for the members of a cluster
     #[command(subcommand)]
-    Pki(pki::Command),
+    Pki(pki::PkiCommand),
 }
 
 fn main() -> ExitCode {
-    match Arguments::parse().command {
-        Command::Run(arguments) => run::run(&arguments),
-        Command::Check(arguments) => check::run(&arguments),
-        Command::Ctl(arguments) => ctl::run(&arguments),
-        Command::Demo(arguments) => finish(demo::run(arguments)),
-        Command::Bench(arguments) => finish(bench::run(arguments)),
-        Command::Keygen(arguments) => keygen::run(&arguments),
-        Command::Recover(arguments) => finish(founding::recover(&arguments)),
-        Command::Restore(arguments) => finish(founding::restore(&arguments)),
-        Command::Pki(command) => pki::run(&command),
+    match Cli::parse().command {
+        CliCommand::Run(arguments) => run::run(&arguments),
+        CliCommand::Check(arguments) => check::run(&arguments),
+        CliCommand::Ctl(arguments) => ctl::run(&arguments),
+        CliCommand::Demo(arguments) => finish(demo::run(arguments)),
+        CliCommand::Bench(arguments) => finish(bench::run(arguments)),
+        CliCommand::Keygen(arguments) => keygen::run(&arguments),
+        CliCommand::Recover(arguments) => finish(recovery::recover(&arguments)),
+        CliCommand::Restore(arguments) => finish(recovery::restore(&arguments)),
+        CliCommand::Pki(command) => pki::run(&command),
     }
 }
 
@@ -75,11 +75,11 @@ fn finish(result: anyhow::Result<()>) -> ExitCode {
 
 #[cfg(test)]
 mod tests {
-    use super::Arguments;
+    use super::Cli;
     use clap::CommandFactory;
 
     #[test]
     fn command_lines_are_as_clap_wants_them() {
-        Arguments::command().debug_assert();
+        Cli::command().debug_assert();
     }
 }

@@ -1,10 +1,10 @@
 //! Runs a member on this machine, from startup to shutdown.
 
 use anyhow::Context;
-use evergate_admin::Surroundings;
+use evergate_admin::HostEnvironment;
 use evergate_cluster::KeyRing;
 use evergate_config::Config;
-use evergate_member::{running::Running, start::start};
+use evergate_member::{running::RunningMember, start::start};
 use std::sync::Arc;
 use tokio::{
     signal::unix::{SignalKind, signal},
@@ -67,13 +67,13 @@ async fn start_all(
     config: &Config,
     keys: KeyRing,
     reload: Arc<Notify>,
-) -> anyhow::Result<Arc<Running>> {
+) -> anyhow::Result<Arc<RunningMember>> {
     #[cfg(feature = "drills")]
     let decorator = evergate_faults::Faults::from_env()?;
     #[cfg(not(feature = "drills"))]
     let decorator = evergate_member::decorator::Undecorated;
     let running = start(config, keys, reload, &decorator).await?;
-    let surroundings = Surroundings {
+    let surroundings = HostEnvironment {
         file: config.file.clone(),
         tun: config.dataplane.tun.clone(),
         route_table: config.dataplane.route_table,

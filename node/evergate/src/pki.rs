@@ -9,7 +9,7 @@ use std::{
 
 /// Subcommands of `evergate pki`.
 #[derive(Debug, clap::Subcommand)]
-pub(crate) enum Command {
+pub(crate) enum PkiCommand {
     /// Create a CA: ca.pem, and ca.key, which no member needs
     Init {
         /// The directory to create it in
@@ -26,10 +26,10 @@ pub(crate) enum Command {
 }
 
 /// Creates files that only their owner can read. Existing files are left alone.
-pub(crate) fn run(command: &Command) -> ExitCode {
+pub(crate) fn run(command: &PkiCommand) -> ExitCode {
     let made = match command {
-        Command::Init { directory } => pki::init(directory),
-        Command::Issue { name, directory } => pki::issue_in(directory, name),
+        PkiCommand::Init { directory } => pki::init(directory),
+        PkiCommand::Issue { name, directory } => pki::issue_in(directory, name),
     };
     match made {
         Ok(_) => ExitCode::SUCCESS,

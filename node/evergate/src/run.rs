@@ -15,7 +15,7 @@ use tracing_subscriber::EnvFilter;
 
 /// Arguments of `evergate run`.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Arguments {
+pub(crate) struct RunArgs {
     /// The configuration file
     #[arg(long, default_value = "/etc/evergate/evergate.toml")]
     config: PathBuf,
@@ -40,7 +40,7 @@ enum LogFormat {
 
 /// Runs a member until SIGTERM or SIGINT. SIGHUP triggers an immediate check of the reloadable
 /// files.
-pub(crate) fn run(arguments: &Arguments) -> ExitCode {
+pub(crate) fn run(arguments: &RunArgs) -> ExitCode {
     match member(arguments) {
         Ok(()) => ExitCode::SUCCESS,
         Err(e) => {
@@ -54,7 +54,7 @@ pub(crate) fn run(arguments: &Arguments) -> ExitCode {
 /// by default glibc keeps them among long-lived allocations after the first few of a size, which
 /// costs a tenth of the memory with 10,000 IKE SAs. Threads share one arena per CPU instead of
 /// eight, so one can reuse what another frees, which saves a twentieth.
-fn spare_memory() {
+fn tune_allocator() {
     #[cfg(target_env = "gnu")]
     {
         const LARGE: libc::c_int = 128 << 10;
@@ -69,9 +69,9 @@ fn spare_memory() {
     }
 }
 
-fn member(arguments: &Arguments) -> anyhow::Result<()> {
+fn member(arguments: &RunArgs) -> anyhow::Result<()> {
     keep_secrets()?;
-    spare_memory();
+    tune_allocator();
     start_logging(arguments)?;
     let mut config = evergate_config::load(&arguments.config)?;
     if let Some(file) = &arguments.join_token_file {
@@ -100,7 +100,7 @@ fn forbid_dumps() -> nix::Result<()> {
     nix::sys::prctl::set_dumpable(false)
 }
 
-fn start_logging(arguments: &Arguments) -> anyhow::Result<()> {
+fn start_logging(arguments: &RunArgs) -> anyhow::Result<()> {
     let mut filter = EnvFilter::try_new(&arguments.log)
         .with_context(|| format!("{:?} is not a valid log filter", arguments.log))?;
     if !arguments.log.contains("openraft") {

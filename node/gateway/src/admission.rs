@@ -2,8 +2,8 @@
 
 use crate::{
     counters::{IkeDrop, IkeDrops},
-    half_open::{HalfOpenLimits, Limits},
-    rate::RateLimit,
+    half_open::{HalfOpenConfig, HalfOpenLimits},
+    rate::PerSecondLimit,
 };
 use arc_swap::ArcSwap;
 use evergate_ike::sa::CookieSecrets;
@@ -14,30 +14,30 @@ use tracing::{Level, debug, enabled};
 const STRAY_ANSWERS: u32 = 5;
 
 /// Maximum log lines per second that unauthenticated peers can cause.
-const STRANGER_LINES: u32 = 5;
+const UNAUTH_LOG_RATE: u32 = 5;
 
 /// Admission control for unauthenticated peers, with rate limits on responses and log lines.
-pub struct Admission {
+pub struct AdmissionControl {
     /// Bounds half-open SAs.
     pub(crate) half_open: Arc<HalfOpenLimits>,
     /// The secrets of stateless cookies.
     pub cookies: ArcSwap<CookieSecrets>,
     /// Bounds answers to messages that belong to no SA.
-    pub(crate) stray_answers: RateLimit,
+    pub(crate) stray_answers: PerSecondLimit,
     /// Limits log lines caused by unauthenticated peers.
-    pub(crate) stranger_lines: Arc<RateLimit>,
+    pub(crate) unauth_log_limit: Arc<PerSecondLimit>,
     /// Drop counters.
     pub drops: IkeDrops,
 }
 
-impl Admission {
+impl AdmissionControl {
     /// Creates the initial state.
-    pub fn new(limits: Limits, cookies: CookieSecrets) -> Self {
+    pub fn new(limits: HalfOpenConfig, cookies: CookieSecrets) -> Self {
         Self {
             half_open: HalfOpenLimits::new(limits),
             cookies: ArcSwap::from_pointee(cookies),
-            stray_answers: RateLimit::new(STRAY_ANSWERS),
-            stranger_lines: Arc::new(RateLimit::new(STRANGER_LINES)),
+            stray_answers: PerSecondLimit::new(STRAY_ANSWERS),
+            unauth_log_limit: Arc::new(PerSecondLimit::new(UNAUTH_LOG_RATE)),
             drops: IkeDrops::default(),
         }
     }
@@ -52,7 +52,7 @@ impl Admission {
     ) {
         self.drops.count(reason);
         if enabled!(Level::DEBUG)
-            && let Some(suppressed) = self.stranger_lines.pass(Instant::now())
+            && let Some(suppressed) = self.unauth_log_limit.pass(Instant::now())
         {
             debug!(event = "ike-dropped", reason = reason.label(), %local, peer = %remote, suppressed, "dropped a message: {why}");
         }

@@ -1,8 +1,8 @@
 //! Credential operations needed by IKE SAs.
 
 use evergate_ike::{
-    certificate::{CertificateError, Verification, Verified},
-    config::Policy,
+    certificate::{CertificateError, Verification, VerifiedIdentity},
+    policy::Policy,
     signature::Scheme,
 };
 use evergate_model::UnixMillis;
@@ -26,5 +26,5 @@ pub trait Authenticator: Send + Sync {
         policy: Arc<Policy>,
         now: UnixMillis,
         question: Verification,
-    ) -> BoxFuture<'static, Result<Box<Verified>, CertificateError>>;
+    ) -> BoxFuture<'static, Result<Box<VerifiedIdentity>, CertificateError>>;
 }

@@ -1,9 +1,9 @@
 //! Installs Child SAs from records into the data plane.
 
-use crate::service::Service;
-use evergate_dataplane::{ChildSa, Outer, PlaneError};
+use crate::service::GatewayService;
+use evergate_dataplane::{ChildSa, OuterEndpoints, PlaneError};
 use evergate_host::local_address_within;
-use evergate_ike::record::{Child, Fate, Path, Phase, Record};
+use evergate_ike::record::{ChildRecord, ChildState, Path, Phase, Record};
 use evergate_model::{HeaderPolicy, selector::TrafficSelector};
 use std::{net::IpAddr, sync::Arc, time::Duration};
 use zeroize::Zeroizing;
@@ -24,12 +24,12 @@ const NOTHING: std::ops::Range<u64> = 1..1;
 /// # Errors
 /// If the data plane rejects the SA.
 pub(crate) fn install(
-    service: &Service,
-    child: &Child,
+    service: &GatewayService,
+    child: &ChildRecord,
     path: &Path,
     connection: &str,
 ) -> Result<(), PlaneError> {
-    let outbound_active = child.fate == Fate::Live;
+    let outbound_active = child.state == ChildState::Live;
     if service.plane.stats(child.spi_in).is_some() {
         return service.plane.set_outbound(child.spi_in, outbound_active);
     }
@@ -60,15 +60,15 @@ pub(crate) fn install(
         key_out: Zeroizing::new(child.key_out.expose().to_vec()),
         esn: child.suite.esn,
         replay_window: config.map_or(DEFAULT_WINDOW, |c| c.replay_window),
-        replay_edge: service.log.read(|state| state.received(child.spi_in)),
+        replay_edge: service.log.read(|state| state.replay_edge(child.spi_in)),
         mode: child.mode,
         outer: outer(path),
         source_hint: source_hint(&child.local_ts),
         local_ts: child.local_ts.clone(),
         remote_ts: child.remote_ts.clone(),
         outbound_active,
-        made: child.created.0,
-        gives_way: gives_way(service, child),
+        created_at: child.created.0,
+        defer_for: gives_way(service, child),
         reservation: reservation.unwrap_or(NOTHING),
         headers: config.map_or_else(HeaderPolicy::default, |c| c.headers),
         marks,
@@ -79,12 +79,12 @@ pub(crate) fn install(
 }
 
 /// Returns the remaining time for which a Child SA leaves sending to others.
-fn gives_way(service: &Service, child: &Child) -> Duration {
-    match (child.fate, child.initiated) {
+fn gives_way(service: &GatewayService, child: &ChildRecord) -> Duration {
+    match (child.state, child.initiated) {
         // Until the peer sends on it, or deletes what it replaces (RFC 7296 §2.8).
-        (Fate::Standby, _) => GIVES_WAY,
-        (Fate::Replaced, _) | (Fate::Live, true) => Duration::ZERO,
-        (Fate::Live, false) => {
+        (ChildState::Standby, _) => GIVES_WAY,
+        (ChildState::Replaced, _) | (ChildState::Live, true) => Duration::ZERO,
+        (ChildState::Live, false) => {
             GIVES_WAY.saturating_sub(service.local.clock.now().since(child.created))
         }
     }
@@ -94,15 +94,19 @@ fn gives_way(service: &Service, child: &Child) -> Duration {
 ///
 /// # Errors
 /// If it is not installed.
-pub(crate) fn remove(service: &Service, spi_in: u32, grace: Duration) -> Result<(), PlaneError> {
+pub(crate) fn remove(
+    service: &GatewayService,
+    spi_in: u32,
+    grace: Duration,
+) -> Result<(), PlaneError> {
     let removed = service.plane.remove(spi_in, grace);
     service.protection.release(&service.plane, spi_in);
     removed
 }
 
 /// Removes an IKE SA's state from the data plane, as another process may serve it now.
-pub fn uninstall(service: &Service, record: &Record) {
-    service.plane.disclaim(record.id.0);
+pub fn uninstall(service: &GatewayService, record: &Record) {
+    service.plane.release_claim(record.id.0);
     for child in record.children() {
         let _ = remove(service, child.spi_in, Duration::ZERO);
     }
@@ -114,8 +118,8 @@ pub fn uninstall(service: &Service, record: &Record) {
 }
 
 /// Converts a path to the data plane's outer addresses.
-pub(crate) fn outer(path: &Path) -> Outer {
-    Outer {
+pub(crate) fn outer(path: &Path) -> OuterEndpoints {
+    OuterEndpoints {
         local: path.local,
         remote: path.remote,
         encapsulation: crate::transport::encapsulation(path),

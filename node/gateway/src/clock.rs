@@ -16,14 +16,14 @@ use std::{
 
 /// Maximum downtime since the last write, measured by the system clock, that counts at startup.
 /// Anything longer may be a clock error.
-const AWAY: Duration = Duration::from_secs(60);
+const MAX_DOWNTIME: Duration = Duration::from_secs(60);
 
 /// Uptime in milliseconds below which a process counts as freshly started.
-const JUST: u64 = 60_000;
+const STARTUP_MS: u64 = 60_000;
 
 /// The monotonic clock of the replicated records.
 #[derive(Debug)]
-pub struct Clock {
+pub struct ClusterClock {
     /// Process start time, on the boot-time clock.
     started: Duration,
     /// The time of `started` in milliseconds; zero as long as it is not known.
@@ -34,7 +34,7 @@ pub struct Clock {
     calendar: fn() -> UnixMillis,
 }
 
-impl Clock {
+impl ClusterClock {
     /// Creates a clock initialized from the system clock.
     #[cfg(test)]
     pub(crate) fn new() -> Self {
@@ -66,21 +66,21 @@ impl Clock {
 
     /// Resumes from the time of the last state write. A member that is `alone` must estimate the
     /// downtime from the system clock; clustered members learn the time from each other.
-    pub fn go_on(&self, written: UnixMillis, alone: bool) {
+    pub fn resume(&self, written: UnixMillis, alone: bool) {
         let calendar = self.calendar();
         if written == UnixMillis::default() {
             return self.follow(calendar);
         }
         let away = calendar.since(written);
-        let counts = if alone { AWAY } else { Duration::ZERO };
+        let counts = if alone { MAX_DOWNTIME } else { Duration::ZERO };
         self.follow(written + away.min(counts));
-        self.away.store(away > AWAY, Ordering::Relaxed);
+        self.away.store(away > MAX_DOWNTIME, Ordering::Relaxed);
     }
 
     /// Whether this process has just started after a long downtime, during which peers may have
     /// given up.
     pub(crate) fn was_away(&self) -> bool {
-        self.away.load(Ordering::Relaxed) && self.uptime_millis() < JUST
+        self.away.load(Ordering::Relaxed) && self.uptime_millis() < STARTUP_MS
     }
 
     /// Advances the clock to at least the given time. Clocks drift, and the fastest one wins.
@@ -159,7 +159,7 @@ mod tests {
 
     const HOUR: Duration = Duration::from_secs(3600);
 
-    fn is(clock: &Clock, at: UnixMillis) {
+    fn is(clock: &ClusterClock, at: UnixMillis) {
         let now = clock.now();
         let close = now >= at && now.since(at) < Duration::from_secs(5);
         assert!(close, "{now:?} is not {at:?}");
@@ -170,36 +170,36 @@ mod tests {
         let calendar = calendar();
         let hours_ago = |hours: u64| UnixMillis(calendar.0 - hours * 3_600_000);
         for written in [hours_ago(2), hours_ago(48)] {
-            let clock = Clock::unset();
+            let clock = ClusterClock::unset();
             assert_eq!(clock.now(), UnixMillis(0));
-            clock.go_on(written, true);
+            clock.resume(written, true);
             assert!(clock.was_away(), "long ago, or the clock is wrong");
-            is(&clock, written + AWAY);
+            is(&clock, written + MAX_DOWNTIME);
             // In a cluster, a wrong system clock does not move the shared time.
-            let clock = Clock::unset();
-            clock.go_on(written, false);
+            let clock = ClusterClock::unset();
+            clock.resume(written, false);
             assert!(clock.was_away());
             is(&clock, written);
         }
         // A member whose clock is behind the others, and one that was just restarted.
-        let clock = Clock::unset();
-        clock.go_on(calendar + 5 * HOUR, false);
+        let clock = ClusterClock::unset();
+        clock.resume(calendar + 5 * HOUR, false);
         assert!(!clock.was_away());
         is(&clock, calendar + 5 * HOUR);
-        let clock = Clock::unset();
-        clock.go_on(UnixMillis(calendar.0 - 7_000), true);
+        let clock = ClusterClock::unset();
+        clock.resume(UnixMillis(calendar.0 - 7_000), true);
         assert!(!clock.was_away());
         is(&clock, calendar);
         // There is no state yet.
-        let clock = Clock::unset();
-        clock.go_on(UnixMillis(0), false);
+        let clock = ClusterClock::unset();
+        clock.resume(UnixMillis(0), false);
         assert!(!clock.was_away());
         is(&clock, calendar);
     }
 
     #[test]
     fn the_fastest_clock_counts_and_none_goes_back() {
-        let clock = Clock::new();
+        let clock = ClusterClock::new();
         let now = clock.now();
         clock.follow(now + HOUR);
         is(&clock, now + HOUR);
@@ -209,8 +209,8 @@ mod tests {
 
     #[test]
     fn what_the_system_has_seen_is_found_in_the_time_of_records() {
-        let clock = Clock::unset();
-        clock.go_on(UnixMillis(calendar().0 - 7_200_000), false);
+        let clock = ClusterClock::unset();
+        clock.resume(UnixMillis(calendar().0 - 7_200_000), false);
         let seen = SystemTime::now() - Duration::from_secs(10);
         let ago = clock.now().since(clock.time_of(seen).unwrap());
         assert!(ago >= Duration::from_secs(9) && ago < Duration::from_secs(15));

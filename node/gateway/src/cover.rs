@@ -1,7 +1,7 @@
 //! The prefixes a policy protects, and the networks this cuts off or exempts.
 
 use evergate_host::prefix::PrefixMap;
-use evergate_ike::config::{Connection, Policy, Pool};
+use evergate_ike::policy::{Connection, Policy, Pool};
 use evergate_model::selector::{SelectorTemplate, TrafficSelector};
 use ipnet::IpNet;
 use std::{

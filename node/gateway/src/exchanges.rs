@@ -20,14 +20,14 @@ use tokio::sync::{mpsc, oneshot};
 const EXCHANGES: usize = 256;
 
 /// Queue slots reserved for additional key exchanges, whose peers have already completed the first.
-const FURTHER: usize = 64;
+const RESERVED_FOR_ADDITIONAL: usize = 64;
 
 /// The `nice` increment of these threads: on an overloaded CPU they get a quarter of a normal
 /// thread's share.
 const NICE: i32 = 5;
 
 /// Time slice of these threads in nanoseconds, where the kernel lets us set it (Linux 6.12).
-const TURN: u64 = 100_000;
+const TIME_SLICE_NS: u64 = 100_000;
 
 /// Our public value, and the shared secret.
 type Exchanged = Result<(Vec<u8>, Secret), BadPublicValue>;
@@ -36,9 +36,9 @@ type Exchanged = Result<(Vec<u8>, Secret), BadPublicValue>;
 type Work = Box<dyn FnOnce() + Send>;
 
 /// Threads for key exchanges. They end when this is dropped.
-pub struct Exchanges(mpsc::Sender<Work>);
+pub struct KeyExchangePool(mpsc::Sender<Work>);
 
-impl Exchanges {
+impl KeyExchangePool {
     /// Starts the threads.
     ///
     /// # Errors
@@ -60,7 +60,7 @@ impl Exchanges {
 
     /// Whether there is room for a first key exchange.
     pub(crate) fn have_room(&self) -> bool {
-        self.0.capacity() > FURTHER
+        self.0.capacity() > RESERVED_FOR_ADDITIONAL
     }
 
     /// Queues a job for an initial key exchange. Returns false if the queue is full.
@@ -69,7 +69,7 @@ impl Exchanges {
     }
 
     /// Computes our side of an additional key exchange. Returns `None` if the queue is full.
-    pub(crate) fn further(
+    pub(crate) fn additional(
         &self,
         group: Group,
         theirs: Vec<u8>,
@@ -97,7 +97,7 @@ fn next(waiting: &Mutex<mpsc::Receiver<Work>>) -> Option<Work> {
 /// If the thread cannot be spawned.
 pub(crate) fn spawn(name: String, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
     let behind_others = move || {
-        give_way();
+        lower_priority();
         work();
     };
     thread::Builder::new()
@@ -107,7 +107,7 @@ pub(crate) fn spawn(name: String, work: impl FnOnce() + Send + 'static) -> io::R
 }
 
 /// Lowers this thread's priority, if permitted.
-fn give_way() {
+fn lower_priority() {
     const MOST: i32 = 19;
     // SAFETY: the kernel only reads this thread's parameters and a struct that outlives the call.
     #[allow(unsafe_code)]
@@ -119,7 +119,7 @@ fn give_way() {
             sched_flags: 0,
             sched_nice: (nice + NICE).min(MOST),
             sched_priority: 0,
-            sched_runtime: TURN,
+            sched_runtime: TIME_SLICE_NS,
             sched_deadline: 0,
             sched_period: 0,
         };

@@ -1,6 +1,6 @@
 //! Limits on half-open IKE SAs, per process and per source.
 
-use crate::rate::RateLimit;
+use crate::rate::PerSecondLimit;
 use std::{
     collections::{BTreeMap, HashMap, hash_map::Entry},
     fmt,
@@ -24,11 +24,11 @@ const PATIENT: Duration = Duration::from_millis(500);
 
 /// Messages per second processed for an SA with an unauthenticated peer: one maximally fragmented
 /// message and one retransmission.
-const HEARD: u32 = 128;
+const MESSAGES_PER_SECOND: u32 = 128;
 
 /// Limits on half-open IKE SAs. Zero disables any of the first three.
 #[derive(Clone, Debug)]
-pub struct Limits {
+pub struct HalfOpenConfig {
     /// Total count at which cookies are required (RFC 7296 §2.6).
     pub cookie_threshold: usize,
     /// Per-address count at which that address must return cookies.
@@ -43,37 +43,37 @@ pub struct Limits {
 
 /// Callback that evicts an IKE SA, if still possible. It runs while another SA is admitted and must
 /// not block.
-pub(crate) type GiveWay = Box<dyn Fn() + Send + Sync>;
+pub(crate) type EvictFn = Box<dyn Fn() + Send + Sync>;
 
 /// Counts the process's half-open IKE SAs, including those that failed while half-open.
 #[derive(Debug)]
 pub(crate) struct HalfOpenLimits {
-    limits: Limits,
-    counts: Mutex<Counts>,
+    limits: HalfOpenConfig,
+    counts: Mutex<HalfOpenCounts>,
 }
 
 #[derive(Default)]
-struct Counts {
+struct HalfOpenCounts {
     total: usize,
-    by_source: HashMap<Source, OfSource>,
+    by_source: HashMap<Source, SourceCount>,
     /// Source addresses of the failed SAs.
     failed: HashMap<SocketAddr, usize>,
     /// All SAs, in order of arrival.
-    in_order: BTreeMap<u64, GiveWay>,
+    in_order: BTreeMap<u64, EvictFn>,
     /// Number of SAs admitted so far.
     ever: u64,
 }
 
-impl fmt::Debug for Counts {
+impl fmt::Debug for HalfOpenCounts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Counts")
+        f.debug_struct("HalfOpenCounts")
             .field("total", &self.total)
             .finish_non_exhaustive()
     }
 }
 
 #[derive(Debug, Default)]
-struct OfSource {
+struct SourceCount {
     count: usize,
     /// Time of the last admission beyond the limit.
     last: Option<Instant>,
@@ -103,14 +103,14 @@ pub(crate) struct Permit {
     remote: SocketAddr,
     number: u64,
     failed: bool,
-    messages: RateLimit,
+    messages: PerSecondLimit,
 }
 
 fn reached(limit: usize, count: usize) -> bool {
     limit != 0 && count >= limit
 }
 
-impl Counts {
+impl HalfOpenCounts {
     /// Returns the sources of an address that have reached the limit times their multiplier.
     fn with(&self, address: IpAddr, limit: usize) -> impl Iterator<Item = Source> {
         sources(address).filter_map(move |(source, times)| {
@@ -121,7 +121,7 @@ impl Counts {
 }
 
 impl HalfOpenLimits {
-    pub(crate) fn new(limits: Limits) -> Arc<Self> {
+    pub(crate) fn new(limits: HalfOpenConfig) -> Arc<Self> {
         Arc::new(Self {
             limits,
             counts: Mutex::default(),
@@ -129,11 +129,11 @@ impl HalfOpenLimits {
     }
 
     /// Returns the time a half-open IKE SA waits for IKE_AUTH.
-    pub(crate) fn patience(&self) -> Duration {
+    pub(crate) fn timeout(&self) -> Duration {
         self.limits.timeout
     }
 
-    fn counts(&self) -> MutexGuard<'_, Counts> {
+    fn counts(&self) -> MutexGuard<'_, HalfOpenCounts> {
         self.counts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -149,12 +149,12 @@ impl HalfOpenLimits {
     }
 
     /// Admits an SA if the limits of its source allow it. `waited` is the age of the cookie the
-    /// peer returned. `give_way` evicts the IKE SA when there are too many.
+    /// peer returned. `evict` evicts the IKE SA when there are too many.
     pub(crate) fn admit(
         self: &Arc<Self>,
         remote: SocketAddr,
         waited: Duration,
-        give_way: GiveWay,
+        evict: EvictFn,
         now: Instant,
     ) -> Option<Permit> {
         let mut counts = self.counts();
@@ -177,16 +177,16 @@ impl HalfOpenLimits {
             counts.by_source.entry(source).or_default().last = Some(now);
         }
         drop(counts);
-        Some(self.permit(remote, give_way))
+        Some(self.permit(remote, evict))
     }
 
     /// Issues a permit regardless of the limits.
-    pub(crate) fn permit(self: &Arc<Self>, remote: SocketAddr, give_way: GiveWay) -> Permit {
+    pub(crate) fn permit(self: &Arc<Self>, remote: SocketAddr, evict: EvictFn) -> Permit {
         let mut counts = self.counts();
         counts.total += 1;
         counts.ever += 1;
         let number = counts.ever;
-        counts.in_order.insert(number, give_way);
+        counts.in_order.insert(number, evict);
         for (source, _) in sources(remote.ip()) {
             counts.by_source.entry(source).or_default().count += 1;
         }
@@ -195,7 +195,7 @@ impl HalfOpenLimits {
             remote,
             number,
             failed: false,
-            messages: RateLimit::new(HEARD),
+            messages: PerSecondLimit::new(MESSAGES_PER_SECOND),
         }
     }
 
@@ -205,20 +205,20 @@ impl HalfOpenLimits {
         let too_many = counts.in_order.len() > self.limits.half_open;
         let oldest = too_many.then(|| counts.in_order.pop_first()).flatten();
         drop(counts);
-        if let Some((_, give_way)) = oldest {
-            give_way();
+        if let Some((_, evict)) = oldest {
+            evict();
         }
     }
 }
 
 impl Permit {
     /// Whether the SA was chosen for eviction as the oldest.
-    pub(crate) fn gives_way(&self) -> bool {
+    pub(crate) fn is_evicted(&self) -> bool {
         !self.limits.counts().in_order.contains_key(&self.number)
     }
 
     /// Whether the rate limit allows another message for the SA.
-    pub(crate) fn hears(&self, now: Instant) -> bool {
+    pub(crate) fn allows_message(&self, now: Instant) -> bool {
         self.messages.pass(now).is_some()
     }
 
@@ -235,7 +235,7 @@ impl Drop for Permit {
     fn drop(&mut self) {
         let mut counts = self.limits.counts();
         counts.total -= 1;
-        let give_way = counts.in_order.remove(&self.number);
+        let evict = counts.in_order.remove(&self.number);
         for (source, _) in sources(self.remote.ip()) {
             if let Entry::Occupied(mut of_source) = counts.by_source.entry(source) {
                 of_source.get_mut().count -= 1;
@@ -255,7 +255,7 @@ impl Drop for Permit {
         // Unlock first: the callback may hold the last handle of a queue that contains other
         // permits.
         drop(counts);
-        drop(give_way);
+        drop(evict);
     }
 }
 
@@ -263,7 +263,7 @@ impl Drop for Permit {
 mod tests {
     use super::*;
 
-    const USUAL: Limits = Limits {
+    const USUAL: HalfOpenConfig = HalfOpenConfig {
         cookie_threshold: 30,
         cookie_threshold_ip: 3,
         block_threshold: 10,
@@ -272,7 +272,7 @@ mod tests {
     };
 
     fn limits(cookie: usize, block: usize, all: usize) -> Arc<HalfOpenLimits> {
-        HalfOpenLimits::new(Limits {
+        HalfOpenLimits::new(HalfOpenConfig {
             cookie_threshold: cookie,
             cookie_threshold_ip: 0,
             block_threshold: block,
@@ -282,7 +282,7 @@ mod tests {
     }
 
     /// An eviction callback that does nothing.
-    fn stays() -> GiveWay {
+    fn stays() -> EvictFn {
         Box::new(|| {})
     }
 
@@ -373,15 +373,15 @@ mod tests {
         let gone = Arc::new(Mutex::new(Vec::new()));
         let permit = |n: u32| {
             let gone = Arc::clone(&gone);
-            let give_way = Box::new(move || gone.lock().unwrap().push(n));
-            limits.permit(at("192.0.2.1"), give_way)
+            let evict = Box::new(move || gone.lock().unwrap().push(n));
+            limits.permit(at("192.0.2.1"), evict)
         };
         let mut permits: Vec<Permit> = (1..=2).map(permit).collect();
         limits.make_room();
         permits.extend((3..=5).map(permit));
         permits.remove(0);
         limits.make_room();
-        assert!(permits[0].gives_way() && !permits[1].gives_way());
+        assert!(permits[0].is_evicted() && !permits[1].is_evicted());
         (0..3).for_each(|_| limits.make_room());
         assert_eq!(*gone.lock().unwrap(), [2, 3]);
     }

@@ -1,6 +1,6 @@
 //! Initiates IKE SAs on behalf of an operator or the configuration.
 
-use crate::{events::Watcher, mailbox::Message, outer, service::Service};
+use crate::{events::OutcomeWatcher, mailbox::WorkerMessage, outer, service::GatewayService};
 use evergate_ike::sa::Failure;
 use evergate_model::SaId;
 use std::sync::Arc;
@@ -9,10 +9,10 @@ use tokio::sync::oneshot;
 /// Sets up an IKE SA with a Child SA: selects the addresses, then has a worker initiate. Returns
 /// the SA's ID once its first message is committed, or `None` if the member is stopping.
 pub(crate) async fn begin(
-    service: &Arc<Service>,
+    service: &Arc<GatewayService>,
     connection: &str,
     child: &str,
-    watcher: Option<Watcher>,
+    watcher: Option<OutcomeWatcher>,
 ) -> Option<Result<SaId, Failure>> {
     let policy = service.policy.load_full();
     let Some(config) = policy.connection(connection) else {
@@ -20,7 +20,7 @@ pub(crate) async fn begin(
     };
     let (pairs, unknown) = outer::pairs(service, config).await;
     let (reply, answer) = oneshot::channel();
-    let message = Message::Initiate {
+    let message = WorkerMessage::Initiate {
         connection: connection.to_owned(),
         child: child.to_owned(),
         pairs,
@@ -31,8 +31,8 @@ pub(crate) async fn begin(
     worker.send(message).await.ok()?;
     let answer = answer.await.ok()?;
     match (&answer, &unknown) {
-        (Err(_), Some(why)) => service.lacking.failed(connection, why),
-        (Err(failure), None) => service.lacking.failed(connection, failure),
+        (Err(_), Some(why)) => service.missing.failed(connection, why),
+        (Err(failure), None) => service.missing.failed(connection, failure),
         (Ok(_), _) => {}
     }
     Some(answer)

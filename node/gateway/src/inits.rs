@@ -1,6 +1,6 @@
 //! Tracks the IKE_SA_INIT requests that already have an IKE SA.
 
-use crate::rate::RateLimit;
+use crate::rate::PerSecondLimit;
 use evergate_model::SaId;
 use std::{
     collections::{HashMap, hash_map::Entry},
@@ -11,54 +11,54 @@ use std::{
 
 /// Maximum responses per second to a retransmitted IKE_SA_INIT request. A real peer retransmits
 /// once or twice; the source may be spoofed, and the response is larger than the request.
-const REPETITIONS: u32 = 3;
+const RETRANSMITS_PER_SECOND: u32 = 3;
 
 /// Source address and initiator SPI of an IKE_SA_INIT request.
-pub(crate) type Key = (SocketAddr, u64);
+pub(crate) type InitKey = (SocketAddr, u64);
 
 /// IKE_SA_INIT requests whose IKE SA exists or is being created, so that a retransmission gets the
 /// same response and creates no second SA (RFC 7296 §2.1).
 #[derive(Debug, Default)]
-pub(crate) struct Inits(Mutex<HashMap<Key, Known>>);
+pub(crate) struct InitTable(Mutex<HashMap<InitKey, InitEntry>>);
 
 #[derive(Debug)]
-struct Known {
+struct InitEntry {
     sa: SaId,
     /// Rate limit for retransmissions.
-    repetitions: Option<Box<RateLimit>>,
+    repetitions: Option<Box<PerSecondLimit>>,
 }
 
 /// Binds an IKE_SA_INIT request to its IKE SA until dropped.
 #[derive(Debug)]
-pub(crate) struct Claim {
-    inits: Arc<Inits>,
-    key: Key,
+pub(crate) struct InitClaim {
+    inits: Arc<InitTable>,
+    key: InitKey,
 }
 
-impl Inits {
-    fn known(&self) -> MutexGuard<'_, HashMap<Key, Known>> {
+impl InitTable {
+    fn known(&self) -> MutexGuard<'_, HashMap<InitKey, InitEntry>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the SA of a request, if any, and whether the response may be retransmitted.
-    pub(crate) fn find(&self, key: Key, now: Instant) -> Option<(SaId, bool)> {
+    pub(crate) fn find(&self, key: InitKey, now: Instant) -> Option<(SaId, bool)> {
         let mut all = self.known();
         let known = all.get_mut(&key)?;
-        let limit = || Box::new(RateLimit::new(REPETITIONS));
+        let limit = || Box::new(PerSecondLimit::new(RETRANSMITS_PER_SECOND));
         let repetitions = known.repetitions.get_or_insert_with(limit);
         Some((known.sa, repetitions.pass(now).is_some()))
     }
 
     /// Registers the SA of a request, unless it already has one.
-    pub(crate) fn claim(self: &Arc<Self>, key: Key, sa: SaId) -> Option<Claim> {
+    pub(crate) fn claim(self: &Arc<Self>, key: InitKey, sa: SaId) -> Option<InitClaim> {
         match self.known().entry(key) {
             Entry::Occupied(_) => None,
             Entry::Vacant(place) => {
-                place.insert(Known {
+                place.insert(InitEntry {
                     sa,
                     repetitions: None,
                 });
-                Some(Claim {
+                Some(InitClaim {
                     inits: Arc::clone(self),
                     key,
                 })
@@ -67,7 +67,7 @@ impl Inits {
     }
 }
 
-impl Drop for Claim {
+impl Drop for InitClaim {
     fn drop(&mut self) {
         self.inits.known().remove(&self.key);
     }
@@ -79,7 +79,7 @@ mod tests {
 
     #[test]
     fn a_first_message_has_one_sa_for_as_long_as_that_is_there() {
-        let (inits, now) = (Arc::new(Inits::default()), Instant::now());
+        let (inits, now) = (Arc::new(InitTable::default()), Instant::now());
         let key = ("192.0.2.1:500".parse().unwrap(), 7);
         assert_eq!(inits.find(key, now), None);
         let claim = inits.claim(key, SaId(1));

@@ -1,6 +1,6 @@
 //! The queues of a gateway's workers, and their messages.
 
-use crate::{events::Watcher, half_open::Permit, inits::Claim};
+use crate::{events::OutcomeWatcher, half_open::Permit, inits::InitClaim};
 use evergate_ike::{
     record::Record,
     sa::{self, Failure},
@@ -17,7 +17,7 @@ use tokio::sync::{mpsc, oneshot};
 const QUEUE: usize = 1024;
 
 /// A message to a worker.
-pub(crate) enum Message {
+pub(crate) enum WorkerMessage {
     /// An IKE message for one of the worker's SAs.
     Datagram {
         /// The SA.
@@ -28,7 +28,7 @@ pub(crate) enum Message {
         ends: Endpoints,
     },
     /// An SA created by a peer's IKE_SA_INIT request.
-    Newcomer(Box<Newcomer>),
+    NewSa(Box<NewSa>),
     /// Set up an IKE SA with a Child SA.
     Initiate {
         /// The connection.
@@ -38,7 +38,7 @@ pub(crate) enum Message {
         /// Pairs of local and remote addresses, in the order to try them.
         pairs: Vec<(IpAddr, IpAddr)>,
         /// Watcher for the outcome.
-        watcher: Option<Watcher>,
+        watcher: Option<OutcomeWatcher>,
         /// Receives the SA's ID once its first message is committed.
         reply: oneshot::Sender<Result<SaId, Failure>>,
     },
@@ -47,16 +47,16 @@ pub(crate) enum Message {
         /// The SA.
         sa: SaId,
         /// The command.
-        command: sa::Command,
+        command: sa::SaCommand,
         /// Watcher for the outcome.
-        watcher: Option<Watcher>,
+        watcher: Option<OutcomeWatcher>,
         /// Receives whether the SA exists.
         reply: Option<oneshot::Sender<bool>>,
     },
     /// An SA that another worker's step created.
     Admit(Box<Record>),
     /// Evict a half-open or failed SA to make room for another.
-    GiveWay(SaId),
+    Evict(SaId),
     /// The policy changed, which may affect timers.
     PolicyChanged,
     /// Packets are being sent to the SA's peer, but none has arrived for a long time.
@@ -82,13 +82,13 @@ pub(crate) enum Message {
 }
 
 /// A new half-open SA that is not committed yet.
-pub(crate) struct Newcomer {
+pub(crate) struct NewSa {
     /// The SA.
     pub(crate) record: Record,
     /// Its half-open permit.
     pub(crate) permit: Permit,
     /// Keeps its IKE_SA_INIT request from creating a second SA.
-    pub(crate) claim: Claim,
+    pub(crate) claim: InitClaim,
 }
 
 /// Returns the index of an SA's worker, out of `workers`.
@@ -101,7 +101,7 @@ pub(crate) fn worker_of(sa: SaId, workers: usize) -> usize {
 #[derive(Debug)]
 pub(crate) struct Mailboxes {
     workers: usize,
-    queues: OnceLock<Vec<mpsc::Sender<Message>>>,
+    queues: OnceLock<Vec<mpsc::Sender<WorkerMessage>>>,
 }
 
 impl Mailboxes {
@@ -114,7 +114,7 @@ impl Mailboxes {
     }
 
     /// Opens the queues and returns one receiver per worker. Called once.
-    pub(crate) fn open(&self) -> Vec<mpsc::Receiver<Message>> {
+    pub(crate) fn open(&self) -> Vec<mpsc::Receiver<WorkerMessage>> {
         let channels = (0..self.workers).map(|_| mpsc::channel(QUEUE));
         let (queues, inboxes) = channels.unzip();
         let _ = self.queues.set(queues);
@@ -127,17 +127,17 @@ impl Mailboxes {
     }
 
     /// All queues; none before they are open.
-    pub(crate) fn all(&self) -> &[mpsc::Sender<Message>] {
+    pub(crate) fn all(&self) -> &[mpsc::Sender<WorkerMessage>] {
         self.queues.get().map_or(&[], Vec::as_slice)
     }
 
     /// Returns the queue of the worker that serves an SA.
-    pub(crate) fn of(&self, sa: SaId) -> Option<&mpsc::Sender<Message>> {
+    pub(crate) fn of(&self, sa: SaId) -> Option<&mpsc::Sender<WorkerMessage>> {
         self.all().get(worker_of(sa, self.workers))
     }
 
     /// Returns the queue of the worker that initiates a connection, chosen by hashing its name.
-    pub(crate) fn of_connection(&self, name: &str) -> Option<&mpsc::Sender<Message>> {
+    pub(crate) fn of_connection(&self, name: &str) -> Option<&mpsc::Sender<WorkerMessage>> {
         let mut hasher = DefaultHasher::new();
         name.hash(&mut hasher);
         self.of(SaId(hasher.finish()))

@@ -5,10 +5,10 @@
 //! the tunnel would be initiated again, or the peer has another one by now. Otherwise a path outage
 //! of a few minutes would close SAs that could have survived it.
 
-use crate::{mailbox::Message, service::Service};
+use crate::{mailbox::WorkerMessage, service::GatewayService};
 use evergate_dataplane::LastPackets;
 use evergate_ike::{
-    config::{Policy, StartAction},
+    policy::{Policy, StartAction},
     record::{Phase, Record},
     sa::SILENCE,
 };
@@ -29,7 +29,7 @@ const PARTS: u64 = 5;
 const ONE_SIDED: Duration = SILENCE;
 
 /// Scans until the member stops.
-pub(crate) async fn run(service: Arc<Service>, stop: CancellationToken) {
+pub(crate) async fn run(service: Arc<GatewayService>, stop: CancellationToken) {
     let mut period = interval(PERIOD);
     period.set_missed_tick_behavior(MissedTickBehavior::Delay);
     for part in (0..PARTS).cycle() {
@@ -40,14 +40,14 @@ pub(crate) async fn run(service: Arc<Service>, stop: CancellationToken) {
         }
         for sa in silent(&service, part) {
             if let Some(worker) = service.workers.of(sa) {
-                let _ = worker.send(Message::OneSided(sa)).await;
+                let _ = worker.send(WorkerMessage::OneSided(sa)).await;
             }
         }
     }
 }
 
 /// Returns the IKE SAs in a shard that need a liveness check.
-fn silent(service: &Service, part: u64) -> Vec<SaId> {
+fn silent(service: &GatewayService, part: u64) -> Vec<SaId> {
     let records: Vec<Arc<Record>> = service.log.read(|state| {
         let own = state.sas_of(service.gateway);
         let part = own.filter(|r| r.id.0 % PARTS == part && !r.children().is_empty());

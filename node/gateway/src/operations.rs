@@ -1,17 +1,17 @@
 //! Operator commands on SAs, and waiting for their completion.
 
-use crate::{events::Watcher, initiation, mailbox::Message, service::Service};
+use crate::{events::OutcomeWatcher, initiation, mailbox::WorkerMessage, service::GatewayService};
 use evergate_ike::{
-    config::{ChildConfig, Policy},
+    policy::{ChildConfig, Policy},
     record::{Phase, Record},
-    sa::{Command, Event, Failure},
+    sa::{Failure, IkeEvent, SaCommand},
 };
 use evergate_model::SaId;
 use std::{sync::Arc, time::Duration};
 use tokio::{sync::oneshot, time::timeout};
 
 /// Maximum wait for an operation. Requests to a peer time out sooner.
-pub const LONGEST: Duration = Duration::from_secs(300);
+pub const OPERATION_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The reason an operation failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -51,18 +51,18 @@ pub enum OperationError {
 }
 
 /// The result of an operation.
-type Outcome<T> = Result<T, OperationError>;
+type OperationResult<T> = Result<T, OperationError>;
 
 /// A pending operation.
-pub struct UnderWay<T>(oneshot::Receiver<Outcome<T>>);
+pub struct PendingOperation<T>(oneshot::Receiver<OperationResult<T>>);
 
-impl<T> UnderWay<T> {
+impl<T> PendingOperation<T> {
     /// Waits until it is done.
     ///
     /// # Errors
     /// If the operation fails, times out or loses its SA.
-    pub async fn done(self) -> Outcome<T> {
-        match timeout(LONGEST, self.0).await {
+    pub async fn done(self) -> OperationResult<T> {
+        match timeout(OPERATION_TIMEOUT, self.0).await {
             Ok(Ok(decided)) => decided,
             Ok(Err(_)) => Err(OperationError::Lost),
             Err(_) => Err(OperationError::TimedOut),
@@ -76,26 +76,26 @@ impl<T> UnderWay<T> {
 /// # Errors
 /// If it is not configured, or setup fails.
 pub async fn initiate(
-    service: &Arc<Service>,
+    service: &Arc<GatewayService>,
     connection: &str,
     child: Option<&str>,
-) -> Outcome<(SaId, u32)> {
+) -> OperationResult<(SaId, u32)> {
     let policy = service.policy.load_full();
     let child = child_of(&policy, connection, child)?.name.clone();
     let name = child.clone();
-    let (watcher, outcome) = Watcher::new(move |sa, event: &Event| match event {
-        Event::ChildEstablished {
+    let (watcher, outcome) = OutcomeWatcher::new(move |sa, event: &IkeEvent| match event {
+        IkeEvent::ChildEstablished {
             name: n,
             spi_in,
             replaces: None,
             ..
         } if *n == name => Some(Ok((sa, *spi_in))),
-        Event::Failed { what } => Some(Err(OperationError::Failed(what.clone()))),
-        Event::IkeClosed { .. } => Some(Err(OperationError::IkeClosed)),
+        IkeEvent::Failed { what } => Some(Err(OperationError::Failed(what.clone()))),
+        IkeEvent::IkeClosed { .. } => Some(Err(OperationError::IkeClosed)),
         _ => None,
     });
     match established(service, connection) {
-        Some(sa) => command(service, sa, Command::CreateChild(child), watcher).await?,
+        Some(sa) => command(service, sa, SaCommand::CreateChild(child), watcher).await?,
         None => {
             let begun = initiation::begin(service, connection, &child, Some(watcher)).await;
             begun
@@ -103,7 +103,7 @@ pub async fn initiate(
                 .map_err(OperationError::Failed)?;
         }
     }
-    UnderWay(outcome).done().await
+    PendingOperation(outcome).done().await
 }
 
 /// Looks up the requested child. Bypass children have nothing to set up and are skipped.
@@ -111,7 +111,7 @@ fn child_of<'p>(
     policy: &'p Policy,
     connection: &str,
     child: Option<&str>,
-) -> Outcome<&'p ChildConfig> {
+) -> OperationResult<&'p ChildConfig> {
     let none = || OperationError::NoConnection(connection.to_owned());
     let config = policy.connection(connection).ok_or_else(none)?;
     let mut real = config.children.iter().filter(|c| !c.remote_ts.is_empty());
@@ -130,7 +130,7 @@ pub fn is_usable(record: &Record) -> bool {
     matches!(&record.phase, Phase::Established(e) if e.replaced_by.is_none())
 }
 
-fn established(service: &Service, connection: &str) -> Option<SaId> {
+fn established(service: &GatewayService, connection: &str) -> Option<SaId> {
     let is_one = |r: &&Arc<Record>| r.gateway == service.gateway && is_usable(r);
     service.log.read(|state| {
         let mut all = state.sas_for(connection);
@@ -142,26 +142,30 @@ fn established(service: &Service, connection: &str) -> Option<SaId> {
 ///
 /// # Errors
 /// If the gateway does not have it.
-pub async fn delete(service: &Service, sa: SaId, child: Option<u32>) -> Outcome<UnderWay<()>> {
-    let (watcher, outcome) = Watcher::new(move |_, event: &Event| match (event, child) {
-        (Event::ChildClosed { spi_in, .. }, Some(spi)) if *spi_in == spi => Some(Ok(())),
-        (Event::IkeClosed { .. }, _) => Some(Ok(())),
+pub async fn delete(
+    service: &GatewayService,
+    sa: SaId,
+    child: Option<u32>,
+) -> OperationResult<PendingOperation<()>> {
+    let (watcher, outcome) = OutcomeWatcher::new(move |_, event: &IkeEvent| match (event, child) {
+        (IkeEvent::ChildClosed { spi_in, .. }, Some(spi)) if *spi_in == spi => Some(Ok(())),
+        (IkeEvent::IkeClosed { .. }, _) => Some(Ok(())),
         (
-            Event::Failed {
+            IkeEvent::Failed {
                 what: what @ Failure::Command(_),
             },
             _,
         ) => Some(Err(OperationError::Failed(what.clone()))),
         _ => None,
     });
-    let wanted = child.map_or(Command::Delete, Command::DeleteChild);
+    let wanted = child.map_or(SaCommand::Delete, SaCommand::DeleteChild);
     command(service, sa, wanted, watcher).await?;
-    Ok(UnderWay(outcome))
+    Ok(PendingOperation(outcome))
 }
 
 /// The way to replace an SA.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Renewal {
+pub enum RekeyKind {
     /// Rekey the IKE SA.
     Rekey,
     /// Reauthenticate with a new IKE SA.
@@ -174,36 +178,41 @@ pub enum Renewal {
 ///
 /// # Errors
 /// If the gateway does not have the SA, or it is not replaced.
-pub async fn renew(service: &Service, sa: SaId, renewal: Renewal) -> Outcome<u64> {
+pub async fn renew(service: &GatewayService, sa: SaId, renewal: RekeyKind) -> OperationResult<u64> {
     let (wanted, old) = match renewal {
-        Renewal::Rekey => (Command::RekeyIke, None),
-        Renewal::Reauthenticate => (Command::Reauthenticate, None),
-        Renewal::Child(spi) => (Command::RekeyChild(spi), Some(spi)),
+        RekeyKind::Rekey => (SaCommand::RekeyIke, None),
+        RekeyKind::Reauthenticate => (SaCommand::Reauthenticate, None),
+        RekeyKind::Child(spi) => (SaCommand::RekeyChild(spi), Some(spi)),
     };
-    let (watcher, outcome) = Watcher::new(move |_, event: &Event| match (event, old) {
-        (Event::IkeRekeyed { by } | Event::Reauthenticating { by }, None) => Some(Ok(by.0)),
-        (Event::AskedToReauthenticate, None) => Some(Ok(0)),
+    let (watcher, outcome) = OutcomeWatcher::new(move |_, event: &IkeEvent| match (event, old) {
+        (IkeEvent::IkeRekeyed { by } | IkeEvent::Reauthenticating { by }, None) => Some(Ok(by.0)),
+        (IkeEvent::AskedToReauthenticate, None) => Some(Ok(0)),
         (
-            Event::ChildEstablished {
+            IkeEvent::ChildEstablished {
                 spi_in, replaces, ..
             },
             Some(_),
         ) if *replaces == old => Some(Ok(u64::from(*spi_in))),
-        (Event::ChildClosed { spi_in, .. }, Some(old)) if *spi_in == old => {
+        (IkeEvent::ChildClosed { spi_in, .. }, Some(old)) if *spi_in == old => {
             Some(Err(OperationError::ChildClosed))
         }
-        (Event::Failed { what }, _) => Some(Err(OperationError::Failed(what.clone()))),
-        (Event::IkeClosed { .. }, _) => Some(Err(OperationError::IkeClosed)),
+        (IkeEvent::Failed { what }, _) => Some(Err(OperationError::Failed(what.clone()))),
+        (IkeEvent::IkeClosed { .. }, _) => Some(Err(OperationError::IkeClosed)),
         _ => None,
     });
     command(service, sa, wanted, watcher).await?;
-    UnderWay(outcome).done().await
+    PendingOperation(outcome).done().await
 }
 
-async fn command(service: &Service, sa: SaId, command: Command, watcher: Watcher) -> Outcome<()> {
+async fn command(
+    service: &GatewayService,
+    sa: SaId,
+    command: SaCommand,
+    watcher: OutcomeWatcher,
+) -> OperationResult<()> {
     let (reply, answer) = oneshot::channel();
     let worker = service.workers.of(sa).ok_or(OperationError::Stopping)?;
-    let message = Message::Command {
+    let message = WorkerMessage::Command {
         sa,
         command,
         watcher: Some(watcher),

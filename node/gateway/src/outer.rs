@@ -1,7 +1,7 @@
 //! Outer addresses: source address selection and name resolution.
 
-use crate::service::Service;
-use evergate_ike::config::{Connection, Policy};
+use crate::service::GatewayService;
+use evergate_ike::policy::{Connection, Policy};
 use ipnet::IpNet;
 use std::{io, net::IpAddr, sync::Arc, time::Duration};
 use tokio::{sync::Semaphore, time::timeout};
@@ -22,7 +22,7 @@ static RESOLVING: Semaphore = Semaphore::const_new(RESOLVERS);
 /// configured addresses first, then freshly resolved names. Also returns the last resolution error,
 /// if any.
 pub(crate) async fn pairs(
-    service: &Arc<Service>,
+    service: &Arc<GatewayService>,
     connection: &Connection,
 ) -> (Vec<(IpAddr, IpAddr)>, Option<String>) {
     let mut remotes: Vec<IpAddr> = connection.remote_hosts().collect();
@@ -55,7 +55,7 @@ struct NameLookupError {
 
 /// Resolves a name.
 async fn resolve(
-    service: &Service,
+    service: &GatewayService,
     connection: &str,
     name: &str,
 ) -> Result<Vec<IpAddr>, NameLookupError> {
@@ -88,7 +88,7 @@ async fn resolve(
 
 /// Our addresses from which a peer can be reached, best first. `used` is the one in use.
 pub(crate) fn sources(
-    service: &Service,
+    service: &GatewayService,
     policy: &Policy,
     connection: Option<&Connection>,
     used: Option<IpAddr>,

@@ -11,8 +11,8 @@ use crate::{
     log::Log,
 };
 use evergate_dataplane::{DataPlane, PlaneError};
-use evergate_host::protection::Protected;
-use evergate_ike::{config::Policy, record::Record};
+use evergate_host::protection::ProtectedPrefix;
+use evergate_ike::{policy::Policy, record::Record};
 use evergate_model::{SaId, selector::TrafficSelector};
 use evergate_state::State;
 use ipnet::IpNet;
@@ -25,12 +25,12 @@ use tracing::error;
 
 /// The protected prefixes and their origins.
 #[derive(Debug, Default)]
-pub struct Protection {
-    inner: Mutex<Inner>,
+pub struct PrefixTracker {
+    inner: Mutex<TrackerState>,
 }
 
 #[derive(Debug, Default)]
-struct Inner {
+struct TrackerState {
     /// Prefixes from the policy.
     policy: Cover,
     /// Host prefixes of members. Never protected, as that would break the cluster.
@@ -53,7 +53,7 @@ type Records = Vec<(SaId, Option<Arc<Record>>)>;
 /// IKE SAs with the remote prefixes of their Child SAs.
 type Needs = Vec<(SaId, BTreeSet<IpNet>)>;
 
-impl Protection {
+impl PrefixTracker {
     /// Replaces the protected prefixes with those of a new policy, plus those the cluster's SAs
     /// need.
     pub fn set_policy(&self, plane: &Arc<dyn DataPlane>, policy: &Policy, log: &Log) {
@@ -62,7 +62,7 @@ impl Protection {
         inner.begun = true;
         let (seen, all) = log.read(|state| (state.changes(), all_records(state)));
         inner.seen = seen;
-        inner.look_at_all(needs(all));
+        inner.update_all(needs(all));
         let own: Vec<IpNet> = own_networks(policy).into_iter().collect();
         plane.protect_from(&own);
         report(plane.protect(inner.all()));
@@ -99,13 +99,13 @@ impl Protection {
         });
         inner.seen = now;
         let (more, released) = match news {
-            Ok(news) => inner.look_at(needs(news)),
-            Err(all) => inner.look_at_all(needs(all)),
+            Ok(news) => inner.update(needs(news)),
+            Err(all) => inner.update_all(needs(all)),
         };
         if !more.is_empty() {
             report(plane.protect_more(&more));
         }
-        released.tell(plane);
+        released.apply(plane);
     }
 
     /// Protects a Child SA's remote prefixes for its lifetime, where the policy does not.
@@ -125,10 +125,10 @@ impl Protection {
     /// Releases the prefixes of a removed Child SA.
     pub(crate) fn release(&self, plane: &Arc<dyn DataPlane>, spi_in: u32) {
         let mut inner = self.lock();
-        inner.release(spi_in).tell(plane);
+        inner.release(spi_in).apply(plane);
     }
 
-    fn lock(&self) -> MutexGuard<'_, Inner> {
+    fn lock(&self) -> MutexGuard<'_, TrackerState> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -152,13 +152,13 @@ fn needs(records: Records) -> Needs {
 #[derive(Debug, Default)]
 struct Released {
     /// Prefixes that revert to their policy entry.
-    again: Vec<Protected>,
+    again: Vec<ProtectedPrefix>,
     /// Prefixes without a policy entry.
     gone: Vec<IpNet>,
 }
 
 impl Released {
-    fn tell(self, plane: &Arc<dyn DataPlane>) {
+    fn apply(self, plane: &Arc<dyn DataPlane>) {
         if !self.again.is_empty() {
             report(plane.protect_more(&self.again));
         }
@@ -168,7 +168,7 @@ impl Released {
     }
 }
 
-impl Inner {
+impl TrackerState {
     /// Whether the policy protects a prefix.
     fn covered(&self, net: &IpNet) -> bool {
         self.policy.has(*net)
@@ -180,7 +180,7 @@ impl Inner {
     }
 
     /// Takes a reference to a prefix. Returns the prefix if it is newly protected.
-    fn take(&mut self, prefix: IpNet) -> Option<Protected> {
+    fn take(&mut self, prefix: IpNet) -> Option<ProtectedPrefix> {
         let holders = self.held.entry(prefix).or_insert(0);
         *holders += 1;
         let first = *holders == 1;
@@ -203,7 +203,7 @@ impl Inner {
 
     /// Records a Child SA's prefixes and returns the newly protected ones. Those the policy covers
     /// are recorded too, as a later policy may not cover them.
-    fn hold(&mut self, spi_in: u32, remote_ts: &[TrafficSelector]) -> Vec<Protected> {
+    fn hold(&mut self, spi_in: u32, remote_ts: &[TrafficSelector]) -> Vec<ProtectedPrefix> {
         if self.children.contains_key(&spi_in) {
             return Vec::new();
         }
@@ -226,7 +226,7 @@ impl Inner {
     }
 
     /// Applies IKE SA changes. Returns the newly protected and the released prefixes.
-    fn look_at(&mut self, news: Needs) -> (Vec<Protected>, Released) {
+    fn update(&mut self, news: Needs) -> (Vec<ProtectedPrefix>, Released) {
         let (mut more, mut released) = (Vec::new(), Released::default());
         for (id, needed) in news {
             // These are rare: a peer at an unforeseen address, or selectors an earlier policy
@@ -256,16 +256,16 @@ impl Inner {
     }
 
     /// Applies a complete list of IKE SAs, releasing the prefixes of all others.
-    fn look_at_all(&mut self, mut all: Needs) -> (Vec<Protected>, Released) {
+    fn update_all(&mut self, mut all: Needs) -> (Vec<ProtectedPrefix>, Released) {
         let there: HashSet<SaId> = all.iter().map(|(id, _)| *id).collect();
         let gone = self.cluster.keys().filter(|id| !there.contains(id));
         all.extend(gone.map(|id| (*id, BTreeSet::new())));
-        self.look_at(all)
+        self.update(all)
     }
 
     /// Returns all protection entries. An SA overrides an exception, unless the exception is for a
     /// member.
-    fn all(&self) -> Vec<Protected> {
+    fn all(&self) -> Vec<ProtectedPrefix> {
         let policy = self
             .policy
             .0
@@ -281,8 +281,8 @@ impl Inner {
     }
 }
 
-fn entry(prefix: IpNet, bypass: bool) -> Protected {
-    Protected {
+fn entry(prefix: IpNet, bypass: bool) -> ProtectedPrefix {
+    ProtectedPrefix {
         prefix,
         source: None,
         bypass,
@@ -318,8 +318,9 @@ mod tests {
         }
     }
 
-    fn text(entries: &[Protected]) -> Vec<String> {
-        let shown = |p: &Protected| format!("{}{}", if p.bypass { "!" } else { "" }, p.prefix);
+    fn text(entries: &[ProtectedPrefix]) -> Vec<String> {
+        let shown =
+            |p: &ProtectedPrefix| format!("{}{}", if p.bypass { "!" } else { "" }, p.prefix);
         entries.iter().map(shown).collect()
     }
 
@@ -328,9 +329,9 @@ mod tests {
         let p = policy(
             "[connections.a.children.x]\nlocal_ts = ['10.1.0.0/16']\nremote_ts = ['10.0.0.0/8']\n[secrets.s]\nsecret = 'k'",
         );
-        let mut inner = Inner {
+        let mut inner = TrackerState {
             policy: Cover::of(&p),
-            ..Inner::default()
+            ..TrackerState::default()
         };
         inner.hold(1, &[range("10.2.0.0", "10.2.0.7")]);
         assert_eq!(text(&inner.all()), ["10.0.0.0/8", "!10.1.0.0/16"]);
@@ -345,9 +346,9 @@ mod tests {
         let p = policy(
             "[connections.a.children.x]\nlocal_ts = ['10.1.0.0/16']\nremote_ts = ['10.0.0.0/8']\n[secrets.s]\nsecret = 'k'",
         );
-        let mut inner = Inner {
+        let mut inner = TrackerState {
             policy: Cover::of(&p),
-            ..Inner::default()
+            ..TrackerState::default()
         };
         let host = range("192.0.2.9", "192.0.2.9");
         assert_eq!(text(&inner.hold(1, &[host, host])), ["192.0.2.9/32"]);
@@ -386,29 +387,29 @@ mod tests {
         let p = policy(
             "[connections.a.children.x]\nlocal_ts = ['10.1.0.0/16']\nremote_ts = ['10.0.0.0/8']\n[secrets.s]\nsecret = 'k'",
         );
-        let mut inner = Inner {
+        let mut inner = TrackerState {
             policy: Cover::of(&p),
-            ..Inner::default()
+            ..TrackerState::default()
         };
         let (dave, site) = ("192.0.2.9/32", "10.2.0.0/16");
-        let (more, _) = inner.look_at(needs_of(&[(1, &[dave]), (2, &[site])]));
+        let (more, _) = inner.update(needs_of(&[(1, &[dave]), (2, &[site])]));
         assert_eq!(text(&more), [dave], "the policy covers the other");
-        let (more, released) = inner.look_at(needs_of(&[(1, &[dave])]));
+        let (more, released) = inner.update(needs_of(&[(1, &[dave])]));
         assert!(more.is_empty() && released.gone.is_empty(), "as it was");
         // The peer moves, and another takes its old address.
-        let (more, released) = inner.look_at(needs_of(&[(1, &["192.0.2.10/32"]), (3, &[dave])]));
+        let (more, released) = inner.update(needs_of(&[(1, &["192.0.2.10/32"]), (3, &[dave])]));
         assert_eq!(text(&more), ["192.0.2.10/32", dave]);
         assert!(released.gone.is_empty());
         // This member serves it by now, and its data plane holds it a little longer.
         inner.hold(7, &[range("192.0.2.9", "192.0.2.9")]);
-        let (_, released) = inner.look_at(needs_of(&[(3, &[])]));
+        let (_, released) = inner.update(needs_of(&[(3, &[])]));
         assert!(released.gone.is_empty());
         assert_eq!(inner.release(7).gone, [dave.parse().unwrap()]);
         // Another policy covers less.
         inner.policy = Cover::default();
-        inner.look_at_all(needs_of(&[(2, &[site])]));
+        inner.update_all(needs_of(&[(2, &[site])]));
         assert_eq!(text(&inner.all()), [site]);
-        inner.look_at_all(Vec::new());
+        inner.update_all(Vec::new());
         assert!(inner.all().is_empty() && inner.held.is_empty());
     }
 
@@ -418,10 +419,10 @@ mod tests {
             "[connections.a.children.x]\nremote_ts = ['0.0.0.0/0']\n[secrets.s]\nsecret = 'k'",
         );
         let member: IpNet = "10.77.0.11/32".parse().unwrap();
-        let mut inner = Inner {
+        let mut inner = TrackerState {
             policy: Cover::of(&p),
             members: [member].into(),
-            ..Inner::default()
+            ..TrackerState::default()
         };
         assert_eq!(text(&inner.all()), ["0.0.0.0/0", "!10.77.0.11/32"]);
         inner.policy = Cover([(member, false)].into_iter().collect());

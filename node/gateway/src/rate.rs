@@ -12,9 +12,9 @@ use std::{
 const MAX_LINE: usize = 240;
 
 /// Truncates text that unauthenticated peers can influence.
-pub(crate) struct Short<T>(pub(crate) T);
+pub(crate) struct TruncatedText<T>(pub(crate) T);
 
-impl<T: fmt::Display> fmt::Display for Short<T> {
+impl<T: fmt::Display> fmt::Display for TruncatedText<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         struct Cut<'a, 'f>(&'a mut fmt::Formatter<'f>, usize);
         impl Write for Cut<'_, '_> {
@@ -36,7 +36,7 @@ impl<T: fmt::Display> fmt::Display for Short<T> {
 
 /// Allows a fixed number of events per second and counts the rest.
 #[derive(Debug)]
-pub(crate) struct RateLimit {
+pub(crate) struct PerSecondLimit {
     per_second: u32,
     state: Mutex<Second>,
 }
@@ -48,7 +48,7 @@ struct Second {
     suppressed: u64,
 }
 
-impl RateLimit {
+impl PerSecondLimit {
     pub(crate) fn new(per_second: u32) -> Self {
         Self {
             per_second,
@@ -82,14 +82,14 @@ mod tests {
 
     #[test]
     fn what_strangers_say_is_cut_short() {
-        assert_eq!(Short("ä name").to_string(), "ä name");
-        let long = Short("ä".repeat(2000)).to_string();
+        assert_eq!(TruncatedText("ä name").to_string(), "ä name");
+        let long = TruncatedText("ä".repeat(2000)).to_string();
         assert_eq!(long, "ä".repeat(MAX_LINE) + "…");
     }
 
     #[test]
     fn a_rate_limit_tells_how_much_it_held_back() {
-        let limit = RateLimit::new(2);
+        let limit = PerSecondLimit::new(2);
         let now = Instant::now();
         assert_eq!(
             [

@@ -1,6 +1,6 @@
 //! Extends the sequence number reservations of Child SAs before they run out.
 
-use crate::{mailbox::Message, service::Service};
+use crate::{mailbox::WorkerMessage, service::GatewayService};
 use evergate_ike::sa;
 use evergate_state::{Command, Outcome};
 use std::sync::Arc;
@@ -16,7 +16,7 @@ const EXTENSION_SECONDS: u64 = 10;
 const SPACE_LEFT: u64 = 1 << 30;
 
 /// Reserves more sequence numbers for a Child SA.
-pub async fn extend(service: Arc<Service>, spi_in: u32, rate: u64) {
+pub async fn extend(service: Arc<GatewayService>, spi_in: u32, rate: u64) {
     let more = rate
         .saturating_mul(2 * EXTENSION_SECONDS)
         .max(LEAST_EXTENSION);
@@ -50,7 +50,7 @@ pub async fn extend(service: Arc<Service>, spi_in: u32, rate: u64) {
 }
 
 /// Rekeys a Child SA before its 32-bit sequence numbers run out.
-async fn rekey_if_short(service: &Service, spi_in: u32, end: u64) {
+async fn rekey_if_short(service: &GatewayService, spi_in: u32, end: u64) {
     let owner = service.log.read(|state| {
         let sa = state.spi_owner(spi_in)?;
         let child = state
@@ -64,9 +64,9 @@ async fn rekey_if_short(service: &Service, spi_in: u32, end: u64) {
         && let Some(worker) = service.workers.of(sa)
     {
         info!(event = "sequence-space-short", %sa, spi_in = format_args!("{spi_in:08x}"), "rekeying before the sequence numbers run out");
-        let command = Message::Command {
+        let command = WorkerMessage::Command {
             sa,
-            command: sa::Command::Spent(Some(spi_in)),
+            command: sa::SaCommand::VolumeLimit(Some(spi_in)),
             watcher: None,
             reply: None,
         };

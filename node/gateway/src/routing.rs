@@ -2,9 +2,9 @@
 
 use crate::{
     counters::IkeDrop,
-    mailbox::Message,
-    newcomers::{First, Newcomers},
-    service::Service,
+    mailbox::WorkerMessage,
+    responder::{IncomingInit, InitResponder},
+    service::GatewayService,
 };
 use evergate_ike::wire::{ExchangeType, Header};
 use evergate_model::{Endpoints, SaId};
@@ -16,7 +16,7 @@ const VERSION: u8 = 2;
 
 /// The destination of an IKE message.
 #[derive(Debug, PartialEq, Eq)]
-enum Way {
+enum IkeDestination {
     /// An IKE_SA_INIT request from a peer without an SA.
     Init(Header),
     /// The SA with this local SPI.
@@ -27,7 +27,7 @@ enum Way {
     Drop(IkeDrop, &'static str),
 }
 
-impl Way {
+impl IkeDestination {
     fn of(bytes: &[u8]) -> Self {
         let Ok((version, header)) = Header::parse_any_version(bytes) else {
             return Self::Drop(IkeDrop::Malformed, "shorter than an IKE header");
@@ -68,29 +68,34 @@ impl Way {
     }
 }
 
-/// Delivers an IKE message to its SA's worker, or an IKE_SA_INIT request to `newcomers`. Never
+/// Delivers an IKE message to its SA's worker, or an IKE_SA_INIT request to `init_responder`. Never
 /// blocks: if a queue is full, the message is dropped and counted.
-pub fn route(service: &Arc<Service>, newcomers: &Newcomers, ends: Endpoints, bytes: Vec<u8>) {
+pub fn route(
+    service: &Arc<GatewayService>,
+    init_responder: &InitResponder,
+    ends: Endpoints,
+    bytes: Vec<u8>,
+) {
     let Endpoints { local, remote, .. } = ends;
     let admission = &service.admission;
-    let (sa, message) = match Way::of(&bytes) {
-        Way::Init(header) => {
-            let first = First {
+    let (sa, message) = match IkeDestination::of(&bytes) {
+        IkeDestination::Init(header) => {
+            let first = IncomingInit {
                 service: Arc::clone(service),
                 bytes,
                 initiator_spi: header.initiator_spi,
                 ends,
             };
-            return greet(newcomers, first);
+            return queue_init(init_responder, first);
         }
-        Way::Sa(sa) => (sa, Message::Datagram { sa, bytes, ends }),
-        Way::OtherVersion => {
+        IkeDestination::Sa(sa) => (sa, WorkerMessage::Datagram { sa, bytes, ends }),
+        IkeDestination::OtherVersion => {
             let why = "a request of another major version";
             admission.dropped(IkeDrop::Version, local, remote, &why);
             // The header of the answer says which version we speak (RFC 7296 §2.5).
             return service.answer_stray(&bytes, ends);
         }
-        Way::Drop(reason, why) => return admission.dropped(reason, local, remote, &why),
+        IkeDestination::Drop(reason, why) => return admission.dropped(reason, local, remote, &why),
     };
     let busy = || {
         let why = "the queue of its worker is full";
@@ -108,11 +113,11 @@ pub fn route(service: &Arc<Service>, newcomers: &Newcomers, ends: Endpoints, byt
 }
 
 /// Queues an IKE_SA_INIT request separately, so that it cannot delay established SAs.
-fn greet(newcomers: &Newcomers, first: First) {
+fn queue_init(init_responder: &InitResponder, first: IncomingInit) {
     if first.is_too_long() {
         return first.dropped(IkeDrop::BadInit, &"an IKE_SA_INIT request that is too long");
     }
-    if let Err(first) = newcomers.take(first) {
+    if let Err(first) = init_responder.take(first) {
         first.dropped(
             IkeDrop::NewcomersBusy,
             &"too many IKE_SA_INIT requests are queued",
@@ -143,22 +148,22 @@ mod tests {
         }
     }
 
-    fn way(header: Header) -> Way {
-        Way::of(&header.to_bytes(PayloadType::NONE, 28))
+    fn way(header: Header) -> IkeDestination {
+        IkeDestination::of(&header.to_bytes(PayloadType::NONE, 28))
     }
 
     #[test]
     fn messages_find_the_sa_by_our_spi_whichever_end_we_are() {
-        assert_eq!(way(header(1, 2, true, false)), Way::Sa(SaId(2)));
-        assert_eq!(way(header(1, 2, true, true)), Way::Sa(SaId(2)));
-        assert_eq!(way(header(1, 2, false, false)), Way::Sa(SaId(1)));
+        assert_eq!(way(header(1, 2, true, false)), IkeDestination::Sa(SaId(2)));
+        assert_eq!(way(header(1, 2, true, true)), IkeDestination::Sa(SaId(2)));
+        assert_eq!(way(header(1, 2, false, false)), IkeDestination::Sa(SaId(1)));
         assert!(matches!(
             way(header(0, 2, true, false)),
-            Way::Drop(IkeDrop::Malformed, _)
+            IkeDestination::Drop(IkeDrop::Malformed, _)
         ));
         assert!(matches!(
             way(header(1, 0, true, false)),
-            Way::Drop(IkeDrop::Malformed, _)
+            IkeDestination::Drop(IkeDrop::Malformed, _)
         ));
     }
 
@@ -168,7 +173,7 @@ mod tests {
             exchange: ExchangeType::IKE_SA_INIT,
             ..header(1, 0, true, false)
         };
-        assert_eq!(way(init), Way::Init(init));
+        assert_eq!(way(init), IkeDestination::Init(init));
         // The response to our own IKE_SA_INIT request belongs to its SA.
         assert_eq!(
             way(Header {
@@ -177,21 +182,21 @@ mod tests {
                 from_initiator: false,
                 ..init
             }),
-            Way::Sa(SaId(1))
+            IkeDestination::Sa(SaId(1))
         );
         assert!(matches!(
             way(Header {
                 message_id: 1,
                 ..init
             }),
-            Way::Drop(IkeDrop::Malformed, _)
+            IkeDestination::Drop(IkeDrop::Malformed, _)
         ));
         assert!(matches!(
             way(Header {
                 responder_spi: 7,
                 ..init
             }),
-            Way::Drop(IkeDrop::Malformed, _)
+            IkeDestination::Drop(IkeDrop::Malformed, _)
         ));
     }
 
@@ -199,12 +204,18 @@ mod tests {
     fn other_versions_and_fragments_of_headers_are_told_apart() {
         let mut bytes = header(1, 2, true, false).to_bytes(PayloadType::NONE, 28);
         bytes[17] = 0x10;
-        assert_eq!(Way::of(&bytes), Way::OtherVersion);
+        assert_eq!(IkeDestination::of(&bytes), IkeDestination::OtherVersion);
         bytes[19] |= 0x20;
-        assert!(matches!(Way::of(&bytes), Way::Drop(IkeDrop::Version, _)));
+        assert!(matches!(
+            IkeDestination::of(&bytes),
+            IkeDestination::Drop(IkeDrop::Version, _)
+        ));
         for len in 0..28 {
             assert!(
-                matches!(Way::of(&bytes[..len]), Way::Drop(IkeDrop::Malformed, _)),
+                matches!(
+                    IkeDestination::of(&bytes[..len]),
+                    IkeDestination::Drop(IkeDrop::Malformed, _)
+                ),
                 "{len}"
             );
         }

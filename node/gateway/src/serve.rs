@@ -1,10 +1,11 @@
 //! Starts serving a virtual gateway: installs its SAs, then starts its workers and other tasks.
 
 use crate::{
-    mailbox::{Message, worker_of},
-    one_sided, received,
-    service::Service,
-    starter, volume,
+    initiator,
+    mailbox::{WorkerMessage, worker_of},
+    one_sided, replay_edges,
+    service::GatewayService,
+    volume,
     worker::Worker,
 };
 use evergate_ike::record::Record;
@@ -18,16 +19,16 @@ use tracing::info;
 const MANY: usize = 1024;
 
 /// A virtual gateway whose Child SAs are installed, but which is not served yet.
-pub struct Prepared {
-    service: Arc<Service>,
+pub struct PreparedGateway {
+    service: Arc<GatewayService>,
     /// Its IKE SAs.
     sas: Vec<Arc<Record>>,
-    workers: Vec<(Worker, mpsc::Receiver<Message>)>,
+    workers: Vec<(Worker, mpsc::Receiver<WorkerMessage>)>,
 }
 
 /// Takes over the gateway's SAs by installing their committed state in the data plane. They are not
 /// processed until the gateway is served.
-pub fn prepare(service: &Arc<Service>) -> Prepared {
+pub fn prepare(service: &Arc<GatewayService>) -> PreparedGateway {
     let sas: Vec<Arc<Record>> = service.log.read(|state| {
         let own = state.sas_of(service.gateway);
         own.cloned().collect()
@@ -50,7 +51,7 @@ pub fn prepare(service: &Arc<Service>) -> Prepared {
             "resumed {sas} IKE SAs with {children} Child SAs"
         );
     }
-    Prepared {
+    PreparedGateway {
         service: Arc::clone(service),
         sas,
         workers,
@@ -59,7 +60,7 @@ pub fn prepare(service: &Arc<Service>) -> Prepared {
 
 /// Creates the workers with their SAs. Large sets are taken over on all CPUs in parallel, because
 /// none passes traffic until all are done.
-fn resume(service: &Arc<Service>, shares: Vec<Vec<Arc<Record>>>) -> Vec<Worker> {
+fn resume(service: &Arc<GatewayService>, shares: Vec<Vec<Arc<Record>>>) -> Vec<Worker> {
     let many = shares.iter().map(Vec::len).sum::<usize>() >= MANY;
     let shares = shares.into_iter().enumerate();
     if !many {
@@ -85,9 +86,9 @@ fn resume(service: &Arc<Service>, shares: Vec<Vec<Arc<Record>>>) -> Vec<Worker> 
     })
 }
 
-impl Prepared {
+impl PreparedGateway {
     /// Returns the gateway's service.
-    pub fn service(&self) -> &Arc<Service> {
+    pub fn service(&self) -> &Arc<GatewayService> {
         &self.service
     }
 
@@ -104,9 +105,9 @@ impl Prepared {
         for (worker, inbox) in self.workers {
             tasks.spawn(worker.run(inbox, stop.clone()));
         }
-        tasks.spawn(starter::run(Arc::clone(&service), events, stop.clone()));
+        tasks.spawn(initiator::run(Arc::clone(&service), events, stop.clone()));
         tasks.spawn(volume::run(Arc::clone(&service), stop.clone()));
         tasks.spawn(one_sided::run(Arc::clone(&service), stop.clone()));
-        tasks.spawn(received::run(service, stop.clone()));
+        tasks.spawn(replay_edges::run(service, stop.clone()));
     }
 }

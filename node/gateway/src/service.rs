@@ -1,25 +1,25 @@
 //! The service of one virtual gateway in one epoch: state shared by its workers and other tasks.
 
 use crate::{
-    admission::Admission,
+    acquire::{AcquireQueue, TriggerPacket},
+    admission::AdmissionControl,
     authenticator::Authenticator,
     counters::IkeDrop,
-    events::Events,
-    exchanges::Exchanges,
-    half_open::GiveWay,
-    inits::Inits,
-    lacking::{Lacking, Target},
-    local::Local,
+    events::EventBus,
+    exchanges::KeyExchangePool,
+    half_open::EvictFn,
+    inits::InitTable,
+    local::LocalContext,
     log::Log,
-    mailbox::{Mailboxes, Message},
-    protection::Protection,
-    trap::{Packet, Trapped},
+    mailbox::{Mailboxes, WorkerMessage},
+    missing::{MissingChildren, Target},
+    protection::PrefixTracker,
 };
 use arc_swap::ArcSwap;
 use evergate_dataplane::{DataPlane, Gate, InboundActivity, PlaneError};
 use evergate_host::boot_time;
 use evergate_ike::{
-    config::{GatewayConfig, Policy, Pool},
+    policy::{GatewayConfig, Policy, Pool},
     record::Phase,
     sa::{self, IvCounter},
 };
@@ -48,34 +48,34 @@ pub trait Process: Send + Sync {
 }
 
 /// Decides whether an address is somebody else's, so that a peer may not claim it in a selector.
-pub type TakenRule = fn(&Service, &Policy, IpAddr) -> bool;
+pub type TakenRule = fn(&GatewayService, &Policy, IpAddr) -> bool;
 
 /// Process-wide components, shared by all gateway services.
 #[derive(Clone)]
-pub struct Parts {
+pub struct ServiceParts {
     /// The replicated log.
     pub log: Log,
     /// The data plane.
     pub plane: Arc<dyn DataPlane>,
     /// The protected prefixes.
-    pub protection: Arc<Protection>,
+    pub protection: Arc<PrefixTracker>,
     /// The policy that is in force.
     pub policy: Arc<ArcSwap<Policy>>,
     /// Ports, addresses and time.
-    pub local: Arc<Local>,
+    pub local: Arc<LocalContext>,
     /// Admission control for unauthenticated peers.
-    pub admission: Arc<Admission>,
+    pub admission: Arc<AdmissionControl>,
     /// Threads for key exchanges with unauthenticated peers.
-    pub exchanges: Arc<Exchanges>,
+    pub exchanges: Arc<KeyExchangePool>,
     /// Creates signatures and verifies peers.
     pub authenticator: Arc<dyn Authenticator>,
     /// The event bus.
-    pub events: Arc<Events>,
+    pub events: Arc<EventBus>,
     /// The process.
     pub process: Arc<dyn Process>,
     /// Creates the IV counter of an epoch: [`IvCounter::new`].
     pub ivs: fn(u32) -> IvCounter,
-    /// Decides which addresses peers may not claim: [`Service::is_taken`].
+    /// Decides which addresses peers may not claim: [`GatewayService::is_taken`].
     pub taken: TakenRule,
     /// Cancelled when the process must stop serving altogether.
     pub failed: CancellationToken,
@@ -84,7 +84,7 @@ pub struct Parts {
 }
 
 /// Serves one virtual gateway in one epoch.
-pub struct Service {
+pub struct GatewayService {
     /// The virtual gateway.
     pub gateway: GatewayId,
     /// The epoch under which this process serves it.
@@ -103,35 +103,35 @@ pub struct Service {
     /// The queues of its workers.
     pub(crate) workers: Mailboxes,
     /// The IKE_SA_INIT requests that have an SA.
-    pub(crate) inits: Arc<Inits>,
+    pub(crate) inits: Arc<InitTable>,
     /// Pending acquires: packets that need a Child SA.
-    pub(crate) trapped: Trapped,
+    pub(crate) acquires: AcquireQueue,
     /// Child SAs that should be up but are down.
-    pub lacking: Lacking,
+    pub missing: MissingChildren,
     /// The replicated log.
     pub log: Log,
     /// The data plane.
     pub plane: Arc<dyn DataPlane>,
     /// The protected prefixes.
-    pub(crate) protection: Arc<Protection>,
+    pub(crate) protection: Arc<PrefixTracker>,
     /// The policy that is in force.
     pub policy: Arc<ArcSwap<Policy>>,
     /// Ports, addresses and time.
-    pub(crate) local: Arc<Local>,
+    pub(crate) local: Arc<LocalContext>,
     /// Admission control for unauthenticated peers.
-    pub(crate) admission: Arc<Admission>,
+    pub(crate) admission: Arc<AdmissionControl>,
     /// Threads for key exchanges with unauthenticated peers.
-    pub(crate) exchanges: Arc<Exchanges>,
+    pub(crate) exchanges: Arc<KeyExchangePool>,
     /// Creates signatures and verifies peers.
     pub(crate) authenticator: Arc<dyn Authenticator>,
     /// The event bus.
-    pub(crate) events: Arc<Events>,
+    pub(crate) events: Arc<EventBus>,
     process: Arc<dyn Process>,
 }
 
-impl Service {
+impl GatewayService {
     /// Creates the service for a gateway and epoch, without starting it.
-    pub fn new(parts: &Parts, gateway: GatewayId, epoch: u32, gate: Gate) -> Arc<Self> {
+    pub fn new(parts: &ServiceParts, gateway: GatewayId, epoch: u32, gate: Gate) -> Arc<Self> {
         let parts = parts.clone();
         // No record of the gateway is newer than the entry that assigned it.
         parts.local.clock.follow(parts.log.read(State::clock));
@@ -145,8 +145,8 @@ impl Service {
             passive: parts.failed.child_token(),
             workers: Mailboxes::new(parts.workers),
             inits: Arc::default(),
-            trapped: Trapped::default(),
-            lacking: Lacking::default(),
+            acquires: AcquireQueue::default(),
+            missing: MissingChildren::default(),
             log: parts.log,
             plane: parts.plane,
             protection: parts.protection,
@@ -195,14 +195,14 @@ impl Service {
     /// Notifies the service that the policy changed.
     pub async fn policy_changed(&self) {
         for worker in self.workers.all() {
-            let _ = worker.send(Message::PolicyChanged).await;
+            let _ = worker.send(WorkerMessage::PolicyChanged).await;
         }
     }
 
     /// Notifies the service that this host's addresses or routes changed.
     pub async fn network_changed(&self) {
         for worker in self.workers.all() {
-            let _ = worker.send(Message::NetworkChanged).await;
+            let _ = worker.send(WorkerMessage::NetworkChanged).await;
         }
     }
 
@@ -212,7 +212,7 @@ impl Service {
     pub fn connected(&self, local: SocketAddr, remote: SocketAddr) {
         for worker in self.workers.all() {
             // If the queue is full, the next retransmission uses the connection.
-            let _ = worker.try_send(Message::Connected { local, remote });
+            let _ = worker.try_send(WorkerMessage::Connected { local, remote });
         }
     }
 
@@ -221,7 +221,7 @@ impl Service {
     pub fn esp_from(&self, sa: SaId, remote: SocketAddr, transport: Transport) {
         if let Some(worker) = self.workers.of(sa) {
             // If the queue is full, the next IKE message or address change reports it again.
-            let _ = worker.try_send(Message::EspFrom {
+            let _ = worker.try_send(WorkerMessage::EspFrom {
                 sa,
                 remote,
                 transport,
@@ -230,9 +230,9 @@ impl Service {
     }
 
     /// Requests the matching Child SA for a packet that had none.
-    pub fn trapped(&self, target: Target, packet: &Packet) {
+    pub fn acquire(&self, target: Target, packet: &TriggerPacket) {
         if self.may_send() {
-            self.trapped.put(target, packet);
+            self.acquires.put(target, packet);
         }
     }
 
@@ -293,23 +293,23 @@ impl Service {
 
     /// Returns a callback that evicts a half-open IKE SA. If the worker's queue is full, the SA
     /// times out instead.
-    pub(crate) fn give_way(&self, sa: SaId) -> GiveWay {
+    pub(crate) fn evictor(&self, sa: SaId) -> EvictFn {
         let worker = self.workers.of(sa).cloned();
         Box::new(move || {
             if let Some(worker) = &worker {
-                let _ = worker.try_send(Message::GiveWay(sa));
+                let _ = worker.try_send(WorkerMessage::Evict(sa));
             }
         })
     }
 
     /// Handles a message whose worker has exited. During a handover, the original IKE message goes
     /// to the successor.
-    pub(crate) fn pass_on(&self, message: Message) {
+    pub(crate) fn pass_on(&self, message: WorkerMessage) {
         match message {
-            Message::Datagram { bytes, ends, .. } => self.pass_on_message(ends, bytes),
-            Message::Newcomer(newcomer) => {
-                let ends = newcomer.record.path.ends();
-                if let Phase::HalfOpen(half) = newcomer.record.phase {
+            WorkerMessage::Datagram { bytes, ends, .. } => self.pass_on_message(ends, bytes),
+            WorkerMessage::NewSa(new_sa) => {
+                let ends = new_sa.record.path.ends();
+                if let Phase::HalfOpen(half) = new_sa.record.phase {
                     self.pass_on_message(ends, half.negotiated.init_request);
                 }
             }

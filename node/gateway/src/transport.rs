@@ -18,7 +18,7 @@ pub(crate) fn encapsulation(path: &Path) -> Encapsulation {
 pub(crate) fn claim(plane: &dyn DataPlane, record: &Record) {
     let Path { local, remote, .. } = record.path;
     match (record.path.transport, &record.phase) {
-        (_, Phase::Closed(_)) | (Transport::Udp, _) => plane.disclaim(record.id.0),
+        (_, Phase::Closed(_)) | (Transport::Udp, _) => plane.release_claim(record.id.0),
         (Transport::Tcp(TcpEnd::Responder), Phase::HalfOpen(_)) => {}
         (Transport::Tcp(end), _) => plane.claim(record.id.0, local, remote, end),
     }

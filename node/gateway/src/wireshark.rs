@@ -4,7 +4,7 @@
 use base16ct::HexDisplay;
 use evergate_ike::{
     crypto::{Encryption, IkeKeys, IkeSuite, Integrity},
-    record::{Child, Path, Phase, Record, Role},
+    record::{ChildRecord, Path, Phase, Record, Role},
 };
 use evergate_model::Secret;
 
@@ -66,7 +66,7 @@ pub fn ike(record: &Record) -> Option<String> {
 
 /// Lines of the table `esp_sa` for both directions, if Wireshark knows the algorithms. Addresses
 /// are left open: a NAT may change them on the way, and SPIs suffice.
-pub fn child(child: &Child, path: &Path) -> Option<String> {
+pub fn child(child: &ChildRecord, path: &Path) -> Option<String> {
     let encryption = match child.suite.encryption {
         Encryption::AesGcm16 { .. } => "AES-GCM with 16 octet ICV [RFC4106]",
         Encryption::AesGcm12 { .. } => "AES-GCM with 12 octet ICV [RFC4106]",

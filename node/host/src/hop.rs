@@ -1,6 +1,6 @@
 //! Next-hop lookup: the interface and neighbour that the kernel would use for a peer.
 
-use crate::{rtnl::Rtnl, ways};
+use crate::{route_lookup, rtnl::Rtnl};
 use netlink_packet_core::NLM_F_REPLACE;
 use netlink_packet_route::{
     AddressFamily, RouteNetlinkMessage,
@@ -15,7 +15,7 @@ use std::{collections::HashSet, io, net::IpAddr};
 
 /// An interface.
 #[derive(Clone, Copy, Debug)]
-pub struct Device {
+pub struct EthernetDevice {
     /// The interface index.
     pub index: u32,
     /// The MTU at the time of the query. Longer packets are still received, at a higher cost.
@@ -34,13 +34,13 @@ pub struct Hop {
 }
 
 /// Resolves next hops by querying the kernel.
-pub struct Asker {
+pub struct HopResolver {
     rtnl: Rtnl,
     /// The mark of outer packets: routes may depend on it.
     mark: u32,
 }
 
-impl Asker {
+impl HopResolver {
     /// Opens a resolver in the network namespace of the calling thread.
     ///
     /// # Errors
@@ -68,7 +68,7 @@ impl Asker {
     ///
     /// # Errors
     /// If the kernel returns an error or the interface is not Ethernet.
-    pub fn ethernet(&mut self, index: u32) -> io::Result<Device> {
+    pub fn ethernet(&mut self, index: u32) -> io::Result<EthernetDevice> {
         let mut question = LinkMessage::default();
         question.header.index = index;
         let Some(RouteNetlinkMessage::NewLink(link)) =
@@ -90,7 +90,7 @@ impl Asker {
             LinkAttribute::LinkInfo(all) => all.contains(&LinkInfo::Kind(InfoKind::Bridge)),
             _ => false,
         });
-        Ok(Device {
+        Ok(EthernetDevice {
             index,
             mtu: mtu.ok_or(io::ErrorKind::InvalidData)?,
             is_bridge,
@@ -123,7 +123,7 @@ impl Asker {
 
     /// Returns the route's interface and next-hop address.
     fn route(&mut self, from: IpAddr, to: IpAddr) -> io::Result<Option<(u32, IpAddr)>> {
-        let question = ways::question(Some(from), to, self.mark);
+        let question = route_lookup::route_query(Some(from), to, self.mark);
         let Some(RouteNetlinkMessage::NewRoute(route)) = self.rtnl.get(question)? else {
             return Ok(None);
         };
@@ -178,7 +178,7 @@ impl Asker {
             let mut used = question();
             used.header.flags = NeighbourFlags::Use;
             let used = RouteNetlinkMessage::NewNeighbour(used);
-            if let Err(error) = self.rtnl.ask(used, NLM_F_REPLACE) {
+            if let Err(error) = self.rtnl.request(used, NLM_F_REPLACE) {
                 tracing::debug!(%address, %error, "cannot trigger a neighbour probe");
             }
         }

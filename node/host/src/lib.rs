@@ -1,7 +1,7 @@
 //! Host networking: the kernel state that a member installs and maintains.
 //!
 //! State that other programs change or remove is restored: [`NetworkWatch`] detects the change,
-//! [`protection::Protection`] and [`Addresses`] hold the desired state, and [`upkeep::Upkeep`]
+//! [`protection::RouteProtection`] and [`Addresses`] hold the desired state, and [`upkeep::Upkeep`]
 //! tracks failed repairs. The [`DeadMan`] switch fences all sending.
 //!
 //! All this crate knows about tunnels is their device and the mark on outer packets.
@@ -19,6 +19,7 @@ pub mod netlink;
 pub mod nftables;
 pub mod prefix;
 pub mod protection;
+mod route_lookup;
 pub mod routes;
 pub mod rtnl;
 mod shield;
@@ -26,16 +27,18 @@ mod switch;
 pub mod sys;
 pub mod upkeep;
 mod watch;
-mod ways;
 
-pub use addresses::{ANNOUNCEMENTS, Addresses, AddressesConfig, Announcer, Changed, Side, Taken};
+pub use addresses::{
+    ANNOUNCEMENTS, AddressChanges, AddressSide, Addresses, AddressesConfig, Announcer,
+    AssignedAddress,
+};
 pub use clock::boot_time;
 pub use config::ProtectionConfig;
 pub use deadman::{DeadMan, DeadManConfig};
 pub use error::{HostError, refused};
 pub use local::{
-    Link, device_with, host_addresses, host_links, host_networks, local_address_within,
+    HostLink, device_with, host_addresses, host_links, host_networks, local_address_within,
 };
+pub use route_lookup::RouteLookup;
 pub use switch::Switch;
-pub use watch::{Heard, NetworkWatch};
-pub use ways::Ways;
+pub use watch::{NetworkChanges, NetworkWatch};

@@ -18,7 +18,7 @@ const LIFETIME: Duration = Duration::from_secs(1);
 static CHANGES: AtomicU64 = AtomicU64::new(0);
 
 /// The cached addresses.
-struct Known {
+struct AddressCache {
     addresses: Vec<IpAddr>,
     asked: Instant,
     changes: u64,
@@ -26,7 +26,7 @@ struct Known {
 
 thread_local! {
     /// Cached per thread, because each thread can be in its own network namespace.
-    static KNOWN: RefCell<Option<Known>> = const { RefCell::new(None) };
+    static KNOWN: RefCell<Option<AddressCache>> = const { RefCell::new(None) };
 }
 
 /// Invalidates the caches after the host's addresses have changed.
@@ -42,10 +42,11 @@ pub(crate) fn changed() {
 pub fn local_address_within(ranges: &[RangeInclusive<IpAddr>], ipv6: bool) -> Option<IpAddr> {
     KNOWN.with_borrow_mut(|known| {
         let (now, changes) = (Instant::now(), CHANGES.load(Ordering::Acquire));
-        let fresh =
-            |k: &Known| k.changes == changes && now.saturating_duration_since(k.asked) < LIFETIME;
+        let fresh = |k: &AddressCache| {
+            k.changes == changes && now.saturating_duration_since(k.asked) < LIFETIME
+        };
         if !known.as_ref().is_some_and(fresh) {
-            *known = Some(Known {
+            *known = Some(AddressCache {
                 addresses: ask()?,
                 asked: now,
                 changes,
@@ -67,22 +68,22 @@ pub fn host_addresses(without: &str) -> Vec<IpAddr> {
 
 /// A link of this host.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Link {
+pub struct HostLink {
     /// Its name.
     pub name: String,
     /// Whether the link is up and has a carrier.
-    pub carries: bool,
+    pub has_carrier: bool,
     /// Its addresses, with the lengths of their prefixes; loopback and link-local addresses do not
     /// count.
     pub addresses: Vec<IpNet>,
 }
 
 /// The links of this host, in the order of their names.
-pub fn host_links() -> Vec<Link> {
+pub fn host_links() -> Vec<HostLink> {
     let Ok(interfaces) = nix::ifaddrs::getifaddrs() else {
         return Vec::new();
     };
-    let mut links: BTreeMap<String, Link> = BTreeMap::new();
+    let mut links: BTreeMap<String, HostLink> = BTreeMap::new();
     for interface in interfaces {
         // A labelled address is listed under its label, which starts with the link name.
         let name = interface.interface_name.split(':').next();
@@ -90,7 +91,7 @@ pub fn host_links() -> Vec<Link> {
         let link = links.entry(name.clone()).or_default();
         link.name = name;
         let works = InterfaceFlags::IFF_UP | InterfaceFlags::IFF_RUNNING;
-        link.carries = interface.flags.contains(works);
+        link.has_carrier = interface.flags.contains(works);
         link.addresses.extend(network_of(&interface));
     }
     links.into_values().collect()

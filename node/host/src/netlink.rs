@@ -2,7 +2,7 @@
 
 use crate::{
     HostError, ProtectionConfig, refused,
-    routes::{Route, Target},
+    routes::{KernelRoute, RouteTarget},
     rtnl::Rtnl,
 };
 use ipnet::IpNet;
@@ -24,7 +24,7 @@ pub(crate) const ROUTE_PROTOCOL: u8 = 182;
 
 /// A device's traffic counters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Carried {
+pub struct DeviceCounters {
     /// Packets received.
     pub packets_in: u64,
     /// Bytes received.
@@ -80,20 +80,20 @@ impl Netlink {
         }
         link.header.flags = LinkFlags::Up;
         link.header.change_mask = LinkFlags::Up;
-        let raised = self.rtnl.ask(RouteNetlinkMessage::SetLink(link), 0);
+        let raised = self.rtnl.request(RouteNetlinkMessage::SetLink(link), 0);
         raised.map(|()| true).map_err(|e| refused(what, e))
     }
 
     /// Returns a device's counters, or zeros if it is gone.
-    pub fn carried(&mut self, index: u32) -> Carried {
+    pub fn counters(&mut self, index: u32) -> DeviceCounters {
         let mut question = LinkMessage::default();
         question.header.index = index;
         let answer = self.rtnl.get(RouteNetlinkMessage::GetLink(question));
         let Ok(Some(RouteNetlinkMessage::NewLink(link))) = answer else {
-            return Carried::default();
+            return DeviceCounters::default();
         };
         let counts = link.attributes.iter().find_map(|a| match a {
-            LinkAttribute::Stats64(s) => Some(Carried {
+            LinkAttribute::Stats64(s) => Some(DeviceCounters {
                 packets_in: s.rx_packets,
                 bytes_in: s.rx_bytes,
                 packets_out: s.tx_packets,
@@ -111,7 +111,7 @@ impl Netlink {
     pub fn remove_device(&mut self, index: u32) -> Result<(), HostError> {
         let mut link = LinkMessage::default();
         link.header.index = index;
-        match self.rtnl.ask(RouteNetlinkMessage::DelLink(link), 0) {
+        match self.rtnl.request(RouteNetlinkMessage::DelLink(link), 0) {
             Err(e) if e.raw_os_error() != Some(libc::ENODEV) => {
                 Err(refused("remove the tunnel device", e))
             }
@@ -134,7 +134,7 @@ impl Netlink {
             .push(LinkAttribute::AfSpecUnspec(vec![AfSpecUnspec::Inet6(
                 vec![AfSpecInet6::AddrGenMode(In6AddrGenMode::None)],
             )]));
-        if let Err(e) = self.rtnl.ask(RouteNetlinkMessage::SetLink(quiet), 0) {
+        if let Err(e) = self.rtnl.request(RouteNetlinkMessage::SetLink(quiet), 0) {
             tracing::debug!(device = name, error = %e, "device keeps its link-local address");
         }
         let mut link = LinkMessage::default();
@@ -143,7 +143,7 @@ impl Netlink {
         link.header.change_mask = LinkFlags::Up;
         link.attributes.push(LinkAttribute::Mtu(mtu));
         self.rtnl
-            .ask(RouteNetlinkMessage::SetLink(link), 0)
+            .request(RouteNetlinkMessage::SetLink(link), 0)
             .map_err(|e| refused(&format!("bring up {name} with MTU {mtu}"), e))?;
         Ok(index)
     }
@@ -172,7 +172,7 @@ impl Netlink {
                 if let RouteNetlinkMessage::NewRule(rule) = answer
                     && self.is_of_another_mark(&rule)
                 {
-                    let removed = self.rtnl.ask(RouteNetlinkMessage::DelRule(rule), 0);
+                    let removed = self.rtnl.request(RouteNetlinkMessage::DelRule(rule), 0);
                     removed.map_err(|e| refused("remove the rule of a former mark", e))?;
                 }
             }
@@ -195,7 +195,7 @@ impl Netlink {
         let mut missing = 0;
         for family in [AddressFamily::Inet, AddressFamily::Inet6] {
             let rule = RouteNetlinkMessage::NewRule(self.rule(family));
-            match self.rtnl.ask(rule, NLM_F_CREATE | NLM_F_EXCL) {
+            match self.rtnl.request(rule, NLM_F_CREATE | NLM_F_EXCL) {
                 Ok(()) => missing += 1,
                 Err(e) if e.kind() == io::ErrorKind::AlreadyExists => {}
                 Err(e) if family == AddressFamily::Inet6 && is_absent_family(&e) => {}
@@ -209,7 +209,7 @@ impl Netlink {
     pub(crate) fn remove_rules(&mut self) -> Result<(), HostError> {
         for family in [AddressFamily::Inet, AddressFamily::Inet6] {
             let rule = RouteNetlinkMessage::DelRule(self.rule(family));
-            match self.rtnl.ask(rule, 0) {
+            match self.rtnl.request(rule, 0) {
                 Ok(()) => {}
                 Err(e) if e.kind() == io::ErrorKind::NotFound => {}
                 Err(e) if family == AddressFamily::Inet6 && is_absent_family(&e) => {}
@@ -236,7 +236,7 @@ impl Netlink {
     }
 
     /// Lists our routes, including any left by an earlier process.
-    pub(crate) fn own_routes(&mut self) -> Result<Vec<Route>, HostError> {
+    pub(crate) fn own_routes(&mut self) -> Result<Vec<KernelRoute>, HostError> {
         let mut found = Vec::new();
         for family in [AddressFamily::Inet, AddressFamily::Inet6] {
             let mut request = RouteMessage::default();
@@ -254,7 +254,7 @@ impl Netlink {
         Ok(found)
     }
 
-    fn own_route(&self, message: &RouteMessage) -> Option<Route> {
+    fn own_route(&self, message: &RouteMessage) -> Option<KernelRoute> {
         let header = &message.header;
         let mut table = u32::from(header.table);
         let mut address = match header.address_family {
@@ -275,13 +275,13 @@ impl Netlink {
             return None;
         }
         let target = match header.kind {
-            RouteType::Unicast => Target::Tun(source),
-            RouteType::BlackHole => Target::Blackhole,
-            RouteType::Throw => Target::Bypass,
+            RouteType::Unicast => RouteTarget::Tun(source),
+            RouteType::BlackHole => RouteTarget::Blackhole,
+            RouteType::Throw => RouteTarget::Bypass,
             _ => return None,
         };
         let prefix = IpNet::new(address, header.destination_prefix_length).ok()?;
-        Some(Route {
+        Some(KernelRoute {
             prefix,
             metric,
             target,
@@ -289,24 +289,24 @@ impl Netlink {
     }
 
     /// Adds a route, replacing one with the same prefix and metric.
-    pub(crate) fn add_route(&mut self, route: &Route, device: u32) -> io::Result<()> {
+    pub(crate) fn add_route(&mut self, route: &KernelRoute, device: u32) -> io::Result<()> {
         let message = self.route_message(route, device);
-        self.rtnl.ask(
+        self.rtnl.request(
             RouteNetlinkMessage::NewRoute(message),
             NLM_F_CREATE | NLM_F_REPLACE,
         )
     }
 
     /// Removes a route; one that is not there is no error.
-    pub(crate) fn remove_route(&mut self, route: &Route, device: u32) -> io::Result<()> {
+    pub(crate) fn remove_route(&mut self, route: &KernelRoute, device: u32) -> io::Result<()> {
         let message = self.route_message(route, device);
-        match self.rtnl.ask(RouteNetlinkMessage::DelRoute(message), 0) {
+        match self.rtnl.request(RouteNetlinkMessage::DelRoute(message), 0) {
             Err(e) if e.raw_os_error() == Some(libc::ESRCH) => Ok(()),
             other => other,
         }
     }
 
-    fn route_message(&self, route: &Route, device: u32) -> RouteMessage {
+    fn route_message(&self, route: &KernelRoute, device: u32) -> RouteMessage {
         let ipv4 = route.prefix.addr().is_ipv4();
         let mut message = RouteMessage::default();
         message.header.address_family = family(ipv4);
@@ -320,7 +320,7 @@ impl Netlink {
         ];
         message.header.scope = RouteScope::Universe;
         message.header.kind = match route.target {
-            Target::Tun(source) => {
+            RouteTarget::Tun(source) => {
                 if ipv4 {
                     message.header.scope = RouteScope::Link;
                 }
@@ -331,8 +331,8 @@ impl Netlink {
                 }
                 RouteType::Unicast
             }
-            Target::Blackhole => RouteType::BlackHole,
-            Target::Bypass => RouteType::Throw,
+            RouteTarget::Blackhole => RouteType::BlackHole,
+            RouteTarget::Bypass => RouteType::Throw,
         };
         message
     }
@@ -340,7 +340,7 @@ impl Netlink {
     /// Adds an address to the device and returns whether it was new.
     pub(crate) fn add_address(&mut self, address: IpAddr, device: u32) -> Result<bool, HostError> {
         let message = address_message(address, device);
-        match self.rtnl.ask(
+        match self.rtnl.request(
             RouteNetlinkMessage::NewAddress(message),
             NLM_F_CREATE | NLM_F_EXCL,
         ) {
@@ -354,7 +354,10 @@ impl Netlink {
     /// Removes an address from the device, if present.
     pub(crate) fn remove_address(&mut self, address: IpAddr, device: u32) -> Result<(), HostError> {
         let message = address_message(address, device);
-        match self.rtnl.ask(RouteNetlinkMessage::DelAddress(message), 0) {
+        match self
+            .rtnl
+            .request(RouteNetlinkMessage::DelAddress(message), 0)
+        {
             Err(e) if e.raw_os_error() != Some(libc::EADDRNOTAVAIL) => {
                 Err(refused(&format!("remove address {address}"), e))
             }

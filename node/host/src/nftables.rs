@@ -49,7 +49,7 @@ const DROP: u32 = 0;
 
 /// The family of packets that a table sees.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Family {
+pub enum NftFamily {
     /// IPv4 and IPv6.
     Inet = 1,
     /// ARP.
@@ -60,7 +60,7 @@ pub enum Family {
 
 /// The key type of a set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Key {
+pub enum NftKeyType {
     /// IPv4 addresses.
     V4,
     /// IPv6 addresses.
@@ -110,7 +110,7 @@ pub enum Expression<'a> {
         /// Offset of the field.
         offset: u32,
         /// Type of the field.
-        key: Key,
+        key: NftKeyType,
         /// The name of the set.
         set: &'a str,
         /// Match if the field is not in the set.
@@ -124,7 +124,7 @@ pub enum Expression<'a> {
     Drop,
 }
 
-impl Key {
+impl NftKeyType {
     fn type_number(self) -> u32 {
         match self {
             Self::V4 => 7,
@@ -164,7 +164,7 @@ impl Nftables {
     }
 
     /// Sets the send buffer size, which limits the size of a transaction.
-    pub(crate) fn make_room(&self, bytes: i32) -> io::Result<()> {
+    pub(crate) fn set_send_buffer(&self, bytes: i32) -> io::Result<()> {
         let socket = std::os::fd::AsFd::as_fd(&self.socket);
         crate::sys::set_option(socket, libc::SOL_SOCKET, libc::SO_SNDBUFFORCE, bytes)
     }
@@ -197,7 +197,7 @@ impl Nftables {
     ///
     /// # Errors
     /// If the kernel returns an error.
-    pub(crate) fn has_table(&mut self, family: Family, table: &str) -> io::Result<bool> {
+    pub(crate) fn has_table(&mut self, family: NftFamily, table: &str) -> io::Result<bool> {
         let named = Attributes::default().string(1, table).0;
         let (kind, flags) = (SUBSYSTEM << 8 | GET_TABLE, REQUEST | ACK);
         let mut question = Vec::new();
@@ -240,7 +240,7 @@ impl Nftables {
             }
             let (datagram, _) = self.socket.recv_from_full()?;
             let mut rest = &datagram[..];
-            while let Some(answer) = Answer::parse(&mut rest) {
+            while let Some(answer) = NftReply::parse(&mut rest) {
                 let age = answer.sequence.wrapping_sub(first);
                 if answer.kind != ERROR || age > acknowledged.wrapping_sub(first) {
                     continue;
@@ -257,34 +257,36 @@ impl Nftables {
 }
 
 /// Listens for nf_tables changes in the network namespace in which it was opened.
-pub(crate) struct Changes(Socket);
+pub(crate) struct NftMonitor(Socket);
 
 /// Changes that other programs made to a table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Others {
+pub(crate) enum ForeignChange {
     Nothing,
     /// Unknown, because notifications were lost to overflow.
-    Anything,
+    Unknown,
     Changed,
 }
 
-impl Changes {
+impl NftMonitor {
     pub(crate) fn open() -> io::Result<Self> {
         rtnl::listen(NETLINK_NETFILTER, &[CHANGES]).map(Self)
     }
 
     /// Returns the changes that other ports made to tables of this name since the last call.
-    pub(crate) fn of(&self, table: &str, port: u32) -> Others {
-        let mut seen = Others::Nothing;
+    pub(crate) fn of(&self, table: &str, port: u32) -> ForeignChange {
+        let mut seen = ForeignChange::Nothing;
         loop {
             match self.0.recv_from_full() {
-                Ok((datagram, _)) if concerns(&datagram, table, port) => seen = Others::Changed,
+                Ok((datagram, _)) if concerns(&datagram, table, port) => {
+                    seen = ForeignChange::Changed
+                }
                 Ok(_) => {}
                 Err(e) if e.kind() == io::ErrorKind::WouldBlock => return seen,
                 Err(e) if e.raw_os_error() == Some(libc::ENOBUFS) => {
-                    seen = seen.max(Others::Anything);
+                    seen = seen.max(ForeignChange::Unknown);
                 }
-                Err(_) => return seen.max(Others::Anything),
+                Err(_) => return seen.max(ForeignChange::Unknown),
             }
         }
     }
@@ -311,13 +313,13 @@ fn concerns(mut messages: &[u8], table: &str, port: u32) -> bool {
     false
 }
 
-struct Answer {
+struct NftReply {
     kind: u16,
     sequence: u32,
     code: i32,
 }
 
-impl Answer {
+impl NftReply {
     fn parse(rest: &mut &[u8]) -> Option<Self> {
         let len = u32::from_ne_bytes(rest.get(..4)?.try_into().ok()?) as usize;
         let kind = u16::from_ne_bytes(rest.get(4..6)?.try_into().ok()?);
@@ -335,10 +337,10 @@ impl Answer {
 /// A set of changes to apply atomically.
 #[derive(Default)]
 pub struct Transaction {
-    messages: Vec<Message>,
+    messages: Vec<NftMessage>,
 }
 
-struct Message {
+struct NftMessage {
     family: u8,
     kind: u16,
     flags: u16,
@@ -346,8 +348,8 @@ struct Message {
 }
 
 impl Transaction {
-    fn push(&mut self, family: Family, kind: u16, flags: u16, body: Attributes) {
-        self.messages.push(Message {
+    fn push(&mut self, family: NftFamily, kind: u16, flags: u16, body: Attributes) {
+        self.messages.push(NftMessage {
             family: family as u8,
             kind,
             flags,
@@ -356,20 +358,20 @@ impl Transaction {
     }
 
     /// Removes a table, whether it is there or not.
-    pub(crate) fn remove_table(&mut self, family: Family, table: &str) {
+    pub(crate) fn remove_table(&mut self, family: NftFamily, table: &str) {
         let named = || Attributes::default().string(1, table);
         self.push(family, NEW_TABLE, CREATE, named());
         self.push(family, DELETE_TABLE, 0, named());
     }
 
-    pub(crate) fn add_table(&mut self, family: Family, table: &str) {
+    pub(crate) fn add_table(&mut self, family: NftFamily, table: &str) {
         let body = Attributes::default().string(1, table);
         self.push(family, NEW_TABLE, CREATE, body);
     }
 
     /// Adds a table that only this socket can change or remove while it is open, and that persists
     /// afterwards (since Linux 6.9).
-    pub(crate) fn add_kept_table(&mut self, family: Family, table: &str) {
+    pub(crate) fn add_persistent_table(&mut self, family: NftFamily, table: &str) {
         let body = Attributes::default()
             .string(1, table)
             .number(2, TABLE_OWNER | TABLE_PERSIST);
@@ -378,7 +380,7 @@ impl Transaction {
 
     /// Adds a table that must not exist yet and is removed when this socket closes (since Linux
     /// 5.12).
-    pub fn add_own_table(&mut self, family: Family, table: &str) {
+    pub fn add_own_table(&mut self, family: NftFamily, table: &str) {
         let body = Attributes::default()
             .string(1, table)
             .number(2, TABLE_OWNER);
@@ -389,7 +391,7 @@ impl Transaction {
     /// interfaces. Chains on one hook run in ascending order of priority.
     pub fn add_chain(
         &mut self,
-        family: Family,
+        family: NftFamily,
         table: &str,
         chain: &str,
         (hook, priority): (u32, i32),
@@ -415,10 +417,10 @@ impl Transaction {
     /// A set of addresses, whose elements may have time-outs.
     pub(crate) fn add_set(
         &mut self,
-        family: Family,
+        family: NftFamily,
         table: &str,
         set: &str,
-        key: Key,
+        key: NftKeyType,
         timeouts: bool,
     ) {
         let flags = if timeouts { SET_TIMEOUT } else { 0 };
@@ -426,11 +428,24 @@ impl Transaction {
     }
 
     /// A set of ranges of addresses.
-    pub(crate) fn add_interval_set(&mut self, family: Family, table: &str, set: &str, key: Key) {
+    pub(crate) fn add_interval_set(
+        &mut self,
+        family: NftFamily,
+        table: &str,
+        set: &str,
+        key: NftKeyType,
+    ) {
         self.add_set_with(family, table, set, key, SET_INTERVAL);
     }
 
-    fn add_set_with(&mut self, family: Family, table: &str, set: &str, key: Key, flags: u32) {
+    fn add_set_with(
+        &mut self,
+        family: NftFamily,
+        table: &str,
+        set: &str,
+        key: NftKeyType,
+        flags: u32,
+    ) {
         let id = u32::try_from(self.messages.len()).unwrap_or(u32::MAX);
         let body = Attributes::default()
             .string(1, table)
@@ -443,7 +458,13 @@ impl Transaction {
     }
 
     /// Appends a rule to a chain.
-    pub fn add_rule(&mut self, family: Family, table: &str, chain: &str, rule: &[Expression<'_>]) {
+    pub fn add_rule(
+        &mut self,
+        family: NftFamily,
+        table: &str,
+        chain: &str,
+        rule: &[Expression<'_>],
+    ) {
         let expressions = rule.iter().fold(Attributes::default(), encode);
         let body = Attributes::default()
             .string(1, table)
@@ -455,7 +476,7 @@ impl Transaction {
     /// Adds an element. With a timeout, it must not exist yet.
     pub(crate) fn add_element(
         &mut self,
-        family: Family,
+        family: NftFamily,
         table: &str,
         set: &str,
         key: &[u8],
@@ -469,7 +490,7 @@ impl Transaction {
     /// another range.
     pub(crate) fn add_interval(
         &mut self,
-        family: Family,
+        family: NftFamily,
         table: &str,
         set: &str,
         first: &[u8],
@@ -486,13 +507,13 @@ impl Transaction {
     }
 
     /// Removes all elements of a set.
-    pub(crate) fn empty_set(&mut self, family: Family, table: &str, set: &str) {
+    pub(crate) fn empty_set(&mut self, family: NftFamily, table: &str, set: &str) {
         let body = Attributes::default().string(1, table).string(2, set);
         self.push(family, DELETE_ELEMENT, 0, body);
     }
 
     /// Removes an element, whether it is there or not.
-    pub(crate) fn remove_element(&mut self, family: Family, table: &str, set: &str, key: &[u8]) {
+    pub(crate) fn remove_element(&mut self, family: NftFamily, table: &str, set: &str, key: &[u8]) {
         self.push(family, NEW_ELEMENT, CREATE, element(table, set, key, None));
         self.push(family, DELETE_ELEMENT, 0, element(table, set, key, None));
     }

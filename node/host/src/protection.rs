@@ -5,7 +5,7 @@ use crate::{
     netlink::Netlink,
     prefix::PrefixMap,
     refused,
-    routes::{self, Hints, Installed, Route, Said, Target},
+    routes::{self, Hints, InstalledRoutes, KernelRoute, PrefixPolicy, RouteTarget},
     shield::Shield,
 };
 use ipnet::IpNet;
@@ -19,7 +19,7 @@ const METRIC: u32 = 100;
 
 /// A destination prefix and its policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Protected {
+pub struct ProtectedPrefix {
     /// The prefix.
     pub prefix: IpNet,
     /// Preferred source address of this host's own packets to it.
@@ -53,33 +53,33 @@ impl Restored {
 }
 
 /// The kernel operations on routes and addresses.
-pub trait Kernel {
+pub trait RouteBackend {
     /// Adds a route, replacing one with the same prefix and metric.
-    fn add_route(&mut self, route: &Route) -> io::Result<()>;
+    fn add_route(&mut self, route: &KernelRoute) -> io::Result<()>;
     /// Removes a route; one that is not there is no error.
-    fn remove_route(&mut self, route: &Route) -> io::Result<()>;
+    fn remove_route(&mut self, route: &KernelRoute) -> io::Result<()>;
     /// Adds an address and returns whether it was new.
     fn add_address(&mut self, address: IpAddr) -> Result<bool, HostError>;
     /// Removes an address, if present.
     fn remove_address(&mut self, address: IpAddr) -> Result<(), HostError>;
     /// Lists our installed routes.
-    fn routes(&mut self) -> Result<Vec<Route>, HostError>;
+    fn routes(&mut self) -> Result<Vec<KernelRoute>, HostError>;
     /// Adds the missing rules and returns their number.
     fn add_missing_rules(&mut self) -> Result<usize, HostError>;
     /// Brings the device up and returns whether it was down.
     fn raise_device(&mut self) -> Result<bool, HostError>;
     /// Updates the shield, the firewall that backs up the routes, for the changed prefixes or for
     /// all.
-    fn shield(&mut self, changed: Option<&[IpNet]>, all: &PrefixMap<Said>);
+    fn shield(&mut self, changed: Option<&[IpNet]>, all: &PrefixMap<PrefixPolicy>);
     /// Recreates the shield if another program removed it, and returns whether one had.
-    fn restore_shield(&mut self, all: &PrefixMap<Said>) -> Result<bool, HostError> {
+    fn restore_shield(&mut self, all: &PrefixMap<PrefixPolicy>) -> Result<bool, HostError> {
         let _ = all;
         Ok(false)
     }
 }
 
 /// The real kernel backend, bound to the tunnel device.
-pub struct Device {
+pub struct TunnelDevice {
     /// The netlink socket.
     pub netlink: Netlink,
     /// The device's index.
@@ -90,12 +90,12 @@ pub struct Device {
     lacks_shield: Option<String>,
 }
 
-impl Kernel for Device {
-    fn add_route(&mut self, route: &Route) -> io::Result<()> {
+impl RouteBackend for TunnelDevice {
+    fn add_route(&mut self, route: &KernelRoute) -> io::Result<()> {
         self.netlink.add_route(route, self.index)
     }
 
-    fn remove_route(&mut self, route: &Route) -> io::Result<()> {
+    fn remove_route(&mut self, route: &KernelRoute) -> io::Result<()> {
         self.netlink.remove_route(route, self.index)
     }
 
@@ -113,7 +113,7 @@ impl Kernel for Device {
         removed
     }
 
-    fn routes(&mut self) -> Result<Vec<Route>, HostError> {
+    fn routes(&mut self) -> Result<Vec<KernelRoute>, HostError> {
         self.netlink.own_routes()
     }
 
@@ -125,7 +125,7 @@ impl Kernel for Device {
         self.netlink.raise(self.index)
     }
 
-    fn shield(&mut self, changed: Option<&[IpNet]>, all: &PrefixMap<Said>) {
+    fn shield(&mut self, changed: Option<&[IpNet]>, all: &PrefixMap<PrefixPolicy>) {
         let Some(shield) = &mut self.shield else {
             return;
         };
@@ -138,7 +138,7 @@ impl Kernel for Device {
         }
     }
 
-    fn restore_shield(&mut self, all: &PrefixMap<Said>) -> Result<bool, HostError> {
+    fn restore_shield(&mut self, all: &PrefixMap<PrefixPolicy>) -> Result<bool, HostError> {
         let gone = self
             .shield
             .as_mut()
@@ -152,12 +152,12 @@ impl Kernel for Device {
 }
 
 /// The protection that we maintain in the kernel.
-pub struct Protection<K = Device> {
+pub struct RouteProtection<K = TunnelDevice> {
     kernel: K,
     metric: u32,
-    protected: PrefixMap<Said>,
+    protected: PrefixMap<PrefixPolicy>,
     hints: Hints,
-    installed: Installed,
+    installed: InstalledRoutes,
     /// The inner addresses that are ours.
     addresses: BTreeSet<IpAddr>,
     /// Whether protection has been set. Until then, an earlier process's routes stay.
@@ -168,7 +168,7 @@ pub struct Protection<K = Device> {
     incomplete: bool,
 }
 
-impl Protection {
+impl RouteProtection {
     /// Adopts the routes left by an earlier process.
     ///
     /// # Errors
@@ -188,7 +188,7 @@ impl Protection {
         if let Some(error) = &error {
             tracing::info!(%error, "nf_tables is unavailable: only routes prevent cleartext leaks");
         }
-        let kernel = Device {
+        let kernel = TunnelDevice {
             netlink,
             index: device,
             shield,
@@ -213,7 +213,7 @@ impl Protection {
     }
 
     /// Whether the shield is gone. The kernel does not report this, so it must be polled.
-    pub fn is_bare(&mut self) -> bool {
+    pub fn is_shield_gone(&mut self) -> bool {
         self.kernel.shield.as_mut().is_some_and(Shield::is_gone)
     }
 
@@ -227,7 +227,7 @@ impl Protection {
     }
 
     /// The device that prefixes are routed to.
-    pub fn device(&mut self) -> &mut Device {
+    pub fn device(&mut self) -> &mut TunnelDevice {
         &mut self.kernel
     }
 
@@ -240,15 +240,15 @@ impl Protection {
     ///
     /// # Errors
     /// If the kernel rejects a change.
-    pub fn open_up(&mut self) -> Result<(), HostError> {
+    pub fn unprotect_all(&mut self) -> Result<(), HostError> {
         self.open = true;
         self.protect(&[])?;
         self.kernel.netlink.remove_rules()
     }
 }
 
-impl<K: Kernel> Protection<K> {
-    fn over(kernel: K, left: Vec<Route>, metric: u32) -> Self {
+impl<K: RouteBackend> RouteProtection<K> {
+    fn over(kernel: K, left: Vec<KernelRoute>, metric: u32) -> Self {
         Self {
             kernel,
             metric,
@@ -266,8 +266,8 @@ impl<K: Kernel> Protection<K> {
     ///
     /// # Errors
     /// If the kernel rejects a change. The accepted changes remain.
-    pub fn protect(&mut self, prefixes: &[Protected]) -> Result<(), HostError> {
-        self.protected = routes::said(prefixes);
+    pub fn protect(&mut self, prefixes: &[ProtectedPrefix]) -> Result<(), HostError> {
+        self.protected = routes::prefix_policies(prefixes);
         self.set = true;
         self.kernel.shield(None, &self.protected);
         self.apply_all()
@@ -277,12 +277,12 @@ impl<K: Kernel> Protection<K> {
     ///
     /// # Errors
     /// As [`Self::protect`].
-    pub fn protect_more(&mut self, prefixes: &[Protected]) -> Result<(), HostError> {
-        let said = routes::said(prefixes);
-        for (prefix, said) in said.iter() {
-            self.protected.insert(prefix, *said);
+    pub fn protect_more(&mut self, prefixes: &[ProtectedPrefix]) -> Result<(), HostError> {
+        let policy = routes::prefix_policies(prefixes);
+        for (prefix, policy) in policy.iter() {
+            self.protected.insert(prefix, *policy);
         }
-        let changed: Vec<IpNet> = said.iter().map(|(prefix, _)| prefix).collect();
+        let changed: Vec<IpNet> = policy.iter().map(|(prefix, _)| prefix).collect();
         self.kernel.shield(Some(&changed), &self.protected);
         self.apply(changed.into_iter().collect())
     }
@@ -309,8 +309,8 @@ impl<K: Kernel> Protection<K> {
         remote: &[RangeInclusive<IpAddr>],
         source: IpAddr,
     ) -> Result<(), HostError> {
-        let news = self.hints.add(remote, source);
-        self.follow(&news)
+        let affected = self.hints.add(remote, source);
+        self.follow(&affected)
     }
 
     /// Removes a source hint.
@@ -322,18 +322,18 @@ impl<K: Kernel> Protection<K> {
         remote: &[RangeInclusive<IpAddr>],
         source: IpAddr,
     ) -> Result<(), HostError> {
-        let news = self.hints.remove(remote, source);
-        self.follow(&news)
+        let affected = self.hints.remove(remote, source);
+        self.follow(&affected)
     }
 
     /// Updates the routes affected by changed hints.
-    fn follow(&mut self, news: &[IpNet]) -> Result<(), HostError> {
-        let concerned = news.iter().flat_map(|prefix| {
+    fn follow(&mut self, affected: &[IpNet]) -> Result<(), HostError> {
+        let concerned = affected.iter().flat_map(|prefix| {
             let around = self.protected.around(*prefix);
             around.chain(self.protected.within(*prefix))
         });
         let concerned = concerned
-            .filter(|(_, said)| **said == Said::Protect(None))
+            .filter(|(_, policy)| **policy == PrefixPolicy::Protect(None))
             .map(|(prefix, _)| prefix)
             .collect();
         self.apply(concerned)
@@ -363,9 +363,9 @@ impl<K: Kernel> Protection<K> {
         let mut result = Ok(());
         let mut stale = Vec::new();
         for &prefix in prefixes {
-            let said = self.protected.get(prefix);
-            let desired = said.map_or_else(Vec::new, |said| {
-                routes::desired(prefix, *said, &self.hints, self.metric)
+            let policy = self.protected.get(prefix);
+            let desired = policy.map_or_else(Vec::new, |policy| {
+                routes::desired(prefix, *policy, &self.hints, self.metric)
             });
             for route in &desired {
                 let key = (prefix, route.metric);
@@ -383,7 +383,7 @@ impl<K: Kernel> Protection<K> {
             stale.extend(
                 there
                     .filter(|((_, metric), _)| desired.iter().all(|d| d.metric != *metric))
-                    .map(|(&(prefix, metric), &target)| Route {
+                    .map(|(&(prefix, metric), &target)| KernelRoute {
                         prefix,
                         metric,
                         target,
@@ -405,16 +405,16 @@ impl<K: Kernel> Protection<K> {
     }
 
     /// Adds a route. If the host does not currently have its source address, adds it without one.
-    fn add(&mut self, route: Route) -> io::Result<Route> {
+    fn add(&mut self, route: KernelRoute) -> io::Result<KernelRoute> {
         let Err(error) = self.kernel.add_route(&route) else {
             return Ok(route);
         };
-        let Target::Tun(Some(source)) = route.target else {
+        let RouteTarget::Tun(Some(source)) = route.target else {
             return Err(error);
         };
         tracing::debug!(prefix = %route.prefix, %source, %error, "adding the route without its source address");
-        let plain = Route {
-            target: Target::Tun(None),
+        let plain = KernelRoute {
+            target: RouteTarget::Tun(None),
             ..route
         };
         self.kernel.add_route(&plain)?;
@@ -450,7 +450,7 @@ impl<K: Kernel> Protection<K> {
             }
         };
         let before = std::mem::replace(&mut self.installed, there);
-        let is_lost = |(place, target): &(&(IpNet, u32), &Target)| {
+        let is_lost = |(place, target): &(&(IpNet, u32), &RouteTarget)| {
             self.installed.get(*place) != Some(*target)
         };
         let lost = before.iter().filter(is_lost).count();
@@ -481,7 +481,7 @@ impl<K: Kernel> Protection<K> {
         self.addresses.remove(&address);
         self.kernel.remove_address(address)?;
         self.installed
-            .retain(|_, target| *target != Target::Tun(Some(address)));
+            .retain(|_, target| *target != RouteTarget::Tun(Some(address)));
         self.apply_all()
     }
 }
@@ -491,16 +491,16 @@ fn is_absent(error: &HostError) -> bool {
     error.source.raw_os_error() == Some(libc::ENODEV)
 }
 
-fn by_place(routes: Vec<Route>) -> Installed {
+fn by_place(routes: Vec<KernelRoute>) -> InstalledRoutes {
     let placed = routes.into_iter().map(|r| ((r.prefix, r.metric), r.target));
     placed.collect()
 }
 
-fn describe(route: &Route) -> String {
+fn describe(route: &KernelRoute) -> String {
     let kind = match route.target {
-        Target::Tun(_) => "route into the tunnel for",
-        Target::Blackhole => "blackhole for",
-        Target::Bypass => "bypass for",
+        RouteTarget::Tun(_) => "route into the tunnel for",
+        RouteTarget::Blackhole => "blackhole for",
+        RouteTarget::Bypass => "bypass for",
     };
     format!("{kind} {}", route.prefix)
 }

@@ -8,7 +8,7 @@
 
 use crate::{
     prefix::{PrefixMap, covering},
-    protection::Protected,
+    protection::ProtectedPrefix,
 };
 use ipnet::IpNet;
 use std::{collections::BTreeMap, net::IpAddr, ops::RangeInclusive};
@@ -18,7 +18,7 @@ const BLACKHOLE_METRIC: u32 = 1000;
 
 /// The action of a route.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Target {
+pub enum RouteTarget {
     /// Routes into the TUN device, with this source for the host's own packets.
     Tun(Option<IpAddr>),
     /// Drops.
@@ -29,34 +29,34 @@ pub enum Target {
 
 /// A route of the protection table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Route {
+pub struct KernelRoute {
     /// The destination prefix.
     pub prefix: IpNet,
     /// The metric. The lowest for a prefix wins.
     pub metric: u32,
     /// The route's action.
-    pub target: Target,
+    pub target: RouteTarget,
 }
 
 /// The policy for a prefix.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Said {
+pub enum PrefixPolicy {
     /// Protected, with this preferred source for the host's own packets.
     Protect(Option<IpAddr>),
     /// Exempt from a wider protected prefix.
     Bypass,
 }
 
-impl Said {
+impl PrefixPolicy {
     /// Returns an entry's prefix and policy.
-    pub(crate) fn of(entry: &Protected) -> (IpNet, Self) {
+    pub(crate) fn of(entry: &ProtectedPrefix) -> (IpNet, Self) {
         let same_family = |a: &IpAddr| a.is_ipv4() == entry.prefix.addr().is_ipv4();
-        let said = if entry.bypass {
+        let policy = if entry.bypass {
             Self::Bypass
         } else {
             Self::Protect(entry.source.filter(same_family))
         };
-        (entry.prefix.trunc(), said)
+        (entry.prefix.trunc(), policy)
     }
 
     /// Merges two policies for one prefix. Protection wins over bypass, and a source over none.
@@ -70,12 +70,12 @@ impl Said {
 }
 
 /// Merges these entries into one policy per prefix.
-pub(crate) fn said(entries: &[Protected]) -> PrefixMap<Said> {
+pub(crate) fn prefix_policies(entries: &[ProtectedPrefix]) -> PrefixMap<PrefixPolicy> {
     let mut all = PrefixMap::default();
-    for (prefix, said) in entries.iter().map(Said::of) {
+    for (prefix, policy) in entries.iter().map(PrefixPolicy::of) {
         let together = all
             .get(prefix)
-            .map_or(said, |before: &Said| before.and(said));
+            .map_or(policy, |before: &PrefixPolicy| before.and(policy));
         all.insert(prefix, together);
     }
     all
@@ -83,20 +83,25 @@ pub(crate) fn said(entries: &[Protected]) -> PrefixMap<Said> {
 
 /// Returns the routes for a prefix. The blackhole comes first, so that it is in place before the
 /// other route.
-pub(crate) fn desired(prefix: IpNet, said: Said, hints: &Hints, metric: u32) -> Vec<Route> {
-    let route = |metric, target| Route {
+pub(crate) fn desired(
+    prefix: IpNet,
+    policy: PrefixPolicy,
+    hints: &Hints,
+    metric: u32,
+) -> Vec<KernelRoute> {
+    let route = |metric, target| KernelRoute {
         prefix,
         metric,
         target,
     };
-    match said {
-        Said::Bypass => vec![route(metric, Target::Bypass)],
-        Said::Protect(source) => {
+    match policy {
+        PrefixPolicy::Bypass => vec![route(metric, RouteTarget::Bypass)],
+        PrefixPolicy::Protect(source) => {
             let source = source.or_else(|| hints.source(prefix));
             let worse = metric.saturating_add(BLACKHOLE_METRIC);
             vec![
-                route(worse, Target::Blackhole),
-                route(metric, Target::Tun(source)),
+                route(worse, RouteTarget::Blackhole),
+                route(metric, RouteTarget::Tun(source)),
             ]
         }
     }
@@ -107,18 +112,18 @@ pub(crate) fn desired(prefix: IpNet, said: Said, hints: &Hints, metric: u32) -> 
 #[derive(Debug, Default)]
 pub(crate) struct Hints {
     /// By the narrowest prefix that contains the addresses on the other side.
-    by_prefix: PrefixMap<Vec<Wish>>,
+    by_prefix: PrefixMap<Vec<SourceHint>>,
 }
 
 #[derive(Debug)]
-struct Wish {
+struct SourceHint {
     start: IpAddr,
     end: IpAddr,
     source: IpAddr,
     count: usize,
 }
 
-impl Wish {
+impl SourceHint {
     fn is(&self, range: &RangeInclusive<IpAddr>, source: IpAddr) -> bool {
         (self.start, self.end, self.source) == (*range.start(), *range.end(), source)
     }
@@ -139,24 +144,24 @@ impl Hints {
     /// Adds a hint and returns the changed prefixes. Routes that enclose them or lie within them
     /// may need a new source.
     pub(crate) fn add(&mut self, remote: &[RangeInclusive<IpAddr>], source: IpAddr) -> Vec<IpNet> {
-        let mut news = Vec::new();
+        let mut affected = Vec::new();
         for (prefix, range) in useful(remote, source) {
-            let wishes = self.by_prefix.or_default(prefix);
-            if let Some(wish) = wishes.iter_mut().find(|w| w.is(range, source)) {
-                wish.count += 1;
+            let prefix_hints = self.by_prefix.or_default(prefix);
+            if let Some(hint) = prefix_hints.iter_mut().find(|w| w.is(range, source)) {
+                hint.count += 1;
                 continue;
             }
             // Most prefixes only ever have one hint.
-            wishes.reserve_exact(1);
-            wishes.push(Wish {
+            prefix_hints.reserve_exact(1);
+            prefix_hints.push(SourceHint {
                 start: *range.start(),
                 end: *range.end(),
                 source,
                 count: 1,
             });
-            news.push(prefix);
+            affected.push(prefix);
         }
-        news
+        affected
     }
 
     /// Removes a hint. Returns prefixes like [`Self::add`].
@@ -165,46 +170,48 @@ impl Hints {
         remote: &[RangeInclusive<IpAddr>],
         source: IpAddr,
     ) -> Vec<IpNet> {
-        let mut news = Vec::new();
+        let mut affected = Vec::new();
         for (prefix, range) in useful(remote, source) {
-            let Some(wishes) = self.by_prefix.get_mut(prefix) else {
+            let Some(prefix_hints) = self.by_prefix.get_mut(prefix) else {
                 continue;
             };
-            let Some(at) = wishes.iter().position(|w| w.is(range, source)) else {
+            let Some(at) = prefix_hints.iter().position(|w| w.is(range, source)) else {
                 continue;
             };
-            wishes[at].count -= 1;
-            if wishes[at].count > 0 {
+            prefix_hints[at].count -= 1;
+            if prefix_hints[at].count > 0 {
                 continue;
             }
-            wishes.remove(at);
-            if wishes.is_empty() {
+            prefix_hints.remove(at);
+            if prefix_hints.is_empty() {
                 self.by_prefix.remove(prefix);
             }
-            news.push(prefix);
+            affected.push(prefix);
         }
-        news
+        affected
     }
 
     /// Returns the source for a prefix, from the narrowest enclosing range or else an enclosed one.
     /// The newest hint wins.
     pub(crate) fn source(&self, prefix: IpNet) -> Option<IpAddr> {
         let (first, last) = (prefix.network(), prefix.broadcast());
-        let overlaps = |w: &&Wish| w.start <= last && first <= w.end;
-        let newest = |wishes: &Vec<Wish>| wishes.iter().rev().find(overlaps).map(|w| w.source);
+        let overlaps = |w: &&SourceHint| w.start <= last && first <= w.end;
+        let newest = |prefix_hints: &Vec<SourceHint>| {
+            prefix_hints.iter().rev().find(overlaps).map(|w| w.source)
+        };
         self.by_prefix
             .around(prefix)
-            .find_map(|(_, wishes)| newest(wishes))
+            .find_map(|(_, prefix_hints)| newest(prefix_hints))
             .or_else(|| {
                 self.by_prefix
                     .within(prefix)
-                    .find_map(|(_, wishes)| newest(wishes))
+                    .find_map(|(_, prefix_hints)| newest(prefix_hints))
             })
     }
 }
 
 /// The installed routes, keyed by prefix and metric as in the kernel.
-pub(crate) type Installed = BTreeMap<(IpNet, u32), Target>;
+pub(crate) type InstalledRoutes = BTreeMap<(IpNet, u32), RouteTarget>;
 
 #[cfg(test)]
 mod tests;

@@ -55,14 +55,14 @@ pub(crate) fn port(socket: &Socket) -> io::Result<u32> {
 }
 
 /// A request socket for one netlink family.
-pub struct Requests<M> {
+pub struct NetlinkClient<M> {
     socket: Socket,
     sequence: u32,
     family: PhantomData<fn() -> M>,
 }
 
 /// A socket for links, addresses, routes and rules.
-pub type Rtnl = Requests<RouteNetlinkMessage>;
+pub type Rtnl = NetlinkClient<RouteNetlinkMessage>;
 
 impl Rtnl {
     /// Opens a socket in the network namespace of the calling thread.
@@ -74,7 +74,7 @@ impl Rtnl {
     }
 }
 
-impl<M: NetlinkSerializable + NetlinkDeserializable> Requests<M> {
+impl<M: NetlinkSerializable + NetlinkDeserializable> NetlinkClient<M> {
     /// Opens a socket for the given netlink protocol in the calling thread's network namespace.
     ///
     /// # Errors
@@ -97,8 +97,8 @@ impl<M: NetlinkSerializable + NetlinkDeserializable> Requests<M> {
     ///
     /// # Errors
     /// If the kernel returns an error.
-    pub fn ask(&mut self, message: M, flags: u16) -> io::Result<()> {
-        self.ask_with(message, flags, |_| {})
+    pub fn request(&mut self, message: M, flags: u16) -> io::Result<()> {
+        self.request_with(message, flags, |_| {})
     }
 
     /// Sends a request and waits for its acknowledgement. Passes the message to `back`, so that its
@@ -106,7 +106,7 @@ impl<M: NetlinkSerializable + NetlinkDeserializable> Requests<M> {
     ///
     /// # Errors
     /// If the kernel returns an error.
-    pub fn ask_with(
+    pub fn request_with(
         &mut self,
         message: M,
         flags: u16,

@@ -9,9 +9,9 @@
 
 use crate::{
     ProtectionConfig,
-    nftables::{Base, Expression, Family, Key, Nftables, Transaction},
+    nftables::{Base, Expression, NftFamily, NftKeyType, Nftables, Transaction},
     prefix::PrefixMap,
-    routes::Said,
+    routes::PrefixPolicy,
 };
 use ipnet::IpNet;
 use std::{
@@ -34,7 +34,7 @@ const AT_ONCE: usize = 500;
 /// Maximum transaction size in bytes, enough for about 50,000 prefixes.
 const ROOM: i32 = 16 << 20;
 /// Offsets of source and destination in the IPv4 and IPv6 headers.
-const PLACES: [(u32, u32); 2] = [(12, 16), (8, 24)];
+const ADDRESS_OFFSETS: [(u32, u32); 2] = [(12, 16), (8, 24)];
 /// Destinations that are always exempt: multicast, broadcast and link-local.
 const NEIGHBOURS: [&str; 3] = ["224.0.0.0/3", "ff00::/8", "fe80::/10"];
 /// Neighbour discovery message types (RFC 4861 §4).
@@ -46,9 +46,9 @@ pub(crate) struct Shield {
     table: String,
     config: ProtectionConfig,
     /// Whether the table is protected from other programs.
-    kept: bool,
+    owned: bool,
     /// Whether the table was recreated but not completely refilled.
-    is_hollow: bool,
+    incomplete: bool,
     sources: Vec<IpNet>,
     /// The bypassed hosts that the kernel's network sets leave out.
     bypassed_hosts: BTreeSet<IpNet>,
@@ -61,18 +61,18 @@ impl Shield {
             nftables: Nftables::open()?,
             table: table(&config.tun_name),
             config: config.clone(),
-            kept: true,
-            is_hollow: false,
+            owned: true,
+            incomplete: false,
             sources: Vec::new(),
             bypassed_hosts: BTreeSet::new(),
         };
         // This is not permitted in a user namespace, which limits the number of prefixes there.
-        if let Err(error) = shield.nftables.make_room(ROOM) {
+        if let Err(error) = shield.nftables.set_send_buffer(ROOM) {
             tracing::debug!(%error, "cannot enlarge the buffer for nf_tables transactions");
         }
         // Since Linux 6.9 nobody else can touch it while this process lives.
         if shield.make_table().is_err() {
-            shield.kept = false;
+            shield.owned = false;
             shield.make_table()?;
         }
         Ok(shield)
@@ -81,32 +81,32 @@ impl Shield {
     /// Whether the rules were removed, as by a firewall reload that flushes everything, or were
     /// only partly restored.
     pub(crate) fn is_gone(&mut self) -> bool {
-        if self.kept || self.is_hollow {
-            return self.is_hollow;
+        if self.owned || self.incomplete {
+            return self.incomplete;
         }
-        let there = self.nftables.has_table(Family::Inet, &self.table);
+        let there = self.nftables.has_table(NftFamily::Inet, &self.table);
         there.is_ok_and(|is_there| !is_there)
     }
 
     /// Recreates the rules.
-    pub(crate) fn restore(&mut self, all: &PrefixMap<Said>) -> io::Result<()> {
-        self.is_hollow = true;
+    pub(crate) fn restore(&mut self, all: &PrefixMap<PrefixPolicy>) -> io::Result<()> {
+        self.incomplete = true;
         self.make_table()?;
         self.fill_sources()?;
         self.set(all)?;
-        self.is_hollow = false;
+        self.incomplete = false;
         Ok(())
     }
 
     fn make_table(&mut self) -> io::Result<()> {
-        let (family, table) = (Family::Inet, &self.table);
+        let (family, table) = (NftFamily::Inet, &self.table);
         let mut transaction = Transaction::default();
         transaction.remove_table(family, table);
-        match self.kept {
-            true => transaction.add_kept_table(family, table),
+        match self.owned {
+            true => transaction.add_persistent_table(family, table),
             false => transaction.add_table(family, table),
         }
-        for (i, key) in [Key::V4, Key::V6].into_iter().enumerate() {
+        for (i, key) in [NftKeyType::V4, NftKeyType::V6].into_iter().enumerate() {
             transaction.add_interval_set(family, table, SOURCES[i], key);
             transaction.add_interval_set(family, table, NETS[i], key);
             transaction.add_set(family, table, HOSTS[i], key, false);
@@ -133,22 +133,22 @@ impl Shield {
     }
 
     /// Replaces the set of protected destinations.
-    pub(crate) fn set(&mut self, all: &PrefixMap<Said>) -> io::Result<()> {
+    pub(crate) fn set(&mut self, all: &PrefixMap<PrefixPolicy>) -> io::Result<()> {
         self.set_nets(all)?;
         let mut transaction = Transaction::default();
         for set in HOSTS {
-            transaction.empty_set(Family::Inet, &self.table, set);
+            transaction.empty_set(NftFamily::Inet, &self.table, set);
         }
         self.nftables.commit(transaction)?;
         let hosts: Vec<IpAddr> = all
             .iter()
-            .filter_map(|(net, said)| host(net, *said))
+            .filter_map(|(net, policy)| host(net, *policy))
             .collect();
         for some in hosts.chunks(AT_ONCE) {
             let mut transaction = Transaction::default();
             for host in some {
                 let set = HOSTS[usize::from(host.is_ipv6())];
-                transaction.add_element(Family::Inet, &self.table, set, &octets(*host), None);
+                transaction.add_element(NftFamily::Inet, &self.table, set, &octets(*host), None);
             }
             self.nftables.commit(transaction)?;
         }
@@ -157,33 +157,38 @@ impl Shield {
 
     /// Applies changes to these prefixes. Hosts are updated individually; the network sets are
     /// rebuilt.
-    pub(crate) fn change(&mut self, changed: &[IpNet], all: &PrefixMap<Said>) -> io::Result<()> {
+    pub(crate) fn change(
+        &mut self,
+        changed: &[IpNet],
+        all: &PrefixMap<PrefixPolicy>,
+    ) -> io::Result<()> {
         let mut transaction = Transaction::default();
         for net in changed.iter().filter(|net| is_host(net)) {
             let (set, bytes) = (HOSTS[usize::from(net.addr().is_ipv6())], octets(net.addr()));
-            transaction.remove_element(Family::Inet, &self.table, set, &bytes);
+            transaction.remove_element(NftFamily::Inet, &self.table, set, &bytes);
             if all
                 .get(*net)
-                .is_some_and(|said| host(*net, *said).is_some())
+                .is_some_and(|policy| host(*net, *policy).is_some())
             {
-                transaction.add_element(Family::Inet, &self.table, set, &bytes, None);
+                transaction.add_element(NftFamily::Inet, &self.table, set, &bytes, None);
             }
         }
         self.nftables.commit(transaction)?;
-        let is_exception =
-            |net: &IpNet| self.bypassed_hosts.contains(net) || all.get(*net) == Some(&Said::Bypass);
+        let is_exception = |net: &IpNet| {
+            self.bypassed_hosts.contains(net) || all.get(*net) == Some(&PrefixPolicy::Bypass)
+        };
         match changed.iter().all(|net| is_host(net) && !is_exception(net)) {
             true => Ok(()),
             false => self.set_nets(all),
         }
     }
 
-    fn set_nets(&mut self, all: &PrefixMap<Said>) -> io::Result<()> {
+    fn set_nets(&mut self, all: &PrefixMap<PrefixPolicy>) -> io::Result<()> {
         let wide = all
             .iter()
-            .filter(|(net, said)| host(*net, **said).is_none());
+            .filter(|(net, policy)| host(*net, **policy).is_none());
         let mut wide: PrefixMap<bool> = wide
-            .map(|(net, said)| (net, *said != Said::Bypass))
+            .map(|(net, policy)| (net, *policy != PrefixPolicy::Bypass))
             .collect();
         for net in NEIGHBOURS.iter().filter_map(|net| net.parse().ok()) {
             wide.insert(net, false);
@@ -196,14 +201,14 @@ impl Shield {
     fn fill(&mut self, sets: [&str; 2], ranges: &[(IpAddr, Option<IpAddr>)]) -> io::Result<()> {
         let mut transaction = Transaction::default();
         for set in sets {
-            transaction.empty_set(Family::Inet, &self.table, set);
+            transaction.empty_set(NftFamily::Inet, &self.table, set);
         }
         // Use one transaction, since a partly filled set would leave gaps.
         for (first, end) in ranges {
             let set = sets[usize::from(first.is_ipv6())];
             let end = end.map(octets);
             let (table, first) = (&self.table, octets(*first));
-            transaction.add_interval(Family::Inet, table, set, &first, end.as_deref());
+            transaction.add_interval(NftFamily::Inet, table, set, &first, end.as_deref());
         }
         self.nftables.commit(transaction)
     }
@@ -211,7 +216,7 @@ impl Shield {
     /// Removes the rules.
     pub(crate) fn remove(&mut self) -> io::Result<()> {
         let mut transaction = Transaction::default();
-        transaction.remove_table(Family::Inet, &self.table);
+        transaction.remove_table(NftFamily::Inet, &self.table);
         self.nftables.commit(transaction)
     }
 }
@@ -232,8 +237,8 @@ fn rules(config: &ProtectionConfig) -> Vec<Vec<Expression<'_>>> {
         let is_it = Expression::Byte(Base::Transport, 0, message);
         rules.push(vec![Expression::L4Proto(58), is_it, Expression::Accept]);
     }
-    for (i, key) in [Key::V4, Key::V6].into_iter().enumerate() {
-        let (source, destination) = PLACES[i];
+    for (i, key) in [NftKeyType::V4, NftKeyType::V6].into_iter().enumerate() {
+        let (source, destination) = ADDRESS_OFFSETS[i];
         let within = |offset, set| Expression::In {
             base: Base::Network,
             offset,
@@ -259,8 +264,8 @@ fn is_host(net: &IpNet) -> bool {
 }
 
 /// Returns the address if the prefix is a single protected host.
-fn host(net: IpNet, said: Said) -> Option<IpAddr> {
-    (is_host(&net) && said != Said::Bypass).then(|| net.addr())
+fn host(net: IpNet, policy: PrefixPolicy) -> Option<IpAddr> {
+    (is_host(&net) && policy != PrefixPolicy::Bypass).then(|| net.addr())
 }
 
 fn octets(address: IpAddr) -> Vec<u8> {
@@ -272,15 +277,18 @@ fn octets(address: IpAddr) -> Vec<u8> {
 
 /// Returns the addresses whose narrowest enclosing prefix maps to true, as non-adjacent ranges:
 /// each with its start and its exclusive end, if any.
-fn ranges(said: &PrefixMap<bool>) -> Vec<(IpAddr, Option<IpAddr>)> {
+fn ranges(policy: &PrefixMap<bool>) -> Vec<(IpAddr, Option<IpAddr>)> {
     // The value can change only at the start of a prefix and just past its end.
-    let begins = said.iter().map(|(net, _)| net.network());
-    let ends = said.iter().filter_map(|(net, _)| next(net.broadcast()));
+    let begins = policy.iter().map(|(net, _)| net.network());
+    let ends = policy.iter().filter_map(|(net, _)| next(net.broadcast()));
     let turns: BTreeSet<IpAddr> = begins.chain(ends).collect();
     let mut ranges: Vec<(IpAddr, Option<IpAddr>)> = Vec::new();
     let mut open = false;
     for turn in turns {
-        let yes = said.around(turn.into()).next().is_some_and(|(_, yes)| *yes);
+        let yes = policy
+            .around(turn.into())
+            .next()
+            .is_some_and(|(_, yes)| *yes);
         // IPv6 addresses sort after the last IPv4 address.
         let other = ranges
             .last()
@@ -316,15 +324,15 @@ mod tests {
     use super::*;
     use crate::{
         namespace::in_namespace,
-        nftables::{Changes, Others},
+        nftables::{ForeignChange, NftMonitor},
     };
 
     fn map<T>(of: &[&str], yes: impl Fn(bool) -> T) -> PrefixMap<T> {
-        let said = |text: &&str| match text.strip_prefix('!') {
+        let policy = |text: &&str| match text.strip_prefix('!') {
             Some(text) => (text.parse().unwrap(), yes(false)),
             None => (text.parse().unwrap(), yes(true)),
         };
-        of.iter().map(said).collect()
+        of.iter().map(policy).collect()
     }
 
     fn shown(of: &[&str]) -> Vec<String> {
@@ -361,20 +369,20 @@ mod tests {
         in_namespace(|| {
             let mut shield = Shield::make(&ProtectionConfig::default()).unwrap();
             // Simulate a kernel on which anyone can change the table.
-            shield.kept = false;
+            shield.owned = false;
             shield.make_table().unwrap();
             shield
                 .set_sources(&["10.1.0.0/16".parse().unwrap()])
                 .unwrap();
-            let changes = Changes::open().unwrap();
+            let changes = NftMonitor::open().unwrap();
             assert!(!shield.is_gone());
             let heard = changes.of(&shield.table, 0);
-            assert_eq!(heard, Others::Nothing, "to look is no change");
+            assert_eq!(heard, ForeignChange::Nothing, "to look is no change");
             let mut transaction = Transaction::default();
-            transaction.remove_table(Family::Inet, &shield.table);
+            transaction.remove_table(NftFamily::Inet, &shield.table);
             Nftables::open().unwrap().commit(transaction).unwrap();
             assert!(shield.is_gone() && shield.is_gone());
-            let all = map(&["10.2.0.0/16"], |_| Said::Protect(None));
+            let all = map(&["10.2.0.0/16"], |_| PrefixPolicy::Protect(None));
             shield.restore(&all).unwrap();
             assert!(!shield.is_gone());
             // Make the restore fail with a name that the kernel rejects.
@@ -391,11 +399,13 @@ mod tests {
     fn removing_a_host_bypass_rebuilds_the_network_sets() {
         in_namespace(|| {
             let mut shield = Shield::make(&ProtectionConfig::default()).unwrap();
-            let mut all = map(&["10.2.0.0/16", "fd00::/64"], |_| Said::Protect(None));
+            let mut all = map(&["10.2.0.0/16", "fd00::/64"], |_| {
+                PrefixPolicy::Protect(None)
+            });
             shield.set(&all).unwrap();
             for host in ["10.2.0.9/32", "fd00::9/128"] {
                 let host: IpNet = host.parse().unwrap();
-                all.insert(host, Said::Bypass);
+                all.insert(host, PrefixPolicy::Bypass);
                 shield.change(&[host], &all).unwrap();
                 assert!(shield.bypassed_hosts.contains(&host));
                 all.remove(host);
@@ -409,11 +419,11 @@ mod tests {
     fn the_kernel_takes_what_is_to_be_dropped() {
         in_namespace(|| {
             let mut shield = Shield::make(&ProtectionConfig::default()).unwrap();
-            let said = |yes| {
+            let policy = |yes| {
                 if yes {
-                    Said::Protect(None)
+                    PrefixPolicy::Protect(None)
                 } else {
-                    Said::Bypass
+                    PrefixPolicy::Bypass
                 }
             };
             let many =
@@ -429,12 +439,12 @@ mod tests {
                     "::/0",
                     "fd00::1/128",
                 ],
-                said,
+                policy,
             );
             shield.set(&all).unwrap();
             shield.set(&all).unwrap();
             let host: IpNet = "192.0.2.9/32".parse().unwrap();
-            all.insert(host, Said::Protect(None));
+            all.insert(host, PrefixPolicy::Protect(None));
             shield.change(&[host], &all).unwrap();
             all.remove(host);
             shield

@@ -19,7 +19,7 @@ const LATELY: Duration = Duration::from_secs(60);
 
 /// A separately maintained part of the kernel state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Part {
+pub enum UpkeepPart {
     /// The protection against cleartext leaks.
     Protection,
     /// Addresses of virtual gateways.
@@ -30,26 +30,26 @@ pub enum Part {
 
 /// The repair status of all parts.
 #[derive(Debug, Default)]
-pub struct Upkeep(Mutex<Inner>);
+pub struct Upkeep(Mutex<UpkeepState>);
 
 #[derive(Debug, Default)]
-struct Inner {
+struct UpkeepState {
     /// Times of recent repairs, oldest first, and a description of the latest.
     lately: VecDeque<Instant>,
     last: String,
     /// Time of the last log message.
-    said: Option<Instant>,
+    logged_at: Option<Instant>,
     /// The parts that cannot be restored, with the reason.
-    broken: BTreeMap<Part, String>,
+    broken: BTreeMap<UpkeepPart, String>,
 }
 
 impl Upkeep {
     /// Records the check of a part: the items restored and those that could not be.
-    pub fn note(&self, part: Part, back: &[String], failed: &[impl Display]) {
+    pub fn note(&self, part: UpkeepPart, back: &[String], failed: &[impl Display]) {
         self.note_at(part, back, failed, Instant::now());
     }
 
-    fn note_at(&self, part: Part, back: &[String], failed: &[impl Display], now: Instant) {
+    fn note_at(&self, part: UpkeepPart, back: &[String], failed: &[impl Display], now: Instant) {
         let mut inner = self.lock();
         if !back.is_empty() {
             inner.restored(back.join(", "), now);
@@ -76,7 +76,7 @@ impl Upkeep {
     }
 
     /// Whether a part is broken and must be checked again.
-    pub fn is_broken(&self, part: Part) -> bool {
+    pub fn is_broken(&self, part: UpkeepPart) -> bool {
         self.lock().broken.contains_key(&part)
     }
 
@@ -102,18 +102,18 @@ impl Upkeep {
         troubles
     }
 
-    fn lock(&self) -> MutexGuard<'_, Inner> {
+    fn lock(&self) -> MutexGuard<'_, UpkeepState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Inner {
+impl UpkeepState {
     fn restored(&mut self, what: String, now: Instant) {
         let is_news = self
-            .said
+            .logged_at
             .is_none_or(|at| now.saturating_duration_since(at) >= QUIET);
         if is_news {
-            self.said = Some(now);
+            self.logged_at = Some(now);
             warn!(
                 event = "kernel-restored",
                 "network configuration was removed by another program and has been restored: {what}"
@@ -140,7 +140,7 @@ mod tests {
         for n in 0..3 {
             assert_eq!(upkeep.troubles_at(start), NOTHING, "after {n}");
             let now = start + Duration::from_secs(n);
-            upkeep.note_at(Part::Protection, &back, NOTHING, now);
+            upkeep.note_at(UpkeepPart::Protection, &back, NOTHING, now);
         }
         let now = start + Duration::from_secs(2);
         assert!(upkeep.troubles_at(now)[0].contains("repeatedly removed"));
@@ -150,11 +150,11 @@ mod tests {
     #[test]
     fn what_cannot_be_put_back_is_trouble_until_it_can() {
         let upkeep = Upkeep::default();
-        upkeep.note(Part::Protection, NOTHING, &["no such device"]);
-        assert!(upkeep.is_broken(Part::Protection) && !upkeep.is_broken(Part::Switch));
-        upkeep.note(Part::Switch, NOTHING, NOTHING);
+        upkeep.note(UpkeepPart::Protection, NOTHING, &["no such device"]);
+        assert!(upkeep.is_broken(UpkeepPart::Protection) && !upkeep.is_broken(UpkeepPart::Switch));
+        upkeep.note(UpkeepPart::Switch, NOTHING, NOTHING);
         assert!(upkeep.troubles()[0].contains("no such device"));
-        upkeep.note(Part::Protection, NOTHING, NOTHING);
+        upkeep.note(UpkeepPart::Protection, NOTHING, NOTHING);
         assert_eq!(upkeep.troubles(), NOTHING);
     }
 }

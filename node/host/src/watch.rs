@@ -31,17 +31,17 @@ pub struct NetworkWatch {
 
 /// A summary of the changes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Heard {
+pub struct NetworkChanges {
     /// Something that outer packets may depend on.
     pub network: bool,
     /// The changes include addresses, or interfaces that have them.
     pub addresses: bool,
     /// Another program changed our own state
-    /// ([`Protection::restore`](crate::protection::Protection::restore)).
+    /// ([`RouteProtection::restore`](crate::protection::RouteProtection::restore)).
     pub own: bool,
 }
 
-impl Heard {
+impl NetworkChanges {
     /// Anything may have changed.
     const ALL: Self = Self {
         network: true,
@@ -63,7 +63,7 @@ impl Heard {
 
 impl NetworkWatch {
     /// Starts watching. Ignores changes made from this port
-    /// ([`Protection::port`](crate::protection::Protection::port)).
+    /// ([`RouteProtection::port`](crate::protection::RouteProtection::port)).
     ///
     /// # Errors
     /// If the kernel returns an error.
@@ -79,32 +79,32 @@ impl NetworkWatch {
     ///
     /// # Errors
     /// If the kernel returns an error.
-    pub fn wait(&self, timeout: Duration) -> io::Result<Heard> {
+    pub fn wait(&self, timeout: Duration) -> io::Result<NetworkChanges> {
         let mut fds = [PollFd::new(self.socket.as_fd(), PollFlags::POLLIN)];
         let timeout = PollTimeout::try_from(timeout).unwrap_or(PollTimeout::MAX);
         match poll(&mut fds, timeout) {
-            Ok(0) | Err(nix::errno::Errno::EINTR) => Ok(Heard::default()),
+            Ok(0) | Err(nix::errno::Errno::EINTR) => Ok(NetworkChanges::default()),
             Ok(_) => Ok(self.changed()),
             Err(e) => Err(e.into()),
         }
     }
 
     /// Returns the changes since the last call.
-    fn changed(&self) -> Heard {
-        let mut changed = Heard::default();
+    fn changed(&self) -> NetworkChanges {
+        let mut changed = NetworkChanges::default();
         for _ in 0..AT_ONCE {
             match self.socket.recv_from_full() {
                 Ok((datagram, _)) => changed.add(self.read(&datagram)),
                 Err(e) if e.kind() == io::ErrorKind::WouldBlock => break,
                 // The socket overflowed.
-                Err(_) => changed = Heard::ALL,
+                Err(_) => changed = NetworkChanges::ALL,
             }
         }
         changed
     }
 
-    fn read(&self, datagram: &[u8]) -> Heard {
-        let mut heard = Heard::default();
+    fn read(&self, datagram: &[u8]) -> NetworkChanges {
+        let mut heard = NetworkChanges::default();
         let mut rest = datagram;
         while let Some(header) = rest.get(..HEADER) {
             let len = u32::from_ne_bytes([header[0], header[1], header[2], header[3]]) as usize;
@@ -119,41 +119,41 @@ impl NetworkWatch {
         heard
     }
 
-    fn read_message(&self, message: &[u8]) -> Heard {
+    fn read_message(&self, message: &[u8]) -> NetworkChanges {
         let number = |at: usize| {
             let bytes = message.get(at..at + 4)?;
             Some(u32::from_ne_bytes(bytes.try_into().ok()?))
         };
         let by_others = number(PORT) != Some(self.port);
-        let network = Heard {
+        let network = NetworkChanges {
             network: true,
-            ..Heard::default()
+            ..NetworkChanges::default()
         };
-        let own = Heard {
+        let own = NetworkChanges {
             own: by_others,
-            ..Heard::default()
+            ..NetworkChanges::default()
         };
         match u16::from_ne_bytes([message[4], message[5]]) {
             libc::RTM_NEWROUTE | libc::RTM_DELROUTE => match message.get(ROUTE_PROTOCOL) {
                 Some(&crate::netlink::ROUTE_PROTOCOL) => own,
                 Some(_) => network,
-                None => Heard::default(),
+                None => NetworkChanges::default(),
             },
             // A rule's owner is not checked: rules are few and rarely change.
-            libc::RTM_NEWRULE | libc::RTM_DELRULE => Heard {
+            libc::RTM_NEWRULE | libc::RTM_DELRULE => NetworkChanges {
                 network: by_others,
                 ..own
             },
             libc::RTM_NEWADDR | libc::RTM_DELADDR | libc::RTM_NEWLINK | libc::RTM_DELLINK => {
                 match number(DEVICE) == self.device {
                     true => own,
-                    false => Heard {
+                    false => NetworkChanges {
                         addresses: true,
                         ..network
                     },
                 }
             }
-            _ => Heard::default(),
+            _ => NetworkChanges::default(),
         }
     }
 }
@@ -177,7 +177,7 @@ mod tests {
             device: Some(7),
             port: 9,
         };
-        let heard = |network, addresses, own| Heard {
+        let heard = |network, addresses, own| NetworkChanges {
             network,
             addresses,
             own,
@@ -201,7 +201,7 @@ mod tests {
         assert_eq!(by(9, address(2)), heard(true, true, false));
         // Messages in one datagram are merged, and truncated ones are skipped.
         let both = [route(protocol), message(libc::RTM_DELLINK, DEVICE, 2)].concat();
-        assert_eq!(watch.read(&both), Heard::ALL);
+        assert_eq!(watch.read(&both), NetworkChanges::ALL);
         assert_eq!(watch.read(&both[..40]), heard(false, false, true));
         assert_eq!(watch.read(&[0; 16]), nothing);
         assert_eq!(watch.read(&[]), nothing);

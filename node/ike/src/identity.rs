@@ -114,7 +114,7 @@ impl Identity {
     }
 
     /// Whether both are the same identity.
-    pub fn means(&self, other: &Self) -> bool {
+    pub fn is_equivalent(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Dn(a), Self::Dn(b)) => dn::same(a, b),
             (a, b) => a.normalised() == b.normalised(),
@@ -136,7 +136,7 @@ impl IdPattern {
     pub fn matches(&self, id: &Identity) -> bool {
         match (self, id) {
             (Self::Any, _) => true,
-            (Self::Exact(exact), id) => exact.means(id),
+            (Self::Exact(exact), id) => exact.is_equivalent(id),
             (Self::Dn(pattern), Identity::Dn(der)) => pattern.matches(der),
             (Self::FqdnSuffix(domain), Identity::Fqdn(name)) => {
                 let (name, domain) = (name.to_ascii_lowercase(), domain.to_ascii_lowercase());

@@ -5,12 +5,12 @@
 //! over an SA simply continues from its [`record::Record`].
 
 pub mod certificate;
-pub mod config;
 pub mod crypto;
 pub mod env;
 pub mod identity;
 #[cfg(test)]
 mod memory;
+pub mod policy;
 pub mod proposal;
 pub mod record;
 pub mod sa;

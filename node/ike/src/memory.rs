@@ -26,10 +26,10 @@ thread_local! {
     static LEAKS: Cell<usize> = const { Cell::new(0) };
 }
 
-struct Watching;
+struct TrackingAllocator;
 
 #[global_allocator]
-static ALLOCATOR: Watching = Watching;
+static ALLOCATOR: TrackingAllocator = TrackingAllocator;
 
 /// Updates the counters, unless the thread is exiting and has already destroyed them.
 fn count(change: isize) {
@@ -52,7 +52,7 @@ fn look(needles: &Needles, block: &[u8]) {
 
 // SAFETY: all memory comes from the system allocator, with the same layouts; this wrapper only
 // counts and reads.
-unsafe impl GlobalAlloc for Watching {
+unsafe impl GlobalAlloc for TrackingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         count(layout.size().cast_signed());
         // SAFETY: the caller upholds the system allocator's contract. The block is zeroed so that

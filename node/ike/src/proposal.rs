@@ -2,7 +2,7 @@
 
 mod keywords;
 mod negotiation;
-mod renewal;
+mod rekey;
 #[cfg(test)]
 mod tests;
 
@@ -10,11 +10,11 @@ use crate::crypto::{ADDITIONAL, Encryption, Group, Integrity, Prf};
 use serde::{Deserialize, Serialize};
 
 pub use negotiation::{
-    Chosen, accepted_esp, accepted_ike, answer_esp, answer_ike, choose_esp, choose_ike, offer_esp,
-    offer_ike, sparing_group,
+    Chosen, accepted_esp, accepted_ike, answer_esp, answer_ike, cheaper_group, choose_esp,
+    choose_ike, offer_esp, offer_ike,
 };
-pub use renewal::{
-    beginning_with, choose_ike_again, groups_for_child, with_key_exchange, with_prf,
+pub use rekey::{
+    choose_ike_rekey, groups_for_child, with_group_first, with_key_exchange, with_prf,
     without_key_exchange,
 };
 
@@ -31,7 +31,7 @@ pub struct IkeProposal {
     /// Key exchange methods.
     pub groups: Vec<Group>,
     /// Additional key exchange methods.
-    pub additional: Menus,
+    pub additional: AdditionalKeOptions,
 }
 
 /// A Child SA proposal to offer or accept, as in `aes256gcm16-x25519-esn-noesn`.
@@ -45,7 +45,7 @@ pub struct EspProposal {
     /// ([`with_key_exchange`]). A peer that supports none of these is not rejected.
     pub groups: Vec<Group>,
     /// Additional key exchange methods.
-    pub additional: Menus,
+    pub additional: AdditionalKeOptions,
     /// Extended sequence numbers, in order of preference; never empty. Default: only `false`, as in
     /// strongSwan.
     pub esn: Vec<bool>,
@@ -53,7 +53,7 @@ pub struct EspProposal {
 
 /// The methods for each additional key exchange (RFC 9370), in order of preference. An empty list
 /// disables that exchange; a `None` entry makes it optional.
-pub type Menus = [Vec<Option<Group>>; ADDITIONAL];
+pub type AdditionalKeOptions = [Vec<Option<Group>>; ADDITIONAL];
 
 /// An error from parsing a proposal.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -109,7 +109,7 @@ pub fn default_ike() -> Vec<IkeProposal> {
             Group::Modp3072,
             Group::Modp2048,
         ],
-        additional: Menus::default(),
+        additional: AdditionalKeOptions::default(),
     };
     let cbc = IkeProposal {
         encryption: CBC.to_vec(),
@@ -128,7 +128,7 @@ pub fn default_esp() -> Vec<EspProposal> {
         encryption: AEADS.to_vec(),
         integrity: vec![],
         groups: vec![],
-        additional: Menus::default(),
+        additional: AdditionalKeOptions::default(),
         esn: vec![true, false],
     };
     let cbc = EspProposal {

@@ -10,25 +10,26 @@ mod mobike;
 mod outbound;
 mod path;
 mod phase;
+mod reauth;
 mod request;
 mod setup;
-mod succession;
 mod window;
 
-pub use child::{Child, Fate};
-pub use established::{Established, Rival, SyncAnswer, SyncRequest};
+pub use child::{ChildRecord, ChildState};
+pub use established::{CollidingRekey, Established, SyncAnswer, SyncRequest};
 pub use mobike::{Mobike, MobikePurpose, MobikeRequest};
-pub use outbound::{MAX_UNDER_WAY, OutboundWindow, Scope};
+pub use outbound::{MAX_IN_FLIGHT, OutboundWindow, RequestScope};
 pub use path::Path;
-pub use phase::{AnyPhase, CloseReason, Closed, Phase};
+pub use phase::{AnyPhase, CloseReason, Phase, Tombstone};
+pub use reauth::ReauthState;
 pub use request::{
-    ChildGoal, ChildOffer, Datagrams, FollowUp, Goal, IkeGoal, IkeOffer, PendingRequest, Task,
+    AgreedChild, AgreedIke, AgreedSa, ChildOffer, Datagrams, FollowUp, IkeOffer, PendingRequest,
+    RequestKind,
 };
 pub use setup::{
-    AuthSent, HalfOpen, InitSent, Intent, Intermediate, Intermediates, Negotiated, Rounds,
+    AuthParams, AuthRounds, AuthSent, HalfOpen, InitSent, Intermediate, Intermediates, Negotiated,
 };
-pub use succession::Succession;
-pub use window::{Answered, InboundWindow};
+pub use window::{CachedResponse, InboundWindow};
 
 use crate::identity::Identity;
 use evergate_model::{GatewayId, SaId, UnixMillis};
@@ -74,7 +75,7 @@ pub struct Record<P = Phase> {
     /// Our requests.
     pub outbound: OutboundWindow,
     /// The IKE SA that this one replaces, while reauthentication is in progress.
-    pub succeeds: Option<Box<Succession>>,
+    pub succeeds: Option<Box<ReauthState>>,
     /// The current phase.
     pub phase: P,
 }
@@ -110,7 +111,7 @@ impl<P: AnyPhase> Record<P> {
     }
 
     /// The Child SAs; none unless established.
-    pub fn children(&self) -> &[Child] {
+    pub fn children(&self) -> &[ChildRecord] {
         self.phase.established().map_or(&[], |e| &e.children)
     }
 
@@ -152,17 +153,17 @@ impl Record {
         };
         in_auth
             .into_iter()
-            .chain(self.outbound.tasks().filter_map(Task::child_spi))
+            .chain(self.outbound.tasks().filter_map(RequestKind::child_spi))
     }
 
     /// Possible replacement IKE SAs that the peer may already know: those we requested, and the
     /// peer's own in an unresolved rekey collision.
-    pub fn coming(&self) -> impl Iterator<Item = SaId> {
+    pub fn pending_replacements(&self) -> impl Iterator<Item = SaId> {
         let rival = match &self.phase {
-            Phase::Established(e) => e.rival.as_ref().map(|rival| rival.record.id),
+            Phase::Established(e) => e.collision.as_ref().map(|rival| rival.record.id),
             _ => None,
         };
-        let asked = self.outbound.tasks().filter_map(Task::ike_spi);
+        let asked = self.outbound.tasks().filter_map(RequestKind::ike_spi);
         rival.into_iter().chain(asked)
     }
 }

@@ -12,39 +12,39 @@ use std::{
 const HANDSHAKES: usize = 64;
 
 /// Maximum concurrent handshakes with unknown sources, including joiners.
-const STRANGERS: usize = 32;
+const MAX_UNKNOWN: usize = 32;
 
 /// Maximum per unknown address or IPv6 network.
-const OF_SOURCE: usize = 8;
+const MAX_PER_SOURCE: usize = 8;
 
 /// Minimum time a rejected unknown source holds its slot, so that the slot count also limits the
 /// rate.
-pub const AT_LEAST: Duration = Duration::from_secs(1);
+pub const MIN_HOLD_TIME: Duration = Duration::from_secs(1);
 
 /// Number of addresses remembered for having presented a certificate from the CA.
 const PROVEN: usize = 256;
 
 /// The pool of handshake slots.
-pub struct Handshakes {
+pub struct HandshakeLimiter {
     /// Returns the members' addresses, as `host:port`.
     members: Box<dyn Fn() -> Vec<String> + Send + Sync>,
-    taken: Mutex<Taken>,
+    taken: Mutex<HandshakeSlots>,
 }
 
 #[derive(Default)]
-struct Taken {
+struct HandshakeSlots {
     members: usize,
-    strangers: usize,
+    unknown: usize,
     by_source: HashMap<IpAddr, usize>,
     /// The most recent sources of successful handshakes.
     proven: VecDeque<IpAddr>,
 }
 
 /// A handshake slot, released on drop.
-pub struct Place {
-    of: Arc<Handshakes>,
+pub struct HandshakePermit {
+    limiter: Arc<HandshakeLimiter>,
     /// The remote address, if the source is unknown.
-    pub stranger: Option<IpAddr>,
+    pub unknown_source: Option<IpAddr>,
 }
 
 /// The accounting key for an address. One host can own a whole /64.
@@ -55,7 +55,7 @@ fn source(address: IpAddr) -> IpAddr {
     }
 }
 
-impl Handshakes {
+impl HandshakeLimiter {
     /// Creates a pool with all slots free. `members` returns the members' addresses (`host:port`),
     /// which count as known sources.
     pub fn new(members: impl Fn() -> Vec<String> + Send + Sync + 'static) -> Arc<Self> {
@@ -65,7 +65,7 @@ impl Handshakes {
         })
     }
 
-    fn taken(&self) -> MutexGuard<'_, Taken> {
+    fn taken(&self) -> MutexGuard<'_, HandshakeSlots> {
         self.taken.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -78,38 +78,38 @@ impl Handshakes {
 
     /// Takes a slot for a connection from this address; `None` if none is free. Transports without
     /// addresses are unreachable for outsiders.
-    pub fn begin(self: &Arc<Self>, from: Option<IpAddr>) -> Option<Place> {
+    pub fn try_acquire(self: &Arc<Self>, from: Option<IpAddr>) -> Option<HandshakePermit> {
         let from = from.map(|from| from.to_canonical());
-        let stranger = from.filter(|from| !self.has_member(*from));
+        let unknown_source = from.filter(|from| !self.has_member(*from));
         let mut taken = self.taken();
-        let stranger = stranger.filter(|from| !taken.proven.contains(from));
-        match stranger {
+        let unknown_source = unknown_source.filter(|from| !taken.proven.contains(from));
+        match unknown_source {
             None if taken.members >= HANDSHAKES => return None,
             None => taken.members += 1,
             Some(from) => {
                 let of_source = taken.by_source.get(&source(from)).copied().unwrap_or(0);
-                if taken.strangers >= STRANGERS || of_source >= OF_SOURCE {
+                if taken.unknown >= MAX_UNKNOWN || of_source >= MAX_PER_SOURCE {
                     return None;
                 }
-                taken.strangers += 1;
+                taken.unknown += 1;
                 *taken.by_source.entry(source(from)).or_default() += 1;
             }
         }
         drop(taken);
-        Some(Place {
-            of: Arc::clone(self),
-            stranger,
+        Some(HandshakePermit {
+            limiter: Arc::clone(self),
+            unknown_source,
         })
     }
 }
 
-impl Place {
+impl HandshakePermit {
     /// Marks the source as known after it presented a certificate from the CA.
     pub fn proven(&self) {
-        let Some(from) = self.stranger else {
+        let Some(from) = self.unknown_source else {
             return;
         };
-        let mut taken = self.of.taken();
+        let mut taken = self.limiter.taken();
         if !taken.proven.contains(&from) {
             taken.proven.push_back(from);
             if taken.proven.len() > PROVEN {
@@ -119,14 +119,14 @@ impl Place {
     }
 }
 
-impl Drop for Place {
+impl Drop for HandshakePermit {
     fn drop(&mut self) {
-        let mut taken = self.of.taken();
-        let Some(from) = self.stranger else {
+        let mut taken = self.limiter.taken();
+        let Some(from) = self.unknown_source else {
             taken.members -= 1;
             return;
         };
-        taken.strangers -= 1;
+        taken.unknown -= 1;
         if let Entry::Occupied(mut count) = taken.by_source.entry(source(from)) {
             *count.get_mut() -= 1;
             if *count.get() == 0 {
@@ -142,14 +142,15 @@ mod tests {
 
     #[test]
     fn strangers_have_few_places_and_take_none_from_members() {
-        let places = Handshakes::new(|| vec!["192.0.2.1:4600".to_owned()]);
-        let begin = |from: &str| places.begin(Some(from.parse().unwrap()));
-        let mut strangers: Vec<Place> = (0..10).filter_map(|_| begin("203.0.113.1")).collect();
-        assert_eq!(strangers.len(), OF_SOURCE);
+        let places = HandshakeLimiter::new(|| vec!["192.0.2.1:4600".to_owned()]);
+        let begin = |from: &str| places.try_acquire(Some(from.parse().unwrap()));
+        let mut strangers: Vec<HandshakePermit> =
+            (0..10).filter_map(|_| begin("203.0.113.1")).collect();
+        assert_eq!(strangers.len(), MAX_PER_SOURCE);
         strangers.extend((0..99).filter_map(|n| begin(&format!("2001:db8::{n}"))));
-        assert_eq!(strangers.len(), 2 * OF_SOURCE);
+        assert_eq!(strangers.len(), 2 * MAX_PER_SOURCE);
         strangers.extend((0..99).filter_map(|n| begin(&format!("198.51.100.{n}"))));
-        assert_eq!(strangers.len(), STRANGERS);
+        assert_eq!(strangers.len(), MAX_UNKNOWN);
         let members = (0..99).filter_map(|_| begin("192.0.2.1"));
         assert_eq!(members.collect::<Vec<_>>().len(), HANDSHAKES);
         // A member whose address is a name.

@@ -12,6 +12,6 @@ pub mod pki;
 pub mod tls;
 mod token;
 
-pub use links::{Accepted, BoxStream, Links, Stream, Tcp, connect};
-pub use tls::{Credentials, TlsError};
+pub use links::{Accepted, BoxStream, LinkStream, Links, TcpLinks, connect};
+pub use tls::{TlsCredentials, TlsError};
 pub use token::{JoinToken, TokenError};

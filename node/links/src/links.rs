@@ -23,12 +23,12 @@ const DIAL: Duration = Duration::from_millis(250);
 const UNACKNOWLEDGED: Duration = Duration::from_millis(1000);
 
 /// A connection: bytes both ways, in order.
-pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+pub trait LinkStream: AsyncRead + AsyncWrite + Send + Unpin {}
 
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> LinkStream for T {}
 
 /// A connection of whatever kind.
-pub type BoxStream = Box<dyn Stream>;
+pub type BoxStream = Box<dyn LinkStream>;
 
 /// An accepted connection and its remote address, if the transport has addresses.
 pub type Accepted = (BoxStream, Option<IpAddr>);
@@ -45,14 +45,14 @@ pub trait Links: fmt::Debug + Send + Sync {
 
 /// TCP.
 #[derive(Debug)]
-pub struct Tcp {
+pub struct TcpLinks {
     listener: TcpListener,
     /// The listener's firewall mark. Accepted connections inherit it, and it is set on outgoing
     /// ones.
     mark: u32,
 }
 
-impl Tcp {
+impl TcpLinks {
     /// Accepts connections from this listener. Bound to the current runtime.
     ///
     /// # Errors
@@ -65,7 +65,7 @@ impl Tcp {
     }
 }
 
-impl Links for Tcp {
+impl Links for TcpLinks {
     fn accept(&self) -> BoxFuture<'_, io::Result<Accepted>> {
         let accepted = async {
             let (tcp, from) = self.listener.accept().await?;
@@ -159,7 +159,7 @@ mod tests {
         if mark != 0 && SockRef::from(&listener).set_mark(mark).is_err() {
             return None;
         }
-        let tcp = Tcp::new(listener).unwrap();
+        let tcp = TcpLinks::new(listener).unwrap();
         let address = tcp.listener.local_addr().unwrap();
         let host = address.ip().to_string();
         let dialled = connect((&host, address.port()), tcp.mark, |s| set_mark(s, tcp.mark));

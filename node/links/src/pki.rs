@@ -25,16 +25,16 @@ const SKEW: Duration = Duration::hours(24);
 const AUTHORITY: (&str, &str) = ("ca.pem", "ca.key");
 
 /// A certificate and its private key, in PEM.
-pub struct Pair {
+pub struct PemPair {
     /// The certificate.
     pub certificate: String,
     /// The private key.
     pub key: Zeroizing<String>,
 }
 
-impl fmt::Debug for Pair {
+impl fmt::Debug for PemPair {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Pair")
+        f.debug_struct("PemPair")
             .field("certificate", &self.certificate)
             .finish_non_exhaustive()
     }
@@ -65,7 +65,7 @@ pub enum PkiError {
 ///
 /// # Errors
 /// If the cryptography fails.
-pub fn authority() -> Result<Pair, PkiError> {
+pub fn authority() -> Result<PemPair, PkiError> {
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
     let mut params = CertificateParams::default();
     params
@@ -75,7 +75,7 @@ pub fn authority() -> Result<Pair, PkiError> {
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     validity(&mut params, AUTHORITY_DAYS);
     let certificate = params.self_signed(&key)?;
-    Ok(Pair {
+    Ok(PemPair {
         certificate: certificate.pem(),
         key: key.serialize_pem().into(),
     })
@@ -85,7 +85,7 @@ pub fn authority() -> Result<Pair, PkiError> {
 ///
 /// # Errors
 /// If the name is not a valid DNS name, or the CA cannot be read.
-pub fn issue(authority: &Pair, name: &str) -> Result<Pair, PkiError> {
+pub fn issue(authority: &PemPair, name: &str) -> Result<PemPair, PkiError> {
     if !is_name(name) {
         return Err(PkiError::Name(name.to_owned()));
     }
@@ -102,7 +102,7 @@ pub fn issue(authority: &Pair, name: &str) -> Result<Pair, PkiError> {
     params.use_authority_key_identifier_extension = true;
     validity(&mut params, MEMBER_DAYS);
     let certificate = params.signed_by(&key, &issuer)?;
-    Ok(Pair {
+    Ok(PemPair {
         certificate: certificate.pem(),
         key: key.serialize_pem().into(),
     })
@@ -125,7 +125,7 @@ fn validity(params: &mut CertificateParams, days: i64) {
 ///
 /// # Errors
 /// If there is one already, or it cannot be written.
-pub fn init(dir: &Path) -> Result<Pair, PkiError> {
+pub fn init(dir: &Path) -> Result<PemPair, PkiError> {
     fs::DirBuilder::new()
         .recursive(true)
         .mode(0o700)
@@ -141,12 +141,12 @@ pub fn init(dir: &Path) -> Result<Pair, PkiError> {
 ///
 /// # Errors
 /// If there is no CA, the member already has a certificate, or writing fails.
-pub fn issue_in(dir: &Path, name: &str) -> Result<Pair, PkiError> {
+pub fn issue_in(dir: &Path, name: &str) -> Result<PemPair, PkiError> {
     let read = |file: &str| {
         let path = dir.join(file);
         fs::read_to_string(&path).map_err(io_error(&path))
     };
-    let authority = Pair {
+    let authority = PemPair {
         certificate: read(AUTHORITY.0)?,
         key: read(AUTHORITY.1)?.into(),
     };
@@ -155,7 +155,7 @@ pub fn issue_in(dir: &Path, name: &str) -> Result<Pair, PkiError> {
     Ok(made)
 }
 
-fn write(dir: &Path, names: (&str, &str), pair: &Pair) -> Result<(), PkiError> {
+fn write(dir: &Path, names: (&str, &str), pair: &PemPair) -> Result<(), PkiError> {
     // The key first: a certificate without its key would be in the way of the next attempt.
     for (name, text) in [(names.1, &*pair.key), (names.0, &pair.certificate)] {
         let path = dir.join(name);

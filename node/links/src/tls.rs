@@ -16,7 +16,7 @@ use zeroize::Zeroizing;
 
 /// A member's TLS credentials, in PEM.
 #[derive(Clone)]
-pub struct Credentials {
+pub struct TlsCredentials {
     /// The certificate of the cluster CA.
     pub authority: Vec<u8>,
     /// The member's certificate (with intermediate ones, if any). It names the member as a DNS
@@ -26,7 +26,7 @@ pub struct Credentials {
     pub key: Zeroizing<Vec<u8>>,
 }
 
-impl fmt::Debug for Credentials {
+impl fmt::Debug for TlsCredentials {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Credentials")
     }
@@ -51,43 +51,43 @@ pub enum TlsError {
 #[derive(Clone)]
 pub struct Tls {
     member: Arc<str>,
-    sides: Arc<ArcSwap<Sides>>,
+    configs: Arc<ArcSwap<TlsConfigs>>,
 }
 
 /// Server and client configurations.
-pub struct Sides {
+pub struct TlsConfigs {
     /// For accepting connections.
     pub server: Arc<ServerConfig>,
     /// For connecting to a member by name.
     pub client: Arc<ClientConfig>,
     /// For connecting to a member of unknown name; any name certified by the CA is accepted.
-    pub stranger: Arc<ClientConfig>,
+    pub any_member_client: Arc<ClientConfig>,
 }
 
 impl Tls {
     /// The current configurations.
-    pub fn sides(&self) -> Arc<Sides> {
-        self.sides.load_full()
+    pub fn configs(&self) -> Arc<TlsConfigs> {
+        self.configs.load_full()
     }
 
     /// Uses these credentials for new connections.
     ///
     /// # Errors
     /// If they are unusable or belong to another member. The old ones then stay in use.
-    pub fn renew(&self, credentials: &Credentials) -> Result<(), TlsError> {
-        let sides = credentials.sides(&self.member)?;
-        self.sides.store(Arc::new(sides));
+    pub fn renew(&self, credentials: &TlsCredentials) -> Result<(), TlsError> {
+        let configs = credentials.configs(&self.member)?;
+        self.configs.store(Arc::new(configs));
         Ok(())
     }
 }
 
-impl Credentials {
+impl TlsCredentials {
     /// Whether a member of this name can use them.
     ///
     /// # Errors
     /// If they are unusable or belong to another member.
     pub fn check(&self, name: &str) -> Result<(), TlsError> {
-        self.sides(name).map(drop)
+        self.configs(name).map(drop)
     }
 
     /// Creates a renewable TLS configuration with these credentials.
@@ -97,12 +97,12 @@ impl Credentials {
     pub fn tls(&self, name: &str) -> Result<Tls, TlsError> {
         Ok(Tls {
             member: name.into(),
-            sides: Arc::new(ArcSwap::from_pointee(self.sides(name)?)),
+            configs: Arc::new(ArcSwap::from_pointee(self.configs(name)?)),
         })
     }
 
     /// Makes the settings of both sides: TLS 1.3 only, both sides with certificates.
-    fn sides(&self, name: &str) -> Result<Sides, TlsError> {
+    fn configs(&self, name: &str) -> Result<TlsConfigs, TlsError> {
         let tls = |e: &dyn fmt::Display| TlsError::Tls(e.to_string());
         let mut roots = RootCertStore::empty();
         for certificate in certificates("authority", &self.authority)? {
@@ -140,20 +140,20 @@ impl Credentials {
         let verifier = WebPkiServerVerifier::builder_with_provider(roots, Arc::clone(&provider))
             .build()
             .map_err(|e| tls(&e))?;
-        let mut stranger = ClientConfig::builder_with_provider(provider)
+        let mut any_member_client = ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&TLS13])
             .map_err(|e| tls(&e))?
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(AnyMember(verifier)))
             .with_client_auth_cert(chain, key()?)
             .map_err(|e| tls(&e))?;
-        stranger.alpn_protocols = vec![b"h2".to_vec()];
+        any_member_client.alpn_protocols = vec![b"h2".to_vec()];
         server.alpn_protocols = vec![b"h2".to_vec()];
         client.alpn_protocols = vec![b"h2".to_vec()];
-        Ok(Sides {
+        Ok(TlsConfigs {
             server: Arc::new(server),
             client: Arc::new(client),
-            stranger: Arc::new(stranger),
+            any_member_client: Arc::new(any_member_client),
         })
     }
 }

@@ -1,6 +1,6 @@
 //! The secrets of stateless cookies (RFC 7296 §2.6), which all members have in common.
 
-use crate::{cluster::Context, registration::commit};
+use crate::{cluster::MemberContext, registration::commit};
 use evergate_cluster::Replica;
 use evergate_gateway::clock::SystemEntropy;
 use evergate_ike::{env::Entropy, sa::CookieSecrets};
@@ -41,7 +41,7 @@ pub(crate) fn fresh(before: Option<&CookieSecrets>) -> CookieSecrets {
 }
 
 /// Rotates the cookie secrets periodically. In a cluster, only the leader does.
-pub(crate) async fn change(context: Context, stop: CancellationToken) {
+pub(crate) async fn change(context: MemberContext, stop: CancellationToken) {
     let parts = &context.gateways.parts;
     let in_use = &parts.admission.cookies;
     let mut period = interval(COOKIE_LIFE);
@@ -52,7 +52,7 @@ pub(crate) async fn change(context: Context, stop: CancellationToken) {
             () = context.health.failed() => return,
             _ = period.tick() => {}
         }
-        if !context.membership.leads() {
+        if !context.coordinator.leads() {
             continue;
         }
         let fresh = fresh(Some(&in_use.load()));

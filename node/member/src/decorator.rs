@@ -2,7 +2,7 @@
 
 use evergate_cluster::raft::RaftConfig;
 use evergate_dataplane::PlaneEvent;
-use evergate_gateway::{clock::Clock, log::Log, service::Parts};
+use evergate_gateway::{clock::ClusterClock, log::Log, service::ServiceParts};
 use evergate_host::Switch;
 use tokio::sync::mpsc::Receiver;
 
@@ -10,7 +10,7 @@ use tokio::sync::mpsc::Receiver;
 /// and return their part unchanged by default.
 pub trait PartDecorator: Sync {
     /// Wraps the clock.
-    fn clock(&self, clock: Clock) -> Clock {
+    fn clock(&self, clock: ClusterClock) -> ClusterClock {
         clock
     }
 
@@ -20,7 +20,7 @@ pub trait PartDecorator: Sync {
     }
 
     /// Wraps the parts that gateways are served with, such as the log and the data plane.
-    fn parts(&self, parts: Parts) -> Parts {
+    fn parts(&self, parts: ServiceParts) -> ServiceParts {
         parts
     }
 

@@ -3,7 +3,9 @@
 
 use crate::{gateways::Gateways, health::Health};
 use evergate_dataplane::PlaneEvent;
-use evergate_gateway::{counters::IkeDrop, newcomers::Newcomers, reservations, routing, trap};
+use evergate_gateway::{
+    acquire, counters::IkeDrop, reservations, responder::InitResponder, routing,
+};
 use evergate_model::{Endpoints, Transport};
 use std::{net::SocketAddr, sync::Arc};
 use tokio::sync::mpsc;
@@ -15,7 +17,7 @@ pub(crate) struct Dispatcher {
     /// The gateways that receive the messages.
     pub(crate) gateways: Arc<Gateways>,
     /// Serves peers that have not authenticated.
-    pub(crate) newcomers: Newcomers,
+    pub(crate) init_responder: InitResponder,
     /// The member's health. The dispatcher stops when it fails.
     pub(crate) health: Health,
 }
@@ -74,7 +76,7 @@ impl Dispatcher {
                 ports,
             } => {
                 debug!(event = "no-child", %src, %dst, "a protected packet had no Child SA and was dropped");
-                self.trapped(&trap::Packet {
+                self.acquire(&acquire::TriggerPacket {
                     src,
                     dst,
                     protocol,
@@ -100,7 +102,7 @@ impl Dispatcher {
         let Some(service) = self.gateways.get(gateway) else {
             return not_served();
         };
-        routing::route(&service, &self.newcomers, ends, bytes);
+        routing::route(&service, &self.init_responder, ends, bytes);
     }
 
     fn esp_from(&self, spi_in: u32, remote: SocketAddr, transport: Transport) {
@@ -121,12 +123,12 @@ impl Dispatcher {
     }
 
     /// Requests the matching Child SA for a packet that had none, if its gateway is served here.
-    fn trapped(&self, packet: &trap::Packet) {
+    fn acquire(&self, packet: &acquire::TriggerPacket) {
         let policy = self.gateways.parts.policy.load_full();
         if let Some((gateway, target)) = packet.target(&policy)
             && let Some(service) = self.gateways.get(gateway)
         {
-            service.trapped(target, packet);
+            service.acquire(target, packet);
         }
     }
 }

@@ -1,9 +1,9 @@
 //! The virtual gateways that this process serves.
 
-use crate::{abilities, handovers::Handovers};
+use crate::{capabilities, handovers::Handovers};
 use evergate_dataplane::Gate;
-use evergate_gateway::service::{Parts, Service};
-use evergate_ike::config::Policy;
+use evergate_gateway::service::{GatewayService, ServiceParts};
+use evergate_ike::policy::Policy;
 use evergate_model::GatewayId;
 use evergate_state::State;
 use std::{
@@ -12,18 +12,18 @@ use std::{
     sync::{Arc, PoisonError, RwLock},
 };
 
-/// The virtual gateways that this process serves, each by a [`Service`].
+/// The virtual gateways that this process serves, each by a [`GatewayService`].
 pub struct Gateways {
     /// Components shared by the services.
-    pub parts: Parts,
+    pub parts: ServiceParts,
     /// Packets held for gateways that are being taken or handed over.
     pub(crate) handovers: Arc<Handovers>,
-    services: RwLock<BTreeMap<GatewayId, Arc<Service>>>,
+    services: RwLock<BTreeMap<GatewayId, Arc<GatewayService>>>,
 }
 
 impl Gateways {
     /// Creates an empty set.
-    pub(crate) fn new(parts: Parts, handovers: Arc<Handovers>) -> Self {
+    pub(crate) fn new(parts: ServiceParts, handovers: Arc<Handovers>) -> Self {
         Self {
             parts,
             handovers,
@@ -32,12 +32,17 @@ impl Gateways {
     }
 
     /// Creates the service for a gateway and epoch, without registering it.
-    pub(crate) fn service(&self, gateway: GatewayId, epoch: u32, gate: Gate) -> Arc<Service> {
-        Service::new(&self.parts, gateway, epoch, gate)
+    pub(crate) fn service(
+        &self,
+        gateway: GatewayId,
+        epoch: u32,
+        gate: Gate,
+    ) -> Arc<GatewayService> {
+        GatewayService::new(&self.parts, gateway, epoch, gate)
     }
 
     /// Registers a service to receive its gateway's messages.
-    pub(crate) fn enlist(&self, service: &Arc<Service>) {
+    pub(crate) fn register(&self, service: &Arc<GatewayService>) {
         let mut services = self
             .services
             .write()
@@ -46,7 +51,7 @@ impl Gateways {
     }
 
     /// Unregisters a gateway's service.
-    pub(crate) fn dismiss(&self, gateway: GatewayId) {
+    pub(crate) fn unregister(&self, gateway: GatewayId) {
         let mut services = self
             .services
             .write()
@@ -57,13 +62,13 @@ impl Gateways {
     }
 
     /// Returns the local service of a gateway.
-    pub fn get(&self, gateway: GatewayId) -> Option<Arc<Service>> {
+    pub fn get(&self, gateway: GatewayId) -> Option<Arc<GatewayService>> {
         let services = self.services.read().unwrap_or_else(PoisonError::into_inner);
         services.get(&gateway).cloned()
     }
 
     /// Returns all local services.
-    pub fn all(&self) -> Vec<Arc<Service>> {
+    pub fn all(&self) -> Vec<Arc<GatewayService>> {
         let services = self.services.read().unwrap_or_else(PoisonError::into_inner);
         services.values().cloned().collect()
     }
@@ -82,7 +87,7 @@ impl Gateways {
     }
 
     /// Returns the local service that owns a Child SA.
-    pub(crate) fn of_child(&self, spi_in: u32) -> Option<Arc<Service>> {
+    pub(crate) fn of_child(&self, spi_in: u32) -> Option<Arc<GatewayService>> {
         let log = &self.parts.log;
         let gateway = log.read(|state| Some(state.sa(state.spi_owner(spi_in)?)?.gateway))?;
         self.get(gateway)
@@ -92,7 +97,7 @@ impl Gateways {
     /// timers.
     pub(crate) async fn adopt_policy(&self, policy: &Arc<Policy>) {
         let parts = &self.parts;
-        let policy = abilities::narrowed(policy, parts.log.read(State::abilities));
+        let policy = capabilities::narrowed(policy, parts.log.read(State::capabilities));
         parts.policy.store(Arc::clone(&policy));
         (parts.protection).set_policy(&parts.plane, &policy, &parts.log);
         for service in self.all() {

@@ -1,6 +1,6 @@
 //! Holds packets for virtual gateways that are being taken or handed over.
 
-use evergate_dataplane::{Datagram, DatagramKind, Hold, Packet};
+use evergate_dataplane::{DatagramKind, HeldPacket, Hold, OuterDatagram};
 use evergate_model::{Endpoints, GatewayId, Transport};
 use std::{
     collections::BTreeMap,
@@ -11,13 +11,13 @@ use tokio::sync::watch;
 /// The hold queues of this process's gateways, from assignment until packets stop arriving.
 #[derive(Debug, Default)]
 pub(crate) struct Handovers {
-    entries: Mutex<BTreeMap<GatewayId, Entry>>,
+    entries: Mutex<BTreeMap<GatewayId, HandoverEntry>>,
     changed: watch::Sender<()>,
 }
 
 /// A gateway in an epoch of this process.
 #[derive(Debug)]
-struct Entry {
+struct HandoverEntry {
     epoch: u32,
     /// The queue for packets that arrive before or after the gateway is served.
     hold: Option<Arc<Hold>>,
@@ -29,20 +29,21 @@ pub(crate) enum Relayed {
     /// They were processed or queued.
     Taken,
     /// This process does not know yet that it has the gateway in that epoch.
-    Early(Vec<Packet>),
+    Early(Vec<HeldPacket>),
     /// This process already has the gateway in a later epoch.
-    Late(Vec<Packet>),
+    Late(Vec<HeldPacket>),
 }
 
 impl Handovers {
-    fn entries(&self) -> MutexGuard<'_, BTreeMap<GatewayId, Entry>> {
+    fn entries(&self) -> MutexGuard<'_, BTreeMap<GatewayId, HandoverEntry>> {
         self.entries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Starts holding a gateway's packets in this queue.
     pub(crate) fn hold(&self, gateway: GatewayId, epoch: u32, hold: &Arc<Hold>) {
         let hold = Some(Arc::clone(hold));
-        self.entries().insert(gateway, Entry { epoch, hold });
+        self.entries()
+            .insert(gateway, HandoverEntry { epoch, hold });
         self.changed.send_replace(());
     }
 
@@ -74,7 +75,7 @@ impl Handovers {
         let Some(hold) = entries.get(&gateway).and_then(|e| e.hold.as_ref()) else {
             return Some(bytes);
         };
-        hold.push(Packet::Outer(Datagram {
+        hold.push(HeldPacket::Outer(OuterDatagram {
             kind: match ends.transport {
                 Transport::Udp => DatagramKind::Ike,
                 Transport::Tcp(end) => DatagramKind::IkeInTcp(end),
@@ -100,13 +101,13 @@ impl Handovers {
         &self,
         gateway: GatewayId,
         epoch: u32,
-        packets: Vec<Packet>,
-        feed: impl FnOnce(Vec<Packet>),
+        packets: Vec<HeldPacket>,
+        feed: impl FnOnce(Vec<HeldPacket>),
     ) -> Relayed {
         let entries = self.entries();
         match entries.get(&gateway) {
             Some(entry) if entry.epoch > epoch => Relayed::Late(packets),
-            Some(Entry { epoch: own, hold }) if *own == epoch => {
+            Some(HandoverEntry { epoch: own, hold }) if *own == epoch => {
                 match hold {
                     Some(hold) => packets.into_iter().for_each(|p| hold.push(p)),
                     None => feed(packets),
@@ -129,11 +130,11 @@ mod tests {
 
     const G: GatewayId = GatewayId(7);
 
-    fn packet() -> Vec<Packet> {
-        vec![Packet::Clear(vec![1])]
+    fn packet() -> Vec<HeldPacket> {
+        vec![HeldPacket::Clear(vec![1])]
     }
 
-    fn never(_: Vec<Packet>) {
+    fn never(_: Vec<HeldPacket>) {
         panic!("nothing may go through")
     }
 
@@ -182,8 +183,8 @@ mod tests {
         all.end(G, 5);
         assert_eq!(message(5), Some(vec![5]));
         let held = hold.take(usize::MAX).into_iter().map(|p| match p {
-            Packet::Outer(datagram) => datagram.bytes[0],
-            Packet::Clear(_) => 0,
+            HeldPacket::Outer(datagram) => datagram.bytes[0],
+            HeldPacket::Clear(_) => 0,
         });
         assert_eq!(held.collect::<Vec<_>>(), [2, 4]);
     }

@@ -1,34 +1,34 @@
 //! The real machine.
 
 use crate::{
-    front,
-    machine::{Fronts, Machine, Plane},
-    own, reload,
+    addresses,
+    machine::{AddressControl, Machine, Plane},
+    marked, reload,
 };
 use anyhow::Context;
 use evergate_cluster::{
-    raft::{Credentials, LinkSource},
+    raft::{LinkSource, TlsCredentials},
     store::Storage,
 };
-use evergate_config::{Config, MAX_PLANE_WORKERS, Member, PlaneKind};
+use evergate_config::{Config, MAX_PLANE_WORKERS, MemberTable, PlaneKind};
 use evergate_dataplane::{MAX_WORKERS, PlaneConfig, PlaneError, Userspace, Xfrm};
 use evergate_host::{AddressesConfig, ProtectionConfig, host_addresses};
-use evergate_ike::config::Policy;
+use evergate_ike::policy::Policy;
 use std::net::IpAddr;
 
 // The configuration's worker limit must match the data plane's.
 const _: () = assert!(MAX_PLANE_WORKERS == MAX_WORKERS);
 
 /// The real machine.
-pub(crate) struct Kernel<'a> {
+pub(crate) struct LinuxMachine<'a> {
     config: &'a Config,
-    member: &'a Member,
+    member: &'a MemberTable,
 }
 
-impl<'a> Kernel<'a> {
+impl<'a> LinuxMachine<'a> {
     /// Creates the machine from the configuration.
-    pub(crate) fn new(config: &'a Config, member: &'a Member) -> Self {
-        own::bear(config.dataplane.mark.0.value);
+    pub(crate) fn new(config: &'a Config, member: &'a MemberTable) -> Self {
+        marked::set_mark(config.dataplane.mark.0.value);
         Self { config, member }
     }
 
@@ -56,19 +56,19 @@ impl<'a> Kernel<'a> {
     }
 }
 
-impl Machine for Kernel<'_> {
+impl Machine for LinuxMachine<'_> {
     fn storage(&self) -> Storage {
         Storage::Directory(self.member.state_dir.clone())
     }
 
-    fn links(&self) -> anyhow::Result<Option<(LinkSource, Credentials)>> {
+    fn links(&self) -> anyhow::Result<Option<(LinkSource, TlsCredentials)>> {
         let Some(config) = &self.config.cluster else {
             return Ok(None);
         };
         let listener = std::net::TcpListener::bind(config.listen)
             .with_context(|| format!("cannot listen on {}", config.listen))?;
         // Accepted and outgoing connections take their mark from the listener.
-        own::mark(&listener);
+        marked::mark(&listener);
         Ok(Some((
             LinkSource::Tcp(listener),
             reload::credentials(config)?,
@@ -93,13 +93,13 @@ impl Machine for Kernel<'_> {
         host_addresses(&self.config.dataplane.tun)
     }
 
-    fn front(&self, policy: &Policy, alone: bool) -> anyhow::Result<Fronts> {
+    fn address_control(&self, policy: &Policy, alone: bool) -> anyhow::Result<AddressControl> {
         let addresses = AddressesConfig {
             outer_interface: self.member.outer_interface.clone(),
             inner_interface: self.member.inner_interface.clone(),
             origin: AddressesConfig::ORIGIN,
         };
         let links = &self.config.dataplane.link_devices;
-        front::open(addresses, links, policy, alone)
+        addresses::open(addresses, links, policy, alone)
     }
 }

@@ -10,12 +10,12 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 /// Interval between checks for changes to announce.
-const LOOK: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Announces the keys that this member (process `me`) has and needs, whenever they differ from the
 /// replicated state.
 pub(crate) async fn announce(replica: Replica, me: Owner, stop: CancellationToken) {
-    let mut look = time::interval(LOOK);
+    let mut look = time::interval(POLL_INTERVAL);
     look.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         tokio::select! {

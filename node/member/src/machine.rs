@@ -2,12 +2,12 @@
 //! of the member unchanged.
 
 use evergate_cluster::{
-    raft::{Credentials, LinkSource},
+    raft::{LinkSource, TlsCredentials},
     store::Storage,
 };
 use evergate_dataplane::{DataPlane, PlaneError, PlaneEvent};
 use evergate_host::Switch;
-use evergate_ike::config::Policy;
+use evergate_ike::policy::Policy;
 use evergate_model::GatewayId;
 use std::{net::IpAddr, sync::Arc};
 use tokio::sync::mpsc;
@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 pub type Plane = (Arc<dyn DataPlane>, mpsc::Receiver<PlaneEvent>);
 
 /// The address manager and the optional dead-man switch.
-pub type Fronts = (Box<dyn Front>, Option<Box<dyn Switch>>);
+pub type AddressControl = (Box<dyn AddressManager>, Option<Box<dyn Switch>>);
 
 /// Host resources of a member. The methods are called during startup, in this order.
 pub trait Machine: Send + Sync {
@@ -28,7 +28,7 @@ pub trait Machine: Send + Sync {
     ///
     /// # Errors
     /// If credentials cannot be read, or the address cannot be listened on.
-    fn links(&self) -> anyhow::Result<Option<(LinkSource, Credentials)>>;
+    fn links(&self) -> anyhow::Result<Option<(LinkSource, TlsCredentials)>>;
 
     /// Starts the data plane.
     ///
@@ -44,11 +44,11 @@ pub trait Machine: Send + Sync {
     ///
     /// # Errors
     /// If the system refuses an operation.
-    fn front(&self, policy: &Policy, alone: bool) -> anyhow::Result<Fronts>;
+    fn address_control(&self, policy: &Policy, alone: bool) -> anyhow::Result<AddressControl>;
 }
 
 /// Moves the addresses of virtual gateways.
-pub trait Front: Send {
+pub trait AddressManager: Send {
     /// Adds a gateway's addresses and announces them to the neighbours, repeating the announcement
     /// until `stop`.
     fn take(&mut self, policy: &Policy, gateway: GatewayId, stop: &CancellationToken);

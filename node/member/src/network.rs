@@ -1,8 +1,8 @@
 //! Watches this host's addresses and routes, so that IKE SAs can change paths and settings removed
 //! by other programs are restored.
 
-use crate::cluster::Context;
-use evergate_host::{NetworkWatch, host_addresses, upkeep::Part};
+use crate::cluster::MemberContext;
+use evergate_host::{NetworkWatch, host_addresses, upkeep::UpkeepPart};
 use std::{io, sync::Arc, thread, time::Duration};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
@@ -15,7 +15,7 @@ const SETTLE: Duration = Duration::from_millis(100);
 const LOOK_UP: Duration = Duration::from_millis(500);
 
 /// Watches until told to stop.
-pub(crate) async fn watch(context: Context, tun: String, stop: CancellationToken) {
+pub(crate) async fn watch(context: MemberContext, tun: String, stop: CancellationToken) {
     let (tell, mut changes) = mpsc::channel(1);
     if let Err(e) = spawn(&context, &tun, tell, stop.clone()) {
         warn!(
@@ -40,7 +40,7 @@ pub(crate) async fn watch(context: Context, tun: String, stop: CancellationToken
 /// Starts the thread that waits for kernel notifications. It exits when the member stops or the
 /// receiver is dropped.
 fn spawn(
-    context: &Context,
+    context: &MemberContext,
     tun: &str,
     tell: mpsc::Sender<()>,
     stop: CancellationToken,
@@ -53,14 +53,14 @@ fn spawn(
                 Ok(heard) => {
                     // Restore immediately: until then, protected packets may leak.
                     let is_lacking = || {
-                        context.upkeep.is_broken(Part::Protection)
-                            || context.gateways.parts.plane.is_disturbed()
+                        context.upkeep.is_broken(UpkeepPart::Protection)
+                            || context.gateways.parts.plane.needs_restore()
                     };
                     if !stop.is_cancelled() && (heard.own || is_lacking()) {
                         restore(&context);
                     }
                     if heard.addresses {
-                        context.membership.look_at_addresses();
+                        context.coordinator.look_at_addresses();
                     }
                     if heard.anything() {
                         thread::sleep(SETTLE);
@@ -88,16 +88,16 @@ fn spawn(
 
 /// Restores leak protection that other programs removed. If the tunnel device is gone, the data
 /// plane has failed permanently.
-fn restore(context: &Context) {
+fn restore(context: &MemberContext) {
     let restored = context.gateways.parts.plane.restore();
     let (back, failed) = (&restored.back, &restored.failed);
-    context.upkeep.note(Part::Protection, back, failed);
+    context.upkeep.note(UpkeepPart::Protection, back, failed);
     if restored.deviceless {
         context.health.fail(&"the tunnel device was removed");
     }
 }
 
-async fn look(context: &Context, tun: &str) {
+async fn look(context: &MemberContext, tun: &str) {
     let addresses = host_addresses(tun);
     debug!(
         event = "network-changed",

@@ -11,10 +11,10 @@ use anyhow::Context;
 use aws_lc_rs::digest;
 use evergate_cluster::Replica;
 use evergate_config::{
-    Config, Member, Said,
-    changes::{self, Change},
+    Config, MemberTable, PresentTables,
+    changes::{self, TableChange},
 };
-use evergate_ike::config::Policy;
+use evergate_ike::policy::Policy;
 use evergate_state::{Command, Outcome, Refusal, State};
 use std::{fs, path::Path, sync::Arc};
 use tracing::{info, warn};
@@ -30,13 +30,13 @@ fn fingerprint(policy: &Policy) -> anyhow::Result<Vec<u8>> {
 }
 
 /// Whether the policy of a member's file is the one that was last applied from there.
-pub fn was_applied(policy: &Policy, member: &Member) -> bool {
+pub fn was_applied(policy: &Policy, member: &MemberTable) -> bool {
     let applied = fs::read(member.state_dir.join(APPLIED)).ok();
     applied.is_some() && fingerprint(policy).ok() == applied
 }
 
 /// Returns the changes a new policy would make, with IKE SA counts for removals.
-fn changes_to(state: &State, policy: &Policy) -> Vec<Change> {
+fn changes_to(state: &State, policy: &Policy) -> Vec<TableChange> {
     let present = state.policy();
     let mut changes = changes::between(present, policy);
     changes::count_sas(&mut changes, present, state.sas());
@@ -45,14 +45,14 @@ fn changes_to(state: &State, policy: &Policy) -> Vec<Change> {
 
 /// Describes removals that prevent applying a file at startup. A standalone member's file is
 /// authoritative; a clustered member's may describe only that member.
-fn objection(config: &Config, changes: &[Change]) -> Option<String> {
+fn objection(config: &Config, changes: &[TableChange]) -> Option<String> {
     changes::in_use(changes).filter(|_| config.cluster.is_some())
 }
 
 /// Returns the changes a modified file would make if its member started now, and the removals of
 /// items in use that would block it.
-pub fn at_next_start(state: &State, config: &Config) -> (Vec<Change>, Option<String>) {
-    let policy = config.said.over(&config.policy, state.policy());
+pub fn at_next_start(state: &State, config: &Config) -> (Vec<TableChange>, Option<String>) {
+    let policy = config.present_tables.merge(&config.policy, state.policy());
     let changes = changes_to(state, &policy);
     let used = objection(config, &changes);
     (changes, used)
@@ -66,7 +66,7 @@ pub fn at_next_start(state: &State, config: &Config) -> (Vec<Change>, Option<Str
 pub(crate) async fn apply_file(
     replica: &Replica,
     config: &Config,
-    member: &Member,
+    member: &MemberTable,
 ) -> anyhow::Result<()> {
     let path = member.state_dir.join(APPLIED);
     let fingerprint = fingerprint(&config.policy)?;
@@ -74,7 +74,7 @@ pub(crate) async fn apply_file(
     let known = applied.as_ref() == Some(&fingerprint);
     loop {
         let (version, present) = replica.read(|s| (s.policy_version(), Arc::clone(s.policy())));
-        let policy = config.said.over(&config.policy, &present);
+        let policy = config.present_tables.merge(&config.policy, &present);
         let same = policy == *present;
         if known && version != 0 {
             if !same {
@@ -125,7 +125,7 @@ pub(crate) async fn apply_file(
                 event = "policy-applied",
                 version = version + 1,
                 "applied the policy of the file: {}",
-                changes::in_words(&changes)
+                changes::describe(&changes)
             );
         }
         return write_private(&path, &fingerprint)
@@ -137,7 +137,7 @@ pub(crate) async fn apply_file(
 ///
 /// # Errors
 /// If the state directory cannot be written.
-pub(crate) fn note_file(policy: &Policy, member: &Member) -> anyhow::Result<()> {
+pub(crate) fn note_file(policy: &Policy, member: &MemberTable) -> anyhow::Result<()> {
     let path = member.state_dir.join(APPLIED);
     write_private(&path, &fingerprint(policy)?)
         .with_context(|| format!("cannot write {}", path.display()))
@@ -164,12 +164,12 @@ pub struct Applied {
     /// The current version.
     pub version: u64,
     /// The changes that were, or would be, made.
-    pub changes: Vec<Change>,
+    pub changes: Vec<TableChange>,
 }
 
 /// Options for applying a policy.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Terms {
+pub struct ApplyOptions {
     /// Apply only if this is the current version.
     pub expected: Option<u64>,
     /// Only report the changes.
@@ -201,12 +201,12 @@ pub enum ApplyError {
 /// If the version is not the expected one, items with IKE SAs would be removed, or the log fails.
 pub async fn apply(
     gateways: &Gateways,
-    (said, given): (Said, &Policy),
-    terms: Terms,
+    (said, given): (PresentTables, &Policy),
+    terms: ApplyOptions,
 ) -> Result<Applied, ApplyError> {
     let log = &gateways.parts.log;
     let (version, policy, changes) = log.read(|state| {
-        let policy = said.over(given, state.policy());
+        let policy = said.merge(given, state.policy());
         let changes = changes_to(state, &policy);
         (state.policy_version(), policy, changes)
     });
@@ -244,7 +244,7 @@ pub async fn apply(
         event = "policy-applied",
         version,
         "applied a new policy: {}",
-        changes::in_words(&changes)
+        changes::describe(&changes)
     );
     Ok(Applied { version, changes })
 }
@@ -266,7 +266,7 @@ mod tests {
     }
 
     /// A member with its own state directory, which records the policy it last applied.
-    fn member() -> (tempfile::TempDir, Member) {
+    fn member() -> (tempfile::TempDir, MemberTable) {
         let dir = tempfile::tempdir().unwrap();
         let text = format!(
             "[member]\nname = 'm'\nstate_dir = '{}'",
@@ -278,7 +278,7 @@ mod tests {
 
     async fn replica() -> Replica {
         let config =
-            evergate_cluster::Config::new(ClusterKey::from_bytes([7; 32]), || UnixMillis(1));
+            evergate_cluster::ReplicaConfig::new(ClusterKey::from_bytes([7; 32]), || UnixMillis(1));
         let raft = RaftConfig::single(config, Storage::Memory(Disk::new()), "m");
         Replica::join(raft).await.unwrap()
     }
@@ -343,7 +343,7 @@ mod tests {
                           [gateways.g]\nouter = ['192.0.2.2/24']";
         let of_cluster = parse(of_cluster, Path::new(".")).unwrap();
         let removed = |ike_sas| {
-            [Change {
+            [TableChange {
                 kind: changes::ChangeKind::Removed,
                 table: "gateway".into(),
                 name: "west".into(),

@@ -1,6 +1,6 @@
 //! This process's implementations of the traits that gateway services use.
 
-use crate::{handovers::Handovers, own};
+use crate::{handovers::Handovers, marked};
 use evergate_cluster::{Replica, raft::Cluster};
 use evergate_gateway::{
     log::{LogFailed, Replicated},
@@ -36,14 +36,14 @@ impl Replicated for MemberLog {
 }
 
 /// The process interface of a cluster member.
-pub(crate) struct OfCluster {
+pub(crate) struct MemberProcess {
     /// The source of the member list and addresses.
     pub(crate) cluster: Cluster,
     /// Hold queues of gateways being handed over.
     pub(crate) handovers: Arc<Handovers>,
 }
 
-impl Process for OfCluster {
+impl Process for MemberProcess {
     fn is_member(&self, address: IpAddr) -> bool {
         let members = self.cluster.members();
         let addresses = members.iter().filter_map(|m| m.address.parse().ok());
@@ -53,7 +53,7 @@ impl Process for OfCluster {
     }
 
     fn resolve(&self, name: String) -> BoxFuture<'static, io::Result<Vec<IpAddr>>> {
-        async move { own::resolve(&name).await }.boxed()
+        async move { marked::resolve(&name).await }.boxed()
     }
 
     fn hold_back(&self, gateway: GatewayId, ends: Endpoints, message: Vec<u8>) -> Option<Vec<u8>> {

@@ -1,9 +1,9 @@
 //! Keeps members reachable regardless of the protected prefixes. Otherwise a policy that covers the
 //! network between them would break quorum.
 
-use crate::own;
+use crate::marked;
 use evergate_cluster::raft::Cluster;
-use evergate_gateway::service::Parts;
+use evergate_gateway::service::ServiceParts;
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::{IpAddr, SocketAddr},
@@ -13,7 +13,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 /// Interval between checks of the member list.
-const LOOK: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Number of rounds after which known names are resolved again.
 const AGAIN: u32 = 30;
@@ -30,7 +30,7 @@ pub fn known_members(cluster: &Cluster) -> BTreeSet<IpAddr> {
 
 /// Keeps member addresses exempt from protection. Marks alone are not enough: the reverse path
 /// filter looks up the source of incoming packets, which carry no mark.
-pub(crate) async fn keep(cluster: Cluster, parts: Parts, stop: CancellationToken) {
+pub(crate) async fn keep(cluster: Cluster, parts: ServiceParts, stop: CancellationToken) {
     // Resolved names. If a lookup fails, the previous result stays.
     let mut named: BTreeMap<String, BTreeSet<IpAddr>> = BTreeMap::new();
     let mut round = 0_u32;
@@ -42,7 +42,7 @@ pub(crate) async fn keep(cluster: Cluster, parts: Parts, stop: CancellationToken
         for name in names {
             if round.is_multiple_of(AGAIN) || !named.contains_key(&name) {
                 let host = name.rsplit_once(':').map_or(&name[..], |(host, _)| host);
-                if let Ok(Ok(found)) = timeout(RESOLVE, own::resolve(host)).await {
+                if let Ok(Ok(found)) = timeout(RESOLVE, marked::resolve(host)).await {
                     named.insert(name, found.into_iter().collect());
                 }
             }
@@ -51,7 +51,7 @@ pub(crate) async fn keep(cluster: Cluster, parts: Parts, stop: CancellationToken
         all.extend(named.values().flatten());
         parts.protection.except(&parts.plane, all);
         round = round.wrapping_add(1);
-        let wait = tokio::time::sleep(LOOK);
+        let wait = tokio::time::sleep(POLL_INTERVAL);
         if stop.run_until_cancelled(wait).await.is_none() {
             return;
         }

@@ -1,14 +1,14 @@
 //! Registers a process with its cluster as the member's current incarnation, with its capabilities,
 //! zone and weight.
 
-use crate::{abilities, health::Health};
+use crate::{capabilities, health::Health};
 use anyhow::Context;
 use evergate_cluster::Replica;
 use evergate_dataplane::DataPlane;
 use evergate_gateway::{clock::SystemEntropy, log::Log};
 use evergate_ike::env::Entropy;
 use evergate_model::GatewayId;
-use evergate_state::{Command, Outcome, Owner, Place};
+use evergate_state::{Command, MemberPlacement, Outcome, Owner};
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
@@ -76,15 +76,15 @@ pub(crate) async fn describe(
     me: &Owner,
     plane: &dyn DataPlane,
 ) -> anyhow::Result<()> {
-    let abilities = abilities::of(&plane.capabilities());
-    let known = replica.read(|s| s.member(&me.member).map(|m| m.abilities));
+    let abilities = capabilities::of(&plane.capabilities());
+    let known = replica.read(|s| s.member(&me.member).map(|m| m.capabilities));
     if known == Some(abilities) {
         return Ok(());
     }
     let described = Command::DescribePlane {
         member: me.member.clone(),
         incarnation: me.incarnation,
-        abilities,
+        capabilities: abilities,
     };
     let committed = commit(replica, described).await;
     committed.context("cannot report the data plane's capabilities")?;
@@ -99,10 +99,10 @@ fn registration(replica: &Replica, me: &Owner) -> [Command; 2] {
             member: member.clone(),
             incarnation,
         },
-        Command::AnnounceLevel {
+        Command::AnnounceFormatVersion {
             member: member.clone(),
             incarnation,
-            level: replica.level(),
+            version: replica.format_version(),
         },
     ]
 }
@@ -120,14 +120,14 @@ fn new_process(member: &str) -> Owner {
 pub(crate) async fn put_in_place(
     (log, health): (Log, Health),
     me: Owner,
-    place: Place,
+    place: MemberPlacement,
     stop: CancellationToken,
 ) {
-    while log.read(|s| s.place(&me.member) != place) && !health.has_failed() {
+    while log.read(|s| s.placement(&me.member) != place) && !health.has_failed() {
         let told = log.propose(Command::PlaceMember {
             member: me.member.clone(),
             incarnation: me.incarnation,
-            place: place.clone(),
+            placement: place.clone(),
         });
         match stop.run_until_cancelled(told).await {
             Some(Ok(Outcome::Refused(refusal))) => {

@@ -1,9 +1,9 @@
 //! Reloads files that may change at run time: the cluster keys and the member's TLS credentials.
 
-use crate::{cluster::Membership, keys};
+use crate::{cluster::Coordinator, keys};
 use anyhow::Context;
-use evergate_cluster::{Replica, raft::Credentials};
-use evergate_config::{ClusterConfig, Member};
+use evergate_cluster::{Replica, raft::TlsCredentials};
+use evergate_config::{ClusterConfig, MemberTable};
 use evergate_ike::certificate::Certificate;
 use rustls_pki_types::{CertificateDer, pem::PemObject};
 use std::{
@@ -22,18 +22,18 @@ use tracing::{info, warn};
 use zeroize::Zeroizing;
 
 /// Polling interval for the files.
-const LOOK: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Paths of the reloadable files.
-pub(crate) struct Files {
+pub(crate) struct ReloadPaths {
     keys: PathBuf,
     /// Credential paths, if the member is in a cluster.
     credentials: Option<ClusterConfig>,
 }
 
-impl Files {
+impl ReloadPaths {
     /// Takes the paths from the configuration.
-    pub(crate) fn new(member: &Member, cluster: Option<&ClusterConfig>) -> Self {
+    pub(crate) fn new(member: &MemberTable, cluster: Option<&ClusterConfig>) -> Self {
         Self {
             keys: member.key_file.clone(),
             credentials: cluster.cloned(),
@@ -45,10 +45,10 @@ impl Files {
 ///
 /// # Errors
 /// If a file cannot be read.
-pub fn credentials(config: &ClusterConfig) -> anyhow::Result<Credentials> {
+pub fn credentials(config: &ClusterConfig) -> anyhow::Result<TlsCredentials> {
     let read =
         |path: &Path| fs::read(path).with_context(|| format!("cannot read {}", path.display()));
-    Ok(Credentials {
+    Ok(TlsCredentials {
         authority: read(&config.ca)?,
         certificate: read(&config.cert)?,
         key: Zeroizing::new(read(&config.key)?),
@@ -56,9 +56,9 @@ pub fn credentials(config: &ClusterConfig) -> anyhow::Result<Credentials> {
 }
 
 /// A file's inode, modification time and length, which change when it is replaced or written.
-type Stamp = (u64, i64, i64, u64);
+type FileStamp = (u64, i64, i64, u64);
 
-fn stamp(path: &Path) -> io::Result<Stamp> {
+fn stamp(path: &Path) -> io::Result<FileStamp> {
     let meta = fs::metadata(path)?;
     Ok((meta.ino(), meta.mtime(), meta.mtime_nsec(), meta.len()))
 }
@@ -66,7 +66,7 @@ fn stamp(path: &Path) -> io::Result<Stamp> {
 /// Files and their stamps at the last check.
 struct Watched {
     paths: Vec<PathBuf>,
-    seen: Vec<Option<Stamp>>,
+    seen: Vec<Option<FileStamp>>,
 }
 
 impl Watched {
@@ -81,25 +81,25 @@ impl Watched {
 
     /// Whether any file changed since the last call.
     fn has_changed(&mut self) -> bool {
-        let now: Vec<Option<Stamp>> = self.paths.iter().map(|p| stamp(p).ok()).collect();
+        let now: Vec<Option<FileStamp>> = self.paths.iter().map(|p| stamp(p).ok()).collect();
         std::mem::replace(&mut self.seen, now) != self.seen
     }
 }
 
 /// Reloads the files when they change, or on request.
 pub(crate) async fn watch(
-    (replica, membership): (Replica, Arc<Membership>),
-    files: Files,
+    (replica, coordinator): (Replica, Arc<Coordinator>),
+    files: ReloadPaths,
     now: Arc<Notify>,
     stop: CancellationToken,
 ) {
-    let mut look = time::interval(LOOK);
+    let mut look = time::interval(POLL_INTERVAL);
     look.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut keys = Watched::new(vec![files.keys.clone()]);
     let parts = |c: &ClusterConfig| vec![c.ca.clone(), c.cert.clone(), c.key.clone()];
     let mut credentials = Watched::new(files.credentials.as_ref().map(parts).unwrap_or_default());
     if let Some(config) = &files.credentials {
-        note_expiry(&membership, config);
+        note_expiry(&coordinator, config);
     }
     loop {
         let asked = tokio::select! {
@@ -113,17 +113,17 @@ pub(crate) async fn watch(
         if let Some(config) = &files.credentials
             && (credentials.has_changed() || asked)
         {
-            renew(&membership, config);
+            renew(&coordinator, config);
         }
     }
 }
 
-fn renew(membership: &Membership, config: &ClusterConfig) {
+fn renew(coordinator: &Coordinator, config: &ClusterConfig) {
     let renewed = credentials(config)
-        .and_then(|credentials| Ok(membership.cluster.renew_credentials(&credentials)?));
+        .and_then(|credentials| Ok(coordinator.cluster.renew_credentials(&credentials)?));
     match renewed {
         Ok(()) => {
-            note_expiry(membership, config);
+            note_expiry(coordinator, config);
             info!(
                 event = "credentials",
                 "certificate and key were reloaded for new connections with other members"
@@ -136,12 +136,12 @@ fn renew(membership: &Membership, config: &ClusterConfig) {
 }
 
 /// Records certificate expiry times for diagnostics.
-fn note_expiry(membership: &Membership, config: &ClusterConfig) {
+fn note_expiry(coordinator: &Coordinator, config: &ClusterConfig) {
     let ends = |path: &Path| fs::read(path).map(|pem| expiries(&pem)).unwrap_or_default();
     let own = ends(&config.cert).first().copied().unwrap_or_default();
     let authority = ends(&config.ca).into_iter().min().unwrap_or_default();
-    membership.certificate_ends.store(own, Ordering::Relaxed);
-    membership
+    coordinator.certificate_ends.store(own, Ordering::Relaxed);
+    coordinator
         .authority_ends
         .store(authority, Ordering::Relaxed);
 }

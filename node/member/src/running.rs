@@ -1,8 +1,8 @@
 //! A running member: its components and its shutdown.
 
 use crate::{
-    cluster::{Context, Membership},
-    credentials::Credentials,
+    cluster::{Coordinator, MemberContext},
+    credentials::PkiAuthenticator,
     gateways::Gateways,
     health::Health,
 };
@@ -15,21 +15,21 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing::{error, info, warn};
 
 /// Time that shutdown waits for running tasks.
-const FAREWELL: Duration = Duration::from_secs(5);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A running member. Its tasks get only the components they need; the full set is for code that
 /// reports on the whole member.
-pub struct Running {
+pub struct RunningMember {
     /// The member's name.
     pub name: String,
     /// The replicated state.
     pub replica: Replica,
     /// Membership in the cluster, which may have a single member.
-    pub membership: Arc<Membership>,
+    pub coordinator: Arc<Coordinator>,
     /// The virtual gateways that it serves.
     pub gateways: Arc<Gateways>,
     /// Creates signatures and verifies peers.
-    pub credentials: Arc<Credentials>,
+    pub credentials: Arc<PkiAuthenticator>,
     /// Tracks outside changes to our kernel configuration.
     pub upkeep: Arc<Upkeep>,
     /// Whether it may serve anything.
@@ -46,11 +46,11 @@ pub struct Running {
     pub(crate) keep_closed: bool,
 }
 
-impl Running {
+impl RunningMember {
     /// Returns the components needed to serve gateways.
-    pub(crate) fn context(&self) -> Context {
-        Context {
-            membership: Arc::clone(&self.membership),
+    pub(crate) fn context(&self) -> MemberContext {
+        MemberContext {
+            coordinator: Arc::clone(&self.coordinator),
             gateways: Arc::clone(&self.gateways),
             replica: self.replica.clone(),
             upkeep: Arc::clone(&self.upkeep),
@@ -63,13 +63,13 @@ impl Running {
     pub async fn stop(&self) {
         self.stopping.cancel();
         self.tasks.close();
-        if timeout(FAREWELL, self.tasks.wait()).await.is_err() {
+        if timeout(SHUTDOWN_TIMEOUT, self.tasks.wait()).await.is_err() {
             warn!(event = "stop-incomplete", "some tasks did not end in time");
         }
         self.hooks.finish().await;
         let plane = &self.gateways.parts.plane;
         if !self.keep_closed
-            && let Err(e) = plane.open_up()
+            && let Err(e) = plane.unprotect_all()
         {
             error!(
                 event = "protect-failed",

@@ -4,46 +4,46 @@
 //! nothing is received before the SAs that peers may address are installed.
 
 use crate::{
-    abilities,
-    cluster::{self, Membership},
+    capabilities,
+    cluster::{self, Coordinator},
     cookies,
-    credentials::Credentials,
+    credentials::PkiAuthenticator,
     decorator::PartDecorator,
     dispatch::Dispatcher,
     gateways::Gateways,
     handovers::Handovers,
     health::Health,
-    kernel::Kernel,
+    kernel::LinuxMachine,
     keys,
     machine::{Machine, Plane},
     network, policy, ports,
-    process::{MemberLog, OfCluster},
+    process::{MemberLog, MemberProcess},
     reach,
     registration::{describe, put_in_place, register, take_all},
-    reload::{self, Files},
-    running::Running,
+    reload::{self, ReloadPaths},
+    running::RunningMember,
     time,
 };
 use anyhow::Context;
 use arc_swap::ArcSwap;
-use evergate_cluster::{KeyRing, Replica, lease::Timing};
-use evergate_config::{Config, Member};
+use evergate_cluster::{KeyRing, Replica, lease::LeaseTiming};
+use evergate_config::{Config, MemberTable};
 use evergate_gateway::{
-    admission::Admission,
-    clock::Clock,
-    events::Events,
-    exchanges::Exchanges,
-    half_open::Limits,
+    admission::AdmissionControl,
+    clock::ClusterClock,
+    events::EventBus,
+    exchanges::KeyExchangePool,
+    half_open::HalfOpenConfig,
     hooks::Hooks,
-    local::{Local, Ports},
+    local::{IkePorts, LocalContext},
     log::Log,
-    newcomers::Newcomers,
-    protection::Protection,
-    service::{Parts, Service},
+    protection::PrefixTracker,
+    responder::InitResponder,
+    service::{GatewayService, ServiceParts},
 };
 use evergate_host::upkeep::Upkeep;
 use evergate_ike::sa::IvCounter;
-use evergate_state::{Owner, Place, State};
+use evergate_state::{MemberPlacement, Owner, State};
 use std::{sync::Arc, thread};
 use tokio::sync::Notify;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
@@ -58,22 +58,22 @@ pub async fn start(
     keys: KeyRing,
     now: Arc<Notify>,
     decorator: &dyn PartDecorator,
-) -> anyhow::Result<Arc<Running>> {
+) -> anyhow::Result<Arc<RunningMember>> {
     let member = member_of(config)?;
-    let kernel = Kernel::new(config, member);
+    let kernel = LinuxMachine::new(config, member);
     let running = start_on(config, keys, &kernel, decorator).await?;
     let (stop, tasks) = (&running.stopping, &running.tasks);
     let tun = config.dataplane.tun.clone();
     tasks.spawn(network::watch(running.context(), tun, stop.clone()));
-    let (cluster, parts) = (running.membership.cluster.clone(), &running.gateways.parts);
+    let (cluster, parts) = (running.coordinator.cluster.clone(), &running.gateways.parts);
     tasks.spawn(reach::keep(cluster, parts.clone(), stop.clone()));
-    let files = Files::new(member, config.cluster.as_ref());
-    let needs = (running.replica.clone(), Arc::clone(&running.membership));
+    let files = ReloadPaths::new(member, config.cluster.as_ref());
+    let needs = (running.replica.clone(), Arc::clone(&running.coordinator));
     tasks.spawn(reload::watch(needs, files, now, stop.clone()));
     Ok(running)
 }
 
-fn member_of(config: &Config) -> anyhow::Result<&Member> {
+fn member_of(config: &Config) -> anyhow::Result<&MemberTable> {
     let member = config.member.as_ref();
     member.context("the configuration has no [member] table")
 }
@@ -87,36 +87,38 @@ pub async fn start_on(
     keys: KeyRing,
     machine: &dyn Machine,
     decorator: &dyn PartDecorator,
-) -> anyhow::Result<Arc<Running>> {
+) -> anyhow::Result<Arc<RunningMember>> {
     let member = member_of(config)?;
     let (replica, me, timing, clock) = join_cluster(config, keys, machine, decorator).await?;
-    let membership = Arc::new(Membership::new(&replica, me.clone(), timing));
+    let coordinator = Arc::new(Coordinator::new(&replica, me.clone(), timing));
     policy::apply_file(&replica, config, member).await?;
     let cookies = cookies::at_start(&replica).await?;
 
     let (plane, from_plane) = plane(machine, member)?;
     describe(&replica, &me, plane.as_ref()).await?;
-    let (health, credentials) = (Health::default(), Arc::new(Credentials::new()));
+    let (health, credentials) = (Health::default(), Arc::new(PkiAuthenticator::new()));
     let handovers = Arc::<Handovers>::default();
-    let admission = Arc::new(Admission::new(limits(config), cookies));
-    let parts = decorator.parts(Parts {
+    let admission = Arc::new(AdmissionControl::new(limits(config), cookies));
+    let parts = decorator.parts(ServiceParts {
         log: Log::new(MemberLog(replica.clone())),
         plane,
-        protection: Arc::new(Protection::default()),
+        protection: Arc::new(PrefixTracker::default()),
         policy: Arc::new(ArcSwap::new(
-            replica.read(|s| abilities::narrowed(s.policy(), s.abilities())),
+            replica.read(|s| capabilities::narrowed(s.policy(), s.capabilities())),
         )),
         local: local(member, machine, clock),
-        events: Arc::new(Events::new(&admission)),
+        events: Arc::new(EventBus::new(&admission)),
         admission,
-        exchanges: Arc::new(Exchanges::start().context("cannot start the threads for new peers")?),
+        exchanges: Arc::new(
+            KeyExchangePool::start().context("cannot start the threads for new peers")?,
+        ),
         authenticator: Arc::clone(&credentials) as _,
-        process: Arc::new(OfCluster {
-            cluster: membership.cluster.clone(),
+        process: Arc::new(MemberProcess {
+            cluster: coordinator.cluster.clone(),
             handovers: Arc::clone(&handovers),
         }),
         ivs: IvCounter::new,
-        taken: Service::is_taken,
+        taken: GatewayService::is_taken,
         failed: health.token().clone(),
         workers: member
             .workers
@@ -125,8 +127,8 @@ pub async fn start_on(
     let from_plane = decorator.plane_events(from_plane, &parts.log);
     // Subscribe before serving anything, so that hooks see every event.
     let events = parts.events.subscribe();
-    let context = cluster::Context {
-        membership,
+    let context = cluster::MemberContext {
+        coordinator,
         gateways: Arc::new(Gateways::new(parts, handovers)),
         replica,
         upkeep: Arc::new(Upkeep::default()),
@@ -134,7 +136,7 @@ pub async fn start_on(
     };
     let dispatcher = Dispatcher {
         gateways: Arc::clone(&context.gateways),
-        newcomers: Newcomers::start().context("cannot start the threads for new peers")?,
+        init_responder: InitResponder::start().context("cannot start the threads for new peers")?,
         health: context.health.clone(),
     };
     let (stop, tasks) = (CancellationToken::new(), TaskTracker::new());
@@ -144,17 +146,17 @@ pub async fn start_on(
     tasks.spawn(dispatcher.run(from_plane, over));
     keep_up(&context, &stop, &tasks);
     let parts = &context.gateways.parts;
-    let place = Place {
+    let place = MemberPlacement {
         zone: member.zone.clone(),
         weight: member.weight,
     };
     let told = (parts.log.clone(), context.health.clone());
     tasks.spawn(put_in_place(told, me, place, stop.clone()));
-    Ok(Arc::new(Running {
+    Ok(Arc::new(RunningMember {
         name: member.name.clone(),
         hooks: Hooks::start(parts, &member.name, events),
         replica: context.replica,
-        membership: context.membership,
+        coordinator: context.coordinator,
         gateways: context.gateways,
         credentials,
         upkeep: context.upkeep,
@@ -172,9 +174,9 @@ async fn join_cluster(
     keys: KeyRing,
     machine: &dyn Machine,
     decorator: &dyn PartDecorator,
-) -> anyhow::Result<(Replica, Owner, Timing, Arc<Clock>)> {
+) -> anyhow::Result<(Replica, Owner, LeaseTiming, Arc<ClusterClock>)> {
     let member = member_of(config)?;
-    let clock = Arc::new(decorator.clock(Clock::unset()));
+    let clock = Arc::new(decorator.clock(ClusterClock::unset()));
     let raft = cluster::raft_config(member, config.cluster.as_ref(), keys, &clock, machine)?;
     let replica = Replica::join(decorator.raft(raft)).await;
     let replica = replica.with_context(|| {
@@ -183,18 +185,22 @@ async fn join_cluster(
     })?;
     let (me, timing) = match &config.cluster {
         Some(cluster) => (register(&replica, &member.name).await?, cluster.lease),
-        None => (take_all(&replica, &member.name).await?, Timing::ALONE),
+        None => (take_all(&replica, &member.name).await?, LeaseTiming::ALONE),
     };
     // All earlier writes are applied now. The clock stayed unset until here, because all members
     // would have followed it.
-    clock.go_on(replica.read(State::clock), config.cluster.is_none());
+    clock.resume(replica.read(State::clock), config.cluster.is_none());
     Ok((replica, me, timing, clock))
 }
 
 /// This host's ports, addresses and clock.
-fn local(member: &Member, machine: &dyn Machine, clock: Arc<Clock>) -> Arc<Local> {
-    Arc::new(Local {
-        ports: Ports {
+fn local(
+    member: &MemberTable,
+    machine: &dyn Machine,
+    clock: Arc<ClusterClock>,
+) -> Arc<LocalContext> {
+    Arc::new(LocalContext {
+        ports: IkePorts {
             ike: member.ike_port,
             nat: member.nat_port,
         },
@@ -204,7 +210,7 @@ fn local(member: &Member, machine: &dyn Machine, clock: Arc<Clock>) -> Arc<Local
 }
 
 /// Starts the data plane.
-fn plane(machine: &dyn Machine, member: &Member) -> anyhow::Result<Plane> {
+fn plane(machine: &dyn Machine, member: &MemberTable) -> anyhow::Result<Plane> {
     let plane = machine.plane().map_err(|error| {
         // The most likely cause is another IKE daemon.
         let taken = ports::taken(&[member.ike_port, member.nat_port]);
@@ -217,9 +223,9 @@ fn plane(machine: &dyn Machine, member: &Member) -> anyhow::Result<Plane> {
 }
 
 /// Returns the configured limits on half-open IKE SAs.
-fn limits(config: &Config) -> Limits {
+fn limits(config: &Config) -> HalfOpenConfig {
     let limits = &config.limits;
-    Limits {
+    HalfOpenConfig {
         cookie_threshold: limits.cookie_threshold,
         cookie_threshold_ip: limits.cookie_threshold_ip,
         block_threshold: limits.block_threshold,
@@ -229,18 +235,18 @@ fn limits(config: &Config) -> Limits {
 }
 
 /// Protects the policy's prefixes, exempting the members.
-fn protect(context: &cluster::Context) {
+fn protect(context: &cluster::MemberContext) {
     let parts = &context.gateways.parts;
-    let members = reach::known_members(&context.membership.cluster);
+    let members = reach::known_members(&context.coordinator.cluster);
     parts.protection.except(&parts.plane, members);
     let policy = parts.policy.load_full();
     (parts.protection).set_policy(&parts.plane, &policy, &parts.log);
 }
 
 /// Starts the process-wide background tasks.
-fn keep_up(context: &cluster::Context, stop: &CancellationToken, tasks: &TaskTracker) {
+fn keep_up(context: &cluster::MemberContext, stop: &CancellationToken, tasks: &TaskTracker) {
     let (replica, parts) = (&context.replica, &context.gateways.parts);
-    let me = context.membership.me.clone();
+    let me = context.coordinator.me.clone();
     tasks.spawn(cookies::change(context.clone(), stop.clone()));
     tasks.spawn(protect_for_all(
         replica.clone(),
@@ -258,7 +264,7 @@ fn keep_up(context: &cluster::Context, stop: &CancellationToken, tasks: &TaskTra
 }
 
 /// Updates the protected prefixes as SAs change, including those of other members.
-async fn protect_for_all(replica: Replica, parts: Parts, stop: CancellationToken) {
+async fn protect_for_all(replica: Replica, parts: ServiceParts, stop: CancellationToken) {
     let mut applied = replica.applied();
     loop {
         parts.protection.follow(&parts.plane, &parts.log);

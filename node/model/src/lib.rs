@@ -12,7 +12,7 @@ mod time;
 mod transport;
 
 pub use names::{GatewayId, SaId};
-pub use packets::{HeaderPolicy, HwOffload, Mark, Marks, Mode, Seen};
+pub use packets::{HeaderPolicy, HwOffload, Mark, Marks, Mode, OriginalAddresses};
 pub use secret::Secret;
 pub use time::UnixMillis;
 pub use transport::{Endpoints, TcpEnd, Transport};

@@ -10,13 +10,13 @@ pub enum Mode {
     Tunnel,
     /// Packets without their IP header. Each side's selectors hold one address: that endpoint's, as
     /// we see it.
-    Transport(Seen),
+    Transport(OriginalAddresses),
 }
 
 /// Both endpoint addresses as the peer sees them, which differ from ours behind a NAT (RFC
 /// 7296 §2.23.1). The peer computes checksums with these.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Seen {
+pub struct OriginalAddresses {
     /// Our address.
     pub local: IpAddr,
     /// The peer's own address.

@@ -11,7 +11,7 @@ pub type NodeId = u64;
 
 /// A node's name and address.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Node {
+pub struct RaftNode {
     /// The member's name, which is in its certificate.
     pub name: String,
     /// The `host:port` at which other members reach it.
@@ -21,7 +21,7 @@ pub struct Node {
 /// Election timing. A dead leader is detected after `election_max` plus a random time between the
 /// minimum and maximum timeouts, and replaced a few round trips and disk writes later.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Timing {
+pub struct ElectionTiming {
     /// Heartbeat interval. Responses that take longer are not counted.
     pub heartbeat: Duration,
     /// The shortest time after which a member stands for election.
@@ -30,7 +30,7 @@ pub struct Timing {
     pub election_max: Duration,
 }
 
-impl Default for Timing {
+impl Default for ElectionTiming {
     fn default() -> Self {
         Self {
             heartbeat: Duration::from_millis(20),

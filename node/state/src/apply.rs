@@ -2,13 +2,13 @@
 
 use crate::{
     command::{Command, Counters, Entry, Outcome, Refusal},
-    lease::{Claim, Wish},
+    lease::{AddressClaim, LeaseRequest},
     limits::{MAX_CHILDREN, MAX_SAS, MAX_VIPS},
     reservation::Reservation,
     state::State,
 };
 use evergate_ike::{
-    config::{Policy, Pool},
+    policy::{Policy, Pool},
     record::{FollowUp, Phase, Record},
     sa::CookieSecrets,
 };
@@ -16,7 +16,7 @@ use evergate_model::{GatewayId, SaId};
 use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 
 /// The records of one [`Command::PutSas`]: the last one of each SA.
-pub(crate) type Batch<'a> = BTreeMap<SaId, &'a Arc<Record>>;
+pub(crate) type RecordBatch<'a> = BTreeMap<SaId, &'a Arc<Record>>;
 
 /// One of our SPIs in a record.
 #[derive(Clone, Copy)]
@@ -60,11 +60,18 @@ impl State {
         entry
             .commands
             .iter()
-            .map(|c| self.carry_out_in(c, term).unwrap_or_else(Outcome::Refused))
+            .map(|c| {
+                self.execute_in_term(c, term)
+                    .unwrap_or_else(Outcome::Refused)
+            })
             .collect()
     }
 
-    fn carry_out_in(&mut self, command: &Command, term: Option<u64>) -> Result<Outcome, Refusal> {
+    fn execute_in_term(
+        &mut self,
+        command: &Command,
+        term: Option<u64>,
+    ) -> Result<Outcome, Refusal> {
         let Command::AssignInTerm {
             term: given,
             gateway,
@@ -73,7 +80,7 @@ impl State {
             expected_epoch,
         } = command
         else {
-            return self.carry_out(command);
+            return self.execute(command);
         };
         if term != Some(*given) {
             return Err(Refusal::StaleTerm { given: *given });
@@ -81,7 +88,7 @@ impl State {
         self.assign(*gateway, member, *incarnation, *expected_epoch)
     }
 
-    fn carry_out(&mut self, command: &Command) -> Result<Outcome, Refusal> {
+    fn execute(&mut self, command: &Command) -> Result<Outcome, Refusal> {
         match command {
             Command::AssignGateway {
                 gateway,
@@ -98,21 +105,21 @@ impl State {
                 epoch,
                 counters,
             } => self.count(*gateway, *epoch, counters),
-            Command::ReportReceived {
+            Command::ReportReplayEdges {
                 gateway,
                 epoch,
                 edges,
-            } => self.note_received(*gateway, *epoch, edges),
-            Command::ReportCarried {
+            } => self.record_replay_edges(*gateway, *epoch, edges),
+            Command::ReportUsage {
                 gateway,
                 epoch,
-                carried,
-            } => self.note_carried(*gateway, *epoch, carried),
-            Command::ReportCarriedTogether {
+                usage,
+            } => self.record_usage(*gateway, *epoch, usage),
+            Command::ReportIkeUsage {
                 gateway,
                 epoch,
-                carried,
-            } => self.note_carried_together(*gateway, *epoch, carried),
+                usage,
+            } => self.record_ike_usage(*gateway, *epoch, usage),
             Command::RemoveSas {
                 gateway,
                 epoch,
@@ -134,7 +141,7 @@ impl State {
                 takes_over,
             } => {
                 let policy = Arc::clone(&self.body.policy);
-                let wish = Wish {
+                let request = LeaseRequest {
                     sa: *sa,
                     identity,
                     pools: named(&policy, pools),
@@ -143,14 +150,14 @@ impl State {
                     v6: *v6,
                     takes_over: *takes_over,
                 };
-                self.lease(*gateway, *epoch, &wish)
+                self.lease(*gateway, *epoch, &request)
             }
             Command::SetPolicy { expected, policy } => self.set_policy(*expected, policy),
             Command::SetCookieSecrets(secrets) => self.set_cookie_secrets(secrets),
             Command::RegisterMember { .. }
             | Command::RemoveMember { .. }
             | Command::DescribePlane { .. }
-            | Command::AnnounceLevel { .. }
+            | Command::AnnounceFormatVersion { .. }
             | Command::AnnounceKeys { .. }
             | Command::SetDraining { .. }
             | Command::Invite { .. }
@@ -176,13 +183,13 @@ impl State {
             Command::DescribePlane {
                 member,
                 incarnation,
-                abilities,
-            } => self.describe(member, *incarnation, *abilities),
-            Command::AnnounceLevel {
+                capabilities,
+            } => self.describe(member, *incarnation, *capabilities),
+            Command::AnnounceFormatVersion {
                 member,
                 incarnation,
-                level,
-            } => self.announce_level(member, *incarnation, *level),
+                version,
+            } => self.announce_format_version(member, *incarnation, *version),
             Command::AnnounceKeys {
                 member,
                 incarnation,
@@ -201,8 +208,8 @@ impl State {
             Command::PlaceMember {
                 member,
                 incarnation,
-                place,
-            } => self.put_in_place(member, *incarnation, place),
+                placement,
+            } => self.set_placement(member, *incarnation, placement),
             // The remaining commands do not concern membership.
             _ => Ok(Outcome::Applied),
         }
@@ -217,13 +224,13 @@ impl State {
         &mut self,
         gateway: GatewayId,
         epoch: u32,
-        wish: &Wish<'_>,
+        request: &LeaseRequest<'_>,
     ) -> Result<Outcome, Refusal> {
         self.check_epoch(gateway, epoch)?;
-        self.check_gateway(gateway, wish.sa)?;
+        self.check_gateway(gateway, request.sa)?;
         self.body
             .leases
-            .lease(wish, self.body.clock)
+            .lease(request, self.body.clock)
             .map(Outcome::Leased)
     }
 
@@ -235,7 +242,7 @@ impl State {
         self.check_epoch(gateway, epoch)?;
         let batch = self.check_records(gateway, records)?;
         let spis = self.check_spis(&batch)?;
-        let claims: Vec<Claim<'_>> = batch.values().flat_map(|r| claims_of(r)).collect();
+        let claims: Vec<AddressClaim<'_>> = batch.values().flat_map(|r| claims_of(r)).collect();
         self.body
             .leases
             .check(&claims, &batch.keys().copied().collect())?;
@@ -263,7 +270,7 @@ impl State {
             }
         }
         for record in batch.values() {
-            self.hand_on_carried(record);
+            self.transfer_usage(record);
         }
         Ok(self.displace(displaced))
     }
@@ -273,8 +280,8 @@ impl State {
         &self,
         gateway: GatewayId,
         records: &'a [Arc<Record>],
-    ) -> Result<Batch<'a>, Refusal> {
-        let mut batch = Batch::new();
+    ) -> Result<RecordBatch<'a>, Refusal> {
+        let mut batch = RecordBatch::new();
         for record in records {
             let sa = record.id;
             if record.gateway != gateway {
@@ -318,7 +325,10 @@ impl State {
 
     /// The SPIs that the records of a batch will have: each in one record only, and in none outside
     /// the batch.
-    fn check_spis(&self, batch: &Batch<'_>) -> Result<BTreeMap<u32, (SaId, SpiUse)>, Refusal> {
+    fn check_spis(
+        &self,
+        batch: &RecordBatch<'_>,
+    ) -> Result<BTreeMap<u32, (SaId, SpiUse)>, Refusal> {
         let mut claimed: BTreeMap<u32, (SaId, SpiUse)> = BTreeMap::new();
         for (&id, record) in batch {
             for used in spis_of(record) {
@@ -353,7 +363,7 @@ impl State {
         &mut self,
         gateway: GatewayId,
         epoch: u32,
-        batch: &Batch<'_>,
+        batch: &RecordBatch<'_>,
         spis: &BTreeMap<u32, (SaId, SpiUse)>,
     ) {
         let before: Vec<u32> = batch
@@ -366,8 +376,8 @@ impl State {
             self.spis.remove(&spi);
             if spis.get(&spi).is_none_or(|(_, used)| used.esn.is_none()) {
                 self.body.reservations.remove(&spi);
-                self.body.received.remove(&spi);
-                self.body.carried.remove(&spi);
+                self.body.replay_edges.remove(&spi);
+                self.body.usage.remove(&spi);
             }
         }
         for (&spi, &(id, used)) in spis {
@@ -419,12 +429,12 @@ impl State {
             self.changes.note(sa);
             self.index.remove(&record);
             self.body.displaced.remove(&sa);
-            self.body.carried_together.remove(&sa);
+            self.body.ike_usage.remove(&sa);
             for used in spis_of(&record) {
                 self.spis.remove(&used.spi);
                 self.body.reservations.remove(&used.spi);
-                self.body.received.remove(&used.spi);
-                self.body.carried.remove(&used.spi);
+                self.body.replay_edges.remove(&used.spi);
+                self.body.usage.remove(&used.spi);
             }
         }
         Ok(Outcome::Applied)
@@ -451,7 +461,7 @@ impl State {
         Ok(Outcome::Reserved(added))
     }
 
-    fn note_received(
+    fn record_replay_edges(
         &mut self,
         gateway: GatewayId,
         epoch: u32,
@@ -461,7 +471,7 @@ impl State {
         for &(spi, edge) in edges {
             let reservation = self.body.reservations.get(&spi);
             if reservation.is_some_and(|r| r.gateway() == gateway) {
-                let known = self.body.received.entry(spi).or_insert(0);
+                let known = self.body.replay_edges.entry(spi).or_insert(0);
                 *known = edge.max(*known);
             }
         }
@@ -485,14 +495,14 @@ impl State {
 }
 
 /// The addresses held by a record.
-fn claims_of(record: &Record) -> impl Iterator<Item = Claim<'_>> {
+fn claims_of(record: &Record) -> impl Iterator<Item = AddressClaim<'_>> {
     let identity = match &record.phase {
         Phase::Established(e) => Some(&e.remote_id),
         _ => None,
     };
     let addresses: &[IpAddr] = record.peer_vips();
     identity.into_iter().flat_map(move |identity| {
-        addresses.iter().map(move |&address| Claim {
+        addresses.iter().map(move |&address| AddressClaim {
             sa: record.id,
             identity,
             address,

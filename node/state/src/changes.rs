@@ -10,21 +10,21 @@ const KEPT: usize = 4096;
 
 /// The latest changes. Not replicated: a member that started from a snapshot knows fewer.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Changes {
+pub(crate) struct ChangeJournal {
     /// Number of changes dropped from the journal.
     forgotten: u64,
     latest: VecDeque<SaId>,
 }
 
-impl PartialEq for Changes {
+impl PartialEq for ChangeJournal {
     fn eq(&self, _: &Self) -> bool {
         true
     }
 }
 
-impl Eq for Changes {}
+impl Eq for ChangeJournal {}
 
-impl Changes {
+impl ChangeJournal {
     pub(crate) fn note(&mut self, sa: SaId) {
         if self.latest.len() >= KEPT {
             self.latest.pop_front();
@@ -54,7 +54,7 @@ impl State {
 
     /// Marks this state as replacing another, forcing that state's observers to rescan.
     pub fn replace(&mut self, before: &Self) {
-        self.changes = Changes {
+        self.changes = ChangeJournal {
             forgotten: before.changes() + 1,
             latest: VecDeque::new(),
         };

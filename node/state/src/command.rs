@@ -1,12 +1,12 @@
 //! Commands on the replicated state, and their outcomes.
 
-use crate::abilities::Abilities;
-use crate::carried::Carried;
+use crate::capabilities::MemberCapabilities;
 use crate::document;
-use crate::enrolment::{Enrolment, Place};
+use crate::enrolment::{Enrolment, MemberPlacement};
+use crate::format_version::FormatVersion;
 use crate::keys::MemberKeys;
-use crate::level::Level;
-use evergate_ike::{config::Policy, identity::Identity, record::Record, sa::CookieSecrets};
+use crate::usage::Usage;
+use evergate_ike::{identity::Identity, policy::Policy, record::Record, sa::CookieSecrets};
 use evergate_model::{GatewayId, SaId, UnixMillis};
 use serde::{Deserialize, Serialize};
 use std::{net::IpAddr, ops::Range, sync::Arc};
@@ -87,7 +87,7 @@ pub enum Command {
     /// Reports the right edges of replay windows (coalesced, advisory). A successor rejects
     /// sequence numbers at or below them, so the last report bounds what an attacker can replay
     /// after a takeover.
-    ReportReceived {
+    ReportReplayEdges {
         /// The gateway.
         gateway: GatewayId,
         /// The epoch of the gateway.
@@ -98,13 +98,13 @@ pub enum Command {
     },
     /// Reports Child SA usage across all epochs (coalesced, advisory). A successor continues from
     /// these values.
-    ReportCarried {
+    ReportUsage {
         /// The gateway.
         gateway: GatewayId,
         /// The epoch of the gateway.
         epoch: u32,
         /// Each Child SA's inbound SPI and usage.
-        carried: Vec<(u32, Carried)>,
+        usage: Vec<(u32, Usage)>,
     },
     /// Removes expired tombstones and half-open SAs.
     RemoveSas {
@@ -157,13 +157,13 @@ pub enum Command {
     SetCookieSecrets(CookieSecrets),
     /// Reports the combined usage of each IKE SA's Child SAs since authentication (coalesced,
     /// advisory).
-    ReportCarriedTogether {
+    ReportIkeUsage {
         /// The gateway.
         gateway: GatewayId,
         /// The epoch of the gateway.
         epoch: u32,
         /// Each IKE SA and its usage.
-        carried: Vec<(SaId, Carried)>,
+        usage: Vec<(SaId, Usage)>,
     },
     /// Announces the data plane capabilities of a member's process.
     DescribePlane {
@@ -172,7 +172,7 @@ pub enum Command {
         /// Its process, which must be the one that is registered.
         incarnation: u128,
         /// The capabilities.
-        abilities: Abilities,
+        capabilities: MemberCapabilities,
     },
     /// Like [`Command::AssignGateway`], issued by a leader that knows the former owner's lease has
     /// expired. A later leader may have granted a new lease, so this applies only if it was logged
@@ -190,13 +190,13 @@ pub enum Command {
         expected_epoch: u32,
     },
     /// Announces the highest format version that a member's process supports.
-    AnnounceLevel {
+    AnnounceFormatVersion {
         /// The member's name.
         member: String,
         /// Its process, which must be the one that is registered.
         incarnation: u128,
         /// The format version.
-        level: Level,
+        version: FormatVersion,
     },
     /// Announces a member's cluster keys.
     AnnounceKeys {
@@ -251,7 +251,7 @@ pub enum Command {
         /// Its process, which must be the one that is registered.
         incarnation: u128,
         /// The zone and weight.
-        place: Place,
+        placement: MemberPlacement,
     },
 }
 
@@ -328,7 +328,7 @@ pub enum Refusal {
         current: u64,
     },
     /// The peer has another SA, and its connection keeps that
-    /// ([`Unique::Keep`](evergate_ike::config::Unique)).
+    /// ([`Unique::Keep`](evergate_ike::policy::Unique)).
     #[error("the peer already has SA {0}, which is kept")]
     NotUnique(SaId),
     /// An SPI is in use by another SA.

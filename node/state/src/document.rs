@@ -5,7 +5,7 @@
 //! but grows with every feature. Omitted fields take their defaults, so old and new versions read a
 //! document alike as long as it uses no new features.
 
-use evergate_ike::config::Policy;
+use evergate_ike::policy::Policy;
 use serde::{Deserializer, Serializer, de, ser};
 use std::{
     fmt,
@@ -24,12 +24,12 @@ pub(crate) fn serialize<S: Serializer>(policy: &Policy, to: S) -> Result<S::Ok, 
 }
 
 pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Arc<Policy>, D::Error> {
-    from.deserialize_bytes(Document)
+    from.deserialize_bytes(PolicyVisitor)
 }
 
-struct Document;
+struct PolicyVisitor;
 
-impl de::Visitor<'_> for Document {
+impl de::Visitor<'_> for PolicyVisitor {
     type Value = Arc<Policy>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -20,12 +20,12 @@ pub struct Enrolment {
     /// The member that it replaces.
     pub replaces: Option<String>,
     /// The current stage.
-    pub stage: Stage,
+    pub stage: EnrolmentStage,
 }
 
 /// The stage of an enrolment.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Stage {
+pub enum EnrolmentStage {
     /// A token has been issued.
     Invited {
         /// SHA-256 of the token.
@@ -42,23 +42,23 @@ pub enum Stage {
 
 /// A member's zone and weight, for the placement of virtual gateways.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Place {
+pub struct MemberPlacement {
     /// Failure domain; empty if not configured.
     pub zone: String,
     /// Its share of the gateways, in proportion to that of others.
     pub weight: u32,
 }
 
-impl Place {
+impl MemberPlacement {
     /// The default weight.
-    pub const USUAL_WEIGHT: u32 = 100;
+    pub const DEFAULT_WEIGHT: u32 = 100;
 }
 
-impl Default for Place {
+impl Default for MemberPlacement {
     fn default() -> Self {
         Self {
             zone: String::new(),
-            weight: Self::USUAL_WEIGHT,
+            weight: Self::DEFAULT_WEIGHT,
         }
     }
 }
@@ -66,22 +66,22 @@ impl Default for Place {
 /// The replicated enrolment data.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Enrolments {
-    under_way: BTreeMap<String, Enrolment>,
+    pending: BTreeMap<String, Enrolment>,
     /// Nodes that were removed, with the names of their members, the latest last.
     dismissed: Vec<(u64, String)>,
-    places: BTreeMap<String, Place>,
+    placements: BTreeMap<String, MemberPlacement>,
 }
 
 impl State {
     /// Pending enrolments, ordered by name.
     pub fn enrolments(&self) -> impl Iterator<Item = (&str, &Enrolment)> {
-        let all = self.body.enrolments.under_way.iter();
+        let all = self.body.enrolments.pending.iter();
         all.map(|(name, e)| (name.as_str(), e))
     }
 
     /// A member's pending enrolment.
     pub fn enrolment(&self, name: &str) -> Option<&Enrolment> {
-        self.body.enrolments.under_way.get(name)
+        self.body.enrolments.pending.get(name)
     }
 
     /// The member name of a removed Raft node.
@@ -91,8 +91,8 @@ impl State {
     }
 
     /// A member's zone and weight.
-    pub fn place(&self, name: &str) -> Place {
-        let known = self.body.enrolments.places.get(name);
+    pub fn placement(&self, name: &str) -> MemberPlacement {
+        let known = self.body.enrolments.placements.get(name);
         known.cloned().unwrap_or_default()
     }
 
@@ -114,7 +114,7 @@ impl State {
     ) -> Result<(), Refusal> {
         let enrolment = self.enrolment(name);
         match enrolment.map(|e| &e.stage) {
-            Some(Stage::Invited {
+            Some(EnrolmentStage::Invited {
                 digest: right,
                 until,
             }) => {
@@ -126,7 +126,7 @@ impl State {
                 }
                 Ok(())
             }
-            Some(Stage::Admitted { .. }) => Err(Refusal::TokenUsed(name.to_owned())),
+            Some(EnrolmentStage::Admitted { .. }) => Err(Refusal::TokenUsed(name.to_owned())),
             None => Err(Refusal::NotInvited(name.to_owned())),
         }
     }
@@ -134,7 +134,7 @@ impl State {
     /// Registers a token, replacing any earlier one for the same member.
     pub(crate) fn invite(&mut self, name: &str, wanted: &Enrolment) -> Result<Outcome, Refusal> {
         let now = self.body.clock;
-        let Stage::Invited { .. } = wanted.stage else {
+        let EnrolmentStage::Invited { .. } = wanted.stage else {
             return Err(Refusal::NotInvited(name.to_owned()));
         };
         let long = [
@@ -145,14 +145,13 @@ impl State {
         if long.iter().any(|text| text.len() > MAX_NAME) {
             return Err(Refusal::Limit("length of a name"));
         }
-        let all = &mut self.body.enrolments.under_way;
+        let all = &mut self.body.enrolments.pending;
         // Drop expired tokens to make room.
-        let is_live =
-            |e: &Enrolment| !matches!(e.stage, Stage::Invited { until, .. } if until <= now);
+        let is_live = |e: &Enrolment| !matches!(e.stage, EnrolmentStage::Invited { until, .. } if until <= now);
         let live = all.values().filter(|e| is_live(e)).count();
         match all.get(name).filter(|e| is_live(e)) {
             Some(Enrolment {
-                stage: Stage::Admitted { .. },
+                stage: EnrolmentStage::Admitted { .. },
                 ..
             }) => return Err(Refusal::ChangeUnderWay(name.to_owned())),
             None if live >= MAX_INVITATIONS => return Err(Refusal::Limit("open tokens")),
@@ -170,13 +169,13 @@ impl State {
         digest: &[u8; 32],
         node: u64,
     ) -> Result<Outcome, Refusal> {
-        if self.enrolment(name).map(|e| &e.stage) == Some(&Stage::Admitted { node }) {
+        if self.enrolment(name).map(|e| &e.stage) == Some(&EnrolmentStage::Admitted { node }) {
             return Ok(Outcome::Applied);
         }
         self.check_token(name, digest, self.body.clock)?;
         self.check_no_other(name)?;
-        if let Some(enrolment) = self.body.enrolments.under_way.get_mut(name) {
-            enrolment.stage = Stage::Admitted { node };
+        if let Some(enrolment) = self.body.enrolments.pending.get_mut(name) {
+            enrolment.stage = EnrolmentStage::Admitted { node };
         }
         Ok(Outcome::Applied)
     }
@@ -184,7 +183,7 @@ impl State {
     /// Enrols an existing member under a new node ID or in a new role.
     pub(crate) fn enrol(&mut self, name: &str, wanted: &Enrolment) -> Result<Outcome, Refusal> {
         self.check_no_other(name)?;
-        let all = &mut self.body.enrolments.under_way;
+        let all = &mut self.body.enrolments.pending;
         all.insert(name.to_owned(), wanted.clone());
         Ok(Outcome::Applied)
     }
@@ -196,13 +195,13 @@ impl State {
         node: Option<u64>,
     ) -> Result<Outcome, Refusal> {
         let of = |e: &Enrolment| match e.stage {
-            Stage::Invited { .. } => None,
-            Stage::Admitted { node } => Some(node),
+            EnrolmentStage::Invited { .. } => None,
+            EnrolmentStage::Admitted { node } => Some(node),
         };
         if self.enrolment(name).map(of) != Some(node) {
             return Err(Refusal::NotInvited(name.to_owned()));
         }
-        self.body.enrolments.under_way.remove(name);
+        self.body.enrolments.pending.remove(name);
         Ok(Outcome::Applied)
     }
 
@@ -211,11 +210,11 @@ impl State {
     pub(crate) fn dismiss(&mut self, name: &str, node: u64) -> Outcome {
         self.body.members.remove(name);
         self.body.keys.forget(name);
-        self.raise_level();
+        self.raise_format_version();
         self.choose_key();
         let enrolments = &mut self.body.enrolments;
-        enrolments.places.remove(name);
-        enrolments.under_way.remove(name);
+        enrolments.placements.remove(name);
+        enrolments.pending.remove(name);
         if !enrolments.dismissed.iter().any(|(n, _)| *n == node) {
             if enrolments.dismissed.len() >= MAX_DISMISSED {
                 enrolments.dismissed.remove(0);
@@ -225,26 +224,26 @@ impl State {
         Outcome::Applied
     }
 
-    pub(crate) fn put_in_place(
+    pub(crate) fn set_placement(
         &mut self,
         name: &str,
         incarnation: u128,
-        place: &Place,
+        placement: &MemberPlacement,
     ) -> Result<Outcome, Refusal> {
         self.current(name, incarnation)?;
-        if place.zone.len() > MAX_NAME || !(1..=MAX_WEIGHT).contains(&place.weight) {
+        if placement.zone.len() > MAX_NAME || !(1..=MAX_WEIGHT).contains(&placement.weight) {
             return Err(Refusal::Limit("zone or weight"));
         }
-        let places = &mut self.body.enrolments.places;
-        places.insert(name.to_owned(), place.clone());
+        let places = &mut self.body.enrolments.placements;
+        places.insert(name.to_owned(), placement.clone());
         Ok(Outcome::Applied)
     }
 
     /// Ensures that only one member joins at a time.
     fn check_no_other(&self, name: &str) -> Result<(), Refusal> {
-        let other = self
-            .enrolments()
-            .find(|(other, e)| *other != name && matches!(e.stage, Stage::Admitted { .. }));
+        let other = self.enrolments().find(|(other, e)| {
+            *other != name && matches!(e.stage, EnrolmentStage::Admitted { .. })
+        });
         match other {
             Some((other, _)) => Err(Refusal::ChangeUnderWay(other.to_owned())),
             None => Ok(()),

@@ -1,6 +1,6 @@
 //! The state that a cluster passes to its next generation.
 
-use crate::state::{Body, Gateway, State};
+use crate::state::{Body, GatewayOwnership, State};
 use std::sync::Arc;
 
 impl State {
@@ -9,13 +9,13 @@ impl State {
     /// tokens are dropped; members must join again. Epochs keep counting as a precaution, although
     /// no key survives under which they could repeat.
     #[must_use]
-    pub fn heir(&self) -> Self {
-        let gateway = |(id, gateway): (&_, &Gateway)| {
-            let heir = Gateway {
+    pub fn next_generation(&self) -> Self {
+        let gateway = |(id, gateway): (&_, &GatewayOwnership)| {
+            let inherited = GatewayOwnership {
                 epoch: gateway.epoch,
                 owner: None,
             };
-            (*id, heir)
+            (*id, inherited)
         };
         let mut leases = self.body.leases.clone();
         leases.vacate();
@@ -26,7 +26,7 @@ impl State {
                 leases,
                 policy: Arc::clone(&self.body.policy),
                 policy_version: self.body.policy_version,
-                level: self.body.level,
+                format_version: self.body.format_version,
                 ..Body::default()
             },
             ..Self::default()

@@ -1,6 +1,6 @@
 //! Indexes of IKE SAs by virtual gateway, connection, peer and address, to avoid full scans.
 
-use crate::{peers::Peers, state::State};
+use crate::{peers::PeerIndex, state::State};
 use evergate_ike::{identity::Identity, record::Record};
 use evergate_model::{GatewayId, SaId};
 use std::{
@@ -12,13 +12,13 @@ use std::{
 
 /// The IKE SA indexes. Derived from the records and not part of snapshots.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Index {
+pub(crate) struct SaIndex {
     gateways: BTreeSet<(GatewayId, SaId)>,
     /// By a digest of the connection's name.
     connections: BTreeSet<(u64, SaId)>,
     /// By the virtual addresses that we have from peers: most SAs have none.
     own_addresses: BTreeSet<(IpAddr, SaId)>,
-    pub(crate) peers: Peers,
+    pub(crate) peers: PeerIndex,
 }
 
 /// A hash that is stable for the life of the process. It only narrows a search, so matches must be
@@ -31,14 +31,14 @@ pub(crate) fn digest(of: &impl Hash) -> u64 {
 
 /// The index keys of a record.
 #[derive(PartialEq)]
-struct Keys<'a> {
+struct IndexKeys<'a> {
     gateway: GatewayId,
     connection: &'a str,
     own_addresses: &'a [IpAddr],
     identities: Option<(&'a Identity, &'a Identity)>,
 }
 
-impl<'a> Keys<'a> {
+impl<'a> IndexKeys<'a> {
     fn of(record: &'a Record) -> Self {
         Self {
             gateway: record.gateway,
@@ -49,9 +49,9 @@ impl<'a> Keys<'a> {
     }
 }
 
-impl Index {
+impl SaIndex {
     pub(crate) fn add(&mut self, record: &Record) {
-        let (keys, id) = (Keys::of(record), record.id);
+        let (keys, id) = (IndexKeys::of(record), record.id);
         self.gateways.insert((keys.gateway, id));
         self.connections.insert((digest(&keys.connection), id));
         let addresses = keys.own_addresses.iter();
@@ -62,7 +62,7 @@ impl Index {
     }
 
     pub(crate) fn remove(&mut self, record: &Record) {
-        let (keys, id) = (Keys::of(record), record.id);
+        let (keys, id) = (IndexKeys::of(record), record.id);
         self.gateways.remove(&(keys.gateway, id));
         self.connections.remove(&(digest(&keys.connection), id));
         for address in keys.own_addresses {
@@ -75,7 +75,7 @@ impl Index {
 
     /// Updates the index for a new revision of a record.
     pub(crate) fn replace(&mut self, before: Option<&Record>, after: &Record) {
-        if before.map(Keys::of) == Some(Keys::of(after)) {
+        if before.map(IndexKeys::of) == Some(IndexKeys::of(after)) {
             return;
         }
         if let Some(before) = before {

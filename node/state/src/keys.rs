@@ -38,12 +38,12 @@ pub struct MemberKeys {
 
 /// The replicated key information.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Keys {
+pub(crate) struct ClusterKeyState {
     by_member: BTreeMap<String, MemberKeys>,
     sealing: Option<KeyId>,
 }
 
-impl Keys {
+impl ClusterKeyState {
     pub(crate) fn forget(&mut self, member: &str) {
         self.by_member.remove(member);
     }

@@ -5,7 +5,7 @@ use crate::{
     intervals::Intervals,
     limits::{MAX_EXPIRED_PER_ENTRY, MAX_FORMER, MAX_FORMER_IDENTITY, MAX_PENDING_LEASES},
 };
-use evergate_ike::{config::Pool, identity::Identity};
+use evergate_ike::{identity::Identity, policy::Pool};
 use evergate_model::{SaId, UnixMillis};
 use serde::{Deserialize, Serialize};
 use std::{
@@ -22,12 +22,12 @@ pub const PENDING_LEASE: Duration = Duration::from_secs(60);
 pub struct Lease {
     identity: Identity,
     holders: BTreeSet<SaId>,
-    pending: Option<Pending>,
+    pending: Option<PendingLease>,
 }
 
 /// A lease that waits for its record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Pending {
+struct PendingLease {
     sa: SaId,
     until: UnixMillis,
 }
@@ -56,14 +56,14 @@ impl Lease {
 
 /// An address held by a record.
 #[derive(Clone, Copy)]
-pub(crate) struct Claim<'a> {
+pub(crate) struct AddressClaim<'a> {
     pub(crate) sa: SaId,
     pub(crate) identity: &'a Identity,
     pub(crate) address: IpAddr,
 }
 
 /// A peer's request for addresses.
-pub(crate) struct Wish<'a> {
+pub(crate) struct LeaseRequest<'a> {
     pub(crate) sa: SaId,
     pub(crate) identity: &'a Identity,
     /// The permitted pools that exist.
@@ -78,7 +78,7 @@ pub(crate) struct Wish<'a> {
 
 /// The addresses an identity last had.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Former {
+struct FormerAddresses {
     /// Recency, as a count of leases.
     stamp: u64,
     v4: Option<Ipv4Addr>,
@@ -89,15 +89,15 @@ struct Former {
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Leases {
     by_address: BTreeMap<IpAddr, Lease>,
-    former: BTreeMap<Identity, Former>,
+    former: BTreeMap<Identity, FormerAddresses>,
     stamps: u64,
     #[serde(skip)]
-    index: Index,
+    index: LeaseIndex,
 }
 
 /// Derived indexes for fast lookups.
 #[derive(Clone, Default, PartialEq, Eq)]
-struct Index {
+struct LeaseIndex {
     by_sa: BTreeMap<SaId, BTreeSet<IpAddr>>,
     expiries: BTreeSet<(UnixMillis, IpAddr)>,
     by_stamp: BTreeMap<u64, Identity>,
@@ -138,23 +138,23 @@ impl Leases {
     /// If no address is available, or too many leases are pending.
     pub(crate) fn lease(
         &mut self,
-        wish: &Wish<'_>,
+        request: &LeaseRequest<'_>,
         now: UnixMillis,
     ) -> Result<Vec<IpAddr>, Refusal> {
         if self.index.expiries.len() >= MAX_PENDING_LEASES {
             return Err(Refusal::Limit("leases that wait for their IKE SA"));
         }
-        let chosen: Vec<IpAddr> = [wish.v4, wish.v6]
+        let chosen: Vec<IpAddr> = [request.v4, request.v6]
             .into_iter()
             .flatten()
-            .filter_map(|wanted| self.choose(wish, wanted))
+            .filter_map(|wanted| self.choose(request, wanted))
             .collect();
         if chosen.is_empty() {
-            return Err(Refusal::NoAddress(wish.names.to_vec()));
+            return Err(Refusal::NoAddress(request.names.to_vec()));
         }
         for &address in &chosen {
-            self.make_pending(wish, address, now + PENDING_LEASE);
-            self.remember(wish.identity, address);
+            self.make_pending(request, address, now + PENDING_LEASE);
+            self.remember(request.identity, address);
         }
         Ok(chosen)
     }
@@ -164,7 +164,7 @@ impl Leases {
     /// peer in the batch (an IKE rekey hands it on).
     pub(crate) fn check(
         &self,
-        claims: &[Claim<'_>],
+        claims: &[AddressClaim<'_>],
         batch: &BTreeSet<SaId>,
     ) -> Result<(), Refusal> {
         let mut claimed: BTreeMap<IpAddr, &Identity> = BTreeMap::new();
@@ -179,7 +179,7 @@ impl Leases {
         Ok(())
     }
 
-    fn may_hold(&self, claim: &Claim<'_>, batch: &BTreeSet<SaId>) -> bool {
+    fn may_hold(&self, claim: &AddressClaim<'_>, batch: &BTreeSet<SaId>) -> bool {
         let Some(lease) = self.by_address.get(&claim.address) else {
             return true;
         };
@@ -190,7 +190,7 @@ impl Leases {
     }
 
     /// Marks an address as held by a record.
-    pub(crate) fn hold(&mut self, claim: &Claim<'_>) {
+    pub(crate) fn hold(&mut self, claim: &AddressClaim<'_>) {
         let lease = self
             .by_address
             .entry(claim.address)
@@ -258,7 +258,7 @@ impl Leases {
 
     /// Rebuilds the indexes, which snapshots omit.
     pub(crate) fn reindex(&mut self) {
-        self.index = Index::default();
+        self.index = LeaseIndex::default();
         for (&address, lease) in &self.by_address {
             for sa in lease.holders().chain(lease.pending.map(|p| p.sa)) {
                 self.index.mark(sa, address);
@@ -281,18 +281,19 @@ impl Leases {
     }
 
     /// The address of `wanted`'s family that the SA gets.
-    fn choose(&self, wish: &Wish<'_>, wanted: IpAddr) -> Option<IpAddr> {
+    fn choose(&self, request: &LeaseRequest<'_>, wanted: IpAddr) -> Option<IpAddr> {
         let family = |a: &IpAddr| a.is_ipv4() == wanted.is_ipv4();
         if let Some(has) = self
             .index
             .by_sa
-            .get(&wish.sa)
+            .get(&request.sa)
             .and_then(|all| all.iter().find(|a| family(a)))
         {
             return Some(*has);
         }
         let pools = || {
-            wish.pools
+            request
+                .pools
                 .iter()
                 .filter(|p| family(&p.first) && family(&p.last))
         };
@@ -301,13 +302,18 @@ impl Leases {
         // reauthenticating and will delete the old SA.
         let free = |a: &IpAddr| match self.by_address.get(a) {
             None => true,
-            Some(lease) => lease.identity == *wish.identity && (wish.takes_over || *a == wanted),
+            Some(lease) => {
+                lease.identity == *request.identity && (request.takes_over || *a == wanted)
+            }
         };
         let usable = |a: &IpAddr| pools().any(|p| p.first <= *a && *a <= p.last) && free(a);
-        let former = self.former.get(wish.identity).and_then(|f| match wanted {
-            IpAddr::V4(_) => f.v4.map(IpAddr::V4),
-            IpAddr::V6(_) => f.v6.map(IpAddr::V6),
-        });
+        let former = self
+            .former
+            .get(request.identity)
+            .and_then(|f| match wanted {
+                IpAddr::V4(_) => f.v4.map(IpAddr::V4),
+                IpAddr::V6(_) => f.v6.map(IpAddr::V6),
+            });
         let named = Some(wanted).filter(|a| self.by_address.contains_key(a));
         named
             .filter(usable)
@@ -327,21 +333,24 @@ impl Leases {
     }
 
     /// Reserves the address temporarily for the requesting SA, unless its record already holds it.
-    fn make_pending(&mut self, wish: &Wish<'_>, address: IpAddr, until: UnixMillis) {
+    fn make_pending(&mut self, request: &LeaseRequest<'_>, address: IpAddr, until: UnixMillis) {
         let lease = self.by_address.entry(address).or_insert_with(|| Lease {
-            identity: wish.identity.clone(),
+            identity: request.identity.clone(),
             holders: BTreeSet::new(),
             pending: None,
         });
-        if lease.holders.contains(&wish.sa) {
+        if lease.holders.contains(&request.sa) {
             return;
         }
-        if let Some(before) = lease.pending.replace(Pending { sa: wish.sa, until }) {
+        if let Some(before) = lease.pending.replace(PendingLease {
+            sa: request.sa,
+            until,
+        }) {
             self.index.expiries.remove(&(before.until, address));
             self.index.unmark_sa(before.sa, address);
         }
         self.index.expiries.insert((until, address));
-        self.index.mark(wish.sa, address);
+        self.index.mark(request.sa, address);
     }
 
     /// Remembers an identity's address for reuse.
@@ -351,11 +360,14 @@ impl Leases {
         }
         self.stamps += 1;
         let stamp = self.stamps;
-        let former = self.former.entry(identity.clone()).or_insert(Former {
-            stamp,
-            v4: None,
-            v6: None,
-        });
+        let former = self
+            .former
+            .entry(identity.clone())
+            .or_insert(FormerAddresses {
+                stamp,
+                v4: None,
+                v6: None,
+            });
         self.index.by_stamp.remove(&former.stamp);
         former.stamp = stamp;
         match address {
@@ -371,7 +383,7 @@ impl Leases {
     }
 }
 
-impl Index {
+impl LeaseIndex {
     fn used(&mut self, address: IpAddr) -> &mut Intervals {
         if address.is_ipv4() {
             &mut self.used_v4

@@ -5,19 +5,18 @@
 //! only way in, and each command of an [`Entry`] is carried out whole or refused without any
 //! effect.
 
-mod abilities;
 mod apply;
-mod carried;
+mod capabilities;
 mod changes;
 mod command;
 mod document;
 mod enrolment;
+mod format_version;
 mod generation;
 mod index;
 mod intervals;
 mod keys;
 mod lease;
-mod level;
 mod limits;
 mod ownership;
 mod peers;
@@ -26,15 +25,16 @@ mod snapshot;
 mod state;
 #[cfg(test)]
 mod tests;
+mod usage;
 
-pub use abilities::Abilities;
-pub use carried::{Carried, CarriedTogether};
+pub use capabilities::MemberCapabilities;
 pub use command::*;
-pub use enrolment::{Enrolment, Place, Stage};
+pub use enrolment::{Enrolment, EnrolmentStage, MemberPlacement};
+pub use format_version::FormatVersion;
 pub use keys::{KeyId, MemberKeys};
 pub use lease::{Lease, PENDING_LEASE};
-pub use level::Level;
 pub use limits::*;
 pub use reservation::Reservation;
 pub use snapshot::SnapshotError;
-pub use state::{Gateway, Member, Owner, State};
+pub use state::{GatewayOwnership, Owner, RegisteredMember, State};
+pub use usage::{IkeSaUsage, Usage};

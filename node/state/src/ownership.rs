@@ -1,11 +1,11 @@
 //! Member registration and ownership of virtual gateways.
 
 use crate::{
-    abilities::Abilities,
+    capabilities::MemberCapabilities,
     command::{Outcome, Refusal},
-    level::Level,
+    format_version::FormatVersion,
     limits::{MAX_EPOCH, MAX_FORMER_INCARNATIONS, MAX_GATEWAYS, MAX_MEMBERS},
-    state::{Gateway, Member, Owner, State},
+    state::{GatewayOwnership, Owner, RegisteredMember, State},
 };
 use evergate_model::GatewayId;
 
@@ -16,12 +16,12 @@ impl State {
             if full {
                 return Err(Refusal::Limit("members"));
             }
-            let member = Member {
+            let member = RegisteredMember {
                 incarnation,
                 former: Vec::new(),
                 draining: false,
-                abilities: Abilities::ALL,
-                level: Level::FIRST,
+                capabilities: MemberCapabilities::ALL,
+                format_version: FormatVersion::FIRST,
             };
             self.body.members.insert(name.to_owned(), member);
             return Ok(Outcome::Applied);
@@ -38,7 +38,7 @@ impl State {
         member.former.push(member.incarnation);
         member.incarnation = incarnation;
         // Another version of the program may run now.
-        member.level = Level::FIRST;
+        member.format_version = FormatVersion::FIRST;
         Ok(Outcome::Applied)
     }
 
@@ -48,13 +48,13 @@ impl State {
         incarnation: u128,
     ) -> Result<Outcome, Refusal> {
         self.current(name, incarnation)?;
-        let has = |g: &Gateway| g.owner.as_ref().is_some_and(|o| o.member == name);
+        let has = |g: &GatewayOwnership| g.owner.as_ref().is_some_and(|o| o.member == name);
         if self.body.gateways.values().any(has) {
             return Err(Refusal::HasGateways(name.to_owned()));
         }
         self.body.members.remove(name);
         self.body.keys.forget(name);
-        self.raise_level();
+        self.raise_format_version();
         self.choose_key();
         Ok(Outcome::Applied)
     }
@@ -91,7 +91,9 @@ impl State {
             member: member.to_owned(),
             incarnation,
         });
-        self.body.gateways.insert(gateway, Gateway { epoch, owner });
+        self.body
+            .gateways
+            .insert(gateway, GatewayOwnership { epoch, owner });
         let reservations = self.body.reservations.values_mut();
         for reservation in reservations.filter(|r| r.gateway() == gateway) {
             reservation.take(epoch);
@@ -112,7 +114,7 @@ impl State {
         &mut self,
         name: &str,
         incarnation: u128,
-    ) -> Result<&mut Member, Refusal> {
+    ) -> Result<&mut RegisteredMember, Refusal> {
         let member = self.known(name)?;
         if member.incarnation == incarnation {
             return Ok(member);
@@ -120,7 +122,7 @@ impl State {
         Err(Refusal::Superseded(name.to_owned()))
     }
 
-    fn known(&mut self, name: &str) -> Result<&mut Member, Refusal> {
+    fn known(&mut self, name: &str) -> Result<&mut RegisteredMember, Refusal> {
         self.body
             .members
             .get_mut(name)

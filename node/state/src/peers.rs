@@ -2,14 +2,14 @@
 //! log order, so that no two workers or members can disagree.
 
 use crate::{
-    apply::Batch,
+    apply::RecordBatch,
     command::{Outcome, Refusal},
     index::{digest, found},
     state::State,
 };
 use evergate_ike::{
-    config::Unique,
     identity::Identity,
+    policy::Unique,
     record::{Phase, Record, Role},
     sa::Displaced,
 };
@@ -21,9 +21,9 @@ use std::{
 
 /// The established SAs by a digest of their two identities.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Peers(BTreeSet<(u64, SaId)>);
+pub(crate) struct PeerIndex(BTreeSet<(u64, SaId)>);
 
-impl Peers {
+impl PeerIndex {
     /// Candidate SAs between two identities (ours first), ordered by ID.
     fn candidates(&self, local: &Identity, remote: &Identity) -> impl Iterator<Item = SaId> {
         found(&self.0, digest(&(local, remote)))
@@ -40,7 +40,7 @@ impl Peers {
 
 /// Whether the peer of `old` appears to be reauthenticating, judging by its address and port. Two
 /// hosts behind one NAT have different ports.
-fn again_from_there(old: &Record, new: &Record) -> bool {
+fn is_reauthentication(old: &Record, new: &Record) -> bool {
     new.role == Role::Responder && old.path.remote == new.path.remote
 }
 
@@ -57,7 +57,7 @@ impl State {
 
     /// Whether two connections authenticate their peers with the same trust settings. If not, the
     /// same identity may denote different peers.
-    pub fn vouches_alike(&self, one: &str, other: &str) -> bool {
+    pub fn same_trust(&self, one: &str, other: &str) -> bool {
         let auth = |name: &str| {
             let connection = self.body.policy.connection(name)?;
             Some((&connection.auth.remote, &connection.auth.more_remote))
@@ -67,7 +67,7 @@ impl State {
 
     /// Whether a peer with the same identity but different trust settings holds an address that
     /// this SA would take over: a requested one, or the identity's most recent.
-    pub fn is_namesake(
+    pub fn has_identity_conflict(
         &self,
         sa: SaId,
         connection: &str,
@@ -77,14 +77,14 @@ impl State {
         let mut holders = self.body.leases.holders_of(identity, named);
         holders.any(|holder| {
             let record = self.sa(holder).filter(|_| holder != sa);
-            record.is_some_and(|r| !self.vouches_alike(&r.connection, connection))
+            record.is_some_and(|r| !self.same_trust(&r.connection, connection))
         })
     }
 
     /// The SAs that a batch displaces, and how.
     pub(crate) fn check_unique(
         &self,
-        batch: &Batch<'_>,
+        batch: &RecordBatch<'_>,
     ) -> Result<BTreeMap<SaId, Displaced>, Refusal> {
         let mut displaced = BTreeMap::new();
         for record in batch.values() {
@@ -111,7 +111,7 @@ impl State {
     fn displaced_by(
         &self,
         record: &Record,
-        batch: &Batch<'_>,
+        batch: &RecordBatch<'_>,
     ) -> Result<Vec<(SaId, Displaced)>, Refusal> {
         let (Some((local, remote)), Phase::Established(e)) = (record.identities(), &record.phase)
         else {
@@ -129,7 +129,7 @@ impl State {
             .filter(|id| !batch.contains_key(id) && Some(*id) != succeeds)
             .filter_map(|id| self.sa(id).map(AsRef::as_ref))
             .filter(|r| r.gateway == record.gateway)
-            .filter(|r| self.vouches_alike(&r.connection, &record.connection))
+            .filter(|r| self.same_trust(&r.connection, &record.connection))
             .collect();
         // The peer cannot have forgotten an SA that authenticated after this one started. So when
         // two SAs are set up concurrently, a late INITIAL_CONTACT does not delete the other (RFC
@@ -144,13 +144,13 @@ impl State {
             Unique::No if !forgotten => Vec::new(),
             Unique::Keep if !forgotten => {
                 let kept = |r: &&&Record| {
-                    !self.body.displaced.contains_key(&r.id) && !again_from_there(r, record)
+                    !self.body.displaced.contains_key(&r.id) && !is_reauthentication(r, record)
                 };
                 if let (Some(kept), Role::Responder) = (others.iter().find(kept), record.role) {
                     return Err(Refusal::NotUnique(kept.id));
                 }
-                let again = others.iter().filter(|r| again_from_there(r, record));
-                again.map(|r| (r.id, Displaced::Later)).collect()
+                let again = others.iter().filter(|r| is_reauthentication(r, record));
+                again.map(|r| (r.id, Displaced::DeleteLater)).collect()
             }
             Unique::No | Unique::Keep => {
                 let forgotten = others.iter().filter(|r| !known(r));
@@ -159,8 +159,10 @@ impl State {
             Unique::Replace => {
                 let how = |r: &Record| match forgotten && !known(r) {
                     true => Displaced::Forgotten,
-                    false if r.path.remote.ip() == record.path.remote.ip() => Displaced::Later,
-                    false => Displaced::Told,
+                    false if r.path.remote.ip() == record.path.remote.ip() => {
+                        Displaced::DeleteLater
+                    }
+                    false => Displaced::DeleteNow,
                 };
                 others.iter().map(|r| (r.id, how(r))).collect()
             }

@@ -4,7 +4,7 @@
 //! them afterwards.
 
 use crate::{
-    level::Level,
+    format_version::FormatVersion,
     state::{Body, State},
 };
 
@@ -25,8 +25,8 @@ pub enum SnapshotError {
     #[error("snapshot format {0} is not known here, only {VERSION}")]
     UnknownVersion(u16),
     /// The cluster uses a later format version.
-    #[error("the state is written in {0} of the replicated format, this program knows up to {latest}", latest = Level::LATEST)]
-    UnknownLevel(Level),
+    #[error("the state is written in {0} of the replicated format, this program knows up to {latest}", latest = FormatVersion::LATEST)]
+    UnknownFormatVersion(FormatVersion),
     /// The snapshot is damaged.
     #[error("snapshot is damaged: {0}")]
     Damaged(&'static str),
@@ -48,14 +48,14 @@ impl State {
     /// # Errors
     /// If the bytes are not a whole snapshot of the known format, or contradict themselves.
     pub fn from_snapshot(bytes: &[u8]) -> Result<Self, SnapshotError> {
-        Self::from_snapshot_up_to(bytes, Level::LATEST)
+        Self::from_snapshot_up_to(bytes, FormatVersion::LATEST)
     }
 
     /// Decodes a snapshot, accepting only format versions up to the given one.
     ///
     /// # Errors
     /// As for [`State::from_snapshot`].
-    pub fn from_snapshot_up_to(bytes: &[u8], known: Level) -> Result<Self, SnapshotError> {
+    pub fn from_snapshot_up_to(bytes: &[u8], known: FormatVersion) -> Result<Self, SnapshotError> {
         let rest = bytes
             .strip_prefix(&MAGIC)
             .ok_or(SnapshotError::NotASnapshot)?;
@@ -68,8 +68,8 @@ impl State {
         }
         let undecodable = |_| SnapshotError::Damaged("it cannot be decoded");
         let (mut body, rest) = postcard::take_from_bytes::<Body>(rest).map_err(undecodable)?;
-        if body.level > known {
-            return Err(SnapshotError::UnknownLevel(body.level));
+        if body.format_version > known {
+            return Err(SnapshotError::UnknownFormatVersion(body.format_version));
         }
         if !rest.is_empty() {
             return Err(SnapshotError::Damaged("it has trailing data"));

@@ -1,20 +1,20 @@
 //! The replicated state and its accessors.
 
 use crate::{
-    abilities::Abilities,
-    carried::{Carried, CarriedTogether},
-    changes::Changes,
+    capabilities::MemberCapabilities,
+    changes::ChangeJournal,
     command::Refusal,
     document,
     enrolment::Enrolments,
-    index::Index,
-    keys::Keys,
+    format_version::FormatVersion,
+    index::SaIndex,
+    keys::ClusterKeyState,
     lease::{Lease, Leases},
-    level::Level,
     reservation::Reservation,
+    usage::{IkeSaUsage, Usage},
 };
 use evergate_ike::{
-    config::Policy,
+    policy::Policy,
     record::Record,
     sa::{CookieSecrets, Displaced},
 };
@@ -24,7 +24,7 @@ use std::{collections::BTreeMap, fmt, net::IpAddr, ops::Range, sync::Arc};
 
 /// The owner and epoch of a virtual gateway.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Gateway {
+pub struct GatewayOwnership {
     /// Grows by one with every assignment; the first is 1.
     pub epoch: u32,
     /// The process to which it was assigned last, unless it gave it up.
@@ -42,7 +42,7 @@ pub struct Owner {
 
 /// A registered member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Member {
+pub struct RegisteredMember {
     /// Its latest process.
     pub incarnation: u128,
     /// Earlier processes, oldest first, kept so that a late duplicate registration cannot revive
@@ -51,9 +51,9 @@ pub struct Member {
     /// Whether it should have no virtual gateways.
     pub draining: bool,
     /// Its data plane's capabilities.
-    pub abilities: Abilities,
+    pub capabilities: MemberCapabilities,
     /// The highest format version its process supports.
-    pub level: Level,
+    pub format_version: FormatVersion,
 }
 
 /// The replicated state. Members that applied the same entries have equal states, and equal
@@ -65,26 +65,26 @@ pub struct State {
     /// records.
     pub(crate) spis: BTreeMap<u32, SaId>,
     /// SA indexes. Derived from the records.
-    pub(crate) index: Index,
+    pub(crate) index: SaIndex,
     /// Recently changed records.
-    pub(crate) changes: Changes,
+    pub(crate) changes: ChangeJournal,
 }
 
 /// The part of the state stored in snapshots.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Body {
     pub(crate) clock: UnixMillis,
-    pub(crate) members: BTreeMap<String, Member>,
-    pub(crate) gateways: BTreeMap<GatewayId, Gateway>,
+    pub(crate) members: BTreeMap<String, RegisteredMember>,
+    pub(crate) gateways: BTreeMap<GatewayId, GatewayOwnership>,
     pub(crate) sas: BTreeMap<SaId, Arc<Record>>,
     pub(crate) reservations: BTreeMap<u32, Reservation>,
     /// The highest sequence numbers that were received, by our inbound SPIs; for Child SAs that
     /// have a reservation.
-    pub(crate) received: BTreeMap<u32, u64>,
+    pub(crate) replay_edges: BTreeMap<u32, u64>,
     /// Child SA usage, keyed likewise.
-    pub(crate) carried: BTreeMap<u32, Carried>,
+    pub(crate) usage: BTreeMap<u32, Usage>,
     /// Total usage of each IKE SA that is established and not replaced.
-    pub(crate) carried_together: BTreeMap<SaId, CarriedTogether>,
+    pub(crate) ike_usage: BTreeMap<SaId, IkeSaUsage>,
     /// SAs to close because their peer has authenticated again, and how to close them.
     pub(crate) displaced: BTreeMap<SaId, Displaced>,
     pub(crate) leases: Leases,
@@ -92,8 +92,8 @@ pub(crate) struct Body {
     pub(crate) policy: Arc<Policy>,
     pub(crate) policy_version: u64,
     pub(crate) cookie_secrets: Option<CookieSecrets>,
-    pub(crate) level: Level,
-    pub(crate) keys: Keys,
+    pub(crate) format_version: FormatVersion,
+    pub(crate) keys: ClusterKeyState,
     pub(crate) enrolments: Enrolments,
 }
 
@@ -109,12 +109,12 @@ impl State {
     }
 
     /// A member, if one of its processes has registered.
-    pub fn member(&self, name: &str) -> Option<&Member> {
+    pub fn member(&self, name: &str) -> Option<&RegisteredMember> {
         self.body.members.get(name)
     }
 
     /// All members that ever registered, in the order of their names.
-    pub fn members(&self) -> impl Iterator<Item = (&str, &Member)> {
+    pub fn members(&self) -> impl Iterator<Item = (&str, &RegisteredMember)> {
         self.body.members.iter().map(|(n, m)| (n.as_str(), m))
     }
 
@@ -137,12 +137,12 @@ impl State {
     }
 
     /// A virtual gateway, if it was ever assigned.
-    pub fn gateway(&self, id: GatewayId) -> Option<&Gateway> {
+    pub fn gateway(&self, id: GatewayId) -> Option<&GatewayOwnership> {
         self.body.gateways.get(&id)
     }
 
     /// All virtual gateways that were ever assigned.
-    pub fn gateways(&self) -> impl Iterator<Item = (GatewayId, &Gateway)> {
+    pub fn gateways(&self) -> impl Iterator<Item = (GatewayId, &GatewayOwnership)> {
         self.body.gateways.iter().map(|(id, g)| (*id, g))
     }
 
@@ -171,19 +171,19 @@ impl State {
     }
 
     /// The reported usage of a Child SA.
-    pub fn carried(&self, spi_in: u32) -> Carried {
-        self.body.carried.get(&spi_in).copied().unwrap_or_default()
+    pub fn usage(&self, spi_in: u32) -> Usage {
+        self.body.usage.get(&spi_in).copied().unwrap_or_default()
     }
 
     /// The reported total usage of an IKE SA's Child SAs.
-    pub fn carried_together(&self, sa: SaId) -> CarriedTogether {
-        let known = self.body.carried_together.get(&sa);
+    pub fn ike_usage(&self, sa: SaId) -> IkeSaUsage {
+        let known = self.body.ike_usage.get(&sa);
         known.copied().unwrap_or_default()
     }
 
     /// The highest sequence number that is known to have been received on a Child SA.
-    pub fn received(&self, spi_in: u32) -> Option<u64> {
-        self.body.received.get(&spi_in).copied()
+    pub fn replay_edge(&self, spi_in: u32) -> Option<u64> {
+        self.body.replay_edges.get(&spi_in).copied()
     }
 
     /// All reservations, by our inbound SPIs.

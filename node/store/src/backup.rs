@@ -9,7 +9,7 @@
 
 use crate::{
     Generation, KeyRing,
-    seal::{Kind, SealError, Sealer},
+    seal::{BlobKind, BlobSealError, Sealer},
 };
 use evergate_model::UnixMillis;
 use evergate_state::{KeyId, SnapshotError, State};
@@ -35,7 +35,7 @@ pub struct Backup {
     pub taken: UnixMillis,
     /// The members at that time.
     pub members: Vec<String>,
-    /// The initial state of the next generation: [`State::heir`].
+    /// The initial state of the next generation: [`State::next_generation`].
     pub state: State,
 }
 
@@ -64,7 +64,7 @@ pub enum BackupError {
     OtherKey(KeyId),
     /// Sealing failed, or the named key does not open it.
     #[error(transparent)]
-    Seal(#[from] SealError),
+    Seal(#[from] BlobSealError),
     /// The contents cannot be decoded.
     #[error("invalid content: {0}")]
     Content(#[from] SnapshotError),
@@ -72,7 +72,7 @@ pub enum BackupError {
 
 /// Metadata that precedes the state.
 #[derive(Serialize, Deserialize)]
-struct Head {
+struct BackupHeader {
     number: u64,
     founded: u64,
     taken: UnixMillis,
@@ -88,7 +88,7 @@ impl Backup {
     /// # Panics
     /// Never: plain values can be encoded into memory.
     pub fn seal(&self, ring: &KeyRing) -> Result<Vec<u8>, BackupError> {
-        let head = Head {
+        let head = BackupHeader {
             number: self.generation.number,
             founded: self.generation.founded,
             taken: self.taken,
@@ -97,12 +97,12 @@ impl Backup {
         let head = postcard::to_stdvec(&head).expect("plain values into memory");
         let state = Zeroizing::new(self.state.to_snapshot());
         let mut sealer = Sealer::new(ring.clone())?;
-        let sealed = sealer.seal(Kind::Backup, 0, |out| {
+        let sealed = sealer.seal(BlobKind::Backup, 0, |out| {
             out.reserve(head.len() + state.len() + 64);
             out.extend(&head);
             out.extend(state.iter());
         })?;
-        let key = crate::seal::key_of(&sealed, ring).ok_or(SealError::NoKey)?;
+        let key = crate::seal::key_of(&sealed, ring).ok_or(BlobSealError::NoKey)?;
         let mut out = Vec::with_capacity(HEADER + sealed.len() + CHECKSUM);
         out.extend(MAGIC);
         out.push(VERSION);
@@ -123,7 +123,7 @@ impl Backup {
             return Err(BackupError::OtherKey(key));
         }
         let mut sealer = Sealer::new(ring.clone())?;
-        let plain = sealer.open(Kind::Backup, 0, &mut sealed)?;
+        let plain = sealer.open(BlobKind::Backup, 0, &mut sealed)?;
         let read = read(plain);
         sealed.zeroize();
         read
@@ -157,7 +157,7 @@ fn unwrap(file: &[u8]) -> Result<(KeyId, Vec<u8>), BackupError> {
 
 fn read(plain: &[u8]) -> Result<Backup, BackupError> {
     let damaged = |_| SnapshotError::Damaged("its header cannot be decoded");
-    let (head, state): (Head, &[u8]) = postcard::take_from_bytes(plain).map_err(damaged)?;
+    let (head, state): (BackupHeader, &[u8]) = postcard::take_from_bytes(plain).map_err(damaged)?;
     Ok(Backup {
         generation: Generation {
             founded: head.founded,
@@ -238,7 +238,7 @@ mod tests {
         file[end..].copy_from_slice(&sum.to_be_bytes());
         assert_eq!(
             Backup::open(&file, &ring(2)).map(drop),
-            Err(BackupError::Seal(SealError::Unauthentic))
+            Err(BackupError::Seal(BlobSealError::Unauthentic))
         );
     }
 }

@@ -50,14 +50,14 @@ impl fmt::Display for Generation {
 /// An error parsing a generation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("invalid generation")]
-pub struct NoGeneration;
+pub struct ParseGenerationError;
 
 impl FromStr for Generation {
-    type Err = NoGeneration;
+    type Err = ParseGenerationError;
 
-    fn from_str(text: &str) -> Result<Self, NoGeneration> {
-        let (number, founded) = text.split_once('@').ok_or(NoGeneration)?;
-        let parse = |digits: &str| digits.parse().map_err(|_| NoGeneration);
+    fn from_str(text: &str) -> Result<Self, ParseGenerationError> {
+        let (number, founded) = text.split_once('@').ok_or(ParseGenerationError)?;
+        let parse = |digits: &str| digits.parse().map_err(|_| ParseGenerationError);
         Ok(Self {
             founded: parse(founded)?,
             number: parse(number)?,
@@ -87,7 +87,11 @@ mod tests {
         assert_eq!(second.to_string(), "2@1000");
         assert_eq!("2@1000".parse(), Ok(second));
         for wrong in ["", "2", "2@", "@1000", "2@x", "-1@0"] {
-            assert_eq!(wrong.parse::<Generation>(), Err(NoGeneration), "{wrong:?}");
+            assert_eq!(
+                wrong.parse::<Generation>(),
+                Err(ParseGenerationError),
+                "{wrong:?}"
+            );
         }
     }
 }

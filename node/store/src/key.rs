@@ -25,7 +25,7 @@ pub struct ClusterKey(Zeroizing<[u8; LEN]>);
 
 /// An error loading or creating a cluster key.
 #[derive(Debug, thiserror::Error)]
-pub enum KeyError {
+pub enum ClusterKeyError {
     /// The file cannot be read or written.
     #[error("cluster key {path}: {source}")]
     Io {
@@ -66,11 +66,11 @@ impl ClusterKey {
     ///
     /// # Errors
     /// If the system has no randomness.
-    pub fn generate() -> Result<Self, KeyError> {
+    pub fn generate() -> Result<Self, ClusterKeyError> {
         let mut bytes = Zeroizing::new([0; LEN]);
         SystemRandom::new()
             .fill(&mut *bytes)
-            .map_err(|_| KeyError::NoEntropy)?;
+            .map_err(|_| ClusterKeyError::NoEntropy)?;
         Ok(Self(bytes))
     }
 
@@ -84,9 +84,9 @@ impl ClusterKey {
     ///
     /// # Errors
     /// If the file cannot be read, is open to others, or holds something else.
-    pub fn from_file(path: &Path) -> Result<Self, KeyError> {
+    pub fn from_file(path: &Path) -> Result<Self, ClusterKeyError> {
         let first = Self::all_from_file(path)?.into_iter().next();
-        first.ok_or_else(|| KeyError::Count {
+        first.ok_or_else(|| ClusterKeyError::Count {
             path: path.to_owned(),
         })
     }
@@ -96,15 +96,15 @@ impl ClusterKey {
     ///
     /// # Errors
     /// As for [`ClusterKey::from_file`].
-    pub fn all_from_file(path: &Path) -> Result<Vec<Self>, KeyError> {
-        let io = |source| KeyError::Io {
+    pub fn all_from_file(path: &Path) -> Result<Vec<Self>, ClusterKeyError> {
+        let io = |source| ClusterKeyError::Io {
             path: path.to_owned(),
             source,
         };
         let file = fs::File::open(path).map_err(io)?;
         let mode = file.metadata().map_err(io)?.mode() & 0o7777;
         if mode & 0o077 != 0 {
-            return Err(KeyError::TooOpen {
+            return Err(ClusterKeyError::TooOpen {
                 path: path.to_owned(),
                 mode,
             });
@@ -116,15 +116,17 @@ impl ClusterKey {
         let lines = (1..).zip(text.split(|c| *c == b'\n').map(<[u8]>::trim_ascii));
         let lines = lines.filter(|(_, text)| !text.is_empty());
         let keys = lines.map(|(line, text)| {
-            parse(text).map(Self).ok_or_else(|| KeyError::Malformed {
-                path: path.to_owned(),
-                line,
-            })
+            parse(text)
+                .map(Self)
+                .ok_or_else(|| ClusterKeyError::Malformed {
+                    path: path.to_owned(),
+                    line,
+                })
         });
         let keys: Vec<Self> = keys.collect::<Result<_, _>>()?;
         match keys.len() {
             1..=MAX_KEYS => Ok(keys),
-            _ => Err(KeyError::Count {
+            _ => Err(ClusterKeyError::Count {
                 path: path.to_owned(),
             }),
         }
@@ -134,7 +136,7 @@ impl ClusterKey {
     ///
     /// # Errors
     /// If the file exists or cannot be written, or the system has no randomness.
-    pub fn create_file(path: &Path) -> Result<Self, KeyError> {
+    pub fn create_file(path: &Path) -> Result<Self, ClusterKeyError> {
         let key = Self::generate()?;
         write_new(path, std::slice::from_ref(&key))?;
         Ok(key)
@@ -145,7 +147,7 @@ impl ClusterKey {
     ///
     /// # Errors
     /// As for [`ClusterKey::from_file`]; or if the file cannot be replaced.
-    pub fn add_to_file(path: &Path) -> Result<Self, KeyError> {
+    pub fn add_to_file(path: &Path) -> Result<Self, ClusterKeyError> {
         let former = Self::from_file(path)?;
         let key = Self::generate()?;
         replace_file(path, &[key.clone(), former])?;
@@ -156,7 +158,7 @@ impl ClusterKey {
     ///
     /// # Errors
     /// As for [`ClusterKey::from_file`]; or if the file cannot be replaced.
-    pub fn prune_file(path: &Path) -> Result<Self, KeyError> {
+    pub fn prune_file(path: &Path) -> Result<Self, ClusterKeyError> {
         let key = Self::from_file(path)?;
         replace_file(path, std::slice::from_ref(&key))?;
         Ok(key)
@@ -175,8 +177,8 @@ impl fmt::Debug for ClusterKey {
 }
 
 /// Writes a file that must not exist yet.
-fn write_new(path: &Path, keys: &[ClusterKey]) -> Result<(), KeyError> {
-    let io = |source| KeyError::Io {
+fn write_new(path: &Path, keys: &[ClusterKey]) -> Result<(), ClusterKeyError> {
+    let io = |source| ClusterKeyError::Io {
         path: path.to_owned(),
         source,
     };
@@ -197,8 +199,8 @@ fn write_new(path: &Path, keys: &[ClusterKey]) -> Result<(), KeyError> {
 }
 
 /// Replaces a file atomically, by writing a temporary file and renaming it.
-fn replace_file(path: &Path, keys: &[ClusterKey]) -> Result<(), KeyError> {
-    let io = |source| KeyError::Io {
+fn replace_file(path: &Path, keys: &[ClusterKey]) -> Result<(), ClusterKeyError> {
+    let io = |source| ClusterKeyError::Io {
         path: path.to_owned(),
         source,
     };
@@ -274,7 +276,7 @@ mod tests {
                 let (_dir, path) = file(&text, 0o600);
                 let error = ClusterKey::from_file(&path).unwrap_err();
                 assert!(
-                    matches!(error, KeyError::Malformed { line, .. } if line == at),
+                    matches!(error, ClusterKeyError::Malformed { line, .. } if line == at),
                     "{text}: {error}"
                 );
                 let said = error.to_string();
@@ -287,7 +289,7 @@ mod tests {
         for count in [0, MAX_KEYS + 1] {
             let (_dir, path) = file(&format!("{good}\n").repeat(count), 0o600);
             let error = ClusterKey::from_file(&path).unwrap_err();
-            assert!(matches!(error, KeyError::Count { .. }), "{error}");
+            assert!(matches!(error, ClusterKeyError::Count { .. }), "{error}");
         }
     }
 
@@ -297,7 +299,7 @@ mod tests {
             let (_dir, path) = file(&"00".repeat(32), mode);
             let error = ClusterKey::from_file(&path).unwrap_err();
             assert!(
-                matches!(&error, KeyError::TooOpen { mode: m, .. } if *m == mode),
+                matches!(&error, ClusterKeyError::TooOpen { mode: m, .. } if *m == mode),
                 "{error}"
             );
         }
@@ -315,7 +317,7 @@ mod tests {
         );
         assert!(matches!(
             ClusterKey::create_file(&path),
-            Err(KeyError::Io { .. })
+            Err(ClusterKeyError::Io { .. })
         ));
         assert_eq!(format!("{made:?}"), "ClusterKey");
         assert_ne!(made.expose(), ClusterKey::generate().unwrap().expose());

@@ -5,7 +5,7 @@
 //! key sealed it. Blobs carry their sealer's salt rather than a key ID, so the key found for each
 //! salt is cached.
 
-use crate::key::{ClusterKey, KeyError};
+use crate::key::{ClusterKey, ClusterKeyError};
 use aws_lc_rs::hmac;
 use evergate_state::{KeyId, MAX_KEYS};
 use std::{
@@ -26,15 +26,15 @@ pub(crate) type Salt = [u8; 32];
 
 /// A member's cluster keys. Clones share them.
 #[derive(Clone)]
-pub struct KeyRing(Arc<Shared>);
+pub struct KeyRing(Arc<KeyRingInner>);
 
-struct Shared {
-    inner: Mutex<Inner>,
+struct KeyRingInner {
+    inner: Mutex<KeyRingState>,
     /// Incremented when the sealing key may have changed.
     version: AtomicU64,
 }
 
-struct Inner {
+struct KeyRingState {
     /// Never empty. The first is this member's preferred sealing key.
     keys: Vec<(KeyId, ClusterKey)>,
     /// The sealing key that all members agreed on.
@@ -58,8 +58,8 @@ pub enum RingError {
 
 impl From<ClusterKey> for KeyRing {
     fn from(key: ClusterKey) -> Self {
-        Self(Arc::new(Shared {
-            inner: Mutex::new(Inner {
+        Self(Arc::new(KeyRingInner {
+            inner: Mutex::new(KeyRingState {
                 keys: vec![(id_of(&key), key)],
                 agreed: None,
                 salts: VecDeque::new(),
@@ -74,9 +74,9 @@ impl KeyRing {
     ///
     /// # Errors
     /// If the file is unusable or holds too many keys.
-    pub fn from_file(path: &Path) -> Result<Self, KeyError> {
+    pub fn from_file(path: &Path) -> Result<Self, ClusterKeyError> {
         let mut keys = ClusterKey::all_from_file(path)?.into_iter();
-        let first = keys.next().ok_or_else(|| KeyError::Count {
+        let first = keys.next().ok_or_else(|| ClusterKeyError::Count {
             path: path.to_owned(),
         })?;
         let ring = Self::from(first);
@@ -84,7 +84,7 @@ impl KeyRing {
         Ok(ring)
     }
 
-    fn lock(&self) -> MutexGuard<'_, Inner> {
+    fn lock(&self) -> MutexGuard<'_, KeyRingState> {
         self.0.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

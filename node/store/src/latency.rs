@@ -25,7 +25,7 @@ impl Default for Histogram {
 pub struct Latencies(Vec<(Duration, u64)>);
 
 /// The bucket of a value. Values below 8 have one each; above that, each power of two has eight.
-fn place(micros: u64) -> usize {
+fn bucket(micros: u64) -> usize {
     let parts = PARTS as u64;
     if micros < parts {
         return usize::try_from(micros).unwrap_or(0);
@@ -49,7 +49,7 @@ impl Histogram {
     /// Records one sample.
     pub fn count(&self, took: Duration) {
         let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
-        let at = place(micros).min(self.0.len() - 1);
+        let at = bucket(micros).min(self.0.len() - 1);
         self.0[at].fetch_add(1, Ordering::Relaxed);
     }
 
@@ -100,10 +100,10 @@ mod tests {
         let mut sorted: Vec<u64> = values.collect();
         sorted.sort_unstable();
         for value in sorted {
-            let top = largest(place(value));
+            let top = largest(bucket(value));
             assert!(value <= top && top <= value + value / 8, "{value}: {top}");
-            assert!(place(value) >= last.1, "{value} after {}", last.0);
-            last = (value, place(value));
+            assert!(bucket(value) >= last.1, "{value} after {}", last.0);
+            last = (value, bucket(value));
         }
         assert_eq!(largest(PARTS * POWERS - 1), (1 << 36) - 1);
     }

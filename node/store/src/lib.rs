@@ -7,16 +7,16 @@ mod backup;
 mod generation;
 mod key;
 mod keyring;
+pub mod keys_in_use;
 mod latency;
 pub mod seal;
-pub mod sealed;
 mod storage;
 
 pub use backup::{Backup, BackupError};
-pub use generation::{Generation, NoGeneration};
-pub use key::{ClusterKey, KeyError};
+pub use generation::{Generation, ParseGenerationError};
+pub use key::{ClusterKey, ClusterKeyError};
 pub use keyring::{KeyRing, RingError};
 pub use latency::{Histogram, Latencies};
 pub use storage::{
-    Disk, Meta, Moment, Opened, Snapshots, Storage, StorageBackend, Store, StoreError,
+    Disk, Meta, OpenedStore, SnapshotStore, Storage, StorageBackend, Store, StoreError, WritePhase,
 };

@@ -37,7 +37,7 @@ const CONTEXT: &[u8] = b"evergate stored data v1";
 
 /// The kind of a blob.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum BlobKind {
     /// An entry of the log.
     Entry,
     /// A snapshot.
@@ -48,7 +48,7 @@ pub enum Kind {
 
 /// The position that a blob is bound to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Place {
+pub enum BlobPosition {
     /// An index in the log.
     Index(u64),
     /// A batch of proposals: its proposer, incarnation and number.
@@ -62,7 +62,7 @@ pub enum Place {
     },
 }
 
-impl From<u64> for Place {
+impl From<u64> for BlobPosition {
     fn from(index: u64) -> Self {
         Self::Index(index)
     }
@@ -70,7 +70,7 @@ impl From<u64> for Place {
 
 /// Why something cannot be sealed or opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum SealError {
+pub enum BlobSealError {
     /// The data was not produced by [`Sealer::seal`].
     #[error("it is not sealed data of a known version")]
     Malformed,
@@ -95,11 +95,11 @@ pub struct Sealer {
 }
 
 /// A data key and its salt.
-fn draw(ring: &KeyRing) -> Result<(Salt, LessSafeKey), SealError> {
+fn draw(ring: &KeyRing) -> Result<(Salt, LessSafeKey), BlobSealError> {
     let mut salt = [0; SALT];
     SystemRandom::new()
         .fill(&mut salt)
-        .map_err(|_| SealError::NoKey)?;
+        .map_err(|_| BlobSealError::NoKey)?;
     let (id, cluster) = ring.sealing();
     let key = derive(&cluster, &salt)?;
     ring.learn(&salt, id);
@@ -111,7 +111,7 @@ impl Sealer {
     ///
     /// # Errors
     /// If the system has no randomness.
-    pub fn new(ring: impl Into<KeyRing>) -> Result<Self, SealError> {
+    pub fn new(ring: impl Into<KeyRing>) -> Result<Self, BlobSealError> {
         let ring = ring.into();
         // Read the version first, so that the next blob notices a concurrent change.
         let version = ring.version();
@@ -127,7 +127,7 @@ impl Sealer {
     }
 
     /// Draws a new data key if the cluster key changed or the usage limit is reached.
-    fn renew(&mut self) -> Result<(), SealError> {
+    fn renew(&mut self) -> Result<(), BlobSealError> {
         let version = self.ring.version();
         if version != self.version || self.next >= MAX_SEALED {
             (self.salt, self.key) = draw(&self.ring)?;
@@ -142,13 +142,13 @@ impl Sealer {
     /// If there is no randomness for a data key.
     pub fn seal(
         &mut self,
-        kind: Kind,
-        place: impl Into<Place>,
+        kind: BlobKind,
+        position: impl Into<BlobPosition>,
         write: impl FnOnce(&mut Vec<u8>),
-    ) -> Result<Vec<u8>, SealError> {
+    ) -> Result<Vec<u8>, BlobSealError> {
         self.renew()?;
         let counter = self.next;
-        self.next = counter.checked_add(1).ok_or(SealError::NoKey)?;
+        self.next = counter.checked_add(1).ok_or(BlobSealError::NoKey)?;
         let mut blob = Vec::with_capacity(HEADER + TAG + 1024);
         blob.push(VERSION);
         blob.extend(self.salt);
@@ -157,7 +157,7 @@ impl Sealer {
         let (_, body) = blob.split_at_mut(HEADER);
         match self
             .key
-            .seal_in_place_separate_tag(nonce(counter), aad(kind, place.into()), body)
+            .seal_in_place_separate_tag(nonce(counter), aad(kind, position.into()), body)
         {
             Ok(tag) => {
                 blob.extend(tag.as_ref());
@@ -165,7 +165,7 @@ impl Sealer {
             }
             Err(_) => {
                 blob.zeroize();
-                Err(SealError::NoKey)
+                Err(BlobSealError::NoKey)
             }
         }
     }
@@ -177,17 +177,17 @@ impl Sealer {
     /// cluster key.
     pub fn open<'a>(
         &mut self,
-        kind: Kind,
-        place: impl Into<Place>,
+        kind: BlobKind,
+        position: impl Into<BlobPosition>,
         blob: &'a mut [u8],
-    ) -> Result<&'a [u8], SealError> {
-        let salt = salt_of(blob).ok_or(SealError::Malformed)?;
+    ) -> Result<&'a [u8], BlobSealError> {
+        let salt = salt_of(blob).ok_or(BlobSealError::Malformed)?;
         let (header, body) = blob.split_at_mut(HEADER);
         let counter = header[1 + SALT..]
             .try_into()
-            .map_err(|_| SealError::Malformed)?;
+            .map_err(|_| BlobSealError::Malformed)?;
         let counter = u64::from_be_bytes(counter);
-        let place = place.into();
+        let position = position.into();
         let met = self.opened.iter().position(|(s, _)| *s == salt);
         let new = match met {
             Some(at) => {
@@ -199,7 +199,7 @@ impl Sealer {
                 let (id, key) = self.find_key(&salt, |key| {
                     // A trial decryption overwrites its input.
                     let mut copy = body.to_vec();
-                    let opened = key.open_in_place(nonce(counter), aad(kind, place), &mut copy);
+                    let opened = key.open_in_place(nonce(counter), aad(kind, position), &mut copy);
                     let opened = opened.is_ok();
                     copy.zeroize();
                     opened
@@ -211,10 +211,10 @@ impl Sealer {
                 Some(id)
             }
         };
-        let (_, key) = self.opened.last().ok_or(SealError::NoKey)?;
+        let (_, key) = self.opened.last().ok_or(BlobSealError::NoKey)?;
         let plain = key
-            .open_in_place(nonce(counter), aad(kind, place), body)
-            .map_err(|_| SealError::Unauthentic)?;
+            .open_in_place(nonce(counter), aad(kind, position), body)
+            .map_err(|_| BlobSealError::Unauthentic)?;
         if let Some(id) = new {
             self.ring.learn(&salt, id);
         }
@@ -226,7 +226,7 @@ impl Sealer {
         &self,
         salt: &Salt,
         opens: impl Fn(&LessSafeKey) -> bool,
-    ) -> Result<(KeyId, LessSafeKey), SealError> {
+    ) -> Result<(KeyId, LessSafeKey), BlobSealError> {
         let candidates = self.ring.candidates(salt);
         for (id, cluster) in &candidates {
             let key = derive(cluster, salt)?;
@@ -235,7 +235,7 @@ impl Sealer {
                 return Ok((*id, key));
             }
         }
-        Err(SealError::Unauthentic)
+        Err(BlobSealError::Unauthentic)
     }
 }
 
@@ -252,11 +252,11 @@ pub(crate) fn key_of(blob: &[u8], ring: &KeyRing) -> Option<KeyId> {
     ring.key_of(&salt_of(blob)?)
 }
 
-fn derive(cluster: &ClusterKey, salt: &Salt) -> Result<LessSafeKey, SealError> {
+fn derive(cluster: &ClusterKey, salt: &Salt) -> Result<LessSafeKey, BlobSealError> {
     let prk = hkdf::Salt::new(HKDF_SHA256, salt).extract(cluster.expose());
     let okm = prk
         .expand(&[CONTEXT], &AES_256_GCM)
-        .map_err(|_| SealError::NoKey)?;
+        .map_err(|_| BlobSealError::NoKey)?;
     Ok(LessSafeKey::new(UnboundKey::from(okm)))
 }
 
@@ -267,17 +267,17 @@ fn nonce(counter: u64) -> Nonce {
     Nonce::assume_unique_for_key(bytes)
 }
 
-fn aad(kind: Kind, place: Place) -> Aad<Vec<u8>> {
+fn aad(kind: BlobKind, position: BlobPosition) -> Aad<Vec<u8>> {
     let kind = match kind {
-        Kind::Entry => 1,
-        Kind::Snapshot => 2,
-        Kind::Backup => 3,
+        BlobKind::Entry => 1,
+        BlobKind::Snapshot => 2,
+        BlobKind::Backup => 3,
     };
     let mut bytes = vec![VERSION, kind];
-    match place {
-        Place::Index(index) => bytes.extend(index.to_be_bytes()),
+    match position {
+        BlobPosition::Index(index) => bytes.extend(index.to_be_bytes()),
         // Differs in length from an index, so the two cannot collide.
-        Place::Batch {
+        BlobPosition::Batch {
             member,
             incarnation,
             number,
@@ -300,7 +300,7 @@ mod tests {
     }
 
     fn sealed(s: &mut Sealer, text: &[u8]) -> Vec<u8> {
-        s.seal(Kind::Entry, 7, |out| out.extend(text)).unwrap()
+        s.seal(BlobKind::Entry, 7, |out| out.extend(text)).unwrap()
     }
 
     #[test]
@@ -308,7 +308,7 @@ mod tests {
         let mut blob = sealed(&mut sealer(1), b"some text");
         assert!(!blob.windows(4).any(|w| w == b"some"));
         assert_eq!(
-            sealer(1).open(Kind::Entry, 7, &mut blob),
+            sealer(1).open(BlobKind::Entry, 7, &mut blob),
             Ok(&b"some text"[..])
         );
     }
@@ -318,23 +318,26 @@ mod tests {
         let mut s = sealer(1);
         let blob = sealed(&mut s, b"some text");
         assert_eq!(
-            s.open(Kind::Entry, 8, &mut blob.clone()),
-            Err(SealError::Unauthentic)
+            s.open(BlobKind::Entry, 8, &mut blob.clone()),
+            Err(BlobSealError::Unauthentic)
         );
         assert_eq!(
-            s.open(Kind::Snapshot, 7, &mut blob.clone()),
-            Err(SealError::Unauthentic)
+            s.open(BlobKind::Snapshot, 7, &mut blob.clone()),
+            Err(BlobSealError::Unauthentic)
         );
         assert_eq!(
-            sealer(2).open(Kind::Entry, 7, &mut blob.clone()),
-            Err(SealError::Unauthentic)
+            sealer(2).open(BlobKind::Entry, 7, &mut blob.clone()),
+            Err(BlobSealError::Unauthentic)
         );
         for n in 0..blob.len() {
             let mut changed = blob.clone();
             changed[n] ^= 1;
-            assert!(s.open(Kind::Entry, 7, &mut changed).is_err(), "byte {n}");
             assert!(
-                s.open(Kind::Entry, 7, &mut blob[..n].to_vec()).is_err(),
+                s.open(BlobKind::Entry, 7, &mut changed).is_err(),
+                "byte {n}"
+            );
+            assert!(
+                s.open(BlobKind::Entry, 7, &mut blob[..n].to_vec()).is_err(),
                 "{n} bytes"
             );
         }
@@ -365,7 +368,7 @@ mod tests {
         assert_eq!(s.next, 1);
         for mut blob in [before, after] {
             assert_eq!(
-                sealer(1).open(Kind::Entry, 7, &mut blob),
+                sealer(1).open(BlobKind::Entry, 7, &mut blob),
                 Ok(&b"some text"[..])
             );
         }
@@ -384,7 +387,7 @@ mod tests {
         assert_eq!(key_of(&after, &ring), Some(ring.ids()[0]));
         let open = |key: &ClusterKey, blob: &mut [u8]| {
             let mut other = Sealer::new(key.clone()).unwrap();
-            other.open(Kind::Entry, 7, blob).map(<[u8]>::to_vec)
+            other.open(BlobKind::Entry, 7, blob).map(<[u8]>::to_vec)
         };
         assert!(open(&new, &mut after.clone()).is_ok());
         assert!(open(&old, &mut after.clone()).is_err());
@@ -395,7 +398,7 @@ mod tests {
             .unwrap();
         let mut s = Sealer::new(both).unwrap();
         for blob in [&mut before, &mut after] {
-            assert_eq!(s.open(Kind::Entry, 7, blob), Ok(&b"some text"[..]));
+            assert_eq!(s.open(BlobKind::Entry, 7, blob), Ok(&b"some text"[..]));
         }
     }
 }

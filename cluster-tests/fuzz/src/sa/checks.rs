@@ -47,15 +47,15 @@ pub(super) fn plane_agrees<'a>(plane: &BTreeSet<u32>, records: impl Iterator<Ite
 }
 
 /// Identifies a key and an IV used with it.
-type Sealed = (u64, u64, bool, [u8; 8]);
+type KeyAndIv = (u64, u64, bool, [u8; 8]);
 /// Identifies a message: SPIs, sender, response flag, exchange, Message ID and fragment number.
-type Said = (u64, u64, bool, bool, u8, u32, u16);
+type SentMessageId = (u64, u64, bool, bool, u8, u32, u16);
 
 /// History of all sent messages.
 #[derive(Clone, Default)]
 pub(super) struct Log {
-    sealed: Seen<Sealed>,
-    said: Seen<Said>,
+    sealed: Seen<KeyAndIv>,
+    said: Seen<SentMessageId>,
     /// All messages, by receiver.
     genuine: BTreeSet<(bool, Vec<u8>)>,
 }

@@ -5,12 +5,12 @@ use super::{
     plant::Plant,
 };
 use evergate_ike::{
-    config::Policy,
     env::Entropy,
+    policy::Policy,
     record::{Phase, Record},
     sa::{
-        Change, CookieSecrets, Effect, Env, IkeSa, InitAnswer, Input, IvCounter, NoAddress,
-        Question, SpiSource, Step, answer_init, initiate,
+        CookieSecrets, Effect, Env, IkeSa, InitAnswer, Input, IvCounter, NoAddress, Question,
+        RecordChange, SpiSource, Step, answer_init, initiate,
     },
 };
 use evergate_model::{Endpoints, GatewayId, SaId, Secret, UnixMillis};
@@ -65,7 +65,7 @@ impl SpiSource for Spis {
 }
 
 /// The observable outcome of a step.
-pub(crate) struct Done {
+pub(crate) struct StepSummary {
     pub(crate) changed: bool,
     pub(crate) acted: bool,
     pub(crate) sent: Vec<(SocketAddr, SocketAddr, Vec<u8>)>,
@@ -249,8 +249,8 @@ impl End {
     }
 
     /// Runs one step and commits it immediately, unless the process crashes first.
-    pub(crate) fn step(&mut self, id: SaId, input: Input<'_>, now: UnixMillis) -> Done {
-        let mut done = Done {
+    pub(crate) fn step(&mut self, id: SaId, input: Input<'_>, now: UnixMillis) -> StepSummary {
+        let mut done = StepSummary {
             changed: false,
             acted: false,
             sent: vec![],
@@ -260,15 +260,15 @@ impl End {
         };
         let Step { change, effects } = self.with_env(now, |env| sa.step(input, env));
         let crash = match change {
-            Change::None => None,
-            Change::Lazy(record) => {
+            RecordChange::None => None,
+            RecordChange::Lazy(record) => {
                 done.changed = true;
                 survives_serialisation(&record);
                 self.lagging.insert(id, (*record).clone());
                 sa.adopt(*record);
                 None
             }
-            Change::Barrier(records) => {
+            RecordChange::Barrier(records) => {
                 done.changed = true;
                 self.barrier(sa.record().revision, records, &mut sa, now)
             }
@@ -319,7 +319,13 @@ impl End {
         crash
     }
 
-    fn carry_out(&mut self, id: SaId, effects: Vec<Effect>, now: UnixMillis, done: &mut Done) {
+    fn carry_out(
+        &mut self,
+        id: SaId,
+        effects: Vec<Effect>,
+        now: UnixMillis,
+        done: &mut StepSummary,
+    ) {
         for effect in effects {
             if let Effect::Report(event) = &effect {
                 trace!("  {} {id}: {event:?}", self.address);
@@ -353,7 +359,7 @@ impl End {
                     done.changed |= more.changed;
                     done.sent.extend(more.sent);
                 }
-                Effect::Tell { sa, command } => {
+                Effect::SendCommand { sa, command } => {
                     let more = self.step(sa, Input::Command(command), now);
                     done.changed |= more.changed;
                     done.sent.extend(more.sent);

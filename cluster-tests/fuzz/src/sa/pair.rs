@@ -5,10 +5,10 @@ use super::{
     end::{End, Packet},
 };
 use evergate_ike::{
-    config::Policy,
-    crypto::{Associated, Key},
+    crypto::{AssociatedData, Key},
+    policy::Policy,
     record::{Phase, Record, Role},
-    sa::{Command, IkeSa, Input},
+    sa::{IkeSa, Input, SaCommand},
     wire::{ExchangeType, HEADER_LEN, Header, PayloadType, emit},
 };
 use evergate_model::{Endpoints, SaId, UnixMillis};
@@ -217,7 +217,7 @@ impl Pair {
         }
     }
 
-    pub(crate) fn command(&mut self, b: bool, command: Command) {
+    pub(crate) fn command(&mut self, b: bool, command: SaCommand) {
         self.input(b, Input::Command(command));
     }
 
@@ -405,7 +405,7 @@ fn seal(
     head.extend([first.0, 0]);
     head.extend(u16::try_from(length).ok()?.to_be_bytes());
     let (mut explicit, mut icv) = (vec![0; cipher.iv_len()], vec![0; cipher.icv_len()]);
-    let associated = Associated {
+    let associated = AssociatedData {
         aead: &head,
         before: &head,
         after: &[],

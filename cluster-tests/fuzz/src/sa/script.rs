@@ -7,8 +7,8 @@ use super::{
 use crate::configuration::policy;
 use arbitrary::{Result, Unstructured};
 use evergate_ike::{
-    config::Policy,
-    sa::{Command, Displaced, Input, Ways},
+    policy::Policy,
+    sa::{Displaced, Input, PathCandidates, SaCommand},
     wire::PayloadType,
 };
 use evergate_model::Transport;
@@ -264,16 +264,16 @@ fn command(pair: &mut Pair, input: &mut Unstructured<'_>) -> Result<()> {
         .get(usize::from(which) % children.len().max(1))
         .map_or(0, |c| c.spi_in);
     let command = match what % 9 {
-        _ if what == u8::MAX => Command::Reauthenticate,
-        0 => Command::RekeyIke,
-        1 => Command::RekeyChild(child),
-        2 => Command::DeleteChild(child),
-        3 => Command::CreateChild("net".to_owned()),
-        4 => Command::CreateChild("other".to_owned()),
-        5 => Command::Delete,
-        6 => Command::Displace(Displaced::Told),
-        7 => Command::Displace(Displaced::Forgotten),
-        _ => Command::CreateChild("unknown".to_owned()),
+        _ if what == u8::MAX => SaCommand::Reauthenticate,
+        0 => SaCommand::RekeyIke,
+        1 => SaCommand::RekeyChild(child),
+        2 => SaCommand::DeleteChild(child),
+        3 => SaCommand::CreateChild("net".to_owned()),
+        4 => SaCommand::CreateChild("other".to_owned()),
+        5 => SaCommand::Delete,
+        6 => SaCommand::Displace(Displaced::DeleteNow),
+        7 => SaCommand::Displace(Displaced::Forgotten),
+        _ => SaCommand::CreateChild("unknown".to_owned()),
     };
     pair.command(b, command);
     Ok(())
@@ -301,7 +301,7 @@ fn network(pair: &mut Pair, what: u8, input: &mut Unstructured<'_>) -> Result<()
                 .collect();
             let len = pairs.len().max(1);
             pairs.rotate_left(usize::from(which >> 4) % len);
-            pair.input(b, Input::Roam(Ways { own, pairs }));
+            pair.input(b, Input::Roam(PathCandidates { own, pairs }));
         }
         op::NAT => {
             // Add, remap or remove a NAT in front of this end.

@@ -1,7 +1,7 @@
 //! Prepared SAs in every state, as targets for injected messages.
 
 use super::{Pair, script::policies};
-use evergate_ike::sa::Command;
+use evergate_ike::sa::SaCommand;
 use std::{sync::OnceLock, time::Duration};
 
 /// A pair, and the end that receives the injected message.
@@ -24,12 +24,12 @@ impl States {
 }
 
 /// Commands that an end may be executing when the injected message arrives.
-const COMMANDS: [Option<Command>; 5] = [
+const COMMANDS: [Option<SaCommand>; 5] = [
     None,
-    Some(Command::RekeyIke),
-    Some(Command::RekeyChild(0)),
-    Some(Command::DeleteChild(0)),
-    Some(Command::Delete),
+    Some(SaCommand::RekeyIke),
+    Some(SaCommand::RekeyChild(0)),
+    Some(SaCommand::DeleteChild(0)),
+    Some(SaCommand::Delete),
 ];
 
 /// Returns all states of one setup: each handshake stage in both roles, and established with and
@@ -67,8 +67,8 @@ fn states(setup: usize) -> Vec<Prepared> {
                 .and_then(|sa| sa.record().children().first())
                 .map_or(0, |c| c.spi_in);
             let command = match command {
-                Some(Command::RekeyChild(_)) => Some(Command::RekeyChild(child)),
-                Some(Command::DeleteChild(_)) => Some(Command::DeleteChild(child)),
+                Some(SaCommand::RekeyChild(_)) => Some(SaCommand::RekeyChild(child)),
+                Some(SaCommand::DeleteChild(_)) => Some(SaCommand::DeleteChild(child)),
                 other => other.clone(),
             };
             if let Some(command) = command {

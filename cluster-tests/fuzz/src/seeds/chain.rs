@@ -3,7 +3,7 @@
 use crate::certificates::{NAME, OCTETS, part};
 use evergate_ike::{
     certificate::Certificate,
-    signature::{Choice, Constraint, Hash, KeyKind},
+    signature::{Constraint, Hash, KeyKind, SigningMethod},
 };
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, CrlDistributionPoint,
@@ -86,7 +86,8 @@ pub(super) fn write(directory: &Path) -> io::Result<Vec<Vec<u8>>> {
 
     let signature = peer_key.sign(OCTETS).expect("a signature");
     let auth = |hashes: Option<&[Hash]>| {
-        let choice = Choice::make(KeyKind::P256, hashes, &Constraint::default()).expect("a scheme");
+        let choice =
+            SigningMethod::make(KeyKind::P256, hashes, &Constraint::default()).expect("a scheme");
         let data = choice.auth_data(KeyKind::P256, &signature).expect("a form");
         (choice.method.0, data)
     };

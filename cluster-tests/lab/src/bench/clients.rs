@@ -3,9 +3,9 @@
 use anyhow::Error;
 use evergate_config::render;
 use evergate_ike::{
-    config::{Policy, Retransmit, SharedSecret},
     env::Entropy,
     identity::{IdPattern, Identity, IdentityError},
+    policy::{Policy, RetransmitPolicy, SharedSecret},
     sa::SpiSource,
 };
 use evergate_model::{
@@ -27,7 +27,7 @@ pub(super) const CHILD: &str = "bench";
 
 /// Timeouts of 1, 1.8, 3.2, 5.8, 10 and 19 seconds: a single lost datagram is visible, but a slow
 /// responder is not flooded with retransmissions.
-const RETRANSMIT: Retransmit = Retransmit {
+const RETRANSMIT: RetransmitPolicy = RetransmitPolicy {
     timeout: Duration::from_secs(1),
     growth_percent: 180,
     tries: 5,
@@ -91,7 +91,7 @@ pub(super) enum Proof {
 
 /// Settings shared by all clients.
 #[derive(Clone, Debug)]
-pub(super) struct Common {
+pub(super) struct ClientSettings {
     pub(super) local: IpAddr,
     pub(super) remote: SocketAddr,
     pub(super) proof: Proof,
@@ -107,7 +107,7 @@ pub(super) struct Common {
     pub(super) vip: bool,
 }
 
-impl Common {
+impl ClientSettings {
     /// Renders the clients' configuration file, without identities and pre-shared key.
     fn document(&self) -> String {
         let any = match self.local {
@@ -159,14 +159,14 @@ fn list<T: ToString>(values: impl IntoIterator<Item = T>) -> Value {
 /// their SAs.
 #[derive(Debug)]
 pub(super) struct Clients {
-    common: Common,
+    common: ClientSettings,
     policy: Policy,
 }
 
 impl Clients {
     /// # Errors
     /// If the resulting configuration is invalid, usually because a file cannot be read.
-    pub(super) fn new(common: Common) -> anyhow::Result<Self> {
+    pub(super) fn new(common: ClientSettings) -> anyhow::Result<Self> {
         let config = evergate_config::parse(&common.document(), Path::new("."));
         let config = config.map_err(|problems| Error::msg(render("configuration", &problems)))?;
         let mut policy = config.policy;

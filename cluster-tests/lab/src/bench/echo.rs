@@ -1,8 +1,8 @@
 //! Echo requests and replies (RFC 792) through a peer's Child SA.
 
 use anyhow::bail;
-use evergate_esp::{InboundSa, Key, OpenError, OutboundSa, ReplayWindow, Selectors, protocol};
-use evergate_ike::record::Child;
+use evergate_esp::{EspOpenError, InboundSa, Key, OutboundSa, ReplayWindow, Selectors, protocol};
+use evergate_ike::record::ChildRecord;
 use std::net::{IpAddr, Ipv4Addr};
 
 /// Sequence number reservation, larger than any run needs.
@@ -23,7 +23,7 @@ pub(super) struct Tunnel {
 
 /// An echo reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Answer {
+pub(super) struct ReceivedEcho {
     /// The number of the request.
     pub(super) number: u32,
     /// The reply's ESP sequence number.
@@ -33,7 +33,7 @@ pub(super) struct Answer {
 impl Tunnel {
     /// # Errors
     /// If it is not for IPv4.
-    pub(super) fn new(link: usize, child: &Child) -> anyhow::Result<Self> {
+    pub(super) fn new(link: usize, child: &ChildRecord) -> anyhow::Result<Self> {
         let key = |secret: &[u8]| Key::new(child.suite.cipher(), secret);
         let esn = child.suite.esn;
         let address = match child.local_ts.first().map(|ts| ts.start) {
@@ -76,10 +76,10 @@ impl Tunnel {
     ///
     /// # Errors
     /// If it is not authentic, or its sequence number is refused.
-    pub(super) fn open(&self, packet: &mut [u8]) -> Result<Option<Answer>, OpenError> {
+    pub(super) fn open(&self, packet: &mut [u8]) -> Result<Option<ReceivedEcho>, EspOpenError> {
         let opened = self.inbound.open(packet)?;
         let number = answers(&packet[opened.payload]);
-        Ok(number.map(|number| Answer {
+        Ok(number.map(|number| ReceivedEcho {
             number,
             seq: opened.seq,
         }))

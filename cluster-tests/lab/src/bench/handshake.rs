@@ -1,10 +1,10 @@
 //! `evergate bench handshake`: many clients set up IKE SAs with one responder.
 
 use super::{
-    clients::{Common, IdTemplate, Proof},
+    clients::{ClientSettings, IdTemplate, Proof},
     clock::{Clock, SystemEntropy},
     links::{Ends, local_address},
-    load::{Load, Plan, Shared},
+    load::{Load, LoadContext, Plan},
     report::{Measured, Report, Tally},
 };
 use anyhow::{Context, anyhow, bail, ensure};
@@ -161,9 +161,9 @@ impl Options {
         Duration::from_secs(self.timeout)
     }
 
-    fn shared(&self) -> anyhow::Result<Shared> {
+    fn shared(&self) -> anyhow::Result<LoadContext> {
         let end = self.first.checked_add(self.count);
-        Ok(Shared {
+        Ok(LoadContext {
             clock: Clock::new(),
             next: AtomicU32::new(self.first),
             end: end.context("the numbers of the clients are too large")?,
@@ -175,7 +175,7 @@ impl Options {
 ///
 /// # Errors
 /// If the options are invalid or ask for several threads.
-pub(super) fn one_thread(options: &Options) -> anyhow::Result<(Plan, Shared)> {
+pub(super) fn one_thread(options: &Options) -> anyhow::Result<(Plan, LoadContext)> {
     let mut plans = plans(options)?;
     ensure!(plans.len() == 1, "this load has one thread");
     Ok((plans.remove(0), options.shared()?))
@@ -264,7 +264,7 @@ fn plans(options: &Options) -> anyhow::Result<Vec<Plan>> {
         options.id_template.is_numbered() || matches!(proof, Proof::Certificate { .. }),
         "the identities of the clients need a %d, where their number belongs"
     );
-    let common = Common {
+    let common = ClientSettings {
         local,
         remote,
         proof,

@@ -1,7 +1,7 @@
 //! One load thread: connects clients over a few sockets, up to the concurrency limit.
 
 use super::{
-    clients::{CHILD, CONNECTION, Clients, Common, Spis},
+    clients::{CHILD, CONNECTION, ClientSettings, Clients, Spis},
     clock::{Clock, SystemEntropy},
     ivs::IkeIvs,
     links::{Ends, Link},
@@ -9,8 +9,11 @@ use super::{
 };
 use anyhow::Context;
 use evergate_ike::{
-    record::{Child, CloseReason, Phase, Record},
-    sa::{Change, Command, Effect, Env, Event, IkeSa, Input, IvCounter, Question, Step, initiate},
+    record::{ChildRecord, CloseReason, Phase, Record},
+    sa::{
+        Effect, Env, IkeEvent, IkeSa, Input, IvCounter, Question, RecordChange, SaCommand, Step,
+        initiate,
+    },
     wire::Header,
 };
 use evergate_member::credentials::KeyStore;
@@ -37,7 +40,7 @@ const BUFFER: usize = 65_536;
 
 /// State shared by the load threads.
 #[derive(Debug)]
-pub(super) struct Shared {
+pub(super) struct LoadContext {
     pub(super) clock: Clock,
     /// The number of the next client.
     pub(super) next: AtomicU32,
@@ -45,7 +48,7 @@ pub(super) struct Shared {
     pub(super) end: u32,
 }
 
-impl Shared {
+impl LoadContext {
     fn take_number(&self) -> Option<u32> {
         self.next
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |n| {
@@ -61,7 +64,7 @@ pub(super) struct Plan {
     pub(super) thread: u8,
     /// Base for Child SA SPIs, the same for all threads.
     pub(super) first_spi: u32,
-    pub(super) common: Common,
+    pub(super) common: ClientSettings,
     /// Number of socket pairs.
     pub(super) links: usize,
     pub(super) ends: Ends,
@@ -106,7 +109,7 @@ enum Stage {
 
 /// Work that remains after a step.
 #[derive(Default)]
-struct Done {
+struct RemainingWork {
     /// The SA is to be forgotten.
     forget: bool,
     questions: Vec<Question>,
@@ -137,7 +140,7 @@ impl Checks {
 
 /// One thread of the load.
 pub(super) struct Load<'s> {
-    shared: &'s Shared,
+    shared: &'s LoadContext,
     clients: Clients,
     links: Vec<Link>,
     ivs: IvCounter,
@@ -161,7 +164,7 @@ pub(super) struct Load<'s> {
 
 impl<'s> Load<'s> {
     /// Opens the sockets.
-    pub(super) fn new(plan: &Plan, shared: &'s Shared) -> anyhow::Result<Self> {
+    pub(super) fn new(plan: &Plan, shared: &'s LoadContext) -> anyhow::Result<Self> {
         let links = (0..plan.links)
             .map(|_| Link::open(plan.ends))
             .collect::<Result<_, _>>()
@@ -224,7 +227,7 @@ impl<'s> Load<'s> {
                 if let Some(client) = self.sas.get_mut(&id).filter(|c| up(c)) {
                     client.stage = Stage::Deleting;
                     self.busy += 1;
-                    self.step(id, Input::Command(Command::Delete))?;
+                    self.step(id, Input::Command(SaCommand::Delete))?;
                 }
                 started += 1;
             }
@@ -258,7 +261,7 @@ impl<'s> Load<'s> {
             if let Some(client) = self.sas.get_mut(&id) {
                 client.stage = Stage::Deleting;
                 self.busy += 1;
-                self.step(id, Input::Command(Command::Delete))?;
+                self.step(id, Input::Command(SaCommand::Delete))?;
             }
         }
         Ok(())
@@ -310,7 +313,7 @@ impl<'s> Load<'s> {
     }
 
     /// Returns the Child SAs of connected clients, each with the index of its socket pair.
-    pub(super) fn children(&self) -> impl Iterator<Item = (usize, &Child)> {
+    pub(super) fn children(&self) -> impl Iterator<Item = (usize, &ChildRecord)> {
         let up = self.sas.values().filter(|c| c.stage == Stage::Up);
         up.flat_map(|c| c.sa.record().children().iter().map(|child| (c.link, child)))
     }
@@ -508,12 +511,12 @@ impl<'s> Load<'s> {
         };
         let Step { change, effects } = client.sa.step(input, &mut env);
         match change {
-            Change::None => {}
-            Change::Lazy(record) => {
+            RecordChange::None => {}
+            RecordChange::Lazy(record) => {
                 client.sa.outbound_committed(record.outbound.accounted());
                 client.sa.adopt(*record);
             }
-            Change::Barrier(records) => {
+            RecordChange::Barrier(records) => {
                 let mut records = records.into_iter();
                 if let Some(own) = records.next() {
                     client.sa.adopt(own);
@@ -524,7 +527,8 @@ impl<'s> Load<'s> {
             }
         }
         self.checks.see(&mut client, timed);
-        let Done { forget, questions } = self.carry_out(&mut client, effects, timed, was_first);
+        let RemainingWork { forget, questions } =
+            self.carry_out(&mut client, effects, timed, was_first);
         if !self.ends(&mut client, forget) {
             let next = client
                 .sa
@@ -576,10 +580,10 @@ impl<'s> Load<'s> {
         effects: Vec<Effect>,
         timed: bool,
         was_first: bool,
-    ) -> Done {
+    ) -> RemainingWork {
         let link = &self.links[client.link];
         let is_first = matches!(client.sa.record().phase, Phase::InitSent(_));
-        let mut done = Done::default();
+        let mut done = RemainingWork::default();
         for effect in effects {
             let sent = match effect {
                 Effect::Send { datagram, ends } => {
@@ -591,7 +595,7 @@ impl<'s> Load<'s> {
                     link.send(ends.local.port(), &datagram)
                 }
                 Effect::Keepalive { .. } => link.send_keepalive(),
-                Effect::Report(Event::Failed { what }) => {
+                Effect::Report(IkeEvent::Failed { what }) => {
                     client.failure = Some(reason(&what));
                     Ok(())
                 }

@@ -25,11 +25,11 @@ use std::{
 #[derive(Debug, clap::Args)]
 pub struct Args {
     #[command(subcommand)]
-    what: What,
+    what: BenchCommand,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum What {
+enum BenchCommand {
     /// Set up many IKE SAs with any IKEv2 responder and report the rate
     Handshake(Box<handshake::Options>),
     /// Send through many IKE SAs, kill a process, and report when each SA passes traffic again
@@ -54,12 +54,12 @@ enum What {
 /// If it cannot be run, or no handshake succeeds.
 pub fn run(args: Args) -> anyhow::Result<()> {
     match args.what {
-        What::Handshake(options) => handshake::run(&options),
-        What::Takeover(options) => takeover::run(&options),
-        What::Traffic(options) => traffic::run(&options),
-        What::Scale(options) => scale::run(&options),
-        What::Esp(options) => esp::run(&options),
-        What::EspEnd(options) => esp::run_end(&options),
+        BenchCommand::Handshake(options) => handshake::run(&options),
+        BenchCommand::Takeover(options) => takeover::run(&options),
+        BenchCommand::Traffic(options) => traffic::run(&options),
+        BenchCommand::Scale(options) => scale::run(&options),
+        BenchCommand::Esp(options) => esp::run(&options),
+        BenchCommand::EspEnd(options) => esp::run_end(&options),
     }
 }
 

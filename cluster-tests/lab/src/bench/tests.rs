@@ -6,14 +6,14 @@ use super::{
 };
 use clap::Parser;
 use evergate_ike::{
-    config::{
-        ChildConfig, Childless, Connection, EnableTcp, FRAGMENT_SIZE, Fragmentation, IkeVolume,
-        Mode, Policy, SharedSecret, StartAction, Unique, Volume,
-    },
     env::Entropy,
+    policy::{
+        ChildConfig, ChildMode, Childless, Connection, EnableTcp, FRAGMENT_SIZE, Fragmentation,
+        IkeVolume, Policy, SharedSecret, StartAction, Unique, Volume,
+    },
     proposal::{default_esp, default_ike},
     sa::{
-        Change, CookieSecrets, Effect, Env, IkeSa, InitAnswer, Input, IvCounter, SpiSource,
+        CookieSecrets, Effect, Env, IkeSa, InitAnswer, Input, IvCounter, RecordChange, SpiSource,
         answer_init,
     },
     wire::Header,
@@ -84,7 +84,7 @@ impl Responder {
             name: "net".into(),
             local_ts: vec!["10.1.0.0/16".parse().unwrap()],
             remote_ts: vec!["10.9.0.0/16".parse().unwrap()],
-            mode: Mode::Tunnel,
+            mode: ChildMode::Tunnel,
             esp_proposals: match quirks.other_esp {
                 true => vec!["chacha20poly1305".parse().unwrap()],
                 false => default_esp(),
@@ -112,7 +112,7 @@ impl Responder {
             proposals: default_ike(),
             local_id: Some("b.test".parse().unwrap()),
             remote_id: "*.test".parse().unwrap(),
-            auth: evergate_ike::config::Authentication::default(),
+            auth: evergate_ike::policy::Authentication::default(),
             encap: quirks.encap,
             vips: vec![],
             pools: vec![],
@@ -247,9 +247,9 @@ impl Responder {
         let input = Input::Datagram { bytes, ends };
         let step = sa.step(input, &mut env);
         match step.change {
-            Change::None => {}
-            Change::Lazy(record) => sa.adopt(*record),
-            Change::Barrier(mut records) => sa.adopt(records.remove(0)),
+            RecordChange::None => {}
+            RecordChange::Lazy(record) => sa.adopt(*record),
+            RecordChange::Barrier(mut records) => sa.adopt(records.remove(0)),
         }
         if sa.record().children().is_empty() && sa.record().inbound.next > 2 {
             self.sas.remove(&SaId(header.responder_spi)); // deleted

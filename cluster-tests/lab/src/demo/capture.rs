@@ -35,11 +35,11 @@ const PATIENCE: Duration = Duration::from_millis(50);
 
 /// A running capture.
 pub(super) struct Capture {
-    shared: Arc<Shared>,
+    shared: Arc<CaptureContext>,
     thread: Option<JoinHandle<Result<()>>>,
 }
 
-struct Shared {
+struct CaptureContext {
     checker: Mutex<Checker>,
     missed: AtomicU32,
     stop: AtomicBool,
@@ -49,7 +49,7 @@ impl Capture {
     /// Captures incoming frames on all devices of a namespace.
     pub(super) fn start(ns: &NetNs) -> Result<Self> {
         let socket = ns.run(open)?;
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(CaptureContext {
             checker: Mutex::default(),
             missed: AtomicU32::new(0),
             stop: AtomicBool::new(false),
@@ -112,7 +112,7 @@ fn open() -> Result<Socket> {
     Ok(socket)
 }
 
-fn capture(socket: &Socket, shared: &Shared) -> Result<()> {
+fn capture(socket: &Socket, shared: &CaptureContext) -> Result<()> {
     let mut frame = vec![0; FRAME_LEN];
     let mut control = nix::cmsg_space!(u32);
     loop {

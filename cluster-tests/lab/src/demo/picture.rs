@@ -9,14 +9,14 @@ use anyhow::Result;
 
 /// A snapshot of the SAs of all gateways.
 #[derive(Debug, Default)]
-pub(super) struct Picture {
+pub(super) struct SaSnapshot {
     /// The members' SAs, deduplicated. If members disagree about an SA, each version is listed.
     members: Vec<Sa>,
     /// The peers' SAs.
     peers: Vec<Sa>,
 }
 
-impl Picture {
+impl SaSnapshot {
     /// Queries all running members and peers.
     ///
     /// # Errors
@@ -79,13 +79,13 @@ impl Picture {
 mod tests {
     use super::*;
 
-    fn picture() -> Picture {
+    fn picture() -> SaSnapshot {
         let sa = |n: u64| Sa {
             ike: (n, n + 1),
             authenticated_ms: Some(n),
             children: vec![(7, 8)],
         };
-        Picture {
+        SaSnapshot {
             members: vec![sa(1), sa(3)],
             peers: vec![sa(1), sa(3)],
         }

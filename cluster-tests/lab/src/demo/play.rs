@@ -8,8 +8,8 @@ use super::{
     gateway::{self, Gateway},
     network::{NetNs, Network},
     peer::{self, Peer},
-    picture::Picture,
-    progress::{Progress, Scene},
+    picture::SaSnapshot,
+    progress::{Progress, StatusLine},
     report::{Facts, Kill, Report, Restart},
     topology::{Agreement, CLUSTER_DIR, OFFICE, Topology},
     traffic::{Host, Traffic},
@@ -84,7 +84,7 @@ pub(super) async fn play(args: &Args, root: &Path) -> Result<Report> {
         Ok(after) => after,
         Err(error) => {
             trouble.get_or_insert(error);
-            Picture::default()
+            SaSnapshot::default()
         }
     };
     let mut rekeyed = 0;
@@ -171,7 +171,7 @@ impl Stage {
 
     /// Starts the processes and waits for traffic to flow. Returns the SAs and the number of
     /// handshakes so far.
-    async fn establish(&mut self, topology: &Topology) -> Result<(Picture, usize)> {
+    async fn establish(&mut self, topology: &Topology) -> Result<(SaSnapshot, usize)> {
         self.start_all().await?;
         self.traffic = Some(Traffic::start(&self.pairs(topology))?);
         let flows = self.wait_for_traffic(0).await;
@@ -414,7 +414,7 @@ impl Stage {
             self.active = self.ask().await;
             self.asked = Some(Instant::now());
         }
-        let scene = Scene {
+        let scene = StatusLine {
             active: self.active.map(|a| (self.members[a.index].name(), a.epoch)),
             kills: self.kills,
             gap: self.gap,
@@ -465,8 +465,8 @@ impl Stage {
         Ok(traffic.longest_gap(since).max(traffic.silence()))
     }
 
-    async fn picture(&self) -> Result<Picture> {
-        Picture::take(&self.members, &self.peers).await
+    async fn picture(&self) -> Result<SaSnapshot> {
+        SaSnapshot::take(&self.members, &self.peers).await
     }
 
     /// Prints the logs of the members and the first peer.

@@ -18,7 +18,7 @@ pub(super) struct Progress {
 }
 
 /// Contents of the status line.
-pub(super) struct Scene<'a> {
+pub(super) struct StatusLine<'a> {
     /// The active member and its epoch, if any.
     pub(super) active: Option<(&'a str, u32)>,
     /// Kills so far, and the planned total.
@@ -29,7 +29,7 @@ pub(super) struct Scene<'a> {
     pub(super) traffic: Option<&'a Traffic>,
 }
 
-impl Scene<'_> {
+impl StatusLine<'_> {
     fn line(&self) -> String {
         let traffic = self.traffic.map(|t| (t.counts(), t.silence()));
         let silence = traffic.map(|(_, silence)| silence);
@@ -65,7 +65,7 @@ impl Progress {
     }
 
     /// Redraws the status line if it is due.
-    pub(super) fn tick(&mut self, scene: &Scene<'_>) {
+    pub(super) fn tick(&mut self, scene: &StatusLine<'_>) {
         if !self.terminal || self.drawn.is_some_and(|d| d.elapsed() < INTERVAL) {
             return;
         }
@@ -89,7 +89,7 @@ mod tests {
 
     #[test]
     fn the_line_says_who_is_active_and_how_long_the_last_gap_was() {
-        let mut scene = Scene {
+        let mut scene = StatusLine {
             active: Some(("m2", 3)),
             kills: (1, 4),
             gap: Some(Duration::from_micros(147_900)),

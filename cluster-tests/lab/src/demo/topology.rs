@@ -301,7 +301,7 @@ fn network(host: Ipv4Addr, prefix: u8) -> String {
 mod tests {
     use super::*;
     use evergate_config::review;
-    use evergate_ike::config::Policy;
+    use evergate_ike::policy::Policy;
     use evergate_model::UnixMillis;
     use std::collections::HashSet;
 

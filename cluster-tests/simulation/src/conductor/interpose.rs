@@ -331,7 +331,7 @@ unsafe extern "C" fn sched_getaffinity(
 }
 
 /// Start-up data for a new thread.
-struct Beginning {
+struct ThreadStart {
     start: Start,
     argument: *mut c_void,
     index: usize,
@@ -357,7 +357,7 @@ unsafe extern "C" fn pthread_create(
     let process = process.unwrap_or_else(|| core().process());
     let index = core().enter(process);
     let turn = core().turn_of(index);
-    let beginning = Box::new(Beginning {
+    let beginning = Box::new(ThreadStart {
         start,
         argument,
         index,
@@ -378,7 +378,7 @@ unsafe extern "C" fn pthread_create(
 
 extern "C" fn begin(beginning: *mut c_void) -> *mut c_void {
     // SAFETY: the pointer is the box that was allocated for this thread.
-    let beginning: Box<Beginning> = unsafe { Box::from_raw(beginning.cast()) };
+    let beginning: Box<ThreadStart> = unsafe { Box::from_raw(beginning.cast()) };
     threads::first_turn(beginning.index, beginning.turn);
     at_exit(beginning.index);
     (beginning.start)(beginning.argument)

@@ -28,20 +28,20 @@ pub(crate) const MILLI: u64 = 1_000_000;
 /// A microsecond of virtual time.
 pub(crate) const MICRO: u64 = 1_000;
 
-struct Shared(UnsafeCell<Option<Core>>);
+struct CoreCell(UnsafeCell<Option<Core>>);
 
 // SAFETY: only the single running thread accesses it, and a thread switch is a release-acquire
 // pair.
 #[allow(unsafe_code)]
-unsafe impl Sync for Shared {}
+unsafe impl Sync for CoreCell {}
 
-static CORE: Shared = Shared(UnsafeCell::new(None));
+static CORE: CoreCell = CoreCell(UnsafeCell::new(None));
 
 /// Returns the conductor's state. Call it only from simulated threads, and never hold the reference
 /// across a possible thread switch.
 #[allow(unsafe_code)]
 fn core() -> &'static mut Core {
-    // SAFETY: see `Shared`. No reference is held while another thread runs.
+    // SAFETY: see `CoreCell`. No reference is held while another thread runs.
     let core = unsafe { &mut *CORE.0.get() };
     core.as_mut().expect("a simulation runs")
 }

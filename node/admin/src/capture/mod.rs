@@ -4,10 +4,10 @@ mod pcapng;
 
 use crate::AdminError;
 use crate::operations;
-use evergate_dataplane::{Capture, PlaneError, Subjects};
+use evergate_dataplane::{Capture, CaptureFilter, PlaneError};
 use evergate_gateway::wireshark;
-use evergate_ike::record::{Child, Phase, Record};
-use evergate_member::running::Running;
+use evergate_ike::record::{ChildRecord, Phase, Record};
+use evergate_member::running::RunningMember;
 use evergate_model::{GatewayId, SaId};
 use evergate_proto::admin::{
     CaptureChunk, CaptureEnd, CaptureEndReason, CaptureRequest, capture_request::Target,
@@ -30,7 +30,7 @@ const MAX_BYTES: u64 = 1 << 30;
 /// Maximum duration of a capture in seconds, so that a forgotten one ends.
 const MAX_SECONDS: u32 = 3600;
 /// Default duration of a capture, in seconds.
-const SECONDS: u32 = 60;
+const DEFAULT_SECONDS: u32 = 60;
 /// Maximum packet length.
 const MAX_SNAPLEN: u32 = 65_575;
 /// Approximate size of a chunk, in bytes.
@@ -40,9 +40,9 @@ const CHUNKS: usize = 4;
 /// Maximum number of successor IKE SAs followed in one step.
 const MAX_SUCCESSORS: usize = 8;
 /// Interval between checks for added or removed SAs.
-const LOOK: Duration = Duration::from_millis(200);
+const REFRESH_INTERVAL: Duration = Duration::from_millis(200);
 /// Time a slow reader has to accept the final chunk.
-const FAREWELL: Duration = Duration::from_secs(10);
+const FINAL_CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
 
 type Chunks = mpsc::Sender<Result<CaptureChunk, AdminError>>;
 
@@ -51,13 +51,13 @@ type Chunks = mpsc::Sender<Result<CaptureChunk, AdminError>>;
 /// # Errors
 /// As `Capture` in admin.proto.
 pub(crate) fn begin(
-    node: &Arc<Running>,
+    node: &Arc<RunningMember>,
     request: &CaptureRequest,
 ) -> Result<mpsc::Receiver<Result<CaptureChunk, AdminError>>, AdminError> {
     let target = request
         .target
         .ok_or_else(|| AdminError::Invalid("no SA was specified".into()))?;
-    let mut before = Before::default();
+    let mut before = PreviousScope::default();
     let subject = match target {
         Target::Ike(id) => {
             before.ids.push(SaId(id));
@@ -65,15 +65,15 @@ pub(crate) fn begin(
         }
         Target::Child(spi) => format!("Child SA 0x{spi:08x}"),
     };
-    let scene = look(node, target, &before);
-    let scene = scene.ok_or_else(|| AdminError::NotFound(format!("there is no {subject}")))?;
-    served_here(node, scene.gateway)?;
-    let bounds = Bounds::of(request);
+    let scope = find_scope(node, target, &before);
+    let scope = scope.ok_or_else(|| AdminError::NotFound(format!("there is no {subject}")))?;
+    served_here(node, scope.gateway)?;
+    let bounds = CaptureLimits::of(request);
     let capture = node
         .gateways
         .parts
         .plane
-        .capture(scene.subjects(), bounds.snaplen as usize);
+        .capture(scope.subjects(), bounds.snaplen as usize);
     let capture = capture.map_err(|e| match e {
         PlaneError::Limit(_) => AdminError::Exhausted(e.to_string()),
         _ => AdminError::Refused(e.to_string()),
@@ -90,17 +90,17 @@ pub(crate) fn begin(
         );
     }
     let (sender, receiver) = mpsc::channel(CHUNKS);
-    let task = Task {
+    let task = CaptureTask {
         node: Arc::clone(node),
         target,
-        before: scene.remembered(),
-        writer: pcapng::Writer::begin(bounds.snaplen),
-        keys: request.keys.then(Keys::default),
+        before: scope.remembered(),
+        writer: pcapng::PcapngWriter::begin(bounds.snaplen),
+        keys: request.keys.then(ExportedKeys::default),
         bounds,
         bytes: 0,
     };
     tokio::spawn(async move {
-        let ended = task.run(scene, capture, sender).await;
+        let ended = task.run(scope, capture, sender).await;
         info!(
             event = "capture-ended",
             subject, "the capture of {subject} ended: {ended}"
@@ -110,7 +110,7 @@ pub(crate) fn begin(
 }
 
 /// Fails unless this member serves the gateway.
-fn served_here(node: &Running, gateway: GatewayId) -> Result<(), AdminError> {
+fn served_here(node: &RunningMember, gateway: GatewayId) -> Result<(), AdminError> {
     if node.gateways.get(gateway).is_some() {
         return Ok(());
     }
@@ -127,16 +127,16 @@ fn served_here(node: &Running, gateway: GatewayId) -> Result<(), AdminError> {
 
 /// Limits of a capture.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Bounds {
+struct CaptureLimits {
     packets: u64,
     time: Duration,
     snaplen: u32,
 }
 
-impl Bounds {
+impl CaptureLimits {
     fn of(request: &CaptureRequest) -> Self {
         let seconds = match request.seconds {
-            0 => SECONDS,
+            0 => DEFAULT_SECONDS,
             given => given.min(MAX_SECONDS),
         };
         Self {
@@ -154,7 +154,7 @@ impl Bounds {
 }
 
 /// The SAs that a capture currently covers.
-struct Scene {
+struct CaptureScope {
     gateway: GatewayId,
     /// The IKE SA, and those that have replaced it.
     records: Vec<Arc<Record>>,
@@ -162,25 +162,25 @@ struct Scene {
     child: Option<u32>,
 }
 
-impl Scene {
-    fn subjects(&self) -> Subjects {
+impl CaptureScope {
+    fn subjects(&self) -> CaptureFilter {
         let children = self.children().map(|c| c.spi_in).collect();
         let ike = match self.child {
             Some(_) => HashSet::new(),
             None => self.records.iter().map(|r| r.id.0).collect(),
         };
-        Subjects { children, ike }
+        CaptureFilter { children, ike }
     }
 
-    fn children(&self) -> impl Iterator<Item = &Child> {
+    fn children(&self) -> impl Iterator<Item = &ChildRecord> {
         let all = self.records.iter().flat_map(|r| r.children());
         all.filter(|c| self.child.is_none_or(|spi| spi == c.spi_in))
     }
 
     /// Returns the IDs that the next lookup starts from.
-    fn remembered(&self) -> Before {
+    fn remembered(&self) -> PreviousScope {
         let newest = self.records.len().saturating_sub(MAX_SUCCESSORS);
-        Before {
+        PreviousScope {
             ids: self.records[newest..].iter().map(|r| r.id).collect(),
             children: self.children().map(|c| c.spi_in).collect(),
         }
@@ -189,38 +189,42 @@ impl Scene {
 
 /// The SAs that a capture covered at the previous lookup.
 #[derive(Default)]
-struct Before {
+struct PreviousScope {
     /// The IKE SAs, the oldest first.
     ids: Vec<SaId>,
     children: Vec<u32>,
 }
 
 /// Finds the SAs to capture, starting from the previous ones. Returns `None` if none is left.
-fn look(node: &Running, target: Target, before: &Before) -> Option<Scene> {
+fn find_scope(
+    node: &RunningMember,
+    target: Target,
+    before: &PreviousScope,
+) -> Option<CaptureScope> {
     node.replica.read(|state| {
         if let Target::Child(spi) = target {
             let record = state.sa(state.spi_owner(spi)?)?;
-            let scene = Scene {
+            let scope = CaptureScope {
                 gateway: record.gateway,
                 records: vec![Arc::clone(record)],
                 child: Some(spi),
             };
             // A Child SA that is only proposed does not exist yet.
-            let is_there = scene.children().next().is_some();
-            return is_there.then_some(scene);
+            let is_there = scope.children().next().is_some();
+            return is_there.then_some(scope);
         }
         let known = before.ids.iter().filter_map(|id| state.sa(*id));
         let mut records: Vec<_> = known.cloned().collect();
         // An IKE SA names its successor until it is deleted. After that, the successor is found
         // through the Child SAs it inherited.
-        let mut heirs = before
+        let mut successors = before
             .children
             .iter()
             .filter_map(|spi| state.spi_owner(*spi));
         while records.len() < before.ids.len() + MAX_SUCCESSORS {
             let is_news = |id: &SaId| records.iter().all(|r| r.id != *id);
             let named = records.last().and_then(|newest| newest.replaced_by());
-            let next = named.filter(is_news).or_else(|| heirs.find(is_news));
+            let next = named.filter(is_news).or_else(|| successors.find(is_news));
             let Some(next) = next.and_then(|id| state.sa(id)) else {
                 break;
             };
@@ -228,7 +232,7 @@ fn look(node: &Running, target: Target, before: &Before) -> Option<Scene> {
         }
         let newest = records.last()?;
         let (gateway, is_there) = (newest.gateway, !matches!(newest.phase, Phase::Closed(_)));
-        is_there.then_some(Scene {
+        is_there.then_some(CaptureScope {
             gateway,
             records,
             child: None,
@@ -238,22 +242,22 @@ fn look(node: &Running, target: Target, before: &Before) -> Option<Scene> {
 
 /// SAs whose keys were already exported, by SPI.
 #[derive(Default)]
-struct Keys {
+struct ExportedKeys {
     ike: HashSet<SaId>,
     children: HashSet<u32>,
 }
 
-impl Keys {
+impl ExportedKeys {
     /// Returns key table lines for the SAs whose keys were not exported yet.
-    fn news(&mut self, scene: &Scene) -> CaptureChunk {
+    fn export_new(&mut self, scope: &CaptureScope) -> CaptureChunk {
         let mut chunk = CaptureChunk::default();
-        for record in &scene.records {
-            if scene.child.is_none() && self.ike.insert(record.id) {
+        for record in &scope.records {
+            if scope.child.is_none() && self.ike.insert(record.id) {
                 chunk.ikev2_decryption_table += &wireshark::ike(record).unwrap_or_default();
             }
             let path = record.children_path();
             for child in record.children() {
-                let wanted = scene.child.is_none_or(|spi| spi == child.spi_in);
+                let wanted = scope.child.is_none_or(|spi| spi == child.spi_in);
                 if wanted && self.children.insert(child.spi_in) {
                     chunk.esp_sa += &wireshark::child(child, &path).unwrap_or_default();
                 }
@@ -264,36 +268,36 @@ impl Keys {
 }
 
 /// A running capture.
-struct Task {
-    node: Arc<Running>,
+struct CaptureTask {
+    node: Arc<RunningMember>,
     target: Target,
-    before: Before,
-    writer: pcapng::Writer,
-    keys: Option<Keys>,
-    bounds: Bounds,
+    before: PreviousScope,
+    writer: pcapng::PcapngWriter,
+    keys: Option<ExportedKeys>,
+    bounds: CaptureLimits,
     /// Bytes so far.
     bytes: u64,
 }
 
-impl Task {
+impl CaptureTask {
     /// Runs the capture to completion and returns why it ended.
-    async fn run(mut self, scene: Scene, mut capture: Capture, out: Chunks) -> &'static str {
-        let mut told = self.keys.as_mut().map(|keys| keys.news(&scene));
+    async fn run(mut self, scope: CaptureScope, mut capture: Capture, out: Chunks) -> &'static str {
+        let mut pending_keys = self.keys.as_mut().map(|keys| keys.export_new(&scope));
         let deadline = sleep(self.bounds.time);
         tokio::pin!(deadline);
-        let mut ticks = interval(LOOK);
+        let mut ticks = interval(REFRESH_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let reason = loop {
-            let waits = self.writer.len() > 0 || told.is_some();
+            let waits = self.writer.len() > 0 || pending_keys.is_some();
             tokio::select! {
                 () = &mut deadline => break CaptureEndReason::Time,
                 () = out.closed() => return "the client disconnected",
                 _ = ticks.tick() => match self.follow(&capture) {
-                    Ok(news) => told = merged(told, news),
+                    Ok(new_keys) => pending_keys = merged(pending_keys, new_keys),
                     Err(reason) => break reason,
                 },
                 room = out.reserve(), if waits => match room {
-                    Ok(room) => room.send(Ok(self.chunk(told.take(), None))),
+                    Ok(room) => room.send(Ok(self.chunk(pending_keys.take(), None))),
                     Err(_) => return "the client disconnected",
                 },
                 frame = capture.next(), if self.writer.len() < CHUNK => {
@@ -315,8 +319,8 @@ impl Task {
             packets: self.writer.count(),
             lost,
         };
-        let last = self.chunk(told, Some(end));
-        match out.send_timeout(Ok(last), FAREWELL).await {
+        let last = self.chunk(pending_keys, Some(end));
+        match out.send_timeout(Ok(last), FINAL_CHUNK_TIMEOUT).await {
             Ok(()) => "it is complete",
             Err(_) => "the client stopped reading",
         }
@@ -324,34 +328,42 @@ impl Task {
 
     /// Updates the capture to cover the current SAs.
     fn follow(&mut self, capture: &Capture) -> Result<Option<CaptureChunk>, CaptureEndReason> {
-        let scene = look(&self.node, self.target, &self.before).ok_or(CaptureEndReason::Gone)?;
-        if served_here(&self.node, scene.gateway).is_err() {
+        let scope =
+            find_scope(&self.node, self.target, &self.before).ok_or(CaptureEndReason::Gone)?;
+        if served_here(&self.node, scope.gateway).is_err() {
             return Err(CaptureEndReason::Elsewhere);
         }
-        self.before = scene.remembered();
-        capture.follow(scene.subjects());
-        let news = self.keys.as_mut().map(|keys| keys.news(&scene));
-        Ok(news.filter(|n| *n != CaptureChunk::default()))
+        self.before = scope.remembered();
+        capture.follow(scope.subjects());
+        let new_keys = self.keys.as_mut().map(|keys| keys.export_new(&scope));
+        Ok(new_keys.filter(|n| *n != CaptureChunk::default()))
     }
 
-    fn chunk(&mut self, told: Option<CaptureChunk>, end: Option<CaptureEnd>) -> CaptureChunk {
+    fn chunk(
+        &mut self,
+        pending_keys: Option<CaptureChunk>,
+        end: Option<CaptureEnd>,
+    ) -> CaptureChunk {
         CaptureChunk {
             pcapng: self.writer.take(),
             end,
-            ..told.unwrap_or_default()
+            ..pending_keys.unwrap_or_default()
         }
     }
 }
 
 /// Merges new key table lines into the pending ones.
-fn merged(told: Option<CaptureChunk>, news: Option<CaptureChunk>) -> Option<CaptureChunk> {
-    match (told, news) {
-        (Some(mut told), Some(news)) => {
-            told.esp_sa += &news.esp_sa;
-            told.ikev2_decryption_table += &news.ikev2_decryption_table;
-            Some(told)
+fn merged(
+    pending_keys: Option<CaptureChunk>,
+    new_keys: Option<CaptureChunk>,
+) -> Option<CaptureChunk> {
+    match (pending_keys, new_keys) {
+        (Some(mut pending_keys), Some(new_keys)) => {
+            pending_keys.esp_sa += &new_keys.esp_sa;
+            pending_keys.ikev2_decryption_table += &new_keys.ikev2_decryption_table;
+            Some(pending_keys)
         }
-        (told, news) => told.or(news),
+        (pending_keys, new_keys) => pending_keys.or(new_keys),
     }
 }
 
@@ -361,10 +373,10 @@ mod tests {
 
     #[test]
     fn what_is_asked_for_is_bounded() {
-        let all = Bounds::of(&CaptureRequest::default());
+        let all = CaptureLimits::of(&CaptureRequest::default());
         assert_eq!((all.packets, all.snaplen), (MAX_PACKETS, MAX_SNAPLEN));
         assert_eq!(all.time, Duration::from_secs(60));
-        let greedy = Bounds::of(&CaptureRequest {
+        let greedy = CaptureLimits::of(&CaptureRequest {
             packets: u64::MAX,
             seconds: u32::MAX,
             snaplen: u32::MAX,

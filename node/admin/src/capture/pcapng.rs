@@ -1,7 +1,7 @@
 //! Capture files in pcapng format (draft-ietf-opsawg-pcapng): one section, one interface each for
 //! cleartext and ciphertext, the packets, and final statistics.
 
-use evergate_dataplane::{Frame, FrameSide, Note};
+use evergate_dataplane::{Frame, FrameNote, TapSide};
 use std::time::{Duration, SystemTime};
 
 /// Packets that begin with an IP header of either version.
@@ -29,13 +29,13 @@ const INTERFACES: [(&str, &str); 2] = [
 
 /// Writes a capture file to a buffer that is drained in chunks.
 #[derive(Debug, Default)]
-pub(super) struct Writer {
+pub(super) struct PcapngWriter {
     out: Vec<u8>,
     /// Packet count per interface.
     packets: [u64; INTERFACES.len()],
 }
 
-impl Writer {
+impl PcapngWriter {
     /// Starts a file with at most `snaplen` bytes per packet.
     pub(super) fn begin(snaplen: u32) -> Self {
         let mut writer = Self::default();
@@ -66,8 +66,8 @@ impl Writer {
     /// Adds a packet.
     pub(super) fn packet(&mut self, frame: &Frame) {
         let interface: u32 = match frame.side {
-            FrameSide::Clear => 0,
-            FrameSide::Encrypted => 1,
+            TapSide::Clear => 0,
+            TapSide::Encrypted => 1,
         };
         self.packets[interface as usize] += 1;
         self.block(ENHANCED_PACKET, |out| {
@@ -80,14 +80,16 @@ impl Writer {
             let direction: u32 = if frame.outbound { 2 } else { 1 };
             option(out, EPB_FLAGS, &direction.to_le_bytes());
             match frame.note {
-                Some(Note::Dropped(reason)) => {
+                Some(FrameNote::Dropped(reason)) => {
                     option(
                         out,
                         OPT_COMMENT,
                         format!("dropped: {}", reason.label()).as_bytes(),
                     );
                 }
-                Some(Note::InTcp) => option(out, OPT_COMMENT, b"TCP-encapsulated, shown as UDP"),
+                Some(FrameNote::InTcp) => {
+                    option(out, OPT_COMMENT, b"TCP-encapsulated, shown as UDP")
+                }
                 None => {}
             }
             end_of_options(out);
@@ -180,15 +182,15 @@ mod tests {
 
     #[test]
     fn a_file_has_both_interfaces_its_packets_and_their_count() {
-        let mut writer = Writer::begin(65_535);
+        let mut writer = PcapngWriter::begin(65_535);
         let at = SystemTime::UNIX_EPOCH + Duration::from_nanos((3 << 32) + 7);
         writer.packet(&Frame {
             at,
-            side: FrameSide::Encrypted,
+            side: TapSide::Encrypted,
             outbound: false,
             bytes: vec![0x45, 1, 2, 3, 4],
             len: 1400,
-            note: Some(Note::Dropped(DropReason::Replay)),
+            note: Some(FrameNote::Dropped(DropReason::Replay)),
         });
         writer.end(at, 12);
         assert_eq!(writer.count(), 1);

@@ -37,13 +37,13 @@ const REASONS: [(&str, &str); 4] = [
     ),
 ];
 
-type Counts = BTreeMap<&'static str, u64>;
+type DropCounts = BTreeMap<&'static str, u64>;
 
 /// Earlier samples of the data plane's counters, oldest first.
 #[derive(Debug, Default)]
-pub(crate) struct Dropped(Mutex<[Counts; 2]>);
+pub(crate) struct Dropped(Mutex<[DropCounts; 2]>);
 
-fn counts(drops: &Drops) -> Counts {
+fn counts(drops: &Drops) -> DropCounts {
     drops.iter().map(|(r, count)| (r.label(), count)).collect()
 }
 
@@ -61,7 +61,7 @@ pub(crate) async fn remember(
 }
 
 impl Dropped {
-    fn note(&self, now: Counts) {
+    fn note(&self, now: DropCounts) {
         let mut seen = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         seen.swap(0, 1);
         seen[1] = now;
@@ -72,9 +72,9 @@ impl Dropped {
         self.since(&counts(drops))
     }
 
-    fn since(&self, now: &Counts) -> Vec<(Severity, String)> {
+    fn since(&self, now: &DropCounts) -> Vec<(Severity, String)> {
         let seen = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let of = |counts: &Counts, reason: &str| counts.get(reason).copied().unwrap_or(0);
+        let of = |counts: &DropCounts, reason: &str| counts.get(reason).copied().unwrap_or(0);
         let said = REASONS.iter().filter_map(|(reason, advice)| {
             let more = of(now, reason).saturating_sub(of(&seen[0], reason));
             let text =
@@ -92,7 +92,7 @@ mod tests {
     #[test]
     fn only_what_was_dropped_just_now_counts() {
         let dropped = Dropped::default();
-        let counts = |n| Counts::from([("no_child", n), ("replay", n)]);
+        let counts = |n| DropCounts::from([("no_child", n), ("replay", n)]);
         for n in [70, 90] {
             dropped.note(counts(n));
         }

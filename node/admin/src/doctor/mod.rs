@@ -8,13 +8,13 @@ mod replicated;
 mod rules;
 
 pub(crate) use dropped::{Dropped, remember};
-pub use own::Surroundings;
+pub use own::HostEnvironment;
 
 use crate::AdminError;
 use crate::subject::{Subject, severity};
 use evergate_config::review;
 use evergate_gateway::clock::calendar;
-use evergate_member::running::Running;
+use evergate_member::running::RunningMember;
 use evergate_model::GatewayId;
 use evergate_proto::{
     admin::{DiagnoseResponse, Severity},
@@ -22,7 +22,7 @@ use evergate_proto::{
 };
 use futures::future::{join, join_all};
 use nix::{ifaddrs::getifaddrs, sys::statvfs::statvfs};
-use rules::{Facts, Seen};
+use rules::{ClusterFacts, MemberReport};
 use std::{
     collections::BTreeSet,
     net::IpAddr,
@@ -32,23 +32,23 @@ use std::{
 use tokio::task::spawn_blocking;
 
 /// Timeout for another member's reply.
-const ANSWER: Duration = Duration::from_secs(2);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Per-member state kept for diagnosis.
 #[derive(Default)]
 pub(crate) struct Doctor {
     /// The host environment, if the member runs on a real machine.
-    pub(crate) surroundings: Option<Surroundings>,
+    pub(crate) environment: Option<HostEnvironment>,
     /// Drop counters from a few seconds ago.
     pub(crate) dropped: Dropped,
 }
 
 /// Runs this member's self-checks.
-pub(crate) async fn examine(node: &Arc<Running>, doctor: &Arc<Doctor>) -> Examination {
+pub(crate) async fn examine(node: &Arc<RunningMember>, doctor: &Arc<Doctor>) -> Examination {
     let findings = own::findings(node, doctor).await;
     let cluster = node.replica.cluster();
     let leader = cluster.leader().borrow().clone();
-    let (lease, remaining) = node.membership.headroom(&node.gateways);
+    let (lease, remaining) = node.coordinator.headroom(&node.gateways);
     let (free, total) = space(node);
     Examination {
         unix_ms: unix_ms(),
@@ -63,9 +63,9 @@ pub(crate) async fn examine(node: &Arc<Running>, doctor: &Arc<Doctor>) -> Examin
         free_bytes: free,
         total_bytes: total,
         version: env!("CARGO_PKG_VERSION").to_owned(),
-        level: node.replica.level().0.into(),
+        level: node.replica.format_version().0.into(),
         failure: failure(node),
-        certificate_ends_ms: node.membership.certificate_ends.load(Ordering::Relaxed),
+        certificate_ends_ms: node.coordinator.certificate_ends.load(Ordering::Relaxed),
         kernel: node.upkeep.troubles(),
         cut_off: cut_off(node, doctor),
         findings,
@@ -73,24 +73,30 @@ pub(crate) async fn examine(node: &Arc<Running>, doctor: &Arc<Doctor>) -> Examin
 }
 
 /// Queries all members and returns the findings.
-pub(crate) async fn diagnose(node: &Arc<Running>, doctor: &Arc<Doctor>) -> DiagnoseResponse {
+pub(crate) async fn diagnose(node: &Arc<RunningMember>, doctor: &Arc<Doctor>) -> DiagnoseResponse {
     let members = node.replica.cluster().members();
     let asked = members.iter().map(|member| async {
         let before = unix_ms();
-        let told = if member.name == node.name {
+        let report = if member.name == node.name {
             Ok(examine(node, doctor).await)
         } else {
             ask(node, &member.name).await
         };
         // Compare the other member's clock with the midpoint between request and reply.
         let here = before.midpoint(unix_ms());
-        (member.name.clone(), Seen { told, here })
+        (
+            member.name.clone(),
+            MemberReport {
+                report,
+                local_ms: here,
+            },
+        )
     });
     let (seen, shared) = join(join_all(asked), shared(node)).await;
     let seen = seen.into_iter().collect();
     let mut facts = node
         .replica
-        .read(|state| Facts::new(&node.name, state, &members, seen));
+        .read(|state| ClusterFacts::new(&node.name, state, &members, seen));
     facts.shared = shared;
     let members = facts.answered();
     DiagnoseResponse {
@@ -100,7 +106,7 @@ pub(crate) async fn diagnose(node: &Arc<Running>, doctor: &Arc<Doctor>) -> Diagn
 }
 
 /// Returns the findings from the policy and the replicated state, with their subjects.
-async fn shared(node: &Arc<Running>) -> Vec<(Subject, Severity, String)> {
+async fn shared(node: &Arc<RunningMember>) -> Vec<(Subject, Severity, String)> {
     let node = Arc::clone(node);
     let look = move || {
         let policy = node.replica.read(|state| Arc::clone(state.policy()));
@@ -113,31 +119,31 @@ async fn shared(node: &Arc<Running>) -> Vec<(Subject, Severity, String)> {
     spawn_blocking(look).await.unwrap_or_default()
 }
 
-async fn ask(node: &Running, member: &str) -> Result<Examination, AdminError> {
+async fn ask(node: &RunningMember, member: &str) -> Result<Examination, AdminError> {
     let request = CallRequest {
         call: Some(Call::Examine(evergate_proto::forward::ExamineRequest {})),
     };
     let cluster = node.replica.cluster();
-    match cluster.forward(member, request, ANSWER).await {
+    match cluster.forward(member, request, REPLY_TIMEOUT).await {
         Ok(reply) => match reply.result {
-            Some(Answer::Examination(told)) => Ok(told),
+            Some(Answer::Examination(report)) => Ok(report),
             Some(Answer::Refusal(refusal)) => Err(refusal.into()),
-            _ => Err(crate::forward::nonsense("it")),
+            _ => Err(crate::forward::unexpected_reply("it")),
         },
         Err(error) => Err(AdminError::Unavailable(error.to_string())),
     }
 }
 
 /// Networks on links of this host that are reached through tunnels only.
-fn cut_off(node: &Running, doctor: &Doctor) -> Vec<String> {
-    let here = doctor.surroundings.as_ref();
+fn cut_off(node: &RunningMember, doctor: &Doctor) -> Vec<String> {
+    let here = doctor.environment.as_ref();
     let said =
         here.map(|h| h.reached_otherwise(&node.gateways.parts.policy.load(), &BTreeSet::new()));
     said.unwrap_or_default()
 }
 
 /// Returns the reason this member stopped serving.
-fn failure(node: &Running) -> String {
+fn failure(node: &RunningMember) -> String {
     let log = node.replica.failed().borrow().clone();
     match log {
         Some(reason) => reason.to_string(),
@@ -147,7 +153,7 @@ fn failure(node: &Running) -> String {
 }
 
 /// The addresses of virtual gateways that are on interfaces of this host.
-fn gateway_addresses(node: &Running) -> BTreeSet<IpAddr> {
+fn gateway_addresses(node: &RunningMember) -> BTreeSet<IpAddr> {
     let policy = node.gateways.parts.policy.load();
     let all = policy
         .gateways
@@ -166,7 +172,7 @@ fn gateway_addresses(node: &Running) -> BTreeSet<IpAddr> {
 }
 
 /// Free and total bytes of the disk with the log; zero if that is not known.
-fn space(node: &Running) -> (u64, u64) {
+fn space(node: &RunningMember) -> (u64, u64) {
     let Ok(disk) = statvfs(&node.state_dir) else {
         return (0, 0);
     };
@@ -184,7 +190,7 @@ fn millis(duration: Duration) -> u64 {
 }
 
 /// Returns a gateway's display name.
-fn name_of(policy: &evergate_ike::config::Policy, id: GatewayId) -> String {
+fn name_of(policy: &evergate_ike::policy::Policy, id: GatewayId) -> String {
     let found = policy.gateway(id);
     found.map_or_else(|| id.0.to_string(), |g| g.name.clone())
 }

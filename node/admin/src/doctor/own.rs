@@ -9,10 +9,10 @@ use crate::{
 use evergate_config::{changes, review::age};
 use evergate_gateway::clock::calendar;
 use evergate_ike::{
-    config::{Policy, RemoteAuth, RevocationPolicy},
+    policy::{Policy, RemoteAuth, RevocationPolicy},
     record::Phase,
 };
-use evergate_member::{policy, running::Running};
+use evergate_member::{policy, running::RunningMember};
 use evergate_model::UnixMillis;
 use evergate_proto::admin::{Finding, Severity};
 use std::{
@@ -25,19 +25,19 @@ use std::{
 use tokio::{task::spawn_blocking, time::timeout};
 
 /// Grace period for a configured tunnel to come up.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TUNNEL_GRACE: Duration = Duration::from_secs(10);
 
 /// Timeout for fetching CRLs. Other members are waiting for this member's full report.
-const LISTS: Duration = Duration::from_secs(1);
+const CRL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Maximum number of findings of one kind listed individually.
-const EACH: usize = 8;
+const MAX_PER_KIND: usize = 8;
 
 /// Maximum number of peers sampled from existing SAs.
 const PEERS: usize = 16;
 
 /// The environment of a member that runs on a real machine.
-pub struct Surroundings {
+pub struct HostEnvironment {
     /// Its configuration file.
     pub file: Option<PathBuf>,
     /// The tunnel device.
@@ -46,7 +46,7 @@ pub struct Surroundings {
     pub route_table: u32,
 }
 
-impl Surroundings {
+impl HostEnvironment {
     /// Describes the destinations whose routing the policy changes.
     pub(crate) fn reached_otherwise(
         &self,
@@ -58,11 +58,11 @@ impl Surroundings {
 }
 
 /// Runs all local checks.
-pub(super) async fn findings(node: &Arc<Running>, doctor: &Arc<Doctor>) -> Vec<Finding> {
+pub(super) async fn findings(node: &Arc<RunningMember>, doctor: &Arc<Doctor>) -> Vec<Finding> {
     let policy = node.gateways.parts.policy.load_full();
     let mut all = Vec::new();
     let mut add = |subject: Subject, found: Vec<(Severity, String)>| {
-        all.extend(some(found).map(|(severity, text)| subject.finding(severity, text)));
+        all.extend(truncated(found).map(|(severity, text)| subject.finding(severity, text)));
     };
     add(Subject::Tunnel, missing(node));
     add(
@@ -73,7 +73,7 @@ pub(super) async fn findings(node: &Arc<Running>, doctor: &Arc<Doctor>) -> Vec<F
     );
     add(Subject::Certificate, authority(node));
     add(Subject::Kernel, unshielded(node));
-    add(Subject::Revocation, lists(node, &policy).await);
+    add(Subject::Revocation, crls(node, &policy).await);
     let here = (Arc::clone(node), Arc::clone(doctor));
     let found = spawn_blocking(move || on_host(&here.0, &here.1, &policy)).await;
     all.extend(found.unwrap_or_default());
@@ -81,9 +81,11 @@ pub(super) async fn findings(node: &Arc<Running>, doctor: &Arc<Doctor>) -> Vec<F
 }
 
 /// Truncates a list of findings and appends the number omitted.
-pub(super) fn some(mut found: Vec<(Severity, String)>) -> impl Iterator<Item = (Severity, String)> {
-    let more = found.len().saturating_sub(EACH);
-    found.truncate(EACH);
+pub(super) fn truncated(
+    mut found: Vec<(Severity, String)>,
+) -> impl Iterator<Item = (Severity, String)> {
+    let more = found.len().saturating_sub(MAX_PER_KIND);
+    found.truncate(MAX_PER_KIND);
     let rest = found.last().map(|(severity, _)| *severity);
     let rest = rest.filter(|_| more > 0);
     let rest = rest.map(|severity| (severity, format!("and {more} more like these")));
@@ -91,11 +93,11 @@ pub(super) fn some(mut found: Vec<(Severity, String)>) -> impl Iterator<Item = (
 }
 
 /// Reports tunnels that are configured to be up but are down.
-fn missing(node: &Running) -> Vec<(Severity, String)> {
+fn missing(node: &RunningMember) -> Vec<(Severity, String)> {
     let services = node.gateways.all();
-    let lacking = services.iter().flat_map(|s| s.lacking.all());
-    let long = lacking.filter(|lack| lack.since.elapsed() >= PATIENCE);
-    let say = |lack: evergate_gateway::lacking::Lack| {
+    let lacking = services.iter().flat_map(|s| s.missing.all());
+    let long = lacking.filter(|lack| lack.since.elapsed() >= TUNNEL_GRACE);
+    let say = |lack: evergate_gateway::missing::MissingChild| {
         let (connection, child) = &lack.target;
         let why = lack
             .why
@@ -111,7 +113,7 @@ fn missing(node: &Running) -> Vec<(Severity, String)> {
 }
 
 /// Warns if only routes keep protected packets from leaking.
-fn unshielded(node: &Running) -> Vec<(Severity, String)> {
+fn unshielded(node: &RunningMember) -> Vec<(Severity, String)> {
     let say = |why: String| {
         let text = format!(
             "nf_tables cannot be used ({why}): only routes prevent cleartext leaks, and other programs may remove those"
@@ -128,8 +130,8 @@ fn unshielded(node: &Running) -> Vec<(Severity, String)> {
 }
 
 /// Checks the expiry of the CA that issues member certificates.
-fn authority(node: &Running) -> Vec<(Severity, String)> {
-    let ends = node.membership.authority_ends.load(Ordering::Relaxed);
+fn authority(node: &RunningMember) -> Vec<(Severity, String)> {
+    let ends = node.coordinator.authority_ends.load(Ordering::Relaxed);
     if ends == 0 {
         return Vec::new();
     }
@@ -144,7 +146,7 @@ fn authority(node: &Running) -> Vec<(Severity, String)> {
 }
 
 /// Reports CRLs that are unavailable or expired.
-async fn lists(node: &Arc<Running>, policy: &Arc<Policy>) -> Vec<(Severity, String)> {
+async fn crls(node: &Arc<RunningMember>, policy: &Arc<Policy>) -> Vec<(Severity, String)> {
     let uris: BTreeSet<String> = policy
         .authorities
         .iter()
@@ -155,8 +157,8 @@ async fn lists(node: &Arc<Running>, policy: &Arc<Policy>) -> Vec<(Severity, Stri
         let here = Arc::clone(node);
         let uris: Vec<String> = uris.into_iter().collect();
         // A slower fetch continues, so that its result is available next time.
-        let looking = tokio::spawn(async move { here.credentials.look_at(&uris, now).await });
-        let _ = timeout(LISTS, looking).await;
+        let looking = tokio::spawn(async move { here.credentials.fetch_crls(&uris, now).await });
+        let _ = timeout(CRL_TIMEOUT, looking).await;
     }
     let troubles = node.credentials.troubles(now).into_iter();
     let strict = policy.connections.iter().find(|c| {
@@ -183,8 +185,8 @@ async fn lists(node: &Arc<Running>, policy: &Arc<Policy>) -> Vec<(Severity, Stri
 }
 
 /// Inspects the host, which takes a while.
-fn on_host(node: &Running, doctor: &Doctor, policy: &Policy) -> Vec<Finding> {
-    let Some(surroundings) = &doctor.surroundings else {
+fn on_host(node: &RunningMember, doctor: &Doctor, policy: &Policy) -> Vec<Finding> {
+    let Some(surroundings) = &doctor.environment else {
         return Vec::new();
     };
     let mut peers = host::peers(policy, |peer| {
@@ -215,7 +217,7 @@ fn on_host(node: &Running, doctor: &Doctor, policy: &Policy) -> Vec<Finding> {
 }
 
 /// Describes the effect the configuration file would have at the next start.
-fn file(node: &Running, path: &Path) -> Option<String> {
+fn file(node: &RunningMember, path: &Path) -> Option<String> {
     let config = match evergate_config::load(path) {
         Ok(config) => config,
         Err(error) => {
@@ -245,7 +247,7 @@ fn file(node: &Running, path: &Path) -> Option<String> {
         ),
         None => format!(
             "will be applied at the next start: it {}",
-            changes::in_words(&changes)
+            changes::describe(&changes)
         ),
     };
     Some(format!("its configuration file has changed, and {what}"))
@@ -262,9 +264,9 @@ mod tests {
                 .map(|n| (Severity::Error, n.to_string()))
                 .collect()
         };
-        assert_eq!(some(all(8)).count(), 8);
-        let told: Vec<String> = some(all(20)).map(|(_, text)| text).collect();
+        assert_eq!(truncated(all(8)).count(), 8);
+        let told: Vec<String> = truncated(all(20)).map(|(_, text)| text).collect();
         assert_eq!((told.len(), &told[8][..]), (9, "and 12 more like these"));
-        assert_eq!(some(Vec::new()).count(), 0);
+        assert_eq!(truncated(Vec::new()).count(), 0);
     }
 }

@@ -2,14 +2,14 @@
 
 use crate::subject::Subject;
 use evergate_ike::{
-    config::{Policy, Pool},
+    policy::{Policy, Pool},
     record::{Phase, Record},
 };
 use evergate_state::State;
 use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 
 /// An established IKE SA: its connection, and the names of its children.
-type Carrying<'a> = (&'a str, Vec<&'a str>);
+type SaNames<'a> = (&'a str, Vec<&'a str>);
 
 /// Returns the subject and text of each finding.
 pub(super) fn troubles(state: &State) -> Vec<(Subject, String)> {
@@ -23,7 +23,7 @@ pub(super) fn troubles(state: &State) -> Vec<(Subject, String)> {
     pools.chain(orphans.map(|t| (Subject::Policy, t))).collect()
 }
 
-fn carrying(record: &Arc<Record>) -> Option<Carrying<'_>> {
+fn carrying(record: &Arc<Record>) -> Option<SaNames<'_>> {
     let Phase::Established(established) = &record.phase else {
         return None;
     };
@@ -67,7 +67,7 @@ fn size(pool: &Pool) -> u128 {
 }
 
 /// Connections and children that are not configured any more, but carry packets.
-fn orphans<'a>(policy: &Policy, sas: impl Iterator<Item = Carrying<'a>>) -> Vec<String> {
+fn orphans<'a>(policy: &Policy, sas: impl Iterator<Item = SaNames<'a>>) -> Vec<String> {
     let known: BTreeMap<&str, _> = policy
         .connections
         .iter()

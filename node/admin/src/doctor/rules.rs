@@ -3,7 +3,7 @@
 #[cfg(test)]
 mod tests;
 
-use super::{name_of, own::some};
+use super::{name_of, own::truncated};
 use crate::AdminError;
 use crate::subject::Subject;
 use evergate_cluster::raft::MemberStatus;
@@ -12,7 +12,7 @@ use evergate_proto::{
     admin::{Finding, Severity},
     forward::Examination,
 };
-use evergate_state::{Abilities, KeyId, Level, State};
+use evergate_state::{FormatVersion, KeyId, MemberCapabilities, State};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum clock skew. Beyond it, entries and lifetimes get wrong times.
@@ -30,46 +30,46 @@ const SOON_DAYS: u64 = 30;
 const LEAST_FREE: u64 = 10;
 
 /// A member's report or the reason it is missing, and the local time of the report in milliseconds.
-pub(super) struct Seen {
-    pub(super) told: Result<Examination, AdminError>,
-    pub(super) here: u64,
+pub(super) struct MemberReport {
+    pub(super) report: Result<Examination, AdminError>,
+    pub(super) local_ms: u64,
 }
 
 /// A virtual gateway and its owner.
-struct Owned {
+struct OwnedGateway {
     name: String,
     owner: Option<String>,
     addresses: Vec<String>,
 }
 
 /// Input to the rules: the members' reports and the replicated state.
-pub(super) struct Facts {
+pub(super) struct ClusterFacts {
     asked: String,
     voters: BTreeSet<String>,
     /// Voters that lost their state and are catching up as a learner with a new node ID.
     returning: BTreeSet<String>,
-    members: BTreeMap<String, Seen>,
-    gateways: Vec<Owned>,
+    members: BTreeMap<String, MemberReport>,
+    gateways: Vec<OwnedGateway>,
     draining: Vec<String>,
-    abilities: BTreeMap<String, Abilities>,
+    abilities: BTreeMap<String, MemberCapabilities>,
     first_keys: BTreeMap<String, KeyId>,
-    levels: BTreeMap<String, Level>,
+    levels: BTreeMap<String, FormatVersion>,
     /// Cluster-wide findings, with their subjects.
     pub(super) shared: Vec<(Subject, Severity, String)>,
 }
 
-impl Facts {
+impl ClusterFacts {
     pub(super) fn new(
         asked: &str,
         state: &State,
         members: &[MemberStatus],
-        seen: BTreeMap<String, Seen>,
+        seen: BTreeMap<String, MemberReport>,
     ) -> Self {
         let policy = state.policy();
         let gateways = policy.gateways.iter().map(|g| {
             let owner = state.gateway(g.id).and_then(|g| g.owner.as_ref());
             let addresses = g.outer.iter().chain(&g.inner);
-            Owned {
+            OwnedGateway {
                 name: name_of(policy, g.id),
                 owner: owner.map(|o| o.member.clone()),
                 addresses: addresses.map(|a| a.addr().to_string()).collect(),
@@ -99,11 +99,11 @@ impl Facts {
                 .filter(|(_, m)| m.draining)
                 .map(|(name, _)| name)
                 .collect(),
-            abilities: known().map(|(name, m)| (name, m.abilities)).collect(),
+            abilities: known().map(|(name, m)| (name, m.capabilities)).collect(),
             first_keys: known()
                 .filter_map(|(name, _)| Some((name.clone(), first(&name)?)))
                 .collect(),
-            levels: known().map(|(name, m)| (name, m.level)).collect(),
+            levels: known().map(|(name, m)| (name, m.format_version)).collect(),
             shared: Vec::new(),
         }
     }
@@ -115,13 +115,13 @@ impl Facts {
 
     fn examined(&self) -> impl Iterator<Item = (&str, &Examination)> {
         let all = self.members.iter();
-        all.filter_map(|(name, seen)| Some((name.as_str(), seen.told.as_ref().ok()?)))
+        all.filter_map(|(name, seen)| Some((name.as_str(), seen.report.as_ref().ok()?)))
     }
 }
 
 /// Returns all findings, most severe first.
-pub(super) fn judge(facts: &Facts) -> Vec<Finding> {
-    let mut found = Found(Vec::new());
+pub(super) fn judge(facts: &ClusterFacts) -> Vec<Finding> {
+    let mut found = FindingList(Vec::new());
     quorum(facts, &mut found);
     clocks(facts, &mut found);
     leases(facts, &mut found);
@@ -131,14 +131,14 @@ pub(super) fn judge(facts: &Facts) -> Vec<Finding> {
     disks(facts, &mut found);
     certificates(facts, &mut found);
     differences(facts, &mut found);
-    told(facts, &mut found);
+    reported(facts, &mut found);
     found.0.sort_by_key(|f| std::cmp::Reverse(f.severity));
     found.0
 }
 
-struct Found(Vec<Finding>);
+struct FindingList(Vec<Finding>);
 
-impl Found {
+impl FindingList {
     fn add(&mut self, severity: Severity, member: &str, subject: Subject, text: String) {
         self.0.push(Finding {
             member: member.to_owned(),
@@ -147,16 +147,16 @@ impl Found {
     }
 }
 
-fn quorum(facts: &Facts, found: &mut Found) {
+fn quorum(facts: &ClusterFacts, found: &mut FindingList) {
     let silent = |name: &&String| {
-        let unheard = facts.members.get(*name).is_none_or(|s| s.told.is_err());
+        let unheard = facts.members.get(*name).is_none_or(|s| s.report.is_err());
         unheard || facts.returning.contains(*name)
     };
     let voters = facts.voters.len();
     let lost = facts.voters.iter().filter(silent).count();
     let bears = (voters.max(1) - 1) / 2;
     for (name, seen) in &facts.members {
-        let Err(why) = &seen.told else { continue };
+        let Err(why) = &seen.report else { continue };
         let role = if facts.voters.contains(name) {
             "voter"
         } else {
@@ -202,8 +202,8 @@ fn quorum(facts: &Facts, found: &mut Found) {
             ),
         );
     }
-    for (name, told) in facts.examined() {
-        if told.leader.is_empty() {
+    for (name, report) in facts.examined() {
+        if report.leader.is_empty() {
             found.add(
                 Severity::Error,
                 name,
@@ -211,14 +211,14 @@ fn quorum(facts: &Facts, found: &mut Found) {
                 "it knows no leader".into(),
             );
         }
-        if !told.failure.is_empty() {
-            let text = format!("it has stopped serving: {}", told.failure);
+        if !report.failure.is_empty() {
+            let text = format!("it has stopped serving: {}", report.failure);
             found.add(Severity::Error, name, Subject::Failure, text);
         }
     }
     let leaders: BTreeSet<&str> = facts
         .examined()
-        .map(|(_, told)| told.leader.as_str())
+        .map(|(_, report)| report.leader.as_str())
         .collect();
     let leaders: Vec<&str> = leaders.into_iter().filter(|l| !l.is_empty()).collect();
     if leaders.len() > 1 {
@@ -227,12 +227,12 @@ fn quorum(facts: &Facts, found: &mut Found) {
     }
 }
 
-fn clocks(facts: &Facts, found: &mut Found) {
+fn clocks(facts: &ClusterFacts, found: &mut FindingList) {
     for (name, seen) in &facts.members {
-        let Ok(told) = &seen.told else { continue };
-        let apart = told.unix_ms.abs_diff(seen.here);
+        let Ok(report) = &seen.report else { continue };
+        let apart = report.unix_ms.abs_diff(seen.local_ms);
         if apart > CLOCKS_MS {
-            let way = if told.unix_ms > seen.here {
+            let way = if report.unix_ms > seen.local_ms {
                 "ahead of"
             } else {
                 "behind"
@@ -252,9 +252,9 @@ fn clocks(facts: &Facts, found: &mut Found) {
     }
 }
 
-fn leases(facts: &Facts, found: &mut Found) {
-    for (name, told) in facts.examined() {
-        let Some(remaining) = told.remaining_ms else {
+fn leases(facts: &ClusterFacts, found: &mut FindingList) {
+    for (name, report) in facts.examined() {
+        let Some(remaining) = report.remaining_ms else {
             continue;
         };
         if remaining == 0 {
@@ -264,28 +264,28 @@ fn leases(facts: &Facts, found: &mut Found) {
                 Subject::Lease,
                 "it has no lease for a gateway that it serves: it sends nothing for it".into(),
             );
-        } else if remaining * 3 < told.lease_ms {
+        } else if remaining * 3 < report.lease_ms {
             found.add(
                 Severity::Warning,
                 name,
                 Subject::Lease,
                 format!(
                     "its lease of {} ms has only {remaining} ms left: renewals are late, because a host or the network between members is slow",
-                    told.lease_ms
+                    report.lease_ms
                 ),
             );
         }
     }
 }
 
-fn replication(facts: &Facts, found: &mut Found) {
+fn replication(facts: &ClusterFacts, found: &mut FindingList) {
     let most = facts
         .examined()
-        .map(|(_, told)| told.applied)
+        .map(|(_, report)| report.applied)
         .max()
         .unwrap_or(0);
-    for (name, told) in facts.examined() {
-        let behind = most - told.applied;
+    for (name, report) in facts.examined() {
+        let behind = most - report.applied;
         if behind > BEHIND {
             let text = format!("it is {behind} log entries behind");
             found.add(Severity::Warning, name, Subject::Replication, text);
@@ -293,7 +293,7 @@ fn replication(facts: &Facts, found: &mut Found) {
     }
 }
 
-fn addresses(facts: &Facts, found: &mut Found) {
+fn addresses(facts: &ClusterFacts, found: &mut FindingList) {
     for gateway in &facts.gateways {
         let name = &gateway.name;
         let owner = gateway.owner.as_deref();
@@ -304,17 +304,17 @@ fn addresses(facts: &Facts, found: &mut Found) {
                 Subject::Gateway,
                 format!("gateway {name} has no owner"),
             ),
-            Some(owner) if facts.members.get(owner).is_none_or(|s| s.told.is_err()) => {
+            Some(owner) if facts.members.get(owner).is_none_or(|s| s.report.is_err()) => {
                 let text = format!("gateway {name} is owned by {owner}, which does not answer");
                 found.add(Severity::Error, owner, Subject::Gateway, text);
             }
             Some(_) => {}
         }
         for address in &gateway.addresses {
-            let has = |told: &Examination| told.addresses.contains(address);
+            let has = |report: &Examination| report.addresses.contains(address);
             let holders: Vec<&str> = facts
                 .examined()
-                .filter(|(_, told)| has(told))
+                .filter(|(_, report)| has(report))
                 .map(|(name, _)| name)
                 .collect();
             let others: Vec<&str> = holders
@@ -333,7 +333,7 @@ fn addresses(facts: &Facts, found: &mut Found) {
                         owner.unwrap_or("nobody")
                     ),
                 );
-            } else if owner.is_some_and(|o| facts.members.get(o).is_some_and(|s| s.told.is_ok()))
+            } else if owner.is_some_and(|o| facts.members.get(o).is_some_and(|s| s.report.is_ok()))
                 && holders.is_empty()
             {
                 let text = format!(
@@ -351,21 +351,21 @@ fn addresses(facts: &Facts, found: &mut Found) {
 }
 
 /// Reports interference by other programs, and the policy's effects on the members' hosts.
-fn kernels(facts: &Facts, found: &mut Found) {
-    for (name, told) in facts.examined() {
-        for trouble in &told.kernel {
+fn kernels(facts: &ClusterFacts, found: &mut FindingList) {
+    for (name, report) in facts.examined() {
+        for trouble in &report.kernel {
             found.add(Severity::Error, name, Subject::Kernel, trouble.clone());
         }
-        for what in &told.cut_off {
+        for what in &report.cut_off {
             found.add(Severity::Info, name, Subject::Network, what.clone());
         }
     }
 }
 
 /// Adds the members' own findings and the cluster-wide ones.
-fn told(facts: &Facts, found: &mut Found) {
-    for (name, told) in facts.examined() {
-        found.0.extend(told.findings.iter().map(|f| Finding {
+fn reported(facts: &ClusterFacts, found: &mut FindingList) {
+    for (name, report) in facts.examined() {
+        found.0.extend(report.findings.iter().map(|f| Finding {
             member: name.to_owned(),
             ..f.clone()
         }));
@@ -376,31 +376,31 @@ fn told(facts: &Facts, found: &mut Found) {
         all.push((*severity, text.clone()));
     }
     for (subject, all) in by_subject {
-        for (severity, text) in some(all) {
+        for (severity, text) in truncated(all) {
             found.add(severity, "", subject, text);
         }
     }
 }
 
-fn disks(facts: &Facts, found: &mut Found) {
-    for (name, told) in facts.examined() {
-        if told.free_bytes < told.total_bytes / LEAST_FREE {
+fn disks(facts: &ClusterFacts, found: &mut FindingList) {
+    for (name, report) in facts.examined() {
+        if report.free_bytes < report.total_bytes / LEAST_FREE {
             let text = format!(
                 "the disk with its state has {} MiB left: a member whose disk is full stops serving",
-                told.free_bytes >> 20
+                report.free_bytes >> 20
             );
             found.add(Severity::Warning, name, Subject::Disk, text);
         }
     }
 }
 
-fn certificates(facts: &Facts, found: &mut Found) {
-    for (name, told) in facts.examined() {
-        let left = told.certificate_ends_ms.saturating_sub(told.unix_ms) / DAY_MS;
-        if told.certificate_ends_ms == 0 || left >= SOON_DAYS {
+fn certificates(facts: &ClusterFacts, found: &mut FindingList) {
+    for (name, report) in facts.examined() {
+        let left = report.certificate_ends_ms.saturating_sub(report.unix_ms) / DAY_MS;
+        if report.certificate_ends_ms == 0 || left >= SOON_DAYS {
             continue;
         }
-        let (severity, when) = match told.certificate_ends_ms <= told.unix_ms {
+        let (severity, when) = match report.certificate_ends_ms <= report.unix_ms {
             true => (Severity::Error, "has expired".to_owned()),
             false => (Severity::Warning, format!("expires in {left} days")),
         };
@@ -411,11 +411,11 @@ fn certificates(facts: &Facts, found: &mut Found) {
 }
 
 /// Reports differences between members.
-fn differences(facts: &Facts, found: &mut Found) {
+fn differences(facts: &ClusterFacts, found: &mut FindingList) {
     let lacks = [
-        (Abilities::IMPLICIT_IV, "ciphers with implicit IVs"),
-        (Abilities::TRANSPORT_MODE, "transport mode"),
-        (Abilities::TCP, "TCP encapsulation"),
+        (MemberCapabilities::IMPLICIT_IV, "ciphers with implicit IVs"),
+        (MemberCapabilities::TRANSPORT_MODE, "transport mode"),
+        (MemberCapabilities::TCP, "TCP encapsulation"),
     ];
     for (name, abilities) in &facts.abilities {
         for (ability, what) in lacks {

@@ -1,10 +1,10 @@
 //! Derives findings from a host snapshot. No I/O.
 
-use super::{Back, Host};
+use super::{Host, ReversePath};
 use crate::subject::Subject;
 use evergate_gateway::cover::Cover;
-use evergate_host::Link;
-use evergate_ike::config::Policy;
+use evergate_host::HostLink;
+use evergate_ike::policy::Policy;
 use evergate_model::selector::SelectorTemplate;
 use evergate_proto::admin::{Finding, Severity};
 use ipnet::IpNet;
@@ -17,7 +17,7 @@ pub(crate) fn judge(host: &Host, policy: &Policy, tun: &str) -> Vec<Finding> {
     for text in dead_links(host, policy) {
         add(Severity::Error, Subject::Link, text);
     }
-    for text in other_ways(host, tun) {
+    for text in misrouted(host, tun) {
         add(Severity::Error, Subject::Routing, text);
     }
     for text in filtered(host, policy, tun) {
@@ -55,7 +55,7 @@ fn dead_links(host: &Host, policy: &Policy) -> Vec<String> {
     let named = named.filter(|net| net.prefix_len() == net.max_prefix_len());
     let mut dead = BTreeSet::new();
     for address in of_gateways.chain(named).map(IpNet::addr) {
-        if let Some(link) = link_of(host, address).filter(|link| !link.carries) {
+        if let Some(link) = link_of(host, address).filter(|link| !link.has_carrier) {
             dead.insert(format!(
                 "{} has no link, so {address} is unreachable through it: check the cable and the switch port",
                 link.name
@@ -66,9 +66,9 @@ fn dead_links(host: &Host, policy: &Policy) -> Vec<String> {
 }
 
 /// Returns the link that has an address, or else the one with the longest prefix containing it.
-fn link_of(host: &Host, address: IpAddr) -> Option<&Link> {
-    let has = |link: &&Link| link.addresses.iter().any(|net| net.addr() == address);
-    let near = |link: &&Link| {
+fn link_of(host: &Host, address: IpAddr) -> Option<&HostLink> {
+    let has = |link: &&HostLink| link.addresses.iter().any(|net| net.addr() == address);
+    let near = |link: &&HostLink| {
         let around = link.addresses.iter().filter(|net| net.contains(&address));
         around.map(IpNet::prefix_len).max()
     };
@@ -78,8 +78,8 @@ fn link_of(host: &Host, address: IpAddr) -> Option<&Link> {
 }
 
 /// Reports protected networks that are not routed to the tunnel device.
-fn other_ways(host: &Host, tun: &str) -> Vec<String> {
-    let others = host.ways.iter().filter(|(_, by)| by != tun && by != "lo");
+fn misrouted(host: &Host, tun: &str) -> Vec<String> {
+    let others = host.routes.iter().filter(|(_, by)| by != tun && by != "lo");
     let others = others.filter(|_| !host.own_routes_first);
     let say = |(net, by): &(IpNet, String)| {
         format!(
@@ -93,12 +93,12 @@ fn other_ways(host: &Host, tun: &str) -> Vec<String> {
 fn filtered(host: &Host, policy: &Policy, tun: &str) -> Vec<String> {
     let cover = Cover::of(policy);
     let mut found: BTreeSet<String> = BTreeSet::new();
-    for Back {
+    for ReversePath {
         peer,
         local,
         is_here,
         by,
-    } in &host.backs
+    } in &host.reverse_paths
     {
         let Some(link) = link_of(host, *local).filter(|l| host.strict.contains(&l.name)) else {
             continue;
@@ -210,10 +210,10 @@ mod tests {
                         [connections.a]\nremote_addrs = ['peer.test']\n[connections.a.children.x]\nlocal_ts = ['10.10.2.0/24']\nremote_ts = ['10.10.0.0/16']\n\
                         [secrets.s]\nsecret = 'k'\n";
 
-    fn link(name: &str, address: &str) -> Link {
-        Link {
+    fn link(name: &str, address: &str) -> HostLink {
+        HostLink {
             name: name.to_owned(),
-            carries: true,
+            has_carrier: true,
             addresses: vec![address.parse().unwrap()],
         }
     }
@@ -229,13 +229,13 @@ mod tests {
             strict: vec!["out".into()],
             forwards: [Some(true), Some(false)],
             name_servers: vec![ip("10.10.2.53")],
-            backs: vec![Back {
+            reverse_paths: vec![ReversePath {
                 peer: ip("198.51.100.1"),
                 local: ip("192.0.2.2"),
                 is_here: true,
                 by: Some("out".into()),
             }],
-            ways: vec![("10.10.0.0/16".parse().unwrap(), "evergate0".into())],
+            routes: vec![("10.10.0.0/16".parse().unwrap(), "evergate0".into())],
             tracked: Some((1000, 65_536)),
             programs: vec![],
             own_routes_first: false,
@@ -263,13 +263,13 @@ mod tests {
     fn each_thing_that_is_wrong_with_a_host_is_said_by_itself() {
         assert_eq!(found(|_| {}), []);
         only(
-            |h| h.links[0].carries = false,
+            |h| h.links[0].has_carrier = false,
             "link",
             "192.0.2.2 is unreachable through it",
         );
         // This link would not get the address of a gateway that is currently served elsewhere.
-        let bridge = Link {
-            carries: false,
+        let bridge = HostLink {
+            has_carrier: false,
             ..link("br0", "192.0.0.1/16")
         };
         let elsewhere = |h: &mut Host| {
@@ -278,13 +278,13 @@ mod tests {
         };
         assert_eq!(found(elsewhere), []);
         only(
-            |h| h.ways[0].1 = "out".into(),
+            |h| h.routes[0].1 = "out".into(),
             "routing",
             "10.10.0.0/16 are routed via out",
         );
         // Giving the host's own routes precedence is deliberate.
         assert_eq!(
-            found(|h| (h.ways[0].1 = "out".into(), h.heed_priority(40_000)).1),
+            found(|h| (h.routes[0].1 = "out".into(), h.heed_priority(40_000)).1),
             []
         );
         only(
@@ -327,7 +327,7 @@ mod tests {
 
     #[test]
     fn peers_whose_packets_are_dropped_are_found_before_they_come() {
-        let by = |by: &'static str| move |h: &mut Host| h.backs[0].by = Some(by.into());
+        let by = |by: &'static str| move |h: &mut Host| h.reverse_paths[0].by = Some(by.into());
         only(
             by("evergate0"),
             "rp_filter",
@@ -338,13 +338,13 @@ mod tests {
         let alone = |h: &mut Host| h.links[0].addresses = vec!["192.0.2.2/32".parse().unwrap()];
         assert_eq!(found(|h| (by("other")(h), alone(h)).1), []);
         // This is detected even if the member is not running.
-        let within = |h: &mut Host| h.backs[0].peer = ip("10.10.7.7");
+        let within = |h: &mut Host| h.reverse_paths[0].peer = ip("10.10.7.7");
         only(within, "rp_filter", "is via evergate0");
         assert_eq!(found(|h| (within(h), h.heed_priority(40_000)).1), []);
         // A member that does not serve the gateway yet.
         let waits = |h: &mut Host| {
             h.links[0].addresses = vec!["192.0.2.11/24".parse().unwrap()];
-            h.backs[0].is_here = false;
+            h.reverse_paths[0].is_here = false;
         };
         assert_eq!(found(|h| (by("other")(h), waits(h)).1), []);
         only(

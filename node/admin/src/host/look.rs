@@ -1,9 +1,9 @@
 //! Takes the host snapshot. All I/O is here.
 
-use super::{Back, Host};
+use super::{Host, ReversePath};
 use evergate_gateway::cover::Cover;
-use evergate_host::{Link, Ways, host_links};
-use evergate_ike::config::Policy;
+use evergate_host::{HostLink, RouteLookup, host_links};
+use evergate_ike::policy::Policy;
 use evergate_model::selector::SelectorTemplate;
 use ipnet::IpNet;
 use std::{collections::BTreeSet, fs, net::IpAddr, os::unix::fs::PermissionsExt, str::FromStr};
@@ -28,7 +28,7 @@ pub(crate) fn look(
     let filter = |link: &str| setting(&format!("ipv4/conf/{link}/rp_filter")).unwrap_or(0);
     let for_all = filter("all");
     // No peer traffic arrives on lo, though it may have our addresses.
-    let is_strict = |link: &&Link| link.name != "lo" && for_all.max(filter(&link.name)) == 1;
+    let is_strict = |link: &&HostLink| link.name != "lo" && for_all.max(filter(&link.name)) == 1;
     let forwards = [
         setting(&format!("ipv4/conf/{tun}/forwarding")).or_else(|| setting("ipv4/ip_forward")),
         setting("ipv6/conf/all/forwarding"),
@@ -37,10 +37,10 @@ pub(crate) fn look(
         let path = format!("/proc/sys/net/netfilter/nf_conntrack_{what}");
         read::<u64>(&path)
     };
-    let mut ways = Ways::open().ok();
+    let mut ways = RouteLookup::open().ok();
     let mut backs = Vec::new();
     for &(local, peer) in peers.iter().take(SAMPLES) {
-        let has = |link: &&Link| link.addresses.iter().any(|net| net.addr() == local);
+        let has = |link: &&HostLink| link.addresses.iter().any(|net| net.addr() == local);
         let own = links.iter().find(has);
         let from = own.map(|_| local);
         let by = ways.as_mut().and_then(|ways| match own {
@@ -48,7 +48,7 @@ pub(crate) fn look(
             Some(link) if ways.may_take(&link.name, from, peer) => Some(link.name.clone()),
             _ => ways.device(from, peer),
         });
-        backs.push(Back {
+        backs.push(ReversePath {
             peer,
             local,
             is_here: own.is_some(),
@@ -65,7 +65,7 @@ pub(crate) fn look(
         Some((net, by))
     });
     Host {
-        ways: ways.collect(),
+        routes: ways.collect(),
         strict: links
             .iter()
             .filter(is_strict)
@@ -73,7 +73,7 @@ pub(crate) fn look(
             .collect(),
         forwards: forwards.map(|f| f.map(|f| f != 0)),
         name_servers: name_servers(),
-        backs,
+        reverse_paths: backs,
         tracked: tracking("count").zip(tracking("max")),
         programs: lacking_programs(policy),
         own_routes_first: false,

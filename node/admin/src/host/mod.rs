@@ -8,8 +8,8 @@ pub(crate) use judge::judge;
 pub(crate) use look::{look, peers};
 
 use evergate_gateway::cover::{cut_off, excepted};
-use evergate_host::{Link, host_networks, protection::MAIN_TABLE};
-use evergate_ike::config::Policy;
+use evergate_host::{HostLink, host_networks, protection::MAIN_TABLE};
+use evergate_ike::policy::Policy;
 use ipnet::IpNet;
 use std::{collections::BTreeSet, net::IpAddr};
 
@@ -17,7 +17,7 @@ use std::{collections::BTreeSet, net::IpAddr};
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Host {
     /// All links, including the tunnel device.
-    links: Vec<Link>,
+    links: Vec<HostLink>,
     /// Links with strict reverse path filtering (`rp_filter` is 1).
     strict: Vec<String>,
     /// Whether packets from tunnels are forwarded, for IPv4 and IPv6.
@@ -25,9 +25,9 @@ pub(crate) struct Host {
     /// The DNS servers in use.
     name_servers: Vec<IpAddr>,
     /// Reverse paths to a sample of peers.
-    backs: Vec<Back>,
+    reverse_paths: Vec<ReversePath>,
     /// Output devices for a sample of protected networks.
-    ways: Vec<(IpNet, String)>,
+    routes: Vec<(IpNet, String)>,
     /// Current and maximum number of conntrack entries.
     tracked: Option<(u64, u64)>,
     /// Programs that the policy names, and that cannot be run here.
@@ -61,7 +61,7 @@ pub(crate) fn reached_otherwise(
 
 /// The reverse path to a peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Back {
+pub(crate) struct ReversePath {
     /// The peer's address, or a representative one.
     peer: IpAddr,
     /// Our address, and whether this host has it now.

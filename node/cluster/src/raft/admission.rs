@@ -1,13 +1,13 @@
 //! Admission of joining members: those that lost their data, and those that present a token.
 
 use super::{
-    roster::{Known, Roster},
-    types::{Node, NodeId, Raft},
+    member_list::{KnownMembers, MemberList},
+    types::{NodeId, Raft, RaftNode},
 };
-use crate::replica::Shared;
+use crate::replica::ReplicaContext;
 use evergate_links::JoinToken;
 use evergate_model::UnixMillis;
-use evergate_state::{Command, Outcome, Refusal, Stage};
+use evergate_state::{Command, EnrolmentStage, Outcome, Refusal};
 use openraft::ChangeMembers;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -42,27 +42,27 @@ const WRONG_TOKENS_IN: Duration = Duration::from_secs(60);
 const MAX_NAMES: usize = 64;
 
 /// Commit timeout, after which the joiner retries.
-const COMMIT: Duration = Duration::from_secs(5);
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Decides who may join.
 #[derive(Clone)]
-pub(crate) struct Admission {
-    pub(crate) known: Known,
-    pub(crate) shared: Arc<Shared>,
+pub(crate) struct JoinAdmission {
+    pub(crate) known: KnownMembers,
+    pub(crate) shared: Arc<ReplicaContext>,
     /// Wrong tokens per name: start of the window, and count.
     wrong: Arc<Mutex<BTreeMap<String, (Instant, u32)>>>,
 }
 
 /// The response to a joiner.
-pub(crate) enum Answer {
+pub(crate) enum JoinDecision {
     /// The joiner will be added.
-    Admitted(Roster),
+    Admitted(MemberList),
     /// The joiner must ask the leader, which is one of these members.
-    Ask(Roster),
+    AskLeader(MemberList),
 }
 
-impl Admission {
-    pub(crate) fn new(known: Known, shared: Arc<Shared>) -> Self {
+impl JoinAdmission {
+    pub(crate) fn new(known: KnownMembers, shared: Arc<ReplicaContext>) -> Self {
         Self {
             known,
             shared,
@@ -79,38 +79,38 @@ impl Admission {
         name: &str,
         node: NodeId,
         token: &[u8],
-    ) -> Result<Answer, EnrolmentError> {
+    ) -> Result<JoinDecision, EnrolmentError> {
         let starting =
             || EnrolmentError::Unavailable("this member is still starting or joining".into());
         let raft = self.known.raft().ok_or_else(starting)?;
         let membership = self.known.membership().ok_or_else(starting)?;
-        let roster = self.known.latest();
+        let member_list = self.known.latest();
         if let Some(dismissed) = self.shared.read(|s| s.dismissed(node).map(str::to_owned)) {
             return Err(EnrolmentError::Denied(format!(
                 "{dismissed:?} was removed from the cluster"
             )));
         }
-        let former: BTreeMap<NodeId, Node> = membership
+        let former: BTreeMap<NodeId, RaftNode> = membership
             .nodes()
             .filter(|(_, n)| n.name == name)
             .map(|(id, n)| (*id, n.clone()))
             .collect();
         if let Some(own) = former.values().next() {
             if !raft.is_leader() {
-                return Ok(Answer::Ask(roster));
+                return Ok(JoinDecision::AskLeader(member_list));
             }
             if !former.contains_key(&node) {
                 let voters: BTreeSet<NodeId> = membership.voter_ids().collect();
                 let learners = former.keys().filter(|id| !voters.contains(id));
-                take_in_again(&raft, node, own.clone(), learners.copied().collect()).await?;
+                readmit(&raft, node, own.clone(), learners.copied().collect()).await?;
             }
-            return Ok(Answer::Admitted(roster));
+            return Ok(JoinDecision::Admitted(member_list));
         }
         let Some(token) = JoinToken::from_slice(token) else {
             let why = format!("{name:?} is not a member: it needs a token to join");
             return Err(self.refuse(name, &why));
         };
-        self.admit(&raft, name, node, &token, roster).await
+        self.admit(&raft, name, node, &token, member_list).await
     }
 
     async fn admit(
@@ -119,11 +119,11 @@ impl Admission {
         name: &str,
         node: NodeId,
         token: &JoinToken,
-        roster: Roster,
-    ) -> Result<Answer, EnrolmentError> {
+        member_list: MemberList,
+    ) -> Result<JoinDecision, EnrolmentError> {
         self.check_rate(name)?;
         let digest = token.digest();
-        let admitted = Stage::Admitted { node };
+        let admitted = EnrolmentStage::Admitted { node };
         let (known, checked) = self.shared.read(|state| {
             let known = state.enrolment(name).is_some_and(|e| e.stage == admitted);
             (known, state.check_token(name, &digest, state.clock()))
@@ -132,7 +132,7 @@ impl Admission {
             // Reveal the member list only for a valid token. Only the leader may declare a token
             // invalid.
             if known || checked.is_ok() {
-                return Ok(Answer::Ask(roster));
+                return Ok(JoinDecision::AskLeader(member_list));
             }
             return Err(EnrolmentError::Unavailable(
                 "this member is not the leader and does not know this token".into(),
@@ -171,13 +171,14 @@ impl Admission {
                     node,
                     "{name:?} joins the cluster with its token, which is used up"
                 );
-                Ok(Answer::Admitted(roster))
+                Ok(JoinDecision::Admitted(member_list))
             }
         }
     }
 
     async fn commit(&self, command: Command) -> Result<Outcome, EnrolmentError> {
-        let proposed = tokio::time::timeout(COMMIT, self.shared.propose(vec![command])).await;
+        let proposed =
+            tokio::time::timeout(COMMIT_TIMEOUT, self.shared.propose(vec![command])).await;
         let outcomes = proposed
             .map_err(|_| EnrolmentError::Unavailable("no quorum".into()))?
             .map_err(|e| EnrolmentError::Unavailable(e.to_string()))?;
@@ -225,10 +226,10 @@ impl Admission {
 
 /// Adds a member that lost its data as a new learner node, replacing any learner of that name. If
 /// the old node was a voter, the reconciler promotes the new one.
-async fn take_in_again(
+async fn readmit(
     raft: &Raft,
     id: NodeId,
-    node: Node,
+    node: RaftNode,
     learners: BTreeSet<NodeId>,
 ) -> Result<(), EnrolmentError> {
     info!(

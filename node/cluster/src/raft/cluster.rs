@@ -1,15 +1,17 @@
 //! A member's view of the cluster: leader, membership, and changes to both.
 
 use super::{
-    Timing,
+    ElectionTiming,
     log::LogStore,
     reseal,
-    transport::{ForwardHandler, LeaseHandler, Peers, RelayHandler, Services, StepDownHandler},
-    types::{Node, NodeId, Raft},
+    transport::{
+        ForwardHandler, LeaseHandler, MemberClients, RelayHandler, Services, StepDownHandler,
+    },
+    types::{NodeId, Raft, RaftNode},
 };
-use crate::replica::Shared;
+use crate::replica::ReplicaContext;
 use bytes::Bytes;
-use evergate_links::{Credentials, TlsError};
+use evergate_links::{TlsCredentials, TlsError};
 use evergate_proto::forward::{CallReply, CallRequest};
 use evergate_state::KeyId;
 use evergate_store::Generation;
@@ -59,8 +61,8 @@ pub struct MemberStatus {
 }
 
 impl MemberStatus {
-    pub(super) fn node(&self) -> Node {
-        Node {
+    pub(super) fn node(&self) -> RaftNode {
+        RaftNode {
             name: self.name.clone(),
             address: self.address.clone(),
         }
@@ -89,16 +91,16 @@ pub enum ClusterError {
 
 /// A cloneable handle to the cluster.
 #[derive(Clone)]
-pub struct Cluster(pub(super) Arc<Inner>);
+pub struct Cluster(pub(super) Arc<ClusterInner>);
 
-pub(super) struct Inner {
+pub(super) struct ClusterInner {
     pub(super) raft: Raft,
     pub(super) id: NodeId,
     pub(super) name: String,
     pub(super) leader: watch::Receiver<Option<Leader>>,
-    pub(super) peers: Option<Peers>,
+    pub(super) peers: Option<MemberClients>,
     pub(super) services: Services,
-    pub(super) timing: Timing,
+    pub(super) timing: ElectionTiming,
     pub(super) generation: Generation,
     pub(super) log: LogStore,
     /// Raft's runtime.
@@ -122,7 +124,7 @@ impl Cluster {
     }
 
     /// Election timing.
-    pub fn timing(&self) -> Timing {
+    pub fn timing(&self) -> ElectionTiming {
         self.0.timing
     }
 
@@ -179,7 +181,7 @@ impl Cluster {
     }
 
     /// The cluster keys needed to open everything on this member's disk.
-    pub(crate) fn keys_needed(&self, shared: &Shared) -> Vec<KeyId> {
+    pub(crate) fn keys_needed(&self, shared: &ReplicaContext) -> Vec<KeyId> {
         reseal::needed(&self.0.raft, shared)
     }
 
@@ -188,7 +190,7 @@ impl Cluster {
     ///
     /// # Errors
     /// If they are unusable or belong to another member. The old ones then stay in use.
-    pub fn renew_credentials(&self, credentials: &Credentials) -> Result<(), TlsError> {
+    pub fn renew_credentials(&self, credentials: &TlsCredentials) -> Result<(), TlsError> {
         match &self.0.peers {
             Some(peers) => peers.renew(credentials),
             None => Ok(()),
@@ -270,7 +272,7 @@ impl Cluster {
     }
 
     /// Adds a learner. Returns once committed.
-    pub(super) async fn add_learner(&self, id: NodeId, node: Node) -> Result<(), ClusterError> {
+    pub(super) async fn add_learner(&self, id: NodeId, node: RaftNode) -> Result<(), ClusterError> {
         let raft = self.0.raft.clone();
         let added = raft.add_learner(id, node, false).await;
         added.map(drop).map_err(failed)
@@ -279,7 +281,7 @@ impl Cluster {
     /// Changes the membership. Returns once committed.
     pub(super) async fn change(
         &self,
-        change: ChangeMembers<NodeId, Node>,
+        change: ChangeMembers<NodeId, RaftNode>,
     ) -> Result<(), ClusterError> {
         let raft = self.0.raft.clone();
         let changed = raft.change_membership(change, false).await;
@@ -365,7 +367,7 @@ impl Cluster {
             return handler(self.0.name.clone(), request).await.map_err(failed);
         }
         let peers = self.0.peers.as_ref().ok_or_else(|| failed("no peers"))?;
-        let mut peer = peers.peer(&Node {
+        let mut peer = peers.member(&RaftNode {
             name: leader.name.clone(),
             address: leader.address.clone(),
         });
@@ -390,7 +392,7 @@ impl Cluster {
     ) -> Result<CallReply, ClusterError> {
         let all = self.members().into_iter();
         let node = all
-            .map(|m| Node {
+            .map(|m| RaftNode {
                 name: m.name,
                 address: m.address,
             })
@@ -427,7 +429,7 @@ impl Cluster {
         let member = member.filter(|m| m.id != self.0.id);
         let member = member.ok_or_else(|| failed("there is no such other member"))?;
         let peers = self.0.peers.as_ref().ok_or_else(|| failed("no peers"))?;
-        let mut peer = peers.relay(&Node {
+        let mut peer = peers.relay(&RaftNode {
             name: member.name,
             address: member.address,
         });

@@ -1,17 +1,17 @@
 //! Configuration of a replica.
 
-use super::{Node, Timing};
-use crate::Config;
-use evergate_links::{Credentials, JoinToken, Links, TlsError};
+use super::{ElectionTiming, RaftNode};
+use crate::ReplicaConfig;
+use evergate_links::{JoinToken, Links, TlsCredentials, TlsError};
 use evergate_state::SnapshotError;
-use evergate_store::{Storage, StoreError, seal::SealError};
+use evergate_store::{Storage, StoreError, seal::BlobSealError};
 use std::{io, sync::Arc, time::Duration};
 
 /// Raft configuration of a member.
 #[derive(Debug)]
 pub struct RaftConfig {
     /// Basic replica settings. The key must be the same on all members.
-    pub replica: Config,
+    pub replica: ReplicaConfig,
     /// Storage for the log and snapshots.
     pub storage: Storage,
     /// This member's name. It must be among the members, and in the certificate.
@@ -21,18 +21,18 @@ pub struct RaftConfig {
     /// The initial members, with the same order and addresses on each of them. A member with an
     /// empty log first queries all others: if none belongs to a cluster yet they form one,
     /// otherwise it joins theirs. After that, Raft tracks the membership.
-    pub members: Vec<Node>,
+    pub members: Vec<RaftNode>,
     /// Settings for joining an existing cluster with an empty log.
-    pub entrance: Option<Entrance>,
+    pub join: Option<JoinConfig>,
     /// Credentials for authenticating members; `None` on a standalone member.
-    pub credentials: Option<Credentials>,
+    pub credentials: Option<TlsCredentials>,
     /// Heartbeat and election timing.
-    pub timing: Timing,
+    pub timing: ElectionTiming,
 }
 
 /// Settings for joining an existing cluster.
 #[derive(Debug)]
-pub struct Entrance {
+pub struct JoinConfig {
     /// Members to ask, `host:port`.
     pub addresses: Vec<String>,
     /// The join token. Only an existing member that lost its data may join without one.
@@ -56,14 +56,14 @@ pub enum JoinError {
     Store(#[from] StoreError),
     /// A sealing key cannot be created.
     #[error("sealing: {0}")]
-    Seal(#[from] SealError),
+    Seal(#[from] BlobSealError),
     /// The snapshot cannot be opened.
     #[error("snapshot {number}: {source}")]
     Snapshot {
         /// Number of entries it covers.
         number: u64,
         /// The sealing error.
-        source: SealError,
+        source: BlobSealError,
     },
     /// The snapshot was unsealed but cannot be decoded.
     #[error("snapshot {number}: {source}")]
@@ -108,20 +108,20 @@ pub enum JoinError {
 
 impl RaftConfig {
     /// Configuration for a standalone member.
-    pub fn single(replica: Config, storage: Storage, name: &str) -> Self {
+    pub fn single(replica: ReplicaConfig, storage: Storage, name: &str) -> Self {
         Self {
             replica,
             storage,
             name: name.to_owned(),
             links: None,
-            members: vec![Node {
+            members: vec![RaftNode {
                 name: name.to_owned(),
                 address: String::new(),
             }],
-            entrance: None,
+            join: None,
             credentials: None,
             // Timing is irrelevant here: there are no followers, and it elects itself at once.
-            timing: Timing {
+            timing: ElectionTiming {
                 heartbeat: Duration::from_millis(100),
                 election_min: Duration::from_millis(300),
                 election_max: Duration::from_millis(600),
@@ -130,18 +130,18 @@ impl RaftConfig {
     }
 
     /// Whether this member bootstraps a cluster by itself, which others may join later.
-    pub(super) fn founds_alone(&self) -> bool {
-        self.credentials.is_some() && self.members.len() == 1 && self.entrance.is_none()
+    pub(super) fn bootstraps_alone(&self) -> bool {
+        self.credentials.is_some() && self.members.len() == 1 && self.join.is_none()
     }
 
     pub(super) fn check(&self) -> Result<(), JoinError> {
         let wrong = |what: String| Err(JoinError::Config(what));
         let own = self.members.iter().filter(|n| n.name == self.name).count();
-        if let Some(entrance) = &self.entrance {
+        if let Some(join_config) = &self.join {
             if self.links.is_none() || self.credentials.is_none() {
                 return wrong("joining a cluster needs links and credentials".into());
             }
-            if entrance.addresses.is_empty() {
+            if join_config.addresses.is_empty() {
                 return wrong("joining a cluster needs the address of a member".into());
             }
         } else if own != 1 {

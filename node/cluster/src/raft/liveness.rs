@@ -2,13 +2,13 @@
 
 use super::{
     Cluster,
-    forming::key_check,
-    roster::{Known, Roster},
-    succession::Succession,
-    transport::{Peers, decode},
-    types::{Node, NodeId, Raft},
+    bootstrap::key_check,
+    generation_guard::GenerationGuard,
+    member_list::{KnownMembers, MemberList},
+    transport::{MemberClients, decode},
+    types::{NodeId, Raft, RaftNode},
 };
-use crate::replica::Shared;
+use crate::replica::ReplicaContext;
 use bytes::Bytes;
 use evergate_proto::cluster::HelloRequest;
 use evergate_store::KeyRing;
@@ -38,52 +38,55 @@ pub(super) fn spawn(
     tasks: &mut JoinSet<()>,
     cluster: &Cluster,
     ring: KeyRing,
-    known: Known,
-    shared: Arc<Shared>,
-    succession: Succession,
+    known: KnownMembers,
+    shared: Arc<ReplicaContext>,
+    generation_guard: GenerationGuard,
 ) {
     // A member that is alone has nobody to talk to.
     let Some(peers) = cluster.0.peers.clone() else {
         return;
     };
     let raft = &cluster.0.raft;
-    let keeper = Keeper {
+    let keeper = LinkWarmer {
         raft: raft.clone(),
         own: cluster.id(),
         peers,
         ring,
         known,
         shared,
-        succession,
+        generation_guard,
     };
     tasks.spawn(keeper.run());
-    tasks.spawn(be_quiet(raft.clone(), cluster.clone()));
+    tasks.spawn(pause_heartbeats_without_quorum(
+        raft.clone(),
+        cluster.clone(),
+    ));
 }
 
 /// Keeps connections to all other members open, so that elections need no handshakes, and learns
 /// the member list from them.
-struct Keeper {
+struct LinkWarmer {
     raft: Raft,
     own: NodeId,
-    peers: Peers,
+    peers: MemberClients,
     ring: KeyRing,
-    known: Known,
-    shared: Arc<Shared>,
-    succession: Succession,
+    known: KnownMembers,
+    shared: Arc<ReplicaContext>,
+    generation_guard: GenerationGuard,
 }
 
-impl Keeper {
+impl LinkWarmer {
     async fn run(self) {
         let mut again = time::interval(WARM);
         again.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             again.tick().await;
             let own = self.own;
-            let (others, alone): (Vec<Node>, bool) = {
+            let (others, alone): (Vec<RaftNode>, bool) = {
                 let metrics = self.raft.server_metrics();
                 let metrics = metrics.borrow_watched();
                 let nodes = metrics.membership_config.nodes();
-                let others: Vec<Node> = nodes
+                let others: Vec<RaftNode> = nodes
                     .filter(|(id, _)| **id != own)
                     .map(|(_, node)| node.clone())
                     .collect();
@@ -100,14 +103,14 @@ impl Keeper {
                 key_check: key_check(&self.ring),
                 members: Bytes::new(),
                 node: own,
-                generation: self.succession.own.told(),
+                generation: self.generation_guard.own.to_proto(),
             };
             let calls = others.iter().map(|node| self.peers.warm(node, &request));
             for answer in futures::future::join_all(calls).await {
                 match answer {
                     Ok(reply) => {
-                        if let Ok(roster) = decode::<Roster>(&reply.members) {
-                            self.known.tell(roster);
+                        if let Ok(member_list) = decode::<MemberList>(&reply.members) {
+                            self.known.update(member_list);
                         }
                     }
                     Err(status) if status.is_removal() => {
@@ -115,7 +118,7 @@ impl Keeper {
                     }
                     Err(status) => {
                         if let Some(later) = status.later_generation() {
-                            return self.succession.end(later).await;
+                            return self.generation_guard.end(later).await;
                         }
                     }
                 }
@@ -135,7 +138,7 @@ impl Keeper {
 
 /// Pauses heartbeats when no quorum responds, until followers time out or a response arrives.
 /// Otherwise a leader that can send but not receive would prevent the election of a working one.
-async fn be_quiet(raft: Raft, cluster: Cluster) {
+async fn pause_heartbeats_without_quorum(raft: Raft, cluster: Cluster) {
     let pace = cluster.timing();
     let mut beat = time::interval(pace.heartbeat);
     beat.set_missed_tick_behavior(MissedTickBehavior::Delay);

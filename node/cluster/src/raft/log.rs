@@ -5,11 +5,11 @@
 
 use super::{
     meta::{log_id, log_id_parts, vote, vote_parts},
-    types::{Entry, LogId, Membership, NodeId, TypeConfig, Vote},
-    writer::{Append, Done, Op, Writer},
+    types::{LogEntry, LogId, Membership, NodeId, TypeConfig, Vote},
+    writer::{Append, Done, Op, RaftLogWriter},
 };
-use crate::replica::Failed;
-use evergate_store::{Generation, Meta, Snapshots, Storage, StoreError, seal::Place};
+use crate::replica::FailureSignal;
+use evergate_store::{Generation, Meta, SnapshotStore, Storage, StoreError, seal::BlobPosition};
 use openraft::{
     EntryPayload, LogState, OptionalSend, RaftLogReader, StoredMembership,
     entry::RaftEntry,
@@ -35,45 +35,45 @@ const RESIDENT: usize = 1 << 20;
 /// Raft's log storage. Clones share the same log.
 #[derive(Clone)]
 pub struct LogStore {
-    shared: Arc<Shared>,
+    shared: Arc<SharedLogCache>,
     writer: mpsc::Sender<Op>,
 }
 
 /// Handle to stop and join the writer thread.
-pub struct LogEnd {
+pub struct LogCloser {
     writer: mpsc::Sender<Op>,
     thread: thread::JoinHandle<()>,
 }
 
 #[derive(Default)]
-struct Shared(Mutex<InMemory>);
+struct SharedLogCache(Mutex<LogCache>);
 
 /// An entry of the log.
-enum Slot {
-    Here(Box<Entry>),
+enum LogSlot {
+    Cached(Box<LogEntry>),
     /// Evicted from memory; only the log ID and size remain.
-    Away(LogId, usize),
+    Evicted(LogId, usize),
 }
 
-impl Slot {
+impl LogSlot {
     fn log_id(&self) -> LogId {
         match self {
-            Self::Here(entry) => entry.log_id(),
-            Self::Away(id, _) => *id,
+            Self::Cached(entry) => entry.log_id(),
+            Self::Evicted(id, _) => *id,
         }
     }
 
     fn size(&self) -> usize {
         match self {
-            Self::Here(entry) => size(entry),
-            Self::Away(_, size) => *size,
+            Self::Cached(entry) => size(entry),
+            Self::Evicted(_, size) => *size,
         }
     }
 }
 
 #[derive(Default)]
-struct InMemory {
-    entries: BTreeMap<u64, Slot>,
+struct LogCache {
+    entries: BTreeMap<u64, LogSlot>,
     /// Bytes of proposals in memory.
     resident: usize,
     /// All proposals before this index are evicted.
@@ -86,7 +86,7 @@ struct InMemory {
 
 /// This member's stored identity.
 #[derive(Clone, Copy, Debug)]
-pub struct Identity {
+pub struct StoredIdentity {
     /// The node ID; `None` until assigned.
     pub node: Option<NodeId>,
     /// Number of times the log was opened, including this one.
@@ -106,36 +106,36 @@ pub struct OpenedLog {
     /// The log.
     pub log: LogStore,
     /// The stored identity.
-    pub identity: Identity,
+    pub identity: StoredIdentity,
     /// Closes the log.
-    pub end: LogEnd,
+    pub end: LogCloser,
     /// The snapshot store.
-    pub snapshots: Arc<dyn Snapshots>,
+    pub snapshots: Arc<dyn SnapshotStore>,
 }
 
-impl InMemory {
-    fn insert(&mut self, entry: Entry) {
+impl LogCache {
+    fn insert(&mut self, entry: LogEntry) {
         if matches!(entry.payload, EntryPayload::Normal(_)) {
             self.resident += size(&entry);
         }
         self.last = Some(entry.log_id());
         self.entries
-            .insert(entry.index(), Slot::Here(Box::new(entry)));
+            .insert(entry.index(), LogSlot::Cached(Box::new(entry)));
     }
 
     /// Evicts the oldest proposals. Later reads go through the writer, which already has their
     /// writes queued.
-    fn shed(&mut self) {
+    fn evict(&mut self) {
         while self.resident > RESIDENT
             && let Some((&index, slot)) = self.entries.range_mut(self.resident_from..).next()
         {
             self.resident_from = index + 1;
-            if let Slot::Here(entry) = slot
+            if let LogSlot::Cached(entry) = slot
                 && matches!(entry.payload, EntryPayload::Normal(_))
             {
                 let size = size(entry);
                 self.resident -= size;
-                *slot = Slot::Away(entry.log_id(), size);
+                *slot = LogSlot::Evicted(entry.log_id(), size);
             }
         }
     }
@@ -143,47 +143,49 @@ impl InMemory {
     /// The latest membership in the log, if it has one.
     fn membership(&self) -> Option<Membership> {
         self.entries.values().rev().find_map(|slot| match slot {
-            Slot::Here(entry) => match &entry.payload {
+            LogSlot::Cached(entry) => match &entry.payload {
                 EntryPayload::Membership(m) => {
                     Some(StoredMembership::new(Some(entry.log_id()), m.clone()))
                 }
                 _ => None,
             },
-            Slot::Away(..) => None,
+            LogSlot::Evicted(..) => None,
         })
     }
 
     /// Accounts for entries removed from the log.
-    fn gone(&mut self, gone: BTreeMap<u64, Slot>) {
-        let proposal = |slot: &Slot| match slot {
-            Slot::Here(entry) if matches!(entry.payload, EntryPayload::Normal(_)) => size(entry),
+    fn gone(&mut self, gone: BTreeMap<u64, LogSlot>) {
+        let proposal = |slot: &LogSlot| match slot {
+            LogSlot::Cached(entry) if matches!(entry.payload, EntryPayload::Normal(_)) => {
+                size(entry)
+            }
             _ => 0,
         };
         self.resident -= gone.values().map(proposal).sum::<usize>();
     }
 
     /// Returns the evicted prefix of the range, and the cached entries after it.
-    fn read(&self, range: impl RangeBounds<u64>) -> (Option<Range<u64>>, Vec<Entry>) {
-        let mut away: Option<Range<u64>> = None;
-        let mut here = Vec::new();
+    fn read(&self, range: impl RangeBounds<u64>) -> (Option<Range<u64>>, Vec<LogEntry>) {
+        let mut evicted: Option<Range<u64>> = None;
+        let mut cached = Vec::new();
         let mut entries = self.entries.range(range).peekable();
         let start = entries.peek().map_or(0, |(index, _)| **index);
         for (&index, slot) in entries {
             match slot {
                 // The few cached entries between evicted ones are reread from the store.
-                Slot::Away(..) => {
-                    here.clear();
-                    away = Some(start..index + 1);
+                LogSlot::Evicted(..) => {
+                    cached.clear();
+                    evicted = Some(start..index + 1);
                 }
-                Slot::Here(entry) => here.push((**entry).clone()),
+                LogSlot::Cached(entry) => cached.push((**entry).clone()),
             }
         }
-        (away, here)
+        (evicted, cached)
     }
 }
 
-impl Shared {
-    fn lock(&self) -> MutexGuard<'_, InMemory> {
+impl SharedLogCache {
+    fn lock(&self) -> MutexGuard<'_, LogCache> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -192,7 +194,7 @@ impl LogStore {
     /// The term of the last entry before the first one of this term, if it is still there.
     pub(crate) fn term_before(&self, term: u64) -> Option<u64> {
         let log = self.shared.lock();
-        let terms = log.entries.values().rev().map(Slot::log_id);
+        let terms = log.entries.values().rev().map(LogSlot::log_id);
         terms
             .chain(log.purged)
             .map(|id| log_id_parts(&id).0)
@@ -207,7 +209,7 @@ impl LogStore {
     /// Prevents a restarted leader from resuming its term. Others may hold entries that never
     /// became durable here, and it would reuse their indices. Resetting its vote to uncommitted
     /// forces an election in a later term. Not for standalone members.
-    pub fn lead_no_more(&self, own: NodeId) {
+    pub fn forget_leadership(&self, own: NodeId) {
         let mut log = self.shared.lock();
         if let Some((term, voted, _)) = log.vote.map(|v| vote_parts(&v))
             && voted == own
@@ -220,13 +222,13 @@ impl LogStore {
     ///
     /// # Errors
     /// If it is in use, cannot be used, is damaged, or is shorter than it was.
-    pub(crate) fn open(storage: &Storage, failed: Failed) -> Result<OpenedLog, StoreError> {
+    pub(crate) fn open(storage: &Storage, failed: FailureSignal) -> Result<OpenedLog, StoreError> {
         let mut opened = storage.open()?;
         let mut meta = opened.store.meta();
         meta.starts += 1;
         opened.store.set_meta(meta)?;
         let memory = load(storage, meta, opened.entries)?;
-        let identity = Identity {
+        let identity = StoredIdentity {
             node: Some(meta.node).filter(|n| *n != 0),
             starts: meta.starts,
             pristine: memory.last.is_none() && memory.vote.is_none(),
@@ -235,7 +237,7 @@ impl LogStore {
             superseded: meta.superseded,
         };
         let (writer, ops) = mpsc::channel();
-        let work = Writer {
+        let work = RaftLogWriter {
             store: opened.store,
             failed,
             broken: None,
@@ -249,13 +251,13 @@ impl LogStore {
                 source,
             })?;
         let log = Self {
-            shared: Arc::new(Shared(Mutex::new(memory))),
+            shared: Arc::new(SharedLogCache(Mutex::new(memory))),
             writer: writer.clone(),
         };
         Ok(OpenedLog {
             log,
             identity,
-            end: LogEnd { writer, thread },
+            end: LogCloser { writer, thread },
             snapshots: opened.snapshots,
         })
     }
@@ -267,13 +269,13 @@ impl LogStore {
     }
 
     /// Persists the node ID.
-    pub async fn name(&self, node: NodeId) -> io::Result<()> {
-        self.ask(|done| Op::Name(node, done)).await
+    pub async fn set_node_id(&self, node: NodeId) -> io::Result<()> {
+        self.ask(|done| Op::SetNodeId(node, done)).await
     }
 
     /// Persists the cluster generation.
-    pub(crate) async fn belong(&self, to: Generation) -> io::Result<()> {
-        self.ask(|done| Op::Belong(to, done)).await
+    pub(crate) async fn set_generation(&self, to: Generation) -> io::Result<()> {
+        self.ask(|done| Op::SetGeneration(to, done)).await
     }
 
     /// Marks this log as superseded by a later generation.
@@ -282,17 +284,19 @@ impl LogStore {
     }
 
     /// Reads entries, from the store if necessary.
-    async fn read(&self, range: impl RangeBounds<u64>) -> io::Result<Vec<Entry>> {
-        let (away, here) = self.shared.lock().read(range);
-        let Some(away) = away else { return Ok(here) };
+    async fn read(&self, range: impl RangeBounds<u64>) -> io::Result<Vec<LogEntry>> {
+        let (evicted, cached) = self.shared.lock().read(range);
+        let Some(evicted) = evicted else {
+            return Ok(cached);
+        };
         let (done, answer) = oneshot::channel();
-        let op = Op::Read(away.clone(), done);
+        let op = Op::Read(evicted.clone(), done);
         self.writer.send(op).map_err(|_| ended())?;
         let stored = answer.await.map_err(|_| ended())??;
         // Skip entries purged in the meantime.
         let purged = self.shared.lock().purged;
-        let start = away.start.max(next(purged.as_ref()));
-        let mut expected = start..away.end;
+        let start = evicted.start.max(next(purged.as_ref()));
+        let mut expected = start..evicted.end;
         let mut entries = Vec::new();
         for (index, bytes) in stored.into_iter().filter(|(index, _)| *index >= start) {
             let entry = decode(index, &bytes).filter(|_| expected.next() == Some(index));
@@ -301,7 +305,7 @@ impl LogStore {
         if let Some(missing) = expected.next() {
             return Err(damaged(missing));
         }
-        entries.extend(here);
+        entries.extend(cached);
         Ok(entries)
     }
 
@@ -312,7 +316,7 @@ impl LogStore {
     }
 }
 
-impl LogEnd {
+impl LogCloser {
     /// Closes the log. Anything not yet written is discarded.
     pub fn close(self) {
         // Fails only if the thread is gone already.
@@ -330,16 +334,16 @@ fn damaged(index: u64) -> io::Error {
 }
 
 /// Decodes a stored entry and checks its index.
-pub(super) fn decode(index: u64, bytes: &[u8]) -> Option<Entry> {
-    let entry: Entry = postcard::from_bytes(bytes).ok()?;
+pub(super) fn decode(index: u64, bytes: &[u8]) -> Option<LogEntry> {
+    let entry: LogEntry = postcard::from_bytes(bytes).ok()?;
     (entry.index() == index).then_some(entry)
 }
 
 /// The sealed proposals in a stored log entry, and the place that they are sealed for. `None` for
 /// Raft's own entries, and for bytes that are not the entry with this index.
-pub fn sealed_proposals(index: u64, stored: &[u8]) -> Option<(Place, Vec<u8>)> {
+pub fn sealed_proposals(index: u64, stored: &[u8]) -> Option<(BlobPosition, Vec<u8>)> {
     match decode(index, stored)?.payload {
-        EntryPayload::Normal(batch) => Some((batch.place(), batch.sealed.into())),
+        EntryPayload::Normal(batch) => Some((batch.position(), batch.sealed.into())),
         EntryPayload::Blank | EntryPayload::Membership(_) => None,
     }
 }
@@ -353,37 +357,37 @@ fn load(
     storage: &Storage,
     meta: Meta,
     stored: Vec<(u64, Vec<u8>)>,
-) -> Result<InMemory, StoreError> {
+) -> Result<LogCache, StoreError> {
     let damaged = |what: String| StoreError::Damaged {
         path: PathBuf::from(storage.to_string()),
         what,
     };
     let purged = meta.purged.map(log_id);
-    let mut memory = InMemory {
+    let mut memory = LogCache {
         vote: meta.vote.map(vote),
         committed: meta.committed.map(log_id),
         last: purged,
         purged,
-        ..InMemory::default()
+        ..LogCache::default()
     };
     for (index, bytes) in stored {
-        let entry: Entry = postcard::from_bytes(&bytes)
+        let entry: LogEntry = postcard::from_bytes(&bytes)
             .map_err(|_| damaged(format!("entry {index} cannot be decoded")))?;
         if entry.index() != index {
             return Err(damaged(format!("entry {index} has the wrong index")));
         }
         memory.insert(entry);
-        memory.shed();
+        memory.evict();
     }
     Ok(memory)
 }
 
-fn encode(entry: &Entry) -> io::Result<Vec<u8>> {
+fn encode(entry: &LogEntry) -> io::Result<Vec<u8>> {
     postcard::to_stdvec(entry).map_err(io::Error::other)
 }
 
 /// Approximate wire size of an entry.
-fn size(entry: &Entry) -> usize {
+fn size(entry: &LogEntry) -> usize {
     64 + match &entry.payload {
         EntryPayload::Normal(batch) => batch.sealed.len(),
         EntryPayload::Blank => 0,
@@ -395,7 +399,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
     async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: RB,
-    ) -> Result<Vec<Entry>, io::Error> {
+    ) -> Result<Vec<LogEntry>, io::Error> {
         let (start, end) = (range.start_bound().cloned(), range.end_bound().cloned());
         if let (Bound::Included(a), Bound::Excluded(b)) = (start, end)
             && a >= b
@@ -409,7 +413,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
         &mut self,
         start: u64,
         end: u64,
-    ) -> Result<Vec<Entry>, io::Error> {
+    ) -> Result<Vec<LogEntry>, io::Error> {
         let mut bytes = 0;
         let end = {
             let memory = self.shared.lock();
@@ -467,7 +471,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         callback: IOFlushed<TypeConfig>,
     ) -> Result<(), io::Error>
     where
-        I: IntoIterator<Item = Entry> + OptionalSend,
+        I: IntoIterator<Item = LogEntry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
         let mut encoded = Vec::new();
@@ -493,7 +497,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         });
         // Queue the write before evicting, so that no read overtakes it.
         self.writer.send(op).map_err(|_| ended())?;
-        memory.shed();
+        memory.evict();
         Ok(())
     }
 

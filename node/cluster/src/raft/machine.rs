@@ -3,15 +3,17 @@
 
 use super::{
     JoinError,
-    types::{Batch, Incarnation, LogId, Membership, NodeId, Snapshot, SnapshotMeta, TypeConfig},
-    window::Window,
+    types::{
+        Incarnation, LogId, Membership, NodeId, ProposalBatch, Snapshot, SnapshotMeta, TypeConfig,
+    },
+    window::ProposalWindow,
 };
-use crate::{entry, replica::Shared};
+use crate::{entry, replica::ReplicaContext};
 use bytes::Bytes;
-use evergate_state::{Entry, KeyId, Level, SnapshotError, State};
+use evergate_state::{Entry, FormatVersion, KeyId, SnapshotError, State};
 use evergate_store::{
     self as store, StoreError,
-    seal::{Kind, Sealer},
+    seal::{BlobKind, Sealer},
 };
 use futures::{Stream, TryStreamExt};
 use openraft::{
@@ -36,27 +38,27 @@ const FORMAT: u8 = 1;
 /// The last applied batch of a member. Batches are applied exactly once, in order of their numbers:
 /// one that is out of sequence is ignored, and its proposer resends it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct Progress {
+struct ProposerProgress {
     incarnation: Incarnation,
     last: u64,
 }
 
 /// Snapshot metadata stored with the state.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-struct Head {
+struct SnapshotHeader {
     applied: Option<LogId>,
     membership: Membership,
-    proposers: BTreeMap<NodeId, Progress>,
+    proposers: BTreeMap<NodeId, ProposerProgress>,
 }
 
 /// The state machine of a member.
-pub struct Machine {
-    shared: Arc<Shared>,
-    head: Head,
-    snapshots: Arc<Snapshots>,
+pub struct StateMachine {
+    shared: Arc<ReplicaContext>,
+    head: SnapshotHeader,
+    snapshots: Arc<SnapshotManager>,
     /// Opens batches.
     opener: Sealer,
-    own: Own,
+    own: LocalProposer,
     /// Bytes of batches since the last snapshot, the threshold, and the signal for reaching it.
     bytes: u64,
     snapshot_bytes: u64,
@@ -65,28 +67,28 @@ pub struct Machine {
 
 /// The proposals of this process.
 #[derive(Clone)]
-pub(crate) struct Own {
+pub(crate) struct LocalProposer {
     pub(crate) member: NodeId,
     pub(crate) incarnation: Incarnation,
-    pub(crate) window: Arc<Window>,
+    pub(crate) window: Arc<ProposalWindow>,
 }
 
 /// The snapshots of a member.
-pub(crate) struct Snapshots {
-    store: Arc<dyn store::Snapshots>,
-    current: Mutex<Current>,
+pub(crate) struct SnapshotManager {
+    store: Arc<dyn store::SnapshotStore>,
+    current: Mutex<CurrentSnapshot>,
     /// Size of the latest snapshot. Kept outside the lock, which is held during writes.
     size: AtomicU64,
-    shared: Arc<Shared>,
+    shared: Arc<ReplicaContext>,
 }
 
-struct Current {
+struct CurrentSnapshot {
     sealer: Sealer,
     meta: Option<SnapshotMeta>,
 }
 
-impl Snapshots {
-    fn lock(&self) -> MutexGuard<'_, Current> {
+impl SnapshotManager {
+    fn lock(&self) -> MutexGuard<'_, CurrentSnapshot> {
         self.current.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -100,10 +102,10 @@ impl Snapshots {
         {
             return Ok(());
         }
-        let place = place(meta);
+        let place = snapshot_number(meta);
         self.store.write(place, bytes)?;
         tracing::debug!(place, bytes = bytes.len(), "snapshot written");
-        self.shared.sealed.snapshot(bytes, &self.shared.ring);
+        self.shared.keys_in_use.snapshot(bytes, &self.shared.ring);
         current.meta = Some(meta.clone());
         self.size.store(bytes.len() as u64, Ordering::Relaxed);
         self.shared.snapshots.fetch_add(1, Ordering::Relaxed);
@@ -115,11 +117,11 @@ impl Snapshots {
         let Some(meta) = current.meta.clone() else {
             return Ok(None);
         };
-        let snapshot = Bytes::from(self.store.read(place(&meta))?);
+        let snapshot = Bytes::from(self.store.read(snapshot_number(&meta))?);
         Ok(Some(Snapshot { meta, snapshot }))
     }
 
-    fn seal(&self, head: &Head, state: &State) -> io::Result<(SnapshotMeta, Bytes)> {
+    fn seal(&self, head: &SnapshotHeader, state: &State) -> io::Result<(SnapshotMeta, Bytes)> {
         let meta = SnapshotMeta {
             last_log_id: head.applied,
             last_membership: head.membership.clone(),
@@ -129,7 +131,7 @@ impl Snapshots {
         let blob = self
             .lock()
             .sealer
-            .seal(Kind::Snapshot, place(&meta), |out| {
+            .seal(BlobKind::Snapshot, snapshot_number(&meta), |out| {
                 out.reserve(first.len() + plain.len() + 64);
                 out.extend(&first);
                 out.extend(plain.iter());
@@ -138,21 +140,21 @@ impl Snapshots {
         Ok((meta, blob.into()))
     }
 
-    fn open(&self, number: u64, mut blob: Vec<u8>) -> Result<(Head, State), JoinError> {
+    fn open(&self, number: u64, mut blob: Vec<u8>) -> Result<(SnapshotHeader, State), JoinError> {
         let mut current = self.lock();
         let plain = current
             .sealer
-            .open(Kind::Snapshot, number, &mut blob)
+            .open(BlobKind::Snapshot, number, &mut blob)
             .map_err(|source| JoinError::Snapshot { number, source })?;
-        let opened = parse(plain, self.shared.level);
-        self.shared.sealed.snapshot(&blob, &self.shared.ring);
+        let opened = parse(plain, self.shared.format_version);
+        self.shared.keys_in_use.snapshot(&blob, &self.shared.ring);
         blob.zeroize();
         opened.map_err(|source| JoinError::SnapshotContent { number, source })
     }
 }
 
-fn parse(plain: &[u8], known: Level) -> Result<(Head, State), SnapshotError> {
-    let ((format, head), state): ((u8, Head), &[u8]) =
+fn parse(plain: &[u8], known: FormatVersion) -> Result<(SnapshotHeader, State), SnapshotError> {
+    let ((format, head), state): ((u8, SnapshotHeader), &[u8]) =
         postcard::take_from_bytes(plain).map_err(|_| SnapshotError::NotASnapshot)?;
     if format != FORMAT {
         return Err(SnapshotError::UnknownVersion(format.into()));
@@ -162,35 +164,35 @@ fn parse(plain: &[u8], known: Level) -> Result<(Head, State), SnapshotError> {
 
 /// The number that names a snapshot and is authenticated with it. Raft counts entries from zero,
 /// file names from one.
-fn place(meta: &SnapshotMeta) -> u64 {
+fn snapshot_number(meta: &SnapshotMeta) -> u64 {
     meta.last_log_id.as_ref().map_or(0, |id| id.index + 1)
 }
 
-impl Machine {
+impl StateMachine {
     /// Restores the state from the latest snapshot, which must cover `purged`, since the log starts
     /// after it.
     ///
     /// # Errors
     /// If there is none.
     pub(crate) fn open(
-        stored: Arc<dyn store::Snapshots>,
-        shared: Arc<Shared>,
+        stored: Arc<dyn store::SnapshotStore>,
+        shared: Arc<ReplicaContext>,
         sealers: (Sealer, Sealer),
-        own: Own,
+        own: LocalProposer,
         purged: Option<u64>,
         snapshot_bytes: u64,
     ) -> Result<(Self, Arc<Notify>), JoinError> {
         let (opener, sealer) = sealers;
-        let snapshots = Arc::new(Snapshots {
+        let snapshots = Arc::new(SnapshotManager {
             store: Arc::clone(&stored),
-            current: Mutex::new(Current { sealer, meta: None }),
+            current: Mutex::new(CurrentSnapshot { sealer, meta: None }),
             size: AtomicU64::new(0),
             shared: Arc::clone(&shared),
         });
         let full = Arc::new(Notify::new());
         let mut machine = Self {
             shared,
-            head: Head::default(),
+            head: SnapshotHeader::default(),
             snapshots,
             opener,
             own,
@@ -241,7 +243,7 @@ impl Machine {
         membership: Membership,
         state: &State,
     ) -> io::Result<Bytes> {
-        let head = Head {
+        let head = SnapshotHeader {
             applied: Some(at),
             membership,
             proposers: BTreeMap::new(),
@@ -261,7 +263,7 @@ impl Machine {
         self.shared.commits.load(Ordering::Relaxed)
     }
 
-    fn take(&mut self, head: Head, mut state: State) {
+    fn take(&mut self, head: SnapshotHeader, mut state: State) {
         {
             let shared = self.shared.state.write();
             let mut there = shared.unwrap_or_else(PoisonError::into_inner);
@@ -280,7 +282,7 @@ impl Machine {
     }
 
     /// Whether a batch is the next one of its proposer. All members decide alike.
-    fn is_next(&mut self, batch: &Batch) -> bool {
+    fn is_next(&mut self, batch: &ProposalBatch) -> bool {
         if self
             .head
             .membership
@@ -293,7 +295,7 @@ impl Machine {
         let progress = self.head.proposers.entry(batch.member).or_default();
         if batch.incarnation > progress.incarnation && batch.number == 1 {
             // Discard batches left over from an earlier process.
-            *progress = Progress {
+            *progress = ProposerProgress {
                 incarnation: batch.incarnation,
                 last: 0,
             };
@@ -305,7 +307,7 @@ impl Machine {
         true
     }
 
-    fn apply_batch(&mut self, batch: &Batch, at: &LogId) -> io::Result<()> {
+    fn apply_batch(&mut self, batch: &ProposalBatch, at: &LogId) -> io::Result<()> {
         if !self.is_next(batch) {
             tracing::debug!(%batch, "ignored an out-of-sequence batch");
             return Ok(());
@@ -319,7 +321,7 @@ impl Machine {
             None => self.open_batch(batch)?,
         };
         self.shared
-            .sealed
+            .keys_in_use
             .entry(at.index, &batch.sealed, &self.shared.ring);
         let (outcomes, before) = {
             let mut state = self
@@ -327,7 +329,7 @@ impl Machine {
                 .state
                 .write()
                 .unwrap_or_else(PoisonError::into_inner);
-            let before = (state.level(), state.sealing_key());
+            let before = (state.format_version(), state.sealing_key());
             let term = at.leader_id.term;
             ((self.shared.apply)(&mut state, &entry, Some(term)), before)
         };
@@ -340,14 +342,14 @@ impl Machine {
     }
 
     /// Reacts to a change of the format version or sealing key.
-    fn follow_format(&self, before: (Level, Option<KeyId>)) -> io::Result<()> {
-        let (level, key) = self.shared.read(|s| (s.level(), s.sealing_key()));
+    fn follow_format(&self, before: (FormatVersion, Option<KeyId>)) -> io::Result<()> {
+        let (level, key) = self.shared.read(|s| (s.format_version(), s.sealing_key()));
         if level != before.0 {
             tracing::info!(event = "format-raised", %level, "the replicated format is at {level}");
         }
-        if level > self.shared.level {
+        if level > self.shared.format_version {
             // This process is not a member, or was mistaken for another program version.
-            return Err(io::Error::other(SnapshotError::UnknownLevel(level)));
+            return Err(io::Error::other(SnapshotError::UnknownFormatVersion(level)));
         }
         if let Some(id) = key
             && key != before.1
@@ -358,13 +360,13 @@ impl Machine {
         Ok(())
     }
 
-    fn open_batch(&mut self, batch: &Batch) -> io::Result<Entry> {
+    fn open_batch(&mut self, batch: &ProposalBatch) -> io::Result<Entry> {
         let mut blob = batch.sealed.to_vec();
         let plain = self
             .opener
-            .open(Kind::Entry, batch.place(), &mut blob)
+            .open(BlobKind::Entry, batch.position(), &mut blob)
             .map_err(|e| io::Error::other(format!("{batch}: {e}")))?;
-        let entry = entry::decode(plain, self.shared.level);
+        let entry = entry::decode(plain, self.shared.format_version);
         blob.zeroize();
         // The leader validated the batch before logging it, so another program version is leader or
         // wrote this log.
@@ -376,9 +378,9 @@ impl Machine {
     }
 }
 
-impl RaftStateMachine<TypeConfig> for Machine {
+impl RaftStateMachine<TypeConfig> for StateMachine {
     type SnapshotData = Bytes;
-    type SnapshotBuilder = Builder;
+    type SnapshotBuilder = StateSnapshotBuilder;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, Membership), io::Error> {
         Ok((self.head.applied, self.head.membership.clone()))
@@ -431,7 +433,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
             .read()
             .unwrap_or_else(PoisonError::into_inner)
             .clone();
-        Builder {
+        StateSnapshotBuilder {
             head: self.head.clone(),
             state,
             snapshots: Arc::clone(&self.snapshots),
@@ -447,7 +449,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
         let described = meta.clone();
         let (head, state) = blocking(move || {
             let (head, state) = snapshots
-                .open(place(&described), snapshot.to_vec())
+                .open(snapshot_number(&described), snapshot.to_vec())
                 .map_err(io::Error::other)?;
             if head.applied != described.last_log_id || head.membership != described.last_membership
             {
@@ -476,13 +478,13 @@ impl RaftStateMachine<TypeConfig> for Machine {
 }
 
 /// Builds a snapshot from a point-in-time copy of the state.
-pub struct Builder {
-    head: Head,
+pub struct StateSnapshotBuilder {
+    head: SnapshotHeader,
     state: State,
-    snapshots: Arc<Snapshots>,
+    snapshots: Arc<SnapshotManager>,
 }
 
-impl RaftSnapshotBuilder<TypeConfig> for Builder {
+impl RaftSnapshotBuilder<TypeConfig> for StateSnapshotBuilder {
     type SnapshotData = Bytes;
 
     async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {

@@ -2,25 +2,24 @@
 
 use super::{
     Cluster, JoinError, Leader, RaftConfig,
-    admission::Admission,
-    cluster::Inner,
+    admission::JoinAdmission,
+    bootstrap::{StartPlan, ask_to_join, decide, ensure_no_cluster, random, start_when_safe},
+    cluster::ClusterInner,
     config::LinkSource,
-    forming::{Role, ask_to_join, decide, go_on, nobody_greets, random},
+    generation_guard::{self, GenerationGuard},
     liveness,
-    log::{Identity, LogStore, OpenedLog},
-    machine::{Machine, Own},
+    log::{LogStore, OpenedLog, StoredIdentity},
+    machine::{LocalProposer, StateMachine},
+    member_list::{KnownMembers, MemberList},
     proposer::{Forwarder, gather},
-    reseal,
-    roster::{Known, Roster},
-    steward,
-    succession::{self, Succession},
-    transport::{Handler, Peers, Services, serve},
+    reconciler, reseal,
+    transport::{MemberClients, RpcHandler, Services, serve},
     types::{NodeId, Raft},
-    window::Window,
+    window::ProposalWindow,
 };
-use crate::{queue::ProposeError, replica::Shared};
-use evergate_links::{Links, Tcp, tls::Tls};
-use evergate_store::{Generation, KeyRing, Snapshots, seal::Sealer};
+use crate::{queue::ProposeError, replica::ReplicaContext};
+use evergate_links::{Links, TcpLinks, tls::Tls};
+use evergate_store::{Generation, KeyRing, SnapshotStore, seal::Sealer};
 use openraft::async_runtime::WatchReceiver as _;
 use std::{
     sync::{Arc, Mutex},
@@ -39,14 +38,14 @@ const THREADS: usize = 2;
 
 /// Time a stopping member waits for its proposals to commit. The second limit applies when there is
 /// no progress, as happens without a majority.
-const FAREWELL: Duration = Duration::from_secs(5);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 const NO_PROGRESS: Duration = Duration::from_millis(500);
 
 /// Polling interval during that wait.
-const LOOK_AGAIN: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Handle to a running member.
-pub(crate) struct Life {
+pub(crate) struct RaftAbortHandle {
     /// Ends it at once, as if by `kill -9`.
     #[cfg_attr(
         not(feature = "testing"),
@@ -55,7 +54,7 @@ pub(crate) struct Life {
     abort: Arc<Notify>,
 }
 
-impl Life {
+impl RaftAbortHandle {
     #[cfg(feature = "testing")]
     pub(crate) fn abort(&self) {
         self.abort.notify_one();
@@ -63,7 +62,9 @@ impl Life {
 }
 
 /// Starts a member.
-pub(crate) async fn start(config: RaftConfig) -> Result<(Arc<Shared>, Cluster, Life), JoinError> {
+pub(crate) async fn start(
+    config: RaftConfig,
+) -> Result<(Arc<ReplicaContext>, Cluster, RaftAbortHandle), JoinError> {
     config.check()?;
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(THREADS)
@@ -77,19 +78,19 @@ pub(crate) async fn start(config: RaftConfig) -> Result<(Arc<Shared>, Cluster, L
     // A runtime cannot be dropped inside another runtime, so it gets a thread of its own.
     thread::Builder::new()
         .name("raft-member".into())
-        .spawn(move || live(runtime, config, ready, &aborted))
+        .spawn(move || run_member(runtime, config, ready, &aborted))
         .map_err(|e| JoinError::System("cannot start the raft thread", e))?;
     let (shared, cluster) = started
         .await
         .map_err(|_| JoinError::Raft("it stopped during startup".into()))??;
-    Ok((shared, cluster, Life { abort }))
+    Ok((shared, cluster, RaftAbortHandle { abort }))
 }
 
-type Ready = oneshot::Sender<Result<(Arc<Shared>, Cluster), JoinError>>;
+type Ready = oneshot::Sender<Result<(Arc<ReplicaContext>, Cluster), JoinError>>;
 
 /// Runs a member from start to shutdown.
-fn live(runtime: Runtime, config: RaftConfig, ready: Ready, abort: &Notify) {
-    let shared = Arc::new(Shared::new(&config.replica));
+fn run_member(runtime: Runtime, config: RaftConfig, ready: Ready, abort: &Notify) {
+    let shared = Arc::new(ReplicaContext::new(&config.replica));
     let OpenedLog {
         log,
         identity,
@@ -99,12 +100,12 @@ fn live(runtime: Runtime, config: RaftConfig, ready: Ready, abort: &Notify) {
         Ok(opened) => opened,
         Err(e) => return drop(ready.send(Err(e.into()))),
     };
-    let window = Arc::new(Window::default());
+    let window = Arc::new(ProposalWindow::default());
     let refused = runtime.block_on(async {
         let member = async {
             let mut ready = ready;
             let begun = tokio::select! {
-                begun = begin(config, log, identity, snapshots, &shared, &window) => begun,
+                begun = initialize(config, log, identity, snapshots, &shared, &window) => begun,
                 // The caller has stopped waiting.
                 () = ready.closed() => return None,
             };
@@ -140,23 +141,23 @@ fn live(runtime: Runtime, config: RaftConfig, ready: Ready, abort: &Notify) {
 }
 
 /// A running member.
-struct Member {
+struct RaftMember {
     raft: Raft,
-    shared: Arc<Shared>,
-    own: Own,
+    shared: Arc<ReplicaContext>,
+    own: LocalProposer,
     cluster: Cluster,
     tasks: JoinSet<()>,
     gathered: oneshot::Receiver<()>,
 }
 
-async fn begin(
+async fn initialize(
     mut config: RaftConfig,
     log: LogStore,
-    identity: Identity,
-    snapshots: Arc<dyn Snapshots>,
-    shared: &Arc<Shared>,
-    window: &Arc<Window>,
-) -> Result<(Member, Cluster), JoinError> {
+    identity: StoredIdentity,
+    snapshots: Arc<dyn SnapshotStore>,
+    shared: &Arc<ReplicaContext>,
+    window: &Arc<ProposalWindow>,
+) -> Result<(RaftMember, Cluster), JoinError> {
     let ring = shared.ring.clone();
     let sealer = || Sealer::new(ring.clone());
     let mut tasks = JoinSet::new();
@@ -164,21 +165,21 @@ async fn begin(
     let tls = credentials.map(|c| c.tls(&config.name)).transpose()?;
     let links = config.links.take().map(open_links).transpose()?;
     let secured = tls.zip(links);
-    let succession = Succession::new(&identity, log.clone(), shared.failed.clone())?;
+    let generation_guard = GenerationGuard::new(&identity, log.clone(), shared.failed.clone())?;
     let peers = secured
         .clone()
-        .map(|(tls, links)| Peers::new(tls, links, succession.own.clone()));
+        .map(|(tls, links)| MemberClients::new(tls, links, generation_guard.own.clone()));
     let (running, is_running) = watch::channel(None);
     let services = Services::default();
-    let known = Known::new(config.members.clone(), is_running);
+    let known = KnownMembers::new(config.members.clone(), is_running);
     let greeted = watch::Sender::new(false);
-    let handler = Handler {
+    let handler = RpcHandler {
         known: known.clone(),
-        admission: Admission::new(known.clone(), Arc::clone(shared)),
+        admission: JoinAdmission::new(known.clone(), Arc::clone(shared)),
         opener: Arc::new(Mutex::new(sealer()?)),
-        level: shared.level,
+        format_version: shared.format_version,
         services: services.clone(),
-        succession: succession.clone(),
+        generation_guard: generation_guard.clone(),
         members: config.members.clone(),
         ring: ring.clone(),
         pristine: identity.pristine,
@@ -188,14 +189,14 @@ async fn begin(
         listen(&mut tasks, links, tls, handler);
     }
 
-    if config.founds_alone() && identity.pristine {
-        nobody_greets(&config, &greeted).await?;
+    if config.bootstraps_alone() && identity.pristine {
+        ensure_no_cluster(&config, &greeted).await?;
     }
     let stores = (&log, &*snapshots);
-    let role = decide(&config, identity, peers.as_ref(), &ring, stores, &known).await?;
-    belong(&role, &log, &succession).await?;
-    let own = own(role.node, identity, window)?;
-    let (machine, full) = Machine::open(
+    let plan = decide(&config, identity, peers.as_ref(), &ring, stores, &known).await?;
+    persist_identity(&plan, &log, &generation_guard).await?;
+    let own = local_proposer(plan.node, identity, window)?;
+    let (machine, full) = StateMachine::open(
         snapshots,
         Arc::clone(shared),
         (sealer()?, sealer()?),
@@ -204,41 +205,43 @@ async fn begin(
         config.replica.snapshot_bytes,
     )?;
     let stored = log.membership();
-    let roster = Roster::of(stored.as_ref().unwrap_or(machine.membership()));
+    let member_list = MemberList::of(stored.as_ref().unwrap_or(machine.membership()));
     if let Some(peers) = &peers
         && !identity.pristine
     {
-        let others = succession::others(&config.members, &roster, &config.name);
-        succession.ask(others, role.node, &ring, peers).await?;
+        let others = generation_guard::others(&config.members, &member_list, &config.name);
+        generation_guard
+            .ask(others, plan.node, &ring, peers)
+            .await?;
     }
-    known.tell(roster);
-    let raft = go_on(&config, &role, &log, machine, peers.clone(), shared).await?;
+    known.update(member_list);
+    let raft = start_when_safe(&config, &plan, &log, machine, peers.clone(), shared).await?;
     running.send_replace(Some(raft.clone()));
     // Kept alive as long as the tasks are.
     tasks.spawn(async move { running.closed().await });
-    ask_to_join(&mut tasks, &config, &role, &ring, peers.clone(), &known);
+    ask_to_join(&mut tasks, &config, &plan, &ring, peers.clone(), &known);
 
     let (leader_sender, leader) = watch::channel(None);
     tasks.spawn(observe(raft.clone(), leader_sender, Arc::clone(shared)));
     tasks.spawn(make_snapshots(raft.clone(), full));
     tasks.spawn(reseal::reseal(raft.clone(), Arc::clone(shared)));
-    let patience = config.timing.election_max * 4;
-    tasks.spawn(forwarder(&raft, &own, peers.as_ref(), &leader, patience).run());
+    let resend_after = config.timing.election_max * 4;
+    tasks.spawn(forwarder(&raft, &own, peers.as_ref(), &leader, resend_after).run());
     let gathered = start_gathering(shared, &own, sealer()?, config.replica.clock)?;
-    let cluster = Cluster(Arc::new(Inner {
+    let cluster = Cluster(Arc::new(ClusterInner {
         raft: raft.clone(),
-        id: role.node,
+        id: plan.node,
         name: config.name,
         leader,
         peers,
         services,
         timing: config.timing,
-        generation: role.generation,
+        generation: plan.generation,
         log,
         runtime: tokio::runtime::Handle::current(),
     }));
-    look_after(&mut tasks, &cluster, ring, known, shared, succession);
-    let member = Member {
+    spawn_membership_tasks(&mut tasks, &cluster, ring, known, shared, generation_guard);
+    let member = RaftMember {
         raft,
         shared: Arc::clone(shared),
         own,
@@ -251,42 +254,50 @@ async fn begin(
 
 fn forwarder(
     raft: &Raft,
-    own: &Own,
-    peers: Option<&Peers>,
+    own: &LocalProposer,
+    peers: Option<&MemberClients>,
     leader: &watch::Receiver<Option<Leader>>,
-    patience: Duration,
+    resend_after: Duration,
 ) -> Forwarder {
     Forwarder {
         raft: raft.clone(),
         own: own.clone(),
         peers: peers.cloned(),
         leader: leader.clone(),
-        patience,
+        resend_after,
     }
 }
 
 /// Persists the node ID and generation.
-async fn belong(role: &Role, log: &LogStore, succession: &Succession) -> Result<(), JoinError> {
+async fn persist_identity(
+    plan: &StartPlan,
+    log: &LogStore,
+    generation_guard: &GenerationGuard,
+) -> Result<(), JoinError> {
     let named = async {
-        log.name(role.node).await?;
-        log.belong(role.generation).await
+        log.set_node_id(plan.node).await?;
+        log.set_generation(plan.generation).await
     };
     named.await.map_err(|e| JoinError::System("log", e))?;
-    succession.own.set(role.generation);
-    if role.generation != Generation::FIRST {
+    generation_guard.own.set(plan.generation);
+    if plan.generation != Generation::FIRST {
         tracing::info!(
             event = "generation",
-            generation = role.generation.number,
+            generation = plan.generation.number,
             "this is generation {} of the cluster",
-            role.generation.number
+            plan.generation.number
         );
     }
     Ok(())
 }
 
 /// Creates this process's proposer identity.
-fn own(member: NodeId, identity: Identity, window: &Arc<Window>) -> Result<Own, JoinError> {
-    Ok(Own {
+fn local_proposer(
+    member: NodeId,
+    identity: StoredIdentity,
+    window: &Arc<ProposalWindow>,
+) -> Result<LocalProposer, JoinError> {
+    Ok(LocalProposer {
         member,
         incarnation: u128::from(identity.starts) << 64 | u128::from(random()?),
         window: Arc::clone(window),
@@ -294,25 +305,26 @@ fn own(member: NodeId, identity: Identity, window: &Arc<Window>) -> Result<Own, 
 }
 
 /// Spawns the membership and liveness tasks.
-fn look_after(
+fn spawn_membership_tasks(
     tasks: &mut JoinSet<()>,
     cluster: &Cluster,
     ring: KeyRing,
-    known: Known,
-    shared: &Arc<Shared>,
-    succession: Succession,
+    known: KnownMembers,
+    shared: &Arc<ReplicaContext>,
+    generation_guard: GenerationGuard,
 ) {
     if cluster.has_links() {
-        tasks.spawn(steward::run(cluster.clone(), Arc::clone(shared)));
+        tasks.spawn(reconciler::run(cluster.clone(), Arc::clone(shared)));
     }
     let shared = Arc::clone(shared);
-    liveness::spawn(tasks, cluster, ring, known, shared, succession);
+    liveness::spawn(tasks, cluster, ring, known, shared, generation_guard);
 }
 
 fn open_links(source: LinkSource) -> Result<Arc<dyn Links>, JoinError> {
     match source {
         LinkSource::Tcp(listener) => {
-            let tcp = Tcp::new(listener).map_err(|e| JoinError::System("member listener", e))?;
+            let tcp =
+                TcpLinks::new(listener).map_err(|e| JoinError::System("member listener", e))?;
             Ok(Arc::new(tcp))
         }
         LinkSource::Other(links) => Ok(links),
@@ -320,7 +332,7 @@ fn open_links(source: LinkSource) -> Result<Arc<dyn Links>, JoinError> {
 }
 
 /// Answers other members.
-fn listen(tasks: &mut JoinSet<()>, links: Arc<dyn Links>, tls: Tls, handler: Handler) {
+fn listen(tasks: &mut JoinSet<()>, links: Arc<dyn Links>, tls: Tls, handler: RpcHandler) {
     tasks.spawn(async move {
         if let Err(error) = serve(links, tls, handler).await {
             tracing::error!(%error, "no longer accepting requests from members");
@@ -331,8 +343,8 @@ fn listen(tasks: &mut JoinSet<()>, links: Arc<dyn Links>, tls: Tls, handler: Han
 type Clock = Box<dyn Fn() -> evergate_model::UnixMillis + Send>;
 
 fn start_gathering(
-    shared: &Arc<Shared>,
-    own: &Own,
+    shared: &Arc<ReplicaContext>,
+    own: &LocalProposer,
     sealer: Sealer,
     clock: Clock,
 ) -> Result<oneshot::Receiver<()>, JoinError> {
@@ -351,7 +363,7 @@ fn start_gathering(
     Ok(gathered)
 }
 
-impl Member {
+impl RaftMember {
     /// Runs until the last handle is dropped or Raft fails, then shuts down gracefully.
     async fn run(mut self) {
         let mut failed = self.shared.failed.subscribe();
@@ -377,7 +389,7 @@ impl Member {
             if first.replace(next) != Some(next) {
                 progress = Instant::now();
             }
-            if progress.elapsed() > NO_PROGRESS || begun.elapsed() > FAREWELL {
+            if progress.elapsed() > NO_PROGRESS || begun.elapsed() > SHUTDOWN_TIMEOUT {
                 let (batches, commands) = self.own.window.waiting();
                 tracing::warn!(
                     batches,
@@ -386,7 +398,7 @@ impl Member {
                 );
                 return;
             }
-            time::sleep(LOOK_AGAIN).await;
+            time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -407,7 +419,7 @@ impl Member {
 }
 
 /// Publishes the current leader and any Raft failure.
-async fn observe(raft: Raft, leader: watch::Sender<Option<Leader>>, shared: Arc<Shared>) {
+async fn observe(raft: Raft, leader: watch::Sender<Option<Leader>>, shared: Arc<ReplicaContext>) {
     let mut metrics = raft.metrics();
     loop {
         let (now, failed) = {

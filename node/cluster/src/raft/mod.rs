@@ -5,10 +5,11 @@
 //! - `machine`: applies the log to the state; snapshots.
 //! - `window`, `proposer`: the proposals of this process, until they are applied here.
 //! - `transport`: RPC between members. `liveness`: keeps elections fast.
-//! - `admission`: join requests. `steward`: adds and removes members, on the leader. `roster`: the
-//!   members allowed to call this one.
+//! - `admission`: join requests. `reconciler`: adds and removes members, on the leader.
+//!   `member_list`: the members allowed to call this one.
 //! - `reseal`: retires old cluster keys.
-//! - `founding`: starts a new generation of a cluster. `succession`: stops members of an older one.
+//! - `recovery`: starts a new generation of a cluster. `generation_guard`: stops members of an
+//!   older one.
 //! - `member`: a member's lifecycle. `cluster`: the public handle.
 //!
 //! A proposal completes when it is applied *locally*, regardless of the leader. It is sent to the
@@ -19,23 +20,23 @@
 //! elects itself at once, and commits whatever is durable on its own disk.
 
 mod admission;
+mod bootstrap;
 mod cluster;
 mod config;
-mod forming;
-mod founding;
 mod liveness;
+mod recovery;
 // Public items in modules with this attribute exist only for `testing`.
+mod generation_guard;
 #[cfg_attr(not(feature = "testing"), allow(unreachable_pub))]
 mod log;
 #[cfg_attr(not(feature = "testing"), allow(unreachable_pub))]
 mod machine;
 mod member;
+mod member_list;
 mod meta;
 mod proposer;
+mod reconciler;
 mod reseal;
-mod roster;
-mod steward;
-mod succession;
 #[cfg(feature = "testing")]
 #[doc(hidden)]
 pub mod testing;
@@ -46,16 +47,17 @@ mod window;
 mod writer;
 
 pub use cluster::{Cluster, ClusterError, Leader, MemberStatus};
-pub use config::{Entrance, JoinError, LinkSource, RaftConfig};
-pub use founding::{Estate, Heir};
+pub use config::{JoinConfig, JoinError, LinkSource, RaftConfig};
 pub use log::sealed_proposals;
+pub use recovery::{NewGeneration, OfflineStore};
 pub use transport::{ForwardHandler, HandlerRefusal, LeaseHandler, RelayHandler, StepDownHandler};
 
 /// Member links and credentials.
 pub use evergate_links::{
-    Accepted, BoxStream, Credentials, JoinToken, Links, Stream, TlsError, TokenError, connect,
+    Accepted, BoxStream, JoinToken, LinkStream, Links, TlsCredentials, TlsError, TokenError,
+    connect,
 };
 /// Election participants and timing.
-pub use evergate_ownership::election::{MAX_VOTERS, Node, NodeId, Timing};
+pub use evergate_ownership::election::{ElectionTiming, MAX_VOTERS, NodeId, RaftNode};
 
-pub(crate) use member::{Life, start};
+pub(crate) use member::{RaftAbortHandle, start};

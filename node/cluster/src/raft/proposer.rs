@@ -3,13 +3,13 @@
 
 use super::{
     cluster::Leader,
-    machine::Own,
-    transport::Peers,
-    types::{Batch, Node, Raft},
+    machine::LocalProposer,
+    transport::MemberClients,
+    types::{ProposalBatch, Raft, RaftNode},
 };
-use crate::{entry, queue::ProposeError, replica::Shared};
+use crate::{entry, queue::ProposeError, replica::ReplicaContext};
 use evergate_model::UnixMillis;
-use evergate_store::seal::{SealError, Sealer};
+use evergate_store::seal::{BlobSealError, Sealer};
 use futures::{Stream, StreamExt, stream::FuturesUnordered};
 use openraft::impls::ProgressResponder;
 use std::{pin::pin, sync::Arc, time::Duration};
@@ -30,25 +30,25 @@ const PAUSE: Duration = Duration::from_millis(10);
 
 /// Batches, seals and numbers queued proposals until the queue closes.
 pub(super) fn gather(
-    shared: &Shared,
-    own: &Own,
+    shared: &ReplicaContext,
+    own: &LocalProposer,
     mut sealer: Sealer,
     clock: &dyn Fn() -> UnixMillis,
-) -> Result<(), SealError> {
+) -> Result<(), BlobSealError> {
     let mut number = 0;
     while own.window.wait_for_room() {
         let Some(proposals) = shared.queue.take() else {
             break;
         };
         number += 1;
-        let mut batch = Batch {
+        let mut batch = ProposalBatch {
             member: own.member,
             incarnation: own.incarnation,
             number,
             sealed: bytes::Bytes::new(),
         };
         let at = clock();
-        match entry::seal(&mut sealer, batch.place(), at, &proposals) {
+        match entry::seal(&mut sealer, batch.position(), at, &proposals) {
             Ok(sealed) => batch.sealed = sealed.into(),
             Err(error) => {
                 let why = ProposeError::Failed(error.to_string().into());
@@ -66,23 +66,23 @@ pub(super) fn gather(
 /// Sends batches to the current leader.
 pub(super) struct Forwarder {
     pub(super) raft: Raft,
-    pub(super) own: Own,
-    pub(super) peers: Option<Peers>,
+    pub(super) own: LocalProposer,
+    pub(super) peers: Option<MemberClients>,
     pub(super) leader: watch::Receiver<Option<Leader>>,
     /// How long the first batch may remain unapplied under one leader before all are sent again.
-    pub(super) patience: Duration,
+    pub(super) resend_after: Duration,
 }
 
 /// The channel to the leader.
-enum Route {
+enum LeaderRoute {
     None,
     Open {
-        batches: mpsc::Sender<Batch>,
+        batches: mpsc::Sender<ProposalBatch>,
         call: JoinHandle<()>,
     },
 }
 
-impl Drop for Route {
+impl Drop for LeaderRoute {
     fn drop(&mut self) {
         if let Self::Open { call, .. } = self {
             call.abort();
@@ -123,7 +123,7 @@ impl Forwarder {
                         }
                         break;
                     }
-                    () = time::sleep(self.patience) => {
+                    () = time::sleep(self.resend_after) => {
                         // The timeout does not affect correctness: a duplicate batch is applied
                         // only once.
                         let first = self.own.window.first();
@@ -135,7 +135,7 @@ impl Forwarder {
                     }
                 }
             }
-            route = Route::None;
+            route = LeaderRoute::None;
             drop(route);
         }
     }
@@ -150,9 +150,9 @@ impl Forwarder {
         true
     }
 
-    fn route(&self, leader: Option<&Leader>, broken: &Arc<Notify>) -> Route {
+    fn route(&self, leader: Option<&Leader>, broken: &Arc<Notify>) -> LeaderRoute {
         let Some(leader) = leader else {
-            return Route::None;
+            return LeaderRoute::None;
         };
         let (batches, receiver) = mpsc::channel(1);
         let broken = Arc::clone(broken);
@@ -170,21 +170,21 @@ impl Forwarder {
                 }
             })
         } else if let Some(peers) = &self.peers {
-            let mut peer = peers.proposals(&Node {
+            let mut peer = peers.proposals(&RaftNode {
                 name: leader.name.clone(),
                 address: leader.address.clone(),
             });
             tokio::spawn(async move { ended(&peer.propose(receiver).await) })
         } else {
-            return Route::None;
+            return LeaderRoute::None;
         };
-        Route::Open { batches, call }
+        LeaderRoute::Open { batches, call }
     }
 
     /// Sends in-flight batches starting at the given number, and returns the next number.
-    async fn send(&self, route: &Route, next: u64) -> Result<u64, ()> {
+    async fn send(&self, route: &LeaderRoute, next: u64) -> Result<u64, ()> {
         let mut sent = next;
-        if let Route::Open { batches, .. } = route {
+        if let LeaderRoute::Open { batches, .. } = route {
             for batch in self.own.window.from(next) {
                 sent = batch.number + 1;
                 batches.send(batch).await.map_err(|_| ())?;
@@ -198,10 +198,10 @@ impl Forwarder {
 /// new, or has lost contact for too long, refuses until a quorum responds.
 pub(super) async fn log_batches<E: From<BatchRejected>>(
     raft: &Raft,
-    batches: impl Stream<Item = Result<Batch, E>>,
+    batches: impl Stream<Item = Result<ProposalBatch, E>>,
 ) -> Result<(), E> {
     let mut batches = pin!(batches);
-    let mut under_way = FuturesUnordered::new();
+    let mut in_flight = FuturesUnordered::new();
     loop {
         tokio::select! {
             batch = batches.next() => {
@@ -212,9 +212,9 @@ pub(super) async fn log_batches<E: From<BatchRejected>>(
                 if let Err(error) = raft.client_write_ff(batch, Some(responder)).await {
                     return Err(BatchRejected(error.to_string()).into());
                 }
-                under_way.push(answer);
+                in_flight.push(answer);
             }
-            Some(answer) = under_way.next() => match answer {
+            Some(answer) = in_flight.next() => match answer {
                 Ok(Ok(_)) => {}
                 Ok(Err(error)) => return Err(BatchRejected(error.to_string()).into()),
                 Err(_) => return Err(BatchRejected("raft has ended".into()).into()),

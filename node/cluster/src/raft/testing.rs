@@ -2,31 +2,31 @@
 //! member's Raft state, and calls from non-members.
 
 use super::{
-    Cluster, Estate, Heir, JoinError, Node,
-    machine::Own,
-    succession::OwnGeneration,
-    transport::Peers,
-    window::{self, Window},
+    Cluster, JoinError, NewGeneration, OfflineStore, RaftNode,
+    generation_guard::OwnGeneration,
+    machine::LocalProposer,
+    transport::MemberClients,
+    window::{self, ProposalWindow},
 };
 use crate::{
-    Config, entry,
-    replica::{Failed, Shared},
+    ReplicaConfig, entry,
+    replica::{FailureSignal, ReplicaContext},
 };
-use evergate_links::{Credentials, Tcp};
+use evergate_links::{TcpLinks, TlsCredentials};
 use evergate_model::UnixMillis;
 use evergate_proto::{
     cluster::{HelloReply, HelloRequest},
     forward::{CallReply, CallRequest},
 };
-use evergate_store::{ClusterKey, Snapshots, Storage, StoreError, seal::Sealer};
+use evergate_store::{ClusterKey, SnapshotStore, Storage, StoreError, seal::Sealer};
 use openraft::async_runtime::WatchReceiver as _;
 use std::{net::TcpListener, sync::Arc, time::Duration};
 use tonic::Status;
 
 pub use super::{
-    log::{Identity, LogEnd, LogStore, OpenedLog},
-    machine::Machine,
-    types::{Batch, TypeConfig},
+    log::{LogCloser, LogStore, OpenedLog, StoredIdentity},
+    machine::StateMachine,
+    types::{ProposalBatch, TypeConfig},
 };
 
 /// The first byte of an unsealed log entry.
@@ -40,7 +40,7 @@ pub const WIDTH: usize = window::WIDTH;
 /// # Errors
 /// If it is in use, cannot be used, is damaged, or is shorter than it was.
 pub fn open_log(storage: &Storage) -> Result<OpenedLog, StoreError> {
-    LogStore::open(storage, Failed::default())
+    LogStore::open(storage, FailureSignal::default())
 }
 
 /// The state machine of node 1, restored from the latest of these snapshots. The log starts after
@@ -49,27 +49,30 @@ pub fn open_log(storage: &Storage) -> Result<OpenedLog, StoreError> {
 /// # Errors
 /// If no snapshot covers that index, or it cannot be read.
 pub fn machine(
-    snapshots: Arc<dyn Snapshots>,
+    snapshots: Arc<dyn SnapshotStore>,
     key: &ClusterKey,
     purged: Option<u64>,
-) -> Result<Machine, JoinError> {
-    let shared = Shared::new(&Config::new(key.clone(), || UnixMillis(1)));
+) -> Result<StateMachine, JoinError> {
+    let shared = ReplicaContext::new(&ReplicaConfig::new(key.clone(), || UnixMillis(1)));
     let sealers = (Sealer::new(key.clone())?, Sealer::new(key.clone())?);
-    let own = Own {
+    let own = LocalProposer {
         member: 1,
         incarnation: 1,
-        window: Arc::new(Window::default()),
+        window: Arc::new(ProposalWindow::default()),
     };
-    Machine::open(snapshots, Arc::new(shared), sealers, own, purged, u64::MAX)
+    StateMachine::open(snapshots, Arc::new(shared), sealers, own, purged, u64::MAX)
         .map(|(machine, _)| machine)
 }
 
-/// The first of the two steps of [`Estate::found`].
+/// The first of the two steps of [`OfflineStore::start_generation`].
 ///
 /// # Errors
 /// If it cannot be written.
-pub fn prepare(estate: Estate, heir: &Heir) -> Result<(), JoinError> {
-    estate.prepare(heir).map(drop)
+pub fn prepare(
+    offline_store: OfflineStore,
+    new_generation: &NewGeneration,
+) -> Result<(), JoinError> {
+    offline_store.prepare(new_generation).map(drop)
 }
 
 /// The index of the last entry that is in a snapshot only.
@@ -89,18 +92,18 @@ pub async fn break_raft(cluster: &Cluster) -> bool {
 }
 
 /// A client that calls members over TCP with arbitrary credentials.
-pub struct Caller(Peers);
+pub struct Caller(MemberClients);
 
 impl Caller {
     /// With a certificate of this name.
     ///
     /// # Errors
     /// If the credentials cannot be used, or are of another name.
-    pub fn new(credentials: &Credentials, name: &str) -> Result<Self, JoinError> {
-        let listener = TcpListener::bind("127.0.0.1:0").and_then(Tcp::new);
+    pub fn new(credentials: &TlsCredentials, name: &str) -> Result<Self, JoinError> {
+        let listener = TcpListener::bind("127.0.0.1:0").and_then(TcpLinks::new);
         let links = listener.map_err(|e| JoinError::System("no socket", e))?;
         let tls = credentials.tls(name)?;
-        Ok(Self(Peers::new(
+        Ok(Self(MemberClients::new(
             tls,
             Arc::new(links),
             OwnGeneration::default(),
@@ -111,8 +114,8 @@ impl Caller {
     ///
     /// # Errors
     /// If the member refuses, or is not reached.
-    pub async fn hello(&self, member: &Node) -> Result<HelloReply, Status> {
-        Ok(self.0.peer(member).hello(HelloRequest::default()).await?)
+    pub async fn hello(&self, member: &RaftNode) -> Result<HelloReply, Status> {
+        Ok(self.0.member(member).hello(HelloRequest::default()).await?)
     }
 
     /// Forwards an operator request to a member.
@@ -121,7 +124,7 @@ impl Caller {
     /// If the member refuses, is not reached, or does not answer within the deadline.
     pub async fn forward(
         &self,
-        member: &Node,
+        member: &RaftNode,
         call: CallRequest,
         deadline: Duration,
     ) -> Result<CallReply, Status> {

@@ -4,8 +4,8 @@
 #![allow(deprecated)]
 
 use bytes::Bytes;
-pub(crate) use evergate_ownership::election::{Node, NodeId};
-use evergate_store::seal::Place;
+pub(crate) use evergate_ownership::election::{NodeId, RaftNode};
+use evergate_store::seal::BlobPosition;
 use openraft::alias;
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -15,7 +15,7 @@ pub(crate) type Incarnation = u128;
 
 /// The payload of a log entry: one member's proposals, sealed by that member.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Batch {
+pub struct ProposalBatch {
     /// The proposer.
     pub member: NodeId,
     /// Its incarnation: a later one is greater.
@@ -26,10 +26,10 @@ pub struct Batch {
     pub sealed: Bytes,
 }
 
-impl Batch {
+impl ProposalBatch {
     /// The context that the entry's seal is bound to.
-    pub fn place(&self) -> Place {
-        Place::Batch {
+    pub fn position(&self) -> BlobPosition {
+        BlobPosition::Batch {
             member: self.member,
             incarnation: self.incarnation,
             number: self.number,
@@ -37,13 +37,13 @@ impl Batch {
     }
 }
 
-impl fmt::Debug for Batch {
+impl fmt::Debug for ProposalBatch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
     }
 }
 
-impl fmt::Display for Batch {
+impl fmt::Display for ProposalBatch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
@@ -59,16 +59,16 @@ impl fmt::Display for Batch {
 openraft::declare_raft_types!(
     /// Raft's type configuration.
     pub TypeConfig:
-        D = Batch,
+        D = ProposalBatch,
         R = (),
         NodeId = NodeId,
-        Node = Node,
+        Node = RaftNode,
         LeaderId = openraft::impls::leader_id_std::LeaderId<u64, NodeId>,
         AsyncRuntime = openraft::TokioRuntime,
 );
 
-pub(crate) type Raft = openraft::Raft<TypeConfig, super::machine::Machine>;
-pub(crate) type Entry = alias::EntryOf<TypeConfig>;
+pub(crate) type Raft = openraft::Raft<TypeConfig, super::machine::StateMachine>;
+pub(crate) type LogEntry = alias::EntryOf<TypeConfig>;
 pub(crate) type Vote = alias::VoteOf<TypeConfig>;
 pub(crate) type LogId = alias::LogIdOf<TypeConfig>;
 pub(crate) type Membership = alias::StoredMembershipOf<TypeConfig>;

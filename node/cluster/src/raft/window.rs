@@ -1,7 +1,7 @@
 //! This process's in-flight batches: sealed and numbered, but not yet applied.
 
-use super::types::Batch;
-use crate::queue::{Proposal, ProposeError};
+use super::types::ProposalBatch;
+use crate::queue::{ProposeError, QueuedProposal};
 use evergate_model::UnixMillis;
 use evergate_state::{Entry, Outcome};
 use std::{
@@ -16,36 +16,36 @@ pub(crate) const WIDTH: usize = 4;
 
 /// The in-flight batches.
 #[derive(Default)]
-pub(crate) struct Window {
-    inner: Mutex<Inner>,
+pub(crate) struct ProposalWindow {
+    inner: Mutex<ProposalWindowState>,
     room: Condvar,
     /// Something was added or applied.
     pub(crate) changed: Notify,
 }
 
 #[derive(Default)]
-struct Inner {
-    under_way: VecDeque<Pending>,
+struct ProposalWindowState {
+    in_flight: VecDeque<PendingBatch>,
     /// The reason the window was closed.
     ended: Option<ProposeError>,
 }
 
-struct Pending {
-    batch: Batch,
+struct PendingBatch {
+    batch: ProposalBatch,
     at: UnixMillis,
-    proposals: Vec<Proposal>,
+    proposals: Vec<QueuedProposal>,
     counts: Vec<usize>,
 }
 
-impl Window {
-    fn lock(&self) -> MutexGuard<'_, Inner> {
+impl ProposalWindow {
+    fn lock(&self) -> MutexGuard<'_, ProposalWindowState> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Waits for room for another batch. Returns false if the window is closed.
     pub(crate) fn wait_for_room(&self) -> bool {
         let mut inner = self.lock();
-        while inner.under_way.len() >= WIDTH && inner.ended.is_none() {
+        while inner.in_flight.len() >= WIDTH && inner.ended.is_none() {
             inner = self
                 .room
                 .wait(inner)
@@ -55,7 +55,12 @@ impl Window {
     }
 
     /// Adds a batch of these proposals, made at that time.
-    pub(crate) fn push(&self, batch: Batch, at: UnixMillis, proposals: Vec<Proposal>) {
+    pub(crate) fn push(
+        &self,
+        batch: ProposalBatch,
+        at: UnixMillis,
+        proposals: Vec<QueuedProposal>,
+    ) {
         let mut inner = self.lock();
         if let Some(why) = inner.ended.clone() {
             drop(inner);
@@ -63,7 +68,7 @@ impl Window {
             return;
         }
         let counts = proposals.iter().map(|p| p.commands.len()).collect();
-        inner.under_way.push_back(Pending {
+        inner.in_flight.push_back(PendingBatch {
             batch,
             at,
             proposals,
@@ -73,9 +78,9 @@ impl Window {
     }
 
     /// The batches from this number on.
-    pub(crate) fn from(&self, number: u64) -> Vec<Batch> {
+    pub(crate) fn from(&self, number: u64) -> Vec<ProposalBatch> {
         self.lock()
-            .under_way
+            .in_flight
             .iter()
             .map(|p| &p.batch)
             .filter(|b| b.number >= number)
@@ -85,14 +90,14 @@ impl Window {
 
     /// The number of the first batch that is not applied.
     pub(crate) fn first(&self) -> Option<u64> {
-        self.lock().under_way.front().map(|p| p.batch.number)
+        self.lock().in_flight.front().map(|p| p.batch.number)
     }
 
     /// Takes a batch's commands for applying. They can be taken only once.
     pub(crate) fn entry(&self, number: u64) -> Option<Entry> {
         let mut inner = self.lock();
         let pending = inner
-            .under_way
+            .in_flight
             .iter_mut()
             .find(|p| p.batch.number == number)?;
         let commands = pending
@@ -109,8 +114,8 @@ impl Window {
     /// Numbers of unapplied batches and commands.
     pub(crate) fn waiting(&self) -> (usize, usize) {
         let inner = self.lock();
-        let commands = inner.under_way.iter().flat_map(|p| &p.counts).sum();
-        (inner.under_way.len(), commands)
+        let commands = inner.in_flight.iter().flat_map(|p| &p.counts).sum();
+        (inner.in_flight.len(), commands)
     }
 
     /// A batch was applied with these outcomes.
@@ -142,9 +147,9 @@ impl Window {
     }
 
     /// The first batch, if it is this one or an earlier one.
-    fn take(&self, number: u64) -> Option<Pending> {
+    fn take(&self, number: u64) -> Option<PendingBatch> {
         let mut inner = self.lock();
-        let pending = inner.under_way.pop_front_if(|p| p.batch.number <= number)?;
+        let pending = inner.in_flight.pop_front_if(|p| p.batch.number <= number)?;
         drop(inner);
         self.room.notify_one();
         self.changed.notify_one();
@@ -155,17 +160,17 @@ impl Window {
     pub(crate) fn end(&self, why: &ProposeError) {
         let mut inner = self.lock();
         inner.ended = Some(why.clone());
-        let under_way = std::mem::take(&mut inner.under_way);
+        let in_flight = std::mem::take(&mut inner.in_flight);
         drop(inner);
         self.room.notify_all();
         self.changed.notify_one();
-        for pending in under_way {
+        for pending in in_flight {
             refuse(pending.proposals, why);
         }
     }
 }
 
-fn refuse(proposals: Vec<Proposal>, why: &ProposeError) {
+fn refuse(proposals: Vec<QueuedProposal>, why: &ProposeError) {
     for proposal in proposals {
         proposal.finish(Err(why.clone()));
     }

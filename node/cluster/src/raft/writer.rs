@@ -2,7 +2,7 @@
 //! all waiters.
 
 use super::types::{NodeId, TypeConfig};
-use crate::replica::Failed;
+use crate::replica::FailureSignal;
 use evergate_store::{Generation, Meta, Store, StoreError};
 use openraft::storage::IOFlushed;
 use std::{
@@ -33,9 +33,9 @@ pub(super) enum Op {
     Truncate(u64, Done),
     /// Everything up to this one, by term and index, is in a snapshot.
     Purge((u64, u64), Done),
-    Name(NodeId, Done),
+    SetNodeId(NodeId, Done),
     /// The generation of the cluster.
-    Belong(Generation, Done),
+    SetGeneration(Generation, Done),
     /// A later generation has begun.
     Supersede(Generation, Done),
     /// Read a range of previously appended entries.
@@ -60,17 +60,17 @@ pub(super) type Entries = Vec<(u64, Vec<u8>)>;
 pub(super) type Done = oneshot::Sender<io::Result<()>>;
 
 /// The log writer.
-pub(super) struct Writer {
+pub(super) struct RaftLogWriter {
     pub(super) store: Box<dyn Store>,
     /// Receives the reason when writing fails.
-    pub(super) failed: Failed,
+    pub(super) failed: FailureSignal,
     /// The error that stopped all writes, leaving the disk contents unknown.
     pub(super) broken: Option<Arc<StoreError>>,
     /// Deadline for syncing the log's end marker, if one is pending.
     pub(super) settle_at: Option<Instant>,
 }
 
-impl Writer {
+impl RaftLogWriter {
     /// Writes until stopped or all senders are dropped.
     pub(super) fn run(mut self, ops: &mpsc::Receiver<Op>) {
         let mut held: Option<Op> = None;
@@ -100,8 +100,8 @@ impl Writer {
                     continue;
                 }
                 Op::Vote(vote, done) => (self.set(|m| m.vote = Some(vote)), done),
-                Op::Name(node, done) => (self.set(|m| m.node = node), done),
-                Op::Belong(to, done) => (self.set(|m| m.generation = to), done),
+                Op::SetNodeId(node, done) => (self.set(|m| m.node = node), done),
+                Op::SetGeneration(to, done) => (self.set(|m| m.generation = to), done),
                 Op::Supersede(by, done) => (self.set(|m| m.superseded = Some(by)), done),
                 Op::Truncate(from, done) => (self.guarded(|s| s.truncate(from)), done),
                 Op::Purge(upto, done) => (self.guarded(|s| s.purge(upto)), done),

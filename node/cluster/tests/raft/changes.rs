@@ -2,13 +2,13 @@
 
 use super::lab::{Lab, credentials, epoch, leader, same, snapshot, take, within};
 use evergate_cluster::{
-    Config, Replica,
+    Replica, ReplicaConfig,
     raft::{RaftConfig, testing::Caller},
 };
 use evergate_ike::sa::CookieSecrets;
-use evergate_links::{Credentials, pki};
+use evergate_links::{TlsCredentials, pki};
 use evergate_model::{Secret, UnixMillis};
-use evergate_ownership::election::Node;
+use evergate_ownership::election::RaftNode;
 use evergate_state::Command;
 use evergate_store::{ClusterKey, Storage};
 use futures::StreamExt;
@@ -22,7 +22,7 @@ async fn strangers_are_refused() {
     let replicas = lab.start_all().await;
     let all: Vec<&Replica> = replicas.iter().collect();
     leader(&all).await;
-    let hello = |who: &Credentials, name: &str| {
+    let hello = |who: &TlsCredentials, name: &str| {
         let caller = Caller::new(who, name).unwrap();
         let node = lab.members[0].clone();
         async move { within(caller.hello(&node)).await }
@@ -52,7 +52,7 @@ async fn strangers_are_refused() {
     assert!(member.message().contains("cluster keys"), "{member}");
     // A member whose name is not the expected one.
     let caller = Caller::new(&lab.credentials("m1"), "m1").unwrap();
-    let wrong = Node {
+    let wrong = RaftNode {
         name: "m2".into(),
         ..lab.members[0].clone()
     };
@@ -244,7 +244,7 @@ async fn packets_go_from_member_to_member_until_it_takes_no_more() {
 async fn a_cluster_of_one_is_the_same() {
     let dir = tempfile::tempdir().unwrap();
     for round in 0..3 {
-        let replica = Config::new(ClusterKey::from_bytes([7; 32]), || UnixMillis(1));
+        let replica = ReplicaConfig::new(ClusterKey::from_bytes([7; 32]), || UnixMillis(1));
         let config =
             RaftConfig::single(replica, Storage::Directory(dir.path().to_owned()), "alone");
         let replica = within(Replica::join(config)).await.unwrap();
@@ -254,7 +254,7 @@ async fn a_cluster_of_one_is_the_same() {
         assert_eq!(epoch(&replica, 1), round * 5 + 5);
         within(replica.close()).await;
     }
-    let other = Config::new(ClusterKey::from_bytes([8; 32]), || UnixMillis(1));
+    let other = ReplicaConfig::new(ClusterKey::from_bytes([8; 32]), || UnixMillis(1));
     let config = RaftConfig::single(other, Storage::Directory(dir.path().to_owned()), "alone");
     let refused = within(Replica::join(config)).await.unwrap_err();
     assert!(refused.to_string().contains("verify"), "{refused}");
@@ -265,7 +265,7 @@ async fn a_member_that_is_alone_can_be_renamed() {
     let dir = tempfile::tempdir().unwrap();
     let mut ids = Vec::new();
     for (name, nth) in [("one", 1), ("other", 2), ("other", 3)] {
-        let replica = Config::new(ClusterKey::from_bytes([7; 32]), || UnixMillis(1));
+        let replica = ReplicaConfig::new(ClusterKey::from_bytes([7; 32]), || UnixMillis(1));
         let config = RaftConfig::single(replica, Storage::Directory(dir.path().to_owned()), name);
         let replica = within(Replica::join(config)).await.unwrap();
         let members = replica.cluster().members();
@@ -316,10 +316,10 @@ async fn members_and_those_that_are_alone_are_not_mixed_up() {
 async fn no_secret_is_in_any_file() {
     const SECRET: &[u8] = b"a secret that must not be in the clear";
     let dir = tempfile::tempdir().unwrap();
-    let replica = Config {
+    let replica = ReplicaConfig {
         // Both in the log and in a snapshot.
         snapshot_entries: 5,
-        ..Config::new(ClusterKey::from_bytes([7; 32]), || UnixMillis(1))
+        ..ReplicaConfig::new(ClusterKey::from_bytes([7; 32]), || UnixMillis(1))
     };
     let config = RaftConfig::single(replica, Storage::Directory(dir.path().to_owned()), "alone");
     let replica = within(Replica::join(config)).await.unwrap();

@@ -6,10 +6,10 @@ use super::{
 };
 use evergate_cluster::{
     Replica,
-    raft::{Estate, Heir, JoinError, RaftConfig, testing::prepare},
+    raft::{JoinError, NewGeneration, OfflineStore, RaftConfig, testing::prepare},
 };
 use evergate_model::UnixMillis;
-use evergate_ownership::election::Node;
+use evergate_ownership::election::RaftNode;
 use evergate_state::State;
 use evergate_store::{ClusterKey, Generation, KeyRing, Meta};
 use std::time::Duration;
@@ -19,15 +19,15 @@ fn ring() -> KeyRing {
 }
 
 /// Starts the next generation from a member's data, and returns it.
-async fn recover(config: &RaftConfig, member: &Node) -> Generation {
-    let estate = Estate::open(&config.storage, &ring()).await.unwrap();
-    let generation = estate.generation().next(UnixMillis(1_000));
-    let heir = Heir {
+async fn recover(config: &RaftConfig, member: &RaftNode) -> Generation {
+    let offline_store = OfflineStore::open(&config.storage, &ring()).await.unwrap();
+    let generation = offline_store.generation().next(UnixMillis(1_000));
+    let new_generation = NewGeneration {
         generation,
-        state: estate.read(State::heir),
+        state: offline_store.read(State::next_generation),
         member: member.clone(),
     };
-    estate.found(&heir).unwrap();
+    offline_store.start_generation(&new_generation).unwrap();
     generation
 }
 
@@ -160,14 +160,14 @@ async fn a_recovery_that_broke_off_is_begun_again() {
     assert!(is_superseded(Replica::join(config).await));
     {
         // Interrupt it after the second.
-        let estate = Estate::open(&storage, &ring()).await.unwrap();
-        assert_eq!(estate.superseded().map(|g| g.number), Some(2));
-        let heir = Heir {
+        let offline_store = OfflineStore::open(&storage, &ring()).await.unwrap();
+        assert_eq!(offline_store.superseded().map(|g| g.number), Some(2));
+        let new_generation = NewGeneration {
             generation: Generation::FIRST.next(UnixMillis(1)),
-            state: estate.read(State::heir),
+            state: offline_store.read(State::next_generation),
             member: lab.members[0].clone(),
         };
-        prepare(estate, &heir).unwrap();
+        prepare(offline_store, &new_generation).unwrap();
     }
     assert!(is_superseded(lab.start(0).await));
     let config = lab.config(0);

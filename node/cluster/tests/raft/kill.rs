@@ -3,10 +3,10 @@
 // The child speaks to the test over its standard output.
 #![allow(clippy::print_stdout)]
 
-use evergate_cluster::{Config, Replica, raft::RaftConfig};
+use evergate_cluster::{Replica, ReplicaConfig, raft::RaftConfig};
 use evergate_faults::Faults;
 use evergate_ike::record::{
-    CloseReason, Closed, InboundWindow, OutboundWindow, Path, Phase, Record, Role,
+    CloseReason, InboundWindow, OutboundWindow, Path, Phase, Record, Role, Tombstone,
 };
 use evergate_model::{GatewayId, SaId, Transport, UnixMillis};
 use evergate_state::{Command, Outcome};
@@ -23,10 +23,10 @@ const DIR: &str = "EVERGATE_TEST_DIR";
 const GW: GatewayId = GatewayId(1);
 
 async fn open(dir: &std::path::Path) -> Replica {
-    let config = Config {
+    let config = ReplicaConfig {
         // Snapshots and purges happen under the kills as well.
         snapshot_entries: 50,
-        ..Config::new(ClusterKey::from_bytes([7; 32]), || UnixMillis(1))
+        ..ReplicaConfig::new(ClusterKey::from_bytes([7; 32]), || UnixMillis(1))
     };
     let storage = Storage::Directory(dir.to_owned());
     let storage = Faults::from_env().unwrap().storage(storage, &config.keys);
@@ -55,7 +55,7 @@ fn record(id: u64) -> Arc<Record> {
         inbound: InboundWindow::after_first(vec![vec![1; 300]]),
         outbound: OutboundWindow::default(),
         succeeds: None,
-        phase: Phase::Closed(Box::new(Closed {
+        phase: Phase::Closed(Box::new(Tombstone {
             protection: None,
             reason: CloseReason::Expired,
             expires_at: UnixMillis(0),

@@ -1,12 +1,12 @@
 //! A cluster in one process.
 
 use evergate_cluster::{
-    Config, Replica,
-    raft::{Entrance, JoinError, LinkSource, RaftConfig},
+    Replica, ReplicaConfig,
+    raft::{JoinConfig, JoinError, LinkSource, RaftConfig},
 };
-use evergate_links::{Credentials, JoinToken, pki};
+use evergate_links::{JoinToken, TlsCredentials, pki};
 use evergate_model::{GatewayId, UnixMillis};
-use evergate_ownership::election::{Node, Timing};
+use evergate_ownership::election::{ElectionTiming, RaftNode};
 use evergate_state::{Command, Outcome, State};
 use evergate_store::{ClusterKey, Storage};
 use std::{
@@ -28,11 +28,11 @@ fn own_address() -> Ipv4Addr {
 
 pub(super) struct Lab {
     dir: TempDir,
-    pub(super) authority: pki::Pair,
-    pub(super) members: Vec<Node>,
+    pub(super) authority: pki::PemPair,
+    pub(super) members: Vec<RaftNode>,
     listeners: Vec<Option<TcpListener>>,
     pub(super) snapshot_entries: u64,
-    timing: Timing,
+    timing: ElectionTiming,
 }
 
 impl Lab {
@@ -44,7 +44,7 @@ impl Lab {
         let members = listeners
             .iter()
             .enumerate()
-            .map(|(n, l)| Node {
+            .map(|(n, l)| RaftNode {
                 name: format!("m{n}"),
                 address: l.local_addr().unwrap().to_string(),
             })
@@ -55,7 +55,7 @@ impl Lab {
             members,
             listeners: listeners.into_iter().map(Some).collect(),
             snapshot_entries: 100_000,
-            timing: Timing {
+            timing: ElectionTiming {
                 heartbeat: Duration::from_millis(50),
                 election_min: Duration::from_millis(200),
                 election_max: Duration::from_millis(400),
@@ -66,7 +66,7 @@ impl Lab {
     /// A lab whose leader survives brief machine stalls.
     pub(super) fn patient(count: usize) -> Self {
         Self {
-            timing: Timing {
+            timing: ElectionTiming {
                 heartbeat: Duration::from_millis(50),
                 election_min: Duration::from_secs(1),
                 election_max: Duration::from_secs(2),
@@ -75,7 +75,7 @@ impl Lab {
         }
     }
 
-    pub(super) fn credentials(&self, name: &str) -> Credentials {
+    pub(super) fn credentials(&self, name: &str) -> TlsCredentials {
         credentials(&self.authority, &self.authority, name)
     }
 
@@ -94,10 +94,10 @@ impl Lab {
             }
         });
         RaftConfig {
-            replica: Config {
+            replica: ReplicaConfig {
                 snapshot_entries: self.snapshot_entries,
                 tick: Duration::from_millis(10),
-                ..Config::new(ClusterKey::from_bytes([7; 32]), move || {
+                ..ReplicaConfig::new(ClusterKey::from_bytes([7; 32]), move || {
                     UnixMillis(now.fetch_add(5, Ordering::Relaxed))
                 })
             },
@@ -105,7 +105,7 @@ impl Lab {
             name: format!("m{n}"),
             links: Some(LinkSource::Tcp(listener)),
             members: self.members.clone(),
-            entrance: None,
+            join: None,
             credentials: Some(self.credentials(&format!("m{n}"))),
             timing: self.timing,
         }
@@ -123,7 +123,7 @@ impl Lab {
         let addresses = addresses.collect();
         RaftConfig {
             members: Vec::new(),
-            entrance: Some(Entrance { addresses, token }),
+            join: Some(JoinConfig { addresses, token }),
             ..self.config(n)
         }
     }
@@ -152,9 +152,13 @@ impl Lab {
 }
 
 /// Credentials issued by one CA, for a member that trusts another.
-pub(super) fn credentials(believed: &pki::Pair, by: &pki::Pair, name: &str) -> Credentials {
+pub(super) fn credentials(
+    believed: &pki::PemPair,
+    by: &pki::PemPair,
+    name: &str,
+) -> TlsCredentials {
     let pair = pki::issue(by, name).unwrap();
-    Credentials {
+    TlsCredentials {
         authority: believed.certificate.clone().into_bytes(),
         certificate: pair.certificate.into_bytes(),
         key: pair.key.as_bytes().to_vec().into(),

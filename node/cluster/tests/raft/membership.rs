@@ -7,7 +7,7 @@ use evergate_cluster::{
 };
 use evergate_links::JoinToken;
 use evergate_model::UnixMillis;
-use evergate_state::{Command, Enrolment, Outcome, Refusal, Stage};
+use evergate_state::{Command, Enrolment, EnrolmentStage, Outcome, Refusal};
 use openraft::storage::RaftLogStorage as _;
 use std::time::Duration;
 
@@ -31,7 +31,7 @@ pub(super) async fn invite(
         address: lab.members[n].address.clone(),
         learner: false,
         replaces: None,
-        stage: Stage::Invited {
+        stage: EnrolmentStage::Invited {
             digest: token.digest(),
             until: UnixMillis(u64::MAX),
         },
@@ -187,7 +187,7 @@ async fn a_member_that_lost_its_disk_hears_of_a_leader_that_it_is_not_configured
 async fn has_voted(config: &RaftConfig, voted: &Replica) {
     let opened = open_log(&config.storage).unwrap();
     let mut log = opened.log;
-    log.name(1 << 62 | 7).await.unwrap();
+    log.set_node_id(1 << 62 | 7).await.unwrap();
     let vote = openraft::Vote::new_committed(1, voted.cluster().id());
     log.save_vote(&vote).await.unwrap();
     opened.end.close();
@@ -255,7 +255,7 @@ async fn a_token_is_for_one_member_and_once() {
     );
     // An expired token.
     let late = invite(&one, &lab, 3, |e| {
-        if let Stage::Invited { until, .. } = &mut e.stage {
+        if let EnrolmentStage::Invited { until, .. } = &mut e.stage {
             *until = UnixMillis(1);
         }
     })
@@ -350,7 +350,7 @@ async fn a_learner_learns_until_it_is_promoted_and_outdated_lists_do_no_harm() {
         address: lab.members[2].address.clone(),
         learner: false,
         replaces: None,
-        stage: Stage::Admitted { node },
+        stage: EnrolmentStage::Admitted { node },
     };
     let promote = |member: &str| Command::Enrol {
         member: member.into(),

@@ -3,15 +3,15 @@
 use evergate_cluster::raft::{
     JoinError,
     testing::{
-        Batch, ENTRY_FORMAT, Identity, LogEnd, LogStore, Machine, OpenedLog, TypeConfig, machine,
-        open_log,
+        ENTRY_FORMAT, LogCloser, LogStore, OpenedLog, ProposalBatch, StateMachine, StoredIdentity,
+        TypeConfig, machine, open_log,
     },
 };
 use evergate_model::UnixMillis;
-use evergate_ownership::election::Node;
+use evergate_ownership::election::RaftNode;
 use evergate_store::{
     ClusterKey, Disk, Storage, StoreError,
-    seal::{Kind, Sealer},
+    seal::{BlobKind, Sealer},
 };
 use openraft::{
     RaftLogReader, RaftSnapshotBuilder, StorageError,
@@ -26,14 +26,14 @@ use tempfile::TempDir;
 
 struct Builder;
 
-fn open(dir: &Path) -> Result<(LogStore, Identity, LogEnd), StoreError> {
+fn open(dir: &Path) -> Result<(LogStore, StoredIdentity, LogCloser), StoreError> {
     let storage = Storage::Directory(dir.to_owned());
     let opened = open_log(&storage)?;
     Ok((opened.log, opened.identity, opened.end))
 }
 
 /// Opens the state machine of a closed log.
-fn machine_in(dir: &Path, purged: Option<u64>) -> Result<Machine, JoinError> {
+fn machine_in(dir: &Path, purged: Option<u64>) -> Result<StateMachine, JoinError> {
     let storage = Storage::Directory(dir.to_owned());
     let OpenedLog { end, snapshots, .. } = open_log(&storage)?;
     end.close();
@@ -44,8 +44,8 @@ fn key() -> ClusterKey {
     ClusterKey::from_bytes([7; 32])
 }
 
-impl StoreBuilder<TypeConfig, LogStore, Machine, TempDir> for Builder {
-    async fn build(&self) -> Result<(TempDir, LogStore, Machine), StorageError<TypeConfig>> {
+impl StoreBuilder<TypeConfig, LogStore, StateMachine, TempDir> for Builder {
+    async fn build(&self) -> Result<(TempDir, LogStore, StateMachine), StorageError<TypeConfig>> {
         let dir = tempfile::tempdir().unwrap();
         let storage = Storage::Directory(dir.path().to_owned());
         let opened = open_log(&storage).unwrap();
@@ -67,12 +67,12 @@ async fn who_led_does_not_lead_on_in_its_term_after_a_restart() {
         (vote(8, false), vote(8, false)),
     ] {
         let mut opened = open_log(&storage).unwrap();
-        opened.log.name(7).await.unwrap();
+        opened.log.set_node_id(7).await.unwrap();
         opened.log.save_vote(&voted).await.unwrap();
         opened.end.close();
         let mut again = open_log(&storage).unwrap();
         assert_eq!(again.log.read_vote().await.unwrap(), Some(voted));
-        again.log.lead_no_more(7);
+        again.log.forget_leadership(7);
         assert_eq!(again.log.read_vote().await.unwrap(), Some(found));
         again.end.close();
     }
@@ -112,7 +112,7 @@ async fn terms(log: &mut LogStore) -> Vec<(u64, u64)> {
 async fn what_is_not_in_memory_is_read_from_the_store() {
     const ENTRIES: u64 = 40;
     let dir = tempfile::tempdir().unwrap();
-    let proposal = |index: u64| Batch {
+    let proposal = |index: u64| ProposalBatch {
         member: 1,
         incarnation: 1,
         number: index,
@@ -152,7 +152,7 @@ async fn what_is_not_in_memory_is_read_from_the_store() {
     end.close();
 }
 
-async fn whole(log: &mut LogStore, proposal: impl Fn(u64) -> Batch, from: u64, to: u64) {
+async fn whole(log: &mut LogStore, proposal: impl Fn(u64) -> ProposalBatch, from: u64, to: u64) {
     let read = log.try_get_log_entries(..to).await.unwrap();
     let expected: Vec<Entry> = (from..to)
         .map(|index| match index {
@@ -169,7 +169,7 @@ async fn everything_is_there_after_a_restart() {
     {
         let (mut log, identity, end) = open(dir.path()).unwrap();
         assert!(identity.pristine && identity.node.is_none());
-        log.name(77).await.unwrap();
+        log.set_node_id(77).await.unwrap();
         append(&mut log, 1, 0..10).await;
         append(&mut log, 1, 10..20).await;
         // In the middle of a record.
@@ -266,7 +266,7 @@ impl Proposer {
     }
 
     fn batch(&mut self, number: u64) -> EntryPayload {
-        let mut batch = Batch {
+        let mut batch = ProposalBatch {
             member: self.member,
             incarnation: self.incarnation,
             number,
@@ -279,7 +279,7 @@ impl Proposer {
         let plain = postcard::to_stdvec(&(ENTRY_FORMAT, entry)).unwrap();
         let sealed = self
             .sealer
-            .seal(Kind::Entry, batch.place(), |out| out.extend(&plain));
+            .seal(BlobKind::Entry, batch.position(), |out| out.extend(&plain));
         batch.sealed = sealed.unwrap().into();
         openraft::EntryPayload::Normal(batch)
     }
@@ -288,7 +288,7 @@ impl Proposer {
 type EntryPayload = openraft::alias::PayloadOf<TypeConfig>;
 
 /// Applies a payload, and returns the number of batches that took effect.
-async fn apply(machine: &mut Machine, index: &mut u64, payload: EntryPayload) -> u64 {
+async fn apply(machine: &mut StateMachine, index: &mut u64, payload: EntryPayload) -> u64 {
     let entry = Entry {
         log_id: id(1, *index),
         payload,
@@ -301,7 +301,7 @@ async fn apply(machine: &mut Machine, index: &mut u64, payload: EntryPayload) ->
 }
 
 fn membership(members: &[u64]) -> EntryPayload {
-    let nodes = members.iter().map(|m| (*m, Node::default()));
+    let nodes = members.iter().map(|m| (*m, RaftNode::default()));
     let membership = openraft::Membership::new(
         vec![members.iter().copied().collect()],
         nodes.collect::<std::collections::BTreeMap<_, _>>(),

@@ -4,8 +4,8 @@ use super::Concern;
 use crate::Severity;
 use evergate_ike::{
     certificate::Certificate,
-    config::{Authority, Connection, LocalAuth, Policy, RemoteAuth, Shown},
     identity::Identity,
+    policy::{Authority, Connection, LocalAuth, Policy, PublicCredential, RemoteAuth},
 };
 use evergate_model::UnixMillis;
 
@@ -74,7 +74,7 @@ fn of_connection(connection: &Connection, now: UnixMillis) -> Vec<(Severity, Str
             None => &connection.local_id,
         };
         for credential in credentials {
-            if let Shown::Chain(chain) = &credential.shown {
+            if let PublicCredential::Chain(chain) = &credential.shown {
                 all.extend(
                     of_ours(chain, id.as_ref(), now)
                         .map(|(severity, what)| (severity, format!("connection {name:?}: {what}"))),

@@ -3,8 +3,8 @@
 use super::Concern;
 use crate::Severity;
 use evergate_ike::{
-    config::{Authority, ChildConfig, Connection, Policy, RemoteAuth},
     identity::{IdPattern, Identity},
+    policy::{Authority, ChildConfig, Connection, Policy, RemoteAuth},
 };
 use evergate_model::selector::{MAX_SELECTORS, SelectorTemplate};
 use ipnet::IpNet;
@@ -15,13 +15,13 @@ use std::{
 
 pub(super) fn review(policy: &Policy) -> Vec<Concern> {
     let mut all = Vec::new();
-    let mut before = Before::default();
+    let mut before = EarlierConnections::default();
     for connection in &policy.connections {
         let mut add = |severity, text| {
             all.push(Concern::new(severity, "connection", &connection.name, text));
         };
         let name = &connection.name;
-        if let Some(first) = before.taking(connection) {
+        if let Some(first) = before.shadowing(connection) {
             let text = format!(
                 "connection {name:?} is never selected as responder: the earlier connection {:?} matches all its peers",
                 first.name
@@ -29,13 +29,13 @@ pub(super) fn review(policy: &Policy) -> Vec<Concern> {
             add(Severity::Warning, text);
         }
         before.add(connection);
-        if is_nowhere(connection, policy) {
+        if has_no_gateway(connection, policy) {
             let text = format!(
                 "connection {name:?} is never served: its local_addrs include no outer address of a virtual gateway"
             );
             add(Severity::Error, text);
         }
-        if let Some(text) = unnamed(connection, policy) {
+        if let Some(text) = impersonation_risk(connection, policy) {
             add(Severity::Warning, text);
         }
         for child in &connection.children {
@@ -50,13 +50,13 @@ pub(super) fn review(policy: &Policy) -> Vec<Concern> {
 /// The connections seen so far. Most are for a single peer and are indexed by identity, to scale to
 /// thousands.
 #[derive(Default)]
-struct Before<'a> {
+struct EarlierConnections<'a> {
     of_one: HashMap<&'a Identity, Vec<&'a Connection>>,
     /// Connections for several peers, or for distinguished names, which have several forms.
     others: Vec<&'a Connection>,
 }
 
-impl<'a> Before<'a> {
+impl<'a> EarlierConnections<'a> {
     fn add(&mut self, connection: &'a Connection) {
         match &connection.remote_id {
             IdPattern::Exact(id) if !matches!(id, Identity::Dn(_)) => {
@@ -67,19 +67,19 @@ impl<'a> Before<'a> {
     }
 
     /// Finds an earlier connection that shadows this one.
-    fn taking(&self, connection: &Connection) -> Option<&'a Connection> {
+    fn shadowing(&self, connection: &Connection) -> Option<&'a Connection> {
         let same = match &connection.remote_id {
             IdPattern::Exact(id) => self.of_one.get(id),
             _ => None,
         };
         let mut all = same.into_iter().flatten().chain(&self.others);
-        all.find(|c| takes_all_of(c, connection)).copied()
+        all.find(|c| shadows(c, connection)).copied()
     }
 }
 
 /// Whether an initiating peer that may use `later` always gets `earlier` instead. False if that
 /// depends on the peer's messages or certificate.
-fn takes_all_of(earlier: &Connection, later: &Connection) -> bool {
+fn shadows(earlier: &Connection, later: &Connection) -> bool {
     let own = |c: &Connection| c.own_identity(0, Ipv4Addr::UNSPECIFIED.into());
     let (a, b) = (&earlier.auth, &later.auth);
     contains_id(&earlier.remote_id, &later.remote_id)
@@ -117,7 +117,7 @@ fn contains_id(all: &IdPattern, some: &IdPattern) -> bool {
 }
 
 /// Whether no virtual gateway has an address of a connection.
-fn is_nowhere(connection: &Connection, policy: &Policy) -> bool {
+fn has_no_gateway(connection: &Connection, policy: &Policy) -> bool {
     let mut outer = policy.gateways.iter().flat_map(|g| &g.outer);
     let own = &connection.local_addrs;
     let has = |net: &IpNet| own.iter().any(|own| own.contains(&net.addr()));
@@ -126,7 +126,7 @@ fn is_nowhere(connection: &Connection, policy: &Policy) -> bool {
 
 /// Warns if a connection accepts any identity while its trust settings let peers impersonate each
 /// other.
-fn unnamed(connection: &Connection, policy: &Policy) -> Option<String> {
+fn impersonation_risk(connection: &Connection, policy: &Policy) -> Option<String> {
     let name = &connection.name;
     if connection.remote_id != IdPattern::Any {
         return None;

@@ -9,8 +9,8 @@ mod secrets;
 
 pub use certificates::age;
 
-use crate::{Config, Problem, Severity, Table};
-use evergate_ike::config::Policy;
+use crate::{Config, Problem, Severity, TableRef};
+use evergate_ike::policy::Policy;
 use evergate_model::UnixMillis;
 
 /// A likely mistake in a policy.
@@ -19,7 +19,7 @@ pub struct Concern {
     /// The severity.
     pub severity: Severity,
     /// The table concerned.
-    pub table: Table,
+    pub table: TableRef,
     /// The problem and its consequence, with the names needed to locate it.
     pub text: String,
 }
@@ -45,7 +45,7 @@ pub fn policy(policy: &Policy, now: UnixMillis) -> Vec<Concern> {
 /// Warnings about a document in the context of the resulting policy, in source order.
 pub fn warnings(config: &Config, policy: &Policy, now: UnixMillis) -> Vec<Problem> {
     let found = self::policy(policy, now).into_iter();
-    let placed = found.filter_map(|c| config.places.warning(&c.table, c.text));
+    let placed = found.filter_map(|c| config.locations.warning(&c.table, c.text));
     let mut all: Vec<Problem> = config.warnings.iter().cloned().chain(placed).collect();
     all.sort_by_key(|p| (p.line, p.column));
     all

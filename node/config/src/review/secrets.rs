@@ -3,13 +3,13 @@
 use super::Concern;
 use crate::Severity;
 use evergate_ike::{
-    config::{Connection, LocalAuth, Policy, RemoteAuth, SharedSecret},
     identity::{IdPattern, Identity},
+    policy::{Connection, LocalAuth, Policy, RemoteAuth, SharedSecret},
 };
 use std::collections::HashSet;
 
 pub(super) fn review(policy: &Policy) -> Vec<Concern> {
-    let keys = Keys::of(&policy.secrets);
+    let keys = SecretOwners::of(&policy.secrets);
     let lacking = policy.connections.iter().filter(|c| !keys.are_for(c));
     let mut all: Vec<Concern> = lacking
         .map(|c| {
@@ -50,12 +50,12 @@ fn keyed(connection: &Connection) -> impl Iterator<Item = Round<'_>> {
 /// A set of identities and patterns, indexed to scale to thousands. Distinguished names have
 /// several forms, so they count as patterns.
 #[derive(Default)]
-struct Names<'a> {
+struct IdentitySet<'a> {
     exact: HashSet<&'a Identity>,
     patterns: Vec<&'a IdPattern>,
 }
 
-impl<'a> Names<'a> {
+impl<'a> IdentitySet<'a> {
     fn add(&mut self, pattern: &'a IdPattern) {
         match pattern {
             IdPattern::Exact(id) if !matches!(id, Identity::Dn(_)) => {
@@ -81,15 +81,15 @@ impl<'a> Names<'a> {
 
 /// The owners of the secrets.
 #[derive(Default)]
-struct Keys<'a> {
+struct SecretOwners<'a> {
     /// Whether some secret matches any identity.
     open: bool,
-    owners: Names<'a>,
+    owners: IdentitySet<'a>,
     /// Owners of secrets that list a single identity, which may be ours.
-    alone: Names<'a>,
+    alone: IdentitySet<'a>,
 }
 
-impl<'a> Keys<'a> {
+impl<'a> SecretOwners<'a> {
     fn of(secrets: &'a [SharedSecret]) -> Self {
         let mut keys = Self::default();
         for secret in secrets {
@@ -118,7 +118,7 @@ impl<'a> Keys<'a> {
 
 /// Finds unused secrets and private keys, usually those of removed or misspelt peers.
 fn unused(policy: &Policy) -> Vec<Concern> {
-    let mut peers = Names::default();
+    let mut peers = IdentitySet::default();
     let mut ours: HashSet<&Identity> = HashSet::new();
     let (mut any, mut nameless) = (false, false);
     for (local, remote) in policy.connections.iter().flat_map(keyed) {

@@ -4,7 +4,9 @@ use super::{
     super::{Config, Problem, parse},
     warned,
 };
-use evergate_ike::config::{Credential, LocalAuth, RemoteAuth, RevocationPolicy, SendCert, Shown};
+use evergate_ike::policy::{
+    Credential, LocalAuth, PublicCredential, RemoteAuth, RevocationPolicy, SendCert,
+};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose,
     PublicKeyData,
@@ -61,8 +63,8 @@ remote = { auth = 'ecdsa-sha256', id = 'C=CH, CN=*' }
 
 fn chain(credential: &Credential) -> &[Vec<u8>] {
     match &credential.shown {
-        Shown::Chain(chain) => chain,
-        Shown::RawKey(_) => panic!("{credential:?}"),
+        PublicCredential::Chain(chain) => chain,
+        PublicCredential::RawKey(_) => panic!("{credential:?}"),
     }
 }
 
@@ -86,7 +88,7 @@ file = 'gw.key'
         panic!("{auth:?}");
     };
     let spki = fs::read(dir.path().join("gw.pub.der")).unwrap();
-    assert_eq!(credential.shown, Shown::RawKey(spki.clone()));
+    assert_eq!(credential.shown, PublicCredential::RawKey(spki.clone()));
     assert_eq!(credential.private_key, "gw");
     assert!(
         matches!(&auth.remote, RemoteAuth::Pubkey { raw_keys, .. } if *raw_keys == [spki.clone(), spki])

@@ -3,8 +3,8 @@ mod errors;
 
 use super::*;
 use evergate_ike::{
-    config::{Childless, Fragmentation, IkeVolume, StartAction, Unique, Volume},
     identity::{IdPattern, Identity},
+    policy::{Childless, Fragmentation, IkeVolume, StartAction, Unique, Volume},
 };
 use evergate_model::{HwOffload, UnixMillis};
 use std::{net::IpAddr, time::Duration};

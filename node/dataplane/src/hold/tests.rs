@@ -1,12 +1,12 @@
 use super::*;
 
-fn clear(size: usize) -> Packet {
-    Packet::Clear(vec![0; size])
+fn clear(size: usize) -> HeldPacket {
+    HeldPacket::Clear(vec![0; size])
 }
 
-fn hold() -> (Arc<Traffic>, Arc<Room>, Hold) {
-    let traffic = Arc::<Traffic>::default();
-    let room = Room::new(Arc::clone(&traffic));
+fn hold() -> (Arc<TrafficCounters>, Arc<HoldBudget>, Hold) {
+    let traffic = Arc::<TrafficCounters>::default();
+    let room = HoldBudget::new(Arc::clone(&traffic));
     let hold = Hold::new(Arc::clone(&room));
     (traffic, room, hold)
 }
@@ -72,7 +72,7 @@ async fn whoever_waits_is_woken_by_the_next_packet() {
 
 #[test]
 fn an_inbox_is_readable_from_its_first_packet_until_it_is_calmed() {
-    let room = Room::new(Arc::default());
+    let room = HoldBudget::new(Arc::default());
     let inbox = Inbox::new(room).unwrap();
     for _ in 0..3 {
         inbox.push(clear(1));
@@ -85,12 +85,12 @@ fn an_inbox_is_readable_from_its_first_packet_until_it_is_calmed() {
         nix::poll::poll(&mut fds, nix::poll::PollTimeout::ZERO).unwrap() == 1
     };
     assert!(readable());
-    inbox.calm();
+    inbox.clear_wakeup();
     assert!(!readable());
     let mut portions = Vec::new();
-    inbox.empty(2, |packets| portions.push(packets.len()));
+    inbox.drain(2, |packets| portions.push(packets.len()));
     assert_eq!(portions, [2, 1]);
-    inbox.empty(2, |_| panic!("there is nothing"));
+    inbox.drain(2, |_| panic!("there is nothing"));
     inbox.push(clear(1));
     assert!(readable());
 }
@@ -111,7 +111,7 @@ fn a_hold_that_was_replaced_takes_nothing_away() {
 
 #[test]
 fn debug_output_does_not_show_what_is_inside() {
-    let datagram = Datagram {
+    let datagram = OuterDatagram {
         kind: DatagramKind::EspInUdp,
         local: "192.0.2.2:4500".parse().unwrap(),
         remote: "192.0.2.1:4500".parse().unwrap(),
@@ -119,7 +119,7 @@ fn debug_output_does_not_show_what_is_inside() {
         bytes: vec![0x5a; 9],
     };
     assert_eq!(
-        format!("{:?} {:?}", clear(4), Packet::Outer(datagram)),
+        format!("{:?} {:?}", clear(4), HeldPacket::Outer(datagram)),
         "Clear(4 bytes) EspInUdp(192.0.2.1:4500 to 192.0.2.2:4500, 9 bytes)"
     );
 }

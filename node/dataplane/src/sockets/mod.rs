@@ -17,16 +17,16 @@
 //! socket has a filter.
 
 mod packet;
-mod share;
+mod steering;
 
 pub(crate) use packet::ethertype;
 
 use crate::{
     PlaneConfig, PlaneError,
-    sockets::share::{Share, chooser},
-    sys::{self, Fanout, RecvBatch, Ring},
+    sockets::steering::{RxShard, fanout_program},
+    sys::{self, Fanout, RecvBatch, RxRing},
 };
-use evergate_host::hop::Device;
+use evergate_host::hop::EthernetDevice;
 use netlink_packet_core::Emitable;
 use netlink_packet_xfrm as xfrm;
 use socket2::{Domain, Protocol, SockAddr, Socket, Type};
@@ -49,7 +49,7 @@ const BUFFER: usize = 4 << 20;
 /// Maximum time that a full send buffer may block the sending thread.
 const SEND_TIMEOUT: Duration = Duration::from_millis(100);
 /// Maximum number of sockets for path MTU queries: more than a member has outer addresses.
-const MAX_ASKERS: usize = 256;
+const MAX_MTU_SOCKETS: usize = 256;
 /// Constants from `linux/udp.h`, `linux/in.h` and `linux/in6.h` that libc lacks.
 const UDP_ENCAP: i32 = 100;
 const UDP_ENCAP_ESPINUDP: i32 = 2;
@@ -60,7 +60,7 @@ const NON_ESP_MARKER: &[u8] = &[0; 4];
 
 /// The purpose of a socket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Role {
+pub(crate) enum SocketRole {
     /// IKE port.
     Ike,
     /// NAT port: IKE behind a marker, ESP, keepalives.
@@ -73,18 +73,18 @@ pub(crate) enum Role {
 
 /// The component that processes ESP.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Esp {
+pub(crate) enum EspHandler {
     /// The owner of the sockets.
     Ours,
     /// The kernel, which decapsulates ESP in UDP and leaves only IKE on the sockets.
     Kernel,
 }
 
-impl Esp {
-    fn roles(self) -> &'static [Role] {
+impl EspHandler {
+    fn roles(self) -> &'static [SocketRole] {
         match self {
-            Self::Ours => &[Role::Ike, Role::Nat, Role::Esp],
-            Self::Kernel => &[Role::Ike, Role::Nat],
+            Self::Ours => &[SocketRole::Ike, SocketRole::Nat, SocketRole::Esp],
+            Self::Kernel => &[SocketRole::Ike, SocketRole::Nat],
         }
     }
 }
@@ -92,7 +92,7 @@ impl Esp {
 /// One socket.
 pub(crate) struct OuterSocket {
     socket: Socket,
-    pub(crate) role: Role,
+    pub(crate) role: SocketRole,
     pub(crate) ipv4: bool,
     /// The local port; 0 for plain ESP.
     pub(crate) port: u16,
@@ -101,30 +101,30 @@ pub(crate) struct OuterSocket {
     /// Held while DF is off.
     unset_df: Mutex<()>,
     /// Whether the kernel can segment one message into several datagrams (GSO).
-    cuts: AtomicBool,
+    gso: AtomicBool,
     /// Whether errors are reported through the error queue.
     queues_errors: bool,
     /// A packet socket's receive ring.
-    ring: Option<Mutex<Ring>>,
+    ring: Option<Mutex<RxRing>>,
     /// The overflow count that the kernel last reported.
     lost: AtomicU32,
 }
 
 impl OuterSocket {
     fn open(
-        role: Role,
-        esp: Esp,
+        role: SocketRole,
+        esp: EspHandler,
         ipv4: bool,
-        share: Share,
-        devices: &[Device],
+        shard: RxShard,
+        devices: &[EthernetDevice],
         config: &PlaneConfig,
     ) -> io::Result<Self> {
         let domain = if ipv4 { Domain::IPV4 } else { Domain::IPV6 };
         let (kind, protocol, port) = match role {
-            Role::Ike => (Type::DGRAM, Protocol::UDP, config.ike_port),
-            Role::Nat => (Type::DGRAM, Protocol::UDP, config.nat_port),
-            Role::Esp => (Type::RAW, Protocol::from(libc::IPPROTO_ESP), 0),
-            Role::Link(index) => {
+            SocketRole::Ike => (Type::DGRAM, Protocol::UDP, config.ike_port),
+            SocketRole::Nat => (Type::DGRAM, Protocol::UDP, config.nat_port),
+            SocketRole::Esp => (Type::RAW, Protocol::from(libc::IPPROTO_ESP), 0),
+            SocketRole::Link(index) => {
                 let device = devices.iter().find(|d| d.index == index);
                 let device = device.ok_or(io::ErrorKind::NotFound)?;
                 return Self::open_link(device, ipv4, config);
@@ -137,7 +137,7 @@ impl OuterSocket {
         let (level, options) = if ipv4 {
             (libc::IPPROTO_IP, [libc::IP_PKTINFO, libc::IP_RECVTOS])
         } else {
-            if role != Role::Esp {
+            if role != SocketRole::Esp {
                 // Raw sockets are of one family anyway.
                 socket.set_only_v6(true)?;
             }
@@ -155,20 +155,20 @@ impl OuterSocket {
             role,
             ipv4,
             port,
-            sets_df: role != Role::Ike && esp == Esp::Ours,
+            sets_df: role != SocketRole::Ike && esp == EspHandler::Ours,
             unset_df: Mutex::new(()),
-            cuts: AtomicBool::new(false),
-            queues_errors: role == Role::Esp && (!ipv4 || !config.link_devices.is_empty()),
+            gso: AtomicBool::new(false),
+            queues_errors: role == SocketRole::Esp && (!ipv4 || !config.link_devices.is_empty()),
             ring: None,
             lost: AtomicU32::new(0),
         };
         match (role, esp) {
-            (Role::Nat, Esp::Ours) => opened.take_together(),
-            (Role::Nat, Esp::Kernel) => opened.leave_esp_to_kernel()?,
+            (SocketRole::Nat, EspHandler::Ours) => opened.enable_gso_gro(),
+            (SocketRole::Nat, EspHandler::Kernel) => opened.leave_esp_to_kernel()?,
             _ => {}
         }
         opened.set_df(opened.sets_df)?;
-        if esp == Esp::Kernel {
+        if esp == EspHandler::Kernel {
             opened.pass_policies()?;
         }
         if opened.queues_errors {
@@ -179,19 +179,19 @@ impl OuterSocket {
             };
             sys::set_option(opened.as_fd(), level, option, 1)?;
         }
-        if role == Role::Esp && share.of > 1 {
-            opened.socket.attach_filter(&share.filter(ipv4))?;
+        if role == SocketRole::Esp && shard.of > 1 {
+            opened.socket.attach_filter(&shard.filter(ipv4))?;
         }
-        if role != Role::Esp {
-            opened.bind(share)?;
+        if role != SocketRole::Esp {
+            opened.bind(shard)?;
         }
         Ok(opened)
     }
 
     /// Binds the port. Workers share the NAT port.
-    fn bind(&self, share: Share) -> io::Result<()> {
-        let shares_port = self.role == Role::Nat && share.of > 1;
-        if shares_port && share.part > 0 {
+    fn bind(&self, shard: RxShard) -> io::Result<()> {
+        let shares_port = self.role == SocketRole::Nat && shard.of > 1;
+        if shares_port && shard.part > 0 {
             self.socket.set_reuse_port(true)?;
         }
         let any: IpAddr = if self.ipv4 {
@@ -201,7 +201,7 @@ impl OuterSocket {
         };
         let address = SocketAddr::new(any, self.port);
         self.socket.bind(&SockAddr::from(address))?;
-        if shares_port && share.part == 0 {
+        if shares_port && shard.part == 0 {
             // Set after binding, so that we do not join another program's shared port.
             self.socket.set_reuse_port(true)?;
         }
@@ -209,23 +209,23 @@ impl OuterSocket {
     }
 
     /// A packet socket for ESP of one family on an interface.
-    fn open_link(device: &Device, ipv4: bool, config: &PlaneConfig) -> io::Result<Self> {
+    fn open_link(device: &EthernetDevice, ipv4: bool, config: &PlaneConfig) -> io::Result<Self> {
         let socket = Socket::new(Domain::PACKET, Type::DGRAM, None)?;
         socket.set_mark(config.protection.mark)?;
         enlarge(&socket);
         socket.set_write_timeout(Some(SEND_TIMEOUT))?;
         // Before it is bound: it receives nothing yet.
         socket.attach_filter(&packet::filter(ipv4))?;
-        let ring = Ring::new(socket.as_fd(), device.mtu as usize)?;
+        let ring = RxRing::new(socket.as_fd(), device.mtu as usize)?;
         sys::bind_link(socket.as_fd(), ethertype(ipv4), device.index)?;
         Ok(Self {
             socket,
-            role: Role::Link(device.index),
+            role: SocketRole::Link(device.index),
             ipv4,
             port: 0,
             sets_df: false,
             unset_df: Mutex::new(()),
-            cuts: AtomicBool::new(false),
+            gso: AtomicBool::new(false),
             queues_errors: false,
             ring: Some(Mutex::new(ring)),
             lost: AtomicU32::new(0),
@@ -264,9 +264,9 @@ impl OuterSocket {
     }
 
     /// Enables UDP GSO and GRO where the kernel supports them (Linux 4.18 and 5.0).
-    fn take_together(&self) {
+    fn enable_gso_gro(&self) {
         let option = |name, value| sys::set_option(self.as_fd(), libc::SOL_UDP, name, value);
-        self.cuts
+        self.gso
             .store(option(libc::UDP_SEGMENT, 0).is_ok(), Ordering::Relaxed);
         if let Err(error) = option(libc::UDP_GRO, 1) {
             tracing::info!(%error, "UDP receive offload (GRO) is unavailable");
@@ -274,7 +274,7 @@ impl OuterSocket {
     }
 
     /// Returns the socket's receive ring, if it has one. Only one thread reads it.
-    pub(crate) fn ring(&self) -> Option<MutexGuard<'_, Ring>> {
+    pub(crate) fn ring(&self) -> Option<MutexGuard<'_, RxRing>> {
         let ring = self.ring.as_ref()?;
         Some(ring.lock().unwrap_or_else(PoisonError::into_inner))
     }
@@ -290,15 +290,15 @@ impl OuterSocket {
     }
 
     /// Whether several datagrams may be given to the kernel as one message.
-    pub(crate) fn cuts(&self) -> bool {
-        self.cuts.load(Ordering::Relaxed)
+    pub(crate) fn supports_gso(&self) -> bool {
+        self.gso.load(Ordering::Relaxed)
     }
 
     /// Handles a rejected GSO message, and disables GSO if the failure is permanent.
-    pub(crate) fn could_not_cut(&self, error: &io::Error) {
+    pub(crate) fn gso_failed(&self, error: &io::Error) {
         // The device that the route leads to has no checksum offload.
         if error.raw_os_error() == Some(libc::EIO) {
-            self.cuts.store(false, Ordering::Relaxed);
+            self.gso.store(false, Ordering::Relaxed);
             tracing::info!(%error, "UDP segmentation offload (GSO) is unavailable");
         }
     }
@@ -384,19 +384,19 @@ pub(crate) struct SocketSet(Vec<OuterSocket>);
 
 impl SocketSet {
     fn open(
-        esp: Esp,
-        devices: &[Device],
-        share: Share,
+        esp: EspHandler,
+        devices: &[EthernetDevice],
+        shard: RxShard,
         config: &PlaneConfig,
     ) -> Result<Self, PlaneError> {
         let mut all = Vec::new();
         for ipv4 in [true, false] {
-            let links = devices.iter().map(|device| Role::Link(device.index));
+            let links = devices.iter().map(|device| SocketRole::Link(device.index));
             for role in esp.roles().iter().copied().chain(links) {
-                if role == Role::Ike && share.part > 0 {
+                if role == SocketRole::Ike && shard.part > 0 {
                     continue;
                 }
-                match OuterSocket::open(role, esp, ipv4, share, devices, config) {
+                match OuterSocket::open(role, esp, ipv4, shard, devices, config) {
                     Ok(socket) => all.push(socket),
                     Err(e) if !ipv4 && e.raw_os_error() == Some(libc::EAFNOSUPPORT) => {
                         tracing::warn!("no IPv6 on this host");
@@ -418,7 +418,7 @@ impl SocketSet {
     }
 
     /// Returns the index in [`Self::all`] of the socket for this role.
-    pub(crate) fn index(&self, role: Role, ipv4: bool) -> Option<usize> {
+    pub(crate) fn index(&self, role: SocketRole, ipv4: bool) -> Option<usize> {
         self.0.iter().position(|s| s.role == role && s.ipv4 == ipv4)
     }
 }
@@ -429,9 +429,12 @@ fn spread(sets: &[SocketSet]) -> io::Result<()> {
         return Ok(());
     };
     let of = u32::try_from(sets.len()).map_err(io::Error::other)?;
-    let links = first.0.iter().filter(|s| matches!(s.role, Role::Link(_)));
+    let links = first
+        .0
+        .iter()
+        .filter(|s| matches!(s.role, SocketRole::Link(_)));
     for socket in links {
-        let group = Fanout::new(socket.as_fd(), &chooser(socket.ipv4, of))?;
+        let group = Fanout::new(socket.as_fd(), &fanout_program(socket.ipv4, of))?;
         for set in others {
             let same = set.index(socket.role, socket.ipv4);
             group.join(set.0[same.ok_or(io::ErrorKind::NotFound)?].as_fd())?;
@@ -447,7 +450,7 @@ pub(crate) struct Sockets {
     nat_port: u16,
     mark: u32,
     /// Sockets for path MTU queries: one per local address, regardless of the number of peers.
-    askers: Mutex<HashMap<IpAddr, Socket>>,
+    mtu_sockets: Mutex<HashMap<IpAddr, Socket>>,
 }
 
 impl Sockets {
@@ -455,12 +458,12 @@ impl Sockets {
     /// packet sockets on these interfaces. A host without IPv6 gets only IPv4 sockets.
     pub(crate) fn open(
         config: &PlaneConfig,
-        esp: Esp,
-        devices: &[Device],
+        esp: EspHandler,
+        devices: &[EthernetDevice],
         workers: usize,
     ) -> Result<Self, PlaneError> {
         let of = u32::try_from(workers).unwrap_or(1);
-        let sets = (0..of).map(|part| SocketSet::open(esp, devices, Share { part, of }, config));
+        let sets = (0..of).map(|part| SocketSet::open(esp, devices, RxShard { part, of }, config));
         let sets: Vec<_> = sets.collect::<Result<_, _>>()?;
         spread(&sets).map_err(|source| PlaneError::Io {
             what: "set up packet socket fanout".into(),
@@ -471,7 +474,7 @@ impl Sockets {
             ike_port: config.ike_port,
             nat_port: config.nat_port,
             mark: config.protection.mark,
-            askers: Mutex::default(),
+            mtu_sockets: Mutex::default(),
         })
     }
 
@@ -487,8 +490,8 @@ impl Sockets {
         message: &[u8],
     ) -> io::Result<()> {
         let (role, prefix) = match local.port() {
-            p if p == self.nat_port => (Role::Nat, NON_ESP_MARKER),
-            p if p == self.ike_port => (Role::Ike, &[][..]),
+            p if p == self.nat_port => (SocketRole::Nat, NON_ESP_MARKER),
+            p if p == self.ike_port => (SocketRole::Ike, &[][..]),
             _ => return Err(io::Error::from(io::ErrorKind::AddrNotAvailable)),
         };
         self.send_control(role, local, remote, prefix, message)
@@ -496,12 +499,12 @@ impl Sockets {
 
     /// RFC 3948 §2.3: one byte 0xff.
     pub(crate) fn keepalive(&self, local: SocketAddr, remote: SocketAddr) -> io::Result<()> {
-        self.send_control(Role::Nat, local, remote, &[], &[0xff])
+        self.send_control(SocketRole::Nat, local, remote, &[], &[0xff])
     }
 
     fn send_control(
         &self,
-        role: Role,
+        role: SocketRole,
         local: SocketAddr,
         remote: SocketAddr,
         prefix: &'static [u8],
@@ -518,7 +521,7 @@ impl Sockets {
         set.all()[socket].send_fragmentable(sys::Outgoing {
             data,
             prefix,
-            to: sys::To::Host(remote),
+            to: sys::SendTarget::Host(remote),
             from: local.ip(),
             traffic_class: None,
             segment: None,
@@ -544,31 +547,34 @@ impl Sockets {
     /// Returns the kernel's MTU for this path: the route's, or less if a router reported so (RFC
     /// 1191, RFC 8201).
     pub(crate) fn path_mtu(&self, from: IpAddr, to: IpAddr) -> io::Result<u32> {
-        let mut askers = self.askers.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(socket) = askers.get(&from) {
-            if let Ok(mtu) = self.ask(socket, to) {
+        let mut mtu_sockets = self
+            .mtu_sockets
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        if let Some(socket) = mtu_sockets.get(&from) {
+            if let Ok(mtu) = self.query_mtu(socket, to) {
                 return Ok(mtu);
             }
             // The address may have been removed in the meantime.
-            askers.remove(&from);
+            mtu_sockets.remove(&from);
         }
         let domain = Domain::for_address(SocketAddr::new(to, 0));
         let socket = Socket::new(domain, Type::DGRAM, Some(Protocol::UDP))?;
         socket.set_mark(self.mark)?;
         if from.is_unspecified() {
             // Not cached, because the socket would keep the source chosen for this peer.
-            return self.ask(&socket, to);
+            return self.query_mtu(&socket, to);
         }
         socket.bind(&SockAddr::from(SocketAddr::new(from, 0)))?;
-        let mtu = self.ask(&socket, to)?;
-        if askers.len() >= MAX_ASKERS {
-            askers.clear();
+        let mtu = self.query_mtu(&socket, to)?;
+        if mtu_sockets.len() >= MAX_MTU_SOCKETS {
+            mtu_sockets.clear();
         }
-        askers.insert(from, socket);
+        mtu_sockets.insert(from, socket);
         Ok(mtu)
     }
 
-    fn ask(&self, socket: &Socket, to: IpAddr) -> io::Result<u32> {
+    fn query_mtu(&self, socket: &Socket, to: IpAddr) -> io::Result<u32> {
         socket.connect(&SockAddr::from(SocketAddr::new(to, self.nat_port)))?;
         let (level, name) = if to.is_ipv4() {
             (libc::IPPROTO_IP, libc::IP_MTU)

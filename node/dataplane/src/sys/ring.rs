@@ -28,7 +28,7 @@ const FRONT: usize = 128;
 const AT_ONCE: usize = 96;
 
 /// A ring.
-pub(crate) struct Ring {
+pub(crate) struct RxRing {
     memory: NonNull<u8>,
     slot: usize,
     slots: usize,
@@ -38,9 +38,9 @@ pub(crate) struct Ring {
 
 // SAFETY: the mapping is not bound to a thread, and only the ring's owner accesses it in this
 // process.
-unsafe impl Send for Ring {}
+unsafe impl Send for RxRing {}
 
-impl Ring {
+impl RxRing {
     /// Sets up a ring on an unbound packet socket, for packets of up to `longest` bytes. Longer
     /// ones go to the socket's queue.
     ///
@@ -113,7 +113,7 @@ impl Ring {
     }
 }
 
-impl Drop for Ring {
+impl Drop for RxRing {
     fn drop(&mut self) {
         // SAFETY: the memory was mapped with this length and no borrows remain. The only possible
         // error is that it is not mapped.
@@ -123,7 +123,7 @@ impl Drop for Ring {
 
 /// Packets in a ring. Their slots return to the kernel on drop.
 pub(crate) struct Frames<'r> {
-    ring: &'r mut Ring,
+    ring: &'r mut RxRing,
     count: usize,
 }
 
@@ -218,7 +218,7 @@ mod tests {
     }
 
     /// Whether the kernel has put nothing in this slot yet.
-    fn is_free(ring: &Ring, slot: usize) -> bool {
+    fn is_free(ring: &RxRing, slot: usize) -> bool {
         ring.status(slot).load(Ordering::Acquire) & libc::TP_STATUS_USER == 0
     }
 
@@ -228,7 +228,7 @@ mod tests {
             .status();
         assert!(up.expect("iproute2 is installed").success());
         let socket = Socket::new(Domain::PACKET, Type::DGRAM, None).unwrap();
-        let mut ring = Ring::new(socket.as_fd(), 1500).unwrap();
+        let mut ring = RxRing::new(socket.as_fd(), 1500).unwrap();
         bind_link(socket.as_fd(), IPV4, LOOPBACK).unwrap();
         // Never read; it only prevents ICMP errors.
         let unread = UdpSocket::bind("127.0.0.1:0").unwrap();

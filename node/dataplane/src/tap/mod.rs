@@ -28,7 +28,7 @@ pub const CAPTURE_QUEUE_BYTES: usize = 8 << 20;
 
 /// The SAs to capture.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Subjects {
+pub struct CaptureFilter {
     /// Child SAs, by their inbound SPIs: their packets in the clear and as ESP.
     pub children: HashSet<u32>,
     /// IKE SAs, by either of their SPIs: their messages as they are sent and received.
@@ -41,7 +41,7 @@ pub struct Frame {
     /// Capture time.
     pub at: SystemTime,
     /// Whether it was captured in the clear or encrypted.
-    pub side: Side,
+    pub side: TapSide,
     /// True if sent to the peer, false if received from it.
     pub outbound: bool,
     /// A whole IP packet, or the beginning of one.
@@ -49,12 +49,12 @@ pub struct Frame {
     /// Original length of the packet.
     pub len: usize,
     /// An optional annotation.
-    pub note: Option<Note>,
+    pub note: Option<FrameNote>,
 }
 
 /// A side of the encryption.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Side {
+pub enum TapSide {
     /// Packets of the protected networks.
     Clear,
     /// ESP and IKE. The kernel adds and strips the outer IP header, so it is reconstructed:
@@ -65,7 +65,7 @@ pub enum Side {
 
 /// An annotation on a captured packet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Note {
+pub enum FrameNote {
     /// The packet was dropped.
     Dropped(DropReason),
     /// The packet travelled over TCP (RFC 9329) and is shown as it would be in UDP.
@@ -81,7 +81,7 @@ pub struct Capture {
 
 /// The plane's end of a capture.
 struct Tap {
-    subjects: ArcSwap<Subjects>,
+    subjects: ArcSwap<CaptureFilter>,
     /// Bytes of each packet that are kept.
     snaplen: usize,
     frames: mpsc::Sender<Frame>,
@@ -112,7 +112,7 @@ impl Capture {
     }
 
     /// Replaces the set of captured SAs.
-    pub fn follow(&self, subjects: Subjects) {
+    pub fn follow(&self, subjects: CaptureFilter) {
         if **self.tap.subjects.load() != subjects {
             self.tap.subjects.store(Arc::new(subjects));
         }
@@ -134,9 +134,9 @@ impl Drop for Capture {
 
 impl Taps {
     /// Starts a capture.
-    pub(crate) fn begin(
+    pub(crate) fn start(
         self: &Arc<Self>,
-        subjects: Subjects,
+        subjects: CaptureFilter,
         snaplen: usize,
     ) -> Result<Capture, PlaneError> {
         let (sender, frames) = mpsc::channel(CAPTURE_QUEUE);
@@ -184,7 +184,7 @@ impl Taps {
 /// pairs are local, then remote.
 pub(crate) trait MaybeTapped {
     /// Captures a packet of a Child SA in the clear.
-    fn clear(&self, spi_in: u32, outbound: bool, packet: &[u8], note: Option<Note>);
+    fn clear(&self, spi_in: u32, outbound: bool, packet: &[u8], note: Option<FrameNote>);
     /// Copies an ESP packet before it is decrypted in place. `None` if its Child SA is not being
     /// captured.
     fn before_opening(
@@ -194,7 +194,7 @@ pub(crate) trait MaybeTapped {
         traffic_class: u8,
         by: Option<Transport>,
         packet: &[u8],
-    ) -> Option<Closed>;
+    ) -> Option<PendingFrame>;
     /// Captures an ESP packet that was sent.
     fn sent(
         &self,
@@ -216,23 +216,23 @@ pub(crate) trait MaybeTapped {
 }
 
 /// A copy of a received ESP packet, kept until the result of opening it is known.
-pub(crate) struct Closed {
+pub(crate) struct PendingFrame {
     spi_in: u32,
     packet: Vec<u8>,
     at: SystemTime,
     in_tcp: bool,
 }
 
-impl Closed {
+impl PendingFrame {
     /// Records the packet once it has been opened or dropped.
     pub(crate) fn opened(self, tapped: Option<&Tapped>, dropped: Option<DropReason>) {
         let Some(tapped) = tapped else {
             return;
         };
-        let in_tcp = self.in_tcp.then_some(Note::InTcp);
-        let note = dropped.map(Note::Dropped).or(in_tcp);
+        let in_tcp = self.in_tcp.then_some(FrameNote::InTcp);
+        let note = dropped.map(FrameNote::Dropped).or(in_tcp);
         for tap in tapped.of_child(self.spi_in) {
-            tap.put(Side::Encrypted, false, self.at, &self.packet, note);
+            tap.put(TapSide::Encrypted, false, self.at, &self.packet, note);
         }
     }
 }
@@ -245,12 +245,12 @@ impl Tapped {
 }
 
 impl MaybeTapped for Option<Tapped> {
-    fn clear(&self, spi_in: u32, outbound: bool, packet: &[u8], note: Option<Note>) {
+    fn clear(&self, spi_in: u32, outbound: bool, packet: &[u8], note: Option<FrameNote>) {
         let Some(tapped) = self else {
             return;
         };
         for tap in tapped.of_child(spi_in) {
-            tap.put(Side::Clear, outbound, SystemTime::now(), packet, note);
+            tap.put(TapSide::Clear, outbound, SystemTime::now(), packet, note);
         }
     }
 
@@ -261,10 +261,10 @@ impl MaybeTapped for Option<Tapped> {
         traffic_class: u8,
         by: Option<Transport>,
         packet: &[u8],
-    ) -> Option<Closed> {
+    ) -> Option<PendingFrame> {
         self.as_ref()?.of_child(spi_in).next()?;
         let ports = by.map(|_| (remote.port(), local.port()));
-        Some(Closed {
+        Some(PendingFrame {
             spi_in,
             packet: outer::wrap((remote.ip(), local.ip()), ports, traffic_class, &[], packet)?,
             at: SystemTime::now(),
@@ -284,13 +284,13 @@ impl MaybeTapped for Option<Tapped> {
             return;
         };
         let ports = by.map(|_| (local.port(), remote.port()));
-        let note = matches!(by, Some(Transport::Tcp(_))).then_some(Note::InTcp);
+        let note = matches!(by, Some(Transport::Tcp(_))).then_some(FrameNote::InTcp);
         for tap in tapped.of_child(spi_in) {
             let ips = (local.ip(), remote.ip());
             let Some(whole) = outer::wrap(ips, ports, traffic_class, &[], packet) else {
                 continue;
             };
-            tap.put(Side::Encrypted, true, SystemTime::now(), &whole, note);
+            tap.put(TapSide::Encrypted, true, SystemTime::now(), &whole, note);
         }
     }
 
@@ -329,14 +329,27 @@ impl MaybeTapped for Option<Tapped> {
             let Some(whole) = outer::wrap((from.ip(), to.ip()), ports, 0, marker, message) else {
                 continue;
             };
-            let note = in_tcp.then_some(Note::InTcp);
-            tap.put(Side::Encrypted, outbound, SystemTime::now(), &whole, note);
+            let note = in_tcp.then_some(FrameNote::InTcp);
+            tap.put(
+                TapSide::Encrypted,
+                outbound,
+                SystemTime::now(),
+                &whole,
+                note,
+            );
         }
     }
 }
 
 impl Tap {
-    fn put(&self, side: Side, outbound: bool, at: SystemTime, packet: &[u8], note: Option<Note>) {
+    fn put(
+        &self,
+        side: TapSide,
+        outbound: bool,
+        at: SystemTime,
+        packet: &[u8],
+        note: Option<FrameNote>,
+    ) {
         let bytes = &packet[..packet.len().min(self.snaplen)];
         let waiting = self.waiting_bytes.fetch_add(bytes.len(), Ordering::Relaxed);
         let room = match waiting + bytes.len() <= CAPTURE_QUEUE_BYTES {

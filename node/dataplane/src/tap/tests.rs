@@ -1,8 +1,8 @@
 use super::*;
 use std::net::IpAddr;
 
-fn subjects(child: u32) -> Subjects {
-    Subjects {
+fn subjects(child: u32) -> CaptureFilter {
+    CaptureFilter {
         children: HashSet::from([child]),
         ike: HashSet::from([7]),
     }
@@ -26,12 +26,12 @@ fn ends() -> (SocketAddr, SocketAddr) {
 fn a_capture_has_the_packets_of_its_sas_and_ends_when_it_is_dropped() {
     let taps = Arc::new(Taps::default());
     assert!(taps.now().is_none());
-    let mut capture = taps.begin(subjects(0x1000), 3).unwrap();
+    let mut capture = taps.start(subjects(0x1000), 3).unwrap();
     let now = taps.now();
     now.clear(0x1001, true, b"other", None);
     now.clear(0x1000, true, b"packet", None);
     let frame = take(&mut capture).unwrap();
-    assert_eq!((frame.side, frame.outbound), (Side::Clear, true));
+    assert_eq!((frame.side, frame.outbound), (TapSide::Clear, true));
     assert_eq!((&frame.bytes[..], frame.len), (&b"pac"[..], 6));
     assert!(take(&mut capture).is_none());
     capture.follow(subjects(0x1001));
@@ -44,7 +44,7 @@ fn a_capture_has_the_packets_of_its_sas_and_ends_when_it_is_dropped() {
 #[test]
 fn what_is_not_read_is_missing_and_counted() {
     let taps = Arc::new(Taps::default());
-    let mut capture = taps.begin(subjects(1), 65_535).unwrap();
+    let mut capture = taps.start(subjects(1), 65_535).unwrap();
     let now = taps.now();
     for _ in 0..CAPTURE_QUEUE + 10 {
         now.clear(1, true, &[0; 100], None);
@@ -64,18 +64,18 @@ fn what_is_not_read_is_missing_and_counted() {
 fn there_are_so_many_captures_and_no_more() {
     let taps = Arc::new(Taps::default());
     let mut all: Vec<_> = (0..MAX_CAPTURES)
-        .map(|_| taps.begin(subjects(1), 100).unwrap())
+        .map(|_| taps.start(subjects(1), 100).unwrap())
         .collect();
-    let more = taps.begin(subjects(1), 100);
+    let more = taps.start(subjects(1), 100);
     assert!(matches!(more, Err(PlaneError::Limit(_))));
     all.pop();
-    assert!(taps.begin(subjects(1), 100).is_ok());
+    assert!(taps.start(subjects(1), 100).is_ok());
 }
 
 #[test]
 fn an_esp_packet_says_what_became_of_it() {
     let taps = Arc::new(Taps::default());
-    let mut capture = taps.begin(subjects(5), 65_535).unwrap();
+    let mut capture = taps.start(subjects(5), 65_535).unwrap();
     let now = taps.now();
     assert!(now.before_opening(6, ends(), 0, None, b"esp").is_none());
     let closed = now.before_opening(5, ends(), 0x48, Some(Transport::Udp), b"esp!");
@@ -83,7 +83,7 @@ fn an_esp_packet_says_what_became_of_it() {
         .unwrap()
         .opened(now.as_ref(), Some(DropReason::Replay));
     let frame = take(&mut capture).unwrap();
-    assert_eq!(frame.note, Some(Note::Dropped(DropReason::Replay)));
+    assert_eq!(frame.note, Some(FrameNote::Dropped(DropReason::Replay)));
     assert_eq!(frame.bytes.len(), 20 + 8 + 4);
     assert_eq!(frame.bytes[1], 0x48);
     assert_eq!(frame.bytes[12..20], [192, 0, 2, 2, 192, 0, 2, 1]);
@@ -93,7 +93,7 @@ fn an_esp_packet_says_what_became_of_it() {
 #[test]
 fn ike_is_known_by_either_spi_and_has_its_marker_at_the_nat_port() {
     let taps = Arc::new(Taps::default());
-    let mut capture = taps.begin(subjects(5), 65_535).unwrap();
+    let mut capture = taps.start(subjects(5), 65_535).unwrap();
     let now = taps.now();
     let message = [[0; 7].as_slice(), &[8], &[0; 7], &[7], &[1; 12]].concat();
     now.ike(true, ends(), 4500, Transport::Udp, &message);

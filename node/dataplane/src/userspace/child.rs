@@ -1,14 +1,17 @@
 //! A Child SA in the plane.
 
 use crate::{
-    ActivityMarker, ChildSa, ChildStats, DropReason, Encapsulation, Gate, Outer, PlaneError,
-    counters::{Counter, Traffic},
-    userspace::{direction::Direction, path::Path, reserve::Reserve, sender::Sender},
+    ActivityMarker, ChildSa, ChildStats, DropReason, Encapsulation, Gate, OuterEndpoints,
+    PlaneError,
+    counters::{Counter, TrafficCounters},
+    userspace::{
+        direction::ThreadRole, path::PeerPath, reserve::ReservationMeter, sender_lock::SenderLock,
+    },
 };
 use arc_swap::ArcSwap;
 use evergate_esp::{
-    InboundSa, Key, OutboundSa, ReplayWindow, Selectors, mtu, prefetch, prefetch_some,
-    transport::Ends,
+    InboundSa, Key, OutboundSa, ReplayWindow, Selectors, mtu, prefetch, prefetch_prefix,
+    transport::TransportAddresses,
 };
 use evergate_model::{HeaderPolicy, Mode};
 use std::{
@@ -27,46 +30,46 @@ const TCP_AND_LENGTH: usize = 20 + 12 + 2;
 
 /// A Child SA. The field order is fixed to keep the per-packet fields together.
 #[repr(C)]
-pub(crate) struct Child {
+pub(crate) struct UserspaceChild {
     pub(crate) spi_in: u32,
     /// Whether this SA defers to another sending Child SA, as long as one exists.
-    pub(crate) gives_way: AtomicBool,
-    pub(crate) sender: Sender,
+    pub(crate) deferring: AtomicBool,
+    pub(crate) sender: SenderLock,
     pub(crate) headers: HeaderPolicy,
     /// The endpoint addresses in transport mode. Boxed, because few SAs use it.
-    pub(crate) transport: Option<Box<Ends>>,
-    pub(crate) path: ArcSwap<Path>,
+    pub(crate) transport: Option<Box<TransportAddresses>>,
+    pub(crate) path: ArcSwap<PeerPath>,
     pub(crate) gate: Arc<Gate>,
-    pub(crate) traffic: Traffic,
+    pub(crate) traffic: TrafficCounters,
     /// Unix milliseconds; 0 for never.
     pub(crate) last_inbound: Counter,
     pub(crate) activity: ActivityMarker,
     /// Unix milliseconds; 0 for never.
     pub(crate) last_outbound: Counter,
-    pub(crate) reserve: Reserve,
+    pub(crate) reserve: ReservationMeter,
     pub(crate) outbound: OutboundSa,
     pub(crate) inbound: InboundSa,
     /// Preferred source address for routes to the peer's networks.
     pub(crate) source_hint: Option<IpAddr>,
-    /// Creation time; see [`ChildSa::made`].
-    pub(crate) made: u64,
+    /// Creation time; see [`ChildSa::created_at`].
+    pub(crate) created_at: u64,
 }
 
 /// Returns both transport-mode endpoint addresses, as seen by this host (from the selectors) and as
 /// seen by the peer.
-fn ends(sa: &ChildSa) -> Option<Ends> {
+fn ends(sa: &ChildSa) -> Option<TransportAddresses> {
     let Mode::Transport(seen) = sa.mode else {
         return None;
     };
-    Some(Ends {
+    Some(TransportAddresses {
         local: sa.local_ts.first()?.start,
         remote: sa.remote_ts.first()?.start,
-        local_there: seen.local,
-        remote_there: seen.remote,
+        local_at_peer: seen.local,
+        remote_at_peer: seen.remote,
     })
 }
 
-impl Child {
+impl UserspaceChild {
     pub(crate) fn new(sa: &ChildSa) -> Result<Self, PlaneError> {
         if sa.spi_in < 256 || sa.spi_out < 256 {
             return Err(PlaneError::SpiReserved(sa.spi_in.min(sa.spi_out)));
@@ -87,16 +90,16 @@ impl Child {
             headers: sa.headers,
             transport: ends(sa).map(Box::new),
             gate: Arc::clone(&sa.gate),
-            traffic: Traffic::default(),
-            reserve: Reserve::default(),
+            traffic: TrafficCounters::default(),
+            reserve: ReservationMeter::default(),
             last_inbound: Counter::default(),
             activity: sa.activity.marker(sa.spi_in),
             last_outbound: Counter::default(),
-            gives_way: AtomicBool::new(false),
+            deferring: AtomicBool::new(false),
             source_hint: sa.source_hint,
-            made: sa.made,
-            sender: Sender::default(),
-            path: ArcSwap::new(Path::new(sa.outer)),
+            created_at: sa.created_at,
+            sender: SenderLock::default(),
+            path: ArcSwap::new(PeerPath::new(sa.outer)),
         };
         if !sa.reservation.is_empty() {
             child.extend(sa.reservation.clone())?;
@@ -116,45 +119,45 @@ impl Child {
     }
 
     /// Switches to a new path and discards what was learnt about the old one.
-    pub(crate) fn move_to(&self, outer: Outer) {
-        self.path.store(Path::new(outer));
+    pub(crate) fn move_to(&self, outer: OuterEndpoints) {
+        self.path.store(PeerPath::new(outer));
     }
 
     /// Prefetches the fields that packets in this direction need.
-    pub(crate) fn fetch(&self, direction: Direction) {
-        prefetch_some(self, offset_of!(Self, outbound));
+    pub(crate) fn fetch(&self, direction: ThreadRole) {
+        prefetch_prefix(self, offset_of!(Self, outbound));
         match direction {
-            Direction::Out => self.outbound.fetch(),
-            Direction::In | Direction::Tcp => self.inbound.fetch(),
+            ThreadRole::Out => self.outbound.fetch(),
+            ThreadRole::In | ThreadRole::Tcp => self.inbound.fetch(),
         }
     }
 
     /// Prefetches the data that those fields point to.
-    pub(crate) fn warm(&self, direction: Direction) {
+    pub(crate) fn warm(&self, direction: ThreadRole) {
         match direction {
-            Direction::Out => self.outbound.warm(),
-            Direction::In | Direction::Tcp => self.inbound.warm(),
+            ThreadRole::Out => self.outbound.warm(),
+            ThreadRole::In | ThreadRole::Tcp => self.inbound.warm(),
         }
         prefetch(&**self.path.load());
     }
 
     /// The largest inner packet for this path MTU.
-    pub(crate) fn max_inner(&self, outer: &Outer, path_mtu: u32) -> usize {
+    pub(crate) fn max_inner(&self, outer: &OuterEndpoints, path_mtu: u32) -> usize {
         // In transport mode the inner size includes the IP header, which stays outside ESP.
         let outside = match &self.transport {
             None => 0,
-            Some(ends) if ends.local.is_ipv4() => mtu::Family::V4.header_len(),
-            Some(_) => mtu::Family::V6.header_len(),
+            Some(ends) if ends.local.is_ipv4() => mtu::OuterFamily::V4.header_len(),
+            Some(_) => mtu::OuterFamily::V6.header_len(),
         };
         outside + self.max_covered(outer, path_mtu)
     }
 
     /// The largest payload of ESP for this path MTU.
-    fn max_covered(&self, outer: &Outer, path_mtu: u32) -> usize {
+    fn max_covered(&self, outer: &OuterEndpoints, path_mtu: u32) -> usize {
         let family = if outer.remote.is_ipv4() {
-            mtu::Family::V4
+            mtu::OuterFamily::V4
         } else {
-            mtu::Family::V6
+            mtu::OuterFamily::V6
         };
         let cipher = self.outbound.key().cipher();
         let path_mtu = path_mtu as usize;
@@ -174,15 +177,15 @@ impl Child {
 
     /// Returns true, once, when the peer sends on this SA while it still defers to another. That
     /// proves the peer has installed it, so the SA it replaces is obsolete (RFC 7296 §2.8).
-    pub(crate) fn is_shown_to_be_there(&self) -> bool {
-        self.gives_way.load(Ordering::Relaxed) && self.gives_way.swap(false, Ordering::Relaxed)
+    pub(crate) fn confirm_by_peer(&self) -> bool {
+        self.deferring.load(Ordering::Relaxed) && self.deferring.swap(false, Ordering::Relaxed)
     }
 
-    pub(crate) fn dropped(&self, reason: DropReason, plane: &Traffic) {
+    pub(crate) fn dropped(&self, reason: DropReason, plane: &TrafficCounters) {
         self.dropped_many(reason, 1, plane);
     }
 
-    pub(crate) fn dropped_many(&self, reason: DropReason, packets: usize, plane: &Traffic) {
+    pub(crate) fn dropped_many(&self, reason: DropReason, packets: usize, plane: &TrafficCounters) {
         self.traffic.dropped_many(reason, packets);
         plane.dropped_many(reason, packets);
     }

@@ -2,20 +2,20 @@
 
 use crate::{
     PlaneConfig,
-    counters::{Control, Events, Lanes},
-    hold::{Inbox, Room},
+    counters::{IkeCounters, PlaneEventSender, ShardedCounters},
+    hold::{HoldBudget, Inbox},
     sockets::Sockets,
     stop::Stop,
     tap::Taps,
     userspace::{
-        direction::Direction,
-        early::Early,
-        link::Links,
-        passage::{Pass, Passage},
-        path::Paths,
-        sender::Waiters,
-        tables::Tables,
-        tcp::Tcp,
+        batch_gate::{BatchGate, BatchGuard},
+        direction::ThreadRole,
+        early::EarlyEsp,
+        link::LinkDevices,
+        path::PathMtuCache,
+        sender_lock::Waiters,
+        tables::SaTables,
+        tcp::TcpConnections,
         tun::Tun,
     },
 };
@@ -26,27 +26,27 @@ use std::{
 };
 
 /// What the threads share.
-pub(crate) struct Shared {
+pub(crate) struct PlaneContext {
     pub(super) config: PlaneConfig,
     pub(super) tun: Tun,
     pub(super) sockets: Sockets,
-    pub(super) tcp: Tcp,
-    pub(super) traffic: Lanes,
+    pub(super) tcp: TcpConnections,
+    pub(super) traffic: ShardedCounters,
     /// How many there are.
     pub(super) workers: usize,
-    pub(super) control: Control,
-    pub(super) events: Events,
-    pub(super) tables: Tables,
-    pub(super) paths: Paths,
+    pub(super) control: IkeCounters,
+    pub(super) events: PlaneEventSender,
+    pub(super) tables: SaTables,
+    pub(super) paths: PathMtuCache,
     /// The interfaces that use packet sockets for plain ESP.
-    pub(super) links: Option<Links>,
+    pub(super) links: Option<LinkDevices>,
     /// ESP that arrived before its Child SA was installed.
-    pub(super) early: Mutex<Early>,
-    pub(super) passage: Passage,
+    pub(super) early: Mutex<EarlyEsp>,
+    pub(super) batch_gate: BatchGate,
     pub(super) taps: Arc<Taps>,
     /// Workers that wait to send.
     pub(super) waiters: Waiters,
-    pub(super) room: Arc<Room>,
+    pub(super) hold_budget: Arc<HoldBudget>,
     /// Injected packets, processed as if read from the device.
     pub(super) clear: Inbox,
     /// Injected packets, processed as if read from the sockets.
@@ -58,7 +58,7 @@ pub(crate) struct Shared {
 
 /// The time, read once for a batch.
 #[derive(Clone, Copy)]
-pub(crate) struct Clock {
+pub(crate) struct BatchTime {
     pub(crate) instant: Instant,
     /// Since the plane started.
     pub(crate) ms: u64,
@@ -68,21 +68,21 @@ pub(crate) struct Clock {
     pub(crate) boot: Duration,
 }
 
-impl Shared {
-    pub(crate) fn early(&self) -> MutexGuard<'_, Early> {
+impl PlaneContext {
+    pub(crate) fn early(&self) -> MutexGuard<'_, EarlyEsp> {
         lock(&self.early)
     }
 
     /// Returns the guard to hold during a batch of packets.
-    pub(crate) fn enter(&self, direction: Direction, worker: usize) -> Pass<'_> {
-        self.passage.enter(self.lane(direction, worker))
+    pub(crate) fn enter(&self, direction: ThreadRole, worker: usize) -> BatchGuard<'_> {
+        self.batch_gate.enter(self.slot(direction, worker))
     }
 
-    pub(super) fn lane(&self, direction: Direction, worker: usize) -> usize {
+    pub(super) fn slot(&self, direction: ThreadRole, worker: usize) -> usize {
         match direction {
-            Direction::Out => worker,
-            Direction::In => self.workers + worker,
-            Direction::Tcp => 2 * self.workers,
+            ThreadRole::Out => worker,
+            ThreadRole::In => self.workers + worker,
+            ThreadRole::Tcp => 2 * self.workers,
         }
     }
 
@@ -91,11 +91,11 @@ impl Shared {
         &self.stop
     }
 
-    pub(crate) fn clock(&self) -> Clock {
+    pub(crate) fn clock(&self) -> BatchTime {
         let instant = Instant::now();
         let unix = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
         let ms = |d: Duration| u64::try_from(d.as_millis()).unwrap_or(u64::MAX);
-        Clock {
+        BatchTime {
             instant,
             ms: ms(instant.saturating_duration_since(self.started)),
             unix_ms: unix.map_or(0, ms),
@@ -105,12 +105,8 @@ impl Shared {
 
     /// Forgets path MTUs after an ICMP error about plain ESP: packet sockets report no such error
     /// when they send.
-    pub(crate) fn narrower(&self, clock: &Clock) {
-        if self
-            .links
-            .as_ref()
-            .is_some_and(|l| l.may_look_again(clock.ms))
-        {
+    pub(crate) fn invalidate_path_mtus(&self, clock: &BatchTime) {
+        if self.links.as_ref().is_some_and(|l| l.may_refresh(clock.ms)) {
             self.paths.forget_all();
         }
     }

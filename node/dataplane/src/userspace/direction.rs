@@ -2,7 +2,7 @@
 
 /// The role of a plane thread.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Direction {
+pub(crate) enum ThreadRole {
     /// From the device to the peers.
     Out,
     /// From the peers to the device.

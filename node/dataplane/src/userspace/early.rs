@@ -3,7 +3,7 @@
 //! A peer may send as soon as it has answered our Child SA request, before we have read and
 //! committed the response. Those packets are buffered, so that replacing a tunnel loses nothing.
 
-use crate::Datagram;
+use crate::OuterDatagram;
 use std::{
     collections::BTreeMap,
     time::{Duration, Instant},
@@ -23,15 +23,15 @@ const SWEEP: Duration = Duration::from_secs(1);
 
 /// The buffered packets, by SPI.
 #[derive(Default)]
-pub(crate) struct Early {
-    expected: BTreeMap<u32, (Instant, Vec<Datagram>)>,
+pub(crate) struct EarlyEsp {
+    expected: BTreeMap<u32, (Instant, Vec<OuterDatagram>)>,
     waiting: usize,
     swept: Option<Instant>,
 }
 
-impl Early {
+impl EarlyEsp {
     /// Starts buffering packets with this SPI, unless too many SPIs are announced already.
-    pub(crate) fn expect(&mut self, spi: u32, now: Instant) {
+    pub(crate) fn announce_spi(&mut self, spi: u32, now: Instant) {
         self.expire(now);
         if self.expected.len() < MAX_EXPECTED {
             self.expected.entry(spi).or_insert((now, Vec::new())).0 = now;
@@ -39,7 +39,7 @@ impl Early {
     }
 
     /// Buffers a packet. Returns `false` if its SPI was not announced or the buffer is full.
-    pub(crate) fn keep(&mut self, spi: u32, packet: impl FnOnce() -> Datagram) -> bool {
+    pub(crate) fn keep(&mut self, spi: u32, packet: impl FnOnce() -> OuterDatagram) -> bool {
         let Some((_, packets)) = self.expected.get_mut(&spi) else {
             return false;
         };
@@ -52,7 +52,7 @@ impl Early {
     }
 
     /// Takes the packets buffered for a Child SA that is now installed.
-    pub(crate) fn take(&mut self, spi: u32) -> Vec<Datagram> {
+    pub(crate) fn take(&mut self, spi: u32) -> Vec<OuterDatagram> {
         let packets = self.expected.remove(&spi).map(|(_, packets)| packets);
         let packets = packets.unwrap_or_default();
         self.waiting -= packets.len();
@@ -82,8 +82,8 @@ mod tests {
     use super::*;
     use crate::DatagramKind;
 
-    fn packet(n: u8) -> Datagram {
-        Datagram {
+    fn packet(n: u8) -> OuterDatagram {
+        OuterDatagram {
             kind: DatagramKind::Esp,
             local: "192.0.2.1:0".parse().unwrap(),
             remote: "192.0.2.2:0".parse().unwrap(),
@@ -94,9 +94,9 @@ mod tests {
 
     #[test]
     fn only_what_is_expected_waits_and_in_its_order() {
-        let mut early = Early::default();
+        let mut early = EarlyEsp::default();
         assert!(!early.keep(7, || packet(1)));
-        early.expect(7, Instant::now());
+        early.announce_spi(7, Instant::now());
         assert!(early.keep(7, || packet(1)) && early.keep(7, || packet(2)));
         let bytes: Vec<u8> = early.take(7).iter().map(|p| p.bytes[0]).collect();
         assert_eq!(bytes, [1, 2]);
@@ -106,19 +106,19 @@ mod tests {
 
     #[test]
     fn there_are_bounds_in_number_and_time() {
-        let mut early = Early::default();
+        let mut early = EarlyEsp::default();
         let now = Instant::now();
         for spi in 0..40 {
-            early.expect(spi, now);
+            early.announce_spi(spi, now);
             for n in 0..300_u16 {
                 let kept = early.keep(spi, || packet(0));
                 assert_eq!(kept, n < 256 && spi < 16);
             }
         }
-        early.expect(99, now + EXPECTED_FOR);
+        early.announce_spi(99, now + EXPECTED_FOR);
         assert_eq!((early.expected.len(), early.waiting), (1, 0));
         for spi in 1000..6000 {
-            early.expect(spi, now + EXPECTED_FOR);
+            early.announce_spi(spi, now + EXPECTED_FOR);
         }
         assert_eq!(early.expected.len(), MAX_EXPECTED);
     }

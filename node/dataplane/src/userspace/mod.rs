@@ -3,16 +3,16 @@
 //! [`tx`] carries packets from the device to peers, [`rx`] from peers to the device, and [`tcp`]
 //! has the connections of RFC 9329. All of them work on the state in [`context`].
 
+mod batch_gate;
 pub(crate) mod child;
 mod context;
 mod direction;
 mod early;
 mod link;
-mod passage;
 mod path;
 mod reserve;
 mod rx;
-mod sender;
+mod sender_lock;
 mod tables;
 mod tcp;
 mod tun;
@@ -20,26 +20,26 @@ mod tx;
 mod virtio;
 
 use self::{
-    context::{Shared, lock},
-    direction::Direction,
-    link::Links,
-    passage::Passage,
-    path::Paths,
-    rx::Inbound,
-    sender::Waiters,
-    tables::Tables,
-    tcp::{Ends, Tcp},
+    batch_gate::BatchGate,
+    context::{PlaneContext, lock},
+    direction::ThreadRole,
+    link::LinkDevices,
+    path::PathMtuCache,
+    rx::RxWorker,
+    sender_lock::Waiters,
+    tables::SaTables,
+    tcp::{TcpConnections, TcpEndpoints},
     tun::Tun,
-    tx::Outbound,
+    tx::TxWorker,
 };
 use crate::{
-    Capabilities, Capture, ChildSa, ChildStats, DataPlane, DropReason, Encryption, Hold,
-    MAX_WORKERS, Outer, Packet, PlaneConfig, PlaneError, PlaneEvent, Subjects, Totals,
+    Capabilities, Capture, CaptureFilter, ChildSa, ChildStats, DataPlane, DropReason, Encryption,
+    HeldPacket, Hold, MAX_WORKERS, OuterEndpoints, PlaneConfig, PlaneError, PlaneEvent, Totals,
     contract::{ranges, refused},
-    counters::{Control, Events, Lanes},
-    hold::{Holds, Inbox, Room},
+    counters::{IkeCounters, PlaneEventSender, ShardedCounters},
+    hold::{HoldBudget, Holds, Inbox},
     marks,
-    sockets::{Esp, Sockets},
+    sockets::{EspHandler, Sockets},
     stop::Stop,
     tap::MaybeTapped,
 };
@@ -47,7 +47,7 @@ use evergate_esp::ReplayWindow;
 use evergate_host::{
     HostError,
     netlink::Netlink,
-    protection::{Protected, Protection, Restored},
+    protection::{ProtectedPrefix, Restored, RouteProtection},
 };
 use evergate_model::{Endpoints, TcpEnd, Transport};
 use ipnet::IpNet;
@@ -82,8 +82,8 @@ static ENCRYPTION: &[Encryption] = &[
 /// must not be strict (`rp_filter` 0 or 2), because its lookups carry no mark. The operator must
 /// set up forwarding between the protected network and the device.
 pub struct Userspace {
-    shared: Arc<Shared>,
-    protection: Mutex<Protection>,
+    shared: Arc<PlaneContext>,
+    protection: Mutex<RouteProtection>,
     threads: Mutex<Vec<JoinHandle<()>>>,
 }
 
@@ -100,37 +100,37 @@ impl Userspace {
         let mut netlink = Netlink::open(&config.protection)?;
         netlink.add_rules()?;
         let workers = config.workers.clamp(1, MAX_WORKERS);
-        let links = Links::open(&config)?;
-        let devices = links.as_ref().map_or(&[][..], Links::devices);
-        let sockets = Sockets::open(&config, Esp::Ours, devices, workers)?;
-        let tcp = Tcp::open(&config)?;
+        let links = LinkDevices::open(&config)?;
+        let devices = links.as_ref().map_or(&[][..], LinkDevices::devices);
+        let sockets = Sockets::open(&config, EspHandler::Ours, devices, workers)?;
+        let tcp = TcpConnections::open(&config)?;
         let name = &config.protection.tun_name;
         let tun = Tun::create(name, workers)?;
         let device = netlink.bring_up(name, config.tun_mtu)?;
-        let protection = Protection::new(netlink, device, &config.protection)?;
+        let protection = RouteProtection::new(netlink, device, &config.protection)?;
         let stop = Stop::new().map_err(|e| failed("create an eventfd", e))?;
         let (sender, receiver) = mpsc::channel(config.event_queue.max(1));
-        let traffic = Lanes::new(2 * workers + 1);
-        let room = Room::new(Arc::clone(traffic.others()));
-        let shared = Arc::new(Shared {
+        let traffic = ShardedCounters::new(2 * workers + 1);
+        let hold_budget = HoldBudget::new(Arc::clone(traffic.others()));
+        let shared = Arc::new(PlaneContext {
             config,
             tun,
             sockets,
             tcp,
             traffic,
             workers,
-            control: Control::default(),
-            events: Events(sender),
-            tables: Tables::default(),
-            paths: Paths::default(),
+            control: IkeCounters::default(),
+            events: PlaneEventSender(sender),
+            tables: SaTables::default(),
+            paths: PathMtuCache::default(),
             links,
             early: Mutex::default(),
-            passage: Passage::new(2 * workers + 1),
+            batch_gate: BatchGate::new(2 * workers + 1),
             taps: Arc::default(),
             waiters: Waiters::default(),
-            clear: Inbox::new(Arc::clone(&room))?,
-            outer: Inbox::new(Arc::clone(&room))?,
-            room,
+            clear: Inbox::new(Arc::clone(&hold_budget))?,
+            outer: Inbox::new(Arc::clone(&hold_budget))?,
+            hold_budget,
             started: Instant::now(),
             stop,
         });
@@ -139,37 +139,37 @@ impl Userspace {
             threads: Mutex::default(),
             shared,
         });
-        let tcp = tcp::Runner::new(Arc::clone(&plane.shared));
+        let tcp = tcp::TcpWorker::new(Arc::clone(&plane.shared));
         let tcp = tcp.map_err(|e| failed("wait for TCP connections", e))?;
-        plane.spawn(Direction::Tcp, 0, move || tcp.run())?;
+        plane.spawn(ThreadRole::Tcp, 0, move || tcp.run())?;
         if plane.shared.links.is_some() {
-            let watch = link::Watch::open(Arc::clone(&plane.shared));
+            let watch = link::NextHopWatch::open(Arc::clone(&plane.shared));
             let watch = watch.map_err(|e| refused("watch for network changes", e))?;
             plane.spawn_named("evergate-link", move || watch.run())?;
         }
         for worker in 0..workers {
-            let outbound = Outbound::new(Arc::clone(&plane.shared), worker);
-            plane.spawn(Direction::Out, worker, move || outbound.run())?;
-            let inbound = Inbound::new(Arc::clone(&plane.shared), worker);
-            plane.spawn(Direction::In, worker, move || inbound.run())?;
+            let outbound = TxWorker::new(Arc::clone(&plane.shared), worker);
+            plane.spawn(ThreadRole::Out, worker, move || outbound.run())?;
+            let inbound = RxWorker::new(Arc::clone(&plane.shared), worker);
+            plane.spawn(ThreadRole::In, worker, move || inbound.run())?;
         }
         Ok((plane, receiver))
     }
 
     fn spawn(
         &self,
-        direction: Direction,
+        direction: ThreadRole,
         worker: usize,
         work: impl FnOnce() + Send + 'static,
     ) -> Result<(), PlaneError> {
-        let lane = self.shared.lane(direction, worker);
+        let slot = self.shared.slot(direction, worker);
         let name = match direction {
-            Direction::Out => format!("evergate-out{worker}"),
-            Direction::In => format!("evergate-in{worker}"),
-            Direction::Tcp => "evergate-tcp".to_owned(),
+            ThreadRole::Out => format!("evergate-out{worker}"),
+            ThreadRole::In => format!("evergate-in{worker}"),
+            ThreadRole::Tcp => "evergate-tcp".to_owned(),
         };
         self.spawn_named(&name, move || {
-            Lanes::choose(lane);
+            ShardedCounters::choose(slot);
             work();
         })
     }
@@ -216,7 +216,7 @@ impl DataPlane for Userspace {
         self.shared.tables.install(&child, Instant::now())?;
         // New packets now find the SA. Inject those that arrived early.
         let waited = self.shared.early().take(child.spi_in);
-        self.feed(waited.into_iter().map(Packet::Outer).collect());
+        self.feed(waited.into_iter().map(HeldPacket::Outer).collect());
         if let Some(source) = child.source_hint {
             let remote = ranges(&child.remote_ts);
             Self::follow_hint(lock(&self.protection).add_hint(&remote, source));
@@ -224,16 +224,16 @@ impl DataPlane for Userspace {
         Ok(())
     }
 
-    fn expect(&self, spi_in: u32) {
-        self.shared.early().expect(spi_in, Instant::now());
+    fn announce_spi(&self, spi_in: u32) {
+        self.shared.early().announce_spi(spi_in, Instant::now());
     }
 
     fn set_outbound(&self, spi_in: u32, active: bool) -> Result<(), PlaneError> {
         self.shared.tables.set_outbound(spi_in, active)
     }
 
-    fn move_child(&self, spi_in: u32, outer: Outer) -> Result<(), PlaneError> {
-        self.shared.tables.staying(spi_in)?.move_to(outer);
+    fn move_child(&self, spi_in: u32, outer: OuterEndpoints) -> Result<(), PlaneError> {
+        self.shared.tables.live(spi_in)?.move_to(outer);
         Ok(())
     }
 
@@ -252,7 +252,7 @@ impl DataPlane for Userspace {
     }
 
     fn extend(&self, spi_in: u32, range: Range<u64>) -> Result<(), PlaneError> {
-        self.shared.tables.staying(spi_in)?.extend(range)
+        self.shared.tables.live(spi_in)?.extend(range)
     }
 
     fn stats(&self, spi_in: u32) -> Option<ChildStats> {
@@ -276,15 +276,15 @@ impl DataPlane for Userspace {
         }
     }
 
-    fn protect(&self, prefixes: Vec<Protected>) -> Result<(), PlaneError> {
+    fn protect(&self, prefixes: Vec<ProtectedPrefix>) -> Result<(), PlaneError> {
         Ok(lock(&self.protection).protect(&prefixes)?)
     }
 
-    fn open_up(&self) -> Result<(), PlaneError> {
-        Ok(lock(&self.protection).open_up()?)
+    fn unprotect_all(&self) -> Result<(), PlaneError> {
+        Ok(lock(&self.protection).unprotect_all()?)
     }
 
-    fn protect_more(&self, prefixes: &[Protected]) -> Result<(), PlaneError> {
+    fn protect_more(&self, prefixes: &[ProtectedPrefix]) -> Result<(), PlaneError> {
         Ok(lock(&self.protection).protect_more(prefixes)?)
     }
 
@@ -300,8 +300,8 @@ impl DataPlane for Userspace {
         lock(&self.protection).restore()
     }
 
-    fn is_disturbed(&self) -> bool {
-        lock(&self.protection).is_bare()
+    fn needs_restore(&self) -> bool {
+        lock(&self.protection).is_shield_gone()
     }
 
     fn unshielded(&self) -> Option<String> {
@@ -329,7 +329,11 @@ impl DataPlane for Userspace {
         } = ends;
         let sent = match transport {
             Transport::Udp => shared.sockets.send_ike(local, remote, message),
-            Transport::Tcp(end) => shared.tcp.send_ike(Ends { local, remote }, end, message),
+            Transport::Tcp(end) => {
+                shared
+                    .tcp
+                    .send_ike(TcpEndpoints { local, remote }, end, message)
+            }
         };
         sent.map_err(|e| failed(&format!("send IKE from {local} to {remote}"), e))?;
         shared.control.ike_out.add(1);
@@ -340,11 +344,13 @@ impl DataPlane for Userspace {
     }
 
     fn claim(&self, owner: u64, local: SocketAddr, remote: SocketAddr, end: TcpEnd) {
-        self.shared.tcp.claim(owner, Ends { local, remote }, end);
+        self.shared
+            .tcp
+            .claim(owner, TcpEndpoints { local, remote }, end);
     }
 
-    fn disclaim(&self, owner: u64) {
-        self.shared.tcp.disclaim(owner);
+    fn release_claim(&self, owner: u64) {
+        self.shared.tcp.release_claim(owner);
     }
 
     fn keepalive(&self, local: SocketAddr, remote: SocketAddr) -> Result<(), PlaneError> {
@@ -355,32 +361,32 @@ impl DataPlane for Userspace {
     }
 
     fn queue(&self) -> Arc<Hold> {
-        Arc::new(Hold::new(Arc::clone(&self.shared.room)))
+        Arc::new(Hold::new(Arc::clone(&self.shared.hold_budget)))
     }
 
     fn hold(&self, addresses: &[IpAddr], hold: &Arc<Hold>) {
         let insert = |holds: &mut Holds| holds.insert(addresses, hold);
-        self.shared.passage.change(insert, || {});
-        self.shared.tcp.farewell(addresses);
+        self.shared.batch_gate.change(insert, || {});
+        self.shared.tcp.finish_at(addresses);
     }
 
     fn unhold(&self, addresses: &[IpAddr], hold: &Arc<Hold>) {
         let remove = |holds: &mut Holds| holds.remove(addresses, hold);
-        self.shared.passage.change(remove, || {});
+        self.shared.batch_gate.change(remove, || {});
     }
 
     fn resume(&self, addresses: &[IpAddr], hold: &Arc<Hold>) {
         let remove = |holds: &mut Holds| holds.remove(addresses, hold);
         // The threads drain the inboxes first when they resume.
         let feed = || self.feed(hold.take(usize::MAX));
-        self.shared.passage.change(remove, feed);
+        self.shared.batch_gate.change(remove, feed);
     }
 
-    fn feed(&self, packets: Vec<Packet>) {
+    fn feed(&self, packets: Vec<HeldPacket>) {
         for packet in packets {
             let inbox = match packet {
-                Packet::Clear(_) => &self.shared.clear,
-                Packet::Outer(_) => &self.shared.outer,
+                HeldPacket::Clear(_) => &self.shared.clear,
+                HeldPacket::Outer(_) => &self.shared.outer,
             };
             inbox.push(packet);
         }
@@ -396,8 +402,8 @@ impl DataPlane for Userspace {
         self.shared.sockets.source_to(from, to).ok()
     }
 
-    fn capture(&self, subjects: Subjects, snaplen: usize) -> Result<Capture, PlaneError> {
-        self.shared.taps.begin(subjects, snaplen)
+    fn capture(&self, subjects: CaptureFilter, snaplen: usize) -> Result<Capture, PlaneError> {
+        self.shared.taps.start(subjects, snaplen)
     }
 
     fn shutdown(&self) {

@@ -4,7 +4,7 @@
 //! per pair of local and peer address, for all Child SAs on that path. Each SA caches the result
 //! for lock-free access.
 
-use crate::{Outer, userspace::link::Way};
+use crate::{OuterEndpoints, userspace::link::NextHopCache};
 use arc_swap::ArcSwapOption;
 use std::{
     collections::HashMap,
@@ -29,23 +29,23 @@ const FEW_PATHS: usize = 1024;
 
 /// The path between a Child SA and its peer. Replaced when the SA moves.
 #[derive(Debug)]
-pub(crate) struct Path {
-    pub(crate) outer: Outer,
-    /// The cached MTU, see [`Note`].
+pub(crate) struct PeerPath {
+    pub(crate) outer: OuterEndpoints,
+    /// The cached MTU, see [`MtuEntry`].
     mtu: AtomicU64,
     /// Source of the last authentic packet received over UDP or TCP.
     seen: ArcSwapOption<SocketAddr>,
     /// The next hop, where plain ESP goes by packet sockets.
-    pub(crate) way: Way,
+    pub(crate) next_hop: NextHopCache,
 }
 
-impl Path {
-    pub(crate) fn new(outer: Outer) -> Arc<Self> {
+impl PeerPath {
+    pub(crate) fn new(outer: OuterEndpoints) -> Arc<Self> {
         Arc::new(Self {
             outer,
             mtu: AtomicU64::new(0),
             seen: ArcSwapOption::empty(),
-            way: Way::default(),
+            next_hop: NextHopCache::default(),
         })
     }
 
@@ -66,7 +66,7 @@ impl Path {
 
     /// Returns the last known MTU, even if it has expired.
     pub(crate) fn last_mtu(&self) -> Option<u32> {
-        Note::read(self.mtu.load(Ordering::Relaxed)).map(|note| note.mtu)
+        MtuEntry::read(self.mtu.load(Ordering::Relaxed)).map(|note| note.mtu)
     }
 
     fn ends(&self) -> (IpAddr, IpAddr) {
@@ -77,15 +77,15 @@ impl Path {
 /// A cached path MTU, packed into one word for atomic access: 16 bits of MTU, 16 of round and 32 of
 /// time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Note {
+struct MtuEntry {
     mtu: u32,
-    /// The [round](Paths::round) in which it was learnt.
+    /// The [round](PathMtuCache::round) in which it was learnt.
     round: u64,
     /// Expiry time, in seconds since the plane started.
     until: u64,
 }
 
-impl Note {
+impl MtuEntry {
     fn word(self) -> u64 {
         let mtu = u64::from(self.mtu.min(MAX_PATH_MTU));
         mtu << 48 | (self.round & 0xffff) << 32 | self.until.min(u64::from(u32::MAX))
@@ -104,37 +104,37 @@ impl Note {
 
 /// The MTU cache for all paths.
 #[derive(Debug, Default)]
-pub(crate) struct Paths {
-    known: Mutex<Known>,
+pub(crate) struct PathMtuCache {
+    known: Mutex<MtuTable>,
     /// Incremented when a path MTU turns out smaller than cached. This invalidates every Child SA's
     /// copy.
     round: AtomicU64,
 }
 
 #[derive(Debug, Default)]
-struct Known {
-    mtus: HashMap<(IpAddr, IpAddr), Note>,
+struct MtuTable {
+    mtus: HashMap<(IpAddr, IpAddr), MtuEntry>,
     /// The size at which expired entries are pruned.
-    enough: usize,
+    prune_at: usize,
 }
 
-impl Paths {
+impl PathMtuCache {
     /// Returns a path's MTU at `now_ms` since the plane started. `ask` queries the kernel; its
     /// result is raised to the minimum MTU.
-    pub(crate) fn mtu(&self, path: &Path, now_ms: u64, ask: impl FnOnce() -> u32) -> u32 {
-        let noted = self.noted(path, now_ms);
+    pub(crate) fn mtu(&self, path: &PeerPath, now_ms: u64, ask: impl FnOnce() -> u32) -> u32 {
+        let noted = self.cached(path, now_ms);
         noted.unwrap_or_else(|| self.learn(path, now_ms / 1000, ask))
     }
 
     /// Returns the path's cached MTU, if still valid.
-    pub(crate) fn noted(&self, path: &Path, now_ms: u64) -> Option<u32> {
-        let note = Note::read(path.mtu.load(Ordering::Relaxed))?;
+    pub(crate) fn cached(&self, path: &PeerPath, now_ms: u64) -> Option<u32> {
+        let note = MtuEntry::read(path.mtu.load(Ordering::Relaxed))?;
         let round = self.round.load(Ordering::Relaxed) & 0xffff;
         (note.round == round && now_ms / 1000 < note.until).then_some(note.mtu)
     }
 
     /// Looks up the MTU, reusing the result of another Child SA on the same path if possible.
-    fn learn(&self, path: &Path, now: u64, ask: impl FnOnce() -> u32) -> u32 {
+    fn learn(&self, path: &PeerPath, now: u64, ask: impl FnOnce() -> u32) -> u32 {
         let round = self.round.load(Ordering::Relaxed);
         let known = self.known().mtus.get(&path.ends()).copied();
         let mut note = known.filter(|known| now < known.until).unwrap_or_else(|| {
@@ -143,7 +143,7 @@ impl Paths {
             } else {
                 MIN_PATH_MTU_V6
             };
-            let note = Note {
+            let note = MtuEntry {
                 mtu: ask().clamp(least, MAX_PATH_MTU),
                 round,
                 until: now + PATH_MTU_LIFETIME,
@@ -157,7 +157,7 @@ impl Paths {
     }
 
     /// Invalidates a path's MTU for all its Child SAs, after a packet proved too big.
-    pub(crate) fn forget(&self, path: &Path) {
+    pub(crate) fn forget(&self, path: &PeerPath) {
         self.known().mtus.remove(&path.ends());
         self.round.fetch_add(1, Ordering::Relaxed);
     }
@@ -169,19 +169,19 @@ impl Paths {
     }
 
     /// Ignores poisoning: every operation leaves the state consistent.
-    fn known(&self) -> MutexGuard<'_, Known> {
+    fn known(&self) -> MutexGuard<'_, MtuTable> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Known {
-    fn note(&mut self, ends: (IpAddr, IpAddr), note: Note, now: u64) {
-        if self.mtus.len() >= self.enough {
+impl MtuTable {
+    fn note(&mut self, ends: (IpAddr, IpAddr), note: MtuEntry, now: u64) {
+        if self.mtus.len() >= self.prune_at {
             self.mtus.retain(|_, note| now < note.until);
             if self.mtus.len() >= MAX_PATHS {
                 self.mtus.clear();
             }
-            self.enough = (self.mtus.len() * 2).clamp(FEW_PATHS, MAX_PATHS);
+            self.prune_at = (self.mtus.len() * 2).clamp(FEW_PATHS, MAX_PATHS);
         }
         self.mtus.insert(ends, note);
     }

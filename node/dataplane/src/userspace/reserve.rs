@@ -10,17 +10,17 @@ const LEAD_SECONDS: u64 = 2;
 
 /// Tracks the remainder of a reservation and its rate of use.
 #[derive(Debug, Default)]
-pub(crate) struct Reserve {
+pub(crate) struct ReservationMeter {
     left: AtomicI64,
     /// A quarter of the first range: the least low-water mark.
     floor: AtomicU64,
-    told: AtomicBool,
+    reported: AtomicBool,
     window_start: AtomicU64,
     window_count: AtomicU64,
     peak: AtomicU64,
 }
 
-impl Reserve {
+impl ReservationMeter {
     /// Records an extension by `count` numbers.
     pub(crate) fn extended(&self, count: u64) {
         if self.floor.load(Ordering::Relaxed) == 0 {
@@ -31,7 +31,7 @@ impl Reserve {
         let _ = self
             .left
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, add);
-        self.told.store(false, Ordering::Release);
+        self.reported.store(false, Ordering::Release);
     }
 
     /// Records that `count` numbers were used at `now_ms`. Returns the remainder if a low
@@ -46,17 +46,17 @@ impl Reserve {
             .cast_unsigned();
         self.measure(count, now_ms);
         (left < self.low_water()).then_some(left)?;
-        self.should_tell().then_some(left)
+        self.should_report().then_some(left)
     }
 
     /// Returns whether a shortage should be reported now, and marks it as reported.
-    pub(crate) fn should_tell(&self) -> bool {
-        !self.told.swap(true, Ordering::AcqRel)
+    pub(crate) fn should_report(&self) -> bool {
+        !self.reported.swap(true, Ordering::AcqRel)
     }
 
     /// Records that the report failed, so that the next packet retries it.
-    pub(crate) fn not_told(&self) {
-        self.told.store(false, Ordering::Release);
+    pub(crate) fn report_failed(&self) {
+        self.reported.store(false, Ordering::Release);
     }
 
     /// Packets per second, in the fastest tenth of a second so far.
@@ -92,49 +92,49 @@ mod tests {
 
     #[test]
     fn tells_once_below_a_quarter_until_extended() {
-        let reserve = Reserve::default();
+        let reserve = ReservationMeter::default();
         reserve.extended(100);
-        let mut told = Vec::new();
+        let mut reported = Vec::new();
         for i in 0..100 {
             // One a second: the peak alone would ask for less.
-            told.extend(reserve.used(1, i * 1000));
+            reported.extend(reserve.used(1, i * 1000));
         }
-        assert_eq!(told, [24]);
+        assert_eq!(reported, [24]);
         reserve.extended(100);
-        let told: Vec<_> = (100..200)
+        let reported: Vec<_> = (100..200)
             .filter_map(|i| reserve.used(1, i * 1000))
             .collect();
-        assert_eq!(told, [24]);
+        assert_eq!(reported, [24]);
     }
 
     #[test]
     fn a_fast_one_tells_two_seconds_ahead() {
-        let reserve = Reserve::default();
+        let reserve = ReservationMeter::default();
         reserve.extended(65_536);
-        let told = (0..65_536).find_map(|i| reserve.used(1, i / 20));
+        let reported = (0..65_536).find_map(|i| reserve.used(1, i / 20));
         assert!(reserve.peak() >= 19_000, "{}", reserve.peak());
-        let told = told.expect("it must tell");
-        assert!((38_000..=41_000).contains(&told), "{told}");
+        let reported = reported.expect("it must tell");
+        assert!((38_000..=41_000).contains(&reported), "{reported}");
     }
 
     #[test]
     fn many_at_a_time_are_no_different() {
-        let reserve = Reserve::default();
+        let reserve = ReservationMeter::default();
         reserve.extended(1000);
-        let told: Vec<_> = (0..20).filter_map(|i| reserve.used(50, i * 1000)).collect();
-        assert_eq!(told, [200]);
+        let reported: Vec<_> = (0..20).filter_map(|i| reserve.used(50, i * 1000)).collect();
+        assert_eq!(reported, [200]);
     }
 
     #[test]
     fn what_was_not_told_is_told_again() {
-        let reserve = Reserve::default();
+        let reserve = ReservationMeter::default();
         reserve.extended(4);
         for _ in 0..3 {
             assert_eq!(reserve.used(1, 0), None);
         }
         assert_eq!(reserve.used(1, 0), Some(0));
-        reserve.not_told();
-        assert!(reserve.should_tell());
-        assert!(!reserve.should_tell());
+        reserve.report_failed();
+        assert!(reserve.should_report());
+        assert!(!reserve.should_report());
     }
 }

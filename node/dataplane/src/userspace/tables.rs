@@ -2,9 +2,9 @@
 
 use crate::{
     ChildSa, PlaneError,
-    userspace::{child::Child, direction::Direction},
+    userspace::{child::UserspaceChild, direction::ThreadRole},
 };
-use evergate_esp::{Action, Entry, Policies, PolicyId, Sad, Spd, packet::PacketSelectors};
+use evergate_esp::{Policies, PolicyId, Sad, Spd, SpdAction, SpdEntry, packet::PacketSelectors};
 use std::{
     collections::{BTreeSet, HashMap},
     sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::Ordering},
@@ -19,16 +19,16 @@ const MAX_CHILDREN: usize = 1 << 20;
 const ACTIVATIONS: u32 = 20;
 
 /// Maps packets to Child SAs. Lookups are lock-free.
-pub(crate) struct Tables {
-    sad: Sad<Child>,
-    policies: Arc<Policies<Child>>,
-    changing: Mutex<Changing>,
+pub(crate) struct SaTables {
+    sad: Sad<UserspaceChild>,
+    policies: Arc<Policies<UserspaceChild>>,
+    writer: Mutex<SaTablesWriter>,
 }
 
 /// State needed only for updates.
 #[derive(Default)]
-struct Changing {
-    spd: Spd<Child>,
+struct SaTablesWriter {
+    spd: Spd<UserspaceChild>,
     /// The policy of each Child SA that sends.
     sending: HashMap<u32, PolicyId>,
     /// Removed SAs that still receive, with the end of their grace period.
@@ -36,25 +36,25 @@ struct Changing {
     /// The same SAs, ordered by time.
     ends: BTreeSet<(Instant, u32)>,
     /// SAs that defer to another, with their deadline.
-    behind: BTreeSet<(Instant, u32)>,
+    deferring: BTreeSet<(Instant, u32)>,
     activations: u64,
 }
 
-impl Default for Tables {
+impl Default for SaTables {
     fn default() -> Self {
-        let changing = Changing::default();
+        let writer = SaTablesWriter::default();
         Self {
             sad: Sad::default(),
-            policies: Arc::clone(changing.spd.policies()),
-            changing: Mutex::new(changing),
+            policies: Arc::clone(writer.spd.policies()),
+            writer: Mutex::new(writer),
         }
     }
 }
 
-impl Tables {
+impl SaTables {
     pub(crate) fn install(&self, sa: &ChildSa, now: Instant) -> Result<(), PlaneError> {
-        let child = Arc::new(Child::new(sa)?);
-        let mut changing = self.changing();
+        let child = Arc::new(UserspaceChild::new(sa)?);
+        let mut writer = self.writer();
         if self.sad.get(sa.spi_in).is_some() {
             return Err(PlaneError::SpiInUse(sa.spi_in));
         }
@@ -63,34 +63,34 @@ impl Tables {
         }
         self.sad.insert(sa.spi_in, Arc::clone(&child));
         match sa.outbound_active {
-            true if changing.goes_behind(&child, now, sa.gives_way) => {}
-            true => changing.activate(&child),
+            true if writer.defer(&child, now, sa.defer_for) => {}
+            true => writer.activate(&child),
             false => child
-                .gives_way
-                .store(!sa.gives_way.is_zero(), Ordering::Relaxed),
+                .deferring
+                .store(!sa.defer_for.is_zero(), Ordering::Relaxed),
         }
         Ok(())
     }
 
     /// The Child SA that receives with this SPI.
-    pub(crate) fn inbound(&self, spi: u32) -> Option<Arc<Child>> {
+    pub(crate) fn inbound(&self, spi: u32) -> Option<Arc<UserspaceChild>> {
         self.sad.get(spi)
     }
 
     /// Prefetches the state needed to open packets with these SPIs; see [`Sad::look_ahead`].
     pub(crate) fn look_ahead_in(&self, spis: &[u32]) {
-        let (fetch, warm) = ahead(Direction::In);
+        let (fetch, warm) = ahead(ThreadRole::In);
         self.sad.look_ahead(spis, fetch, warm);
     }
 
     /// Prefetches the state needed to send these packets.
     pub(crate) fn look_ahead_out(&self, packets: &[PacketSelectors]) {
-        let (fetch, warm) = ahead(Direction::Out);
+        let (fetch, warm) = ahead(ThreadRole::Out);
         self.policies.look_ahead(packets, fetch, warm);
     }
 
     /// The Child SA that sends this packet.
-    pub(crate) fn outbound(&self, packet: &PacketSelectors) -> Option<Arc<Child>> {
+    pub(crate) fn outbound(&self, packet: &PacketSelectors) -> Option<Arc<UserspaceChild>> {
         self.policies.lookup(packet)?.sa
     }
 
@@ -104,28 +104,32 @@ impl Tables {
     }
 
     pub(crate) fn is_sending(&self, spi_in: u32) -> bool {
-        self.changing().is_sending(spi_in)
+        self.writer().is_sending(spi_in)
     }
 
     pub(crate) fn set_outbound(&self, spi_in: u32, active: bool) -> Result<(), PlaneError> {
-        let mut changing = self.changing();
-        let child = self.staying_of(&changing, spi_in)?;
-        match (active, changing.is_sending(spi_in)) {
-            (true, false) => changing.activate(&child),
-            (true, true) if child.is_shown_to_be_there() => changing.bring_forward(&child),
-            (false, true) => changing.deactivate(&child),
+        let mut writer = self.writer();
+        let child = self.live_of(&writer, spi_in)?;
+        match (active, writer.is_sending(spi_in)) {
+            (true, false) => writer.activate(&child),
+            (true, true) if child.confirm_by_peer() => writer.promote(&child),
+            (false, true) => writer.deactivate(&child),
             _ => {}
         }
         Ok(())
     }
 
     /// Returns a Child SA that is not being removed.
-    pub(crate) fn staying(&self, spi_in: u32) -> Result<Arc<Child>, PlaneError> {
-        self.staying_of(&self.changing(), spi_in)
+    pub(crate) fn live(&self, spi_in: u32) -> Result<Arc<UserspaceChild>, PlaneError> {
+        self.live_of(&self.writer(), spi_in)
     }
 
-    fn staying_of(&self, changing: &Changing, spi_in: u32) -> Result<Arc<Child>, PlaneError> {
-        let stays = !changing.leaving.contains_key(&spi_in);
+    fn live_of(
+        &self,
+        writer: &SaTablesWriter,
+        spi_in: u32,
+    ) -> Result<Arc<UserspaceChild>, PlaneError> {
+        let stays = !writer.leaving.contains_key(&spi_in);
         let child = self.sad.get(spi_in).filter(|_| stays);
         child.ok_or(PlaneError::NoSuchChild(spi_in))
     }
@@ -136,22 +140,22 @@ impl Tables {
         &self,
         spi_in: u32,
         until: Instant,
-    ) -> Result<Option<Arc<Child>>, PlaneError> {
-        let mut changing = self.changing();
+    ) -> Result<Option<Arc<UserspaceChild>>, PlaneError> {
+        let mut writer = self.writer();
         let child = self.sad.get(spi_in);
         let child = child.ok_or(PlaneError::NoSuchChild(spi_in))?;
-        changing.deactivate(&child);
+        writer.deactivate(&child);
         // Order matters: a worker that finds no number left repeats the lookup, and must not find
         // this SA again.
         child.outbound.revoke();
-        let first = changing.leaves(spi_in, until);
+        let first = writer.schedule_removal(spi_in, until);
         Ok(first.then_some(child))
     }
 
     /// Whether [`Self::sweep`] has something to do.
     pub(crate) fn is_due(&self, now: Instant) -> bool {
-        let changing = self.changing();
-        let first = [changing.ends.first(), changing.behind.first()];
+        let writer = self.writer();
+        let first = [writer.ends.first(), writer.deferring.first()];
         first.into_iter().flatten().any(|(until, _)| *until <= now)
     }
 
@@ -161,44 +165,44 @@ impl Tables {
             let due = set.first().is_some_and(|(until, _)| *until <= now);
             due.then(|| set.pop_first()).flatten()
         };
-        let mut changing = self.changing();
-        while let Some((_, spi_in)) = pop(&mut changing.ends) {
-            changing.leaving.remove(&spi_in);
+        let mut writer = self.writer();
+        while let Some((_, spi_in)) = pop(&mut writer.ends) {
+            writer.leaving.remove(&spi_in);
             self.sad.remove(spi_in);
         }
-        while let Some((_, spi_in)) = pop(&mut changing.behind) {
+        while let Some((_, spi_in)) = pop(&mut writer.deferring) {
             if let Some(child) = self.sad.get(spi_in)
-                && changing.is_sending(spi_in)
+                && writer.is_sending(spi_in)
             {
-                changing.bring_forward(&child);
+                writer.promote(&child);
             }
         }
     }
 
     /// Promotes a deferring Child SA to sender.
-    pub(crate) fn bring_forward(&self, child: &Arc<Child>) {
-        self.changing().bring_forward(child);
+    pub(crate) fn promote(&self, child: &Arc<UserspaceChild>) {
+        self.writer().promote(child);
     }
 
     /// Ignores poisoning: no operation stops halfway.
-    fn changing(&self) -> MutexGuard<'_, Changing> {
-        self.changing.lock().unwrap_or_else(PoisonError::into_inner)
+    fn writer(&self) -> MutexGuard<'_, SaTablesWriter> {
+        self.writer.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-fn ahead(direction: Direction) -> (impl Fn(&Child), impl Fn(&Child)) {
-    let fetch = move |child: &Child| child.fetch(direction);
-    let warm = move |child: &Child| child.warm(direction);
+fn ahead(direction: ThreadRole) -> (impl Fn(&UserspaceChild), impl Fn(&UserspaceChild)) {
+    let fetch = move |child: &UserspaceChild| child.fetch(direction);
+    let warm = move |child: &UserspaceChild| child.warm(direction);
     (fetch, warm)
 }
 
-impl Changing {
+impl SaTablesWriter {
     fn is_sending(&self, spi_in: u32) -> bool {
         self.sending.contains_key(&spi_in)
     }
 
     /// Schedules removal, no later than any previous deadline. Returns true if there was none.
-    fn leaves(&mut self, spi_in: u32, until: Instant) -> bool {
+    fn schedule_removal(&mut self, spi_in: u32, until: Instant) -> bool {
         let before = self.leaving.get(&spi_in).copied();
         let until = before.map_or(until, |t| until.min(t));
         if let Some(before) = before {
@@ -210,13 +214,13 @@ impl Changing {
     }
 
     /// Makes a Child SA defer to one with the same selectors, if there is one, which keeps sending.
-    fn goes_behind(&mut self, child: &Arc<Child>, now: Instant, wait: Duration) -> bool {
+    fn defer(&mut self, child: &Arc<UserspaceChild>, now: Instant, wait: Duration) -> bool {
         let same = self.spd.same(child.inbound.selectors());
         let (Some(id), false) = (same, wait.is_zero()) else {
             return false;
         };
-        child.gives_way.store(true, Ordering::Relaxed);
-        self.behind
+        child.deferring.store(true, Ordering::Relaxed);
+        self.deferring
             .insert((now.checked_add(wait).unwrap_or(now), child.spi_in));
         self.sending.insert(child.spi_in, id);
         self.spd.add_behind(id, Arc::clone(child))
@@ -224,12 +228,12 @@ impl Changing {
 
     /// Promotes a deferring or inactive Child SA to sender. It joins its new policy before leaving
     /// the old one, because lookups run concurrently.
-    fn bring_forward(&mut self, child: &Arc<Child>) {
+    fn promote(&mut self, child: &Arc<UserspaceChild>) {
         if self.leaving.contains_key(&child.spi_in) {
             return;
         }
         let before = self.sending.get(&child.spi_in).copied();
-        child.gives_way.store(false, Ordering::Relaxed);
+        child.deferring.store(false, Ordering::Relaxed);
         self.activate(child);
         if let Some(before) = before {
             self.leave_policy(before, child);
@@ -238,26 +242,26 @@ impl Changing {
 
     /// One policy per sending Child SA: among policies with the same selectors the lowest id wins,
     /// so ids count down with age, and for the same age in the order of activations.
-    fn activate(&mut self, child: &Arc<Child>) {
+    fn activate(&mut self, child: &Arc<UserspaceChild>) {
         self.activations += 1;
         let order = self.activations & ((1 << ACTIVATIONS) - 1);
-        let id = u64::MAX - (child.made << ACTIVATIONS | order);
+        let id = u64::MAX - (child.created_at << ACTIVATIONS | order);
         let selectors = Arc::clone(child.inbound.selectors());
-        let mut entry = Entry::new(id, Action::Protect, 0, selectors);
+        let mut entry = SpdEntry::new(id, SpdAction::Protect, 0, selectors);
         entry.add(Arc::clone(child), true);
         self.spd.insert(entry);
         self.sending.insert(child.spi_in, id);
     }
 
-    fn deactivate(&mut self, child: &Arc<Child>) {
-        child.gives_way.store(false, Ordering::Relaxed);
+    fn deactivate(&mut self, child: &Arc<UserspaceChild>) {
+        child.deferring.store(false, Ordering::Relaxed);
         if let Some(id) = self.sending.remove(&child.spi_in) {
             self.leave_policy(id, child);
         }
     }
 
-    fn leave_policy(&mut self, id: PolicyId, child: &Arc<Child>) {
-        let alone = |e: &Entry<Child>| e.sas().all(|(sa, _)| Arc::ptr_eq(sa, child));
+    fn leave_policy(&mut self, id: PolicyId, child: &Arc<UserspaceChild>) {
+        let alone = |e: &SpdEntry<UserspaceChild>| e.sas().all(|(sa, _)| Arc::ptr_eq(sa, child));
         if self.spd.get(id).is_some_and(alone) {
             self.spd.remove(id);
         } else {

@@ -2,7 +2,7 @@
 
 use crate::{
     PlaneError,
-    sys::{self, Queue},
+    sys::{self, TunQueueRole},
     userspace::virtio,
 };
 use std::{
@@ -22,7 +22,7 @@ pub(crate) struct Tun {
     /// The write-only queue, if there are several queues.
     writing: Option<File>,
     /// Whether the kernel supports UDP GSO on the device (since Linux 6.2).
-    large_udp: bool,
+    udp_gso: bool,
 }
 
 impl Tun {
@@ -33,21 +33,21 @@ impl Tun {
             source,
         };
         let first = match queues {
-            ..=1 => attach(name, Queue::Only).map_err(failed)?,
-            _ => attach(name, Queue::First).map_err(failed)?,
+            ..=1 => attach(name, TunQueueRole::Only).map_err(failed)?,
+            _ => attach(name, TunQueueRole::First).map_err(failed)?,
         };
-        let large_udp = sys::set_tun_offload(first.as_fd(), true).is_ok();
-        if !large_udp {
+        let udp_gso = sys::set_tun_offload(first.as_fd(), true).is_ok();
+        if !udp_gso {
             sys::set_tun_offload(first.as_fd(), false).map_err(failed)?;
         }
         let mut all = vec![first];
         while all.len() < queues {
-            all.push(attach(name, Queue::Another).map_err(failed)?);
+            all.push(attach(name, TunQueueRole::Another).map_err(failed)?);
         }
         let writing = match queues {
             ..=1 => None,
             _ => {
-                let writing = attach(name, Queue::Another).map_err(failed)?;
+                let writing = attach(name, TunQueueRole::Another).map_err(failed)?;
                 sys::detach_tun_queue(writing.as_fd()).map_err(failed)?;
                 Some(writing)
             }
@@ -55,13 +55,13 @@ impl Tun {
         Ok(Self {
             queues: all,
             writing,
-            large_udp,
+            udp_gso,
         })
     }
 
     /// Whether UDP GSO packets may be written.
-    pub(crate) fn takes_large_udp(&self) -> bool {
-        self.large_udp
+    pub(crate) fn supports_udp_gso(&self) -> bool {
+        self.udp_gso
     }
 
     /// Returns a queue's descriptor, for polling.
@@ -100,7 +100,7 @@ impl Tun {
     }
 }
 
-fn attach(name: &str, queue: Queue) -> io::Result<File> {
+fn attach(name: &str, queue: TunQueueRole) -> io::Result<File> {
     let file = OpenOptions::new()
         .read(true)
         .write(true)

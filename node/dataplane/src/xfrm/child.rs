@@ -1,6 +1,6 @@
 //! The desired and observed state of a Child SA.
 
-use super::{flows::Flows, half::Half, numbers::Numbers};
+use super::{flows::ChildFlows, half::SaHalf, sequence::SequenceRange};
 use crate::{ActivityMarker, ChildSa};
 use std::{
     net::SocketAddr,
@@ -8,13 +8,13 @@ use std::{
 };
 
 /// A Child SA.
-pub(super) struct Child {
+pub(super) struct XfrmChild {
     pub(super) sa: ChildSa,
-    pub(super) flows: Flows,
+    pub(super) flows: ChildFlows,
     pub(super) reqid: u32,
-    pub(super) numbers: Numbers,
-    pub(super) inbound: Half,
-    pub(super) outbound: Half,
+    pub(super) numbers: SequenceRange,
+    pub(super) inbound: SaHalf,
+    pub(super) outbound: SaHalf,
     /// The highest number received, as far as is known.
     pub(super) edge: u64,
     activity: ActivityMarker,
@@ -29,7 +29,7 @@ pub(super) struct Child {
     /// May send.
     pub(super) active: bool,
     /// Until this time, sends only if no other SA does.
-    pub(super) gives_way: Option<Instant>,
+    pub(super) defer_until: Option<Instant>,
     /// Removed, and only receives until this time.
     pub(super) leaving: Option<Instant>,
     /// Has no states while its addresses are held.
@@ -37,12 +37,18 @@ pub(super) struct Child {
     /// Sends nothing, because its states are being replaced.
     pub(super) closed: bool,
     /// More sequence numbers have been or are about to be requested.
-    pub(super) asks: bool,
+    pub(super) extension_requested: bool,
 }
 
-impl Child {
+impl XfrmChild {
     /// Creates a Child SA that has no kernel state yet.
-    pub(super) fn new(sa: ChildSa, flows: Flows, reqid: u32, numbers: Numbers, edge: u64) -> Self {
+    pub(super) fn new(
+        sa: ChildSa,
+        flows: ChildFlows,
+        reqid: u32,
+        numbers: SequenceRange,
+        edge: u64,
+    ) -> Self {
         let activity = sa.activity.marker(sa.spi_in);
         // The kernel may have gone on receiving after the previous process died.
         if edge > sa.replay_edge.unwrap_or(0) {
@@ -52,8 +58,8 @@ impl Child {
             reqid,
             flows,
             numbers,
-            inbound: Half::default(),
-            outbound: Half::default(),
+            inbound: SaHalf::default(),
+            outbound: SaHalf::default(),
             edge,
             activity,
             last_inbound: None,
@@ -62,11 +68,11 @@ impl Child {
             sent_then: 0,
             seen: None,
             active: sa.outbound_active,
-            gives_way: None,
+            defer_until: None,
             leaving: None,
             held: false,
             closed: false,
-            asks: false,
+            extension_requested: false,
             sa,
         }
     }

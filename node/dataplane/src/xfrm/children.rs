@@ -2,18 +2,18 @@
 
 use super::{
     Tag,
-    child::Child,
-    flows::{Flow, Flows},
+    child::XfrmChild,
+    flows::{ChildFlows, PolicyFlow},
     gates::Gates,
-    kernel::{Kernel, Witness},
-    kinds::Kinds,
+    kernel::{DeletionListener, XfrmSocket},
     leftovers::Leftovers,
-    numbers::{More, Numbers},
-    offload::Wish,
-    spd::Spd,
-    states::{Description, StateId, Told},
+    offload::OffloadRequest,
+    reqids::Reqids,
+    sequence::{ExtendAction, SequenceRange},
+    spd::XfrmSpd,
+    states::{StateId, StateParams, StateReport},
 };
-use crate::{ChildSa, Encapsulation, Outer, PlaneError, contract::refused};
+use crate::{ChildSa, Encapsulation, OuterEndpoints, PlaneError, contract::refused};
 use evergate_host::boot_time;
 use evergate_model::selector::TrafficSelector;
 use std::{
@@ -30,20 +30,20 @@ const MAX_CHILDREN: usize = 1 << 18;
 
 /// All Child SAs.
 pub(super) struct Children {
-    pub(super) kernel: Kernel,
+    pub(super) kernel: XfrmSocket,
     tag: Tag,
     nat_port: u16,
-    pub(super) all: HashMap<u32, Child>,
+    pub(super) all: HashMap<u32, XfrmChild>,
     /// Maps each outbound state to its Child SA's inbound SPI.
     by_outbound: HashMap<StateId, u32>,
-    kinds: Kinds,
+    reqids: Reqids,
     pub(super) gates: Gates,
-    pub(super) spd: Spd,
+    pub(super) spd: XfrmSpd,
     leftovers: Leftovers,
     /// Timers, as deadline and inbound SPI.
     due: BTreeSet<(Instant, u32)>,
     /// SAs whose need for more sequence numbers has not been reported yet.
-    needy: BTreeSet<u32>,
+    low_reservations: BTreeSet<u32>,
     /// The `reqid` of the trap for traffic without a Child SA.
     pub(super) trap: u32,
 }
@@ -52,19 +52,19 @@ pub(super) struct Children {
 pub(super) type Hint = (Vec<TrafficSelector>, IpAddr);
 
 impl Children {
-    pub(super) fn new(kernel: Kernel, tag: Tag, nat_port: u16, leftovers: Leftovers) -> Self {
+    pub(super) fn new(kernel: XfrmSocket, tag: Tag, nat_port: u16, leftovers: Leftovers) -> Self {
         Self {
             kernel,
             tag,
             nat_port,
             all: HashMap::new(),
             by_outbound: HashMap::new(),
-            kinds: Kinds::default(),
+            reqids: Reqids::default(),
             gates: Gates::default(),
-            spd: Spd::default(),
+            spd: XfrmSpd::default(),
             leftovers,
             due: BTreeSet::new(),
-            needy: BTreeSet::new(),
+            low_reservations: BTreeSet::new(),
             trap: 0,
         }
     }
@@ -72,44 +72,44 @@ impl Children {
     /// Marks a Child SA as needing more sequence numbers, once until it is extended.
     pub(super) fn need(&mut self, spi_in: u32) {
         let child = self.all.get_mut(&spi_in);
-        if let Some(child) = child.filter(|c| !c.asks && c.leaving.is_none()) {
-            child.asks = true;
-            self.needy.insert(spi_in);
+        if let Some(child) = child.filter(|c| !c.extension_requested && c.leaving.is_none()) {
+            child.extension_requested = true;
+            self.low_reservations.insert(spi_in);
         }
     }
 
     /// Reports each SA that needs sequence numbers. If `tell` returns false, the report stays
     /// pending.
-    pub(super) fn tell_needs(&mut self, mut tell: impl FnMut(u32, u64, u64) -> bool) {
-        for spi_in in std::mem::take(&mut self.needy) {
+    pub(super) fn report_low_reservations(&mut self, mut tell: impl FnMut(u32, u64, u64) -> bool) {
+        for spi_in in std::mem::take(&mut self.low_reservations) {
             let Some(child) = self.all.get(&spi_in).filter(|c| c.leaving.is_none()) else {
                 continue;
             };
-            let counted = match child.outbound.is_there {
+            let counted = match child.outbound.installed {
                 true => {
                     let id = StateId::outbound(&child.sa);
-                    let told = self.kernel.state(id).ok().flatten();
-                    told.map_or(u64::MAX, |t| t.packets)
+                    let report = self.kernel.state(id).ok().flatten();
+                    report.map_or(u64::MAX, |t| t.packets)
                 }
                 false => u64::MAX,
             };
             let numbers = &self.all[&spi_in].numbers;
             if !tell(spi_in, numbers.left(counted), numbers.peak()) {
-                self.needy.insert(spi_in);
+                self.low_reservations.insert(spi_in);
             }
         }
     }
 
     /// The Child SA that receives with this SPI.
-    pub(super) fn get(&self, spi_in: u32) -> Option<&Child> {
+    pub(super) fn get(&self, spi_in: u32) -> Option<&XfrmChild> {
         self.all.get(&spi_in)
     }
 
-    pub(super) fn get_mut(&mut self, spi_in: u32) -> Option<&mut Child> {
+    pub(super) fn get_mut(&mut self, spi_in: u32) -> Option<&mut XfrmChild> {
         self.all.get_mut(&spi_in)
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = (u32, &Child)> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = (u32, &XfrmChild)> {
         self.all.iter().map(|(spi, child)| (*spi, child))
     }
 
@@ -132,14 +132,14 @@ impl Children {
         if matches!(sa.outer.encapsulation, Encapsulation::Tcp(_)) {
             return Err(NO_TCP);
         }
-        let flows = Flows::of(&sa)?;
-        let numbers = Numbers::new(sa.reservation.clone(), sa.esn, now)
+        let flows = ChildFlows::of(&sa)?;
+        let numbers = SequenceRange::new(sa.reservation.clone(), sa.esn, now)
             .map_err(|_| PlaneError::Reservation(sa.reservation.clone()))?;
         let left = self.leftovers.edge(&sa);
         let edge = sa.replay_edge.unwrap_or(0).max(left.unwrap_or(0));
-        let reqid = self.kinds.enter(&sa);
-        let child = Child::new(sa, flows, reqid, numbers, edge);
-        let gives_way = child.sa.gives_way;
+        let reqid = self.reqids.enter(&sa);
+        let child = XfrmChild::new(sa, flows, reqid, numbers, edge);
+        let gives_way = child.sa.defer_for;
         let flows = child.flows.clone();
         self.gates.enter(&child.sa.gate, boot_time());
         self.all.insert(spi_in, child);
@@ -147,52 +147,56 @@ impl Children {
             self.forget(spi_in);
             return Err(error);
         }
-        self.spd.receive(&flows.received, reqid);
+        self.spd.add_receiver(&flows.received, reqid);
         if self.all[&spi_in].active {
             let behind = !gives_way.is_zero() && self.spd.is_sent(&flows.sent);
             let oldest = !behind && self.has_younger(spi_in, &flows.sent);
-            self.spd.send(&flows.sent, spi_in, !behind && !oldest);
+            self.spd.add_sender(&flows.sent, spi_in, !behind && !oldest);
             if behind {
                 let until = now + gives_way;
-                self.child(spi_in)?.gives_way = Some(until);
+                self.child(spi_in)?.defer_until = Some(until);
                 self.due.insert((until, spi_in));
             }
         } else if !gives_way.is_zero() {
             // It sends as soon as its peer does.
-            self.child(spi_in)?.gives_way = Some(now);
+            self.child(spi_in)?.defer_until = Some(now);
         }
-        self.settle()
+        self.sync_policies()
     }
 
     /// Whether a newer Child SA sends one of these flows.
-    fn has_younger(&self, spi_in: u32, flows: &[Flow]) -> bool {
-        let made = |spi: u32| self.all.get(&spi).map_or(0, |child| child.sa.made);
+    fn has_younger(&self, spi_in: u32, flows: &[PolicyFlow]) -> bool {
+        let made = |spi: u32| self.all.get(&spi).map_or(0, |child| child.sa.created_at);
         let mut senders = flows.iter().flat_map(|flow| self.spd.senders(flow));
         senders.any(|other| made(other) > made(spi_in))
     }
 
     /// Returns a Child SA that is not being removed.
-    fn child(&mut self, spi_in: u32) -> Result<&mut Child, PlaneError> {
+    fn child(&mut self, spi_in: u32) -> Result<&mut XfrmChild, PlaneError> {
         let child = self.all.get_mut(&spi_in).filter(|c| c.leaving.is_none());
         child.ok_or(PlaneError::NoSuchChild(spi_in))
     }
 
     pub(super) fn set_outbound(&mut self, spi_in: u32, active: bool) -> Result<(), PlaneError> {
         let child = self.child(spi_in)?;
-        let (was, gave_way) = (child.active, child.gives_way.take().is_some());
+        let (was, gave_way) = (child.active, child.defer_until.take().is_some());
         child.active = active;
         let flows = child.flows.clone();
         match (was, active) {
             (true, true) if !gave_way => return Ok(()),
-            (_, true) => self.spd.send(&flows.sent, spi_in, true),
-            (_, false) => self.spd.send_no_more(&flows.sent, spi_in),
+            (_, true) => self.spd.add_sender(&flows.sent, spi_in, true),
+            (_, false) => self.spd.remove_sender(&flows.sent, spi_in),
         }
-        self.settle()
+        self.sync_policies()
     }
 
     /// Promotes a deferring Child SA once the peer has proved that it has it.
-    pub(super) fn bring_forward(&mut self, spi_in: u32) -> Result<(), PlaneError> {
-        match self.all.get(&spi_in).is_some_and(|c| c.gives_way.is_some()) {
+    pub(super) fn promote(&mut self, spi_in: u32) -> Result<(), PlaneError> {
+        match self
+            .all
+            .get(&spi_in)
+            .is_some_and(|c| c.defer_until.is_some())
+        {
             true => self.set_outbound(spi_in, true),
             false => Ok(()),
         }
@@ -200,13 +204,13 @@ impl Children {
 
     /// Replaces the states with ones for the new addresses and the remaining sequence numbers.
     /// Nothing is sent or received in between.
-    pub(super) fn move_to(&mut self, spi_in: u32, outer: Outer) -> Result<(), PlaneError> {
+    pub(super) fn move_to(&mut self, spi_in: u32, outer: OuterEndpoints) -> Result<(), PlaneError> {
         if matches!(outer.encapsulation, Encapsulation::Tcp(_)) {
             return Err(NO_TCP);
         }
         self.child(spi_in)?;
         self.replace(spi_in, |children| {
-            children.end_states(spi_in, &Witness::open())?;
+            children.end_states(spi_in, &DeletionListener::open())?;
             let child = children.child(spi_in)?;
             child.sa.outer = outer;
             child.seen = None;
@@ -230,7 +234,7 @@ impl Children {
             child.closed = closed;
             self.spd.refresh(&child.flows.sent);
         }
-        self.settle()
+        self.sync_policies()
     }
 
     pub(super) fn remove(
@@ -249,12 +253,12 @@ impl Children {
         let source = child.sa.source_hint.filter(|_| before.is_none());
         let hint = source.map(|source| (child.sa.remote_ts.clone(), source));
         let (flows, out) = (child.flows.clone(), StateId::outbound(&child.sa));
-        self.spd.send_no_more(&flows.sent, spi_in);
-        let settled = self.settle();
-        if self.all[&spi_in].outbound.is_there {
-            let told = self.kernel.end_state(out);
-            let told = told.map_err(|e| refused("remove an outbound XFRM state", e))?;
-            self.half_ended(spi_in, told.as_ref());
+        self.spd.remove_sender(&flows.sent, spi_in);
+        let settled = self.sync_policies();
+        if self.all[&spi_in].outbound.installed {
+            let report = self.kernel.end_state(out);
+            let report = report.map_err(|e| refused("remove an outbound XFRM state", e))?;
+            self.half_ended(spi_in, report.as_ref());
         }
         self.due.insert((until, spi_in));
         if until <= now {
@@ -263,9 +267,9 @@ impl Children {
         settled.map(|()| hint)
     }
 
-    fn half_ended(&mut self, spi_in: u32, told: Option<&Told>) {
+    fn half_ended(&mut self, spi_in: u32, report: Option<&StateReport>) {
         if let Some(child) = self.all.get_mut(&spi_in) {
-            child.outbound.ended(told);
+            child.outbound.ended(report);
             self.by_outbound.remove(&StateId::outbound(&child.sa));
         }
     }
@@ -278,9 +282,9 @@ impl Children {
                 continue;
             };
             let done = if child.leaving.is_some_and(|until| until <= now) {
-                self.let_go(spi_in)
-            } else if child.gives_way.is_some_and(|until| until <= now) {
-                self.bring_forward(spi_in)
+                self.finish_removal(spi_in)
+            } else if child.defer_until.is_some_and(|until| until <= now) {
+                self.promote(spi_in)
             } else {
                 Ok(())
             };
@@ -291,7 +295,7 @@ impl Children {
     }
 
     /// Removes a Child SA whose grace period has ended.
-    fn let_go(&mut self, spi_in: u32) -> Result<(), PlaneError> {
+    fn finish_removal(&mut self, spi_in: u32) -> Result<(), PlaneError> {
         let Some(child) = self.all.get(&spi_in) else {
             return Ok(());
         };
@@ -300,20 +304,20 @@ impl Children {
             child.reqid,
             StateId::inbound(&child.sa),
         );
-        let removed = match child.inbound.is_there {
+        let removed = match child.inbound.installed {
             true => self.kernel.remove_state(id),
             false => Ok(()),
         };
-        self.spd.receive_no_more(&flows.received, reqid);
+        self.spd.remove_receiver(&flows.received, reqid);
         self.forget(spi_in);
-        let settled = self.settle();
+        let settled = self.sync_policies();
         removed.map_err(|e| refused("remove an inbound XFRM state", e))?;
         settled
     }
 
     fn forget(&mut self, spi_in: u32) {
         if let Some(child) = self.all.remove(&spi_in) {
-            self.kinds.leave(&child.sa);
+            self.reqids.leave(&child.sa);
             self.gates.leave(&child.sa.gate);
             let out = StateId::outbound(&child.sa);
             if self.by_outbound.get(&out) == Some(&spi_in) {
@@ -328,9 +332,9 @@ impl Children {
             .numbers
             .extend(range.clone(), child.sa.esn)
             .map_err(|_| PlaneError::Reservation(range.clone()))?;
-        child.asks = false;
-        let is_there = child.outbound.is_there;
-        if more == More::Raise && is_there && self.raise(spi_in)? {
+        child.extension_requested = false;
+        let is_there = child.outbound.installed;
+        if more == ExtendAction::Raise && is_there && self.raise(spi_in)? {
             return Ok(());
         }
         // The state is gone or expiring, or the new range leaves a gap. Start a new state at the
@@ -338,9 +342,9 @@ impl Children {
         self.replace(spi_in, |children| {
             if is_there {
                 let id = StateId::outbound(&children.child(spi_in)?.sa);
-                let told = children.kernel.end_state(id);
-                let told = told.map_err(|e| refused("remove an outbound XFRM state", e))?;
-                children.half_ended(spi_in, told.as_ref());
+                let report = children.kernel.end_state(id);
+                let report = report.map_err(|e| refused("remove an outbound XFRM state", e))?;
+                children.half_ended(spi_in, report.as_ref());
             }
             children.child(spi_in)?.numbers.restart(&range);
             children.make_outbound(spi_in)
@@ -362,8 +366,8 @@ impl Children {
         }
     }
 
-    fn description<'a>(&self, child: &'a Child) -> Description<'a> {
-        Description {
+    fn description<'a>(&self, child: &'a XfrmChild) -> StateParams<'a> {
+        StateParams {
             sa: &child.sa,
             reqid: child.reqid,
             tag: self.tag,
@@ -379,17 +383,17 @@ impl Children {
         }
         let message = self.description(child).inbound(child.edge)?;
         let id = StateId::inbound(&child.sa);
-        let wish = Wish::inbound(&child.sa);
-        wish.add(&mut self.kernel, message)?;
+        let offload_request = OffloadRequest::inbound(&child.sa);
+        offload_request.add(&mut self.kernel, message)?;
         if let Some(child) = self.all.get_mut(&spi_in) {
-            child.inbound.is_there = true;
+            child.inbound.installed = true;
             child.packets_then = child.inbound.packets;
         }
         let made = self.make_outbound(spi_in);
         if made.is_err() {
             let _ = self.kernel.remove_state(id);
             if let Some(child) = self.all.get_mut(&spi_in) {
-                child.inbound.is_there = false;
+                child.inbound.installed = false;
             }
         }
         made
@@ -411,37 +415,37 @@ impl Children {
             return Err(refused("add an outbound XFRM state", twice));
         }
         let message = self.description(child).outbound(limits)?;
-        let wish = Wish::outbound(&child.sa);
-        wish.add(&mut self.kernel, message)?;
+        let offload_request = OffloadRequest::outbound(&child.sa);
+        offload_request.add(&mut self.kernel, message)?;
         self.by_outbound.insert(id, spi_in);
         if let Some(child) = self.all.get_mut(&spi_in) {
-            child.outbound.is_there = true;
+            child.outbound.installed = true;
         }
         Ok(())
     }
 
     /// Removes a Child SA's states and records their final counters.
-    fn end_states(&mut self, spi_in: u32, witness: &Witness) -> Result<(), PlaneError> {
+    fn end_states(&mut self, spi_in: u32, deletions: &DeletionListener) -> Result<(), PlaneError> {
         let child = &self.all[&spi_in];
         let (id_in, id_out) = (StateId::inbound(&child.sa), StateId::outbound(&child.sa));
         let failed = |e| refused("terminate an XFRM state", e);
-        if child.outbound.is_there {
-            let told = self.kernel.end_state_before(witness, id_out);
-            let told = told.map_err(failed)?;
-            self.half_ended(spi_in, told.as_ref());
+        if child.outbound.installed {
+            let report = self.kernel.end_state_with(deletions, id_out);
+            let report = report.map_err(failed)?;
+            self.half_ended(spi_in, report.as_ref());
             if let Some(child) = self.all.get_mut(&spi_in) {
-                child.numbers.ended(told.as_ref().map(|t| t.last_sent));
+                child.numbers.ended(report.as_ref().map(|t| t.last_sent));
                 if child.numbers.limits().is_none() {
                     self.need(spi_in);
                 }
             }
         }
-        if self.all[&spi_in].inbound.is_there {
-            let told = self.kernel.end_state_before(witness, id_in);
-            let told = told.map_err(failed)?;
+        if self.all[&spi_in].inbound.installed {
+            let report = self.kernel.end_state_with(deletions, id_in);
+            let report = report.map_err(failed)?;
             if let Some(child) = self.all.get_mut(&spi_in) {
-                child.inbound.ended(told.as_ref());
-                child.advance_edge(told.map_or(0, |t| t.edge));
+                child.inbound.ended(report.as_ref());
+                child.advance_edge(report.map_or(0, |t| t.edge));
             }
         }
         Ok(())
@@ -449,7 +453,11 @@ impl Children {
 
     /// Handles the kernel's removal of an outbound state that reached its hard limit. The event may
     /// be stale if a new state exists by now.
-    pub(super) fn exhausted(&mut self, spi_in: u32, told: &Told) -> Result<(), PlaneError> {
+    pub(super) fn exhausted(
+        &mut self,
+        spi_in: u32,
+        report: &StateReport,
+    ) -> Result<(), PlaneError> {
         let Some(child) = self.all.get(&spi_in) else {
             return Ok(());
         };
@@ -458,7 +466,7 @@ impl Children {
         if there.is_some_and(|t| !t.is_embryonic()) {
             return Ok(());
         }
-        self.half_ended(spi_in, Some(told));
+        self.half_ended(spi_in, Some(report));
         let Some(child) = self.all.get_mut(&spi_in) else {
             return Ok(());
         };
@@ -466,14 +474,14 @@ impl Children {
         let flows = child.flows.clone();
         self.need(spi_in);
         self.spd.refresh(&flows.sent);
-        self.settle()
+        self.sync_policies()
     }
 
     /// Removes the states of all Child SAs on these local addresses until the hold ends.
     pub(super) fn hold(&mut self, addresses: &[IpAddr]) {
-        let witness = Witness::open();
+        let deletions = DeletionListener::open();
         self.each_at(addresses, |children, spi_in| {
-            children.end_states(spi_in, &witness)?;
+            children.end_states(spi_in, &deletions)?;
             children.all.entry(spi_in).and_modify(|c| c.held = true);
             Ok(())
         });
@@ -501,7 +509,7 @@ impl Children {
         addresses: &[IpAddr],
         mut work: impl FnMut(&mut Self, u32) -> Result<(), PlaneError>,
     ) {
-        let there = |c: &Child| addresses.contains(&c.sa.outer.local.ip());
+        let there = |c: &XfrmChild| addresses.contains(&c.sa.outer.local.ip());
         let concerned: Vec<u32> = self
             .iter()
             .filter(|(_, c)| there(c))
@@ -512,15 +520,15 @@ impl Children {
                 tracing::error!(spi_in = format_args!("{spi_in:08x}"), %error, "the kernel did not change a Child SA for a handover");
             }
         }
-        if let Err(error) = self.settle() {
+        if let Err(error) = self.sync_policies() {
             tracing::error!(%error, "the kernel did not change policies for a handover");
         }
     }
 
     /// Updates the kernel's policies for leases that started or ended. `now` is on the boot-time
     /// clock.
-    pub(super) fn look_at_gates(&mut self, now: Duration) {
-        let changed = self.gates.look(now);
+    pub(super) fn sync_gates(&mut self, now: Duration) {
+        let changed = self.gates.poll(now);
         if changed.is_empty() {
             return;
         }
@@ -530,7 +538,7 @@ impl Children {
                 self.spd.refresh(&child.flows.sent);
             }
         }
-        if let Err(error) = self.settle() {
+        if let Err(error) = self.sync_policies() {
             tracing::error!(%error, "cannot apply a lease change in the kernel");
         }
     }

@@ -15,30 +15,30 @@ const ICMP_V6: u8 = 58;
 
 /// The traffic that one policy matches, in either direction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(super) struct Flow {
+pub(super) struct PolicyFlow {
     pub(super) local: IpNet,
     pub(super) remote: IpNet,
     /// 0 is any.
     pub(super) protocol: u8,
     /// The local port, or the ICMP type.
-    pub(super) local_port: Ports,
+    pub(super) local_port: MaskedPort,
     /// The remote port, or the ICMP code.
-    pub(super) remote_port: Ports,
+    pub(super) remote_port: MaskedPort,
     /// The mark that packets must carry.
     pub(super) mark: Mark,
 }
 
 /// A Child SA's outbound and inbound flows, which share selectors but have separate marks.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Flows {
-    pub(super) sent: Vec<Flow>,
-    pub(super) received: Vec<Flow>,
+pub(super) struct ChildFlows {
+    pub(super) sent: Vec<PolicyFlow>,
+    pub(super) received: Vec<PolicyFlow>,
 }
 
-impl Flows {
+impl ChildFlows {
     pub(super) fn of(sa: &ChildSa) -> Result<Self, PlaneError> {
         let all = flows(&sa.local_ts, &sa.remote_ts)?;
-        let marked = |mark| all.iter().map(|f| Flow { mark, ..*f }).collect();
+        let marked = |mark| all.iter().map(|f| PolicyFlow { mark, ..*f }).collect();
         Ok(Self {
             sent: marked(sa.marks.mark_out),
             received: marked(sa.marks.mark_in),
@@ -48,12 +48,12 @@ impl Flows {
 
 /// Ports that are equal under a mask.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(super) struct Ports {
+pub(super) struct MaskedPort {
     value: u16,
     mask: u16,
 }
 
-impl Ports {
+impl MaskedPort {
     pub(super) const ANY: Self = Self { value: 0, mask: 0 };
 
     fn one(value: u16) -> Self {
@@ -66,7 +66,7 @@ impl Ports {
 
 /// The direction of a policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(super) enum Direction {
+pub(super) enum PolicyDirection {
     Out,
     /// To this host.
     In,
@@ -74,7 +74,7 @@ pub(super) enum Direction {
     Forward,
 }
 
-impl Direction {
+impl PolicyDirection {
     pub(super) fn number(self) -> u8 {
         match self {
             Self::Out => xfrm::XFRM_POLICY_OUT,
@@ -84,7 +84,7 @@ impl Direction {
     }
 }
 
-impl Flow {
+impl PolicyFlow {
     /// The flow that matches a whole address family.
     pub(super) fn everything(ipv4: bool) -> Self {
         let any = match ipv4 {
@@ -95,8 +95,8 @@ impl Flow {
             local: any,
             remote: any,
             protocol: 0,
-            local_port: Ports::ANY,
-            remote_port: Ports::ANY,
+            local_port: MaskedPort::ANY,
+            remote_port: MaskedPort::ANY,
             mark: Mark::default(),
         }
     }
@@ -111,16 +111,16 @@ impl Flow {
         LOWEST_PRIORITY - 1 - (lens * 132 + protocol * 66 + ports * 2 + marked)
     }
 
-    pub(super) fn selector(&self, direction: Direction) -> xfrm::Selector {
+    pub(super) fn selector(&self, direction: PolicyDirection) -> xfrm::Selector {
         let (source, destination) = match direction {
-            Direction::Out => (self.local, self.remote),
-            Direction::In | Direction::Forward => (self.remote, self.local),
+            PolicyDirection::Out => (self.local, self.remote),
+            PolicyDirection::In | PolicyDirection::Forward => (self.remote, self.local),
         };
         // Type and code keep this order in both directions.
         let (source_port, destination_port) = match direction {
             _ if is_icmp(self.protocol) => (self.local_port, self.remote_port),
-            Direction::Out => (self.local_port, self.remote_port),
-            Direction::In | Direction::Forward => (self.remote_port, self.local_port),
+            PolicyDirection::Out => (self.local_port, self.remote_port),
+            PolicyDirection::In | PolicyDirection::Forward => (self.remote_port, self.local_port),
         };
         xfrm::Selector {
             saddr: xfrm::Address::from_ip(&source.network()),
@@ -158,7 +158,10 @@ pub(super) fn address(address: &xfrm::Address, family: u16) -> IpAddr {
 }
 
 /// Returns the flows for every combination of a local and a remote selector.
-fn flows(local: &[TrafficSelector], remote: &[TrafficSelector]) -> Result<Vec<Flow>, PlaneError> {
+fn flows(
+    local: &[TrafficSelector],
+    remote: &[TrafficSelector],
+) -> Result<Vec<PolicyFlow>, PlaneError> {
     let mut all = Vec::new();
     for ours in local {
         for theirs in remote {
@@ -173,7 +176,7 @@ fn flows(local: &[TrafficSelector], remote: &[TrafficSelector]) -> Result<Vec<Fl
 fn pair(
     ours: &TrafficSelector,
     theirs: &TrafficSelector,
-    all: &mut Vec<Flow>,
+    all: &mut Vec<PolicyFlow>,
 ) -> Result<(), PlaneError> {
     let protocol = match (ours.protocol, theirs.protocol) {
         (a, b) if a == b => a,
@@ -200,7 +203,7 @@ fn pair(
                 if all.len() >= MAX_FLOWS {
                     return Err(PlaneError::Limit("policies of a Child SA"));
                 }
-                all.push(Flow {
+                all.push(PolicyFlow {
                     local,
                     remote,
                     protocol,
@@ -234,10 +237,10 @@ fn networks(selector: &TrafficSelector) -> Vec<IpNet> {
 }
 
 /// A range of ports, as ports with masks.
-fn ports(selector: &TrafficSelector) -> Result<Vec<Ports>, PlaneError> {
+fn ports(selector: &TrafficSelector) -> Result<Vec<MaskedPort>, PlaneError> {
     let (start, end) = (selector.start_port, selector.end_port);
     if (start, end) == (0, u16::MAX) {
-        return Ok(vec![Ports::ANY]);
+        return Ok(vec![MaskedPort::ANY]);
     }
     if start > end {
         return Err(OPAQUE);
@@ -248,7 +251,7 @@ fn ports(selector: &TrafficSelector) -> Result<Vec<Ports>, PlaneError> {
         let aligned = if next == 0 { 16 } else { next.trailing_zeros() };
         let fits = (end - next + 1).ilog2();
         let size = 1_u32 << aligned.min(fits);
-        all.push(Ports {
+        all.push(MaskedPort {
             value: u16::try_from(next).unwrap_or(u16::MAX),
             mask: u16::try_from(u32::from(u16::MAX) + 1 - size).unwrap_or(0),
         });
@@ -263,17 +266,20 @@ const OPAQUE: PlaneError =
 
 /// Converts an ICMP type and code selector (RFC 4301 §4.4.1.1): any, one type, or one type and
 /// code. Either side's selector may specify it.
-fn icmp(ours: &TrafficSelector, theirs: &TrafficSelector) -> Result<(Ports, Ports), PlaneError> {
+fn icmp(
+    ours: &TrafficSelector,
+    theirs: &TrafficSelector,
+) -> Result<(MaskedPort, MaskedPort), PlaneError> {
     let any = |s: &TrafficSelector| (s.start_port, s.end_port) == (0, u16::MAX);
     let says = if any(ours) { theirs } else { ours };
     if any(says) {
-        return Ok((Ports::ANY, Ports::ANY));
+        return Ok((MaskedPort::ANY, MaskedPort::ANY));
     }
     let [kind, first] = says.start_port.to_be_bytes();
     let [last_kind, last] = says.end_port.to_be_bytes();
     match (kind == last_kind, first, last) {
-        (true, 0, u8::MAX) => Ok((Ports::one(kind.into()), Ports::ANY)),
-        (true, a, b) if a == b => Ok((Ports::one(kind.into()), Ports::one(a.into()))),
+        (true, 0, u8::MAX) => Ok((MaskedPort::one(kind.into()), MaskedPort::ANY)),
+        (true, a, b) if a == b => Ok((MaskedPort::one(kind.into()), MaskedPort::one(a.into()))),
         _ => Err(PlaneError::Unsupported(
             "the kernel has no policies for ranges of ICMP types",
         )),

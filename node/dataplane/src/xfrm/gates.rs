@@ -10,13 +10,13 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 
 /// A lease that is regained within this time changes no policies, of which there may be as many as
 /// Child SAs.
-const PATIENCE: Duration = Duration::from_millis(500);
+const CLOSE_DELAY: Duration = Duration::from_millis(500);
 
 /// The gates of all Child SAs.
 #[derive(Default)]
-pub(super) struct Gates(HashMap<usize, Entry>);
+pub(super) struct Gates(HashMap<usize, GateEntry>);
 
-struct Entry {
+struct GateEntry {
     gate: Arc<Gate>,
     /// Number of Child SAs with this gate.
     users: usize,
@@ -33,7 +33,7 @@ fn name(gate: &Arc<Gate>) -> usize {
 impl Gates {
     /// Registers a Child SA with this gate.
     pub(super) fn enter(&mut self, gate: &Arc<Gate>, now: Duration) {
-        let entry = self.0.entry(name(gate)).or_insert_with(|| Entry {
+        let entry = self.0.entry(name(gate)).or_insert_with(|| GateEntry {
             gate: Arc::clone(gate),
             users: 0,
             open: gate.is_open(now),
@@ -60,14 +60,14 @@ impl Gates {
     /// Polls all gates at this time on the boot-time clock, and returns those whose policies need
     /// updating. Shut gates are skipped: their Child SAs are about to be removed, and a handover
     /// should not wait for the update.
-    pub(super) fn look(&mut self, now: Duration) -> Vec<Arc<Gate>> {
+    pub(super) fn poll(&mut self, now: Duration) -> Vec<Arc<Gate>> {
         let mut changed = Vec::new();
         for entry in self.0.values_mut().filter(|e| !e.gate.is_shut()) {
             let open = entry.gate.is_open(now);
             entry.closed = (!open).then(|| entry.closed.unwrap_or(now));
             let waits = entry
                 .closed
-                .is_some_and(|t| now.saturating_sub(t) < PATIENCE);
+                .is_some_and(|t| now.saturating_sub(t) < CLOSE_DELAY);
             if open != entry.open && !waits {
                 entry.open = open;
                 changed.push(Arc::clone(&entry.gate));
@@ -90,20 +90,20 @@ mod tests {
         let (mut gates, gate) = (Gates::default(), Arc::new(Gate::closed()));
         gates.enter(&gate, at(0));
         assert!(!gates.is_open(&gate), "no lease yet");
-        assert!(gates.look(at(1)).is_empty());
+        assert!(gates.poll(at(1)).is_empty());
         gate.open_until(at(1000));
-        assert_eq!(gates.look(at(2)).len(), 1);
+        assert_eq!(gates.poll(at(2)).len(), 1);
         assert!(gates.is_open(&gate));
-        assert!(gates.look(at(1000)).is_empty(), "it may come back");
+        assert!(gates.poll(at(1000)).is_empty(), "it may come back");
         gate.open_until(at(1600));
-        assert!(gates.look(at(1499)).is_empty());
-        assert!(gates.look(at(1600)).is_empty(), "counted anew");
-        assert_eq!(gates.look(at(2100)).len(), 1);
+        assert!(gates.poll(at(1499)).is_empty());
+        assert!(gates.poll(at(1600)).is_empty(), "counted anew");
+        assert_eq!(gates.poll(at(2100)).len(), 1);
         assert!(!gates.is_open(&gate));
         gate.open_until(at(3000));
-        assert_eq!(gates.look(at(2200)).len(), 1);
+        assert_eq!(gates.poll(at(2200)).len(), 1);
         gate.shut();
-        assert!(gates.look(at(9000)).is_empty(), "its Child SAs are to go");
+        assert!(gates.poll(at(9000)).is_empty(), "its Child SAs are to go");
     }
 
     #[test]

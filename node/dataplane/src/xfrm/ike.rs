@@ -1,10 +1,10 @@
 //! Receives IKE, which uses sockets in this plane too.
 
-use super::Shared;
+use super::XfrmContext;
 use crate::{
-    Datagram, DatagramKind, DropReason, Packet,
-    counters::hand_on_ike,
-    sockets::{OuterSocket, Role},
+    DatagramKind, DropReason, HeldPacket, OuterDatagram,
+    counters::forward_ike,
+    sockets::{OuterSocket, SocketRole},
     sys::RecvBatch,
 };
 use evergate_esp::udp;
@@ -17,12 +17,12 @@ use std::{
 
 /// The thread that reads the sockets.
 pub(super) struct Receiver {
-    shared: Arc<Shared>,
+    shared: Arc<XfrmContext>,
     batch: RecvBatch,
 }
 
 impl Receiver {
-    pub(super) fn new(shared: Arc<Shared>) -> Self {
+    pub(super) fn new(shared: Arc<XfrmContext>) -> Self {
         Self {
             shared,
             batch: RecvBatch::new(),
@@ -58,15 +58,15 @@ impl Receiver {
         for (received, bytes) in self.batch.arrived() {
             let local = SocketAddr::new(received.local.unwrap_or(any), socket.port);
             let message = match socket.role {
-                Role::Nat => match udp::classify(bytes) {
-                    udp::Datagram::Ike(message) => message,
+                SocketRole::Nat => match udp::classify(bytes) {
+                    udp::NatDatagram::Ike(message) => message,
                     // Besides IKE there are keepalives, and ESP that the kernel has counted but not
                     // passed to a state.
-                    udp::Datagram::Keepalive => {
+                    udp::NatDatagram::Keepalive => {
                         self.shared.control.keepalives_in.add(1);
                         continue;
                     }
-                    udp::Datagram::Esp(_) | udp::Datagram::Unknown => {
+                    udp::NatDatagram::Esp(_) | udp::NatDatagram::Unknown => {
                         self.shared.traffic.dropped(DropReason::MalformedOuter);
                         continue;
                     }
@@ -75,7 +75,7 @@ impl Receiver {
             };
             let held = self.shared.holds();
             match held.of(local.ip()) {
-                Some(hold) => hold.push(Packet::Outer(Datagram {
+                Some(hold) => hold.push(HeldPacket::Outer(OuterDatagram {
                     kind: DatagramKind::Ike,
                     local,
                     remote: received.remote,
@@ -89,9 +89,9 @@ impl Receiver {
 }
 
 /// Forwards an IKE message to the event queue.
-pub(super) fn deliver(shared: &Shared, local: SocketAddr, remote: SocketAddr, message: &[u8]) {
+pub(super) fn deliver(shared: &XfrmContext, local: SocketAddr, remote: SocketAddr, message: &[u8]) {
     let ends = Endpoints::udp(local, remote);
-    hand_on_ike(
+    forward_ike(
         &shared.events,
         &shared.control,
         &shared.traffic,

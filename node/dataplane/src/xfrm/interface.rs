@@ -24,7 +24,7 @@ pub(super) fn make(name: &str, if_id: u32) -> Result<(), PlaneError> {
             LinkInfo::Data(InfoData::Xfrm(vec![InfoXfrm::IfId(if_id)])),
         ]),
     ];
-    let made = rtnl.ask(
+    let made = rtnl.request(
         RouteNetlinkMessage::NewLink(link),
         NLM_F_CREATE | NLM_F_EXCL,
     );
@@ -39,7 +39,7 @@ pub(super) fn make(name: &str, if_id: u32) -> Result<(), PlaneError> {
     limit.header.index = nix::net::if_::if_nametoindex(name)
         .map_err(|e| refused(&format!("find device {name}"), e.into()))?;
     limit.attributes = vec![LinkAttribute::GsoMaxSegs(1)];
-    rtnl.ask(RouteNetlinkMessage::SetLink(limit), 0)
+    rtnl.request(RouteNetlinkMessage::SetLink(limit), 0)
         .map_err(|e| refused(&format!("limit {name} to single segments"), e))
 }
 

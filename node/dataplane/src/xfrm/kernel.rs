@@ -2,11 +2,11 @@
 
 use super::{
     Tag, algorithms,
-    policies::{self, PolicyId, Rule},
-    states::{StateId, Told},
-    thresholds::{self, OfVersions},
+    policies::{self, XfrmPolicyId, XfrmRule},
+    states::{StateId, StateReport},
+    thresholds::{self, FamilyThresholds},
 };
-use evergate_host::rtnl::{self, Requests};
+use evergate_host::rtnl::{self, NetlinkClient};
 use netlink_packet_core::{NetlinkMessage, NetlinkPayload};
 use netlink_packet_xfrm::{XFRMNLGRP_SA, XfrmAttrs, XfrmMessage, policy, state};
 use netlink_sys::{Socket, protocols::NETLINK_XFRM};
@@ -14,16 +14,16 @@ use std::io;
 use zeroize::Zeroizing;
 
 /// The kernel's side of IPsec, in one network namespace.
-pub(super) struct Kernel {
-    requests: Requests<XfrmMessage>,
+pub(super) struct XfrmSocket {
+    requests: NetlinkClient<XfrmMessage>,
     tag: Tag,
 }
 
 /// Listens for state deletions. It receives all of them, including keys, so it should be
 /// short-lived and drained after each deletion.
-pub(super) struct Witness(Option<Socket>);
+pub(super) struct DeletionListener(Option<Socket>);
 
-impl Witness {
+impl DeletionListener {
     /// Opens a listener in the calling thread's network namespace. If that fails, states are still
     /// removed, but their final values are unknown.
     pub(super) fn open() -> Self {
@@ -39,11 +39,11 @@ impl Witness {
     }
 }
 
-impl Kernel {
+impl XfrmSocket {
     /// Opens it in the network namespace of the calling thread.
     pub(super) fn open(tag: Tag) -> io::Result<Self> {
         Ok(Self {
-            requests: Requests::open_for(NETLINK_XFRM)?,
+            requests: NetlinkClient::open_for(NETLINK_XFRM)?,
             tag,
         })
     }
@@ -53,14 +53,14 @@ impl Kernel {
     pub(super) fn add_state(&mut self, message: state::ModifyMessage) -> io::Result<()> {
         let id = StateId::of_info(&message.user_sa_info);
         let mut again = message.clone();
-        let added = self.say_state(XfrmMessage::AddSa(message));
+        let added = self.send_state(XfrmMessage::AddSa(message));
         let exists = |e: &io::Error| e.kind() == io::ErrorKind::AlreadyExists;
         let cleared = match added.as_ref().is_err_and(exists) {
-            true => self.clear_away(id),
+            true => self.remove_if_ours(id),
             false => Ok(false),
         };
         if let Ok(true) = cleared {
-            return self.say_state(XfrmMessage::AddSa(again));
+            return self.send_state(XfrmMessage::AddSa(again));
         }
         // Wipe the keys regardless of the outcome.
         algorithms::wipe(&mut again.nlas);
@@ -68,7 +68,7 @@ impl Kernel {
     }
 
     /// Removes a state if it is ours, and returns whether it was.
-    fn clear_away(&mut self, id: StateId) -> io::Result<bool> {
+    fn remove_if_ours(&mut self, id: StateId) -> io::Result<bool> {
         let ours = self.state(id)?.is_some_and(|t| t.if_id == self.tag.if_id);
         if ours {
             self.remove_state(id)?;
@@ -78,20 +78,21 @@ impl Kernel {
 
     /// Updates the limits and encapsulation ports of an existing state.
     pub(super) fn update_state(&mut self, message: state::ModifyMessage) -> io::Result<()> {
-        self.say_state(XfrmMessage::UpdateSa(message))
+        self.send_state(XfrmMessage::UpdateSa(message))
     }
 
-    fn say_state(&mut self, message: XfrmMessage) -> io::Result<()> {
-        self.requests.ask_with(message, 0, |message| match message {
-            XfrmMessage::AddSa(m) | XfrmMessage::UpdateSa(m) => algorithms::wipe(&mut m.nlas),
-            _ => {}
-        })
+    fn send_state(&mut self, message: XfrmMessage) -> io::Result<()> {
+        self.requests
+            .request_with(message, 0, |message| match message {
+                XfrmMessage::AddSa(m) | XfrmMessage::UpdateSa(m) => algorithms::wipe(&mut m.nlas),
+                _ => {}
+            })
     }
 
     /// Removes a state; one that is not there is no error.
     pub(super) fn remove_state(&mut self, id: StateId) -> io::Result<()> {
         let request = XfrmMessage::DeleteSa(id.request());
-        match self.requests.ask(request, 0) {
+        match self.requests.request(request, 0) {
             Err(e) if e.raw_os_error() == Some(libc::ESRCH) => Ok(()),
             other => other,
         }
@@ -99,24 +100,24 @@ impl Kernel {
 
     /// Removes a state and returns its final values, which the kernel reports after the last
     /// packet. `None` if the state did not exist or no report arrived.
-    pub(super) fn end_state(&mut self, id: StateId) -> io::Result<Option<Told>> {
-        self.end_state_before(&Witness::open(), id)
+    pub(super) fn end_state(&mut self, id: StateId) -> io::Result<Option<StateReport>> {
+        self.end_state_with(&DeletionListener::open(), id)
     }
 
     /// Like [`Self::end_state`], with a listener shared between many removals.
-    pub(super) fn end_state_before(
+    pub(super) fn end_state_with(
         &mut self,
-        witness: &Witness,
+        deletions: &DeletionListener,
         id: StateId,
-    ) -> io::Result<Option<Told>> {
+    ) -> io::Result<Option<StateReport>> {
         self.remove_state(id)?;
-        let Witness(Some(witness)) = witness else {
+        let DeletionListener(Some(deletions)) = deletions else {
             return Ok(None);
         };
         loop {
             // The notification is sent during the request, so there is no need to wait. If this
             // socket is full, so are those of other listeners.
-            let datagram = match witness.recv_from_full() {
+            let datagram = match deletions.recv_from_full() {
                 Ok((datagram, from)) if from.port_number() == 0 => Zeroizing::new(datagram),
                 Ok(_) => continue,
                 Err(_) => return Ok(None),
@@ -130,7 +131,7 @@ impl Kernel {
             };
             match message {
                 XfrmMessage::DeleteSa(mut m) if StateId::of(&m.user_sa_id) == id => {
-                    return Ok(last_words(&mut m));
+                    return Ok(final_report(&mut m));
                 }
                 XfrmMessage::DeleteSa(mut m) => algorithms::wipe(&mut m.nlas),
                 XfrmMessage::AddSa(mut m) | XfrmMessage::UpdateSa(mut m) => {
@@ -142,9 +143,11 @@ impl Kernel {
     }
 
     /// Returns a state's current values, or `None` if it does not exist.
-    pub(super) fn state(&mut self, id: StateId) -> io::Result<Option<Told>> {
+    pub(super) fn state(&mut self, id: StateId) -> io::Result<Option<StateReport>> {
         match self.requests.get(XfrmMessage::GetSa(id.request())) {
-            Ok(Some(XfrmMessage::AddSa(mut m))) => Ok(Some(Told::of(&m.user_sa_info, &mut m.nlas))),
+            Ok(Some(XfrmMessage::AddSa(mut m))) => {
+                Ok(Some(StateReport::of(&m.user_sa_info, &mut m.nlas)))
+            }
             Ok(_) => Ok(None),
             Err(e) if e.raw_os_error() == Some(libc::ESRCH) => Ok(None),
             Err(e) => Err(e),
@@ -152,33 +155,37 @@ impl Kernel {
     }
 
     /// All states that are ours, also embryonic ones.
-    pub(super) fn states(&mut self) -> io::Result<Vec<(StateId, Told)>> {
+    pub(super) fn states(&mut self) -> io::Result<Vec<(StateId, StateReport)>> {
         let all = XfrmMessage::GetDumpSa(state::GetDumpMessage { nlas: Vec::new() });
         let answers = self.requests.dump(all)?;
-        let told = answers.into_iter().filter_map(|answer| match answer {
+        let report = answers.into_iter().filter_map(|answer| match answer {
             XfrmMessage::AddSa(mut m) => Some((
                 StateId::of_info(&m.user_sa_info),
-                Told::of(&m.user_sa_info, &mut m.nlas),
+                StateReport::of(&m.user_sa_info, &mut m.nlas),
             )),
             _ => None,
         });
         let tag = self.tag;
-        Ok(told.filter(|(_, t)| t.if_id == tag.if_id).collect())
+        Ok(report.filter(|(_, t)| t.if_id == tag.if_id).collect())
     }
 
     /// Sets a policy, or removes it if `rule` is `None`.
-    pub(super) fn set_policy(&mut self, id: PolicyId, rule: Option<&Rule>) -> io::Result<()> {
+    pub(super) fn set_policy(
+        &mut self,
+        id: XfrmPolicyId,
+        rule: Option<&XfrmRule>,
+    ) -> io::Result<()> {
         match rule {
             Some(rule) => {
                 let message = id.put(rule, self.tag);
-                self.requests.ask(XfrmMessage::UpdatePolicy(message), 0)
+                self.requests.request(XfrmMessage::UpdatePolicy(message), 0)
             }
             None => self.remove_policy(id.remove(self.tag)),
         }
     }
 
     fn remove_policy(&mut self, request: policy::DelGetMessage) -> io::Result<()> {
-        match self.requests.ask(XfrmMessage::DeletePolicy(request), 0) {
+        match self.requests.request(XfrmMessage::DeletePolicy(request), 0) {
             Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
             other => other,
         }
@@ -201,30 +208,30 @@ impl Kernel {
 
     /// Returns the minimum prefix lengths at which policies are hashed. `None` if the kernel does
     /// not report them.
-    pub(super) fn thresholds(&mut self) -> io::Result<Option<OfVersions>> {
+    pub(super) fn thresholds(&mut self) -> io::Result<Option<FamilyThresholds>> {
         let request = XfrmMessage::GetSpdInfo(policy::GetSpdInfoMessage::default());
         Ok(match self.requests.get(request)? {
-            Some(XfrmMessage::NewSpdInfo(told)) => thresholds::told(&told.nlas),
+            Some(XfrmMessage::NewSpdInfo(report)) => thresholds::from_attributes(&report.nlas),
             _ => None,
         })
     }
 
     /// Sets the hash thresholds for the whole network namespace.
-    pub(super) fn set_thresholds(&mut self, chosen: OfVersions) -> io::Result<()> {
+    pub(super) fn set_thresholds(&mut self, chosen: FamilyThresholds) -> io::Result<()> {
         let message = policy::NewSpdInfoMessage {
             flags: 0,
-            nlas: thresholds::telling(chosen),
+            nlas: thresholds::to_attributes(chosen),
         };
-        self.requests.ask(XfrmMessage::NewSpdInfo(message), 0)
+        self.requests.request(XfrmMessage::NewSpdInfo(message), 0)
     }
 }
 
-fn last_words(message: &mut state::DelGetMessage) -> Option<Told> {
+fn final_report(message: &mut state::DelGetMessage) -> Option<StateReport> {
     let info = message.nlas.iter().find_map(|a| match a {
         XfrmAttrs::SaInfo(info) => Some(*info),
         _ => None,
     })?;
-    Some(Told::of(&info, &mut message.nlas))
+    Some(StateReport::of(&info, &mut message.nlas))
 }
 
 #[cfg(test)]

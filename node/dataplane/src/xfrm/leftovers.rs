@@ -6,7 +6,7 @@
 
 use super::{
     Tag,
-    kernel::{Kernel, Witness},
+    kernel::{DeletionListener, XfrmSocket},
     states::StateId,
 };
 use crate::ChildSa;
@@ -21,17 +21,17 @@ pub(super) struct Leftovers(HashMap<StateId, (u64, Zeroizing<Vec<u8>>)>);
 
 impl Leftovers {
     /// Removes all our states and policies from the kernel.
-    pub(super) fn clear(kernel: &mut Kernel, tag: Tag) -> io::Result<Self> {
+    pub(super) fn clear(kernel: &mut XfrmSocket, tag: Tag) -> io::Result<Self> {
         let policies = kernel.remove_policies()?;
         let mut edges = HashMap::new();
         let mut states = 0;
-        let witness = Witness::open();
+        let deletions = DeletionListener::open();
         for (id, _) in kernel.states()? {
             if id.spi == 0 {
                 continue;
             }
             states += 1;
-            if let Some(last) = kernel.end_state_before(&witness, id)?
+            if let Some(last) = kernel.end_state_with(&deletions, id)?
                 && last.edge > 0
             {
                 edges.insert(id, (last.edge, last.key));

@@ -8,11 +8,13 @@
 //! - [`children`], [`child`]: the Child SAs and their states; [`half`]: their counters;
 //!   [`offload`]: hardware offload
 //! - [`numbers`]: why a state uses no sequence number twice
-//! - [`spd`], [`flows`], [`policies`], [`rules`], [`kinds`]: policies; [`gates`]: lease enforcement
+//! - [`spd`], [`flows`], [`policies`], [`rules`], [`reqids`]: policies; [`gates`]: lease
+//!   enforcement
 //! - [`interface`]: the XFRM device; [`monitor`]: kernel events
 //! - [`thresholds`]: policy hashing
 //! - [`leftovers`]: cleanup after an earlier process
 
+mod acquire;
 mod algorithms;
 mod child;
 mod children;
@@ -22,39 +24,38 @@ mod half;
 mod ike;
 mod interface;
 mod kernel;
-mod kinds;
 mod leftovers;
 mod monitor;
-mod numbers;
 mod offload;
 mod policies;
+mod reqids;
 mod rules;
+mod sequence;
 mod spd;
 mod states;
 mod statistics;
 mod thresholds;
-mod trap;
 
 use crate::{
-    Capabilities, ChildSa, ChildStats, DataPlane, DatagramKind, DropReason, Drops, Hold,
-    LastPackets, Outer, Packet, PlaneConfig, PlaneError, PlaneEvent, Totals,
+    Capabilities, ChildSa, ChildStats, DataPlane, DatagramKind, DropReason, Drops, HeldPacket,
+    Hold, LastPackets, OuterEndpoints, PlaneConfig, PlaneError, PlaneEvent, Totals,
     contract::{ranges, refused},
-    counters::{Control, Events, Traffic},
-    hold::{Holds, Room},
+    counters::{IkeCounters, PlaneEventSender, TrafficCounters},
+    hold::{HoldBudget, Holds},
     marks,
-    sockets::{Esp, Sockets},
+    sockets::{EspHandler, Sockets},
     stop::Stop,
 };
-use child::Child;
+use child::XfrmChild;
 use children::Children;
 use evergate_host::{
     HostError, boot_time,
-    netlink::{Carried, Netlink},
-    protection::{Device, Protected, Protection, Restored},
+    netlink::{DeviceCounters, Netlink},
+    protection::{ProtectedPrefix, Restored, RouteProtection, TunnelDevice},
 };
 use evergate_model::{Endpoints, Mark, TcpEnd};
 use ipnet::IpNet;
-use kernel::Kernel;
+use kernel::XfrmSocket;
 use leftovers::Leftovers;
 use monitor::Monitor;
 use states::StateId;
@@ -83,23 +84,23 @@ struct Tag {
 /// Needs Linux 5.8 with `CONFIG_XFRM_INTERFACE`. The operator must set up forwarding between the
 /// protected network and the device.
 pub struct Xfrm {
-    shared: Arc<Shared>,
-    protection: Mutex<Protection>,
+    shared: Arc<XfrmContext>,
+    protection: Mutex<RouteProtection>,
     threads: Mutex<Vec<JoinHandle<()>>>,
     statistics: Mutex<Option<Statistics>>,
-    room: Arc<Room>,
+    hold_budget: Arc<HoldBudget>,
     /// The device's counters at startup.
-    before: Carried,
+    before: DeviceCounters,
     /// The mark on all outer packets.
     outer_mark: Mark,
 }
 
 /// State shared by the plane's threads.
-struct Shared {
+struct XfrmContext {
     sockets: Sockets,
-    traffic: Arc<Traffic>,
-    control: Control,
-    events: Events,
+    traffic: Arc<TrafficCounters>,
+    control: IkeCounters,
+    events: PlaneEventSender,
     /// Locked while updating states and policies, so that the kernel gets changes in the order they
     /// were decided.
     children: Mutex<Children>,
@@ -129,20 +130,20 @@ impl Xfrm {
         };
         let mut netlink = Netlink::open(protected)?;
         netlink.add_rules()?;
-        let sockets = Sockets::open(config, Esp::Kernel, &[], 1)?;
-        let kernel = Kernel::open(tag).map_err(|e| refused("open an XFRM socket", e))?;
+        let sockets = Sockets::open(config, EspHandler::Kernel, &[], 1)?;
+        let kernel = XfrmSocket::open(tag).map_err(|e| refused("open an XFRM socket", e))?;
         let children = begin(kernel, tag, config.nat_port)?;
         interface::make(&protected.tun_name, tag.if_id)?;
         let device = netlink.bring_up(&protected.tun_name, config.tun_mtu)?;
-        let before = netlink.carried(device);
-        let protection = Protection::new(netlink, device, protected)?;
+        let before = netlink.counters(device);
+        let protection = RouteProtection::new(netlink, device, protected)?;
         let (sender, receiver) = mpsc::channel(config.event_queue.max(1));
-        let traffic = Arc::<Traffic>::default();
-        let shared = Arc::new(Shared {
+        let traffic = Arc::<TrafficCounters>::default();
+        let shared = Arc::new(XfrmContext {
             sockets,
             traffic: Arc::clone(&traffic),
-            control: Control::default(),
-            events: Events(sender),
+            control: IkeCounters::default(),
+            events: PlaneEventSender(sender),
             children: Mutex::new(children),
             holds: RwLock::default(),
             stop: Stop::new().map_err(|e| failed("create an eventfd", e))?,
@@ -155,7 +156,7 @@ impl Xfrm {
             protection: Mutex::new(protection),
             threads: Mutex::default(),
             statistics: Mutex::new(statistics.ok()),
-            room: Room::new(traffic),
+            hold_budget: HoldBudget::new(traffic),
             before,
             outer_mark: tag.mark,
             shared,
@@ -185,14 +186,14 @@ impl Xfrm {
 }
 
 /// Removes an earlier process's leftovers, and sets the trap for packets without a Child SA.
-fn begin(mut kernel: Kernel, tag: Tag, nat_port: u16) -> Result<Children, PlaneError> {
+fn begin(mut kernel: XfrmSocket, tag: Tag, nat_port: u16) -> Result<Children, PlaneError> {
     let leftovers = Leftovers::clear(&mut kernel, tag);
     let leftovers = leftovers.map_err(|e| refused("remove old states and policies", e))?;
     if let Err(error) = thresholds::choose(&mut kernel) {
         tracing::warn!(%error, "cannot enable XFRM policy hashing: installing many peers will be slow");
     }
     let mut children = Children::new(kernel, tag, nat_port, leftovers);
-    children.arm(trap::number(boot_time()))?;
+    children.arm(acquire::number(boot_time()))?;
     Ok(children)
 }
 
@@ -226,7 +227,7 @@ impl DataPlane for Xfrm {
         self.shared.children().set_outbound(spi_in, active)
     }
 
-    fn move_child(&self, spi_in: u32, outer: Outer) -> Result<(), PlaneError> {
+    fn move_child(&self, spi_in: u32, outer: OuterEndpoints) -> Result<(), PlaneError> {
         self.shared.children().move_to(spi_in, outer)
     }
 
@@ -270,8 +271,8 @@ impl DataPlane for Xfrm {
         let (control, before) = (&self.shared.control, &self.before);
         let now = {
             let mut protection = lock(&self.protection);
-            let Device { netlink, index, .. } = protection.device();
-            netlink.carried(*index)
+            let TunnelDevice { netlink, index, .. } = protection.device();
+            netlink.counters(*index)
         };
         let mut counts = self.shared.traffic.drops();
         if let Some(statistics) = lock(&self.statistics).as_mut() {
@@ -291,15 +292,15 @@ impl DataPlane for Xfrm {
         }
     }
 
-    fn protect(&self, prefixes: Vec<Protected>) -> Result<(), PlaneError> {
+    fn protect(&self, prefixes: Vec<ProtectedPrefix>) -> Result<(), PlaneError> {
         Ok(lock(&self.protection).protect(&prefixes)?)
     }
 
-    fn open_up(&self) -> Result<(), PlaneError> {
-        Ok(lock(&self.protection).open_up()?)
+    fn unprotect_all(&self) -> Result<(), PlaneError> {
+        Ok(lock(&self.protection).unprotect_all()?)
     }
 
-    fn protect_more(&self, prefixes: &[Protected]) -> Result<(), PlaneError> {
+    fn protect_more(&self, prefixes: &[ProtectedPrefix]) -> Result<(), PlaneError> {
         Ok(lock(&self.protection).protect_more(prefixes)?)
     }
 
@@ -315,8 +316,8 @@ impl DataPlane for Xfrm {
         lock(&self.protection).restore()
     }
 
-    fn is_disturbed(&self) -> bool {
-        lock(&self.protection).is_bare()
+    fn needs_restore(&self) -> bool {
+        lock(&self.protection).is_shield_gone()
     }
 
     fn unshielded(&self) -> Option<String> {
@@ -351,7 +352,7 @@ impl DataPlane for Xfrm {
     /// There are no TCP connections.
     fn claim(&self, _: u64, _: SocketAddr, _: SocketAddr, _: TcpEnd) {}
 
-    fn disclaim(&self, _: u64) {}
+    fn release_claim(&self, _: u64) {}
 
     fn keepalive(&self, local: SocketAddr, remote: SocketAddr) -> Result<(), PlaneError> {
         let sent = self.shared.sockets.keepalive(local, remote);
@@ -361,7 +362,7 @@ impl DataPlane for Xfrm {
     }
 
     fn queue(&self) -> Arc<Hold> {
-        Arc::new(Hold::new(Arc::clone(&self.room)))
+        Arc::new(Hold::new(Arc::clone(&self.hold_budget)))
     }
 
     /// Holds back IKE. ESP cannot be held, so the states are removed: new packets are dropped and
@@ -380,7 +381,7 @@ impl DataPlane for Xfrm {
         {
             let mut children = self.shared.children();
             children.unhold(addresses);
-            children.look_at_gates(boot_time());
+            children.sync_gates(boot_time());
         }
         let mut holds = self.shared.holds_mut();
         holds.remove(addresses, hold);
@@ -388,10 +389,10 @@ impl DataPlane for Xfrm {
     }
 
     /// Injects IKE. ESP held by another plane cannot be injected into the kernel.
-    fn feed(&self, packets: Vec<Packet>) {
+    fn feed(&self, packets: Vec<HeldPacket>) {
         for packet in packets {
             match packet {
-                Packet::Outer(d) if d.kind == DatagramKind::Ike => {
+                HeldPacket::Outer(d) if d.kind == DatagramKind::Ike => {
                     ike::deliver(&self.shared, d.local, d.remote, &d.bytes);
                 }
                 _ => self.lost_in_handover(1),
@@ -427,7 +428,7 @@ impl DataPlane for Xfrm {
         }
         let mut protection = lock(&self.protection);
         protection.lower_shield();
-        let Device { netlink, index, .. } = protection.device();
+        let TunnelDevice { netlink, index, .. } = protection.device();
         if let Err(error) = netlink.remove_device(*index) {
             tracing::error!(%error, "cannot remove the device");
         }
@@ -440,7 +441,7 @@ impl Drop for Xfrm {
     }
 }
 
-impl Shared {
+impl XfrmContext {
     fn children(&self) -> MutexGuard<'_, Children> {
         lock(&self.children)
     }
@@ -458,23 +459,23 @@ impl Shared {
 fn stats(children: &mut Children, spi_in: u32) -> Option<ChildStats> {
     let child = children.get(spi_in)?;
     let (id_in, id_out) = (StateId::inbound(&child.sa), StateId::outbound(&child.sa));
-    let (in_is_there, out_is_there) = (child.inbound.is_there, child.outbound.is_there);
+    let (in_is_there, out_is_there) = (child.inbound.installed, child.outbound.installed);
     let mut ask = |id, is_there: bool| match is_there {
         true => children.kernel.state(id).ok().flatten(),
         false => None,
     };
     let (told_in, told_out) = (ask(id_in, in_is_there), ask(id_out, out_is_there));
     let child = children.get_mut(spi_in)?;
-    if let Some(told) = &told_in {
-        child.advance_edge(told.edge);
-        monitor::note_inbound(child, told.packets);
+    if let Some(report) = &told_in {
+        child.advance_edge(report.edge);
+        monitor::note_inbound(child, report.packets);
     }
     let (received, sent) = (
-        child.inbound.carried(told_in.as_ref()),
-        child.outbound.carried(told_out.as_ref()),
+        child.inbound.totals(told_in.as_ref()),
+        child.outbound.totals(told_out.as_ref()),
     );
     note_outbound(child, sent.packets);
-    let counted = told_out.as_ref().map_or(u64::MAX, |told| told.packets);
+    let counted = told_out.as_ref().map_or(u64::MAX, |report| report.packets);
     Some(ChildStats {
         packets_in: received.packets,
         bytes_in: received.bytes,
@@ -496,7 +497,7 @@ fn stats(children: &mut Children, spi_in: u32) -> Option<ChildStats> {
 }
 
 /// Updates a Child SA's last-sent time if its packet count has grown.
-fn note_outbound(child: &mut Child, packets: u64) {
+fn note_outbound(child: &mut XfrmChild, packets: u64) {
     if packets > child.sent_then {
         child.sent_then = packets;
         child.last_outbound = Some(SystemTime::now());

@@ -1,15 +1,14 @@
 //! Kernel events and timers.
 
 use super::{
-    Shared,
-    child::Child,
+    XfrmContext, acquire,
+    child::XfrmChild,
     children::Children,
     flows::address,
     policies,
-    states::{StateId, Told},
-    trap,
+    states::{StateId, StateReport},
 };
-use crate::{DropReason, PlaneEvent, counters::RateLimit};
+use crate::{DropReason, PlaneEvent, counters::EventRateLimit};
 use evergate_host::{boot_time, rtnl};
 use evergate_model::Transport;
 use netlink_packet_core::{NetlinkMessage, NetlinkPayload};
@@ -34,16 +33,16 @@ const SWEEP: Duration = Duration::from_millis(100);
 
 /// The thread that listens to the kernel.
 pub(super) struct Monitor {
-    shared: Arc<Shared>,
+    shared: Arc<XfrmContext>,
     socket: Socket,
-    limit: RateLimit,
+    limit: EventRateLimit,
     /// The current trap's `reqid`, and whether it has fired.
     armed: (u32, bool),
 }
 
 impl Monitor {
     /// Starts listening in the network namespace of the calling thread.
-    pub(super) fn open(shared: Arc<Shared>) -> io::Result<Self> {
+    pub(super) fn open(shared: Arc<XfrmContext>) -> io::Result<Self> {
         let groups = [
             XFRMNLGRP_ACQUIRE,
             XFRMNLGRP_EXPIRE,
@@ -61,7 +60,7 @@ impl Monitor {
         Ok(Self {
             shared,
             socket,
-            limit: RateLimit::new(Instant::now()),
+            limit: EventRateLimit::new(Instant::now()),
             armed: (0, true),
         })
     }
@@ -79,17 +78,17 @@ impl Monitor {
             }
             let mut children = shared.children();
             self.arm_again(&mut children);
-            children.look_at_gates(boot_time());
+            children.sync_gates(boot_time());
             children.sweep(Instant::now());
-            tell_needs(&shared, &mut children);
+            report_low_reservations(&shared, &mut children);
         }
     }
 
     /// Re-arms the trap, so that it can report the same flows again.
     fn arm_again(&mut self, children: &mut Children) {
-        let number = trap::number(boot_time());
-        let (before, sprung) = self.armed;
-        if !sprung || before == number {
+        let number = acquire::number(boot_time());
+        let (before, fired) = self.armed;
+        if !fired || before == number {
             return;
         }
         match children.arm(number) {
@@ -109,7 +108,7 @@ impl Monitor {
                 Err(e) if e.kind() == io::ErrorKind::WouldBlock => return,
                 Err(error) => {
                     tracing::warn!(%error, "XFRM events were lost; polling the kernel");
-                    return self.look_at_all();
+                    return self.resync();
                 }
             }
         }
@@ -126,25 +125,25 @@ impl Monitor {
         let shared = Arc::clone(&self.shared);
         match message {
             XfrmMessage::NewAsyncEvent(event) => {
-                let mut told = Told::default();
-                told.read(&event.nlas);
+                let mut report = StateReport::default();
+                report.read(&event.nlas);
                 let id = StateId::of(&event.id.sa_id);
                 let mut children = shared.children();
                 match children.sender(id) {
-                    Some(spi_in) => sent(&mut children, spi_in, &told),
-                    None => received(&mut children, id, &told),
+                    Some(spi_in) => sent(&mut children, spi_in, &report),
+                    None => received(&mut children, id, &report),
                 }
             }
             XfrmMessage::Expire(event) => {
-                let told = Told::of(&event.expire.state, &mut []);
+                let report = StateReport::of(&event.expire.state, &mut []);
                 let id = StateId::of_info(&event.expire.state);
-                expired(&mut shared.children(), id, &told, event.expire.hard != 0);
+                expired(&mut shared.children(), id, &report, event.expire.hard != 0);
             }
             XfrmMessage::Mapping(event) => self.moved(&event.map),
             XfrmMessage::Acquire(event) => {
                 let ours = event.nlas.iter().any(|a| match a {
                     XfrmAttrs::Template(templates) => {
-                        templates.iter().any(|t| trap::is_trap(t.reqid))
+                        templates.iter().any(|t| acquire::is_trap(t.reqid))
                     }
                     _ => false,
                 });
@@ -163,7 +162,7 @@ impl Monitor {
         self.shared.traffic.dropped(DropReason::NoChild);
         if self.limit.admit((src, dst, protocol), Instant::now()) {
             // Advisory: the next packet reports it again, once this acquire has expired.
-            let _ = self.shared.events.tell(PlaneEvent::NoChild {
+            let _ = self.shared.events.emit(PlaneEvent::NoChild {
                 src,
                 dst,
                 protocol,
@@ -179,7 +178,7 @@ impl Monitor {
         let spi_in = mapping.id.spi;
         let mut children = self.shared.children();
         let child = children.get_mut(spi_in);
-        let is_it = |c: &&mut Child| StateId::inbound(&c.sa) == StateId::of(&mapping.id);
+        let is_it = |c: &&mut XfrmChild| StateId::inbound(&c.sa) == StateId::of(&mapping.id);
         let Some(child) = child.filter(is_it) else {
             return;
         };
@@ -188,7 +187,7 @@ impl Monitor {
         }
         drop(children);
         // Advisory: reported again when the peer next moves.
-        let _ = self.shared.events.tell(PlaneEvent::PeerMoved {
+        let _ = self.shared.events.emit(PlaneEvent::PeerMoved {
             spi_in,
             remote,
             transport: Transport::Udp,
@@ -196,7 +195,7 @@ impl Monitor {
     }
 
     /// Resynchronises from the states after events were lost.
-    fn look_at_all(&mut self) {
+    fn resync(&mut self) {
         let mut children = self.shared.children();
         let all = match children.kernel.states() {
             Ok(all) => all,
@@ -206,43 +205,43 @@ impl Monitor {
             }
         };
         let mut there = std::collections::HashSet::new();
-        for (id, told) in all {
+        for (id, report) in all {
             there.insert(id);
             match children.sender(id) {
-                Some(_) => expired(&mut children, id, &told, false),
-                None => received(&mut children, id, &told),
+                Some(_) => expired(&mut children, id, &report, false),
+                None => received(&mut children, id, &report),
             }
         }
         let gone: Vec<u32> = children
             .iter()
-            .filter(|(_, c)| c.outbound.is_there && !there.contains(&StateId::outbound(&c.sa)))
+            .filter(|(_, c)| c.outbound.installed && !there.contains(&StateId::outbound(&c.sa)))
             .map(|(spi, _)| spi)
             .collect();
         for spi_in in gone {
-            exhausted(&mut children, spi_in, &Told::default());
+            exhausted(&mut children, spi_in, &StateReport::default());
         }
     }
 }
 
 /// Handles activity on an inbound state.
-fn received(children: &mut Children, id: StateId, told: &Told) {
+fn received(children: &mut Children, id: StateId, report: &StateReport) {
     let spi_in = id.spi;
     let child = children.get_mut(spi_in);
     let Some(child) = child.filter(|c| StateId::inbound(&c.sa) == id) else {
         return;
     };
-    child.advance_edge(told.edge);
-    if !note_inbound(child, told.packets) {
+    child.advance_edge(report.edge);
+    if !note_inbound(child, report.packets) {
         return;
     }
-    if let Err(error) = children.bring_forward(spi_in) {
+    if let Err(error) = children.promote(spi_in) {
         tracing::warn!(spi_in = format_args!("{spi_in:08x}"), %error, "cannot switch the outbound Child SA");
     }
 }
 
 /// Updates a Child SA's last-received time if its packet count has grown, and returns whether it
 /// has.
-pub(super) fn note_inbound(child: &mut Child, packets: u64) -> bool {
+pub(super) fn note_inbound(child: &mut XfrmChild, packets: u64) -> bool {
     // The kernel counts per state, while `packets_then` includes the earlier states.
     let packets = child.inbound.packets + packets;
     let more = packets > child.packets_then;
@@ -254,43 +253,43 @@ pub(super) fn note_inbound(child: &mut Child, packets: u64) -> bool {
 }
 
 /// Handles activity on an outbound state.
-fn sent(children: &mut Children, spi_in: u32, told: &Told) {
+fn sent(children: &mut Children, spi_in: u32, report: &StateReport) {
     if let Some(child) = children.get_mut(spi_in) {
         // The packet that triggered the event may not be counted yet.
-        child.sent_then = child.sent_then.max(child.outbound.packets + told.packets);
+        child.sent_then = child.sent_then.max(child.outbound.packets + report.packets);
         child.last_outbound = Some(SystemTime::now());
     }
 }
 
 /// Handles an outbound state that has reached a limit.
-fn expired(children: &mut Children, id: StateId, told: &Told, hard: bool) {
+fn expired(children: &mut Children, id: StateId, report: &StateReport, hard: bool) {
     let Some(spi_in) = children.sender(id) else {
         return;
     };
     if hard {
-        return exhausted(children, spi_in, told);
+        return exhausted(children, spi_in, report);
     }
     let Some(child) = children.get_mut(spi_in) else {
         return;
     };
-    super::note_outbound(child, child.outbound.packets + told.packets);
-    child.numbers.measure(told.packets, Instant::now());
+    super::note_outbound(child, child.outbound.packets + report.packets);
+    child.numbers.measure(report.packets, Instant::now());
     let soft = child.numbers.limits().map_or(0, |l| l.soft);
-    if told.packets >= soft {
+    if report.packets >= soft {
         children.need(spi_in);
     }
 }
 
-fn exhausted(children: &mut Children, spi_in: u32, told: &Told) {
-    if let Err(error) = children.exhausted(spi_in, told) {
+fn exhausted(children: &mut Children, spi_in: u32, report: &StateReport) {
+    if let Err(error) = children.exhausted(spi_in, report) {
         tracing::warn!(spi_in = format_args!("{spi_in:08x}"), %error, "cannot switch the outbound Child SA");
     }
 }
 
 /// Requests more sequence numbers. Requests that do not fit the queue are retried.
-fn tell_needs(shared: &Shared, children: &mut Children) {
-    children.tell_needs(|spi_in, remaining, rate| {
-        shared.events.tell(PlaneEvent::LowReservation {
+fn report_low_reservations(shared: &XfrmContext, children: &mut Children) {
+    children.report_low_reservations(|spi_in, remaining, rate| {
+        shared.events.emit(PlaneEvent::LowReservation {
             spi_in,
             remaining,
             rate,
@@ -303,15 +302,15 @@ mod tests {
     use super::*;
     use crate::{
         userspace::child::tests::child_sa,
-        xfrm::{flows::Flows, numbers::Numbers},
+        xfrm::{flows::ChildFlows, sequence::SequenceRange},
     };
 
     #[test]
     fn the_first_packet_of_a_replacement_state_is_noticed() {
         let sa = child_sa(0x1000);
-        let flows = Flows::of(&sa).unwrap();
-        let numbers = Numbers::new(1..1000, false, Instant::now()).unwrap();
-        let mut child = Child::new(sa, flows, 1, numbers, 0);
+        let flows = ChildFlows::of(&sa).unwrap();
+        let numbers = SequenceRange::new(1..1000, false, Instant::now()).unwrap();
+        let mut child = XfrmChild::new(sa, flows, 1, numbers, 0);
         assert!(note_inbound(&mut child, 100));
         // That state ends, and the next one counts from zero.
         child.inbound.packets = 100;

@@ -1,10 +1,10 @@
 //! Hardware offload: has a network card encrypt or decrypt a state's packets.
 //!
 //! Only cryptography is offloaded; the kernel keeps the sequence numbers and limits
-//! ([`super::numbers`]). It silently falls back to software if the card lacks support, so the state
-//! is read back to check.
+//! ([`super::sequence`]). It silently falls back to software if the card lacks support, so the
+//! state is read back to check.
 
-use super::{algorithms, kernel::Kernel, states::StateId};
+use super::{algorithms, kernel::XfrmSocket, states::StateId};
 use crate::{ChildSa, PlaneError, contract::refused};
 use evergate_host::device_with;
 use evergate_model::HwOffload;
@@ -13,14 +13,14 @@ use netlink_packet_xfrm::{XfrmAttrs, state};
 use std::net::IpAddr;
 
 /// The offload requested for a state.
-pub(super) struct Wish {
+pub(super) struct OffloadRequest {
     offload: HwOffload,
     /// Our outer address, which the card has.
     ours: IpAddr,
     inbound: bool,
 }
 
-impl Wish {
+impl OffloadRequest {
     /// The request for a Child SA's inbound state.
     pub(super) fn inbound(sa: &ChildSa) -> Self {
         Self {
@@ -41,7 +41,7 @@ impl Wish {
     /// Makes the state.
     pub(super) fn add(
         &self,
-        kernel: &mut Kernel,
+        kernel: &mut XfrmSocket,
         message: state::ModifyMessage,
     ) -> Result<(), PlaneError> {
         let made = match self.offload {
@@ -71,7 +71,7 @@ impl Wish {
 
     fn require(
         &self,
-        kernel: &mut Kernel,
+        kernel: &mut XfrmSocket,
         message: state::ModifyMessage,
     ) -> Result<(), PlaneError> {
         let id = StateId::of_info(&message.user_sa_info);

@@ -2,9 +2,9 @@
 
 use super::{
     Tag,
-    flows::{Direction, Flow, LOWEST_PRIORITY, address, family},
+    flows::{LOWEST_PRIORITY, PolicyDirection, PolicyFlow, address, family},
 };
-use crate::Outer;
+use crate::OuterEndpoints;
 use netlink_packet_xfrm as xfrm;
 use netlink_packet_xfrm::{XfrmAttrs, policy};
 use std::net::{IpAddr, Ipv4Addr};
@@ -18,16 +18,20 @@ pub(super) const MAX_RECEIVERS: usize = 6;
 
 /// The unique key of a kernel policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(super) struct PolicyId {
-    pub(super) flow: Flow,
-    pub(super) direction: Direction,
+pub(super) struct XfrmPolicyId {
+    pub(super) flow: PolicyFlow,
+    pub(super) direction: PolicyDirection,
 }
 
 /// The action of a policy.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Rule {
+pub(super) enum XfrmRule {
     /// Send packets on this Child SA.
-    Send { outer: Outer, spi: u32, reqid: u32 },
+    Send {
+        outer: OuterEndpoints,
+        spi: u32,
+        reqid: u32,
+    },
     /// Accept packets only from a Child SA with one of these `reqid`s.
     Receive(Vec<u32>),
     /// Drop and report packets, because no SA sends them.
@@ -36,11 +40,11 @@ pub(super) enum Rule {
     Closed,
 }
 
-impl PolicyId {
+impl XfrmPolicyId {
     /// Builds the request that creates or replaces the policy.
-    pub(super) fn put(self, rule: &Rule, tag: Tag) -> policy::ModifyMessage {
+    pub(super) fn put(self, rule: &XfrmRule, tag: Tag) -> policy::ModifyMessage {
         let priority = match rule {
-            Rule::Trap(_) => LOWEST_PRIORITY,
+            XfrmRule::Trap(_) => LOWEST_PRIORITY,
             _ => self.flow.priority(),
         };
         let mut nlas = self.identity(tag);
@@ -54,7 +58,7 @@ impl PolicyId {
                 priority,
                 direction: self.direction.number(),
                 action: match rule {
-                    Rule::Closed => xfrm::XFRM_POLICY_BLOCK,
+                    XfrmRule::Closed => xfrm::XFRM_POLICY_BLOCK,
                     _ => xfrm::XFRM_POLICY_ALLOW,
                 },
                 ..xfrm::UserPolicyInfo::default()
@@ -87,7 +91,7 @@ impl PolicyId {
     }
 }
 
-impl Rule {
+impl XfrmRule {
     fn templates(&self) -> Vec<xfrm::UserTemplate> {
         match self {
             Self::Send { outer, spi, reqid } => {

@@ -2,8 +2,8 @@
 
 use super::{
     children::Children,
-    flows::{Direction, Flow},
-    policies::{PolicyId, Rule},
+    flows::{PolicyDirection, PolicyFlow},
+    policies::{XfrmPolicyId, XfrmRule},
 };
 use crate::{PlaneError, contract::refused};
 
@@ -12,13 +12,13 @@ impl Children {
     pub(super) fn arm(&mut self, number: u32) -> Result<(), PlaneError> {
         self.trap = number;
         self.spd
-            .refresh(&[Flow::everything(true), Flow::everything(false)]);
-        self.settle()
+            .refresh(&[PolicyFlow::everything(true), PolicyFlow::everything(false)]);
+        self.sync_policies()
     }
 
     /// Brings the policies in line with the Child SAs. Rejected updates are retried with the next
     /// change.
-    pub(super) fn settle(&mut self) -> Result<(), PlaneError> {
+    pub(super) fn sync_policies(&mut self) -> Result<(), PlaneError> {
         let mut result = Ok(());
         for id in self.spd.take_dirty() {
             let rule = self.rule(&id);
@@ -31,34 +31,34 @@ impl Children {
     }
 
     /// Returns the desired rule for a policy.
-    fn rule(&self, id: &PolicyId) -> Option<Rule> {
+    fn rule(&self, id: &XfrmPolicyId) -> Option<XfrmRule> {
         match id.direction {
-            Direction::Out => {
+            PolicyDirection::Out => {
                 // Skip SAs without a state: the kernel would wait for one even though another SA
                 // could send.
                 let mut senders = self
                     .spd
                     .senders(&id.flow)
                     .filter_map(|spi| self.all.get(&spi));
-                let Some(child) = senders.find(|c| c.outbound.is_there || c.held || c.closed)
+                let Some(child) = senders.find(|c| c.outbound.installed || c.held || c.closed)
                 else {
-                    let everything = [Flow::everything(true), Flow::everything(false)];
+                    let everything = [PolicyFlow::everything(true), PolicyFlow::everything(false)];
                     return everything
                         .contains(&id.flow)
-                        .then_some(Rule::Trap(self.trap));
+                        .then_some(XfrmRule::Trap(self.trap));
                 };
                 if child.held || child.closed || !self.gates.is_open(&child.sa.gate) {
-                    return Some(Rule::Closed);
+                    return Some(XfrmRule::Closed);
                 }
-                Some(Rule::Send {
+                Some(XfrmRule::Send {
                     outer: child.sa.outer,
                     spi: child.sa.spi_out,
                     reqid: child.reqid,
                 })
             }
-            Direction::In | Direction::Forward => {
+            PolicyDirection::In | PolicyDirection::Forward => {
                 let receivers = self.spd.receivers(&id.flow);
-                (!receivers.is_empty()).then_some(Rule::Receive(receivers))
+                (!receivers.is_empty()).then_some(XfrmRule::Receive(receivers))
             }
         }
     }

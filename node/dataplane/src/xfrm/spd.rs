@@ -1,44 +1,44 @@
 //! The desired policies: the Child SAs that send and receive each flow. No I/O.
 
 use super::{
-    flows::{Direction, Flow},
-    policies::PolicyId,
+    flows::{PolicyDirection, PolicyFlow},
+    policies::XfrmPolicyId,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The policies of all Child SAs. Other kernel policies are not tracked.
 #[derive(Debug, Default)]
-pub(super) struct Spd {
-    entries: BTreeMap<Flow, Entry>,
+pub(super) struct XfrmSpd {
+    entries: BTreeMap<PolicyFlow, FlowEntry>,
     /// Policies that may differ from the kernel's.
-    dirty: BTreeSet<PolicyId>,
+    dirty: BTreeSet<XfrmPolicyId>,
 }
 
 #[derive(Debug, Default)]
-struct Entry {
+struct FlowEntry {
     /// Inbound SPIs of the Child SAs that may send. The last one is used.
     senders: Vec<u32>,
     /// The receiving `reqid`s, each with its number of Child SAs.
     receivers: Vec<(u32, usize)>,
 }
 
-impl Spd {
+impl XfrmSpd {
     /// Adds a receiver for these flows.
-    pub(super) fn receive(&mut self, flows: &[Flow], reqid: u32) {
+    pub(super) fn add_receiver(&mut self, flows: &[PolicyFlow], reqid: u32) {
         for flow in flows {
             let receivers = &mut self.entries.entry(*flow).or_default().receivers;
             match receivers.iter_mut().find(|(r, _)| *r == reqid) {
                 Some((_, count)) => *count += 1,
                 None => {
                     receivers.push((reqid, 1));
-                    self.touch(*flow, &[Direction::In, Direction::Forward]);
+                    self.touch(*flow, &[PolicyDirection::In, PolicyDirection::Forward]);
                 }
             }
         }
     }
 
     /// Removes a receiver from these flows.
-    pub(super) fn receive_no_more(&mut self, flows: &[Flow], reqid: u32) {
+    pub(super) fn remove_receiver(&mut self, flows: &[PolicyFlow], reqid: u32) {
         for flow in flows {
             let Some(entry) = self.entries.get_mut(flow) else {
                 continue;
@@ -49,41 +49,41 @@ impl Spd {
             entry.receivers[at].1 -= 1;
             if entry.receivers[at].1 == 0 {
                 entry.receivers.remove(at);
-                self.touch(*flow, &[Direction::In, Direction::Forward]);
+                self.touch(*flow, &[PolicyDirection::In, PolicyDirection::Forward]);
             }
         }
     }
 
     /// Adds a sender for these flows, with the highest or the lowest precedence.
-    pub(super) fn send(&mut self, flows: &[Flow], spi_in: u32, before_others: bool) {
+    pub(super) fn add_sender(&mut self, flows: &[PolicyFlow], spi_in: u32, before_others: bool) {
         for flow in flows {
             let senders = &mut self.entries.entry(*flow).or_default().senders;
             senders.retain(|spi| *spi != spi_in);
             let at = if before_others { senders.len() } else { 0 };
             senders.insert(at, spi_in);
-            self.touch(*flow, &[Direction::Out]);
+            self.touch(*flow, &[PolicyDirection::Out]);
         }
     }
 
     /// Removes a sender from these flows.
-    pub(super) fn send_no_more(&mut self, flows: &[Flow], spi_in: u32) {
+    pub(super) fn remove_sender(&mut self, flows: &[PolicyFlow], spi_in: u32) {
         for flow in flows {
             if let Some(entry) = self.entries.get_mut(flow) {
                 entry.senders.retain(|spi| *spi != spi_in);
-                self.touch(*flow, &[Direction::Out]);
+                self.touch(*flow, &[PolicyDirection::Out]);
             }
         }
     }
 
     /// Marks the outbound policies of these flows as dirty.
-    pub(super) fn refresh(&mut self, flows: &[Flow]) {
+    pub(super) fn refresh(&mut self, flows: &[PolicyFlow]) {
         for flow in flows {
-            self.touch(*flow, &[Direction::Out]);
+            self.touch(*flow, &[PolicyDirection::Out]);
         }
     }
 
     /// Whether any of these flows has a sender.
-    pub(super) fn is_sent(&self, flows: &[Flow]) -> bool {
+    pub(super) fn is_sent(&self, flows: &[PolicyFlow]) -> bool {
         flows.iter().any(|flow| {
             self.entries
                 .get(flow)
@@ -92,7 +92,7 @@ impl Spd {
     }
 
     /// Returns the Child SAs that may send a flow, in order of precedence.
-    pub(super) fn senders(&self, flow: &Flow) -> impl Iterator<Item = u32> + '_ {
+    pub(super) fn senders(&self, flow: &PolicyFlow) -> impl Iterator<Item = u32> + '_ {
         let entry = self.entries.get(flow);
         entry
             .into_iter()
@@ -100,24 +100,24 @@ impl Spd {
     }
 
     /// Returns the `reqid`s that receive a flow.
-    pub(super) fn receivers(&self, flow: &Flow) -> Vec<u32> {
+    pub(super) fn receivers(&self, flow: &PolicyFlow) -> Vec<u32> {
         let entry = self.entries.get(flow);
         let receivers = entry.into_iter().flat_map(|e| &e.receivers);
         receivers.map(|(reqid, _)| *reqid).collect()
     }
 
-    fn touch(&mut self, flow: Flow, directions: &[Direction]) {
+    fn touch(&mut self, flow: PolicyFlow, directions: &[PolicyDirection]) {
         for &direction in directions {
-            self.dirty.insert(PolicyId { flow, direction });
+            self.dirty.insert(XfrmPolicyId { flow, direction });
         }
     }
 
     /// Takes the dirty policies, inbound first so that replies to outbound packets are accepted.
-    pub(super) fn take_dirty(&mut self) -> Vec<PolicyId> {
+    pub(super) fn take_dirty(&mut self) -> Vec<XfrmPolicyId> {
         let mut dirty: Vec<_> = std::mem::take(&mut self.dirty).into_iter().collect();
-        dirty.sort_by_key(|id| id.direction == Direction::Out);
+        dirty.sort_by_key(|id| id.direction == PolicyDirection::Out);
         for id in &dirty {
-            let unused = |e: &Entry| e.senders.is_empty() && e.receivers.is_empty();
+            let unused = |e: &FlowEntry| e.senders.is_empty() && e.receivers.is_empty();
             if self.entries.get(&id.flow).is_some_and(unused) {
                 self.entries.remove(&id.flow);
             }
@@ -126,7 +126,7 @@ impl Spd {
     }
 
     /// Marks a policy as dirty again after a failed update.
-    pub(super) fn try_again(&mut self, id: PolicyId) {
+    pub(super) fn try_again(&mut self, id: XfrmPolicyId) {
         self.dirty.insert(id);
     }
 }
@@ -135,51 +135,51 @@ impl Spd {
 mod tests {
     use super::*;
 
-    const ALL: [Flow; 0] = [];
+    const ALL: [PolicyFlow; 0] = [];
 
-    fn flow(remote: &str) -> Flow {
-        Flow {
+    fn flow(remote: &str) -> PolicyFlow {
+        PolicyFlow {
             remote: remote.parse().unwrap(),
-            ..Flow::everything(true)
+            ..PolicyFlow::everything(true)
         }
     }
 
-    fn directions(spd: &mut Spd) -> Vec<Direction> {
+    fn directions(spd: &mut XfrmSpd) -> Vec<PolicyDirection> {
         spd.take_dirty().iter().map(|id| id.direction).collect()
     }
 
     #[test]
     fn a_rekey_changes_who_sends_and_not_who_may_receive() {
-        use Direction::{Forward, In, Out};
-        let mut spd = Spd::default();
+        use PolicyDirection::{Forward, In, Out};
+        let mut spd = XfrmSpd::default();
         let flows = [flow("10.2.0.0/16")];
-        spd.receive(&flows, 7);
-        spd.send(&flows, 1, true);
+        spd.add_receiver(&flows, 7);
+        spd.add_sender(&flows, 1, true);
         assert_eq!(directions(&mut spd), [In, Forward, Out]);
-        spd.receive(&flows, 7);
-        spd.send(&flows, 2, true);
+        spd.add_receiver(&flows, 7);
+        spd.add_sender(&flows, 2, true);
         assert_eq!(directions(&mut spd), [Out]);
         assert_eq!(spd.senders(&flows[0]).collect::<Vec<_>>(), [2, 1]);
-        spd.send_no_more(&flows, 1);
-        spd.receive_no_more(&flows, 7);
+        spd.remove_sender(&flows, 1);
+        spd.remove_receiver(&flows, 7);
         assert_eq!(directions(&mut spd), [Out]);
         assert_eq!(spd.receivers(&flows[0]), [7]);
-        spd.send_no_more(&flows, 2);
-        spd.receive_no_more(&flows, 7);
+        spd.remove_sender(&flows, 2);
+        spd.remove_receiver(&flows, 7);
         assert_eq!(directions(&mut spd), [In, Forward, Out]);
         assert!(spd.entries.is_empty(), "nothing is kept");
     }
 
     #[test]
     fn who_gives_way_sends_once_there_is_no_other() {
-        let mut spd = Spd::default();
+        let mut spd = XfrmSpd::default();
         let flows = [flow("10.2.0.0/16")];
-        spd.send(&flows, 1, true);
-        spd.send(&flows, 2, false);
+        spd.add_sender(&flows, 1, true);
+        spd.add_sender(&flows, 2, false);
         assert_eq!(spd.senders(&flows[0]).next(), Some(1));
-        spd.send(&flows, 2, true);
+        spd.add_sender(&flows, 2, true);
         assert_eq!(spd.senders(&flows[0]).next(), Some(2));
-        spd.send_no_more(&flows, 2);
+        spd.remove_sender(&flows, 2);
         assert_eq!(spd.senders(&flows[0]).next(), Some(1));
         assert!(spd.is_sent(&flows));
         assert!(!spd.is_sent(&ALL));
@@ -187,12 +187,12 @@ mod tests {
 
     #[test]
     fn kinds_that_share_a_flow_both_receive_it() {
-        let mut spd = Spd::default();
+        let mut spd = XfrmSpd::default();
         let shared = flow("10.2.0.0/16");
-        spd.receive(&[shared], 7);
-        spd.receive(&[shared, flow("10.3.0.0/16")], 8);
+        spd.add_receiver(&[shared], 7);
+        spd.add_receiver(&[shared, flow("10.3.0.0/16")], 8);
         assert_eq!(spd.receivers(&shared), [7, 8]);
-        spd.receive_no_more(&[shared], 7);
+        spd.remove_receiver(&[shared], 7);
         assert_eq!(spd.receivers(&shared), [8]);
     }
 }

@@ -3,7 +3,7 @@
 use super::{
     Tag, algorithms,
     flows::{address, family},
-    numbers::Limits,
+    sequence::PacketLimits,
 };
 use crate::{ChildSa, Encapsulation, PlaneError};
 use evergate_model::{Mark, Mode};
@@ -80,14 +80,14 @@ impl StateId {
 }
 
 /// The parameters for both kernel states of a Child SA.
-pub(super) struct Description<'a> {
+pub(super) struct StateParams<'a> {
     pub(super) sa: &'a ChildSa,
     pub(super) reqid: u32,
     pub(super) tag: Tag,
     pub(super) nat_port: u16,
 }
 
-impl Description<'_> {
+impl StateParams<'_> {
     /// Builds the inbound state, which rejects all numbers up to `edge`.
     pub(super) fn inbound(&self, edge: u64) -> Result<state::ModifyMessage, PlaneError> {
         let sa = self.sa;
@@ -120,7 +120,10 @@ impl Description<'_> {
     }
 
     /// Builds the outbound state with these limits.
-    pub(super) fn outbound(&self, limits: Limits) -> Result<state::ModifyMessage, PlaneError> {
+    pub(super) fn outbound(
+        &self,
+        limits: PacketLimits,
+    ) -> Result<state::ModifyMessage, PlaneError> {
         let sa = self.sa;
         let mut message = self.state(StateId::outbound(sa), sa.outer.local.ip(), &sa.key_out)?;
         if !sa.headers.df {
@@ -250,7 +253,7 @@ fn high(number: u64) -> u32 {
 
 /// A state's values as reported by the kernel.
 #[derive(Default)]
-pub(super) struct Told {
+pub(super) struct StateReport {
     pub(super) if_id: u32,
     pub(super) packets: u64,
     pub(super) bytes: u64,
@@ -268,9 +271,9 @@ pub(super) struct Told {
     pub(super) key: Zeroizing<Vec<u8>>,
 }
 
-impl Told {
+impl StateReport {
     pub(super) fn of(info: &xfrm::UserSaInfo, attributes: &mut [XfrmAttrs]) -> Self {
-        let mut told = Self {
+        let mut report = Self {
             packets: info.lifetime_cur.packets,
             bytes: info.lifetime_cur.bytes,
             replayed: u64::from(info.stats.replay) + u64::from(info.stats.replay_window),
@@ -279,8 +282,8 @@ impl Told {
             ..Self::default()
         };
         algorithms::wipe(attributes);
-        told.read(attributes);
-        told
+        report.read(attributes);
+        report
     }
 
     /// Whether this is a placeholder that the kernel created for a packet and that has no keys yet.

@@ -6,7 +6,7 @@
 //! (`xfrm_policy_insert_inexact_list`, Linux before 6.12), which takes quadratic time. A local
 //! threshold of zero gets the policies of single peers hashed. Packet matching is unaffected.
 
-use super::kernel::Kernel;
+use super::kernel::XfrmSocket;
 use netlink_packet_xfrm::policy::{SpdHThresh, SpdInfoAttrs};
 use std::io;
 
@@ -20,12 +20,12 @@ pub(super) struct Thresholds {
 }
 
 /// The thresholds for IPv4 and IPv6.
-pub(super) type OfVersions = (Thresholds, Thresholds);
+pub(super) type FamilyThresholds = (Thresholds, Thresholds);
 
 /// The defaults of a new namespace.
-const INITIAL: OfVersions = (Thresholds::both(32), Thresholds::both(128));
+const INITIAL: FamilyThresholds = (Thresholds::both(32), Thresholds::both(128));
 /// Thresholds suited to many peers.
-const MANY_PEERS: OfVersions = (
+const MANY_PEERS: FamilyThresholds = (
     Thresholds {
         local: 0,
         remote: 32,
@@ -47,7 +47,7 @@ impl Thresholds {
 
 /// Enables hashing of single-peer policies, unless someone has already chosen thresholds, which the
 /// whole namespace shares.
-pub(super) fn choose(kernel: &mut Kernel) -> io::Result<()> {
+pub(super) fn choose(kernel: &mut XfrmSocket) -> io::Result<()> {
     match kernel.thresholds()? {
         Some(INITIAL) => kernel.set_thresholds(MANY_PEERS),
         // The kernel has none, or a former process has set them.
@@ -60,7 +60,7 @@ pub(super) fn choose(kernel: &mut Kernel) -> io::Result<()> {
 }
 
 /// Parses the thresholds from the kernel's attributes.
-pub(super) fn told(attributes: &[SpdInfoAttrs]) -> Option<OfVersions> {
+pub(super) fn from_attributes(attributes: &[SpdInfoAttrs]) -> Option<FamilyThresholds> {
     let of = |t: &SpdHThresh| Thresholds {
         local: t.lbits,
         remote: t.rbits,
@@ -77,7 +77,7 @@ pub(super) fn told(attributes: &[SpdInfoAttrs]) -> Option<OfVersions> {
 }
 
 /// Builds the attributes that set the thresholds.
-pub(super) fn telling((ipv4, ipv6): OfVersions) -> Vec<SpdInfoAttrs> {
+pub(super) fn to_attributes((ipv4, ipv6): FamilyThresholds) -> Vec<SpdInfoAttrs> {
     let of = |t: Thresholds| SpdHThresh {
         lbits: t.local,
         rbits: t.remote,

@@ -4,7 +4,9 @@ use crate::{
     gateways::{Case, Pair, eventually, exchange},
     hosts::privileged,
 };
-use evergate_dataplane::{DataPlane, DropReason, Encapsulation, Outer, PlaneConfig, PlaneEvent};
+use evergate_dataplane::{
+    DataPlane, DropReason, Encapsulation, OuterEndpoints, PlaneConfig, PlaneEvent,
+};
 use evergate_model::{Endpoints, Transport};
 use std::{net::SocketAddr, time::Instant};
 
@@ -104,7 +106,7 @@ fn a_moved_peer_is_told_and_followed_when_so_decided() {
             let (from, to) = (pair.a.host.udp("10.1.0.1:0"), pair.b.host.udp("10.2.0.1:0"));
             exchange(&from, &to, 5);
             let elsewhere: SocketAddr = "192.0.2.11:4500".parse().unwrap();
-            let moved = |local, remote| Outer {
+            let moved = |local, remote| OuterEndpoints {
                 local,
                 remote,
                 encapsulation: Encapsulation::Udp,

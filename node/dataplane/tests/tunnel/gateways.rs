@@ -2,10 +2,10 @@
 
 use crate::hosts::{Host, PATIENCE, wire};
 use evergate_dataplane::{
-    ChildSa, ChildStats, Cipher, DataPlane, Encapsulation, Encryption, Outer, PlaneConfig,
+    ChildSa, ChildStats, Cipher, DataPlane, Encapsulation, Encryption, OuterEndpoints, PlaneConfig,
     PlaneEvent, Userspace,
 };
-use evergate_host::protection::Protected;
+use evergate_host::protection::ProtectedPrefix;
 use evergate_model::{HeaderPolicy, HwOffload, Marks, Mode, selector::TrafficSelector};
 use std::{
     io,
@@ -176,8 +176,8 @@ fn inside(n: u32) -> Host {
     host
 }
 
-pub(crate) fn protected(prefixes: &[&str]) -> Vec<Protected> {
-    let protect = |p: &&str| Protected {
+pub(crate) fn protected(prefixes: &[&str]) -> Vec<ProtectedPrefix> {
+    let protect = |p: &&str| ProtectedPrefix {
         prefix: p.parse().unwrap(),
         source: None,
         bypass: false,
@@ -237,7 +237,7 @@ impl Case {
             // Appendix A2).
             replay_edge: (self.first > 1).then(|| self.first - 1),
             mode: Mode::Tunnel,
-            outer: Outer {
+            outer: OuterEndpoints {
                 local: self.outer_address(n),
                 remote: self.outer_address(peer),
                 encapsulation: match self.encapsulated {
@@ -248,8 +248,8 @@ impl Case {
             local_ts: networks(n),
             remote_ts: networks(peer),
             outbound_active: true,
-            made: 0,
-            gives_way: Duration::ZERO,
+            created_at: 0,
+            defer_for: Duration::ZERO,
             reservation: self.first..self.first + 10_000,
             headers: HeaderPolicy::default(),
             marks: Marks::default(),

@@ -5,7 +5,7 @@ use crate::{
     hosts::privileged,
 };
 use evergate_dataplane::{
-    ChildSa, DataPlane, Datagram, DatagramKind, DropReason, Hold, Packet, PlaneEvent,
+    ChildSa, DataPlane, DatagramKind, DropReason, HeldPacket, Hold, OuterDatagram, PlaneEvent,
 };
 use evergate_model::Endpoints;
 use std::{
@@ -120,7 +120,7 @@ fn another_plane_goes_on_with_what_was_held_back() {
             arrive(&a, 1..20);
             assert_eq!(pair.b.stats(0x1001).next_sequence, Some(1019));
             // Replayed copies do not get through.
-            let outer = |p: &Packet| matches!(p, Packet::Outer(_));
+            let outer = |p: &HeldPacket| matches!(p, HeldPacket::Outer(_));
             held.retain(outer);
             pair.b.plane.feed(held);
             eventually("copies are dropped", || {
@@ -150,7 +150,7 @@ fn ike_is_held_back_and_fed_too() {
         }
         assert!(pair.b.events_now().is_empty());
         let ike = |port| {
-            Packet::Outer(Datagram {
+            HeldPacket::Outer(OuterDatagram {
                 kind: DatagramKind::Ike,
                 local: SocketAddr::new(OUTER[0], port),
                 remote: SocketAddr::new(at("192.0.2.1:0").ip(), port),

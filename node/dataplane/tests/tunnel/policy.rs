@@ -5,7 +5,7 @@ use crate::{
     hosts::privileged,
 };
 use evergate_dataplane::{ChildSa, DataPlane, PlaneConfig};
-use evergate_host::{local_address_within, protection::Protected};
+use evergate_host::{local_address_within, protection::ProtectedPrefix};
 use std::net::IpAddr;
 
 /// Whether a datagram to this address leaves in the clear.
@@ -63,7 +63,7 @@ fn without_a_child_nothing_leaves() {
         a.host.ip("route add default via 192.0.2.2");
         assert!(!leaks(a, "10.1.0.1", "10.2.0.1"));
         assert!(leaks(a, "10.1.0.1", "10.3.0.1"), "is not protected");
-        let bypass = Protected {
+        let bypass = ProtectedPrefix {
             prefix: "10.2.3.0/24".parse().unwrap(),
             source: None,
             bypass: true,

@@ -182,7 +182,7 @@ mod about {
     }
 
     fn answered(packet: &[u8]) -> Option<PacketSelectors> {
-        answers(packet, &packet::parse(packet).unwrap())
+        reply_selectors(packet, &packet::parse(packet).unwrap())
     }
 
     #[test]

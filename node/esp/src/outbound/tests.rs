@@ -3,7 +3,7 @@
 
 use super::*;
 use crate::{
-    Cipher, Encryption, HEADROOM, InboundSa, Integrity, OpenError, ReplayWindow, Replayed,
+    Cipher, Encryption, EspOpenError, HEADROOM, InboundSa, Integrity, ReplayWindow, Replayed,
     Selectors, TAILROOM, protocol,
 };
 use proptest::prelude::*;
@@ -125,7 +125,7 @@ fn packets_of_another_implementation() {
         assert_eq!(packet[opened.payload.clone()], inner);
         assert_eq!(sa.right_edge(), seq);
         let again = sa.open(&mut hex(expected));
-        assert_eq!(again, Err(OpenError::Replayed(Replayed::Duplicate)));
+        assert_eq!(again, Err(EspOpenError::Replayed(Replayed::Duplicate)));
     }
 }
 
@@ -157,7 +157,7 @@ fn a_replay_is_refused_before_any_decryption() {
     let before = forged.clone();
     assert_eq!(
         sa.open(&mut forged),
-        Err(OpenError::Replayed(Replayed::Duplicate))
+        Err(EspOpenError::Replayed(Replayed::Duplicate))
     );
     assert_eq!(forged, before);
 }
@@ -167,9 +167,9 @@ fn esn_is_authenticated() {
     let (cipher, _, seq, _, _, expected) = KNOWN[2];
     let sa = inbound(SPI, key(cipher, 0), true);
     sa.resume_from(seq - 1 + (1 << 32));
-    assert_eq!(sa.open(&mut hex(expected)), Err(OpenError::Integrity));
+    assert_eq!(sa.open(&mut hex(expected)), Err(EspOpenError::Integrity));
     let sa = inbound(SPI, key(cipher, 0), false);
-    assert_eq!(sa.open(&mut hex(expected)), Err(OpenError::Integrity));
+    assert_eq!(sa.open(&mut hex(expected)), Err(EspOpenError::Integrity));
 }
 
 #[test]
@@ -180,7 +180,7 @@ fn padding_of_authentic_packets_is_checked() {
         "deadbeef000000070000000000000007af9f7c8fcccf881ed9502c703053386dc4b5",
     ] {
         let sa = inbound(SPI, key(Encryption::ChaCha20Poly1305, 0), false);
-        assert_eq!(sa.open(&mut hex(packet)), Err(OpenError::Padding));
+        assert_eq!(sa.open(&mut hex(packet)), Err(EspOpenError::Padding));
         assert_eq!(sa.right_edge(), 7, "the packet was authentic");
     }
     let sa = inbound(SPI, key(Encryption::ChaCha20Poly1305, 0), false);
@@ -198,10 +198,10 @@ fn short_and_foreign_packets_are_malformed() {
     for len in 0..HEAD + 2 + ICV {
         let mut packet = hex(expected);
         packet.truncate(len);
-        assert_eq!(sa.open(&mut packet), Err(OpenError::Malformed));
+        assert_eq!(sa.open(&mut packet), Err(EspOpenError::Malformed));
     }
     let other = inbound(SPI + 1, key(cipher, 0), esn);
-    assert_eq!(other.open(&mut hex(expected)), Err(OpenError::Malformed));
+    assert_eq!(other.open(&mut hex(expected)), Err(EspOpenError::Malformed));
 }
 
 #[test]
@@ -220,12 +220,12 @@ fn a_buffer_without_room_is_refused() {
     let sa = OutboundSa::new(SPI, key(Encryption::ChaCha20Poly1305, 0), false);
     let mut buf = [0; HEAD + 20 + 5 + ICV];
     let mut seal = |inner| sa.seal(SequenceNumber::for_test(1), protocol::IPV4, &mut buf, inner);
-    assert_eq!(seal(HEAD - 1..HEAD + 20), Err(SealError::NoRoom));
-    assert_eq!(seal(HEAD..HEAD + 24), Err(SealError::NoRoom));
-    assert_eq!(seal(1000..1010), Err(SealError::NoRoom));
+    assert_eq!(seal(HEAD - 1..HEAD + 20), Err(EspSealError::NoRoom));
+    assert_eq!(seal(HEAD..HEAD + 24), Err(EspSealError::NoRoom));
+    assert_eq!(seal(1000..1010), Err(EspSealError::NoRoom));
     #[expect(clippy::reversed_empty_ranges, reason = "what is refused")]
     let reversed = 30..20;
-    assert_eq!(seal(reversed), Err(SealError::NoRoom));
+    assert_eq!(seal(reversed), Err(EspSealError::NoRoom));
     assert!(seal(HEAD..HEAD + 20).is_ok());
 }
 
@@ -334,7 +334,7 @@ fn the_extended_sequence_number_is_authenticated_with_every_cipher() {
             sa.open(&mut sealed.clone()).map(|opened| opened.seq)
         };
         assert_eq!(open(seq - 1), Ok(seq), "{cipher:?}");
-        assert_eq!(open(seq - 1 + (1 << 32)), Err(OpenError::Integrity));
+        assert_eq!(open(seq - 1 + (1 << 32)), Err(EspOpenError::Integrity));
     }
 }
 

@@ -1,9 +1,9 @@
 use super::*;
 use proptest::prelude::*;
 
-fn place(address: IpAddr, len: u32) -> Place {
-    let all = Place::new(address, 128);
-    all.common(Place { len, ..all })
+fn place(address: IpAddr, len: u32) -> PrefixBits {
+    let all = PrefixBits::new(address, 128);
+    all.common(PrefixBits { len, ..all })
 }
 
 fn shown(tree: &Tree, address: IpAddr) -> Vec<(u32, u32)> {
@@ -26,7 +26,7 @@ proptest! {
         removed in prop::collection::vec(any::<prop::sample::Index>(), 0..60),
         asked in prop::collection::vec(any_address(), 1..20),
     ) {
-        let mut all: Vec<(Place, u32)> = added.iter().map(|(a, len, other)| (place(*a, *len), *other)).collect();
+        let mut all: Vec<(PrefixBits, u32)> = added.iter().map(|(a, len, other)| (place(*a, *len), *other)).collect();
         let mut tree = None;
         for (at, other) in &all {
             tree = Some(with(&tree, *at, *other));
@@ -56,7 +56,7 @@ fn steps(tree: &Tree, address: IpAddr) -> usize {
     let (mut count, mut next) = (0, tree.as_deref());
     while let Some(node) = next {
         count += 1;
-        let inside = node.at.common(Place::new(address, 128)) == node.at;
+        let inside = node.at.common(PrefixBits::new(address, 128)) == node.at;
         let below = inside && node.at.len < 128;
         next = below
             .then(|| node.below[node.at.side(bits(address))].as_deref())

@@ -1,7 +1,7 @@
 use super::*;
 use crate::{
     fragment, packet,
-    transport::{Ends, restore},
+    transport::{TransportAddresses, restore},
 };
 use proptest::prelude::*;
 
@@ -14,11 +14,11 @@ fn whole(payload: &[u8], v6: bool) -> Vec<u8> {
         false => ("192.0.2.2", "192.0.2.1"),
     };
     let (local, remote) = (local.parse().unwrap(), remote.parse().unwrap());
-    let ends = Ends {
+    let ends = TransportAddresses {
         local,
         remote,
-        local_there: local,
-        remote_there: remote,
+        local_at_peer: local,
+        remote_at_peer: remote,
     };
     restore(payload, UDP, &ends, 0x28).unwrap()
 }
@@ -46,7 +46,7 @@ fn cut(packet: &[u8], id: u32, size: usize) -> Vec<Vec<u8>> {
     parts.collect()
 }
 
-fn add(reassembler: &mut Reassembler, packet: &[u8]) -> Added {
+fn add(reassembler: &mut Reassembler, packet: &[u8]) -> ReassemblyOutcome {
     let inner = packet::parse(packet).unwrap();
     reassembler.add(packet, &inner).0
 }
@@ -70,9 +70,9 @@ fn a_packet_is_whole_with_its_last_fragment() {
         assert_eq!(parts.len(), 3);
         let mut reassembler = Reassembler::default();
         for part in &parts[..2] {
-            assert_eq!(add(&mut reassembler, part), Added::Waits);
+            assert_eq!(add(&mut reassembler, part), ReassemblyOutcome::Waits);
         }
-        let Added::Whole(again) = add(&mut reassembler, &parts[2]) else {
+        let ReassemblyOutcome::Whole(again) = add(&mut reassembler, &parts[2]) else {
             panic!("it is not whole");
         };
         assert_eq!(essence(&again), essence(&packet));
@@ -86,13 +86,13 @@ fn packets_are_told_apart() {
     let mut reassembler = Reassembler::default();
     let (one, two) = (whole(&[1; 100], false), whole(&[2; 100], false));
     let (a, b) = (cut(&one, 1, 64), cut(&two, 2, 64));
-    assert_eq!(add(&mut reassembler, &a[0]), Added::Waits);
-    assert_eq!(add(&mut reassembler, &b[0]), Added::Waits);
+    assert_eq!(add(&mut reassembler, &a[0]), ReassemblyOutcome::Waits);
+    assert_eq!(add(&mut reassembler, &b[0]), ReassemblyOutcome::Waits);
     for (part, packet) in [(&a[1], &one), (&b[1], &two)] {
         let inner = packet::parse(part).unwrap();
         assert!(reassembler.waits_for(part, &inner));
         match add(&mut reassembler, part) {
-            Added::Whole(again) => assert_eq!(essence(&again), essence(packet)),
+            ReassemblyOutcome::Whole(again) => assert_eq!(essence(&again), essence(packet)),
             other => panic!("{other:?}"),
         }
         assert!(!reassembler.waits_for(part, &inner));
@@ -103,10 +103,10 @@ fn packets_are_told_apart() {
 fn a_hole_ends_a_packet() {
     let parts = cut(&whole(&[1; 300], true), 1, 64);
     let mut reassembler = Reassembler::default();
-    assert_eq!(add(&mut reassembler, &parts[1]), Added::Lost);
-    assert_eq!(add(&mut reassembler, &parts[0]), Added::Waits);
-    assert_eq!(add(&mut reassembler, &parts[2]), Added::Lost);
-    assert_eq!(add(&mut reassembler, &parts[1]), Added::Lost);
+    assert_eq!(add(&mut reassembler, &parts[1]), ReassemblyOutcome::Lost);
+    assert_eq!(add(&mut reassembler, &parts[0]), ReassemblyOutcome::Waits);
+    assert_eq!(add(&mut reassembler, &parts[2]), ReassemblyOutcome::Lost);
+    assert_eq!(add(&mut reassembler, &parts[1]), ReassemblyOutcome::Lost);
     assert!(reassembler.unfinished.is_empty());
 }
 
@@ -130,7 +130,7 @@ fn what_is_never_finished_is_given_up_in_time() {
 fn no_packet_grows_beyond_what_a_header_can_say() {
     let mut reassembler = Reassembler::default();
     let first = cut(&whole(&[1; 100], false), 1, 64).remove(0);
-    assert_eq!(add(&mut reassembler, &first), Added::Waits);
+    assert_eq!(add(&mut reassembler, &first), ReassemblyOutcome::Waits);
     let mut so_far = 64;
     loop {
         // An endless series of fragments.
@@ -142,9 +142,9 @@ fn no_packet_grows_beyond_what_a_header_can_say() {
             break; // such a fragment is refused before
         };
         match reassembler.add(&next, &inner).0 {
-            Added::Waits => so_far += 1024,
-            Added::Lost => break,
-            Added::Whole(_) => panic!("it was not the last"),
+            ReassemblyOutcome::Waits => so_far += 1024,
+            ReassemblyOutcome::Lost => break,
+            ReassemblyOutcome::Whole(_) => panic!("it was not the last"),
         }
     }
     assert!(so_far + 20 <= MAX_LEN);
@@ -160,10 +160,10 @@ proptest! {
         let mut reassembler = Reassembler::default();
         let (last, others) = parts.split_last().unwrap();
         for part in others {
-            prop_assert_eq!(add(&mut reassembler, part), Added::Waits);
+            prop_assert_eq!(add(&mut reassembler, part), ReassemblyOutcome::Waits);
         }
         match add(&mut reassembler, last) {
-            Added::Whole(again) => prop_assert_eq!(essence(&again), essence(&packet)),
+            ReassemblyOutcome::Whole(again) => prop_assert_eq!(essence(&again), essence(&packet)),
             other => prop_assert!(false, "{:?}", other),
         }
     }

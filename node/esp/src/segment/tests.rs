@@ -6,7 +6,7 @@ use proptest::prelude::*;
 #[derive(Clone, Debug)]
 struct Case {
     ipv4: bool,
-    kind: Kind,
+    kind: GsoKind,
     id: u16,
     sequence: u32,
     flags: u8,
@@ -19,13 +19,13 @@ impl Case {
     }
 
     fn header_len(&self) -> usize {
-        self.upper() + if self.kind == Kind::Tcp { 32 } else { 8 }
+        self.upper() + if self.kind == GsoKind::Tcp { 32 } else { 8 }
     }
 
     fn packet(&self) -> Vec<u8> {
         let mut out = vec![0; self.header_len()];
         out.extend_from_slice(&self.payload);
-        let protocol = if self.kind == Kind::Tcp { 6 } else { 17 };
+        let protocol = if self.kind == GsoKind::Tcp { 6 } else { 17 };
         if self.ipv4 {
             out[..2].copy_from_slice(&[0x45, 0x02]);
             put_u16(&mut out, 4, self.id);
@@ -39,7 +39,7 @@ impl Case {
         }
         let upper = self.upper();
         out[upper..upper + 4].copy_from_slice(&[0x13, 0x88, 0x01, 0xbb]);
-        if self.kind == Kind::Tcp {
+        if self.kind == GsoKind::Tcp {
             out[upper + 4..upper + 8].copy_from_slice(&self.sequence.to_be_bytes());
             out[upper + 8..upper + 12].copy_from_slice(&[9, 8, 7, 6]);
             out[upper + 12] = 0x80;
@@ -83,7 +83,7 @@ impl Case {
 fn case() -> impl Strategy<Value = Case> {
     (
         any::<bool>(),
-        prop_oneof![Just(Kind::Tcp), Just(Kind::Udp)],
+        prop_oneof![Just(GsoKind::Tcp), Just(GsoKind::Udp)],
         any::<u16>(),
         any::<u32>(),
         prop_oneof![Just(ACK), Just(ACK | PSH)],
@@ -99,18 +99,18 @@ fn case() -> impl Strategy<Value = Case> {
         })
 }
 
-fn begin(packet: &[u8]) -> Option<Large> {
-    Large::begin(packet, &packet::parse(packet).unwrap())
+fn begin(packet: &[u8]) -> Option<Coalescer> {
+    Coalescer::start(packet, &packet::parse(packet).unwrap())
 }
 
 /// Coalesces as many packets as possible.
-fn join(packets: &[Vec<u8>]) -> (Large, Vec<u8>) {
+fn join(packets: &[Vec<u8>]) -> (Coalescer, Vec<u8>) {
     let mut first = packets[0].clone();
     let mut large = begin(&first).unwrap();
     let mut behind = Vec::new();
     for packet in &packets[1..] {
         let inner = packet::parse(packet).unwrap();
-        let Some(payload) = large.follow(&first, packet, &inner) else {
+        let Some(payload) = large.append(&first, packet, &inner) else {
             break;
         };
         behind.extend_from_slice(&packet[payload]);
@@ -157,15 +157,15 @@ proptest! {
         real[at] ^= flip.1;
         for packet in [bytes, real] {
             let Ok(inner) = packet::parse(&packet) else { continue };
-            for kind in [Kind::Tcp, Kind::Udp] {
+            for kind in [GsoKind::Tcp, GsoKind::Udp] {
                 let Ok(segments) = Segments::new(&packet, &inner, kind, size) else { continue };
                 for i in 0..segments.count() {
                     segments.write(i, &mut vec![0; segments.len(i)]);
                 }
             }
             let packet = &packet[..inner.total_len];
-            if let Some(mut large) = Large::begin(packet, &inner) {
-                let _ = large.follow(packet, packet, &inner);
+            if let Some(mut large) = Coalescer::start(packet, &inner) {
+                let _ = large.append(packet, packet, &inner);
                 large.finish(&mut packet.to_vec());
             }
             let _ = complete_checksum(&mut packet.to_vec(), flip.0 % 200, size);
@@ -176,7 +176,7 @@ proptest! {
 fn tcp(sequence: u32, len: usize) -> Case {
     Case {
         ipv4: true,
-        kind: Kind::Tcp,
+        kind: GsoKind::Tcp,
         id: 7,
         sequence,
         flags: ACK,
@@ -188,7 +188,7 @@ fn follows(first: &Case, second: &[u8]) -> bool {
     let first = first.packet();
     let inner = packet::parse(second).unwrap();
     let mut large = begin(&first).unwrap();
-    large.follow(&first, second, &inner).is_some()
+    large.append(&first, second, &inner).is_some()
 }
 
 #[test]
@@ -208,7 +208,7 @@ fn only_what_goes_on_is_put_together() {
         let mut other = next.clone();
         other[at] ^= 1;
         put_ipv4_checksum(&mut other, 20);
-        let sum = fold(pseudo_sum(&other, true, Kind::Tcp, other.len() - 20));
+        let sum = fold(pseudo_sum(&other, true, GsoKind::Tcp, other.len() - 20));
         put_u16(&mut other, 36, sum);
         complete_checksum(&mut other, 20, 16).unwrap();
         assert!(!follows(&first, &other), "byte {at}");
@@ -235,7 +235,7 @@ fn a_damaged_first_stays_alone() {
     assert!(
         begin(&first)
             .unwrap()
-            .follow(&first, &next, &inner)
+            .append(&first, &next, &inner)
             .is_none()
     );
 }
@@ -255,7 +255,7 @@ fn identifications_go_on_where_routers_may_fragment() {
             ..tcp(1100, 100)
         });
         let inner = packet::parse(&next).unwrap();
-        let follows = begin(&first).unwrap().follow(&first, &next, &inner);
+        let follows = begin(&first).unwrap().append(&first, &next, &inner);
         assert_eq!(follows.is_some(), together, "{id}");
     }
 }
@@ -290,7 +290,7 @@ fn large_packets_are_bounded() {
 #[test]
 fn udp_without_a_checksum_stays_alone() {
     let mut packet = Case {
-        kind: Kind::Udp,
+        kind: GsoKind::Udp,
         ..tcp(0, 100)
     }
     .packet();
@@ -304,17 +304,17 @@ fn what_is_not_of_its_kind_is_refused() {
     let packet = tcp(0, 100).unfinished();
     let inner = packet::parse(&packet).unwrap();
     assert_eq!(
-        Segments::new(&packet, &inner, Kind::Udp, 10).err(),
-        Some(NotLarge)
+        Segments::new(&packet, &inner, GsoKind::Udp, 10).err(),
+        Some(InvalidGso)
     );
     assert_eq!(
-        Segments::new(&packet, &inner, Kind::Tcp, 0).err(),
-        Some(NotLarge)
+        Segments::new(&packet, &inner, GsoKind::Tcp, 0).err(),
+        Some(InvalidGso)
     );
-    assert_eq!(complete_checksum(&mut [0; 10], 9, 0), Err(NotLarge));
-    assert_eq!(complete_checksum(&mut [0; 10], 11, 0), Err(NotLarge));
+    assert_eq!(complete_checksum(&mut [0; 10], 9, 0), Err(InvalidGso));
+    assert_eq!(complete_checksum(&mut [0; 10], 11, 0), Err(InvalidGso));
     assert_eq!(
         complete_checksum(&mut [0; 10], 0, usize::MAX),
-        Err(NotLarge)
+        Err(InvalidGso)
     );
 }

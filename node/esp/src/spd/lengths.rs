@@ -1,6 +1,6 @@
 //! Prefixes that cover selectors, and the index of prefix lengths that a look-up has to try.
 
-use crate::prefixes::{self, Place, Tree};
+use crate::prefixes::{self, PrefixBits, Tree};
 use evergate_model::selector::TrafficSelector;
 use std::{collections::BTreeMap, net::IpAddr};
 
@@ -12,27 +12,27 @@ pub(super) type Lengths = BTreeMap<(u32, u32), usize>;
 
 /// Pairs of lengths of prefixes, remote and local, for each family of addresses.
 #[derive(Debug, Default)]
-pub(super) struct KnownLengths {
-    pub(super) v4: Known,
-    pub(super) v6: Known,
+pub(super) struct LengthIndexes {
+    pub(super) v4: LengthIndex,
+    pub(super) v6: LengthIndex,
 }
 
 /// The index of prefix length pairs for one address family.
 #[derive(Debug)]
-pub(super) enum Known {
+pub(super) enum LengthIndex {
     /// All pairs, sorted.
     Few(Vec<(u32, u32)>),
     /// Too many pairs to try all: a trie of remote prefixes with their local lengths.
     Many(Tree),
 }
 
-impl Default for Known {
+impl Default for LengthIndex {
     fn default() -> Self {
         Self::Few(Vec::new())
     }
 }
 
-impl Known {
+impl LengthIndex {
     pub(super) fn new(lengths: &Lengths, tree: Option<&Tree>) -> Self {
         match tree {
             Some(tree) if lengths.len() > FEW => Self::Many(tree.clone()),
@@ -71,19 +71,19 @@ pub(super) struct Trees {
 }
 
 impl Trees {
-    pub(super) fn of(&mut self, pair: &Pair) -> &mut Tree {
+    pub(super) fn of(&mut self, pair: &PrefixPair) -> &mut Tree {
         match pair.remote.address {
             IpAddr::V4(_) => &mut self.v4,
             IpAddr::V6(_) => &mut self.v6,
         }
     }
 
-    pub(super) fn add(&mut self, pair: &Pair) {
+    pub(super) fn add(&mut self, pair: &PrefixPair) {
         let tree = self.of(pair);
         *tree = Some(prefixes::with(tree, pair.remote.place(), pair.local.len));
     }
 
-    pub(super) fn remove(&mut self, pair: &Pair) {
+    pub(super) fn remove(&mut self, pair: &PrefixPair) {
         let tree = self.of(pair);
         *tree = prefixes::without(tree, pair.remote.place(), pair.local.len);
     }
@@ -123,19 +123,19 @@ impl Prefix {
         Some(Self::new(selector.start, len))
     }
 
-    fn place(&self) -> Place {
-        Place::new(self.address, self.len)
+    fn place(&self) -> PrefixBits {
+        PrefixBits::new(self.address, self.len)
     }
 }
 
 /// The prefixes that cover a pair of selectors.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Pair {
+pub(super) struct PrefixPair {
     pub(super) remote: Prefix,
     pub(super) local: Prefix,
 }
 
-impl Pair {
+impl PrefixPair {
     /// `None` if no packet can match both.
     pub(super) fn covering(remote: &TrafficSelector, local: &TrafficSelector) -> Option<Self> {
         let (remote, local) = (Prefix::covering(remote)?, Prefix::covering(local)?);

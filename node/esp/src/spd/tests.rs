@@ -11,11 +11,11 @@ fn range(text: &str) -> TrafficSelector {
     TrafficSelector::addresses(address(start), address(end))
 }
 
-fn entry(id: PolicyId, priority: u32, local: &[&str], remote: &[&str]) -> Entry<u32> {
+fn entry(id: PolicyId, priority: u32, local: &[&str], remote: &[&str]) -> SpdEntry<u32> {
     let ranges = |side: &[&str]| side.iter().map(|text| range(text)).collect();
-    Entry::new(
+    SpdEntry::new(
         id,
-        Action::Protect,
+        SpdAction::Protect,
         priority,
         Selectors {
             local: ranges(local),
@@ -59,7 +59,7 @@ fn priority_then_narrowness_then_id_decide_in_any_order() {
         let mut spd = Spd::default();
         for i in 0..entries.len() {
             let entry = &entries[(i + rotation) % entries.len()];
-            spd.insert(Entry::new(
+            spd.insert(SpdEntry::new(
                 entry.id,
                 entry.action,
                 entry.priority,
@@ -94,7 +94,7 @@ fn ports_and_protocols_count_as_narrowness() {
             local: vec![range(ALL)],
             remote: vec![remote],
         };
-        spd.insert(Entry::<u32>::new(id, Action::Protect, 0, selectors));
+        spd.insert(SpdEntry::<u32>::new(id, SpdAction::Protect, 0, selectors));
     }
     assert_eq!(found(&spd, &to("192.0.2.1")), Some(3));
     let later_fragment = PacketSelectors {
@@ -168,13 +168,13 @@ fn the_newest_active_sa_sends() {
 }
 
 /// A reference lookup that scans every policy.
-fn scanned(entries: &[Entry<u32>], packet: &PacketSelectors) -> Option<PolicyId> {
+fn scanned(entries: &[SpdEntry<u32>], packet: &PacketSelectors) -> Option<PolicyId> {
     let rules = entries.iter().flat_map(|entry| {
         let pairs = entry.selectors.remote.iter().flat_map(|remote| {
             let locals = entry.selectors.local.iter();
             locals.map(|local| (*local, *remote))
         });
-        pairs.map(|(local, remote)| Rule::new(entry, local, remote))
+        pairs.map(|(local, remote)| SpdRule::new(entry, local, remote))
     });
     rules
         .filter(|rule| rule.matches(packet))
@@ -206,9 +206,9 @@ proptest! {
     ) {
         let entries = policies.iter().zip(1..).map(|((priority, local, remote), id)| {
             let selectors = Selectors { local: vec![*local, range("10.0.0.0-10.0.3.7")], remote: vec![*remote] };
-            Entry::new(id, Action::Protect, *priority, selectors)
+            SpdEntry::new(id, SpdAction::Protect, *priority, selectors)
         });
-        let mut entries: Vec<Entry<u32>> = entries.collect();
+        let mut entries: Vec<SpdEntry<u32>> = entries.collect();
         let mut spd = Spd::default();
         for entry in &entries {
             spd.insert(entry.clone());
@@ -265,7 +265,7 @@ fn selectors_of_another_site_cost_a_look_up_nothing() {
         local: of_each("2001:db8:a::"),
         remote: of_each("2001:db8:2::"),
     };
-    spd.insert(Entry::new(2, Action::Protect, 0, hostile));
+    spd.insert(SpdEntry::new(2, SpdAction::Protect, 0, hostile));
     assert_eq!((found(&spd, &packet), tried(&spd)), (Some(1), 1));
     let theirs = PacketSelectors {
         destination: address("2001:db8:2::1"),

@@ -10,11 +10,11 @@ fn hash(n: u32) -> u32 {
     n / 3 * 0x9e37
 }
 
-fn holds(table: &Table<u32>, n: u32) -> bool {
+fn holds(table: &RcuTable<u32>, n: u32) -> bool {
     table.find(hash(n), |m| (*m == n).then_some(())).is_some()
 }
 
-fn all(table: &Table<u32>) -> BTreeSet<u32> {
+fn all(table: &RcuTable<u32>) -> BTreeSet<u32> {
     let mut all = BTreeSet::new();
     table.for_each(|n| assert!(all.insert(*n), "{n} is there twice"));
     all
@@ -22,7 +22,7 @@ fn all(table: &Table<u32>) -> BTreeSet<u32> {
 
 #[test]
 fn what_was_added_is_found_until_it_is_removed() {
-    let table = Table::default();
+    let table = RcuTable::default();
     for n in 0..1000 {
         table.insert_before(hash(n), n, |_| true);
     }
@@ -40,7 +40,7 @@ fn what_was_added_is_found_until_it_is_removed() {
 
 #[test]
 fn the_order_of_equal_hashes_outlasts_growth() {
-    let table = Table::default();
+    let table = RcuTable::default();
     for n in [5, 1, 3, 0, 4, 2] {
         table.insert_before(7, n, |other| *other > n);
     }
@@ -57,7 +57,7 @@ fn the_order_of_equal_hashes_outlasts_growth() {
 
 #[test]
 fn a_long_chain_takes_no_long_stack() {
-    let table = Table::default();
+    let table = RcuTable::default();
     for n in 0..200_000 {
         table.insert_before(7, n, |_| true);
     }
@@ -67,7 +67,7 @@ fn a_long_chain_takes_no_long_stack() {
 /// Unchanged items are always found during concurrent updates.
 #[test]
 fn readers_are_never_told_that_nothing_is_there() {
-    let table = Table::default();
+    let table = RcuTable::default();
     for n in (0..300).step_by(3) {
         table.insert_before(hash(n), n, |other| *other > n);
     }

@@ -6,22 +6,22 @@ fn ip(text: &str) -> IpAddr {
 }
 
 /// Two hosts with no NAT between them.
-fn plain(local: &str, remote: &str) -> Ends {
-    Ends {
+fn plain(local: &str, remote: &str) -> TransportAddresses {
+    TransportAddresses {
         local: ip(local),
         remote: ip(remote),
-        local_there: ip(local),
-        remote_there: ip(remote),
+        local_at_peer: ip(local),
+        remote_at_peer: ip(remote),
     }
 }
 
 /// Returns `ours` from the peer's point of view.
-fn there(ours: &Ends) -> Ends {
-    Ends {
-        local: ours.remote_there,
-        remote: ours.local_there,
-        local_there: ours.remote,
-        remote_there: ours.local,
+fn there(ours: &TransportAddresses) -> TransportAddresses {
+    TransportAddresses {
+        local: ours.remote_at_peer,
+        remote: ours.local_at_peer,
+        local_at_peer: ours.remote,
+        remote_at_peer: ours.local,
     }
 }
 
@@ -32,7 +32,7 @@ fn pseudo(source: IpAddr, destination: IpAddr, protocol: u8, len: usize) -> u64 
 }
 
 /// A segment or datagram with the checksum that `from` puts there.
-fn upper(protocol: u8, from: &Ends, body: &[u8]) -> Vec<u8> {
+fn upper(protocol: u8, from: &TransportAddresses, body: &[u8]) -> Vec<u8> {
     let (len, at) = match protocol {
         TCP => (20, 16),
         ICMPV6 => (4, 2),
@@ -93,11 +93,11 @@ fn the_header_of_ipv4_has_its_checksum() {
 
 #[test]
 fn nats_at_both_ends_are_accounted_for() {
-    let ends = Ends {
+    let ends = TransportAddresses {
         local: ip("10.0.0.2"),
         remote: ip("198.51.100.1"),
-        local_there: ip("198.51.100.2"),
-        remote_there: ip("172.16.0.9"),
+        local_at_peer: ip("198.51.100.2"),
+        remote_at_peer: ip("172.16.0.9"),
     };
     for protocol in [TCP, UDP, DCCP] {
         let payload = upper(protocol, &there(&ends), b"odd");
@@ -105,9 +105,9 @@ fn nats_at_both_ends_are_accounted_for() {
         assert!(is_right(&packet), "protocol {protocol}");
     }
     // Without the correction, the checksum is wrong.
-    let same = Ends {
-        local_there: ends.local,
-        remote_there: ends.remote,
+    let same = TransportAddresses {
+        local_at_peer: ends.local,
+        remote_at_peer: ends.remote,
         ..ends
     };
     let payload = upper(TCP, &there(&ends), b"odd");
@@ -116,8 +116,8 @@ fn nats_at_both_ends_are_accounted_for() {
 
 #[test]
 fn udp_without_a_checksum_stays_without() {
-    let ends = Ends {
-        remote_there: ip("172.16.0.9"),
+    let ends = TransportAddresses {
+        remote_at_peer: ip("172.16.0.9"),
         ..plain("192.0.2.2", "192.0.2.1")
     };
     let mut payload = upper(UDP, &there(&ends), b"x");
@@ -128,8 +128,8 @@ fn udp_without_a_checksum_stays_without() {
 
 #[test]
 fn what_is_too_short_for_a_checksum_has_none() {
-    let ends = Ends {
-        remote_there: ip("172.16.0.9"),
+    let ends = TransportAddresses {
+        remote_at_peer: ip("172.16.0.9"),
         ..plain("192.0.2.2", "192.0.2.1")
     };
     for len in 0..20 {
@@ -187,8 +187,8 @@ proptest! {
         payload in proptest::collection::vec(any::<u8>(), 0..200), next_header: u8, v6: bool,
     ) {
         let ends = match v6 {
-            true => Ends { remote_there: ip("fd00::9"), ..plain("2001:db8::2", "2001:db8::1") },
-            false => Ends { remote_there: ip("10.0.0.9"), ..plain("192.0.2.2", "192.0.2.1") },
+            true => TransportAddresses { remote_at_peer: ip("fd00::9"), ..plain("2001:db8::2", "2001:db8::1") },
+            false => TransportAddresses { remote_at_peer: ip("10.0.0.9"), ..plain("192.0.2.2", "192.0.2.1") },
         };
         if let Ok(packet) = restore(&payload, next_header, &ends, 0) {
             let inner = packet::parse(&packet).unwrap();
@@ -202,7 +202,7 @@ proptest! {
         body in proptest::collection::vec(any::<u8>(), 0..50), a: u32, b: u32, c: u32, d: u32, tcp: bool,
     ) {
         let v4 = |n: u32| IpAddr::V4(n.into());
-        let ends = Ends { local: v4(a), remote: v4(b), local_there: v4(c), remote_there: v4(d) };
+        let ends = TransportAddresses { local: v4(a), remote: v4(b), local_at_peer: v4(c), remote_at_peer: v4(d) };
         let protocol = if tcp { TCP } else { UDP };
         let packet = restore(&upper(protocol, &there(&ends), &body), protocol, &ends, 0).unwrap();
         prop_assert!(is_right(&packet));

@@ -1,6 +1,6 @@
 //! `evergate ctl backup`.
 
-use super::{Arguments, Client, CtlError, said, tables, timed};
+use super::{Client, CtlArgs, CtlError, error_message, tables, timed};
 use evergate_proto::admin::BackupRequest;
 use serde_json::json;
 use std::{
@@ -13,7 +13,7 @@ use std::{
 /// Takes a backup and writes it atomically to a file that must not exist.
 pub(super) async fn run(
     client: &mut Client,
-    arguments: &Arguments,
+    arguments: &CtlArgs,
     file: &Path,
 ) -> Result<String, CtlError> {
     let failed = |e: io::Error| CtlError::file("write", file.display(), e);
@@ -21,9 +21,15 @@ pub(super) async fn run(
         return Err(CtlError::FileExists(file.to_owned()));
     }
     let called = client.backup(timed(arguments, BackupRequest {})).await;
-    let mut chunks = called.map_err(|s| said(arguments, &s))?.into_inner();
+    let mut chunks = called
+        .map_err(|s| error_message(arguments, &s))?
+        .into_inner();
     let mut bytes = Vec::new();
-    while let Some(chunk) = chunks.message().await.map_err(|s| said(arguments, &s))? {
+    while let Some(chunk) = chunks
+        .message()
+        .await
+        .map_err(|s| error_message(arguments, &s))?
+    {
         bytes.extend(chunk.data);
     }
     write(file, &bytes).map_err(failed)?;

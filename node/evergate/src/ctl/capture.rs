@@ -1,6 +1,6 @@
 //! `evergate ctl capture`.
 
-use super::{Arguments, Client, CtlError, said, spi64, tables};
+use super::{Client, CtlArgs, CtlError, error_message, spi64, tables};
 use evergate_proto::admin::{
     CaptureChunk, CaptureEnd, CaptureEndReason, CaptureRequest, capture_request::Target,
 };
@@ -48,7 +48,7 @@ pub(super) struct Options {
 /// Captures until the end, or until it is interrupted.
 pub(super) async fn run(
     client: &mut Client,
-    arguments: &Arguments,
+    arguments: &CtlArgs,
     options: &Options,
 ) -> Result<String, CtlError> {
     if options.write.is_none() && io::stdout().is_terminal() {
@@ -65,11 +65,13 @@ pub(super) async fn run(
         keys: options.keys,
     };
     let begun = client.capture(Request::new(request)).await;
-    let mut chunks = begun.map_err(|s| said(arguments, &s))?.into_inner();
-    let mut files = Files::open(options)?;
+    let mut chunks = begun
+        .map_err(|s| error_message(arguments, &s))?
+        .into_inner();
+    let mut files = CaptureFiles::open(options)?;
     let end = loop {
         let chunk = tokio::select! {
-            chunk = chunks.message() => chunk.map_err(|s| said(arguments, &s))?,
+            chunk = chunks.message() => chunk.map_err(|s| error_message(arguments, &s))?,
             _ = tokio::signal::ctrl_c() => break None,
         };
         let Some(chunk) = chunk else {
@@ -88,7 +90,7 @@ pub(super) async fn run(
     Ok(summary)
 }
 
-fn summary(arguments: &Arguments, end: Option<&CaptureEnd>) -> String {
+fn summary(arguments: &CtlArgs, end: Option<&CaptureEnd>) -> String {
     let reason = match end.map(CaptureEnd::reason) {
         None => "interrupted",
         Some(CaptureEndReason::Unspecified) => "unknown",
@@ -109,7 +111,7 @@ fn summary(arguments: &Arguments, end: Option<&CaptureEnd>) -> String {
 }
 
 /// Output files of a capture. Access is owner-only because they contain cleartext packets.
-struct Files {
+struct CaptureFiles {
     capture: Box<dyn Write>,
     name: String,
     keys: Option<[(File, PathBuf); 2]>,
@@ -129,7 +131,7 @@ fn private(path: &Path) -> Result<File, CtlError> {
     opened.map_err(|e| CtlError::file("write", path.display(), e))
 }
 
-impl Files {
+impl CaptureFiles {
     fn open(options: &Options) -> Result<Self, CtlError> {
         let Some(path) = &options.write else {
             return Ok(Self {

@@ -1,6 +1,6 @@
 //! Commands about the cluster.
 
-use super::{Arguments, Client, Command, CtlArgumentError, tables::either, timed};
+use super::{Client, CtlArgs, CtlArgumentError, CtlCommand, tables::either, timed};
 use evergate_proto::admin::{
     AddMemberRequest, AddMemberResponse, DiagnoseRequest, DrainMemberRequest, ListGatewaysRequest,
     ListKeysRequest, ListMembersRequest, MoveGatewayRequest, PromoteMemberRequest,
@@ -63,7 +63,7 @@ fn duration(text: &str) -> Result<Duration, CtlArgumentError> {
 
 async fn member(
     client: &mut Client,
-    arguments: &Arguments,
+    arguments: &CtlArgs,
     command: &MemberCommand,
 ) -> Result<String, Status> {
     match command {
@@ -129,7 +129,7 @@ async fn member(
 /// Requests a join token. The first line of output holds only the token.
 async fn add(
     client: &mut Client,
-    arguments: &Arguments,
+    arguments: &CtlArgs,
     request: AddMemberRequest,
 ) -> Result<String, Status> {
     let name = request.name.clone();
@@ -145,20 +145,22 @@ fn warned(warnings: &[String]) -> String {
 }
 
 /// Runs a cluster command.
-pub(super) async fn call(client: &mut Client, arguments: &Arguments) -> Result<String, Status> {
+pub(super) async fn call(client: &mut Client, arguments: &CtlArgs) -> Result<String, Status> {
     match &arguments.command {
-        Command::Members => members(client, arguments).await,
-        Command::Member(command) => member(client, arguments, command).await,
-        Command::Gateways => gateways(client, arguments).await,
-        Command::Doctor => doctor(client, arguments).await,
-        Command::Keys => keys(client, arguments).await,
-        Command::Move { gateway, member } => move_gateway(client, arguments, gateway, member).await,
-        Command::Drain { member, undo } => drain(client, arguments, member, *undo).await,
+        CtlCommand::Members => members(client, arguments).await,
+        CtlCommand::Member(command) => member(client, arguments, command).await,
+        CtlCommand::Gateways => gateways(client, arguments).await,
+        CtlCommand::Doctor => doctor(client, arguments).await,
+        CtlCommand::Keys => keys(client, arguments).await,
+        CtlCommand::Move { gateway, member } => {
+            move_gateway(client, arguments, gateway, member).await
+        }
+        CtlCommand::Drain { member, undo } => drain(client, arguments, member, *undo).await,
         _ => Err(Status::internal("not a cluster command")),
     }
 }
 
-async fn members(client: &mut Client, arguments: &Arguments) -> Result<String, Status> {
+async fn members(client: &mut Client, arguments: &CtlArgs) -> Result<String, Status> {
     let request = timed(arguments, ListMembersRequest {});
     let all = client.list_members(request).await?.into_inner().members;
     let json: Value = all
@@ -200,7 +202,7 @@ async fn members(client: &mut Client, arguments: &Arguments) -> Result<String, S
     Ok(either(arguments.json, &json, text))
 }
 
-async fn doctor(client: &mut Client, arguments: &Arguments) -> Result<String, Status> {
+async fn doctor(client: &mut Client, arguments: &CtlArgs) -> Result<String, Status> {
     let request = timed(arguments, DiagnoseRequest {});
     let told = client.diagnose(request).await?.into_inner();
     let severity = |s: Severity| match s {
@@ -238,7 +240,7 @@ async fn doctor(client: &mut Client, arguments: &Arguments) -> Result<String, St
     Ok(either(arguments.json, &json, text))
 }
 
-async fn keys(client: &mut Client, arguments: &Arguments) -> Result<String, Status> {
+async fn keys(client: &mut Client, arguments: &CtlArgs) -> Result<String, Status> {
     let request = timed(arguments, ListKeysRequest {});
     let all = client.list_keys(request).await?.into_inner().keys;
     let json: Value = all
@@ -279,7 +281,7 @@ fn way(way: Way) -> &'static str {
     }
 }
 
-async fn gateways(client: &mut Client, arguments: &Arguments) -> Result<String, Status> {
+async fn gateways(client: &mut Client, arguments: &CtlArgs) -> Result<String, Status> {
     let request = timed(arguments, ListGatewaysRequest {});
     let all = client.list_gateways(request).await?.into_inner().gateways;
     let json: Value = all
@@ -306,7 +308,7 @@ async fn gateways(client: &mut Client, arguments: &Arguments) -> Result<String, 
 
 async fn move_gateway(
     client: &mut Client,
-    arguments: &Arguments,
+    arguments: &CtlArgs,
     gateway: &str,
     member: &str,
 ) -> Result<String, Status> {
@@ -323,7 +325,7 @@ async fn move_gateway(
 
 async fn drain(
     client: &mut Client,
-    arguments: &Arguments,
+    arguments: &CtlArgs,
     member: &str,
     undo: bool,
 ) -> Result<String, Status> {

@@ -8,7 +8,7 @@ mod error;
 mod tables;
 
 use error::{CtlArgumentError, CtlError};
-use evergate_config::changes::{self, Change, by_kind};
+use evergate_config::changes::{self, TableChange, by_kind};
 use evergate_proto::admin::{
     ApplyConfigRequest, ChangeKind, GetStatusRequest, InitiateRequest, ListSasRequest,
     PolicyChange, RekeyRequest, TerminateRequest, admin_client::AdminClient, rekey_request,
@@ -31,7 +31,7 @@ use tonic::{
 
 /// Arguments of `evergate ctl`.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Arguments {
+pub(crate) struct CtlArgs {
     /// Socket of the member
     #[arg(
         long,
@@ -47,11 +47,11 @@ pub(crate) struct Arguments {
     #[arg(long, global = true, default_value_t = 60)]
     timeout: u64,
     #[command(subcommand)]
-    command: Command,
+    command: CtlCommand,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Command {
+enum CtlCommand {
     /// Show the member's status
     Status,
     /// List IKE SAs with their Child SAs
@@ -180,7 +180,7 @@ fn spi32(text: &str) -> Result<u32, CtlArgumentError> {
 }
 
 /// Runs a command, printing errors to standard error.
-pub(crate) fn run(arguments: &Arguments) -> ExitCode {
+pub(crate) fn run(arguments: &CtlArgs) -> ExitCode {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build();
@@ -200,44 +200,44 @@ pub(crate) fn run(arguments: &Arguments) -> ExitCode {
     }
 }
 
-async fn call(arguments: &Arguments) -> Result<String, CtlError> {
+async fn call(arguments: &CtlArgs) -> Result<String, CtlError> {
     let mut client = connect(&arguments.socket).await?;
     let called = match &arguments.command {
-        Command::Status => status(&mut client, arguments).await,
-        Command::Sas { .. } => sas(&mut client, arguments).await,
-        Command::Initiate { connection, child } => {
+        CtlCommand::Status => status(&mut client, arguments).await,
+        CtlCommand::Sas { .. } => sas(&mut client, arguments).await,
+        CtlCommand::Initiate { connection, child } => {
             initiate(&mut client, arguments, connection, child.as_deref()).await
         }
-        Command::Terminate(target) => terminate(&mut client, arguments, target).await,
-        Command::Capture(options) => return capture::run(&mut client, arguments, options).await,
-        Command::Backup { file } => return backup::run(&mut client, arguments, file).await,
-        Command::Rekey(target) => rekey(&mut client, arguments, target).await,
-        Command::Members
-        | Command::Member(_)
-        | Command::Gateways
-        | Command::Doctor
-        | Command::Keys
-        | Command::Move { .. }
-        | Command::Drain { .. } => cluster::call(&mut client, arguments).await,
-        Command::Config(ConfigCommand::Apply(wanted)) => {
+        CtlCommand::Terminate(target) => terminate(&mut client, arguments, target).await,
+        CtlCommand::Capture(options) => return capture::run(&mut client, arguments, options).await,
+        CtlCommand::Backup { file } => return backup::run(&mut client, arguments, file).await,
+        CtlCommand::Rekey(target) => rekey(&mut client, arguments, target).await,
+        CtlCommand::Members
+        | CtlCommand::Member(_)
+        | CtlCommand::Gateways
+        | CtlCommand::Doctor
+        | CtlCommand::Keys
+        | CtlCommand::Move { .. }
+        | CtlCommand::Drain { .. } => cluster::call(&mut client, arguments).await,
+        CtlCommand::Config(ConfigCommand::Apply(wanted)) => {
             let applied = apply(&mut client, arguments, wanted, document(wanted)?).await;
             return applied.map_err(|status| in_file(&wanted.file.display(), arguments, &status));
         }
     };
-    called.map_err(|status| said(arguments, &status))
+    called.map_err(|status| error_message(arguments, &status))
 }
 
 type Client = AdminClient<Channel>;
 
-async fn status(client: &mut Client, arguments: &Arguments) -> Result<String, Status> {
+async fn status(client: &mut Client, arguments: &CtlArgs) -> Result<String, Status> {
     let status = client
         .get_status(timed(arguments, GetStatusRequest {}))
         .await?;
     Ok(tables::status(&status.into_inner(), arguments.json))
 }
 
-async fn sas(client: &mut Client, arguments: &Arguments) -> Result<String, Status> {
-    let Command::Sas {
+async fn sas(client: &mut Client, arguments: &CtlArgs) -> Result<String, Status> {
+    let CtlCommand::Sas {
         connection,
         ike,
         established,
@@ -266,7 +266,7 @@ async fn sas(client: &mut Client, arguments: &Arguments) -> Result<String, Statu
 
 async fn initiate(
     client: &mut Client,
-    arguments: &Arguments,
+    arguments: &CtlArgs,
     connection: &str,
     child: Option<&str>,
 ) -> Result<String, Status> {
@@ -289,7 +289,7 @@ async fn initiate(
 
 async fn terminate(
     client: &mut Client,
-    arguments: &Arguments,
+    arguments: &CtlArgs,
     target: &Terminate,
 ) -> Result<String, Status> {
     let target = match (target.ike, target.child, &target.connection) {
@@ -312,11 +312,7 @@ async fn terminate(
     ))
 }
 
-async fn rekey(
-    client: &mut Client,
-    arguments: &Arguments,
-    target: &Rekey,
-) -> Result<String, Status> {
+async fn rekey(client: &mut Client, arguments: &CtlArgs, target: &Rekey) -> Result<String, Status> {
     let target_of = match (target.ike, target.child) {
         (Some(id), _) => rekey_request::Target::Ike(id),
         (None, spi) => rekey_request::Target::Child(spi.unwrap_or_default()),
@@ -347,7 +343,7 @@ async fn rekey(
 
 async fn apply(
     client: &mut Client,
-    arguments: &Arguments,
+    arguments: &CtlArgs,
     wanted: &Apply,
     request: ApplyConfigRequest,
 ) -> Result<String, Status> {
@@ -359,7 +355,7 @@ async fn apply(
         .iter()
         .map(|w| format!("{name}:{w}\n"))
         .collect();
-    let changes: Vec<Change> = done.changes.iter().map(read_change).collect();
+    let changes: Vec<TableChange> = done.changes.iter().map(read_change).collect();
     for part in by_kind(&changes) {
         text += &format!("{part}\n");
     }
@@ -382,8 +378,8 @@ async fn apply(
 }
 
 /// Converts a policy change from its API type.
-fn read_change(told: &PolicyChange) -> Change {
-    Change {
+fn read_change(told: &PolicyChange) -> TableChange {
+    TableChange {
         kind: match told.kind() {
             ChangeKind::Added => changes::ChangeKind::Added,
             ChangeKind::Removed => changes::ChangeKind::Removed,
@@ -427,7 +423,7 @@ fn innermost(error: &dyn std::error::Error) -> String {
     }
 }
 
-fn timed<T>(arguments: &Arguments, message: T) -> Request<T> {
+fn timed<T>(arguments: &CtlArgs, message: T) -> Request<T> {
     let mut request = Request::new(message);
     request.set_timeout(Duration::from_secs(arguments.timeout));
     request
@@ -449,7 +445,7 @@ fn document(wanted: &Apply) -> Result<ApplyConfigRequest, CtlError> {
     })
 }
 
-fn said(arguments: &Arguments, status: &Status) -> CtlError {
+fn error_message(arguments: &CtlArgs, status: &Status) -> CtlError {
     match status.code() {
         Code::Cancelled | Code::DeadlineExceeded => CtlError::TimedOut {
             seconds: arguments.timeout,
@@ -459,9 +455,9 @@ fn said(arguments: &Arguments, status: &Status) -> CtlError {
 }
 
 /// Formats a document's problems, one per line, with their locations in the file.
-fn in_file(name: &dyn std::fmt::Display, arguments: &Arguments, status: &Status) -> CtlError {
+fn in_file(name: &dyn std::fmt::Display, arguments: &CtlArgs, status: &Status) -> CtlError {
     if status.code() != Code::InvalidArgument {
-        return said(arguments, status);
+        return error_message(arguments, status);
     }
     let lines: Vec<String> = status
         .message()
@@ -482,7 +478,7 @@ mod tests {
     #[derive(Debug, Parser)]
     struct Line {
         #[command(flatten)]
-        arguments: Arguments,
+        arguments: CtlArgs,
     }
 
     #[test]
@@ -490,7 +486,7 @@ mod tests {
         let rekey = |spi: &str| match Line::try_parse_from(["ctl", "rekey", "--child", spi])
             .map(|l| l.arguments.command)
         {
-            Ok(Command::Rekey(target)) => target.child,
+            Ok(CtlCommand::Rekey(target)) => target.child,
             _ => None,
         };
         assert_eq!(rekey("0x10000000"), Some(0x1000_0000));

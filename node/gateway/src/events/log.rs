@@ -1,24 +1,24 @@
 //! Logs SA events, one structured line each.
 
 use super::SaEvent;
-use crate::rate::{RateLimit, Short};
-use evergate_ike::{record::CloseReason, sa::Event};
+use crate::rate::{PerSecondLimit, TruncatedText};
+use evergate_ike::{record::CloseReason, sa::IkeEvent};
 use std::time::Instant;
 use tracing::{Level, debug, enabled, info, warn};
 
 /// Logs an event. For an unauthenticated peer only failures are logged, rate-limited by
-/// `stranger_lines`.
-pub(super) fn write(event: &SaEvent, is_stranger: bool, stranger_lines: &RateLimit) {
+/// `unauth_log_limit`.
+pub(super) fn write(event: &SaEvent, is_unauthenticated: bool, unauth_log_limit: &PerSecondLimit) {
     let record = &event.record;
     let (sa, connection, peer) = (record.id, record.connection.as_str(), record.path.remote);
     match &event.what {
-        Event::IkeEstablished {
+        IkeEvent::IkeEstablished {
             connection,
             remote_id,
         } => {
             info!(event = "ike-established", %sa, connection, %peer, %remote_id, "IKE SA established with {remote_id}");
         }
-        Event::ChildEstablished {
+        IkeEvent::ChildEstablished {
             name,
             spi_in,
             spi_out,
@@ -35,7 +35,7 @@ pub(super) fn write(event: &SaEvent, is_stranger: bool, stranger_lines: &RateLim
                 }
             }
         }
-        Event::ChildClosed {
+        IkeEvent::ChildClosed {
             name,
             spi_in,
             reason,
@@ -44,39 +44,39 @@ pub(super) fn write(event: &SaEvent, is_stranger: bool, stranger_lines: &RateLim
             let spi_in = format_args!("{spi_in:08x}");
             info!(event = "child-closed", %sa, connection, %peer, child = name, spi_in, reason, "Child SA closed");
         }
-        Event::IkeRekeyed { by } => {
+        IkeEvent::IkeRekeyed { by } => {
             info!(event = "ike-rekeyed", %sa, connection, %peer, %by, "IKE SA rekeyed")
         }
-        Event::Reauthenticating { by } => {
+        IkeEvent::Reauthenticating { by } => {
             info!(event = "ike-reauthenticating", %sa, connection, %peer, %by, "reauthenticating")
         }
-        Event::AskedToReauthenticate => {
+        IkeEvent::AskedToReauthenticate => {
             info!(event = "ike-reauthentication-asked", %sa, connection, %peer, "asking the peer, which initiated the IKE SA, to reauthenticate")
         }
-        Event::Failed { what } if is_stranger => {
-            if let Some(suppressed) = stranger_lines.pass(Instant::now()) {
-                warn!(event = "failed", %sa, connection, %peer, suppressed, "{}", Short(what));
+        IkeEvent::Failed { what } if is_unauthenticated => {
+            if let Some(suppressed) = unauth_log_limit.pass(Instant::now()) {
+                warn!(event = "failed", %sa, connection, %peer, suppressed, "{}", TruncatedText(what));
             }
         }
-        Event::IkeClosed { .. } if is_stranger => {}
+        IkeEvent::IkeClosed { .. } if is_unauthenticated => {}
         // Any failure was already logged as a warning.
-        Event::IkeClosed { reason } => {
+        IkeEvent::IkeClosed { reason } => {
             let reason = reason_name(*reason);
             info!(event = "ike-closed", %sa, connection, %peer, reason, "IKE SA closed");
         }
-        Event::Displaced => {
+        IkeEvent::Displaced => {
             info!(event = "ike-displaced", %sa, connection, %peer, "the peer has reauthenticated; deleting this IKE SA")
         }
-        Event::PeerMoved { to } => {
+        IkeEvent::PeerMoved { to } => {
             info!(event = "peer-moved", %sa, connection, %peer, %to, "the peer's address changed")
         }
-        Event::NextAddress { from, to, why } => {
+        IkeEvent::NextAddress { from, to, why } => {
             info!(event = "next-address", %sa, connection, %from, %to, "trying the peer at {to}: {why}")
         }
-        Event::OverTcp { by } => {
+        IkeEvent::OverTcp { by } => {
             info!(event = "over-tcp", %sa, connection, %peer, %by, "the peer does not answer by UDP; trying TCP")
         }
-        Event::Moved {
+        IkeEvent::Moved {
             local,
             remote,
             transport,
@@ -84,14 +84,14 @@ pub(super) fn write(event: &SaEvent, is_stranger: bool, stranger_lines: &RateLim
             let tcp = transport.is_tcp();
             info!(event = "moved", %sa, connection, %local, %remote, tcp, "switched this IKE SA to other addresses")
         }
-        Event::Ignored { what } => {
+        IkeEvent::Ignored { what } => {
             if enabled!(Level::DEBUG)
-                && let Some(suppressed) = stranger_lines.pass(Instant::now())
+                && let Some(suppressed) = unauth_log_limit.pass(Instant::now())
             {
                 debug!(event = "ignored", %sa, connection, %peer, suppressed, "ignored a message: {what}");
             }
         }
-        Event::Failed { what } => {
+        IkeEvent::Failed { what } => {
             warn!(event = "failed", %sa, connection, %peer, "{what}");
         }
     }

@@ -15,9 +15,9 @@ pub(crate) mod samples;
 mod watchers;
 
 pub(crate) use log::{missed, reason_name};
-pub(crate) use watchers::Watcher;
+pub(crate) use watchers::OutcomeWatcher;
 
-use crate::{admission::Admission, rate::RateLimit};
+use crate::{admission::AdmissionControl, rate::PerSecondLimit};
 use evergate_ike::{record::Record, sa};
 use evergate_model::{GatewayId, SaId};
 use std::{
@@ -31,11 +31,11 @@ use tokio::sync::broadcast::{
 use watchers::Watchers;
 
 /// Maximum subscriber lag, in events. Enough for a few thousand SAs closing at once.
-const BEHIND: usize = 8192;
+const MAX_LAG: usize = 8192;
 
 /// An event of a virtual gateway that this process serves.
 #[derive(Clone, Debug)]
-pub enum Event {
+pub enum GatewayEvent {
     /// This process serves the gateway from now on.
     Served {
         /// The gateway.
@@ -64,33 +64,33 @@ pub struct SaEvent {
     /// The IKE SA after the event.
     pub record: Arc<Record>,
     /// The event.
-    pub what: sa::Event,
+    pub what: sa::IkeEvent,
 }
 
 /// The process-wide event bus.
 #[derive(Debug)]
-pub struct Events {
-    stream: broadcast::Sender<Arc<Event>>,
+pub struct EventBus {
+    stream: broadcast::Sender<Arc<GatewayEvent>>,
     /// The served gateways and their epochs, according to the events so far.
     served: Mutex<BTreeMap<GatewayId, u32>>,
     watchers: Watchers,
     /// Limits log lines caused by unauthenticated peers.
-    stranger_lines: Arc<RateLimit>,
+    unauth_log_limit: Arc<PerSecondLimit>,
 }
 
-impl Events {
+impl EventBus {
     /// Creates a bus without subscribers. `admission` limits log lines caused by unauthenticated
     /// peers.
-    pub fn new(admission: &Admission) -> Self {
-        Self::with(Arc::clone(&admission.stranger_lines))
+    pub fn new(admission: &AdmissionControl) -> Self {
+        Self::with(Arc::clone(&admission.unauth_log_limit))
     }
 
-    fn with(stranger_lines: Arc<RateLimit>) -> Self {
+    fn with(unauth_log_limit: Arc<PerSecondLimit>) -> Self {
         Self {
-            stream: broadcast::Sender::new(BEHIND),
+            stream: broadcast::Sender::new(MAX_LAG),
             served: Mutex::default(),
             watchers: Watchers::default(),
-            stranger_lines,
+            unauth_log_limit,
         }
     }
 
@@ -99,7 +99,7 @@ impl Events {
     pub(crate) fn serve(&self, gateway: GatewayId, epoch: u32, sas: Vec<Arc<Record>>) {
         let mut served = self.served_now();
         served.insert(gateway, epoch);
-        self.send(Event::Served {
+        self.send(GatewayEvent::Served {
             gateway,
             epoch,
             sas,
@@ -110,18 +110,18 @@ impl Events {
     pub fn release(&self, gateway: GatewayId) {
         let mut served = self.served_now();
         if let Some(epoch) = served.remove(&gateway) {
-            self.send(Event::Released { gateway, epoch });
+            self.send(GatewayEvent::Released { gateway, epoch });
         }
     }
 
     /// Publishes an IKE SA event. An unauthenticated peer can cause any number of events, so those
     /// go only to the rate-limited log and to command watchers. Otherwise junk could make
     /// subscribers miss real events.
-    pub(crate) fn publish(&self, event: SaEvent, is_stranger: bool) {
-        log::write(&event, is_stranger, &self.stranger_lines);
-        self.watchers.tell(event.record.id, &event.what);
-        if !is_stranger && !matches!(event.what, sa::Event::Ignored { .. }) {
-            self.send(Event::Sa(event));
+    pub(crate) fn publish(&self, event: SaEvent, is_unauthenticated: bool) {
+        log::write(&event, is_unauthenticated, &self.unauth_log_limit);
+        self.watchers.notify(event.record.id, &event.what);
+        if !is_unauthenticated && !matches!(event.what, sa::IkeEvent::Ignored { .. }) {
+            self.send(GatewayEvent::Sa(event));
         }
     }
 
@@ -137,7 +137,7 @@ impl Events {
 
     /// Registers a watcher for the outcome of a command to an IKE SA. Returns false if it has too
     /// many.
-    pub(crate) fn watch(&self, sa: SaId, watcher: Watcher) -> bool {
+    pub(crate) fn watch(&self, sa: SaId, watcher: OutcomeWatcher) -> bool {
         self.watchers.watch(sa, watcher)
     }
 
@@ -150,7 +150,7 @@ impl Events {
         self.served.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn send(&self, event: Event) {
+    fn send(&self, event: GatewayEvent) {
         // Without subscribers the event is discarded.
         let _ = self.stream.send(Arc::new(event));
     }
@@ -158,32 +158,32 @@ impl Events {
 
 /// An item received by a subscriber.
 #[derive(Clone, Debug)]
-pub enum Heard {
+pub enum StreamItem {
     /// The next event.
-    Event(Arc<Event>),
+    Event(Arc<GatewayEvent>),
     /// The subscriber lagged and lost this many events. The state reflects their effects.
     Missed(u64),
 }
 
 /// A subscriber's end of the event stream.
 #[derive(Debug)]
-pub struct Subscription(broadcast::Receiver<Arc<Event>>);
+pub struct Subscription(broadcast::Receiver<Arc<GatewayEvent>>);
 
 impl Subscription {
     /// Waits for the next event, or returns `None` once the stream is closed. Cancel safe.
-    pub async fn next(&mut self) -> Option<Heard> {
+    pub async fn next(&mut self) -> Option<StreamItem> {
         match self.0.recv().await {
-            Ok(event) => Some(Heard::Event(event)),
-            Err(RecvError::Lagged(missed)) => Some(Heard::Missed(missed)),
+            Ok(event) => Some(StreamItem::Event(event)),
+            Err(RecvError::Lagged(missed)) => Some(StreamItem::Missed(missed)),
             Err(RecvError::Closed) => None,
         }
     }
 
     /// Returns the next event if one is ready.
-    pub(crate) fn try_next(&mut self) -> Option<Heard> {
+    pub(crate) fn try_next(&mut self) -> Option<StreamItem> {
         match self.0.try_recv() {
-            Ok(event) => Some(Heard::Event(event)),
-            Err(TryRecvError::Lagged(missed)) => Some(Heard::Missed(missed)),
+            Ok(event) => Some(StreamItem::Event(event)),
+            Err(TryRecvError::Lagged(missed)) => Some(StreamItem::Missed(missed)),
             Err(TryRecvError::Empty | TryRecvError::Closed) => None,
         }
     }
@@ -194,15 +194,15 @@ mod tests {
     use super::*;
     use evergate_ike::{record::CloseReason, sa::Failure};
 
-    fn events() -> Events {
-        Events::with(Arc::new(RateLimit::new(1)))
+    fn events() -> EventBus {
+        EventBus::with(Arc::new(PerSecondLimit::new(1)))
     }
 
     fn closed(id: u64) -> SaEvent {
         SaEvent {
             epoch: 1,
             record: Arc::new(samples::established(id, Vec::new())),
-            what: sa::Event::IkeClosed {
+            what: sa::IkeEvent::IkeClosed {
                 reason: CloseReason::Expired,
             },
         }
@@ -212,16 +212,16 @@ mod tests {
     async fn a_slow_subscriber_is_told_how_much_it_has_missed_and_nobody_waits_for_it() {
         let events = events();
         let mut slow = events.subscribe();
-        let all = u64::try_from(BEHIND).unwrap() + 7;
+        let all = u64::try_from(MAX_LAG).unwrap() + 7;
         (0..all).for_each(|id| events.publish(closed(id), false));
-        assert!(matches!(slow.next().await, Some(Heard::Missed(7))));
+        assert!(matches!(slow.next().await, Some(StreamItem::Missed(7))));
         let rest = std::iter::from_fn(|| slow.try_next());
         let ids = rest.map(|heard| match heard {
-            Heard::Event(event) => match &*event {
-                Event::Sa(event) => event.record.id.0,
+            StreamItem::Event(event) => match &*event {
+                GatewayEvent::Sa(event) => event.record.id.0,
                 other => panic!("{other:?}"),
             },
-            Heard::Missed(more) => panic!("{more} more"),
+            StreamItem::Missed(more) => panic!("{more} more"),
         });
         assert!(ids.eq(7..all));
         drop(events);
@@ -234,7 +234,7 @@ mod tests {
         let mut all = events.subscribe();
         events.publish(closed(1), true);
         let ignored = SaEvent {
-            what: sa::Event::Ignored {
+            what: sa::IkeEvent::Ignored {
                 what: Failure::NoIkeProposal,
             },
             ..closed(2)
@@ -256,11 +256,11 @@ mod tests {
             events.release(gateway);
         }
         assert!(events.served().is_empty());
-        let heard: Vec<Heard> = std::iter::from_fn(|| all.try_next()).collect();
-        let [Heard::Event(first), Heard::Event(last)] = &heard[..] else {
+        let heard: Vec<StreamItem> = std::iter::from_fn(|| all.try_next()).collect();
+        let [StreamItem::Event(first), StreamItem::Event(last)] = &heard[..] else {
             panic!("{heard:?}");
         };
-        assert!(matches!(**first, Event::Served { epoch: 3, .. }));
-        assert!(matches!(**last, Event::Released { epoch: 3, .. }));
+        assert!(matches!(**first, GatewayEvent::Served { epoch: 3, .. }));
+        assert!(matches!(**last, GatewayEvent::Released { epoch: 3, .. }));
     }
 }

@@ -3,16 +3,19 @@
 use evergate_ike::{
     crypto::{Encryption, EspSuite, Group, IkeKeys, IkeSuite, Prf},
     identity::Identity,
-    record::{Child, Established, Fate, InboundWindow, OutboundWindow, Path, Phase, Record, Role},
+    record::{
+        ChildRecord, ChildState, Established, InboundWindow, OutboundWindow, Path, Phase, Record,
+        Role,
+    },
 };
 use evergate_model::{
     GatewayId, Mode, SaId, Secret, Transport, UnixMillis, selector::TrafficSelector,
 };
 
 /// A live Child SA of the child `name`.
-pub(crate) fn child(name: &str, spi_in: u32) -> Child {
+pub(crate) fn child(name: &str, spi_in: u32) -> ChildRecord {
     let host = |text: &str| vec![TrafficSelector::network(text.parse().unwrap())];
-    Child {
+    ChildRecord {
         name: name.to_owned(),
         spi_in,
         spi_out: !spi_in,
@@ -34,12 +37,12 @@ pub(crate) fn child(name: &str, spi_in: u32) -> Child {
         initiated: false,
         lowest_nonce: Vec::new(),
         replaces: None,
-        fate: Fate::Live,
+        state: ChildState::Live,
     }
 }
 
 /// An established IKE SA of connection `c` with a peer.
-pub(crate) fn established(id: u64, children: Vec<Child>) -> Record {
+pub(crate) fn established(id: u64, children: Vec<ChildRecord>) -> Record {
     let key = |n| Secret::new(vec![n; 36]);
     let identity = |name: &str| Identity::Fqdn(name.into());
     let established = Established {
@@ -71,7 +74,7 @@ pub(crate) fn established(id: u64, children: Vec<Child>) -> Record {
         message_id_sync: false,
         children,
         follow_ups: Vec::new(),
-        rival: None,
+        collision: None,
         sync_request: None,
         sync_answer: None,
         mobike: None,

@@ -1,10 +1,10 @@
 //! Watchers that wait for the outcome of a command.
 //!
 //! A command to an IKE SA has one outcome, and the caller must receive it however busy the process
-//! is. Nothing is queued here: a [`Watcher`] sees each event as it is published, and the first
-//! decisive one produces the outcome.
+//! is. Nothing is queued here: a [`OutcomeWatcher`] sees each event as it is published, and the
+//! first decisive one produces the outcome.
 
-use evergate_ike::sa::Event;
+use evergate_ike::sa::IkeEvent;
 use evergate_model::SaId;
 use std::{
     collections::HashMap,
@@ -18,11 +18,11 @@ const MAX_WATCHERS: usize = 16;
 
 /// Waits for the outcome of a command. If the IKE SA stops being served first, the watcher is
 /// dropped, which notifies the receiver.
-pub(crate) struct Watcher(Box<dyn Watch>);
+pub(crate) struct OutcomeWatcher(Box<dyn WatchOutcome>);
 
-trait Watch: Send {
+trait WatchOutcome: Send {
     /// Handles an IKE SA event. Returns whether to keep watching.
-    fn sees(&mut self, sa: SaId, event: &Event) -> bool;
+    fn sees(&mut self, sa: SaId, event: &IkeEvent) -> bool;
 
     /// Whether the outcome was delivered or its receiver dropped.
     fn is_over(&self) -> bool;
@@ -33,12 +33,12 @@ struct Decision<T, F> {
     outcome: Option<oneshot::Sender<T>>,
 }
 
-impl<T, F> Watch for Decision<T, F>
+impl<T, F> WatchOutcome for Decision<T, F>
 where
     T: Send,
-    F: Fn(SaId, &Event) -> Option<T> + Send,
+    F: Fn(SaId, &IkeEvent) -> Option<T> + Send,
 {
-    fn sees(&mut self, sa: SaId, event: &Event) -> bool {
+    fn sees(&mut self, sa: SaId, event: &IkeEvent) -> bool {
         if let Some(decided) = (self.decide)(sa, event)
             && let Some(outcome) = self.outcome.take()
         {
@@ -52,17 +52,17 @@ where
     }
 }
 
-impl fmt::Debug for Watcher {
+impl fmt::Debug for OutcomeWatcher {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Watcher").finish_non_exhaustive()
+        f.debug_struct("OutcomeWatcher").finish_non_exhaustive()
     }
 }
 
-impl Watcher {
+impl OutcomeWatcher {
     /// Creates a watcher and the receiver for its outcome. `decide` returns the outcome for the
     /// decisive event. It runs on the IKE SA's worker and must not block.
     pub(crate) fn new<T: Send + 'static>(
-        decide: impl Fn(SaId, &Event) -> Option<T> + Send + 'static,
+        decide: impl Fn(SaId, &IkeEvent) -> Option<T> + Send + 'static,
     ) -> (Self, oneshot::Receiver<T>) {
         let (sender, outcome) = oneshot::channel();
         let decision = Decision {
@@ -75,15 +75,15 @@ impl Watcher {
 
 /// The watchers of all IKE SAs.
 #[derive(Debug, Default)]
-pub(super) struct Watchers(Mutex<HashMap<SaId, Vec<Watcher>>>);
+pub(super) struct Watchers(Mutex<HashMap<SaId, Vec<OutcomeWatcher>>>);
 
 impl Watchers {
-    fn lock(&self) -> MutexGuard<'_, HashMap<SaId, Vec<Watcher>>> {
+    fn lock(&self) -> MutexGuard<'_, HashMap<SaId, Vec<OutcomeWatcher>>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Adds a watcher. Returns false if the IKE SA has too many.
-    pub(super) fn watch(&self, sa: SaId, watcher: Watcher) -> bool {
+    pub(super) fn watch(&self, sa: SaId, watcher: OutcomeWatcher) -> bool {
         let mut all = self.lock();
         all.retain(|_, of_sa| {
             of_sa.retain(|watcher| !watcher.0.is_over());
@@ -98,7 +98,7 @@ impl Watchers {
     }
 
     /// Passes an event to the IKE SA's watchers. If the SA is replaced, they move to its successor.
-    pub(super) fn tell(&self, sa: SaId, event: &Event) {
+    pub(super) fn notify(&self, sa: SaId, event: &IkeEvent) {
         let mut all = self.lock();
         let Some(mut of_sa) = all.remove(&sa) else {
             return;
@@ -106,7 +106,7 @@ impl Watchers {
         of_sa.retain_mut(|watcher| watcher.0.sees(sa, event));
         if !of_sa.is_empty() {
             let next = match event {
-                Event::IkeRekeyed { by } | Event::OverTcp { by } => *by,
+                IkeEvent::IkeRekeyed { by } | IkeEvent::OverTcp { by } => *by,
                 _ => sa,
             };
             all.entry(next).or_default().append(&mut of_sa);
@@ -127,29 +127,29 @@ mod tests {
     const OLD: SaId = SaId(1);
     const NEW: SaId = SaId(2);
 
-    fn closed() -> Event {
-        Event::IkeClosed {
+    fn closed() -> IkeEvent {
+        IkeEvent::IkeClosed {
             reason: CloseReason::DeletedByUs,
         }
     }
 
     /// Waits until an IKE SA is closed, and returns its ID.
-    fn end() -> (Watcher, oneshot::Receiver<SaId>) {
-        Watcher::new(|sa, event| matches!(event, Event::IkeClosed { .. }).then_some(sa))
+    fn end() -> (OutcomeWatcher, oneshot::Receiver<SaId>) {
+        OutcomeWatcher::new(|sa, event| matches!(event, IkeEvent::IkeClosed { .. }).then_some(sa))
     }
 
     #[test]
     fn an_outcome_is_known_as_soon_as_it_happens_also_of_the_next_ike_sa() {
         let (watchers, (watcher, mut outcome)) = (Watchers::default(), end());
         assert!(watchers.watch(OLD, watcher));
-        watchers.tell(OLD, &Event::IkeRekeyed { by: NEW });
-        watchers.tell(OLD, &closed());
+        watchers.notify(OLD, &IkeEvent::IkeRekeyed { by: NEW });
+        watchers.notify(OLD, &closed());
         assert!(outcome.try_recv().is_err(), "it waits for the new one");
         // Any number of events may come first.
         for _ in 0..100_000 {
-            watchers.tell(NEW, &Event::Displaced);
+            watchers.notify(NEW, &IkeEvent::Displaced);
         }
-        watchers.tell(NEW, &closed());
+        watchers.notify(NEW, &closed());
         assert_eq!(outcome.try_recv(), Ok(NEW));
         assert!(watchers.lock().is_empty());
     }

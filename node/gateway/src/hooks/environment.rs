@@ -2,7 +2,7 @@
 //! and some of our own.
 
 use crate::events::reason_name;
-use evergate_ike::record::{Child, CloseReason, Established, Record};
+use evergate_ike::record::{ChildRecord, CloseReason, Established, Record};
 use evergate_model::{Mode, selector::TrafficSelector};
 use std::net::{IpAddr, SocketAddr};
 
@@ -21,7 +21,7 @@ pub(super) enum Verb {
 
 /// One side of the protected traffic.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct Client {
+struct HookClient {
     first: IpAddr,
     net: String,
     protocol: u8,
@@ -30,14 +30,14 @@ struct Client {
 
 /// A pair of local and remote selectors.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Ends {
-    mine: Client,
-    peer: Client,
+pub(super) struct HookSelectors {
+    mine: HookClient,
+    peer: HookClient,
 }
 
 /// Properties shared by all selector pairs of a Child SA.
 #[derive(Clone, Debug)]
-pub(super) struct Facts {
+pub(super) struct HookContext {
     pub(super) connection: String,
     pub(super) child: String,
     /// Our SPI and the peer's.
@@ -56,11 +56,11 @@ pub(super) struct Facts {
     encapsulated: bool,
 }
 
-impl Ends {
+impl HookSelectors {
     pub(super) fn new(mine: &TrafficSelector, peer: &TrafficSelector) -> Self {
         Self {
-            mine: Client::new(mine),
-            peer: Client::new(peer),
+            mine: HookClient::new(mine),
+            peer: HookClient::new(peer),
         }
     }
 
@@ -69,7 +69,7 @@ impl Ends {
     }
 }
 
-impl Client {
+impl HookClient {
     /// Widens the selector to the smallest enclosing network, which a script can use in a route or
     /// rule.
     fn new(ts: &TrafficSelector) -> Self {
@@ -99,7 +99,7 @@ fn around(start: IpAddr, end: IpAddr) -> String {
 
 impl Verb {
     /// Returns `PLUTO_VERB`, including the suffix for the type of the local side.
-    fn name(self, ends: &Ends, local: IpAddr) -> String {
+    fn name(self, ends: &HookSelectors, local: IpAddr) -> String {
         let what = match self {
             Self::Up => "up",
             Self::Down(_) => "down",
@@ -113,13 +113,13 @@ impl Verb {
     }
 }
 
-impl Facts {
+impl HookContext {
     /// Collects the properties of a Child SA that this member serves in an epoch.
     pub(super) fn new(
         (member, epoch): (&str, u32),
         record: &Record,
         ike: &Established,
-        child: &Child,
+        child: &ChildRecord,
     ) -> Self {
         let path = record.children_path();
         Self {
@@ -142,7 +142,7 @@ impl Facts {
     }
 
     /// All variables. Values may have been chosen by the peer (`PLUTO_PEER_ID` most of all).
-    pub(super) fn environment(&self, verb: Verb, ends: &Ends) -> Vec<(String, String)> {
+    pub(super) fn environment(&self, verb: Verb, ends: &HookSelectors) -> Vec<(String, String)> {
         let mut all: Vec<(String, String)> = Vec::new();
         let mut set = |name: &str, value: String| all.push((name.to_owned(), value));
         set("PLUTO_VERSION", "1.1".into());
@@ -212,8 +212,8 @@ mod tests {
         }
     }
 
-    fn facts() -> Facts {
-        Facts {
+    fn facts() -> HookContext {
+        HookContext {
             connection: "office".into(),
             child: "net".into(),
             spis: (1, 2),
@@ -250,7 +250,7 @@ mod tests {
 
     #[test]
     fn scripts_for_others_find_their_names() {
-        let ends = Ends::new(&ts("10.1.0.0", "10.1.255.255"), &ts("10.9.0.1", "10.9.0.1"));
+        let ends = HookSelectors::new(&ts("10.1.0.0", "10.1.255.255"), &ts("10.9.0.1", "10.9.0.1"));
         let all = facts().environment(Verb::Up, &ends);
         for (name, expected) in [
             ("PLUTO_VERB", "up-client"),
@@ -276,9 +276,11 @@ mod tests {
 
     #[test]
     fn verbs_say_what_happened_to_what() {
-        let host = Ends::new(&ts("192.0.2.1", "192.0.2.1"), &ts("10.9.0.1", "10.9.0.1"));
-        let v6 = Ends::new(&ts("fd01::", "fd01::ff"), &ts("fd02::1", "fd02::1"));
-        let verb = |verb: Verb, ends: &Ends| value(&facts().environment(verb, ends), "PLUTO_VERB");
+        let host = HookSelectors::new(&ts("192.0.2.1", "192.0.2.1"), &ts("10.9.0.1", "10.9.0.1"));
+        let v6 = HookSelectors::new(&ts("fd01::", "fd01::ff"), &ts("fd02::1", "fd02::1"));
+        let verb = |verb: Verb, ends: &HookSelectors| {
+            value(&facts().environment(verb, ends), "PLUTO_VERB")
+        };
         assert_eq!(verb(Verb::Takeover, &host).unwrap(), "takeover-host");
         assert_eq!(verb(Verb::Release, &v6).unwrap(), "release-client-v6");
         let down = Verb::Down(Some(CloseReason::PeerSilent));

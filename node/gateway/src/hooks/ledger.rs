@@ -2,13 +2,13 @@
 //! were missed.
 
 use super::{
-    environment::{Ends, Facts, Verb},
+    environment::{HookContext, HookSelectors, Verb},
     runner::Job,
 };
-use crate::events::{Event, SaEvent};
+use crate::events::{GatewayEvent, SaEvent};
 use evergate_ike::{
-    config::Policy,
-    record::{Child, CloseReason, Fate, Phase, Record},
+    policy::Policy,
+    record::{ChildRecord, ChildState, CloseReason, Phase, Record},
     sa,
 };
 use evergate_model::GatewayId;
@@ -28,45 +28,45 @@ pub(super) struct Ledger {
     /// The gateways that this process serves, with their epochs.
     served: BTreeMap<GatewayId, u32>,
     /// Child SAs that have a program, by their inbound SPIs.
-    up: HashMap<u32, Up>,
+    up: HashMap<u32, ReportedChild>,
     /// Number of Child SAs that look identical to a hook. There are two during reauthentication.
-    same: HashMap<Traffic, usize>,
+    same: HashMap<HookKey, usize>,
 }
 
 /// The identity of a Child SA as a hook sees it.
 #[derive(Clone, PartialEq, Eq, Hash)]
-struct Traffic {
+struct HookKey {
     connection: String,
     child: String,
     peer: String,
-    pairs: Vec<Ends>,
+    pairs: Vec<HookSelectors>,
 }
 
 /// A Child SA that is up.
-struct Up {
+struct ReportedChild {
     gateway: GatewayId,
     program: String,
-    facts: Facts,
-    traffic: Traffic,
+    context: HookContext,
+    traffic: HookKey,
 }
 
-impl Up {
+impl ReportedChild {
     /// Returns the hook jobs that report an event.
     fn jobs(&self, verb: Verb) -> impl Iterator<Item = Job> {
         self.traffic.pairs.iter().map(move |ends| Job {
             program: self.program.clone(),
             // Keep a child's events in order, even across IKE SAs.
-            subject: format!("{}/{}", self.facts.connection, self.facts.child),
-            environment: self.facts.environment(verb, ends),
+            subject: format!("{}/{}", self.context.connection, self.context.child),
+            environment: self.context.environment(verb, ends),
         })
     }
 }
 
 /// Returns the Child SAs of an IKE SA that have not been replaced.
-fn current(record: &Record) -> impl Iterator<Item = &Child> {
+fn current(record: &Record) -> impl Iterator<Item = &ChildRecord> {
     let all = record.children();
     let is_replaced = |spi| all.iter().any(|c| c.replaces == Some(spi));
-    let stays = move |c: &&Child| c.fate != Fate::Replaced && !is_replaced(c.spi_in);
+    let stays = move |c: &&ChildRecord| c.state != ChildState::Replaced && !is_replaced(c.spi_in);
     all.iter().filter(stays)
 }
 
@@ -82,10 +82,10 @@ impl Ledger {
     }
 
     /// Returns the jobs to run for an event. `policy` names the programs.
-    pub(super) fn hear(&mut self, event: &Event, policy: &Policy) -> Vec<Job> {
+    pub(super) fn on_event(&mut self, event: &GatewayEvent, policy: &Policy) -> Vec<Job> {
         let mut jobs = Vec::new();
         match event {
-            Event::Served {
+            GatewayEvent::Served {
                 gateway,
                 epoch,
                 sas,
@@ -94,17 +94,17 @@ impl Ledger {
                 if self.served.get(gateway).is_none_or(|known| known < epoch) {
                     self.served.insert(*gateway, *epoch);
                     for record in sas {
-                        self.come_all(record, *epoch, Verb::Takeover, policy, &mut jobs);
+                        self.add_all(record, *epoch, Verb::Takeover, policy, &mut jobs);
                     }
                 }
             }
-            Event::Released { gateway, epoch } => {
+            GatewayEvent::Released { gateway, epoch } => {
                 if self.served.get(gateway) == Some(epoch) {
                     self.served.remove(gateway);
-                    self.go(|up| up.gateway == *gateway, Verb::Release, &mut jobs);
+                    self.remove_where(|up| up.gateway == *gateway, Verb::Release, &mut jobs);
                 }
             }
-            Event::Sa(event) => {
+            GatewayEvent::Sa(event) => {
                 // Workers of a lost gateway may still have published events.
                 if self.served.get(&event.record.gateway) == Some(&event.epoch) {
                     self.of_sa(event, policy, &mut jobs);
@@ -123,8 +123,8 @@ impl Ledger {
         policy: &Policy,
     ) -> Vec<Job> {
         let mut jobs = Vec::new();
-        let is_served = |up: &Up| served.contains_key(&up.gateway);
-        self.go(|up| !is_served(up), Verb::Release, &mut jobs);
+        let is_served = |up: &ReportedChild| served.contains_key(&up.gateway);
+        self.remove_where(|up| !is_served(up), Verb::Release, &mut jobs);
         // Handle additions first, so that a replacement runs no hook.
         let mut there = HashSet::new();
         for record in sas {
@@ -134,7 +134,7 @@ impl Ledger {
                     false => Verb::Takeover,
                 };
                 there.extend(record.children().iter().map(|c| c.spi_in));
-                self.come_all(record, *epoch, verb, policy, &mut jobs);
+                self.add_all(record, *epoch, verb, policy, &mut jobs);
             }
         }
         let known: HashSet<u32> = self.up.keys().copied().collect();
@@ -148,26 +148,26 @@ impl Ledger {
     fn of_sa(&mut self, event: &SaEvent, policy: &Policy, jobs: &mut Vec<Job>) {
         let record = &event.record;
         match &event.what {
-            sa::Event::ChildEstablished {
+            sa::IkeEvent::ChildEstablished {
                 spi_in, replaces, ..
             } => {
                 let child = record.children().iter().find(|c| c.spi_in == *spi_in);
                 match (child, replaces) {
                     (Some(child), Some(old)) => jobs.extend(self.replace(*old, child)),
                     (Some(child), None) => {
-                        jobs.extend(self.come(record, child, event.epoch, Verb::Up, policy));
+                        jobs.extend(self.add(record, child, event.epoch, Verb::Up, policy));
                     }
                     (None, _) => {}
                 }
             }
-            sa::Event::ChildClosed { spi_in, reason, .. } => {
+            sa::IkeEvent::ChildClosed { spi_in, reason, .. } => {
                 let Some(up) = self.up.get(spi_in) else {
                     return;
                 };
                 // If two SAs were created to replace one, the other is not tracked yet.
-                let takes_over = |c: &&Child| {
+                let takes_over = |c: &&ChildRecord| {
                     let is_known = self.up.contains_key(&c.spi_in);
-                    *reason == CloseReason::Rekeyed && c.name == up.facts.child && !is_known
+                    *reason == CloseReason::Rekeyed && c.name == up.context.child && !is_known
                 };
                 jobs.extend(match record.children().iter().find(takes_over) {
                     Some(other) => self.replace(*spi_in, other),
@@ -178,7 +178,7 @@ impl Ledger {
         }
     }
 
-    fn come_all(
+    fn add_all(
         &mut self,
         record: &Record,
         epoch: u32,
@@ -187,15 +187,15 @@ impl Ledger {
         jobs: &mut Vec<Job>,
     ) {
         for child in current(record) {
-            jobs.extend(self.come(record, child, epoch, verb, policy));
+            jobs.extend(self.add(record, child, epoch, verb, policy));
         }
     }
 
     /// Adds a Child SA. The hook runs unless an identical one is already up.
-    fn come(
+    fn add(
         &mut self,
         record: &Record,
-        child: &Child,
+        child: &ChildRecord,
         epoch: u32,
         verb: Verb,
         policy: &Policy,
@@ -212,14 +212,19 @@ impl Ledger {
         let pairs = child
             .local_ts
             .iter()
-            .flat_map(|mine| child.remote_ts.iter().map(|peer| Ends::new(mine, peer)))
-            .filter(Ends::of_one_family)
+            .flat_map(|mine| {
+                child
+                    .remote_ts
+                    .iter()
+                    .map(|peer| HookSelectors::new(mine, peer))
+            })
+            .filter(HookSelectors::of_one_family)
             .take(MAX_PAIRS);
-        let up = Up {
+        let up = ReportedChild {
             gateway: record.gateway,
             program,
-            facts: Facts::new((&self.member, epoch), record, ike, child),
-            traffic: Traffic {
+            context: HookContext::new((&self.member, epoch), record, ike, child),
+            traffic: HookKey {
                 connection: record.connection.clone(),
                 child: child.name.clone(),
                 peer: ike.remote_id.to_string(),
@@ -237,13 +242,13 @@ impl Ledger {
     }
 
     /// Replaces a rekeyed Child SA. Only its SPIs change.
-    fn replace(&mut self, old: u32, child: &Child) -> Vec<Job> {
+    fn replace(&mut self, old: u32, child: &ChildRecord) -> Vec<Job> {
         if self.up.contains_key(&child.spi_in) {
             // Already added from the state, after missed events.
             return self.remove(old, Verb::Down(Some(CloseReason::Rekeyed)));
         }
         if let Some(mut up) = self.up.remove(&old) {
-            up.facts.spis = (child.spi_in, child.spi_out);
+            up.context.spis = (child.spi_in, child.spi_out);
             self.up.insert(child.spi_in, up);
         }
         Vec::new()
@@ -265,7 +270,12 @@ impl Ledger {
     }
 
     /// Removes all Child SAs that match a predicate.
-    fn go(&mut self, which: impl Fn(&Up) -> bool, verb: Verb, jobs: &mut Vec<Job>) {
+    fn remove_where(
+        &mut self,
+        which: impl Fn(&ReportedChild) -> bool,
+        verb: Verb,
+        jobs: &mut Vec<Job>,
+    ) {
         let gone = self.up.iter().filter(|(_, up)| which(up));
         let gone: Vec<u32> = gone.map(|(spi_in, _)| *spi_in).collect();
         for spi_in in gone {

@@ -1,7 +1,7 @@
 //! Operator-configured programs that run when Child SAs go up or down (`updown`).
 //!
 //! Hooks are an ordinary subscriber of [`events`](crate::events), and nothing waits for them: a
-//! [`Runner`] runs a few at a time in the background. A [`Ledger`] tracks what was reported, so
+//! [`HookRunner`] runs a few at a time in the background. A [`Ledger`] tracks what was reported, so
 //! that the end of each reported Child SA is reported too. A standby runs nothing; a successor
 //! reports the takeover.
 
@@ -10,12 +10,12 @@ mod ledger;
 mod runner;
 
 use crate::{
-    events::{self, Heard, Subscription},
-    service::Parts,
+    events::{self, StreamItem, Subscription},
+    service::ServiceParts,
 };
 use evergate_ike::record::Record;
 use ledger::Ledger;
-use runner::Runner;
+use runner::HookRunner;
 use std::sync::Arc;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
@@ -27,7 +27,7 @@ pub struct Hooks {
 
 impl Hooks {
     /// Starts running hooks for these events, passing them the member's name.
-    pub fn start(parts: &Parts, member: &str, events: Subscription) -> Self {
+    pub fn start(parts: &ServiceParts, member: &str, events: Subscription) -> Self {
         let hooks = Self {
             over: CancellationToken::new(),
             task: TaskTracker::new(),
@@ -51,8 +51,13 @@ impl Hooks {
 }
 
 /// Processes events until `over` is cancelled and none are left.
-async fn hear(parts: Parts, mut ledger: Ledger, mut stream: Subscription, over: CancellationToken) {
-    let runner = Runner::default();
+async fn hear(
+    parts: ServiceParts,
+    mut ledger: Ledger,
+    mut stream: Subscription,
+    over: CancellationToken,
+) {
+    let runner = HookRunner::default();
     loop {
         let heard = tokio::select! {
             biased;
@@ -61,8 +66,8 @@ async fn hear(parts: Parts, mut ledger: Ledger, mut stream: Subscription, over: 
         };
         let policy = parts.policy.load_full();
         let jobs = match heard {
-            Some(Heard::Event(event)) => ledger.hear(&event, &policy),
-            Some(Heard::Missed(missed)) => {
+            Some(StreamItem::Event(event)) => ledger.on_event(&event, &policy),
+            Some(StreamItem::Missed(missed)) => {
                 events::missed("updown", missed);
                 let served = parts.events.served();
                 let sas: Vec<Arc<Record>> = parts.log.read(|state| {

@@ -1,7 +1,7 @@
 //! Runs hook programs with bounded concurrency and a timeout. Jobs with the same subject run in
 //! sequence.
 
-use crate::rate::RateLimit;
+use crate::rate::PerSecondLimit;
 use nix::{
     sys::signal::{Signal, killpg},
     unistd::Pid,
@@ -25,15 +25,15 @@ const LANES: usize = 4;
 /// Maximum number of queued jobs per lane.
 const QUEUE: usize = 4096;
 /// Timeout after which a program and its process group are killed.
-const LONGEST: Duration = Duration::from_secs(30);
+const RUN_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum bytes logged from each of a program's stdout and stderr.
 const MAX_OUTPUT: usize = 4096;
 /// Time to keep reading output after a program exits, since its children may hold the pipes open.
-const AFTERWARDS: Duration = Duration::from_millis(200);
+const OUTPUT_GRACE: Duration = Duration::from_millis(200);
 /// Maximum log lines per second about dropped jobs.
 const LINES: u32 = 20;
 /// Time that shutdown waits for pending jobs.
-const FAREWELL: Duration = Duration::from_secs(5);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Search path passed to the programs.
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
@@ -46,37 +46,37 @@ pub(super) struct Job {
     pub(super) environment: Vec<(String, String)>,
 }
 
-enum Order {
+enum LaneMessage {
     Run(Job),
     /// Signals that all earlier jobs have finished.
-    Tell(oneshot::Sender<()>),
+    Flush(oneshot::Sender<()>),
 }
 
 /// Runs programs. Its tasks start with the first job.
-pub(super) struct Runner {
-    lanes: OnceLock<Vec<mpsc::Sender<Order>>>,
+pub(super) struct HookRunner {
+    lanes: OnceLock<Vec<mpsc::Sender<LaneMessage>>>,
     hasher: RandomState,
-    lines: RateLimit,
+    lines: PerSecondLimit,
 }
 
-impl Default for Runner {
+impl Default for HookRunner {
     fn default() -> Self {
         Self {
             lanes: OnceLock::new(),
             hasher: RandomState::new(),
-            lines: RateLimit::new(LINES),
+            lines: PerSecondLimit::new(LINES),
         }
     }
 }
 
-impl Runner {
+impl HookRunner {
     /// Queues a job without blocking. If the queue is full, the job is dropped and logged.
     pub(super) fn run(&self, job: Job) {
         let lanes = self.lanes.get_or_init(begin);
         let hash = self.hasher.hash_one(&job.subject).to_le_bytes()[0];
         let lane = &lanes[usize::from(hash) % lanes.len()];
-        if let Err(refused) = lane.try_send(Order::Run(job))
-            && let Order::Run(job) = refused.into_inner()
+        if let Err(refused) = lane.try_send(LaneMessage::Run(job))
+            && let LaneMessage::Run(job) = refused.into_inner()
             && let Some(suppressed) = self.lines.pass(Instant::now())
         {
             warn!(
@@ -97,12 +97,12 @@ impl Runner {
         let all = async {
             for lane in self.lanes.get().into_iter().flatten() {
                 let (tell, told) = oneshot::channel();
-                if lane.send(Order::Tell(tell)).await.is_ok() {
+                if lane.send(LaneMessage::Flush(tell)).await.is_ok() {
                     let _ = told.await;
                 }
             }
         };
-        if timeout(FAREWELL, all).await.is_err() {
+        if timeout(SHUTDOWN_TIMEOUT, all).await.is_err() {
             warn!(
                 event = "stop-incomplete",
                 "updown programs did not finish in time"
@@ -111,14 +111,14 @@ impl Runner {
     }
 }
 
-fn begin() -> Vec<mpsc::Sender<Order>> {
+fn begin() -> Vec<mpsc::Sender<LaneMessage>> {
     let lane = |_| {
         let (sender, mut orders) = mpsc::channel(QUEUE);
         tokio::spawn(async move {
             while let Some(order) = orders.recv().await {
                 match order {
-                    Order::Run(job) => run(job, LONGEST).await,
-                    Order::Tell(tell) => drop(tell.send(())),
+                    LaneMessage::Run(job) => run(job, RUN_TIMEOUT).await,
+                    LaneMessage::Flush(tell) => drop(tell.send(())),
                 }
             }
         });
@@ -163,7 +163,7 @@ async fn run(job: Job, longest: Duration) {
     let ended = wait(&mut child, longest).await;
     for output in outputs.into_iter().flatten() {
         let abort = output.abort_handle();
-        let Ok(Ok(text)) = timeout(AFTERWARDS, output).await else {
+        let Ok(Ok(text)) = timeout(OUTPUT_GRACE, output).await else {
             abort.abort();
             continue;
         };
@@ -243,7 +243,7 @@ mod tests {
             directory.path(),
             &format!("[ -z \"$HOME\" ] && echo \"$VALUE\" >> {}", file.display()),
         );
-        let runner = Runner::default();
+        let runner = HookRunner::default();
         for value in ["a", "b", "c; exit", "$(d)"] {
             runner.run(job(&program, "net", value));
         }
@@ -289,7 +289,7 @@ mod tests {
 
     #[tokio::test]
     async fn so_many_wait_and_no_more() {
-        let runner = Runner::default();
+        let runner = HookRunner::default();
         // No job runs, because this test never awaits.
         for _ in 0..QUEUE + 100 {
             runner.run(job("/nonexistent", "net", ""));

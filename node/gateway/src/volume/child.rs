@@ -1,15 +1,15 @@
 //! Volume limits of a Child SA, counted in its busier direction. On reaching them it is rekeyed or
 //! deleted.
 
-use super::{AT_ONCE, Asked, Due, REPORTS, ask, margin, moving, report};
-use crate::service::Service;
+use super::{AT_ONCE, REPORTS, RequestedActions, VolumeAction, active_stats, ask, margin, report};
+use crate::service::GatewayService;
 use evergate_ike::{
-    config::{ChildConfig, Policy, Volume},
-    record::{Fate, Phase},
-    sa::Command,
+    policy::{ChildConfig, Policy, Volume},
+    record::{ChildState, Phase},
+    sa::SaCommand,
 };
 use evergate_model::SaId;
-use evergate_state::{Carried, Command as Replicated};
+use evergate_state::{Command, Usage};
 use std::{
     collections::{HashMap, HashSet},
     time::Instant,
@@ -17,16 +17,16 @@ use std::{
 
 /// Tracks the usage of all Child SAs of a gateway and enforces their limits.
 #[derive(Default)]
-pub(super) struct Each {
-    asked: Asked<u32>,
-    counts: Counts,
+pub(super) struct ChildLimiter {
+    requested: RequestedActions<u32>,
+    counts: ChildUsageMap,
 }
 
 /// Usage per Child SA: before this epoch, and as last reported.
-type Counts = HashMap<u32, (Carried, Carried)>;
+type ChildUsageMap = HashMap<u32, (Usage, Usage)>;
 
-impl Each {
-    pub(super) async fn look(&mut self, service: &Service, policy: &Policy) {
+impl ChildLimiter {
+    pub(super) async fn enforce(&mut self, service: &GatewayService, policy: &Policy) {
         if !is_limited(policy) {
             self.counts.clear();
             return;
@@ -36,27 +36,27 @@ impl Each {
         limited.retain_mut(|child| child.count(service));
         self.counts.retain(|spi, _| there.contains(spi));
         for some in reports(&mut limited, &mut self.counts).chunks(AT_ONCE) {
-            let command = Replicated::ReportCarried {
+            let command = Command::ReportUsage {
                 gateway: service.gateway,
                 epoch: service.epoch,
-                carried: some.to_vec(),
+                usage: some.to_vec(),
             };
             if !report(service, command).await {
                 return;
             }
         }
-        self.asked.retain(|spi| there.contains(spi));
+        self.requested.retain(|spi| there.contains(spi));
         let now = Instant::now();
         for child in limited {
             let spi_in = child.spi_in;
-            let Some(due) = child.due(self.asked.is_late(&spi_in, now)) else {
+            let Some(due) = child.due(self.requested.is_late(&spi_in, now)) else {
                 continue;
             };
             let command = match due {
-                Due::Delete => Command::DeleteChild(spi_in),
-                _ => Command::Spent(Some(spi_in)),
+                VolumeAction::Delete => SaCommand::DeleteChild(spi_in),
+                _ => SaCommand::VolumeLimit(Some(spi_in)),
             };
-            if self.asked.is_new(spi_in, due, now) {
+            if self.requested.is_new(spi_in, due, now) {
                 ask(service, child.sa, command).await;
             }
         }
@@ -74,7 +74,7 @@ fn is_limited(policy: &Policy) -> bool {
 
 /// A Child SA with its volume limits.
 #[derive(Clone, Copy, Debug)]
-struct Limited {
+struct LimitedChild {
     sa: SaId,
     /// Whether we initiated the IKE SA.
     initiated: bool,
@@ -82,17 +82,17 @@ struct Limited {
     bytes: Volume,
     packets: Volume,
     /// Reported usage before this epoch, and the total including this process.
-    before: Carried,
-    carried: Carried,
+    before: Usage,
+    carried: Usage,
 }
 
-impl Limited {
+impl LimitedChild {
     /// Reads the local usage. Returns `false` if the SA is not in the data plane or is idle.
-    fn count(&mut self, service: &Service) -> bool {
-        let Some(stats) = moving(service, self.spi_in) else {
+    fn count(&mut self, service: &GatewayService) -> bool {
+        let Some(stats) = active_stats(service, self.spi_in) else {
             return false;
         };
-        self.carried = Carried {
+        self.carried = Usage {
             bytes: stats.bytes_in.max(stats.bytes_out),
             packets: stats.packets_in.max(stats.packets_out),
         };
@@ -100,7 +100,7 @@ impl Limited {
     }
 
     /// Returns the action that is due. `late` means it has been due for a while.
-    fn due(&self, late: bool) -> Option<Due> {
+    fn due(&self, late: bool) -> Option<VolumeAction> {
         let by_bytes = of_volume(self.bytes, self.spi_in, self.carried.bytes);
         let by_packets = of_volume(self.packets, self.spi_in, self.carried.packets);
         // An SA due for rekeying gets time for it, whatever its rate. Only the IKE SA's initiator
@@ -108,14 +108,14 @@ impl Limited {
         let is_replaced = self.bytes.rekey.max(self.packets.rekey) != 0;
         let stays = is_replaced && !(late && self.initiated);
         match by_bytes.max(by_packets)? {
-            Due::Delete if stays => Some(Due::Rekey),
+            VolumeAction::Delete if stays => Some(VolumeAction::Rekey),
             due => Some(due),
         }
     }
 }
 
 /// Returns the gateway's Child SAs with their volume limits.
-fn all_limited(service: &Service, policy: &Policy) -> Vec<Limited> {
+fn all_limited(service: &GatewayService, policy: &Policy) -> Vec<LimitedChild> {
     let mut found = Vec::new();
     service.log.read(|state| {
         for record in state.sas_of(service.gateway) {
@@ -123,17 +123,20 @@ fn all_limited(service: &Service, policy: &Policy) -> Vec<Limited> {
                 continue;
             };
             let initiated = matches!(&record.phase, Phase::Established(e) if e.initiated);
-            let live = record.children().iter().filter(|c| c.fate == Fate::Live);
+            let live = record
+                .children()
+                .iter()
+                .filter(|c| c.state == ChildState::Live);
             found.extend(live.filter_map(|c| {
                 let config = connection.child(&c.name)?;
-                Some(Limited {
+                Some(LimitedChild {
                     sa: record.id,
                     initiated,
                     spi_in: c.spi_in,
                     bytes: config.bytes,
                     packets: config.packets,
-                    before: state.carried(c.spi_in),
-                    carried: Carried::default(),
+                    before: state.usage(c.spi_in),
+                    carried: Usage::default(),
                 })
             }));
         }
@@ -143,7 +146,7 @@ fn all_limited(service: &Service, policy: &Policy) -> Vec<Limited> {
 
 /// Adds the usage from earlier epochs, and returns the Child SAs whose usage has grown enough to
 /// report.
-fn reports(limited: &mut [Limited], counts: &mut Counts) -> Vec<(u32, Carried)> {
+fn reports(limited: &mut [LimitedChild], counts: &mut ChildUsageMap) -> Vec<(u32, Usage)> {
     let mut due = Vec::new();
     for child in limited {
         // The first value seen is from earlier epochs, as this one has not reported yet.
@@ -167,13 +170,13 @@ fn reports(limited: &mut [Limited], counts: &mut Counts) -> Vec<(u32, Carried)> 
 
 /// Returns the action due for a Child SA with usage `carried`. The random margin is derived from
 /// the SPI, so it is stable.
-fn of_volume(volume: Volume, spi_in: u32, carried: u64) -> Option<Due> {
+fn of_volume(volume: Volume, spi_in: u32, carried: u64) -> Option<VolumeAction> {
     let margin = margin(volume.rand, spi_in);
     if volume.life != 0 && carried >= volume.life {
-        return Some(Due::Delete);
+        return Some(VolumeAction::Delete);
     }
     let reached = volume.rekey != 0 && carried >= volume.rekey.saturating_sub(margin);
-    reached.then_some(Due::Rekey)
+    reached.then_some(VolumeAction::Rekey)
 }
 
 #[cfg(test)]
@@ -189,17 +192,17 @@ mod tests {
         };
         let at = |spi, carried| of_volume(volume, spi, carried);
         assert_eq!(at(0, 999), None);
-        assert_eq!(at(0, 1000), Some(Due::Rekey));
+        assert_eq!(at(0, 1000), Some(VolumeAction::Rekey));
         assert_eq!(at(u32::MAX, 899), None);
-        assert_eq!(at(u32::MAX, 900), Some(Due::Rekey));
-        assert_eq!(at(1 << 31, 951), Some(Due::Rekey));
-        assert_eq!(at(0, 1100), Some(Due::Delete));
-        assert!(Due::Delete > Due::Rekey);
+        assert_eq!(at(u32::MAX, 900), Some(VolumeAction::Rekey));
+        assert_eq!(at(1 << 31, 951), Some(VolumeAction::Rekey));
+        assert_eq!(at(0, 1100), Some(VolumeAction::Delete));
+        assert!(VolumeAction::Delete > VolumeAction::Rekey);
     }
 
     #[test]
     fn what_can_be_replaced_has_time_for_it() {
-        let child = |initiated, rekey| Limited {
+        let child = |initiated, rekey| LimitedChild {
             sa: SaId(1),
             initiated,
             spi_in: 0,
@@ -209,16 +212,16 @@ mod tests {
                 rand: 0,
             },
             packets: Volume::default(),
-            before: Carried::default(),
-            carried: Carried {
+            before: Usage::default(),
+            carried: Usage {
                 bytes: 5000,
                 packets: 0,
             },
         };
-        assert_eq!(child(true, 1000).due(false), Some(Due::Rekey));
-        assert_eq!(child(true, 1000).due(true), Some(Due::Delete));
-        assert_eq!(child(false, 1000).due(true), Some(Due::Rekey));
-        assert_eq!(child(false, 0).due(false), Some(Due::Delete));
+        assert_eq!(child(true, 1000).due(false), Some(VolumeAction::Rekey));
+        assert_eq!(child(true, 1000).due(true), Some(VolumeAction::Delete));
+        assert_eq!(child(false, 1000).due(true), Some(VolumeAction::Rekey));
+        assert_eq!(child(false, 0).due(false), Some(VolumeAction::Delete));
     }
 
     #[test]
@@ -228,22 +231,22 @@ mod tests {
             life: 0,
             rand: 0,
         };
-        let child = |before: u64, here: u64| Limited {
+        let child = |before: u64, here: u64| LimitedChild {
             sa: SaId(1),
             initiated: true,
             spi_in: 7,
             bytes: volume,
             packets: Volume::default(),
-            before: Carried {
+            before: Usage {
                 bytes: before,
                 packets: 0,
             },
-            carried: Carried {
+            carried: Usage {
                 bytes: here,
                 packets: 0,
             },
         };
-        let mut counts = Counts::new();
+        let mut counts = ChildUsageMap::new();
         let mut look = |before, here| {
             let mut all = [child(before, here)];
             let said = reports(&mut all, &mut counts);
@@ -253,7 +256,7 @@ mod tests {
         assert_eq!(look(6000, 150), (Some(6150), None));
         // The state now includes the report, but the baseline is unchanged.
         assert_eq!(look(6150, 200), (None, None));
-        assert_eq!(look(6150, 400), (Some(6400), Some(Due::Rekey)));
+        assert_eq!(look(6150, 400), (Some(6400), Some(VolumeAction::Rekey)));
     }
 
     #[test]
@@ -264,6 +267,6 @@ mod tests {
             ..Volume::default()
         };
         assert_eq!(of_volume(only_life, 7, 9), None);
-        assert_eq!(of_volume(only_life, 7, 10), Some(Due::Delete));
+        assert_eq!(of_volume(only_life, 7, 10), Some(VolumeAction::Delete));
     }
 }

@@ -6,13 +6,13 @@
 //! last report. Reports are advisory, like those of replay edges.
 
 mod child;
-mod together;
+mod ike;
 
-use crate::{mailbox::Message, service::Service};
+use crate::{mailbox::WorkerMessage, service::GatewayService};
 use evergate_dataplane::ChildStats;
-use evergate_ike::sa::Command;
+use evergate_ike::sa::SaCommand;
 use evergate_model::SaId;
-use evergate_state::{Command as Replicated, Outcome};
+use evergate_state::{Command, Outcome};
 use std::{
     collections::HashMap,
     hash::Hash,
@@ -27,7 +27,7 @@ const PERIOD: Duration = Duration::from_secs(1);
 
 /// Retry interval for an action that has not taken effect. Also the time allowed for replacing an
 /// SA past its limit before it is deleted.
-const AGAIN: Duration = Duration::from_secs(10);
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Number of reports over an SA's lifetime: one whenever usage grows by that fraction of the limit.
 const REPORTS: u64 = 64;
@@ -37,26 +37,26 @@ const AT_ONCE: usize = 16_384;
 
 /// An action that is due for an SA.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Due {
+enum VolumeAction {
     Rekey,
     Reauthenticate,
     Delete,
 }
 
 /// Checks usage until the member stops.
-pub(crate) async fn run(service: Arc<Service>, stop: CancellationToken) {
+pub(crate) async fn run(service: Arc<GatewayService>, stop: CancellationToken) {
     let mut period = interval(PERIOD);
     period.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut each = child::Each::default();
-    let mut together = together::Together::default();
+    let mut child_limiter = child::ChildLimiter::default();
+    let mut ike_limiter = ike::IkeLimiter::default();
     loop {
         tokio::select! {
             () = stop.cancelled() => return,
             () = service.passive.cancelled() => return,
             _ = period.tick() => {
                 let policy = service.policy.load_full();
-                each.look(&service, &policy).await;
-                together.look(&service, &policy).await;
+                child_limiter.enforce(&service, &policy).await;
+                ike_limiter.enforce(&service, &policy).await;
             }
         }
     }
@@ -65,15 +65,15 @@ pub(crate) async fn run(service: Arc<Service>, stop: CancellationToken) {
 /// Requested actions by SA: the latest action, when it was requested, and the start of its grace
 /// period.
 #[derive(Debug)]
-struct Asked<Id>(HashMap<Id, (Due, Instant, Instant)>);
+struct RequestedActions<Id>(HashMap<Id, (VolumeAction, Instant, Instant)>);
 
-impl<Id> Default for Asked<Id> {
+impl<Id> Default for RequestedActions<Id> {
     fn default() -> Self {
         Self(HashMap::new())
     }
 }
 
-impl<Id: Eq + Hash> Asked<Id> {
+impl<Id: Eq + Hash> RequestedActions<Id> {
     /// Forgets all but these.
     fn retain(&mut self, is_there: impl Fn(&Id) -> bool) {
         self.0.retain(|id, _| is_there(id));
@@ -82,19 +82,20 @@ impl<Id: Eq + Hash> Asked<Id> {
     /// Whether a requested action is overdue.
     fn is_late(&self, id: &Id, now: Instant) -> bool {
         let first = self.0.get(id).map(|(.., first)| *first);
-        first.is_some_and(|first| now.saturating_duration_since(first) >= AGAIN)
+        first.is_some_and(|first| now.saturating_duration_since(first) >= RETRY_INTERVAL)
     }
 
     /// Records a request and returns true, unless the same or a stronger action was requested
     /// recently.
-    fn is_new(&mut self, id: Id, due: Due, now: Instant) -> bool {
+    fn is_new(&mut self, id: Id, due: VolumeAction, now: Instant) -> bool {
         let before = self.0.get(&id).copied();
-        let asked = |(before, at, _)| before >= due && now.saturating_duration_since(at) < AGAIN;
+        let asked =
+            |(before, at, _)| before >= due && now.saturating_duration_since(at) < RETRY_INTERVAL;
         if before.is_some_and(asked) {
             return false;
         }
         // Reauthentication gets its own grace period, however long ago a rekey was refused.
-        let goes_on = |before: Due| before == due || due != Due::Reauthenticate;
+        let goes_on = |before: VolumeAction| before == due || due != VolumeAction::Reauthenticate;
         let before = before.filter(|(before, ..)| goes_on(*before));
         let first = before.map_or(now, |(.., first)| first);
         self.0.insert(id, (due, now, first));
@@ -104,14 +105,14 @@ impl<Id: Eq + Hash> Asked<Id> {
 
 /// Returns a Child SA's counters unless it is idle. There may be a hundred thousand idle SAs, and
 /// with the kernel data plane each costs two queries.
-fn moving(service: &Service, spi_in: u32) -> Option<ChildStats> {
+fn active_stats(service: &GatewayService, spi_in: u32) -> Option<ChildStats> {
     let last = service.plane.last_packets(spi_in)?;
     let passes = !last.is_idle(SystemTime::now());
     passes.then(|| service.plane.stats(spi_in)).flatten()
 }
 
-async fn ask(service: &Service, sa: SaId, command: Command) {
-    let message = Message::Command {
+async fn ask(service: &GatewayService, sa: SaId, command: SaCommand) {
+    let message = WorkerMessage::Command {
         sa,
         command,
         watcher: None,
@@ -123,7 +124,7 @@ async fn ask(service: &Service, sa: SaId, command: Command) {
 }
 
 /// Reports usage. Returns false if the log failed and the member is now passive.
-async fn report(service: &Service, command: Replicated) -> bool {
+async fn report(service: &GatewayService, command: Command) -> bool {
     match service.log.propose(command).await {
         Ok(Outcome::Refused(refusal)) => {
             tracing::debug!(event = "refused", "a report was refused: {refusal}");
@@ -149,20 +150,20 @@ mod tests {
 
     #[test]
     fn what_matters_more_is_asked_for_at_once() {
-        let mut asked = Asked::default();
+        let mut asked = RequestedActions::default();
         let start = Instant::now();
-        assert!(asked.is_new(1, Due::Rekey, start));
-        assert!(!asked.is_new(1, Due::Rekey, start));
-        assert!(asked.is_new(1, Due::Delete, start));
-        assert!(!asked.is_new(1, Due::Reauthenticate, start));
-        assert!(asked.is_new(2, Due::Rekey, start));
+        assert!(asked.is_new(1, VolumeAction::Rekey, start));
+        assert!(!asked.is_new(1, VolumeAction::Rekey, start));
+        assert!(asked.is_new(1, VolumeAction::Delete, start));
+        assert!(!asked.is_new(1, VolumeAction::Reauthenticate, start));
+        assert!(asked.is_new(2, VolumeAction::Rekey, start));
         assert!(!asked.is_late(&2, start));
-        let later = start + AGAIN;
-        assert!(asked.is_late(&2, later) && asked.is_new(2, Due::Rekey, later));
-        assert!(!asked.is_new(2, Due::Rekey, later) && asked.is_late(&2, later));
-        assert!(asked.is_new(2, Due::Reauthenticate, later) && !asked.is_late(&2, later));
+        let later = start + RETRY_INTERVAL;
+        assert!(asked.is_late(&2, later) && asked.is_new(2, VolumeAction::Rekey, later));
+        assert!(!asked.is_new(2, VolumeAction::Rekey, later) && asked.is_late(&2, later));
+        assert!(asked.is_new(2, VolumeAction::Reauthenticate, later) && !asked.is_late(&2, later));
         asked.retain(|id| *id == 1);
-        assert!(asked.is_new(2, Due::Rekey, later) && !asked.is_late(&2, later));
+        assert!(asked.is_new(2, VolumeAction::Rekey, later) && !asked.is_late(&2, later));
     }
 
     #[test]

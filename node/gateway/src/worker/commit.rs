@@ -2,9 +2,9 @@
 
 use super::{
     Worker,
-    slot::{Committing, Queued},
+    slot::{Committing, QueuedInput},
 };
-use crate::{counters::IkeDrop, log::LogFailed, mailbox::Message, transport};
+use crate::{counters::IkeDrop, log::LogFailed, mailbox::WorkerMessage, transport};
 use evergate_ike::{
     record::{Phase, Record},
     sa::{Effect, NoAddress, Question},
@@ -26,7 +26,7 @@ const REST: Duration = Duration::from_secs(1);
 const COUNTERS_AT_ONCE: usize = 4096;
 
 /// A completed proposal or query.
-pub(super) enum Done {
+pub(super) enum WorkerCompletion {
     /// New records of an SA.
     Put {
         sa: SaId,
@@ -45,7 +45,7 @@ pub(super) enum Done {
         outcome: Result<Outcome, LogFailed>,
     },
     /// An SA's query was answered without the log.
-    Answered { sa: SaId, answer: Queued },
+    Answered { sa: SaId, answer: QueuedInput },
 }
 
 /// Returns the unspecified address of the same family.
@@ -79,7 +79,7 @@ impl Worker {
         let proposal = self.service.log.propose(command);
         self.pending.push(
             proposal
-                .map(move |outcome| Done::Put { sa: id, outcome })
+                .map(move |outcome| WorkerCompletion::Put { sa: id, outcome })
                 .boxed(),
         );
     }
@@ -99,7 +99,7 @@ impl Worker {
         let Phase::Closed(closed) = &mut record.phase else {
             return false;
         };
-        let until = self.service.local.clock.now() + self.service.admission.half_open.patience();
+        let until = self.service.local.clock.now() + self.service.admission.half_open.timeout();
         closed.expires_at = closed.expires_at.min(until);
         if let Some(permit) = &mut slot.permit {
             permit.fail();
@@ -121,8 +121,11 @@ impl Worker {
                 epoch: self.service.epoch,
                 sas: std::mem::take(&mut self.forgotten),
             });
-            self.pending
-                .push(proposal.map(|outcome| Done::Removed { outcome }).boxed());
+            self.pending.push(
+                proposal
+                    .map(|outcome| WorkerCompletion::Removed { outcome })
+                    .boxed(),
+            );
         }
     }
 
@@ -156,7 +159,7 @@ impl Worker {
         });
         self.pending.push(
             proposal
-                .map(move |outcome| Done::Counted { counters, outcome })
+                .map(move |outcome| WorkerCompletion::Counted { counters, outcome })
                 .boxed(),
         );
     }
@@ -165,7 +168,7 @@ impl Worker {
     pub(super) fn ask(&mut self, id: SaId, question: Question) {
         let authenticator = &self.service.authenticator;
         let policy = self.service.policy.load_full();
-        let answered = move |answer| Done::Answered { sa: id, answer };
+        let answered = move |answer| WorkerCompletion::Answered { sa: id, answer };
         let answer = match question {
             Question::Addresses {
                 connection,
@@ -179,7 +182,7 @@ impl Worker {
                 let namesake = self
                     .service
                     .log
-                    .read(|state| state.is_namesake(id, &connection, &identity, &named));
+                    .read(|state| state.has_identity_conflict(id, &connection, &identity, &named));
                 // An address leased to another peer with the same identity is not granted, even on
                 // explicit request.
                 let asks = |wish: Option<IpAddr>| match namesake {
@@ -198,7 +201,7 @@ impl Worker {
                         v6: asks(v6),
                         takes_over: takes_over && !namesake,
                     })
-                    .map(move |outcome| Done::Leased { sa: id, outcome })
+                    .map(move |outcome| WorkerCompletion::Leased { sa: id, outcome })
                     .boxed()
             }
             Question::Exists(other) => {
@@ -206,22 +209,22 @@ impl Worker {
                     let other = state.sa(other);
                     other.is_some_and(|r| !matches!(r.phase, Phase::Closed(_)))
                 });
-                std::future::ready(answered(Queued::Exists(other, exists))).boxed()
+                std::future::ready(answered(QueuedInput::Exists(other, exists))).boxed()
             }
             Question::KeyExchange { group, theirs } => {
                 let service = Arc::clone(&self.service);
-                let exchange = self.service.exchanges.further(group, theirs);
+                let exchange = self.service.exchanges.additional(group, theirs);
                 let count = move |exchanged: Option<_>| {
                     if exchanged.is_none() {
                         service.admission.drops.count(IkeDrop::NewcomersBusy);
                     }
-                    answered(Queued::Exchanged(exchanged))
+                    answered(QueuedInput::Exchanged(exchanged))
                 };
                 exchange.map(count).boxed()
             }
             Question::Verify(question) => authenticator
                 .verify(policy, self.service.local.clock.calendar(), *question)
-                .map(move |answer| answered(Queued::Verified(answer)))
+                .map(move |answer| answered(QueuedInput::Verified(answer)))
                 .boxed(),
             Question::Sign {
                 key,
@@ -229,16 +232,16 @@ impl Worker {
                 octets,
             } => authenticator
                 .sign(policy, key, scheme, octets)
-                .map(move |signature| answered(Queued::Signed(signature)))
+                .map(move |signature| answered(QueuedInput::Signed(signature)))
                 .boxed(),
         };
         self.pending.push(answer);
     }
 
     /// Handles a completed proposal or query.
-    pub(super) fn done(&mut self, done: Done) {
+    pub(super) fn done(&mut self, done: WorkerCompletion) {
         match done {
-            Done::Put { sa, outcome } => match self.decided(outcome) {
+            WorkerCompletion::Put { sa, outcome } => match self.decided(outcome) {
                 Some(Ok(outcome)) => {
                     self.applied(sa);
                     if let Outcome::Displaced(sas) = outcome {
@@ -248,7 +251,7 @@ impl Worker {
                 Some(Err(refusal)) => self.refused(sa, &refusal),
                 None => {}
             },
-            Done::Counted { counters, outcome } => {
+            WorkerCompletion::Counted { counters, outcome } => {
                 if let Some(Ok(_)) = self.decided(outcome) {
                     for counted in counters {
                         if let Some(slot) = self.slots.get_mut(&counted.sa) {
@@ -259,17 +262,17 @@ impl Worker {
                     }
                 }
             }
-            Done::Removed { outcome } => {
+            WorkerCompletion::Removed { outcome } => {
                 if let Some(Err(refusal)) = self.decided(outcome) {
                     warn!(event = "refused", "records could not be removed: {refusal}");
                 }
             }
-            Done::Answered { sa, answer } => self.feed(sa, answer),
-            Done::Leased { sa, outcome } => match self.decided(outcome) {
+            WorkerCompletion::Answered { sa, answer } => self.feed(sa, answer),
+            WorkerCompletion::Leased { sa, outcome } => match self.decided(outcome) {
                 Some(Ok(Outcome::Leased(addresses))) => {
-                    self.feed(sa, Queued::Addresses(Ok(addresses)))
+                    self.feed(sa, QueuedInput::Addresses(Ok(addresses)))
                 }
-                Some(_) => self.feed(sa, Queued::Addresses(Err(NoAddress))),
+                Some(_) => self.feed(sa, QueuedInput::Addresses(Err(NoAddress))),
                 None => {}
             },
         }
@@ -298,7 +301,7 @@ impl Worker {
         let mut records = records.into_iter();
         if let Some(own) = records.next() {
             own.offered_children()
-                .for_each(|spi| self.service.plane.expect(spi));
+                .for_each(|spi| self.service.plane.announce_spi(spi));
             slot.proposed = (own.inbound.next, own.outbound.accounted());
             transport::claim(&*self.service.plane, &own);
             slot.sa.adopt(own);
@@ -333,7 +336,7 @@ impl Worker {
         slot.committing = None;
         // This refusal is expected: the policy requires it.
         if let Refusal::NotUnique(kept) = refusal {
-            self.feed(id, Queued::NotUnique(*kept));
+            self.feed(id, QueuedInput::NotUnique(*kept));
             return self.resume_inputs(id);
         }
         let record = slot.sa.record();
@@ -354,9 +357,9 @@ impl Worker {
                 continue;
             };
             let worker = worker.clone();
-            let message = Message::Command {
+            let message = WorkerMessage::Command {
                 sa,
-                command: evergate_ike::sa::Command::Displace(how),
+                command: evergate_ike::sa::SaCommand::Displace(how),
                 watcher: None,
                 reply: None,
             };

@@ -4,7 +4,7 @@
 //! request on it at once (RFC 7296 §2.8). Without this queue it would get an unknown-SA error or
 //! have to retransmit.
 
-use super::slot::Queued;
+use super::slot::QueuedInput;
 use evergate_model::SaId;
 use std::collections::VecDeque;
 
@@ -14,16 +14,16 @@ const MAX_EARLY: usize = 64;
 
 /// Early messages, in order of arrival.
 #[derive(Debug, Default)]
-pub(super) struct Early(VecDeque<(SaId, Queued)>);
+pub(super) struct EarlyMessages(VecDeque<(SaId, QueuedInput)>);
 
-impl Early {
+impl EarlyMessages {
     /// Lets a message wait for its SA. Returns whether one was dropped for lack of room: the oldest
     /// datagram, which the peer retransmits, or the oldest message if no datagram waits.
-    pub(super) fn put(&mut self, sa: SaId, message: Queued) -> bool {
+    pub(super) fn put(&mut self, sa: SaId, message: QueuedInput) -> bool {
         let full = self.0.len() == MAX_EARLY;
         if full {
             let mut waiting = self.0.iter();
-            let datagram = waiting.position(|(_, m)| matches!(m, Queued::Datagram { .. }));
+            let datagram = waiting.position(|(_, m)| matches!(m, QueuedInput::Datagram { .. }));
             self.0.remove(datagram.unwrap_or(0));
         }
         self.0.push_back((sa, message));
@@ -31,7 +31,7 @@ impl Early {
     }
 
     /// Takes the messages queued for an SA that now exists.
-    pub(super) fn take(&mut self, sa: SaId) -> Vec<Queued> {
+    pub(super) fn take(&mut self, sa: SaId) -> Vec<QueuedInput> {
         let (its, others) = self.0.drain(..).partition(|(id, _)| *id == sa);
         self.0 = others;
         let its: VecDeque<_> = its;
@@ -42,22 +42,22 @@ impl Early {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use evergate_ike::sa::Command;
+    use evergate_ike::sa::SaCommand;
     use evergate_model::Endpoints;
 
-    fn waiting(early: &mut Early, sa: u64) -> Vec<bool> {
+    fn waiting(early: &mut EarlyMessages, sa: u64) -> Vec<bool> {
         let taken = early.take(SaId(sa));
         taken
             .iter()
-            .map(|m| matches!(m, Queued::Exists(_, true)))
+            .map(|m| matches!(m, QueuedInput::Exists(_, true)))
             .collect()
     }
 
     #[test]
     fn each_sa_gets_its_own_in_order() {
-        let mut early = Early::default();
+        let mut early = EarlyMessages::default();
         for (sa, first) in [(1, true), (2, true), (1, false)] {
-            assert!(!early.put(SaId(sa), Queued::Exists(SaId(9), first)));
+            assert!(!early.put(SaId(sa), QueuedInput::Exists(SaId(9), first)));
         }
         assert_eq!(waiting(&mut early, 1), [true, false]);
         assert_eq!(waiting(&mut early, 1), [false; 0]);
@@ -67,12 +67,12 @@ mod tests {
     #[test]
     fn datagrams_are_dropped_before_commands() {
         let address = "192.0.2.1:500".parse().unwrap();
-        let datagram = || Queued::Datagram {
+        let datagram = || QueuedInput::Datagram {
             bytes: Vec::new(),
             ends: Endpoints::udp(address, address),
         };
-        let mut early = Early::default();
-        assert!(!early.put(SaId(1), Queued::Command(Command::Delete)));
+        let mut early = EarlyMessages::default();
+        assert!(!early.put(SaId(1), QueuedInput::Command(SaCommand::Delete)));
         let lost = (0..MAX_EARLY).filter(|_| early.put(SaId(2), datagram()));
         assert_eq!(lost.count(), 1);
         assert_eq!(early.take(SaId(1)).len(), 1);
@@ -80,9 +80,10 @@ mod tests {
 
     #[test]
     fn the_oldest_of_too_many_is_lost() {
-        let mut early = Early::default();
-        assert!(!early.put(SaId(1), Queued::Exists(SaId(9), true)));
-        let lost = (0..MAX_EARLY).filter(|_| early.put(SaId(2), Queued::Exists(SaId(9), true)));
+        let mut early = EarlyMessages::default();
+        assert!(!early.put(SaId(1), QueuedInput::Exists(SaId(9), true)));
+        let lost =
+            (0..MAX_EARLY).filter(|_| early.put(SaId(2), QueuedInput::Exists(SaId(9), true)));
         assert_eq!(lost.count(), 1);
         assert_eq!(waiting(&mut early, 1), [false; 0]);
         assert_eq!(waiting(&mut early, 2).len(), MAX_EARLY);

@@ -1,11 +1,13 @@
 //! Performs the effects of committed changes.
 
 use super::Worker;
-use crate::{children, counters::IkeDrop, events::SaEvent, mailbox::Message, service::Service};
+use crate::{
+    children, counters::IkeDrop, events::SaEvent, mailbox::WorkerMessage, service::GatewayService,
+};
 use evergate_dataplane::PlaneError;
 use evergate_ike::{
     record::{Phase, Record},
-    sa::{Command, Effect, Event},
+    sa::{Effect, IkeEvent, SaCommand},
     wire::Header,
 };
 use evergate_model::{SaId, UnixMillis};
@@ -21,7 +23,7 @@ use tracing::{debug, error};
 /// different paths inside the peer, and on our response it drops packets still queued for the SA:
 /// the last ones before its successor took over. The delay is far below a peer's retransmission
 /// timeout (RFC 7296 §2.1).
-const SETTLES: Duration = Duration::from_millis(200);
+const DELETE_RESPONSE_DELAY: Duration = Duration::from_millis(200);
 
 /// Whether another IKE SA also has this virtual address, from any peer.
 fn has_another(state: &State, id: SaId, address: IpAddr) -> bool {
@@ -29,22 +31,22 @@ fn has_another(state: &State, id: SaId, address: IpAddr) -> bool {
 }
 
 /// When the data plane last received an authentic packet of this SA's peer.
-pub(super) fn last_inbound(service: &Service, record: &Record) -> Option<UnixMillis> {
+pub(super) fn last_inbound(service: &GatewayService, record: &Record) -> Option<UnixMillis> {
     let children = record.children().iter();
     let times = children.filter_map(|c| service.plane.last_packets(c.spi_in)?.inbound);
     times.max().and_then(|at| service.local.clock.time_of(at))
 }
 
 /// Whether packets sent on a Child SA may still be in flight.
-fn is_settling(service: &Service, spi_in: u32) -> bool {
+fn is_settling(service: &GatewayService, spi_in: u32) -> bool {
     let sent = service.plane.stats(spi_in).and_then(|s| s.last_outbound);
     let ago = sent.and_then(|at| SystemTime::now().duration_since(at).ok());
-    ago.is_some_and(|ago| ago < SETTLES)
+    ago.is_some_and(|ago| ago < DELETE_RESPONSE_DELAY)
 }
 
 /// Whether a response is still valid. It is not after Message ID synchronisation (RFC 6311 §5.1),
 /// which makes the peer restart its request.
-pub(super) fn still_answers(service: &Service, id: SaId, response: &[u8]) -> bool {
+pub(super) fn still_answers(service: &GatewayService, id: SaId, response: &[u8]) -> bool {
     let Ok(header) = Header::parse(response) else {
         return false;
     };
@@ -71,17 +73,17 @@ impl Worker {
                 {
                     let service = Arc::clone(&self.service);
                     tokio::spawn(async move {
-                        tokio::time::sleep(SETTLES).await;
+                        tokio::time::sleep(DELETE_RESPONSE_DELAY).await;
                         if still_answers(&service, id, &datagram) {
                             service.send_message(ends, &datagram);
                         }
                     });
                 }
-                Effect::Tell { sa, command } => commands.push((sa, command)),
+                Effect::SendCommand { sa, command } => commands.push((sa, command)),
                 other => self.effect(id, other),
             }
         }
-        self.tell(commands);
+        self.send_command(commands);
     }
 
     fn effect(&mut self, id: SaId, effect: Effect) {
@@ -99,11 +101,11 @@ impl Worker {
                 connection,
             } => {
                 let done = children::install(&self.service, &child, &path, &connection);
-                self.plane_said(ike, "install", child.spi_in, done);
+                self.log_plane_error(ike, "install", child.spi_in, done);
             }
             Effect::RemoveChild { spi_in, grace } => {
                 let done = children::remove(&self.service, spi_in, grace);
-                self.plane_said(id, "remove", spi_in, done);
+                self.log_plane_error(id, "remove", spi_in, done);
             }
             Effect::MoveChildren { spis_in, path } => {
                 for spi_in in spis_in {
@@ -111,7 +113,7 @@ impl Worker {
                         .service
                         .plane
                         .move_child(spi_in, children::outer(&path));
-                    self.plane_said(id, "move", spi_in, done);
+                    self.log_plane_error(id, "move", spi_in, done);
                 }
             }
             Effect::AssignAddresses { addresses } => self.assign(id, &addresses),
@@ -131,14 +133,20 @@ impl Worker {
                 }
             }
             Effect::Ask(question) => self.ask(id, question),
-            Effect::Tell { sa, command } => self.tell(vec![(sa, command)]),
-            Effect::FindWays => self.roam(id),
+            Effect::SendCommand { sa, command } => self.send_command(vec![(sa, command)]),
+            Effect::FindPaths => self.roam(id),
             Effect::Forget => self.forget(id),
-            Effect::Report(event) => self.happened(id, event),
+            Effect::Report(event) => self.publish(id, event),
         }
     }
 
-    fn plane_said(&self, id: SaId, what: &'static str, spi_in: u32, done: Result<(), PlaneError>) {
+    fn log_plane_error(
+        &self,
+        id: SaId,
+        what: &'static str,
+        spi_in: u32,
+        done: Result<(), PlaneError>,
+    ) {
         match done {
             // Already removed.
             Err(PlaneError::NoSuchChild(_)) if what == "remove" => {}
@@ -159,11 +167,11 @@ impl Worker {
     }
 
     /// Publishes an IKE SA event.
-    fn happened(&self, id: SaId, what: Event) {
+    fn publish(&self, id: SaId, what: IkeEvent) {
         let Some(slot) = self.slots.get(&id) else {
             return;
         };
-        if matches!(what, Event::Ignored { .. }) {
+        if matches!(what, IkeEvent::Ignored { .. }) {
             self.service.admission.drops.count(IkeDrop::Ignored);
         }
         let event = SaEvent {
@@ -171,11 +179,13 @@ impl Worker {
             record: slot.sa.shared_record(),
             what,
         };
-        self.service.events.publish(event, slot.is_stranger());
+        self.service
+            .events
+            .publish(event, slot.is_unauthenticated());
     }
 
     /// Sends commands to other IKE SAs, in order.
-    fn tell(&self, commands: Vec<(SaId, Command)>) {
+    fn send_command(&self, commands: Vec<(SaId, SaCommand)>) {
         if commands.is_empty() {
             return;
         }
@@ -183,7 +193,7 @@ impl Worker {
         // A single task sends them all: separate tasks could overtake each other.
         tokio::spawn(async move {
             for (sa, command) in commands {
-                let message = Message::Command {
+                let message = WorkerMessage::Command {
                     sa,
                     command,
                     watcher: None,
@@ -212,11 +222,11 @@ impl Worker {
         }
         record
             .offered_children()
-            .for_each(|spi| self.service.plane.expect(spi));
+            .for_each(|spi| self.service.plane.announce_spi(spi));
         let path = record.children_path();
         for child in record.children() {
             let done = children::install(&self.service, child, &path, &record.connection);
-            self.plane_said(record.id, "install", child.spi_in, done);
+            self.log_plane_error(record.id, "install", child.spi_in, done);
         }
     }
 }

@@ -2,13 +2,13 @@
 
 use super::{
     Worker,
-    commit::Done,
-    slot::{Committing, Slot},
+    commit::WorkerCompletion,
+    slot::{Committing, SaSlot},
 };
-use crate::{counters::IkeDrop, events::Watcher, mailbox::Newcomer};
+use crate::{counters::IkeDrop, events::OutcomeWatcher, mailbox::NewSa};
 use evergate_ike::{
-    config::Policy,
     identity::{IdPattern, Identity},
+    policy::Policy,
     record::{Phase, Record},
     sa::{Effect, Env, Failure, IkeSa, initiate},
 };
@@ -23,13 +23,13 @@ impl Worker {
     /// Adds a half-open SA. Like any other, its response waits for the commit: a peer that sends
     /// IKE_AUTH at once must find the SA even if this process dies in between. This adds a short
     /// delay but no writes, as concurrent proposals are batched.
-    pub(super) fn newcomer(&mut self, newcomer: Newcomer) {
-        let Newcomer {
+    pub(super) fn add_half_open(&mut self, new_sa: NewSa) {
+        let NewSa {
             record,
             permit,
             claim,
-        } = newcomer;
-        if permit.gives_way() {
+        } = new_sa;
+        if permit.is_evicted() {
             return self.service.admission.drops.count(IkeDrop::HalfOpenLimit);
         }
         // The SPI was chosen without a collision check. On a collision, the peer starts over.
@@ -40,7 +40,7 @@ impl Worker {
         let response = record.inbound.response(0).cloned();
         let datagrams = response.into_iter().flatten();
         let effects = datagrams.map(|datagram| Effect::Send { datagram, ends });
-        let mut slot = Slot::new(IkeSa::created(
+        let mut slot = SaSlot::new(IkeSa::created(
             record.clone(),
             self.service.local.clock.now(),
         ));
@@ -50,16 +50,16 @@ impl Worker {
     }
 
     /// Evicts an SA, unless its peer has authenticated in the meantime.
-    pub(super) fn give_way(&mut self, id: SaId) {
+    pub(super) fn evict(&mut self, id: SaId) {
         let slot = self.slots.get(&id);
-        if slot.is_some_and(|slot| slot.is_stranger() && slot.committing.is_none()) {
+        if slot.is_some_and(|slot| slot.is_unauthenticated() && slot.committing.is_none()) {
             self.service.admission.drops.count(IkeDrop::HalfOpenLimit);
             self.forget(id);
         }
     }
 
     /// Adds a new SA and proposes its first record.
-    fn propose_new(&mut self, mut slot: Slot, record: Record, effects: Vec<Effect>) {
+    fn propose_new(&mut self, mut slot: SaSlot, record: Record, effects: Vec<Effect>) {
         let id = record.id;
         let records = vec![Arc::new(record)];
         let proposal = self.service.log.propose(Command::PutSas {
@@ -70,7 +70,7 @@ impl Worker {
         self.insert(id, slot);
         self.pending.push(
             proposal
-                .map(move |outcome| Done::Put { sa: id, outcome })
+                .map(move |outcome| WorkerCompletion::Put { sa: id, outcome })
                 .boxed(),
         );
     }
@@ -81,7 +81,7 @@ impl Worker {
         connection: &str,
         child: &str,
         pairs: &[(IpAddr, IpAddr)],
-        watcher: Option<Watcher>,
+        watcher: Option<OutcomeWatcher>,
         reply: oneshot::Sender<Result<SaId, Failure>>,
     ) {
         let service = Arc::clone(&self.service);
@@ -121,7 +121,7 @@ impl Worker {
         };
         let id = record.id;
         info!(event = "initiating", sa = %id, connection, child, peer = %record.path.remote, "initiating an IKE SA");
-        let slot = Slot::new(IkeSa::created(record.clone(), env.now));
+        let slot = SaSlot::new(IkeSa::created(record.clone(), env.now));
         if let Some(watcher) = watcher {
             service.events.watch(id, watcher);
         }
@@ -134,11 +134,11 @@ impl Worker {
 impl Worker {
     /// Rechecks that an SA about to send INITIAL_CONTACT is still the only one, because the peer
     /// then silently drops all others (RFC 7296 §2.4).
-    pub(super) fn look_for_company(&mut self, id: SaId) {
+    pub(super) fn recheck_initial_contact(&mut self, id: SaId) {
         let Some(slot) = self.slots.get(&id) else {
             return;
         };
-        if !slot.sa.claims_to_be_alone() {
+        if !slot.sa.may_send_initial_contact() {
             return;
         }
         let record = slot.sa.record();
@@ -147,7 +147,7 @@ impl Worker {
         if !self.is_alone(&policy, &record.connection, local, Some(id))
             && let Some(slot) = self.slots.get_mut(&id)
         {
-            slot.sa.has_company();
+            slot.sa.suppress_initial_contact();
         }
     }
 

@@ -20,19 +20,19 @@ use crate::{
     clock::SystemEntropy,
     counters::IkeDrop,
     half_open::Permit,
-    mailbox::{Message, worker_of},
-    service::Service,
+    mailbox::{WorkerMessage, worker_of},
+    service::GatewayService,
     transport,
 };
-use commit::Done;
-use early::Early;
+use commit::WorkerCompletion;
+use early::EarlyMessages;
 use evergate_ike::{
     record::Record,
-    sa::{Change, Env, IkeSa, Input, Timer},
+    sa::{Env, IkeSa, Input, RecordChange, Timer},
 };
 use evergate_model::{Endpoints, SaId};
 use futures::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
-use slot::{Queued, Slot};
+use slot::{QueuedInput, SaSlot};
 use spis::Spis;
 use std::{
     collections::{BTreeSet, HashMap},
@@ -58,24 +58,28 @@ const DRAIN: Duration = Duration::from_secs(3);
 
 /// One worker.
 pub(crate) struct Worker {
-    service: Arc<Service>,
+    service: Arc<GatewayService>,
     // Boxed because the table moves its entries when it grows.
-    slots: HashMap<SaId, Box<Slot>>,
+    slots: HashMap<SaId, Box<SaSlot>>,
     timers: Timers,
     /// SAs whose Message IDs advanced without any other change.
     dirty: BTreeSet<SaId>,
     /// SAs whose records are to be removed.
     forgotten: Vec<SaId>,
-    pending: FuturesUnordered<BoxFuture<'static, Done>>,
+    pending: FuturesUnordered<BoxFuture<'static, WorkerCompletion>>,
     spis: Spis,
-    early: Early,
+    early: EarlyMessages,
     rng: SystemEntropy,
     index: usize,
 }
 
 impl Worker {
     /// Creates a worker for these records and installs their Child SAs.
-    pub(crate) fn resume(service: Arc<Service>, index: usize, records: Vec<Arc<Record>>) -> Self {
+    pub(crate) fn resume(
+        service: Arc<GatewayService>,
+        index: usize,
+        records: Vec<Arc<Record>>,
+    ) -> Self {
         let spis = Spis::new(Arc::clone(&service), index);
         let mut worker = Self {
             service,
@@ -85,7 +89,7 @@ impl Worker {
             forgotten: Vec::new(),
             pending: FuturesUnordered::new(),
             spis,
-            early: Early::default(),
+            early: EarlyMessages::default(),
             rng: SystemEntropy,
             index,
         };
@@ -93,21 +97,25 @@ impl Worker {
         let away = worker.service.local.clock.was_away();
         for record in records {
             worker.install_all(&record);
-            for coming in record.coming() {
+            for coming in record.pending_replacements() {
                 worker.spis.take(coming.0);
             }
             let id = record.id;
             let mut sa = IkeSa::resume(record, now);
             if away {
-                sa.ask();
+                sa.request_liveness_check();
             }
-            worker.insert(id, Slot::new(sa));
+            worker.insert(id, SaSlot::new(sa));
         }
         worker
     }
 
     /// Runs until cancelled, or until the gateway is lost.
-    pub(crate) async fn run(mut self, mut inbox: mpsc::Receiver<Message>, stop: CancellationToken) {
+    pub(crate) async fn run(
+        mut self,
+        mut inbox: mpsc::Receiver<WorkerMessage>,
+        stop: CancellationToken,
+    ) {
         let service = Arc::clone(&self.service);
         // A previous process may have died before notifying displaced SAs.
         let all: Vec<SaId> = self.slots.keys().copied().collect();
@@ -176,18 +184,18 @@ impl Worker {
         }
     }
 
-    fn handle(&mut self, message: Message) {
+    fn handle(&mut self, message: WorkerMessage) {
         match message {
-            Message::Datagram { sa, bytes, ends } => self.datagram(sa, bytes, ends),
-            Message::Newcomer(newcomer) => self.newcomer(*newcomer),
-            Message::Initiate {
+            WorkerMessage::Datagram { sa, bytes, ends } => self.datagram(sa, bytes, ends),
+            WorkerMessage::NewSa(new_sa) => self.add_half_open(*new_sa),
+            WorkerMessage::Initiate {
                 connection,
                 child,
                 pairs,
                 watcher,
                 reply,
             } => self.initiate(&connection, &child, &pairs, watcher, reply),
-            Message::Command {
+            WorkerMessage::Command {
                 sa,
                 command,
                 watcher,
@@ -201,28 +209,28 @@ impl Worker {
                     let _ = reply.send(known);
                 }
                 if known && is_there {
-                    self.feed(sa, Queued::Command(command));
-                } else if known && self.early.put(sa, Queued::Command(command)) {
+                    self.feed(sa, QueuedInput::Command(command));
+                } else if known && self.early.put(sa, QueuedInput::Command(command)) {
                     self.service.admission.drops.count(IkeDrop::SaBusy);
                 }
             }
-            Message::Admit(record) => self.admit(*record),
-            Message::GiveWay(sa) => self.give_way(sa),
-            Message::PolicyChanged => {
+            WorkerMessage::Admit(record) => self.admit(*record),
+            WorkerMessage::Evict(sa) => self.evict(sa),
+            WorkerMessage::PolicyChanged => {
                 let all: Vec<SaId> = self.slots.keys().copied().collect();
                 for sa in all {
                     self.reschedule(sa);
                 }
                 self.roam_all();
             }
-            Message::OneSided(sa) => self.one_sided(sa),
-            Message::NetworkChanged => self.roam_all(),
-            Message::EspFrom {
+            WorkerMessage::OneSided(sa) => self.one_sided(sa),
+            WorkerMessage::NetworkChanged => self.roam_all(),
+            WorkerMessage::EspFrom {
                 sa,
                 remote,
                 transport,
-            } => self.feed(sa, Queued::EspFrom(remote, transport)),
-            Message::Connected { local, remote } => self.connected(local, remote),
+            } => self.feed(sa, QueuedInput::EspFrom(remote, transport)),
+            WorkerMessage::Connected { local, remote } => self.connected(local, remote),
         }
     }
 
@@ -230,39 +238,39 @@ impl Worker {
     fn one_sided(&mut self, sa: SaId) {
         let now = self.service.local.clock.now();
         if let Some(slot) = self.slots.get_mut(&sa) {
-            slot.sa.doubt(now);
+            slot.sa.check_liveness_if_silent(now);
             self.reschedule(sa);
         }
     }
 
     /// Notifies an SA that its TCP connection is up again.
     fn connected(&mut self, local: SocketAddr, remote: SocketAddr) {
-        let has = |slot: &Slot| {
+        let has = |slot: &SaSlot| {
             let path = slot.sa.record().path;
             path.transport.is_tcp() && (path.local, path.remote) == (local, remote)
         };
         let ids = self.slots.iter().filter(|(_, slot)| has(slot));
         for id in ids.map(|(id, _)| *id).collect::<Vec<_>>() {
-            self.feed(id, Queued::Connected(local, remote));
+            self.feed(id, QueuedInput::Connected(local, remote));
         }
     }
 
     fn datagram(&mut self, sa: SaId, bytes: Vec<u8>, ends: Endpoints) {
         let Some(slot) = self.slots.get(&sa) else {
-            return self.stranger(sa, bytes, ends);
+            return self.unknown_sa(sa, bytes, ends);
         };
         // An unauthenticated initiator may have no keys and can send anything.
-        let hears = |permit: &Permit| permit.hears(Instant::now());
+        let hears = |permit: &Permit| permit.allows_message(Instant::now());
         if !slot.permit.as_ref().is_none_or(hears) {
             return self.service.admission.drops.count(IkeDrop::SaBusy);
         }
-        self.feed(sa, Queued::Datagram { bytes, ends });
+        self.feed(sa, QueuedInput::Datagram { bytes, ends });
     }
 
     /// Handles a message for an IKE SA that does not exist, or not yet.
-    fn stranger(&mut self, sa: SaId, bytes: Vec<u8>, ends: Endpoints) {
+    fn unknown_sa(&mut self, sa: SaId, bytes: Vec<u8>, ends: Endpoints) {
         if self.spis.is_coming(sa) {
-            if self.early.put(sa, Queued::Datagram { bytes, ends }) {
+            if self.early.put(sa, QueuedInput::Datagram { bytes, ends }) {
                 self.service.admission.drops.count(IkeDrop::SaBusy);
             }
             return;
@@ -277,7 +285,7 @@ impl Worker {
     }
 
     /// Gives an SA an input, now or when its commit is done.
-    fn feed(&mut self, id: SaId, input: Queued) {
+    fn feed(&mut self, id: SaId, input: QueuedInput) {
         let Some(slot) = self.slots.get_mut(&id) else {
             return;
         };
@@ -289,7 +297,7 @@ impl Worker {
     }
 
     fn step(&mut self, id: SaId, input: Input<'_>) {
-        self.look_for_company(id);
+        self.recheck_initial_contact(id);
         let service = Arc::clone(&self.service);
         let policy = service.policy.load_full();
         let addresses = service.outer_addresses(&policy);
@@ -309,13 +317,13 @@ impl Worker {
         };
         let step = slot.sa.step(input, &mut env);
         match step.change {
-            Change::None => self.perform(id, step.effects),
-            Change::Lazy(record) => {
+            RecordChange::None => self.perform(id, step.effects),
+            RecordChange::Lazy(record) => {
                 slot.sa.adopt(*record);
                 self.dirty.insert(id);
                 self.perform(id, step.effects);
             }
-            Change::Barrier(records) => self.commit(id, records, step.effects),
+            RecordChange::Barrier(records) => self.commit(id, records, step.effects),
         }
         self.reschedule(id);
     }
@@ -372,25 +380,27 @@ impl Worker {
             // Its SPI was chosen with a different number of workers.
             if let Some(worker) = self.service.workers.of(id) {
                 let worker = worker.clone();
-                tokio::spawn(async move { worker.send(Message::Admit(Box::new(record))).await });
+                tokio::spawn(
+                    async move { worker.send(WorkerMessage::Admit(Box::new(record))).await },
+                );
             }
             return;
         }
         let now = self.service.local.clock.now();
-        self.insert(id, Slot::new(IkeSa::created(record, now)));
+        self.insert(id, SaSlot::new(IkeSa::created(record, now)));
         for message in self.early.take(id) {
             self.feed(id, message);
         }
     }
 
-    fn insert(&mut self, id: SaId, mut slot: Slot) {
+    fn insert(&mut self, id: SaId, mut slot: SaSlot) {
         let record = slot.sa.record();
         transport::claim(&*self.service.plane, record);
         // Half-open SAs inherited from a predecessor count too.
         if slot.is_half_open() && slot.permit.is_none() {
             let first = (record.path.remote, record.remote_spi);
             let half_open = &self.service.admission.half_open;
-            slot.permit = Some(half_open.permit(first.0, self.service.give_way(id)));
+            slot.permit = Some(half_open.permit(first.0, self.service.evictor(id)));
             slot.claim = self.service.inits.claim(first, id);
         }
         self.slots.insert(id, Box::new(slot));
@@ -402,7 +412,7 @@ impl Worker {
         self.timers.set(id, None);
         self.dirty.remove(&id);
         self.spis.gone(id);
-        self.service.plane.disclaim(id.0);
+        self.service.plane.release_claim(id.0);
         self.slots.remove(&id);
         self.service.events.unwatch(id);
     }

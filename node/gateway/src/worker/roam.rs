@@ -1,11 +1,11 @@
 //! Updates the paths of a worker's SAs when this host's addresses or routes change (RFC 4555 §3.5).
 
-use super::{Worker, slot::Queued};
-use crate::{outer, service::Service};
+use super::{Worker, slot::QueuedInput};
+use crate::{outer, service::GatewayService};
 use evergate_ike::{
-    config::Policy,
+    policy::Policy,
     record::{Phase, Record},
-    sa::{Ways, knows_our_addresses},
+    sa::{PathCandidates, knows_our_addresses},
 };
 use evergate_model::SaId;
 
@@ -32,19 +32,19 @@ impl Worker {
             return;
         };
         let ways = ways(&self.service, &policy, slot.sa.record());
-        self.feed(id, Queued::Roam(ways));
+        self.feed(id, QueuedInput::Roam(ways));
     }
 }
 
 /// Returns an SA's candidate paths: to the peer's current address first, then to its others.
-fn ways(service: &Service, policy: &Policy, record: &Record) -> Ways {
+fn ways(service: &GatewayService, policy: &Policy, record: &Record) -> PathCandidates {
     let own = service.outer_addresses(policy);
     let mobike = match &record.phase {
         Phase::Established(e) => e.mobike.as_ref(),
         _ => None,
     };
     let Some(mobike) = mobike else {
-        return Ways {
+        return PathCandidates {
             own,
             pairs: Vec::new(),
         };
@@ -62,5 +62,5 @@ fn ways(service: &Service, policy: &Policy, record: &Record) -> Ways {
             pairs.extend(locals.into_iter().map(|local| (local, *remote)));
         }
     }
-    Ways { own, pairs }
+    PathCandidates { own, pairs }
 }

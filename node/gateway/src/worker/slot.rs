@@ -1,11 +1,11 @@
 //! One IKE SA in a worker.
 
-use crate::{half_open::Permit, inits::Claim};
+use crate::{half_open::Permit, inits::InitClaim};
 use evergate_ike::{
-    certificate::{CertificateError, Verified},
+    certificate::{CertificateError, VerifiedIdentity},
     crypto::BadPublicValue,
     record::{Phase, Record},
-    sa::{self, Effect, IkeSa, Input, NoAddress, Ways},
+    sa::{self, Effect, IkeSa, Input, NoAddress, PathCandidates},
 };
 use evergate_model::{Endpoints, SaId, Secret, Transport, UnixMillis};
 use std::{
@@ -24,21 +24,21 @@ const MAX_QUEUED_LOCAL: usize = 256;
 
 /// An owned input that can be queued.
 #[derive(Debug)]
-pub(super) enum Queued {
+pub(super) enum QueuedInput {
     Datagram { bytes: Vec<u8>, ends: Endpoints },
     Addresses(Result<Vec<IpAddr>, NoAddress>),
-    Verified(Result<Box<Verified>, CertificateError>),
+    Verified(Result<Box<VerifiedIdentity>, CertificateError>),
     Signed(Option<Vec<u8>>),
     Exists(SaId, bool),
     Exchanged(Option<Result<(Vec<u8>, Secret), BadPublicValue>>),
-    Command(sa::Command),
-    Roam(Ways),
+    Command(sa::SaCommand),
+    Roam(PathCandidates),
     EspFrom(SocketAddr, Transport),
     Connected(SocketAddr, SocketAddr),
     NotUnique(SaId),
 }
 
-impl Queued {
+impl QueuedInput {
     /// Whether this input may join a queue of the given length.
     fn fits_behind(&self, waiting: usize) -> bool {
         match self {
@@ -83,22 +83,22 @@ pub(super) struct Committing {
 
 /// One IKE SA in a worker.
 #[derive(Debug)]
-pub(super) struct Slot {
+pub(super) struct SaSlot {
     pub(super) sa: IkeSa,
     /// The pending commit. Inputs are queued while it is set.
     pub(super) committing: Option<Box<Committing>>,
-    queue: VecDeque<Queued>,
+    queue: VecDeque<QueuedInput>,
     /// The half-open permit. A failed SA keeps it until it is removed.
     pub(super) permit: Option<Permit>,
     /// Keeps its IKE_SA_INIT request from creating a second SA.
-    pub(super) claim: Option<Claim>,
+    pub(super) claim: Option<InitClaim>,
     /// Timers are suspended until this time after a refused change.
     pub(super) not_before: UnixMillis,
     /// The inbound and outbound Message IDs last proposed.
     pub(super) proposed: (u32, u32),
 }
 
-impl Slot {
+impl SaSlot {
     pub(super) fn new(sa: IkeSa) -> Self {
         let proposed = (sa.record().inbound.next, sa.record().outbound.accounted());
         Self {
@@ -113,7 +113,7 @@ impl Slot {
     }
 
     /// Queues an input until the commit completes. Returns false if the queue is full.
-    pub(super) fn enqueue(&mut self, input: Queued) -> bool {
+    pub(super) fn enqueue(&mut self, input: QueuedInput) -> bool {
         let room = input.fits_behind(self.queue.len());
         if room {
             self.queue.push_back(input);
@@ -122,7 +122,7 @@ impl Slot {
     }
 
     /// Returns the next queued input, unless a commit is pending.
-    pub(super) fn dequeue(&mut self) -> Option<Queued> {
+    pub(super) fn dequeue(&mut self) -> Option<QueuedInput> {
         if self.committing.is_some() {
             return None;
         }
@@ -139,7 +139,7 @@ impl Slot {
     }
 
     /// Whether the peer initiated the SA and has not authenticated to this process.
-    pub(super) fn is_stranger(&self) -> bool {
+    pub(super) fn is_unauthenticated(&self) -> bool {
         self.permit.is_some()
     }
 }
@@ -151,15 +151,15 @@ mod tests {
     #[test]
     fn datagrams_leave_room_for_commands_and_answers() {
         let address = "192.0.2.1:500".parse().unwrap();
-        let datagram = Queued::Datagram {
+        let datagram = QueuedInput::Datagram {
             bytes: Vec::new(),
             ends: Endpoints::udp(address, address),
         };
         assert!(datagram.fits_behind(MAX_QUEUED - 1));
         assert!(!datagram.fits_behind(MAX_QUEUED));
-        let command = Queued::Command(sa::Command::Delete);
+        let command = QueuedInput::Command(sa::SaCommand::Delete);
         assert!(command.fits_behind(MAX_QUEUED));
         assert!(!command.fits_behind(MAX_QUEUED_LOCAL));
-        assert!(Queued::Signed(None).fits_behind(MAX_QUEUED_LOCAL));
+        assert!(QueuedInput::Signed(None).fits_behind(MAX_QUEUED_LOCAL));
     }
 }

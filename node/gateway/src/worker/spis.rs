@@ -1,7 +1,7 @@
 //! SPI allocation. A worker's SPIs are congruent to its index, so the SPI alone routes a message to
 //! its worker, and no two workers choose the same one.
 
-use crate::service::Service;
+use crate::service::GatewayService;
 use evergate_ike::{env::Entropy, sa::SpiSource};
 use evergate_model::SaId;
 use std::{
@@ -17,14 +17,14 @@ const FIRST_CHILD: u32 = 256;
 
 /// The SPI allocator of one worker.
 pub(super) struct Spis {
-    service: Arc<Service>,
+    service: Arc<GatewayService>,
     index: usize,
     recent: HashSet<u64>,
     order: VecDeque<u64>,
 }
 
 impl Spis {
-    pub(super) fn new(service: Arc<Service>, index: usize) -> Self {
+    pub(super) fn new(service: Arc<GatewayService>, index: usize) -> Self {
         Self {
             service,
             index,

@@ -4,7 +4,7 @@
 //! These are sent by packet sockets, which no `output` hook sees: only the `egress` hook of the
 //! [`DeadMan`](crate::DeadMan) holds them back.
 
-use super::Taken;
+use super::AssignedAddress;
 use crate::{HostError, refused, sys};
 use socket2::{Domain, Socket, Type};
 use std::{
@@ -58,12 +58,12 @@ impl Announcer {
     /// # Errors
     /// If the interface is gone or down, or the [`DeadMan`](crate::DeadMan) holds the announcement
     /// back.
-    pub fn announce(&self, taken: &Taken) -> Result<(), HostError> {
+    pub fn announce(&self, taken: &AssignedAddress) -> Result<(), HostError> {
         let sent = self.send(taken);
         sent.map_err(|e| refused(&format!("announce {}", taken.address.addr()), e))
     }
 
-    fn send(&self, taken: &Taken) -> io::Result<()> {
+    fn send(&self, taken: &AssignedAddress) -> io::Result<()> {
         let name = nix::net::if_::if_indextoname(taken.device)?;
         let name = name.to_string_lossy();
         let Some(mac) = mac_of(&name)? else {

@@ -34,7 +34,7 @@ pub struct AddressesConfig {
 
 /// The side of a virtual gateway that an address is on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Side {
+pub enum AddressSide {
     /// Towards peers.
     Outer,
     /// Towards the protected network.
@@ -43,7 +43,7 @@ pub enum Side {
 
 /// An address that this process has put on an interface.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Taken {
+pub struct AssignedAddress {
     /// The address.
     pub address: IpNet,
     /// Index of the interface.
@@ -52,9 +52,9 @@ pub struct Taken {
 
 /// The changes made by [`Addresses::set`].
 #[derive(Debug, Default)]
-pub struct Changed {
+pub struct AddressChanges {
     /// Added addresses, which should be announced.
-    pub added: Vec<Taken>,
+    pub added: Vec<AssignedAddress>,
     /// Removed addresses.
     pub removed: Vec<IpNet>,
     /// Failures. The other changes were still made.
@@ -68,7 +68,7 @@ pub struct Addresses {
 }
 
 /// An address on an interface, as the kernel lists it.
-struct Present {
+struct ListedAddress {
     address: IpNet,
     device: u32,
     origin: Option<u8>,
@@ -93,7 +93,7 @@ impl Addresses {
     ///
     /// # Errors
     /// If there is none.
-    pub fn interface(&mut self, address: IpNet, side: Side) -> Result<u32, HostError> {
+    pub fn interface(&mut self, address: IpNet, side: AddressSide) -> Result<u32, HostError> {
         let present = self.present()?;
         self.choose(address, side, &present)
     }
@@ -103,25 +103,29 @@ impl Addresses {
     ///
     /// # Errors
     /// If addresses cannot be listed. Per-address failures are in the result.
-    pub fn set(&mut self, wanted: &[(IpNet, Side)], all: &[IpNet]) -> Result<Changed, HostError> {
-        let mut changed = Changed::default();
+    pub fn set(
+        &mut self,
+        wanted: &[(IpNet, AddressSide)],
+        all: &[IpNet],
+    ) -> Result<AddressChanges, HostError> {
+        let mut changed = AddressChanges::default();
         let present = self.present()?;
         // Every kernel that has marks has one on 127.0.0.1.
         let marks = present.iter().any(|p| p.origin.is_some());
         let origin = self.config.origin;
-        let ours = |p: &Present| match p.origin {
+        let ours = |p: &ListedAddress| match p.origin {
             Some(mark) => mark == origin,
             None => !marks && all.iter().any(|a| a.addr() == p.address.addr()),
         };
         let mut places = Vec::new();
         for &(address, side) in wanted {
             match self.choose(address, side, &present) {
-                Ok(device) => places.push(Taken { address, device }),
+                Ok(device) => places.push(AssignedAddress { address, device }),
                 Err(e) => changed.errors.push(e),
             }
         }
         for old in present.iter().filter(|p| ours(p)) {
-            let stays = |t: &Taken| t.address == old.address && t.device == old.device;
+            let stays = |t: &AssignedAddress| t.address == old.address && t.device == old.device;
             if places.iter().any(stays) {
                 continue;
             }
@@ -134,7 +138,7 @@ impl Addresses {
         // The kernel may have removed more than was asked for.
         let left = self.present()?;
         for place in places {
-            let there = |p: &Present| p.address == place.address && p.device == place.device;
+            let there = |p: &ListedAddress| p.address == place.address && p.device == place.device;
             if left.iter().any(there) {
                 continue;
             }
@@ -156,16 +160,21 @@ impl Addresses {
         Ok(of.iter().filter(there).copied().collect())
     }
 
-    fn choose(&self, address: IpNet, side: Side, present: &[Present]) -> Result<u32, HostError> {
+    fn choose(
+        &self,
+        address: IpNet,
+        side: AddressSide,
+        present: &[ListedAddress],
+    ) -> Result<u32, HostError> {
         let configured = match side {
-            Side::Outer => &self.config.outer_interface,
-            Side::Inner => &self.config.inner_interface,
+            AddressSide::Outer => &self.config.outer_interface,
+            AddressSide::Inner => &self.config.inner_interface,
         };
         if let Some(name) = configured {
             return nix::net::if_::if_nametoindex(name.as_str())
                 .map_err(|e| refused(&format!("find interface {name}"), e.into()));
         }
-        let own = |p: &&Present| p.origin != Some(self.config.origin);
+        let own = |p: &&ListedAddress| p.origin != Some(self.config.origin);
         let best = present
             .iter()
             .filter(own)
@@ -177,7 +186,7 @@ impl Addresses {
         })
     }
 
-    fn present(&mut self) -> Result<Vec<Present>, HostError> {
+    fn present(&mut self) -> Result<Vec<ListedAddress>, HostError> {
         let request = RouteNetlinkMessage::GetAddress(AddressMessage::default());
         let answers = self
             .rtnl
@@ -190,7 +199,7 @@ impl Addresses {
         Ok(found.collect())
     }
 
-    fn add(&mut self, place: &Taken) -> Result<(), HostError> {
+    fn add(&mut self, place: &AssignedAddress) -> Result<(), HostError> {
         let mut message = message(place.address, place.device);
         let origin = AddressProtocol::from(self.config.origin);
         message.attributes.push(AddressAttribute::Protocol(origin));
@@ -202,7 +211,7 @@ impl Addresses {
             message.attributes.push(flags);
         }
         let request = RouteNetlinkMessage::NewAddress(message);
-        match self.rtnl.ask(request, NLM_F_CREATE | NLM_F_EXCL) {
+        match self.rtnl.request(request, NLM_F_CREATE | NLM_F_EXCL) {
             Err(e) if e.kind() != io::ErrorKind::AlreadyExists => {
                 Err(refused(&format!("add address {}", place.address), e))
             }
@@ -211,9 +220,12 @@ impl Addresses {
     }
 
     /// Removes an address; one that is gone by now is no error.
-    fn remove(&mut self, old: &Present) -> Result<(), HostError> {
+    fn remove(&mut self, old: &ListedAddress) -> Result<(), HostError> {
         let message = message(old.address, old.device);
-        match self.rtnl.ask(RouteNetlinkMessage::DelAddress(message), 0) {
+        match self
+            .rtnl
+            .request(RouteNetlinkMessage::DelAddress(message), 0)
+        {
             Err(e) if e.raw_os_error() != Some(libc::EADDRNOTAVAIL) => {
                 Err(refused(&format!("remove address {}", old.address), e))
             }
@@ -222,7 +234,7 @@ impl Addresses {
     }
 }
 
-fn parse(message: &AddressMessage) -> Option<Present> {
+fn parse(message: &AddressMessage) -> Option<ListedAddress> {
     let (mut local, mut address, mut origin) = (None, None, None);
     for attribute in &message.attributes {
         match attribute {
@@ -234,7 +246,7 @@ fn parse(message: &AddressMessage) -> Option<Present> {
     }
     // On a point-to-point link, `address` is that of the other end.
     let address = IpNet::new(local.or(address)?, message.header.prefix_len).ok()?;
-    Some(Present {
+    Some(ListedAddress {
         address,
         device: message.header.index,
         origin,

@@ -23,7 +23,9 @@
 
 use crate::{
     Addresses, HostError, boot_time,
-    nftables::{Base, Changes, Expression, Family, Key, Nftables, Others, Transaction},
+    nftables::{
+        Base, Expression, ForeignChange, NftFamily, NftKeyType, NftMonitor, Nftables, Transaction,
+    },
     refused,
 };
 use std::{
@@ -46,11 +48,11 @@ pub struct DeadManConfig {
 /// The switch of one process, in the network namespace in which it was made.
 pub struct DeadMan {
     nftables: Nftables,
-    changes: Changes,
+    changes: NftMonitor,
     config: DeadManConfig,
-    families: Vec<Family>,
+    families: Vec<NftFamily>,
     /// Whether the tables are protected from other programs.
-    kept: bool,
+    owned: bool,
     guarded: BTreeSet<IpAddr>,
     /// The deadline until which each address may send, on the boot-time clock.
     live: BTreeMap<IpAddr, Duration>,
@@ -81,14 +83,14 @@ impl DeadMan {
             nix::net::if_::if_nametoindex(name.as_str())
                 .map_err(|e| refused(&format!("find interface {name}"), e.into()))?;
         }
-        let opened = Nftables::open().and_then(|n| Ok((n, Changes::open()?)));
+        let opened = Nftables::open().and_then(|n| Ok((n, NftMonitor::open()?)));
         let (nftables, changes) = opened.map_err(|e| refused("open nf_tables socket", e))?;
         let mut switch = Self {
             nftables,
             changes,
             config,
-            families: vec![Family::Inet, Family::Arp, Family::Netdev],
-            kept: true,
+            families: vec![NftFamily::Inet, NftFamily::Arp, NftFamily::Netdev],
+            owned: true,
             guarded: guarded.iter().copied().collect(),
             live: BTreeMap::new(),
             lost: false,
@@ -96,20 +98,20 @@ impl DeadMan {
         if switch.config.devices.is_empty() {
             switch.families.pop();
         }
-        let made = switch.make_as_possible();
+        let made = switch.make_with_fallback();
         made.map_err(|e| refused("create the dead-man switch", e))?;
         Ok(switch)
     }
 
     /// Creates the tables, with fallbacks for older kernels that lack persistent owned tables or
     /// the egress hook.
-    fn make_as_possible(&mut self) -> io::Result<()> {
+    fn make_with_fallback(&mut self) -> io::Result<()> {
         loop {
             match self.make() {
-                Err(e) if is_unsupported(&e) && self.kept => self.kept = false,
+                Err(e) if is_unsupported(&e) && self.owned => self.owned = false,
                 Err(e) if is_unsupported(&e) && self.families.len() == 3 => {
                     self.families.pop();
-                    self.kept = true;
+                    self.owned = true;
                 }
                 other => return other,
             }
@@ -119,7 +121,7 @@ impl DeadMan {
     /// Whether packet sockets are blocked too. If not, announcements are protected only by the
     /// clock check before them.
     pub fn guards_packet_sockets(&self) -> bool {
-        self.families.contains(&Family::Netdev)
+        self.families.contains(&NftFamily::Netdev)
     }
 
     /// Allows each address to send for the given time from now, replacing its previous deadline, in
@@ -159,11 +161,11 @@ impl DeadMan {
     /// If the kernel refuses.
     pub fn restore(&mut self) -> Result<bool, HostError> {
         let others = self.changes.of(&self.config.table, self.nftables.port());
-        if others != Others::Nothing {
+        if others != ForeignChange::Nothing {
             let made = self.make();
             made.map_err(|e| refused("recreate the dead-man switch", e))?;
         }
-        Ok(std::mem::take(&mut self.lost) || others == Others::Changed)
+        Ok(std::mem::take(&mut self.lost) || others == ForeignChange::Changed)
     }
 
     /// Commits a transaction. If the tables are gone, recreates them in the desired state.
@@ -258,18 +260,18 @@ impl DeadMan {
         let mut transaction = Transaction::default();
         for &family in &self.families {
             transaction.remove_table(family, table);
-            match self.kept {
-                true => transaction.add_kept_table(family, table),
+            match self.owned {
+                true => transaction.add_persistent_table(family, table),
                 false => transaction.add_table(family, table),
             }
             let (hook, devices) = match family {
-                Family::Inet => (3, &[][..]),
-                Family::Arp => (1, &[][..]),
-                Family::Netdev => (1, &self.config.devices[..]),
+                NftFamily::Inet => (3, &[][..]),
+                NftFamily::Arp => (1, &[][..]),
+                NftFamily::Netdev => (1, &self.config.devices[..]),
             };
             transaction.add_chain(family, table, CHAIN, (hook, 0), devices);
-            for (i, key) in [Key::V4, Key::V6].into_iter().enumerate() {
-                if family != Family::Arp || key == Key::V4 {
+            for (i, key) in [NftKeyType::V4, NftKeyType::V6].into_iter().enumerate() {
+                if family != NftFamily::Arp || key == NftKeyType::V4 {
                     transaction.add_set(family, table, GUARDED[i], key, false);
                     transaction.add_set(family, table, LIVE[i], key, true);
                 }
@@ -313,9 +315,9 @@ impl std::fmt::Debug for DeadMan {
 }
 
 /// Returns the drop rules for a family's chain.
-fn rules(family: Family) -> Vec<Vec<Expression<'static>>> {
-    let v4 = |base, offset| silent(Key::V4, base, offset);
-    let v6 = |base, offset| silent(Key::V6, base, offset);
+fn rules(family: NftFamily) -> Vec<Vec<Expression<'static>>> {
+    let v4 = |base, offset| silent(NftKeyType::V4, base, offset);
+    let v6 = |base, offset| silent(NftKeyType::V6, base, offset);
     let advertisement = [
         Expression::L4Proto(58),
         Expression::Byte(Base::Transport, 0, 136),
@@ -324,8 +326,8 @@ fn rules(family: Family) -> Vec<Vec<Expression<'static>>> {
         [first.to_vec(), rest].concat()
     };
     let is_v6 = match family {
-        Family::Inet => Expression::NfProto(10),
-        Family::Arp | Family::Netdev => Expression::EtherType(0x86dd),
+        NftFamily::Inet => Expression::NfProto(10),
+        NftFamily::Arp | NftFamily::Netdev => Expression::EtherType(0x86dd),
     };
     let ip = |is_v4: Expression<'static>| {
         vec![
@@ -338,9 +340,9 @@ fn rules(family: Family) -> Vec<Vec<Expression<'static>>> {
         ]
     };
     match family {
-        Family::Inet => ip(Expression::NfProto(2)),
-        Family::Arp => vec![v4(Base::Network, ARP_SENDER)],
-        Family::Netdev => {
+        NftFamily::Inet => ip(Expression::NfProto(2)),
+        NftFamily::Arp => vec![v4(Base::Network, ARP_SENDER)],
+        NftFamily::Netdev => {
             let mut rules = ip(Expression::EtherType(0x0800));
             let arp = Expression::EtherType(0x0806);
             rules.push(with(&[arp], v4(Base::Network, ARP_SENDER)));
@@ -350,8 +352,8 @@ fn rules(family: Family) -> Vec<Vec<Expression<'static>>> {
 }
 
 /// Builds a rule that drops packets whose address is guarded and not live.
-fn silent(key: Key, base: Base, offset: u32) -> Vec<Expression<'static>> {
-    let i = usize::from(key == Key::V6);
+fn silent(key: NftKeyType, base: Base, offset: u32) -> Vec<Expression<'static>> {
+    let i = usize::from(key == NftKeyType::V6);
     let member = |set, inverted| Expression::In {
         base,
         offset,
@@ -384,9 +386,11 @@ fn octets(address: IpAddr) -> Vec<u8> {
 }
 
 /// The tables that have sets for an address: no ARP for IPv6.
-fn families_of(families: &[Family], address: IpAddr) -> impl Iterator<Item = &Family> {
+fn families_of(families: &[NftFamily], address: IpAddr) -> impl Iterator<Item = &NftFamily> {
     let arp = address.is_ipv4();
-    families.iter().filter(move |f| arp || **f != Family::Arp)
+    families
+        .iter()
+        .filter(move |f| arp || **f != NftFamily::Arp)
 }
 
 /// A kernel without the `egress` hook has no such hook number.

@@ -15,7 +15,7 @@ fn switch() -> DeadMan {
 /// Removes the tables as another program would.
 fn remove_tables() -> io::Result<()> {
     let mut transaction = Transaction::default();
-    for family in [Family::Inet, Family::Arp] {
+    for family in [NftFamily::Inet, NftFamily::Arp] {
         transaction.remove_table(family, "evergate-test");
     }
     Nftables::open().unwrap().commit(transaction)
@@ -25,7 +25,7 @@ fn remove_tables() -> io::Result<()> {
 fn is_there() -> bool {
     let mut transaction = Transaction::default();
     let other = octets([192, 0, 2, 101].into());
-    transaction.add_element(Family::Arp, "evergate-test", GUARDED[0], &other, None);
+    transaction.add_element(NftFamily::Arp, "evergate-test", GUARDED[0], &other, None);
     Nftables::open().unwrap().commit(transaction).is_ok()
 }
 
@@ -34,7 +34,7 @@ fn tables_that_others_take_away_are_made_again() {
     in_namespace(|| {
         let mut switch = switch();
         // Simulate a kernel on which anyone can change the tables.
-        switch.kept = false;
+        switch.owned = false;
         switch.make().unwrap();
         assert!(!switch.restore().unwrap(), "nobody did anything");
         switch.refresh(&[(ADDRESS, HOUR)]).unwrap();
@@ -60,7 +60,7 @@ fn tables_that_others_take_away_are_made_again() {
 fn where_the_kernel_can_it_lets_nobody_else_touch_them() {
     in_namespace(|| {
         let switch = switch();
-        if !switch.kept {
+        if !switch.owned {
             return eprintln!("skipped: this kernel does not keep tables");
         }
         assert!(remove_tables().is_err() && !is_there());

@@ -7,7 +7,7 @@ struct Fake(Rc<RefCell<Inner>>);
 
 #[derive(Default)]
 struct Inner {
-    routes: Installed,
+    routes: InstalledRoutes,
     /// Number of requests.
     asked: usize,
     addresses: BTreeSet<IpAddr>,
@@ -21,11 +21,11 @@ impl Fake {
     /// Returns the installed routes as text.
     fn shown(&self) -> Vec<String> {
         let inner = self.0.borrow();
-        let text = |((prefix, _), target): (&(IpNet, u32), &Target)| match target {
-            Target::Tun(None) => format!("{prefix}"),
-            Target::Tun(Some(source)) => format!("{prefix} from {source}"),
-            Target::Blackhole => format!("{prefix} closed"),
-            Target::Bypass => format!("!{prefix}"),
+        let text = |((prefix, _), target): (&(IpNet, u32), &RouteTarget)| match target {
+            RouteTarget::Tun(None) => format!("{prefix}"),
+            RouteTarget::Tun(Some(source)) => format!("{prefix} from {source}"),
+            RouteTarget::Blackhole => format!("{prefix} closed"),
+            RouteTarget::Bypass => format!("!{prefix}"),
         };
         inner.routes.iter().map(text).collect()
     }
@@ -35,22 +35,22 @@ impl Fake {
     }
 }
 
-impl Kernel for Fake {
-    fn add_route(&mut self, route: &Route) -> io::Result<()> {
+impl RouteBackend for Fake {
+    fn add_route(&mut self, route: &KernelRoute) -> io::Result<()> {
         let mut inner = self.0.borrow_mut();
         inner.asked += 1;
         let known = match route.target {
-            Target::Tun(Some(source)) => inner.addresses.contains(&source),
+            RouteTarget::Tun(Some(source)) => inner.addresses.contains(&source),
             _ => true,
         };
         if inner.refuses || !known {
             return Err(io::ErrorKind::InvalidInput.into());
         }
-        if matches!(route.target, Target::Tun(_)) {
+        if matches!(route.target, RouteTarget::Tun(_)) {
             let below = (route.prefix, route.metric + 1000);
             assert_eq!(
                 inner.routes.get(&below),
-                Some(&Target::Blackhole),
+                Some(&RouteTarget::Blackhole),
                 "closed first"
             );
         }
@@ -60,7 +60,7 @@ impl Kernel for Fake {
         Ok(())
     }
 
-    fn remove_route(&mut self, route: &Route) -> io::Result<()> {
+    fn remove_route(&mut self, route: &KernelRoute) -> io::Result<()> {
         let mut inner = self.0.borrow_mut();
         inner.asked += 1;
         if inner.refuses {
@@ -77,13 +77,15 @@ impl Kernel for Fake {
     fn remove_address(&mut self, address: IpAddr) -> Result<(), HostError> {
         let mut inner = self.0.borrow_mut();
         inner.addresses.remove(&address);
-        inner.routes.retain(|_, t| *t != Target::Tun(Some(address)));
+        inner
+            .routes
+            .retain(|_, t| *t != RouteTarget::Tun(Some(address)));
         Ok(())
     }
 
-    fn routes(&mut self) -> Result<Vec<Route>, HostError> {
+    fn routes(&mut self) -> Result<Vec<KernelRoute>, HostError> {
         let inner = self.0.borrow();
-        let route = |(&(prefix, metric), &target): (&(IpNet, u32), &Target)| Route {
+        let route = |(&(prefix, metric), &target): (&(IpNet, u32), &RouteTarget)| KernelRoute {
             prefix,
             metric,
             target,
@@ -100,16 +102,16 @@ impl Kernel for Fake {
         Ok(std::mem::take(&mut self.0.borrow_mut().down))
     }
 
-    fn shield(&mut self, _: Option<&[IpNet]>, _: &PrefixMap<Said>) {}
+    fn shield(&mut self, _: Option<&[IpNet]>, _: &PrefixMap<PrefixPolicy>) {}
 }
 
 fn net(text: &str) -> IpNet {
     text.parse().unwrap()
 }
 
-fn protect(text: &str) -> Protected {
+fn protect(text: &str) -> ProtectedPrefix {
     let (bypass, text) = text.strip_prefix('!').map_or((false, text), |t| (true, t));
-    Protected {
+    ProtectedPrefix {
         prefix: net(text),
         source: None,
         bypass,
@@ -120,9 +122,12 @@ fn range(first: &str, last: &str) -> Vec<RangeInclusive<IpAddr>> {
     vec![first.parse().unwrap()..=last.parse().unwrap()]
 }
 
-fn empty() -> (Protection<Fake>, Fake) {
+fn empty() -> (RouteProtection<Fake>, Fake) {
     let fake = Fake::default();
-    (Protection::over(fake.clone(), Vec::new(), METRIC), fake)
+    (
+        RouteProtection::over(fake.clone(), Vec::new(), METRIC),
+        fake,
+    )
 }
 
 #[test]
@@ -170,10 +175,10 @@ fn a_bypass_can_be_protected_and_be_a_bypass_again() {
 fn what_a_former_process_left_stays_until_protection_is_set() {
     let fake = Fake::default();
     let left = [
-        (METRIC, Target::Tun(None)),
-        (METRIC + 1000, Target::Blackhole),
+        (METRIC, RouteTarget::Tun(None)),
+        (METRIC + 1000, RouteTarget::Blackhole),
     ];
-    let left = left.map(|(metric, target)| Route {
+    let left = left.map(|(metric, target)| KernelRoute {
         prefix: net("10.9.0.0/16"),
         metric,
         target,
@@ -181,7 +186,7 @@ fn what_a_former_process_left_stays_until_protection_is_set() {
     for route in left.iter().rev() {
         fake.clone().add_route(route).unwrap();
     }
-    let mut protection = Protection::over(fake.clone(), left.to_vec(), METRIC);
+    let mut protection = RouteProtection::over(fake.clone(), left.to_vec(), METRIC);
     let source = "10.1.0.1".parse().unwrap();
     protection
         .add_hint(&range("0.0.0.0", "255.255.255.255"), source)

@@ -1,7 +1,7 @@
 use super::*;
 
-fn protect(prefix: &str) -> Protected {
-    Protected {
+fn protect(prefix: &str) -> ProtectedPrefix {
+    ProtectedPrefix {
         prefix: prefix.parse().unwrap(),
         source: None,
         bypass: false,
@@ -17,9 +17,9 @@ fn range(first: &str, last: &str) -> Vec<RangeInclusive<IpAddr>> {
 }
 
 /// All routes, in the order in which they are made.
-fn routes(entries: &[Protected], hints: &Hints) -> Vec<Route> {
-    let all = said(entries);
-    let of = |(prefix, said): (IpNet, &Said)| desired(prefix, *said, hints, 100);
+fn routes(entries: &[ProtectedPrefix], hints: &Hints) -> Vec<KernelRoute> {
+    let all = prefix_policies(entries);
+    let of = |(prefix, said): (IpNet, &PrefixPolicy)| desired(prefix, *said, hints, 100);
     all.iter().flat_map(of).collect()
 }
 
@@ -33,7 +33,11 @@ fn every_protected_prefix_has_a_blackhole_below() {
     let expected: Vec<_> = expected
         .into_iter()
         .flat_map(|prefix| {
-            [(1100, Target::Blackhole), (100, Target::Tun(None))].map(|(metric, target)| Route {
+            [
+                (1100, RouteTarget::Blackhole),
+                (100, RouteTarget::Tun(None)),
+            ]
+            .map(|(metric, target)| KernelRoute {
                 prefix,
                 metric,
                 target,
@@ -46,24 +50,24 @@ fn every_protected_prefix_has_a_blackhole_below() {
 #[test]
 fn protection_wins_over_bypass_of_the_same_prefix() {
     let none = Hints::default();
-    let bypass = Protected {
+    let bypass = ProtectedPrefix {
         bypass: true,
         ..protect("10.0.0.0/8")
     };
-    assert_eq!(routes(&[bypass], &none)[0].target, Target::Bypass);
+    assert_eq!(routes(&[bypass], &none)[0].target, RouteTarget::Bypass);
     for order in [
         [bypass, protect("10.0.0.0/8")],
         [protect("10.0.0.0/8"), bypass],
     ] {
         let routes = routes(&order, &none);
-        assert!(routes.iter().all(|r| r.target != Target::Bypass));
+        assert!(routes.iter().all(|r| r.target != RouteTarget::Bypass));
         assert_eq!(routes.len(), 2);
     }
 }
 
-fn source_of(entry: Protected, hints: &Hints) -> Option<IpAddr> {
+fn source_of(entry: ProtectedPrefix, hints: &Hints) -> Option<IpAddr> {
     match routes(&[entry], hints)[1].target {
-        Target::Tun(source) => source,
+        RouteTarget::Tun(source) => source,
         other => panic!("{other:?}"),
     }
 }
@@ -78,7 +82,7 @@ fn source_comes_from_policy_before_hints_and_fits_the_family() {
     assert_eq!(source("10.2.3.0/24"), Some(ip("10.9.0.1")));
     assert_eq!(source("10.3.0.0/16"), None);
     assert_eq!(source("::/0"), None);
-    let named = Protected {
+    let named = ProtectedPrefix {
         source: Some(ip("10.8.0.1")),
         ..protect("10.2.0.0/16")
     };

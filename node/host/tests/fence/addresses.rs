@@ -3,7 +3,7 @@ use crate::{
     hosts::{Host, PATIENCE, privileged},
     ip, mac,
 };
-use evergate_host::{Addresses, AddressesConfig, Announcer, Changed, Side};
+use evergate_host::{AddressChanges, AddressSide, Addresses, AddressesConfig, Announcer};
 use std::{
     net::UdpSocket,
     thread,
@@ -14,10 +14,10 @@ const V4: &str = "192.0.2.100/24";
 const V6: &str = "2001:db8::100/64";
 
 /// Sets a host's addresses to exactly these, as a newly started process would.
-fn set(host: &Host, wanted: &[&str]) -> Changed {
+fn set(host: &Host, wanted: &[&str]) -> AddressChanges {
     let wanted: Vec<_> = wanted
         .iter()
-        .map(|a| (a.parse().unwrap(), Side::Outer))
+        .map(|a| (a.parse().unwrap(), AddressSide::Outer))
         .collect();
     host.run(move || {
         let config = AddressesConfig {
@@ -144,7 +144,7 @@ fn secondary_addresses_outlive_the_primary() {
             inner_interface: Some("absent".into()),
             origin: AddressesConfig::ORIGIN,
         };
-        let set = |wanted: &[(&str, Side)]| {
+        let set = |wanted: &[(&str, AddressSide)]| {
             let wanted: Vec<_> = wanted
                 .iter()
                 .map(|(a, side)| (a.parse().unwrap(), *side))
@@ -158,14 +158,14 @@ fn secondary_addresses_outlive_the_primary() {
         };
         let [first, second] = ["198.51.100.1/24", "198.51.100.2/24"];
         let both = set(&[
-            (first, Side::Outer),
-            (second, Side::Outer),
-            (V6, Side::Inner),
+            (first, AddressSide::Outer),
+            (second, AddressSide::Outer),
+            (V6, AddressSide::Inner),
         ]);
         assert_eq!(both.added.len(), 2);
         assert_eq!(both.errors.len(), 1, "{:?}", both.errors);
         host.sysctl("ipv4/conf/wire/promote_secondaries", "0");
-        let one = set(&[(second, Side::Outer)]);
+        let one = set(&[(second, AddressSide::Outer)]);
         assert!(one.errors.is_empty(), "{:?}", one.errors);
         assert!(!has(&host, first) && has(&host, second));
     });

@@ -3,7 +3,9 @@ use crate::{
     hosts::{Capture, Host, PATIENCE, privileged},
     ip, mac,
 };
-use evergate_host::{Addresses, AddressesConfig, Announcer, DeadMan, DeadManConfig, Taken};
+use evergate_host::{
+    Addresses, AddressesConfig, Announcer, AssignedAddress, DeadMan, DeadManConfig,
+};
 use nix::sys::signal::{Signal, kill, raise};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::Pid;
@@ -135,7 +137,9 @@ impl Voice {
         for address in addresses() {
             let address = ipnet::IpNet::from(address);
             let device = self.device;
-            let _ = self.announcer.announce(&Taken { address, device });
+            let _ = self
+                .announcer
+                .announce(&AssignedAddress { address, device });
         }
     }
 }

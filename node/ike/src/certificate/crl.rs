@@ -1,6 +1,6 @@
 //! Certificate revocation lists (RFC 5280 §5).
 
-use super::{Certificate, CertificateError, malformed, whole_points};
+use super::{Certificate, CertificateError, distribution_points, malformed};
 use crate::signature::Scheme;
 use evergate_model::UnixMillis;
 use rustls_pki_types::{CertificateRevocationListDer, pem::PemObject};
@@ -26,7 +26,7 @@ pub struct Crl {
 
 /// The signed envelope of a CRL.
 #[derive(Sequence)]
-struct SignedList {
+struct SignedCrl {
     tbs: Any,
     algorithm: Any,
     signature: BitString,
@@ -88,7 +88,7 @@ impl Crl {
         };
         let place = match &scope.distribution_point {
             None => true,
-            Some(DistributionPointName::FullName(names)) => whole_points(&certificate.der)
+            Some(DistributionPointName::FullName(names)) => distribution_points(&certificate.der)
                 .is_none_or(|own| own.iter().any(|n| names.contains(n))),
             Some(DistributionPointName::NameRelativeToCRLIssuer(_)) => false,
         };
@@ -97,7 +97,7 @@ impl Crl {
 
     /// Whether this key signed it.
     pub(super) fn is_signed_by(&self, spki: &[u8]) -> bool {
-        let Ok(list) = SignedList::from_der(&self.der) else {
+        let Ok(list) = SignedCrl::from_der(&self.der) else {
             return false;
         };
         let (Ok(tbs), Ok(algorithm)) = (list.tbs.to_der(), list.algorithm.to_der()) else {
@@ -108,7 +108,7 @@ impl Crl {
     }
 
     /// Whether the CRL lists this certificate, which must have the same issuer.
-    pub(super) fn names(&self, certificate: &Certificate) -> bool {
+    pub(super) fn revokes(&self, certificate: &Certificate) -> bool {
         // The CRL stores serial numbers as in DER, with a leading zero if the top bit is set.
         let padded = [&[0], &certificate.serial[..]].concat();
         let serials = [&certificate.serial[..], &padded];

@@ -15,11 +15,11 @@ mod tests;
 mod verification;
 
 pub use crl::Crl;
-pub use path::Known;
 pub use path::MAX_DEPTH;
+pub use path::RevocationData;
 pub(crate) use path::check_anchor;
 pub(crate) use verification::encoding;
-pub use verification::{Evidence, Sources, Verification, Verified};
+pub use verification::{PeerCredentials, RevocationSources, Verification, VerifiedIdentity};
 
 use crate::{identity::Identity, signature::KeyKind};
 use aws_lc_rs::digest;
@@ -264,7 +264,7 @@ fn crl_names(tbs: &x509_cert::TbsCertificate) -> Result<Option<Vec<GeneralName>>
 }
 
 /// Like `crl_names`, for the DER of a previously parsed certificate.
-fn whole_points(certificate: &[u8]) -> Option<Vec<GeneralName>> {
+fn distribution_points(certificate: &[u8]) -> Option<Vec<GeneralName>> {
     let parsed = x509_cert::Certificate::from_der(certificate).ok()?;
     crl_names(parsed.tbs_certificate()).ok()?
 }

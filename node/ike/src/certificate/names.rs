@@ -61,7 +61,10 @@ impl Certificate {
             // DN.
             Identity::Dn(_) => {
                 let subject = self.subject_id();
-                subject.iter().chain(&self.names).any(|name| name.means(id))
+                subject
+                    .iter()
+                    .chain(&self.names)
+                    .any(|name| name.is_equivalent(id))
             }
             Identity::KeyId(key) => self.key_id.as_ref() == Some(key),
             Identity::Other { .. } => false,

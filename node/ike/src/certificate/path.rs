@@ -3,9 +3,9 @@
 
 use super::{
     Certificate, CertificateError, Crl, malformed,
-    ocsp::{Answer, CertificateId},
+    ocsp::{CertificateId, OcspStatus},
 };
-use crate::config::RevocationPolicy;
+use crate::policy::RevocationPolicy;
 use evergate_model::UnixMillis;
 use rustls_pki_types::{CertificateDer, TrustAnchor, UnixTime};
 use std::time::Duration;
@@ -41,16 +41,16 @@ impl ExtendedKeyUsageValidator for IkeUsage {
 
 /// The available revocation data.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Known<'a> {
+pub struct RevocationData<'a> {
     /// CRLs.
     pub crls: &'a [&'a Crl],
     /// Statuses reported by OCSP responders.
-    pub answers: &'a [&'a Answer],
+    pub answers: &'a [&'a OcspStatus],
 }
 
 /// Inputs to path validation.
 #[derive(Clone, Copy)]
-pub(super) struct Judge<'a> {
+pub(super) struct PathParams<'a> {
     /// Candidate intermediate certificates.
     pub(super) others: &'a [&'a [u8]],
     /// Trust anchors.
@@ -58,7 +58,7 @@ pub(super) struct Judge<'a> {
     /// The current time.
     pub(super) now: UnixMillis,
     /// Revocation data and policy; `None` to skip revocation checks for now.
-    pub(super) revocation: Option<(Known<'a>, RevocationPolicy)>,
+    pub(super) revocation: Option<(RevocationData<'a>, RevocationPolicy)>,
 }
 
 /// Verifies that `leaf` chains to a trust anchor and is not revoked. Returns its issuers, up to the
@@ -68,37 +68,37 @@ pub(super) struct Judge<'a> {
 /// If no valid path exists.
 pub(super) fn verify(
     leaf: &Certificate,
-    judge: Judge<'_>,
+    params: PathParams<'_>,
 ) -> Result<Vec<Certificate>, CertificateError> {
     if !leaf.may_sign {
         return Err(CertificateError::KeyUsage);
     }
-    let mut issuers = find(leaf, judge)?;
-    let Some((known, policy)) = judge.revocation else {
+    let mut issuers = find(leaf, params)?;
+    let Some((known, policy)) = params.revocation else {
         return Ok(issuers);
     };
-    let told = Told::of(known, policy, judge.now);
-    let mut others = judge.others.to_vec();
-    while let Some((objection, certificate)) = told.objection(leaf, &issuers, policy) {
+    let checker = RevocationChecker::of(known, policy, params.now);
+    let mut others = params.others.to_vec();
+    while let Some((objection, certificate)) = checker.first_rejected(leaf, &issuers, policy) {
         // An intermediate CA may have several certificates, so try a path without this one.
         let before = others.len();
         others.retain(|der| *der != certificate.der);
         let others = &others[..];
-        let next = (others.len() < before).then(|| find(leaf, Judge { others, ..judge }));
+        let next = (others.len() < before).then(|| find(leaf, PathParams { others, ..params }));
         issuers = next.and_then(Result::ok).ok_or(objection)?;
     }
     Ok(issuers)
 }
 
 /// Checks revocation against the data that the policy accepts.
-struct Told<'a> {
+struct RevocationChecker<'a> {
     /// The newest first.
     crls: Vec<&'a Crl>,
-    answers: Vec<&'a Answer>,
+    answers: Vec<&'a OcspStatus>,
 }
 
-impl<'a> Told<'a> {
-    fn of(known: Known<'a>, policy: RevocationPolicy, now: UnixMillis) -> Self {
+impl<'a> RevocationChecker<'a> {
+    fn of(known: RevocationData<'a>, policy: RevocationPolicy, now: UnixMillis) -> Self {
         // Stale data still shows what was revoked, but only the relaxed policy uses it.
         let relaxed = policy == RevocationPolicy::Relaxed;
         let (crls, answers) = (known.crls.iter().copied(), known.answers.iter().copied());
@@ -112,7 +112,7 @@ impl<'a> Told<'a> {
 
     /// Returns the first certificate in the path that the policy rejects, and why. The trust anchor
     /// cannot be revoked.
-    fn objection<'c>(
+    fn first_rejected<'c>(
         &self,
         leaf: &'c Certificate,
         issuers: &'c [Certificate],
@@ -122,7 +122,7 @@ impl<'a> Told<'a> {
         let mut links = certificates.zip(issuers).enumerate();
         links.find_map(|(at, (certificate, issuer))| {
             let is_authority = at + 1 == issuers.len();
-            let by_list = self.by_list(certificate, issuer, is_authority);
+            let by_list = self.revoked_by_crl(certificate, issuer, is_authority);
             let by_answer = self.answer(certificate, issuer).map(|a| a.revoked);
             let needed = match policy {
                 RevocationPolicy::Strict => true,
@@ -142,7 +142,7 @@ impl<'a> Told<'a> {
 
     /// Whether the newest CRL signed by the issuer revokes the certificate. Each CRL is verified
     /// separately, so one forged under the issuer's name is ignored.
-    fn by_list(
+    fn revoked_by_crl(
         &self,
         certificate: &Certificate,
         issuer: &Certificate,
@@ -153,23 +153,23 @@ impl<'a> Told<'a> {
         }
         let mut about = self.crls.iter().filter(|crl| crl.covers(certificate));
         let newest = about.find(|crl| crl.is_signed_by(&issuer.spki))?;
-        Some(newest.names(certificate))
+        Some(newest.revokes(certificate))
     }
 
-    fn answer(&self, certificate: &Certificate, issuer: &Certificate) -> Option<&Answer> {
+    fn answer(&self, certificate: &Certificate, issuer: &Certificate) -> Option<&OcspStatus> {
         let id = CertificateId::of(certificate, issuer)?;
         self.answers.iter().copied().find(|a| a.id == id)
     }
 }
 
 /// Builds a path and returns its issuers, up to the trust anchor.
-fn find(leaf: &Certificate, judge: Judge<'_>) -> Result<Vec<Certificate>, CertificateError> {
+fn find(leaf: &Certificate, params: PathParams<'_>) -> Result<Vec<Certificate>, CertificateError> {
     let ders = |all: &[&[u8]]| -> Vec<CertificateDer<'static>> {
         all.iter()
             .map(|der| CertificateDer::from(der.to_vec()))
             .collect()
     };
-    let (authorities, others) = (ders(judge.anchors), ders(judge.others));
+    let (authorities, others) = (ders(params.anchors), ders(params.others));
     // CAs that webpki cannot parse were already rejected at configuration time.
     let anchors: Vec<_> = authorities
         .iter()
@@ -182,7 +182,7 @@ fn find(leaf: &Certificate, judge: Judge<'_>) -> Result<Vec<Certificate>, Certif
             ALL_VERIFICATION_ALGS,
             &anchors,
             &others,
-            UnixTime::since_unix_epoch(Duration::from_millis(judge.now.0)),
+            UnixTime::since_unix_epoch(Duration::from_millis(params.now.0)),
             IkeUsage,
             None, // revocations are looked at by the caller
             None,
@@ -198,7 +198,7 @@ fn find(leaf: &Certificate, judge: Judge<'_>) -> Result<Vec<Certificate>, Certif
             "its key usage does not include signing certificates".to_owned(),
         ));
     }
-    issuers.extend(authority(path.anchor(), judge.anchors));
+    issuers.extend(authority(path.anchor(), params.anchors));
     Ok(issuers)
 }
 

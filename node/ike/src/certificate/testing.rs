@@ -2,9 +2,9 @@
 
 use super::Certificate;
 use crate::{
-    config::{
-        Authentication, Authority, Credential, LocalAuth, PrivateKey, RemoteAuth, RevocationPolicy,
-        SendCert, Shown,
+    policy::{
+        Authentication, Authority, Credential, LocalAuth, PrivateKey, PublicCredential, RemoteAuth,
+        RevocationPolicy, SendCert,
     },
     signature::{Constraint, KeyKind},
 };
@@ -137,7 +137,9 @@ impl Issued {
         let own = self.certificate();
         let others = chain.iter().map(|c| c.der.clone());
         Credential {
-            shown: Shown::Chain(std::iter::once(self.der.clone()).chain(others).collect()),
+            shown: PublicCredential::Chain(
+                std::iter::once(self.der.clone()).chain(others).collect(),
+            ),
             subject: own.subject.clone(),
             key: own.key,
             private_key: name.to_owned(),
@@ -149,7 +151,7 @@ impl Issued {
     pub(crate) fn raw_key(&self, name: &str) -> Credential {
         let own = self.certificate();
         Credential {
-            shown: Shown::RawKey(own.spki),
+            shown: PublicCredential::RawKey(own.spki),
             subject: Vec::new(),
             key: own.key,
             private_key: name.to_owned(),

@@ -1,13 +1,13 @@
 mod revocation;
 
 use super::{
-    ocsp::{Answer, Inquiry},
+    ocsp::{OcspQuery, OcspStatus},
     testing::*,
     *,
 };
 use crate::{
-    config::{Policy, RemoteAuth, RevocationPolicy},
-    signature::Signed,
+    policy::{Policy, RemoteAuth, RevocationPolicy},
+    signature::PeerSignature,
     wire::AuthMethod,
 };
 use rcgen::{
@@ -28,7 +28,7 @@ struct Case {
     policy: Policy,
     now: UnixMillis,
     crls: Option<Vec<Crl>>,
-    answers: Vec<Answer>,
+    answers: Vec<OcspStatus>,
 }
 
 impl Case {
@@ -59,7 +59,7 @@ impl Case {
             KeyKind::P256 => crate::signature::Scheme::Ecdsa(crate::signature::Hash::Sha256),
             KeyKind::Ed25519 => crate::signature::Scheme::Ed25519,
         };
-        let choice = crate::signature::Choice {
+        let choice = crate::signature::SigningMethod {
             method: AuthMethod::SIGNATURE,
             scheme,
         };
@@ -69,12 +69,12 @@ impl Case {
             .unwrap();
         Verification {
             id: self.id.clone(),
-            evidence: Evidence {
+            credentials: PeerCredentials {
                 certificates: self.chain.clone(),
                 raw_key: self.raw_key.clone(),
                 hash_and_url: false,
             },
-            signed: Signed::parse(AuthMethod::SIGNATURE, &data).unwrap(),
+            signed: PeerSignature::parse(AuthMethod::SIGNATURE, &data).unwrap(),
             octets: OCTETS.to_vec(),
             candidates: vec!["c".to_owned()],
             round: 0,
@@ -84,8 +84,8 @@ impl Case {
     fn run(&self) -> Result<Certificate, CertificateError> {
         let question = self.question();
         let crls = self.crls.as_ref().map(|c| c.iter().collect::<Vec<_>>());
-        let answers: Vec<&Answer> = self.answers.iter().collect();
-        let known = crls.as_ref().map(|crls| Known {
+        let answers: Vec<&OcspStatus> = self.answers.iter().collect();
+        let known = crls.as_ref().map(|crls| RevocationData {
             crls,
             answers: &answers,
         });
@@ -248,7 +248,7 @@ fn who_may_not_issue_did_not() {
         case.run()
     );
     // An ordinary certificate cannot be configured as a CA.
-    assert!(crate::config::Authority::new("x".to_owned(), &user.certificate()).is_err());
+    assert!(crate::policy::Authority::new("x".to_owned(), &user.certificate()).is_err());
 }
 
 #[test]
@@ -477,27 +477,27 @@ fn what_a_peer_sends_is_bounded() {
     let certificate = (encoding::X509, &b"x"[..]);
     let many = vec![certificate; MAX_CERTIFICATES + 1];
     assert_eq!(
-        Evidence::collect(many.into_iter()),
+        PeerCredentials::collect(many.into_iter()),
         Err(CertificateError::TooMany)
     );
     let key = (encoding::RAW_KEY, &b"x"[..]);
-    let evidence = Evidence::collect([key].into_iter()).unwrap();
+    let evidence = PeerCredentials::collect([key].into_iter()).unwrap();
     assert_eq!(evidence.raw_key.as_deref(), Some(&b"x"[..]));
     let long = vec![0; MAX_RAW_KEY + 1];
     for keys in [vec![key, key], vec![(encoding::RAW_KEY, &long[..])]] {
         assert_eq!(
-            Evidence::collect(keys.into_iter()),
+            PeerCredentials::collect(keys.into_iter()),
             Err(CertificateError::RawKey)
         );
     }
     let long = vec![0; MAX_CERTIFICATE + 1];
     let long = (encoding::X509, &long[..]);
     assert_eq!(
-        Evidence::collect([long].into_iter()),
+        PeerCredentials::collect([long].into_iter()),
         Err(CertificateError::TooLong)
     );
     let url = (encoding::HASH_AND_URL, &b"hash and http://192.0.2.1/"[..]);
-    let evidence = Evidence::collect([url, (7, b"?")].into_iter()).unwrap();
+    let evidence = PeerCredentials::collect([url, (7, b"?")].into_iter()).unwrap();
     assert!(evidence.hash_and_url && evidence.certificates.is_empty());
     for der in [&b""[..], b"\x30", &[0x30, 0x82, 0xff, 0xff], &[0xff; 100]] {
         assert!(matches!(

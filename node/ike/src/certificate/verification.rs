@@ -6,13 +6,13 @@
 
 use super::{
     Certificate, CertificateError, MAX_CERTIFICATES,
-    ocsp::{CertificateId, Inquiry},
-    path::{self, Judge, Known},
+    ocsp::{CertificateId, OcspQuery},
+    path::{self, PathParams, RevocationData},
 };
 use crate::{
-    config::{Authority, Policy, RemoteAuth, RevocationPolicy},
     identity::Identity,
-    signature::{Constraint, Signed},
+    policy::{Authority, Policy, RemoteAuth, RevocationPolicy},
+    signature::{Constraint, PeerSignature},
 };
 use evergate_model::UnixMillis;
 
@@ -35,7 +35,7 @@ pub(crate) mod encoding {
 
 /// The credentials that a peer presented.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Evidence {
+pub struct PeerCredentials {
     /// Its certificates, its own first, in DER.
     pub certificates: Vec<Vec<u8>>,
     /// Its raw public key, SubjectPublicKeyInfo in DER (RFC 7670 §3).
@@ -44,7 +44,7 @@ pub struct Evidence {
     pub hash_and_url: bool,
 }
 
-impl Evidence {
+impl PeerCredentials {
     /// Collects credentials from the encodings and data of CERT payloads. Unknown encodings are
     /// skipped (RFC 7296 §3.6).
     ///
@@ -87,9 +87,9 @@ pub struct Verification {
     /// The claimed identity.
     pub id: Identity,
     /// The credentials that the peer presented.
-    pub evidence: Evidence,
+    pub credentials: PeerCredentials,
     /// Its AUTH payload.
-    pub signed: Signed,
+    pub signed: PeerSignature,
     /// The octets signed by the AUTH payload (RFC 7296 §2.15).
     pub octets: Vec<u8>,
     /// Candidate connections, in order. The first that accepts the peer is selected.
@@ -100,7 +100,7 @@ pub struct Verification {
 
 /// The result of a successful verification.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Verified {
+pub struct VerifiedIdentity {
     /// The connection that accepts the peer.
     pub connection: String,
     /// The peer's certificate; `None` if the connection pins its public key.
@@ -112,16 +112,16 @@ pub struct Verified {
 
 /// Sources of revocation data for a peer's chain.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Sources {
+pub struct RevocationSources {
     /// OCSP queries, one for each certificate that has responders.
-    pub inquiries: Vec<Inquiry>,
+    pub ocsp_queries: Vec<OcspQuery>,
     /// CRL URIs. Not needed if OCSP covers every certificate.
     pub crl_uris: Vec<String>,
     /// The certificates whose status is needed.
     pub certificates: Vec<CertificateId>,
 }
 
-impl Sources {
+impl RevocationSources {
     /// Merges the sources of another chain. Returns `false` if none was new.
     pub fn add(&mut self, more: Self) -> bool {
         fn add<T: PartialEq>(to: &mut Vec<T>, more: Vec<T>) -> bool {
@@ -133,7 +133,7 @@ impl Sources {
             }
             to.len() > before
         }
-        let inquiries = add(&mut self.inquiries, more.inquiries);
+        let inquiries = add(&mut self.ocsp_queries, more.ocsp_queries);
         let crl_uris = add(&mut self.crl_uris, more.crl_uris);
         let certificates = add(&mut self.certificates, more.certificates);
         inquiries || crl_uris || certificates
@@ -149,16 +149,16 @@ impl Verification {
         &self,
         policy: &Policy,
         now: UnixMillis,
-        known: Option<Known<'_>>,
-    ) -> Result<Verified, CertificateError> {
+        known: Option<RevocationData<'_>>,
+    ) -> Result<VerifiedIdentity, CertificateError> {
         let mut first = None;
         for candidate in &self.candidates {
             let Some(connection) = policy.connection(candidate) else {
                 continue;
             };
-            match self.by(connection.remote_auth(self.round), policy, now, known) {
+            match self.verify_against(connection.remote_auth(self.round), policy, now, known) {
                 Ok((certificate, issuers)) => {
-                    return Ok(Verified {
+                    return Ok(VerifiedIdentity {
                         connection: candidate.clone(),
                         certificate,
                         issuers,
@@ -171,12 +171,12 @@ impl Verification {
     }
 
     /// Verifies the peer against one connection's requirements.
-    fn by(
+    fn verify_against(
         &self,
         wanted: &RemoteAuth,
         policy: &Policy,
         now: UnixMillis,
-        known: Option<Known<'_>>,
+        known: Option<RevocationData<'_>>,
     ) -> Result<(Option<Certificate>, Vec<Certificate>), CertificateError> {
         let RemoteAuth::Pubkey {
             constraint,
@@ -214,7 +214,7 @@ impl Verification {
             let revocation = known.map(|known| (known, *revocation));
             self.chain(&certificate, wanted, policy, now, revocation)?
         } else {
-            valid_by_itself(&certificate, now)?;
+            check_pinned(&certificate, now)?;
             Vec::new()
         };
         Ok((Some(certificate), issuers))
@@ -228,7 +228,7 @@ impl Verification {
         named: &[Vec<u8>],
         constraint: &Constraint,
     ) -> Result<(), CertificateError> {
-        let shown = self.evidence.raw_key.as_ref();
+        let shown = self.credentials.raw_key.as_ref();
         if shown.is_some_and(|key| !named.contains(key)) {
             return Err(CertificateError::NotNamedKey);
         }
@@ -240,13 +240,13 @@ impl Verification {
     /// The certificate to verify: the one the peer sent, or else the pinned one that matches its
     /// identity.
     fn certificate(&self, pinned: &[Vec<u8>]) -> Result<Certificate, CertificateError> {
-        if let Some(own) = self.evidence.certificates.first() {
+        if let Some(own) = self.credentials.certificates.first() {
             if !pinned.is_empty() && !pinned.contains(own) {
                 return Err(CertificateError::NotPinned);
             }
             return Certificate::parse(own);
         }
-        if self.evidence.hash_and_url {
+        if self.credentials.hash_and_url {
             return Err(CertificateError::HashAndUrl);
         }
         let mut known = pinned.iter().filter_map(|der| Certificate::parse(der).ok());
@@ -261,7 +261,7 @@ impl Verification {
         wanted: &RemoteAuth,
         policy: &Policy,
         now: UnixMillis,
-        revocation: Option<(Known<'_>, RevocationPolicy)>,
+        revocation: Option<(RevocationData<'_>, RevocationPolicy)>,
     ) -> Result<Vec<Certificate>, CertificateError> {
         let trusted = wanted.anchors(policy);
         let valid: Vec<&[u8]> = trusted
@@ -269,22 +269,22 @@ impl Verification {
             .filter(|a| a.is_valid(now))
             .map(|a| &a.certificate[..])
             .collect();
-        let sent = self.evidence.certificates.iter().skip(1);
+        let sent = self.credentials.certificates.iter().skip(1);
         let known = policy.authorities.iter().map(|a| &a.certificate);
         let others: Vec<&[u8]> = sent.chain(known).map(|der| &der[..]).collect();
-        let judge = Judge {
+        let params = PathParams {
             others: &others,
             anchors: &valid,
             now,
             revocation,
         };
-        let found = path::verify(certificate, judge);
+        let found = path::verify(certificate, params);
         // webpki ignores a trust anchor's validity period, so invalid anchors were left out above.
         // Check whether that is why no path was found.
         if found == Err(CertificateError::UnknownIssuer) && valid.len() < trusted.len() {
             let anchors: Vec<&[u8]> = trusted.iter().map(|a| &a.certificate[..]).collect();
             let anchors = &anchors[..];
-            path::verify(certificate, Judge { anchors, ..judge })?;
+            path::verify(certificate, PathParams { anchors, ..params })?;
             return Err(CertificateError::Expired);
         }
         found
@@ -293,7 +293,11 @@ impl Verification {
     /// The revocation sources for the chain, from the configuration and the certificates. Returns
     /// `None` if no check is needed: the connection pins its certificates, or there are no sources
     /// and none are required.
-    pub fn sources(&self, verified: &Verified, policy: &Policy) -> Option<Sources> {
+    pub fn sources(
+        &self,
+        verified: &VerifiedIdentity,
+        policy: &Policy,
+    ) -> Option<RevocationSources> {
         let connection = policy.connection(&verified.connection)?;
         let RemoteAuth::Pubkey {
             certificates,
@@ -313,16 +317,16 @@ impl Verification {
             .chain(&verified.issuers)
             .collect();
         let links = || path.windows(2).map(|link| (link[0], link[1]));
-        let sources = Sources {
-            inquiries: links()
-                .filter_map(|(certificate, issuer)| inquiry(certificate, issuer, all()))
+        let sources = RevocationSources {
+            ocsp_queries: links()
+                .filter_map(|(certificate, issuer)| ocsp_query(certificate, issuer, all()))
                 .collect(),
             crl_uris: crl_uris(&path, all()),
             certificates: links()
                 .filter_map(|(certificate, issuer)| CertificateId::of(certificate, issuer))
                 .collect(),
         };
-        let none = sources.inquiries.is_empty() && sources.crl_uris.is_empty();
+        let none = sources.ocsp_queries.is_empty() && sources.crl_uris.is_empty();
         (!none || *revocation == RevocationPolicy::Strict).then_some(sources)
     }
 }
@@ -348,11 +352,11 @@ fn crl_uris<'a>(
 
 /// Builds the OCSP query for a certificate: the responders configured for its issuer first, then
 /// those in the certificate.
-fn inquiry<'a>(
+fn ocsp_query<'a>(
     certificate: &Certificate,
     issuer: &Certificate,
     authorities: impl Iterator<Item = &'a Authority>,
-) -> Option<Inquiry> {
+) -> Option<OcspQuery> {
     let of_issuer = authorities.filter(|a| a.certificate == issuer.der);
     let configured = of_issuer.flat_map(|a| a.ocsp_uris.iter());
     let mut uris: Vec<String> = Vec::new();
@@ -364,11 +368,11 @@ fn inquiry<'a>(
     if uris.is_empty() {
         return None;
     }
-    Inquiry::new(certificate, issuer, uris)
+    OcspQuery::new(certificate, issuer, uris)
 }
 
 /// Checks the key usage and validity period of a pinned certificate.
-fn valid_by_itself(certificate: &Certificate, now: UnixMillis) -> Result<(), CertificateError> {
+fn check_pinned(certificate: &Certificate, now: UnixMillis) -> Result<(), CertificateError> {
     if !certificate.may_sign {
         return Err(CertificateError::KeyUsage);
     }

@@ -54,7 +54,7 @@ pub enum Group {
 }
 
 /// The implementation behind a key exchange method.
-enum Math {
+enum GroupImpl {
     Modp(Modp),
     /// Points on the wire have no leading byte.
     Ecp(&'static Algorithm),
@@ -122,7 +122,7 @@ impl Group {
 
     /// Whether this method is a cheaper substitute for `other`: a curve at least as strong as that
     /// MODP group.
-    pub fn spares(self, other: Self) -> bool {
+    pub fn is_cheaper_substitute_for(self, other: Self) -> bool {
         // Strength in bits, per NIST SP 800-57 part 1, table 2.
         let modp = match other {
             Self::Modp2048 => 112,
@@ -142,21 +142,21 @@ impl Group {
         curve >= modp
     }
 
-    fn math(self) -> Math {
+    fn math(self) -> GroupImpl {
         match self {
-            Self::Modp2048 => Math::Modp(Modp::Bits2048),
-            Self::Modp3072 => Math::Modp(Modp::Bits3072),
-            Self::Modp4096 => Math::Modp(Modp::Bits4096),
-            Self::Modp6144 => Math::Modp(Modp::Bits6144),
-            Self::Modp8192 => Math::Modp(Modp::Bits8192),
-            Self::Ecp256 => Math::Ecp(&ECDH_P256),
-            Self::Ecp384 => Math::Ecp(&ECDH_P384),
-            Self::Ecp521 => Math::Ecp(&ECDH_P521),
-            Self::Curve25519 => Math::X25519,
-            Self::Curve448 => Math::X448,
-            Self::MlKem512 => Math::Kem(MlKem::MlKem512),
-            Self::MlKem768 => Math::Kem(MlKem::MlKem768),
-            Self::MlKem1024 => Math::Kem(MlKem::MlKem1024),
+            Self::Modp2048 => GroupImpl::Modp(Modp::Bits2048),
+            Self::Modp3072 => GroupImpl::Modp(Modp::Bits3072),
+            Self::Modp4096 => GroupImpl::Modp(Modp::Bits4096),
+            Self::Modp6144 => GroupImpl::Modp(Modp::Bits6144),
+            Self::Modp8192 => GroupImpl::Modp(Modp::Bits8192),
+            Self::Ecp256 => GroupImpl::Ecp(&ECDH_P256),
+            Self::Ecp384 => GroupImpl::Ecp(&ECDH_P384),
+            Self::Ecp521 => GroupImpl::Ecp(&ECDH_P521),
+            Self::Curve25519 => GroupImpl::X25519,
+            Self::Curve448 => GroupImpl::X448,
+            Self::MlKem512 => GroupImpl::Kem(MlKem::MlKem512),
+            Self::MlKem768 => GroupImpl::Kem(MlKem::MlKem768),
+            Self::MlKem1024 => GroupImpl::Kem(MlKem::MlKem1024),
         }
     }
 
@@ -169,9 +169,11 @@ impl Group {
             Self::Curve25519 => 32,
             Self::Curve448 => 56,
             _ => match self.math() {
-                Math::Modp(modp) => modp.len(),
-                Math::Kem(kem) => kem.public_len(),
-                Math::Ecp(_) | Math::X25519 | Math::X448 => unreachable!("named above"),
+                GroupImpl::Modp(modp) => modp.len(),
+                GroupImpl::Kem(kem) => kem.public_len(),
+                GroupImpl::Ecp(_) | GroupImpl::X25519 | GroupImpl::X448 => {
+                    unreachable!("named above")
+                }
             },
         }
     }
@@ -179,7 +181,7 @@ impl Group {
     /// Length of the responder's public value in a KE payload, in bytes.
     pub fn answer_len(self) -> usize {
         match self.math() {
-            Math::Kem(kem) => kem.ciphertext_len(),
+            GroupImpl::Kem(kem) => kem.ciphertext_len(),
             _ => self.public_len(),
         }
     }
@@ -187,10 +189,10 @@ impl Group {
     /// Length of a private value, in bytes.
     fn private_len(self) -> usize {
         match self.math() {
-            Math::Modp(modp) => modp.exponent_len(),
-            Math::Ecp(_) => self.public_len() / 2,
-            Math::X25519 | Math::X448 => self.public_len(),
-            Math::Kem(_) => mlkem::SEED_LEN,
+            GroupImpl::Modp(modp) => modp.exponent_len(),
+            GroupImpl::Ecp(_) => self.public_len() / 2,
+            GroupImpl::X25519 | GroupImpl::X448 => self.public_len(),
+            GroupImpl::Kem(_) => mlkem::SEED_LEN,
         }
     }
 
@@ -204,7 +206,7 @@ impl Group {
         peer: &[u8],
         rng: &mut dyn Entropy,
     ) -> Result<(Vec<u8>, Secret), BadPublicValue> {
-        if let Math::Kem(kem) = self.math() {
+        if let GroupImpl::Kem(kem) = self.math() {
             let mut message = Zeroizing::new([0; mlkem::MESSAGE_LEN]);
             rng.fill(&mut *message);
             return kem.encapsulate(peer, &message).ok_or(BadPublicValue(self));
@@ -237,17 +239,17 @@ impl KeyPair {
     /// Builds the pair from a private value, if that is valid for the group.
     fn from_private(group: Group, private: &[u8]) -> Option<Self> {
         let public = match group.math() {
-            Math::Modp(modp) => modp.public(private)?,
-            Math::Ecp(algorithm) => {
+            GroupImpl::Modp(modp) => modp.public(private)?,
+            GroupImpl::Ecp(algorithm) => {
                 let key = PrivateKey::from_private_key(algorithm, private).ok()?;
                 key.compute_public_key().ok()?.as_ref().get(1..)?.to_vec()
             }
-            Math::X25519 => {
+            GroupImpl::X25519 => {
                 let key = PrivateKey::from_private_key(&X25519, private).ok()?;
                 key.compute_public_key().ok()?.as_ref().to_vec()
             }
-            Math::X448 => x448_base(private.try_into().ok()?).to_vec(),
-            Math::Kem(kem) => kem.public(private)?,
+            GroupImpl::X448 => x448_base(private.try_into().ok()?).to_vec(),
+            GroupImpl::Kem(kem) => kem.public(private)?,
         };
         let private = Secret::new(private.to_vec());
         Some(Self {
@@ -278,17 +280,17 @@ impl KeyPair {
         }
         let private = self.private.expose();
         match self.group.math() {
-            Math::Modp(modp) => modp.agree(private, peer).ok_or(bad),
-            Math::Ecp(algorithm) => {
+            GroupImpl::Modp(modp) => modp.agree(private, peer).ok_or(bad),
+            GroupImpl::Ecp(algorithm) => {
                 let key = PrivateKey::from_private_key(algorithm, private).map_err(|_| bad)?;
                 let point = [&[UNCOMPRESSED], peer].concat();
                 derive(&key, &point, bad)
             }
-            Math::X25519 => {
+            GroupImpl::X25519 => {
                 let key = PrivateKey::from_private_key(&X25519, private).map_err(|_| bad)?;
                 derive(&key, peer, bad)
             }
-            Math::X448 => {
+            GroupImpl::X448 => {
                 let peer = peer.try_into().map_err(|_| bad)?;
                 let shared = Zeroizing::new(x448(peer, private.try_into().map_err(|_| bad)?));
                 if shared.ct_eq(&[0; 56]).into() {
@@ -296,7 +298,7 @@ impl KeyPair {
                 }
                 Ok(Secret::new(shared.to_vec()))
             }
-            Math::Kem(kem) => kem.decapsulate(private, peer).ok_or(bad),
+            GroupImpl::Kem(kem) => kem.decapsulate(private, peer).ok_or(bad),
         }
     }
 }

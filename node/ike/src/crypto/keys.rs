@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 /// The nonces and SPIs that go into every key derivation.
 #[derive(Clone, Copy)]
-pub struct Exchanged<'a> {
+pub struct NoncesAndSpis<'a> {
     /// Nonce of the exchange's initiator.
     pub nonce_i: &'a [u8],
     /// Nonce of the exchange's responder.
@@ -44,7 +44,7 @@ pub struct ChildKeys {
 
 impl IkeKeys {
     /// Keys of a new IKE SA from IKE_SA_INIT (RFC 7296 §2.14).
-    pub fn initial(suite: IkeSuite, shared: &Secret, exchanged: Exchanged<'_>) -> Self {
+    pub fn initial(suite: IkeSuite, shared: &Secret, exchanged: NoncesAndSpis<'_>) -> Self {
         let share = suite.prf.nonce_share();
         let nonces = [exchanged.nonce_i, exchanged.nonce_r]
             .map(|nonce| &nonce[..nonce.len().min(share)])
@@ -60,7 +60,7 @@ impl IkeKeys {
         old_prf: Prf,
         old_d: &Secret,
         shared: &[&Secret],
-        exchanged: Exchanged<'_>,
+        exchanged: NoncesAndSpis<'_>,
     ) -> Self {
         let seed = old_prf.compute(
             old_d.expose(),
@@ -71,7 +71,7 @@ impl IkeKeys {
 
     /// Replacement keys after an additional key exchange during the initial exchanges (RFC
     /// 9370 §2.2.2).
-    pub fn updated(&self, suite: IkeSuite, shared: &Secret, exchanged: Exchanged<'_>) -> Self {
+    pub fn updated(&self, suite: IkeSuite, shared: &Secret, exchanged: NoncesAndSpis<'_>) -> Self {
         Self::rekeyed(suite, suite.prf, &self.d, &[shared], exchanged)
     }
 
@@ -85,7 +85,7 @@ impl IkeKeys {
     }
 
     /// Cuts prf+ of SKEYSEED into keys. AEADs have no SK_ai and SK_ar (RFC 5282 §7).
-    fn expand(suite: IkeSuite, skeyseed: &Secret, exchanged: Exchanged<'_>) -> Self {
+    fn expand(suite: IkeSuite, skeyseed: &Secret, exchanged: NoncesAndSpis<'_>) -> Self {
         let prf_len = suite.prf.output_len();
         let integrity_len = suite.cipher().integrity_key_len();
         let cipher_len = suite.cipher().material_len() - integrity_len;

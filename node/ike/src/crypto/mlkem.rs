@@ -73,8 +73,8 @@ impl MlKem {
         // invalid.
         let key =
             unsafe { EVP_PKEY_kem_new_raw_public_key(self.nid(), public.as_ptr(), public.len()) };
-        let key = Key(NonNull::new(key)?);
-        let context = Context::of(&key)?;
+        let key = KemKey(NonNull::new(key)?);
+        let context = KemContext::of(&key)?;
         let mut ciphertext = vec![0; self.ciphertext_len()];
         let mut shared = Zeroizing::new([0; SHARED_LEN]);
         let (mut ciphertext_len, mut shared_len, mut message_len) =
@@ -104,7 +104,7 @@ impl MlKem {
             return None;
         }
         let key = self.key(seed)?;
-        let context = Context::of(&key)?;
+        let context = KemContext::of(&key)?;
         let mut shared = Zeroizing::new([0; SHARED_LEN]);
         let mut shared_len = shared.len();
         // SAFETY: all pointers refer to live buffers of the lengths passed; the context's key is
@@ -123,8 +123,8 @@ impl MlKem {
 
     /// The key pair of a seed.
     #[allow(unsafe_code)]
-    fn key(self, seed: &[u8]) -> Option<Key> {
-        let context = Context::for_generation(self.nid())?;
+    fn key(self, seed: &[u8]) -> Option<KemKey> {
+        let context = KemContext::for_generation(self.nid())?;
         let mut key = ptr::null_mut();
         let mut seed_len = seed.len();
         // SAFETY: pointer and length come from one slice; `key` receives a new object or stays
@@ -137,15 +137,15 @@ impl MlKem {
                 &raw mut seed_len,
             )
         };
-        let key = NonNull::new(key).map(Key)?;
+        let key = NonNull::new(key).map(KemKey)?;
         (ok == 1).then_some(key)
     }
 }
 
 /// Owns a key; wiped when dropped.
-struct Key(NonNull<EVP_PKEY>);
+struct KemKey(NonNull<EVP_PKEY>);
 
-impl Key {
+impl KemKey {
     #[allow(unsafe_code)]
     fn public(&self, len: usize) -> Option<Vec<u8>> {
         let mut out = vec![0; len];
@@ -158,7 +158,7 @@ impl Key {
     }
 }
 
-impl Drop for Key {
+impl Drop for KemKey {
     #[allow(unsafe_code)]
     fn drop(&mut self) {
         // SAFETY: made by this library and freed only here.
@@ -167,12 +167,12 @@ impl Drop for Key {
 }
 
 /// Owns an operation context.
-struct Context(NonNull<EVP_PKEY_CTX>);
+struct KemContext(NonNull<EVP_PKEY_CTX>);
 
-impl Context {
+impl KemContext {
     /// Creates a context that holds a reference to `key`.
     #[allow(unsafe_code)]
-    fn of(key: &Key) -> Option<Self> {
+    fn of(key: &KemKey) -> Option<Self> {
         // SAFETY: the key is alive, and the context takes a reference of its own.
         NonNull::new(unsafe { EVP_PKEY_CTX_new(key.0.as_ptr(), ptr::null_mut()) }).map(Self)
     }
@@ -192,7 +192,7 @@ impl Context {
     }
 }
 
-impl Drop for Context {
+impl Drop for KemContext {
     #[allow(unsafe_code)]
     fn drop(&mut self) {
         // SAFETY: made by this library and freed only here.

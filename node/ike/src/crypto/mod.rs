@@ -11,7 +11,7 @@ mod protect;
 #[cfg(test)]
 mod tests;
 
-pub use evergate_crypto::{Associated, Cipher, Encryption, Integrity, Key};
+pub use evergate_crypto::{AssociatedData, Cipher, Encryption, Integrity, Key};
 pub use group::*;
 pub use keys::*;
 pub use prf::*;

@@ -48,7 +48,7 @@ impl Modp {
     }
 
     #[allow(unsafe_code)]
-    fn prime(self) -> Option<Number> {
+    fn prime(self) -> Option<BigNum> {
         let null = ptr::null_mut();
         // SAFETY: a null argument asks for a new number; a null result means that memory ran out.
         let prime = unsafe {
@@ -60,7 +60,7 @@ impl Modp {
                 Self::Bits8192 => BN_get_rfc3526_prime_8192(null),
             }
         };
-        NonNull::new(prime).map(Number)
+        NonNull::new(prime).map(BigNum)
     }
 
     /// The public value of a private exponent, padded on the left.
@@ -81,7 +81,7 @@ impl Modp {
     }
 
     /// Whether `1 < y < p - 1` (RFC 6989 §2.1), for a value of exactly the group's length.
-    fn acceptable(self, prime: &Number, y: &[u8]) -> bool {
+    fn acceptable(self, prime: &BigNum, y: &[u8]) -> bool {
         let Some(mut p_minus_1) = prime.to_bytes(self.len()) else {
             return false;
         };
@@ -95,11 +95,11 @@ impl Modp {
     /// `base ^ exponent mod p`; `None` if `base` is not below p, or if memory ran out. The time
     /// depends on the lengths only.
     #[allow(unsafe_code)]
-    fn power(self, prime: &Number, base: &[u8], exponent: &[u8]) -> Option<Zeroizing<Vec<u8>>> {
-        let context = Context::new()?;
-        let base = Number::from_bytes(base)?;
-        let exponent = Number::from_bytes(exponent)?;
-        let result = Number::new()?;
+    fn power(self, prime: &BigNum, base: &[u8], exponent: &[u8]) -> Option<Zeroizing<Vec<u8>>> {
+        let context = BnContext::new()?;
+        let base = BigNum::from_bytes(base)?;
+        let exponent = BigNum::from_bytes(exponent)?;
+        let result = BigNum::new()?;
         let montgomery = Montgomery::new(prime, &context)?;
         // SAFETY: every pointer comes from an owner that lives to the end of this function;
         // `result` aliases none of the operands.
@@ -118,9 +118,9 @@ impl Modp {
 }
 
 /// Owns a big number; wiped when dropped.
-struct Number(NonNull<BIGNUM>);
+struct BigNum(NonNull<BIGNUM>);
 
-impl Number {
+impl BigNum {
     #[allow(unsafe_code)]
     fn new() -> Option<Self> {
         // SAFETY: takes no argument; null means that memory ran out.
@@ -144,7 +144,7 @@ impl Number {
     }
 }
 
-impl Drop for Number {
+impl Drop for BigNum {
     #[allow(unsafe_code)]
     fn drop(&mut self) {
         // SAFETY: allocated by this library and freed only here.
@@ -153,9 +153,9 @@ impl Drop for Number {
 }
 
 /// Owns scratch space.
-struct Context(NonNull<BN_CTX>);
+struct BnContext(NonNull<BN_CTX>);
 
-impl Context {
+impl BnContext {
     #[allow(unsafe_code)]
     fn new() -> Option<Self> {
         // SAFETY: takes no argument; null means that memory ran out.
@@ -163,7 +163,7 @@ impl Context {
     }
 }
 
-impl Drop for Context {
+impl Drop for BnContext {
     #[allow(unsafe_code)]
     fn drop(&mut self) {
         // SAFETY: allocated by this library and freed only here.
@@ -176,7 +176,7 @@ struct Montgomery(NonNull<BN_MONT_CTX>);
 
 impl Montgomery {
     #[allow(unsafe_code)]
-    fn new(modulus: &Number, context: &Context) -> Option<Self> {
+    fn new(modulus: &BigNum, context: &BnContext) -> Option<Self> {
         // SAFETY: both pointers come from live owners; the result copies the modulus.
         NonNull::new(unsafe { BN_MONT_CTX_new_for_modulus(modulus.0.as_ptr(), context.0.as_ptr()) })
             .map(Self)

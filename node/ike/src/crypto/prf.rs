@@ -24,7 +24,7 @@ pub enum Prf {
 
 /// A keyed PRF.
 #[allow(clippy::large_enum_variant)] // the large one is the usual one, and lives on the stack
-enum Keyed<'k> {
+enum KeyedPrf<'k> {
     Hmac(hmac::Key),
     Aes(fn(&[u8], &[&[u8]]) -> [u8; 16], &'k [u8]),
 }
@@ -79,20 +79,20 @@ impl Prf {
         Secret::new(out[..len].to_vec())
     }
 
-    fn keyed(self, key: &[u8]) -> Keyed<'_> {
+    fn keyed(self, key: &[u8]) -> KeyedPrf<'_> {
         let algorithm = match self {
             Self::HmacSha1 => hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY,
             Self::HmacSha256 => hmac::HMAC_SHA256,
             Self::HmacSha384 => hmac::HMAC_SHA384,
             Self::HmacSha512 => hmac::HMAC_SHA512,
-            Self::AesXcbc => return Keyed::Aes(evergate_crypto::xcbc, key),
-            Self::AesCmac => return Keyed::Aes(evergate_crypto::cmac, key),
+            Self::AesXcbc => return KeyedPrf::Aes(evergate_crypto::xcbc, key),
+            Self::AesCmac => return KeyedPrf::Aes(evergate_crypto::cmac, key),
         };
-        Keyed::Hmac(hmac::Key::new(algorithm, key))
+        KeyedPrf::Hmac(hmac::Key::new(algorithm, key))
     }
 }
 
-impl Keyed<'_> {
+impl KeyedPrf<'_> {
     fn compute(&self, parts: &[&[u8]]) -> Vec<u8> {
         match self {
             Self::Hmac(key) => {

@@ -1,7 +1,7 @@
 //! The Encrypted payload (RFC 7296 §3.14): with AEADs (RFC 5282, RFC 7634), and with encryption and
 //! an integrity algorithm.
 
-use super::{Associated, Cipher, Key};
+use super::{AssociatedData, Cipher, Key};
 use crate::wire::{self, HEADER_LEN, Header, ParseError, Payload, PayloadType, Protected};
 use evergate_model::Secret;
 use zeroize::Zeroizing;
@@ -17,7 +17,7 @@ const LENGTH: usize = 24;
 
 /// Why a protected message could not be opened.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum OpenError {
+pub enum IkeOpenError {
     /// The message was sealed with another key or modified in transit. Never answered.
     #[error("the integrity check failed")]
     Integrity,
@@ -148,8 +148,8 @@ fn pad(content: &mut Vec<u8>, block: usize) {
 }
 
 /// Everything before the IV is authenticated (RFC 5282 §5.1, RFC 7296 §3.14).
-fn associated(head: &[u8]) -> Associated<'_> {
-    Associated {
+fn associated(head: &[u8]) -> AssociatedData<'_> {
+    AssociatedData {
         aead: head,
         before: head,
         after: &[],
@@ -160,12 +160,12 @@ fn associated(head: &[u8]) -> Associated<'_> {
 /// [`open_content`] for other fragments.
 ///
 /// # Errors
-/// See [`OpenError`].
+/// See [`IkeOpenError`].
 pub fn open(
     cipher: impl Into<Cipher>,
     key: &Secret,
     protected: &Protected<'_>,
-) -> Result<Vec<Payload>, OpenError> {
+) -> Result<Vec<Payload>, IkeOpenError> {
     let content = open_content(cipher, key, protected)?;
     if protected.fragment.is_some_and(|(_, total)| total != 1) {
         return Err(invalid("fragment", 0));
@@ -176,21 +176,21 @@ pub fn open(
 /// Opens the protected part of a message or fragment without parsing its payloads.
 ///
 /// # Errors
-/// See [`OpenError`].
+/// See [`IkeOpenError`].
 pub fn open_content(
     cipher: impl Into<Cipher>,
     key: &Secret,
     protected: &Protected<'_>,
-) -> Result<Zeroizing<Vec<u8>>, OpenError> {
+) -> Result<Zeroizing<Vec<u8>>, IkeOpenError> {
     let cipher = cipher.into();
-    let key = Key::new(cipher, key.expose()).map_err(|_| OpenError::Integrity)?;
+    let key = Key::new(cipher, key.expose()).map_err(|_| IkeOpenError::Integrity)?;
     let (iv, sealed) = protected
         .body
         .split_at_checked(cipher.iv_len())
-        .ok_or(OpenError::Integrity)?;
+        .ok_or(IkeOpenError::Integrity)?;
     let mut buffer = Zeroizing::new(sealed.to_vec());
     key.open(0, &associated(protected.associated), iv, &mut buffer)
-        .map_err(|_| OpenError::Integrity)?;
+        .map_err(|_| IkeOpenError::Integrity)?;
     let content = &buffer[..buffer.len() - cipher.icv_len()];
     let len = strip_padding(content)?.len();
     buffer.truncate(len);
@@ -229,7 +229,7 @@ pub fn intermediate_octets(associated: &[u8], content: &[u8]) -> Vec<u8> {
 }
 
 /// The content without padding and Pad Length; any amount of padding is accepted (RFC 5282 §3).
-fn strip_padding(content: &[u8]) -> Result<&[u8], OpenError> {
+fn strip_padding(content: &[u8]) -> Result<&[u8], IkeOpenError> {
     let (&pad_len, rest) = content.split_last().ok_or_else(|| invalid("padding", 0))?;
     let len = rest
         .len()
@@ -238,8 +238,8 @@ fn strip_padding(content: &[u8]) -> Result<&[u8], OpenError> {
     Ok(&rest[..len])
 }
 
-fn invalid(what: &'static str, offset: usize) -> OpenError {
-    OpenError::Content(ParseError::Invalid { what, offset })
+fn invalid(what: &'static str, offset: usize) -> IkeOpenError {
+    IkeOpenError::Content(ParseError::Invalid { what, offset })
 }
 
 /// Saturating is harmless: a longer message would not fit in a datagram anyway.

@@ -141,7 +141,7 @@ fn key_schedule_matches_another_implementation() {
             .map(|i| i.wrapping_mul(11).wrapping_add(5))
             .collect(),
     );
-    let exchanged = Exchanged {
+    let exchanged = NoncesAndSpis {
         nonce_i: &nonce_i,
         nonce_r: &nonce_r,
         spi_i: 0x0102_0304_0506_0708,
@@ -269,7 +269,7 @@ fn padding_is_stripped_and_checked() {
         )
     };
     assert_eq!(open(PADDED), Ok(vec![window_size()]));
-    assert!(matches!(open(BAD_PADDING), Err(OpenError::Content(_))));
+    assert!(matches!(open(BAD_PADDING), Err(IkeOpenError::Content(_))));
     assert_eq!(open(EMPTY), Ok(vec![]));
 }
 
@@ -287,7 +287,7 @@ fn every_changed_byte_and_every_cut_is_noticed() {
         let mut changed = message.clone();
         changed[at] ^= 1;
         let opened = open(Encryption::ChaCha20Poly1305, &key, &protected(&changed));
-        assert_eq!(opened, Err(OpenError::Integrity), "byte {at}");
+        assert_eq!(opened, Err(IkeOpenError::Integrity), "byte {at}");
     }
     for len in HEADER_LEN + 4..message.len() {
         let opened = open(
@@ -295,20 +295,20 @@ fn every_changed_byte_and_every_cut_is_noticed() {
             &key,
             &protected(&message[..len]),
         );
-        assert_eq!(opened, Err(OpenError::Integrity), "{len} bytes");
+        assert_eq!(opened, Err(IkeOpenError::Integrity), "{len} bytes");
     }
     let wrong_suite = open(
         Encryption::AesGcm16 { key_bits: 256 },
         &key,
         &protected(&message),
     );
-    assert_eq!(wrong_suite, Err(OpenError::Integrity));
+    assert_eq!(wrong_suite, Err(IkeOpenError::Integrity));
     let wrong_length = open(
         Encryption::AesGcm16 { key_bits: 128 },
         &key,
         &protected(&message),
     );
-    assert_eq!(wrong_length, Err(OpenError::Integrity));
+    assert_eq!(wrong_length, Err(IkeOpenError::Integrity));
 }
 
 #[test]
@@ -318,7 +318,7 @@ fn a_piece_of_a_message_is_not_parsed() {
     part.fragment = Some((1, 2));
     assert!(matches!(
         open(Encryption::ChaCha20Poly1305, &key(32), &part),
-        Err(OpenError::Content(_))
+        Err(IkeOpenError::Content(_))
     ));
     part.fragment = Some((1, 1));
     assert_eq!(

@@ -38,7 +38,7 @@ const TYPES: [(&str, &str, Tag); 17] = [
 
 /// An RDN: its type as a dotted OID, and its value.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Part {
+struct Rdn {
     kind: String,
     value: String,
 }
@@ -70,7 +70,7 @@ pub(super) fn from_text(text: &str) -> Option<Vec<u8>> {
 /// The name as text; it may not read back as the same DER.
 pub(super) fn to_text(der: &[u8]) -> Option<String> {
     let parts = parts(der)?;
-    let written = parts.iter().map(|Part { kind, value }| {
+    let written = parts.iter().map(|Rdn { kind, value }| {
         let short = TYPES.iter().find(|(_, oid, _)| oid == kind);
         format!("{}={}", short.map_or(&**kind, |t| t.0), escaped(value))
     });
@@ -85,7 +85,7 @@ pub(super) fn same(a: &[u8], b: &[u8]) -> bool {
     let (Some(a), Some(b)) = (parts(a), parts(b)) else {
         return false;
     };
-    let equal = |(a, b): (&Part, &Part)| a.kind == b.kind && folded(&a.value) == folded(&b.value);
+    let equal = |(a, b): (&Rdn, &Rdn)| a.kind == b.kind && folded(&a.value) == folded(&b.value);
     a.len() == b.len() && a.iter().zip(&b).all(equal)
 }
 
@@ -107,7 +107,7 @@ impl DnPattern {
         let Some(given) = parts(der) else {
             return false;
         };
-        let fits = |(kind, value): &(String, Option<String>), part: &Part| {
+        let fits = |(kind, value): &(String, Option<String>), part: &Rdn| {
             *kind == part.kind
                 && value
                     .as_ref()
@@ -212,7 +212,7 @@ fn any(kind: &str, value: &str) -> Option<Any> {
 }
 
 /// The RDNs of a DER name; `None` if it is malformed or an RDN is not a single string.
-fn parts(der: &[u8]) -> Option<Vec<Part>> {
+fn parts(der: &[u8]) -> Option<Vec<Rdn>> {
     let names = RdnSequence::from_der(der).ok()?;
     if names.len() > MAX_PARTS || names.is_empty() {
         return None;
@@ -220,7 +220,7 @@ fn parts(der: &[u8]) -> Option<Vec<Part>> {
     names.iter().map(part).collect()
 }
 
-fn part(name: &RelativeDistinguishedName) -> Option<Part> {
+fn part(name: &RelativeDistinguishedName) -> Option<Rdn> {
     let mut attributes = name.iter();
     let (attribute, None) = (attributes.next()?, attributes.next()) else {
         return None;
@@ -233,7 +233,7 @@ fn part(name: &RelativeDistinguishedName) -> Option<Part> {
         Tag::TeletexString => bytes.iter().map(|b| char::from(*b)).collect(),
         _ => return None,
     };
-    (!value.is_empty()).then(|| Part {
+    (!value.is_empty()).then(|| Rdn {
         kind: attribute.oid.to_string(),
         value,
     })

@@ -233,7 +233,7 @@ fn distinguished_names_are_written_in_the_order_of_their_der() {
     utf8[11] = 0x0c;
     let utf8 = Identity::Dn(utf8);
     assert!(utf8.to_string().starts_with("dn:0x30"));
-    assert!(utf8.means(&dn("CN=gw")) && utf8 != dn("CN=gw"));
+    assert!(utf8.is_equivalent(&dn("CN=gw")) && utf8 != dn("CN=gw"));
 }
 
 #[test]

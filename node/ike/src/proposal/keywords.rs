@@ -1,13 +1,13 @@
 //! The text form of proposals: strongSwan's keywords, joined by dashes, with transform types in any
 //! order.
 
-use super::{EspProposal, IkeProposal, Menus, ProposalError};
+use super::{AdditionalKeOptions, EspProposal, IkeProposal, ProposalError};
 use crate::crypto::{ADDITIONAL, Encryption, Group, Integrity, Prf};
 use std::{fmt, str::FromStr};
 
 /// A parsed keyword.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Word {
+enum Keyword {
     Encryption(Encryption),
     Integrity(Integrity),
     Prf(Prf),
@@ -105,21 +105,21 @@ fn encryption(text: &str) -> Option<Encryption> {
 }
 
 /// `ke1_mlkem768`, `ke2_none`.
-fn additional(text: &str) -> Option<Word> {
+fn additional(text: &str) -> Option<Keyword> {
     let (number, method) = text.strip_prefix("ke")?.split_once('_')?;
     let at = number.parse::<usize>().ok()?.checked_sub(1)?;
     let method = match method {
         NONE => None,
         _ => Some(named(&GROUPS, unaliased(method))?),
     };
-    (at < ADDITIONAL && number.len() == 1).then_some(Word::Additional(at, method))
+    (at < ADDITIONAL && number.len() == 1).then_some(Keyword::Additional(at, method))
 }
 
 fn unaliased(text: &str) -> &str {
     named(&ALIASES, text).unwrap_or(text)
 }
 
-impl Word {
+impl Keyword {
     fn parse(keyword: &str) -> Result<Self, ProposalError> {
         let text = unaliased(keyword);
         (encryption(text).map(Self::Encryption))
@@ -149,7 +149,10 @@ fn required<T>(list: &[T], what: &'static str) -> Result<(), ProposalError> {
 
 /// Requires an integrity algorithm for non-AEAD ciphers. For AEADs, drops any that are listed, as
 /// strongSwan does.
-fn settle(encryption: &[Encryption], integrity: &mut Vec<Integrity>) -> Result<(), ProposalError> {
+fn check_integrity(
+    encryption: &[Encryption],
+    integrity: &mut Vec<Integrity>,
+) -> Result<(), ProposalError> {
     required(encryption, "an encryption algorithm")?;
     let aeads = encryption.iter().filter(|e| e.is_aead()).count();
     if aeads == encryption.len() {
@@ -182,16 +185,16 @@ impl FromStr for IkeProposal {
             integrity: vec![],
             prf: vec![],
             groups: vec![],
-            additional: Menus::default(),
+            additional: AdditionalKeOptions::default(),
         };
         for keyword in text.split('-') {
-            match Word::parse(keyword)? {
-                Word::Encryption(e) if !e.implicit_iv() => add(&mut out.encryption, e),
-                Word::Integrity(i) => add(&mut out.integrity, i),
-                Word::Prf(p) => add(&mut out.prf, p),
-                Word::Group(g) => add(&mut out.groups, g),
-                Word::Additional(at, g) => add(&mut out.additional[at], g),
-                Word::Encryption(_) | Word::Esn(_) => {
+            match Keyword::parse(keyword)? {
+                Keyword::Encryption(e) if !e.implicit_iv() => add(&mut out.encryption, e),
+                Keyword::Integrity(i) => add(&mut out.integrity, i),
+                Keyword::Prf(p) => add(&mut out.prf, p),
+                Keyword::Group(g) => add(&mut out.groups, g),
+                Keyword::Additional(at, g) => add(&mut out.additional[at], g),
+                Keyword::Encryption(_) | Keyword::Esn(_) => {
                     return Err(ProposalError::Misplaced(keyword.to_owned()));
                 }
             }
@@ -200,7 +203,7 @@ impl FromStr for IkeProposal {
             let derived = out.integrity.iter().map(|i| prf_of(*i));
             out.prf = derived.collect();
         }
-        settle(&out.encryption, &mut out.integrity)?;
+        check_integrity(&out.encryption, &mut out.integrity)?;
         required(&out.prf, "a pseudo-random function (such as prfsha384)")?;
         required(&out.groups, "a key exchange method (such as x25519)")?;
         Ok(out)
@@ -214,20 +217,20 @@ impl FromStr for EspProposal {
             encryption: vec![],
             integrity: vec![],
             groups: vec![],
-            additional: Menus::default(),
+            additional: AdditionalKeOptions::default(),
             esn: vec![],
         };
         for keyword in text.split('-') {
-            match Word::parse(keyword)? {
-                Word::Encryption(e) => add(&mut out.encryption, e),
-                Word::Integrity(i) => add(&mut out.integrity, i),
-                Word::Group(g) => add(&mut out.groups, g),
-                Word::Additional(at, g) => add(&mut out.additional[at], g),
-                Word::Esn(e) => add(&mut out.esn, e),
-                Word::Prf(_) => return Err(ProposalError::Misplaced(keyword.to_owned())),
+            match Keyword::parse(keyword)? {
+                Keyword::Encryption(e) => add(&mut out.encryption, e),
+                Keyword::Integrity(i) => add(&mut out.integrity, i),
+                Keyword::Group(g) => add(&mut out.groups, g),
+                Keyword::Additional(at, g) => add(&mut out.additional[at], g),
+                Keyword::Esn(e) => add(&mut out.esn, e),
+                Keyword::Prf(_) => return Err(ProposalError::Misplaced(keyword.to_owned())),
             }
         }
-        settle(&out.encryption, &mut out.integrity)?;
+        check_integrity(&out.encryption, &mut out.integrity)?;
         if out.additional.iter().any(|menu| !menu.is_empty()) {
             required(
                 &out.groups,
@@ -241,7 +244,7 @@ impl FromStr for EspProposal {
     }
 }
 
-impl fmt::Display for Word {
+impl fmt::Display for Keyword {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Encryption(encryption) => write_encryption(f, *encryption),
@@ -276,7 +279,7 @@ fn write_encryption(f: &mut fmt::Formatter<'_>, encryption: Encryption) -> fmt::
     write!(f, "aes{}{mode}", encryption.key_bits())
 }
 
-fn join(f: &mut fmt::Formatter<'_>, words: impl Iterator<Item = Word>) -> fmt::Result {
+fn join(f: &mut fmt::Formatter<'_>, words: impl Iterator<Item = Keyword>) -> fmt::Result {
     for (i, word) in words.enumerate() {
         let dash = if i == 0 { "" } else { "-" };
         write!(f, "{dash}{word}")?;
@@ -284,9 +287,9 @@ fn join(f: &mut fmt::Formatter<'_>, words: impl Iterator<Item = Word>) -> fmt::R
     Ok(())
 }
 
-fn additional_words(menus: &Menus) -> impl Iterator<Item = Word> {
+fn additional_words(menus: &AdditionalKeOptions) -> impl Iterator<Item = Keyword> {
     let of = |(at, menu): (usize, &Vec<Option<Group>>)| {
-        let words = menu.iter().map(move |g| Word::Additional(at, *g));
+        let words = menu.iter().map(move |g| Keyword::Additional(at, *g));
         words.collect::<Vec<_>>()
     };
     menus.iter().enumerate().flat_map(of)
@@ -294,10 +297,10 @@ fn additional_words(menus: &Menus) -> impl Iterator<Item = Word> {
 
 impl fmt::Display for IkeProposal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let encryption = self.encryption.iter().copied().map(Word::Encryption);
-        let integrity = self.integrity.iter().copied().map(Word::Integrity);
-        let prf = self.prf.iter().copied().map(Word::Prf);
-        let groups = self.groups.iter().copied().map(Word::Group);
+        let encryption = self.encryption.iter().copied().map(Keyword::Encryption);
+        let integrity = self.integrity.iter().copied().map(Keyword::Integrity);
+        let prf = self.prf.iter().copied().map(Keyword::Prf);
+        let groups = self.groups.iter().copied().map(Keyword::Group);
         let all = encryption.chain(integrity).chain(prf).chain(groups);
         join(f, all.chain(additional_words(&self.additional)))
     }
@@ -305,10 +308,10 @@ impl fmt::Display for IkeProposal {
 
 impl fmt::Display for EspProposal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let encryption = self.encryption.iter().copied().map(Word::Encryption);
-        let integrity = self.integrity.iter().copied().map(Word::Integrity);
-        let groups = self.groups.iter().copied().map(Word::Group);
-        let esn = self.esn.iter().copied().map(Word::Esn);
+        let encryption = self.encryption.iter().copied().map(Keyword::Encryption);
+        let integrity = self.integrity.iter().copied().map(Keyword::Integrity);
+        let groups = self.groups.iter().copied().map(Keyword::Group);
+        let esn = self.esn.iter().copied().map(Keyword::Esn);
         let all = encryption.chain(integrity).chain(groups);
         join(f, all.chain(additional_words(&self.additional)).chain(esn))
     }

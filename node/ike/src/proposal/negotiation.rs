@@ -3,7 +3,7 @@
 //! An AEAD goes with no integrity algorithm, any other cipher with one (RFC 5282 §8, RFC 7296
 //! §3.3).
 
-use super::{EspProposal, IkeProposal, Menus};
+use super::{AdditionalKeOptions, EspProposal, IkeProposal};
 use crate::{
     crypto::{ADDITIONAL, Additional, Encryption, EspSuite, Group, IkeSuite, Integrity, Prf},
     wire::{self, Protocol, Transform, TransformType, encr, integ, prf},
@@ -79,7 +79,7 @@ pub fn choose_ike(
     ke_group: u16,
     with_additional: bool,
 ) -> Option<Chosen<IkeSuite>> {
-    let menus = menus(offered, Protocol::IKE);
+    let menus = parse_proposals(offered, Protocol::IKE);
     let pairs = ours.iter().flat_map(|o| menus.iter().map(move |m| (o, m)));
     pairs.into_iter().find_map(|(ours, menu)| {
         let suite = menu.ike(ours, Some(ke_group))?;
@@ -94,7 +94,7 @@ pub fn choose_ike(
 ///
 /// The group must appear in all of the peer's proposals: Android gives up if asked for one that
 /// some of them lack.
-pub fn sparing_group(
+pub fn cheaper_group(
     ours: &[IkeProposal],
     offered: &[wire::Proposal],
     suite: IkeSuite,
@@ -106,7 +106,8 @@ pub fn sparing_group(
         proposals.all(|proposal| proposal.transforms.contains(&transform))
     };
     let groups = ours.iter().flat_map(|o| &o.groups).copied();
-    let mut sparing = groups.filter(|group| group.spares(suite.group) && in_each(*group));
+    let mut sparing =
+        groups.filter(|group| group.is_cheaper_substitute_for(suite.group) && in_each(*group));
     sparing.find(|&group| {
         let chosen = choose_ike(ours, offered, group.id(), with_additional);
         chosen.is_some_and(|c| c.suite == IkeSuite { group, ..suite })
@@ -123,7 +124,7 @@ pub fn choose_esp(
     ke_group: Option<u16>,
     with_groups: bool,
 ) -> Option<Chosen<EspSuite>> {
-    let menus = menus(offered, Protocol::ESP);
+    let menus = parse_proposals(offered, Protocol::ESP);
     let pairs = ours.iter().flat_map(|o| menus.iter().map(move |m| (o, m)));
     pairs.into_iter().find_map(|(ours, menu)| {
         let suite = menu.esp(ours, ke_group, with_groups)?;
@@ -184,7 +185,7 @@ pub fn accepted_esp(
     let asked = if with_groups {
         &ours.additional
     } else {
-        &Menus::default()
+        &AdditionalKeOptions::default()
     };
     if !(with_groups || groupless) || menu.answers_unasked(asked) {
         return None;
@@ -193,7 +194,7 @@ pub fn accepted_esp(
 }
 
 /// A peer's proposal, with its supported transforms grouped by type.
-struct Menu {
+struct ParsedProposal {
     number: u8,
     spi: Vec<u8>,
     encryption: Vec<Encryption>,
@@ -211,7 +212,7 @@ struct Menu {
     esn: Vec<bool>,
 }
 
-impl Menu {
+impl ParsedProposal {
     /// Parses a proposal for `protocol`. Returns `None` if it is for another protocol, has an
     /// invalid SPI, or contains a transform type that the protocol does not allow (RFC
     /// 7296 §3.3.3, §3.3.6).
@@ -326,7 +327,7 @@ impl Menu {
 
     /// Selects our preferred method for each additional key exchange, using no method twice (RFC
     /// 9370 §2.2.1).
-    fn additional(&self, ours: &Menus, group: Option<Group>) -> Option<Additional> {
+    fn additional(&self, ours: &AdditionalKeOptions, group: Option<Group>) -> Option<Additional> {
         let mut chosen = Additional::default();
         for (at, menu) in ours.iter().enumerate() {
             let offered = &self.additional[at];
@@ -347,7 +348,7 @@ impl Menu {
     }
 
     /// Whether an answer names an additional key exchange where we offered none.
-    fn answers_unasked(&self, ours: &Menus) -> bool {
+    fn answers_unasked(&self, ours: &AdditionalKeOptions) -> bool {
         let mut pairs = ours.iter().zip(self.wants_additional);
         pairs.any(|(menu, named)| named && menu.is_empty())
     }
@@ -361,9 +362,9 @@ impl Menu {
     }
 }
 
-fn menus(offered: &[wire::Proposal], protocol: Protocol) -> Vec<Menu> {
+fn parse_proposals(offered: &[wire::Proposal], protocol: Protocol) -> Vec<ParsedProposal> {
     (offered.iter())
-        .filter_map(|proposal| Menu::read(proposal, protocol))
+        .filter_map(|proposal| ParsedProposal::read(proposal, protocol))
         .collect()
 }
 
@@ -381,7 +382,7 @@ fn accepted<'a, P>(
     ours: &'a [P],
     answer: &[wire::Proposal],
     protocol: Protocol,
-) -> Option<(Menu, &'a P)> {
+) -> Option<(ParsedProposal, &'a P)> {
     let [proposal] = answer else {
         return None;
     };
@@ -391,7 +392,7 @@ fn accepted<'a, P>(
         return None;
     }
     let ours = ours.get(usize::from(proposal.number).checked_sub(1)?)?;
-    Some((Menu::read(proposal, protocol)?, ours))
+    Some((ParsedProposal::read(proposal, protocol)?, ours))
 }
 
 /// The first of ours that is among theirs.
@@ -399,7 +400,7 @@ fn first_in<T: Copy + PartialEq>(ours: &[T], theirs: &[T]) -> Option<T> {
     ours.iter().copied().find(|item| theirs.contains(item))
 }
 
-fn choose_group(ours: &[Group], menu: &Menu, preferred: Option<u16>) -> Option<Group> {
+fn choose_group(ours: &[Group], menu: &ParsedProposal, preferred: Option<u16>) -> Option<Group> {
     let common = |group: &&Group| menu.groups.contains(&group.id());
     (ours.iter().filter(common))
         .find(|group| Some(group.id()) == preferred)
@@ -411,7 +412,7 @@ fn choose_group(ours: &[Group], menu: &Menu, preferred: Option<u16>) -> Option<G
 /// (RFC 7296 §3.3.3).
 fn choose_optional_group(
     ours: &[Group],
-    menu: &Menu,
+    menu: &ParsedProposal,
     preferred: Option<u16>,
 ) -> Option<Option<Group>> {
     if !ours.is_empty() {
@@ -542,7 +543,7 @@ fn additional_kind(at: usize) -> TransformType {
 }
 
 /// The transforms that we offer for additional key exchanges.
-fn additional_transforms(menus: &Menus) -> impl Iterator<Item = Transform> {
+fn additional_transforms(menus: &AdditionalKeOptions) -> impl Iterator<Item = Transform> {
     let of = |(at, menu): (usize, &Vec<Option<Group>>)| {
         let ids = menu.iter().map(|g| g.map_or(NONE, Group::id));
         ids.map(|id| transform(additional_kind(at), id, None))

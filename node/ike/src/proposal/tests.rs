@@ -50,7 +50,7 @@ fn keywords_are_strongswans() {
             integrity: vec![],
             prf: vec![Prf::HmacSha384],
             groups: vec![Group::Curve25519, Group::Ecp256],
-            additional: Menus::default(),
+            additional: AdditionalKeOptions::default(),
         }
     );
     assert_eq!(
@@ -60,7 +60,7 @@ fn keywords_are_strongswans() {
             integrity: vec![],
             prf: vec![Prf::HmacSha512, Prf::HmacSha256],
             groups: vec![Group::Curve25519, Group::Modp2048],
-            additional: Menus::default(),
+            additional: AdditionalKeOptions::default(),
         }
     );
     assert_eq!(
@@ -69,7 +69,7 @@ fn keywords_are_strongswans() {
             encryption: vec![AES256],
             integrity: vec![],
             groups: vec![Group::Curve25519],
-            additional: Menus::default(),
+            additional: AdditionalKeOptions::default(),
             esn: vec![true, false],
         }
     );
@@ -619,7 +619,7 @@ fn any_ike() -> impl Strategy<Value = IkeProposal> {
         integrity,
         prf,
         groups,
-        additional: Menus::default(),
+        additional: AdditionalKeOptions::default(),
     })
 }
 
@@ -631,7 +631,7 @@ fn any_esp() -> impl Strategy<Value = EspProposal> {
             encryption,
             integrity,
             groups,
-            additional: Menus::default(),
+            additional: AdditionalKeOptions::default(),
             esn,
         }
     })

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 /// A Child SA: a pair of ESP SAs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Child {
+pub struct ChildRecord {
     /// Name in the configuration.
     pub name: String,
     /// Our (inbound) SPI, unique in the cluster.
@@ -39,12 +39,12 @@ pub struct Child {
     /// Our inbound SPI of the Child SA that it replaces, while that one exists.
     pub replaces: Option<u32>,
     /// The lifecycle state.
-    pub fate: Fate,
+    pub state: ChildState,
 }
 
 /// The lifecycle state of a Child SA.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Fate {
+pub enum ChildState {
     /// Created by the peer's rekey. Receives, but does not send until the peer deletes the old SA
     /// (RFC 7296 §2.8).
     Standby,

@@ -1,6 +1,6 @@
 //! IKE SAs that both ends have authenticated.
 
-use super::{Child, FollowUp, Mobike, Record};
+use super::{ChildRecord, FollowUp, Mobike, Record};
 use crate::{
     crypto::{IkeKeys, IkeSuite},
     identity::Identity,
@@ -50,13 +50,13 @@ pub struct Established {
     /// MOBIKE state, if both ends support it (RFC 4555).
     pub mobike: Option<Box<Mobike>>,
     /// Its Child SAs.
-    pub children: Vec<Child>,
+    pub children: Vec<ChildRecord>,
     /// The peer's CREATE_CHILD_SA exchanges that await IKE_FOLLOWUP_KE. Only the newest are kept,
     /// up to the window size.
     pub follow_ups: Vec<FollowUp>,
     /// The IKE SA created by a peer's rekey that collided with ours (RFC 7296 §2.8.2). Held here,
     /// complete, until the collision is resolved.
-    pub rival: Option<Box<Rival>>,
+    pub collision: Option<Box<CollidingRekey>>,
     /// The IKE SA that replaced this one, which then only awaits deletion.
     pub replaced_by: Option<SaId>,
 }
@@ -83,9 +83,9 @@ pub struct SyncAnswer {
     pub datagram: Vec<u8>,
 }
 
-/// See [`Established::rival`].
+/// See [`Established::collision`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Rival {
+pub struct CollidingRekey {
     /// The peer's new IKE SA, without Child SAs.
     pub record: Record,
     /// The lower one of its two nonces.

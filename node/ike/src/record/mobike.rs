@@ -13,7 +13,7 @@ pub struct Mobike {
     /// The additional addresses last announced by the peer.
     pub peer_addresses: Vec<IpAddr>,
     /// The additional addresses that we last announced; `None` if they must be announced again.
-    pub told: Option<Vec<IpAddr>>,
+    pub announced: Option<Vec<IpAddr>>,
     /// The path that Child SAs keep using until the peer responds from its new address (RFC
     /// 4555 §3.7).
     pub children_path: Option<Path>,
@@ -47,7 +47,7 @@ pub struct MobikeRequest {
     /// COOKIE2, which the peer echoes if it receives the request.
     pub cookie: Option<Vec<u8>>,
     /// The additional addresses that the request announces.
-    pub told: Option<Vec<IpAddr>>,
+    pub announced: Option<Vec<IpAddr>>,
 }
 
 /// The purpose of a MOBIKE request.

@@ -1,11 +1,11 @@
 //! The window of our requests (RFC 7296 §2.2, §2.3), and the rules for concurrent requests.
 
-use super::{Goal, PendingRequest, Task};
+use super::{AgreedSa, PendingRequest, RequestKind};
 use serde::{Deserialize, Serialize};
 
 /// Maximum number of our requests in flight, whatever the peer's window size. Each is stored in
 /// full in the record.
-pub const MAX_UNDER_WAY: u8 = 8;
+pub const MAX_IN_FLIGHT: u8 = 8;
 
 /// Our Message IDs and pending requests.
 ///
@@ -16,7 +16,7 @@ pub const MAX_UNDER_WAY: u8 = 8;
 pub struct OutboundWindow {
     /// The Message ID of our next request.
     pub next: u32,
-    /// The peer's window size: at least one, and at most [`MAX_UNDER_WAY`].
+    /// The peer's window size: at least one, and at most [`MAX_IN_FLIGHT`].
     pub size: u8,
     /// Unanswered requests, ordered by Message ID.
     pub pending: Vec<PendingRequest>,
@@ -39,14 +39,14 @@ impl OutboundWindow {
     }
 
     /// The tasks of all pending requests.
-    pub fn tasks(&self) -> impl Iterator<Item = &Task> {
+    pub fn tasks(&self) -> impl Iterator<Item = &RequestKind> {
         self.pending.iter().map(|p| &p.task)
     }
 
     /// Our inbound SPIs of the Child SAs that are being deleted.
     pub fn deleting(&self) -> Vec<u32> {
         let spis = self.tasks().filter_map(|task| match task {
-            Task::DeleteChildren(spis) => Some(spis),
+            RequestKind::DeleteChildren(spis) => Some(spis),
             _ => None,
         });
         spis.flatten().copied().collect()
@@ -82,7 +82,7 @@ impl OutboundWindow {
 
     /// Applies the peer's window size, which can only grow (RFC 7296 §2.3).
     pub(crate) fn widen(&mut self, size: u32) {
-        let size = u8::try_from(size).unwrap_or(u8::MAX).min(MAX_UNDER_WAY);
+        let size = u8::try_from(size).unwrap_or(u8::MAX).min(MAX_IN_FLIGHT);
         self.size = self.size.max(size);
     }
 
@@ -96,21 +96,24 @@ impl OutboundWindow {
     }
 
     /// Whether a request with this scope may be sent now.
-    pub fn admits(&self, scope: &Scope) -> bool {
-        self.has_room_without(None) && self.is_apart(scope)
+    pub fn admits(&self, scope: &RequestScope) -> bool {
+        self.has_room_without(None) && self.has_no_conflict(scope)
     }
 
     /// Whether no pending request conflicts with this scope.
-    pub(crate) fn is_apart(&self, scope: &Scope) -> bool {
+    pub(crate) fn has_no_conflict(&self, scope: &RequestScope) -> bool {
         let mut tasks = self.tasks();
-        tasks.all(|task| Scope::of(task).is_apart_from(scope))
+        tasks.all(|task| RequestScope::of(task).is_disjoint(scope))
     }
 
     /// The Message ID below which every request is complete or can be retransmitted from this
     /// record. Only an empty request, which changes nothing, can have been answered since without a
     /// commit.
     pub fn accounted(&self) -> u32 {
-        let mut empty = self.pending.iter().filter(|p| p.task == Task::Liveness);
+        let mut empty = self
+            .pending
+            .iter()
+            .filter(|p| p.task == RequestKind::Liveness);
         empty.next().map_or(self.next, |p| p.id)
     }
 
@@ -119,14 +122,14 @@ impl OutboundWindow {
     pub fn skip_to(&mut self, accounted: u32) {
         self.next = self.next.max(accounted);
         self.pending
-            .retain(|p| p.task != Task::Liveness || p.id >= accounted);
+            .retain(|p| p.task != RequestKind::Liveness || p.id >= accounted);
     }
 }
 
 /// The state that a pending request holds exclusively. Determines which requests may run
 /// concurrently.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Scope {
+pub enum RequestScope {
     /// The whole IKE SA: setup, rekey, deletion or address change. These would change the meaning
     /// of any concurrent request, in either processing order.
     IkeSa,
@@ -142,22 +145,22 @@ pub enum Scope {
     Empty,
 }
 
-impl Scope {
+impl RequestScope {
     /// The scope of a task.
-    pub fn of(task: &Task) -> Self {
+    pub fn of(task: &RequestKind) -> Self {
         match task {
-            Task::Connect
-            | Task::RekeyIke(_)
-            | Task::DeleteIke
-            | Task::Mobike(_)
-            | Task::AskToReauthenticate => Self::IkeSa,
-            Task::Liveness => Self::Empty,
-            Task::CreateChild(offer) => Self::child(&offer.name, offer.replaces),
-            Task::FollowUp(follow_up, _) => match &follow_up.goal {
-                Goal::Ike(_) => Self::IkeSa,
-                Goal::Child(goal) => Self::child(&goal.name, goal.replaces),
+            RequestKind::Connect
+            | RequestKind::RekeyIke(_)
+            | RequestKind::DeleteIke
+            | RequestKind::Mobike(_)
+            | RequestKind::AskToReauthenticate => Self::IkeSa,
+            RequestKind::Liveness => Self::Empty,
+            RequestKind::CreateChild(offer) => Self::child(&offer.name, offer.replaces),
+            RequestKind::FollowUp(follow_up, _) => match &follow_up.goal {
+                AgreedSa::Ike(_) => Self::IkeSa,
+                AgreedSa::Child(goal) => Self::child(&goal.name, goal.replaces),
             },
-            Task::DeleteChildren(spis) => Self::children(spis.clone()),
+            RequestKind::DeleteChildren(spis) => Self::children(spis.clone()),
         }
     }
 
@@ -177,7 +180,7 @@ impl Scope {
         Self::Children { spis, new: None }
     }
 
-    fn is_apart_from(&self, other: &Self) -> bool {
+    fn is_disjoint(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::IkeSa, _) | (_, Self::IkeSa) | (Self::Empty, Self::Empty) => false,
             (Self::Empty, Self::Children { .. }) | (Self::Children { .. }, Self::Empty) => true,
@@ -196,7 +199,7 @@ impl Scope {
 mod tests {
     use super::*;
 
-    fn request(id: u32, task: Task) -> PendingRequest {
+    fn request(id: u32, task: RequestKind) -> PendingRequest {
         PendingRequest {
             id,
             datagrams: vec![vec![1]],
@@ -205,7 +208,7 @@ mod tests {
         }
     }
 
-    fn window(size: u8, tasks: Vec<Task>) -> OutboundWindow {
+    fn window(size: u8, tasks: Vec<RequestKind>) -> OutboundWindow {
         let mut window = OutboundWindow {
             next: 5,
             size,
@@ -217,8 +220,8 @@ mod tests {
         window
     }
 
-    fn delete(spi: u32) -> Task {
-        Task::DeleteChildren(vec![spi])
+    fn delete(spi: u32) -> RequestKind {
+        RequestKind::DeleteChildren(vec![spi])
     }
 
     #[test]
@@ -228,11 +231,11 @@ mod tests {
         assert!(!w.has_room_without(Some(6)) && w.has_room_without(Some(5)));
         assert!(w.take(6).is_some() && w.take(6).is_none());
         assert!(
-            !w.admits(&Scope::Empty),
+            !w.admits(&RequestScope::Empty),
             "request 8 waits for the answer to 5"
         );
         w.take(5);
-        assert!(w.admits(&Scope::Empty));
+        assert!(w.admits(&RequestScope::Empty));
         w.push(request(8, delete(4)));
         w.push(request(9, delete(5)));
         assert!(!w.has_room_without(None), "7 is not answered");
@@ -241,14 +244,14 @@ mod tests {
     #[test]
     fn a_peer_that_says_nothing_is_asked_one_thing_at_a_time() {
         let w = window(1, vec![delete(1)]);
-        assert!(!w.admits(&Scope::Empty) && !w.admits(&Scope::children(vec![2])));
-        assert!(window(1, vec![]).admits(&Scope::IkeSa));
+        assert!(!w.admits(&RequestScope::Empty) && !w.admits(&RequestScope::children(vec![2])));
+        assert!(window(1, vec![]).admits(&RequestScope::IkeSa));
     }
 
     #[test]
     fn a_window_only_grows_and_has_our_bound() {
         let mut w = window(1, vec![]);
-        for (said, size) in [(4, 4), (0, 4), (2, 4), (5, 5), (1 << 20, MAX_UNDER_WAY)] {
+        for (said, size) in [(4, 4), (0, 4), (2, 4), (5, 5), (1 << 20, MAX_IN_FLIGHT)] {
             w.widen(said);
             assert_eq!(w.size, size);
         }
@@ -256,26 +259,31 @@ mod tests {
 
     #[test]
     fn the_ike_sa_is_for_one_and_each_child_sa_too() {
-        let several = window(8, vec![delete(1), Task::Liveness]);
+        let several = window(8, vec![delete(1), RequestKind::Liveness]);
         assert!(
-            !several.admits(&Scope::IkeSa),
+            !several.admits(&RequestScope::IkeSa),
             "it waits until all are done"
         );
-        assert!(!several.admits(&Scope::Empty), "there is one already");
-        assert!(several.admits(&Scope::children(vec![2])));
-        assert!(!several.admits(&Scope::children(vec![2, 1])));
-        assert!(several.admits(&Scope::child("net", None)));
-        assert!(several.admits(&Scope::child("net", Some(2))));
-        assert!(!several.admits(&Scope::child("net", Some(1))));
-        let alone = window(8, vec![Task::DeleteIke]);
-        assert!(!alone.admits(&Scope::Empty) && !alone.admits(&Scope::children(vec![2])));
-        let net = Scope::child("net", None);
-        assert!(!net.is_apart_from(&net) && net.is_apart_from(&Scope::child("other", None)));
+        assert!(
+            !several.admits(&RequestScope::Empty),
+            "there is one already"
+        );
+        assert!(several.admits(&RequestScope::children(vec![2])));
+        assert!(!several.admits(&RequestScope::children(vec![2, 1])));
+        assert!(several.admits(&RequestScope::child("net", None)));
+        assert!(several.admits(&RequestScope::child("net", Some(2))));
+        assert!(!several.admits(&RequestScope::child("net", Some(1))));
+        let alone = window(8, vec![RequestKind::DeleteIke]);
+        assert!(
+            !alone.admits(&RequestScope::Empty) && !alone.admits(&RequestScope::children(vec![2]))
+        );
+        let net = RequestScope::child("net", None);
+        assert!(!net.is_disjoint(&net) && net.is_disjoint(&RequestScope::child("other", None)));
     }
 
     #[test]
     fn only_empty_requests_are_answered_unseen() {
-        let mut w = window(4, vec![delete(1), Task::Liveness, delete(2)]);
+        let mut w = window(4, vec![delete(1), RequestKind::Liveness, delete(2)]);
         assert_eq!(w.accounted(), 6);
         w.skip_to(6);
         assert_eq!((w.next, w.pending.len()), (8, 3));

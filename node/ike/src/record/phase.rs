@@ -19,7 +19,7 @@ pub enum Phase {
     /// Both ends are authenticated.
     Established(Box<Established>),
     /// Closed, but kept so that its last response can be retransmitted.
-    Closed(Box<Closed>),
+    Closed(Box<Tombstone>),
 }
 
 /// Why an IKE SA ended.
@@ -45,7 +45,7 @@ pub enum CloseReason {
 
 /// A tombstone.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Closed {
+pub struct Tombstone {
     /// Suite and keys, kept to verify retransmitted requests before answering them.
     pub protection: Option<(IkeSuite, IkeKeys)>,
     /// Why it ended.

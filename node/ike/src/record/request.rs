@@ -17,7 +17,7 @@ pub struct PendingRequest {
     /// The whole message; a successor sends the same bytes.
     pub datagrams: Datagrams,
     /// The purpose of the request.
-    pub task: Task,
+    pub task: RequestKind,
     /// The peer's SPIs of unknown Child SAs that it has deleted since. The response, possibly still
     /// in flight, may create one of them.
     pub deleted: Vec<u32>,
@@ -25,7 +25,7 @@ pub struct PendingRequest {
 
 /// The purpose of a request, with the state needed to process the response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Task {
+pub enum RequestKind {
     /// IKE_SA_INIT or IKE_AUTH: the phase has the rest.
     Connect,
     /// An empty INFORMATIONAL: liveness, or the probe after a takeover.
@@ -85,7 +85,7 @@ pub struct FollowUp {
     /// The responder-chosen value that links the exchanges on the wire; empty at the initiator.
     pub link: Vec<u8>,
     /// The SA to create.
-    pub goal: Goal,
+    pub goal: AgreedSa,
     /// The secrets of the completed key exchanges, in order; never empty.
     pub secrets: Vec<Secret>,
     /// When a responder forgets it.
@@ -94,16 +94,16 @@ pub struct FollowUp {
 
 /// The SA negotiated by a CREATE_CHILD_SA.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Goal {
+pub enum AgreedSa {
     /// A Child SA.
-    Child(ChildGoal),
+    Child(AgreedChild),
     /// An IKE SA that replaces the current one.
-    Ike(IkeGoal),
+    Ike(AgreedIke),
 }
 
 /// A Child SA that both ends agreed on.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ChildGoal {
+pub struct AgreedChild {
     /// Name in the configuration.
     pub name: String,
     /// The suite.
@@ -128,7 +128,7 @@ pub struct ChildGoal {
 
 /// An IKE SA that both ends agreed on.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct IkeGoal {
+pub struct AgreedIke {
     /// The SA's ID, which is also our SPI.
     pub id: SaId,
     /// The peer's SPI.
@@ -145,13 +145,13 @@ impl FollowUp {
     /// Our SPI of the Child SA being created, if any.
     pub fn child_spi(&self) -> Option<u32> {
         match &self.goal {
-            Goal::Child(goal) => Some(goal.spi_in),
-            Goal::Ike(_) => None,
+            AgreedSa::Child(goal) => Some(goal.spi_in),
+            AgreedSa::Ike(_) => None,
         }
     }
 }
 
-impl Task {
+impl RequestKind {
     /// Our SPI of the requested Child SA, if any.
     pub fn child_spi(&self) -> Option<u32> {
         match self {
@@ -166,15 +166,15 @@ impl Task {
         match self {
             Self::RekeyIke(offer) => Some(offer.id),
             Self::FollowUp(follow_up, _) => match &follow_up.goal {
-                Goal::Ike(goal) => Some(goal.id),
-                Goal::Child(_) => None,
+                AgreedSa::Ike(goal) => Some(goal.id),
+                AgreedSa::Child(_) => None,
             },
             _ => None,
         }
     }
 
     /// Whether the request only probes the peer.
-    pub(crate) fn only_asks(&self) -> bool {
+    pub(crate) fn is_probe(&self) -> bool {
         match self {
             Self::Liveness => true,
             Self::Mobike(asked) => asked.purpose == MobikePurpose::NatProbe,
@@ -191,7 +191,7 @@ impl Task {
     pub fn is_ike_rekey(&self) -> bool {
         match self {
             Self::RekeyIke(_) => true,
-            Self::FollowUp(f, _) => matches!(f.goal, Goal::Ike(_)),
+            Self::FollowUp(f, _) => matches!(f.goal, AgreedSa::Ike(_)),
             _ => false,
         }
     }
@@ -200,7 +200,7 @@ impl Task {
     pub fn forbids_ike_rekey(&self) -> bool {
         match self {
             Self::CreateChild(_) | Self::DeleteChildren(_) | Self::DeleteIke => true,
-            Self::FollowUp(f, _) => matches!(f.goal, Goal::Child(_)),
+            Self::FollowUp(f, _) => matches!(f.goal, AgreedSa::Child(_)),
             Self::Connect
             | Self::Liveness
             | Self::Mobike(_)

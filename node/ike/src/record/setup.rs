@@ -70,14 +70,14 @@ pub struct Intermediate {
     /// The negotiated state.
     pub negotiated: Negotiated,
     /// Parameters for the IKE_AUTH request.
-    pub intent: Intent,
+    pub intent: AuthParams,
     /// Our key pair.
     pub key: KeyPair,
 }
 
 /// Parameters for the upcoming IKE_AUTH request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Intent {
+pub struct AuthParams {
     /// The child to set up with the SA, by name.
     pub child: String,
     /// Whether to say that this is our only IKE SA with the peer (INITIAL_CONTACT).
@@ -92,7 +92,7 @@ pub struct HalfOpen {
     /// The negotiated state.
     pub negotiated: Negotiated,
     /// Authentication progress of both ends.
-    pub rounds: Rounds,
+    pub rounds: AuthRounds,
     /// When to forget it.
     pub expires_at: UnixMillis,
 }
@@ -100,7 +100,7 @@ pub struct HalfOpen {
 /// Progress of multi-round authentication (RFC 4739). Each IKE_AUTH exchange is one round for every
 /// end that has not finished.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Rounds {
+pub struct AuthRounds {
     /// Number of completed exchanges.
     pub done: u32,
     /// Whether we announced another round.
@@ -122,7 +122,7 @@ pub struct AuthSent {
     /// Our identity.
     pub local_id: Identity,
     /// Authentication progress of both ends.
-    pub rounds: Rounds,
+    pub rounds: AuthRounds,
     /// Whether to send INITIAL_CONTACT: we have no other IKE SA with this peer.
     pub initial_contact: bool,
     /// Whether the child is requested only after the IKE SA is established (RFC 6023).

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 /// A response cached for retransmission.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Answered {
+pub struct CachedResponse {
     /// Its Message ID.
     pub id: u32,
     /// The response.
@@ -26,7 +26,7 @@ pub struct InboundWindow {
     pub size: u8,
     /// Responses to requests that may be retransmitted, in order: the last `size` Message IDs, up
     /// to the highest answered.
-    pub answered: Vec<Answered>,
+    pub answered: Vec<CachedResponse>,
 }
 
 impl Default for InboundWindow {
@@ -60,7 +60,7 @@ impl InboundWindow {
     }
 
     /// Whether a request is a retransmission: already answered, and still within the window.
-    pub fn is_repeated(&self, id: u32) -> bool {
+    pub fn is_retransmission(&self, id: u32) -> bool {
         let end = self.end();
         self.response(id).is_some()
             || (id < self.next && id.saturating_add(self.size.into()) >= end)
@@ -84,7 +84,7 @@ impl InboundWindow {
     pub fn answer(&mut self, id: u32, response: Datagrams) {
         self.answered.retain(|a| a.id != id);
         let at = self.answered.partition_point(|a| a.id < id);
-        self.answered.insert(at, Answered { id, response });
+        self.answered.insert(at, CachedResponse { id, response });
         let oldest = self.end().saturating_sub(u32::from(self.size));
         self.answered.retain(|a| a.id >= oldest);
         self.next = self.next.max(oldest);
@@ -136,8 +136,8 @@ mod tests {
             assert_eq!(w.ahead(id), Some(0));
             answer(&mut w, id);
             assert_eq!((w.next, known(&w)), (id + 1, vec![id]));
-            assert!(w.is_repeated(id) && !w.is_repeated(id + 1));
-            assert!(id == 0 || !w.is_repeated(id - 1));
+            assert!(w.is_retransmission(id) && !w.is_retransmission(id + 1));
+            assert!(id == 0 || !w.is_retransmission(id - 1));
         }
         assert_eq!(w.ahead(6), Some(1), "one is left out");
         answer(&mut w, 7);
@@ -152,14 +152,14 @@ mod tests {
             answer(&mut w, id);
         }
         assert_eq!((w.next, known(&w)), (1, vec![0, 2, 3]));
-        assert!(w.is_repeated(0) && w.is_repeated(2) && !w.is_repeated(1));
+        assert!(w.is_retransmission(0) && w.is_retransmission(2) && !w.is_retransmission(1));
         assert_eq!(w.response(2), Some(&vec![vec![2]]));
         answer(&mut w, 1);
         assert_eq!((w.next, known(&w)), (4, vec![0, 1, 2, 3]));
         // The next request moves the first out of the window.
         answer(&mut w, 4);
         assert_eq!(known(&w), [1, 2, 3, 4]);
-        assert!(!w.is_repeated(0) && w.is_repeated(1));
+        assert!(!w.is_retransmission(0) && w.is_retransmission(1));
     }
 
     #[test]
@@ -200,6 +200,6 @@ mod tests {
         assert_eq!(w.ahead(u32::MAX), Some(0));
         answer(&mut w, u32::MAX);
         assert_eq!(w.next, u32::MAX);
-        assert!(w.is_repeated(u32::MAX));
+        assert!(w.is_retransmission(u32::MAX));
     }
 }

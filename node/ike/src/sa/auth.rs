@@ -6,28 +6,28 @@
 
 mod established;
 mod own;
-mod parked;
 mod payloads;
 mod peer;
+mod pending;
 pub(super) mod ppk;
 pub(super) mod rounds;
 
 pub(super) use established::Authenticated;
-pub(super) use own::{Own, announced_hashes};
-pub(super) use parked::{Answer, Parked, Unsent};
-pub(super) use payloads::{Requested, certificate_requests};
-pub(super) use peer::{Identified, Peer, accepts, verification};
+pub(super) use own::{OwnAuth, announced_hashes};
+pub(super) use payloads::{CertRequests, certificate_requests};
+pub(super) use peer::{AuthenticatedPeer, Identified, accepts, verification};
+pub(super) use pending::{AuthInput, PendingAuth, UnsignedRequest};
 
-use self::parked::{Request, VerifiedRequest};
+use self::pending::{AuthRequest, VerifiedRequest};
 use super::{
     Failure, NoAddress, Question, configuration,
-    turn::{Refused, Turn, at_most_one, find_notify},
+    context::{Refused, StepContext, at_most_one, find_notify},
 };
 use crate::{
-    config::{Connection, Unique},
     crypto::{self, IkeSuite},
     env::Entropy,
     identity::Identity,
+    policy::{Connection, Unique},
     record::{Negotiated, Phase},
     wire::{self, CfgAttrType, CfgType, ExchangeType, Identification, NotifyType, Payload},
 };
@@ -70,14 +70,14 @@ pub(super) fn octets_of_responder(n: &Negotiated, id: &Identification) -> Vec<u8
     )
 }
 
-impl<'e> Turn<'_, 'e> {
+impl<'e> StepContext<'_, 'e> {
     pub(super) fn auth_request(
         &mut self,
         payloads: Vec<Payload>,
         local: SocketAddr,
         remote: SocketAddr,
     ) {
-        if self.session.setup.parked.is_some() {
+        if self.session.setup.pending_auth.is_some() {
             // A retransmission of the request that is waiting for the caller.
             return;
         }
@@ -98,7 +98,7 @@ impl<'e> Turn<'_, 'e> {
             if half.rounds.done > 0 {
                 // Any PPK was mixed in during the first round.
                 let identified = self.identify_again(&half, &payloads, auth)?;
-                return Ok((identified, ppk::Mixed::plain(negotiated)));
+                return Ok((identified, ppk::PpkKeys::plain(negotiated)));
             }
             let policy = self.env.policy;
             let (mixed, auth) = ppk::of_request(&negotiated, policy, &payloads, auth)?;
@@ -108,26 +108,26 @@ impl<'e> Turn<'_, 'e> {
             Ok(identified) => identified,
             Err(refused) => return self.refuse(ExchangeType::IKE_AUTH, id, refused),
         };
-        let request = Request::new(payloads, &half, mixed, local, remote);
+        let request = AuthRequest::new(payloads, &half, mixed, local, remote);
         match identified {
             Identified::Peer(peer) => self.proceed(VerifiedRequest { request, peer }),
             Identified::Question(verification) => {
                 self.ask(Question::Verify(verification));
-                self.park(Parked::Verifying(request));
+                self.suspend(PendingAuth::Verifying(request));
             }
         }
     }
 
     /// Continues with a verified peer: requests any remaining inputs, or responds.
     fn proceed(&mut self, verified: VerifiedRequest) {
-        match self.ask_the_rest(&verified) {
-            Ok((own, leases)) => self.answer_or_park(verified, own, leases),
+        match self.request_inputs(&verified) {
+            Ok((own, leases)) => self.answer_or_suspend(verified, own, leases),
             Err(refused) => self.refuse(ExchangeType::IKE_AUTH, verified.request.id, refused),
         }
     }
 
     /// Requests our signature and the peer's virtual addresses, as needed.
-    fn ask_the_rest(&mut self, verified: &VerifiedRequest) -> Result<(Own, bool), Refused> {
+    fn request_inputs(&mut self, verified: &VerifiedRequest) -> Result<(OwnAuth, bool), Refused> {
         let VerifiedRequest { request, peer } = verified;
         let connection = self.connection_named(&peer.connection)?;
         let own = self.own_auth_as_responder(connection, request, peer)?;
@@ -213,9 +213,9 @@ impl<'e> Turn<'_, 'e> {
                 .filter(|p| connection.pools.contains(&p.name))
                 .any(|p| p.first.is_ipv4() == v4)
         };
-        let v4 = configuration::wished(request, CfgAttrType::INTERNAL_IP4_ADDRESS)
+        let v4 = configuration::requested_address(request, CfgAttrType::INTERNAL_IP4_ADDRESS)
             .filter(|_| has_pool(true));
-        let v6 = configuration::wished(request, CfgAttrType::INTERNAL_IP6_ADDRESS)
+        let v6 = configuration::requested_address(request, CfgAttrType::INTERNAL_IP6_ADDRESS)
             .filter(|_| has_pool(false));
         if v4.is_none() && v6.is_none() {
             return Ok(false);
@@ -241,11 +241,11 @@ impl<'e> Turn<'_, 'e> {
 /// `time` minus a random jitter of up to `spread`, capped at half of `time`, so that SAs do not all
 /// rekey at once.
 pub(super) fn randomised(time: Duration, spread: Duration, rng: &mut dyn Entropy) -> Duration {
-    less_a_part(time, spread, rng.next_u32())
+    subtract_jitter(time, spread, rng.next_u32())
 }
 
 /// Subtracts jitter using the given random number.
-pub(super) fn less_a_part(time: Duration, spread: Duration, random: u32) -> Duration {
+pub(super) fn subtract_jitter(time: Duration, spread: Duration, random: u32) -> Duration {
     let spread = spread.min(time / 2);
     let part = f64::from(random) / f64::from(u32::MAX);
     time - spread.mul_f64(part)

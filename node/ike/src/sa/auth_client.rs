@@ -3,38 +3,40 @@
 use super::{
     Failure, Question,
     auth::{
-        Authenticated, Own, Parked, Requested, Unsent, accepts, announced_hashes,
-        certificate_requests, octets_of_initiator, octets_of_responder, ppk, rounds, verification,
+        Authenticated, CertRequests, OwnAuth, PendingAuth, UnsignedRequest, accepts,
+        announced_hashes, certificate_requests, octets_of_initiator, octets_of_responder, ppk,
+        rounds, verification,
     },
     child_client::offered_selectors,
-    configuration, transport_mode,
-    turn::{Turn, at_most_one, find_error, find_notify, notify, only},
+    configuration,
+    context::{StepContext, at_most_one, find_error, find_notify, notify, only},
+    transport_mode,
     window::window_size,
 };
 use crate::{
-    certificate::{CertificateError, Verification, Verified},
-    config::{ChildConfig, Connection, LocalAuth},
+    certificate::{CertificateError, Verification, VerifiedIdentity},
     crypto,
     identity::{IdPattern, Identity},
+    policy::{ChildConfig, Connection, LocalAuth},
     proposal,
-    record::{AuthSent, ChildOffer, Intent, Negotiated, Phase, Rounds, Task},
+    record::{AuthParams, AuthRounds, AuthSent, ChildOffer, Negotiated, Phase, RequestKind},
     wire::{self, Auth, AuthMethod, ExchangeType, Message, NotifyType, Payload},
 };
 use std::net::IpAddr;
 use subtle::ConstantTimeEq;
 
 /// The immediate result of identifying a responder.
-enum Responder {
+enum ResponderAuth {
     /// The responder is verified.
     Verified(Identity),
     /// The caller must verify the claimed identity.
     Question(Box<Verification>),
 }
 
-impl<'e> Turn<'_, 'e> {
+impl<'e> StepContext<'_, 'e> {
     /// Prepares the IKE_AUTH request after IKE_SA_INIT.
-    pub(super) fn prepare_auth(&mut self, negotiated: Negotiated, intent: Intent) {
-        let Intent {
+    pub(super) fn prepare_auth(&mut self, negotiated: Negotiated, intent: AuthParams) {
+        let AuthParams {
             child,
             initial_contact,
             childless,
@@ -57,7 +59,9 @@ impl<'e> Turn<'_, 'e> {
         // The triggering packet cannot have used a virtual address that we have yet to receive.
         let (local_ts, remote_ts) = match transport || !config.vips.is_empty() {
             true => (local_ts, remote_ts),
-            false => self.session.first_the_flow(&child, (local_ts, remote_ts)),
+            false => self
+                .session
+                .with_trigger_first(&child, (local_ts, remote_ts)),
         };
         let child = ChildOffer {
             name: child,
@@ -73,7 +77,7 @@ impl<'e> Turn<'_, 'e> {
         self.record.phase = Phase::AuthSent(Box::new(AuthSent {
             negotiated,
             local_id,
-            rounds: Rounds::default(),
+            rounds: AuthRounds::default(),
             initial_contact,
             childless,
             child,
@@ -82,31 +86,34 @@ impl<'e> Turn<'_, 'e> {
 
     /// Builds our AUTH payload and sends IKE_AUTH, requesting a signature first if needed.
     pub(super) fn auth_start(&mut self, config: &Connection) {
-        if self.session.setup.parked.is_some() {
+        if self.session.setup.pending_auth.is_some() {
             // A duplicate response, while the next request waits for its signature.
-            return self.repeat_from_now();
+            return self.restart_retransmit_timer();
         }
         match self.own_auth_as_initiator(config) {
-            Ok(Own::Ready(payloads)) => self.auth_send(Some(payloads), None),
-            Ok(Own::Unsigned(signer)) => {
+            Ok(OwnAuth::Ready(payloads)) => self.auth_send(Some(payloads), None),
+            Ok(OwnAuth::Unsigned(signer)) => {
                 let record = Box::new(self.record.clone());
                 let without_ppk = self.octets_without_ppk(config);
                 // The previous request stays pending until the signature arrives.
-                self.repeat_from_now();
-                self.park(Parked::SigningOwn(Unsent { record, signer }, without_ppk));
+                self.restart_retransmit_timer();
+                self.suspend(PendingAuth::SigningOwn(
+                    UnsignedRequest { record, signer },
+                    without_ppk,
+                ));
             }
             Err(failure) => self.give_up(failure),
         }
     }
 
-    fn own_auth_as_initiator(&mut self, config: &Connection) -> Result<Own, Failure> {
+    fn own_auth_as_initiator(&mut self, config: &Connection) -> Result<OwnAuth, Failure> {
         let Phase::AuthSent(state) = &self.record.phase else {
             return Err(Failure::Invalid("not about to authenticate"));
         };
         if !state.rounds.ours() {
-            return Ok(Own::Ready(Vec::new()));
+            return Ok(OwnAuth::Ready(Vec::new()));
         }
-        let mixed = self.mixed(config, state)?;
+        let mixed = self.ppk_keys(config, state)?;
         let negotiated = mixed
             .as_ref()
             .map_or(&state.negotiated, |(m, _)| &m.negotiated);
@@ -117,11 +124,11 @@ impl<'e> Turn<'_, 'e> {
                 let (hashes, asked) = (announced_hashes(init), requested_in(init));
                 let send = config.auth.send_cert;
                 self.ask_for_signature((local, send), octets, hashes.as_deref(), &asked)
-                    .map(Own::Unsigned)
+                    .map(OwnAuth::Unsigned)
             }
             LocalAuth::Psk => self
                 .psk_auth_as_initiator(config, negotiated)
-                .map(|auth| Own::Ready(vec![Payload::Auth(auth)])),
+                .map(|auth| OwnAuth::Ready(vec![Payload::Auth(auth)])),
         }
     }
 
@@ -132,7 +139,7 @@ impl<'e> Turn<'_, 'e> {
             return None;
         };
         let is_optional = config.auth.ppk.as_ref().is_some_and(|p| !p.required);
-        let is_mixed = is_optional && matches!(self.mixed(config, state), Ok(Some(_)));
+        let is_mixed = is_optional && matches!(self.ppk_keys(config, state), Ok(Some(_)));
         is_mixed.then(|| octets_of_initiator(&state.negotiated, &state.local_id.to_wire()))
     }
 
@@ -166,7 +173,7 @@ impl<'e> Turn<'_, 'e> {
         let Phase::AuthSent(state) = &self.record.phase else {
             return Vec::new();
         };
-        let Ok(Some((_, named))) = self.mixed(config, state) else {
+        let Ok(Some((_, named))) = self.ppk_keys(config, state) else {
             return Vec::new();
         };
         let optional = config.auth.ppk.as_ref().is_some_and(|p| !p.required);
@@ -180,11 +187,11 @@ impl<'e> Turn<'_, 'e> {
 
     /// The keys with the PPK mixed in, and the PPK_IDENTITY notify (RFC 8784 §3). First round only;
     /// later rounds reuse its keys.
-    fn mixed(
+    fn ppk_keys(
         &self,
         config: &Connection,
         state: &AuthSent,
-    ) -> Result<Option<(ppk::Mixed, Payload)>, Failure> {
+    ) -> Result<Option<(ppk::PpkKeys, Payload)>, Failure> {
         if state.rounds.done > 0 {
             return Ok(None);
         }
@@ -240,7 +247,7 @@ impl<'e> Turn<'_, 'e> {
             payloads.push(Payload::IdI(state.local_id.to_wire()));
             payloads.extend(certificates);
         }
-        if first && state.initial_contact && !self.session.setup.has_company {
+        if first && state.initial_contact && !self.session.setup.has_other_sa {
             payloads.push(notify(NotifyType::INITIAL_CONTACT, Vec::new()));
         }
         if first {
@@ -255,7 +262,7 @@ impl<'e> Turn<'_, 'e> {
         }
         if first {
             payloads.extend(self.ppk_notifies(config, without_ppk));
-            payloads.extend(self.first_wishes(config, child, &state, several));
+            payloads.extend(self.first_round_payloads(config, child, &state, several));
         }
         if let Phase::AuthSent(sent) = &mut self.record.phase {
             sent.rounds.ours_follow = ours_follow;
@@ -263,12 +270,12 @@ impl<'e> Turn<'_, 'e> {
         let id = state.rounds.message_id(&state.negotiated);
         self.session.requests.forget();
         self.record.outbound.restart(id);
-        self.request(ExchangeType::IKE_AUTH, &payloads, Task::Connect);
+        self.request(ExchangeType::IKE_AUTH, &payloads, RequestKind::Connect);
         self.commit();
     }
 
     /// The non-authentication payloads of the first IKE_AUTH request.
-    fn first_wishes(
+    fn first_round_payloads(
         &self,
         config: &Connection,
         child: &ChildConfig,
@@ -280,7 +287,7 @@ impl<'e> Turn<'_, 'e> {
             payloads.push(notify(NotifyType::MULTIPLE_AUTH_SUPPORTED, Vec::new()));
         }
         if !config.vips.is_empty() {
-            let wished = self.wished_addresses(config);
+            let wished = self.requested_addresses(config);
             payloads.push(Payload::Cp(configuration::request(&wished)));
         }
         if !state.childless {
@@ -315,14 +322,14 @@ impl<'e> Turn<'_, 'e> {
             Err(failure) => return self.reject_responder(failure),
         };
         match self.identify_responder(config, &state, &payloads) {
-            Ok(Responder::Verified(remote_id)) => {
+            Ok(ResponderAuth::Verified(remote_id)) => {
                 self.authenticated_responder(config, state, remote_id, payloads);
             }
-            Ok(Responder::Question(question)) => {
+            Ok(ResponderAuth::Question(question)) => {
                 self.ask(Question::Verify(question));
                 // Our request stays pending until verification completes.
-                self.repeat_from_now();
-                self.park(Parked::VerifyingResponse(payloads));
+                self.restart_retransmit_timer();
+                self.suspend(PendingAuth::VerifyingResponse(payloads));
             }
             Err(failure) => self.reject_responder(failure),
         }
@@ -333,7 +340,7 @@ impl<'e> Turn<'_, 'e> {
         if !matches!(failure, Failure::PeerRefused(_)) {
             // The peer considers the SA established, so notify it (RFC 7296 §2.21.2).
             let told = [notify(NotifyType::AUTHENTICATION_FAILED, Vec::new())];
-            self.request(ExchangeType::INFORMATIONAL, &told, Task::DeleteIke);
+            self.request(ExchangeType::INFORMATIONAL, &told, RequestKind::DeleteIke);
         }
         self.give_up(failure);
     }
@@ -342,7 +349,7 @@ impl<'e> Turn<'_, 'e> {
     pub(super) fn verified_responder(
         &mut self,
         payloads: Vec<Payload>,
-        answer: Result<Box<Verified>, CertificateError>,
+        answer: Result<Box<VerifiedIdentity>, CertificateError>,
     ) {
         let policy = self.env.policy;
         let Some(config) = policy.connection(&self.record.connection) else {
@@ -401,7 +408,7 @@ impl<'e> Turn<'_, 'e> {
         config: &Connection,
         state: &AuthSent,
         payloads: &[Payload],
-    ) -> Result<Responder, Failure> {
+    ) -> Result<ResponderAuth, Failure> {
         let auth = at_most_one!(payloads, Auth).map_err(Failure::Invalid)?;
         if let (false, Some(id)) = (state.rounds.theirs(), &state.rounds.remote_id) {
             // Other errors concern the Child SA, which is handled in the last round.
@@ -412,7 +419,7 @@ impl<'e> Turn<'_, 'e> {
             ];
             return match find_error(payloads) {
                 Some(n) if fatal.contains(&n.kind) => Err(Failure::PeerRefused(n.kind)),
-                _ => Ok(Responder::Verified(id.clone())),
+                _ => Ok(ResponderAuth::Verified(id.clone())),
             };
         }
         let Some(auth) = auth else {
@@ -438,7 +445,8 @@ impl<'e> Turn<'_, 'e> {
         let octets = octets_of_responder(negotiated, id_r);
         if auth.method != AuthMethod::PSK {
             let only = (vec![config.name.clone()], round);
-            return verification(&remote_id, auth, octets, payloads, only).map(Responder::Question);
+            return verification(&remote_id, auth, octets, payloads, only)
+                .map(ResponderAuth::Question);
         }
         let Some(psk) = self.env.policy.secret(&state.local_id, &remote_id) else {
             return Err(Failure::NoSecret {
@@ -450,7 +458,7 @@ impl<'e> Turn<'_, 'e> {
         if !bool::from(expected.expose().ct_eq(&auth.data)) {
             return Err(Failure::BadAuth(remote_id));
         }
-        Ok(Responder::Verified(remote_id))
+        Ok(ResponderAuth::Verified(remote_id))
     }
 }
 
@@ -463,6 +471,9 @@ fn expected_identity(pattern: &IdPattern, remote: IpAddr) -> Identity {
 }
 
 /// The certificates that an IKE_SA_INIT response asks for.
-fn requested_in(init: &[u8]) -> Requested {
-    Message::parse(init).map_or_else(|_| Requested::default(), |m| Requested::of(&m.payloads))
+fn requested_in(init: &[u8]) -> CertRequests {
+    Message::parse(init).map_or_else(
+        |_| CertRequests::default(),
+        |m| CertRequests::of(&m.payloads),
+    )
 }

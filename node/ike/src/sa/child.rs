@@ -2,17 +2,20 @@
 //! 7296 §1.3.1, §1.3.3, §2.8, §2.9, §2.17, §2.25.1).
 
 use super::{
-    Effect, Event, Failure,
+    Effect, Failure, IkeEvent,
     auth::randomised,
+    context::{EstablishedContext, INBOUND_GRACE, Refused, at_most_one, find_notify, only},
     init::nonce,
     transport_mode,
-    turn::{EstablishedTurn, INBOUND_GRACE, Refused, at_most_one, find_notify, only},
 };
 use crate::{
-    config::ChildConfig,
     crypto::{ChildKeys, EspSuite},
+    policy::ChildConfig,
     proposal,
-    record::{Child, ChildGoal, CloseReason, Established, Fate, FollowUp, Goal, Task},
+    record::{
+        AgreedChild, AgreedSa, ChildRecord, ChildState, CloseReason, Established, FollowUp,
+        RequestKind,
+    },
     wire::{self, ExchangeType, KeyExchange, Notify, NotifyType, Payload, Protocol},
 };
 use evergate_model::{
@@ -36,7 +39,7 @@ pub(super) struct ChildRequest<'a> {
 }
 
 /// The negotiated parameters of a Child SA.
-pub(super) struct Terms {
+pub(super) struct ChildParams {
     pub(super) suite: EspSuite,
     pub(super) spi_in: u32,
     pub(super) spi_out: u32,
@@ -46,28 +49,28 @@ pub(super) struct Terms {
 }
 
 /// Details of the exchange that created a Child SA.
-pub(super) struct Origin<'a> {
+pub(super) struct ChildOrigin<'a> {
     pub(super) initiated: bool,
     pub(super) nonce_i: &'a [u8],
     pub(super) nonce_r: &'a [u8],
     /// The secrets of its own key exchanges.
     pub(super) shared: &'a [&'a Secret],
     pub(super) replaces: Option<u32>,
-    pub(super) fate: Fate,
+    pub(super) state: ChildState,
 }
 
-impl<'e> EstablishedTurn<'_, 'e> {
+impl<'e> EstablishedContext<'_, 'e> {
     /// Handles a CREATE_CHILD_SA request: a new Child SA, a Child SA rekey or an IKE SA rekey.
     pub(super) fn create_child_request(&mut self, id: u32, payloads: &[Payload]) {
         let for_ike = payloads
             .iter()
             .any(|p| matches!(p, Payload::Sa(s) if s.iter().any(|p| p.protocol == Protocol::IKE)));
         self.note_window_size(payloads);
-        self.answer(ExchangeType::CREATE_CHILD_SA, id, |turn| {
+        self.answer(ExchangeType::CREATE_CHILD_SA, id, |ctx| {
             if for_ike {
-                turn.ike_rekey_request(payloads)
+                ctx.ike_rekey_request(payloads)
             } else {
-                turn.child_request(payloads)
+                ctx.child_request(payloads)
             }
         });
     }
@@ -77,10 +80,10 @@ impl<'e> EstablishedTurn<'_, 'e> {
             NotifyType::TEMPORARY_FAILURE,
             Failure::Invalid("the IKE SA is being replaced or deleted"),
         );
-        let ends = |task: &Task| task.is_ike_rekey() || *task == Task::DeleteIke;
+        let ends = |task: &RequestKind| task.is_ike_rekey() || *task == RequestKind::DeleteIke;
         let ending = self.record.outbound.tasks().any(ends);
         let est = self.established();
-        if ending || est.replaced_by.is_some() || est.rival.is_some() {
+        if ending || est.replaced_by.is_some() || est.collision.is_some() {
             return Err(busy);
         }
         if est.children.len() >= MAX_CHILDREN {
@@ -130,7 +133,7 @@ impl<'e> EstablishedTurn<'_, 'e> {
         let Some(child) = child else {
             // A response still in flight may create this SA, and "not found" would make the peer
             // drop it.
-            if self.record.outbound.tasks().any(Task::makes_child) {
+            if self.record.outbound.tasks().any(RequestKind::makes_child) {
                 let failure =
                     Failure::Invalid("it wants to rekey a Child SA that we may not know yet");
                 return Err(Refused::new(NotifyType::TEMPORARY_FAILURE, failure));
@@ -141,7 +144,7 @@ impl<'e> EstablishedTurn<'_, 'e> {
             refused.notify.spi = rekey.spi.clone();
             return Err(refused);
         };
-        if child.fate == Fate::Replaced || deleting.contains(&child.spi_in) {
+        if child.state == ChildState::Replaced || deleting.contains(&child.spi_in) {
             let failure = Failure::Invalid("it wants to rekey a Child SA that is being deleted");
             return Err(Refused::new(NotifyType::TEMPORARY_FAILURE, failure));
         }
@@ -169,7 +172,7 @@ impl<'e> EstablishedTurn<'_, 'e> {
                     (Mode::Tunnel, (narrow(ts_r, &local), narrow(ts_i, &remote)))
                 }
             };
-            let (remote_ts, others) = self.without_others(remote_ts);
+            let (remote_ts, others) = self.without_foreign(remote_ts);
             if let Some(address) = others {
                 let what = Failure::NotItsOwn(address);
                 failure = Refused::new(NotifyType::TS_UNACCEPTABLE, what);
@@ -187,7 +190,7 @@ impl<'e> EstablishedTurn<'_, 'e> {
             let pair = self.answer_key_exchange(chosen.suite, ke)?;
             let spi_in = self.env.spis.child(self.env.rng);
             let (ke, secret) = pair.unzip();
-            let goal = ChildGoal {
+            let goal = AgreedChild {
                 name: config.name.clone(),
                 suite: chosen.suite,
                 spi_in,
@@ -210,7 +213,7 @@ impl<'e> EstablishedTurn<'_, 'e> {
             answer.push(Payload::TsR(local_ts));
             answer.extend(more);
             if !request.in_auth {
-                self.make_up_for_exchange(config, chosen.suite, true);
+                self.compensate_missing_pfs(config, chosen.suite, true);
                 answer.extend(self.widen_window());
             }
             return Ok(answer);
@@ -245,16 +248,16 @@ impl<'e> EstablishedTurn<'_, 'e> {
     fn make_or_await(
         &mut self,
         config: &ChildConfig,
-        goal: ChildGoal,
+        goal: AgreedChild,
         secret: Option<Secret>,
     ) -> Option<Payload> {
         let secret = match secret {
             Some(secret) if !goal.suite.additional.is_empty() => {
-                return Some(self.await_follow_up(FollowUp::new(Goal::Child(goal), secret)));
+                return Some(self.await_follow_up(FollowUp::new(AgreedSa::Child(goal), secret)));
             }
             other => other,
         };
-        let terms = Terms {
+        let terms = ChildParams {
             suite: goal.suite,
             spi_in: goal.spi_in,
             spi_out: goal.spi_out,
@@ -263,16 +266,16 @@ impl<'e> EstablishedTurn<'_, 'e> {
             remote_ts: goal.remote_ts,
         };
         let shared = secret.as_ref();
-        let origin = Origin {
+        let origin = ChildOrigin {
             initiated: false,
             nonce_i: &goal.nonce_i,
             nonce_r: &goal.nonce_r,
             shared: shared.as_slice(),
             replaces: goal.replaces,
-            fate: if goal.replaces.is_some() {
-                Fate::Standby
+            state: if goal.replaces.is_some() {
+                ChildState::Standby
             } else {
-                Fate::Live
+                ChildState::Live
             },
         };
         self.add_child(config, terms, &origin);
@@ -311,7 +314,12 @@ impl<'e> EstablishedTurn<'_, 'e> {
     // ---- both ends ----
 
     /// Derives the keys, adds the Child SA to the record, and has it installed.
-    pub(super) fn add_child(&mut self, config: &ChildConfig, terms: Terms, origin: &Origin<'_>) {
+    pub(super) fn add_child(
+        &mut self,
+        config: &ChildConfig,
+        terms: ChildParams,
+        origin: &ChildOrigin<'_>,
+    ) {
         let Established { suite, keys, .. } = self.established();
         let derived = ChildKeys::derive(
             terms.suite,
@@ -336,7 +344,7 @@ impl<'e> EstablishedTurn<'_, 'e> {
             Some(_) => origin.nonce_i.min(origin.nonce_r).to_vec(),
             None => Vec::new(),
         };
-        let child = Child {
+        let child = ChildRecord {
             name: config.name.clone(),
             spi_in: terms.spi_in,
             spi_out: terms.spi_out,
@@ -352,7 +360,7 @@ impl<'e> EstablishedTurn<'_, 'e> {
             initiated: origin.initiated,
             lowest_nonce,
             replaces: origin.replaces,
-            fate: origin.fate,
+            state: origin.state,
         };
         let (name, spi_in, spi_out, replaces) = (
             child.name.clone(),
@@ -364,7 +372,7 @@ impl<'e> EstablishedTurn<'_, 'e> {
         self.established().children.reserve_exact(1);
         self.established().children.push(child);
         self.install(spi_in);
-        self.report(Event::ChildEstablished {
+        self.report(IkeEvent::ChildEstablished {
             name,
             spi_in,
             spi_out,
@@ -404,8 +412,8 @@ impl<'e> EstablishedTurn<'_, 'e> {
             .filter(|c| c.replaces == Some(spi_in))
         {
             child.replaces = None;
-            if child.fate == Fate::Standby {
-                child.fate = Fate::Live;
+            if child.state == ChildState::Standby {
+                child.state = ChildState::Live;
                 successor = Some(child.spi_in);
             }
         }
@@ -417,7 +425,7 @@ impl<'e> EstablishedTurn<'_, 'e> {
             spi_in,
             grace: INBOUND_GRACE,
         });
-        self.report(Event::ChildClosed {
+        self.report(IkeEvent::ChildClosed {
             name: gone.name,
             spi_in,
             reason,

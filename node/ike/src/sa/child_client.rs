@@ -2,18 +2,17 @@
 //! §2.8.1, §2.9).
 
 use super::{
-    Command, Failure,
-    child::{Origin, Terms, child_spi},
-    child_exchange,
+    Failure, SaCommand,
+    agenda::OVERLAP,
+    child::{ChildOrigin, ChildParams, child_spi},
+    context::{EstablishedContext, at_most_one, find_error, only},
     init::nonce,
-    pursue::OVERLAP,
-    transport_mode,
-    turn::{EstablishedTurn, at_most_one, find_error, only},
+    pfs, transport_mode,
 };
 use crate::{
     crypto::{Group, KeyPair},
     proposal,
-    record::{ChildGoal, ChildOffer, CloseReason, Fate, FollowUp, Goal, Task},
+    record::{AgreedChild, AgreedSa, ChildOffer, ChildState, CloseReason, FollowUp, RequestKind},
     wire::{self, ExchangeType, KeyExchange, Notify, NotifyType, Payload, Protocol},
 };
 use evergate_model::{
@@ -28,7 +27,7 @@ use std::{
 /// Delay before retrying something that the policy no longer allows.
 const RETRY_REFUSED: Duration = Duration::from_secs(10);
 
-impl EstablishedTurn<'_, '_> {
+impl EstablishedContext<'_, '_> {
     /// Asks for a Child SA: a new one, or one that replaces `replaces`.
     pub(super) fn start_child(&mut self, name: &str, replaces: Option<u32>) {
         let policy = self.env.policy;
@@ -55,11 +54,11 @@ impl EstablishedTurn<'_, '_> {
         let transport = self.asks_for_transport(config, old.as_ref(), (&local_ts, &remote_ts));
         let (local_ts, remote_ts) = match transport || old.is_some() {
             true => (local_ts, remote_ts),
-            false => self.session.first_the_flow(name, (local_ts, remote_ts)),
+            false => self.session.with_trigger_first(name, (local_ts, remote_ts)),
         };
         let group = self.group_to_ask(connection, config, replaces);
         let key = group.map(|g| KeyPair::generate(g, self.env.rng));
-        let proposals = child_exchange::offered(connection, config, group);
+        let proposals = pfs::offered(connection, config, group);
         let spi_in = self.env.spis.child(self.env.rng);
         let nonce = nonce(self.env.rng);
         let mut payloads = Vec::new();
@@ -97,7 +96,7 @@ impl EstablishedTurn<'_, '_> {
         self.request(
             ExchangeType::CREATE_CHILD_SA,
             &payloads,
-            Task::CreateChild(offer),
+            RequestKind::CreateChild(offer),
         );
         self.commit();
     }
@@ -121,7 +120,7 @@ impl EstablishedTurn<'_, '_> {
             // The peer has created a Child SA that we cannot accept.
             self.delete_children(vec![spi_in]);
         } else if replaces.is_none() {
-            self.look_for_flow(spi_in);
+            self.check_trigger_flow(spi_in);
         }
     }
 
@@ -134,12 +133,12 @@ impl EstablishedTurn<'_, '_> {
                 }
             }
             NotifyType::TEMPORARY_FAILURE => {
-                let wait = self.soon();
+                let wait = self.collision_backoff();
                 return self.ask_again(&offer.name, offer.replaces, wait);
             }
             _ => {
-                if let Some(group) = self.other_exchange(offer, error) {
-                    self.session.renewal.group_hint = Some(group);
+                if let Some(group) = self.fallback_group(offer, error) {
+                    self.session.rekey.group_hint = Some(group);
                     return self.start_child(&offer.name, offer.replaces);
                 }
             }
@@ -148,7 +147,7 @@ impl EstablishedTurn<'_, '_> {
         match offer.replaces {
             Some(old) => self.child_not_replaced(old),
             None if self.record.succeeds.is_some() => self.cannot_take_over(&offer.name),
-            None => self.child_not_had(&offer.name, error.kind),
+            None => self.child_not_created(&offer.name, error.kind),
         }
     }
 
@@ -165,15 +164,15 @@ impl EstablishedTurn<'_, '_> {
         let command = match replaces {
             Some(spi) if due(spi) => return,
             // If the SA is gone by then, the requester is notified.
-            Some(spi) => Command::RekeyChild(spi),
+            Some(spi) => SaCommand::RekeyChild(spi),
             None if self.record.succeeds.is_some() => return,
-            None => Command::CreateChild(name.to_owned()),
+            None => SaCommand::CreateChild(name.to_owned()),
         };
-        self.session.commands.want_again(command, at);
+        self.session.commands.requeue(command, at);
     }
 
     /// A short delay, randomised so that the two ends do not collide again.
-    pub(super) fn soon(&mut self) -> Duration {
+    pub(super) fn collision_backoff(&mut self) -> Duration {
         Duration::from_millis(300 + u64::from(self.env.rng.next_u32() % 1200))
     }
 
@@ -198,7 +197,7 @@ impl EstablishedTurn<'_, '_> {
         let ts_r = only!(payloads, TsR).map_err(Failure::Invalid)?;
         let ke = at_most_one!(payloads, Ke).map_err(Failure::Invalid)?;
         let tried = offer.key.as_ref().map(KeyPair::group);
-        let offered = child_exchange::offered(connection, config, tried);
+        let offered = pfs::offered(connection, config, tried);
         let chosen =
             proposal::accepted_esp(&offered, answer, !in_auth).ok_or(Failure::NoChildProposal)?;
         let spi_out =
@@ -210,7 +209,7 @@ impl EstablishedTurn<'_, '_> {
             .clone()
             .filter(|_| !chosen.suite.additional.is_empty())
         {
-            let goal = ChildGoal {
+            let goal = AgreedChild {
                 name: offer.name,
                 suite: chosen.suite,
                 spi_in: offer.spi_in,
@@ -222,12 +221,12 @@ impl EstablishedTurn<'_, '_> {
                 nonce_r: nonce_r.to_vec(),
                 replaces: offer.replaces,
             };
-            let follow_up = FollowUp::new(Goal::Child(goal), secret);
+            let follow_up = FollowUp::new(AgreedSa::Child(goal), secret);
             return self
-                .go_on(follow_up, payloads)
+                .continue_follow_up(follow_up, payloads)
                 .map_err(|(_, failure)| failure);
         }
-        let terms = Terms {
+        let terms = ChildParams {
             suite: chosen.suite,
             spi_in: offer.spi_in,
             spi_out,
@@ -236,19 +235,19 @@ impl EstablishedTurn<'_, '_> {
             remote_ts,
         };
         let shared = shared.as_ref();
-        let origin = Origin {
+        let origin = ChildOrigin {
             initiated: true,
             nonce_i: &offer.nonce,
             nonce_r,
             shared: shared.as_slice(),
             replaces: offer.replaces,
-            fate: self.fate_of_replacement(offer.replaces, offer.nonce.as_slice().min(nonce_r)),
+            state: self.state_of_replacement(offer.replaces, offer.nonce.as_slice().min(nonce_r)),
         };
         self.add_child(config, terms, &origin);
         if !in_auth {
-            self.make_up_for_exchange(config, chosen.suite, false);
+            self.compensate_missing_pfs(config, chosen.suite, false);
         }
-        if origin.fate == Fate::Live {
+        if origin.state == ChildState::Live {
             self.supersede(offer.replaces);
         }
         Ok(())
@@ -268,7 +267,7 @@ impl EstablishedTurn<'_, '_> {
             return Err(Failure::NoSelectors);
         }
         // Never send the peer traffic that it is not entitled to, whatever it agreed to.
-        let (remote_ts, others) = self.without_others(remote_ts);
+        let (remote_ts, others) = self.without_foreign(remote_ts);
         match others {
             Some(address) if remote_ts.is_empty() => return Err(Failure::NotItsOwn(address)),
             Some(address) => self.fail(Failure::NotItsOwn(address)),
@@ -301,13 +300,13 @@ impl EstablishedTurn<'_, '_> {
 
     /// The initial state of a Child SA created by our rekey, given its lower nonce. In a collision,
     /// the new SA with the lowest nonce is deleted by its creator (RFC 7296 §2.8.1).
-    pub(super) fn fate_of_replacement(
+    pub(super) fn state_of_replacement(
         &mut self,
         replaces: Option<u32>,
         lowest_nonce: &[u8],
-    ) -> Fate {
+    ) -> ChildState {
         let Some(old) = replaces else {
-            return Fate::Live;
+            return ChildState::Live;
         };
         let now = self.env.now;
         let est = self.established();
@@ -318,7 +317,7 @@ impl EstablishedTurn<'_, '_> {
         let unfinished = || {
             let mut goals = (est.follow_ups.iter()).filter(|f| f.expires_at > now);
             goals.find_map(|f| match &f.goal {
-                Goal::Child(goal) if goal.replaces == Some(old) => {
+                AgreedSa::Child(goal) if goal.replaces == Some(old) => {
                     Some((&goal.nonce_i).min(&goal.nonce_r))
                 }
                 _ => None,
@@ -327,9 +326,9 @@ impl EstablishedTurn<'_, '_> {
         let rival = made.or_else(unfinished);
         let old_is_there = est.children.iter().any(|c| c.spi_in == old);
         match rival {
-            Some(rival) if lowest_nonce < &rival[..] => Fate::Replaced,
-            _ if !old_is_there => Fate::Replaced,
-            _ => Fate::Live,
+            Some(rival) if lowest_nonce < &rival[..] => ChildState::Replaced,
+            _ if !old_is_there => ChildState::Replaced,
+            _ => ChildState::Live,
         }
     }
 
@@ -340,7 +339,7 @@ impl EstablishedTurn<'_, '_> {
         self.session.pacing.overlaps_until = self.env.now + OVERLAP;
         for child in &mut self.established().children {
             if child.spi_in == old {
-                child.fate = Fate::Replaced;
+                child.state = ChildState::Replaced;
             } else if child.replaces == Some(old) {
                 child.replaces = None;
             }
@@ -356,7 +355,7 @@ impl EstablishedTurn<'_, '_> {
             let reason = match child {
                 // This includes an unusable SA, which has no replacement.
                 Some(c) if c.expires_at.is_some_and(|at| at <= now) => CloseReason::Expired,
-                Some(c) if c.fate == Fate::Replaced => CloseReason::Rekeyed,
+                Some(c) if c.state == ChildState::Replaced => CloseReason::Rekeyed,
                 _ if inherited => CloseReason::Expired,
                 _ => CloseReason::DeletedByUs,
             };

@@ -1,7 +1,7 @@
 //! The configuration payload (RFC 7296 §2.19, §3.15): virtual addresses and DNS servers.
 
 use crate::{
-    config::{Connection, Policy},
+    policy::{Connection, Policy},
     wire::{CfgAttrType, CfgAttribute, CfgType, Configuration},
 };
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -57,7 +57,7 @@ pub(super) fn wants_address(request: &Configuration) -> bool {
 
 /// The requested address, or the unspecified address if any will do; `None` if this kind is not
 /// requested.
-pub(super) fn wished(request: &Configuration, kind: CfgAttrType) -> Option<IpAddr> {
+pub(super) fn requested_address(request: &Configuration, kind: CfgAttrType) -> Option<IpAddr> {
     request.attributes.iter().find(|a| a.kind == kind).map(|a| {
         address(a).unwrap_or(match kind {
             CfgAttrType::INTERNAL_IP4_ADDRESS => Ipv4Addr::UNSPECIFIED.into(),

@@ -1,8 +1,8 @@
 //! Steps of an established IKE SA.
 
 use super::{
-    Command, Displaced, Effect, Event, Failure, Input, Step,
-    turn::{EstablishedTurn, Turn},
+    Displaced, Effect, Failure, IkeEvent, Input, SaCommand, Step,
+    context::{EstablishedContext, StepContext},
 };
 use crate::record::CloseReason;
 use std::time::Duration;
@@ -12,12 +12,12 @@ const KEEPALIVE: Duration = Duration::from_secs(20);
 
 /// Grace period for an IKE SA whose peer appears to be reauthenticating; long enough to set up all
 /// Child SAs of the new one.
-const LINGERS_DISPLACED: Duration = Duration::from_secs(10);
+const DISPLACED_GRACE: Duration = Duration::from_secs(10);
 
-impl EstablishedTurn<'_, '_> {
+impl EstablishedContext<'_, '_> {
     /// Handles an input.
     pub(super) fn step(mut self, input: Input<'_>) -> Step {
-        self.probe_beside();
+        self.probe_after_takeover();
         match input {
             Input::Datagram { bytes, ends } => {
                 self.transport = ends.transport;
@@ -41,8 +41,8 @@ impl EstablishedTurn<'_, '_> {
 
     /// Starts any due exchanges and finishes the step.
     pub(super) fn conclude(mut self) -> Step {
-        self.settle_contest();
-        self.pursue();
+        self.finish_uniqueness_check();
+        self.start_next_exchange();
         self.finish()
     }
 
@@ -54,7 +54,7 @@ impl EstablishedTurn<'_, '_> {
         if self.is_closed() {
             return;
         }
-        self.repeat_sync();
+        self.retransmit_sync();
         self.follow_esp();
         if self.is_keepalive_due() {
             let path = self.record.path;
@@ -66,20 +66,20 @@ impl EstablishedTurn<'_, '_> {
     }
 
     /// Handles a command.
-    fn command(&mut self, command: Command) {
+    fn command(&mut self, command: SaCommand) {
         match command {
-            Command::Displace(how) => self.displace(how),
-            Command::Retire => self.retire(),
-            Command::Spent(what) => self.spent(what),
-            Command::Contest(by) => self.contest(by),
-            Command::NotUnique => {}
-            Command::CreateChildFor(name, flow) => {
+            SaCommand::Displace(how) => self.displace(how),
+            SaCommand::Retire => self.retire(),
+            SaCommand::VolumeLimit(what) => self.volume_limit_reached(what),
+            SaCommand::CheckUniqueness(by) => self.start_uniqueness_check(by),
+            SaCommand::NotUnique => {}
+            SaCommand::CreateChildFor(name, flow) => {
                 if self.note_flow(&name, flow) {
-                    self.session.commands.want(Command::CreateChild(name));
+                    self.session.commands.enqueue(SaCommand::CreateChild(name));
                 }
             }
             command => {
-                if !self.session.commands.want(command) {
+                if !self.session.commands.enqueue(command) {
                     self.fail(Failure::Command("too many commands are queued for this SA"));
                 }
             }
@@ -89,17 +89,17 @@ impl EstablishedTurn<'_, '_> {
     /// Retires this IKE SA in favour of the peer's new one. If the peer has forgotten it, no Delete
     /// is sent, since it would go unanswered.
     pub(super) fn displace(&mut self, how: Displaced) {
-        self.report(Event::Displaced);
+        self.report(IkeEvent::Displaced);
         let wait = match how {
             Displaced::Forgotten => return self.close(CloseReason::Displaced),
-            Displaced::Told => Duration::ZERO,
-            Displaced::Later => LINGERS_DISPLACED,
+            Displaced::DeleteNow => Duration::ZERO,
+            Displaced::DeleteLater => DISPLACED_GRACE,
         };
         self.session.retirement.displaced_at = Some(self.env.now + wait);
     }
 }
 
-impl<P> Turn<'_, '_, P> {
+impl<P> StepContext<'_, '_, P> {
     /// Whether a keepalive is due. If so, schedules the next.
     pub(super) fn is_keepalive_due(&mut self) -> bool {
         let now = self.env.now;

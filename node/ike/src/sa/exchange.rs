@@ -2,17 +2,17 @@
 
 use super::{
     Failure,
-    session::Repeat,
-    turn::{EstablishedTurn, Refused, Turn, header},
+    context::{EstablishedContext, Refused, StepContext, header},
+    session::RetransmitState,
 };
 use crate::{
-    record::{AnyPhase, CloseReason, Role, Task},
+    record::{AnyPhase, CloseReason, RequestKind, Role},
     wire::{ExchangeType, Header, Message, NotifyType, ParseError, Payload},
 };
 use evergate_model::Endpoints;
 use std::net::SocketAddr;
 
-impl EstablishedTurn<'_, '_> {
+impl EstablishedContext<'_, '_> {
     /// Handles a datagram for this SA.
     pub(super) fn datagram(&mut self, bytes: &[u8], local: SocketAddr, remote: SocketAddr) {
         let Some(message) = self.parse(bytes).filter(|m| self.has_spis_of(m)) else {
@@ -54,7 +54,7 @@ impl EstablishedTurn<'_, '_> {
         }
         let before = self.savepoint();
         self.answered(id, &header, &payloads);
-        if std::mem::take(&mut self.crowded) {
+        if std::mem::take(&mut self.window_full) {
             self.undo(before);
             self.session.requests.answers.insert(id, (header, payloads));
         }
@@ -71,44 +71,44 @@ impl EstablishedTurn<'_, '_> {
         let Some(pending) = self.complete(id) else {
             return;
         };
-        if !matches!(pending.task, Task::Mobike(_))
+        if !matches!(pending.task, RequestKind::Mobike(_))
             && let Some(roaming) = &mut self.session.roaming
         {
             roaming.settled();
         }
         // An empty exchange replicates only its Message ID, so it must change nothing else.
-        if pending.task != Task::Liveness {
+        if pending.task != RequestKind::Liveness {
             self.note_window_size(payloads);
         }
         let deleted = pending.deleted;
         match pending.task {
-            Task::Connect => {} // it was, or there would be no established SA
-            Task::Liveness => {
+            RequestKind::Connect => {} // it was, or there would be no established SA
+            RequestKind::Liveness => {
                 self.session.message_ids.uncertain = false;
                 self.commit_lazily();
             }
-            Task::CreateChild(offer) => {
+            RequestKind::CreateChild(offer) => {
                 self.commit();
                 self.child_response(offer, payloads);
             }
-            Task::RekeyIke(offer) => {
+            RequestKind::RekeyIke(offer) => {
                 self.commit();
                 self.ike_rekey_response(offer, payloads);
             }
-            Task::FollowUp(follow_up, key) => {
+            RequestKind::FollowUp(follow_up, key) => {
                 self.commit();
                 self.follow_up_response(follow_up, &key, payloads);
             }
-            Task::DeleteChildren(spis) => {
+            RequestKind::DeleteChildren(spis) => {
                 self.commit();
                 self.children_deleted(&spis);
             }
-            Task::AskToReauthenticate => self.commit(),
-            Task::DeleteIke => {
+            RequestKind::AskToReauthenticate => self.commit(),
+            RequestKind::DeleteIke => {
                 let reason = self.delete_reason();
                 self.close(reason);
             }
-            Task::Mobike(asked) => {
+            RequestKind::Mobike(asked) => {
                 self.commit();
                 self.mobike_response(&asked, header, payloads);
             }
@@ -121,8 +121,8 @@ impl EstablishedTurn<'_, '_> {
             return;
         }
         let (id, exchange) = (message.header.message_id, message.header.exchange);
-        if self.record.inbound.is_repeated(id) {
-            return self.repeated_request(message, local, remote);
+        if self.record.inbound.is_retransmission(id) {
+            return self.retransmitted_request(message, local, remote);
         }
         let Some(ahead) = self.steps_ahead(id) else {
             return;
@@ -171,19 +171,19 @@ impl EstablishedTurn<'_, '_> {
 
     /// Retransmits due requests, or gives up on the peer.
     pub(super) fn retransmit(&mut self) {
-        let due = self.due_repeats();
+        let due = self.due_retransmits();
         if due.iter().any(|(_, r)| r.sent >= super::mobike::UNANSWERED) {
-            self.find_ways();
+            self.find_paths();
         }
         for (id, repeat) in due {
-            if !self.repeat_request(id, repeat) {
+            if !self.retransmit_request(id, repeat) {
                 return;
             }
         }
     }
 }
 
-impl<P: AnyPhase> Turn<'_, '_, P> {
+impl<P: AnyPhase> StepContext<'_, '_, P> {
     /// Parses a datagram, ignoring messages that this SA's peer cannot have sent.
     pub(super) fn parse<'m>(&mut self, bytes: &'m [u8]) -> Option<Message<'m>> {
         let message = match Message::parse(bytes) {
@@ -256,7 +256,7 @@ impl<P: AnyPhase> Turn<'_, '_, P> {
     }
 
     /// Answers a retransmitted request with the same bytes, whichever member serves the SA.
-    pub(super) fn repeated_request(
+    pub(super) fn retransmitted_request(
         &mut self,
         message: &Message<'_>,
         local: SocketAddr,
@@ -266,7 +266,7 @@ impl<P: AnyPhase> Turn<'_, '_, P> {
         // Only the first fragment triggers the response, so that it is sent once (RFC 7383 §2.6.1).
         if let Some((number, _)) = message.protected.and_then(|p| p.fragment) {
             if number == 1 && message.protected.is_some_and(|p| self.is_authentic(&p)) {
-                self.repeat_response(id, local, remote);
+                self.retransmit_response(id, local, remote);
             }
             return;
         }
@@ -274,7 +274,7 @@ impl<P: AnyPhase> Turn<'_, '_, P> {
             return;
         };
         if self.record.inbound.response(id).is_some() {
-            return self.repeat_response(id, local, remote);
+            return self.retransmit_response(id, local, remote);
         }
         // The response belonged to a side-effect-free exchange in an earlier epoch. Rebuild it: the
         // result is equivalent, and byte-identical if empty.
@@ -289,7 +289,7 @@ impl<P: AnyPhase> Turn<'_, '_, P> {
         }
     }
 
-    pub(super) fn repeat_response(&mut self, id: u32, local: SocketAddr, remote: SocketAddr) {
+    pub(super) fn retransmit_response(&mut self, id: u32, local: SocketAddr, remote: SocketAddr) {
         if let Some(datagrams) = self.record.inbound.response(id).cloned() {
             let ends = Endpoints {
                 local,
@@ -317,7 +317,7 @@ impl<P: AnyPhase> Turn<'_, '_, P> {
     /// Responds with an error notify. Refusals are committed too, so that a successor cannot carry
     /// out a refused request.
     pub(super) fn refuse(&mut self, exchange: ExchangeType, id: u32, refused: Refused) {
-        if exchange == ExchangeType::IKE_AUTH && refused.failure.is_trouble_of_ours() {
+        if exchange == ExchangeType::IKE_AUTH && refused.failure.is_local() {
             return self.stay_silent(refused.failure);
         }
         let fatal =
@@ -342,42 +342,42 @@ impl<P: AnyPhase> Turn<'_, '_, P> {
     }
 
     /// The requests due for retransmission.
-    pub(super) fn due_repeats(&self) -> Vec<(u32, Repeat)> {
+    pub(super) fn due_retransmits(&self) -> Vec<(u32, RetransmitState)> {
         let now = self.env.now;
         let due = self
             .session
             .requests
-            .repeats
+            .retransmits
             .iter()
             .filter(|(_, r)| r.at <= now);
         due.map(|(id, r)| (*id, *r)).collect()
     }
 
     /// Retransmits a request. Returns `false` if we gave up on the peer instead.
-    pub(super) fn repeat_request(&mut self, id: u32, repeat: Repeat) -> bool {
+    pub(super) fn retransmit_request(&mut self, id: u32, repeat: RetransmitState) -> bool {
         let Some(pending) = self.record.outbound.get(id) else {
-            self.session.requests.repeats.remove(&id);
+            self.session.requests.retransmits.remove(&id);
             return true;
         };
         let datagrams = pending.datagrams.clone();
-        let Some(next) = self.next_repeat(repeat.sent + 1, &pending.task) else {
+        let Some(next) = self.next_retransmit(repeat.sent + 1, &pending.task) else {
             self.fail(Failure::Silent);
             self.close(CloseReason::PeerSilent);
             return false;
         };
-        self.session.requests.repeats.insert(id, next);
+        self.session.requests.retransmits.insert(id, next);
         self.send(&datagrams);
         true
     }
 
     /// The retransmission state after transmission number `sent`; `None` if we should give up on
     /// the peer.
-    fn next_repeat(&self, sent: u32, task: &Task) -> Option<Repeat> {
+    fn next_retransmit(&self, sent: u32, task: &RequestKind) -> Option<RetransmitState> {
         let now = self.env.now;
         let times = self.env.policy.retransmit;
         let after = |sent, wait| {
             let at = now + wait;
-            Some(Repeat { sent, at })
+            Some(RetransmitState { sent, at })
         };
         if let Some(wait) = times.wait(sent) {
             return after(sent, wait);
@@ -391,7 +391,7 @@ impl<P: AnyPhase> Turn<'_, '_, P> {
         // A peer that we hear from is alive, and an unanswered liveness check must not close a
         // working SA (RFC 7296 §2.4). This never extends key lifetimes, though.
         let longest = times.wait(times.tries + 1)?;
-        let lives = task.only_asks() && self.session.heard + longest > now;
+        let lives = task.is_probe() && self.session.heard + longest > now;
         if lives && !e.has_expired(now) {
             return after(last - 1, longest);
         }

@@ -154,7 +154,7 @@ pub enum Failure {
 impl Failure {
     /// Whether this is a temporary local problem that affects a legitimate peer. Such requests are
     /// dropped rather than refused.
-    pub(super) fn is_trouble_of_ours(&self) -> bool {
+    pub(super) fn is_local(&self) -> bool {
         match self {
             Self::NoAddress(_) | Self::Signing | Self::Unconfigured(_) => true,
             Self::Certificate { error, .. } => **error == CertificateError::RevocationUnknown,

@@ -5,28 +5,28 @@
 //! widest selector covering the packet first.
 
 use super::{
-    Command, Failure, pursue::OVERLAP, session::Session, transport_mode::Sides,
-    turn::EstablishedTurn,
+    Failure, SaCommand, agenda::OVERLAP, context::EstablishedContext, session::Session,
+    transport_mode::SelectorSets,
 };
-use crate::record::{Child, Fate};
+use crate::record::{ChildRecord, ChildState};
 use evergate_model::selector::{MAX_SELECTORS, TrafficSelector};
 
 /// Maximum number of packet-triggered Child SAs with the same name in one IKE SA. Bounds peers that
 /// create one per flow.
-const MAX_ALIKE: usize = 16;
+const MAX_TRIGGERED_CHILDREN: usize = 16;
 
 /// The narrowest selectors that match a packet's flow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Flow {
+pub struct TriggerFlow {
     /// The local selector.
     pub local: TrafficSelector,
     /// The remote selector.
     pub remote: TrafficSelector,
 }
 
-impl Flow {
+impl TriggerFlow {
     /// Whether a Child SA carries it.
-    pub fn is_carried_by(&self, child: &Child) -> bool {
+    pub fn is_carried_by(&self, child: &ChildRecord) -> bool {
         self.is_within(&child.local_ts, &child.remote_ts)
     }
 
@@ -38,23 +38,27 @@ impl Flow {
 
 /// Session state for packet-triggered Child SAs.
 #[derive(Debug, Default)]
-pub(super) struct Flows {
+pub(super) struct TriggerState {
     /// The latest triggering flow, with its child's configured name.
-    wanted: Option<(String, Flow)>,
+    wanted: Option<(String, TriggerFlow)>,
     /// Whether the peer accepts only the first of several selectors.
     takes_first: bool,
     /// Whether the peer's excessive narrowing has been reported.
-    is_said: bool,
+    is_reported: bool,
 }
 
 impl Session {
     /// Records the flow that triggered the named child.
-    pub(super) fn want_flow(&mut self, name: String, flow: Flow) {
+    pub(super) fn want_flow(&mut self, name: String, flow: TriggerFlow) {
         self.flows.get_or_insert_default().wanted = Some((name, flow));
     }
 
     /// Orders the selectors to offer so that the first covers the triggering packet, if any.
-    pub(super) fn first_the_flow(&self, name: &str, (mut local, mut remote): Sides) -> Sides {
+    pub(super) fn with_trigger_first(
+        &self,
+        name: &str,
+        (mut local, mut remote): SelectorSets,
+    ) -> SelectorSets {
         let known = self.flows.as_deref();
         let wanted = known.and_then(|f| Some((f, f.wanted.as_ref()?)));
         let Some((flows, (_, flow))) = wanted.filter(|(_, (of, _))| of == name) else {
@@ -76,38 +80,38 @@ impl Session {
     }
 }
 
-impl EstablishedTurn<'_, '_> {
+impl EstablishedContext<'_, '_> {
     /// Records a packet's request for the named Child SA. Returns `false` if there are too many
     /// already, or if one exists and the policy does not cover the flow.
-    pub(super) fn note_flow(&mut self, name: &str, flow: Flow) -> bool {
+    pub(super) fn note_flow(&mut self, name: &str, flow: TriggerFlow) -> bool {
         let alike = self.record.children().iter().filter(|c| c.name == name);
         let alike = alike.count();
         if alike > 0 && !self.may_offer(name, &flow) {
             return false;
         }
-        let has_room = alike < MAX_ALIKE;
+        let has_room = alike < MAX_TRIGGERED_CHILDREN;
         let flows = self.session.flows.get_or_insert_default();
         if has_room {
             flows.wanted = Some((name.to_owned(), flow));
-        } else if !std::mem::replace(&mut flows.is_said, true) {
+        } else if !std::mem::replace(&mut flows.is_reported, true) {
             self.fail(Failure::Narrowed);
         }
         has_room
     }
 
     /// Attaches the triggering flow to a command being forwarded to another IKE SA.
-    pub(super) fn with_flow(&self, command: Command) -> Command {
+    pub(super) fn with_flow(&self, command: SaCommand) -> SaCommand {
         let flows = self.session.flows.as_deref();
         match (command, flows.and_then(|f| f.wanted.as_ref())) {
-            (Command::CreateChild(name), Some((of, flow))) if name == *of => {
-                Command::CreateChildFor(name, *flow)
+            (SaCommand::CreateChild(name), Some((of, flow))) if name == *of => {
+                SaCommand::CreateChildFor(name, *flow)
             }
             (command, _) => command,
         }
     }
 
     /// Whether the policy lets the named child carry the flow between these endpoints.
-    fn may_offer(&mut self, name: &str, flow: &Flow) -> bool {
+    fn may_offer(&mut self, name: &str, flow: &TriggerFlow) -> bool {
         let policy = self.env.policy;
         let connection = policy.connection(&self.record.connection);
         let Some(config) = connection.and_then(|c| c.child(name)) else {
@@ -121,7 +125,7 @@ impl EstablishedTurn<'_, '_> {
     /// new traffic, it is deleted. The existing SAs keep sending meanwhile, since the peer would
     /// drop packets in flight on the deleted one. Rekeys have no triggering packet: they carry the
     /// old SA's traffic.
-    pub(super) fn look_for_flow(&mut self, spi_in: u32) {
+    pub(super) fn check_trigger_flow(&mut self, spi_in: u32) {
         let Some(mut flows) = self.session.flows.take() else {
             return;
         };
@@ -135,15 +139,15 @@ impl EstablishedTurn<'_, '_> {
             let (new, is_carried) = (&children[at], flow.is_carried_by(&children[at]));
             flows.takes_first |= new.local_ts == [flow.local] && new.remote_ts == [flow.remote];
             let others = children.iter();
-            let others = others.filter(|c| c.spi_in != spi_in && c.fate == Fate::Live);
+            let others = others.filter(|c| c.spi_in != spi_in && c.state == ChildState::Live);
             let is_useless = !is_carried && others.clone().any(|other| carries_all(other, new));
             flows.wanted = None;
             if is_useless {
-                children[at].fate = Fate::Replaced;
+                children[at].state = ChildState::Replaced;
                 children[at].expires_at = Some(until);
                 self.session.pacing.overlaps_until = until;
                 self.install(spi_in);
-                if !std::mem::replace(&mut flows.is_said, true) {
+                if !std::mem::replace(&mut flows.is_reported, true) {
                     self.fail(Failure::Narrowed);
                 }
             }
@@ -153,7 +157,7 @@ impl EstablishedTurn<'_, '_> {
 }
 
 /// Whether a Child SA carries all that another does.
-fn carries_all(one: &Child, other: &Child) -> bool {
+fn carries_all(one: &ChildRecord, other: &ChildRecord) -> bool {
     let has_all = |ours: &[TrafficSelector], theirs: &[TrafficSelector]| {
         let mut theirs = theirs.iter();
         theirs.all(|ts| ours.iter().any(|o| o.contains(ts)))

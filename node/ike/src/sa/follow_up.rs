@@ -6,20 +6,20 @@
 
 use super::{
     Failure,
-    child::{Origin, Terms},
+    child::{ChildOrigin, ChildParams},
+    context::{EstablishedContext, Refused, find_error, find_notify, notify, only},
     ike_rekey::NewIke,
-    turn::{EstablishedTurn, Refused, find_error, find_notify, notify, only},
 };
 use crate::{
     crypto::{Group, KeyPair},
-    record::{ChildGoal, Fate, FollowUp, Goal, IkeGoal, Role, Task},
+    record::{AgreedChild, AgreedIke, AgreedSa, ChildState, FollowUp, RequestKind, Role},
     wire::{self, ExchangeType, KeyExchange, NotifyType, Payload},
 };
 use evergate_model::{Secret, UnixMillis};
 use std::time::Duration;
 
 /// The responder's timeout for the next exchange; longer than an initiator retransmits a request.
-const PATIENCE: Duration = Duration::from_secs(180);
+const FOLLOW_UP_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// Length in bytes of the value that links follow-up exchanges.
 const LINK_LEN: usize = 8;
@@ -29,7 +29,7 @@ const RETRY: Duration = Duration::from_secs(10);
 
 impl FollowUp {
     /// The state after the first key exchange, whose secret is `shared`.
-    pub(super) fn new(goal: Goal, shared: Secret) -> Box<Self> {
+    pub(super) fn new(goal: AgreedSa, shared: Secret) -> Box<Self> {
         Box::new(Self {
             link: Vec::new(),
             goal,
@@ -41,8 +41,8 @@ impl FollowUp {
     /// The method of the next key exchange, if any remains.
     pub(super) fn next_exchange(&self) -> Option<Group> {
         let additional = match &self.goal {
-            Goal::Child(goal) => goal.suite.additional,
-            Goal::Ike(goal) => goal.suite.additional,
+            AgreedSa::Child(goal) => goal.suite.additional,
+            AgreedSa::Ike(goal) => goal.suite.additional,
         };
         additional.methods().nth(self.secrets.len() - 1)
     }
@@ -52,7 +52,7 @@ impl FollowUp {
     }
 }
 
-impl EstablishedTurn<'_, '_> {
+impl EstablishedContext<'_, '_> {
     // ---- as responder ----
 
     /// Stores the unfinished exchange and returns its ADDITIONAL_KEY_EXCHANGE notify.
@@ -61,7 +61,7 @@ impl EstablishedTurn<'_, '_> {
         self.env.rng.fill(&mut link);
         follow_up.link.clone_from(&link);
         let now = self.env.now;
-        follow_up.expires_at = now + PATIENCE;
+        follow_up.expires_at = now + FOLLOW_UP_TIMEOUT;
         let most = usize::from(self.record.inbound.size);
         let waiting = &mut self.established().follow_ups;
         waiting.retain(|f| f.expires_at > now);
@@ -72,8 +72,8 @@ impl EstablishedTurn<'_, '_> {
 
     /// Handles the peer's IKE_FOLLOWUP_KE request.
     pub(super) fn follow_up_request(&mut self, id: u32, payloads: &[Payload]) {
-        self.answer(ExchangeType::IKE_FOLLOWUP_KE, id, |turn| {
-            turn.answer_follow_up(payloads)
+        self.answer(ExchangeType::IKE_FOLLOWUP_KE, id, |ctx| {
+            ctx.answer_follow_up(payloads)
         });
     }
 
@@ -112,14 +112,14 @@ impl EstablishedTurn<'_, '_> {
     }
 
     /// Refuses to continue if a conflicting exchange has started since (RFC 7296 §2.25).
-    fn refuse_if_busy(&mut self, goal: &Goal) -> Result<(), Refused> {
-        let forbids: fn(&Task) -> bool = match goal {
-            Goal::Child(_) => |task| task.is_ike_rekey() || *task == Task::DeleteIke,
-            Goal::Ike(_) => Task::forbids_ike_rekey,
+    fn refuse_if_busy(&mut self, goal: &AgreedSa) -> Result<(), Refused> {
+        let forbids: fn(&RequestKind) -> bool = match goal {
+            AgreedSa::Child(_) => |task| task.is_ike_rekey() || *task == RequestKind::DeleteIke,
+            AgreedSa::Ike(_) => RequestKind::forbids_ike_rekey,
         };
         let busy = self.record.outbound.tasks().any(forbids);
         let est = self.established();
-        if busy || est.replaced_by.is_some() || est.rival.is_some() {
+        if busy || est.replaced_by.is_some() || est.collision.is_some() {
             let failure = Failure::Invalid("the IKE SA is being replaced or deleted");
             return Err(Refused::new(NotifyType::TEMPORARY_FAILURE, failure));
         }
@@ -129,20 +129,20 @@ impl EstablishedTurn<'_, '_> {
     fn finish_as_responder(&mut self, follow_up: &FollowUp) -> Result<(), Refused> {
         let secrets = follow_up.secrets();
         match &follow_up.goal {
-            Goal::Child(goal) => {
+            AgreedSa::Child(goal) => {
                 let est = self.established();
                 // The SA to be replaced may have been deleted since.
                 let replaces = goal
                     .replaces
                     .filter(|old| est.children.iter().any(|c| c.spi_in == *old));
-                let fate = match replaces {
-                    Some(_) => Fate::Standby,
-                    None => Fate::Live,
+                let state = match replaces {
+                    Some(_) => ChildState::Standby,
+                    None => ChildState::Live,
                 };
-                self.make_child(goal, &secrets, false, replaces, fate)
+                self.make_child(goal, &secrets, false, replaces, state)
                     .map_err(|failure| Refused::new(NotifyType::NO_ADDITIONAL_SAS, failure))
             }
-            Goal::Ike(goal) => {
+            AgreedSa::Ike(goal) => {
                 self.accept_ike(goal, &secrets);
                 Ok(())
             }
@@ -161,14 +161,14 @@ impl EstablishedTurn<'_, '_> {
             }),
             notify(NotifyType::ADDITIONAL_KEY_EXCHANGE, link.to_vec()),
         ];
-        let task = Task::FollowUp(follow_up, key);
+        let task = RequestKind::FollowUp(follow_up, key);
         self.request(ExchangeType::IKE_FOLLOWUP_KE, &payloads, task);
         self.commit();
     }
 
     /// Starts the next key exchange if `payloads` show that the peer expects one; otherwise creates
     /// the SA.
-    pub(super) fn go_on(
+    pub(super) fn continue_follow_up(
         &mut self,
         follow_up: Box<FollowUp>,
         payloads: &[Payload],
@@ -201,11 +201,15 @@ impl EstablishedTurn<'_, '_> {
                 error.kind,
                 NotifyType::TEMPORARY_FAILURE | NotifyType::STATE_NOT_FOUND
             );
-            if matches!(follow_up.goal, Goal::Ike(_)) && self.rival_remains() {
+            if matches!(follow_up.goal, AgreedSa::Ike(_)) && self.adopt_colliding_rekey() {
                 return; // ours is not needed any more
             }
-            let wait = if temporary { self.soon() } else { RETRY };
-            if let (true, Goal::Child(goal)) = (temporary, &follow_up.goal) {
+            let wait = if temporary {
+                self.collision_backoff()
+            } else {
+                RETRY
+            };
+            if let (true, AgreedSa::Child(goal)) = (temporary, &follow_up.goal) {
                 self.ask_again(&goal.name, goal.replaces, wait);
             }
             self.session.pacing.not_before = Some(self.env.now + wait);
@@ -224,7 +228,7 @@ impl EstablishedTurn<'_, '_> {
         let outcome = match agreed {
             Ok(shared) => {
                 follow_up.secrets.push(shared);
-                self.go_on(follow_up, payloads)
+                self.continue_follow_up(follow_up, payloads)
             }
             Err(failure) => Err((follow_up, failure)),
         };
@@ -234,47 +238,47 @@ impl EstablishedTurn<'_, '_> {
     }
 
     /// Cleans up after a failure; the peer may have created an SA that we cannot accept.
-    pub(super) fn follow_up_failed(&mut self, goal: &Goal, failure: Failure) {
+    pub(super) fn follow_up_failed(&mut self, goal: &AgreedSa, failure: Failure) {
         self.fail(failure);
         self.session.pacing.not_before = Some(self.env.now + RETRY);
         match goal {
-            Goal::Ike(_) if self.rival_remains() => return,
-            Goal::Child(goal) => self.delete_children(vec![goal.spi_in]),
-            Goal::Ike(_) => {}
+            AgreedSa::Ike(_) if self.adopt_colliding_rekey() => return,
+            AgreedSa::Child(goal) => self.delete_children(vec![goal.spi_in]),
+            AgreedSa::Ike(_) => {}
         }
         self.not_replaced(goal);
     }
 
-    fn not_replaced(&mut self, goal: &Goal) {
+    fn not_replaced(&mut self, goal: &AgreedSa) {
         match goal {
-            Goal::Child(goal) => {
+            AgreedSa::Child(goal) => {
                 if let Some(old) = goal.replaces {
                     self.child_not_replaced(old);
                 }
             }
-            Goal::Ike(_) => self.ike_not_replaced(),
+            AgreedSa::Ike(_) => self.ike_not_replaced(),
         }
     }
 
     fn finish_as_initiator(&mut self, follow_up: &FollowUp) -> Result<(), Failure> {
         let secrets = follow_up.secrets();
         match &follow_up.goal {
-            Goal::Child(goal) => {
+            AgreedSa::Child(goal) => {
                 let lowest = (&goal.nonce_i).min(&goal.nonce_r).clone();
-                let fate = self.fate_of_replacement(goal.replaces, &lowest);
-                let made = self.make_child(goal, &secrets, true, goal.replaces, fate);
-                if made.is_ok() && fate == Fate::Live {
+                let state = self.state_of_replacement(goal.replaces, &lowest);
+                let made = self.make_child(goal, &secrets, true, goal.replaces, state);
+                if made.is_ok() && state == ChildState::Live {
                     self.supersede(goal.replaces);
                     if goal.replaces.is_none() {
-                        self.look_for_flow(goal.spi_in);
+                        self.check_trigger_flow(goal.spi_in);
                     }
                 }
                 made
             }
-            Goal::Ike(goal) => {
+            AgreedSa::Ike(goal) => {
                 let record = self.new_ike(&new_ike_of(goal, Role::Initiator, &secrets));
                 let lowest = (&goal.nonce_i).min(&goal.nonce_r).clone();
-                self.decide_ike(record, &lowest);
+                self.resolve_ike_collision(record, &lowest);
                 Ok(())
             }
         }
@@ -285,18 +289,18 @@ impl EstablishedTurn<'_, '_> {
     /// Adds the Child SA that both ends agreed on.
     fn make_child(
         &mut self,
-        goal: &ChildGoal,
+        goal: &AgreedChild,
         secrets: &[&Secret],
         initiated: bool,
         replaces: Option<u32>,
-        fate: Fate,
+        state: ChildState,
     ) -> Result<(), Failure> {
         let policy = self.env.policy;
         let connection = policy.connection(&self.record.connection);
         let config = connection
             .and_then(|c| c.child(&goal.name))
             .ok_or(Failure::Command("the connection has no such child"))?;
-        let terms = Terms {
+        let terms = ChildParams {
             suite: goal.suite,
             spi_in: goal.spi_in,
             spi_out: goal.spi_out,
@@ -304,13 +308,13 @@ impl EstablishedTurn<'_, '_> {
             local_ts: goal.local_ts.clone(),
             remote_ts: goal.remote_ts.clone(),
         };
-        let origin = Origin {
+        let origin = ChildOrigin {
             initiated,
             nonce_i: &goal.nonce_i,
             nonce_r: &goal.nonce_r,
             shared: secrets,
             replaces,
-            fate,
+            state,
         };
         self.add_child(config, terms, &origin);
         Ok(())
@@ -319,7 +323,7 @@ impl EstablishedTurn<'_, '_> {
 
 /// The parameters of a negotiated IKE SA for the given role.
 pub(super) fn new_ike_of<'a>(
-    goal: &'a IkeGoal,
+    goal: &'a AgreedIke,
     role: Role,
     secrets: &'a [&'a Secret],
 ) -> NewIke<'a> {

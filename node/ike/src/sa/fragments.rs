@@ -7,11 +7,11 @@
 
 use super::{
     Failure,
-    turn::{Turn, header},
+    context::{StepContext, header},
 };
 use crate::{
-    config::Fragmentation,
-    crypto::{self, OpenError},
+    crypto::{self, IkeOpenError},
+    policy::Fragmentation,
     record::{AnyPhase, Datagrams, Role},
     wire::{self, ExchangeType, Message, ParseError, Payload, PayloadType, Protected},
 };
@@ -35,13 +35,13 @@ const UDP_AND_MARKER: usize = 8 + 4;
 
 /// Identifies the message that a fragment belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Name {
+struct MessageKey {
     is_response: bool,
     message_id: u32,
     exchange: ExchangeType,
 }
 
-impl Name {
+impl MessageKey {
     fn of(message: &Message<'_>) -> Self {
         Self {
             is_response: message.header.is_response,
@@ -53,30 +53,30 @@ impl Name {
 
 /// A partially reassembled message.
 #[derive(Debug)]
-struct Partial {
+struct PartialMessage {
     total: u16,
     first: PayloadType,
     parts: BTreeMap<u16, Zeroizing<Vec<u8>>>,
     expires_at: UnixMillis,
 }
 
-impl Partial {
+impl PartialMessage {
     fn len(&self) -> usize {
         self.parts.values().map(|p| p.len()).sum()
     }
 }
 
 /// A complete message's first payload type and encoded payloads.
-pub(super) type Whole = (PayloadType, Zeroizing<Vec<u8>>);
+pub(super) type DecryptedPayloads = (PayloadType, Zeroizing<Vec<u8>>);
 
 /// An SA's reassembly buffer. Holds only authenticated fragments.
 #[derive(Debug, Default)]
-pub(super) struct Reassembly(BTreeMap<Name, Partial>);
+pub(super) struct Reassembly(BTreeMap<MessageKey, PartialMessage>);
 
 impl Reassembly {
     /// Whether a fragment is needed: not a duplicate, and not from a set superseded by smaller
     /// fragments (RFC 7383 §2.6).
-    fn misses(&self, name: Name, number: u16, total: u16) -> bool {
+    fn misses(&self, name: MessageKey, number: u16, total: u16) -> bool {
         total <= MAX_FRAGMENTS
             && self.0.get(&name).is_none_or(|p| {
                 total > p.total || (total == p.total && !p.parts.contains_key(&number))
@@ -86,16 +86,16 @@ impl Reassembly {
     /// Adds a missing fragment and returns the message if it is now complete.
     fn add(
         &mut self,
-        name: Name,
+        name: MessageKey,
         (number, total): (u16, u16),
         first: PayloadType,
         content: Zeroizing<Vec<u8>>,
         expires_at: UnixMillis,
-    ) -> Result<Option<Whole>, Failure> {
+    ) -> Result<Option<DecryptedPayloads>, Failure> {
         // A higher fragment count means a retry with smaller fragments, so discard the earlier
         // ones.
         self.0.retain(|n, p| *n != name || p.total >= total);
-        let held: usize = self.0.values().map(Partial::len).sum();
+        let held: usize = self.0.values().map(PartialMessage::len).sum();
         if held + content.len() > MAX_REASSEMBLED {
             self.0.remove(&name);
             return Err(Failure::Invalid("the reassembled message is too long"));
@@ -103,7 +103,7 @@ impl Reassembly {
         if self.0.len() >= MAX_PARTIAL && !self.0.contains_key(&name) {
             return Err(Failure::Invalid("too many of its messages are incomplete"));
         }
-        let partial = self.0.entry(name).or_insert_with(|| Partial {
+        let partial = self.0.entry(name).or_insert_with(|| PartialMessage {
             total,
             first: PayloadType::NONE,
             parts: BTreeMap::new(),
@@ -135,7 +135,7 @@ impl Reassembly {
     }
 }
 
-impl<P: AnyPhase> Turn<'_, '_, P> {
+impl<P: AnyPhase> StepContext<'_, '_, P> {
     /// Opens the protected part of a message. Unverifiable messages are reported and ignored. A
     /// fragmented message is returned when its last fragment arrives.
     pub(super) fn open(
@@ -147,7 +147,7 @@ impl<P: AnyPhase> Turn<'_, '_, P> {
     }
 
     /// Opens a message without parsing its payloads.
-    pub(super) fn open_whole(&mut self, message: &Message<'_>) -> Option<Whole> {
+    pub(super) fn open_whole(&mut self, message: &Message<'_>) -> Option<DecryptedPayloads> {
         let Some(protected) = &message.protected else {
             self.ignore(Failure::Invalid("the message is not protected"));
             return None;
@@ -163,12 +163,12 @@ impl<P: AnyPhase> Turn<'_, '_, P> {
         message: &Message<'_>,
         protected: &Protected<'_>,
         (number, total): (u16, u16),
-    ) -> Option<Whole> {
+    ) -> Option<DecryptedPayloads> {
         if !self.record.fragmentation {
             self.ignore(Failure::Invalid("fragmentation was not negotiated"));
             return None;
         }
-        let name = Name::of(message);
+        let name = MessageKey::of(message);
         if !self.session.reassembly.misses(name, number, total) {
             self.ignore(Failure::Invalid("an unusable fragment"));
             return None;
@@ -201,11 +201,11 @@ impl<P: AnyPhase> Turn<'_, '_, P> {
         let (suite, keys) = self.protection()?;
         match crypto::open_content(suite.cipher(), self.opening_key(keys), protected) {
             Ok(content) => Some(content),
-            Err(OpenError::Integrity) => {
+            Err(IkeOpenError::Integrity) => {
                 self.ignore(Failure::Integrity);
                 None
             }
-            Err(OpenError::Content(error)) => {
+            Err(IkeOpenError::Content(error)) => {
                 self.ignore(Failure::Malformed(error));
                 None
             }
@@ -280,7 +280,7 @@ impl<P: AnyPhase> Turn<'_, '_, P> {
 mod tests {
     use super::*;
 
-    const NAME: Name = Name {
+    const NAME: MessageKey = MessageKey {
         is_response: false,
         message_id: 1,
         exchange: ExchangeType::IKE_AUTH,
@@ -288,7 +288,7 @@ mod tests {
 
     fn add(
         r: &mut Reassembly,
-        name: Name,
+        name: MessageKey,
         place: (u16, u16),
         len: usize,
     ) -> Result<Option<Vec<u8>>, Failure> {
@@ -313,7 +313,7 @@ mod tests {
     fn fragments_bytes_and_messages_are_bounded() {
         let mut r = Reassembly::default();
         assert!(r.misses(NAME, 1, MAX_FRAGMENTS) && !r.misses(NAME, 1, MAX_FRAGMENTS + 1));
-        let of = |message_id| Name { message_id, ..NAME };
+        let of = |message_id| MessageKey { message_id, ..NAME };
         for id in 0..16 {
             assert_eq!(add(&mut r, of(id), (1, 9), MAX_REASSEMBLED / 16), Ok(None));
         }

@@ -1,18 +1,18 @@
 //! IKE SA rekeying and rekey collisions (RFC 7296 §1.3.2, §2.8.2, §2.18, §2.25.2).
 
 use super::{
-    Command, Effect, Event, Failure,
+    Effect, Failure, IkeEvent, SaCommand,
     auth::allows,
+    context::{EstablishedContext, Refused, find_error, only},
     follow_up::new_ike_of,
     init::{named_group, nonce},
-    turn::{EstablishedTurn, Refused, find_error, only},
 };
 use crate::{
-    crypto::{Exchanged, IkeKeys, IkeSuite, KeyPair},
+    crypto::{IkeKeys, IkeSuite, KeyPair, NoncesAndSpis},
     proposal,
     record::{
-        Child, Established, FollowUp, Goal, IkeGoal, IkeOffer, InboundWindow, OutboundWindow,
-        Phase, Record, Rival, Role, Task,
+        AgreedIke, AgreedSa, ChildRecord, CollidingRekey, Established, FollowUp, IkeOffer,
+        InboundWindow, OutboundWindow, Phase, Record, RequestKind, Role,
     },
     wire::{self, ExchangeType, KeyExchange, Notify, NotifyType, Payload},
 };
@@ -20,7 +20,7 @@ use evergate_model::{SaId, Secret, UnixMillis};
 use std::time::Duration;
 
 /// Time to wait for the peer to delete an IKE SA that it has rekeyed.
-const REPLACED_LINGERS: Duration = Duration::from_secs(60);
+const REPLACED_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Delay before retrying a refused rekey.
 const RETRY_REFUSED: Duration = Duration::from_secs(10);
@@ -37,7 +37,7 @@ pub(super) struct NewIke<'a> {
     pub(super) nonce_r: &'a [u8],
 }
 
-impl EstablishedTurn<'_, '_> {
+impl EstablishedContext<'_, '_> {
     // ---- as responder ----
 
     /// Handles the peer's request to rekey this IKE SA.
@@ -45,10 +45,14 @@ impl EstablishedTurn<'_, '_> {
         &mut self,
         payloads: &[Payload],
     ) -> Result<Vec<Payload>, Refused> {
-        let busy = self.record.outbound.tasks().any(Task::forbids_ike_rekey);
+        let busy = self
+            .record
+            .outbound
+            .tasks()
+            .any(RequestKind::forbids_ike_rekey);
         let est = self.established();
         let ending = est.replaced_by.is_some() || est.successor.is_some();
-        if busy || ending || est.rival.is_some() {
+        if busy || ending || est.collision.is_some() {
             let failure =
                 Failure::Invalid("it rekeys the IKE SA while another exchange is in progress");
             return Err(Refused::new(NotifyType::TEMPORARY_FAILURE, failure));
@@ -62,7 +66,7 @@ impl EstablishedTurn<'_, '_> {
             return Err(Refused::new(NotifyType::NO_PROPOSAL_CHOSEN, gone));
         };
         let suite = self.established().suite;
-        let chosen = proposal::choose_ike_again(&connection.proposals, suite, offered, ke.group)
+        let chosen = proposal::choose_ike_rekey(&connection.proposals, suite, offered, ke.group)
             .ok_or_else(|| Refused::new(NotifyType::NO_PROPOSAL_CHOSEN, Failure::NoIkeProposal))?;
         let group = chosen.suite.group;
         if group.id() != ke.group {
@@ -79,7 +83,7 @@ impl EstablishedTurn<'_, '_> {
             .answer(&ke.data, self.env.rng)
             .map_err(|e| Refused::new(NotifyType::INVALID_SYNTAX, e.into()))?;
         let (id, nonce_r) = (self.env.spis.ike(self.env.rng), nonce(self.env.rng));
-        let goal = IkeGoal {
+        let goal = AgreedIke {
             id,
             remote_spi,
             suite: chosen.suite,
@@ -90,7 +94,7 @@ impl EstablishedTurn<'_, '_> {
             self.accept_ike(&goal, &[&shared]);
             None
         } else {
-            Some(self.await_follow_up(FollowUp::new(Goal::Ike(goal), shared)))
+            Some(self.await_follow_up(FollowUp::new(AgreedSa::Ike(goal), shared)))
         };
         let mut answer = vec![
             Payload::Sa(vec![proposal::answer_ike(&chosen, &id.0.to_be_bytes())]),
@@ -105,17 +109,17 @@ impl EstablishedTurn<'_, '_> {
     }
 
     /// Replaces this IKE SA with the peer's new one, unless our own rekey is pending.
-    pub(super) fn accept_ike(&mut self, goal: &IkeGoal, secrets: &[&Secret]) {
+    pub(super) fn accept_ike(&mut self, goal: &AgreedIke, secrets: &[&Secret]) {
         let record = self.new_ike(&new_ike_of(goal, Role::Responder, secrets));
-        if self.record.outbound.tasks().any(Task::is_ike_rekey) {
+        if self.record.outbound.tasks().any(RequestKind::is_ike_rekey) {
             let lowest_nonce = (&goal.nonce_i).min(&goal.nonce_r).clone();
-            self.established().rival = Some(Box::new(Rival {
+            self.established().collision = Some(Box::new(CollidingRekey {
                 record,
                 lowest_nonce,
             }));
         } else {
-            let lingers = self.env.now + REPLACED_LINGERS;
-            self.hand_over(record, lingers);
+            let deadline = self.env.now + REPLACED_TIMEOUT;
+            self.hand_over(record, deadline);
         }
     }
 
@@ -140,7 +144,7 @@ impl EstablishedTurn<'_, '_> {
         let groups = || others.iter().flat_map(|p| p.groups.iter().copied());
         let hinted = self
             .session
-            .renewal
+            .rekey
             .group_hint
             .take()
             .and_then(|id| named_group(&id.to_be_bytes(), groups()));
@@ -150,8 +154,7 @@ impl EstablishedTurn<'_, '_> {
         else {
             return;
         };
-        let same =
-            hinted.is_none() && !self.session.renewal.other_suite && allows(connection, suite);
+        let same = hinted.is_none() && !self.session.rekey.other_suite && allows(connection, suite);
         let offered = if same { vec![suite.into()] } else { others };
         let key = KeyPair::generate(group, self.env.rng);
         let id = self.env.spis.ike(self.env.rng);
@@ -171,7 +174,7 @@ impl EstablishedTurn<'_, '_> {
         self.request(
             ExchangeType::CREATE_CHILD_SA,
             &payloads,
-            Task::RekeyIke(IkeOffer { id, nonce, key }),
+            RequestKind::RekeyIke(IkeOffer { id, nonce, key }),
         );
         self.commit();
     }
@@ -183,13 +186,13 @@ impl EstablishedTurn<'_, '_> {
         }
         match self.complete_ike_rekey(&offer, payloads) {
             Ok(follow_up) => {
-                if let Err((follow_up, failure)) = self.go_on(follow_up, payloads) {
+                if let Err((follow_up, failure)) = self.continue_follow_up(follow_up, payloads) {
                     self.follow_up_failed(&follow_up.goal, failure);
                 }
             }
             Err(failure) => {
                 self.fail(failure);
-                if !self.rival_remains() {
+                if !self.adopt_colliding_rekey() {
                     self.ike_not_replaced();
                 }
             }
@@ -197,7 +200,7 @@ impl EstablishedTurn<'_, '_> {
     }
 
     fn ike_rekey_refused(&mut self, offer: &IkeOffer, error: &Notify) {
-        if self.rival_remains() {
+        if self.adopt_colliding_rekey() {
             return; // ours is not needed any more
         }
         if error.kind == NotifyType::INVALID_KE_PAYLOAD {
@@ -206,12 +209,12 @@ impl EstablishedTurn<'_, '_> {
             let ours = connection.map_or(&[][..], |c| &c.proposals);
             let wanted = named_group(&error.data, ours.iter().flat_map(|p| p.groups.clone()));
             if let Some(wanted) = wanted.filter(|w| *w != offer.key.group()) {
-                self.session.renewal.group_hint = Some(wanted.id());
+                self.session.rekey.group_hint = Some(wanted.id());
                 return self.start_ike_rekey();
             }
         }
-        if error.kind == NotifyType::NO_PROPOSAL_CHOSEN && !self.session.renewal.other_suite {
-            self.session.renewal.other_suite = true;
+        if error.kind == NotifyType::NO_PROPOSAL_CHOSEN && !self.session.rekey.other_suite {
+            self.session.rekey.other_suite = true;
             return self.start_ike_rekey();
         }
         if error.kind != NotifyType::TEMPORARY_FAILURE {
@@ -219,11 +222,11 @@ impl EstablishedTurn<'_, '_> {
             return self.ike_not_replaced();
         }
         let now = self.env.now;
-        let at = now + self.soon();
+        let at = now + self.collision_backoff();
         self.session.pacing.not_before = Some(at);
         // A due rekey is retried automatically; a commanded one is requeued.
         if self.established().rekey_at.is_none_or(|due| due > now) {
-            self.session.commands.want_again(Command::RekeyIke, at);
+            self.session.commands.requeue(SaCommand::RekeyIke, at);
         }
     }
 
@@ -251,24 +254,24 @@ impl EstablishedTurn<'_, '_> {
             ));
         }
         let shared = offer.key.agree(&ke.data)?;
-        let goal = IkeGoal {
+        let goal = AgreedIke {
             id: offer.id,
             remote_spi,
             suite: chosen.suite,
             nonce_i: offer.nonce.clone(),
             nonce_r: nonce_r.clone(),
         };
-        Ok(FollowUp::new(Goal::Ike(goal), shared))
+        Ok(FollowUp::new(AgreedSa::Ike(goal), shared))
     }
 
     /// Resolves any rekey collision: the new IKE SA with the lowest nonce is deleted by its creator
     /// (RFC 7296 §2.8.2).
-    pub(super) fn decide_ike(&mut self, ours: Record, lowest_nonce: &[u8]) {
+    pub(super) fn resolve_ike_collision(&mut self, ours: Record, lowest_nonce: &[u8]) {
         let now = self.env.now;
-        match self.established().rival.take() {
-            Some(rival) if lowest_nonce < &rival.lowest_nonce[..] => {
+        match self.established().collision.take() {
+            Some(collision) if lowest_nonce < &collision.lowest_nonce[..] => {
                 // Ours loses. The peer deletes the old SA.
-                self.hand_over(rival.record, now + REPLACED_LINGERS);
+                self.hand_over(collision.record, now + REPLACED_TIMEOUT);
                 let mut redundant = ours;
                 if let Phase::Established(e) = &mut redundant.phase {
                     e.expires_at = Some(now);
@@ -277,11 +280,11 @@ impl EstablishedTurn<'_, '_> {
                 }
                 self.created.push(redundant);
             }
-            Some(rival) => {
+            Some(collision) => {
                 // Ours wins. Keep the peer's new SA so that the peer can delete it.
-                let mut redundant = rival.record;
+                let mut redundant = collision.record;
                 if let Phase::Established(e) = &mut redundant.phase {
-                    e.expires_at = Some(now + REPLACED_LINGERS);
+                    e.expires_at = Some(now + REPLACED_TIMEOUT);
                     e.rekey_at = None;
                     e.replaced_by = Some(ours.id);
                 }
@@ -293,12 +296,12 @@ impl EstablishedTurn<'_, '_> {
     }
 
     /// Adopts the IKE SA from the peer's colliding rekey, if any, after ours failed.
-    pub(super) fn rival_remains(&mut self) -> bool {
-        let Some(rival) = self.established().rival.take() else {
+    pub(super) fn adopt_colliding_rekey(&mut self) -> bool {
+        let Some(collision) = self.established().collision.take() else {
             return false;
         };
-        let lingers = self.env.now + REPLACED_LINGERS;
-        self.hand_over(rival.record, lingers);
+        let deadline = self.env.now + REPLACED_TIMEOUT;
+        self.hand_over(collision.record, deadline);
         true
     }
 
@@ -317,7 +320,7 @@ impl EstablishedTurn<'_, '_> {
         };
         let old = self.established().clone();
         debug_assert_ne!(old_id, new.id);
-        let exchanged = Exchanged {
+        let exchanged = NoncesAndSpis {
             nonce_i: new.nonce_i,
             nonce_r: new.nonce_r,
             spi_i,
@@ -346,7 +349,7 @@ impl EstablishedTurn<'_, '_> {
                 sync_answer: None,
                 children: Vec::new(),
                 follow_ups: Vec::new(),
-                rival: None,
+                collision: None,
                 replaced_by: None,
                 ..old
             })),
@@ -357,7 +360,7 @@ impl EstablishedTurn<'_, '_> {
     /// unless the peer deletes it first.
     fn hand_over(&mut self, mut new: Record, delete_at: UnixMillis) {
         let est = self.established();
-        let children: Vec<Child> = std::mem::take(&mut est.children);
+        let children: Vec<ChildRecord> = std::mem::take(&mut est.children);
         est.our_vips = Vec::new();
         est.follow_ups.clear();
         est.replaced_by = Some(new.id);
@@ -372,12 +375,12 @@ impl EstablishedTurn<'_, '_> {
         new.path = self.record.path;
         new.succeeds = self.record.succeeds.take();
         self.created.push(new);
-        self.report(Event::IkeRekeyed { by });
+        self.report(IkeEvent::IkeRekeyed { by });
         // Forward queued commands to the new SA.
         for command in std::mem::take(&mut self.session.commands.waiting) {
-            if command != Command::RekeyIke {
+            if command != SaCommand::RekeyIke {
                 let command = self.with_flow(command);
-                self.effects.push(Effect::Tell { sa: by, command });
+                self.effects.push(Effect::SendCommand { sa: by, command });
             }
         }
     }

@@ -1,9 +1,9 @@
 //! INFORMATIONAL exchanges: liveness, deletions, notifications (RFC 7296 §1.4, §1.4.1, §2.4,
 //! §2.25.1).
 
-use super::{Failure, turn::EstablishedTurn};
+use super::{Failure, context::EstablishedContext};
 use crate::{
-    record::{CloseReason, Task},
+    record::{CloseReason, RequestKind},
     wire::{Delete, ExchangeType, NotifyType, Payload, Protocol},
 };
 
@@ -11,7 +11,7 @@ use crate::{
 /// only one, and a peer has no reason to name others.
 const MAX_DELETED: usize = 16;
 
-impl EstablishedTurn<'_, '_> {
+impl EstablishedContext<'_, '_> {
     /// Handles the peer's INFORMATIONAL request.
     pub(super) fn informational(&mut self, id: u32, payloads: &[Payload]) {
         // A liveness check changes nothing, so respond without waiting for a commit (unless the
@@ -57,7 +57,7 @@ impl EstablishedTurn<'_, '_> {
         // Remove the Child SAs before responding: the peer stops receiving once it has the
         // response, and another IKE SA may cover the same traffic.
         let response = self.effects.split_off(before);
-        self.rival_remains();
+        self.adopt_colliding_rekey();
         let replaced = self.established().replaced_by.is_some();
         self.close(if replaced {
             CloseReason::Rekeyed
@@ -143,7 +143,7 @@ impl EstablishedTurn<'_, '_> {
         self.request(
             ExchangeType::INFORMATIONAL,
             &[payload],
-            Task::DeleteChildren(spis),
+            RequestKind::DeleteChildren(spis),
         );
         self.commit();
     }
@@ -154,14 +154,14 @@ impl EstablishedTurn<'_, '_> {
         self.request(
             ExchangeType::INFORMATIONAL,
             &[Payload::Delete(Delete::Ike)],
-            Task::DeleteIke,
+            RequestKind::DeleteIke,
         );
         self.commit();
     }
 
     /// Sends a liveness check. It changes nothing, so it need not be committed first.
     pub(super) fn check_liveness(&mut self) {
-        self.request(ExchangeType::INFORMATIONAL, &[], Task::Liveness);
+        self.request(ExchangeType::INFORMATIONAL, &[], RequestKind::Liveness);
         self.commit_lazily();
     }
 

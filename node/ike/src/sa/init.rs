@@ -4,17 +4,17 @@
 use super::{
     Env, Failure,
     auth::{certificate_requests, ppk},
+    context::{find_notify, header, notify, only},
     nat,
-    turn::{find_notify, header, notify, only},
 };
 use crate::{
-    config::{Childless, Connection, Fragmentation, Policy},
-    crypto::{Exchanged, Group, IkeKeys, IkeSuite, Prf},
+    crypto::{Group, IkeKeys, IkeSuite, NoncesAndSpis, Prf},
     env::Entropy,
+    policy::{Childless, Connection, Fragmentation, Policy},
     proposal::{self, Chosen},
     record::{
-        HalfOpen, InboundWindow, Intermediates, Negotiated, OutboundWindow, Path, Phase, Record,
-        Role, Rounds,
+        AuthRounds, HalfOpen, InboundWindow, Intermediates, Negotiated, OutboundWindow, Path,
+        Phase, Record, Role,
     },
     signature::Hash,
     wire::{
@@ -98,7 +98,7 @@ impl CookieSecrets {
 }
 
 /// A parsed IKE_SA_INIT request.
-struct Request<'a> {
+struct InitRequest<'a> {
     header: Header,
     payloads: &'a [Payload],
     offered: &'a [wire::Proposal],
@@ -111,10 +111,10 @@ struct Request<'a> {
 /// the key exchange.
 ///
 /// When `under_load`, requires a cookie (RFC 7296 §2.6), then a cheaper group if there is one
-/// ([`proposal::sparing_group`]). The cookie embeds the time `asked`, and a retransmitted request
+/// ([`proposal::cheaper_group`]). The cookie embeds the time `asked`, and a retransmitted request
 /// must get the same cookie. If the request qualifies for a half-open SA, returns the time from its
 /// cookie, or `asked` if it has none.
-pub fn greet(
+pub fn screen_init(
     bytes: &[u8],
     ends: Endpoints,
     under_load: bool,
@@ -132,8 +132,8 @@ pub fn greet(
     considered.unwrap_or_else(|answer| answer)
 }
 
-/// Answers an IKE_SA_INIT request (RFC 7296 §1.2). `under_load` is as for [`greet`]. `patience` is
-/// how long the half-open SA waits for IKE_AUTH.
+/// Answers an IKE_SA_INIT request (RFC 7296 §1.2). `under_load` is as for [`screen_init`].
+/// `patience` is how long the half-open SA waits for IKE_AUTH.
 pub fn answer_init(
     bytes: &[u8],
     ends: Endpoints,
@@ -178,7 +178,7 @@ fn consider<'m, 'p, S>(
     cookies: &CookieSecrets,
     policy: &'p Policy,
     asked: UnixMillis,
-) -> Result<(Request<'m>, &'p Connection, Chosen<IkeSuite>), InitAnswer<S>> {
+) -> Result<(InitRequest<'m>, &'p Connection, Chosen<IkeSuite>), InitAnswer<S>> {
     let request = read(message, ends).map_err(|what| InitAnswer::Silent(Failure::Invalid(what)))?;
     // TCP has already proved the address and allocated the state that a cookie would save (RFC
     // 9329 §6.3).
@@ -199,8 +199,8 @@ fn consider<'m, 'p, S>(
     let (connection, chosen) = request.choose(policy).map_err(|failure| {
         request.refuse(NotifyType::NO_PROPOSAL_CHOSEN, Vec::new(), Some(failure))
     })?;
-    let sparing = match under_load {
-        true => proposal::sparing_group(
+    let cheaper = match under_load {
+        true => proposal::cheaper_group(
             &connection.proposals,
             request.offered,
             chosen.suite,
@@ -208,7 +208,7 @@ fn consider<'m, 'p, S>(
         ),
         false => None,
     };
-    let wanted = sparing.unwrap_or(chosen.suite.group);
+    let wanted = cheaper.unwrap_or(chosen.suite.group);
     if wanted.id() != request.ke.group {
         let wanted = wanted.id().to_be_bytes().to_vec();
         return Err(request.refuse(NotifyType::INVALID_KE_PAYLOAD, wanted, None));
@@ -268,7 +268,7 @@ fn unparsable<S>(bytes: &[u8], error: ParseError) -> InitAnswer<S> {
     }
 }
 
-fn read<'a>(message: &'a Message<'_>, ends: Endpoints) -> Result<Request<'a>, &'static str> {
+fn read<'a>(message: &'a Message<'_>, ends: Endpoints) -> Result<InitRequest<'a>, &'static str> {
     let header = message.header;
     if header.exchange != ExchangeType::IKE_SA_INIT || header.is_response || !header.from_initiator
     {
@@ -282,7 +282,7 @@ fn read<'a>(message: &'a Message<'_>, ends: Endpoints) -> Result<Request<'a>, &'
         return Err("an IKE_SA_INIT request with invalid SPIs, Message ID or protection");
     }
     let payloads = &message.payloads[..];
-    Ok(Request {
+    Ok(InitRequest {
         header,
         payloads,
         offered: only!(payloads, Sa)?,
@@ -292,7 +292,7 @@ fn read<'a>(message: &'a Message<'_>, ends: Endpoints) -> Result<Request<'a>, &'
     })
 }
 
-impl Request<'_> {
+impl InitRequest<'_> {
     /// The creation time of the request's cookie, if valid.
     fn cookie_made(&self, cookies: &CookieSecrets) -> Option<UnixMillis> {
         let cookie = find_notify(self.payloads, NotifyType::COOKIE)?;
@@ -361,7 +361,7 @@ impl Request<'_> {
 }
 
 fn half_open(
-    request: &Request<'_>,
+    request: &InitRequest<'_>,
     bytes: &[u8],
     connection: &Connection,
     chosen: &Chosen<IkeSuite>,
@@ -374,7 +374,7 @@ fn half_open(
     let id = env.spis.ike(env.rng);
     let nonce_r = nonce(env.rng);
     let (spi_i, nonce_i) = (request.header.initiator_spi, request.nonce_i.to_vec());
-    let exchanged = Exchanged {
+    let exchanged = NoncesAndSpis {
         nonce_i: &nonce_i,
         nonce_r: &nonce_r,
         spi_i,
@@ -406,7 +406,7 @@ fn half_open(
                 init_response: Vec::new(),
                 intermediates: Intermediates::default(),
             },
-            rounds: Rounds::default(),
+            rounds: AuthRounds::default(),
             expires_at,
         })),
     };
@@ -443,7 +443,7 @@ fn half_open(
 }
 
 /// The path that a first message came by, with the result of NAT detection.
-fn initial_path(request: &Request<'_>, connection: &Connection) -> Path {
+fn initial_path(request: &InitRequest<'_>, connection: &Connection) -> Path {
     let (nat_local, nat_remote) = nat::detect(
         &request.header,
         request.payloads,
@@ -473,7 +473,7 @@ fn capabilities(connection: &Connection, fragmentation: bool) -> impl Iterator<I
 /// Payloads that the peer needs before authenticating with a signature: our supported hashes (RFC
 /// 7427 §4) and trusted CAs (RFC 7296 §1.2, §3.7). Covers all candidate connections, since none is
 /// selected yet.
-fn authentication(request: &Request<'_>, env: &Env<'_>) -> Vec<Payload> {
+fn authentication(request: &InitRequest<'_>, env: &Env<'_>) -> Vec<Payload> {
     let candidates = || {
         env.policy
             .candidates(request.ends.local, request.ends.remote)

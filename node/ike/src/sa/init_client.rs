@@ -3,18 +3,18 @@
 use super::{
     Effect, Env, Failure,
     auth::ppk,
+    context::{StepContext, find_error, find_notify, header, notify, only},
     init::{named_group, nonce, signature_hashes},
     nat, tcp,
-    turn::{Turn, find_error, find_notify, header, notify, only},
 };
 use crate::{
-    config::{Childless, Connection, EnableTcp, Fragmentation, Unique},
-    crypto::{Exchanged, Group, IkeKeys, KeyPair},
+    crypto::{Group, IkeKeys, KeyPair, NoncesAndSpis},
     env::Entropy,
+    policy::{Childless, Connection, EnableTcp, Fragmentation, Unique},
     proposal::{self, IkeProposal},
     record::{
-        CloseReason, InboundWindow, InitSent, Intent, Intermediates, Negotiated, OutboundWindow,
-        Path, PendingRequest, Phase, Record, Role, Task,
+        AuthParams, CloseReason, InboundWindow, InitSent, Intermediates, Negotiated,
+        OutboundWindow, Path, PendingRequest, Phase, Record, RequestKind, Role,
     },
     wire::{self, ExchangeType, KeyExchange, Message, NotifyType, Payload},
 };
@@ -198,14 +198,14 @@ pub(super) fn make_request(record: &mut Record, config: &Connection, rng: &mut d
         pending: vec![PendingRequest {
             id: 0,
             datagrams: vec![datagram],
-            task: Task::Connect,
+            task: RequestKind::Connect,
             deleted: Vec::new(),
         }],
         ..OutboundWindow::default()
     };
 }
 
-impl Turn<'_, '_> {
+impl StepContext<'_, '_> {
     /// Handles the response to our IKE_SA_INIT. It is unauthenticated, so an invalid one is
     /// ignored: a valid one may follow.
     pub(super) fn init_response(
@@ -283,7 +283,7 @@ impl Turn<'_, '_> {
         }
         make_request(&mut self.record, config, self.env.rng);
         self.commit();
-        self.repeat_from_now();
+        self.restart_retransmit_timer();
         if let Some(pending) = self.record.outbound.get(0) {
             let datagrams = pending.datagrams.clone();
             self.send(&datagrams);
@@ -307,7 +307,7 @@ impl Turn<'_, '_> {
         bytes: &[u8],
         local: SocketAddr,
         remote: SocketAddr,
-    ) -> Result<(Negotiated, Intent), Failure> {
+    ) -> Result<(Negotiated, AuthParams), Failure> {
         let payloads = &message.payloads;
         let answer = only!(payloads, Sa).map_err(Failure::Invalid)?;
         let ke = only!(payloads, Ke).map_err(Failure::Invalid)?;
@@ -337,7 +337,7 @@ impl Turn<'_, '_> {
         let keys = IkeKeys::initial(
             suite,
             &shared,
-            Exchanged {
+            NoncesAndSpis {
                 nonce_i: &init.nonce,
                 nonce_r,
                 spi_i,
@@ -372,7 +372,7 @@ impl Turn<'_, '_> {
         self.record.path.nat_local |= nat_local;
         self.record.path.nat_remote |= nat_remote;
         self.float_ports(config, payloads);
-        let intent = Intent {
+        let intent = AuthParams {
             child,
             initial_contact,
             childless,

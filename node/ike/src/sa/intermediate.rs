@@ -9,13 +9,13 @@
 
 use super::{
     Failure, Question,
-    auth::Parked,
-    turn::{Refused, Turn, find_error, header, only},
+    auth::PendingAuth,
+    context::{Refused, StepContext, find_error, header, only},
 };
 use crate::{
-    config::Connection,
-    crypto::{self, BadPublicValue, Exchanged, Group, KeyPair},
-    record::{Intent, Intermediate, Negotiated, Phase, Task},
+    crypto::{self, BadPublicValue, Group, KeyPair, NoncesAndSpis},
+    policy::Connection,
+    record::{AuthParams, Intermediate, Negotiated, Phase, RequestKind},
     wire::{self, ExchangeType, KeyExchange, Message, ParseError, Payload},
 };
 use evergate_model::Secret;
@@ -26,7 +26,7 @@ type Opened = Result<Vec<Payload>, ParseError>;
 
 /// A request that waits for our part of its key exchange.
 #[derive(Debug)]
-pub(super) struct Waiting {
+pub(super) struct PendingIntermediate {
     /// Its Message ID.
     id: u32,
     /// The request's octets covered by AUTH.
@@ -36,10 +36,10 @@ pub(super) struct Waiting {
 }
 
 /// Our public value and the shared secret.
-pub(super) type Exchange = (Vec<u8>, Secret);
+pub(super) type KeOutput = (Vec<u8>, Secret);
 
 /// The octets of an exchange's two messages covered by AUTH.
-struct Octets {
+struct IntAuthOctets {
     request: Vec<u8>,
     response: Vec<u8>,
 }
@@ -68,7 +68,7 @@ impl Negotiated {
 
     /// Completes an exchange: adds both messages to IntAuth under the current keys, then derives
     /// new keys.
-    fn advance(&mut self, octets: &Octets, shared: &Secret, (spi_i, spi_r): (u64, u64)) {
+    fn advance(&mut self, octets: &IntAuthOctets, shared: &Secret, (spi_i, spi_r): (u64, u64)) {
         let prf = self.suite.prf;
         let done = &mut self.intermediates;
         let chain = |key: &Secret, before: &Secret, octets: &[u8]| {
@@ -77,7 +77,7 @@ impl Negotiated {
         done.auth_i = chain(&self.keys.pi, &done.auth_i, &octets.request);
         done.auth_r = chain(&self.keys.pr, &done.auth_r, &octets.response);
         done.done += 1;
-        let exchanged = Exchanged {
+        let exchanged = NoncesAndSpis {
             nonce_i: &self.nonce_i,
             nonce_r: &self.nonce_r,
             spi_i,
@@ -96,7 +96,7 @@ fn ke(group: Group, data: Vec<u8>) -> Payload {
     })
 }
 
-impl Turn<'_, '_> {
+impl StepContext<'_, '_> {
     /// The octets of our message covered by AUTH.
     fn own_octets(&self, is_response: bool, id: u32, payloads: &[Payload]) -> Vec<u8> {
         let header = header(
@@ -138,7 +138,7 @@ impl Turn<'_, '_> {
         local: SocketAddr,
         remote: SocketAddr,
     ) {
-        if self.session.setup.parked.is_some() {
+        if self.session.setup.pending_auth.is_some() {
             return; // the same request again, while the answer to it is being computed
         }
         let id = message.header.message_id;
@@ -155,7 +155,7 @@ impl Turn<'_, '_> {
         match self.agreed_exchange(&payloads) {
             Ok(question) => {
                 self.ask(question);
-                self.park(Parked::Exchanging(Waiting {
+                self.suspend(PendingAuth::Exchanging(PendingIntermediate {
                     id,
                     octets,
                     local,
@@ -188,8 +188,8 @@ impl Turn<'_, '_> {
     /// peer retransmits it.
     pub(super) fn exchanged(
         &mut self,
-        waiting: Waiting,
-        answer: Option<Result<Exchange, BadPublicValue>>,
+        waiting: PendingIntermediate,
+        answer: Option<Result<KeOutput, BadPublicValue>>,
     ) {
         let Some(answer) = answer else {
             return;
@@ -205,7 +205,7 @@ impl Turn<'_, '_> {
         &mut self,
         id: u32,
         request: Vec<u8>,
-        answer: Result<Exchange, BadPublicValue>,
+        answer: Result<KeOutput, BadPublicValue>,
     ) -> Result<(), Refused> {
         let (public, shared) = answer.map_err(|e| Refused::syntax_because(e.into()))?;
         let Phase::HalfOpen(half) = &self.record.phase else {
@@ -216,7 +216,7 @@ impl Turn<'_, '_> {
             return Ok(());
         };
         let answer = [ke(group, public)];
-        let octets = Octets {
+        let octets = IntAuthOctets {
             request,
             response: self.own_octets(true, id, &answer),
         };
@@ -237,7 +237,7 @@ impl Turn<'_, '_> {
         &mut self,
         config: &Connection,
         negotiated: Negotiated,
-        intent: Intent,
+        intent: AuthParams,
     ) {
         let Some(group) = negotiated.next_exchange() else {
             self.prepare_auth(negotiated, intent);
@@ -252,7 +252,11 @@ impl Turn<'_, '_> {
             intent,
             key,
         }));
-        self.request(ExchangeType::IKE_INTERMEDIATE, &payloads, Task::Connect);
+        self.request(
+            ExchangeType::IKE_INTERMEDIATE,
+            &payloads,
+            RequestKind::Connect,
+        );
         self.commit();
     }
 
@@ -300,7 +304,7 @@ impl Turn<'_, '_> {
         }
         let shared = state.key.agree(&theirs.data)?;
         let ours = [ke(group, state.key.public().to_vec())];
-        let octets = Octets {
+        let octets = IntAuthOctets {
             request: self.own_octets(false, id, &ours),
             response,
         };

@@ -5,14 +5,14 @@
 //! then carries out the effects (commit before reply). If the change is rejected, the effects are
 //! dropped.
 
+mod agenda;
 mod auth;
 mod auth_client;
+mod authorization;
 mod child;
 mod child_client;
-mod child_exchange;
 mod configuration;
-mod contest;
-mod entitlement;
+mod context;
 mod established;
 mod exchange;
 mod failure;
@@ -27,7 +27,7 @@ mod intermediate;
 mod mobike;
 mod nat;
 mod next_address;
-mod pursue;
+mod pfs;
 mod reauthentication;
 mod refused;
 mod session;
@@ -37,26 +37,26 @@ mod tcp;
 #[cfg(test)]
 mod tests;
 mod transport_mode;
-mod turn;
+mod uniqueness;
 mod window;
 
 #[cfg(test)]
 pub(crate) use tests::testing_policy;
 
 pub use failure::Failure;
-pub use flow::Flow;
-pub use init::{CookieSecrets, InitAnswer, answer_init, answer_stray, greet};
+pub use flow::TriggerFlow;
+pub use init::{CookieSecrets, InitAnswer, answer_init, answer_stray, screen_init};
 pub use init_client::initiate;
-pub use mobike::{Ways, knows_our_addresses};
+pub use mobike::{PathCandidates, knows_our_addresses};
 pub use session::{IkeSa, IvCounter, SILENCE};
 
 use crate::{
-    certificate::{CertificateError, Verification, Verified},
-    config::Policy,
+    certificate::{CertificateError, Verification, VerifiedIdentity},
     crypto::{BadPublicValue, Group},
     env::Entropy,
     identity::Identity,
-    record::{Child, CloseReason, Path, Record},
+    policy::Policy,
+    record::{ChildRecord, CloseReason, Path, Record},
     signature::Scheme,
 };
 use evergate_model::{Endpoints, SaId, Secret, Transport, UnixMillis};
@@ -108,12 +108,12 @@ pub enum Input<'a> {
     /// The deadline from [`IkeSa::next_timeout`] has passed.
     Timeout,
     /// The change was rejected because the peer has this other IKE SA, which is kept if alive
-    /// ([`Unique::Keep`](crate::config::Unique)).
+    /// ([`Unique::Keep`](crate::policy::Unique)).
     NotUnique(SaId),
     /// The answer to [`Question::Addresses`].
     Addresses(Result<Vec<IpAddr>, NoAddress>),
     /// The answer to [`Question::Verify`].
-    Verified(Result<Box<Verified>, CertificateError>),
+    Verified(Result<Box<VerifiedIdentity>, CertificateError>),
     /// The answer to [`Question::Sign`]: the signature (ASN.1 for ECDSA), or `None` if signing
     /// failed.
     Signed(Option<Vec<u8>>),
@@ -123,9 +123,9 @@ pub enum Input<'a> {
     /// the caller was too busy.
     Exchanged(Option<Result<(Vec<u8>, Secret), BadPublicValue>>),
     /// A command from an operator or the configuration.
-    Command(Command),
-    /// Our addresses or routes may have changed, or [`Effect::FindWays`] is answered.
-    Roam(Ways),
+    Command(SaCommand),
+    /// Our addresses or routes may have changed, or [`Effect::FindPaths`] is answered.
+    Roam(PathCandidates),
     /// The source of the peer's newest authentic ESP packet.
     EspFrom(SocketAddr, Transport),
     /// Our TCP connection between these addresses is (re)established, so pending requests are sent
@@ -144,19 +144,19 @@ pub struct NoAddress;
 
 /// A command to an IKE SA.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Command {
+pub enum SaCommand {
     /// Set up a Child SA.
     CreateChild(String),
     /// Set up a Child SA for a triggering packet. An IKE SA still being set up for that child
     /// records the flow.
-    CreateChildFor(String, Flow),
+    CreateChildFor(String, TriggerFlow),
     /// Rekey a Child SA, by our inbound SPI.
     RekeyChild(u32),
     /// Rekey the IKE SA.
     RekeyIke,
     /// Rekey a Child SA (by inbound SPI) or the IKE SA (`None`) that reached its volume limit. Like
     /// a timed rekey, but with no grace period if the peer refuses.
-    Spent(Option<u32>),
+    VolumeLimit(Option<u32>),
     /// Reauthenticate with a new IKE SA, or ask the peer to if it is the original initiator.
     Reauthenticate,
     /// Delete this SA because its reauthenticated replacement is complete.
@@ -169,7 +169,7 @@ pub enum Command {
     Displace(Displaced),
     /// Check liveness because the peer has authenticated the given new IKE SA. If this SA is alive,
     /// it is kept and the new one rejected.
-    Contest(SaId),
+    CheckUniqueness(SaId),
     /// Reject this new IKE SA because the existing one is alive.
     NotUnique,
 }
@@ -180,24 +180,24 @@ pub enum Displaced {
     /// Close silently: the peer has reported that it no longer has this SA.
     Forgotten,
     /// Send a Delete immediately.
-    Told,
+    DeleteNow,
     /// Send a Delete after a delay: the peer appears to be reauthenticating from the same address,
     /// and will delete this SA itself after switching.
-    Later,
+    DeleteLater,
 }
 
 /// The output of a step.
 #[derive(Debug, Default)]
 pub struct Step {
     /// The change to replicate.
-    pub change: Change,
+    pub change: RecordChange,
     /// Effects to carry out, in order, once the change is committed.
     pub effects: Vec<Effect>,
 }
 
 /// A record change to replicate.
 #[derive(Debug, Default)]
-pub enum Change {
+pub enum RecordChange {
     /// Nothing.
     #[default]
     None,
@@ -231,7 +231,7 @@ pub enum Effect {
         /// The parent IKE SA.
         ike: SaId,
         /// The Child SA.
-        child: Box<Child>,
+        child: Box<ChildRecord>,
         /// The outer addresses.
         path: Path,
         /// Name of the connection.
@@ -265,18 +265,18 @@ pub enum Effect {
     /// A question for the caller, to be answered with an input.
     Ask(Question),
     /// The path to the peer appears broken; supply alternatives with [`Input::Roam`].
-    FindWays,
+    FindPaths,
     /// Send a command to another of our IKE SAs: the one that this SA replaces, or its replacement.
-    Tell {
+    SendCommand {
         /// The target SA.
         sa: SaId,
         /// The command.
-        command: Command,
+        command: SaCommand,
     },
     /// Forget this SA entirely (its record as well, lazily).
     Forget,
     /// Report an event to the operator.
-    Report(Event),
+    Report(IkeEvent),
 }
 
 /// Work or a decision delegated to the caller.
@@ -322,7 +322,7 @@ pub enum Question {
 
 /// An event for operators. Each maps to one log line and one metric.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Event {
+pub enum IkeEvent {
     /// An IKE SA was established.
     IkeEstablished {
         /// The connection.

@@ -1,6 +1,6 @@
 //! NAT detection (RFC 7296 §2.23).
 
-use super::turn::{find_notify, notify};
+use super::context::{find_notify, notify};
 use crate::{
     env::Entropy,
     wire::{Header, Notify, NotifyType, Payload},

@@ -1,14 +1,14 @@
 //! Initiator fallback across the peer's addresses (RFC 7296 §2.1, RFC 4555 §3.1).
 
-use super::{Event, Failure, init_client::make_request, tcp, turn::Turn};
+use super::{Failure, IkeEvent, context::StepContext, init_client::make_request, tcp};
 use crate::record::Phase;
 use std::net::SocketAddr;
 
 /// Number of unanswered transmissions before trying the next address. The last address gets the
 /// full retransmission schedule.
-pub(super) const SENDINGS: u32 = 3;
+pub(super) const TRIES_PER_ADDRESS: u32 = 3;
 
-impl Turn<'_, '_> {
+impl StepContext<'_, '_> {
     /// Moves to the next address, if any, while IKE_SA_INIT is pending. The request is rebuilt,
     /// since it depends on the addresses.
     pub(super) fn try_next_address(&mut self, failed: Failure) -> Result<(), Failure> {
@@ -36,8 +36,8 @@ impl Turn<'_, '_> {
         }
         make_request(&mut self.record, config, self.env.rng);
         self.commit();
-        self.repeat_from_now();
-        self.report(Event::NextAddress {
+        self.restart_retransmit_timer();
+        self.report(IkeEvent::NextAddress {
             from,
             to: remote,
             why: failed,

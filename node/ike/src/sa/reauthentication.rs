@@ -5,42 +5,42 @@
 //! crash at any point.
 
 use super::{
-    Command, Effect, Event, Failure, Question,
-    auth::{less_a_part, randomised},
+    Effect, Failure, IkeEvent, Question, SaCommand,
+    agenda::OVERLAP,
+    auth::{randomised, subtract_jitter},
+    context::{EstablishedContext, StepContext, find_notify, notify},
     init_client::first_record,
-    pursue::OVERLAP,
     session::Session,
-    turn::{EstablishedTurn, Turn, find_notify, notify},
 };
 use crate::{
-    config::Connection,
-    record::{Established, Fate, Record, Scope, Succession, Task},
+    policy::Connection,
+    record::{ChildState, Established, ReauthState, Record, RequestKind, RequestScope},
     wire::{ExchangeType, NotifyType, Payload},
 };
 use evergate_model::{SaId, UnixMillis};
 use std::{net::IpAddr, time::Duration};
 
 /// Interval at which the two IKE SAs poll each other.
-const LOOK: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Delay after a reauthentication failed or was requested of the peer.
 const RETRY: Duration = Duration::from_secs(30);
 
 /// Maximum number of times a peer is asked to reauthenticate before its SA expires.
-const ASKED: u32 = 10;
+const MAX_REAUTH_REQUESTS: u32 = 10;
 
 /// Minimum reauthentication interval, however short a lifetime the peer announces.
-const SHORTEST: Duration = Duration::from_secs(2);
+const MIN_REAUTH_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The next action of a reauthentication in progress.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Succeed {
+pub(super) enum ReauthAction {
     /// The new IKE SA lacks a Child SA that the old one has.
     Child(String),
     /// The new IKE SA is complete: retire the old one, if it still exists.
     Retire,
     /// The old IKE SA checks that the new one still exists.
-    Look,
+    Poll,
 }
 
 /// The SA's next reauthentication action and its due time.
@@ -48,18 +48,24 @@ pub(super) fn wanted<P>(
     e: &Established,
     record: &Record<P>,
     session: &Session,
-) -> Option<(UnixMillis, Succeed)> {
+) -> Option<(UnixMillis, ReauthAction)> {
     let Some(succession) = &record.succeeds else {
-        return e.successor.map(|_| (session.pacing.look_at, Succeed::Look));
+        return e
+            .successor
+            .map(|_| (session.pacing.poll_at, ReauthAction::Poll));
     };
     let is_missing = |name: &&String| !e.children.iter().any(|c| c.name == **name);
     let mut missing = succession.children.iter().filter(is_missing).peekable();
     if missing.peek().is_none() {
-        return Some((session.pacing.look_at, Succeed::Retire));
+        return Some((session.pacing.poll_at, ReauthAction::Retire));
     }
-    let next = missing.find(|name| record.outbound.is_apart(&Scope::child(name, None)))?;
+    let next = missing.find(|name| {
+        record
+            .outbound
+            .has_no_conflict(&RequestScope::child(name, None))
+    })?;
     let wait = session.pacing.not_before.unwrap_or_default();
-    Some((wait, Succeed::Child(next.clone())))
+    Some((wait, ReauthAction::Child(next.clone())))
 }
 
 /// The time at which to ask an initiating peer to reauthenticate, if ever (RFC 4478 §2). The
@@ -75,11 +81,11 @@ pub(super) fn time_to_ask<P>(
     }
     // The upper half of an SPI for IKE is random.
     let random = u32::try_from(record.id.0 >> 32).unwrap_or(u32::MAX);
-    let due = e.authenticated + less_a_part(c.reauth_time, c.rand_time, random);
+    let due = e.authenticated + subtract_jitter(c.reauth_time, c.rand_time, random);
     Some(e.reauth_at.map_or(due, |again| again.max(due)))
 }
 
-impl Turn<'_, '_> {
+impl StepContext<'_, '_> {
     /// The reauthentication time of an SA that we initiate.
     pub(super) fn time_to_authenticate(&mut self, c: &Connection) -> Option<UnixMillis> {
         (!c.reauth_time.is_zero())
@@ -88,7 +94,7 @@ impl Turn<'_, '_> {
 
     /// The virtual addresses to request, substituting our current ones where the configuration
     /// accepts any.
-    pub(super) fn wished_addresses(&self, config: &Connection) -> Vec<IpAddr> {
+    pub(super) fn requested_addresses(&self, config: &Connection) -> Vec<IpAddr> {
         let had: &[IpAddr] = self.record.succeeds.as_ref().map_or(&[], |s| &s.addresses);
         let same = |wanted: &IpAddr| {
             let found = had.iter().find(|a| a.is_ipv4() == wanted.is_ipv4());
@@ -101,7 +107,7 @@ impl Turn<'_, '_> {
     }
 }
 
-impl EstablishedTurn<'_, '_> {
+impl EstablishedContext<'_, '_> {
     // ---- the old IKE SA ----
 
     /// Starts a replacement IKE SA with the same children and addresses.
@@ -126,7 +132,7 @@ impl EstablishedTurn<'_, '_> {
             return self.ask_to_reauthenticate();
         }
         let mut children: Vec<String> = wanted.map(str::to_owned).into_iter().collect();
-        for child in est.children.iter().filter(|c| c.fate == Fate::Live) {
+        for child in est.children.iter().filter(|c| c.state == ChildState::Live) {
             if config.child(&child.name).is_some() && !children.contains(&child.name) {
                 children.push(child.name.clone());
             }
@@ -144,12 +150,12 @@ impl EstablishedTurn<'_, '_> {
         }
         match self.new_ike_sa(config, &first, Some(self.record.id), children) {
             Ok(by) => {
-                self.session.pacing.look_at = now + LOOK;
+                self.session.pacing.poll_at = now + POLL_INTERVAL;
                 let est = self.established();
                 est.successor = Some(by);
                 est.reauth_at = None;
                 self.commit();
-                self.report(Event::Reauthenticating { by });
+                self.report(IkeEvent::Reauthenticating { by });
             }
             Err(failure) => {
                 self.try_again_later();
@@ -172,7 +178,7 @@ impl EstablishedTurn<'_, '_> {
         let gateway = self.record.gateway;
         let mut new = first_record(config, (first, false), ends, &[], gateway, self.env)?;
         let by = new.id;
-        new.succeeds = Some(Box::new(Succession {
+        new.succeeds = Some(Box::new(ReauthState {
             old: old.unwrap_or(by),
             children,
             addresses: self.established().our_vips.clone(),
@@ -202,17 +208,17 @@ impl EstablishedTurn<'_, '_> {
             self.session.commands.waiting.clear();
             self.session.commands.not_before = Some(self.env.now + OVERLAP);
         }
-        self.session.commands.want(Command::Delete);
+        self.session.commands.enqueue(SaCommand::Delete);
     }
 
     // ---- both ----
 
     /// Advances a reauthentication in progress.
-    pub(super) fn succeed(&mut self, step: Succeed) {
-        self.session.pacing.look_at = self.env.now + LOOK;
+    pub(super) fn continue_reauth(&mut self, step: ReauthAction) {
+        self.session.pacing.poll_at = self.env.now + POLL_INTERVAL;
         let old = self.record.succeeds.as_ref().map(|s| s.old);
         match (step, old) {
-            (Succeed::Child(name), _) => {
+            (ReauthAction::Child(name), _) => {
                 let connection = self.env.policy.connection(&self.record.connection);
                 if connection.is_some_and(|c| c.child(&name).is_some()) {
                     return self.start_child(&name, None);
@@ -220,17 +226,17 @@ impl EstablishedTurn<'_, '_> {
                 self.commit();
                 self.cannot_take_over(&name);
             }
-            (Succeed::Retire, Some(old)) if old == self.record.id => {
+            (ReauthAction::Retire, Some(old)) if old == self.record.id => {
                 self.record.succeeds = None;
                 self.commit();
             }
-            (Succeed::Retire, Some(old)) => {
-                let command = Command::Retire;
-                self.effects.push(Effect::Tell { sa: old, command });
+            (ReauthAction::Retire, Some(old)) => {
+                let command = SaCommand::Retire;
+                self.effects.push(Effect::SendCommand { sa: old, command });
                 self.ask(Question::Exists(old));
             }
-            (Succeed::Retire, None) => {}
-            (Succeed::Look, _) => {
+            (ReauthAction::Retire, None) => {}
+            (ReauthAction::Poll, _) => {
                 if let Some(by) = self.established().successor {
                     self.ask(Question::Exists(by));
                 }
@@ -278,7 +284,7 @@ impl EstablishedTurn<'_, '_> {
         succession.children.retain(|child| child != name);
         if succession.children.is_empty() {
             self.record.succeeds = None;
-            self.session.commands.want(Command::Delete);
+            self.session.commands.enqueue(SaCommand::Delete);
         }
     }
 
@@ -289,12 +295,12 @@ impl EstablishedTurn<'_, '_> {
     /// reauthenticate twice, as strongSwan does.
     fn ask_to_reauthenticate(&mut self) {
         let lifetime = notify(NotifyType::AUTH_LIFETIME, vec![0; 4]);
-        let task = Task::AskToReauthenticate;
+        let task = RequestKind::AskToReauthenticate;
         self.request(ExchangeType::INFORMATIONAL, &[lifetime], task);
-        self.report(Event::AskedToReauthenticate);
+        self.report(IkeEvent::AskedToReauthenticate);
         // The peer may be asked again after this delay.
         let connection = self.env.policy.connection(&self.record.connection);
-        let patience = connection.map_or(RETRY, |c| c.over_time / ASKED);
+        let patience = connection.map_or(RETRY, |c| c.over_time / MAX_REAUTH_REQUESTS);
         self.try_again_after(patience.max(RETRY));
     }
 
@@ -311,7 +317,7 @@ impl EstablishedTurn<'_, '_> {
         let policy = self.env.policy;
         let over = policy.connection(&self.record.connection);
         let margin = over.map_or(lifetime / 10, |c| c.over_time.min(lifetime / 10));
-        let at = self.env.now + (lifetime - margin).max(SHORTEST);
+        let at = self.env.now + (lifetime - margin).max(MIN_REAUTH_INTERVAL);
         let est = self.established();
         if est.initiated && est.successor.is_none() {
             est.reauth_at = Some(est.reauth_at.map_or(at, |before| before.min(at)));

@@ -14,10 +14,10 @@
 //! (`make_up_for_exchange`). It is left alone: reauthentication would create Child SAs with the
 //! same deficiency, in an endless loop.
 
-use super::{Command, Event, pursue::OVERLAP, turn::EstablishedTurn};
+use super::{IkeEvent, SaCommand, agenda::OVERLAP, context::EstablishedContext};
 use crate::{
-    config::{Connection, Unique},
-    record::{Child, Fate},
+    policy::{Connection, Unique},
+    record::{ChildRecord, ChildState},
     wire::NotifyType,
 };
 use evergate_model::UnixMillis;
@@ -25,16 +25,16 @@ use std::time::Duration;
 
 /// Minimum interval between IKE SAs started for a refused Child SA. If that attempt fails too, the
 /// two ends are incompatible.
-const ANEW_AGAIN: Duration = Duration::from_secs(120);
+const NEW_IKE_SA_BACKOFF: Duration = Duration::from_secs(120);
 
 /// Retry interval for a refused volume-triggered rekey when no rekey time is configured.
-const SPENT_AGAIN: Duration = Duration::from_secs(600);
+const VOLUME_REKEY_RETRY: Duration = Duration::from_secs(600);
 
-impl EstablishedTurn<'_, '_> {
+impl EstablishedContext<'_, '_> {
     /// Handles a Child SA (by inbound SPI) or the IKE SA (`None`) reaching its volume limit.
     /// Idempotent.
-    pub(super) fn spent(&mut self, what: Option<u32>) {
-        if self.session.renewal.spent.contains(&what) {
+    pub(super) fn volume_limit_reached(&mut self, what: Option<u32>) {
+        if self.session.rekey.spent.contains(&what) {
             return;
         }
         let now = self.env.now;
@@ -43,14 +43,17 @@ impl EstablishedTurn<'_, '_> {
         let due = match what {
             None => Some(&mut est.rekey_at).filter(|_| est.replaced_by.is_none()),
             Some(spi) => {
-                let mut live = est.children.iter_mut().filter(|c| c.fate == Fate::Live);
+                let mut live = est
+                    .children
+                    .iter_mut()
+                    .filter(|c| c.state == ChildState::Live);
                 let child = live.find(|c| c.spi_in == spi);
                 child.map(|c| &mut c.rekey_at)
             }
         };
         let Some(due) = due else { return };
         *due = Some(due.map_or(now, |at| at.min(now)));
-        let known = &mut self.session.renewal.spent;
+        let known = &mut self.session.rekey.spent;
         known.retain(|spi| spi.is_none_or(|spi| there.contains(&spi)));
         known.push(what);
         self.commit();
@@ -61,10 +64,11 @@ impl EstablishedTurn<'_, '_> {
     pub(super) fn child_not_replaced(&mut self, spi_in: u32) {
         let (now, policy) = (self.env.now, self.env.policy);
         let connection = policy.connection(&self.record.connection);
-        let is_spent = self.session.renewal.spent.contains(&Some(spi_in));
+        let is_spent = self.session.rekey.spent.contains(&Some(spi_in));
         let est = self.established();
         let initiated = est.initiated;
-        let is_due = |c: &&mut Child| c.spi_in == spi_in && c.rekey_at.is_some_and(|at| at <= now);
+        let is_due =
+            |c: &&mut ChildRecord| c.spi_in == spi_in && c.rekey_at.is_some_and(|at| at <= now);
         let Some(child) = est.children.iter_mut().find(is_due) else {
             return;
         };
@@ -88,8 +92,8 @@ impl EstablishedTurn<'_, '_> {
         if !is_over {
             return;
         }
-        match connection.filter(|c| self.may_be_beside(c, &name)) {
-            Some(connection) => self.begin_beside(connection, &name),
+        match connection.filter(|c| self.allows_parallel_ike_sa(c, &name)) {
+            Some(connection) => self.start_parallel_ike_sa(connection, &name),
             // Starts once no other request is pending.
             None => self.established().reauth_at = Some(now),
         }
@@ -99,7 +103,7 @@ impl EstablishedTurn<'_, '_> {
     pub(super) fn ike_not_replaced(&mut self) {
         let (now, policy) = (self.env.now, self.env.policy);
         let connection = policy.connection(&self.record.connection);
-        let is_spent = self.session.renewal.spent.contains(&None);
+        let is_spent = self.session.rekey.spent.contains(&None);
         let est = self.established();
         let is_due = est.rekey_at.is_some_and(|at| at <= now);
         let (Some(connection), true) = (connection, is_due) else {
@@ -128,13 +132,13 @@ impl EstablishedTurn<'_, '_> {
     fn want_authentication(&mut self, is_spent: bool) {
         let now = self.env.now;
         if is_spent && !self.established().reauthenticates(now) {
-            self.session.commands.want(Command::Reauthenticate);
+            self.session.commands.enqueue(SaCommand::Reauthenticate);
         }
     }
 
     /// Retries a refused Child SA in the IKE_AUTH of a new IKE SA. Skipped if a child of that name
     /// exists, since the new IKE SA would only duplicate it.
-    pub(super) fn child_not_had(&mut self, name: &str, why: NotifyType) {
+    pub(super) fn child_not_created(&mut self, name: &str, why: NotifyType) {
         let now = self.env.now;
         let policy = self.env.policy;
         let Some(connection) = policy.connection(&self.record.connection) else {
@@ -149,27 +153,27 @@ impl EstablishedTurn<'_, '_> {
         let est = self.established();
         let ours = est.initiated && !est.reauthenticates(now);
         let mut children = est.children.iter();
-        let has_one = children.any(|c| c.name == name && c.fate == Fate::Live);
-        if has_one || anywhere.contains(&why) || !ours || now < self.session.renewal.anew_after {
+        let has_one = children.any(|c| c.name == name && c.state == ChildState::Live);
+        if has_one || anywhere.contains(&why) || !ours || now < self.session.rekey.anew_after {
             return;
         }
         let is_alone = !self.has_others(name);
         if is_alone {
-            self.session.renewal.anew_after = now + ANEW_AGAIN;
+            self.session.rekey.anew_after = now + NEW_IKE_SA_BACKOFF;
             self.authenticate_anew(Some(name));
-        } else if self.may_be_beside(connection, name) {
-            self.begin_beside(connection, name);
+        } else if self.allows_parallel_ike_sa(connection, name) {
+            self.start_parallel_ike_sa(connection, name);
         }
     }
 
     /// Starts a separate IKE SA for one Child SA. The others stay, since the peer might refuse them
     /// on the new IKE SA.
-    fn begin_beside(&mut self, connection: &Connection, name: &str) {
-        self.session.renewal.anew_after = self.env.now + ANEW_AGAIN;
+    fn start_parallel_ike_sa(&mut self, connection: &Connection, name: &str) {
+        self.session.rekey.anew_after = self.env.now + NEW_IKE_SA_BACKOFF;
         match self.new_ike_sa(connection, name, None, vec![name.to_owned()]) {
             Ok(by) => {
                 self.commit();
-                self.report(Event::Reauthenticating { by });
+                self.report(IkeEvent::Reauthenticating { by });
             }
             Err(failure) => self.fail(failure),
         }
@@ -177,12 +181,12 @@ impl EstablishedTurn<'_, '_> {
 
     fn has_others(&mut self, name: &str) -> bool {
         let mut children = self.established().children.iter();
-        children.any(|c| c.name != name && c.fate == Fate::Live)
+        children.any(|c| c.name != name && c.state == ChildState::Live)
     }
 
     /// Whether other Child SAs exist and a parallel IKE SA is allowed. Not with virtual addresses,
     /// since the new SA would get different ones.
-    fn may_be_beside(&mut self, connection: &Connection, name: &str) -> bool {
+    fn allows_parallel_ike_sa(&mut self, connection: &Connection, name: &str) -> bool {
         let several = matches!(connection.unique, Unique::No | Unique::Never);
         several && self.established().our_vips.is_empty() && self.has_others(name)
     }
@@ -191,7 +195,7 @@ impl EstablishedTurn<'_, '_> {
 /// The retry time after a refusal by a peer that initiated the IKE SA.
 fn time_to_ask_again(now: UnixMillis, rekey: Duration, is_spent: bool) -> Option<UnixMillis> {
     match rekey.is_zero() {
-        true => is_spent.then(|| now + SPENT_AGAIN),
+        true => is_spent.then(|| now + VOLUME_REKEY_RETRY),
         false => Some(now + rekey / 2),
     }
 }

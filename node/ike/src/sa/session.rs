@@ -1,11 +1,11 @@
 //! An IKE SA on the member that serves it: the record plus local session state.
 
 use super::{
-    Command, Env, Failure, Input, Step, Timer, auth::Parked, fragments::Reassembly, sync::Doubt,
-    turn::Turn,
+    Env, Failure, Input, SaCommand, Step, Timer, auth::PendingAuth, context::StepContext,
+    fragments::Reassembly, sync::ProbeDelivery,
 };
 use crate::{
-    record::{Phase, Record, Scope},
+    record::{Phase, Record, RequestScope},
     wire::{ExchangeType, Header, Payload},
 };
 use evergate_model::UnixMillis;
@@ -20,7 +20,7 @@ use std::{
 };
 
 /// Maximum number of queued commands per SA; well above any legitimate need.
-const MAX_WANTED: usize = 32;
+const MAX_QUEUED_COMMANDS: usize = 32;
 
 /// Silence after which we check the liveness of a peer that we are sending packets to.
 pub const SILENCE: Duration = Duration::from_secs(20);
@@ -73,27 +73,27 @@ pub(super) struct Session {
     pub(super) heard: UnixMillis,
     /// Whether to send a request soon, to announce a new TCP connection or check liveness after a
     /// long silence.
-    pub(super) speak: bool,
-    pub(super) requests: Requests,
+    pub(super) probe_due: bool,
+    pub(super) requests: InFlightRequests,
     pub(super) message_ids: MessageIds,
-    pub(super) commands: Commands,
+    pub(super) commands: CommandQueue,
     pub(super) pacing: Pacing,
-    pub(super) renewal: Renewal,
+    pub(super) rekey: RekeyState,
     pub(super) retirement: Retirement,
-    pub(super) setup: Setup,
+    pub(super) setup: SetupState,
     /// Partially reassembled messages.
     pub(super) reassembly: Reassembly,
     /// Flows that trigger Child SAs.
-    pub(super) flows: Option<Box<super::flow::Flows>>,
+    pub(super) flows: Option<Box<super::flow::TriggerState>>,
     /// Local roaming state.
     pub(super) roaming: Option<Box<super::mobike::Roaming>>,
 }
 
 /// Unreplicated state of our pending requests.
 #[derive(Debug)]
-pub(super) struct Requests {
+pub(super) struct InFlightRequests {
     /// Retransmission state, by Message ID.
-    pub(super) repeats: BTreeMap<u32, Repeat>,
+    pub(super) retransmits: BTreeMap<u32, RetransmitState>,
     /// Responses deferred until an older one arrives, by Message ID.
     pub(super) answers: BTreeMap<u32, (Header, Vec<Payload>)>,
 }
@@ -109,11 +109,11 @@ pub(super) struct MessageIds {
     /// The peer may have answered a request unknown to us, so our first new request must be empty.
     pub(super) uncertain: bool,
     /// Evidence that this first request arrives but goes unanswered.
-    pub(super) doubt: Doubt,
+    pub(super) probe_delivery: ProbeDelivery,
     /// Whether synchronisation was completed or requested in this epoch.
     pub(super) synced: bool,
     /// Retransmission state of the synchronisation request. Blocks other requests while set.
-    pub(super) sync_repeat: Option<Repeat>,
+    pub(super) sync_retransmit: Option<RetransmitState>,
     /// The distance by which the peer's Message IDs may still run ahead. A successor does not know
     /// how many side-effect-free requests were answered. But the peer advances only after
     /// responses, so an authentic request with a higher ID shows that the gap held nothing else.
@@ -122,9 +122,9 @@ pub(super) struct MessageIds {
 
 /// Queued commands from operators and the configuration.
 #[derive(Debug, Default)]
-pub(super) struct Commands {
+pub(super) struct CommandQueue {
     /// The commands, in order.
-    pub(super) waiting: VecDeque<Command>,
+    pub(super) waiting: VecDeque<SaCommand>,
     /// Earliest start time, set when the peer could not serve the first command.
     pub(super) not_before: Option<UnixMillis>,
 }
@@ -134,17 +134,18 @@ pub(super) struct Commands {
 pub(super) struct Pacing {
     /// Earliest time for automatic actions, set when the peer asks us to wait.
     pub(super) not_before: Option<UnixMillis>,
-    /// Child SAs that were replaced are not deleted before this: see [`super::pursue::OVERLAP`].
+    /// Child SAs that were replaced are not deleted before this: see
+    /// [`super::start_next_exchange::OVERLAP`].
     pub(super) overlaps_until: UnixMillis,
     /// The next time to poll the other IKE SA of a reauthentication.
-    pub(super) look_at: UnixMillis,
+    pub(super) poll_at: UnixMillis,
     /// When to send a NAT keepalive.
     pub(super) keepalive_at: Option<UnixMillis>,
 }
 
 /// Rekey state: the SAs that are due, and lessons from the peer's refusals.
 #[derive(Debug)]
-pub(super) struct Renewal {
+pub(super) struct RekeyState {
     /// SAs that reached their volume limit: Child SAs by inbound SPI, `None` for the IKE SA.
     pub(super) spent: Vec<Option<u32>>,
     /// The group for our next CREATE_CHILD_SA after the peer refused another; zero for no key
@@ -166,16 +167,16 @@ pub(super) struct Retirement {
     /// The deletion time, set when the peer authenticates a new IKE SA.
     pub(super) displaced_at: Option<UnixMillis>,
     /// The liveness check that decides whether this SA is kept.
-    pub(super) contest: Option<super::contest::Contest>,
+    pub(super) uniqueness_check: Option<super::uniqueness::UniquenessCheck>,
 }
 
 /// State of the SA's setup, some of which is used later.
 #[derive(Debug, Default)]
-pub(super) struct Setup {
+pub(super) struct SetupState {
     /// There is another IKE SA with the peer.
-    pub(super) has_company: bool,
+    pub(super) has_other_sa: bool,
     /// The IKE_AUTH or IKE_INTERMEDIATE exchange that is waiting for the caller.
-    pub(super) parked: Option<Box<Parked>>,
+    pub(super) pending_auth: Option<Box<PendingAuth>>,
     /// Local and remote address of the IKE_AUTH request whose response is being committed.
     pub(super) answering: Option<Box<(SocketAddr, SocketAddr)>>,
     /// The reason IKE_AUTH is unanswered, kept so that it is reported only once.
@@ -186,7 +187,7 @@ pub(super) struct Setup {
 
 /// Retransmission state of a pending request.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Repeat {
+pub(super) struct RetransmitState {
     /// Number of transmissions by this process.
     pub(super) sent: u32,
     /// When to send it again.
@@ -215,39 +216,40 @@ impl IkeSa {
         let record = record.into();
         let established = matches!(record.phase, Phase::Established(_));
         // A request that was committed may or may not have been sent: send it (again) at once.
-        let repeats = (record.outbound.pending.iter()).map(|p| (p.id, Repeat { sent: 0, at: now }));
+        let repeats =
+            (record.outbound.pending.iter()).map(|p| (p.id, RetransmitState { sent: 0, at: now }));
         let session = Session {
             heard: now,
-            speak: false,
-            requests: Requests {
-                repeats: repeats.collect(),
+            probe_due: false,
+            requests: InFlightRequests {
+                retransmits: repeats.collect(),
                 answers: BTreeMap::new(),
             },
             message_ids: MessageIds {
                 committed: record.outbound.accounted(),
                 blocked_until: None,
                 // Its predecessor may have sent an empty request if it was allowed to.
-                uncertain: established && record.outbound.admits(&Scope::Empty),
-                doubt: Doubt::default(),
+                uncertain: established && record.outbound.admits(&RequestScope::Empty),
+                probe_delivery: ProbeDelivery::default(),
                 synced: !established,
-                sync_repeat: None,
+                sync_retransmit: None,
                 ahead: if established { u32::MAX } else { 0 },
             },
-            commands: Commands::default(),
+            commands: CommandQueue::default(),
             pacing: Pacing {
                 not_before: None,
                 overlaps_until: now,
-                look_at: now,
+                poll_at: now,
                 keepalive_at: record.path.wants_keepalives().then_some(now),
             },
-            renewal: Renewal {
+            rekey: RekeyState {
                 spent: Vec::new(),
                 group_hint: None,
                 other_suite: false,
                 anew_after: now,
             },
             retirement: Retirement::default(),
-            setup: Setup::default(),
+            setup: SetupState::default(),
             reassembly: Reassembly::default(),
             flows: None,
             roaming: None,
@@ -266,17 +268,17 @@ impl IkeSa {
     }
 
     /// Handles an input. The caller must hold back further inputs while a
-    /// [`super::Change::Barrier`] of this SA is undecided.
+    /// [`super::RecordChange::Barrier`] of this SA is undecided.
     pub fn step(&mut self, input: Input<'_>, env: &mut Env<'_>) -> Step {
         let (record, phase) = Record::clone(&self.record).replace_phase(());
         match phase {
             Phase::Established(e) => {
                 let record = record.replace_phase(e).0;
-                Turn::new(&mut self.session, record, env).step(input)
+                StepContext::new(&mut self.session, record, env).step(input)
             }
             other => {
                 let record = record.replace_phase(other).0;
-                Turn::new(&mut self.session, record, env).step(input)
+                StepContext::new(&mut self.session, record, env).step(input)
             }
         }
     }
@@ -288,7 +290,10 @@ impl IkeSa {
             self.outbound_committed(record.outbound.accounted());
         }
         let is_pending = |id: &u32| record.outbound.get(*id).is_some();
-        self.session.requests.repeats.retain(|id, _| is_pending(id));
+        self.session
+            .requests
+            .retransmits
+            .retain(|id, _| is_pending(id));
         self.session.requests.answers.retain(|id, _| is_pending(id));
         if record.path.wants_keepalives() && self.session.pacing.keepalive_at.is_none() {
             self.session.pacing.keepalive_at = Some(self.session.heard);
@@ -332,14 +337,14 @@ impl IkeSa {
     }
 
     /// Requests a liveness check.
-    pub fn ask(&mut self) {
-        self.session.speak = matches!(self.record.phase, Phase::Established(_));
+    pub fn request_liveness_check(&mut self) {
+        self.session.probe_due = matches!(self.record.phase, Phase::Established(_));
     }
 
     /// Reports outbound traffic with no inbound traffic. Triggers a liveness check if IKE has been
     /// silent too (RFC 7296 §2.4).
-    pub fn doubt(&mut self, now: UnixMillis) {
-        self.session.speak |= self.session.heard + SILENCE <= now;
+    pub fn check_liveness_if_silent(&mut self, now: UnixMillis) {
+        self.session.probe_due |= self.session.heard + SILENCE <= now;
     }
 
     /// Records that the data plane received authentic packets from the peer at time `at`.
@@ -348,24 +353,26 @@ impl IkeSa {
     }
 
     /// Whether the SA may be about to send INITIAL_CONTACT.
-    pub fn claims_to_be_alone(&self) -> bool {
+    pub fn may_send_initial_contact(&self) -> bool {
         let claims = match &self.record.phase {
             Phase::InitSent(sent) => sent.initial_contact,
             Phase::Intermediate(sent) => sent.intent.initial_contact,
-            Phase::AuthSent(sent) => sent.initial_contact && self.session.setup.parked.is_some(),
+            Phase::AuthSent(sent) => {
+                sent.initial_contact && self.session.setup.pending_auth.is_some()
+            }
             Phase::HalfOpen(_) | Phase::Established(_) | Phase::Closed(_) => false,
         };
-        claims && !self.session.setup.has_company
+        claims && !self.session.setup.has_other_sa
     }
 
     /// Suppresses INITIAL_CONTACT because another IKE SA with the peer exists or soon will.
-    pub fn has_company(&mut self) {
-        self.session.setup.has_company = true;
+    pub fn suppress_initial_contact(&mut self) {
+        self.session.setup.has_other_sa = true;
     }
 
     /// When to call [`IkeSa::step`] with [`Input::Timeout`], and what for.
-    pub fn next_timeout(&self, policy: &crate::config::Policy) -> Option<(UnixMillis, Timer)> {
-        super::pursue::next_timeout(&self.record, &self.session, policy)
+    pub fn next_timeout(&self, policy: &crate::policy::Policy) -> Option<(UnixMillis, Timer)> {
+        super::agenda::next_timeout(&self.record, &self.session, policy)
     }
 }
 
@@ -376,21 +383,21 @@ impl Session {
     }
 }
 
-impl Requests {
+impl InFlightRequests {
     /// Clears the state of all pending requests.
     pub(super) fn forget(&mut self) {
-        self.repeats.clear();
+        self.retransmits.clear();
         self.answers.clear();
     }
 }
 
-impl Commands {
+impl CommandQueue {
     /// Queues a command; returns false if the queue is full.
-    pub(super) fn want(&mut self, command: Command) -> bool {
+    pub(super) fn enqueue(&mut self, command: SaCommand) -> bool {
         if self.waiting.contains(&command) {
             return true;
         }
-        if self.waiting.len() == MAX_WANTED {
+        if self.waiting.len() == MAX_QUEUED_COMMANDS {
             return false;
         }
         self.waiting.push_back(command);
@@ -398,8 +405,8 @@ impl Commands {
     }
 
     /// Requeues a failed command for retry at time `at`.
-    pub(super) fn want_again(&mut self, command: Command, at: UnixMillis) {
-        if self.waiting.len() < MAX_WANTED && !self.waiting.contains(&command) {
+    pub(super) fn requeue(&mut self, command: SaCommand, at: UnixMillis) {
+        if self.waiting.len() < MAX_QUEUED_COMMANDS && !self.waiting.contains(&command) {
             self.waiting.push_front(command);
             self.not_before = Some(at);
         }

@@ -1,7 +1,9 @@
 //! Steps of an IKE SA that is not established: either being set up, or closed and kept for
 //! retransmissions.
 
-use super::{Command, Effect, Failure, Input, Step, auth::Answer, next_address, turn::Turn};
+use super::{
+    Effect, Failure, Input, SaCommand, Step, auth::AuthInput, context::StepContext, next_address,
+};
 use crate::{
     crypto,
     record::{CloseReason, Phase},
@@ -12,7 +14,7 @@ use std::{net::SocketAddr, time::Duration};
 /// Upper bound on a peer's retransmission interval; strongSwan's is 42 s.
 const LONGEST_PAUSE: Duration = Duration::from_secs(60);
 
-impl Turn<'_, '_> {
+impl StepContext<'_, '_> {
     /// Handles an input.
     pub(super) fn step(mut self, input: Input<'_>) -> Step {
         match input {
@@ -22,14 +24,14 @@ impl Turn<'_, '_> {
             }
             Input::Timeout => self.timeout(),
             Input::NotUnique(kept) => self.not_unique(kept),
-            Input::Addresses(leased) => self.unpark(Answer::Leased(leased)),
-            Input::Verified(answer) => self.unpark(Answer::Verified(answer)),
-            Input::Signed(signature) => self.unpark(Answer::Signed(signature)),
-            Input::Exchanged(answer) => self.unpark(Answer::Exchanged(answer)),
+            Input::Addresses(leased) => self.resume_exchange(AuthInput::Leased(leased)),
+            Input::Verified(answer) => self.resume_exchange(AuthInput::Verified(answer)),
+            Input::Signed(signature) => self.resume_exchange(AuthInput::Signed(signature)),
+            Input::Exchanged(answer) => self.resume_exchange(AuthInput::Exchanged(answer)),
             Input::Command(command) => self.command(command),
             Input::Connected { local, remote } => {
                 if self.uses_connection(local, remote) {
-                    self.hasten_repeats();
+                    self.make_retransmits_due();
                     self.retransmit();
                 }
             }
@@ -72,14 +74,14 @@ impl Turn<'_, '_> {
             return;
         };
         // A duplicate may arrive while the response is still being verified.
-        if self.session.setup.parked.is_none() && self.complete(id).is_some() {
+        if self.session.setup.pending_auth.is_none() && self.complete(id).is_some() {
             self.auth_response(payloads);
         }
     }
 
     fn request_from_peer(&mut self, message: &Message<'_>, local: SocketAddr, remote: SocketAddr) {
         let (id, exchange) = (message.header.message_id, message.header.exchange);
-        if self.record.inbound.is_repeated(id) {
+        if self.record.inbound.is_retransmission(id) {
             return self.repeated_while_set_up(message, local, remote);
         }
         let Some(ahead) = self.steps_ahead(id) else {
@@ -119,16 +121,16 @@ impl Turn<'_, '_> {
         let id = message.header.message_id;
         let is_init = message.header.exchange == ExchangeType::IKE_SA_INIT;
         if is_init && matches!(self.record.phase, Phase::HalfOpen(_)) {
-            return self.repeat_response(id, local, remote);
+            return self.retransmit_response(id, local, remote);
         }
         if self.is_repeated_intermediate(message) {
             let fragment = message.protected.and_then(|p| p.fragment);
             if fragment.is_none_or(|(number, _)| number == 1) {
-                self.repeat_response(id, local, remote);
+                self.retransmit_response(id, local, remote);
             }
             return;
         }
-        self.repeated_request(message, local, remote);
+        self.retransmitted_request(message, local, remote);
     }
 
     /// Whether this is a retransmission of the last IKE_INTERMEDIATE request, which uses the
@@ -175,29 +177,32 @@ impl Turn<'_, '_> {
 
     /// Retransmits due requests, tries the peer's next address, or gives up.
     fn retransmit(&mut self) {
-        for (id, repeat) in self.due_repeats() {
-            if repeat.sent >= next_address::SENDINGS
+        for (id, repeat) in self.due_retransmits() {
+            if repeat.sent >= next_address::TRIES_PER_ADDRESS
                 && self.try_next_address(Failure::Silent).is_ok()
             {
                 return;
             }
-            if !self.repeat_request(id, repeat) {
+            if !self.retransmit_request(id, repeat) {
                 return self.effects.push(Effect::Forget);
             }
         }
     }
 
     /// Handles a command.
-    fn command(&mut self, command: Command) {
+    fn command(&mut self, command: SaCommand) {
         match (command, &self.record.phase) {
-            (Command::NotUnique, _) => self.is_one_too_many(),
-            (Command::CreateChildFor(name, flow), _) => self.session.want_flow(name, flow),
+            (SaCommand::NotUnique, _) => self.reject_duplicate(),
+            (SaCommand::CreateChildFor(name, flow), _) => self.session.want_flow(name, flow),
             (
-                Command::Displace(_) | Command::Retire | Command::Spent(_) | Command::Contest(_),
+                SaCommand::Displace(_)
+                | SaCommand::Retire
+                | SaCommand::VolumeLimit(_)
+                | SaCommand::CheckUniqueness(_),
                 _,
             ) => {}
             (_, Phase::Closed(_)) => self.fail(Failure::Command("the SA is closed")),
-            (Command::Delete, _) => {
+            (SaCommand::Delete, _) => {
                 self.close(CloseReason::DeletedByUs);
                 self.effects.push(Effect::Forget);
             }

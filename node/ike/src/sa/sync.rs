@@ -8,17 +8,17 @@
 //! and only if our requests are known to arrive: silence alone says nothing about Message IDs.
 
 use super::{
-    Command, Failure,
-    session::Repeat,
-    turn::{EstablishedTurn, find_notify, notify},
+    Failure, SaCommand,
+    context::{EstablishedContext, find_notify, notify},
+    session::RetransmitState,
 };
 use crate::{
-    record::{Datagrams, Established, Goal, SyncAnswer, SyncRequest, Task},
+    record::{AgreedSa, Datagrams, Established, RequestKind, SyncAnswer, SyncRequest},
     wire::{ExchangeType, Header, Message, NotifyType, Payload},
 };
 
 /// Number of times a successor's first request must arrive unanswered before it counts as rejected.
-const UNHEEDED: u32 = 2;
+const MAX_IGNORED_PROBES: u32 = 2;
 
 /// Safety margin added to the highest Message ID known to be used, since the true value is unknown.
 const MARGIN: u32 = 16;
@@ -27,7 +27,7 @@ const MARGIN: u32 = 16;
 /// along with one of our responses; the peer's next request then shows that both very likely
 /// arrived.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Doubt {
+pub(super) struct ProbeDelivery {
     /// The Message ID of the response that the probe was sent with.
     beside: Option<u32>,
     /// Number of inferred deliveries.
@@ -87,7 +87,7 @@ fn may_be_asked(e: &Established) -> bool {
     e.message_id_sync && (e.initiated || e.suite.integrity.is_some())
 }
 
-impl EstablishedTurn<'_, '_> {
+impl EstablishedContext<'_, '_> {
     // ---- as the cluster ----
 
     /// After answering request `id`, retransmits a successor's unanswered first request, or
@@ -97,20 +97,20 @@ impl EstablishedTurn<'_, '_> {
             return;
         }
         let mut pending = self.record.outbound.pending.iter();
-        let Some(probe) = pending.find(|p| p.task == Task::Liveness) else {
+        let Some(probe) = pending.find(|p| p.task == RequestKind::Liveness) else {
             return;
         };
         let datagrams = probe.datagrams.clone();
-        let doubt = &mut self.session.message_ids.doubt;
-        if let Some(before) = doubt.beside {
+        let delivery = &mut self.session.message_ids.probe_delivery;
+        if let Some(before) = delivery.beside {
             // With a window the peer may have sent this before it got that answer.
             if id < before.saturating_add(self.record.inbound.size.into()) {
                 return;
             }
-            doubt.arrived = doubt.arrived.saturating_add(1);
+            delivery.arrived = delivery.arrived.saturating_add(1);
         }
-        doubt.beside = Some(id);
-        let differ = doubt.arrived >= UNHEEDED;
+        delivery.beside = Some(id);
+        let differ = delivery.arrived >= MAX_IGNORED_PROBES;
         if !differ {
             self.send(&datagrams);
         } else if !self.is_unconfirmed() {
@@ -139,12 +139,17 @@ impl EstablishedTurn<'_, '_> {
     /// requests, so those that create state must wait, or the state would exist on our side only.
     /// Deletions and address updates are safe to repeat.
     pub(super) fn is_synchronising(&self) -> bool {
-        self.record.phase.sync_request.is_some() && self.session.message_ids.sync_repeat.is_some()
+        self.record.phase.sync_request.is_some()
+            && self.session.message_ids.sync_retransmit.is_some()
     }
 
     /// Requests Message ID synchronisation, if the peer supports it and nothing else is pending.
     fn start_sync(&mut self) {
-        let unfinished = self.record.outbound.tasks().any(|t| *t != Task::Liveness);
+        let unfinished = self
+            .record
+            .outbound
+            .tasks()
+            .any(|t| *t != RequestKind::Liveness);
         if !may_be_asked(&self.record.phase) || unfinished {
             return;
         }
@@ -174,7 +179,7 @@ impl EstablishedTurn<'_, '_> {
             send,
             datagram: datagram.clone(),
         }));
-        self.session.message_ids.sync_repeat = Some(Repeat {
+        self.session.message_ids.sync_retransmit = Some(RetransmitState {
             sent: 1,
             at: self.env.now + self.env.policy.retransmit.timeout,
         });
@@ -184,22 +189,22 @@ impl EstablishedTurn<'_, '_> {
 
     /// Retransmits our synchronisation request, or abandons it. The peer counts as dead only if it
     /// answers nothing else either.
-    pub(super) fn repeat_sync(&mut self) {
+    pub(super) fn retransmit_sync(&mut self) {
         let Some(repeat) = self
             .session
             .message_ids
-            .sync_repeat
+            .sync_retransmit
             .filter(|r| r.at <= self.env.now)
         else {
             return;
         };
         let wait = self.env.policy.retransmit.wait(repeat.sent + 1);
         let (Some(wait), Some(request)) = (wait, &self.record.phase.sync_request) else {
-            self.session.message_ids.sync_repeat = None;
+            self.session.message_ids.sync_retransmit = None;
             return;
         };
         let datagram = request.datagram.clone();
-        self.session.message_ids.sync_repeat = Some(Repeat {
+        self.session.message_ids.sync_retransmit = Some(RetransmitState {
             sent: repeat.sent + 1,
             at: self.env.now + wait,
         });
@@ -219,7 +224,7 @@ impl EstablishedTurn<'_, '_> {
             return self.ignore(Failure::Invalid("an unsolicited synchronisation"));
         }
         self.established().sync_request = None;
-        self.session.message_ids.sync_repeat = None;
+        self.session.message_ids.sync_retransmit = None;
         self.session.heard = self.now();
         self.session.message_ids.uncertain = false;
         self.session.requests.forget();
@@ -290,32 +295,34 @@ impl EstablishedTurn<'_, '_> {
         }
     }
 
-    fn want_again(&mut self, task: Task) {
+    fn want_again(&mut self, task: RequestKind) {
         let again = match task {
             // Outstanding MOBIKE updates are derived from the record again.
-            Task::Connect | Task::Liveness | Task::Mobike(_) => return,
-            Task::CreateChild(offer) => vec![
+            RequestKind::Connect | RequestKind::Liveness | RequestKind::Mobike(_) => return,
+            RequestKind::CreateChild(offer) => vec![
                 offer
                     .replaces
-                    .map_or(Command::CreateChild(offer.name), Command::RekeyChild),
+                    .map_or(SaCommand::CreateChild(offer.name), SaCommand::RekeyChild),
             ],
-            Task::RekeyIke(_) => vec![Command::RekeyIke],
-            Task::FollowUp(follow_up, _) => vec![match follow_up.goal {
-                Goal::Ike(_) => Command::RekeyIke,
-                Goal::Child(goal) => goal
+            RequestKind::RekeyIke(_) => vec![SaCommand::RekeyIke],
+            RequestKind::FollowUp(follow_up, _) => vec![match follow_up.goal {
+                AgreedSa::Ike(_) => SaCommand::RekeyIke,
+                AgreedSa::Child(goal) => goal
                     .replaces
-                    .map_or(Command::CreateChild(goal.name), Command::RekeyChild),
+                    .map_or(SaCommand::CreateChild(goal.name), SaCommand::RekeyChild),
             }],
-            Task::DeleteChildren(spis) => spis.into_iter().map(Command::DeleteChild).collect(),
-            Task::DeleteIke => vec![Command::Delete],
-            Task::AskToReauthenticate => {
+            RequestKind::DeleteChildren(spis) => {
+                spis.into_iter().map(SaCommand::DeleteChild).collect()
+            }
+            RequestKind::DeleteIke => vec![SaCommand::Delete],
+            RequestKind::AskToReauthenticate => {
                 // The peer may not have seen the request, so it no longer counts as asked.
                 self.established().reauth_at = None;
-                vec![Command::Reauthenticate]
+                vec![SaCommand::Reauthenticate]
             }
         };
         for command in again {
-            self.session.commands.want(command);
+            self.session.commands.enqueue(command);
         }
     }
 }

@@ -6,13 +6,13 @@
 //! the new connection the path.
 
 use super::{
-    Effect, Event, Failure,
+    Effect, Failure, IkeEvent,
+    context::{EstablishedContext, StepContext},
     init_client::first_record,
-    turn::{EstablishedTurn, Turn},
 };
 use crate::{
-    config::{Connection, EnableTcp},
     env::Entropy,
+    policy::{Connection, EnableTcp},
     record::{CloseReason, Phase},
 };
 use evergate_model::{TcpEnd, Transport};
@@ -39,7 +39,7 @@ pub(super) fn ends(
     )
 }
 
-impl Turn<'_, '_> {
+impl StepContext<'_, '_> {
     /// Retries all addresses over TCP after none responded, if the connection allows it. This
     /// creates a new IKE SA, since the first message and our SPI must change (RFC 9329 §5.1).
     pub(super) fn fall_back_to_tcp(&mut self, failed: Failure) -> Result<(), Failure> {
@@ -66,7 +66,7 @@ impl Turn<'_, '_> {
         );
         let gateway = self.record.gateway;
         let other = first_record(config, (&child, alone), way, &others, gateway, self.env)?;
-        self.report(Event::OverTcp { by: other.id });
+        self.report(IkeEvent::OverTcp { by: other.id });
         self.created.push(other);
         self.close(CloseReason::SetupFailed);
         self.effects.push(Effect::Forget);
@@ -74,7 +74,7 @@ impl Turn<'_, '_> {
     }
 }
 
-impl<P> Turn<'_, '_, P> {
+impl<P> StepContext<'_, '_, P> {
     /// Whether the SA uses this outgoing connection.
     pub(super) fn uses_connection(&self, local: SocketAddr, remote: SocketAddr) -> bool {
         let (path, ours) = (self.record.path, Transport::Tcp(TcpEnd::Originator));
@@ -82,14 +82,14 @@ impl<P> Turn<'_, '_, P> {
     }
 
     /// Makes all pending requests due for retransmission.
-    pub(super) fn hasten_repeats(&mut self) {
+    pub(super) fn make_retransmits_due(&mut self) {
         let now = self.env.now;
-        let repeats = self.session.requests.repeats.values_mut();
+        let repeats = self.session.requests.retransmits.values_mut();
         repeats.for_each(|repeat| repeat.at = now);
     }
 }
 
-impl EstablishedTurn<'_, '_> {
+impl EstablishedContext<'_, '_> {
     /// Handles a (re)established outgoing connection. Retransmits pending requests on it (RFC
     /// 9329 §6.2), or else sends a new request, since the peer has no other way to learn of it.
     pub(super) fn connected(&mut self, local: SocketAddr, remote: SocketAddr) {
@@ -97,7 +97,7 @@ impl EstablishedTurn<'_, '_> {
             return;
         }
         if !self.record.outbound.pending.is_empty() {
-            self.hasten_repeats();
+            self.make_retransmits_due();
             return self.retransmit();
         }
         match &mut self.record.phase.mobike {
@@ -105,7 +105,7 @@ impl EstablishedTurn<'_, '_> {
                 mobike.pending_update = true;
                 self.commit();
             }
-            _ => self.session.speak = true,
+            _ => self.session.probe_due = true,
         }
     }
 
@@ -121,7 +121,7 @@ impl EstablishedTurn<'_, '_> {
         self.record.path.remote = remote;
         self.commit();
         self.move_children();
-        self.repeat_at_once();
-        self.report(Event::PeerMoved { to: remote });
+        self.retransmit_now();
+        self.report(IkeEvent::PeerMoved { to: remote });
     }
 }

@@ -7,21 +7,21 @@
 
 use super::{
     Failure,
-    turn::{EstablishedTurn, Turn, find_notify, notify},
+    context::{EstablishedContext, StepContext, find_notify, notify},
 };
 use crate::{
-    config::{self, ChildConfig},
-    record::{Child, ChildOffer, Path},
+    policy::{self, ChildConfig},
+    record::{ChildOffer, ChildRecord, Path},
     wire::{NotifyType, Payload},
 };
 use evergate_model::{
-    Mode, Seen,
+    Mode, OriginalAddresses,
     selector::{TrafficSelector, narrow, renewed},
 };
 use std::net::IpAddr;
 
 /// A Child SA's local and remote traffic selectors.
-pub(super) type Sides = (Vec<TrafficSelector>, Vec<TrafficSelector>);
+pub(super) type SelectorSets = (Vec<TrafficSelector>, Vec<TrafficSelector>);
 
 /// The notify that requests or accepts transport mode.
 pub(super) fn payload() -> Payload {
@@ -29,31 +29,35 @@ pub(super) fn payload() -> Payload {
 }
 
 /// Whether the payloads contain USE_TRANSPORT_MODE.
-fn is_said(payloads: &[Payload]) -> bool {
+fn has_transport_notify(payloads: &[Payload]) -> bool {
     find_notify(payloads, NotifyType::USE_TRANSPORT_MODE).is_some()
 }
 
-impl<P> Turn<'_, '_, P> {
+impl<P> StepContext<'_, '_, P> {
     /// Whether to request transport mode. A new Child SA follows the configuration; a rekey follows
     /// the old SA.
     pub(super) fn asks_for_transport(
         &self,
         config: &ChildConfig,
-        old: Option<&Child>,
+        old: Option<&ChildRecord>,
         (local, remote): (&[TrafficSelector], &[TrafficSelector]),
     ) -> bool {
         let wanted = match old {
             Some(old) => old.mode != Mode::Tunnel,
-            None => config.mode == config::Mode::Transport,
+            None => config.mode == policy::ChildMode::Transport,
         };
         wanted && between_hosts(&self.record.path, local, remote)
     }
 }
 
-impl EstablishedTurn<'_, '_> {
+impl EstablishedContext<'_, '_> {
     /// The selectors to offer in a rekey: the old SA's, plus any added to the policy since (RFC
     /// 7296 §2.9.2). In transport mode, uses the new addresses if either host has moved.
-    pub(super) fn offered_again(&mut self, config: &ChildConfig, old: &Child) -> Sides {
+    pub(super) fn offered_again(
+        &mut self,
+        config: &ChildConfig,
+        old: &ChildRecord,
+    ) -> SelectorSets {
         let path = self.record.path;
         if old.mode == Mode::Tunnel {
             let local = renewed(&old.local_ts, &config.local_ts);
@@ -71,8 +75,8 @@ impl EstablishedTurn<'_, '_> {
         offer: &ChildOffer,
         payloads: &[Payload],
         (ours, theirs): (&[TrafficSelector], &[TrafficSelector]),
-    ) -> Result<(Mode, Sides), Failure> {
-        match (offer.transport, is_said(payloads)) {
+    ) -> Result<(Mode, SelectorSets), Failure> {
+        match (offer.transport, has_transport_notify(payloads)) {
             (_, false) => Ok((Mode::Tunnel, (ours.to_vec(), theirs.to_vec()))),
             (true, true) => substituted(&self.record.path, ours, theirs)
                 .map(|(seen, sides)| (Mode::Transport(seen), sides))
@@ -90,8 +94,8 @@ impl EstablishedTurn<'_, '_> {
         config: &ChildConfig,
         payloads: &[Payload],
         (ours, theirs): (&[TrafficSelector], &[TrafficSelector]),
-    ) -> Option<(Seen, Sides)> {
-        if config.mode != config::Mode::Transport || !is_said(payloads) {
+    ) -> Option<(OriginalAddresses, SelectorSets)> {
+        if config.mode != policy::ChildMode::Transport || !has_transport_notify(payloads) {
             return None;
         }
         let path = self.record.path;
@@ -108,8 +112,8 @@ fn substituted(
     path: &Path,
     ours: &[TrafficSelector],
     theirs: &[TrafficSelector],
-) -> Option<(Seen, Sides)> {
-    let seen = Seen {
+) -> Option<(OriginalAddresses, SelectorSets)> {
+    let seen = OriginalAddresses {
         local: only_address(ours)?,
         remote: only_address(theirs)?,
     };

@@ -2,10 +2,10 @@
 
 use super::{
     Failure,
-    turn::{EstablishedTurn, find_notify, notify},
+    context::{EstablishedContext, find_notify, notify},
 };
 use crate::{
-    config::Connection,
+    policy::Connection,
     wire::{NotifyType, Payload},
 };
 
@@ -15,7 +15,7 @@ pub(super) fn window_size(connection: &Connection) -> Option<Payload> {
     (connection.window_size > 1).then(|| notify(NotifyType::SET_WINDOW_SIZE, size.to_vec()))
 }
 
-impl EstablishedTurn<'_, '_> {
+impl EstablishedContext<'_, '_> {
     /// Applies the peer's SET_WINDOW_SIZE, if present.
     pub(super) fn note_window_size(&mut self, payloads: &[Payload]) {
         let Some(said) = find_notify(payloads, NotifyType::SET_WINDOW_SIZE) else {

@@ -5,7 +5,7 @@ use super::KeyKind;
 use x509_cert::der::{Decode, Encode, Sequence, asn1::UintRef};
 
 #[derive(Sequence)]
-struct Pair<'a> {
+struct EcdsaSigValue<'a> {
     r: UintRef<'a>,
     s: UintRef<'a>,
 }
@@ -26,7 +26,7 @@ pub(super) fn to_asn1(fixed: &[u8], field_len: usize) -> Option<Vec<u8>> {
         return None;
     }
     let (r, s) = fixed.split_at(field_len);
-    let pair = Pair {
+    let pair = EcdsaSigValue {
         r: UintRef::new(r).ok()?,
         s: UintRef::new(s).ok()?,
     };
@@ -35,7 +35,7 @@ pub(super) fn to_asn1(fixed: &[u8], field_len: usize) -> Option<Vec<u8>> {
 
 /// From ASN.1 to the fixed form.
 pub(super) fn to_fixed(asn1: &[u8], field_len: usize) -> Option<Vec<u8>> {
-    let pair = Pair::from_der(asn1).ok()?;
+    let pair = EcdsaSigValue::from_der(asn1).ok()?;
     let mut fixed = Vec::with_capacity(2 * field_len);
     for number in [pair.r, pair.s] {
         let bytes = number.as_bytes();

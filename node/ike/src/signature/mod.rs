@@ -250,14 +250,14 @@ impl fmt::Display for Scheme {
 
 /// The authentication method and algorithm selected for our signature.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Choice {
+pub struct SigningMethod {
     /// The method.
     pub method: AuthMethod,
     /// The algorithm.
     pub scheme: Scheme,
 }
 
-impl Choice {
+impl SigningMethod {
     /// Selects a scheme from the key kind and the peer's announced hashes (RFC 7427 §4). Without an
     /// announcement, uses the legacy methods: RSA with SHA2-256 (RFC 7296 §3.8 leaves the hash to
     /// the signer), or ECDSA with the curve's own hash (RFC 4754).
@@ -309,7 +309,7 @@ fn old_method(key: KeyKind, scheme: Scheme) -> Option<AuthMethod> {
 
 /// A signature as a peer sent it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Signed {
+pub struct PeerSignature {
     schemes: Vec<Scheme>,
     /// The signature; ASN.1 for ECDSA.
     signature: Vec<u8>,
@@ -326,7 +326,7 @@ pub enum SignatureError {
     Form,
 }
 
-impl Signed {
+impl PeerSignature {
     /// Whether this is a signature method.
     pub fn is_method(method: AuthMethod) -> bool {
         matches!(

@@ -1,7 +1,7 @@
 use super::*;
 
 fn signed(scheme: Scheme) -> Vec<u8> {
-    let choice = Choice {
+    let choice = SigningMethod {
         method: AuthMethod::SIGNATURE,
         scheme,
     };
@@ -42,7 +42,7 @@ fn what_is_written_is_read_back() {
             Scheme::Ecdsa(hash),
             Scheme::Ed25519,
         ] {
-            let parsed = Signed::parse(AuthMethod::SIGNATURE, &signed(scheme)).unwrap();
+            let parsed = PeerSignature::parse(AuthMethod::SIGNATURE, &signed(scheme)).unwrap();
             assert_eq!(parsed.schemes, [scheme]);
             assert_eq!(parsed.signature, b"signature");
         }
@@ -71,17 +71,17 @@ fn what_is_malformed_is_refused() {
         &[&[5], &b"\x30\x03\x06\x01\x00"[..], b"s"].concat(),
     ] {
         assert!(
-            Signed::parse(AuthMethod::SIGNATURE, data).is_err(),
+            PeerSignature::parse(AuthMethod::SIGNATURE, data).is_err(),
             "{data:x?}"
         );
     }
     let long = [&good[..], &[1; MAX_SIGNATURE]].concat();
     assert_eq!(
-        Signed::parse(AuthMethod::SIGNATURE, &long),
+        PeerSignature::parse(AuthMethod::SIGNATURE, &long),
         Err(SignatureError::Form)
     );
-    assert!(Signed::parse(AuthMethod::ECDSA_256, &[1; 63]).is_err());
-    assert!(Signed::parse(AuthMethod::PSK, &[1; 64]).is_err());
+    assert!(PeerSignature::parse(AuthMethod::ECDSA_256, &[1; 63]).is_err());
+    assert!(PeerSignature::parse(AuthMethod::PSK, &[1; 64]).is_err());
 }
 
 #[test]
@@ -147,7 +147,7 @@ fn constraints_say_what_is_meant() {
 fn the_method_is_what_the_peer_can_verify() {
     let any = Constraint::default();
     let choose = |key, peer: Option<&[Hash]>, c: &Constraint| {
-        Choice::make(key, peer, c).map(|c| (c.method, c.scheme))
+        SigningMethod::make(key, peer, c).map(|c| (c.method, c.scheme))
     };
     let new = |scheme| Some((AuthMethod::SIGNATURE, scheme));
     let all = Some(&Hash::ALL[..]);

@@ -8,23 +8,23 @@
 //! After a handover, packets that still arrive for the gateway are *relayed* to its successor.
 
 use super::{
-    Context, Membership,
-    linger::{Held, Linger, records},
-    message::{Ask, HandOver},
+    Coordinator, MemberContext,
+    handover_relay::{HandoverQueue, HandoverRelay, records},
+    message::{HandOver, LeaderRequest},
     now,
     relay::Relay,
 };
-use crate::{gateways::Gateways, health::Health, machine::Front};
+use crate::{gateways::Gateways, health::Health, machine::AddressManager};
 use evergate_cluster::Replica;
 use evergate_dataplane::Gate;
 use evergate_gateway::{
     children::uninstall,
-    serve::{Prepared, prepare},
-    service::Service,
+    serve::{PreparedGateway, prepare},
+    service::GatewayService,
 };
-use evergate_host::upkeep::{Part, Upkeep};
+use evergate_host::upkeep::{Upkeep, UpkeepPart};
 use evergate_model::GatewayId;
-use evergate_state::{Abilities, Command, Outcome};
+use evergate_state::{Command, MemberCapabilities, Outcome};
 use std::{
     collections::BTreeMap,
     pin::pin,
@@ -43,10 +43,10 @@ use tracing::{info, warn};
 const PERIOD: Duration = Duration::from_millis(50);
 
 /// Timeout for gracefully releasing a gateway.
-const FAREWELL: Duration = Duration::from_secs(3);
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Time without a lease after which waiting for a majority is pointless.
-const HOPELESS: Duration = Duration::from_millis(200);
+const NO_LEASE_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Time a stopping process waits for others to take its gateways.
 const LEAVING: Duration = Duration::from_secs(1);
@@ -55,34 +55,34 @@ const LEAVING: Duration = Duration::from_secs(1);
 const ASK_AGAIN: Duration = Duration::from_millis(10);
 
 /// The lifecycle stage of a gateway.
-enum Stage {
-    Prepared(Prepared),
+enum GatewayStage {
+    Prepared(PreparedGateway),
     Served,
     /// Stopping; its SAs are being removed from the data plane.
     Ending,
 }
 
 /// A gateway that is or was assigned to this process.
-struct Post {
-    service: Arc<Service>,
-    stage: Stage,
+struct AssignedGateway {
+    service: Arc<GatewayService>,
+    stage: GatewayStage,
     stop: CancellationToken,
     tasks: TaskTracker,
     /// Packets that arrived before it is served.
-    held: Held,
+    held: HandoverQueue,
 }
 
 /// Starts and stops gateway services.
-struct Follower {
-    membership: Arc<Membership>,
+struct GatewaySupervisor {
+    coordinator: Arc<Coordinator>,
     gateways: Arc<Gateways>,
     replica: Replica,
     upkeep: Arc<Upkeep>,
     health: Health,
-    front: Box<dyn Front>,
-    posts: BTreeMap<GatewayId, Post>,
+    address_manager: Box<dyn AddressManager>,
+    assigned: BTreeMap<GatewayId, AssignedGateway>,
     /// Gateways that were handed over, but whose packets still arrive here.
-    lingering: BTreeMap<GatewayId, Linger>,
+    relays: BTreeMap<GatewayId, HandoverRelay>,
     /// The last epoch this process started, by gateway.
     begun: BTreeMap<GatewayId, u32>,
     /// The last epoch this process released, by gateway.
@@ -94,13 +94,17 @@ struct Follower {
     /// The last time a lease was valid while releasing a gateway.
     leased: Option<Instant>,
     /// The active policy version and the capabilities common to all members.
-    policy: (u64, Abilities),
+    policy: (u64, MemberCapabilities),
 }
 
 /// Serves the gateways assigned to this process until cancelled, then releases them all.
-pub(super) async fn run(context: Context, front: Box<dyn Front>, stop: CancellationToken) {
-    let Context {
-        membership,
+pub(super) async fn run(
+    context: MemberContext,
+    address_manager: Box<dyn AddressManager>,
+    stop: CancellationToken,
+) {
+    let MemberContext {
+        coordinator,
         gateways,
         replica,
         upkeep,
@@ -109,16 +113,16 @@ pub(super) async fn run(context: Context, front: Box<dyn Front>, stop: Cancellat
     let mut applied = replica.applied();
     let mut period = interval(PERIOD);
     period.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let policy = replica.read(|s| (s.policy_version(), s.abilities()));
-    let mut follower = Follower {
-        membership: Arc::clone(&membership),
+    let policy = replica.read(|s| (s.policy_version(), s.capabilities()));
+    let mut supervisor = GatewaySupervisor {
+        coordinator: Arc::clone(&coordinator),
         gateways,
         replica,
         upkeep,
         health,
-        front,
-        posts: BTreeMap::new(),
-        lingering: BTreeMap::new(),
+        address_manager,
+        assigned: BTreeMap::new(),
+        relays: BTreeMap::new(),
         begun: BTreeMap::new(),
         given_back: BTreeMap::new(),
         ended: Arc::new(Notify::new()),
@@ -126,44 +130,45 @@ pub(super) async fn run(context: Context, front: Box<dyn Front>, stop: Cancellat
         leased: None,
         policy,
     };
-    let ended = Arc::clone(&follower.ended);
+    let ended = Arc::clone(&supervisor.ended);
     loop {
         tokio::select! {
-            () = stop.cancelled() => return follower.give_up().await,
+            () = stop.cancelled() => return supervisor.give_up().await,
             _ = period.tick() => {}
-            changed = applied.changed() => if changed.is_err() { return follower.give_up().await },
-            () = membership.changed.notified() => {}
+            changed = applied.changed() => if changed.is_err() { return supervisor.give_up().await },
+            () = coordinator.changed.notified() => {}
             () = ended.notified() => {}
         }
-        follower.look().await;
+        supervisor.reconcile().await;
     }
 }
 
-impl Follower {
+impl GatewaySupervisor {
     fn serves_any(&self) -> bool {
-        let served = |post: &Post| matches!(post.stage, Stage::Served);
-        self.posts.values().any(served)
+        let served =
+            |assignment: &AssignedGateway| matches!(assignment.stage, GatewayStage::Served);
+        self.assigned.values().any(served)
     }
 
-    async fn look(&mut self) {
+    async fn reconcile(&mut self) {
         self.adopt().await;
-        let id = self.membership.cluster.id();
+        let id = self.coordinator.cluster.id();
         if self.replica.read(|state| state.dismissed(id).is_some()) {
             self.health
                 .fail(&"this member was removed from the cluster by an operator");
         }
         let own: BTreeMap<GatewayId, u32> = self
             .replica
-            .read(|state| self.membership.own(state))
+            .read(|state| self.coordinator.own(state))
             .into_iter()
             .collect();
         self.lose(&own);
         self.restore_addresses();
         self.clear();
-        drop(self.linger_no_longer());
+        drop(self.end_expired_relays());
         let failed = self.health.has_failed();
         for (gateway, epoch) in own {
-            if failed || self.leaving || self.posts.contains_key(&gateway) {
+            if failed || self.leaving || self.assigned.contains_key(&gateway) {
                 continue;
             }
             // Never start an epoch twice: IV counters and reservations would restart.
@@ -176,7 +181,7 @@ impl Follower {
         self.serve();
         let wanted = std::mem::take(
             &mut *self
-                .membership
+                .coordinator
                 .hand_over
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner),
@@ -189,7 +194,7 @@ impl Follower {
     /// Adopts changes to the replicated policy and cookie secrets.
     async fn adopt(&mut self) {
         let (known, policy, cookies) = self.replica.read(|state| {
-            let known = (state.policy_version(), state.abilities());
+            let known = (state.policy_version(), state.capabilities());
             let news = known != self.policy;
             let policy = news.then(|| Arc::clone(state.policy()));
             (known, policy, state.cookie_secrets().cloned())
@@ -198,9 +203,10 @@ impl Follower {
             self.policy = known;
             self.gateways.adopt_policy(&policy).await;
             // The addresses may have changed.
-            for (gateway, post) in &self.posts {
-                if matches!(post.stage, Stage::Served) {
-                    self.front.take(&policy, *gateway, &post.service.passive);
+            for (gateway, assignment) in &self.assigned {
+                if matches!(assignment.stage, GatewayStage::Served) {
+                    self.address_manager
+                        .take(&policy, *gateway, &assignment.service.passive);
                 }
             }
         }
@@ -212,35 +218,37 @@ impl Follower {
 
     /// Restores gateway addresses that other programs removed.
     fn restore_addresses(&mut self) {
-        let changed = &self.membership.addresses_changed;
+        let changed = &self.coordinator.addresses_changed;
         if changed.swap(false, Ordering::Acquire) {
-            let back = self.front.restore(&self.gateways.parts.policy.load());
+            let back = self
+                .address_manager
+                .restore(&self.gateways.parts.policy.load());
             let failed: &[String] = &[];
-            self.upkeep.note(Part::Addresses, &back, failed);
+            self.upkeep.note(UpkeepPart::Addresses, &back, failed);
         }
     }
 
     /// Stops gateways that were lost or reassigned.
     fn lose(&mut self, own: &BTreeMap<GatewayId, u32>) {
         let lost: Vec<GatewayId> = self
-            .posts
+            .assigned
             .iter()
-            .filter(|(gateway, post)| {
-                let stays = own.get(gateway) == Some(&post.service.epoch)
-                    && !post.service.passive.is_cancelled();
-                !stays && !matches!(post.stage, Stage::Ending)
+            .filter(|(gateway, assignment)| {
+                let stays = own.get(gateway) == Some(&assignment.service.epoch)
+                    && !assignment.service.passive.is_cancelled();
+                !stays && !matches!(assignment.stage, GatewayStage::Ending)
             })
             .map(|(gateway, _)| *gateway)
             .collect();
         for gateway in lost {
-            if let Some(post) = self.posts.get(&gateway) {
+            if let Some(assignment) = self.assigned.get(&gateway) {
                 info!(
                     event = "gateway-lost",
                     gateway = gateway.0,
-                    epoch = post.service.epoch,
+                    epoch = assignment.service.epoch,
                     "no longer serving gateway {} in epoch {}",
                     gateway.0,
-                    post.service.epoch
+                    assignment.service.epoch
                 );
             }
             self.end(gateway);
@@ -249,23 +257,25 @@ impl Follower {
 
     /// Stops at once: first sending, then the addresses, then the rest.
     fn end(&mut self, gateway: GatewayId) {
-        let Some(post) = self.posts.get_mut(&gateway) else {
+        let Some(assignment) = self.assigned.get_mut(&gateway) else {
             return;
         };
-        post.service.stop_sending();
-        post.held.give_up(&post.service);
-        self.membership.holder().drop_gateway(gateway);
-        self.front
+        assignment.service.stop_sending();
+        assignment.held.give_up(&assignment.service);
+        self.coordinator.holder().drop_gateway(gateway);
+        self.address_manager
             .leave(&self.gateways.parts.policy.load(), gateway);
-        self.gateways.dismiss(gateway);
+        self.gateways.unregister(gateway);
         // The lease keeper silences the addresses of gateways that are not served.
-        self.membership.renew.notify_one();
-        if let Stage::Prepared(prepared) = std::mem::replace(&mut post.stage, Stage::Ending) {
+        self.coordinator.renew.notify_one();
+        if let GatewayStage::Prepared(prepared) =
+            std::mem::replace(&mut assignment.stage, GatewayStage::Ending)
+        {
             // The workers remove their SAs from the data plane.
-            prepared.run(&post.stop, &post.tasks);
+            prepared.run(&assignment.stop, &assignment.tasks);
         }
-        post.tasks.close();
-        let (tasks, ended) = (post.tasks.clone(), Arc::clone(&self.ended));
+        assignment.tasks.close();
+        let (tasks, ended) = (assignment.tasks.clone(), Arc::clone(&self.ended));
         tokio::spawn(async move {
             tasks.wait().await;
             ended.notify_one();
@@ -274,8 +284,9 @@ impl Follower {
 
     /// Forgets gateways that have fully stopped.
     fn clear(&mut self) {
-        self.posts
-            .retain(|_, post| !matches!(post.stage, Stage::Ending) || !post.tasks.is_empty());
+        self.assigned.retain(|_, assignment| {
+            !matches!(assignment.stage, GatewayStage::Ending) || !assignment.tasks.is_empty()
+        });
     }
 
     /// Releases a gateway that is still assigned to us but whose epoch has ended locally, so that
@@ -303,14 +314,14 @@ impl Follower {
         let started = Instant::now();
         let service = self.gateways.service(gateway, epoch, Gate::closed());
         // Hold packets that arrive before the lease.
-        let held = Held::new(&service, &self.gateways.handovers);
+        let held = HandoverQueue::new(&service, &self.gateways.handovers);
         held.ike(&service);
         held.packets(&service);
-        if let Some(linger) = self.lingering.remove(&gateway) {
-            linger.turn_back(&held);
+        if let Some(handover) = self.relays.remove(&gateway) {
+            handover.turn_back(&held);
         }
         let prepared = prepare(&service);
-        self.gateways.enlist(&service);
+        self.gateways.register(&service);
         info!(
             event = "gateway-prepared",
             gateway = gateway.0,
@@ -319,34 +330,37 @@ impl Follower {
             "acquired gateway {} in epoch {epoch}",
             gateway.0
         );
-        let post = Post {
+        let assignment = AssignedGateway {
             service,
-            stage: Stage::Prepared(prepared),
+            stage: GatewayStage::Prepared(prepared),
             stop: CancellationToken::new(),
             tasks: TaskTracker::new(),
             held,
         };
-        self.posts.insert(gateway, post);
-        self.membership.renew.notify_one();
+        self.assigned.insert(gateway, assignment);
+        self.coordinator.renew.notify_one();
     }
 
     /// Starts serving prepared gateways that have a lease.
     fn serve(&mut self) {
         let policy = self.gateways.parts.policy.load_full();
-        for (gateway, post) in &mut self.posts {
-            let ready = matches!(&post.stage, Stage::Prepared(p) if p.service().may_send());
+        for (gateway, assignment) in &mut self.assigned {
+            let ready =
+                matches!(&assignment.stage, GatewayStage::Prepared(p) if p.service().may_send());
             if !ready {
                 continue;
             }
-            let Stage::Prepared(prepared) = std::mem::replace(&mut post.stage, Stage::Served)
+            let GatewayStage::Prepared(prepared) =
+                std::mem::replace(&mut assignment.stage, GatewayStage::Served)
             else {
                 continue;
             };
             let started = Instant::now();
-            self.front.take(&policy, *gateway, &post.service.passive);
-            prepared.run(&post.stop, &post.tasks);
-            post.held.resume(&post.service);
-            let epoch = post.service.epoch;
+            self.address_manager
+                .take(&policy, *gateway, &assignment.service.passive);
+            prepared.run(&assignment.stop, &assignment.tasks);
+            assignment.held.resume(&assignment.service);
+            let epoch = assignment.service.epoch;
             info!(
                 event = "gateway-taken",
                 gateway = gateway.0,
@@ -361,12 +375,11 @@ impl Follower {
     /// Hands a gateway over to another process.
     async fn hand_over(&mut self, wanted: HandOver) {
         let HandOver { gateway, epoch, to } = wanted;
-        let serves = self
-            .posts
-            .get(&gateway)
-            .is_some_and(|post| post.service.epoch == epoch && matches!(post.stage, Stage::Served));
+        let serves = self.assigned.get(&gateway).is_some_and(|assignment| {
+            assignment.service.epoch == epoch && matches!(assignment.stage, GatewayStage::Served)
+        });
         if serves {
-            let relay = Relay::open(&self.membership, &to.member, gateway, epoch + 1).await;
+            let relay = Relay::open(&self.coordinator, &to.member, gateway, epoch + 1).await;
             let relay = relay.inspect_err(|e| {
                 warn!(
                     event = "relay-failed",
@@ -399,15 +412,15 @@ impl Follower {
     /// commits the replay edges in the same entry that ends the epoch. Later packets are held for
     /// the successor.
     async fn leave(&mut self, gateway: GatewayId, last: Command, relay: Option<Relay>) {
-        let Some(post) = self.posts.get_mut(&gateway) else {
+        let Some(assignment) = self.assigned.get_mut(&gateway) else {
             return;
         };
-        let service = Arc::clone(&post.service);
-        let held = Held::new(&service, &self.gateways.handovers);
+        let service = Arc::clone(&assignment.service);
+        let held = HandoverQueue::new(&service, &self.gateways.handovers);
         held.ike(&service);
-        post.stop.cancel();
-        post.tasks.close();
-        let tasks = post.tasks.clone();
+        assignment.stop.cancel();
+        assignment.tasks.close();
+        let tasks = assignment.tasks.clone();
         if self.while_leased(&service, tasks.wait()).await.is_none() {
             warn!(
                 event = "drain-incomplete",
@@ -420,11 +433,11 @@ impl Follower {
         service.stop_sending();
         // Addresses that were not silenced could send until the lease expires, so they must be
         // removed.
-        let silent = self.membership.silenced().await;
+        let silent = self.coordinator.silenced().await;
         let relay = relay.filter(|_| silent);
         if relay.is_none() {
             held.hold.close();
-            self.front
+            self.address_manager
                 .leave(&self.gateways.parts.policy.load(), gateway);
         }
         let records = records(&service);
@@ -439,10 +452,10 @@ impl Follower {
                 gateway.0
             );
         }
-        self.membership.holder().drop_gateway(gateway);
-        self.gateways.dismiss(gateway);
-        self.membership.renew.notify_one();
-        self.posts.remove(&gateway);
+        self.coordinator.holder().drop_gateway(gateway);
+        self.gateways.unregister(gateway);
+        self.coordinator.renew.notify_one();
+        self.assigned.remove(&gateway);
         match relay.filter(|_| done == Some(true)) {
             Some(relay) => {
                 info!(
@@ -453,12 +466,12 @@ impl Follower {
                     "gateway {} belongs to another member",
                     gateway.0
                 );
-                let linger = Linger::start(service, held, records, relay);
-                self.lingering.insert(gateway, linger);
+                let handover = HandoverRelay::start(service, held, records, relay);
+                self.relays.insert(gateway, handover);
             }
             None => {
                 held.give_up(&service);
-                self.front
+                self.address_manager
                     .leave(&self.gateways.parts.policy.load(), gateway);
                 records
                     .iter()
@@ -469,16 +482,16 @@ impl Follower {
 
     /// Ends expired handover relays. The returned tasks finish once the successors have received
     /// all packets.
-    fn linger_no_longer(&mut self) -> Vec<JoinHandle<()>> {
+    fn end_expired_relays(&mut self) -> Vec<JoinHandle<()>> {
         let now = Instant::now();
         let over = self
-            .lingering
-            .extract_if(.., |_, linger| linger.until <= now);
-        let over: Vec<(GatewayId, Linger)> = over.collect();
+            .relays
+            .extract_if(.., |_, handover| handover.until <= now);
+        let over: Vec<(GatewayId, HandoverRelay)> = over.collect();
         let policy = self.gateways.parts.policy.load();
-        let end = |(gateway, linger): (GatewayId, Linger)| {
-            self.front.leave(&policy, gateway);
-            linger.end()
+        let end = |(gateway, handover): (GatewayId, HandoverRelay)| {
+            self.address_manager.leave(&policy, gateway);
+            handover.end()
         };
         over.into_iter().map(end).collect()
     }
@@ -487,21 +500,23 @@ impl Follower {
     /// expires.
     async fn while_leased<T>(
         &mut self,
-        service: &Service,
+        service: &GatewayService,
         done: impl Future<Output = T>,
     ) -> Option<T> {
         let mut done = pin!(done);
-        let until = Instant::now() + FAREWELL;
+        let until = Instant::now() + RELEASE_TIMEOUT;
         loop {
             if let Ok(done) = timeout(ASK_AGAIN, &mut done).await {
                 return Some(done);
             }
             let (gateway, epoch) = (service.gateway, service.epoch);
-            let leased = self.membership.holder().may_act(gateway, epoch, now());
+            let leased = self.coordinator.holder().may_act(gateway, epoch, now());
             if leased || self.leased.is_none() {
                 self.leased = Some(Instant::now());
             }
-            let hopeless = self.leased.is_some_and(|at| at.elapsed() > HOPELESS);
+            let hopeless = self
+                .leased
+                .is_some_and(|at| at.elapsed() > NO_LEASE_TIMEOUT);
             if hopeless || Instant::now() >= until {
                 return None;
             }
@@ -512,27 +527,27 @@ impl Follower {
     /// there are other members, or else by releasing them.
     async fn give_up(mut self) {
         self.leaving = true;
-        let wanted = Ask::Leave(self.membership.me.clone());
+        let wanted = LeaderRequest::Leave(self.coordinator.me.clone());
         let until = Instant::now() + LEAVING;
         if self.serves_any()
             && !self.health.has_failed()
             && matches!(
-                timeout(LEAVING, self.membership.ask(&wanted)).await,
+                timeout(LEAVING, self.coordinator.ask(&wanted)).await,
                 Ok(Ok(()))
             )
-            && !self.membership.is_alone()
+            && !self.coordinator.is_alone()
         {
             while self.serves_any() && Instant::now() < until {
-                self.membership.renew.notify_one();
-                let _ = timeout(ASK_AGAIN, self.membership.changed.notified()).await;
-                self.look().await;
+                self.coordinator.renew.notify_one();
+                let _ = timeout(ASK_AGAIN, self.coordinator.changed.notified()).await;
+                self.reconcile().await;
             }
         }
         let all: Vec<(GatewayId, u32)> = self
-            .posts
+            .assigned
             .iter()
-            .filter(|(_, post)| matches!(post.stage, Stage::Served))
-            .map(|(gateway, post)| (*gateway, post.service.epoch))
+            .filter(|(_, assignment)| matches!(assignment.stage, GatewayStage::Served))
+            .map(|(gateway, assignment)| (*gateway, assignment.service.epoch))
             .collect();
         for (gateway, epoch) in all {
             let last = Command::ReleaseGateway { gateway, epoch };
@@ -542,34 +557,34 @@ impl Follower {
                 self.leave(gateway, last, None).await;
             }
         }
-        while let Some(until) = self.lingering.values().map(|l| l.until).max() {
+        while let Some(until) = self.relays.values().map(|l| l.until).max() {
             sleep_until(until.into()).await;
-            for relayed in self.linger_no_longer() {
+            for relayed in self.end_expired_relays() {
                 let _ = relayed.await;
             }
         }
         // Stop prepared but unserved gateways from sending too, so that the dead-man switch can be
         // removed.
-        for post in self.posts.values() {
-            post.service.stop_sending();
+        for assignment in self.assigned.values() {
+            assignment.service.stop_sending();
         }
     }
 }
 
 /// Commits the replay edges together with the end of this epoch. Returns whether it succeeded.
-async fn commit_end(replica: &Replica, service: &Service, last: Command) -> bool {
+async fn commit_end(replica: &Replica, service: &GatewayService, last: Command) -> bool {
     let gateway = service.gateway;
     let spis: Vec<u32> = service.log.read(|state| {
         let children = state.sas_of(gateway).flat_map(|sa| sa.children());
         children.map(|child| child.spi_in).collect()
     });
     let edges = service.plane.replay_edges(&spis);
-    let report = Command::ReportReceived {
+    let report = Command::ReportReplayEdges {
         gateway,
         epoch: service.epoch,
         edges,
     };
-    let done = timeout(FAREWELL, replica.propose(vec![report, last])).await;
+    let done = timeout(RELEASE_TIMEOUT, replica.propose(vec![report, last])).await;
     let failed = |why: &dyn std::fmt::Display| {
         warn!(
             event = "handover-failed",

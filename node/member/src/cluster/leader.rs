@@ -1,9 +1,9 @@
 //! The leader's duties: granting leases and assigning unowned virtual gateways.
 
 use super::{
-    Context, CoordinationError, Membership,
+    CoordinationError, Coordinator, MemberContext,
     lease::at,
-    message::{Answer, Ask, HandOver, decode, encode},
+    message::{HandOver, LeaderReply, LeaderRequest, decode, encode},
     now,
 };
 use crate::gateways::Gateways;
@@ -11,7 +11,7 @@ use bytes::Bytes;
 use evergate_cluster::{
     Replica,
     lease::{BootTime, Grantor},
-    placement::{Action, Candidate, Holding, Seat, plan},
+    placement::{Candidate, GatewayPlacement, Holding, PlacementAction, plan},
 };
 use evergate_gateway::log::Log;
 use evergate_model::GatewayId;
@@ -48,7 +48,7 @@ const SETTLED: Duration = Duration::from_secs(2);
 const HANDOVER: Duration = Duration::from_secs(5);
 
 /// The leader's state for one term.
-pub(super) struct Leading {
+pub(super) struct LeaderState {
     term: u64,
     since: BootTime,
     grantor: Grantor,
@@ -69,60 +69,62 @@ pub(super) struct Leading {
 }
 
 /// Installs the handler for lease requests.
-pub(super) fn answer(context: &Context) {
-    let membership = &context.membership;
+pub(super) fn answer(context: &MemberContext) {
+    let coordinator = &context.coordinator;
     // The cluster outlives the member: it must not keep it alive.
     let gateways = Arc::downgrade(&context.gateways);
-    let of = Arc::downgrade(membership);
+    let of = Arc::downgrade(coordinator);
     let handler = move |name: String, request: Bytes| {
         let answered = grant(&gateways, &of, &name, &request);
         futures::future::ready(answered.map_err(Into::into)).boxed()
     };
-    membership.cluster.on_renew_leases(Arc::new(handler));
-    let of = Arc::downgrade(membership);
-    membership.cluster.on_step_down(Arc::new(move |stop| {
-        let Some(membership) = of.upgrade() else {
+    coordinator.cluster.on_renew_leases(Arc::new(handler));
+    let of = Arc::downgrade(coordinator);
+    coordinator.cluster.on_step_down(Arc::new(move |stop| {
+        let Some(coordinator) = of.upgrade() else {
             return;
         };
-        let mut leading = membership.leading();
+        let mut leading = coordinator.leading();
         match leading.as_mut() {
             Some(leading) if stop => leading.grantor.stop(),
             // It remains leader, but starts over without a record of earlier grants.
             _ => *leading = None,
         }
-        membership.plan.notify_one();
+        coordinator.plan.notify_one();
     }));
 }
 
 fn grant(
     gateways: &Weak<Gateways>,
-    membership: &Weak<Membership>,
+    coordinator: &Weak<Coordinator>,
     name: &str,
     request: &[u8],
 ) -> Result<Bytes, CoordinationError> {
-    let (Some(gateways), Some(membership)) = (gateways.upgrade(), membership.upgrade()) else {
+    let (Some(gateways), Some(coordinator)) = (gateways.upgrade(), coordinator.upgrade()) else {
         return Err(CoordinationError::Stopping);
     };
     let log = &gateways.parts.log;
     let request = match decode(request)? {
-        Ask::Leases(request) => request,
-        Ask::Move { gateway, member } => return ask_to_move(log, &membership, gateway, &member),
-        Ask::Leave(owner) => {
+        LeaderRequest::Leases(request) => request,
+        LeaderRequest::Move { gateway, member } => {
+            return ask_to_move(log, &coordinator, gateway, &member);
+        }
+        LeaderRequest::Leave(owner) => {
             is_own(name, &owner)?;
-            let mut leading = membership.leading();
+            let mut leading = coordinator.leading();
             let leading = leading.as_mut().ok_or(CoordinationError::NotGranting)?;
             leading.leaving.insert(owner);
-            membership.plan.notify_one();
+            coordinator.plan.notify_one();
             return Ok(Bytes::new());
         }
     };
     is_own(name, &request.owner)?;
-    let until = membership
+    let until = coordinator
         .quorum_until()
         .ok_or(CoordinationError::NotLeader)?;
     // Bound the leader's own leases before granting any to others.
-    membership.holder().lead(until);
-    let mut leading = membership.leading();
+    coordinator.holder().lead(until);
+    let mut leading = coordinator.leading();
     let leading = leading.as_mut().ok_or(CoordinationError::NotGranting)?;
     let owner = &request.owner;
     let was_live = leading.grantor.is_live(owner, now());
@@ -131,7 +133,7 @@ fn grant(
         leading.grantor.grant(&request, now(), until, epoch_of)
     })?;
     if !was_live {
-        membership.plan.notify_one();
+        coordinator.plan.notify_one();
     }
     let asked = |gateway: &GatewayId, epoch: u32| request.gateways.contains(&(*gateway, epoch));
     let hand_over = leading
@@ -144,7 +146,7 @@ fn grant(
             to: to.clone(),
         })
         .collect();
-    encode(&Answer { grant, hand_over })
+    encode(&LeaderReply { grant, hand_over })
 }
 
 /// Checks that a member, named by its certificate, acts only for its own processes.
@@ -161,11 +163,11 @@ fn is_own(name: &str, owner: &Owner) -> Result<(), CoordinationError> {
 /// Moves a gateway at an operator's request.
 fn ask_to_move(
     log: &Log,
-    membership: &Membership,
+    coordinator: &Coordinator,
     gateway: GatewayId,
     member: &str,
 ) -> Result<Bytes, CoordinationError> {
-    let mut leading = membership.leading();
+    let mut leading = coordinator.leading();
     let leading = leading.as_mut().ok_or(CoordinationError::NotGranting)?;
     let at = now();
     let mut live = leading.grantor.live(at);
@@ -183,7 +185,7 @@ fn ask_to_move(
         gateway.0
     );
     leading.moving.insert(gateway, (epoch, to, at));
-    membership.plan.notify_one();
+    coordinator.plan.notify_one();
     Ok(Bytes::new())
 }
 
@@ -191,13 +193,13 @@ fn ask_to_move(
 type Assigned = BoxFuture<'static, (Vec<(GatewayId, u32)>, bool)>;
 
 /// Performs the leader's duties whenever this member leads, until cancelled.
-pub(super) async fn run(context: Context, stop: CancellationToken) {
-    let Context {
-        membership,
+pub(super) async fn run(context: MemberContext, stop: CancellationToken) {
+    let MemberContext {
+        coordinator,
         replica,
         ..
     } = context;
-    let mut leader = membership.cluster.leader();
+    let mut leader = coordinator.cluster.leader();
     let mut assigned: FuturesUnordered<Assigned> = FuturesUnordered::new();
     // Time of the next check.
     let mut next = None;
@@ -205,65 +207,65 @@ pub(super) async fn run(context: Context, stop: CancellationToken) {
         tokio::select! {
             () = stop.cancelled() => {
                 // Nothing is granted any more: leadership may be transferred now.
-                membership.leading().take();
+                coordinator.leading().take();
                 return;
             }
             () = at(next) => {}
-            () = membership.plan.notified() => {}
+            () = coordinator.plan.notified() => {}
             changed = leader.changed() => if changed.is_err() { return },
             Some((gateways, decided)) = assigned.next(), if !assigned.is_empty() => {
-                if let Some(leading) = membership.leading().as_mut() {
+                if let Some(leading) = coordinator.leading().as_mut() {
                     leading.assigned(&gateways, decided);
                 }
             }
         }
         let mine = leader.borrow_and_update().clone();
         let term = mine
-            .filter(|l| l.id == membership.cluster.id())
+            .filter(|l| l.id == coordinator.cluster.id())
             .map(|l| l.term);
         next = term.map(|_| Instant::now() + PERIOD);
-        let Some(term) = term.filter(|_| membership.leads()) else {
-            if membership.leading().take().is_some() {
+        let Some(term) = term.filter(|_| coordinator.leads()) else {
+            if coordinator.leading().take().is_some() {
                 info!(event = "follows", "this member is no longer the leader");
             }
             continue;
         };
-        let known = membership.leading().as_ref().map(|l| l.term);
-        if known != Some(term) && !elected(&membership, term).await {
+        let known = coordinator.leading().as_ref().map(|l| l.term);
+        if known != Some(term) && !elected(&coordinator, term).await {
             continue;
         }
-        assigned.extend(look(&replica, &membership));
-        let pause = membership.leading().as_ref().map(|l| l.pause(now()));
+        assigned.extend(look(&replica, &coordinator));
+        let pause = coordinator.leading().as_ref().map(|l| l.pause(now()));
         next = Some(Instant::now() + pause.unwrap_or(PERIOD));
     }
 }
 
 /// Starts leading once all previously committed entries are applied. Returns false if that is not
 /// confirmed yet.
-async fn elected(membership: &Membership, term: u64) -> bool {
+async fn elected(coordinator: &Coordinator, term: u64) -> bool {
     let since = now();
     let applied = timeout(
-        membership.timing.election_timeout_max,
-        membership.cluster.barrier(),
+        coordinator.timing.election_timeout_max,
+        coordinator.cluster.barrier(),
     );
     if !matches!(applied.await, Ok(Ok(()))) {
         return false;
     }
-    let former = membership
+    let former = coordinator
         .cluster
         .term_before(term)
-        .and_then(|before| membership.holder().former_leader(before));
+        .and_then(|before| coordinator.holder().former_leader(before));
     info!(
         event = "leads",
         term,
         former = former.as_ref().map(|f| f.member.as_str()),
         "this member is now the leader"
     );
-    let me = membership.me.clone();
-    *membership.leading() = Some(Leading {
+    let me = coordinator.me.clone();
+    *coordinator.leading() = Some(LeaderState {
         term,
         since,
-        grantor: Grantor::new(membership.timing, term, me, former, since),
+        grantor: Grantor::new(coordinator.timing, term, me, former, since),
         moving: BTreeMap::new(),
         assigning: BTreeSet::new(),
         leaving: BTreeSet::new(),
@@ -272,19 +274,22 @@ async fn elected(membership: &Membership, term: u64) -> bool {
         changed: since,
         calm: false,
     });
-    membership.renew.notify_one();
+    coordinator.renew.notify_one();
     true
 }
 
 /// Computes the placement and starts the resulting actions.
-fn look(replica: &Replica, membership: &Membership) -> Option<Assigned> {
-    if membership.quorum_until().is_none_or(|until| until <= now()) {
+fn look(replica: &Replica, coordinator: &Coordinator) -> Option<Assigned> {
+    if coordinator
+        .quorum_until()
+        .is_none_or(|until| until <= now())
+    {
         return None;
     }
-    let mut leading = membership.leading();
+    let mut leading = coordinator.leading();
     let leading = leading.as_mut()?;
-    let members = membership.cluster.members().len();
-    let chosen = replica.read(|state| leading.choose(state, members, membership.timing.renew));
+    let members = coordinator.cluster.members().len();
+    let chosen = replica.read(|state| leading.choose(state, members, coordinator.timing.renew));
     if chosen.is_empty() {
         return None;
     }
@@ -319,7 +324,7 @@ fn look(replica: &Replica, membership: &Membership) -> Option<Assigned> {
     Some(done.boxed())
 }
 
-impl Leading {
+impl LeaderState {
     /// Returns the gateways to assign now, with their epochs and new owners.
     fn choose(
         &mut self,
@@ -331,7 +336,7 @@ impl Leading {
         let live = self.live(state, at);
         let complete = live.len() >= members;
         self.forget(state, &live, at);
-        let seats: Vec<Seat> = state
+        let seats: Vec<GatewayPlacement> = state
             .policy()
             .gateway_ids()
             .into_iter()
@@ -358,17 +363,17 @@ impl Leading {
         };
         let at_rest =
             self.moving.is_empty() && self.assigning.is_empty() && self.leaving.is_empty();
-        let held = |seat: &Seat| matches!(seat.holding, Holding::Held(_));
+        let held = |seat: &GatewayPlacement| matches!(seat.holding, Holding::Held(_));
         self.calm = at_rest && !self.spreading && actions.is_empty() && seats.iter().all(held);
         let mut chosen = Vec::new();
         for action in actions {
             match action {
-                Action::Assign { gateway, epoch, to } => {
+                PlacementAction::Assign { gateway, epoch, to } => {
                     if patient(epoch) && self.begin_assignment(state, gateway, epoch, &to, at) {
                         chosen.push((gateway, epoch, to));
                     }
                 }
-                Action::Move {
+                PlacementAction::Move {
                     gateway,
                     epoch,
                     from,
@@ -472,14 +477,14 @@ impl Leading {
             .filter(|owner| state.is_current(owner));
         live.map(|owner| Candidate {
             owner: owner.clone(),
-            place: state.place(&owner.member),
+            placement: state.placement(&owner.member),
             draining: self.leaving.contains(owner)
                 || state.member(&owner.member).is_some_and(|m| m.draining),
         })
         .collect()
     }
 
-    fn seat(&self, state: &State, gateway: GatewayId, at: BootTime) -> Seat {
+    fn seat(&self, state: &State, gateway: GatewayId, at: BootTime) -> GatewayPlacement {
         let owner = state.gateway(gateway).and_then(|g| g.owner.as_ref());
         let holding = match owner {
             None => Holding::Free,
@@ -487,7 +492,7 @@ impl Leading {
             Some(owner) if at >= self.grantor.silent_from(owner) => Holding::Free,
             Some(_) => Holding::Uncertain,
         };
-        Seat {
+        GatewayPlacement {
             gateway,
             epoch: state.epoch(gateway),
             holding,

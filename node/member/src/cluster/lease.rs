@@ -3,16 +3,16 @@
 //! This runs on a dedicated thread, so that workers cannot delay a renewal.
 
 use super::{
-    Context, CoordinationError, Membership, leader,
-    message::{Answer, Ask, decode, encode},
+    CoordinationError, Coordinator, MemberContext, leader,
+    message::{LeaderReply, LeaderRequest, decode, encode},
     now,
 };
-use crate::{front::addresses, gateways::Gateways, health::Health};
+use crate::{addresses::addresses, gateways::Gateways, health::Health};
 use anyhow::Context as _;
-use evergate_gateway::service::Service;
+use evergate_gateway::service::GatewayService;
 use evergate_host::{
     Switch,
-    upkeep::{Part, Upkeep},
+    upkeep::{Upkeep, UpkeepPart},
 };
 use evergate_model::GatewayId;
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
@@ -47,7 +47,7 @@ const SWITCHLESS: Duration = Duration::from_secs(3);
 /// # Errors
 /// If the thread cannot be spawned.
 pub(super) fn spawn(
-    context: &Context,
+    context: &MemberContext,
     switch: Option<Box<dyn Switch>>,
     stop: &CancellationToken,
     ended: &CancellationToken,
@@ -56,8 +56,8 @@ pub(super) fn spawn(
         .enable_all()
         .build()
         .context("cannot create the lease runtime")?;
-    let keeper = Keeper {
-        membership: Arc::clone(&context.membership),
+    let keeper = LeaseKeeper {
+        coordinator: Arc::clone(&context.coordinator),
         gateways: Arc::clone(&context.gateways),
         upkeep: Arc::clone(&context.upkeep),
         health: context.health.clone(),
@@ -67,7 +67,7 @@ pub(super) fn spawn(
         silent: BTreeSet::new(),
         switchless: None,
         again: None,
-        patience: ASK_AGAIN,
+        backoff: ASK_AGAIN,
     };
     let (context, stop) = (context.clone(), stop.clone());
     let ended = ended.clone().drop_guard();
@@ -96,8 +96,8 @@ pub(super) async fn at(time: Option<Instant>) {
 }
 
 /// Renews leases.
-struct Keeper {
-    membership: Arc<Membership>,
+struct LeaseKeeper {
+    coordinator: Arc<Coordinator>,
     gateways: Arc<Gateways>,
     upkeep: Arc<Upkeep>,
     health: Health,
@@ -113,19 +113,19 @@ struct Keeper {
     switchless: Option<Instant>,
     /// Time and delay of the next retry after an incomplete grant.
     again: Option<Instant>,
-    patience: Duration,
+    backoff: Duration,
 }
 
 /// A pending reply, with the number of gateways requested.
-type Asked = BoxFuture<'static, (usize, Result<Answer, CoordinationError>)>;
+type PendingRenewal = BoxFuture<'static, (usize, Result<LeaderReply, CoordinationError>)>;
 
-impl Keeper {
+impl LeaseKeeper {
     async fn run(mut self, stop: CancellationToken) {
-        let membership = Arc::clone(&self.membership);
-        let mut period = interval(membership.timing.renew);
+        let coordinator = Arc::clone(&self.coordinator);
+        let mut period = interval(coordinator.timing.renew);
         period.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut leader = membership.cluster.leader();
-        let mut answers: FuturesUnordered<Asked> = FuturesUnordered::new();
+        let mut leader = coordinator.cluster.leader();
+        let mut answers: FuturesUnordered<PendingRenewal> = FuturesUnordered::new();
         loop {
             tokio::select! {
                 () = stop.cancelled() => break,
@@ -135,7 +135,7 @@ impl Keeper {
                     continue;
                 }
                 _ = period.tick() => {}
-                () = membership.renew.notified() => {}
+                () = coordinator.renew.notified() => {}
                 () = at(self.again), if self.again.is_some() => {}
                 changed = leader.changed() => {
                     if changed.is_err() {
@@ -144,12 +144,12 @@ impl Keeper {
                     // Replies from the previous leader are irrelevant, and may never come if it is
                     // dead.
                     answers.clear();
-                    self.patience = ASK_AGAIN;
+                    self.backoff = ASK_AGAIN;
                 }
             }
             self.again = None;
             self.bound();
-            membership.quorum.look(&membership);
+            coordinator.quorum.look(&coordinator);
             if answers.len() < OUTSTANDING {
                 answers.extend(self.ask());
             }
@@ -166,28 +166,28 @@ impl Keeper {
 
     /// A leader's own leases end with its quorum lease.
     fn bound(&self) {
-        let mut holder = self.membership.holder();
-        if !self.membership.leads() {
+        let mut holder = self.coordinator.holder();
+        if !self.coordinator.leads() {
             return holder.follow();
         }
-        if let Some(until) = self.membership.quorum_until() {
+        if let Some(until) = self.coordinator.quorum_until() {
             holder.lead(until);
         }
     }
 
     /// Requests leases for the gateways assigned to us. A failed member does not, so that others
     /// get them.
-    fn ask(&self) -> Option<Asked> {
+    fn ask(&self) -> Option<PendingRenewal> {
         if self.health.has_failed() {
             return None;
         }
-        let membership = &self.membership;
-        let leader = membership.cluster.leader().borrow().clone()?;
-        let own = self.gateways.parts.log.read(|state| membership.own(state));
+        let coordinator = &self.coordinator;
+        let leader = coordinator.cluster.leader().borrow().clone()?;
+        let own = self.gateways.parts.log.read(|state| coordinator.own(state));
         let asked_for = own.len();
-        let request = membership.holder().request(now(), own);
-        let ask = encode(&Ask::Leases(request)).ok()?;
-        let (cluster, deadline) = (membership.cluster.clone(), membership.timing.grant);
+        let request = coordinator.holder().request(now(), own);
+        let ask = encode(&LeaderRequest::Leases(request)).ok()?;
+        let (cluster, deadline) = (coordinator.cluster.clone(), coordinator.timing.grant);
         let asked = async move {
             let answer = cluster.renew_leases(&leader, ask, deadline).await;
             let answer = answer.map_err(CoordinationError::from);
@@ -196,26 +196,26 @@ impl Keeper {
         Some(asked.boxed())
     }
 
-    fn answered(&mut self, asked_for: usize, answer: Result<Answer, CoordinationError>) {
+    fn answered(&mut self, asked_for: usize, answer: Result<LeaderReply, CoordinationError>) {
         if answer
             .as_ref()
             .is_ok_and(|a| a.grant.gateways.len() >= asked_for)
         {
-            self.patience = ASK_AGAIN;
+            self.backoff = ASK_AGAIN;
         } else {
-            self.again = Some(Instant::now() + self.patience);
-            self.patience = (self.patience * 2).min(self.membership.timing.renew);
+            self.again = Some(Instant::now() + self.backoff);
+            self.backoff = (self.backoff * 2).min(self.coordinator.timing.renew);
         }
         match answer {
             Ok(answer) => {
-                self.membership.quorum.heard();
-                self.membership.holder().granted(&answer.grant);
+                self.coordinator.quorum.heard();
+                self.coordinator.holder().granted(&answer.grant);
                 if !answer.hand_over.is_empty() {
-                    let wanted = &self.membership.hand_over;
+                    let wanted = &self.coordinator.hand_over;
                     *wanted
                         .lock()
                         .unwrap_or_else(std::sync::PoisonError::into_inner) = answer.hand_over;
-                    self.membership.changed.notify_one();
+                    self.coordinator.changed.notify_one();
                 }
             }
             Err(e) => debug!(event = "lease-denied", "no lease: {e}"),
@@ -227,12 +227,12 @@ impl Keeper {
         let policy = self.gateways.parts.policy.load_full();
         // Take the waiters before reading the services: each stopped its service before it started
         // waiting.
-        let waiting = std::mem::take(&mut *self.membership.silence());
+        let waiting = std::mem::take(&mut *self.coordinator.silence());
         let services = self.gateways.all();
         let mut live = BTreeMap::new();
         let mut changes: Vec<(IpAddr, Duration)> = Vec::new();
         {
-            let holder = self.membership.holder();
+            let holder = self.coordinator.holder();
             for service in &services {
                 let at = now();
                 let left = holder.remaining(service.gateway, service.epoch, at);
@@ -255,7 +255,7 @@ impl Keeper {
                 live.insert(service.gateway, addresses);
             }
         }
-        self.say(&services, &live);
+        self.log_changes(&services, &live);
         let news = live.keys().any(|g| !self.live.contains_key(g));
         let speaking: BTreeSet<IpAddr> = changes.iter().map(|(a, _)| *a).collect();
         let silent = self
@@ -271,12 +271,16 @@ impl Keeper {
         }
         self.live = live;
         if news {
-            self.membership.changed.notify_one();
+            self.coordinator.changed.notify_one();
         }
     }
 
     /// Logs the expiry and recovery of leases for gateways that are still ours.
-    fn say(&mut self, services: &[Arc<Service>], live: &BTreeMap<GatewayId, Vec<IpAddr>>) {
+    fn log_changes(
+        &mut self,
+        services: &[Arc<GatewayService>],
+        live: &BTreeMap<GatewayId, Vec<IpAddr>>,
+    ) {
         for service in services {
             let (gateway, epoch) = (service.gateway, service.epoch);
             let (was, is) = (
@@ -307,7 +311,7 @@ impl Keeper {
     /// Updates the dead-man switch. Returns whether it succeeded.
     fn switch(
         &mut self,
-        policy: &evergate_ike::config::Policy,
+        policy: &evergate_ike::policy::Policy,
         changes: &[(IpAddr, Duration)],
     ) -> bool {
         let Some(switch) = &mut self.switch else {
@@ -324,15 +328,15 @@ impl Keeper {
                 self.switchless = None;
                 let back = restored.then(|| "the tables of the dead-man switch".to_owned());
                 let (back, failed): (Vec<String>, &[String]) = (back.into_iter().collect(), &[]);
-                self.upkeep.note(Part::Switch, &back, failed);
+                self.upkeep.note(UpkeepPart::Switch, &back, failed);
             }
             Err(e) => {
-                if !self.upkeep.is_broken(Part::Switch) {
+                if !self.upkeep.is_broken(UpkeepPart::Switch) {
                     warn!(event = "switch-failed", "the dead-man switch: {e}");
                 }
-                self.upkeep.note(Part::Switch, &[], &[e]);
+                self.upkeep.note(UpkeepPart::Switch, &[], &[e]);
                 let since = *self.switchless.get_or_insert_with(Instant::now);
-                if since.elapsed() > SWITCHLESS && !self.membership.is_alone() {
+                if since.elapsed() > SWITCHLESS && !self.coordinator.is_alone() {
                     self.health
                         .fail(&format_args!("the dead-man switch cannot be set: {e}"));
                 }

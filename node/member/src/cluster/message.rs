@@ -1,16 +1,16 @@
 //! Lease messages between members and the leader.
 
 use super::CoordinationError;
-use evergate_cluster::lease::{Grant, Request};
+use evergate_cluster::lease::{Grant, RenewalRequest};
 use evergate_model::GatewayId;
 use evergate_state::Owner;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 /// A member's request to the leader.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) enum Ask {
+pub(super) enum LeaderRequest {
     /// Renew the member's leases.
-    Leases(Request),
+    Leases(RenewalRequest),
     /// Move a gateway.
     Move {
         /// The gateway to move.
@@ -24,7 +24,7 @@ pub(super) enum Ask {
 
 /// The leader's reply to a lease request.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Answer {
+pub(super) struct LeaderReply {
     /// The granted leases.
     pub(super) grant: Grant,
     /// The gateways to hand over.

@@ -6,14 +6,14 @@
 //! - `leader`: grants leases and assigns unowned virtual gateways.
 //! - `follow`: starts and stops serving virtual gateways according to the replicated state.
 //! - `quorum`: tracks whether a majority is reachable.
-//! - `linger`, `relay`: hold packets for a gateway that was handed over and send them to the
-//!   successor.
+//! - `handover_relay`, `relay`: hold packets for a gateway that was handed over and send them to
+//!   the successor.
 
 mod error;
 mod follow;
+mod handover_relay;
 mod leader;
 mod lease;
-mod linger;
 mod message;
 mod quorum;
 mod relay;
@@ -22,16 +22,16 @@ use crate::{decorator::PartDecorator, gateways::Gateways, health::Health, machin
 pub use error::CoordinationError;
 use evergate_cluster::{
     KeyRing, Replica,
-    lease::{BootTime, Holder, Timing},
-    raft::{Cluster, Entrance, JoinToken, RaftConfig, TokenError},
+    lease::{BootTime, Holder, LeaseTiming},
+    raft::{Cluster, JoinConfig, JoinToken, RaftConfig, TokenError},
 };
-use evergate_config::{ClusterConfig, Member};
-use evergate_gateway::clock::Clock;
+use evergate_config::{ClusterConfig, MemberTable};
+use evergate_gateway::clock::ClusterClock;
 use evergate_host::{boot_time, upkeep::Upkeep};
 use evergate_model::GatewayId;
 use evergate_state::{Owner, State};
-use leader::Leading;
-use message::{Ask, HandOver, encode};
+use leader::LeaderState;
+use message::{HandOver, LeaderRequest, encode};
 pub use quorum::{ADVICE, Quorum};
 use std::{
     io,
@@ -49,16 +49,16 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing::{debug, info};
 
 /// Timeout for an operator's request to the leader.
-const PATIENCE: Duration = Duration::from_secs(2);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Timeout for silencing addresses, after which they are removed instead.
 const SILENCE: Duration = Duration::from_millis(100);
 
 /// The components needed to serve this process's virtual gateways.
 #[derive(Clone)]
-pub(crate) struct Context {
+pub(crate) struct MemberContext {
     /// Membership in the cluster, which may have a single member.
-    pub(crate) membership: Arc<Membership>,
+    pub(crate) coordinator: Arc<Coordinator>,
     /// The served gateways.
     pub(crate) gateways: Arc<Gateways>,
     /// The replicated state.
@@ -70,15 +70,15 @@ pub(crate) struct Context {
 }
 
 /// A process's membership in its cluster.
-pub struct Membership {
+pub struct Coordinator {
     /// This process.
     pub(crate) me: Owner,
     /// Raft.
     pub cluster: Cluster,
-    timing: Timing,
+    timing: LeaseTiming,
     holder: Mutex<Holder>,
     /// Leader state, while this member leads.
-    leading: Mutex<Option<Leading>>,
+    leading: Mutex<Option<LeaderState>>,
     /// Handovers requested by the leader.
     hand_over: Mutex<Vec<HandOver>>,
     /// Expiry of this member's certificate in Unix milliseconds, or zero if unknown.
@@ -101,9 +101,9 @@ pub struct Membership {
     pub changing: tokio::sync::Mutex<()>,
 }
 
-impl Membership {
+impl Coordinator {
     /// Creates the membership of a process that has joined a cluster.
-    pub(crate) fn new(replica: &Replica, me: Owner, timing: Timing) -> Self {
+    pub(crate) fn new(replica: &Replica, me: Owner, timing: LeaseTiming) -> Self {
         if !replica.cluster().is_alone() {
             info!(event = "joined", member = me.member, "joined the cluster");
         }
@@ -152,15 +152,18 @@ impl Membership {
         member: &str,
     ) -> Result<(), CoordinationError> {
         let member = member.to_owned();
-        self.ask(&Ask::Move { gateway, member }).await
+        self.ask(&LeaderRequest::Move { gateway, member }).await
     }
 
     /// Asks the leader for something that is not a lease.
-    async fn ask(&self, ask: &Ask) -> Result<(), CoordinationError> {
+    async fn ask(&self, ask: &LeaderRequest) -> Result<(), CoordinationError> {
         let leader = self.cluster.leader().borrow().clone();
         let leader = leader.ok_or(CoordinationError::NoLeader)?;
         let ask = encode(ask)?;
-        let asked = self.cluster.renew_leases(&leader, ask, PATIENCE).await;
+        let asked = self
+            .cluster
+            .renew_leases(&leader, ask, LEADER_TIMEOUT)
+            .await;
         asked.map(drop).map_err(CoordinationError::from)
     }
 
@@ -209,7 +212,7 @@ impl Membership {
         self.holder.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn leading(&self) -> MutexGuard<'_, Option<Leading>> {
+    fn leading(&self) -> MutexGuard<'_, Option<LeaderState>> {
         self.leading.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -233,14 +236,14 @@ fn now() -> BootTime {
 /// # Errors
 /// If credentials cannot be read, or the address cannot be listened on.
 pub(crate) fn raft_config(
-    member: &Member,
+    member: &MemberTable,
     config: Option<&ClusterConfig>,
     keys: KeyRing,
-    clock: &Arc<Clock>,
+    clock: &Arc<ClusterClock>,
     machine: &dyn Machine,
 ) -> anyhow::Result<RaftConfig> {
     let clock = Arc::clone(clock);
-    let replica = evergate_cluster::Config::new(keys, move || clock.now());
+    let replica = evergate_cluster::ReplicaConfig::new(keys, move || clock.now());
     let storage = machine.storage();
     let (Some(config), Some((links, credentials))) = (config, machine.links()?) else {
         return Ok(RaftConfig::single(replica, storage, &member.name));
@@ -257,15 +260,15 @@ pub(crate) fn raft_config(
         name: member.name.clone(),
         links: Some(links),
         members: config.members.clone(),
-        entrance: entrance(config)?,
+        join: entrance(config)?,
         credentials: Some(credentials),
-        timing: config.pace,
+        timing: config.election,
     })
 }
 
 /// Returns the settings for joining an existing cluster. The token file may be gone once the member
 /// has joined.
-fn entrance(config: &ClusterConfig) -> anyhow::Result<Option<Entrance>> {
+fn entrance(config: &ClusterConfig) -> anyhow::Result<Option<JoinConfig>> {
     if config.join.is_empty() {
         return Ok(None);
     }
@@ -277,7 +280,7 @@ fn entrance(config: &ClusterConfig) -> anyhow::Result<Option<Entrance>> {
         }
         read => read?,
     };
-    Ok(Some(Entrance {
+    Ok(Some(JoinConfig {
         addresses: config.join.clone(),
         token,
     }))
@@ -289,14 +292,15 @@ fn entrance(config: &ClusterConfig) -> anyhow::Result<Option<Entrance>> {
 /// # Errors
 /// If addresses cannot be moved, or there is no dead-man switch.
 pub(crate) fn serve(
-    context: &Context,
+    context: &MemberContext,
     machine: &dyn Machine,
     decorator: &dyn PartDecorator,
     stop: &CancellationToken,
     tasks: &TaskTracker,
 ) -> anyhow::Result<CancellationToken> {
     let policy = context.gateways.parts.policy.load_full();
-    let (front, switch) = machine.front(&policy, context.membership.is_alone())?;
+    let (address_manager, switch) =
+        machine.address_control(&policy, context.coordinator.is_alone())?;
     let switch = switch.map(|switch| decorator.switch(switch));
     leader::answer(context);
     relay::answer(context);
@@ -304,7 +308,7 @@ pub(crate) fn serve(
     let over = CancellationToken::new();
     let ended = CancellationToken::new();
     lease::spawn(context, switch, &over, &ended)?;
-    let followed = follow::run(context.clone(), front, stop.clone());
+    let followed = follow::run(context.clone(), address_manager, stop.clone());
     let guard = over.clone().drop_guard();
     tasks.spawn(async move {
         followed.await;

@@ -1,6 +1,6 @@
 //! Tracks loss of quorum, for the log and for operators.
 
-use super::Membership;
+use super::Coordinator;
 use std::{
     sync::{Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
@@ -18,10 +18,10 @@ pub const ADVICE: &str = "start the other members, or repair the network between
 
 /// Tracks how long quorum has been lost.
 #[derive(Default)]
-pub struct Quorum(Mutex<Lost>);
+pub struct Quorum(Mutex<QuorumLoss>);
 
 #[derive(Default)]
-struct Lost {
+struct QuorumLoss {
     /// Time of the leader's last reply.
     heard: Option<Instant>,
     since: Option<Instant>,
@@ -29,7 +29,7 @@ struct Lost {
 }
 
 impl Quorum {
-    fn lock(&self) -> MutexGuard<'_, Lost> {
+    fn lock(&self) -> MutexGuard<'_, QuorumLoss> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -45,9 +45,9 @@ impl Quorum {
     }
 
     /// Logs loss and recovery of quorum. A follower relies on its leader to count the majority.
-    pub(super) fn look(&self, membership: &Membership) {
-        let leads = membership.leads();
-        let counted = leads && (membership.is_alone() || membership.has_majority());
+    pub(super) fn look(&self, coordinator: &Coordinator) {
+        let leads = coordinator.leads();
+        let counted = leads && (coordinator.is_alone() || coordinator.has_majority());
         let mut lost = self.lock();
         let there = match leads {
             true => counted,

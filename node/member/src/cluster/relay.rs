@@ -1,12 +1,12 @@
 //! Carries packets from a virtual gateway's former owner to its successor.
 
 use super::{
-    Context, CoordinationError, Membership,
+    CoordinationError, Coordinator, MemberContext,
     message::{decode, encode},
 };
 use crate::{gateways::Gateways, handovers::Relayed, health::Health};
 use bytes::Bytes;
-use evergate_dataplane::{DataPlane, Datagram, DatagramKind, Hold, Packet};
+use evergate_dataplane::{DataPlane, DatagramKind, HeldPacket, Hold, OuterDatagram};
 use evergate_model::{GatewayId, TcpEnd};
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream::BoxStream};
 use serde::{Deserialize, Serialize, Serializer};
@@ -23,7 +23,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 /// Timeout for the successor's reply, after which the handover proceeds without a relay.
-const ANSWER: Duration = Duration::from_millis(500);
+const OPEN_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Approximate number of packet bytes per message.
 const PORTION: usize = 256 << 10;
@@ -33,14 +33,14 @@ const PORTIONS: usize = 4;
 
 /// Time packets wait for the receiver to learn that it owns the gateway. It may apply the log
 /// slightly later than others, or never.
-const PATIENCE: Duration = Duration::from_secs(2);
+const ASSIGNMENT_WAIT: Duration = Duration::from_secs(2);
 
 /// Time the successor has at the end to accept the packets in flight.
-const LAST: Duration = Duration::from_millis(500);
+const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Identifies the gateway and epoch of relayed packets.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-struct Head {
+struct RelayHeader {
     gateway: GatewayId,
     /// The receiver's epoch.
     epoch: u32,
@@ -57,7 +57,7 @@ enum Wire<'a> {
 
 #[derive(Serialize, Deserialize)]
 struct WireDatagram<'a> {
-    kind: Kind,
+    kind: WireDatagramKind,
     local: SocketAddr,
     remote: SocketAddr,
     traffic_class: u8,
@@ -66,7 +66,7 @@ struct WireDatagram<'a> {
 }
 
 #[derive(Clone, Copy, Serialize, Deserialize)]
-enum Kind {
+enum WireDatagramKind {
     Ike,
     EspInUdp,
     Esp,
@@ -84,17 +84,17 @@ impl Serialize for Raw<'_> {
     }
 }
 
-impl<'a> From<&'a Packet> for Wire<'a> {
-    fn from(packet: &'a Packet) -> Self {
+impl<'a> From<&'a HeldPacket> for Wire<'a> {
+    fn from(packet: &'a HeldPacket) -> Self {
         match packet {
-            Packet::Clear(bytes) => Self::Clear(Raw(bytes)),
-            Packet::Outer(datagram) => Self::Outer(WireDatagram {
+            HeldPacket::Clear(bytes) => Self::Clear(Raw(bytes)),
+            HeldPacket::Outer(datagram) => Self::Outer(WireDatagram {
                 kind: match datagram.kind {
-                    DatagramKind::Ike => Kind::Ike,
-                    DatagramKind::EspInUdp => Kind::EspInUdp,
-                    DatagramKind::Esp => Kind::Esp,
-                    DatagramKind::IkeInTcp(end) => Kind::IkeInTcp(end),
-                    DatagramKind::EspInTcp(end) => Kind::EspInTcp(end),
+                    DatagramKind::Ike => WireDatagramKind::Ike,
+                    DatagramKind::EspInUdp => WireDatagramKind::EspInUdp,
+                    DatagramKind::Esp => WireDatagramKind::Esp,
+                    DatagramKind::IkeInTcp(end) => WireDatagramKind::IkeInTcp(end),
+                    DatagramKind::EspInTcp(end) => WireDatagramKind::EspInTcp(end),
                 },
                 local: datagram.local,
                 remote: datagram.remote,
@@ -105,17 +105,17 @@ impl<'a> From<&'a Packet> for Wire<'a> {
     }
 }
 
-impl From<Wire<'_>> for Packet {
+impl From<Wire<'_>> for HeldPacket {
     fn from(wire: Wire<'_>) -> Self {
         match wire {
             Wire::Clear(Raw(bytes)) => Self::Clear(bytes.to_vec()),
-            Wire::Outer(datagram) => Self::Outer(Datagram {
+            Wire::Outer(datagram) => Self::Outer(OuterDatagram {
                 kind: match datagram.kind {
-                    Kind::Ike => DatagramKind::Ike,
-                    Kind::EspInUdp => DatagramKind::EspInUdp,
-                    Kind::Esp => DatagramKind::Esp,
-                    Kind::IkeInTcp(end) => DatagramKind::IkeInTcp(end),
-                    Kind::EspInTcp(end) => DatagramKind::EspInTcp(end),
+                    WireDatagramKind::Ike => DatagramKind::Ike,
+                    WireDatagramKind::EspInUdp => DatagramKind::EspInUdp,
+                    WireDatagramKind::Esp => DatagramKind::Esp,
+                    WireDatagramKind::IkeInTcp(end) => DatagramKind::IkeInTcp(end),
+                    WireDatagramKind::EspInTcp(end) => DatagramKind::EspInTcp(end),
                 },
                 local: datagram.local,
                 remote: datagram.remote,
@@ -126,14 +126,14 @@ impl From<Wire<'_>> for Packet {
     }
 }
 
-fn write(packets: &[Packet]) -> Result<Bytes, CoordinationError> {
+fn write(packets: &[HeldPacket]) -> Result<Bytes, CoordinationError> {
     let wire: Vec<Wire<'_>> = packets.iter().map(Wire::from).collect();
     encode(&wire)
 }
 
-fn read(bytes: &[u8]) -> Result<Vec<Packet>, CoordinationError> {
+fn read(bytes: &[u8]) -> Result<Vec<HeldPacket>, CoordinationError> {
     match postcard::take_from_bytes::<Vec<Wire<'_>>>(bytes) {
-        Ok((wire, [])) => Ok(wire.into_iter().map(Packet::from).collect()),
+        Ok((wire, [])) => Ok(wire.into_iter().map(HeldPacket::from).collect()),
         Ok(_) => Err(CoordinationError::TrailingBytes("packets")),
         Err(e) => Err(e.into()),
     }
@@ -141,7 +141,7 @@ fn read(bytes: &[u8]) -> Result<Vec<Packet>, CoordinationError> {
 
 /// A packet stream to the successor.
 pub(super) struct Relay {
-    head: Head,
+    head: RelayHeader,
     packets: mpsc::Sender<Bytes>,
     /// Completes when the successor stops accepting packets.
     end: BoxFuture<'static, ()>,
@@ -154,16 +154,16 @@ impl Relay {
     /// # Errors
     /// If the stream cannot be opened.
     pub(super) async fn open(
-        membership: &Membership,
+        coordinator: &Coordinator,
         to: &str,
         gateway: GatewayId,
         epoch: u32,
     ) -> Result<Self, CoordinationError> {
-        let head = Head { gateway, epoch };
+        let head = RelayHeader { gateway, epoch };
         let (packets, receiver) = mpsc::channel(PORTIONS);
-        let opened = membership
+        let opened = coordinator
             .cluster
-            .relay(to, encode(&head)?, receiver, ANSWER);
+            .relay(to, encode(&head)?, receiver, OPEN_TIMEOUT);
         let end = opened.await?;
         Ok(Self { head, packets, end })
     }
@@ -193,9 +193,9 @@ impl Relay {
             goes_on = self.send(&*plane, &packets, &mut relayed).await;
         }
         hold.close();
-        let Head { gateway, epoch } = self.head;
+        let RelayHeader { gateway, epoch } = self.head;
         drop(self.packets);
-        if !goes_on || timeout(LAST, self.end).await.is_err() {
+        if !goes_on || timeout(FLUSH_TIMEOUT, self.end).await.is_err() {
             warn!(
                 event = "relay-failed",
                 gateway = gateway.0,
@@ -218,7 +218,7 @@ impl Relay {
     async fn send(
         &mut self,
         plane: &dyn DataPlane,
-        packets: &[Packet],
+        packets: &[HeldPacket],
         relayed: &mut usize,
     ) -> bool {
         let sent = match write(packets) {
@@ -238,13 +238,13 @@ impl Relay {
 }
 
 /// Installs the handler for packets relayed to this process.
-pub(super) fn answer(context: &Context) {
+pub(super) fn answer(context: &MemberContext) {
     // The cluster outlives the member: it must not keep it alive.
     let (gateways, health) = (Arc::downgrade(&context.gateways), context.health.clone());
     let handler = move |from: String, head: Bytes, packets| {
         take((gateways.clone(), &health), &from, &head, packets).map_err(Into::into)
     };
-    let cluster = &context.membership.cluster;
+    let cluster = &context.coordinator.cluster;
     cluster.on_relay(Arc::new(handler));
 }
 
@@ -254,8 +254,8 @@ fn take(
     head: &[u8],
     mut packets: BoxStream<'static, Bytes>,
 ) -> Result<BoxFuture<'static, ()>, CoordinationError> {
-    let head: Head = decode(head)?;
-    let Head { gateway, epoch } = head;
+    let head: RelayHeader = decode(head)?;
+    let RelayHeader { gateway, epoch } = head;
     {
         let gateways = gateways.upgrade().ok_or(CoordinationError::Stopping)?;
         if gateways.handovers.is_past(gateway, epoch) || health.has_failed() {
@@ -285,8 +285,12 @@ fn take(
 }
 
 /// Queues relayed packets or feeds them to the data plane. Returns false if neither is possible.
-async fn deliver(gateways: &Weak<Gateways>, head: Head, mut packets: Vec<Packet>) -> bool {
-    let until = Instant::now() + PATIENCE;
+async fn deliver(
+    gateways: &Weak<Gateways>,
+    head: RelayHeader,
+    mut packets: Vec<HeldPacket>,
+) -> bool {
+    let until = Instant::now() + ASSIGNMENT_WAIT;
     loop {
         let Some(gateways) = gateways.upgrade() else {
             return false;
@@ -317,7 +321,7 @@ mod tests {
     #[test]
     fn packets_are_read_as_they_were_written() {
         let datagram = |kind| {
-            Packet::Outer(Datagram {
+            HeldPacket::Outer(OuterDatagram {
                 kind,
                 local: "192.0.2.2:4500".parse().unwrap(),
                 remote: "[2001:db8::1]:0".parse().unwrap(),
@@ -326,11 +330,11 @@ mod tests {
             })
         };
         let packets = [
-            Packet::Clear(vec![0x45; 1400]),
+            HeldPacket::Clear(vec![0x45; 1400]),
             datagram(DatagramKind::Ike),
             datagram(DatagramKind::EspInUdp),
             datagram(DatagramKind::Esp),
-            Packet::Clear(Vec::new()),
+            HeldPacket::Clear(Vec::new()),
         ];
         let bytes = write(&packets).unwrap();
         assert_eq!(read(&bytes).unwrap(), packets);

@@ -11,7 +11,7 @@ use aws_lc_rs::{
     },
 };
 use evergate_ike::{
-    config::{Policy, PrivateKey},
+    policy::{Policy, PrivateKey},
     signature::{Hash, KeyKind, Scheme},
 };
 use std::{
@@ -60,13 +60,13 @@ fn rsa_encoding(scheme: Scheme) -> Option<&'static dyn RsaEncoding> {
 }
 
 /// A key that is ready to sign.
-enum Signer {
+enum PreparedSigner {
     Rsa(RsaKeyPair, &'static dyn RsaEncoding),
     Ec(EcdsaKeyPair),
     Ed25519(Ed25519KeyPair),
 }
 
-impl Signer {
+impl PreparedSigner {
     fn new(key: &PrivateKey, scheme: Scheme) -> Result<Self, SignError> {
         let pkcs8 = key.pkcs8.expose();
         match (key.kind, scheme) {
@@ -107,11 +107,11 @@ impl Signer {
 }
 
 /// Parsed keys, by public key (which is not secret) and signature scheme.
-type Ready = HashMap<(Vec<u8>, Scheme), Arc<Signer>>;
+type SignerCache = HashMap<(Vec<u8>, Scheme), Arc<PreparedSigner>>;
 
 /// A cache of parsed and validated keys. Preparing a key costs more than a signature.
 #[derive(Default)]
-pub struct KeyStore(Mutex<Ready>);
+pub struct KeyStore(Mutex<SignerCache>);
 
 impl KeyStore {
     /// Signs with the private key that has this name.
@@ -144,7 +144,7 @@ impl KeyStore {
         let signer = match ready {
             Some(signer) => signer,
             None => {
-                let signer = Arc::new(Signer::new(key, scheme)?);
+                let signer = Arc::new(PreparedSigner::new(key, scheme)?);
                 let mut ready = self.lock();
                 if ready.len() >= MAX_READY {
                     ready.clear();
@@ -156,7 +156,7 @@ impl KeyStore {
         signer.sign(octets)
     }
 
-    fn lock(&self) -> MutexGuard<'_, Ready> {
+    fn lock(&self) -> MutexGuard<'_, SignerCache> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

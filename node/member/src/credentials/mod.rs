@@ -13,29 +13,29 @@ pub use keys::{KeyStore, SignError};
 use evergate_gateway::authenticator::Authenticator;
 use evergate_ike::{
     certificate::{
-        CertificateError, Crl, Known, Sources, Verification, Verified,
-        ocsp::{Answer, CertificateId},
+        CertificateError, Crl, RevocationData, RevocationSources, Verification, VerifiedIdentity,
+        ocsp::{CertificateId, OcspStatus},
     },
-    config::Policy,
+    policy::Policy,
     signature::Scheme,
 };
 use evergate_model::UnixMillis;
 use futures::{FutureExt, future::BoxFuture};
-use revocation::{Responders, Revocations};
+use revocation::{CrlCache, OcspCache};
 use std::{sync::Arc, thread};
 use tokio::{sync::Semaphore, task};
 use tracing::error;
 
 /// Creates signatures and verifies peers' certificates.
-pub struct Credentials {
+pub struct PkiAuthenticator {
     keys: Arc<KeyStore>,
-    revocations: Arc<Revocations>,
-    responders: Arc<Responders>,
+    revocations: Arc<CrlCache>,
+    responders: Arc<OcspCache>,
     /// Limits the number of busy threads. The number of half-open SAs bounds the waiters.
     threads: Arc<Semaphore>,
 }
 
-impl Credentials {
+impl PkiAuthenticator {
     pub(crate) fn new() -> Self {
         let processors = thread::available_parallelism().map_or(1, usize::from);
         Self {
@@ -47,7 +47,7 @@ impl Credentials {
     }
 
     /// Fetches CRLs to find out whether they are available.
-    pub async fn look_at(&self, uris: &[String], now: UnixMillis) {
+    pub async fn fetch_crls(&self, uris: &[String], now: UnixMillis) {
         self.revocations.at(uris, now).await;
     }
 
@@ -57,7 +57,7 @@ impl Credentials {
     }
 }
 
-impl Authenticator for Credentials {
+impl Authenticator for PkiAuthenticator {
     fn sign(
         &self,
         policy: Arc<Policy>,
@@ -73,7 +73,7 @@ impl Authenticator for Credentials {
             }
             signed.ok()
         };
-        let signed = busy(Arc::clone(&self.threads), work);
+        let signed = run_blocking(Arc::clone(&self.threads), work);
         signed.map(Option::flatten).boxed()
     }
 
@@ -83,29 +83,29 @@ impl Authenticator for Credentials {
         policy: Arc<Policy>,
         now: UnixMillis,
         question: Verification,
-    ) -> BoxFuture<'static, Result<Box<Verified>, CertificateError>> {
+    ) -> BoxFuture<'static, Result<Box<VerifiedIdentity>, CertificateError>> {
         let threads = Arc::clone(&self.threads);
         let (revocations, responders) =
             (Arc::clone(&self.revocations), Arc::clone(&self.responders));
         let question = Arc::new(question);
-        let run = move |told: Option<Told>| {
+        let run = move |fetched: Option<FetchedRevocations>| {
             let (policy, question) = (Arc::clone(&policy), Arc::clone(&question));
-            let work = move || -> Result<(Box<Verified>, Option<Sources>), CertificateError> {
-                let verified = match &told {
-                    Some(told) => told.with(|known| question.run(&policy, now, Some(known)))?,
+            let work = move || -> Result<(Box<VerifiedIdentity>, Option<RevocationSources>), CertificateError> {
+                let verified = match &fetched {
+                    Some(fetched) => fetched.with(|known| question.run(&policy, now, Some(known)))?,
                     None => question.run(&policy, now, None)?,
                 };
                 let sources = question.sources(&verified, &policy);
                 Ok((Box::new(verified), sources))
             };
-            busy(Arc::clone(&threads), work).map(|answer| {
+            run_blocking(Arc::clone(&threads), work).map(|answer| {
                 let died = "it could not be verified".to_owned();
                 answer.unwrap_or(Err(CertificateError::Chain(died)))
             })
         };
         let verified = async move {
             let (mut verified, mut more) = run(None).await?;
-            let mut asked: Option<Sources> = None;
+            let mut asked: Option<RevocationSources> = None;
             // Revocation data may lead to a different chain, which needs data of its own.
             while let Some(sources) = more {
                 let first = asked.is_none();
@@ -113,8 +113,8 @@ impl Authenticator for Credentials {
                 if !all.add(sources) && !first {
                     break;
                 }
-                let told = Told::find(all, &responders, &revocations, now).await;
-                (verified, more) = run(Some(told)).await?;
+                let fetched = FetchedRevocations::find(all, &responders, &revocations, now).await;
+                (verified, more) = run(Some(fetched)).await?;
             }
             Ok(verified)
         };
@@ -123,33 +123,33 @@ impl Authenticator for Credentials {
 }
 
 /// Revocation data for a chain.
-struct Told {
+struct FetchedRevocations {
     crls: Vec<Arc<Crl>>,
-    answers: Vec<Arc<Answer>>,
+    answers: Vec<Arc<OcspStatus>>,
 }
 
-impl Told {
+impl FetchedRevocations {
     /// Queries OCSP responders first, since their responses are small and fresh, and falls back to
     /// CRLs.
     async fn find(
-        sources: &Sources,
-        responders: &Responders,
-        revocations: &Revocations,
+        sources: &RevocationSources,
+        responders: &OcspCache,
+        revocations: &CrlCache,
         now: UnixMillis,
     ) -> Self {
-        let answers = responders.ask(&sources.inquiries, now).await;
-        let told = |id: &CertificateId| answers.iter().any(|a| a.id == *id && now <= a.until);
-        let crls = match sources.certificates.iter().all(told) {
+        let answers = responders.ask(&sources.ocsp_queries, now).await;
+        let fetched = |id: &CertificateId| answers.iter().any(|a| a.id == *id && now <= a.until);
+        let crls = match sources.certificates.iter().all(fetched) {
             true => Vec::new(),
             false => revocations.at(&sources.crl_uris, now).await,
         };
         Self { crls, answers }
     }
 
-    fn with<T>(&self, use_it: impl FnOnce(Known<'_>) -> T) -> T {
+    fn with<T>(&self, use_it: impl FnOnce(RevocationData<'_>) -> T) -> T {
         let crls: Vec<&Crl> = self.crls.iter().map(|c| &**c).collect();
-        let answers: Vec<&Answer> = self.answers.iter().map(|a| &**a).collect();
-        use_it(Known {
+        let answers: Vec<&OcspStatus> = self.answers.iter().map(|a| &**a).collect();
+        use_it(RevocationData {
             crls: &crls,
             answers: &answers,
         })
@@ -157,7 +157,7 @@ impl Told {
 }
 
 /// Runs work on a blocking thread. Returns `None` if it panics or the process is stopping.
-async fn busy<T: Send + 'static>(
+async fn run_blocking<T: Send + 'static>(
     threads: Arc<Semaphore>,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Option<T> {

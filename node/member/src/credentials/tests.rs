@@ -3,7 +3,7 @@ use super::{
     *,
 };
 use evergate_config::read_private_key;
-use evergate_ike::{config::PrivateKey, signature::Hash};
+use evergate_ike::{policy::PrivateKey, signature::Hash};
 use rcgen::{
     KeyPair, PKCS_ECDSA_P256_SHA256, PKCS_ECDSA_P384_SHA384, PKCS_ECDSA_P521_SHA512, PKCS_ED25519,
     PKCS_RSA_SHA256, SignatureAlgorithm,
@@ -48,7 +48,7 @@ fn signatures_verify_under_their_public_key() {
 
 #[tokio::test]
 async fn a_key_that_is_gone_signs_nothing() {
-    let credentials = Credentials::new();
+    let credentials = PkiAuthenticator::new();
     let policy = Arc::new(Policy::default());
     let signed = credentials.sign(policy, "gone".to_owned(), Scheme::Ed25519, vec![1]);
     assert_eq!(signed.await, None);

@@ -1,6 +1,6 @@
 //! The leader's side of leases.
 
-use super::{BootTime, Grant, Request, Timing};
+use super::{BootTime, Grant, LeaseTiming, RenewalRequest};
 use evergate_model::GatewayId;
 use evergate_state::Owner;
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,7 +22,7 @@ pub enum Denied {
 /// assignments by its predecessors. Dropped when it loses leadership.
 #[derive(Debug)]
 pub struct Grantor {
-    timing: Timing,
+    timing: LeaseTiming,
     term: u64,
     me: Owner,
     /// Latest possible expiry of leases from earlier leaders.
@@ -39,12 +39,18 @@ pub struct Grantor {
 impl Grantor {
     /// A leader that was elected before `now`. `former` comes from
     /// [`Holder::former_leader`](super::Holder::former_leader).
-    pub fn new(timing: Timing, term: u64, me: Owner, former: Option<Owner>, now: BootTime) -> Self {
+    pub fn new(
+        timing: LeaseTiming,
+        term: u64,
+        me: Owner,
+        former: Option<Owner>,
+        now: BootTime,
+    ) -> Self {
         Self {
-            inherited: now.after(timing.surely(timing.grant)),
+            inherited: now.after(timing.with_drift(timing.grant)),
             former: former
                 .filter(|f| *f != me)
-                .map(|f| (f, now.after(timing.surely(timing.overlap())))),
+                .map(|f| (f, now.after(timing.with_drift(timing.overlap())))),
             timing,
             term,
             me,
@@ -55,14 +61,14 @@ impl Grantor {
     }
 
     /// Answers a request that was received before `now`. `quorum_until` is the end of the leader's
-    /// own lease ([`Timing::quorum_until`]); `epoch_of` says in which epoch the asking process has
-    /// a gateway in the leader's state ([`State::epoch_of`](evergate_state::State::epoch_of)).
+    /// own lease ([`LeaseTiming::quorum_until`]); `epoch_of` says in which epoch the asking process
+    /// has a gateway in the leader's state ([`State::epoch_of`](evergate_state::State::epoch_of)).
     ///
     /// # Errors
     /// If nothing may be granted at the moment. The process may ask again.
     pub fn grant(
         &mut self,
-        request: &Request,
+        request: &RenewalRequest,
         now: BootTime,
         quorum_until: BootTime,
         epoch_of: impl Fn(GatewayId) -> Option<u32>,
@@ -88,7 +94,7 @@ impl Grantor {
         gateways.retain(|(gateway, epoch)| {
             epoch_of(*gateway) == Some(*epoch) && !self.ending.contains(&(*gateway, *epoch))
         });
-        let until = now.after(self.timing.surely(self.timing.grant));
+        let until = now.after(self.timing.with_drift(self.timing.grant));
         let known = self.until.entry(request.owner.clone()).or_insert(until);
         *known = until.max(*known);
         Ok(answer(gateways))

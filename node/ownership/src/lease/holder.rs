@@ -1,6 +1,6 @@
 //! The holder's side of leases, run by every process including the leader.
 
-use super::{BootTime, Grant, Request, Timing};
+use super::{BootTime, Grant, LeaseTiming, RenewalRequest};
 use evergate_model::GatewayId;
 use evergate_state::Owner;
 use std::{
@@ -14,14 +14,14 @@ const OUTSTANDING: usize = 16;
 /// The leases held by a process.
 #[derive(Debug)]
 pub struct Holder {
-    timing: Timing,
+    timing: LeaseTiming,
     me: Owner,
     next: u64,
     /// Send times of requests, oldest first.
     sent: VecDeque<(u64, BootTime)>,
     /// Send time of the latest answered request; initially that of the first request.
     heard: Option<BootTime>,
-    leases: BTreeMap<GatewayId, Held>,
+    leases: BTreeMap<GatewayId, HeldLease>,
     /// The latest term in which something was granted, and its leader.
     grantor: Option<(u64, Owner)>,
     /// While leading, the upper bound on this process's own leases.
@@ -29,14 +29,14 @@ pub struct Holder {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Held {
+struct HeldLease {
     epoch: u32,
     until: BootTime,
 }
 
 impl Holder {
     /// A process that has no lease.
-    pub fn new(timing: Timing, me: Owner) -> Self {
+    pub fn new(timing: LeaseTiming, me: Owner) -> Self {
         Self {
             timing,
             me,
@@ -51,14 +51,14 @@ impl Holder {
 
     /// A request that is sent *after* `now`, for the gateways that the applied state says are this
     /// process's own.
-    pub fn request(&mut self, now: BootTime, gateways: Vec<(GatewayId, u32)>) -> Request {
+    pub fn request(&mut self, now: BootTime, gateways: Vec<(GatewayId, u32)>) -> RenewalRequest {
         let id = self.next;
         self.next += 1;
         if self.sent.len() >= OUTSTANDING {
             self.sent.pop_front();
         }
         self.sent.push_back((id, now));
-        Request {
+        RenewalRequest {
             id,
             owner: self.me.clone(),
             gateways,
@@ -81,9 +81,12 @@ impl Holder {
             until = until.min(end);
         }
         for &(gateway, epoch) in &grant.gateways {
-            let held = self.leases.entry(gateway).or_insert(Held { epoch, until });
+            let held = self
+                .leases
+                .entry(gateway)
+                .or_insert(HeldLease { epoch, until });
             if held.epoch < epoch {
-                *held = Held { epoch, until };
+                *held = HeldLease { epoch, until };
             } else if held.epoch == epoch {
                 held.until = held.until.max(until);
             }
@@ -108,7 +111,7 @@ impl Holder {
     }
 
     /// Records that this process leads with a quorum lease ending at `quorum_until`. Its current
-    /// and future leases end at most [`Timing::overlap`] later, so its successor need not wait
+    /// and future leases end at most [`LeaseTiming::overlap`] later, so its successor need not wait
     /// longer. Call this before granting anything to others, and on every extension. The leader's
     /// own requests go through its [`Grantor`](super::Grantor) like all others.
     pub fn lead(&mut self, quorum_until: BootTime) {

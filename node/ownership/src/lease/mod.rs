@@ -2,18 +2,18 @@
 //!
 //! Nothing here is needed for "no IV twice", which rests on epochs and reservations alone. Leases
 //! keep two members from answering for one address at the same time, as long as clock *rates*
-//! differ by less than [`Timing::drift_ppm`].
+//! differ by less than [`LeaseTiming::drift_ppm`].
 //!
 //! - A process ([`Holder`]) asks the Raft leader for all gateways it owns in its applied state. A
-//!   grant is valid for [`Timing::grant`] from when the request was *sent*, by the holder's clock.
-//!   The leader counts from receipt, so whatever the message delays, the lease has expired by the
-//!   time the leader thinks so.
+//!   grant is valid for [`LeaseTiming::grant`] from when the request was *sent*, by the holder's
+//!   clock. The leader counts from receipt, so whatever the message delays, the lease has expired
+//!   by the time the leader thinks so.
 //! - The leader ([`Grantor`]) grants only while its quorum lease is valid
-//!   ([`Timing::quorum_until`]), so it has stopped by the time another leader is elected. A lease
-//!   may outlive its leader: a new leader grants at once on request, and does not reassign from
-//!   silent owners while a lease from its predecessor may be valid.
-//! - A leader's own leases outlast its quorum lease by [`Timing::overlap`], so it keeps them if
-//!   followers are briefly silent: in that time it is re-elected, or a new leader renews them. A
+//!   ([`LeaseTiming::quorum_until`]), so it has stopped by the time another leader is elected. A
+//!   lease may outlive its leader: a new leader grants at once on request, and does not reassign
+//!   from silent owners while a lease from its predecessor may be valid.
+//! - A leader's own leases outlast its quorum lease by [`LeaseTiming::overlap`], so it keeps them
+//!   if followers are briefly silent: in that time it is re-elected, or a new leader renews them. A
 //!   new leader waits that long before reassigning its predecessor's gateways, provided it knows
 //!   that the predecessor applied this bound: see [`Holder::lead`] and [`Holder::former_leader`].
 //!
@@ -56,7 +56,7 @@ impl BootTime {
 /// Lease timing. Must be the same on all members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct Timing {
+pub struct LeaseTiming {
     /// Lease duration. It determines the service gap after a kill. It must outlast an election, or
     /// the leader's death would stop the surviving members.
     pub grant: Duration,
@@ -71,7 +71,7 @@ pub struct Timing {
     pub margin: Duration,
 }
 
-impl Default for Timing {
+impl Default for LeaseTiming {
     /// 350 ms, renewed every 40 ms; clocks that differ by 1 %, which is a hundred times what
     /// crystals do, so that it also covers a clock that is being slewed.
     fn default() -> Self {
@@ -85,7 +85,7 @@ impl Default for Timing {
     }
 }
 
-impl Timing {
+impl LeaseTiming {
     /// Timing for a single-member cluster: leases never expire, as there is no other owner. The
     /// store admits only one process at a time.
     pub const ALONE: Self = Self {
@@ -97,7 +97,7 @@ impl Timing {
     };
 
     /// Time to wait on the local clock to be sure that another clock has counted `span`.
-    pub fn surely(&self, span: Duration) -> Duration {
+    pub fn with_drift(&self, span: Duration) -> Duration {
         span.saturating_add(self.drift(span))
     }
 
@@ -166,7 +166,7 @@ impl Timing {
 
 /// A lease request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Request {
+pub struct RenewalRequest {
     /// Increases with each request of the process; echoed in the response.
     pub id: u64,
     /// The requesting process.

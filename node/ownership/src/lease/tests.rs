@@ -23,11 +23,11 @@ const G1: GatewayId = GatewayId(1);
 const G2: GatewayId = GatewayId(2);
 
 /// Round numbers: own leases of a leader end 60 ms after its quorum lease.
-fn timing() -> Timing {
-    Timing {
+fn timing() -> LeaseTiming {
+    LeaseTiming {
         grant: ms(150),
         election_timeout_max: ms(30),
-        ..Timing::default()
+        ..LeaseTiming::default()
     }
 }
 
@@ -39,7 +39,7 @@ fn holder() -> Holder {
     Holder::new(timing(), owner("a"))
 }
 
-fn answer(request: &Request) -> Grant {
+fn answer(request: &RenewalRequest) -> Grant {
     Grant {
         id: request.id,
         term: 5,
@@ -154,7 +154,7 @@ fn the_next_end_is_that_of_who_asked_first() {
 fn a_process_that_hears_no_answers_is_not_kept_alive_by_its_requests() {
     let (mut grantor, mut holder) = (grantor(None), holder());
     let own = || vec![(G1, 3)];
-    let granted = |g: &mut Grantor, request: &Request, now| {
+    let granted = |g: &mut Grantor, request: &RenewalRequest, now| {
         g.grant(request, at(now), at(9000), |_| Some(3)).unwrap()
     };
     let first = granted(&mut grantor, &holder.request(at(1000), own()), 1000);
@@ -242,7 +242,7 @@ fn processes_of_the_past_are_forgotten() {
     grantor.forget(at(1200), |o| *o == owner("a"));
     assert_eq!(
         grantor.silent_from(&owner("a")),
-        at(1000).after(timing().surely(ms(150)))
+        at(1000).after(timing().with_drift(ms(150)))
     );
     grantor.forget(at(1200), |_| false);
     assert!(grantor.reassign(G1, 3, Some(&owner("a")), at(1200)));
@@ -250,34 +250,34 @@ fn processes_of_the_past_are_forgotten() {
 
 #[test]
 fn timings_that_cannot_work_are_refused() {
-    assert_eq!(Timing::default().check(), Ok(()));
-    let d = Timing::default();
+    assert_eq!(LeaseTiming::default().check(), Ok(()));
+    let d = LeaseTiming::default();
     for bad in [
-        Timing { renew: ms(60), ..d },
-        Timing {
+        LeaseTiming { renew: ms(60), ..d },
+        LeaseTiming {
             renew: Duration::ZERO,
             ..d
         },
-        Timing {
+        LeaseTiming {
             drift_ppm: 900_000,
             ..d
         },
-        Timing {
+        LeaseTiming {
             election_timeout_max: ms(20),
             ..d
         },
-        Timing {
+        LeaseTiming {
             grant: ms(339),
             ..d
         },
-        Timing {
+        LeaseTiming {
             election_timeout_max: ms(104),
             ..d
         },
     ] {
         assert!(bad.check().is_err(), "{bad:?}");
     }
-    let shortest = Timing {
+    let shortest = LeaseTiming {
         grant: ms(340),
         ..d
     };
@@ -289,8 +289,8 @@ fn timings_that_cannot_work_are_refused() {
 
 #[test]
 fn a_cluster_of_one_has_its_lease_for_ever() {
-    let mut grantor = Grantor::new(Timing::ALONE, 1, owner("a"), None, at(5));
-    let mut holder = Holder::new(Timing::ALONE, owner("a"));
+    let mut grantor = Grantor::new(LeaseTiming::ALONE, 1, owner("a"), None, at(5));
+    let mut holder = Holder::new(LeaseTiming::ALONE, owner("a"));
     holder.lead(BootTime::FOREVER);
     let request = holder.request(at(10), vec![(G1, 3)]);
     let grant = grantor.grant(&request, at(10), BootTime::FOREVER, |_| Some(3));

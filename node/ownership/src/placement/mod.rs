@@ -5,7 +5,7 @@
 mod tests;
 
 use evergate_model::GatewayId;
-use evergate_state::{Owner, Place};
+use evergate_state::{MemberPlacement, Owner};
 use std::{
     cmp::{Ordering, Reverse},
     collections::BTreeMap,
@@ -13,7 +13,7 @@ use std::{
 
 /// A configured virtual gateway, as the leader sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Seat {
+pub struct GatewayPlacement {
     /// The gateway's ID.
     pub gateway: GatewayId,
     /// Its epoch; 0 if it was never assigned.
@@ -41,12 +41,12 @@ pub struct Candidate {
     /// It should have no gateways.
     pub draining: bool,
     /// Its zone and weight.
-    pub place: Place,
+    pub placement: MemberPlacement,
 }
 
 /// A placement action.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Action {
+pub enum PlacementAction {
     /// Assign a free gateway.
     Assign {
         /// The gateway to assign.
@@ -79,64 +79,64 @@ pub enum Action {
 /// broken by zone share, then by lowest name. Draining members are used only if there are no
 /// others.
 pub fn plan(
-    seats: &[Seat],
+    placements: &[GatewayPlacement],
     candidates: &[Candidate],
     moving: &BTreeMap<GatewayId, Owner>,
     balance: bool,
-) -> Vec<Action> {
-    Plan::new(seats, candidates, moving).run(balance)
+) -> Vec<PlacementAction> {
+    Plan::new(placements, candidates, moving).run(balance)
 }
 
 /// Gateways per weight, compared exactly as a fraction.
 #[derive(Clone, Copy, Debug)]
-struct Share {
+struct WeightedShare {
     count: u64,
     weight: u64,
 }
 
-impl Share {
+impl WeightedShare {
     fn with_one_more(self) -> Self {
         let count = self.count + 1;
         Self { count, ..self }
     }
 }
 
-impl Ord for Share {
+impl Ord for WeightedShare {
     fn cmp(&self, other: &Self) -> Ordering {
         (self.count * other.weight).cmp(&(other.count * self.weight))
     }
 }
 
-impl PartialOrd for Share {
+impl PartialOrd for WeightedShare {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl PartialEq for Share {
+impl PartialEq for WeightedShare {
     fn eq(&self, other: &Self) -> bool {
         self.cmp(other) == Ordering::Equal
     }
 }
 
-impl Eq for Share {}
+impl Eq for WeightedShare {}
 
 /// The zone and planned share of an eligible member.
 struct Load<'a> {
     zone: &'a str,
-    share: Share,
+    share: WeightedShare,
 }
 
 struct Plan<'a> {
-    seats: Vec<&'a Seat>,
+    placements: Vec<&'a GatewayPlacement>,
     moving: BTreeMap<GatewayId, &'a Owner>,
     load: BTreeMap<&'a Owner, Load<'a>>,
-    actions: Vec<Action>,
+    actions: Vec<PlacementAction>,
 }
 
 impl<'a> Plan<'a> {
     fn new(
-        seats: &'a [Seat],
+        placements: &'a [GatewayPlacement],
         candidates: &'a [Candidate],
         moving: &'a BTreeMap<GatewayId, Owner>,
     ) -> Self {
@@ -144,9 +144,9 @@ impl<'a> Plan<'a> {
         let wanted = candidates.iter().filter(|c| draining || !c.draining);
         let mut load: BTreeMap<&Owner, Load<'_>> = wanted
             .map(|c| {
-                let weight = u64::from(c.place.weight.max(1));
-                let share = Share { count: 0, weight };
-                let zone = c.place.zone.as_str();
+                let weight = u64::from(c.placement.weight.max(1));
+                let share = WeightedShare { count: 0, weight };
+                let zone = c.placement.zone.as_str();
                 (&c.owner, Load { zone, share })
             })
             .collect();
@@ -156,26 +156,29 @@ impl<'a> Plan<'a> {
             .map(|(gateway, to)| (*gateway, to))
             .filter(|(_, to)| load.contains_key(to))
             .collect();
-        let mut seats: Vec<&Seat> = seats.iter().collect();
-        seats.sort_by_key(|s| s.gateway);
-        for seat in &seats {
-            let with = moving.get(&seat.gateway).copied().or(match &seat.holding {
-                Holding::Held(owner) => Some(owner),
-                Holding::Free | Holding::Uncertain => None,
-            });
+        let mut placements: Vec<&GatewayPlacement> = placements.iter().collect();
+        placements.sort_by_key(|s| s.gateway);
+        for placement in &placements {
+            let with = moving
+                .get(&placement.gateway)
+                .copied()
+                .or(match &placement.holding {
+                    Holding::Held(owner) => Some(owner),
+                    Holding::Free | Holding::Uncertain => None,
+                });
             if let Some(load) = with.and_then(|owner| load.get_mut(owner)) {
                 load.share.count += 1;
             }
         }
         Self {
-            seats,
+            placements,
             moving,
             load,
             actions: Vec::new(),
         }
     }
 
-    fn run(mut self, balance: bool) -> Vec<Action> {
+    fn run(mut self, balance: bool) -> Vec<PlacementAction> {
         self.fill();
         self.drain();
         if balance {
@@ -185,14 +188,14 @@ impl<'a> Plan<'a> {
     }
 
     /// A zone's planned share. Members without a zone form one zone.
-    fn zone(&self, zone: &str) -> Share {
+    fn zone(&self, zone: &str) -> WeightedShare {
         let members = self.load.values().filter(|l| l.zone == zone);
         members.fold(
-            Share {
+            WeightedShare {
                 count: 0,
                 weight: 0,
             },
-            |sum, l| Share {
+            |sum, l| WeightedShare {
                 count: sum.count + l.share.count,
                 weight: sum.weight + l.share.weight,
             },
@@ -221,11 +224,11 @@ impl<'a> Plan<'a> {
     }
 
     fn fill(&mut self) {
-        for seat in self.seats.clone() {
-            if seat.holding != Holding::Free {
+        for placement in self.placements.clone() {
+            if placement.holding != Holding::Free {
                 continue;
             }
-            let to = match self.moving.get(&seat.gateway) {
+            let to = match self.moving.get(&placement.gateway) {
                 Some(to) => *to,
                 None => {
                     let Some(to) = self.least() else { return };
@@ -233,42 +236,45 @@ impl<'a> Plan<'a> {
                     to
                 }
             };
-            self.actions.push(Action::Assign {
-                gateway: seat.gateway,
-                epoch: seat.epoch,
+            self.actions.push(PlacementAction::Assign {
+                gateway: placement.gateway,
+                epoch: placement.epoch,
                 to: to.clone(),
             });
         }
     }
 
     /// Owned gateways with no handover pending.
-    fn resting(&self) -> Vec<(&'a Seat, &'a Owner)> {
-        let resting = self.seats.iter().filter_map(|seat| match &seat.holding {
-            Holding::Held(owner) if !self.moving.contains_key(&seat.gateway) => {
-                Some((*seat, owner))
-            }
-            _ => None,
-        });
+    fn resting(&self) -> Vec<(&'a GatewayPlacement, &'a Owner)> {
+        let resting = self
+            .placements
+            .iter()
+            .filter_map(|placement| match &placement.holding {
+                Holding::Held(owner) if !self.moving.contains_key(&placement.gateway) => {
+                    Some((*placement, owner))
+                }
+                _ => None,
+            });
         resting.collect()
     }
 
-    fn move_seat(&mut self, seat: &Seat, from: &Owner, to: &'a Owner) {
+    fn move_gateway(&mut self, placement: &GatewayPlacement, from: &Owner, to: &'a Owner) {
         self.add(to);
-        self.actions.push(Action::Move {
-            gateway: seat.gateway,
-            epoch: seat.epoch,
+        self.actions.push(PlacementAction::Move {
+            gateway: placement.gateway,
+            epoch: placement.epoch,
             from: from.clone(),
             to: to.clone(),
         });
     }
 
     fn drain(&mut self) {
-        for (seat, from) in self.resting() {
+        for (placement, from) in self.resting() {
             if self.load.contains_key(from) {
                 continue;
             }
             let Some(to) = self.least() else { return };
-            self.move_seat(seat, from, to);
+            self.move_gateway(placement, from, to);
         }
     }
 
@@ -282,16 +288,16 @@ impl<'a> Plan<'a> {
             let Some(at) = movable.iter().rposition(|(_, owner)| *owner == from) else {
                 return;
             };
-            let (seat, _) = movable.remove(at);
+            let (placement, _) = movable.remove(at);
             self.take(from);
-            self.move_seat(seat, from, to);
+            self.move_gateway(placement, from, to);
         }
     }
 
     /// Members with movable gateways, and their loads.
     fn givers(
         &self,
-        movable: &[(&'a Seat, &'a Owner)],
+        movable: &[(&'a GatewayPlacement, &'a Owner)],
     ) -> impl Iterator<Item = (&'a Owner, &Load<'a>)> {
         let gives = |owner: &Owner| movable.iter().any(|(_, from)| *from == owner);
         let givers = self.load.iter().filter(move |(owner, _)| gives(owner));
@@ -300,7 +306,10 @@ impl<'a> Plan<'a> {
 
     /// A move from the most loaded to the least loaded member, if the target's new share is below
     /// the source's current one.
-    fn between_members(&self, movable: &[(&'a Seat, &'a Owner)]) -> Option<(&'a Owner, &'a Owner)> {
+    fn between_members(
+        &self,
+        movable: &[(&'a GatewayPlacement, &'a Owner)],
+    ) -> Option<(&'a Owner, &'a Owner)> {
         let to = self.least()?;
         let (from, most) = self
             .givers(movable)
@@ -309,7 +318,10 @@ impl<'a> Plan<'a> {
     }
 
     /// A move to a zone with a smaller share that does not worsen the balance between members.
-    fn between_zones(&self, movable: &[(&'a Seat, &'a Owner)]) -> Option<(&'a Owner, &'a Owner)> {
+    fn between_zones(
+        &self,
+        movable: &[(&'a GatewayPlacement, &'a Owner)],
+    ) -> Option<(&'a Owner, &'a Owner)> {
         let better = |from: &Load<'_>, to: &Load<'_>| {
             from.zone != to.zone
                 && from.share >= to.share.with_one_more()

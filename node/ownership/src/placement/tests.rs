@@ -11,36 +11,36 @@ fn live(names: &[&str]) -> Vec<Candidate> {
     let candidate = |n: &&str| Candidate {
         owner: owner(n),
         draining: false,
-        place: Place::default(),
+        placement: MemberPlacement::default(),
     };
     names.iter().map(candidate).collect()
 }
 
-fn free(gateway: u32) -> Seat {
-    Seat {
+fn free(gateway: u32) -> GatewayPlacement {
+    GatewayPlacement {
         gateway: GatewayId(gateway),
         epoch: 7,
         holding: Holding::Free,
     }
 }
 
-fn held(gateway: u32, by: &str) -> Seat {
-    Seat {
+fn held(gateway: u32, by: &str) -> GatewayPlacement {
+    GatewayPlacement {
         holding: Holding::Held(owner(by)),
         ..free(gateway)
     }
 }
 
-fn assign(gateway: u32, to: &str) -> Action {
-    Action::Assign {
+fn assign(gateway: u32, to: &str) -> PlacementAction {
+    PlacementAction::Assign {
         gateway: GatewayId(gateway),
         epoch: 7,
         to: owner(to),
     }
 }
 
-fn hand_over(gateway: u32, from: &str, to: &str) -> Action {
-    Action::Move {
+fn hand_over(gateway: u32, from: &str, to: &str) -> PlacementAction {
+    PlacementAction::Move {
         gateway: GatewayId(gateway),
         epoch: 7,
         from: owner(from),
@@ -48,13 +48,13 @@ fn hand_over(gateway: u32, from: &str, to: &str) -> Action {
     }
 }
 
-fn planned(seats: &[Seat], candidates: &[Candidate]) -> Vec<Action> {
-    plan(seats, candidates, &BTreeMap::new(), true)
+fn planned(placements: &[GatewayPlacement], candidates: &[Candidate]) -> Vec<PlacementAction> {
+    plan(placements, candidates, &BTreeMap::new(), true)
 }
 
 #[test]
 fn the_gateways_of_a_dead_member_spread_over_the_survivors() {
-    let seats = [
+    let placements = [
         held(1, "b"),
         held(2, "c"),
         free(3),
@@ -63,25 +63,25 @@ fn the_gateways_of_a_dead_member_spread_over_the_survivors() {
         held(6, "b"),
     ];
     assert_eq!(
-        planned(&seats, &live(&["b", "c"])),
+        planned(&placements, &live(&["b", "c"])),
         [assign(3, "c"), assign(4, "b"), assign(5, "c")]
     );
 }
 
 #[test]
 fn the_order_of_what_is_given_does_not_matter() {
-    let mut seats = vec![held(1, "a"), free(2), free(3), free(4)];
+    let mut placements = vec![held(1, "a"), free(2), free(3), free(4)];
     let mut candidates = live(&["a", "b", "c"]);
-    let before = planned(&seats, &candidates);
-    seats.reverse();
+    let before = planned(&placements, &candidates);
+    placements.reverse();
     candidates.reverse();
-    assert_eq!(planned(&seats, &candidates), before);
+    assert_eq!(planned(&placements, &candidates), before);
     assert_eq!(before, [assign(2, "b"), assign(3, "c"), assign(4, "a")]);
 }
 
 #[test]
 fn what_may_still_be_served_is_left_alone() {
-    let uncertain = Seat {
+    let uncertain = GatewayPlacement {
         holding: Holding::Uncertain,
         ..free(1)
     };
@@ -91,32 +91,32 @@ fn what_may_still_be_served_is_left_alone() {
 
 #[test]
 fn a_difference_of_one_moves_nothing_and_two_moves_one() {
-    let mut seats = vec![held(1, "a"), held(2, "a"), held(3, "b")];
-    assert_eq!(planned(&seats, &live(&["a", "b"])), []);
-    seats.push(held(4, "a"));
+    let mut placements = vec![held(1, "a"), held(2, "a"), held(3, "b")];
+    assert_eq!(planned(&placements, &live(&["a", "b"])), []);
+    placements.push(held(4, "a"));
     assert_eq!(
-        planned(&seats, &live(&["a", "b"])),
+        planned(&placements, &live(&["a", "b"])),
         [hand_over(4, "a", "b")]
     );
     assert_eq!(
-        plan(&seats, &live(&["a", "b"]), &BTreeMap::new(), false),
+        plan(&placements, &live(&["a", "b"]), &BTreeMap::new(), false),
         []
     );
 }
 
 #[test]
 fn a_member_that_comes_gets_its_share_and_then_there_is_rest() {
-    let seats: Vec<Seat> = (0..6)
+    let placements: Vec<GatewayPlacement> = (0..6)
         .map(|n| held(n, if n % 2 == 0 { "a" } else { "b" }))
         .collect();
     let candidates = live(&["a", "b", "c"]);
-    let moves = planned(&seats, &candidates);
+    let moves = planned(&placements, &candidates);
     assert_eq!(moves, [hand_over(5, "b", "c"), hand_over(4, "a", "c")]);
     // No further moves are planned while these are pending.
     let moving = [(GatewayId(5), owner("c")), (GatewayId(4), owner("c"))].into();
-    assert_eq!(plan(&seats, &candidates, &moving, true), []);
+    assert_eq!(plan(&placements, &candidates, &moving, true), []);
     // Once released, they go to their intended target regardless of load.
-    let mut given = seats;
+    let mut given = placements;
     given[4] = free(4);
     let now = plan(&given, &candidates, &moving, true);
     assert_eq!(now, [assign(4, "c")]);
@@ -133,7 +133,7 @@ fn a_destination_that_died_is_none() {
 fn a_draining_member_gives_all_and_gets_nothing() {
     let mut candidates = live(&["a", "b", "c"]);
     candidates[0].draining = true;
-    let seats = [
+    let placements = [
         held(1, "a"),
         held(2, "a"),
         held(3, "b"),
@@ -141,7 +141,7 @@ fn a_draining_member_gives_all_and_gets_nothing() {
         free(5),
     ];
     assert_eq!(
-        planned(&seats, &candidates),
+        planned(&placements, &candidates),
         [
             assign(5, "b"),
             hand_over(1, "a", "c"),
@@ -157,7 +157,7 @@ fn a_draining_member_gives_all_and_gets_nothing() {
 
 #[test]
 fn another_process_of_a_member_is_another_candidate() {
-    let old = Seat {
+    let old = GatewayPlacement {
         holding: Holding::Uncertain,
         ..free(1)
     };
@@ -165,7 +165,7 @@ fn another_process_of_a_member_is_another_candidate() {
     candidates[0].owner.incarnation = 2;
     assert_eq!(planned(&[old], &candidates), []);
     let now = planned(&[free(1)], &candidates);
-    let Action::Assign { to, .. } = &now[0] else {
+    let PlacementAction::Assign { to, .. } = &now[0] else {
         panic!("{now:?}")
     };
     assert_eq!(to.incarnation, 2);
@@ -174,38 +174,38 @@ fn another_process_of_a_member_is_another_candidate() {
 fn placed(name: &str, zone: &str, weight: u32) -> Candidate {
     let zone = zone.to_owned();
     Candidate {
-        place: Place { zone, weight },
+        placement: MemberPlacement { zone, weight },
         ..live(&[name]).remove(0)
     }
 }
 
 /// The ownership after all planned actions.
-fn after(seats: &[Seat], actions: &[Action]) -> Vec<Seat> {
-    let mut seats = seats.to_vec();
+fn after(placements: &[GatewayPlacement], actions: &[PlacementAction]) -> Vec<GatewayPlacement> {
+    let mut placements = placements.to_vec();
     for action in actions {
-        let (Action::Assign {
+        let (PlacementAction::Assign {
             gateway: which, to, ..
         }
-        | Action::Move {
+        | PlacementAction::Move {
             gateway: which, to, ..
         }) = action;
-        for seat in seats.iter_mut().filter(|s| s.gateway == *which) {
-            seat.holding = Holding::Held(to.clone());
+        for placement in placements.iter_mut().filter(|s| s.gateway == *which) {
+            placement.holding = Holding::Held(to.clone());
         }
     }
-    seats
+    placements
 }
 
-fn count(seats: &[Seat], name: &str) -> usize {
-    let has = |s: &&Seat| s.holding == Holding::Held(owner(name));
-    seats.iter().filter(has).count()
+fn count(placements: &[GatewayPlacement], name: &str) -> usize {
+    let has = |s: &&GatewayPlacement| s.holding == Holding::Held(owner(name));
+    placements.iter().filter(has).count()
 }
 
 #[test]
 fn gateways_are_spread_by_weight() {
-    let seats: Vec<Seat> = (0..8).map(free).collect();
+    let placements: Vec<GatewayPlacement> = (0..8).map(free).collect();
     let candidates = [placed("a", "", 100), placed("b", "", 300)];
-    let then = after(&seats, &planned(&seats, &candidates));
+    let then = after(&placements, &planned(&placements, &candidates));
     assert_eq!((count(&then, "a"), count(&then, "b")), (2, 6));
     // With equal weights, exactly two gateways move.
     let even = [placed("a", "", 100), placed("b", "", 100)];
@@ -220,8 +220,8 @@ fn as_few_as_can_be_are_in_one_zone() {
         placed("b1", "b", 100),
         placed("b2", "b", 100),
     ];
-    let seats: Vec<Seat> = (0..2).map(free).collect();
-    let then = after(&seats, &planned(&seats, &candidates));
+    let placements: Vec<GatewayPlacement> = (0..2).map(free).collect();
+    let then = after(&placements, &planned(&placements, &candidates));
     assert_eq!((count(&then, "a1"), count(&then, "b1")), (1, 1));
     // The zone b is gone, then back: one of two moves.
     let gone = [held(0, "a1"), free(1)];
@@ -234,7 +234,7 @@ fn as_few_as_can_be_are_in_one_zone() {
 
 #[test]
 fn the_gateways_of_a_dead_zone_go_over_all_others() {
-    let seats = [
+    let placements = [
         held(1, "a1"),
         held(2, "b1"),
         held(3, "b2"),
@@ -247,7 +247,7 @@ fn the_gateways_of_a_dead_zone_go_over_all_others() {
         placed("b1", "b", 100),
         placed("b2", "b", 100),
     ];
-    let then = after(&seats, &planned(&seats, &candidates));
+    let then = after(&placements, &planned(&placements, &candidates));
     assert_eq!(["a1", "b1", "b2"].map(|m| count(&then, m)), [2, 2, 2]);
 }
 
@@ -271,27 +271,29 @@ mod properties {
         })
     }
 
-    fn moved(actions: &[Action]) -> BTreeSet<GatewayId> {
-        let of = |a: &Action| match a {
-            Action::Assign { gateway, .. } | Action::Move { gateway, .. } => *gateway,
+    fn moved(actions: &[PlacementAction]) -> BTreeSet<GatewayId> {
+        let of = |a: &PlacementAction| match a {
+            PlacementAction::Assign { gateway, .. } | PlacementAction::Move { gateway, .. } => {
+                *gateway
+            }
         };
         actions.iter().map(of).collect()
     }
 
-    fn settled(gateways: u32, members: &[Candidate]) -> Vec<Seat> {
-        let seats: Vec<Seat> = (0..gateways).map(free).collect();
-        let seats = after(&seats, &planned(&seats, members));
-        after(&seats, &planned(&seats, members))
+    fn settled(gateways: u32, members: &[Candidate]) -> Vec<GatewayPlacement> {
+        let placements: Vec<GatewayPlacement> = (0..gateways).map(free).collect();
+        let placements = after(&placements, &planned(&placements, members));
+        after(&placements, &planned(&placements, members))
     }
 
     proptest! {
         #[test]
         fn all_are_assigned_in_balance_and_then_there_is_rest(members in members(), gateways in 0..60_u32) {
-            let seats = settled(gateways, &members);
-            prop_assert_eq!(planned(&seats, &members), []);
+            let placements = settled(gateways, &members);
+            prop_assert_eq!(planned(&placements, &members), []);
             for from in &members {
                 for to in &members {
-                    let of = |c: &Candidate, more| (count(&seats, &c.owner.member) as u64 + more, u64::from(c.place.weight));
+                    let of = |c: &Candidate, more| (count(&placements, &c.owner.member) as u64 + more, u64::from(c.placement.weight));
                     let ((n, w), (m, v)) = (of(from, 0), of(to, 1));
                     prop_assert!(n * v <= m * w, "{} has {n} for {w}, {} would have {m} for {v}", from.owner.member, to.owner.member);
                 }
@@ -304,11 +306,11 @@ mod properties {
         ) {
             let equal: Vec<Candidate> = all.iter().map(|c| placed(&c.owner.member, "", 100)).collect();
             let gone = equal[which % equal.len()].owner.clone();
-            let seats = settled(gateways, &equal);
+            let placements = settled(gateways, &equal);
             let rest: Vec<Candidate> = equal.into_iter().filter(|c| c.owner != gone).collect();
             prop_assume!(!rest.is_empty());
-            let own: BTreeSet<GatewayId> = seats.iter().filter(|s| s.holding == Holding::Held(gone.clone())).map(|s| s.gateway).collect();
-            let without: Vec<Seat> = seats.iter().map(|s| if own.contains(&s.gateway) { free(s.gateway.0) } else { s.clone() }).collect();
+            let own: BTreeSet<GatewayId> = placements.iter().filter(|s| s.holding == Holding::Held(gone.clone())).map(|s| s.gateway).collect();
+            let without: Vec<GatewayPlacement> = placements.iter().map(|s| if own.contains(&s.gateway) { free(s.gateway.0) } else { s.clone() }).collect();
             let actions = planned(&without, &rest);
             prop_assert_eq!(moved(&actions), own);
             prop_assert_eq!(planned(&after(&without, &actions), &rest), []);
@@ -318,10 +320,10 @@ mod properties {
         fn a_member_that_comes_gets_its_share_and_nothing_else_moves(count_before in 1..6_usize, gateways in 0..60_u32) {
             let before = live(&NAMES[..count_before]);
             let all = live(&NAMES[..=count_before]);
-            let seats = settled(gateways, &before);
-            let actions = planned(&seats, &all);
+            let placements = settled(gateways, &before);
+            let actions = planned(&placements, &all);
             let newcomer = owner(NAMES[count_before]);
-            let to_newcomer = |a: &Action| matches!(a, Action::Move { to, .. } if *to == newcomer);
+            let to_newcomer = |a: &PlacementAction| matches!(a, PlacementAction::Move { to, .. } if *to == newcomer);
             prop_assert!(actions.iter().all(to_newcomer));
             prop_assert_eq!(actions.len(), gateways as usize / (count_before + 1));
         }

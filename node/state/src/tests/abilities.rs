@@ -1,21 +1,21 @@
 //! Members' data plane capabilities.
 
 use super::*;
-use crate::{Abilities, Refusal};
+use crate::{MemberCapabilities, Refusal};
 
-fn describe(member: &str, incarnation: u128, abilities: Abilities) -> Command {
+fn describe(member: &str, incarnation: u128, capabilities: MemberCapabilities) -> Command {
     Command::DescribePlane {
         member: member.into(),
         incarnation,
-        abilities,
+        capabilities,
     }
 }
 
 #[test]
 fn only_what_all_members_can_do_counts() {
-    let no_tcp = Abilities::ALL.without(Abilities::TCP);
+    let no_tcp = MemberCapabilities::ALL.without(MemberCapabilities::TCP);
     let mut state = State::new();
-    assert_eq!(state.abilities(), Abilities::ALL);
+    assert_eq!(state.capabilities(), MemberCapabilities::ALL);
     for (member, incarnation) in [("a", 1), ("b", 2)] {
         apply(&mut state, register(member, incarnation));
     }
@@ -23,16 +23,16 @@ fn only_what_all_members_can_do_counts() {
         apply(&mut state, describe("b", 2, no_tcp)),
         Outcome::Applied
     );
-    assert_eq!(state.abilities(), no_tcp);
+    assert_eq!(state.capabilities(), no_tcp);
     let kept = State::from_snapshot(&state.to_snapshot()).unwrap();
-    assert_eq!(kept.abilities(), no_tcp);
+    assert_eq!(kept.capabilities(), no_tcp);
     // Announcements from a superseded process are refused.
     apply(&mut state, register("b", 3));
     assert_eq!(
-        apply(&mut state, describe("b", 2, Abilities::ALL)),
+        apply(&mut state, describe("b", 2, MemberCapabilities::ALL)),
         Outcome::Refused(Refusal::Superseded("b".into()))
     );
-    assert_eq!(state.abilities(), no_tcp);
+    assert_eq!(state.capabilities(), no_tcp);
     assert!(matches!(
         apply(&mut state, describe("c", 1, no_tcp)),
         Outcome::Refused(Refusal::UnknownMember(_))
@@ -45,17 +45,17 @@ fn only_what_all_members_can_do_counts() {
             incarnation: 3,
         },
     );
-    assert_eq!(state.abilities(), Abilities::ALL);
+    assert_eq!(state.capabilities(), MemberCapabilities::ALL);
 }
 
 #[test]
 fn what_only_a_newer_program_can_name_is_kept() {
     let mut state = State::new();
     apply(&mut state, register("a", 1));
-    let unknown: Abilities =
+    let unknown: MemberCapabilities =
         postcard::from_bytes(&postcard::to_stdvec(&(1u32 << 30 | 4)).unwrap()).unwrap();
     apply(&mut state, describe("a", 1, unknown));
     let kept = State::from_snapshot(&state.to_snapshot()).unwrap();
-    assert_eq!(kept.abilities(), unknown);
-    assert!(unknown.has(Abilities::TCP) && !unknown.has(Abilities::IMPLICIT_IV));
+    assert_eq!(kept.capabilities(), unknown);
+    assert!(unknown.has(MemberCapabilities::TCP) && !unknown.has(MemberCapabilities::IMPLICIT_IV));
 }

@@ -2,7 +2,7 @@
 
 use crate::{
     Command, Entry, Outcome, Refusal, State,
-    enrolment::{Enrolment, Place, Stage},
+    enrolment::{Enrolment, EnrolmentStage, MemberPlacement},
     limits::{MAX_DISMISSED, MAX_INVITATIONS},
 };
 use evergate_model::{GatewayId, UnixMillis};
@@ -27,7 +27,7 @@ fn invite(member: &str, until: u64) -> Command {
             address: "198.51.100.4:4510".into(),
             learner: false,
             replaces: None,
-            stage: Stage::Invited {
+            stage: EnrolmentStage::Invited {
                 digest: DIGEST,
                 until: UnixMillis(until),
             },
@@ -98,18 +98,18 @@ fn who_is_dismissed_is_forgotten_but_its_gateways_wait_for_its_lease() {
         incarnation,
     };
     at(&mut state, 1, register(5)).unwrap();
-    let place = Place {
+    let placement = MemberPlacement {
         zone: "a".into(),
         weight: 50,
     };
     let placed = |incarnation| Command::PlaceMember {
         member: "m1".into(),
         incarnation,
-        place: place.clone(),
+        placement: placement.clone(),
     };
     assert!(at(&mut state, 2, placed(4)).is_err());
     at(&mut state, 2, placed(5)).unwrap();
-    assert_eq!(state.place("m1"), place);
+    assert_eq!(state.placement("m1"), placement);
     let assigned = Command::AssignGateway {
         gateway: GatewayId(1),
         member: "m1".into(),
@@ -124,7 +124,7 @@ fn who_is_dismissed_is_forgotten_but_its_gateways_wait_for_its_lease() {
     at(&mut state, 4, dismiss(77)).unwrap();
     assert_eq!(state.dismissed(77), Some("m1"));
     assert!(state.member("m1").is_none());
-    assert_eq!(state.place("m1"), Place::default());
+    assert_eq!(state.placement("m1"), MemberPlacement::default());
     assert_eq!(state.gateways_of("m1"), 1, "nobody took it yet");
     let release = Command::ReleaseGateway {
         gateway: GatewayId(1),

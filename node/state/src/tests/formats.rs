@@ -5,9 +5,12 @@
 //! test with `EVERGATE_WRITE_FORMATS=1`, and never again.
 
 use super::*;
-use crate::{Abilities, Carried, Counters, Enrolment, KeyId, Level, MemberKeys, Place, Stage};
+use crate::{
+    Counters, Enrolment, EnrolmentStage, FormatVersion, KeyId, MemberCapabilities, MemberKeys,
+    MemberPlacement, Usage,
+};
 use evergate_ike::{
-    config::{GatewayConfig, SharedSecret},
+    policy::{GatewayConfig, SharedSecret},
     sa::CookieSecrets,
 };
 use std::{fs, path::PathBuf};
@@ -39,12 +42,12 @@ fn begin() -> Vec<Command> {
         Command::DescribePlane {
             member: "a".into(),
             incarnation: 1,
-            abilities: Abilities::ALL.without(Abilities::TCP),
+            capabilities: MemberCapabilities::ALL.without(MemberCapabilities::TCP),
         },
-        Command::AnnounceLevel {
+        Command::AnnounceFormatVersion {
             member: "a".into(),
             incarnation: 1,
-            level: Level::LATEST,
+            version: FormatVersion::LATEST,
         },
         assign(GW, "a", 1, 0),
         Command::SetPolicy {
@@ -64,7 +67,7 @@ fn begin() -> Vec<Command> {
 
 fn sas() -> Vec<Command> {
     let mut waiting = established(4, 1, "d", vec![child(1003, true)], vec![]);
-    waiting.outbound = pending(5, [Task::Liveness]);
+    waiting.outbound = pending(5, [RequestKind::Liveness]);
     vec![
         put(
             1,
@@ -90,7 +93,7 @@ fn sas() -> Vec<Command> {
 }
 
 fn reports() -> Vec<Command> {
-    let carried = Carried {
+    let usage = Usage {
         bytes: 5000,
         packets: 7,
     };
@@ -104,20 +107,20 @@ fn reports() -> Vec<Command> {
                 outbound_next: 2,
             }],
         },
-        Command::ReportReceived {
+        Command::ReportReplayEdges {
             gateway: GW,
             epoch: 1,
             edges: vec![(1000, 40)],
         },
-        Command::ReportCarried {
+        Command::ReportUsage {
             gateway: GW,
             epoch: 1,
-            carried: vec![(1000, carried)],
+            usage: vec![(1000, usage)],
         },
-        Command::ReportCarriedTogether {
+        Command::ReportIkeUsage {
             gateway: GW,
             epoch: 1,
-            carried: vec![(SaId(1), carried)],
+            usage: vec![(SaId(1), usage)],
         },
         Command::ExtendReservations {
             gateway: GW,
@@ -163,7 +166,7 @@ fn members() -> Vec<Command> {
     };
     let invite = |member: &str| Command::Invite {
         member: member.into(),
-        enrolment: enrolment(Stage::Invited {
+        enrolment: enrolment(EnrolmentStage::Invited {
             digest: [7; 32],
             until: UnixMillis(9_000_000),
         }),
@@ -182,12 +185,12 @@ fn members() -> Vec<Command> {
         },
         Command::Enrol {
             member: "e".into(),
-            enrolment: enrolment(Stage::Admitted { node: 78 }),
+            enrolment: enrolment(EnrolmentStage::Admitted { node: 78 }),
         },
         Command::PlaceMember {
             member: "a".into(),
             incarnation: 1,
-            place: Place {
+            placement: MemberPlacement {
                 zone: "z".into(),
                 weight: 50,
             },
@@ -220,18 +223,18 @@ fn after(entries: &[Entry]) -> State {
 
 #[test]
 fn what_former_levels_wrote_means_the_same() {
-    let latest = Level::LATEST.0;
+    let latest = FormatVersion::LATEST.0;
     if std::env::var_os("EVERGATE_WRITE_FORMATS").is_some() && !file(latest, "log").exists() {
         let entries = history();
         fs::write(file(latest, "log"), postcard::to_stdvec(&entries).unwrap()).unwrap();
         fs::write(file(latest, "snapshot"), after(&entries).to_snapshot()).unwrap();
     }
-    for level in Level::FIRST.0..=latest {
+    for level in FormatVersion::FIRST.0..=latest {
         let [log, snapshot] = ["log", "snapshot"].map(|kind| fs::read(file(level, kind)).unwrap());
         let (entries, rest): (Vec<Entry>, _) = postcard::take_from_bytes(&log).unwrap();
         assert!(entries.len() >= 3 && rest.is_empty());
         let state = State::from_snapshot(&snapshot).unwrap();
-        assert_eq!(state.level(), Level(level));
+        assert_eq!(state.format_version(), FormatVersion(level));
         assert!(state == after(&entries), "level {level}");
         assert!(
             state.to_snapshot() == snapshot,
@@ -246,7 +249,7 @@ fn what_former_levels_wrote_means_the_same() {
 #[test]
 fn each_command_of_the_latest_level_is_in_its_file() {
     let log = postcard::to_stdvec(&history()).unwrap();
-    assert!(fs::read(file(Level::LATEST.0, "log")).unwrap() == log);
+    assert!(fs::read(file(FormatVersion::LATEST.0, "log")).unwrap() == log);
     // A new variant breaks this match: add it to the history of its format version.
     let known = |command: &Command| match command {
         Command::RegisterMember { .. } => 0,
@@ -256,17 +259,17 @@ fn each_command_of_the_latest_level_is_in_its_file() {
         Command::ReleaseGateway { .. } => 4,
         Command::PutSas { .. } => 5,
         Command::Counters { .. } => 6,
-        Command::ReportReceived { .. } => 7,
-        Command::ReportCarried { .. } => 8,
+        Command::ReportReplayEdges { .. } => 7,
+        Command::ReportUsage { .. } => 8,
         Command::RemoveSas { .. } => 9,
         Command::ExtendReservations { .. } => 10,
         Command::LeaseAddresses { .. } => 11,
         Command::SetPolicy { .. } => 12,
         Command::SetCookieSecrets(_) => 13,
-        Command::ReportCarriedTogether { .. } => 14,
+        Command::ReportIkeUsage { .. } => 14,
         Command::DescribePlane { .. } => 15,
         Command::AssignInTerm { .. } => 16,
-        Command::AnnounceLevel { .. } => 17,
+        Command::AnnounceFormatVersion { .. } => 17,
         Command::AnnounceKeys { .. } => 18,
         Command::Invite { .. } => 19,
         Command::Admit { .. } => 20,

@@ -48,32 +48,35 @@ fn in_service() -> State {
 fn an_heir_has_the_policy_and_no_sa() {
     let state = in_service();
     assert!(holds(&state, &KEY) && holds(&state, &[0x5c; 32]));
-    let heir = state.heir();
-    assert!(!holds(&heir, &KEY) && !holds(&heir, &[0x5c; 32]));
-    assert_eq!((heir.sas().len(), heir.reservations().count()), (0, 0));
-    assert_eq!(heir.leases().count(), 0);
-    assert!(!heir.spi_in_use(5));
-    assert_eq!(heir.policy(), state.policy());
-    assert_eq!(heir.policy_version(), state.policy_version());
-    assert_eq!(heir.members().count(), 0);
-    assert_eq!(heir.level(), state.level());
-    assert!(State::from_snapshot(&heir.to_snapshot()).unwrap() == heir);
+    let inherited = state.next_generation();
+    assert!(!holds(&inherited, &KEY) && !holds(&inherited, &[0x5c; 32]));
+    assert_eq!(
+        (inherited.sas().len(), inherited.reservations().count()),
+        (0, 0)
+    );
+    assert_eq!(inherited.leases().count(), 0);
+    assert!(!inherited.spi_in_use(5));
+    assert_eq!(inherited.policy(), state.policy());
+    assert_eq!(inherited.policy_version(), state.policy_version());
+    assert_eq!(inherited.members().count(), 0);
+    assert_eq!(inherited.format_version(), state.format_version());
+    assert!(State::from_snapshot(&inherited.to_snapshot()).unwrap() == inherited);
     // The operation is idempotent.
-    assert!(heir.heir() == heir);
+    assert!(inherited.next_generation() == inherited);
 }
 
 #[test]
 fn epochs_and_addresses_go_on_in_the_next_generation() {
-    let mut heir = in_service().heir();
+    let mut inherited = in_service().next_generation();
     // Commands from a process of the old generation are refused.
     let refused = apply(
-        &mut heir,
+        &mut inherited,
         put(1, vec![established(3, 1, "c", vec![], vec![])]),
     );
     assert!(matches!(refused, Outcome::Refused(_)));
-    assert_eq!(take(&mut heir, GW), Outcome::Epoch { epoch: 2 });
+    assert_eq!(take(&mut inherited, GW), Outcome::Epoch { epoch: 2 });
     // Each identity gets its old address back, regardless of order.
     let leased = |address| Outcome::Leased(vec![ip(address)]);
-    assert_eq!(apply(&mut heir, lease(2, 8, "b")), leased("10.0.0.2"));
-    assert_eq!(apply(&mut heir, lease(2, 9, "a")), leased("10.0.0.1"));
+    assert_eq!(apply(&mut inherited, lease(2, 8, "b")), leased("10.0.0.2"));
+    assert_eq!(apply(&mut inherited, lease(2, 9, "a")), leased("10.0.0.1"));
 }

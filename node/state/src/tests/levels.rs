@@ -1,13 +1,13 @@
 //! Format versions: when they are raised, and that older ones stay readable.
 
 use super::*;
-use crate::{Level, Refusal};
+use crate::{FormatVersion, Refusal};
 
 fn announce(member: &str, incarnation: u128, level: u16) -> Command {
-    Command::AnnounceLevel {
+    Command::AnnounceFormatVersion {
         member: member.into(),
         incarnation,
-        level: Level(level),
+        version: FormatVersion(level),
     }
 }
 
@@ -19,12 +19,16 @@ fn the_level_is_what_all_members_understand() {
     }
     apply(&mut state, announce("a", 1, 3));
     apply(&mut state, announce("b", 2, 2));
-    assert_eq!(state.level(), Level(1), "c has said nothing");
+    assert_eq!(
+        state.format_version(),
+        FormatVersion(1),
+        "c has said nothing"
+    );
     apply(&mut state, announce("c", 3, 4));
-    assert_eq!(state.level(), Level(2));
+    assert_eq!(state.format_version(), FormatVersion(2));
     // A new process may be another release. The format version never drops.
     apply(&mut state, register("b", 5));
-    assert_eq!(state.level(), Level(2));
+    assert_eq!(state.format_version(), FormatVersion(2));
     assert_eq!(
         apply(&mut state, announce("b", 2, 9)),
         Outcome::Refused(Refusal::Superseded("b".into()))
@@ -37,18 +41,18 @@ fn the_level_is_what_all_members_understand() {
             incarnation: 5,
         },
     );
-    assert_eq!(state.level(), Level(3));
+    assert_eq!(state.format_version(), FormatVersion(3));
 }
 
 #[test]
 fn a_state_of_a_later_level_is_refused_with_words() {
     let mut state = State::new();
     apply(&mut state, register("a", 1));
-    apply(&mut state, announce("a", 1, Level::LATEST.0 + 1));
+    apply(&mut state, announce("a", 1, FormatVersion::LATEST.0 + 1));
     let error = State::from_snapshot(&state.to_snapshot()).unwrap_err();
     let text = error.to_string();
     assert!(
-        text.contains(&state.level().to_string()) && text.contains("knows up to"),
+        text.contains(&state.format_version().to_string()) && text.contains("knows up to"),
         "{text}"
     );
 }
@@ -57,7 +61,7 @@ fn a_state_of_a_later_level_is_refused_with_words() {
 fn who_knows_a_later_level_reads_what_is_written_in_it() {
     let mut state = State::new();
     apply(&mut state, register("a", 1));
-    let later = Level(Level::LATEST.0 + 1);
+    let later = FormatVersion(FormatVersion::LATEST.0 + 1);
     apply(&mut state, announce("a", 1, later.0));
     let read = State::from_snapshot_up_to(&state.to_snapshot(), later);
     assert_eq!(read, Ok(state));

@@ -14,12 +14,13 @@ mod unique;
 
 use crate::{Command, Entry, Outcome, State};
 use evergate_ike::{
-    config::{Policy, Pool},
     crypto::{Encryption, EspSuite, Group, IkeKeys, IkeSuite, Prf},
     identity::Identity,
+    policy::{Policy, Pool},
     record::{
-        Answered, Child, ChildOffer, CloseReason, Closed, Established, Fate, InboundWindow,
-        OutboundWindow, Path, PendingRequest, Phase, Record, Role, Task,
+        CachedResponse, ChildOffer, ChildRecord, ChildState, CloseReason, Established,
+        InboundWindow, OutboundWindow, Path, PendingRequest, Phase, Record, RequestKind, Role,
+        Tombstone,
     },
 };
 use evergate_model::{GatewayId, Mode, SaId, Secret, Transport, UnixMillis};
@@ -81,8 +82,8 @@ fn identity(name: &str) -> Identity {
     Identity::Fqdn(name.into())
 }
 
-fn child(spi_in: u32, esn: bool) -> Child {
-    Child {
+fn child(spi_in: u32, esn: bool) -> ChildRecord {
+    ChildRecord {
         name: "net".into(),
         spi_in,
         spi_out: !spi_in,
@@ -104,7 +105,7 @@ fn child(spi_in: u32, esn: bool) -> Child {
         initiated: false,
         lowest_nonce: vec![3; 32],
         replaces: None,
-        fate: Fate::Live,
+        state: ChildState::Live,
     }
 }
 
@@ -133,7 +134,7 @@ fn established(
     id: u64,
     revision: u64,
     who: &str,
-    children: Vec<Child>,
+    children: Vec<ChildRecord>,
     peer_vips: Vec<IpAddr>,
 ) -> Record {
     let phase = Phase::Established(Box::new(Established {
@@ -153,7 +154,7 @@ fn established(
         message_id_sync: false,
         children,
         follow_ups: Vec::new(),
-        rival: None,
+        collision: None,
         sync_request: None,
         sync_answer: None,
         mobike: None,
@@ -163,7 +164,7 @@ fn established(
 }
 
 fn closed(id: u64, revision: u64) -> Record {
-    let closed = Closed {
+    let closed = Tombstone {
         protection: None,
         reason: CloseReason::DeletedByPeer,
         expires_at: UnixMillis(0),
@@ -191,7 +192,7 @@ fn record(id: u64, revision: u64, phase: Phase) -> Record {
         inbound: InboundWindow {
             next: 2,
             size: 1,
-            answered: vec![Answered {
+            answered: vec![CachedResponse {
                 id: 1,
                 response: vec![vec![9; 80]],
             }],
@@ -203,7 +204,7 @@ fn record(id: u64, revision: u64, phase: Phase) -> Record {
 }
 
 /// Pending requests, starting at this Message ID.
-fn pending<const N: usize>(id: u32, tasks: [Task; N]) -> OutboundWindow {
+fn pending<const N: usize>(id: u32, tasks: [RequestKind; N]) -> OutboundWindow {
     let request = |(id, task)| PendingRequest {
         id,
         datagrams: vec![vec![8; 40]],

@@ -10,7 +10,7 @@ use std::{
 };
 
 #[derive(Clone, Debug)]
-enum Wish {
+enum CommandIntent {
     /// Gateway, member, whether to use an earlier process, staleness.
     Assign(u32, u8, bool, Stale),
     Release(u32, Stale),
@@ -40,21 +40,21 @@ fn stale() -> impl Strategy<Value = Stale> {
     prop_oneof![8 => Just(Stale::Not), 1 => Just(Stale::Epoch), 1 => Just(Stale::Revision)]
 }
 
-fn wish() -> impl Strategy<Value = Wish> {
+fn wish() -> impl Strategy<Value = CommandIntent> {
     let sa = 1..8u64;
     prop_oneof![
-        2 => (0..3u32, 0..3u8, any::<bool>(), stale()).prop_map(|(a, b, c, d)| Wish::Assign(a, b, c, d)),
-        1 => (0..3u32, stale()).prop_map(|(a, b)| Wish::Release(a, b)),
-        1 => (0..3u8, 1..6u8).prop_map(|(a, b)| Wish::Register(a, b)),
-        1 => (0..3u8).prop_map(Wish::Forget),
-        5 => (sa.clone(), any::<u8>(), any::<bool>(), stale()).prop_map(|(a, b, c, d)| Wish::Put(a, b, c, d)),
-        1 => prop::sample::select(vec![(1, 7), (7, 1), (1, 4), (2, 3)]).prop_map(|(a, b)| Wish::Rekey(a, b)),
-        1 => (sa.clone(), stale()).prop_map(|(a, b)| Wish::Close(a, b)),
-        1 => sa.clone().prop_map(Wish::Remove),
-        2 => (any::<u8>(), any::<u32>()).prop_map(|(a, b)| Wish::Extend(a, b)),
-        4 => (sa.clone(), any::<bool>(), any::<bool>()).prop_map(|(a, b, c)| Wish::Lease(a, b, c)),
-        1 => (sa, 0..9u32, 0..9u32).prop_map(|(a, b, c)| Wish::Count(a, b, c)),
-        1 => (1..6u8).prop_map(Wish::Pools),
+        2 => (0..3u32, 0..3u8, any::<bool>(), stale()).prop_map(|(a, b, c, d)| CommandIntent::Assign(a, b, c, d)),
+        1 => (0..3u32, stale()).prop_map(|(a, b)| CommandIntent::Release(a, b)),
+        1 => (0..3u8, 1..6u8).prop_map(|(a, b)| CommandIntent::Register(a, b)),
+        1 => (0..3u8).prop_map(CommandIntent::Forget),
+        5 => (sa.clone(), any::<u8>(), any::<bool>(), stale()).prop_map(|(a, b, c, d)| CommandIntent::Put(a, b, c, d)),
+        1 => prop::sample::select(vec![(1, 7), (7, 1), (1, 4), (2, 3)]).prop_map(|(a, b)| CommandIntent::Rekey(a, b)),
+        1 => (sa.clone(), stale()).prop_map(|(a, b)| CommandIntent::Close(a, b)),
+        1 => sa.clone().prop_map(CommandIntent::Remove),
+        2 => (any::<u8>(), any::<u32>()).prop_map(|(a, b)| CommandIntent::Extend(a, b)),
+        4 => (sa.clone(), any::<bool>(), any::<bool>()).prop_map(|(a, b, c)| CommandIntent::Lease(a, b, c)),
+        1 => (sa, 0..9u32, 0..9u32).prop_map(|(a, b, c)| CommandIntent::Count(a, b, c)),
+        1 => (1..6u8).prop_map(CommandIntent::Pools),
     ]
 }
 
@@ -67,11 +67,11 @@ fn who(sa: u64) -> String {
     format!("peer{}", sa % 6)
 }
 
-fn command(state: &State, wish: &Wish) -> (Command, Stale) {
+fn command(state: &State, intent: &CommandIntent) -> (Command, Stale) {
     let epoch = |sa: u64| epoch_of(state, gateway_of(sa));
     let revision = |sa: u64| state.sa(SaId(sa)).map_or(0, |r| r.revision) + 1;
-    match *wish {
-        Wish::Put(sa, mask, vips, stale) => {
+    match *intent {
+        CommandIntent::Put(sa, mask, vips, stale) => {
             // SPIs of neighbouring SAs overlap, so that there are conflicts.
             let base = u32::try_from(sa).unwrap() * 7;
             let children = (0..8)
@@ -92,7 +92,7 @@ fn command(state: &State, wish: &Wish) -> (Command, Stale) {
             let epoch = epoch(sa).wrapping_sub(u32::from(stale == Stale::Epoch));
             (put(epoch, vec![in_gateway(sa, new)]), stale)
         }
-        Wish::Rekey(from, to) => {
+        CommandIntent::Rekey(from, to) => {
             let old = state.sa(SaId(from));
             let children = old.map(|r| r.children().to_vec()).unwrap_or_default();
             let vips = old.map(|r| r.peer_vips().to_vec()).unwrap_or_default();
@@ -106,7 +106,7 @@ fn command(state: &State, wish: &Wish) -> (Command, Stale) {
                 Stale::Not,
             )
         }
-        Wish::Close(sa, stale) => {
+        CommandIntent::Close(sa, stale) => {
             let wrong = u64::from(stale == Stale::Revision);
             let epoch = epoch(sa).wrapping_sub(u32::from(stale == Stale::Epoch));
             (
@@ -117,7 +117,7 @@ fn command(state: &State, wish: &Wish) -> (Command, Stale) {
                 stale,
             )
         }
-        Wish::Assign(gateway, member, former, stale) => {
+        CommandIntent::Assign(gateway, member, former, stale) => {
             let gateway = GatewayId(gateway);
             let name = format!("m{member}");
             let known = state.member(&name);
@@ -134,7 +134,7 @@ fn command(state: &State, wish: &Wish) -> (Command, Stale) {
                 stale_epoch(stale),
             )
         }
-        Wish::Release(gateway, stale) => {
+        CommandIntent::Release(gateway, stale) => {
             let gateway = GatewayId(gateway);
             let epoch = epoch_of(state, gateway).wrapping_sub(u32::from(stale == Stale::Epoch));
             (
@@ -142,14 +142,14 @@ fn command(state: &State, wish: &Wish) -> (Command, Stale) {
                 stale_epoch(stale),
             )
         }
-        _ => (quiet_command(state, wish), Stale::Not),
+        _ => (quiet_command(state, intent), Stale::Not),
     }
 }
 
 /// Commands that are never stale.
-fn quiet_command(state: &State, wish: &Wish) -> Command {
-    match *wish {
-        Wish::Extend(spi, count) => {
+fn quiet_command(state: &State, intent: &CommandIntent) -> Command {
+    match *intent {
+        CommandIntent::Extend(spi, count) => {
             let gateway = GatewayId(u32::from(spi) % 3);
             let children = (7..64)
                 .filter(|s| s % 5 == u32::from(spi) % 5)
@@ -161,7 +161,7 @@ fn quiet_command(state: &State, wish: &Wish) -> Command {
                 children,
             }
         }
-        Wish::Lease(sa, v4, v6) => Command::LeaseAddresses {
+        CommandIntent::Lease(sa, v4, v6) => Command::LeaseAddresses {
             epoch: epoch_of(state, gateway_of(sa)),
             sa: SaId(sa),
             gateway: gateway_of(sa),
@@ -171,7 +171,7 @@ fn quiet_command(state: &State, wish: &Wish) -> Command {
             v6: v6.then(|| ip("::")),
             takes_over: false,
         },
-        Wish::Count(sa, inbound_next, outbound_next) => {
+        CommandIntent::Count(sa, inbound_next, outbound_next) => {
             let gateway = gateway_of(sa);
             let counters = vec![Counters {
                 sa: SaId(sa),
@@ -184,7 +184,7 @@ fn quiet_command(state: &State, wish: &Wish) -> Command {
                 counters,
             }
         }
-        Wish::Pools(n) => {
+        CommandIntent::Pools(n) => {
             let pools = vec![
                 pool("p4", "10.0.0.1", &format!("10.0.0.{n}")),
                 pool("p6", "2001:db8::", "2001:db8::ffff:ffff:ffff:ffff"),
@@ -198,8 +198,10 @@ fn quiet_command(state: &State, wish: &Wish) -> Command {
                 policy,
             }
         }
-        Wish::Register(member, incarnation) => register(&format!("m{member}"), incarnation.into()),
-        Wish::Forget(member) => {
+        CommandIntent::Register(member, incarnation) => {
+            register(&format!("m{member}"), incarnation.into())
+        }
+        CommandIntent::Forget(member) => {
             let member = format!("m{member}");
             let incarnation = state.member(&member).map_or(0, |m| m.incarnation);
             Command::RemoveMember {
@@ -207,7 +209,7 @@ fn quiet_command(state: &State, wish: &Wish) -> Command {
                 incarnation,
             }
         }
-        Wish::Remove(sa) => {
+        CommandIntent::Remove(sa) => {
             let gateway = gateway_of(sa);
             Command::RemoveSas {
                 gateway,
@@ -215,11 +217,11 @@ fn quiet_command(state: &State, wish: &Wish) -> Command {
                 sas: vec![SaId(sa)],
             }
         }
-        Wish::Put(..)
-        | Wish::Rekey(..)
-        | Wish::Close(..)
-        | Wish::Assign(..)
-        | Wish::Release(..) => unreachable!("may be stale"),
+        CommandIntent::Put(..)
+        | CommandIntent::Rekey(..)
+        | CommandIntent::Close(..)
+        | CommandIntent::Assign(..)
+        | CommandIntent::Release(..) => unreachable!("may be stale"),
     }
 }
 
@@ -380,9 +382,9 @@ proptest! {
             }
         }
         let mut now = 0;
-        for (n, (wish, pause)) in wishes.iter().enumerate() {
+        for (n, (intent, pause)) in wishes.iter().enumerate() {
             now += pause;
-            let (command, stale) = command(&state, wish);
+            let (command, stale) = command(&state, intent);
             let entry = Entry { at: UnixMillis(now), commands: vec![command] };
             let before = state.clone();
             let outcome = state.apply(&entry);

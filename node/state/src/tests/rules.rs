@@ -1,5 +1,5 @@
 use super::*;
-use crate::{Carried, Counters, MAX_EPOCH, MAX_EXTENSION, Refusal, SnapshotError};
+use crate::{Counters, MAX_EPOCH, MAX_EXTENSION, Refusal, SnapshotError, Usage};
 use evergate_ike::sa::CookieSecrets;
 
 /// Applies a command that must be refused, and checks that it left nothing behind.
@@ -171,12 +171,18 @@ fn an_spi_is_in_one_record_only() {
         Refusal::SpiInUse(1001)
     );
     let mut offering = established(2, 1, "q", vec![], vec![]);
-    offering.outbound = pending(0, [Task::Liveness, Task::CreateChild(offer(1000))]);
+    offering.outbound = pending(
+        0,
+        [RequestKind::Liveness, RequestKind::CreateChild(offer(1000))],
+    );
     assert_eq!(
         refused(&mut state, put(1, vec![offering.clone()])),
         Refusal::SpiInUse(1000)
     );
-    offering.outbound = pending(0, [1002, 1003].map(|spi| Task::CreateChild(offer(spi))));
+    offering.outbound = pending(
+        0,
+        [1002, 1003].map(|spi| RequestKind::CreateChild(offer(spi))),
+    );
     apply(&mut state, put(1, vec![offering]));
     for spi in [1002, 1003] {
         assert_eq!(state.spi_owner(spi), Some(SaId(2)));
@@ -367,7 +373,7 @@ fn what_closes_or_goes_gives_its_spis_back() {
 fn counters_only_rise() {
     let mut state = taken();
     let mut first = established(1, 1, "p", vec![], vec![]);
-    first.outbound = pending(5, [Task::Liveness]);
+    first.outbound = pending(5, [RequestKind::Liveness]);
     apply(&mut state, put(1, vec![first]));
     let mut count = |inbound_next, outbound_next| {
         let counters = vec![
@@ -409,7 +415,10 @@ fn counters_only_rise() {
 fn counters_do_not_finish_what_only_a_record_finishes() {
     let mut state = taken();
     let mut first = established(1, 1, "p", vec![], vec![]);
-    first.outbound = pending(5, [Task::CreateChild(offer(1000)), Task::Liveness]);
+    first.outbound = pending(
+        5,
+        [RequestKind::CreateChild(offer(1000)), RequestKind::Liveness],
+    );
     apply(&mut state, put(1, vec![first.clone(), closed(2, 1)]));
     let counters = [1, 2]
         .map(|sa| Counters {
@@ -433,63 +442,63 @@ fn counters_do_not_finish_what_only_a_record_finishes() {
 #[test]
 fn what_was_received_only_grows_and_ends_with_the_child() {
     let mut state = taken();
-    let report = |epoch, edge| Command::ReportReceived {
+    let report = |epoch, edge| Command::ReportReplayEdges {
         gateway: GW,
         epoch,
         edges: vec![(100, edge), (999, edge)],
     };
     let with_child = established(1, 1, "p", vec![child(100, false)], vec![]);
     apply(&mut state, put(1, vec![with_child]));
-    assert_eq!(state.received(100), None);
+    assert_eq!(state.replay_edge(100), None);
     assert_eq!(apply(&mut state, report(1, 50)), Outcome::Applied);
     apply(&mut state, report(1, 40));
-    assert_eq!(state.received(100), Some(50));
-    assert_eq!(state.received(999), None, "there is no such Child SA");
+    assert_eq!(state.replay_edge(100), Some(50));
+    assert_eq!(state.replay_edge(999), None, "there is no such Child SA");
     assert!(matches!(
         apply(&mut state, report(7, 90)),
         Outcome::Refused(Refusal::StaleEpoch { .. })
     ));
     take(&mut state, GW);
-    assert_eq!(state.received(100), Some(50), "a successor knows it");
+    assert_eq!(state.replay_edge(100), Some(50), "a successor knows it");
     apply(&mut state, put(2, vec![closed(1, 2)]));
-    assert_eq!(state.received(100), None);
+    assert_eq!(state.replay_edge(100), None);
 }
 
 #[test]
 fn what_was_carried_only_grows_and_ends_with_the_child() {
     let mut state = taken();
-    let report = |epoch, bytes, packets| Command::ReportCarried {
+    let report = |epoch, bytes, packets| Command::ReportUsage {
         gateway: GW,
         epoch,
-        carried: vec![(100, Carried { bytes, packets }), (999, Carried::default())],
+        usage: vec![(100, Usage { bytes, packets }), (999, Usage::default())],
     };
     let with_child = established(1, 1, "p", vec![child(100, false)], vec![]);
     apply(&mut state, put(1, vec![with_child]));
     assert_eq!(apply(&mut state, report(1, 500, 5)), Outcome::Applied);
     apply(&mut state, report(1, 400, 6));
-    let known = Carried {
+    let known = Usage {
         bytes: 500,
         packets: 6,
     };
-    assert_eq!(state.carried(100), known);
+    assert_eq!(state.usage(100), known);
     take(&mut state, GW);
-    assert_eq!(state.carried(100), known, "a successor knows it");
+    assert_eq!(state.usage(100), known, "a successor knows it");
     assert!(matches!(
         apply(&mut state, report(1, 900, 9)),
         Outcome::Refused(Refusal::StaleEpoch { .. })
     ));
     apply(&mut state, put(2, vec![closed(1, 2)]));
-    assert_eq!(state.carried(100), Carried::default());
+    assert_eq!(state.usage(100), Usage::default());
 }
 
 #[test]
 fn what_was_carried_together_goes_on_with_the_ike_sa_that_is_rekeyed() {
     let mut state = taken();
-    let bytes = |bytes| Carried { bytes, packets: 0 };
-    let report = |epoch, sa, n| Command::ReportCarriedTogether {
+    let bytes = |bytes| Usage { bytes, packets: 0 };
+    let report = |epoch, sa, n| Command::ReportIkeUsage {
         gateway: GW,
         epoch,
-        carried: vec![(SaId(sa), bytes(n)), (SaId(999), bytes(n))],
+        usage: vec![(SaId(sa), bytes(n)), (SaId(999), bytes(n))],
     };
     apply(
         &mut state,
@@ -497,8 +506,8 @@ fn what_was_carried_together_goes_on_with_the_ike_sa_that_is_rekeyed() {
     );
     assert_eq!(apply(&mut state, report(1, 1, 500)), Outcome::Applied);
     apply(&mut state, report(1, 1, 400));
-    assert_eq!(state.carried_together(SaId(1)).all, bytes(500));
-    assert_eq!(state.carried_together(SaId(999)).all, bytes(0));
+    assert_eq!(state.ike_usage(SaId(1)).all, bytes(500));
+    assert_eq!(state.ike_usage(SaId(999)).all, bytes(0));
 
     let mut replaced = established(1, 2, "p", vec![], vec![]);
     let Phase::Established(e) = &mut replaced.phase else {
@@ -507,25 +516,25 @@ fn what_was_carried_together_goes_on_with_the_ike_sa_that_is_rekeyed() {
     e.replaced_by = Some(SaId(2));
     let new = established(2, 1, "p", vec![], vec![]);
     apply(&mut state, put(1, vec![replaced, new]));
-    let known = state.carried_together(SaId(2));
+    let known = state.ike_usage(SaId(2));
     assert_eq!((known.all, known.since_rekey()), (bytes(500), bytes(0)));
     // A late report for the replaced SA is ignored.
     apply(&mut state, report(1, 1, 900));
-    assert_eq!(state.carried_together(SaId(1)).all, bytes(0));
+    assert_eq!(state.ike_usage(SaId(1)).all, bytes(0));
     apply(&mut state, report(1, 2, 700));
-    let known = state.carried_together(SaId(2));
+    let known = state.ike_usage(SaId(2));
     assert_eq!((known.all, known.since_rekey()), (bytes(700), bytes(200)));
 
     take(&mut state, GW);
-    assert_eq!(state.carried_together(SaId(2)), known, "a successor knows");
+    assert_eq!(state.ike_usage(SaId(2)), known, "a successor knows");
     assert!(matches!(
         apply(&mut state, report(1, 2, 900)),
         Outcome::Refused(Refusal::StaleEpoch { .. })
     ));
     let again = State::from_snapshot(&state.to_snapshot()).unwrap();
-    assert_eq!(again.carried_together(SaId(2)), known);
+    assert_eq!(again.ike_usage(SaId(2)), known);
     apply(&mut state, put(2, vec![closed(2, 2)]));
-    assert_eq!(state.carried_together(SaId(2)).all, bytes(0));
+    assert_eq!(state.ike_usage(SaId(2)).all, bytes(0));
 }
 
 #[test]

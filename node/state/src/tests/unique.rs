@@ -3,12 +3,12 @@
 use super::{rules::refused, *};
 use crate::{Refusal, State};
 use evergate_ike::{
-    config::{
+    identity::IdPattern,
+    policy::{
         Authentication, Childless, Connection, EnableTcp, FRAGMENT_SIZE, Fragmentation, IkeVolume,
         RemoteAuth, Unique,
     },
-    identity::IdPattern,
-    record::{HalfOpen, Negotiated, Succession},
+    record::{HalfOpen, Negotiated, ReauthState},
     sa::Displaced,
 };
 use std::time::Duration;
@@ -124,7 +124,7 @@ fn without_that_the_policy_decides() {
     comes(&mut state, 1, "a", false);
     let displaced = Outcome::Displaced(vec![SaId(1)]);
     assert_eq!(comes(&mut state, 2, "a", false), displaced);
-    assert_eq!(state.displaced(SaId(1)), Some(Displaced::Later));
+    assert_eq!(state.displaced(SaId(1)), Some(Displaced::DeleteLater));
 
     let mut state = with(Unique::Keep);
     comes(&mut state, 1, "a", false);
@@ -152,13 +152,13 @@ fn a_peer_that_authenticates_again_from_the_same_place_has_time() {
         comes(&mut state, 1, "a", false);
         let displaced = Outcome::Displaced(vec![SaId(1)]);
         assert_eq!(comes(&mut state, 2, "a", false), displaced, "{unique:?}");
-        assert_eq!(state.displaced(SaId(1)), Some(Displaced::Later));
+        assert_eq!(state.displaced(SaId(1)), Some(Displaced::DeleteLater));
     }
     let mut state = with(Unique::Replace);
     comes(&mut state, 1, "a", false);
     move_peer(&mut state, 1);
     comes(&mut state, 2, "a", false);
-    assert_eq!(state.displaced(SaId(1)), Some(Displaced::Told));
+    assert_eq!(state.displaced(SaId(1)), Some(Displaced::DeleteNow));
 }
 
 #[test]
@@ -167,7 +167,7 @@ fn what_we_replace_ourselves_is_not_displaced() {
     comes(&mut state, 1, "a", false);
     apply(&mut state, put(1, vec![half_open(2)]));
     let mut new = established(2, 2, "a", vec![], vec![]);
-    new.succeeds = Some(Box::new(Succession {
+    new.succeeds = Some(Box::new(ReauthState {
         old: SaId(1),
         children: vec![],
         addresses: vec![],
@@ -303,7 +303,7 @@ fn a_namesake_is_known_by_what_it_would_get() {
     assert_eq!(apply(&mut state, ask), Outcome::Leased(vec![address]));
     apply(&mut state, authenticate(1, "a", true, vec![address]));
     let is = |connection: &str, who: &str, named| {
-        state.is_namesake(SaId(2), connection, &identity(who), &[named])
+        state.has_identity_conflict(SaId(2), connection, &identity(who), &[named])
     };
     assert!(is("devices", "a", address) && is("devices", "a", free));
     assert!(!is("c", "a", address) && !is("alike", "a", address));

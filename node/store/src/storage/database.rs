@@ -40,12 +40,12 @@ pub(super) struct Database {
 }
 
 /// Entries that were appended together.
-pub(super) struct Batch {
+pub(super) struct StoredBatch {
     pub(super) first: u64,
     pub(super) entries: Vec<Vec<u8>>,
 }
 
-impl Batch {
+impl StoredBatch {
     pub(super) fn last(&self) -> u64 {
         self.first + self.entries.len() as u64 - 1
     }
@@ -54,7 +54,7 @@ impl Batch {
 impl Database {
     /// Opens sled and reads all of it, on a thread of its own whose panics are caught: random
     /// damage makes sled panic.
-    pub(super) fn open(dir: &Path) -> Result<(Self, Vec<Batch>), StoreError> {
+    pub(super) fn open(dir: &Path) -> Result<(Self, Vec<StoredBatch>), StoreError> {
         let own = dir.to_owned();
         let thread = thread::Builder::new()
             .name("open-log".into())
@@ -68,7 +68,7 @@ impl Database {
         })
     }
 
-    fn open_here(dir: &Path) -> Result<(Self, Vec<Batch>), StoreError> {
+    fn open_here(dir: &Path) -> Result<(Self, Vec<StoredBatch>), StoreError> {
         remove_files(dir, |name| {
             name.starts_with("snap.") && name.ends_with(".generating")
         })?;
@@ -109,7 +109,7 @@ impl Database {
 
     /// Reads all batches, in order. An incomplete batch never became durable, unless `meta` says
     /// otherwise, and must be the last.
-    fn read(&mut self) -> Result<Vec<Batch>, StoreError> {
+    fn read(&mut self) -> Result<Vec<StoredBatch>, StoreError> {
         let damaged = |what: String| StoreError::Damaged {
             path: self.dir.clone(),
             what,
@@ -133,7 +133,7 @@ impl Database {
             } else if let Some((first, _, bytes)) = unfinished.take() {
                 let entries =
                     unpack(&bytes).ok_or_else(|| damaged(format!("entry {first} is malformed")))?;
-                batches.push(Batch { first, entries });
+                batches.push(StoredBatch { first, entries });
             }
         }
         if let Some((first, number, _)) = unfinished {
@@ -290,10 +290,10 @@ fn remove_files(dir: &Path, which: impl Fn(&str) -> bool) -> Result<(), StoreErr
     Ok(())
 }
 
-type Key = [u8; 12];
+type ChunkKey = [u8; 12];
 
 /// The key of a chunk: the first index of its batch, and which chunk of it.
-fn key(first: u64, number: u32) -> Key {
+fn key(first: u64, number: u32) -> ChunkKey {
     let mut out = [0; 12];
     out[..8].copy_from_slice(&first.to_be_bytes());
     out[8..].copy_from_slice(&number.to_be_bytes());
@@ -309,7 +309,7 @@ fn unkey(key: &[u8]) -> Option<(u64, u32)> {
 }
 
 /// The records of a batch.
-fn chunks(first: u64, packed: &[u8]) -> impl Iterator<Item = (Key, Vec<u8>)> + '_ {
+fn chunks(first: u64, packed: &[u8]) -> impl Iterator<Item = (ChunkKey, Vec<u8>)> + '_ {
     let count = packed.len().div_ceil(CHUNK);
     packed
         .chunks(CHUNK)
@@ -322,7 +322,7 @@ fn chunks(first: u64, packed: &[u8]) -> impl Iterator<Item = (Key, Vec<u8>)> + '
 }
 
 /// A chunk with its checksum (over its key too) and the number of chunks that follow.
-fn frame(key: &Key, follow: u32, chunk: &[u8]) -> Vec<u8> {
+fn frame(key: &ChunkKey, follow: u32, chunk: &[u8]) -> Vec<u8> {
     let mut out = vec![0; 4];
     out.extend(follow.to_be_bytes());
     out.extend(chunk);

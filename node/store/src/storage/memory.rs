@@ -1,6 +1,6 @@
 //! An in-memory store with fault injection, for tests.
 
-use super::{Meta, Opened, Snapshots, Store, StoreError};
+use super::{Meta, OpenedStore, SnapshotStore, Store, StoreError};
 use std::{
     collections::BTreeMap,
     fmt,
@@ -11,11 +11,11 @@ use std::{
 
 /// A simulated disk that survives crashes. Clones share it.
 #[derive(Clone, Debug, Default)]
-pub struct Disk(Arc<Mutex<Content>>);
+pub struct Disk(Arc<Mutex<DiskContent>>);
 
 /// The point in a write at which the hook is called.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Moment {
+pub enum WritePhase {
     /// Something is about to be written.
     Before,
     /// The write is durable but not yet acknowledged.
@@ -24,17 +24,17 @@ pub enum Moment {
 
 /// A hook called on every write. It may block indefinitely.
 #[derive(Clone)]
-struct Watcher(Arc<dyn Fn(Moment) + Send + Sync>);
+struct WriteHook(Arc<dyn Fn(WritePhase) + Send + Sync>);
 
-impl fmt::Debug for Watcher {
+impl fmt::Debug for WriteHook {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Watcher")
     }
 }
 
 #[derive(Debug, Default)]
-struct Content {
-    watcher: Option<Watcher>,
+struct DiskContent {
+    watcher: Option<WriteHook>,
     meta: Meta,
     entries: BTreeMap<u64, Blob>,
     snapshot: Option<(u64, Blob)>,
@@ -70,7 +70,7 @@ impl Blob {
     }
 }
 
-impl Content {
+impl DiskContent {
     /// Runs the checks that the real store runs on open.
     fn check(&self) -> Result<(), StoreError> {
         for (index, entry) in &self.entries {
@@ -113,7 +113,7 @@ impl Disk {
     ///
     /// # Errors
     /// If something on it is damaged or missing.
-    pub(super) fn open(&self) -> Result<Opened, StoreError> {
+    pub(super) fn open(&self) -> Result<OpenedStore, StoreError> {
         let mut content = self.lock();
         content.check()?;
         content.opening += 1;
@@ -122,7 +122,7 @@ impl Disk {
             opening: content.opening,
         };
         let entries = content.entries.iter();
-        Ok(Opened {
+        Ok(OpenedStore {
             store: Box::new(store.clone()),
             snapshots: Arc::new(store),
             entries: entries.map(|(n, e)| (*n, e.bytes.clone())).collect(),
@@ -132,7 +132,7 @@ impl Disk {
     /// Flips one stored bit, chosen by `pick`. Returns whether it did; an empty disk is unaffected.
     pub fn rot(&self, pick: u64) -> bool {
         let mut content = self.lock();
-        let Content {
+        let DiskContent {
             entries, snapshot, ..
         } = &mut *content;
         let blobs = entries.values_mut();
@@ -158,10 +158,10 @@ impl Disk {
     pub fn wipe(&self) {
         let mut content = self.lock();
         let (watcher, opening) = (content.watcher.take(), content.opening);
-        *content = Content {
+        *content = DiskContent {
             watcher,
             opening,
-            ..Content::default()
+            ..DiskContent::default()
         };
     }
 
@@ -181,13 +181,13 @@ impl Disk {
     }
 
     /// Sets a hook that runs on the writing thread, before and after each write.
-    pub fn watch(&self, watcher: Arc<dyn Fn(Moment) + Send + Sync>) {
-        self.lock().watcher = Some(Watcher(watcher));
+    pub fn watch(&self, watcher: Arc<dyn Fn(WritePhase) + Send + Sync>) {
+        self.lock().watcher = Some(WriteHook(watcher));
     }
 
-    fn tell(&self, moment: Moment) {
+    fn notify(&self, moment: WritePhase) {
         let watcher = self.lock().watcher.clone();
-        if let Some(Watcher(tell)) = watcher {
+        if let Some(WriteHook(tell)) = watcher {
             tell(moment);
         }
     }
@@ -222,7 +222,7 @@ impl Disk {
         content.end = 0;
     }
 
-    fn lock(&self) -> MutexGuard<'_, Content> {
+    fn lock(&self) -> MutexGuard<'_, DiskContent> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -234,7 +234,7 @@ struct MemoryStore {
 }
 
 impl MemoryStore {
-    fn content(&self) -> Result<MutexGuard<'_, Content>, StoreError> {
+    fn content(&self) -> Result<MutexGuard<'_, DiskContent>, StoreError> {
         let content = self.disk.lock();
         if content.opening != self.opening {
             return Err(StoreError::Simulated(
@@ -245,7 +245,7 @@ impl MemoryStore {
     }
 
     /// Locks the contents for a write other than an append.
-    fn writable(&self) -> Result<MutexGuard<'_, Content>, StoreError> {
+    fn writable(&self) -> Result<MutexGuard<'_, DiskContent>, StoreError> {
         let content = self.content()?;
         if content.broken.is_some() {
             return Err(StoreError::Simulated("no space left on device"));
@@ -260,9 +260,9 @@ impl Store for MemoryStore {
     }
 
     fn set_meta(&mut self, meta: Meta) -> Result<(), StoreError> {
-        self.disk.tell(Moment::Before);
+        self.disk.notify(WritePhase::Before);
         self.writable()?.meta = meta;
-        self.disk.tell(Moment::After);
+        self.disk.notify(WritePhase::After);
         Ok(())
     }
 
@@ -272,7 +272,7 @@ impl Store for MemoryStore {
         entries: &[Vec<u8>],
         committed: Option<(u64, u64)>,
     ) -> Result<(), StoreError> {
-        self.disk.tell(Moment::Before);
+        self.disk.notify(WritePhase::Before);
         let mut content = self.content()?;
         let (count, torn) = match content.broken {
             None => (entries.len(), false),
@@ -292,7 +292,7 @@ impl Store for MemoryStore {
         }
         content.meta.committed = content.meta.committed.max(committed);
         drop(content);
-        self.disk.tell(Moment::After);
+        self.disk.notify(WritePhase::After);
         Ok(())
     }
 
@@ -326,7 +326,7 @@ impl Store for MemoryStore {
     }
 }
 
-impl Snapshots for MemoryStore {
+impl SnapshotStore for MemoryStore {
     fn place(&self) -> PathBuf {
         "memory".into()
     }

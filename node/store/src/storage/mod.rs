@@ -1,8 +1,8 @@
 //! Storage for a member's log and snapshots. All data arrives already sealed.
 //!
-//! A [`Store`] is the durable log, used by one thread; [`Snapshots`] are kept alongside. Both are
-//! opened from a [`Storage`]: a directory in production, or an in-memory disk with fault injection
-//! in tests.
+//! A [`Store`] is the durable log, used by one thread; [`SnapshotStore`] are kept alongside. Both
+//! are opened from a [`Storage`]: a directory in production, or an in-memory disk with fault
+//! injection in tests.
 
 mod database;
 mod memory;
@@ -10,7 +10,7 @@ mod meta;
 mod sled;
 mod snapshot_file;
 
-pub use memory::{Disk, Moment};
+pub use memory::{Disk, WritePhase};
 pub use meta::Meta;
 
 use std::{
@@ -56,7 +56,7 @@ pub trait Store: Send {
 }
 
 /// Snapshot storage, keyed by the number of entries each covers.
-pub trait Snapshots: Send + Sync {
+pub trait SnapshotStore: Send + Sync {
     /// The location, for error messages.
     fn place(&self) -> PathBuf;
 
@@ -71,11 +71,11 @@ pub trait Snapshots: Send + Sync {
 }
 
 /// An opened storage.
-pub struct Opened {
+pub struct OpenedStore {
     /// The durable side of the log.
     pub store: Box<dyn Store>,
     /// The snapshots beside it.
-    pub snapshots: Arc<dyn Snapshots>,
+    pub snapshots: Arc<dyn SnapshotStore>,
     /// The entries, without a gap.
     pub entries: Vec<(u64, Vec<u8>)>,
 }
@@ -86,7 +86,7 @@ pub trait StorageBackend: fmt::Debug + fmt::Display + Send + Sync {
     ///
     /// # Errors
     /// As for [`Storage::open`].
-    fn open(&self) -> Result<Opened, StoreError>;
+    fn open(&self) -> Result<OpenedStore, StoreError>;
 }
 
 /// The location of a member's log and snapshots.
@@ -105,7 +105,7 @@ impl Storage {
     ///
     /// # Errors
     /// If it is in use, unusable, damaged or missing data.
-    pub fn open(&self) -> Result<Opened, StoreError> {
+    pub fn open(&self) -> Result<OpenedStore, StoreError> {
         match self {
             Self::Directory(dir) => sled::open(dir),
             Self::Memory(disk) => disk.open(),

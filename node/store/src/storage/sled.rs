@@ -9,8 +9,8 @@
 //! against the metadata.
 
 use super::{
-    Meta, Opened, Store, StoreError,
-    database::{Batch, Database},
+    Meta, OpenedStore, Store, StoreError,
+    database::{Database, StoredBatch},
     make_dir,
     meta::MetaFile,
     snapshot_file::{SnapshotDir, sync_dir},
@@ -34,7 +34,7 @@ struct SledStore {
 ///
 /// # Errors
 /// If the directory is in use, unusable, damaged or missing data.
-pub(super) fn open(dir: &Path) -> Result<Opened, StoreError> {
+pub(super) fn open(dir: &Path) -> Result<OpenedStore, StoreError> {
     let log = dir.join("log");
     let snapshots = dir.join("snapshots");
     make_dir(dir)?;
@@ -50,8 +50,8 @@ pub(super) fn open(dir: &Path) -> Result<Opened, StoreError> {
         database,
         batches: Vec::new(),
     };
-    let entries = store.take_in(batches)?;
-    Ok(Opened {
+    let entries = store.load_entries(batches)?;
+    Ok(OpenedStore {
         store: Box::new(store),
         snapshots: Arc::new(SnapshotDir(snapshots)),
         entries,
@@ -77,7 +77,10 @@ fn open_meta(dir: &Path, log: &Path) -> Result<MetaFile, StoreError> {
 
 impl SledStore {
     /// Loads the unpurged entries, checking for gaps and a lost tail.
-    fn take_in(&mut self, batches: Vec<Batch>) -> Result<Vec<(u64, Vec<u8>)>, StoreError> {
+    fn load_entries(
+        &mut self,
+        batches: Vec<StoredBatch>,
+    ) -> Result<Vec<(u64, Vec<u8>)>, StoreError> {
         let meta = self.meta.get();
         let start = meta.purged.map_or(0, |(_, index)| index + 1);
         let mut next = start;

@@ -1,6 +1,6 @@
 //! Snapshot files, named `snapshot-INDEX` and written atomically by rename.
 
-use super::{Snapshots, StoreError};
+use super::{SnapshotStore, StoreError};
 use std::{
     fs, io,
     io::{Read, Write},
@@ -43,7 +43,7 @@ impl SnapshotDir {
     }
 }
 
-impl Snapshots for SnapshotDir {
+impl SnapshotStore for SnapshotDir {
     fn place(&self) -> PathBuf {
         self.0.clone()
     }

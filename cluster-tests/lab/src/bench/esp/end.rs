@@ -6,9 +6,10 @@ use super::{
 };
 use anyhow::{Context, ensure};
 use evergate_dataplane::{
-    ChildSa, Cipher, DataPlane, Encapsulation, Encryption, Gate, Outer, PlaneConfig, Userspace,
+    ChildSa, Cipher, DataPlane, Encapsulation, Encryption, Gate, OuterEndpoints, PlaneConfig,
+    Userspace,
 };
-use evergate_host::protection::Protected;
+use evergate_host::protection::ProtectedPrefix;
 use evergate_model::{HeaderPolicy, HwOffload, Marks, Mode, selector::TrafficSelector};
 use nix::sched::{CloneFlags, unshare};
 use serde::{Deserialize, Serialize};
@@ -160,7 +161,7 @@ fn install(options: &EndOptions, plane: &Userspace) -> anyhow::Result<()> {
         1 => format!("{SERVERS}/{SERVERS_PREFIX}"),
         _ => format!("{CLIENT}/32"),
     };
-    plane.protect(vec![Protected {
+    plane.protect(vec![ProtectedPrefix {
         prefix: protected.parse()?,
         source: None,
         bypass: false,
@@ -196,7 +197,7 @@ fn install(options: &EndOptions, plane: &Userspace) -> anyhow::Result<()> {
             replay_window: 1024,
             replay_edge: None,
             mode: Mode::Tunnel,
-            outer: Outer {
+            outer: OuterEndpoints {
                 local: outer(me),
                 remote: outer(peer),
                 encapsulation: match options.encap {
@@ -207,8 +208,8 @@ fn install(options: &EndOptions, plane: &Userspace) -> anyhow::Result<()> {
             local_ts: behind_me,
             remote_ts: behind_peer,
             outbound_active: true,
-            made: 0,
-            gives_way: Duration::ZERO,
+            created_at: 0,
+            defer_for: Duration::ZERO,
             reservation: 1..RESERVATION,
             headers: HeaderPolicy::default(),
             marks: Marks::default(),

@@ -6,7 +6,7 @@ use crate::bench::{
     ivs::{IkeIvs, Numbers},
     load::Load,
 };
-use evergate_esp::{OpenError, spi_of};
+use evergate_esp::{EspOpenError, spi_of};
 use std::{
     collections::HashMap,
     net::Ipv4Addr,
@@ -166,7 +166,7 @@ impl Flow {
                 self.twice += u64::from(!stream.numbers.see(answer.seq));
                 stream.answer(answer.number);
             }
-            Err(OpenError::Replayed(_)) => {
+            Err(EspOpenError::Replayed(_)) => {
                 let seq = packet.get(4..8).and_then(|b| b.try_into().ok());
                 match seq.is_some_and(|seq| stream.numbers.has(u32::from_be_bytes(seq))) {
                     true => self.twice += 1,

@@ -1,8 +1,8 @@
 use super::*;
 
-fn well(applied: u64) -> Seen {
-    Seen {
-        told: Ok(Examination {
+fn well(applied: u64) -> MemberReport {
+    MemberReport {
+        report: Ok(Examination {
             unix_ms: 10_000,
             leader: "m1".into(),
             applied,
@@ -12,47 +12,57 @@ fn well(applied: u64) -> Seen {
             total_bytes: 20 << 30,
             ..Examination::default()
         }),
-        here: 10_010,
+        local_ms: 10_010,
     }
 }
 
 /// Three members, and a gateway owned by `m1`.
-fn cluster() -> Facts {
+fn cluster() -> ClusterFacts {
     let names = || ["m1", "m2", "m3"].map(str::to_owned);
-    let mut members: BTreeMap<String, Seen> =
+    let mut members: BTreeMap<String, MemberReport> =
         names().into_iter().map(|n| (n, well(5_000))).collect();
     change(&mut members, "m1", |told| {
         told.addresses = vec!["192.0.2.2".into()]
     });
-    Facts {
+    ClusterFacts {
         asked: "m1".into(),
         voters: names().into(),
         returning: BTreeSet::new(),
         members,
-        gateways: vec![Owned {
+        gateways: vec![OwnedGateway {
             name: "east".into(),
             owner: Some("m1".into()),
             addresses: vec!["192.0.2.2".into()],
         }],
         draining: vec![],
-        abilities: names().into_iter().map(|n| (n, Abilities::ALL)).collect(),
+        abilities: names()
+            .into_iter()
+            .map(|n| (n, MemberCapabilities::ALL))
+            .collect(),
         first_keys: names().into_iter().map(|n| (n, KeyId([1; 8]))).collect(),
-        levels: names().into_iter().map(|n| (n, Level::LATEST)).collect(),
+        levels: names()
+            .into_iter()
+            .map(|n| (n, FormatVersion::LATEST))
+            .collect(),
         shared: vec![],
     }
 }
 
-fn change(members: &mut BTreeMap<String, Seen>, name: &str, how: impl FnOnce(&mut Examination)) {
-    how(members.get_mut(name).unwrap().told.as_mut().unwrap());
+fn change(
+    members: &mut BTreeMap<String, MemberReport>,
+    name: &str,
+    how: impl FnOnce(&mut Examination),
+) {
+    how(members.get_mut(name).unwrap().report.as_mut().unwrap());
 }
 
 /// Returns the subject, member and text of each finding.
-fn found(facts: &Facts) -> Vec<(String, String, String)> {
+fn found(facts: &ClusterFacts) -> Vec<(String, String, String)> {
     let all = judge(facts).into_iter();
     all.map(|f| (f.subject, f.member, f.text)).collect()
 }
 
-fn only(facts: &Facts, subject: &str, member: &str, text: &str) {
+fn only(facts: &ClusterFacts, subject: &str, member: &str, text: &str) {
     let all = found(facts);
     let this = all
         .iter()
@@ -171,13 +181,14 @@ fn what_is_replicated_tells_of_more() {
     for newer in ["m1", "m2"] {
         facts
             .levels
-            .insert(newer.into(), Level(Level::LATEST.0 + 1));
+            .insert(newer.into(), FormatVersion(FormatVersion::LATEST.0 + 1));
     }
     only(&facts, "version", "m3", "older version");
     let mut facts = cluster();
-    facts
-        .abilities
-        .insert("m3".into(), Abilities::ALL.without(Abilities::TCP));
+    facts.abilities.insert(
+        "m3".into(),
+        MemberCapabilities::ALL.without(MemberCapabilities::TCP),
+    );
     only(&facts, "abilities", "m3", "TCP");
     let mut facts = cluster();
     facts.draining.push("m2".into());
@@ -204,9 +215,9 @@ fn what_is_replicated_tells_of_more() {
 #[test]
 fn lost_members_are_counted() {
     let mut facts = cluster();
-    let silent = || Seen {
-        told: Err(AdminError::Unavailable("connection refused".into())),
-        here: 0,
+    let silent = || MemberReport {
+        report: Err(AdminError::Unavailable("connection refused".into())),
+        local_ms: 0,
     };
     facts.returning.insert("m2".into());
     let said = found(&facts);

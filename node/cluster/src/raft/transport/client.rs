@@ -4,13 +4,13 @@ use super::{
     GENERATION, MAX_MESSAGE, SNAPSHOT_PART, TO_NODE, decode, encode, error::MemberCallError,
 };
 use crate::raft::{
-    succession::OwnGeneration,
-    types::{Batch, Node, NodeId, Snapshot, TypeConfig, Vote},
+    generation_guard::OwnGeneration,
+    types::{NodeId, ProposalBatch, RaftNode, Snapshot, TypeConfig, Vote},
 };
 use bytes::Bytes;
 use evergate_links::{
-    Credentials, Links, TlsError,
-    tls::{Sides, Tls},
+    Links, TlsCredentials, TlsError,
+    tls::{Tls, TlsConfigs},
 };
 use evergate_ownership::Acks;
 use evergate_proto::cluster::{
@@ -50,7 +50,7 @@ use tonic::{
 };
 use tower::service_fn;
 
-type Client = MemberClient<Stamped>;
+type RaftRpcClient = MemberClient<Stamped>;
 
 /// A channel that tags each call with this member's generation.
 pub(super) type Stamped = InterceptedService<Channel, Stamp>;
@@ -70,7 +70,7 @@ impl Interceptor for Stamp {
     }
 }
 
-type Failure = RPCError<TypeConfig>;
+type RpcFailure = RPCError<TypeConfig>;
 
 /// How long to wait for a connection with its handshake.
 const CONNECT: Duration = Duration::from_millis(1000);
@@ -94,7 +94,7 @@ const JOIN: Duration = Duration::from_secs(10);
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(160));
 
 /// Placeholder for an unknown member name.
-const STRANGER: &str = "member.invalid";
+const UNKNOWN_NAME: &str = "member.invalid";
 
 /// The purpose of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -127,7 +127,7 @@ type Channels = HashMap<(String, String, Purpose), Channel>;
 
 /// The other members, with a lazy connection for each purpose. Clones share the connections.
 #[derive(Clone)]
-pub(crate) struct Peers {
+pub(crate) struct MemberClients {
     tls: Tls,
     links: Arc<dyn Links>,
     channels: Arc<Mutex<Channels>>,
@@ -135,7 +135,7 @@ pub(crate) struct Peers {
     generation: OwnGeneration,
 }
 
-impl Peers {
+impl MemberClients {
     pub(crate) fn new(tls: Tls, links: Arc<dyn Links>, generation: OwnGeneration) -> Self {
         Self {
             generation,
@@ -147,7 +147,7 @@ impl Peers {
     }
 
     /// Uses these credentials for new connections.
-    pub(crate) fn renew(&self, credentials: &Credentials) -> Result<(), TlsError> {
+    pub(crate) fn renew(&self, credentials: &TlsCredentials) -> Result<(), TlsError> {
         self.tls.renew(credentials)
     }
 
@@ -156,7 +156,7 @@ impl Peers {
         &self.acks
     }
 
-    fn channel(&self, node: &Node, purpose: Purpose) -> Channel {
+    fn channel(&self, node: &RaftNode, purpose: Purpose) -> Channel {
         let key = (node.name.clone(), node.address.clone(), purpose);
         let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
         // Channels of removed members are never dropped: there are few, and they cost nothing when
@@ -168,7 +168,7 @@ impl Peers {
     }
 
     /// The connection for forwarded operator requests.
-    pub(super) fn for_operators(&self, node: &Node) -> Stamped {
+    pub(super) fn for_operators(&self, node: &RaftNode) -> Stamped {
         self.stamped(self.channel(node, Purpose::Forward))
     }
 
@@ -176,26 +176,26 @@ impl Peers {
         InterceptedService::new(channel, Stamp(self.generation.clone()))
     }
 
-    fn client(&self, node: &Node, purpose: Purpose) -> Client {
+    fn client(&self, node: &RaftNode, purpose: Purpose) -> RaftRpcClient {
         MemberClient::new(self.stamped(self.channel(node, purpose)))
             .max_decoding_message_size(MAX_MESSAGE)
             .max_encoding_message_size(MAX_MESSAGE)
     }
 
     /// For calls from member to member that are not Raft's own.
-    pub(crate) fn peer(&self, node: &Node) -> Peer {
-        Peer(self.client(node, Purpose::Lease))
+    pub(crate) fn member(&self, node: &RaftNode) -> RemoteMember {
+        RemoteMember(self.client(node, Purpose::Lease))
     }
 
     /// A client for this address that accepts any name certified by the CA. The connection is not
     /// cached.
-    pub(crate) fn stranger(&self, address: &str) -> Peer {
-        let node = Node {
-            name: STRANGER.to_owned(),
+    pub(crate) fn by_address(&self, address: &str) -> RemoteMember {
+        let node = RaftNode {
+            name: UNKNOWN_NAME.to_owned(),
             address: address.to_owned(),
         };
-        let channel = connect(&node, &self.tls, &self.links, |tls| &tls.stranger);
-        Peer(
+        let channel = connect(&node, &self.tls, &self.links, |tls| &tls.any_member_client);
+        RemoteMember(
             MemberClient::new(self.stamped(channel))
                 .max_decoding_message_size(MAX_MESSAGE)
                 .max_encoding_message_size(MAX_MESSAGE),
@@ -203,24 +203,24 @@ impl Peers {
     }
 
     /// For proposals.
-    pub(crate) fn proposals(&self, node: &Node) -> Peer {
-        Peer(self.client(node, Purpose::Propose))
+    pub(crate) fn proposals(&self, node: &RaftNode) -> RemoteMember {
+        RemoteMember(self.client(node, Purpose::Propose))
     }
 
     /// For packets.
-    pub(crate) fn relay(&self, node: &Node) -> Peer {
-        Peer(self.client(node, Purpose::Relay))
+    pub(crate) fn relay(&self, node: &RaftNode) -> RemoteMember {
+        RemoteMember(self.client(node, Purpose::Relay))
     }
 
     /// Opens any missing connections to a member by sending a hello on each. Returns one of the
     /// responses.
     pub(crate) async fn warm(
         &self,
-        node: &Node,
+        node: &RaftNode,
         request: &HelloRequest,
     ) -> Result<HelloReply, MemberCallError> {
         let calls = WARM.map(|purpose| {
-            let mut peer = Peer(self.client(node, purpose));
+            let mut peer = RemoteMember(self.client(node, purpose));
             let request = request.clone();
             async move { peer.hello(request).await }
         });
@@ -236,16 +236,16 @@ impl Peers {
 }
 
 fn connect(
-    node: &Node,
+    node: &RaftNode,
     tls: &Tls,
     links: &Arc<dyn Links>,
-    as_whom: fn(&Sides) -> &Arc<ClientConfig>,
+    as_whom: fn(&TlsConfigs) -> &Arc<ClientConfig>,
 ) -> Channel {
     let (address, name, links) = (node.address.clone(), node.name.clone(), Arc::clone(links));
     let tls = tls.clone();
     let dial = service_fn(move |_| {
         let (dialled, name) = (links.dial(address.clone()), name.clone());
-        let connector = TlsConnector::from(Arc::clone(as_whom(&tls.sides())));
+        let connector = TlsConnector::from(Arc::clone(as_whom(&tls.configs())));
         async move {
             let name = ServerName::try_from(name).map_err(io::Error::other)?;
             let stream = time::timeout(CONNECT, async {
@@ -267,12 +267,15 @@ fn connect(
 }
 
 /// A client for another member.
-pub(crate) struct Peer(Client);
+pub(crate) struct RemoteMember(RaftRpcClient);
 
-impl Peer {
+impl RemoteMember {
     /// Streams batches to the leader, in order, and returns the status with which it stops
     /// accepting them.
-    pub(crate) async fn propose(&mut self, batches: mpsc::Receiver<Batch>) -> MemberCallError {
+    pub(crate) async fn propose(
+        &mut self,
+        batches: mpsc::Receiver<ProposalBatch>,
+    ) -> MemberCallError {
         let stream = ReceiverStream::new(batches).map(|batch| Payload {
             value: encode(&batch).unwrap_or_default(),
         });
@@ -340,28 +343,28 @@ pub(super) async fn within<T>(
 
 /// Makes connections for Raft.
 #[derive(Clone)]
-pub(crate) struct Network(pub(crate) Option<Peers>);
+pub(crate) struct Network(pub(crate) Option<MemberClients>);
 
 impl RaftNetworkFactory<TypeConfig> for Network {
-    type Network = Link;
+    type Network = RaftLink;
 
-    async fn new_client(&mut self, id: NodeId, node: &Node) -> Link {
-        Link::new(self, id, node, Purpose::Bulk)
+    async fn new_client(&mut self, id: NodeId, node: &RaftNode) -> RaftLink {
+        RaftLink::new(self, id, node, Purpose::Bulk)
     }
 
-    async fn new_heartbeat_client(&mut self, id: NodeId, node: &Node) -> Link {
-        Link::new(self, id, node, Purpose::Heartbeat)
+    async fn new_heartbeat_client(&mut self, id: NodeId, node: &RaftNode) -> RaftLink {
+        RaftLink::new(self, id, node, Purpose::Heartbeat)
     }
 
-    async fn new_snapshot_client(&mut self, id: NodeId, node: &Node) -> Link {
-        Link::new(self, id, node, Purpose::Snapshot)
+    async fn new_snapshot_client(&mut self, id: NodeId, node: &RaftNode) -> RaftLink {
+        RaftLink::new(self, id, node, Purpose::Snapshot)
     }
 }
 
 /// Raft's connection to another member.
-pub(crate) struct Link {
+pub(crate) struct RaftLink {
     /// `None` on a member that is alone, which never calls.
-    client: Option<Client>,
+    client: Option<RaftRpcClient>,
     /// The target node; another may have replaced it at the same address.
     id: NodeId,
     purpose: Purpose,
@@ -370,7 +373,7 @@ pub(crate) struct Link {
     failures: AtomicU32,
 }
 
-fn unreachable(status: &Status) -> Failure {
+fn unreachable(status: &Status) -> RpcFailure {
     RPCError::Unreachable(Unreachable::from_string(format!(
         "{:?}: {}",
         status.code(),
@@ -378,8 +381,8 @@ fn unreachable(status: &Status) -> Failure {
     )))
 }
 
-impl Link {
-    fn new(network: &Network, id: NodeId, node: &Node, purpose: Purpose) -> Self {
+impl RaftLink {
+    fn new(network: &Network, id: NodeId, node: &RaftNode, purpose: Purpose) -> Self {
         Self {
             id,
             client: network.0.as_ref().map(|p| p.client(node, purpose)),
@@ -393,7 +396,7 @@ impl Link {
         }
     }
 
-    fn client(&self) -> Result<Client, Status> {
+    fn client(&self) -> Result<RaftRpcClient, Status> {
         self.client
             .clone()
             .ok_or_else(|| Status::unavailable("this member has no credentials"))
@@ -417,8 +420,8 @@ impl Link {
         &self,
         request: &Q,
         deadline: Duration,
-        call: impl FnOnce(Client, Request<Payload>) -> F,
-    ) -> Result<A, Failure>
+        call: impl FnOnce(RaftRpcClient, Request<Payload>) -> F,
+    ) -> Result<A, RpcFailure>
     where
         Q: Serialize,
         A: DeserializeOwned,
@@ -489,7 +492,7 @@ async fn next_answer(
     answers: &mut Answers,
     sent: &AtomicU64,
     received: u64,
-) -> Option<Result<StreamAppendResult<TypeConfig>, Failure>> {
+) -> Option<Result<StreamAppendResult<TypeConfig>, RpcFailure>> {
     loop {
         match time::timeout(APPEND, answers.next()).await {
             Ok(None) => return None,
@@ -506,14 +509,14 @@ async fn next_answer(
     }
 }
 
-impl RaftNetworkV2<TypeConfig> for Link {
+impl RaftNetworkV2<TypeConfig> for RaftLink {
     type SnapshotData = Bytes;
 
     async fn append_entries(
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, Failure> {
+    ) -> Result<AppendEntriesResponse<TypeConfig>, RpcFailure> {
         let answer = time::timeout(option.hard_ttl(), self.beat(request)).await;
         let answer = answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer in time")));
         match answer {
@@ -534,7 +537,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
         option: RPCOption,
     ) -> BoxFuture<
         's,
-        Result<BoxStream<'s, Result<StreamAppendResult<TypeConfig>, Failure>>, Failure>,
+        Result<BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RpcFailure>>, RpcFailure>,
     >
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
@@ -572,7 +575,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
         &mut self,
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<VoteResponse<TypeConfig>, Failure> {
+    ) -> Result<VoteResponse<TypeConfig>, RpcFailure> {
         self.ask(&request, option.hard_ttl(), |mut c, p| async move {
             c.vote(p).await
         })
@@ -583,7 +586,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
         &mut self,
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<VoteResponse<TypeConfig>, Failure> {
+    ) -> Result<VoteResponse<TypeConfig>, RpcFailure> {
         self.ask(&request, option.hard_ttl(), |mut c, p| async move {
             c.pre_vote(p).await
         })
@@ -643,7 +646,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
         &mut self,
         request: TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<TransferLeaderResponse<TypeConfig>, Failure> {
+    ) -> Result<TransferLeaderResponse<TypeConfig>, RpcFailure> {
         self.ask(&request, option.soft_ttl(), |mut c, p| async move {
             c.transfer_leader(p).await
         })

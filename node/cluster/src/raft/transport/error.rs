@@ -2,7 +2,7 @@
 
 use super::{REMOVED, SUPERSEDED};
 use crate::raft::{
-    admission::EnrolmentError, proposer::BatchRejected, succession::GenerationMismatch,
+    admission::EnrolmentError, generation_guard::GenerationMismatch, proposer::BatchRejected,
 };
 use evergate_store::Generation;
 use tonic::{Code, Status};

@@ -2,11 +2,11 @@
 
 use super::{
     MAX_MESSAGE,
-    client::{Peers, within},
+    client::{MemberClients, within},
     error::MemberCallError,
-    server::Handler,
+    server::RpcHandler,
 };
-use crate::raft::types::Node;
+use crate::raft::types::RaftNode;
 use evergate_proto::forward::{
     CallReply, CallRequest,
     forward_client::ForwardClient,
@@ -21,14 +21,14 @@ pub type ForwardHandler =
     Arc<dyn Fn(String, CallRequest) -> BoxFuture<'static, CallReply> + Send + Sync>;
 
 /// The server side.
-pub(super) fn service(handler: Handler) -> ForwardServer<Handler> {
+pub(super) fn service(handler: RpcHandler) -> ForwardServer<RpcHandler> {
     ForwardServer::new(handler)
         .max_decoding_message_size(MAX_MESSAGE)
         .max_encoding_message_size(MAX_MESSAGE)
 }
 
 #[tonic::async_trait]
-impl Forward for Handler {
+impl Forward for RpcHandler {
     async fn call(&self, request: Request<CallRequest>) -> Result<Response<CallReply>, Status> {
         let caller = self.caller(&request)?;
         let handler = self
@@ -41,11 +41,11 @@ impl Forward for Handler {
     }
 }
 
-impl Peers {
+impl MemberClients {
     /// Forwards a request to another member.
     pub(crate) async fn forward(
         &self,
-        node: &Node,
+        node: &RaftNode,
         call: CallRequest,
         deadline: Duration,
     ) -> Result<CallReply, MemberCallError> {

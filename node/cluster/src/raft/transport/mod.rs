@@ -10,9 +10,9 @@ mod forward;
 mod server;
 mod services;
 
-pub(crate) use client::{Network, Peers};
+pub(crate) use client::{MemberClients, Network};
 pub use forward::ForwardHandler;
-pub(crate) use server::{Handler, serve};
+pub(crate) use server::{RpcHandler, serve};
 pub(crate) use services::Services;
 pub use services::{HandlerRefusal, LeaseHandler, RelayHandler, StepDownHandler};
 

@@ -7,17 +7,17 @@ use super::{
 use crate::{
     entry,
     raft::{
-        admission::{Admission, Answer},
+        admission::{JoinAdmission, JoinDecision},
+        generation_guard::{GenerationGuard, from_proto},
+        member_list::KnownMembers,
         proposer::log_batches,
-        roster::Known,
-        succession::{Succession, from_proto},
-        types::{Batch, Node, NodeId, Raft, Snapshot, SnapshotMeta, TypeConfig, Vote},
+        types::{NodeId, ProposalBatch, Raft, RaftNode, Snapshot, SnapshotMeta, TypeConfig, Vote},
     },
 };
 use bytes::BytesMut;
 use evergate_links::{
     BoxStream as Link, Links,
-    handshakes::{AT_LEAST, Handshakes, Place},
+    handshakes::{HandshakeLimiter, HandshakePermit, MIN_HOLD_TIME},
     tls::{Tls, names},
 };
 use evergate_proto::cluster::{
@@ -25,10 +25,10 @@ use evergate_proto::cluster::{
     member_server::{Member, MemberServer},
     snapshot_part::Part,
 };
-use evergate_state::{Level, State};
+use evergate_state::{FormatVersion, State};
 use evergate_store::{
     Generation, KeyRing,
-    seal::{Kind, Sealer},
+    seal::{BlobKind, Sealer},
 };
 use futures::{
     Stream, StreamExt,
@@ -75,21 +75,21 @@ const STALL: Duration = Duration::from_secs(10);
 
 /// Handles RPCs from other members.
 #[derive(Clone)]
-pub(crate) struct Handler {
+pub(crate) struct RpcHandler {
     /// The known members, and Raft once it runs.
-    pub(crate) known: Known,
+    pub(crate) known: KnownMembers,
     /// Decides join requests.
-    pub(crate) admission: Admission,
+    pub(crate) admission: JoinAdmission,
     /// Unseals proposals to validate them before they are logged.
     pub(crate) opener: Arc<Mutex<Sealer>>,
     /// The highest supported version of the replicated format.
-    pub(crate) level: Level,
+    pub(crate) format_version: FormatVersion,
     /// Handlers for non-Raft calls.
     pub(crate) services: Services,
     /// The generation of this cluster.
-    pub(crate) succession: Succession,
+    pub(crate) generation_guard: GenerationGuard,
     /// The configured members, which form the cluster.
-    pub(crate) members: Vec<Node>,
+    pub(crate) members: Vec<RaftNode>,
     pub(crate) ring: KeyRing,
     /// Whether this member started with an empty log.
     pub(crate) pristine: bool,
@@ -102,10 +102,10 @@ pub(crate) struct Handler {
 struct PeerCertificate(CertificateDer<'static>);
 
 /// Accepts connections until the future is dropped.
-pub(crate) async fn serve(links: Arc<dyn Links>, tls: Tls, handler: Handler) -> io::Result<()> {
-    let (sender, incoming) = mpsc::channel::<io::Result<Connection>>(16);
+pub(crate) async fn serve(links: Arc<dyn Links>, tls: Tls, handler: RpcHandler) -> io::Result<()> {
+    let (sender, incoming) = mpsc::channel::<io::Result<MemberConnection>>(16);
     let known = handler.known.clone();
-    let handshakes = Handshakes::new(move || {
+    let handshakes = HandshakeLimiter::new(move || {
         let nodes = known.latest().nodes.into_iter();
         nodes.map(|node| node.address).collect()
     });
@@ -120,12 +120,12 @@ pub(crate) async fn serve(links: Arc<dyn Links>, tls: Tls, handler: Handler) -> 
                     continue;
                 }
             };
-            let Some(place) = handshakes.begin(from) else {
+            let Some(permit) = handshakes.try_acquire(from) else {
                 tracing::debug!(?from, "too many member connections are pending");
                 continue;
             };
-            let acceptor = TlsAcceptor::from(Arc::clone(&tls.sides().server));
-            tokio::spawn(welcome(acceptor, link, place, sender.clone()));
+            let acceptor = TlsAcceptor::from(Arc::clone(&tls.configs().server));
+            tokio::spawn(accept_tls(acceptor, link, permit, sender.clone()));
         }
     };
     let forward = forward::service(handler.clone());
@@ -152,29 +152,29 @@ pub(crate) async fn serve(links: Arc<dyn Links>, tls: Tls, handler: Handler) -> 
 }
 
 /// Passes a connection to the server once the client has presented a certificate.
-async fn welcome(
+async fn accept_tls(
     acceptor: TlsAcceptor,
     link: Link,
-    place: Place,
-    sender: mpsc::Sender<io::Result<Connection>>,
+    permit: HandshakePermit,
+    sender: mpsc::Sender<io::Result<MemberConnection>>,
 ) {
-    let least = time::sleep(AT_LEAST);
+    let least = time::sleep(MIN_HOLD_TIME);
     match time::timeout(HANDSHAKE, handshake(&acceptor, link)).await {
         Ok(Ok(connection)) => {
-            place.proven();
-            drop(place);
+            permit.proven();
+            drop(permit);
             let _ = sender.send(Ok(connection)).await;
             return;
         }
         Ok(Err(error)) => tracing::debug!(%error, "member connection is refused"),
         Err(_) => tracing::debug!("member connection timed out in the handshake"),
     }
-    if place.stranger.is_some() {
+    if permit.unknown_source.is_some() {
         least.await;
     }
 }
 
-async fn handshake(acceptor: &TlsAcceptor, link: Link) -> io::Result<Connection> {
+async fn handshake(acceptor: &TlsAcceptor, link: Link) -> io::Result<MemberConnection> {
     let stream = acceptor.accept(link).await?;
     let certificate = stream
         .get_ref()
@@ -184,18 +184,18 @@ async fn handshake(acceptor: &TlsAcceptor, link: Link) -> io::Result<Connection>
         .cloned()
         .ok_or_else(|| io::Error::other("no certificate"))?
         .into_owned();
-    Ok(Connection {
+    Ok(MemberConnection {
         stream,
         certificate: PeerCertificate(certificate),
     })
 }
 
-struct Connection {
+struct MemberConnection {
     stream: TlsStream<Link>,
     certificate: PeerCertificate,
 }
 
-impl Connected for Connection {
+impl Connected for MemberConnection {
     type ConnectInfo = PeerCertificate;
 
     fn connect_info(&self) -> PeerCertificate {
@@ -203,7 +203,7 @@ impl Connected for Connection {
     }
 }
 
-impl AsyncRead for Connection {
+impl AsyncRead for MemberConnection {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -213,7 +213,7 @@ impl AsyncRead for Connection {
     }
 }
 
-impl AsyncWrite for Connection {
+impl AsyncWrite for MemberConnection {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -241,7 +241,7 @@ fn failed(error: impl std::fmt::Display) -> Status {
     Status::unavailable(error.to_string())
 }
 
-impl Handler {
+impl RpcHandler {
     fn raft(&self) -> Result<Raft, Status> {
         self.known
             .raft()
@@ -270,7 +270,7 @@ impl Handler {
         let name = self.known_caller(request)?;
         let theirs = request.metadata().get(GENERATION);
         let theirs = theirs.and_then(|g| g.to_str().ok()?.parse().ok());
-        self.succession.agree(theirs)?;
+        self.generation_guard.agree(theirs)?;
         Ok(name)
     }
 
@@ -286,7 +286,7 @@ impl Handler {
     }
 
     /// Builds the refusal for an unknown caller, which may be a member unaware of its removal.
-    fn stranger(&self, request: &Request<HelloRequest>, refusal: Status) -> Status {
+    fn refuse_unknown(&self, request: &Request<HelloRequest>, refusal: Status) -> Status {
         let node = request.get_ref().node;
         let dismissed = |state: &State| state.dismissed(node).map(str::to_owned);
         let removed = self.admission.shared.read(dismissed).is_some_and(|name| {
@@ -304,8 +304,8 @@ impl Handler {
     }
 
     /// Checks that a batch is the caller's own and that every member can decode it.
-    fn check(&self, caller: &str, raft: &Raft, value: &[u8]) -> Result<Batch, Status> {
-        let batch: Batch = decode(value)?;
+    fn check(&self, caller: &str, raft: &Raft, value: &[u8]) -> Result<ProposalBatch, Status> {
+        let batch: ProposalBatch = decode(value)?;
         let membership = Arc::clone(&raft.server_metrics().borrow_watched().membership_config);
         if membership
             .get_node(&batch.member)
@@ -318,8 +318,8 @@ impl Handler {
         let mut blob = batch.sealed.to_vec();
         let mut opener = self.opener.lock().unwrap_or_else(PoisonError::into_inner);
         let understood = opener
-            .open(Kind::Entry, batch.place(), &mut blob)
-            .map(|plain| entry::decode(plain, self.level).is_some());
+            .open(BlobKind::Entry, batch.position(), &mut blob)
+            .map(|plain| entry::decode(plain, self.format_version).is_some());
         drop(opener);
         blob.zeroize();
         match understood {
@@ -340,7 +340,7 @@ impl Handler {
 type PayloadStream = BoxStream<'static, Result<Payload, Status>>;
 
 #[tonic::async_trait]
-impl Member for Handler {
+impl Member for RpcHandler {
     async fn append(&self, request: Request<Payload>) -> Result<Response<Payload>, Status> {
         let raft = self.addressed(&request)?;
         let rpc: AppendEntriesRequest<TypeConfig> = decode(&request.into_inner().value)?;
@@ -354,7 +354,7 @@ impl Member for Handler {
         request: Request<Streaming<Payload>>,
     ) -> Result<Response<PayloadStream>, Status> {
         let raft = self.addressed(&request)?;
-        let requests = understood(request.into_inner());
+        let requests = decode_requests(request.into_inner());
         let results = raft.stream_append(requests).map(|result| {
             let value: Result<_, StreamAppendError<TypeConfig>> = result.map_err(failed)?;
             Ok(Payload {
@@ -484,15 +484,15 @@ impl Member for Handler {
         let theirs = generation_of(request.get_ref());
         if let Err(refusal) = self.known_caller(&request) {
             // The caller may be a member of an older generation only, and not know it.
-            let former = theirs.map_or(Ok(()), |g| self.succession.agree(Some(g)));
-            return Err(self.stranger(&request, former.err().map_or(refusal, Status::from)));
+            let former = theirs.map_or(Ok(()), |g| self.generation_guard.agree(Some(g)));
+            return Err(self.refuse_unknown(&request, former.err().map_or(refusal, Status::from)));
         }
         let HelloRequest {
             key_check, members, ..
         } = request.into_inner();
         self.check_key(&key_check)?;
         if let Some(theirs) = theirs {
-            self.succession.check(theirs).await?;
+            self.generation_guard.check(theirs).await?;
         }
         let forming = match self.raft() {
             Err(_) => self.pristine,
@@ -504,7 +504,7 @@ impl Member for Handler {
             ));
         }
         let members = encode(&self.known.latest())?;
-        let generation = self.succession.own.told();
+        let generation = self.generation_guard.own.to_proto();
         Ok(Response::new(HelloReply {
             forming,
             members,
@@ -527,12 +527,12 @@ impl Member for Handler {
         }
         self.check_key(&key_check)?;
         let token = Zeroizing::new(Vec::from(token));
-        let (admitted, roster) = match self.admission.join(&name, id, &token).await? {
-            Answer::Admitted(roster) => (true, roster),
-            Answer::Ask(roster) => (false, roster),
+        let (admitted, member_list) = match self.admission.join(&name, id, &token).await? {
+            JoinDecision::Admitted(member_list) => (true, member_list),
+            JoinDecision::AskLeader(member_list) => (false, member_list),
         };
-        let members = encode(&roster)?;
-        let generation = self.succession.own.told();
+        let members = encode(&member_list)?;
+        let generation = self.generation_guard.own.to_proto();
         Ok(Response::new(JoinReply {
             admitted,
             members,
@@ -550,8 +550,8 @@ fn certificate<T>(request: &Request<T>) -> Result<&CertificateDer<'static>, Stat
 
 /// The caller's generation; `None` if its log is empty. Older program versions do not send it.
 fn generation_of(request: &HelloRequest) -> Option<Generation> {
-    let told = request.generation.map(|g| from_proto(Some(g)));
-    told.or_else(|| (request.node != 0).then_some(Generation::FIRST))
+    let reported = request.generation.map(|g| from_proto(Some(g)));
+    reported.or_else(|| (request.node != 0).then_some(Generation::FIRST))
 }
 
 async fn next_part(parts: &mut Streaming<SnapshotPart>) -> Result<Option<Part>, Status> {
@@ -566,7 +566,7 @@ async fn next_part(parts: &mut Streaming<SnapshotPart>) -> Result<Option<Part>, 
 }
 
 /// Decodes requests. The stream ends at the first malformed one, and the sender starts over.
-fn understood(
+fn decode_requests(
     input: Streaming<Payload>,
 ) -> impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + 'static {
     stream::unfold(input, |mut input| async move {

@@ -29,9 +29,9 @@ pub type RelayHandler = Arc<
 pub type StepDownHandler = Arc<dyn Fn(bool) + Send + Sync>;
 
 /// A value that is set later and shared between clones.
-pub(crate) struct Later<T>(Arc<RwLock<Option<T>>>);
+pub(crate) struct HandlerSlot<T>(Arc<RwLock<Option<T>>>);
 
-impl<T: Clone> Later<T> {
+impl<T: Clone> HandlerSlot<T> {
     pub(crate) fn set(&self, value: T) {
         *self.0.write().unwrap_or_else(PoisonError::into_inner) = Some(value);
     }
@@ -42,13 +42,13 @@ impl<T: Clone> Later<T> {
     }
 }
 
-impl<T> Default for Later<T> {
+impl<T> Default for HandlerSlot<T> {
     fn default() -> Self {
         Self(Arc::default())
     }
 }
 
-impl<T> Clone for Later<T> {
+impl<T> Clone for HandlerSlot<T> {
     fn clone(&self) -> Self {
         Self(Arc::clone(&self.0))
     }
@@ -57,9 +57,9 @@ impl<T> Clone for Later<T> {
 /// All handlers. Clones share them.
 #[derive(Clone, Default)]
 pub(crate) struct Services {
-    pub(crate) leases: Later<LeaseHandler>,
+    pub(crate) leases: HandlerSlot<LeaseHandler>,
     /// Handles operator requests forwarded by other members.
-    pub(crate) forwarded: Later<ForwardHandler>,
-    pub(crate) relays: Later<RelayHandler>,
-    pub(crate) step_down: Later<StepDownHandler>,
+    pub(crate) forwarded: HandlerSlot<ForwardHandler>,
+    pub(crate) relays: HandlerSlot<RelayHandler>,
+    pub(crate) step_down: HandlerSlot<StepDownHandler>,
 }

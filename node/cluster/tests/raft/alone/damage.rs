@@ -8,7 +8,7 @@ use std::{
 
 /// A store with a snapshot and some entries after it, and the snapshot bytes of its state.
 async fn store(dir: &FsPath) -> Vec<u8> {
-    let config = Config {
+    let config = ReplicaConfig {
         snapshot_entries: 12,
         ..config()
     };

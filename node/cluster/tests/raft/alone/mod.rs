@@ -7,15 +7,15 @@ mod rotation;
 mod secrecy;
 
 use evergate_cluster::{
-    Config, Replica,
+    Replica, ReplicaConfig,
     raft::{JoinError, RaftConfig, testing::purged},
 };
 use evergate_ike::{
     crypto::{Encryption, EspSuite, Group, IkeKeys, IkeSuite, Prf},
     identity::Identity,
     record::{
-        Answered, Child, Established, Fate, InboundWindow, OutboundWindow, Path, Phase, Record,
-        Role,
+        CachedResponse, ChildRecord, ChildState, Established, InboundWindow, OutboundWindow, Path,
+        Phase, Record, Role,
     },
 };
 use evergate_model::{GatewayId, Mode, SaId, Secret, Transport, UnixMillis};
@@ -32,21 +32,21 @@ use std::{
 const GW: GatewayId = GatewayId(1);
 
 /// A configuration whose clock advances slightly on every read.
-fn config() -> Config {
+fn config() -> ReplicaConfig {
     let now = AtomicU64::new(1_000_000);
-    Config {
+    ReplicaConfig {
         tick: Duration::from_millis(10),
-        ..Config::new(ClusterKey::from_bytes([7; 32]), move || {
+        ..ReplicaConfig::new(ClusterKey::from_bytes([7; 32]), move || {
             UnixMillis(now.fetch_add(5, Ordering::Relaxed))
         })
     }
 }
 
-async fn open(config: Config, storage: Storage) -> Result<Replica, JoinError> {
+async fn open(config: ReplicaConfig, storage: Storage) -> Result<Replica, JoinError> {
     Replica::join(RaftConfig::single(config, storage, "a")).await
 }
 
-async fn open_dir(config: Config, dir: &std::path::Path) -> Result<Replica, JoinError> {
+async fn open_dir(config: ReplicaConfig, dir: &std::path::Path) -> Result<Replica, JoinError> {
     open(config, Storage::Directory(dir.to_owned())).await
 }
 
@@ -120,7 +120,7 @@ fn sa(id: u32, secret: &[u8]) -> Record {
         message_id_sync: false,
         children: vec![child],
         follow_ups: Vec::new(),
-        rival: None,
+        collision: None,
         sync_request: None,
         sync_answer: None,
         mobike: None,
@@ -145,7 +145,7 @@ fn sa(id: u32, secret: &[u8]) -> Record {
         inbound: InboundWindow {
             next: 2,
             size: 1,
-            answered: vec![Answered {
+            answered: vec![CachedResponse {
                 id: 1,
                 response: vec![vec![9; 80]],
             }],
@@ -156,8 +156,8 @@ fn sa(id: u32, secret: &[u8]) -> Record {
     }
 }
 
-fn child(id: u32, secret: impl Fn() -> Secret) -> Child {
-    Child {
+fn child(id: u32, secret: impl Fn() -> Secret) -> ChildRecord {
+    ChildRecord {
         name: "net".into(),
         spi_in: 1000 + id,
         spi_out: 1,
@@ -179,7 +179,7 @@ fn child(id: u32, secret: impl Fn() -> Secret) -> Child {
         initiated: false,
         lowest_nonce: vec![3; 32],
         replaces: None,
-        fate: Fate::Live,
+        state: ChildState::Live,
     }
 }
 

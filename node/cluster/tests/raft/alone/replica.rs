@@ -134,7 +134,7 @@ async fn lazy_proposals_keep_their_place_and_do_not_wait_long() {
 async fn the_queue_is_bounded() {
     let disk = Disk::new();
     let tick = Duration::from_secs(3600);
-    let config = Config {
+    let config = ReplicaConfig {
         queue: 10,
         tick,
         ..config()
@@ -276,7 +276,7 @@ async fn a_disk_that_rots_or_loses_its_end_is_refused_until_it_is_empty() {
 async fn another_key_does_not_open_it() {
     let disk = Disk::new();
     taken(&on_disk(&disk).await).await;
-    let other = Config {
+    let other = ReplicaConfig {
         keys: ClusterKey::from_bytes([8; 32]).into(),
         ..config()
     };
@@ -332,7 +332,7 @@ async fn entries_cannot_change_places() {
 async fn snapshots_replace_the_log_and_bound_it() {
     let dir = tempfile::tempdir().unwrap();
     let open = || async {
-        let config = Config {
+        let config = ReplicaConfig {
             snapshot_bytes: 1 << 20,
             ..config()
         };

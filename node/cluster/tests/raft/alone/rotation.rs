@@ -9,8 +9,8 @@ fn key(n: u8) -> ClusterKey {
     ClusterKey::from_bytes([n; 32])
 }
 
-fn with(ring: &KeyRing) -> Config {
-    Config {
+fn with(ring: &KeyRing) -> ReplicaConfig {
+    ReplicaConfig {
         keys: ring.clone(),
         ..config()
     }
@@ -47,7 +47,7 @@ async fn until_needed(replica: &Replica, keys: &[KeyId]) {
         .unwrap_or_else(|_| panic!("{:?} are needed", replica.keys().1));
 }
 
-async fn refused(config: Config, dir: &FsPath) -> String {
+async fn refused(config: ReplicaConfig, dir: &FsPath) -> String {
     open_dir(config, dir).await.unwrap_err().to_string()
 }
 

@@ -23,7 +23,7 @@ async fn no_secret_is_in_any_file() {
     let dir = tempfile::tempdir().unwrap();
     let secret = b"a key that must not be seen";
     let key = [7; 32];
-    let config = Config {
+    let config = ReplicaConfig {
         snapshot_entries: 5,
         ..config()
     };

@@ -1,7 +1,7 @@
 use super::*;
 use crate::{
     Encryption,
-    userspace::path::{MIN_PATH_MTU_V4, PATH_MTU_LIFETIME, Paths},
+    userspace::path::{MIN_PATH_MTU_V4, PATH_MTU_LIFETIME, PathMtuCache},
 };
 use evergate_model::{HeaderPolicy, HwOffload, Marks, selector::TrafficSelector};
 use std::net::IpAddr;
@@ -26,7 +26,7 @@ pub(crate) fn child_sa(spi_in: u32) -> ChildSa {
         replay_window: 1024,
         replay_edge: None,
         mode: Mode::Tunnel,
-        outer: Outer {
+        outer: OuterEndpoints {
             local: "192.0.2.1:4500".parse().unwrap(),
             remote: "192.0.2.2:4500".parse().unwrap(),
             encapsulation: Encapsulation::Udp,
@@ -34,8 +34,8 @@ pub(crate) fn child_sa(spi_in: u32) -> ChildSa {
         local_ts: net("10.1.0.0", "10.1.255.255"),
         remote_ts: net("10.2.0.0", "10.2.255.255"),
         outbound_active: true,
-        made: 0,
-        gives_way: Duration::ZERO,
+        created_at: 0,
+        defer_for: Duration::ZERO,
         reservation: 1..100,
         headers: HeaderPolicy::default(),
         marks: Marks::default(),
@@ -48,7 +48,7 @@ pub(crate) fn child_sa(spi_in: u32) -> ChildSa {
 
 #[test]
 fn reservations_only_grow_upwards() {
-    let child = Child::new(&child_sa(0x1000)).unwrap();
+    let child = UserspaceChild::new(&child_sa(0x1000)).unwrap();
     for range in [99..200, 1..2, 150..150] {
         assert!(child.extend(range).is_err());
     }
@@ -59,32 +59,32 @@ fn reservations_only_grow_upwards() {
 
 #[test]
 fn path_mtu_is_forgotten_with_time_and_moves() {
-    let paths = Paths::default();
-    let child = Child::new(&child_sa(0x1000)).unwrap();
+    let paths = PathMtuCache::default();
+    let child = UserspaceChild::new(&child_sa(0x1000)).unwrap();
     let way = child.path.load_full();
-    assert_eq!(paths.noted(&way, 0), None);
+    assert_eq!(paths.cached(&way, 0), None);
     assert_eq!(paths.mtu(&way, 0, || 300), MIN_PATH_MTU_V4);
-    assert_eq!(paths.noted(&child.path.load(), 0), Some(MIN_PATH_MTU_V4));
+    assert_eq!(paths.cached(&child.path.load(), 0), Some(MIN_PATH_MTU_V4));
     let later = PATH_MTU_LIFETIME * 1000;
-    assert_eq!(paths.noted(&child.path.load(), later), None);
-    let moved = Outer {
+    assert_eq!(paths.cached(&child.path.load(), later), None);
+    let moved = OuterEndpoints {
         remote: "192.0.2.3:4500".parse().unwrap(),
         ..way.outer
     };
     child.move_to(moved);
-    assert_eq!(paths.noted(&child.path.load(), 0), None);
+    assert_eq!(paths.cached(&child.path.load(), 0), None);
     // A query from before the move applies to the old path.
     paths.forget(&way);
     paths.mtu(&way, 0, || 1400);
-    assert_eq!(paths.noted(&child.path.load(), 0), None);
+    assert_eq!(paths.cached(&child.path.load(), 0), None);
     assert_eq!(child.stats(true).path_mtu, None);
 }
 
 #[test]
 fn the_limit_depends_on_the_encapsulation() {
-    let child = Child::new(&child_sa(0x1000)).unwrap();
+    let child = UserspaceChild::new(&child_sa(0x1000)).unwrap();
     let limit = |encapsulation| {
-        let outer = Outer {
+        let outer = OuterEndpoints {
             encapsulation,
             ..child_sa(0x1000).outer
         };

@@ -15,14 +15,14 @@ const DF: u8 = 0x40;
 
 /// An IP header for ESP.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Header {
+pub(crate) struct OuterIpHeader {
     bytes: [u8; V6],
     len: usize,
 }
 
 /// The parsed IP header of a received packet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Parsed {
+pub(crate) struct ParsedIpHeader {
     pub(crate) source: IpAddr,
     pub(crate) destination: IpAddr,
     pub(crate) traffic_class: u8,
@@ -31,7 +31,7 @@ pub(crate) struct Parsed {
     pub(crate) end: usize,
 }
 
-impl Header {
+impl OuterIpHeader {
     /// Builds the header for `len` bytes of ESP. `None` if the packet would be too long or the
     /// address families differ.
     pub(crate) fn new(from: IpAddr, to: IpAddr, traffic_class: u8, len: usize) -> Option<Self> {
@@ -79,7 +79,7 @@ impl Header {
 /// Parses the header of an unfragmented ESP packet without options or extension headers. Returns
 /// `None` for any other packet, a truncated one, a wrong checksum (RFC 1122 §3.2.1.2) or an invalid
 /// source address (RFC 1122 §3.2.1.3, RFC 4291 §2.5.2, §2.7).
-pub(crate) fn parse(packet: &[u8]) -> Option<Parsed> {
+pub(crate) fn parse(packet: &[u8]) -> Option<ParsedIpHeader> {
     let (source, destination, traffic_class, start, end) = match packet.first()? >> 4 {
         4 => {
             let header = packet.first_chunk::<V4>()?;
@@ -114,7 +114,7 @@ pub(crate) fn parse(packet: &[u8]) -> Option<Parsed> {
         }
         _ => return None,
     };
-    (start <= end && end <= packet.len() && is_host(source)).then_some(Parsed {
+    (start <= end && end <= packet.len() && is_host(source)).then_some(ParsedIpHeader {
         source,
         destination,
         traffic_class,
@@ -146,7 +146,7 @@ mod tests {
     use super::*;
 
     fn packet(from: &str, to: &str, payload: &[u8]) -> Vec<u8> {
-        let header = Header::new(
+        let header = OuterIpHeader::new(
             from.parse().unwrap(),
             to.parse().unwrap(),
             0xb8,
@@ -179,14 +179,14 @@ mod tests {
                 assert_eq!(parse(&packet[..short]), None, "{short}");
             }
         }
-        let mixed = Header::new(
+        let mixed = OuterIpHeader::new(
             "192.0.2.1".parse().unwrap(),
             "2001:db8::1".parse().unwrap(),
             0,
             8,
         );
         assert!(mixed.is_none());
-        let long = Header::new(
+        let long = OuterIpHeader::new(
             "192.0.2.1".parse().unwrap(),
             "192.0.2.2".parse().unwrap(),
             0,

@@ -11,15 +11,15 @@
 //! interface, a fragmentable packet) the raw socket is used. The `egress` hook of the
 //! [`DeadMan`](evergate_host::DeadMan) also sees packets sent from here.
 
-mod aside;
+mod bypass;
 mod header;
 mod watch;
 
-use crate::{PlaneConfig, PlaneError, contract::refused, userspace::path::Path};
+use crate::{PlaneConfig, PlaneError, contract::refused, userspace::path::PeerPath};
 use arc_swap::{ArcSwap, ArcSwapOption};
-use aside::Aside;
-use evergate_host::hop::{Asker, Device, Hop};
-pub(crate) use header::{Header, V4, V6, parse};
+use bypass::Bypass;
+use evergate_host::hop::{EthernetDevice, Hop, HopResolver};
+pub(crate) use header::{OuterIpHeader, V4, V6, parse};
 use std::{
     collections::HashSet,
     io,
@@ -29,7 +29,7 @@ use std::{
         atomic::{AtomicU64, Ordering},
     },
 };
-pub(crate) use watch::Watch;
+pub(crate) use watch::NextHopWatch;
 
 /// Lifetime of a cached next hop in milliseconds, even if the kernel reports no change.
 const LIFETIME: u64 = 5_000;
@@ -37,56 +37,56 @@ const LIFETIME: u64 = 5_000;
 const AT_MOST_EVERY: u64 = 100;
 
 /// The interfaces that use packet sockets for plain ESP, and their next-hop state.
-pub(crate) struct Links {
-    devices: Vec<Device>,
+pub(crate) struct LinkDevices {
+    devices: Vec<EthernetDevice>,
     /// Incremented whenever a next hop may have changed.
     round: AtomicU64,
     /// Our addresses.
     locals: ArcSwap<HashSet<IpAddr>>,
-    asker: Mutex<Asker>,
+    resolver: Mutex<HopResolver>,
     /// Time of the last refresh of all paths, in milliseconds since the plane started.
     looked: AtomicU64,
     /// Kept alive as long as the packet sockets exist.
-    _aside: Aside,
+    _bypass: Bypass,
 }
 
 /// A path's cached next hop.
 #[derive(Debug, Default)]
-pub(crate) struct Way(ArcSwapOption<Known>);
+pub(crate) struct NextHopCache(ArcSwapOption<CachedHop>);
 
 #[derive(Clone, Copy, Debug)]
-struct Known {
+struct CachedHop {
     hop: Option<Hop>,
     round: u64,
     /// Time of the lookup, in milliseconds since the plane started.
     asked: u64,
 }
 
-impl Links {
+impl LinkDevices {
     /// Looks the interfaces up, in the network namespace of the calling thread. `None` if there are
     /// none to look up.
     pub(crate) fn open(config: &PlaneConfig) -> Result<Option<Self>, PlaneError> {
         if config.link_devices.is_empty() {
             return Ok(None);
         }
-        let mut asker =
-            Asker::open(config.protection.mark).map_err(|e| refused("open netlink socket", e))?;
+        let mut resolver = HopResolver::open(config.protection.mark)
+            .map_err(|e| refused("open netlink socket", e))?;
         let mut devices = Vec::new();
         for name in &config.link_devices {
             let index = nix::net::if_::if_nametoindex(name.as_str()).map_err(io::Error::from);
             let what = format!("send and receive on interface {name}");
-            let device = index.and_then(|index| asker.ethernet(index));
+            let device = index.and_then(|index| resolver.ethernet(index));
             devices.push(device.map_err(|e| refused(&what, e))?);
         }
-        let aside = Aside::make(&format!("{}-link", config.protection.tun_name), &devices);
-        let aside = aside.map_err(|e| refused("divert plain ESP from the IP stack", e))?;
+        let bypass = Bypass::make(&format!("{}-link", config.protection.tun_name), &devices);
+        let bypass = bypass.map_err(|e| refused("divert plain ESP from the IP stack", e))?;
         let links = Self {
             devices,
             looked: AtomicU64::new(0),
-            _aside: aside,
+            _bypass: bypass,
             round: AtomicU64::new(0),
             locals: ArcSwap::default(),
-            asker: Mutex::new(asker),
+            resolver: Mutex::new(resolver),
         };
         links.changed();
         let names = &config.link_devices;
@@ -95,13 +95,13 @@ impl Links {
     }
 
     /// The interfaces.
-    pub(crate) fn devices(&self) -> &[Device] {
+    pub(crate) fn devices(&self) -> &[EthernetDevice] {
         &self.devices
     }
 
     /// Handles a change in the host's network.
     fn changed(&self) {
-        match self.asker().locals() {
+        match self.resolver().locals() {
             Ok(locals) => self.locals.store(Arc::new(locals)),
             Err(error) => {
                 tracing::warn!(%error, "cannot refresh the local addresses; keeping the old list")
@@ -117,7 +117,7 @@ impl Links {
 
     /// Whether enough time has passed to refresh all paths again. If so, records `now` as the last
     /// refresh.
-    pub(crate) fn may_look_again(&self, now: u64) -> bool {
+    pub(crate) fn may_refresh(&self, now: u64) -> bool {
         let before = self.looked.load(Ordering::Relaxed);
         let since = now.saturating_sub(before);
         since >= AT_MOST_EVERY
@@ -129,36 +129,36 @@ impl Links {
 
     /// Returns a path's next hop if it is on one of these interfaces. `now` is in milliseconds
     /// since the plane started.
-    pub(crate) fn hop(&self, path: &Path, now: u64) -> Option<Hop> {
+    pub(crate) fn hop(&self, path: &PeerPath, now: u64) -> Option<Hop> {
         let round = self.round.load(Ordering::Acquire);
-        let known = path.way.0.load();
-        if let Some(known) = known.as_deref().filter(|k| k.holds(round, now)) {
+        let known = path.next_hop.0.load();
+        if let Some(known) = known.as_deref().filter(|k| k.is_valid(round, now)) {
             return known.hop;
         }
         let (from, to) = (path.outer.local.ip(), path.outer.remote.ip());
-        let hop = self.asker().hop(from, to).unwrap_or_else(|error| {
+        let hop = self.resolver().hop(from, to).unwrap_or_else(|error| {
             tracing::debug!(%to, %error, "the next hop is not known");
             None
         });
         let hop = hop.filter(|hop| self.devices.iter().any(|d| d.index == hop.device));
         let asked = now;
-        path.way
+        path.next_hop
             .0
-            .store(Some(Arc::new(Known { hop, round, asked })));
+            .store(Some(Arc::new(CachedHop { hop, round, asked })));
         hop
     }
 
     /// Ignores poisoning: every operation leaves the state consistent.
-    fn asker(&self) -> MutexGuard<'_, Asker> {
-        self.asker.lock().unwrap_or_else(PoisonError::into_inner)
+    fn resolver(&self) -> MutexGuard<'_, HopResolver> {
+        self.resolver.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Way {
+impl NextHopCache {
     /// Discards a next hop that failed. It is looked up again after a while.
     pub(crate) fn forget(&self) {
         if let Some(known) = self.0.load().as_deref() {
-            let known = Known {
+            let known = CachedHop {
                 hop: None,
                 ..*known
             };
@@ -167,9 +167,9 @@ impl Way {
     }
 }
 
-impl Known {
+impl CachedHop {
     /// Whether the entry is still valid.
-    fn holds(self, round: u64, now: u64) -> bool {
+    fn is_valid(self, round: u64, now: u64) -> bool {
         let age = now.saturating_sub(self.asked);
         age < AT_MOST_EVERY || self.round == round && age < LIFETIME
     }
@@ -181,14 +181,14 @@ mod tests {
 
     #[test]
     fn a_way_is_asked_for_again_when_something_changes_and_now_and_then_but_not_all_the_time() {
-        let known = Known {
+        let known = CachedHop {
             hop: None,
             round: 7,
             asked: 10_000,
         };
-        assert!(known.holds(7, 10_000 + LIFETIME - 1));
-        assert!(!known.holds(7, 10_000 + LIFETIME));
-        assert!(known.holds(8, 10_000 + AT_MOST_EVERY - 1));
-        assert!(!known.holds(8, 10_000 + AT_MOST_EVERY));
+        assert!(known.is_valid(7, 10_000 + LIFETIME - 1));
+        assert!(!known.is_valid(7, 10_000 + LIFETIME));
+        assert!(known.is_valid(8, 10_000 + AT_MOST_EVERY - 1));
+        assert!(!known.is_valid(8, 10_000 + AT_MOST_EVERY));
     }
 }

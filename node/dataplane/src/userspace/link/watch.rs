@@ -1,6 +1,6 @@
 //! Watches for changes that may affect next hops.
 
-use crate::userspace::context::Shared;
+use crate::userspace::context::PlaneContext;
 use evergate_host::rtnl;
 use netlink_sys::{Socket, protocols::NETLINK_ROUTE};
 use std::{io, sync::Arc, thread, time::Duration};
@@ -14,14 +14,14 @@ const AT_ONCE: usize = 1024;
 const SETTLE: Duration = Duration::from_millis(10);
 
 /// Listens to the kernel, on a thread of its own.
-pub(crate) struct Watch {
-    shared: Arc<Shared>,
+pub(crate) struct NextHopWatch {
+    shared: Arc<PlaneContext>,
     socket: Socket,
 }
 
-impl Watch {
+impl NextHopWatch {
     /// Starts listening in the network namespace of the calling thread.
-    pub(crate) fn open(shared: Arc<Shared>) -> io::Result<Self> {
+    pub(crate) fn open(shared: Arc<PlaneContext>) -> io::Result<Self> {
         let socket = rtnl::listen(NETLINK_ROUTE, &GROUPS)?;
         Ok(Self { shared, socket })
     }
@@ -30,9 +30,9 @@ impl Watch {
     pub(crate) fn run(self) {
         while self.shared.wait(&[&self.socket], None).is_some() {
             // The content is irrelevant: next hops are looked up again on demand.
-            let told = (0..AT_ONCE).map(|_| self.socket.recv_from_full());
-            let told = told.take_while(|t| !is_all(t));
-            if told.count() > 0
+            let received = (0..AT_ONCE).map(|_| self.socket.recv_from_full());
+            let received = received.take_while(|t| !is_drained(t));
+            if received.count() > 0
                 && let Some(links) = &self.shared.links
             {
                 links.changed();
@@ -43,7 +43,8 @@ impl Watch {
 }
 
 /// Whether the socket is drained. Any other error means that it overflowed.
-fn is_all<T>(told: &io::Result<T>) -> bool {
-    told.as_ref()
+fn is_drained<T>(received: &io::Result<T>) -> bool {
+    received
+        .as_ref()
         .is_err_and(|e| e.kind() == io::ErrorKind::WouldBlock)
 }

@@ -1,25 +1,25 @@
 //! The receive path: ESP from the peers to the TUN device, and IKE to the server.
 
-pub(super) mod delivery;
+pub(super) mod tun_writer;
 
 use crate::{
-    Datagram, DatagramKind, DropReason, Packet, PlaneEvent,
-    counters::{RateLimit, hand_on_ike},
+    DatagramKind, DropReason, HeldPacket, OuterDatagram, PlaneEvent,
+    counters::{EventRateLimit, forward_ike},
     hold::Holds,
-    sockets::{OuterSocket, Role},
+    sockets::{OuterSocket, SocketRole},
     sys::{BATCH, Frames, Received, RecvBatch},
     tap::{MaybeTapped, Tapped},
     userspace::{
-        child::Child,
-        context::{Clock, Shared},
-        direction::Direction,
+        child::UserspaceChild,
+        context::{BatchTime, PlaneContext},
+        direction::ThreadRole,
         link,
-        rx::delivery::{Delivery, Stock, deliver},
+        rx::tun_writer::{TunWriter, TunWriterBuffers, deliver},
     },
 };
 use evergate_esp::{
-    AHEAD, OpenError, icmp, mss,
-    packet::{self, Inner},
+    AHEAD, EspOpenError, icmp, mss,
+    packet::{self, InnerPacket},
     spi_of, transport, tunnel, udp,
 };
 use evergate_model::{Endpoints, Transport};
@@ -41,65 +41,65 @@ const COALESCE: Duration = Duration::from_micros(50);
 const SWEEP: Duration = Duration::from_millis(100);
 
 /// The thread that reads a worker's outer sockets.
-pub(crate) struct Inbound {
-    shared: Arc<Shared>,
+pub(crate) struct RxWorker {
+    shared: Arc<PlaneContext>,
     worker: usize,
     batch: RecvBatch,
-    stock: Stock,
-    limit: RateLimit,
-    clock: Clock,
+    writer_buffers: TunWriterBuffers,
+    limit: EventRateLimit,
+    clock: BatchTime,
     swept: Instant,
 }
 
 /// The addresses and traffic class of a received outer packet.
 #[derive(Clone, Copy)]
-pub(crate) struct Origin {
+pub(crate) struct RecvMeta {
     pub(crate) local: SocketAddr,
     pub(crate) remote: SocketAddr,
     pub(crate) traffic_class: u8,
 }
 
 /// Context for processing a batch of datagrams.
-pub(crate) struct Turn<'a> {
-    pub(crate) shared: &'a Shared,
-    limit: &'a mut RateLimit,
-    clock: &'a Clock,
+pub(crate) struct RxContext<'a> {
+    pub(crate) shared: &'a PlaneContext,
+    limit: &'a mut EventRateLimit,
+    clock: &'a BatchTime,
     holds: &'a Holds,
     /// The active captures.
     tapped: Option<Tapped>,
     /// The previous packet's Child SA, which the next packet usually shares.
-    last: Option<Last>,
+    last: Option<CachedChild>,
     /// The last destination found to be local, which the next packet usually shares.
     local: Option<IpAddr>,
 }
 
 /// A Child SA that was looked up in this batch.
 #[derive(Clone)]
-struct Last {
-    child: Arc<Child>,
+struct CachedChild {
+    child: Arc<UserspaceChild>,
     /// The peer's address as seen in this batch.
     remote: Option<SocketAddr>,
 }
 
 /// The evidence that a packet gives about its sender.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum RxVerdict {
     /// The sender is an authenticated peer.
     Authentic,
     /// The packet proves nothing either way.
-    Open,
+    Inconclusive,
     /// The packet is invalid.
-    Meaningless,
+    Invalid,
 }
 
-impl Inbound {
-    pub(crate) fn new(shared: Arc<Shared>, worker: usize) -> Self {
+impl RxWorker {
+    pub(crate) fn new(shared: Arc<PlaneContext>, worker: usize) -> Self {
         let clock = shared.clock();
         Self {
             worker,
             batch: RecvBatch::new(),
-            stock: Stock::default(),
-            limit: RateLimit::share(clock.instant, shared.workers),
+            writer_buffers: TunWriterBuffers::default(),
+            limit: EventRateLimit::share(clock.instant, shared.workers),
             swept: clock.instant,
             clock,
             shared,
@@ -119,8 +119,8 @@ impl Inbound {
         while let Some(ready) = shared.wait(&fds, sweep) {
             self.clock = shared.clock();
             if self.worker == 0 {
-                shared.outer.calm();
-                self.fed(&shared.enter(Direction::In, self.worker));
+                shared.outer.clear_wakeup();
+                self.drain_inbox(&shared.enter(ThreadRole::In, self.worker));
             }
             let mut busy = false;
             for (index, socket) in sockets.iter().enumerate() {
@@ -138,23 +138,23 @@ impl Inbound {
     }
 
     /// Processes injected packets, which go ahead of those in the sockets.
-    fn fed(&mut self, holds: &Holds) {
-        let (shared, stock) = (&self.shared, &mut self.stock);
-        shared.outer.empty(BATCH, |mut packets| {
-            let mut turn = Turn::new(shared, &mut self.limit, &self.clock, holds);
-            let mut delivery = stock.take();
+    fn drain_inbox(&mut self, holds: &Holds) {
+        let (shared, writer_buffers) = (&self.shared, &mut self.writer_buffers);
+        shared.outer.drain(BATCH, |mut packets| {
+            let mut rx = RxContext::new(shared, &mut self.limit, &self.clock, holds);
+            let mut tun_writer = writer_buffers.take();
             for packet in &mut packets {
-                let Packet::Outer(datagram) = packet else {
+                let HeldPacket::Outer(datagram) = packet else {
                     continue;
                 };
-                let origin = Origin {
+                let meta = RecvMeta {
                     local: datagram.local,
                     remote: datagram.remote,
                     traffic_class: datagram.traffic_class,
                 };
-                turn.take(datagram.kind, &origin, &mut datagram.bytes, &mut delivery);
+                rx.process(datagram.kind, &meta, &mut datagram.bytes, &mut tun_writer);
             }
-            *stock = delivery.finish(shared);
+            *writer_buffers = tun_writer.finish(shared);
         });
     }
 
@@ -181,21 +181,21 @@ impl Inbound {
     /// Processes the packets in a packet socket's ring.
     fn frames(&mut self, socket: &OuterSocket, frames: &mut Frames<'_>) {
         let shared = Arc::clone(&self.shared);
-        let holds = shared.enter(Direction::In, self.worker);
-        self.fed(&holds);
+        let holds = shared.enter(ThreadRole::In, self.worker);
+        self.drain_inbox(&holds);
         look_ahead(&shared, socket, frames.peek());
-        let mut turn = Turn::new(&shared, &mut self.limit, &self.clock, &holds);
-        let mut delivery = self.stock.take();
+        let mut rx = RxContext::new(&shared, &mut self.limit, &self.clock, &holds);
+        let mut tun_writer = self.writer_buffers.take();
         for packet in frames.packets() {
-            turn.frame(packet, &mut delivery);
+            rx.frame(packet, &mut tun_writer);
         }
-        self.stock = delivery.finish(&shared);
+        self.writer_buffers = tun_writer.finish(&shared);
     }
 
     /// Processes the packets in a socket's queue.
     fn read_queue(&mut self, socket: &OuterSocket) {
         if socket.queues_errors() && self.batch.discard_errors(socket.as_fd()) {
-            self.shared.narrower(&self.clock);
+            self.shared.invalidate_path_mtus(&self.clock);
         }
         // Nothing there, or an error that belongs to a datagram that we sent: nothing is lost.
         if let Err(error) = self.batch.recv(socket.as_fd()) {
@@ -203,21 +203,21 @@ impl Inbound {
             return;
         }
         let shared = Arc::clone(&self.shared);
-        let holds = shared.enter(Direction::In, self.worker);
-        self.fed(&holds);
+        let holds = shared.enter(ThreadRole::In, self.worker);
+        self.drain_inbox(&holds);
         look_ahead(&shared, socket, self.batch.peek());
-        let mut turn = Turn::new(&shared, &mut self.limit, &self.clock, &holds);
-        let mut delivery = self.stock.take();
+        let mut rx = RxContext::new(&shared, &mut self.limit, &self.clock, &holds);
+        let mut tun_writer = self.writer_buffers.take();
         for (received, bytes) in self.batch.arrived() {
-            let origin = origin(socket, &received);
+            let meta = recv_meta(socket, &received);
             let each = received.segment.unwrap_or(bytes.len()).max(1);
             let (first, others) = bytes.split_at_mut(each.min(bytes.len()));
-            turn.datagram(socket, &origin, first, &mut delivery);
+            rx.datagram(socket, &meta, first, &mut tun_writer);
             for datagram in others.chunks_mut(each) {
-                turn.datagram(socket, &origin, datagram, &mut delivery);
+                rx.datagram(socket, &meta, datagram, &mut tun_writer);
             }
         }
-        self.stock = delivery.finish(&shared);
+        self.writer_buffers = tun_writer.finish(&shared);
         self.overrun(socket.newly_lost(&self.batch));
     }
 
@@ -242,17 +242,17 @@ impl Inbound {
 /// Prefetches the Child SAs of a batch. When packets belong to many SAs, cache misses would
 /// otherwise take most of the time.
 fn look_ahead<'b>(
-    shared: &Shared,
+    shared: &PlaneContext,
     socket: &OuterSocket,
     datagrams: impl Iterator<Item = &'b [u8]>,
 ) {
     let (mut spis, mut count) = ([0; AHEAD], 0);
     for datagram in datagrams {
         let header = match (socket.role, socket.ipv4) {
-            (Role::Ike, _) => return,
-            (Role::Esp, true) => ipv4_header_len(datagram),
-            (Role::Link(_), true) => link::V4,
-            (Role::Link(_), false) => link::V6,
+            (SocketRole::Ike, _) => return,
+            (SocketRole::Esp, true) => ipv4_header_len(datagram),
+            (SocketRole::Link(_), true) => link::V4,
+            (SocketRole::Link(_), false) => link::V6,
             _ => 0,
         };
         let Some(spi) = datagram.get(header..).and_then(spi_of) else {
@@ -268,18 +268,18 @@ fn look_ahead<'b>(
     }
 }
 
-fn origin(socket: &OuterSocket, received: &Received) -> Origin {
+fn recv_meta(socket: &OuterSocket, received: &Received) -> RecvMeta {
     let any: IpAddr = if socket.ipv4 {
         Ipv4Addr::UNSPECIFIED.into()
     } else {
         Ipv6Addr::UNSPECIFIED.into()
     };
     let mut remote = received.remote;
-    if socket.role == Role::Esp {
+    if socket.role == SocketRole::Esp {
         // Raw sockets put the protocol in the port field.
         remote.set_port(0);
     }
-    Origin {
+    RecvMeta {
         local: SocketAddr::new(received.local.unwrap_or(any), socket.port),
         remote,
         traffic_class: received.traffic_class,
@@ -291,11 +291,11 @@ fn ipv4_header_len(datagram: &[u8]) -> usize {
     datagram.first().map_or(0, |b| usize::from(b & 0x0f) * 4)
 }
 
-impl<'a> Turn<'a> {
+impl<'a> RxContext<'a> {
     pub(crate) fn new(
-        shared: &'a Shared,
-        limit: &'a mut RateLimit,
-        clock: &'a Clock,
+        shared: &'a PlaneContext,
+        limit: &'a mut EventRateLimit,
+        clock: &'a BatchTime,
         holds: &'a Holds,
     ) -> Self {
         Self {
@@ -313,54 +313,54 @@ impl<'a> Turn<'a> {
     fn datagram<'p>(
         &mut self,
         socket: &OuterSocket,
-        origin: &Origin,
+        meta: &RecvMeta,
         datagram: &'p mut [u8],
-        delivery: &mut Delivery<'p>,
+        tun_writer: &mut TunWriter<'p>,
     ) {
         match socket.role {
-            Role::Ike => {
-                self.take(DatagramKind::Ike, origin, datagram, delivery);
+            SocketRole::Ike => {
+                self.process(DatagramKind::Ike, meta, datagram, tun_writer);
             }
-            Role::Nat => match udp::classify(datagram) {
-                udp::Datagram::Keepalive => self.shared.control.keepalives_in.add(1),
-                udp::Datagram::Ike(message) => {
+            SocketRole::Nat => match udp::classify(datagram) {
+                udp::NatDatagram::Keepalive => self.shared.control.keepalives_in.add(1),
+                udp::NatDatagram::Ike(message) => {
                     let marker = datagram.len() - message.len();
                     let message = datagram.get_mut(marker..).unwrap_or_default();
-                    self.take(DatagramKind::Ike, origin, message, delivery);
+                    self.process(DatagramKind::Ike, meta, message, tun_writer);
                 }
-                udp::Datagram::Esp(_) => {
-                    self.take(DatagramKind::EspInUdp, origin, datagram, delivery);
+                udp::NatDatagram::Esp(_) => {
+                    self.process(DatagramKind::EspInUdp, meta, datagram, tun_writer);
                 }
-                udp::Datagram::Unknown => {
+                udp::NatDatagram::Unknown => {
                     self.shared.traffic.dropped(DropReason::MalformedOuter);
                 }
             },
-            Role::Link(_) => self.frame(datagram, delivery),
-            Role::Esp => {
+            SocketRole::Link(_) => self.frame(datagram, tun_writer),
+            SocketRole::Esp => {
                 let header = if socket.ipv4 {
                     ipv4_header_len(datagram)
                 } else {
                     0
                 };
                 let packet = datagram.get_mut(header..).unwrap_or_default();
-                self.take(DatagramKind::Esp, origin, packet, delivery);
+                self.process(DatagramKind::Esp, meta, packet, tun_writer);
             }
         }
     }
 
     /// Processes a packet from a packet socket.
-    fn frame<'p>(&mut self, packet: &'p mut [u8], delivery: &mut Delivery<'p>) {
+    fn frame<'p>(&mut self, packet: &'p mut [u8], tun_writer: &mut TunWriter<'p>) {
         let Some(parsed) = link::parse(packet) else {
             return self.shared.traffic.dropped(DropReason::MalformedOuter);
         };
-        let origin = Origin {
+        let meta = RecvMeta {
             local: SocketAddr::new(parsed.destination, 0),
             remote: SocketAddr::new(parsed.source, 0),
             traffic_class: parsed.traffic_class,
         };
         let esp = packet.get_mut(parsed.start..parsed.end).unwrap_or_default();
         if self.is_ours(parsed.destination, esp) {
-            self.take(DatagramKind::Esp, &origin, esp, delivery);
+            self.process(DatagramKind::Esp, &meta, esp, tun_writer);
         }
     }
 
@@ -381,197 +381,199 @@ impl<'a> Turn<'a> {
     }
 
     /// Processes a datagram, unless it must be held back.
-    pub(crate) fn take<'p>(
+    pub(crate) fn process<'p>(
         &mut self,
         kind: DatagramKind,
-        origin: &Origin,
+        meta: &RecvMeta,
         bytes: &'p mut [u8],
-        delivery: &mut Delivery<'p>,
-    ) -> Verdict {
-        if let Some(hold) = self.holds.of(origin.local.ip()) {
-            hold.push(Packet::Outer(Datagram {
+        tun_writer: &mut TunWriter<'p>,
+    ) -> RxVerdict {
+        if let Some(hold) = self.holds.of(meta.local.ip()) {
+            hold.push(HeldPacket::Outer(OuterDatagram {
                 kind,
-                local: origin.local,
-                remote: origin.remote,
-                traffic_class: origin.traffic_class,
+                local: meta.local,
+                remote: meta.remote,
+                traffic_class: meta.traffic_class,
                 bytes: bytes.to_vec(),
             }));
-            return Verdict::Open;
+            return RxVerdict::Inconclusive;
         }
         let by = match kind {
-            DatagramKind::Ike => return self.ike(origin, Transport::Udp, bytes),
-            DatagramKind::IkeInTcp(end) => return self.ike(origin, Transport::Tcp(end), bytes),
+            DatagramKind::Ike => return self.ike(meta, Transport::Udp, bytes),
+            DatagramKind::IkeInTcp(end) => return self.ike(meta, Transport::Tcp(end), bytes),
             DatagramKind::EspInUdp => Some(Transport::Udp),
             DatagramKind::EspInTcp(end) => Some(Transport::Tcp(end)),
             DatagramKind::Esp => None,
         };
-        self.esp(origin, by, bytes, delivery)
+        self.esp(meta, by, bytes, tun_writer)
     }
 
-    fn ike(&self, origin: &Origin, transport: Transport, message: &[u8]) -> Verdict {
+    fn ike(&self, meta: &RecvMeta, transport: Transport, message: &[u8]) -> RxVerdict {
         let shared = self.shared;
-        let ends = (origin.local, origin.remote);
+        let ends = (meta.local, meta.remote);
         let nat_port = shared.config.nat_port;
         self.tapped.ike(false, ends, nat_port, transport, message);
         let ends = Endpoints {
-            local: origin.local,
-            remote: origin.remote,
+            local: meta.local,
+            remote: meta.remote,
             transport,
         };
-        hand_on_ike(
+        forward_ike(
             &shared.events,
             &shared.control,
             &shared.traffic,
             ends,
             message,
         );
-        Verdict::Open
+        RxVerdict::Inconclusive
     }
 
     /// Processes ESP received over UDP, TCP or plain IP.
     fn esp<'p>(
         &mut self,
-        origin: &Origin,
+        meta: &RecvMeta,
         by: Option<Transport>,
         packet: &'p mut [u8],
-        delivery: &mut Delivery<'p>,
-    ) -> Verdict {
+        tun_writer: &mut TunWriter<'p>,
+    ) -> RxVerdict {
         let shared = self.shared;
         let Some(spi) = spi_of(packet) else {
             shared.traffic.dropped(DropReason::MalformedOuter);
-            return Verdict::Meaningless;
+            return RxVerdict::Invalid;
         };
         if self.last.as_ref().is_none_or(|l| l.child.spi_in != spi) {
             self.last = self.find(spi);
         }
         if self.last.is_none() {
-            let kept = shared.early().keep(spi, || early(origin, by, packet));
+            let kept = shared.early().keep(spi, || early(meta, by, packet));
             if kept {
-                return Verdict::Open;
+                return RxVerdict::Inconclusive;
             }
             // It may just have been installed.
             self.last = self.find(spi);
         }
         let Some(last) = &mut self.last else {
-            self.unknown(spi, origin);
-            return Verdict::Meaningless;
+            self.unknown(spi, meta);
+            return RxVerdict::Invalid;
         };
-        let ends = (origin.local, origin.remote);
+        let ends = (meta.local, meta.remote);
         let closed = self
             .tapped
-            .before_opening(spi, ends, origin.traffic_class, by, packet);
-        let opened = open(shared, last, self.clock, origin, by, packet);
+            .before_opening(spi, ends, meta.traffic_class, by, packet);
+        let opened = open(shared, last, self.clock, meta, by, packet);
         if let Some(closed) = closed {
             closed.opened(self.tapped.as_ref(), opened.as_ref().err().copied());
         }
         match opened {
             Ok((content, inner)) => {
                 self.tapped.clear(spi, false, content.bytes(), None);
-                if last.child.is_shown_to_be_there() {
-                    shared.tables.bring_forward(&last.child);
+                if last.child.confirm_by_peer() {
+                    shared.tables.promote(&last.child);
                 }
                 match content {
-                    Content::Inside(packet) => delivery.put(shared, &last.child, packet, &inner),
-                    Content::Restored(packet) => deliver(shared, &last.child, &packet),
+                    Decrypted::Inside(packet) => {
+                        tun_writer.put(shared, &last.child, packet, &inner)
+                    }
+                    Decrypted::Restored(packet) => deliver(shared, &last.child, &packet),
                 }
-                Verdict::Authentic
+                RxVerdict::Authentic
             }
             Err(reason) => {
                 last.child.dropped(reason, &shared.traffic);
                 match reason {
-                    DropReason::NotAuthentic | DropReason::MalformedOuter => Verdict::Meaningless,
-                    _ => Verdict::Open,
+                    DropReason::NotAuthentic | DropReason::MalformedOuter => RxVerdict::Invalid,
+                    _ => RxVerdict::Inconclusive,
                 }
             }
         }
     }
 
-    fn find(&self, spi: u32) -> Option<Last> {
+    fn find(&self, spi: u32) -> Option<CachedChild> {
         let child = self.shared.tables.inbound(spi);
-        child.map(|child| Last {
+        child.map(|child| CachedChild {
             child,
             remote: None,
         })
     }
 
-    fn unknown(&mut self, spi: u32, origin: &Origin) {
+    fn unknown(&mut self, spi: u32, meta: &RecvMeta) {
         self.shared.traffic.dropped(DropReason::UnknownSpi);
         if self
             .limit
-            .admit((spi, origin.remote.ip()), self.clock.instant)
+            .admit((spi, meta.remote.ip()), self.clock.instant)
         {
             // Advisory: the next packet reports it again.
-            let _ = self.shared.events.tell(PlaneEvent::UnknownSpi {
+            let _ = self.shared.events.emit(PlaneEvent::UnknownSpi {
                 spi,
-                local: origin.local,
-                remote: origin.remote,
+                local: meta.local,
+                remote: meta.remote,
             });
         }
     }
 }
 
 /// Copies an ESP packet as received, for buffering.
-fn early(origin: &Origin, by: Option<Transport>, packet: &[u8]) -> Datagram {
-    Datagram {
+fn early(meta: &RecvMeta, by: Option<Transport>, packet: &[u8]) -> OuterDatagram {
+    OuterDatagram {
         kind: match by {
             Some(Transport::Udp) => DatagramKind::EspInUdp,
             Some(Transport::Tcp(end)) => DatagramKind::EspInTcp(end),
             None => DatagramKind::Esp,
         },
-        local: origin.local,
-        remote: origin.remote,
-        traffic_class: origin.traffic_class,
+        local: meta.local,
+        remote: meta.remote,
+        traffic_class: meta.traffic_class,
         bytes: packet.to_vec(),
     }
 }
 
 /// The decrypted content of an ESP packet.
-enum Content<'p> {
+enum Decrypted<'p> {
     /// A whole packet.
     Inside(&'p mut [u8]),
     /// A transport-mode packet with a rebuilt IP header.
     Restored(Vec<u8>),
 }
 
-impl Content<'_> {
+impl Decrypted<'_> {
     fn bytes(&self) -> &[u8] {
         match self {
-            Content::Inside(packet) => packet,
-            Content::Restored(packet) => packet,
+            Decrypted::Inside(packet) => packet,
+            Decrypted::Restored(packet) => packet,
         }
     }
 }
 
 /// Opens a packet and returns its content, ready for the kernel.
 fn open<'p>(
-    shared: &Shared,
-    last: &mut Last,
-    clock: &Clock,
-    origin: &Origin,
+    shared: &PlaneContext,
+    last: &mut CachedChild,
+    clock: &BatchTime,
+    meta: &RecvMeta,
     by: Option<Transport>,
     packet: &'p mut [u8],
-) -> Result<(Content<'p>, Inner), DropReason> {
+) -> Result<(Decrypted<'p>, InnerPacket), DropReason> {
     let child = &last.child;
     let opened = child.inbound.open(packet).map_err(|e| match e {
-        OpenError::Malformed => DropReason::MalformedOuter,
-        OpenError::Replayed(_) => DropReason::Replay,
-        OpenError::Integrity => DropReason::NotAuthentic,
-        OpenError::Padding => DropReason::MalformedPayload,
+        EspOpenError::Malformed => DropReason::MalformedOuter,
+        EspOpenError::Replayed(_) => DropReason::Replay,
+        EspOpenError::Integrity => DropReason::NotAuthentic,
+        EspOpenError::Padding => DropReason::MalformedPayload,
     })?;
     child.last_inbound.set(clock.unix_ms);
     child.activity.mark();
     if let Some(transport) = by
-        && last.remote != Some(origin.remote)
+        && last.remote != Some(meta.remote)
     {
-        note_remote(shared, child, (origin.remote, transport), opened.seq);
-        last.remote = Some(origin.remote);
+        note_remote(shared, child, (meta.remote, transport), opened.seq);
+        last.remote = Some(meta.remote);
     }
     if opened.is_dummy() {
         return Err(DropReason::Dummy);
     }
     let payload = &mut packet[opened.payload.clone()];
     if let Some(ends) = &child.transport {
-        let (protocol, class) = (opened.next_header, origin.traffic_class);
+        let (protocol, class) = (opened.next_header, meta.traffic_class);
         let restored = transport::restore(payload, protocol, ends, class);
         let mut restored = restored.map_err(|_| DropReason::MalformedPayload)?;
         let inner = packet::parse(&restored).map_err(|_| DropReason::MalformedPayload)?;
@@ -579,7 +581,7 @@ fn open<'p>(
             return Err(DropReason::SelectorMismatch);
         }
         clamp(shared, child, clock, &mut restored, &inner);
-        return Ok((Content::Restored(restored), inner));
+        return Ok((Decrypted::Restored(restored), inner));
     }
     if packet::next_header(payload) != Some(opened.next_header) {
         return Err(DropReason::MalformedPayload);
@@ -590,25 +592,32 @@ fn open<'p>(
     if !admits(child, payload, &inner) {
         return Err(DropReason::SelectorMismatch);
     }
-    let crossed = tunnel::inwards(child.headers, payload, origin.traffic_class);
+    let crossed = tunnel::inwards(child.headers, payload, meta.traffic_class);
     crossed.map_err(|_| DropReason::Ecn)?;
     clamp(shared, child, clock, payload, &inner);
-    Ok((Content::Inside(payload), inner))
+    Ok((Decrypted::Inside(payload), inner))
 }
 
 /// Whether a packet matches its Child SA's selectors, or is an ICMP error about a packet sent on
 /// that SA (RFC 4301 §6.2).
-fn admits(child: &Child, packet: &[u8], inner: &Inner) -> bool {
+fn admits(child: &UserspaceChild, packet: &[u8], inner: &InnerPacket) -> bool {
     child.inbound.admits(&inner.selectors)
-        || icmp::answers(packet, inner).is_some_and(|answers| child.inbound.admits(&answers))
+        || icmp::reply_selectors(packet, inner)
+            .is_some_and(|answers| child.inbound.admits(&answers))
 }
 
 /// Clamps the TCP MSS. Each side's announcement limits the other's segments, so both directions are
 /// clamped.
-fn clamp(shared: &Shared, child: &Child, clock: &Clock, packet: &mut [u8], inner: &Inner) {
-    if mss::concerns(packet, inner) {
+fn clamp(
+    shared: &PlaneContext,
+    child: &UserspaceChild,
+    clock: &BatchTime,
+    packet: &mut [u8],
+    inner: &InnerPacket,
+) {
+    if mss::is_syn(packet, inner) {
         let path = child.path.load();
-        let mtu = shared.paths.noted(&path, clock.ms);
+        let mtu = shared.paths.cached(&path, clock.ms);
         let limit = mtu.map_or(usize::MAX, |mtu| child.max_inner(&path.outer, mtu));
         mss::clamp(packet, limit.min(shared.config.tun_mtu as usize));
     }
@@ -617,8 +626,8 @@ fn clamp(shared: &Shared, child: &Child, clock: &Clock, packet: &mut [u8], inner
 /// Reports a changed peer address. Only the newest packet counts, so a reordered one from an old
 /// address is ignored (RFC 7296 §2.23).
 fn note_remote(
-    shared: &Shared,
-    child: &Child,
+    shared: &PlaneContext,
+    child: &UserspaceChild,
     (remote, transport): (SocketAddr, Transport),
     seq: u64,
 ) {
@@ -626,7 +635,7 @@ fn note_remote(
         return;
     }
     // Advisory: liveness checks and the next move come from the same address.
-    let _ = shared.events.tell(PlaneEvent::PeerMoved {
+    let _ = shared.events.emit(PlaneEvent::PeerMoved {
         spi_in: child.spi_in,
         remote,
         transport,

@@ -11,14 +11,14 @@ fn packet(source: &str, destination: &str) -> PacketSelectors {
     }
 }
 
-fn sender(tables: &Tables) -> Option<u32> {
+fn sender(tables: &SaTables) -> Option<u32> {
     let packet = packet("10.1.0.1", "10.2.0.1");
     tables.outbound(&packet).map(|child| child.spi_in)
 }
 
 #[test]
 fn the_last_that_was_activated_sends() {
-    let tables = Tables::default();
+    let tables = SaTables::default();
     assert_eq!(sender(&tables), None);
     tables.install(&child_sa(0x1000), Instant::now()).unwrap();
     let standby = ChildSa {
@@ -43,7 +43,7 @@ fn the_last_that_was_activated_sends() {
 fn a_removed_one_receives_for_its_grace_only() {
     let now = Instant::now();
     let second = Duration::from_secs(1);
-    let tables = Tables::default();
+    let tables = SaTables::default();
     tables.install(&child_sa(0x1000), Instant::now()).unwrap();
     assert!(tables.remove(0x1000, now + second * 2).unwrap().is_some());
     assert_eq!(sender(&tables), None);
@@ -53,7 +53,7 @@ fn a_removed_one_receives_for_its_grace_only() {
         Err(PlaneError::SpiInUse(0x1000))
     ));
     assert!(tables.set_outbound(0x1000, true).is_err());
-    assert!(tables.staying(0x1000).is_err());
+    assert!(tables.live(0x1000).is_err());
     // Later calls only bring the end forward.
     assert!(tables.remove(0x1000, now + second * 9).unwrap().is_none());
     assert!(!tables.is_due(now + second));
@@ -66,7 +66,7 @@ fn a_removed_one_receives_for_its_grace_only() {
 
 #[test]
 fn impossible_ones_are_refused_and_leave_nothing() {
-    let tables = Tables::default();
+    let tables = SaTables::default();
     let mut short = child_sa(0x1000);
     short.key_out = Zeroizing::new(vec![2; 35]);
     assert!(matches!(
@@ -97,14 +97,14 @@ fn impossible_ones_are_refused_and_leave_nothing() {
 /// A deferring SA with the same selectors as the others here.
 fn modest(spi_in: u32) -> ChildSa {
     ChildSa {
-        gives_way: Duration::from_secs(10),
+        defer_for: Duration::from_secs(10),
         ..child_sa(spi_in)
     }
 }
 
 #[test]
 fn one_that_gives_way_sends_once_the_other_is_gone() {
-    let tables = Tables::default();
+    let tables = SaTables::default();
     let now = Instant::now();
     tables.install(&child_sa(0x1000), now).unwrap();
     tables.install(&modest(0x1001), now).unwrap();
@@ -115,13 +115,13 @@ fn one_that_gives_way_sends_once_the_other_is_gone() {
     assert_eq!(sender(&tables), Some(0x1001));
     tables.remove(0x1001, now).unwrap();
     assert_eq!(sender(&tables), None);
-    assert!(tables.changing().spd.is_empty() && tables.changing().sending.is_empty());
+    assert!(tables.writer().spd.is_empty() && tables.writer().sending.is_empty());
 }
 
 #[test]
 fn it_gives_way_for_a_time_and_until_its_peer_uses_it() {
     let now = Instant::now();
-    let tables = Tables::default();
+    let tables = SaTables::default();
     tables.install(&child_sa(0x1000), now).unwrap();
     tables.install(&modest(0x1001), now).unwrap();
     tables.sweep(now + Duration::from_secs(9));
@@ -131,9 +131,9 @@ fn it_gives_way_for_a_time_and_until_its_peer_uses_it() {
     assert_eq!(sender(&tables), Some(0x1001));
 
     tables.install(&modest(0x1002), now).unwrap();
-    let child = tables.staying(0x1002).unwrap();
-    assert!(child.is_shown_to_be_there() && !child.is_shown_to_be_there());
-    tables.bring_forward(&child);
+    let child = tables.live(0x1002).unwrap();
+    assert!(child.confirm_by_peer() && !child.confirm_by_peer());
+    tables.promote(&child);
     assert_eq!(sender(&tables), Some(0x1002));
     // An SA with different selectors does not defer.
     let narrow = ChildSa {
@@ -148,11 +148,11 @@ fn it_gives_way_for_a_time_and_until_its_peer_uses_it() {
 #[test]
 fn of_several_the_youngest_sends_in_whatever_order_they_come() {
     let of = |made: u64| ChildSa {
-        made,
+        created_at: made,
         ..child_sa(0x1000 + u32::try_from(made).unwrap())
     };
     for order in [[1, 2, 3], [3, 2, 1], [2, 3, 1]] {
-        let tables = Tables::default();
+        let tables = SaTables::default();
         for made in order {
             tables.install(&of(made), Instant::now()).unwrap();
         }
@@ -166,24 +166,24 @@ fn of_several_the_youngest_sends_in_whatever_order_they_come() {
 #[test]
 fn one_that_does_not_send_yet_does_once_its_peer_sends_on_it() {
     let now = Instant::now();
-    let tables = Tables::default();
+    let tables = SaTables::default();
     tables.install(&child_sa(0x1000), now).unwrap();
     let standby = |spi_in, gives_way| {
         let sa = ChildSa {
             outbound_active: false,
-            gives_way: Duration::from_secs(gives_way),
+            defer_for: Duration::from_secs(gives_way),
             ..child_sa(spi_in)
         };
         tables.install(&sa, now).unwrap();
-        tables.staying(spi_in).unwrap()
+        tables.live(spi_in).unwrap()
     };
     // A replaced SA only receives the packets still in flight.
-    assert!(!standby(0x1001, 0).is_shown_to_be_there());
+    assert!(!standby(0x1001, 0).confirm_by_peer());
     let new = standby(0x1002, 5);
     tables.sweep(now + Duration::from_secs(60));
     assert_eq!(sender(&tables), Some(0x1000));
-    assert!(new.is_shown_to_be_there());
-    tables.bring_forward(&new);
+    assert!(new.confirm_by_peer());
+    tables.promote(&new);
     assert_eq!(sender(&tables), Some(0x1002));
     tables.set_outbound(0x1002, true).unwrap();
     tables.set_outbound(0x1000, false).unwrap();
@@ -191,8 +191,8 @@ fn one_that_does_not_send_yet_does_once_its_peer_sends_on_it() {
     // A late packet does not revive an SA that is being removed.
     let late = standby(0x1003, 5);
     tables.remove(0x1003, now + Duration::from_secs(5)).unwrap();
-    tables.bring_forward(&late);
-    assert!(!late.is_shown_to_be_there());
+    tables.promote(&late);
+    assert!(!late.confirm_by_peer());
     assert_eq!(sender(&tables), Some(0x1002));
 }
 
@@ -200,7 +200,7 @@ fn one_that_does_not_send_yet_does_once_its_peer_sends_on_it() {
 #[test]
 fn packets_find_a_sender_all_the_time() {
     let now = Instant::now();
-    let tables = Tables::default();
+    let tables = SaTables::default();
     tables.install(&child_sa(0x1000), now).unwrap();
     let done = std::sync::atomic::AtomicBool::new(false);
     // Both begin together, however slow this machine is.
@@ -218,7 +218,7 @@ fn packets_find_a_sender_all_the_time() {
         begin.wait();
         for spi in 0x1001..0x2000 {
             let child = ChildSa {
-                gives_way: Duration::from_secs(u64::from(spi % 2) * 10),
+                defer_for: Duration::from_secs(u64::from(spi % 2) * 10),
                 ..child_sa(spi)
             };
             tables.install(&child, now).unwrap();

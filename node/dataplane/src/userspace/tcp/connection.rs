@@ -1,7 +1,7 @@
 //! One TCP connection.
 
 use super::{
-    Ends,
+    TcpEndpoints,
     stream::{MAX_MESSAGE, PREFIX, frame, framed},
 };
 use crate::sys;
@@ -32,8 +32,8 @@ const UNACKNOWLEDGED: Duration = Duration::from_secs(10);
 /// the peer cannot announce (RFC 9329 §7.4).
 const IDLE_ORIGINATOR: Duration = Duration::from_secs(3);
 const IDLE_RESPONDER: Duration = Duration::from_secs(60);
-const ASK_AGAIN: Duration = Duration::from_secs(1);
-const QUESTIONS: u32 = 5;
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
+const KEEPALIVE_PROBES: u32 = 5;
 
 /// Connection states: awaiting the peer's answer, usable, and closed for sending.
 const CONNECTING: u8 = 0;
@@ -42,9 +42,9 @@ const FINISHED: u8 = 2;
 
 /// One connection.
 #[derive(Debug)]
-pub(super) struct Connection {
-    /// The endpoints that identify it; see [`Ends`].
-    pub(super) ends: Ends,
+pub(super) struct TcpConnection {
+    /// The endpoints that identify it; see [`TcpEndpoints`].
+    pub(super) ends: TcpEndpoints,
     /// Our role in the connection.
     pub(super) end: TcpEnd,
     socket: Socket,
@@ -52,16 +52,16 @@ pub(super) struct Connection {
     out: Mutex<Vec<u8>>,
 }
 
-impl Connection {
+impl TcpConnection {
     /// Wraps an accepted connection.
-    pub(super) fn accepted(socket: Socket, ends: Ends) -> io::Result<Self> {
+    pub(super) fn accepted(socket: Socket, ends: TcpEndpoints) -> io::Result<Self> {
         let connection = Self::new(socket, ends, TcpEnd::Responder)?;
         connection.state.store(OPEN, Ordering::Release);
         Ok(connection)
     }
 
     /// Starts connecting, from the nominal local port if it is free.
-    pub(super) fn dial(ends: Ends, mark: u32) -> io::Result<Self> {
+    pub(super) fn dial(ends: TcpEndpoints, mark: u32) -> io::Result<Self> {
         let domain = Domain::for_address(ends.remote);
         let socket = Socket::new(domain, Type::STREAM, Some(Protocol::TCP))?;
         socket.set_mark(mark)?;
@@ -74,7 +74,7 @@ impl Connection {
         named.map(|()| connection)
     }
 
-    fn dial_from_any_port(ends: Ends, mark: u32) -> io::Result<Self> {
+    fn dial_from_any_port(ends: TcpEndpoints, mark: u32) -> io::Result<Self> {
         let domain = Domain::for_address(ends.remote);
         let socket = Socket::new(domain, Type::STREAM, Some(Protocol::TCP))?;
         socket.set_mark(mark)?;
@@ -82,7 +82,7 @@ impl Connection {
         connection.connect_from(0).map(|()| connection)
     }
 
-    fn new(socket: Socket, ends: Ends, end: TcpEnd) -> io::Result<Self> {
+    fn new(socket: Socket, ends: TcpEndpoints, end: TcpEnd) -> io::Result<Self> {
         socket.set_nonblocking(true)?;
         socket.set_tcp_nodelay(true)?;
         socket.set_tcp_user_timeout(Some(UNACKNOWLEDGED))?;
@@ -91,7 +91,9 @@ impl Connection {
             TcpEnd::Responder => IDLE_RESPONDER,
         };
         let keepalive = TcpKeepalive::new().with_time(idle);
-        let keepalive = keepalive.with_interval(ASK_AGAIN).with_retries(QUESTIONS);
+        let keepalive = keepalive
+            .with_interval(KEEPALIVE_INTERVAL)
+            .with_retries(KEEPALIVE_PROBES);
         socket.set_tcp_keepalive(&keepalive)?;
         let (level, name) = (libc::IPPROTO_TCP, libc::TCP_NOTSENT_LOWAT);
         sys::set_option(socket.as_fd(), level, name, NOT_SENT)?;
@@ -234,7 +236,7 @@ impl Connection {
     }
 }
 
-impl AsFd for Connection {
+impl AsFd for TcpConnection {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.socket.as_fd()
     }
@@ -251,7 +253,7 @@ fn is_taken(error: &io::Error) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::userspace::tcp::stream::Stream;
+    use crate::userspace::tcp::stream::Deframer;
     use std::{
         io::Write,
         net::{TcpListener, TcpStream},
@@ -259,14 +261,14 @@ mod tests {
     };
 
     /// A connection, and its other end as a plain socket.
-    fn connected() -> (Connection, TcpStream) {
+    fn connected() -> (TcpConnection, TcpStream) {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let other = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let (accepted, remote) = listener.accept().unwrap();
         let local = accepted.local_addr().unwrap();
         let socket = Socket::from(OwnedFd::from(accepted));
         (
-            Connection::accepted(socket, Ends { local, remote }).unwrap(),
+            TcpConnection::accepted(socket, TcpEndpoints { local, remote }).unwrap(),
             other,
         )
     }
@@ -294,7 +296,7 @@ mod tests {
         );
         // Every accepted message arrives intact.
         other.set_nonblocking(true).unwrap();
-        let (mut stream, mut buffer) = (Stream::new(false), vec![0; 1 << 16]);
+        let (mut stream, mut buffer) = (Deframer::new(false), vec![0; 1 << 16]);
         let mut arrived = Vec::new();
         while arrived.len() < sent + 1 {
             connection.flush();

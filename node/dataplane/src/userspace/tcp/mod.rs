@@ -14,10 +14,10 @@ mod connection;
 mod run;
 mod stream;
 
-pub(crate) use run::Runner;
+pub(crate) use run::TcpWorker;
 
 use crate::{PlaneConfig, PlaneError};
-use connection::{Connection, WAITING, WAITING_IKE};
+use connection::{TcpConnection, WAITING, WAITING_IKE};
 use evergate_model::TcpEnd;
 use nix::sys::{
     epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags},
@@ -42,34 +42,34 @@ const NON_ESP_MARKER: &[u8] = &[0; 4];
 const DIAL_AGAIN: Duration = Duration::from_millis(250);
 const DIAL_SELDOM: Duration = Duration::from_secs(5);
 /// Number of attempts with the short delay.
-const SOON: u32 = 40;
+const FAST_ATTEMPTS: u32 = 40;
 
 /// The local and remote endpoints of a connection. For an outgoing connection the local port is
 /// nominal and may differ from the actual one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Ends {
+pub(crate) struct TcpEndpoints {
     pub(crate) local: SocketAddr,
     pub(crate) remote: SocketAddr,
 }
 
 /// All connections of a plane.
-pub(crate) struct Tcp {
+pub(crate) struct TcpConnections {
     listeners: Vec<Socket>,
     epoll: Epoll,
     /// Readable when there is something for the thread to do.
     wake: EventFd,
-    table: Mutex<Table>,
+    table: Mutex<TcpTable>,
 }
 
 #[derive(Debug, Default)]
-struct Table {
-    connections: HashMap<Ends, Arc<Connection>>,
+struct TcpTable {
+    connections: HashMap<TcpEndpoints, Arc<TcpConnection>>,
     /// The connection that each IKE SA claims, and the number of claims per connection.
-    claims: HashMap<u64, Ends>,
-    claimed: HashMap<Ends, usize>,
+    claims: HashMap<u64, TcpEndpoints>,
+    claimed: HashMap<TcpEndpoints, usize>,
     /// Pending connection attempts. Endpoints stay here until they are in `connections`, so that
     /// they are never dialled twice.
-    dials: HashMap<Ends, Dial>,
+    dials: HashMap<TcpEndpoints, Dial>,
     per_address: HashMap<IpAddr, usize>,
 }
 
@@ -81,7 +81,7 @@ struct Dial {
     attempts: u32,
 }
 
-impl Tcp {
+impl TcpConnections {
     /// Opens the listeners, if there is to be any, in the network namespace of the calling thread.
     pub(crate) fn open(config: &PlaneConfig) -> Result<Self, PlaneError> {
         let failed = |what: &str, source: io::Error| PlaneError::Io {
@@ -109,7 +109,7 @@ impl Tcp {
         })
     }
 
-    fn table(&self) -> MutexGuard<'_, Table> {
+    fn table(&self) -> MutexGuard<'_, TcpTable> {
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -124,7 +124,7 @@ impl Tcp {
     }
 
     /// Returns the connection if it exists. Otherwise, as originator, schedules an attempt.
-    fn connection(&self, ends: Ends, end: TcpEnd) -> Option<Arc<Connection>> {
+    fn connection(&self, ends: TcpEndpoints, end: TcpEnd) -> Option<Arc<TcpConnection>> {
         let mut table = self.table();
         if let Some(connection) = table.connections.get(&ends) {
             return Some(Arc::clone(connection));
@@ -139,7 +139,12 @@ impl Tcp {
     ///
     /// # Errors
     /// If there is no connection or its buffer is full.
-    pub(crate) fn send_ike(&self, ends: Ends, end: TcpEnd, message: &[u8]) -> io::Result<()> {
+    pub(crate) fn send_ike(
+        &self,
+        ends: TcpEndpoints,
+        end: TcpEnd,
+        message: &[u8],
+    ) -> io::Result<()> {
         let connection = self
             .connection(ends, end)
             .filter(|c| c.is_open())
@@ -153,7 +158,7 @@ impl Tcp {
     /// Sends ESP packets and returns how many were accepted, or `None` if there is no connection.
     pub(crate) fn send_esp<'p>(
         &self,
-        ends: Ends,
+        ends: TcpEndpoints,
         end: TcpEnd,
         packets: impl Iterator<Item = &'p [u8]>,
     ) -> Option<usize> {
@@ -162,10 +167,10 @@ impl Tcp {
     }
 
     /// Claims this connection for an IKE SA, replacing its previous claim.
-    pub(crate) fn claim(&self, owner: u64, ends: Ends, end: TcpEnd) {
+    pub(crate) fn claim(&self, owner: u64, ends: TcpEndpoints, end: TcpEnd) {
         let mut table = self.table();
         if table.claims.get(&owner) != Some(&ends) {
-            table.disclaim(owner);
+            table.release_claim(owner);
             table.claims.insert(owner, ends);
             *table.claimed.entry(ends).or_default() += 1;
         }
@@ -176,12 +181,12 @@ impl Tcp {
     }
 
     /// Releases an IKE SA's claim.
-    pub(crate) fn disclaim(&self, owner: u64) {
-        self.table().disclaim(owner);
+    pub(crate) fn release_claim(&self, owner: u64) {
+        self.table().release_claim(owner);
     }
 
     /// Shuts down the sending side of all connections on these local addresses.
-    pub(crate) fn farewell(&self, addresses: &[IpAddr]) {
+    pub(crate) fn finish_at(&self, addresses: &[IpAddr]) {
         let table = self.table();
         let all = table.connections.values();
         for connection in all.filter(|c| addresses.contains(&c.ends.local.ip())) {
@@ -195,9 +200,9 @@ impl Tcp {
     }
 }
 
-impl Table {
+impl TcpTable {
     /// Schedules a connection attempt. Returns false if one is already scheduled.
-    fn dial(&mut self, ends: Ends) -> bool {
+    fn dial(&mut self, ends: TcpEndpoints) -> bool {
         let now = Dial {
             at: Instant::now(),
             attempts: 0,
@@ -208,13 +213,13 @@ impl Table {
     }
 
     /// Returns the attempts that are due, each with its failure count.
-    fn due(&self, now: Instant) -> impl Iterator<Item = (Ends, u32)> {
+    fn due(&self, now: Instant) -> impl Iterator<Item = (TcpEndpoints, u32)> {
         let due = self.dials.iter().filter(move |(_, dial)| dial.at <= now);
         due.map(|(ends, dial)| (*ends, dial.attempts))
     }
 
     /// Schedules a retry of a failed or closed connection, if an IKE SA claims it.
-    fn dial_again(&mut self, ends: Ends, attempts: u32, now: Instant) {
+    fn dial_again(&mut self, ends: TcpEndpoints, attempts: u32, now: Instant) {
         if self.is_claimed(&ends) {
             let at = now + pause(attempts);
             self.dials.insert(ends, Dial { at, attempts });
@@ -223,7 +228,7 @@ impl Table {
         }
     }
 
-    fn disclaim(&mut self, owner: u64) {
+    fn release_claim(&mut self, owner: u64) {
         let Some(ends) = self.claims.remove(&owner) else {
             return;
         };
@@ -236,19 +241,19 @@ impl Table {
         }
     }
 
-    fn is_claimed(&self, ends: &Ends) -> bool {
+    fn is_claimed(&self, ends: &TcpEndpoints) -> bool {
         self.claimed.contains_key(ends)
     }
 
-    fn insert(&mut self, connection: &Arc<Connection>) {
+    fn insert(&mut self, connection: &Arc<TcpConnection>) {
         self.dials.remove(&connection.ends);
         *self.per_address.entry(connection.peer()).or_default() += 1;
         self.connections
             .insert(connection.ends, Arc::clone(connection));
     }
 
-    fn remove(&mut self, connection: &Arc<Connection>) {
-        let same = |other: &Arc<Connection>| Arc::ptr_eq(other, connection);
+    fn remove(&mut self, connection: &Arc<TcpConnection>) {
+        let same = |other: &Arc<TcpConnection>| Arc::ptr_eq(other, connection);
         if self.connections.get(&connection.ends).is_some_and(same) {
             self.connections.remove(&connection.ends);
         }
@@ -265,7 +270,7 @@ impl Table {
 fn pause(attempts: u32) -> Duration {
     match attempts {
         0 => Duration::ZERO,
-        1..=SOON => DIAL_AGAIN,
+        1..=FAST_ATTEMPTS => DIAL_AGAIN,
         _ => DIAL_SELDOM,
     }
 }
@@ -292,9 +297,9 @@ mod tests {
     use super::*;
 
     /// Endpoints with no listener.
-    fn ends() -> Ends {
+    fn ends() -> TcpEndpoints {
         let loopback = |port| SocketAddr::new(Ipv4Addr::LOCALHOST.into(), port);
-        Ends {
+        TcpEndpoints {
             local: loopback(4500),
             remote: loopback(9),
         }
@@ -302,20 +307,20 @@ mod tests {
 
     #[test]
     fn what_is_being_made_is_not_made_again() {
-        let (mut table, ends) = (Table::default(), ends());
+        let (mut table, ends) = (TcpTable::default(), ends());
         assert!(table.dial(ends));
         let now = Instant::now();
         assert_eq!(table.due(now).collect::<Vec<_>>(), [(ends, 0)]);
         // Another message is to be sent before the connection is in the table.
         assert!(!table.dial(ends));
-        let connection = Connection::dial(ends, 0).unwrap();
+        let connection = TcpConnection::dial(ends, 0).unwrap();
         table.insert(&Arc::new(connection));
         assert_eq!(table.due(now).count(), 0);
     }
 
     #[test]
     fn what_nobody_claims_is_not_tried_again() {
-        let (mut table, ends) = (Table::default(), ends());
+        let (mut table, ends) = (TcpTable::default(), ends());
         table.dial(ends);
         let now = Instant::now();
         table.dial_again(ends, 1, now);

@@ -1,16 +1,16 @@
 //! The thread that accepts, dials and reads.
 
 use super::{
-    Connection, Ends, Tcp,
-    stream::{Corrupt, Stream},
+    TcpConnection, TcpConnections, TcpEndpoints,
+    stream::{Corrupt, Deframer},
 };
 use crate::{
     DatagramKind, DropReason, PlaneEvent,
-    counters::RateLimit,
+    counters::EventRateLimit,
     userspace::{
-        context::{Clock, Shared},
-        direction::Direction,
-        rx::{Origin, Turn, Verdict, delivery::Delivery},
+        context::{BatchTime, PlaneContext},
+        direction::ThreadRole,
+        rx::{RecvMeta, RxContext, RxVerdict, tun_writer::TunWriter},
     },
 };
 use evergate_esp::udp;
@@ -34,11 +34,11 @@ const DISCLAIMED: Duration = Duration::from_secs(5);
 /// has just taken over the address should not have to wait for the next one.
 const CONNECT: Duration = Duration::from_secs(1);
 /// A connection that lasts this long resets the failure count.
-const GOOD: Duration = Duration::from_secs(5);
+const STABLE_AFTER: Duration = Duration::from_secs(5);
 /// Interval between sweeps of connections and dials.
 const SWEEP: Duration = Duration::from_millis(100);
 /// Number of consecutive invalid messages after which the stream counts as corrupt (RFC 9329 §6.1).
-const MEANINGLESS: u32 = 32;
+const MAX_INVALID: u32 = 32;
 /// Bytes that are read from one connection before the others get their turn.
 const AT_ONCE: usize = 256 << 10;
 /// Bytes of one read.
@@ -52,34 +52,34 @@ const LISTENERS: u64 = 2;
 const FIRST_CONNECTION: u64 = 16;
 
 /// State of the TCP thread.
-pub(crate) struct Runner {
-    shared: Arc<Shared>,
-    readers: HashMap<u64, Reader>,
+pub(crate) struct TcpWorker {
+    shared: Arc<PlaneContext>,
+    readers: HashMap<u64, TcpReader>,
     next_token: u64,
     /// Connections that used up their read budget and have more data.
     busy: Vec<u64>,
     buffer: Vec<u8>,
-    limit: RateLimit,
-    clock: Clock,
+    limit: EventRateLimit,
+    clock: BatchTime,
     swept: Instant,
 }
 
 /// The inbound side of a connection.
-struct Reader {
-    connection: Arc<Connection>,
-    stream: Stream,
+struct TcpReader {
+    connection: Arc<TcpConnection>,
+    stream: Deframer,
     opened: Instant,
     /// The time since which it has been unclaimed.
     unclaimed: Option<Instant>,
     was_claimed: bool,
     /// Number of consecutive invalid messages.
-    meaningless: u32,
+    invalid: u32,
     attempts: u32,
 }
 
 /// Why a connection is closed.
 #[derive(Debug, thiserror::Error)]
-enum Ended {
+enum TcpCloseReason {
     #[error("the other end has closed it")]
     ByPeer,
     #[error("{0}")]
@@ -96,19 +96,19 @@ enum Ended {
     NoAnswer,
 }
 
-impl Ended {
+impl TcpCloseReason {
     /// Whether the connection should be reset rather than closed gracefully.
     fn is_abrupt(&self) -> bool {
         !matches!(self, Self::ByPeer | Self::Unclaimed)
     }
 }
 
-impl Runner {
+impl TcpWorker {
     /// Registers the descriptors with epoll.
     ///
     /// # Errors
     /// The kernel's error.
-    pub(crate) fn new(shared: Arc<Shared>) -> io::Result<Self> {
+    pub(crate) fn new(shared: Arc<PlaneContext>) -> io::Result<Self> {
         let tcp = &shared.tcp;
         tcp.watch(shared.stopped(), STOP, EpollFlags::EPOLLIN)?;
         tcp.watch(&tcp.wake, WAKE, EpollFlags::EPOLLIN)?;
@@ -121,14 +121,14 @@ impl Runner {
             next_token: FIRST_CONNECTION,
             busy: Vec::new(),
             buffer: vec![0; BUFFER],
-            limit: RateLimit::new(clock.instant),
+            limit: EventRateLimit::new(clock.instant),
             swept: clock.instant,
             clock,
             shared,
         })
     }
 
-    fn tcp(&self) -> &Tcp {
+    fn tcp(&self) -> &TcpConnections {
         &self.shared.tcp
     }
 
@@ -199,8 +199,8 @@ impl Runner {
             let Some(local) = local.as_socket() else {
                 continue;
             };
-            let ends = Ends { local, remote };
-            match Connection::accepted(socket, ends) {
+            let ends = TcpEndpoints { local, remote };
+            match TcpConnection::accepted(socket, ends) {
                 Ok(connection) if self.has_room(remote) => {
                     if let Err(error) = self.admit(connection, 0) {
                         tracing::debug!(%remote, %error, "cannot watch a TCP connection");
@@ -223,7 +223,7 @@ impl Runner {
             && of_address < config.tcp_connections_per_address
     }
 
-    fn admit(&mut self, connection: Connection, attempts: u32) -> io::Result<()> {
+    fn admit(&mut self, connection: TcpConnection, attempts: u32) -> io::Result<()> {
         let token = self.next_token;
         self.next_token += 1;
         let connection = Arc::new(connection);
@@ -233,13 +233,13 @@ impl Runner {
             | EpollFlags::EPOLLET;
         self.tcp().watch(&*connection, token, all)?;
         self.tcp().table().insert(&connection);
-        let reader = Reader {
-            stream: Stream::new(connection.end == TcpEnd::Responder),
+        let reader = TcpReader {
+            stream: Deframer::new(connection.end == TcpEnd::Responder),
             connection,
             opened: self.clock.instant,
             unclaimed: Some(self.clock.instant),
             was_claimed: false,
-            meaningless: 0,
+            invalid: 0,
             attempts,
         };
         self.readers.insert(token, reader);
@@ -270,14 +270,14 @@ impl Runner {
         let Some(reader) = self.readers.get_mut(&token) else {
             return;
         };
-        let Ends { local, remote } = reader.connection.ends;
+        let TcpEndpoints { local, remote } = reader.connection.ends;
         reader.opened = self.clock.instant;
         tracing::debug!(%local, %remote, "TCP connection established");
         // If the queue is full, the request's next retransmission uses the connection anyway.
         let _ = self
             .shared
             .events
-            .tell(PlaneEvent::Connected { local, remote });
+            .emit(PlaneEvent::Connected { local, remote });
     }
 
     fn read(&mut self, token: u64) {
@@ -285,8 +285,8 @@ impl Runner {
         let Some(reader) = self.readers.get_mut(&token) else {
             return;
         };
-        let holds = shared.enter(Direction::Tcp, 0);
-        let mut turn = Turn::new(&shared, &mut self.limit, &self.clock, &holds);
+        let holds = shared.enter(ThreadRole::Tcp, 0);
+        let mut rx = RxContext::new(&shared, &mut self.limit, &self.clock, &holds);
         let mut left = AT_ONCE;
         let ended = loop {
             if left == 0 {
@@ -294,10 +294,10 @@ impl Runner {
                 return;
             }
             match reader.connection.read(&mut self.buffer) {
-                Ok(0) => break Ended::ByPeer,
+                Ok(0) => break TcpCloseReason::ByPeer,
                 Ok(len) => {
                     left = left.saturating_sub(len);
-                    if let Err(ended) = reader.take(&self.buffer[..len], &mut turn) {
+                    if let Err(ended) = reader.take(&self.buffer[..len], &mut rx) {
                         break ended;
                     }
                 }
@@ -309,8 +309,8 @@ impl Runner {
         self.close(token, &ended);
     }
 
-    fn close(&mut self, token: u64, why: &Ended) {
-        let Some(Reader {
+    fn close(&mut self, token: u64, why: &TcpCloseReason) {
+        let Some(TcpReader {
             connection,
             opened,
             attempts,
@@ -319,11 +319,11 @@ impl Runner {
         else {
             return;
         };
-        let Ends { local, remote } = connection.ends;
+        let TcpEndpoints { local, remote } = connection.ends;
         tracing::debug!(%local, %remote, "TCP connection closed: {why}");
         if matches!(
             why,
-            Ended::Corrupt(_) | Ended::Meaningless | Ended::NoPrefix
+            TcpCloseReason::Corrupt(_) | TcpCloseReason::Meaningless | TcpCloseReason::NoPrefix
         ) {
             self.shared.traffic.dropped(DropReason::TcpCorrupt);
         }
@@ -334,7 +334,7 @@ impl Runner {
         let mut table = self.tcp().table();
         table.remove(&connection);
         if connection.end == TcpEnd::Originator {
-            let was_good = self.clock.instant.saturating_duration_since(opened) >= GOOD;
+            let was_good = self.clock.instant.saturating_duration_since(opened) >= STABLE_AFTER;
             let attempts = if was_good { 0 } else { attempts + 1 };
             table.dial_again(connection.ends, attempts, self.clock.instant);
         }
@@ -344,8 +344,8 @@ impl Runner {
     /// is being handed over.
     fn dial(&mut self) {
         let now = self.clock.instant;
-        let due: Vec<(Ends, u32)> = {
-            let holds = self.shared.enter(Direction::Tcp, 0);
+        let due: Vec<(TcpEndpoints, u32)> = {
+            let holds = self.shared.enter(ThreadRole::Tcp, 0);
             let table = self.tcp().table();
             let due = table
                 .due(now)
@@ -353,7 +353,7 @@ impl Runner {
             due.collect()
         };
         for (ends, attempts) in due {
-            let made = Connection::dial(ends, self.shared.config.protection.mark)
+            let made = TcpConnection::dial(ends, self.shared.config.protection.mark)
                 .and_then(|connection| self.admit(connection, attempts));
             if let Err(error) = made {
                 tracing::debug!(remote = %ends.remote, %error, "cannot open a TCP connection");
@@ -374,7 +374,8 @@ impl Runner {
         {
             let table = shared.tcp.table();
             for (token, reader) in &mut self.readers {
-                if let Some(why) = reader.over(table.is_claimed(&reader.connection.ends), now) {
+                if let Some(why) = reader.timed_out(table.is_claimed(&reader.connection.ends), now)
+                {
                     over.push((*token, why));
                 }
             }
@@ -385,11 +386,11 @@ impl Runner {
     }
 }
 
-impl Reader {
+impl TcpReader {
     /// Processes received bytes.
-    fn take(&mut self, bytes: &[u8], turn: &mut Turn<'_>) -> Result<(), Ended> {
-        let Ends { local, remote } = self.connection.ends;
-        let origin = Origin {
+    fn take(&mut self, bytes: &[u8], rx: &mut RxContext<'_>) -> Result<(), TcpCloseReason> {
+        let TcpEndpoints { local, remote } = self.connection.ends;
+        let origin = RecvMeta {
             local,
             remote,
             // Unknown for a stream, so assume no congestion (RFC 9329 §9.5).
@@ -399,46 +400,49 @@ impl Reader {
         self.stream.put(bytes);
         while let Some(message) = self.stream.next()? {
             // Deliver one by one, since the next message may reuse this buffer.
-            let mut delivery = Delivery::default();
+            let mut tun_writer = TunWriter::default();
             let verdict = match udp::classify(message) {
-                udp::Datagram::Keepalive => {
-                    turn.shared.control.keepalives_in.add(1);
-                    Verdict::Open
+                udp::NatDatagram::Keepalive => {
+                    rx.shared.control.keepalives_in.add(1);
+                    RxVerdict::Inconclusive
                 }
-                udp::Datagram::Ike(ike) => {
+                udp::NatDatagram::Ike(ike) => {
                     let marker = message.len() - ike.len();
                     let kind = DatagramKind::IkeInTcp(end);
-                    turn.take(kind, &origin, &mut message[marker..], &mut delivery)
+                    rx.process(kind, &origin, &mut message[marker..], &mut tun_writer)
                 }
-                udp::Datagram::Esp(_) => {
-                    turn.take(DatagramKind::EspInTcp(end), &origin, message, &mut delivery)
-                }
-                udp::Datagram::Unknown => {
-                    turn.shared.traffic.dropped(DropReason::MalformedOuter);
-                    Verdict::Meaningless
+                udp::NatDatagram::Esp(_) => rx.process(
+                    DatagramKind::EspInTcp(end),
+                    &origin,
+                    message,
+                    &mut tun_writer,
+                ),
+                udp::NatDatagram::Unknown => {
+                    rx.shared.traffic.dropped(DropReason::MalformedOuter);
+                    RxVerdict::Invalid
                 }
             };
-            delivery.finish(turn.shared);
+            tun_writer.finish(rx.shared);
             match verdict {
-                Verdict::Authentic => self.meaningless = 0,
-                Verdict::Open => {}
-                Verdict::Meaningless => self.meaningless += 1,
+                RxVerdict::Authentic => self.invalid = 0,
+                RxVerdict::Inconclusive => {}
+                RxVerdict::Invalid => self.invalid += 1,
             }
-            if self.meaningless >= MEANINGLESS {
-                return Err(Ended::Meaningless);
+            if self.invalid >= MAX_INVALID {
+                return Err(TcpCloseReason::Meaningless);
             }
         }
         Ok(())
     }
 
     /// Returns the reason to close the connection, if it has timed out.
-    fn over(&mut self, claimed: bool, now: Instant) -> Option<Ended> {
+    fn timed_out(&mut self, claimed: bool, now: Instant) -> Option<TcpCloseReason> {
         let since = |at: Instant| now.saturating_duration_since(at);
         if self.connection.is_connecting() && since(self.opened) >= CONNECT {
-            return Some(Ended::NoAnswer);
+            return Some(TcpCloseReason::NoAnswer);
         }
         if self.stream.prefix_due() && since(self.opened) >= PREFIX_TIME {
-            return Some(Ended::NoPrefix);
+            return Some(TcpCloseReason::NoPrefix);
         }
         // A half-closed connection waits a limited time for the other end to close.
         let finished = !self.connection.is_open() && !self.connection.is_connecting();
@@ -452,6 +456,6 @@ impl Reader {
         } else {
             UNCLAIMED
         };
-        (since(unclaimed) >= patience).then_some(Ended::Unclaimed)
+        (since(unclaimed) >= patience).then_some(TcpCloseReason::Unclaimed)
     }
 }

@@ -21,14 +21,14 @@ pub(super) enum Corrupt {
 /// A connection's received but unconsumed bytes. Holds less than one message in addition to the
 /// latest input.
 #[derive(Debug)]
-pub(super) struct Stream {
+pub(super) struct Deframer {
     prefix_due: bool,
     bytes: Vec<u8>,
     /// Offset of the first unconsumed byte.
     start: usize,
 }
 
-impl Stream {
+impl Deframer {
     /// Creates an empty stream, which must start with the prefix if the other end is the
     /// originator.
     pub(super) fn new(prefix_due: bool) -> Self {
@@ -117,7 +117,7 @@ pub(super) fn framed(marker: &[u8], message: &[u8]) -> usize {
 mod tests {
     use super::*;
 
-    fn all(stream: &mut Stream) -> Result<Vec<Vec<u8>>, Corrupt> {
+    fn all(stream: &mut Deframer) -> Result<Vec<Vec<u8>>, Corrupt> {
         let mut found = Vec::new();
         while let Some(message) = stream.next()? {
             found.push(message.to_vec());
@@ -133,7 +133,7 @@ mod tests {
             assert!(frame(&mut whole, &[], message));
         }
         for cut in [1, 2, 3, 5, 7, 1499, 70_000] {
-            let mut stream = Stream::new(true);
+            let mut stream = Deframer::new(true);
             let mut found = Vec::new();
             for piece in whole.chunks(cut) {
                 stream.put(piece);
@@ -152,11 +152,11 @@ mod tests {
     #[test]
     fn a_stream_that_begins_otherwise_is_known_by_its_first_wrong_byte() {
         for wrong in [&b"X"[..], b"IKEX", b"GET / HTTP/1.1\r\n", b"IKETCQ"] {
-            let mut stream = Stream::new(true);
+            let mut stream = Deframer::new(true);
             stream.put(wrong);
             assert_eq!(all(&mut stream), Err(Corrupt::Prefix));
         }
-        let mut stream = Stream::new(true);
+        let mut stream = Deframer::new(true);
         stream.put(b"IKET");
         assert_eq!(all(&mut stream), Ok(vec![]));
         assert!(stream.prefix_due());
@@ -168,7 +168,7 @@ mod tests {
     #[test]
     fn lengths_that_cannot_be_end_it() {
         for length in [0_u16, 1] {
-            let mut stream = Stream::new(false);
+            let mut stream = Deframer::new(false);
             stream.put(&[0, 3, 0xff]);
             stream.put(&length.to_be_bytes());
             assert_eq!(stream.next(), Ok(Some(&mut [0xff][..])));

@@ -1,34 +1,34 @@
 //! The transmit path, from the TUN device to the peers.
 
-mod departure;
-mod exit;
-mod intake;
-mod train;
+mod egress;
+mod transmit;
+mod tun_reader;
+mod tx_batch;
 
 use crate::{
-    DropReason, Packet, PlaneEvent,
-    counters::RateLimit,
+    DropReason, HeldPacket, PlaneEvent,
+    counters::EventRateLimit,
     hold::Holds,
-    tap::{MaybeTapped, Note, Tapped},
+    tap::{FrameNote, MaybeTapped, Tapped},
     userspace::{
-        child::Child,
-        context::{Clock, Shared},
-        direction::Direction,
-        sender::Claims,
+        child::UserspaceChild,
+        context::{BatchTime, PlaneContext},
+        direction::ThreadRole,
+        sender_lock::HeldSenderLocks,
         tx::{
-            exit::{Destination, ask_path_mtu, destination},
-            intake::Intake,
-            train::Train,
+            egress::{TxDestination, destination, query_path_mtu},
+            tun_reader::TunReader,
+            tx_batch::TxBatch,
         },
-        virtio::{self, Left},
+        virtio::{self, TunOffload},
     },
 };
 use evergate_esp::{
     SequenceNumber, SequenceNumbers, fragment, icmp, mss,
-    packet::{self, Fragment, Inner, PacketSelectors},
+    packet::{self, Fragment, InnerPacket, PacketSelectors},
     protocol,
-    reassembly::{Added, Reassembler},
-    segment::{self, Kind, Segments},
+    reassembly::{Reassembler, ReassemblyOutcome},
+    segment::{self, GsoKind, Segments},
     transport,
 };
 use std::{io, mem, net::IpAddr, sync::Arc};
@@ -37,25 +37,25 @@ use std::{io, mem, net::IpAddr, sync::Arc};
 /// GSO packet counts once.
 const READS: usize = 64;
 /// Number of injected packets processed at a time.
-const FED: usize = 32;
+const INBOX_BATCH: usize = 32;
 /// The minimum IPv6 MTU (RFC 8200 §5). If the path cannot carry an inner packet of this size, outer
 /// packets are fragmented.
 const MIN_MTU_V6: usize = 1280;
 
 /// The thread that reads a queue of the TUN device.
-pub(crate) struct Outbound {
-    shared: Arc<Shared>,
+pub(crate) struct TxWorker {
+    shared: Arc<PlaneContext>,
     worker: usize,
     /// The packets that were read.
-    intake: Intake,
-    train: Train,
-    claims: Claims,
+    tun_reader: TunReader,
+    tx_batch: TxBatch,
+    sender_locks: HeldSenderLocks,
     /// A full batch was sent under the current claims: waiting workers are due a turn.
     should_yield: bool,
     /// Reassembles transport-mode packets that the kernel has fragmented.
     fragments: Reassembler,
-    limit: RateLimit,
-    clock: Clock,
+    limit: EventRateLimit,
+    clock: BatchTime,
     /// The captures of this batch.
     tapped: Option<Tapped>,
 }
@@ -67,26 +67,26 @@ enum Attempt {
     /// The packet was sent, held back, or dropped and counted.
     Done,
     /// Its Child SA was replaced in the meantime; retry with the new one.
-    Overtaken,
+    Superseded,
 }
 
 /// A packet's Child SA, destination and size limit.
-struct Exits {
-    child: Arc<Child>,
-    to: Destination,
+struct TxRoute {
+    child: Arc<UserspaceChild>,
+    to: TxDestination,
     limit: usize,
 }
 
-impl Outbound {
-    pub(crate) fn new(shared: Arc<Shared>, worker: usize) -> Self {
+impl TxWorker {
+    pub(crate) fn new(shared: Arc<PlaneContext>, worker: usize) -> Self {
         let clock = shared.clock();
         Self {
-            intake: Intake::new(),
-            train: Train::new(),
-            claims: Claims::new(worker),
+            tun_reader: TunReader::new(),
+            tx_batch: TxBatch::new(),
+            sender_locks: HeldSenderLocks::new(worker),
             should_yield: false,
             fragments: Reassembler::default(),
-            limit: RateLimit::share(clock.instant, shared.workers),
+            limit: EventRateLimit::share(clock.instant, shared.workers),
             clock,
             tapped: None,
             worker,
@@ -104,7 +104,7 @@ impl Outbound {
         while shared.wait(&fds, None).is_some() {
             self.clock = shared.clock();
             if self.worker == 0 {
-                shared.clear.calm();
+                shared.clear.clear_wakeup();
             }
             if let Err(error) = self.batch() {
                 tracing::error!(%error, "cannot read the TUN device: this worker stops sending");
@@ -114,25 +114,25 @@ impl Outbound {
     }
 
     /// Processes injected packets, which go ahead of those in the device.
-    fn fed(&mut self, shared: &Shared, holds: &Holds) {
-        shared.clear.empty(FED, |packets| {
+    fn drain_inbox(&mut self, shared: &PlaneContext, holds: &Holds) {
+        shared.clear.drain(INBOX_BATCH, |packets| {
             for packet in packets {
                 match packet {
-                    Packet::Clear(mut bytes) => self.packet(&mut bytes, holds),
-                    Packet::Outer(_) => shared.traffic.dropped(DropReason::MalformedInner),
+                    HeldPacket::Clear(mut bytes) => self.packet(&mut bytes, holds),
+                    HeldPacket::Outer(_) => shared.traffic.dropped(DropReason::MalformedInner),
                 }
             }
-            self.depart();
+            self.transmit();
         });
     }
 
     fn batch(&mut self) -> io::Result<()> {
         let shared = Arc::clone(&self.shared);
-        let holds = shared.enter(Direction::Out, self.worker);
+        let holds = shared.enter(ThreadRole::Out, self.worker);
         self.tapped = shared.taps.now();
-        self.fed(&shared, &holds);
+        self.drain_inbox(&shared, &holds);
         let read = self.read(&holds);
-        self.depart();
+        self.transmit();
         read
     }
 
@@ -141,14 +141,14 @@ impl Outbound {
         let (mut left, mut more) = (READS, Ok(true));
         while left > 0 && matches!(more, Ok(true)) {
             // Moved out, so that `self` can be borrowed while its packets are processed.
-            let mut intake = mem::take(&mut self.intake);
-            more = intake.fill(&shared.tun, self.worker, left);
-            intake.look_ahead(&shared.tables);
-            left -= intake.len();
-            for (header, packet) in intake.packets() {
+            let mut tun_reader = mem::take(&mut self.tun_reader);
+            more = tun_reader.fill(&shared.tun, self.worker, left);
+            tun_reader.look_ahead(&shared.tables);
+            left -= tun_reader.len();
+            for (header, packet) in tun_reader.packets() {
                 self.arrived(header, packet, holds);
             }
-            self.intake = intake;
+            self.tun_reader = tun_reader;
         }
         more.map(|_| ())
     }
@@ -156,33 +156,33 @@ impl Outbound {
     /// Handles a packet read from the device.
     fn arrived(&mut self, header: &[u8; virtio::LEN], packet: &mut [u8], holds: &Holds) {
         match virtio::parse(header) {
-            Some(Left::Nothing) => self.packet(packet, holds),
-            Some(Left::Checksum { start, offset }) => {
+            Some(TunOffload::Nothing) => self.packet(packet, holds),
+            Some(TunOffload::Checksum { start, offset }) => {
                 match segment::complete_checksum(packet, start, offset) {
                     Ok(()) => self.packet(packet, holds),
                     Err(_) => self.shared.traffic.dropped(DropReason::MalformedInner),
                 }
             }
-            Some(Left::Segments(kind, size)) => self.large(packet, kind, size, holds),
+            Some(TunOffload::Segments(kind, size)) => self.gso_packet(packet, kind, size, holds),
             None => self.shared.traffic.dropped(DropReason::MalformedInner),
         }
     }
 
     /// Selects the Child SA and destination for a packet. Returns `None` if it must be held back
     /// (`held` is called) or dropped (counted `count` times).
-    fn exits(
+    fn route(
         &mut self,
         bytes: &[u8],
-        inner: &Inner,
+        inner: &InnerPacket,
         count: usize,
         holds: &Holds,
         held: impl FnOnce(&crate::Hold),
-    ) -> Option<Exits> {
+    ) -> Option<TxRoute> {
         let tables = &self.shared.tables;
         let child = tables.outbound(&inner.selectors).or_else(|| {
             // An ICMP error uses the SA that a reply to the quoted packet would use (RFC
             // 4301 §6.2).
-            let answers = icmp::answers(bytes, inner)?;
+            let answers = icmp::reply_selectors(bytes, inner)?;
             tables.outbound(&answers)
         });
         let Some(child) = child else {
@@ -198,7 +198,7 @@ impl Outbound {
             self.refused(&child, DropReason::NoLease, count, bytes);
             return None;
         }
-        let ask = || ask_path_mtu(&self.shared, &path);
+        let ask = || query_path_mtu(&self.shared, &path);
         let path_mtu = self.shared.paths.mtu(&path, self.clock.ms, ask);
         let Some(to) = destination(
             &self.shared,
@@ -214,17 +214,17 @@ impl Outbound {
         let limit = child.max_inner(&path.outer, path_mtu);
         drop(path);
         self.claim(&child);
-        Some(Exits { child, to, limit })
+        Some(TxRoute { child, to, limit })
     }
 
     /// Makes this worker the only sender on the Child SA until the batch is transmitted.
-    fn claim(&mut self, child: &Arc<Child>) {
+    fn claim(&mut self, child: &Arc<UserspaceChild>) {
         if self.should_yield && self.shared.waiters.any() {
-            self.depart();
+            self.transmit();
         }
-        if self.shared.workers > 1 && !self.claims.claim(child) {
-            self.depart();
-            self.claims.wait(child, &self.shared.waiters);
+        if self.shared.workers > 1 && !self.sender_locks.claim(child) {
+            self.transmit();
+            self.sender_locks.wait(child, &self.shared.waiters);
         }
     }
 
@@ -234,59 +234,59 @@ impl Outbound {
 
     /// Handles a fragment in transport mode. The reassembled packet is sent on, and may be
     /// fragmented again after encryption.
-    fn fragment(&mut self, bytes: &[u8], inner: &Inner, holds: &Holds) {
+    fn fragment(&mut self, bytes: &[u8], inner: &InnerPacket, holds: &Holds) {
         let (added, given_up) = self.fragments.add(bytes, inner);
         if given_up {
             self.shared.traffic.dropped(DropReason::NotTransportable);
         }
         match added {
-            Added::Waits => {}
-            Added::Lost => self.shared.traffic.dropped(DropReason::NotTransportable),
-            Added::Whole(mut packet) => self.packet_of(&mut packet, holds, true),
+            ReassemblyOutcome::Waits => {}
+            ReassemblyOutcome::Lost => self.shared.traffic.dropped(DropReason::NotTransportable),
+            ReassemblyOutcome::Whole(mut packet) => self.packet_of(&mut packet, holds, true),
         }
     }
 
-    /// Sends a packet. `was_cut` means that the kernel had fragmented it, so we may too.
-    fn packet_of(&mut self, bytes: &mut [u8], holds: &Holds, was_cut: bool) {
+    /// Sends a packet. `was_fragmented` means that the kernel had fragmented it, so we may too.
+    fn packet_of(&mut self, bytes: &mut [u8], holds: &Holds, was_fragmented: bool) {
         let Ok(inner) = packet::parse(bytes) else {
             return self.shared.traffic.dropped(DropReason::MalformedInner);
         };
-        while self.attempt(bytes, &inner, holds, was_cut) == Attempt::Overtaken {}
+        while self.attempt(bytes, &inner, holds, was_fragmented) == Attempt::Superseded {}
     }
 
     /// Sends a packet on its current Child SA, or holds or drops it.
     fn attempt(
         &mut self,
         bytes: &mut [u8],
-        inner: &Inner,
+        inner: &InnerPacket,
         holds: &Holds,
-        was_cut: bool,
+        was_fragmented: bool,
     ) -> Attempt {
         if self.fragments.waits_for(bytes, inner) {
             self.fragment(bytes, inner, holds);
             return Attempt::Done;
         }
-        let hold = |hold: &crate::Hold| hold.push(Packet::Clear(bytes.to_vec()));
-        let Some(exits) = self.exits(bytes, inner, 1, holds, hold) else {
+        let hold = |hold: &crate::Hold| hold.push(HeldPacket::Clear(bytes.to_vec()));
+        let Some(route) = self.route(bytes, inner, 1, holds, hold) else {
             return Attempt::Done;
         };
-        let Exits {
+        let TxRoute {
             child,
             mut to,
             limit,
-        } = exits;
+        } = route;
         if child.transport.is_some() && inner.fragment != Fragment::No {
             self.fragment(bytes, inner, holds);
             return Attempt::Done;
         }
-        if mss::concerns(bytes, inner) {
+        if mss::is_syn(bytes, inner) {
             mss::clamp(bytes, limit.min(self.shared.config.tun_mtu as usize));
         }
         let ipv6 = inner.selectors.destination.is_ipv6();
-        let fragmentable = may_be_cut(&child)
+        let fragmentable = may_fragment(&child)
             || inner.total_len > limit
                 && match ipv6 {
-                    true => was_cut || inner.total_len <= MIN_MTU_V6,
+                    true => was_fragmented || inner.total_len <= MIN_MTU_V6,
                     // Transport mode protects whole packets, so fragment after encryption (RFC
                     // 4303 §3.3.4).
                     false => child.transport.is_some() && !inner.dont_fragment,
@@ -315,7 +315,7 @@ impl Outbound {
     }
 
     /// Segments and sends a GSO packet.
-    fn large(&mut self, bytes: &[u8], kind: Kind, size: usize, holds: &Holds) {
+    fn gso_packet(&mut self, bytes: &[u8], kind: GsoKind, size: usize, holds: &Holds) {
         let parsed = packet::parse(bytes);
         let segments = parsed.map(|inner| (inner, Segments::new(bytes, &inner, kind, size)));
         let Ok((inner, Ok(segments))) = segments else {
@@ -328,22 +328,23 @@ impl Outbound {
                 take(packet);
             }
         };
-        let hold = |hold: &crate::Hold| each(0, &mut |packet| hold.push(Packet::Clear(packet)));
-        let Some(exits) = self.exits(bytes, &inner, segments.count(), holds, hold) else {
+        let hold = |hold: &crate::Hold| each(0, &mut |packet| hold.push(HeldPacket::Clear(packet)));
+        let Some(route) = self.route(bytes, &inner, segments.count(), holds, hold) else {
             return;
         };
-        let alone = exits.child.transport.is_some() || may_be_cut(&exits.child);
-        if segments.max_len() > exits.limit || alone {
+        let alone = route.child.transport.is_some() || may_fragment(&route.child);
+        if segments.max_len() > route.limit || alone {
             // Slow path: the path MTU is below the device's and senders are about to be notified,
             // or the SA uses transport mode or does not set DF.
             return each(0, &mut |mut packet| self.packet(&mut packet, holds));
         }
         let (mut next, next_header) = (0, packet::next_header(bytes));
-        let (spi_in, tapped) = (exits.child.spi_in, self.tapped.clone());
+        let (spi_in, tapped) = (route.child.spi_in, self.tapped.clone());
         while next < segments.count() {
             let left = segments.count() - next;
-            let Some(numbers) = self.numbers(&exits.child, left) else {
-                if self.no_number(&exits.child, &inner.selectors, left, bytes) == Attempt::Overtaken
+            let Some(numbers) = self.numbers(&route.child, left) else {
+                if self.no_number(&route.child, &inner.selectors, left, bytes)
+                    == Attempt::Superseded
                 {
                     return each(next, &mut |mut packet| self.packet(&mut packet, holds));
                 }
@@ -355,7 +356,7 @@ impl Outbound {
                     tapped.clear(spi_in, true, room, None);
                 };
                 let len = segments.len(next);
-                self.seal(&exits.child, exits.to, number, (len, len), next_header, put);
+                self.seal(&route.child, route.to, number, (len, len), next_header, put);
                 next += 1;
             }
         }
@@ -363,9 +364,9 @@ impl Outbound {
 
     /// Drops `count` packets of a Child SA. A capture records a GSO packet once instead of its
     /// segments.
-    fn refused(&self, child: &Child, reason: DropReason, count: usize, packet: &[u8]) {
+    fn refused(&self, child: &UserspaceChild, reason: DropReason, count: usize, packet: &[u8]) {
         child.dropped_many(reason, count, &self.shared.traffic);
-        let note = Some(Note::Dropped(reason));
+        let note = Some(FrameNote::Dropped(reason));
         self.tapped.clear(child.spi_in, true, packet, note);
     }
 
@@ -377,7 +378,7 @@ impl Outbound {
             return;
         }
         // Advisory: the next packet reports it again.
-        let _ = self.shared.events.tell(PlaneEvent::NoChild {
+        let _ = self.shared.events.emit(PlaneEvent::NoChild {
             src,
             dst,
             protocol: packet.protocol,
@@ -389,10 +390,10 @@ impl Outbound {
     fn too_big(
         &mut self,
         bytes: &[u8],
-        child: &Arc<Child>,
-        inner: &Inner,
+        child: &Arc<UserspaceChild>,
+        inner: &InnerPacket,
         limit: usize,
-        to: Destination,
+        to: TxDestination,
     ) -> Attempt {
         if inner.dont_fragment {
             self.refused(child, DropReason::TooBig, 1, bytes);
@@ -418,15 +419,15 @@ impl Outbound {
                 inner_len: fragment.len(),
             };
             // The retry duplicates the fragments already sealed, which is harmless.
-            if self.seal_one(child, to, &covered, inner) == Attempt::Overtaken {
-                return Attempt::Overtaken;
+            if self.seal_one(child, to, &covered, inner) == Attempt::Superseded {
+                return Attempt::Superseded;
             }
         }
         Attempt::Done
     }
 
     /// Takes up to `most` sequence numbers. `None` if none is left.
-    fn numbers(&self, child: &Child, most: usize) -> Option<SequenceNumbers> {
+    fn numbers(&self, child: &UserspaceChild, most: usize) -> Option<SequenceNumbers> {
         let numbers = child.outbound.next_seqs(most).ok()?;
         if let Some(remaining) = child.reserve.used(numbers.len() as u64, self.clock.ms) {
             self.low(child, remaining);
@@ -438,39 +439,39 @@ impl Outbound {
     /// Child SA was replaced since the lookup.
     fn no_number(
         &self,
-        child: &Arc<Child>,
+        child: &Arc<UserspaceChild>,
         packet: &PacketSelectors,
         count: usize,
         bytes: &[u8],
     ) -> Attempt {
         let sends_now = self.shared.tables.outbound(packet);
         if sends_now.is_some_and(|other| !Arc::ptr_eq(&other, child)) {
-            return Attempt::Overtaken;
+            return Attempt::Superseded;
         }
         self.refused(child, DropReason::Exhausted, count, bytes);
-        if child.reserve.should_tell() {
+        if child.reserve.should_report() {
             self.low(child, 0);
         }
         Attempt::Done
     }
 
-    fn low(&self, child: &Child, remaining: u64) {
+    fn low(&self, child: &UserspaceChild, remaining: u64) {
         let event = PlaneEvent::LowReservation {
             spi_in: child.spi_in,
             remaining,
             rate: child.reserve.peak(),
         };
-        if !self.shared.events.tell(event) {
-            child.reserve.not_told();
+        if !self.shared.events.emit(event) {
+            child.reserve.report_failed();
         }
     }
 
     fn seal_one(
         &mut self,
-        child: &Arc<Child>,
-        to: Destination,
+        child: &Arc<UserspaceChild>,
+        to: TxDestination,
         covered: &Covered<'_>,
-        inner: &Inner,
+        inner: &InnerPacket,
     ) -> Attempt {
         let Some(number) = self.numbers(child, 1).and_then(|mut n| n.next()) else {
             return self.no_number(child, &inner.selectors, 1, covered.packet);
@@ -486,44 +487,44 @@ impl Outbound {
     /// of `inner_len` bytes.
     fn seal(
         &mut self,
-        child: &Arc<Child>,
-        to: Destination,
+        child: &Arc<UserspaceChild>,
+        to: TxDestination,
         number: SequenceNumber,
         (len, inner_len): (usize, usize),
         next_header: Option<u8>,
         put: impl FnOnce(&mut [u8]),
     ) {
-        if self.train.is_full() {
+        if self.tx_batch.is_full() {
             // The claims are kept, or another worker could overtake the numbers already taken.
             self.flush();
             self.should_yield = true;
         }
-        let (buffer, inner) = self.train.room(child.outbound.head_len(), len);
+        let (buffer, inner) = self.tx_batch.room(child.outbound.head_len(), len);
         put(&mut buffer[inner.clone()]);
         let sealed = next_header.and_then(|h| child.outbound.seal(number, h, buffer, inner).ok());
         match sealed {
-            Some(sealed) => self.train.add(child, to, sealed, inner_len),
+            Some(sealed) => self.tx_batch.add(child, to, sealed, inner_len),
             None => child.dropped(DropReason::MalformedInner, &self.shared.traffic),
         }
     }
 
     /// Sends the sealed packets and releases the claims.
-    fn depart(&mut self) {
+    fn transmit(&mut self) {
         self.flush();
-        self.claims.release(&self.shared.waiters);
+        self.sender_locks.release(&self.shared.waiters);
         self.should_yield = false;
     }
 
     /// Sends the sealed packets and keeps the claims.
     fn flush(&mut self) {
-        let (train, unix_ms) = (&self.train, self.clock.unix_ms);
-        departure::depart(&self.shared, self.worker, train, &self.tapped, unix_ms);
-        self.train.clear();
+        let (tx_batch, unix_ms) = (&self.tx_batch, self.clock.unix_ms);
+        transmit::transmit(&self.shared, self.worker, tx_batch, &self.tapped, unix_ms);
+        self.tx_batch.clear();
     }
 }
 
 /// Whether the SA's outer packets may be fragmented regardless of the inner DF bit.
-fn may_be_cut(child: &Child) -> bool {
+fn may_fragment(child: &UserspaceChild) -> bool {
     !child.headers.df && child.transport.is_none()
 }
 
@@ -537,7 +538,11 @@ struct Covered<'b> {
 }
 
 /// Returns the part of a packet that ESP protects on this Child SA.
-fn covered<'b>(child: &Child, packet: &'b [u8], inner: &Inner) -> Result<Covered<'b>, DropReason> {
+fn covered<'b>(
+    child: &UserspaceChild,
+    packet: &'b [u8],
+    inner: &InnerPacket,
+) -> Result<Covered<'b>, DropReason> {
     let (range, next_header) = match child.transport {
         None => {
             let next_header = packet::next_header(packet).ok_or(DropReason::MalformedInner)?;

@@ -63,7 +63,10 @@ fn a_range_of_ports_is_exactly_those_ports() {
             );
         }
     }
-    assert_eq!(ports(&with_ports(6, 0, u16::MAX)).unwrap(), [Ports::ANY]);
+    assert_eq!(
+        ports(&with_ports(6, 0, u16::MAX)).unwrap(),
+        [MaskedPort::ANY]
+    );
 }
 
 #[test]
@@ -75,12 +78,12 @@ fn protocols_and_ports_meet() {
         panic!("not one flow");
     };
     assert_eq!(flow.protocol, 6);
-    let out = flow.selector(Direction::Out);
+    let out = flow.selector(PolicyDirection::Out);
     assert_eq!(
         (out.sport, out.sport_mask, out.dport_mask),
         (80, u16::MAX, 0)
     );
-    let back = flow.selector(Direction::Forward);
+    let back = flow.selector(PolicyDirection::Forward);
     assert_eq!(
         (back.dport, back.dport_mask, back.sport_mask),
         (80, u16::MAX, 0)
@@ -94,7 +97,7 @@ fn icmp_has_its_type_and_code_in_both_directions() {
     let any = selector("10.0.0.0", "10.0.0.255");
     for (ours, theirs) in [(echo, any), (any, echo), (echo, echo)] {
         let flow = flows(&[ours], &[theirs]).unwrap()[0];
-        for direction in [Direction::Out, Direction::In] {
+        for direction in [PolicyDirection::Out, PolicyDirection::In] {
             let selector = flow.selector(direction);
             assert_eq!(
                 (selector.sport, selector.sport_mask, selector.dport_mask),
@@ -118,20 +121,20 @@ fn what_the_kernel_cannot_tell_apart_or_is_too_much_is_refused() {
 
 #[test]
 fn narrower_flows_go_first() {
-    let flow = |local: &str, remote: &str| Flow {
+    let flow = |local: &str, remote: &str| PolicyFlow {
         local: local.parse().unwrap(),
         remote: remote.parse().unwrap(),
-        ..Flow::everything(true)
+        ..PolicyFlow::everything(true)
     };
     let wide = flow("10.0.0.0/8", "0.0.0.0/0").priority();
     let narrow = flow("10.0.0.0/8", "10.2.0.0/16").priority();
-    let host = Flow {
+    let host = PolicyFlow {
         protocol: 6,
-        local_port: Ports::one(80),
-        remote_port: Ports::one(80),
+        local_port: MaskedPort::one(80),
+        remote_port: MaskedPort::one(80),
         ..flow("fd00::1/128", "fd00::2/128")
     };
-    let marked = |flow: Flow| Flow {
+    let marked = |flow: PolicyFlow| PolicyFlow {
         mark: Mark { value: 7, mask: 7 },
         ..flow
     };
@@ -139,7 +142,7 @@ fn narrower_flows_go_first() {
     assert!(marked(flow("10.0.0.0/8", "0.0.0.0/0")).priority() < wide);
     assert!(marked(flow("10.0.0.0/8", "0.0.0.0/0")).priority() > narrow);
     assert!(host.priority() < narrow && narrow < wide);
-    assert!(wide < Flow::everything(true).priority());
-    assert!(Flow::everything(false).priority() < LOWEST_PRIORITY);
+    assert!(wide < PolicyFlow::everything(true).priority());
+    assert!(PolicyFlow::everything(false).priority() < LOWEST_PRIORITY);
     assert!(host.priority() < 1 << 15);
 }

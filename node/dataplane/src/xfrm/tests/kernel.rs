@@ -1,6 +1,6 @@
 use super::*;
 use crate::namespace::in_namespace;
-use crate::xfrm::flows::{Direction, Flow};
+use crate::xfrm::flows::{PolicyDirection, PolicyFlow};
 use evergate_model::Mark;
 
 const OURS: Tag = Tag {
@@ -18,9 +18,9 @@ const OTHERS: Tag = Tag {
     },
 };
 
-fn policy(direction: Direction) -> PolicyId {
-    PolicyId {
-        flow: Flow::everything(true),
+fn policy(direction: PolicyDirection) -> XfrmPolicyId {
+    XfrmPolicyId {
+        flow: PolicyFlow::everything(true),
         direction,
     }
 }
@@ -28,22 +28,26 @@ fn policy(direction: Direction) -> PolicyId {
 #[test]
 fn policies_are_replaced_and_removed_and_those_of_others_stay() {
     in_namespace(|| {
-        let (mut ours, mut others) = (Kernel::open(OURS).unwrap(), Kernel::open(OTHERS).unwrap());
-        let trap = Rule::Trap(1);
+        let (mut ours, mut others) = (
+            XfrmSocket::open(OURS).unwrap(),
+            XfrmSocket::open(OTHERS).unwrap(),
+        );
+        let trap = XfrmRule::Trap(1);
         others
-            .set_policy(policy(Direction::Out), Some(&trap))
+            .set_policy(policy(PolicyDirection::Out), Some(&trap))
             .unwrap();
         for reqids in [vec![5], vec![5, 6], vec![1, 2, 3, 4, 5, 6, 7, 8]] {
-            let rule = Rule::Receive(reqids);
-            for direction in [Direction::In, Direction::Forward] {
+            let rule = XfrmRule::Receive(reqids);
+            for direction in [PolicyDirection::In, PolicyDirection::Forward] {
                 ours.set_policy(policy(direction), Some(&rule)).unwrap();
             }
         }
-        for rule in [&Rule::Closed, &trap, &Rule::Closed] {
-            ours.set_policy(policy(Direction::Out), Some(rule)).unwrap();
+        for rule in [&XfrmRule::Closed, &trap, &XfrmRule::Closed] {
+            ours.set_policy(policy(PolicyDirection::Out), Some(rule))
+                .unwrap();
         }
-        ours.set_policy(policy(Direction::In), None).unwrap();
-        ours.set_policy(policy(Direction::In), None).unwrap();
+        ours.set_policy(policy(PolicyDirection::In), None).unwrap();
+        ours.set_policy(policy(PolicyDirection::In), None).unwrap();
         assert_eq!(ours.remove_policies().unwrap(), 2);
         assert_eq!(ours.remove_policies().unwrap(), 0);
         assert_eq!(others.remove_policies().unwrap(), 1);
@@ -53,7 +57,7 @@ fn policies_are_replaced_and_removed_and_those_of_others_stay() {
 #[test]
 fn a_state_that_is_not_there_has_nothing_to_say() {
     in_namespace(|| {
-        let mut kernel = Kernel::open(OURS).unwrap();
+        let mut kernel = XfrmSocket::open(OURS).unwrap();
         let id = StateId {
             destination: [192, 0, 2, 1].into(),
             spi: 0x1234,
@@ -68,7 +72,7 @@ fn a_state_that_is_not_there_has_nothing_to_say() {
 #[test]
 fn policies_of_single_peers_are_hashed_unless_somebody_has_chosen() {
     in_namespace(|| {
-        let mut kernel = Kernel::open(OURS).unwrap();
+        let mut kernel = XfrmSocket::open(OURS).unwrap();
         thresholds::choose(&mut kernel).unwrap();
         let (ipv4, ipv6) = kernel.thresholds().unwrap().expect("it tells");
         assert_eq!((ipv4.local, ipv4.remote), (0, 32));

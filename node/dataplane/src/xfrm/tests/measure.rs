@@ -3,7 +3,7 @@
 
 use super::*;
 use crate::{
-    ChildSa, Cipher, Encapsulation, Encryption, Gate, Outer,
+    ChildSa, Cipher, Encapsulation, Encryption, Gate, OuterEndpoints,
     xfrm::{children::Children, leftovers::Leftovers},
 };
 use evergate_model::{HeaderPolicy, HwOffload, Mark, Marks, Mode, selector::TrafficSelector};
@@ -40,7 +40,7 @@ fn child(n: u32, gate: &Arc<Gate>) -> ChildSa {
         replay_window: 32,
         replay_edge: Some(1000),
         mode: Mode::Tunnel,
-        outer: Outer {
+        outer: OuterEndpoints {
             local: (OURS, 500).into(),
             remote: (peer, 500).into(),
             encapsulation: Encapsulation::None,
@@ -48,8 +48,8 @@ fn child(n: u32, gate: &Arc<Gate>) -> ChildSa {
         local_ts: vec![TrafficSelector::addresses(protected[0], protected[1])],
         remote_ts: vec![TrafficSelector::addresses(inner, inner)],
         outbound_active: true,
-        made: 0,
-        gives_way: Duration::ZERO,
+        created_at: 0,
+        defer_for: Duration::ZERO,
         reservation: 1 << 16..1 << 17,
         headers: HeaderPolicy::default(),
         marks: Marks::default(),
@@ -60,7 +60,7 @@ fn child(n: u32, gate: &Arc<Gate>) -> ChildSa {
     }
 }
 
-impl Kernel {
+impl XfrmSocket {
     /// Sets new sequence numbers on an existing state, as a standby would at a takeover: one
     /// message per state, without keys.
     fn renumber(&mut self, id: StateId, source: IpAddr, window: u32) -> io::Result<()> {
@@ -84,7 +84,7 @@ impl Kernel {
             ],
         };
         self.requests
-            .ask(XfrmMessage::NewAsyncEvent(message), NLM_F_REPLACE)
+            .request(XfrmMessage::NewAsyncEvent(message), NLM_F_REPLACE)
     }
 }
 
@@ -101,7 +101,7 @@ fn say(what: &str, n: u32, since: Instant) {
 }
 
 fn measure(n: u32) {
-    let mut kernel = Kernel::open(TAG).unwrap();
+    let mut kernel = XfrmSocket::open(TAG).unwrap();
     thresholds::choose(&mut kernel).unwrap();
     let mut children = Children::new(kernel, TAG, 4500, Leftovers::default());
     let gate = Arc::new(Gate::closed());
@@ -113,7 +113,7 @@ fn measure(n: u32) {
     eprintln!("{n:>6} take {} KiB of the kernel", slab() - before);
     gate.open_until(Duration::MAX);
     let start = Instant::now();
-    children.look_at_gates(evergate_host::boot_time());
+    children.sync_gates(evergate_host::boot_time());
     say("policies let them send, with the lease", n, start);
     let start = Instant::now();
     for i in 0..n {

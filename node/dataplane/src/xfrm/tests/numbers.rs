@@ -1,7 +1,7 @@
 use super::*;
 
-fn numbers(range: Range<u64>) -> Numbers {
-    Numbers::new(range, false, Instant::now()).unwrap()
+fn numbers(range: Range<u64>) -> SequenceRange {
+    SequenceRange::new(range, false, Instant::now()).unwrap()
 }
 
 #[test]
@@ -25,11 +25,11 @@ fn number_zero_is_never_used() {
 #[test]
 fn what_follows_raises_the_limit_and_what_does_not_restarts() {
     let mut numbers = numbers(1..101);
-    assert_eq!(numbers.extend(101..201, false), Ok(More::Raise));
+    assert_eq!(numbers.extend(101..201, false), Ok(ExtendAction::Raise));
     let limits = numbers.limits().unwrap();
     assert_eq!((limits.before, limits.hard), (0, 200));
     assert_eq!(limits.soft, 175, "a quarter of what came last is left");
-    assert_eq!(numbers.extend(301..401, false), Ok(More::Restart));
+    assert_eq!(numbers.extend(301..401, false), Ok(ExtendAction::Restart));
     let limits = numbers.limits().unwrap();
     assert_eq!((limits.before, limits.hard), (300, 100));
 }
@@ -43,7 +43,7 @@ fn a_new_state_begins_behind_all_that_the_old_one_may_have_used() {
     let mut unknown = numbers(1..101);
     unknown.ended(None);
     assert_eq!(unknown.limits(), None);
-    assert_eq!(unknown.extend(101..111, false), Ok(More::Restart));
+    assert_eq!(unknown.extend(101..111, false), Ok(ExtendAction::Restart));
     assert_eq!(unknown.limits().unwrap().before, 100);
     // A state that never sent reports the number before its first.
     let mut fresh = numbers(65_537..65_600);
@@ -57,7 +57,7 @@ fn a_new_state_begins_behind_all_that_the_old_one_may_have_used() {
 #[test]
 fn the_limit_leaves_time_at_the_peak_rate() {
     let start = Instant::now();
-    let mut numbers = Numbers::new(1..65_537, false, start).unwrap();
+    let mut numbers = SequenceRange::new(1..65_537, false, start).unwrap();
     numbers.measure(20_000, start + Duration::from_secs(1));
     assert_eq!(numbers.peak(), 20_000);
     numbers.measure(20_100, start + Duration::from_secs(2));
@@ -72,11 +72,11 @@ fn impossible_ranges_change_nothing() {
     let mut numbers = numbers(1..101);
     let before = numbers.clone();
     for range in [50..150, 101..101, 1..2, 101..(1 << 32) + 1] {
-        assert_eq!(numbers.extend(range, false), Err(Impossible));
+        assert_eq!(numbers.extend(range, false), Err(InvalidRange));
     }
     assert_eq!(numbers, before);
-    assert!(Numbers::new(1..(1 << 32) + 1, false, Instant::now()).is_err());
-    assert!(Numbers::new(1..(1 << 32) + 1, true, Instant::now()).is_ok());
+    assert!(SequenceRange::new(1..(1 << 32) + 1, false, Instant::now()).is_err());
+    assert!(SequenceRange::new(1..(1 << 32) + 1, true, Instant::now()).is_ok());
 }
 
 #[test]

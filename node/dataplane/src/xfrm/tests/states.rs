@@ -1,5 +1,5 @@
 use super::*;
-use crate::{Cipher, Encryption, Gate, Outer, marks};
+use crate::{Cipher, Encryption, Gate, OuterEndpoints, marks};
 use evergate_model::{HeaderPolicy, HwOffload, Marks, selector::TrafficSelector};
 use std::{sync::Arc, time::Duration};
 
@@ -25,7 +25,7 @@ fn child(encapsulation: Encapsulation) -> ChildSa {
         replay_window: 1000,
         replay_edge: None,
         mode: Mode::Tunnel,
-        outer: Outer {
+        outer: OuterEndpoints {
             local: "192.0.2.1:500".parse().unwrap(),
             remote: "192.0.2.2:4711".parse().unwrap(),
             encapsulation,
@@ -33,8 +33,8 @@ fn child(encapsulation: Encapsulation) -> ChildSa {
         local_ts: vec![any],
         remote_ts: vec![any],
         outbound_active: true,
-        made: 0,
-        gives_way: Duration::ZERO,
+        created_at: 0,
+        defer_for: Duration::ZERO,
         reservation: 1..2,
         headers: HeaderPolicy::default(),
         marks: Marks::default(),
@@ -45,8 +45,8 @@ fn child(encapsulation: Encapsulation) -> ChildSa {
     }
 }
 
-fn described(sa: &ChildSa) -> Description<'_> {
-    Description {
+fn described(sa: &ChildSa) -> StateParams<'_> {
+    StateParams {
         sa,
         reqid: 7,
         tag: TAG,
@@ -72,7 +72,7 @@ fn ports_of(message: &state::ModifyMessage) -> Option<(u16, u16)> {
 #[test]
 fn a_sending_state_begins_behind_the_number_before_and_has_hard_limits() {
     let sa = child(Encapsulation::None);
-    let limits = Limits {
+    let limits = PacketLimits {
         before: (5 << 32) + 9,
         soft: 10,
         hard: 20,
@@ -116,7 +116,7 @@ fn a_receiving_state_refuses_all_up_to_the_edge() {
 #[test]
 fn in_udp_we_speak_from_the_nat_port() {
     let sa = child(Encapsulation::Udp);
-    let limits = Limits {
+    let limits = PacketLimits {
         before: 0,
         soft: 1,
         hard: 1,
@@ -130,7 +130,7 @@ fn in_udp_we_speak_from_the_nat_port() {
 #[test]
 fn dscp_is_copied_unless_it_is_not_to_be() {
     let mut sa = child(Encapsulation::None);
-    let limits = Limits {
+    let limits = PacketLimits {
         before: 0,
         soft: 1,
         hard: 1,
@@ -159,13 +159,13 @@ fn what_the_kernel_tells_has_its_keys_apart() {
     let mut message = described(&sa).inbound(41).unwrap();
     message.user_sa_info.stats.replay = 2;
     message.user_sa_info.stats.replay_window = 3;
-    let told = Told::of(&message.user_sa_info, &mut message.nlas);
-    assert_eq!((told.edge, told.if_id, told.replayed), (41, 0xe6, 5));
-    assert_eq!(*told.key, *sa.key_in);
+    let report = StateReport::of(&message.user_sa_info, &mut message.nlas);
+    assert_eq!((report.edge, report.if_id, report.replayed), (41, 0xe6, 5));
+    assert_eq!(*report.key, *sa.key_in);
     assert!(algorithms::material(&message.nlas).is_empty(), "wiped");
 }
 
-const LIMITS: Limits = Limits {
+const LIMITS: PacketLimits = PacketLimits {
     before: 0,
     soft: 1,
     hard: 1,
@@ -175,13 +175,13 @@ const LIMITS: Limits = Limits {
 fn what_headers_are_to_have_alike_is_what_the_kernel_is_told() {
     let mut sa = child(Encapsulation::None);
     let flags = |sa: &ChildSa| {
-        let told = [
+        let report = [
             described(sa).inbound(0).unwrap(),
             described(sa).outbound(LIMITS).unwrap(),
         ];
         let headers =
             xfrm::XFRM_STATE_NOECN | xfrm::XFRM_STATE_DECAP_DSCP | xfrm::XFRM_STATE_NOPMTUDISC;
-        told.map(|m| m.user_sa_info.flags & headers)
+        report.map(|m| m.user_sa_info.flags & headers)
     };
     assert_eq!(flags(&sa), [0, 0]);
     sa.headers.dscp_in = true;

@@ -34,7 +34,7 @@ struct World {
     sas: BTreeMap<SaId, Record>,
     served: BTreeMap<GatewayId, u32>,
     /// Events published but not yet received.
-    events: VecDeque<Event>,
+    events: VecDeque<GatewayEvent>,
     epoch: u32,
     spi: u32,
     random: u64,
@@ -62,10 +62,10 @@ impl World {
     }
 
     /// Publishes an event only if this process serves the IKE SA's gateway.
-    fn publish(&mut self, sa: SaId, what: sa::Event) {
+    fn publish(&mut self, sa: SaId, what: sa::IkeEvent) {
         let record = self.sas[&sa].clone();
         if let Some(epoch) = self.served.get(&record.gateway) {
-            self.events.push_back(Event::Sa(SaEvent {
+            self.events.push_back(GatewayEvent::Sa(SaEvent {
                 epoch: *epoch,
                 record: Arc::new(record),
                 what,
@@ -73,7 +73,7 @@ impl World {
         }
     }
 
-    fn children(&mut self, sa: SaId) -> &mut Vec<Child> {
+    fn children(&mut self, sa: SaId) -> &mut Vec<ChildRecord> {
         match &mut self.sas.get_mut(&sa).unwrap().phase {
             Phase::Established(e) => &mut e.children,
             other => panic!("{other:?}"),
@@ -81,13 +81,13 @@ impl World {
     }
 
     fn establish(&mut self, sa: SaId, name: &str, replaces: Option<u32>) -> u32 {
-        let new = Child {
+        let new = ChildRecord {
             replaces,
             ..child(name, self.fresh())
         };
         let (name, spi_in, spi_out) = (new.name.clone(), new.spi_in, new.spi_out);
         self.children(sa).push(new);
-        let event = sa::Event::ChildEstablished {
+        let event = sa::IkeEvent::ChildEstablished {
             name,
             spi_in,
             spi_out,
@@ -99,14 +99,14 @@ impl World {
 
     fn close(&mut self, sa: SaId, at: usize) {
         let gone = self.children(sa).remove(at);
-        let reason = match gone.fate {
-            Fate::Replaced => CloseReason::Rekeyed,
+        let reason = match gone.state {
+            ChildState::Replaced => CloseReason::Rekeyed,
             _ => CloseReason::DeletedByPeer,
         };
         for child in self.children(sa) {
             child.replaces = child.replaces.filter(|spi| *spi != gone.spi_in);
         }
-        let event = sa::Event::ChildClosed {
+        let event = sa::IkeEvent::ChildClosed {
             name: gone.name,
             spi_in: gone.spi_in,
             reason,
@@ -138,8 +138,8 @@ impl World {
             }
             1..=2 => {
                 let old = &mut self.children(sa)[at];
-                if old.fate == Fate::Live {
-                    old.fate = Fate::Replaced;
+                if old.state == ChildState::Live {
+                    old.state = ChildState::Replaced;
                     let (name, spi) = (old.name.clone(), old.spi_in);
                     self.establish(sa, &name, Some(spi));
                 }
@@ -151,12 +151,12 @@ impl World {
     /// This process gets a gateway, or loses it.
     fn change_hands(&mut self, gateway: GatewayId) {
         let event = match self.served.remove(&gateway) {
-            Some(epoch) => Event::Released { gateway, epoch },
+            Some(epoch) => GatewayEvent::Released { gateway, epoch },
             None => {
                 self.epoch += 1;
                 self.served.insert(gateway, self.epoch);
                 let own = self.sas.values().filter(|r| r.gateway == gateway);
-                Event::Served {
+                GatewayEvent::Served {
                     gateway,
                     epoch: self.epoch,
                     sas: own.cloned().map(Arc::new).collect(),
@@ -203,22 +203,22 @@ fn a_rekey_is_no_news_and_an_end_has_its_reason() {
     world.sas.insert(sa, established(1, vec![child("a", 1000)]));
     world.change_hands(GatewayId(0));
     world.establish(sa, "b", None);
-    world.children(sa)[0].fate = Fate::Replaced;
+    world.children(sa)[0].state = ChildState::Replaced;
     world.establish(sa, "a", Some(1000));
     world.close(sa, 0);
     world.close(sa, 0);
     let events = world.events.iter();
-    let jobs: Vec<Job> = events.flat_map(|e| ledger.hear(e, &policy)).collect();
+    let jobs: Vec<Job> = events.flat_map(|e| ledger.on_event(e, &policy)).collect();
     assert_eq!(
         verbs(&jobs),
         ["takeover-client", "up-client", "down-client"]
     );
     assert_eq!(value(&jobs[2], "EVERGATE_REASON"), "deleted-by-peer");
-    let release = Event::Released {
+    let release = GatewayEvent::Released {
         gateway: GatewayId(0),
         epoch: 1,
     };
-    let jobs = ledger.hear(&release, &policy);
+    let jobs = ledger.on_event(&release, &policy);
     assert_eq!(verbs(&jobs), ["release-client"]);
     assert!(ledger.up.is_empty() && ledger.same.is_empty());
 }
@@ -231,7 +231,7 @@ fn what_comes_after_the_end_of_an_epoch_is_not_heard() {
     world.sas.insert(sa, established(1, Vec::new()));
     world.served.insert(GatewayId(0), 1);
     world.establish(sa, "a", None);
-    assert!(ledger.hear(&world.events[0], &policy).is_empty());
+    assert!(ledger.on_event(&world.events[0], &policy).is_empty());
 }
 
 #[test]
@@ -256,12 +256,12 @@ fn what_came_goes_and_what_is_up_is_known_whatever_was_missed() {
             }
             for _ in 0..heard {
                 if let Some(event) = world.events.pop_front() {
-                    believed.hear(ledger.hear(&event, &policy), seed);
+                    believed.hear(ledger.on_event(&event, &policy), seed);
                 }
             }
         }
         // Replaced SAs are eventually deleted.
-        let is_replaced = |c: &Child| c.fate == Fate::Replaced;
+        let is_replaced = |c: &ChildRecord| c.state == ChildState::Replaced;
         for sa in world.sas.keys().copied().collect::<Vec<_>>() {
             while let Some(at) = world
                 .sas
@@ -272,7 +272,7 @@ fn what_came_goes_and_what_is_up_is_known_whatever_was_missed() {
             }
         }
         for event in std::mem::take(&mut world.events) {
-            believed.hear(ledger.hear(&event, &policy), seed);
+            believed.hear(ledger.on_event(&event, &policy), seed);
         }
         assert_eq!(believed.0, world.up(), "seed {seed}");
     }

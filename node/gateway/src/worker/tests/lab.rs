@@ -1,35 +1,35 @@
 //! In-process gateways with real workers, in-memory logs, and a fake network and data planes.
 
 use crate::{
-    admission::Admission,
+    admission::AdmissionControl,
     authenticator::Authenticator,
-    clock::{Clock, calendar},
-    events::Events,
-    exchanges::Exchanges,
+    clock::{ClusterClock, calendar},
+    events::EventBus,
+    exchanges::KeyExchangePool,
     half_open,
-    local::{Local, Ports},
+    local::{IkePorts, LocalContext},
     log::{Log, LogFailed, Replicated},
-    newcomers::Newcomers,
+    responder::InitResponder,
     routing::route,
     serve::prepare,
-    service::{Parts, Process, Service},
+    service::{GatewayService, Process, ServiceParts},
 };
 use arc_swap::ArcSwap;
-use evergate_config::{Limits, parse};
+use evergate_config::{LimitsTable, parse};
 use evergate_dataplane::{
-    Capabilities, ChildSa, ChildStats, DataPlane, Gate, Hold, Outer, Packet, PlaneError,
-    PlaneEvent, Totals,
+    Capabilities, ChildSa, ChildStats, DataPlane, Gate, HeldPacket, Hold, OuterEndpoints,
+    PlaneError, PlaneEvent, Totals,
 };
-use evergate_host::protection::Protected;
+use evergate_host::protection::ProtectedPrefix;
 use evergate_ike::{
-    certificate::{CertificateError, Verification, Verified},
-    config::Policy,
+    certificate::{CertificateError, Verification, VerifiedIdentity},
+    policy::Policy,
     record::{Phase, Record},
     sa::CookieSecrets,
     signature::Scheme,
 };
 use evergate_model::{Endpoints, GatewayId, SaId, Secret, TcpEnd, UnixMillis};
-use evergate_state::{Command, Entry, Level, Outcome, State};
+use evergate_state::{Command, Entry, FormatVersion, Outcome, State};
 use futures::{FutureExt, future::BoxFuture};
 use ipnet::IpNet;
 use std::{
@@ -185,7 +185,7 @@ impl DataPlane for Plane {
             .outbound_active = active;
         Ok(())
     }
-    fn move_child(&self, spi_in: u32, outer: Outer) -> Result<(), PlaneError> {
+    fn move_child(&self, spi_in: u32, outer: OuterEndpoints) -> Result<(), PlaneError> {
         let mut children = self.children.lock().unwrap();
         children
             .get_mut(&spi_in)
@@ -214,10 +214,10 @@ impl DataPlane for Plane {
     fn totals(&self) -> Totals {
         Totals::default()
     }
-    fn protect(&self, _: Vec<Protected>) -> Result<(), PlaneError> {
+    fn protect(&self, _: Vec<ProtectedPrefix>) -> Result<(), PlaneError> {
         Ok(())
     }
-    fn protect_more(&self, _: &[Protected]) -> Result<(), PlaneError> {
+    fn protect_more(&self, _: &[ProtectedPrefix]) -> Result<(), PlaneError> {
         Ok(())
     }
     fn unprotect(&self, _: &[IpNet]) -> Result<(), PlaneError> {
@@ -239,14 +239,14 @@ impl DataPlane for Plane {
         Ok(())
     }
     fn claim(&self, _: u64, _: SocketAddr, _: SocketAddr, _: TcpEnd) {}
-    fn disclaim(&self, _: u64) {}
+    fn release_claim(&self, _: u64) {}
     fn queue(&self) -> Arc<Hold> {
         Arc::default()
     }
     fn hold(&self, _: &[IpAddr], _: &Arc<Hold>) {}
     fn unhold(&self, _: &[IpAddr], _: &Arc<Hold>) {}
     fn resume(&self, _: &[IpAddr], _: &Arc<Hold>) {}
-    fn feed(&self, _: Vec<Packet>) {}
+    fn feed(&self, _: Vec<HeldPacket>) {}
     fn lost_in_handover(&self, _: usize) {}
     fn source_to(&self, from: Option<IpAddr>, _: IpAddr) -> Option<IpAddr> {
         from
@@ -290,10 +290,10 @@ impl Disk {
                 member: member.clone(),
                 incarnation,
             },
-            Command::AnnounceLevel {
+            Command::AnnounceFormatVersion {
                 member: member.clone(),
                 incarnation,
-                level: Level::LATEST,
+                version: FormatVersion::LATEST,
             },
             Command::AssignGateway {
                 gateway: GATEWAY,
@@ -346,7 +346,7 @@ impl Authenticator for Nobody {
         _: Arc<Policy>,
         _: UnixMillis,
         _: Verification,
-    ) -> BoxFuture<'static, Result<Box<Verified>, CertificateError>> {
+    ) -> BoxFuture<'static, Result<Box<VerifiedIdentity>, CertificateError>> {
         let nobody = CertificateError::Chain("nobody has one".into());
         std::future::ready(Err(nobody)).boxed()
     }
@@ -373,7 +373,7 @@ const GATEWAY: GatewayId = GatewayId(0);
 
 /// A gateway, and the process that serves it.
 pub(super) struct Host {
-    pub(super) service: Arc<Service>,
+    pub(super) service: Arc<GatewayService>,
     pub(super) plane: Arc<Plane>,
     pub(super) disk: Disk,
     address: &'static str,
@@ -410,31 +410,34 @@ impl Host {
             current: secret(),
             previous: secret(),
         };
-        let admission = Arc::new(Admission::new(half_open_limits(&config.limits), cookies));
-        let parts = Parts {
+        let admission = Arc::new(AdmissionControl::new(
+            half_open_limits(&config.limits),
+            cookies,
+        ));
+        let parts = ServiceParts {
             log,
             plane: Arc::clone(&plane) as Arc<dyn DataPlane>,
             protection: Arc::default(),
             policy: Arc::new(ArcSwap::new(policy)),
-            local: Arc::new(Local {
-                ports: Ports {
+            local: Arc::new(LocalContext {
+                ports: IkePorts {
                     ike: 500,
                     nat: 4500,
                 },
                 addresses: ArcSwap::from_pointee(vec![ip]),
-                clock: Arc::new(Clock::new()),
+                clock: Arc::new(ClusterClock::new()),
             }),
-            events: Arc::new(Events::new(&admission)),
+            events: Arc::new(EventBus::new(&admission)),
             admission,
-            exchanges: Arc::new(Exchanges::start().unwrap()),
+            exchanges: Arc::new(KeyExchangePool::start().unwrap()),
             authenticator: Arc::new(Nobody),
             process: Arc::new(Alone),
             ivs: evergate_ike::sa::IvCounter::new,
-            taken: Service::is_taken,
+            taken: GatewayService::is_taken,
             failed: CancellationToken::new(),
             workers: 3,
         };
-        let service = Service::new(&parts, GATEWAY, epoch, Gate::default());
+        let service = GatewayService::new(&parts, GATEWAY, epoch, Gate::default());
         let (stop, tasks) = (CancellationToken::new(), TaskTracker::new());
         prepare(&service).run(&stop, &tasks);
         tasks.spawn(hear(Arc::clone(&service), events, stop.clone()));
@@ -502,20 +505,20 @@ impl Host {
 
 /// Routes messages to their gateway.
 async fn hear(
-    service: Arc<Service>,
+    service: Arc<GatewayService>,
     mut events: mpsc::Receiver<PlaneEvent>,
     stop: CancellationToken,
 ) {
-    let newcomers = Newcomers::start().unwrap();
+    let responder = InitResponder::start().unwrap();
     while let Some(Some(event)) = stop.run_until_cancelled(events.recv()).await {
         if let PlaneEvent::Ike { ends, bytes } = event {
-            route(&service, &newcomers, ends, bytes);
+            route(&service, &responder, ends, bytes);
         }
     }
 }
 
-fn half_open_limits(limits: &Limits) -> half_open::Limits {
-    half_open::Limits {
+fn half_open_limits(limits: &LimitsTable) -> half_open::HalfOpenConfig {
+    half_open::HalfOpenConfig {
         cookie_threshold: limits.cookie_threshold,
         cookie_threshold_ip: limits.cookie_threshold_ip,
         block_threshold: limits.block_threshold,
@@ -541,7 +544,7 @@ pub(super) fn config(local: &str, remote: &str, more: &str) -> String {
 
 /// Limits of half-open SAs.
 pub(super) fn limits(cookie_threshold: usize, block_threshold: usize) -> String {
-    let all = Limits::default().half_open;
+    let all = LimitsTable::default().half_open;
     format!(
         "[limits]\ncookie_threshold = {cookie_threshold}\ncookie_threshold_ip = 0\nblock_threshold = {block_threshold}\nhalf_open = {all}\n"
     )

@@ -5,11 +5,11 @@ mod unauthenticated;
 
 use super::effects::still_answers;
 use crate::{
-    mailbox::Message as ToWorker,
-    operations::{OperationError, Renewal, delete, initiate, renew},
-    trap::Packet,
+    acquire::TriggerPacket,
+    mailbox::WorkerMessage,
+    operations::{OperationError, RekeyKind, delete, initiate, renew},
 };
-use evergate_config::Limits;
+use evergate_config::LimitsTable;
 use evergate_ike::{
     record::Phase,
     sa,
@@ -77,13 +77,13 @@ async fn agree(a: &Host, b: &Host) {
 /// Rekeys a Child SA.
 async fn rekey_child(host: &Host, spi: u32) -> Result<u32, OperationError> {
     let sa = host.service.log.read(|s| s.spi_owner(spi)).unwrap();
-    let new = renew(&host.service, sa, Renewal::Child(spi)).await?;
+    let new = renew(&host.service, sa, RekeyKind::Child(spi)).await?;
     Ok(u32::try_from(new).unwrap())
 }
 
 /// Rekeys the only IKE SA and returns the new one.
 async fn rekey_ike(host: &Host) -> SaId {
-    let renewed = renew(&host.service, host.only().0, Renewal::Rekey).await;
+    let renewed = renew(&host.service, host.only().0, RekeyKind::Rekey).await;
     SaId(renewed.unwrap())
 }
 
@@ -271,9 +271,9 @@ async fn who_lost_the_gateway_sends_nothing_any_more() {
     .await;
     // The peer's requests stay unanswered.
     let (reply, done) = oneshot::channel();
-    let command = ToWorker::Command {
+    let command = WorkerMessage::Command {
         sa: a.only().0,
-        command: sa::Command::RekeyIke,
+        command: sa::SaCommand::RekeyIke,
         watcher: None,
         reply: Some(reply),
     };
@@ -313,7 +313,7 @@ async fn a_request_that_overtakes_the_response_which_makes_its_sa_is_answered() 
     let (net, a, b) = tunnel().await;
     let (old, of_b) = (a.only().0, b.only().0);
     net.swap_next(B);
-    let ours = renew(&a.service, old, Renewal::Rekey);
+    let ours = renew(&a.service, old, RekeyKind::Rekey);
     let theirs = async {
         until("the peer has the new SA", || b.established()[0].id != of_b).await;
         rekey_child(&b, b.only().1).await.unwrap()
@@ -360,7 +360,7 @@ async fn what_is_taken_down_stays_down_while_packets_come_for_it() {
     let mut a = Host::start(&net, A, &of_a).await;
     let of_b = with_y(&config(B, A, ""), "10.2.0.0/16", "10.1.0.0/16");
     let _b = Host::start(&net, B, &of_b).await;
-    let packet = Packet {
+    let packet = TriggerPacket {
         src: A.parse().unwrap(),
         dst: B.parse().unwrap(),
         protocol: 17,
@@ -371,7 +371,7 @@ async fn what_is_taken_down_stays_down_while_packets_come_for_it() {
         let (sa, spi) = a.only();
         let packets = async {
             loop {
-                a.service.trapped.put(("c".into(), "x".into()), &packet);
+                a.service.acquires.put(("c".into(), "x".into()), &packet);
                 tokio::task::yield_now().await;
             }
         };

@@ -19,7 +19,7 @@ async fn first_message_with(
         .replace("x25519", group);
     let host = Host::start(net, remote, &text).await;
     let (reply, done) = oneshot::channel();
-    let message = ToWorker::Initiate {
+    let message = WorkerMessage::Initiate {
         connection: "c".into(),
         child: "x".into(),
         pairs: vec![(remote.parse().unwrap(), B.parse().unwrap())],
@@ -275,7 +275,7 @@ async fn a_flood_for_a_half_open_sa_is_not_looked_at() {
 async fn the_oldest_half_open_sa_gives_way_to_who_returns_a_cookie() {
     let net = Arc::new(Net::default());
     let (from, to, message) = first_message(&net, "192.0.2.77").await;
-    let all = Limits::default().half_open;
+    let all = LimitsTable::default().half_open;
     let few = limits(0, 0).replace(&format!("half_open = {all}"), "half_open = 8");
     let b = Host::start(&net, B, &(few + &config(B, "0.0.0.0/0", ""))).await;
     for host in 1..=8 {

@@ -24,13 +24,13 @@ pub(super) struct OcspRequest {
 
 #[derive(Clone, Debug, PartialEq, Eq, Sequence)]
 pub(super) struct TbsRequest {
-    pub(super) requests: Vec<Request>,
+    pub(super) requests: Vec<SingleRequest>,
     #[asn1(context_specific = "2", optional = "true", tag_mode = "EXPLICIT")]
     pub(super) extensions: Option<Extensions>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Sequence)]
-pub(super) struct Request {
+pub(super) struct SingleRequest {
     pub(super) id: CertId,
 }
 

@@ -7,8 +7,8 @@ mod tests;
 use super::Certificate;
 use crate::signature::Scheme;
 use asn1::{
-    BASIC, BasicResponse, CertId, CertStatus, NONCE, OcspRequest, OcspResponse, Request,
-    ResponderId, ResponseData, ResponseStatus, SingleResponse, TbsRequest,
+    BASIC, BasicResponse, CertId, CertStatus, NONCE, OcspRequest, OcspResponse, ResponderId,
+    ResponseData, ResponseStatus, SingleRequest, SingleResponse, TbsRequest,
 };
 use aws_lc_rs::digest;
 use evergate_model::UnixMillis;
@@ -30,7 +30,7 @@ use x509_cert::{
 
 /// Maximum response size in bytes. A response for one certificate, including the responder's
 /// certificate, takes about 2,000.
-pub const MAX_ANSWER: usize = 65_536;
+pub const MAX_OCSP_RESPONSE: usize = 65_536;
 /// Length of nonces (RFC 9654 §2.1).
 pub const NONCE_LEN: usize = 32;
 /// Maximum number of certificates in a response that are searched for the responder's.
@@ -114,7 +114,7 @@ fn key_hash(spki: &[u8]) -> Option<Vec<u8>> {
 
 /// An OCSP query for one certificate, with the responders to send it to.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Inquiry {
+pub struct OcspQuery {
     /// The certificate's identifier.
     pub id: CertificateId,
     /// Responder URIs (`http://`), in the order in which they are tried.
@@ -124,7 +124,7 @@ pub struct Inquiry {
 
 /// A certificate's status, as reported by a responder.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Answer {
+pub struct OcspStatus {
     /// The certificate's identifier.
     pub id: CertificateId,
     /// Whether it was revoked; else it is good.
@@ -133,14 +133,14 @@ pub struct Answer {
     pub until: UnixMillis,
 }
 
-impl Answer {
+impl OcspStatus {
     /// Whether the status is still current at `now`.
     pub(super) fn is_current(&self, now: UnixMillis) -> bool {
         now <= self.until
     }
 }
 
-impl Inquiry {
+impl OcspQuery {
     /// Creates a query for `certificate`, issued by `issuer`.
     pub fn new(certificate: &Certificate, issuer: &Certificate, uris: Vec<String>) -> Option<Self> {
         Some(Self {
@@ -170,7 +170,7 @@ impl Inquiry {
         };
         let request = OcspRequest {
             tbs: TbsRequest {
-                requests: vec![Request { id }],
+                requests: vec![SingleRequest { id }],
                 extensions: Some(vec![nonce]),
             },
         };
@@ -186,7 +186,7 @@ impl Inquiry {
         response: &[u8],
         nonce: &[u8; NONCE_LEN],
         now: UnixMillis,
-    ) -> Result<Answer, OcspError> {
+    ) -> Result<OcspStatus, OcspError> {
         let basic = basic(response)?;
         let tbs = basic.tbs.to_der().map_err(bad)?;
         let data = ResponseData::from_der(&tbs).map_err(bad)?;
@@ -204,7 +204,7 @@ impl Inquiry {
             CertStatus::Revoked(_) => true,
             CertStatus::Unknown(_) => return Err(OcspError::Unknown),
         };
-        Ok(Answer {
+        Ok(OcspStatus {
             id: self.id.clone(),
             revoked,
             until,
@@ -286,7 +286,7 @@ fn bad(error: impl std::fmt::Display) -> OcspError {
 }
 
 fn basic(response: &[u8]) -> Result<BasicResponse, OcspError> {
-    if response.len() > MAX_ANSWER {
+    if response.len() > MAX_OCSP_RESPONSE {
         return Err(bad("it is too long"));
     }
     let response = OcspResponse::from_der(response).map_err(bad)?;

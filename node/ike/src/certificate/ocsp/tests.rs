@@ -91,15 +91,15 @@ fn successful(kind: ObjectIdentifier, response: &[u8]) -> Vec<u8> {
 }
 
 /// A root CA and a query for a certificate that it issued.
-fn case() -> (Issued, Inquiry, Vec<u8>) {
+fn case() -> (Issued, OcspQuery, Vec<u8>) {
     let root = root("root");
     let peer = root.issue(KeyKind::P256, &["peer.test"]).certificate();
-    let inquiry = Inquiry::new(&peer, &root.certificate(), vec![]).unwrap();
+    let inquiry = OcspQuery::new(&peer, &root.certificate(), vec![]).unwrap();
     let request = inquiry.request(&NONCE_SENT).unwrap();
     (root, inquiry, request)
 }
 
-fn read(inquiry: &Inquiry, response: &Response<'_>) -> Result<bool, OcspError> {
+fn read(inquiry: &OcspQuery, response: &Response<'_>) -> Result<bool, OcspError> {
     let answer = inquiry.read(&response.bytes(), &NONCE_SENT, NOW)?;
     assert_eq!(answer.id, inquiry.id);
     Ok(answer.revoked)
@@ -190,7 +190,7 @@ fn an_answer_is_to_this_request_and_about_this_certificate() {
     response.nonce = None;
     assert_eq!(read(&inquiry, &response), Ok(false));
     let peer = root.issue(KeyKind::P256, &["other.test"]).certificate();
-    let other = Inquiry::new(&peer, &root.certificate(), vec![]).unwrap();
+    let other = OcspQuery::new(&peer, &root.certificate(), vec![]).unwrap();
     assert_eq!(read(&other, &response), Err(OcspError::Other));
 }
 
@@ -241,7 +241,7 @@ fn what_is_no_answer_is_refused() {
         &good[..good.len() - 1],
         &successful(NONCE, b"\x30\x00"),
         &successful(BASIC, b"\x30\x00"),
-        &vec![0x30; MAX_ANSWER + 1],
+        &vec![0x30; MAX_OCSP_RESPONSE + 1],
     ] {
         let read = inquiry.read(bytes, &NONCE_SENT, NOW);
         assert!(matches!(read, Err(OcspError::Malformed(_))), "{read:?}");

@@ -188,7 +188,7 @@ fn another_chain_holds_where_one_was_revoked() {
     let mut case = Case::new(peer, "peer.test", &[&between, &crossed], &[&first, &second]);
     let places = |case: &Case| {
         let lists: Vec<&Crl> = case.crls.iter().flatten().collect();
-        let known = Known {
+        let known = RevocationData {
             crls: &lists,
             answers: &[],
         };
@@ -208,15 +208,15 @@ fn another_chain_holds_where_one_was_revoked() {
 }
 
 /// The OCSP queries for the peer's certificate and the intermediate.
-fn inquiries(case: &Case) -> Vec<Inquiry> {
+fn inquiries(case: &Case) -> Vec<OcspQuery> {
     let verified = case.question().run(&case.policy, case.now, None).unwrap();
     let sources = case.question().sources(&verified, &case.policy).unwrap();
     assert_eq!(sources.certificates.len(), 2);
-    sources.inquiries
+    sources.ocsp_queries
 }
 
-fn answer(inquiry: &Inquiry, revoked: bool, until: UnixMillis) -> Answer {
-    Answer {
+fn answer(inquiry: &OcspQuery, revoked: bool, until: UnixMillis) -> OcspStatus {
+    OcspStatus {
         id: inquiry.id.clone(),
         revoked,
         until,
@@ -244,12 +244,12 @@ fn what_responders_say_counts_as_the_policy_says() {
         case.policy.authorities[0].ocsp_uris = vec!["http://ocsp.test/root".to_owned()];
         let of_between = inquiries(&case).remove(0);
         let path = [case.peer.certificate(), between.certificate()];
-        let of_peer = Inquiry::new(&path[0], &path[1], vec![]).unwrap();
+        let of_peer = OcspQuery::new(&path[0], &path[1], vec![]).unwrap();
         assert_eq!(
-            Inquiry::new(&path[1], &root.certificate(), of_between.uris.clone()),
+            OcspQuery::new(&path[1], &root.certificate(), of_between.uris.clone()),
             Some(of_between.clone())
         );
-        let mut run = |answers: &[Answer], crls: Vec<Crl>| {
+        let mut run = |answers: &[OcspStatus], crls: Vec<Crl>| {
             case.answers = answers.to_vec();
             case.crls = Some(crls);
             case.run().err()

@@ -1,16 +1,16 @@
 //! Completion of IKE_AUTH: establishes the IKE SA once both ends are authenticated.
 
-use super::{parked::VerifiedRequest, randomised};
+use super::{pending::VerifiedRequest, randomised};
 use crate::{
-    config::{Childless, Connection},
     identity::Identity,
+    policy::{Childless, Connection},
     record::{AuthSent, ChildOffer, Established, Negotiated, Role},
     sa::{
-        Command, Effect, Event, Failure,
-        auth::parked::Request,
+        Effect, Failure, IkeEvent, SaCommand,
+        auth::pending::AuthRequest,
         child::ChildRequest,
         configuration,
-        turn::{EstablishedTurn, Refused, Turn, at_most_one, find_notify, notify},
+        context::{EstablishedContext, Refused, StepContext, at_most_one, find_notify, notify},
         window::window_size,
     },
     wire::{self, CfgType, ExchangeType, NotifyType, Payload},
@@ -44,12 +44,12 @@ pub(in crate::sa) enum Authenticated<'e> {
     },
 }
 
-impl<'t, 'e> Turn<'t, 'e> {
+impl<'t, 'e> StepContext<'t, 'e> {
     /// Establishes the SA and completes IKE_AUTH.
     pub(in crate::sa) fn establish(
         self,
         authenticated: Authenticated<'e>,
-    ) -> EstablishedTurn<'t, 'e> {
+    ) -> EstablishedContext<'t, 'e> {
         match authenticated {
             Authenticated::AsResponder {
                 connection,
@@ -58,11 +58,11 @@ impl<'t, 'e> Turn<'t, 'e> {
                 leased,
             } => {
                 let identities = (peer.local_id, peer.remote_id);
-                let negotiated = request.mixed.negotiated.clone();
+                let negotiated = request.ppk_keys.negotiated.clone();
                 let asked = request.first();
-                let mut turn = self.into_established(connection, negotiated, identities, asked);
-                turn.answer_auth(connection, &request, own, leased);
-                turn
+                let mut ctx = self.into_established(connection, negotiated, identities, asked);
+                ctx.answer_auth(connection, &request, own, leased);
+                ctx
             }
             Authenticated::AsInitiator {
                 connection,
@@ -72,11 +72,11 @@ impl<'t, 'e> Turn<'t, 'e> {
             } => {
                 let identities = (asked.local_id, remote_id);
                 let nonce_r = asked.negotiated.nonce_r.clone();
-                let mut turn =
+                let mut ctx =
                     self.into_established(connection, asked.negotiated, identities, &payloads);
                 let child = (asked.child, asked.childless);
-                turn.use_auth_response(connection, child, &nonce_r, &payloads);
-                turn
+                ctx.use_auth_response(connection, child, &nonce_r, &payloads);
+                ctx
             }
         }
     }
@@ -89,7 +89,7 @@ impl<'t, 'e> Turn<'t, 'e> {
         negotiated: Negotiated,
         (local_id, remote_id): (Identity, Identity),
         payloads: &[Payload],
-    ) -> EstablishedTurn<'t, 'e> {
+    ) -> EstablishedContext<'t, 'e> {
         let now = self.env.now;
         self.session.setup.authenticated_at = Some(self.record.path.remote.ip());
         let (rekey_at, expires_at) = self.ike_times(connection, now);
@@ -104,7 +104,7 @@ impl<'t, 'e> Turn<'t, 'e> {
         // retransmitted.
         self.record.inbound.size = connection.window_size.max(1);
         self.record.inbound.answered.clear();
-        self.report(Event::IkeEstablished {
+        self.report(IkeEvent::IkeEstablished {
             connection: connection.name.clone(),
             remote_id: remote_id.clone(),
         });
@@ -128,18 +128,18 @@ impl<'t, 'e> Turn<'t, 'e> {
             mobike: None,
             children: Vec::new(),
             follow_ups: Vec::new(),
-            rival: None,
+            collision: None,
             replaced_by: None,
         }))
     }
 }
 
-impl<'e> EstablishedTurn<'_, 'e> {
+impl<'e> EstablishedContext<'_, 'e> {
     /// Responds to the IKE_AUTH request that established the SA.
     fn answer_auth(
         &mut self,
         connection: &'e Connection,
-        request: &Request,
+        request: &AuthRequest,
         own: Vec<Payload>,
         leased: Option<Vec<IpAddr>>,
     ) {
@@ -174,7 +174,7 @@ impl<'e> EstablishedTurn<'_, 'e> {
                 Vec::new(),
             ));
         }
-        if request.mixed.used {
+        if request.ppk_keys.used {
             answer.push(notify(NotifyType::PPK_IDENTITY, Vec::new()));
         }
         self.respond(ExchangeType::IKE_AUTH, request.id, &answer);
@@ -206,7 +206,9 @@ impl<'e> EstablishedTurn<'_, 'e> {
                 return; // all Child SAs that it takes over are asked for
             }
             // Request it in this step, so that it is committed with the IKE SA.
-            self.session.commands.want(Command::CreateChild(child.name));
+            self.session
+                .commands
+                .enqueue(SaCommand::CreateChild(child.name));
             return;
         }
         let (spi_in, name) = (child.spi_in, child.name.clone());
@@ -219,7 +221,7 @@ impl<'e> EstablishedTurn<'_, 'e> {
                 self.delete_children(vec![spi_in]);
             }
         } else {
-            self.look_for_flow(spi_in);
+            self.check_trigger_flow(spi_in);
         }
     }
 
@@ -254,9 +256,9 @@ impl<'e> EstablishedTurn<'_, 'e> {
     fn first_child(
         &mut self,
         connection: &'e Connection,
-        request: &Request,
+        request: &AuthRequest,
     ) -> Result<Vec<Payload>, Refused> {
-        let (payloads, negotiated) = (request.first(), &request.mixed.negotiated);
+        let (payloads, negotiated) = (request.first(), &request.ppk_keys.negotiated);
         match (is_childless(payloads), connection.childless) {
             (true, Childless::Never) => Err(Refused::syntax("no SA payload")),
             (true, _) => Ok(Vec::new()),
@@ -278,7 +280,7 @@ impl<'e> EstablishedTurn<'_, 'e> {
     }
 }
 
-impl<P> Turn<'_, '_, P> {
+impl<P> StepContext<'_, '_, P> {
     /// The rekey and expiry times of an IKE SA created now, given its authentication time.
     pub(in crate::sa) fn ike_times(
         &mut self,

@@ -1,37 +1,39 @@
 //! Our own AUTH payload (RFC 7296 §2.15, RFC 7427), and the certificates that go with it.
 
-use super::{octets_of_responder, parked::Request, payloads::Requested, peer::Peer};
+use super::{
+    octets_of_responder, payloads::CertRequests, peer::AuthenticatedPeer, pending::AuthRequest,
+};
 use crate::{
     certificate::encoding,
-    config::{Connection, Credential, LocalAuth, SendCert, Shown},
     crypto,
+    policy::{Connection, Credential, LocalAuth, PublicCredential, SendCert},
     sa::{
         Failure, Question,
-        turn::{Refused, Turn, find_notify},
+        context::{Refused, StepContext, find_notify},
     },
-    signature::{Choice, Hash},
+    signature::{Hash, SigningMethod},
     wire::{Auth, AuthMethod, Message, NotifyType, Payload},
 };
 
 /// Our authentication payloads for one message.
 #[derive(Debug)]
-pub(in crate::sa) enum Own {
+pub(in crate::sa) enum OwnAuth {
     /// The payloads; empty if we have finished our rounds (RFC 4739).
     Ready(Vec<Payload>),
     /// Waiting for a signature.
-    Unsigned(Signer),
+    Unsigned(AuthBuilder),
 }
 
 /// Builds our AUTH payload from a signature.
 #[derive(Debug)]
-pub(in crate::sa) struct Signer {
-    choice: Choice,
+pub(in crate::sa) struct AuthBuilder {
+    choice: SigningMethod,
     credential: Box<Credential>,
     /// Whether to send the certificate too.
     send: bool,
 }
 
-impl Signer {
+impl AuthBuilder {
     /// The request to sign these octets.
     pub(super) fn question(&self, octets: Vec<u8>) -> Question {
         Question::Sign {
@@ -56,10 +58,10 @@ impl Signer {
         if self.send {
             let cert = |encoding, data| Payload::Cert { encoding, data };
             match self.credential.shown {
-                Shown::Chain(chain) => {
+                PublicCredential::Chain(chain) => {
                     payloads.extend(chain.into_iter().map(|der| cert(encoding::X509, der)));
                 }
-                Shown::RawKey(key) => payloads.push(cert(encoding::RAW_KEY, key)),
+                PublicCredential::RawKey(key) => payloads.push(cert(encoding::RAW_KEY, key)),
             }
         }
         payloads.push(auth);
@@ -75,19 +77,19 @@ pub(in crate::sa) fn announced_hashes(init: &[u8]) -> Option<Vec<Hash>> {
     Some(Hash::announced(&notify.data))
 }
 
-impl Turn<'_, '_> {
+impl StepContext<'_, '_> {
     /// Prepares our authentication payloads as responder.
     pub(super) fn own_auth_as_responder(
         &mut self,
         connection: &Connection,
-        request: &Request,
-        peer: &Peer,
-    ) -> Result<Own, Refused> {
+        request: &AuthRequest,
+        peer: &AuthenticatedPeer,
+    ) -> Result<OwnAuth, Refused> {
         if !request.rounds.ours() {
-            return Ok(Own::Ready(Vec::new()));
+            return Ok(OwnAuth::Ready(Vec::new()));
         }
         let denied = |failure| Refused::new(NotifyType::AUTHENTICATION_FAILED, failure);
-        let (negotiated, local_id) = (&request.mixed.negotiated, &peer.local_id);
+        let (negotiated, local_id) = (&request.ppk_keys.negotiated, &peer.local_id);
         let octets = octets_of_responder(negotiated, &local_id.to_wire());
         match connection.local_auth(request.rounds.current()) {
             LocalAuth::Psk => {
@@ -99,17 +101,17 @@ impl Turn<'_, '_> {
                     })
                 })?;
                 let auth = crypto::psk_auth(negotiated.suite.prf, psk, &octets);
-                Ok(Own::Ready(vec![Payload::Auth(Auth {
+                Ok(OwnAuth::Ready(vec![Payload::Auth(Auth {
                     method: AuthMethod::PSK,
                     data: auth.expose().to_vec(),
                 })]))
             }
             local @ LocalAuth::Pubkey { .. } => {
                 let hashes = announced_hashes(&negotiated.init_request);
-                let asked = Requested::of(request.first());
+                let asked = CertRequests::of(request.first());
                 let send = connection.auth.send_cert;
                 self.ask_for_signature((local, send), octets, hashes.as_deref(), &asked)
-                    .map(Own::Unsigned)
+                    .map(OwnAuth::Unsigned)
                     .map_err(denied)
             }
         }
@@ -122,8 +124,8 @@ impl Turn<'_, '_> {
         (local, send): (&LocalAuth, SendCert),
         octets: Vec<u8>,
         hashes: Option<&[Hash]>,
-        asked: &Requested,
-    ) -> Result<Signer, Failure> {
+        asked: &CertRequests,
+    ) -> Result<AuthBuilder, Failure> {
         let LocalAuth::Pubkey {
             constraint,
             credentials,
@@ -133,7 +135,7 @@ impl Turn<'_, '_> {
         };
         let usable = || {
             credentials.iter().filter_map(|credential| {
-                let choice = Choice::make(credential.key, hashes, constraint)?;
+                let choice = SigningMethod::make(credential.key, hashes, constraint)?;
                 Some((credential, choice))
             })
         };
@@ -147,7 +149,7 @@ impl Turn<'_, '_> {
             SendCert::IfAsked => asked.wants(credential),
             SendCert::Never => false,
         };
-        let signer = Signer {
+        let signer = AuthBuilder {
             choice,
             credential: Box::new(credential.clone()),
             send,

@@ -2,7 +2,7 @@
 
 use crate::{
     certificate::{KEY_HASH_LEN, encoding},
-    config::{Connection, Credential, Policy, Shown},
+    policy::{Connection, Credential, Policy, PublicCredential},
     wire::Payload,
 };
 
@@ -37,14 +37,14 @@ pub(in crate::sa) fn certificate_requests<'a>(
 
 /// The contents of a peer's CERTREQ payloads.
 #[derive(Debug, Default)]
-pub(in crate::sa) struct Requested {
+pub(in crate::sa) struct CertRequests {
     /// The requested CAs; `None` if no X.509 certificate is requested.
     authorities: Option<Vec<[u8; KEY_HASH_LEN]>>,
     /// Whether a raw public key is requested.
     raw_key: bool,
 }
 
-impl Requested {
+impl CertRequests {
     pub(in crate::sa) fn of(payloads: &[Payload]) -> Self {
         let mut requested = Self::default();
         for payload in payloads {
@@ -68,17 +68,19 @@ impl Requested {
     /// Whether the credential is an exact match: a requested raw key, or issued by a requested CA.
     pub(super) fn names(&self, credential: &Credential) -> bool {
         match (&credential.shown, &self.authorities) {
-            (Shown::RawKey(_), _) => self.raw_key,
-            (Shown::Chain(_), Some(asked)) => credential.issuers.iter().any(|i| asked.contains(i)),
-            (Shown::Chain(_), None) => false,
+            (PublicCredential::RawKey(_), _) => self.raw_key,
+            (PublicCredential::Chain(_), Some(asked)) => {
+                credential.issuers.iter().any(|i| asked.contains(i))
+            }
+            (PublicCredential::Chain(_), None) => false,
         }
     }
 
     /// Whether the peer requests this kind of credential.
     pub(super) fn wants(&self, credential: &Credential) -> bool {
         match credential.shown {
-            Shown::RawKey(_) => self.raw_key,
-            Shown::Chain(_) => self.authorities.is_some(),
+            PublicCredential::RawKey(_) => self.raw_key,
+            PublicCredential::Chain(_) => self.authorities.is_some(),
         }
     }
 }

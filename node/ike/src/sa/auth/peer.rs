@@ -2,27 +2,27 @@
 
 use super::{
     allows, octets_of_initiator,
-    ppk::{Mixed, suffices},
+    ppk::{PpkKeys, suffices},
     rounds::{follows, wants_another},
 };
 use crate::{
-    certificate::{Evidence, Verification},
-    config::{Connection, RemoteAuth},
+    certificate::{PeerCredentials, Verification},
     crypto,
     identity::Identity,
+    policy::{Connection, RemoteAuth},
     record::Negotiated,
     sa::{
         Failure,
-        turn::{Refused, Turn, at_most_one, only},
+        context::{Refused, StepContext, at_most_one, only},
     },
-    signature::Signed,
+    signature::PeerSignature,
     wire::{self, Auth, AuthMethod, NotifyType, Payload},
 };
 use subtle::ConstantTimeEq;
 
 /// A peer whose AUTH payload verified.
 #[derive(Debug)]
-pub(in crate::sa) struct Peer {
+pub(in crate::sa) struct AuthenticatedPeer {
     /// The selected connection.
     pub(in crate::sa) connection: String,
     /// Our identity.
@@ -34,7 +34,7 @@ pub(in crate::sa) struct Peer {
 /// The immediate result of identifying a peer.
 pub(in crate::sa) enum Identified {
     /// The peer is verified.
-    Peer(Peer),
+    Peer(AuthenticatedPeer),
     /// The caller must verify the claimed identity.
     Question(Box<Verification>),
 }
@@ -45,10 +45,10 @@ pub(super) fn claimed(payloads: &[Payload]) -> Result<Identity, &'static str> {
 }
 
 /// Collects the peer's CERT payloads.
-pub(in crate::sa) fn evidence(
+pub(in crate::sa) fn peer_credentials(
     payloads: &[Payload],
-) -> Result<Evidence, crate::certificate::CertificateError> {
-    Evidence::collect(payloads.iter().filter_map(|p| match p {
+) -> Result<PeerCredentials, crate::certificate::CertificateError> {
+    PeerCredentials::collect(payloads.iter().filter_map(|p| match p {
         Payload::Cert { encoding, data } => Some((*encoding, &data[..])),
         _ => None,
     }))
@@ -66,13 +66,14 @@ pub(in crate::sa) fn verification(
         id: id.clone(),
         error: Box::new(error),
     };
-    let signed = Signed::parse(auth.method, &auth.data).map_err(|error| Failure::BadSignature {
-        id: id.clone(),
-        error,
-    })?;
+    let signed =
+        PeerSignature::parse(auth.method, &auth.data).map_err(|error| Failure::BadSignature {
+            id: id.clone(),
+            error,
+        })?;
     Ok(Box::new(Verification {
         id: id.clone(),
-        evidence: evidence(payloads).map_err(failed)?,
+        credentials: peer_credentials(payloads).map_err(failed)?,
         signed,
         octets,
         candidates,
@@ -84,15 +85,15 @@ pub(in crate::sa) fn verification(
 pub(in crate::sa) fn accepts(wanted: &RemoteAuth, method: AuthMethod) -> bool {
     match wanted {
         RemoteAuth::Psk => method == AuthMethod::PSK,
-        RemoteAuth::Pubkey { .. } => Signed::is_method(method),
+        RemoteAuth::Pubkey { .. } => PeerSignature::is_method(method),
     }
 }
 
-impl<'e> Turn<'_, 'e> {
+impl<'e> StepContext<'_, 'e> {
     /// Finds the matching connections, and verifies the peer if that is cheap.
     pub(super) fn identify(
         &self,
-        mixed: &Mixed,
+        mixed: &PpkKeys,
         payloads: &[Payload],
         auth: Option<&Auth>,
     ) -> Result<Identified, Refused> {
@@ -100,7 +101,7 @@ impl<'e> Turn<'_, 'e> {
         let denied = |failure| Refused::new(NotifyType::AUTHENTICATION_FAILED, failure);
         let id_i = only!(payloads, IdI).map_err(Refused::syntax)?;
         let remote_id = Identity::from_wire(id_i);
-        let mut fitting = self.fitting(negotiated, &remote_id, payloads)?;
+        let mut fitting = self.matching_connections(negotiated, &remote_id, payloads)?;
         if fitting.is_empty() {
             return Err(denied(Failure::UnknownIdentity {
                 remote: self.record.path.remote.ip(),
@@ -127,7 +128,7 @@ impl<'e> Turn<'_, 'e> {
             let local_id = connection.own_identity(0, self.record.path.local.ip());
             self.verify_psk(negotiated, (&local_id, &remote_id), &octets, auth)
                 .map_err(denied)?;
-            return Ok(Identified::Peer(Peer {
+            return Ok(Identified::Peer(AuthenticatedPeer {
                 connection: connection.name.clone(),
                 local_id,
                 remote_id,
@@ -140,7 +141,7 @@ impl<'e> Turn<'_, 'e> {
     }
 
     /// The connections that match the addresses, identities and suite.
-    fn fitting(
+    fn matching_connections(
         &self,
         negotiated: &Negotiated,
         remote_id: &Identity,
@@ -152,7 +153,7 @@ impl<'e> Turn<'_, 'e> {
         let fits = |c: &&Connection| {
             let own = || c.own_identity(0, path.local.ip());
             c.remote_id.matches(remote_id)
-                && wanted.as_ref().is_none_or(|w| w.means(&own()))
+                && wanted.as_ref().is_none_or(|w| w.is_equivalent(&own()))
                 && allows(c, negotiated.suite)
         };
         let policy = self.env.policy;

@@ -2,11 +2,11 @@
 //! the key exchange later does not reveal them.
 
 use crate::{
-    config::{Connection, Policy, PpkUse},
+    policy::{Connection, Policy, PpkUse},
     record::Negotiated,
     sa::{
         Failure,
-        turn::{Refused, find_notify, notify},
+        context::{Refused, find_notify, notify},
     },
     wire::{Auth, Message, NotifyType, Payload},
 };
@@ -26,12 +26,12 @@ pub(in crate::sa) fn announcement() -> Payload {
 
 /// The keys of an IKE SA, and whether a PPK is mixed in.
 #[derive(Debug)]
-pub(in crate::sa) struct Mixed {
+pub(in crate::sa) struct PpkKeys {
     pub(in crate::sa) negotiated: Negotiated,
     pub(in crate::sa) used: bool,
 }
 
-impl Mixed {
+impl PpkKeys {
     /// The keys without a PPK.
     pub(in crate::sa) fn plain(negotiated: Negotiated) -> Self {
         Self {
@@ -58,8 +58,8 @@ pub(super) fn of_request(
     policy: &Policy,
     payloads: &[Payload],
     auth: Option<&Auth>,
-) -> Result<(Mixed, Option<Auth>), Refused> {
-    let plain = || Mixed::plain(negotiated.clone());
+) -> Result<(PpkKeys, Option<Auth>), Refused> {
+    let plain = || PpkKeys::plain(negotiated.clone());
     // Both ends must have announced support.
     let both = announced(&negotiated.init_request) && announced(&negotiated.init_response);
     let named = find_notify(payloads, NotifyType::PPK_IDENTITY).filter(|_| both);
@@ -70,7 +70,7 @@ pub(super) fn of_request(
         Some((&FIXED, id)) => Some(id),
         _ => None,
     };
-    if let Some(mixed) = id.and_then(|id| Mixed::with(negotiated, policy, id)) {
+    if let Some(mixed) = id.and_then(|id| PpkKeys::with(negotiated, policy, id)) {
         return Ok((mixed, Some(auth.clone())));
     }
     match find_notify(payloads, NotifyType::NO_PPK_AUTH) {
@@ -89,7 +89,7 @@ pub(super) fn of_request(
 }
 
 /// Whether these keys meet the connection's PPK requirement.
-pub(in crate::sa) fn suffices(connection: &Connection, mixed: &Mixed) -> bool {
+pub(in crate::sa) fn suffices(connection: &Connection, mixed: &PpkKeys) -> bool {
     mixed.used || !matches!(&connection.auth.ppk, Some(PpkUse { required: true, .. }))
 }
 
@@ -99,14 +99,14 @@ pub(in crate::sa) fn of_initiator(
     negotiated: &Negotiated,
     policy: &Policy,
     connection: &Connection,
-) -> Result<Option<(Mixed, Payload)>, Failure> {
+) -> Result<Option<(PpkKeys, Payload)>, Failure> {
     let Some(PpkUse { id, required }) = &connection.auth.ppk else {
         return Ok(None);
     };
     let id = id
         .as_deref()
         .filter(|_| announced(&negotiated.init_response));
-    let mixed = id.and_then(|id| Some((Mixed::with(negotiated, policy, id)?, id)));
+    let mixed = id.and_then(|id| Some((PpkKeys::with(negotiated, policy, id)?, id)));
     match mixed {
         Some((mixed, id)) => {
             let data = [&[FIXED], id].concat();

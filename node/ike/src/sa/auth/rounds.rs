@@ -4,14 +4,16 @@
 //! Like any exchange, each round is committed before it is answered, so a successor can continue
 //! with the next.
 
-use super::{Identified, Peer, accepts, octets_of_initiator, parked::Request, verification};
+use super::{
+    AuthenticatedPeer, Identified, accepts, octets_of_initiator, pending::AuthRequest, verification,
+};
 use crate::{
-    config::Connection,
     identity::Identity,
-    record::{HalfOpen, Negotiated, Phase, Rounds},
+    policy::Connection,
+    record::{AuthRounds, HalfOpen, Negotiated, Phase},
     sa::{
         Failure,
-        turn::{Refused, Turn, at_most_one, find_notify, notify, only},
+        context::{Refused, StepContext, at_most_one, find_notify, notify, only},
     },
     wire::{
         self, Auth, AuthMethod, ExchangeType, Message, NotifyType, Payload, PayloadType,
@@ -19,7 +21,7 @@ use crate::{
     },
 };
 
-impl Rounds {
+impl AuthRounds {
     /// The index of the current round.
     pub(in crate::sa) fn current(&self) -> usize {
         self.done as usize
@@ -72,7 +74,7 @@ pub(in crate::sa) fn another() -> Payload {
     notify(NotifyType::ANOTHER_AUTH_FOLLOWS, Vec::new())
 }
 
-impl Request {
+impl AuthRequest {
     /// The payloads of the first request, which may be this one.
     pub(super) fn first(&self) -> &[Payload] {
         self.first.as_deref().unwrap_or(&self.payloads)
@@ -92,7 +94,7 @@ impl Request {
     }
 }
 
-impl<'e> Turn<'_, 'e> {
+impl<'e> StepContext<'_, 'e> {
     /// Identifies the peer in a round after the first.
     pub(super) fn identify_again(
         &self,
@@ -105,7 +107,7 @@ impl<'e> Turn<'_, 'e> {
         let connection = self.connection_named(&self.record.connection)?;
         let (round, local) = (rounds.current(), self.record.path.local.ip());
         let local_id = connection.own_identity(round, local);
-        let peer = |remote_id: Identity| Peer {
+        let peer = |remote_id: Identity| AuthenticatedPeer {
             connection: connection.name.clone(),
             local_id: local_id.clone(),
             remote_id,
@@ -116,7 +118,7 @@ impl<'e> Turn<'_, 'e> {
         let id_i = only!(payloads, IdI).map_err(Refused::syntax)?;
         let remote_id = Identity::from_wire(id_i);
         let wanted = at_most_one!(payloads, IdR).map_err(Refused::syntax)?;
-        let ours = wanted.is_none_or(|id| Identity::from_wire(id).means(&local_id));
+        let ours = wanted.is_none_or(|id| Identity::from_wire(id).is_equivalent(&local_id));
         if !connection.remote_id_in(round).matches(&remote_id) || (rounds.ours() && !ours) {
             let remote = self.record.path.remote.ip();
             return Err(denied(Failure::UnknownIdentity {
@@ -146,8 +148,8 @@ impl<'e> Turn<'_, 'e> {
     pub(super) fn next_round(
         &mut self,
         connection: &Connection,
-        request: &Request,
-        peer: &Peer,
+        request: &AuthRequest,
+        peer: &AuthenticatedPeer,
         own: Vec<Payload>,
     ) {
         let ours_follow = request.we_follow(connection);
@@ -162,16 +164,16 @@ impl<'e> Turn<'_, 'e> {
         }
         self.record.connection.clone_from(&peer.connection);
         if let Phase::HalfOpen(half) = &mut self.record.phase {
-            half.negotiated = request.mixed.negotiated.clone();
+            half.negotiated = request.ppk_keys.negotiated.clone();
             half.rounds.done += 1;
             half.rounds.ours_follow = ours_follow;
             half.rounds.theirs_follow = theirs_follow;
             half.rounds.remote_id = Some(peer.remote_id.clone());
             if request.rounds.done == 0 {
-                half.rounds.request = wishes(&request.payloads);
+                half.rounds.request = deferred_payloads(&request.payloads);
             }
         }
-        if request.mixed.used && request.rounds.done == 0 {
+        if request.ppk_keys.used && request.rounds.done == 0 {
             answer.push(notify(NotifyType::PPK_IDENTITY, Vec::new()));
         }
         self.respond(ExchangeType::IKE_AUTH, request.id, &answer);
@@ -187,7 +189,7 @@ impl<'e> Turn<'_, 'e> {
 }
 
 /// Encodes a request's non-authentication payloads, to be kept for the last round.
-fn wishes(payloads: &[Payload]) -> (u8, Vec<u8>) {
+fn deferred_payloads(payloads: &[Payload]) -> (u8, Vec<u8>) {
     let kept = payloads.iter().filter(|p| {
         matches!(
             p,
@@ -205,7 +207,7 @@ fn wishes(payloads: &[Payload]) -> (u8, Vec<u8>) {
 }
 
 /// The round state and saved payloads for a new request.
-pub(super) fn of_request(half: &HalfOpen) -> (Rounds, Option<Vec<Payload>>) {
+pub(super) fn of_request(half: &HalfOpen) -> (AuthRounds, Option<Vec<Payload>>) {
     let rounds = half.rounds.clone();
     let first = (rounds.done > 0).then(|| rounds.first_request());
     (rounds, first)

@@ -18,20 +18,21 @@ pub(super) use response::watches_nat;
 pub(super) use roam::{Roaming, UNANSWERED};
 
 use super::{
-    Effect, nat,
+    Effect,
+    context::{EstablishedContext, StepContext, find_notify, header, notify},
+    nat,
     session::Session,
-    turn::{EstablishedTurn, Turn, find_notify, header, notify},
 };
 use crate::{
-    config::{Connection, Policy},
-    record::{Established, Mobike, MobikePurpose, MobikeRequest, Path, Phase, Record, Task},
+    policy::{Connection, Policy},
+    record::{Established, Mobike, MobikePurpose, MobikeRequest, Path, Phase, Record, RequestKind},
     wire::{ExchangeType, NotifyType, Payload},
 };
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 /// The address pairs available to an SA, as seen by the member that serves it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Ways {
+pub struct PathCandidates {
     /// Our outer addresses.
     pub own: Vec<IpAddr>,
     /// Routable (local, remote) address pairs, best first. Empty while we are offline.
@@ -57,7 +58,7 @@ pub(super) fn wanted(e: &Established, path: &Path, session: &Session) -> Option<
         return Some(MobikePurpose::Check);
     }
     let others = session.roaming.as_ref()?.others(path)?;
-    (mobike.told.as_ref() != Some(&others)).then_some(MobikePurpose::Announce)
+    (mobike.announced.as_ref() != Some(&others)).then_some(MobikePurpose::Announce)
 }
 
 /// Whether the peer needs no update when our addresses are `own`: it chooses the path, our current
@@ -73,10 +74,10 @@ pub fn knows_our_addresses(record: &Record, own: &[IpAddr], policy: &Policy) -> 
     let used = record.path.local.ip();
     let connection = policy.connection(&record.connection);
     let others = connection.map(|c| notifies::others(own, used, c));
-    !mobike.initiator && own.contains(&used) && others.is_none_or(|o| mobike.told == Some(o))
+    !mobike.initiator && own.contains(&used) && others.is_none_or(|o| mobike.announced == Some(o))
 }
 
-impl<P> Turn<'_, '_, P> {
+impl<P> StepContext<'_, '_, P> {
     /// The MOBIKE notifies for our IKE_AUTH message.
     pub(super) fn offer_mobike(&self, connection: &Connection) -> Vec<Payload> {
         if !connection.mobike {
@@ -93,7 +94,7 @@ impl<P> Turn<'_, '_, P> {
     }
 }
 
-impl EstablishedTurn<'_, '_> {
+impl EstablishedContext<'_, '_> {
     // ---- in IKE_AUTH ----
 
     /// Negotiates MOBIKE from the peer's IKE_AUTH request and returns the response payloads.
@@ -120,7 +121,7 @@ impl EstablishedTurn<'_, '_> {
         connection: &Connection,
         payloads: &[Payload],
         initiator: bool,
-        told: Vec<IpAddr>,
+        announced: Vec<IpAddr>,
     ) -> bool {
         let both =
             connection.mobike && find_notify(payloads, NotifyType::MOBIKE_SUPPORTED).is_some();
@@ -128,7 +129,7 @@ impl EstablishedTurn<'_, '_> {
             self.established().mobike = Some(Box::new(Mobike {
                 initiator,
                 peer_addresses: notifies::addresses(payloads).unwrap_or_default(),
-                told: Some(told),
+                announced: Some(announced),
                 children_path: None,
                 pending_update: false,
                 seen_as: None,
@@ -164,8 +165,8 @@ impl EstablishedTurn<'_, '_> {
             ));
         }
         let tells = matches!(purpose, MobikePurpose::Update | MobikePurpose::Announce);
-        let told = others.filter(|_| tells);
-        if let Some(others) = &told {
+        let announced = others.filter(|_| tells);
+        if let Some(others) = &announced {
             payloads.extend(notifies::complete(others));
         }
         let checks = purpose == MobikePurpose::Check || (purpose == MobikePurpose::Update && waits);
@@ -181,18 +182,22 @@ impl EstablishedTurn<'_, '_> {
             purpose,
             sent: (path.local, path.remote),
             cookie,
-            told,
+            announced,
         };
-        self.request(ExchangeType::INFORMATIONAL, &payloads, Task::Mobike(asked));
+        self.request(
+            ExchangeType::INFORMATIONAL,
+            &payloads,
+            RequestKind::Mobike(asked),
+        );
         self.commit();
     }
 
     /// Invalidates pending MOBIKE requests after a path change. They are retransmitted on the new
     /// path, so a response does not show which address they reached: a peer could read COOKIE2 at
     /// its own address and echo it for any other.
-    pub(super) fn outdate_questions(&mut self) {
+    pub(super) fn invalidate_mobike_requests(&mut self) {
         for pending in &mut self.record.outbound.pending {
-            if let Task::Mobike(asked) = &mut pending.task {
+            if let RequestKind::Mobike(asked) = &mut pending.task {
                 asked.sent = NOWHERE;
             }
         }
@@ -214,10 +219,10 @@ impl EstablishedTurn<'_, '_> {
     }
 
     /// Retransmits pending requests immediately after a path change.
-    pub(super) fn repeat_at_once(&mut self) {
+    pub(super) fn retransmit_now(&mut self) {
         let at = self.env.now;
-        for repeat in self.session.requests.repeats.values_mut() {
-            *repeat = super::session::Repeat { sent: 0, at };
+        for repeat in self.session.requests.retransmits.values_mut() {
+            *repeat = super::session::RetransmitState { sent: 0, at };
         }
     }
 }

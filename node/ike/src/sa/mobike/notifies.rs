@@ -1,8 +1,8 @@
 //! Encoding and decoding of the notifies of RFC 4555 §4.
 
-use super::super::turn::{find_notify, notify};
+use super::super::context::{find_notify, notify};
 use crate::{
-    config::Connection,
+    policy::Connection,
     wire::{Notify, NotifyType, Payload},
 };
 use evergate_model::selector::SelectorTemplate;

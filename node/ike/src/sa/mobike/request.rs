@@ -3,20 +3,21 @@
 
 use super::{
     super::{
-        Event, Failure, nat,
-        turn::{EstablishedTurn, Refused, Turn, find_notify, header, notify},
+        Failure, IkeEvent,
+        context::{EstablishedContext, Refused, StepContext, find_notify, header, notify},
+        nat,
     },
     notifies,
 };
 use crate::{
-    config::Connection,
+    policy::Connection,
     record::Path,
     wire::{ExchangeType, NotifyType, Payload},
 };
 use evergate_model::Transport;
 use std::net::SocketAddr;
 
-impl Turn<'_, '_> {
+impl StepContext<'_, '_> {
     /// Refuses an IKE_AUTH request that forbids NATs but passed through one (RFC 4555 §3.9).
     pub(in crate::sa) fn unexpected_nat(&self, payloads: &[Payload]) -> Result<(), Refused> {
         let path = self.record.path;
@@ -30,7 +31,7 @@ impl Turn<'_, '_> {
     }
 }
 
-impl EstablishedTurn<'_, '_> {
+impl EstablishedContext<'_, '_> {
     /// Applies the MOBIKE notifies of INFORMATIONAL request `id` and returns the response payloads.
     pub(in crate::sa) fn mobike_request(&mut self, id: u32, payloads: &[Payload]) -> Vec<Payload> {
         let (Some((local, remote)), true) = (self.arrived, self.mobike().is_some()) else {
@@ -121,7 +122,7 @@ impl EstablishedTurn<'_, '_> {
             roaming.forget_esp();
         }
         self.record.path = path;
-        self.outdate_questions();
+        self.invalidate_mobike_requests();
         // TCP has already proved return routability (RFC 9329 §7.1).
         let check = !path.transport.is_tcp() && connection.is_none_or(|c| c.return_routability);
         if check && (path.transport, remote) != (children.transport, children.remote) {
@@ -133,8 +134,8 @@ impl EstablishedTurn<'_, '_> {
             self.move_children();
         }
         if (path.transport, local, remote) != (before.transport, before.local, before.remote) {
-            self.repeat_at_once();
-            self.report(Event::PeerMoved { to: remote });
+            self.retransmit_now();
+            self.report(IkeEvent::PeerMoved { to: remote });
         }
         Ok(())
     }
@@ -221,7 +222,7 @@ impl EstablishedTurn<'_, '_> {
             && may
         {
             self.follow_to(remote);
-            self.repeat_at_once();
+            self.retransmit_now();
         }
     }
 
@@ -247,12 +248,12 @@ impl EstablishedTurn<'_, '_> {
         let connection = self.env.policy.connection(&self.record.connection);
         let check = before.remote != remote && connection.is_none_or(|c| c.return_routability);
         self.record.path.remote = remote;
-        self.outdate_questions();
+        self.invalidate_mobike_requests();
         self.commit();
         match self.mobike().filter(|_| check) {
             Some(mobike) => mobike.children_path = Some(before),
             None => self.move_children(),
         }
-        self.report(Event::PeerMoved { to: remote });
+        self.report(IkeEvent::PeerMoved { to: remote });
     }
 }

@@ -1,8 +1,9 @@
 //! Responses to our MOBIKE requests (RFC 4555 §3.5, §3.7, §3.8).
 
 use super::super::{
-    Failure, nat,
-    turn::{EstablishedTurn, find_error, find_notify},
+    Failure,
+    context::{EstablishedContext, find_error, find_notify},
+    nat,
 };
 use crate::{
     record::{CloseReason, Established, MobikePurpose, MobikeRequest, Path},
@@ -10,7 +11,7 @@ use crate::{
 };
 use subtle::ConstantTimeEq;
 
-impl EstablishedTurn<'_, '_> {
+impl EstablishedContext<'_, '_> {
     /// Handles the response to a MOBIKE request.
     pub(in crate::sa) fn mobike_response(
         &mut self,
@@ -31,10 +32,10 @@ impl EstablishedTurn<'_, '_> {
                 return self.close(CloseReason::SetupFailed);
             }
         }
-        if let Some(told) = asked.told.clone().filter(|_| refused.is_none())
+        if let Some(announced) = asked.announced.clone().filter(|_| refused.is_none())
             && let Some(mobike) = self.mobike()
         {
-            mobike.told = Some(told);
+            mobike.announced = Some(announced);
         }
         let path = self.record.path;
         if asked.sent != (path.local, path.remote) {
@@ -49,7 +50,7 @@ impl EstablishedTurn<'_, '_> {
             (MobikePurpose::Announce, Some(kind)) => {
                 // Announce again only when the addresses change.
                 if let Some(mobike) = self.mobike() {
-                    mobike.told = asked.told.clone();
+                    mobike.announced = asked.announced.clone();
                 }
                 self.fail(Failure::PeerRefused(kind));
             }
@@ -88,7 +89,7 @@ impl EstablishedTurn<'_, '_> {
         if let Some(mobike) = self.mobike() {
             mobike.pending_update = false;
         }
-        self.find_ways();
+        self.find_paths();
     }
 
     /// Schedules an update if our NAT mapping has changed.

@@ -2,11 +2,11 @@
 //! fails.
 
 use super::{
-    super::{Effect, Event, tcp, turn::EstablishedTurn},
-    Ways, notifies,
+    super::{Effect, IkeEvent, context::EstablishedContext, tcp},
+    PathCandidates, notifies,
 };
 use crate::{
-    config::{Connection, EnableTcp},
+    policy::{Connection, EnableTcp},
     record::Path,
 };
 use evergate_model::{TcpEnd, Transport, UnixMillis};
@@ -30,7 +30,7 @@ pub(in crate::sa) struct Roaming {
     /// Our additional outer addresses to announce, once known.
     others: Option<Vec<IpAddr>>,
     /// Paths that have failed since the last success.
-    tried: Vec<Way>,
+    tried: Vec<CandidatePath>,
     /// The address pairs available at that time. If they change, all paths are tried again.
     pairs: Vec<(IpAddr, IpAddr)>,
     /// The source of the peer's newest ESP packet, if not yet applied.
@@ -40,13 +40,13 @@ pub(in crate::sa) struct Roaming {
 
 /// A candidate path to the peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Way {
+struct CandidatePath {
     local: IpAddr,
     remote: IpAddr,
     transport: Transport,
 }
 
-impl Way {
+impl CandidatePath {
     /// The candidate that `path` uses.
     fn of(path: &Path) -> Self {
         Self {
@@ -120,16 +120,16 @@ impl Roaming {
     }
 }
 
-impl EstablishedTurn<'_, '_> {
+impl EstablishedContext<'_, '_> {
     /// Re-evaluates the path after a possible address or route change.
-    pub(in crate::sa) fn roam(&mut self, ways: Ways) {
+    pub(in crate::sa) fn roam(&mut self, candidates: PathCandidates) {
         let e = &self.record.phase;
         let (Some(mobike), None) = (&e.mobike, e.replaced_by) else {
             return;
         };
         let initiator = mobike.initiator;
         let path = self.record.path;
-        let current = Way::of(&path);
+        let current = CandidatePath::of(&path);
         let connection = self.env.policy.connection(&self.record.connection);
         if let Some(connection) = connection {
             let nobody = if current.local.is_ipv4() {
@@ -137,41 +137,41 @@ impl EstablishedTurn<'_, '_> {
             } else {
                 IpAddr::from([0; 16])
             };
-            let all = notifies::others(&ways.own, nobody, connection);
+            let all = notifies::others(&candidates.own, nobody, connection);
             self.session.roaming().others = Some(all);
         }
         let roaming = self.session.roaming();
-        if roaming.pairs != ways.pairs {
+        if roaming.pairs != candidates.pairs {
             if !roaming.pairs.is_empty() {
                 roaming.tried.clear();
             }
-            roaming.pairs.clone_from(&ways.pairs);
+            roaming.pairs.clone_from(&candidates.pairs);
         }
-        let all = Way::all(&ways.pairs, initiator, connection, path.transport);
+        let all = CandidatePath::all(&candidates.pairs, initiator, connection, path.transport);
         // The initiator keeps a path while it is usable; the responder keeps it while it has the
         // local address.
         let stays = match initiator {
             true => all.contains(&current) && !roaming.tried.contains(&current),
-            false => ways.own.contains(&current.local),
+            false => candidates.own.contains(&current.local),
         };
         // Once all paths have been tried, stay on the last, over TCP if allowed, so that an SA with
         // an unreachable peer times out.
-        let mut others = all.iter().filter(|way| **way != current);
-        let next = others.find(|way| !roaming.tried.contains(way));
+        let mut others = all.iter().filter(|candidate| **candidate != current);
+        let next = others.find(|candidate| !roaming.tried.contains(candidate));
         let last = all
             .last()
-            .filter(|way| way.transport.is_tcp() && !current.transport.is_tcp());
-        if let (false, Some(way)) = (stays, next.or(last)) {
-            let (local, remote) = self.ends_of(*way);
-            self.move_to(local, remote, way.transport);
+            .filter(|candidate| candidate.transport.is_tcp() && !current.transport.is_tcp());
+        if let (false, Some(candidate)) = (stays, next.or(last)) {
+            let (local, remote) = self.ends_of(*candidate);
+            self.move_to(local, remote, candidate.transport);
         }
     }
 
     /// The socket addresses for a candidate path.
-    fn ends_of(&mut self, way: Way) -> (SocketAddr, SocketAddr) {
+    fn ends_of(&mut self, candidate: CandidatePath) -> (SocketAddr, SocketAddr) {
         let connection = self.env.policy.connection(&self.record.connection);
-        if let (true, Some(connection)) = (way.transport.is_tcp(), connection) {
-            return tcp::ends(connection, way.local, way.remote, self.env.rng);
+        if let (true, Some(connection)) = (candidate.transport.is_tcp(), connection) {
+            return tcp::ends(connection, candidate.local, candidate.remote, self.env.rng);
         }
         let path = self.record.path;
         let remote_port = match path.remote.port() {
@@ -179,8 +179,8 @@ impl EstablishedTurn<'_, '_> {
             500 => 4500,
             port => port,
         };
-        let local = SocketAddr::new(way.local, self.env.nat_port);
-        (local, SocketAddr::new(way.remote, remote_port))
+        let local = SocketAddr::new(candidate.local, self.env.nat_port);
+        (local, SocketAddr::new(candidate.remote, remote_port))
     }
 
     /// Moves the IKE SA to these addresses. The initiator then sends an update; the responder
@@ -193,12 +193,12 @@ impl EstablishedTurn<'_, '_> {
         self.record.path.transport = transport;
         self.record.path.local = local;
         self.record.path.remote = remote;
-        self.outdate_questions();
+        self.invalidate_mobike_requests();
         let connection = self.env.policy.connection(&self.record.connection);
         let check = connection.is_none_or(|c: &Connection| c.return_routability);
         if let Some(mobike) = self.mobike() {
             mobike.pending_update = mobike.initiator;
-            mobike.told = None;
+            mobike.announced = None;
         }
         if check && !transport.is_tcp() && remote.ip() != before.remote.ip() {
             if let Some(mobike) = self.mobike() {
@@ -207,8 +207,8 @@ impl EstablishedTurn<'_, '_> {
         } else {
             self.move_children();
         }
-        self.repeat_at_once();
-        self.report(Event::Moved {
+        self.retransmit_now();
+        self.report(IkeEvent::Moved {
             local,
             remote,
             transport,
@@ -218,18 +218,18 @@ impl EstablishedTurn<'_, '_> {
 
     /// Marks the current path as failed and requests alternatives, if we are the initiator (RFC
     /// 4555 §3.5).
-    pub(in crate::sa) fn find_ways(&mut self) {
+    pub(in crate::sa) fn find_paths(&mut self) {
         if !self.mobike().is_some_and(|m| m.initiator) {
             return;
         }
-        let way = Way::of(&self.record.path);
+        let candidate = CandidatePath::of(&self.record.path);
         let tried = &mut self.session.roaming().tried;
         if tried.len() >= MAX_TRIED {
             tried.clear();
         }
-        if !tried.contains(&way) {
-            tried.push(way);
+        if !tried.contains(&candidate) {
+            tried.push(candidate);
         }
-        self.effects.push(Effect::FindWays);
+        self.effects.push(Effect::FindPaths);
     }
 }

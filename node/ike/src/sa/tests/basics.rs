@@ -2,9 +2,9 @@
 
 use super::bench::{End, Packet, Pair};
 use crate::{
-    config::Childless,
-    record::{CloseReason, Fate, Phase},
-    sa::{Command, CookieSecrets, Event, Failure, pursue::OVERLAP},
+    policy::Childless,
+    record::{ChildState, CloseReason, Phase},
+    sa::{CookieSecrets, Failure, IkeEvent, SaCommand, agenda::OVERLAP},
     wire::{ExchangeType, Message, NotifyType, Payload, emit},
 };
 use evergate_model::{Secret, UnixMillis};
@@ -54,12 +54,12 @@ fn a_wrong_key_is_refused_and_nothing_remains() {
     pair.b.policy.secrets[0].secret = Secret::new(b"another".to_vec());
     pair.start();
     pair.settle();
-    assert!(pair.a.events.contains(&Event::Failed {
+    assert!(pair.a.events.contains(&IkeEvent::Failed {
         what: Failure::PeerRefused(NotifyType::AUTHENTICATION_FAILED)
     }));
     assert!(pair.b.events.iter().any(|e| matches!(
         e,
-        Event::Failed {
+        IkeEvent::Failed {
             what: Failure::BadAuth(_)
         }
     )));
@@ -84,7 +84,7 @@ fn a_responder_with_a_wrong_key_is_told() {
     assert!(
         pair.a.events.iter().any(|e| matches!(
             e,
-            Event::Failed {
+            IkeEvent::Failed {
                 what: Failure::BadAuth(_)
             }
         )),
@@ -92,7 +92,7 @@ fn a_responder_with_a_wrong_key_is_told() {
         pair.a.events
     );
     assert!(
-        pair.b.events.contains(&Event::IkeClosed {
+        pair.b.events.contains(&IkeEvent::IkeClosed {
             reason: CloseReason::SetupFailed
         }),
         "{:?}",
@@ -110,7 +110,7 @@ fn no_common_traffic_leaves_an_ike_sa_without_a_child() {
     pair.start();
     pair.settle();
     assert!(pair.a.children().is_empty() && pair.b.children().is_empty());
-    assert!(pair.a.events.contains(&Event::Failed {
+    assert!(pair.a.events.contains(&IkeEvent::Failed {
         what: Failure::PeerRefused(NotifyType::TS_UNACCEPTABLE)
     }));
 }
@@ -123,7 +123,7 @@ fn no_common_proposal_is_said_without_keeping_anything() {
     );
     pair.start();
     pair.settle();
-    assert!(pair.a.events.contains(&Event::Failed {
+    assert!(pair.a.events.contains(&IkeEvent::Failed {
         what: Failure::PeerRefused(NotifyType::NO_PROPOSAL_CHOSEN)
     }));
     assert!(pair.b.sas.is_empty());
@@ -135,7 +135,7 @@ fn either_end_rekeys_the_child() {
         let mut pair = Pair::new();
         pair.connect();
         let old = pair.end(b).children()[0].spi_in;
-        pair.command(b, Command::RekeyChild(old));
+        pair.command(b, SaCommand::RekeyChild(old));
         pair.settle();
         let there: Vec<u32> = pair.end(b).children().iter().map(|c| c.spi_in).collect();
         assert_eq!(
@@ -151,7 +151,7 @@ fn either_end_rekeys_the_child() {
                 .children()
                 .iter()
                 .chain(pair.b.children())
-                .all(|c| c.fate == Fate::Live)
+                .all(|c| c.state == ChildState::Live)
         );
     }
 }
@@ -162,12 +162,12 @@ fn either_end_rekeys_the_ike_sa() {
         let mut pair = Pair::new();
         pair.connect();
         let (old, child) = (pair.a.established().id, pair.a.children()[0].spi_in);
-        pair.command(b, Command::RekeyIke);
+        pair.command(b, SaCommand::RekeyIke);
         pair.settle();
         pair.check_agreement();
         assert_ne!(pair.a.established().id, old);
         assert_eq!(pair.a.children()[0].spi_in, child);
-        pair.command(!b, Command::RekeyIke);
+        pair.command(!b, SaCommand::RekeyIke);
         pair.settle();
         pair.check_agreement();
         // Tombstones are forgotten in the end.
@@ -183,18 +183,18 @@ fn either_end_deletes() {
         let mut pair = Pair::new();
         pair.connect();
         let child = pair.end(b).children()[0].spi_in;
-        pair.command(b, Command::DeleteChild(child));
+        pair.command(b, SaCommand::DeleteChild(child));
         pair.settle();
         assert!(pair.a.children().is_empty() && pair.b.children().is_empty());
         // It is gone already, as it should be.
-        pair.command(b, Command::DeleteChild(child));
-        let failed = |e: &Event| matches!(e, Event::Failed { .. });
+        pair.command(b, SaCommand::DeleteChild(child));
+        let failed = |e: &IkeEvent| matches!(e, IkeEvent::Failed { .. });
         assert!(!pair.end(b).events.iter().any(failed));
-        pair.command(!b, Command::CreateChild("net".into()));
+        pair.command(!b, SaCommand::CreateChild("net".into()));
         pair.settle();
         pair.check_agreement();
         assert_eq!(pair.a.children().len(), 1);
-        pair.command(b, Command::Delete);
+        pair.command(b, SaCommand::Delete);
         pair.settle();
         assert!(pair.a.plane.is_empty() && pair.b.plane.is_empty());
         pair.pass(Duration::from_secs(600));
@@ -210,7 +210,7 @@ fn a_silent_peer_is_given_up() {
     pair.check_agreement();
     pair.b.dead = true;
     pair.pass(Duration::from_secs(600));
-    assert!(pair.a.events.contains(&Event::IkeClosed {
+    assert!(pair.a.events.contains(&IkeEvent::IkeClosed {
         reason: CloseReason::PeerSilent
     }));
     assert!(pair.a.plane.is_empty());
@@ -247,7 +247,7 @@ fn a_peer_that_is_heard_is_not_given_up() {
             }
             pair.pass(Duration::from_secs(10));
         }
-        let closed = Event::IkeClosed {
+        let closed = IkeEvent::IkeClosed {
             reason: CloseReason::PeerSilent,
         };
         assert_eq!(pair.a.events.contains(&closed), life > 0);
@@ -258,7 +258,7 @@ fn a_peer_that_is_heard_is_not_given_up() {
 
 #[test]
 fn timers_rekey_everything_for_hours() {
-    let often = |c: &mut crate::config::Connection| {
+    let often = |c: &mut crate::policy::Connection| {
         c.rekey_time = Duration::from_secs(170);
         c.rand_time = Duration::from_secs(20);
         c.children[0].rekey_time = Duration::from_secs(60);
@@ -271,7 +271,10 @@ fn timers_rekey_everything_for_hours() {
     for _ in 0..200 {
         pair.pass(Duration::from_secs(37));
         assert!(
-            pair.a.children().iter().any(|c| c.fate == Fate::Live),
+            pair.a
+                .children()
+                .iter()
+                .any(|c| c.state == ChildState::Live),
             "{:?}",
             pair.a.events
         );
@@ -281,7 +284,7 @@ fn timers_rekey_everything_for_hours() {
     pair.check_agreement();
     assert!(!pair.a.events.iter().any(|e| matches!(
         e,
-        Event::IkeClosed {
+        IkeEvent::IkeClosed {
             reason: CloseReason::Expired | CloseReason::PeerSilent
         }
     )));
@@ -292,7 +295,7 @@ fn a_repeated_request_gets_the_same_bytes() {
     let mut pair = Pair::new();
     pair.connect();
     let old = pair.a.children()[0].spi_in;
-    pair.command(false, Command::RekeyChild(old));
+    pair.command(false, SaCommand::RekeyChild(old));
     let request = pair.wire.pop_front().unwrap();
     pair.deliver(&request);
     let response = pair.wire.pop_front().unwrap();
@@ -434,7 +437,7 @@ fn who_never_wants_it_is_not_asked_without_a_child() {
     );
     pair.start();
     pair.settle();
-    let ignored = Event::Ignored {
+    let ignored = IkeEvent::Ignored {
         what: Failure::NoChildless,
     };
     assert!(pair.a.events.contains(&ignored), "{:?}", pair.a.events);
@@ -451,7 +454,7 @@ fn who_never_wants_it_is_not_asked_without_a_child() {
 fn what_was_under_way_when_the_peer_deleted_the_ike_sa_is_taken() {
     let mut pair = Pair::new();
     pair.connect();
-    pair.command(false, Command::Delete);
+    pair.command(false, SaCommand::Delete);
     pair.settle();
     let graces = |end: &End| end.graces.values().copied().collect::<Vec<_>>();
     assert_eq!(graces(&pair.a), [Duration::ZERO]);

@@ -3,16 +3,16 @@
 mod driver;
 
 use crate::{
-    config::{
-        ChildConfig, Childless, Connection, EnableTcp, FRAGMENT_SIZE, Fragmentation, IkeVolume,
-        Mode, Policy, SharedSecret, StartAction, Unique, Volume,
-    },
     env::Entropy,
     identity::{IdPattern, Identity},
-    record::{Child, Path, Phase, Record, Task},
+    policy::{
+        ChildConfig, ChildMode, Childless, Connection, EnableTcp, FRAGMENT_SIZE, Fragmentation,
+        IkeVolume, Policy, SharedSecret, StartAction, Unique, Volume,
+    },
+    record::{ChildRecord, Path, Phase, Record, RequestKind},
     sa::{
-        Change, Command, CookieSecrets, Effect, Env, Event, IkeSa, InitAnswer, Input, IvCounter,
-        Question, SpiSource, answer_init, initiate,
+        CookieSecrets, Effect, Env, IkeEvent, IkeSa, InitAnswer, Input, IvCounter, Question,
+        RecordChange, SaCommand, SpiSource, answer_init, initiate,
     },
     wire::{ExchangeType, Header, Message},
 };
@@ -82,14 +82,14 @@ pub(super) struct End {
     /// The endpoints of each sent message.
     paths: BTreeMap<Vec<u8>, Endpoints>,
     /// The data plane: Child SAs by our SPI.
-    pub(super) plane: BTreeMap<u32, Child>,
+    pub(super) plane: BTreeMap<u32, ChildRecord>,
     /// Their outer addresses.
     pub(super) plane_paths: BTreeMap<u32, Path>,
     /// Grace periods of removed Child SAs.
     pub(super) graces: BTreeMap<u32, Duration>,
     /// Number of requests for alternative paths.
     pub(super) ways_wanted: u32,
-    pub(super) events: Vec<Event>,
+    pub(super) events: Vec<IkeEvent>,
     rng: TestRng,
     epoch: u32,
     ivs: IvCounter,
@@ -149,7 +149,7 @@ impl End {
         first
     }
 
-    pub(super) fn children(&self) -> &[Child] {
+    pub(super) fn children(&self) -> &[ChildRecord] {
         self.established().children()
     }
 
@@ -383,7 +383,7 @@ impl Pair {
     }
 
     /// An operator's command at one end, on its established SA; nothing is delivered.
-    pub(super) fn command(&mut self, b: bool, command: Command) {
+    pub(super) fn command(&mut self, b: bool, command: SaCommand) {
         let now = self.now;
         let end = self.end(b);
         let id = end.established().id;
@@ -511,7 +511,7 @@ pub(super) fn policy(local: &str, remote: &str, n: u8) -> Policy {
             proposals: vec!["aes256gcm16-prfsha384-x25519-ecp256".parse().unwrap()],
             local_id: Some(local.parse::<Identity>().unwrap()),
             remote_id: IdPattern::Exact(remote.parse().unwrap()),
-            auth: crate::config::Authentication::default(),
+            auth: crate::policy::Authentication::default(),
             encap: false,
             vips: vec![],
             pools: vec![],
@@ -537,7 +537,7 @@ pub(super) fn policy(local: &str, remote: &str, n: u8) -> Policy {
                 name: "net".into(),
                 local_ts: ts(n),
                 remote_ts: ts(other),
-                mode: Mode::Tunnel,
+                mode: ChildMode::Tunnel,
                 esp_proposals: vec!["aes256gcm16-x25519".parse().unwrap()],
                 rekey_time: Duration::ZERO,
                 life_time: Duration::ZERO,

@@ -6,10 +6,10 @@ use crate::{
         CertificateError,
         testing::{Issued, named_keys, pubkey, root, signing},
     },
-    config::{LocalAuth, RemoteAuth, SendCert, Shown},
     identity::{IdPattern, Identity},
+    policy::{LocalAuth, PublicCredential, RemoteAuth, SendCert},
     proposal::parse_ike,
-    sa::{Event, Failure},
+    sa::{Failure, IkeEvent},
     signature::KeyKind,
     wire::{ExchangeType, Message, NotifyType, Payload},
 };
@@ -36,9 +36,9 @@ fn equip(pair: &mut Pair, at_b: bool, own: Issued, chain: &[&Issued]) {
     end.keys.insert("key".to_owned(), own.key);
 }
 
-pub(super) fn failures(events: &[Event]) -> Vec<&Failure> {
+pub(super) fn failures(events: &[IkeEvent]) -> Vec<&Failure> {
     let failed = events.iter().filter_map(|e| match e {
-        Event::Failed { what } => Some(what),
+        IkeEvent::Failed { what } => Some(what),
         _ => None,
     });
     failed.collect()
@@ -98,10 +98,10 @@ fn refused(mut pair: Pair) -> (Vec<Failure>, Vec<Failure>) {
     pair.start();
     pair.settle();
     pair.pass(Duration::from_secs(1));
-    let established = |events: &[Event]| {
+    let established = |events: &[IkeEvent]| {
         events
             .iter()
-            .any(|e| matches!(e, Event::ChildEstablished { .. }))
+            .any(|e| matches!(e, IkeEvent::ChildEstablished { .. }))
     };
     assert!(!established(&pair.a.events), "a: {:?}", pair.a.events);
     let of = |events| failures(events).into_iter().cloned().collect();
@@ -166,8 +166,8 @@ fn who_has_both_shows_what_is_asked_for() {
         };
         let other = root("other").issue(KeyKind::P256, &["a.test"]);
         let other = match credentials[0].shown {
-            Shown::Chain(_) => other.raw_key("other"),
-            Shown::RawKey(_) => other.credential("other", &[]),
+            PublicCredential::Chain(_) => other.raw_key("other"),
+            PublicCredential::RawKey(_) => other.credential("other", &[]),
         };
         credentials.insert(usize::from(at_first), other);
         pair.connect();
@@ -264,7 +264,7 @@ fn without_a_configured_identity_it_is_the_subject() {
     pair.b.policy.connections[0].remote_id = "O=Test, CN=*".parse::<IdPattern>().unwrap();
     pair.connect();
     let established = pair.b.events.iter().find_map(|e| match e {
-        Event::IkeEstablished { remote_id, .. } => Some(remote_id.to_string()),
+        IkeEvent::IkeEstablished { remote_id, .. } => Some(remote_id.to_string()),
         _ => None,
     });
     assert!(established.is_some_and(|id| id.starts_with("dn:") || id.contains("CN=a.test")));
@@ -386,8 +386,8 @@ fn a_successor_goes_on_wherever_the_question_was_left() {
             end.take_over(now);
             pair.pass(Duration::from_secs(20));
             pair.check_agreement();
-            let ups = |events: &[Event]| {
-                let up = |e: &&Event| matches!(e, Event::IkeEstablished { .. });
+            let ups = |events: &[IkeEvent]| {
+                let up = |e: &&IkeEvent| matches!(e, IkeEvent::IkeEstablished { .. });
                 events.iter().filter(up).count()
             };
             assert_eq!(

@@ -2,12 +2,12 @@
 
 use super::bench::Pair;
 use crate::{
-    record::Fate,
-    sa::{Command, Event, Failure},
+    record::ChildState,
+    sa::{Failure, IkeEvent, SaCommand},
 };
 use std::time::Duration;
 
-fn both(pair: &mut Pair, command: impl Fn(&mut Pair, bool) -> Command) {
+fn both(pair: &mut Pair, command: impl Fn(&mut Pair, bool) -> SaCommand) {
     for b in [false, true] {
         let command = command(pair, b);
         pair.command(b, command);
@@ -24,7 +24,7 @@ fn finish(mut pair: Pair, what: &str) {
             .children()
             .iter()
             .chain(pair.b.children())
-            .all(|c| c.fate == Fate::Live),
+            .all(|c| c.state == ChildState::Live),
         "{what}"
     );
     pair.pass(Duration::from_secs(900));
@@ -39,11 +39,11 @@ fn both_rekey_the_same_child() {
         pair.connect();
         for _ in 0..seed {
             // Advance the RNG, so that each end gets the lowest nonce in some run.
-            pair.command(false, Command::RekeyIke);
+            pair.command(false, SaCommand::RekeyIke);
             pair.settle();
         }
         both(&mut pair, |p, b| {
-            Command::RekeyChild(p.end(b).children()[0].spi_in)
+            SaCommand::RekeyChild(p.end(b).children()[0].spi_in)
         });
         finish(pair, "child");
     }
@@ -55,10 +55,10 @@ fn both_rekey_the_ike_sa() {
         let mut pair = Pair::new();
         pair.connect();
         for _ in 0..seed {
-            pair.command(true, Command::RekeyIke);
+            pair.command(true, SaCommand::RekeyIke);
             pair.settle();
         }
-        both(&mut pair, |_, _| Command::RekeyIke);
+        both(&mut pair, |_, _| SaCommand::RekeyIke);
         finish(pair, "ike");
     }
 }
@@ -69,9 +69,9 @@ fn one_rekeys_the_child_and_the_other_the_ike_sa() {
     pair.connect();
     both(&mut pair, |p, b| {
         if b {
-            Command::RekeyIke
+            SaCommand::RekeyIke
         } else {
-            Command::RekeyChild(p.a.children()[0].spi_in)
+            SaCommand::RekeyChild(p.a.children()[0].spi_in)
         }
     });
     finish(pair, "both");
@@ -84,9 +84,9 @@ fn one_rekeys_what_the_other_deletes() {
     both(&mut pair, |p, b| {
         let spi = p.end(b).children()[0].spi_in;
         if b {
-            Command::DeleteChild(spi)
+            SaCommand::DeleteChild(spi)
         } else {
-            Command::RekeyChild(spi)
+            SaCommand::RekeyChild(spi)
         }
     });
     pair.settle();
@@ -100,7 +100,7 @@ fn both_delete_the_same_child() {
     let mut pair = Pair::new();
     pair.connect();
     both(&mut pair, |p, b| {
-        Command::DeleteChild(p.end(b).children()[0].spi_in)
+        SaCommand::DeleteChild(p.end(b).children()[0].spi_in)
     });
     pair.settle();
     pair.check_agreement();
@@ -111,7 +111,7 @@ fn both_delete_the_same_child() {
 fn both_delete_the_ike_sa() {
     let mut pair = Pair::new();
     pair.connect();
-    both(&mut pair, |_, _| Command::Delete);
+    both(&mut pair, |_, _| SaCommand::Delete);
     pair.settle();
     pair.pass(Duration::from_secs(900));
     assert!(pair.a.sas.is_empty() && pair.b.sas.is_empty());
@@ -126,9 +126,9 @@ fn collisions_with_loss() {
             pair.connect();
             both(&mut pair, |p, b| {
                 if ike {
-                    Command::RekeyIke
+                    SaCommand::RekeyIke
                 } else {
-                    Command::RekeyChild(p.end(b).children()[0].spi_in)
+                    SaCommand::RekeyChild(p.end(b).children()[0].spi_in)
                 }
             });
             let mut n = 0;
@@ -163,11 +163,11 @@ impl Act {
     fn at(self, pair: &mut Pair, b: bool) {
         let spi = pair.end(b).children()[0].spi_in;
         let command = match self {
-            Self::CreateChild => Command::CreateChild("net".into()),
-            Self::RekeyChild => Command::RekeyChild(spi),
-            Self::DeleteChild => Command::DeleteChild(spi),
-            Self::RekeyIke => Command::RekeyIke,
-            Self::DeleteIke => Command::Delete,
+            Self::CreateChild => SaCommand::CreateChild("net".into()),
+            Self::RekeyChild => SaCommand::RekeyChild(spi),
+            Self::DeleteChild => SaCommand::DeleteChild(spi),
+            Self::RekeyIke => SaCommand::RekeyIke,
+            Self::DeleteIke => SaCommand::Delete,
         };
         pair.command(b, command);
     }
@@ -222,18 +222,18 @@ fn any_two_acts_in_any_order() {
                 pair.check_agreement();
                 let found = pair.a.children();
                 assert!(children.contains(&found.len()), "{what}: {}", found.len());
-                assert!(found.iter().all(|c| c.fate == Fate::Live), "{what}");
+                assert!(found.iter().all(|c| c.state == ChildState::Live), "{what}");
             }
         }
     }
 }
 
 /// `a` makes a second child, and the response does not arrive before the peer's next request.
-fn response_is_late(command: impl Fn(u32) -> Command, take_over: bool, expected: usize) {
+fn response_is_late(command: impl Fn(u32) -> SaCommand, take_over: bool, expected: usize) {
     let mut pair = Pair::new();
     pair.connect();
     let first = pair.b.children()[0].spi_in;
-    pair.command(false, Command::CreateChild("net".into()));
+    pair.command(false, SaCommand::CreateChild("net".into()));
     let request = pair.wire.pop_front().unwrap();
     pair.deliver(&request);
     let response = pair.wire.pop_front().unwrap();
@@ -255,19 +255,19 @@ fn response_is_late(command: impl Fn(u32) -> Command, take_over: bool, expected:
 #[test]
 fn the_peer_rekeys_a_child_that_we_do_not_know_yet() {
     for take_over in [false, true] {
-        response_is_late(Command::RekeyChild, take_over, 2);
+        response_is_late(SaCommand::RekeyChild, take_over, 2);
     }
 }
 
 #[test]
 fn the_peer_deletes_a_child_that_we_do_not_know_yet() {
     for take_over in [false, true] {
-        response_is_late(Command::DeleteChild, take_over, 1);
+        response_is_late(SaCommand::DeleteChild, take_over, 1);
     }
 }
 
 /// `b` refuses a request from `a` because its own conflicting request is still in flight.
-fn refused_for_now(own: Command, wanted: impl Fn(u32) -> Command) -> Pair {
+fn refused_for_now(own: SaCommand, wanted: impl Fn(u32) -> SaCommand) -> Pair {
     let mut pair = Pair::new();
     pair.connect();
     let spi = pair.a.children()[0].spi_in;
@@ -286,23 +286,27 @@ fn refused_for_now(own: Command, wanted: impl Fn(u32) -> Command) -> Pair {
 
 #[test]
 fn what_is_refused_for_now_is_asked_for_again() {
-    let pair = refused_for_now(Command::RekeyIke, |_| Command::CreateChild("net".into()));
+    let pair = refused_for_now(SaCommand::RekeyIke, |_| {
+        SaCommand::CreateChild("net".into())
+    });
     assert_eq!(pair.a.children().len(), 2);
 
-    let rekeyed = |e: &Event| {
+    let rekeyed = |e: &IkeEvent| {
         matches!(
             e,
-            Event::ChildEstablished {
+            IkeEvent::ChildEstablished {
                 replaces: Some(_),
                 ..
             }
         )
     };
-    let pair = refused_for_now(Command::RekeyIke, Command::RekeyChild);
+    let pair = refused_for_now(SaCommand::RekeyIke, SaCommand::RekeyChild);
     assert!(pair.a.events.iter().any(rekeyed), "{:?}", pair.a.events);
 
-    let pair = refused_for_now(Command::CreateChild("net".into()), |_| Command::RekeyIke);
-    let done = |e: &Event| matches!(e, Event::IkeRekeyed { .. });
+    let pair = refused_for_now(SaCommand::CreateChild("net".into()), |_| {
+        SaCommand::RekeyIke
+    });
+    let done = |e: &IkeEvent| matches!(e, IkeEvent::IkeRekeyed { .. });
     assert!(pair.a.events.iter().any(done), "{:?}", pair.a.events);
 }
 
@@ -312,15 +316,15 @@ fn what_is_refused_for_now_and_gone_then_is_given_up_with_a_word() {
     pair.connect();
     let spis = [&pair.a, &pair.b].map(|end| end.children()[0].spi_in);
     both(&mut pair, |_, b| match b {
-        true => Command::DeleteChild(spis[1]),
-        false => Command::RekeyChild(spis[0]),
+        true => SaCommand::DeleteChild(spis[1]),
+        false => SaCommand::RekeyChild(spis[0]),
     });
     pair.settle();
     pair.pass(Duration::from_secs(10));
-    let told = |e: &Event| {
+    let told = |e: &IkeEvent| {
         matches!(
             e,
-            Event::Failed {
+            IkeEvent::Failed {
                 what: Failure::Command(_)
             }
         )
@@ -333,14 +337,14 @@ fn what_the_peer_is_replacing_is_not_replaced_by_us_too() {
     let mut pair = Pair::new();
     pair.connect();
     let spis = [&pair.a, &pair.b].map(|end| end.children()[0].spi_in);
-    pair.command(true, Command::RekeyChild(spis[1]));
+    pair.command(true, SaCommand::RekeyChild(spis[1]));
     let request = pair.wire.pop_front().unwrap();
     pair.deliver(&request);
-    pair.command(false, Command::RekeyChild(spis[0]));
-    let told = |e: &Event| {
+    pair.command(false, SaCommand::RekeyChild(spis[0]));
+    let told = |e: &IkeEvent| {
         matches!(
             e,
-            Event::Failed {
+            IkeEvent::Failed {
                 what: Failure::Command(_)
             }
         )

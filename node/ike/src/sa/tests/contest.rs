@@ -2,7 +2,7 @@
 
 use super::bench::Pair;
 use crate::{
-    sa::{Command, Event, Failure},
+    sa::{Failure, IkeEvent, SaCommand},
     wire::NotifyType,
 };
 use evergate_model::SaId;
@@ -13,10 +13,10 @@ fn secs(n: u64) -> Duration {
 }
 
 /// The refusals that `a` received.
-fn refusals(pair: &Pair) -> Vec<&Event> {
-    let refused = |e: &&Event| {
+fn refusals(pair: &Pair) -> Vec<&IkeEvent> {
+    let refused = |e: &&IkeEvent| {
         let what = Failure::PeerRefused(NotifyType::AUTHENTICATION_FAILED);
-        **e == Event::Ignored { what: what.clone() } || **e == Event::Failed { what }
+        **e == IkeEvent::Ignored { what: what.clone() } || **e == IkeEvent::Failed { what }
     };
     pair.a.events.iter().filter(refused).collect()
 }
@@ -50,7 +50,7 @@ fn who_has_forgotten_the_first_is_let_in() {
         pair.a.plane.clear();
         if b_is_busy {
             // A request to the dead peer is pending, and its next retransmission is far off.
-            pair.command(true, Command::RekeyIke);
+            pair.command(true, SaCommand::RekeyIke);
             pair.settle();
             pair.pass(secs(30));
         }

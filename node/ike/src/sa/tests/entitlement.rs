@@ -5,9 +5,9 @@ use super::{
     window::forget_request,
 };
 use crate::{
-    config::{Childless, Connection, Pool},
+    policy::{Childless, Connection, Pool},
     record::Phase,
-    sa::{Command, Event, Failure, Input, Ways},
+    sa::{Failure, IkeEvent, Input, PathCandidates, SaCommand},
     wire::{ExchangeType, NotifyType},
 };
 use std::{
@@ -58,15 +58,15 @@ fn receives(pair: &Pair) -> Vec<IpAddr> {
     all
 }
 
-fn said(events: &[Event], failure: &Failure) -> bool {
-    let is_it = |e: &Event| matches!(e, Event::Failed { what } if what == failure);
+fn said(events: &[IkeEvent], failure: &Failure) -> bool {
+    let is_it = |e: &IkeEvent| matches!(e, IkeEvent::Failed { what } if what == failure);
     events.iter().any(is_it)
 }
 
 /// `a` requests a new Child SA for packets to this address.
 fn asks_for(pair: &mut Pair, address: &str) {
     pair.a.policy.connections[0].children[0].local_ts = vec![address.parse().unwrap()];
-    pair.command(false, Command::CreateChild("net".into()));
+    pair.command(false, SaCommand::CreateChild("net".into()));
     pair.settle();
     pair.pass(Duration::from_secs(5));
 }
@@ -107,7 +107,7 @@ fn saying_that_it_has_moved_does_not_show_an_address() {
             pair.deliver(&moved);
         } else {
             pair.a.nat = Some(SocketAddr::new(ip(VICTIM), 4500));
-            pair.command(false, Command::CreateChild("net".into()));
+            pair.command(false, SaCommand::CreateChild("net".into()));
             let packet = pair.wire.pop_front().unwrap();
             pair.deliver(&packet);
         }
@@ -118,7 +118,7 @@ fn saying_that_it_has_moved_does_not_show_an_address() {
         let child = pair.b.children()[0].spi_out;
         let old = pair.a.children().iter().find(|c| c.spi_in == child);
         let spi = old.unwrap().spi_in;
-        pair.command(false, Command::RekeyChild(spi));
+        pair.command(false, SaCommand::RekeyChild(spi));
         pair.settle();
         assert_eq!(receives(&pair), [ip(OWN)]);
     }
@@ -128,7 +128,7 @@ fn saying_that_it_has_moved_does_not_show_an_address() {
 fn update(pair: &mut Pair, to: &str) -> Packet {
     let remote = pair.a.established().path.remote.ip();
     pair.a.address = SocketAddr::new(ip(to), 4500);
-    let ways = Ways {
+    let ways = PathCandidates {
         own: vec![ip(to)],
         pairs: vec![(ip(to), remote)],
     };
@@ -192,7 +192,7 @@ fn with_pools_nobody_has_a_child_sa_without_an_address_of_them() {
         let is_there = |r: &crate::record::Record| matches!(r.phase, Phase::Established(_));
         if pair.a.sas.values().any(|sa| is_there(sa.record())) {
             asks_for(&mut pair, OWN);
-            pair.command(true, Command::CreateChild("net".into()));
+            pair.command(true, SaCommand::CreateChild("net".into()));
             pair.settle();
         }
         assert!(receives(&pair).is_empty());
@@ -207,7 +207,7 @@ fn a_rekey_needs_an_address_of_the_pools_too() {
     pair.b.policy.pools = vec![pool()];
     for by_b in [false, true] {
         let spi = pair.end(by_b).children()[0].spi_in;
-        pair.command(by_b, Command::RekeyChild(spi));
+        pair.command(by_b, SaCommand::RekeyChild(spi));
         pair.settle();
         assert_eq!(pair.b.children().len(), 1);
         assert_eq!(pair.end(by_b).children()[0].spi_in, spi);
@@ -225,7 +225,7 @@ fn a_peer_that_has_moved_keeps_its_selectors_through_rekeys() {
         pair.pass(Duration::from_secs(2));
         assert_eq!(pair.b.established().children_path().remote.ip(), ip(to));
         let spi = pair.end(by_b).children()[0].spi_in;
-        pair.command(by_b, Command::RekeyChild(spi));
+        pair.command(by_b, SaCommand::RekeyChild(spi));
         pair.settle();
         pair.pass(Duration::from_secs(5));
         assert_ne!(pair.end(by_b).children()[0].spi_in, spi);

@@ -2,8 +2,8 @@
 
 use super::bench::{Grants, Pair};
 use crate::{
-    record::{CloseReason, Fate, Task},
-    sa::{Command, Event, Failure, Flow, Input},
+    record::{ChildState, CloseReason, RequestKind},
+    sa::{Failure, IkeEvent, Input, SaCommand, TriggerFlow},
 };
 use evergate_model::selector::TrafficSelector;
 use std::time::Duration;
@@ -13,14 +13,14 @@ fn network(text: &str) -> TrafficSelector {
 }
 
 /// A packet of `a` to a host behind `b`.
-fn flow(to: &str) -> Flow {
+fn flow(to: &str) -> TriggerFlow {
     let host = |address: &str, port| TrafficSelector {
         protocol: 6,
         start_port: port,
         end_port: port,
         ..network(&format!("{address}/32"))
     };
-    Flow {
+    TriggerFlow {
         local: host("10.1.0.7", 50_000),
         remote: host(to, 443),
     }
@@ -50,7 +50,7 @@ fn destinations(pair: &Pair) -> Vec<String> {
 }
 
 fn ask(pair: &mut Pair, to: &str) {
-    pair.command(false, Command::CreateChildFor("net".into(), flow(to)));
+    pair.command(false, SaCommand::CreateChildFor("net".into(), flow(to)));
     pair.settle();
     pair.pass(Duration::from_secs(2));
     pair.check_agreement();
@@ -62,7 +62,7 @@ fn the_first_child_sa_has_the_packet_that_asked_for_it() {
         let mut pair = narrowing();
         pair.start();
         let (id, now) = (*pair.a.sas.keys().next().unwrap(), pair.now);
-        let because = Command::CreateChildFor("net".into(), flow(to));
+        let because = SaCommand::CreateChildFor("net".into(), flow(to));
         let sent = pair.a.step(id, Input::Command(because), now);
         assert!(sent.is_empty(), "it is being set up");
         pair.settle();
@@ -86,7 +86,7 @@ fn what_was_left_out_comes_with_another() {
         assert_eq!(destinations(&pair), ["10.2.1.0/24", "10.2.2.0/24"]);
     }
     assert_eq!(pair.a.established().id, ike);
-    let narrowed = Event::Failed {
+    let narrowed = IkeEvent::Failed {
         what: Failure::Narrowed,
     };
     let said = pair.a.events.iter().filter(|e| **e == narrowed).count();
@@ -99,17 +99,21 @@ fn what_is_of_no_use_does_not_send() {
     let mut pair = narrowing();
     pair.connect();
     let first = pair.a.children()[0].spi_in;
-    let in_vain = Command::CreateChildFor("net".into(), flow("10.2.3.9"));
+    let in_vain = SaCommand::CreateChildFor("net".into(), flow("10.2.3.9"));
     pair.command(false, in_vain);
     pair.settle();
     assert_eq!(pair.a.plane.len(), 2, "it still receives");
-    let sends = pair.a.plane.values().filter(|c| c.fate == Fate::Live);
+    let sends = pair
+        .a
+        .plane
+        .values()
+        .filter(|c| c.state == ChildState::Live);
     assert_eq!(sends.map(|c| c.spi_in).collect::<Vec<_>>(), [first]);
     pair.pass(Duration::from_secs(2));
     pair.check_agreement();
     // It is not reported as rekeyed, since nothing replaced it.
     let reasons = pair.a.events.iter().filter_map(|e| match e {
-        Event::ChildClosed { reason, .. } => Some(*reason),
+        IkeEvent::ChildClosed { reason, .. } => Some(*reason),
         _ => None,
     });
     assert_eq!(reasons.collect::<Vec<_>>(), [CloseReason::Expired]);
@@ -121,8 +125,8 @@ fn a_packet_has_no_say_in_a_rekey() {
     let mut pair = narrowing();
     pair.connect();
     let spi = pair.a.children()[0].spi_in;
-    pair.command(false, Command::RekeyChild(spi));
-    let because = Command::CreateChildFor("net".into(), flow("10.2.2.9"));
+    pair.command(false, SaCommand::RekeyChild(spi));
+    let because = SaCommand::CreateChildFor("net".into(), flow("10.2.2.9"));
     pair.command(false, because);
     pair.settle();
     pair.pass(Duration::from_secs(5));
@@ -135,8 +139,8 @@ fn a_packet_has_no_say_in_a_rekey() {
 fn a_packet_is_remembered_through_a_rekey_of_the_ike_sa() {
     let mut pair = narrowing();
     pair.connect();
-    pair.command(false, Command::RekeyIke);
-    let because = Command::CreateChildFor("net".into(), flow("10.2.2.9"));
+    pair.command(false, SaCommand::RekeyIke);
+    let because = SaCommand::CreateChildFor("net".into(), flow("10.2.2.9"));
     pair.command(false, because);
     pair.settle();
     pair.pass(Duration::from_secs(5));
@@ -185,10 +189,10 @@ fn who_takes_only_the_first_is_offered_the_widest_first() {
     pair.connect();
     ask(&mut pair, "10.2.0.9");
     pair.b.policy = whole;
-    let next = Command::CreateChildFor("net".into(), flow("10.2.0.10"));
+    let next = SaCommand::CreateChildFor("net".into(), flow("10.2.0.10"));
     pair.command(false, next);
-    let tasks: Vec<&Task> = pair.a.established().outbound.tasks().collect();
-    let [Task::CreateChild(offer)] = tasks[..] else {
+    let tasks: Vec<&RequestKind> = pair.a.established().outbound.tasks().collect();
+    let [RequestKind::CreateChild(offer)] = tasks[..] else {
         panic!("{tasks:?}");
     };
     assert_eq!(offer.remote_ts, [network("10.2.0.0/16")]);

@@ -2,8 +2,8 @@
 
 use super::bench::{Packet, Pair};
 use crate::{
-    config::{Connection, Fragmentation},
-    sa::{Command, Event},
+    policy::{Connection, Fragmentation},
+    sa::{IkeEvent, SaCommand},
     wire::{ExchangeType, Header, Message, PayloadType},
 };
 use std::{collections::BTreeMap, time::Duration};
@@ -59,7 +59,7 @@ fn long_messages_go_in_fragments_both_ways() {
     let mut pair = long_pair();
     pair.connect();
     let spi = pair.b.children()[0].spi_in;
-    pair.command(true, Command::RekeyChild(spi));
+    pair.command(true, SaCommand::RekeyChild(spi));
     pair.settle();
     pair.check_agreement();
     for exchange in [ExchangeType::IKE_AUTH, ExchangeType::CREATE_CHILD_SA] {
@@ -181,7 +181,7 @@ fn a_successor_sends_the_same_fragments() {
             let mut pair = long_pair();
             pair.connect();
             let spi = pair.end(by_b).children()[0].spi_in;
-            pair.command(by_b, Command::RekeyChild(spi));
+            pair.command(by_b, SaCommand::RekeyChild(spi));
             let mut n = 0;
             while let Some(packet) = pair.wire.pop_front() {
                 if packet.to_b != victim_is_b {
@@ -200,7 +200,7 @@ fn a_successor_sends_the_same_fragments() {
             pair.check_agreement();
             assert_eq!(pair.a.children().len(), 1);
             assert_ne!(pair.end(by_b).children()[0].spi_in, spi);
-            let ups = |e: &&Event| matches!(e, Event::IkeEstablished { .. });
+            let ups = |e: &&IkeEvent| matches!(e, IkeEvent::IkeEstablished { .. });
             assert_eq!(pair.a.events.iter().filter(ups).count(), 1);
         }
     }
@@ -230,7 +230,7 @@ fn an_incomplete_message_is_given_up() {
     let mut pair = long_pair();
     pair.connect();
     let spi = pair.a.children()[0].spi_in;
-    pair.command(false, Command::RekeyChild(spi));
+    pair.command(false, SaCommand::RekeyChild(spi));
     let first = pair.wire.pop_front().unwrap();
     pair.wire.clear();
     pair.deliver(&first);

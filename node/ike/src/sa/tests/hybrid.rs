@@ -9,7 +9,7 @@ use super::{
 use crate::{
     crypto::Group,
     record::Phase,
-    sa::{Command, Event, Failure, Input, Question},
+    sa::{Failure, IkeEvent, Input, Question, SaCommand},
     wire::{ExchangeType, Header, NotifyType},
 };
 use std::{collections::BTreeSet, time::Duration};
@@ -67,7 +67,7 @@ fn rekeys_have_them_too() {
     rekey_everything(&mut pair);
     // Two for each rekey of both kinds from both sides, requests and responses.
     assert_eq!(count(&pair, ExchangeType::IKE_FOLLOWUP_KE), 2 * 2 * 2 * 2);
-    pair.command(true, Command::CreateChild("net".into()));
+    pair.command(true, SaCommand::CreateChild("net".into()));
     pair.settle();
     assert_eq!(pair.a.children().len(), 2);
     pair.check_agreement();
@@ -114,7 +114,7 @@ fn what_is_demanded_is_not_done_without() {
         );
         pair.start();
         pair.settle();
-        assert!(pair.a.events.contains(&Event::Failed {
+        assert!(pair.a.events.contains(&IkeEvent::Failed {
             what: Failure::PeerRefused(NotifyType::NO_PROPOSAL_CHOSEN)
         }));
     }
@@ -125,7 +125,7 @@ fn every_message_may_be_lost_once() {
     let mut clean = hybrid();
     clean.connect();
     let spi = clean.a.children()[0].spi_in;
-    clean.command(false, Command::RekeyChild(spi));
+    clean.command(false, SaCommand::RekeyChild(spi));
     clean.settle();
     for lost in 0..clean.sent.len() {
         let mut pair = hybrid();
@@ -138,7 +138,7 @@ fn every_message_may_be_lost_once() {
         pair.settle_if(&mut pass);
         pair.pass(Duration::from_secs(5));
         let spi = pair.a.children()[0].spi_in;
-        pair.command(false, Command::RekeyChild(spi));
+        pair.command(false, SaCommand::RekeyChild(spi));
         pair.settle_if(&mut pass);
         pair.pass(Duration::from_secs(5));
         pair.check_agreement();
@@ -192,11 +192,11 @@ fn a_successor_goes_on_in_the_middle_of_rekeys() {
             hybrid,
             |p| {
                 let spi = p.end(b).children()[0].spi_in;
-                p.command(b, Command::RekeyChild(spi));
+                p.command(b, SaCommand::RekeyChild(spi));
             },
             1,
         );
-        kill_everywhere_in(hybrid, |p| p.command(b, Command::RekeyIke), 1);
+        kill_everywhere_in(hybrid, |p| p.command(b, SaCommand::RekeyIke), 1);
     }
 }
 
@@ -208,9 +208,9 @@ fn both_ends_rekey_at_once() {
         for b in [false, true] {
             let spi = pair.end(b).children()[0].spi_in;
             let command = if ike {
-                Command::RekeyIke
+                SaCommand::RekeyIke
             } else {
-                Command::RekeyChild(spi)
+                SaCommand::RekeyChild(spi)
             };
             pair.command(b, command);
         }
@@ -234,7 +234,7 @@ fn a_request_that_changes_on_its_way_is_nobodys() {
     let good = packet.clone();
     *packet.bytes.last_mut().unwrap() ^= 1;
     pair.deliver(&packet);
-    assert!(pair.b.events.contains(&Event::Ignored {
+    assert!(pair.b.events.contains(&IkeEvent::Ignored {
         what: Failure::Integrity
     }));
     pair.deliver(&good);
@@ -247,7 +247,7 @@ fn a_link_that_nobody_knows_is_refused() {
     let mut pair = hybrid();
     pair.connect();
     let spi = pair.a.children()[0].spi_in;
-    pair.command(false, Command::RekeyChild(spi));
+    pair.command(false, SaCommand::RekeyChild(spi));
     while let Some(packet) = pair.wire.pop_front() {
         if packet.exchange() == ExchangeType::IKE_FOLLOWUP_KE {
             // By now the responder has forgotten.
@@ -255,7 +255,7 @@ fn a_link_that_nobody_knows_is_refused() {
         }
         pair.deliver(&packet);
     }
-    assert!(pair.a.events.contains(&Event::Failed {
+    assert!(pair.a.events.contains(&IkeEvent::Failed {
         what: Failure::PeerRefused(NotifyType::STATE_NOT_FOUND)
     }));
     assert_eq!(
@@ -264,7 +264,7 @@ fn a_link_that_nobody_knows_is_refused() {
         "the old one is still there"
     );
     pair.pass(Duration::from_secs(20));
-    pair.command(false, Command::RekeyChild(spi));
+    pair.command(false, SaCommand::RekeyChild(spi));
     pair.settle();
     pair.check_agreement();
     assert_ne!(pair.a.children()[0].spi_in, spi);

@@ -3,7 +3,7 @@
 use super::bench::Pair;
 use crate::{
     record::Phase,
-    sa::{Event, Failure},
+    sa::{Failure, IkeEvent},
 };
 use std::{net::IpAddr, time::Duration};
 
@@ -12,8 +12,8 @@ fn ip(text: &str) -> IpAddr {
 }
 
 fn tried(pair: &Pair) -> Vec<(IpAddr, Failure)> {
-    let of = |e: &Event| match e {
-        Event::NextAddress { to, why, .. } => Some((*to, why.clone())),
+    let of = |e: &IkeEvent| match e {
+        IkeEvent::NextAddress { to, why, .. } => Some((*to, why.clone())),
         _ => None,
     };
     pair.a.events.iter().filter_map(of).collect()
@@ -45,7 +45,7 @@ fn the_last_address_is_asked_as_often_as_any() {
     let tries = pair.a.policy.retransmit.tries as usize;
     let counts = [66, 67].map(|n| pair.sent_to(IpAddr::from([192, 0, 2, n])));
     assert_eq!(counts, [3, 1 + tries]);
-    let silent = Event::Failed {
+    let silent = IkeEvent::Failed {
         what: Failure::Silent,
     };
     assert!(pair.a.events.contains(&silent));

@@ -5,10 +5,10 @@ use super::{
     window::forget_request,
 };
 use crate::{
-    config::Connection,
     crypto::open,
+    policy::Connection,
     record::{Mobike, Path, Phase},
-    sa::{Command, Event, Failure, Input, Ways, tests::bench::End},
+    sa::{Failure, IkeEvent, Input, PathCandidates, SaCommand, tests::bench::End},
     wire::{ExchangeType, Message, NotifyType, Payload},
 };
 use evergate_model::Transport;
@@ -59,7 +59,7 @@ fn ip(text: &str) -> IpAddr {
 fn roam(pair: &mut Pair, to: &str) {
     let remote = pair.a.established().path.remote.ip();
     pair.a.address = SocketAddr::new(ip(to), 4500);
-    let ways = Ways {
+    let ways = PathCandidates {
         own: vec![ip(to)],
         pairs: vec![(ip(to), remote)],
     };
@@ -125,9 +125,9 @@ fn the_initiator_roams_and_the_same_sas_go_on() {
         assert_eq!(pair.b.plane.keys().copied().collect::<Vec<_>>(), spis);
     }
     // Both ends still work normally.
-    pair.command(true, Command::RekeyIke);
+    pair.command(true, SaCommand::RekeyIke);
     pair.settle();
-    pair.command(false, Command::RekeyIke);
+    pair.command(false, SaCommand::RekeyIke);
     pair.settle();
     assert!(mobike(&pair.a).initiator && !mobike(&pair.b).initiator);
     roam(&mut pair, NEW);
@@ -203,10 +203,10 @@ fn addresses_that_the_connection_is_not_for_are_refused() {
     roam(&mut pair, NEW);
     pair.settle();
     assert_eq!(pair.b.established().path.remote.ip(), ip("192.0.2.1"));
-    let refused = |e: &Event| {
+    let refused = |e: &IkeEvent| {
         matches!(
             e,
-            Event::Failed {
+            IkeEvent::Failed {
                 what: Failure::UnacceptableAddresses { .. }
             }
         )
@@ -282,14 +282,14 @@ fn an_update_that_comes_after_a_newer_one_moves_nothing() {
 #[test]
 fn an_exchange_under_way_goes_on_at_the_new_address() {
     let mut pair = pair();
-    pair.command(true, Command::RekeyIke);
+    pair.command(true, SaCommand::RekeyIke);
     pair.wire.clear(); // the peer is at its old address no more
     roam(&mut pair, NEW);
     pair.settle();
     pair.pass(Duration::from_secs(5));
     moved(&pair, NEW);
     pair.check_agreement();
-    let by = |e: &Event| matches!(e, Event::IkeRekeyed { .. });
+    let by = |e: &IkeEvent| matches!(e, IkeEvent::IkeRekeyed { .. });
     assert!(pair.b.events.iter().any(by));
 }
 
@@ -405,7 +405,7 @@ fn the_responder_says_which_addresses_it_has_and_the_initiator_goes_there() {
     let mut pair = pair();
     let other = "192.0.2.22";
     // A new address is announced to the peer.
-    let ways = Ways {
+    let ways = PathCandidates {
         own: vec![ip("192.0.2.2"), ip(other)],
         pairs: vec![],
     };
@@ -414,7 +414,7 @@ fn the_responder_says_which_addresses_it_has_and_the_initiator_goes_there() {
     assert_eq!(mobike(&pair.a).peer_addresses, [ip(other)]);
     // The first address is removed: the responder uses the other, and the initiator follows.
     pair.b.address = SocketAddr::new(ip(other), 4500);
-    let ways = Ways {
+    let ways = PathCandidates {
         own: vec![ip(other)],
         pairs: vec![(ip(other), ip("192.0.2.1"))],
     };
@@ -436,12 +436,12 @@ fn a_silent_way_is_left_for_another_that_the_peer_named() {
     let other = "192.0.2.22";
     let own = vec![ip("192.0.2.2"), ip(other)];
     pair.b.addresses = vec![ip(other)];
-    pair.input(true, Input::Roam(Ways { own, pairs: vec![] }));
+    pair.input(true, Input::Roam(PathCandidates { own, pairs: vec![] }));
     pair.settle();
     // Packets to the first address are now lost.
     pair.b.address = SocketAddr::new(ip(other), 4500);
     pair.b.addresses.clear();
-    pair.command(false, Command::RekeyIke);
+    pair.command(false, SaCommand::RekeyIke);
     pair.settle();
     for _ in 0..100 {
         if pair.a.ways_wanted > 0 {
@@ -450,7 +450,7 @@ fn a_silent_way_is_left_for_another_that_the_peer_named() {
         pair.pass(Duration::from_secs(1));
     }
     let ours = ip("192.0.2.1");
-    let ways = Ways {
+    let ways = PathCandidates {
         own: vec![ours],
         pairs: vec![(ours, ip("192.0.2.2")), (ours, ip(other))],
     };

@@ -25,6 +25,6 @@ mod under_way;
 mod window;
 
 /// The policy of one end, for other tests.
-pub(crate) fn testing_policy() -> crate::config::Policy {
+pub(crate) fn testing_policy() -> crate::policy::Policy {
     bench::policy("b.test", "a.test", 2)
 }

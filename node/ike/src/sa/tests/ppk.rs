@@ -3,8 +3,8 @@
 use super::bench::Pair;
 use crate::{
     certificate::testing::{root, signing},
-    config::{Ppk, PpkUse},
-    sa::{Event, Failure},
+    policy::{Ppk, PpkUse},
+    sa::{Failure, IkeEvent},
     signature::KeyKind,
     wire::NotifyType,
 };
@@ -28,9 +28,9 @@ fn pair(a_requires: bool, b: Option<bool>, b_knows: bool) -> Pair {
     pair
 }
 
-fn failures(events: &[Event]) -> Vec<&Failure> {
+fn failures(events: &[IkeEvent]) -> Vec<&Failure> {
     let failed = events.iter().filter_map(|e| match e {
-        Event::Failed { what } => Some(what),
+        IkeEvent::Failed { what } => Some(what),
         _ => None,
     });
     failed.collect()
@@ -110,7 +110,7 @@ fn certified(mut pair: Pair) -> Pair {
         let own = root.issue(KeyKind::P256, &[name]);
         let end = pair.end(at_b);
         let auth = &mut end.policy.connections[0].auth;
-        *auth = crate::config::Authentication {
+        *auth = crate::policy::Authentication {
             ppk: auth.ppk.clone(),
             ..signing(own.credential("key", &[]))
         };

@@ -2,9 +2,9 @@
 
 use super::bench::{Packet, Pair};
 use crate::{
-    config::{Childless, Connection},
+    policy::{Childless, Connection},
     record::{CloseReason, Phase},
-    sa::{Command, Event, Failure, pursue::OVERLAP},
+    sa::{Failure, IkeEvent, SaCommand, agenda::OVERLAP},
 };
 use evergate_model::SaId;
 use std::time::Duration;
@@ -15,7 +15,7 @@ fn secs(n: u64) -> Duration {
 
 /// The number of times `a` has authenticated.
 fn ups(pair: &Pair) -> usize {
-    let up = |e: &&Event| matches!(e, Event::IkeEstablished { .. });
+    let up = |e: &&IkeEvent| matches!(e, IkeEvent::IkeEstablished { .. });
     pair.a.events.iter().filter(up).count()
 }
 
@@ -45,7 +45,7 @@ fn check_ways(pair: &Pair) {
             "there is a moment without a Child SA"
         );
     }
-    let common = |(spi, child): (&u32, &crate::record::Child)| {
+    let common = |(spi, child): (&u32, &crate::record::ChildRecord)| {
         pair.b
             .plane
             .get(&child.spi_out)
@@ -62,7 +62,7 @@ fn settle_checked(pair: &mut Pair) {
 }
 
 fn begin(pair: &mut Pair) {
-    pair.command(false, Command::Reauthenticate);
+    pair.command(false, SaCommand::Reauthenticate);
     let now = pair.now;
     pair.wake(now);
 }
@@ -80,7 +80,7 @@ fn by_time_with_a_new_sa_before_the_old_one_goes() {
     pair.wake(now);
     settle_checked(&mut pair);
     let closed = |pair: &Pair| {
-        let is = |e: &&Event| matches!(e, Event::IkeClosed { .. });
+        let is = |e: &&IkeEvent| matches!(e, IkeEvent::IkeClosed { .. });
         pair.a.events.iter().filter(is).count()
     };
     assert_eq!(
@@ -96,7 +96,7 @@ fn by_time_with_a_new_sa_before_the_old_one_goes() {
     assert_ne!(pair.a.established().id, old);
     assert_ne!(pair.a.children()[0].spi_in, spi);
     assert_eq!(pair.a.established().succeeds, None, "it is done");
-    let closed = Event::IkeClosed {
+    let closed = IkeEvent::IkeClosed {
         reason: CloseReason::Reauthenticated,
     };
     assert!(pair.a.events.contains(&closed));
@@ -116,7 +116,7 @@ fn all_child_sas_are_there_before() {
         let mut pair = Pair::with(change, change);
         pair.start();
         pair.settle();
-        pair.command(false, Command::CreateChild("more".into()));
+        pair.command(false, SaCommand::CreateChild("more".into()));
         pair.settle();
         assert_eq!(names(&pair), ["more", "net"]);
         let old = pair.a.established().id;
@@ -145,7 +145,7 @@ fn a_responder_asks_when_the_time_has_come() {
         pair.check_agreement();
         assert_ne!(pair.a.established().id, old);
         assert_eq!(ups(&pair), 1 + round);
-        let asked = |e: &&Event| matches!(e, Event::AskedToReauthenticate);
+        let asked = |e: &&IkeEvent| matches!(e, IkeEvent::AskedToReauthenticate);
         assert_eq!(pair.b.events.iter().filter(asked).count(), round);
     }
 }
@@ -181,7 +181,7 @@ fn when_it_fails_the_old_one_goes_on_until_its_time_is_over() {
     pair.connect();
     pair.b.policy.connections[0].proposals = vec!["aes128gcm16-prfsha256-ecp384".parse().unwrap()];
     pair.pass(secs(1050));
-    let failed = Event::Failed {
+    let failed = IkeEvent::Failed {
         what: Failure::NotReauthenticated,
     };
     let tries = pair.a.events.iter().filter(|e| **e == failed).count();
@@ -200,11 +200,11 @@ fn a_responder_asks_for_it_and_does_not_begin_it() {
     pair.connect();
     for round in 1..=2 {
         let (old, of_b) = (pair.a.established().id, pair.b.established().id);
-        pair.command(true, Command::Reauthenticate);
+        pair.command(true, SaCommand::Reauthenticate);
         pair.settle();
         assert_eq!(pair.b.established().id, of_b, "it begins nothing itself");
         // The peer takes at least 2 s, and is not asked twice.
-        pair.command(true, Command::Reauthenticate);
+        pair.command(true, SaCommand::Reauthenticate);
         pair.settle();
         pair.pass(secs(1));
         assert_eq!(pair.a.established().id, old);
@@ -212,7 +212,7 @@ fn a_responder_asks_for_it_and_does_not_begin_it() {
         pair.check_agreement();
         assert_ne!(pair.a.established().id, old);
         assert_eq!(ups(&pair), 1 + round);
-        let asked = |e: &&Event| matches!(e, Event::AskedToReauthenticate);
+        let asked = |e: &&IkeEvent| matches!(e, IkeEvent::AskedToReauthenticate);
         assert_eq!(pair.b.events.iter().filter(asked).count(), round);
     }
 }
@@ -225,9 +225,9 @@ fn a_peer_that_does_not_do_it_is_asked_again() {
     pair.b.policy.connections[0].proposals = vec!["aes128gcm16-prfsha256-ecp384".parse().unwrap()];
     for (after, times) in [(0, 1), (29, 1), (2, 2)] {
         pair.pass(secs(after));
-        pair.command(true, Command::Reauthenticate);
+        pair.command(true, SaCommand::Reauthenticate);
         pair.settle();
-        let asked = |e: &&Event| matches!(e, Event::AskedToReauthenticate);
+        let asked = |e: &&IkeEvent| matches!(e, IkeEvent::AskedToReauthenticate);
         let asked = pair.b.events.iter().filter(asked).count();
         assert_eq!(asked, times, "after {after} s more");
     }
@@ -238,7 +238,7 @@ fn a_peer_that_does_not_do_it_is_asked_again() {
 fn after_a_rekey_by_the_responder_it_is_still_up_to_the_initiator() {
     let mut pair = Pair::new();
     pair.connect();
-    pair.command(true, Command::RekeyIke);
+    pair.command(true, SaCommand::RekeyIke);
     pair.settle();
     let old = pair.a.established().id;
     begin(&mut pair);
@@ -255,7 +255,7 @@ fn a_request_for_it_outlasts_a_takeover() {
     let mut pair = Pair::new();
     pair.connect();
     let old = pair.a.established().id;
-    pair.command(true, Command::Reauthenticate);
+    pair.command(true, SaCommand::Reauthenticate);
     assert!(!pair.wire.is_empty(), "it asks");
     pair.wire.clear();
     let now = pair.now;
@@ -269,8 +269,8 @@ fn a_request_for_it_outlasts_a_takeover() {
 fn what_the_peer_does_to_the_old_one_meanwhile_comes_to_nothing() {
     let mut pair = Pair::new();
     pair.connect();
-    pair.command(true, Command::RekeyIke);
-    pair.command(false, Command::Reauthenticate);
+    pair.command(true, SaCommand::RekeyIke);
+    pair.command(false, SaCommand::Reauthenticate);
     let now = pair.now;
     pair.wake(now);
     pair.settle();
@@ -326,7 +326,7 @@ fn a_successor_goes_on_with_what_was_only_committed() {
     let mut pair = Pair::new();
     pair.connect();
     let old = pair.a.established().id;
-    pair.command(false, Command::Reauthenticate);
+    pair.command(false, SaCommand::Reauthenticate);
     let now = pair.now;
     pair.a.take_over(now);
     pair.pass(secs(30));

@@ -3,11 +3,11 @@
 
 use super::bench::{Grants, Packet, Pair};
 use crate::{
-    config::{ChildConfig, Connection},
     crypto::{Group, IkeSuite},
+    policy::{ChildConfig, Connection},
     proposal::{default_esp, default_ike},
     record::Phase,
-    sa::{Command, Event},
+    sa::{IkeEvent, SaCommand},
     wire::ExchangeType,
 };
 use std::{collections::BTreeSet, time::Duration};
@@ -25,12 +25,12 @@ fn suite(pair: &Pair) -> IkeSuite {
 
 /// The number of times `a` has authenticated.
 fn ups(pair: &Pair) -> usize {
-    let up = |e: &&Event| matches!(e, Event::IkeEstablished { .. });
+    let up = |e: &&IkeEvent| matches!(e, IkeEvent::IkeEstablished { .. });
     pair.a.events.iter().filter(up).count()
 }
 
-fn failures(pair: &Pair) -> Vec<&Event> {
-    let failed = |e: &&Event| matches!(e, Event::Failed { .. });
+fn failures(pair: &Pair) -> Vec<&IkeEvent> {
+    let failed = |e: &&IkeEvent| matches!(e, IkeEvent::Failed { .. });
     let ends = [&pair.a, &pair.b];
     ends.iter()
         .flat_map(|end| end.events.iter().filter(failed))
@@ -44,7 +44,7 @@ fn esp(texts: &[&str]) -> impl Fn(&mut Connection) {
 
 fn rekey_child(pair: &mut Pair, b: bool) {
     let spi = pair.end(b).children()[0].spi_in;
-    pair.command(b, Command::RekeyChild(spi));
+    pair.command(b, SaCommand::RekeyChild(spi));
     pair.settle();
     pair.pass(secs(2));
     pair.check_agreement();
@@ -53,7 +53,7 @@ fn rekey_child(pair: &mut Pair, b: bool) {
 
 fn rekey_ike(pair: &mut Pair, b: bool) {
     let old = pair.a.established().id;
-    pair.command(b, Command::RekeyIke);
+    pair.command(b, SaCommand::RekeyIke);
     pair.settle();
     pair.pass(secs(2));
     pair.check_agreement();
@@ -249,7 +249,7 @@ fn what_has_no_end_stays_without_another_key_exchange() {
     });
     pair.b.grants = Grants::Children;
     pair.connect();
-    pair.command(false, Command::CreateChild("more".into()));
+    pair.command(false, SaCommand::CreateChild("more".into()));
     pair.settle();
     pair.pass(secs(60));
     pair.check_agreement();
@@ -374,10 +374,10 @@ fn a_child_sa_that_cannot_be_had_comes_with_a_new_ike_sa() {
     let mut pair = incompatible();
     pair.connect();
     let spi = pair.a.children()[0].spi_in;
-    pair.command(false, Command::DeleteChild(spi));
+    pair.command(false, SaCommand::DeleteChild(spi));
     pair.settle();
     assert!(pair.a.children().is_empty());
-    pair.command(false, Command::CreateChild("net".into()));
+    pair.command(false, SaCommand::CreateChild("net".into()));
     pair.settle();
     pair.pass(secs(10));
     pair.check_agreement();
@@ -407,7 +407,7 @@ fn a_second_one_comes_beside_the_first() {
     with_more(&mut pair.b.policy.connections[0]);
     pair.connect();
     let first = pair.a.children()[0].spi_in;
-    pair.command(false, Command::CreateChild("more".into()));
+    pair.command(false, SaCommand::CreateChild("more".into()));
     pair.settle();
     pair.pass(secs(10));
     let mut names: Vec<_> = pair.b.plane.values().map(|c| c.name.clone()).collect();
@@ -450,8 +450,8 @@ fn what_is_due_by_volume_comes_with_a_new_authentication_too() {
             let spi = pair.end(b).children()[0].spi_in;
             let what = (!of_ike).then_some(spi);
             // The command is repeated while the limit is exceeded.
-            pair.command(b, Command::Spent(what));
-            pair.command(b, Command::Spent(what));
+            pair.command(b, SaCommand::VolumeLimit(what));
+            pair.command(b, SaCommand::VolumeLimit(what));
             pair.settle();
             pass_without_a_gap(&mut pair, 30);
             pair.check_agreement();
@@ -470,12 +470,12 @@ fn what_is_due_by_volume_is_rekeyed() {
         pair.connect();
         let (spi, ike) = (pair.a.children()[0].spi_in, pair.a.established().id);
         let ours = pair.end(b).children()[0].spi_in;
-        pair.command(b, Command::Spent(Some(ours)));
+        pair.command(b, SaCommand::VolumeLimit(Some(ours)));
         pair.settle();
         pair.pass(secs(2));
         assert_ne!(pair.a.children()[0].spi_in, spi);
         assert_eq!(pair.a.established().id, ike);
-        pair.command(b, Command::Spent(None));
+        pair.command(b, SaCommand::VolumeLimit(None));
         pair.settle();
         pair.pass(secs(2));
         pair.check_agreement();

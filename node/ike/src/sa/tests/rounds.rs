@@ -3,9 +3,9 @@
 use super::bench::{Packet, Pair};
 use crate::{
     certificate::testing::{named_keys, root, signing},
-    config::{LocalAuth, LocalRound, Ppk, PpkUse, RemoteAuth, RemoteRound, SharedSecret},
     identity::{IdPattern, Identity},
-    sa::{Event, Failure},
+    policy::{LocalAuth, LocalRound, Ppk, PpkUse, RemoteAuth, RemoteRound, SharedSecret},
+    sa::{Failure, IkeEvent},
     signature::KeyKind,
     wire::{ExchangeType, NotifyType},
 };
@@ -13,14 +13,14 @@ use evergate_model::Secret;
 use std::time::Duration;
 
 /// Each end's authentication method per round: its own key, or the pre-shared key.
-type Plan<'p> = (&'p [Way], &'p [Way]);
+type Plan<'p> = (&'p [AuthKind], &'p [AuthKind]);
 
 #[derive(Clone, Copy, PartialEq)]
-enum Way {
+enum AuthKind {
     Key,
     Psk,
 }
-use Way::{Key, Psk};
+use AuthKind::{Key, Psk};
 
 fn name(at_b: bool, round: usize) -> Identity {
     let end = if at_b { "b" } else { "a" };
@@ -37,11 +37,11 @@ fn pair((a, b): Plan<'_>) -> Pair {
     let keys = [false, true].map(|at_b| root.issue(KeyKind::P256, &[&name(at_b, 0).to_string()]));
     for (at_b, ours, theirs) in [(false, a, b), (true, b, a)] {
         let (own, other) = (&keys[usize::from(at_b)], &keys[usize::from(!at_b)]);
-        let local = |way: &Way| match way {
+        let local = |way: &AuthKind| match way {
             Key => signing(own.raw_key("key")).local,
             Psk => LocalAuth::Psk,
         };
-        let remote = |way: &Way| match way {
+        let remote = |way: &AuthKind| match way {
             Key => named_keys(&[other]),
             Psk => RemoteAuth::Psk,
         };
@@ -96,9 +96,9 @@ fn exchanges(pair: &Pair) -> usize {
     pair.sent.iter().filter(auth).count()
 }
 
-fn failures(events: &[Event]) -> Vec<Failure> {
+fn failures(events: &[IkeEvent]) -> Vec<Failure> {
     let failed = events.iter().filter_map(|e| match e {
-        Event::Failed { what } => Some(what.clone()),
+        IkeEvent::Failed { what } => Some(what.clone()),
         _ => None,
     });
     failed.collect()
@@ -224,7 +224,7 @@ fn nothing_is_granted_before_the_last_round() {
     });
     assert!(pair.a.plane.is_empty() && pair.b.plane.is_empty());
     for end in [&pair.a, &pair.b] {
-        let up = |e: &&Event| matches!(e, Event::IkeEstablished { .. });
+        let up = |e: &&IkeEvent| matches!(e, IkeEvent::IkeEstablished { .. });
         assert_eq!(end.events.iter().filter(up).count(), 0);
     }
     // Authentication then continues.
@@ -290,7 +290,7 @@ fn killed(plan: Plan<'_>, victim_is_b: bool, after: usize, sent: bool) {
     pair.pass(Duration::from_secs(60));
     pair.check_agreement();
     for end in [&pair.a, &pair.b] {
-        let up = |e: &&Event| matches!(e, Event::IkeEstablished { .. });
+        let up = |e: &&IkeEvent| matches!(e, IkeEvent::IkeEstablished { .. });
         let ups = end.events.iter().filter(up).count();
         assert_eq!(ups, 1, "{victim_is_b} {after} {sent}");
     }

@@ -2,11 +2,11 @@
 
 use super::bench::{End, Pair};
 use crate::{
-    config::Connection,
     crypto::IkeKeys,
     memory::leaks,
+    policy::Connection,
     record::{Phase, Record},
-    sa::Command,
+    sa::SaCommand,
 };
 use std::time::Duration;
 
@@ -46,7 +46,7 @@ fn course(change: impl Fn(&mut Connection) + Copy, mut look: impl FnMut(&Pair)) 
     }
     for b in [false, true, false, true] {
         let child = pair.end(b).children()[0].spi_in;
-        for command in [Command::RekeyChild(child), Command::RekeyIke] {
+        for command in [SaCommand::RekeyChild(child), SaCommand::RekeyIke] {
             pair.command(b, command);
             while let Some(packet) = pair.wire.pop_front() {
                 pair.deliver(&packet);
@@ -58,7 +58,7 @@ fn course(change: impl Fn(&mut Connection) + Copy, mut look: impl FnMut(&Pair)) 
         pair.pass(Duration::from_secs(30));
         look(&pair);
     }
-    pair.command(false, Command::Delete);
+    pair.command(false, SaCommand::Delete);
     pair.settle();
     pair.pass(Duration::from_secs(300));
 }

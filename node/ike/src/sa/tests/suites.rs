@@ -4,7 +4,7 @@ use super::bench::{Packet, Pair};
 use crate::{
     crypto::Group,
     record::Phase,
-    sa::{Command, Event},
+    sa::{IkeEvent, SaCommand},
     wire::ExchangeType,
 };
 use std::time::Duration;
@@ -25,18 +25,19 @@ pub(super) fn pair(ike: &str, esp: &str) -> Pair {
 pub(super) fn rekey_everything(pair: &mut Pair) {
     for b in [false, true] {
         let spi = pair.end(b).children()[0].spi_in;
-        pair.command(b, Command::RekeyChild(spi));
+        pair.command(b, SaCommand::RekeyChild(spi));
         pair.settle();
         pair.check_agreement();
-        pair.command(b, Command::RekeyIke);
+        pair.command(b, SaCommand::RekeyIke);
         pair.settle();
         pair.pass(Duration::from_secs(1));
         pair.check_agreement();
     }
     for end in [&pair.a, &pair.b] {
-        let failed = |e: &&Event| matches!(e, Event::Failed { .. } | Event::Ignored { .. });
+        let failed =
+            |e: &&IkeEvent| matches!(e, IkeEvent::Failed { .. } | IkeEvent::Ignored { .. });
         assert_eq!(end.events.iter().find(failed), None);
-        let rekeyed = |e: &&Event| matches!(e, Event::IkeRekeyed { .. });
+        let rekeyed = |e: &&IkeEvent| matches!(e, IkeEvent::IkeRekeyed { .. });
         assert_eq!(end.events.iter().filter(rekeyed).count(), 2);
     }
 }

@@ -2,9 +2,9 @@
 
 use super::bench::{Packet, Pair};
 use crate::{
-    config::Connection,
+    policy::Connection,
     record::CloseReason,
-    sa::{Command, Event},
+    sa::{IkeEvent, SaCommand},
 };
 use std::time::Duration;
 
@@ -58,7 +58,7 @@ pub(super) fn kill_everywhere_in(
                     .a
                     .events
                     .iter()
-                    .filter(|e| matches!(e, Event::IkeEstablished { .. }))
+                    .filter(|e| matches!(e, IkeEvent::IkeEstablished { .. }))
                     .count();
                 assert_eq!(ups, 1, "nobody authenticated again");
                 let _ = spi;
@@ -73,7 +73,7 @@ fn during_a_child_rekey_from_either_side() {
         kill_everywhere(
             |p| {
                 let spi = p.end(b).children()[0].spi_in;
-                p.command(b, Command::RekeyChild(spi));
+                p.command(b, SaCommand::RekeyChild(spi));
             },
             1,
         );
@@ -83,7 +83,7 @@ fn during_a_child_rekey_from_either_side() {
 #[test]
 fn during_an_ike_rekey_from_either_side() {
     for b in [false, true] {
-        kill_everywhere(|p| p.command(b, Command::RekeyIke), 1);
+        kill_everywhere(|p| p.command(b, SaCommand::RekeyIke), 1);
     }
 }
 
@@ -93,7 +93,7 @@ fn during_a_deletion_from_either_side() {
         kill_everywhere(
             |p| {
                 let spi = p.end(b).children()[0].spi_in;
-                p.command(b, Command::DeleteChild(spi));
+                p.command(b, SaCommand::DeleteChild(spi));
             },
             0,
         );
@@ -106,7 +106,7 @@ fn during_both_at_once() {
         |p| {
             for b in [false, true] {
                 let spi = p.end(b).children()[0].spi_in;
-                p.command(b, Command::RekeyChild(spi));
+                p.command(b, SaCommand::RekeyChild(spi));
             }
         },
         1,
@@ -114,7 +114,7 @@ fn during_both_at_once() {
     kill_everywhere(
         |p| {
             for b in [false, true] {
-                p.command(b, Command::RekeyIke);
+                p.command(b, SaCommand::RekeyIke);
             }
         },
         1,
@@ -137,17 +137,17 @@ fn after_liveness_checks_that_nobody_knows_of() {
         pair.b.lazy = true;
         pair.pass(Duration::from_secs(300));
         pair.check_agreement();
-        pair.command(true, Command::RekeyIke);
+        pair.command(true, SaCommand::RekeyIke);
         pair.settle();
         let spi = pair.a.children()[0].spi_in;
-        pair.command(false, Command::RekeyChild(spi));
+        pair.command(false, SaCommand::RekeyChild(spi));
         pair.settle();
         pair.check_agreement();
         let ups = pair
             .a
             .events
             .iter()
-            .filter(|e| matches!(e, Event::IkeEstablished { .. }))
+            .filter(|e| matches!(e, IkeEvent::IkeEstablished { .. }))
             .count();
         assert_eq!(ups, 1);
     }
@@ -186,7 +186,7 @@ fn a_peer_is_as_far_ahead_as_it_is() {
     pair.b.lazy = true;
     pair.pass(Duration::from_secs(600));
     pair.check_agreement();
-    pair.command(true, Command::RekeyIke);
+    pair.command(true, SaCommand::RekeyIke);
     pair.settle();
     pair.check_agreement();
     assert_eq!(established(&pair), 1);
@@ -281,9 +281,9 @@ fn ends_that_are_far_apart_synchronise() {
         assert_eq!(synchronisations(&pair, at_b), 1, "at_b {at_b}");
         pair.check_agreement();
         let spi = pair.a.children()[0].spi_in;
-        pair.command(false, Command::RekeyChild(spi));
+        pair.command(false, SaCommand::RekeyChild(spi));
         pair.settle();
-        pair.command(true, Command::RekeyIke);
+        pair.command(true, SaCommand::RekeyIke);
         pair.settle();
         pair.check_agreement();
         assert_eq!(established(&pair), 1, "at_b {at_b}");
@@ -298,10 +298,10 @@ fn a_peer_that_may_not_be_able_is_not_asked_to_synchronise() {
     pair.pass(Duration::from_secs(900));
     assert_eq!(synchronisations(&pair, true), 0);
     pair.check_agreement();
-    pair.command(false, Command::RekeyIke);
+    pair.command(false, SaCommand::RekeyIke);
     pair.settle();
     let spi = pair.b.children()[0].spi_in;
-    pair.command(true, Command::RekeyChild(spi));
+    pair.command(true, SaCommand::RekeyChild(spi));
     pair.settle();
     pair.pass(Duration::from_secs(30));
     pair.check_agreement();
@@ -332,7 +332,7 @@ fn silence_says_nothing_of_message_ids() {
             pair.pass(Duration::from_secs(60));
             assert_eq!(synchronisations(&pair, true), 0, "{outage} s, {later} s");
             for b in [false, true] {
-                pair.command(b, Command::RekeyIke);
+                pair.command(b, SaCommand::RekeyIke);
                 pair.settle();
                 pair.pass(Duration::from_secs(1));
                 pair.check_agreement();
@@ -363,7 +363,7 @@ fn established(pair: &Pair) -> usize {
     pair.a
         .events
         .iter()
-        .filter(|e| matches!(e, Event::IkeEstablished { .. }))
+        .filter(|e| matches!(e, IkeEvent::IkeEstablished { .. }))
         .count()
 }
 
@@ -417,7 +417,7 @@ fn nothing_is_synchronised_while_the_peer_may_wait_for_an_answer() {
     let mut pair = far_behind(true, with_hmac);
     until_answered(&mut pair, 2);
     // The next request proves that Message IDs differ, but its response is lost.
-    pair.command(false, Command::CreateChild("net".into()));
+    pair.command(false, SaCommand::CreateChild("net".into()));
     let request = pair.wire.pop_front().unwrap();
     pair.deliver(&request);
     pair.settle_if(|p| !p.is_response());
@@ -443,7 +443,7 @@ fn nothing_is_made_while_message_ids_are_synchronised() {
         pair.wake(until);
         pair.settle_if(|p| !synchronises(p, true));
     };
-    pair.command(false, Command::CreateChild("net".into()));
+    pair.command(false, SaCommand::CreateChild("net".into()));
     let request = pair.wire.pop_front().unwrap();
     pair.deliver(&request);
     assert_eq!(pair.b.children().len(), 1, "it waits");
@@ -467,10 +467,10 @@ fn a_request_to_reauthenticate_is_repeated_after_a_synchronisation() {
     let asked = |pair: &Pair| {
         let events = pair.b.events.iter();
         events
-            .filter(|e| matches!(e, Event::AskedToReauthenticate))
+            .filter(|e| matches!(e, IkeEvent::AskedToReauthenticate))
             .count()
     };
-    pair.command(true, Command::Reauthenticate);
+    pair.command(true, SaCommand::Reauthenticate);
     assert_eq!(asked(&pair), 1);
     pair.wire.clear();
     pair.deliver(&synchronisation.expect("a synchronises"));
@@ -483,7 +483,7 @@ fn a_request_to_reauthenticate_is_repeated_after_a_synchronisation() {
 fn end_of_deletion(dies: bool) -> Vec<CloseReason> {
     let mut pair = Pair::new();
     pair.connect();
-    pair.command(false, Command::Delete);
+    pair.command(false, SaCommand::Delete);
     if dies {
         let now = pair.now;
         pair.end(false).take_over(now);
@@ -491,7 +491,7 @@ fn end_of_deletion(dies: bool) -> Vec<CloseReason> {
     pair.settle();
     pair.pass(Duration::from_secs(5));
     let ends = pair.a.events.iter().filter_map(|e| match e {
-        Event::IkeClosed { reason } => Some(*reason),
+        IkeEvent::IkeClosed { reason } => Some(*reason),
         _ => None,
     });
     ends.collect()

@@ -2,9 +2,9 @@
 
 use super::bench::{Pair, other_end};
 use crate::{
-    config::{Connection, EnableTcp},
+    policy::{Connection, EnableTcp},
     record::Path,
-    sa::{Command, Event, Failure, Input, Ways, pursue::OVERLAP},
+    sa::{Failure, IkeEvent, Input, PathCandidates, SaCommand, agenda::OVERLAP},
     wire::{ExchangeType, Message},
 };
 use evergate_model::{TcpEnd, Transport};
@@ -86,7 +86,7 @@ fn udp_is_tried_first_then_another_sa_is_made_by_tcp() {
     assert_eq!(path(&mut pair, false).transport, ORIGINATOR);
     let id = pair.a.established().id;
     assert_ne!(id, first, "RFC 9329 §5.1 wants another SPI");
-    assert!(pair.a.events.contains(&Event::OverTcp { by: id }));
+    assert!(pair.a.events.contains(&IkeEvent::OverTcp { by: id }));
     let by_udp = pair.sent.iter().filter(|p| p.to_b);
     let by_udp =
         by_udp.filter(|p| Message::parse(&p.bytes).unwrap().header.initiator_spi == first.0);
@@ -123,7 +123,7 @@ fn without_leave_there_is_no_tcp() {
     pair.start();
     pair.pass(Duration::from_secs(300));
     assert!(pair.a.sas.is_empty());
-    assert!(pair.a.events.contains(&Event::Failed {
+    assert!(pair.a.events.contains(&IkeEvent::Failed {
         what: Failure::Silent
     }));
 }
@@ -173,7 +173,7 @@ fn a_request_that_was_lost_with_a_connection_goes_by_the_next() {
     let mut pair = pair(false, EnableTcp::Yes);
     pair.connect();
     let spi = pair.a.children()[0].spi_in;
-    pair.command(false, Command::RekeyChild(spi));
+    pair.command(false, SaCommand::RekeyChild(spi));
     pair.wire.clear();
     behind_nat(&mut pair, 1111);
     reconnect(&mut pair);
@@ -229,7 +229,7 @@ fn another_connection_than_ours_moves_nothing() {
 fn a_rekey_by_the_other_end_leaves_the_originator_what_it_was() {
     let mut pair = pair(false, EnableTcp::Yes);
     pair.connect();
-    pair.command(true, Command::RekeyIke);
+    pair.command(true, SaCommand::RekeyIke);
     pair.settle();
     pair.pass(Duration::from_secs(1));
     pair.check_agreement();
@@ -242,7 +242,7 @@ fn roam(pair: &mut Pair, to: &str) {
     let remote = path(pair, false).remote.ip();
     let to: IpAddr = to.parse().unwrap();
     pair.a.address = SocketAddr::new(to, 4500);
-    let ways = Ways {
+    let ways = PathCandidates {
         own: vec![to],
         pairs: vec![(to, remote)],
     };

@@ -5,12 +5,12 @@ use super::{
     takeover::kill_everywhere_in,
 };
 use crate::{
-    config::{self, Connection},
-    record::Child,
-    sa::{Command, Failure, pursue::OVERLAP},
+    policy::{self, Connection},
+    record::ChildRecord,
+    sa::{Failure, SaCommand, agenda::OVERLAP},
     wire::NotifyType,
 };
-use evergate_model::{Mode, Seen, selector::TrafficSelector};
+use evergate_model::{Mode, OriginalAddresses, selector::TrafficSelector};
 use std::{
     net::{IpAddr, SocketAddr},
     time::Duration,
@@ -28,7 +28,7 @@ fn ip(text: &str) -> IpAddr {
 /// Traffic between the two ends, in transport mode.
 fn transport(c: &mut Connection) {
     host_to_host(c);
-    c.children[0].mode = config::Mode::Transport;
+    c.children[0].mode = policy::ChildMode::Transport;
 }
 
 fn host_to_host(c: &mut Connection) {
@@ -37,13 +37,13 @@ fn host_to_host(c: &mut Connection) {
 }
 
 fn seen(local: &str, remote: &str) -> Mode {
-    Mode::Transport(Seen {
+    Mode::Transport(OriginalAddresses {
         local: ip(local),
         remote: ip(remote),
     })
 }
 
-fn only(end: &End) -> &Child {
+fn only(end: &End) -> &ChildRecord {
     match end.children() {
         [child] => child,
         other => panic!("{} Child SAs: {:?}", other.len(), end.events),
@@ -91,7 +91,7 @@ fn one_that_only_one_end_wants_is_a_tunnel() {
 
 #[test]
 fn what_is_not_between_the_two_ends_is_a_tunnel() {
-    let networks = |c: &mut Connection| c.children[0].mode = config::Mode::Transport;
+    let networks = |c: &mut Connection| c.children[0].mode = policy::ChildMode::Transport;
     let mut pair = Pair::with(networks, networks);
     pair.connect();
     assert_eq!(only(&pair.a).mode, Mode::Tunnel);
@@ -117,7 +117,7 @@ fn it_stays_through_rekeys_by_either_end() {
     for by_b in [false, true, true, false] {
         let before = only(&pair.a).spi_in;
         let spi = only(pair.end(by_b)).spi_in;
-        pair.command(by_b, Command::RekeyChild(spi));
+        pair.command(by_b, SaCommand::RekeyChild(spi));
         pair.settle();
         pair.pass(Duration::from_secs(5));
         pair.check_agreement();
@@ -131,9 +131,9 @@ fn it_stays_through_rekeys_by_either_end() {
 fn a_tunnel_stays_one_when_it_is_rekeyed() {
     let mut pair = Pair::with(transport, host_to_host);
     pair.connect();
-    pair.b.policy.connections[0].children[0].mode = config::Mode::Transport;
+    pair.b.policy.connections[0].children[0].mode = policy::ChildMode::Transport;
     let spi = only(&pair.a).spi_in;
-    pair.command(false, Command::RekeyChild(spi));
+    pair.command(false, SaCommand::RekeyChild(spi));
     pair.settle();
     pair.pass(OVERLAP);
     assert_eq!(at(&pair.b).0, Mode::Tunnel);
@@ -143,7 +143,7 @@ fn a_tunnel_stays_one_when_it_is_rekeyed() {
 fn it_comes_with_create_child_sa_and_several_key_exchanges_too() {
     let both = |c: &mut Connection| {
         transport(c);
-        c.childless = config::Childless::Prefer;
+        c.childless = policy::Childless::Prefer;
         c.children[0].esp_proposals = vec!["aes256gcm16-x25519-ke1_mlkem768".parse().unwrap()];
     };
     let mut pair = Pair::with(both, both);
@@ -159,7 +159,7 @@ fn whoever_takes_over_goes_on_with_it() {
         make,
         |pair| {
             let spi = only(&pair.a).spi_in;
-            pair.command(false, Command::RekeyChild(spi));
+            pair.command(false, SaCommand::RekeyChild(spi));
         },
         1,
     );
@@ -206,7 +206,7 @@ fn rekeys_by_either_end_go_through_a_nat() {
     for by_b in [false, true, true, false] {
         let before = only(&pair.a).spi_in;
         let spi = only(pair.end(by_b)).spi_in;
-        pair.command(by_b, Command::RekeyChild(spi));
+        pair.command(by_b, SaCommand::RekeyChild(spi));
         pair.settle();
         pair.pass(Duration::from_secs(5));
         assert_ne!(only(&pair.a).spi_in, before);
@@ -223,7 +223,7 @@ fn after_a_nat_has_changed_its_address_a_rekey_is_between_the_new_ones() {
     pair.a.policy.connections[0].dpd_delay = Duration::from_secs(30);
     pair.pass(Duration::from_secs(65));
     let spi = only(&pair.a).spi_in;
-    pair.command(false, Command::RekeyChild(spi));
+    pair.command(false, SaCommand::RekeyChild(spi));
     pair.settle();
     pair.pass(Duration::from_secs(5));
     let remote = pair.b.established().path.remote.ip();
@@ -238,7 +238,7 @@ fn without_mobike_nothing_shows_the_new_address_of_a_nat() {
     let mut pair = behind_nat();
     pair.a.nat = Some("203.0.113.9:5555".parse().unwrap());
     let spi = only(&pair.a).spi_in;
-    pair.command(false, Command::RekeyChild(spi));
+    pair.command(false, SaCommand::RekeyChild(spi));
     pair.settle();
     let remote = pair.b.established().path.remote.ip();
     assert_eq!(remote, ip("203.0.113.9"), "the IKE SA follows");
@@ -269,7 +269,6 @@ fn without_a_nat_nobody_gets_away_with_another_address() {
     pair.settle();
     assert!(pair.a.children().is_empty() && pair.b.children().is_empty());
     let refused = Failure::PeerRefused(NotifyType::TS_UNACCEPTABLE);
-    let said =
-        |e: &crate::sa::Event| matches!(e, crate::sa::Event::Failed { what } if *what == refused);
+    let said = |e: &crate::sa::IkeEvent| matches!(e, crate::sa::IkeEvent::Failed { what } if *what == refused);
     assert!(pair.a.events.iter().any(said), "{:?}", pair.a.events);
 }

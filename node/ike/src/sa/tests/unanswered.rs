@@ -7,8 +7,8 @@ use super::{
 };
 use crate::{
     certificate::CertificateError,
-    config::Pool,
     identity::Identity,
+    policy::Pool,
     sa::{Failure, Input, NoAddress, Question},
     signature::KeyKind,
 };

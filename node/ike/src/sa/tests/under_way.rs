@@ -2,10 +2,10 @@
 
 use super::bench::{End, Packet, Pair, TestRng};
 use crate::{
-    config::Connection,
     env::Entropy,
-    record::{Fate, MAX_UNDER_WAY, Phase},
-    sa::{Command, Event, pursue::OVERLAP},
+    policy::Connection,
+    record::{ChildState, MAX_IN_FLIGHT, Phase},
+    sa::{IkeEvent, SaCommand, agenda::OVERLAP},
     wire::ExchangeType,
 };
 use std::time::Duration;
@@ -25,7 +25,7 @@ fn wide(children: usize, change: impl Fn(&mut Connection)) -> Pair {
 fn with_children(mut pair: Pair, children: usize) -> Pair {
     pair.connect();
     for _ in 1..children {
-        pair.command(false, Command::CreateChild("net".into()));
+        pair.command(false, SaCommand::CreateChild("net".into()));
         pair.settle();
     }
     assert_eq!(pair.a.children().len(), children);
@@ -41,7 +41,7 @@ fn spis(end: &End) -> Vec<u32> {
 fn rekey(pair: &mut Pair, b: bool, spis: &[u32]) -> Vec<Packet> {
     let before = pair.wire.len();
     for spi in spis {
-        pair.command(b, Command::RekeyChild(*spi));
+        pair.command(b, SaCommand::RekeyChild(*spi));
     }
     pair.wire.drain(before..).collect()
 }
@@ -60,7 +60,7 @@ fn finish(pair: &mut Pair, before: &[u32]) {
     assert_eq!(now.len(), before.len(), "{:?}", pair.a.events);
     assert!(now.iter().all(|spi| !before.contains(spi)));
     let all = || pair.a.children().iter().chain(pair.b.children());
-    assert!(all().all(|c| c.fate == Fate::Live));
+    assert!(all().all(|c| c.state == ChildState::Live));
     assert!(pending(&pair.a).is_empty() && pending(&pair.b).is_empty());
 }
 
@@ -104,7 +104,7 @@ fn no_more_are_under_way_than_the_peer_allows() {
 
     let generous = |c: &mut Connection| c.window_size = 200;
     let pair = with_children(Pair::with(|_| {}, generous), 1);
-    assert_eq!(pair.a.established().outbound.size, MAX_UNDER_WAY);
+    assert_eq!(pair.a.established().outbound.size, MAX_IN_FLIGHT);
     assert_eq!(pair.b.established().outbound.size, 1);
 }
 
@@ -137,8 +137,8 @@ fn replacing_the_ike_sa_waits_until_all_else_is_done_and_holds_back_the_rest() {
     let mut pair = wide(3, |_| {});
     let before = spis(&pair.a);
     let requests = rekey(&mut pair, false, &before[..2]);
-    pair.command(false, Command::RekeyIke);
-    pair.command(false, Command::RekeyChild(before[2]));
+    pair.command(false, SaCommand::RekeyIke);
+    pair.command(false, SaCommand::RekeyChild(before[2]));
     assert!(pair.wire.is_empty(), "it is for itself");
     pair.deliver(&requests[1]);
     pair.settle();
@@ -146,7 +146,7 @@ fn replacing_the_ike_sa_waits_until_all_else_is_done_and_holds_back_the_rest() {
     pair.deliver(&requests[0]);
     pair.settle();
     pair.pass(Duration::from_secs(60));
-    let rekeyed = |e: &&Event| matches!(e, Event::IkeRekeyed { .. });
+    let rekeyed = |e: &&IkeEvent| matches!(e, IkeEvent::IkeRekeyed { .. });
     assert_eq!(pair.a.events.iter().filter(rekeyed).count(), 1);
     pair.check_agreement();
     assert_eq!(pair.a.children().len(), 3);
@@ -157,7 +157,7 @@ fn two_exchanges_do_not_meet_at_one_child_sa() {
     let mut pair = wide(2, |_| {});
     let before = spis(&pair.a);
     let requests = rekey(&mut pair, false, &before[..1]);
-    pair.command(false, Command::DeleteChild(before[0]));
+    pair.command(false, SaCommand::DeleteChild(before[0]));
     assert!(pair.wire.is_empty(), "it is being replaced");
     pair.deliver(&requests[0]);
     pair.settle();
@@ -209,7 +209,7 @@ fn rekey_all(pair: &mut Pair) {
         let before = spis(&pair.a);
         let ours = spis(pair.end(b));
         for spi in ours {
-            pair.command(b, Command::RekeyChild(spi));
+            pair.command(b, SaCommand::RekeyChild(spi));
         }
         finish(pair, &before);
     }
@@ -324,13 +324,13 @@ fn both_ends_rekey_everything_at_once() {
         pair.now.0 += seed;
         let mut pair = with_children(pair, 3);
         for _ in 0..seed {
-            pair.command(false, Command::RekeyIke);
+            pair.command(false, SaCommand::RekeyIke);
             pair.settle();
         }
         let before = spis(&pair.a);
         for b in [false, true] {
             for spi in spis(pair.end(b)) {
-                pair.command(b, Command::RekeyChild(spi));
+                pair.command(b, SaCommand::RekeyChild(spi));
             }
         }
         finish(&mut pair, &before);
@@ -342,9 +342,9 @@ fn the_peer_cannot_replace_the_ike_sa_under_several_requests() {
     let mut pair = wide(3, |_| {});
     let before = spis(&pair.a);
     let requests = rekey(&mut pair, false, &before);
-    pair.command(true, Command::RekeyIke);
+    pair.command(true, SaCommand::RekeyIke);
     pair.settle();
-    let rekeyed = |e: &Event| matches!(e, Event::IkeRekeyed { .. });
+    let rekeyed = |e: &IkeEvent| matches!(e, IkeEvent::IkeRekeyed { .. });
     assert!(!pair.b.events.iter().any(rekeyed), "it is refused for now");
     for request in &requests {
         pair.deliver(request);
@@ -357,7 +357,7 @@ fn the_peer_cannot_replace_the_ike_sa_under_several_requests() {
 #[test]
 fn after_a_rekey_of_the_ike_sa_the_windows_open_again() {
     let mut pair = wide(3, |_| {});
-    pair.command(true, Command::RekeyIke);
+    pair.command(true, SaCommand::RekeyIke);
     pair.settle();
     let sizes = |pair: &Pair| {
         let of = |end: &End| {
@@ -408,9 +408,9 @@ fn at_random(pair: &mut Pair, rng: &mut TestRng) {
     match rng.next_u32() % 16 {
         0..=3 => {
             let ours = spis(pair.end(b));
-            pair.command(b, Command::RekeyChild(ours[n % ours.len()]));
+            pair.command(b, SaCommand::RekeyChild(ours[n % ours.len()]));
         }
-        4 => pair.command(b, Command::RekeyIke),
+        4 => pair.command(b, SaCommand::RekeyIke),
         5 if n < 300 => {
             let now = pair.now;
             pair.end(b).take_over(now);

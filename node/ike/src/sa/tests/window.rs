@@ -1,11 +1,11 @@
 //! Several of the peer's requests in flight at once (RFC 7296 §2.3).
 
 use super::bench::{End, Packet, Pair};
-use crate::sa::Command;
+use crate::sa::SaCommand;
 
 /// Returns an undelivered request from `a`, which will not wait for its response.
 fn request(pair: &mut Pair) -> Packet {
-    pair.command(false, Command::CreateChild("net".into()));
+    pair.command(false, SaCommand::CreateChild("net".into()));
     let packet = pair.wire.pop_back().unwrap();
     forget_request(&mut pair.a);
     packet
@@ -78,11 +78,11 @@ fn no_more_than_the_window_may_be_under_way() {
 
 #[test]
 fn a_rekeyed_ike_sa_begins_with_a_window_of_one() {
-    let wide = |c: &mut crate::config::Connection| c.window_size = 4;
+    let wide = |c: &mut crate::policy::Connection| c.window_size = 4;
     let mut pair = Pair::with(wide, wide);
     pair.connect();
     assert_eq!(pair.b.established().inbound.size, 4);
-    pair.command(true, Command::RekeyIke);
+    pair.command(true, SaCommand::RekeyIke);
     pair.settle();
     assert_eq!(pair.b.established().inbound.size, 1);
     pair.check_agreement();

@@ -1,6 +1,6 @@
 //! One HTTP request, bounded in time and size. Redirects are not followed.
 
-use crate::own;
+use crate::marked;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::{Method, Request, Uri, client::conn::http1, header};
@@ -29,7 +29,7 @@ pub(super) enum FetchError {
 }
 
 /// Content type and body of a POST.
-type Content = (&'static str, Vec<u8>);
+type PostBody = (&'static str, Vec<u8>);
 
 /// Sends a GET and returns the response body, up to `limit` bytes.
 pub(super) async fn get(uri: &str, limit: usize) -> Result<Vec<u8>, FetchError> {
@@ -55,7 +55,7 @@ async fn bounded(
 
 async fn exchange(
     uri: &str,
-    content: Option<Content>,
+    content: Option<PostBody>,
     limit: usize,
 ) -> Result<Vec<u8>, FetchError> {
     let uri: Uri = uri.parse().map_err(|_| FetchError::Uri)?;
@@ -65,7 +65,7 @@ async fn exchange(
         .host()
         .trim_start_matches('[')
         .trim_end_matches(']');
-    let stream = own::connect((host, port)).await?;
+    let stream = marked::connect((host, port)).await?;
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
     let path = uri.path_and_query().map_or("/", |p| p.as_str());
     let mut request = Request::builder()

@@ -9,7 +9,7 @@ mod ocsp;
 #[cfg(test)]
 mod tests;
 
-pub(super) use ocsp::Responders;
+pub(super) use ocsp::OcspCache;
 
 use evergate_ike::certificate::Crl;
 use evergate_model::UnixMillis;
@@ -35,7 +35,7 @@ const BACK_OFF: Duration = Duration::from_secs(30);
 
 /// The cache entry of one CRL.
 #[derive(Default)]
-struct Entry {
+struct CachedCrl {
     crl: Option<Arc<Crl>>,
     /// The error of the last fetch, if it failed.
     failure: Option<String>,
@@ -47,11 +47,11 @@ struct Entry {
 
 /// The CRL cache.
 #[derive(Default)]
-pub(crate) struct Revocations {
-    entries: StdMutex<HashMap<String, Arc<Mutex<Entry>>>>,
+pub(crate) struct CrlCache {
+    entries: StdMutex<HashMap<String, Arc<Mutex<CachedCrl>>>>,
 }
 
-impl Revocations {
+impl CrlCache {
     /// Returns the available CRLs at these URIs (`http://` or `file:`). Concurrent requests for one
     /// URI share a fetch.
     pub(crate) async fn at(&self, uris: &[String], now: UnixMillis) -> Vec<Arc<Crl>> {
@@ -98,7 +98,7 @@ impl Revocations {
     /// whose CA may be gone.
     pub(crate) fn troubles(&self, now: UnixMillis) -> Vec<String> {
         let entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
-        let trouble = |(uri, entry): (&String, &Arc<Mutex<Entry>>)| {
+        let trouble = |(uri, entry): (&String, &Arc<Mutex<CachedCrl>>)| {
             let entry = entry
                 .try_lock()
                 .ok()
@@ -121,7 +121,7 @@ impl Revocations {
 
     /// Returns the entry for a URI. If the cache is full, evicts the entry that is next due for
     /// refresh.
-    fn entry(&self, uri: &str) -> Option<Arc<Mutex<Entry>>> {
+    fn entry(&self, uri: &str) -> Option<Arc<Mutex<CachedCrl>>> {
         let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(entry) = entries.get(uri) {
             return Some(Arc::clone(entry));
@@ -142,7 +142,7 @@ impl Revocations {
 
 /// The reason a CRL could not be loaded.
 #[derive(Debug, thiserror::Error)]
-enum LoadError {
+enum CrlLoadError {
     #[error("{0}")]
     File(#[from] std::io::Error),
     #[error("{0}")]
@@ -155,19 +155,19 @@ enum LoadError {
     Scheme,
 }
 
-async fn load(uri: &str) -> Result<Crl, LoadError> {
+async fn load(uri: &str) -> Result<Crl, CrlLoadError> {
     let bytes = if let Some(path) = uri.strip_prefix("file:") {
         let path = path.strip_prefix("//").unwrap_or(path);
         if fs::metadata(path).await?.len() > MAX_CRL as u64 {
-            return Err(LoadError::TooLong);
+            return Err(CrlLoadError::TooLong);
         }
         fs::read(path).await?
     } else if uri.starts_with("http://") {
         fetch::get(uri, MAX_CRL).await?
     } else {
-        return Err(LoadError::Scheme);
+        return Err(CrlLoadError::Scheme);
     };
     let parsed = task::spawn_blocking(move || Crl::parse(&bytes)).await;
-    let parsed = parsed.map_err(|e| LoadError::Malformed(e.to_string()))?;
-    parsed.map_err(|e| LoadError::Malformed(e.to_string()))
+    let parsed = parsed.map_err(|e| CrlLoadError::Malformed(e.to_string()))?;
+    parsed.map_err(|e| CrlLoadError::Malformed(e.to_string()))
 }

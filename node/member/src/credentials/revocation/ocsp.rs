@@ -6,7 +6,7 @@ mod tests;
 use super::{BACK_OFF, REFRESH, fetch};
 use aws_lc_rs::rand::{SecureRandom, SystemRandom};
 use evergate_ike::certificate::ocsp::{
-    Answer, CertificateId, Inquiry, MAX_ANSWER, NONCE_LEN, OcspError,
+    CertificateId, MAX_OCSP_RESPONSE, NONCE_LEN, OcspError, OcspQuery, OcspStatus,
 };
 use evergate_model::UnixMillis;
 use futures::future::join_all;
@@ -22,27 +22,31 @@ const MAX_ANSWERS: usize = 4096;
 
 /// The cache entry of one certificate.
 #[derive(Default)]
-struct Entry {
-    answer: Option<Arc<Answer>>,
+struct CachedOcsp {
+    answer: Option<Arc<OcspStatus>>,
     /// Time of the next query.
     again: UnixMillis,
 }
 
 /// The OCSP response cache.
 #[derive(Default)]
-pub(crate) struct Responders {
-    entries: StdMutex<HashMap<CertificateId, Arc<Mutex<Entry>>>>,
+pub(crate) struct OcspCache {
+    entries: StdMutex<HashMap<CertificateId, Arc<Mutex<CachedOcsp>>>>,
 }
 
-impl Responders {
+impl OcspCache {
     /// Returns the available OCSP responses for these certificates. Concurrent requests for one
     /// certificate share a query.
-    pub(crate) async fn ask(&self, inquiries: &[Inquiry], now: UnixMillis) -> Vec<Arc<Answer>> {
+    pub(crate) async fn ask(
+        &self,
+        inquiries: &[OcspQuery],
+        now: UnixMillis,
+    ) -> Vec<Arc<OcspStatus>> {
         let all = join_all(inquiries.iter().map(|inquiry| self.one(inquiry, now))).await;
         all.into_iter().flatten().collect()
     }
 
-    async fn one(&self, inquiry: &Inquiry, now: UnixMillis) -> Option<Arc<Answer>> {
+    async fn one(&self, inquiry: &OcspQuery, now: UnixMillis) -> Option<Arc<OcspStatus>> {
         let entry = self.entry(&inquiry.id)?;
         let mut entry = entry.lock().await;
         if now < entry.again {
@@ -71,7 +75,7 @@ impl Responders {
 
     /// Returns the entry for a certificate. If the cache is full, evicts the entry that is next due
     /// for refresh.
-    fn entry(&self, id: &CertificateId) -> Option<Arc<Mutex<Entry>>> {
+    fn entry(&self, id: &CertificateId) -> Option<Arc<Mutex<CachedOcsp>>> {
         let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(entry) = entries.get(id) {
             return Some(Arc::clone(entry));
@@ -92,7 +96,7 @@ impl Responders {
 
 /// The reason an OCSP query failed.
 #[derive(Debug, thiserror::Error)]
-enum AskError {
+enum OcspQueryError {
     #[error("the request cannot be made")]
     Request,
     #[error("{0}")]
@@ -101,13 +105,19 @@ enum AskError {
     Answer(#[from] OcspError),
 }
 
-async fn ask(uri: &str, inquiry: &Inquiry, now: UnixMillis) -> Result<Answer, AskError> {
+async fn ask(
+    uri: &str,
+    inquiry: &OcspQuery,
+    now: UnixMillis,
+) -> Result<OcspStatus, OcspQueryError> {
     let mut nonce = [0; NONCE_LEN];
     let random = SystemRandom::new();
-    random.fill(&mut nonce).map_err(|_| AskError::Request)?;
-    let request = inquiry.request(&nonce).ok_or(AskError::Request)?;
-    let bytes = fetch::post(uri, "application/ocsp-request", request, MAX_ANSWER).await?;
+    random
+        .fill(&mut nonce)
+        .map_err(|_| OcspQueryError::Request)?;
+    let request = inquiry.request(&nonce).ok_or(OcspQueryError::Request)?;
+    let bytes = fetch::post(uri, "application/ocsp-request", request, MAX_OCSP_RESPONSE).await?;
     let inquiry = inquiry.clone();
     let read = task::spawn_blocking(move || inquiry.read(&bytes, &nonce, now)).await;
-    Ok(read.map_err(|_| AskError::Request)??)
+    Ok(read.map_err(|_| OcspQueryError::Request)??)
 }

@@ -59,7 +59,7 @@ fn ok(body: &[u8]) -> Vec<u8> {
 #[tokio::test]
 async fn a_list_is_fetched_once_and_kept() {
     let (uri, count) = server(ok(&list())).await;
-    let revocations = Revocations::default();
+    let revocations = CrlCache::default();
     let uris = [uri.clone(), uri];
     for later in [0, 1000, 3_500_000] {
         let found = revocations.at(&uris, UnixMillis(NOW.0 + later)).await;
@@ -74,7 +74,7 @@ async fn a_list_is_fetched_once_and_kept() {
 async fn a_failure_is_not_repeated_at_once_and_keeps_what_there_was() {
     let (uri, count) =
         server(b"HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n".to_vec()).await;
-    let revocations = Revocations::default();
+    let revocations = CrlCache::default();
     let uris = [uri];
     for later in [0, 1000, 29_000] {
         assert!(
@@ -95,7 +95,7 @@ async fn a_failure_is_not_repeated_at_once_and_keeps_what_there_was() {
 #[tokio::test]
 async fn a_list_is_over_when_there_is_no_newer_one() {
     let (uri, _) = server(ok(&list())).await;
-    let (revocations, uris) = (Revocations::default(), [uri]);
+    let (revocations, uris) = (CrlCache::default(), [uri]);
     // The CRL expires at the end of the year.
     let end = NOW.0 + 365 * 86_400_000;
     let troubles = |at: u64| revocations.troubles(UnixMillis(at)).len();
@@ -110,7 +110,7 @@ async fn files_are_read_again_when_they_change() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("ca.crl");
     let uris = [format!("file:{}", path.display())];
-    let revocations = Revocations::default();
+    let revocations = CrlCache::default();
     assert!(revocations.at(&uris, NOW).await.is_empty());
     std::fs::write(&path, list()).unwrap();
     let later = UnixMillis(NOW.0 + 31_000);
@@ -162,7 +162,7 @@ async fn what_is_no_list_is_an_error() {
 
 #[tokio::test]
 async fn the_number_of_lists_is_bounded() {
-    let revocations = Revocations::default();
+    let revocations = CrlCache::default();
     let uris: Vec<String> = (0..3 * MAX_CACHED)
         .map(|n| format!("file:/nonexistent/{n}"))
         .collect();

@@ -31,7 +31,7 @@ enum Event {
     /// A process requests a lease and schedules the next renewal.
     Renew(usize),
     /// A request arrives at a process that may be the leader.
-    Asked(usize, Request),
+    Asked(usize, RenewalRequest),
     /// An answer arrives.
     Answered(usize, Grant),
     /// The leader looks for silent owners.
@@ -127,15 +127,15 @@ fn number(owner: &Owner) -> usize {
     owner.member.parse().unwrap()
 }
 
-fn timing(bug: Bug) -> Timing {
-    Timing {
+fn timing(bug: Bug) -> LeaseTiming {
+    LeaseTiming {
         drift_ppm: if bug == Bug::ClocksTakenAsEqual {
             0
         } else {
             DRIFT_PPM
         },
         margin: ms(1),
-        ..Timing::default()
+        ..LeaseTiming::default()
     }
 }
 
@@ -195,7 +195,7 @@ impl World {
         self.clock_at(n, self.now)
     }
 
-    fn timing(&self) -> Timing {
+    fn timing(&self) -> LeaseTiming {
         timing(self.bug)
     }
 
@@ -337,7 +337,7 @@ impl World {
         }
     }
 
-    fn asked(&mut self, n: usize, request: &Request) {
+    fn asked(&mut self, n: usize, request: &RenewalRequest) {
         let now = self.clock(n);
         let from = number(&request.owner);
         let stale = self.stale.contains_key(&n);

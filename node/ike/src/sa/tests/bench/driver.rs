@@ -56,9 +56,9 @@ impl End {
             let pending = sa.record().outbound.pending.iter();
             let mut sent = pending.filter(|p| p.datagrams.contains(&packet.bytes));
             sent.find_map(|p| match &p.task {
-                Task::CreateChild(offer) if offer.key.is_some() => Some(Grants::All),
-                Task::CreateChild(_) => Some(Grants::Children),
-                Task::RekeyIke(_) => Some(Grants::Plain),
+                RequestKind::CreateChild(offer) if offer.key.is_some() => Some(Grants::All),
+                RequestKind::CreateChild(_) => Some(Grants::Children),
+                RequestKind::RekeyIke(_) => Some(Grants::Plain),
                 _ => None,
             })
         };
@@ -104,8 +104,8 @@ impl End {
         };
         let step = self.with_env(now, |env| sa.step(input, env));
         match step.change {
-            Change::None => {}
-            Change::Lazy(record) => {
+            RecordChange::None => {}
+            RecordChange::Lazy(record) => {
                 sa.adopt(*record);
                 if self.lazy {
                     let record = sa.record();
@@ -116,7 +116,7 @@ impl End {
                     sa.share(&Arc::new(committed.clone()));
                 }
             }
-            Change::Barrier(records) => {
+            RecordChange::Barrier(records) => {
                 if let Some(kept) = self.kept_instead(&records[0]) {
                     self.sas.insert(id, sa);
                     return self.step(id, Input::NotUnique(kept), now);
@@ -187,10 +187,10 @@ impl End {
                         self.plane_paths.insert(spi, path);
                     }
                 }
-                Effect::Tell { sa, command } => {
+                Effect::SendCommand { sa, command } => {
                     out.extend(self.step(sa, Input::Command(command), now));
                 }
-                Effect::FindWays => self.ways_wanted += 1,
+                Effect::FindPaths => self.ways_wanted += 1,
                 Effect::RemoveChild { spi_in, grace } => {
                     self.plane.remove(&spi_in);
                     self.graces.insert(spi_in, grace);

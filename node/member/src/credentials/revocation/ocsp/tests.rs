@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 const NOW: UnixMillis = UnixMillis(1_767_225_600_000);
 
 /// An OCSP query for certificate number `n` of an arbitrary CA.
-fn inquiry(n: u64, uris: &[&str]) -> Inquiry {
+fn inquiry(n: u64, uris: &[&str]) -> OcspQuery {
     let key = KeyPair::generate().unwrap();
     let params = CertificateParams::default();
     let root = params.self_signed(&key).unwrap();
@@ -16,7 +16,7 @@ fn inquiry(n: u64, uris: &[&str]) -> Inquiry {
     let own = params.signed_by(&key, &issuer).unwrap();
     let [own, root] = [own, root].map(|c| Certificate::parse(c.der()).unwrap());
     let uris = uris.iter().map(|uri| (*uri).to_owned()).collect();
-    Inquiry::new(&own, &root, uris).unwrap()
+    OcspQuery::new(&own, &root, uris).unwrap()
 }
 
 #[tokio::test]
@@ -24,7 +24,7 @@ async fn every_responder_is_asked_once_and_then_rests() {
     let refusal = b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\n\x30\x03\x0a\x01\x06";
     let (first, asked_first) = server(refusal.to_vec()).await;
     let (second, asked_second) = server(b"HTTP/1.1 404 Not Found\r\n\r\n".to_vec()).await;
-    let responders = Responders::default();
+    let responders = OcspCache::default();
     let inquiries = [inquiry(1, &[&first, &second])];
     let count = || {
         let first = asked_first.load(Ordering::SeqCst);
@@ -45,7 +45,7 @@ async fn answers_that_say_nothing_are_errors() {
     for (answer, expected) in [
         (&b"\x30\x03\x0a\x01\x06"[..], "unauthorized"),
         (b"nonsense", "not a basic OCSP response"),
-        (&vec![0x30; MAX_ANSWER + 1], "truncated or too long"),
+        (&vec![0x30; MAX_OCSP_RESPONSE + 1], "truncated or too long"),
     ] {
         let head = format!(
             "HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n",
@@ -61,7 +61,7 @@ async fn answers_that_say_nothing_are_errors() {
 
 #[tokio::test]
 async fn the_number_of_answers_is_bounded() {
-    let responders = Responders::default();
+    let responders = OcspCache::default();
     let one = inquiry(1, &[]);
     let key = KeyPair::generate().unwrap();
     let params = CertificateParams::default();
@@ -70,7 +70,7 @@ async fn the_number_of_answers_is_bounded() {
     for n in 0..MAX_ANSWERS + 100 {
         let mut certificate = root.clone();
         certificate.serial = n.to_be_bytes().to_vec();
-        let inquiry = Inquiry::new(&certificate, &root, vec![]).unwrap();
+        let inquiry = OcspQuery::new(&certificate, &root, vec![]).unwrap();
         responders.ask(&[inquiry], NOW).await;
     }
     assert_eq!(responders.entries.lock().unwrap().len(), MAX_ANSWERS);

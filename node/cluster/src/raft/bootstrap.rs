@@ -1,0 +1,431 @@
+//! Cluster bootstrap: a member restarts as its old node, forms a cluster with other new members,
+//! joins an existing one, or runs alone.
+
+use super::{
+    JoinConfig, JoinError, RaftConfig,
+    generation_guard::{from_proto, others},
+    log::{LogStore, StoredIdentity},
+    machine::StateMachine,
+    member_list::{KnownMembers, MemberList},
+    transport::{MemberClients, Network, decode},
+    types::{Membership, NodeId, Raft, RaftNode},
+};
+use crate::replica::ReplicaContext;
+use aws_lc_rs::{
+    digest,
+    rand::{SecureRandom, SystemRandom},
+};
+use bytes::Bytes;
+use evergate_links::JoinToken;
+use evergate_proto::cluster::{HelloRequest, JoinRequest};
+use evergate_store::{Generation, KeyRing, SnapshotStore};
+use openraft::{ChangeMembers, async_runtime::WatchReceiver as _};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use tokio::{sync::watch, task::JoinSet, time};
+
+/// Retry interval for a new member's queries.
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Time a member waits for hellos before forming a cluster alone. Other members send one each
+/// second.
+const HELLO_WAIT: Duration = Duration::from_millis(2500);
+
+/// This member's node ID and start mode.
+pub(super) struct StartPlan {
+    pub(super) node: NodeId,
+    /// The generation of the cluster that it is part of.
+    pub(super) generation: Generation,
+    mode: StartMode,
+    /// Whether it must ask the configured members to add it.
+    must_join: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum StartMode {
+    /// Resume as the same node.
+    Restart,
+    /// All members are new.
+    Form,
+    /// Rejoin an existing cluster that this member was part of.
+    Join,
+    /// The cluster has already admitted this member.
+    Enter,
+}
+
+/// Decides how to start. A member with an empty log may have lost one in which it voted and
+/// acknowledged entries. It therefore asks all others whether a cluster exists, and if so rejoins
+/// under a new node ID that has never voted.
+pub(super) async fn decide(
+    config: &RaftConfig,
+    identity: StoredIdentity,
+    peers: Option<&MemberClients>,
+    ring: &KeyRing,
+    (log, snapshots): (&LogStore, &dyn SnapshotStore),
+    known: &KnownMembers,
+) -> Result<StartPlan, JoinError> {
+    let restarts = identity.node.is_some() && !identity.pristine;
+    // A member that stopped right after admission may have voted yet know no members, so it would
+    // reject every caller.
+    let knows_no_members = log.membership().is_none() && snapshots.list()?.is_empty();
+    if let Some(node) = identity.node
+        && restarts
+        && !(knows_no_members && config.join.is_some())
+    {
+        return Ok(StartPlan {
+            node,
+            generation: identity.generation,
+            mode: StartMode::Restart,
+            must_join: knows_no_members,
+        });
+    }
+    if let Some(join_config) = &config.join
+        && let Some(peers) = peers
+    {
+        // Reuse the node ID, if any, so that the token stays valid.
+        let node = identity.node.map_or_else(new_node, Ok)?;
+        log.set_node_id(node)
+            .await
+            .map_err(|e| JoinError::System("log", e))?;
+        let request = join_request(config, node, join_config.token.as_ref(), ring);
+        let generation = request_admission(join_config, peers, &request, known).await?;
+        return Ok(StartPlan {
+            node,
+            generation,
+            mode: match restarts {
+                true => StartMode::Restart,
+                false => StartMode::Enter,
+            },
+            must_join: false,
+        });
+    }
+    let (mode, generation) = discover(config, peers, ring).await?;
+    let node = match mode {
+        StartMode::Form => id_of(&config.name),
+        _ => new_node()?,
+    };
+    Ok(StartPlan {
+        node,
+        generation,
+        mode,
+        must_join: mode == StartMode::Join,
+    })
+}
+
+/// Checks that no existing cluster counts this member as its own. A member bootstrapping alone has
+/// nobody to ask, and would form a second cluster with the same addresses. But existing members
+/// would send it a hello each second.
+pub(super) async fn ensure_no_cluster(
+    config: &RaftConfig,
+    greeted: &watch::Sender<bool>,
+) -> Result<(), JoinError> {
+    let mut heard = greeted.subscribe();
+    match time::timeout(HELLO_WAIT, heard.wait_for(|greeted| *greeted)).await {
+        Err(_) => Ok(()),
+        Ok(_) => Err(JoinError::Config(format!(
+            "{} is empty and {:?} is configured to form a cluster alone, but an existing cluster \
+             lists it as a member: it has lost its state. Replace `members` with `join` and the \
+             addresses of that cluster's members",
+            config.storage, config.name
+        ))),
+    }
+}
+
+/// Asks all others whether there is a cluster, and of which generation it is.
+async fn discover(
+    config: &RaftConfig,
+    peers: Option<&MemberClients>,
+    ring: &KeyRing,
+) -> Result<(StartMode, Generation), JoinError> {
+    let members =
+        postcard::to_stdvec(&config.members).map_err(|e| JoinError::Config(e.to_string()))?;
+    let request = HelloRequest {
+        key_check: key_check(ring),
+        members: members.into(),
+        node: 0,
+        generation: None,
+    };
+    let others: Vec<&RaftNode> = config
+        .members
+        .iter()
+        .filter(|n| n.name != config.name)
+        .collect();
+    loop {
+        let (mut forming, mut silent, mut refused) = (true, None, None);
+        let mut generation = Generation::FIRST;
+        for node in &others {
+            let Some(peers) = peers else { continue };
+            match peers.member(node).hello(request.clone()).await {
+                Ok(answer) => {
+                    forming &= answer.forming;
+                    generation = generation.max(from_proto(answer.generation));
+                }
+                Err(status) if status.is_denied() => {
+                    refused = Some((node, status));
+                }
+                Err(status) => silent = Some((node, status)),
+            }
+        }
+        match (silent, refused) {
+            _ if !forming => return Ok((StartMode::Join, generation)),
+            (None, None) => return Ok((StartMode::Form, generation)),
+            // Their member list differs from ours.
+            (_, Some((node, status))) => {
+                return Err(JoinError::Refused(format!(
+                    "{:?} says: {}; a new member needs a token (`evergate ctl member add`)",
+                    node.name,
+                    status.message()
+                )));
+            }
+            (Some((node, status)), None) => {
+                tracing::info!(member = node.name, %status, "waiting for all members");
+            }
+        }
+        time::sleep(RETRY_INTERVAL).await;
+    }
+}
+
+/// Queries members until the leader admits this one; it may not be in the membership yet. Returns
+/// the cluster's generation.
+async fn request_admission(
+    join_config: &JoinConfig,
+    peers: &MemberClients,
+    request: &JoinRequest,
+    known: &KnownMembers,
+) -> Result<Generation, JoinError> {
+    let mut last_logged = String::new();
+    loop {
+        let seeds = join_config.addresses.iter();
+        let seeds = seeds.map(|a| (a.clone(), peers.by_address(a)));
+        let met = known.latest().nodes;
+        let met = met.iter().filter(|n| n.name != request.name);
+        let met = met.map(|n| (n.name.clone(), peers.member(n)));
+        let all: Vec<_> = seeds.chain(met).collect();
+        for (who, mut peer) in all {
+            match peer.join(request.clone()).await {
+                Ok(reply) => {
+                    let member_list = decode::<MemberList>(&reply.members);
+                    let member_list =
+                        member_list.map_err(|e| JoinError::Refused(e.message().to_owned()))?;
+                    known.update(member_list);
+                    if reply.admitted {
+                        return Ok(from_proto(reply.generation));
+                    }
+                }
+                Err(status) => {
+                    let why = format!("{who}: {}", status.message());
+                    if status.is_final() {
+                        return Err(JoinError::Refused(why));
+                    }
+                    if why != last_logged {
+                        tracing::info!(event = "join-waits", "not admitted yet: {why}");
+                        last_logged = why;
+                    }
+                }
+            }
+        }
+        time::sleep(RETRY_INTERVAL).await;
+    }
+}
+
+fn join_request(
+    config: &RaftConfig,
+    node: NodeId,
+    token: Option<&JoinToken>,
+    ring: &KeyRing,
+) -> JoinRequest {
+    JoinRequest {
+        id: node,
+        key_check: key_check(ring),
+        name: config.name.clone(),
+        token: token
+            .map(|t| t.expose().to_vec())
+            .unwrap_or_default()
+            .into(),
+    }
+}
+
+/// Queries the configured members, and those they report, in turn until this one is added. The
+/// leader may be a newer member, whose calls are accepted only once it is known.
+async fn join(
+    configured: Vec<RaftNode>,
+    request: JoinRequest,
+    peers: MemberClients,
+    known: KnownMembers,
+) {
+    let has_this = |members: Arc<Membership>| members.get_node(&request.id).is_some();
+    let taken_in = || known.membership().is_some_and(has_this);
+    while !taken_in() {
+        for node in others(&configured, &known.latest(), &request.name) {
+            let answer = peers.member(&node).join(request.clone()).await;
+            match answer.and_then(|reply| Ok(decode::<MemberList>(&reply.members)?)) {
+                Ok(member_list) => known.update(member_list),
+                Err(status) => {
+                    tracing::debug!(member = node.name, %status, "join request not accepted yet");
+                }
+            }
+        }
+        time::sleep(RETRY_INTERVAL).await;
+    }
+}
+
+/// Generates a fresh node ID.
+pub(super) fn new_node() -> Result<NodeId, JoinError> {
+    // IDs of initial members have neither of these two bits set.
+    Ok(random()? >> 1 | 1 << 62)
+}
+
+/// The node ID of an initial member, derived from its name so that all members agree.
+fn id_of(name: &str) -> NodeId {
+    let hash = digest::digest(&digest::SHA256, name.as_bytes());
+    let mut bytes = [0; 8];
+    bytes.copy_from_slice(&hash.as_ref()[..8]);
+    // IDs of members that join later have this bit set.
+    (u64::from_be_bytes(bytes) >> 2).max(1)
+}
+
+pub(super) fn random() -> Result<u64, JoinError> {
+    let mut bytes = [0; 8];
+    SystemRandom::new()
+        .fill(&mut bytes)
+        .map_err(|_| JoinError::Config("the system's random number generator failed".into()))?;
+    Ok(u64::from_be_bytes(bytes))
+}
+
+/// The check value that shows that a member shares a key with the others.
+pub(super) fn key_check(ring: &KeyRing) -> Bytes {
+    Bytes::copy_from_slice(&ring.check())
+}
+
+/// Spawns the join task, if this member needs to ask to be added.
+pub(super) fn ask_to_join(
+    tasks: &mut JoinSet<()>,
+    config: &RaftConfig,
+    plan: &StartPlan,
+    ring: &KeyRing,
+    peers: Option<MemberClients>,
+    known: &KnownMembers,
+) {
+    if plan.must_join
+        && let Some(peers) = peers
+    {
+        let request = join_request(config, plan.node, None, ring);
+        let configured = config.members.clone();
+        tasks.spawn(join(configured, request, peers, known.clone()));
+    }
+}
+
+async fn start_raft(
+    config: &RaftConfig,
+    plan: &StartPlan,
+    log: LogStore,
+    machine: StateMachine,
+    peers: Option<MemberClients>,
+) -> Result<Raft, JoinError> {
+    let settings = Arc::new(config.raft()?);
+    let network = Network(peers);
+    let raft = Raft::new(plan.node, settings, network, log, machine)
+        .await
+        .map_err(|e| JoinError::Raft(e.to_string()))?;
+    if plan.mode == StartMode::Form {
+        let members: BTreeMap<NodeId, RaftNode> = config
+            .members
+            .iter()
+            .map(|node| (id_of(&node.name), node.clone()))
+            .collect();
+        // Refused if a faster member's identical first entry has already arrived.
+        if let Err(error) = raft.initialize(members).await {
+            tracing::debug!(%error, "the cluster is formed by another member");
+        }
+    }
+    Ok(raft)
+}
+
+/// Starts Raft as soon as it is safe. On return, a standalone member is leader and has applied
+/// every durable entry.
+pub(super) async fn start_when_safe(
+    config: &RaftConfig,
+    plan: &StartPlan,
+    log: &LogStore,
+    machine: StateMachine,
+    peers: Option<MemberClients>,
+    shared: &ReplicaContext,
+) -> Result<Raft, JoinError> {
+    let stored = log
+        .membership()
+        .unwrap_or_else(|| machine.membership().clone());
+    let alone = is_alone(config, plan.node, &stored)?;
+    if plan.mode == StartMode::Restart && !alone {
+        // Raft forgets its leader lease across a restart, so it must not vote until that lease
+        // would have expired.
+        time::sleep(config.timing.election_max).await;
+    }
+    if !alone {
+        log.forget_leadership(plan.node);
+    }
+    let raft = start_raft(config, plan, log.clone(), machine, peers).await?;
+    if alone {
+        lead_alone(config, plan.node, &raft, shared).await?;
+    }
+    Ok(raft)
+}
+
+/// Whether this is the only member, and so need not wait for others.
+fn is_alone(config: &RaftConfig, own: NodeId, stored: &Membership) -> Result<bool, JoinError> {
+    let names: Vec<&str> = stored.nodes().map(|(_, n)| n.name.as_str()).collect();
+    let alone = match names.len() {
+        0 => config.members.len() == 1 && config.join.is_none(),
+        // The sole node must be this one, not another that removed it.
+        _ => stored.nodes().map(|(id, _)| *id).eq([own]),
+    };
+    if !alone && config.credentials.is_none() {
+        return Err(JoinError::Config(format!(
+            "the state in {} belongs to a cluster member ({}), but the configuration is \
+             standalone: configure the cluster, or move the directory away",
+            config.storage,
+            names.join(", ")
+        )));
+    }
+    let unreachable = stored.nodes().any(|(_, n)| n.address.is_empty());
+    if unreachable && (config.members.len() > 1 || config.join.is_some()) {
+        return Err(JoinError::Config(format!(
+            "the state in {} belongs to a standalone member, but the configuration is for a cluster: move the directory away",
+            config.storage
+        )));
+    }
+    Ok(alone)
+}
+
+/// Becomes leader at once and waits until every durable entry is applied. With a single member,
+/// durable implies committed.
+async fn lead_alone(
+    config: &RaftConfig,
+    node: NodeId,
+    raft: &Raft,
+    shared: &ReplicaContext,
+) -> Result<(), JoinError> {
+    let failed = |e: &dyn std::fmt::Display| JoinError::Raft(e.to_string());
+    let led = async {
+        // Avoids waiting for the next tick. A no-op if already leader.
+        raft.trigger().elect(false).await.map_err(|e| failed(&e))?;
+        raft.wait_for_recovery(None).await.map_err(|e| failed(&e))?;
+        let own = config.members.iter().find(|n| n.name == config.name);
+        let stored = raft.metrics().borrow_watched().membership_config.clone();
+        if let Some(own) = own
+            && stored.get_node(&node).is_some_and(|n| n != own)
+        {
+            // The member was renamed.
+            let change = ChangeMembers::SetNodes(BTreeMap::from([(node, own.clone())]));
+            let changed = raft.change_membership(change, true).await;
+            changed.map_err(|e| failed(&e))?;
+        }
+        Ok::<(), JoinError>(())
+    };
+    let mut why = shared.failed.subscribe();
+    tokio::select! {
+        led = led => led.map_err(|e| shared.failed.get().map_or(e, JoinError::Log)),
+        reason = why.wait_for(Option::is_some) => {
+            let reason = reason.ok().and_then(|r| r.clone());
+            Err(JoinError::Log(reason.unwrap_or_else(|| "the log ended".into())))
+        }
+    }
+}

@@ -1,0 +1,310 @@
+//! Membership reconciler: the leader adds and removes members step by step. The intent is in the
+//! replicated state, so a later leader can continue. The voter set is in Raft's membership and
+//! changes only here.
+//!
+//! A new member starts as a learner and is promoted once nearly caught up. A replacement is
+//! promoted in the same change that removes the old voter, so there is never an extra voter: four
+//! voters with one dead tolerate no further failure.
+
+use super::{
+    cluster::{Cluster, ClusterError, MemberStatus},
+    types::{NodeId, RaftNode},
+};
+use crate::replica::ReplicaContext;
+use evergate_ownership::election::MAX_VOTERS;
+use evergate_state::{Command, Enrolment, EnrolmentStage, State};
+use openraft::ChangeMembers;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::{Duration, Instant},
+};
+use tokio::time::{self, MissedTickBehavior};
+use tracing::{info, warn};
+
+/// Reconciliation interval.
+const PERIOD: Duration = Duration::from_millis(100);
+
+/// Maximum lag, in entries, of a learner that counts as caught up: a few round trips' worth under
+/// load.
+const MAX_LAG: u64 = 256;
+
+/// Minimum time as a learner. A leader that was alone grants itself unlimited leases, and must
+/// first notice that it no longer is.
+const MIN_LEARNER_TIME: Duration = Duration::from_secs(1);
+
+/// The next membership action.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum MembershipStep {
+    /// Add a learner.
+    Learn(NodeId, RaftNode),
+    /// Drain a member that is about to be replaced.
+    Drain(String),
+    /// Transfer leadership, because the leader itself is being removed.
+    Transfer,
+    /// Mark a node as removed.
+    Dismiss(NodeId, String),
+    /// Promote and remove members in one change.
+    Change {
+        /// Learners that vote from now on.
+        voters: BTreeMap<NodeId, RaftNode>,
+        /// Nodes to remove, and whether each is a voter.
+        gone: BTreeMap<NodeId, bool>,
+    },
+    /// Complete a member's enrolment.
+    Settle(String, NodeId),
+}
+
+/// The leader's view of the membership.
+struct MembershipView<'a> {
+    state: &'a State,
+    members: &'a [MemberStatus],
+    own: NodeId,
+    /// Learners that have been there for long enough.
+    promotable: &'a BTreeSet<NodeId>,
+}
+
+impl MembershipView<'_> {
+    fn member(&self, id: NodeId) -> Option<&MemberStatus> {
+        self.members.iter().find(|m| m.id == id)
+    }
+
+    fn next(&self) -> Option<MembershipStep> {
+        let mut all = self.state.enrolments();
+        let coming = all.find_map(|(name, enrolment)| match enrolment.stage {
+            EnrolmentStage::Admitted { node } => Some((name, node, enrolment)),
+            EnrolmentStage::Invited { .. } => None,
+        });
+        if let Some((name, node, enrolment)) = coming
+            && let Some(step) = self.add_member(name, node, enrolment)
+        {
+            return Some(step);
+        }
+        if let Some((name, node, enrolment)) = self.rejoining()
+            && let Some(step) = self.add_member(&name, node, &enrolment)
+        {
+            return Some(step);
+        }
+        // A replaced member is removed when its successor is promoted.
+        let replaced = coming.and_then(|(_, _, e)| e.replaces.as_deref());
+        let gone = self
+            .members
+            .iter()
+            .find(|m| self.state.dismissed(m.id).is_some() && replaced != Some(m.name.as_str()))?;
+        if gone.id == self.own {
+            return Some(MembershipStep::Transfer);
+        }
+        Some(MembershipStep::Change {
+            voters: BTreeMap::new(),
+            gone: [(gone.id, gone.voter)].into(),
+        })
+    }
+
+    /// Finds a voter that lost its data and rejoined as a learner under a new node ID.
+    fn rejoining(&self) -> Option<(String, NodeId, Enrolment)> {
+        let voted = |m: &&MemberStatus| {
+            let twice = |other: &MemberStatus| other.voter && other.name == m.name;
+            !m.voter && self.members.iter().any(twice)
+        };
+        let back = self.members.iter().find(voted)?;
+        let enrolment = Enrolment {
+            address: back.address.clone(),
+            learner: false,
+            replaces: None,
+            stage: EnrolmentStage::Admitted { node: back.id },
+        };
+        Some((back.name.clone(), back.id, enrolment))
+    }
+
+    /// The next step in adding a member.
+    fn add_member(
+        &self,
+        name: &str,
+        node: NodeId,
+        enrolment: &Enrolment,
+    ) -> Option<MembershipStep> {
+        let wanted = RaftNode {
+            name: name.to_owned(),
+            address: enrolment.address.clone(),
+        };
+        let Some(there) = self.member(node) else {
+            return Some(MembershipStep::Learn(node, wanted));
+        };
+        let leaves = |m: &&MemberStatus| {
+            m.id != node && (m.name == name || Some(&m.name) == enrolment.replaces.as_ref())
+        };
+        let leaving: Vec<&MemberStatus> = self.members.iter().filter(leaves).collect();
+        let votes = there.voter || enrolment.learner;
+        if votes && leaving.is_empty() {
+            return Some(MembershipStep::Settle(name.to_owned(), node));
+        }
+        let caught_up = there.lag.is_some_and(|lag| lag <= MAX_LAG);
+        if !caught_up || (!there.voter && !self.promotable.contains(&node)) {
+            return None;
+        }
+        if let Some(old) = leaving.iter().find(|m| m.name != name)
+            && let Some(step) = self.prepare_replacement(old)
+        {
+            return step;
+        }
+        let staying = self.members.iter().filter(|m| m.voter && !leaves(m));
+        if !votes && staying.count() >= MAX_VOTERS {
+            return None;
+        }
+        let voter = (!votes).then_some((node, there.node()));
+        Some(MembershipStep::Change {
+            voters: voter.into_iter().collect(),
+            gone: leaving.iter().map(|m| (m.id, m.voter)).collect(),
+        })
+    }
+
+    /// The next step in preparing a member's replacement. Returns `None` when done, and an empty
+    /// inner option while a step is in progress.
+    fn prepare_replacement(&self, old: &MemberStatus) -> Option<Option<MembershipStep>> {
+        if self.state.dismissed(old.id).is_some() {
+            return None;
+        }
+        if self.state.gateways_of(&old.name) > 0 {
+            let member = self.state.member(&old.name);
+            let drains = member.is_none_or(|m| m.draining);
+            return Some((!drains).then(|| MembershipStep::Drain(old.name.clone())));
+        }
+        if old.id == self.own {
+            return Some(Some(MembershipStep::Transfer));
+        }
+        Some(Some(MembershipStep::Dismiss(old.id, old.name.clone())))
+    }
+}
+
+/// Reconciles the membership whenever this member leads.
+pub(super) async fn run(cluster: Cluster, shared: Arc<ReplicaContext>) {
+    let mut period = time::interval(PERIOD);
+    period.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut learners: BTreeMap<NodeId, Instant> = BTreeMap::new();
+    loop {
+        period.tick().await;
+        if !cluster.is_leader() {
+            learners.clear();
+            continue;
+        }
+        if cluster.is_changing() {
+            finish(&cluster).await;
+            continue;
+        }
+        let members = cluster.members();
+        learners.retain(|id, _| members.iter().any(|m| m.id == *id && !m.voter));
+        for learner in members.iter().filter(|m| !m.voter) {
+            learners.entry(learner.id).or_insert_with(Instant::now);
+        }
+        let long = learners
+            .iter()
+            .filter(|(_, since)| since.elapsed() >= MIN_LEARNER_TIME);
+        let promotable = long.map(|(id, _)| *id).collect();
+        let step = shared.read(|state| {
+            let view = MembershipView {
+                state,
+                members: &members,
+                own: cluster.id(),
+                promotable: &promotable,
+            };
+            view.next()
+        });
+        if let Some(step) = step
+            && let Err(why) = take(&cluster, &shared, step.clone()).await
+        {
+            warn!(
+                event = "membership-failed",
+                ?step,
+                "membership change not applied yet: {why}"
+            );
+            time::sleep(PERIOD * 5).await;
+        }
+    }
+}
+
+/// Completes a voter change whose leader died between its two entries. Until the second is logged,
+/// the joint configuration needs two majorities and blocks other changes.
+async fn finish(cluster: &Cluster) {
+    info!(
+        event = "members-change",
+        "completing a membership change started by a former leader"
+    );
+    // An empty change only leaves the joint configuration.
+    let nobody = ChangeMembers::AddVoterIds(BTreeSet::new());
+    if let Err(why) = cluster.change(nobody).await {
+        warn!(
+            event = "membership-failed",
+            "membership change not applied yet: {why}"
+        );
+        time::sleep(PERIOD * 5).await;
+    }
+}
+
+/// Executes a step. The next pass observes the result.
+async fn take(
+    cluster: &Cluster,
+    shared: &ReplicaContext,
+    step: MembershipStep,
+) -> Result<(), ClusterError> {
+    match step {
+        MembershipStep::Learn(id, node) => {
+            info!(
+                event = "member-learns",
+                member = node.name,
+                node = id,
+                address = node.address,
+                "adding {:?} as a learner",
+                node.name
+            );
+            cluster.add_learner(id, node).await
+        }
+        MembershipStep::Transfer => cluster.step_down().await,
+        MembershipStep::Drain(member) => {
+            propose(
+                shared,
+                Command::SetDraining {
+                    member,
+                    draining: true,
+                },
+            )
+            .await
+        }
+        MembershipStep::Dismiss(node, member) => {
+            propose(shared, Command::Dismiss { member, node }).await
+        }
+        MembershipStep::Settle(member, node) => {
+            info!(
+                event = "member-joined",
+                member, node, "{member:?} is part of the cluster"
+            );
+            let node = Some(node);
+            propose(shared, Command::EndEnrolment { member, node }).await
+        }
+        MembershipStep::Change { voters, gone } => {
+            let named = voters.values().map(|n| n.name.as_str());
+            info!(
+                event = "members-change",
+                votes = named.collect::<Vec<_>>().join(" "),
+                ?gone,
+                "adding voters or removing members"
+            );
+            let of = |votes: bool| -> BTreeSet<NodeId> {
+                let gone = gone.iter().filter(|(_, v)| **v == votes);
+                gone.map(|(id, _)| *id).collect()
+            };
+            cluster
+                .change(ChangeMembers::Batch(vec![
+                    ChangeMembers::AddVoters(voters),
+                    // They are not kept as learners.
+                    ChangeMembers::RemoveVoters(of(true)),
+                    ChangeMembers::RemoveNodes(of(false)),
+                ]))
+                .await
+        }
+    }
+}
+
+async fn propose(shared: &ReplicaContext, command: Command) -> Result<(), ClusterError> {
+    shared.propose(vec![command]).await?;
+    Ok(())
+}

@@ -1,0 +1,123 @@
+//! Egress of sealed packets: socket or connection, destination and size limit.
+
+use crate::{
+    Encapsulation,
+    sockets::SocketRole,
+    userspace::{
+        child::UserspaceChild,
+        context::{BatchTime, PlaneContext},
+        path::PeerPath,
+        tcp::TcpEndpoints,
+    },
+};
+use evergate_esp::tunnel;
+use evergate_host::hop::Hop;
+use evergate_model::TcpEnd;
+use std::net::{IpAddr, SocketAddr};
+
+/// The parameters for sending one packet.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct TxDestination {
+    pub(crate) egress: Egress,
+    pub(crate) remote: SocketAddr,
+    pub(crate) local: IpAddr,
+    pub(crate) traffic_class: u8,
+    /// The packet exceeds the path MTU and may be fragmented.
+    pub(crate) fragmentable: bool,
+    /// The next hop, when sending on a packet socket.
+    pub(crate) hop: Option<Hop>,
+}
+
+/// The socket or connection that a packet is sent on.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Egress {
+    /// One of the worker's outer sockets.
+    Socket(usize),
+    /// A TCP connection.
+    Tcp(TcpEndpoints, TcpEnd),
+}
+
+/// Returns the destination for an inner packet of this traffic class, or `None` if there is no
+/// socket for the address family.
+pub(crate) fn destination(
+    shared: &PlaneContext,
+    worker: usize,
+    child: &UserspaceChild,
+    path: &PeerPath,
+    class: u8,
+    clock: &BatchTime,
+) -> Option<TxDestination> {
+    let outer = &path.outer;
+    let (mut remote, mut hop) = (outer.remote, None);
+    let socket = |role| {
+        shared
+            .sockets
+            .of(worker)
+            .index(role, outer.remote.is_ipv4())
+    };
+    let egress = match outer.encapsulation {
+        Encapsulation::Udp => Egress::Socket(socket(SocketRole::Nat)?),
+        Encapsulation::None => {
+            // A raw socket would interpret the port as a protocol.
+            remote.set_port(0);
+            hop = shared.links.as_ref().and_then(|l| l.hop(path, clock.ms));
+            let link = hop.and_then(|hop| socket(SocketRole::Link(hop.device)));
+            match link {
+                Some(link) => Egress::Socket(link),
+                None => {
+                    hop = None;
+                    Egress::Socket(socket(SocketRole::Esp)?)
+                }
+            }
+        }
+        Encapsulation::Tcp(end) => Egress::Tcp(
+            TcpEndpoints {
+                local: outer.local,
+                remote,
+            },
+            end,
+        ),
+    };
+    Some(TxDestination {
+        egress,
+        remote,
+        local: outer.local.ip(),
+        traffic_class: match child.transport {
+            None => tunnel::outwards(child.headers, class),
+            // Transport mode keeps the packet's own header.
+            Some(_) => class,
+        },
+        fragmentable: false,
+        hop,
+    })
+}
+
+impl TxDestination {
+    /// Adapts the destination so that the IP stack can fragment the packet. `None` if there is no
+    /// socket for the address family.
+    pub(crate) fn fragmentable(self, shared: &PlaneContext, worker: usize) -> Option<Self> {
+        let egress = match self.hop {
+            None => self.egress,
+            Some(_) => {
+                let sockets = shared.sockets.of(worker);
+                Egress::Socket(sockets.index(SocketRole::Esp, self.remote.is_ipv4())?)
+            }
+        };
+        Some(Self {
+            egress,
+            fragmentable: true,
+            hop: None,
+            ..self
+        })
+    }
+}
+
+/// Queries the kernel for the path MTU. Falls back to the standard Ethernet MTU; the next error
+/// triggers a new query.
+pub(crate) fn query_path_mtu(shared: &PlaneContext, path: &PeerPath) -> u32 {
+    let (from, to) = (path.outer.local.ip(), path.outer.remote.ip());
+    shared.sockets.path_mtu(from, to).unwrap_or_else(|error| {
+        tracing::debug!(%to, %error, "path MTU is not known");
+        1500
+    })
+}

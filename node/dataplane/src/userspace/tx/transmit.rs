@@ -1,0 +1,260 @@
+//! Transmits sealed packets with as few system calls as possible.
+
+use crate::{
+    DropReason,
+    sockets::{self, OuterSocket, SocketRole},
+    sys::{BATCH, Outgoing, SendTarget},
+    tap::{MaybeTapped, Tapped},
+    userspace::{
+        context::PlaneContext,
+        link::OuterIpHeader,
+        tcp::TcpEndpoints,
+        tx::{
+            egress::Egress,
+            tx_batch::{GsoRun, MAX_PACKETS, TxBatch},
+        },
+    },
+};
+use evergate_model::{TcpEnd, Transport};
+use smallvec::SmallVec;
+use std::{
+    io,
+    net::{Ipv4Addr, SocketAddr},
+    ops::Range,
+};
+
+/// Packets of a run that leave as one message.
+struct TxMessage<'t> {
+    run: &'t GsoRun,
+    packets: Range<usize>,
+    /// The IP header, if the IP stack does not add it.
+    header: Option<OuterIpHeader>,
+}
+
+/// Context for transmitting one batch.
+struct Transmit<'t> {
+    shared: &'t PlaneContext,
+    tx_batch: &'t TxBatch,
+    tapped: &'t Option<Tapped>,
+    unix_ms: u64,
+}
+
+/// Sends all packets of a batch on this worker's sockets. Each SA uses one socket, so its order is
+/// preserved.
+pub(crate) fn transmit(
+    shared: &PlaneContext,
+    worker: usize,
+    tx_batch: &TxBatch,
+    tapped: &Option<Tapped>,
+    unix_ms: u64,
+) {
+    if tx_batch.runs().is_empty() {
+        return;
+    }
+    let transmit = Transmit {
+        shared,
+        tx_batch,
+        tapped,
+        unix_ms,
+    };
+    // Sealing took a while. A lease may have ended.
+    let boot = evergate_host::boot_time();
+    let allowed = |run: &GsoRun| {
+        let open = tx_batch.gate(run).is_open(boot);
+        if !open {
+            transmit.dropped(run, 0..run.count, DropReason::NoLease);
+        }
+        open
+    };
+    let runs = tx_batch.runs().iter().filter(|run| allowed(run));
+    let runs: SmallVec<[&GsoRun; MAX_PACKETS]> = runs.collect();
+    let sockets = shared.sockets.of(worker);
+    for (index, socket) in sockets.all().iter().enumerate() {
+        transmit.by_socket(socket, |run| run.to.egress == Egress::Socket(index), &runs);
+    }
+    for run in runs {
+        if let Egress::Tcp(ends, end) = run.to.egress {
+            transmit.by_tcp(ends, end, run);
+        }
+    }
+}
+
+impl<'t> Transmit<'t> {
+    fn by_socket(
+        &self,
+        socket: &OuterSocket,
+        is_meant: impl Fn(&GsoRun) -> bool,
+        runs: &[&'t GsoRun],
+    ) {
+        let together = socket.role == SocketRole::Nat && socket.supports_gso();
+        let mut messages = SmallVec::<[TxMessage<'_>; MAX_PACKETS]>::new();
+        for &run in runs.iter().filter(|run| is_meant(run)) {
+            if together && !run.to.fragmentable {
+                messages.push(self.message(run, 0..run.count));
+            } else {
+                messages.extend((0..run.count).map(|i| self.message(run, i..i + 1)));
+            }
+        }
+        // Fragmentable packets are rare and are sent one by one.
+        for group in messages.chunk_by(|a, b| a.run.to.fragmentable == b.run.to.fragmentable) {
+            self.send(socket, group);
+        }
+    }
+
+    fn send(&self, socket: &OuterSocket, group: &[TxMessage<'t>]) {
+        let mut next = 0;
+        while next < group.len() {
+            let sent = if group[next].run.to.fragmentable {
+                let outgoing = self.outgoing(&group[next]);
+                socket.send_fragmentable(outgoing).map(|()| 1)
+            } else {
+                let some = group[next..].iter().take(BATCH);
+                let outgoing: SmallVec<[_; BATCH]> = some.map(|m| self.outgoing(m)).collect();
+                socket.send(&outgoing)
+            };
+            match sent {
+                Ok(count) => {
+                    for message in &group[next..next + count] {
+                        self.sent(message.run, message.packets.clone());
+                        if self.tapped.is_some() {
+                            self.capture(message.run, message.packets.clone(), socket.role);
+                        }
+                    }
+                    // The count is never zero, but guarantee progress anyway.
+                    next += count.max(1);
+                }
+                Err(e) if e.kind() == io::ErrorKind::Interrupted => {}
+                Err(e) => {
+                    self.failed(socket, &group[next], &e);
+                    next += 1;
+                }
+            }
+        }
+    }
+
+    /// Handles a message that could not be sent.
+    fn failed(&self, socket: &OuterSocket, message: &TxMessage<'t>, error: &io::Error) {
+        let TxMessage { run, packets, .. } = message;
+        if packets.len() == 1 {
+            return self.lost(run, packets.start, error);
+        }
+        // Kernels report failed segmentation and oversized packets in several ways. Retry the
+        // packets one by one to get a result for each.
+        socket.gso_failed(error);
+        let alone = packets.clone().map(|i| self.message(run, i..i + 1));
+        self.send(socket, &alone.collect::<SmallVec<[_; MAX_PACKETS]>>());
+    }
+
+    fn outgoing<'m>(&self, message: &'m TxMessage<'t>) -> Outgoing<'m> {
+        let TxMessage {
+            run,
+            packets,
+            header,
+        } = message;
+        let (to, from) = match run.to.hop.filter(|_| header.is_some()) {
+            // A packet socket rejects this address, so nothing leaves without a header.
+            None => (SendTarget::Host(run.to.remote), run.to.local),
+            // The source is in the header.
+            Some(hop) => {
+                let ethertype = sockets::ethertype(run.to.local.is_ipv4());
+                let to = SendTarget::Neighbour(ethertype, hop.device, hop.mac);
+                (to, Ipv4Addr::UNSPECIFIED.into())
+            }
+        };
+        Outgoing {
+            data: self.tx_batch.bytes(run, packets.clone()),
+            prefix: header.as_ref().map_or(&[], OuterIpHeader::bytes),
+            to,
+            from,
+            traffic_class: Some(run.to.traffic_class),
+            segment: (packets.len() > 1).then_some(run.segment),
+        }
+    }
+
+    /// A message of these packets of a run.
+    fn message(&self, run: &'t GsoRun, packets: Range<usize>) -> TxMessage<'t> {
+        let header = run.to.hop.and_then(|_| {
+            let len = self.tx_batch.bytes(run, packets.clone()).len();
+            let to = &run.to;
+            OuterIpHeader::new(to.local, to.remote.ip(), to.traffic_class, len)
+        });
+        TxMessage {
+            run,
+            packets,
+            header,
+        }
+    }
+
+    /// Sends as many packets as the TCP connection accepts.
+    fn by_tcp(&self, ends: TcpEndpoints, end: TcpEnd, run: &GsoRun) {
+        let packets = (0..run.count).map(|i| self.tx_batch.bytes(run, i..i + 1));
+        let taken = self.shared.tcp.send_esp(ends, end, packets);
+        let sent = taken.unwrap_or(0);
+        if sent > 0 {
+            self.sent(run, 0..sent);
+            if self.tapped.is_some() {
+                self.capture(run, 0..sent, SocketRole::Nat);
+            }
+        }
+        let reason = match taken {
+            Some(_) => DropReason::TcpFull,
+            None => DropReason::NotConnected,
+        };
+        self.dropped(run, sent..run.count, reason);
+    }
+
+    fn sent(&self, run: &GsoRun, packets: Range<usize>) {
+        for (child, packets) in self.tx_batch.children(run, packets.clone()) {
+            let (count, bytes) = (packets.len(), self.tx_batch.inner_bytes(run, packets));
+            child.traffic.sent(count, bytes);
+            child.last_outbound.set(self.unix_ms);
+        }
+        let (count, bytes) = (packets.len(), self.tx_batch.inner_bytes(run, packets));
+        self.shared.traffic.sent(count, bytes);
+    }
+
+    fn dropped(&self, run: &GsoRun, packets: Range<usize>, reason: DropReason) {
+        for (child, packets) in self.tx_batch.children(run, packets) {
+            child.dropped_many(reason, packets.len(), &self.shared.traffic);
+        }
+    }
+
+    /// Captures what was sent, by a socket with this role or by TCP.
+    fn capture(&self, run: &GsoRun, packets: Range<usize>, role: SocketRole) {
+        let (local, by) = match run.to.egress {
+            Egress::Tcp(ends, end) => (ends.local, Some(Transport::Tcp(end))),
+            Egress::Socket(_) => {
+                let local = SocketAddr::new(run.to.local, self.shared.config.nat_port);
+                (local, (role == SocketRole::Nat).then_some(Transport::Udp))
+            }
+        };
+        let (ends, class) = ((local, run.to.remote), run.to.traffic_class);
+        for (child, packets) in self.tx_batch.children(run, packets) {
+            for packet in packets.map(|i| self.tx_batch.bytes(run, i..i + 1)) {
+                self.tapped.sent(child.spi_in, ends, class, by, packet);
+            }
+        }
+    }
+
+    /// Handles a packet that could not be sent.
+    fn lost(&self, run: &GsoRun, packet: usize, error: &io::Error) {
+        let reason = if error.raw_os_error() == Some(libc::EMSGSIZE) {
+            // A router has reported a smaller MTU since our lookup. The packet was encrypted in
+            // place, so it is lost; its sender learns the limit with the next one.
+            for (child, _) in self.tx_batch.children(run, packet..packet + 1) {
+                self.shared.paths.forget(&child.path.load());
+            }
+            DropReason::TooBig
+        } else {
+            tracing::debug!(to = %run.to.remote, %error, "cannot send ESP");
+            if run.to.hop.is_some() {
+                // The interface is down, or gone.
+                for (child, _) in self.tx_batch.children(run, packet..packet + 1) {
+                    child.path.load().next_hop.forget();
+                }
+            }
+            DropReason::SendFailed
+        };
+        self.dropped(run, packet..packet + 1, reason);
+    }
+}

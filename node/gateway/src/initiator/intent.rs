@@ -1,0 +1,285 @@
+//! The desired state and retry schedule of one Child SA.
+
+use crate::narrowed;
+use evergate_ike::{
+    policy::{ChildConfig, Connection, StartAction},
+    record::CloseReason,
+    sa::TriggerFlow,
+};
+use evergate_model::SaId;
+use std::time::{Duration, Instant};
+
+/// Initial and maximum retry delay.
+pub(super) const FIRST_WAIT: Duration = Duration::from_secs(1);
+const LONGEST_WAIT: Duration = Duration::from_secs(60);
+
+/// The desired state of a Child SA, from least to most active.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum IntentMode {
+    /// Stay down until requested.
+    Idle,
+    /// Come up on traffic.
+    Trapped,
+    /// Stay up.
+    Wanted,
+}
+
+impl From<StartAction> for IntentMode {
+    fn from(action: StartAction) -> Self {
+        match action {
+            StartAction::None => Self::Idle,
+            StartAction::Trap => Self::Trapped,
+            StartAction::Start => Self::Wanted,
+        }
+    }
+}
+
+/// The configured actions of a Child SA.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Actions {
+    start: StartAction,
+    close: StartAction,
+    dpd: StartAction,
+    /// Maximum consecutive attempts; zero means unlimited.
+    tries: u32,
+}
+
+impl Actions {
+    pub(super) fn of(connection: &Connection, child: &ChildConfig) -> Self {
+        Self {
+            start: child.start_action,
+            close: child.close_action,
+            dpd: child.dpd_action,
+            tries: connection.keyingtries,
+        }
+    }
+
+    pub(super) fn any(self) -> bool {
+        [self.start, self.close, self.dpd] != [StartAction::None; 3]
+    }
+
+    /// Returns the mode after the SA closed. A configured trap stays in place. If the reason was
+    /// missed, the most active configured mode applies: nothing stays down that should restart,
+    /// though an operator may have to terminate the SA again, as after a takeover.
+    pub(super) fn after(self, why: Option<CloseReason>) -> IntentMode {
+        let mode = match why {
+            None => [self.start, self.close, self.dpd]
+                .map(IntentMode::from)
+                .into_iter()
+                .fold(IntentMode::Idle, IntentMode::max),
+            Some(CloseReason::PeerSilent) => self.dpd.into(),
+            Some(CloseReason::DeletedByUs) => IntentMode::Idle,
+            Some(_) => self.close.into(),
+        };
+        match (mode, self.start) {
+            (IntentMode::Idle, StartAction::Trap) => IntentMode::Trapped,
+            (mode, _) => mode,
+        }
+    }
+}
+
+/// The current status of a Child SA.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum ChildStatus {
+    Down,
+    /// Its IKE SA is up and idle, so the child can be created in it.
+    IkeUp(SaId),
+    Pending,
+    Up,
+}
+
+/// The desired state and retry state of a configured child.
+#[derive(Debug)]
+pub(super) struct ChildIntent {
+    pub(super) actions: Actions,
+    pub(super) mode: IntentMode,
+    /// The packet that triggered an acquire, if any.
+    pub(super) triggered: Option<TriggerFlow>,
+    /// Backoff for packets that requested additional Child SAs.
+    pub(super) backoff: narrowed::AcquireBackoff,
+    /// Whether an attempt is being started.
+    pub(super) busy: bool,
+    pub(super) attempts: u32,
+    /// Whether all attempts are used up.
+    pub(super) gave_up: bool,
+    /// Whether it is reported as missing in [`crate::missing::MissingChildren`].
+    pub(super) reported_missing: bool,
+    /// Whether it was up at the last check.
+    pub(super) was_up: bool,
+    /// The earliest time of the next attempt, and the delay leading up to it.
+    pub(super) next: Option<(Instant, Duration)>,
+}
+
+impl ChildIntent {
+    pub(super) fn new(actions: Actions) -> Self {
+        Self {
+            actions,
+            mode: actions.start.into(),
+            triggered: None,
+            backoff: narrowed::AcquireBackoff::default(),
+            busy: false,
+            attempts: 0,
+            gave_up: false,
+            reported_missing: false,
+            was_up: false,
+            next: None,
+        }
+    }
+
+    pub(super) fn up(&mut self) {
+        self.triggered = None;
+        self.gave_up = false;
+        self.attempts = 0;
+        self.next = None;
+    }
+
+    /// Returns whether an attempt is due, and if so doubles the delay. `jitter`, from 0 to 1,
+    /// spreads out children that failed together.
+    pub(super) fn due(&mut self, now: Instant, jitter: f64) -> bool {
+        let has_traffic = self.triggered.is_some();
+        let wanted =
+            self.mode == IntentMode::Wanted || (self.mode == IntentMode::Trapped && has_traffic);
+        if self.busy || !wanted || self.next.is_some_and(|(at, _)| at > now) {
+            return false;
+        }
+        let wait = match self.next {
+            Some((_, wait)) => (wait * 2).min(LONGEST_WAIT),
+            None => FIRST_WAIT,
+        };
+        self.next = Some((now + wait.mul_f64(0.75 + jitter / 2.0), wait));
+        self.attempts = self.attempts.saturating_add(1);
+        // Continuing traffic triggers again.
+        self.triggered = None;
+        true
+    }
+
+    /// Whether it should be up but is not.
+    pub(super) fn is_missing(&self, status: ChildStatus) -> bool {
+        status != ChildStatus::Up && (self.mode == IntentMode::Wanted || self.gave_up)
+    }
+
+    /// Whether all attempts are used up.
+    pub(super) fn exhausted(&self) -> bool {
+        self.mode == IntentMode::Wanted
+            && self.actions.tries != 0
+            && self.attempts >= self.actions.tries
+    }
+
+    pub(super) fn give_up(&mut self) {
+        self.up();
+        self.gave_up = true;
+        self.mode = match self.actions.start {
+            StartAction::Trap => IntentMode::Trapped,
+            _ => IntentMode::Idle,
+        };
+    }
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+    use StartAction::{None as Nothing, Start, Trap};
+    use evergate_model::selector::TrafficSelector;
+
+    pub(in super::super) fn actions(
+        start: StartAction,
+        close: StartAction,
+        dpd: StartAction,
+    ) -> Actions {
+        Actions {
+            start,
+            close,
+            dpd,
+            tries: 0,
+        }
+    }
+
+    #[test]
+    fn waits_double_up_to_a_minute_and_begin_anew_after_success() {
+        let mut intent = ChildIntent::new(actions(Start, Start, Start));
+        let mut now = Instant::now();
+        let mut waits = Vec::new();
+        for _ in 0..8 {
+            assert!(intent.due(now, 0.5));
+            let (at, _) = intent.next.unwrap();
+            assert!(!intent.due(at - Duration::from_millis(1), 0.5));
+            waits.push((at - now).as_secs());
+            now = at;
+        }
+        assert_eq!(waits, [1, 2, 4, 8, 16, 32, 60, 60]);
+        intent.up();
+        assert!(intent.due(now, 0.5));
+    }
+
+    #[test]
+    fn waits_are_spread_by_a_quarter() {
+        for (jitter, expected) in [(0.0, 750), (1.0, 1250)] {
+            let mut intent = ChildIntent::new(actions(Start, Start, Start));
+            let now = Instant::now();
+            assert!(intent.due(now, jitter));
+            let (at, _) = intent.next.unwrap();
+            assert_eq!((at - now).as_millis(), expected);
+        }
+    }
+
+    #[test]
+    fn what_is_wanted_after_an_end_follows_from_why() {
+        let all = actions(Nothing, Trap, Start);
+        assert_eq!(all.after(Some(CloseReason::PeerSilent)), IntentMode::Wanted);
+        assert_eq!(
+            all.after(Some(CloseReason::DeletedByPeer)),
+            IntentMode::Trapped
+        );
+        assert_eq!(all.after(Some(CloseReason::Expired)), IntentMode::Trapped);
+        assert_eq!(all.after(Some(CloseReason::DeletedByUs)), IntentMode::Idle);
+        // A trap that the configuration sets stays set.
+        let trap = actions(Trap, Nothing, Nothing);
+        for why in [
+            CloseReason::PeerSilent,
+            CloseReason::DeletedByPeer,
+            CloseReason::DeletedByUs,
+        ] {
+            assert_eq!(trap.after(Some(why)), IntentMode::Trapped);
+        }
+        assert_eq!(
+            actions(Start, Nothing, Nothing).after(Some(CloseReason::PeerSilent)),
+            IntentMode::Idle
+        );
+    }
+
+    #[test]
+    fn a_trap_waits_for_traffic_and_each_time_is_one_attempt() {
+        let mut intent = ChildIntent::new(actions(Trap, Nothing, Nothing));
+        let selector = TrafficSelector::network("10.1.0.1/32".parse().unwrap());
+        let flow = TriggerFlow {
+            local: selector,
+            remote: selector,
+        };
+        let now = Instant::now();
+        assert!(!intent.due(now, 0.5));
+        intent.triggered = Some(flow);
+        assert!(intent.due(now, 0.5));
+        assert!(!intent.due(now + LONGEST_WAIT * 2, 0.5), "no traffic since");
+        intent.triggered = Some(flow);
+        assert!(!intent.due(now, 0.5), "it has just been tried");
+        assert!(intent.due(now + LONGEST_WAIT, 0.5));
+    }
+
+    #[test]
+    fn attempts_are_counted_until_it_is_up() {
+        let mut intent = ChildIntent::new(Actions {
+            tries: 2,
+            ..actions(Start, Start, Start)
+        });
+        let mut now = Instant::now();
+        for expected in [false, true] {
+            assert!(intent.due(now, 0.5));
+            assert_eq!(intent.exhausted(), expected);
+            now += LONGEST_WAIT;
+        }
+        assert!(intent.is_missing(ChildStatus::Down) && !intent.is_missing(ChildStatus::Up));
+        intent.give_up();
+        assert!(!intent.due(now, 0.5));
+        assert!(intent.is_missing(ChildStatus::Down), "it is still missed");
+    }
+}

@@ -1,0 +1,91 @@
+//! Child SAs that are configured to be up but are down.
+
+use std::{
+    collections::BTreeMap,
+    fmt::Display,
+    sync::{Mutex, MutexGuard, PoisonError},
+    time::Instant,
+};
+
+/// The names of a connection and one of its children.
+pub type Target = (String, String);
+
+/// The missing Child SAs, for reporting to operators. Only configured children are tracked, which
+/// bounds the size.
+#[derive(Debug, Default)]
+pub struct MissingChildren(Mutex<BTreeMap<Target, MissingChild>>);
+
+/// A Child SA that should be up but is down.
+#[derive(Clone, Debug)]
+pub struct MissingChild {
+    /// The connection and child.
+    pub target: Target,
+    /// The time this process first saw it down.
+    pub since: Instant,
+    /// Why the last attempt failed.
+    pub why: Option<String>,
+}
+
+impl MissingChildren {
+    /// Adds newly missing targets, and keeps earlier ones that are `still` missing.
+    pub(crate) fn note(&self, news: Vec<Target>, still: impl Fn(&Target) -> bool) {
+        let mut lacking = self.lock();
+        lacking.retain(|target, _| still(target));
+        for target in news {
+            let lack = MissingChild {
+                target: target.clone(),
+                since: Instant::now(),
+                why: None,
+            };
+            lacking.entry(target).or_insert(lack);
+        }
+    }
+
+    /// Records why a connection attempt failed.
+    pub(crate) fn failed(&self, connection: &str, why: &dyn Display) {
+        let mut lacking = self.lock();
+        let first = (connection.to_owned(), String::new());
+        let of_it = lacking.range_mut(first..);
+        for (_, lack) in of_it.take_while(|((name, _), _)| name == connection) {
+            lack.why = Some(why.to_string());
+        }
+    }
+
+    /// Returns all missing Child SAs.
+    pub fn all(&self) -> Vec<MissingChild> {
+        self.lock().values().cloned().collect()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<Target, MissingChild>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_is_wanted_and_not_up_is_known_with_the_reason() {
+        let lacking = MissingChildren::default();
+        let target = |connection: &str, child: &str| (connection.to_owned(), child.to_owned());
+        let all = ["a", "b", "ba"].map(|c| target(c, "x"));
+        lacking.note(all.to_vec(), |_| true);
+        lacking.failed("b", &"no");
+        lacking.note(vec![target("b", "y")], |t| t.0 != "a");
+        let said: Vec<_> = lacking
+            .all()
+            .into_iter()
+            .map(|l| (l.target, l.why))
+            .collect();
+        let no = Some("no".to_owned());
+        assert_eq!(
+            said,
+            [
+                (target("b", "x"), no),
+                (target("b", "y"), None),
+                (target("ba", "x"), None)
+            ]
+        );
+    }
+}

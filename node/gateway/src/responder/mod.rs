@@ -1,0 +1,46 @@
+//! IKE_SA_INIT requests from unauthenticated peers.
+//!
+//! Anyone can send these at any rate, so a dedicated thread screens them and sends the cheap
+//! responses ([`IncomingInit`]). Its queue is bounded; a real peer retransmits a dropped request.
+//! Admitted requests are queued for [`KeyExchangePool`](crate::exchanges::KeyExchangePool). The
+//! SA's worker then receives it with its keys, and commits it before responding.
+
+mod cookie_times;
+mod request;
+
+pub(crate) use request::IncomingInit;
+
+use crate::exchanges::spawn;
+use cookie_times::CookieTimes;
+use std::io;
+use tokio::sync::mpsc;
+
+/// Capacity of the request queue: a few milliseconds of work.
+const QUEUE_LEN: usize = 1024;
+
+/// Serves peers that have not authenticated. Its thread ends when this is dropped.
+pub struct InitResponder(mpsc::Sender<IncomingInit>);
+
+impl InitResponder {
+    /// Starts the thread.
+    ///
+    /// # Errors
+    /// If the thread cannot be spawned.
+    pub fn start() -> io::Result<Self> {
+        let (request, mut inbox) = mpsc::channel::<IncomingInit>(QUEUE_LEN);
+        spawn("responder".to_owned(), move || {
+            let mut asked = CookieTimes::default();
+            while let Some(request) = inbox.blocking_recv() {
+                request.screen(&mut asked);
+            }
+        })?;
+        Ok(Self(request))
+    }
+
+    /// Queues a request, or returns it if the queue is full.
+    pub(crate) fn take(&self, request: IncomingInit) -> Result<(), IncomingInit> {
+        self.0
+            .try_send(request)
+            .map_err(mpsc::error::TrySendError::into_inner)
+    }
+}

@@ -1,0 +1,438 @@
+//! Policy: connections, children and secrets, in the vocabulary of swanctl.conf.
+//!
+//! These are plain values. `evergate-config` parses them from text and reports error locations. The
+//! whole [`Policy`] is replicated as one versioned document.
+
+mod authentication;
+mod rounds;
+
+pub use authentication::*;
+pub use rounds::*;
+
+use crate::{
+    identity::{IdPattern, Identity},
+    proposal::{EspProposal, IkeProposal},
+};
+use evergate_model::{
+    GatewayId, HeaderPolicy, HwOffload, Marks, Secret, selector::SelectorTemplate,
+};
+use ipnet::IpNet;
+use serde::{Deserialize, Serialize};
+use std::{
+    net::{IpAddr, SocketAddr},
+    time::Duration,
+};
+
+/// Everything that is configured about peers.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Policy {
+    /// Connections, in the order in which they are tried.
+    pub connections: Vec<Connection>,
+    /// Pre-shared keys.
+    pub secrets: Vec<SharedSecret>,
+    /// Post-quantum pre-shared keys.
+    pub ppks: Vec<Ppk>,
+    /// Private keys.
+    pub private_keys: Vec<PrivateKey>,
+    /// Certification authorities.
+    pub authorities: Vec<Authority>,
+    /// Pools of virtual addresses.
+    pub pools: Vec<Pool>,
+    /// Retransmission schedule for requests.
+    pub retransmit: RetransmitPolicy,
+    /// Virtual gateways. If empty, gateway 0 exists implicitly and uses its member's addresses.
+    pub gateways: Vec<GatewayConfig>,
+}
+
+/// A virtual gateway, served by one member at a time.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GatewayConfig {
+    /// The ID that its SAs are tagged with. Changing it makes this a different gateway.
+    pub id: GatewayId,
+    /// Its name.
+    pub name: String,
+    /// Addresses that peers connect to, with their on-link prefix lengths.
+    pub outer: Vec<IpNet>,
+    /// Addresses that the protected network routes to, with their on-link prefix lengths.
+    pub inner: Vec<IpNet>,
+}
+
+impl Policy {
+    /// The IDs of all virtual gateways.
+    pub fn gateway_ids(&self) -> Vec<GatewayId> {
+        if self.gateways.is_empty() {
+            return vec![GatewayId(0)];
+        }
+        self.gateways.iter().map(|g| g.id).collect()
+    }
+
+    /// The virtual gateway with this ID, if it is configured.
+    pub fn gateway(&self, id: GatewayId) -> Option<&GatewayConfig> {
+        self.gateways.iter().find(|g| g.id == id)
+    }
+
+    /// The gateway that initiates this connection: the one that has one of its local addresses, or
+    /// else the first.
+    pub fn gateway_of(&self, connection: &Connection) -> GatewayId {
+        let names = |net: &IpNet| {
+            let ours = connection.local_addrs.iter();
+            ours.into_iter().any(|l| l.contains(&net.addr()))
+        };
+        let named = self.gateways.iter().find(|g| g.outer.iter().any(names));
+        named
+            .or(self.gateways.first())
+            .map_or(GatewayId(0), |g| g.id)
+    }
+}
+
+/// Retransmission schedule for unanswered requests (RFC 7296 §2.1, §2.4).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RetransmitPolicy {
+    /// Timeout before the first retransmission.
+    pub timeout: Duration,
+    /// Each timeout as a percentage of the previous one.
+    pub growth_percent: u32,
+    /// Number of retransmissions before giving up on the peer.
+    pub tries: u32,
+}
+
+impl Default for RetransmitPolicy {
+    /// Waits of 2, 3.6, 6.5, 12, 21, 38 and 68 seconds: 151 s in all.
+    fn default() -> Self {
+        Self {
+            timeout: Duration::from_secs(2),
+            growth_percent: 180,
+            tries: 6,
+        }
+    }
+}
+
+impl RetransmitPolicy {
+    /// The timeout after the request has been sent `sent` times (from 1); `None` if it is time to
+    /// give up.
+    pub fn wait(&self, sent: u32) -> Option<Duration> {
+        if sent > self.tries + 1 {
+            return None;
+        }
+        let mut wait = self.timeout;
+        for _ in 1..sent {
+            wait = wait * self.growth_percent / 100;
+        }
+        Some(wait)
+    }
+
+    /// Total time until we give up on the peer.
+    pub fn total(&self) -> Duration {
+        (1..).map_while(|sent| self.wait(sent)).sum()
+    }
+}
+
+/// Default IP packet size above which an IKE message is fragmented: the IPv6 minimum MTU.
+pub const FRAGMENT_SIZE: u16 = 1280;
+
+/// A connection: which peers, how they authenticate, which Child SAs they may have.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Connection {
+    /// Unique name.
+    pub name: String,
+    /// Our addresses; empty means any. When we initiate, the first single address of the peer's
+    /// family is used.
+    pub local_addrs: Vec<IpNet>,
+    /// The peer's addresses; empty means any. When we initiate, single addresses are tried in turn.
+    pub remote_addrs: Vec<IpNet>,
+    /// Host names of the peer, which resolve to further addresses to initiate to. If any is set,
+    /// peers may connect from any address.
+    pub remote_names: Vec<String>,
+    /// The port to initiate to.
+    pub remote_port: u16,
+    /// Acceptable IKE proposals, in order of preference; never empty.
+    pub proposals: Vec<IkeProposal>,
+    /// Our identity; defaults to our address.
+    pub local_id: Option<Identity>,
+    /// Accepted peer identities.
+    pub remote_id: IdPattern,
+    /// How both ends authenticate.
+    pub auth: Authentication,
+    /// Force UDP encapsulation by pretending that there is a NAT.
+    pub encap: bool,
+    /// Virtual addresses that we ask for; the unspecified address asks for any.
+    pub vips: Vec<IpAddr>,
+    /// Names of the pools from which the peer gets virtual addresses.
+    pub pools: Vec<String>,
+    /// Rekey the IKE SA after this time; zero means never.
+    pub rekey_time: Duration,
+    /// Reauthenticate after this time, creating the new IKE SA and Child SAs before deleting the
+    /// old ones; zero means never. If the peer initiated the connection, it is asked to
+    /// reauthenticate (RFC 4478).
+    pub reauth_time: Duration,
+    /// Delete the IKE SA this long after its rekey or reauthentication was due.
+    pub over_time: Duration,
+    /// Subtract up to this much from these times, at random.
+    pub rand_time: Duration,
+    /// Byte limits for all its Child SAs combined.
+    pub bytes: IkeVolume,
+    /// Packet limits for all its Child SAs combined.
+    pub packets: IkeVolume,
+    /// Send a liveness check after this much silence; zero means never.
+    pub dpd_delay: Duration,
+    /// Whether to announce and use Message ID synchronisation (RFC 6311).
+    pub message_id_sync: bool,
+    /// Number of requests the peer may have in flight (RFC 7296 §2.3); at least one.
+    pub window_size: u8,
+    /// Number of consecutive setup attempts, each trying all addresses; zero means unlimited.
+    pub keyingtries: u32,
+    /// Whether we initiate IKE SAs over TCP (RFC 9329). Peers may do so regardless, if we listen on
+    /// TCP.
+    pub enable_tcp: EnableTcp,
+    /// Port of the peer for TCP.
+    pub tcp_remote_port: u16,
+    /// Whether addresses may change during the life of an IKE SA, where the peer agrees (MOBIKE,
+    /// RFC 4555).
+    pub mobike: bool,
+    /// Whether Child SAs move to a new peer address only after a return routability check (RFC
+    /// 4555 §3.7).
+    pub return_routability: bool,
+    /// Whether IKE SAs are set up without a Child SA.
+    pub childless: Childless,
+    /// Uniqueness policy for a peer's IKE SAs.
+    pub unique: Unique,
+    /// Whether IKE fragments are sent and accepted (RFC 7383).
+    pub fragmentation: Fragmentation,
+    /// IP packet size in bytes above which our messages are fragmented.
+    pub fragment_size: u16,
+    /// The Child SAs that it may have.
+    pub children: Vec<ChildConfig>,
+}
+
+/// A Child SA of a connection.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChildConfig {
+    /// Name, unique in its connection.
+    pub name: String,
+    /// Local traffic selectors.
+    pub local_ts: Vec<SelectorTemplate>,
+    /// Remote traffic selectors.
+    pub remote_ts: Vec<SelectorTemplate>,
+    /// Tunnel or transport mode.
+    pub mode: ChildMode,
+    /// Acceptable ESP proposals; never empty.
+    pub esp_proposals: Vec<EspProposal>,
+    /// Rekey after this time; zero means never.
+    pub rekey_time: Duration,
+    /// Delete after this time; zero means never.
+    pub life_time: Duration,
+    /// Subtract up to this much from the rekey time, at random.
+    pub rand_time: Duration,
+    /// Byte limits for either direction.
+    pub bytes: Volume,
+    /// Packet limits for either direction.
+    pub packets: Volume,
+    /// Action when the configuration is loaded.
+    pub start_action: StartAction,
+    /// Action when the Child SA is closed other than by us.
+    pub close_action: StartAction,
+    /// Action when the peer stops responding.
+    pub dpd_action: StartAction,
+    /// Size of the anti-replay window in packets.
+    pub replay_window: u32,
+    /// Fields copied between inner and outer headers.
+    pub headers: HeaderPolicy,
+    /// Firewall marks of its packets.
+    pub marks: Marks,
+    /// Whether the network card encrypts and decrypts.
+    pub hw_offload: HwOffload,
+    /// Absolute path of the program to run when the Child SA goes up or down, if any.
+    pub updown: Option<String>,
+}
+
+/// The encapsulation mode of a Child SA (RFC 4303 §3.1).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ChildMode {
+    /// Encapsulates whole packets, including their IP header.
+    #[default]
+    Tunnel,
+    /// Omits the inner IP header if the traffic is between the endpoints themselves and the peer
+    /// agrees (RFC 7296 §1.3.1); otherwise falls back to tunnel mode.
+    Transport,
+}
+
+/// Traffic limits of a Child SA; zero means unlimited.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Volume {
+    /// Rekey after this volume.
+    pub rekey: u64,
+    /// Delete after this volume.
+    pub life: u64,
+    /// Maximum random amount subtracted from the rekey limit.
+    pub rand: u64,
+}
+
+/// Traffic limits of an IKE SA, summed over both directions of all its current and past Child SAs;
+/// zero means unlimited.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IkeVolume {
+    /// Rekey the IKE SA after this volume under its current keys. This bounds the data protected by
+    /// one key exchange when Child SAs have none of their own.
+    pub rekey: u64,
+    /// Reauthenticate after this volume since the last authentication; a rekey does not reset the
+    /// count.
+    pub reauth: u64,
+    /// Delete the IKE SA once it exceeds the rekey or reauthentication limit by this volume.
+    pub over: u64,
+    /// Maximum random amount subtracted from these limits.
+    pub rand: u64,
+}
+
+/// Whether IKE_AUTH may omit the Child SA, which CREATE_CHILD_SA then creates (RFC 6023).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Childless {
+    /// Accept childless initiation.
+    #[default]
+    Allow,
+    /// Accept it, and use it if the peer supports it.
+    Prefer,
+    /// Require it of both ends.
+    Force,
+    /// Neither accept nor use it.
+    Never,
+}
+
+/// Policy for a peer's existing IKE SAs when it authenticates again. Applies to SAs between the
+/// same two identities on the same virtual gateway.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Unique {
+    /// Keep them, unless the peer sends INITIAL_CONTACT (RFC 7296 §2.4).
+    #[default]
+    No,
+    /// Keep them and reject the new SA, unless the peer sends INITIAL_CONTACT.
+    Keep,
+    /// Delete them.
+    Replace,
+    /// Keep them, even on INITIAL_CONTACT.
+    Never,
+}
+
+/// Whether we use TCP (RFC 9329 §5.1).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum EnableTcp {
+    /// Never.
+    #[default]
+    No,
+    /// If the peer does not respond over UDP.
+    Fallback,
+    /// Always, and never UDP.
+    Yes,
+}
+
+/// Whether IKE messages are fragmented (RFC 7383).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Fragmentation {
+    /// Fragment long messages if the peer supports it.
+    #[default]
+    Yes,
+    /// Accept fragments, but send none.
+    Accept,
+    /// Do not announce support, or accept or send fragments.
+    No,
+}
+
+/// The action to take for a Child SA that is not up.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum StartAction {
+    /// Wait for the peer or a command.
+    None,
+    /// Initiate when there is traffic for it.
+    Trap,
+    /// Initiate.
+    Start,
+}
+
+/// A pre-shared key and the identities it belongs to.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SharedSecret {
+    /// Unique name.
+    pub name: String,
+    /// The identities that it belongs to: with two or more, both ends must match; with one, the
+    /// peer (or we) must; with none, it is for anyone.
+    pub ids: Vec<IdPattern>,
+    /// The key.
+    pub secret: Secret,
+}
+
+/// A pool of virtual addresses.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Pool {
+    /// Unique name.
+    pub name: String,
+    /// First address.
+    pub first: IpAddr,
+    /// Last address, of the same family.
+    pub last: IpAddr,
+    /// DNS servers for the peers.
+    pub dns: Vec<IpAddr>,
+}
+
+impl Policy {
+    /// The connection of this name.
+    pub fn connection(&self, name: &str) -> Option<&Connection> {
+        self.connections.iter().find(|c| c.name == name)
+    }
+
+    /// The connections that match this pair of addresses, in order.
+    pub fn candidates(
+        &self,
+        local: SocketAddr,
+        remote: SocketAddr,
+    ) -> impl Iterator<Item = &Connection> {
+        self.connections
+            .iter()
+            .filter(move |c| c.covers(local.ip(), remote.ip()))
+    }
+
+    /// The most specific pre-shared key that matches these identities.
+    pub fn secret(&self, local: &Identity, remote: &Identity) -> Option<&Secret> {
+        self.secrets
+            .iter()
+            .filter_map(|s| s.fit(local, remote).map(|score| (score, s)))
+            .max_by(|(a, _), (b, _)| a.cmp(b))
+            .map(|(_, s)| &s.secret)
+    }
+}
+
+impl Connection {
+    /// Whether this pair of outer addresses is one of this connection's.
+    pub fn covers(&self, local: IpAddr, remote: IpAddr) -> bool {
+        let any =
+            |nets: &[IpNet], ip: &IpAddr| nets.is_empty() || nets.iter().any(|n| n.contains(ip));
+        let named = !self.remote_names.is_empty();
+        any(&self.local_addrs, &local) && (named || any(&self.remote_addrs, &remote))
+    }
+
+    /// The child of this name.
+    pub fn child(&self, name: &str) -> Option<&ChildConfig> {
+        self.children.iter().find(|c| c.name == name)
+    }
+}
+
+impl SharedSecret {
+    /// Scores the secret against a pair of identities, ranking exact matches above patterns; `None`
+    /// if it does not match.
+    fn fit(&self, local: &Identity, remote: &Identity) -> Option<u32> {
+        let score = |id: &Identity| {
+            self.ids
+                .iter()
+                .filter(|p| p.matches(id))
+                .map(|p| match p {
+                    IdPattern::Exact(_) => 3,
+                    IdPattern::FqdnSuffix(_) | IdPattern::EmailDomain(_) | IdPattern::Dn(_) => 2,
+                    IdPattern::Any => 1,
+                })
+                .max()
+        };
+        match self.ids.len() {
+            0 => Some(0),
+            1 => score(remote).map(|s| s * 2).or_else(|| score(local)),
+            _ => Some(score(local)? + score(remote)? * 2),
+        }
+    }
+}

@@ -1,0 +1,365 @@
+//! Scheduling of an SA's own actions. A single agenda determines both the next timeout and the
+//! action to take.
+
+use super::{
+    Failure, SaCommand, Timer, context::EstablishedContext, reauthentication::ReauthAction,
+    session::Session,
+};
+use crate::{
+    policy::Policy,
+    record::{
+        ChildRecord, ChildState, Established, MAX_IN_FLIGHT, MobikePurpose, Phase, Record,
+        RequestScope,
+    },
+};
+use evergate_model::UnixMillis;
+use std::time::Duration;
+
+/// Delay before deleting a replaced Child SA or a reauthenticated IKE SA. Packets sent on the old
+/// SA are still in flight when the new one starts, on the network and inside the peer: it processes
+/// ESP and IKE separately, and may drop queued packets on a Delete.
+pub(super) const OVERLAP: Duration = Duration::from_secs(1);
+
+/// Polling interval while waiting for our last request's completion to be committed.
+const UNTIL_COMMITTED: Duration = Duration::from_millis(30);
+
+/// A scheduled or commanded action of an established SA. Each leads to an exchange or a question to
+/// the caller.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum AgendaItem {
+    Command,
+    DeleteIke,
+    DeleteChildren(Vec<u32>),
+    RekeyIke,
+    Reauthenticate,
+    /// Advance a reauthentication, on the old or the new IKE SA.
+    ContinueReauth(ReauthAction),
+    RekeyChild(u32),
+    Liveness,
+    /// Send a MOBIKE request.
+    Mobike(MobikePurpose),
+}
+
+impl AgendaItem {
+    fn timer(&self) -> Timer {
+        match self {
+            Self::DeleteIke | Self::DeleteChildren(_) => Timer::Expire,
+            Self::Command | Self::Mobike(_) => Timer::Retry,
+            Self::RekeyIke => Timer::RekeyIke,
+            Self::Reauthenticate | Self::ContinueReauth(_) => Timer::Reauthenticate,
+            Self::RekeyChild(_) => Timer::RekeyChild,
+            Self::Liveness => Timer::Liveness,
+        }
+    }
+
+    /// The scope of the resulting request; `None` if no request is sent.
+    fn scope<P>(
+        &self,
+        e: &Established,
+        record: &Record<P>,
+        session: &Session,
+    ) -> Option<RequestScope> {
+        match self {
+            Self::ContinueReauth(ReauthAction::Retire | ReauthAction::Poll) => None,
+            // Reauthentication takes over all existing Child SAs.
+            Self::DeleteIke | Self::RekeyIke | Self::Reauthenticate | Self::Mobike(_) => {
+                Some(RequestScope::IkeSa)
+            }
+            Self::Liveness if super::mobike::watches_nat(e, &record.path) => {
+                Some(RequestScope::IkeSa)
+            }
+            Self::Liveness => Some(RequestScope::Empty),
+            Self::DeleteChildren(spis) => Some(RequestScope::children(spis.clone())),
+            Self::RekeyChild(spi) => Some(RequestScope::children(vec![*spi])),
+            Self::ContinueReauth(ReauthAction::Child(name)) => {
+                Some(RequestScope::child(name, None))
+            }
+            Self::Command => match session.commands.waiting.front()? {
+                SaCommand::CreateChild(name) => Some(RequestScope::child(name, None)),
+                SaCommand::RekeyChild(spi) | SaCommand::DeleteChild(spi) => {
+                    Some(RequestScope::children(vec![*spi]))
+                }
+                SaCommand::RekeyIke | SaCommand::Reauthenticate | SaCommand::Delete => {
+                    Some(RequestScope::IkeSa)
+                }
+                _ => None, // it is done at once
+            },
+        }
+    }
+}
+
+/// The actions of an established SA with their due times, in priority order. Empty during Message
+/// ID synchronisation.
+fn agenda<P>(
+    e: &Established,
+    record: &Record<P>,
+    session: &Session,
+    policy: &Policy,
+) -> Vec<(UnixMillis, AgendaItem)> {
+    if session.message_ids.sync_retransmit.is_some() && e.sync_request.is_some() {
+        return Vec::new();
+    }
+    let mut wanted = requests(e, record, session, policy);
+    retain_startable(&mut wanted, e, record, session);
+    wanted
+}
+
+/// Keeps only the actions that can run alongside pending requests. To avoid starvation, an action
+/// that needs the whole SA blocks those due after it.
+fn retain_startable<P>(
+    wanted: &mut Vec<(UnixMillis, AgendaItem)>,
+    e: &Established,
+    record: &Record<P>,
+    session: &Session,
+) {
+    let outbound = &record.outbound;
+    if outbound.pending.is_empty() {
+        return;
+    }
+    if session.message_ids.uncertain {
+        // Whatever is due, an empty request comes first.
+        wanted.retain(|_| outbound.admits(&RequestScope::Empty));
+        return;
+    }
+    let mut alone: Option<UnixMillis> = None;
+    let scoped: Vec<Option<RequestScope>> = wanted
+        .iter()
+        .map(|(at, due)| {
+            let scope = due.scope(e, record, session);
+            if scope == Some(RequestScope::IkeSa) {
+                alone = Some(alone.map_or(*at, |before| before.min(*at)));
+            }
+            scope
+        })
+        .collect();
+    let mut scopes = scoped.into_iter();
+    wanted.retain(|(at, _)| match scopes.next().flatten() {
+        None => true,
+        Some(scope) => alone.is_none_or(|since| *at < since) && outbound.admits(&scope),
+    });
+}
+
+/// The requests that an established SA wants to make.
+fn requests<P>(
+    e: &Established,
+    record: &Record<P>,
+    session: &Session,
+    policy: &Policy,
+) -> Vec<(UnixMillis, AgendaItem)> {
+    let mut due = Vec::new();
+    if session.probe_due && e.replaced_by.is_none() {
+        due.push((UnixMillis(0), AgendaItem::Liveness));
+    }
+    // Address updates come first, since other requests depend on a working path.
+    if let Some(purpose) = super::mobike::wanted(e, &record.path, session) {
+        due.push((UnixMillis(0), AgendaItem::Mobike(purpose)));
+    }
+    if let Some(at) = e.expires_at {
+        due.push((at, AgendaItem::DeleteIke));
+    }
+    let deleting = record.outbound.deleting();
+    let there = || (e.children.iter()).filter(|c| !deleting.contains(&c.spi_in));
+    let replaced: Vec<u32> = there()
+        .filter(|c| c.state == ChildState::Replaced)
+        .map(|c| c.spi_in)
+        .collect();
+    if !replaced.is_empty() {
+        due.push((
+            session.pacing.overlaps_until,
+            AgendaItem::DeleteChildren(replaced),
+        ));
+    }
+    for child in there() {
+        if let Some(at) = child.expires_at {
+            due.push((at, AgendaItem::DeleteChildren(vec![child.spi_in])));
+        }
+    }
+    if e.replaced_by.is_none() {
+        let connection = policy.connection(&record.connection);
+        if !session.commands.waiting.is_empty() {
+            due.push((
+                session.commands.not_before.unwrap_or_default(),
+                AgendaItem::Command,
+            ));
+        }
+        let wait = session.pacing.not_before.unwrap_or_default();
+        if let Some((at, step)) = super::reauthentication::wanted(e, record, session) {
+            due.push((at, AgendaItem::ContinueReauth(step)));
+        }
+        if let (Some(at), None) = (session.retirement.displaced_at, e.successor) {
+            due.push((at, AgendaItem::DeleteIke));
+        }
+        if let (Some(at), None) = (e.rekey_at, e.successor) {
+            due.push((at.max(wait), AgendaItem::RekeyIke));
+        }
+        if let (Some(at), None, true) = (e.reauth_at, e.successor, e.initiated) {
+            due.push((at.max(wait), AgendaItem::Reauthenticate));
+        }
+        let ask = connection.and_then(|c| super::reauthentication::time_to_ask(e, record, c));
+        if let Some(at) = ask {
+            due.push((at.max(wait), AgendaItem::Reauthenticate));
+        }
+        for child in e.children.iter().filter(|c| c.state == ChildState::Live) {
+            // Skip SAs that the peer is already rekeying.
+            let taken = e.children.iter().any(|c| c.replaces == Some(child.spi_in));
+            if let (Some(at), false) = (child.rekey_at, taken) {
+                due.push((at.max(wait), AgendaItem::RekeyChild(child.spi_in)));
+            }
+        }
+        let delay = connection.map_or(Duration::ZERO, |c| c.dpd_delay);
+        if !delay.is_zero() {
+            due.push(((session.heard + delay).max(wait), AgendaItem::Liveness));
+        }
+    }
+    if let Some(blocked) = session.message_ids.blocked_until {
+        let waits =
+            |due: &AgendaItem| session.message_ids.uncertain || *due == AgendaItem::Liveness;
+        let waiting = due.iter_mut().filter(|(_, due)| waits(due));
+        waiting.for_each(|(at, _)| *at = (*at).max(blocked));
+    }
+    due
+}
+
+/// The SA's next timeout and its reason.
+pub(super) fn next_timeout(
+    record: &Record,
+    session: &Session,
+    policy: &Policy,
+) -> Option<(UnixMillis, Timer)> {
+    let repeat = session.requests.retransmits.values().map(|r| r.at).min();
+    let mut timers = vec![
+        (repeat, Timer::Retransmit),
+        // Reassembly timeout.
+        (session.reassembly.expires_at(), Timer::Expire),
+    ];
+    match &record.phase {
+        Phase::HalfOpen(h) => timers.push((Some(h.expires_at), Timer::Expire)),
+        Phase::Closed(c) => timers.push((Some(c.expires_at), Timer::Expire)),
+        Phase::InitSent(_) | Phase::Intermediate(_) | Phase::AuthSent(_) => {}
+        Phase::Established(e) => {
+            let sync = session
+                .message_ids
+                .sync_retransmit
+                .filter(|_| e.sync_request.is_some());
+            let esp = session.roaming.as_ref().and_then(|r| r.follow_at());
+            let contest = session
+                .retirement
+                .uniqueness_check
+                .map(|contest| contest.until());
+            timers.extend([
+                (sync.map(|repeat| repeat.at), Timer::Retransmit),
+                (session.pacing.keepalive_at, Timer::Keepalive),
+                // A rate-limited address update from ESP is pending.
+                (esp, Timer::Retry),
+                // Deadline of the uniqueness liveness check.
+                (contest, Timer::Liveness),
+            ]);
+            let due = agenda(e, record, session, policy).into_iter();
+            timers.extend(due.map(|(at, due)| (Some(at), due.timer())));
+        }
+    }
+    timers
+        .into_iter()
+        .filter_map(|(at, timer)| Some((at?, timer)))
+        .min()
+}
+
+impl EstablishedContext<'_, '_> {
+    /// After a takeover, sends the empty request that the predecessor may have sent alongside the
+    /// pending ones, before another request can take its Message ID.
+    pub(super) fn probe_after_takeover(&mut self) {
+        let outbound = &self.record.outbound;
+        let may_ask = !outbound.pending.is_empty() && outbound.admits(&RequestScope::Empty);
+        if self.session.message_ids.uncertain && may_ask {
+            self.liveness_if_allowed();
+        }
+    }
+
+    /// Starts due actions in priority order, as far as pending requests allow.
+    pub(super) fn start_next_exchange(&mut self) {
+        // Obsolete commands are dropped.
+        for _ in 0..=self.session.commands.waiting.len() + usize::from(MAX_IN_FLIGHT) {
+            if self.is_closed() {
+                return;
+            }
+            let before = (
+                self.record.outbound.next,
+                self.session.commands.waiting.len(),
+            );
+            let (now, record) = (self.env.now, &self.record);
+            let agenda = agenda(&record.phase, record, self.session, self.env.policy);
+            let Some((_, due)) = agenda.into_iter().find(|(at, _)| *at <= now) else {
+                return;
+            };
+            if self.session.message_ids.uncertain {
+                return self.liveness_if_allowed();
+            }
+            match due {
+                AgendaItem::DeleteIke => self.delete_ike(),
+                AgendaItem::DeleteChildren(spis) => self.delete_children(spis),
+                AgendaItem::RekeyIke => self.start_ike_rekey(),
+                AgendaItem::Reauthenticate => self.start_reauthentication(),
+                AgendaItem::ContinueReauth(step) => self.continue_reauth(step),
+                AgendaItem::RekeyChild(spi) => self.rekey_child(spi),
+                AgendaItem::Command => self.next_command(),
+                AgendaItem::Mobike(purpose) => self.ask_mobike(purpose),
+                // Behind a NAT, the liveness check also detects mapping changes (RFC 4555 §3.8).
+                AgendaItem::Liveness
+                    if super::mobike::watches_nat(&self.record.phase, &self.record.path) =>
+                {
+                    self.ask_mobike(MobikePurpose::NatProbe);
+                }
+                AgendaItem::Liveness => self.liveness_if_allowed(),
+            }
+            if before
+                == (
+                    self.record.outbound.next,
+                    self.session.commands.waiting.len(),
+                )
+            {
+                return; // nothing came of it yet
+            }
+        }
+    }
+
+    /// Sends an empty request only if committed state accounts for all earlier ones, so that a
+    /// successor is unsure of at most one Message ID.
+    fn liveness_if_allowed(&mut self) {
+        if self.session.message_ids.committed >= self.record.outbound.next {
+            self.session.message_ids.blocked_until = None;
+            self.check_liveness();
+        } else {
+            self.session.message_ids.blocked_until = Some(self.env.now + UNTIL_COMMITTED);
+        }
+    }
+
+    fn rekey_child(&mut self, spi_in: u32) {
+        let children = &self.established().children;
+        let live = |c: &&ChildRecord| c.spi_in == spi_in && c.state == ChildState::Live;
+        let taken = children.iter().any(|c| c.replaces == Some(spi_in));
+        match children.iter().find(live).map(|c| c.name.clone()) {
+            Some(_) if taken => self.fail(Failure::Command(
+                "the peer is replacing this Child SA already",
+            )),
+            Some(name) => self.start_child(&name, Some(spi_in)),
+            None => self.fail(Failure::Command("there is no such Child SA to rekey")),
+        }
+    }
+
+    fn next_command(&mut self) {
+        match self.session.commands.waiting.pop_front() {
+            Some(SaCommand::CreateChild(name)) => self.start_child(&name, None),
+            Some(SaCommand::RekeyChild(spi)) => self.rekey_child(spi),
+            Some(SaCommand::RekeyIke) => self.start_ike_rekey(),
+            Some(SaCommand::Reauthenticate) => self.start_reauthentication(),
+            // Nothing to do if the SA is already gone.
+            Some(SaCommand::DeleteChild(spi))
+                if self.record.children().iter().any(|c| c.spi_in == spi) =>
+            {
+                self.delete_children(vec![spi]);
+            }
+            Some(SaCommand::Delete) => self.delete_ike(),
+            _ => {} // the others never wait
+        }
+    }
+}

@@ -1,0 +1,236 @@
+//! Wait states of IKE_AUTH and IKE_INTERMEDIATE. Each holds the data known so far and is consumed
+//! by the caller's answer. They live only in the session, so the exchange restarts after a
+//! takeover.
+
+use super::{
+    AuthenticatedPeer,
+    own::{AuthBuilder, OwnAuth},
+    peer,
+    ppk::PpkKeys,
+    rounds,
+};
+use crate::{
+    certificate::{CertificateError, VerifiedIdentity},
+    crypto::BadPublicValue,
+    record::{AuthRounds, HalfOpen, Phase, Record},
+    sa::{
+        Failure, NoAddress,
+        context::{Refused, StepContext},
+        intermediate::{KeOutput, PendingIntermediate},
+    },
+    wire::{ExchangeType, NotifyType, Payload},
+};
+use std::net::{IpAddr, SocketAddr};
+
+/// An exchange waiting for an answer from the caller.
+#[derive(Debug)]
+pub(in crate::sa) enum PendingAuth {
+    /// The peer's IKE_INTERMEDIATE awaits our side of the key exchange.
+    Exchanging(PendingIntermediate),
+    /// The peer's IKE_AUTH awaits peer verification.
+    Verifying(Box<AuthRequest>),
+    /// A verified IKE_AUTH awaits our signature and the peer's virtual addresses.
+    SigningAndLeasing(VerifiedRequest, AuthBuilder),
+    /// A verified IKE_AUTH awaits only our signature.
+    Signing(VerifiedRequest, AuthBuilder, Option<LeaseResult>),
+    /// A verified IKE_AUTH awaits only the peer's virtual addresses.
+    Leasing(VerifiedRequest, Option<Vec<Payload>>),
+    /// Our IKE_AUTH awaits our signature. The octets, if present, need a second signature for AUTH
+    /// without the PPK (RFC 8784 §3).
+    SigningOwn(UnsignedRequest, Option<Vec<u8>>),
+    /// Our IKE_AUTH awaits the second signature, without the PPK.
+    SigningWithoutPpk(UnsignedRequest, Vec<u8>),
+    /// The response to our IKE_AUTH awaits verification of the responder.
+    VerifyingResponse(Vec<Payload>),
+}
+
+/// The caller's answer to a waiting exchange.
+#[derive(Debug)]
+pub(in crate::sa) enum AuthInput {
+    /// Answers [`Question::KeyExchange`].
+    Exchanged(Option<Result<KeOutput, BadPublicValue>>),
+    /// Answers [`Question::Verify`].
+    Verified(Result<Box<VerifiedIdentity>, CertificateError>),
+    /// Answers [`Question::Sign`].
+    Signed(Option<Vec<u8>>),
+    /// Answers [`Question::Addresses`].
+    Leased(LeaseResult),
+}
+
+/// Virtual addresses for a peer.
+type LeaseResult = Result<Vec<IpAddr>, NoAddress>;
+
+/// An IKE_AUTH request of the peer.
+#[derive(Debug)]
+pub(in crate::sa) struct AuthRequest {
+    /// Its Message ID.
+    pub(in crate::sa) id: u32,
+    /// Authentication progress when the request arrived.
+    pub(in crate::sa) rounds: AuthRounds,
+    /// The first request's payloads, in later rounds.
+    pub(in crate::sa) first: Option<Vec<Payload>>,
+    pub(in crate::sa) payloads: Vec<Payload>,
+    pub(in crate::sa) local: SocketAddr,
+    pub(in crate::sa) remote: SocketAddr,
+    /// The keys used for authentication.
+    pub(in crate::sa) ppk_keys: PpkKeys,
+}
+
+/// An IKE_AUTH request from a verified peer.
+#[derive(Debug)]
+pub(in crate::sa) struct VerifiedRequest {
+    pub(super) request: Box<AuthRequest>,
+    pub(super) peer: AuthenticatedPeer,
+}
+
+/// Our IKE_AUTH request, waiting for a signature.
+#[derive(Debug)]
+pub(in crate::sa) struct UnsignedRequest {
+    /// The record to apply when the request is sent.
+    pub(in crate::sa) record: Box<Record>,
+    /// Builds AUTH payloads from signatures.
+    pub(in crate::sa) signer: AuthBuilder,
+}
+
+impl AuthRequest {
+    pub(in crate::sa) fn new(
+        payloads: Vec<Payload>,
+        half: &HalfOpen,
+        mixed: PpkKeys,
+        local: SocketAddr,
+        remote: SocketAddr,
+    ) -> Box<Self> {
+        let (rounds, first) = rounds::of_request(half);
+        Box::new(Self {
+            id: rounds.message_id(&half.negotiated),
+            rounds,
+            first,
+            payloads,
+            ppk_keys: mixed,
+            local,
+            remote,
+        })
+    }
+}
+
+impl StepContext<'_, '_> {
+    /// Suspends an exchange. The step's changes to the record are not kept, since the exchange has
+    /// not completed.
+    pub(in crate::sa) fn suspend(&mut self, pending: PendingAuth) {
+        self.session.setup.pending_auth = Some(Box::new(pending));
+    }
+
+    /// Resumes the suspended exchange. An unexpected answer is stale and ignored.
+    pub(in crate::sa) fn resume_exchange(&mut self, answer: AuthInput) {
+        let Some(pending) = self.session.setup.pending_auth.take() else {
+            return;
+        };
+        match (*pending, answer) {
+            (PendingAuth::Exchanging(waiting), AuthInput::Exchanged(exchanged)) => {
+                self.exchanged(waiting, exchanged);
+            }
+            (PendingAuth::Verifying(request), AuthInput::Verified(answer)) => {
+                self.verified_initiator(request, answer);
+            }
+            (PendingAuth::SigningAndLeasing(request, signer), AuthInput::Signed(signature)) => {
+                self.suspend(PendingAuth::Leasing(request, signer.payloads(signature)));
+            }
+            (PendingAuth::SigningAndLeasing(request, signer), AuthInput::Leased(leased)) => {
+                self.suspend(PendingAuth::Signing(request, signer, Some(leased)));
+            }
+            (PendingAuth::Signing(request, signer, leased), AuthInput::Signed(signature)) => {
+                self.answer_request(request, signer.payloads(signature), leased);
+            }
+            (PendingAuth::Leasing(request, own), AuthInput::Leased(leased)) => {
+                self.answer_request(request, own, Some(leased));
+            }
+            (PendingAuth::SigningOwn(unsent, without_ppk), AuthInput::Signed(signature)) => {
+                self.signed_own(unsent, without_ppk, signature);
+            }
+            (PendingAuth::SigningWithoutPpk(unsent, signature), AuthInput::Signed(second)) => {
+                let without_ppk = second.and_then(|second| unsent.signer.auth_data(&second));
+                self.record = *unsent.record;
+                self.auth_send(unsent.signer.payloads(Some(signature)), without_ppk);
+            }
+            (PendingAuth::VerifyingResponse(payloads), AuthInput::Verified(answer)) => {
+                self.verified_responder(payloads, answer);
+            }
+            (waiting, _) => self.suspend(waiting),
+        }
+    }
+
+    /// Responds to a verified request, or suspends it until the missing inputs arrive.
+    pub(super) fn answer_or_suspend(
+        &mut self,
+        request: VerifiedRequest,
+        own: OwnAuth,
+        leases: bool,
+    ) {
+        match (own, leases) {
+            (OwnAuth::Ready(own), false) => self.answer_request(request, Some(own), None),
+            (OwnAuth::Ready(own), true) => self.suspend(PendingAuth::Leasing(request, Some(own))),
+            (OwnAuth::Unsigned(signer), false) => {
+                self.suspend(PendingAuth::Signing(request, signer, None))
+            }
+            (OwnAuth::Unsigned(signer), true) => {
+                self.suspend(PendingAuth::SigningAndLeasing(request, signer));
+            }
+        }
+    }
+
+    /// Handles the signing result: sends IKE_AUTH, unless a second signature is needed.
+    fn signed_own(
+        &mut self,
+        unsent: UnsignedRequest,
+        without_ppk: Option<Vec<u8>>,
+        signature: Option<Vec<u8>>,
+    ) {
+        match (signature, without_ppk) {
+            (Some(signature), Some(octets)) => {
+                self.ask(unsent.signer.question(octets));
+                self.suspend(PendingAuth::SigningWithoutPpk(unsent, signature));
+            }
+            (signature, _) => {
+                self.record = *unsent.record;
+                self.auth_send(unsent.signer.payloads(signature), None);
+            }
+        }
+    }
+
+    fn verified_initiator(
+        &mut self,
+        request: Box<AuthRequest>,
+        answer: Result<Box<VerifiedIdentity>, CertificateError>,
+    ) {
+        self.arrived = Some((request.local, request.remote));
+        match self.identity_of(&request, answer) {
+            Ok(peer) => self.proceed(VerifiedRequest { request, peer }),
+            Err(refused) => self.refuse(ExchangeType::IKE_AUTH, request.id, refused),
+        }
+    }
+
+    fn identity_of(
+        &self,
+        request: &AuthRequest,
+        answer: Result<Box<VerifiedIdentity>, CertificateError>,
+    ) -> Result<AuthenticatedPeer, Refused> {
+        let denied = |failure| Refused::new(NotifyType::AUTHENTICATION_FAILED, failure);
+        let claimed = peer::claimed(&request.payloads).map_err(Refused::syntax)?;
+        let verified = answer.map_err(|error| {
+            denied(Failure::Certificate {
+                id: claimed.clone(),
+                error: Box::new(error),
+            })
+        })?;
+        let Phase::HalfOpen(_) = &self.record.phase else {
+            return Err(Refused::syntax("not waiting for IKE_AUTH"));
+        };
+        let connection = self.connection_named(&verified.connection)?;
+        let round = request.rounds.current();
+        Ok(AuthenticatedPeer {
+            connection: verified.connection,
+            local_id: connection.own_identity(round, request.local.ip()),
+            remote_id: claimed,
+        })
+    }
+}

@@ -1,0 +1,189 @@
+//! The addresses of virtual gateways.
+
+use crate::machine::{AddressControl, AddressManager};
+use anyhow::{Context, bail, ensure};
+use evergate_host::{
+    ANNOUNCEMENTS, AddressSide, Addresses, AddressesConfig, Announcer, AssignedAddress, DeadMan,
+    DeadManConfig, Switch,
+};
+use evergate_ike::policy::Policy;
+use evergate_model::GatewayId;
+use ipnet::IpNet;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+use tokio_util::sync::CancellationToken;
+use tracing::{debug, error, warn};
+
+/// The table of the dead-man switch.
+const TABLE: &str = "evergate";
+
+/// The addresses of the virtual gateways that this process serves.
+struct KernelAddressManager {
+    addresses: Addresses,
+    announcer: Arc<Announcer>,
+    /// The addresses held, by gateway.
+    held: BTreeMap<GatewayId, Vec<(IpNet, AddressSide)>>,
+}
+
+/// All addresses of virtual gateways.
+pub(crate) fn addresses(policy: &Policy) -> impl Iterator<Item = IpNet> + '_ {
+    let of = |g: &'_ evergate_ike::policy::GatewayConfig| {
+        g.outer.iter().chain(&g.inner).copied().collect::<Vec<_>>()
+    };
+    policy.gateways.iter().flat_map(of)
+}
+
+/// The addresses of one virtual gateway.
+fn of(policy: &Policy, gateway: GatewayId) -> Vec<(IpNet, AddressSide)> {
+    let config = policy.gateway(gateway).into_iter();
+    config
+        .flat_map(|g| {
+            let outer = g.outer.iter().map(|n| (*n, AddressSide::Outer));
+            outer.chain(g.inner.iter().map(|n| (*n, AddressSide::Inner)))
+        })
+        .collect()
+}
+
+/// Removes addresses left by a previous process of this member, and guards all virtual gateway
+/// addresses with the dead-man switch. A member that is `alone` needs no switch if no address
+/// moves.
+///
+/// # Errors
+/// If netlink or packet sockets are unavailable; if addresses move and nf_tables is unavailable; or
+/// if the switch cannot see traffic leaving one of the `links`, the interfaces that use packet
+/// sockets.
+pub(crate) fn open(
+    config: AddressesConfig,
+    links: &[String],
+    policy: &Policy,
+    alone: bool,
+) -> anyhow::Result<AddressControl> {
+    let mut all = Addresses::open(config).context("cannot move addresses")?;
+    let mut devices = BTreeSet::new();
+    for gateway in policy.gateway_ids() {
+        for (address, side) in of(policy, gateway) {
+            let index = all
+                .interface(address, side)
+                .with_context(|| format!("no interface for {address}"))?;
+            let name = nix::net::if_::if_indextoname(index)
+                .with_context(|| format!("no interface for {address}"))?;
+            devices.insert(name.to_string_lossy().into_owned());
+        }
+    }
+    let unseen = links.iter().find(|link| !devices.contains(*link)).cloned();
+    let guarded: Vec<_> = addresses(policy).map(|n| n.addr()).collect();
+    let config = DeadManConfig {
+        table: TABLE.to_owned(),
+        devices: devices.into_iter().collect(),
+    };
+    // Fail closed: unless something silences a suspended process, two could send from one address.
+    let switch = (!alone || !guarded.is_empty())
+        .then(|| DeadMan::install(config, &guarded).context("cannot create the dead-man switch"))
+        .transpose()?;
+    if let Some(switch) = switch.as_ref().filter(|_| !links.is_empty()) {
+        ensure!(
+            switch.guards_packet_sockets(),
+            "link_devices: this kernel cannot filter what packet sockets send (needs Linux 5.16), so a frozen member could still send after a takeover"
+        );
+        if let Some(link) = unseen {
+            bail!(
+                "link_devices: no address of a virtual gateway is on {link}, so the dead-man switch could not stop a frozen member from sending there"
+            );
+        }
+    }
+    let announcer = Announcer::open().context("cannot announce addresses")?;
+    let mut address_manager = KernelAddressManager {
+        addresses: all,
+        announcer: Arc::new(announcer),
+        held: BTreeMap::new(),
+    };
+    address_manager.set(policy);
+    let switch = switch.map(|s| Box::new(s) as Box<dyn Switch>);
+    Ok((Box::new(address_manager), switch))
+}
+
+impl AddressManager for KernelAddressManager {
+    fn take(&mut self, policy: &Policy, gateway: GatewayId, stop: &CancellationToken) {
+        let places = of(policy, gateway);
+        let stayed = self.held.insert(gateway, places.clone()).is_some();
+        let mut taken = self.set(policy);
+        if stayed {
+            // Another member may have held them in the meantime, so announce them all.
+            taken = self.places(&places);
+        }
+        self.announce(&taken);
+        let (announcer, stop) = (Arc::clone(&self.announcer), stop.clone());
+        tokio::spawn(async move {
+            let repeated = repeat(&announcer, &taken);
+            stop.run_until_cancelled(repeated).await;
+        });
+    }
+
+    fn restore(&mut self, policy: &Policy) -> Vec<String> {
+        let back = self.set(policy);
+        self.announce(&back);
+        let name = |taken: &AssignedAddress| format!("the address {}", taken.address);
+        back.iter().map(name).collect()
+    }
+
+    fn leave(&mut self, policy: &Policy, gateway: GatewayId) {
+        if self.held.remove(&gateway).is_some() {
+            self.set(policy);
+        }
+    }
+}
+
+impl KernelAddressManager {
+    /// Announces addresses to the neighbours.
+    fn announce(&self, taken: &[AssignedAddress]) {
+        for address in taken {
+            if let Err(e) = self.announcer.announce(address) {
+                warn!(event = "announce-failed", address = %address.address, "cannot announce: {e}");
+            }
+        }
+    }
+
+    /// Finds the interface of each address.
+    fn places(&mut self, addresses: &[(IpNet, AddressSide)]) -> Vec<AssignedAddress> {
+        let mut place = |&(address, side): &(IpNet, AddressSide)| {
+            let device = self.addresses.interface(address, side).ok()?;
+            Some(AssignedAddress { address, device })
+        };
+        addresses.iter().filter_map(&mut place).collect()
+    }
+
+    /// Synchronizes the kernel with the held addresses.
+    fn set(&mut self, policy: &Policy) -> Vec<AssignedAddress> {
+        let wanted: Vec<(IpNet, AddressSide)> = self.held.values().flatten().copied().collect();
+        let all: Vec<IpNet> = addresses(policy).collect();
+        match self.addresses.set(&wanted, &all) {
+            Ok(changed) => {
+                for e in &changed.errors {
+                    error!(event = "address-failed", "an address of a gateway: {e}");
+                }
+                changed.added
+            }
+            Err(e) => {
+                error!(event = "address-failed", "addresses of gateways: {e}");
+                Vec::new()
+            }
+        }
+    }
+}
+
+/// Announces again for those that missed it.
+async fn repeat(announcer: &Announcer, taken: &[AssignedAddress]) {
+    let mut before = Duration::ZERO;
+    for at in ANNOUNCEMENTS.iter().skip(1) {
+        tokio::time::sleep(at.saturating_sub(before)).await;
+        before = *at;
+        for address in taken {
+            if let Err(e) = announcer.announce(address) {
+                debug!(event = "announce-failed", address = %address.address, "cannot announce again: {e}");
+            }
+        }
+    }
+}

@@ -1,0 +1,141 @@
+//! Restricts the policy to the capabilities of all members' data planes.
+
+use evergate_dataplane::Capabilities;
+use evergate_ike::policy::{ChildConfig, ChildMode, EnableTcp, Policy};
+use evergate_model::HwOffload;
+use evergate_state::MemberCapabilities;
+use std::sync::Arc;
+use tracing::warn;
+
+/// Converts data plane capabilities to the form announced to other members.
+pub(crate) fn of(plane: &Capabilities) -> MemberCapabilities {
+    let all = [
+        (
+            MemberCapabilities::IMPLICIT_IV,
+            plane.encryption.iter().any(|e| e.implicit_iv()),
+        ),
+        (MemberCapabilities::TRANSPORT_MODE, plane.transport_mode),
+        (MemberCapabilities::TCP, plane.tcp),
+        (MemberCapabilities::MARKS, plane.marks),
+        (MemberCapabilities::OFFLOAD, plane.offload),
+    ];
+    let can = all.into_iter().filter(|(_, can)| *can);
+    can.map(|(ability, _)| ability).collect()
+}
+
+/// Removes features that some members lack from a policy, along with children that require them.
+pub(crate) fn narrowed(policy: &Arc<Policy>, can: MemberCapabilities) -> Arc<Policy> {
+    if can.has(MemberCapabilities::KNOWN) {
+        return Arc::clone(policy);
+    }
+    let mut narrow = Policy::clone(policy);
+    for connection in &mut narrow.connections {
+        if !can.has(MemberCapabilities::TCP) {
+            connection.enable_tcp = EnableTcp::No;
+        }
+        let name = &connection.name;
+        connection.children.retain_mut(|child| {
+            narrow_child(child, can);
+            let lack = lack(child, can);
+            if let Some(lack) = lack {
+                warn!(
+                    event = "not-for-all-planes",
+                    connection = name,
+                    child = child.name,
+                    "child {} of connection {name} is left out: not all members support {lack}",
+                    child.name
+                );
+            }
+            lack.is_none()
+        });
+    }
+    Arc::new(narrow)
+}
+
+/// Removes unsupported optional features from a child.
+fn narrow_child(child: &mut ChildConfig, can: MemberCapabilities) {
+    if !can.has(MemberCapabilities::TRANSPORT_MODE) {
+        child.mode = ChildMode::Tunnel;
+    }
+    if !can.has(MemberCapabilities::IMPLICIT_IV) {
+        for proposal in &mut child.esp_proposals {
+            proposal.encryption.retain(|e| !e.implicit_iv());
+        }
+        child.esp_proposals.retain(|p| !p.encryption.is_empty());
+    }
+}
+
+/// Returns a feature that a child requires and some members lack. Marks are required because they
+/// decide which packets may pass.
+fn lack(child: &ChildConfig, can: MemberCapabilities) -> Option<&'static str> {
+    if child.esp_proposals.is_empty() {
+        Some("any of its proposals")
+    } else if !child.marks.is_none() && !can.has(MemberCapabilities::MARKS) {
+        Some("its marks")
+    } else if child.hw_offload == HwOffload::Crypto && !can.has(MemberCapabilities::OFFLOAD) {
+        Some("its hw_offload")
+    } else {
+        None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use evergate_config::parse;
+    use std::path::Path;
+
+    fn policy() -> Arc<Policy> {
+        let text = "[connections.a]\nremote_addrs = ['192.0.2.1']\nenable_tcp = 'fallback'\n\
+                    [connections.a.children.both]\nmode = 'transport'\nesp_proposals = ['aes256gcm16iiv-aes256gcm16']\n\
+                    [connections.a.children.only]\nesp_proposals = ['aes256gcm16iiv']\n[secrets.s]\nsecret = 'k'";
+        Arc::new(parse(text, Path::new(".")).unwrap().policy)
+    }
+
+    #[test]
+    fn who_can_do_all_changes_nothing() {
+        let policy = policy();
+        assert!(Arc::ptr_eq(
+            &narrowed(&policy, MemberCapabilities::ALL),
+            &policy
+        ));
+    }
+
+    #[test]
+    fn what_a_member_cannot_do_is_not_negotiated() {
+        let narrow = narrowed(&policy(), MemberCapabilities::NONE);
+        let connection = &narrow.connections[0];
+        assert_eq!(connection.enable_tcp, EnableTcp::No);
+        let [both] = &connection.children[..] else {
+            panic!("not one child");
+        };
+        assert_eq!((both.name.as_str(), both.mode), ("both", ChildMode::Tunnel));
+        let encryption = &both.esp_proposals[0].encryption;
+        assert!(encryption.len() == 1 && !encryption[0].implicit_iv());
+    }
+
+    #[test]
+    fn a_child_is_not_without_its_marks_or_the_card_that_it_requires() {
+        let text = "[dataplane]\nkind = 'xfrm'\nmark = '0xe6/0xff'\n[connections.a.children.plain]\nhw_offload = 'auto'\n\
+                    [connections.a.children.marked]\nset_mark_out = '0x700/0xf00'\n\
+                    [connections.a.children.card]\nhw_offload = 'crypto'\n[secrets.s]\nsecret = 'k'";
+        let policy = Arc::new(parse(text, Path::new(".")).unwrap().policy);
+        let left = |without| {
+            let narrow = narrowed(&policy, MemberCapabilities::ALL.without(without));
+            let children = &narrow.connections[0].children;
+            children.iter().map(|c| c.name.clone()).collect::<Vec<_>>()
+        };
+        assert_eq!(left(MemberCapabilities::NONE), ["plain", "marked", "card"]);
+        assert_eq!(left(MemberCapabilities::MARKS), ["plain", "card"]);
+        assert_eq!(left(MemberCapabilities::OFFLOAD), ["plain", "marked"]);
+    }
+
+    #[test]
+    fn one_lack_leaves_the_rest() {
+        let can = MemberCapabilities::ALL.without(MemberCapabilities::TCP);
+        let narrow = narrowed(&policy(), can);
+        let connection = &narrow.connections[0];
+        assert_eq!(connection.enable_tcp, EnableTcp::No);
+        assert_eq!(connection.children, policy().connections[0].children);
+    }
+}

@@ -1,0 +1,308 @@
+//! `evergate recover` and `evergate restore`: start a new generation of a cluster on a stopped
+//! member.
+
+use crate::{marked, policy};
+use anyhow::{Context, bail, ensure};
+use evergate_cluster::{
+    Backup, Generation, KeyRing,
+    raft::{NewGeneration, OfflineStore, RaftNode},
+    store::Storage,
+};
+use evergate_config::{ClusterConfig, Config, MemberTable};
+use evergate_gateway::clock;
+use evergate_state::State;
+use std::{
+    fs,
+    io::Write,
+    net::ToSocketAddrs,
+    path::Path,
+    thread,
+    time::{Duration, SystemTime},
+};
+use tracing::info;
+
+/// Timeout for probing whether another member is listening.
+const LISTENS: Duration = Duration::from_secs(1);
+
+/// Local inputs shared by both commands.
+struct RecoveryContext {
+    config: Config,
+    member: MemberTable,
+    keys: KeyRing,
+    storage: Storage,
+}
+
+impl RecoveryContext {
+    fn open(config: Config) -> anyhow::Result<Self> {
+        let member = config.member.clone();
+        let member = member.context("the configuration has no [member] table")?;
+        // A killed member leaves protected routes behind. Without the mark, other members would
+        // seem unreachable.
+        marked::set_mark(config.dataplane.mark.0.value);
+        Ok(Self {
+            keys: KeyRing::from_file(&member.key_file)?,
+            storage: Storage::Directory(member.state_dir.clone()),
+            config,
+            member,
+        })
+    }
+
+    /// Opens the state directory, which must not be in use.
+    fn open_state(&self) -> anyhow::Result<OfflineStore> {
+        let runtime = tokio::runtime::Builder::new_current_thread().build()?;
+        let opened = runtime.block_on(OfflineStore::open(&self.storage, &self.keys));
+        opened.with_context(|| format!("cannot use {}", self.member.state_dir.display()))
+    }
+
+    /// Waits until all leases of the previous generation have expired.
+    fn outwait_leases(&self) {
+        if let Some(cluster) = &self.config.cluster {
+            thread::sleep(cluster.lease.with_drift(cluster.lease.grant));
+        }
+    }
+
+    fn start_generation(&self, stored: OfflineStore, seed: &NewGeneration) -> anyhow::Result<()> {
+        self.outwait_leases();
+        stored.start_generation(seed)?;
+        let (number, name) = (seed.generation.number, &seed.member.name);
+        info!(
+            event = "generation-founded",
+            generation = number,
+            member = name,
+            policy = seed.state.policy_version(),
+            "generation {number} of the cluster begins with {name} alone: start it, and let others join (evergate ctl member add)"
+        );
+        Ok(())
+    }
+}
+
+/// Starts a new generation from one member's state. Unless the others are confirmed gone, only
+/// prints what would be done.
+///
+/// # Errors
+/// If there is no state to recover, another member answers, or the directory cannot be used.
+pub fn recover(config: Config, the_others_are_gone: bool) -> anyhow::Result<()> {
+    let context = RecoveryContext::open(config)?;
+    ensure!(
+        context.member.state_dir.join("meta").exists(),
+        "there is nothing in {}: to begin from a backup, see `evergate restore`",
+        context.member.state_dir.display()
+    );
+    let stored = context.open_state()?;
+    let name = &context.member.name;
+    let members = stored.members();
+    let own = members.iter().find(|(node, _)| node.name == *name);
+    let dismissed = stored.read(|s| s.dismissed(stored.node()).is_some());
+    let Some((own, _)) = own.filter(|_| !dismissed) else {
+        bail!(
+            "{name} is not a member of the cluster stored in {}",
+            context.member.state_dir.display()
+        );
+    };
+    let others = members.iter().map(|(node, _)| node.clone());
+    let mut others: Vec<RaftNode> = others.filter(|node| node.name != *name).collect();
+    ensure!(
+        !others.is_empty() || stored.superseded().is_some(),
+        "{name} is the only member: it has a quorum by itself, so there is nothing to recover"
+    );
+    let next = following(
+        stored
+            .generation()
+            .max(stored.superseded().unwrap_or_default()),
+    );
+    let seed = NewGeneration {
+        generation: next,
+        state: stored.read(State::next_generation),
+        member: own.clone(),
+    };
+    say(&describe_old(&stored, name))?;
+    say(&describe_new(&seed))?;
+    // After an interrupted recovery, only the configuration lists the other members.
+    let configured = configured(&context);
+    let unknown = |node: &RaftNode| others.iter().all(|known| known.address != node.address);
+    let more: Vec<RaftNode> = configured.into_iter().filter(unknown).collect();
+    others.extend(more);
+    let answers = look_for(others.iter())?;
+    ensure!(
+        answers.is_empty(),
+        "{} is still running, and its state cannot be merged with this member's: stop it first. If more than half of the voters are running, no recovery is needed",
+        answers.join(", ")
+    );
+    if !the_others_are_gone {
+        return say(NOT_DONE);
+    }
+    context.start_generation(stored, &seed)
+}
+
+/// Starts a new generation from a backup, in an empty directory. Unless the former members are
+/// confirmed gone, only prints what would be done.
+///
+/// # Errors
+/// If the backup is invalid, a former member answers, or the directory is not empty.
+pub fn restore(config: Config, backup: &Path, the_others_are_gone: bool) -> anyhow::Result<()> {
+    let context = RecoveryContext::open(config)?;
+    let file = backup.display();
+    let bytes = fs::read(backup).with_context(|| format!("cannot read {file}"))?;
+    let backup = Backup::open(&bytes, &context.keys).with_context(|| file.to_string())?;
+    let stored = context.open_state()?;
+    ensure!(
+        stored.is_empty(),
+        "{} is not empty: restore needs an empty directory",
+        context.member.state_dir.display()
+    );
+    let seed = NewGeneration {
+        generation: following(backup.generation),
+        member: RaftNode {
+            name: context.member.name.clone(),
+            address: address(&context.member.name, context.config.cluster.as_ref())?,
+        },
+        state: backup.state,
+    };
+    say(&format!(
+        "{file} is from generation {}, taken {}; its members were {}\n",
+        backup.generation.number,
+        ago(backup.taken.0),
+        backup.members.join(", ")
+    ))?;
+    say(&describe_new(&seed))?;
+    let answers = look_for(configured(&context).iter())?;
+    ensure!(
+        answers.is_empty(),
+        "{} is still running: stop it first. If more than half of the voters are running, no restore is needed: a member that lost its disk joins again by itself",
+        answers.join(", ")
+    );
+    if !the_others_are_gone {
+        return say(NOT_DONE);
+    }
+    // The restored policy takes precedence over the file, which may be out of date.
+    policy::note_file(&context.config.policy, &context.member)?;
+    context.start_generation(stored, &seed)
+}
+
+const NOT_DONE: &str = "Nothing was changed. Virtual gateway addresses would be used twice if a \
+     member of the former generation were still running, unreachable from here. If you are \
+     certain that none is, and that none will be restarted with its old state, repeat this \
+     command with --the-others-are-gone\n";
+
+fn following(former: Generation) -> Generation {
+    former.next(clock::millis(SystemTime::now()))
+}
+
+/// Returns a member's cluster address.
+fn address(name: &str, cluster: Option<&ClusterConfig>) -> anyhow::Result<String> {
+    let Some(cluster) = cluster else {
+        return Ok(String::new());
+    };
+    let listed = cluster.members.iter().find(|n| n.name == name);
+    if let Some(node) = listed {
+        return Ok(node.address.clone());
+    }
+    ensure!(
+        !cluster.listen.ip().is_unspecified(),
+        "the cluster address of {name} is not configured: add it to `members`, or set an address in `listen`"
+    );
+    Ok(cluster.listen.to_string())
+}
+
+/// Describes the surviving state.
+fn describe_old(stored: &OfflineStore, name: &str) -> String {
+    let members = stored.members();
+    let voters = members.iter().filter(|(_, votes)| *votes).count();
+    let mut names: Vec<&str> = members.iter().map(|(n, _)| n.name.as_str()).collect();
+    names.sort_unstable();
+    let (term, index) = stored.end().unwrap_or_default();
+    let mut text = format!(
+        "{name} belonged to generation {}, with {} members, {voters} of them voters: {}\nits log \
+         ends with entry {index} of term {term}, and all of it is kept; what others committed \
+         after that is lost. If several members survive, choose the one with the highest term, \
+         then the highest entry\n",
+        stored.generation().number,
+        members.len(),
+        names.join(", ")
+    );
+    let sas = stored.read(|s| s.sas().len());
+    text += &format!("{sas} IKE SAs end: their peers set up new ones\n");
+    if let Some(later) = stored.superseded() {
+        text += &format!(
+            "generation {} has begun elsewhere, or its start here was interrupted: this member's state is older\n",
+            later.number
+        );
+    }
+    text
+}
+
+/// Describes the new generation.
+fn describe_new(seed: &NewGeneration) -> String {
+    let policy = seed.state.policy();
+    let gateways: Vec<&str> = policy.gateways.iter().map(|g| g.name.as_str()).collect();
+    format!(
+        "generation {} will have {} alone ({}), policy version {} with {} connections, {} secrets and {} pools, the virtual gateways {}, and no SA\n",
+        seed.generation.number,
+        seed.member.name,
+        if seed.member.address.is_empty() {
+            "without other members"
+        } else {
+            &seed.member.address
+        },
+        seed.state.policy_version(),
+        policy.connections.len(),
+        policy.secrets.len(),
+        policy.pools.len(),
+        if gateways.is_empty() {
+            "none".to_owned()
+        } else {
+            gateways.join(", ")
+        },
+    )
+}
+
+/// Returns the members that are listening at their addresses.
+fn look_for<'a>(others: impl Iterator<Item = &'a RaftNode>) -> anyhow::Result<Vec<String>> {
+    let mut found = Vec::new();
+    for node in others {
+        let listens = listens(&node.address);
+        let what = if listens { "it answers" } else { "no response" };
+        say(&format!("{} ({}): {what}\n", node.name, node.address))?;
+        if listens {
+            found.push(node.name.clone());
+        }
+    }
+    Ok(found)
+}
+
+/// Returns the other members named in the configuration.
+fn configured(context: &RecoveryContext) -> Vec<RaftNode> {
+    let Some(cluster) = &context.config.cluster else {
+        return Vec::new();
+    };
+    let joined = cluster.join.iter().map(|address| RaftNode {
+        name: address.clone(),
+        address: address.clone(),
+    });
+    let all = cluster.members.iter().cloned().chain(joined);
+    let own = cluster.listen.to_string();
+    all.filter(|n| n.name != context.member.name && n.address != own)
+        .collect()
+}
+
+fn listens(address: &str) -> bool {
+    let listens = |at| marked::is_listening(at, LISTENS);
+    address
+        .to_socket_addrs()
+        .is_ok_and(|mut all| all.any(listens))
+}
+
+/// Formats the time elapsed since a timestamp.
+fn ago(then_ms: u64) -> String {
+    let now = clock::millis(SystemTime::now()).0;
+    let minutes = now.saturating_sub(then_ms) / 60_000;
+    match (minutes / 1440, minutes / 60 % 24, minutes % 60) {
+        (0, 0, minutes) => format!("{minutes} min ago"),
+        (0, hours, minutes) => format!("{hours} h {minutes} min ago"),
+        (days, hours, _) => format!("{days} d {hours} h ago"),
+    }
+}
+
+fn say(text: &str) -> anyhow::Result<()> {
+    Ok(write!(std::io::stdout(), "{text}")?)
+}
