@@ -369,7 +369,7 @@ impl<P: Endpoint> Trio<P> {
             let all: Vec<Value> = serde_json::from_str(&text)?;
             let voters = all.iter().filter(|m| m["voter"] == true);
             let voters: Vec<&str> = voters.filter_map(|m| m["name"].as_str()).collect();
-            let settled = all.iter().all(|m| m["way"] == "in" && m["voter"] == true);
+            let settled = all.iter().all(|m| m["stage"] == "in" && m["voter"] == true);
             ensure!(voters == names && settled, "{text}");
             Ok(true)
         })

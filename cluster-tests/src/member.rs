@@ -283,7 +283,7 @@ impl Member {
     fn find_child(&self, child: &str) -> Result<String> {
         for sa in self.listing()? {
             for found in sa["children"].as_array().into_iter().flatten() {
-                if found["name"] == *child && lower(&found["fate"]).contains("live") {
+                if found["name"] == *child && lower(&found["state"]).contains("live") {
                     return Ok(number(&found["spi_in"]).to_string());
                 }
             }
@@ -380,7 +380,7 @@ fn child_sa(child: &Value) -> ChildSa {
         name: child["name"].as_str().unwrap_or_default().to_owned(),
         spi_in: spi("spi_in"),
         spi_out: spi("spi_out"),
-        installed: lower(&child["fate"]).contains("live"),
+        installed: lower(&child["state"]).contains("live"),
         local_ts: list("local_ts"),
         remote_ts: list("remote_ts"),
     }

@@ -10,8 +10,8 @@ use evergate_member::running::RunningMember;
 use evergate_model::GatewayId;
 use evergate_proto::admin::{
     ClusterGateway, DrainMemberRequest, DrainMemberResponse, ListGatewaysResponse,
-    ListKeysResponse, ListMembersResponse, Member, MemberKey, MoveGatewayRequest,
-    MoveGatewayResponse, Way,
+    ListKeysResponse, ListMembersResponse, Member, MemberKey, MemberStage, MoveGatewayRequest,
+    MoveGatewayResponse,
 };
 use evergate_state::{
     Command, Enrolment, EnrolmentStage, MemberPlacement, Outcome, Refusal, State,
@@ -44,9 +44,9 @@ pub(super) fn members(node: &RunningMember) -> ListMembersResponse {
             name: name.to_owned(),
             address: e.address.clone(),
             weight: state.placement(name).weight,
-            way: match e.stage {
-                EnrolmentStage::Invited { .. } => Way::Invited.into(),
-                EnrolmentStage::Admitted { .. } => Way::Joining.into(),
+            stage: match e.stage {
+                EnrolmentStage::Invited { .. } => MemberStage::Invited.into(),
+                EnrolmentStage::Admitted { .. } => MemberStage::Joining.into(),
             },
             ..Member::default()
         });
@@ -56,7 +56,7 @@ pub(super) fn members(node: &RunningMember) -> ListMembersResponse {
             Member {
                 gateways: own(state, &m.name),
                 draining: state.member(&m.name).is_some_and(|known| known.draining),
-                way: way(state, &m).into(),
+                stage: stage(state, &m).into(),
                 name: m.name,
                 address: m.address,
                 voter: m.voter,
@@ -97,14 +97,14 @@ pub(super) fn keys(node: &RunningMember) -> ListKeysResponse {
 }
 
 /// Returns whether a Raft member is joining or leaving.
-fn way(state: &State, member: &MemberStatus) -> Way {
+fn stage(state: &State, member: &MemberStatus) -> MemberStage {
     let joins = |e: &Enrolment| e.stage == EnrolmentStage::Admitted { node: member.id };
     if state.dismissed(member.id).is_some() {
-        Way::Leaving
+        MemberStage::Leaving
     } else if state.enrolment(&member.name).is_some_and(joins) {
-        Way::Joining
+        MemberStage::Joining
     } else {
-        Way::Unspecified
+        MemberStage::Unspecified
     }
 }
 

@@ -9,7 +9,9 @@ use evergate_ike::{
 };
 use evergate_member::running::RunningMember;
 use evergate_model::Mode;
-use evergate_proto::admin::{self, ChildFate, GetStatusResponse, IkePhase, IkeSa, ListSasRequest};
+use evergate_proto::admin::{
+    self, ChildSaState, GetStatusResponse, IkePhase, IkeSa, ListSasRequest,
+};
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
 /// Returns this member's status.
@@ -189,16 +191,16 @@ pub(super) fn ike_sa(node: &RunningMember, record: &Record) -> IkeSa {
 }
 
 fn child_sa(node: &RunningMember, child: &ChildRecord) -> admin::ChildSa {
-    let fate = match child.state {
-        ChildState::Standby => ChildFate::Standby,
-        ChildState::Live => ChildFate::Live,
-        ChildState::Replaced => ChildFate::Replaced,
+    let child_state = match child.state {
+        ChildState::Standby => ChildSaState::Standby,
+        ChildState::Live => ChildSaState::Live,
+        ChildState::Replaced => ChildSaState::Replaced,
     };
     admin::ChildSa {
         name: child.name.clone(),
         spi_in: child.spi_in,
         spi_out: child.spi_out,
-        fate: fate.into(),
+        state: child_state.into(),
         suite: esp_suite(child.suite),
         local_ts: child.local_ts.iter().map(ToString::to_string).collect(),
         remote_ts: child.remote_ts.iter().map(ToString::to_string).collect(),

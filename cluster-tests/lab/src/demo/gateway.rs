@@ -3,7 +3,7 @@
 use super::{network::NetNs, process::Process, topology::KEY_FILE};
 use anyhow::{Context, Error, Result, ensure};
 use evergate_proto::admin::{
-    ChildFate, ChildSa, GetStatusRequest, GetStatusResponse, IkeSa, ListMembersRequest,
+    ChildSa, ChildSaState, GetStatusRequest, GetStatusResponse, IkeSa, ListMembersRequest,
     ListSasRequest, Member, RekeyRequest, admin_client::AdminClient, rekey_request,
 };
 use futures::TryStreamExt;
@@ -169,7 +169,7 @@ impl Gateway {
 }
 
 fn is_live(child: &ChildSa) -> bool {
-    child.fate() == ChildFate::Live
+    child.state() == ChildSaState::Live
 }
 
 impl Sa {

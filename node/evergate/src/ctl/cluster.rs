@@ -3,8 +3,8 @@
 use super::{Client, CtlArgs, CtlArgumentError, CtlCommand, tables::either, timed};
 use evergate_proto::admin::{
     AddMemberRequest, AddMemberResponse, DiagnoseRequest, DrainMemberRequest, ListGatewaysRequest,
-    ListKeysRequest, ListMembersRequest, MoveGatewayRequest, PromoteMemberRequest,
-    RemoveMemberRequest, RemoveMemberResponse, Severity, Way,
+    ListKeysRequest, ListMembersRequest, MemberStage, MoveGatewayRequest, PromoteMemberRequest,
+    RemoveMemberRequest, RemoveMemberResponse, Severity,
 };
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -168,15 +168,15 @@ async fn members(client: &mut Client, arguments: &CtlArgs) -> Result<String, Sta
         .map(|m| {
             json!({ "name": m.name, "address": m.address, "voter": m.voter, "leader": m.leader, "draining": m.draining,
                     "gateways": m.gateways, "acknowledged_ms": m.acknowledged_ms, "lag": m.lag, "zone": m.zone, "weight": m.weight,
-                    "way": way(m.way()) })
+                    "stage": stage(m.stage()) })
         })
         .collect();
     let rows = all.iter().map(|m| {
-        let role = match (m.leader, m.voter, m.way()) {
+        let role = match (m.leader, m.voter, m.stage()) {
             (true, ..) => "leader",
-            (false, _, Way::Leaving) => "leaving",
+            (false, _, MemberStage::Leaving) => "leaving",
             (false, true, _) => "follower",
-            (false, false, Way::Invited | Way::Joining) => way(m.way()),
+            (false, false, MemberStage::Invited | MemberStage::Joining) => stage(m.stage()),
             (false, false, _) => "learner",
         };
         let heard = m
@@ -272,12 +272,12 @@ fn shown(text: &str) -> String {
 }
 
 /// Returns the label of a membership stage.
-fn way(way: Way) -> &'static str {
-    match way {
-        Way::Unspecified => "in",
-        Way::Invited => "invited",
-        Way::Joining => "joining",
-        Way::Leaving => "leaving",
+fn stage(stage: MemberStage) -> &'static str {
+    match stage {
+        MemberStage::Unspecified => "in",
+        MemberStage::Invited => "invited",
+        MemberStage::Joining => "joining",
+        MemberStage::Leaving => "leaving",
     }
 }
 

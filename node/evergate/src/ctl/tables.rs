@@ -2,7 +2,7 @@
 //! added.
 
 use super::commits;
-use evergate_proto::admin::{ChildFate, ChildSa, GetStatusResponse, IkePhase, IkeSa};
+use evergate_proto::admin::{ChildSa, ChildSaState, GetStatusResponse, IkePhase, IkeSa};
 use serde_json::{Value, json};
 use std::{collections::BTreeMap, fmt::Write};
 
@@ -171,7 +171,7 @@ pub(super) fn sas(sas: &[IkeSa], as_json: bool) -> String {
         "CHILD SA",
         "NAME",
         "IKE SA",
-        "FATE",
+        "STATE",
         "OUT",
         "LOCAL TS",
         "REMOTE TS",
@@ -190,7 +190,7 @@ pub(super) fn sas(sas: &[IkeSa], as_json: bool) -> String {
                 spi32(c.spi_in),
                 c.name.clone(),
                 spi64(sa.id),
-                fate(c).to_owned(),
+                child_state(c).to_owned(),
                 spi32(c.spi_out),
                 c.local_ts.join(","),
                 c.remote_ts.join(","),
@@ -336,7 +336,7 @@ fn child_json(c: &ChildSa) -> Value {
         "name": c.name,
         "spi_in": spi32(c.spi_in),
         "spi_out": spi32(c.spi_out),
-        "fate": fate(c),
+        "state": child_state(c),
         "suite": c.suite,
         "mode": if c.transport { "transport" } else { "tunnel" },
         "local_ts": c.local_ts,
@@ -359,12 +359,12 @@ fn phase(sa: &IkeSa) -> &'static str {
     }
 }
 
-fn fate(c: &ChildSa) -> &'static str {
-    match c.fate() {
-        ChildFate::Unspecified => "unknown",
-        ChildFate::Standby => "standby",
-        ChildFate::Live => "live",
-        ChildFate::Replaced => "replaced",
+fn child_state(c: &ChildSa) -> &'static str {
+    match c.state() {
+        ChildSaState::Unspecified => "unknown",
+        ChildSaState::Standby => "standby",
+        ChildSaState::Live => "live",
+        ChildSaState::Replaced => "replaced",
     }
 }
 
@@ -399,7 +399,7 @@ mod tests {
                 name: "net".into(),
                 spi_in: 0xc0ff_ee00,
                 spi_out: 0xff,
-                fate: ChildFate::Live.into(),
+                state: ChildSaState::Live.into(),
                 local_ts: vec!["10.1.0.0/16".into()],
                 remote_ts: vec!["10.2.0.0/16".into(), "10.3.0.0/16".into()],
                 stats: Some(ChildStats {
@@ -425,8 +425,8 @@ IKE SA              CONNECTION  PHASE        ROLE       MEMBER  LOCAL          R
 0x123456789abcdef0  office      established  initiator  m2      192.0.2.1:500  192.0.2.2:500  b.test  aes256gcm16-prfsha384-x25519
 0x0000000000000000  a           half-open    responder
 
-CHILD SA    NAME  IKE SA              FATE  OUT         LOCAL TS     REMOTE TS                IN/OUT BYTES
-0xc0ffee00  net   0x123456789abcdef0  live  0x000000ff  10.1.0.0/16  10.2.0.0/16,10.3.0.0/16  10/20
+CHILD SA    NAME  IKE SA              STATE  OUT         LOCAL TS     REMOTE TS                IN/OUT BYTES
+0xc0ffee00  net   0x123456789abcdef0  live   0x000000ff  10.1.0.0/16  10.2.0.0/16,10.3.0.0/16  10/20
 ";
         assert_eq!(sas(&[sample(), half_open], false), expected);
     }
@@ -452,7 +452,7 @@ CHILD SA    NAME  IKE SA              FATE  OUT         LOCAL TS     REMOTE TS  
         assert_eq!(sa["authenticated_ms"], Value::Null);
         let child = &sa["children"][0];
         assert_eq!(
-            (&child["name"], &child["fate"]),
+            (&child["name"], &child["state"]),
             (&json!("net"), &json!("live"))
         );
         assert_eq!(
