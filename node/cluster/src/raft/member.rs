@@ -161,10 +161,7 @@ async fn initialize(
     let ring = shared.ring.clone();
     let sealer = || Sealer::new(ring.clone());
     let mut tasks = JoinSet::new();
-    let credentials = config.credentials.as_ref();
-    let tls = credentials.map(|c| c.tls(&config.name)).transpose()?;
-    let links = config.links.take().map(open_links).transpose()?;
-    let secured = tls.zip(links);
+    let secured = open_transport(&mut config)?;
     let generation_guard = GenerationGuard::new(&identity, log.clone(), shared.failed.clone())?;
     let peers = secured
         .clone()
@@ -250,6 +247,16 @@ async fn initialize(
         gathered,
     };
     Ok((member, cluster))
+}
+
+type SecuredLinks = (Tls, Arc<dyn Links>);
+
+/// Opens the listener and prepares TLS. A member without a cluster has neither.
+fn open_transport(config: &mut RaftConfig) -> Result<Option<SecuredLinks>, JoinError> {
+    let credentials = config.credentials.as_ref();
+    let tls = credentials.map(|c| c.tls(&config.name)).transpose()?;
+    let links = config.links.take().map(open_links).transpose()?;
+    Ok(tls.zip(links))
 }
 
 fn forwarder(
