@@ -35,7 +35,7 @@ fn files(below: &str, extension: &str) -> Result<Vec<String>> {
             let path = entry?.path();
             if path.is_dir() {
                 directories.push(path);
-            } else if path.extension().is_some_and(|e| e == extension) {
+            } else if path.extension().unwrap_or_default() == extension {
                 found.push(path.strip_prefix(root())?.display().to_string());
             }
         }
@@ -607,6 +607,32 @@ fn comments_and_pages_are_wrapped() -> Result<()> {
             // Table rows cannot be wrapped.
             let is_text = is_page || line.trim_start().starts_with("//");
             if is_text && !is_quoted && !words.starts_with('|') && is_too_wide(line) {
+                complaints.push(format!("{path}:{number}: wider than {WIDTH} columns"));
+            }
+        }
+    }
+    verdict(&complaints)
+}
+
+#[test]
+fn comments_of_scripts_and_manifests_are_wrapped() -> Result<()> {
+    let mut paths = vec!["Cargo.toml".to_owned()];
+    for (directory, extension) in [
+        (".ci", ""),
+        ("cluster-tests", ""),
+        ("cluster-tests", "toml"),
+        ("findings", "sh"),
+        ("node", "toml"),
+        ("proto", "proto"),
+    ] {
+        paths.extend(files(directory, extension)?);
+    }
+    let mut complaints = Vec::new();
+    let is_fuzz_input = |path: &str| path.contains("/corpus/") || path.contains("/artifacts/");
+    for path in paths.iter().filter(|path| !is_fuzz_input(path)) {
+        for (number, line) in (1..).zip(read(path)?.lines()) {
+            let is_comment = ["# ", "// "].map(|mark| line.trim_start().starts_with(mark));
+            if is_comment.contains(&true) && is_too_wide(line) {
                 complaints.push(format!("{path}:{number}: wider than {WIDTH} columns"));
             }
         }
