@@ -17,6 +17,8 @@ pub(super) struct XfrmChild {
     pub(super) outbound: SaHalf,
     /// The highest number received, as far as is known.
     pub(super) edge: u64,
+    /// The edge at which the previous inbound state ended.
+    pub(super) previous_edge: u64,
     activity: ActivityMarker,
     pub(super) last_inbound: Option<SystemTime>,
     /// The inbound packet count at that time.
@@ -61,6 +63,7 @@ impl XfrmChild {
             inbound: SaHalf::default(),
             outbound: SaHalf::default(),
             edge,
+            previous_edge: 0,
             activity,
             last_inbound: None,
             packets_then: 0,

@@ -446,6 +446,7 @@ impl Children {
             if let Some(child) = self.all.get_mut(&spi_in) {
                 child.inbound.ended(report.as_ref());
                 child.advance_edge(report.map_or(0, |t| t.edge));
+                child.previous_edge = child.edge;
             }
         }
         Ok(())

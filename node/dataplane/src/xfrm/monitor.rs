@@ -230,6 +230,10 @@ fn received(children: &mut Children, id: StateId, report: &StateReport) {
     let Some(child) = child.filter(|c| StateId::inbound(&c.sa) == id) else {
         return;
     };
+    // A replaced state has the same ID as its successor, and its packets are counted already.
+    if (1..=child.previous_edge).contains(&report.edge) {
+        return;
+    }
     child.advance_edge(report.edge);
     if !note_inbound(child, report.packets) {
         return;
