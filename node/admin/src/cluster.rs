@@ -171,8 +171,7 @@ pub(super) async fn move_gateway(
         }
         node.coordinator
             .ask_to_move(gateway, &request.member)
-            .await
-            .map_err(|e| AdminError::Refused(e.to_string()))?;
+            .await?;
         let mut applied = node.replica.applied();
         let moved = applied.wait_for(|_| node.replica.read(there).is_some());
         if tokio::time::timeout(RETRY_INTERVAL, moved).await.is_err() && Instant::now() >= deadline

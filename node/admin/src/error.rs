@@ -1,5 +1,6 @@
 //! Errors of administrative operations, and their gRPC representation.
 
+use evergate_member::cluster::CoordinationError;
 use evergate_proto::forward::Refusal;
 use tonic::{Code, Status};
 
@@ -47,6 +48,16 @@ impl AdminError {
             Self::TimedOut(_) => Code::DeadlineExceeded,
             Self::Unsupported(_) => Code::Unimplemented,
             Self::Internal(_) => Code::Internal,
+        }
+    }
+}
+
+impl From<CoordinationError> for AdminError {
+    fn from(error: CoordinationError) -> Self {
+        use CoordinationError::{NoLeader, NotGranting, NotLeader, Stopping};
+        match error {
+            NoLeader | NotGranting | NotLeader | Stopping => Self::Unavailable(error.to_string()),
+            _ => Self::Refused(error.to_string()),
         }
     }
 }
