@@ -76,7 +76,11 @@ impl Series {
         // The capture holds all rows, so Wireshark reads it once.
         match play::dissected(&duo, !self.changes_keys).and_then(|()| duo.finish()) {
             Ok(_) => results,
-            Err(error) => failed(&error),
+            Err(error) => {
+                let rows = results.into_iter();
+                rows.map(|(name, own)| (name, own.and(Err(anyhow::anyhow!("{error:?}")))))
+                    .collect()
+            }
         }
     }
 
