@@ -136,14 +136,14 @@ pub(super) async fn counters(
         let call = CallRequest {
             call: Some(Call::Count(request.clone())),
         };
-        let told = coordinator
+        let reply = coordinator
             .cluster
             .forward(&member, call, COUNTERS_TIMEOUT)
             .await;
-        match told.map(|reply| reply.result) {
+        match reply.map(|reply| reply.result) {
             Ok(Some(Answer::Count(counters))) => counters.children,
-            told => {
-                debug!(event = "forward-failed", member, ?told, "no counters");
+            reply => {
+                debug!(event = "forward-failed", member, ?reply, "no counters");
                 HashMap::new()
             }
         }

@@ -1,6 +1,6 @@
 //! The replicated log of a cluster.
 //!
-//! [`Replica`] is the server's only interface: it proposes commands, returns their outcomes once
+//! [`Replica`] is a member's only interface: it proposes commands, returns their outcomes once
 //! they are durable and applied, and reads the state. It is backed by [`raft`], even on a
 //! standalone member.
 

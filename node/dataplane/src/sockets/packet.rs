@@ -8,7 +8,8 @@ pub(crate) fn ethertype(ipv4: bool) -> u16 {
     if ipv4 { 0x0800 } else { 0x86dd }
 }
 
-/// Builds the packet socket's filter, which passes packets for this host that [`parse`] accepts.
+/// Builds the packet socket's filter, which passes packets for this host that the outer header
+/// parser accepts.
 pub(crate) fn filter(ipv4: bool) -> Vec<SockFilter> {
     let op = |code: u32, yes, no, k| SockFilter::new(u16::try_from(code).unwrap_or(0), yes, no, k);
     let network = |at: u32| libc::SKF_NET_OFF.cast_unsigned() + at;

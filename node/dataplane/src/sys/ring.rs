@@ -23,8 +23,8 @@ const MIN_BLOCK: usize = 64 << 10;
 /// Maximum overhead before a packet: the kernel's header, the link address and 16 unused bytes,
 /// each aligned.
 const FRONT: usize = 128;
-/// Maximum packets taken at a time: as many as are coalesced (`delivery.rs`), plus some of another
-/// flow.
+/// Maximum packets taken at a time: as many as are coalesced (`tun_writer.rs`), plus some of
+/// another flow.
 const AT_ONCE: usize = 96;
 
 /// A ring.

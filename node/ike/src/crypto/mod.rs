@@ -1,6 +1,7 @@
 //! Algorithms, key schedule, and the protection of IKE messages.
 //!
-//! Keys are passed as [`Secret`]. Nothing here keeps state or draws its own randomness.
+//! Keys are passed as [`Secret`](evergate_model::Secret). Nothing here keeps state or draws its own
+//! randomness.
 
 mod group;
 mod keys;

@@ -11,7 +11,7 @@
 //! the peer to.
 //!
 //! An SA with no expiry and within its volume limit was rekeyed only for a fresh key exchange
-//! (`make_up_for_exchange`). It is left alone: reauthentication would create Child SAs with the
+//! (`compensate_missing_pfs`). It is left alone: reauthentication would create Child SAs with the
 //! same deficiency, in an endless loop.
 
 use super::{IkeEvent, SaCommand, agenda::OVERLAP, context::EstablishedContext};

@@ -1,4 +1,4 @@
-//! The receive path: ESP from the peers to the TUN device, and IKE to the server.
+//! The receive path: ESP from the peers to the TUN device, and IKE to the dispatcher.
 
 pub(super) mod tun_writer;
 

@@ -47,13 +47,13 @@ pub(in crate::sa) enum PendingAuth {
 /// The caller's answer to a waiting exchange.
 #[derive(Debug)]
 pub(in crate::sa) enum AuthInput {
-    /// Answers [`Question::KeyExchange`].
+    /// Answers [`Question::KeyExchange`](crate::sa::Question::KeyExchange).
     Exchanged(Option<Result<KeOutput, BadPublicValue>>),
-    /// Answers [`Question::Verify`].
+    /// Answers [`Question::Verify`](crate::sa::Question::Verify).
     Verified(Result<Box<VerifiedIdentity>, CertificateError>),
-    /// Answers [`Question::Sign`].
+    /// Answers [`Question::Sign`](crate::sa::Question::Sign).
     Signed(Option<Vec<u8>>),
-    /// Answers [`Question::Addresses`].
+    /// Answers [`Question::Addresses`](crate::sa::Question::Addresses).
     Leased(LeaseResult),
 }
 

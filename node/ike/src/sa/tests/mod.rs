@@ -1,11 +1,11 @@
 //! Exchanges between two ends, on virtual time, each end committing as a member would.
 
+mod authorization;
 mod basics;
 mod bench;
 mod certificates;
 mod collisions;
 mod contest;
-mod entitlement;
 mod flow;
 mod fragments;
 mod hybrid;
