@@ -4,6 +4,13 @@
 //! modifies the record: the caller commits the change, applies it with [`IkeSa::adopt`], and only
 //! then carries out the effects (commit before reply). If the change is rejected, the effects are
 //! dropped.
+//!
+//! Each exchange and each extension has a module of its own, and attaches at one of four places:
+//!
+//! - `init`: answers that leave no state (cookies; also the place for redirect and resumption).
+//! - `auth`: IKE_AUTH, with one type per wait-state in `auth/pending.rs` (the place for EAP).
+//! - `exchange`: dispatch of protected requests and responses.
+//! - `agenda`: exchanges that this end starts by itself.
 
 mod agenda;
 mod auth;
