@@ -78,7 +78,8 @@ pub fn until(
     mut condition: impl FnMut() -> Result<bool>,
 ) -> Result<()> {
     let timeout = timeout * patience();
-    let end = Instant::now() + timeout;
+    let started = Instant::now();
+    let end = started + timeout;
     loop {
         let asked = Instant::now();
         let outcome = condition();
@@ -94,7 +95,10 @@ pub fn until(
         }
         // Polling puts load on the target and often spawns a process, so poll less often when it is
         // slow.
-        std::thread::sleep((asked.elapsed() * 4).clamp(millis(20), secs(1) * patience()));
+        let pause = asked.elapsed() * 4;
+        // A condition that has taken seconds is not worth asking for fifty times a second.
+        let pause = pause.max((started.elapsed() / 10).min(millis(300)));
+        std::thread::sleep(pause.clamp(millis(20), secs(1) * patience()));
     }
 }
 
