@@ -66,7 +66,12 @@ fn where_the_kernel_can_it_lets_nobody_else_touch_them() {
         assert!(remove_tables().is_err() && !is_there());
         // The tables outlive the process, after which anyone can change them.
         drop(switch);
-        assert!(is_there());
+        // A process that another test has forked keeps the socket open until it calls `exec`.
+        let end = std::time::Instant::now() + Duration::from_secs(20);
+        while !is_there() {
+            assert!(std::time::Instant::now() < end, "gone, or still owned");
+            std::thread::sleep(Duration::from_millis(10));
+        }
         remove_tables().unwrap();
     });
 }

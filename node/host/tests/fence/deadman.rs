@@ -4,7 +4,7 @@ use crate::{
     ip, mac,
 };
 use evergate_host::{
-    Addresses, AddressesConfig, Announcer, AssignedAddress, DeadMan, DeadManConfig,
+    Addresses, AddressesConfig, Announcer, AssignedAddress, DeadMan, DeadManConfig, HostError,
 };
 use nix::sys::signal::{Signal, kill, raise};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
@@ -12,6 +12,7 @@ use nix::unistd::Pid;
 use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 use std::{
     collections::BTreeSet,
+    io::ErrorKind,
     net::{IpAddr, SocketAddr, UdpSocket},
     process::Command,
     sync::{
@@ -31,13 +32,27 @@ fn addresses() -> Vec<IpAddr> {
 }
 
 fn install(host: &Host) -> DeadMan {
-    host.run(|| {
+    host.run(install_here)
+}
+
+/// Installs the switch once no other socket owns its tables. The socket of a dropped switch lives
+/// on in any process that another test has forked and that has not called `exec` yet.
+fn install_here() -> DeadMan {
+    let end = Instant::now() + PATIENCE;
+    loop {
         let config = DeadManConfig {
             table: "evergate-test".into(),
             devices: vec!["wire".into()],
         };
-        DeadMan::install(config, &addresses()).unwrap()
-    })
+        match DeadMan::install(config, &addresses()) {
+            Err(HostError { source, .. })
+                if source.kind() == ErrorKind::PermissionDenied && Instant::now() < end =>
+            {
+                thread::sleep(Duration::from_millis(10))
+            }
+            installed => return installed.unwrap(),
+        }
+    }
 }
 
 fn refresh(switch: &mut DeadMan, lease: Duration) {
@@ -271,11 +286,7 @@ fn child() {
     if std::env::var_os(CHILD).is_none() {
         return;
     }
-    let config = DeadManConfig {
-        table: "evergate-test".into(),
-        devices: vec!["wire".into()],
-    };
-    let mut switch = DeadMan::install(config, &addresses()).unwrap();
+    let mut switch = install_here();
     let voice = Voice::open();
     let told = thread::spawn(|| std::io::stdin().read_line(&mut String::new()));
     let mut stopped = false;
@@ -305,7 +316,7 @@ fn a_stopped_process_is_silent_when_it_goes_on() {
             drop(switch);
             let mut child = link.members[0].run(|| {
                 Command::new(std::env::current_exe().unwrap())
-                    .args(["deadman::child", "--exact"])
+                    .args(["deadman::child", "--exact", "--nocapture"])
                     .env(CHILD, "1")
                     .stdin(std::process::Stdio::piped())
                     .stdout(std::process::Stdio::null())
