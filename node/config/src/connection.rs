@@ -8,7 +8,10 @@ use super::{
 };
 use evergate_ike::{
     identity::IdPattern,
-    policy::{Childless, Connection, EnableTcp, FRAGMENT_SIZE, Fragmentation, Pool, Unique},
+    policy::{
+        Childless, Connection, EnableTcp, FRAGMENT_SIZE, Fragmentation, Pool, RedirectPolicy,
+        Unique,
+    },
     proposal::default_ike,
 };
 use ipnet::IpNet;
@@ -100,6 +103,8 @@ impl Validator<'_> {
             ),
             mobike: c.mobike,
             return_routability: c.return_routability,
+            redirect: RedirectPolicy::No,
+            follow_redirects: true,
             childless: c.childless.map_or_else(Childless::default, |c| c.0),
             unique: c.unique.map_or_else(Unique::default, |u| u.0),
             fragmentation: c.fragmentation.map_or_else(Fragmentation::default, |f| f.0),

@@ -13,6 +13,7 @@ pub mod children;
 pub mod clock;
 pub mod counters;
 pub mod cover;
+pub mod destinations;
 pub mod events;
 pub mod exchanges;
 pub mod half_open;

@@ -4,9 +4,11 @@
 //! whole [`Policy`] is replicated as one versioned document.
 
 mod authentication;
+mod redirect;
 mod rounds;
 
 pub use authentication::*;
+pub use redirect::*;
 pub use rounds::*;
 
 use crate::{
@@ -196,6 +198,10 @@ pub struct Connection {
     pub childless: Childless,
     /// Uniqueness policy for a peer's IKE SAs.
     pub unique: Unique,
+    /// Where new peers are redirected to (RFC 5685).
+    pub redirect: RedirectPolicy,
+    /// Whether we follow redirects on IKE SAs that we initiate.
+    pub follow_redirects: bool,
     /// Whether IKE fragments are sent and accepted (RFC 7383).
     pub fragmentation: Fragmentation,
     /// IP packet size in bytes above which our messages are fragmented.

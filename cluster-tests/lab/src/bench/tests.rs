@@ -9,7 +9,7 @@ use evergate_ike::{
     env::Entropy,
     policy::{
         ChildConfig, ChildMode, Childless, Connection, EnableTcp, FRAGMENT_SIZE, Fragmentation,
-        IkeVolume, Policy, SharedSecret, StartAction, Unique, Volume,
+        IkeVolume, Policy, RedirectPolicy, SharedSecret, StartAction, Unique, Volume,
     },
     proposal::{default_esp, default_ike},
     sa::{
@@ -130,6 +130,8 @@ impl Responder {
             tcp_remote_port: 4500,
             mobike: false,
             return_routability: true,
+            redirect: RedirectPolicy::No,
+            follow_redirects: true,
             childless: Childless::Allow,
             unique: Unique::Never,
             fragmentation: Fragmentation::Yes,

@@ -8,6 +8,7 @@ mod cursor;
 mod header;
 mod limits;
 mod payload;
+mod redirect;
 #[cfg(test)]
 mod tests;
 mod types;
@@ -16,4 +17,5 @@ pub use codec::{emit, emit_chain, parse_chain};
 pub use header::*;
 pub use limits::*;
 pub use payload::*;
+pub use redirect::*;
 pub use types::*;

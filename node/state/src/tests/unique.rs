@@ -6,7 +6,7 @@ use evergate_ike::{
     identity::IdPattern,
     policy::{
         Authentication, Childless, Connection, EnableTcp, FRAGMENT_SIZE, Fragmentation, IkeVolume,
-        RemoteAuth, Unique,
+        RedirectPolicy, RemoteAuth, Unique,
     },
     record::{HalfOpen, Negotiated, ReauthState},
     sa::Displaced,
@@ -40,6 +40,8 @@ fn connection(unique: Unique) -> Connection {
         keyingtries: 0,
         mobike: false,
         return_routability: true,
+        redirect: RedirectPolicy::No,
+        follow_redirects: true,
         remote_names: vec![],
         childless: Childless::Allow,
         unique,

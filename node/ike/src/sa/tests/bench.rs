@@ -7,7 +7,7 @@ use crate::{
     identity::{IdPattern, Identity},
     policy::{
         ChildConfig, ChildMode, Childless, Connection, EnableTcp, FRAGMENT_SIZE, Fragmentation,
-        IkeVolume, Policy, SharedSecret, StartAction, Unique, Volume,
+        IkeVolume, Policy, RedirectPolicy, SharedSecret, StartAction, Unique, Volume,
     },
     record::{ChildRecord, Path, Phase, Record, RequestKind},
     sa::{
@@ -529,6 +529,8 @@ pub(super) fn policy(local: &str, remote: &str, n: u8) -> Policy {
             tcp_remote_port: 4500,
             mobike: false,
             return_routability: true,
+            redirect: RedirectPolicy::No,
+            follow_redirects: true,
             childless: Childless::Allow,
             unique: Unique::No,
             fragmentation: Fragmentation::Yes,

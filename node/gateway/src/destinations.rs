@@ -1,0 +1,35 @@
+//! The other gateways of the cluster, as far as redirects (RFC 5685) need to know them.
+
+use evergate_ike::policy::Connection;
+use evergate_model::GatewayId;
+use std::net::IpAddr;
+
+/// A peer that could be redirected.
+#[derive(Clone, Copy, Debug)]
+pub struct RedirectCandidate<'a> {
+    /// The gateway that it is at.
+    pub gateway: GatewayId,
+    /// Its address. In IKE_SA_INIT, this may be forged.
+    pub address: IpAddr,
+    /// Its SPI, which is the same in a retransmitted request.
+    pub spi: u64,
+    /// Its connection.
+    pub connection: &'a Connection,
+}
+
+/// Chooses the gateway that a peer is redirected to.
+///
+/// Every answer is an outer address of an eligible gateway: one that has a lease, is not draining,
+/// and is not the peer's present one. The address is of the peer's family, and the peer's
+/// connection covers it. Strangers cause calls at any rate, so calls must be cheap and not block.
+pub trait Destinations: Send + Sync {
+    /// Where a new peer should go to even out the load; `None` if it should stay. It is asked once
+    /// per setup, and never about a peer that was just redirected.
+    fn for_newcomer(&self, peer: &RedirectCandidate<'_>) -> Option<IpAddr>;
+
+    /// The address of this gateway, if it is eligible.
+    fn address_of(&self, gateway: GatewayId, peer: &RedirectCandidate<'_>) -> Option<IpAddr>;
+
+    /// The best gateway for a peer that an operator tells to leave, however the load is spread.
+    fn for_evacuee(&self, peer: &RedirectCandidate<'_>) -> Option<IpAddr>;
+}
