@@ -12,9 +12,8 @@ use evergate_cluster::{
     raft::{ElectionTiming, LinkSource, RaftConfig, RaftNode, TlsCredentials},
     store::Storage,
 };
-use evergate_ike::sa::CookieSecrets;
 use evergate_model::{Secret, UnixMillis};
-use evergate_state::Command;
+use evergate_state::{Command, SecretPurpose};
 use std::{
     net::TcpListener,
     path::Path,
@@ -72,11 +71,11 @@ impl Cluster {
 
 /// A dummy command the size of a small record.
 fn command() -> Command {
-    let secret = || Secret::new(vec![1; 200]);
-    Command::SetCookieSecrets(CookieSecrets {
-        current: secret(),
-        previous: secret(),
-    })
+    Command::RotateSecret {
+        purpose: SecretPurpose::Cookies,
+        expected: 0,
+        secret: Secret::new(vec![1; 400]),
+    }
 }
 
 async fn sequential(replica: &Replica, count: usize) -> Vec<Duration> {

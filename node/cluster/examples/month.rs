@@ -8,12 +8,9 @@
 #![allow(clippy::print_stdout, clippy::unwrap_used, missing_docs)]
 
 use evergate_cluster::{ClusterKey, Replica, ReplicaConfig, raft::RaftConfig, store::Storage};
-use evergate_ike::{
-    policy::{Policy, SharedSecret},
-    sa::CookieSecrets,
-};
+use evergate_ike::policy::{Policy, SharedSecret};
 use evergate_model::{Secret, UnixMillis};
-use evergate_state::Command;
+use evergate_state::{Command, SecretPurpose};
 use std::{
     fs,
     os::unix::fs::MetadataExt,
@@ -47,11 +44,11 @@ fn policy(bytes: usize) -> Command {
 }
 
 fn entry() -> Command {
-    let secret = || Secret::new(vec![2; ENTRY / 2]);
-    Command::SetCookieSecrets(CookieSecrets {
-        current: secret(),
-        previous: secret(),
-    })
+    Command::RotateSecret {
+        purpose: SecretPurpose::Cookies,
+        expected: 0,
+        secret: Secret::new(vec![2; ENTRY]),
+    }
 }
 
 /// Disk usage of a directory, in bytes.

@@ -7,7 +7,6 @@
 mod addresses;
 mod capabilities;
 pub mod cluster;
-mod cookies;
 pub mod credentials;
 pub mod decorator;
 mod dispatch;
@@ -27,5 +26,6 @@ pub mod recovery;
 mod registration;
 pub mod reload;
 pub mod running;
+mod secrets;
 pub mod start;
 mod time;

@@ -29,7 +29,10 @@ pub(crate) async fn commit(replica: &Replica, command: Command) -> anyhow::Resul
 }
 
 /// Proposes commands, of which none must be refused.
-async fn commit_all(replica: &Replica, commands: Vec<Command>) -> anyhow::Result<Vec<Outcome>> {
+pub(crate) async fn commit_all(
+    replica: &Replica,
+    commands: Vec<Command>,
+) -> anyhow::Result<Vec<Outcome>> {
     let outcomes = replica.propose(commands).await?;
     for outcome in &outcomes {
         if let Outcome::Refused(refusal) = outcome {

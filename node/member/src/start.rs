@@ -6,7 +6,6 @@
 use crate::{
     capabilities,
     cluster::{self, Coordinator},
-    cookies,
     credentials::PkiAuthenticator,
     decorator::PartDecorator,
     dispatch::Dispatcher,
@@ -22,7 +21,7 @@ use crate::{
     registration::{describe, put_in_place, register, take_all},
     reload::{self, ReloadPaths},
     running::RunningMember,
-    time,
+    secrets, time,
 };
 use anyhow::Context;
 use arc_swap::ArcSwap;
@@ -92,7 +91,7 @@ pub async fn start_on(
     let (replica, me, timing, clock) = join_cluster(config, keys, machine, decorator).await?;
     let coordinator = Arc::new(Coordinator::new(&replica, me.clone(), timing));
     policy::apply_file(&replica, config, member).await?;
-    let cookies = cookies::at_start(&replica).await?;
+    let cookies = secrets::at_start(&replica).await?;
 
     let (plane, from_plane) = plane(machine, member)?;
     describe(&replica, &me, plane.as_ref()).await?;
@@ -247,7 +246,7 @@ fn protect(context: &cluster::MemberContext) {
 fn keep_up(context: &cluster::MemberContext, stop: &CancellationToken, tasks: &TaskTracker) {
     let (replica, parts) = (&context.replica, &context.gateways.parts);
     let me = context.coordinator.me.clone();
-    tasks.spawn(cookies::change(context.clone(), stop.clone()));
+    tasks.spawn(secrets::rotate(context.clone(), stop.clone()));
     tasks.spawn(protect_for_all(
         replica.clone(),
         parts.clone(),

@@ -10,7 +10,6 @@ use crate::{
 use evergate_ike::{
     policy::{Policy, Pool},
     record::{FollowUp, Phase, Record},
-    sa::CookieSecrets,
 };
 use evergate_model::{GatewayId, SaId};
 use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
@@ -153,7 +152,11 @@ impl State {
                 self.lease(*gateway, *epoch, &request)
             }
             Command::SetPolicy { expected, policy } => self.set_policy(*expected, policy),
-            Command::SetCookieSecrets(secrets) => self.set_cookie_secrets(secrets),
+            Command::RotateSecret {
+                purpose,
+                expected,
+                secret,
+            } => Ok(self.rotate_secret(*purpose, *expected, secret)),
             Command::RegisterMember { .. }
             | Command::RemoveMember { .. }
             | Command::DescribePlane { .. }
@@ -213,11 +216,6 @@ impl State {
             // The remaining commands do not concern membership.
             _ => Ok(Outcome::Applied),
         }
-    }
-
-    fn set_cookie_secrets(&mut self, secrets: &CookieSecrets) -> Result<Outcome, Refusal> {
-        self.body.cookie_secrets = Some(secrets.clone());
-        Ok(Outcome::Applied)
     }
 
     fn lease(

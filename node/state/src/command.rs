@@ -6,8 +6,8 @@ use crate::enrolment::{Enrolment, MemberPlacement};
 use crate::format_version::FormatVersion;
 use crate::keys::MemberKeys;
 use crate::usage::Usage;
-use evergate_ike::{identity::Identity, policy::Policy, record::Record, sa::CookieSecrets};
-use evergate_model::{GatewayId, SaId, UnixMillis};
+use evergate_ike::{identity::Identity, policy::Policy, record::Record};
+use evergate_model::{GatewayId, SaId, Secret, UnixMillis};
 use serde::{Deserialize, Serialize};
 use std::{net::IpAddr, ops::Range, sync::Arc};
 
@@ -153,8 +153,15 @@ pub enum Command {
         #[serde(with = "document")]
         policy: Arc<Policy>,
     },
-    /// New cookie secrets.
-    SetCookieSecrets(CookieSecrets),
+    /// Replaces a cluster-wide secret. Has no effect if another member has just done so.
+    RotateSecret {
+        /// What it is used for.
+        purpose: SecretPurpose,
+        /// The serial of the secret that it replaces.
+        expected: u64,
+        /// The new secret.
+        secret: Secret,
+    },
     /// Reports the combined usage of each IKE SA's Child SAs since authentication (coalesced,
     /// advisory).
     ReportIkeUsage {

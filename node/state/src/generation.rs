@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 impl State {
     /// The initial state of the next generation: the policy with its secrets, the virtual gateways,
-    /// and the addresses that identities last had. SAs and their data, cookie secrets, members and
-    /// tokens are dropped; members must join again. Epochs keep counting as a precaution, although
-    /// no key survives under which they could repeat.
+    /// and the addresses that identities last had. SAs and their data, members and join tokens are
+    /// dropped; members must join again. All cluster-wide secrets are renewed. Epochs keep counting
+    /// as a precaution, although no key survives under which they could repeat.
     #[must_use]
     pub fn next_generation(&self) -> Self {
         let gateway = |(id, gateway): (&_, &GatewayOwnership)| {
@@ -26,6 +26,7 @@ impl State {
                 leases,
                 policy: Arc::clone(&self.body.policy),
                 policy_version: self.body.policy_version,
+                secrets: self.body.secrets.inherited(),
                 format_version: self.body.format_version,
                 ..Body::default()
             },

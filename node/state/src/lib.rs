@@ -21,6 +21,7 @@ mod limits;
 mod ownership;
 mod peers;
 mod reservation;
+mod secrets;
 mod snapshot;
 mod state;
 #[cfg(test)]
@@ -35,6 +36,7 @@ pub use keys::{KeyId, MemberKeys};
 pub use lease::{Lease, PENDING_LEASE};
 pub use limits::*;
 pub use reservation::Reservation;
+pub use secrets::{ClusterSecrets, SecretPurpose, SecretRing};
 pub use snapshot::SnapshotError;
 pub use state::{GatewayOwnership, Owner, RegisteredMember, State};
 pub use usage::{IkeSaUsage, Usage};

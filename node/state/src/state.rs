@@ -11,13 +11,10 @@ use crate::{
     keys::ClusterKeyState,
     lease::{Lease, Leases},
     reservation::Reservation,
+    secrets::ClusterSecrets,
     usage::{IkeSaUsage, Usage},
 };
-use evergate_ike::{
-    policy::Policy,
-    record::Record,
-    sa::{CookieSecrets, Displaced},
-};
+use evergate_ike::{policy::Policy, record::Record, sa::Displaced};
 use evergate_model::{GatewayId, SaId, UnixMillis};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, fmt, net::IpAddr, ops::Range, sync::Arc};
@@ -91,7 +88,7 @@ pub(crate) struct Body {
     #[serde(with = "document")]
     pub(crate) policy: Arc<Policy>,
     pub(crate) policy_version: u64,
-    pub(crate) cookie_secrets: Option<CookieSecrets>,
+    pub(crate) secrets: ClusterSecrets,
     pub(crate) format_version: FormatVersion,
     pub(crate) keys: ClusterKeyState,
     pub(crate) enrolments: Enrolments,
@@ -204,11 +201,6 @@ impl State {
     /// The policy version: the number of times it was set.
     pub fn policy_version(&self) -> u64 {
         self.body.policy_version
-    }
-
-    /// The secrets of stateless cookies, once somebody has set them.
-    pub fn cookie_secrets(&self) -> Option<&CookieSecrets> {
-        self.body.cookie_secrets.as_ref()
     }
 
     /// All leased addresses, in order, those that no record holds yet included.

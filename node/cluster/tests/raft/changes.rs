@@ -5,11 +5,10 @@ use evergate_cluster::{
     Replica, ReplicaConfig,
     raft::{RaftConfig, testing::Caller},
 };
-use evergate_ike::sa::CookieSecrets;
 use evergate_links::{TlsCredentials, pki};
 use evergate_model::{Secret, UnixMillis};
 use evergate_ownership::election::RaftNode;
-use evergate_state::Command;
+use evergate_state::{Command, SecretPurpose};
 use evergate_store::{ClusterKey, Storage};
 use futures::StreamExt;
 use std::{fs, io::ErrorKind, net::SocketAddr, sync::Arc, time::Duration};
@@ -323,12 +322,12 @@ async fn no_secret_is_in_any_file() {
     };
     let config = RaftConfig::single(replica, Storage::Directory(dir.path().to_owned()), "alone");
     let replica = within(Replica::join(config)).await.unwrap();
-    let secret = || Secret::new(SECRET.to_vec());
     while replica.stats().snapshots == 0 {
-        let command = Command::SetCookieSecrets(CookieSecrets {
-            current: secret(),
-            previous: secret(),
-        });
+        let command = Command::RotateSecret {
+            purpose: SecretPurpose::Cookies,
+            expected: 0,
+            secret: Secret::new(SECRET.to_vec()),
+        };
         within(replica.propose(vec![command])).await.unwrap();
     }
     assert!(contains(&snapshot(&replica), SECRET));

@@ -22,7 +22,6 @@ use crate::{
     },
 };
 use evergate_model::{Endpoints, GatewayId, Secret, UnixMillis};
-use serde::{Deserialize, Serialize};
 use std::{
     net::{IpAddr, SocketAddr},
     time::Duration,
@@ -49,7 +48,7 @@ pub enum InitAnswer<S = Box<Record>> {
 }
 
 /// Cluster-wide secrets of stateless cookies (RFC 7296 §2.6).
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CookieSecrets {
     /// The secret for new cookies.
     pub current: Secret,

@@ -197,7 +197,7 @@ impl GatewaySupervisor {
             let known = (state.policy_version(), state.capabilities());
             let news = known != self.policy;
             let policy = news.then(|| Arc::clone(state.policy()));
-            (known, policy, state.cookie_secrets().cloned())
+            (known, policy, state.secrets().cookies())
         });
         if let Some(policy) = policy {
             self.policy = known;

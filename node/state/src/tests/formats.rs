@@ -9,10 +9,7 @@ use crate::{
     Counters, Enrolment, EnrolmentStage, FormatVersion, KeyId, MemberCapabilities, MemberKeys,
     MemberPlacement, Usage,
 };
-use evergate_ike::{
-    policy::{GatewayConfig, SharedSecret},
-    sa::CookieSecrets,
-};
+use evergate_ike::policy::{GatewayConfig, SharedSecret};
 use std::{fs, path::PathBuf};
 
 fn file(level: u16, kind: &str) -> PathBuf {
@@ -54,10 +51,8 @@ fn begin() -> Vec<Command> {
             expected: 0,
             policy,
         },
-        Command::SetCookieSecrets(CookieSecrets {
-            current: Secret::new(vec![1; 32]),
-            previous: Secret::new(vec![2; 32]),
-        }),
+        rotate(SecretPurpose::Cookies, 0, 2),
+        rotate(SecretPurpose::Cookies, 1, 1),
         Command::SetDraining {
             member: "b".into(),
             draining: true,
@@ -265,7 +260,7 @@ fn each_command_of_the_latest_level_is_in_its_file() {
         Command::ExtendReservations { .. } => 10,
         Command::LeaseAddresses { .. } => 11,
         Command::SetPolicy { .. } => 12,
-        Command::SetCookieSecrets(_) => 13,
+        Command::RotateSecret { .. } => 13,
         Command::ReportIkeUsage { .. } => 14,
         Command::DescribePlane { .. } => 15,
         Command::AssignInTerm { .. } => 16,

@@ -1,7 +1,6 @@
 //! The initial state of a cluster's next generation.
 
 use super::*;
-use evergate_ike::sa::CookieSecrets;
 
 const ANY: Option<IpAddr> = Some(IpAddr::V4(std::net::Ipv4Addr::UNSPECIFIED));
 
@@ -35,12 +34,7 @@ fn in_service() -> State {
     assert_eq!(apply(&mut state, put(1, vec![up])), Outcome::Applied);
     let second = Outcome::Leased(vec![ip("10.0.0.2")]);
     assert_eq!(apply(&mut state, lease(1, 2, "b")), second);
-    let secret = || Secret::new(vec![0x5c; 32]);
-    let secrets = CookieSecrets {
-        current: secret(),
-        previous: secret(),
-    };
-    apply(&mut state, Command::SetCookieSecrets(secrets));
+    apply(&mut state, rotate(SecretPurpose::Cookies, 0, 0x5c));
     state
 }
 

@@ -10,9 +10,10 @@ mod levels;
 mod ownership;
 mod properties;
 mod rules;
+mod secrets;
 mod unique;
 
-use crate::{Command, Entry, Outcome, State};
+use crate::{Command, Entry, Outcome, SecretPurpose, State};
 use evergate_ike::{
     crypto::{Encryption, EspSuite, Group, IkeKeys, IkeSuite, Prf},
     identity::Identity,
@@ -255,4 +256,12 @@ fn set_pools(state: &mut State, pools: Vec<Pool>) {
         apply(state, Command::SetPolicy { expected, policy }),
         Outcome::Applied
     );
+}
+
+fn rotate(purpose: SecretPurpose, expected: u64, byte: u8) -> Command {
+    Command::RotateSecret {
+        purpose,
+        expected,
+        secret: Secret::new(vec![byte; 32]),
+    }
 }

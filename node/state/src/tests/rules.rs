@@ -1,6 +1,5 @@
 use super::*;
 use crate::{Counters, MAX_EPOCH, MAX_EXTENSION, Refusal, SnapshotError, Usage};
-use evergate_ike::sa::CookieSecrets;
 
 /// Applies a command that must be refused, and checks that it left nothing behind.
 pub(super) fn refused(state: &mut State, command: Command) -> Refusal {
@@ -569,15 +568,10 @@ fn the_policy_is_replaced_by_version() {
 #[test]
 fn the_clock_does_not_go_back() {
     let mut state = State::new();
-    let secrets = CookieSecrets {
-        current: Secret::new(vec![1]),
-        previous: Secret::new(vec![2]),
-    };
     for (at, clock) in [(5, 5), (3, 5), (9, 9)] {
-        apply_at(&mut state, at, Command::SetCookieSecrets(secrets.clone()));
+        apply_at(&mut state, at, rotate(SecretPurpose::Cookies, 0, 1));
         assert_eq!(state.clock(), UnixMillis(clock));
     }
-    assert_eq!(state.cookie_secrets(), Some(&secrets));
 }
 
 #[test]
