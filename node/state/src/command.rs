@@ -5,6 +5,7 @@ use crate::document;
 use crate::enrolment::{Enrolment, MemberPlacement};
 use crate::format_version::FormatVersion;
 use crate::keys::MemberKeys;
+use crate::secrets::SecretPurpose;
 use crate::usage::Usage;
 use evergate_ike::{identity::Identity, policy::Policy, record::Record};
 use evergate_model::{GatewayId, SaId, Secret, UnixMillis};
