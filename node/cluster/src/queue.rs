@@ -126,13 +126,17 @@ impl ProposalQueue {
         if let Some(why) = &inner.ended {
             return Err(why.clone());
         }
+        let before = (inner.eager, inner.due);
         if proposal.answer.is_some() {
             inner.eager = true;
         } else if inner.due.is_none() {
             inner.due = Some(Instant::now() + tick);
         }
         inner.waiting.push_back(proposal);
-        self.changed.notify_one();
+        // A wake-up is a system call, and the taker needs one only when its deadline changes.
+        if before != (inner.eager, inner.due) {
+            self.changed.notify_one();
+        }
         Ok(())
     }
 

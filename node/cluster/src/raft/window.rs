@@ -7,12 +7,17 @@ use evergate_state::{Entry, Outcome};
 use std::{
     collections::VecDeque,
     sync::{Condvar, Mutex, MutexGuard, PoisonError},
+    time::Duration,
 };
 use tokio::sync::Notify;
 
 /// Maximum batches in flight. More than one, so a proposal need not wait for the previous batch to
 /// commit; few, so proposals coalesce under load.
 pub(crate) const WIDTH: usize = 4;
+
+/// How long a batch waits for those in flight before it follows them. Each batch costs every member
+/// a flush and several wake-ups, so pipelining pays only where commits are slower than this.
+const GROUP_COMMIT_DELAY: Duration = Duration::from_millis(2);
 
 /// The in-flight batches.
 #[derive(Default)]
@@ -44,7 +49,11 @@ impl ProposalWindow {
 
     /// Waits for room for another batch. Returns false if the window is closed.
     pub(crate) fn wait_for_room(&self) -> bool {
-        let mut inner = self.lock();
+        let is_busy = |inner: &mut ProposalWindowState| !inner.in_flight.is_empty();
+        let (mut inner, _) = self
+            .room
+            .wait_timeout_while(self.lock(), GROUP_COMMIT_DELAY, is_busy)
+            .unwrap_or_else(PoisonError::into_inner);
         while inner.in_flight.len() >= WIDTH && inner.ended.is_none() {
             inner = self
                 .room
