@@ -9,8 +9,10 @@
 //! gateway of other drills has.
 
 mod setup;
+mod sites;
 
 pub(crate) use setup::{configure, wire};
+pub use sites::TwoSites;
 
 use crate::capture::Capture;
 use crate::checker::Findings;

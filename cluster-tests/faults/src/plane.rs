@@ -75,6 +75,8 @@ impl DataPlane for InterceptedPlane {
         fn move_child(spi_in: u32, outer: OuterEndpoints) -> PlaneResult;
         fn remove(spi_in: u32, grace: Duration) -> PlaneResult;
         fn extend(spi_in: u32, range: Range<u64>) -> PlaneResult;
+        fn skip(spi_in: u32, count: u64) -> PlaneResult;
+        fn raise_replay_edge(spi_in: u32, edge: u64) -> PlaneResult;
         fn stats(spi_in: u32) -> Option<ChildStats>;
         fn last_packets(spi_in: u32) -> Option<LastPackets>;
         fn replay_edges(spis: &[u32]) -> Vec<(u32, u64)>;

@@ -386,6 +386,34 @@ impl DataPlane for Plane {
         Ok(())
     }
 
+    fn skip(&self, spi_in: u32, count: u64) -> Result<(), PlaneError> {
+        self.with(spi_in, |child, _| {
+            let target = child.numbers.front().map_or(0, |r| r.start + count);
+            child.numbers.retain_mut(|range| {
+                range.start = range.start.max(target);
+                range.start < range.end
+            });
+            child.numbers.is_empty()
+        })
+        .map(|exhausted| {
+            if exhausted {
+                self.tell(PlaneEvent::LowReservation {
+                    spi_in,
+                    remaining: 0,
+                    rate: BURST,
+                });
+            }
+        })
+    }
+
+    fn raise_replay_edge(&self, spi_in: u32, edge: u64) -> Result<(), PlaneError> {
+        self.with(spi_in, |child, _| {
+            child.sa.replay_edge = child.sa.replay_edge.max(Some(edge));
+            child.edge = child.edge.max(edge);
+            child.activity.mark();
+        })
+    }
+
     fn stats(&self, spi_in: u32) -> Option<ChildStats> {
         let content = self.content();
         let child = content
@@ -406,7 +434,7 @@ impl DataPlane for Plane {
         let received = content
             .children
             .iter()
-            .filter(|(spi, c)| c.received && spis.contains(spi));
+            .filter(|(spi, c)| c.edge > 0 && spis.contains(spi));
         received.map(|(spi, c)| (*spi, c.edge)).collect()
     }
 

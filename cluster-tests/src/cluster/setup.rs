@@ -55,7 +55,19 @@ pub(crate) fn configure(
     connection: &Connection,
     plane: impl Fn(usize) -> Option<Plane>,
 ) -> Result<Vec<Member>> {
-    let pki = lab.dir_of("pki")?;
+    configure_from(lab, 0, plan, gateways, connection, plane)
+}
+
+/// The same for a cluster whose first host has this index.
+pub(super) fn configure_from(
+    lab: &Lab,
+    first: usize,
+    plan: Plan,
+    gateways: &[Gateway],
+    connection: &Connection,
+    plane: impl Fn(usize) -> Option<Plane>,
+) -> Result<Vec<Member>> {
+    let pki = lab.dir_of(if first == 0 { "pki" } else { "other-pki" })?;
     let pki = pki.to_str().context("path")?;
     run(&[&binary()?, "keygen", "--out", &format!("{pki}/cluster.key")])?;
     run(&[&binary()?, "pki", "init", &format!("{pki}/ca")])?;
@@ -64,7 +76,7 @@ pub(crate) fn configure(
         let _ = write!(
             shared,
             "{{ name = \"m{n}\", address = \"10.77.0.{}:4510\" }},",
-            10 + n
+            10 + first + n
         );
     }
     let mut members = Vec::new();
@@ -83,7 +95,7 @@ pub(crate) fn configure(
              [cluster]\nlisten = \"10.77.0.{}:4510\"\nca = \"{pki}/ca/ca.pem\"\ncert = \"{pki}/ca/{name}.pem\"\nkey = \"{pki}/ca/{name}.key\"\n\
              {}\n{}{}",
             connection.member_toml(),
-            10 + n,
+            10 + first + n,
             if n <= plan.forming {
                 format!("members = [{shared}]")
             } else {
@@ -106,7 +118,7 @@ pub(crate) fn configure(
             );
         }
         text.push_str(&connection.toml());
-        let member = Member::with_config(lab, &host(n - 1), &text)?;
+        let member = Member::with_config(lab, &host(first + n - 1), &text)?;
         fs::copy(
             format!("{pki}/cluster.key"),
             member.dir().join("cluster.key"),

@@ -55,6 +55,7 @@ mod reauthentication;
 mod refusals;
 mod rekey;
 mod replay;
+mod replay_sync;
 mod restart;
 mod rounds;
 mod selfcheck;

@@ -73,6 +73,20 @@ pub trait DataPlane: Send + Sync {
     /// above all that it had before, or ends above 2^32 without ESN. Nothing changes then.
     fn extend(&self, spi_in: u32, range: Range<u64>) -> Result<(), PlaneError>;
 
+    /// Advances a Child SA's next outbound sequence number by at least `count`, or to the end of
+    /// its reservation. Sending is not interrupted while numbers are left.
+    ///
+    /// # Errors
+    /// [`PlaneError::NoSuchChild`], [`PlaneError::Host`].
+    fn skip(&self, spi_in: u32, count: u64) -> Result<(), PlaneError>;
+
+    /// Moves a Child SA's replay window up to `edge`, and refuses that number and all below. A
+    /// window that is beyond it already may be left as it is.
+    ///
+    /// # Errors
+    /// [`PlaneError::NoSuchChild`], [`PlaneError::Host`].
+    fn raise_replay_edge(&self, spi_in: u32, edge: u64) -> Result<(), PlaneError>;
+
     /// Returns a Child SA's statistics, or `None` if it does not exist.
     fn stats(&self, spi_in: u32) -> Option<ChildStats>;
 

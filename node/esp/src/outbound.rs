@@ -96,6 +96,11 @@ impl OutboundSa {
         self.sequence.extend(range)
     }
 
+    /// Discards the reserved numbers among the next `count`, and returns how many those were.
+    pub fn skip(&self, count: u64) -> u64 {
+        self.sequence.skip(count)
+    }
+
     /// Discards all unused reserved numbers; nothing is sent until [`Self::extend`]. A number taken
     /// concurrently by another thread may still be sent.
     pub fn revoke(&self) {

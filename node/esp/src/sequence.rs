@@ -205,6 +205,21 @@ impl Allocator {
         Ok(())
     }
 
+    /// Discards the reserved numbers among the next `count`, and returns how many those were.
+    pub(crate) fn skip(&self, count: u64) -> u64 {
+        let target = self.next().saturating_add(count);
+        let mut waiting = self.lock();
+        let within = target.min(self.end.load(Ordering::Acquire));
+        let mut discarded = within.saturating_sub(self.next.fetch_max(within, Ordering::AcqRel));
+        waiting.ranges.retain_mut(|range| {
+            let start = target.clamp(range.start, range.end);
+            discarded += start - range.start;
+            range.start = start;
+            start < range.end
+        });
+        discarded
+    }
+
     pub(crate) fn revoke(&self) {
         let mut waiting = self.lock();
         waiting.ranges.clear();

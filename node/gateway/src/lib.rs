@@ -32,6 +32,7 @@ mod outer;
 pub mod protection;
 mod rate;
 mod replay_edges;
+mod replay_sync;
 pub mod reservations;
 pub mod responder;
 pub mod routing;

@@ -136,6 +136,26 @@ impl Mailboxes {
         self.all().get(worker_of(sa, self.workers))
     }
 
+    /// Queues a command for an SA, whose outcome nobody awaits.
+    pub(crate) fn command(
+        &self,
+        sa: SaId,
+        command: sa::SaCommand,
+    ) -> impl Future<Output = ()> + use<> {
+        let worker = self.of(sa).cloned();
+        let message = WorkerMessage::Command {
+            sa,
+            command,
+            watcher: None,
+            reply: None,
+        };
+        async move {
+            if let Some(worker) = worker {
+                let _ = worker.send(message).await;
+            }
+        }
+    }
+
     /// Returns the queue of the worker that initiates a connection, chosen by hashing its name.
     pub(crate) fn of_connection(&self, name: &str) -> Option<&mpsc::Sender<WorkerMessage>> {
         let mut hasher = DefaultHasher::new();

@@ -1,8 +1,9 @@
-//! Extends the sequence number reservations of Child SAs before they run out.
+//! Extends the sequence number reservations of Child SAs: before they run out, and to skip numbers.
 
-use crate::{mailbox::WorkerMessage, service::GatewayService};
-use evergate_ike::sa;
-use evergate_state::{Command, Outcome};
+use crate::service::GatewayService;
+use evergate_dataplane::PlaneError;
+use evergate_ike::sa::SaCommand;
+use evergate_state::{Command, MAX_EXTENSION, Outcome};
 use std::sync::Arc;
 use tracing::{info, warn};
 
@@ -12,31 +13,50 @@ const LEAST_EXTENSION: u64 = 1 << 16;
 /// An extension covers this many seconds at twice the observed peak rate.
 const EXTENSION_SECONDS: u64 = 10;
 
-/// An SA with 32-bit sequence numbers is rekeyed when fewer than this remain.
+/// An SA is rekeyed when fewer sequence numbers than this remain.
 const SPACE_LEFT: u64 = 1 << 30;
+
+/// The most that is skipped for a peer: the largest delta that RFC 6311 §5.2 suggests, and well
+/// below the 2^32 that an ESN receiver can bridge.
+const MAX_SKIP: u64 = 1 << 30;
 
 /// Reserves more sequence numbers for a Child SA.
 pub async fn extend(service: Arc<GatewayService>, spi_in: u32, rate: u64) {
-    let more = rate
-        .saturating_mul(2 * EXTENSION_SECONDS)
-        .max(LEAST_EXTENSION);
+    let more = rate.saturating_mul(2 * EXTENSION_SECONDS);
+    reserve(&service, spi_in, more.clamp(LEAST_EXTENSION, MAX_EXTENSION)).await;
+    rekey_if_short(&service, spi_in);
+}
+
+/// Skips outbound sequence numbers for a peer (RFC 6311 §5.2). They are reserved first, so the
+/// Child SA has as many left as before, and a successor starts beyond them too. A Child SA that
+/// cannot go that far keeps sending as it is, and is rekeyed.
+pub(crate) async fn skip(service: &GatewayService, spi_in: u32, delta: u64) {
+    let Some(unreserved) = service.log.read(|state| state.unreserved(spi_in)) else {
+        return;
+    };
+    if delta > MAX_SKIP.min(unreserved.saturating_sub(MAX_EXTENSION)) {
+        return rekey(service, spi_in);
+    }
+    reserve(service, spi_in, delta).await;
+    // The data plane may hold the Child SA for a later epoch by now.
+    if !service.passive.is_cancelled() {
+        log_refusal(spi_in, service.plane.skip(spi_in, delta));
+        rekey_if_short(service, spi_in);
+    }
+}
+
+/// Commits `count` more numbers, and gives them to the data plane.
+async fn reserve(service: &GatewayService, spi_in: u32, count: u64) {
+    let part = |n| (spi_in, MAX_EXTENSION.min(count - n * MAX_EXTENSION));
     let outcome = service.log.propose(Command::ExtendReservations {
         gateway: service.gateway,
         epoch: service.epoch,
-        children: vec![(spi_in, more)],
+        children: (0..count.div_ceil(MAX_EXTENSION)).map(part).collect(),
     });
     match outcome.await {
         Ok(Outcome::Reserved(ranges)) => {
             for (spi, range) in ranges {
-                let end = range.end;
-                if let Err(e) = service.plane.extend(spi, range) {
-                    warn!(
-                        event = "extend-refused",
-                        spi_in = format_args!("{spi:08x}"),
-                        "the data plane refused a sequence number reservation: {e}"
-                    );
-                }
-                rekey_if_short(&service, spi, end).await;
+                log_refusal(spi, service.plane.extend(spi, range));
             }
         }
         Ok(Outcome::Refused(refusal)) if refusal.is_loss() => service.go_passive(&refusal),
@@ -49,27 +69,32 @@ pub async fn extend(service: Arc<GatewayService>, spi_in: u32, rate: u64) {
     }
 }
 
-/// Rekeys a Child SA before its 32-bit sequence numbers run out.
-async fn rekey_if_short(service: &GatewayService, spi_in: u32, end: u64) {
-    let owner = service.log.read(|state| {
-        let sa = state.spi_owner(spi_in)?;
-        let child = state
-            .sa(sa)?
-            .children()
-            .iter()
-            .find(|c| c.spi_in == spi_in)?;
-        (!child.suite.esn && end + SPACE_LEFT > 1 << 32).then_some(sa)
-    });
-    if let Some(sa) = owner
-        && let Some(worker) = service.workers.of(sa)
-    {
+fn log_refusal(spi_in: u32, done: Result<(), PlaneError>) {
+    if let Err(e) = done {
+        warn!(
+            event = "extend-refused",
+            spi_in = format_args!("{spi_in:08x}"),
+            "the data plane refused a sequence number reservation: {e}"
+        );
+    }
+}
+
+/// Rekeys a Child SA before its sequence numbers run out.
+fn rekey_if_short(service: &GatewayService, spi_in: u32) {
+    let unreserved = service.log.read(|state| state.unreserved(spi_in));
+    if unreserved.is_some_and(|left| left < SPACE_LEFT) {
+        rekey(service, spi_in);
+    }
+}
+
+fn rekey(service: &GatewayService, spi_in: u32) {
+    if let Some(sa) = service.log.read(|state| state.spi_owner(spi_in)) {
         info!(event = "sequence-space-short", %sa, spi_in = format_args!("{spi_in:08x}"), "rekeying before the sequence numbers run out");
-        let command = WorkerMessage::Command {
-            sa,
-            command: sa::SaCommand::VolumeLimit(Some(spi_in)),
-            watcher: None,
-            reply: None,
-        };
-        let _ = worker.send(command).await;
+        // The caller may be the worker, which must not wait for its own queue.
+        tokio::spawn(
+            service
+                .workers
+                .command(sa, SaCommand::VolumeLimit(Some(spi_in))),
+        );
     }
 }

@@ -3,7 +3,7 @@
 use crate::{
     initiator,
     mailbox::{WorkerMessage, worker_of},
-    one_sided, replay_edges,
+    one_sided, replay_edges, replay_sync,
     service::GatewayService,
     volume,
     worker::Worker,
@@ -108,6 +108,7 @@ impl PreparedGateway {
         tasks.spawn(initiator::run(Arc::clone(&service), events, stop.clone()));
         tasks.spawn(volume::run(Arc::clone(&service), stop.clone()));
         tasks.spawn(one_sided::run(Arc::clone(&service), stop.clone()));
+        tasks.spawn(replay_sync::run(Arc::clone(&service), stop.clone()));
         tasks.spawn(replay_edges::run(service, stop.clone()));
     }
 }

@@ -15,7 +15,7 @@ mod request;
 mod setup;
 mod window;
 
-pub use child::{ChildRecord, ChildState};
+pub use child::{ChildRecord, ChildState, ReplayEdge};
 pub use established::{CollidingRekey, Established, SyncAnswer, SyncRequest};
 pub use mobike::{Mobike, MobikePurpose, MobikeRequest};
 pub use outbound::{MAX_IN_FLIGHT, OutboundWindow, RequestScope};

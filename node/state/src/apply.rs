@@ -84,7 +84,7 @@ impl State {
         if term != Some(*given) {
             return Err(Refusal::StaleTerm { given: *given });
         }
-        self.assign(*gateway, member, *incarnation, *expected_epoch)
+        self.assign(*gateway, member, *incarnation, *expected_epoch, true)
     }
 
     fn execute(&mut self, command: &Command) -> Result<Outcome, Refusal> {
@@ -94,7 +94,7 @@ impl State {
                 member,
                 incarnation,
                 expected_epoch,
-            } => self.assign(*gateway, member, *incarnation, *expected_epoch),
+            } => self.assign(*gateway, member, *incarnation, *expected_epoch, false),
             // Valid only in its own term.
             Command::AssignInTerm { term, .. } => Err(Refusal::StaleTerm { given: *term }),
             Command::ReleaseGateway { gateway, epoch } => self.release(*gateway, *epoch),

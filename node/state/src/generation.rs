@@ -14,6 +14,7 @@ impl State {
             let inherited = GatewayOwnership {
                 epoch: gateway.epoch,
                 owner: None,
+                taken_over: None,
             };
             (*id, inherited)
         };

@@ -64,12 +64,15 @@ impl State {
         Ok(Outcome::Applied)
     }
 
+    /// Starts an epoch. The leader assigns the gateways of silent owners; otherwise an owner hands
+    /// over, or a restarted process succeeds its predecessor.
     pub(crate) fn assign(
         &mut self,
         gateway: GatewayId,
         member: &str,
         incarnation: u128,
         expected: u32,
+        by_leader: bool,
     ) -> Result<Outcome, Refusal> {
         self.current(member, incarnation)?;
         let current = self.epoch(gateway);
@@ -87,13 +90,24 @@ impl State {
             return Err(Refusal::Limit("gateways"));
         }
         let epoch = current + 1;
+        let taken_over = self
+            .gateway(gateway)
+            .and_then(|before| match &before.owner {
+                Some(owner) if by_leader || !self.is_current(owner) => Some(self.clock()),
+                _ => before.taken_over,
+            });
         let owner = Some(Owner {
             member: member.to_owned(),
             incarnation,
         });
-        self.body
-            .gateways
-            .insert(gateway, GatewayOwnership { epoch, owner });
+        self.body.gateways.insert(
+            gateway,
+            GatewayOwnership {
+                epoch,
+                owner,
+                taken_over,
+            },
+        );
         let reservations = self.body.reservations.values_mut();
         for reservation in reservations.filter(|r| r.gateway() == gateway) {
             reservation.take(epoch);

@@ -60,6 +60,11 @@ impl Reservation {
         self.range.clone()
     }
 
+    /// How many numbers of the SA's space were never reserved.
+    pub fn unreserved(&self) -> u64 {
+        self.limit().saturating_sub(self.range.end)
+    }
+
     /// Starts a new epoch with the numbers after all earlier reservations.
     pub(crate) fn take(&mut self, epoch: u32) {
         self.epoch = epoch;

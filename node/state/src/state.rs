@@ -26,6 +26,9 @@ pub struct GatewayOwnership {
     pub epoch: u32,
     /// The process to which it was assigned last, unless it gave it up.
     pub owner: Option<Owner>,
+    /// When it was last taken from a process that had not given it up, and so had not reported its
+    /// final replay edges.
+    pub taken_over: Option<UnixMillis>,
 }
 
 /// One process of one member.
@@ -165,6 +168,14 @@ impl State {
     pub fn reservation_in(&self, spi_in: u32, epoch: u32) -> Option<Range<u64>> {
         let reservation = self.body.reservations.get(&spi_in)?;
         (reservation.epoch() == epoch).then(|| reservation.range())
+    }
+
+    /// How many outbound sequence numbers of a Child SA can still be reserved.
+    pub fn unreserved(&self, spi_in: u32) -> Option<u64> {
+        self.body
+            .reservations
+            .get(&spi_in)
+            .map(Reservation::unreserved)
     }
 
     /// The reported usage of a Child SA.

@@ -255,6 +255,19 @@ impl DataPlane for Userspace {
         self.shared.tables.live(spi_in)?.extend(range)
     }
 
+    fn skip(&self, spi_in: u32, count: u64) -> Result<(), PlaneError> {
+        let child = self.shared.tables.live(spi_in)?;
+        child.reserve.discarded(child.outbound.skip(count));
+        Ok(())
+    }
+
+    fn raise_replay_edge(&self, spi_in: u32, edge: u64) -> Result<(), PlaneError> {
+        let child = self.shared.tables.live(spi_in)?;
+        child.inbound.resume_from(edge);
+        child.activity.mark();
+        Ok(())
+    }
+
     fn stats(&self, spi_in: u32) -> Option<ChildStats> {
         let child = self.shared.tables.inbound(spi_in)?;
         Some(child.stats(self.shared.tables.is_sending(spi_in)))

@@ -34,6 +34,12 @@ impl ReservationMeter {
         self.reported.store(false, Ordering::Release);
     }
 
+    /// Records that `count` numbers were skipped, which says nothing about the rate.
+    pub(crate) fn discarded(&self, count: u64) {
+        let count = i64::try_from(count).unwrap_or(i64::MAX);
+        self.left.fetch_sub(count, Ordering::Relaxed);
+    }
+
     /// Records that `count` numbers were used at `now_ms`. Returns the remainder if a low
     /// reservation should be reported now.
     pub(crate) fn used(&self, count: u64, now_ms: u64) -> Option<u64> {

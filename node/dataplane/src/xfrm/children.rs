@@ -1,5 +1,7 @@
 //! The Child SAs and their kernel states.
 
+mod jumps;
+
 use super::{
     Tag,
     child::XfrmChild,
@@ -381,14 +383,8 @@ impl Children {
         if child.held {
             return Ok(());
         }
-        let message = self.description(child).inbound(child.edge)?;
         let id = StateId::inbound(&child.sa);
-        let offload_request = OffloadRequest::inbound(&child.sa);
-        offload_request.add(&mut self.kernel, message)?;
-        if let Some(child) = self.all.get_mut(&spi_in) {
-            child.inbound.installed = true;
-            child.packets_then = child.inbound.packets;
-        }
+        self.make_inbound(spi_in)?;
         let made = self.make_outbound(spi_in);
         if made.is_err() {
             let _ = self.kernel.remove_state(id);
@@ -397,6 +393,18 @@ impl Children {
             }
         }
         made
+    }
+
+    fn make_inbound(&mut self, spi_in: u32) -> Result<(), PlaneError> {
+        let child = &self.all[&spi_in];
+        let message = self.description(child).inbound(child.edge)?;
+        let offload_request = OffloadRequest::inbound(&child.sa);
+        offload_request.add(&mut self.kernel, message)?;
+        if let Some(child) = self.all.get_mut(&spi_in) {
+            child.inbound.installed = true;
+            child.packets_then = child.inbound.packets;
+        }
+        Ok(())
     }
 
     fn make_outbound(&mut self, spi_in: u32) -> Result<(), PlaneError> {
@@ -426,12 +434,21 @@ impl Children {
 
     /// Removes a Child SA's states and records their final counters.
     fn end_states(&mut self, spi_in: u32, deletions: &DeletionListener) -> Result<(), PlaneError> {
+        self.end_outbound(spi_in, deletions)?;
+        self.end_inbound(spi_in, deletions)
+    }
+
+    fn end_outbound(
+        &mut self,
+        spi_in: u32,
+        deletions: &DeletionListener,
+    ) -> Result<(), PlaneError> {
         let child = &self.all[&spi_in];
-        let (id_in, id_out) = (StateId::inbound(&child.sa), StateId::outbound(&child.sa));
-        let failed = |e| refused("terminate an XFRM state", e);
         if child.outbound.installed {
-            let report = self.kernel.end_state_with(deletions, id_out);
-            let report = report.map_err(failed)?;
+            let report = self
+                .kernel
+                .end_state_with(deletions, StateId::outbound(&child.sa));
+            let report = report.map_err(|e| refused("terminate an XFRM state", e))?;
             self.half_ended(spi_in, report.as_ref());
             if let Some(child) = self.all.get_mut(&spi_in) {
                 child.numbers.ended(report.as_ref().map(|t| t.last_sent));
@@ -440,9 +457,16 @@ impl Children {
                 }
             }
         }
-        if self.all[&spi_in].inbound.installed {
-            let report = self.kernel.end_state_with(deletions, id_in);
-            let report = report.map_err(failed)?;
+        Ok(())
+    }
+
+    fn end_inbound(&mut self, spi_in: u32, deletions: &DeletionListener) -> Result<(), PlaneError> {
+        let child = &self.all[&spi_in];
+        if child.inbound.installed {
+            let report = self
+                .kernel
+                .end_state_with(deletions, StateId::inbound(&child.sa));
+            let report = report.map_err(|e| refused("terminate an XFRM state", e))?;
             if let Some(child) = self.all.get_mut(&spi_in) {
                 child.inbound.ended(report.as_ref());
                 child.advance_edge(report.map_or(0, |t| t.edge));

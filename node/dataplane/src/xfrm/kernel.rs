@@ -7,8 +7,10 @@ use super::{
     thresholds::{self, FamilyThresholds},
 };
 use evergate_host::rtnl::{self, NetlinkClient};
-use netlink_packet_core::{NetlinkMessage, NetlinkPayload};
-use netlink_packet_xfrm::{XFRMNLGRP_SA, XfrmAttrs, XfrmMessage, policy, state};
+use netlink_packet_core::{NLM_F_REPLACE, NetlinkMessage, NetlinkPayload};
+use netlink_packet_xfrm::{
+    NewAsyncEventMessage, XFRMNLGRP_SA, XfrmAttrs, XfrmMessage, policy, state,
+};
 use netlink_sys::{Socket, protocols::NETLINK_XFRM};
 use std::io;
 use zeroize::Zeroizing;
@@ -79,6 +81,12 @@ impl XfrmSocket {
     /// Updates the limits and encapsulation ports of an existing state.
     pub(super) fn update_state(&mut self, message: state::ModifyMessage) -> io::Result<()> {
         self.send_state(XfrmMessage::UpdateSa(message))
+    }
+
+    /// Overwrites the sequence number and counters of a state, between two packets.
+    pub(super) fn set_counters(&mut self, message: NewAsyncEventMessage) -> io::Result<()> {
+        self.requests
+            .request(XfrmMessage::NewAsyncEvent(message), NLM_F_REPLACE)
     }
 
     fn send_state(&mut self, message: XfrmMessage) -> io::Result<()> {

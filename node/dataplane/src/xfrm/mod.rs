@@ -245,6 +245,14 @@ impl DataPlane for Xfrm {
         self.shared.children().extend(spi_in, range)
     }
 
+    fn skip(&self, spi_in: u32, count: u64) -> Result<(), PlaneError> {
+        self.shared.children().skip(spi_in, count)
+    }
+
+    fn raise_replay_edge(&self, spi_in: u32, edge: u64) -> Result<(), PlaneError> {
+        self.shared.children().raise_replay_edge(spi_in, edge)
+    }
+
     fn stats(&self, spi_in: u32) -> Option<ChildStats> {
         stats(&mut self.shared.children(), spi_in)
     }

@@ -149,6 +149,22 @@ impl SequenceRange {
         self.measured.1 = 0;
     }
 
+    /// Gives up `count` numbers: each packet count now stands for a number that much higher.
+    pub(super) fn shift(&mut self, count: u64) {
+        self.first = self.first.saturating_add(count).min(self.end);
+        // The extension that made room for this is no measure of the rate.
+        self.low = self
+            .low
+            .min((self.end - self.first) / 2)
+            .max(self.peak.saturating_mul(LEAD_SECONDS));
+    }
+
+    /// Shifts by at least `count` under a state that has sent `counted` packets, and so far that
+    /// the new limit keeps its old numbering below the new one.
+    pub(super) fn shift_clear(&mut self, count: u64, counted: u64) {
+        self.shift(count.max(self.left(counted).div_ceil(2)));
+    }
+
     /// Discards the remaining numbers, so that the Child SA stops sending.
     pub(super) fn revoke(&mut self) {
         self.first = self.end;

@@ -65,6 +65,22 @@ impl StateId {
         }
     }
 
+    /// Builds a request that makes an outbound state continue at `next`, with these counters.
+    pub(super) fn renumber(self, next: u64, counted: &StateReport) -> xfrm::NewAsyncEventMessage {
+        let counters = xfrm::Lifetime {
+            bytes: counted.bytes,
+            packets: counted.packets,
+            ..xfrm::Lifetime::default()
+        };
+        xfrm::NewAsyncEventMessage {
+            id: xfrm::AsyncEventId {
+                sa_id: self.request().user_sa_id,
+                ..xfrm::AsyncEventId::default()
+            },
+            nlas: vec![last_sent(next - 1), XfrmAttrs::LifetimeBytes(counters)],
+        }
+    }
+
     /// Builds a get or delete request for the state.
     pub(super) fn request(self) -> state::DelGetMessage {
         state::DelGetMessage {
@@ -132,13 +148,7 @@ impl StateParams<'_> {
         message.user_sa_info.lifetime_cfg.soft_packet_limit = limits.soft;
         message.user_sa_info.lifetime_cfg.hard_packet_limit = limits.hard;
         message.nlas.extend([
-            XfrmAttrs::ReplayStateEsn(xfrm::ReplayEsn {
-                oseq: low(limits.before),
-                oseq_hi: high(limits.before),
-                // It receives nothing, but with extended numbers there has to be a window.
-                bmp: vec![0; words(1)],
-                ..replay(1)
-            }),
+            last_sent(limits.before),
             // No reports by packet count: reaching a limit has its own event.
             XfrmAttrs::ReplayThreshold(0),
             XfrmAttrs::EventTimeThreshold(SENDING_TICKS),
@@ -228,6 +238,17 @@ fn set_mark(mark: Mark) -> Vec<XfrmAttrs> {
             XfrmAttrs::MarkMask(mark.mask),
         ],
     }
+}
+
+/// Returns the attribute that makes an outbound state continue after this number.
+fn last_sent(number: u64) -> XfrmAttrs {
+    XfrmAttrs::ReplayStateEsn(xfrm::ReplayEsn {
+        oseq: low(number),
+        oseq_hi: high(number),
+        // It receives nothing, but with extended numbers there has to be a window.
+        bmp: vec![0; words(1)],
+        ..replay(1)
+    })
 }
 
 fn replay(window: u32) -> xfrm::ReplayEsn {

@@ -167,3 +167,22 @@ fn no_number_twice_among_threads() {
     assert!(taken.iter().all(|number| number % 10 < number / 10 % 3));
     assert_eq!(taken.len() as u64, (1..=RANGES).map(|n| n % 3).sum::<u64>());
 }
+
+#[test]
+fn skipping_stays_within_what_is_reserved() {
+    for (count, discarded, next) in [
+        (0, 0, Ok(2)),
+        (5, 5, Ok(7)),
+        (12, 8, Ok(20)),
+        (23, 13, Ok(25)),
+        (u64::MAX, 18, Err(Exhausted)),
+    ] {
+        let numbers = Allocator::new(true);
+        numbers.extend(1..10).unwrap();
+        numbers.extend(20..30).unwrap();
+        numbers.take().unwrap();
+        assert_eq!(numbers.skip(count), discarded);
+        assert_eq!(numbers.remaining(), 18 - discarded);
+        assert_eq!(numbers.take().map(|n| n.get()), next);
+    }
+}

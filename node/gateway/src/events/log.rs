@@ -53,6 +53,9 @@ pub(super) fn write(event: &SaEvent, is_unauthenticated: bool, unauth_log_limit:
         IkeEvent::AskedToReauthenticate => {
             info!(event = "ike-reauthentication-asked", %sa, connection, %peer, "asking the peer, which initiated the IKE SA, to reauthenticate")
         }
+        IkeEvent::AskedToSkip { delta } => {
+            info!(event = "replay-counter-sync", %sa, connection, %peer, delta, "the peer has failed over, and asks to skip {delta} sequence numbers")
+        }
         IkeEvent::Failed { what } if is_unauthenticated => {
             if let Some(suppressed) = unauth_log_limit.pass(Instant::now()) {
                 warn!(event = "failed", %sa, connection, %peer, suppressed, "{}", TruncatedText(what));

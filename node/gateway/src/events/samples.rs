@@ -72,6 +72,7 @@ pub(crate) fn established(id: u64, children: Vec<ChildRecord>) -> Record {
         peer_vips: Vec::new(),
         our_vips: Vec::new(),
         message_id_sync: false,
+        replay_counter_sync: false,
         children,
         follow_ups: Vec::new(),
         collision: None,

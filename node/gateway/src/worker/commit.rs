@@ -4,7 +4,7 @@ use super::{
     Worker,
     slot::{Committing, QueuedInput},
 };
-use crate::{counters::IkeDrop, log::LogFailed, mailbox::WorkerMessage, transport};
+use crate::{counters::IkeDrop, log::LogFailed, mailbox::WorkerMessage, reservations, transport};
 use evergate_ike::{
     record::{Phase, Record},
     sa::{Effect, NoAddress, Question},
@@ -75,8 +75,24 @@ impl Worker {
         let Some(slot) = self.slots.get_mut(&id) else {
             return;
         };
+        let skip = effects.iter().find_map(|effect| match effect {
+            Effect::SkipSequenceNumbers { delta } => Some(*delta),
+            _ => None,
+        });
+        let proposal = match skip {
+            None => self.service.log.propose(command),
+            Some(delta) => {
+                let (service, record) = (Arc::clone(&self.service), slot.sa.shared_record());
+                let skip_first = async move {
+                    for child in record.children() {
+                        reservations::skip(&service, child.spi_in, delta).await;
+                    }
+                    service.log.propose(command).await
+                };
+                skip_first.boxed()
+            }
+        };
         slot.committing = Some(Box::new(Committing { records, effects }));
-        let proposal = self.service.log.propose(command);
         self.pending.push(
             proposal
                 .map(move |outcome| WorkerCompletion::Put { sa: id, outcome })

@@ -1,9 +1,7 @@
 //! Performs the effects of committed changes.
 
 use super::Worker;
-use crate::{
-    children, counters::IkeDrop, events::SaEvent, mailbox::WorkerMessage, service::GatewayService,
-};
+use crate::{children, counters::IkeDrop, events::SaEvent, replay_sync, service::GatewayService};
 use evergate_dataplane::PlaneError;
 use evergate_ike::{
     record::{Phase, Record},
@@ -116,6 +114,10 @@ impl Worker {
                     self.log_plane_error(id, "move", spi_in, done);
                 }
             }
+            Effect::SkipSequenceNumbers { .. } => {} // done before the commit
+            Effect::RaiseReplayEdge(edge) => {
+                tokio::spawn(replay_sync::close_window(Arc::clone(&self.service), edge));
+            }
             Effect::AssignAddresses { addresses } => self.assign(id, &addresses),
             Effect::ReleaseAddresses { addresses } => {
                 for address in addresses {
@@ -193,15 +195,7 @@ impl Worker {
         // A single task sends them all: separate tasks could overtake each other.
         tokio::spawn(async move {
             for (sa, command) in commands {
-                let message = WorkerMessage::Command {
-                    sa,
-                    command,
-                    watcher: None,
-                    reply: None,
-                };
-                if let Some(worker) = service.workers.of(sa) {
-                    let _ = worker.send(message).await;
-                }
+                service.workers.command(sa, command).await;
             }
         });
     }

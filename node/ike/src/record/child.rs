@@ -53,3 +53,12 @@ pub enum ChildState {
     /// Was replaced: receives, no longer sends, will be deleted.
     Replaced,
 }
+
+/// The right edge of a Child SA's anti-replay window.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReplayEdge {
+    /// Our inbound SPI.
+    pub spi_in: u32,
+    /// A sequence number that the peer has used or skipped.
+    pub number: u64,
+}

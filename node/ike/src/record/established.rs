@@ -43,6 +43,8 @@ pub struct Established {
     pub our_vips: Vec<IpAddr>,
     /// Whether both ends support Message ID synchronisation (RFC 6311).
     pub message_id_sync: bool,
+    /// Whether both ends support replay counter synchronisation (RFC 6311).
+    pub replay_counter_sync: bool,
     /// Our pending synchronisation request.
     pub sync_request: Option<Box<SyncRequest>>,
     /// The last synchronisation request from a clustered peer, and our response.

@@ -161,6 +161,7 @@ impl RequestScope {
                 AgreedSa::Child(goal) => Self::child(&goal.name, goal.replaces),
             },
             RequestKind::DeleteChildren(spis) => Self::children(spis.clone()),
+            RequestKind::SyncReplayCounters(_) => Self::children(Vec::new()),
         }
     }
 

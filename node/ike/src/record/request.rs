@@ -1,6 +1,6 @@
 //! Our pending requests, with the state needed to process their responses.
 
-use super::{MobikePurpose, MobikeRequest};
+use super::{MobikePurpose, MobikeRequest, ReplayEdge};
 use crate::crypto::{EspSuite, IkeSuite, KeyPair};
 use evergate_model::{Mode, SaId, Secret, UnixMillis, selector::TrafficSelector};
 use serde::{Deserialize, Serialize};
@@ -43,6 +43,8 @@ pub enum RequestKind {
     DeleteIke,
     /// A MOBIKE exchange (RFC 4555).
     Mobike(MobikeRequest),
+    /// Asks the peer to skip ESP sequence numbers (RFC 6311 §5.2), which had reached these edges.
+    SyncReplayCounters(Vec<ReplayEdge>),
     /// Asks the original initiator to reauthenticate (RFC 4478 §2).
     AskToReauthenticate,
 }
@@ -173,10 +175,10 @@ impl RequestKind {
         }
     }
 
-    /// Whether the request only probes the peer.
+    /// Whether the SA works as well without the response, as long as the peer is alive.
     pub(crate) fn is_probe(&self) -> bool {
         match self {
-            Self::Liveness => true,
+            Self::Liveness | Self::SyncReplayCounters(_) => true,
             Self::Mobike(asked) => asked.purpose == MobikePurpose::NatProbe,
             _ => false,
         }
@@ -203,6 +205,7 @@ impl RequestKind {
             Self::FollowUp(f, _) => matches!(f.goal, AgreedSa::Child(_)),
             Self::Connect
             | Self::Liveness
+            | Self::SyncReplayCounters(_)
             | Self::Mobike(_)
             | Self::RekeyIke(_)
             | Self::AskToReauthenticate => false,

@@ -9,7 +9,7 @@ use crate::{
     policy::Policy,
     record::{
         ChildRecord, ChildState, Established, MAX_IN_FLIGHT, MobikePurpose, Phase, Record,
-        RequestScope,
+        RequestKind, RequestScope,
     },
 };
 use evergate_model::UnixMillis;
@@ -38,13 +38,14 @@ enum AgendaItem {
     Liveness,
     /// Send a MOBIKE request.
     Mobike(MobikePurpose),
+    SyncReplayCounters,
 }
 
 impl AgendaItem {
     fn timer(&self) -> Timer {
         match self {
             Self::DeleteIke | Self::DeleteChildren(_) => Timer::Expire,
-            Self::Command | Self::Mobike(_) => Timer::Retry,
+            Self::Command | Self::Mobike(_) | Self::SyncReplayCounters => Timer::Retry,
             Self::RekeyIke => Timer::RekeyIke,
             Self::Reauthenticate | Self::ContinueReauth(_) => Timer::Reauthenticate,
             Self::RekeyChild(_) => Timer::RekeyChild,
@@ -69,6 +70,7 @@ impl AgendaItem {
                 Some(RequestScope::IkeSa)
             }
             Self::Liveness => Some(RequestScope::Empty),
+            Self::SyncReplayCounters => Some(RequestScope::children(Vec::new())),
             Self::DeleteChildren(spis) => Some(RequestScope::children(spis.clone())),
             Self::RekeyChild(spi) => Some(RequestScope::children(vec![*spi])),
             Self::ContinueReauth(ReauthAction::Child(name)) => {
@@ -211,6 +213,9 @@ fn requests<P>(
             due.push(((session.heard + delay).max(wait), AgendaItem::Liveness));
         }
     }
+    if !session.stale_edges.is_empty() {
+        due.push((UnixMillis(0), AgendaItem::SyncReplayCounters));
+    }
     if let Some(blocked) = session.message_ids.blocked_until {
         let waits =
             |due: &AgendaItem| session.message_ids.uncertain || *due == AgendaItem::Liveness;
@@ -292,6 +297,8 @@ impl EstablishedContext<'_, '_> {
                 return;
             };
             if self.session.message_ids.uncertain {
+                let is_optional = due == AgendaItem::SyncReplayCounters;
+                self.session.message_ids.optional_probe = is_optional.then_some(before.0);
                 return self.liveness_if_allowed();
             }
             match due {
@@ -303,6 +310,7 @@ impl EstablishedContext<'_, '_> {
                 AgendaItem::RekeyChild(spi) => self.rekey_child(spi),
                 AgendaItem::Command => self.next_command(),
                 AgendaItem::Mobike(purpose) => self.ask_mobike(purpose),
+                AgendaItem::SyncReplayCounters => self.start_replay_sync(),
                 // Behind a NAT, the liveness check also detects mapping changes (RFC 4555 §3.8).
                 AgendaItem::Liveness
                     if super::mobike::watches_nat(&self.record.phase, &self.record.path) =>
@@ -320,6 +328,22 @@ impl EstablishedContext<'_, '_> {
                 return; // nothing came of it yet
             }
         }
+    }
+
+    /// Whether request `id` serves only replay counter synchronisation and holds up nothing else.
+    /// Without it we would not have noticed that the peer is away, so it must not end the SA
+    /// (invariant 10).
+    pub(super) fn is_optional(&self, id: u32) -> bool {
+        let record = &self.record;
+        let is_for_sync = match record.outbound.get(id).map(|p| &p.task) {
+            Some(RequestKind::SyncReplayCounters(_)) => true,
+            Some(RequestKind::Liveness) => self.session.message_ids.optional_probe == Some(id),
+            _ => false,
+        };
+        is_for_sync
+            && requests(&record.phase, record, self.session, self.env.policy)
+                .iter()
+                .all(|(at, item)| *at > self.env.now || *item == AgendaItem::SyncReplayCounters)
     }
 
     /// Sends an empty request only if committed state accounts for all earlier ones, so that a

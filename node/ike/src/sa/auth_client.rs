@@ -303,10 +303,7 @@ impl<'e> StepContext<'_, 'e> {
         payloads.extend(self.offer_mobike(config));
         payloads.extend(window_size(config));
         if config.message_id_sync {
-            payloads.push(notify(
-                NotifyType::IKEV2_MESSAGE_ID_SYNC_SUPPORTED,
-                Vec::new(),
-            ));
+            payloads.extend(super::sync::announce(true, true));
         }
         payloads
     }

@@ -71,6 +71,7 @@ impl EstablishedContext<'_, '_> {
             SaCommand::Displace(how) => self.displace(how),
             SaCommand::Retire => self.retire(),
             SaCommand::VolumeLimit(what) => self.volume_limit_reached(what),
+            SaCommand::SyncReplayCounters(edges) => self.want_replay_sync(edges),
             SaCommand::CheckUniqueness(by) => self.start_uniqueness_check(by),
             SaCommand::NotUnique => {}
             SaCommand::CreateChildFor(name, flow) => {

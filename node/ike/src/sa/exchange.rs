@@ -12,6 +12,9 @@ use crate::{
 use evergate_model::Endpoints;
 use std::net::SocketAddr;
 
+/// An optional request is repeated after this many retransmission timeouts, and not counted.
+const OPTIONAL_TIMEOUTS: u32 = 3;
+
 impl EstablishedContext<'_, '_> {
     /// Handles a datagram for this SA.
     pub(super) fn datagram(&mut self, bytes: &[u8], local: SocketAddr, remote: SocketAddr) {
@@ -104,6 +107,7 @@ impl EstablishedContext<'_, '_> {
                 self.children_deleted(&spis);
             }
             RequestKind::AskToReauthenticate => self.commit(),
+            RequestKind::SyncReplayCounters(edges) => self.replay_sync_response(&edges, payloads),
             RequestKind::DeleteIke => {
                 let reason = self.delete_reason();
                 self.close(reason);
@@ -178,6 +182,11 @@ impl EstablishedContext<'_, '_> {
         for (id, repeat) in due {
             if !self.retransmit_request(id, repeat) {
                 return;
+            }
+            if self.is_optional(id) {
+                let at = self.env.now + self.env.policy.retransmit.timeout * OPTIONAL_TIMEOUTS;
+                let uncounted = RetransmitState { sent: 0, at };
+                self.session.requests.retransmits.insert(id, uncounted);
             }
         }
     }

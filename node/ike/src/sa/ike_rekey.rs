@@ -376,6 +376,10 @@ impl EstablishedContext<'_, '_> {
         new.succeeds = self.record.succeeds.take();
         self.created.push(new);
         self.report(IkeEvent::IkeRekeyed { by });
+        if let Some(edges) = self.take_replay_sync() {
+            let again = SaCommand::SyncReplayCounters(edges);
+            self.session.commands.enqueue(again);
+        }
         // Forward queued commands to the new SA.
         for command in std::mem::take(&mut self.session.commands.waiting) {
             if command != SaCommand::RekeyIke {

@@ -37,6 +37,7 @@ mod next_address;
 mod pfs;
 mod reauthentication;
 mod refused;
+mod replay_sync;
 mod session;
 mod setup;
 mod sync;
@@ -63,7 +64,7 @@ use crate::{
     env::Entropy,
     identity::Identity,
     policy::Policy,
-    record::{ChildRecord, CloseReason, Path, Record},
+    record::{ChildRecord, CloseReason, Path, Record, ReplayEdge},
     signature::Scheme,
 };
 use evergate_model::{Endpoints, SaId, Secret, Transport, UnixMillis};
@@ -164,6 +165,9 @@ pub enum SaCommand {
     /// Rekey a Child SA (by inbound SPI) or the IKE SA (`None`) that reached its volume limit. Like
     /// a timed rekey, but with no grace period if the peer refuses.
     VolumeLimit(Option<u32>),
+    /// Ask the peer to skip ESP sequence numbers, because a predecessor may have received packets
+    /// beyond these edges (RFC 6311 §5.2).
+    SyncReplayCounters(Vec<ReplayEdge>),
     /// Reauthenticate with a new IKE SA, or ask the peer to if it is the original initiator.
     Reauthenticate,
     /// Delete this SA because its reauthenticated replacement is complete.
@@ -252,6 +256,15 @@ pub enum Effect {
         /// Time to keep receiving.
         grace: Duration,
     },
+    /// Advance the outbound sequence numbers of all Child SAs, and rekey those that cannot go that
+    /// far. Unlike other effects, this comes *before* the commit: a successor would repeat the
+    /// committed response without skipping anything.
+    SkipSequenceNumbers {
+        /// How many to skip, at least.
+        delta: u64,
+    },
+    /// The peer sends only above this edge now. Refuse the rest, once packets in flight are in.
+    RaiseReplayEdge(ReplayEdge),
     /// The outer addresses of the Child SAs changed.
     MoveChildren {
         /// Our inbound SPIs.
@@ -369,6 +382,11 @@ pub enum IkeEvent {
     },
     /// We asked the peer, as original initiator, to reauthenticate.
     AskedToReauthenticate,
+    /// The peer, a cluster that has failed over, asked us to skip ESP sequence numbers.
+    AskedToSkip {
+        /// How many.
+        delta: u64,
+    },
     /// An IKE SA ended.
     IkeClosed {
         /// The close reason.

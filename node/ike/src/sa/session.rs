@@ -5,7 +5,7 @@ use super::{
     fragments::Reassembly, sync::ProbeDelivery,
 };
 use crate::{
-    record::{Phase, Record, RequestScope},
+    record::{Phase, Record, ReplayEdge, RequestScope},
     wire::{ExchangeType, Header, Payload},
 };
 use evergate_model::UnixMillis;
@@ -76,6 +76,8 @@ pub(super) struct Session {
     pub(super) probe_due: bool,
     pub(super) requests: InFlightRequests,
     pub(super) message_ids: MessageIds,
+    /// The edges for a replay counter synchronisation that is due.
+    pub(super) stale_edges: Vec<ReplayEdge>,
     pub(super) commands: CommandQueue,
     pub(super) pacing: Pacing,
     pub(super) rekey: RekeyState,
@@ -108,6 +110,8 @@ pub(super) struct MessageIds {
     pub(super) blocked_until: Option<UnixMillis>,
     /// The peer may have answered a request unknown to us, so our first new request must be empty.
     pub(super) uncertain: bool,
+    /// The Message ID of that request, if only replay counter synchronisation called for it.
+    pub(super) optional_probe: Option<u32>,
     /// Evidence that this first request arrives but goes unanswered.
     pub(super) probe_delivery: ProbeDelivery,
     /// Whether synchronisation was completed or requested in this epoch.
@@ -230,11 +234,13 @@ impl IkeSa {
                 blocked_until: None,
                 // Its predecessor may have sent an empty request if it was allowed to.
                 uncertain: established && record.outbound.admits(&RequestScope::Empty),
+                optional_probe: None,
                 probe_delivery: ProbeDelivery::default(),
                 synced: !established,
                 sync_retransmit: None,
                 ahead: if established { u32::MAX } else { 0 },
             },
+            stale_edges: Vec::new(),
             commands: CommandQueue::default(),
             pacing: Pacing {
                 not_before: None,

@@ -81,6 +81,18 @@ impl SyncData {
     }
 }
 
+/// The notifies that announce either kind of synchronisation in IKE_AUTH (§6.1, §6.2).
+pub(super) fn announce(message_ids: bool, replay_counters: bool) -> impl Iterator<Item = Payload> {
+    let kinds = [
+        message_ids.then_some(NotifyType::IKEV2_MESSAGE_ID_SYNC_SUPPORTED),
+        replay_counters.then_some(NotifyType::IPSEC_REPLAY_COUNTER_SYNC_SUPPORTED),
+    ];
+    kinds
+        .into_iter()
+        .flatten()
+        .map(|kind| notify(kind, Vec::new()))
+}
+
 /// Whether it is safe to request synchronisation, given known peer behaviour. strongSwan announces
 /// support only as initiator.
 fn may_be_asked(e: &Established) -> bool {
@@ -157,13 +169,7 @@ impl EstablishedContext<'_, '_> {
         let mut nonce = [0; 4];
         self.env.rng.fill(&mut nonce);
         // Larger than any ID that may have been used.
-        let used = self.record.outbound.next;
-        let announced = self
-            .established()
-            .sync_request
-            .as_ref()
-            .map_or(0, |r| r.send);
-        let send = used.max(announced).saturating_add(MARGIN);
+        let send = self.next_announced_id().saturating_add(MARGIN);
         let data = SyncData {
             nonce,
             send,
@@ -185,6 +191,15 @@ impl EstablishedContext<'_, '_> {
         });
         self.commit();
         self.send(&[datagram]);
+    }
+
+    /// The Message ID of our next request, counting an unanswered synchronisation request.
+    fn next_announced_id(&self) -> u32 {
+        let announced = self.record.phase.sync_request.as_ref();
+        self.record
+            .outbound
+            .next
+            .max(announced.map_or(0, |r| r.send))
     }
 
     /// Retransmits our synchronisation request, or abandons it. The peer counts as dead only if it
@@ -251,12 +266,13 @@ impl EstablishedContext<'_, '_> {
             return false;
         };
         let answered = self.established().sync_answer.clone();
+        let is_superseded = answered.as_ref().is_some_and(|a| data.send <= a.send);
         if let Some(answer) = answered.filter(|a| a.nonce == data.nonce && a.send == data.send) {
             self.send(&[answer.datagram]); // repeated: the response was lost
             return true;
         }
         // An already seen Message ID indicates a replay.
-        if data.send < self.record.inbound.end() {
+        if is_superseded || data.send < self.record.inbound.end() {
             self.ignore(Failure::MessageId {
                 given: data.send,
                 expected: self.record.inbound.end(),
@@ -265,7 +281,8 @@ impl EstablishedContext<'_, '_> {
         }
         let answer = SyncData {
             nonce: data.nonce,
-            send: self.record.outbound.next.max(data.receive),
+            // If both ends ask at once, the higher values win (appendix A.4).
+            send: self.next_announced_id().max(data.receive),
             receive: data.send,
         };
         let Some(datagram) =
@@ -274,6 +291,7 @@ impl EstablishedContext<'_, '_> {
             return true;
         };
         self.abandon_pending();
+        self.replay_sync_request(&payloads);
         self.session.heard = self.now();
         self.record.inbound.restart(answer.receive);
         self.record.outbound.restart(answer.send);
@@ -304,6 +322,7 @@ impl EstablishedContext<'_, '_> {
                     .replaces
                     .map_or(SaCommand::CreateChild(offer.name), SaCommand::RekeyChild),
             ],
+            RequestKind::SyncReplayCounters(edges) => return self.want_replay_sync(edges),
             RequestKind::RekeyIke(_) => vec![SaCommand::RekeyIke],
             RequestKind::FollowUp(follow_up, _) => vec![match follow_up.goal {
                 AgreedSa::Ike(_) => SaCommand::RekeyIke,

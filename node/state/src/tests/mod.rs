@@ -153,6 +153,7 @@ fn established(
         peer_vips,
         our_vips: vec![],
         message_id_sync: false,
+        replay_counter_sync: false,
         children,
         follow_ups: Vec::new(),
         collision: None,

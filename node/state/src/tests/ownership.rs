@@ -197,3 +197,27 @@ fn members_and_their_processes_are_bounded() {
     assert_eq!(member.former.len(), MAX_FORMER_INCARNATIONS);
     assert_eq!(member.former.last(), Some(&98));
 }
+
+#[test]
+fn a_takeover_is_told_from_a_handover() {
+    let mut state = State::new();
+    let mut taken_over_after = |at, commands| {
+        let at = UnixMillis(at);
+        state.apply_in_term(&Entry { at, commands }, Some(1));
+        state.gateway(GW).unwrap().taken_over.map(|at| at.0)
+    };
+    let by_leader = |expected_epoch| Command::AssignInTerm {
+        term: 1,
+        gateway: GW,
+        member: "a".into(),
+        incarnation: 1,
+        expected_epoch,
+    };
+    let first = vec![register("a", 1), register("b", 2), by_leader(0)];
+    assert_eq!(taken_over_after(1, first), None);
+    assert_eq!(taken_over_after(2, vec![assign(GW, "b", 2, 1)]), None);
+    assert_eq!(taken_over_after(3, vec![by_leader(2)]), Some(3));
+    assert_eq!(taken_over_after(4, vec![assign(GW, "b", 2, 3)]), Some(3));
+    let restart = vec![register("b", 3), assign(GW, "b", 3, 4)];
+    assert_eq!(taken_over_after(5, restart), Some(5));
+}

@@ -118,6 +118,7 @@ fn sa(id: u32, secret: &[u8]) -> Record {
         peer_vips: vec![],
         our_vips: vec![],
         message_id_sync: false,
+        replay_counter_sync: false,
         children: vec![child],
         follow_ups: Vec::new(),
         collision: None,

@@ -150,6 +150,8 @@ pub(super) struct Plane {
     pub(super) addresses: Mutex<BTreeSet<IpAddr>>,
     /// Every reservation that a Child SA was ever installed or extended with.
     pub(super) reservations: Mutex<Vec<(u32, Range<u64>)>>,
+    /// The counts of sequence numbers that Child SAs have skipped.
+    pub(super) skipped: Mutex<Vec<(u32, u64)>>,
 }
 
 impl DataPlane for Plane {
@@ -204,6 +206,18 @@ impl DataPlane for Plane {
     fn replay_edges(&self, _: &[u32]) -> Vec<(u32, u64)> {
         Vec::new()
     }
+    fn skip(&self, spi_in: u32, count: u64) -> Result<(), PlaneError> {
+        self.skipped.lock().unwrap().push((spi_in, count));
+        Ok(())
+    }
+
+    fn raise_replay_edge(&self, spi_in: u32, edge: u64) -> Result<(), PlaneError> {
+        let mut children = self.children.lock().unwrap();
+        let child = children.get_mut(&spi_in);
+        child.ok_or(PlaneError::NoSuchChild(spi_in))?.replay_edge = Some(edge);
+        Ok(())
+    }
+
     fn stats(&self, spi_in: u32) -> Option<ChildStats> {
         self.children
             .lock()

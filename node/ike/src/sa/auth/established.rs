@@ -11,6 +11,7 @@ use crate::{
         child::ChildRequest,
         configuration,
         context::{EstablishedContext, Refused, StepContext, at_most_one, find_notify, notify},
+        sync,
         window::window_size,
     },
     wire::{self, CfgType, ExchangeType, NotifyType, Payload},
@@ -97,8 +98,7 @@ impl<'t, 'e> StepContext<'t, 'e> {
         let reauth_at = initiated
             .then(|| self.time_to_authenticate(connection))
             .flatten();
-        let message_id_sync = connection.message_id_sync
-            && find_notify(payloads, NotifyType::IKEV2_MESSAGE_ID_SYNC_SUPPORTED).is_some();
+        let syncs = |kind| connection.message_id_sync && find_notify(payloads, kind).is_some();
         self.record.connection = connection.name.clone();
         // The window size was one until now (RFC 7296 §2.3), so earlier requests can no longer be
         // retransmitted.
@@ -122,7 +122,8 @@ impl<'t, 'e> StepContext<'t, 'e> {
             expires_at,
             peer_vips: Vec::new(),
             our_vips: Vec::new(),
-            message_id_sync,
+            message_id_sync: syncs(NotifyType::IKEV2_MESSAGE_ID_SYNC_SUPPORTED),
+            replay_counter_sync: syncs(NotifyType::IPSEC_REPLAY_COUNTER_SYNC_SUPPORTED),
             sync_request: None,
             sync_answer: None,
             mobike: None,
@@ -168,12 +169,8 @@ impl<'e> EstablishedContext<'_, 'e> {
         answer.extend(self.accept_mobike(connection, payloads));
         self.note_window_size(payloads);
         answer.extend(window_size(connection));
-        if self.established().message_id_sync {
-            answer.push(notify(
-                NotifyType::IKEV2_MESSAGE_ID_SYNC_SUPPORTED,
-                Vec::new(),
-            ));
-        }
+        let est = self.established();
+        answer.extend(sync::announce(est.message_id_sync, est.replay_counter_sync));
         if request.ppk_keys.used {
             answer.push(notify(NotifyType::PPK_IDENTITY, Vec::new()));
         }

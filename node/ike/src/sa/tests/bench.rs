@@ -9,7 +9,7 @@ use crate::{
         ChildConfig, ChildMode, Childless, Connection, EnableTcp, FRAGMENT_SIZE, Fragmentation,
         IkeVolume, Policy, RedirectPolicy, SharedSecret, StartAction, Unique, Volume,
     },
-    record::{ChildRecord, Path, Phase, Record, RequestKind},
+    record::{ChildRecord, Path, Phase, Record, ReplayEdge, RequestKind},
     sa::{
         CookieSecrets, Effect, Env, IkeEvent, IkeSa, InitAnswer, Input, IvCounter, Question,
         RecordChange, SaCommand, SpiSource, answer_init, initiate,
@@ -85,6 +85,10 @@ pub(super) struct End {
     pub(super) plane: BTreeMap<u32, ChildRecord>,
     /// Their outer addresses.
     pub(super) plane_paths: BTreeMap<u32, Path>,
+    /// The deltas by which outbound sequence numbers have jumped.
+    pub(super) skipped: Vec<u64>,
+    /// The replay edges that were raised.
+    pub(super) raised: Vec<ReplayEdge>,
     /// Grace periods of removed Child SAs.
     pub(super) graces: BTreeMap<u32, Duration>,
     /// Number of requests for alternative paths.
@@ -121,6 +125,8 @@ impl End {
             paths: BTreeMap::new(),
             plane: BTreeMap::new(),
             plane_paths: BTreeMap::new(),
+            skipped: Vec::new(),
+            raised: Vec::new(),
             graces: BTreeMap::new(),
             ways_wanted: 0,
             events: Vec::new(),

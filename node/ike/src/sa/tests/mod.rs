@@ -14,6 +14,7 @@ mod mobike;
 mod ppk;
 mod reauthentication;
 mod renewal;
+mod replay_sync;
 mod rounds;
 mod secrets;
 mod suites;

@@ -223,7 +223,7 @@ fn with_hmac(c: &mut Connection) {
 
 /// One end has taken over with Message IDs staler than should ever occur. The other sends liveness
 /// checks.
-fn far_behind(at_b: bool, change: impl Fn(&mut Connection)) -> Pair {
+pub(super) fn far_behind(at_b: bool, change: impl Fn(&mut Connection)) -> Pair {
     let of = |behind: bool| {
         let change = &change;
         move |c: &mut Connection| {
@@ -245,7 +245,7 @@ fn far_behind(at_b: bool, change: impl Fn(&mut Connection)) -> Pair {
 }
 
 /// Whether the packet is a synchronisation request, recognised by reusing Message ID zero.
-fn synchronises(packet: &Packet, from_b: bool) -> bool {
+pub(super) fn synchronises(packet: &Packet, from_b: bool) -> bool {
     packet.to_b != from_b && !packet.is_response() && packet.message_id() == 0
 }
 
@@ -400,7 +400,7 @@ fn harmless_messages_are_the_same_from_anyone() {
     assert!(again.contains(&&request.bytes), "the request");
 }
 
-fn nothing_passes(pair: &mut Pair, time: Duration) {
+pub(super) fn nothing_passes(pair: &mut Pair, time: Duration) {
     let end = pair.now + time;
     while pair.now < end {
         pair.wire.clear();

@@ -190,6 +190,8 @@ impl End {
                 Effect::SendCommand { sa, command } => {
                     out.extend(self.step(sa, Input::Command(command), now));
                 }
+                Effect::SkipSequenceNumbers { delta } => self.skipped.push(delta),
+                Effect::RaiseReplayEdge(edge) => self.raised.push(edge),
                 Effect::FindPaths => self.ways_wanted += 1,
                 Effect::RemoveChild { spi_in, grace } => {
                     self.plane.remove(&spi_in);
