@@ -29,11 +29,12 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The members.
 pub(super) fn members(node: &RunningMember) -> ListMembersResponse {
-    let own = |state: &State, name: &str| {
+    let ike_sas = |state: &State, name: &str| {
         let has = |g: &evergate_state::GatewayOwnership| {
             g.owner.as_ref().is_some_and(|o| o.member == name)
         };
-        count(state.gateways().filter(|(_, g)| has(g)).count())
+        let own = state.gateways().filter(|(_, g)| has(g));
+        own.map(|(id, _)| state.established(id)).sum()
     };
     let mut members: Vec<Member> = node.replica.read(|state| {
         let all = node.replica.cluster().members();
@@ -53,8 +54,13 @@ pub(super) fn members(node: &RunningMember) -> ListMembersResponse {
         let coming: Vec<Member> = coming.collect();
         let there = all.into_iter().map(|m| {
             let MemberPlacement { zone, weight } = state.placement(&m.name);
+            let load = state.load(&m.name);
             Member {
-                gateways: own(state, &m.name),
+                gateways: count(state.gateways_of(&m.name)),
+                ike_sas: ike_sas(state, &m.name),
+                setups_per_second: load.setups,
+                megabits_per_second: load.megabits,
+                cpu_percent: load.cpu,
                 draining: state.member(&m.name).is_some_and(|known| known.draining),
                 stage: stage(state, &m).into(),
                 name: m.name,

@@ -15,7 +15,7 @@ pub use replica::{ApplyEntry, Replica, ReplicaConfig, Stats};
 /// Links between members.
 pub use evergate_links::{names, pki};
 /// Ownership of virtual gateways.
-pub use evergate_ownership::{lease, placement};
+pub use evergate_ownership::{balance, lease, placement};
 /// A member's on-disk data and the keys that seal it.
 pub use evergate_store::{
     Backup, BackupError, ClusterKey, ClusterKeyError, Generation, KeyRing, Latencies,

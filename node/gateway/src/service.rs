@@ -5,6 +5,7 @@ use crate::{
     admission::AdmissionControl,
     authenticator::Authenticator,
     counters::IkeDrop,
+    destinations::Destinations,
     events::EventBus,
     exchanges::KeyExchangePool,
     half_open::EvictFn,
@@ -69,6 +70,8 @@ pub struct ServiceParts {
     pub exchanges: Arc<KeyExchangePool>,
     /// Creates signatures and verifies peers.
     pub authenticator: Arc<dyn Authenticator>,
+    /// Chooses where peers are redirected to.
+    pub destinations: Arc<dyn Destinations>,
     /// The event bus.
     pub events: Arc<EventBus>,
     /// The process.
@@ -124,6 +127,8 @@ pub struct GatewayService {
     pub(crate) exchanges: Arc<KeyExchangePool>,
     /// Creates signatures and verifies peers.
     pub(crate) authenticator: Arc<dyn Authenticator>,
+    /// Chooses where peers are redirected to.
+    pub(crate) destinations: Arc<dyn Destinations>,
     /// The event bus.
     pub(crate) events: Arc<EventBus>,
     process: Arc<dyn Process>,
@@ -155,6 +160,7 @@ impl GatewayService {
             admission: parts.admission,
             exchanges: parts.exchanges,
             authenticator: parts.authenticator,
+            destinations: parts.destinations,
             events: parts.events,
             process: parts.process,
         })

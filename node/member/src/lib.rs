@@ -5,6 +5,7 @@
 //! simulation can substitute its own.
 
 mod addresses;
+mod balance;
 mod capabilities;
 pub mod cluster;
 pub mod credentials;

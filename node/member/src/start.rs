@@ -4,6 +4,7 @@
 //! nothing is received before the SAs that peers may address are installed.
 
 use crate::{
+    balance::{self, ClusterDestinations},
     capabilities,
     cluster::{self, Coordinator},
     credentials::PkiAuthenticator,
@@ -98,8 +99,11 @@ pub async fn start_on(
     let (health, credentials) = (Health::default(), Arc::new(PkiAuthenticator::new()));
     let handovers = Arc::<Handovers>::default();
     let admission = Arc::new(AdmissionControl::new(limits(config), cookies));
+    let log = Log::new(MemberLog(replica.clone()));
+    let destinations = Arc::new(ClusterDestinations::new(log.clone()));
     let parts = decorator.parts(ServiceParts {
-        log: Log::new(MemberLog(replica.clone())),
+        log,
+        destinations,
         plane,
         protection: Arc::new(PrefixTracker::default()),
         policy: Arc::new(ArcSwap::new(
@@ -257,6 +261,8 @@ fn keep_up(context: &cluster::MemberContext, stop: &CancellationToken, tasks: &T
         context.health.clone(),
         stop.clone(),
     ));
+    let reports = balance::report::run(parts.clone(), me.clone());
+    tasks.spawn(stop.clone().run_until_cancelled_owned(reports));
     tasks.spawn(keys::announce(replica.clone(), me, stop.clone()));
     let (log, clock) = (parts.log.clone(), Arc::clone(&parts.local.clock));
     tasks.spawn(time::keep(log, clock, stop.clone()));

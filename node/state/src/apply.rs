@@ -162,6 +162,7 @@ impl State {
             | Command::DescribePlane { .. }
             | Command::AnnounceFormatVersion { .. }
             | Command::AnnounceKeys { .. }
+            | Command::ReportLoad { .. }
             | Command::SetDraining { .. }
             | Command::Invite { .. }
             | Command::Admit { .. }
@@ -198,6 +199,11 @@ impl State {
                 incarnation,
                 keys,
             } => self.announce_keys(member, *incarnation, keys),
+            Command::ReportLoad {
+                member,
+                incarnation,
+                load,
+            } => self.record_load(member, *incarnation, *load),
             Command::SetDraining { member, draining } => self.set_draining(member, *draining),
             Command::Invite { member, enrolment } => self.invite(member, enrolment),
             Command::Admit {

@@ -5,6 +5,7 @@ use crate::document;
 use crate::enrolment::{Enrolment, MemberPlacement};
 use crate::format_version::FormatVersion;
 use crate::keys::MemberKeys;
+use crate::load::MemberLoad;
 use crate::secrets::SecretPurpose;
 use crate::usage::Usage;
 use evergate_ike::{identity::Identity, policy::Policy, record::Record};
@@ -205,6 +206,15 @@ pub enum Command {
         incarnation: u128,
         /// The format version.
         version: FormatVersion,
+    },
+    /// Reports a member's load (advisory).
+    ReportLoad {
+        /// The member's name.
+        member: String,
+        /// Its process, which must be the one that is registered.
+        incarnation: u128,
+        /// The load.
+        load: MemberLoad,
     },
     /// Announces a member's cluster keys.
     AnnounceKeys {

@@ -4,7 +4,7 @@ use crate::{peers::PeerIndex, state::State};
 use evergate_ike::{identity::Identity, record::Record};
 use evergate_model::{GatewayId, SaId};
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     hash::{DefaultHasher, Hash, Hasher},
     net::IpAddr,
     sync::Arc,
@@ -19,6 +19,8 @@ pub(crate) struct SaIndex {
     /// By the virtual addresses that we have from peers: most SAs have none.
     own_addresses: BTreeSet<(IpAddr, SaId)>,
     pub(crate) peers: PeerIndex,
+    /// The number of established SAs of each gateway that has any.
+    established: BTreeMap<GatewayId, u32>,
 }
 
 /// A hash that is stable for the life of the process. It only narrows a search, so matches must be
@@ -58,6 +60,7 @@ impl SaIndex {
         self.own_addresses.extend(addresses.map(|a| (*a, id)));
         if let Some(identities) = keys.identities {
             self.peers.add(identities, id);
+            *self.established.entry(keys.gateway).or_default() += 1;
         }
     }
 
@@ -70,6 +73,9 @@ impl SaIndex {
         }
         if let Some(identities) = keys.identities {
             self.peers.remove(identities, id);
+            if let Some(count @ 2..) = self.established.remove(&keys.gateway) {
+                self.established.insert(keys.gateway, count - 1);
+            }
         }
     }
 
@@ -95,6 +101,11 @@ pub(crate) fn found<K: Copy + Ord>(
 }
 
 impl State {
+    /// The number of a virtual gateway's IKE SAs that are established and not replaced.
+    pub fn established(&self, gateway: GatewayId) -> u32 {
+        self.index.established.get(&gateway).copied().unwrap_or(0)
+    }
+
     /// The records of a virtual gateway, ordered by ID.
     pub fn sas_of(&self, gateway: GatewayId) -> impl Iterator<Item = &Arc<Record>> {
         found(&self.index.gateways, gateway).filter_map(|id| self.sa(id))

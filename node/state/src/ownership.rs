@@ -5,6 +5,7 @@ use crate::{
     command::{Outcome, Refusal},
     format_version::FormatVersion,
     limits::{MAX_EPOCH, MAX_FORMER_INCARNATIONS, MAX_GATEWAYS, MAX_MEMBERS},
+    load::MemberLoad,
     state::{GatewayOwnership, Owner, RegisteredMember, State},
 };
 use evergate_model::GatewayId;
@@ -22,6 +23,7 @@ impl State {
                 draining: false,
                 capabilities: MemberCapabilities::ALL,
                 format_version: FormatVersion::FIRST,
+                load: MemberLoad::default(),
             };
             self.body.members.insert(name.to_owned(), member);
             return Ok(Outcome::Applied);
@@ -37,6 +39,7 @@ impl State {
         }
         member.former.push(member.incarnation);
         member.incarnation = incarnation;
+        member.load = MemberLoad::default();
         // Another version of the program may run now.
         member.format_version = FormatVersion::FIRST;
         Ok(Outcome::Applied)

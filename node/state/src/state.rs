@@ -10,6 +10,7 @@ use crate::{
     index::SaIndex,
     keys::ClusterKeyState,
     lease::{Lease, Leases},
+    load::MemberLoad,
     reservation::Reservation,
     secrets::ClusterSecrets,
     usage::{IkeSaUsage, Usage},
@@ -54,6 +55,8 @@ pub struct RegisteredMember {
     pub capabilities: MemberCapabilities,
     /// The highest format version its process supports.
     pub format_version: FormatVersion,
+    /// The load that its process last reported.
+    pub(crate) load: MemberLoad,
 }
 
 /// The replicated state. Members that applied the same entries have equal states, and equal

@@ -149,6 +149,7 @@ pub(super) async fn call(client: &mut Client, arguments: &CtlArgs) -> Result<Str
     match &arguments.command {
         CtlCommand::Members => members(client, arguments).await,
         CtlCommand::Member(command) => member(client, arguments, command).await,
+        CtlCommand::Load => load(client, arguments).await,
         CtlCommand::Gateways => gateways(client, arguments).await,
         CtlCommand::Doctor => doctor(client, arguments).await,
         CtlCommand::Keys => keys(client, arguments).await,
@@ -200,6 +201,36 @@ async fn members(client: &mut Client, arguments: &CtlArgs) -> Result<String, Sta
     ];
     let text = table(head, rows.collect());
     Ok(either(arguments.json, &json, text))
+}
+
+async fn load(client: &mut Client, arguments: &CtlArgs) -> Result<String, Status> {
+    let request = timed(arguments, ListMembersRequest {});
+    let all = client.list_members(request).await?.into_inner().members;
+    let json: Value = all
+        .iter()
+        .map(|m| {
+            json!({
+                "member": m.name,
+                "weight": m.weight,
+                "ike_sas": m.ike_sas,
+                "setups_per_second": m.setups_per_second,
+                "megabits_per_second": m.megabits_per_second,
+                "cpu_percent": m.cpu_percent,
+            })
+        })
+        .collect();
+    let rows = all.iter().map(|m| {
+        [
+            m.name.clone(),
+            m.weight.to_string(),
+            m.ike_sas.to_string(),
+            m.setups_per_second.to_string(),
+            m.megabits_per_second.to_string(),
+            format!("{} %", m.cpu_percent),
+        ]
+    });
+    let head = ["MEMBER", "WEIGHT", "IKE", "NEW/S", "MBIT/S", "CPU"];
+    Ok(either(arguments.json, &json, table(head, rows.collect())))
 }
 
 async fn doctor(client: &mut Client, arguments: &CtlArgs) -> Result<String, Status> {

@@ -87,6 +87,8 @@ enum CtlCommand {
     /// Add, promote, replace or remove members
     #[command(subcommand)]
     Member(cluster::MemberCommand),
+    /// Show the members' load, which decides where peers are redirected to
+    Load,
     /// List the virtual gateways and their owners
     Gateways,
     /// Move a virtual gateway to another member and wait for completion
@@ -215,6 +217,7 @@ async fn call(arguments: &CtlArgs) -> Result<String, CtlError> {
         CtlCommand::Members
         | CtlCommand::Member(_)
         | CtlCommand::Gateways
+        | CtlCommand::Load
         | CtlCommand::Doctor
         | CtlCommand::Keys
         | CtlCommand::Move { .. }

@@ -22,7 +22,10 @@ use evergate_ike::{record::Record, sa};
 use evergate_model::{GatewayId, SaId};
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicU64, Ordering},
+    },
 };
 use tokio::sync::broadcast::{
     self,
@@ -74,6 +77,7 @@ pub struct EventBus {
     /// The served gateways and their epochs, according to the events so far.
     served: Mutex<BTreeMap<GatewayId, u32>>,
     watchers: Watchers,
+    established: AtomicU64,
     /// Limits log lines caused by unauthenticated peers.
     unauth_log_limit: Arc<PerSecondLimit>,
 }
@@ -90,6 +94,7 @@ impl EventBus {
             stream: broadcast::Sender::new(MAX_LAG),
             served: Mutex::default(),
             watchers: Watchers::default(),
+            established: AtomicU64::new(0),
             unauth_log_limit,
         }
     }
@@ -120,9 +125,17 @@ impl EventBus {
     pub(crate) fn publish(&self, event: SaEvent, is_unauthenticated: bool) {
         log::write(&event, is_unauthenticated, &self.unauth_log_limit);
         self.watchers.notify(event.record.id, &event.what);
+        if matches!(event.what, sa::IkeEvent::IkeEstablished { .. }) {
+            self.established.fetch_add(1, Ordering::Relaxed);
+        }
         if !is_unauthenticated && !matches!(event.what, sa::IkeEvent::Ignored { .. }) {
             self.send(GatewayEvent::Sa(event));
         }
+    }
+
+    /// The number of IKE SAs that this process has established.
+    pub fn established(&self) -> u64 {
+        self.established.load(Ordering::Relaxed)
     }
 
     /// Subscribes to all future events.

@@ -190,6 +190,7 @@ fn members() -> Vec<Command> {
                 weight: 50,
             },
         },
+        super::load::report("a", 1),
         Command::Dismiss {
             member: "f".into(),
             node: 79,
@@ -272,6 +273,7 @@ fn each_command_of_the_latest_level_is_in_its_file() {
         Command::EndEnrolment { .. } => 22,
         Command::Dismiss { .. } => 23,
         Command::PlaceMember { .. } => 24,
+        Command::ReportLoad { .. } => 25,
     };
     let entries = history();
     let mut seen: Vec<i32> = entries
@@ -280,5 +282,5 @@ fn each_command_of_the_latest_level_is_in_its_file() {
         .collect();
     seen.sort_unstable();
     seen.dedup();
-    assert_eq!(seen, (0..25).collect::<Vec<_>>());
+    assert_eq!(seen, (0..26).collect::<Vec<_>>());
 }

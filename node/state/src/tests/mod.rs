@@ -7,6 +7,7 @@ mod generations;
 mod keys;
 mod leases;
 mod levels;
+mod load;
 mod ownership;
 mod properties;
 mod rules;

@@ -4,6 +4,7 @@ use crate::{
     admission::AdmissionControl,
     authenticator::Authenticator,
     clock::{ClusterClock, calendar},
+    destinations::{Destinations, RedirectCandidate},
     events::EventBus,
     exchanges::KeyExchangePool,
     half_open,
@@ -383,6 +384,20 @@ impl Process for Alone {
     }
 }
 
+impl Destinations for Alone {
+    fn for_newcomer(&self, _: &RedirectCandidate<'_>) -> Option<IpAddr> {
+        None
+    }
+
+    fn address_of(&self, _: GatewayId, _: &RedirectCandidate<'_>) -> Option<IpAddr> {
+        None
+    }
+
+    fn for_evacuee(&self, _: &RedirectCandidate<'_>) -> Option<IpAddr> {
+        None
+    }
+}
+
 const GATEWAY: GatewayId = GatewayId(0);
 
 /// A gateway, and the process that serves it.
@@ -445,6 +460,7 @@ impl Host {
             admission,
             exchanges: Arc::new(KeyExchangePool::start().unwrap()),
             authenticator: Arc::new(Nobody),
+            destinations: Arc::new(Alone),
             process: Arc::new(Alone),
             ivs: evergate_ike::sa::IvCounter::new,
             taken: GatewayService::is_taken,

@@ -1,0 +1,142 @@
+//! Spreads peers over the members: connects the [`Balancer`] to the replicated state.
+
+pub(crate) mod report;
+
+use evergate_cluster::balance::{Balancer, LoadedGateway, LoadedMember, Reachable};
+use evergate_gateway::{
+    destinations::{Destinations, RedirectCandidate},
+    log::Log,
+};
+use evergate_host::boot_time;
+use evergate_ike::policy::{Policy, RedirectPolicy};
+use evergate_model::GatewayId;
+use evergate_state::State;
+use std::{
+    collections::BTreeMap,
+    hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
+    net::IpAddr,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+/// How long a reading of the state is used, so that a flood of requests does not hold up the log.
+const FRESH: Duration = Duration::from_millis(10);
+
+/// Chooses among the gateways of this cluster.
+pub(crate) struct ClusterDestinations {
+    log: Log,
+    view: Mutex<LoadView>,
+}
+
+/// A recent reading of the replicated state.
+#[derive(Default)]
+struct LoadView {
+    balancer: Balancer,
+    policy: Arc<Policy>,
+    until: Duration,
+}
+
+impl ClusterDestinations {
+    pub(crate) fn new(log: Log) -> Self {
+        let view = Mutex::default();
+        Self { log, view }
+    }
+
+    fn view(&self) -> MutexGuard<'_, LoadView> {
+        let mut view = self.view.lock().unwrap_or_else(PoisonError::into_inner);
+        let now = boot_time();
+        if now >= view.until {
+            let (members, policy) = self.log.read(|s| (owners(s), Arc::clone(s.policy())));
+            view.balancer.update(members, now);
+            (view.policy, view.until) = (policy, now.saturating_add(FRESH));
+        }
+        view
+    }
+
+    /// The peer's address for the gateway that `pick` returns.
+    fn choose(
+        &self,
+        peer: &RedirectCandidate<'_>,
+        pick: impl FnOnce(&mut Balancer, Reachable<'_>) -> Option<GatewayId>,
+    ) -> Option<IpAddr> {
+        let LoadView {
+            balancer, policy, ..
+        } = &mut *self.view();
+        let address = |gateway| address_for(peer, policy, gateway);
+        pick(balancer, &|gateway| address(gateway).is_some()).and_then(address)
+    }
+}
+
+impl Destinations for ClusterDestinations {
+    fn for_newcomer(&self, peer: &RedirectCandidate<'_>) -> Option<IpAddr> {
+        self.choose(peer, |balancer, reachable| {
+            balancer.place(peer.gateway, request_of(peer), reachable)
+        })
+    }
+
+    fn address_of(&self, gateway: GatewayId, peer: &RedirectCandidate<'_>) -> Option<IpAddr> {
+        self.choose(peer, |balancer, _| {
+            (gateway != peer.gateway && balancer.is_open(gateway)).then_some(gateway)
+        })
+    }
+
+    fn for_evacuee(&self, peer: &RedirectCandidate<'_>) -> Option<IpAddr> {
+        self.choose(peer, |balancer, reachable| {
+            balancer.evacuate(peer.gateway, request_of(peer), reachable)
+        })
+    }
+}
+
+/// Whether any peers are spread by load.
+fn is_in_use(policy: &Policy) -> bool {
+    let mut connections = policy.connections.iter();
+    policy.gateways.len() > 1 && connections.any(|c| c.redirect == RedirectPolicy::Load)
+}
+
+/// A hash that is the same for a retransmitted request.
+fn request_of(peer: &RedirectCandidate<'_>) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::new().hash_one((peer.address, peer.spi))
+}
+
+/// An outer address of a gateway that is of the peer's family and serves its connection.
+fn address_for(
+    peer: &RedirectCandidate<'_>,
+    policy: &Policy,
+    gateway: GatewayId,
+) -> Option<IpAddr> {
+    let mut outer = policy
+        .gateway(gateway)?
+        .outer
+        .iter()
+        .map(ipnet::IpNet::addr);
+    outer.find(|ours| {
+        ours.is_ipv4() == peer.address.is_ipv4() && peer.connection.covers(*ours, peer.address)
+    })
+}
+
+/// The members that own gateways. Ownership stands for the lease: the leader reassigns a gateway
+/// as soon as its lease has expired.
+fn owners(state: &State) -> Vec<LoadedMember> {
+    let mut members = BTreeMap::new();
+    for id in state.policy().gateway_ids() {
+        let owner = state.gateway(id).and_then(|g| g.owner.as_ref());
+        let Some(name) = owner.filter(|o| state.is_current(o)).map(|o| &o.member) else {
+            continue;
+        };
+        let member = members.entry(name).or_insert_with(|| LoadedMember {
+            weight: state.placement(name).weight,
+            load: state.load(name),
+            gateways: Vec::new(),
+        });
+        let is_draining = state.member(name).is_some_and(|m| m.draining);
+        member.gateways.push(LoadedGateway {
+            id,
+            sas: state.established(id),
+            is_open: !is_draining,
+        });
+    }
+    members.into_values().collect()
+}
+
+#[cfg(test)]
+mod tests;
