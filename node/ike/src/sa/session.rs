@@ -233,7 +233,8 @@ impl IkeSa {
                 committed: record.outbound.accounted(),
                 blocked_until: None,
                 // Its predecessor may have sent an empty request if it was allowed to.
-                uncertain: established && record.outbound.admits(&RequestScope::Empty),
+                uncertain: (established && record.outbound.admits(&RequestScope::Empty))
+                    || super::sync::was_interrupted(&record),
                 optional_probe: None,
                 probe_delivery: ProbeDelivery::default(),
                 synced: !established,

@@ -13,7 +13,9 @@ use super::{
     session::RetransmitState,
 };
 use crate::{
-    record::{AgreedSa, Datagrams, Established, RequestKind, SyncAnswer, SyncRequest},
+    record::{
+        AgreedSa, AnyPhase, Datagrams, Established, Record, RequestKind, SyncAnswer, SyncRequest,
+    },
     wire::{ExchangeType, Header, Message, NotifyType, Payload},
 };
 
@@ -91,6 +93,16 @@ pub(super) fn announce(message_ids: bool, replay_counters: bool) -> impl Iterato
         .into_iter()
         .flatten()
         .map(|kind| notify(kind, Vec::new()))
+}
+
+/// Whether a predecessor died while it synchronised. Its unanswered probe is in the record, and
+/// serves as the successor's first request.
+pub(super) fn was_interrupted(record: &Record) -> bool {
+    record
+        .phase
+        .established()
+        .is_some_and(|e| e.sync_request.is_some())
+        && record.outbound.tasks().any(|t| *t == RequestKind::Liveness)
 }
 
 /// Whether it is safe to request synchronisation, given known peer behaviour. strongSwan announces

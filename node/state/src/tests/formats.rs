@@ -190,7 +190,7 @@ fn members() -> Vec<Command> {
                 weight: 50,
             },
         },
-        super::load::report("a", 1),
+        load::report("a", 1),
         Command::Dismiss {
             member: "f".into(),
             node: 79,

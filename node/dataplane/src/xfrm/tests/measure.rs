@@ -7,7 +7,6 @@ use crate::{
     xfrm::{children::Children, leftovers::Leftovers},
 };
 use evergate_model::{HeaderPolicy, HwOffload, Mark, Marks, Mode, selector::TrafficSelector};
-use netlink_packet_core::NLM_F_REPLACE;
 use netlink_packet_xfrm as xfrm;
 use nix::sched::{CloneFlags, unshare};
 use std::{
@@ -64,7 +63,7 @@ impl XfrmSocket {
     /// Sets new sequence numbers on an existing state, as a standby would at a takeover: one
     /// message per state, without keys.
     fn renumber(&mut self, id: StateId, source: IpAddr, window: u32) -> io::Result<()> {
-        let message = xfrm::NewAsyncEventMessage {
+        let message = NewAsyncEventMessage {
             id: xfrm::AsyncEventId {
                 sa_id: id.request().user_sa_id,
                 saddr: xfrm::Address::from_ip(&source),
@@ -83,8 +82,7 @@ impl XfrmSocket {
                 XfrmAttrs::LifetimeBytes(xfrm::Lifetime::default()),
             ],
         };
-        self.requests
-            .request(XfrmMessage::NewAsyncEvent(message), NLM_F_REPLACE)
+        self.set_counters(message)
     }
 }
 

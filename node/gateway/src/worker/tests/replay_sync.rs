@@ -1,8 +1,12 @@
 //! Jumps of sequence numbers (RFC 6311 §5.2) go through reservations.
 
-use super::{lab::until, tunnel};
+use super::{
+    lab::{A, B, Host, config, until},
+    tunnel, up,
+};
 use crate::reservations::skip;
 use evergate_ike::{record::ReplayEdge, sa::SaCommand};
+use std::sync::Arc;
 
 #[tokio::test]
 async fn a_successor_starts_beyond_what_was_skipped() {
@@ -32,7 +36,14 @@ async fn a_child_sa_that_cannot_skip_that_far_is_rekeyed() {
         (&[u32::MAX.into()], 0),
         (&[1 << 30; 4], 3),
     ] {
-        let (_net, _a, b) = tunnel().await;
+        let net = Arc::default();
+        let without_esn = config(A, B, "").replace(
+            "local_ts",
+            "esp_proposals = ['aes256gcm16-noesn']\nlocal_ts",
+        );
+        let a = Host::start(&net, A, &without_esn).await;
+        let b = Host::start(&net, B, &config(B, A, "")).await;
+        up(&a).await.unwrap();
         let (_, spi_in) = b.only();
         for delta in deltas {
             skip(&b.service, spi_in, *delta).await;
