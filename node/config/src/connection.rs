@@ -53,6 +53,7 @@ impl Validator<'_> {
         let remote_id = remotes.first().and_then(|r| r.id.clone()).map(|id| id.0);
         let mut auth = self.authentication(name, locals, remotes, certificates, known);
         auth.ppk = self.ppk_use(c.ppk_id, c.ppk_required, known);
+        auth.downgrade_prevention = c.downgrade_prevention.map(|t| t.0).unwrap_or_default();
         self.references(&c.pools, pools);
         let proposals = self.proposals(c.proposals, default_ike);
         let times = self.ike_times(c.rekey_time, c.reauth_time, c.over_time, c.rand_time);

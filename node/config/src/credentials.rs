@@ -193,7 +193,7 @@ impl Validator<'_> {
             more_remote,
             send_cert: send_cert.map_or(SendCert::IfAsked, |t| t.0),
             send_certreq,
-            ppk: None,
+            ..Authentication::default()
         }
     }
 

@@ -9,7 +9,8 @@ use super::values::{
 use evergate_ike::{
     identity::{IdPattern, Identity},
     policy::{
-        Childless, EnableTcp, Fragmentation, RevocationPolicy, SendCert, StartAction, Unique,
+        Childless, DowngradePrevention, EnableTcp, Fragmentation, RevocationPolicy, SendCert,
+        StartAction, Unique,
     },
     proposal::{EspProposal, IkeProposal},
 };
@@ -280,6 +281,7 @@ pub(super) struct ConnectionTable {
     pub(super) ppk_id: Option<Spanned<String>>,
     #[serde(default)]
     pub(super) ppk_required: bool,
+    pub(super) downgrade_prevention: Option<Text<DowngradePrevention>>,
     #[serde(default)]
     pub(super) keyingtries: u32,
     pub(super) enable_tcp: Option<Text<EnableTcp>>,

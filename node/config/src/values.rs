@@ -4,8 +4,8 @@ use base64ct::{Base64Unpadded, Encoding};
 use evergate_ike::{
     identity::{IdPattern, Identity},
     policy::{
-        ChildMode, Childless, EnableTcp, Fragmentation, MAX_ROUNDS, RevocationPolicy, SendCert,
-        StartAction, Unique,
+        ChildMode, Childless, DowngradePrevention, EnableTcp, Fragmentation, MAX_ROUNDS,
+        RevocationPolicy, SendCert, StartAction, Unique,
     },
     proposal::{EspProposal, IkeProposal, parse_esp, parse_ike},
     signature::Constraint,
@@ -361,6 +361,19 @@ impl Textual for Childless {
             "force" => Ok(Self::Force),
             "never" => Ok(Self::Never),
             _ => Err(format!("{text:?} is not a childless mode")),
+        }
+    }
+}
+
+impl Textual for DowngradePrevention {
+    const EXPECTED: &'static str = "\"no\", \"yes\" or \"require\"";
+
+    fn read(text: &str) -> Result<Self, String> {
+        match text {
+            "no" => Ok(Self::No),
+            "yes" => Ok(Self::Yes),
+            "require" => Ok(Self::Require),
+            _ => Err(format!("{text:?} is not a mode of downgrade prevention")),
         }
     }
 }

@@ -301,6 +301,7 @@ fn ike_json(sa: &IkeSa) -> Value {
         "local_id": sa.local_id,
         "remote_id": sa.remote_id,
         "suite": sa.suite,
+        "downgrade_prevention": sa.downgrade_prevention,
         "nat_local": sa.nat_local,
         "nat_remote": sa.nat_remote,
         "tcp": sa.tcp,

@@ -34,6 +34,7 @@ pub(crate) fn child(name: &str, spi_in: u32) -> ChildRecord {
         created: UnixMillis(0),
         rekey_at: None,
         expires_at: None,
+        full_transcript: false,
         initiated: false,
         lowest_nonce: Vec::new(),
         replaces: None,

@@ -25,6 +25,20 @@ pub struct Authentication {
     pub send_certreq: bool,
     /// Post-quantum pre-shared keys (RFC 8784), if any are to be used.
     pub ppk: Option<PpkUse>,
+    /// Whether AUTH covers both IKE_SA_INIT messages.
+    pub downgrade_prevention: DowngradePrevention,
+}
+
+/// Use of downgrade prevention (draft-ietf-ipsecme-ikev2-downgrade-prevention).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum DowngradePrevention {
+    /// Do not announce it.
+    No,
+    /// Use it if the peer supports it.
+    #[default]
+    Yes,
+    /// Refuse peers without it.
+    Require,
 }
 
 /// Settings for post-quantum pre-shared keys (RFC 8784).

@@ -24,6 +24,8 @@ pub struct Established {
     pub initial_contact: bool,
     /// When both ends were authenticated; an IKE rekey does not change it.
     pub authenticated: UnixMillis,
+    /// Whether that authentication had downgrade prevention.
+    pub full_transcript: bool,
     /// Whether we initiated the original IKE SA, and so must start reauthentication (RFC 4478 §2).
     /// Unchanged by rekeys.
     pub initiated: bool,

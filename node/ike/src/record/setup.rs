@@ -46,6 +46,8 @@ pub struct Negotiated {
     pub init_request: Vec<u8>,
     /// The encoded IKE_SA_INIT response, covered by AUTH.
     pub init_response: Vec<u8>,
+    /// Whether each AUTH covers both of these messages (downgrade prevention).
+    pub full_transcript: bool,
     /// The additional key exchanges so far.
     pub intermediates: Intermediates,
 }

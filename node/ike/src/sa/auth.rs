@@ -11,6 +11,7 @@ mod peer;
 mod pending;
 pub(super) mod ppk;
 pub(super) mod rounds;
+pub(super) mod transcript;
 
 pub(super) use established::Authenticated;
 pub(super) use own::{OwnAuth, announced_hashes};
@@ -28,7 +29,7 @@ use crate::{
     env::Entropy,
     identity::Identity,
     policy::{Connection, Unique},
-    record::{Negotiated, Phase},
+    record::{Negotiated, Phase, Role},
     wire::{self, CfgAttrType, CfgType, ExchangeType, Identification, NotifyType, Payload},
 };
 use std::{
@@ -46,7 +47,7 @@ fn id_body(id: &Identification) -> Vec<u8> {
 
 /// The octets signed by the initiator (RFC 7296 §2.15).
 pub(super) fn octets_of_initiator(n: &Negotiated, id: &Identification) -> Vec<u8> {
-    let (message, nonce) = (&n.init_request, &n.nonce_r);
+    let (message, nonce) = (&transcript::signed_by(Role::Initiator, n), &n.nonce_r);
     crypto::signed_octets(
         n.suite.prf,
         message,
@@ -59,7 +60,7 @@ pub(super) fn octets_of_initiator(n: &Negotiated, id: &Identification) -> Vec<u8
 
 /// The octets signed by the responder.
 pub(super) fn octets_of_responder(n: &Negotiated, id: &Identification) -> Vec<u8> {
-    let (message, nonce) = (&n.init_response, &n.nonce_i);
+    let (message, nonce) = (&transcript::signed_by(Role::Responder, n), &n.nonce_i);
     crypto::signed_octets(
         n.suite.prf,
         message,

@@ -71,6 +71,9 @@ pub enum Failure {
         "a post-quantum pre-shared key is missing: it is required, or the peer named one that is not known"
     )]
     UnknownPpk,
+    /// The connection requires downgrade prevention, which the peer did not announce.
+    #[error("downgrade prevention is required, but the peer did not announce it")]
+    NoDowngradePrevention,
     /// The peer authenticates in fewer or more rounds than the connection wants (RFC 4739).
     #[error("the peer's number of authentication rounds does not match the connection")]
     Rounds,

@@ -3,7 +3,7 @@
 
 use super::{
     Env, Failure,
-    auth::{certificate_requests, ppk},
+    auth::{certificate_requests, ppk, transcript},
     context::{find_notify, header, notify, only},
     nat,
 };
@@ -403,6 +403,7 @@ fn half_open(
                 nonce_r: nonce_r.clone(),
                 init_request: bytes.to_vec(),
                 init_response: Vec::new(),
+                full_transcript: false,
                 intermediates: Intermediates::default(),
             },
             rounds: AuthRounds::default(),
@@ -436,6 +437,7 @@ fn half_open(
     let response = wire::emit(&header, &payloads);
     if let Phase::HalfOpen(h) = &mut record.phase {
         h.negotiated.init_response = response.clone();
+        h.negotiated.full_transcript = transcript::is_agreed(&response, request.payloads);
     }
     record.inbound = InboundWindow::after_first(vec![response]);
     Ok(record)
@@ -489,6 +491,7 @@ fn authentication(request: &InitRequest<'_>, env: &Env<'_>) -> Vec<Payload> {
     if ppk.is_some() && candidates().any(|c| c.auth.ppk.is_some()) {
         payloads.push(ppk::announcement());
     }
+    payloads.extend(candidates().find_map(transcript::announcement));
     payloads
 }
 

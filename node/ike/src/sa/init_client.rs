@@ -2,7 +2,7 @@
 
 use super::{
     Effect, Env, Failure,
-    auth::ppk,
+    auth::{ppk, transcript},
     context::{StepContext, find_error, find_notify, header, notify, only},
     init::{named_group, nonce, signature_hashes},
     nat, tcp,
@@ -192,6 +192,7 @@ pub(super) fn make_request(record: &mut Record, config: &Connection, rng: &mut d
     if config.auth.ppk.as_ref().is_some_and(|ppk| ppk.id.is_some()) {
         payloads.push(ppk::announcement());
     }
+    payloads.extend(transcript::announcement(config));
     let datagram = wire::emit(&header, &payloads);
     record.outbound = OutboundWindow {
         next: 1,
@@ -252,6 +253,7 @@ impl StepContext<'_, '_> {
         }
         match self.negotiate(config, message, bytes, local, remote) {
             Ok((negotiated, intent)) => self.proceed_to_auth(config, negotiated, intent),
+            Err(failure @ Failure::NoDowngradePrevention) => self.give_up(failure),
             Err(failure) => self.ignore(failure),
         }
     }
@@ -344,20 +346,21 @@ impl StepContext<'_, '_> {
                 spi_r,
             },
         );
+        let pending = self.record.outbound.get(0);
+        let init_request = pending.map(|p| p.datagrams.concat()).unwrap_or_default();
         let negotiated = Negotiated {
             suite,
             keys,
             nonce_i: init.nonce.clone(),
             nonce_r: nonce_r.clone(),
-            init_request: self
-                .record
-                .outbound
-                .get(0)
-                .and_then(|p| p.datagrams.first().cloned())
-                .unwrap_or_default(),
+            full_transcript: transcript::is_agreed(&init_request, payloads),
+            init_request,
             init_response: bytes.to_vec(),
             intermediates: Intermediates::default(),
         };
+        if !transcript::suffices(config, negotiated.full_transcript) {
+            return Err(Failure::NoDowngradePrevention);
+        }
         let (child, initial_contact) = (init.child.clone(), init.initial_contact);
         let childless = match config.childless {
             Childless::Allow | Childless::Never => false,

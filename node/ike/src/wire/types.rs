@@ -198,6 +198,8 @@ iana! {
         INTERMEDIATE_EXCHANGE_SUPPORTED = 16438,
         /// Identifies an additional key exchange in progress (RFC 9370).
         ADDITIONAL_KEY_EXCHANGE = 16441,
+        /// AUTH covers both IKE_SA_INIT messages (downgrade prevention).
+        IKE_SA_INIT_FULL_TRANSCRIPT_AUTH = 16447,
     }
 }
 

@@ -104,6 +104,7 @@ fn child(spi_in: u32, esn: bool) -> ChildRecord {
         created: UnixMillis(0),
         rekey_at: None,
         expires_at: None,
+        full_transcript: false,
         initiated: false,
         lowest_nonce: vec![3; 32],
         replaces: None,

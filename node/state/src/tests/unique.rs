@@ -71,6 +71,7 @@ fn half_open(id: u64) -> Record {
         nonce_r: vec![],
         init_request: vec![],
         init_response: vec![],
+        full_transcript: false,
         intermediates: Default::default(),
     };
     let half = HalfOpen {

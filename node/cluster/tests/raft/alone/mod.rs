@@ -110,6 +110,7 @@ fn sa(id: u32, secret: &[u8]) -> Record {
         remote_id: Identity::Fqdn("peer".into()),
         initial_contact: false,
         authenticated: UnixMillis(0),
+        full_transcript: false,
         initiated: false,
         reauth_at: None,
         successor: None,

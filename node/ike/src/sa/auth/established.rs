@@ -115,6 +115,7 @@ impl<'t, 'e> StepContext<'t, 'e> {
             remote_id,
             initial_contact: false,
             authenticated: now,
+            full_transcript: negotiated.full_transcript,
             initiated,
             reauth_at,
             successor: None,

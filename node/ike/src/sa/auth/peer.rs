@@ -4,6 +4,7 @@ use super::{
     allows, octets_of_initiator,
     ppk::{PpkKeys, suffices},
     rounds::{follows, wants_another},
+    transcript,
 };
 use crate::{
     certificate::{PeerCredentials, Verification},
@@ -111,6 +112,10 @@ impl<'e> StepContext<'_, 'e> {
         fitting.retain(|c| suffices(c, mixed));
         if fitting.is_empty() {
             return Err(denied(Failure::UnknownPpk));
+        }
+        fitting.retain(|c| transcript::suffices(c, negotiated.full_transcript));
+        if fitting.is_empty() {
+            return Err(denied(Failure::NoDowngradePrevention));
         }
         let another = follows(payloads);
         fitting.retain(|c| wants_another(c, 0) == another);

@@ -6,6 +6,7 @@ mod bench;
 mod certificates;
 mod collisions;
 mod contest;
+mod downgrade;
 mod flow;
 mod fragments;
 mod hybrid;

@@ -11,7 +11,7 @@ use crate::{
 use evergate_model::Secret;
 
 /// Two ends; `a` names the key "x", both may require one, and `b` may know it.
-fn pair(a_requires: bool, b: Option<bool>, b_knows: bool) -> Pair {
+pub(super) fn pair(a_requires: bool, b: Option<bool>, b_knows: bool) -> Pair {
     let mut pair = Pair::new();
     let key = |n: u8| Ppk {
         name: "x".to_owned(),

@@ -16,7 +16,7 @@ use std::time::Duration;
 type Plan<'p> = (&'p [AuthKind], &'p [AuthKind]);
 
 #[derive(Clone, Copy, PartialEq)]
-enum AuthKind {
+pub(super) enum AuthKind {
     Key,
     Psk,
 }
@@ -31,7 +31,7 @@ fn name(at_b: bool, round: usize) -> Identity {
 }
 
 /// Two ends that authenticate according to this plan.
-fn pair((a, b): Plan<'_>) -> Pair {
+pub(super) fn pair((a, b): Plan<'_>) -> Pair {
     let mut pair = Pair::new();
     let root = root("nobody's");
     let keys = [false, true].map(|at_b| root.issue(KeyKind::P256, &[&name(at_b, 0).to_string()]));
