@@ -15,7 +15,7 @@ use evergate_host::{HostError, Switch};
 use evergate_ike::{
     identity::Identity,
     sa::IvCounter,
-    wire::{ExchangeType, Header},
+    wire::{ExchangeType, Header, Message},
 };
 use evergate_model::SaId;
 use evergate_state::{Command, Entry, State};
@@ -44,8 +44,10 @@ pub(crate) enum Plant {
     Iv,
     /// The dead-man switch lets addresses speak long after their lease.
     Lease,
-    /// Whoever takes a gateway over knows nothing of its SAs.
+    /// Whoever takes a gateway over knows nothing of its SAs, and does not tell their peers.
     Amnesia,
+    /// QCD tokens are given out for SAs that other processes have committed.
+    Token,
     /// What is applied depends on who applies it.
     Apply,
     /// A repeated request is answered anew, with other bytes.
@@ -74,6 +76,7 @@ impl Plant {
             "iv" => Self::Iv,
             "lease" => Self::Lease,
             "amnesia" => Self::Amnesia,
+            "token" => Self::Token,
             "apply" => Self::Apply,
             "answer" => Self::Answer,
             "address" => Self::Address,
@@ -94,11 +97,10 @@ impl Plant {
             Self::Reservation => plane::on_install(parts, |child| child.reservation = 1..1 << 16),
             Self::Iv => parts.ivs = |_| IvCounter::new(1),
             Self::Amnesia => {
-                parts.log = Log::new(ForgetfulLog {
-                    inner: parts.log.clone(),
-                    own: Mutex::default(),
-                });
+                forget_foreign_sas(parts);
+                ignore_strays(parts);
             }
+            Self::Token => forget_foreign_sas(parts),
             Self::Answer => answer_anew(parts),
             Self::Address => log::on_propose(parts, lease_to_anybody),
             Self::Gate => plane::on_install(parts, |child| child.gate = Arc::default()),
@@ -153,6 +155,21 @@ fn lease_to_anybody(log: &Log, mut command: Command) -> PendingOutcome {
         *takes_over = true;
     }
     log.propose(command)
+}
+
+/// Drops unprotected messages after IKE_SA_INIT.
+fn ignore_strays(parts: &mut ServiceParts) {
+    plane::on_send(parts, |plane, ends, bytes| match Message::parse(bytes) {
+        Ok(m) if m.protected.is_none() && m.header.exchange != ExchangeType::IKE_SA_INIT => Ok(()),
+        _ => plane.send_ike(ends, bytes),
+    });
+}
+
+fn forget_foreign_sas(parts: &mut ServiceParts) {
+    parts.log = Log::new(ForgetfulLog {
+        inner: parts.log.clone(),
+        own: Mutex::default(),
+    });
 }
 
 /// A log that shows only the SAs that this process has proposed.

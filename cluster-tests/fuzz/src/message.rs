@@ -1,7 +1,10 @@
 //! Fuzzes datagrams on the IKE ports: the message parser, and responses sent before an SA exists.
 
 use crate::{allocations::within, sa::Pair};
-use evergate_ike::wire::{Header, Message, Payload, emit};
+use evergate_ike::{
+    sa::{StrayRequest, answer_other_version, reported_spi},
+    wire::{Header, Message, Payload, emit},
+};
 
 /// Allowed memory use as a multiple of the message length. A four-byte payload becomes a `Payload`,
 /// and a vector may have twice the capacity it needs, plus another copy while it grows.
@@ -21,7 +24,11 @@ pub fn message(input: &[u8]) {
     if let Ok(message) = parsed {
         inverse(&message, input);
     }
-    let _ = evergate_ike::sa::answer_stray(input);
+    let _ = (answer_other_version(input), reported_spi(input));
+    if let Some(request) = StrayRequest::parse(input) {
+        let answer = request.answer([192, 0, 2, 1].into(), &[vec![3; 32].into()]);
+        assert_eq!(StrayRequest::parse(&answer), None, "an answer is answered");
+    }
     let mut pair = Pair::stranger();
     for demand_cookie in [true, false] {
         pair.first_message(input, demand_cookie);

@@ -21,6 +21,7 @@ mod play;
 mod script;
 mod secrecy;
 mod seeds;
+mod tokens;
 mod trace;
 mod wire;
 mod world;

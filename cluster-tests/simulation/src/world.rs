@@ -8,6 +8,7 @@ use crate::{
     network::{Cuts, HostId, Weather},
     plane::Esp,
     script::Act,
+    tokens,
     trace::say,
     wire::{AcceptQueue, Connection},
 };
@@ -315,6 +316,9 @@ impl World {
                 }
                 scene.checks.was_committed(&datagram.bytes)
             };
+            member
+                .replica
+                .read(|state| tokens::check(state, &datagram.bytes));
             if !known {
                 let look = |state: &_| checks::committed(state, &datagram.bytes, process);
                 member.replica.read(look);
@@ -355,7 +359,11 @@ impl World {
         }
         let weather = scene_.weather;
         let arrivals = weather.arrivals(&mut scene_.random);
+        let copies = tokens::misdirected(&datagram, scene_.taken.keys().copied());
         drop(scene);
+        for copy in copies {
+            self.schedule(conductor::now() + MICRO, Event::Arrival(copy));
+        }
         for delay in arrivals {
             self.schedule(conductor::now() + delay, Event::Arrival(datagram.clone()));
         }

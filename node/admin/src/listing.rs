@@ -166,6 +166,7 @@ pub(super) fn ike_sa(node: &RunningMember, record: &Record) -> IkeSa {
             sa.remote_id = e.remote_id.to_string();
             sa.suite = ike_suite(e.suite);
             sa.downgrade_prevention = e.full_transcript;
+            sa.crash_detection = e.qcd.peer_token.is_some();
             sa.authenticated_ms = Some(node.gateways.parts.local.clock.shown(e.authenticated));
             sa.rekey_at_ms = e.rekey_at.map(|t| node.gateways.parts.local.clock.shown(t));
             sa.expires_at_ms = e

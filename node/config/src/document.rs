@@ -9,8 +9,8 @@ use super::values::{
 use evergate_ike::{
     identity::{IdPattern, Identity},
     policy::{
-        Childless, DowngradePrevention, EnableTcp, Fragmentation, RevocationPolicy, SendCert,
-        StartAction, Unique,
+        Childless, CrashDetection, DowngradePrevention, EnableTcp, Fragmentation, RevocationPolicy,
+        SendCert, StartAction, Unique,
     },
     proposal::{EspProposal, IkeProposal},
 };
@@ -268,6 +268,7 @@ pub(super) struct ConnectionTable {
     pub(super) over_packets: Option<u64>,
     pub(super) rand_packets: Option<Spanned<u64>>,
     pub(super) dpd_delay: Option<Text<Duration>>,
+    pub(super) crash_detection: Option<Text<CrashDetection>>,
     #[serde(default = "yes")]
     pub(super) message_id_sync: bool,
     pub(super) window_size: Option<Spanned<u8>>,

@@ -4,8 +4,8 @@ use base64ct::{Base64Unpadded, Encoding};
 use evergate_ike::{
     identity::{IdPattern, Identity},
     policy::{
-        ChildMode, Childless, DowngradePrevention, EnableTcp, Fragmentation, MAX_ROUNDS,
-        RevocationPolicy, SendCert, StartAction, Unique,
+        ChildMode, Childless, CrashDetection, DowngradePrevention, EnableTcp, Fragmentation,
+        MAX_ROUNDS, RevocationPolicy, SendCert, StartAction, Unique,
     },
     proposal::{EspProposal, IkeProposal, parse_esp, parse_ike},
     signature::Constraint,
@@ -361,6 +361,19 @@ impl Textual for Childless {
             "force" => Ok(Self::Force),
             "never" => Ok(Self::Never),
             _ => Err(format!("{text:?} is not a childless mode")),
+        }
+    }
+}
+
+impl Textual for CrashDetection {
+    const EXPECTED: &'static str = "\"no\", \"yes\" or \"always\"";
+
+    fn read(text: &str) -> Result<Self, String> {
+        match text {
+            "no" => Ok(Self::No),
+            "yes" => Ok(Self::Yes),
+            "always" => Ok(Self::Always),
+            _ => Err(format!("{text:?} is not a mode of crash detection")),
         }
     }
 }

@@ -10,8 +10,8 @@ use evergate_ike::sa::CookieSecrets;
 use std::{fmt::Display, net::SocketAddr, sync::Arc, time::Instant};
 use tracing::{Level, debug, enabled};
 
-/// Maximum responses per second to messages that belong to no SA.
-const STRAY_ANSWERS: u32 = 5;
+/// Maximum responses per second to requests of another major version.
+const VERSION_ANSWERS: u32 = 5;
 
 /// Maximum log lines per second that unauthenticated peers can cause.
 const UNAUTH_LOG_RATE: u32 = 5;
@@ -22,8 +22,8 @@ pub struct AdmissionControl {
     pub(crate) half_open: Arc<HalfOpenLimits>,
     /// The secrets of stateless cookies.
     pub cookies: ArcSwap<CookieSecrets>,
-    /// Bounds answers to messages that belong to no SA.
-    pub(crate) stray_answers: PerSecondLimit,
+    /// Bounds answers to requests of another major version.
+    pub(crate) version_answers: PerSecondLimit,
     /// Limits log lines caused by unauthenticated peers.
     pub(crate) unauth_log_limit: Arc<PerSecondLimit>,
     /// Drop counters.
@@ -36,7 +36,7 @@ impl AdmissionControl {
         Self {
             half_open: HalfOpenLimits::new(limits),
             cookies: ArcSwap::from_pointee(cookies),
-            stray_answers: PerSecondLimit::new(STRAY_ANSWERS),
+            version_answers: PerSecondLimit::new(VERSION_ANSWERS),
             unauth_log_limit: Arc::new(PerSecondLimit::new(UNAUTH_LOG_RATE)),
             drops: IkeDrops::default(),
         }

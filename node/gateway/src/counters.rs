@@ -26,6 +26,8 @@ ike_drops! {
     Version = "version",
     /// No SA has the SPI.
     UnknownSpi = "unknown_spi",
+    /// A request names an SA of the cluster, but at another gateway or with the roles swapped.
+    Misdirected = "misdirected",
     /// The queue of a worker was full.
     WorkerBusy = "worker_busy",
     /// IKE_SA_INIT requests or key exchanges arrived faster than they were processed.

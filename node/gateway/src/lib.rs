@@ -38,6 +38,7 @@ pub mod responder;
 pub mod routing;
 pub mod serve;
 pub mod service;
+mod strays;
 mod transport;
 mod volume;
 pub mod wireshark;

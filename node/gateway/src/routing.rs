@@ -6,7 +6,10 @@ use crate::{
     responder::{IncomingInit, InitResponder},
     service::GatewayService,
 };
-use evergate_ike::wire::{ExchangeType, Header};
+use evergate_ike::{
+    sa::reported_spi,
+    wire::{ExchangeType, Header},
+};
 use evergate_model::{Endpoints, SaId};
 use std::sync::Arc;
 use tokio::sync::mpsc::error::TrySendError;
@@ -21,6 +24,8 @@ enum IkeDestination {
     Init(Header),
     /// The SA with this local SPI.
     Sa(SaId),
+    /// An unprotected INVALID_SPI for this outbound ESP SPI.
+    InvalidSpi(u32),
     /// A request of another major version.
     OtherVersion,
     /// The message is dropped.
@@ -38,6 +43,11 @@ impl IkeDestination {
             } else {
                 Self::OtherVersion
             };
+        }
+        if header.exchange == ExchangeType::INFORMATIONAL
+            && let Some(spi) = reported_spi(bytes)
+        {
+            return Self::InvalidSpi(spi);
         }
         if header.initiator_spi == 0 {
             return Self::Drop(IkeDrop::Malformed, "the initiator's SPI is zero");
@@ -89,11 +99,12 @@ pub fn route(
             return queue_init(init_responder, first);
         }
         IkeDestination::Sa(sa) => (sa, WorkerMessage::Datagram { sa, bytes, ends }),
+        IkeDestination::InvalidSpi(spi) => return service.invalid_spi_hint(spi, ends),
         IkeDestination::OtherVersion => {
             let why = "a request of another major version";
             admission.dropped(IkeDrop::Version, local, remote, &why);
             // The header of the answer says which version we speak (RFC 7296 §2.5).
-            return service.answer_stray(&bytes, ends);
+            return service.answer_other_version(&bytes, ends);
         }
         IkeDestination::Drop(reason, why) => return admission.dropped(reason, local, remote, &why),
     };

@@ -5,7 +5,7 @@ use crate::{
     mailbox::{WorkerMessage, worker_of},
     one_sided, replay_edges, replay_sync,
     service::GatewayService,
-    volume,
+    strays, volume,
     worker::Worker,
 };
 use evergate_ike::record::Record;
@@ -107,6 +107,7 @@ impl PreparedGateway {
         }
         tasks.spawn(initiator::run(Arc::clone(&service), events, stop.clone()));
         tasks.spawn(volume::run(Arc::clone(&service), stop.clone()));
+        tasks.spawn(strays::run(Arc::clone(&service), stop.clone()));
         tasks.spawn(one_sided::run(Arc::clone(&service), stop.clone()));
         tasks.spawn(replay_sync::run(Arc::clone(&service), stop.clone()));
         tasks.spawn(replay_edges::run(service, stop.clone()));

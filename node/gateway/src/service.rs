@@ -15,6 +15,7 @@ use crate::{
     mailbox::{Mailboxes, WorkerMessage},
     missing::{MissingChildren, Target},
     protection::PrefixTracker,
+    strays::StrayQueue,
 };
 use arc_swap::ArcSwap;
 use evergate_dataplane::{DataPlane, Gate, InboundActivity, PlaneError};
@@ -24,8 +25,8 @@ use evergate_ike::{
     record::Phase,
     sa::{self, IvCounter},
 };
-use evergate_model::{Endpoints, GatewayId, SaId, Transport};
-use evergate_state::State;
+use evergate_model::{Endpoints, GatewayId, SaId, Secret, Transport};
+use evergate_state::{SecretPurpose, State};
 use futures::future::BoxFuture;
 use std::{
     io,
@@ -94,6 +95,10 @@ pub struct GatewayService {
     pub epoch: u32,
     /// The IVs of that epoch.
     pub(crate) ivs: IvCounter,
+    /// The secret of new QCD tokens, which lasts as long as the generation.
+    pub(crate) qcd_secret: Option<Secret>,
+    /// Packets without an SA that wait for their answers.
+    pub(crate) strays: StrayQueue,
     /// Decides which addresses peers may not claim.
     pub(crate) taken: TakenRule,
     /// Nothing is sent while it is closed.
@@ -144,6 +149,11 @@ impl GatewayService {
             gateway,
             epoch,
             ivs: (parts.ivs)(epoch),
+            qcd_secret: parts.log.read(|state| {
+                let secrets = state.secrets().of(SecretPurpose::QcdTokens);
+                secrets.current().cloned()
+            }),
+            strays: StrayQueue::default(),
             taken: parts.taken,
             gate: Arc::new(gate),
             activity: Arc::default(),
@@ -285,14 +295,18 @@ impl GatewayService {
         self.plane.keepalive(local, remote)
     }
 
-    /// Responds to a request for an unknown SA (RFC 7296 §2.21.4), at most a few times per second.
-    /// Only the holder of the gateway's epoch may do so: it has known all the gateway's SAs since
-    /// the takeover.
-    pub(crate) fn answer_stray(&self, bytes: &[u8], ends: Endpoints) {
-        if !self.may_send() || self.admission.stray_answers.pass(Instant::now()).is_none() {
+    /// Responds to a request of another major version, at most a few times per second.
+    pub(crate) fn answer_other_version(&self, bytes: &[u8], ends: Endpoints) {
+        if !self.may_send()
+            || self
+                .admission
+                .version_answers
+                .pass(Instant::now())
+                .is_none()
+        {
             return;
         }
-        if let Some(answer) = sa::answer_stray(bytes) {
+        if let Some(answer) = sa::answer_other_version(bytes) {
             let _ = self.send_ike(ends, &answer);
         }
     }

@@ -177,6 +177,8 @@ pub struct Connection {
     pub packets: IkeVolume,
     /// Send a liveness check after this much silence; zero means never.
     pub dpd_delay: Duration,
+    /// Use of quick crash detection (RFC 6290).
+    pub crash_detection: CrashDetection,
     /// Whether to announce and use Message ID synchronisation (RFC 6311).
     pub message_id_sync: bool,
     /// Number of requests the peer may have in flight (RFC 7296 §2.3); at least one.
@@ -287,6 +289,18 @@ pub struct IkeVolume {
     pub over: u64,
     /// Maximum random amount subtracted from these limits.
     pub rand: u64,
+}
+
+/// Use of quick crash detection (RFC 6290).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum CrashDetection {
+    /// Neither make nor take tokens.
+    No,
+    /// Make and take tokens, but spend extra exchanges only on peers that make tokens too.
+    #[default]
+    Yes,
+    /// Spend them on every peer, for those that only take tokens.
+    Always,
 }
 
 /// Whether IKE_AUTH may omit the Child SA, which CREATE_CHILD_SA then creates (RFC 6023).

@@ -10,6 +10,7 @@ mod mobike;
 mod outbound;
 mod path;
 mod phase;
+mod qcd;
 mod reauth;
 mod request;
 mod setup;
@@ -21,6 +22,7 @@ pub use mobike::{Mobike, MobikePurpose, MobikeRequest};
 pub use outbound::{MAX_IN_FLIGHT, OutboundWindow, RequestScope};
 pub use path::Path;
 pub use phase::{AnyPhase, CloseReason, Phase, Tombstone};
+pub use qcd::QcdState;
 pub use reauth::ReauthState;
 pub use request::{
     AgreedChild, AgreedIke, AgreedSa, ChildOffer, Datagrams, FollowUp, IkeOffer, PendingRequest,
@@ -157,13 +159,19 @@ impl Record {
     }
 
     /// Possible replacement IKE SAs that the peer may already know: those we requested, and the
-    /// peer's own in an unresolved rekey collision.
+    /// peer's own that await a key exchange or the outcome of a rekey collision.
     pub fn pending_replacements(&self) -> impl Iterator<Item = SaId> {
         let rival = match &self.phase {
             Phase::Established(e) => e.collision.as_ref().map(|rival| rival.record.id),
             _ => None,
         };
         let asked = self.outbound.tasks().filter_map(RequestKind::ike_spi);
-        rival.into_iter().chain(asked)
+        let follow_ups = self
+            .phase
+            .established()
+            .into_iter()
+            .flat_map(|e| &e.follow_ups);
+        let granted = follow_ups.filter_map(FollowUp::ike_spi);
+        rival.into_iter().chain(asked).chain(granted)
     }
 }

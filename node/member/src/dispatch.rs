@@ -68,6 +68,10 @@ impl Dispatcher {
             }
             PlaneEvent::UnknownSpi { spi, local, remote } => {
                 debug!(event = "esp-unknown-spi", spi = format_args!("{spi:08x}"), %local, peer = %remote, "ESP with an unknown SPI");
+                let gateway = self.gateways.at(local.ip());
+                if let Some(service) = gateway.and_then(|g| self.gateways.get(g)) {
+                    service.stray_esp(spi, local, remote);
+                }
             }
             PlaneEvent::NoChild {
                 src,

@@ -1,7 +1,10 @@
 //! Indexes of IKE SAs by virtual gateway, connection, peer and address, to avoid full scans.
 
 use crate::{peers::PeerIndex, state::State};
-use evergate_ike::{identity::Identity, record::Record};
+use evergate_ike::{
+    identity::Identity,
+    record::{AnyPhase, Record},
+};
 use evergate_model::{GatewayId, SaId};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,6 +21,10 @@ pub(crate) struct SaIndex {
     connections: BTreeSet<(u64, SaId)>,
     /// By the virtual addresses that we have from peers: most SAs have none.
     own_addresses: BTreeSet<(IpAddr, SaId)>,
+    /// By the SPIs of replacements that have no record yet.
+    replacements: BTreeSet<(SaId, SaId)>,
+    /// By outbound ESP SPIs, for SAs that hold a QCD token.
+    token_takers: BTreeSet<(u32, SaId)>,
     pub(crate) peers: PeerIndex,
     /// The number of established SAs of each gateway that has any.
     established: BTreeMap<GatewayId, u32>,
@@ -37,15 +44,24 @@ struct IndexKeys<'a> {
     gateway: GatewayId,
     connection: &'a str,
     own_addresses: &'a [IpAddr],
+    replacements: Vec<SaId>,
+    token_spis: Vec<u32>,
     identities: Option<(&'a Identity, &'a Identity)>,
 }
 
 impl<'a> IndexKeys<'a> {
     fn of(record: &'a Record) -> Self {
+        let taker = record
+            .phase
+            .established()
+            .filter(|e| e.qcd.peer_token.is_some());
+        let children = taker.into_iter().flat_map(|e| &e.children);
         Self {
             gateway: record.gateway,
             connection: &record.connection,
             own_addresses: record.our_vips(),
+            replacements: record.pending_replacements().collect(),
+            token_spis: children.map(|child| child.spi_out).collect(),
             identities: record.identities(),
         }
     }
@@ -58,6 +74,10 @@ impl SaIndex {
         self.connections.insert((digest(&keys.connection), id));
         let addresses = keys.own_addresses.iter();
         self.own_addresses.extend(addresses.map(|a| (*a, id)));
+        self.replacements
+            .extend(keys.replacements.iter().map(|new| (*new, id)));
+        self.token_takers
+            .extend(keys.token_spis.iter().map(|spi| (*spi, id)));
         if let Some(identities) = keys.identities {
             self.peers.add(identities, id);
             *self.established.entry(keys.gateway).or_default() += 1;
@@ -68,6 +88,12 @@ impl SaIndex {
         let (keys, id) = (IndexKeys::of(record), record.id);
         self.gateways.remove(&(keys.gateway, id));
         self.connections.remove(&(digest(&keys.connection), id));
+        for new in keys.replacements {
+            self.replacements.remove(&(new, id));
+        }
+        for spi in keys.token_spis {
+            self.token_takers.remove(&(spi, id));
+        }
         for address in keys.own_addresses {
             self.own_addresses.remove(&(*address, id));
         }
@@ -104,6 +130,16 @@ impl State {
     /// The number of a virtual gateway's IKE SAs that are established and not replaced.
     pub fn established(&self, gateway: GatewayId) -> u32 {
         self.index.established.get(&gateway).copied().unwrap_or(0)
+    }
+
+    /// Whether one of our IKE SPIs belongs to a record or to a rekey in progress, on any gateway.
+    pub fn ike_spi_in_use(&self, spi: SaId) -> bool {
+        self.sa(spi).is_some() || found(&self.index.replacements, spi).next().is_some()
+    }
+
+    /// The records that hold a QCD token and send ESP with this SPI, ordered by ID.
+    pub fn token_takers(&self, spi_out: u32) -> impl Iterator<Item = &Arc<Record>> {
+        found(&self.index.token_takers, spi_out).filter_map(|id| self.sa(id))
     }
 
     /// The records of a virtual gateway, ordered by ID.

@@ -178,6 +178,7 @@ impl End {
         let mut env = Env {
             now,
             ivs: &self.ivs,
+            qcd_secret: Some(&Secret::new(vec![3; 32])),
             policy: self.policy,
             rng: &mut self.random,
             spis: &mut Spis,

@@ -345,6 +345,7 @@ impl<'s> Load<'s> {
         let mut env = Env {
             now,
             ivs: &self.ivs,
+            qcd_secret: None,
             policy,
             rng: &mut SystemEntropy,
             spis: &mut self.spis,
@@ -502,6 +503,7 @@ impl<'s> Load<'s> {
         let mut env = Env {
             now: self.shared.clock.now(),
             ivs: &self.ivs,
+            qcd_secret: None,
             policy: self.clients.policy_of(client.number)?,
             rng: &mut SystemEntropy,
             spis: &mut self.spis,

@@ -123,6 +123,7 @@ impl Responder {
             bytes: IkeVolume::default(),
             packets: IkeVolume::default(),
             dpd_delay: Duration::ZERO,
+            crash_detection: Default::default(),
             message_id_sync: false,
             window_size: 1,
             keyingtries: 0,
@@ -211,6 +212,7 @@ impl Responder {
         let mut env = Env {
             now,
             ivs: &self.ivs,
+            qcd_secret: None,
             policy: &self.policy,
             rng: &mut SystemEntropy,
             spis: &mut self.spis,

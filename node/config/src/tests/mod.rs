@@ -4,7 +4,10 @@ mod errors;
 use super::*;
 use evergate_ike::{
     identity::{IdPattern, Identity},
-    policy::{Childless, Fragmentation, IkeVolume, StartAction, Unique, Volume},
+    policy::{
+        Childless, CrashDetection, DowngradePrevention, Fragmentation, IkeVolume, StartAction,
+        Unique, Volume,
+    },
 };
 use evergate_model::{HwOffload, UnixMillis};
 use std::{net::IpAddr, time::Duration};
@@ -61,6 +64,8 @@ rand_packets = 9
 dpd_delay = "30s"
 message_id_sync = false
 window_size = 4
+crash_detection = "always"
+downgrade_prevention = "require"
 unique = "keep"
 childless = "prefer"
 fragmentation = "accept"
@@ -188,6 +193,8 @@ fn every_key_arrives() {
         (c.remote_port, c.encap, c.message_id_sync, c.window_size),
         (1501, true, false, 4)
     );
+    assert_eq!(c.crash_detection, CrashDetection::Always);
+    assert_eq!(c.auth.downgrade_prevention, DowngradePrevention::Require);
     assert_eq!(c.childless, Childless::Prefer);
     assert_eq!(
         (c.fragmentation, c.fragment_size, c.unique),

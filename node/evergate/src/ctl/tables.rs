@@ -302,6 +302,7 @@ fn ike_json(sa: &IkeSa) -> Value {
         "remote_id": sa.remote_id,
         "suite": sa.suite,
         "downgrade_prevention": sa.downgrade_prevention,
+        "crash_detection": sa.crash_detection,
         "nat_local": sa.nat_local,
         "nat_remote": sa.nat_remote,
         "tcp": sa.tcp,

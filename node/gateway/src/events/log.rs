@@ -116,6 +116,7 @@ pub(crate) fn reason_name(reason: CloseReason) -> &'static str {
         CloseReason::DeletedByPeer => "deleted-by-peer",
         CloseReason::DeletedByUs => "deleted-by-us",
         CloseReason::PeerSilent => "peer-silent",
+        CloseReason::PeerLostState => "peer-lost-state",
         CloseReason::Rekeyed => "rekeyed",
         CloseReason::Displaced => "displaced",
         CloseReason::Reauthenticated => "reauthenticated",

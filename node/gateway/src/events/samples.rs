@@ -34,7 +34,6 @@ pub(crate) fn child(name: &str, spi_in: u32) -> ChildRecord {
         created: UnixMillis(0),
         rekey_at: None,
         expires_at: None,
-        full_transcript: false,
         initiated: false,
         lowest_nonce: Vec::new(),
         replaces: None,
@@ -65,6 +64,7 @@ pub(crate) fn established(id: u64, children: Vec<ChildRecord>) -> Record {
         remote_id: identity("peer.example"),
         initial_contact: false,
         authenticated: UnixMillis(0),
+        full_transcript: false,
         initiated: false,
         reauth_at: None,
         successor: None,
@@ -80,6 +80,7 @@ pub(crate) fn established(id: u64, children: Vec<ChildRecord>) -> Record {
         sync_request: None,
         sync_answer: None,
         mobike: None,
+        qcd: Default::default(),
         replaced_by: None,
     };
     Record {

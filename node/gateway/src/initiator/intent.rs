@@ -67,7 +67,7 @@ impl Actions {
                 .map(IntentMode::from)
                 .into_iter()
                 .fold(IntentMode::Idle, IntentMode::max),
-            Some(CloseReason::PeerSilent) => self.dpd.into(),
+            Some(CloseReason::PeerSilent | CloseReason::PeerLostState) => self.dpd.into(),
             Some(CloseReason::DeletedByUs) => IntentMode::Idle,
             Some(_) => self.close.into(),
         };

@@ -190,6 +190,7 @@ impl AcceptedInit {
         let mut env = Env {
             now: service.local.clock.now(),
             ivs: &service.ivs,
+            qcd_secret: None,
             policy: &policy,
             rng: &mut SystemEntropy,
             spis: &mut ChosenSpi(self.sa),

@@ -92,6 +92,7 @@ impl Worker {
         let mut env = Env {
             now: service.local.clock.now(),
             ivs: &service.ivs,
+            qcd_secret: None,
             policy: &policy,
             rng: &mut self.rng,
             spis: &mut self.spis,

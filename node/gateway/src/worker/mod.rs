@@ -275,9 +275,9 @@ impl Worker {
             }
             return;
         }
-        self.service.answer_stray(&bytes, ends);
+        let reason = self.service.stray_message(&bytes, ends);
         self.service.admission.dropped(
-            IkeDrop::UnknownSpi,
+            reason,
             ends.local,
             ends.remote,
             &format_args!("no IKE SA has the SPI {sa}"),
@@ -308,6 +308,7 @@ impl Worker {
         let mut env = Env {
             now: service.local.clock.now(),
             ivs: &service.ivs,
+            qcd_secret: service.qcd_secret.as_ref(),
             policy: &policy,
             rng: &mut self.rng,
             spis: &mut self.spis,

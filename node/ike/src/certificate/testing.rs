@@ -208,11 +208,10 @@ pub(crate) fn signing(credential: Credential) -> Authentication {
             credentials: vec![credential],
         },
         remote: pubkey(),
-        more_local: Vec::new(),
-        more_remote: Vec::new(),
+
         send_cert: SendCert::IfAsked,
         send_certreq: true,
-        ppk: None,
+        ..Authentication::default()
     }
 }
 

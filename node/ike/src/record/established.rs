@@ -1,6 +1,6 @@
 //! IKE SAs that both ends have authenticated.
 
-use super::{ChildRecord, FollowUp, Mobike, Record};
+use super::{ChildRecord, FollowUp, Mobike, QcdState, Record};
 use crate::{
     crypto::{IkeKeys, IkeSuite},
     identity::Identity,
@@ -53,6 +53,8 @@ pub struct Established {
     pub sync_answer: Option<Box<SyncAnswer>>,
     /// MOBIKE state, if both ends support it (RFC 4555).
     pub mobike: Option<Box<Mobike>>,
+    /// Tokens for quick crash detection (RFC 6290).
+    pub qcd: QcdState,
     /// Its Child SAs.
     pub children: Vec<ChildRecord>,
     /// The peer's CREATE_CHILD_SA exchanges that await IKE_FOLLOWUP_KE. Only the newest are kept,

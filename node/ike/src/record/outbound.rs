@@ -151,6 +151,7 @@ impl RequestScope {
         match task {
             RequestKind::Connect
             | RequestKind::RekeyIke(_)
+            | RequestKind::QcdToken
             | RequestKind::DeleteIke
             | RequestKind::Mobike(_)
             | RequestKind::AskToReauthenticate => Self::IkeSa,

@@ -31,6 +31,8 @@ pub enum CloseReason {
     DeletedByUs,
     /// The peer did not answer.
     PeerSilent,
+    /// The peer proved that it no longer has the SA (RFC 6290).
+    PeerLostState,
     /// A rekey replaced it.
     Rekeyed,
     /// The peer authenticated again and no longer needs this SA.

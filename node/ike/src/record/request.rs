@@ -1,6 +1,6 @@
 //! Our pending requests, with the state needed to process their responses.
 
-use super::{MobikePurpose, MobikeRequest, ReplayEdge};
+use super::{MobikePurpose, MobikeRequest, QcdState, ReplayEdge};
 use crate::crypto::{EspSuite, IkeSuite, KeyPair};
 use evergate_model::{Mode, SaId, Secret, UnixMillis, selector::TrafficSelector};
 use serde::{Deserialize, Serialize};
@@ -41,6 +41,8 @@ pub enum RequestKind {
     DeleteChildren(Vec<u32>),
     /// Deletes this IKE SA.
     DeleteIke,
+    /// Gives the peer a new QCD token (RFC 6290 §4.3, §4.4).
+    QcdToken,
     /// A MOBIKE exchange (RFC 4555).
     Mobike(MobikeRequest),
     /// Asks the peer to skip ESP sequence numbers (RFC 6311 §5.2), which had reached these edges.
@@ -137,6 +139,8 @@ pub struct AgreedIke {
     pub remote_spi: u64,
     /// The suite.
     pub suite: IkeSuite,
+    /// Its tokens for quick crash detection.
+    pub qcd: QcdState,
     /// The nonce of the exchange's initiator.
     pub nonce_i: Vec<u8>,
     /// The nonce of its responder.
@@ -144,6 +148,14 @@ pub struct AgreedIke {
 }
 
 impl FollowUp {
+    /// The IKE SA being created, if any.
+    pub(super) fn ike_spi(&self) -> Option<SaId> {
+        match &self.goal {
+            AgreedSa::Ike(goal) => Some(goal.id),
+            AgreedSa::Child(_) => None,
+        }
+    }
+
     /// Our SPI of the Child SA being created, if any.
     pub fn child_spi(&self) -> Option<u32> {
         match &self.goal {
@@ -167,10 +179,7 @@ impl RequestKind {
     pub(super) fn ike_spi(&self) -> Option<SaId> {
         match self {
             Self::RekeyIke(offer) => Some(offer.id),
-            Self::FollowUp(follow_up, _) => match &follow_up.goal {
-                AgreedSa::Ike(goal) => Some(goal.id),
-                AgreedSa::Child(_) => None,
-            },
+            Self::FollowUp(follow_up, _) => follow_up.ike_spi(),
             _ => None,
         }
     }
@@ -206,6 +215,7 @@ impl RequestKind {
             Self::Connect
             | Self::Liveness
             | Self::SyncReplayCounters(_)
+            | Self::QcdToken
             | Self::Mobike(_)
             | Self::RekeyIke(_)
             | Self::AskToReauthenticate => false,

@@ -36,6 +36,8 @@ enum AgendaItem {
     ContinueReauth(ReauthAction),
     RekeyChild(u32),
     Liveness,
+    /// Give the peer a new QCD token.
+    QcdToken,
     /// Send a MOBIKE request.
     Mobike(MobikePurpose),
     SyncReplayCounters,
@@ -45,7 +47,9 @@ impl AgendaItem {
     fn timer(&self) -> Timer {
         match self {
             Self::DeleteIke | Self::DeleteChildren(_) => Timer::Expire,
-            Self::Command | Self::Mobike(_) | Self::SyncReplayCounters => Timer::Retry,
+            Self::Command | Self::Mobike(_) | Self::QcdToken | Self::SyncReplayCounters => {
+                Timer::Retry
+            }
             Self::RekeyIke => Timer::RekeyIke,
             Self::Reauthenticate | Self::ContinueReauth(_) => Timer::Reauthenticate,
             Self::RekeyChild(_) => Timer::RekeyChild,
@@ -66,6 +70,7 @@ impl AgendaItem {
             Self::DeleteIke | Self::RekeyIke | Self::Reauthenticate | Self::Mobike(_) => {
                 Some(RequestScope::IkeSa)
             }
+            Self::QcdToken => Some(RequestScope::IkeSa),
             Self::Liveness if super::mobike::watches_nat(e, &record.path) => {
                 Some(RequestScope::IkeSa)
             }
@@ -208,6 +213,9 @@ fn requests<P>(
                 due.push((at.max(wait), AgendaItem::RekeyChild(child.spi_in)));
             }
         }
+        if e.qcd.is_token_due(record.path.local.ip()) {
+            due.push((wait, AgendaItem::QcdToken));
+        }
         let delay = connection.map_or(Duration::ZERO, |c| c.dpd_delay);
         if !delay.is_zero() {
             due.push(((session.heard + delay).max(wait), AgendaItem::Liveness));
@@ -309,6 +317,7 @@ impl EstablishedContext<'_, '_> {
                 AgendaItem::ContinueReauth(step) => self.continue_reauth(step),
                 AgendaItem::RekeyChild(spi) => self.rekey_child(spi),
                 AgendaItem::Command => self.next_command(),
+                AgendaItem::QcdToken => self.send_token(),
                 AgendaItem::Mobike(purpose) => self.ask_mobike(purpose),
                 AgendaItem::SyncReplayCounters => self.start_replay_sync(),
                 // Behind a NAT, the liveness check also detects mapping changes (RFC 4555 §3.8).

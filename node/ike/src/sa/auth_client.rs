@@ -262,6 +262,7 @@ impl<'e> StepContext<'_, 'e> {
         }
         if first {
             payloads.extend(self.ppk_notifies(config, without_ppk));
+            payloads.extend(self.own_token());
             payloads.extend(self.first_round_payloads(config, child, &state, several));
         }
         if let Phase::AuthSent(sent) = &mut self.record.phase {

@@ -70,6 +70,7 @@ impl EstablishedContext<'_, '_> {
         match command {
             SaCommand::Displace(how) => self.displace(how),
             SaCommand::Retire => self.retire(),
+            SaCommand::InvalidSpiHint => self.invalid_spi_hint(),
             SaCommand::VolumeLimit(what) => self.volume_limit_reached(what),
             SaCommand::SyncReplayCounters(edges) => self.want_replay_sync(edges),
             SaCommand::CheckUniqueness(by) => self.start_uniqueness_check(by),

@@ -21,7 +21,9 @@ impl EstablishedContext<'_, '_> {
         let Some(message) = self.parse(bytes).filter(|m| self.has_spis_of(m)) else {
             return;
         };
-        if message.header.is_response {
+        if message.protected.is_none() {
+            self.unprotected(&message.payloads);
+        } else if message.header.is_response {
             self.response(&message);
         } else {
             self.arrived = Some((local, remote));
@@ -82,6 +84,9 @@ impl EstablishedContext<'_, '_> {
         // An empty exchange replicates only its Message ID, so it must change nothing else.
         if pending.task != RequestKind::Liveness {
             self.note_window_size(payloads);
+            if header.exchange == ExchangeType::INFORMATIONAL {
+                self.note_token(payloads);
+            }
         }
         let deleted = pending.deleted;
         match pending.task {
@@ -106,8 +111,8 @@ impl EstablishedContext<'_, '_> {
                 self.commit();
                 self.children_deleted(&spis);
             }
-            RequestKind::AskToReauthenticate => self.commit(),
             RequestKind::SyncReplayCounters(edges) => self.replay_sync_response(&edges, payloads),
+            RequestKind::QcdToken | RequestKind::AskToReauthenticate => self.commit(),
             RequestKind::DeleteIke => {
                 let reason = self.delete_reason();
                 self.close(reason);

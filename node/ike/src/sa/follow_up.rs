@@ -331,6 +331,7 @@ pub(super) fn new_ike_of<'a>(
         id: goal.id,
         role,
         remote_spi: goal.remote_spi,
+        qcd: &goal.qcd,
         suite: goal.suite,
         shared: secrets,
         nonce_i: &goal.nonce_i,

@@ -12,7 +12,7 @@ use crate::{
     proposal,
     record::{
         AgreedIke, AgreedSa, ChildRecord, CollidingRekey, Established, FollowUp, IkeOffer,
-        InboundWindow, OutboundWindow, Phase, Record, RequestKind, Role,
+        InboundWindow, OutboundWindow, Phase, QcdState, Record, RequestKind, Role,
     },
     wire::{self, ExchangeType, KeyExchange, Notify, NotifyType, Payload},
 };
@@ -31,6 +31,7 @@ pub(super) struct NewIke<'a> {
     pub(super) role: Role,
     pub(super) remote_spi: u64,
     pub(super) suite: IkeSuite,
+    pub(super) qcd: &'a QcdState,
     /// The secrets of its key exchanges.
     pub(super) shared: &'a [&'a Secret],
     pub(super) nonce_i: &'a [u8],
@@ -87,6 +88,7 @@ impl EstablishedContext<'_, '_> {
             id,
             remote_spi,
             suite: chosen.suite,
+            qcd: self.qcd_as_rekey_responder(),
             nonce_i: nonce_i.clone(),
             nonce_r: nonce_r.clone(),
         };
@@ -105,6 +107,7 @@ impl EstablishedContext<'_, '_> {
             }),
         ];
         answer.extend(more);
+        answer.extend(self.token_for(id, remote_spi));
         Ok(answer)
     }
 
@@ -258,6 +261,7 @@ impl EstablishedContext<'_, '_> {
             id: offer.id,
             remote_spi,
             suite: chosen.suite,
+            qcd: self.qcd_as_rekey_initiator(payloads),
             nonce_i: offer.nonce.clone(),
             nonce_r: nonce_r.clone(),
         };
@@ -347,6 +351,7 @@ impl EstablishedContext<'_, '_> {
                 expires_at,
                 sync_request: None,
                 sync_answer: None,
+                qcd: new.qcd.clone(),
                 children: Vec::new(),
                 follow_ups: Vec::new(),
                 collision: None,

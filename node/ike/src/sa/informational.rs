@@ -45,6 +45,7 @@ impl EstablishedContext<'_, '_> {
         }
         self.note_authentication_lifetime(payloads);
         self.note_window_size(payloads);
+        self.note_token(payloads);
         let mut answer = self.delete_peers_children(payloads);
         self.replay_sync_request(payloads);
         answer.extend(self.mobike_request(id, payloads));

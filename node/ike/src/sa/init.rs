@@ -215,30 +215,6 @@ fn consider<'m, 'p, S>(
     Ok((request, connection, chosen))
 }
 
-/// Answers a request with another major version or for an unknown IKE SA (RFC
-/// 7296 §1.5, §2.5, §2.21.4). The response is unprotected, so peers treat it only as a hint. The
-/// caller must rate-limit it and ensure that no member has the SA.
-pub fn answer_stray(bytes: &[u8]) -> Option<Vec<u8>> {
-    let (major, header) = Header::parse_any_version(bytes).ok()?;
-    let kind = match major {
-        0..=1 => return None,
-        2 if header.responder_spi == 0 || header.initiator_spi == 0 => return None,
-        2 => NotifyType::INVALID_IKE_SPI,
-        _ => NotifyType::INVALID_MAJOR_VERSION,
-    };
-    if header.is_response {
-        return None;
-    }
-    let answer = Header {
-        from_initiator: !header.from_initiator,
-        is_response: true,
-        minor_version: 0,
-        higher_version: false,
-        ..header
-    };
-    Some(wire::emit(&answer, &[notify(kind, Vec::new())]))
-}
-
 /// Handles an unparsable first message. Only an unknown critical payload gets a response (RFC
 /// 7296 §2.5).
 fn unparsable<S>(bytes: &[u8], error: ParseError) -> InitAnswer<S> {

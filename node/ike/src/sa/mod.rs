@@ -35,11 +35,13 @@ mod mobike;
 mod nat;
 mod next_address;
 mod pfs;
+mod qcd;
 mod reauthentication;
 mod refused;
 mod replay_sync;
 mod session;
 mod setup;
+mod stray;
 mod sync;
 mod tcp;
 #[cfg(test)]
@@ -53,10 +55,11 @@ pub(crate) use tests::testing_policy;
 
 pub use failure::Failure;
 pub use flow::TriggerFlow;
-pub use init::{CookieSecrets, InitAnswer, answer_init, answer_stray, screen_init};
+pub use init::{CookieSecrets, InitAnswer, answer_init, screen_init};
 pub use init_client::initiate;
 pub use mobike::{PathCandidates, knows_our_addresses};
 pub use session::{IkeSa, IvCounter, SILENCE};
+pub use stray::{StrayRequest, answer_other_version, invalid_spi, reported_spi};
 
 use crate::{
     certificate::{CertificateError, Verification, VerifiedIdentity},
@@ -80,6 +83,8 @@ pub struct Env<'a> {
     pub now: UnixMillis,
     /// The IV counter of the current epoch.
     pub ivs: &'a IvCounter,
+    /// The secret of our QCD tokens (RFC 6290 §5.1). Without one, we make none.
+    pub qcd_secret: Option<&'a Secret>,
     /// The configuration.
     pub policy: &'a Policy,
     /// Randomness.
@@ -172,6 +177,8 @@ pub enum SaCommand {
     Reauthenticate,
     /// Delete this SA because its reauthenticated replacement is complete.
     Retire,
+    /// Ask the peer whether it still has this SA: an unprotected INVALID_SPI suggests otherwise.
+    InvalidSpiHint,
     /// Delete a Child SA, by our inbound SPI.
     DeleteChild(u32),
     /// Delete the IKE SA.

@@ -143,6 +143,8 @@ pub(super) struct Pacing {
     pub(super) overlaps_until: UnixMillis,
     /// The next time to poll the other IKE SA of a reauthentication.
     pub(super) poll_at: UnixMillis,
+    /// Earliest time to act on another INVALID_SPI.
+    pub(super) next_hint: UnixMillis,
     /// When to send a NAT keepalive.
     pub(super) keepalive_at: Option<UnixMillis>,
 }
@@ -247,6 +249,7 @@ impl IkeSa {
                 not_before: None,
                 overlaps_until: now,
                 poll_at: now,
+                next_hint: now,
                 keepalive_at: record.path.wants_keepalives().then_some(now),
             },
             rekey: RekeyState {

@@ -197,6 +197,7 @@ impl StepContext<'_, '_> {
             (
                 SaCommand::Displace(_)
                 | SaCommand::Retire
+                | SaCommand::InvalidSpiHint
                 | SaCommand::VolumeLimit(_)
                 | SaCommand::CheckUniqueness(_),
                 _,

@@ -345,6 +345,10 @@ impl EstablishedContext<'_, '_> {
             RequestKind::DeleteChildren(spis) => {
                 spis.into_iter().map(SaCommand::DeleteChild).collect()
             }
+            RequestKind::QcdToken => {
+                self.established().qcd.issued_for = None;
+                return;
+            }
             RequestKind::DeleteIke => vec![SaCommand::Delete],
             RequestKind::AskToReauthenticate => {
                 // The peer may not have seen the request, so it no longer counts as asked.

@@ -176,6 +176,8 @@ iana! {
         ANOTHER_AUTH_FOLLOWS = 16405,
         /// IKE_AUTH without a Child SA is supported (RFC 6023).
         CHILDLESS_IKEV2_SUPPORTED = 16418,
+        /// A token for quick crash detection (RFC 6290 §4.1).
+        QCD_TOKEN = 16419,
         /// IKEv2 fragmentation (RFC 7383).
         IKEV2_FRAGMENTATION_SUPPORTED = 16430,
         /// Hash algorithms for signatures (RFC 7427).

@@ -104,7 +104,6 @@ fn child(spi_in: u32, esn: bool) -> ChildRecord {
         created: UnixMillis(0),
         rekey_at: None,
         expires_at: None,
-        full_transcript: false,
         initiated: false,
         lowest_nonce: vec![3; 32],
         replaces: None,
@@ -147,6 +146,7 @@ fn established(
         remote_id: identity(who),
         initial_contact: false,
         authenticated: UnixMillis(0),
+        full_transcript: false,
         initiated: false,
         reauth_at: None,
         successor: None,
@@ -162,6 +162,7 @@ fn established(
         sync_request: None,
         sync_answer: None,
         mobike: None,
+        qcd: Default::default(),
         replaced_by: None,
     }));
     record(id, revision, phase)

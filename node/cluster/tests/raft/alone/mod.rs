@@ -126,6 +126,7 @@ fn sa(id: u32, secret: &[u8]) -> Record {
         sync_request: None,
         sync_answer: None,
         mobike: None,
+        qcd: Default::default(),
         replaced_by: None,
     };
     Record {

@@ -30,7 +30,7 @@ use evergate_ike::{
     signature::Scheme,
 };
 use evergate_model::{Endpoints, GatewayId, SaId, Secret, TcpEnd, UnixMillis};
-use evergate_state::{Command, Entry, FormatVersion, Outcome, State};
+use evergate_state::{Command, Entry, FormatVersion, Outcome, SecretPurpose, State};
 use futures::{FutureExt, future::BoxFuture};
 use ipnet::IpNet;
 use std::{
@@ -285,7 +285,7 @@ impl Disk {
         self.0.is_full.store(true, Ordering::Relaxed);
     }
 
-    fn commit(&self, command: Command) -> Result<Outcome, LogFailed> {
+    pub(super) fn commit(&self, command: Command) -> Result<Outcome, LogFailed> {
         if self.0.is_full.load(Ordering::Relaxed) {
             return Err(LogFailed("the disk is full".into()));
         }
@@ -419,6 +419,12 @@ impl Host {
 
     fn on(net: &Arc<Net>, address: &'static str, text: &str, disk: Disk) -> Self {
         let epoch = disk.take("m");
+        let rotate = Command::RotateSecret {
+            purpose: SecretPurpose::QcdTokens,
+            expected: 0,
+            secret: Secret::new(address.into()),
+        };
+        disk.commit(rotate).unwrap();
         let config = parse(text, std::path::Path::new(".")).unwrap();
         let log = Log::new(disk.clone());
         let policy = Arc::new(config.policy);

@@ -362,7 +362,7 @@ async fn strays_are_counted_and_answered_sparingly() {
     net.send(from, to, &stray[..27]);
     until("they are counted", || {
         let drops: Vec<_> = b.service.admission.drops.nonzero().collect();
-        drops == [("malformed", 1), ("unknown_spi", 20)]
+        drops == [("malformed", 1), ("unknown_spi", 20)] && net.sent_by(B).len() > before
     })
     .await;
     let answers = net.sent_by(B)[before..].to_vec();
@@ -376,7 +376,7 @@ async fn strays_are_counted_and_answered_sparingly() {
         Payload::Notify(n) => Some(n.kind),
         _ => None,
     });
-    assert!(kinds.eq([Some(NotifyType::INVALID_IKE_SPI)]));
+    assert!(kinds.eq([NotifyType::INVALID_IKE_SPI, NotifyType::QCD_TOKEN].map(Some)));
     agree(&a, &b).await;
 }
 

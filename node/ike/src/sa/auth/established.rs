@@ -108,6 +108,7 @@ impl<'t, 'e> StepContext<'t, 'e> {
             connection: connection.name.clone(),
             remote_id: remote_id.clone(),
         });
+        let qcd = self.qcd_after_auth(payloads);
         self.into_phase(Box::new(Established {
             suite: negotiated.suite,
             keys: negotiated.keys.of_established(),
@@ -128,6 +129,7 @@ impl<'t, 'e> StepContext<'t, 'e> {
             sync_request: None,
             sync_answer: None,
             mobike: None,
+            qcd,
             children: Vec::new(),
             follow_ups: Vec::new(),
             collision: None,
@@ -153,6 +155,7 @@ impl<'e> EstablishedContext<'_, 'e> {
             answer.push(Payload::IdR(est.local_id.to_wire()));
             answer.extend(own);
         }
+        answer.extend(self.own_token());
         // A failed Child SA does not close the IKE SA (RFC 7296 §1.2, §2.21.2).
         let granted = self
             .grant_addresses(connection, payloads, leased)

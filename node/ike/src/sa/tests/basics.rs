@@ -357,7 +357,10 @@ fn strays_are_answered_only_where_the_rfc_says_so() {
     let mut pair = Pair::new();
     pair.connect();
     let kinds = |bytes: &[u8]| {
-        let answer = crate::sa::answer_stray(bytes)?;
+        let answer = match crate::sa::StrayRequest::parse(bytes) {
+            Some(request) => request.answer(pair.b.address.ip(), &[]),
+            None => crate::sa::answer_other_version(bytes)?,
+        };
         let message = Message::parse(&answer).unwrap();
         assert!(message.header.is_response);
         match &message.payloads[..] {

@@ -97,6 +97,7 @@ pub(super) struct End {
     rng: TestRng,
     epoch: u32,
     ivs: IvCounter,
+    pub(super) qcd_secret: Option<Secret>,
     /// Whether it considers itself under load.
     pub(super) under_load: bool,
     pub(super) grants: Grants,
@@ -133,6 +134,7 @@ impl End {
             rng: TestRng(seed),
             epoch: 1,
             ivs: IvCounter::new(1),
+            qcd_secret: None,
             under_load: false,
             grants: Grants::All,
             keeps: false,
@@ -528,6 +530,7 @@ pub(super) fn policy(local: &str, remote: &str, n: u8) -> Policy {
             bytes: IkeVolume::default(),
             packets: IkeVolume::default(),
             dpd_delay: Duration::ZERO,
+            crash_detection: Default::default(),
             message_id_sync: false,
             window_size: 1,
             keyingtries: 0,

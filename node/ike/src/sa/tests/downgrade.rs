@@ -196,10 +196,12 @@ fn rounds_ppks_and_cookies_work_with_a_takeover_at_every_message() {
         let mut pair = configured(pair, Require, Require);
         pair.b.under_load = true;
         pair.start();
-        while let Some(packet) = pair.wire.pop_front() {
-            let now = pair.now;
-            pair.end(packet.to_b).take_over(now);
-            pair.deliver(&packet);
+        while !pair.wire.is_empty() {
+            pair.a.take_over(pair.now);
+            pair.b.take_over(pair.now);
+            for fragment in std::mem::take(&mut pair.wire) {
+                pair.deliver(&fragment);
+            }
         }
         pair.check_agreement();
     }

@@ -19,7 +19,7 @@ use std::{
 
 const NEW: &str = "198.51.100.7";
 
-fn mobile(c: &mut Connection) {
+pub(super) fn mobile(c: &mut Connection) {
     c.mobike = true;
     c.local_addrs.clear();
     c.remote_addrs.push("0.0.0.0/0".parse().unwrap());
@@ -56,7 +56,7 @@ fn ip(text: &str) -> IpAddr {
 }
 
 /// Moves `a` to another address and notifies its SA.
-fn roam(pair: &mut Pair, to: &str) {
+pub(super) fn roam(pair: &mut Pair, to: &str) {
     let remote = pair.a.established().path.remote.ip();
     pair.a.address = SocketAddr::new(ip(to), 4500);
     let ways = PathCandidates {

@@ -13,6 +13,7 @@ mod hybrid;
 mod initiation;
 mod mobike;
 mod ppk;
+mod qcd;
 mod reauthentication;
 mod renewal;
 mod replay_sync;

@@ -7,6 +7,7 @@ impl End {
         let mut env = Env {
             now,
             ivs: &self.ivs,
+            qcd_secret: self.qcd_secret.as_ref(),
             policy: &self.policy,
             rng: &mut self.rng,
             spis: &mut Spis,

@@ -1,0 +1,97 @@
+//! Unprotected answers to packets that belong to no SA (RFC 7296 §1.5, §2.21.4, RFC 6290 §4.5).
+//! The caller must rate-limit them.
+
+use super::{
+    context::{find_notify, notify},
+    qcd,
+};
+use crate::wire::{self, ExchangeType, Header, Message, NotifyType, Payload};
+use evergate_model::{SaId, Secret};
+use std::net::IpAddr;
+
+/// Longest message that is examined for INVALID_SPI; enough for one with four QCD tokens.
+const MAX_HINT: usize = 600;
+
+/// A protected request for an unknown IKE SA.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StrayRequest(Header);
+
+impl StrayRequest {
+    /// Recognises a request that may be answered.
+    pub fn parse(bytes: &[u8]) -> Option<Self> {
+        let message = Message::parse(bytes).ok()?;
+        let request = Self(message.header);
+        let has_spis = !request.spis().contains(&SaId(0));
+        (has_spis && !message.header.is_response && message.protected.is_some()).then_some(request)
+    }
+
+    /// Its SPIs, beginning with the one that it claims to be ours.
+    pub fn spis(&self) -> [SaId; 2] {
+        let (initiator, responder) = (SaId(self.0.initiator_spi), SaId(self.0.responder_spi));
+        match self.0.from_initiator {
+            true => [responder, initiator],
+            false => [initiator, responder],
+        }
+    }
+
+    /// INVALID_IKE_SPI from the address `local`, with one QCD token for each secret. Whoever reads
+    /// it can end the SA, so the caller must know that no member has it (RFC 6290 §9.2).
+    pub fn answer(&self, local: IpAddr, secrets: &[Secret]) -> Vec<u8> {
+        let [ours, theirs] = self.spis();
+        let mut payloads = vec![notify(NotifyType::INVALID_IKE_SPI, Vec::new())];
+        payloads.extend(secrets.iter().map(|s| qcd::token(s, local, ours, theirs.0)));
+        response(self.0, &payloads)
+    }
+}
+
+/// Answers a request of a later major version (RFC 7296 §2.5).
+pub fn answer_other_version(bytes: &[u8]) -> Option<Vec<u8>> {
+    let (major, header) = Header::parse_any_version(bytes).ok()?;
+    (major > 2 && !header.is_response).then(|| {
+        response(
+            header,
+            &[notify(NotifyType::INVALID_MAJOR_VERSION, Vec::new())],
+        )
+    })
+}
+
+/// The message that reports an ESP packet with an unknown SPI.
+pub fn invalid_spi(spi: u32) -> Vec<u8> {
+    let header = Header {
+        initiator_spi: 0,
+        responder_spi: 0,
+        minor_version: 0,
+        exchange: ExchangeType::INFORMATIONAL,
+        from_initiator: true,
+        is_response: false,
+        higher_version: false,
+        message_id: 0,
+    };
+    wire::emit(
+        &header,
+        &[notify(NotifyType::INVALID_SPI, spi.to_be_bytes().to_vec())],
+    )
+}
+
+/// The ESP SPI that an unprotected INVALID_SPI reports. Its IKE SPIs mean nothing.
+pub fn reported_spi(bytes: &[u8]) -> Option<u32> {
+    if bytes.len() > MAX_HINT {
+        return None;
+    }
+    let message = Message::parse(bytes)
+        .ok()
+        .filter(|m| m.protected.is_none())?;
+    let notify = find_notify(&message.payloads, NotifyType::INVALID_SPI)?;
+    notify.data[..].try_into().ok().map(u32::from_be_bytes)
+}
+
+fn response(request: Header, payloads: &[Payload]) -> Vec<u8> {
+    let header = Header {
+        from_initiator: !request.from_initiator,
+        is_response: true,
+        minor_version: 0,
+        higher_version: false,
+        ..request
+    };
+    wire::emit(&header, payloads)
+}
