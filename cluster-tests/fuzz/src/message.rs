@@ -3,7 +3,7 @@
 use crate::{allocations::within, sa::Pair};
 use evergate_ike::{
     sa::{StrayRequest, answer_other_version, reported_spi},
-    wire::{Header, Message, Payload, emit},
+    wire::{GatewayIdentity, Header, Message, Payload, emit},
 };
 
 /// Allowed memory use as a multiple of the message length. A four-byte payload becomes a `Payload`,
@@ -29,9 +29,21 @@ pub fn message(input: &[u8]) {
         let answer = request.answer([192, 0, 2, 1].into(), &[vec![3; 32].into()]);
         assert_eq!(StrayRequest::parse(&answer), None, "an answer is answered");
     }
+    redirect(input);
     let mut pair = Pair::stranger();
     for demand_cookie in [true, false] {
         pair.first_message(input, demand_cookie);
+    }
+}
+
+/// Takes the input as a first message to redirect, and as the data of a redirect.
+fn redirect(input: &[u8]) {
+    let elsewhere = || GatewayIdentity::from_text("gateway.example");
+    if let Some(response) = evergate_ike::sa::redirect_init(input, elsewhere) {
+        assert!(response.len() <= input.len() && Message::parse(&response).is_ok());
+    }
+    if let Some((to, nonce)) = GatewayIdentity::parse(input) {
+        assert_eq!(GatewayIdentity::parse(&to.emit(nonce)), Some((to, nonce)));
     }
 }
 

@@ -53,6 +53,7 @@ mod ocsp;
 mod outages;
 mod planted;
 mod reauthentication;
+mod redirect;
 mod refusals;
 mod rekey;
 mod replay;

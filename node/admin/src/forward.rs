@@ -14,7 +14,10 @@ use evergate_proto::{
         ChildStats, InitiateRequest, InitiateResponse, ListSasRequest, RekeyRequest, RekeyResponse,
         TerminateRequest, TerminateResponse, rekey_request, terminate_request,
     },
-    forward::{CallReply, CallRequest, Counters, call_reply::Result as Answer, call_request::Call},
+    forward::{
+        CallReply, CallRequest, Counters, RedirectCommitted, RedirectPeer,
+        call_reply::Result as Answer, call_request::Call,
+    },
 };
 use futures::{FutureExt, future::join_all};
 use std::{
@@ -71,6 +74,21 @@ pub(super) async fn rekey(
         ServedBy::Here => operations::rekey(node, request).await,
         ServedBy::At(member) => match ask(node, gateway, &member, Call::Rekey(request)).await? {
             Answer::Rekey(done) => Ok(done),
+            _ => Err(unexpected_reply(&member)),
+        },
+    }
+}
+
+/// Redirects a peer, here or at the member that serves it.
+pub(super) async fn redirect(
+    node: &RunningMember,
+    request: RedirectPeer,
+) -> Result<(), AdminError> {
+    let gateway = operations::gateway_of_sa(node, SaId(request.ike))?;
+    match served_by(node, gateway)? {
+        ServedBy::Here => operations::redirect(node, request).await,
+        ServedBy::At(member) => match ask(node, gateway, &member, Call::Redirect(request)).await? {
+            Answer::Redirect(_) => Ok(()),
             _ => Err(unexpected_reply(&member)),
         },
     }
@@ -207,6 +225,10 @@ async fn answer(
             said("rekey");
             let done = operations::rekey(node, request).await;
             done.map(Answer::Rekey)
+        }
+        Some(Call::Redirect(request)) => {
+            let done = operations::redirect(node, request).await;
+            done.map(|()| Answer::Redirect(RedirectCommitted {}))
         }
         Some(Call::Count(request)) => Ok(Answer::Count(count(node, &request))),
         Some(call @ (Call::AddMember(_) | Call::PromoteMember(_) | Call::RemoveMember(_))) => {

@@ -12,6 +12,7 @@ mod host;
 mod listing;
 mod members;
 mod operations;
+mod redirect;
 mod subject;
 
 pub use doctor::HostEnvironment;
@@ -32,11 +33,13 @@ use evergate_member::{
 use evergate_proto::admin::{
     AddMemberRequest, AddMemberResponse, ApplyConfigRequest, ApplyConfigResponse, BackupChunk,
     BackupRequest, CaptureChunk, CaptureRequest, ChangeKind, DiagnoseRequest, DiagnoseResponse,
-    DrainMemberRequest, DrainMemberResponse, GetStatusRequest, GetStatusResponse, IkeSa,
-    InitiateRequest, InitiateResponse, ListGatewaysRequest, ListGatewaysResponse, ListKeysRequest,
-    ListKeysResponse, ListMembersRequest, ListMembersResponse, ListSasRequest, MoveGatewayRequest,
-    MoveGatewayResponse, PolicyChange, PromoteMemberRequest, PromoteMemberResponse, RekeyRequest,
-    RekeyResponse, RemoveMemberRequest, RemoveMemberResponse, TerminateRequest, TerminateResponse,
+    DrainGatewaysRequest, DrainGatewaysResponse, DrainMemberRequest, DrainMemberResponse,
+    GetStatusRequest, GetStatusResponse, IkeSa, InitiateRequest, InitiateResponse,
+    ListGatewaysRequest, ListGatewaysResponse, ListKeysRequest, ListKeysResponse,
+    ListMembersRequest, ListMembersResponse, ListSasRequest, MoveGatewayRequest,
+    MoveGatewayResponse, PolicyChange, PromoteMemberRequest, PromoteMemberResponse,
+    RedirectRequest, RedirectedPeer, RekeyRequest, RekeyResponse, RemoveMemberRequest,
+    RemoveMemberResponse, TerminateRequest, TerminateResponse,
     admin_server::{Admin, AdminServer},
 };
 use evergate_state::Refusal;
@@ -304,6 +307,26 @@ impl Admin for AdminService {
         request: Request<DrainMemberRequest>,
     ) -> Result<Response<DrainMemberResponse>, Status> {
         cluster::drain(self.active()?, request.into_inner())
+            .await
+            .map(Response::new)
+            .map_err(Status::from)
+    }
+
+    type RedirectStream = BoxStream<'static, Result<RedirectedPeer, Status>>;
+
+    async fn redirect(
+        &self,
+        request: Request<RedirectRequest>,
+    ) -> Result<Response<Self::RedirectStream>, Status> {
+        let peers = redirect::peers(self.active()?, request.into_inner())?;
+        Ok(Response::new(peers.map(Ok).boxed()))
+    }
+
+    async fn drain_gateways(
+        &self,
+        request: Request<DrainGatewaysRequest>,
+    ) -> Result<Response<DrainGatewaysResponse>, Status> {
+        redirect::drain(self.active()?, request.into_inner())
             .await
             .map(Response::new)
             .map_err(Status::from)

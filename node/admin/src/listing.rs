@@ -17,6 +17,7 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 /// Returns this member's status.
 pub(super) fn status(node: &RunningMember) -> GetStatusResponse {
     let totals = node.gateways.parts.plane.totals();
+    let admission = &node.gateways.parts.admission;
     let mut status = GetStatusResponse {
         member: node.name.clone(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -33,14 +34,10 @@ pub(super) fn status(node: &RunningMember) -> GetStatusResponse {
             drops: drops(&totals.drops),
             tcp_connections: totals.tcp_connections as u64,
         }),
-        ike_drops: node
-            .gateways
-            .parts
-            .admission
-            .drops
-            .nonzero()
-            .map(|(reason, n)| (reason.to_owned(), n))
-            .collect(),
+        ike_drops: labelled(admission.drops.nonzero()),
+        redirects_sent: labelled(admission.redirects.sent.nonzero()),
+        redirects_followed: labelled(admission.redirects.followed.nonzero()),
+        drained_gateways: crate::redirect::drained(node),
         commits: Some(commits(node)),
         ..GetStatusResponse::default()
     };
@@ -89,6 +86,10 @@ fn gateway(service: &GatewayService) -> admin::Gateway {
 
 fn count(n: usize) -> u32 {
     u32::try_from(n).unwrap_or(u32::MAX)
+}
+
+fn labelled(counters: impl Iterator<Item = (&'static str, u64)>) -> HashMap<String, u64> {
+    counters.map(|(label, n)| (label.to_owned(), n)).collect()
 }
 
 fn drops(drops: &Drops) -> HashMap<String, u64> {
@@ -164,6 +165,8 @@ pub(super) fn ike_sa(node: &RunningMember, record: &Record) -> IkeSa {
         Phase::Established(e) => {
             sa.local_id = e.local_id.to_string();
             sa.remote_id = e.remote_id.to_string();
+            let now = node.gateways.parts.local.clock.now();
+            sa.redirectable = record.check_redirectable(now).is_ok();
             sa.suite = ike_suite(e.suite);
             sa.downgrade_prevention = e.full_transcript;
             sa.crash_detection = e.qcd.peer_token.is_some();

@@ -15,6 +15,7 @@ use evergate_proto::admin::{
     InitiateRequest, InitiateResponse, RekeyRequest, RekeyResponse, TerminateRequest,
     TerminateResponse, rekey_request, terminate_request,
 };
+use evergate_proto::forward::RedirectPeer;
 use std::{collections::BTreeSet, sync::Arc};
 
 impl From<OperationError> for AdminError {
@@ -24,9 +25,10 @@ impl From<OperationError> for AdminError {
             OperationError::NoConnection(_)
             | OperationError::NoChild { .. }
             | OperationError::NoSa(_) => Self::NotFound(said),
-            OperationError::Failed(_) | OperationError::IkeClosed | OperationError::ChildClosed => {
-                Self::Refused(said)
-            }
+            OperationError::Failed(_)
+            | OperationError::NoDestination
+            | OperationError::IkeClosed
+            | OperationError::ChildClosed => Self::Refused(said),
             OperationError::Lost => Self::Superseded(said),
             OperationError::Stopping => Self::Unavailable(said),
             OperationError::TimedOut => Self::TimedOut(said),
@@ -46,7 +48,8 @@ pub(super) async fn initiate(
     Ok(InitiateResponse { ike: ike.0, child })
 }
 
-fn connection<'a>(policy: &'a Policy, name: &str) -> Result<&'a Connection, AdminError> {
+/// The connection of this name.
+pub(super) fn connection<'a>(policy: &'a Policy, name: &str) -> Result<&'a Connection, AdminError> {
     let found = policy.connection(name);
     found.ok_or_else(|| AdminError::NotFound(format!("there is no connection {name:?}")))
 }
@@ -162,6 +165,17 @@ pub(super) async fn rekey(
     let renewed = operations::renew(&service, sa, renewal).await;
     let spi = renewed?;
     Ok(RekeyResponse { spi })
+}
+
+/// Asks a peer to go to another gateway, and waits until the request is committed.
+pub(super) async fn redirect(
+    node: &RunningMember,
+    request: RedirectPeer,
+) -> Result<(), AdminError> {
+    let sa = SaId(request.ike);
+    let to = crate::redirect::target(node, request.to.as_deref())?;
+    let service = serving(node, gateway_of_sa(node, sa)?)?;
+    Ok(operations::redirect(&service, sa, &to).await?)
 }
 
 /// The IKE SA that a Child SA belongs to.

@@ -240,7 +240,7 @@ pub fn is_endpoint(address: &str) -> bool {
 }
 
 /// A gateway's ID (FNV-1a of its name). Never 0, which is the gateway of a standalone member.
-fn number(name: &str) -> GatewayId {
+pub(super) fn number(name: &str) -> GatewayId {
     let hash = name.bytes().fold(0x811c_9dc5_u32, |hash, byte| {
         (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193)
     });

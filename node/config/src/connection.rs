@@ -1,6 +1,7 @@
 //! `[connections.NAME]`: validation of a connection and its references to other tables.
 
 use super::{
+    cluster,
     credentials::KnownCredentials,
     document,
     validate::Validator,
@@ -13,6 +14,7 @@ use evergate_ike::{
         Unique,
     },
     proposal::default_ike,
+    wire::GatewayIdentity,
 };
 use ipnet::IpNet;
 use std::{collections::HashMap, ops::RangeInclusive, time::Duration};
@@ -105,8 +107,10 @@ impl Validator<'_> {
             ),
             mobike: c.mobike,
             return_routability: c.return_routability,
-            redirect: RedirectPolicy::No,
-            follow_redirects: true,
+            redirect: c
+                .redirect
+                .map_or(RedirectPolicy::No, |to| self.redirect(&to)),
+            follow_redirects: c.follow_redirects,
             childless: c.childless.map_or_else(Childless::default, |c| c.0),
             unique: c.unique.map_or_else(Unique::default, |u| u.0),
             fragmentation: c.fragmentation.map_or_else(Fragmentation::default, |f| f.0),
@@ -117,6 +121,26 @@ impl Validator<'_> {
                 FRAGMENT_SIZE,
             ),
             children,
+        }
+    }
+
+    /// Reads `redirect`. The document may lack the gateways, so any name without a dot is one.
+    fn redirect(&mut self, to: &Spanned<String>) -> RedirectPolicy {
+        match to.get_ref().as_str() {
+            "no" => RedirectPolicy::No,
+            "load" => RedirectPolicy::Load,
+            name if !name.contains(['.', ':']) || self.has_table("gateway", name) => {
+                RedirectPolicy::Gateway(cluster::number(name))
+            }
+            text => {
+                let outside = GatewayIdentity::from_text(text);
+                if outside.is_none() {
+                    let expected = "\"no\", \"load\", a gateway, a unicast address or a host name";
+                    let message = format!("cannot redirect to {text:?}, expected {expected}");
+                    self.error(to.span(), message);
+                }
+                outside.map_or(RedirectPolicy::No, RedirectPolicy::Outside)
+            }
         }
     }
 

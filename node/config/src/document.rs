@@ -291,6 +291,9 @@ pub(super) struct ConnectionTable {
     pub(super) mobike: bool,
     #[serde(default = "yes")]
     pub(super) return_routability: bool,
+    pub(super) redirect: Option<Spanned<String>>,
+    #[serde(default = "yes")]
+    pub(super) follow_redirects: bool,
     #[serde(default)]
     pub(super) local: RoundTables<LocalTable>,
     #[serde(default)]

@@ -162,6 +162,11 @@ impl Validator<'_> {
         }
     }
 
+    /// Whether a table of this kind and name has been read.
+    pub(super) fn has_table(&self, what: &str, name: &str) -> bool {
+        self.names.iter().any(|((w, n), _)| *w == what && n == name)
+    }
+
     fn pools(&mut self, pools: Vec<(Spanned<String>, document::PoolTable)>) -> Vec<Pool> {
         let mut done: Vec<Pool> = Vec::new();
         for (name, pool) in pools {

@@ -9,6 +9,7 @@ use evergate_ike::{
     },
     proposal::{EspProposal, IkeProposal, parse_esp, parse_ike},
     signature::Constraint,
+    wire::is_host_name,
 };
 use evergate_model::{Secret, selector::SelectorTemplate};
 use ipnet::IpNet;
@@ -232,21 +233,7 @@ impl Textual for Remote {
         if let Ok(OuterNets(nets)) = OuterNets::read(text) {
             return Ok(Self::Nets(nets));
         }
-        // Do not accept a mistyped address as a name (RFC 3696 §2: a top-level domain is not all
-        // digits).
-        let label = |l: &str| {
-            (1..=63).contains(&l.len())
-                && !l.starts_with('-')
-                && !l.ends_with('-')
-                && l.chars()
-                    .all(|c| c.is_ascii_alphanumeric() || c == '-' || c == '_')
-        };
-        let name = text.strip_suffix('.').unwrap_or(text);
-        let last = name.rsplit('.').next().unwrap_or_default();
-        let good = name.len() <= 253
-            && name.split('.').all(label)
-            && !last.chars().all(|c| c.is_ascii_digit());
-        match good {
+        match is_host_name(text) {
             true => Ok(Self::Name(text.to_owned())),
             false => Err(format!("{text:?} is neither an address nor a name")),
         }

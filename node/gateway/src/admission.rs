@@ -4,6 +4,7 @@ use crate::{
     counters::{IkeDrop, IkeDrops},
     half_open::{HalfOpenConfig, HalfOpenLimits},
     rate::PerSecondLimit,
+    redirect::RedirectCounters,
 };
 use arc_swap::ArcSwap;
 use evergate_ike::sa::CookieSecrets;
@@ -28,6 +29,8 @@ pub struct AdmissionControl {
     pub(crate) unauth_log_limit: Arc<PerSecondLimit>,
     /// Drop counters.
     pub drops: IkeDrops,
+    /// Redirect counters.
+    pub redirects: RedirectCounters,
 }
 
 impl AdmissionControl {
@@ -39,6 +42,7 @@ impl AdmissionControl {
             version_answers: PerSecondLimit::new(VERSION_ANSWERS),
             unauth_log_limit: Arc::new(PerSecondLimit::new(UNAUTH_LOG_RATE)),
             drops: IkeDrops::default(),
+            redirects: RedirectCounters::default(),
         }
     }
 

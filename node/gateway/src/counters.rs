@@ -40,6 +40,8 @@ ike_drops! {
     LateInit = "late_init",
     /// An IKE_SA_INIT request that warrants no response.
     BadInit = "bad_init",
+    /// A redirect that we do not follow.
+    BadRedirect = "bad_redirect",
     /// The SA ignored it: not authentic, out of the window, or out of place.
     Ignored = "ignored",
     /// For an address of a virtual gateway that this process does not serve.

@@ -20,8 +20,8 @@ pub struct RedirectCandidate<'a> {
 /// Chooses the gateway that a peer is redirected to.
 ///
 /// Every answer is an outer address of an eligible gateway: one that has a lease, is not draining,
-/// and is not the peer's present one. The address is of the peer's family, and the peer's
-/// connection covers it. Strangers cause calls at any rate, so calls must be cheap and not block.
+/// and is not the peer's present one. The address is of the peer's family, and a connection for
+/// the peer covers it. Strangers cause calls at any rate, so calls must be cheap and not block.
 pub trait Destinations: Send + Sync {
     /// Where a new peer should go to even out the load; `None` if it should stay. It is asked once
     /// per setup, and never about a peer that was just redirected.

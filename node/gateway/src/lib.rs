@@ -31,6 +31,7 @@ pub mod operations;
 mod outer;
 pub mod protection;
 mod rate;
+pub mod redirect;
 mod replay_edges;
 mod replay_sync;
 pub mod reservations;

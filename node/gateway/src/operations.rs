@@ -1,9 +1,12 @@
 //! Operator commands on SAs, and waiting for their completion.
 
-use crate::{events::OutcomeWatcher, initiation, mailbox::WorkerMessage, service::GatewayService};
+use crate::{
+    destinations::RedirectCandidate, events::OutcomeWatcher, initiation, mailbox::WorkerMessage,
+    service::GatewayService,
+};
 use evergate_ike::{
-    policy::{ChildConfig, Policy},
-    record::{Phase, Record},
+    policy::{ChildConfig, Policy, RedirectPolicy},
+    record::Record,
     sa::{Failure, IkeEvent, SaCommand},
 };
 use evergate_model::SaId;
@@ -33,6 +36,9 @@ pub enum OperationError {
     /// The IKE SA cannot do it, or the peer refuses.
     #[error("{0}")]
     Failed(Failure),
+    /// There is nowhere to redirect the peer to.
+    #[error("no other gateway can take the peer")]
+    NoDestination,
     /// The IKE SA ended first.
     #[error("the IKE SA was closed")]
     IkeClosed,
@@ -127,7 +133,7 @@ fn child_of<'p>(
 
 /// Whether another Child SA can be made in an IKE SA.
 pub fn is_usable(record: &Record) -> bool {
-    matches!(&record.phase, Phase::Established(e) if e.replaced_by.is_none())
+    record.identities().is_some()
 }
 
 fn established(service: &GatewayService, connection: &str) -> Option<SaId> {
@@ -201,6 +207,36 @@ pub async fn renew(service: &GatewayService, sa: SaId, renewal: RekeyKind) -> Op
         _ => None,
     });
     command(service, sa, wanted, watcher).await?;
+    PendingOperation(outcome).done().await
+}
+
+/// Asks an established peer to go to another gateway. Completes once the request is committed.
+///
+/// # Errors
+/// If the gateway does not have the SA, or the peer cannot be redirected there.
+pub async fn redirect(
+    service: &GatewayService,
+    sa: SaId,
+    to: &RedirectPolicy,
+) -> OperationResult<()> {
+    let record = service.log.read(|state| state.sa(sa).cloned());
+    let record = record.ok_or(OperationError::NoSa(sa))?;
+    let allowed = record.check_redirectable(service.local.clock.now());
+    allowed.map_err(|why| OperationError::Failed(why.into()))?;
+    let policy = service.policy.load_full();
+    let gone = || OperationError::Failed(Failure::Unconfigured(record.connection.clone()));
+    let connection = policy.connection(&record.connection).ok_or_else(gone)?;
+    let to = service.destination(to, &RedirectCandidate::of(&record, connection));
+    let to = to.ok_or(OperationError::NoDestination)?;
+    let (watcher, outcome) = OutcomeWatcher::new(|_, event: &IkeEvent| match event {
+        IkeEvent::RedirectSent { .. } => Some(Ok(())),
+        IkeEvent::Failed {
+            what: what @ (Failure::NotRedirectable(_) | Failure::Command(_)),
+        } => Some(Err(OperationError::Failed(what.clone()))),
+        IkeEvent::IkeClosed { .. } => Some(Err(OperationError::IkeClosed)),
+        _ => None,
+    });
+    command(service, sa, SaCommand::Redirect(to), watcher).await?;
     PendingOperation(outcome).done().await
 }
 

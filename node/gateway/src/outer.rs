@@ -1,7 +1,10 @@
 //! Outer addresses: source address selection and name resolution.
 
 use crate::service::GatewayService;
-use evergate_ike::policy::{Connection, Policy};
+use evergate_ike::{
+    policy::{Connection, Policy},
+    wire::GatewayIdentity,
+};
 use ipnet::IpNet;
 use std::{io, net::IpAddr, sync::Arc, time::Duration};
 use tokio::{sync::Semaphore, time::timeout};
@@ -33,16 +36,44 @@ pub(crate) async fn pairs(
             Err(why) => unknown = Some(why.to_string()),
         }
     }
+    (with_sources(service, Some(connection), remotes), unknown)
+}
+
+/// Returns pairs of local and remote addresses for the gateway that a redirect names.
+pub(crate) async fn locate(
+    service: Arc<GatewayService>,
+    connection: String,
+    gateway: GatewayIdentity,
+) -> Vec<(IpAddr, IpAddr)> {
+    let remotes = match gateway {
+        GatewayIdentity::Address(address) => vec![address],
+        GatewayIdentity::Name(name) => resolve(&service, &connection, &name)
+            .await
+            .unwrap_or_default(),
+    };
+    with_sources(
+        &service,
+        service.policy.load().connection(&connection),
+        remotes,
+    )
+}
+
+/// Pairs each reachable address with our best source for it.
+fn with_sources(
+    service: &GatewayService,
+    connection: Option<&Connection>,
+    remotes: Vec<IpAddr>,
+) -> Vec<(IpAddr, IpAddr)> {
     let policy = service.policy.load_full();
     let mut pairs: Vec<(IpAddr, IpAddr)> = Vec::new();
     for remote in remotes {
         let tried = pairs.iter().any(|(_, r)| *r == remote);
-        let locals = sources(service, &policy, Some(connection), None, remote);
+        let locals = sources(service, &policy, connection, None, remote);
         if let (false, Some(local)) = (tried, locals.first()) {
             pairs.push((*local, remote));
         }
     }
-    (pairs, unknown)
+    pairs
 }
 
 /// A peer's host name could not be resolved.

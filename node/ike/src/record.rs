@@ -12,6 +12,7 @@ mod path;
 mod phase;
 mod qcd;
 mod reauth;
+mod redirect;
 mod request;
 mod setup;
 mod window;
@@ -24,6 +25,7 @@ pub use path::Path;
 pub use phase::{AnyPhase, CloseReason, Phase, Tombstone};
 pub use qcd::QcdState;
 pub use reauth::ReauthState;
+pub use redirect::{RedirectStage, RedirectState, RedirectSupport, RedirectTrail};
 pub use request::{
     AgreedChild, AgreedIke, AgreedSa, ChildOffer, Datagrams, FollowUp, IkeOffer, PendingRequest,
     RequestKind,
@@ -78,6 +80,8 @@ pub struct Record<P = Phase> {
     pub outbound: OutboundWindow,
     /// The IKE SA that this one replaces, while reauthentication is in progress.
     pub succeeds: Option<Box<ReauthState>>,
+    /// Its redirects (RFC 5685).
+    pub redirect: RedirectState,
     /// The current phase.
     pub phase: P,
 }
@@ -98,6 +102,7 @@ impl<P> Record<P> {
             inbound: self.inbound,
             outbound: self.outbound,
             succeeds: self.succeeds,
+            redirect: self.redirect,
             phase,
         };
         (record, self.phase)
@@ -130,9 +135,10 @@ impl<P: AnyPhase> Record<P> {
 
 impl Record {
     /// The identities of both ends, ours first, while the SA is established and nothing has
-    /// replaced it.
+    /// replaced it. An SA that was redirected in IKE_AUTH does not count as one of its peer's.
     pub fn identities(&self) -> Option<(&Identity, &Identity)> {
         match &self.phase {
+            _ if self.redirect.is_turned_away() => None,
             Phase::Established(e) if e.replaced_by.is_none() => Some((&e.local_id, &e.remote_id)),
             _ => None,
         }

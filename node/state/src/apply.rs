@@ -98,6 +98,7 @@ impl State {
             // Valid only in its own term.
             Command::AssignInTerm { term, .. } => Err(Refusal::StaleTerm { given: *term }),
             Command::ReleaseGateway { gateway, epoch } => self.release(*gateway, *epoch),
+            Command::Evacuate { gateways, to } => Ok(self.evacuate(gateways, to)),
             Command::PutSas { epoch, records } => self.put_sas(*epoch, records),
             Command::Counters {
                 gateway,
@@ -494,6 +495,7 @@ impl State {
             .checked_add(1)
             .ok_or(Refusal::Limit("versions of the policy"))?;
         self.body.policy = Arc::clone(policy);
+        self.prune_evacuations();
         Ok(Outcome::Applied)
     }
 }

@@ -8,7 +8,11 @@ use crate::keys::MemberKeys;
 use crate::load::MemberLoad;
 use crate::secrets::SecretPurpose;
 use crate::usage::Usage;
-use evergate_ike::{identity::Identity, policy::Policy, record::Record};
+use evergate_ike::{
+    identity::Identity,
+    policy::{Policy, RedirectPolicy},
+    record::Record,
+};
 use evergate_model::{GatewayId, SaId, Secret, UnixMillis};
 use serde::{Deserialize, Serialize};
 use std::{net::IpAddr, ops::Range, sync::Arc};
@@ -47,6 +51,13 @@ pub enum Command {
         member: String,
         /// Whether to drain it.
         draining: bool,
+    },
+    /// Makes virtual gateways redirect all new peers, whatever their connections say.
+    Evacuate {
+        /// The gateways.
+        gateways: Vec<GatewayId>,
+        /// Where the peers go; [`RedirectPolicy::No`] ends the evacuation.
+        to: RedirectPolicy,
     },
     /// Assigns a virtual gateway to a process. Atomically starts a new epoch and opens the next
     /// disjoint reservation for each of its Child SAs.

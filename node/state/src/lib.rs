@@ -11,6 +11,7 @@ mod changes;
 mod command;
 mod document;
 mod enrolment;
+mod evacuation;
 mod format_version;
 mod generation;
 mod index;

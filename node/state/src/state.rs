@@ -15,7 +15,11 @@ use crate::{
     secrets::ClusterSecrets,
     usage::{IkeSaUsage, Usage},
 };
-use evergate_ike::{policy::Policy, record::Record, sa::Displaced};
+use evergate_ike::{
+    policy::{Policy, RedirectPolicy},
+    record::Record,
+    sa::Displaced,
+};
 use evergate_model::{GatewayId, SaId, UnixMillis};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, fmt, net::IpAddr, ops::Range, sync::Arc};
@@ -79,6 +83,8 @@ pub(crate) struct Body {
     pub(crate) clock: UnixMillis,
     pub(crate) members: BTreeMap<String, RegisteredMember>,
     pub(crate) gateways: BTreeMap<GatewayId, GatewayOwnership>,
+    /// The gateways that are being emptied, and where their new peers go.
+    pub(crate) evacuations: BTreeMap<GatewayId, RedirectPolicy>,
     pub(crate) sas: BTreeMap<SaId, Arc<Record>>,
     pub(crate) reservations: BTreeMap<u32, Reservation>,
     /// The highest sequence numbers that were received, by our inbound SPIs; for Child SAs that

@@ -408,6 +408,8 @@ fn answer(question: &Question) -> Input<'static> {
         }
         Question::Sign { .. } => Input::Signed(None),
         Question::Exists(other) => Input::Exists(*other, false),
+        Question::Place(_) => Input::Placed(None),
+        Question::Locate { .. } => Input::Located(Vec::new()),
         Question::KeyExchange { .. } => Input::Exchanged(None),
         Question::Addresses { v4, v6, .. } => {
             let v4 = v4.map(|_| IpAddr::from([10, 99, 0, 1]));

@@ -570,8 +570,10 @@ impl<'s> Load<'s> {
                 let signed = self.keys.sign_by_name(policy, &key, scheme, &octets);
                 Ok(Some(Input::Signed(Some(signed?))))
             }
+            // These clients have one address family and no resolver.
+            Question::Locate { .. } => Ok(Some(Input::Located(Vec::new()))),
             // Only responders have pools, and these clients never reauthenticate.
-            Question::Addresses { .. } | Question::Exists(_) => Ok(None),
+            Question::Addresses { .. } | Question::Place(_) | Question::Exists(_) => Ok(None),
         }
     }
 

@@ -48,11 +48,16 @@ pub(crate) struct Alone {
 impl Alone {
     /// Starts the gateway in a lab with these peers.
     pub(crate) fn start(peers: &[u8]) -> Result<Self> {
+        Self::start_with(peers, "")
+    }
+
+    /// The same with further tables in its configuration.
+    pub(crate) fn start_with(peers: &[u8], more: &str) -> Result<Self> {
         let mut lab = Lab::new(1500)?;
         for n in peers {
             lab.add_peer(*n)?;
         }
-        let config = format!("{CONFIG}secret = \"{SECRET}\"\n");
+        let config = format!("{CONFIG}secret = \"{SECRET}\"\n{more}");
         let mut member = Member::with_config(&lab, "gw", &config)?;
         let key = member.dir().join("key").display().to_string();
         run(&[&binary()?, "keygen", "--out", &key])?;

@@ -3,10 +3,12 @@
 //!
 //! `measure PART BUILD` measures one part with the binary in `EVERGATE_BIN` and prints the result
 //! as a line of JSON. `report FILE` formats such lines as a table.
+//! `redirects` prints the table of `cluster-tests/measure-redirects`.
 
 mod gateway;
 mod liveness;
 mod logins;
+mod redirects;
 mod report;
 mod selectors;
 mod stranger;
@@ -29,12 +31,13 @@ fn main() -> Result<()> {
             (line["part"], line["build"]) = (part.into(), build.into());
             say(&line.to_string())
         }
+        ["redirects"] => redirects::measure(),
         ["report", file] => {
             let text = std::fs::read_to_string(file).with_context(|| file.to_owned())?;
             let lines = text.lines().map(serde_json::from_str);
             report::print(&lines.collect::<std::result::Result<Vec<_>, _>>()?)
         }
-        _ => bail!("measure PART BUILD or report FILE"),
+        _ => bail!("measure PART BUILD, report FILE or redirects"),
     }
 }
 

@@ -55,6 +55,7 @@ fn record(id: u64) -> Arc<Record> {
         inbound: InboundWindow::after_first(vec![vec![1; 300]]),
         outbound: OutboundWindow::default(),
         succeeds: None,
+        redirect: Default::default(),
         phase: Phase::Closed(Box::new(Tombstone {
             protection: None,
             reason: CloseReason::Expired,

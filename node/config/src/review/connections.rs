@@ -4,7 +4,7 @@ use super::Concern;
 use crate::Severity;
 use evergate_ike::{
     identity::{IdPattern, Identity},
-    policy::{Authority, ChildConfig, Connection, Policy, RemoteAuth},
+    policy::{Authority, ChildConfig, Connection, Policy, RedirectPolicy, RemoteAuth},
 };
 use evergate_model::selector::{MAX_SELECTORS, SelectorTemplate};
 use ipnet::IpNet;
@@ -33,6 +33,12 @@ pub(super) fn review(policy: &Policy) -> Vec<Concern> {
             let text = format!(
                 "connection {name:?} is never served: its local_addrs include no outer address of a virtual gateway"
             );
+            add(Severity::Error, text);
+        }
+        if let RedirectPolicy::Gateway(id) = connection.redirect
+            && policy.gateway(id).is_none()
+        {
+            let text = format!("connection {name:?} redirects to an unknown gateway");
             add(Severity::Error, text);
         }
         if let Some(text) = impersonation_risk(connection, policy) {

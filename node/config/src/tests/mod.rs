@@ -128,6 +128,35 @@ fn refused(text: &str) -> String {
 }
 
 #[test]
+fn redirect_names_a_gateway_or_a_host() {
+    use evergate_ike::{policy::RedirectPolicy, wire::GatewayIdentity};
+    let read = |to: &str| {
+        let gateways = "[gateways]\neast.outer = ['192.0.2.2/24']\n'w.1'.outer = ['192.0.2.3/24']";
+        let text = format!("{gateways}\n[connections.c]\nredirect = '{to}'");
+        parse(&text, Path::new(".")).map(|config| config.policy)
+    };
+    let redirect = |to| read(to).unwrap().connections.remove(0).redirect;
+    assert_eq!(redirect("no"), RedirectPolicy::No);
+    assert_eq!(redirect("load"), RedirectPolicy::Load);
+    for name in ["east", "w.1"] {
+        assert_eq!(
+            redirect(name),
+            RedirectPolicy::Gateway(cluster::number(name))
+        );
+    }
+    for host in ["192.0.2.9", "2001:db8::9", "vpn.example"] {
+        let identity = GatewayIdentity::from_text(host).unwrap();
+        assert_eq!(redirect(host), RedirectPolicy::Outside(identity));
+    }
+    assert!(read("192.0.2").is_err() && read("224.0.0.1").is_err());
+    let is_unknown = |to| {
+        let concerns = review::policy(&read(to).unwrap(), Default::default());
+        concerns.iter().any(|c| c.text.contains("unknown gateway"))
+    };
+    assert!(is_unknown("eats") && !is_unknown("east"));
+}
+
+#[test]
 fn volumes_arrive() {
     let config = good(FULL);
     let c = &config.policy.connections[0];

@@ -156,7 +156,10 @@ pub(super) async fn call(client: &mut Client, arguments: &CtlArgs) -> Result<Str
         CtlCommand::Move { gateway, member } => {
             move_gateway(client, arguments, gateway, member).await
         }
-        CtlCommand::Drain { member, undo } => drain(client, arguments, member, *undo).await,
+        CtlCommand::Drain(wanted) => match &wanted.member {
+            Some(member) if !wanted.redirect => drain(client, arguments, member, wanted.undo).await,
+            _ => super::redirect::drain(client, arguments, wanted).await,
+        },
         _ => Err(Status::internal("not a cluster command")),
     }
 }

@@ -5,6 +5,7 @@ mod capture;
 mod cluster;
 mod commits;
 mod error;
+mod redirect;
 mod tables;
 
 use error::{CtlArgumentError, CtlError};
@@ -98,14 +99,10 @@ enum CtlCommand {
         /// The target member
         member: String,
     },
-    /// Move all virtual gateways off a member and wait for completion
-    Drain {
-        /// The member
-        member: String,
-        /// Let it have gateways again
-        #[arg(long)]
-        undo: bool,
-    },
+    /// Move all virtual gateways off a member, or all peers off gateways, and wait for completion
+    Drain(redirect::DrainArgs),
+    /// Ask established peers to go to another gateway, and report which of them did
+    Redirect(redirect::RedirectArgs),
     /// Diagnose problems in the cluster
     Doctor,
     /// List the members' cluster keys
@@ -214,6 +211,7 @@ async fn call(arguments: &CtlArgs) -> Result<String, CtlError> {
         CtlCommand::Capture(options) => return capture::run(&mut client, arguments, options).await,
         CtlCommand::Backup { file } => return backup::run(&mut client, arguments, file).await,
         CtlCommand::Rekey(target) => rekey(&mut client, arguments, target).await,
+        CtlCommand::Redirect(wanted) => redirect::peers(&mut client, arguments, wanted).await,
         CtlCommand::Members
         | CtlCommand::Member(_)
         | CtlCommand::Gateways
@@ -221,7 +219,7 @@ async fn call(arguments: &CtlArgs) -> Result<String, CtlError> {
         | CtlCommand::Doctor
         | CtlCommand::Keys
         | CtlCommand::Move { .. }
-        | CtlCommand::Drain { .. } => cluster::call(&mut client, arguments).await,
+        | CtlCommand::Drain(_) => cluster::call(&mut client, arguments).await,
         CtlCommand::Config(ConfigCommand::Apply(wanted)) => {
             let applied = apply(&mut client, arguments, wanted, document(wanted)?).await;
             return applied.map_err(|status| in_file(&wanted.file.display(), arguments, &status));
@@ -505,6 +503,10 @@ mod tests {
         assert!(!parse(&["terminate"]));
         assert!(!parse(&["terminate", "--connection", "a", "--ike", "1"]));
         assert!(!parse(&["rekey"]));
+        assert!(!parse(&["redirect", "--to", "west"]));
+        assert!(parse(&["redirect", "--gateway", "east", "--share", "10"]));
+        assert!(!parse(&["drain"]) && !parse(&["drain", "m1", "--to", "west"]));
+        assert!(parse(&["drain", "m1"]) && parse(&["drain", "--redirect", "--to", "a.test"]));
         assert!(parse(&["sas", "--json", "--socket", "/x"]));
     }
 }

@@ -87,6 +87,7 @@ pub(super) fn status(s: &GetStatusResponse, as_json: bool) -> String {
             ),
         ),
     ];
+    rows.extend(redirect_rows(s));
     for (reason, n) in sorted(&plane.drops) {
         rows.push(("dropped", format!("{n} packets: {reason}")));
     }
@@ -98,6 +99,26 @@ pub(super) fn status(s: &GetStatusResponse, as_json: bool) -> String {
             let _ = writeln!(out, "{name:<12}{value}");
             out
         })
+}
+
+/// The drained gateways and the redirect counters, as far as there are any.
+fn redirect_rows(s: &GetStatusResponse) -> Vec<(&'static str, String)> {
+    let mut rows = Vec::new();
+    for (gateway, to) in BTreeMap::from_iter(&s.drained_gateways) {
+        rows.push((
+            "drained",
+            format!("gateway {gateway} sends new peers to {to}"),
+        ));
+    }
+    for (verb, counts) in [
+        ("sent", &s.redirects_sent),
+        ("followed", &s.redirects_followed),
+    ] {
+        for (place, n) in sorted(counts) {
+            rows.push(("redirects", format!("{n} {verb}: {place}")));
+        }
+    }
+    rows
 }
 
 /// The member's role in the cluster, and the cluster's generation.
@@ -153,6 +174,9 @@ fn status_json(s: &GetStatusResponse) -> Value {
             "drops": sorted(&plane.drops),
         },
         "ike_drops": sorted(&s.ike_drops),
+        "redirects_sent": sorted(&s.redirects_sent),
+        "redirects_followed": sorted(&s.redirects_followed),
+        "drained_gateways": BTreeMap::from_iter(&s.drained_gateways),
         "commits": commits::json(&s.commits.clone().unwrap_or_default()),
     })
 }
@@ -266,7 +290,7 @@ fn drops(sas: &[IkeSa]) -> Vec<[String; 4]> {
 }
 
 /// Columns as wide as their longest cell; the last one is not padded.
-fn table<const N: usize>(head: [&str; N], rows: Vec<[String; N]>) -> String {
+pub(super) fn table<const N: usize>(head: [&str; N], rows: Vec<[String; N]>) -> String {
     let head = head.map(str::to_owned);
     let all: Vec<&[String; N]> = std::iter::once(&head).chain(&rows).collect();
     let width = |column: usize| {
@@ -306,6 +330,7 @@ fn ike_json(sa: &IkeSa) -> Value {
         "nat_local": sa.nat_local,
         "nat_remote": sa.nat_remote,
         "tcp": sa.tcp,
+        "redirectable": sa.redirectable,
         "created_ms": sa.created_ms,
         "authenticated_ms": sa.authenticated_ms,
         "rekey_at_ms": sa.rekey_at_ms,

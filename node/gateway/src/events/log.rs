@@ -23,18 +23,7 @@ pub(super) fn write(event: &SaEvent, is_unauthenticated: bool, unauth_log_limit:
             spi_in,
             spi_out,
             replaces,
-        } => {
-            let (spi_in, spi_out) = (format_args!("{spi_in:08x}"), format_args!("{spi_out:08x}"));
-            match replaces {
-                None => {
-                    info!(event = "child-established", %sa, connection, %peer, child = name, spi_in, spi_out, "Child SA established")
-                }
-                Some(old) => {
-                    let replaces = format_args!("{old:08x}");
-                    info!(event = "child-rekeyed", %sa, connection, %peer, child = name, spi_in, spi_out, replaces, "Child SA rekeyed");
-                }
-            }
-        }
+        } => child_established(event, name, (*spi_in, *spi_out), *replaces),
         IkeEvent::ChildClosed {
             name,
             spi_in,
@@ -55,6 +44,12 @@ pub(super) fn write(event: &SaEvent, is_unauthenticated: bool, unauth_log_limit:
         }
         IkeEvent::AskedToSkip { delta } => {
             info!(event = "replay-counter-sync", %sa, connection, %peer, delta, "the peer has failed over, and asks to skip {delta} sequence numbers")
+        }
+        IkeEvent::RedirectSent { to, place } => {
+            info!(event = "redirect-sent", %sa, connection, %peer, %to, place = place.label(), "redirecting the peer to {to}")
+        }
+        IkeEvent::RedirectFollowed { to, place } => {
+            info!(event = "redirect-followed", %sa, connection, %to, place = place.label(), "following a redirect to {to}")
         }
         IkeEvent::Failed { what } if is_unauthenticated => {
             if let Some(suppressed) = unauth_log_limit.pass(Instant::now()) {
@@ -100,6 +95,26 @@ pub(super) fn write(event: &SaEvent, is_unauthenticated: bool, unauth_log_limit:
     }
 }
 
+fn child_established(
+    event: &SaEvent,
+    name: &str,
+    (spi_in, spi_out): (u32, u32),
+    replaces: Option<u32>,
+) {
+    let record = &event.record;
+    let (sa, connection, peer) = (record.id, record.connection.as_str(), record.path.remote);
+    let (spi_in, spi_out) = (format_args!("{spi_in:08x}"), format_args!("{spi_out:08x}"));
+    match replaces {
+        None => {
+            info!(event = "child-established", %sa, connection, %peer, child = name, spi_in, spi_out, "Child SA established")
+        }
+        Some(old) => {
+            let replaces = format_args!("{old:08x}");
+            info!(event = "child-rekeyed", %sa, connection, %peer, child = name, spi_in, spi_out, replaces, "Child SA rekeyed");
+        }
+    }
+}
+
 /// Logs that a slow subscriber missed events and reads the state instead.
 pub(crate) fn missed(subscriber: &str, missed: u64) {
     info!(
@@ -120,6 +135,7 @@ pub(crate) fn reason_name(reason: CloseReason) -> &'static str {
         CloseReason::Rekeyed => "rekeyed",
         CloseReason::Displaced => "displaced",
         CloseReason::Reauthenticated => "reauthenticated",
+        CloseReason::Redirected => "redirected",
         CloseReason::Expired => "expired",
         CloseReason::SetupFailed => "setup-failed",
     }

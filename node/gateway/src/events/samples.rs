@@ -106,6 +106,7 @@ pub(crate) fn established(id: u64, children: Vec<ChildRecord>) -> Record {
         },
         outbound: OutboundWindow::default(),
         succeeds: None,
+        redirect: Default::default(),
         phase: Phase::Established(Box::new(established)),
     }
 }

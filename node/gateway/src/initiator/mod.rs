@@ -14,6 +14,7 @@ use crate::{
     mailbox::WorkerMessage,
     missing::Target,
     narrowed,
+    operations::is_usable,
     rate::TruncatedText,
     service::GatewayService,
 };
@@ -273,7 +274,7 @@ fn of_record(record: &Record, child: &str) -> ChildStatus {
     match &record.phase {
         Phase::InitSent(_) | Phase::Intermediate(_) | Phase::AuthSent(_) => ChildStatus::Pending,
         Phase::HalfOpen(_) | Phase::Closed(_) => ChildStatus::Down,
-        Phase::Established(e) if e.replaced_by.is_some() => ChildStatus::Pending,
+        Phase::Established(_) if !is_usable(record) => ChildStatus::Pending,
         Phase::Established(e) if e.children.iter().any(|c| c.name == child) => ChildStatus::Up,
         Phase::Established(_) if !record.outbound.admits(&RequestScope::child(child, None)) => {
             ChildStatus::Pending

@@ -88,6 +88,12 @@ impl IncomingInit {
         if let Some((sa, may_repeat)) = service.inits.find(key, Instant::now()) {
             return self.retransmitted(sa, may_repeat);
         }
+        // A redirect is cheaper than a cookie, so it comes first even under load.
+        if let Some(redirect) =
+            service.redirect_newcomer(&self.bytes, self.ends, self.initiator_spi)
+        {
+            return self.send(&redirect);
+        }
         let (now, admission) = (service.local.clock.now(), &service.admission);
         let under_load = admission.half_open.wants_cookie(self.ends.remote.ip());
         let asked = match under_load {

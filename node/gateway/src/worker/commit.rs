@@ -4,7 +4,10 @@ use super::{
     Worker,
     slot::{Committing, QueuedInput},
 };
-use crate::{counters::IkeDrop, log::LogFailed, mailbox::WorkerMessage, reservations, transport};
+use crate::{
+    counters::IkeDrop, destinations::RedirectCandidate, log::LogFailed, mailbox::WorkerMessage,
+    outer, reservations, transport,
+};
 use evergate_ike::{
     record::{Phase, Record},
     sa::{Effect, NoAddress, Question},
@@ -227,6 +230,18 @@ impl Worker {
                 });
                 std::future::ready(answered(QueuedInput::Exists(other, exists))).boxed()
             }
+            Question::Place(connection) => {
+                let known = self.slots.get(&id).zip(policy.connection(&connection));
+                let peer = known.map(|(slot, c)| RedirectCandidate::of(slot.sa.record(), c));
+                let to = peer.and_then(|peer| self.service.place(&peer));
+                std::future::ready(answered(QueuedInput::Placed(to))).boxed()
+            }
+            Question::Locate {
+                connection,
+                gateway,
+            } => outer::locate(Arc::clone(&self.service), connection, gateway)
+                .map(move |pairs| answered(QueuedInput::Located(pairs)))
+                .boxed(),
             Question::KeyExchange { group, theirs } => {
                 let service = Arc::clone(&self.service);
                 let exchange = self.service.exchanges.additional(group, theirs);

@@ -5,7 +5,7 @@ use crate::{children, counters::IkeDrop, events::SaEvent, replay_sync, service::
 use evergate_dataplane::PlaneError;
 use evergate_ike::{
     record::{Phase, Record},
-    sa::{Effect, IkeEvent, SaCommand},
+    sa::{Effect, Failure, IkeEvent, SaCommand},
     wire::Header,
 };
 use evergate_model::{SaId, UnixMillis};
@@ -53,6 +53,21 @@ pub(super) fn still_answers(service: &GatewayService, id: SaId, response: &[u8])
         let known = record.and_then(|r| r.inbound.response(header.message_id));
         known.is_some_and(|all| all.iter().any(|one| one[..] == *response))
     })
+}
+
+/// The reason to count, if the event says that a message was not acted on.
+fn drop_reason(event: &IkeEvent) -> Option<IkeDrop> {
+    match event {
+        IkeEvent::Ignored { what }
+        | IkeEvent::Failed { what }
+        | IkeEvent::NextAddress { why: what, .. }
+            if matches!(what, Failure::BadRedirect(_)) =>
+        {
+            Some(IkeDrop::BadRedirect)
+        }
+        IkeEvent::Ignored { .. } => Some(IkeDrop::Ignored),
+        _ => None,
+    }
 }
 
 impl Worker {
@@ -173,9 +188,10 @@ impl Worker {
         let Some(slot) = self.slots.get(&id) else {
             return;
         };
-        if matches!(what, IkeEvent::Ignored { .. }) {
-            self.service.admission.drops.count(IkeDrop::Ignored);
+        if let Some(reason) = drop_reason(&what) {
+            self.service.admission.drops.count(reason);
         }
+        self.service.admission.redirects.note(&what);
         let event = SaEvent {
             epoch: self.service.epoch,
             record: slot.sa.shared_record(),

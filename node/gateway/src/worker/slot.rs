@@ -6,6 +6,7 @@ use evergate_ike::{
     crypto::BadPublicValue,
     record::{Phase, Record},
     sa::{self, Effect, IkeSa, Input, NoAddress, PathCandidates},
+    wire::GatewayIdentity,
 };
 use evergate_model::{Endpoints, SaId, Secret, Transport, UnixMillis};
 use std::{
@@ -30,6 +31,8 @@ pub(super) enum QueuedInput {
     Verified(Result<Box<VerifiedIdentity>, CertificateError>),
     Signed(Option<Vec<u8>>),
     Exists(SaId, bool),
+    Placed(Option<GatewayIdentity>),
+    Located(Vec<(IpAddr, IpAddr)>),
     Exchanged(Option<Result<(Vec<u8>, Secret), BadPublicValue>>),
     Command(sa::SaCommand),
     Roam(PathCandidates),
@@ -49,6 +52,8 @@ impl QueuedInput {
             | Self::Verified(_)
             | Self::Signed(_)
             | Self::Exists(..)
+            | Self::Placed(_)
+            | Self::Located(_)
             | Self::Exchanged(_)
             | Self::NotUnique(_) => true,
         }
@@ -61,6 +66,8 @@ impl QueuedInput {
             Self::Verified(answer) => Input::Verified(answer.clone()),
             Self::Signed(answer) => Input::Signed(answer.clone()),
             Self::Exists(sa, exists) => Input::Exists(*sa, *exists),
+            Self::Placed(to) => Input::Placed(to.clone()),
+            Self::Located(pairs) => Input::Located(pairs.clone()),
             Self::Exchanged(answer) => Input::Exchanged(answer.clone()),
             Self::Command(command) => Input::Command(command.clone()),
             Self::Roam(ways) => Input::Roam(ways.clone()),

@@ -154,6 +154,7 @@ impl RequestScope {
             | RequestKind::QcdToken
             | RequestKind::DeleteIke
             | RequestKind::Mobike(_)
+            | RequestKind::Redirect
             | RequestKind::AskToReauthenticate => Self::IkeSa,
             RequestKind::Liveness => Self::Empty,
             RequestKind::CreateChild(offer) => Self::child(&offer.name, offer.replaces),

@@ -39,6 +39,8 @@ pub enum CloseReason {
     Displaced,
     /// We reauthenticated, and the new IKE SA replaced it.
     Reauthenticated,
+    /// The client left for another gateway (RFC 5685).
+    Redirected,
     /// Its lifetime ended.
     Expired,
     /// Setting it up failed.

@@ -49,6 +49,8 @@ pub enum RequestKind {
     SyncReplayCounters(Vec<ReplayEdge>),
     /// Asks the original initiator to reauthenticate (RFC 4478 §2).
     AskToReauthenticate,
+    /// Asks the original initiator to go to another gateway (RFC 5685 §5).
+    Redirect,
 }
 
 /// Our offer for a Child SA.
@@ -218,6 +220,7 @@ impl RequestKind {
             | Self::QcdToken
             | Self::Mobike(_)
             | Self::RekeyIke(_)
+            | Self::Redirect
             | Self::AskToReauthenticate => false,
         }
     }

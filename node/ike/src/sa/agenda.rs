@@ -34,6 +34,7 @@ enum AgendaItem {
     Reauthenticate,
     /// Advance a reauthentication, on the old or the new IKE SA.
     ContinueReauth(ReauthAction),
+    FollowRedirect,
     RekeyChild(u32),
     Liveness,
     /// Give the peer a new QCD token.
@@ -47,9 +48,11 @@ impl AgendaItem {
     fn timer(&self) -> Timer {
         match self {
             Self::DeleteIke | Self::DeleteChildren(_) => Timer::Expire,
-            Self::Command | Self::Mobike(_) | Self::QcdToken | Self::SyncReplayCounters => {
-                Timer::Retry
-            }
+            Self::Command
+            | Self::Mobike(_)
+            | Self::FollowRedirect
+            | Self::QcdToken
+            | Self::SyncReplayCounters => Timer::Retry,
             Self::RekeyIke => Timer::RekeyIke,
             Self::Reauthenticate | Self::ContinueReauth(_) => Timer::Reauthenticate,
             Self::RekeyChild(_) => Timer::RekeyChild,
@@ -70,7 +73,7 @@ impl AgendaItem {
             Self::DeleteIke | Self::RekeyIke | Self::Reauthenticate | Self::Mobike(_) => {
                 Some(RequestScope::IkeSa)
             }
-            Self::QcdToken => Some(RequestScope::IkeSa),
+            Self::FollowRedirect | Self::QcdToken => Some(RequestScope::IkeSa),
             Self::Liveness if super::mobike::watches_nat(e, &record.path) => {
                 Some(RequestScope::IkeSa)
             }
@@ -86,9 +89,10 @@ impl AgendaItem {
                 SaCommand::RekeyChild(spi) | SaCommand::DeleteChild(spi) => {
                     Some(RequestScope::children(vec![*spi]))
                 }
-                SaCommand::RekeyIke | SaCommand::Reauthenticate | SaCommand::Delete => {
-                    Some(RequestScope::IkeSa)
-                }
+                SaCommand::RekeyIke
+                | SaCommand::Reauthenticate
+                | SaCommand::Redirect(_)
+                | SaCommand::Delete => Some(RequestScope::IkeSa),
                 _ => None, // it is done at once
             },
         }
@@ -192,6 +196,9 @@ fn requests<P>(
         let wait = session.pacing.not_before.unwrap_or_default();
         if let Some((at, step)) = super::reauthentication::wanted(e, record, session) {
             due.push((at, AgendaItem::ContinueReauth(step)));
+        }
+        if record.redirect.is_due(session) && e.successor.is_none() && record.succeeds.is_none() {
+            due.push((UnixMillis(0), AgendaItem::FollowRedirect));
         }
         if let (Some(at), None) = (session.retirement.displaced_at, e.successor) {
             due.push((at, AgendaItem::DeleteIke));
@@ -315,6 +322,7 @@ impl EstablishedContext<'_, '_> {
                 AgendaItem::RekeyIke => self.start_ike_rekey(),
                 AgendaItem::Reauthenticate => self.start_reauthentication(),
                 AgendaItem::ContinueReauth(step) => self.continue_reauth(step),
+                AgendaItem::FollowRedirect => self.follow_redirect(),
                 AgendaItem::RekeyChild(spi) => self.rekey_child(spi),
                 AgendaItem::Command => self.next_command(),
                 AgendaItem::QcdToken => self.send_token(),
@@ -385,6 +393,7 @@ impl EstablishedContext<'_, '_> {
             Some(SaCommand::RekeyChild(spi)) => self.rekey_child(spi),
             Some(SaCommand::RekeyIke) => self.start_ike_rekey(),
             Some(SaCommand::Reauthenticate) => self.start_reauthentication(),
+            Some(SaCommand::Redirect(to)) => self.ask_to_leave(to),
             // Nothing to do if the SA is already gone.
             Some(SaCommand::DeleteChild(spi))
                 if self.record.children().iter().any(|c| c.spi_in == spi) =>

@@ -119,8 +119,18 @@ impl<'e> StepContext<'_, 'e> {
         }
     }
 
-    /// Continues with a verified peer: requests any remaining inputs, or responds.
+    /// Continues with a verified peer. After its last round, asks where it belongs if that is open.
     fn proceed(&mut self, verified: VerifiedRequest) {
+        let connection = self.env.policy.connection(&verified.peer.connection);
+        if connection.is_some_and(|c| self.may_belong_elsewhere(c) && verified.request.is_last(c)) {
+            self.ask(Question::Place(verified.peer.connection.clone()));
+            return self.suspend(PendingAuth::Placing(verified));
+        }
+        self.prepare_answer(verified);
+    }
+
+    /// Requests any remaining inputs, or responds.
+    fn prepare_answer(&mut self, verified: VerifiedRequest) {
         match self.request_inputs(&verified) {
             Ok((own, leases)) => self.answer_or_suspend(verified, own, leases),
             Err(refused) => self.refuse(ExchangeType::IKE_AUTH, verified.request.id, refused),
@@ -133,6 +143,7 @@ impl<'e> StepContext<'_, 'e> {
         let connection = self.connection_named(&peer.connection)?;
         let own = self.own_auth_as_responder(connection, request, peer)?;
         let leases = request.is_last(connection)
+            && request.redirect.is_none()
             && self.ask_for_addresses(connection, &peer.remote_id, request.first())?;
         Ok((own, leases))
     }

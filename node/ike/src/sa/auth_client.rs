@@ -153,7 +153,7 @@ impl<'e> StepContext<'_, 'e> {
             return Err(Failure::Invalid("not about to authenticate"));
         };
         let pattern = config.remote_id_in(state.rounds.current());
-        let expected = expected_identity(pattern, self.record.path.remote.ip());
+        let expected = expected_identity(pattern, self.record.configured_remote());
         let secret = self.env.policy.secret(&state.local_id, &expected);
         let psk = secret.ok_or_else(|| Failure::NoSecret {
             local: state.local_id.clone(),
@@ -385,6 +385,9 @@ impl<'e> StepContext<'_, 'e> {
             return self.reject_responder(Failure::Rounds);
         }
         if !theirs_follow && !state.rounds.ours_follow {
+            if self.redirected_in_auth(&payloads) {
+                return;
+            }
             self.authenticated = Some(Authenticated::AsInitiator {
                 connection: config,
                 asked: Box::new(state),

@@ -310,7 +310,9 @@ impl<P: AnyPhase> StepContext<'_, '_, P> {
             // Packets that the peer sent before switching IKE SAs or deleting this one may arrive
             // after its request.
             let grace = match reason {
-                CloseReason::DeletedByPeer | CloseReason::Reauthenticated => INBOUND_GRACE,
+                CloseReason::DeletedByPeer
+                | CloseReason::Reauthenticated
+                | CloseReason::Redirected => INBOUND_GRACE,
                 _ => Duration::ZERO,
             };
             for ChildRecord { name, spi_in, .. } in gone {

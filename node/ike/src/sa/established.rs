@@ -25,6 +25,7 @@ impl EstablishedContext<'_, '_> {
             }
             Input::Timeout => self.timeout(),
             Input::Exists(sa, exists) => self.exists(sa, exists),
+            Input::Located(pairs) => self.located(pairs),
             Input::Command(command) => self.command(command),
             Input::Roam(ways) => self.roam(ways),
             Input::EspFrom(remote, transport) => self.esp_from(remote, transport),
@@ -33,6 +34,7 @@ impl EstablishedContext<'_, '_> {
             Input::NotUnique(_)
             | Input::Addresses(_)
             | Input::Verified(_)
+            | Input::Placed(_)
             | Input::Signed(_)
             | Input::Exchanged(_) => {}
         }

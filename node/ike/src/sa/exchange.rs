@@ -112,7 +112,9 @@ impl EstablishedContext<'_, '_> {
                 self.children_deleted(&spis);
             }
             RequestKind::SyncReplayCounters(edges) => self.replay_sync_response(&edges, payloads),
-            RequestKind::QcdToken | RequestKind::AskToReauthenticate => self.commit(),
+            RequestKind::QcdToken | RequestKind::AskToReauthenticate | RequestKind::Redirect => {
+                self.commit()
+            }
             RequestKind::DeleteIke => {
                 let reason = self.delete_reason();
                 self.close(reason);
@@ -146,6 +148,11 @@ impl EstablishedContext<'_, '_> {
         };
         let handler = match exchange {
             ExchangeType::INFORMATIONAL => Self::informational,
+            ExchangeType::CREATE_CHILD_SA if self.record.redirect.is_turned_away() => {
+                let failure = Failure::Invalid("it uses an IKE SA that was redirected");
+                let refused = Refused::new(NotifyType::NO_ADDITIONAL_SAS, failure);
+                return self.refuse(exchange, id, refused);
+            }
             ExchangeType::CREATE_CHILD_SA => Self::create_child_request,
             ExchangeType::IKE_FOLLOWUP_KE => Self::follow_up_request,
             _ => {
@@ -402,10 +409,11 @@ impl<P: AnyPhase> StepContext<'_, '_, P> {
         if sent <= last {
             return after(sent, times.timeout);
         }
-        // A peer that we hear from is alive, and an unanswered liveness check must not close a
-        // working SA (RFC 7296 §2.4). This never extends key lifetimes, though.
+        // A peer that we hear from is alive, and an unanswered liveness check or redirect must not
+        // close a working SA (RFC 7296 §2.4). This never extends key lifetimes, though.
         let longest = times.wait(times.tries + 1)?;
-        let lives = task.is_probe() && self.session.heard + longest > now;
+        let is_optional = task.is_probe() || *task == RequestKind::Redirect;
+        let lives = is_optional && self.session.heard + longest > now;
         if lives && !e.has_expired(now) {
             return after(last - 1, longest);
         }

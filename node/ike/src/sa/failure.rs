@@ -1,5 +1,6 @@
 //! Failures and their operator-facing messages.
 
+use super::{BadRedirect, NotRedirectable};
 use crate::{
     certificate::CertificateError, crypto::BadPublicValue, identity::Identity,
     signature::SignatureError,
@@ -143,6 +144,15 @@ pub enum Failure {
     /// Reauthentication failed; the IKE SA stays up until it expires.
     #[error("reauthentication failed")]
     NotReauthenticated,
+    /// We do not follow the peer's redirect.
+    #[error("a redirect is not followed: {0}")]
+    BadRedirect(#[from] BadRedirect),
+    /// The IKE SA at the other gateway did not come up.
+    #[error("the gateway that we were redirected to does not serve us; staying here")]
+    NotRedirected,
+    /// The peer cannot be redirected.
+    #[error("{0}")]
+    NotRedirectable(#[from] NotRedirectable),
     /// The peer does not answer.
     #[error("the peer does not answer")]
     Silent,

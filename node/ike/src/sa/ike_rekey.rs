@@ -344,6 +344,7 @@ impl EstablishedContext<'_, '_> {
             inbound: InboundWindow::default(),
             outbound: OutboundWindow::default(),
             succeeds: None,
+            redirect: self.record.redirect.clone(),
             phase: Phase::Established(Box::new(Established {
                 suite: new.suite,
                 keys: keys.of_established(),
@@ -379,6 +380,8 @@ impl EstablishedContext<'_, '_> {
         let by = new.id;
         new.path = self.record.path;
         new.succeeds = self.record.succeeds.take();
+        new.redirect = self.record.redirect.clone();
+        self.record.redirect.stage = None;
         self.created.push(new);
         self.report(IkeEvent::IkeRekeyed { by });
         if let Some(edges) = self.take_replay_sync() {

@@ -44,6 +44,7 @@ impl EstablishedContext<'_, '_> {
             return self.delete_request(id);
         }
         self.note_authentication_lifetime(payloads);
+        self.note_redirect(payloads);
         self.note_window_size(payloads);
         self.note_token(payloads);
         let mut answer = self.delete_peers_children(payloads);
@@ -63,6 +64,8 @@ impl EstablishedContext<'_, '_> {
         let replaced = self.established().replaced_by.is_some();
         self.close(if replaced {
             CloseReason::Rekeyed
+        } else if self.record.is_peer_leaving(self.env.now) {
+            CloseReason::Redirected
         } else {
             CloseReason::DeletedByPeer
         });
@@ -173,9 +176,11 @@ impl EstablishedContext<'_, '_> {
     pub(super) fn delete_reason(&mut self) -> CloseReason {
         let (now, retired) = (self.env.now, self.session.retirement.retired);
         let inherited = !self.session.retirement.deletes;
+        let redirected = self.record.redirect.is_following();
         let est = self.established();
         match (est.replaced_by, est.expires_at) {
             (Some(_), _) => CloseReason::Rekeyed,
+            _ if retired && redirected => CloseReason::Redirected,
             _ if retired => CloseReason::Reauthenticated,
             (None, Some(at)) if at <= now => CloseReason::Expired,
             _ if inherited => CloseReason::Expired,

@@ -5,7 +5,7 @@ use super::{
     Env, Failure,
     auth::{certificate_requests, ppk, transcript},
     context::{find_notify, header, notify, only},
-    nat,
+    nat, redirect,
 };
 use crate::{
     crypto::{Group, IkeKeys, IkeSuite, NoncesAndSpis, Prf},
@@ -191,7 +191,7 @@ fn consider<'m, 'p, S>(
             request.nonce_i,
         );
         return Err(InitAnswer::Stateless {
-            datagram: request.reply(0, &[notify(NotifyType::COOKIE, cookie)]),
+            datagram: reply_to(request.header, &[notify(NotifyType::COOKIE, cookie)]),
             failure: None,
         });
     }
@@ -310,18 +310,6 @@ impl InitRequest<'_> {
         })
     }
 
-    fn reply(&self, responder_spi: u64, payloads: &[Payload]) -> Vec<u8> {
-        let header = Header {
-            responder_spi,
-            from_initiator: false,
-            is_response: true,
-            minor_version: 0,
-            higher_version: false,
-            ..self.header
-        };
-        wire::emit(&header, payloads)
-    }
-
     fn refuse<S>(
         &self,
         kind: NotifyType,
@@ -329,10 +317,23 @@ impl InitRequest<'_> {
         failure: Option<Failure>,
     ) -> InitAnswer<S> {
         InitAnswer::Stateless {
-            datagram: self.reply(0, &[notify(kind, data)]),
+            datagram: reply_to(self.header, &[notify(kind, data)]),
             failure,
         }
     }
+}
+
+/// Builds a response to a first message that creates no SA.
+pub(super) fn reply_to(request: Header, payloads: &[Payload]) -> Vec<u8> {
+    let header = Header {
+        responder_spi: 0,
+        from_initiator: false,
+        is_response: true,
+        minor_version: 0,
+        higher_version: false,
+        ..request
+    };
+    wire::emit(&header, payloads)
 }
 
 fn half_open(
@@ -371,6 +372,7 @@ fn half_open(
         inbound: InboundWindow::default(),
         outbound: OutboundWindow::default(),
         succeeds: None,
+        redirect: redirect::gateway::support(request.payloads).into(),
         phase: Phase::HalfOpen(Box::new(HalfOpen {
             negotiated: Negotiated {
                 suite,

@@ -2,7 +2,7 @@
 
 use super::{
     Effect, Env, Failure,
-    auth::{ppk, transcript},
+    auth::{PendingAuth, ppk, transcript},
     context::{StepContext, find_error, find_notify, header, notify, only},
     init::{named_group, nonce, signature_hashes},
     nat, tcp,
@@ -14,7 +14,7 @@ use crate::{
     proposal::{self, IkeProposal},
     record::{
         AuthParams, CloseReason, InboundWindow, InitSent, Intermediates, Negotiated,
-        OutboundWindow, Path, PendingRequest, Phase, Record, RequestKind, Role,
+        OutboundWindow, Path, PendingRequest, Phase, Record, RedirectState, RequestKind, Role,
     },
     wire::{self, ExchangeType, KeyExchange, Message, NotifyType, Payload},
 };
@@ -29,7 +29,7 @@ const MAX_COOKIE: usize = 64;
 const MAX_RESTARTS: u8 = 4;
 
 /// Maximum number of fallback addresses; more than any one peer has.
-const MAX_OTHERS: usize = 15;
+pub(super) const MAX_OTHERS: usize = 15;
 
 /// Initiates an IKE SA. Returns a record whose pending request must be committed and then sent.
 /// `pairs` are the (local, remote) addresses to try, in order; `ike_port` is our port. `alone`
@@ -94,6 +94,7 @@ pub(super) fn first_record(
         .flat_map(|p| &p.groups)
         .next()
         .ok_or(Failure::NoIkeProposal)?;
+    let initial_contact = alone && config.unique != Unique::Never;
     let mut record = Record {
         id: env.spis.ike(env.rng),
         gateway,
@@ -113,19 +114,40 @@ pub(super) fn first_record(
         inbound: InboundWindow::default(),
         outbound: OutboundWindow::default(),
         succeeds: None,
+        redirect: RedirectState::of_client(config),
         phase: Phase::InitSent(Box::new(InitSent {
-            child: child.to_owned(),
             others: others.iter().copied().take(MAX_OTHERS).collect(),
-            silent: Vec::new(),
-            key: KeyPair::generate(group, env.rng),
-            nonce: nonce(env.rng),
-            initial_contact: alone && config.unique != Unique::Never,
-            cookie: None,
-            restarts: 0,
+            ..InitSent::new(
+                child,
+                initial_contact,
+                KeyPair::generate(group, env.rng),
+                env.rng,
+            )
         })),
     };
     make_request(&mut record, config, env.rng);
     Ok(record)
+}
+
+impl InitSent {
+    /// The state of a first attempt, with no other addresses to try.
+    pub(super) fn new(
+        child: &str,
+        initial_contact: bool,
+        key: KeyPair,
+        rng: &mut dyn Entropy,
+    ) -> Self {
+        Self {
+            child: child.to_owned(),
+            others: Vec::new(),
+            silent: Vec::new(),
+            key,
+            nonce: nonce(rng),
+            initial_contact,
+            cookie: None,
+            restarts: 0,
+        }
+    }
 }
 
 /// Whether the responder supports childless IKE_AUTH (RFC 6023 §3).
@@ -193,6 +215,7 @@ pub(super) fn make_request(record: &mut Record, config: &Connection, rng: &mut d
         payloads.push(ppk::announcement());
     }
     payloads.extend(transcript::announcement(config));
+    payloads.extend(record.redirect.announcement());
     let datagram = wire::emit(&header, &payloads);
     record.outbound = OutboundWindow {
         next: 1,
@@ -233,6 +256,12 @@ impl StepContext<'_, '_> {
             let gone = Failure::Unconfigured(self.record.connection.clone());
             return self.give_up(gone);
         };
+        if let Some(redirect) = find_notify(&message.payloads, NotifyType::REDIRECT) {
+            return self.redirected_in_init(&redirect.data);
+        }
+        if let Some(PendingAuth::Locating(_)) = self.session.setup.pending_auth.as_deref() {
+            return self.ignore(Failure::Invalid("a second response after a redirect"));
+        }
         if let Some(cookie) = find_notify(&message.payloads, NotifyType::COOKIE) {
             if !(1..=MAX_COOKIE).contains(&cookie.data.len()) {
                 return self.ignore(Failure::Invalid("invalid cookie length"));
@@ -284,6 +313,11 @@ impl StepContext<'_, '_> {
             init.key = KeyPair::generate(group, self.env.rng);
         }
         make_request(&mut self.record, config, self.env.rng);
+        self.send_first_message();
+    }
+
+    /// Commits and sends a rebuilt first message.
+    pub(super) fn send_first_message(&mut self) {
         self.commit();
         self.restart_retransmit_timer();
         if let Some(pending) = self.record.outbound.get(0) {

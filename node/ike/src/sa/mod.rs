@@ -37,6 +37,7 @@ mod next_address;
 mod pfs;
 mod qcd;
 mod reauthentication;
+mod redirect;
 mod refused;
 mod replay_sync;
 mod session;
@@ -58,6 +59,7 @@ pub use flow::TriggerFlow;
 pub use init::{CookieSecrets, InitAnswer, answer_init, screen_init};
 pub use init_client::initiate;
 pub use mobike::{PathCandidates, knows_our_addresses};
+pub use redirect::{BadRedirect, NotRedirectable, RedirectPlace, gateway::redirect_init};
 pub use session::{IkeSa, IvCounter, SILENCE};
 pub use stray::{StrayRequest, answer_other_version, invalid_spi, reported_spi};
 
@@ -69,6 +71,7 @@ use crate::{
     policy::Policy,
     record::{ChildRecord, CloseReason, Path, Record, ReplayEdge},
     signature::Scheme,
+    wire::GatewayIdentity,
 };
 use evergate_model::{Endpoints, SaId, Secret, Transport, UnixMillis};
 use serde::{Deserialize, Serialize};
@@ -135,6 +138,10 @@ pub enum Input<'a> {
     /// The answer to [`Question::KeyExchange`]: our public value and the shared secret; `None` if
     /// the caller was too busy.
     Exchanged(Option<Result<(Vec<u8>, Secret), BadPublicValue>>),
+    /// The answer to [`Question::Place`]: another gateway, or `None` to serve the peer here.
+    Placed(Option<GatewayIdentity>),
+    /// The answer to [`Question::Locate`]: local and remote addresses, in the order to try them.
+    Located(Vec<(IpAddr, IpAddr)>),
     /// A command from an operator or the configuration.
     Command(SaCommand),
     /// Our addresses or routes may have changed, or [`Effect::FindPaths`] is answered.
@@ -179,6 +186,8 @@ pub enum SaCommand {
     Retire,
     /// Ask the peer whether it still has this SA: an unprotected INVALID_SPI suggests otherwise.
     InvalidSpiHint,
+    /// Ask the peer to go to another gateway (RFC 5685 §5).
+    Redirect(GatewayIdentity),
     /// Delete a Child SA, by our inbound SPI.
     DeleteChild(u32),
     /// Delete the IKE SA.
@@ -326,6 +335,15 @@ pub enum Question {
     },
     /// Whether this IKE SA exists and is not closed; answered by [`Input::Exists`].
     Exists(SaId),
+    /// Where a verified peer of this connection belongs; answered by [`Input::Placed`].
+    Place(String),
+    /// How to reach the gateway that a redirect names; answered by [`Input::Located`].
+    Locate {
+        /// Our connection.
+        connection: String,
+        /// The gateway.
+        gateway: GatewayIdentity,
+    },
     /// Compute our side of a key exchange with an unauthenticated peer ([`Group::answer`]);
     /// answered by [`Input::Exchanged`].
     KeyExchange {
@@ -393,6 +411,20 @@ pub enum IkeEvent {
     AskedToSkip {
         /// How many.
         delta: u64,
+    },
+    /// We redirected the peer.
+    RedirectSent {
+        /// The other gateway.
+        to: GatewayIdentity,
+        /// The exchange that carried the redirect.
+        place: RedirectPlace,
+    },
+    /// We were redirected, and started an IKE SA with the other gateway.
+    RedirectFollowed {
+        /// The other gateway.
+        to: GatewayIdentity,
+        /// The exchange that carried the redirect.
+        place: RedirectPlace,
     },
     /// An IKE SA ended.
     IkeClosed {

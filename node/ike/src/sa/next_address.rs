@@ -1,8 +1,12 @@
 //! Initiator fallback across the peer's addresses (RFC 7296 §2.1, RFC 4555 §3.1).
 
 use super::{Failure, IkeEvent, context::StepContext, init_client::make_request, tcp};
-use crate::record::Phase;
-use std::net::SocketAddr;
+use crate::{
+    env::Entropy,
+    policy::Connection,
+    record::{Path, Phase},
+};
+use std::net::IpAddr;
 
 /// Number of unanswered transmissions before trying the next address. The last address gets the
 /// full retransmission schedule.
@@ -28,24 +32,29 @@ impl StepContext<'_, '_> {
         if failed == Failure::Silent {
             init.silent.push((path.local.ip(), from));
         }
-        if path.transport.is_tcp() {
-            (path.local, path.remote) = tcp::ends(config, local, remote, self.env.rng);
-        } else {
-            path.local.set_ip(local);
-            path.remote = SocketAddr::new(remote, config.remote_port);
-        }
+        readdress(path, (local, remote), config, self.env.rng);
         make_request(&mut self.record, config, self.env.rng);
-        self.commit();
-        self.restart_retransmit_timer();
         self.report(IkeEvent::NextAddress {
             from,
             to: remote,
             why: failed,
         });
-        if let Some(pending) = self.record.outbound.get(0) {
-            let datagrams = pending.datagrams.clone();
-            self.send(&datagrams);
-        }
+        self.send_first_message();
         Ok(())
+    }
+}
+
+/// Moves the path of a first message to other addresses.
+pub(super) fn readdress(
+    path: &mut Path,
+    (local, remote): (IpAddr, IpAddr),
+    config: &Connection,
+    rng: &mut dyn Entropy,
+) {
+    if path.transport.is_tcp() {
+        (path.local, path.remote) = tcp::ends(config, local, remote, rng);
+    } else {
+        path.local.set_ip(local);
+        path.remote.set_ip(remote);
     }
 }

@@ -131,30 +131,9 @@ impl EstablishedContext<'_, '_> {
         if !est.initiated {
             return self.ask_to_reauthenticate();
         }
-        let mut children: Vec<String> = wanted.map(str::to_owned).into_iter().collect();
-        for child in est.children.iter().filter(|c| c.state == ChildState::Live) {
-            if config.child(&child.name).is_some() && !children.contains(&child.name) {
-                children.push(child.name.clone());
-            }
-        }
-        // IKE_AUTH must request some child, so fall back to the first configured one.
-        let first = children
-            .first()
-            .or(config.children.first().map(|c| &c.name));
-        let Some(first) = first.cloned() else {
-            self.try_again_later();
-            return self.fail(Failure::Command("the connection has no child"));
-        };
-        if children.is_empty() {
-            children.push(first.clone());
-        }
-        match self.new_ike_sa(config, &first, Some(self.record.id), children) {
+        match self.start_successor(config, wanted) {
             Ok(by) => {
-                self.session.pacing.poll_at = now + POLL_INTERVAL;
-                let est = self.established();
-                est.successor = Some(by);
-                est.reauth_at = None;
-                self.commit();
+                self.established().reauth_at = None;
                 self.report(IkeEvent::Reauthenticating { by });
             }
             Err(failure) => {
@@ -162,6 +141,32 @@ impl EstablishedContext<'_, '_> {
                 self.fail(failure);
             }
         }
+    }
+
+    /// Creates the IKE SA that will replace this one, with its Child SAs and the `wanted` one.
+    pub(super) fn start_successor(
+        &mut self,
+        config: &Connection,
+        wanted: Option<&str>,
+    ) -> Result<SaId, Failure> {
+        let est = self.established();
+        let mut children: Vec<String> = wanted.map(str::to_owned).into_iter().collect();
+        for child in est.children.iter().filter(|c| c.state == ChildState::Live) {
+            if config.child(&child.name).is_some() && !children.contains(&child.name) {
+                children.push(child.name.clone());
+            }
+        }
+        if children.is_empty() {
+            // IKE_AUTH must request some child, so fall back to the first configured one.
+            children.extend(config.children.first().map(|c| c.name.clone()));
+        }
+        let first = children.first().cloned();
+        let first = first.ok_or(Failure::Command("the connection has no child"))?;
+        let by = self.new_ike_sa(config, &first, Some(self.record.id), children)?;
+        self.session.pacing.poll_at = self.env.now + POLL_INTERVAL;
+        self.established().successor = Some(by);
+        self.commit();
+        Ok(by)
     }
 
     /// Creates an IKE SA on the same addresses with these Child SAs, `first` being requested in
@@ -178,6 +183,7 @@ impl EstablishedContext<'_, '_> {
         let gateway = self.record.gateway;
         let mut new = first_record(config, (first, false), ends, &[], gateway, self.env)?;
         let by = new.id;
+        new.redirect.trail = self.record.redirect.trail.clone();
         new.succeeds = Some(Box::new(ReauthState {
             old: old.unwrap_or(by),
             children,
@@ -261,6 +267,9 @@ impl EstablishedContext<'_, '_> {
         let est = &mut self.record.phase;
         if est.successor == Some(other) && !self.session.retirement.retired {
             est.successor = None;
+            if self.record.redirect.is_following() {
+                return self.stay();
+            }
             let has_children = !est.children.is_empty();
             let config = self.env.policy.connection(&self.record.connection);
             self.fail(Failure::NotReauthenticated);

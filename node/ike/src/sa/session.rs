@@ -170,6 +170,8 @@ pub(super) struct Retirement {
     pub(super) deletes: bool,
     /// Whether reauthentication has replaced this IKE SA.
     pub(super) retired: bool,
+    /// Whether the caller is looking up the gateway that this SA was redirected to.
+    pub(super) locating: bool,
     /// The deletion time, set when the peer authenticates a new IKE SA.
     pub(super) displaced_at: Option<UnixMillis>,
     /// The liveness check that decides whether this SA is kept.

@@ -28,6 +28,8 @@ impl StepContext<'_, '_> {
             Input::Verified(answer) => self.resume_exchange(AuthInput::Verified(answer)),
             Input::Signed(signature) => self.resume_exchange(AuthInput::Signed(signature)),
             Input::Exchanged(answer) => self.resume_exchange(AuthInput::Exchanged(answer)),
+            Input::Placed(to) => self.resume_exchange(AuthInput::Placed(to)),
+            Input::Located(pairs) => self.resume_exchange(AuthInput::Located(pairs)),
             Input::Command(command) => self.command(command),
             Input::Connected { local, remote } => {
                 if self.uses_connection(local, remote) {
@@ -178,10 +180,14 @@ impl StepContext<'_, '_> {
     /// Retransmits due requests, tries the peer's next address, or gives up.
     fn retransmit(&mut self) {
         for (id, repeat) in self.due_retransmits() {
-            if repeat.sent >= next_address::TRIES_PER_ADDRESS
-                && self.try_next_address(Failure::Silent).is_ok()
-            {
-                return;
+            if repeat.sent >= next_address::TRIES_PER_ADDRESS {
+                if self.record.is_trying_other_gateway() {
+                    // Give up early, because the old SA cannot be rekeyed meanwhile.
+                    return self.give_up(Failure::Silent);
+                }
+                if self.try_next_address(Failure::Silent).is_ok() {
+                    return;
+                }
             }
             if !self.retransmit_request(id, repeat) {
                 return self.effects.push(Effect::Forget);

@@ -349,6 +349,8 @@ impl EstablishedContext<'_, '_> {
                 self.established().qcd.issued_for = None;
                 return;
             }
+            // The peer may be following it already, and a second one could double its tunnel.
+            RequestKind::Redirect => return,
             RequestKind::DeleteIke => vec![SaCommand::Delete],
             RequestKind::AskToReauthenticate => {
                 // The peer may not have seen the request, so it no longer counts as asked.

@@ -52,6 +52,7 @@ impl StepContext<'_, '_> {
         if failed != Failure::Silent
             || config.enable_tcp != EnableTcp::Fallback
             || path.transport.is_tcp()
+            || self.record.is_trying_other_gateway()
         {
             return Err(failed);
         }
@@ -65,7 +66,8 @@ impl StepContext<'_, '_> {
             ends(config, local, remote, self.env.rng),
         );
         let gateway = self.record.gateway;
-        let other = first_record(config, (&child, alone), way, &others, gateway, self.env)?;
+        let mut other = first_record(config, (&child, alone), way, &others, gateway, self.env)?;
+        other.redirect.trail = self.record.redirect.trail.clone();
         self.report(IkeEvent::OverTcp { by: other.id });
         self.created.push(other);
         self.close(CloseReason::SetupFailed);

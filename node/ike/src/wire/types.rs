@@ -174,6 +174,12 @@ iana! {
         MULTIPLE_AUTH_SUPPORTED = 16404,
         /// The sender authenticates again (RFC 4739 §3.2).
         ANOTHER_AUTH_FOLLOWS = 16405,
+        /// The initiator follows redirects (RFC 5685 §9.1).
+        REDIRECT_SUPPORTED = 16406,
+        /// The initiator should go to another gateway (RFC 5685 §9.2).
+        REDIRECT = 16407,
+        /// Another gateway sent the initiator here (RFC 5685 §9.3).
+        REDIRECTED_FROM = 16408,
         /// IKE_AUTH without a Child SA is supported (RFC 6023).
         CHILDLESS_IKEV2_SUPPORTED = 16418,
         /// A token for quick crash detection (RFC 6290 §4.1).

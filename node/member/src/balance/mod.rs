@@ -8,7 +8,7 @@ use evergate_gateway::{
     log::Log,
 };
 use evergate_host::boot_time;
-use evergate_ike::policy::{Policy, RedirectPolicy};
+use evergate_ike::policy::{Connection, Policy, RedirectPolicy};
 use evergate_model::GatewayId;
 use evergate_state::State;
 use std::{
@@ -98,7 +98,7 @@ fn request_of(peer: &RedirectCandidate<'_>) -> u64 {
     BuildHasherDefault::<DefaultHasher>::new().hash_one((peer.address, peer.spi))
 }
 
-/// An outer address of a gateway that is of the peer's family and serves its connection.
+/// An outer address of a gateway that is of the peer's family and has a connection for it.
 fn address_for(
     peer: &RedirectCandidate<'_>,
     policy: &Policy,
@@ -110,7 +110,11 @@ fn address_for(
         .iter()
         .map(ipnet::IpNet::addr);
     outer.find(|ours| {
-        ours.is_ipv4() == peer.address.is_ipv4() && peer.connection.covers(*ours, peer.address)
+        let serves =
+            |c: &Connection| c.covers(*ours, peer.address) && c.has_peers_of(peer.connection);
+        ours.is_ipv4() == peer.address.is_ipv4()
+            && (peer.connection.covers(*ours, peer.address)
+                || policy.connections.iter().any(serves))
     })
 }
 
@@ -132,7 +136,7 @@ fn owners(state: &State) -> Vec<LoadedMember> {
         member.gateways.push(LoadedGateway {
             id,
             sas: state.established(id),
-            is_open: !is_draining,
+            is_open: !is_draining && state.evacuation(id).is_none(),
         });
     }
     members.into_values().collect()

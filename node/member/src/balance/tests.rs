@@ -89,3 +89,21 @@ fn a_gateway_is_open_while_a_current_owner_wants_it() {
     };
     assert!(open_after(vec![release]).is_empty());
 }
+
+#[test]
+fn a_gateway_may_have_its_own_copy_of_the_connection() {
+    for (remote_id, fits) in [("%any", true), ("somebody.else", false)] {
+        let mut policy = policy();
+        let mut copy = policy.connections[0].clone();
+        copy.local_addrs = vec!["198.51.100.4/32".parse().unwrap()];
+        copy.remote_id = remote_id.parse().unwrap();
+        policy.connections.push(copy);
+        let peer = RedirectCandidate {
+            gateway: GatewayId(0),
+            address: "203.0.113.1".parse().unwrap(),
+            spi: 1,
+            connection: &policy.connections[0],
+        };
+        assert_eq!(address_for(&peer, &policy, GatewayId(2)).is_some(), fits);
+    }
+}

@@ -9,7 +9,7 @@ use crate::{
     Counters, Enrolment, EnrolmentStage, FormatVersion, KeyId, MemberCapabilities, MemberKeys,
     MemberPlacement, Usage,
 };
-use evergate_ike::policy::{GatewayConfig, SharedSecret};
+use evergate_ike::policy::{GatewayConfig, RedirectPolicy, SharedSecret};
 use std::{fs, path::PathBuf};
 
 fn file(level: u16, kind: &str) -> PathBuf {
@@ -53,6 +53,10 @@ fn begin() -> Vec<Command> {
         },
         rotate(SecretPurpose::Cookies, 0, 2),
         rotate(SecretPurpose::Cookies, 1, 1),
+        Command::Evacuate {
+            gateways: vec![GW],
+            to: RedirectPolicy::Load,
+        },
         Command::SetDraining {
             member: "b".into(),
             draining: true,
@@ -274,6 +278,7 @@ fn each_command_of_the_latest_level_is_in_its_file() {
         Command::Dismiss { .. } => 23,
         Command::PlaceMember { .. } => 24,
         Command::ReportLoad { .. } => 25,
+        Command::Evacuate { .. } => 26,
     };
     let entries = history();
     let mut seen: Vec<i32> = entries
@@ -282,5 +287,5 @@ fn each_command_of_the_latest_level_is_in_its_file() {
         .collect();
     seen.sort_unstable();
     seen.dedup();
-    assert_eq!(seen, (0..26).collect::<Vec<_>>());
+    assert_eq!(seen, (0..27).collect::<Vec<_>>());
 }

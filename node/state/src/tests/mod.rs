@@ -204,6 +204,7 @@ fn record(id: u64, revision: u64, phase: Phase) -> Record {
         },
         outbound: OutboundWindow::default(),
         succeeds: None,
+        redirect: Default::default(),
         phase,
     }
 }

@@ -155,6 +155,7 @@ fn sa(id: u32, secret: &[u8]) -> Record {
         },
         outbound: OutboundWindow::default(),
         succeeds: None,
+        redirect: Default::default(),
         phase: Phase::Established(Box::new(established)),
     }
 }

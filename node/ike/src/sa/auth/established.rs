@@ -156,6 +156,13 @@ impl<'e> EstablishedContext<'_, 'e> {
             answer.extend(own);
         }
         answer.extend(self.own_token());
+        if request.ppk_keys.used {
+            answer.push(notify(NotifyType::PPK_IDENTITY, Vec::new()));
+        }
+        if let Some(to) = &request.redirect {
+            answer.push(self.turn_away(to.clone()));
+            return self.respond(ExchangeType::IKE_AUTH, request.id, &answer);
+        }
         // A failed Child SA does not close the IKE SA (RFC 7296 §1.2, §2.21.2).
         let granted = self
             .grant_addresses(connection, payloads, leased)
@@ -175,9 +182,6 @@ impl<'e> EstablishedContext<'_, 'e> {
         answer.extend(window_size(connection));
         let est = self.established();
         answer.extend(sync::announce(est.message_id_sync, est.replay_counter_sync));
-        if request.ppk_keys.used {
-            answer.push(notify(NotifyType::PPK_IDENTITY, Vec::new()));
-        }
         self.respond(ExchangeType::IKE_AUTH, request.id, &answer);
         self.follow_authenticated(connection, request.local, request.remote);
     }

@@ -18,7 +18,7 @@ use crate::{
         context::{Refused, StepContext},
         intermediate::{KeOutput, PendingIntermediate},
     },
-    wire::{ExchangeType, NotifyType, Payload},
+    wire::{ExchangeType, GatewayIdentity, NotifyType, Payload},
 };
 use std::net::{IpAddr, SocketAddr};
 
@@ -29,6 +29,8 @@ pub(in crate::sa) enum PendingAuth {
     Exchanging(PendingIntermediate),
     /// The peer's IKE_AUTH awaits peer verification.
     Verifying(Box<AuthRequest>),
+    /// A verified IKE_AUTH awaits the decision whether to redirect the peer.
+    Placing(VerifiedRequest),
     /// A verified IKE_AUTH awaits our signature and the peer's virtual addresses.
     SigningAndLeasing(VerifiedRequest, AuthBuilder),
     /// A verified IKE_AUTH awaits only our signature.
@@ -42,6 +44,8 @@ pub(in crate::sa) enum PendingAuth {
     SigningWithoutPpk(UnsignedRequest, Vec<u8>),
     /// The response to our IKE_AUTH awaits verification of the responder.
     VerifyingResponse(Vec<Payload>),
+    /// A response that redirects us awaits the addresses of the other gateway.
+    Locating(GatewayIdentity),
 }
 
 /// The caller's answer to a waiting exchange.
@@ -55,6 +59,10 @@ pub(in crate::sa) enum AuthInput {
     Signed(Option<Vec<u8>>),
     /// Answers [`Question::Addresses`](crate::sa::Question::Addresses).
     Leased(LeaseResult),
+    /// Answers [`Question::Place`](crate::sa::Question::Place).
+    Placed(Option<GatewayIdentity>),
+    /// Answers [`Question::Locate`](crate::sa::Question::Locate).
+    Located(Vec<(IpAddr, IpAddr)>),
 }
 
 /// Virtual addresses for a peer.
@@ -74,6 +82,8 @@ pub(in crate::sa) struct AuthRequest {
     pub(in crate::sa) remote: SocketAddr,
     /// The keys used for authentication.
     pub(in crate::sa) ppk_keys: PpkKeys,
+    /// The gateway that the response redirects the peer to.
+    pub(in crate::sa) redirect: Option<GatewayIdentity>,
 }
 
 /// An IKE_AUTH request from a verified peer.
@@ -107,6 +117,7 @@ impl AuthRequest {
             first,
             payloads,
             ppk_keys: mixed,
+            redirect: None,
             local,
             remote,
         })
@@ -155,6 +166,12 @@ impl StepContext<'_, '_> {
             (PendingAuth::VerifyingResponse(payloads), AuthInput::Verified(answer)) => {
                 self.verified_responder(payloads, answer);
             }
+            (PendingAuth::Placing(mut verified), AuthInput::Placed(to)) => {
+                verified.request.redirect = to;
+                self.arrived = Some((verified.request.local, verified.request.remote));
+                self.prepare_answer(verified);
+            }
+            (PendingAuth::Locating(to), AuthInput::Located(pairs)) => self.start_over(to, pairs),
             (waiting, _) => self.suspend(waiting),
         }
     }

@@ -14,7 +14,7 @@ use crate::{
         CookieSecrets, Effect, Env, IkeEvent, IkeSa, InitAnswer, Input, IvCounter, Question,
         RecordChange, SaCommand, SpiSource, answer_init, initiate,
     },
-    wire::{ExchangeType, Header, Message},
+    wire::{ExchangeType, GatewayIdentity, Header, Message},
 };
 use evergate_model::{
     Endpoints, GatewayId, HeaderPolicy, HwOffload, Marks, SaId, Secret, TcpEnd, Transport,
@@ -77,6 +77,10 @@ pub(super) struct End {
     pub(super) addresses: Vec<IpAddr>,
     /// Addresses of others that are known here: members, virtual gateways, peers with a lease.
     pub(super) taken: Vec<IpAddr>,
+    /// Where it sends peers whose identity decides.
+    pub(super) places_at: Option<GatewayIdentity>,
+    /// The addresses that it finds for a gateway.
+    pub(super) finds: Vec<(IpAddr, IpAddr)>,
     /// The source that others see instead of ours: a NAT.
     pub(super) nat: Option<SocketAddr>,
     /// The endpoints of each sent message.
@@ -122,6 +126,8 @@ impl End {
             lazy: true,
             addresses: Vec::new(),
             taken: Vec::new(),
+            places_at: None,
+            finds: Vec::new(),
             nat: None,
             paths: BTreeMap::new(),
             plane: BTreeMap::new(),

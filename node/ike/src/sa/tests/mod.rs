@@ -15,6 +15,7 @@ mod mobike;
 mod ppk;
 mod qcd;
 mod reauthentication;
+mod redirect;
 mod renewal;
 mod replay_sync;
 mod rounds;

@@ -161,6 +161,8 @@ impl End {
             Question::KeyExchange { group, theirs } => {
                 Input::Exchanged(Some(group.answer(theirs, &mut self.rng)))
             }
+            Question::Place(_) => Input::Placed(self.places_at.clone()),
+            Question::Locate { .. } => Input::Located(self.finds.clone()),
             Question::Addresses { .. } => return vec![],
         };
         self.step(id, input, now)

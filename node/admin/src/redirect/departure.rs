@@ -1,0 +1,131 @@
+//! Asks one peer to leave, and watches the replicated state for what it does.
+
+use crate::{AdminError, forward};
+use evergate_gateway::operations::is_usable;
+use evergate_ike::record::{CloseReason, Phase, Record};
+use evergate_member::running::RunningMember;
+use evergate_model::UnixMillis;
+use evergate_proto::{
+    admin::{RedirectOutcome, RedirectedPeer},
+    forward::RedirectPeer,
+};
+use evergate_state::State;
+use std::{sync::Arc, time::Duration};
+use tokio::time::{sleep, timeout};
+
+/// Interval at which the state is read, and a request that reached no owner is repeated.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Timeout of one request, after which the gateway's owner is looked up again.
+const ASK_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// One peer that is to leave.
+pub(super) struct Departure {
+    node: Arc<RunningMember>,
+    /// Its IKE SA, as last seen in use.
+    record: Arc<Record>,
+    /// The time of an earlier redirect that it did not follow.
+    earlier: Option<UnixMillis>,
+    /// The gateway that it was told to go to.
+    told: Option<String>,
+    /// What has kept us from asking it; `None` once it is asked.
+    problem: Option<String>,
+}
+
+impl Departure {
+    pub(super) fn new(node: Arc<RunningMember>, record: Arc<Record>) -> Self {
+        let earlier = record.redirect.sent().map(|(_, at)| at);
+        let problem = Some("it was not reached".to_owned());
+        Self {
+            node,
+            record,
+            earlier,
+            told: None,
+            problem,
+        }
+    }
+
+    /// Redirects the peer and waits for it to leave.
+    pub(super) async fn run(mut self, to: Option<String>, wait: Duration) -> RedirectedPeer {
+        let outcome = timeout(wait, self.outcome(to))
+            .await
+            .unwrap_or(RedirectOutcome::Stayed);
+        let remote_id = self.record.identities().map(|(_, id)| id.to_string());
+        RedirectedPeer {
+            ike: self.record.id.0,
+            remote_id: remote_id.unwrap_or_default(),
+            remote: self.record.path.remote.to_string(),
+            outcome: outcome.into(),
+            to: self.told,
+            problem: self.problem.filter(|_| outcome != RedirectOutcome::Left),
+        }
+    }
+
+    async fn outcome(&mut self, to: Option<String>) -> RedirectOutcome {
+        let mut refused = false;
+        loop {
+            match self.node.replica.read(|state| present(state, &self.record)) {
+                Some(record) => self.record = record,
+                None => return self.ending(),
+            }
+            self.told = self.destination_in(&self.record);
+            if self.told.is_some() {
+                // Also if the member that committed the request died before it could say so.
+                self.problem = None;
+            } else if refused {
+                return RedirectOutcome::Skipped;
+            }
+            if self.problem.is_some() {
+                refused = self.ask(to.clone()).await;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Has the serving member ask the peer. Returns whether that member refused.
+    async fn ask(&mut self, to: Option<String>) -> bool {
+        let request = RedirectPeer {
+            ike: self.record.id.0,
+            to,
+        };
+        let Ok(asked) = timeout(ASK_TIMEOUT, forward::redirect(&self.node, request)).await else {
+            return false;
+        };
+        self.problem = asked.as_ref().err().map(ToString::to_string);
+        matches!(asked, Err(AdminError::Refused(_)))
+    }
+
+    /// The gateway that the peer was told to go to since it was selected.
+    fn destination_in(&self, record: &Record) -> Option<String> {
+        let (to, at) = record.redirect.sent()?;
+        (Some(at) != self.earlier).then(|| to.to_string())
+    }
+
+    /// The outcome for a peer whose SA has ended.
+    fn ending(&mut self) -> RedirectOutcome {
+        let last = self.node.replica.read(|s| s.sa(self.record.id).cloned());
+        let Some(last) = last else {
+            return RedirectOutcome::Closed;
+        };
+        self.told = self.destination_in(&last);
+        let by_peer = [CloseReason::Redirected, CloseReason::DeletedByPeer];
+        match &last.phase {
+            Phase::Closed(closed) if by_peer.contains(&closed.reason) => RedirectOutcome::Left,
+            _ => RedirectOutcome::Closed,
+        }
+    }
+}
+
+/// The peer's IKE SA on the same gateway: the known one, or what a rekey or a reauthentication has
+/// replaced it with.
+fn present(state: &State, known: &Record) -> Option<Arc<Record>> {
+    if let Some(same) = state.sa(known.id).filter(|r| is_usable(r)) {
+        return Some(Arc::clone(same));
+    }
+    let (local, remote) = known.identities()?;
+    let mut others = state.between(local, remote).filter_map(|id| state.sa(id));
+    let place = |r: &Record| (r.gateway, r.path.remote);
+    others
+        .find(|r| place(r) == place(known) && r.created > known.created)
+        .cloned()
+}

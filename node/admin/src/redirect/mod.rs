@@ -1,0 +1,211 @@
+//! Operator requests that redirect peers (RFC 5685).
+//!
+//! The member that is called selects the peers, sets the pace, and reads the outcomes from the
+//! replicated state. Only the request to each peer goes to the member that serves it, so a takeover
+//! does not disturb the operation.
+
+mod departure;
+
+use crate::{AdminError, cluster::no_member, operations};
+use departure::Departure;
+use evergate_gateway::operations::is_usable;
+use evergate_ike::{
+    identity::IdPattern, policy::RedirectPolicy, record::Record, wire::GatewayIdentity,
+};
+use evergate_member::running::RunningMember;
+use evergate_model::{GatewayId, SaId};
+use evergate_proto::admin::{
+    DrainGatewaysRequest, DrainGatewaysResponse, RedirectRequest, RedirectedPeer,
+};
+use evergate_state::Command;
+use futures::{Stream, StreamExt, stream};
+use std::{collections::HashMap, num::NonZeroU32, sync::Arc, time::Duration};
+use tokio::time::{MissedTickBehavior, interval};
+use tokio_stream::wrappers::IntervalStream;
+use tracing::info;
+
+/// Default and maximum number of peers asked per second. Each costs the other gateway a handshake.
+const DEFAULT_RATE: u32 = 50;
+const MAX_RATE: u32 = 10_000;
+
+/// Default number of seconds to wait for a peer to leave.
+const DEFAULT_WAIT: u32 = 30;
+
+/// Maximum number of peers that were asked and are still awaited. A destination that cannot keep up
+/// slows the operation down.
+const MAX_DEPARTURES: usize = 1024;
+
+/// Redirects the selected peers as the returned stream is read.
+pub(crate) fn peers(
+    node: &Arc<RunningMember>,
+    request: RedirectRequest,
+) -> Result<impl Stream<Item = RedirectedPeer> + use<>, AdminError> {
+    target(node, request.to.as_deref())?;
+    let selected = share(node, select(node, &request)?, request.percent)?;
+    let or = |given, default| NonZeroU32::new(given).map_or(default, NonZeroU32::get);
+    let wait = Duration::from_secs(or(request.wait, DEFAULT_WAIT).into());
+    let mut pace = interval(Duration::from_secs(1) / or(request.rate, DEFAULT_RATE).min(MAX_RATE));
+    pace.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let node = Arc::clone(node);
+    let paced = stream::iter(selected).zip(IntervalStream::new(pace));
+    let departures = paced.map(move |(record, _)| {
+        Departure::new(Arc::clone(&node), record).run(request.to.clone(), wait)
+    });
+    Ok(departures.buffer_unordered(MAX_DEPARTURES))
+}
+
+/// The established SAs that match the request.
+fn select(node: &RunningMember, request: &RedirectRequest) -> Result<Vec<Arc<Record>>, AdminError> {
+    let gateways = gateways_named(node, &request.gateways)?;
+    for ike in &request.ikes {
+        operations::gateway_of_sa(node, SaId(*ike))?;
+    }
+    if let Some(name) = &request.connection {
+        operations::connection(&node.gateways.parts.policy.load(), name)?;
+    }
+    let identity = request
+        .identity
+        .as_deref()
+        .map_or(Ok(IdPattern::Any), str::parse);
+    let identity = identity.map_err(|e| AdminError::Invalid(e.to_string()))?;
+    // Matching names takes too long to do while the state is locked.
+    let mut all: Vec<_> = node
+        .replica
+        .read(|s| s.sas().filter(|r| is_usable(r)).cloned().collect());
+    all.retain(|r| {
+        (gateways.is_empty() || gateways.contains(&r.gateway))
+            && (request.ikes.is_empty() || request.ikes.contains(&r.id.0))
+            && request.connection.iter().all(|name| *name == r.connection)
+            && r.identities().is_some_and(|(_, id)| identity.matches(id))
+    });
+    Ok(all)
+}
+
+/// A percentage of the SAs, those that can be redirected first.
+fn share(
+    node: &RunningMember,
+    mut all: Vec<Arc<Record>>,
+    percent: Option<u32>,
+) -> Result<Vec<Arc<Record>>, AdminError> {
+    let Ok(percent @ 1..=100) = usize::try_from(percent.unwrap_or(100)) else {
+        return Err(AdminError::Invalid("a share is 1 to 100 percent".into()));
+    };
+    let now = node.gateways.parts.local.clock.now();
+    all.sort_by_key(|record| record.check_redirectable(now).is_err());
+    all.truncate((all.len() * percent).div_ceil(100));
+    Ok(all)
+}
+
+/// Makes gateways redirect all new peers, or undoes that.
+pub(crate) async fn drain(
+    node: &RunningMember,
+    request: DrainGatewaysRequest,
+) -> Result<DrainGatewaysResponse, AdminError> {
+    let mut gateways = gateways_named(node, &request.gateways)?;
+    match &request.member {
+        Some(member) => gateways.extend(gateways_of(node, member)?),
+        None if gateways.is_empty() => gateways = all_gateways(node),
+        None => {}
+    }
+    let to = match request.undo {
+        true => RedirectPolicy::No,
+        false => target(node, request.to.as_deref())?,
+    };
+    check_way_out(node, &gateways, &to)?;
+    let names: Vec<_> = gateways
+        .iter()
+        .map(|g| operations::name_of(node, *g))
+        .collect();
+    let said = format!(
+        "new peers of {} go to {}",
+        names.join(", "),
+        describe(node, &to)
+    );
+    let committed = node
+        .gateways
+        .parts
+        .log
+        .propose(Command::Evacuate { gateways, to })
+        .await;
+    committed.map_err(|failed| AdminError::Unavailable(failed.to_string()))?;
+    info!(event = "gateways-drained", undo = request.undo, "{said}");
+    Ok(DrainGatewaysResponse { gateways: names })
+}
+
+/// Refuses a drain whose peers could only go to drained gateways.
+fn check_way_out(
+    node: &RunningMember,
+    leaving: &[GatewayId],
+    to: &RedirectPolicy,
+) -> Result<(), AdminError> {
+    let targets = match to {
+        RedirectPolicy::No | RedirectPolicy::Outside(_) => return Ok(()),
+        RedirectPolicy::Load => all_gateways(node),
+        RedirectPolicy::Gateway(gateway) => vec![*gateway],
+    };
+    let stays = |g| !leaving.contains(&g) && node.replica.read(|s| s.evacuation(g).is_none());
+    if targets.into_iter().any(stays) {
+        return Ok(());
+    }
+    let why = "the peers would have nowhere to go: name a destination that is not drained";
+    Err(AdminError::Refused(why.into()))
+}
+
+/// The drained gateways, and where they send new peers.
+pub(crate) fn drained(node: &RunningMember) -> HashMap<String, String> {
+    let entry = |gateway| {
+        let to = node.replica.read(|s| s.evacuation(gateway).cloned())?;
+        Some((operations::name_of(node, gateway), describe(node, &to)))
+    };
+    all_gateways(node).into_iter().filter_map(entry).collect()
+}
+
+fn describe(node: &RunningMember, to: &RedirectPolicy) -> String {
+    match to {
+        RedirectPolicy::No => "where their connections say".to_owned(),
+        RedirectPolicy::Load => "the other gateways".to_owned(),
+        RedirectPolicy::Gateway(gateway) => operations::name_of(node, *gateway),
+        RedirectPolicy::Outside(identity) => identity.to_string(),
+    }
+}
+
+/// Reads a destination. A host name needs a dot, so that a mistyped gateway is not taken for one.
+pub(crate) fn target(node: &RunningMember, to: Option<&str>) -> Result<RedirectPolicy, AdminError> {
+    let Some(text) = to else {
+        return Ok(RedirectPolicy::Load);
+    };
+    let outside = GatewayIdentity::from_text(text).filter(|_| text.contains(['.', ':']));
+    match gateway_named(node, text) {
+        Ok(gateway) => Ok(RedirectPolicy::Gateway(gateway)),
+        Err(unknown) => outside.map(RedirectPolicy::Outside).ok_or(unknown),
+    }
+}
+
+fn all_gateways(node: &RunningMember) -> Vec<GatewayId> {
+    node.gateways.parts.policy.load().gateway_ids()
+}
+
+fn gateway_named(node: &RunningMember, name: &str) -> Result<GatewayId, AdminError> {
+    let mut all = all_gateways(node).into_iter();
+    let found = all.find(|gateway| operations::name_of(node, *gateway) == name);
+    found.ok_or_else(|| AdminError::NotFound(format!("there is no gateway {name:?}")))
+}
+
+fn gateways_named(node: &RunningMember, names: &[String]) -> Result<Vec<GatewayId>, AdminError> {
+    names.iter().map(|name| gateway_named(node, name)).collect()
+}
+
+/// The gateways that a member owns; at least one.
+fn gateways_of(node: &RunningMember, member: &str) -> Result<Vec<GatewayId>, AdminError> {
+    node.replica.read(|state| {
+        state.member(member).ok_or_else(|| no_member(member))?;
+        let owned = state
+            .gateways()
+            .filter(|(_, g)| g.owner.iter().any(|o| o.member == member));
+        let owned: Vec<_> = owned.map(|(id, _)| id).collect();
+        match owned.is_empty() {
+            true => Err(AdminError::Refused(format!("{member} has no gateways"))),
+            false => Ok(owned),
+        }
+    })
+}

@@ -1,0 +1,140 @@
+//! Decides which peers are redirected (RFC 5685), and counts redirects.
+
+use crate::{destinations::RedirectCandidate, service::GatewayService};
+use evergate_ike::{
+    policy::{Connection, RedirectPolicy},
+    record::Record,
+    sa::{IkeEvent, RedirectPlace, redirect_init},
+    wire::GatewayIdentity,
+};
+use evergate_model::Endpoints;
+use std::{
+    net::IpAddr,
+    sync::atomic::{AtomicU64, Ordering},
+};
+
+/// Numbers of redirects, by the exchange that carried them.
+#[derive(Debug, Default)]
+pub struct RedirectCounts([AtomicU64; Self::PLACES.len()]);
+
+impl RedirectCounts {
+    const PLACES: [RedirectPlace; 3] = [
+        RedirectPlace::Init,
+        RedirectPlace::Auth,
+        RedirectPlace::Established,
+    ];
+
+    fn count(&self, place: RedirectPlace) {
+        self.0[place as usize].fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Returns the nonzero counters with their labels.
+    pub fn nonzero(&self) -> impl Iterator<Item = (&'static str, u64)> {
+        let all = Self::PLACES.map(|p| (p.label(), self.0[p as usize].load(Ordering::Relaxed)));
+        all.into_iter().filter(|(_, n)| *n != 0)
+    }
+}
+
+/// The redirects of this process.
+#[derive(Debug, Default)]
+pub struct RedirectCounters {
+    /// Those that it sent as gateway.
+    pub sent: RedirectCounts,
+    /// Those that it followed as client.
+    pub followed: RedirectCounts,
+}
+
+impl RedirectCounters {
+    /// Counts the event if it is a redirect.
+    pub(crate) fn note(&self, event: &IkeEvent) {
+        match event {
+            IkeEvent::RedirectSent { place, .. } => self.sent.count(*place),
+            IkeEvent::RedirectFollowed { place, .. } => self.followed.count(*place),
+            _ => {}
+        }
+    }
+}
+
+impl<'a> RedirectCandidate<'a> {
+    /// The peer of an SA.
+    pub(crate) fn of(record: &Record, connection: &'a Connection) -> Self {
+        Self {
+            gateway: record.gateway,
+            address: record.path.remote.ip(),
+            spi: record.remote_spi,
+            connection,
+        }
+    }
+}
+
+impl GatewayService {
+    /// The redirect that answers a first message, if its addresses tell that the peer belongs
+    /// elsewhere. The message is not parsed unless something asks for redirects.
+    pub(crate) fn redirect_newcomer(
+        &self,
+        request: &[u8],
+        ends: Endpoints,
+        spi: u64,
+    ) -> Option<Vec<u8>> {
+        let policy = self.policy.load();
+        let connection = policy.candidates(ends.local, ends.remote).next()?;
+        let evacuation = self.log.read(|s| s.evacuation(self.gateway).cloned());
+        if evacuation.is_none()
+            && (connection.redirect == RedirectPolicy::No || policy.redirects_by_identity(ends))
+        {
+            return None;
+        }
+        let peer = RedirectCandidate {
+            gateway: self.gateway,
+            address: ends.remote.ip(),
+            spi,
+            connection,
+        };
+        let response = redirect_init(request, || match &evacuation {
+            Some(to) => self.destination(to, &peer),
+            None => self.place(&peer),
+        })?;
+        self.admission.redirects.sent.count(RedirectPlace::Init);
+        Some(response)
+    }
+
+    /// Where a new peer belongs according to its connection; `None` if it stays.
+    pub(crate) fn place(&self, peer: &RedirectCandidate<'_>) -> Option<GatewayIdentity> {
+        match &peer.connection.redirect {
+            RedirectPolicy::Load => self
+                .destinations
+                .for_newcomer(peer)
+                .map(GatewayIdentity::Address),
+            pinned => self.destination(pinned, peer),
+        }
+    }
+
+    /// The gateway to name to a peer that should leave; `None` if there is none that it can use.
+    pub(crate) fn destination(
+        &self,
+        to: &RedirectPolicy,
+        peer: &RedirectCandidate<'_>,
+    ) -> Option<GatewayIdentity> {
+        let address = match to {
+            RedirectPolicy::No => None,
+            RedirectPolicy::Load => self.destinations.for_evacuee(peer),
+            RedirectPolicy::Gateway(gateway) => self.destinations.address_of(*gateway, peer),
+            RedirectPolicy::Outside(GatewayIdentity::Address(address)) => {
+                self.check_address(*address, peer)
+            }
+            RedirectPolicy::Outside(name) => return Some(name.clone()),
+        };
+        address.map(GatewayIdentity::Address)
+    }
+
+    /// Checks an address that an operator gave, which may be one of this cluster after all.
+    fn check_address(&self, address: IpAddr, peer: &RedirectCandidate<'_>) -> Option<IpAddr> {
+        let policy = self.policy.load();
+        let mut gateways = policy.gateways.iter();
+        if let Some(ours) = gateways.find(|g| g.outer.iter().any(|net| net.addr() == address)) {
+            return self.destinations.address_of(ours.id, peer);
+        }
+        let is_here = self.local.addresses.load().contains(&address);
+        (!is_here && address.is_ipv4() == peer.address.is_ipv4()).then_some(address)
+    }
+}

@@ -1,0 +1,120 @@
+//! Redirects as gateway. The caller decides where a peer goes.
+
+use super::{NotRedirectable, RedirectPlace};
+use crate::{
+    policy::{Connection, RedirectPolicy},
+    record::{AnyPhase, Record, RedirectStage, RedirectSupport, RequestKind},
+    sa::{
+        IkeEvent,
+        context::{EstablishedContext, StepContext, find_notify, notify, only},
+        init::reply_to,
+    },
+    wire::{self, ExchangeType, GatewayIdentity, Message, NotifyType, Payload},
+};
+use evergate_model::UnixMillis;
+use std::time::Duration;
+
+/// Time that a client gets to act on a redirect. It is not redirected again meanwhile, because it
+/// might set up an IKE SA for each.
+const TIME_TO_LEAVE: Duration = Duration::from_secs(30);
+
+/// Answers a first message with a redirect (RFC 5685 §3), if its sender supports that, was not just
+/// redirected, and `choose` names a gateway. This takes no cryptography and leaves no state.
+pub fn redirect_init(
+    request: &[u8],
+    choose: impl FnOnce() -> Option<GatewayIdentity>,
+) -> Option<Vec<u8>> {
+    let message = Message::parse(request).ok()?;
+    let nonce = only!(message.payloads, Nonce).ok()?;
+    if support(&message.payloads) != RedirectSupport::Announced || message.protected.is_some() {
+        return None;
+    }
+    let redirect = notify(NotifyType::REDIRECT, choose()?.emit(nonce));
+    let response = reply_to(message.header, &[redirect]);
+    // The source may be forged, so never amplify.
+    (response.len() <= request.len()).then_some(response)
+}
+
+/// What a first message says about redirects.
+pub(in crate::sa) fn support(payloads: &[Payload]) -> RedirectSupport {
+    let has = |kind| find_notify(payloads, kind).is_some();
+    if has(NotifyType::REDIRECTED_FROM) {
+        RedirectSupport::Redirected
+    } else if has(NotifyType::REDIRECT_SUPPORTED) {
+        RedirectSupport::Announced
+    } else {
+        RedirectSupport::None
+    }
+}
+
+impl<P: AnyPhase> Record<P> {
+    /// Checks that the established peer may be redirected now.
+    ///
+    /// # Errors
+    /// If it may not.
+    pub fn check_redirectable(&self, now: UnixMillis) -> Result<(), NotRedirectable> {
+        if self.phase.established().is_some_and(|e| e.initiated) {
+            Err(NotRedirectable::Initiated)
+        } else if self.redirect.support == RedirectSupport::None {
+            Err(NotRedirectable::Unsupported)
+        } else if self.is_peer_leaving(now) {
+            Err(NotRedirectable::Recent)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Whether we have just redirected the peer.
+    pub(in crate::sa) fn is_peer_leaving(&self, now: UnixMillis) -> bool {
+        let sent = self.redirect.sent();
+        self.redirect.is_turned_away() || sent.is_some_and(|(_, at)| now < at + TIME_TO_LEAVE)
+    }
+}
+
+impl StepContext<'_, '_> {
+    /// Whether it is still open where a peer belongs that has authenticated for this connection.
+    pub(in crate::sa) fn may_belong_elsewhere(&self, connection: &Connection) -> bool {
+        connection.redirect != RedirectPolicy::No
+            && self.record.redirect.support == RedirectSupport::Announced
+            && self
+                .env
+                .policy
+                .redirects_by_identity(self.record.path.ends())
+    }
+}
+
+impl EstablishedContext<'_, '_> {
+    /// Returns the redirect for the last IKE_AUTH response (RFC 5685 §6). We delete the SA if the
+    /// client does not.
+    pub(in crate::sa) fn turn_away(&mut self, to: GatewayIdentity) -> Payload {
+        let redirect = notify(NotifyType::REDIRECT, to.emit(&[]));
+        self.record.redirect.stage = Some(Box::new(RedirectStage::TurnedAway));
+        let e = &mut self.record.phase;
+        // The response announces no extensions.
+        (e.message_id_sync, e.replay_counter_sync) = (false, false);
+        e.rekey_at = None;
+        e.expires_at = Some(self.env.now + TIME_TO_LEAVE);
+        let place = RedirectPlace::Auth;
+        self.report(IkeEvent::RedirectSent { to, place });
+        redirect
+    }
+
+    /// Asks the peer to leave (RFC 5685 §5). We never delete the SA for that: a peer that cannot
+    /// reach the other gateway keeps its tunnel (invariant 10).
+    pub(in crate::sa) fn ask_to_leave(&mut self, to: GatewayIdentity) {
+        let at = self.env.now;
+        if let Err(why) = self.record.check_redirectable(at) {
+            return self.fail(why.into());
+        }
+        let redirect = notify(NotifyType::REDIRECT, to.emit(&[]));
+        self.request(
+            ExchangeType::INFORMATIONAL,
+            &[redirect],
+            RequestKind::Redirect,
+        );
+        self.record.redirect.stage = Some(Box::new(RedirectStage::Sent { to: to.clone(), at }));
+        self.commit();
+        let place = RedirectPlace::Established;
+        self.report(IkeEvent::RedirectSent { to, place });
+    }
+}
