@@ -6,6 +6,9 @@ use evergate_model::{Secret, UnixMillis};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
+/// Cookie secrets are changed this often (RFC 7296 §2.6).
+const COOKIE_LIFE: Duration = Duration::from_secs(600);
+
 /// What a cluster-wide secret is used for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SecretPurpose {
@@ -24,7 +27,7 @@ impl SecretPurpose {
     /// How long a secret is the current one; `None` for a whole generation.
     fn period(self) -> Option<Duration> {
         match self {
-            Self::Cookies => Some(Duration::from_secs(600)),
+            Self::Cookies => Some(COOKIE_LIFE),
             Self::Tickets => Some(Duration::from_secs(6 * 3600)),
             // Any backup of a generation must be able to answer for all of its SAs.
             Self::QcdTokens => None,
