@@ -1,4 +1,4 @@
-//! Redirects (RFC 5685) of strongSwan 6.1 and of a member, between gateways and between sites.
+//! Redirects (RFC 5685) of strongSwan and of a member, between gateways and between sites.
 
 use anyhow::ensure;
 use evergate_cluster_tests::cluster::{Gateway, MEMBERS, Pace, Trio};
@@ -24,13 +24,13 @@ fn ctl(member: &Member, line: &str) -> Result<Value> {
     Ok(serde_json::from_str(&member.ctl(&words)?)?)
 }
 
-/// Lets every gateway serve the peer, with this value of `redirect` and these further tables.
-fn configure<P>(trio: &Trio<P>, redirect: &str, more: &str) -> Result<()> {
+/// Lets every gateway serve the peer, with these keys in its connection and these further tables.
+fn configure<P>(trio: &Trio<P>, keys: &str, more: &str) -> Result<()> {
     let mut connection = Connection::peer(1, V4).mirrored();
     connection.local = "%any".into();
-    let key = format!("\nredirect = '{redirect}'\n");
+    let keys = format!("\n{keys}\n");
     let file = trio.lab.dir().join("policy.toml");
-    std::fs::write(&file, connection.toml().replacen('\n', &key, 1) + more)?;
+    std::fs::write(&file, connection.toml().replacen('\n', &keys, 1) + more)?;
     let applied = ctl(
         &trio.members[0],
         &format!("config apply {}", file.display()),
@@ -77,14 +77,14 @@ fn reconnect<P: Endpoint>(trio: &Trio<P>) -> Result<()> {
 }
 
 fn in_all_three_places<P: Endpoint>(trio: &mut Trio<P>) -> Result<()> {
-    configure(trio, "no", "")?;
+    configure(trio, "", "")?;
     trio.up(KNOWN)?;
     let known = trio.active(KNOWN)?;
     let bystander = &trio.members[(known + 1) % MEMBERS];
     reports(bystander, "redirect --gateway g1 --share 50", "left")?;
     is_at(trio, OTHER)?;
     for more in ["", OTHERS] {
-        configure(trio, OTHER, more)?;
+        configure(trio, "redirect = 'g2'\nredirect_in_auth = true", more)?;
         reconnect(trio)?;
         is_at(trio, OTHER)?;
     }
@@ -127,6 +127,22 @@ fn a_member_follows_in_all_three_places() -> Result<()> {
     trio.finish().map(drop)
 }
 
+#[test]
+fn strongswan_5_9_follows_what_is_sent_by_default() -> Result<()> {
+    let mut trio = Trio::start(Pace::Patient, Esp::InUdp, &Gateway::several(2), |_| {})?;
+    configure(&trio, "redirect = 'g2'", OTHERS)?;
+    trio.peer.initiate(C1, C1)?;
+    let known = trio.active(KNOWN)?;
+    until(secs(60), "the peer leaves", || {
+        Ok(trio.members[known].log()?.contains("reason=\"redirected\""))
+    })?;
+    is_at(&mut trio, OTHER)?;
+    configure(&trio, "redirect = 'g2'", "")?;
+    reconnect(&trio)?;
+    is_at(&mut trio, OTHER)?;
+    trio.finish().map(drop)
+}
+
 /// Drains the peer's gateway, while the member that has `gateway` dies at `point`.
 fn drained_during_a_takeover(gateway: &str, point: &str) -> Result<Trio> {
     let mut trio = Trio::start(Pace::Patient, Esp::Plain, &Gateway::several(2), |_| {})?;
@@ -135,7 +151,7 @@ fn drained_during_a_takeover(gateway: &str, point: &str) -> Result<Trio> {
     trio.members[doomed].stop()?;
     trio.members[doomed].start_again(&[("EVERGATE_FAILPOINT", point)])?;
     trio.move_to(doomed, gateway, doomed)?;
-    configure(&trio, "no", "")?;
+    configure(&trio, "", "")?;
     trio.up(KNOWN)?;
     reports(
         &trio.members[busy[0]],

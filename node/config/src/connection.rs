@@ -110,6 +110,7 @@ impl Validator<'_> {
             redirect: c
                 .redirect
                 .map_or(RedirectPolicy::No, |to| self.redirect(&to)),
+            redirect_in_auth: c.redirect_in_auth,
             follow_redirects: c.follow_redirects,
             childless: c.childless.map_or_else(Childless::default, |c| c.0),
             unique: c.unique.map_or_else(Unique::default, |u| u.0),

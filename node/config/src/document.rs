@@ -292,6 +292,8 @@ pub(super) struct ConnectionTable {
     #[serde(default = "yes")]
     pub(super) return_routability: bool,
     pub(super) redirect: Option<Spanned<String>>,
+    #[serde(default)]
+    pub(super) redirect_in_auth: bool,
     #[serde(default = "yes")]
     pub(super) follow_redirects: bool,
     #[serde(default)]

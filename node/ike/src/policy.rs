@@ -202,6 +202,9 @@ pub struct Connection {
     pub unique: Unique,
     /// Where new peers are redirected to (RFC 5685).
     pub redirect: RedirectPolicy,
+    /// Whether a peer whose identity decides is redirected in IKE_AUTH, or served first and then
+    /// asked to leave. Not all clients that announce support cope with the former (invariant 10).
+    pub redirect_in_auth: bool,
     /// Whether we follow redirects on IKE SAs that we initiate.
     pub follow_redirects: bool,
     /// Whether IKE fragments are sent and accepted (RFC 7383).

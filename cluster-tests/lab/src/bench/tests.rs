@@ -132,6 +132,7 @@ impl Responder {
             mobike: false,
             return_routability: true,
             redirect: RedirectPolicy::No,
+            redirect_in_auth: false,
             follow_redirects: true,
             childless: Childless::Allow,
             unique: Unique::Never,

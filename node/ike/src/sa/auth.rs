@@ -19,7 +19,7 @@ pub(super) use payloads::{CertRequests, certificate_requests};
 pub(super) use peer::{AuthenticatedPeer, Identified, accepts, verification};
 pub(super) use pending::{AuthInput, PendingAuth, UnsignedRequest};
 
-use self::pending::{AuthRequest, VerifiedRequest};
+use self::pending::{AuthRedirect, AuthRequest, VerifiedRequest};
 use super::{
     Failure, NoAddress, Question, configuration,
     context::{Refused, StepContext, at_most_one, find_notify},
@@ -143,7 +143,7 @@ impl<'e> StepContext<'_, 'e> {
         let connection = self.connection_named(&peer.connection)?;
         let own = self.own_auth_as_responder(connection, request, peer)?;
         let leases = request.is_last(connection)
-            && request.redirect.is_none()
+            && !matches!(request.redirect, Some(AuthRedirect::InResponse(_)))
             && self.ask_for_addresses(connection, &peer.remote_id, request.first())?;
         Ok((own, leases))
     }

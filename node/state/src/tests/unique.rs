@@ -42,6 +42,7 @@ fn connection(unique: Unique) -> Connection {
         mobike: false,
         return_routability: true,
         redirect: RedirectPolicy::No,
+        redirect_in_auth: false,
         follow_redirects: true,
         remote_names: vec![],
         childless: Childless::Allow,

@@ -7,7 +7,7 @@ use crate::{
     record::{AuthSent, ChildOffer, Established, Negotiated, Role},
     sa::{
         Effect, Failure, IkeEvent, SaCommand,
-        auth::pending::AuthRequest,
+        auth::pending::{AuthRedirect, AuthRequest},
         child::ChildRequest,
         configuration,
         context::{EstablishedContext, Refused, StepContext, at_most_one, find_notify, notify},
@@ -159,7 +159,12 @@ impl<'e> EstablishedContext<'_, 'e> {
         if request.ppk_keys.used {
             answer.push(notify(NotifyType::PPK_IDENTITY, Vec::new()));
         }
-        if let Some(to) = &request.redirect {
+        if let Some(AuthRedirect::Afterwards(to)) = &request.redirect {
+            self.session
+                .commands
+                .enqueue(SaCommand::Redirect(to.clone()));
+        }
+        if let Some(AuthRedirect::InResponse(to)) = &request.redirect {
             answer.push(self.turn_away(to.clone()));
             return self.respond(ExchangeType::IKE_AUTH, request.id, &answer);
         }

@@ -82,8 +82,17 @@ pub(in crate::sa) struct AuthRequest {
     pub(in crate::sa) remote: SocketAddr,
     /// The keys used for authentication.
     pub(in crate::sa) ppk_keys: PpkKeys,
-    /// The gateway that the response redirects the peer to.
-    pub(in crate::sa) redirect: Option<GatewayIdentity>,
+    /// The redirect, if the peer belongs elsewhere.
+    pub(in crate::sa) redirect: Option<AuthRedirect>,
+}
+
+/// The way to redirect a peer whose identity decides where it belongs.
+#[derive(Debug)]
+pub(in crate::sa) enum AuthRedirect {
+    /// In the IKE_AUTH response, in place of addresses and Child SA (RFC 5685 §6).
+    InResponse(GatewayIdentity),
+    /// In a request that is committed with the usual response (RFC 5685 §5).
+    Afterwards(GatewayIdentity),
 }
 
 /// An IKE_AUTH request from a verified peer.
@@ -166,14 +175,21 @@ impl StepContext<'_, '_> {
             (PendingAuth::VerifyingResponse(payloads), AuthInput::Verified(answer)) => {
                 self.verified_responder(payloads, answer);
             }
-            (PendingAuth::Placing(mut verified), AuthInput::Placed(to)) => {
-                verified.request.redirect = to;
-                self.arrived = Some((verified.request.local, verified.request.remote));
-                self.prepare_answer(verified);
-            }
+            (PendingAuth::Placing(verified), AuthInput::Placed(to)) => self.placed(verified, to),
             (PendingAuth::Locating(to), AuthInput::Located(pairs)) => self.start_over(to, pairs),
             (waiting, _) => self.suspend(waiting),
         }
+    }
+
+    /// Continues with a verified request, now that it is known where its peer belongs.
+    fn placed(&mut self, mut verified: VerifiedRequest, to: Option<GatewayIdentity>) {
+        let connection = self.env.policy.connection(&verified.peer.connection);
+        verified.request.redirect = to.map(match connection.is_some_and(|c| c.redirect_in_auth) {
+            true => AuthRedirect::InResponse,
+            false => AuthRedirect::Afterwards,
+        });
+        self.arrived = Some((verified.request.local, verified.request.remote));
+        self.prepare_answer(verified);
     }
 
     /// Responds to a verified request, or suspends it until the missing inputs arrive.

@@ -545,6 +545,7 @@ pub(super) fn policy(local: &str, remote: &str, n: u8) -> Policy {
             mobike: false,
             return_routability: true,
             redirect: RedirectPolicy::No,
+            redirect_in_auth: false,
             follow_redirects: true,
             childless: Childless::Allow,
             unique: Unique::No,

@@ -27,8 +27,8 @@ const OTHER_V6: &str = "2001:db8::3";
 const NAME: &str = "other.test";
 const DEAD: &str = "192.0.2.99";
 
-/// The three ways to redirect a client. Each leaves the next message on the wire.
-const PLACES: [fn(&mut Pair, &str); 3] = [in_init, in_auth, when_established];
+/// The ways to redirect a client. Each leaves the next message on the wire.
+const PLACES: [fn(&mut Pair, &str); 4] = [in_init, in_auth, after_auth, when_established];
 
 fn ip(text: &str) -> IpAddr {
     text.parse().unwrap()
@@ -85,6 +85,11 @@ fn in_init(pair: &mut Pair, to: &str) {
 }
 
 fn in_auth(pair: &mut Pair, to: &str) {
+    pair.b.policy.connections[0].redirect_in_auth = true;
+    after_auth(pair, to);
+}
+
+fn after_auth(pair: &mut Pair, to: &str) {
     let connections = &mut pair.b.policy.connections;
     connections.push(connections[0].clone());
     connections[1].name = "others".into();
@@ -246,6 +251,15 @@ fn a_newcomer_returns_from_a_dead_gateway() {
 }
 
 #[test]
+fn by_default_a_peer_pinned_by_identity_is_served_first() {
+    let mut pair = pair();
+    after_auth(&mut pair, DEAD);
+    pass(&mut pair, 60);
+    assert!(pair.sent_to(ip(DEAD)) > 0);
+    is_at(&pair, FIRST);
+}
+
+#[test]
 fn a_name_that_leads_nowhere_ends_the_setup() {
     for redirect in [in_init, in_auth] {
         let mut pair = pair();
@@ -306,7 +320,7 @@ fn the_new_tunnel_is_made_before_the_old_one_is_broken() {
 
 #[test]
 fn a_takeover_of_either_end_at_any_point_leaves_one_tunnel() {
-    for redirect in [in_auth, when_established] {
+    for redirect in [in_auth, after_auth, when_established] {
         for (at_b, lost) in [(false, false), (false, true), (true, false), (true, true)] {
             for delivered in 0..12 {
                 let mut pair = pair();
