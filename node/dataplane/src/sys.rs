@@ -315,12 +315,24 @@ pub(crate) struct Outgoing<'a> {
 /// Sends at most [`BATCH`] datagrams and returns how many were accepted. An error refers to the
 /// first.
 pub(crate) fn send(fd: BorrowedFd<'_>, messages: &[Outgoing<'_>], wait: bool) -> io::Result<usize> {
-    let count = messages.len().min(BATCH);
+    // Clearing the buffers of a whole batch is too costly for a single message.
+    match messages {
+        [_] => send_up_to::<1>(fd, messages, wait),
+        _ => send_up_to::<BATCH>(fd, messages, wait),
+    }
+}
+
+fn send_up_to<const N: usize>(
+    fd: BorrowedFd<'_>,
+    messages: &[Outgoing<'_>],
+    wait: bool,
+) -> io::Result<usize> {
+    let count = messages.len().min(N);
     // SAFETY: all are plain data with pointers and lengths, for which zeros are valid.
-    let (mut vectors, mut headers): ([[libc::iovec; 2]; BATCH], [libc::mmsghdr; BATCH]) =
+    let (mut vectors, mut headers): ([[libc::iovec; 2]; N], [libc::mmsghdr; N]) =
         unsafe { (mem::zeroed(), mem::zeroed()) };
-    let mut control: [ControlBuffer; BATCH] = [[0; 16]; BATCH];
-    let mut names: [Option<SockAddr>; BATCH] = [const { None }; BATCH];
+    let mut control: [ControlBuffer; N] = [[0; 16]; N];
+    let mut names: [Option<SockAddr>; N] = [const { None }; N];
     for (i, message) in messages.iter().take(count).enumerate() {
         let name = names[i].insert(match message.to {
             SendTarget::Host(host) => SockAddr::from(host),

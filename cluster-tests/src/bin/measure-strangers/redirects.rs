@@ -56,7 +56,7 @@ fn per_cpu_second(alone: &mut Alone, request: &[u8], expected: fn(&[u8]) -> bool
         .lab
         .on("peer1", || Ok(UdpSocket::bind("0.0.0.0:0")?))?;
     socket.connect((Family::V4.outer(GATEWAY), 500))?;
-    socket.set_read_timeout(Some(millis(500)))?;
+    socket.set_nonblocking(true)?;
     let gateway = [alone.member.process()?.pid()];
     let (mut request, mut buffer) = (request.to_vec(), [0; 4096]);
     let (mut spi, mut answered) = (0_u64, 0_u32);
@@ -68,7 +68,7 @@ fn per_cpu_second(alone: &mut Alone, request: &[u8], expected: fn(&[u8]) -> bool
             socket.send(&request)?;
         }
         for _ in 0..BURST {
-            let Ok(length) = socket.recv(&mut buffer) else {
+            let Some(length) = receive(&socket, &mut buffer) else {
                 break;
             };
             ensure!(
@@ -81,4 +81,15 @@ fn per_cpu_second(alone: &mut Alone, request: &[u8], expected: fn(&[u8]) -> bool
     }
     ensure!(answered > 0, "the gateway does not answer");
     Ok(f64::from(answered) / (Usage::of(&gateway)?.cpu - before).as_secs_f64())
+}
+
+/// Polls for a response. Blocking would charge the gateway for waking this thread, which a client
+/// on another machine does not.
+fn receive(socket: &UdpSocket, buffer: &mut [u8]) -> Option<usize> {
+    (0..500).find_map(|_| {
+        socket
+            .recv(buffer)
+            .inspect_err(|_| std::thread::sleep(millis(1)))
+            .ok()
+    })
 }

@@ -17,7 +17,7 @@ pub struct RedirectState {
 }
 
 /// What a client says about redirects in its first message (RFC 5685 §3).
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum RedirectSupport {
     /// Nothing, so it must not be redirected.
     #[default]

@@ -13,6 +13,7 @@ mod redirect;
 mod tests;
 mod types;
 
+pub(crate) use codec::skim;
 pub use codec::{emit, emit_chain, parse_chain};
 pub use header::*;
 pub use limits::*;

@@ -6,10 +6,10 @@ use crate::{
     record::{AnyPhase, Record, RedirectStage, RedirectSupport, RequestKind},
     sa::{
         IkeEvent,
-        context::{EstablishedContext, StepContext, find_notify, notify, only},
+        context::{EstablishedContext, StepContext, notify},
         init::reply_to,
     },
-    wire::{self, ExchangeType, GatewayIdentity, Message, NotifyType, Payload},
+    wire::{self, ExchangeType, GatewayIdentity, NotifyType, Payload},
 };
 use evergate_model::UnixMillis;
 use std::time::Duration;
@@ -24,26 +24,31 @@ pub fn redirect_init(
     request: &[u8],
     choose: impl FnOnce() -> Option<GatewayIdentity>,
 ) -> Option<Vec<u8>> {
-    let message = Message::parse(request).ok()?;
-    let nonce = only!(message.payloads, Nonce).ok()?;
-    if support(&message.payloads) != RedirectSupport::Announced || message.protected.is_some() {
+    let mut support = RedirectSupport::None;
+    let (header, nonce) = wire::skim(request, |kind| support = support.max(announced_by(kind)))?;
+    if support != RedirectSupport::Announced {
         return None;
     }
     let redirect = notify(NotifyType::REDIRECT, choose()?.emit(nonce));
-    let response = reply_to(message.header, &[redirect]);
+    let response = reply_to(header, &[redirect]);
     // The source may be forged, so never amplify.
     (response.len() <= request.len()).then_some(response)
 }
 
 /// What a first message says about redirects.
 pub(in crate::sa) fn support(payloads: &[Payload]) -> RedirectSupport {
-    let has = |kind| find_notify(payloads, kind).is_some();
-    if has(NotifyType::REDIRECTED_FROM) {
-        RedirectSupport::Redirected
-    } else if has(NotifyType::REDIRECT_SUPPORTED) {
-        RedirectSupport::Announced
-    } else {
-        RedirectSupport::None
+    let each = payloads.iter().map(|payload| match payload {
+        Payload::Notify(notify) => announced_by(notify.kind),
+        _ => RedirectSupport::None,
+    });
+    each.max().unwrap_or_default()
+}
+
+fn announced_by(kind: NotifyType) -> RedirectSupport {
+    match kind {
+        NotifyType::REDIRECT_SUPPORTED => RedirectSupport::Announced,
+        NotifyType::REDIRECTED_FROM => RedirectSupport::Redirected,
+        _ => RedirectSupport::None,
     }
 }
 

@@ -15,7 +15,7 @@ use crate::{
         redirect_init,
     },
     signature::KeyKind,
-    wire::{ExchangeType, GatewayIdentity, Message, NotifyType},
+    wire::{ExchangeType, GatewayIdentity, HEADER_LEN, Message, NotifyType},
 };
 use evergate_model::Secret;
 use std::{net::IpAddr, time::Duration};
@@ -162,6 +162,20 @@ fn a_redirect_is_never_longer_than_the_request() {
         redirect_init(&pair.sent[0].bytes, || Some(gateway(&long))),
         None
     );
+}
+
+#[test]
+fn a_broken_first_message_is_not_redirected() {
+    let mut pair = pair();
+    pair.start();
+    let whole = &pair.sent[0].bytes;
+    for length in HEADER_LEN..whole.len() + 8 {
+        let mut request = whole.clone();
+        request.resize(length, 0);
+        request[24..HEADER_LEN].copy_from_slice(&u32::try_from(length).unwrap().to_be_bytes());
+        let response = redirect_init(&request, || Some(gateway(OTHER)));
+        assert_eq!(response.is_some(), length == whole.len());
+    }
 }
 
 #[test]

@@ -58,7 +58,7 @@ pub(super) fn parse(kind: PayloadType, c: &mut Cursor<'_>) -> Result<Payload, Pa
             data: c.rest().to_vec(),
         },
         PayloadType::AUTH => Payload::Auth(parse_auth(c)?),
-        PayloadType::NONCE => Payload::Nonce(parse_nonce(c)?),
+        PayloadType::NONCE => Payload::Nonce(parse_nonce(c)?.to_vec()),
         PayloadType::NOTIFY => Payload::Notify(parse_notify(c)?),
         PayloadType::DELETE => Payload::Delete(parse_delete(c)?),
         PayloadType::VENDOR => Payload::Vendor(c.rest().to_vec()),
@@ -140,14 +140,14 @@ fn parse_auth(c: &mut Cursor<'_>) -> Result<Auth, ParseError> {
     })
 }
 
-fn parse_nonce(c: &mut Cursor<'_>) -> Result<Vec<u8>, ParseError> {
+pub(super) fn parse_nonce<'a>(c: &mut Cursor<'a>) -> Result<&'a [u8], ParseError> {
     if !(MIN_NONCE_LEN..=MAX_NONCE_LEN).contains(&c.remaining()) {
         return Err(ParseError::Invalid {
             what: "length of Nonce",
             offset: c.offset(),
         });
     }
-    Ok(c.rest().to_vec())
+    Ok(c.rest())
 }
 
 fn parse_eap(c: &mut Cursor<'_>) -> Result<Vec<u8>, ParseError> {

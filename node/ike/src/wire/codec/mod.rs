@@ -5,7 +5,8 @@ mod sa;
 mod ts;
 
 use super::{
-    HEADER_LEN, Header, MAX_PAYLOADS, Message, ParseError, Payload, PayloadType, Protected,
+    HEADER_LEN, Header, MAX_PAYLOADS, Message, NotifyType, ParseError, Payload, PayloadType,
+    Protected,
     cursor::{Cursor, with_length},
     header::RawHeader,
 };
@@ -53,6 +54,35 @@ impl<'a> Message<'a> {
             protected: None,
         })
     }
+}
+
+/// Reads the header and nonce of a first message, and passes the type of each notify to `notified`.
+/// Other payloads are only delimited, and nothing is allocated. `None` if the message is protected,
+/// its structure is broken, or it does not have exactly one nonce.
+pub(crate) fn skim(
+    datagram: &[u8],
+    mut notified: impl FnMut(NotifyType),
+) -> Option<(Header, &[u8])> {
+    let raw = RawHeader::parse_v2(datagram).ok()?;
+    check_length(datagram.len(), raw.length).ok()?;
+    let mut cursor = Cursor::new(&datagram[HEADER_LEN..], HEADER_LEN);
+    let (mut kind, mut nonce) = (raw.first, None);
+    while kind != PayloadType::NONE {
+        let (next, mut body) = generic(&mut cursor, kind).ok()?;
+        match kind {
+            PayloadType::NOTIFY => {
+                let [_, _, high, low] = *body.rest().first_chunk()?;
+                notified(NotifyType(u16::from_be_bytes([high, low])));
+            }
+            PayloadType::NONCE if nonce.is_none() => {
+                nonce = Some(body::parse_nonce(&mut body).ok()?)
+            }
+            _ if kind == PayloadType::NONCE || is_encrypted(kind) => return None,
+            _ => {}
+        }
+        kind = next;
+    }
+    cursor.is_empty().then_some((raw.header, nonce?))
 }
 
 /// Encodes an unprotected message.
