@@ -112,6 +112,8 @@ pub struct Connection {
     pub mobike: bool,
     /// Lines about `start_action` and the like in a member's child.
     pub actions: String,
+    /// Whether strongSwan keeps the tunnel up for as long as the connection is loaded.
+    pub starts: bool,
     /// A member's `[retransmit]`.
     pub retransmit: String,
     /// A member's `[limits]`.
@@ -122,6 +124,8 @@ pub struct Connection {
     pub plane: Plane,
     /// More lines of a member's `[dataplane]`.
     pub dataplane: &'static str,
+    /// `redirect` of a member.
+    pub redirect: &'static str,
     /// `childless` of swanctl.
     pub childless: &'static str,
     /// `unique` of swanctl.
@@ -233,11 +237,13 @@ impl Connection {
             message_id_sync: true,
             mobike: false,
             actions: "start_action = \"none\"".into(),
+            starts: false,
             retransmit: String::new(),
             limits: String::new(),
             enable_tcp: "no",
             plane: Plane::usual(),
             dataplane: "",
+            redirect: "no",
             childless: "allow",
             unique: "no",
             fragment_size: 1280,
@@ -372,11 +378,12 @@ impl Connection {
             return String::new();
         }
         format!(
-            "mode = {}\n esp_proposals = {}\n rekey_time = {}s\n rand_time = 0s\n life_time = {}s\n start_action = none\n",
+            "mode = {}\n esp_proposals = {}\n rekey_time = {}s\n rand_time = 0s\n life_time = {}s\n start_action = {}\n",
             self.mode,
             self.esp.join(","),
             self.child_rekey,
-            self.child_life()
+            self.child_life(),
+            if self.starts { "start" } else { "none" }
         )
     }
 
@@ -522,6 +529,9 @@ impl Connection {
         let _ = writeln!(out, "pools = {}", array(&self.pools));
         let _ = writeln!(out, "vips = {}", array(&self.vips));
         let _ = writeln!(out, "message_id_sync = {}", self.message_id_sync);
+        if self.redirect != "no" {
+            let _ = writeln!(out, "redirect = \"{}\"", self.redirect);
+        }
         let _ = writeln!(out, "mobike = {}", self.mobike);
         let _ = writeln!(out, "enable_tcp = \"{}\"", self.enable_tcp);
         let _ = writeln!(out, "fragmentation = \"{}\"", self.fragmentation);

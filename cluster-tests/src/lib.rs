@@ -17,6 +17,7 @@ pub mod crowd;
 pub mod decrypt;
 pub mod drops;
 pub mod duo;
+pub mod fleet;
 pub mod flow;
 pub mod hook;
 pub mod lab;

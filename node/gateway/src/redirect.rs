@@ -57,7 +57,7 @@ impl RedirectCounters {
 
 impl<'a> RedirectCandidate<'a> {
     /// The peer of an SA.
-    pub(crate) fn of(record: &Record, connection: &'a Connection) -> Self {
+    pub fn of(record: &Record, connection: &'a Connection) -> Self {
         Self {
             gateway: record.gateway,
             address: record.path.remote.ip(),

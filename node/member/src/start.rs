@@ -103,7 +103,7 @@ pub async fn start_on(
     let destinations = Arc::new(ClusterDestinations::new(log.clone()));
     let parts = decorator.parts(ServiceParts {
         log,
-        destinations,
+        destinations: Arc::clone(&destinations) as _,
         plane,
         protection: Arc::new(PrefixTracker::default()),
         policy: Arc::new(ArcSwap::new(
@@ -147,7 +147,7 @@ pub async fn start_on(
     let over = cluster::serve(&context, machine, decorator, &stop, &tasks)?;
     // Gateways may have to be handed over after `stop`.
     tasks.spawn(dispatcher.run(from_plane, over));
-    keep_up(&context, &stop, &tasks);
+    keep_up(&context, destinations, &stop, &tasks);
     let parts = &context.gateways.parts;
     let place = MemberPlacement {
         zone: member.zone.clone(),
@@ -247,7 +247,12 @@ fn protect(context: &cluster::MemberContext) {
 }
 
 /// Starts the process-wide background tasks.
-fn keep_up(context: &cluster::MemberContext, stop: &CancellationToken, tasks: &TaskTracker) {
+fn keep_up(
+    context: &cluster::MemberContext,
+    destinations: Arc<ClusterDestinations>,
+    stop: &CancellationToken,
+    tasks: &TaskTracker,
+) {
     let (replica, parts) = (&context.replica, &context.gateways.parts);
     let me = context.coordinator.me.clone();
     tasks.spawn(secrets::rotate(context.clone(), stop.clone()));
@@ -263,6 +268,8 @@ fn keep_up(context: &cluster::MemberContext, stop: &CancellationToken, tasks: &T
     ));
     let reports = balance::report::run(parts.clone(), me.clone());
     tasks.spawn(stop.clone().run_until_cancelled_owned(reports));
+    let shedding = balance::shed::run(Arc::clone(&context.gateways), destinations);
+    tasks.spawn(stop.clone().run_until_cancelled_owned(shedding));
     tasks.spawn(keys::announce(replica.clone(), me, stop.clone()));
     let (log, clock) = (parts.log.clone(), Arc::clone(&parts.local.clock));
     tasks.spawn(time::keep(log, clock, stop.clone()));

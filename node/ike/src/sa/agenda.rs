@@ -60,6 +60,16 @@ impl AgendaItem {
         }
     }
 
+    /// Whether the SA would live on just as well without it.
+    fn is_optional(&self, session: &Session) -> bool {
+        let mut commands = session.commands.waiting.iter();
+        match self {
+            Self::SyncReplayCounters => true,
+            Self::Command => commands.all(|c| matches!(c, SaCommand::Redirect(_))),
+            _ => false,
+        }
+    }
+
     /// The scope of the resulting request; `None` if no request is sent.
     fn scope<P>(
         &self,
@@ -312,7 +322,7 @@ impl EstablishedContext<'_, '_> {
                 return;
             };
             if self.session.message_ids.uncertain {
-                let is_optional = due == AgendaItem::SyncReplayCounters;
+                let is_optional = due.is_optional(self.session);
                 self.session.message_ids.optional_probe = is_optional.then_some(before.0);
                 return self.liveness_if_allowed();
             }
@@ -347,20 +357,20 @@ impl EstablishedContext<'_, '_> {
         }
     }
 
-    /// Whether request `id` serves only replay counter synchronisation and holds up nothing else.
-    /// Without it we would not have noticed that the peer is away, so it must not end the SA
-    /// (invariant 10).
+    /// Whether request `id` serves only a redirect or replay counter synchronisation, and holds up
+    /// nothing else. Without it we would not have noticed that the peer is away, so it must not end
+    /// the SA (invariant 10).
     pub(super) fn is_optional(&self, id: u32) -> bool {
         let record = &self.record;
-        let is_for_sync = match record.outbound.get(id).map(|p| &p.task) {
-            Some(RequestKind::SyncReplayCounters(_)) => true,
+        let serves_option = match record.outbound.get(id).map(|p| &p.task) {
+            Some(RequestKind::SyncReplayCounters(_) | RequestKind::Redirect) => true,
             Some(RequestKind::Liveness) => self.session.message_ids.optional_probe == Some(id),
             _ => false,
         };
-        is_for_sync
+        serves_option
             && requests(&record.phase, record, self.session, self.env.policy)
                 .iter()
-                .all(|(at, item)| *at > self.env.now || *item == AgendaItem::SyncReplayCounters)
+                .all(|(at, item)| *at > self.env.now || item.is_optional(self.session))
     }
 
     /// Sends an empty request only if committed state accounts for all earlier ones, so that a

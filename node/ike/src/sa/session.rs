@@ -110,7 +110,7 @@ pub(super) struct MessageIds {
     pub(super) blocked_until: Option<UnixMillis>,
     /// The peer may have answered a request unknown to us, so our first new request must be empty.
     pub(super) uncertain: bool,
-    /// The Message ID of that request, if only replay counter synchronisation called for it.
+    /// The Message ID of that request, if only something optional called for it.
     pub(super) optional_probe: Option<u32>,
     /// Evidence that this first request arrives but goes unanswered.
     pub(super) probe_delivery: ProbeDelivery,

@@ -1,6 +1,7 @@
 //! Spreads peers over the members: connects the [`Balancer`] to the replicated state.
 
 pub(crate) mod report;
+pub(crate) mod shed;
 
 use evergate_cluster::balance::{Balancer, LoadedGateway, LoadedMember, Reachable};
 use evergate_gateway::{

@@ -13,7 +13,7 @@ use crate::{
         context::{header, notify},
         replay_sync,
     },
-    wire::{ExchangeType, Message, NotifyType, Payload},
+    wire::{ExchangeType, GatewayIdentity, Message, NotifyType, Payload},
 };
 use std::time::Duration;
 
@@ -231,6 +231,20 @@ fn a_peer_that_is_away_keeps_its_tunnel() {
             checks > 0
         );
         assert_eq!(pair.a.raised.is_empty(), checks > 0);
+    }
+}
+
+#[test]
+fn a_redirect_waits_for_an_absent_peer_too() {
+    for is_successor in [false, true] {
+        let mut pair = connected(|_| {});
+        if is_successor {
+            pair.b.take_over(pair.now);
+        }
+        let to = GatewayIdentity::Address([192, 0, 2, 3].into());
+        pair.command(true, SaCommand::Redirect(to));
+        nothing_passes(&mut pair, MINUTE * 30);
+        assert_eq!(pair.b.established().outbound.pending.len(), 1);
     }
 }
 
