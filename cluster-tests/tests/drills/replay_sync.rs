@@ -63,6 +63,7 @@ fn windows_close(plane: Plane) -> Result<()> {
     let peer = Member::start(&lab, "peer1", &[connection], &[])?;
     peer.initiate(C1, C1)?;
     let spis = Spis::of(&member.sas()?);
+    traffic(&lab)?.runs(100, secs(20))?;
 
     // Under traffic, the jump loses nothing.
     member.kill9()?;
@@ -81,7 +82,7 @@ fn windows_close(plane: Plane) -> Result<()> {
     until(secs(20), "the peer has sent more", || {
         Ok(recorded(&capture)?.len() > before + 20)
     })?;
-    drop(flow.stop());
+    drop(flow);
     restart_and_synchronise(&mut member)?;
     Spis::of(&member.sas()?).are_still(&spis)?;
     let attacker = socket(&lab, &stranger, "0.0.0.0:0")?;

@@ -101,7 +101,7 @@ pub trait DataPlane: Send + Sync {
     }
 
     /// Returns the right edges of the replay windows of these Child SAs, by inbound SPI. Those that
-    /// are unknown or have received nothing are left out.
+    /// are unknown or whose edge is still zero are left out.
     fn replay_edges(&self, spis: &[u32]) -> Vec<(u32, u64)>;
 
     /// Returns the plane's counters since it started.

@@ -97,10 +97,8 @@ impl SaTables {
     /// See [`DataPlane::replay_edges`](crate::DataPlane::replay_edges).
     pub(crate) fn replay_edges(&self, spis: &[u32]) -> Vec<(u32, u64)> {
         let children = spis.iter().filter_map(|&spi| self.inbound(spi));
-        let received = children.filter(|child| child.last_inbound.get() != 0);
-        received
-            .map(|child| (child.spi_in, child.replay_edge()))
-            .collect()
+        let edges = children.map(|child| (child.spi_in, child.replay_edge()));
+        edges.filter(|&(_, edge)| edge > 0).collect()
     }
 
     pub(crate) fn is_sending(&self, spi_in: u32) -> bool {
