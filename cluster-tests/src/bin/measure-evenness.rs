@@ -4,6 +4,7 @@
 use evergate_cluster_tests::cluster::{MEMBERS, active};
 use evergate_cluster_tests::fleet::{Fleet, unevenness};
 use evergate_cluster_tests::{Result, secs};
+use std::io::{Write, stdout};
 use std::time::Instant;
 
 /// Seconds in all, and between two lines.
@@ -17,8 +18,11 @@ fn main() -> Result<()> {
     let [victim, drained] = [1, 2].map(|n| (entry + n) % MEMBERS);
     let drained_name = format!("m{}", drained + 1);
     let (started, mut absent) = (Instant::now(), None);
-    println!("{gateways} gateways; unevenness is among the members that are in service");
-    println!("   s  IKE SAs by member  uneven  redirects  then");
+    writeln!(
+        stdout(),
+        "{gateways} gateways; unevenness is among the members that are in service"
+    )?;
+    writeln!(stdout(), "   s  IKE SAs by member  uneven  redirects  then")?;
     for second in (0..=DURATION).step_by(STEP) {
         std::thread::sleep(secs(second).saturating_sub(started.elapsed()));
         let line = observe(&fleet, entry, absent, started)?;
@@ -49,7 +53,7 @@ fn main() -> Result<()> {
             ),
             _ => ("", Ok(()), absent),
         };
-        println!("{line}  {event}");
+        writeln!(stdout(), "{line}  {event}")?;
         done?;
         absent = away;
     }
