@@ -132,6 +132,8 @@ pub struct Connection {
     pub unique: &'static str,
     /// The longest IP packet with an IKE message; longer ones are fragmented.
     pub fragment_size: u16,
+    /// RFC 5723, on a member.
+    pub session_resumption: bool,
     /// `fragmentation` of swanctl: yes, no or accept.
     pub fragmentation: &'static str,
 }
@@ -247,6 +249,7 @@ impl Connection {
             childless: "allow",
             unique: "no",
             fragment_size: 1280,
+            session_resumption: false,
             fragmentation: "yes",
         }
     }
@@ -538,6 +541,9 @@ impl Connection {
         let _ = writeln!(out, "childless = \"{}\"", self.childless);
         let _ = writeln!(out, "unique = \"{}\"", self.unique);
         let _ = writeln!(out, "fragment_size = {}", self.fragment_size);
+        if self.session_resumption {
+            let _ = writeln!(out, "session_resumption = true");
+        }
         if let Some(required) = self.ppk {
             let _ = writeln!(out, "ppk_id = \"{}\"\nppk_required = {required}", PPK.0);
         }

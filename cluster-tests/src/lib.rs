@@ -21,6 +21,7 @@ pub mod fleet;
 pub mod flow;
 pub mod hook;
 pub mod lab;
+pub mod libreswan;
 pub mod log;
 pub mod member;
 pub mod ocsp;

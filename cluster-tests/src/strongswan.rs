@@ -43,7 +43,7 @@ const PLUGINS: &str = "random nonce openssl x509 revocation constraints pubkey p
 /// Enters the root directory $1 with the lab's directory $2 in it. The mounts
 /// are private to the process, and /tmp and /dev of the root are covered, so that
 /// several peers share one root and leave nothing in it.
-const IN_ROOT: &str = r#"r=$1 d=$2; shift 2
+pub(crate) const IN_ROOT: &str = r#"r=$1 d=$2; shift 2
 mount --rbind /dev "$r/dev" && mount -t tmpfs lab "$r/tmp" && mkdir -p "$r$d" &&
 mount --bind "$d" "$r$d" && mount -t proc proc "$r/proc" && exec chroot "$r" "$@""#;
 

@@ -150,7 +150,7 @@ impl FailPoint {
 /// Whether a message neither begins an SA nor belongs to one.
 fn is_stray(header: &Header, log: &Log) -> bool {
     let spis = [header.initiator_spi, header.responder_spi];
-    header.exchange != ExchangeType::IKE_SA_INIT
+    !header.exchange.is_first()
         && log.read(|state| spis.iter().all(|spi| state.sa(SaId(*spi)).is_none()))
 }
 

@@ -3,7 +3,10 @@
 use crate::{allocations::within, sa::Pair};
 use evergate_ike::{
     sa::{StrayRequest, answer_other_version, reported_spi},
-    wire::{GatewayIdentity, Header, Message, Payload, emit},
+    wire::{
+        ExchangeType, GatewayIdentity, Header, MAX_INIT, Message, Notify, NotifyType, Payload,
+        Protocol, emit,
+    },
 };
 
 /// Allowed memory use as a multiple of the message length. A four-byte payload becomes a `Payload`,
@@ -34,6 +37,9 @@ pub fn message(input: &[u8]) {
     for demand_cookie in [true, false] {
         pair.first_message(input, demand_cookie);
     }
+    if input.len() < MAX_INIT {
+        pair.first_message(&presenting(input), false);
+    }
 }
 
 /// Takes the input as a first message to redirect, and as the data of a redirect.
@@ -45,6 +51,27 @@ fn redirect(input: &[u8]) {
     if let Some((to, nonce)) = GatewayIdentity::parse(input) {
         assert_eq!(GatewayIdentity::parse(&to.emit(nonce)), Some((to, nonce)));
     }
+}
+
+/// An IKE_SESSION_RESUME request with this ticket.
+fn presenting(ticket: &[u8]) -> Vec<u8> {
+    let header = Header {
+        initiator_spi: 1,
+        responder_spi: 0,
+        minor_version: 0,
+        exchange: ExchangeType::IKE_SESSION_RESUME,
+        from_initiator: true,
+        is_response: false,
+        higher_version: false,
+        message_id: 0,
+    };
+    let ticket = Payload::Notify(Notify {
+        protocol: Protocol::NONE,
+        spi: Vec::new(),
+        kind: NotifyType::TICKET_OPAQUE,
+        data: ticket.to_vec(),
+    });
+    emit(&header, &[Payload::Nonce(vec![0; 32]), ticket])
 }
 
 fn inverse(message: &Message<'_>, input: &[u8]) {

@@ -28,6 +28,7 @@ enum Key {
 
 /// The exchange that is not protected (RFC 7296 §3.1).
 const IKE_SA_INIT: u8 = 34;
+const IKE_SESSION_RESUME: u8 = 38;
 
 /// ICMP and ICMPv6.
 const ICMP: [u8; 2] = [1, 58];
@@ -192,7 +193,8 @@ impl Checker {
         if place.is_some() {
             *self.findings.ike_fragments.entry(count).or_default() += 1;
         }
-        if header.exchange == IKE_SA_INIT && header.initiator {
+        let is_first = matches!(header.exchange, IKE_SA_INIT | IKE_SESSION_RESUME);
+        if is_first && header.initiator {
             self.findings.begun.insert(header.spis.0);
         }
         let key = Key::Ike {
@@ -202,7 +204,7 @@ impl Checker {
         if let Some(iv) = header.iv(message) {
             self.findings.ike_sealed += 1;
             self.iv(key, iv, message);
-        } else if !header.response || header.spis.1 == 0 || header.exchange != IKE_SA_INIT {
+        } else if !header.response || header.spis.1 == 0 || !is_first {
             // An IKE_SA_INIT request may be resent with a cookie or a different group (RFC
             // 7296 §2.6, §1.2), and each gets its own response. Later unprotected messages do not
             // come from the IKE SA (§2.21.4).

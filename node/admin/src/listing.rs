@@ -175,6 +175,10 @@ pub(super) fn ike_sa(node: &RunningMember, record: &Record) -> IkeSa {
             sa.expires_at_ms = e
                 .expires_at
                 .map(|t| node.gateways.parts.local.clock.shown(t));
+            sa.resumed = e.resumed;
+            sa.ticket_expires_at_ms = e
+                .ticket_expires_at()
+                .map(|t| node.gateways.parts.local.clock.shown(t));
             sa.peer_vips = e.peer_vips.iter().map(ToString::to_string).collect();
             sa.our_vips = e.our_vips.iter().map(ToString::to_string).collect();
             sa.children = e.children.iter().map(|c| child_sa(node, c)).collect();

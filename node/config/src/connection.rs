@@ -95,6 +95,7 @@ impl Validator<'_> {
             packets,
             dpd_delay: c.dpd_delay.map_or(Duration::ZERO, |t| t.0),
             crash_detection: c.crash_detection.map(|t| t.0).unwrap_or_default(),
+            session_resumption: c.session_resumption,
             message_id_sync: c.message_id_sync,
             window_size: self.within(c.window_size, "window_size", WINDOW_SIZES, 1),
             keyingtries: c.keyingtries,

@@ -276,6 +276,8 @@ pub(super) struct ConnectionTable {
     pub(super) unique: Option<Text<Unique>>,
     pub(super) fragmentation: Option<Text<Fragmentation>>,
     pub(super) fragment_size: Option<Spanned<u16>>,
+    #[serde(default)]
+    pub(super) session_resumption: bool,
     pub(super) send_cert: Option<Text<SendCert>>,
     #[serde(default = "yes")]
     pub(super) send_certreq: bool,

@@ -1,7 +1,7 @@
 //! Credential operations needed by IKE SAs.
 
 use evergate_ike::{
-    certificate::{CertificateError, Verification, VerifiedIdentity},
+    certificate::{CertificateError, Revalidation, Verification, VerifiedIdentity},
     policy::Policy,
     signature::Scheme,
 };
@@ -27,4 +27,12 @@ pub trait Authenticator: Send + Sync {
         now: UnixMillis,
         question: Verification,
     ) -> BoxFuture<'static, Result<Box<VerifiedIdentity>, CertificateError>>;
+
+    /// Checks that the certificates of a resumed session have not been revoked.
+    fn revalidate(
+        &self,
+        policy: Arc<Policy>,
+        now: UnixMillis,
+        question: Revalidation,
+    ) -> BoxFuture<'static, Result<(), CertificateError>>;
 }

@@ -40,6 +40,14 @@ ike_drops! {
     LateInit = "late_init",
     /// An IKE_SA_INIT request that warrants no response.
     BadInit = "bad_init",
+    /// A ticket that none of our keys opens.
+    TicketInvalid = "ticket_invalid",
+    /// An expired ticket.
+    TicketExpired = "ticket_expired",
+    /// A ticket that was used or withdrawn.
+    TicketSpent = "ticket_spent",
+    /// A ticket that does not fit the current policy or the peer's path.
+    TicketMismatch = "ticket_mismatch",
     /// A redirect that we do not follow.
     BadRedirect = "bad_redirect",
     /// The SA ignored it: not authentic, out of the window, or out of place.

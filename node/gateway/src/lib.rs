@@ -36,6 +36,7 @@ mod replay_edges;
 mod replay_sync;
 pub mod reservations;
 pub mod responder;
+mod resumption;
 pub mod routing;
 pub mod serve;
 pub mod service;

@@ -52,9 +52,7 @@ impl IkeDestination {
         if header.initiator_spi == 0 {
             return Self::Drop(IkeDrop::Malformed, "the initiator's SPI is zero");
         }
-        let first = header.exchange == ExchangeType::IKE_SA_INIT
-            && !header.is_response
-            && header.from_initiator;
+        let first = header.exchange.is_first() && !header.is_response && header.from_initiator;
         if first {
             return match (header.responder_spi, header.message_id) {
                 (0, 0) => Self::Init(header),
@@ -94,6 +92,7 @@ pub fn route(
                 service: Arc::clone(service),
                 bytes,
                 initiator_spi: header.initiator_spi,
+                resumes: header.exchange == ExchangeType::IKE_SESSION_RESUME,
                 ends,
             };
             return queue_init(init_responder, first);

@@ -3,7 +3,7 @@
 use crate::{
     initiator,
     mailbox::{WorkerMessage, worker_of},
-    one_sided, replay_edges, replay_sync,
+    one_sided, replay_edges, replay_sync, resumption,
     service::GatewayService,
     strays, volume,
     worker::Worker,
@@ -108,6 +108,10 @@ impl PreparedGateway {
         tasks.spawn(initiator::run(Arc::clone(&service), events, stop.clone()));
         tasks.spawn(volume::run(Arc::clone(&service), stop.clone()));
         tasks.spawn(strays::run(Arc::clone(&service), stop.clone()));
+        tasks.spawn(resumption::close_resumed(
+            Arc::clone(&service),
+            stop.clone(),
+        ));
         tasks.spawn(one_sided::run(Arc::clone(&service), stop.clone()));
         tasks.spawn(replay_sync::run(Arc::clone(&service), stop.clone()));
         tasks.spawn(replay_edges::run(service, stop.clone()));

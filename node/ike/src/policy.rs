@@ -211,6 +211,8 @@ pub struct Connection {
     pub fragmentation: Fragmentation,
     /// IP packet size in bytes above which our messages are fragmented.
     pub fragment_size: u16,
+    /// Whether resumption tickets are issued, requested and used (RFC 5723).
+    pub session_resumption: bool,
     /// The Child SAs that it may have.
     pub children: Vec<ChildConfig>,
 }

@@ -14,6 +14,7 @@ mod qcd;
 mod reauth;
 mod redirect;
 mod request;
+mod resumption;
 mod setup;
 mod window;
 
@@ -30,8 +31,10 @@ pub use request::{
     AgreedChild, AgreedIke, AgreedSa, ChildOffer, Datagrams, FollowUp, IkeOffer, PendingRequest,
     RequestKind,
 };
+pub use resumption::{AuthBasis, HeldTicket, Resumable, SavedSession, TicketState};
 pub use setup::{
     AuthParams, AuthRounds, AuthSent, HalfOpen, InitSent, Intermediate, Intermediates, Negotiated,
+    Opening,
 };
 pub use window::{CachedResponse, InboundWindow};
 

@@ -10,6 +10,7 @@ use crate::{
 use evergate_ike::{
     policy::{Policy, Pool},
     record::{FollowUp, Phase, Record},
+    sa::Displaced,
 };
 use evergate_model::{GatewayId, SaId};
 use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
@@ -54,6 +55,7 @@ impl State {
 
     /// Applies an entry that was logged in the given Raft term.
     pub fn apply_in_term(&mut self, entry: &Entry, term: Option<u64>) -> Vec<Outcome> {
+        self.body.tickets.expire(self.body.clock, entry.at);
         self.body.clock = self.body.clock.max(entry.at);
         self.body.leases.expire(self.body.clock);
         entry
@@ -141,6 +143,7 @@ impl State {
                 takes_over,
             } => {
                 let policy = Arc::clone(&self.body.policy);
+                let record = self.sa(*sa).cloned();
                 let request = LeaseRequest {
                     sa: *sa,
                     identity,
@@ -149,6 +152,7 @@ impl State {
                     v4: *v4,
                     v6: *v6,
                     takes_over: *takes_over,
+                    resumes: record.as_deref().and_then(Record::resumes),
                 };
                 self.lease(*gateway, *epoch, &request)
             }
@@ -251,7 +255,9 @@ impl State {
         self.body
             .leases
             .check(&claims, &batch.keys().copied().collect())?;
-        let displaced = self.check_unique(&batch)?;
+        let resumed = self.check_tickets(&batch)?;
+        let mut displaced = self.check_unique(&batch)?;
+        displaced.extend(resumed.into_iter().map(|sa| (sa, Displaced::Forgotten)));
 
         self.move_spis(gateway, epoch, &batch, &spis);
         // Claim before releasing, so that an address moving between records is never free.
@@ -259,6 +265,7 @@ impl State {
             self.body.leases.hold(claim);
         }
         for (&id, &record) in &batch {
+            self.track_tickets(record);
             let before = self.body.sas.insert(id, Arc::clone(record));
             self.changes.note(id);
             self.index.replace(before.as_deref(), record);

@@ -360,6 +360,9 @@ pub enum Refusal {
     /// ([`Unique::Keep`](evergate_ike::policy::Unique)).
     #[error("the peer already has SA {0}, which is kept")]
     NotUnique(SaId),
+    /// A record resumes a session whose ticket is no longer valid.
+    #[error("the ticket of SA {0} was used or withdrawn")]
+    TicketSpent(SaId),
     /// An SPI is in use by another SA.
     #[error("SPI {0:08x} is in use")]
     SpiInUse(u32),

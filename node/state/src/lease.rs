@@ -5,7 +5,7 @@ use crate::{
     intervals::Intervals,
     limits::{MAX_EXPIRED_PER_ENTRY, MAX_FORMER, MAX_FORMER_IDENTITY, MAX_PENDING_LEASES},
 };
-use evergate_ike::{identity::Identity, policy::Pool};
+use evergate_ike::{identity::Identity, policy::Pool, record::SavedSession};
 use evergate_model::{SaId, UnixMillis};
 use serde::{Deserialize, Serialize};
 use std::{
@@ -74,6 +74,8 @@ pub(crate) struct LeaseRequest<'a> {
     pub(crate) v6: Option<IpAddr>,
     /// It may have an address that other SAs of the identity hold.
     pub(crate) takes_over: bool,
+    /// The session that the SA resumes.
+    pub(crate) resumes: Option<&'a SavedSession>,
 }
 
 /// The addresses an identity last had.
@@ -303,10 +305,12 @@ impl Leases {
         let free = |a: &IpAddr| match self.by_address.get(a) {
             None => true,
             Some(lease) => {
-                lease.identity == *request.identity && (request.takes_over || *a == wanted)
+                let reauthenticates = *a == wanted && request.resumes.is_none();
+                lease.identity == *request.identity && (request.takes_over || reauthenticates)
             }
         };
-        let usable = |a: &IpAddr| pools().any(|p| p.first <= *a && *a <= p.last) && free(a);
+        let in_pool = |a: &IpAddr| pools().any(|p| p.first <= *a && *a <= p.last);
+        let usable = |a: &IpAddr| in_pool(a) && free(a);
         let former = self
             .former
             .get(request.identity)
@@ -315,8 +319,8 @@ impl Leases {
                 IpAddr::V6(_) => f.v6.map(IpAddr::V6),
             });
         let named = Some(wanted).filter(|a| self.by_address.contains_key(a));
-        named
-            .filter(usable)
+        self.resumed_address(request, in_pool)
+            .or_else(|| named.filter(usable))
             .or_else(|| former.filter(usable))
             .or_else(|| Some(wanted).filter(usable))
             .or_else(|| {
@@ -330,6 +334,22 @@ impl Leases {
                         .map(|n| address(n, wanted.is_ipv4()))
                 })
             })
+    }
+
+    /// An address of the resumed session that is free, or still held by the SA being replaced.
+    fn resumed_address(
+        &self,
+        request: &LeaseRequest<'_>,
+        in_pool: impl Fn(&IpAddr) -> bool,
+    ) -> Option<IpAddr> {
+        let session = request.resumes?;
+        let is_available = |a: &IpAddr| self.of(*a).is_none_or(|l| l.holders.contains(&session.sa));
+        session
+            .addresses
+            .iter()
+            .copied()
+            .filter(in_pool)
+            .find(is_available)
     }
 
     /// Reserves the address temporarily for the requesting SA, unless its record already holds it.

@@ -28,6 +28,7 @@ mod snapshot;
 mod state;
 #[cfg(test)]
 mod tests;
+mod tickets;
 mod usage;
 
 pub use capabilities::MemberCapabilities;

@@ -57,3 +57,7 @@ pub const MAX_NAME: usize = 320;
 
 /// Maximum weight of a member. Finer shares would be meaningless.
 pub const MAX_WEIGHT: u32 = 10_000;
+
+/// Tickets of interrupted IKE SAs: as many as one cluster is meant to serve. Further peers come
+/// back with a full handshake.
+pub const MAX_SUSPENDED: usize = 100_000;

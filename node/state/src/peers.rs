@@ -13,7 +13,7 @@ use evergate_ike::{
     record::{Phase, Record, Role},
     sa::Displaced,
 };
-use evergate_model::SaId;
+use evergate_model::{GatewayId, SaId};
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::IpAddr,
@@ -81,6 +81,14 @@ impl State {
         })
     }
 
+    /// The displaced SAs of a gateway that are still to be closed silently.
+    pub fn forgotten_at(&self, gateway: GatewayId) -> impl Iterator<Item = SaId> {
+        let is_here = move |id: &SaId| self.sa(*id).is_some_and(|r| r.gateway == gateway);
+        let displaced = self.body.displaced.iter();
+        let forgotten = displaced.filter(|(_, how)| **how == Displaced::Forgotten);
+        forgotten.map(|(id, _)| *id).filter(is_here)
+    }
+
     /// The SAs that a batch displaces, and how.
     pub(crate) fn check_unique(
         &self,
@@ -122,11 +130,16 @@ impl State {
             .policy
             .connection(&record.connection)
             .map_or(Unique::Never, |c| c.unique);
+        // Thousands of peers may share an identity then, so do not look at their SAs.
+        if unique == Unique::Never {
+            return Ok(Vec::new());
+        }
+        let resumed = self.resumed_by(record).map(|session| session.sa);
         // Skip an SA that we are replacing ourselves: its successor notifies it once complete.
         let succeeds = record.succeeds.as_ref().map(|s| s.old);
         let others: Vec<&Record> = self
             .between(local, remote)
-            .filter(|id| !batch.contains_key(id) && Some(*id) != succeeds)
+            .filter(|id| !batch.contains_key(id) && ![succeeds, resumed].contains(&Some(*id)))
             .filter_map(|id| self.sa(id).map(AsRef::as_ref))
             .filter(|r| r.gateway == record.gateway)
             .filter(|r| self.same_trust(&r.connection, &record.connection))

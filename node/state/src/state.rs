@@ -13,6 +13,7 @@ use crate::{
     load::MemberLoad,
     reservation::Reservation,
     secrets::ClusterSecrets,
+    tickets::SuspendedTickets,
     usage::{IkeSaUsage, Usage},
 };
 use evergate_ike::{
@@ -97,6 +98,7 @@ pub(crate) struct Body {
     /// SAs to close because their peer has authenticated again, and how to close them.
     pub(crate) displaced: BTreeMap<SaId, Displaced>,
     pub(crate) leases: Leases,
+    pub(crate) tickets: SuspendedTickets,
     #[serde(with = "document")]
     pub(crate) policy: Arc<Policy>,
     pub(crate) policy_version: u64,

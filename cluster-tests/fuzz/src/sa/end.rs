@@ -9,8 +9,8 @@ use evergate_ike::{
     policy::Policy,
     record::{Phase, Record},
     sa::{
-        CookieSecrets, Effect, Env, IkeSa, InitAnswer, Input, IvCounter, NoAddress, Question,
-        RecordChange, SpiSource, Step, answer_init, initiate,
+        CookieSecrets, Effect, Env, IkeSa, InitAnswer, Input, IvCounter, MemoryTickets, NoAddress,
+        Question, RecordChange, SpiSource, Step, answer_init, initiate,
     },
 };
 use evergate_model::{Endpoints, GatewayId, SaId, Secret, UnixMillis};
@@ -88,6 +88,8 @@ pub(crate) struct End {
     /// A crash to inject at the next commit.
     pub(crate) crash: Option<Crash>,
     random: Random,
+    /// Tickets are never used up here, so that one SA can be resumed many times.
+    tickets: MemoryTickets,
     epoch: u32,
     ivs: IvCounter,
 }
@@ -107,6 +109,10 @@ impl End {
             plane: BTreeSet::new(),
             crash: None,
             random: Random(seed),
+            tickets: MemoryTickets {
+                key: Some(Secret::new(vec![4; 32])),
+                ..MemoryTickets::default()
+            },
             epoch: 1,
             ivs: IvCounter::new(1),
         }
@@ -125,6 +131,7 @@ impl End {
             plane: self.plane.clone(),
             crash: None,
             random: self.random.clone(),
+            tickets: self.tickets.clone(),
             epoch: self.epoch + 1,
             ivs: IvCounter::new(self.epoch + 1),
         };
@@ -184,6 +191,7 @@ impl End {
             spis: &mut Spis,
             nat_port: 4500,
             addresses: &self.addresses,
+            tickets: &self.tickets,
             taken: &|_| false,
         };
         f(&mut env)
@@ -196,6 +204,11 @@ impl End {
         now: UnixMillis,
     ) -> Vec<(SocketAddr, SocketAddr, Vec<u8>)> {
         let alone = self.sas.is_empty();
+        self.tickets.held = self
+            .committed
+            .values()
+            .find_map(Record::held_ticket)
+            .cloned();
         let record = self.with_env(now, |env| {
             initiate("c", "net", pairs, 500, GatewayId(0), alone, env)
         });
@@ -222,6 +235,8 @@ impl End {
             current: Secret::new(vec![1; 32]),
             previous: Secret::new(vec![2; 32]),
         };
+        let known = self.committed.keys().map(|id| (*id, Vec::new()));
+        self.tickets.issued.extend(known);
         let patience = Duration::from_secs(30);
         let answer = self.with_env(now, |env| {
             answer_init(
@@ -403,6 +418,7 @@ impl End {
 /// Returns a stub answer to an SA's question.
 fn answer(question: &Question) -> Input<'static> {
     match question {
+        Question::Revalidate(_) => Input::Revalidated(Ok(())),
         Question::Verify(_) => {
             Input::Verified(Err(evergate_ike::certificate::CertificateError::Missing))
         }

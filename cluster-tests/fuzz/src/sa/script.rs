@@ -30,7 +30,7 @@ pub(crate) const SETUPS: [(&str, &str); 6] = [
         "rekey_time = '25s'\nlife_time = '60s'\nrand_time = '5s'",
     ),
     (
-        "mobike = false\nchildless = 'prefer'\nfragment_size = 576",
+        "mobike = false\nchildless = 'prefer'\nsession_resumption = true\nfragment_size = 576",
         "esp_proposals = ['aes256gcm16-x25519']",
     ),
     (

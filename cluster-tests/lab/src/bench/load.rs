@@ -9,10 +9,10 @@ use super::{
 };
 use anyhow::Context;
 use evergate_ike::{
-    record::{ChildRecord, CloseReason, Phase, Record},
+    record::{AnyPhase, ChildRecord, CloseReason, HeldTicket, Phase, Record},
     sa::{
-        Effect, Env, IkeEvent, IkeSa, Input, IvCounter, Question, RecordChange, SaCommand, Step,
-        initiate,
+        Effect, Env, IkeEvent, IkeSa, Input, IvCounter, MemoryTickets, Question, RecordChange,
+        SaCommand, Step, initiate,
     },
     wire::Header,
 };
@@ -150,6 +150,8 @@ pub(super) struct Load<'s> {
     /// Cache of private keys.
     keys: KeyStore,
     sas: HashMap<SaId, Client>,
+    /// Clients that have lost their SA, by number, with their tickets.
+    returning: Vec<(u32, Option<HeldTicket>)>,
     timers: BinaryHeap<Reverse<(UnixMillis, SaId)>>,
     /// Number of handshakes or deletions in progress.
     busy: usize,
@@ -179,6 +181,7 @@ impl<'s> Load<'s> {
             concurrency: plan.concurrency,
             keys: KeyStore::default(),
             sas: HashMap::new(),
+            returning: Vec::new(),
             timers: BinaryHeap::new(),
             busy: 0,
             buffer: vec![0; BUFFER],
@@ -194,10 +197,11 @@ impl<'s> Load<'s> {
         loop {
             let mut started = 0;
             while self.busy < self.concurrency && started < STARTS_PER_TURN {
-                let Some(number) = self.shared.take_number() else {
+                let newcomer = || Some((self.shared.take_number()?, None));
+                let Some((number, ticket)) = self.returning.pop().or_else(newcomer) else {
                     break;
                 };
-                self.start(number)?;
+                self.start(number, ticket)?;
                 started += 1;
             }
             if self.busy == 0 {
@@ -209,6 +213,14 @@ impl<'s> Load<'s> {
             }
             self.turn(started > 0, deadline)?;
         }
+    }
+
+    /// Drops all SAs silently and resets the counters. [`Load::connect_all`] brings the clients
+    /// back.
+    pub(super) fn lose_power(&mut self) {
+        let left = |(_, c): (_, Client)| (c.number, c.sa.record().held_ticket().cloned());
+        self.returning = self.sas.drain().map(left).collect();
+        self.tally = Tally::default();
     }
 
     /// Deletes established SAs until none is left or the deadline passes.
@@ -241,7 +253,7 @@ impl<'s> Load<'s> {
     /// Starts `count` handshakes beyond the configured count.
     pub(super) fn begin_more(&mut self, count: u32) -> anyhow::Result<()> {
         for _ in 0..count {
-            self.start(self.next_number())?;
+            self.start(self.next_number(), None)?;
             self.more += 1;
         }
         Ok(())
@@ -336,7 +348,7 @@ impl<'s> Load<'s> {
         self.tally
     }
 
-    fn start(&mut self, number: u32) -> anyhow::Result<()> {
+    fn start(&mut self, number: u32, held: Option<HeldTicket>) -> anyhow::Result<()> {
         let link = number as usize % self.links.len();
         let now = self.shared.clock.now();
         let policy = self.clients.policy_of(number)?;
@@ -350,6 +362,10 @@ impl<'s> Load<'s> {
             rng: &mut SystemEntropy,
             spis: &mut self.spis,
             nat_port: self.links[link].nat_port(),
+            tickets: &MemoryTickets {
+                held,
+                ..MemoryTickets::default()
+            },
             addresses: &[],
             taken: &|_| false,
         };
@@ -508,6 +524,7 @@ impl<'s> Load<'s> {
             rng: &mut SystemEntropy,
             spis: &mut self.spis,
             nat_port: self.links[client.link].nat_port(),
+            tickets: &MemoryTickets::default(),
             addresses: &[],
             taken: &|_| false,
         };
@@ -562,6 +579,7 @@ impl<'s> Load<'s> {
                 let verified = what.run(policy, self.shared.clock.now(), None);
                 Ok(Some(Input::Verified(verified.map(Box::new))))
             }
+            Question::Revalidate(_) => Ok(Some(Input::Revalidated(Ok(())))),
             Question::Sign {
                 key,
                 scheme,
@@ -599,7 +617,9 @@ impl<'s> Load<'s> {
                     link.send(ends.local.port(), &datagram)
                 }
                 Effect::Keepalive { .. } => link.send_keepalive(),
-                Effect::Report(IkeEvent::Failed { what }) => {
+                Effect::Report(
+                    IkeEvent::Failed { what } | IkeEvent::NotResumed { why: what, .. },
+                ) => {
                     client.failure = Some(reason(&what));
                     Ok(())
                 }
@@ -635,6 +655,8 @@ impl<'s> Load<'s> {
                 self.busy -= 1;
                 self.tally.retransmits += client.timed_sends.saturating_sub(1);
                 if up && !record.children().is_empty() {
+                    self.tally.resumed +=
+                        u64::from(record.phase.established().is_some_and(|e| e.resumed));
                     self.tally
                         .succeed(client.started, record.path.encapsulated());
                 } else {

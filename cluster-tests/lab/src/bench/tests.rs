@@ -13,8 +13,8 @@ use evergate_ike::{
     },
     proposal::{default_esp, default_ike},
     sa::{
-        CookieSecrets, Effect, Env, IkeSa, InitAnswer, Input, IvCounter, RecordChange, SpiSource,
-        answer_init,
+        CookieSecrets, Effect, Env, IkeSa, InitAnswer, Input, IvCounter, MemoryTickets,
+        RecordChange, SpiSource, answer_init,
     },
     wire::Header,
 };
@@ -138,6 +138,7 @@ impl Responder {
             unique: Unique::Never,
             fragmentation: Fragmentation::Yes,
             fragment_size: FRAGMENT_SIZE,
+            session_resumption: false,
             children: vec![child],
         };
         Self {
@@ -220,6 +221,7 @@ impl Responder {
             nat_port: self.nat.local_addr().unwrap().port(),
             addresses: &[],
             taken: &|_| false,
+            tickets: &MemoryTickets::default(),
         };
         if header.responder_spi == 0 {
             let secrets = CookieSecrets {

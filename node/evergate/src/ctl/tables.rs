@@ -264,7 +264,11 @@ fn ike_table(sas: &[IkeSa]) -> String {
             } else {
                 sa.remote.clone()
             },
-            sa.remote_id.clone(),
+            if sa.resumed {
+                format!("{} (resumed)", sa.remote_id)
+            } else {
+                sa.remote_id.clone()
+            },
             sa.suite.clone(),
         ]
     });
@@ -335,6 +339,8 @@ fn ike_json(sa: &IkeSa) -> Value {
         "authenticated_ms": sa.authenticated_ms,
         "rekey_at_ms": sa.rekey_at_ms,
         "expires_at_ms": sa.expires_at_ms,
+        "resumed": sa.resumed,
+        "ticket_expires_at_ms": sa.ticket_expires_at_ms,
         "peer_vips": sa.peer_vips,
         "our_vips": sa.our_vips,
         "revision": sa.revision,

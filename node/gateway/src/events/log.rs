@@ -2,7 +2,10 @@
 
 use super::SaEvent;
 use crate::rate::{PerSecondLimit, TruncatedText};
-use evergate_ike::{record::CloseReason, sa::IkeEvent};
+use evergate_ike::{
+    record::{AnyPhase, CloseReason},
+    sa::IkeEvent,
+};
 use std::time::Instant;
 use tracing::{Level, debug, enabled, info, warn};
 
@@ -16,7 +19,9 @@ pub(super) fn write(event: &SaEvent, is_unauthenticated: bool, unauth_log_limit:
             connection,
             remote_id,
         } => {
-            info!(event = "ike-established", %sa, connection, %peer, %remote_id, "IKE SA established with {remote_id}");
+            let resumed = record.phase.established().is_some_and(|e| e.resumed);
+            let how = if resumed { "resumed" } else { "established" };
+            info!(event = "ike-established", %sa, connection, %peer, %remote_id, "IKE SA {how} with {remote_id}");
         }
         IkeEvent::ChildEstablished {
             name,
@@ -70,6 +75,9 @@ pub(super) fn write(event: &SaEvent, is_unauthenticated: bool, unauth_log_limit:
         }
         IkeEvent::NextAddress { from, to, why } => {
             info!(event = "next-address", %sa, connection, %from, %to, "trying the peer at {to}: {why}")
+        }
+        IkeEvent::NotResumed { by, why } => {
+            info!(event = "not-resumed", %sa, connection, %peer, %by, "the session is not resumed: {why}; starting a full handshake")
         }
         IkeEvent::OverTcp { by } => {
             info!(event = "over-tcp", %sa, connection, %peer, %by, "the peer does not answer by UDP; trying TCP")

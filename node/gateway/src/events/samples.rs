@@ -82,6 +82,8 @@ pub(crate) fn established(id: u64, children: Vec<ChildRecord>) -> Record {
         mobike: None,
         qcd: Default::default(),
         replaced_by: None,
+        resumed: false,
+        resumption: None,
     };
     Record {
         id: SaId(id),

@@ -106,7 +106,9 @@ impl Watchers {
         of_sa.retain_mut(|watcher| watcher.0.sees(sa, event));
         if !of_sa.is_empty() {
             let next = match event {
-                IkeEvent::IkeRekeyed { by } | IkeEvent::OverTcp { by } => *by,
+                IkeEvent::IkeRekeyed { by }
+                | IkeEvent::OverTcp { by }
+                | IkeEvent::NotResumed { by, .. } => *by,
                 _ => sa,
             };
             all.entry(next).or_default().append(&mut of_sa);

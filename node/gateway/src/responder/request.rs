@@ -29,6 +29,8 @@ pub(crate) struct IncomingInit {
     pub(crate) bytes: Vec<u8>,
     /// The initiator's SPI.
     pub(crate) initiator_spi: u64,
+    /// Whether it is an IKE_SESSION_RESUME request, which needs no key exchange.
+    pub(crate) resumes: bool,
     /// Local address, remote address and transport.
     pub(crate) ends: Endpoints,
 }
@@ -112,7 +114,7 @@ impl IncomingInit {
             return;
         };
         let waited = now.since(asked);
-        if !service.exchanges.have_room() {
+        if !self.resumes && !service.exchanges.have_room() {
             return self.dropped(IkeDrop::NewcomersBusy, &"too many key exchanges are queued");
         }
         let sa = random_spi();
@@ -132,7 +134,9 @@ impl IncomingInit {
             permit,
             claim,
         };
-        if !service.exchanges.first(move || accepted.compute()) {
+        if accepted.request.resumes {
+            accepted.compute();
+        } else if !service.exchanges.first(move || accepted.compute()) {
             admission.drops.count(IkeDrop::NewcomersBusy);
         }
     }
@@ -176,6 +180,9 @@ impl IncomingInit {
     }
 
     fn refused(&self, failure: &Failure) {
+        if let Failure::Ticket(why) = failure {
+            self.service.admission.drops.count((*why).into());
+        }
         let Endpoints { local, remote, .. } = self.ends;
         if let Some(suppressed) = self.service.admission.unauth_log_limit.pass(Instant::now()) {
             warn!(event = "init-refused", %local, peer = %remote, suppressed, "refused a new IKE SA: {}", TruncatedText(failure));
@@ -202,6 +209,7 @@ impl AcceptedInit {
             spis: &mut ChosenSpi(self.sa),
             nat_port: service.local.ports.nat,
             addresses: &addresses,
+            tickets: &*service,
             taken: &|_| false, // nobody asks before there is a Child SA
         };
         let answer = answer_init(

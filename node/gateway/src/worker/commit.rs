@@ -257,6 +257,10 @@ impl Worker {
                 .verify(policy, self.service.local.clock.calendar(), *question)
                 .map(move |answer| answered(QueuedInput::Verified(answer)))
                 .boxed(),
+            Question::Revalidate(question) => authenticator
+                .revalidate(policy, self.service.local.clock.calendar(), question)
+                .map(move |answer| answered(QueuedInput::Revalidated(answer)))
+                .boxed(),
             Question::Sign {
                 key,
                 scheme,

@@ -98,6 +98,7 @@ impl Worker {
             spis: &mut self.spis,
             nat_port: service.local.ports.nat,
             addresses: &addresses,
+            tickets: &*service,
             taken: &|_| false, // nobody asks before there is a Child SA
         };
         let started = initiate(

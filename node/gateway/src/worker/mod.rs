@@ -314,6 +314,7 @@ impl Worker {
             spis: &mut self.spis,
             nat_port: service.local.ports.nat,
             addresses: &addresses,
+            tickets: &*service,
             taken: &taken,
         };
         let step = slot.sa.step(input, &mut env);

@@ -29,6 +29,7 @@ pub(super) enum QueuedInput {
     Datagram { bytes: Vec<u8>, ends: Endpoints },
     Addresses(Result<Vec<IpAddr>, NoAddress>),
     Verified(Result<Box<VerifiedIdentity>, CertificateError>),
+    Revalidated(Result<(), CertificateError>),
     Signed(Option<Vec<u8>>),
     Exists(SaId, bool),
     Placed(Option<GatewayIdentity>),
@@ -50,6 +51,7 @@ impl QueuedInput {
             // Answers are bounded by the SA's questions, and it asks none during a commit.
             Self::Addresses(_)
             | Self::Verified(_)
+            | Self::Revalidated(_)
             | Self::Signed(_)
             | Self::Exists(..)
             | Self::Placed(_)
@@ -64,6 +66,7 @@ impl QueuedInput {
             Self::Datagram { bytes, ends } => Input::Datagram { bytes, ends: *ends },
             Self::Addresses(answer) => Input::Addresses(answer.clone()),
             Self::Verified(answer) => Input::Verified(answer.clone()),
+            Self::Revalidated(answer) => Input::Revalidated(answer.clone()),
             Self::Signed(answer) => Input::Signed(answer.clone()),
             Self::Exists(sa, exists) => Input::Exists(*sa, *exists),
             Self::Placed(to) => Input::Placed(to.clone()),

@@ -4,6 +4,7 @@ use super::{Certificate, CertificateError, distribution_points, malformed};
 use crate::signature::Scheme;
 use evergate_model::UnixMillis;
 use rustls_pki_types::{CertificateRevocationListDer, pem::PemObject};
+use std::sync::OnceLock;
 use webpki::{CertRevocationList, OwnedCertRevocationList};
 use x509_cert::{
     crl::CertificateList,
@@ -22,6 +23,8 @@ pub struct Crl {
     next_update: Option<UnixMillis>,
     /// The subset of the issuer's certificates that it covers; `None` for all (RFC 5280 §5.2.5).
     scope: Option<IssuingDistributionPoint>,
+    /// The key that its signature was verified with, so that this is not repeated for every peer.
+    signer: OnceLock<Vec<u8>>,
 }
 
 /// The signed envelope of a CRL.
@@ -68,6 +71,7 @@ impl Crl {
             this_update: super::millis(tbs.this_update),
             next_update: tbs.next_update.map(super::millis),
             scope: scope.transpose().map_err(malformed)?,
+            signer: OnceLock::new(),
         })
     }
 
@@ -97,6 +101,14 @@ impl Crl {
 
     /// Whether this key signed it.
     pub(super) fn is_signed_by(&self, spki: &[u8]) -> bool {
+        let is_signed = self.signer.get().is_some_and(|known| known == spki) || self.verify(spki);
+        if is_signed {
+            self.signer.get_or_init(|| spki.to_vec());
+        }
+        is_signed
+    }
+
+    fn verify(&self, spki: &[u8]) -> bool {
         let Ok(list) = SignedCrl::from_der(&self.der) else {
             return false;
         };

@@ -8,6 +8,7 @@ mod crl;
 mod names;
 pub mod ocsp;
 mod path;
+mod revalidation;
 #[cfg(test)]
 pub(crate) mod testing;
 #[cfg(test)]
@@ -18,6 +19,7 @@ pub use crl::Crl;
 pub use path::MAX_DEPTH;
 pub use path::RevocationData;
 pub(crate) use path::check_anchor;
+pub use revalidation::{PeerCertificates, Revalidation, RevocablePath, RevocationCheck};
 pub(crate) use verification::encoding;
 pub use verification::{PeerCredentials, RevocationSources, Verification, VerifiedIdentity};
 

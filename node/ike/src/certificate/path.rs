@@ -90,6 +90,18 @@ pub(super) fn verify(
     Ok(issuers)
 }
 
+/// Checks the revocation status of a path that was validated earlier.
+pub(super) fn check_revocation(
+    leaf: &Certificate,
+    issuers: &[Certificate],
+    known: RevocationData<'_>,
+    policy: RevocationPolicy,
+    now: UnixMillis,
+) -> Result<(), CertificateError> {
+    let rejected = RevocationChecker::of(known, policy, now).first_rejected(leaf, issuers, policy);
+    rejected.map_or(Ok(()), |(objection, _)| Err(objection))
+}
+
 /// Checks revocation against the data that the policy accepts.
 struct RevocationChecker<'a> {
     /// The newest first.

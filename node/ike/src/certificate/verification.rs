@@ -298,37 +298,46 @@ impl Verification {
         verified: &VerifiedIdentity,
         policy: &Policy,
     ) -> Option<RevocationSources> {
-        let connection = policy.connection(&verified.connection)?;
-        let RemoteAuth::Pubkey {
-            certificates,
-            authorities,
-            revocation,
-            ..
-        } = connection.remote_auth(self.round)
-        else {
-            return None;
-        };
-        let certificate = verified.certificate.as_ref()?;
-        if !certificates.is_empty() {
-            return None;
-        }
-        let all = || policy.authorities.iter().chain(authorities);
-        let path: Vec<&Certificate> = std::iter::once(certificate)
-            .chain(&verified.issuers)
-            .collect();
-        let links = || path.windows(2).map(|link| (link[0], link[1]));
-        let sources = RevocationSources {
-            ocsp_queries: links()
-                .filter_map(|(certificate, issuer)| ocsp_query(certificate, issuer, all()))
-                .collect(),
-            crl_uris: crl_uris(&path, all()),
-            certificates: links()
-                .filter_map(|(certificate, issuer)| CertificateId::of(certificate, issuer))
-                .collect(),
-        };
-        let none = sources.ocsp_queries.is_empty() && sources.crl_uris.is_empty();
-        (!none || *revocation == RevocationPolicy::Strict).then_some(sources)
+        revocation_sources(verified, self.round, policy)
     }
+}
+
+/// See [`Verification::sources`].
+pub(super) fn revocation_sources(
+    verified: &VerifiedIdentity,
+    round: usize,
+    policy: &Policy,
+) -> Option<RevocationSources> {
+    let connection = policy.connection(&verified.connection)?;
+    let RemoteAuth::Pubkey {
+        certificates,
+        authorities,
+        revocation,
+        ..
+    } = connection.remote_auth(round)
+    else {
+        return None;
+    };
+    let certificate = verified.certificate.as_ref()?;
+    if !certificates.is_empty() {
+        return None;
+    }
+    let all = || policy.authorities.iter().chain(authorities);
+    let path: Vec<&Certificate> = std::iter::once(certificate)
+        .chain(&verified.issuers)
+        .collect();
+    let links = || path.windows(2).map(|link| (link[0], link[1]));
+    let sources = RevocationSources {
+        ocsp_queries: links()
+            .filter_map(|(certificate, issuer)| ocsp_query(certificate, issuer, all()))
+            .collect(),
+        crl_uris: crl_uris(&path, all()),
+        certificates: links()
+            .filter_map(|(certificate, issuer)| CertificateId::of(certificate, issuer))
+            .collect(),
+    };
+    let none = sources.ocsp_queries.is_empty() && sources.crl_uris.is_empty();
+    (!none || *revocation == RevocationPolicy::Strict).then_some(sources)
 }
 
 /// Collects CRL URIs: those configured for the chain's CAs, those in its certificates, then those

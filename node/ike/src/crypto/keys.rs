@@ -69,6 +69,12 @@ impl IkeKeys {
         Self::expand(suite, &seed, exchanged)
     }
 
+    /// Keys of an IKE SA that resumes one whose SK_d is `old_d` (RFC 5723 §5.1).
+    pub fn resumed(suite: IkeSuite, old_d: &Secret, exchanged: NoncesAndSpis<'_>) -> Self {
+        let parts = [b"Resumption", exchanged.nonce_i, exchanged.nonce_r];
+        Self::expand(suite, &suite.prf.compute(old_d.expose(), &parts), exchanged)
+    }
+
     /// Replacement keys after an additional key exchange during the initial exchanges (RFC
     /// 9370 §2.2.2).
     pub fn updated(&self, suite: IkeSuite, shared: &Secret, exchanged: NoncesAndSpis<'_>) -> Self {

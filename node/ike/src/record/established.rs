@@ -1,6 +1,6 @@
 //! IKE SAs that both ends have authenticated.
 
-use super::{ChildRecord, FollowUp, Mobike, QcdState, Record};
+use super::{ChildRecord, FollowUp, Mobike, QcdState, Record, Resumable};
 use crate::{
     crypto::{IkeKeys, IkeSuite},
     identity::Identity,
@@ -65,6 +65,10 @@ pub struct Established {
     pub collision: Option<Box<CollidingRekey>>,
     /// The IKE SA that replaced this one, which then only awaits deletion.
     pub replaced_by: Option<SaId>,
+    /// Whether it was set up from a ticket (RFC 5723). Unchanged by rekeys.
+    pub resumed: bool,
+    /// Its own ticket, if it has or may get one.
+    pub resumption: Option<Box<Resumable>>,
 }
 
 /// A Message ID synchronisation that we asked for (RFC 6311 §5.1).

@@ -150,6 +150,7 @@ impl RequestScope {
     pub fn of(task: &RequestKind) -> Self {
         match task {
             RequestKind::Connect
+            | RequestKind::Ticket
             | RequestKind::RekeyIke(_)
             | RequestKind::QcdToken
             | RequestKind::DeleteIke

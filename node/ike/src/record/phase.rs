@@ -8,9 +8,9 @@ use serde::{Deserialize, Serialize};
 /// The phase of an IKE SA. Each variant holds only the state valid in that phase.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Phase {
-    /// We sent IKE_SA_INIT.
+    /// We sent IKE_SA_INIT or IKE_SESSION_RESUME.
     InitSent(Box<InitSent>),
-    /// We answered IKE_SA_INIT and wait for IKE_AUTH.
+    /// We answered IKE_SA_INIT or IKE_SESSION_RESUME and wait for IKE_AUTH.
     HalfOpen(Box<HalfOpen>),
     /// We sent IKE_INTERMEDIATE.
     Intermediate(Box<Intermediate>),
@@ -45,6 +45,13 @@ pub enum CloseReason {
     Expired,
     /// Setting it up failed.
     SetupFailed,
+}
+
+impl CloseReason {
+    /// Whether neither end meant to close the SA, so that its session may be resumed.
+    pub fn is_interruption(self) -> bool {
+        matches!(self, Self::PeerSilent | Self::PeerLostState)
+    }
 }
 
 /// A tombstone.

@@ -34,6 +34,8 @@ pub enum RequestKind {
     CreateChild(ChildOffer),
     /// CREATE_CHILD_SA for a new IKE SA that replaces this one.
     RekeyIke(IkeOffer),
+    /// Asks for a resumption ticket (RFC 5723 §4.1).
+    Ticket,
     /// IKE_FOLLOWUP_KE: continues a CREATE_CHILD_SA with an additional key exchange, using this key
     /// pair.
     FollowUp(Box<FollowUp>, KeyPair),
@@ -215,6 +217,7 @@ impl RequestKind {
             Self::CreateChild(_) | Self::DeleteChildren(_) | Self::DeleteIke => true,
             Self::FollowUp(f, _) => matches!(f.goal, AgreedSa::Child(_)),
             Self::Connect
+            | Self::Ticket
             | Self::Liveness
             | Self::SyncReplayCounters(_)
             | Self::QcdToken

@@ -1,7 +1,8 @@
 //! IKE SAs that are not authenticated yet.
 
-use super::ChildOffer;
+use super::{ChildOffer, HeldTicket, SavedSession};
 use crate::{
+    certificate::PeerCertificates,
     crypto::{IkeKeys, IkeSuite, KeyPair},
     identity::Identity,
 };
@@ -9,7 +10,7 @@ use evergate_model::{Secret, UnixMillis};
 use serde::{Deserialize, Serialize};
 use std::net::IpAddr;
 
-/// We sent IKE_SA_INIT.
+/// We sent IKE_SA_INIT or IKE_SESSION_RESUME.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InitSent {
     /// The child to set up with the SA, by name.
@@ -19,8 +20,8 @@ pub struct InitSent {
     /// Address pairs that got no response. Retried over TCP if the connection allows it (RFC
     /// 9329 §5.1).
     pub silent: Vec<(IpAddr, IpAddr)>,
-    /// Our key pair.
-    pub key: KeyPair,
+    /// What the keys will derive from.
+    pub opening: Opening,
     /// Our nonce.
     pub nonce: Vec<u8>,
     /// Whether to send INITIAL_CONTACT: we have no other IKE SA with this peer (RFC 7296 §2.4).
@@ -29,6 +30,25 @@ pub struct InitSent {
     pub cookie: Option<Vec<u8>>,
     /// Number of restarts for a cookie or a different group; bounded.
     pub restarts: u8,
+}
+
+/// The two ways to start an IKE SA.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Opening {
+    /// IKE_SA_INIT, with our key pair.
+    KeyExchange(KeyPair),
+    /// IKE_SESSION_RESUME (RFC 5723).
+    Ticket(Box<HeldTicket>),
+}
+
+impl Opening {
+    /// The ticket, if one is presented.
+    pub fn ticket(&self) -> Option<&HeldTicket> {
+        match self {
+            Self::KeyExchange(_) => None,
+            Self::Ticket(ticket) => Some(ticket),
+        }
+    }
 }
 
 /// The result of IKE_SA_INIT, kept until both ends are authenticated.
@@ -50,6 +70,8 @@ pub struct Negotiated {
     pub full_transcript: bool,
     /// The additional key exchanges so far.
     pub intermediates: Intermediates,
+    /// The session being resumed, if the first exchange was IKE_SESSION_RESUME.
+    pub resumes: Option<Box<SavedSession>>,
 }
 
 /// The IKE_INTERMEDIATE exchanges so far, one for each additional key exchange (RFC 9242, RFC
@@ -111,6 +133,8 @@ pub struct AuthRounds {
     pub theirs_follow: bool,
     /// The peer's latest identity; `None` before the first exchange.
     pub remote_id: Option<Identity>,
+    /// The peer's certificates so far.
+    pub certificates: PeerCertificates,
     /// Responder only: payloads of the first request, processed after the last round. Stored as the
     /// first payload type and the encoded chain.
     pub request: (u8, Vec<u8>),

@@ -36,6 +36,7 @@ enum AgendaItem {
     ContinueReauth(ReauthAction),
     FollowRedirect,
     RekeyChild(u32),
+    RequestTicket,
     Liveness,
     /// Give the peer a new QCD token.
     QcdToken,
@@ -56,6 +57,7 @@ impl AgendaItem {
             Self::RekeyIke => Timer::RekeyIke,
             Self::Reauthenticate | Self::ContinueReauth(_) => Timer::Reauthenticate,
             Self::RekeyChild(_) => Timer::RekeyChild,
+            Self::RequestTicket => Timer::Retry,
             Self::Liveness => Timer::Liveness,
         }
     }
@@ -89,6 +91,7 @@ impl AgendaItem {
             }
             Self::Liveness => Some(RequestScope::Empty),
             Self::SyncReplayCounters => Some(RequestScope::children(Vec::new())),
+            Self::RequestTicket => Some(RequestScope::IkeSa),
             Self::DeleteChildren(spis) => Some(RequestScope::children(spis.clone())),
             Self::RekeyChild(spi) => Some(RequestScope::children(vec![*spi])),
             Self::ContinueReauth(ReauthAction::Child(name)) => {
@@ -219,6 +222,9 @@ fn requests<P>(
         if let (Some(at), None, true) = (e.reauth_at, e.successor, e.initiated) {
             due.push((at.max(wait), AgendaItem::Reauthenticate));
         }
+        if let Some(at) = super::resumption::renewal_time(e) {
+            due.push((at.max(wait), AgendaItem::RequestTicket));
+        }
         let ask = connection.and_then(|c| super::reauthentication::time_to_ask(e, record, c));
         if let Some(at) = ask {
             due.push((at.max(wait), AgendaItem::Reauthenticate));
@@ -330,6 +336,7 @@ impl EstablishedContext<'_, '_> {
                 AgendaItem::DeleteIke => self.delete_ike(),
                 AgendaItem::DeleteChildren(spis) => self.delete_children(spis),
                 AgendaItem::RekeyIke => self.start_ike_rekey(),
+                AgendaItem::RequestTicket => self.request_ticket(),
                 AgendaItem::Reauthenticate => self.start_reauthentication(),
                 AgendaItem::ContinueReauth(step) => self.continue_reauth(step),
                 AgendaItem::FollowRedirect => self.follow_redirect(),

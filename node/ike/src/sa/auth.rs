@@ -17,9 +17,9 @@ pub(super) use established::Authenticated;
 pub(super) use own::{OwnAuth, announced_hashes};
 pub(super) use payloads::{CertRequests, certificate_requests};
 pub(super) use peer::{AuthenticatedPeer, Identified, accepts, verification};
-pub(super) use pending::{AuthInput, PendingAuth, UnsignedRequest};
+pub(super) use pending::{AuthInput, AuthRequest, PendingAuth, UnsignedRequest, VerifiedRequest};
 
-use self::pending::{AuthRedirect, AuthRequest, VerifiedRequest};
+use self::pending::AuthRedirect;
 use super::{
     Failure, NoAddress, Question, configuration,
     context::{Refused, StepContext, at_most_one, find_notify},
@@ -93,6 +93,11 @@ impl<'e> StepContext<'_, 'e> {
             return self.refuse(ExchangeType::IKE_AUTH, id, early);
         }
         self.heard_before_auth(local, remote);
+        if let Some(session) = negotiated.resumes.clone() {
+            let keys = ppk::PpkKeys::plain(negotiated);
+            let request = AuthRequest::new(payloads, &half, keys, local, remote);
+            return self.resumed_auth_request(request, session);
+        }
         let auth = at_most_one!(payloads, Auth).map_err(Refused::syntax);
         let identified = self.unexpected_nat(&payloads).and_then(|()| {
             let auth = auth?;
@@ -120,7 +125,7 @@ impl<'e> StepContext<'_, 'e> {
     }
 
     /// Continues with a verified peer. After its last round, asks where it belongs if that is open.
-    fn proceed(&mut self, verified: VerifiedRequest) {
+    pub(super) fn proceed(&mut self, verified: VerifiedRequest) {
         let connection = self.env.policy.connection(&verified.peer.connection);
         if connection.is_some_and(|c| self.may_belong_elsewhere(c) && verified.request.is_last(c)) {
             self.ask(Question::Place(verified.peer.connection.clone()));

@@ -10,6 +10,7 @@ use super::{
     child_client::offered_selectors,
     configuration,
     context::{StepContext, at_most_one, find_error, find_notify, notify, only},
+    resumption::{AuthForm, ticket_request},
     transport_mode,
     window::window_size,
 };
@@ -19,7 +20,7 @@ use crate::{
     identity::{IdPattern, Identity},
     policy::{ChildConfig, Connection, LocalAuth},
     proposal,
-    record::{AuthParams, AuthRounds, AuthSent, ChildOffer, Negotiated, Phase, RequestKind},
+    record::{AuthParams, AuthRounds, AuthSent, ChildOffer, Negotiated, Phase, RequestKind, Role},
     wire::{self, Auth, AuthMethod, ExchangeType, Message, NotifyType, Payload},
 };
 use std::net::IpAddr;
@@ -73,7 +74,10 @@ impl<'e> StepContext<'_, 'e> {
             transport,
             replaces: None,
         };
-        let local_id = config.own_identity(0, path.local.ip());
+        let local_id = match &negotiated.resumes {
+            Some(session) => session.local_id.clone(),
+            None => config.own_identity(0, path.local.ip()),
+        };
         self.record.phase = Phase::AuthSent(Box::new(AuthSent {
             negotiated,
             local_id,
@@ -112,6 +116,11 @@ impl<'e> StepContext<'_, 'e> {
         };
         if !state.rounds.ours() {
             return Ok(OwnAuth::Ready(Vec::new()));
+        }
+        if state.negotiated.resumes.is_some() {
+            let id = state.local_id.to_wire();
+            let auth = AuthForm::Standard.auth(&state.negotiated, Role::Initiator, &id);
+            return Ok(OwnAuth::Ready(vec![Payload::Auth(auth)]));
         }
         let mixed = self.ppk_keys(config, state)?;
         let negotiated = mixed
@@ -186,13 +195,13 @@ impl<'e> StepContext<'_, 'e> {
     }
 
     /// The keys with the PPK mixed in, and the PPK_IDENTITY notify (RFC 8784 §3). First round only;
-    /// later rounds reuse its keys.
+    /// later rounds and resumed sessions inherit it.
     fn ppk_keys(
         &self,
         config: &Connection,
         state: &AuthSent,
     ) -> Result<Option<(ppk::PpkKeys, Payload)>, Failure> {
-        if state.rounds.done > 0 {
+        if state.rounds.done > 0 || state.negotiated.resumes.is_some() {
             return Ok(None);
         }
         ppk::of_initiator(&state.negotiated, self.env.policy, config)
@@ -236,7 +245,8 @@ impl<'e> StepContext<'_, 'e> {
         };
         let state = (**state).clone();
         let (round, first) = (state.rounds.current(), state.rounds.done == 0);
-        let several = rounds::announced(&state.negotiated.init_response);
+        let is_full = state.negotiated.resumes.is_none();
+        let several = is_full && rounds::announced(&state.negotiated.init_response);
         let ours_follow = !own.is_empty() && several && round + 1 < config.rounds().0;
         // The order is that of RFC 7296 §1.2: ID, CERT, INITIAL_CONTACT, CERTREQ, ID of the
         // responder, AUTH.
@@ -250,10 +260,13 @@ impl<'e> StepContext<'_, 'e> {
         if first && state.initial_contact && !self.session.setup.has_other_sa {
             payloads.push(notify(NotifyType::INITIAL_CONTACT, Vec::new()));
         }
-        if first {
+        if first && is_full {
             payloads.extend(certificate_requests(policy, std::iter::once(config)));
         }
-        if let (IdPattern::Exact(id), true) = (config.remote_id_in(round), state.rounds.theirs()) {
+        if let IdPattern::Exact(id) = config.remote_id_in(round)
+            && is_full
+            && state.rounds.theirs()
+        {
             payloads.push(Payload::IdR(id.to_wire()));
         }
         payloads.extend(auth);
@@ -303,6 +316,7 @@ impl<'e> StepContext<'_, 'e> {
         }
         payloads.extend(self.offer_mobike(config));
         payloads.extend(window_size(config));
+        payloads.extend(config.session_resumption.then(ticket_request));
         if config.message_id_sync {
             payloads.extend(super::sync::announce(true, true));
         }
@@ -311,6 +325,9 @@ impl<'e> StepContext<'_, 'e> {
 
     /// Handles the response to our IKE_AUTH.
     pub(super) fn auth_response(&mut self, payloads: Vec<Payload>) {
+        if self.record.resumes().is_some() {
+            return self.resumed_auth_response(payloads);
+        }
         let policy = self.env.policy;
         let Some(config) = policy.connection(&self.record.connection) else {
             return self.give_up(Failure::Unconfigured(self.record.connection.clone()));
@@ -334,7 +351,7 @@ impl<'e> StepContext<'_, 'e> {
     }
 
     /// Aborts because the responder failed authentication or refused us.
-    fn reject_responder(&mut self, failure: Failure) {
+    pub(super) fn reject_responder(&mut self, failure: Failure) {
         if !matches!(failure, Failure::PeerRefused(_)) {
             // The peer considers the SA established, so notify it (RFC 7296 §2.21.2).
             let told = [notify(NotifyType::AUTHENTICATION_FAILED, Vec::new())];
@@ -353,7 +370,7 @@ impl<'e> StepContext<'_, 'e> {
         let Some(config) = policy.connection(&self.record.connection) else {
             return self.give_up(Failure::Unconfigured(self.record.connection.clone()));
         };
-        let state = match self.state_after(config, &payloads) {
+        let mut state = match self.state_after(config, &payloads) {
             Ok(state) => state,
             Err(failure) => return self.reject_responder(failure),
         };
@@ -363,7 +380,10 @@ impl<'e> StepContext<'_, 'e> {
         };
         let id = Identity::from_wire(id_r);
         match answer {
-            Ok(_) => self.authenticated_responder(config, state, id, payloads),
+            Ok(verified) => {
+                state.rounds.note_certificates(&verified, policy);
+                self.authenticated_responder(config, state, id, payloads);
+            }
             Err(error) => {
                 let error = Box::new(error);
                 self.reject_responder(Failure::Certificate { id, error });

@@ -35,6 +35,7 @@ impl EstablishedContext<'_, '_> {
             | Input::Addresses(_)
             | Input::Verified(_)
             | Input::Placed(_)
+            | Input::Revalidated(_)
             | Input::Signed(_)
             | Input::Exchanged(_) => {}
         }
@@ -69,6 +70,10 @@ impl EstablishedContext<'_, '_> {
 
     /// Handles a command.
     fn command(&mut self, command: SaCommand) {
+        // These may wait behind a request that a vanished peer never answers.
+        if matches!(command, SaCommand::Delete | SaCommand::Reauthenticate) {
+            self.end_resumption();
+        }
         match command {
             SaCommand::Displace(how) => self.displace(how),
             SaCommand::Retire => self.retire(),

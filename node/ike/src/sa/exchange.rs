@@ -107,6 +107,7 @@ impl EstablishedContext<'_, '_> {
                 self.commit();
                 self.follow_up_response(follow_up, &key, payloads);
             }
+            RequestKind::Ticket => self.note_ticket(payloads),
             RequestKind::DeleteChildren(spis) => {
                 self.commit();
                 self.children_deleted(&spis);

@@ -1,6 +1,6 @@
 //! Failures and their operator-facing messages.
 
-use super::{BadRedirect, NotRedirectable};
+use super::{BadRedirect, NotRedirectable, TicketError};
 use crate::{
     certificate::CertificateError, crypto::BadPublicValue, identity::Identity,
     signature::SignatureError,
@@ -95,6 +95,9 @@ pub enum Failure {
     /// The peer already has an IKE SA and may have only one.
     #[error("the peer has an IKE SA already, which is kept")]
     NotUnique,
+    /// A resumption ticket cannot be used.
+    #[error("the ticket is not accepted: {0}")]
+    Ticket(#[from] TicketError),
     /// The connection requires childless IKE_AUTH, which the peer does not support.
     #[error("the peer does not support IKE SAs without a Child SA, which the connection asks for")]
     NoChildless,

@@ -6,13 +6,14 @@ use super::{
     context::{EstablishedContext, Refused, find_error, only},
     follow_up::new_ike_of,
     init::{named_group, nonce},
+    resumption::defer_ticket,
 };
 use crate::{
     crypto::{IkeKeys, IkeSuite, KeyPair, NoncesAndSpis},
     proposal,
     record::{
         AgreedIke, AgreedSa, ChildRecord, CollidingRekey, Established, FollowUp, IkeOffer,
-        InboundWindow, OutboundWindow, Phase, QcdState, Record, RequestKind, Role,
+        InboundWindow, OutboundWindow, Phase, QcdState, Record, RequestKind, Resumable, Role,
     },
     wire::{self, ExchangeType, KeyExchange, Notify, NotifyType, Payload},
 };
@@ -107,6 +108,7 @@ impl EstablishedContext<'_, '_> {
             }),
         ];
         answer.extend(more);
+        answer.extend(defer_ticket(payloads));
         answer.extend(self.token_for(id, remote_spi));
         Ok(answer)
     }
@@ -357,6 +359,7 @@ impl EstablishedContext<'_, '_> {
                 follow_ups: Vec::new(),
                 collision: None,
                 replaced_by: None,
+                resumption: old.resumption.map(|r| Resumable::new(r.basis)),
                 ..old
             })),
         }

@@ -50,6 +50,7 @@ impl EstablishedContext<'_, '_> {
         let mut answer = self.delete_peers_children(payloads);
         self.replay_sync_request(payloads);
         answer.extend(self.mobike_request(id, payloads));
+        answer.extend(self.answer_ticket_request(payloads));
         self.respond(ExchangeType::INFORMATIONAL, id, &answer);
     }
 
@@ -155,6 +156,7 @@ impl EstablishedContext<'_, '_> {
 
     /// Asks the peer to delete this IKE SA.
     pub(super) fn delete_ike(&mut self) {
+        self.end_resumption();
         self.session.retirement.deletes = true;
         self.request(
             ExchangeType::INFORMATIONAL,

@@ -1,11 +1,13 @@
 //! IKE_SA_INIT as responder (RFC 7296 §1.2, §2.6). When a cookie is required, no state is kept
-//! until it is returned.
+//! until it is returned. IKE_SESSION_RESUME differs only in where the keys come from (RFC
+//! 5723 §4.3.2).
 
 use super::{
     Env, Failure,
     auth::{certificate_requests, ppk, transcript},
     context::{find_notify, header, notify, only},
     nat, redirect,
+    resumption::accept_ticket,
 };
 use crate::{
     crypto::{Group, IkeKeys, IkeSuite, NoncesAndSpis, Prf},
@@ -21,7 +23,7 @@ use crate::{
         self, ExchangeType, Header, KeyExchange, MAX_INIT, Message, NotifyType, ParseError, Payload,
     },
 };
-use evergate_model::{Endpoints, GatewayId, Secret, UnixMillis};
+use evergate_model::{Endpoints, GatewayId, SaId, Secret, UnixMillis};
 use std::{
     net::{IpAddr, SocketAddr},
     time::Duration,
@@ -96,14 +98,34 @@ impl CookieSecrets {
     }
 }
 
-/// A parsed IKE_SA_INIT request.
+/// A parsed first request.
 struct InitRequest<'a> {
     header: Header,
     payloads: &'a [Payload],
-    offered: &'a [wire::Proposal],
-    ke: &'a KeyExchange,
+    offer: InitOffer<'a>,
     nonce_i: &'a [u8],
     ends: Endpoints,
+}
+
+/// What the initiator offers to derive keys from.
+#[derive(Clone, Copy)]
+enum InitOffer<'a> {
+    KeyExchange(&'a [wire::Proposal], &'a KeyExchange),
+    Ticket(&'a [u8]),
+}
+
+/// An offer that has passed the cheap checks.
+enum ScreenedOffer<'m, 'p> {
+    KeyExchange(&'p Connection, Chosen<IkeSuite>, &'m KeyExchange),
+    Ticket(&'m [u8]),
+}
+
+/// The keys of a new SA, and the payloads from which the initiator derives them.
+struct KeyAgreement<'p> {
+    id: SaId,
+    connection: &'p Connection,
+    negotiated: Negotiated,
+    payloads: Vec<Payload>,
 }
 
 /// Runs the cheap checks on an IKE_SA_INIT request. [`answer_init`] does the rest, starting with
@@ -146,17 +168,27 @@ pub fn answer_init(
         Ok(message) => message,
         Err(answer) => return answer,
     };
-    let (request, connection, chosen) =
-        match consider(&message, ends, under_load, cookies, env.policy, env.now) {
-            Ok(considered) => considered,
-            Err(answer) => return answer,
-        };
-    let expires_at = env.now + patience;
-    match half_open(
-        &request, bytes, connection, &chosen, gateway, expires_at, env,
-    ) {
-        Ok(record) => InitAnswer::HalfOpen(Box::new(record)),
-        Err(failure) => InitAnswer::Silent(failure),
+    let (request, offer) = match consider(&message, ends, under_load, cookies, env.policy, env.now)
+    {
+        Ok(considered) => considered,
+        Err(answer) => return answer,
+    };
+    let agreed = match offer {
+        ScreenedOffer::KeyExchange(connection, chosen, ke) => {
+            exchange_keys(&request, bytes, connection, &chosen, ke, env).map_err(InitAnswer::Silent)
+        }
+        ScreenedOffer::Ticket(ticket) => resume(&request, bytes, ticket, env)
+            .map_err(|why| request.refuse(NotifyType::TICKET_NACK, Vec::new(), Some(why))),
+    };
+    match agreed {
+        Ok(agreed) => InitAnswer::HalfOpen(Box::new(half_open(
+            &request,
+            agreed,
+            gateway,
+            env.now + patience,
+            env,
+        ))),
+        Err(answer) => answer,
     }
 }
 
@@ -177,7 +209,7 @@ fn consider<'m, 'p, S>(
     cookies: &CookieSecrets,
     policy: &'p Policy,
     asked: UnixMillis,
-) -> Result<(InitRequest<'m>, &'p Connection, Chosen<IkeSuite>), InitAnswer<S>> {
+) -> Result<(InitRequest<'m>, ScreenedOffer<'m, 'p>), InitAnswer<S>> {
     let request = read(message, ends).map_err(|what| InitAnswer::Silent(Failure::Invalid(what)))?;
     // TCP has already proved the address and allocated the state that a cookie would save (RFC
     // 9329 §6.3).
@@ -195,24 +227,28 @@ fn consider<'m, 'p, S>(
             failure: None,
         });
     }
-    let (connection, chosen) = request.choose(policy).map_err(|failure| {
+    let (offered, ke) = match request.offer {
+        InitOffer::KeyExchange(offered, ke) => (offered, ke),
+        InitOffer::Ticket(ticket) => return Ok((request, ScreenedOffer::Ticket(ticket))),
+    };
+    let (connection, chosen) = request.choose(policy, offered, ke).map_err(|failure| {
         request.refuse(NotifyType::NO_PROPOSAL_CHOSEN, Vec::new(), Some(failure))
     })?;
     let cheaper = match under_load {
         true => proposal::cheaper_group(
             &connection.proposals,
-            request.offered,
+            offered,
             chosen.suite,
             request.supports_intermediate(),
         ),
         false => None,
     };
     let wanted = cheaper.unwrap_or(chosen.suite.group);
-    if wanted.id() != request.ke.group {
+    if wanted.id() != ke.group {
         let wanted = wanted.id().to_be_bytes().to_vec();
         return Err(request.refuse(NotifyType::INVALID_KE_PAYLOAD, wanted, None));
     }
-    Ok((request, connection, chosen))
+    Ok((request, ScreenedOffer::KeyExchange(connection, chosen, ke)))
 }
 
 /// Handles an unparsable first message. Only an unknown critical payload gets a response (RFC
@@ -245,8 +281,7 @@ fn unparsable<S>(bytes: &[u8], error: ParseError) -> InitAnswer<S> {
 
 fn read<'a>(message: &'a Message<'_>, ends: Endpoints) -> Result<InitRequest<'a>, &'static str> {
     let header = message.header;
-    if header.exchange != ExchangeType::IKE_SA_INIT || header.is_response || !header.from_initiator
-    {
+    if !header.exchange.is_first() || header.is_response || !header.from_initiator {
         return Err("not an IKE_SA_INIT request");
     }
     if header.responder_spi != 0
@@ -257,11 +292,16 @@ fn read<'a>(message: &'a Message<'_>, ends: Endpoints) -> Result<InitRequest<'a>
         return Err("an IKE_SA_INIT request with invalid SPIs, Message ID or protection");
     }
     let payloads = &message.payloads[..];
+    let offer = if header.exchange == ExchangeType::IKE_SA_INIT {
+        InitOffer::KeyExchange(only!(payloads, Sa)?, only!(payloads, Ke)?)
+    } else {
+        let ticket = find_notify(payloads, NotifyType::TICKET_OPAQUE);
+        InitOffer::Ticket(&ticket.ok_or("no ticket")?.data)
+    };
     Ok(InitRequest {
         header,
         payloads,
-        offered: only!(payloads, Sa)?,
-        ke: only!(payloads, Ke)?,
+        offer,
         nonce_i: only!(payloads, Nonce)?,
         ends,
     })
@@ -286,14 +326,16 @@ impl InitRequest<'_> {
     fn choose<'p>(
         &self,
         policy: &'p Policy,
+        offered: &[wire::Proposal],
+        ke: &KeyExchange,
     ) -> Result<(&'p Connection, Chosen<IkeSuite>), Failure> {
         let mut any = false;
         for connection in policy.candidates(self.ends.local, self.ends.remote) {
             any = true;
             let chosen = proposal::choose_ike(
                 &connection.proposals,
-                self.offered,
-                self.ke.group,
+                offered,
+                ke.group,
                 self.supports_intermediate(),
             );
             if let Some(chosen) = chosen {
@@ -336,17 +378,38 @@ pub(super) fn reply_to(request: Header, payloads: &[Payload]) -> Vec<u8> {
     wire::emit(&header, payloads)
 }
 
-fn half_open(
+fn resume<'p>(
     request: &InitRequest<'_>,
     bytes: &[u8],
-    connection: &Connection,
+    ticket: &[u8],
+    env: &mut Env<'p>,
+) -> Result<KeyAgreement<'p>, Failure> {
+    let (session, connection) = accept_ticket(ticket, request.payloads, request.ends, env)?;
+    let (id, nonce_r) = (env.spis.ike(env.rng), nonce(env.rng));
+    let exchanged = NoncesAndSpis {
+        nonce_i: request.nonce_i,
+        nonce_r: &nonce_r,
+        spi_i: request.header.initiator_spi,
+        spi_r: id.0,
+    };
+    Ok(KeyAgreement {
+        id,
+        connection,
+        negotiated: session.negotiate(exchanged, bytes.to_vec(), Vec::new()),
+        payloads: vec![Payload::Nonce(nonce_r)],
+    })
+}
+
+fn exchange_keys<'p>(
+    request: &InitRequest<'_>,
+    bytes: &[u8],
+    connection: &'p Connection,
     chosen: &Chosen<IkeSuite>,
-    gateway: GatewayId,
-    expires_at: UnixMillis,
+    ke: &KeyExchange,
     env: &mut Env<'_>,
-) -> Result<Record, Failure> {
+) -> Result<KeyAgreement<'p>, Failure> {
     let suite = chosen.suite;
-    let (public, shared) = suite.group.answer(&request.ke.data, env.rng)?;
+    let (public, shared) = suite.group.answer(&ke.data, env.rng)?;
     let id = env.spis.ike(env.rng);
     let nonce_r = nonce(env.rng);
     let (spi_i, nonce_i) = (request.header.initiator_spi, request.nonce_i.to_vec());
@@ -358,37 +421,17 @@ fn half_open(
     };
     let keys = IkeKeys::initial(suite, &shared, exchanged);
 
-    let mut record = Record {
-        id,
-        gateway,
-        revision: 1,
-        role: Role::Responder,
-        remote_spi: spi_i,
-        connection: connection.name.clone(),
-        path: initial_path(request, connection),
-        fragmentation: connection.fragmentation != Fragmentation::No
-            && find_notify(request.payloads, NotifyType::IKEV2_FRAGMENTATION_SUPPORTED).is_some(),
-        created: env.now,
-        inbound: InboundWindow::default(),
-        outbound: OutboundWindow::default(),
-        succeeds: None,
-        redirect: redirect::gateway::support(request.payloads).into(),
-        phase: Phase::HalfOpen(Box::new(HalfOpen {
-            negotiated: Negotiated {
-                suite,
-                keys,
-                nonce_i,
-                nonce_r: nonce_r.clone(),
-                init_request: bytes.to_vec(),
-                init_response: Vec::new(),
-                full_transcript: false,
-                intermediates: Intermediates::default(),
-            },
-            rounds: AuthRounds::default(),
-            expires_at,
-        })),
+    let negotiated = Negotiated {
+        suite,
+        keys,
+        nonce_i,
+        nonce_r: nonce_r.clone(),
+        init_request: bytes.to_vec(),
+        init_response: Vec::new(),
+        full_transcript: false,
+        intermediates: Intermediates::default(),
+        resumes: None,
     };
-    let header = header(&record, ExchangeType::IKE_SA_INIT, true, 0);
     let mut payloads = vec![
         Payload::Sa(vec![proposal::answer_ike(chosen, &[])]),
         Payload::Ke(KeyExchange {
@@ -403,6 +446,45 @@ fn half_open(
             Vec::new(),
         ));
     }
+    Ok(KeyAgreement {
+        id,
+        connection,
+        negotiated,
+        payloads,
+    })
+}
+
+/// The half-open SA, with its response.
+fn half_open(
+    request: &InitRequest<'_>,
+    agreed: KeyAgreement<'_>,
+    gateway: GatewayId,
+    expires_at: UnixMillis,
+    env: &mut Env<'_>,
+) -> Record {
+    let (connection, mut payloads) = (agreed.connection, agreed.payloads);
+    let mut record = Record {
+        id: agreed.id,
+        gateway,
+        revision: 1,
+        role: Role::Responder,
+        remote_spi: request.header.initiator_spi,
+        connection: connection.name.clone(),
+        path: initial_path(request, connection),
+        fragmentation: connection.fragmentation != Fragmentation::No
+            && find_notify(request.payloads, NotifyType::IKEV2_FRAGMENTATION_SUPPORTED).is_some(),
+        created: env.now,
+        inbound: InboundWindow::default(),
+        outbound: OutboundWindow::default(),
+        succeeds: None,
+        redirect: redirect::gateway::support(request.payloads).into(),
+        phase: Phase::HalfOpen(Box::new(HalfOpen {
+            negotiated: agreed.negotiated,
+            rounds: AuthRounds::default(),
+            expires_at,
+        })),
+    };
+    let header = header(&record, request.header.exchange, true, 0);
     payloads.extend(nat::notifies(
         &header,
         request.ends.local,
@@ -411,14 +493,16 @@ fn half_open(
         env.rng,
     ));
     payloads.extend(capabilities(connection, record.fragmentation));
-    payloads.extend(authentication(request, env));
+    if record.resumes().is_none() {
+        payloads.extend(authentication(request, env));
+    }
     let response = wire::emit(&header, &payloads);
     if let Phase::HalfOpen(h) = &mut record.phase {
         h.negotiated.init_response = response.clone();
-        h.negotiated.full_transcript = transcript::is_agreed(&response, request.payloads);
+        h.negotiated.full_transcript |= transcript::is_agreed(&response, request.payloads);
     }
     record.inbound = InboundWindow::after_first(vec![response]);
-    Ok(record)
+    record
 }
 
 /// The path that a first message came by, with the result of NAT detection.

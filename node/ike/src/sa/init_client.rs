@@ -1,11 +1,13 @@
-//! IKE_SA_INIT as initiator (RFC 7296 §1.2, §2.6, §2.7).
+//! IKE_SA_INIT as initiator (RFC 7296 §1.2, §2.6, §2.7), and IKE_SESSION_RESUME in its place.
 
 use super::{
     Effect, Env, Failure,
     auth::{PendingAuth, ppk, transcript},
     context::{StepContext, find_error, find_notify, header, notify, only},
     init::{named_group, nonce, signature_hashes},
-    nat, tcp,
+    nat,
+    resumption::usable_ticket,
+    tcp,
 };
 use crate::{
     crypto::{Group, IkeKeys, KeyPair, NoncesAndSpis},
@@ -13,7 +15,7 @@ use crate::{
     policy::{Childless, Connection, EnableTcp, Fragmentation, Unique},
     proposal::{self, IkeProposal},
     record::{
-        AuthParams, CloseReason, InboundWindow, InitSent, Intermediates, Negotiated,
+        AuthParams, CloseReason, InboundWindow, InitSent, Intermediates, Negotiated, Opening,
         OutboundWindow, Path, PendingRequest, Phase, Record, RedirectState, RequestKind, Role,
     },
     wire::{self, ExchangeType, KeyExchange, Message, NotifyType, Payload},
@@ -69,31 +71,53 @@ pub fn initiate(
         ),
         Transport::Tcp(_) => tcp::ends(config, local, remote, env.rng),
     };
-    first_record(
+    let opening = match usable_ticket(config, env) {
+        Some(ticket) => Opening::Ticket(ticket),
+        None => key_exchange(config, env.rng)?,
+    };
+    Ok(opening_record(
         config,
+        opening,
         (child, alone),
         (transport, ends),
         others,
         gateway,
         env,
-    )
+    ))
 }
 
 /// Creates an initiator record with IKE_SA_INIT as its pending request.
 pub(super) fn first_record(
     config: &Connection,
+    wanted: (&str, bool),
+    way: (Transport, (SocketAddr, SocketAddr)),
+    others: &[(IpAddr, IpAddr)],
+    gateway: GatewayId,
+    env: &mut Env<'_>,
+) -> Result<Record, Failure> {
+    let opening = key_exchange(config, env.rng)?;
+    Ok(opening_record(
+        config, opening, wanted, way, others, gateway, env,
+    ))
+}
+
+/// Starts a key exchange with the connection's preferred group.
+fn key_exchange(config: &Connection, rng: &mut dyn Entropy) -> Result<Opening, Failure> {
+    let group = config.proposals.iter().flat_map(|p| &p.groups).next();
+    let group = *group.ok_or(Failure::NoIkeProposal)?;
+    Ok(Opening::KeyExchange(KeyPair::generate(group, rng)))
+}
+
+/// Creates an initiator record with its first request pending.
+fn opening_record(
+    config: &Connection,
+    opening: Opening,
     (child, alone): (&str, bool),
     (transport, (local, remote)): (Transport, (SocketAddr, SocketAddr)),
     others: &[(IpAddr, IpAddr)],
     gateway: GatewayId,
     env: &mut Env<'_>,
-) -> Result<Record, Failure> {
-    let group = *config
-        .proposals
-        .iter()
-        .flat_map(|p| &p.groups)
-        .next()
-        .ok_or(Failure::NoIkeProposal)?;
+) -> Record {
     let initial_contact = alone && config.unique != Unique::Never;
     let mut record = Record {
         id: env.spis.ike(env.rng),
@@ -117,16 +141,11 @@ pub(super) fn first_record(
         redirect: RedirectState::of_client(config),
         phase: Phase::InitSent(Box::new(InitSent {
             others: others.iter().copied().take(MAX_OTHERS).collect(),
-            ..InitSent::new(
-                child,
-                initial_contact,
-                KeyPair::generate(group, env.rng),
-                env.rng,
-            )
+            ..InitSent::new(child, initial_contact, opening, env.rng)
         })),
     };
     make_request(&mut record, config, env.rng);
-    Ok(record)
+    record
 }
 
 impl InitSent {
@@ -134,14 +153,14 @@ impl InitSent {
     pub(super) fn new(
         child: &str,
         initial_contact: bool,
-        key: KeyPair,
+        opening: Opening,
         rng: &mut dyn Entropy,
     ) -> Self {
         Self {
             child: child.to_owned(),
             others: Vec::new(),
             silent: Vec::new(),
-            key,
+            opening,
             nonce: nonce(rng),
             initial_contact,
             cookie: None,
@@ -167,7 +186,7 @@ impl Connection {
     }
 }
 
-/// Rebuilds the pending IKE_SA_INIT request from the phase.
+/// Rebuilds the pending first request from the phase.
 pub(super) fn make_request(record: &mut Record, config: &Connection, rng: &mut dyn Entropy) {
     let Phase::InitSent(init) = &record.phase else {
         return;
@@ -177,24 +196,15 @@ pub(super) fn make_request(record: &mut Record, config: &Connection, rng: &mut d
         // Must be the first (RFC 7296 §2.6).
         payloads.push(notify(NotifyType::COOKIE, cookie.clone()));
     }
-    payloads.push(Payload::Sa(proposal::offer_ike(
-        &config.proposals,
-        &[],
-        Some(init.key.group()),
-    )));
-    payloads.push(Payload::Ke(KeyExchange {
-        group: init.key.group().id(),
-        data: init.key.public().to_vec(),
-    }));
-    payloads.push(Payload::Nonce(init.nonce.clone()));
-    let additional = |p: &IkeProposal| p.additional.iter().any(|menu| !menu.is_empty());
-    if config.proposals.iter().any(additional) {
-        payloads.push(notify(
-            NotifyType::INTERMEDIATE_EXCHANGE_SUPPORTED,
-            Vec::new(),
-        ));
-    }
-    let header = header(record, ExchangeType::IKE_SA_INIT, false, 0);
+    let nonce = Payload::Nonce(init.nonce.clone());
+    payloads.extend(match &init.opening {
+        Opening::KeyExchange(key) => offer(config, key, nonce),
+        Opening::Ticket(ticket) => vec![
+            nonce,
+            notify(NotifyType::TICKET_OPAQUE, ticket.opaque.clone()),
+        ],
+    });
+    let header = header(record, first_exchange(record), false, 0);
     payloads.extend(nat::notifies(
         &header,
         record.path.local,
@@ -208,13 +218,9 @@ pub(super) fn make_request(record: &mut Record, config: &Connection, rng: &mut d
             Vec::new(),
         ));
     }
-    if config.auth.has_signatures() {
-        payloads.push(signature_hashes());
+    if record.resumes().is_none() {
+        payloads.extend(authentication(config));
     }
-    if config.auth.ppk.as_ref().is_some_and(|ppk| ppk.id.is_some()) {
-        payloads.push(ppk::announcement());
-    }
-    payloads.extend(transcript::announcement(config));
     payloads.extend(record.redirect.announcement());
     let datagram = wire::emit(&header, &payloads);
     record.outbound = OutboundWindow {
@@ -229,6 +235,48 @@ pub(super) fn make_request(record: &mut Record, config: &Connection, rng: &mut d
     };
 }
 
+fn first_exchange(record: &Record) -> ExchangeType {
+    match record.resumes() {
+        Some(_) => ExchangeType::IKE_SESSION_RESUME,
+        None => ExchangeType::IKE_SA_INIT,
+    }
+}
+
+/// The payloads that negotiate algorithms and keys.
+fn offer(config: &Connection, key: &KeyPair, nonce: Payload) -> Vec<Payload> {
+    let mut payloads = vec![
+        Payload::Sa(proposal::offer_ike(
+            &config.proposals,
+            &[],
+            Some(key.group()),
+        )),
+        Payload::Ke(KeyExchange {
+            group: key.group().id(),
+            data: key.public().to_vec(),
+        }),
+        nonce,
+    ];
+    let additional = |p: &IkeProposal| p.additional.iter().any(|menu| !menu.is_empty());
+    if config.proposals.iter().any(additional) {
+        payloads.push(notify(
+            NotifyType::INTERMEDIATE_EXCHANGE_SUPPORTED,
+            Vec::new(),
+        ));
+    }
+    payloads
+}
+
+/// The notifies that prepare a full authentication.
+fn authentication(config: &Connection) -> impl Iterator<Item = Payload> {
+    let has_ppk = config.auth.ppk.as_ref().is_some_and(|ppk| ppk.id.is_some());
+    let notifies = [
+        config.auth.has_signatures().then(signature_hashes),
+        has_ppk.then(ppk::announcement),
+        transcript::announcement(config),
+    ];
+    notifies.into_iter().flatten()
+}
+
 impl StepContext<'_, '_> {
     /// Handles the response to our IKE_SA_INIT. It is unauthenticated, so an invalid one is
     /// ignored: a valid one may follow.
@@ -240,7 +288,7 @@ impl StepContext<'_, '_> {
         remote: SocketAddr,
     ) {
         let h = message.header;
-        let fits = h.exchange == ExchangeType::IKE_SA_INIT
+        let fits = h.exchange == first_exchange(&self.record)
             && h.is_response
             && h.message_id == 0
             && message.protected.is_none();
@@ -268,6 +316,12 @@ impl StepContext<'_, '_> {
             }
             return self.restart(config, Some(cookie.data.clone()), None);
         }
+        if self.record.resumes().is_some()
+            && let Some(refusal) = find_notify(&message.payloads, NotifyType::TICKET_NACK)
+                .or(find_error(&message.payloads))
+        {
+            return self.give_up(Failure::PeerRefused(refusal.kind));
+        }
         if let Some(error) = find_error(&message.payloads) {
             let ours = config
                 .proposals
@@ -282,7 +336,9 @@ impl StepContext<'_, '_> {
         }
         match self.negotiate(config, message, bytes, local, remote) {
             Ok((negotiated, intent)) => self.proceed_to_auth(config, negotiated, intent),
-            Err(failure @ Failure::NoDowngradePrevention) => self.give_up(failure),
+            Err(failure @ (Failure::NoDowngradePrevention | Failure::Ticket(_))) => {
+                self.give_up(failure)
+            }
             Err(failure) => self.ignore(failure),
         }
     }
@@ -294,7 +350,10 @@ impl StepContext<'_, '_> {
         };
         // A duplicated request gets two responses, and we have already acted on the first.
         let has_cookie = cookie.is_none() || cookie == init.cookie;
-        let has_group = group.is_none_or(|group| group == init.key.group());
+        let has_group = match (&init.opening, group) {
+            (Opening::KeyExchange(key), Some(group)) => key.group() == group,
+            _ => true,
+        };
         if has_cookie && has_group {
             return self.ignore(Failure::Invalid(
                 "it asks for a cookie or group that the request already has",
@@ -310,7 +369,7 @@ impl StepContext<'_, '_> {
             init.cookie = cookie;
         }
         if let Some(group) = group {
-            init.key = KeyPair::generate(group, self.env.rng);
+            init.opening = Opening::KeyExchange(KeyPair::generate(group, self.env.rng));
         }
         make_request(&mut self.record, config, self.env.rng);
         self.send_first_message();
@@ -326,9 +385,10 @@ impl StepContext<'_, '_> {
         }
     }
 
-    /// Handles a setup failure: tries the next address, or discards the SA.
+    /// Handles a setup failure: retries without the ticket or at the next address, if possible.
     pub(super) fn give_up(&mut self, failure: Failure) {
-        let Err(failure) = self.try_next_address(failure) else {
+        let retried = self.fall_back_to_handshake(failure);
+        let Err(failure) = retried.or_else(|failure| self.try_next_address(failure)) else {
             return;
         };
         self.fail(failure);
@@ -336,26 +396,30 @@ impl StepContext<'_, '_> {
         self.effects.push(Effect::Forget);
     }
 
-    fn negotiate(
-        &mut self,
+    /// The first request, as sent.
+    pub(super) fn first_request(&self) -> Vec<u8> {
+        let pending = self.record.outbound.get(0);
+        pending.map(|p| p.datagrams.concat()).unwrap_or_default()
+    }
+
+    /// Derives the keys from the response to our IKE_SA_INIT.
+    fn negotiate_keys(
+        &self,
         config: &Connection,
+        key: &KeyPair,
+        nonce_i: &[u8],
         message: &Message<'_>,
         bytes: &[u8],
-        local: SocketAddr,
-        remote: SocketAddr,
-    ) -> Result<(Negotiated, AuthParams), Failure> {
+    ) -> Result<Negotiated, Failure> {
         let payloads = &message.payloads;
         let answer = only!(payloads, Sa).map_err(Failure::Invalid)?;
         let ke = only!(payloads, Ke).map_err(Failure::Invalid)?;
         let nonce_r = only!(payloads, Nonce).map_err(Failure::Invalid)?;
-        let Phase::InitSent(init) = &self.record.phase else {
-            return Err(Failure::Invalid("not waiting for IKE_SA_INIT"));
-        };
         let suite = proposal::accepted_ike(&config.proposals, answer)
             .ok_or(Failure::NoIkeProposal)?
             .suite;
         if message.header.responder_spi == 0
-            || suite.group != init.key.group()
+            || suite.group != key.group()
             || ke.group != suite.group.id()
         {
             return Err(Failure::Invalid(
@@ -368,33 +432,56 @@ impl StepContext<'_, '_> {
                 "additional key exchanges without IKE_INTERMEDIATE",
             ));
         }
-        let shared = init.key.agree(&ke.data)?;
+        let shared = key.agree(&ke.data)?;
         let (spi_i, spi_r) = (self.record.id.0, message.header.responder_spi);
         let keys = IkeKeys::initial(
             suite,
             &shared,
             NoncesAndSpis {
-                nonce_i: &init.nonce,
+                nonce_i,
                 nonce_r,
                 spi_i,
                 spi_r,
             },
         );
-        let pending = self.record.outbound.get(0);
-        let init_request = pending.map(|p| p.datagrams.concat()).unwrap_or_default();
+        let init_request = self.first_request();
         let negotiated = Negotiated {
             suite,
             keys,
-            nonce_i: init.nonce.clone(),
+            nonce_i: nonce_i.to_vec(),
             nonce_r: nonce_r.clone(),
             full_transcript: transcript::is_agreed(&init_request, payloads),
             init_request,
             init_response: bytes.to_vec(),
             intermediates: Intermediates::default(),
+            resumes: None,
         };
         if !transcript::suffices(config, negotiated.full_transcript) {
             return Err(Failure::NoDowngradePrevention);
         }
+        Ok(negotiated)
+    }
+
+    fn negotiate(
+        &mut self,
+        config: &Connection,
+        message: &Message<'_>,
+        bytes: &[u8],
+        local: SocketAddr,
+        remote: SocketAddr,
+    ) -> Result<(Negotiated, AuthParams), Failure> {
+        let payloads = &message.payloads;
+        let Phase::InitSent(init) = &self.record.phase else {
+            return Err(Failure::Invalid("not waiting for IKE_SA_INIT"));
+        };
+        let negotiated = match &init.opening {
+            Opening::KeyExchange(key) => {
+                self.negotiate_keys(config, key, &init.nonce, message, bytes)?
+            }
+            Opening::Ticket(ticket) => {
+                self.negotiate_resumed(&init.nonce, &ticket.session, message, bytes)?
+            }
+        };
         let (child, initial_contact) = (init.child.clone(), init.initial_contact);
         let childless = match config.childless {
             Childless::Allow | Childless::Never => false,
@@ -403,7 +490,7 @@ impl StepContext<'_, '_> {
             Childless::Force => return Err(Failure::NoChildless),
         };
         let (nat_local, nat_remote) = nat::detect(&message.header, payloads, local, remote);
-        self.record.remote_spi = spi_r;
+        self.record.remote_spi = message.header.responder_spi;
         self.record.fragmentation = config.fragmentation != Fragmentation::No
             && find_notify(payloads, NotifyType::IKEV2_FRAGMENTATION_SUPPORTED).is_some();
         self.record.path.nat_local |= nat_local;

@@ -47,6 +47,9 @@ struct IntAuthOctets {
 impl Negotiated {
     /// The method of the next additional key exchange, if any remains.
     pub(super) fn next_exchange(&self) -> Option<Group> {
+        if self.resumes.is_some() {
+            return None;
+        }
         let done = usize::try_from(self.intermediates.done).ok()?;
         self.suite.additional.methods().nth(done)
     }

@@ -7,7 +7,7 @@
 //!
 //! Each exchange and each extension has a module of its own, and attaches at one of four places:
 //!
-//! - `init`: answers that leave no state (cookies; also the place for redirect and resumption).
+//! - `init`: answers that leave no state (cookies, refused tickets).
 //! - `auth`: IKE_AUTH, with one type per wait-state in `auth/pending.rs` (the place for EAP).
 //! - `exchange`: dispatch of protected requests and responses.
 //! - `agenda`: exchanges that this end starts by itself.
@@ -40,6 +40,7 @@ mod reauthentication;
 mod redirect;
 mod refused;
 mod replay_sync;
+mod resumption;
 mod session;
 mod setup;
 mod stray;
@@ -60,11 +61,12 @@ pub use init::{CookieSecrets, InitAnswer, answer_init, screen_init};
 pub use init_client::initiate;
 pub use mobike::{PathCandidates, knows_our_addresses};
 pub use redirect::{BadRedirect, NotRedirectable, RedirectPlace, gateway::redirect_init};
+pub use resumption::{MemoryTickets, TicketError, TicketStore};
 pub use session::{IkeSa, IvCounter, SILENCE};
 pub use stray::{StrayRequest, answer_other_version, invalid_spi, reported_spi};
 
 use crate::{
-    certificate::{CertificateError, Verification, VerifiedIdentity},
+    certificate::{CertificateError, Revalidation, Verification, VerifiedIdentity},
     crypto::{BadPublicValue, Group},
     env::Entropy,
     identity::Identity,
@@ -101,6 +103,8 @@ pub struct Env<'a> {
     /// Whether an address belongs to a member, a virtual gateway, a pool or a lease. No peer but
     /// the lease holder may receive its traffic.
     pub taken: &'a dyn Fn(IpAddr) -> bool,
+    /// Resumption tickets and their keys.
+    pub tickets: &'a dyn TicketStore,
 }
 
 /// Allocates SPIs that are unique in the cluster.
@@ -130,6 +134,8 @@ pub enum Input<'a> {
     Addresses(Result<Vec<IpAddr>, NoAddress>),
     /// The answer to [`Question::Verify`].
     Verified(Result<Box<VerifiedIdentity>, CertificateError>),
+    /// The answer to [`Question::Revalidate`].
+    Revalidated(Result<(), CertificateError>),
     /// The answer to [`Question::Sign`]: the signature (ASN.1 for ECDSA), or `None` if signing
     /// failed.
     Signed(Option<Vec<u8>>),
@@ -354,6 +360,8 @@ pub enum Question {
     },
     /// Verify a peer's identity; answered by [`Input::Verified`].
     Verify(Box<Verification>),
+    /// Check the certificates of a resumed session; answered by [`Input::Revalidated`].
+    Revalidate(Revalidation),
     /// Sign with our private key; answered by [`Input::Signed`].
     Sign {
         /// The name of the private key.
@@ -451,6 +459,13 @@ pub enum IkeEvent {
     OverTcp {
         /// The new IKE SA.
         by: SaId,
+    },
+    /// Our ticket did not work, so a new IKE SA is set up with a full handshake.
+    NotResumed {
+        /// The new IKE SA.
+        by: SaId,
+        /// Why it failed.
+        why: Failure,
     },
     /// We switched to new addresses.
     Moved {

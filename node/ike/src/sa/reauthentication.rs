@@ -87,15 +87,21 @@ pub(super) fn time_to_ask<P>(
 
 impl StepContext<'_, '_> {
     /// The reauthentication time of an SA that we initiate.
-    pub(super) fn time_to_authenticate(&mut self, c: &Connection) -> Option<UnixMillis> {
+    pub(super) fn time_to_authenticate(
+        &mut self,
+        c: &Connection,
+        authenticated: UnixMillis,
+    ) -> Option<UnixMillis> {
         (!c.reauth_time.is_zero())
-            .then(|| self.env.now + randomised(c.reauth_time, c.rand_time, self.env.rng))
+            .then(|| authenticated + randomised(c.reauth_time, c.rand_time, self.env.rng))
     }
 
     /// The virtual addresses to request, substituting our current ones where the configuration
     /// accepts any.
     pub(super) fn requested_addresses(&self, config: &Connection) -> Vec<IpAddr> {
-        let had: &[IpAddr] = self.record.succeeds.as_ref().map_or(&[], |s| &s.addresses);
+        let inherited = self.record.succeeds.as_ref().map(|s| &s.addresses[..]);
+        let resumed = self.record.resumes().map(|s| &s.addresses[..]);
+        let had = inherited.or(resumed).unwrap_or_default();
         let same = |wanted: &IpAddr| {
             let found = had.iter().find(|a| a.is_ipv4() == wanted.is_ipv4());
             found
@@ -303,6 +309,7 @@ impl EstablishedContext<'_, '_> {
     /// zero (RFC 4478 §2, §3). Any deadline is up to the requester. A peer asked twice may
     /// reauthenticate twice, as strongSwan does.
     fn ask_to_reauthenticate(&mut self) {
+        self.end_resumption();
         let lifetime = notify(NotifyType::AUTH_LIFETIME, vec![0; 4]);
         let task = RequestKind::AskToReauthenticate;
         self.request(ExchangeType::INFORMATIONAL, &[lifetime], task);

@@ -26,6 +26,7 @@ impl StepContext<'_, '_> {
             Input::NotUnique(kept) => self.not_unique(kept),
             Input::Addresses(leased) => self.resume_exchange(AuthInput::Leased(leased)),
             Input::Verified(answer) => self.resume_exchange(AuthInput::Verified(answer)),
+            Input::Revalidated(status) => self.resume_exchange(AuthInput::Revalidated(status)),
             Input::Signed(signature) => self.resume_exchange(AuthInput::Signed(signature)),
             Input::Exchanged(answer) => self.resume_exchange(AuthInput::Exchanged(answer)),
             Input::Placed(to) => self.resume_exchange(AuthInput::Placed(to)),
@@ -121,7 +122,7 @@ impl StepContext<'_, '_> {
         remote: SocketAddr,
     ) {
         let id = message.header.message_id;
-        let is_init = message.header.exchange == ExchangeType::IKE_SA_INIT;
+        let is_init = message.header.exchange.is_first();
         if is_init && matches!(self.record.phase, Phase::HalfOpen(_)) {
             return self.retransmit_response(id, local, remote);
         }

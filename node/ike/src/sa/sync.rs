@@ -327,8 +327,11 @@ impl EstablishedContext<'_, '_> {
 
     fn want_again(&mut self, task: RequestKind) {
         let again = match task {
-            // Outstanding MOBIKE updates are derived from the record again.
-            RequestKind::Connect | RequestKind::Liveness | RequestKind::Mobike(_) => return,
+            // Outstanding MOBIKE updates and ticket requests are derived from the record again.
+            RequestKind::Connect
+            | RequestKind::Liveness
+            | RequestKind::Ticket
+            | RequestKind::Mobike(_) => return,
             RequestKind::CreateChild(offer) => vec![
                 offer
                     .replaces

@@ -38,6 +38,8 @@ iana! {
         CREATE_CHILD_SA = 36,
         /// INFORMATIONAL.
         INFORMATIONAL = 37,
+        /// IKE_SESSION_RESUME (RFC 5723).
+        IKE_SESSION_RESUME = 38,
         /// IKE_INTERMEDIATE (RFC 9242).
         IKE_INTERMEDIATE = 43,
         /// IKE_FOLLOWUP_KE (RFC 9370).
@@ -206,8 +208,25 @@ iana! {
         INTERMEDIATE_EXCHANGE_SUPPORTED = 16438,
         /// Identifies an additional key exchange in progress (RFC 9370).
         ADDITIONAL_KEY_EXCHANGE = 16441,
+        /// A new ticket and its lifetime (RFC 5723 §7).
+        TICKET_LT_OPAQUE = 16409,
+        /// A request for a ticket (RFC 5723 §7).
+        TICKET_REQUEST = 16410,
+        /// A ticket can be requested later (RFC 5723 §7).
+        TICKET_ACK = 16411,
+        /// A ticket is not granted, or not accepted (RFC 5723 §7).
+        TICKET_NACK = 16412,
+        /// The ticket of the session to resume (RFC 5723 §7).
+        TICKET_OPAQUE = 16413,
         /// AUTH covers both IKE_SA_INIT messages (downgrade prevention).
         IKE_SA_INIT_FULL_TRANSCRIPT_AUTH = 16447,
+    }
+}
+
+impl ExchangeType {
+    /// Whether this exchange is the first of an IKE SA.
+    pub fn is_first(self) -> bool {
+        matches!(self, Self::IKE_SA_INIT | Self::IKE_SESSION_RESUME)
     }
 }
 

@@ -13,7 +13,8 @@ pub use keys::{KeyStore, SignError};
 use evergate_gateway::authenticator::Authenticator;
 use evergate_ike::{
     certificate::{
-        CertificateError, Crl, RevocationData, RevocationSources, Verification, VerifiedIdentity,
+        CertificateError, Crl, Revalidation, RevocationData, RevocationSources, Verification,
+        VerifiedIdentity,
         ocsp::{CertificateId, OcspStatus},
     },
     policy::Policy,
@@ -119,6 +120,26 @@ impl Authenticator for PkiAuthenticator {
             Ok(verified)
         };
         verified.boxed()
+    }
+
+    fn revalidate(
+        &self,
+        policy: Arc<Policy>,
+        now: UnixMillis,
+        question: Revalidation,
+    ) -> BoxFuture<'static, Result<(), CertificateError>> {
+        let threads = Arc::clone(&self.threads);
+        let (revocations, responders) =
+            (Arc::clone(&self.revocations), Arc::clone(&self.responders));
+        let checked = async move {
+            let check = question.prepare(&policy)?;
+            let fetched =
+                FetchedRevocations::find(&check.sources, &responders, &revocations, now).await;
+            let work = move || fetched.with(|known| check.run(known, now));
+            let answer = run_blocking(threads, work).await;
+            answer.unwrap_or(Err(CertificateError::RevocationUnknown))
+        };
+        checked.boxed()
     }
 }
 

@@ -12,6 +12,7 @@ mod ownership;
 mod properties;
 mod rules;
 mod secrets;
+mod tickets;
 mod unique;
 
 use crate::{Command, Entry, Outcome, SecretPurpose, State};
@@ -164,6 +165,8 @@ fn established(
         mobike: None,
         qcd: Default::default(),
         replaced_by: None,
+        resumed: false,
+        resumption: None,
     }));
     record(id, revision, phase)
 }

@@ -49,11 +49,12 @@ fn connection(unique: Unique) -> Connection {
         unique,
         fragmentation: Fragmentation::Yes,
         fragment_size: FRAGMENT_SIZE,
+        session_resumption: false,
         children: vec![],
     }
 }
 
-fn with(unique: Unique) -> State {
+pub(super) fn with(unique: Unique) -> State {
     let mut state = taken();
     let policy = Arc::new(Policy {
         connections: vec![connection(unique)],
@@ -65,7 +66,7 @@ fn with(unique: Unique) -> State {
     state
 }
 
-fn half_open(id: u64) -> Record {
+pub(super) fn half_open(id: u64) -> Record {
     let negotiated = Negotiated {
         suite: suite(),
         keys: keys(),
@@ -75,6 +76,7 @@ fn half_open(id: u64) -> Record {
         init_response: vec![],
         full_transcript: false,
         intermediates: Default::default(),
+        resumes: None,
     };
     let half = HalfOpen {
         negotiated,
@@ -85,7 +87,7 @@ fn half_open(id: u64) -> Record {
 }
 
 /// A peer authenticates on a new SA, with or without INITIAL_CONTACT.
-fn authenticate(id: u64, who: &str, alone: bool, vips: Vec<IpAddr>) -> Command {
+pub(super) fn authenticate(id: u64, who: &str, alone: bool, vips: Vec<IpAddr>) -> Command {
     let mut record = established(id, 2, who, vec![], vips);
     if let Phase::Established(e) = &mut record.phase {
         e.initial_contact = alone;

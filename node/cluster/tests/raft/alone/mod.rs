@@ -128,6 +128,8 @@ fn sa(id: u32, secret: &[u8]) -> Record {
         mobike: None,
         qcd: Default::default(),
         replaced_by: None,
+        resumed: false,
+        resumption: None,
     };
     Record {
         id: SaId(id.into()),

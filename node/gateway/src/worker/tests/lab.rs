@@ -23,7 +23,7 @@ use evergate_dataplane::{
 };
 use evergate_host::protection::ProtectedPrefix;
 use evergate_ike::{
-    certificate::{CertificateError, Verification, VerifiedIdentity},
+    certificate::{CertificateError, Revalidation, Verification, VerifiedIdentity},
     policy::Policy,
     record::{Phase, Record},
     sa::CookieSecrets,
@@ -364,6 +364,15 @@ impl Authenticator for Nobody {
     ) -> BoxFuture<'static, Result<Box<VerifiedIdentity>, CertificateError>> {
         let nobody = CertificateError::Chain("nobody has one".into());
         std::future::ready(Err(nobody)).boxed()
+    }
+
+    fn revalidate(
+        &self,
+        _: Arc<Policy>,
+        _: UnixMillis,
+        _: Revalidation,
+    ) -> BoxFuture<'static, Result<(), CertificateError>> {
+        std::future::ready(Err(CertificateError::Missing)).boxed()
     }
 }
 

@@ -3,6 +3,7 @@
 mod lab;
 mod qcd;
 mod replay_sync;
+mod resumption;
 mod unauthenticated;
 
 use super::effects::still_answers;

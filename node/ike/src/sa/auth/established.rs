@@ -2,6 +2,7 @@
 
 use super::{pending::VerifiedRequest, randomised};
 use crate::{
+    certificate::PeerCertificates,
     identity::Identity,
     policy::{Childless, Connection},
     record::{AuthSent, ChildOffer, Established, Negotiated, Role},
@@ -61,7 +62,9 @@ impl<'t, 'e> StepContext<'t, 'e> {
                 let identities = (peer.local_id, peer.remote_id);
                 let negotiated = request.ppk_keys.negotiated.clone();
                 let asked = request.first();
-                let mut ctx = self.into_established(connection, negotiated, identities, asked);
+                let certificates = &request.rounds.certificates;
+                let mut ctx =
+                    self.into_established(connection, negotiated, identities, certificates, asked);
                 ctx.answer_auth(connection, &request, own, leased);
                 ctx
             }
@@ -73,8 +76,13 @@ impl<'t, 'e> StepContext<'t, 'e> {
             } => {
                 let identities = (asked.local_id, remote_id);
                 let nonce_r = asked.negotiated.nonce_r.clone();
-                let mut ctx =
-                    self.into_established(connection, asked.negotiated, identities, &payloads);
+                let mut ctx = self.into_established(
+                    connection,
+                    asked.negotiated,
+                    identities,
+                    &asked.rounds.certificates,
+                    &payloads,
+                );
                 let child = (asked.child, asked.childless);
                 ctx.use_auth_response(connection, child, &nonce_r, &payloads);
                 ctx
@@ -89,16 +97,23 @@ impl<'t, 'e> StepContext<'t, 'e> {
         connection: &Connection,
         negotiated: Negotiated,
         (local_id, remote_id): (Identity, Identity),
+        certificates: &PeerCertificates,
         payloads: &[Payload],
     ) -> EstablishedContext<'t, 'e> {
-        let now = self.env.now;
+        // Resuming a session does not make its authentication any younger.
+        let resumes = negotiated.resumes.as_ref();
+        let authenticated = resumes.map_or(self.env.now, |session| session.authenticated);
         self.session.setup.authenticated_at = Some(self.record.path.remote.ip());
-        let (rekey_at, expires_at) = self.ike_times(connection, now);
+        let (rekey_at, expires_at) = self.ike_times(connection, authenticated);
         let initiated = self.record.role == Role::Initiator;
         let reauth_at = initiated
-            .then(|| self.time_to_authenticate(connection))
+            .then(|| self.time_to_authenticate(connection, authenticated))
             .flatten();
         let syncs = |kind| connection.message_id_sync && find_notify(payloads, kind).is_some();
+        let identities = (&local_id, &remote_id);
+        let resumption = self
+            .uses_tickets(connection, payloads)
+            .then(|| self.resumable(connection, &negotiated, identities, certificates));
         self.record.connection = connection.name.clone();
         // The window size was one until now (RFC 7296 §2.3), so earlier requests can no longer be
         // retransmitted.
@@ -115,7 +130,7 @@ impl<'t, 'e> StepContext<'t, 'e> {
             local_id,
             remote_id,
             initial_contact: false,
-            authenticated: now,
+            authenticated,
             full_transcript: negotiated.full_transcript,
             initiated,
             reauth_at,
@@ -134,6 +149,8 @@ impl<'t, 'e> StepContext<'t, 'e> {
             follow_ups: Vec::new(),
             collision: None,
             replaced_by: None,
+            resumed: resumes.is_some(),
+            resumption,
         }))
     }
 }
@@ -187,6 +204,7 @@ impl<'e> EstablishedContext<'_, 'e> {
         answer.extend(window_size(connection));
         let est = self.established();
         answer.extend(sync::announce(est.message_id_sync, est.replay_counter_sync));
+        answer.extend(self.answer_ticket_request(payloads));
         self.respond(ExchangeType::IKE_AUTH, request.id, &answer);
         self.follow_authenticated(connection, request.local, request.remote);
     }
@@ -211,6 +229,7 @@ impl<'e> EstablishedContext<'_, 'e> {
                 self.effects.push(Effect::AssignAddresses { addresses });
             }
         }
+        self.note_first_ticket(payloads);
         if childless {
             if self.record.succeeds.is_some() {
                 return; // all Child SAs that it takes over are asked for

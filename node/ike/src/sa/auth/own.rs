@@ -85,6 +85,9 @@ impl StepContext<'_, '_> {
         request: &AuthRequest,
         peer: &AuthenticatedPeer,
     ) -> Result<OwnAuth, Refused> {
+        if let Some(auth) = &request.resumed_auth {
+            return Ok(OwnAuth::Ready(vec![Payload::Auth(auth.clone())]));
+        }
         if !request.rounds.ours() {
             return Ok(OwnAuth::Ready(Vec::new()));
         }

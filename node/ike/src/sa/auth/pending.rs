@@ -18,7 +18,7 @@ use crate::{
         context::{Refused, StepContext},
         intermediate::{KeOutput, PendingIntermediate},
     },
-    wire::{ExchangeType, GatewayIdentity, NotifyType, Payload},
+    wire::{Auth, ExchangeType, GatewayIdentity, NotifyType, Payload},
 };
 use std::net::{IpAddr, SocketAddr};
 
@@ -27,6 +27,10 @@ use std::net::{IpAddr, SocketAddr};
 pub(in crate::sa) enum PendingAuth {
     /// The peer's IKE_INTERMEDIATE awaits our side of the key exchange.
     Exchanging(PendingIntermediate),
+    /// The IKE_AUTH of a resumed session awaits the status of the peer's certificates.
+    Revalidating(VerifiedRequest),
+    /// The response to ours does.
+    RevalidatingResponse(Vec<Payload>),
     /// The peer's IKE_AUTH awaits peer verification.
     Verifying(Box<AuthRequest>),
     /// A verified IKE_AUTH awaits the decision whether to redirect the peer.
@@ -55,6 +59,8 @@ pub(in crate::sa) enum AuthInput {
     Exchanged(Option<Result<KeOutput, BadPublicValue>>),
     /// Answers [`Question::Verify`](crate::sa::Question::Verify).
     Verified(Result<Box<VerifiedIdentity>, CertificateError>),
+    /// Answers [`Question::Revalidate`](crate::sa::Question::Revalidate).
+    Revalidated(Result<(), CertificateError>),
     /// Answers [`Question::Sign`](crate::sa::Question::Sign).
     Signed(Option<Vec<u8>>),
     /// Answers [`Question::Addresses`](crate::sa::Question::Addresses).
@@ -82,6 +88,8 @@ pub(in crate::sa) struct AuthRequest {
     pub(in crate::sa) remote: SocketAddr,
     /// The keys used for authentication.
     pub(in crate::sa) ppk_keys: PpkKeys,
+    /// Our AUTH payload, if the request resumes a session.
+    pub(in crate::sa) resumed_auth: Option<Auth>,
     /// The redirect, if the peer belongs elsewhere.
     pub(in crate::sa) redirect: Option<AuthRedirect>,
 }
@@ -98,8 +106,8 @@ pub(in crate::sa) enum AuthRedirect {
 /// An IKE_AUTH request from a verified peer.
 #[derive(Debug)]
 pub(in crate::sa) struct VerifiedRequest {
-    pub(super) request: Box<AuthRequest>,
-    pub(super) peer: AuthenticatedPeer,
+    pub(in crate::sa) request: Box<AuthRequest>,
+    pub(in crate::sa) peer: AuthenticatedPeer,
 }
 
 /// Our IKE_AUTH request, waiting for a signature.
@@ -126,6 +134,7 @@ impl AuthRequest {
             first,
             payloads,
             ppk_keys: mixed,
+            resumed_auth: None,
             redirect: None,
             local,
             remote,
@@ -148,6 +157,12 @@ impl StepContext<'_, '_> {
         match (*pending, answer) {
             (PendingAuth::Exchanging(waiting), AuthInput::Exchanged(exchanged)) => {
                 self.exchanged(waiting, exchanged);
+            }
+            (PendingAuth::Revalidating(verified), AuthInput::Revalidated(status)) => {
+                self.revalidated_client(verified, status);
+            }
+            (PendingAuth::RevalidatingResponse(payloads), AuthInput::Revalidated(status)) => {
+                self.revalidated_gateway(payloads, status);
             }
             (PendingAuth::Verifying(request), AuthInput::Verified(answer)) => {
                 self.verified_initiator(request, answer);
@@ -232,10 +247,13 @@ impl StepContext<'_, '_> {
 
     fn verified_initiator(
         &mut self,
-        request: Box<AuthRequest>,
+        mut request: Box<AuthRequest>,
         answer: Result<Box<VerifiedIdentity>, CertificateError>,
     ) {
         self.arrived = Some((request.local, request.remote));
+        if let Ok(verified) = &answer {
+            request.rounds.note_certificates(verified, self.env.policy);
+        }
         match self.identity_of(&request, answer) {
             Ok(peer) => self.proceed(VerifiedRequest { request, peer }),
             Err(refused) => self.refuse(ExchangeType::IKE_AUTH, request.id, refused),

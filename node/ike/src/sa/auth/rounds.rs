@@ -8,8 +8,9 @@ use super::{
     AuthenticatedPeer, Identified, accepts, octets_of_initiator, pending::AuthRequest, verification,
 };
 use crate::{
+    certificate::VerifiedIdentity,
     identity::Identity,
-    policy::Connection,
+    policy::{Connection, Policy},
     record::{AuthRounds, HalfOpen, Negotiated, Phase},
     sa::{
         Failure,
@@ -40,6 +41,15 @@ impl AuthRounds {
     /// The Message ID of the current IKE_AUTH exchange.
     pub(in crate::sa) fn message_id(&self, negotiated: &Negotiated) -> u32 {
         negotiated.auth_id() + self.done
+    }
+
+    /// Records the peer's certificates of the current round.
+    pub(in crate::sa) fn note_certificates(
+        &mut self,
+        verified: &VerifiedIdentity,
+        policy: &Policy,
+    ) {
+        self.certificates.add(verified, self.current(), policy);
     }
 
     /// The saved payloads of the first request.
@@ -166,6 +176,7 @@ impl<'e> StepContext<'_, 'e> {
         if let Phase::HalfOpen(half) = &mut self.record.phase {
             half.negotiated = request.ppk_keys.negotiated.clone();
             half.rounds.done += 1;
+            half.rounds.certificates = request.rounds.certificates.clone();
             half.rounds.ours_follow = ours_follow;
             half.rounds.theirs_follow = theirs_follow;
             half.rounds.remote_id = Some(peer.remote_id.clone());

@@ -8,8 +8,8 @@ use crate::{
     crypto::KeyPair,
     policy::Connection,
     record::{
-        AnyPhase, InitSent, Path, Phase, Record, RedirectStage, RedirectState, RedirectSupport,
-        RedirectTrail, RequestKind,
+        AnyPhase, InitSent, Opening, Path, Phase, Record, RedirectStage, RedirectState,
+        RedirectSupport, RedirectTrail, RequestKind,
     },
     sa::{
         Env, Failure, IkeEvent, Question,
@@ -238,7 +238,12 @@ impl StepContext<'_, '_> {
             return;
         };
         let key = KeyPair::generate(sent.negotiated.suite.group, self.env.rng);
-        let init = InitSent::new(&sent.child.name, sent.initial_contact, key, self.env.rng);
+        let init = InitSent::new(
+            &sent.child.name,
+            sent.initial_contact,
+            Opening::KeyExchange(key),
+            self.env.rng,
+        );
         self.complete(self.record.outbound.last_id());
         let delete = [Payload::Delete(Delete::Ike)];
         self.request(ExchangeType::INFORMATIONAL, &delete, RequestKind::DeleteIke);

@@ -3,6 +3,7 @@
 mod driver;
 
 use crate::{
+    certificate::{Crl, RevocationData},
     env::Entropy,
     identity::{IdPattern, Identity},
     policy::{
@@ -11,8 +12,8 @@ use crate::{
     },
     record::{ChildRecord, Path, Phase, Record, ReplayEdge, RequestKind},
     sa::{
-        CookieSecrets, Effect, Env, IkeEvent, IkeSa, InitAnswer, Input, IvCounter, Question,
-        RecordChange, SaCommand, SpiSource, answer_init, initiate,
+        CookieSecrets, Effect, Env, Failure, IkeEvent, IkeSa, InitAnswer, Input, IvCounter,
+        MemoryTickets, Question, RecordChange, SaCommand, SpiSource, answer_init, initiate,
     },
     wire::{ExchangeType, GatewayIdentity, Header, Message},
 };
@@ -98,6 +99,11 @@ pub(super) struct End {
     /// Number of requests for alternative paths.
     pub(super) ways_wanted: u32,
     pub(super) events: Vec<IkeEvent>,
+    /// Why first messages were refused.
+    pub(super) refusals: Vec<Failure>,
+    pub(super) tickets: MemoryTickets,
+    /// The CRL for resumed sessions.
+    pub(super) crl: Option<Crl>,
     rng: TestRng,
     epoch: u32,
     ivs: IvCounter,
@@ -137,6 +143,9 @@ impl End {
             graces: BTreeMap::new(),
             ways_wanted: 0,
             events: Vec::new(),
+            refusals: Vec::new(),
+            tickets: MemoryTickets::default(),
+            crl: None,
             rng: TestRng(seed),
             epoch: 1,
             ivs: IvCounter::new(1),
@@ -551,6 +560,7 @@ pub(super) fn policy(local: &str, remote: &str, n: u8) -> Policy {
             unique: Unique::No,
             fragmentation: Fragmentation::Yes,
             fragment_size: FRAGMENT_SIZE,
+            session_resumption: false,
             children: vec![ChildConfig {
                 name: "net".into(),
                 local_ts: ts(n),

@@ -29,7 +29,7 @@ pub(super) fn pair(a: KeyKind, b: KeyKind) -> Pair {
 }
 
 /// Gives an end a certificate and its key.
-fn equip(pair: &mut Pair, at_b: bool, own: Issued, chain: &[&Issued]) {
+pub(super) fn equip(pair: &mut Pair, at_b: bool, own: Issued, chain: &[&Issued]) {
     let end = pair.end(at_b);
     end.policy.connections[0].auth = signing(own.credential("key", chain));
     end.policy.private_keys = vec![own.private_key("key")];

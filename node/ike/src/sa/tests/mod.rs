@@ -18,6 +18,7 @@ mod reauthentication;
 mod redirect;
 mod renewal;
 mod replay_sync;
+mod resumption;
 mod rounds;
 mod secrets;
 mod suites;

@@ -14,6 +14,7 @@ impl End {
             nat_port: 4500,
             addresses: &self.addresses,
             taken: &|address| self.taken.contains(&address),
+            tickets: &self.tickets,
         };
         f(&mut env)
     }
@@ -40,7 +41,10 @@ impl End {
                 env,
             )
         }) {
-            InitAnswer::Stateless { datagram, .. } => vec![datagram],
+            InitAnswer::Stateless { datagram, failure } => {
+                self.refusals.extend(failure);
+                vec![datagram]
+            }
             InitAnswer::HalfOpen(record) => {
                 let response = record.inbound.response(0).cloned().unwrap();
                 self.committed.insert(record.id, (*record).clone());
@@ -148,6 +152,18 @@ impl End {
             Question::Verify(question) => {
                 let answer = question.run(&self.policy, now, None);
                 Input::Verified(answer.map(Box::new))
+            }
+            Question::Revalidate(question) => {
+                let crls: Vec<&Crl> = self.crl.iter().collect();
+                let known = RevocationData {
+                    crls: &crls,
+                    answers: &[],
+                };
+                Input::Revalidated(
+                    question
+                        .prepare(&self.policy)
+                        .and_then(|check| check.run(known, now)),
+                )
             }
             Question::Sign { key, octets, .. } => {
                 let signed = self.keys.get(key).map(|k| k.sign(octets).unwrap());

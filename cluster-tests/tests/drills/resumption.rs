@@ -1,0 +1,39 @@
+//! Session resumption (RFC 5723) with Libreswan as the client.
+
+use evergate_cluster_tests::Result;
+use evergate_cluster_tests::connection::Connection;
+use evergate_cluster_tests::lab::{Family::V4, Lab};
+use evergate_cluster_tests::libreswan::Libreswan;
+use evergate_cluster_tests::member::Member;
+
+const ESTABLISHED: &str = "initiator established IKE SA";
+
+#[test]
+fn libreswan_resumes_and_gets_in_when_its_ticket_is_refused() -> Result<()> {
+    let mut lab = Lab::new(1500)?;
+    lab.add_peer(1)?;
+    let mut connection = Connection::peer(1, V4).mirrored();
+    connection.session_resumption = true;
+    let mut member = Member::start(&lab, "gw", &[connection], &[])?;
+    let peer = Libreswan::start(&lab)?;
+    peer.whack("--initiate")?;
+    peer.logs(ESTABLISHED, 1)?;
+
+    peer.whack("--suspend")?;
+    member.kill9()?;
+    member.start_again(&[])?;
+    peer.whack("--initiate")?;
+    peer.logs(ESTABLISHED, 2)?;
+    assert!(member.ctl(&["sas"])?.contains("(resumed)"));
+
+    // A member that has lost its state has other ticket keys.
+    peer.whack("--suspend")?;
+    member.kill9()?;
+    std::fs::remove_dir_all(member.dir().join("state"))?;
+    member.start_again(&[])?;
+    peer.whack("--initiate")?;
+    peer.logs(ESTABLISHED, 3)?;
+    assert!(member.status()?["ike_drops"]["ticket_invalid"].as_u64() >= Some(1));
+    lab.passed();
+    Ok(())
+}

@@ -1,0 +1,104 @@
+//! Session resumption with real workers and the replicated state.
+
+use super::*;
+use evergate_ike::record::{AnyPhase, CloseReason, Record, Tombstone};
+use evergate_model::{Secret, UnixMillis};
+use evergate_state::{Command, Outcome, SecretPurpose};
+
+async fn commit(host: &Host, command: Command) {
+    let outcome = host.service.log.propose(command).await;
+    assert_eq!(outcome.unwrap(), Outcome::Applied);
+}
+
+async fn rotate(host: &Host, times: usize) {
+    let purpose = SecretPurpose::Tickets;
+    for _ in 0..times {
+        let expected = host.service.log.read(|s| s.secrets().of(purpose).serial());
+        let secret = Secret::new(expected.to_be_bytes().to_vec());
+        commit(
+            host,
+            Command::RotateSecret {
+                purpose,
+                expected,
+                secret,
+            },
+        )
+        .await;
+    }
+}
+
+/// A client with a ticket and a virtual address, and its gateway.
+async fn ticketed() -> (Arc<Net>, Host, Host) {
+    let net = Arc::new(Net::default());
+    let dynamic = |text: String| text.replace(&format!("_ts = ['{A}']"), "_ts = ['dynamic']");
+    let client = config(
+        A,
+        B,
+        "session_resumption = true\nunique = 'never'\nvips = ['0.0.0.0']",
+    );
+    let gateway = config(B, A, "session_resumption = true\npools = ['p']");
+    let a = Host::start(&net, A, &dynamic(client)).await;
+    let b = Host::start(
+        &net,
+        B,
+        &dynamic(gateway + "[pools.p]\naddrs = '10.3.0.0/24'"),
+    )
+    .await;
+    rotate(&b, 1).await;
+    up(&a).await.unwrap();
+    (net, a, b)
+}
+
+/// The client gives up on its SA, restarts, and connects again.
+async fn reconnect(net: &Arc<Net>, client: Host) -> Host {
+    let mut record = Record::clone(&client.established()[0]);
+    record.revision += 1;
+    record.phase = Phase::Closed(Box::new(Tombstone {
+        protection: None,
+        reason: CloseReason::PeerSilent,
+        expires_at: UnixMillis(0),
+    }));
+    let (epoch, records) = (client.service.epoch, vec![Arc::new(record)]);
+    commit(&client, Command::PutSas { epoch, records }).await;
+    let client = client.killed_and_started(net).await;
+    up(&client).await.unwrap();
+    assert!(client.service.log.read(|s| s.held_ticket("c").is_none()));
+    client
+}
+
+fn is_resumed(host: &Host) -> bool {
+    host.established()[0].phase.established().unwrap().resumed
+}
+
+fn counted_once(host: &Host, reason: &str) -> bool {
+    let mut drops = host.service.admission.drops.nonzero();
+    drops.any(|counted| counted == (reason, 1))
+}
+
+#[tokio::test]
+async fn a_client_gets_its_address_back_and_a_replay_gets_nothing() {
+    let (net, a, b) = ticketed().await;
+    let addresses = a.established()[0].our_vips().to_vec();
+    let a = reconnect(&net, a).await;
+    agree(&a, &b).await;
+    assert!(is_resumed(&a));
+    assert_eq!(a.established()[0].our_vips(), addresses);
+
+    let presents =
+        |m: &Vec<u8>| Header::parse(m).unwrap().exchange == ExchangeType::IKE_SESSION_RESUME;
+    let request = net.sent_by(A).into_iter().find(presents).unwrap();
+    let [from, to] = [(A, 501), (B, 500)].map(|(ip, port)| (ip.parse::<IpAddr>().unwrap(), port));
+    net.send(from.into(), to.into(), &request);
+    until("the replay is refused", || counted_once(&b, "ticket_spent")).await;
+}
+
+#[tokio::test]
+async fn a_ticket_outlasts_four_rotations_of_its_key() {
+    let (net, a, b) = ticketed().await;
+    rotate(&b, 4).await;
+    let a = reconnect(&net, a).await;
+    assert!(is_resumed(&a));
+    rotate(&b, 5).await;
+    let a = reconnect(&net, a).await;
+    assert!(!is_resumed(&a) && counted_once(&b, "ticket_invalid"));
+}

@@ -1,0 +1,120 @@
+//! The state of session resumption (RFC 5723).
+
+use super::{AnyPhase, Established, Phase, Record};
+use crate::{certificate::PeerCertificates, crypto::IkeSuite, identity::Identity};
+use evergate_model::{SaId, Secret, UnixMillis};
+use serde::{Deserialize, Serialize};
+use std::net::IpAddr;
+
+/// The resumption state of an established IKE SA that has or may get a ticket.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Resumable {
+    /// What its authentication depends on.
+    pub basis: AuthBasis,
+    /// Its ticket.
+    pub ticket: TicketState,
+}
+
+/// What a full authentication depended on. Rekeys and resumptions pass it on unchanged.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AuthBasis {
+    /// A digest of the connection, its secrets and its CAs.
+    pub settings: Secret,
+    /// The peer's certificates.
+    pub certificates: PeerCertificates,
+}
+
+/// The ticket of an IKE SA.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum TicketState {
+    /// There is none for the current keys. A client asks for one.
+    Missing,
+    /// We are the gateway, and have issued one.
+    Issued {
+        /// When it expires.
+        expires_at: UnixMillis,
+    },
+    /// We are the client, and hold one.
+    Held {
+        /// The ticket.
+        ticket: Box<HeldTicket>,
+        /// When to ask for the next one, if ever.
+        renew_at: Option<UnixMillis>,
+    },
+}
+
+/// What both ends need to resume an IKE SA (RFC 5723 §5). The gateway seals it into the ticket; the
+/// client stores it beside the ticket.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SavedSession {
+    /// The IKE SA, which also identifies the ticket.
+    pub sa: SaId,
+    /// Name of its connection.
+    pub connection: String,
+    /// Our identity.
+    pub local_id: Identity,
+    /// The peer's identity.
+    pub remote_id: Identity,
+    /// Its suite.
+    pub suite: IkeSuite,
+    /// Its SK_d.
+    pub key: Secret,
+    /// The time of the last full authentication.
+    pub authenticated: UnixMillis,
+    /// Whether AUTH covers both first messages, which is not negotiated again.
+    pub full_transcript: bool,
+    /// What that authentication depended on.
+    pub basis: AuthBasis,
+    /// The client's virtual addresses.
+    pub addresses: Vec<IpAddr>,
+    /// The peer's address, unless a NAT was detected.
+    pub direct_peer: Option<IpAddr>,
+    /// When the ticket expires.
+    pub expires_at: UnixMillis,
+}
+
+/// A ticket at the client.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HeldTicket {
+    /// The ticket as received.
+    pub opaque: Vec<u8>,
+    /// The session that it resumes.
+    pub session: SavedSession,
+}
+
+impl Established {
+    /// The resumption state, unless a rekey has invalidated the ticket (RFC 5723 §6.2).
+    pub fn resumable(&self) -> Option<&Resumable> {
+        let resumable = self.resumption.as_deref();
+        resumable.filter(|_| self.replaced_by.is_none())
+    }
+
+    /// When its ticket expires, if it has one.
+    pub fn ticket_expires_at(&self) -> Option<UnixMillis> {
+        match &self.resumable()?.ticket {
+            TicketState::Missing => None,
+            TicketState::Issued { expires_at } => Some(*expires_at),
+            TicketState::Held { ticket, .. } => Some(ticket.session.expires_at),
+        }
+    }
+}
+
+impl Record {
+    /// The session that this SA is being set up to resume.
+    pub fn resumes(&self) -> Option<&SavedSession> {
+        match &self.phase {
+            Phase::InitSent(sent) => sent.opening.ticket().map(|ticket| &ticket.session),
+            Phase::HalfOpen(half) => half.negotiated.resumes.as_deref(),
+            Phase::AuthSent(sent) => sent.negotiated.resumes.as_deref(),
+            Phase::Intermediate(_) | Phase::Established(_) | Phase::Closed(_) => None,
+        }
+    }
+
+    /// The ticket that we hold for this SA.
+    pub fn held_ticket(&self) -> Option<&HeldTicket> {
+        match &self.phase.established()?.resumable()?.ticket {
+            TicketState::Held { ticket, .. } => Some(ticket),
+            TicketState::Missing | TicketState::Issued { .. } => None,
+        }
+    }
+}

@@ -1,0 +1,60 @@
+//! What session resumption needs to know beyond one IKE SA.
+
+use crate::{certificate::RevocablePath, record::HeldTicket};
+use evergate_model::{SaId, Secret, UnixMillis};
+use std::collections::BTreeMap;
+
+/// Read access to ticket keys and to the tickets that are still valid.
+pub trait TicketStore {
+    /// The key that seals new tickets, with its serial number.
+    fn current_key(&self) -> Option<(u64, Secret)>;
+
+    /// The key with this serial number, if it is still valid.
+    fn key(&self, serial: u64) -> Option<Secret>;
+
+    /// The certification paths behind the ticket that we issued for an SA; `None` if the ticket was
+    /// used or withdrawn.
+    fn issued(&self, sa: SaId) -> Option<Vec<RevocablePath>>;
+
+    /// The ticket that is left of an interrupted IKE SA of this connection.
+    fn held(&self, connection: &str) -> Option<HeldTicket>;
+
+    /// The calendar time, by which certificates expire.
+    fn calendar(&self) -> UnixMillis;
+}
+
+/// A [`TicketStore`] for callers without replicated state, who keep it up to date themselves.
+#[derive(Clone, Debug, Default)]
+pub struct MemoryTickets {
+    /// The only ticket key.
+    pub key: Option<Secret>,
+    /// The unused tickets that we issued.
+    pub issued: BTreeMap<SaId, Vec<RevocablePath>>,
+    /// The ticket to present next.
+    pub held: Option<HeldTicket>,
+    /// The calendar time.
+    pub calendar: UnixMillis,
+}
+
+impl TicketStore for MemoryTickets {
+    fn current_key(&self) -> Option<(u64, Secret)> {
+        Some((0, self.key.clone()?))
+    }
+
+    fn key(&self, serial: u64) -> Option<Secret> {
+        self.key.clone().filter(|_| serial == 0)
+    }
+
+    fn issued(&self, sa: SaId) -> Option<Vec<RevocablePath>> {
+        self.issued.get(&sa).cloned()
+    }
+
+    fn held(&self, connection: &str) -> Option<HeldTicket> {
+        let held = self.held.clone();
+        held.filter(|ticket| ticket.session.connection == connection)
+    }
+
+    fn calendar(&self) -> UnixMillis {
+        self.calendar
+    }
+}

@@ -1,0 +1,137 @@
+//! Which resumption tickets are valid (RFC 5723 §4.3.1, §6.2). Decided in log order, so a ticket
+//! works once in the whole cluster.
+//!
+//! The state lists the valid tickets rather than the used ones, so forgetting an entry can only
+//! cost a full handshake. A ticket is listed in the record of its IKE SA, and here once that SA has
+//! been interrupted.
+
+use crate::{
+    apply::RecordBatch, command::Refusal, limits::MAX_SUSPENDED, state::State, usage::IkeSaUsage,
+};
+use evergate_ike::{
+    certificate::RevocablePath,
+    record::{AnyPhase, HeldTicket, Phase, Record, Resumable, Role, SavedSession, TicketState},
+};
+use evergate_model::{SaId, UnixMillis};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Interval at which expired tickets are removed.
+const SWEEP_INTERVAL_MS: u64 = 60_000;
+
+/// The tickets of interrupted IKE SAs.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct SuspendedTickets {
+    /// Those that we issued.
+    issued: BTreeMap<SaId, IssuedTicket>,
+    /// The newest one that we hold for each connection.
+    held: BTreeMap<String, HeldTicket>,
+}
+
+/// What a ticket cannot carry itself.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct IssuedTicket {
+    expires_at: UnixMillis,
+    paths: Vec<RevocablePath>,
+    usage: IkeSaUsage,
+}
+
+impl SuspendedTickets {
+    /// Removes expired tickets whenever the clock advances into another interval.
+    pub(crate) fn expire(&mut self, before: UnixMillis, now: UnixMillis) {
+        if now.0 / SWEEP_INTERVAL_MS > before.0 / SWEEP_INTERVAL_MS {
+            self.issued.retain(|_, ticket| ticket.expires_at > now);
+            self.held.retain(|_, held| held.session.expires_at > now);
+        }
+    }
+}
+
+impl State {
+    /// The certification paths behind the ticket that we issued for an SA; `None` if the ticket was
+    /// used or withdrawn.
+    pub fn issued_ticket(&self, sa: SaId) -> Option<&[RevocablePath]> {
+        match self.resumable(sa) {
+            Some(Resumable {
+                basis,
+                ticket: TicketState::Issued { .. },
+            }) => Some(&basis.certificates.paths),
+            _ => Some(&self.body.tickets.issued.get(&sa)?.paths),
+        }
+    }
+
+    /// The ticket that is left of an interrupted IKE SA of this connection.
+    pub fn held_ticket(&self, connection: &str) -> Option<&HeldTicket> {
+        self.body.tickets.held.get(connection)
+    }
+
+    /// The SAs whose tickets a batch uses. The caller displaces those that still exist.
+    pub(crate) fn check_tickets(&self, batch: &RecordBatch<'_>) -> Result<BTreeSet<SaId>, Refusal> {
+        let mut used = BTreeSet::new();
+        for session in batch.values().filter_map(|r| self.resumed_by(r)) {
+            if self.issued_ticket(session.sa).is_none() || !used.insert(session.sa) {
+                return Err(Refusal::TicketSpent(session.sa));
+            }
+        }
+        Ok(used)
+    }
+
+    /// The session that a peer has resumed once this record is written.
+    pub(crate) fn resumed_by(&self, record: &Record) -> Option<&SavedSession> {
+        let completes = record.role == Role::Responder && record.phase.established().is_some();
+        self.sa(record.id).filter(|_| completes)?.resumes()
+    }
+
+    /// Updates the tickets just before a record is written.
+    pub(crate) fn track_tickets(&mut self, record: &Record) {
+        match &record.phase {
+            // We present a ticket only once, and a full handshake makes it obsolete.
+            Phase::InitSent(_) => drop(self.body.tickets.held.remove(&record.connection)),
+            Phase::Established(_) => self.redeem(record),
+            Phase::Closed(closed) if closed.reason.is_interruption() => self.suspend(record.id),
+            _ => {}
+        }
+    }
+
+    /// Uses up a ticket. The volume since the last full authentication keeps counting.
+    fn redeem(&mut self, record: &Record) {
+        let Some(old) = self.resumed_by(record).map(|session| session.sa) else {
+            return;
+        };
+        let suspended = self.body.tickets.issued.remove(&old);
+        let usage = suspended.map_or_else(|| self.ike_usage(old), |ticket| ticket.usage);
+        if usage != IkeSaUsage::default() {
+            self.body.ike_usage.insert(record.id, usage);
+        }
+    }
+
+    /// Keeps the ticket of an SA that is closing, if there is room.
+    fn suspend(&mut self, sa: SaId) {
+        let Some(Resumable { basis, ticket }) = self.resumable(sa).cloned() else {
+            return;
+        };
+        let (paths, usage) = (basis.certificates.paths, self.ike_usage(sa));
+        let SuspendedTickets { issued, held, .. } = &mut self.body.tickets;
+        match ticket {
+            TicketState::Issued { expires_at } if issued.len() < MAX_SUSPENDED => {
+                issued.insert(
+                    sa,
+                    IssuedTicket {
+                        expires_at,
+                        paths,
+                        usage,
+                    },
+                );
+            }
+            TicketState::Held { ticket, .. } => {
+                held.insert(ticket.session.connection.clone(), *ticket);
+            }
+            TicketState::Issued { .. } | TicketState::Missing => {}
+        }
+    }
+
+    /// The resumption state of an established SA that no other has displaced.
+    fn resumable(&self, sa: SaId) -> Option<&Resumable> {
+        let resumable = self.sa(sa)?.phase.established()?.resumable();
+        resumable.filter(|_| self.displaced(sa).is_none())
+    }
+}
