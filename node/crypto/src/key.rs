@@ -14,7 +14,7 @@ use aes::{
 use aws_lc_rs::hmac;
 use std::{fmt, sync::OnceLock};
 use subtle::ConstantTimeEq;
-use zeroize::Zeroizing;
+use zeroize::{Zeroizing, zeroize_stack};
 
 /// Length of the IV of all counter modes: the unique number.
 const NUMBER_LEN: usize = 8;
@@ -313,6 +313,17 @@ fn verify(mac: &Mac, parts: &[&[u8]], icv: &[u8]) -> Result<(), Forged> {
         Ok(())
     } else {
         Err(Forged)
+    }
+}
+
+impl Drop for Key {
+    /// The block ciphers leave key schedules on the stack, from where the padding of other values
+    /// can carry them to the heap. IKE drops its key after each message, right above those frames.
+    fn drop(&mut self) {
+        const STACK_BYTES: usize = 32 * 1024;
+        if !matches!(self.expanded.get(), None | Some(ExpandedKey::Aead(_))) {
+            zeroize_stack::<STACK_BYTES>();
+        }
     }
 }
 
