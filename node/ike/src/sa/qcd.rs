@@ -10,7 +10,7 @@ use super::{
 use crate::{
     crypto::Prf,
     policy::CrashDetection,
-    record::{CloseReason, QcdState, RequestKind},
+    record::{CloseReason, Phase, QcdState, RequestKind},
     wire::{ExchangeType, Notify, NotifyType, Payload, Protocol},
 };
 use evergate_model::{SaId, Secret};
@@ -93,6 +93,16 @@ impl<P> StepContext<'_, '_, P> {
     fn peer_token(&self, payloads: &[Payload]) -> Option<Secret> {
         let token = tokens(payloads).next()?;
         (self.crash_detection() != CrashDetection::No).then(|| Secret::new(token.to_vec()))
+    }
+}
+
+impl StepContext<'_, '_> {
+    /// Whether this is a tombstone that keeps a returning peer from its token, which is sent only
+    /// for an SA without a record. That of a displaced SA is meant to: two devices with one
+    /// identity would otherwise displace each other without pause.
+    pub(super) fn withholds_token(&self) -> bool {
+        matches!(&self.record.phase, Phase::Closed(c) if c.reason == CloseReason::PeerSilent)
+            && self.own_token().is_some()
     }
 }
 

@@ -103,6 +103,10 @@ impl StepContext<'_, '_> {
             (Some(Ok(payloads)), true, ExchangeType::IKE_AUTH) => {
                 self.auth_request(payloads, local, remote);
             }
+            (Some(Ok(_)), ..) if self.withholds_token() => {
+                self.ignore(Failure::Invalid("we have given up on this SA"));
+                self.effects.push(Effect::Forget);
+            }
             (Some(Ok(_)), ..) => {
                 self.ignore(Failure::Invalid(
                     "this exchange is not allowed in the current state",

@@ -7,11 +7,12 @@ use super::{
         self,
         AuthKind::{Key, Psk},
     },
+    takeover::nothing_passes,
 };
 use crate::{
     policy::{Connection, CrashDetection},
     record::CloseReason,
-    sa::{IkeEvent, SaCommand, StrayRequest},
+    sa::{Displaced, IkeEvent, SaCommand, StrayRequest},
     wire::{self, Message, Payload},
 };
 use evergate_model::Secret;
@@ -183,4 +184,28 @@ fn hints_are_rate_limited_and_use_up_no_retransmissions() {
     pair.pass(MOMENT);
     assert!(pair.a.established().outbound.pending.is_empty());
     pair.check_agreement();
+}
+
+#[test]
+fn a_peer_that_was_given_up_on_does_not_wait_for_the_tombstone() {
+    for (end, is_forgotten) in [
+        (SaCommand::RekeyIke, true),
+        (SaCommand::Displace(Displaced::Forgotten), false),
+    ] {
+        let mut pair = connected(Pair::new());
+        pair.command(true, end);
+        while !pair.b.plane.is_empty() {
+            nothing_passes(&mut pair, MOMENT);
+        }
+        let bytes = request_to(&mut pair, true);
+        let mut forged = bytes.clone();
+        *forged.last_mut().unwrap() ^= 1;
+        pair.deliver(&Packet {
+            to_b: true,
+            bytes: forged,
+        });
+        assert_eq!(pair.b.committed.len(), 1);
+        pair.deliver(&Packet { to_b: true, bytes });
+        assert_eq!(pair.b.committed.is_empty(), is_forgotten);
+    }
 }
