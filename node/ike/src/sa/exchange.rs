@@ -84,9 +84,9 @@ impl EstablishedContext<'_, '_> {
         // An empty exchange replicates only its Message ID, so it must change nothing else.
         if pending.task != RequestKind::Liveness {
             self.note_window_size(payloads);
-            if header.exchange == ExchangeType::INFORMATIONAL {
-                self.note_token(payloads);
-            }
+        }
+        if !pending.task.is_ike_rekey() {
+            self.note_token(payloads);
         }
         let deleted = pending.deleted;
         match pending.task {

@@ -125,10 +125,12 @@ impl EstablishedContext<'_, '_> {
         }
     }
 
-    /// Stores the token of a protected INFORMATIONAL message, if it has one (§4.4).
+    /// Commits the token of a protected message, if it has a new one (§4.4).
     pub(super) fn note_token(&mut self, payloads: &[Payload]) {
-        if let Some(token) = self.peer_token(payloads) {
-            self.established().qcd.peer_token = Some(token);
+        let token = self.peer_token(payloads);
+        if token.is_some() && token != self.record.phase.qcd.peer_token {
+            self.established().qcd.peer_token = token;
+            self.commit();
         }
     }
 

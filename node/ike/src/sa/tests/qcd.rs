@@ -3,6 +3,7 @@
 use super::{
     bench::{Packet, Pair},
     mobike,
+    replay_sync::from_b,
     rounds::{
         self,
         AuthKind::{Key, Psk},
@@ -208,4 +209,19 @@ fn a_peer_that_was_given_up_on_does_not_wait_for_the_tombstone() {
         pair.deliver(&Packet { to_b: true, bytes });
         assert_eq!(pair.b.committed.is_empty(), is_forgotten);
     }
+}
+
+#[test]
+fn a_token_in_the_response_to_a_liveness_check_is_committed() {
+    let mut pair = Pair::new();
+    pair.connect();
+    let request = request_to(&mut pair, true);
+    let stray = answer(&mut pair, true, &request);
+    let Message {
+        header, payloads, ..
+    } = Message::parse(&stray).unwrap();
+    let token = payloads.last().unwrap().clone();
+    pair.deliver(&from_b(&pair, true, header.message_id, &[token]));
+    pair.a.take_over(pair.now);
+    assert!(loss_is_detected(&mut pair, true));
 }

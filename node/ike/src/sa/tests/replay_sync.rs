@@ -65,7 +65,7 @@ fn deliver_some(pair: &mut Pair, count: usize) {
 }
 
 /// An INFORMATIONAL message from `b`, as another implementation might send it.
-fn from_b(pair: &Pair, is_response: bool, id: u32, payloads: &[Payload]) -> Packet {
+pub(super) fn from_b(pair: &Pair, is_response: bool, id: u32, payloads: &[Payload]) -> Packet {
     let record = pair.b.established();
     let (suite, keys) = record.phase.protection().unwrap();
     let header = header(record, ExchangeType::INFORMATIONAL, is_response, id);
