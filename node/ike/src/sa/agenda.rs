@@ -307,6 +307,9 @@ impl EstablishedContext<'_, '_> {
         let outbound = &self.record.outbound;
         let may_ask = !outbound.pending.is_empty() && outbound.admits(&RequestScope::Empty);
         if self.session.message_ids.uncertain && may_ask {
+            let is_sync = |task: &RequestKind| matches!(task, RequestKind::SyncReplayCounters(_));
+            let is_optional = !self.session.probe_due && outbound.tasks().all(is_sync);
+            self.session.message_ids.optional_probe = is_optional.then_some(outbound.next);
             self.liveness_if_allowed();
         }
     }

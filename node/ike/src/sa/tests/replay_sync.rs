@@ -293,3 +293,17 @@ fn crossing_message_id_synchronisations_end_at_the_higher_values() {
     assert_eq!(record.phase.established().unwrap().sync_request, None);
     assert_eq!((record.outbound.next, record.inbound.next), (ours, 500));
 }
+
+#[test]
+fn a_peer_that_is_away_keeps_its_tunnel_through_a_second_failover() {
+    for (progress, window) in [(0, 1), (2, 1), (0, 4), (2, 4)] {
+        let mut pair = connected(|c| c.window_size = window);
+        fail_over(&mut pair, false);
+        deliver_some(&mut pair, progress);
+        fail_over(&mut pair, false);
+        nothing_passes(&mut pair, MINUTE * 30);
+        pair.pass(MINUTE);
+        assert!(!pair.a.raised.is_empty(), "{progress}, {window}");
+        pair.check_agreement();
+    }
+}
