@@ -9,13 +9,14 @@ use evergate_ike::{
     record::{AnyPhase, Record, ReplayEdge},
     sa::SaCommand,
 };
+use evergate_model::SaId;
 use std::{sync::Arc, time::Duration};
-use tokio::time::sleep;
+use tokio::{sync::Mutex, time::sleep};
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
 
 /// Time for packets in flight to arrive, before sequence numbers jump and before a window closes.
-const SETTLE: Duration = Duration::from_secs(1);
+pub(crate) const SETTLE: Duration = Duration::from_secs(1);
 
 /// A handover this soon after a takeover may have interrupted its synchronisation.
 const RECENT: Duration = Duration::from_secs(300);
@@ -25,6 +26,21 @@ const PACE: Duration = Duration::from_millis(1);
 
 /// Interval between looks at a window that was closed ahead of the peer's packets.
 const WATCH: Duration = Duration::from_secs(2);
+
+/// Least time between looks at any two windows of a gateway. Every idle Child SA is watched until
+/// its rekey, and a look at kernel states takes two system calls under the data plane's lock.
+pub(crate) const LOOK: Duration = Duration::from_millis(5);
+
+/// Lets tasks pass one at a time, in the order in which they came.
+#[derive(Default)]
+pub(crate) struct Turnstile(Mutex<()>);
+
+impl Turnstile {
+    async fn wait(&self, gap: Duration) {
+        let _turn = self.0.lock().await;
+        sleep(gap).await;
+    }
+}
 
 /// Asks the peers to skip sequence numbers, if the gateway was taken over.
 pub(crate) async fn run(service: Arc<GatewayService>, stop: CancellationToken) {
@@ -83,7 +99,9 @@ pub(crate) async fn close_window(service: Arc<GatewayService>, edge: ReplayEdge)
             }
             Err(PlaneError::NoSuchChild(_)) => {}
             Err(e) => {
-                error!(event = "plane-refused", %spi_in, "the data plane refused a replay edge: {e}")
+                error!(event = "plane-refused", %spi_in, "the data plane refused a replay edge: {e}");
+                // It may have removed the inbound state, and failed to make the new one.
+                rekey(&service, edge.spi_in).await;
             }
         }
     };
@@ -99,6 +117,7 @@ pub(crate) async fn close_window(service: Arc<GatewayService>, edge: ReplayEdge)
 async fn watch(service: &GatewayService, edge: ReplayEdge, refused_before: u64) {
     let ReplayEdge { spi_in, number } = edge;
     loop {
+        service.window_looks.wait(LOOK).await;
         match service
             .plane
             .stats(spi_in)
@@ -109,13 +128,19 @@ async fn watch(service: &GatewayService, edge: ReplayEdge, refused_before: u64) 
             Some(_) => sleep(WATCH).await,
         }
     }
-    if let Some(sa) = service.log.read(|state| state.spi_owner(spi_in)) {
+    if let Some(sa) = rekey(service, spi_in).await {
         warn!(event = "replay-window-ahead", %sa, spi_in = format_args!("{spi_in:08x}"), "only old sequence numbers arrive since the peer agreed to skip them; rekeying");
-        service
-            .workers
-            .command(sa, SaCommand::RekeyChild(spi_in))
-            .await;
     }
+}
+
+/// Starts to replace a Child SA, and returns its IKE SA.
+async fn rekey(service: &GatewayService, spi_in: u32) -> Option<SaId> {
+    let sa = service.log.read(|state| state.spi_owner(spi_in))?;
+    service
+        .workers
+        .command(sa, SaCommand::RekeyChild(spi_in))
+        .await;
+    Some(sa)
 }
 
 /// Counts packets that may have been left of the window. With ESN, they fail the integrity check.

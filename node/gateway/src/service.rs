@@ -15,6 +15,7 @@ use crate::{
     mailbox::{Mailboxes, WorkerMessage},
     missing::{MissingChildren, Target},
     protection::PrefixTracker,
+    replay_sync::Turnstile,
     strays::StrayQueue,
 };
 use arc_swap::ArcSwap;
@@ -99,6 +100,8 @@ pub struct GatewayService {
     pub(crate) qcd_secret: Option<Secret>,
     /// Packets without an SA that wait for their answers.
     pub(crate) strays: StrayQueue,
+    /// Paces the looks at replay windows that were closed after a takeover.
+    pub(crate) window_looks: Turnstile,
     /// Decides which addresses peers may not claim.
     pub(crate) taken: TakenRule,
     /// Nothing is sent while it is closed.
@@ -154,6 +157,7 @@ impl GatewayService {
                 secrets.current().cloned()
             }),
             strays: StrayQueue::default(),
+            window_looks: Turnstile::default(),
             taken: parts.taken,
             gate: Arc::new(gate),
             activity: Arc::default(),

@@ -153,6 +153,10 @@ pub(super) struct Plane {
     pub(super) reservations: Mutex<Vec<(u32, Range<u64>)>>,
     /// The counts of sequence numbers that Child SAs have skipped.
     pub(super) skipped: Mutex<Vec<(u32, u64)>>,
+    /// What every Child SA reports.
+    pub(super) stats: Mutex<ChildStats>,
+    /// The error of the next attempt to raise a replay edge.
+    pub(super) edge_error: Mutex<Option<PlaneError>>,
 }
 
 impl DataPlane for Plane {
@@ -213,6 +217,7 @@ impl DataPlane for Plane {
     }
 
     fn raise_replay_edge(&self, spi_in: u32, edge: u64) -> Result<(), PlaneError> {
+        self.edge_error.lock().unwrap().take().map_or(Ok(()), Err)?;
         let mut children = self.children.lock().unwrap();
         let child = children.get_mut(&spi_in);
         child.ok_or(PlaneError::NoSuchChild(spi_in))?.replay_edge = Some(edge);
@@ -224,7 +229,7 @@ impl DataPlane for Plane {
             .lock()
             .unwrap()
             .get(&spi_in)
-            .map(|_| ChildStats::default())
+            .map(|_| self.stats.lock().unwrap().clone())
     }
     fn totals(&self) -> Totals {
         Totals::default()

@@ -4,9 +4,14 @@ use super::{
     lab::{A, B, Host, config, until},
     tunnel, up,
 };
-use crate::reservations::skip;
+use crate::{
+    replay_sync::{LOOK, SETTLE, close_window},
+    reservations::skip,
+};
+use evergate_dataplane::PlaneError;
 use evergate_ike::{record::ReplayEdge, sa::SaCommand};
-use std::sync::Arc;
+use futures::future::join_all;
+use std::{sync::Arc, time::Instant};
 
 #[tokio::test]
 async fn a_successor_starts_beyond_what_was_skipped() {
@@ -54,4 +59,27 @@ async fn a_child_sa_that_cannot_skip_that_far_is_rekeyed() {
         })
         .await;
     }
+}
+
+#[tokio::test]
+async fn a_child_sa_whose_window_cannot_be_closed_is_rekeyed() {
+    let (_net, _a, b) = tunnel().await;
+    let (_, spi_in) = b.only();
+    *b.plane.edge_error.lock().unwrap() = Some(PlaneError::Limit("states"));
+    close_window(Arc::clone(&b.service), ReplayEdge { spi_in, number: 7 }).await;
+    until("another Child SA sends", || {
+        b.sending().iter().any(|(spi, _)| *spi != spi_in)
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn closed_windows_are_looked_at_one_after_the_other() {
+    let (_net, _a, b) = tunnel().await;
+    let (_, spi_in) = b.only();
+    b.plane.stats.lock().unwrap().replay_edge = 8;
+    let close = |_| close_window(Arc::clone(&b.service), ReplayEdge { spi_in, number: 7 });
+    let began = Instant::now();
+    join_all((0..50).map(close)).await;
+    assert!(began.elapsed() >= SETTLE + 50 * LOOK);
 }
