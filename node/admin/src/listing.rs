@@ -175,7 +175,7 @@ pub(super) fn ike_sa(node: &RunningMember, record: &Record) -> IkeSa {
             sa.expires_at_ms = e
                 .expires_at
                 .map(|t| node.gateways.parts.local.clock.shown(t));
-            sa.resumed = e.resumed;
+            sa.resumed = e.resumed.is_some();
             sa.ticket_expires_at_ms = e
                 .ticket_expires_at()
                 .map(|t| node.gateways.parts.local.clock.shown(t));

@@ -148,7 +148,9 @@ impl State {
         // two SAs are set up concurrently, a late INITIAL_CONTACT does not delete the other (RFC
         // 7296 §2.4).
         let known = |r: &Record| match &r.phase {
-            Phase::Established(other) => other.authenticated > record.created,
+            Phase::Established(other) => {
+                other.resumed.unwrap_or(other.authenticated) > record.created
+            }
             _ => false,
         };
         let forgotten = e.initial_contact;

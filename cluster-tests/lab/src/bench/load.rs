@@ -655,8 +655,12 @@ impl<'s> Load<'s> {
                 self.busy -= 1;
                 self.tally.retransmits += client.timed_sends.saturating_sub(1);
                 if up && !record.children().is_empty() {
-                    self.tally.resumed +=
-                        u64::from(record.phase.established().is_some_and(|e| e.resumed));
+                    self.tally.resumed += u64::from(
+                        record
+                            .phase
+                            .established()
+                            .is_some_and(|e| e.resumed.is_some()),
+                    );
                     self.tally
                         .succeed(client.started, record.path.encapsulated());
                 } else {

@@ -19,8 +19,8 @@ pub(super) fn write(event: &SaEvent, is_unauthenticated: bool, unauth_log_limit:
             connection,
             remote_id,
         } => {
-            let resumed = record.phase.established().is_some_and(|e| e.resumed);
-            let how = if resumed { "resumed" } else { "established" };
+            let resumed = record.phase.established().and_then(|e| e.resumed);
+            let how = resumed.map_or("established", |_| "resumed");
             info!(event = "ike-established", %sa, connection, %peer, %remote_id, "IKE SA {how} with {remote_id}");
         }
         IkeEvent::ChildEstablished {

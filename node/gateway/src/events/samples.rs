@@ -82,7 +82,7 @@ pub(crate) fn established(id: u64, children: Vec<ChildRecord>) -> Record {
         mobike: None,
         qcd: Default::default(),
         replaced_by: None,
-        resumed: false,
+        resumed: None,
         resumption: None,
     };
     Record {

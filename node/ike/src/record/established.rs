@@ -65,8 +65,8 @@ pub struct Established {
     pub collision: Option<Box<CollidingRekey>>,
     /// The IKE SA that replaced this one, which then only awaits deletion.
     pub replaced_by: Option<SaId>,
-    /// Whether it was set up from a ticket (RFC 5723). Unchanged by rekeys.
-    pub resumed: bool,
+    /// When it was set up from a ticket (RFC 5723), if it was. Unchanged by rekeys.
+    pub resumed: Option<UnixMillis>,
     /// Its own ticket, if it has or may get one.
     pub resumption: Option<Box<Resumable>>,
 }

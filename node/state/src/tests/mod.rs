@@ -165,7 +165,7 @@ fn established(
         mobike: None,
         qcd: Default::default(),
         replaced_by: None,
-        resumed: false,
+        resumed: None,
         resumption: None,
     }));
     record(id, revision, phase)

@@ -320,9 +320,11 @@ fn a_namesake_is_known_by_what_it_would_get() {
 /// Two SAs are set up concurrently, one with INITIAL_CONTACT.
 #[test]
 fn what_was_authenticated_since_then_is_not_forgotten() {
-    for (authenticated, expected) in [
-        (4, Outcome::Displaced(vec![SaId(1)])),
-        (6, Outcome::Applied),
+    for (authenticated, resumed, expected) in [
+        (4, None, Outcome::Displaced(vec![SaId(1)])),
+        (6, None, Outcome::Applied),
+        (1, Some(4), Outcome::Displaced(vec![SaId(1)])),
+        (1, Some(6), Outcome::Applied),
     ] {
         let mut state = with(Unique::No);
         let change = |command: Command, change: &dyn Fn(&mut Record)| {
@@ -336,6 +338,7 @@ fn what_was_authenticated_since_then_is_not_forgotten() {
         let first = change(authenticate(1, "a", false, vec![]), &|record| {
             if let Phase::Established(e) = &mut record.phase {
                 e.authenticated = UnixMillis(authenticated);
+                e.resumed = resumed.map(UnixMillis);
             }
         });
         apply(&mut state, first);

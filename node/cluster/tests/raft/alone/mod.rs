@@ -128,7 +128,7 @@ fn sa(id: u32, secret: &[u8]) -> Record {
         mobike: None,
         qcd: Default::default(),
         replaced_by: None,
-        resumed: false,
+        resumed: None,
         resumption: None,
     };
     Record {

@@ -67,7 +67,12 @@ async fn reconnect(net: &Arc<Net>, client: Host) -> Host {
 }
 
 fn is_resumed(host: &Host) -> bool {
-    host.established()[0].phase.established().unwrap().resumed
+    host.established()[0]
+        .phase
+        .established()
+        .unwrap()
+        .resumed
+        .is_some()
 }
 
 fn counted_once(host: &Host, reason: &str) -> bool {

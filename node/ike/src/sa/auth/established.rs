@@ -102,6 +102,7 @@ impl<'t, 'e> StepContext<'t, 'e> {
     ) -> EstablishedContext<'t, 'e> {
         // Resuming a session does not make its authentication any younger.
         let resumes = negotiated.resumes.as_ref();
+        let resumed = resumes.map(|_| self.env.now);
         let authenticated = resumes.map_or(self.env.now, |session| session.authenticated);
         self.session.setup.authenticated_at = Some(self.record.path.remote.ip());
         let (rekey_at, expires_at) = self.ike_times(connection, authenticated);
@@ -149,7 +150,7 @@ impl<'t, 'e> StepContext<'t, 'e> {
             follow_ups: Vec::new(),
             collision: None,
             replaced_by: None,
-            resumed: resumes.is_some(),
+            resumed,
             resumption,
         }))
     }

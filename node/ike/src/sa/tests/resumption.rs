@@ -77,7 +77,7 @@ fn deliver(pair: &mut Pair, messages: usize) {
 fn resumes(pair: &mut Pair) {
     pair.connect();
     assert_eq!(requests(pair), [RESUME, AUTH], "{:?}", pair.b.events);
-    assert!(state(&pair.a).resumed && state(&pair.b).resumed);
+    assert!(state(&pair.a).resumed.is_some() && state(&pair.b).resumed.is_some());
 }
 
 /// The pending request gets TICKET_NACK, leaves no state, and is followed by a full handshake.
@@ -89,7 +89,7 @@ fn is_refused(pair: &mut Pair, why: TicketError) {
     pair.settle();
     pair.pass(Duration::from_secs(1));
     pair.check_agreement();
-    assert!(!state(&pair.b).resumed);
+    assert!(state(&pair.b).resumed.is_none());
 }
 
 fn with_ppk(policy: &mut Policy) {
@@ -450,7 +450,7 @@ fn resumption_survives_a_takeover_after_every_message() {
         pair.end(at_b).take_over(now);
         pair.pass(HOUR);
         pair.check_agreement();
-        assert!(state(&pair.b).resumed, "{messages} {at_b}");
+        assert!(state(&pair.b).resumed.is_some(), "{messages} {at_b}");
         interrupt(&mut pair);
         resumes(&mut pair);
     }
@@ -482,7 +482,7 @@ fn a_resuming_client_is_redirected_like_any_other() {
         pair.pass(HOUR);
         pair.check_agreement();
         assert_eq!(pair.a.established().path.remote.ip().to_string(), other);
-        assert_eq!(state(&pair.a).resumed, is_known && !in_auth);
+        assert_eq!(state(&pair.a).resumed.is_some(), is_known && !in_auth);
     }
 }
 
