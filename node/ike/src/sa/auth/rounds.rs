@@ -97,10 +97,10 @@ impl AuthRequest {
             && supported(self.first())
     }
 
-    /// Whether this is the last round for both ends.
+    /// Whether this is the last round for both ends. A ticket stands for all rounds.
     pub(super) fn is_last(&self, connection: &Connection) -> bool {
         let they_follow = self.rounds.theirs() && follows(&self.payloads);
-        !(self.we_follow(connection) || they_follow)
+        self.resumed_auth.is_some() || !(self.we_follow(connection) || they_follow)
     }
 }
 

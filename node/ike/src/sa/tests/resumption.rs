@@ -3,15 +3,16 @@
 use super::{
     bench::{End, Packet, Pair},
     certificates::{self, equip, failures},
+    rounds::{self, AuthKind::Psk},
 };
 use crate::{
     certificate::{CertificateError, testing::root},
-    crypto::{IkeKeys, NoncesAndSpis},
+    crypto::{self, IkeKeys, NoncesAndSpis},
     identity::IdPattern,
     policy::{CrashDetection, DowngradePrevention, Policy, Ppk, PpkUse, RedirectPolicy},
     proposal::parse_ike,
     record::{AnyPhase, Established, HeldTicket},
-    sa::{Failure, IkeEvent, SaCommand, TicketError, redirect_init},
+    sa::{Failure, IkeEvent, SaCommand, TicketError, context::notify, redirect_init},
     signature::KeyKind,
     wire::{ExchangeType, GatewayIdentity, Message, NotifyType, Payload, emit},
 };
@@ -505,5 +506,27 @@ fn a_ticket_works_for_another_gateways_copy_of_its_connection() {
             is_refused(&mut pair, TicketError::Addresses);
         }
         assert_eq!(pair.b.established().connection, "west");
+    }
+}
+
+#[test]
+fn a_ticket_stands_for_all_rounds_whatever_the_client_announces() {
+    for kind in [
+        NotifyType::MULTIPLE_AUTH_SUPPORTED,
+        NotifyType::ANOTHER_AUTH_FOLLOWS,
+    ] {
+        let mut pair = connected(rounds::pair((&[Psk, Psk], &[Psk, Psk])), |_| {});
+        interrupt(&mut pair);
+        pair.start();
+        deliver(&mut pair, 2);
+        let half_open = pair.b.committed.values().next().unwrap();
+        let (suite, keys) = half_open.phase.protection().unwrap();
+        let (cipher, key) = (suite.cipher(), &keys.ei);
+        let request = Message::parse(&pair.wire[0].bytes).unwrap();
+        let mut payloads = crypto::open(cipher, key, &request.protected.unwrap()).unwrap();
+        payloads.push(notify(kind, Vec::new()));
+        pair.wire[0].bytes = crypto::seal(cipher, key, [0xee; 8], &request.header, &payloads);
+        deliver(&mut pair, 1);
+        assert!(state(&pair.b).resumed.is_some());
     }
 }
