@@ -53,7 +53,7 @@ impl From<TicketError> for IkeDrop {
             TicketError::Expired => Self::TicketExpired,
             TicketError::Spent => Self::TicketSpent,
             TicketError::Outdated
-            | TicketError::Addresses
+            | TicketError::OtherConnection
             | TicketError::NatUnknown
             | TicketError::Identity => Self::TicketMismatch,
         }

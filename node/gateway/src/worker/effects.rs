@@ -65,6 +65,9 @@ fn drop_reason(event: &IkeEvent) -> Option<IkeDrop> {
         {
             Some(IkeDrop::BadRedirect)
         }
+        IkeEvent::Failed {
+            what: Failure::Ticket(why),
+        } => Some((*why).into()),
         IkeEvent::Ignored { .. } => Some(IkeDrop::Ignored),
         _ => None,
     }

@@ -1,7 +1,7 @@
 //! Session resumption with real workers and the replicated state.
 
 use super::*;
-use evergate_ike::record::{AnyPhase, CloseReason, Record, Tombstone};
+use evergate_ike::record::{AnyPhase, CloseReason, Record, TicketState, Tombstone};
 use evergate_model::{Secret, UnixMillis};
 use evergate_state::{Command, Outcome, SecretPurpose};
 
@@ -106,4 +106,20 @@ async fn a_ticket_outlasts_four_rotations_of_its_key() {
     rotate(&b, 5).await;
     let a = reconnect(&net, a).await;
     assert!(!is_resumed(&a) && counted_once(&b, "ticket_invalid"));
+}
+
+#[tokio::test]
+async fn a_ticket_for_somebody_else_is_counted() {
+    let (net, a, b) = ticketed().await;
+    let mut record = Record::clone(&a.established()[0]);
+    record.revision += 1;
+    let resumption = &mut record.phase.established_mut().unwrap().resumption;
+    if let TicketState::Held { ticket, .. } = &mut resumption.as_mut().unwrap().ticket {
+        // An identity with the same secret, or the client would not present the ticket.
+        ticket.session.local_id = "b.test".parse().unwrap();
+    }
+    let (epoch, records) = (a.service.epoch, vec![Arc::new(record)]);
+    commit(&a, Command::PutSas { epoch, records }).await;
+    let a = reconnect(&net, a).await;
+    assert!(!is_resumed(&a) && counted_once(&b, "ticket_mismatch"));
 }

@@ -2,15 +2,18 @@
 
 use super::{TicketError, seal, settings_digest};
 use crate::{
+    identity::IdPattern,
     policy::Connection,
     record::{SavedSession, TicketState},
     sa::{
         Env,
+        auth::{allows, transcript},
         context::{EstablishedContext, find_notify, notify},
     },
     wire::{NotifyType, Payload},
 };
 use evergate_model::Endpoints;
+use std::mem::discriminant;
 
 /// Maximum length of our tickets. IKE_SESSION_RESUME cannot be fragmented, and with such a ticket
 /// it still fits the IPv6 minimum MTU.
@@ -25,21 +28,40 @@ pub(in crate::sa) fn accept_ticket<'p>(
     env: &Env<'p>,
 ) -> Result<(SavedSession, &'p Connection), TicketError> {
     let mut session = seal::open(ticket, env.tickets).ok_or(TicketError::Invalid)?;
-    let mut connection = session.connection(env)?;
+    // Anyone may replay a used ticket, so refuse it before the settings are hashed.
+    session.check_expiry(env)?;
     env.tickets.issued(session.sa).ok_or(TicketError::Spent)?;
-    if !connection.covers(ends.local.ip(), ends.remote.ip()) {
-        // Each virtual gateway may have its own copy of the connection, with its own pools.
-        let mut candidates = env.policy.candidates(ends.local, ends.remote);
-        connection = candidates
-            .find(|c| c.remote_id.matches(&session.remote_id))
-            .filter(|c| c.session_resumption && c.has_peers_of(connection))
-            .ok_or(TicketError::Addresses)?;
+    let issuer = session.connection(env)?;
+    // Each virtual gateway may have its own copy of the connection, with its own pools.
+    let mut candidates = env.policy.candidates(ends.local, ends.remote);
+    let connection = candidates
+        .find(|c| c.has_peers_of(issuer) || would_take_peer(c, issuer, &session))
+        .filter(|c| c.session_resumption && c.has_peers_of(issuer))
+        .ok_or(TicketError::OtherConnection)?;
+    if connection.name != issuer.name {
         let identities = (&session.local_id, &session.remote_id);
         session.basis.settings = settings_digest(env.policy, connection, identities);
         session.connection.clone_from(&connection.name);
     }
     session.check_nat(payloads, ends)?;
     Ok((session, connection))
+}
+
+/// Whether a full handshake would give the session's peer to `other`, as far as that shows without
+/// its certificates: `other` has the issuer's trust settings, or names this very peer.
+fn would_take_peer(other: &Connection, issuer: &Connection, session: &SavedSession) -> bool {
+    if other.rounds().1 != issuer.rounds().1 {
+        return false;
+    }
+    let last = issuer.rounds().1 - 1;
+    let pattern = other.remote_id_in(last);
+    let (wanted, proved) = (other.remote_auth(last), issuer.remote_auth(last));
+    let is_named = matches!(pattern, IdPattern::Exact(_));
+    pattern.matches(&session.remote_id)
+        && (wanted == proved || (is_named && discriminant(wanted) == discriminant(proved)))
+        && other.local_id == issuer.local_id
+        && allows(other, session.suite)
+        && transcript::suffices(other, session.full_transcript)
 }
 
 /// Tells a client that wants a ticket with an IKE rekey to ask again on the new SA, whose keys may

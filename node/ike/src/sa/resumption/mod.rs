@@ -50,9 +50,9 @@ pub enum TicketError {
     /// The settings that the peer authenticated under have changed.
     #[error("its connection, secrets or CAs have changed")]
     Outdated,
-    /// Its connection is for other addresses.
-    #[error("its connection does not allow these addresses")]
-    Addresses,
+    /// Its connection is for other addresses, or another one comes first for this peer.
+    #[error("its connection is not the one for this peer at these addresses")]
+    OtherConnection,
     /// ESP might be sent without the encapsulation that it needs.
     #[error("there may be a NAT, and the peer omits NAT detection")]
     NatUnknown,
@@ -62,12 +62,17 @@ pub enum TicketError {
 }
 
 impl SavedSession {
-    /// The session's connection, if the session may still be resumed.
-    fn connection<'p>(&self, env: &Env<'p>) -> Result<&'p Connection, TicketError> {
+    fn check_expiry(&self, env: &Env<'_>) -> Result<(), TicketError> {
         let not_after = self.basis.certificates.not_after;
         if self.expires_at <= env.now || not_after.is_some_and(|t| t < env.tickets.calendar()) {
             return Err(TicketError::Expired);
         }
+        Ok(())
+    }
+
+    /// The session's connection, if the session may still be resumed.
+    fn connection<'p>(&self, env: &Env<'p>) -> Result<&'p Connection, TicketError> {
+        self.check_expiry(env)?;
         let identities = (&self.local_id, &self.remote_id);
         env.policy
             .connection(&self.connection)

@@ -503,7 +503,7 @@ fn a_ticket_works_for_another_gateways_copy_of_its_connection() {
             resumes(&mut pair);
         } else {
             pair.start();
-            is_refused(&mut pair, TicketError::Addresses);
+            is_refused(&mut pair, TicketError::OtherConnection);
         }
         assert_eq!(pair.b.established().connection, "west");
     }
@@ -528,5 +528,23 @@ fn a_ticket_stands_for_all_rounds_whatever_the_client_announces() {
         pair.wire[0].bytes = crypto::seal(cipher, key, [0xee; 8], &request.header, &payloads);
         deliver(&mut pair, 1);
         assert!(state(&pair.b).resumed.is_some());
+    }
+}
+
+#[test]
+fn a_ticket_does_not_bypass_a_connection_that_comes_first() {
+    for restricted in ["a.test", "other.test"] {
+        let mut pair = interrupted(|p| p.connections[0].remote_id = IdPattern::Any);
+        let mut first = pair.b.policy.connections[0].clone();
+        first.name = "quarantine".into();
+        first.remote_id = IdPattern::Exact(restricted.parse().unwrap());
+        pair.b.policy.connections.insert(0, first);
+        if restricted == "a.test" {
+            pair.start();
+            is_refused(&mut pair, TicketError::OtherConnection);
+            assert_eq!(pair.b.established().connection, "quarantine");
+        } else {
+            resumes(&mut pair);
+        }
     }
 }
