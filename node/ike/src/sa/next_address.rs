@@ -21,7 +21,7 @@ impl StepContext<'_, '_> {
         let (Some(config), Phase::InitSent(init)) = (config, &mut self.record.phase) else {
             return Err(failed);
         };
-        if init.opening.ticket().is_some() {
+        if init.others.is_empty() && init.opening.ticket().is_some() {
             return self.fall_back_to_handshake(failed);
         }
         if init.others.is_empty() {

@@ -11,6 +11,7 @@ use crate::{
         Effect, Env, Failure, IkeEvent,
         context::{EstablishedContext, StepContext, find_notify, notify, only},
         init_client::{first_record, make_request},
+        next_address::readdress,
     },
     wire::{self, ExchangeType, Message, NotifyType, Payload},
 };
@@ -68,22 +69,31 @@ impl StepContext<'_, '_> {
     }
 
     /// Replaces a failed resumption with a full handshake. That takes a new IKE SA, because the
-    /// gateway may have state for our SPI.
+    /// gateway may have state for our SPI, and so a new TCP connection (RFC 9329 §6.1).
     pub(in crate::sa) fn fall_back_to_handshake(&mut self, why: Failure) -> Result<(), Failure> {
         if self.record.resumes().is_none() {
             return Err(why);
         }
-        let (wanted, others) = match &self.record.phase {
-            Phase::InitSent(sent) => ((&*sent.child, sent.initial_contact), &sent.others[..]),
-            Phase::AuthSent(sent) => ((&*sent.child.name, sent.initial_contact), &[][..]),
+        let mut path = self.record.path;
+        let mut pairs = vec![(path.local.ip(), path.remote.ip())];
+        let wanted = match &self.record.phase {
+            Phase::InitSent(sent) => {
+                pairs.extend(sent.others.iter().chain(&sent.silent));
+                if why == Failure::Silent {
+                    // Nobody has answered, so return to the preferred address.
+                    pairs.rotate_left(1);
+                }
+                (&*sent.child, sent.initial_contact)
+            }
+            Phase::AuthSent(sent) => (&*sent.child.name, sent.initial_contact),
             _ => return Err(why),
         };
         let Some(config) = self.env.policy.connection(&self.record.connection) else {
             return Err(why);
         };
-        let path = self.record.path;
+        readdress(&mut path, pairs.remove(0), config, self.env.rng);
         let way = (path.transport, (path.local, path.remote));
-        let mut new = first_record(config, wanted, way, others, self.record.gateway, self.env)?;
+        let mut new = first_record(config, wanted, way, &pairs, self.record.gateway, self.env)?;
         new.redirect = self.record.redirect.clone();
         make_request(&mut new, config, self.env.rng);
         self.report(IkeEvent::NotResumed { by: new.id, why });

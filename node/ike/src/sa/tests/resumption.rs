@@ -9,7 +9,7 @@ use crate::{
     certificate::{CertificateError, testing::root},
     crypto::{self, IkeKeys, NoncesAndSpis},
     identity::IdPattern,
-    policy::{CrashDetection, DowngradePrevention, Policy, Ppk, PpkUse, RedirectPolicy},
+    policy::{CrashDetection, DowngradePrevention, EnableTcp, Policy, Ppk, PpkUse, RedirectPolicy},
     proposal::parse_ike,
     record::{AnyPhase, Established, HeldTicket},
     sa::{Failure, IkeEvent, SaCommand, TicketError, context::notify, redirect_init},
@@ -547,4 +547,32 @@ fn a_ticket_does_not_bypass_a_connection_that_comes_first() {
             resumes(&mut pair);
         }
     }
+}
+
+#[test]
+fn every_address_is_tried_with_the_ticket_and_then_without() {
+    for (position, knows_tickets) in [(1, true), (0, false), (1, false)] {
+        let mut pair = interrupted(|_| {});
+        let mut addresses = [(pair.a.address.ip(), "192.0.2.9".parse().unwrap()); 2];
+        addresses[position].1 = pair.b.address.ip();
+        pair.start_with(&addresses);
+        pair.wire.clear();
+        for _ in 0..60 {
+            pair.now = pair.now + Duration::from_secs(1);
+            pair.wake(pair.now);
+            pair.settle_if(|p| knows_tickets || p.exchange() != RESUME);
+        }
+        pair.check_agreement();
+        assert_eq!(state(&pair.a).resumed.is_some(), knows_tickets);
+    }
+}
+
+#[test]
+fn the_handshake_after_a_refusal_has_a_tcp_connection_of_its_own() {
+    let mut pair = interrupted(|p| p.connections[0].enable_tcp = EnableTcp::Yes);
+    pair.b.tickets.issued.clear();
+    pair.start();
+    let refused = pair.a.committed.values().next().unwrap().path;
+    is_refused(&mut pair, TicketError::Spent);
+    assert_ne!(pair.a.established().path.local, refused.local);
 }
