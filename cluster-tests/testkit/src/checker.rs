@@ -78,6 +78,8 @@ pub struct Findings {
     pub leaks: Vec<String>,
     /// Frames or IKE messages that cannot be parsed.
     pub malformed: u64,
+    /// Unprotected messages that report an unknown ESP SPI.
+    pub spi_hints: u64,
     /// Packets other than IKE, ESP and ICMP. Includes TCP, even if it carries IKE.
     pub others: u64,
     /// Fragments of outer packets.
@@ -184,6 +186,11 @@ impl Checker {
             self.findings.malformed += 1;
             return;
         };
+        // INVALID_SPI for a late ESP packet has no SPIs and is no exchange (RFC 7296 §1.5).
+        if message.starts_with(&[0; 16]) {
+            self.findings.spi_hints += 1;
+            return;
+        }
         let count = (packet.src, header.exchange, header.response);
         *self.findings.exchanges.entry(count).or_default() += 1;
         self.findings

@@ -3,9 +3,8 @@
 use anyhow::{Context, ensure};
 use evergate_cluster_tests::cluster::{Gateway, Pace, Trio};
 use evergate_cluster_tests::duo::C1;
-use evergate_cluster_tests::lab::{Family::V4, GATEWAY};
+use evergate_cluster_tests::lab::Family::V4;
 use evergate_cluster_tests::sa::Endpoint;
-use evergate_cluster_tests::wire::{Exchange, Kind};
 use evergate_cluster_tests::{Result, secs};
 use serde_json::Value;
 use std::fs;
@@ -43,10 +42,6 @@ fn a_peer_that_only_sends_esp_returns_to_a_restored_cluster() -> Result<()> {
     for extension in ["crash_detection", "downgrade_prevention"] {
         ensure!(sas[0][extension] == true, "{sas}");
     }
-    // The gateway makes no other request of this kind.
-    let hints = trio
-        .finish()?
-        .count(&V4.outer(GATEWAY), Exchange::Informational, Kind::Request);
-    ensure!(hints > 0, "no INVALID_SPI was sent");
+    ensure!(trio.finish()?.spi_hints > 0, "no INVALID_SPI was sent");
     Ok(())
 }
