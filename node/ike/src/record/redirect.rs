@@ -37,7 +37,7 @@ pub enum RedirectStage {
     Sent {
         /// The other gateway.
         to: GatewayIdentity,
-        /// When we asked.
+        /// When we asked or, once it has answered, when it did.
         at: UnixMillis,
     },
     /// As client: we acknowledged a redirect, and have yet to start the new IKE SA.

@@ -162,7 +162,7 @@ impl<'e> StepContext<'_, 'e> {
             return Err(Failure::Invalid("not about to authenticate"));
         };
         let pattern = config.remote_id_in(state.rounds.current());
-        let expected = expected_identity(pattern, self.record.configured_remote());
+        let expected = expected_identity(pattern, self.record.configured_remote(config));
         let secret = self.env.policy.secret(&state.local_id, &expected);
         let psk = secret.ok_or_else(|| Failure::NoSecret {
             local: state.local_id.clone(),

@@ -113,9 +113,8 @@ impl EstablishedContext<'_, '_> {
                 self.children_deleted(&spis);
             }
             RequestKind::SyncReplayCounters(edges) => self.replay_sync_response(&edges, payloads),
-            RequestKind::QcdToken | RequestKind::AskToReauthenticate | RequestKind::Redirect => {
-                self.commit()
-            }
+            RequestKind::QcdToken | RequestKind::AskToReauthenticate => self.commit(),
+            RequestKind::Redirect => self.redirect_acknowledged(),
             RequestKind::DeleteIke => {
                 let reason = self.delete_reason();
                 self.close(reason);

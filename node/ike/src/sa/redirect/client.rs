@@ -72,13 +72,27 @@ impl RedirectState {
     }
 }
 
-impl Record {
-    /// The peer's address before any redirect.
-    pub(in crate::sa) fn configured_remote(&self) -> IpAddr {
-        let trail = self.redirect.trail.as_ref();
-        trail.map_or(self.path.remote.ip(), |trail| trail.origin)
+impl<P> Record<P> {
+    /// The peer's address if it is a configured one, or else its address before any redirect.
+    pub(in crate::sa) fn configured_remote(&self, config: &Connection) -> IpAddr {
+        let remote = self.path.remote.ip();
+        match &self.redirect.trail {
+            Some(trail) if config.remote_hosts().all(|host| host != remote) => trail.origin,
+            _ => remote,
+        }
     }
 
+    /// Counts a redirect from the present gateway towards the limit.
+    fn extend_trail(&mut self, config: &Connection, now: UnixMillis) {
+        self.redirect.trail = Some(Box::new(RedirectTrail {
+            origin: self.configured_remote(config),
+            from: self.path.remote.ip(),
+            times: self.redirect.recent(now).chain([now]).collect(),
+        }));
+    }
+}
+
+impl Record {
     /// Whether this is the first exchange with another gateway, while the old SA still works.
     pub(in crate::sa) fn is_trying_other_gateway(&self) -> bool {
         self.succeeds.is_some()
@@ -88,16 +102,10 @@ impl Record {
 
     /// Addresses our first message to the gateway that a redirect names.
     fn redirect_to(&mut self, pairs: &[(IpAddr, IpAddr)], config: &Connection, env: &mut Env<'_>) {
-        let trail = RedirectTrail {
-            origin: self.configured_remote(),
-            from: self.path.remote.ip(),
-            times: self.redirect.recent(env.now).chain([env.now]).collect(),
-        };
         let (Phase::InitSent(init), [first, others @ ..]) = (&mut self.phase, pairs) else {
             return;
         };
         self.redirect.support = RedirectSupport::Redirected;
-        self.redirect.trail = Some(Box::new(trail));
         init.others.retain(|pair| !pairs.contains(pair));
         init.others.splice(..0, others.iter().copied());
         init.others.truncate(MAX_OTHERS);
@@ -226,6 +234,7 @@ impl StepContext<'_, '_> {
             // If the other gateway is dead, this one may serve us after all.
             pairs.push((self.record.path.local.ip(), self.record.path.remote.ip()));
         }
+        self.record.extend_trail(config, self.env.now);
         self.record.redirect_to(&pairs, config, self.env);
         self.report(IkeEvent::RedirectFollowed { to, place });
         self.send_first_message();
@@ -302,12 +311,12 @@ impl EstablishedContext<'_, '_> {
         let name = &self.record.connection;
         let config = self.env.policy.connection(name);
         let config = config.ok_or_else(|| Failure::Unconfigured(name.clone()))?;
+        // A failed attempt counts too, or a gateway could keep our resolver busy.
+        self.record.extend_trail(config, self.env.now);
         let pairs = self.usable(pairs)?;
         self.start_successor(config, None)?;
         if let Some(successor) = self.created.last_mut() {
             successor.redirect_to(&pairs, config, self.env);
-            // The attempt counts towards the limit even if it fails.
-            self.record.redirect.trail = successor.redirect.trail.clone();
         }
         Ok(())
     }

@@ -69,10 +69,12 @@ impl<P: AnyPhase> Record<P> {
         }
     }
 
-    /// Whether we have just redirected the peer.
+    /// Whether we have just redirected the peer, or it has yet to hear of it.
     pub(in crate::sa) fn is_peer_leaving(&self, now: UnixMillis) -> bool {
         let sent = self.redirect.sent();
-        self.redirect.is_turned_away() || sent.is_some_and(|(_, at)| now < at + TIME_TO_LEAVE)
+        self.redirect.is_turned_away()
+            || self.outbound.tasks().any(|t| *t == RequestKind::Redirect)
+            || sent.is_some_and(|(_, at)| now < at + TIME_TO_LEAVE)
     }
 }
 
@@ -102,6 +104,14 @@ impl EstablishedContext<'_, '_> {
         let place = RedirectPlace::Auth;
         self.report(IkeEvent::RedirectSent { to, place });
         redirect
+    }
+
+    /// Starts the peer's time to leave, which may be long after we first asked.
+    pub(in crate::sa) fn redirect_acknowledged(&mut self) {
+        if let Some(RedirectStage::Sent { at, .. }) = self.record.redirect.stage.as_deref_mut() {
+            *at = self.env.now;
+        }
+        self.commit();
     }
 
     /// Asks the peer to leave (RFC 5685 §5). We never delete the SA for that: a peer that cannot

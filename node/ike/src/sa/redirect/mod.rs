@@ -62,6 +62,6 @@ pub enum NotRedirectable {
     #[error("the peer does not support redirects")]
     Unsupported,
     /// The peer may still be following the previous redirect.
-    #[error("the peer was redirected a moment ago")]
+    #[error("the peer may still follow an earlier redirect")]
     Recent,
 }

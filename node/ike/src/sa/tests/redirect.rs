@@ -467,3 +467,49 @@ fn a_redirect_changes_neither_keys_nor_selectors() {
         None
     );
 }
+
+#[test]
+fn a_peer_that_wakes_up_gets_one_redirect_however_often_we_were_told() {
+    let mut pair = pair();
+    when_established(&mut pair, OTHER);
+    pair.a.dead = true;
+    pass(&mut pair, 40);
+    let allowed = pair.b.established().check_redirectable(pair.now);
+    assert_eq!(allowed, Err(NotRedirectable::Recent));
+    ask(&mut pair, OTHER_V6);
+    pair.a.dead = false;
+    pass(&mut pair, 60);
+    assert_eq!(failures(&pair.b.events), [&NotRedirectable::Recent.into()]);
+    is_at(&pair, OTHER);
+}
+
+#[test]
+fn names_that_lead_nowhere_count_towards_the_limit() {
+    let mut pair = pair();
+    pair.a.finds.clear();
+    pair.connect();
+    for _ in 0..6 {
+        ask(&mut pair, NAME);
+        pass(&mut pair, 31);
+    }
+    assert_eq!(failures(&pair.a.events)[5], &BadRedirect::Loop.into());
+}
+
+#[test]
+fn the_next_configured_address_has_its_own_key_after_a_failed_redirect() {
+    let mut pair = pair();
+    let connection = &mut pair.a.policy.connections[0];
+    connection.remote_id = IdPattern::Any;
+    connection.remote_addrs = vec![ip(FIRST).into(), ip(OTHER).into()];
+    let mut first = pair.a.policy.secrets[0].clone();
+    first.ids = vec![FIRST.parse().unwrap()];
+    first.secret = Secret::new(b"of the first gateway".to_vec());
+    pair.a.policy.secrets.push(first);
+    pair.start_with(&[FIRST, OTHER].map(|to| (ip(CLIENT), ip(to))));
+    bounce(&mut pair, DEAD);
+    pair.settle();
+    pair.b.address.set_ip(ip(OTHER));
+    pair.b.addresses.clear();
+    pass(&mut pair, 60);
+    is_at(&pair, OTHER);
+}
