@@ -78,7 +78,7 @@ impl GatewayService {
     ) -> Option<Vec<u8>> {
         let policy = self.policy.load();
         let connection = policy.candidates(ends.local, ends.remote).next()?;
-        let evacuation = self.log.read(|s| s.evacuation(self.gateway).cloned());
+        let evacuation = self.evacuation();
         if evacuation.is_none()
             && (connection.redirect == RedirectPolicy::No || policy.redirects_by_identity(ends))
         {
@@ -90,23 +90,42 @@ impl GatewayService {
             spi,
             connection,
         };
-        let response = redirect_init(request, || match &evacuation {
-            Some(to) => self.destination(to, &peer),
-            None => self.place(&peer),
-        })?;
+        let to = evacuation.as_ref().unwrap_or(&connection.redirect);
+        if !matches!(to, RedirectPolicy::Outside(_)) && policy.serves_by_identity(ends) {
+            return None;
+        }
+        let response = redirect_init(request, || self.place(&peer, ends))?;
         self.admission.redirects.sent.count(RedirectPlace::Init);
         Some(response)
     }
 
-    /// Where a new peer belongs according to its connection; `None` if it stays.
-    pub(crate) fn place(&self, peer: &RedirectCandidate<'_>) -> Option<GatewayIdentity> {
+    /// Where a new peer belongs; `None` if it stays. `ends` are those of its first message.
+    pub(crate) fn place(
+        &self,
+        peer: &RedirectCandidate<'_>,
+        ends: Endpoints,
+    ) -> Option<GatewayIdentity> {
+        if let Some(to) = self.evacuation() {
+            return self.destination(&to, peer);
+        }
         match &peer.connection.redirect {
+            RedirectPolicy::Load if self.is_reauthentication(ends) => None,
             RedirectPolicy::Load => self
                 .destinations
                 .for_newcomer(peer)
                 .map(GatewayIdentity::Address),
             pinned => self.destination(pinned, peer),
         }
+    }
+
+    fn evacuation(&self) -> Option<RedirectPolicy> {
+        self.log.read(|s| s.evacuation(self.gateway).cloned())
+    }
+
+    /// Whether a first message comes along the path of an established SA, so that a redirect would
+    /// move a tunnel in use. The IKE port tells nothing: a host's new connections start there too.
+    fn is_reauthentication(&self, ends: Endpoints) -> bool {
+        ends.local.port() != self.local.ports.ike && self.log.read(|s| s.has_sa_on(ends))
     }
 
     /// The gateway to name to a peer that should leave; `None` if there is none that it can use.

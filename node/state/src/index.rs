@@ -5,11 +5,11 @@ use evergate_ike::{
     identity::Identity,
     record::{AnyPhase, Record},
 };
-use evergate_model::{GatewayId, SaId};
+use evergate_model::{Endpoints, GatewayId, SaId};
 use std::{
     collections::{BTreeMap, BTreeSet},
     hash::{DefaultHasher, Hash, Hasher},
-    net::IpAddr,
+    net::{IpAddr, SocketAddr},
     sync::Arc,
 };
 
@@ -26,6 +26,8 @@ pub(crate) struct SaIndex {
     /// By outbound ESP SPIs, for SAs that hold a QCD token.
     token_takers: BTreeSet<(u32, SaId)>,
     pub(crate) peers: PeerIndex,
+    /// The established SAs by a digest of their outer addresses and ports.
+    paths: BTreeSet<(u64, SaId)>,
     /// The number of established SAs of each gateway that has any.
     established: BTreeMap<GatewayId, u32>,
 }
@@ -43,6 +45,7 @@ pub(crate) fn digest(of: &impl Hash) -> u64 {
 struct IndexKeys<'a> {
     gateway: GatewayId,
     connection: &'a str,
+    path: (SocketAddr, SocketAddr),
     own_addresses: &'a [IpAddr],
     replacements: Vec<SaId>,
     token_spis: Vec<u32>,
@@ -59,6 +62,7 @@ impl<'a> IndexKeys<'a> {
         Self {
             gateway: record.gateway,
             connection: &record.connection,
+            path: (record.path.local, record.path.remote),
             own_addresses: record.our_vips(),
             replacements: record.pending_replacements().collect(),
             token_spis: children.map(|child| child.spi_out).collect(),
@@ -80,6 +84,7 @@ impl SaIndex {
             .extend(keys.token_spis.iter().map(|spi| (*spi, id)));
         if let Some(identities) = keys.identities {
             self.peers.add(identities, id);
+            self.paths.insert((digest(&keys.path), id));
             *self.established.entry(keys.gateway).or_default() += 1;
         }
     }
@@ -99,6 +104,7 @@ impl SaIndex {
         }
         if let Some(identities) = keys.identities {
             self.peers.remove(identities, id);
+            self.paths.remove(&(digest(&keys.path), id));
             if let Some(count @ 2..) = self.established.remove(&keys.gateway) {
                 self.established.insert(keys.gateway, count - 1);
             }
@@ -130,6 +136,12 @@ impl State {
     /// The number of a virtual gateway's IKE SAs that are established and not replaced.
     pub fn established(&self, gateway: GatewayId) -> u32 {
         self.index.established.get(&gateway).copied().unwrap_or(0)
+    }
+
+    /// Whether an established SA uses these endpoints.
+    pub fn has_sa_on(&self, ends: Endpoints) -> bool {
+        let mut all = found(&self.index.paths, digest(&(ends.local, ends.remote)));
+        all.any(|id| self.sa(id).is_some_and(|r| r.path.ends() == ends))
     }
 
     /// Whether one of our IKE SPIs belongs to a record or to a rekey in progress, on any gateway.

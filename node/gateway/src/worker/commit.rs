@@ -232,8 +232,10 @@ impl Worker {
             }
             Question::Place(connection) => {
                 let known = self.slots.get(&id).zip(policy.connection(&connection));
-                let peer = known.map(|(slot, c)| RedirectCandidate::of(slot.sa.record(), c));
-                let to = peer.and_then(|peer| self.service.place(&peer));
+                let to = known.and_then(|(slot, connection)| {
+                    let peer = RedirectCandidate::of(slot.sa.record(), connection);
+                    self.service.place(&peer, slot.sa.record().path.ends())
+                });
                 std::future::ready(answered(QueuedInput::Placed(to))).boxed()
             }
             Question::Locate {

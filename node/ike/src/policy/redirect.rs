@@ -3,7 +3,12 @@
 use super::{Connection, Policy};
 use crate::wire::GatewayIdentity;
 use evergate_model::{Endpoints, GatewayId};
+use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
+use std::net::IpAddr;
+
+/// Maximum number of connections whose copies are looked for on behalf of a stranger.
+const MAX_COMPARED: usize = 8;
 
 /// Where the new peers of a connection belong.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,12 +32,55 @@ impl Policy {
         let first = all.next();
         first.is_some_and(|first| all.any(|other| other.redirect != first.redirect))
     }
+
+    /// Whether some gateway may serve only a part of the connections for these addresses. A peer
+    /// that is sent there before it is identified could be refused.
+    pub fn serves_by_identity(&self, ends: Endpoints) -> bool {
+        if self.gateways.len() < 2 {
+            return false;
+        }
+        let mut all = self.candidates(ends.local, ends.remote);
+        let Some(first) = all.next() else {
+            return false;
+        };
+        let differs = |other: &Connection| {
+            self.gateways.iter().any(|gateway| {
+                let address = |c| self.address_for(gateway.id, c, ends.remote.ip());
+                address(first) != address(other)
+            })
+        };
+        let is_everywhere = |c: &Connection| {
+            let mut outer = self.gateways.iter().flat_map(|g| &g.outer).map(IpNet::addr);
+            outer.all(|a| a.is_ipv4() != ends.remote.is_ipv4() || c.covers(a, ends.remote.ip()))
+        };
+        let is_general = is_everywhere(first);
+        let doubtful = all.filter(|c| !is_general || c.local_addrs != first.local_addrs);
+        doubtful
+            .enumerate()
+            .any(|(n, c)| n >= MAX_COMPARED || differs(c))
+    }
+
+    /// An outer address of a gateway that is of the peer's family, and has the peer's connection or
+    /// a copy of it.
+    pub fn address_for(
+        &self,
+        gateway: GatewayId,
+        connection: &Connection,
+        peer: IpAddr,
+    ) -> Option<IpAddr> {
+        let mut outer = self.gateway(gateway)?.outer.iter().map(IpNet::addr);
+        outer.find(|ours| {
+            let serves = |c: &Connection| c.covers(*ours, peer) && c.has_peers_of(connection);
+            ours.is_ipv4() == peer.is_ipv4()
+                && (connection.covers(*ours, peer) || self.connections.iter().any(serves))
+        })
+    }
 }
 
 impl Connection {
     /// Whether the peers of another connection can authenticate for this one too, as where each
     /// gateway has a copy of a connection with a pool of its own.
-    pub fn has_peers_of(&self, other: &Self) -> bool {
+    pub(crate) fn has_peers_of(&self, other: &Self) -> bool {
         (&self.remote_id, &self.local_id, &self.proposals, &self.auth)
             == (
                 &other.remote_id,

@@ -9,7 +9,7 @@ use evergate_gateway::{
     log::Log,
 };
 use evergate_host::boot_time;
-use evergate_ike::policy::{Connection, Policy, RedirectPolicy};
+use evergate_ike::policy::{Policy, RedirectPolicy};
 use evergate_model::GatewayId;
 use evergate_state::State;
 use std::{
@@ -63,7 +63,7 @@ impl ClusterDestinations {
         let LoadView {
             balancer, policy, ..
         } = &mut *self.view();
-        let address = |gateway| address_for(peer, policy, gateway);
+        let address = |gateway| policy.address_for(gateway, peer.connection, peer.address);
         pick(balancer, &|gateway| address(gateway).is_some()).and_then(address)
     }
 }
@@ -97,26 +97,6 @@ fn is_in_use(policy: &Policy) -> bool {
 /// A hash that is the same for a retransmitted request.
 fn request_of(peer: &RedirectCandidate<'_>) -> u64 {
     BuildHasherDefault::<DefaultHasher>::new().hash_one((peer.address, peer.spi))
-}
-
-/// An outer address of a gateway that is of the peer's family and has a connection for it.
-fn address_for(
-    peer: &RedirectCandidate<'_>,
-    policy: &Policy,
-    gateway: GatewayId,
-) -> Option<IpAddr> {
-    let mut outer = policy
-        .gateway(gateway)?
-        .outer
-        .iter()
-        .map(ipnet::IpNet::addr);
-    outer.find(|ours| {
-        let serves =
-            |c: &Connection| c.covers(*ours, peer.address) && c.has_peers_of(peer.connection);
-        ours.is_ipv4() == peer.address.is_ipv4()
-            && (peer.connection.covers(*ours, peer.address)
-                || policy.connections.iter().any(serves))
-    })
 }
 
 /// The members that own gateways. Ownership stands for the lease: the leader reassigns a gateway

@@ -2,7 +2,7 @@
 
 use super::*;
 use evergate_ike::policy::GatewayConfig;
-use evergate_model::UnixMillis;
+use evergate_model::{Endpoints, UnixMillis};
 use evergate_state::{Command, Entry};
 
 /// Three gateways, of which the connection uses the first two.
@@ -30,16 +30,11 @@ fn policy() -> Policy {
 fn an_address_fits_the_peers_family_and_connection() {
     let policy = policy();
     let addresses = |from: &str| {
-        let peer = RedirectCandidate {
-            gateway: GatewayId(9),
-            address: from.parse().unwrap(),
-            spi: 1,
-            connection: &policy.connections[0],
-        };
+        let (connection, peer) = (&policy.connections[0], from.parse().unwrap());
         let all = policy
             .gateways
             .iter()
-            .filter_map(|g| address_for(&peer, &policy, g.id));
+            .filter_map(|g| policy.address_for(g.id, connection, peer));
         all.map(|address| address.to_string()).collect::<Vec<_>>()
     };
     assert_eq!(addresses("203.0.113.1"), ["192.0.2.2", "192.0.2.3"]);
@@ -98,12 +93,27 @@ fn a_gateway_may_have_its_own_copy_of_the_connection() {
         copy.local_addrs = vec!["198.51.100.4/32".parse().unwrap()];
         copy.remote_id = remote_id.parse().unwrap();
         policy.connections.push(copy);
-        let peer = RedirectCandidate {
-            gateway: GatewayId(0),
-            address: "203.0.113.1".parse().unwrap(),
-            spi: 1,
-            connection: &policy.connections[0],
-        };
-        assert_eq!(address_for(&peer, &policy, GatewayId(2)).is_some(), fits);
+        let (connection, peer) = (&policy.connections[0], "203.0.113.1".parse().unwrap());
+        assert_eq!(
+            policy.address_for(GatewayId(2), connection, peer).is_some(),
+            fits
+        );
+    }
+}
+
+#[test]
+fn a_peer_is_identified_first_if_another_gateway_lacks_one_of_its_connections() {
+    let [local, remote] = ["192.0.2.2:500", "203.0.113.1:500"].map(|a| a.parse().unwrap());
+    let mut policy = policy();
+    policy.connections[0].redirect = RedirectPolicy::Load;
+    for (at, waits) in [("192.0.2.2/32", true), ("192.0.2.3/32", false)] {
+        let mut other = policy.connections[0].clone();
+        other.remote_id = "somebody.else".parse().unwrap();
+        other.local_addrs = vec![at.parse().unwrap()];
+        policy.connections.push(other);
+        assert_eq!(
+            policy.serves_by_identity(Endpoints::udp(local, remote)),
+            waits
+        );
     }
 }

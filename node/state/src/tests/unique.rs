@@ -349,3 +349,18 @@ fn what_was_authenticated_since_then_is_not_forgotten() {
         assert_eq!(apply(&mut state, second), expected);
     }
 }
+
+#[test]
+fn an_established_sa_is_found_by_its_present_path() {
+    let mut state = with(Unique::No);
+    let first = half_open(1).path.ends();
+    apply(&mut state, put(1, vec![half_open(1)]));
+    assert!(!state.has_sa_on(first));
+    apply(&mut state, authenticate(1, "a", false, vec![]));
+    assert!(state.has_sa_on(first));
+    move_peer(&mut state, 1);
+    let second = state.sa(SaId(1)).unwrap().path.ends();
+    assert!(state.has_sa_on(second) && !state.has_sa_on(first));
+    apply(&mut state, put(1, vec![closed(1, 4)]));
+    assert!(!state.has_sa_on(second));
+}

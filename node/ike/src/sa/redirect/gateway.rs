@@ -81,12 +81,11 @@ impl<P: AnyPhase> Record<P> {
 impl StepContext<'_, '_> {
     /// Whether it is still open where a peer belongs that has authenticated for this connection.
     pub(in crate::sa) fn may_belong_elsewhere(&self, connection: &Connection) -> bool {
-        connection.redirect != RedirectPolicy::No
-            && self.record.redirect.support == RedirectSupport::Announced
-            && self
-                .env
-                .policy
-                .redirects_by_identity(self.record.path.ends())
+        let (policy, ends) = (self.env.policy, self.record.path.ends());
+        let redirects = connection.redirect != RedirectPolicy::No;
+        // A gateway may be drained, whatever the connection says.
+        self.record.redirect.support == RedirectSupport::Announced
+            && (redirects && policy.redirects_by_identity(ends) || policy.serves_by_identity(ends))
     }
 }
 
