@@ -1,9 +1,9 @@
 //! Starts serving a virtual gateway: installs its SAs, then starts its workers and other tasks.
 
 use crate::{
-    initiator,
+    displaced, initiator,
     mailbox::{WorkerMessage, worker_of},
-    one_sided, replay_edges, replay_sync, resumption,
+    one_sided, replay_edges, replay_sync,
     service::GatewayService,
     strays, volume,
     worker::Worker,
@@ -108,10 +108,7 @@ impl PreparedGateway {
         tasks.spawn(initiator::run(Arc::clone(&service), events, stop.clone()));
         tasks.spawn(volume::run(Arc::clone(&service), stop.clone()));
         tasks.spawn(strays::run(Arc::clone(&service), stop.clone()));
-        tasks.spawn(resumption::close_resumed(
-            Arc::clone(&service),
-            stop.clone(),
-        ));
+        tasks.spawn(displaced::run(Arc::clone(&service), stop.clone()));
         tasks.spawn(one_sided::run(Arc::clone(&service), stop.clone()));
         tasks.spawn(replay_sync::run(Arc::clone(&service), stop.clone()));
         tasks.spawn(replay_edges::run(service, stop.clone()));

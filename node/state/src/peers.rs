@@ -9,8 +9,8 @@ use crate::{
 };
 use evergate_ike::{
     identity::Identity,
-    policy::Unique,
-    record::{Phase, Record, Role},
+    policy::{RedirectPolicy, Unique},
+    record::{AnyPhase, Phase, Record, RedirectSupport, Role},
     sa::Displaced,
 };
 use evergate_model::{GatewayId, SaId};
@@ -81,12 +81,11 @@ impl State {
         })
     }
 
-    /// The displaced SAs of a gateway that are still to be closed silently.
-    pub fn forgotten_at(&self, gateway: GatewayId) -> impl Iterator<Item = SaId> {
-        let is_here = move |id: &SaId| self.sa(*id).is_some_and(|r| r.gateway == gateway);
-        let displaced = self.body.displaced.iter();
-        let forgotten = displaced.filter(|(_, how)| **how == Displaced::Forgotten);
-        forgotten.map(|(id, _)| *id).filter(is_here)
+    /// The displaced SAs of a gateway that are still open.
+    pub fn displaced_at(&self, gateway: GatewayId) -> BTreeMap<SaId, Displaced> {
+        let all = self.body.displaced.iter().map(|(id, how)| (*id, *how));
+        all.filter(|(id, _)| self.sa(*id).is_some_and(|r| r.gateway == gateway))
+            .collect()
     }
 
     /// The SAs that a batch displaces, and how.
@@ -116,6 +115,24 @@ impl State {
             && matches!(record.phase, Phase::Established(_))
     }
 
+    /// Whether a new SA displaces its peer's SA at another gateway. It can if we chose where either
+    /// is: to the peer, the two gateways are one then.
+    fn reaches_across(&self, new: &Record, old: &Record, unique: Unique) -> bool {
+        let (Some(fresh), Some(stale)) = (new.phase.established(), old.phase.established()) else {
+            return false;
+        };
+        let is_placed = |r: &Record| {
+            let connection = self.body.policy.connection(&r.connection);
+            r.redirect.support == RedirectSupport::Redirected
+                || connection.is_some_and(|c| c.redirect == RedirectPolicy::Load)
+        };
+        // A peer that we asked to leave deletes the old SA itself, if the new one is of use to it.
+        let replaces = unique == Unique::Replace && old.redirect.sent().is_none();
+        (fresh.initial_contact || replaces)
+            && !(fresh.initiated || stale.initiated)
+            && (is_placed(new) || is_placed(old))
+    }
+
     fn displaced_by(
         &self,
         record: &Record,
@@ -141,7 +158,7 @@ impl State {
             .between(local, remote)
             .filter(|id| !batch.contains_key(id) && ![succeeds, resumed].contains(&Some(*id)))
             .filter_map(|id| self.sa(id).map(AsRef::as_ref))
-            .filter(|r| r.gateway == record.gateway)
+            .filter(|r| r.gateway == record.gateway || self.reaches_across(record, r, unique))
             .filter(|r| self.same_trust(&r.connection, &record.connection))
             .collect();
         // The peer cannot have forgotten an SA that authenticated after this one started. So when

@@ -98,6 +98,10 @@ impl EstablishedContext<'_, '_> {
     /// Retires this IKE SA in favour of the peer's new one. If the peer has forgotten it, no Delete
     /// is sent, since it would go unanswered.
     pub(super) fn displace(&mut self, how: Displaced) {
+        // The command may come twice.
+        if how != Displaced::Forgotten && self.session.retirement.displaced_at.is_some() {
+            return;
+        }
         self.report(IkeEvent::Displaced);
         let wait = match how {
             Displaced::Forgotten => return self.close(CloseReason::Displaced),

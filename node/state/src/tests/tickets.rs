@@ -106,8 +106,8 @@ fn a_ticket_works_at_another_gateway() {
         record.gateway = other;
         apply(&mut state, put(1, vec![record]));
     }
-    assert_eq!(state.forgotten_at(GW).collect::<Vec<_>>(), [OLD]);
-    assert_eq!(state.forgotten_at(other).count(), 0);
+    assert_eq!(state.displaced_at(GW), [(OLD, Displaced::Forgotten)].into());
+    assert!(state.displaced_at(other).is_empty());
     assert_eq!(complete(&mut state, 2), SPENT);
 }
 

@@ -8,7 +8,7 @@ use evergate_ike::{
         Authentication, Childless, Connection, EnableTcp, FRAGMENT_SIZE, Fragmentation, IkeVolume,
         RedirectPolicy, RemoteAuth, Unique,
     },
-    record::{HalfOpen, Negotiated, ReauthState},
+    record::{HalfOpen, Negotiated, ReauthState, RedirectSupport},
     sa::Displaced,
 };
 use std::time::Duration;
@@ -363,4 +363,33 @@ fn an_established_sa_is_found_by_its_present_path() {
     assert!(state.has_sa_on(second) && !state.has_sa_on(first));
     apply(&mut state, put(1, vec![closed(1, 4)]));
     assert!(!state.has_sa_on(second));
+}
+
+#[test]
+fn a_peer_that_we_sent_to_another_gateway_is_rid_of_its_old_sa() {
+    use RedirectSupport::{Announced, Redirected};
+    for (unique, alone, support, how) in [
+        (Unique::No, true, Redirected, Some(Displaced::Forgotten)),
+        (
+            Unique::Replace,
+            false,
+            Redirected,
+            Some(Displaced::DeleteLater),
+        ),
+        (Unique::Keep, false, Redirected, None),
+        (Unique::Replace, true, Announced, None),
+    ] {
+        let (mut state, other) = (with(unique), GatewayId(GW.0 + 1));
+        take(&mut state, other);
+        comes(&mut state, 1, "a", true);
+        for mut record in [half_open(2), established(2, 2, "a", vec![], vec![])] {
+            (record.gateway, record.redirect) = (other, support.into());
+            if let Phase::Established(e) = &mut record.phase {
+                e.initial_contact = alone;
+            }
+            apply(&mut state, put(1, vec![record]));
+        }
+        assert_eq!(state.established(other), 1);
+        assert_eq!(state.displaced(SaId(1)), how, "{unique:?}");
+    }
 }

@@ -9,7 +9,7 @@ use crate::{
     policy::{EnableTcp, RedirectPolicy},
     record::{CloseReason, Phase, RedirectSupport},
     sa::{
-        BadRedirect, Failure, IkeEvent, NotRedirectable, SaCommand,
+        BadRedirect, Displaced, Failure, IkeEvent, NotRedirectable, SaCommand,
         context::{find_notify, notify},
         init::reply_to,
         redirect_init,
@@ -512,4 +512,15 @@ fn the_next_configured_address_has_its_own_key_after_a_failed_redirect() {
     pair.b.addresses.clear();
     pass(&mut pair, 60);
     is_at(&pair, OTHER);
+}
+
+#[test]
+fn repeated_news_from_another_gateway_does_not_put_off_the_deletion() {
+    let mut pair = pair();
+    pair.connect();
+    for _ in 0..2 {
+        pair.command(true, SaCommand::Displace(Displaced::DeleteLater));
+        pass(&mut pair, 6);
+    }
+    assert!(pair.b.plane.is_empty());
 }
