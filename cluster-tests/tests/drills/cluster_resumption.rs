@@ -12,11 +12,11 @@ use evergate_cluster_tests::{Result, secs, until};
 
 const G: &str = "g1";
 
-/// A client that gives up on a silent gateway within seconds.
+/// A client that gives up on a silent gateway after 8 s, which a busy one does not take.
 fn impatient(connection: &mut Connection) {
     connection.session_resumption = true;
     (connection.dpd, connection.remote_dpd) = (1, Some(0));
-    connection.retransmit = "timeout = \"1s\"\nbase = 1.0\ntries = 1".into();
+    connection.retransmit = "timeout = \"2s\"\nbase = 1.0\ntries = 3".into();
 }
 
 fn client_gives_up(trio: &Trio<Member>) -> Result<()> {
@@ -67,8 +67,13 @@ fn a_ticket_outlasts_all_members_but_not_its_certificate() -> Result<()> {
 
     pki.revoke(&[&client])?;
     power_cut(&mut trio)?;
-    trio.active(G)?;
+    let active = trio.active(G)?;
     refused(trio.peer.initiate(C1, C1))?;
+    assert!(
+        trio.members[active]
+            .ctl(&["status"])?
+            .contains("ticket_revoked")
+    );
     has_nothing(&Spis::of(&trio.peer.sas()?).ike)?;
     assert!(
         trio.peer

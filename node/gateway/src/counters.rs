@@ -48,6 +48,8 @@ ike_drops! {
     TicketSpent = "ticket_spent",
     /// A ticket that does not fit the current policy or the peer's path.
     TicketMismatch = "ticket_mismatch",
+    /// A resumption with a peer whose certificate was revoked.
+    TicketRevoked = "ticket_revoked",
     /// A redirect that we do not follow.
     BadRedirect = "bad_redirect",
     /// The SA ignored it: not authentic, out of the window, or out of place.

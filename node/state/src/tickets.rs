@@ -84,8 +84,10 @@ impl State {
     /// Updates the tickets just before a record is written.
     pub(crate) fn track_tickets(&mut self, record: &Record) {
         match &record.phase {
-            // We present a ticket only once, and a full handshake makes it obsolete.
-            Phase::InitSent(_) => drop(self.body.tickets.held.remove(&record.connection)),
+            // Only silence leaves our ticket as it is. IKE_AUTH may use it up without our knowing.
+            Phase::InitSent(_) | Phase::AuthSent(_) if !record.keeps_ticket() => {
+                self.body.tickets.held.remove(&record.connection);
+            }
             Phase::Established(_) => self.redeem(record),
             Phase::Closed(closed) if closed.reason.is_interruption() => self.suspend(record.id),
             _ => {}

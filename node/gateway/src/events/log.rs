@@ -76,6 +76,9 @@ pub(super) fn write(event: &SaEvent, is_unauthenticated: bool, unauth_log_limit:
         IkeEvent::NextAddress { from, to, why } => {
             info!(event = "next-address", %sa, connection, %from, %to, "trying the peer at {to}: {why}")
         }
+        IkeEvent::Resuming { by } => {
+            info!(event = "resuming", %sa, connection, %peer, %by, "the peer answers; presenting the ticket again")
+        }
         IkeEvent::NotResumed { by, why } => {
             info!(event = "not-resumed", %sa, connection, %peer, %by, "the session is not resumed: {why}; starting a full handshake")
         }

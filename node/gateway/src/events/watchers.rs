@@ -108,6 +108,7 @@ impl Watchers {
             let next = match event {
                 IkeEvent::IkeRekeyed { by }
                 | IkeEvent::OverTcp { by }
+                | IkeEvent::Resuming { by }
                 | IkeEvent::NotResumed { by, .. } => *by,
                 _ => sa,
             };

@@ -9,6 +9,7 @@ use crate::{
     outer, reservations, transport,
 };
 use evergate_ike::{
+    certificate::CertificateError,
     record::{Phase, Record},
     sa::{Effect, NoAddress, Question},
 };
@@ -304,7 +305,15 @@ impl Worker {
                     warn!(event = "refused", "records could not be removed: {refusal}");
                 }
             }
-            WorkerCompletion::Answered { sa, answer } => self.feed(sa, answer),
+            WorkerCompletion::Answered { sa, answer } => {
+                if matches!(
+                    answer,
+                    QueuedInput::Revalidated(Err(CertificateError::Revoked))
+                ) {
+                    self.service.admission.drops.count(IkeDrop::TicketRevoked);
+                }
+                self.feed(sa, answer);
+            }
             WorkerCompletion::Leased { sa, outcome } => match self.decided(outcome) {
                 Some(Ok(Outcome::Leased(addresses))) => {
                     self.feed(sa, QueuedInput::Addresses(Ok(addresses)))
@@ -371,9 +380,14 @@ impl Worker {
             return;
         };
         slot.committing = None;
-        // This refusal is expected: the policy requires it.
-        if let Refusal::NotUnique(kept) = refusal {
-            self.feed(id, QueuedInput::NotUnique(*kept));
+        // These refusals are expected: only the order of the log can decide them.
+        let expected = match refusal {
+            Refusal::NotUnique(kept) => Some(QueuedInput::NotUnique(*kept)),
+            Refusal::TicketSpent(_) => Some(QueuedInput::TicketSpent),
+            _ => None,
+        };
+        if let Some(input) = expected {
+            self.feed(id, input);
             return self.resume_inputs(id);
         }
         let record = slot.sa.record();

@@ -26,7 +26,10 @@ const MAX_QUEUED_LOCAL: usize = 256;
 /// An owned input that can be queued.
 #[derive(Debug)]
 pub(super) enum QueuedInput {
-    Datagram { bytes: Vec<u8>, ends: Endpoints },
+    Datagram {
+        bytes: Vec<u8>,
+        ends: Endpoints,
+    },
     Addresses(Result<Vec<IpAddr>, NoAddress>),
     Verified(Result<Box<VerifiedIdentity>, CertificateError>),
     Revalidated(Result<(), CertificateError>),
@@ -40,6 +43,8 @@ pub(super) enum QueuedInput {
     EspFrom(SocketAddr, Transport),
     Connected(SocketAddr, SocketAddr),
     NotUnique(SaId),
+    /// The established record was refused, because its ticket was used or withdrawn meanwhile.
+    TicketSpent,
 }
 
 impl QueuedInput {
@@ -57,6 +62,7 @@ impl QueuedInput {
             | Self::Placed(_)
             | Self::Located(_)
             | Self::Exchanged(_)
+            | Self::TicketSpent
             | Self::NotUnique(_) => true,
         }
     }
@@ -79,6 +85,7 @@ impl QueuedInput {
                 local: *local,
                 remote: *remote,
             },
+            Self::TicketSpent => Input::TicketSpent,
             Self::NotUnique(kept) => Input::NotUnique(*kept),
         }
     }

@@ -110,6 +110,17 @@ impl Record {
         }
     }
 
+    /// Whether this is an attempt that the connection's ticket outlasts.
+    pub fn keeps_ticket(&self) -> bool {
+        matches!(&self.phase, Phase::InitSent(sent) if sent.keeps_ticket)
+    }
+
+    pub(crate) fn set_keeps_ticket(&mut self, keeps: bool) {
+        if let Phase::InitSent(sent) = &mut self.phase {
+            sent.keeps_ticket = keeps;
+        }
+    }
+
     /// The ticket that we hold for this SA.
     pub fn held_ticket(&self) -> Option<&HeldTicket> {
         match &self.phase.established()?.resumable()?.ticket {

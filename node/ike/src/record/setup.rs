@@ -22,6 +22,8 @@ pub struct InitSent {
     pub silent: Vec<(IpAddr, IpAddr)>,
     /// What the keys will derive from.
     pub opening: Opening,
+    /// Whether the connection's ticket outlasts this attempt, because only silence has met it.
+    pub keeps_ticket: bool,
     /// Our nonce.
     pub nonce: Vec<u8>,
     /// Whether to send INITIAL_CONTACT: we have no other IKE SA with this peer (RFC 7296 §2.4).

@@ -32,6 +32,7 @@ impl EstablishedContext<'_, '_> {
             Input::Connected { local, remote } => self.connected(local, remote),
             // Stale answers: an SA only waits for these during setup.
             Input::NotUnique(_)
+            | Input::TicketSpent
             | Input::Addresses(_)
             | Input::Verified(_)
             | Input::Placed(_)

@@ -75,15 +75,10 @@ pub fn initiate(
         Some(ticket) => Opening::Ticket(ticket),
         None => key_exchange(config, env.rng)?,
     };
-    Ok(opening_record(
-        config,
-        opening,
-        (child, alone),
-        (transport, ends),
-        others,
-        gateway,
-        env,
-    ))
+    let (wanted, way) = ((child, alone), (transport, ends));
+    let mut record = opening_record(config, opening, wanted, way, others, gateway, env);
+    record.set_keeps_ticket(record.resumes().is_some());
+    Ok(record)
 }
 
 /// Creates an initiator record with IKE_SA_INIT as its pending request.
@@ -102,14 +97,14 @@ pub(super) fn first_record(
 }
 
 /// Starts a key exchange with the connection's preferred group.
-fn key_exchange(config: &Connection, rng: &mut dyn Entropy) -> Result<Opening, Failure> {
+pub(super) fn key_exchange(config: &Connection, rng: &mut dyn Entropy) -> Result<Opening, Failure> {
     let group = config.proposals.iter().flat_map(|p| &p.groups).next();
     let group = *group.ok_or(Failure::NoIkeProposal)?;
     Ok(Opening::KeyExchange(KeyPair::generate(group, rng)))
 }
 
 /// Creates an initiator record with its first request pending.
-fn opening_record(
+pub(super) fn opening_record(
     config: &Connection,
     opening: Opening,
     (child, alone): (&str, bool),
@@ -161,6 +156,7 @@ impl InitSent {
             others: Vec::new(),
             silent: Vec::new(),
             opening,
+            keeps_ticket: false,
             nonce: nonce(rng),
             initial_contact,
             cookie: None,
@@ -304,6 +300,9 @@ impl StepContext<'_, '_> {
             let gone = Failure::Unconfigured(self.record.connection.clone());
             return self.give_up(gone);
         };
+        if self.return_to_ticket(config) {
+            return;
+        }
         if let Some(redirect) = find_notify(&message.payloads, NotifyType::REDIRECT) {
             return self.redirected_in_init(&redirect.data);
         }

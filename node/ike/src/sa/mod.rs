@@ -130,6 +130,8 @@ pub enum Input<'a> {
     /// The change was rejected because the peer has this other IKE SA, which is kept if alive
     /// ([`Unique::Keep`](crate::policy::Unique)).
     NotUnique(SaId),
+    /// The established record was refused, because its ticket was used or withdrawn meanwhile.
+    TicketSpent,
     /// The answer to [`Question::Addresses`].
     Addresses(Result<Vec<IpAddr>, NoAddress>),
     /// The answer to [`Question::Verify`].
@@ -457,6 +459,11 @@ pub enum IkeEvent {
     },
     /// The peer does not respond over UDP, so a new IKE SA is set up over TCP (RFC 9329 §5.1).
     OverTcp {
+        /// The new IKE SA.
+        by: SaId,
+    },
+    /// A silent gateway answers again, so a new IKE SA presents our ticket.
+    Resuming {
         /// The new IKE SA.
         by: SaId,
     },

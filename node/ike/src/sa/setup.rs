@@ -23,6 +23,7 @@ impl StepContext<'_, '_> {
                 self.datagram(bytes, ends.local, ends.remote);
             }
             Input::Timeout => self.timeout(),
+            Input::TicketSpent => self.reject_duplicate(super::TicketError::Spent.into()),
             Input::NotUnique(kept) => self.not_unique(kept),
             Input::Addresses(leased) => self.resume_exchange(AuthInput::Leased(leased)),
             Input::Verified(answer) => self.resume_exchange(AuthInput::Verified(answer)),
@@ -185,7 +186,10 @@ impl StepContext<'_, '_> {
     /// Retransmits due requests, tries the peer's next address, or gives up.
     fn retransmit(&mut self) {
         for (id, repeat) in self.due_retransmits() {
-            if repeat.sent >= next_address::TRIES_PER_ADDRESS {
+            // However short the schedule, an ignored ticket must lead to a full handshake.
+            let is_last =
+                self.record.resumes().is_some() && repeat.sent > self.env.policy.retransmit.tries;
+            if is_last || repeat.sent >= next_address::TRIES_PER_ADDRESS {
                 if self.record.is_trying_other_gateway() {
                     // Give up early, because the old SA cannot be rekeyed meanwhile.
                     return self.give_up(Failure::Silent);
@@ -203,7 +207,7 @@ impl StepContext<'_, '_> {
     /// Handles a command.
     fn command(&mut self, command: SaCommand) {
         match (command, &self.record.phase) {
-            (SaCommand::NotUnique, _) => self.reject_duplicate(),
+            (SaCommand::NotUnique, _) => self.reject_duplicate(Failure::NotUnique),
             (SaCommand::CreateChildFor(name, flow), _) => self.session.want_flow(name, flow),
             (
                 SaCommand::Displace(_)

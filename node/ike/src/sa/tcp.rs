@@ -68,6 +68,7 @@ impl StepContext<'_, '_> {
         let gateway = self.record.gateway;
         let mut other = first_record(config, (&child, alone), way, &others, gateway, self.env)?;
         other.redirect.trail = self.record.redirect.trail.clone();
+        other.set_keeps_ticket(self.record.keeps_ticket());
         self.report(IkeEvent::OverTcp { by: other.id });
         self.created.push(other);
         self.close(CloseReason::SetupFailed);

@@ -49,12 +49,12 @@ impl StepContext<'_, '_> {
         }
     }
 
-    /// Rejects this SA because the existing one is alive.
-    pub(super) fn reject_duplicate(&mut self) {
+    /// Rejects this SA because the existing one is alive, or another one has used its ticket.
+    pub(super) fn reject_duplicate(&mut self, why: Failure) {
         if matches!(self.record.phase, Phase::HalfOpen(_)) {
             // The record predates the request, which may have arrived on other addresses.
             self.arrived = self.session.setup.answering.take().map(|ends| *ends);
-            let refused = Refused::new(NotifyType::AUTHENTICATION_FAILED, Failure::NotUnique);
+            let refused = Refused::new(NotifyType::AUTHENTICATION_FAILED, why);
             self.refuse(ExchangeType::IKE_AUTH, self.record.inbound.next, refused);
         }
     }

@@ -282,9 +282,15 @@ pub(super) struct Disk(Arc<OnDisk>);
 struct OnDisk {
     state: RwLock<State>,
     is_full: AtomicBool,
+    rival: Mutex<Option<Command>>,
 }
 
 impl Disk {
+    /// Lets a command into the log just ahead of the next record of an established SA.
+    pub(super) fn overtake_with(&self, rival: Command) {
+        *self.0.rival.lock().unwrap() = Some(rival);
+    }
+
     /// Makes all further writes fail.
     pub(super) fn fill(&self) {
         self.0.is_full.store(true, Ordering::Relaxed);
@@ -334,6 +340,12 @@ impl Replicated for Disk {
     fn propose(&self, command: Command) -> BoxFuture<'static, Result<Outcome, LogFailed>> {
         let disk = self.clone();
         let written = async move {
+            if let Command::PutSas { records, .. } = &command
+                && matches!(records[0].phase, Phase::Established(_))
+                && let Some(rival) = disk.0.rival.lock().unwrap().take()
+            {
+                disk.commit(rival)?;
+            }
             let outcome = disk.commit(command);
             // Simulate write latency, to expose code that does not wait for the commit.
             tokio::time::sleep(Duration::from_millis(1)).await;

@@ -49,8 +49,8 @@ async fn ticketed() -> (Arc<Net>, Host, Host) {
     (net, a, b)
 }
 
-/// The client gives up on its SA, restarts, and connects again.
-async fn reconnect(net: &Arc<Net>, client: Host) -> Host {
+/// The client gives up on its SA, and restarts.
+async fn interrupt(net: &Arc<Net>, client: Host) -> Host {
     let mut record = Record::clone(&client.established()[0]);
     record.revision += 1;
     record.phase = Phase::Closed(Box::new(Tombstone {
@@ -60,7 +60,11 @@ async fn reconnect(net: &Arc<Net>, client: Host) -> Host {
     }));
     let (epoch, records) = (client.service.epoch, vec![Arc::new(record)]);
     commit(&client, Command::PutSas { epoch, records }).await;
-    let client = client.killed_and_started(net).await;
+    client.killed_and_started(net).await
+}
+
+async fn reconnect(net: &Arc<Net>, client: Host) -> Host {
+    let client = interrupt(net, client).await;
     up(&client).await.unwrap();
     assert!(client.service.log.read(|s| s.held_ticket("c").is_none()));
     client
@@ -122,4 +126,39 @@ async fn a_ticket_for_somebody_else_is_counted() {
     commit(&a, Command::PutSas { epoch, records }).await;
     let a = reconnect(&net, a).await;
     assert!(!is_resumed(&a) && counted_once(&b, "ticket_mismatch"));
+}
+
+#[tokio::test]
+async fn a_ticket_that_is_spent_during_the_commit_is_refused_at_once() {
+    let (net, a, b) = ticketed().await;
+    b.disk.overtake_with(Command::RemoveSas {
+        gateway: b.service.gateway,
+        epoch: b.service.epoch,
+        sas: vec![b.only().0],
+    });
+    let a = interrupt(&net, a).await;
+    // A retransmission would be refused in any case.
+    retransmit_after(&a, Duration::from_secs(600));
+    let connected = tokio::time::timeout(Duration::from_secs(20), up(&a));
+    connected.await.unwrap().unwrap();
+    assert!(!is_resumed(&a) && counted_once(&b, "ticket_spent"));
+}
+
+fn retransmit_after(host: &Host, timeout: Duration) {
+    let mut policy = host.service.policy.load_full();
+    Arc::make_mut(&mut policy).retransmit.timeout = timeout;
+    host.service.policy.store(policy);
+}
+
+#[tokio::test]
+async fn a_ticket_outlasts_attempts_that_get_no_answer() {
+    let (net, a, b) = ticketed().await;
+    b.kill(&net).await;
+    let a = interrupt(&net, a).await;
+    retransmit_after(&a, Duration::from_millis(2));
+    up(&a).await.unwrap_err();
+    retransmit_after(&a, Duration::from_secs(5));
+    let _b = b.killed_and_started(&net).await;
+    up(&a).await.unwrap();
+    assert!(is_resumed(&a));
 }

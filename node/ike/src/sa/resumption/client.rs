@@ -4,18 +4,18 @@ use crate::{
     crypto::NoncesAndSpis,
     policy::Connection,
     record::{
-        CloseReason, Established, HeldTicket, Negotiated, Phase, RequestKind, SavedSession,
-        TicketState,
+        CloseReason, Established, HeldTicket, Negotiated, Opening, Phase, RequestKind,
+        SavedSession, TicketState,
     },
     sa::{
         Effect, Env, Failure, IkeEvent,
         context::{EstablishedContext, StepContext, find_notify, notify, only},
-        init_client::{first_record, make_request},
+        init_client::{key_exchange, make_request, opening_record},
         next_address::readdress,
     },
     wire::{self, ExchangeType, Message, NotifyType, Payload},
 };
-use evergate_model::UnixMillis;
+use evergate_model::{SaId, UnixMillis};
 use std::time::Duration;
 
 /// Maximum length of a ticket that we keep. Libreswan's have 856 bytes.
@@ -68,39 +68,66 @@ impl StepContext<'_, '_> {
             .negotiate(exchanged, self.first_request(), bytes.to_vec()))
     }
 
-    /// Replaces a failed resumption with a full handshake. That takes a new IKE SA, because the
-    /// gateway may have state for our SPI, and so a new TCP connection (RFC 9329 §6.1).
+    /// Replaces a failed resumption with a full handshake.
     pub(in crate::sa) fn fall_back_to_handshake(&mut self, why: Failure) -> Result<(), Failure> {
-        if self.record.resumes().is_none() {
+        let config = self.env.policy.connection(&self.record.connection);
+        let Some(config) = config.filter(|_| self.record.resumes().is_some()) else {
             return Err(why);
+        };
+        let opening = key_exchange(config, self.env.rng)?;
+        let Some(by) = self.reopen(config, opening, why == Failure::Silent) else {
+            return Err(why);
+        };
+        self.abandon_attempt(IkeEvent::NotResumed { by, why });
+        Ok(())
+    }
+
+    /// Presents the ticket one last time when a silent gateway answers IKE_SA_INIT: it may have
+    /// been unreachable. The ticket is unused until it establishes an SA (RFC 5723 §4.3.1).
+    pub(in crate::sa) fn return_to_ticket(&mut self, config: &Connection) -> bool {
+        if !self.record.keeps_ticket() || self.record.resumes().is_some() {
+            return false;
         }
-        let mut path = self.record.path;
+        let opening = usable_ticket(config, self.env).map(Opening::Ticket);
+        let Some(by) = opening.and_then(|opening| self.reopen(config, opening, false)) else {
+            return false;
+        };
+        self.abandon_attempt(IkeEvent::Resuming { by });
+        true
+    }
+
+    /// Starts over with another first exchange. That takes a new IKE SA, because the gateway may
+    /// have state for our SPI, and so a new TCP connection (RFC 9329 §6.1).
+    fn reopen(&mut self, config: &Connection, opening: Opening, is_silent: bool) -> Option<SaId> {
+        let (mut path, gateway) = (self.record.path, self.record.gateway);
         let mut pairs = vec![(path.local.ip(), path.remote.ip())];
         let wanted = match &self.record.phase {
             Phase::InitSent(sent) => {
                 pairs.extend(sent.others.iter().chain(&sent.silent));
-                if why == Failure::Silent {
+                if is_silent {
                     // Nobody has answered, so return to the preferred address.
                     pairs.rotate_left(1);
                 }
                 (&*sent.child, sent.initial_contact)
             }
             Phase::AuthSent(sent) => (&*sent.child.name, sent.initial_contact),
-            _ => return Err(why),
-        };
-        let Some(config) = self.env.policy.connection(&self.record.connection) else {
-            return Err(why);
+            _ => return None,
         };
         readdress(&mut path, pairs.remove(0), config, self.env.rng);
         let way = (path.transport, (path.local, path.remote));
-        let mut new = first_record(config, wanted, way, &pairs, self.record.gateway, self.env)?;
+        let mut new = opening_record(config, opening, wanted, way, &pairs, gateway, self.env);
         new.redirect = self.record.redirect.clone();
+        new.set_keeps_ticket(is_silent && self.record.keeps_ticket());
         make_request(&mut new, config, self.env.rng);
-        self.report(IkeEvent::NotResumed { by: new.id, why });
+        let id = new.id;
         self.created.push(new);
+        Some(id)
+    }
+
+    fn abandon_attempt(&mut self, event: IkeEvent) {
+        self.report(event);
         self.close(CloseReason::SetupFailed);
         self.effects.push(Effect::Forget);
-        Ok(())
     }
 }
 

@@ -285,14 +285,34 @@ fn a_ticket_that_is_used_meanwhile_fails_in_ike_auth() {
 
 #[test]
 fn a_gateway_that_ignores_the_exchange_gets_a_full_handshake() {
-    let mut pair = interrupted(|_| {});
-    pair.start();
-    for _ in 0..15 {
+    for tries in [1, 5] {
+        let mut pair = interrupted(|p| p.retransmit.tries = tries);
+        pair.start();
+        run(&mut pair, 20, |p| p.exchange() != RESUME);
+        pair.check_agreement();
+    }
+}
+
+/// Lets time pass on a link that delivers only some packets.
+fn run(pair: &mut Pair, seconds: u32, passes: fn(&Packet) -> bool) {
+    for _ in 0..seconds {
         pair.now = pair.now + Duration::from_secs(1);
         pair.wake(pair.now);
-        pair.settle_if(|p| p.exchange() != RESUME);
+        pair.settle_if(passes);
     }
-    pair.check_agreement();
+}
+
+#[test]
+fn a_session_is_resumed_whenever_the_outage_ends() {
+    for seconds in 1..30 {
+        let mut pair = interrupted(|_| {});
+        pair.start();
+        run(&mut pair, seconds, |_| false);
+        pair.a.take_over(pair.now);
+        pair.pass(HOUR);
+        pair.check_agreement();
+        assert!(state(&pair.b).resumed.is_some(), "{seconds}");
+    }
 }
 
 #[test]
