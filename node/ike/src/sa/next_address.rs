@@ -10,9 +10,21 @@ use std::net::IpAddr;
 
 /// Number of unanswered transmissions before trying the next address. The last address gets the
 /// full retransmission schedule.
-pub(super) const TRIES_PER_ADDRESS: u32 = 3;
+const TRIES_PER_ADDRESS: u32 = 3;
+
+/// The same for a ticket, which a gateway may ignore, and which gets a second round.
+const TRIES_WITH_TICKET: u32 = 2;
 
 impl StepContext<'_, '_> {
+    /// Number of unanswered transmissions before trying something else.
+    pub(super) fn tries_per_address(&self) -> u32 {
+        match self.record.resumes() {
+            // However short the schedule, an ignored ticket must lead to a full handshake.
+            Some(_) => TRIES_WITH_TICKET.min(self.env.policy.retransmit.tries + 1),
+            None => TRIES_PER_ADDRESS,
+        }
+    }
+
     /// Moves to the next address, if any, while IKE_SA_INIT is pending. The request is rebuilt,
     /// since it depends on the addresses.
     pub(super) fn try_next_address(&mut self, failed: Failure) -> Result<(), Failure> {

@@ -1,9 +1,7 @@
 //! Steps of an IKE SA that is not established: either being set up, or closed and kept for
 //! retransmissions.
 
-use super::{
-    Effect, Failure, Input, SaCommand, Step, auth::AuthInput, context::StepContext, next_address,
-};
+use super::{Effect, Failure, Input, SaCommand, Step, auth::AuthInput, context::StepContext};
 use crate::{
     crypto,
     record::{CloseReason, Phase},
@@ -186,10 +184,7 @@ impl StepContext<'_, '_> {
     /// Retransmits due requests, tries the peer's next address, or gives up.
     fn retransmit(&mut self) {
         for (id, repeat) in self.due_retransmits() {
-            // However short the schedule, an ignored ticket must lead to a full handshake.
-            let is_last =
-                self.record.resumes().is_some() && repeat.sent > self.env.policy.retransmit.tries;
-            if is_last || repeat.sent >= next_address::TRIES_PER_ADDRESS {
+            if repeat.sent >= self.tries_per_address() {
                 if self.record.is_trying_other_gateway() {
                     // Give up early, because the old SA cannot be rekeyed meanwhile.
                     return self.give_up(Failure::Silent);

@@ -285,10 +285,10 @@ fn a_ticket_that_is_used_meanwhile_fails_in_ike_auth() {
 
 #[test]
 fn a_gateway_that_ignores_the_exchange_gets_a_full_handshake() {
-    for tries in [1, 5] {
+    for tries in [0, 6] {
         let mut pair = interrupted(|p| p.retransmit.tries = tries);
         pair.start();
-        run(&mut pair, 20, |p| p.exchange() != RESUME);
+        run(&mut pair, 15, |p| p.exchange() != RESUME);
         pair.check_agreement();
     }
 }
