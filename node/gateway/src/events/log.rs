@@ -64,8 +64,7 @@ pub(super) fn write(event: &SaEvent, is_unauthenticated: bool, unauth_log_limit:
         IkeEvent::IkeClosed { .. } if is_unauthenticated => {}
         // Any failure was already logged as a warning.
         IkeEvent::IkeClosed { reason } => {
-            let reason = reason_name(*reason);
-            info!(event = "ike-closed", %sa, connection, %peer, reason, "IKE SA closed");
+            info!(event = "ike-closed", %sa, connection, %peer, reason = reason_name(*reason), "IKE SA closed");
         }
         IkeEvent::Displaced => {
             info!(event = "ike-displaced", %sa, connection, %peer, "the peer has reauthenticated; deleting this IKE SA")
