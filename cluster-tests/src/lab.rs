@@ -92,8 +92,11 @@ impl Lab {
             nix::unistd::geteuid().is_root(),
             "the drills make network namespaces: run them as root (sudo -E cluster-tests/run)"
         );
-        let serial = NEXT.fetch_add(1, Ordering::Relaxed);
-        let id = format!("eg{}-{serial}", std::process::id());
+        // A run that was killed may have left namespaces under this process ID.
+        let id = std::iter::repeat_with(|| NEXT.fetch_add(1, Ordering::Relaxed))
+            .map(|serial| format!("eg{}-{serial}", std::process::id()))
+            .find(|id| !Path::new(&format!("/run/netns/{id}-inet")).exists())
+            .context("no name for the namespaces")?;
         let mut lab = Self {
             id: id.clone(),
             // Keep it short: Unix socket paths are limited to 107 bytes.
