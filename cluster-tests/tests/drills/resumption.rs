@@ -19,8 +19,10 @@ fn libreswan_resumes_and_gets_in_when_its_ticket_is_refused() -> Result<()> {
     peer.whack("--initiate")?;
     peer.logs(ESTABLISHED, 1)?;
 
-    peer.whack("--suspend")?;
+    // Suspending sends a Delete, which would end the ticket (RFC 5723 §6.2) if it arrived.
     member.kill9()?;
+    peer.whack("--suspend")?;
+    peer.logs("deleting IKE SA", 1)?;
     member.start_again(&[])?;
     peer.whack("--initiate")?;
     peer.logs(ESTABLISHED, 2)?;
