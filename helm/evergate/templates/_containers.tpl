@@ -1,0 +1,108 @@
+{{/* Writes the member's configuration: it founds the cluster, joins it, or has its state. */}}
+{{- define "evergate.prepareContainer" -}}
+- name: prepare
+  image: {{ include "evergate.image" . | quote }}
+  imagePullPolicy: {{ .Values.image.pullPolicy }}
+  command: [evergate-kubernetes, prepare, --cluster-port={{ .Values.ports.cluster }}]
+  env:
+    {{- include "evergate.podEnv" . | nindent 4 }}
+  {{- include "evergate.unprivileged" . | nindent 2 }}
+  resources: {{ toJson .Values.controller.resources }}
+  terminationMessagePolicy: FallbackToLogsOnError
+  volumeMounts:
+    - {name: state, mountPath: /var/lib/evergate}
+    - {name: run, mountPath: /run/evergate}
+    - {name: config, mountPath: /etc/evergate/config, readOnly: true}
+    - {name: token, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true}
+{{- end }}
+
+{{/* Has no probes: trouble with the API server must not restart the pod or make it unready. */}}
+{{- define "evergate.controllerContainer" -}}
+{{- $external := eq .Values.mode "external" -}}
+- name: controller
+  restartPolicy: Always
+  image: {{ $external | ternary .Values.external.image (include "evergate.image" .) | quote }}
+  imagePullPolicy: {{ .Values.image.pullPolicy }}
+  command:
+    - evergate-kubernetes
+    - controller
+    {{- if eq .Values.mode "service" }}
+    - --endpoints
+    {{- else if $external }}
+    - --hook=/etc/evergate/external/hook
+    {{- end }}
+    {{- if .Values.customResources }}
+    - --custom-resources
+    {{- end }}
+    {{- if .Values.metrics.enabled }}
+    - --metrics=0.0.0.0:{{ .Values.ports.controllerMetrics }}
+  ports:
+    - {name: controller, protocol: TCP, containerPort: {{ .Values.ports.controllerMetrics }}}
+    {{- end }}
+  env:
+    {{- include "evergate.podEnv" . | nindent 4 }}
+    {{- with and $external .Values.external.env }}
+    {{- toYaml . | nindent 4 }}
+    {{- end }}
+  {{- include "evergate.unprivileged" . | nindent 2 }}
+  resources: {{ toJson .Values.controller.resources }}
+  terminationMessagePolicy: FallbackToLogsOnError
+  volumeMounts:
+    - {name: run, mountPath: /run/evergate}
+    - {name: token, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true}
+    {{- if $external }}
+    - {name: external, mountPath: /etc/evergate/external, readOnly: true}
+    {{- with .Values.external.volumeMounts }}
+    {{- toYaml . | nindent 4 }}
+    {{- end }}
+    {{- end }}
+{{- end }}
+
+{{- define "evergate.memberContainer" -}}
+- name: member
+  image: {{ include "evergate.image" . | quote }}
+  imagePullPolicy: {{ .Values.image.pullPolicy }}
+  command: [evergate, run, --config=/run/evergate/evergate.toml, --log-format={{ .Values.log.format }}]
+  env:
+    - name: EVERGATE_LOG
+      value: {{ .Values.log.level | quote }}
+  ports:
+    {{- if ne .Values.mode "service" }}
+    - {name: ike, protocol: UDP, containerPort: {{ (.Values.config.member).ike_port | default 500 }}}
+    - {name: ike-nat, protocol: UDP, containerPort: {{ (.Values.config.member).nat_port | default 4500 }}}
+    {{- end }}
+    - {name: cluster, protocol: TCP, containerPort: {{ .Values.ports.cluster }}}
+    - {name: health, protocol: TCP, containerPort: {{ .Values.ports.health }}}
+    {{- if .Values.metrics.enabled }}
+    - {name: metrics, protocol: TCP, containerPort: {{ .Values.ports.metrics }}}
+    {{- end }}
+  # Takeovers do not wait for probes. Readiness paces upgrades and evictions.
+  readinessProbe:
+    grpc: {port: {{ .Values.ports.health }}, service: ready}
+    periodSeconds: 2
+    timeoutSeconds: 2
+  livenessProbe:
+    grpc: {port: {{ .Values.ports.health }}, service: live}
+    periodSeconds: 10
+    timeoutSeconds: 5
+    failureThreshold: 6
+  # Hands the gateways over, and leaves the cluster if it is being scaled down.
+  lifecycle:
+    preStop:
+      exec:
+        command: [evergate-kubernetes, stop]
+  {{- include "evergate.capable" . | nindent 2 }}
+  {{- include "evergate.resourcesWithTun" (list . .Values.resources) | nindent 2 }}
+  terminationMessagePolicy: FallbackToLogsOnError
+  volumeMounts:
+    - {name: state, mountPath: /var/lib/evergate}
+    - {name: run, mountPath: /run/evergate}
+    - {name: key, mountPath: /etc/evergate/key, readOnly: true}
+    - {name: members, mountPath: /etc/evergate/members, readOnly: true}
+    {{- if not .Values.tunResource }}
+    - {name: tun, mountPath: /dev/net/tun}
+    {{- end }}
+    {{- with .Values.extraVolumeMounts }}
+    {{- toYaml . | nindent 4 }}
+    {{- end }}
+{{- end }}

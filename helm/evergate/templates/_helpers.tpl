@@ -1,0 +1,136 @@
+{{/* The name of the StatefulSet, and the beginning of all other names. */}}
+{{- define "evergate.fullname" -}}
+{{- $name := .Values.nameOverride | default .Chart.Name -}}
+{{- $joined := contains $name .Release.Name | ternary .Release.Name (printf "%s-%s" .Release.Name $name) -}}
+{{- .Values.fullnameOverride | default $joined -}}
+{{- end }}
+
+{{- define "evergate.instanceLabels" -}}
+app.kubernetes.io/name: {{ .Values.nameOverride | default .Chart.Name | quote }}
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
+{{- end }}
+
+{{/* Selects the members, and not the pods of the job and the test. */}}
+{{- define "evergate.memberLabels" -}}
+{{ include "evergate.instanceLabels" . }}
+app.kubernetes.io/component: member
+{{- end }}
+
+{{- define "evergate.labels" -}}
+{{ include "evergate.instanceLabels" . }}
+app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
+app.kubernetes.io/managed-by: {{ .Release.Service }}
+helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
+{{- end }}
+
+{{/* Name, namespace and labels, in this order. Takes the root and the end of the name. */}}
+{{- define "evergate.metadata" -}}
+{{- $root := first . -}}
+name: {{ include "evergate.fullname" $root }}{{ last . }}
+namespace: {{ $root.Release.Namespace | quote }}
+labels:
+  {{- include "evergate.labels" $root | nindent 2 }}
+{{- end }}
+
+{{- define "evergate.image" -}}
+{{- with .Values.image -}}
+{{- if .digest }}{{ .repository }}@{{ .digest }}{{ else }}{{ .repository }}:{{ .tag | default $.Chart.AppVersion }}{{ end -}}
+{{- end -}}
+{{- end }}
+
+{{/* A priority class belongs to no namespace, so its name includes ours. */}}
+{{- define "evergate.priorityClass" -}}
+{{- if .Values.priorityClass.name -}}
+{{ .Values.priorityClass.name }}
+{{- else if .Values.priorityClass.create -}}
+{{ include "evergate.fullname" . }}.{{ .Release.Namespace }}
+{{- end -}}
+{{- end }}
+
+{{/*
+The UDP ports of a pod to which a gateway's Service delivers, as JSON. Takes the gateway's name and
+values. They depend on the name alone, so that adding a gateway does not move the others' ports.
+*/}}
+{{- define "evergate.forwardedPorts" -}}
+{{- $gateway := last . -}}
+{{- $offset := hasKey $gateway "portOffset" | ternary $gateway.portOffset (mod (adler32sum (first .)) 1000) -}}
+{{- dict "ike" (add 10500 $offset) "nat" (add 14500 $offset) | toJson -}}
+{{- end }}
+
+{{/* An address without its prefix length. */}}
+{{- define "evergate.address" -}}
+{{- splitList "/" . | first -}}
+{{- end }}
+
+{{- define "evergate.podSecurity" -}}
+runAsNonRoot: true
+runAsUser: 65532
+runAsGroup: 65532
+fsGroup: 65532
+fsGroupChangePolicy: OnRootMismatch
+seccompProfile: {type: RuntimeDefault}
+{{- end }}
+
+{{/* For containers that run evergate-kubernetes. */}}
+{{- define "evergate.unprivileged" -}}
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: {drop: [ALL]}
+{{- end }}
+
+{{/*
+For containers that run evergate. Kubernetes passes capabilities to a user other than root only
+through the program's file capabilities, and the kernel does not start a program without all of
+those.
+*/}}
+{{- define "evergate.capable" -}}
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: {drop: [ALL], add: [NET_ADMIN, NET_RAW, NET_BIND_SERVICE]}
+{{- end }}
+
+{{/* The resources of a container that opens /dev/net/tun. Takes the root and its other resources. */}}
+{{- define "evergate.resourcesWithTun" -}}
+{{- $resources := deepCopy (last . | default dict) -}}
+{{- with (first .).Values.tunResource }}{{ $_ := merge $resources (dict "limits" (dict . 1)) }}{{ end -}}
+resources: {{ toJson $resources }}
+{{- end }}
+
+{{/* What all pods of the release have in common. */}}
+{{- define "evergate.pod" -}}
+enableServiceLinks: false
+{{- range $key := list "imagePullSecrets" "nodeSelector" "tolerations" }}
+{{- with get $.Values $key }}
+{{ $key }}: {{ toJson . }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{- define "evergate.releaseEnv" -}}
+- name: EVERGATE_CLUSTER
+  value: {{ include "evergate.fullname" . }}
+- name: EVERGATE_CLUSTER_DOMAIN
+  value: {{ .Values.clusterDomain | quote }}
+- name: EVERGATE_LOG
+  value: {{ .Values.log.level | quote }}
+- name: POD_NAMESPACE
+  valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
+{{- end }}
+
+{{- define "evergate.podEnv" -}}
+{{ include "evergate.releaseEnv" . }}
+- name: POD_NAME
+  valueFrom: {fieldRef: {fieldPath: metadata.name}}
+- name: POD_UID
+  valueFrom: {fieldRef: {fieldPath: metadata.uid}}
+- name: POD_IPS
+  valueFrom: {fieldRef: {fieldPath: status.podIPs}}
+- name: NODE_NAME
+  valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
+- name: NODE_IP
+  valueFrom: {fieldRef: {fieldPath: status.hostIP}}
+- name: EVERGATE_ZONE
+  valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
+{{- end }}

@@ -1,0 +1,23 @@
+# The leader's controller keeps the list of members and their join tokens here.
+apiVersion: v1
+kind: Secret
+metadata:
+  {{- include "evergate.metadata" (list . "-membership") | nindent 2 }}
+---
+# Members must find each other before any of them can be ready.
+apiVersion: v1
+kind: Service
+metadata:
+  {{- include "evergate.metadata" (list . "-members") | nindent 2 }}
+    app.kubernetes.io/component: member
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector:
+    {{- include "evergate.memberLabels" . | nindent 4 }}
+  ports:
+    - {name: cluster, protocol: TCP, port: {{ .Values.ports.cluster }}}
+    {{- if .Values.metrics.enabled }}
+    - {name: metrics, protocol: TCP, port: {{ .Values.ports.metrics }}}
+    - {name: controller, protocol: TCP, port: {{ .Values.ports.controllerMetrics }}}
+    {{- end }}

@@ -1,0 +1,31 @@
+{{- if and .Values.networkPolicy.enabled (eq .Values.mode "service") }}
+# Egress is open: packets from tunnels leave as the pod's, to wherever the connections allow.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  {{- include "evergate.metadata" (list . "") | nindent 2 }}
+spec:
+  podSelector:
+    matchLabels:
+      {{- include "evergate.memberLabels" . | nindent 6 }}
+  policyTypes: [Ingress]
+  ingress:
+    - ports:
+        {{- range $name, $gateway := .Values.gateways }}
+        {{- range include "evergate.forwardedPorts" (list $name $gateway) | fromJson }}
+        - {protocol: UDP, port: {{ . }}}
+        {{- end }}
+        {{- end }}
+    - ports:
+        - {protocol: TCP, port: {{ .Values.ports.cluster }}}
+      from:
+        - podSelector:
+            matchLabels:
+              {{- include "evergate.memberLabels" . | nindent 14 }}
+    {{- if and .Values.metrics.enabled .Values.networkPolicy.metricsFrom }}
+    - ports:
+        - {protocol: TCP, port: {{ .Values.ports.metrics }}}
+        - {protocol: TCP, port: {{ .Values.ports.controllerMetrics }}}
+      from: {{ toJson .Values.networkPolicy.metricsFrom }}
+    {{- end }}
+{{- end }}

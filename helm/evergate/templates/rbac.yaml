@@ -1,0 +1,56 @@
+{{- $full := include "evergate.fullname" . -}}
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  {{- include "evergate.metadata" (list . "") | nindent 2 }}
+automountServiceAccountToken: false
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  {{- include "evergate.metadata" (list . "") | nindent 2 }}
+rules:
+  # Membership follows the number of replicas.
+  - apiGroups: [apps]
+    resources: [statefulsets]
+    resourceNames: [{{ $full }}]
+    verbs: [get]
+  - apiGroups: [""]
+    resources: [secrets]
+    resourceNames: [{{ $full }}-membership]
+    verbs: [update]
+  # The policy, the Secrets that it names, and what came of applying it.
+  - apiGroups: [""]
+    resources: [configmaps]
+    verbs: [list, watch]
+  - apiGroups: [""]
+    resources: [secrets]
+    verbs: [get, list, watch]
+  - apiGroups: [events.k8s.io]
+    resources: [events]
+    verbs: [create, patch]
+  {{- if .Values.customResources }}
+  - apiGroups: [evergate.io]
+    resources: [vpnconnections, vpnpools, vpnusers]
+    verbs: [list, watch]
+  - apiGroups: [evergate.io]
+    resources: [vpnconnections/status, vpnpools/status, vpnusers/status]
+    verbs: [patch]
+  {{- end }}
+  {{- if eq .Values.mode "service" }}
+  - apiGroups: [discovery.k8s.io]
+    resources: [endpointslices]
+    resourceNames:
+      {{- range $name, $_ := .Values.gateways }}
+      - {{ $full }}-{{ $name }}
+      {{- end }}
+    verbs: [get, update]
+  {{- end }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  {{- include "evergate.metadata" (list . "") | nindent 2 }}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $full }}}
+subjects:
+  - {kind: ServiceAccount, name: {{ $full }}, namespace: {{ .Release.Namespace | quote }}}

@@ -1,0 +1,125 @@
+{{- include "evergate.check" . -}}
+{{- $full := include "evergate.fullname" . -}}
+{{- $external := eq .Values.mode "external" -}}
+{{- $selector := dict "matchLabels" (include "evergate.memberLabels" . | fromYaml) | toJson -}}
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  {{- include "evergate.metadata" (list . "") | nindent 2 }}
+spec:
+  replicas: {{ .Values.replicas }}
+  serviceName: {{ $full }}-members
+  # No member is ready without a majority, so none may wait for another to be ready.
+  podManagementPolicy: Parallel
+  # A member that has left the cluster can only come back with an empty volume.
+  persistentVolumeClaimRetentionPolicy: {whenScaled: Delete, whenDeleted: Retain}
+  selector: {{ $selector }}
+  volumeClaimTemplates:
+    - metadata:
+        name: state
+      spec:
+        accessModes: [ReadWriteOnce]
+        {{- with .Values.persistence.storageClass }}
+        storageClassName: {{ quote . }}
+        {{- end }}
+        resources:
+          requests: {storage: {{ .Values.persistence.size | quote }}}
+  template:
+    metadata:
+      labels:
+        {{- merge (include "evergate.memberLabels" . | fromYaml) .Values.podLabels | toYaml | nindent 8 }}
+      annotations:
+        kubectl.kubernetes.io/default-container: member
+        # Only what members read at their start: replicas, gateways and policy restart nobody.
+        checksum/config: {{ print (include "evergate.memberToml" .) (toJson .Values.external.files) | sha256sum | quote }}
+        {{- with .Values.podAnnotations }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
+    spec:
+      {{- include "evergate.pod" . | nindent 6 }}
+      {{- if ne .Values.mode "service" }}
+      hostNetwork: true
+      dnsPolicy: ClusterFirstWithHostNet
+      {{- end }}
+      serviceAccountName: {{ $full }}
+      # The member, which reads packets from anybody, gets no token.
+      automountServiceAccountToken: false
+      {{- with include "evergate.priorityClass" . }}
+      priorityClassName: {{ . }}
+      {{- end }}
+      terminationGracePeriodSeconds: 120
+      securityContext:
+        {{- include "evergate.podSecurity" . | nindent 8 }}
+        {{- with .Values.sysctls }}
+        sysctls: {{ toJson . }}
+        {{- end }}
+      affinity:
+        {{- with .Values.nodeAffinity }}
+        nodeAffinity: {{ toJson . }}
+        {{- end }}
+        podAntiAffinity:
+          {{- if eq .Values.spread.nodes "required" }}
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector: {{ $selector }}
+          {{- else }}
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: kubernetes.io/hostname
+                labelSelector: {{ $selector }}
+          {{- end }}
+      topologySpreadConstraints:
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          whenUnsatisfiable: {{ eq .Values.spread.zones "required" | ternary "DoNotSchedule" "ScheduleAnyway" }}
+          labelSelector: {{ $selector }}
+      initContainers:
+        {{- include "evergate.prepareContainer" . | nindent 8 }}
+        {{- range .Values.sidecars }}
+        - {{ merge (dict "restartPolicy" "Always") . | toYaml | nindent 10 | trim }}
+        {{- end }}
+        {{- include "evergate.controllerContainer" . | nindent 8 }}
+      containers:
+        {{- include "evergate.memberContainer" . | nindent 8 }}
+      volumes:
+        - name: run
+          emptyDir: {medium: Memory, sizeLimit: 16Mi}
+        - name: config
+          configMap: {name: {{ $full }}}
+        - name: key
+          secret: {secretName: {{ $full }}-key, defaultMode: 288} # 0440
+        - name: members
+          projected:
+            defaultMode: 288
+            sources:
+              {{- if eq .Values.certificates.provider "job" }}
+              - secret: {name: {{ $full }}-members}
+              {{- else }}
+              - secret: {name: {{ $full }}-member-0, items: [{key: ca.crt, path: ca.crt}]}
+              {{- range until 7 }}
+              - secret:
+                  name: {{ $full }}-member-{{ . }}
+                  items:
+                    - {key: tls.crt, path: {{ $full }}-{{ . }}.crt}
+                    - {key: tls.key, path: {{ $full }}-{{ . }}.key}
+              {{- end }}
+              {{- end }}
+        - name: token
+          projected:
+            sources:
+              - serviceAccountToken: {path: token}
+              - configMap: {name: kube-root-ca.crt}
+              - downwardAPI:
+                  items: [{path: namespace, fieldRef: {fieldPath: metadata.namespace}}]
+        {{- if not .Values.tunResource }}
+        - name: tun
+          hostPath: {path: /dev/net/tun, type: CharDevice}
+        {{- end }}
+        {{- if $external }}
+        - name: external
+          configMap: {name: {{ $full }}-external, defaultMode: 365} # 0555
+        {{- end }}
+        {{- with .Values.extraVolumes }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}

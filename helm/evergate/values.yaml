@@ -1,0 +1,167 @@
+# The guide to these values is docs/kubernetes.md. Only `image.repository` and `gateways` must be
+# set.
+
+image:
+  # Where you pushed the image that helm/build-image made.
+  repository: localhost/evergate
+  # The chart's appVersion if empty.
+  tag: ""
+  # sha256:…, which takes the place of the tag.
+  digest: ""
+  pullPolicy: IfNotPresent
+imagePullSecrets: []
+
+# Members: 3 to 7. Three outlive one failure, five outlive two. Changing it restarts nobody.
+replicas: 3
+
+# How peers reach the member that serves a gateway.
+#   hostNetwork  The member puts the gateway's addresses on its node's interfaces.
+#   service      The member makes itself the one endpoint of the gateway's Service.
+#   external     As hostNetwork, with the addresses on `lo`; a hook of yours announces them.
+mode: hostNetwork
+
+# The virtual gateways, by name. Each is served by one member at a time.
+gateways: {}
+#  main:
+#    # What peers connect to. With hostNetwork: free addresses of the nodes' network, with its
+#    # prefix length. With service: the one address of the load balancer.
+#    outer: [192.0.2.2/24, 2001:db8::2/64]
+#    # What the protected network routes the peers' addresses to. Not with service.
+#    inner: [10.10.2.1/24]
+#    # With service: annotations of this gateway's Service.
+#    annotations: {}
+#    # With service: the pods receive on UDP 10500 and 14500 plus this (0 to 999). By default it is
+#    # derived from the name.
+#    portOffset: 0
+
+# Connections, pools and the like in TOML, as in docs/configuration.md. The path secrets/NAME/KEY
+# means a key of a Secret in the release's namespace. Changes are applied without a restart.
+policy: ""
+
+# Whether VpnConnection, VpnPool and VpnUser objects become part of the policy.
+customResources: true
+
+# The local tables of each member's configuration, as in docs/configuration.md. The chart sets
+# names, paths and listeners. A change restarts the members one by one.
+config:
+  member: {}
+  cluster: {}
+  dataplane:
+    # kube-proxy and network plugins keep their own marks in the bits above these.
+    mark: 0xe6/0xff
+  limits: {}
+  telemetry: {}
+
+log:
+  # A level, or a filter such as info,evergate=debug.
+  level: info
+  # human or json
+  format: human
+
+# For mode service.
+service:
+  type: LoadBalancer
+  # Cluster: every node forwards, and peers' addresses are hidden. Local: peers' addresses are kept,
+  # and a takeover also waits for the load balancer to find the new node.
+  externalTrafficPolicy: Cluster
+  # Ask for the gateway's address by spec.loadBalancerIP. Switch it off where an annotation does so.
+  requestAddress: true
+  loadBalancerClass: ""
+  loadBalancerSourceRanges: []
+  annotations: {}
+
+# For mode external. helm/examples/bgp.yaml is a whole example.
+external:
+  # A script, called with `announce` or `withdraw`. It runs in the controller's container.
+  hook: ""
+  # Further files beside it in /etc/evergate/external, by name.
+  files: {}
+  # The controller's image, with what the script needs: helm/build-image --variant debian.
+  image: ""
+  env: []
+  volumeMounts: []
+
+# Each member's volume, for the replicated log. Every change of an SA waits for its fdatasync.
+persistence:
+  enabled: true
+  size: 1Gi
+  # The cluster's default if empty.
+  storageClass: ""
+
+# The certificates with which members authenticate each other.
+certificates:
+  # job: the chart's own, which renews them at an upgrade. Or cert-manager.
+  provider: job
+  # With cert-manager: an issuer whose CA signs for these members only. If empty, one is created.
+  issuerRef: {}
+
+spread:
+  # Whether two members on one node, or more in one zone than necessary, are ruled out (required) or
+  # only avoided (preferred).
+  nodes: required
+  zones: preferred
+
+priorityClass:
+  # An existing class. If empty, and `create` is true, the chart makes one with this value.
+  name: ""
+  create: true
+  value: 1000000
+
+podDisruptionBudget:
+  enabled: true
+
+# Only with mode service: policies do not apply to pods on the host's network.
+networkPolicy:
+  enabled: true
+  # Who may read metrics, as NetworkPolicy peers.
+  metricsFrom:
+    - namespaceSelector: {}
+
+metrics:
+  enabled: true
+  # These two need the Prometheus operator.
+  serviceMonitor:
+    enabled: false
+    interval: 15s
+    labels: {}
+  prometheusRule:
+    enabled: false
+    labels: {}
+  # A ConfigMap for Grafana's sidecar.
+  dashboard:
+    enabled: false
+    labels:
+      grafana_dashboard: "1"
+
+# TCP ports. With the host's network they must be free on the nodes.
+ports:
+  cluster: 4510
+  health: 4511
+  metrics: 9451
+  controllerMetrics: 9452
+
+# Set no CPU limit for the member: one that is throttled misses its lease and loses its gateways.
+resources:
+  requests: {cpu: 500m, memory: 256Mi}
+controller:
+  resources:
+    requests: {cpu: 50m, memory: 64Mi}
+
+# A device plugin's resource that provides /dev/net/tun. If empty, the node's device is mounted.
+tunResource: ""
+# The pods' sysctls, with mode service. The kubelet must allow them.
+sysctls: []
+
+clusterDomain: cluster.local
+nameOverride: ""
+fullnameOverride: ""
+podLabels: {}
+podAnnotations: {}
+nodeSelector: {}
+nodeAffinity: {}
+tolerations: []
+# Containers that start before the member and end after it.
+sidecars: []
+extraVolumes: []
+# For the member's container.
+extraVolumeMounts: []
