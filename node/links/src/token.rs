@@ -5,6 +5,7 @@ use aws_lc_rs::{
     rand::{SecureRandom, SystemRandom},
 };
 use base16ct::HexDisplay;
+use evergate_model::is_private_file;
 use std::{
     fmt::{self, Write},
     fs, io,
@@ -84,7 +85,7 @@ impl JoinToken {
         (read.len() == LEN).then_some(Self(bytes))
     }
 
-    /// Reads one from a file of mode 0600 or stricter.
+    /// Reads one from a [private](is_private_file) file.
     ///
     /// # Errors
     /// If it cannot be read, others may read it, or it holds something else.
@@ -94,8 +95,9 @@ impl JoinToken {
             source,
         };
         let file = fs::File::open(path).map_err(failed)?;
-        let mode = file.metadata().map_err(failed)?.mode() & 0o7777;
-        if mode & 0o077 != 0 {
+        let meta = file.metadata().map_err(failed)?;
+        let mode = meta.mode() & 0o7777;
+        if !is_private_file(mode, meta.uid(), meta.gid()) {
             let path = path.to_owned();
             return Err(TokenError::TooOpen { path, mode });
         }

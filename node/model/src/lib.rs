@@ -13,6 +13,6 @@ mod transport;
 
 pub use names::{GatewayId, SaId};
 pub use packets::{HeaderPolicy, HwOffload, Mark, Marks, Mode, OriginalAddresses};
-pub use secret::Secret;
+pub use secret::{Secret, is_private_file};
 pub use time::UnixMillis;
 pub use transport::{Endpoints, TcpEnd, Transport};

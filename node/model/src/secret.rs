@@ -57,3 +57,34 @@ impl fmt::Debug for Secret {
         write!(f, "Secret({} bytes)", self.0.len())
     }
 }
+
+/// Whether a file with this mode, owner and group may hold a secret. Only its owner has access, or
+/// else root owns it and lets a dedicated group read it: that is how a service that is not root is
+/// given a secret that it cannot change, by Kubernetes (`fsGroup`) among others.
+pub fn is_private_file(mode: u32, owner: u32, group: u32) -> bool {
+    let forbidden = match (owner, group) {
+        (0, 1..) => 0o037,
+        _ => 0o077,
+    };
+    mode & forbidden == 0
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_root_may_share_a_secret_and_only_with_a_group_that_reads() {
+        for (mode, owner, group) in [(0o600, 1000, 100), (0o400, 0, 0), (0o440, 0, 65_532)] {
+            assert!(is_private_file(mode, owner, group), "{mode:o}");
+        }
+        for (mode, owner, group) in [
+            (0o640, 1000, 100),
+            (0o440, 0, 0),
+            (0o660, 0, 7),
+            (0o444, 0, 7),
+        ] {
+            assert!(!is_private_file(mode, owner, group), "{mode:o}");
+        }
+    }
+}

@@ -3,6 +3,7 @@
 use aws_lc_rs::rand::{SecureRandom, SystemRandom};
 use base16ct::HexDisplay;
 use base64ct::{Base64Unpadded, Encoding};
+use evergate_model::is_private_file;
 use evergate_state::MAX_KEYS;
 use std::{
     fmt::{self, Write as _},
@@ -79,8 +80,8 @@ impl ClusterKey {
         Self(Zeroizing::new(bytes))
     }
 
-    /// The key that a file holds, in hex or base64; only the file's owner may have access to it. If
-    /// it holds several, the first.
+    /// The key that a file holds, in hex or base64; the file must be
+    /// [private](is_private_file). If it holds several, the first.
     ///
     /// # Errors
     /// If the file cannot be read, is open to others, or holds something else.
@@ -102,8 +103,9 @@ impl ClusterKey {
             source,
         };
         let file = fs::File::open(path).map_err(io)?;
-        let mode = file.metadata().map_err(io)?.mode() & 0o7777;
-        if mode & 0o077 != 0 {
+        let meta = file.metadata().map_err(io)?;
+        let mode = meta.mode() & 0o7777;
+        if !is_private_file(mode, meta.uid(), meta.gid()) {
             return Err(ClusterKeyError::TooOpen {
                 path: path.to_owned(),
                 mode,
