@@ -5,6 +5,7 @@
 //! sources are limited ([`handshakes`]). New members need a [`JoinToken`]. The protocols on top
 //! belong to other crates.
 
+mod address_book;
 pub mod handshakes;
 mod links;
 pub mod names;

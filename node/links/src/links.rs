@@ -1,11 +1,12 @@
 //! Byte streams between members. The layers above (TLS, gRPC) are independent of the transport.
 
-use crate::names;
+use crate::{address_book::AddressBook, names};
 use futures::{FutureExt, future::BoxFuture};
 use socket2::SockRef;
 use std::{
     fmt, io,
     net::{IpAddr, SocketAddr},
+    sync::Arc,
     time::Duration,
 };
 use tokio::{
@@ -50,6 +51,7 @@ pub struct TcpLinks {
     /// The listener's firewall mark. Accepted connections inherit it, and it is set on outgoing
     /// ones.
     mark: u32,
+    book: Arc<AddressBook>,
 }
 
 impl TcpLinks {
@@ -61,7 +63,12 @@ impl TcpLinks {
         listener.set_nonblocking(true)?;
         let mark = SockRef::from(&listener).mark()?;
         let listener = TcpListener::from_std(listener)?;
-        Ok(Self { listener, mark })
+        let book = Arc::new(AddressBook::new(mark));
+        Ok(Self {
+            listener,
+            mark,
+            book,
+        })
     }
 }
 
@@ -77,10 +84,11 @@ impl Links for TcpLinks {
     }
 
     fn dial(&self, address: String) -> BoxFuture<'static, io::Result<BoxStream>> {
-        let mark = self.mark;
+        let (mark, book) = (self.mark, Arc::clone(&self.book));
         let dialled = async move {
-            let host = host_of(&address).ok_or(io::ErrorKind::InvalidInput)?;
-            let connecting = connect(host, mark, |s| set_mark(s, mark));
+            let (host, port) = host_of(&address).ok_or(io::ErrorKind::InvalidInput)?;
+            let addresses = book.addresses(host).await?;
+            let connecting = connect_to_any(addresses, port, |s| set_mark(s, mark));
             let tcp = time::timeout(DIAL, connecting).await??;
             prepare(&tcp)?;
             Ok(Box::new(tcp) as BoxStream)
@@ -106,8 +114,16 @@ pub async fn connect(
     mark: u32,
     prepare: impl Fn(&TcpSocket) -> io::Result<()>,
 ) -> io::Result<TcpStream> {
+    connect_to_any(names::resolve(host, mark).await?, port, prepare).await
+}
+
+async fn connect_to_any(
+    addresses: Vec<IpAddr>,
+    port: u16,
+    prepare: impl Fn(&TcpSocket) -> io::Result<()>,
+) -> io::Result<TcpStream> {
     let mut failed = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
-    for address in names::resolve(host, mark).await? {
+    for address in addresses {
         let address = SocketAddr::new(address, port);
         let socket = match address.is_ipv4() {
             true => TcpSocket::new_v4(),

@@ -37,8 +37,7 @@ const STUB: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 53));
 
 /// Timeout for a name server's response.
 const ANSWER: Duration = Duration::from_secs(1);
-/// Delay before also trying the system resolver, unless the marked lookup fails sooner. Members
-/// wait at most 250 ms for a connection.
+/// Delay before also trying the system resolver, unless the marked lookup fails sooner.
 const HEAD_START: Duration = Duration::from_millis(100);
 
 /// Resolves a host name. Queries carry this mark, unless it is zero.

@@ -15,8 +15,9 @@ use tokio_util::sync::CancellationToken;
 /// Interval between checks of the member list.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Number of rounds after which known names are resolved again.
-const AGAIN: u32 = 30;
+/// Number of rounds after which known names are resolved again. A pod has another address each time
+/// it is created.
+const AGAIN: u32 = 5;
 
 /// Timeout for resolving a member's name.
 const RESOLVE: Duration = Duration::from_secs(1);
