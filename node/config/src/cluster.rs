@@ -2,6 +2,7 @@
 
 use super::{
     document::{self, MemberTable},
+    forwarded,
     validate::Validator,
 };
 use evergate_ike::policy::GatewayConfig;
@@ -65,7 +66,11 @@ impl Validator<'_> {
                 name: name.into_inner(),
                 outer,
                 inner,
+                forwarded: gateway.forwarded,
             };
+            if let Some(what) = forwarded::problem(&config, &done) {
+                self.error(span.clone(), what);
+            }
             let mut all: Vec<_> = of(&config).collect();
             all.sort_unstable();
             let twice = all.windows(2).any(|pair| pair[0] == pair[1]);

@@ -9,8 +9,8 @@ use super::values::{
 use evergate_ike::{
     identity::{IdPattern, Identity},
     policy::{
-        Childless, CrashDetection, DowngradePrevention, EnableTcp, Fragmentation, RevocationPolicy,
-        SendCert, StartAction, Unique,
+        Childless, CrashDetection, DowngradePrevention, EnableTcp, ForwardedPorts, Fragmentation,
+        RevocationPolicy, SendCert, StartAction, Unique,
     },
     proposal::{EspProposal, IkeProposal},
 };
@@ -56,6 +56,8 @@ pub struct MemberTable {
     /// The socket of the administration API.
     #[serde(default = "admin_socket")]
     pub admin_socket: PathBuf,
+    /// Address for gRPC health checks in plain text. Without it, only the socket answers them.
+    pub health_listen: Option<Text<SocketAddr>>,
     /// UDP port of IKE.
     #[serde(default = "ike_port")]
     pub ike_port: u16,
@@ -139,6 +141,8 @@ pub(super) struct GatewayTable {
     /// link.
     #[serde(default)]
     pub(super) inner: Vec<Text<IpNet>>,
+    /// The ports to which a load balancer delivers the datagrams for the outer addresses.
+    pub(super) forwarded: Option<ForwardedPorts>,
 }
 
 /// `[dataplane]`: packet processing.
@@ -162,6 +166,8 @@ pub struct DataplaneTable {
     /// Whether protected prefixes stay closed when the member stops in an orderly way. They always
     /// do when it is killed.
     pub keep_closed: bool,
+    /// Whether packets out of tunnels leave with this host's own address.
+    pub masquerade: bool,
 }
 
 /// The data plane implementation.
@@ -193,6 +199,15 @@ pub struct LimitsTable {
     pub tcp_connections: usize,
     /// Maximum TCP connections per address.
     pub tcp_connections_per_address: usize,
+    /// Source addresses that stand for many peers, and are exempt from the limits per address.
+    pub shared_addresses: Vec<Text<IpNet>>,
+}
+
+impl LimitsTable {
+    /// Returns the networks of `shared_addresses`.
+    pub fn shared_networks(&self) -> Vec<IpNet> {
+        self.shared_addresses.iter().map(|net| net.0).collect()
+    }
 }
 
 /// `[retransmit]`: retransmission of requests; replicated with the policy.
@@ -221,6 +236,7 @@ impl Default for DataplaneTable {
             }),
             route_table: 220,
             keep_closed: true,
+            masquerade: false,
         }
     }
 }
@@ -235,6 +251,7 @@ impl Default for LimitsTable {
             half_open_timeout: Text(Duration::from_secs(30)),
             tcp_connections: 4096,
             tcp_connections_per_address: 64,
+            shared_addresses: Vec::new(),
         }
     }
 }

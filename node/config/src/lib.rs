@@ -15,6 +15,7 @@ mod cluster;
 mod connection;
 mod credentials;
 mod document;
+mod forwarded;
 mod headers;
 mod local;
 mod marks;

@@ -1,6 +1,7 @@
 //! Data plane configuration.
 
 use evergate_host::ProtectionConfig;
+use ipnet::IpNet;
 
 /// Configuration of a data plane.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -19,6 +20,8 @@ pub struct PlaneConfig {
     pub tcp_connections: usize,
     /// Maximum number of TCP connections per peer address.
     pub tcp_connections_per_address: usize,
+    /// Addresses that stand for many peers, and are exempt from that limit.
+    pub shared_addresses: Vec<IpNet>,
     /// Interfaces on which the user-space plane uses packet sockets for plain ESP. This is faster,
     /// and bypasses IP firewall rules.
     pub link_devices: Vec<String>,
@@ -44,6 +47,7 @@ impl Default for PlaneConfig {
             tcp_port: None,
             tcp_connections: 4096,
             tcp_connections_per_address: 64,
+            shared_addresses: Vec::new(),
             link_devices: Vec::new(),
             event_queue: 4096,
             workers: std::thread::available_parallelism()

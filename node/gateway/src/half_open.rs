@@ -1,6 +1,7 @@
 //! Limits on half-open IKE SAs, per process and per source.
 
 use crate::rate::PerSecondLimit;
+use ipnet::IpNet;
 use std::{
     collections::{BTreeMap, HashMap, hash_map::Entry},
     fmt,
@@ -39,6 +40,8 @@ pub struct HalfOpenConfig {
     pub half_open: usize,
     /// Time a half-open SA waits for IKE_AUTH.
     pub timeout: Duration,
+    /// Addresses that stand for many peers. Only the totals limit them.
+    pub shared_addresses: Vec<IpNet>,
 }
 
 /// Callback that evicts an IKE SA, if still possible. It runs while another SA is admitted and must
@@ -137,6 +140,17 @@ impl HalfOpenLimits {
         self.counts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    fn is_shared(&self, address: IpAddr) -> bool {
+        let mut shared = self.limits.shared_addresses.iter();
+        shared.any(|net| net.contains(&address.to_canonical()))
+    }
+
+    /// Returns the sources that are charged for an SA from this address.
+    fn counted(&self, address: IpAddr) -> impl Iterator<Item = Source> {
+        let own = (!self.is_shared(address)).then(|| sources(address));
+        own.into_iter().flatten().map(|(source, _)| source)
+    }
+
     /// Whether a request from this address must return a cookie (RFC 7296 §2.6), because there are
     /// many half-open IKE SAs in total or from its source.
     pub(crate) fn wants_cookie(&self, remote: IpAddr) -> bool {
@@ -187,7 +201,7 @@ impl HalfOpenLimits {
         counts.ever += 1;
         let number = counts.ever;
         counts.in_order.insert(number, evict);
-        for (source, _) in sources(remote.ip()) {
+        for source in self.counted(remote.ip()) {
             counts.by_source.entry(source).or_default().count += 1;
         }
         Permit {
@@ -236,7 +250,7 @@ impl Drop for Permit {
         let mut counts = self.limits.counts();
         counts.total -= 1;
         let evict = counts.in_order.remove(&self.number);
-        for (source, _) in sources(self.remote.ip()) {
+        for source in self.limits.counted(self.remote.ip()) {
             if let Entry::Occupied(mut of_source) = counts.by_source.entry(source) {
                 of_source.get_mut().count -= 1;
                 if of_source.get().count == 0 {
@@ -269,6 +283,7 @@ mod tests {
         block_threshold: 10,
         half_open: 10_000,
         timeout: Duration::from_secs(30),
+        shared_addresses: Vec::new(),
     };
 
     fn limits(cookie: usize, block: usize, all: usize) -> Arc<HalfOpenLimits> {
@@ -306,6 +321,28 @@ mod tests {
         permits.clear();
         assert!(!wants("192.0.2.1"));
         assert!(limits.counts().by_source.is_empty());
+    }
+
+    #[test]
+    fn a_shared_address_is_limited_only_by_the_totals() {
+        let limits = HalfOpenLimits::new(HalfOpenConfig {
+            shared_addresses: vec!["192.0.2.0/25".parse().unwrap()],
+            ..USUAL
+        });
+        let now = Instant::now();
+        let failing = |from: &str, count: usize| -> Vec<Permit> {
+            let admit = |_| limits.admit(at(from), Duration::ZERO, stays(), now);
+            let failed = |mut permit: Permit| {
+                permit.fail();
+                permit
+            };
+            (0..count).filter_map(admit).map(failed).collect()
+        };
+        assert_eq!(failing("192.0.2.200", 29).len(), USUAL.block_threshold);
+        let shared = failing("192.0.2.1", 29);
+        assert!(shared.len() == 29 && !limits.wants_cookie(at("192.0.2.1").ip()));
+        let last = failing("192.0.2.1", 1);
+        assert!(last.len() == 1 && limits.wants_cookie(at("192.0.2.1").ip()));
     }
 
     #[test]

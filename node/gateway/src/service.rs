@@ -276,12 +276,15 @@ impl GatewayService {
         self.plane.send_ike(ends, message)
     }
 
-    /// Sends an IKE message. If the kernel rejects it, retransmission recovers the loss.
-    pub(crate) fn send_message(&self, ends: Endpoints, datagram: &[u8]) {
-        if let Err(e) = self.send_ike(ends, datagram) {
+    /// Sends an IKE message and returns whether it left. If the kernel rejects it, retransmission
+    /// recovers the loss.
+    pub(crate) fn send_message(&self, ends: Endpoints, datagram: &[u8]) -> bool {
+        let sent = self.send_ike(ends, datagram);
+        if let Err(e) = &sent {
             let admission = &self.admission;
-            admission.dropped(IkeDrop::SendFailed, ends.local, ends.remote, &e);
+            admission.dropped(IkeDrop::SendFailed, ends.local, ends.remote, e);
         }
+        sent.is_ok()
     }
 
     /// Sends a NAT keepalive, if sending is allowed.

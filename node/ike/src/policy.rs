@@ -57,6 +57,22 @@ pub struct GatewayConfig {
     pub outer: Vec<IpNet>,
     /// Addresses that the protected network routes to, with their on-link prefix lengths.
     pub inner: Vec<IpNet>,
+    /// Set if a load balancer has the outer addresses and forwards their datagrams.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub forwarded: Option<ForwardedPorts>,
+}
+
+/// The UDP ports of a member's own address to which a load balancer delivers a gateway's datagrams.
+///
+/// The balancer is a NAT that forgets its mappings at each takeover. Any peer may then appear at
+/// another address and port, and none can be reached until it has sent something.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ForwardedPorts {
+    /// Receives what peers send to port 500.
+    pub ike_port: u16,
+    /// Receives what peers send to port 4500.
+    pub nat_port: u16,
 }
 
 impl Policy {
@@ -71,6 +87,11 @@ impl Policy {
     /// The virtual gateway with this ID, if it is configured.
     pub fn gateway(&self, id: GatewayId) -> Option<&GatewayConfig> {
         self.gateways.iter().find(|g| g.id == id)
+    }
+
+    /// Whether a load balancer forwards this gateway's datagrams.
+    pub fn is_forwarded(&self, id: GatewayId) -> bool {
+        self.gateway(id).is_some_and(|g| g.forwarded.is_some())
     }
 
     /// The gateway that initiates this connection: the one that has one of its local addresses, or

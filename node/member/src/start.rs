@@ -234,6 +234,7 @@ fn limits(config: &Config) -> HalfOpenConfig {
         block_threshold: limits.block_threshold,
         half_open: limits.half_open,
         timeout: limits.half_open_timeout.0,
+        shared_addresses: limits.shared_networks(),
     }
 }
 

@@ -4,7 +4,7 @@ use super::Concern;
 use crate::Severity;
 use evergate_ike::{
     identity::{IdPattern, Identity},
-    policy::{Authority, ChildConfig, Connection, Policy, RedirectPolicy, RemoteAuth},
+    policy::{Authority, ChildConfig, Connection, Policy, RedirectPolicy, RemoteAuth, StartAction},
 };
 use evergate_model::selector::{MAX_SELECTORS, SelectorTemplate};
 use ipnet::IpNet;
@@ -40,6 +40,12 @@ pub(super) fn review(policy: &Policy) -> Vec<Concern> {
         {
             let text = format!("connection {name:?} redirects to an unknown gateway");
             add(Severity::Error, text);
+        }
+        if initiates_behind_balancer(connection, policy) {
+            let text = format!(
+                "connection {name:?} cannot initiate: its gateway is forwarded, and reaches only peers that have sent to it"
+            );
+            add(Severity::Warning, text);
         }
         if let Some(text) = impersonation_risk(connection, policy) {
             add(Severity::Warning, text);
@@ -120,6 +126,14 @@ fn contains_id(all: &IdPattern, some: &IdPattern) -> bool {
         (all, IdPattern::Exact(id)) => all.matches(id),
         (all, some) => all == some,
     }
+}
+
+/// Whether a connection would start tunnels from a forwarded gateway.
+fn initiates_behind_balancer(connection: &Connection, policy: &Policy) -> bool {
+    let actions = |c: &ChildConfig| [c.start_action, c.close_action, c.dpd_action];
+    let mut actions = connection.children.iter().flat_map(actions);
+    actions.any(|action| action != StartAction::None)
+        && policy.is_forwarded(policy.gateway_of(connection))
 }
 
 /// Whether no virtual gateway has an address of a connection.
@@ -314,6 +328,19 @@ mod tests {
             "connection.a",
             "65 selectors",
         );
+    }
+
+    #[test]
+    fn a_forwarded_gateway_cannot_initiate() {
+        let with = |gateway: &str, action: &str| {
+            format!(
+                "[gateways.g]\nouter = ['192.0.2.2/32']\n{gateway}\n[connections.a]\nremote_addrs = ['192.0.2.1']\n[connections.a.children.x]\nstart_action = '{action}'\n{SECRET}"
+            )
+        };
+        let forwarded = "forwarded = { ike_port = 10500, nat_port = 14500 }";
+        only(&with(forwarded, "trap"), "connection.a", "cannot initiate");
+        nothing(&with(forwarded, "none"));
+        nothing(&with("", "trap"));
     }
 
     #[test]

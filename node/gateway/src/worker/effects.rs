@@ -8,7 +8,7 @@ use evergate_ike::{
     sa::{Effect, Failure, IkeEvent, SaCommand},
     wire::Header,
 };
-use evergate_model::{SaId, UnixMillis};
+use evergate_model::{Endpoints, SaId, UnixMillis};
 use evergate_state::State;
 use std::{
     net::IpAddr,
@@ -102,9 +102,20 @@ impl Worker {
         self.send_command(commands);
     }
 
+    /// Sends a message. Behind a load balancer the kernel refuses it until the peer has sent
+    /// something, which the SA must not take for the peer's silence.
+    fn send(&mut self, id: SaId, ends: Endpoints, datagram: &[u8]) {
+        let service = &self.service;
+        let is_sent = service.send_message(ends, datagram);
+        if let Some(slot) = self.slots.get_mut(&id) {
+            let is_forwarded = || service.policy.load().is_forwarded(service.gateway);
+            slot.sa.set_reachable(is_sent || !is_forwarded());
+        }
+    }
+
     fn effect(&mut self, id: SaId, effect: Effect) {
         match effect {
-            Effect::Send { datagram, ends } => self.service.send_message(ends, &datagram),
+            Effect::Send { datagram, ends } => self.send(id, ends, &datagram),
             Effect::Keepalive { local, remote } => {
                 if let Err(e) = self.service.keepalive(local, remote) {
                     debug!(event = "send-failed", sa = %id, peer = %remote, "cannot send a keepalive: {e}");

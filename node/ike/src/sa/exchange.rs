@@ -195,7 +195,7 @@ impl EstablishedContext<'_, '_> {
             if !self.retransmit_request(id, repeat) {
                 return;
             }
-            if self.is_optional(id) {
+            if self.is_optional(id) || self.waits_for_peer() {
                 let at = self.env.now + self.env.policy.retransmit.timeout * OPTIONAL_TIMEOUTS;
                 let uncounted = RetransmitState { sent: 0, at };
                 self.session.requests.retransmits.insert(id, uncounted);

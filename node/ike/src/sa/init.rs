@@ -470,7 +470,7 @@ fn half_open(
         role: Role::Responder,
         remote_spi: request.header.initiator_spi,
         connection: connection.name.clone(),
-        path: initial_path(request, connection),
+        path: initial_path(request, connection, env.policy.is_forwarded(gateway)),
         fragmentation: connection.fragmentation != Fragmentation::No
             && find_notify(request.payloads, NotifyType::IKEV2_FRAGMENTATION_SUPPORTED).is_some(),
         created: env.now,
@@ -489,7 +489,7 @@ fn half_open(
         &header,
         request.ends.local,
         request.ends.remote,
-        connection.encap,
+        connection.encap || env.policy.is_forwarded(gateway),
         env.rng,
     ));
     payloads.extend(capabilities(connection, record.fragmentation));
@@ -505,8 +505,9 @@ fn half_open(
     record
 }
 
-/// The path that a first message came by, with the result of NAT detection.
-fn initial_path(request: &InitRequest<'_>, connection: &Connection) -> Path {
+/// The path that a first message came by, with the result of NAT detection. A load balancer counts
+/// as a NAT at both ends, even if it has changed nothing this time.
+fn initial_path(request: &InitRequest<'_>, connection: &Connection, forwarded: bool) -> Path {
     let (nat_local, nat_remote) = nat::detect(
         &request.header,
         request.payloads,
@@ -518,8 +519,8 @@ fn initial_path(request: &InitRequest<'_>, connection: &Connection) -> Path {
         transport: request.ends.transport,
         local: request.ends.local,
         remote: request.ends.remote,
-        nat_local: nat_local || connection.encap,
-        nat_remote,
+        nat_local: nat_local || connection.encap || forwarded,
+        nat_remote: nat_remote || forwarded,
     }
 }
 

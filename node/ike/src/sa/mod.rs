@@ -25,6 +25,7 @@ mod exchange;
 mod failure;
 mod flow;
 mod follow_up;
+mod forwarded;
 mod fragments;
 mod ike_rekey;
 mod informational;

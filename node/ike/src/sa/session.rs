@@ -74,6 +74,8 @@ pub(super) struct Session {
     /// Whether to send a request soon, to announce a new TCP connection or check liveness after a
     /// long silence.
     pub(super) probe_due: bool,
+    /// Whether our last message could not leave, because the load balancer has no way to the peer.
+    pub(super) unreachable: bool,
     pub(super) requests: InFlightRequests,
     pub(super) message_ids: MessageIds,
     /// The edges for a replay counter synchronisation that is due.
@@ -229,6 +231,7 @@ impl IkeSa {
         let session = Session {
             heard: now,
             probe_due: false,
+            unreachable: false,
             requests: InFlightRequests {
                 retransmits: repeats.collect(),
                 answers: BTreeMap::new(),
@@ -362,6 +365,12 @@ impl IkeSa {
     /// Records that the data plane received authentic packets from the peer at time `at`.
     pub fn heard(&mut self, at: UnixMillis) {
         self.session.heard = self.session.heard.max(at);
+    }
+
+    /// Records whether a message could leave a forwarded gateway. While none can, requests are
+    /// repeated without counting.
+    pub fn set_reachable(&mut self, reachable: bool) {
+        self.session.unreachable = !reachable;
     }
 
     /// Whether the SA may be about to send INITIAL_CONTACT.

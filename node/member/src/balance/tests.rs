@@ -22,6 +22,7 @@ fn policy() -> Policy {
             name: format!("g{n}"),
             outer: outer.iter().map(|net| net.parse().unwrap()).collect(),
             inner: Vec::new(),
+            forwarded: None,
         }));
     policy
 }

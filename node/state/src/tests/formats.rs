@@ -30,6 +30,7 @@ fn begin() -> Vec<Command> {
             name: "east".into(),
             outer: vec!["192.0.2.1/24".parse().unwrap()],
             inner: vec![],
+            forwarded: None,
         }],
         ..Policy::default()
     });

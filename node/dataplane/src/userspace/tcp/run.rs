@@ -219,8 +219,10 @@ impl TcpWorker {
         let config = &self.shared.config;
         let table = self.tcp().table();
         let of_address = table.per_address.get(&remote.ip()).copied().unwrap_or(0);
+        let mut shared = config.shared_addresses.iter();
         table.connections.len() < config.tcp_connections
-            && of_address < config.tcp_connections_per_address
+            && (of_address < config.tcp_connections_per_address
+                || shared.any(|net| net.contains(&remote.ip().to_canonical())))
     }
 
     fn admit(&mut self, connection: TcpConnection, attempts: u32) -> io::Result<()> {

@@ -586,6 +586,7 @@ fn half_open_limits(limits: &LimitsTable) -> half_open::HalfOpenConfig {
         block_threshold: limits.block_threshold,
         half_open: limits.half_open,
         timeout: limits.half_open_timeout.0,
+        shared_addresses: limits.shared_networks(),
     }
 }
 

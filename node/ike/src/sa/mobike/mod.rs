@@ -144,8 +144,7 @@ impl EstablishedContext<'_, '_> {
     /// Sends a MOBIKE request.
     pub(super) fn ask_mobike(&mut self, purpose: MobikePurpose) {
         let path = self.record.path;
-        let connection = self.env.policy.connection(&self.record.connection);
-        let encap = connection.is_some_and(|c| c.encap);
+        let encap = self.forces_encapsulation();
         let waits = self.record.children_path() != path;
         let others = self.session.roaming.as_ref().and_then(|r| r.others(&path));
         let mut payloads = Vec::new();

@@ -105,7 +105,8 @@ impl EstablishedContext<'_, '_> {
         if nat::supported(payloads) {
             let header = header(&self.record, ExchangeType::INFORMATIONAL, false, 0);
             (nat_local, nat_remote) = nat::detect(&header, payloads, local, remote);
-            nat_local |= connection.is_some_and(|c| c.encap);
+            nat_local |= self.forces_encapsulation();
+            nat_remote |= self.is_forwarded();
         }
         let path = Path {
             transport: self.transport,
@@ -161,8 +162,7 @@ impl EstablishedContext<'_, '_> {
 
     /// The NAT detection notifies for a response.
     fn nat_answer(&mut self, local: SocketAddr, remote: SocketAddr) -> Vec<Payload> {
-        let connection = self.env.policy.connection(&self.record.connection);
-        let encap = connection.is_some_and(|c| c.encap);
+        let encap = self.forces_encapsulation();
         let header = header(&self.record, ExchangeType::INFORMATIONAL, true, 0);
         nat::notifies(&header, local, remote, encap, self.env.rng).into()
     }
@@ -176,6 +176,10 @@ impl EstablishedContext<'_, '_> {
         let same = self.transport == self.record.path.transport;
         if newest && same && self.transport.is_tcp() {
             return self.follow_connection(local, remote);
+        }
+        if newest && same && self.is_remapped(local, remote) {
+            self.follow_to(remote);
+            return self.retransmit_now();
         }
         if self.mobike().is_some() {
             let path = self.record.path;
@@ -212,8 +216,9 @@ impl EstablishedContext<'_, '_> {
         }
         // With MOBIKE, address changes are announced and only the port can change without the peer
         // knowing. Late ESP packets thus cannot restore an old address.
+        let is_remapped = self.is_remapped(path.local, remote);
         let may = match self.mobike() {
-            Some(mobike) => !mobike.initiator && remote.ip() == path.remote.ip(),
+            Some(mobike) => is_remapped || (!mobike.initiator && remote.ip() == path.remote.ip()),
             None => true,
         };
         if path.nat_remote

@@ -62,11 +62,7 @@ impl EstablishedContext<'_, '_> {
     /// Completes an address update that the peer accepted.
     fn updated(&mut self, header: &Header, payloads: &[Payload]) {
         let path = self.record.path;
-        let encap = self
-            .env
-            .policy
-            .connection(&self.record.connection)
-            .is_some_and(|c| c.encap);
+        let encap = self.forces_encapsulation();
         if nat::supported(payloads) {
             let (nat_local, nat_remote) = nat::detect(header, payloads, path.local, path.remote);
             self.record.path.nat_local = nat_local || encap;
