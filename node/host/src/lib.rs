@@ -15,6 +15,7 @@ pub mod hop;
 mod local;
 #[cfg(test)]
 mod namespace;
+pub mod nat;
 pub mod netlink;
 pub mod nftables;
 pub mod prefix;

@@ -1,7 +1,12 @@
 //! A minimal nf_tables client: tables, base chains, sets with timeouts, a few expressions, and
 //! transactions.
 
+mod expression;
+
+pub use expression::{Base, Expression};
+
 use crate::rtnl;
+use expression::encode;
 use netlink_sys::{Socket, protocols::NETLINK_NETFILTER};
 use std::{io, time::Duration};
 
@@ -36,16 +41,7 @@ const CHANGES: u32 = 7;
 const TABLE_OWNER: u32 = 2;
 /// Table flag: the table outlives that socket, after which anyone can change it.
 const TABLE_PERSIST: u32 = 4;
-const FIB_ADDRESS_TYPE: u32 = 3;
-const FIB_DESTINATION: u32 = 2;
-const REGISTER: u32 = 1;
-const META_PRIORITY: u32 = 2;
-const META_MARK: u32 = 3;
-const META_OUT_NAME: u32 = 7;
-/// Room for the name of an interface.
-const NAME: usize = 16;
 const ACCEPT: u32 = 1;
-const DROP: u32 = 0;
 
 /// The family of packets that a table sees.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,63 +61,6 @@ pub enum NftKeyType {
     V4,
     /// IPv6 addresses.
     V6,
-}
-
-/// The base of an offset into a packet.
-#[derive(Clone, Copy, Debug)]
-pub enum Base {
-    /// The IP header.
-    Network = 1,
-    /// The transport header.
-    Transport = 2,
-}
-
-/// One expression of a rule.
-#[derive(Clone, Copy, Debug)]
-pub enum Expression<'a> {
-    /// Matches the protocol family (inet tables): 2 or 10.
-    NfProto(u8),
-    /// Matches the Ethernet type.
-    EtherType(u16),
-    /// Matches the transport protocol.
-    L4Proto(u8),
-    /// Matches one byte of the packet.
-    Byte(Base, u32, u8),
-    /// Matches if none of these bits is set in a 16-bit field.
-    NoBits(Base, u32, u16),
-    /// Matches the input interface by index.
-    From(u32),
-    /// Matches the output interface by name.
-    To(&'a str),
-    /// Matches the packet's mark, given as value and mask.
-    Mark(u32, u32),
-    /// Matches frames addressed to this host.
-    ForHost,
-    /// Matches a local destination address.
-    Local,
-    /// Matches the priority in the packet's metadata.
-    Priority(u32),
-    /// Sets the packet's priority.
-    SetPriority(u32),
-    /// Looks up a field of the packet in a set.
-    In {
-        /// The base of the offset.
-        base: Base,
-        /// Offset of the field.
-        offset: u32,
-        /// Type of the field.
-        key: NftKeyType,
-        /// The name of the set.
-        set: &'a str,
-        /// Match if the field is not in the set.
-        inverted: bool,
-    },
-    /// Counts the packets that reach this point.
-    Count,
-    /// Accepts the packet in this chain.
-    Accept,
-    /// Drops the packet.
-    Drop,
 }
 
 impl NftKeyType {
@@ -394,6 +333,23 @@ impl Transaction {
         family: NftFamily,
         table: &str,
         chain: &str,
+        hook: (u32, i32),
+        devices: &[String],
+    ) {
+        self.add_chain_of("filter", family, (table, chain), hook, devices);
+    }
+
+    /// Adds a base chain to an inet table that sees the first packet of each flow, and may
+    /// translate its addresses.
+    pub(crate) fn add_nat_chain(&mut self, table: &str, chain: &str, hook: (u32, i32)) {
+        self.add_chain_of("nat", NftFamily::Inet, (table, chain), hook, &[]);
+    }
+
+    fn add_chain_of(
+        &mut self,
+        kind: &str,
+        family: NftFamily,
+        (table, chain): (&str, &str),
         (hook, priority): (u32, i32),
         devices: &[String],
     ) {
@@ -410,7 +366,7 @@ impl Transaction {
             .string(3, chain)
             .nested(4, at)
             .number(5, ACCEPT)
-            .string(7, "filter");
+            .string(7, kind);
         self.push(family, NEW_CHAIN, CREATE, body);
     }
 
@@ -535,110 +491,6 @@ fn list_of(table: &str, set: &str, element: Attributes) -> Attributes {
         .string(1, table)
         .string(2, set)
         .nested(3, list)
-}
-
-/// Adds an expression, and the comparison that belongs to it.
-fn encode(list: Attributes, expression: &Expression<'_>) -> Attributes {
-    let meta = |list: Attributes, key: u32| {
-        let data = Attributes::default().number(1, REGISTER).number(2, key);
-        list.expression("meta", data)
-    };
-    let payload = |list: Attributes, base: Base, offset: u32, len: u32| {
-        let data = Attributes::default()
-            .number(1, REGISTER)
-            .number(2, base as u32)
-            .number(3, offset)
-            .number(4, len);
-        list.expression("payload", data)
-    };
-    let equals = |list: Attributes, value: &[u8]| {
-        let data = Attributes::default()
-            .number(1, REGISTER)
-            .number(2, 0)
-            .nested(3, Attributes::default().bytes(1, value));
-        list.expression("cmp", data)
-    };
-    match *expression {
-        Expression::EtherType(value) => equals(meta(list, 1), &value.to_be_bytes()),
-        Expression::NfProto(value) => equals(meta(list, 15), &[value]),
-        Expression::L4Proto(value) => equals(meta(list, 16), &[value]),
-        Expression::Byte(base, offset, value) => equals(payload(list, base, offset, 1), &[value]),
-        Expression::In {
-            base,
-            offset,
-            key,
-            set,
-            inverted,
-        } => {
-            let data = Attributes::default()
-                .string(1, set)
-                .number(2, REGISTER)
-                .number(5, u32::from(inverted));
-            payload(list, base, offset, key.len()).expression("lookup", data)
-        }
-        Expression::To(name) => equals(meta(list, META_OUT_NAME), &padded(name)),
-        Expression::Mark(value, mask) => {
-            let list = masked(meta(list, META_MARK), &mask.to_ne_bytes());
-            equals(list, &value.to_ne_bytes())
-        }
-        Expression::NoBits(base, offset, bits) => {
-            let list = masked(payload(list, base, offset, 2), &bits.to_be_bytes());
-            equals(list, &[0; 2])
-        }
-        Expression::From(device) => equals(meta(list, 4), &device.to_ne_bytes()),
-        Expression::ForHost => equals(meta(list, 19), &[libc::PACKET_HOST]),
-        Expression::Local => {
-            let data = Attributes::default()
-                .number(1, REGISTER)
-                .number(2, FIB_ADDRESS_TYPE)
-                .number(3, FIB_DESTINATION);
-            equals(
-                list.expression("fib", data),
-                &u32::from(libc::RTN_LOCAL).to_ne_bytes(),
-            )
-        }
-        Expression::Priority(value) => equals(meta(list, META_PRIORITY), &value.to_ne_bytes()),
-        Expression::SetPriority(value) => {
-            let value = Attributes::default().bytes(1, &value.to_ne_bytes());
-            let load = Attributes::default().number(1, REGISTER).nested(2, value);
-            let store = Attributes::default()
-                .number(2, META_PRIORITY)
-                .number(3, REGISTER);
-            list.expression("immediate", load).expression("meta", store)
-        }
-        Expression::Count => list.expression("counter", Attributes::default()),
-        Expression::Accept => verdict(list, ACCEPT),
-        Expression::Drop => verdict(list, DROP),
-    }
-}
-
-/// Masks the loaded value with these bits.
-fn masked(list: Attributes, bits: &[u8]) -> Attributes {
-    let data = |value: &[u8]| Attributes::default().bytes(1, value);
-    let masked = Attributes::default()
-        .number(1, REGISTER)
-        .number(2, REGISTER)
-        .number(3, u32::try_from(bits.len()).unwrap_or(0))
-        .nested(4, data(bits))
-        .nested(5, data(&vec![0; bits.len()]));
-    list.expression("bitwise", masked)
-}
-
-/// The name of an interface as the kernel compares it.
-fn padded(name: &str) -> [u8; NAME] {
-    let mut padded = [0; NAME];
-    for (to, from) in padded.iter_mut().zip(name.bytes().take(NAME - 1)) {
-        *to = from;
-    }
-    padded
-}
-
-fn verdict(list: Attributes, code: u32) -> Attributes {
-    let verdict = Attributes::default().number(1, code);
-    let data = Attributes::default()
-        .number(1, 0)
-        .nested(2, Attributes::default().nested(2, verdict));
-    list.expression("immediate", data)
 }
 
 /// Netlink attributes, one after the other.

@@ -26,6 +26,8 @@ pub enum UpkeepPart {
     Addresses,
     /// The dead-man switch.
     Switch,
+    /// Address translation.
+    Nat,
 }
 
 /// The repair status of all parts.

@@ -1,0 +1,262 @@
+//! The expressions that rules are made of, and their encoding.
+
+use super::{ACCEPT, Attributes, NftKeyType};
+use std::net::{IpAddr, SocketAddr};
+
+const DROP: u32 = 0;
+const FIB_ADDRESS_TYPE: u32 = 3;
+const FIB_DESTINATION: u32 = 2;
+const REGISTER: u32 = 1;
+const META_PRIORITY: u32 = 2;
+const META_MARK: u32 = 3;
+const META_OUT_NAME: u32 = 7;
+/// Room for the name of an interface.
+const NAME: usize = 16;
+const META_IN_NAME: u32 = 6;
+const CT_STATUS: u32 = 2;
+const CT_MARK: u32 = 3;
+/// Status bit of a flow whose destination is translated.
+const DESTINATION_NAT: u32 = 1 << 5;
+
+/// The base of an offset into a packet.
+#[derive(Clone, Copy, Debug)]
+pub enum Base {
+    /// The IP header.
+    Network = 1,
+    /// The transport header.
+    Transport = 2,
+}
+
+/// One expression of a rule.
+#[derive(Clone, Copy, Debug)]
+pub enum Expression<'a> {
+    /// Matches the protocol family (inet tables): 2 or 10.
+    NfProto(u8),
+    /// Matches the Ethernet type.
+    EtherType(u16),
+    /// Matches the transport protocol.
+    L4Proto(u8),
+    /// Matches one byte of the packet.
+    Byte(Base, u32, u8),
+    /// Matches if none of these bits is set in a 16-bit field.
+    NoBits(Base, u32, u16),
+    /// Matches the input interface by index.
+    From(u32),
+    /// Matches the output interface by name.
+    To(&'a str),
+    /// Matches the packet's mark, given as value and mask.
+    Mark(u32, u32),
+    /// Matches frames addressed to this host.
+    ForHost,
+    /// Matches a local destination address.
+    Local,
+    /// Matches the priority in the packet's metadata.
+    Priority(u32),
+    /// Sets the packet's priority.
+    SetPriority(u32),
+    /// Looks up a field of the packet in a set.
+    In {
+        /// The base of the offset.
+        base: Base,
+        /// Offset of the field.
+        offset: u32,
+        /// Type of the field.
+        key: NftKeyType,
+        /// The name of the set.
+        set: &'a str,
+        /// Match if the field is not in the set.
+        inverted: bool,
+    },
+    /// Matches the source address, in a rule that has matched its family.
+    Source(IpAddr),
+    /// Matches the destination address, likewise.
+    Destination(IpAddr),
+    /// Matches the source port, in a rule that has matched the protocol.
+    SourcePort(u16),
+    /// Matches the destination port, likewise.
+    DestinationPort(u16),
+    /// Matches the input interface by name.
+    FromName(&'a str),
+    /// Matches flows whose destination is translated.
+    Translated,
+    /// Matches the mark of the packet's flow in connection tracking.
+    FlowMark(u32),
+    /// Sets that mark.
+    SetFlowMark(u32),
+    /// Translates the flow's destination.
+    DestinationNat(SocketAddr),
+    /// Translates the flow's source to an address of the output interface.
+    Masquerade,
+    /// Counts the packets that reach this point.
+    Count,
+    /// Accepts the packet in this chain.
+    Accept,
+    /// Drops the packet.
+    Drop,
+}
+
+/// Adds an expression, and the comparison that belongs to it.
+pub(super) fn encode(list: Attributes, expression: &Expression<'_>) -> Attributes {
+    match *expression {
+        Expression::EtherType(value) => equals(meta(list, 1), &value.to_be_bytes()),
+        Expression::NfProto(value) => equals(meta(list, 15), &[value]),
+        Expression::L4Proto(value) => equals(meta(list, 16), &[value]),
+        Expression::Byte(base, offset, value) => equals(payload(list, base, offset, 1), &[value]),
+        Expression::In {
+            base,
+            offset,
+            key,
+            set,
+            inverted,
+        } => {
+            let data = Attributes::default()
+                .string(1, set)
+                .number(2, REGISTER)
+                .number(5, u32::from(inverted));
+            payload(list, base, offset, key.len()).expression("lookup", data)
+        }
+        Expression::To(name) => equals(meta(list, META_OUT_NAME), &padded(name)),
+        Expression::Mark(value, mask) => {
+            let list = masked(meta(list, META_MARK), &mask.to_ne_bytes());
+            equals(list, &value.to_ne_bytes())
+        }
+        Expression::NoBits(base, offset, bits) => {
+            let list = masked(payload(list, base, offset, 2), &bits.to_be_bytes());
+            equals(list, &[0; 2])
+        }
+        Expression::From(device) => equals(meta(list, 4), &device.to_ne_bytes()),
+        Expression::ForHost => equals(meta(list, 19), &[libc::PACKET_HOST]),
+        Expression::Local => {
+            let data = Attributes::default()
+                .number(1, REGISTER)
+                .number(2, FIB_ADDRESS_TYPE)
+                .number(3, FIB_DESTINATION);
+            equals(
+                list.expression("fib", data),
+                &u32::from(libc::RTN_LOCAL).to_ne_bytes(),
+            )
+        }
+        Expression::Priority(value) => equals(meta(list, META_PRIORITY), &value.to_ne_bytes()),
+        Expression::SetPriority(value) => {
+            let store = Attributes::default()
+                .number(2, META_PRIORITY)
+                .number(3, REGISTER);
+            load(list, REGISTER, &value.to_ne_bytes()).expression("meta", store)
+        }
+        Expression::Source(address) => has_address(list, address, (12, 8)),
+        Expression::Destination(address) => has_address(list, address, (16, 24)),
+        Expression::SourcePort(port) => has_port(list, port, 0),
+        Expression::DestinationPort(port) => has_port(list, port, 2),
+        Expression::FromName(name) => equals(meta(list, META_IN_NAME), &padded(name)),
+        Expression::Translated => {
+            let bit = DESTINATION_NAT.to_ne_bytes();
+            equals(masked(flow(list, CT_STATUS), &bit), &bit)
+        }
+        Expression::FlowMark(mark) => equals(flow(list, CT_MARK), &mark.to_ne_bytes()),
+        Expression::SetFlowMark(mark) => {
+            let store = Attributes::default().number(2, CT_MARK).number(4, REGISTER);
+            load(list, REGISTER, &mark.to_ne_bytes()).expression("ct", store)
+        }
+        Expression::DestinationNat(to) => destination_nat(list, to),
+        Expression::Masquerade => list.expression("masq", Attributes::default()),
+        Expression::Count => list.expression("counter", Attributes::default()),
+        Expression::Accept => verdict(list, ACCEPT),
+        Expression::Drop => verdict(list, DROP),
+    }
+}
+
+/// Loads a property of the packet.
+fn meta(list: Attributes, key: u32) -> Attributes {
+    let data = Attributes::default().number(1, REGISTER).number(2, key);
+    list.expression("meta", data)
+}
+
+/// Loads a property of the packet's flow.
+fn flow(list: Attributes, key: u32) -> Attributes {
+    let data = Attributes::default().number(1, REGISTER).number(2, key);
+    list.expression("ct", data)
+}
+
+/// Loads bytes of the packet.
+fn payload(list: Attributes, base: Base, offset: u32, len: u32) -> Attributes {
+    let data = Attributes::default()
+        .number(1, REGISTER)
+        .number(2, base as u32)
+        .number(3, offset)
+        .number(4, len);
+    list.expression("payload", data)
+}
+
+/// Loads a constant.
+fn load(list: Attributes, register: u32, value: &[u8]) -> Attributes {
+    let value = Attributes::default().bytes(1, value);
+    let data = Attributes::default().number(1, register).nested(2, value);
+    list.expression("immediate", data)
+}
+
+/// Compares the loaded value.
+fn equals(list: Attributes, value: &[u8]) -> Attributes {
+    let data = Attributes::default()
+        .number(1, REGISTER)
+        .number(2, 0)
+        .nested(3, Attributes::default().bytes(1, value));
+    list.expression("cmp", data)
+}
+
+/// Compares an address, given its offsets in the headers of IPv4 and IPv6.
+fn has_address(list: Attributes, address: IpAddr, (in_v4, in_v6): (u32, u32)) -> Attributes {
+    match address {
+        IpAddr::V4(a) => equals(payload(list, Base::Network, in_v4, 4), &a.octets()),
+        IpAddr::V6(a) => equals(payload(list, Base::Network, in_v6, 16), &a.octets()),
+    }
+}
+
+fn has_port(list: Attributes, port: u16, offset: u32) -> Attributes {
+    equals(
+        payload(list, Base::Transport, offset, 2),
+        &port.to_be_bytes(),
+    )
+}
+
+fn destination_nat(list: Attributes, to: SocketAddr) -> Attributes {
+    const PORT_REGISTER: u32 = 2;
+    let (list, family) = match to.ip() {
+        IpAddr::V4(a) => (load(list, REGISTER, &a.octets()), 2),
+        IpAddr::V6(a) => (load(list, REGISTER, &a.octets()), 10),
+    };
+    let data = Attributes::default()
+        .number(1, 1)
+        .number(2, family)
+        .number(3, REGISTER)
+        .number(5, PORT_REGISTER);
+    load(list, PORT_REGISTER, &to.port().to_be_bytes()).expression("nat", data)
+}
+
+/// Masks the loaded value with these bits.
+fn masked(list: Attributes, bits: &[u8]) -> Attributes {
+    let data = |value: &[u8]| Attributes::default().bytes(1, value);
+    let masked = Attributes::default()
+        .number(1, REGISTER)
+        .number(2, REGISTER)
+        .number(3, u32::try_from(bits.len()).unwrap_or(0))
+        .nested(4, data(bits))
+        .nested(5, data(&vec![0; bits.len()]));
+    list.expression("bitwise", masked)
+}
+
+/// The name of an interface as the kernel compares it.
+fn padded(name: &str) -> [u8; NAME] {
+    let mut padded = [0; NAME];
+    for (to, from) in padded.iter_mut().zip(name.bytes().take(NAME - 1)) {
+        *to = from;
+    }
+    padded
+}
+
+fn verdict(list: Attributes, code: u32) -> Attributes {
+    let verdict = Attributes::default().number(1, code);
+    let data = Attributes::default()
+        .number(1, 0)
+        .nested(2, Attributes::default().nested(2, verdict));
+    list.expression("immediate", data)
+}
