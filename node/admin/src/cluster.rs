@@ -148,7 +148,7 @@ fn gateway(state: &State, id: GatewayId, config: Option<&GatewayConfig>) -> Clus
     listed
 }
 
-fn count(n: usize) -> u32 {
+pub(super) fn count(n: usize) -> u32 {
     u32::try_from(n).unwrap_or(u32::MAX)
 }
 
@@ -196,6 +196,9 @@ pub(super) async fn drain(
         return Err(AdminError::Refused(
             "this member is alone: no other member can take its gateways".into(),
         ));
+    }
+    if request.until_restart {
+        return crate::served::drain_until_restart(node, &request).await;
     }
     let has = |state: &State| {
         let own = |g: &evergate_state::GatewayOwnership| {

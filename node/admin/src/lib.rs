@@ -8,11 +8,13 @@ mod cluster;
 mod doctor;
 mod error;
 mod forward;
+pub mod health;
 mod host;
 mod listing;
 mod members;
 mod operations;
 mod redirect;
+mod served;
 mod subject;
 
 pub use doctor::HostEnvironment;
@@ -39,7 +41,8 @@ use evergate_proto::admin::{
     ListMembersRequest, ListMembersResponse, ListSasRequest, MoveGatewayRequest,
     MoveGatewayResponse, PolicyChange, PromoteMemberRequest, PromoteMemberResponse,
     RedirectRequest, RedirectedPeer, RekeyRequest, RekeyResponse, RemoveMemberRequest,
-    RemoveMemberResponse, TerminateRequest, TerminateResponse,
+    RemoveMemberResponse, TerminateRequest, TerminateResponse, WatchGatewaysRequest,
+    WatchGatewaysResponse,
     admin_server::{Admin, AdminServer},
 };
 use evergate_state::Refusal;
@@ -121,10 +124,7 @@ pub async fn serve(
         .register_encoded_file_descriptor_set(evergate_proto::DESCRIPTORS)
         .build_v1()
         .context("cannot serve gRPC reflection")?;
-    let (health_reporter, health) = tonic_health::server::health_reporter();
-    health_reporter
-        .set_serving::<AdminServer<AdminService>>()
-        .await;
+    let health = health::HealthChecks::of(&node).service();
     let service =
         AdminServer::new(AdminService { node, doctor }).max_decoding_message_size(MAX_DOCUMENT);
     let server = Server::builder()
@@ -290,6 +290,15 @@ impl Admin for AdminService {
         _: Request<ListGatewaysRequest>,
     ) -> Result<Response<ListGatewaysResponse>, Status> {
         Ok(Response::new(cluster::gateways(&self.node)))
+    }
+
+    type WatchGatewaysStream = BoxStream<'static, Result<WatchGatewaysResponse, Status>>;
+
+    async fn watch_gateways(
+        &self,
+        _: Request<WatchGatewaysRequest>,
+    ) -> Result<Response<Self::WatchGatewaysStream>, Status> {
+        Ok(Response::new(served::watch(&self.node).map(Ok).boxed()))
     }
 
     async fn move_gateway(

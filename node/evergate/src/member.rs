@@ -1,16 +1,22 @@
 //! Runs a member on this machine, from startup to shutdown.
 
 use anyhow::Context;
-use evergate_admin::HostEnvironment;
+use evergate_admin::{
+    HostEnvironment,
+    health::{HealthChecks, StartingSocket},
+};
 use evergate_cluster::KeyRing;
-use evergate_config::Config;
+use evergate_config::{Config, Text};
 use evergate_member::{running::RunningMember, start::start};
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 use tokio::{
     signal::unix::{SignalKind, signal},
     sync::Notify,
 };
 use tracing::{error, info};
+
+/// Time that an exit waits for blocking calls, such as a lookup with a name server that is gone.
+const BLOCKED_CALLS: Duration = Duration::from_secs(1);
 
 /// Runs a member until SIGTERM or SIGINT. SIGHUP triggers an immediate check of the reloadable
 /// files.
@@ -27,7 +33,9 @@ pub(crate) fn until_signal(config: Config) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build()?;
-    runtime.block_on(until_stopped(config, keys))
+    let ended = runtime.block_on(until_stopped(config, keys));
+    runtime.shutdown_timeout(BLOCKED_CALLS);
+    ended
 }
 
 async fn until_stopped(config: Config, keys: KeyRing) -> anyhow::Result<()> {
@@ -36,11 +44,11 @@ async fn until_stopped(config: Config, keys: KeyRing) -> anyhow::Result<()> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut hangup = signal(SignalKind::hangup())?;
     let reload = Arc::new(Notify::new());
-    let running = start_all(&config, keys, Arc::clone(&reload)).await?;
+    let asked = Arc::clone(&reload);
     // Ends with the process.
     tokio::spawn(async move {
         while hangup.recv().await.is_some() {
-            reload.notify_one();
+            asked.notify_one();
         }
     });
     let stop = async {
@@ -50,6 +58,14 @@ async fn until_stopped(config: Config, keys: KeyRing) -> anyhow::Result<()> {
         }
     };
     tokio::pin!(stop);
+    // A start waits for a majority, which may never come. Abandoning it is as safe as a kill.
+    let running = tokio::select! {
+        running = start_all(&config, keys, reload) => running?,
+        name = &mut stop => {
+            info!(event = "stopping", signal = name, "stopping before the member has started");
+            return Ok(());
+        }
+    };
     let name = tokio::select! {
         name = &mut stop => name,
         () = running.health.failed() => {
@@ -72,7 +88,10 @@ async fn start_all(
     let decorator = evergate_faults::Faults::from_env()?;
     #[cfg(not(feature = "drills"))]
     let decorator = evergate_member::decorator::Undecorated;
+    let checks = HealthChecks::default();
+    let starting = answer_while_starting(config, &checks).await?;
     let running = start(config, keys, reload, &decorator).await?;
+    drop(starting);
     let surroundings = HostEnvironment {
         file: config.file.clone(),
         tun: config.dataplane.tun.clone(),
@@ -82,5 +101,24 @@ async fn start_all(
         evergate_admin::serve(Arc::clone(&running), surroundings, &member.admin_socket).await?;
         info!(event = "started", member = member.name, "serving");
     }
+    checks.started(&running);
     Ok(running)
+}
+
+/// Starts answering health checks, at `health_listen` for good and on the socket for now.
+async fn answer_while_starting(
+    config: &Config,
+    checks: &HealthChecks,
+) -> anyhow::Result<Option<StartingSocket>> {
+    let Some(member) = &config.member else {
+        return Ok(None);
+    };
+    if let Some(Text(address)) = member.health_listen {
+        let listening = checks.listen(address).await;
+        listening.with_context(|| format!("health_listen: cannot listen on {address}"))?;
+    }
+    // If another member has the socket, the start fails with a reason that says more.
+    Ok(StartingSocket::open(&member.admin_socket, checks.clone())
+        .await
+        .ok())
 }

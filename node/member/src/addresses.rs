@@ -1,10 +1,13 @@
 //! The addresses of virtual gateways.
 
-use crate::machine::{AddressControl, AddressManager};
+use crate::{
+    machine::{AddressControl, AddressManager},
+    translation::Translation,
+};
 use anyhow::{Context, bail, ensure};
 use evergate_host::{
     ANNOUNCEMENTS, AddressSide, Addresses, AddressesConfig, Announcer, AssignedAddress, DeadMan,
-    DeadManConfig, Switch,
+    DeadManConfig, HostError, Switch,
 };
 use evergate_ike::policy::Policy;
 use evergate_model::GatewayId;
@@ -24,6 +27,7 @@ const TABLE: &str = "evergate";
 struct KernelAddressManager {
     addresses: Addresses,
     announcer: Arc<Announcer>,
+    translation: Translation,
     /// The addresses held, by gateway.
     held: BTreeMap<GatewayId, Vec<(IpNet, AddressSide)>>,
 }
@@ -57,6 +61,7 @@ fn of(policy: &Policy, gateway: GatewayId) -> Vec<(IpNet, AddressSide)> {
 /// sockets.
 pub(crate) fn open(
     config: AddressesConfig,
+    translation: Translation,
     links: &[String],
     policy: &Policy,
     alone: bool,
@@ -98,6 +103,7 @@ pub(crate) fn open(
     let mut address_manager = KernelAddressManager {
         addresses: all,
         announcer: Arc::new(announcer),
+        translation,
         held: BTreeMap::new(),
     };
     address_manager.set(policy);
@@ -127,6 +133,14 @@ impl AddressManager for KernelAddressManager {
         self.announce(&back);
         let name = |taken: &AssignedAddress| format!("the address {}", taken.address);
         back.iter().map(name).collect()
+    }
+
+    fn translate(
+        &mut self,
+        policy: &Policy,
+        epochs: &BTreeMap<GatewayId, u32>,
+    ) -> Result<bool, HostError> {
+        self.translation.update(policy, epochs)
     }
 
     fn leave(&mut self, policy: &Policy, gateway: GatewayId) {

@@ -3,7 +3,7 @@
 use crate::{capabilities, handovers::Handovers};
 use evergate_dataplane::Gate;
 use evergate_gateway::service::{GatewayService, ServiceParts};
-use evergate_ike::policy::Policy;
+use evergate_ike::policy::{GatewayConfig, Policy};
 use evergate_model::GatewayId;
 use evergate_state::State;
 use std::{
@@ -11,6 +11,16 @@ use std::{
     net::IpAddr,
     sync::{Arc, PoisonError, RwLock},
 };
+use tokio::sync::watch;
+
+/// A virtual gateway that this process serves with a valid lease.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ServedGateway {
+    /// The epoch that it is served in.
+    pub epoch: u32,
+    /// Its name and addresses; `None` for the one gateway of a standalone member.
+    pub config: Option<GatewayConfig>,
+}
 
 /// The virtual gateways that this process serves, each by a [`GatewayService`].
 pub struct Gateways {
@@ -19,6 +29,7 @@ pub struct Gateways {
     /// Packets held for gateways that are being taken or handed over.
     pub(crate) handovers: Arc<Handovers>,
     services: RwLock<BTreeMap<GatewayId, Arc<GatewayService>>>,
+    served: watch::Sender<Vec<ServedGateway>>,
 }
 
 impl Gateways {
@@ -28,6 +39,7 @@ impl Gateways {
             parts,
             handovers,
             services: RwLock::default(),
+            served: watch::Sender::default(),
         }
     }
 
@@ -71,6 +83,23 @@ impl Gateways {
     pub fn all(&self) -> Vec<Arc<GatewayService>> {
         let services = self.services.read().unwrap_or_else(PoisonError::into_inner);
         services.values().cloned().collect()
+    }
+
+    /// Watches the gateways that have their addresses here, and may send.
+    pub fn served(&self) -> watch::Receiver<Vec<ServedGateway>> {
+        self.served.subscribe()
+    }
+
+    /// Publishes those of the running services that have a lease.
+    pub(crate) fn set_running<'a>(&self, running: impl Iterator<Item = &'a GatewayService>) {
+        let policy = self.parts.policy.load();
+        let describe = |service: &GatewayService| ServedGateway {
+            epoch: service.epoch,
+            config: policy.gateway(service.gateway).cloned(),
+        };
+        let now: Vec<ServedGateway> = running.filter(|s| s.may_send()).map(describe).collect();
+        self.served
+            .send_if_modified(|served| std::mem::replace(served, now) != *served);
     }
 
     /// The gateway that has an outer address of ours. Without configured gateways there is one,

@@ -4,6 +4,7 @@ use crate::{
     addresses,
     machine::{AddressControl, Machine, Plane},
     marked, reload,
+    translation::Translation,
 };
 use anyhow::Context;
 use evergate_cluster::{
@@ -50,6 +51,7 @@ impl<'a> LinuxMachine<'a> {
             tcp_port: member.listen_tcp.then_some(member.tcp_port),
             tcp_connections: config.limits.tcp_connections,
             tcp_connections_per_address: config.limits.tcp_connections_per_address,
+            shared_addresses: config.limits.shared_networks(),
             link_devices: config.dataplane.link_devices.clone(),
             ..usual
         }
@@ -100,6 +102,7 @@ impl Machine for LinuxMachine<'_> {
             origin: AddressesConfig::ORIGIN,
         };
         let links = &self.config.dataplane.link_devices;
-        addresses::open(addresses, links, policy, alone)
+        let translation = Translation::open(self.member, &self.config.dataplane, policy)?;
+        addresses::open(addresses, translation, links, policy, alone)
     }
 }

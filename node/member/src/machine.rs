@@ -6,10 +6,10 @@ use evergate_cluster::{
     store::Storage,
 };
 use evergate_dataplane::{DataPlane, PlaneError, PlaneEvent};
-use evergate_host::Switch;
+use evergate_host::{HostError, Switch};
 use evergate_ike::policy::Policy;
 use evergate_model::GatewayId;
-use std::{net::IpAddr, sync::Arc};
+use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
@@ -57,6 +57,20 @@ pub trait AddressManager: Send {
     fn restore(&mut self, policy: &Policy) -> Vec<String> {
         let _ = policy;
         Vec::new()
+    }
+
+    /// Keeps up the address translation that the policy needs, given the epoch in which this
+    /// process last took each gateway. Returns whether another program had removed it.
+    ///
+    /// # Errors
+    /// If the system refuses an operation.
+    fn translate(
+        &mut self,
+        policy: &Policy,
+        epochs: &BTreeMap<GatewayId, u32>,
+    ) -> Result<bool, HostError> {
+        let _ = (policy, epochs);
+        Ok(false)
     }
 
     /// Removes a gateway's addresses.

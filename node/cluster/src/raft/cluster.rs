@@ -271,6 +271,14 @@ impl Cluster {
         metrics.membership_config.get_joint_config().len() > 1
     }
 
+    /// The number of entries that this member knows to be committed and has not applied yet.
+    pub fn unapplied(&self) -> u64 {
+        let metrics = self.0.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let committed = metrics.cluster_committed.as_ref().map_or(0, |id| id.index);
+        committed.saturating_sub(metrics.last_applied.as_ref().map_or(0, |id| id.index))
+    }
+
     /// Adds a learner. Returns once committed.
     pub(super) async fn add_learner(&self, id: NodeId, node: RaftNode) -> Result<(), ClusterError> {
         let raft = self.0.raft.clone();

@@ -366,6 +366,7 @@ async fn drain(
     let request = DrainMemberRequest {
         member: member.to_owned(),
         undo,
+        until_restart: false,
     };
     let drained = client.drain_member(timed(arguments, request)).await?;
     let moved = drained.into_inner().moved;

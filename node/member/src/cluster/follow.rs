@@ -178,7 +178,9 @@ impl GatewaySupervisor {
                 self.prepare(gateway, epoch);
             }
         }
+        self.translate();
         self.serve();
+        self.publish();
         let wanted = std::mem::take(
             &mut *self
                 .coordinator
@@ -226,6 +228,24 @@ impl GatewaySupervisor {
             let failed: &[String] = &[];
             self.upkeep.note(UpkeepPart::Addresses, &back, failed);
         }
+    }
+
+    /// Keeps address translation in line with the policy and this process's epochs.
+    fn translate(&mut self) {
+        let policy = self.gateways.parts.policy.load();
+        let done = self.address_manager.translate(&policy, &self.begun);
+        let back = matches!(done, Ok(true)).then(|| "the table for address translation".to_owned());
+        let failed = done.err();
+        self.upkeep
+            .note(UpkeepPart::Nat, back.as_slice(), failed.as_slice());
+    }
+
+    /// Tells watchers which gateways are served.
+    fn publish(&self) {
+        let all = self.assigned.values();
+        let served = all.filter(|assignment| matches!(assignment.stage, GatewayStage::Served));
+        self.gateways
+            .set_running(served.map(|assignment| &*assignment.service));
     }
 
     /// Stops gateways that were lost or reassigned.
@@ -431,6 +451,7 @@ impl GatewaySupervisor {
         let started = Instant::now();
         held.packets(&service);
         service.stop_sending();
+        self.publish();
         // Addresses that were not silenced could send until the lease expires, so they must be
         // removed.
         let silent = self.coordinator.silenced().await;
@@ -568,6 +589,7 @@ impl GatewaySupervisor {
         for assignment in self.assigned.values() {
             assignment.service.stop_sending();
         }
+        self.publish();
     }
 }
 

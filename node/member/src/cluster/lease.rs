@@ -188,7 +188,18 @@ impl LeaseKeeper {
         let request = coordinator.holder().request(now(), own);
         let ask = encode(&LeaderRequest::Leases(request)).ok()?;
         let (cluster, deadline) = (coordinator.cluster.clone(), coordinator.timing.grant);
+        let leave = coordinator
+            .is_leaving()
+            .then(|| LeaderRequest::Leave(coordinator.me.clone()));
+        let leave = leave.and_then(|leave| encode(&leave).ok());
         let asked = async move {
+            // Only the leader's memory has it, so a new one must hear it before it sees a
+            // candidate.
+            if let Some(leave) = leave
+                && let Err(e) = cluster.renew_leases(&leader, leave, deadline).await
+            {
+                return (asked_for, Err(e.into()));
+            }
             let answer = cluster.renew_leases(&leader, ask, deadline).await;
             let answer = answer.map_err(CoordinationError::from);
             (asked_for, answer.and_then(|a| decode(&a)))
@@ -256,7 +267,7 @@ impl LeaseKeeper {
             }
         }
         self.log_changes(&services, &live);
-        let news = live.keys().any(|g| !self.live.contains_key(g));
+        let news = live.keys().ne(self.live.keys());
         let speaking: BTreeSet<IpAddr> = changes.iter().map(|(a, _)| *a).collect();
         let silent = self
             .live

@@ -95,6 +95,8 @@ pub struct Coordinator {
     changed: Notify,
     /// Set when another program changed this host's addresses, possibly those of gateways.
     addresses_changed: AtomicBool,
+    /// Set once this process wants no more gateways.
+    leaving: AtomicBool,
     /// Triggers a placement check on the leader.
     plan: Notify,
     /// Serializes membership changes.
@@ -121,6 +123,7 @@ impl Coordinator {
             silence: Mutex::default(),
             changed: Notify::new(),
             addresses_changed: AtomicBool::new(false),
+            leaving: AtomicBool::new(false),
             plan: Notify::new(),
             changing: tokio::sync::Mutex::default(),
         }
@@ -140,6 +143,18 @@ impl Coordinator {
     /// Whether there is no other member that could own a gateway.
     pub fn is_alone(&self) -> bool {
         self.cluster.is_alone()
+    }
+
+    /// Has the leader move this process's gateways away. It gets none again, unless no other member
+    /// can take them.
+    pub fn leave(&self) {
+        self.leaving.store(true, Ordering::Release);
+        self.renew.notify_one();
+    }
+
+    /// Whether [`Self::leave`] was called.
+    pub fn is_leaving(&self) -> bool {
+        self.leaving.load(Ordering::Acquire)
     }
 
     /// Asks the leader to move a gateway to a member.

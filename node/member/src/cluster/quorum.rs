@@ -39,6 +39,13 @@ impl Quorum {
         (since > LONGER).then_some(since)
     }
 
+    /// Whether a leader with a majority has granted a request for leases, even for none, and quorum
+    /// has not been lost since. It then counts this process among the candidates for gateways.
+    pub(crate) fn is_confirmed(&self) -> bool {
+        let is_heard = self.lock().heard.is_some();
+        is_heard && self.lost_for().is_none()
+    }
+
     /// Records a reply from the leader.
     pub(super) fn heard(&self) {
         self.lock().heard = Some(Instant::now());
