@@ -200,6 +200,20 @@ impl Trio {
         Self::with_plan(plan, &[Gateway::usual()], |_| {}, |_| None, start, &[])
     }
 
+    /// Sets up the hosts, the members' files and the peer, but starts no member, so that a drill
+    /// can change them first.
+    pub fn unstarted(esp: Esp, gateway: Gateway, change: impl Fn(&mut Connection)) -> Result<Self> {
+        let start = |lab: &Lab, connection: &Connection| {
+            StrongSwan::start(lab, "peer1", esp, std::slice::from_ref(connection))
+        };
+        let plan = Plan {
+            hosts: MEMBERS,
+            forming: MEMBERS,
+            pace: Pace::Patient,
+        };
+        Self::set_up(plan, &[gateway], change, |_| None, start)
+    }
+
     /// Starts a cluster for `cluster-tests/guest`, with the given data plane for each member
     /// (indexed from 0) and the kernel's for the peer.
     pub fn start_in_kernels(planes: [Plane; MEMBERS]) -> Result<Self> {
@@ -262,20 +276,7 @@ impl<P: Endpoint> Trio<P> {
         start: impl Fn(&Lab, &Connection) -> Result<P>,
         env: &[(&str, &str)],
     ) -> Result<Self> {
-        let mut lab = Lab::new(1500)?;
-        lab.add_peer(1)?;
-        wire(&mut lab, plan.hosts)?;
-        let mut peer = Connection::peer(1, Family::V4);
-        change(&mut peer);
-        let members = configure(&lab, plan, gateways, &peer.mirrored(), plane)?;
-        let capture = Capture::start(&lab)?;
-        let peer = start(&lab, &peer)?;
-        let mut trio = Self {
-            peer,
-            members,
-            capture,
-            lab,
-        };
+        let mut trio = Self::set_up(plan, gateways, change, plane, start)?;
         for member in &mut trio.members[..plan.forming] {
             member.spawn(env)?;
         }
@@ -284,6 +285,29 @@ impl<P: Endpoint> Trio<P> {
             trio.active(&gateway.name)?;
         }
         Ok(trio)
+    }
+
+    fn set_up(
+        plan: Plan,
+        gateways: &[Gateway],
+        change: impl Fn(&mut Connection),
+        plane: impl Fn(usize) -> Option<Plane>,
+        start: impl Fn(&Lab, &Connection) -> Result<P>,
+    ) -> Result<Self> {
+        let mut lab = Lab::new(1500)?;
+        lab.add_peer(1)?;
+        wire(&mut lab, plan.hosts)?;
+        let mut peer = Connection::peer(1, Family::V4);
+        change(&mut peer);
+        let members = configure(&lab, plan, gateways, &peer.mirrored(), plane)?;
+        let capture = Capture::start(&lab)?;
+        let peer = start(&lab, &peer)?;
+        Ok(Self {
+            peer,
+            members,
+            capture,
+            lab,
+        })
     }
 
     /// Joins a member using a token obtained from another one with `ctl member ARGUMENTS`.
@@ -320,12 +344,7 @@ impl<P: Endpoint> Trio<P> {
 
     /// Adds lines to a member's `[member]`, which it reads when it starts.
     pub fn configure_member(&self, n: usize, lines: &str) -> Result<()> {
-        let path = self.members[n].dir().join("evergate.toml");
-        let text = fs::read_to_string(&path)?;
-        ensure!(text.contains("[member]\n"), "{text}");
-        let text = text.replacen("[member]\n", &format!("[member]\n{lines}\n"), 1);
-        fs::write(&path, text)?;
-        Ok(())
+        self.members[n].reconfigure("[member]\n", &format!("[member]\n{lines}\n"))
     }
 
     /// Waits until the gateway counts seen by member `n` satisfy `wanted`. Counts are keyed by

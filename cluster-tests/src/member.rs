@@ -39,6 +39,20 @@ pub const DISK: &str = "EVERGATE_DRILL_DISK";
 const WITH_DISK: &str =
     r#"o=$1 d=$2; shift 2; mkdir -p "$d" && mount -t tmpfs -o "$o" none "$d" && exec "$@""#;
 
+/// Environment variable that, if present, runs a member as a pod does: as [`POD_USER`] with three
+/// capabilities, and with a read-only `/proc/sys`.
+pub const CONTAINED: &str = "EVERGATE_DRILL_CONTAINED";
+
+/// The user and group of a contained member.
+pub const POD_USER: u32 = 65_532;
+
+/// Runs a program as user $1. It and the TUN device are put where that user can reach them.
+const CONTAIN: &str = r#"u=$1 p=$2; shift 2; c=-all,+net_admin,+net_raw,+net_bind_service
+mount --bind -o ro /proc/sys /proc/sys && mount -t tmpfs none /dev/net &&
+mknod -m 666 /dev/net/tun c 10 200 && : >/dev/net/evergate && mount --bind "$p" /dev/net/evergate &&
+exec setpriv --reuid "$u" --regid "$u" --clear-groups --inh-caps $c --ambient-caps $c \
+    --bounding-set $c /dev/net/evergate "$@""#;
+
 /// A member, running or killed.
 #[derive(Debug)]
 pub struct Member {
@@ -119,6 +133,14 @@ impl Member {
         Ok(())
     }
 
+    /// Replaces text in the member's file, which it reads when it starts.
+    pub fn reconfigure(&self, old: &str, new: &str) -> Result<()> {
+        let path = self.dir.join("evergate.toml");
+        let text = std::fs::read_to_string(&path)?;
+        anyhow::ensure!(text.contains(old), "no {old:?} in {text}");
+        Ok(std::fs::write(&path, text.replace(old, new))?)
+    }
+
     /// Starts the process (again) with these environment variables, and waits
     /// until it serves.
     pub fn start_again(&mut self, env: &[(&str, &str)]) -> Result<()> {
@@ -148,6 +170,10 @@ impl Member {
         let state = self.path("state")?;
         if let Some((_, options)) = env.iter().find(|(name, _)| *name == DISK) {
             command.extend(["unshare", "-m", "sh", "-c", WITH_DISK, "-", options, &state]);
+        }
+        let user = POD_USER.to_string();
+        if env.iter().any(|(name, _)| *name == CONTAINED) {
+            command.extend(["unshare", "-m", "sh", "-c", CONTAIN, "-", &user]);
         }
         command.extend([&program, "run", "--config", &config]);
         let mut all = vec![
