@@ -1,0 +1,208 @@
+//! The API server: calls with a deadline, and one verdict on whether it works for us.
+
+use crate::release::Release;
+use futures::StreamExt;
+use k8s_openapi::{
+    NamespaceResourceScope,
+    api::{
+        apps::v1::StatefulSet,
+        core::v1::{Node, ObjectReference},
+    },
+};
+use kube::{
+    Api, Client, Config, Resource,
+    core::PartialObjectMeta,
+    runtime::{
+        events::{Event, EventType, Recorder},
+        watcher,
+    },
+};
+use std::{
+    fmt::Debug,
+    pin::pin,
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
+use tokio::{
+    sync::Notify,
+    time::{Instant, sleep, timeout},
+};
+use tracing::{debug, info, warn};
+
+/// The deadline of a call. A takeover that waits for one is better off with a new connection.
+const DEADLINE: Duration = Duration::from_secs(5);
+
+/// The time without a failure after which the API counts as working again. It is longer than any
+/// pause between attempts, so a lasting fault is one alert.
+const RECOVERY: Duration = Duration::from_secs(15);
+
+/// The duration of one watch, in seconds. It bounds how long a dead connection goes unnoticed.
+const WATCH_SECONDS: u32 = 60;
+
+/// The pause after a failed watch.
+const WATCH_PAUSE: Duration = Duration::from_secs(2);
+
+/// The longest note that the API server accepts in an event, in bytes.
+const MAX_NOTE: usize = 1024;
+
+/// A kind of object that lives in a namespace.
+pub(crate) trait Namespaced:
+    Resource<Scope = NamespaceResourceScope, DynamicType = ()> + Clone + Debug + Send + 'static
+{
+}
+
+impl<K> Namespaced for K where
+    K: Resource<Scope = NamespaceResourceScope, DynamicType = ()> + Clone + Debug + Send + 'static
+{
+}
+
+/// A call that failed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ApiError {
+    /// Somebody else wrote the object after we read it.
+    #[error("cannot {0}: it was changed meanwhile")]
+    Conflict(&'static str),
+    /// The API server is away, slow or refuses.
+    #[error("cannot {0}: {1}")]
+    Failed(&'static str, String),
+}
+
+/// A client for the release's namespace.
+#[derive(Clone)]
+pub(crate) struct ApiServer {
+    client: Client,
+    /// The release whose objects it reads and writes.
+    pub(crate) release: Release,
+    events: Recorder,
+    /// When the last call failed, during an outage.
+    failed: Arc<Mutex<Option<Instant>>>,
+}
+
+impl ApiServer {
+    /// Finds the API server by the pod's service account, or by `KUBECONFIG`. Makes no call.
+    pub(crate) async fn new(release: Release) -> anyhow::Result<Self> {
+        let mut config = Config::infer().await?;
+        // The client would repeat a refused call for minutes, with contents that are outdated then.
+        config.default_retry = false;
+        config.connect_timeout = Some(DEADLINE);
+        config.read_timeout = Some(Duration::from_secs(WATCH_SECONDS.into()) + DEADLINE);
+        let client = Client::try_from(config)?;
+        Ok(Self {
+            events: Recorder::new(client.clone(), "evergate.io/controller".into()),
+            client,
+            release,
+            failed: Arc::default(),
+        })
+    }
+
+    /// The objects of a kind. Pass its calls to [`Self::call`].
+    pub(crate) fn objects<K: Namespaced>(&self) -> Api<K> {
+        Api::namespaced(self.client.clone(), &self.release.namespace)
+    }
+
+    /// Makes a call. `purpose` completes the sentence "cannot …".
+    pub(crate) async fn call<T>(
+        &self,
+        purpose: &'static str,
+        call: impl Future<Output = kube::Result<T>>,
+    ) -> Result<T, ApiError> {
+        let cause = match timeout(DEADLINE, call).await {
+            Ok(Ok(answer)) => {
+                self.succeeded();
+                return Ok(answer);
+            }
+            Ok(Err(kube::Error::Api(status))) if status.code == 409 => {
+                return Err(ApiError::Conflict(purpose));
+            }
+            Ok(Err(kube::Error::Api(status))) => status.message,
+            Ok(Err(error)) => anyhow::Error::from(error).root_cause().to_string(),
+            Err(_) => format!("no answer within {} s", DEADLINE.as_secs()),
+        };
+        let error = ApiError::Failed(purpose, cause);
+        self.fail(&error);
+        Err(error)
+    }
+
+    /// Whether all recent calls succeeded.
+    pub(crate) fn works(&self) -> bool {
+        let failed = self.failed.lock().unwrap_or_else(PoisonError::into_inner);
+        failed.is_none()
+    }
+
+    fn fail(&self, error: &ApiError) {
+        let mut failed = self.failed.lock().unwrap_or_else(PoisonError::into_inner);
+        match failed.replace(Instant::now()) {
+            None => warn!(
+                event = "kubernetes-api-lost",
+                "{error}; tunnels go on, but endpoints, policy and scaling may stand still"
+            ),
+            Some(_) => debug!("{error}"),
+        }
+    }
+
+    fn succeeded(&self) {
+        let mut failed = self.failed.lock().unwrap_or_else(PoisonError::into_inner);
+        if failed.take_if(|at| at.elapsed() > RECOVERY).is_some() {
+            info!(event = "kubernetes-api-back", "the API server works again");
+        }
+    }
+
+    /// The number of members that the StatefulSet asks for; zero if it is deleted.
+    pub(crate) async fn replicas(&self) -> Result<u32, ApiError> {
+        let sets = self.objects::<StatefulSet>();
+        let read = sets.get_opt(&self.release.name);
+        let set = self.call("read the StatefulSet", read).await?;
+        let set = set.filter(|set| set.metadata.deletion_timestamp.is_none());
+        let replicas = set.and_then(|set| set.spec?.replicas).unwrap_or(0);
+        Ok(replicas.try_into().unwrap_or(0))
+    }
+
+    /// The zone of a node, if it has one and we may read nodes, which the chart leaves optional.
+    pub(crate) async fn zone(&self, node: &str) -> Option<String> {
+        let nodes = Api::<Node>::all(self.client.clone());
+        let node = timeout(DEADLINE, nodes.get_metadata(node)).await.ok()?;
+        let mut labels = node.ok()?.metadata.labels?;
+        labels.remove("topology.kubernetes.io/zone")
+    }
+
+    /// Notifies `changed` whenever an object of a kind may have changed, for ever.
+    pub(crate) async fn watch<K: Namespaced>(&self, which: watcher::Config, changed: &Notify) {
+        let objects = self.objects::<PartialObjectMeta<K>>();
+        let mut events = pin!(watcher(objects, which.timeout(WATCH_SECONDS)));
+        while let Some(event) = events.next().await {
+            match event {
+                Ok(_) => changed.notify_one(),
+                // A version too old to resume from is routine: the watcher lists again.
+                Err(watcher::Error::WatchError(status)) if status.code == 410 => {}
+                Err(error) => {
+                    let cause = anyhow::Error::from(error).root_cause().to_string();
+                    let cause = format!("{}: {cause}", K::plural(&()));
+                    self.fail(&ApiError::Failed("watch for changes", cause));
+                    sleep(WATCH_PAUSE).await;
+                }
+            }
+        }
+    }
+
+    /// Records an event about an object. It is lost if the API server does not take it.
+    pub(crate) async fn publish(
+        &self,
+        about: &ObjectReference,
+        good: bool,
+        reason: &str,
+        note: &str,
+    ) {
+        let event = Event {
+            type_: match good {
+                true => EventType::Normal,
+                false => EventType::Warning,
+            },
+            reason: reason.to_owned(),
+            note: Some(note[..note.floor_char_boundary(MAX_NOTE)].to_owned()),
+            action: "Reconcile".to_owned(),
+            secondary: None,
+        };
+        let published = self.events.publish(&event, about);
+        let _ = self.call("record an event", published).await;
+    }
+}

@@ -1,0 +1,88 @@
+//! `evergate-kubernetes controller`: starts the tasks that run beside a member.
+
+use crate::{
+    api::ApiServer,
+    exposure::{endpoints::Endpoints, hook::Hook},
+    files::RunDirectory,
+    member::LocalMember,
+    membership::{scale::Scaler, stop::Departure},
+    metrics::Metrics,
+    policy::PolicyReconciler,
+    release::{Pod, Release},
+};
+use anyhow::{Context, bail};
+use std::{net::SocketAddr, path::PathBuf};
+use tokio::{
+    net::TcpListener,
+    signal::unix::{SignalKind, signal},
+    sync::watch,
+    task::JoinSet,
+};
+use tracing::info;
+
+/// Arguments of `evergate-kubernetes controller`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct ControllerArgs {
+    #[command(flatten)]
+    release: Release,
+    #[command(flatten)]
+    pod: Pod,
+    #[command(flatten)]
+    directory: RunDirectory,
+    /// Point each gateway's EndpointSlice to this pod while its member serves the gateway
+    #[arg(long)]
+    endpoints: bool,
+    /// Run this program with "announce" or "withdraw" when the member gains or loses a gateway
+    #[arg(long, value_name = "PROGRAM")]
+    hook: Option<PathBuf>,
+    /// Read VpnConnection, VpnPool and VpnUser objects beside ConfigMaps
+    #[arg(long)]
+    custom_resources: bool,
+    /// Serve Prometheus metrics on this address and port
+    #[arg(long, value_name = "ADDRESS")]
+    metrics: Option<SocketAddr>,
+}
+
+/// Runs until SIGTERM or SIGINT. No state is lost by a restart.
+pub(crate) async fn run(arguments: ControllerArgs) -> anyhow::Result<()> {
+    let ControllerArgs { pod, directory, .. } = &arguments;
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let api = ApiServer::new(arguments.release.clone()).await?;
+    let member = LocalMember::new(directory)?;
+    let metrics = Metrics::new(&api);
+    let (publisher, served) = watch::channel(Vec::new());
+
+    let mut tasks = JoinSet::new();
+    tasks.spawn(member.clone().follow(publisher));
+    tasks.spawn(Departure::listen(&api, &member, pod, directory)?.serve());
+    tasks.spawn(Scaler::new(&api, &member, pod, directory).run());
+    let policy = PolicyReconciler::new(&api, &member, directory, metrics.policy_valid());
+    tasks.spawn(policy.run(arguments.custom_resources));
+    if arguments.endpoints {
+        tasks.spawn(Endpoints::new(&api, &member, pod).run(served.clone()));
+    }
+    if let Some(program) = &arguments.hook {
+        tasks.spawn(Hook::new(program, directory).run(served));
+    }
+    if let Some(address) = arguments.metrics.map(|address| pod.listener(address)) {
+        let listener = TcpListener::bind(address).await;
+        let listener = listener.with_context(|| format!("cannot serve metrics on {address}"))?;
+        tasks.spawn(metrics.serve(listener));
+    }
+    info!(event = "controller-started", "running beside {}", pod.name);
+
+    tokio::select! {
+        _ = terminate.recv() => {}
+        _ = interrupt.recv() => {}
+        ended = tasks.join_next() => bail!("a task has ended: {ended:?}"),
+    }
+    tasks.shutdown().await;
+    // The kubelet stops a sidecar right after the member, whose last news may still be unhandled.
+    if let Some(program) = &arguments.hook
+        && member.status().await.is_err()
+    {
+        Hook::new(program, directory).reconcile(&[]).await?;
+    }
+    Ok(())
+}

@@ -1,1 +1,0 @@
-//! The controller that runs beside a member in its pod.

@@ -1,0 +1,278 @@
+//! `evergate-kubernetes prepare`: turns the settings that all pods share into one member's file.
+
+use super::roster::{Roster, RosterSecret};
+use crate::{
+    api::ApiServer,
+    files::{RunDirectory, write_private},
+    release::{FOUNDERS, MAX_MEMBERS, Pod, Release},
+};
+use anyhow::{Context, anyhow};
+use aws_lc_rs::digest::{SHA256, digest};
+use std::{
+    fs,
+    net::{Ipv4Addr, SocketAddr},
+    path::{Path, PathBuf},
+    time::Duration,
+};
+use tokio::time::sleep;
+use toml::{Table, Value, toml};
+use tracing::info;
+
+/// The pause between looks at the roster.
+const POLL: Duration = Duration::from_millis(500);
+
+/// The tables and keys of the settings that name a TCP listener.
+const LISTENERS: [(&str, &str); 3] = [
+    ("member", "health_listen"),
+    ("telemetry", "metrics"),
+    ("admin", "listen"),
+];
+
+/// Arguments of `evergate-kubernetes prepare`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct PrepareArgs {
+    #[command(flatten)]
+    release: Release,
+    #[command(flatten)]
+    pod: Pod,
+    #[command(flatten)]
+    directory: RunDirectory,
+    /// Where the ConfigMap, the key and the certificates are mounted: in config, key and members
+    #[arg(long, default_value = "/etc/evergate")]
+    mounts: PathBuf,
+    /// Where the pod's volume is mounted
+    #[arg(long, default_value = "/var/lib/evergate")]
+    volume: PathBuf,
+}
+
+/// How a member starts.
+#[derive(Debug, PartialEq, Eq)]
+enum Start<'a> {
+    /// It forms the cluster with the other founders, or finds that they have done so.
+    Founder,
+    /// It belongs to the cluster, even if it has lost its state.
+    Member,
+    /// It joins with this token.
+    Invited(&'a str),
+}
+
+impl<'a> Start<'a> {
+    /// Returns `None` while the member has to wait for a token.
+    fn of(name: &str, ordinal: u32, roster: &'a Roster, has_state: bool) -> Option<Self> {
+        if let Some(invitation) = roster.invitations.get(name) {
+            return Some(Self::Invited(&invitation.token));
+        }
+        let belongs = match roster.members.is_empty() {
+            true => ordinal < FOUNDERS || has_state,
+            false => roster.members.contains(name),
+        };
+        belongs.then_some(match ordinal < FOUNDERS {
+            true => Self::Founder,
+            false => Self::Member,
+        })
+    }
+}
+
+/// A pod's volume.
+struct Volume<'a>(&'a Path);
+
+impl Volume<'_> {
+    fn state(&self) -> PathBuf {
+        self.0.join("state")
+    }
+
+    /// Sets aside the state of an earlier membership, with which nobody is admitted. State that
+    /// stems from this very token stays.
+    fn clear_for(&self, token: &str) -> anyhow::Result<()> {
+        let (file, former) = (self.0.join("joined-with"), self.0.join("former-state"));
+        let hash = digest(&SHA256, token.as_bytes());
+        if fs::read(&file).is_ok_and(|known| known == hash.as_ref()) {
+            return Ok(());
+        }
+        if self.state().exists() {
+            let _ = fs::remove_dir_all(&former);
+            fs::rename(self.state(), &former)
+                .with_context(|| format!("cannot move the state to {}", former.display()))?;
+            info!(
+                event = "state-set-aside",
+                "this member was removed earlier; its state is now in {}",
+                former.display()
+            );
+        }
+        write_private(&file, hash.as_ref())
+    }
+}
+
+/// Waits until the member may start, and writes its configuration.
+pub(crate) async fn run(mut arguments: PrepareArgs) -> anyhow::Result<()> {
+    let api = ApiServer::new(arguments.release.clone()).await?;
+    if arguments.pod.zone.is_empty() {
+        arguments.pod.zone = api.zone(&arguments.pod.node).await.unwrap_or_default();
+    }
+    let (release, name) = (&arguments.release, &arguments.pod.name);
+    let ordinal = release.ordinal(name).filter(|n| *n < MAX_MEMBERS);
+    let ordinal = ordinal.with_context(|| {
+        let set = &release.name;
+        format!("{name} is none of the first {MAX_MEMBERS} pods of StatefulSet {set}")
+    })?;
+    let has_state = Volume(&arguments.volume).state().exists();
+    let mut said = false;
+    loop {
+        let roster = match RosterSecret::read(&api).await {
+            Ok(secret) => Some(secret.roster()),
+            // A node that reboots while the API server is away must still bring its member back.
+            Err(_) => has_state.then(Roster::default),
+        };
+        let start = |roster| Start::of(name, ordinal, roster, has_state);
+        if let Some(start) = roster.as_ref().and_then(start) {
+            return arguments.write(&start);
+        }
+        if !std::mem::replace(&mut said, true) {
+            info!(
+                event = "token-waits",
+                "waiting for a token in Secret {}, which takes a majority of running members",
+                release.object("membership")
+            );
+        }
+        sleep(POLL).await;
+    }
+}
+
+impl PrepareArgs {
+    fn write(&self, start: &Start<'_>) -> anyhow::Result<()> {
+        if let Start::Invited(token) = start {
+            Volume(&self.volume).clear_for(token)?;
+            write_private(&self.directory.join_token(), token.as_bytes())?;
+        }
+        let mut document = self.shared_settings()?;
+        for (name, own) in [
+            ("member", self.member_table()),
+            ("cluster", self.cluster_table(start)),
+        ] {
+            let table = document.entry(name).or_insert(Table::new().into());
+            let table = table.as_table_mut();
+            let table = table.with_context(|| format!("{name} in member.toml is not a table"))?;
+            table.extend(own);
+        }
+        let (path, text) = (self.directory.configuration(), document.to_string());
+        write_private(&path, text.as_bytes())?;
+        let invalid =
+            |problems: Vec<_>| anyhow!(evergate_config::render("evergate.toml", &problems));
+        evergate_config::parse(&text, &self.mounts).map_err(invalid)?;
+        Ok(())
+    }
+
+    fn shared_settings(&self) -> anyhow::Result<Table> {
+        let mut document = Table::new();
+        for name in ["member.toml", "gateways.toml"] {
+            let path = self.mounts.join("config").join(name);
+            let read = || anyhow::Ok(fs::read_to_string(&path)?.parse::<Table>()?);
+            document.extend(read().with_context(|| format!("cannot read {}", path.display()))?);
+        }
+        for (table, key) in LISTENERS {
+            if let Some(value) = document.get_mut(table).and_then(|t| t.get_mut(key))
+                && let Some(address) = value.as_str().and_then(|text| text.parse().ok())
+            {
+                *value = self.pod.listener(address).to_string().into();
+            }
+        }
+        Ok(document)
+    }
+
+    fn member_table(&self) -> Table {
+        let name = self.pod.name.as_str();
+        let state = path(&Volume(&self.volume).state());
+        let key = path(&self.mounts.join("key/cluster.key"));
+        let socket = path(&self.directory.admin_socket());
+        let mut table = toml! {
+            name = name
+            state_dir = state
+            key_file = key
+            admin_socket = socket
+        };
+        if !self.pod.zone.is_empty() {
+            table.insert("zone".to_owned(), self.pod.zone.as_str().into());
+        }
+        table
+    }
+
+    fn cluster_table(&self, start: &Start<'_>) -> Table {
+        let (release, own) = (&self.release, &self.pod.name);
+        let listen = SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), release.cluster_port);
+        let listen = self.pod.listener(listen).to_string();
+        let [ca, cert, key] = ["ca.crt".into(), format!("{own}.crt"), format!("{own}.key")]
+            .map(|file| path(&self.mounts.join("members").join(file)));
+        let mut table = toml! {
+            listen = listen
+            ca = ca
+            cert = cert
+            key = key
+        };
+        let founders = (0..FOUNDERS).map(|ordinal| release.member(ordinal));
+        if *start == Start::Founder {
+            let members = founders.map(|name| {
+                let address = release.address(&name);
+                Value::Table(toml! {
+                    name = name
+                    address = address
+                })
+            });
+            table.insert("members".to_owned(), Value::Array(members.collect()));
+        } else {
+            let others = founders.filter(|name| name != own);
+            let join = others.map(|name| Value::from(release.address(&name)));
+            table.insert("join".to_owned(), Value::Array(join.collect()));
+            let token = path(&self.directory.join_token());
+            table.insert("join_token_file".to_owned(), token);
+        }
+        table
+    }
+}
+
+fn path(path: &Path) -> Value {
+    path.display().to_string().into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{super::roster::Invitation, *};
+
+    #[test]
+    fn a_pod_starts_only_as_what_the_cluster_takes_it_for() {
+        let none = Roster::default();
+        assert_eq!(Start::of("m-2", 2, &none, false), Some(Start::Founder));
+        assert_eq!(Start::of("m-3", 3, &none, false), None);
+        assert_eq!(Start::of("m-3", 3, &none, true), Some(Start::Member));
+
+        let invitation = Invitation {
+            token: "t".to_owned(),
+            issued: 0,
+        };
+        let roster = Roster {
+            members: ["m-0", "m-3"].map(str::to_owned).into(),
+            invitations: [("m-1".to_owned(), invitation)].into(),
+        };
+        for has_state in [false, true] {
+            let start = |ordinal| Start::of(&format!("m-{ordinal}"), ordinal, &roster, has_state);
+            assert_eq!(start(0), Some(Start::Founder));
+            assert_eq!(start(1), Some(Start::Invited("t")));
+            assert_eq!(start(2), None);
+            assert_eq!(start(3), Some(Start::Member));
+            assert_eq!(start(4), None);
+        }
+    }
+
+    #[test]
+    fn a_token_sets_state_aside_only_once() {
+        let dir = tempfile::tempdir().unwrap();
+        let volume = Volume(dir.path());
+        for token in ["first", "second"] {
+            fs::create_dir_all(volume.state()).unwrap();
+            volume.clear_for(token).unwrap();
+            assert!(!volume.state().exists());
+            fs::create_dir(volume.state()).unwrap();
+            volume.clear_for(token).unwrap();
+            assert!(volume.state().exists());
+        }
+    }
+}

@@ -1,0 +1,144 @@
+//! The member's `preStop` hook. Its container has no token for the API, so it asks the controller.
+
+use super::scale::remove;
+use crate::{
+    api::ApiServer,
+    files::RunDirectory,
+    member::{LocalMember, within},
+    release::Pod,
+};
+use anyhow::{Context, ensure};
+use evergate_proto::admin::{DrainMemberRequest, MemberStage};
+use std::{fs, time::Duration};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::{UnixListener, UnixStream},
+    time::{sleep, timeout},
+};
+use tonic::Code;
+use tracing::{info, warn};
+
+/// The time for leaving the cluster, in which several members take turns. The chart's grace period
+/// leaves room for a drain and for SIGTERM after it.
+const LEAVE_DEADLINE: Duration = Duration::from_secs(90);
+
+/// The time for handing gateways over.
+const DRAIN_DEADLINE: Duration = Duration::from_secs(15);
+
+/// The pause between attempts to leave.
+const RETRY: Duration = Duration::from_millis(300);
+
+/// The controller's answer if the member may stop. Any other answer is a problem.
+const DONE: &str = "done";
+
+/// `evergate-kubernetes stop`: waits until the controller has made the member dispensable.
+///
+/// # Errors
+/// If that failed. The kubelet then records an event, and stops the member all the same.
+pub(crate) async fn request(directory: &RunDirectory) -> anyhow::Result<()> {
+    let connected = UnixStream::connect(directory.controller_socket()).await;
+    let mut answer = String::new();
+    let mut stream = connected.context("the controller does not run")?;
+    stream.read_to_string(&mut answer).await?;
+    ensure!(!answer.is_empty(), "the controller ended meanwhile");
+    ensure!(answer == DONE, "{answer}");
+    Ok(())
+}
+
+/// The controller's end of [`request`].
+pub(crate) struct Departure {
+    listener: UnixListener,
+    api: ApiServer,
+    member: LocalMember,
+    name: String,
+}
+
+impl Departure {
+    pub(crate) fn listen(
+        api: &ApiServer,
+        member: &LocalMember,
+        pod: &Pod,
+        directory: &RunDirectory,
+    ) -> anyhow::Result<Self> {
+        let path = directory.controller_socket();
+        // The socket of an earlier run of this container.
+        let _ = fs::remove_file(&path);
+        let listener = UnixListener::bind(&path);
+        Ok(Self {
+            listener: listener.with_context(|| format!("cannot listen on {}", path.display()))?,
+            api: api.clone(),
+            member: member.clone(),
+            name: pod.name.clone(),
+        })
+    }
+
+    /// Answers requests one by one, until the socket fails.
+    pub(crate) async fn serve(self) {
+        while let Ok((mut stream, _)) = self.listener.accept().await {
+            let answer = match self.depart().await {
+                Ok(()) => DONE.to_owned(),
+                Err(error) => {
+                    warn!(event = "pre-stop-failed", "{error:#}");
+                    format!("{error:#}")
+                }
+            };
+            let _ = stream.write_all(answer.as_bytes()).await;
+        }
+    }
+
+    async fn depart(&self) -> anyhow::Result<()> {
+        let ordinal = self.api.release.ordinal(&self.name);
+        match self.api.replicas().await {
+            // All members stop, so none could take the gateways.
+            Ok(0) => Ok(()),
+            Ok(replicas) if ordinal >= Some(replicas) => self.leave().await,
+            // Staying a member is the safe guess without the API: the leader can still remove it.
+            _ => self.drain().await,
+        }
+    }
+
+    /// Leaves the cluster. The pod keeps voting until then, so the majority is never at stake,
+    /// however many pods stop at once.
+    async fn leave(&self) -> anyhow::Result<()> {
+        let mut refusal = String::new();
+        let attempts = async {
+            while self.is_member().await {
+                match remove(&self.member, &self.name).await {
+                    Ok(()) => return,
+                    Err(status) if status.code() == Code::NotFound => return,
+                    Err(status) => status.message().clone_into(&mut refusal),
+                }
+                sleep(RETRY).await;
+            }
+        };
+        let left = timeout(LEAVE_DEADLINE, attempts).await;
+        ensure!(left.is_ok(), "cannot leave the cluster: {refusal}");
+        info!(event = "pre-stop", "{} has left the cluster", self.name);
+        Ok(())
+    }
+
+    /// Whether the member runs, and the cluster has not decided on its removal.
+    async fn is_member(&self) -> bool {
+        match self.member.members().await {
+            Ok(members) => members
+                .iter()
+                .any(|member| member.name == self.name && member.stage() != MemberStage::Leaving),
+            // A member that is only slow still votes.
+            Err(status) => matches!(status.code(), Code::Cancelled | Code::DeadlineExceeded),
+        }
+    }
+
+    async fn drain(&self) -> anyhow::Result<()> {
+        let request = DrainMemberRequest {
+            member: self.name.clone(),
+            until_restart: true,
+            ..DrainMemberRequest::default()
+        };
+        let request = within(DRAIN_DEADLINE, request);
+        let drained = self.member.admin().drain_member(request).await;
+        let drained = drained.map_err(|s| anyhow::anyhow!("cannot drain: {}", s.message()))?;
+        let moved = drained.into_inner().moved;
+        info!(event = "pre-stop", "{moved} gateways were handed over");
+        Ok(())
+    }
+}

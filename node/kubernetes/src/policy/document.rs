@@ -1,0 +1,186 @@
+//! Merges fragments into the best valid policy document.
+//!
+//! One faulty object must not hold up the others, and a faulty edit must not take a connection
+//! away. A source therefore offers versions, newest first, and gets the first that is valid.
+
+use super::fragment::{Fragment, FragmentError, SecretFile, TABLES};
+use evergate_config::Severity;
+use evergate_ike::policy::Policy;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+};
+use toml::Value;
+
+/// What one source would contribute.
+pub(super) struct Offer {
+    /// Its versions, newest first.
+    pub(super) versions: Vec<Result<Fragment, FragmentError>>,
+    /// Whether no policy may be applied without it, because its earlier version is unknown.
+    pub(super) essential: bool,
+}
+
+/// The files of the policy as they are on disk.
+pub(super) struct Files<'a> {
+    /// The directory that their paths start from.
+    pub(super) directory: &'a Path,
+    /// Those that are not there, with the reason.
+    pub(super) missing: &'a BTreeMap<SecretFile, String>,
+}
+
+/// Why a source's newest version is not in force.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Rejection {
+    pub(super) reason: String,
+    /// Whether an earlier version is.
+    pub(super) fell_back: bool,
+}
+
+/// Problems by the index of their source.
+type Problems = BTreeMap<usize, String>;
+
+/// A valid policy.
+pub(super) struct Merged {
+    pub(super) document: Document,
+    pub(super) policy: Policy,
+    /// By the index of the source.
+    pub(super) rejections: BTreeMap<usize, Rejection>,
+}
+
+/// An essential source is invalid.
+#[derive(Debug)]
+pub(super) struct Blocked {
+    pub(super) source: usize,
+    pub(super) reason: String,
+}
+
+/// Where an entry is in the document.
+struct Place {
+    line: usize,
+    source: usize,
+    table: &'static str,
+    name: String,
+}
+
+/// A policy as text. It has every table, so what no source defines is removed.
+pub(super) struct Document {
+    pub(super) text: String,
+    places: Vec<Place>,
+}
+
+impl Document {
+    fn new(fragments: &[(usize, &Fragment)]) -> Self {
+        let (mut text, mut places, mut line) = (String::new(), Vec::new(), 1);
+        for table in TABLES {
+            text += &format!("[{table}]\n");
+            line += 1;
+            for &(source, fragment) in fragments {
+                for entry in fragment.entries.iter().filter(|e| e.table == table) {
+                    let name = entry.name.clone();
+                    let rendered = format!("{} = {}\n", Value::from(name.as_str()), entry.value);
+                    places.push(Place {
+                        line,
+                        source,
+                        table,
+                        name,
+                    });
+                    line += rendered.matches('\n').count();
+                    text += &rendered;
+                }
+            }
+        }
+        Self { text, places }
+    }
+
+    fn place(&self, line: usize) -> Option<&Place> {
+        let after = self.places.partition_point(|place| place.line <= line);
+        self.places.get(after.saturating_sub(1))
+    }
+
+    /// The source of a line, and a message about that line with the name of its entry.
+    pub(super) fn attribute(&self, line: usize, message: &str) -> Option<(usize, String)> {
+        let Place {
+            source,
+            table,
+            name,
+            ..
+        } = self.place(line)?;
+        Some((*source, format!("{table}.{name}: {message}")))
+    }
+
+    /// Validates it as a member will. Only the first table with errors is blamed, because those of
+    /// later tables may follow from them.
+    fn validate(&self, directory: &Path) -> Result<Policy, Problems> {
+        let mut errors = match evergate_config::parse(&self.text, directory) {
+            Ok(config) => return Ok(config.policy),
+            Err(problems) => problems,
+        };
+        errors.retain(|problem| problem.severity == Severity::Error);
+        let table = |line| self.place(line).map(|place| place.table);
+        let first = errors.first().and_then(|error| table(error.line));
+        let errors = errors.iter().filter(|error| table(error.line) == first);
+        let blamed = errors.filter_map(|error| self.attribute(error.line, &error.message));
+        // In reverse, so that a source's first error is the one that stays.
+        Err(blamed.rev().collect())
+    }
+}
+
+/// Merges the offers. Among entries of the same name, that of the earlier offer wins.
+pub(super) fn merge(offers: &[&Offer], files: &Files<'_>) -> Result<Merged, Blocked> {
+    let mut chosen = vec![0; offers.len()];
+    let mut rejections = BTreeMap::<usize, Rejection>::new();
+    loop {
+        let problems = match attempt(offers, &chosen, files) {
+            Ok((document, policy)) => {
+                return Ok(Merged {
+                    document,
+                    policy,
+                    rejections,
+                });
+            }
+            Err(problems) => problems,
+        };
+        if problems.is_empty() {
+            let reason = "the policy is invalid as a whole".to_owned();
+            return Err(Blocked { source: 0, reason });
+        }
+        for (source, reason) in problems {
+            if offers[source].essential {
+                return Err(Blocked { source, reason });
+            }
+            chosen[source] += 1;
+            let fell_back = chosen[source] < offers[source].versions.len();
+            let rejection = Rejection { reason, fell_back };
+            rejections.entry(source).or_insert(rejection).fell_back = fell_back;
+        }
+    }
+}
+
+fn attempt(
+    offers: &[&Offer],
+    chosen: &[usize],
+    files: &Files<'_>,
+) -> Result<(Document, Policy), Problems> {
+    let (mut fragments, mut problems, mut names) = (Vec::new(), Problems::new(), BTreeSet::new());
+    for (source, offer) in offers.iter().enumerate() {
+        let problem = match offer.versions.get(chosen[source]) {
+            None => None,
+            Some(Err(error)) => Some(error.to_string()),
+            Some(Ok(fragment)) => {
+                fragments.push((source, fragment));
+                let missing = fragment.files.iter().find_map(|f| files.missing.get(f));
+                let mut entries = fragment.entries.iter();
+                let twice = entries.find(|entry| !names.insert((entry.table, &entry.name)));
+                let twice = twice.map(|e| format!("another object defines {}.{}", e.table, e.name));
+                missing.cloned().or(twice)
+            }
+        };
+        problems.extend(problem.map(|problem| (source, problem)));
+    }
+    if !problems.is_empty() {
+        return Err(problems);
+    }
+    let document = Document::new(&fragments);
+    let policy = document.validate(files.directory)?;
+    Ok((document, policy))
+}

@@ -1,0 +1,221 @@
+//! The part of the policy that one Kubernetes object contributes.
+
+use crate::resources::{SecretKeyRef, VpnConnectionSpec, VpnPoolSpec, VpnUserSpec};
+use evergate_ike::identity::IdPattern;
+use serde::Serialize;
+use std::{collections::BTreeSet, fmt};
+use toml::{Table, Value};
+
+/// The tables of a policy. Each may refer to those before it.
+pub(super) const TABLES: [&str; 7] = [
+    "retransmit",
+    "gateways",
+    "pools",
+    "secrets",
+    "ppks",
+    "authorities",
+    "connections",
+];
+
+/// The start of the names of users' secrets.
+pub(super) const USER_PREFIX: &str = "user/";
+
+/// The settings whose values are paths of files.
+const FILE_KEYS: [&str; 6] = [
+    "secret_file",
+    "file",
+    "cacert",
+    "certs",
+    "cacerts",
+    "pubkeys",
+];
+
+/// A file of the policy: a key of a Secret. It is displayed as its path.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct SecretFile {
+    pub(super) secret: String,
+    pub(super) key: String,
+}
+
+impl SecretFile {
+    /// Parses `secrets/NAME/KEY`. Any other path could lead to the member's own keys.
+    fn parse(path: &str) -> Option<Self> {
+        let (secret, key) = path.strip_prefix("secrets/")?.split_once('/')?;
+        let is_name = |name: &str| {
+            let allowed = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
+            !matches!(name, "" | "." | "..") && name.len() < 254 && name.chars().all(allowed)
+        };
+        (is_name(secret) && is_name(key)).then(|| Self {
+            secret: secret.to_owned(),
+            key: key.to_owned(),
+        })
+    }
+}
+
+impl fmt::Display for SecretFile {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "secrets/{}/{}", self.secret, self.key)
+    }
+}
+
+/// Why an object yields no fragment.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum FragmentError {
+    #[error("line {line}: {message}")]
+    Syntax { line: usize, message: String },
+    #[error("{0:?} is not a table of the policy, expected one of {TABLES:?}")]
+    UnknownTable(String),
+    #[error("{0:?} is not a key of a Secret, expected secrets/NAME/KEY")]
+    Path(String),
+    #[error("{0:?} is not the identity of one user, expected one such as alice@example.org")]
+    Identity(String),
+    #[error(transparent)]
+    Unwritable(#[from] toml::ser::Error),
+}
+
+/// One named item of the policy, such as a connection.
+#[derive(Clone, PartialEq)]
+pub(super) struct Entry {
+    /// One of [`TABLES`].
+    pub(super) table: &'static str,
+    pub(super) name: String,
+    pub(super) value: Value,
+}
+
+/// Entries of the policy, and the files that they refer to.
+#[derive(Clone, Default, PartialEq)]
+pub(super) struct Fragment {
+    pub(super) entries: Vec<Entry>,
+    pub(super) files: BTreeSet<SecretFile>,
+}
+
+impl Fragment {
+    /// Reads a document in the format of the configuration file.
+    pub(super) fn parse(text: &str) -> Result<Self, FragmentError> {
+        // The parser's own rendering quotes the line, which may hold a secret.
+        let document: Table = text.parse().map_err(|error: toml::de::Error| {
+            let before = error.span().and_then(|span| text.get(..span.start));
+            FragmentError::Syntax {
+                line: before.unwrap_or_default().matches('\n').count() + 1,
+                message: error.message().to_owned(),
+            }
+        })?;
+        let mut fragment = Self::default();
+        for (table, entries) in document {
+            let known = TABLES.into_iter().find(|known| *known == table);
+            let (Some(table), Value::Table(entries)) = (known, entries) else {
+                return Err(FragmentError::UnknownTable(table));
+            };
+            for (name, value) in entries {
+                fragment.add(table, name, value)?;
+            }
+        }
+        Ok(fragment)
+    }
+
+    /// A connection with its pre-shared key and its private key.
+    pub(super) fn connection(name: &str, spec: &VpnConnectionSpec) -> Result<Self, FragmentError> {
+        let mut fragment = Self::default();
+        let mut local = settings(&spec.local, &["tlsSecret"])?;
+        if let Some(secret) = &spec.local.tls_secret {
+            let certificates = vec![format!("secrets/{secret}/tls.crt")];
+            local.insert("certs".to_owned(), certificates.into());
+            let key = [(
+                "file".to_owned(),
+                format!("secrets/{secret}/tls.key").into(),
+            )];
+            fragment.add("secrets", format!("key/{name}"), Table::from_iter(key))?;
+        }
+        let mut remote = settings(&spec.remote, &["caCerts"])?;
+        if let Some(authorities) = &spec.remote.ca_certs {
+            let files: Vec<String> = authorities.iter().map(path).collect();
+            remote.insert("cacerts".to_owned(), files.into());
+        }
+        if let Some(psk) = &spec.psk {
+            // A wildcard for a missing identity would make the key fit every peer.
+            let ids = [&spec.local.id, &spec.remote.id].into_iter().flatten();
+            let ids: Vec<&str> = ids.map(String::as_str).collect();
+            fragment.add("secrets", format!("psk/{name}"), shared_secret(&ids, psk))?;
+        }
+        let mut children = Table::new();
+        for (name, child) in &spec.children {
+            children.insert(name.clone(), settings(child, &[])?.into());
+        }
+        let mut connection = settings(spec, &["priority", "psk"])?;
+        for (key, table) in [("local", local), ("remote", remote), ("children", children)] {
+            connection.insert(key.to_owned(), table.into());
+        }
+        fragment.add("connections", name.to_owned(), connection)?;
+        Ok(fragment)
+    }
+
+    /// A pool.
+    pub(super) fn pool(name: &str, spec: &VpnPoolSpec) -> Result<Self, FragmentError> {
+        let mut fragment = Self::default();
+        fragment.add("pools", name.to_owned(), settings(spec, &[])?)?;
+        Ok(fragment)
+    }
+
+    /// A user's key.
+    pub(super) fn user(name: &str, spec: &VpnUserSpec) -> Result<Self, FragmentError> {
+        if !matches!(spec.id.parse(), Ok(IdPattern::Exact(_))) {
+            return Err(FragmentError::Identity(spec.id.clone()));
+        }
+        let mut fragment = Self::default();
+        let secret = shared_secret(&[&spec.id], &spec.psk);
+        fragment.add("secrets", format!("{USER_PREFIX}{name}"), secret)?;
+        Ok(fragment)
+    }
+
+    fn add(
+        &mut self,
+        table: &'static str,
+        name: String,
+        value: impl Into<Value>,
+    ) -> Result<(), FragmentError> {
+        let value = value.into();
+        self.note_files(&value, false)?;
+        self.entries.push(Entry { table, name, value });
+        Ok(())
+    }
+
+    fn note_files(&mut self, value: &Value, is_path: bool) -> Result<(), FragmentError> {
+        match value {
+            Value::String(path) if is_path => {
+                let file = SecretFile::parse(path).ok_or_else(|| FragmentError::Path(path.clone()));
+                self.files.insert(file?);
+                Ok(())
+            }
+            Value::Array(items) => items.iter().try_for_each(|v| self.note_files(v, is_path)),
+            Value::Table(table) => table.iter().try_for_each(|(key, value)| {
+                self.note_files(value, FILE_KEYS.contains(&key.as_str()))
+            }),
+            _ => Ok(()),
+        }
+    }
+}
+
+fn path(SecretKeyRef { name, key }: &SecretKeyRef) -> String {
+    format!("secrets/{name}/{key}")
+}
+
+fn shared_secret(ids: &[&str], psk: &SecretKeyRef) -> Table {
+    Table::from_iter([
+        ("ids".to_owned(), ids.to_vec().into()),
+        ("secret_file".to_owned(), path(psk).into()),
+    ])
+}
+
+/// The fields of a spec that are set, but for `except`, by their names in the configuration file.
+fn settings(spec: &impl Serialize, except: &[&str]) -> Result<Table, FragmentError> {
+    let snake_case = |name: &str| {
+        let letters = name.chars().flat_map(|c| {
+            let separator = c.is_ascii_uppercase().then_some('_');
+            separator.into_iter().chain([c.to_ascii_lowercase()])
+        });
+        letters.collect::<String>()
+    };
+    let fields = Table::try_from(spec)?.into_iter();
+    let fields = fields.filter(|(name, _)| !except.contains(&name.as_str()));
+    Ok(fields.map(|(name, v)| (snake_case(&name), v)).collect())
+}

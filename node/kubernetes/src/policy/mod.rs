@@ -1,0 +1,318 @@
+//! The replicated policy follows ConfigMaps and custom resources.
+//!
+//! The leader's controller reads the [sources](source) and their [Secrets](secrets), merges them
+//! into one [document], and applies that as `evergate ctl config apply` does. It then closes the
+//! [tunnels] of deleted objects, and writes each object's [status].
+
+mod document;
+mod fragment;
+mod secrets;
+mod source;
+mod status;
+#[cfg(test)]
+mod tests;
+mod tunnels;
+mod verdict;
+
+use crate::{
+    api::{ApiError, ApiServer},
+    files::RunDirectory,
+    member::{LocalMember, leads, within},
+    resources::{VpnConnection, VpnPool, VpnUser},
+};
+use document::{Blocked, Files, Merged, Rejection};
+use evergate_ike::policy::Policy;
+use evergate_proto::admin::{ApplyConfigRequest, ApplyConfigResponse, ChangeKind};
+use futures::FutureExt;
+use k8s_openapi::api::core::v1::{ConfigMap, Secret};
+use kube::runtime::watcher;
+use prometheus_client::metrics::gauge::Gauge;
+use secrets::Secrets;
+use source::{Kind, Source};
+use std::{collections::BTreeSet, path::PathBuf, time::Duration};
+use tokio::{
+    sync::Notify,
+    time::{Instant, sleep},
+};
+use tonic::Code;
+use tracing::{debug, info, warn};
+use tunnels::{Orphans, Tunnels};
+use verdict::Verdict;
+
+/// The pause between rounds. Changes that come together are applied together.
+const INTERVAL: Duration = Duration::from_millis(500);
+
+/// The interval at which objects are read even though no watch reports a change.
+const RESYNC: Duration = Duration::from_secs(60);
+
+/// The shortest interval between listings of the SAs.
+const SURVEY: Duration = Duration::from_secs(3);
+
+/// The pause after a listing, as a multiple of its duration. It bounds the member's work for it.
+const SURVEY_REST: u32 = 50;
+
+/// The most statuses written in a round, so that a new policy does not wait behind thousands.
+const WRITES_PER_ROUND: usize = 100;
+
+/// The deadline for applying a policy.
+const APPLY_DEADLINE: Duration = Duration::from_secs(10);
+
+/// The outcome of merging and applying one revision of the sources.
+struct Decision {
+    /// The revisions of the sources and Secrets.
+    inputs: Vec<String>,
+    /// The version of the replicated policy afterwards. Another one was applied by somebody else.
+    version: u64,
+    /// By the index of the source.
+    verdicts: Vec<Verdict>,
+    /// The policy, unless it was not applied.
+    policy: Option<Policy>,
+}
+
+/// What a controller knows while its member leads.
+#[derive(Default)]
+struct Term {
+    sources: Vec<Source>,
+    secrets: Secrets,
+    /// When the sources must be read again; `None` for at once.
+    read_due: Option<Instant>,
+    decision: Option<Decision>,
+    /// When the SAs must be listed again; `None` for at once.
+    survey_due: Option<Instant>,
+    tunnels: Tunnels,
+    /// Whether SAs of deleted objects may be left, and whether a user was among those objects.
+    has_orphans: bool,
+    lost_user: bool,
+}
+
+/// The task that keeps the policy.
+pub(crate) struct PolicyReconciler {
+    api: ApiServer,
+    member: LocalMember,
+    directory: PathBuf,
+    valid: Gauge,
+}
+
+fn is_due(time: Option<Instant>) -> bool {
+    time.is_none_or(|time| time <= Instant::now())
+}
+
+impl PolicyReconciler {
+    pub(crate) fn new(
+        api: &ApiServer,
+        member: &LocalMember,
+        directory: &RunDirectory,
+        valid: Gauge,
+    ) -> Self {
+        Self {
+            api: api.clone(),
+            member: member.clone(),
+            directory: directory.policy(),
+            valid,
+        }
+    }
+
+    /// Runs for ever.
+    pub(crate) async fn run(self, custom_resources: bool) {
+        let (api, changed) = (&self.api, &Notify::new());
+        let ours = || watcher::Config::default().labels(&api.release.selector());
+        let resources = async {
+            if custom_resources {
+                tokio::join!(
+                    api.watch::<VpnConnection>(ours(), changed),
+                    api.watch::<VpnPool>(ours(), changed),
+                    api.watch::<VpnUser>(ours(), changed),
+                );
+            }
+        };
+        tokio::join!(
+            api.watch::<ConfigMap>(ours(), changed),
+            api.watch::<Secret>(watcher::Config::default(), changed),
+            resources,
+            self.rounds(custom_resources, changed),
+        );
+    }
+
+    async fn rounds(&self, custom_resources: bool, changed: &Notify) {
+        let mut term = Term::default();
+        loop {
+            sleep(INTERVAL).await;
+            let Some(status) = self.member.status().await.ok().filter(leads) else {
+                term = Term::default();
+                self.valid.set(1);
+                continue;
+            };
+            let version = status.policy_version;
+            let overruled = term.decision.as_ref().is_none_or(|d| d.version != version);
+            if changed.notified().now_or_never().is_some() || overruled {
+                term.read_due = None;
+            }
+            if let Err(error) = self.round(&mut term, version, custom_resources).await {
+                debug!("the policy is reconciled again: {error:#}");
+                term.read_due = None;
+            }
+        }
+    }
+
+    async fn round(&self, term: &mut Term, version: u64, resources: bool) -> anyhow::Result<()> {
+        if is_due(term.read_due) {
+            term.sources = source::read(&self.api, resources).await?;
+            if term.sources.is_empty() {
+                return Ok(());
+            }
+            self.decide(term, version).await?;
+            term.read_due = Some(Instant::now() + RESYNC);
+        }
+        self.survey(term).await?;
+        Ok(self.report(term).await?)
+    }
+
+    /// Applies the sources, unless the last decision still holds.
+    async fn decide(&self, term: &mut Term, version: u64) -> anyhow::Result<()> {
+        let fragments = term.sources.iter().flat_map(Source::fragments);
+        let wanted: BTreeSet<_> = fragments.flat_map(|fragment| &fragment.files).collect();
+        term.secrets.refresh(&self.api, &wanted).await?;
+        let revisions = term.sources.iter().map(Source::revision);
+        let inputs: Vec<String> = revisions.chain(term.secrets.revisions()).collect();
+        let holds = |last: &Decision| last.inputs == inputs && last.version == version;
+        if term.decision.as_ref().is_some_and(holds) {
+            return Ok(());
+        }
+        let written = term.secrets.write(&self.api, &wanted, &self.directory)?;
+        let files = Files {
+            directory: &written.directory,
+            missing: &written.missing,
+        };
+        let offers: Vec<_> = term.sources.iter().map(|source| &source.offer).collect();
+        let outcome = match document::merge(&offers, &files) {
+            Ok(merged) => self.apply(&merged, version).await?.map(|a| (merged, a)),
+            Err(blocked) => Err(blocked),
+        };
+        let (version, verdicts, policy) = match outcome {
+            Ok((merged, applied)) => {
+                term.has_orphans = true;
+                term.lost_user |= takes_a_user_away(&applied);
+                term.survey_due = None;
+                let verdicts = verdict::if_applied(term.sources.len(), &merged, &applied.warnings);
+                (applied.version, verdicts, Some(merged.policy))
+            }
+            Err(blocked) => (version, verdict::if_blocked(&term.sources, blocked), None),
+        };
+        self.publish(term, &verdicts).await;
+        term.decision = Some(Decision {
+            inputs,
+            version,
+            verdicts,
+            policy,
+        });
+        Ok(())
+    }
+
+    /// Applies a document to the version that was current before its sources were read, so a leader
+    /// that was deposed meanwhile changes nothing. The inner error is a refusal that will last.
+    async fn apply(
+        &self,
+        merged: &Merged,
+        version: u64,
+    ) -> Result<Result<ApplyConfigResponse, Blocked>, tonic::Status> {
+        let request = ApplyConfigRequest {
+            toml: merged.document.text.clone(),
+            expected_version: Some(version),
+            directory: self.directory.display().to_string(),
+            // Deleting an object is the confirmation.
+            force: true,
+            ..ApplyConfigRequest::default()
+        };
+        let request = within(APPLY_DEADLINE, request);
+        let applied = match self.member.admin().apply_config(request).await {
+            Ok(applied) => applied.into_inner(),
+            Err(status) => {
+                use Code::{FailedPrecondition, InvalidArgument, OutOfRange};
+                let lasts = [InvalidArgument, FailedPrecondition, OutOfRange];
+                let reason = format!("the member refuses the policy: {}", status.message());
+                return match lasts.contains(&status.code()) {
+                    true => Ok(Err(Blocked { source: 0, reason })),
+                    false => Err(status),
+                };
+            }
+        };
+        if applied.changed {
+            let (version, changes) = (applied.version, applied.changes.len());
+            info!(
+                event = "objects-applied",
+                version, "{changes} entries of the policy changed"
+            );
+        }
+        Ok(Ok(applied))
+    }
+
+    /// Makes new verdicts known by metric and log, and to ConfigMaps.
+    async fn publish(&self, term: &Term, verdicts: &[Verdict]) {
+        let accepted = |verdict: &Verdict| matches!(verdict, Verdict::Accepted(_));
+        self.valid.set(verdicts.iter().all(accepted).into());
+        let before = term.decision.as_ref().map_or(&[][..], |d| &d.verdicts);
+        for (index, (source, verdict)) in term.sources.iter().zip(verdicts).enumerate() {
+            if let Verdict::Rejected(Rejection { reason, .. }) = verdict
+                && !before.contains(verdict)
+            {
+                let kind = source.object.kind.as_deref().unwrap_or_default();
+                warn!(
+                    event = "object-refused",
+                    "{kind} {}: {reason}",
+                    source.name()
+                );
+            }
+            if let Kind::ConfigMap(key) = &source.kind
+                && before.get(index) != Some(verdict)
+            {
+                status::announce(&self.api, source, key, verdict).await;
+            }
+        }
+    }
+
+    /// Lists the SAs if that is due and of use, and closes those of deleted objects.
+    async fn survey(&self, term: &mut Term) -> Result<(), tonic::Status> {
+        let policy = term.decision.as_ref().and_then(|d| d.policy.as_ref());
+        let sweep = policy.filter(|_| term.has_orphans);
+        let has_status = term.sources.iter().any(|source| source.resource.is_some());
+        if !is_due(term.survey_due) || !(has_status || sweep.is_some()) {
+            return Ok(());
+        }
+        let orphans = sweep.map(|p| Orphans::new(&term.sources, term.lost_user.then_some(p)));
+        let started = Instant::now();
+        term.tunnels = Tunnels::read(&self.member, orphans.as_ref()).await?;
+        term.survey_due = Some(Instant::now() + SURVEY.max(started.elapsed() * SURVEY_REST));
+        if sweep.is_some() && !term.tunnels.close_orphans(&self.member).await {
+            (term.has_orphans, term.lost_user) = (false, false);
+        }
+        Ok(())
+    }
+
+    /// Writes the statuses that are out of date.
+    async fn report(&self, term: &mut Term) -> Result<(), ApiError> {
+        let verdicts = term.decision.iter().flat_map(|d| &d.verdicts);
+        let mut writes = 0;
+        for (source, verdict) in term.sources.iter().zip(verdicts) {
+            let Some(resource) = source
+                .resource
+                .as_ref()
+                .filter(|_| writes < WRITES_PER_ROUND)
+            else {
+                continue;
+            };
+            let usage = term.tunnels.of(source);
+            if status::update(&self.api, (source, resource), verdict, usage).await? {
+                writes += 1;
+                // The next write needs the version that this one made.
+                term.read_due = None;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Whether an identity may have lost its key: a user was removed, or has another identity now.
+fn takes_a_user_away(applied: &ApplyConfigResponse) -> bool {
+    let mut changes = applied.changes.iter();
+    changes.any(|c| c.kind() != ChangeKind::Added && c.name.starts_with(fragment::USER_PREFIX))
+}

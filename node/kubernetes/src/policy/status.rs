@@ -1,0 +1,170 @@
+//! Tells objects what became of them: by status conditions, and by an event for each change.
+
+use super::{
+    document::Rejection,
+    source::{Kind, ResourceState, Source},
+    tunnels::Usage,
+    verdict::Verdict,
+};
+use crate::{
+    api::{ApiError, ApiServer, Namespaced},
+    resources::{ResourceStatus, VpnConnection, VpnPool, VpnUser},
+};
+use k8s_openapi::{
+    apimachinery::pkg::apis::meta::v1::{Condition, Time},
+    jiff::Timestamp,
+};
+use kube::{
+    api::{Patch, PatchParams},
+    core::PartialObjectMeta,
+};
+use serde_json::{Value, json};
+
+/// A condition without its history.
+struct Observation {
+    kind: &'static str,
+    holds: bool,
+    reason: &'static str,
+    message: String,
+}
+
+impl Observation {
+    fn accepted(verdict: &Verdict) -> Self {
+        let (reason, message) = match verdict {
+            Verdict::Accepted(warnings) if warnings.is_empty() => ("Applied", "in force".into()),
+            Verdict::Accepted(warnings) => ("AppliedWithWarnings", warnings.join("; ")),
+            Verdict::Rejected(Rejection { reason, fell_back }) => match fell_back {
+                true => (
+                    "Invalid",
+                    format!("{reason}; the previous version stays in force"),
+                ),
+                false => ("Invalid", reason.clone()),
+            },
+            Verdict::Waiting(other) => ("Waiting", format!("{other} must be corrected first")),
+        };
+        Self {
+            kind: "Accepted",
+            holds: matches!(verdict, Verdict::Accepted(_)),
+            reason,
+            message,
+        }
+    }
+
+    fn up(usage: &Usage) -> Self {
+        let children: Vec<&str> = usage.children.iter().map(String::as_str).collect();
+        let (reason, message) = match (usage.ike_sas, children.is_empty()) {
+            (0, _) => ("NoIkeSa", "no peer is connected".to_owned()),
+            (_, true) => (
+                "NoChildSa",
+                "authenticated, but without a Child SA".to_owned(),
+            ),
+            (_, false) => (
+                "Established",
+                format!("children up: {}", children.join(", ")),
+            ),
+        };
+        Self {
+            kind: "Up",
+            holds: !children.is_empty(),
+            reason,
+            message,
+        }
+    }
+
+    /// The condition that follows `before`.
+    fn after(&self, before: Option<&Condition>, generation: Option<i64>) -> Condition {
+        let status = if self.holds { "True" } else { "False" }.to_owned();
+        let since = before.filter(|before| before.status == status);
+        let since = since.map(|before| before.last_transition_time.clone());
+        Condition {
+            type_: self.kind.to_owned(),
+            status,
+            reason: self.reason.to_owned(),
+            message: self.message.clone(),
+            observed_generation: generation,
+            last_transition_time: since.unwrap_or_else(|| Time(Timestamp::now())),
+        }
+    }
+}
+
+/// Records a verdict on a ConfigMap, which has no status.
+pub(super) async fn announce(api: &ApiServer, source: &Source, key: &str, verdict: &Verdict) {
+    let Observation {
+        holds,
+        reason,
+        message,
+        ..
+    } = Observation::accepted(verdict);
+    let note = format!("{key}: {message}");
+    api.publish(&source.object, holds, reason, &note).await;
+}
+
+/// Brings a custom resource's status up to date, and returns whether that took a write.
+pub(super) async fn update(
+    api: &ApiServer,
+    (source, resource): (&Source, &ResourceState),
+    verdict: &Verdict,
+    usage: Option<Usage>,
+) -> Result<bool, ApiError> {
+    let before = &resource.status;
+    let mut status = ResourceStatus {
+        conditions: Vec::new(),
+        ike_sas: usage.as_ref().map(|usage| usage.ike_sas),
+        last_accepted_spec: match verdict {
+            Verdict::Accepted(_) => Some(resource.spec.clone()),
+            _ => before.last_accepted_spec.clone(),
+        },
+    };
+    let mut news = Vec::new();
+    let observations = [Observation::accepted(verdict)].into_iter();
+    for observation in observations.chain(usage.as_ref().map(Observation::up)) {
+        let before = before
+            .conditions
+            .iter()
+            .find(|c| c.type_ == observation.kind);
+        status
+            .conditions
+            .push(observation.after(before, resource.generation));
+        // That a new object has no tunnel yet is no news.
+        let expected = before.is_none() && observation.kind == "Up" && !observation.holds;
+        if !expected && before.is_none_or(|before| before.message != observation.message) {
+            news.push(observation);
+        }
+    }
+    if status == *before {
+        return Ok(false);
+    }
+    let version = &source.object.resource_version;
+    let patch = json!({ "metadata": { "resourceVersion": version }, "status": status });
+    match source.kind {
+        Kind::Connection => write::<VpnConnection>(api, source.name(), patch).await?,
+        Kind::Pool => write::<VpnPool>(api, source.name(), patch).await?,
+        Kind::User(_) => write::<VpnUser>(api, source.name(), patch).await?,
+        Kind::ConfigMap(_) => return Ok(false),
+    }
+    for Observation {
+        kind,
+        holds,
+        reason,
+        message,
+    } in news
+    {
+        // Users come and go.
+        let normal = holds || (kind == "Up" && source.kind != Kind::Connection);
+        api.publish(&source.object, normal, reason, &message).await;
+    }
+    Ok(true)
+}
+
+async fn write<K: Namespaced>(api: &ApiServer, name: &str, patch: Value) -> Result<(), ApiError> {
+    let objects = api.objects::<PartialObjectMeta<K>>();
+    let (options, patch) = (PatchParams::default(), Patch::Merge(patch));
+    let patched = async {
+        match objects.patch_status(name, &options, &patch).await {
+            // An object that was deleted meanwhile is no fault of the API server.
+            Err(kube::Error::Api(status)) if status.is_not_found() => Ok(()),
+            outcome => outcome.map(drop),
+        }
+    };
+    api.call("write a status", patched).await
+}

@@ -1,0 +1,261 @@
+//! From objects to a policy, without an API server.
+
+use super::{
+    document::{Blocked, Files, Merged, Offer, merge},
+    fragment::{Fragment, FragmentError},
+    source::{Kind, Source},
+    tunnels::Orphans,
+};
+use crate::{
+    files::write_private,
+    resources::{VpnConnection, VpnPool, VpnUser},
+};
+use evergate_ike::policy::{Connection, LocalAuth, RemoteAuth};
+use evergate_links::pki;
+use evergate_proto::admin::IkeSa;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+
+fn object<K: DeserializeOwned>(name: &str, spec: Value, accepted: Option<&Value>) -> K {
+    let status = json!({ "lastAcceptedSpec": accepted.map(Value::to_string) });
+    serde_json::from_value(json!({ "metadata": { "name": name }, "spec": spec, "status": status }))
+        .unwrap()
+}
+
+fn connection(name: &str, spec: Value, accepted: Option<&Value>) -> Source {
+    let object: VpnConnection = object(name, spec, accepted);
+    Source::of_resource(&object, Kind::Connection, Fragment::connection)
+}
+
+fn pool(name: &str, addrs: &str, accepted: Option<&str>) -> Source {
+    let accepted = accepted.map(|addrs| json!({ "addrs": addrs }));
+    let object: VpnPool = object(name, json!({ "addrs": addrs }), accepted.as_ref());
+    Source::of_resource(&object, Kind::Pool, Fragment::pool)
+}
+
+fn user(name: &str, id: &str, secret: &str) -> Source {
+    let spec = json!({ "id": id, "psk": { "name": secret, "key": "psk" } });
+    let object: VpnUser = object(name, spec, None);
+    Source::of_resource(&object, Kind::User(id.parse().ok()), Fragment::user)
+}
+
+/// A connection's spec with these fields.
+fn spec(mut fields: Value) -> Value {
+    fields["children"] = json!({ "myNet": { "localTs": ["10.10.2.0/24"] } });
+    fields
+}
+
+/// Merges a ConfigMap's text with resources. The Secrets "there" and "tls" exist.
+fn merged(text: &str, sources: &[Source]) -> Result<Merged, Blocked> {
+    let dir = tempfile::tempdir().unwrap();
+    write_private(
+        &dir.path().join("secrets/there/psk"),
+        b"a key of some length",
+    )
+    .unwrap();
+    let authority = pki::authority().unwrap();
+    let own = pki::issue(&authority, "gw.example").unwrap();
+    for (key, pem) in [
+        ("ca.crt", &authority.certificate),
+        ("tls.crt", &own.certificate),
+        ("tls.key", &own.key),
+    ] {
+        write_private(&dir.path().join("secrets/tls").join(key), pem.as_bytes()).unwrap();
+    }
+    let map = Offer {
+        versions: vec![Fragment::parse(text)],
+        essential: true,
+    };
+    let offers = sources.iter().map(|source| &source.offer);
+    let offers: Vec<&Offer> = [&map].into_iter().chain(offers).collect();
+    let files = Files {
+        directory: dir.path(),
+        missing: &BTreeMap::new(),
+    };
+    merge(&offers, &files)
+}
+
+#[test]
+fn every_field_of_a_connection_is_a_setting_of_the_same_meaning() {
+    let all = json!({
+        "priority": 3, "localAddrs": ["192.0.2.2"], "remoteAddrs": ["192.0.2.1"], "remotePort": 501,
+        "proposals": ["aes256gcm16-prfsha384-x25519"], "pools": ["p"], "encap": true,
+        "mobike": false, "sessionResumption": true, "rekeyTime": "2h", "reauthTime": "9h",
+        "dpdDelay": "30s", "unique": "replace", "redirect": "no", "sendCert": "always",
+        "local": { "auth": "psk", "id": "gw.example" },
+        "remote": { "auth": "psk", "id": "b.example" },
+        "psk": { "name": "there", "key": "psk" },
+        "children": { "myNet": {
+            "localTs": ["10.1.0.0/16"], "remoteTs": ["dynamic"], "espProposals": ["aes128gcm16"],
+            "rekeyTime": "10m", "lifeTime": "20m", "startAction": "none", "closeAction": "none",
+            "dpdAction": "clear",
+        } },
+    });
+    let by_hand = r#"
+        [pools.p]
+        addrs = "10.99.0.0/24"
+        [secrets."psk/branch"]
+        ids = ["gw.example", "b.example"]
+        secret = "a key of some length"
+        [connections.branch]
+        local_addrs = ["192.0.2.2"]
+        remote_addrs = ["192.0.2.1"]
+        remote_port = 501
+        proposals = ["aes256gcm16-prfsha384-x25519"]
+        pools = ["p"]
+        encap = true
+        mobike = false
+        session_resumption = true
+        rekey_time = "2h"
+        reauth_time = "9h"
+        dpd_delay = "30s"
+        unique = "replace"
+        send_cert = "always"
+        local.id = "gw.example"
+        remote.id = "b.example"
+        [connections.branch.children.myNet]
+        local_ts = ["10.1.0.0/16"]
+        esp_proposals = ["aes128gcm16"]
+        rekey_time = "10m"
+        life_time = "20m"
+    "#;
+    let expected = evergate_config::parse(by_hand, ".".as_ref())
+        .unwrap()
+        .policy;
+    let sources = [
+        pool("p", "10.99.0.0/24", None),
+        connection("branch", all, None),
+    ];
+    let from_objects = merged("", &sources).unwrap();
+    assert_eq!(from_objects.rejections, BTreeMap::new());
+    assert_eq!(from_objects.policy, expected);
+    assert_eq!(merged(by_hand, &[]).unwrap().policy, expected);
+}
+
+#[test]
+fn a_faulty_object_costs_neither_others_nor_its_own_earlier_version() {
+    let good = spec(json!({ "pools": ["edited"], "dpdDelay": "7s" }));
+    let sources = [
+        pool("edited", "nonsense", Some("10.99.0.0/24")),
+        pool("overlaps", "10.99.0.0/25", None),
+        connection("edited", spec(json!({ "dpdDelay": "soon" })), Some(&good)),
+        connection("needs-it", spec(json!({ "pools": ["overlaps"] })), None),
+        connection("twice", spec(json!({})), None),
+        connection("sound", good.clone(), None),
+        user("group", "*@example.org", "there"),
+    ];
+    let text = "[connections.twice.children.net]\nlocal_ts = ['10.3.0.0/16']";
+    let Merged {
+        policy, rejections, ..
+    } = merged(text, &sources).unwrap();
+    let names: Vec<&str> = policy.connections.iter().map(|c| c.name.as_str()).collect();
+    assert_eq!(names, ["twice", "edited", "sound"]);
+    let expected = [
+        (1, true, "pools.edited: "),
+        (2, false, "overlap"),
+        (3, true, "soon"),
+        (4, false, "overlaps"),
+        (5, false, "another object defines connections.twice"),
+        (7, false, "not the identity of one user"),
+    ];
+    assert_eq!(rejections.len(), expected.len(), "{rejections:?}");
+    for (source, fell_back, words) in expected {
+        let rejection = &rejections[&source];
+        assert!(
+            rejection.fell_back == fell_back && rejection.reason.contains(words),
+            "{rejection:?}"
+        );
+    }
+}
+
+#[test]
+fn a_faulty_config_map_changes_nothing_and_shows_no_secret() {
+    for (text, words) in [
+        ("[secrets.a]\nsecret = hunter2", "line 2"),
+        ("[secrets.a]\nsecret = 'hunter2'\nidz = []", "secrets.a: "),
+        ("[member]\nname = 'm'", "not a table of the policy"),
+    ] {
+        let Blocked { reason, .. } = merged(text, &[]).err().unwrap();
+        assert!(
+            reason.contains(words) && !reason.contains("hunter2"),
+            "{reason}"
+        );
+    }
+}
+
+#[test]
+fn files_are_keys_of_secrets_and_nothing_else() {
+    for path in [
+        "/etc/evergate/key/cluster.key",
+        "secrets/../x",
+        "secrets/a/b/c",
+        "a.psk",
+    ] {
+        for text in [
+            format!("[secrets.a]\nsecret_file = '{path}'"),
+            format!("[[connections.a.remote]]\ncacerts = ['{path}']"),
+        ] {
+            assert!(Fragment::parse(&text).err() == Some(FragmentError::Path(path.into())));
+        }
+    }
+}
+
+#[test]
+fn the_key_of_a_connection_fits_no_other_peer() {
+    let psk = json!({ "name": "there", "key": "psk" });
+    let fields = json!({ "remote": { "id": "b.example" }, "psk": psk });
+    let policy = merged("", &[connection("b", spec(fields), None)])
+        .unwrap()
+        .policy;
+    let fits = |id: &str| {
+        policy
+            .secret(&"192.0.2.2".parse().unwrap(), &id.parse().unwrap())
+            .is_some()
+    };
+    assert!(fits("b.example") && !fits("c.example"));
+}
+
+#[test]
+fn certificates_come_from_secrets_of_the_usual_form() {
+    let fields = json!({
+        "local": { "auth": "pubkey", "tlsSecret": "tls" },
+        "remote": { "auth": "pubkey", "caCerts": [{ "name": "tls", "key": "ca.crt" }] },
+    });
+    let sources = [
+        connection("a", spec(fields.clone()), None),
+        connection("b", spec(fields), None),
+    ];
+    let Merged {
+        policy, rejections, ..
+    } = merged("", &sources).unwrap();
+    assert_eq!(rejections, BTreeMap::new());
+    for Connection { auth, .. } in &policy.connections {
+        assert!(
+            matches!(&auth.local, LocalAuth::Pubkey { credentials, .. } if credentials.len() == 1)
+        );
+        assert!(!matches!(auth.remote, RemoteAuth::Psk));
+    }
+}
+
+#[test]
+fn only_deletion_ends_tunnels() {
+    let sources = [
+        user("alice", "alice@example.org", "there"),
+        user("bob", "bob@example.org", "missing"),
+        connection("staff", spec(json!({})), None),
+        connection("invalid", spec(json!({ "dpdDelay": "soon" })), None),
+    ];
+    let policy = merged("", &sources).unwrap().policy;
+    let is_orphan = |lost_user: bool, connection: &str, user: &str| {
+        Orphans::new(&sources, lost_user.then_some(&policy)).contains(&IkeSa {
+            connection: connection.to_owned(),
+            local_id: "gw.example".to_owned(),
+            remote_id: format!("{user}@example.org"),
+            ..IkeSa::default()
+        })
+    };
+    assert!(is_orphan(false, "deleted", "alice") && is_orphan(true, "staff", "carol"));
+    assert!(!is_orphan(true, "invalid", "carol") && !is_orphan(false, "staff", "carol"));
+    assert!(!is_orphan(true, "staff", "alice") && !is_orphan(true, "staff", "bob"));
+}
