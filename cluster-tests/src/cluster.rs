@@ -112,7 +112,7 @@ impl Pace {
     }
 
     /// Lines for a member's `[cluster]`.
-    fn toml(self) -> &'static str {
+    pub(crate) fn toml(self) -> &'static str {
         match self.here() {
             Self::Usual => "",
             Self::Patient => {

@@ -20,6 +20,7 @@ pub mod duo;
 pub mod fleet;
 pub mod flow;
 pub mod hook;
+pub mod kubernetes;
 pub mod lab;
 pub mod libreswan;
 pub mod log;

@@ -49,6 +49,7 @@ mod kernel_marks;
 mod kernel_peer;
 mod kernel_plane;
 mod key_exchange;
+mod kubernetes_controller;
 mod link_devices;
 mod liveness;
 mod mobike;

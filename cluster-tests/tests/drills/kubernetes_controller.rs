@@ -1,0 +1,358 @@
+//! The controller against a real API server, with the objects and rights that the chart gives it.
+
+use anyhow::{Context, ensure};
+use evergate_cluster_tests::cluster::{active, leader, serves};
+use evergate_cluster_tests::connection::{Connection, SECRET};
+use evergate_cluster_tests::duo::C1;
+use evergate_cluster_tests::flow::Flow;
+use evergate_cluster_tests::kubernetes::{RELEASE, Release, pod_address};
+use evergate_cluster_tests::lab::{Family, PROTECTED, inside};
+use evergate_cluster_tests::sa::{Endpoint, Spis};
+use evergate_cluster_tests::strongswan::{Esp, StrongSwan};
+use evergate_cluster_tests::{Result, millis, secs, until};
+use nix::sys::signal::Signal;
+use serde_json::{Value, json};
+use std::fs;
+
+const BRANCH: &str = "vpnconnection/branch";
+const SLICE: &str = "endpointslice/vpn-main";
+
+fn on_host_network() -> Value {
+    json!({ "gateways": { "main": { "outer": ["192.0.2.2/24"], "inner": ["10.10.2.1/24"] } } })
+}
+
+fn resource(kind: &str, name: &str, spec: &Value) -> Value {
+    json!({
+        "apiVersion": "evergate.io/v1alpha1",
+        "kind": kind,
+        "metadata": { "name": name, "labels": { "evergate.io/cluster": RELEASE } },
+        "spec": spec,
+    })
+}
+
+fn branch() -> Value {
+    json!({
+        "local": { "id": "gw.test" },
+        "remote": { "id": "peer1.test" },
+        "children": { "net": {
+            "localTs": ["10.10.2.0/24"],
+            "remoteTs": [format!("{}/32", inside(1)[0])],
+        } },
+    })
+}
+
+fn create_key(release: &Release) -> Result<()> {
+    let key = format!("--from-literal=psk={SECRET}");
+    let created = release
+        .api
+        .kubectl(&["create", "secret", "generic", "branch", &key]);
+    created.map(drop)
+}
+
+/// strongSwan with a tunnel and traffic in it.
+struct Tunnel {
+    flow: Flow,
+    sas: Spis,
+    peer: StrongSwan,
+}
+
+impl Tunnel {
+    fn establish(release: &mut Release) -> Result<Self> {
+        active(&mut release.members, "main")?;
+        let connection = Connection::peer(1, Family::V4);
+        let peer = StrongSwan::start(&release.lab, "peer1", Esp::InUdp, &[connection])?;
+        peer.initiate(C1, C1)?;
+        let ends = (("peer1", &*inside(1)[0]), ("host", PROTECTED[0]));
+        let tunnel = Self {
+            flow: Flow::start(&release.lab, ends.0, ends.1, millis(20), 200)?,
+            sas: Spis::of(&peer.sas()?),
+            peer,
+        };
+        tunnel.lives()?;
+        Ok(tunnel)
+    }
+
+    /// Waits for traffic, and checks that the first SAs carry it.
+    fn lives(&self) -> Result<()> {
+        self.flow.runs(20, secs(60))?;
+        let now = Spis::of(&self.peer.sas()?);
+        ensure!(now == self.sas, "{:?} became {now:?}", self.sas);
+        Ok(())
+    }
+
+    fn ends(&self) -> Result<()> {
+        until(secs(60), "the tunnel is closed", || {
+            Ok(self.peer.sas()?.is_empty())
+        })
+    }
+}
+
+fn connections(release: &mut Release) -> Result<Value> {
+    let leader = leader(&mut release.members)?;
+    Ok(release.members[leader].status()?["connections"].clone())
+}
+
+#[test]
+fn objects_become_tunnels_and_only_their_deletion_ends_one() -> Result<()> {
+    let mut release = Release::install(3, on_host_network())?;
+    let user = json!({ "id": "peer1.test", "psk": { "name": "branch", "key": "psk" } });
+    release
+        .api
+        .apply(&resource("VpnConnection", "branch", &branch()))?;
+    release.api.apply(&resource("VpnUser", "peer", &user))?;
+    let why = release.has_condition("vpnuser/peer", "Accepted", false)?;
+    ensure!(why.contains("there is no Secret branch"), "{why}");
+    release.has_condition(BRANCH, "Up", false)?;
+    create_key(&release)?;
+    release.has_condition("vpnuser/peer", "Accepted", true)?;
+    let tunnel = Tunnel::establish(&mut release)?;
+    release.has_condition(BRANCH, "Up", true)?;
+    release.has_condition("vpnuser/peer", "Up", true)?;
+
+    // The next leader knows the earlier version of a faulty edit, too.
+    let mut faulty = branch();
+    faulty["dpdDelay"] = "soon".into();
+    release
+        .api
+        .apply(&resource("VpnConnection", "branch", &faulty))?;
+    let why = release.has_condition(BRANCH, "Accepted", false)?;
+    ensure!(
+        why.contains("soon") && why.contains("stays in force"),
+        "{why}"
+    );
+    let former = leader(&mut release.members)?;
+    release.kill_pod(former)?;
+    let pool = json!({ "addrs": "10.99.0.0/24" });
+    release.api.apply(&resource("VpnPool", "staff", &pool))?;
+    release.has_condition("vpnpool/staff", "Accepted", true)?;
+    ensure!(connections(&mut release)? == 1);
+    let next = leader(&mut release.members)?;
+    release.has_gauge(next, "policy_valid", 0)?;
+    tunnel.lives()?;
+    release.start_pod(former)?;
+
+    let thief = json!({ "id": "thief.test", "psk": { "name": "vpn-key", "key": "cluster.key" } });
+    release.api.apply(&resource("VpnUser", "thief", &thief))?;
+    let why = release.has_condition("vpnuser/thief", "Accepted", false)?;
+    ensure!(why.contains("the cluster's own"), "{why}");
+    let events = release.api.kubectl(&["events", "--for", BRANCH])?;
+    ensure!(
+        events.contains("Established") && events.contains("Invalid"),
+        "{events}"
+    );
+
+    release.api.kubectl(&["delete", "vpnuser/peer"])?;
+    tunnel.ends()?;
+    release.has_condition(BRANCH, "Up", false)?;
+    release.api.apply(&resource("VpnUser", "peer", &user))?;
+    release.has_condition("vpnuser/peer", "Accepted", true)?;
+    tunnel.peer.initiate(C1, C1)?;
+    release.api.kubectl(&["delete", BRANCH])?;
+    tunnel.ends()?;
+    ensure!(connections(&mut release)? == 0);
+    release.lab.passed();
+    Ok(())
+}
+
+#[test]
+fn members_follow_the_replicas_under_a_tunnel() -> Result<()> {
+    let mut values = on_host_network();
+    values["customResources"] = false.into();
+    values["policy"] = format!(
+        "[connections.branch.children.net]\nlocal_ts = ['10.10.2.0/24']\nremote_ts = ['{}/32']\n\
+         [connections.branch.local]\nid = 'gw.test'\n\
+         [secrets.branch]\nsecret_file = 'secrets/branch/psk'\n",
+        inside(1)[0]
+    )
+    .into();
+    let mut release = Release::install(5, values)?;
+    create_key(&release)?;
+    until(secs(60), "the ConfigMap is applied", || {
+        Ok(connections(&mut release)? == 1)
+    })?;
+    let tunnel = Tunnel::establish(&mut release)?;
+
+    release.scale(5)?;
+    (3..5).try_for_each(|n| release.start_pod(n))?;
+    release.has_members(5)?;
+    release.members[0].ctl(&["move", "main", "vpn-4"])?;
+    // Without leaving first, four pods of five would take the majority with them.
+    release.scale(1)?;
+    release.stop_pods(&[1, 2, 3, 4])?;
+    release.has_members(1)?;
+    tunnel.lives()?;
+
+    // These volumes hold the state of members that were removed.
+    release.scale(4)?;
+    (1..4).try_for_each(|n| release.start_pod(n))?;
+    release.has_members(4)?;
+    release.kill_pod(3)?;
+    release.scale(3)?;
+    release.has_members(3)?;
+
+    // An upgrade runs the job again, and a volume is lost.
+    let secrets = [
+        "get",
+        "secret/vpn-key",
+        "secret/vpn-ca",
+        "secret/vpn-members",
+    ];
+    let before = release.api.json(&secrets)?;
+    release.create_credentials()?;
+    ensure!(
+        release.api.json(&secrets)? == before,
+        "credentials were replaced"
+    );
+    release.stop_pods(&[0])?;
+    fs::remove_dir_all(release.members[0].dir().join("state"))?;
+    release.start_pod(0)?;
+    release.has_members(3)?;
+    tunnel.lives()?;
+    release.lab.passed();
+    Ok(())
+}
+
+#[test]
+fn tunnels_go_on_while_the_api_server_hangs_or_forbids() -> Result<()> {
+    let mut release = Release::install(3, on_host_network())?;
+    create_key(&release)?;
+    let mut spec = branch();
+    spec["psk"] = json!({ "name": "branch", "key": "psk" });
+    release
+        .api
+        .apply(&resource("VpnConnection", "branch", &spec))?;
+    release.has_condition(BRANCH, "Accepted", true)?;
+    let tunnel = Tunnel::establish(&mut release)?;
+    let version = release.members[0].status()?["policy_version"].clone();
+
+    release.api.cut_off(true)?;
+    let owner = active(&mut release.members, "main")?;
+    release.kill_pod(owner)?;
+    tunnel.lives()?;
+    let leading = leader(&mut release.members)?;
+    release.has_gauge(leading, "api_up", 0)?;
+    release.start_pod(owner)?;
+    release.has_members(3)?;
+    release.api.cut_off(false)?;
+
+    let binding = release.api.json(&["get", "rolebinding", RELEASE])?;
+    release.api.kubectl(&["delete", "rolebinding", RELEASE])?;
+    until(secs(60), "the controller is refused", || {
+        let leading = leader(&mut release.members)?;
+        Ok(release.controller_log(leading)?.contains("forbidden"))
+    })?;
+    tunnel.lives()?;
+    release.api.apply(&json!({
+        "apiVersion": binding["apiVersion"], "kind": binding["kind"], "metadata": { "name": RELEASE },
+        "roleRef": binding["roleRef"], "subjects": binding["subjects"],
+    }))?;
+    release.has_gauge(leading, "api_up", 1)?;
+    let log = release.controller_log(leading)?;
+    let alerts = log.matches("kubernetes-api-lost").count();
+    ensure!(
+        alerts == log.matches("kubernetes-api-back").count() && alerts <= 2,
+        "{log}"
+    );
+    ensure!(release.members[leading].status()?["policy_version"] == version);
+    tunnel.lives()?;
+    release.lab.passed();
+    Ok(())
+}
+
+/// Waits until the gateway's one endpoint is the member that serves it, and returns that.
+fn endpoint_is_owner(release: &mut Release, candidates: &[usize]) -> Result<usize> {
+    let mut owner = 0;
+    until(secs(60), "the endpoint is the owner", || {
+        let slice = release.api.json(&["get", SLICE])?;
+        let listed = |n: &usize| slice["endpoints"][0]["addresses"] == json!([pod_address(*n)]);
+        owner = candidates
+            .iter()
+            .copied()
+            .find(listed)
+            .context("another one")?;
+        let endpoint = &slice["endpoints"][0];
+        ensure!(
+            endpoint["nodeName"] == format!("node-{owner}"),
+            "{endpoint}"
+        );
+        ensure!(
+            endpoint["targetRef"]["name"] == format!("vpn-{owner}"),
+            "{endpoint}"
+        );
+        serves(&release.members[owner], "main")
+    })?;
+    Ok(owner)
+}
+
+#[test]
+fn the_one_endpoint_follows_the_owner_and_never_goes_back() -> Result<()> {
+    let values = json!({ "mode": "service", "gateways": { "main": { "outer": ["192.0.2.2"] } } });
+    let mut release = Release::install(3, values)?;
+    let others = |n: usize| [(n + 1) % 3, (n + 2) % 3];
+    let first = endpoint_is_owner(&mut release, &[0, 1, 2])?;
+    let history = release.lab.dir().join("slices.json");
+    let _recorder = release.api.record(SLICE, &history)?;
+    until(secs(60), "the slice is watched", || {
+        Ok(fs::metadata(&history)?.len() > 0)
+    })?;
+
+    release.kill_pod(first)?;
+    let second = endpoint_is_owner(&mut release, &others(first))?;
+    release.start_pod(first)?;
+    release.has_members(3)?;
+
+    // A controller that wakes up beside its frozen member still believes that it has the gateway.
+    let signal_controller = |release: &Release, signal| {
+        let controller = release.controllers[second].as_ref();
+        controller.context("no controller")?.signal(signal)
+    };
+    signal_controller(&release, Signal::SIGSTOP)?;
+    release.members[second].process()?.signal(Signal::SIGSTOP)?;
+    endpoint_is_owner(&mut release, &others(second))?;
+    let known = release.controller_log(second)?.len();
+    signal_controller(&release, Signal::SIGCONT)?;
+    until(secs(60), "the late controller gives up", || {
+        Ok(release.controller_log(second)?[known..].contains("the member does not answer"))
+    })?;
+    release.members[second].process()?.signal(Signal::SIGCONT)?;
+    release.has_members(3)?;
+
+    let third = endpoint_is_owner(&mut release, &[0, 1, 2])?;
+    release.stop_pods(&[third])?;
+    endpoint_is_owner(&mut release, &others(third))?;
+    until(
+        secs(60),
+        "every version has one ready endpoint of a later epoch",
+        || {
+            let (text, mut epochs) = (fs::read_to_string(&history)?, Vec::new());
+            for slice in serde_json::Deserializer::from_str(&text).into_iter::<Value>() {
+                let slice = slice?;
+                let endpoints = slice["endpoints"].as_array().context("no endpoints")?;
+                ensure!(endpoints.len() == 1 && endpoints[0]["conditions"]["ready"] == true);
+                let epoch = slice["metadata"]["annotations"]["evergate.io/epoch"].as_str();
+                epochs.push(epoch.context("no epoch")?.parse::<u32>()?);
+            }
+            ensure!(
+                epochs.len() >= 4 && epochs.is_sorted_by(|a, b| a < b),
+                "{epochs:?}"
+            );
+            Ok(true)
+        },
+    )?;
+
+    // After a restore from a backup, the slice is of an epoch that the cluster has not reached.
+    let stale = json!({
+        "metadata": { "annotations": { "evergate.io/epoch": "1000" } },
+        "endpoints": [{ "addresses": ["10.77.0.99"] }],
+    });
+    release.api.kubectl(&[
+        "patch",
+        SLICE,
+        "--type=merge",
+        "--patch",
+        &stale.to_string(),
+    ])?;
+    endpoint_is_owner(&mut release, &others(third))?;
+    release.lab.passed();
+    Ok(())
+}
