@@ -100,6 +100,9 @@ spread:
   # only avoided (preferred).
   nodes: required
   zones: preferred
+  # Lets members read their node's zone, by which they spread several gateways. It is not needed
+  # where Kubernetes copies the label topology.kubernetes.io/zone to pods.
+  readZones: false
 
 priorityClass:
   # An existing class. If empty, and `create` is true, the chart makes one with this value.
@@ -149,7 +152,8 @@ controller:
 
 # A device plugin's resource that provides /dev/net/tun. If empty, the node's device is mounted.
 tunResource: ""
-# The pods' sysctls, with mode service. The kubelet must allow them.
+# The pods' sysctls, with mode service, such as net.ipv6.conf.all.forwarding for IPv6 inside of
+# tunnels. The kubelet must allow them.
 sysctls: []
 
 clusterDomain: cluster.local

@@ -1,6 +1,9 @@
 # BIRD runs beside each member. The one that serves the gateway announces its address to a router on
 # the outside (192.0.2.1), and the peers' addresses to one on the inside (10.10.2.100).
 #
+# A member does not know whether its BGP sessions are up, so the routers must take a node back at
+# once. By default BIRD refuses it for a minute after an error: set `error wait time` there, too.
+#
 # The image for BIRD and the hook: helm/build-image --variant debian --package bird2
 mode: external
 gateways:
@@ -30,7 +33,7 @@ external:
         ipv4;
         include "/run/bird/*.routes";
       }
-      template bgp router {
+      template bgp routers {
         # Port 179 would need a capability, and the node's network plugin may have it.
         local port 1179 as 65001;
         # This is how long the routes of a node that has died remain, unless there is BFD.
@@ -40,11 +43,11 @@ external:
         error wait time 1, 5;
         graceful restart off;
       }
-      protocol bgp outside from router {
+      protocol bgp outside from routers {
         neighbor 192.0.2.1 as 65000;
         ipv4 { import none; export where net ~ 203.0.113.0/24; };
       }
-      protocol bgp inside from router {
+      protocol bgp inside from routers {
         neighbor 10.10.2.100 as 65000;
         ipv4 { import none; export where net !~ 203.0.113.0/24; };
       }

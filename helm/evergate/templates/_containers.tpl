@@ -3,7 +3,7 @@
 - name: prepare
   image: {{ include "evergate.image" . | quote }}
   imagePullPolicy: {{ .Values.image.pullPolicy }}
-  command: [evergate-kubernetes, prepare, --cluster-port={{ .Values.ports.cluster }}]
+  command: [evergate-kubernetes, prepare]
   env:
     {{- include "evergate.podEnv" . | nindent 4 }}
   {{- include "evergate.unprivileged" . | nindent 2 }}

@@ -38,12 +38,16 @@ labels:
 {{- end -}}
 {{- end }}
 
-{{/* A priority class belongs to no namespace, so its name includes ours. */}}
+{{/* The name of an object that belongs to no namespace includes ours. */}}
+{{- define "evergate.globalName" -}}
+{{ include "evergate.fullname" . }}.{{ .Release.Namespace }}
+{{- end }}
+
 {{- define "evergate.priorityClass" -}}
 {{- if .Values.priorityClass.name -}}
 {{ .Values.priorityClass.name }}
 {{- else if .Values.priorityClass.create -}}
-{{ include "evergate.fullname" . }}.{{ .Release.Namespace }}
+{{ include "evergate.globalName" . }}
 {{- end -}}
 {{- end }}
 
@@ -121,6 +125,8 @@ enableServiceLinks: false
 
 {{- define "evergate.podEnv" -}}
 {{ include "evergate.releaseEnv" . }}
+- name: EVERGATE_CLUSTER_PORT
+  value: {{ int .Values.ports.cluster | quote }}
 - name: POD_NAME
   valueFrom: {fieldRef: {fieldPath: metadata.name}}
 - name: POD_UID

@@ -54,3 +54,26 @@ metadata:
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $full }}}
 subjects:
   - {kind: ServiceAccount, name: {{ $full }}, namespace: {{ .Release.Namespace | quote }}}
+{{- if .Values.spread.readZones }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: {{ include "evergate.globalName" . }}
+  labels:
+    {{- include "evergate.labels" . | nindent 4 }}
+rules:
+  - apiGroups: [""]
+    resources: [nodes]
+    verbs: [get]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata:
+  name: {{ include "evergate.globalName" . }}
+  labels:
+    {{- include "evergate.labels" . | nindent 4 }}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: {{ include "evergate.globalName" . }}}
+subjects:
+  - {kind: ServiceAccount, name: {{ $full }}, namespace: {{ .Release.Namespace | quote }}}
+{{- end }}
