@@ -1,0 +1,161 @@
+"""One tunnel, and everything that happens to the release that serves it."""
+
+import contextlib
+import os
+import signal
+import time
+from datetime import datetime
+
+from . import cluster, network, outside
+from .release import NAME, installed
+from .shell import EXAMPLES, ensure, get, kubectl, say, until
+
+
+def test(release, _):
+    """helm test"""
+    release.test()
+
+
+def kill(release, _):
+    """kill -9 of the active member"""
+    os.kill(release.pid(release.owner()), signal.SIGKILL)
+
+
+def delete(release, _):
+    """the active pod is deleted"""
+    kubectl("delete", "pod", release.owner())
+
+
+def cut(release, pings):
+    """the active member's node is cut off"""
+    node = release.node(release.owner())
+    if release.mode == "service":
+        release.enter_at("node5" if node == "node4" else "node4")
+        pings.flow()
+    network.plug(node, "down")
+    pings.flow()
+    network.plug(node, "up")
+
+
+def api(release, pings):
+    """the API server hangs for 20 s; without a Service, the active member is then killed"""
+    member = release.pid(release.owner())
+    server = int((cluster.API / "kube-apiserver.pid").read_text())
+    os.kill(server, signal.SIGSTOP)
+    try:
+        time.sleep(20)
+        if release.mode != "service":
+            os.kill(member, signal.SIGKILL)
+        pings.flow()
+    finally:
+        os.kill(server, signal.SIGCONT)
+
+
+def drain(release, _):
+    """the active member's node is drained"""
+    owner = release.owner()
+    node = release.node(owner)
+    kubectl("drain", node, "--delete-emptydir-data", "--timeout=180s")
+    release.settle()
+    ensure(release.node(owner) != node, f"{owner} is still on {node}")
+    kubectl("uncordon", node)
+
+
+def scale(release, _):
+    """3 → 5 → 3 members, with the gateway on one that leaves"""
+    before = containers(release)
+    release.upgrade(replicas=5)
+    release.ctl(f"{NAME}-0", "move", "main", f"{NAME}-4")
+    release.upgrade(replicas=3)
+    ensure(containers(release) == before, "scaling restarted a container")
+    until("the volumes of those that left are gone", lambda: len(get("pvc")["items"]) == 3)
+
+
+def upgrade(release, _):
+    """helm upgrade replaces every pod"""
+    before = containers(release)
+    release.upgrade(podAnnotations={"upgraded": str(time.time())})
+    ensure(not containers(release) & before, "the upgrade left a container running")
+
+
+def volume(release, _):
+    """the active member's volume is deleted"""
+    owner = release.owner()
+
+    def claim():
+        return get("pvc", f"state-{owner}")["spec"].get("volumeName")
+
+    before = claim()
+    kubectl("delete", "pvc", f"state-{owner}", "--wait=false")
+    kubectl("delete", "pod", owner)
+    until("it has another volume", lambda: claim() not in (None, before))
+    release.settle()
+    # The SAs can only have come from the other members.
+    release.ctl(owner, "move", "main", owner)
+
+
+STEPS = {s.__name__: s for s in [test, kill, delete, cut, api, drain, scale, upgrade, volume]}
+# Steps in which a member with the host's network hands its gateway over, which loses nothing.
+LOSSLESS = {"test", "delete", "drain", "scale", "upgrade", "volume"}
+
+
+def containers(release):
+    statuses = [pod["status"] for pod in release.pods().values()]
+    kinds = ["initContainerStatuses", "containerStatuses"]
+    return {c["containerID"] for status in statuses for kind in kinds for c in status[kind]}
+
+
+def member_spis(release):
+    spis = []
+    for sa in release.ctl(release.owner(), "sas", "--connection=branch"):
+        spis += [sa["id"], sa["remote_spi"]]
+        spis += [child[key] for child in sa["children"] for key in ("spi_in", "spi_out")]
+    return {int(spi, 16) for spi in spis}
+
+
+def first_tunnel(release):
+    kubectl("apply", f"--filename={EXAMPLES}/first-tunnel.yaml")
+    outside.connect()
+    now = time.time()
+    created = min(pod["metadata"]["creationTimestamp"] for pod in release.pods().values())
+    since_pods = now - datetime.fromisoformat(created).timestamp()
+    say(
+        f"  first tunnel: {now - release.began:.0f} s after helm install, {since_pods:.0f} s after "
+        "the pods were created"
+    )
+    kubectl("wait", "--for=condition=Up", "--timeout=120s", "vpnconnection/branch")
+    release.settle()
+    zones = {member["zone"] for member in release.ctl(f"{NAME}-0", "members")}
+    ensure(zones == {"a", "b", "c"}, f"the members are in the zones {zones}")
+
+
+def play(mode, steps, pace):
+    with contextlib.ExitStack() as stack:
+        if mode == "external":
+            stack.enter_context(outside.routers())
+        release = stack.enter_context(installed(mode, pace, spread={"readZones": True}))
+        # With two families, the tunnel is over IPv6 and `helm test` over IPv4.
+        say(f"{mode}, at {release.addresses[-1]}")
+        stack.enter_context(outside.strongswan(release.addresses[-1], release.psk))
+        first_tunnel(release)
+        spis = outside.peer_spis()
+        ensure(len(spis) == 4, f"not one IKE SA and one Child SA: {spis}")
+        pings = stack.enter_context(outside.pings())
+        for name in steps:
+            pings.begin()
+            STEPS[name](release, pings)
+            pings.flow()
+            release.settle()
+            sent, lost, gap = pings.end()
+            say(f"  {STEPS[name].__doc__}: {lost} of {sent} pings lost, gap {gap * 1000:.0f} ms")
+            ensure(outside.peer_spis() == spis, "strongSwan has other SAs than before")
+            ensure(member_spis(release) == spis, "the cluster has other SAs than before")
+            # BGP's hold time of three seconds is the longest wait besides the lease.
+            ensure(gap < 4 + pace, "the gap is too long")
+            ensure(
+                not lost or mode != "hostNetwork" or name not in LOSSLESS, "a handover lost packets"
+            )
+        outside.swanctl("--rekey", "--child=net")
+        until("the Child SA is rekeyed", lambda: len(outside.peer_spis() - spis) == 2)
+        pings.flow()
+        say("  the same SAs lived through all of it, and can be rekeyed")
