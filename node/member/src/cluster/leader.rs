@@ -349,7 +349,10 @@ impl LeaderState {
             .map(|(gateway, (_, to, _))| (*gateway, to.clone()))
             .collect();
         let balance = self.balances(&live, complete, at) && moving.is_empty();
-        let actions = plan(&seats, &live, &moving, balance);
+        // A forwarded gateway works at another member only once somebody has told its load
+        // balancer, which may be impossible just now. It moves only if it must.
+        let forwarded = seats.iter().any(|s| state.policy().is_forwarded(s.gateway));
+        let actions = plan(&seats, &live, &moving, balance && !forwarded);
         if balance && actions.is_empty() {
             self.spreading = false;
         }
