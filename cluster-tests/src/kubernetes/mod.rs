@@ -157,14 +157,28 @@ impl Release {
         let volume = format!("--volume={}", text(self.members[n].dir()));
         succeeds(self.container(n, &["prepare", &mounts, &volume])?)?;
         let metrics = format!("--metrics=127.0.0.1:{}", 9452 + n);
-        let arguments = [&borrowed(&self.arguments)[..], &[&metrics]].concat();
+        let arguments = [
+            &borrowed(&self.arguments)[..],
+            &[&mounts, &volume, &metrics],
+        ]
+        .concat();
         self.controllers[n] = Some(self.container(n, &arguments)?);
+        self.start_member(n)
+    }
+
+    /// Starts only the member's container, as the kubelet does after it has ended.
+    pub fn start_member(&mut self, n: usize) -> Result<()> {
         self.members[n].spawn(&[(HOSTS, &text(&self.lab.dir().join("hosts")))])
+    }
+
+    /// Starts a pod's `preStop` hook.
+    pub fn begin_pre_stop(&self, n: usize) -> Result<Process> {
+        self.container(n, &["stop"])
     }
 
     /// Deletes pods at the same time: `preStop`, then SIGTERM.
     pub fn stop_pods(&mut self, pods: &[usize]) -> Result<()> {
-        let hooks = pods.iter().map(|&n| self.container(n, &["stop"]));
+        let hooks = pods.iter().map(|&n| self.begin_pre_stop(n));
         for (hook, &n) in hooks.collect::<Result<Vec<_>>>()?.into_iter().zip(pods) {
             succeeds(hook)?;
             self.members[n].stop()?;

@@ -190,6 +190,15 @@ fn members_follow_the_replicas_under_a_tunnel() -> Result<()> {
     release.scale(3)?;
     release.has_members(3)?;
 
+    // A member that is removed while its pod stays comes back without a new pod.
+    release.members[0].ctl(&["member", "remove", "vpn-2"])?;
+    release.members[2].kill9()?;
+    until(secs(60), "the controller prepares its member anew", || {
+        Ok(release.controller_log(2)?.contains("state-set-aside"))
+    })?;
+    release.start_member(2)?;
+    release.has_members(3)?;
+
     // An upgrade runs the job again, and a volume is lost.
     let secrets = [
         "get",
@@ -205,8 +214,15 @@ fn members_follow_the_replicas_under_a_tunnel() -> Result<()> {
     );
     release.stop_pods(&[0])?;
     fs::remove_dir_all(release.members[0].dir().join("state"))?;
+    // The next pod is deleted too early, and waits.
+    let mut hook = release.begin_pre_stop(1)?;
+    until(secs(60), "the pod waits for a majority of others", || {
+        Ok(release.controller_log(1)?.contains("pre-stop-waits"))
+    })?;
+    ensure!(hook.ended()?.is_none());
     release.start_pod(0)?;
     release.has_members(3)?;
+    until(secs(60), "the pod may stop", || Ok(hook.ended()?.is_some()))?;
     tunnel.lives()?;
     release.lab.passed();
     Ok(())

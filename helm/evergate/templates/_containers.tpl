@@ -48,7 +48,9 @@
   resources: {{ toJson .Values.controller.resources }}
   terminationMessagePolicy: FallbackToLogsOnError
   volumeMounts:
+    - {name: state, mountPath: /var/lib/evergate}
     - {name: run, mountPath: /run/evergate}
+    - {name: config, mountPath: /etc/evergate/config, readOnly: true}
     - {name: token, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true}
     {{- if $external }}
     - {name: external, mountPath: /etc/evergate/external, readOnly: true}

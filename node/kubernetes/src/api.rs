@@ -19,6 +19,7 @@ use kube::{
 };
 use std::{
     fmt::Debug,
+    net::{IpAddr, SocketAddr},
     pin::pin,
     sync::{Arc, Mutex, PoisonError},
     time::Duration,
@@ -73,6 +74,8 @@ pub(crate) struct ApiServer {
     client: Client,
     /// The release whose objects it reads and writes.
     pub(crate) release: Release,
+    /// The address that calls go to, unless it is a name.
+    address: Option<IpAddr>,
     events: Recorder,
     /// When the last call failed, during an outage.
     failed: Arc<Mutex<Option<Instant>>>,
@@ -86,10 +89,13 @@ impl ApiServer {
         config.default_retry = false;
         config.connect_timeout = Some(DEADLINE);
         config.read_timeout = Some(Duration::from_secs(WATCH_SECONDS.into()) + DEADLINE);
+        let host = config.cluster_url.host().unwrap_or_default();
+        let address = host.trim_matches(['[', ']']).parse().ok();
         let client = Client::try_from(config)?;
         Ok(Self {
             events: Recorder::new(client.clone(), "evergate.io/controller".into()),
             client,
+            address,
             release,
             failed: Arc::default(),
         })
@@ -155,6 +161,17 @@ impl ApiServer {
         let set = set.filter(|set| set.metadata.deletion_timestamp.is_none());
         let replicas = set.and_then(|set| set.spec?.replicas).unwrap_or(0);
         Ok(replicas.try_into().unwrap_or(0))
+    }
+
+    /// The API server's addresses, as far as they are known: that of its Service, and its own.
+    pub(crate) async fn addresses(&self) -> Result<Vec<IpAddr>, ApiError> {
+        let discovery = self.client.list_core_api_versions();
+        let discovered = self
+            .call("ask for the API server's address", discovery)
+            .await?;
+        let own = discovered.server_address_by_client_cidrs.into_iter();
+        let own = own.filter_map(|own| own.server_address.parse::<SocketAddr>().ok());
+        Ok(own.map(|own| own.ip()).chain(self.address).collect())
     }
 
     /// The zone of a node, if it has one and we may read nodes, which the chart leaves optional.

@@ -3,12 +3,10 @@
 use crate::{
     api::ApiServer,
     exposure::{endpoints::Endpoints, hook::Hook},
-    files::RunDirectory,
     member::LocalMember,
-    membership::{scale::Scaler, stop::Departure},
+    membership::{prepare::MemberSetup, scale::Scaler, stop::Departure},
     metrics::Metrics,
     policy::PolicyReconciler,
-    release::{Pod, Release},
 };
 use anyhow::{Context, bail};
 use std::{net::SocketAddr, path::PathBuf};
@@ -24,11 +22,7 @@ use tracing::info;
 #[derive(Debug, clap::Args)]
 pub(crate) struct ControllerArgs {
     #[command(flatten)]
-    release: Release,
-    #[command(flatten)]
-    pod: Pod,
-    #[command(flatten)]
-    directory: RunDirectory,
+    setup: MemberSetup,
     /// Point each gateway's EndpointSlice to this pod while its member serves the gateway
     #[arg(long)]
     endpoints: bool,
@@ -45,10 +39,10 @@ pub(crate) struct ControllerArgs {
 
 /// Runs until SIGTERM or SIGINT. No state is lost by a restart.
 pub(crate) async fn run(arguments: ControllerArgs) -> anyhow::Result<()> {
-    let ControllerArgs { pod, directory, .. } = &arguments;
+    let MemberSetup { pod, directory, .. } = &arguments.setup;
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
-    let api = ApiServer::new(arguments.release.clone()).await?;
+    let api = ApiServer::new(arguments.setup.release.clone()).await?;
     let member = LocalMember::new(directory)?;
     let metrics = Metrics::new(&api);
     let (publisher, served) = watch::channel(Vec::new());
@@ -56,7 +50,7 @@ pub(crate) async fn run(arguments: ControllerArgs) -> anyhow::Result<()> {
     let mut tasks = JoinSet::new();
     tasks.spawn(member.clone().follow(publisher));
     tasks.spawn(Departure::listen(&api, &member, pod, directory)?.serve());
-    tasks.spawn(Scaler::new(&api, &member, pod, directory).run());
+    tasks.spawn(Scaler::new(&api, &member, &arguments.setup).run());
     let policy = PolicyReconciler::new(&api, &member, directory, metrics.policy_valid());
     tasks.spawn(policy.run(arguments.custom_resources));
     if arguments.endpoints {

@@ -39,7 +39,7 @@ enum Command {
     /// Create the cluster key and the members' certificates as Secrets, unless they exist
     Credentials(credentials::CredentialsArgs),
     /// Write the configuration of this pod's member, once it may start
-    Prepare(membership::prepare::PrepareArgs),
+    Prepare(membership::prepare::MemberSetup),
     /// Keep members, policy and endpoints in line with the objects of the release
     Controller(controller::ControllerArgs),
     /// Drain this pod's member, or remove it if the cluster shrinks

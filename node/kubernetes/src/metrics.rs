@@ -49,7 +49,7 @@ impl Metrics {
         }
     }
 
-    /// The gauge that is 0 while this controller leads and refuses an object.
+    /// The gauge that is 0 while this controller leads, and an object is not in force.
     pub(crate) fn policy_valid(&self) -> Gauge {
         self.policy_valid.clone()
     }

@@ -84,7 +84,7 @@ pub(crate) struct VpnConnectionSpec {
     /// How the peer authenticates.
     #[serde(default)]
     pub(crate) remote: RemoteSpec,
-    /// The pre-shared key of the two identities. Leave it out if each peer is a VpnUser.
+    /// The pre-shared key of remote.id, which must be set. Leave it out if each peer is a VpnUser.
     pub(crate) psk: Option<SecretKeyRef>,
     /// The Child SAs, by name.
     #[schemars(extend("minProperties" = 1))]

@@ -9,6 +9,7 @@ use crate::{
 use anyhow::{Context, anyhow};
 use aws_lc_rs::digest::{SHA256, digest};
 use std::{
+    collections::BTreeSet,
     fs,
     net::{Ipv4Addr, SocketAddr},
     path::{Path, PathBuf},
@@ -28,15 +29,15 @@ const LISTENERS: [(&str, &str); 3] = [
     ("admin", "listen"),
 ];
 
-/// Arguments of `evergate-kubernetes prepare`.
-#[derive(Debug, clap::Args)]
-pub(crate) struct PrepareArgs {
+/// A member's pod and its files: the arguments of `prepare`, and some of `controller`.
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct MemberSetup {
     #[command(flatten)]
-    release: Release,
+    pub(crate) release: Release,
     #[command(flatten)]
-    pod: Pod,
+    pub(crate) pod: Pod,
     #[command(flatten)]
-    directory: RunDirectory,
+    pub(crate) directory: RunDirectory,
     /// Where the ConfigMap, the key and the certificates are mounted: in config, key and members
     #[arg(long, default_value = "/etc/evergate")]
     mounts: PathBuf,
@@ -62,14 +63,12 @@ impl<'a> Start<'a> {
         if let Some(invitation) = roster.invitations.get(name) {
             return Some(Self::Invited(&invitation.token));
         }
-        let belongs = match roster.members.is_empty() {
-            true => ordinal < FOUNDERS || has_state,
-            false => roster.members.contains(name),
-        };
-        belongs.then_some(match ordinal < FOUNDERS {
-            true => Self::Founder,
-            false => Self::Member,
-        })
+        if roster.members.is_empty() && ordinal < FOUNDERS {
+            return Some(Self::Founder);
+        }
+        // Founders that lost their volumes together must not form a second cluster.
+        let belongs = roster.members.contains(name) || (roster.members.is_empty() && has_state);
+        belongs.then_some(Self::Member)
     }
 }
 
@@ -104,11 +103,8 @@ impl Volume<'_> {
 }
 
 /// Waits until the member may start, and writes its configuration.
-pub(crate) async fn run(mut arguments: PrepareArgs) -> anyhow::Result<()> {
+pub(crate) async fn run(arguments: MemberSetup) -> anyhow::Result<()> {
     let api = ApiServer::new(arguments.release.clone()).await?;
-    if arguments.pod.zone.is_empty() {
-        arguments.pod.zone = api.zone(&arguments.pod.node).await.unwrap_or_default();
-    }
     let (release, name) = (&arguments.release, &arguments.pod.name);
     let ordinal = release.ordinal(name).filter(|n| *n < MAX_MEMBERS);
     let ordinal = ordinal.with_context(|| {
@@ -123,9 +119,10 @@ pub(crate) async fn run(mut arguments: PrepareArgs) -> anyhow::Result<()> {
             // A node that reboots while the API server is away must still bring its member back.
             Err(_) => has_state.then(Roster::default),
         };
-        let start = |roster| Start::of(name, ordinal, roster, has_state);
-        if let Some(start) = roster.as_ref().and_then(start) {
-            return arguments.write(&start);
+        if let Some(roster) = &roster
+            && let Some(start) = Start::of(name, ordinal, roster, has_state)
+        {
+            return arguments.write(&api, &start, roster).await;
         }
         if !std::mem::replace(&mut said, true) {
             info!(
@@ -138,16 +135,38 @@ pub(crate) async fn run(mut arguments: PrepareArgs) -> anyhow::Result<()> {
     }
 }
 
-impl PrepareArgs {
-    fn write(&self, start: &Start<'_>) -> anyhow::Result<()> {
+impl MemberSetup {
+    /// Prepares a member that does not run for joining, if the cluster has a new token for it. The
+    /// kubelet restarts the container of a member that was refused or removed, but not `prepare`.
+    pub(super) async fn accept_invitation(&self, api: &ApiServer) -> anyhow::Result<()> {
+        let roster = RosterSecret::read(api).await?.roster();
+        let known = fs::read_to_string(self.directory.join_token()).ok();
+        match roster.invitations.get(&self.pod.name) {
+            Some(new) if known.as_ref() != Some(&new.token) => {
+                self.write(api, &Start::Invited(&new.token), &roster).await
+            }
+            _ => Ok(()),
+        }
+    }
+
+    async fn write(
+        &self,
+        api: &ApiServer,
+        start: &Start<'_>,
+        roster: &Roster,
+    ) -> anyhow::Result<()> {
+        let zone = match self.pod.zone.is_empty() {
+            true => api.zone(&self.pod.node).await,
+            false => Some(self.pod.zone.clone()),
+        };
         if let Start::Invited(token) = start {
             Volume(&self.volume).clear_for(token)?;
             write_private(&self.directory.join_token(), token.as_bytes())?;
         }
         let mut document = self.shared_settings()?;
         for (name, own) in [
-            ("member", self.member_table()),
-            ("cluster", self.cluster_table(start)),
+            ("member", self.member_table(zone)),
+            ("cluster", self.cluster_table(start, roster)),
         ] {
             let table = document.entry(name).or_insert(Table::new().into());
             let table = table.as_table_mut();
@@ -179,7 +198,7 @@ impl PrepareArgs {
         Ok(document)
     }
 
-    fn member_table(&self) -> Table {
+    fn member_table(&self, zone: Option<String>) -> Table {
         let name = self.pod.name.as_str();
         let state = path(&Volume(&self.volume).state());
         let key = path(&self.mounts.join("key/cluster.key"));
@@ -190,13 +209,11 @@ impl PrepareArgs {
             key_file = key
             admin_socket = socket
         };
-        if !self.pod.zone.is_empty() {
-            table.insert("zone".to_owned(), self.pod.zone.as_str().into());
-        }
+        table.extend(zone.map(|zone| ("zone".to_owned(), zone.into())));
         table
     }
 
-    fn cluster_table(&self, start: &Start<'_>) -> Table {
+    fn cluster_table(&self, start: &Start<'_>, roster: &Roster) -> Table {
         let (release, own) = (&self.release, &self.pod.name);
         let listen = SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), release.cluster_port);
         let listen = self.pod.listener(listen).to_string();
@@ -219,7 +236,8 @@ impl PrepareArgs {
             });
             table.insert("members".to_owned(), Value::Array(members.collect()));
         } else {
-            let others = founders.filter(|name| name != own);
+            let known: BTreeSet<String> = founders.chain(roster.members.iter().cloned()).collect();
+            let others = known.into_iter().filter(|name| name != own);
             let join = others.map(|name| Value::from(release.address(&name)));
             table.insert("join".to_owned(), Value::Array(join.collect()));
             let token = path(&self.directory.join_token());
@@ -254,7 +272,7 @@ mod tests {
         };
         for has_state in [false, true] {
             let start = |ordinal| Start::of(&format!("m-{ordinal}"), ordinal, &roster, has_state);
-            assert_eq!(start(0), Some(Start::Founder));
+            assert_eq!(start(0), Some(Start::Member));
             assert_eq!(start(1), Some(Start::Invited("t")));
             assert_eq!(start(2), None);
             assert_eq!(start(3), Some(Start::Member));

@@ -1,15 +1,17 @@
 //! Invites the members that `replicas` asks for, and removes those beyond it.
 
-use super::roster::{Invitation, Roster, RosterSecret};
+use super::{
+    prepare::MemberSetup,
+    roster::{Invitation, Roster, RosterSecret},
+};
 use crate::{
     api::{ApiError, ApiServer},
-    files::{RunDirectory, write_private},
     member::{LocalMember, leads, within},
-    release::{MAX_MEMBERS, Pod},
+    release::MAX_MEMBERS,
 };
 use evergate_proto::admin::{AddMemberRequest, Member, MemberStage, RemoveMemberRequest};
 use k8s_openapi::jiff::Timestamp;
-use std::{collections::BTreeMap, fs, path::PathBuf, time::Duration};
+use std::{collections::BTreeMap, time::Duration};
 use tokio::time::sleep;
 use tonic::Status;
 use tracing::{info, warn};
@@ -38,24 +40,17 @@ pub(super) async fn remove(member: &LocalMember, name: &str) -> Result<(), Statu
 pub(crate) struct Scaler {
     api: ApiServer,
     member: LocalMember,
-    name: String,
-    token_file: PathBuf,
+    setup: MemberSetup,
     /// Tokens that are not in the roster yet. Each has invalidated the one that is.
     unpublished: BTreeMap<String, Invitation>,
 }
 
 impl Scaler {
-    pub(crate) fn new(
-        api: &ApiServer,
-        member: &LocalMember,
-        pod: &Pod,
-        directory: &RunDirectory,
-    ) -> Self {
+    pub(crate) fn new(api: &ApiServer, member: &LocalMember, setup: &MemberSetup) -> Self {
         Self {
             api: api.clone(),
             member: member.clone(),
-            name: pod.name.clone(),
-            token_file: directory.join_token(),
+            setup: setup.clone(),
             unpublished: BTreeMap::new(),
         }
     }
@@ -67,7 +62,7 @@ impl Scaler {
             let outcome = match self.member.status().await {
                 Ok(status) if leads(&status) => self.lead().await,
                 Ok(_) => self.follow().await,
-                Err(_) => self.refresh_token().await,
+                Err(_) => self.setup.accept_invitation(&self.api).await,
             };
             let problem = outcome.err().filter(|error| !error.is::<ApiError>());
             let problem = problem.map(|error| match error.downcast_ref::<Status>() {
@@ -89,20 +84,6 @@ impl Scaler {
             self.api.replicas().await?;
         }
         Ok(())
-    }
-
-    /// Passes a newer token on to a member that has not started. It reads the file at each attempt.
-    async fn refresh_token(&self) -> anyhow::Result<()> {
-        let Ok(present) = fs::read_to_string(&self.token_file) else {
-            return Ok(());
-        };
-        let roster = RosterSecret::read(&self.api).await?.roster();
-        match roster.invitations.get(&self.name) {
-            Some(new) if new.token != present => {
-                write_private(&self.token_file, new.token.as_bytes())
-            }
-            _ => Ok(()),
-        }
     }
 
     async fn lead(&mut self) -> anyhow::Result<()> {

@@ -8,18 +8,18 @@ use crate::{
     release::Pod,
 };
 use anyhow::{Context, ensure};
-use evergate_proto::admin::{DrainMemberRequest, MemberStage};
+use evergate_proto::admin::{DiagnoseRequest, DrainMemberRequest, MemberStage};
 use std::{fs, time::Duration};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{UnixListener, UnixStream},
-    time::{sleep, timeout},
+    time::{Instant, sleep, timeout},
 };
-use tonic::Code;
+use tonic::{Code, Status};
 use tracing::{info, warn};
 
-/// The time for leaving the cluster, in which several members take turns. The chart's grace period
-/// leaves room for a drain and for SIGTERM after it.
+/// The time that a pod waits for its turn to leave, or for the others to be a majority. The chart's
+/// grace period leaves room for a drain and for SIGTERM after it.
 const LEAVE_DEADLINE: Duration = Duration::from_secs(90);
 
 /// The time for handing gateways over.
@@ -97,8 +97,7 @@ impl Departure {
         }
     }
 
-    /// Leaves the cluster. The pod keeps voting until then, so the majority is never at stake,
-    /// however many pods stop at once.
+    /// Leaves the cluster. The pod keeps voting until then, so any number of pods can stop at once.
     async fn leave(&self) -> anyhow::Result<()> {
         let mut refusal = String::new();
         let attempts = async {
@@ -128,7 +127,36 @@ impl Departure {
         }
     }
 
+    /// Whether the cluster has a majority now, and would have none without this member.
+    async fn is_indispensable(&self) -> Result<bool, Status> {
+        let members = self.member.members().await?;
+        let request = within(DRAIN_DEADLINE, DiagnoseRequest {});
+        let answering = self
+            .member
+            .admin()
+            .diagnose(request)
+            .await?
+            .into_inner()
+            .members;
+        let voters = || members.iter().filter(|member| member.voter);
+        let live = voters().filter(|voter| answering.contains(&voter.name));
+        let votes = voters().any(|voter| voter.name == self.name);
+        Ok(votes && voters().count() > 2 && live.count() == voters().count() / 2 + 1)
+    }
+
+    /// Hands the gateways over. A rolling update may stop this pod while another is down, and then
+    /// that one gets time to return first.
     async fn drain(&self) -> anyhow::Result<()> {
+        let (started, mut said) = (Instant::now(), false);
+        while started.elapsed() < LEAVE_DEADLINE && self.is_indispensable().await.unwrap_or(false) {
+            if !std::mem::replace(&mut said, true) {
+                warn!(
+                    event = "pre-stop-waits",
+                    "the others are no majority yet; waiting for them"
+                );
+            }
+            sleep(RETRY).await;
+        }
         let request = DrainMemberRequest {
             member: self.name.clone(),
             until_restart: true,

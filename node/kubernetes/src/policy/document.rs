@@ -5,9 +5,11 @@
 
 use super::fragment::{Fragment, FragmentError, SecretFile, TABLES};
 use evergate_config::Severity;
+use evergate_gateway::cover::Cover;
 use evergate_ike::policy::Policy;
 use std::{
     collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
     path::Path,
 };
 use toml::Value;
@@ -20,12 +22,14 @@ pub(super) struct Offer {
     pub(super) essential: bool,
 }
 
-/// The files of the policy as they are on disk.
-pub(super) struct Files<'a> {
-    /// The directory that their paths start from.
+/// What a document is validated against.
+pub(super) struct Surroundings<'a> {
+    /// The directory that the paths of its files start from.
     pub(super) directory: &'a Path,
-    /// Those that are not there, with the reason.
+    /// The files that are not there, with the reason.
     pub(super) missing: &'a BTreeMap<SecretFile, String>,
+    /// The addresses of the API server.
+    pub(super) api_addresses: &'a [IpAddr],
 }
 
 /// Why a source's newest version is not in force.
@@ -123,14 +127,41 @@ impl Document {
         // In reverse, so that a source's first error is the one that stays.
         Err(blamed.rev().collect())
     }
+
+    /// Refuses entries that route the API server into a tunnel. Their deletion would never be seen,
+    /// and on the host's network the kubelet would be cut off too.
+    fn leaves_reachable(&self, policy: &Policy, api: IpAddr) -> Result<(), Problems> {
+        if !Cover::of(policy).has(api.into()) {
+            return Ok(());
+        }
+        let covers = |place: &&Place| {
+            let mut alone = Policy {
+                pools: policy.pools.clone(),
+                ..Policy::default()
+            };
+            let named = policy.connections.iter().filter(|c| c.name == place.name);
+            alone.connections.extend(named.cloned());
+            place.table == "connections" && Cover::of(&alone).has(api.into())
+        };
+        let blame = |place: &Place| {
+            let reason = format!(
+                "connections.{}: it would route the Kubernetes API server ({api}) into a tunnel, \
+                 expected narrower remote networks and pools, or a child with mode = \"pass\" for \
+                 the cluster's networks",
+                place.name
+            );
+            (place.source, reason)
+        };
+        Err(self.places.iter().filter(covers).map(blame).collect())
+    }
 }
 
 /// Merges the offers. Among entries of the same name, that of the earlier offer wins.
-pub(super) fn merge(offers: &[&Offer], files: &Files<'_>) -> Result<Merged, Blocked> {
+pub(super) fn merge(offers: &[&Offer], surroundings: &Surroundings<'_>) -> Result<Merged, Blocked> {
     let mut chosen = vec![0; offers.len()];
     let mut rejections = BTreeMap::<usize, Rejection>::new();
     loop {
-        let problems = match attempt(offers, &chosen, files) {
+        let problems = match attempt(offers, &chosen, surroundings) {
             Ok((document, policy)) => {
                 return Ok(Merged {
                     document,
@@ -159,7 +190,7 @@ pub(super) fn merge(offers: &[&Offer], files: &Files<'_>) -> Result<Merged, Bloc
 fn attempt(
     offers: &[&Offer],
     chosen: &[usize],
-    files: &Files<'_>,
+    surroundings: &Surroundings<'_>,
 ) -> Result<(Document, Policy), Problems> {
     let (mut fragments, mut problems, mut names) = (Vec::new(), Problems::new(), BTreeSet::new());
     for (source, offer) in offers.iter().enumerate() {
@@ -168,7 +199,10 @@ fn attempt(
             Some(Err(error)) => Some(error.to_string()),
             Some(Ok(fragment)) => {
                 fragments.push((source, fragment));
-                let missing = fragment.files.iter().find_map(|f| files.missing.get(f));
+                let missing = fragment
+                    .files
+                    .iter()
+                    .find_map(|f| surroundings.missing.get(f));
                 let mut entries = fragment.entries.iter();
                 let twice = entries.find(|entry| !names.insert((entry.table, &entry.name)));
                 let twice = twice.map(|e| format!("another object defines {}.{}", e.table, e.name));
@@ -181,6 +215,9 @@ fn attempt(
         return Err(problems);
     }
     let document = Document::new(&fragments);
-    let policy = document.validate(files.directory)?;
+    let policy = document.validate(surroundings.directory)?;
+    for address in surroundings.api_addresses {
+        document.leaves_reachable(&policy, *address)?;
+    }
     Ok((document, policy))
 }

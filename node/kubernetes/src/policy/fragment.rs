@@ -17,9 +17,6 @@ pub(super) const TABLES: [&str; 7] = [
     "connections",
 ];
 
-/// The start of the names of users' secrets.
-pub(super) const USER_PREFIX: &str = "user/";
-
 /// The settings whose values are paths of files.
 const FILE_KEYS: [&str; 6] = [
     "secret_file",
@@ -69,6 +66,8 @@ pub(super) enum FragmentError {
     Path(String),
     #[error("{0:?} is not the identity of one user, expected one such as alice@example.org")]
     Identity(String),
+    #[error("psk is set, but any peer is accepted, expected a remote.id that the key is for")]
+    KeyOfAnybody,
     #[error(transparent)]
     Unwritable(#[from] toml::ser::Error),
 }
@@ -132,9 +131,7 @@ impl Fragment {
             remote.insert("cacerts".to_owned(), files.into());
         }
         if let Some(psk) = &spec.psk {
-            // A wildcard for a missing identity would make the key fit every peer.
-            let ids = [&spec.local.id, &spec.remote.id].into_iter().flatten();
-            let ids: Vec<&str> = ids.map(String::as_str).collect();
+            let ids = key_owners(spec)?;
             fragment.add("secrets", format!("psk/{name}"), shared_secret(&ids, psk))?;
         }
         let mut children = Table::new();
@@ -163,7 +160,7 @@ impl Fragment {
         }
         let mut fragment = Self::default();
         let secret = shared_secret(&[&spec.id], &spec.psk);
-        fragment.add("secrets", format!("{USER_PREFIX}{name}"), secret)?;
+        fragment.add("secrets", format!("user/{name}"), secret)?;
         Ok(fragment)
     }
 
@@ -192,6 +189,24 @@ impl Fragment {
             }),
             _ => Ok(()),
         }
+    }
+}
+
+/// The identities that a connection's key is for. Keys are chosen by identities and not by
+/// connection, so one that names no peer would let its holder pass as any peer of any connection.
+fn key_owners(spec: &VpnConnectionSpec) -> Result<Vec<&str>, FragmentError> {
+    let remote = spec.remote.id.as_deref().unwrap_or("%any");
+    match remote.parse() {
+        Ok(IdPattern::Any) => Err(FragmentError::KeyOfAnybody),
+        Ok(IdPattern::Exact(_)) => Ok(spec
+            .local
+            .id
+            .as_deref()
+            .into_iter()
+            .chain([remote])
+            .collect()),
+        // With our identity beside it, a group's key would outrank that of a user in the group.
+        _ => Ok(vec![remote]),
     }
 }
 

@@ -20,9 +20,9 @@ use crate::{
     member::{LocalMember, leads, within},
     resources::{VpnConnection, VpnPool, VpnUser},
 };
-use document::{Blocked, Files, Merged, Rejection};
+use document::{Blocked, Merged, Rejection, Surroundings};
 use evergate_ike::policy::Policy;
-use evergate_proto::admin::{ApplyConfigRequest, ApplyConfigResponse, ChangeKind};
+use evergate_proto::admin::{ApplyConfigRequest, ApplyConfigResponse};
 use futures::FutureExt;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use kube::runtime::watcher;
@@ -35,7 +35,7 @@ use tokio::{
     time::{Instant, sleep},
 };
 use tonic::Code;
-use tracing::{debug, info, warn};
+use tracing::{info, warn};
 use tunnels::{Orphans, Tunnels};
 use verdict::Verdict;
 
@@ -80,9 +80,10 @@ struct Term {
     /// When the SAs must be listed again; `None` for at once.
     survey_due: Option<Instant>,
     tunnels: Tunnels,
-    /// Whether SAs of deleted objects may be left, and whether a user was among those objects.
+    /// Whether SAs of deleted objects may be left.
     has_orphans: bool,
-    lost_user: bool,
+    /// Whether the last round failed.
+    failing: bool,
 }
 
 /// The task that keeps the policy.
@@ -147,11 +148,28 @@ impl PolicyReconciler {
             if changed.notified().now_or_never().is_some() || overruled {
                 term.read_due = None;
             }
-            if let Err(error) = self.round(&mut term, version, custom_resources).await {
-                debug!("the policy is reconciled again: {error:#}");
-                term.read_due = None;
-            }
+            let outcome = self.round(&mut term, version, custom_resources).await;
+            self.conclude(&mut term, outcome);
         }
+    }
+
+    /// Makes the outcome of a round known, and has a failed one repeated.
+    fn conclude(&self, term: &mut Term, outcome: anyhow::Result<()>) {
+        if outcome.is_err() {
+            term.read_due = None;
+        }
+        // Trouble with the API server has its own line and metric.
+        let failure = outcome.err().filter(|error| !error.is::<ApiError>());
+        if let Some(error) = failure.as_ref().filter(|_| !term.failing) {
+            warn!(
+                event = "objects-wait",
+                "cannot apply the objects: {error:#}"
+            );
+        }
+        term.failing = failure.is_some();
+        let mut verdicts = term.decision.iter().flat_map(|d| &d.verdicts);
+        let accepted = verdicts.all(|verdict| matches!(verdict, Verdict::Accepted(_)));
+        self.valid.set((accepted && !term.failing).into());
     }
 
     async fn round(&self, term: &mut Term, version: u64, resources: bool) -> anyhow::Result<()> {
@@ -179,19 +197,19 @@ impl PolicyReconciler {
             return Ok(());
         }
         let written = term.secrets.write(&self.api, &wanted, &self.directory)?;
-        let files = Files {
+        let surroundings = Surroundings {
             directory: &written.directory,
             missing: &written.missing,
+            api_addresses: &self.api.addresses().await?,
         };
         let offers: Vec<_> = term.sources.iter().map(|source| &source.offer).collect();
-        let outcome = match document::merge(&offers, &files) {
+        let outcome = match document::merge(&offers, &surroundings) {
             Ok(merged) => self.apply(&merged, version).await?.map(|a| (merged, a)),
             Err(blocked) => Err(blocked),
         };
         let (version, verdicts, policy) = match outcome {
             Ok((merged, applied)) => {
                 term.has_orphans = true;
-                term.lost_user |= takes_a_user_away(&applied);
                 term.survey_due = None;
                 let verdicts = verdict::if_applied(term.sources.len(), &merged, &applied.warnings);
                 (applied.version, verdicts, Some(merged.policy))
@@ -246,10 +264,8 @@ impl PolicyReconciler {
         Ok(Ok(applied))
     }
 
-    /// Makes new verdicts known by metric and log, and to ConfigMaps.
+    /// Makes new verdicts known to the log and to ConfigMaps.
     async fn publish(&self, term: &Term, verdicts: &[Verdict]) {
-        let accepted = |verdict: &Verdict| matches!(verdict, Verdict::Accepted(_));
-        self.valid.set(verdicts.iter().all(accepted).into());
         let before = term.decision.as_ref().map_or(&[][..], |d| &d.verdicts);
         for (index, (source, verdict)) in term.sources.iter().zip(verdicts).enumerate() {
             if let Verdict::Rejected(Rejection { reason, .. }) = verdict
@@ -278,12 +294,12 @@ impl PolicyReconciler {
         if !is_due(term.survey_due) || !(has_status || sweep.is_some()) {
             return Ok(());
         }
-        let orphans = sweep.map(|p| Orphans::new(&term.sources, term.lost_user.then_some(p)));
+        let orphans = sweep.map(|p| Orphans::new(&term.sources, p));
         let started = Instant::now();
         term.tunnels = Tunnels::read(&self.member, orphans.as_ref()).await?;
         term.survey_due = Some(Instant::now() + SURVEY.max(started.elapsed() * SURVEY_REST));
         if sweep.is_some() && !term.tunnels.close_orphans(&self.member).await {
-            (term.has_orphans, term.lost_user) = (false, false);
+            term.has_orphans = false;
         }
         Ok(())
     }
@@ -309,10 +325,4 @@ impl PolicyReconciler {
         }
         Ok(())
     }
-}
-
-/// Whether an identity may have lost its key: a user was removed, or has another identity now.
-fn takes_a_user_away(applied: &ApplyConfigResponse) -> bool {
-    let mut changes = applied.changes.iter();
-    changes.any(|c| c.kind() != ChangeKind::Added && c.name.starts_with(fragment::USER_PREFIX))
 }

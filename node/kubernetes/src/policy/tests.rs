@@ -1,7 +1,7 @@
 //! From objects to a policy, without an API server.
 
 use super::{
-    document::{Blocked, Files, Merged, Offer, merge},
+    document::{Blocked, Merged, Offer, Surroundings, merge},
     fragment::{Fragment, FragmentError},
     source::{Kind, Source},
     tunnels::Orphans,
@@ -69,11 +69,12 @@ fn merged(text: &str, sources: &[Source]) -> Result<Merged, Blocked> {
     };
     let offers = sources.iter().map(|source| &source.offer);
     let offers: Vec<&Offer> = [&map].into_iter().chain(offers).collect();
-    let files = Files {
+    let surroundings = Surroundings {
         directory: dir.path(),
         missing: &BTreeMap::new(),
+        api_addresses: &["10.96.0.1".parse().unwrap()],
     };
-    merge(&offers, &files)
+    merge(&offers, &surroundings)
 }
 
 #[test]
@@ -202,18 +203,41 @@ fn files_are_keys_of_secrets_and_nothing_else() {
 }
 
 #[test]
-fn the_key_of_a_connection_fits_no_other_peer() {
-    let psk = json!({ "name": "there", "key": "psk" });
-    let fields = json!({ "remote": { "id": "b.example" }, "psk": psk });
-    let policy = merged("", &[connection("b", spec(fields), None)])
-        .unwrap()
-        .policy;
-    let fits = |id: &str| {
-        policy
-            .secret(&"192.0.2.2".parse().unwrap(), &id.parse().unwrap())
-            .is_some()
+fn the_key_of_a_connection_fits_no_other_peer_and_outranks_no_user() {
+    let with_key = |name, remote: Value| {
+        let psk = json!({ "name": "tls", "key": "ca.crt" });
+        let fields = json!({ "local": { "id": "gw.example" }, "remote": remote, "psk": psk });
+        connection(name, spec(fields), None)
     };
-    assert!(fits("b.example") && !fits("c.example"));
+    let sources = [
+        with_key("anybody", json!({})),
+        with_key("branch", json!({ "id": "b.example" })),
+        with_key("group", json!({ "id": "*@example.org" })),
+        user("alice", "alice@example.org", "there"),
+    ];
+    let Merged {
+        policy, rejections, ..
+    } = merged("", &sources).unwrap();
+    assert!(rejections.len() == 1 && rejections[&1].reason.contains("remote.id"));
+    let key = |id: &str| policy.secret(&"gw.example".parse().unwrap(), &id.parse().unwrap());
+    assert!(key("b.example").is_some() && key("c.example").is_none());
+    assert!(key("bob@example.org").is_some());
+    assert!(key("bob@example.org") != key("alice@example.org"));
+}
+
+#[test]
+fn no_object_routes_the_api_server_into_a_tunnel() {
+    let to = |network| json!({ "children": { "net": { "remoteTs": [network] } } });
+    let sources = [
+        connection("narrow", to("10.20.0.0/16"), None),
+        connection("wide", to("10.0.0.0/8"), None),
+    ];
+    let rejections = merged("", &sources).unwrap().rejections;
+    assert!(rejections.len() == 1 && rejections[&2].reason.contains("10.96.0.1"));
+    let pass = "[connections.own.children.services]
+mode = 'pass'
+remote_ts = ['10.96.0.0/16']";
+    assert_eq!(merged(pass, &sources).unwrap().rejections, BTreeMap::new());
 }
 
 #[test]
@@ -247,15 +271,15 @@ fn only_deletion_ends_tunnels() {
         connection("invalid", spec(json!({ "dpdDelay": "soon" })), None),
     ];
     let policy = merged("", &sources).unwrap().policy;
-    let is_orphan = |lost_user: bool, connection: &str, user: &str| {
-        Orphans::new(&sources, lost_user.then_some(&policy)).contains(&IkeSa {
+    let is_orphan = |connection: &str, user: &str| {
+        Orphans::new(&sources, &policy).contains(&IkeSa {
             connection: connection.to_owned(),
             local_id: "gw.example".to_owned(),
             remote_id: format!("{user}@example.org"),
             ..IkeSa::default()
         })
     };
-    assert!(is_orphan(false, "deleted", "alice") && is_orphan(true, "staff", "carol"));
-    assert!(!is_orphan(true, "invalid", "carol") && !is_orphan(false, "staff", "carol"));
-    assert!(!is_orphan(true, "staff", "alice") && !is_orphan(true, "staff", "bob"));
+    assert!(is_orphan("deleted", "alice") && is_orphan("staff", "carol"));
+    assert!(!is_orphan("invalid", "carol"));
+    assert!(!is_orphan("staff", "alice") && !is_orphan("staff", "bob"));
 }

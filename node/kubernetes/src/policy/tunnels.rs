@@ -40,12 +40,12 @@ pub(super) struct Orphans<'a> {
     connections: BTreeSet<&'a str>,
     /// The identities of all users, likewise.
     users: BTreeSet<String>,
-    /// The policy in force, if it has lost a user.
-    without_user: Option<&'a Policy>,
+    /// The policy in force.
+    policy: &'a Policy,
 }
 
 impl<'a> Orphans<'a> {
-    pub(super) fn new(sources: &'a [Source], without_user: Option<&'a Policy>) -> Self {
+    pub(super) fn new(sources: &'a [Source], policy: &'a Policy) -> Self {
         let entries = sources.iter().flat_map(Source::fragments);
         let entries = entries.flat_map(|fragment| &fragment.entries);
         let defined = entries.filter(|entry| entry.table == "connections");
@@ -59,7 +59,7 @@ impl<'a> Orphans<'a> {
                 .chain(resources.map(Source::name))
                 .collect(),
             users: users.collect(),
-            without_user,
+            policy,
         }
     }
 
@@ -69,7 +69,7 @@ impl<'a> Orphans<'a> {
 
     /// Whether the peer authenticated by a pre-shared key, and has none any more.
     fn lost_key(&self, sa: &IkeSa) -> Option<bool> {
-        let policy = self.without_user?;
+        let policy = self.policy;
         let connection = policy
             .connections
             .iter()
