@@ -149,6 +149,7 @@ async fn discover(
         .iter()
         .filter(|n| n.name != config.name)
         .collect();
+    let mut last_logged = None;
     loop {
         let (mut forming, mut silent, mut refused) = (true, None, None);
         let mut generation = Generation::FIRST;
@@ -177,7 +178,11 @@ async fn discover(
                 )));
             }
             (Some((node, status)), None) => {
-                tracing::info!(member = node.name, %status, "waiting for all members");
+                let why = Some((&node.name, status.message().to_owned()));
+                if why != last_logged {
+                    tracing::info!(member = node.name, %status, "waiting for all members");
+                    last_logged = why;
+                }
             }
         }
         time::sleep(RETRY_INTERVAL).await;
