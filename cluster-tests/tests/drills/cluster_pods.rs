@@ -80,6 +80,7 @@ impl Pods {
                 member.reconfigure(&format!("10.77.0.{}", 11 + m), &format!("m{}.test", m + 1))?;
             }
             trio.configure_member(n, "health_listen = \"[::]:4511\"")?;
+            trio.lab.sysctl(&host(n), &["net.ipv4.ip_forward=0"])?;
             fs::create_dir(own.join("..data"))?;
             fs::rename(own.join("cluster.key"), own.join("..data/cluster.key"))?;
             symlink("..data/cluster.key", own.join("cluster.key"))?;

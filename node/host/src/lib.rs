@@ -11,6 +11,7 @@ mod clock;
 mod config;
 mod deadman;
 mod error;
+mod forwarding;
 pub mod hop;
 mod local;
 #[cfg(test)]
@@ -37,6 +38,7 @@ pub use clock::boot_time;
 pub use config::ProtectionConfig;
 pub use deadman::{DeadMan, DeadManConfig};
 pub use error::{HostError, refused};
+pub use forwarding::forward_in_container;
 pub use local::{
     HostLink, device_with, host_addresses, host_links, host_networks, local_address_within,
 };

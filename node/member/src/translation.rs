@@ -3,7 +3,7 @@
 use evergate_config::{DataplaneTable, MemberTable};
 use evergate_gateway::local::IkePorts;
 use evergate_host::{
-    HostError,
+    HostError, forward_in_container,
     nat::{Forwarding, Nat},
 };
 use evergate_ike::policy::Policy;
@@ -47,6 +47,9 @@ impl Translation {
             translation.nat.remove_leftover();
         }
         translation.nat.set(&forwardings)?;
+        if dataplane.masquerade {
+            forward_in_container()?;
+        }
         Ok(translation)
     }
 
