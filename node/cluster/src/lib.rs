@@ -18,7 +18,7 @@ pub use evergate_links::{names, pki};
 pub use evergate_ownership::{balance, lease, placement};
 /// A member's on-disk data and the keys that seal it.
 pub use evergate_store::{
-    Backup, BackupError, ClusterKey, ClusterKeyError, Generation, KeyRing, Latencies,
+    Backup, BackupError, ClusterKey, ClusterKeyError, Generation, Histogram, KeyRing, Latencies,
     ParseGenerationError, RingError,
 };
 

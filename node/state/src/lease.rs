@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
+    ops::Bound,
     time::Duration,
 };
 
@@ -124,8 +125,15 @@ impl Leases {
     }
 
     /// All leased addresses, in order.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (IpAddr, &Lease)> {
+    pub(crate) fn iter(&self) -> impl ExactSizeIterator<Item = (IpAddr, &Lease)> {
         self.by_address.iter().map(|(a, l)| (*a, l))
+    }
+
+    /// The leased addresses after this one, or all, in order.
+    pub(crate) fn after(&self, address: Option<IpAddr>) -> impl Iterator<Item = (IpAddr, &Lease)> {
+        let start = address.map_or(Bound::Unbounded, Bound::Excluded);
+        let rest = self.by_address.range((start, Bound::Unbounded));
+        rest.map(|(a, l)| (*a, l))
     }
 
     /// The lease of an address.

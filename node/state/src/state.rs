@@ -23,7 +23,13 @@ use evergate_ike::{
 };
 use evergate_model::{GatewayId, SaId, UnixMillis};
 use serde::{Deserialize, Serialize};
-use std::{collections::BTreeMap, fmt, net::IpAddr, ops::Range, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    fmt,
+    net::IpAddr,
+    ops::{Bound, Range},
+    sync::Arc,
+};
 
 /// The owner and epoch of a virtual gateway.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -168,6 +174,13 @@ impl State {
         self.body.sas.values()
     }
 
+    /// The records after an ID, or all, ordered by ID. It lets a reader go on where it stopped.
+    pub fn sas_after(&self, id: Option<SaId>) -> impl Iterator<Item = &Arc<Record>> {
+        let start = id.map_or(Bound::Unbounded, Bound::Excluded);
+        let rest = self.body.sas.range((start, Bound::Unbounded));
+        rest.map(|(_, record)| record)
+    }
+
     /// The outbound sequence numbers of a Child SA (by our inbound SPI) that the current epoch may
     /// use. Callers that may have lost the gateway must use [`State::reservation_in`] instead.
     pub fn reservation(&self, spi_in: u32) -> Option<Range<u64>> {
@@ -228,6 +241,11 @@ impl State {
     /// All leased addresses, in order, those that no record holds yet included.
     pub fn leases(&self) -> impl Iterator<Item = (IpAddr, &Lease)> {
         self.body.leases.iter()
+    }
+
+    /// The leased addresses after this one, or all, in order: IPv4 before IPv6.
+    pub fn leases_after(&self, address: Option<IpAddr>) -> impl Iterator<Item = (IpAddr, &Lease)> {
+        self.body.leases.after(address)
     }
 
     /// The lease of an address, if it is leased.

@@ -1,4 +1,4 @@
-//! Commit latency histogram. Recording costs one atomic operation.
+//! A latency histogram. Recording costs two atomic operations.
 
 use std::{
     sync::atomic::{AtomicU64, Ordering},
@@ -12,17 +12,26 @@ const POWERS: usize = 34;
 
 /// A histogram of durations.
 #[derive(Debug)]
-pub struct Histogram([AtomicU64; PARTS * POWERS]);
+pub struct Histogram {
+    buckets: [AtomicU64; PARTS * POWERS],
+    sum_micros: AtomicU64,
+}
 
 impl Default for Histogram {
     fn default() -> Self {
-        Self(std::array::from_fn(|_| AtomicU64::new(0)))
+        Self {
+            buckets: std::array::from_fn(|_| AtomicU64::new(0)),
+            sum_micros: AtomicU64::new(0),
+        }
     }
 }
 
 /// A point-in-time copy of a histogram.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Latencies(Vec<(Duration, u64)>);
+pub struct Latencies {
+    counts: Vec<(Duration, u64)>,
+    sum: Duration,
+}
 
 /// The bucket of a value. Values below 8 have one each; above that, each power of two has eight.
 fn bucket(micros: u64) -> usize {
@@ -49,38 +58,44 @@ impl Histogram {
     /// Records one sample.
     pub fn count(&self, took: Duration) {
         let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
-        let at = bucket(micros).min(self.0.len() - 1);
-        self.0[at].fetch_add(1, Ordering::Relaxed);
+        let at = bucket(micros).min(self.buckets.len() - 1);
+        self.buckets[at].fetch_add(1, Ordering::Relaxed);
+        self.sum_micros.fetch_add(micros, Ordering::Relaxed);
     }
 
     /// Returns the current counts.
     pub fn read(&self) -> Latencies {
-        let counts = self.0.iter().map(|n| n.load(Ordering::Relaxed));
+        let counts = self.buckets.iter().map(|n| n.load(Ordering::Relaxed));
         let known = counts.enumerate().filter(|(_, n)| *n > 0);
-        Latencies(
-            known
-                .map(|(place, n)| (Duration::from_micros(largest(place)), n))
-                .collect(),
-        )
+        let counts = known.map(|(place, n)| (Duration::from_micros(largest(place)), n));
+        Latencies {
+            counts: counts.collect(),
+            sum: Duration::from_micros(self.sum_micros.load(Ordering::Relaxed)),
+        }
     }
 }
 
 impl Latencies {
     /// Each value that occurred, rounded up by an eighth at most, and how often it did; ascending.
     pub fn counts(&self) -> &[(Duration, u64)] {
-        &self.0
+        &self.counts
+    }
+
+    /// The exact sum of the samples.
+    pub fn sum(&self) -> Duration {
+        self.sum
     }
 
     /// The number of samples.
     pub fn total(&self) -> u64 {
-        self.0.iter().map(|(_, n)| n).sum()
+        self.counts.iter().map(|(_, n)| n).sum()
     }
 
     /// The given percentile, rounded up by at most an eighth; zero without samples.
     pub fn percentile(&self, percent: u64) -> Duration {
         let rank = u128::from(self.total()) * u128::from(percent);
         let mut below = 0;
-        let found = self.0.iter().find(|(_, n)| {
+        let found = self.counts.iter().find(|(_, n)| {
             below += u128::from(*n) * 100;
             below >= rank
         });
