@@ -304,11 +304,10 @@ pub(crate) fn is_unanswered(duo: &Duo) -> Result<()> {
 }
 
 fn is_not_served(duo: &Duo, seconds: u32, cause: &str) -> Result<()> {
-    let before = duo.member.log()?.len();
     refused(duo.peer.initiate_within(C1, seconds))?;
-    until(secs(20), cause, || {
-        Ok(duo.member.log()?[before..].contains(cause))
-    })
+    // A cause is logged once, which may have been at an earlier try.
+    let tells = |line: &str| line.contains("event=\"failed\"") && line.contains(cause);
+    until(secs(20), cause, || Ok(duo.member.log()?.lines().any(tells)))
 }
 
 #[test]

@@ -78,11 +78,15 @@ impl IkeDrops {
         self.0[reason as usize].fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Returns the nonzero counters with their labels.
-    pub fn nonzero(&self) -> impl Iterator<Item = (&'static str, u64)> + '_ {
+    /// Returns all counters with their labels.
+    pub fn all(&self) -> impl Iterator<Item = (&'static str, u64)> + '_ {
         IkeDrop::ALL
             .iter()
             .map(|r| (r.label(), self.0[*r as usize].load(Ordering::Relaxed)))
-            .filter(|(_, n)| *n != 0)
+    }
+
+    /// Returns the nonzero counters with their labels.
+    pub fn nonzero(&self) -> impl Iterator<Item = (&'static str, u64)> + '_ {
+        self.all().filter(|(_, n)| *n != 0)
     }
 }

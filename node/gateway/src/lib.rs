@@ -42,6 +42,7 @@ pub mod routing;
 pub mod serve;
 pub mod service;
 mod strays;
+pub mod trace;
 mod transport;
 mod volume;
 pub mod wireshark;

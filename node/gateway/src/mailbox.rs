@@ -1,6 +1,6 @@
 //! The queues of a gateway's workers, and their messages.
 
-use crate::{events::OutcomeWatcher, half_open::Permit, inits::InitClaim};
+use crate::{events::OutcomeWatcher, half_open::Permit, inits::InitClaim, trace::HandshakeTrace};
 use evergate_ike::{
     record::Record,
     sa::{self, Failure},
@@ -89,6 +89,8 @@ pub(crate) struct NewSa {
     pub(crate) permit: Permit,
     /// Keeps its IKE_SA_INIT request from creating a second SA.
     pub(crate) claim: InitClaim,
+    /// The trace of its handshake.
+    pub(crate) trace: HandshakeTrace,
 }
 
 /// Returns the index of an SA's worker, out of `workers`.

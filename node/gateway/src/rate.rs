@@ -11,6 +11,18 @@ use std::{
 /// thousands.
 const MAX_LINE: usize = 240;
 
+/// Maximum characters logged of proposals, selectors or a certificate: enough for the long default
+/// proposals of common peers.
+const MAX_DETAIL: usize = 600;
+
+/// Truncates the description of what a peer offered, or of what we would have taken.
+pub(crate) fn truncated_detail(mut text: String) -> String {
+    if let Some((end, _)) = text.char_indices().nth(MAX_DETAIL) {
+        text.replace_range(end.., "…");
+    }
+    text
+}
+
 /// Truncates text that unauthenticated peers can influence.
 pub(crate) struct TruncatedText<T>(pub(crate) T);
 
@@ -85,6 +97,8 @@ mod tests {
         assert_eq!(TruncatedText("ä name").to_string(), "ä name");
         let long = TruncatedText("ä".repeat(2000)).to_string();
         assert_eq!(long, "ä".repeat(MAX_LINE) + "…");
+        let detail = truncated_detail("ä".repeat(2000));
+        assert_eq!(detail, "ä".repeat(MAX_DETAIL) + "…");
     }
 
     #[test]

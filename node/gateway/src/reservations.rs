@@ -4,7 +4,7 @@ use crate::service::GatewayService;
 use evergate_dataplane::PlaneError;
 use evergate_ike::sa::SaCommand;
 use evergate_state::{Command, MAX_EXTENSION, Outcome};
-use std::sync::Arc;
+use std::sync::{Arc, atomic::Ordering};
 use tracing::{info, warn};
 
 /// Minimum extension of a reservation.
@@ -55,6 +55,7 @@ async fn reserve(service: &GatewayService, spi_in: u32, count: u64) {
     });
     match outcome.await {
         Ok(Outcome::Reserved(ranges)) => {
+            service.events.extensions.fetch_add(1, Ordering::Relaxed);
             for (spi, range) in ranges {
                 log_refusal(spi, service.plane.extend(spi, range));
             }

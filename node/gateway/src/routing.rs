@@ -11,7 +11,7 @@ use evergate_ike::{
     wire::{ExchangeType, Header},
 };
 use evergate_model::{Endpoints, SaId};
-use std::sync::Arc;
+use std::{sync::Arc, time::Instant};
 use tokio::sync::mpsc::error::TrySendError;
 
 /// The major version of IKE that we speak.
@@ -94,6 +94,7 @@ pub fn route(
                 initiator_spi: header.initiator_spi,
                 resumes: header.exchange == ExchangeType::IKE_SESSION_RESUME,
                 ends,
+                arrived: Instant::now(),
             };
             return queue_init(init_responder, first);
         }
@@ -127,7 +128,7 @@ fn queue_init(init_responder: &InitResponder, first: IncomingInit) {
     if first.is_too_long() {
         return first.dropped(IkeDrop::BadInit, &"an IKE_SA_INIT request that is too long");
     }
-    if let Err(first) = init_responder.take(first) {
+    if let Some(first) = init_responder.take(first) {
         first.dropped(
             IkeDrop::NewcomersBusy,
             &"too many IKE_SA_INIT requests are queued",

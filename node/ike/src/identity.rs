@@ -1,6 +1,6 @@
 //! Identities (RFC 7296 §3.5): representation, text form and matching.
 
-mod dn;
+pub(crate) mod dn;
 #[cfg(test)]
 mod tests;
 mod text;

@@ -1,5 +1,6 @@
 //! Proposals: strongSwan's keyword syntax, offering, and choosing (RFC 7296 §2.7, §3.3).
 
+mod describe;
 mod keywords;
 mod negotiation;
 mod rekey;
@@ -9,6 +10,7 @@ mod tests;
 use crate::crypto::{ADDITIONAL, Encryption, Group, Integrity, Prf};
 use serde::{Deserialize, Serialize};
 
+pub(crate) use describe::describe;
 pub use negotiation::{
     Chosen, accepted_esp, accepted_ike, answer_esp, answer_ike, cheaper_group, choose_esp,
     choose_ike, offer_esp, offer_ike,

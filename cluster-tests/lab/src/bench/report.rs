@@ -75,12 +75,12 @@ impl Tally {
 /// Returns a stable name for a failure, without peer-specific details.
 pub(super) fn reason(failure: &Failure) -> String {
     let name = match failure {
-        Failure::NoIkeProposal => "no_ike_proposal",
-        Failure::NoChildProposal => "no_child_proposal",
+        Failure::NoIkeProposal(_) => "no_ike_proposal",
+        Failure::NoChildProposal(_) => "no_child_proposal",
         Failure::UnknownIdentity { .. } => "unknown_identity",
         Failure::BadAuth(_) => "bad_auth",
         Failure::BadAuthMethod(_) => "bad_auth_method",
-        Failure::NoSelectors => "no_selectors",
+        Failure::NoSelectors(_) => "no_selectors",
         Failure::NoAddress(_) => "no_address",
         Failure::PeerRefused(kind) => return format!("refused:{kind}"),
         Failure::Invalid(_) => "invalid_message",

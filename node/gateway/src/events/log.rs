@@ -1,16 +1,16 @@
 //! Logs SA events, one structured line each.
 
 use super::SaEvent;
-use crate::rate::{PerSecondLimit, TruncatedText};
+use crate::rate::PerSecondLimit;
 use evergate_ike::{
     record::{AnyPhase, CloseReason},
     sa::IkeEvent,
 };
 use std::time::Instant;
-use tracing::{Level, debug, enabled, info, warn};
+use tracing::{Level, debug, enabled, info};
 
-/// Logs an event. For an unauthenticated peer only failures are logged, rate-limited by
-/// `unauth_log_limit`.
+/// Logs an event, except a failure: see [`FailureLog`](super::FailureLog). What unauthenticated
+/// peers cause is rate-limited by `unauth_log_limit`.
 pub(super) fn write(event: &SaEvent, is_unauthenticated: bool, unauth_log_limit: &PerSecondLimit) {
     let record = &event.record;
     let (sa, connection, peer) = (record.id, record.connection.as_str(), record.path.remote);
@@ -56,11 +56,6 @@ pub(super) fn write(event: &SaEvent, is_unauthenticated: bool, unauth_log_limit:
         IkeEvent::RedirectFollowed { to, place } => {
             info!(event = "redirect-followed", %sa, connection, %to, place = place.label(), "following a redirect to {to}")
         }
-        IkeEvent::Failed { what } if is_unauthenticated => {
-            if let Some(suppressed) = unauth_log_limit.pass(Instant::now()) {
-                warn!(event = "failed", %sa, connection, %peer, suppressed, "{}", TruncatedText(what));
-            }
-        }
         IkeEvent::IkeClosed { .. } if is_unauthenticated => {}
         // Any failure was already logged as a warning.
         IkeEvent::IkeClosed { reason } => {
@@ -99,9 +94,7 @@ pub(super) fn write(event: &SaEvent, is_unauthenticated: bool, unauth_log_limit:
                 debug!(event = "ignored", %sa, connection, %peer, suppressed, "ignored a message: {what}");
             }
         }
-        IkeEvent::Failed { what } => {
-            warn!(event = "failed", %sa, connection, %peer, "{what}");
-        }
+        IkeEvent::Failed { .. } => {}
     }
 }
 
@@ -136,7 +129,7 @@ pub(crate) fn missed(subscriber: &str, missed: u64) {
 }
 
 /// The name of a reason in logs.
-pub(crate) fn reason_name(reason: CloseReason) -> &'static str {
+pub fn reason_name(reason: CloseReason) -> &'static str {
     match reason {
         CloseReason::DeletedByPeer => "deleted-by-peer",
         CloseReason::DeletedByUs => "deleted-by-us",

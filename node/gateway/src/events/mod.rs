@@ -9,15 +9,18 @@
 //!   can learn of the event;
 //! - callers waiting for the outcome of a command ([`watchers`]), which must never miss it.
 
+mod failures;
 mod log;
 #[cfg(test)]
 pub(crate) mod samples;
 mod watchers;
 
-pub(crate) use log::{missed, reason_name};
+pub use failures::FailureLog;
+pub(crate) use log::missed;
+pub use log::reason_name;
 pub(crate) use watchers::OutcomeWatcher;
 
-use crate::{admission::AdmissionControl, rate::PerSecondLimit};
+use crate::{admission::AdmissionControl, rate::PerSecondLimit, trace::HandshakeSampler};
 use evergate_ike::{record::Record, sa};
 use evergate_model::{GatewayId, SaId};
 use std::{
@@ -78,6 +81,12 @@ pub struct EventBus {
     served: Mutex<BTreeMap<GatewayId, u32>>,
     watchers: Watchers,
     established: AtomicU64,
+    /// Counts and logs failures, also those of unauthenticated peers, which are not on the stream.
+    pub failures: FailureLog,
+    /// Decides which handshakes are traced.
+    pub sampler: HandshakeSampler,
+    /// The number of times that a reservation of sequence numbers was extended.
+    pub extensions: AtomicU64,
     /// Limits log lines caused by unauthenticated peers.
     unauth_log_limit: Arc<PerSecondLimit>,
 }
@@ -95,6 +104,9 @@ impl EventBus {
             served: Mutex::default(),
             watchers: Watchers::default(),
             established: AtomicU64::new(0),
+            failures: FailureLog::default(),
+            sampler: HandshakeSampler::default(),
+            extensions: AtomicU64::new(0),
             unauth_log_limit,
         }
     }
@@ -193,7 +205,7 @@ impl Subscription {
     }
 
     /// Returns the next event if one is ready.
-    pub(crate) fn try_next(&mut self) -> Option<StreamItem> {
+    pub fn try_next(&mut self) -> Option<StreamItem> {
         match self.0.try_recv() {
             Ok(event) => Some(StreamItem::Event(event)),
             Err(TryRecvError::Lagged(missed)) => Some(StreamItem::Missed(missed)),
@@ -248,7 +260,7 @@ mod tests {
         events.publish(closed(1), true);
         let ignored = SaEvent {
             what: sa::IkeEvent::Ignored {
-                what: Failure::NoIkeProposal,
+                what: Failure::Integrity,
             },
             ..closed(2)
         };

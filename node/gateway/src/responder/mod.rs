@@ -38,9 +38,8 @@ impl InitResponder {
     }
 
     /// Queues a request, or returns it if the queue is full.
-    pub(crate) fn take(&self, request: IncomingInit) -> Result<(), IncomingInit> {
-        self.0
-            .try_send(request)
-            .map_err(mpsc::error::TrySendError::into_inner)
+    pub(crate) fn take(&self, request: IncomingInit) -> Option<IncomingInit> {
+        let refused = self.0.try_send(request).err();
+        refused.map(mpsc::error::TrySendError::into_inner)
     }
 }

@@ -7,19 +7,18 @@ use crate::{
     half_open::Permit,
     inits::InitClaim,
     mailbox::{NewSa, WorkerMessage},
-    rate::TruncatedText,
     service::GatewayService,
+    trace::HandshakeTrace,
 };
 use evergate_ike::{
     env::Entropy,
-    record::Phase,
+    record::{Phase, Role},
     sa::{Env, Failure, InitAnswer, SpiSource, answer_init, screen_init},
     wire::MAX_INIT,
 };
 use evergate_model::{Endpoints, SaId};
 use std::{sync::Arc, time::Instant};
 use tokio::sync::mpsc;
-use tracing::warn;
 
 /// A received IKE_SA_INIT request.
 pub(crate) struct IncomingInit {
@@ -33,6 +32,8 @@ pub(crate) struct IncomingInit {
     pub(crate) resumes: bool,
     /// Local address, remote address and transport.
     pub(crate) ends: Endpoints,
+    /// When it was queued.
+    pub(crate) arrived: Instant,
 }
 
 /// A request admitted to the key exchange.
@@ -41,6 +42,7 @@ struct AcceptedInit {
     sa: SaId,
     permit: Permit,
     claim: InitClaim,
+    trace: HandshakeTrace,
 }
 
 /// An SPI source that returns the SPI already chosen for an SA.
@@ -128,7 +130,13 @@ impl IncomingInit {
         let Some(claim) = service.inits.claim(key, sa) else {
             return;
         };
+        let mut trace = service
+            .events
+            .sampler
+            .begin(sa, Role::Responder, self.arrived);
+        trace.phase("queue");
         let accepted = AcceptedInit {
+            trace,
             request: self,
             sa,
             permit,
@@ -183,10 +191,11 @@ impl IncomingInit {
         if let Failure::Ticket(why) = failure {
             self.service.admission.drops.count((*why).into());
         }
-        let Endpoints { local, remote, .. } = self.ends;
-        if let Some(suppressed) = self.service.admission.unauth_log_limit.pass(Instant::now()) {
-            warn!(event = "init-refused", %local, peer = %remote, suppressed, "refused a new IKE SA: {}", TruncatedText(failure));
-        }
+        let (failures, limit) = (
+            &self.service.events.failures,
+            &self.service.admission.unauth_log_limit,
+        );
+        failures.init_refused(failure, self.ends, limit);
     }
 
     fn send(&self, datagram: &[u8]) {
@@ -196,7 +205,8 @@ impl IncomingInit {
 
 impl AcceptedInit {
     /// Makes the SA and its keys, and hands it to its worker.
-    fn compute(self) {
+    fn compute(mut self) {
+        self.trace.phase("key_exchange");
         let service = Arc::clone(&self.request.service);
         let policy = service.policy.load_full();
         let addresses = service.outer_addresses(&policy);
@@ -225,10 +235,12 @@ impl AcceptedInit {
         let Some((record, worker)) = self.request.half_open(answer).zip(worker) else {
             return;
         };
+        self.trace.phase("queue");
         let new_sa = NewSa {
             record: *record,
             permit: self.permit,
             claim: self.claim,
+            trace: self.trace,
         };
         let sent = worker.blocking_send(WorkerMessage::NewSa(Box::new(new_sa)));
         if let Err(mpsc::error::SendError(message)) = sent {

@@ -96,6 +96,7 @@ impl Worker {
                 skip_first.boxed()
             }
         };
+        slot.trace.phase("commit");
         slot.committing = Some(Box::new(Committing { records, effects }));
         self.pending.push(
             proposal

@@ -1,6 +1,6 @@
 //! Performs the effects of committed changes.
 
-use super::Worker;
+use super::{Worker, slot::SaSlot};
 use crate::{children, counters::IkeDrop, events::SaEvent, replay_sync, service::GatewayService};
 use evergate_dataplane::PlaneError;
 use evergate_ike::{
@@ -76,6 +76,8 @@ fn drop_reason(event: &IkeEvent) -> Option<IkeDrop> {
 impl Worker {
     /// Carries out effects, in their order.
     pub(super) fn perform(&mut self, id: SaId, effects: Vec<Effect>) {
+        let slot = self.slots.get_mut(&id);
+        let next_phase = slot.and_then(|slot| slot.trace.performing(&effects));
         let mut settling = false;
         let mut commands = Vec::new();
         for effect in effects {
@@ -100,6 +102,11 @@ impl Worker {
             }
         }
         self.send_command(commands);
+        if let Some(next) = next_phase
+            && let Some(slot) = self.slots.get_mut(&id)
+        {
+            slot.trace.performed(next, slot.sa.record());
+        }
     }
 
     /// Sends a message. Behind a load balancer the kernel refuses it until the peer has sent
@@ -206,6 +213,7 @@ impl Worker {
             self.service.admission.drops.count(reason);
         }
         self.service.admission.redirects.note(&what);
+        self.note_outcome(slot, &what);
         let event = SaEvent {
             epoch: self.service.epoch,
             record: slot.sa.shared_record(),
@@ -214,6 +222,21 @@ impl Worker {
         self.service
             .events
             .publish(event, slot.is_unauthenticated());
+    }
+
+    /// Tells the failure log of a failure, or of a success that ends a peer's failures.
+    fn note_outcome(&self, slot: &SaSlot, what: &IkeEvent) {
+        let (record, failures) = (slot.sa.record(), &self.service.events.failures);
+        match what {
+            IkeEvent::Failed { what } => {
+                let policy = self.service.policy.load();
+                let limit = &*self.service.admission.unauth_log_limit;
+                let limit = slot.is_unauthenticated().then_some(limit);
+                failures.failed(what, (record, policy.connection(&record.connection)), limit);
+            }
+            IkeEvent::ChildEstablished { .. } => failures.succeeded(record.path.remote.ip()),
+            _ => {}
+        }
     }
 
     /// Sends commands to other IKE SAs, in order.

@@ -15,7 +15,7 @@ use evergate_ike::{
 use evergate_model::SaId;
 use evergate_state::{Command, State};
 use futures::FutureExt;
-use std::{net::IpAddr, sync::Arc};
+use std::{net::IpAddr, sync::Arc, time::Instant};
 use tokio::sync::oneshot;
 use tracing::{info, warn};
 
@@ -28,6 +28,7 @@ impl Worker {
             record,
             permit,
             claim,
+            trace,
         } = new_sa;
         if permit.is_evicted() {
             return self.service.admission.drops.count(IkeDrop::HalfOpenLimit);
@@ -46,6 +47,7 @@ impl Worker {
         ));
         slot.permit = Some(permit);
         slot.claim = Some(claim);
+        slot.trace = trace;
         self.propose_new(slot, record, effects.collect());
     }
 
@@ -66,6 +68,7 @@ impl Worker {
             epoch: self.service.epoch,
             records: records.clone(),
         });
+        slot.trace.phase("commit");
         slot.committing = Some(Box::new(Committing { records, effects }));
         self.insert(id, slot);
         self.pending.push(
@@ -101,6 +104,7 @@ impl Worker {
             tickets: &*service,
             taken: &|_| false, // nobody asks before there is a Child SA
         };
+        let began = Instant::now();
         let started = initiate(
             connection,
             child,
@@ -123,7 +127,8 @@ impl Worker {
         };
         let id = record.id;
         info!(event = "initiating", sa = %id, connection, child, peer = %record.path.remote, "initiating an IKE SA");
-        let slot = SaSlot::new(IkeSa::created(record.clone(), env.now));
+        let mut slot = SaSlot::new(IkeSa::created(record.clone(), env.now));
+        slot.trace = service.events.sampler.begin(id, record.role, began);
         if let Some(watcher) = watcher {
             service.events.watch(id, watcher);
         }

@@ -27,7 +27,7 @@ use crate::{
 use commit::WorkerCompletion;
 use early::EarlyMessages;
 use evergate_ike::{
-    record::Record,
+    record::{Phase, Record},
     sa::{Env, IkeSa, Input, RecordChange, Timer},
 };
 use evergate_model::{Endpoints, SaId};
@@ -317,6 +317,7 @@ impl Worker {
             tickets: &*service,
             taken: &taken,
         };
+        slot.trace.phase("process");
         let step = slot.sa.step(input, &mut env);
         match step.change {
             RecordChange::None => self.perform(id, step.effects),
@@ -389,7 +390,13 @@ impl Worker {
             return;
         }
         let now = self.service.local.clock.now();
-        self.insert(id, SaSlot::new(IkeSa::created(record, now)));
+        // A reauthentication or a redirect begins a handshake; a rekey needs none.
+        let begins = matches!(record.phase, Phase::InitSent(_)).then_some(record.role);
+        let mut slot = SaSlot::new(IkeSa::created(record, now));
+        if let Some(role) = begins {
+            slot.trace = self.service.events.sampler.begin(id, role, Instant::now());
+        }
+        self.insert(id, slot);
         for message in self.early.take(id) {
             self.feed(id, message);
         }

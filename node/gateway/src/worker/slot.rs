@@ -1,6 +1,6 @@
 //! One IKE SA in a worker.
 
-use crate::{half_open::Permit, inits::InitClaim};
+use crate::{half_open::Permit, inits::InitClaim, trace::HandshakeTrace};
 use evergate_ike::{
     certificate::{CertificateError, VerifiedIdentity},
     crypto::BadPublicValue,
@@ -113,6 +113,8 @@ pub(super) struct SaSlot {
     pub(super) not_before: UnixMillis,
     /// The inbound and outbound Message IDs last proposed.
     pub(super) proposed: (u32, u32),
+    /// The trace of its handshake, while that lasts.
+    pub(super) trace: HandshakeTrace,
 }
 
 impl SaSlot {
@@ -126,6 +128,7 @@ impl SaSlot {
             claim: None,
             not_before: UnixMillis::default(),
             proposed,
+            trace: HandshakeTrace::default(),
         }
     }
 

@@ -68,7 +68,7 @@ pub(super) fn from_text(text: &str) -> Option<Vec<u8>> {
 }
 
 /// The name as text; it may not read back as the same DER.
-pub(super) fn to_text(der: &[u8]) -> Option<String> {
+pub(crate) fn to_text(der: &[u8]) -> Option<String> {
     let parts = parts(der)?;
     let written = parts.iter().map(|Rdn { kind, value }| {
         let short = TYPES.iter().find(|(_, oid, _)| oid == kind);

@@ -7,7 +7,7 @@ use std::{fmt, str::FromStr};
 
 /// A parsed keyword.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Keyword {
+pub(super) enum Keyword {
     Encryption(Encryption),
     Integrity(Integrity),
     Prf(Prf),

@@ -494,18 +494,18 @@ fn says_key_length(encryption: Encryption) -> bool {
 }
 
 /// The cipher that a transform names.
-fn encryption(transform: &Transform) -> Option<Encryption> {
+pub(super) fn encryption(transform: &Transform) -> Option<Encryption> {
     let make = by_id(&ENCRYPTIONS, transform.id)?;
     let encryption = make(transform.key_bits.unwrap_or_default());
     let fits = says_key_length(encryption) == transform.key_bits.is_some();
     (fits && !transform.unknown_attribute).then_some(encryption)
 }
 
-fn prf_of(id: u16) -> Option<Prf> {
+pub(super) fn prf_of(id: u16) -> Option<Prf> {
     by_id(&PRFS, id)
 }
 
-fn integrity_of(id: u16) -> Option<Integrity> {
+pub(super) fn integrity_of(id: u16) -> Option<Integrity> {
     by_id(&INTEGRITIES, id)
 }
 

@@ -16,7 +16,7 @@ pub(super) mod transcript;
 pub(super) use established::Authenticated;
 pub(super) use own::{OwnAuth, announced_hashes};
 pub(super) use payloads::{CertRequests, certificate_requests};
-pub(super) use peer::{AuthenticatedPeer, Identified, accepts, verification};
+pub(super) use peer::{AuthenticatedPeer, Identified, accepts, peer_credentials, verification};
 pub(super) use pending::{AuthInput, AuthRequest, PendingAuth, UnsignedRequest, VerifiedRequest};
 
 use self::pending::AuthRedirect;

@@ -10,6 +10,7 @@ use super::{
     child_client::offered_selectors,
     configuration,
     context::{StepContext, at_most_one, find_error, find_notify, notify, only},
+    diagnosis::presented,
     resumption::{AuthForm, ticket_request},
     transport_mode,
     window::window_size,
@@ -386,7 +387,12 @@ impl<'e> StepContext<'_, 'e> {
             }
             Err(error) => {
                 let error = Box::new(error);
-                self.reject_responder(Failure::Certificate { id, error });
+                let presented = presented(&payloads);
+                self.reject_responder(Failure::Certificate {
+                    id,
+                    error,
+                    presented,
+                });
             }
         }
     }
@@ -456,7 +462,8 @@ impl<'e> StepContext<'_, 'e> {
         if !config.remote_id_in(round).matches(&remote_id) {
             return Err(Failure::UnknownIdentity {
                 remote: self.record.path.remote.ip(),
-                id: remote_id,
+                id: Box::new(remote_id),
+                asked: None,
             });
         }
         if !accepts(config.remote_auth(round), auth.method) {

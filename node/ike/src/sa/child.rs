@@ -2,9 +2,10 @@
 //! 7296 §1.3.1, §1.3.3, §2.8, §2.9, §2.17, §2.25.1).
 
 use super::{
-    Effect, Failure, IkeEvent,
+    Effect, Failure, IkeEvent, Mismatch,
     auth::randomised,
     context::{EstablishedContext, INBOUND_GRACE, Refused, at_most_one, find_notify, only},
+    diagnosis::configured_selectors,
     init::nonce,
     transport_mode,
 };
@@ -162,8 +163,9 @@ impl<'e> EstablishedContext<'_, 'e> {
         let ts_i = only!(request.payloads, TsI).map_err(Refused::syntax)?;
         let ts_r = only!(request.payloads, TsR).map_err(Refused::syntax)?;
         let ke = at_most_one!(request.payloads, Ke).map_err(Refused::syntax)?;
-        let mut failure = Refused::new(NotifyType::TS_UNACCEPTABLE, Failure::NoSelectors);
-        for config in self.first_for_packet(request, (ts_r, ts_i), configs.collect()) {
+        let configs = self.first_for_packet(request, (ts_r, ts_i), configs.collect());
+        let mut failure = None;
+        for &config in &configs {
             let transport = self.grants_transport(config, request.payloads, (ts_r, ts_i));
             let (mode, (local_ts, remote_ts)) = match transport {
                 Some((seen, sides)) => (Mode::Transport(seen), sides),
@@ -175,13 +177,15 @@ impl<'e> EstablishedContext<'_, 'e> {
             let (remote_ts, others) = self.without_foreign(remote_ts);
             if let Some(address) = others {
                 let what = Failure::NotItsOwn(address);
-                failure = Refused::new(NotifyType::TS_UNACCEPTABLE, what);
+                failure = Some(Refused::new(NotifyType::TS_UNACCEPTABLE, what));
             }
             if local_ts.is_empty() || remote_ts.is_empty() {
                 continue;
             }
             let Some(chosen) = self.choose_esp(config, offered, ke, request.in_auth) else {
-                failure = Refused::new(NotifyType::NO_PROPOSAL_CHOSEN, Failure::NoChildProposal);
+                let what =
+                    Failure::NoChildProposal(Mismatch::proposals(offered, &config.esp_proposals));
+                failure = Some(Refused::new(NotifyType::NO_PROPOSAL_CHOSEN, what));
                 continue;
             };
             let Some(spi_out) = child_spi(&chosen.peer_spi) else {
@@ -218,7 +222,10 @@ impl<'e> EstablishedContext<'_, 'e> {
             }
             return Ok(answer);
         }
-        Err(failure)
+        Err(failure.unwrap_or_else(|| {
+            let mismatch = Mismatch::selectors((ts_r, ts_i), configured_selectors(configs));
+            Refused::new(NotifyType::TS_UNACCEPTABLE, Failure::NoSelectors(mismatch))
+        }))
     }
 
     /// Moves to the front the configurations that cover the triggering packet, whose selectors the

@@ -2,10 +2,11 @@
 //! §2.8.1, §2.9).
 
 use super::{
-    Failure, SaCommand,
+    Failure, Mismatch, SaCommand,
     agenda::OVERLAP,
     child::{ChildOrigin, ChildParams, child_spi},
     context::{EstablishedContext, at_most_one, find_error, only},
+    diagnosis::sides,
     init::nonce,
     pfs, transport_mode,
 };
@@ -198,8 +199,8 @@ impl EstablishedContext<'_, '_> {
         let ke = at_most_one!(payloads, Ke).map_err(Failure::Invalid)?;
         let tried = offer.key.as_ref().map(KeyPair::group);
         let offered = pfs::offered(connection, config, tried);
-        let chosen =
-            proposal::accepted_esp(&offered, answer, !in_auth).ok_or(Failure::NoChildProposal)?;
+        let chosen = proposal::accepted_esp(&offered, answer, !in_auth)
+            .ok_or_else(|| Failure::NoChildProposal(Mismatch::proposals(answer, offered.iter())))?;
         let spi_out =
             child_spi(&chosen.peer_spi).ok_or(Failure::Invalid("invalid Child SA SPI"))?;
         let (mode, (local_ts, remote_ts)) = self.agreed_mode(&offer, payloads, (ts_i, ts_r))?;
@@ -264,7 +265,11 @@ impl EstablishedContext<'_, '_> {
             !ts.is_empty() && ts.iter().all(|t| offered.iter().any(|o| o.contains(t)))
         };
         if !within(local_ts, &offer.local_ts) || !within(&remote_ts, &offer.remote_ts) {
-            return Err(Failure::NoSelectors);
+            let ours = sides(&offer.local_ts, &offer.remote_ts);
+            return Err(Failure::NoSelectors(Mismatch::selectors(
+                (local_ts, &remote_ts),
+                ours,
+            )));
         }
         // Never send the peer traffic that it is not entitled to, whatever it agreed to.
         let (remote_ts, others) = self.without_foreign(remote_ts);

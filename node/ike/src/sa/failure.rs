@@ -1,6 +1,6 @@
 //! Failures and their operator-facing messages.
 
-use super::{BadRedirect, NotRedirectable, TicketError};
+use super::{BadRedirect, Mismatch, NotRedirectable, TicketError};
 use crate::{
     certificate::CertificateError, crypto::BadPublicValue, identity::Identity,
     signature::SignatureError,
@@ -12,10 +12,10 @@ use std::net::IpAddr;
 pub enum Failure {
     /// Nothing that the peer offers is acceptable for the IKE SA.
     #[error("no acceptable IKE proposal")]
-    NoIkeProposal,
+    NoIkeProposal(Box<Mismatch>),
     /// Nothing that the peer offers is acceptable for the Child SA.
     #[error("no acceptable ESP proposal")]
-    NoChildProposal,
+    NoChildProposal(Box<Mismatch>),
     /// No connection is configured for this pair of addresses.
     #[error("no connection is configured between {local} and {remote}")]
     NoConnection {
@@ -30,7 +30,9 @@ pub enum Failure {
         /// The peer's address.
         remote: IpAddr,
         /// The peer's identity.
-        id: Identity,
+        id: Box<Identity>,
+        /// The identity that it wants us to have, if it named one.
+        asked: Option<Box<Identity>>,
     },
     /// There is no pre-shared key for the pair of identities.
     #[error("no pre-shared key for {local} and {remote}")]
@@ -61,6 +63,8 @@ pub enum Failure {
         id: Identity,
         /// The cause.
         error: Box<CertificateError>,
+        /// A description of the certificate, if the peer sent one that can be parsed.
+        presented: Option<Box<str>>,
     },
     /// None of our keys can sign in a way that both the peer and the connection accept.
     #[error(
@@ -83,7 +87,7 @@ pub enum Failure {
     Signing,
     /// No traffic selectors are acceptable.
     #[error("no acceptable traffic selectors")]
-    NoSelectors,
+    NoSelectors(Box<Mismatch>),
     /// The peer narrows Child SAs so far that some packets match none.
     #[error(
         "the peer narrowed the traffic selectors: some protected packets have no Child SA and are dropped"

@@ -1,7 +1,7 @@
 //! IKE SA rekeying and rekey collisions (RFC 7296 §1.3.2, §2.8.2, §2.18, §2.25.2).
 
 use super::{
-    Effect, Failure, IkeEvent, SaCommand,
+    Effect, Failure, IkeEvent, Mismatch, SaCommand,
     auth::allows,
     context::{EstablishedContext, Refused, find_error, only},
     follow_up::new_ike_of,
@@ -69,7 +69,13 @@ impl EstablishedContext<'_, '_> {
         };
         let suite = self.established().suite;
         let chosen = proposal::choose_ike_rekey(&connection.proposals, suite, offered, ke.group)
-            .ok_or_else(|| Refused::new(NotifyType::NO_PROPOSAL_CHOSEN, Failure::NoIkeProposal))?;
+            .ok_or_else(|| {
+                let mismatch = Mismatch::proposals(offered, &connection.proposals);
+                Refused::new(
+                    NotifyType::NO_PROPOSAL_CHOSEN,
+                    Failure::NoIkeProposal(mismatch),
+                )
+            })?;
         let group = chosen.suite.group;
         if group.id() != ke.group {
             let failure = Failure::Invalid("its KE payload uses a different group");
@@ -251,7 +257,9 @@ impl EstablishedContext<'_, '_> {
         let others = proposal::with_prf(&connection.proposals, suite.prf);
         let chosen = proposal::accepted_ike(&[suite.into()], answer)
             .or_else(|| proposal::accepted_ike(&others, answer))
-            .ok_or(Failure::NoIkeProposal)?;
+            .ok_or_else(|| {
+                Failure::NoIkeProposal(Mismatch::proposals(answer, &connection.proposals))
+            })?;
         let remote_spi = ike_spi(&chosen.peer_spi).ok_or(Failure::Invalid("invalid IKE SA SPI"))?;
         if chosen.suite.group != offer.key.group() || ke.group != chosen.suite.group.id() {
             return Err(Failure::Invalid(

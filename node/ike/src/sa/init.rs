@@ -3,7 +3,7 @@
 //! 5723 §4.3.2).
 
 use super::{
-    Env, Failure,
+    Env, Failure, Mismatch,
     auth::{certificate_requests, ppk, transcript},
     context::{find_notify, header, notify, only},
     nat, redirect,
@@ -343,7 +343,9 @@ impl InitRequest<'_> {
             }
         }
         Err(if any {
-            Failure::NoIkeProposal
+            let candidates = policy.candidates(self.ends.local, self.ends.remote);
+            let ours = candidates.flat_map(|connection| &connection.proposals);
+            Failure::NoIkeProposal(Mismatch::proposals(offered, ours))
         } else {
             Failure::NoConnection {
                 local: self.ends.local.ip(),

@@ -1,7 +1,7 @@
 //! IKE_SA_INIT as initiator (RFC 7296 §1.2, §2.6, §2.7), and IKE_SESSION_RESUME in its place.
 
 use super::{
-    Effect, Env, Failure,
+    Effect, Env, Failure, Mismatch,
     auth::{PendingAuth, ppk, transcript},
     context::{StepContext, find_error, find_notify, header, notify, only},
     init::{named_group, nonce, signature_hashes},
@@ -99,7 +99,9 @@ pub(super) fn first_record(
 /// Starts a key exchange with the connection's preferred group.
 pub(super) fn key_exchange(config: &Connection, rng: &mut dyn Entropy) -> Result<Opening, Failure> {
     let group = config.proposals.iter().flat_map(|p| &p.groups).next();
-    let group = *group.ok_or(Failure::NoIkeProposal)?;
+    let group = *group.ok_or(Failure::Command(
+        "the connection has no key exchange method",
+    ))?;
     Ok(Opening::KeyExchange(KeyPair::generate(group, rng)))
 }
 
@@ -415,7 +417,7 @@ impl StepContext<'_, '_> {
         let ke = only!(payloads, Ke).map_err(Failure::Invalid)?;
         let nonce_r = only!(payloads, Nonce).map_err(Failure::Invalid)?;
         let suite = proposal::accepted_ike(&config.proposals, answer)
-            .ok_or(Failure::NoIkeProposal)?
+            .ok_or_else(|| Failure::NoIkeProposal(Mismatch::proposals(answer, &config.proposals)))?
             .suite;
         if message.header.responder_spi == 0
             || suite.group != key.group()

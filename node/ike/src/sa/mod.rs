@@ -20,6 +20,7 @@ mod child;
 mod child_client;
 mod configuration;
 mod context;
+mod diagnosis;
 mod established;
 mod exchange;
 mod failure;
@@ -56,6 +57,7 @@ mod window;
 #[cfg(test)]
 pub(crate) use tests::testing_policy;
 
+pub use diagnosis::{Diagnosis, FailureReason, Mismatch};
 pub use failure::Failure;
 pub use flow::TriggerFlow;
 pub use init::{CookieSecrets, InitAnswer, answer_init, screen_init};

@@ -6,8 +6,9 @@
 //! for checksum fixup.
 
 use super::{
-    Failure,
+    Failure, Mismatch,
     context::{EstablishedContext, StepContext, find_notify, notify},
+    diagnosis,
 };
 use crate::{
     policy::{self, ChildConfig},
@@ -80,7 +81,10 @@ impl EstablishedContext<'_, '_> {
             (_, false) => Ok((Mode::Tunnel, (ours.to_vec(), theirs.to_vec()))),
             (true, true) => substituted(&self.record.path, ours, theirs)
                 .map(|(seen, sides)| (Mode::Transport(seen), sides))
-                .ok_or(Failure::NoSelectors),
+                .ok_or_else(|| {
+                    let offered = diagnosis::sides(&offer.local_ts, &offer.remote_ts);
+                    Failure::NoSelectors(Mismatch::selectors((ours, theirs), offered))
+                }),
             (false, true) => Err(Failure::Invalid(
                 "it has transport mode, which was not asked for",
             )),

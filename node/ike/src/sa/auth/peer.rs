@@ -66,6 +66,7 @@ pub(in crate::sa) fn verification(
     let failed = |error| Failure::Certificate {
         id: id.clone(),
         error: Box::new(error),
+        presented: None,
     };
     let signed =
         PeerSignature::parse(auth.method, &auth.data).map_err(|error| Failure::BadSignature {
@@ -104,9 +105,11 @@ impl<'e> StepContext<'_, 'e> {
         let remote_id = Identity::from_wire(id_i);
         let mut fitting = self.matching_connections(negotiated, &remote_id, payloads)?;
         if fitting.is_empty() {
+            let asked = only!(payloads, IdR).ok();
             return Err(denied(Failure::UnknownIdentity {
                 remote: self.record.path.remote.ip(),
-                id: remote_id,
+                id: Box::new(remote_id),
+                asked: asked.map(|id| Box::new(Identity::from_wire(id))),
             }));
         }
         fitting.retain(|c| suffices(c, mixed));

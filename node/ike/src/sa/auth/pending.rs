@@ -16,6 +16,7 @@ use crate::{
     sa::{
         Failure, NoAddress,
         context::{Refused, StepContext},
+        diagnosis::presented,
         intermediate::{KeOutput, PendingIntermediate},
     },
     wire::{Auth, ExchangeType, GatewayIdentity, NotifyType, Payload},
@@ -271,6 +272,7 @@ impl StepContext<'_, '_> {
             denied(Failure::Certificate {
                 id: claimed.clone(),
                 error: Box::new(error),
+                presented: presented(&request.payloads),
             })
         })?;
         let Phase::HalfOpen(_) = &self.record.phase else {

@@ -133,7 +133,8 @@ impl<'e> StepContext<'_, 'e> {
             let remote = self.record.path.remote.ip();
             return Err(denied(Failure::UnknownIdentity {
                 remote,
-                id: remote_id,
+                id: Box::new(remote_id),
+                asked: wanted.map(|id| Box::new(Identity::from_wire(id))),
             }));
         }
         if follows(payloads) != wants_another(connection, round) {

@@ -219,5 +219,6 @@ fn not_accepted(id: &Identity, error: CertificateError) -> Failure {
     Failure::Certificate {
         id: id.clone(),
         error: Box::new(error),
+        presented: None,
     }
 }

@@ -108,6 +108,14 @@ fn refused(mut pair: Pair) -> (Vec<Failure>, Vec<Failure>) {
     (of(&pair.a.events), of(&pair.b.events))
 }
 
+/// Whose certificate was refused and why, if that is the only failure.
+fn verdict(failures: &[Failure]) -> Option<(Identity, Box<CertificateError>)> {
+    match failures {
+        [Failure::Certificate { id, error, .. }] => Some((id.clone(), error.clone())),
+        _ => None,
+    }
+}
+
 #[test]
 fn every_kind_of_key_authenticates_either_end() {
     let kinds = [
@@ -186,7 +194,7 @@ fn another_raw_public_key_is_refused_by_either_end() {
         let judge = if at_b { &a } else { &b };
         let error = Box::new(CertificateError::NotNamedKey);
         let id = Identity::Fqdn(name.to_owned());
-        assert_eq!(*judge, [Failure::Certificate { id, error }], "{a:?} {b:?}");
+        assert_eq!(verdict(judge), Some((id, error)), "{a:?} {b:?}");
     }
 }
 
@@ -219,7 +227,7 @@ fn certificates_are_sent_when_they_are_asked_for() {
         assert_eq!(a, [Failure::PeerRefused(NotifyType::AUTHENTICATION_FAILED)]);
         let id = Identity::Fqdn("a.test".to_owned());
         let error = Box::new(CertificateError::Missing);
-        assert_eq!(b, [Failure::Certificate { id, error }]);
+        assert_eq!(verdict(&b), Some((id, error)));
     }
 }
 
@@ -234,7 +242,7 @@ fn a_certificate_of_another_authority_is_refused_by_either_end() {
         let judge = if at_b { &a } else { &b };
         let error = Box::new(CertificateError::UnknownIssuer);
         let id = Identity::Fqdn(name.to_owned());
-        assert_eq!(*judge, [Failure::Certificate { id, error }], "{a:?} {b:?}");
+        assert_eq!(verdict(judge), Some((id, error)), "{a:?} {b:?}");
         if !at_b {
             assert_eq!(a, [Failure::PeerRefused(NotifyType::AUTHENTICATION_FAILED)]);
         }
@@ -254,7 +262,10 @@ fn who_names_somebody_else_is_refused() {
     pair.b.policy.authorities = vec![root.authority()];
     let id = Identity::Fqdn("a.test".to_owned());
     let error = Box::new(CertificateError::Identity(id.clone()));
-    assert_eq!(refused(pair).1, [Failure::Certificate { id, error }]);
+    let (_, failures) = refused(pair);
+    assert_eq!(verdict(&failures), Some((id, error)));
+    let theirs = failures[0].diagnose(None).theirs.unwrap();
+    assert!(theirs.ends_with("names mallory.test"), "{theirs}");
 }
 
 #[test]

@@ -173,7 +173,7 @@ fn somebody_else_in_a_later_round_is_refused() {
         let (a, b) = refused(pair);
         let judge = if at_b { &a } else { &b };
         assert!(
-            matches!(&judge[..], [Failure::UnknownIdentity { id, .. }] if *id == name(at_b, 3)),
+            matches!(&judge[..], [Failure::UnknownIdentity { id, .. }] if **id == name(at_b, 3)),
             "{a:?} {b:?}"
         );
     }

@@ -1,0 +1,193 @@
+//! Spans for distributed traces, and the trace of a handshake.
+//!
+//! A trace is a root span with one child for each phase. Its spans are made on several threads, or
+//! by several members, and share only a key: whoever exports them derives the IDs of the trace and
+//! of its root from the field [`KEY`]. No context has to travel in a message or in the replicated
+//! state. The spans are never entered, so they do not show in log lines.
+
+use crate::rate::{PerSecondLimit, TruncatedText};
+use evergate_ike::{
+    record::{Phase, Record, Role},
+    sa::{Effect, IkeEvent, Question},
+};
+use evergate_model::SaId;
+use std::{
+    sync::OnceLock,
+    time::{Duration, Instant},
+};
+use tracing::{Span, field, info_span};
+
+/// The target of all spans that belong to traces.
+pub const TARGET: &str = "evergate_trace";
+
+/// The field that names the trace of a span.
+pub const KEY: &str = "trace.key";
+
+/// The field that marks the root of a trace.
+pub const ROOT: &str = "trace.root";
+
+/// The field with the microseconds by which a span began before it was made.
+pub const BEGAN_AGO: &str = "trace.began_ago";
+
+/// The field with the microseconds by which a span ended before it was dropped.
+pub const ENDED_AGO: &str = "trace.ended_ago";
+
+/// Maximum number of phases of one handshake. An unauthenticated peer can send any number of
+/// messages.
+const MAX_PHASES: u8 = 64;
+
+/// A duration as the value of [`BEGAN_AGO`] or [`ENDED_AGO`].
+pub fn micros(duration: Duration) -> i64 {
+    i64::try_from(duration.as_micros()).unwrap_or(i64::MAX)
+}
+
+/// Decides which handshakes are traced: none, until a rate is set.
+#[derive(Debug, Default)]
+pub struct HandshakeSampler(OnceLock<PerSecondLimit>);
+
+impl HandshakeSampler {
+    /// Traces the first handshakes of each second from now on: all of a quiet gateway, and no more
+    /// than these of a storm or a flood. Only the first call has an effect.
+    pub fn enable(&self, per_second: u32) {
+        self.0.get_or_init(|| PerSecondLimit::new(per_second));
+    }
+
+    /// Begins the trace of a handshake whose first message arrived, or was made, at `began`.
+    pub(crate) fn begin(&self, sa: SaId, role: Role, began: Instant) -> HandshakeTrace {
+        let Some(_) = self.0.get().and_then(|limit| limit.pass(began)) else {
+            return HandshakeTrace::default();
+        };
+        let key = format!("ike/{sa}");
+        let ago = began.elapsed();
+        let root = info_span!(
+            target: TARGET,
+            parent: None,
+            "handshake",
+            { KEY } = key.as_str(),
+            { ROOT } = true,
+            { BEGAN_AGO } = micros(ago),
+            otel.kind = if role == Role::Initiator { "client" } else { "server" },
+            otel.status_description = field::Empty,
+            sa = %sa,
+            outcome = field::Empty,
+            connection = field::Empty,
+            peer = field::Empty,
+            remote_id = field::Empty,
+        );
+        let first = if role == Role::Initiator {
+            "process"
+        } else {
+            "receive"
+        };
+        HandshakeTrace(Some(Box::new(Spans {
+            phase: phase_span(&key, first, ago),
+            root,
+            key,
+            phases: 1,
+            has_failed: false,
+            outcome: "abandoned",
+        })))
+    }
+}
+
+fn phase_span(key: &str, name: &'static str, ago: Duration) -> Span {
+    info_span!(
+        target: TARGET,
+        parent: None,
+        "phase",
+        otel.name = name,
+        { KEY } = key,
+        { BEGAN_AGO } = micros(ago),
+    )
+}
+
+/// The trace of one handshake, or nothing if it is not sampled. Its phases follow each other
+/// without gaps, and it ends when it is dropped.
+#[derive(Debug, Default)]
+pub(crate) struct HandshakeTrace(Option<Box<Spans>>);
+
+#[derive(Debug)]
+struct Spans {
+    /// The current phase. Declared before the root, so that it ends first.
+    phase: Span,
+    root: Span,
+    key: String,
+    phases: u8,
+    has_failed: bool,
+    outcome: &'static str,
+}
+
+impl Drop for Spans {
+    fn drop(&mut self) {
+        self.root.record("outcome", self.outcome);
+    }
+}
+
+impl HandshakeTrace {
+    /// Ends the current phase and begins the next.
+    pub(crate) fn phase(&mut self, name: &'static str) {
+        if let Some(spans) = self.0.as_mut().filter(|spans| spans.phases < MAX_PHASES) {
+            spans.phases += 1;
+            spans.phase = Span::none();
+            spans.phase = phase_span(&spans.key, name, Duration::ZERO);
+        }
+    }
+
+    /// Notes that the effects of a step are about to be performed. Returns the phase that follows
+    /// them, if the handshake is traced.
+    pub(crate) fn performing(&mut self, effects: &[Effect]) -> Option<&'static str> {
+        let spans = self.0.as_mut()?;
+        let (mut next, mut sends) = ("wait_for_peer", false);
+        for effect in effects {
+            match effect {
+                Effect::Ask(question) => next = phase_of(question),
+                Effect::Send { .. } => sends = true,
+                // Later failures are consequences of the first.
+                Effect::Report(IkeEvent::Failed { what }) if !spans.has_failed => {
+                    spans.has_failed = true;
+                    let what = field::display(TruncatedText(what));
+                    spans.root.record("otel.status_description", what);
+                }
+                _ => {}
+            }
+        }
+        if sends {
+            self.phase("send");
+        }
+        Some(next)
+    }
+
+    /// Goes on to the phase that [`Self::performing`] returned, or ends the trace if the handshake
+    /// is over.
+    pub(crate) fn performed(&mut self, next: &'static str, record: &Record) {
+        let outcome = match record.phase {
+            Phase::Established(_) => "established",
+            Phase::Closed(_) => "failed",
+            _ => return self.phase(next),
+        };
+        let Some(mut spans) = self.0.take() else {
+            return;
+        };
+        spans.outcome = outcome;
+        spans.root.record("connection", record.connection.as_str());
+        spans
+            .root
+            .record("peer", field::display(record.path.remote));
+        if let Some((_, remote)) = record.identities() {
+            spans
+                .root
+                .record("remote_id", field::display(TruncatedText(remote)));
+        }
+    }
+}
+
+/// The phase in which a question is answered.
+fn phase_of(question: &Question) -> &'static str {
+    match question {
+        Question::Addresses { .. } => "lease_address",
+        Question::KeyExchange { .. } => "key_exchange",
+        Question::Verify(_) | Question::Revalidate(_) => "verify",
+        Question::Sign { .. } => "sign",
+        Question::Exists(_) | Question::Place(_) | Question::Locate { .. } => "look_up",
+    }
+}

@@ -1,0 +1,312 @@
+//! Explains a [`Failure`] to an operator: its class, which end refused, what each end had, and what
+//! to change.
+
+use super::{Failure, auth::peer_credentials};
+use crate::{
+    certificate::{Certificate, CertificateError},
+    identity::dn,
+    policy::{ChildConfig, Connection},
+    proposal,
+    record::{AnyPhase, Record},
+    wire::{self, NotifyType, Payload},
+};
+use base16ct::HexDisplay;
+use evergate_model::{UnixMillis, selector::TrafficSelector};
+use std::{fmt::Display, time::Duration};
+use x509_cert::der::DateTime;
+
+/// Maximum number of items listed. A policy can have thousands of connections.
+const MAX_LISTED: usize = 8;
+
+/// What the two ends could not agree on, in the words of the configuration.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Mismatch {
+    /// What the peer offered or answered.
+    pub theirs: String,
+    /// What we would have taken.
+    pub ours: String,
+}
+
+impl Mismatch {
+    /// Compares the peer's proposals with those that are configured.
+    pub(super) fn proposals<P: Display + PartialEq>(
+        theirs: &[wire::Proposal],
+        ours: impl IntoIterator<Item = P>,
+    ) -> Box<Self> {
+        Box::new(Self {
+            theirs: proposal::describe(theirs),
+            ours: list(ours),
+        })
+    }
+
+    /// Compares the peer's selectors, our side first, with a description of ours.
+    pub(super) fn selectors(
+        (local, remote): (&[TrafficSelector], &[TrafficSelector]),
+        ours: String,
+    ) -> Box<Self> {
+        let theirs = sides(local, remote);
+        Box::new(Self { theirs, ours })
+    }
+}
+
+/// Joins the first distinct items with commas.
+fn list<T: Display + PartialEq>(items: impl IntoIterator<Item = T>) -> String {
+    let mut distinct = Vec::new();
+    for item in items {
+        if !distinct.contains(&item) {
+            distinct.push(item);
+        }
+        if distinct.len() > MAX_LISTED {
+            break;
+        }
+    }
+    let mut texts: Vec<String> = distinct.iter().map(T::to_string).collect();
+    if let Some(more) = texts.get_mut(MAX_LISTED) {
+        "…".clone_into(more);
+    }
+    texts.join(", ")
+}
+
+/// Describes the selectors of both sides, always as this end would configure them.
+pub(super) fn sides<T: Display + PartialEq>(local: &[T], remote: &[T]) -> String {
+    format!("local_ts {} remote_ts {}", list(local), list(remote))
+}
+
+/// Describes the configured selectors of some children.
+pub(super) fn configured_selectors<'a>(
+    children: impl IntoIterator<Item = &'a ChildConfig>,
+) -> String {
+    let of = |c: &ChildConfig| format!("{}: {}", c.name, sides(&c.local_ts, &c.remote_ts));
+    list(children.into_iter().map(of))
+}
+
+/// Describes the peer's own certificate, if it sent one that can be parsed.
+pub(super) fn presented(payloads: &[Payload]) -> Option<Box<str>> {
+    let credentials = peer_credentials(payloads).ok()?;
+    let certificate = Certificate::parse(credentials.certificates.first()?).ok()?;
+    let date = |at: UnixMillis| DateTime::from_unix_duration(Duration::from_millis(at.0)).ok();
+    let name = |der| dn::to_text(der).unwrap_or_default();
+    let text = format!(
+        "serial {:x}, valid {} to {}, subject ({}), issuer ({}), names {}",
+        HexDisplay(&certificate.serial),
+        date(certificate.not_before)?,
+        date(certificate.not_after)?,
+        name(&certificate.subject),
+        name(&certificate.issuer),
+        list(&certificate.names),
+    );
+    Some(text.into())
+}
+
+macro_rules! failure_reasons {
+    ($($(#[$doc:meta])* $name:ident = $label:literal,)*) => {
+        /// The class of a [`Failure`], without anything that a peer chooses.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub enum FailureReason { $($(#[$doc])* $name,)* }
+
+        impl FailureReason {
+            /// All reasons, in the order of their discriminants.
+            pub const ALL: &'static [Self] = &[$(Self::$name,)*];
+
+            /// The name for metrics and logs.
+            pub fn label(self) -> &'static str {
+                match self { $(Self::$name => $label,)* }
+            }
+        }
+    };
+}
+
+failure_reasons! {
+    /// No connection is configured for the addresses.
+    NoConnection = "no_connection",
+    /// The ends have no IKE proposal in common.
+    NoIkeProposal = "no_ike_proposal",
+    /// The ends have no ESP proposal in common.
+    NoChildProposal = "no_child_proposal",
+    /// The traffic selectors do not fit.
+    Selectors = "selectors",
+    /// No connection is configured for the identities.
+    UnknownIdentity = "unknown_identity",
+    /// The peer's proof, or its kind, is not accepted.
+    Authentication = "authentication",
+    /// The peer's certificate is not accepted.
+    Certificate = "certificate",
+    /// We lack a usable secret or private key.
+    OwnCredentials = "own_credentials",
+    /// No virtual address could be assigned.
+    NoAddress = "no_address",
+    /// The peer has an IKE SA already.
+    NotUnique = "not_unique",
+    /// A resumption ticket cannot be used.
+    Ticket = "ticket",
+    /// The peer answered with an error.
+    PeerRefused = "peer_refused",
+    /// The peer does not answer.
+    PeerSilent = "peer_silent",
+    /// The peer's message is malformed or out of place.
+    InvalidMessage = "invalid_message",
+    /// Anything else: redirects, address changes, commands.
+    Other = "other",
+}
+
+/// What an operator needs besides the message of a [`Failure`].
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Diagnosis {
+    /// What the peer offered or presented, where that is known and not in the message.
+    pub theirs: Option<String>,
+    /// What we offered or would have taken.
+    pub ours: Option<String>,
+    /// What to check or change.
+    pub advice: Option<&'static str>,
+}
+
+impl Failure {
+    /// The class of this failure.
+    pub fn reason(&self) -> FailureReason {
+        match self {
+            Self::NoConnection { .. } | Self::Unconfigured(_) => FailureReason::NoConnection,
+            Self::NoIkeProposal(_) => FailureReason::NoIkeProposal,
+            Self::NoChildProposal(_) => FailureReason::NoChildProposal,
+            Self::NoSelectors(_) | Self::Narrowed | Self::NotItsOwn(_) => FailureReason::Selectors,
+            Self::UnknownIdentity { .. } => FailureReason::UnknownIdentity,
+            Self::BadAuth(_)
+            | Self::BadAuthMethod(_)
+            | Self::BadSignature { .. }
+            | Self::UnknownPpk
+            | Self::NoDowngradePrevention
+            | Self::Rounds => FailureReason::Authentication,
+            Self::Certificate { .. } => FailureReason::Certificate,
+            Self::NoSecret { .. } | Self::NoScheme | Self::Signing => FailureReason::OwnCredentials,
+            Self::NoAddress(_) => FailureReason::NoAddress,
+            Self::NotUnique => FailureReason::NotUnique,
+            Self::Ticket(_) => FailureReason::Ticket,
+            Self::PeerRefused(_) => FailureReason::PeerRefused,
+            Self::Silent => FailureReason::PeerSilent,
+            Self::Invalid(_)
+            | Self::Malformed(_)
+            | Self::BadPublicValue(_)
+            | Self::Integrity
+            | Self::MessageId { .. } => FailureReason::InvalidMessage,
+            _ => FailureReason::Other,
+        }
+    }
+
+    /// The end that objected: `"peer"`, `"us"`, or `None` if the peer does not answer.
+    pub fn refused_by(&self) -> Option<&'static str> {
+        match self {
+            Self::Silent => None,
+            Self::PeerRefused(_) | Self::Narrowed => Some("peer"),
+            _ => Some("us"),
+        }
+    }
+
+    /// Explains this failure. `sa` is the IKE SA after it and its connection, if there are such.
+    pub fn diagnose(&self, sa: Option<(&Record, &Connection)>) -> Diagnosis {
+        let (theirs, ours) = match self {
+            Self::NoIkeProposal(m) | Self::NoChildProposal(m) | Self::NoSelectors(m) => {
+                (Some(m.theirs.clone()), Some(m.ours.clone()))
+            }
+            Self::Certificate { presented, .. } => (presented.as_deref().map(str::to_owned), None),
+            Self::UnknownIdentity { id, asked, .. } => {
+                let asked = asked.as_ref().map(|asked| format!("local.id {asked} "));
+                let theirs = format!("{}remote.id {id}", asked.unwrap_or_default());
+                (Some(theirs), sa.map(identities))
+            }
+            Self::PeerRefused(kind) => (None, sa.and_then(|sa| offered(*kind, sa))),
+            _ => (None, None),
+        };
+        Diagnosis {
+            theirs,
+            ours,
+            advice: self.advice(),
+        }
+    }
+
+    fn advice(&self) -> Option<&'static str> {
+        Some(match self {
+            Self::NoIkeProposal(_) => "give both ends a common entry in proposals",
+            Self::NoChildProposal(_) => {
+                "give both ends a common entry in esp_proposals; ESN and key exchange count too"
+            }
+            Self::NoSelectors(_)
+            | Self::Narrowed
+            | Self::PeerRefused(NotifyType::TS_UNACCEPTABLE) => {
+                "make local_ts of each end the remote_ts of the other"
+            }
+            Self::NotItsOwn(_) => "take that address out of the peer's selectors",
+            Self::NoConnection { .. } => "add these addresses to local_addrs and remote_addrs",
+            Self::UnknownIdentity { .. } => "make local.id of each end the remote.id of the other",
+            Self::NoSecret { .. } => "add a secret whose ids match both identities",
+            Self::BadAuth(_) => "give both ends the same pre-shared key",
+            Self::BadAuthMethod(_) => "make remote.auth the method that the peer uses",
+            Self::Certificate { error, .. } => certificate_advice(error),
+            Self::NoScheme => "widen local.auth, or use a key that the peer accepts",
+            Self::UnknownPpk => "give both ends the same entry in ppks",
+            Self::Rounds => "configure the same rounds on both ends",
+            Self::NoAddress(_) => "enlarge the pool, or have the peer ask for a virtual address",
+            Self::PeerRefused(NotifyType::NO_PROPOSAL_CHOSEN) => {
+                "compare with the peer's proposals, and check that it expects our address"
+            }
+            Self::PeerRefused(NotifyType::AUTHENTICATION_FAILED) => {
+                "the peer's log says why: compare the identities, then the key or certificate"
+            }
+            Self::PeerRefused(_) => "the peer's log says why",
+            Self::Silent => "check that the peer runs, and that UDP 500 and 4500 reach it and us",
+            _ => return None,
+        })
+    }
+}
+
+fn certificate_advice(error: &CertificateError) -> &'static str {
+    match error {
+        CertificateError::Missing | CertificateError::HashAndUrl => {
+            "have the peer send its certificate, or name it in remote.certs"
+        }
+        CertificateError::UnknownIssuer => {
+            "add the issuer to authorities or remote.cacerts, or have the peer send its chain"
+        }
+        CertificateError::Expired | CertificateError::NotYetValid => {
+            "check our clock, then renew the certificate"
+        }
+        CertificateError::RevocationUnknown => "make the issuer's CRL or OCSP responder reachable",
+        CertificateError::Identity(_) => "have the peer use an identity that its certificate names",
+        CertificateError::NotPinned | CertificateError::NotNamedKey => {
+            "update remote.certs or remote.pubkeys"
+        }
+        CertificateError::Scheme => "widen remote.auth",
+        CertificateError::Auth => "check that the peer's private key belongs to its certificate",
+        _ => "the peer needs another certificate",
+    }
+}
+
+/// The identities that a connection expects.
+fn identities((record, connection): (&Record, &Connection)) -> String {
+    let local = connection.own_identity(0, record.path.local.ip());
+    format!("local.id {local} remote.id {}", connection.remote_id)
+}
+
+/// The part of our configuration that a peer's error notify is about.
+fn offered(kind: NotifyType, (record, connection): (&Record, &Connection)) -> Option<String> {
+    let children = &connection.children;
+    match kind {
+        // An IKE SA that has keys is past its proposals.
+        NotifyType::NO_PROPOSAL_CHOSEN if record.phase.protection().is_some() => {
+            Some(list(children.iter().flat_map(|c| &c.esp_proposals)))
+        }
+        NotifyType::NO_PROPOSAL_CHOSEN => Some(list(&connection.proposals)),
+        NotifyType::TS_UNACCEPTABLE => Some(configured_selectors(children)),
+        NotifyType::AUTHENTICATION_FAILED => Some(identities((record, connection))),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lists_are_short_and_without_repetition() {
+        assert_eq!(list([1, 2, 1]), "1, 2");
+        assert_eq!(list(1..), "1, 2, 3, 4, 5, 6, 7, 8, …");
+    }
+}
