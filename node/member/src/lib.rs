@@ -17,7 +17,7 @@ pub mod health;
 mod kernel;
 mod keys;
 pub mod machine;
-mod marked;
+pub mod marked;
 mod network;
 pub mod policy;
 pub mod ports;

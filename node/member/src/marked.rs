@@ -29,7 +29,7 @@ pub(crate) fn set_mark(mark: u32) {
 }
 
 /// Marks a socket. Without permission to do so, leaves it unmarked and warns once.
-pub(crate) fn mark(socket: &impl AsFd) {
+pub fn mark(socket: &impl AsFd) {
     let mark = MARK.load(Ordering::Relaxed);
     if mark != 0
         && let Err(error) = SockRef::from(socket).set_mark(mark)
@@ -47,7 +47,7 @@ pub(crate) fn mark(socket: &impl AsFd) {
 ///
 /// # Errors
 /// If it has no address, or none answers.
-pub(crate) async fn connect(host: (&str, u16)) -> io::Result<TcpStream> {
+pub async fn connect(host: (&str, u16)) -> io::Result<TcpStream> {
     let prepare = |socket: &TcpSocket| {
         mark(socket);
         Ok(())

@@ -8,7 +8,7 @@
 //! After a handover, packets that still arrive for the gateway are *relayed* to its successor.
 
 use super::{
-    Coordinator, MemberContext,
+    Coordinator, MemberContext, TakeoverPhase,
     handover_relay::{HandoverQueue, HandoverRelay, records},
     message::{HandOver, LeaderRequest},
     now,
@@ -70,6 +70,8 @@ struct AssignedGateway {
     tasks: TaskTracker,
     /// Packets that arrived before it is served.
     held: HandoverQueue,
+    /// When its SAs were installed.
+    installed: Instant,
 }
 
 /// Starts and stops gateway services.
@@ -350,7 +352,11 @@ impl GatewaySupervisor {
             "acquired gateway {} in epoch {epoch}",
             gateway.0
         );
+        let installed = Instant::now();
+        let timeline = &self.coordinator.timeline;
+        timeline.phase((gateway, epoch), TakeoverPhase::Install, started..installed);
         let assignment = AssignedGateway {
+            installed,
             service,
             stage: GatewayStage::Prepared(prepared),
             stop: CancellationToken::new(),
@@ -381,6 +387,9 @@ impl GatewaySupervisor {
             prepared.run(&assignment.stop, &assignment.tasks);
             assignment.held.resume(&assignment.service);
             let epoch = assignment.service.epoch;
+            let (timeline, of) = (&self.coordinator.timeline, (*gateway, epoch));
+            timeline.phase(of, TakeoverPhase::Announce, started..Instant::now());
+            timeline.phase(of, TakeoverPhase::Lease, assignment.installed..started);
             info!(
                 event = "gateway-taken",
                 gateway = gateway.0,
@@ -435,6 +444,11 @@ impl GatewaySupervisor {
         let Some(assignment) = self.assigned.get_mut(&gateway) else {
             return;
         };
+        let began = Instant::now();
+        let successor = match &last {
+            Command::AssignGateway { member, .. } => Some(member.clone()),
+            _ => None,
+        };
         let service = Arc::clone(&assignment.service);
         let held = HandoverQueue::new(&service, &self.gateways.handovers);
         held.ike(&service);
@@ -477,6 +491,17 @@ impl GatewaySupervisor {
         self.gateways.unregister(gateway);
         self.coordinator.renew.notify_one();
         self.assigned.remove(&gateway);
+        if let (Some(to), Some(true)) = (successor, done) {
+            let (timeline, of) = (&self.coordinator.timeline, (gateway, service.epoch + 1));
+            timeline.phase(of, TakeoverPhase::Drain, began..started);
+            timeline.phase(of, TakeoverPhase::Release, started..Instant::now());
+            timeline.root(
+                of,
+                "handover",
+                (Some(&self.coordinator.me.member), &to),
+                began,
+            );
+        }
         match relay.filter(|_| done == Some(true)) {
             Some(relay) => {
                 info!(

@@ -5,6 +5,7 @@ use super::{
     lease::at,
     message::{HandOver, LeaderReply, LeaderRequest, decode, encode},
     now,
+    timeline::Assignment,
 };
 use crate::gateways::Gateways;
 use bytes::Bytes;
@@ -66,6 +67,10 @@ pub(super) struct LeaderState {
     changed: BootTime,
     /// Whether placement was stable at the last check.
     calm: bool,
+    /// When this member began to lead, and when a leader last answered it before.
+    elected: (Instant, Option<std::time::Instant>),
+    /// When the lease of each gateway was last renewed in this term.
+    renewed: BTreeMap<GatewayId, Instant>,
 }
 
 /// Installs the handler for lease requests.
@@ -132,6 +137,11 @@ fn grant(
         let epoch_of = |gateway| state.epoch_of(gateway, owner);
         leading.grantor.grant(&request, now(), until, epoch_of)
     })?;
+    let renewed = grant
+        .gateways
+        .iter()
+        .map(|(gateway, _)| (*gateway, Instant::now()));
+    leading.renewed.extend(renewed);
     if !was_live {
         coordinator.plan.notify_one();
     }
@@ -273,13 +283,15 @@ async fn elected(coordinator: &Coordinator, term: u64) -> bool {
         spreading: false,
         changed: since,
         calm: false,
+        elected: (Instant::now(), coordinator.quorum.last_heard()),
+        renewed: BTreeMap::new(),
     });
     coordinator.renew.notify_one();
     true
 }
 
 /// Computes the placement and starts the resulting actions.
-fn look(replica: &Replica, coordinator: &Coordinator) -> Option<Assigned> {
+fn look(replica: &Replica, coordinator: &Arc<Coordinator>) -> Option<Assigned> {
     if coordinator
         .quorum_until()
         .is_none_or(|until| until <= now())
@@ -294,6 +306,8 @@ fn look(replica: &Replica, coordinator: &Coordinator) -> Option<Assigned> {
         return None;
     }
     let gateways = chosen.iter().map(|(g, e, _)| (*g, *e)).collect();
+    let timed = |state: &State| chosen.iter().map(|one| leading.timed(state, one)).collect();
+    let assignments: Vec<Assignment> = replica.read(timed);
     let term = leading.term;
     let command = |(gateway, epoch, to): (GatewayId, u32, Owner)| Command::AssignInTerm {
         term,
@@ -303,17 +317,19 @@ fn look(replica: &Replica, coordinator: &Coordinator) -> Option<Assigned> {
         expected_epoch: epoch,
     };
     let commands: Vec<Command> = chosen.into_iter().map(command).collect();
-    let replica = replica.clone();
+    let (replica, coordinator) = (replica.clone(), Arc::clone(coordinator));
     let done = async move {
         let outcomes = replica.propose(commands).await;
         match &outcomes {
             Ok(outcomes) => {
-                for outcome in outcomes {
+                for (outcome, assignment) in outcomes.iter().zip(assignments) {
                     if let Outcome::Refused(refusal) = outcome {
                         debug!(
                             event = "assign-refused",
                             "an assignment was refused: {refusal}"
                         );
+                    } else {
+                        assignment.committed(&coordinator.timeline);
                     }
                 }
             }
@@ -385,6 +401,22 @@ impl LeaderState {
             }
         }
         chosen
+    }
+
+    /// Notes the times of an assignment that is about to be proposed.
+    fn timed(&self, state: &State, (gateway, epoch, to): &(GatewayId, u32, Owner)) -> Assignment {
+        let (elected, heard) = (self.elected.0.into_std(), self.elected.1);
+        // Without a renewal in this term, the last one came from the former leader.
+        let renewed = self.renewed.get(gateway).map(|at| at.into_std());
+        let renewed = renewed.or(heard).unwrap_or(elected);
+        let owner = state.gateway(*gateway).and_then(|g| g.owner.as_ref());
+        Assignment {
+            transition: (*gateway, epoch + 1),
+            from: owner.map(|owner| (owner.member.clone(), renewed)),
+            to: to.member.clone(),
+            elected,
+            proposed: Instant::now().into_std(),
+        }
     }
 
     /// Returns how long the leader can sleep unless notified.

@@ -8,6 +8,7 @@
 //! - `quorum`: tracks whether a majority is reachable.
 //! - `handover_relay`, `relay`: hold packets for a gateway that was handed over and send them to
 //!   the successor.
+//! - `timeline`: times the phases of takeovers and handovers.
 
 mod error;
 mod follow;
@@ -17,6 +18,7 @@ mod lease;
 mod message;
 mod quorum;
 mod relay;
+mod timeline;
 
 use crate::{decorator::PartDecorator, gateways::Gateways, health::Health, machine::Machine};
 pub use error::CoordinationError;
@@ -41,6 +43,7 @@ use std::{
     },
     time::{Duration, Instant},
 };
+pub use timeline::{TakeoverPhase, Timeline};
 use tokio::{
     sync::{Notify, oneshot},
     time::timeout,
@@ -87,6 +90,8 @@ pub struct Coordinator {
     pub authority_ends: AtomicU64,
     /// Tracks whether a majority is reachable.
     pub quorum: Quorum,
+    /// Times the phases of takeovers and handovers.
+    pub timeline: Timeline,
     /// Triggers an immediate lease renewal.
     renew: Notify,
     /// Waiters to notify once the addresses of stopped gateways are silenced.
@@ -119,6 +124,7 @@ impl Coordinator {
             certificate_ends: AtomicU64::new(0),
             authority_ends: AtomicU64::new(0),
             quorum: Quorum::default(),
+            timeline: Timeline::new(replica.cluster().clone()),
             renew: Notify::new(),
             silence: Mutex::default(),
             changed: Notify::new(),
@@ -194,6 +200,11 @@ impl Coordinator {
         let (now, holder) = (now(), self.holder());
         let left = own.map(|(gateway, epoch)| holder.remaining(gateway, epoch, now));
         (self.timing.grant, left.min().filter(|_| !self.is_alone()))
+    }
+
+    /// Returns the time left of this process's lease for a gateway in an epoch.
+    pub fn lease_left(&self, gateway: GatewayId, epoch: u32) -> Duration {
+        self.holder().remaining(gateway, epoch, now())
     }
 
     /// Returns the boot time until which no other process can become leader, or `None` if this one

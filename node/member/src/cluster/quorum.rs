@@ -51,6 +51,11 @@ impl Quorum {
         self.lock().heard = Some(Instant::now());
     }
 
+    /// Returns the time of a leader's last reply.
+    pub(super) fn last_heard(&self) -> Option<Instant> {
+        self.lock().heard
+    }
+
     /// Logs loss and recovery of quorum. A follower relies on its leader to count the majority.
     pub(super) fn look(&self, coordinator: &Coordinator) {
         let leads = coordinator.leads();

@@ -1,0 +1,158 @@
+//! Where the time goes when a virtual gateway changes its owner.
+//!
+//! Each member times the phases that it performs. Their spans form one trace, because all members
+//! name it by generation, gateway and new epoch. Its root comes from the member that ended the old
+//! epoch: the leader in a takeover, the old owner in a handover.
+
+use evergate_cluster::{Histogram, Latencies, raft::Cluster};
+use evergate_gateway::trace::{BEGAN_AGO, ENDED_AGO, KEY, ROOT, TARGET, micros};
+use evergate_model::GatewayId;
+use std::{ops::Range, time::Instant};
+use tracing::info_span;
+
+/// A phase of a takeover or a handover.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TakeoverPhase {
+    /// From the last word of the former leader until this member leads.
+    Election,
+    /// The leader waits until the old owner's lease has certainly ended.
+    LeaseExpiry,
+    /// The leader commits the assignment.
+    Assign,
+    /// In a handover, the old owner's workers commit what is pending. Traffic still flows.
+    Drain,
+    /// In a handover, the old owner falls silent and commits the assignment.
+    Release,
+    /// The successor installs the SAs in its data plane.
+    Install,
+    /// The successor waits for its lease.
+    Lease,
+    /// The successor adds and announces the addresses, and starts its workers.
+    Announce,
+}
+
+impl TakeoverPhase {
+    const ALL: [Self; 8] = [
+        Self::Election,
+        Self::LeaseExpiry,
+        Self::Assign,
+        Self::Drain,
+        Self::Release,
+        Self::Install,
+        Self::Lease,
+        Self::Announce,
+    ];
+
+    /// The name for metrics and traces.
+    pub fn label(self) -> &'static str {
+        match self {
+            Self::Election => "election",
+            Self::LeaseExpiry => "lease_expiry",
+            Self::Assign => "assign",
+            Self::Drain => "drain",
+            Self::Release => "release",
+            Self::Install => "install",
+            Self::Lease => "lease",
+            Self::Announce => "announce",
+        }
+    }
+}
+
+/// A gateway, and the epoch that begins.
+pub(super) type Transition = (GatewayId, u32);
+
+/// The phases that this process has performed.
+pub struct Timeline {
+    cluster: Cluster,
+    phases: Box<[Histogram; TakeoverPhase::ALL.len()]>,
+}
+
+impl Timeline {
+    pub(super) fn new(cluster: Cluster) -> Self {
+        let phases = Box::default();
+        Self { cluster, phases }
+    }
+
+    /// The durations of each phase so far.
+    pub fn durations(&self) -> impl Iterator<Item = (TakeoverPhase, Latencies)> {
+        let durations = self.phases.iter().map(Histogram::read);
+        TakeoverPhase::ALL.into_iter().zip(durations)
+    }
+
+    /// Records a phase that is over.
+    pub(super) fn phase(&self, of: Transition, phase: TakeoverPhase, took: Range<Instant>) {
+        self.phases[phase as usize].count(took.end.duration_since(took.start));
+        // A sole member takes its gateways as it registers, so their traces would have no root.
+        if !self.cluster.is_alone() {
+            let now = Instant::now();
+            drop(info_span!(
+                target: TARGET,
+                parent: None,
+                "phase",
+                otel.name = phase.label(),
+                { KEY } = self.key(of),
+                { BEGAN_AGO } = micros(now.duration_since(took.start)),
+                { ENDED_AGO } = micros(now.duration_since(took.end)),
+            ));
+        }
+    }
+
+    /// Records the root of a trace, once the new epoch is committed.
+    pub(super) fn root(
+        &self,
+        of: Transition,
+        name: &'static str,
+        (from, to): (Option<&str>, &str),
+        began: Instant,
+    ) {
+        drop(info_span!(
+            target: TARGET,
+            parent: None,
+            "root",
+            otel.name = name,
+            { KEY } = self.key(of),
+            { ROOT } = true,
+            { BEGAN_AGO } = micros(began.elapsed()),
+            gateway = i64::from(of.0.0),
+            epoch = i64::from(of.1),
+            from,
+            to,
+        ));
+    }
+
+    fn key(&self, (gateway, epoch): Transition) -> String {
+        format!(
+            "gateway/{}/{}/{epoch}",
+            self.cluster.generation(),
+            gateway.0
+        )
+    }
+}
+
+/// An assignment by the leader that is being committed.
+pub(super) struct Assignment {
+    pub(super) transition: Transition,
+    /// The silent owner, if there is one, and when its lease was last renewed, as far as known.
+    pub(super) from: Option<(String, Instant)>,
+    pub(super) to: String,
+    /// When this member began to lead.
+    pub(super) elected: Instant,
+    pub(super) proposed: Instant,
+}
+
+impl Assignment {
+    /// Records the leader's phases.
+    pub(super) fn committed(&self, timeline: &Timeline) {
+        let (of, to) = (self.transition, self.to.as_str());
+        timeline.phase(of, TakeoverPhase::Assign, self.proposed..Instant::now());
+        let Some((from, renewed)) = &self.from else {
+            return timeline.root(of, "assignment", (None, to), self.proposed);
+        };
+        if *renewed < self.elected {
+            timeline.phase(of, TakeoverPhase::Election, *renewed..self.elected);
+        }
+        let waited = self.elected.max(*renewed)..self.proposed;
+        timeline.phase(of, TakeoverPhase::LeaseExpiry, waited);
+        timeline.root(of, "takeover", (Some(from), to), *renewed);
+    }
+}
