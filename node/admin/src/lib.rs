@@ -11,6 +11,7 @@ mod forward;
 pub mod health;
 mod host;
 mod listing;
+mod log_filter;
 mod members;
 mod operations;
 mod redirect;
@@ -19,6 +20,7 @@ mod subject;
 
 pub use doctor::HostEnvironment;
 pub use error::AdminError;
+pub use log_filter::LogFilter;
 
 use anyhow::Context;
 use doctor::Doctor;
@@ -41,8 +43,8 @@ use evergate_proto::admin::{
     ListMembersRequest, ListMembersResponse, ListSasRequest, MoveGatewayRequest,
     MoveGatewayResponse, PolicyChange, PromoteMemberRequest, PromoteMemberResponse,
     RedirectRequest, RedirectedPeer, RekeyRequest, RekeyResponse, RemoveMemberRequest,
-    RemoveMemberResponse, TerminateRequest, TerminateResponse, WatchGatewaysRequest,
-    WatchGatewaysResponse,
+    RemoveMemberResponse, SetLogFilterRequest, SetLogFilterResponse, TerminateRequest,
+    TerminateResponse, WatchGatewaysRequest, WatchGatewaysResponse,
     admin_server::{Admin, AdminServer},
 };
 use evergate_state::Refusal;
@@ -276,6 +278,13 @@ impl Admin for AdminService {
         Ok(Response::new(
             doctor::diagnose(&self.node, &self.doctor).await,
         ))
+    }
+
+    async fn set_log_filter(
+        &self,
+        request: Request<SetLogFilterRequest>,
+    ) -> Result<Response<SetLogFilterResponse>, Status> {
+        log_filter::set(&self.doctor, request.get_ref()).map(Response::new)
     }
 
     async fn list_keys(

@@ -2,6 +2,7 @@
 
 use super::headers::CopyDscp;
 use super::marks::{FirewallMark, SetMark};
+use super::telemetry::OtlpEndpoint;
 use super::values::{
     AuthSetting, CrlUri, DpdAction, ModeSetting, Named, OcspUri, OuterNets, PoolRange, Proposals,
     Remote, RoundTables, Text,
@@ -33,6 +34,7 @@ pub(super) struct ConfigFile {
     pub(super) dataplane: Option<Spanned<DataplaneTable>>,
     pub(super) limits: Option<Spanned<LimitsTable>>,
     pub(super) retransmit: Option<Spanned<RetransmitTable>>,
+    pub(super) telemetry: Option<Spanned<TelemetryTable>>,
     pub(super) gateways: Option<Named<Spanned<GatewayTable>>>,
     pub(super) connections: Option<Named<Spanned<ConnectionTable>>>,
     pub(super) secrets: Option<Named<Spanned<SecretTable>>>,
@@ -220,6 +222,24 @@ pub(super) struct RetransmitTable {
     pub(super) base: Option<f64>,
     /// Number of retransmissions before giving up.
     pub(super) tries: Option<u32>,
+}
+
+/// `[telemetry]`: metrics and traces. Both are off by default.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct TelemetryTable {
+    /// Listen address for Prometheus.
+    pub metrics: Option<Text<SocketAddr>>,
+    /// Whether metrics include the traffic of each Child SA.
+    pub traffic_per_sa: bool,
+    /// Whether metrics include the traffic of each peer identity.
+    pub traffic_per_identity: bool,
+    /// Maximum number of Child SAs whose traffic is included.
+    pub traffic_limit: usize,
+    /// The collector that traces are sent to.
+    pub otlp: Option<Text<OtlpEndpoint>>,
+    /// Maximum number of handshakes traced in a second.
+    pub handshake_traces_per_second: u32,
 }
 
 impl Default for DataplaneTable {

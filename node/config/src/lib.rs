@@ -24,6 +24,7 @@ mod private_key;
 mod problem;
 pub mod review;
 mod secrets;
+mod telemetry;
 #[cfg(test)]
 mod tests;
 mod times;
@@ -32,12 +33,13 @@ mod values;
 mod volumes;
 
 pub use cluster::{ClusterConfig, is_endpoint};
-pub use document::{DataplaneTable, LimitsTable, MemberTable, PlaneKind};
+pub use document::{DataplaneTable, LimitsTable, MemberTable, PlaneKind, TelemetryTable};
 pub use local::MAX_PLANE_WORKERS;
 pub use marks::FirewallMark;
 pub use present_tables::PresentTables;
 pub use private_key::{PrivateKeyError, read_private_key};
 pub use problem::{Problem, Severity, TableLocations, TableRef, render};
+pub use telemetry::OtlpEndpoint;
 pub use values::Text;
 
 use document::ConfigFile;
@@ -61,6 +63,8 @@ pub struct Config {
     pub dataplane: DataplaneTable,
     /// Limits on load from unauthenticated peers.
     pub limits: LimitsTable,
+    /// Metrics and traces.
+    pub telemetry: TelemetryTable,
     /// The replicated policy.
     pub policy: Policy,
     /// The policy tables present in the file.

@@ -34,6 +34,9 @@ impl Validator<'_> {
         if let Some(limits) = &document.limits {
             self.limits(limits);
         }
+        if let Some(telemetry) = &document.telemetry {
+            self.telemetry(telemetry);
+        }
     }
 
     fn member(&mut self, member: &Spanned<MemberTable>) {

@@ -66,6 +66,10 @@ pub(super) fn validate(
             .map(Spanned::into_inner)
             .unwrap_or_default(),
         limits: document.limits.map(Spanned::into_inner).unwrap_or_default(),
+        telemetry: document
+            .telemetry
+            .map(Spanned::into_inner)
+            .unwrap_or_default(),
         policy: Policy {
             connections,
             secrets,

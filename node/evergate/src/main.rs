@@ -4,6 +4,7 @@
 mod check;
 mod ctl;
 mod keygen;
+mod logging;
 mod member;
 mod pki;
 mod recovery;

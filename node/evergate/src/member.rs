@@ -2,12 +2,13 @@
 
 use anyhow::Context;
 use evergate_admin::{
-    HostEnvironment,
+    HostEnvironment, LogFilter,
     health::{HealthChecks, StartingSocket},
 };
 use evergate_cluster::KeyRing;
 use evergate_config::{Config, Text};
 use evergate_member::{running::RunningMember, start::start};
+use evergate_telemetry::Telemetry;
 use std::{sync::Arc, time::Duration};
 use tokio::{
     signal::unix::{SignalKind, signal},
@@ -18,12 +19,18 @@ use tracing::{error, info};
 /// Time that an exit waits for blocking calls, such as a lookup with a name server that is gone.
 const BLOCKED_CALLS: Duration = Duration::from_secs(1);
 
+/// What observes a member, and is set up before it.
+pub(crate) struct Observers<'a> {
+    pub(crate) log_filter: Arc<dyn LogFilter>,
+    pub(crate) telemetry: Option<&'a Telemetry>,
+}
+
 /// Runs a member until SIGTERM or SIGINT. SIGHUP triggers an immediate check of the reloadable
 /// files.
 ///
 /// # Errors
 /// If it cannot start.
-pub(crate) fn until_signal(config: Config) -> anyhow::Result<()> {
+pub(crate) fn until_signal(config: Config, observers: Observers<'_>) -> anyhow::Result<()> {
     let key_file = config
         .member
         .as_ref()
@@ -33,12 +40,16 @@ pub(crate) fn until_signal(config: Config) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build()?;
-    let ended = runtime.block_on(until_stopped(config, keys));
+    let ended = runtime.block_on(until_stopped(config, keys, observers));
     runtime.shutdown_timeout(BLOCKED_CALLS);
     ended
 }
 
-async fn until_stopped(config: Config, keys: KeyRing) -> anyhow::Result<()> {
+async fn until_stopped(
+    config: Config,
+    keys: KeyRing,
+    observers: Observers<'_>,
+) -> anyhow::Result<()> {
     // Registered first, so that a signal during startup is not lost.
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
@@ -60,7 +71,7 @@ async fn until_stopped(config: Config, keys: KeyRing) -> anyhow::Result<()> {
     tokio::pin!(stop);
     // A start waits for a majority, which may never come. Abandoning it is as safe as a kill.
     let running = tokio::select! {
-        running = start_all(&config, keys, reload) => running?,
+        running = start_all(&config, keys, reload, observers) => running?,
         name = &mut stop => {
             info!(event = "stopping", signal = name, "stopping before the member has started");
             return Ok(());
@@ -83,6 +94,7 @@ async fn start_all(
     config: &Config,
     keys: KeyRing,
     reload: Arc<Notify>,
+    observers: Observers<'_>,
 ) -> anyhow::Result<Arc<RunningMember>> {
     #[cfg(feature = "drills")]
     let decorator = evergate_faults::Faults::from_env()?;
@@ -92,10 +104,14 @@ async fn start_all(
     let starting = answer_while_starting(config, &checks).await?;
     let running = start(config, keys, reload, &decorator).await?;
     drop(starting);
+    if let Some(telemetry) = observers.telemetry {
+        telemetry.observe(&running)?;
+    }
     let surroundings = HostEnvironment {
         file: config.file.clone(),
         tun: config.dataplane.tun.clone(),
         route_table: config.dataplane.route_table,
+        log_filter: observers.log_filter,
     };
     if let Some(member) = &config.member {
         evergate_admin::serve(Arc::clone(&running), surroundings, &member.admin_socket).await?;

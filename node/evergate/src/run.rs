@@ -1,17 +1,19 @@
 //! `evergate run`.
 
-use crate::member::until_signal;
+use crate::{
+    logging::{self, LogFormat},
+    member::{Observers, until_signal},
+};
 use anyhow::Context;
-use clap::ValueEnum;
 use evergate_config::review;
 use evergate_gateway::clock::calendar;
+use evergate_telemetry::Telemetry;
 use nix::sys::{
     resource::{Resource, setrlimit},
     stat::{Mode, umask},
 };
 use std::{io::Write, path::PathBuf, process::ExitCode};
 use tracing::warn;
-use tracing_subscriber::EnvFilter;
 
 /// Arguments of `evergate run`.
 #[derive(Debug, clap::Args)]
@@ -28,14 +30,6 @@ pub(crate) struct RunArgs {
     /// Log filter, such as "info" or "info,evergate=debug"
     #[arg(long, env = "EVERGATE_LOG", default_value = "info")]
     log: String,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum LogFormat {
-    /// Human-readable lines
-    Human,
-    /// One JSON object per line
-    Json,
 }
 
 /// Runs a member until SIGTERM or SIGINT. SIGHUP triggers an immediate check of the reloadable
@@ -72,17 +66,27 @@ fn tune_allocator() {
 fn member(arguments: &RunArgs) -> anyhow::Result<()> {
     keep_secrets()?;
     tune_allocator();
-    start_logging(arguments)?;
     let mut config = evergate_config::load(&arguments.config)?;
     if let Some(file) = &arguments.join_token_file {
         let cluster = config.cluster.as_mut();
         let cluster = cluster.context("--join-token-file is given, but there is no [cluster]")?;
         cluster.join_token_file = Some(file.clone());
     }
+    let name = config.member.as_ref().map_or("", |member| &member.name);
+    let telemetry = Telemetry::new(&config.telemetry, name)?;
+    let log_filter = logging::start(arguments.log_format, &arguments.log, telemetry.as_ref())?;
     for warning in review::warnings(&config, &config.policy, calendar()) {
         warn!(event = "config", "{}:{warning}", arguments.config.display());
     }
-    until_signal(config)
+    let observers = Observers {
+        log_filter,
+        telemetry: telemetry.as_ref(),
+    };
+    let ended = until_signal(config, observers);
+    if let Some(telemetry) = telemetry {
+        telemetry.stop();
+    }
+    ended
 }
 
 /// Makes this process's new files and its memory private. Called before any thread is spawned.
@@ -98,21 +102,4 @@ pub(crate) fn keep_secrets() -> anyhow::Result<()> {
 fn forbid_dumps() -> nix::Result<()> {
     setrlimit(Resource::RLIMIT_CORE, 0, 0)?;
     nix::sys::prctl::set_dumpable(false)
-}
-
-fn start_logging(arguments: &RunArgs) -> anyhow::Result<()> {
-    let mut filter = EnvFilter::try_new(&arguments.log)
-        .with_context(|| format!("{:?} is not a valid log filter", arguments.log))?;
-    if !arguments.log.contains("openraft") {
-        // It warns about every message it cannot deliver to a dead member.
-        filter = filter.add_directive("openraft=error".parse()?);
-    }
-    let builder = tracing_subscriber::fmt()
-        .with_env_filter(filter)
-        .with_writer(std::io::stderr);
-    match arguments.log_format {
-        LogFormat::Human => builder.with_ansi(false).with_target(false).init(),
-        LogFormat::Json => builder.json().flatten_event(true).init(),
-    }
-    Ok(())
 }

@@ -1,1 +1,100 @@
-//! Metrics and traces of a member.
+//! A member's metrics for Prometheus, and its traces for an OpenTelemetry collector.
+//!
+//! The member knows neither protocol. Metrics come from its counters, its event stream and the
+//! replicated state; traces from its `tracing` spans. Scrapes and exports run on a thread of their
+//! own, so that neither takes a turn from the workers.
+
+mod metrics;
+mod traces;
+
+use evergate_config::TelemetryTable;
+use evergate_member::running::RunningMember;
+use std::{io, net::SocketAddr, sync::Arc};
+use tokio::runtime::{self, Runtime};
+use traces::Traces;
+use tracing::Subscriber;
+use tracing_subscriber::{Layer, registry::LookupSpan};
+
+/// Why telemetry cannot start.
+#[derive(Debug, thiserror::Error)]
+pub enum TelemetryError {
+    /// Its thread cannot be spawned.
+    #[error("cannot start the telemetry thread")]
+    Thread(#[source] io::Error),
+    /// The metrics port is unavailable.
+    #[error("cannot listen for Prometheus on {0}")]
+    Listen(SocketAddr, #[source] io::Error),
+    /// The exporter refuses its settings, which include the `OTEL_` environment variables.
+    #[error("cannot set up the export of traces")]
+    Exporter(#[source] Box<dyn std::error::Error + Send + Sync>),
+}
+
+/// The telemetry of this process. It has a runtime, so it must not end in an asynchronous task.
+pub struct Telemetry {
+    config: TelemetryTable,
+    traces: Option<Traces>,
+    runtime: Runtime,
+}
+
+impl Telemetry {
+    /// Prepares what the configuration asks for, for the member of this name. Returns `None` if it
+    /// asks for nothing. The collector need not be there.
+    ///
+    /// # Errors
+    /// If the thread cannot be spawned, or the exporter's settings are invalid.
+    pub fn new(config: &TelemetryTable, member: &str) -> Result<Option<Self>, TelemetryError> {
+        if config.metrics.is_none() && config.otlp.is_none() {
+            return Ok(None);
+        }
+        let runtime = runtime::Builder::new_multi_thread()
+            .worker_threads(1)
+            .thread_name("telemetry")
+            .enable_all()
+            .build()
+            .map_err(TelemetryError::Thread)?;
+        let traces = config.otlp.as_ref().map(|collector| {
+            let _entered = runtime.enter();
+            Traces::new(&collector.0, member)
+        });
+        Ok(Some(Self {
+            config: config.clone(),
+            traces: traces.transpose()?,
+            runtime,
+        }))
+    }
+
+    /// The layer that exports the member's spans, if traces are on.
+    pub fn layer<S>(&self) -> Option<impl Layer<S> + use<S>>
+    where
+        S: Subscriber + for<'a> LookupSpan<'a>,
+    {
+        self.traces.as_ref().map(Traces::layer)
+    }
+
+    /// Begins to trace the member's handshakes and to serve its metrics.
+    ///
+    /// # Errors
+    /// If the metrics port is unavailable.
+    pub fn observe(&self, member: &Arc<RunningMember>) -> Result<(), TelemetryError> {
+        if self.traces.is_some() {
+            let sampler = &member.gateways.parts.events.sampler;
+            sampler.enable(self.config.handshake_traces_per_second);
+        }
+        let Some(address) = &self.config.metrics else {
+            return Ok(());
+        };
+        let _entered = self.runtime.enter();
+        let exports = self.traces.as_ref().map(Traces::counts);
+        metrics::serve(address.0, member, &self.config, exports)
+            .map_err(|error| TelemetryError::Listen(address.0, error))
+    }
+
+    /// Sends the last spans, for a second at most, and ends the thread.
+    pub fn stop(self) {
+        if let Some(traces) = self.traces {
+            traces.flush();
+        }
+        // A lookup of the collector's name may still wait for a name server.
+        self.runtime.shutdown_background();
+    }
+}

@@ -3,7 +3,7 @@
 
 use super::Doctor;
 use crate::{
-    host,
+    LogFilter, host,
     subject::{Subject, severity},
 };
 use evergate_config::{changes, review::age};
@@ -44,6 +44,8 @@ pub struct HostEnvironment {
     pub tun: String,
     /// The table of protected routes; also the priority of the rule that selects it.
     pub route_table: u32,
+    /// The filter of its log.
+    pub log_filter: Arc<dyn LogFilter>,
 }
 
 impl HostEnvironment {

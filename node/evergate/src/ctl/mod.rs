@@ -5,6 +5,7 @@ mod capture;
 mod cluster;
 mod commits;
 mod error;
+mod log_level;
 mod redirect;
 mod tables;
 
@@ -105,6 +106,11 @@ enum CtlCommand {
     Redirect(redirect::RedirectArgs),
     /// Diagnose problems in the cluster
     Doctor,
+    /// Show what the member logs, or change it until its process ends
+    LogLevel {
+        /// A level, and levels of modules: "debug", "info,evergate_gateway=debug"
+        filter: Option<String>,
+    },
     /// List the members' cluster keys
     Keys,
     /// Back up the cluster's configuration, with secrets but without SAs, to a file sealed with the
@@ -210,6 +216,9 @@ async fn call(arguments: &CtlArgs) -> Result<String, CtlError> {
         CtlCommand::Terminate(target) => terminate(&mut client, arguments, target).await,
         CtlCommand::Capture(options) => return capture::run(&mut client, arguments, options).await,
         CtlCommand::Backup { file } => return backup::run(&mut client, arguments, file).await,
+        CtlCommand::LogLevel { filter } => {
+            log_level::run(&mut client, arguments, filter.as_deref()).await
+        }
         CtlCommand::Rekey(target) => rekey(&mut client, arguments, target).await,
         CtlCommand::Redirect(wanted) => redirect::peers(&mut client, arguments, wanted).await,
         CtlCommand::Members

@@ -1,0 +1,115 @@
+//! Settings of metrics and traces.
+
+use super::{document::TelemetryTable, validate::Validator, values::Textual};
+use std::{fmt, net::Ipv6Addr};
+use toml::Spanned;
+
+/// The port of OTLP over gRPC.
+const OTLP_PORT: u16 = 4317;
+
+/// The most that `traffic_limit` may be: a scrape is built in memory, 1 KiB for each Child SA.
+const MAX_TRAFFIC_LIMIT: usize = 100_000;
+
+/// The address of an OpenTelemetry collector that speaks OTLP over gRPC, without TLS.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct OtlpEndpoint {
+    /// A name or an address, without brackets.
+    pub host: String,
+    /// The TCP port.
+    pub port: u16,
+}
+
+impl fmt::Display for OtlpEndpoint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.host.contains(':') {
+            true => write!(f, "http://[{}]:{}", self.host, self.port),
+            false => write!(f, "http://{}:{}", self.host, self.port),
+        }
+    }
+}
+
+impl Textual for OtlpEndpoint {
+    const EXPECTED: &'static str = "a URL such as \"http://collector.example:4317\"";
+
+    // The text is not shown: a URL can hold a password.
+    fn read(text: &str) -> Result<Self, String> {
+        if text.starts_with("https://") {
+            return Err("TLS to the collector is not supported".to_owned());
+        }
+        let rest = text
+            .strip_prefix("http://")
+            .ok_or("the URL has no http://")?;
+        let rest = rest.strip_suffix('/').unwrap_or(rest);
+        let (host, port) = match rest.rsplit_once(':').filter(|_| !rest.ends_with(']')) {
+            Some((host, port)) => (host, port.parse().ok().filter(|port| *port != 0)),
+            None => (rest, Some(OTLP_PORT)),
+        };
+        let bracketed = host.strip_prefix('[').and_then(|h| h.strip_suffix(']'));
+        let in_name = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
+        let host = match bracketed {
+            Some(address) => Some(address).filter(|a| a.parse::<Ipv6Addr>().is_ok()),
+            None => Some(host).filter(|name| !name.is_empty() && name.chars().all(in_name)),
+        };
+        let (host, port) = host
+            .zip(port)
+            .ok_or("the URL is not just a host and a port")?;
+        let host = host.to_owned();
+        Ok(Self { host, port })
+    }
+}
+
+impl Default for TelemetryTable {
+    fn default() -> Self {
+        Self {
+            metrics: None,
+            traffic_per_sa: false,
+            traffic_per_identity: false,
+            traffic_limit: 1000,
+            otlp: None,
+            handshake_traces_per_second: 10,
+        }
+    }
+}
+
+impl Validator<'_> {
+    pub(super) fn telemetry(&mut self, telemetry: &Spanned<TelemetryTable>) {
+        let (span, t) = (telemetry.span(), telemetry.get_ref());
+        if !(1..=MAX_TRAFFIC_LIMIT).contains(&t.traffic_limit) {
+            let what = format!("traffic_limit is out of range, expected 1 to {MAX_TRAFFIC_LIMIT}");
+            self.error(span.clone(), what);
+        }
+        if t.metrics.is_none() && (t.traffic_per_sa || t.traffic_per_identity) {
+            let what = "traffic is to be exported, but metrics is not set, expected an address";
+            self.error(span, what);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_collector_is_a_host_and_a_port() {
+        let read = |text| OtlpEndpoint::read(text).map(|endpoint| endpoint.to_string());
+        for (text, meant) in [
+            ("http://otel.example:55680/", "http://otel.example:55680"),
+            ("http://10.0.0.1", "http://10.0.0.1:4317"),
+            ("http://[::1]", "http://[::1]:4317"),
+            ("http://[::1]:9", "http://[::1]:9"),
+        ] {
+            assert_eq!(read(text).as_deref(), Ok(meant));
+        }
+        for wrong in [
+            "otel:4317",
+            "https://otel",
+            "http://",
+            "http://::1",
+            "http://otel:0",
+            "http://otel:4318/v1/traces",
+            "http://user:hunter2@otel",
+        ] {
+            assert!(!read(wrong).unwrap_err().contains("hunter2"));
+        }
+    }
+}

@@ -1,0 +1,23 @@
+//! `ctl log-level`.
+
+use super::{Client, CtlArgs, tables, timed};
+use evergate_proto::admin::SetLogFilterRequest;
+use serde_json::json;
+use tonic::Status;
+
+/// Sets the member's log filter if one is given, and shows the one in force.
+pub(super) async fn run(
+    client: &mut Client,
+    arguments: &CtlArgs,
+    filter: Option<&str>,
+) -> Result<String, Status> {
+    let filter = filter.unwrap_or_default().to_owned();
+    let request = timed(arguments, SetLogFilterRequest { filter });
+    let now = client.set_log_filter(request).await?.into_inner();
+    let line = match now.filter == now.previous {
+        true => format!("{}\n", now.filter),
+        false => format!("{} (was {})\n", now.filter, now.previous),
+    };
+    let value = json!({ "filter": now.filter, "previous": now.previous });
+    Ok(tables::either(arguments.json, &value, line))
+}

@@ -1,0 +1,100 @@
+//! The process's subscriber: the log, whose filter can change at run time, and traces.
+
+use anyhow::{Context, ensure};
+use clap::ValueEnum;
+use evergate_admin::LogFilter;
+use evergate_gateway::trace;
+use evergate_telemetry::Telemetry;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use tracing::{info, level_filters::LevelFilter};
+use tracing_subscriber::{
+    EnvFilter, Layer, Registry, fmt, layer::SubscriberExt, reload, util::SubscriberInitExt,
+};
+
+/// Libraries that are quieter unless the filter names them. openraft warns about every message that
+/// it cannot deliver to a dead member, and OpenTelemetry about every batch.
+const QUIET: [(&str, LevelFilter); 2] = [
+    ("openraft", LevelFilter::ERROR),
+    ("opentelemetry", LevelFilter::OFF),
+];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum LogFormat {
+    /// Human-readable lines
+    Human,
+    /// One JSON object per line
+    Json,
+}
+
+/// The filter in force, and its text.
+struct Reloadable {
+    handle: reload::Handle<EnvFilter, Registry>,
+    text: Mutex<String>,
+}
+
+/// Installs the subscriber, and returns the filter of its log.
+///
+/// # Errors
+/// If the filter is invalid.
+pub(crate) fn start(
+    format: LogFormat,
+    filter: &str,
+    telemetry: Option<&Telemetry>,
+) -> anyhow::Result<Arc<dyn LogFilter>> {
+    let (reloadable, handle) = reload::Layer::new(parse(filter)?);
+    let lines = fmt::layer().with_writer(std::io::stderr);
+    let lines = match format {
+        LogFormat::Human => lines.with_ansi(false).with_target(false).boxed(),
+        LogFormat::Json => lines.json().flatten_event(true).boxed(),
+    };
+    // Each layer has its own filter, so that traces do not depend on the log level.
+    let log = tracing_subscriber::registry().with(lines.with_filter(reloadable));
+    match telemetry.and_then(Telemetry::layer) {
+        Some(traces) => log.with(traces).init(),
+        None => log.init(),
+    }
+    let text = Mutex::new(filter.to_owned());
+    Ok(Arc::new(Reloadable { handle, text }))
+}
+
+fn parse(text: &str) -> anyhow::Result<EnvFilter> {
+    let invalid = || format!("{text:?} is not a valid log filter");
+    let mut filter = EnvFilter::try_new(text).with_context(invalid)?;
+    for (target, level) in QUIET.iter().filter(|(target, _)| !text.contains(target)) {
+        filter = filter.add_directive(format!("{target}={level}").parse()?);
+    }
+    Ok(filter.add_directive(format!("{}=off", trace::TARGET).parse()?))
+}
+
+impl Reloadable {
+    fn text(&self) -> MutexGuard<'_, String> {
+        self.text.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl LogFilter for Reloadable {
+    fn get(&self) -> String {
+        self.text().clone()
+    }
+
+    fn set(&self, text: &str) -> anyhow::Result<()> {
+        // To the parser a misspelt level is the name of a module, which would silence the log.
+        let is_known = |part: &&str| part.contains('=') || part.parse::<LevelFilter>().is_ok();
+        let unknown = text.split(',').find(|part| !is_known(part));
+        ensure!(
+            unknown.is_none(),
+            "{:?} is not a level, expected error, warn, info, debug, trace or MODULE=LEVEL",
+            unknown.unwrap_or_default()
+        );
+        let (filter, mut current) = (parse(text)?, self.text());
+        info!(
+            event = "log-filter",
+            from = *current,
+            to = text,
+            "changing the log filter"
+        );
+        self.handle.reload(filter)?;
+        text.clone_into(&mut current);
+        Ok(())
+    }
+}

@@ -1,0 +1,138 @@
+//! Metrics of a member's part in its cluster: health, Raft, gateways and leases.
+
+use super::sheet::{NO_LABELS, Sheet};
+use evergate_ike::policy::Policy;
+use evergate_member::running::RunningMember;
+use evergate_model::GatewayId;
+use evergate_state::State;
+use std::{fmt, time::Duration};
+
+/// The least silence after which the leader reports a member as unreachable.
+const SILENCE: Duration = Duration::from_secs(1);
+
+pub(super) fn write(sheet: &mut Sheet<'_>, member: &RunningMember, policy: &Policy) -> fmt::Result {
+    let parts = &member.gateways.parts;
+    let about = [
+        ("member", &member.name[..]),
+        ("version", env!("CARGO_PKG_VERSION")),
+        ("data_plane", parts.plane.capabilities().name),
+    ];
+    sheet.gauges(
+        "build_info",
+        "The member and its release; always 1.",
+        [(about, 1)],
+    )?;
+    let uptime = Duration::from_millis(parts.local.clock.uptime_millis());
+    sheet.gauge(
+        "uptime_seconds",
+        "Time since the process started.",
+        uptime.as_secs_f64(),
+    )?;
+    let help = "Whether the member may serve; 0 once its log or data plane has failed.";
+    sheet.gauge("healthy", help, u32::from(!member.health.has_failed()))?;
+    let help = "The version of the policy that this member has applied.";
+    sheet.gauge(
+        "policy_version",
+        help,
+        member.replica.read(State::policy_version),
+    )?;
+    raft(sheet, member)?;
+    gateways(sheet, member, policy)
+}
+
+fn raft(sheet: &mut Sheet<'_>, member: &RunningMember) -> fmt::Result {
+    let (coordinator, stats) = (&member.coordinator, member.replica.stats());
+    let has_majority = u32::from(coordinator.quorum.lost_for().is_none());
+    sheet.gauge(
+        "has_majority",
+        "Whether the member is in touch with a majority.",
+        has_majority,
+    )?;
+    sheet.gauge(
+        "raft_leader",
+        "Whether the member leads.",
+        u32::from(coordinator.leads()),
+    )?;
+    sheet.gauge(
+        "raft_applied_index",
+        "The last log entry that was applied.",
+        stats.applied,
+    )?;
+    sheet.counter(
+        "raft_snapshots",
+        "Snapshots that were written.",
+        stats.snapshots,
+    )?;
+    sheet.histograms(
+        "commit_duration_seconds",
+        "Time from a proposal of this member until it is durable and applied here.",
+        [(NO_LABELS, member.replica.latencies())],
+    )?;
+    // Only the leader knows how the others are doing.
+    let mut others = coordinator.cluster.members();
+    others.retain(|other| coordinator.leads() && !other.leader);
+    // A member that is being replaced has two nodes of one name, and the voter counts.
+    others.sort_by(|a, b| (&a.name, b.voter).cmp(&(&b.name, a.voter)));
+    others.dedup_by(|a, b| a.name == b.name);
+    let silence = coordinator.headroom(&member.gateways).0.max(SILENCE);
+    let reachable = others.iter().map(|other| {
+        let heard = other.acknowledged.is_some_and(|ago| ago < silence);
+        ([("member", &other.name[..])], u32::from(heard))
+    });
+    let help = "Whether another member answers the leader; reported by the leader.";
+    sheet.gauges("raft_member_reachable", help, reachable)?;
+    let lags = others.iter();
+    let lags = lags.filter_map(|other| Some(([("member", &other.name[..])], other.lag?)));
+    let help = "Log entries that another member lacks; reported by the leader.";
+    sheet.gauges("raft_replication_lag_entries", help, lags)
+}
+
+fn gateways(sheet: &mut Sheet<'_>, member: &RunningMember, policy: &Policy) -> fmt::Result {
+    let (coordinator, ids) = (&member.coordinator, policy.gateway_ids());
+    let labels = |id: GatewayId| {
+        let name = policy.gateway(id).map_or("default", |g| &g.name[..]);
+        [("gateway", name)]
+    };
+    let is_served = |id| member.gateways.get(id).is_some_and(|s| s.may_send());
+    sheet.gauges(
+        "gateway_served",
+        "Whether this member serves a virtual gateway, with a valid lease.",
+        ids.iter()
+            .map(|id| (labels(*id), u32::from(is_served(*id)))),
+    )?;
+    let epoch = |id| member.replica.read(|state| state.epoch(id));
+    let help = "The epoch of a virtual gateway, which grows with each change of owner.";
+    sheet.gauges(
+        "gateway_epoch",
+        help,
+        ids.iter().map(|id| (labels(*id), epoch(*id))),
+    )?;
+    let established = |id| member.replica.read(|state| state.established(id));
+    let help = "Established IKE SAs of a virtual gateway.";
+    sheet.gauges(
+        "gateway_ike_sas",
+        help,
+        ids.iter().map(|id| (labels(*id), established(*id))),
+    )?;
+    // The lease of a sole member never ends.
+    let shared = !coordinator.is_alone();
+    let lease = shared.then(|| coordinator.headroom(&member.gateways).0.as_secs_f64());
+    let help = "The duration of a lease.";
+    sheet.gauges(
+        "lease_duration_seconds",
+        help,
+        lease.map(|lease| (NO_LABELS, lease)),
+    )?;
+    let own = ids.iter().filter(|_| shared).filter_map(|id| {
+        let left = coordinator.lease_left(*id, member.gateways.get(*id)?.epoch);
+        Some((labels(*id), left.as_secs_f64()))
+    });
+    let help = "Time left of this member's lease for a virtual gateway.";
+    sheet.gauges("lease_headroom_seconds", help, own)?;
+    let phases = coordinator.timeline.durations();
+    sheet.histograms(
+        "takeover_phase_duration_seconds",
+        "Duration of the phases of takeovers and handovers that this member performed.",
+        phases.map(|(phase, took)| ([("phase", phase.label())], took)),
+    )
+}

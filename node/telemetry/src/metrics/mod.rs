@@ -1,0 +1,120 @@
+//! Metrics in Prometheus' text format.
+//!
+//! Nearly all are read when they are asked for, so that they cost nothing in between, and a series
+//! ends with what it describes.
+
+mod census;
+mod certificates;
+mod cluster;
+mod events;
+mod server;
+mod sheet;
+mod traffic;
+mod tunnels;
+
+use crate::traces::ExportCounts;
+use census::Census;
+use certificates::Certificates;
+use events::EventCounts;
+use evergate_config::TelemetryTable;
+use evergate_member::{marked, running::RunningMember};
+use prometheus_client::{
+    collector::Collector,
+    encoding::{DescriptorEncoder, prometheus_text},
+    registry::Registry,
+};
+use sheet::Sheet;
+use std::{
+    fmt, io,
+    net::SocketAddr,
+    sync::{Arc, Mutex, PoisonError},
+};
+use tokio::net::TcpListener;
+use tracing::info;
+use traffic::Traffic;
+
+/// Serves a member's metrics on the current runtime, for as long as that runs.
+///
+/// # Errors
+/// If the address cannot be listened on.
+pub(crate) fn serve(
+    address: SocketAddr,
+    member: &Arc<RunningMember>,
+    config: &TelemetryTable,
+    exports: Option<Arc<ExportCounts>>,
+) -> io::Result<()> {
+    let listener = std::net::TcpListener::bind(address)?;
+    listener.set_nonblocking(true)?;
+    // Accepted connections inherit the mark.
+    marked::mark(&listener);
+    let listener = TcpListener::from_std(listener)?;
+    let events = Arc::<EventCounts>::default();
+    let stream = member.gateways.parts.events.subscribe();
+    tokio::spawn(Arc::clone(&events).follow(stream));
+    let mut registry = Registry::with_prefix("evergate");
+    registry.register_collector(Box::new(MemberCollector {
+        member: Arc::clone(member),
+        events,
+        exports,
+        remembered: Mutex::new((Certificates::default(), Traffic::new(config))),
+    }));
+    tokio::spawn(server::run(listener, move || {
+        let mut text = String::new();
+        prometheus_text::encode(&mut text, &registry).map(|()| text)
+    }));
+    info!(event = "metrics", %address, "serving metrics");
+    Ok(())
+}
+
+/// Reads all metrics of a member.
+struct MemberCollector {
+    member: Arc<RunningMember>,
+    events: Arc<EventCounts>,
+    exports: Option<Arc<ExportCounts>>,
+    /// What one scrape leaves for the next.
+    remembered: Mutex<(Certificates, Traffic)>,
+}
+
+impl fmt::Debug for MemberCollector {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("MemberCollector").finish_non_exhaustive()
+    }
+}
+
+impl Collector for MemberCollector {
+    fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let (member, sheet) = (&*self.member, &mut Sheet(encoder));
+        let mut remembered = self
+            .remembered
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        let (certificates, traffic) = &mut *remembered;
+        let policy = member.gateways.parts.policy.load_full();
+        let served: Vec<_> = member.gateways.all().iter().map(|s| s.gateway).collect();
+        let mut census = Census::new(&policy);
+        census::each_record(&member.replica, |record| {
+            census.count(record);
+            if served.contains(&record.gateway) {
+                traffic.note(record);
+            }
+        });
+        census::each_lease(&member.replica, |address| census.count_lease(address));
+        let plane = &member.gateways.parts.plane;
+        traffic.update(|spi| plane.stats(spi).map(Into::into));
+
+        cluster::write(sheet, member, &policy)?;
+        census.write(sheet)?;
+        tunnels::write(sheet, member)?;
+        self.events.write(sheet)?;
+        certificates.write(sheet, member, &policy)?;
+        traffic.write(sheet)?;
+        if let Some(exports) = &self.exports {
+            let help = "Spans that were sent to the collector, by result.";
+            let results = exports
+                .by_result()
+                .map(|(result, n)| ([("result", result)], n));
+            sheet.counters("trace_spans", help, results)?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,63 @@
+//! The counters that a member keeps anyway: traffic, drops, failures and redirects.
+
+use super::sheet::Sheet;
+use evergate_member::running::RunningMember;
+use std::{fmt, sync::atomic::Ordering};
+
+pub(super) fn write(sheet: &mut Sheet<'_>, member: &RunningMember) -> fmt::Result {
+    let parts = &member.gateways.parts;
+    let totals = parts.plane.totals();
+    let both = |inbound, outbound| {
+        [
+            ([("direction", "in")], inbound),
+            ([("direction", "out")], outbound),
+        ]
+    };
+    let help = "Inner packets that came out of tunnels (in) or went into them (out).";
+    sheet.counters(
+        "esp_packets",
+        help,
+        both(totals.packets_in, totals.packets_out),
+    )?;
+    let help = "Bytes of those packets.";
+    sheet.counters("esp_bytes", help, both(totals.bytes_in, totals.bytes_out))?;
+    let help = "IKE messages received and sent.";
+    sheet.counters("ike_messages", help, both(totals.ike_in, totals.ike_out))?;
+    let help = "Open TCP connections with peers.";
+    sheet.gauge("tcp_connections", help, totals.tcp_connections)?;
+
+    let by_reason = |(reason, n)| ([("reason", reason)], n);
+    let drops = totals.drops.iter().map(|(reason, n)| (reason.label(), n));
+    let help = "Packets that the data plane dropped, by reason.";
+    sheet.counters("packet_drops", help, drops.map(by_reason))?;
+    let help = "IKE messages that were dropped, by reason.";
+    sheet.counters(
+        "ike_drops",
+        help,
+        parts.admission.drops.all().map(by_reason),
+    )?;
+    let failures = parts.events.failures.counts();
+    let failures = failures.map(|(reason, n)| (reason.label(), n));
+    let help = "IKE exchanges that failed, by reason; unauthenticated peers included.";
+    sheet.counters("ike_failures", help, failures.map(by_reason))?;
+
+    let redirects = &parts.admission.redirects;
+    let by_place = |(place, n)| ([("place", place)], n);
+    let help = "Redirects sent to peers, by the exchange that carried them.";
+    sheet.counters(
+        "redirects_sent",
+        help,
+        redirects.sent.nonzero().map(by_place),
+    )?;
+    let help = "Redirects followed, by the exchange that carried them.";
+    sheet.counters(
+        "redirects_followed",
+        help,
+        redirects.followed.nonzero().map(by_place),
+    )?;
+    sheet.counter(
+        "reservation_extensions",
+        "Times that a Child SA was granted more sequence numbers.",
+        parts.events.extensions.load(Ordering::Relaxed),
+    )
+}

@@ -1,0 +1,86 @@
+//! Sends batches of spans, counts the results, and logs when exports begin and cease to fail.
+
+use super::{EXPORT_TIMEOUT, linking};
+use opentelemetry_sdk::{
+    Resource,
+    error::{OTelSdkError, OTelSdkResult},
+    trace::{SpanData, SpanExporter},
+};
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, AtomicU64, Ordering},
+};
+use tokio::{runtime::Handle, time::timeout};
+use tracing::{info, warn};
+
+/// The spans that left the queue.
+#[derive(Debug, Default)]
+pub(crate) struct ExportCounts {
+    exported: AtomicU64,
+    failed: AtomicU64,
+}
+
+impl ExportCounts {
+    pub(crate) fn by_result(&self) -> [(&'static str, u64); 2] {
+        let all = [("exported", &self.exported), ("failed", &self.failed)];
+        all.map(|(result, n)| (result, n.load(Ordering::Relaxed)))
+    }
+}
+
+/// Wraps the OTLP exporter. The SDK calls it on a thread of its own, which has no runtime.
+#[derive(Debug)]
+pub(super) struct Exporter {
+    otlp: opentelemetry_otlp::SpanExporter,
+    runtime: Handle,
+    counts: Arc<ExportCounts>,
+    is_failing: AtomicBool,
+}
+
+impl Exporter {
+    /// Creates an exporter whose timers are those of the current runtime.
+    pub(super) fn new(otlp: opentelemetry_otlp::SpanExporter, counts: Arc<ExportCounts>) -> Self {
+        Self {
+            otlp,
+            runtime: Handle::current(),
+            counts,
+            is_failing: AtomicBool::new(false),
+        }
+    }
+}
+
+impl SpanExporter for Exporter {
+    async fn export(&self, mut batch: Vec<SpanData>) -> OTelSdkResult {
+        batch.iter_mut().for_each(linking::link);
+        let spans = batch.len() as u64;
+        // The channel's timeout ends with the head of the response; this one covers all of it.
+        let export = {
+            let _entered = self.runtime.enter();
+            timeout(EXPORT_TIMEOUT, self.otlp.export(batch))
+        };
+        let result = export
+            .await
+            .unwrap_or(Err(OTelSdkError::Timeout(EXPORT_TIMEOUT)));
+        let was_failing = self.is_failing.swap(result.is_err(), Ordering::Relaxed);
+        match &result {
+            Ok(()) if was_failing => info!(
+                event = "traces-exported",
+                "the collector takes traces again"
+            ),
+            Err(error) if !was_failing => warn!(
+                event = "traces-lost",
+                "traces are dropped until the collector takes them again: {error}"
+            ),
+            _ => {}
+        }
+        let count = match result {
+            Ok(()) => &self.counts.exported,
+            Err(_) => &self.counts.failed,
+        };
+        count.fetch_add(spans, Ordering::Relaxed);
+        result
+    }
+
+    fn set_resource(&mut self, resource: &Resource) {
+        self.otlp.set_resource(resource);
+    }
+}
