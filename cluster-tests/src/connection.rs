@@ -118,6 +118,8 @@ pub struct Connection {
     pub retransmit: String,
     /// A member's `[limits]`.
     pub limits: String,
+    /// More tables of a member's configuration.
+    pub tables: String,
     /// `enable_tcp` of a member, which then listens for TCP, too.
     pub enable_tcp: &'static str,
     /// A member's data plane.
@@ -242,6 +244,7 @@ impl Connection {
             starts: false,
             retransmit: String::new(),
             limits: String::new(),
+            tables: String::new(),
             enable_tcp: "no",
             plane: Plane::usual(),
             dataplane: "",
@@ -496,6 +499,7 @@ impl Connection {
                 let _ = writeln!(out, "[{table}]\n{lines}");
             }
         }
+        out.push_str(&self.tables);
         self.toml_keys(&mut out);
         if self.ppk.is_some() {
             let (id, secret) = PPK;

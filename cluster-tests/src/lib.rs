@@ -12,6 +12,7 @@
 
 pub mod capture;
 pub mod cluster;
+pub mod collector;
 pub mod connection;
 pub mod crowd;
 pub mod decrypt;
@@ -29,6 +30,7 @@ pub mod ocsp;
 pub mod pings;
 pub mod pki;
 pub mod process;
+pub mod prometheus;
 pub mod raw;
 pub mod sa;
 pub mod secrets;

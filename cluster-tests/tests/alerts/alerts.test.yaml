@@ -1,0 +1,265 @@
+# Unit tests of the alerts, for `promtool test rules`. Each alert is silent at first, beside series
+# that must not fire it, and fires once for the trouble that begins after half an hour.
+rule_files:
+  - ../../../helm/evergate/files/alerts.yaml
+evaluation_interval: 1m
+tests:
+  - interval: 1m
+    input_series:
+      - series: 'up{job="vpn", instance="a"}'
+        values: 1x30 0x30
+      - series: 'evergate_build_info{job="vpn", instance="a"}'
+        values: 1x30 stale
+      - series: 'up{job="other", instance="b"}'
+        values: 0x60
+    alert_rule_test:
+      - {alertname: EvergateMemberDown, eval_time: 29m}
+      - alertname: EvergateMemberDown
+        eval_time: 1h
+        exp_alerts:
+          - exp_labels: {severity: warning, job: vpn, instance: a}
+            exp_annotations:
+              summary: "Member a cannot be scraped."
+              runbook: docs/operations/runbooks.md#evergatememberdown
+  - interval: 1m
+    input_series:
+      - series: 'evergate_raft_member_reachable{job="vpn", instance="a", member="m2"}'
+        values: 1x30 0x30
+    alert_rule_test:
+      - {alertname: EvergateMemberUnreachable, eval_time: 29m}
+      - alertname: EvergateMemberUnreachable
+        eval_time: 1h
+        exp_alerts:
+          - exp_labels: {severity: warning, job: vpn, member: m2}
+            exp_annotations:
+              summary: "The leader does not hear from member m2."
+              runbook: docs/operations/runbooks.md#evergatememberunreachable
+  - interval: 1m
+    input_series:
+      - series: 'evergate_healthy{job="vpn", instance="a"}'
+        values: 1x30 0x30
+    alert_rule_test:
+      - {alertname: EvergateMemberFailed, eval_time: 29m}
+      - alertname: EvergateMemberFailed
+        eval_time: 1h
+        exp_alerts:
+          - exp_labels: {severity: critical, job: vpn, instance: a}
+            exp_annotations:
+              summary: "Member a has stopped serving."
+              runbook: docs/operations/runbooks.md#evergatememberfailed
+  - interval: 1m
+    input_series:
+      - series: 'evergate_has_majority{job="vpn", instance="a"}'
+        values: 1x30 0x30
+      - series: 'evergate_has_majority{job="vpn", instance="b"}'
+        values: 0x60
+    alert_rule_test:
+      - {alertname: EvergateNoMajority, eval_time: 29m}
+      - alertname: EvergateNoMajority
+        eval_time: 1h
+        exp_alerts:
+          - exp_labels: {severity: critical, job: vpn}
+            exp_annotations:
+              summary: "No member is in touch with a majority, so no tunnel carries traffic."
+              runbook: docs/operations/runbooks.md#evergatenomajority
+  - interval: 1m
+    input_series:
+      - series: 'evergate_gateway_served{job="vpn", instance="a", gateway="g1"}'
+        values: 1x30 0x30
+      - series: 'evergate_gateway_served{job="vpn", instance="b", gateway="g1"}'
+        values: 0x60
+    alert_rule_test:
+      - {alertname: EvergateGatewayNotServed, eval_time: 29m}
+      - alertname: EvergateGatewayNotServed
+        eval_time: 1h
+        exp_alerts:
+          - exp_labels: {severity: critical, job: vpn, gateway: g1}
+            exp_annotations:
+              summary: "No member serves gateway g1."
+              runbook: docs/operations/runbooks.md#evergategatewaynotserved
+  - interval: 1m
+    input_series:
+      - series: 'evergate_child_up{job="vpn", instance="a", connection="site", child="net", start_action="start"}'
+        values: 1x30 0x30
+      - series: 'evergate_child_up{job="vpn", instance="a", connection="road", child="net", start_action="none"}'
+        values: 0x60
+    alert_rule_test:
+      - {alertname: EvergateTunnelDown, eval_time: 29m}
+      - alertname: EvergateTunnelDown
+        eval_time: 1h
+        exp_alerts:
+          - exp_labels: {severity: critical, job: vpn, connection: site, child: net}
+            exp_annotations:
+              summary: "Child net of connection site is down."
+              runbook: docs/operations/runbooks.md#evergatetunneldown
+  - interval: 1m
+    input_series:
+      - series: 'evergate_ike_failures_total{job="vpn", instance="a", reason="certificate"}'
+        values: 0+1x30 40+10x30
+      - series: 'evergate_ike_failures_total{job="vpn", instance="a", reason="no_connection"}'
+        values: 0+100x60
+      - series: 'evergate_handshakes_total{job="vpn", instance="a"}'
+        values: 0+2x60
+    alert_rule_test:
+      - {alertname: EvergateHandshakesFailing, eval_time: 29m}
+      - alertname: EvergateHandshakesFailing
+        eval_time: 1h
+        exp_alerts:
+          - exp_labels: {severity: warning, job: vpn, reason: certificate}
+            exp_annotations:
+              summary: "More exchanges fail with certificate than handshakes succeed."
+              runbook: docs/operations/runbooks.md#evergatehandshakesfailing
+  - interval: 1m
+    input_series:
+      - series: 'evergate_pool_free_addresses{job="vpn", instance="a", pool="staff"}'
+        values: 11x30 9x30
+      - series: 'evergate_pool_addresses{job="vpn", instance="a", pool="staff"}'
+        values: 100x60
+    alert_rule_test:
+      - {alertname: EvergatePoolNearlyExhausted, eval_time: 29m}
+      - alertname: EvergatePoolNearlyExhausted
+        eval_time: 1h
+        exp_alerts:
+          - exp_labels: {severity: warning, job: vpn, pool: staff}
+            exp_annotations:
+              summary: "Pool staff has less than a tenth of its addresses left."
+              runbook: docs/operations/runbooks.md#evergatepoolnearlyexhausted
+  - interval: 1m
+    input_series:
+      - series: 'evergate_certificate_expiry_timestamp_seconds{job="vpn", instance="a", kind="local", name="site"}'
+        values: 1211400x60
+    alert_rule_test:
+      - {alertname: EvergateCertificateExpiring, eval_time: 29m}
+      - alertname: EvergateCertificateExpiring
+        eval_time: 1h
+        exp_alerts:
+          - exp_labels: {severity: warning, job: vpn, kind: local, name: site}
+            exp_annotations:
+              summary: "The local certificate of site has less than 14 days left."
+              runbook: docs/operations/runbooks.md#evergatecertificateexpiring
+  - interval: 1m
+    input_series:
+      - series: 'evergate_takeover_phase_duration_seconds_count{job="vpn", instance="a", phase="lease_expiry"}'
+        values: 0x55 1x5
+      - series: 'evergate_takeover_phase_duration_seconds_count{job="vpn", instance="a", phase="install"}'
+        values: 0+1x60
+    alert_rule_test:
+      - {alertname: EvergateTakeover, eval_time: 29m}
+      - alertname: EvergateTakeover
+        eval_time: 1h
+        exp_alerts:
+          - exp_labels: {severity: info, job: vpn}
+            exp_annotations:
+              summary: "A gateway was taken from a member that had fallen silent."
+              runbook: docs/operations/runbooks.md#evergatetakeover
+  - interval: 1m
+    input_series:
+      - series: 'evergate_lease_headroom_seconds{job="vpn", instance="a", gateway="g1"}'
+        values: 0.3x30 0.1x30
+      - series: 'evergate_lease_duration_seconds{job="vpn", instance="a"}'
+        values: 0.35x60
+    alert_rule_test:
+      - {alertname: EvergateLeaseHeadroomLow, eval_time: 29m}
+      - alertname: EvergateLeaseHeadroomLow
+        eval_time: 1h
+        exp_alerts:
+          - exp_labels: {severity: warning, job: vpn, instance: a, gateway: g1}
+            exp_annotations:
+              summary: "The lease of a for gateway g1 is renewed late."
+              runbook: docs/operations/runbooks.md#evergateleaseheadroomlow
+  - interval: 1m
+    input_series:
+      - series: 'evergate_commit_duration_seconds_bucket{job="vpn", instance="a", le="0.131072"}'
+        values: 0+100x30 3050+50x30
+      - series: 'evergate_commit_duration_seconds_bucket{job="vpn", instance="a", le="0.524288"}'
+        values: 0+100x61
+      - series: 'evergate_commit_duration_seconds_bucket{job="vpn", instance="a", le="+Inf"}'
+        values: 0+100x61
+    alert_rule_test:
+      - {alertname: EvergateCommitsSlow, eval_time: 29m}
+      - alertname: EvergateCommitsSlow
+        eval_time: 1h
+        exp_alerts:
+          - exp_labels: {severity: warning, job: vpn, instance: a}
+            exp_annotations:
+              summary: "One commit in a hundred of a takes more than 250 ms."
+              runbook: docs/operations/runbooks.md#evergatecommitsslow
+  - interval: 1m
+    input_series:
+      - series: 'evergate_raft_replication_lag_entries{job="vpn", instance="a", member="m2"}'
+        values: 3x30 5000x30
+      - series: 'evergate_raft_member_reachable{job="vpn", instance="a", member="m2"}'
+        values: 1x60
+      - series: 'evergate_raft_replication_lag_entries{job="vpn", instance="a", member="m3"}'
+        values: 5000x60
+      - series: 'evergate_raft_member_reachable{job="vpn", instance="a", member="m3"}'
+        values: 0x60
+    alert_rule_test:
+      - {alertname: EvergateReplicationLag, eval_time: 29m}
+      - alertname: EvergateReplicationLag
+        eval_time: 1h
+        exp_alerts:
+          - exp_labels: {severity: warning, job: vpn, member: m2}
+            exp_annotations:
+              summary: "Member m2 is more than 1000 log entries behind."
+              runbook: docs/operations/runbooks.md#evergatereplicationlag
+  - interval: 1m
+    input_series:
+      - series: 'evergate_packet_drops_total{job="vpn", instance="a", reason="overrun"}'
+        values: 0+1x30 100+100x30
+      - series: 'evergate_packet_drops_total{job="vpn", instance="a", reason="replay"}'
+        values: 0+500x60
+      - series: 'evergate_esp_packets_total{job="vpn", instance="a"}'
+        values: 0+10000x60
+    alert_rule_test:
+      - {alertname: EvergatePacketsDropped, eval_time: 29m}
+      - alertname: EvergatePacketsDropped
+        eval_time: 1h
+        exp_alerts:
+          - exp_labels: {severity: warning, job: vpn, instance: a, reason: overrun}
+            exp_annotations:
+              summary: "a drops more than one packet in a thousand as overrun."
+              runbook: docs/operations/runbooks.md#evergatepacketsdropped
+  - interval: 1m
+    input_series:
+      - series: 'evergate_trace_spans_total{job="vpn", instance="a", result="failed"}'
+        values: 0x30 5+5x30
+    alert_rule_test:
+      - {alertname: EvergateTracesLost, eval_time: 29m}
+      - alertname: EvergateTracesLost
+        eval_time: 1h
+        exp_alerts:
+          - exp_labels: {severity: info, job: vpn, instance: a, result: failed}
+            exp_annotations:
+              summary: "The collector does not take the traces of a."
+              runbook: docs/operations/runbooks.md#evergatetraceslost
+  - interval: 1m
+    input_series:
+      - series: 'evergate_controller_api_up{job="vpn", instance="a"}'
+        values: 1x30 0x30
+      - series: 'evergate_controller_api_up{job="vpn", instance="b"}'
+        values: 1x30 0x30
+    alert_rule_test:
+      - {alertname: EvergateKubernetesApiDown, eval_time: 29m}
+      - alertname: EvergateKubernetesApiDown
+        eval_time: 1h
+        exp_alerts:
+          - exp_labels: {severity: warning, job: vpn}
+            exp_annotations:
+              summary: "The Kubernetes API does not work for a controller: endpoints, policy and scaling stand still."
+              runbook: docs/operations/runbooks.md#evergatekubernetesapidown
+  - interval: 1m
+    input_series:
+      - series: 'evergate_controller_policy_valid{job="vpn", instance="a"}'
+        values: 1x30 0x30
+      - series: 'evergate_controller_policy_valid{job="vpn", instance="b"}'
+        values: 1x60
+    alert_rule_test:
+      - {alertname: EvergatePolicyInvalid, eval_time: 29m}
+      - alertname: EvergatePolicyInvalid
+        eval_time: 1h
+        exp_alerts:
+          - exp_labels: {severity: warning, job: vpn}
+            exp_annotations:
+              summary: "The policy from ConfigMaps and custom resources is refused."
+              runbook: docs/operations/runbooks.md#evergatepolicyinvalid
