@@ -19,7 +19,7 @@ fn failures(duo: &Duo, since: usize) -> Result<Vec<String>> {
 }
 
 /// Has the peer make a mistake, and tries twice from each end. Each end's tries must leave one
-/// line, which holds these texts.
+/// line, which holds these texts; or none if there are no texts.
 fn explains(
     duo: &Duo,
     mistake: impl Fn(&mut Connection),
@@ -47,7 +47,7 @@ fn explains(
                 .all(|t| line.contains(t))
         };
         ensure!(
-            lines.len() == 1 && is_complete(&lines[0]),
+            lines.len() == usize::from(!texts.is_empty()) && lines.iter().all(is_complete),
             "{texts:?}: {lines:#?}"
         );
     }
@@ -107,7 +107,8 @@ fn one_line_tells_which_certificate_is_refused() -> Result<()> {
         "names peer1.test",
     ];
     let present = |c: &mut Connection| c.local_auth = Auth::pubkey(expired.clone());
-    explains(&duo, present, [&texts, &texts])?;
+    // We refuse it in either role, so our own tries have no new cause.
+    explains(&duo, present, [&texts, &[]])?;
     duo.finish().map(drop)
 }
 
