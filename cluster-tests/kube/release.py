@@ -61,6 +61,8 @@ class Release:
         self.values = {"replicas": 3} | values
         self.psk = "k" + secrets.token_hex(24)
         self.began = None
+        # Both versions of Helm get their turn.
+        self.program = tools() / ("helm3" if mode == "external" else "helm")
 
     def install(self):
         cluster.provide_volumes(8)
@@ -82,7 +84,7 @@ class Release:
 
     def helm(self, verb):
         values = write(RUN / "values.json", self.values)
-        run(tools() / "helm", verb, NAME, CHART, "-f", EXAMPLES / self.example, "-f", values)
+        run(self.program, verb, NAME, CHART, "-f", EXAMPLES / self.example, "-f", values)
 
     def upgrade(self, **values):
         self.values |= values
@@ -90,7 +92,7 @@ class Release:
         self.settle()
 
     def test(self):
-        run(tools() / "helm", "test", NAME)
+        run(self.program, "test", NAME)
 
     def enter_at(self, node):
         """Plays the load balancer, which sends to one of the nodes."""

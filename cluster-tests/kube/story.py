@@ -68,7 +68,6 @@ def scale(release, _):
     release.ctl(f"{NAME}-0", "move", "main", f"{NAME}-4")
     release.upgrade(replicas=3)
     ensure(containers(release) == before, "scaling restarted a container")
-    until("the volumes of those that left are gone", lambda: len(get("pvc")["items"]) == 3)
 
 
 def upgrade(release, _):
@@ -159,3 +158,23 @@ def play(mode, steps, pace):
         until("the Child SA is rekeyed", lambda: len(outside.peer_spis() - spis) == 2)
         pings.flow()
         say("  the same SAs lived through all of it, and can be rekeyed")
+
+
+def recovery(options):
+    say("recovery")
+    with installed("hostNetwork", options.pace) as release:
+        with outside.strongswan(release.addresses[0], release.psk):
+            first_tunnel(release)
+        survivor, *lost = sorted(release.pods())
+        kubectl("delete", "pvc", "--wait=false", *(f"state-{pod}" for pod in lost))
+        kubectl("delete", "pod", *lost)
+        for value in (survivor, ""):
+            release.values["recoverFrom"] = value
+            release.helm("upgrade")
+        release.settle()
+        ensure(release.ctl(survivor, "status")["generation"] == 2, "it is no new generation")
+        with outside.strongswan(release.addresses[0], release.psk):
+            outside.connect()
+            with outside.pings() as pings:
+                pings.flow()
+        say("  two of three volumes were lost; the cluster has three members again, and a tunnel")

@@ -49,6 +49,8 @@ config:
   dataplane:
     # kube-proxy and network plugins keep their own marks in the bits above these.
     mark: 0xe6/0xff
+    # A node that a member has left routes the protected prefixes like any other node.
+    keep_closed: false
   limits: {}
   telemetry: {}
 
@@ -87,6 +89,10 @@ persistence:
   size: 1Gi
   # The cluster's default if empty.
   storageClass: ""
+
+# After the loss of most volumes: a pod whose volume has survived. While this is set, the members
+# are stopped, and a job makes that one the first of a new cluster. All tunnels end.
+recoverFrom: ""
 
 # The certificates with which members authenticate each other.
 certificates:

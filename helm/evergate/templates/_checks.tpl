@@ -16,6 +16,10 @@
 {{- fail (printf "The names of pods and Services cannot begin with %q. Choose a release name or fullnameOverride of at most 50 small letters, digits and dashes, with a letter first." $full) -}}
 {{- end -}}
 
+{{- if and .Values.recoverFrom (not (regexMatch (printf "^%s-[0-6]$" $full) .Values.recoverFrom)) -}}
+{{- fail (printf "recoverFrom names no member. Set it to the pod whose volume has survived, such as %s-0." $full) -}}
+{{- end -}}
+
 {{- if regexMatch `(?m)^([^#\n]*[\s{,.])?["']?secret["']?\s*=` .Values.policy -}}
 {{- fail "policy contains a secret, which would be readable in a ConfigMap and in Helm's history. Put it into a Secret (kubectl create secret generic NAME --from-file=psk) and write secret_file = \"secrets/NAME/psk\"." -}}
 {{- end -}}

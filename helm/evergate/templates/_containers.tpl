@@ -108,3 +108,37 @@
     {{- toYaml . | nindent 4 }}
     {{- end }}
 {{- end }}
+
+{{/* The volumes of `prepare` and of the member's files, except the state. */}}
+{{- define "evergate.volumes" -}}
+{{- $full := include "evergate.fullname" . -}}
+- name: run
+  emptyDir: {medium: Memory, sizeLimit: 128Mi}
+- name: config
+  configMap: {name: {{ $full }}}
+- name: key
+  secret: {secretName: {{ $full }}-key, defaultMode: 288} # 0440
+- name: members
+  projected:
+    defaultMode: 288
+    sources:
+      {{- if eq .Values.certificates.provider "job" }}
+      - secret: {name: {{ $full }}-members}
+      {{- else }}
+      - secret: {name: {{ $full }}-member-0, items: [{key: ca.crt, path: ca.crt}]}
+      {{- range until 7 }}
+      - secret:
+          name: {{ $full }}-member-{{ . }}
+          items:
+            - {key: tls.crt, path: {{ $full }}-{{ . }}.crt}
+            - {key: tls.key, path: {{ $full }}-{{ . }}.key}
+      {{- end }}
+      {{- end }}
+- name: token
+  projected:
+    sources:
+      - serviceAccountToken: {path: token}
+      - configMap: {name: kube-root-ca.crt}
+      - downwardAPI:
+          items: [{path: namespace, fieldRef: {fieldPath: metadata.namespace}}]
+{{- end }}

@@ -123,12 +123,17 @@ enableServiceLinks: false
   valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
 {{- end }}
 
+{{/* Takes the root, with `standsInFor` if the pod is to act as a member of another name. */}}
 {{- define "evergate.podEnv" -}}
 {{ include "evergate.releaseEnv" . }}
 - name: EVERGATE_CLUSTER_PORT
   value: {{ int .Values.ports.cluster | quote }}
 - name: POD_NAME
+  {{- with .standsInFor }}
+  value: {{ quote . }}
+  {{- else }}
   valueFrom: {fieldRef: {fieldPath: metadata.name}}
+  {{- end }}
 - name: POD_UID
   valueFrom: {fieldRef: {fieldPath: metadata.uid}}
 - name: POD_IPS

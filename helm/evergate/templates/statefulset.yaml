@@ -7,12 +7,10 @@ kind: StatefulSet
 metadata:
   {{- include "evergate.metadata" (list . "") | nindent 2 }}
 spec:
-  replicas: {{ .Values.replicas }}
+  replicas: {{ if .Values.recoverFrom }}0{{ else }}{{ .Values.replicas }}{{ end }}
   serviceName: {{ $full }}-members
   # No member is ready without a majority, so none may wait for another to be ready.
   podManagementPolicy: Parallel
-  # A member that has left the cluster can only come back with an empty volume.
-  persistentVolumeClaimRetentionPolicy: {whenScaled: Delete, whenDeleted: Retain}
   selector: {{ $selector }}
   volumeClaimTemplates:
     - metadata:
@@ -83,35 +81,7 @@ spec:
       containers:
         {{- include "evergate.memberContainer" . | nindent 8 }}
       volumes:
-        - name: run
-          emptyDir: {medium: Memory, sizeLimit: 16Mi}
-        - name: config
-          configMap: {name: {{ $full }}}
-        - name: key
-          secret: {secretName: {{ $full }}-key, defaultMode: 288} # 0440
-        - name: members
-          projected:
-            defaultMode: 288
-            sources:
-              {{- if eq .Values.certificates.provider "job" }}
-              - secret: {name: {{ $full }}-members}
-              {{- else }}
-              - secret: {name: {{ $full }}-member-0, items: [{key: ca.crt, path: ca.crt}]}
-              {{- range until 7 }}
-              - secret:
-                  name: {{ $full }}-member-{{ . }}
-                  items:
-                    - {key: tls.crt, path: {{ $full }}-{{ . }}.crt}
-                    - {key: tls.key, path: {{ $full }}-{{ . }}.key}
-              {{- end }}
-              {{- end }}
-        - name: token
-          projected:
-            sources:
-              - serviceAccountToken: {path: token}
-              - configMap: {name: kube-root-ca.crt}
-              - downwardAPI:
-                  items: [{path: namespace, fieldRef: {fieldPath: metadata.namespace}}]
+        {{- include "evergate.volumes" . | nindent 8 }}
         {{- if not .Values.tunResource }}
         - name: tun
           hostPath: {path: /dev/net/tun, type: CharDevice}
