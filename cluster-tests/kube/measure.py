@@ -8,6 +8,7 @@ import statistics
 import subprocess
 import threading
 import time
+from functools import partial
 
 from . import cluster, network
 from .images import EVERGATE
@@ -141,18 +142,27 @@ def endpoint_writes():
         yield times
 
 
+def place(members, on_leader):
+    """Moves the gateway to the leader or a follower. Returns its PID if the gateway stays there."""
+    everybody = members.ctl(f"{NAME}-0", "members")
+    name = next(member["name"] for member in everybody if member["leader"] == on_leader)
+    members.ctl(name, "move", GATEWAY, name)
+    pid = members.pid(name)
+    # The handover ends, and kube-proxy may write rules again: it does so once a second.
+    time.sleep(2)
+    status = members.ctl(name, "status")
+    serves = any(gateway["active"] for gateway in status["gateways"])
+    return serves and status["leads"] == on_leader and pid
+
+
 def kills(members, count):
     """Kills the active member, which leads every second time. Returns the bench's reports."""
     reports = []
     options = ["--close-interval=5", "--half-open=0"]
     with crowd(members.addresses[0], members.psk, 4, *options) as tell:
         for number in range(count):
-            all_members = members.ctl(f"{NAME}-0", "members")
-            victim = next(m["name"] for m in all_members if m["leader"] == (number % 2 == 1))
-            until("the gateway moves", lambda v=victim: members.ctl(v, "move", GATEWAY, v))
-            # The handover ends, and kube-proxy may write rules again: it does so once a second.
-            time.sleep(2)
-            reports.append(tell(f"kill {members.pid(victim)}"))
+            pid = until("the gateway is in place", partial(place, members, number % 2 == 1))
+            reports.append(tell(f"kill {pid}"))
             members.settle()
     return reports
 
