@@ -4,6 +4,7 @@ mod addresses;
 mod algorithms;
 mod capturing;
 mod certificates;
+mod chart;
 mod cluster_balance;
 mod cluster_crash_detection;
 mod cluster_cut;
