@@ -12,6 +12,7 @@ use evergate_ike::{
 };
 use evergate_model::SaId;
 use std::{
+    net::SocketAddr,
     sync::OnceLock,
     time::{Duration, Instant},
 };
@@ -53,7 +54,12 @@ impl HandshakeSampler {
     }
 
     /// Begins the trace of a handshake whose first message arrived, or was made, at `began`.
-    pub(crate) fn begin(&self, sa: SaId, role: Role, began: Instant) -> HandshakeTrace {
+    pub(crate) fn begin(
+        &self,
+        (sa, role): (SaId, Role),
+        peer: SocketAddr,
+        began: Instant,
+    ) -> HandshakeTrace {
         let Some(_) = self.0.get().and_then(|limit| limit.pass(began)) else {
             return HandshakeTrace::default();
         };
@@ -71,7 +77,7 @@ impl HandshakeSampler {
             sa = %sa,
             outcome = field::Empty,
             connection = field::Empty,
-            peer = field::Empty,
+            %peer,
             remote_id = field::Empty,
         );
         let first = if role == Role::Initiator {
@@ -86,6 +92,7 @@ impl HandshakeSampler {
             phases: 1,
             has_failed: false,
             outcome: "abandoned",
+            connection: String::new(),
         })))
     }
 }
@@ -115,11 +122,14 @@ struct Spans {
     phases: u8,
     has_failed: bool,
     outcome: &'static str,
+    /// The connection so far, which is a guess until the peer has authenticated.
+    connection: String,
 }
 
 impl Drop for Spans {
     fn drop(&mut self) {
         self.root.record("outcome", self.outcome);
+        self.root.record("connection", self.connection.as_str());
     }
 }
 
@@ -163,16 +173,18 @@ impl HandshakeTrace {
         let outcome = match record.phase {
             Phase::Established(_) => "established",
             Phase::Closed(_) => "failed",
-            _ => return self.phase(next),
+            _ => {
+                if let Some(spans) = &mut self.0 {
+                    spans.connection.clone_from(&record.connection);
+                }
+                return self.phase(next);
+            }
         };
         let Some(mut spans) = self.0.take() else {
             return;
         };
         spans.outcome = outcome;
-        spans.root.record("connection", record.connection.as_str());
-        spans
-            .root
-            .record("peer", field::display(record.path.remote));
+        spans.connection.clone_from(&record.connection);
         if let Some((_, remote)) = record.identities() {
             spans
                 .root

@@ -2,8 +2,8 @@
 
 use crate::rate::{PerSecondLimit, TruncatedText, truncated_detail};
 use evergate_ike::{
-    policy::Connection,
-    record::Record,
+    policy::Policy,
+    record::{Record, Role},
     sa::{Diagnosis, Failure, FailureReason},
 };
 use evergate_model::Endpoints;
@@ -11,6 +11,7 @@ use std::{
     collections::BTreeMap,
     hash::{DefaultHasher, Hash, Hasher},
     net::IpAddr,
+    ops::RangeInclusive,
     sync::{
         Mutex, MutexGuard, PoisonError,
         atomic::{AtomicU64, Ordering},
@@ -24,6 +25,16 @@ const REPEAT_AFTER: Duration = Duration::from_secs(300);
 
 /// Maximum number of causes remembered. Further ones are logged every time.
 const MAX_CAUSES: usize = 4096;
+
+/// Maximum number of those for one address, so that no peer can take all places.
+const MAX_CAUSES_PER_ADDRESS: usize = 32;
+
+/// Maximum number of refused IKE_SA_INIT requests diagnosed per second. Further ones are only
+/// counted: they come from any address at any rate, and one thread answers them all.
+const MAX_DIAGNOSED_INITS: u32 = 100;
+
+/// Minimum interval between searches of a full table for old causes.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A peer's address, and a digest of what is wrong with it.
 type Cause = (IpAddr, u64);
@@ -45,10 +56,73 @@ struct Omitted {
 }
 
 /// The failures of this process.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct FailureLog {
     counts: [AtomicU64; FailureReason::ALL.len()],
-    causes: Mutex<BTreeMap<Cause, Logged>>,
+    causes: Mutex<Causes>,
+    diagnosed_inits: PerSecondLimit,
+}
+
+impl Default for FailureLog {
+    fn default() -> Self {
+        Self {
+            counts: Default::default(),
+            causes: Mutex::default(),
+            diagnosed_inits: PerSecondLimit::new(MAX_DIAGNOSED_INITS),
+        }
+    }
+}
+
+/// The causes that were logged lately.
+#[derive(Debug, Default)]
+struct Causes {
+    logged: BTreeMap<Cause, Logged>,
+    swept: Option<Instant>,
+}
+
+impl Logged {
+    fn is_recent(&self, now: Instant) -> bool {
+        now.duration_since(self.at) < REPEAT_AFTER
+    }
+}
+
+impl Causes {
+    /// Remembers a cause that is logged now, if there is room.
+    fn remember(&mut self, cause: Cause, now: Instant) {
+        let old = self
+            .logged
+            .extract_if(of_peer(cause.0), |_, logged| !logged.is_recent(now));
+        old.for_each(drop);
+        let may_sweep = self
+            .swept
+            .is_none_or(|at| now.duration_since(at) >= SWEEP_INTERVAL);
+        if self.logged.len() >= MAX_CAUSES && may_sweep {
+            self.logged.retain(|_, logged| logged.is_recent(now));
+            self.swept = Some(now);
+        }
+        let own = self.logged.range(of_peer(cause.0)).count();
+        if self.logged.len() < MAX_CAUSES && own < MAX_CAUSES_PER_ADDRESS {
+            self.logged.insert(
+                cause,
+                Logged {
+                    at: now,
+                    repeats: 0,
+                },
+            );
+        }
+    }
+}
+
+/// All causes of an address.
+fn of_peer(peer: IpAddr) -> RangeInclusive<Cause> {
+    (peer, 0)..=(peer, u64::MAX)
+}
+
+/// The cause of a failure. `who` tells apart the peers that share an address.
+fn cause_of(peer: IpAddr, who: impl Hash, failure: &Failure, diagnosis: &Diagnosis) -> Cause {
+    let mut digest = DefaultHasher::new();
+    (who, TruncatedText(failure).to_string(), diagnosis).hash(&mut digest);
+    (peer, digest.finish())
 }
 
 impl FailureLog {
@@ -59,10 +133,20 @@ impl FailureLog {
     }
 
     /// Reports the refusal of an IKE_SA_INIT request.
-    pub(crate) fn init_refused(&self, failure: &Failure, ends: Endpoints, limit: &PerSecondLimit) {
-        let diagnosis = failure.diagnose(None);
+    pub(crate) fn init_refused(
+        &self,
+        failure: &Failure,
+        policy: &Policy,
+        ends: Endpoints,
+        limit: &PerSecondLimit,
+    ) {
+        self.count(failure);
+        if self.diagnosed_inits.pass(Instant::now()).is_none() {
+            return;
+        }
+        let diagnosis = failure.diagnose(policy, ends, None);
         let Endpoints { local, remote, .. } = ends;
-        let cause = self.count(failure, (remote.ip(), ""), &diagnosis);
+        let cause = cause_of(remote.ip(), (), failure, &diagnosis);
         let Some(omitted) = self.admit(cause, Some(limit), Instant::now()) else {
             return;
         };
@@ -86,12 +170,22 @@ impl FailureLog {
     pub(crate) fn failed(
         &self,
         failure: &Failure,
-        (record, connection): (&Record, Option<&Connection>),
+        policy: &Policy,
+        record: &Record,
         limit: Option<&PerSecondLimit>,
     ) {
-        let diagnosis = failure.diagnose(connection.map(|c| (record, c)));
+        self.count(failure);
+        let diagnosis = failure.diagnose(policy, record.path.ends(), Some(record));
         let peer = record.path.remote;
-        let cause = self.count(failure, (peer.ip(), &record.connection), &diagnosis);
+        // A closed record has no identities, so an authenticated initiator is then known by its SA.
+        let identities = record.identities();
+        let is_nameless = identities.is_none() && limit.is_none() && record.role == Role::Responder;
+        let who = (
+            &record.connection,
+            identities,
+            is_nameless.then_some(record.id),
+        );
+        let cause = cause_of(peer.ip(), who, failure, &diagnosis);
         let Some(omitted) = self.admit(cause, limit, Instant::now()) else {
             return;
         };
@@ -118,29 +212,19 @@ impl FailureLog {
     /// Forgets the causes of a peer that has succeeded, so that its next failure is logged.
     pub(crate) fn succeeded(&self, peer: IpAddr) {
         let mut causes = self.causes();
-        let own = causes.extract_if((peer, 0)..=(peer, u64::MAX), |_, _| true);
+        let own = causes.logged.extract_if(of_peer(peer), |_, _| true);
         own.for_each(drop);
     }
 
-    /// Counts a failure and returns its cause.
-    fn count(
-        &self,
-        failure: &Failure,
-        (peer, connection): (IpAddr, &str),
-        diagnosis: &Diagnosis,
-    ) -> Cause {
+    fn count(&self, failure: &Failure) {
         self.counts[failure.reason() as usize].fetch_add(1, Ordering::Relaxed);
-        let mut digest = DefaultHasher::new();
-        (connection, TruncatedText(failure).to_string(), diagnosis).hash(&mut digest);
-        (peer, digest.finish())
     }
 
     /// Decides whether a cause is logged now. One that the limit holds back is not remembered, so
     /// the peer's next try can be logged.
     fn admit(&self, cause: Cause, limit: Option<&PerSecondLimit>, now: Instant) -> Option<Omitted> {
-        let is_recent = |logged: &Logged| now.duration_since(logged.at) < REPEAT_AFTER;
         let mut causes = self.causes();
-        if let Some(logged) = causes.get_mut(&cause).filter(|logged| is_recent(logged)) {
+        if let Some(logged) = causes.logged.get_mut(&cause).filter(|l| l.is_recent(now)) {
             logged.repeats += 1;
             return None;
         }
@@ -148,26 +232,15 @@ impl FailureLog {
             Some(limit) => Some(limit.pass(now)?),
             None => None,
         };
-        let repeats = causes.remove(&cause).map(|logged| logged.repeats);
-        if causes.len() >= MAX_CAUSES {
-            causes.retain(|_, logged| is_recent(logged));
-        }
-        if causes.len() < MAX_CAUSES {
-            causes.insert(
-                cause,
-                Logged {
-                    at: now,
-                    repeats: 0,
-                },
-            );
-        }
+        let repeats = causes.logged.remove(&cause).map(|logged| logged.repeats);
+        causes.remember(cause, now);
         Some(Omitted {
             repeats,
             suppressed,
         })
     }
 
-    fn causes(&self) -> MutexGuard<'_, BTreeMap<Cause, Logged>> {
+    fn causes(&self) -> MutexGuard<'_, Causes> {
         self.causes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -208,11 +281,16 @@ mod tests {
     #[test]
     fn causes_are_bounded() {
         let (log, now) = (FailureLog::default(), Instant::now());
-        for digest in 0..MAX_CAUSES as u64 + 10 {
+        for digest in 0..100 {
             assert!(log.admit((peer(1), digest), None, now).is_some());
         }
-        assert_eq!(log.causes().len(), MAX_CAUSES);
+        assert_eq!(log.causes().logged.len(), MAX_CAUSES_PER_ADDRESS);
+        for n in 0..MAX_CAUSES as u128 {
+            let address = IpAddr::from(n.to_be_bytes());
+            assert!(log.admit((address, 0), None, now).is_some());
+        }
+        assert_eq!(log.causes().logged.len(), MAX_CAUSES);
         log.admit((peer(2), 0), None, now + REPEAT_AFTER);
-        assert_eq!(log.causes().len(), 1);
+        assert_eq!(log.causes().logged.len(), 1);
     }
 }

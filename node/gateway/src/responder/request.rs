@@ -130,10 +130,11 @@ impl IncomingInit {
         let Some(claim) = service.inits.claim(key, sa) else {
             return;
         };
-        let mut trace = service
-            .events
-            .sampler
-            .begin(sa, Role::Responder, self.arrived);
+        let mut trace =
+            service
+                .events
+                .sampler
+                .begin((sa, Role::Responder), self.ends.remote, self.arrived);
         trace.phase("queue");
         let accepted = AcceptedInit {
             trace,
@@ -195,7 +196,7 @@ impl IncomingInit {
             &self.service.events.failures,
             &self.service.admission.unauth_log_limit,
         );
-        failures.init_refused(failure, self.ends, limit);
+        failures.init_refused(failure, &self.service.policy.load(), self.ends, limit);
     }
 
     fn send(&self, datagram: &[u8]) {

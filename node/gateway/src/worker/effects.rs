@@ -232,7 +232,7 @@ impl Worker {
                 let policy = self.service.policy.load();
                 let limit = &*self.service.admission.unauth_log_limit;
                 let limit = slot.is_unauthenticated().then_some(limit);
-                failures.failed(what, (record, policy.connection(&record.connection)), limit);
+                failures.failed(what, &policy, record, limit);
             }
             IkeEvent::ChildEstablished { .. } => failures.succeeded(record.path.remote.ip()),
             _ => {}

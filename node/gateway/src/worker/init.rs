@@ -128,7 +128,10 @@ impl Worker {
         let id = record.id;
         info!(event = "initiating", sa = %id, connection, child, peer = %record.path.remote, "initiating an IKE SA");
         let mut slot = SaSlot::new(IkeSa::created(record.clone(), env.now));
-        slot.trace = service.events.sampler.begin(id, record.role, began);
+        slot.trace = service
+            .events
+            .sampler
+            .begin((id, record.role), record.path.remote, began);
         if let Some(watcher) = watcher {
             service.events.watch(id, watcher);
         }

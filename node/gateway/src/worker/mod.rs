@@ -391,10 +391,15 @@ impl Worker {
         }
         let now = self.service.local.clock.now();
         // A reauthentication or a redirect begins a handshake; a rekey needs none.
-        let begins = matches!(record.phase, Phase::InitSent(_)).then_some(record.role);
+        let begins =
+            matches!(record.phase, Phase::InitSent(_)).then_some((record.role, record.path.remote));
         let mut slot = SaSlot::new(IkeSa::created(record, now));
-        if let Some(role) = begins {
-            slot.trace = self.service.events.sampler.begin(id, role, Instant::now());
+        if let Some((role, peer)) = begins {
+            slot.trace = self
+                .service
+                .events
+                .sampler
+                .begin((id, role), peer, Instant::now());
         }
         self.insert(id, slot);
         for message in self.early.take(id) {

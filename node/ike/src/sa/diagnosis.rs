@@ -1,30 +1,39 @@
 //! Explains a [`Failure`] to an operator: its class, which end refused, what each end had, and what
 //! to change.
 
-use super::{Failure, auth::peer_credentials};
+use super::{
+    Failure,
+    auth::{allows, peer_credentials},
+};
 use crate::{
     certificate::{Certificate, CertificateError},
-    identity::dn,
-    policy::{ChildConfig, Connection},
+    identity::{Identity, dn},
+    policy::{ChildConfig, Connection, Policy},
     proposal,
-    record::{AnyPhase, Record},
+    record::{AnyPhase, Record, Role},
     wire::{self, NotifyType, Payload},
 };
 use base16ct::HexDisplay;
-use evergate_model::{UnixMillis, selector::TrafficSelector};
+use evergate_model::{Endpoints, UnixMillis, selector::TrafficSelector};
 use std::{fmt::Display, time::Duration};
 use x509_cert::der::DateTime;
 
 /// Maximum number of items listed. A policy can have thousands of connections.
 const MAX_LISTED: usize = 8;
 
-/// What the two ends could not agree on, in the words of the configuration.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Mismatch {
-    /// What the peer offered or answered.
-    pub theirs: String,
-    /// What we would have taken.
-    pub ours: String,
+/// What the two ends could not agree on.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Mismatch {
+    /// The offer of an IKE_SA_INIT request. Anyone can send these at any rate, so it is described
+    /// only when somebody asks.
+    FirstOffer(Vec<wire::Proposal>),
+    /// Both sides, in the words of the configuration.
+    Described {
+        /// What the peer offered or answered.
+        theirs: String,
+        /// What we would have taken.
+        ours: String,
+    },
 }
 
 impl Mismatch {
@@ -33,7 +42,7 @@ impl Mismatch {
         theirs: &[wire::Proposal],
         ours: impl IntoIterator<Item = P>,
     ) -> Box<Self> {
-        Box::new(Self {
+        Box::new(Self::Described {
             theirs: proposal::describe(theirs),
             ours: list(ours),
         })
@@ -45,7 +54,7 @@ impl Mismatch {
         ours: String,
     ) -> Box<Self> {
         let theirs = sides(local, remote);
-        Box::new(Self { theirs, ours })
+        Box::new(Self::Described { theirs, ours })
     }
 }
 
@@ -200,17 +209,34 @@ impl Failure {
         }
     }
 
-    /// Explains this failure. `sa` is the IKE SA after it and its connection, if there are such.
-    pub fn diagnose(&self, sa: Option<(&Record, &Connection)>) -> Diagnosis {
+    /// Explains this failure between two endpoints. `record` is the IKE SA after it, if there is
+    /// one.
+    pub fn diagnose(&self, policy: &Policy, ends: Endpoints, record: Option<&Record>) -> Diagnosis {
+        let sa = record.and_then(|record| Some((record, policy.connection(&record.connection)?)));
         let (theirs, ours) = match self {
             Self::NoIkeProposal(m) | Self::NoChildProposal(m) | Self::NoSelectors(m) => {
-                (Some(m.theirs.clone()), Some(m.ours.clone()))
+                match &**m {
+                    Mismatch::Described { theirs, ours } => {
+                        (Some(theirs.clone()), Some(ours.clone()))
+                    }
+                    Mismatch::FirstOffer(offer) => {
+                        let candidates = policy.candidates(ends.local, ends.remote);
+                        let ours = list(candidates.flat_map(|c| &c.proposals));
+                        (Some(proposal::describe(offer)), Some(ours))
+                    }
+                }
             }
             Self::Certificate { presented, .. } => (presented.as_deref().map(str::to_owned), None),
             Self::UnknownIdentity { id, asked, .. } => {
                 let asked = asked.as_ref().map(|asked| format!("local.id {asked} "));
                 let theirs = format!("{}remote.id {id}", asked.unwrap_or_default());
-                (Some(theirs), sa.map(identities))
+                let ours = match record {
+                    Some(record) if record.role == Role::Responder => {
+                        Some(candidates(policy, record, id))
+                    }
+                    _ => sa.map(identities),
+                };
+                (Some(theirs), ours)
             }
             Self::PeerRefused(kind) => (None, sa.and_then(|sa| offered(*kind, sa))),
             _ => (None, None),
@@ -283,6 +309,22 @@ fn certificate_advice(error: &CertificateError) -> &'static str {
 fn identities((record, connection): (&Record, &Connection)) -> String {
     let local = connection.own_identity(0, record.path.local.ip());
     format!("local.id {local} remote.id {}", connection.remote_id)
+}
+
+/// The identities of the connections that an initiator could have meant, first those that accept
+/// its own. The record's connection is only a guess from the addresses.
+fn candidates(policy: &Policy, record: &Record, claimed: &Identity) -> String {
+    let all = || policy.candidates(record.path.local, record.path.remote);
+    let accepts = |c: &&Connection| c.remote_id.matches(claimed);
+    let describe = |c: &Connection| {
+        let note = match record.phase.protection() {
+            Some((suite, _)) if !allows(c, suite) => " (its proposals lack the negotiated one)",
+            _ => "",
+        };
+        format!("{}: {}{note}", c.name, identities((record, c)))
+    };
+    let others = all().filter(|c| !accepts(c));
+    list(all().filter(accepts).chain(others).map(describe))
 }
 
 /// The part of our configuration that a peer's error notify is about.

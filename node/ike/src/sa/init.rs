@@ -343,9 +343,7 @@ impl InitRequest<'_> {
             }
         }
         Err(if any {
-            let candidates = policy.candidates(self.ends.local, self.ends.remote);
-            let ours = candidates.flat_map(|connection| &connection.proposals);
-            Failure::NoIkeProposal(Mismatch::proposals(offered, ours))
+            Failure::NoIkeProposal(Box::new(Mismatch::FirstOffer(offered.to_vec())))
         } else {
             Failure::NoConnection {
                 local: self.ends.local.ip(),

@@ -264,8 +264,11 @@ fn who_names_somebody_else_is_refused() {
     let error = Box::new(CertificateError::Identity(id.clone()));
     let (_, failures) = refused(pair);
     assert_eq!(verdict(&failures), Some((id, error)));
-    let theirs = failures[0].diagnose(None).theirs.unwrap();
-    assert!(theirs.ends_with("names mallory.test"), "{theirs}");
+    let is_named = |text: &str| text.ends_with("names mallory.test");
+    assert!(
+        matches!(&failures[0], Failure::Certificate { presented: Some(text), .. } if is_named(text)),
+        "{failures:?}"
+    );
 }
 
 #[test]
