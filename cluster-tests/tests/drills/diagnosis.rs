@@ -77,7 +77,7 @@ fn one_line_tells_both_ends_proposals_and_selectors() -> Result<()> {
     let selectors = |c: &mut Connection| c.remote_ts = vec!["10.66.0.0/16".into()];
     explains(&duo, selectors, [&[us, theirs, ours], &[peer, ours]])?;
     let theirs = "theirs=\"local.id other.test remote.id peer1.test\"";
-    let ours = "ours=\"local.id gw.test remote.id peer1.test\"";
+    let ours = "ours=\"c1: local.id gw.test remote.id peer1.test\"";
     let mut wrong = duo.connection.clone();
     wrong.remote_id = "other.test".into();
     duo.peer.load(&[wrong])?;
@@ -129,5 +129,6 @@ fn the_log_level_changes_at_run_time_and_a_wrong_one_changes_nothing() -> Result
     assert_eq!(level(&[])?, "warn\n");
     level(&["warn,evergate_gateway=info"])?;
     assert_eq!(established()?, 1);
+    assert!(level(&["h2=off"])?.starts_with("info,h2=off "));
     duo.finish().map(drop)
 }

@@ -57,7 +57,7 @@ groups:
             rate(evergate_ike_failures_total{reason!~"no_connection|no_ike_proposal|invalid_message|ticket|other"}[10m])
           )
           > on (namespace, job) group_left
-          sum by (namespace, job) (rate(evergate_handshakes_total[10m]))
+          sum by (namespace, job) (rate(evergate_handshakes_total[10m])) + 3 / 600
         for: 15m
         labels:
           severity: warning

@@ -86,6 +86,11 @@ impl LogFilter for Reloadable {
             "{:?} is not a level, expected error, warn, info, debug, trace or MODULE=LEVEL",
             unknown.unwrap_or_default()
         );
+        // Modules that the filter does not name would be silent, errors included.
+        let text = &match text.split(',').all(|part| part.contains('=')) {
+            true => format!("info,{text}"),
+            false => text.to_owned(),
+        };
         let (filter, mut current) = (parse(text)?, self.text());
         info!(
             event = "log-filter",

@@ -9,7 +9,11 @@ mod traces;
 
 use evergate_config::TelemetryTable;
 use evergate_member::running::RunningMember;
-use std::{io, net::SocketAddr, sync::Arc};
+use std::{
+    io,
+    net::{SocketAddr, TcpListener},
+    sync::Arc,
+};
 use tokio::runtime::{self, Runtime};
 use traces::Traces;
 use tracing::Subscriber;
@@ -32,6 +36,8 @@ pub enum TelemetryError {
 /// The telemetry of this process. It has a runtime, so it must not end in an asynchronous task.
 pub struct Telemetry {
     config: TelemetryTable,
+    /// Bound early, so that a taken port is found before the member owns a gateway.
+    listener: Option<(SocketAddr, TcpListener)>,
     traces: Option<Traces>,
     runtime: Runtime,
 }
@@ -41,11 +47,20 @@ impl Telemetry {
     /// asks for nothing. The collector need not be there.
     ///
     /// # Errors
-    /// If the thread cannot be spawned, or the exporter's settings are invalid.
+    /// If the metrics port is unavailable, the thread cannot be spawned, or the exporter's settings
+    /// are invalid.
     pub fn new(config: &TelemetryTable, member: &str) -> Result<Option<Self>, TelemetryError> {
         if config.metrics.is_none() && config.otlp.is_none() {
             return Ok(None);
         }
+        let listener = config
+            .metrics
+            .as_ref()
+            .map(|address| match TcpListener::bind(address.0) {
+                Ok(listener) => Ok((address.0, listener)),
+                Err(error) => Err(TelemetryError::Listen(address.0, error)),
+            });
+        let listener = listener.transpose()?;
         let runtime = runtime::Builder::new_multi_thread()
             .worker_threads(1)
             .thread_name("telemetry")
@@ -58,6 +73,7 @@ impl Telemetry {
         });
         Ok(Some(Self {
             config: config.clone(),
+            listener,
             traces: traces.transpose()?,
             runtime,
         }))
@@ -74,19 +90,19 @@ impl Telemetry {
     /// Begins to trace the member's handshakes and to serve its metrics.
     ///
     /// # Errors
-    /// If the metrics port is unavailable.
+    /// If the process has no descriptor left.
     pub fn observe(&self, member: &Arc<RunningMember>) -> Result<(), TelemetryError> {
         if self.traces.is_some() {
             let sampler = &member.gateways.parts.events.sampler;
             sampler.enable(self.config.handshake_traces_per_second);
         }
-        let Some(address) = &self.config.metrics else {
+        let Some((address, listener)) = &self.listener else {
             return Ok(());
         };
         let _entered = self.runtime.enter();
         let exports = self.traces.as_ref().map(Traces::counts);
-        metrics::serve(address.0, member, &self.config, exports)
-            .map_err(|error| TelemetryError::Listen(address.0, error))
+        metrics::serve(listener, member, &self.config, exports)
+            .map_err(|error| TelemetryError::Listen(*address, error))
     }
 
     /// Sends the last spans, for a second at most, and ends the thread.

@@ -26,7 +26,6 @@ use prometheus_client::{
 use sheet::Sheet;
 use std::{
     fmt, io,
-    net::SocketAddr,
     sync::{Arc, Mutex, PoisonError},
 };
 use tokio::net::TcpListener;
@@ -36,14 +35,14 @@ use traffic::Traffic;
 /// Serves a member's metrics on the current runtime, for as long as that runs.
 ///
 /// # Errors
-/// If the address cannot be listened on.
+/// If the listener cannot be registered.
 pub(crate) fn serve(
-    address: SocketAddr,
+    listener: &std::net::TcpListener,
     member: &Arc<RunningMember>,
     config: &TelemetryTable,
     exports: Option<Arc<ExportCounts>>,
 ) -> io::Result<()> {
-    let listener = std::net::TcpListener::bind(address)?;
+    let (address, listener) = (listener.local_addr()?, listener.try_clone()?);
     listener.set_nonblocking(true)?;
     // Accepted connections inherit the mark.
     marked::mark(&listener);

@@ -21,7 +21,7 @@ use std::{
 };
 use tokio::{
     net::{TcpListener, TcpStream},
-    task::JoinHandle,
+    task::{JoinHandle, block_in_place},
     time::{sleep, timeout},
 };
 
@@ -64,8 +64,9 @@ impl<F: Fn() -> Result<String, fmt::Error>> Page<F> {
     }
 
     fn answer(&self, request: &Request<Incoming>) -> Response<Full<Bytes>> {
+        // A long scrape must not hold up the counting of events and the export of traces.
         let (status, text) = match (request.method(), request.uri().path()) {
-            (&Method::GET | &Method::HEAD, "/metrics") => match self.text() {
+            (&Method::GET | &Method::HEAD, "/metrics") => match block_in_place(|| self.text()) {
                 Ok(text) => (StatusCode::OK, text),
                 Err(fmt::Error) => (StatusCode::INTERNAL_SERVER_ERROR, Bytes::new()),
             },
@@ -144,7 +145,7 @@ mod tests {
         String::from_utf8(answer).unwrap()
     }
 
-    #[tokio::test]
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
     async fn only_a_scrape_gets_metrics() {
         let server = server().await;
         let answer = ask(server, "GET /metrics HTTP/1.1\r\n\r\n").await;
@@ -167,7 +168,7 @@ mod tests {
         assert!(!ask(server, &long).await.contains("up 1"));
     }
 
-    #[tokio::test]
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
     async fn idle_connections_make_way_for_a_scrape() {
         let server = server().await;
         let mut idle = Vec::new();
