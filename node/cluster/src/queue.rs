@@ -168,6 +168,11 @@ impl ProposalQueue {
         }
     }
 
+    /// Whether the queue is closed.
+    pub(crate) fn has_ended(&self) -> bool {
+        self.lock().ended.is_some()
+    }
+
     /// Closes the queue. Queued proposals can still be taken.
     pub(crate) fn end(&self, why: ProposeError) {
         let mut inner = self.lock();

@@ -36,7 +36,7 @@ pub(super) fn gather(
     clock: &dyn Fn() -> UnixMillis,
 ) -> Result<(), BlobSealError> {
     let mut number = 0;
-    while own.window.wait_for_room() {
+    while own.window.wait_for_room(|| shared.queue.has_ended()) {
         let Some(proposals) = shared.queue.take() else {
             break;
         };

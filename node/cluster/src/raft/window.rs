@@ -19,6 +19,9 @@ pub(crate) const WIDTH: usize = 4;
 /// a flush and several wake-ups, so pipelining pays only where commits are slower than this.
 const GROUP_COMMIT_DELAY: Duration = Duration::from_millis(2);
 
+/// How long a stopping member waits for room before it gives up the proposals that are left.
+const STALLED: Duration = Duration::from_secs(1);
+
 /// The in-flight batches.
 #[derive(Default)]
 pub(crate) struct ProposalWindow {
@@ -47,18 +50,21 @@ impl ProposalWindow {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Waits for room for another batch. Returns false if the window is closed.
-    pub(crate) fn wait_for_room(&self) -> bool {
+    /// Waits for room for another batch. Returns false if the window is closed, or if the member
+    /// is stopping and the window stays full, as it does without a majority.
+    pub(crate) fn wait_for_room(&self, is_stopping: impl Fn() -> bool) -> bool {
         let is_busy = |inner: &mut ProposalWindowState| !inner.in_flight.is_empty();
         let (mut inner, _) = self
             .room
             .wait_timeout_while(self.lock(), GROUP_COMMIT_DELAY, is_busy)
             .unwrap_or_else(PoisonError::into_inner);
         while inner.in_flight.len() >= WIDTH && inner.ended.is_none() {
-            inner = self
-                .room
-                .wait(inner)
-                .unwrap_or_else(PoisonError::into_inner);
+            let waited = self.room.wait_timeout(inner, STALLED);
+            let (again, waited) = waited.unwrap_or_else(PoisonError::into_inner);
+            if waited.timed_out() && is_stopping() {
+                return false;
+            }
+            inner = again;
         }
         inner.ended.is_none()
     }
