@@ -39,6 +39,7 @@ pub fn configuration(input: &[u8]) {
     let problems = match parse(text, files()) {
         Ok(config) => {
             let set = Command::SetPolicy {
+                author: String::new(),
                 expected: 0,
                 policy: Arc::new(config.policy),
             };

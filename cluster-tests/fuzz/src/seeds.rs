@@ -275,6 +275,7 @@ fn replicated(records: Vec<Record>) -> Vec<Vec<u8>> {
                 expected_epoch: 0,
             },
             Change::SetPolicy {
+                author: String::new(),
                 expected: 0,
                 policy: Arc::new(policies()[5][1].clone()),
             },

@@ -35,6 +35,7 @@ fn policy(bytes: usize) -> Command {
         secret: Secret::new(vec![1; 1000]),
     };
     Command::SetPolicy {
+        author: String::new(),
         expected: 0,
         policy: Arc::new(Policy {
             secrets: (0..bytes / 1024).map(secret).collect(),

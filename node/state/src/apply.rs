@@ -132,31 +132,17 @@ impl State {
                 epoch,
                 children,
             } => self.extend(*gateway, *epoch, children),
-            Command::LeaseAddresses {
-                epoch,
-                sa,
-                gateway,
-                identity,
-                pools,
-                v4,
-                v6,
-                takes_over,
-            } => {
-                let policy = Arc::clone(&self.body.policy);
-                let record = self.sa(*sa).cloned();
-                let request = LeaseRequest {
-                    sa: *sa,
-                    identity,
-                    pools: named(&policy, pools),
-                    names: pools,
-                    v4: *v4,
-                    v6: *v6,
-                    takes_over: *takes_over,
-                    resumes: record.as_deref().and_then(Record::resumes),
-                };
-                self.lease(*gateway, *epoch, &request)
-            }
-            Command::SetPolicy { expected, policy } => self.set_policy(*expected, policy),
+            Command::LeaseAddresses { .. } => self.lease(command),
+            Command::SetPolicy {
+                expected,
+                policy,
+                author,
+            } => self.set_policy(*expected, policy, author),
+            Command::ReportEvents(events) => Ok(self.record_events(events)),
+            Command::SetAlerts(alerts) => self.set_alerts(alerts),
+            Command::Audit(entry) => Ok(self.body.audit.write(entry)),
+            Command::AddApiToken { name, token } => self.add_api_token(name, token),
+            Command::RevokeApiToken(name) => self.revoke_api_token(name),
             Command::RotateSecret {
                 purpose,
                 expected,
@@ -229,18 +215,37 @@ impl State {
         }
     }
 
-    fn lease(
-        &mut self,
-        gateway: GatewayId,
-        epoch: u32,
-        request: &LeaseRequest<'_>,
-    ) -> Result<Outcome, Refusal> {
-        self.check_epoch(gateway, epoch)?;
-        self.check_gateway(gateway, request.sa)?;
-        self.body
-            .leases
-            .lease(request, self.body.clock)
-            .map(Outcome::Leased)
+    /// Applies [`Command::LeaseAddresses`].
+    fn lease(&mut self, command: &Command) -> Result<Outcome, Refusal> {
+        let Command::LeaseAddresses {
+            epoch,
+            sa,
+            gateway,
+            identity,
+            pools,
+            v4,
+            v6,
+            takes_over,
+        } = command
+        else {
+            return self.execute(command);
+        };
+        self.check_epoch(*gateway, *epoch)?;
+        self.check_gateway(*gateway, *sa)?;
+        let policy = Arc::clone(self.policy());
+        let record = self.sa(*sa).cloned();
+        let request = LeaseRequest {
+            sa: *sa,
+            identity,
+            pools: named(&policy, pools),
+            names: pools,
+            v4: *v4,
+            v6: *v6,
+            takes_over: *takes_over,
+            resumes: record.as_deref().and_then(Record::resumes),
+        };
+        let leased = self.body.leases.lease(&request, self.body.clock);
+        leased.map(Outcome::Leased)
     }
 
     fn put_sas(&mut self, epoch: u32, records: &[Arc<Record>]) -> Result<Outcome, Refusal> {
@@ -487,22 +492,6 @@ impl State {
                 *known = edge.max(*known);
             }
         }
-        Ok(Outcome::Applied)
-    }
-
-    fn set_policy(&mut self, expected: u64, policy: &Arc<Policy>) -> Result<Outcome, Refusal> {
-        let current = self.body.policy_version;
-        if expected != current {
-            return Err(Refusal::StalePolicy {
-                given: expected,
-                current,
-            });
-        }
-        self.body.policy_version = current
-            .checked_add(1)
-            .ok_or(Refusal::Limit("versions of the policy"))?;
-        self.body.policy = Arc::clone(policy);
-        self.prune_evacuations();
         Ok(Outcome::Applied)
     }
 }

@@ -1,8 +1,11 @@
 //! Commands on the replicated state, and their outcomes.
 
+use crate::api_tokens::ApiToken;
+use crate::audit::AuditEntry;
 use crate::capabilities::MemberCapabilities;
 use crate::document;
 use crate::enrolment::{Enrolment, MemberPlacement};
+use crate::events::{Alert, Event};
 use crate::format_version::FormatVersion;
 use crate::keys::MemberKeys;
 use crate::load::MemberLoad;
@@ -165,6 +168,8 @@ pub enum Command {
         /// The document.
         #[serde(with = "document")]
         policy: Arc<Policy>,
+        /// Who applies it.
+        author: String,
     },
     /// Replaces a cluster-wide secret. Has no effect if another member has just done so.
     RotateSecret {
@@ -282,6 +287,21 @@ pub enum Command {
         /// The zone and weight.
         placement: MemberPlacement,
     },
+    /// Reports what has happened in a process (coalesced, advisory).
+    ReportEvents(Vec<Arc<Event>>),
+    /// Raises these alerts, and clears all others.
+    SetAlerts(Vec<Alert>),
+    /// Adds an entry to the audit log, or replaces the one with its ID.
+    Audit(Arc<AuditEntry>),
+    /// Adds a token of the administration API.
+    AddApiToken {
+        /// Its name, which no valid token may have.
+        name: String,
+        /// The token.
+        token: ApiToken,
+    },
+    /// Removes the token of the administration API with this name.
+    RevokeApiToken(String),
 }
 
 /// Message IDs advanced by exchanges that changed no state.
@@ -412,6 +432,12 @@ pub enum Refusal {
     /// Another member's enrolment is in progress.
     #[error("another membership change is in progress: {0} is joining or changing its role")]
     ChangeUnderWay(String),
+    /// A valid token of the administration API has this name.
+    #[error("there is a token named {0:?} already")]
+    ApiTokenExists(String),
+    /// No token of the administration API has this name.
+    #[error("there is no token named {0:?}")]
+    UnknownApiToken(String),
 }
 
 impl Refusal {

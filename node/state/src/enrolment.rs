@@ -3,6 +3,7 @@
 
 use crate::{
     command::{Outcome, Refusal},
+    events::EventKind,
     limits::{MAX_DISMISSED, MAX_INVITATIONS, MAX_NAME, MAX_WEIGHT},
     state::State,
 };
@@ -208,7 +209,9 @@ impl State {
     /// Marks a node for removal and forgets its member. Its process, now unregistered, loses any
     /// remaining gateways; reassignment still waits for its lease.
     pub(crate) fn dismiss(&mut self, name: &str, node: u64) -> Outcome {
-        self.body.members.remove(name);
+        if self.body.members.remove(name).is_some() {
+            self.note_member(EventKind::MemberRemoved, name, "was removed");
+        }
         self.body.keys.forget(name);
         self.raise_format_version();
         self.choose_key();

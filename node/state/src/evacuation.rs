@@ -19,7 +19,7 @@ impl State {
 
     /// Forgets evacuations that were undone, or whose gateway is not configured.
     pub(crate) fn prune_evacuations(&mut self) {
-        let configured = self.body.policy.gateway_ids();
+        let configured = self.policy().gateway_ids();
         let evacuations = &mut self.body.evacuations;
         evacuations.retain(|gateway, to| *to != RedirectPolicy::No && configured.contains(gateway));
     }

@@ -1,13 +1,13 @@
 //! The state that a cluster passes to its next generation.
 
 use crate::state::{Body, GatewayOwnership, State};
-use std::sync::Arc;
 
 impl State {
     /// The initial state of the next generation: the policy with its secrets, the virtual gateways,
-    /// and the addresses that identities last had. SAs and their data, members and join tokens are
-    /// dropped; members must join again. All cluster-wide secrets are renewed. Epochs keep counting
-    /// as a precaution, although no key survives under which they could repeat.
+    /// the addresses that identities last had, and the audit log. SAs and their data, events,
+    /// members and tokens are dropped; members must join again. All cluster-wide secrets are
+    /// renewed. Epochs keep counting as a precaution, although no key survives under which they
+    /// could repeat.
     #[must_use]
     pub fn next_generation(&self) -> Self {
         let gateway = |(id, gateway): (&_, &GatewayOwnership)| {
@@ -25,8 +25,8 @@ impl State {
                 clock: self.body.clock,
                 gateways: self.body.gateways.iter().map(gateway).collect(),
                 leases,
-                policy: Arc::clone(&self.body.policy),
-                policy_version: self.body.policy_version,
+                revisions: self.body.revisions.inherited(),
+                audit: self.body.audit.clone(),
                 secrets: self.body.secrets.inherited(),
                 format_version: self.body.format_version,
                 ..Body::default()

@@ -5,13 +5,16 @@
 //! only way in, and each command of an [`Entry`] is carried out whole or refused without any
 //! effect.
 
+mod api_tokens;
 mod apply;
+mod audit;
 mod capabilities;
 mod changes;
 mod command;
 mod document;
 mod enrolment;
 mod evacuation;
+mod events;
 mod format_version;
 mod generation;
 mod index;
@@ -23,6 +26,7 @@ mod load;
 mod ownership;
 mod peers;
 mod reservation;
+mod revisions;
 mod secrets;
 mod snapshot;
 mod state;
@@ -31,15 +35,19 @@ mod tests;
 mod tickets;
 mod usage;
 
+pub use api_tokens::{ApiRole, ApiToken};
+pub use audit::{AuditEntry, AuditResult};
 pub use capabilities::MemberCapabilities;
 pub use command::*;
 pub use enrolment::{Enrolment, EnrolmentStage, MemberPlacement};
+pub use events::{Alert, Event, EventKind, EventSa};
 pub use format_version::FormatVersion;
 pub use keys::{KeyId, MemberKeys};
 pub use lease::{Lease, PENDING_LEASE};
 pub use limits::*;
 pub use load::MemberLoad;
 pub use reservation::Reservation;
+pub use revisions::Revision;
 pub use secrets::{ClusterSecrets, SecretPurpose, SecretRing};
 pub use snapshot::SnapshotError;
 pub use state::{GatewayOwnership, Owner, RegisteredMember, State};

@@ -61,3 +61,21 @@ pub const MAX_WEIGHT: u32 = 10_000;
 /// Tickets of interrupted IKE SAs: as many as one cluster is meant to serve. Further peers come
 /// back with a full handshake.
 pub const MAX_SUSPENDED: usize = 100_000;
+
+/// Events that are kept: about 3 MB, and what a reader may fall behind without missing any.
+pub const MAX_EVENTS: usize = 8192;
+
+/// Alerts that are raised at a time. More would tell an operator nothing new.
+pub const MAX_ALERTS: usize = 64;
+
+/// Entries of the audit log: weeks of work by people. Members also write each one to their log.
+pub const MAX_AUDIT_ENTRIES: usize = 4096;
+
+/// Those among them of calls that were refused.
+pub const MAX_AUDIT_REFUSALS: usize = 256;
+
+/// Valid tokens of the administration API; each call with a token searches them.
+pub const MAX_API_TOKENS: usize = 256;
+
+/// Versions of the policy that are kept, the current one included. Each is part of every snapshot.
+pub const MAX_REVISIONS: usize = 10;

@@ -3,6 +3,7 @@
 use crate::{
     capabilities::MemberCapabilities,
     command::{Outcome, Refusal},
+    events::{Event, EventKind},
     format_version::FormatVersion,
     limits::{MAX_EPOCH, MAX_FORMER_INCARNATIONS, MAX_GATEWAYS, MAX_MEMBERS},
     load::MemberLoad,
@@ -26,6 +27,7 @@ impl State {
                 load: MemberLoad::default(),
             };
             self.body.members.insert(name.to_owned(), member);
+            self.note_member(EventKind::MemberJoined, name, "has joined the cluster");
             return Ok(Outcome::Applied);
         };
         if member.incarnation == incarnation {
@@ -42,6 +44,7 @@ impl State {
         member.load = MemberLoad::default();
         // Another version of the program may run now.
         member.format_version = FormatVersion::FIRST;
+        self.note_member(EventKind::MemberRestarted, name, "runs in a new process");
         Ok(Outcome::Applied)
     }
 
@@ -56,6 +59,7 @@ impl State {
             return Err(Refusal::HasGateways(name.to_owned()));
         }
         self.body.members.remove(name);
+        self.note_member(EventKind::MemberRemoved, name, "was removed");
         self.body.keys.forget(name);
         self.raise_format_version();
         self.choose_key();
@@ -63,7 +67,15 @@ impl State {
     }
 
     pub(crate) fn set_draining(&mut self, name: &str, draining: bool) -> Result<Outcome, Refusal> {
-        self.known(name)?.draining = draining;
+        if std::mem::replace(&mut self.known(name)?.draining, draining) != draining {
+            let (reason, text) = match draining {
+                true => ("drain", format!("{name} gives up its gateways")),
+                false => ("undo", format!("{name} may own gateways again")),
+            };
+            self.note(
+                Event::new(self.clock(), EventKind::MemberDrained, name, text).because(reason),
+            );
+        }
         Ok(Outcome::Applied)
     }
 
@@ -93,12 +105,26 @@ impl State {
             return Err(Refusal::Limit("gateways"));
         }
         let epoch = current + 1;
-        let taken_over = self
-            .gateway(gateway)
-            .and_then(|before| match &before.owner {
-                Some(owner) if by_leader || !self.is_current(owner) => Some(self.clock()),
-                _ => before.taken_over,
-            });
+        let before = self.gateway(gateway);
+        let (reason, text, taken_over) = match before.and_then(|g| g.owner.as_ref()) {
+            Some(owner) if by_leader || !self.is_current(owner) => {
+                let text = format!("{member} takes over from {}", owner.member);
+                ("takeover", text, Some(self.clock()))
+            }
+            Some(owner) => (
+                "handover",
+                format!("{} hands over to {member}", owner.member),
+                None,
+            ),
+            None => (
+                "unowned",
+                format!("{member} gets a gateway that had no owner"),
+                None,
+            ),
+        };
+        let taken_over = taken_over.or(before.and_then(|g| g.taken_over));
+        let event = Event::new(self.clock(), EventKind::GatewayAssigned, member, text);
+        self.note(event.of_gateway(gateway, epoch).because(reason));
         let owner = Some(Owner {
             member: member.to_owned(),
             incarnation,

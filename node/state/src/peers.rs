@@ -59,7 +59,7 @@ impl State {
     /// same identity may denote different peers.
     pub fn same_trust(&self, one: &str, other: &str) -> bool {
         let auth = |name: &str| {
-            let connection = self.body.policy.connection(name)?;
+            let connection = self.policy().connection(name)?;
             Some((&connection.auth.remote, &connection.auth.more_remote))
         };
         one == other || auth(one).is_some_and(|a| auth(other) == Some(a))
@@ -122,7 +122,7 @@ impl State {
             return false;
         };
         let is_placed = |r: &Record| {
-            let connection = self.body.policy.connection(&r.connection);
+            let connection = self.policy().connection(&r.connection);
             r.redirect.support == RedirectSupport::Redirected
                 || connection.is_some_and(|c| c.redirect == RedirectPolicy::Load)
         };
@@ -143,8 +143,7 @@ impl State {
             return Ok(Vec::new());
         };
         let unique = self
-            .body
-            .policy
+            .policy()
             .connection(&record.connection)
             .map_or(Unique::Never, |c| c.unique);
         // Thousands of peers may share an identity then, so do not look at their SAs.

@@ -13,7 +13,7 @@ const MAGIC: [u8; 4] = *b"EVGS";
 
 /// Version of the base layout, shared by all format versions. Others are refused: a member never
 /// guesses at state.
-const VERSION: u16 = 11;
+const VERSION: u16 = 12;
 
 /// An error decoding a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

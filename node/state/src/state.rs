@@ -1,26 +1,25 @@
 //! The replicated state and its accessors.
 
 use crate::{
+    api_tokens::ApiToken,
+    audit::AuditLog,
     capabilities::MemberCapabilities,
     changes::ChangeJournal,
     command::Refusal,
-    document,
     enrolment::Enrolments,
+    events::{Alert, EventLog},
     format_version::FormatVersion,
     index::SaIndex,
     keys::ClusterKeyState,
     lease::{Lease, Leases},
     load::MemberLoad,
     reservation::Reservation,
+    revisions::Revisions,
     secrets::ClusterSecrets,
     tickets::SuspendedTickets,
     usage::{IkeSaUsage, Usage},
 };
-use evergate_ike::{
-    policy::{Policy, RedirectPolicy},
-    record::Record,
-    sa::Displaced,
-};
+use evergate_ike::{policy::RedirectPolicy, record::Record, sa::Displaced};
 use evergate_model::{GatewayId, SaId, UnixMillis};
 use serde::{Deserialize, Serialize};
 use std::{
@@ -105,13 +104,15 @@ pub(crate) struct Body {
     pub(crate) displaced: BTreeMap<SaId, Displaced>,
     pub(crate) leases: Leases,
     pub(crate) tickets: SuspendedTickets,
-    #[serde(with = "document")]
-    pub(crate) policy: Arc<Policy>,
-    pub(crate) policy_version: u64,
+    pub(crate) revisions: Revisions,
     pub(crate) secrets: ClusterSecrets,
     pub(crate) format_version: FormatVersion,
     pub(crate) keys: ClusterKeyState,
     pub(crate) enrolments: Enrolments,
+    pub(crate) events: EventLog,
+    pub(crate) alerts: Vec<Alert>,
+    pub(crate) audit: AuditLog,
+    pub(crate) api_tokens: BTreeMap<String, ApiToken>,
 }
 
 impl State {
@@ -228,18 +229,8 @@ impl State {
         self.body.displaced.get(&id).copied()
     }
 
-    /// The policy document.
-    pub fn policy(&self) -> &Arc<Policy> {
-        &self.body.policy
-    }
-
-    /// The policy version: the number of times it was set.
-    pub fn policy_version(&self) -> u64 {
-        self.body.policy_version
-    }
-
     /// All leased addresses, in order, those that no record holds yet included.
-    pub fn leases(&self) -> impl Iterator<Item = (IpAddr, &Lease)> {
+    pub fn leases(&self) -> impl ExactSizeIterator<Item = (IpAddr, &Lease)> {
         self.body.leases.iter()
     }
 
@@ -293,7 +284,7 @@ impl fmt::Debug for State {
             .field("gateways", &self.body.gateways)
             .field("sas", &self.body.sas.len())
             .field("reservations", &self.body.reservations.len())
-            .field("policy_version", &self.body.policy_version)
+            .field("policy_version", &self.policy_version())
             .finish_non_exhaustive()
     }
 }

@@ -60,6 +60,7 @@ fn a_gateway_is_open_while_a_current_owner_wants_it() {
         incarnation,
     };
     let mut start = vec![Command::SetPolicy {
+        author: String::new(),
         expected: 0,
         policy: Arc::new(policy()),
     }];

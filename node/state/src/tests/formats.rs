@@ -49,6 +49,7 @@ fn begin() -> Vec<Command> {
         },
         assign(GW, "a", 1, 0),
         Command::SetPolicy {
+            author: "root".into(),
             expected: 0,
             policy,
         },
@@ -203,9 +204,27 @@ fn members() -> Vec<Command> {
     ]
 }
 
+fn administration() -> Vec<Command> {
+    vec![
+        administration::report(2),
+        administration::alerts(&["b"]),
+        administration::audit(1, Some(false)),
+        administration::token("t", 9_000_000),
+        administration::token("u", 9_000_000),
+        Command::RevokeApiToken("u".into()),
+    ]
+}
+
 /// A history that covers every kind of data.
 fn history() -> Vec<Entry> {
-    let entries = [begin(), sas(), reports(), keys(), members()];
+    let entries = [
+        begin(),
+        sas(),
+        reports(),
+        keys(),
+        members(),
+        administration(),
+    ];
     let entries = entries.into_iter().zip(1u64..);
     let entry = |(commands, n)| Entry {
         at: UnixMillis(n * 1000),
@@ -280,6 +299,11 @@ fn each_command_of_the_latest_level_is_in_its_file() {
         Command::PlaceMember { .. } => 24,
         Command::ReportLoad { .. } => 25,
         Command::Evacuate { .. } => 26,
+        Command::ReportEvents(_) => 27,
+        Command::SetAlerts(_) => 28,
+        Command::Audit(_) => 29,
+        Command::AddApiToken { .. } => 30,
+        Command::RevokeApiToken(_) => 31,
     };
     let entries = history();
     let mut seen: Vec<i32> = entries
@@ -288,5 +312,5 @@ fn each_command_of_the_latest_level_is_in_its_file() {
         .collect();
     seen.sort_unstable();
     seen.dedup();
-    assert_eq!(seen, (0..27).collect::<Vec<_>>());
+    assert_eq!(seen, (0..32).collect::<Vec<_>>());
 }

@@ -1,6 +1,7 @@
 //! Rules one by one, and properties over random histories.
 
 mod abilities;
+mod administration;
 mod enrolments;
 mod formats;
 mod generations;
@@ -261,7 +262,14 @@ fn set_pools(state: &mut State, pools: Vec<Pool>) {
     });
     let expected = state.policy_version();
     assert_eq!(
-        apply(state, Command::SetPolicy { expected, policy }),
+        apply(
+            state,
+            Command::SetPolicy {
+                author: String::new(),
+                expected,
+                policy
+            }
+        ),
         Outcome::Applied
     );
 }

@@ -194,6 +194,7 @@ fn quiet_command(state: &State, intent: &CommandIntent) -> Command {
                 ..Policy::default()
             });
             Command::SetPolicy {
+                author: String::new(),
                 expected: state.policy_version(),
                 policy,
             }

@@ -544,6 +544,7 @@ fn the_policy_is_replaced_by_version() {
         ..Policy::default()
     });
     let set = |expected| Command::SetPolicy {
+        author: String::new(),
         expected,
         policy: Arc::clone(&policy),
     };

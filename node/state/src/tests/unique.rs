@@ -62,7 +62,14 @@ pub(super) fn with(unique: Unique) -> State {
         ..Policy::default()
     });
     let expected = state.policy_version();
-    apply(&mut state, Command::SetPolicy { expected, policy });
+    apply(
+        &mut state,
+        Command::SetPolicy {
+            author: String::new(),
+            expected,
+            policy,
+        },
+    );
     state
 }
 
@@ -263,7 +270,14 @@ fn with_others(unique: Unique) -> State {
     policy.connections.extend([devices, named("alike")]);
     let expected = state.policy_version();
     let policy = Arc::new(policy);
-    apply(&mut state, Command::SetPolicy { expected, policy });
+    apply(
+        &mut state,
+        Command::SetPolicy {
+            author: String::new(),
+            expected,
+            policy,
+        },
+    );
     state
 }
 

@@ -455,6 +455,7 @@ impl Host {
         let log = Log::new(disk.clone());
         let policy = Arc::new(config.policy);
         let set = Command::SetPolicy {
+            author: String::new(),
             expected: log.read(State::policy_version),
             policy: Arc::clone(&policy),
         };
