@@ -8,6 +8,7 @@ use crate::{
 };
 use arc_swap::ArcSwap;
 use evergate_ike::sa::CookieSecrets;
+use ipnet::IpNet;
 use std::{fmt::Display, net::SocketAddr, sync::Arc, time::Instant};
 use tracing::{Level, debug, enabled};
 
@@ -44,6 +45,16 @@ impl AdmissionControl {
             drops: IkeDrops::default(),
             redirects: RedirectCounters::default(),
         }
+    }
+
+    /// The sources that have reached `block_threshold`, each with its number of half-open IKE SAs.
+    pub fn blocked(&self) -> Vec<(IpNet, usize)> {
+        self.half_open.blocked()
+    }
+
+    /// Forgets the half-open and failed IKE SAs from these addresses, and returns their number.
+    pub fn unblock(&self, network: IpNet) -> usize {
+        self.half_open.unblock(network)
     }
 
     /// Counts a dropped message and logs it, subject to the rate limit.

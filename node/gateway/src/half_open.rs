@@ -61,8 +61,8 @@ struct HalfOpenCounts {
     by_source: HashMap<Source, SourceCount>,
     /// Source addresses of the failed SAs.
     failed: HashMap<SocketAddr, usize>,
-    /// All SAs, in order of arrival.
-    in_order: BTreeMap<u64, EvictFn>,
+    /// All SAs with their source addresses, in order of arrival.
+    in_order: BTreeMap<u64, (IpAddr, EvictFn)>,
     /// Number of SAs admitted so far.
     ever: u64,
 }
@@ -200,7 +200,9 @@ impl HalfOpenLimits {
         counts.total += 1;
         counts.ever += 1;
         let number = counts.ever;
-        counts.in_order.insert(number, evict);
+        counts
+            .in_order
+            .insert(number, (remote.ip().to_canonical(), evict));
         for source in self.counted(remote.ip()) {
             counts.by_source.entry(source).or_default().count += 1;
         }
@@ -219,9 +221,31 @@ impl HalfOpenLimits {
         let too_many = counts.in_order.len() > self.limits.half_open;
         let oldest = too_many.then(|| counts.in_order.pop_first()).flatten();
         drop(counts);
-        if let Some((_, evict)) = oldest {
+        if let Some((_, (_, evict))) = oldest {
             evict();
         }
+    }
+
+    /// The sources that are at their limit, each with its number of SAs.
+    pub(crate) fn blocked(&self) -> Vec<(IpNet, usize)> {
+        let counts = self.counts();
+        let addresses = counts.in_order.values().map(|(address, _)| *address);
+        let full = addresses.flat_map(|address| counts.with(address, self.limits.block_threshold));
+        let counted = full.filter_map(|source| {
+            let network = IpNet::new(source.0, source.1.try_into().ok()?).ok()?;
+            Some((network, counts.by_source.get(&source)?.count))
+        });
+        BTreeMap::from_iter(counted).into_iter().collect()
+    }
+
+    /// Evicts the SAs from these addresses, and returns their number.
+    pub(crate) fn unblock(&self, network: IpNet) -> usize {
+        let mut counts = self.counts();
+        let from_there = |_: &u64, sa: &mut (IpAddr, EvictFn)| network.contains(&sa.0);
+        let evicted: Vec<_> = counts.in_order.extract_if(.., from_there).collect();
+        drop(counts);
+        evicted.iter().for_each(|(_, (_, evict))| evict());
+        evicted.len()
     }
 }
 

@@ -31,7 +31,7 @@ mod one_sided;
 pub mod operations;
 mod outer;
 pub mod protection;
-mod rate;
+pub mod rate;
 pub mod redirect;
 mod replay_edges;
 mod replay_sync;

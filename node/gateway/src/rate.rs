@@ -48,7 +48,7 @@ impl<T: fmt::Display> fmt::Display for TruncatedText<T> {
 
 /// Allows a fixed number of events per second and counts the rest.
 #[derive(Debug)]
-pub(crate) struct PerSecondLimit {
+pub struct PerSecondLimit {
     per_second: u32,
     state: Mutex<Second>,
 }
@@ -61,7 +61,8 @@ struct Second {
 }
 
 impl PerSecondLimit {
-    pub(crate) fn new(per_second: u32) -> Self {
+    /// Creates a limit of which nothing is used yet.
+    pub fn new(per_second: u32) -> Self {
         Self {
             per_second,
             state: Mutex::new(Second {
@@ -73,7 +74,7 @@ impl PerSecondLimit {
     }
 
     /// If the event is allowed, returns the number suppressed since the last allowed one.
-    pub(crate) fn pass(&self, now: Instant) -> Option<u64> {
+    pub fn pass(&self, now: Instant) -> Option<u64> {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         if now.saturating_duration_since(state.began) >= Duration::from_secs(1) {
             state.began = now;

@@ -11,6 +11,7 @@ use crate::crypto::{ADDITIONAL, Encryption, Group, Integrity, Prf};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use describe::describe;
+pub use keywords::algorithms;
 pub use negotiation::{
     Chosen, accepted_esp, accepted_ike, answer_esp, answer_ike, cheaper_group, choose_esp,
     choose_ike, offer_esp, offer_ike,

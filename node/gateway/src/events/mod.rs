@@ -11,6 +11,7 @@
 
 mod failures;
 mod log;
+mod notices;
 #[cfg(test)]
 pub(crate) mod samples;
 mod watchers;
@@ -18,11 +19,13 @@ mod watchers;
 pub use failures::FailureLog;
 pub(crate) use log::missed;
 pub use log::reason_name;
+pub use notices::Notice;
 pub(crate) use watchers::OutcomeWatcher;
 
 use crate::{admission::AdmissionControl, rate::PerSecondLimit, trace::HandshakeSampler};
 use evergate_ike::{record::Record, sa};
 use evergate_model::{GatewayId, SaId};
+use notices::Notices;
 use std::{
     collections::BTreeMap,
     sync::{
@@ -69,6 +72,8 @@ pub struct SaEvent {
     pub epoch: u32,
     /// The IKE SA after the event.
     pub record: Arc<Record>,
+    /// The IKE SA before the change that closed it. A closed one no longer names its peer.
+    pub ended: Option<Arc<Record>>,
     /// The event.
     pub what: sa::IkeEvent,
 }
@@ -80,6 +85,7 @@ pub struct EventBus {
     /// The served gateways and their epochs, according to the events so far.
     served: Mutex<BTreeMap<GatewayId, u32>>,
     watchers: Watchers,
+    notices: Notices,
     established: AtomicU64,
     /// Counts and logs failures, also those of unauthenticated peers, which are not on the stream.
     pub failures: FailureLog,
@@ -103,6 +109,7 @@ impl EventBus {
             stream: broadcast::Sender::new(MAX_LAG),
             served: Mutex::default(),
             watchers: Watchers::default(),
+            notices: Notices::new(),
             established: AtomicU64::new(0),
             failures: FailureLog::default(),
             sampler: HandshakeSampler::default(),
@@ -137,6 +144,9 @@ impl EventBus {
     pub(crate) fn publish(&self, event: SaEvent, is_unauthenticated: bool) {
         log::write(&event, is_unauthenticated, &self.unauth_log_limit);
         self.watchers.notify(event.record.id, &event.what);
+        if is_unauthenticated {
+            self.notices.of_stranger(&event);
+        }
         if matches!(event.what, sa::IkeEvent::IkeEstablished { .. }) {
             self.established.fetch_add(1, Ordering::Relaxed);
         }
@@ -226,6 +236,7 @@ mod tests {
     fn closed(id: u64) -> SaEvent {
         SaEvent {
             epoch: 1,
+            ended: None,
             record: Arc::new(samples::established(id, Vec::new())),
             what: sa::IkeEvent::IkeClosed {
                 reason: CloseReason::Expired,

@@ -351,6 +351,7 @@ impl Worker {
                 .for_each(|spi| self.service.plane.announce_spi(spi));
             slot.proposed = (own.inbound.next, own.outbound.accounted());
             transport::claim(&*self.service.plane, &own);
+            slot.ended = matches!(own.phase, Phase::Closed(_)).then(|| slot.sa.shared_record());
             slot.sa.adopt(own);
         }
         if matches!(slot.sa.record().phase, Phase::Established(_)) {
@@ -363,6 +364,9 @@ impl Worker {
         }
         self.share(id);
         self.perform(id, effects);
+        if let Some(slot) = self.slots.get_mut(&id) {
+            slot.ended = None;
+        }
         self.resume_inputs(id);
     }
 

@@ -217,6 +217,7 @@ impl Worker {
         let event = SaEvent {
             epoch: self.service.epoch,
             record: slot.sa.shared_record(),
+            ended: slot.ended.clone(),
             what,
         };
         self.service

@@ -104,6 +104,8 @@ pub(super) struct SaSlot {
     pub(super) sa: IkeSa,
     /// The pending commit. Inputs are queued while it is set.
     pub(super) committing: Option<Box<Committing>>,
+    /// The former record, while the effects of the change that closed the SA are performed.
+    pub(super) ended: Option<Arc<Record>>,
     queue: VecDeque<QueuedInput>,
     /// The half-open permit. A failed SA keeps it until it is removed.
     pub(super) permit: Option<Permit>,
@@ -123,6 +125,7 @@ impl SaSlot {
         Self {
             sa,
             committing: None,
+            ended: None,
             queue: VecDeque::new(),
             permit: None,
             claim: None,

@@ -104,6 +104,24 @@ fn encryption(text: &str) -> Option<Encryption> {
     })
 }
 
+/// The keywords of all algorithms, by transform type, without aliases.
+pub fn algorithms() -> [(&'static str, Vec<String>); 4] {
+    const MODES: [&str; 10] = [
+        "", "ctr", "gcm8", "gcm12", "gcm16", "gcm16iiv", "ccm8", "ccm8iiv", "ccm12", "ccm16",
+    ];
+    fn names<T>(table: &[(&str, T)]) -> Vec<String> {
+        table.iter().map(|(name, _)| (*name).to_owned()).collect()
+    }
+    let aes = MODES.map(|mode| [128, 192, 256].map(|bits| format!("aes{bits}{mode}")));
+    let chacha = ["chacha20poly1305", "chacha20poly1305iiv"].map(str::to_owned);
+    [
+        ("encryption", [aes.as_flattened(), &chacha].concat()),
+        ("integrity", names(&INTEGRITIES)),
+        ("prf", names(&PRFS)),
+        ("key-exchange", names(&GROUPS)),
+    ]
+}
+
 /// `ke1_mlkem768`, `ke2_none`.
 fn additional(text: &str) -> Option<Keyword> {
     let (number, method) = text.strip_prefix("ke")?.split_once('_')?;

@@ -344,6 +344,10 @@ impl GatewaySupervisor {
         }
         let prepared = prepare(&service);
         self.gateways.register(&service);
+        self.gateways
+            .parts
+            .events
+            .prepared(gateway, epoch, started.elapsed());
         info!(
             event = "gateway-prepared",
             gateway = gateway.0,

@@ -66,6 +66,7 @@ impl World {
         let record = self.sas[&sa].clone();
         if let Some(epoch) = self.served.get(&record.gateway) {
             self.events.push_back(GatewayEvent::Sa(SaEvent {
+                ended: None,
                 epoch: *epoch,
                 record: Arc::new(record),
                 what,
