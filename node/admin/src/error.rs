@@ -2,7 +2,30 @@
 
 use evergate_member::cluster::CoordinationError;
 use evergate_proto::forward::Refusal;
+use std::{collections::HashMap, fmt::Display, time::Duration};
 use tonic::{Code, Status};
+use tonic_types::{ErrorDetails, StatusExt};
+
+/// The domain of every `google.rpc.ErrorInfo`.
+pub(crate) const DOMAIN: &str = "evergate.admin.v1";
+
+/// The delay that a client is asked to keep before it tries again: about an election.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// Characters kept of a text that a caller or a peer can influence.
+const MAX_TEXT: usize = 512;
+
+/// Cuts a text to a length that logs, headers and the replicated state can take, on one line.
+pub(crate) fn clipped(text: &dyn Display) -> String {
+    let text = text.to_string();
+    if text.len() <= MAX_TEXT && !text.contains(char::is_control) {
+        return text;
+    }
+    let mut letters = text.chars().map(|c| if c.is_control() { ' ' } else { c });
+    let mut kept: String = letters.by_ref().take(MAX_TEXT).collect();
+    kept.extend(letters.next().map(|_| '…'));
+    kept
+}
 
 /// The failure of an administrative operation. Each variant carries the message for the operator.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -10,6 +33,23 @@ pub enum AdminError {
     /// The request is malformed.
     #[error("{0}")]
     Invalid(String),
+    /// A field of the request has an unacceptable value.
+    #[error("{field}: {problem}")]
+    Field {
+        /// The field's name in the protocol.
+        field: &'static str,
+        /// What is wrong with it.
+        problem: String,
+    },
+    /// A position in a list lies outside of it.
+    #[error("{0}")]
+    OutOfRange(String),
+    /// The caller has no valid certificate or token.
+    #[error("{0}")]
+    Unauthenticated(String),
+    /// The caller's role is too low.
+    #[error("{0}")]
+    Denied(String),
     /// The request names something that does not exist.
     #[error("{0}")]
     NotFound(String),
@@ -37,9 +77,37 @@ pub enum AdminError {
 }
 
 impl AdminError {
-    fn code(&self) -> Code {
+    /// An unacceptable value of a field.
+    pub(crate) fn field(field: &'static str, problem: impl Display) -> Self {
+        let problem = clipped(&problem);
+        Self::Field { field, problem }
+    }
+
+    /// The reason in `google.rpc.ErrorInfo`.
+    fn reason(&self) -> &'static str {
         match self {
-            Self::Invalid(_) => Code::InvalidArgument,
+            Self::Invalid(_) | Self::Field { .. } => "INVALID_REQUEST",
+            Self::OutOfRange(_) => "UNKNOWN_POSITION",
+            Self::Unauthenticated(_) => "NO_VALID_CREDENTIALS",
+            Self::Denied(_) => "ROLE_TOO_LOW",
+            Self::NotFound(_) => "NOT_FOUND",
+            Self::Refused(_) => "REFUSED",
+            Self::Exhausted(_) => "LIMIT_REACHED",
+            Self::Superseded(_) => "SUPERSEDED",
+            Self::Unavailable(_) => "UNAVAILABLE",
+            Self::TimedOut(_) => "STILL_IN_PROGRESS",
+            Self::Unsupported(_) => "UNSUPPORTED",
+            Self::Internal(_) => "INTERNAL",
+        }
+    }
+
+    /// Its gRPC status code.
+    pub(crate) fn code(&self) -> Code {
+        match self {
+            Self::Invalid(_) | Self::Field { .. } => Code::InvalidArgument,
+            Self::OutOfRange(_) => Code::OutOfRange,
+            Self::Unauthenticated(_) => Code::Unauthenticated,
+            Self::Denied(_) => Code::PermissionDenied,
             Self::NotFound(_) => Code::NotFound,
             Self::Refused(_) => Code::FailedPrecondition,
             Self::Exhausted(_) => Code::ResourceExhausted,
@@ -64,7 +132,18 @@ impl From<CoordinationError> for AdminError {
 
 impl From<AdminError> for Status {
     fn from(error: AdminError) -> Self {
-        Self::new(error.code(), error.to_string())
+        let mut details = ErrorDetails::with_error_info(error.reason(), DOMAIN, HashMap::new());
+        match &error {
+            AdminError::Field { field, problem } => {
+                details.add_bad_request_violation(*field, problem);
+            }
+            AdminError::Unavailable(_) | AdminError::Exhausted(_) => {
+                details.set_retry_info(Some(RETRY_DELAY));
+            }
+            _ => {}
+        }
+        // The message travels in a header, which clients limit to a few kilobytes.
+        Self::with_error_details(error.code(), clipped(&error), details)
     }
 }
 

@@ -1,7 +1,7 @@
 //! Routes an operator's request to the member that serves the SA, or the gateway the SA will belong
 //! to. Requests are forwarded at most once: a request from another member is handled here or fails.
 
-use super::{listing, members, operations};
+use super::{blocked, listing, members, operations};
 use crate::AdminError;
 use crate::doctor::{self, Doctor};
 use evergate_cluster::raft::ForwardHandler;
@@ -11,11 +11,11 @@ use evergate_member::running::RunningMember;
 use evergate_model::{GatewayId, SaId};
 use evergate_proto::{
     admin::{
-        ChildStats, InitiateRequest, InitiateResponse, ListSasRequest, RekeyRequest, RekeyResponse,
+        ChildStats, InitiateRequest, InitiateResponse, RekeyRequest, RekeyResponse,
         TerminateRequest, TerminateResponse, rekey_request, terminate_request,
     },
     forward::{
-        CallReply, CallRequest, Counters, RedirectCommitted, RedirectPeer,
+        CallReply, CallRequest, CountRequest, Counters, RedirectCommitted, RedirectPeer,
         call_reply::Result as Answer, call_request::Call,
     },
 };
@@ -136,37 +136,43 @@ pub(super) async fn terminate(
     Ok(TerminateResponse { count })
 }
 
-/// Fetches other members' data plane counters for the Child SAs of these records, by SPI. Members
-/// that time out are skipped.
+/// Fetches other members' data plane counters for the Child SAs of these records, by SPI. A member
+/// that does not answer is added to `silent`, and those are not asked.
 pub(super) async fn counters(
-    node: &Arc<RunningMember>,
-    request: &ListSasRequest,
+    node: &RunningMember,
     records: &[Arc<Record>],
+    silent: &mut BTreeSet<String>,
 ) -> HashMap<u32, ChildStats> {
-    let coordinator = &node.coordinator;
-    let gateways: BTreeSet<GatewayId> = records.iter().map(|r| r.gateway).collect();
-    let places = gateways.into_iter().filter_map(|g| served_by(node, g).ok());
-    let members: BTreeSet<ServedBy> = places.filter(|p| *p != ServedBy::Here).collect();
-    let calls = members.into_iter().map(|place| async move {
-        let ServedBy::At(member) = place else {
-            return HashMap::new();
-        };
-        let call = CallRequest {
-            call: Some(Call::Count(request.clone())),
-        };
-        let reply = coordinator
-            .cluster
-            .forward(&member, call, COUNTERS_TIMEOUT)
-            .await;
-        match reply.map(|reply| reply.result) {
-            Ok(Some(Answer::Count(counters))) => counters.children,
-            reply => {
-                debug!(event = "forward-failed", member, ?reply, "no counters");
-                HashMap::new()
-            }
+    let mut wanted: BTreeMap<String, Vec<u32>> = BTreeMap::new();
+    for record in records.iter().filter(|r| !r.children().is_empty()) {
+        if let Ok(ServedBy::At(member)) = served_by(node, record.gateway)
+            && !silent.contains(&member)
+        {
+            let spis = record.children().iter().map(|child| child.spi_in);
+            wanted.entry(member).or_default().extend(spis);
         }
+    }
+    let calls = wanted.into_iter().map(|(member, children)| async move {
+        let reply = ask_briefly(node, &member, Call::Count(CountRequest { children })).await;
+        (member, reply)
     });
-    join_all(calls).await.into_iter().flatten().collect()
+    let mut all = HashMap::new();
+    for (member, reply) in join_all(calls).await {
+        match reply {
+            Some(Answer::Count(counters)) => all.extend(counters.children),
+            _ => drop(silent.insert(member)),
+        }
+    }
+    all
+}
+
+/// Asks another member for something that it knows at once. `None` if it does not answer in time.
+pub(super) async fn ask_briefly(node: &RunningMember, member: &str, call: Call) -> Option<Answer> {
+    let request = CallRequest { call: Some(call) };
+    let cluster = &node.coordinator.cluster;
+    let reply = cluster.forward(member, request, COUNTERS_TIMEOUT).await;
+    let failed = |error: &_| debug!(event = "forward-failed", member, %error, "no answer");
+    reply.inspect_err(failed).ok()?.result
 }
 
 /// Installs the handler for requests forwarded by other members.
@@ -231,6 +237,8 @@ async fn answer(
             done.map(|()| Answer::Redirect(RedirectCommitted {}))
         }
         Some(Call::Count(request)) => Ok(Answer::Count(count(node, &request))),
+        Some(Call::Blocked(_)) => Ok(Answer::Blocked(blocked::list_here(node))),
+        Some(Call::Unblock(request)) => blocked::unblock_here(node, &request).map(Answer::Unblock),
         Some(call @ (Call::AddMember(_) | Call::PromoteMember(_) | Call::RemoveMember(_))) => {
             said("change the membership");
             members::run_as_leader(node, call).await
@@ -243,12 +251,8 @@ async fn answer(
 }
 
 /// Returns the local counters.
-fn count(node: &RunningMember, request: &ListSasRequest) -> Counters {
-    let records = listing::select(node, request);
-    let here = records
-        .iter()
-        .filter(|r| node.gateways.get(r.gateway).is_some());
-    let spis = here.flat_map(|r| r.children().iter().map(|c| c.spi_in));
+fn count(node: &RunningMember, request: &CountRequest) -> Counters {
+    let spis = request.children.iter().copied();
     let counted = spis.filter_map(|spi| Some((spi, listing::counted(node, spi)?)));
     Counters {
         children: counted.take(MAX_COUNTED).collect(),

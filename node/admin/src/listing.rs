@@ -1,5 +1,6 @@
 //! Status and SA listings, from the replicated state and the data plane.
 
+use crate::{cluster::count, walk};
 use evergate_dataplane::{ChildStats, Drops};
 use evergate_gateway::{clock::millis, service::GatewayService};
 use evergate_ike::{
@@ -9,13 +10,11 @@ use evergate_ike::{
 };
 use evergate_member::running::RunningMember;
 use evergate_model::Mode;
-use evergate_proto::admin::{
-    self, ChildSaState, GetStatusResponse, IkePhase, IkeSa, ListSasRequest,
-};
-use std::{collections::HashMap, sync::Arc, time::Duration};
+use evergate_proto::admin::{self, ChildSaState, GetStatusResponse, IkePhase, IkeSa};
+use std::{collections::HashMap, time::Duration};
 
 /// Returns this member's status.
-pub(super) fn status(node: &RunningMember) -> GetStatusResponse {
+pub(super) async fn status(node: &RunningMember) -> GetStatusResponse {
     let totals = node.gateways.parts.plane.totals();
     let admission = &node.gateways.parts.admission;
     let mut status = GetStatusResponse {
@@ -56,19 +55,21 @@ pub(super) fn status(node: &RunningMember) -> GetStatusResponse {
         status.connections = count(policy.connections.len());
         status.secrets = count(policy.secrets.len());
         status.pools = count(policy.pools.len());
-        status.leases = count(state.leases().count());
-        for record in state.sas() {
-            match phase(record) {
-                IkePhase::Connecting => status.ike_connecting += 1,
-                IkePhase::HalfOpen => status.ike_half_open += 1,
-                IkePhase::Closed => status.ike_closed += 1,
-                IkePhase::Unspecified | IkePhase::Established | IkePhase::Replaced => {
-                    status.ike_established += 1
-                }
-            }
-            status.children += count(record.children().len());
-        }
+        status.leases = count(state.leases().len());
+        status.last_event = state.last_event();
     });
+    walk::each_sa(node, |record| {
+        match phase(record) {
+            IkePhase::Connecting => status.ike_connecting += 1,
+            IkePhase::HalfOpen => status.ike_half_open += 1,
+            IkePhase::Closed => status.ike_closed += 1,
+            IkePhase::Unspecified | IkePhase::Established | IkePhase::Replaced => {
+                status.ike_established += 1
+            }
+        }
+        status.children += count(record.children().len());
+    })
+    .await;
     status
 }
 
@@ -84,10 +85,6 @@ fn gateway(service: &GatewayService) -> admin::Gateway {
     }
 }
 
-fn count(n: usize) -> u32 {
-    u32::try_from(n).unwrap_or(u32::MAX)
-}
-
 fn labelled(counters: impl Iterator<Item = (&'static str, u64)>) -> HashMap<String, u64> {
     counters.map(|(label, n)| (label.to_owned(), n)).collect()
 }
@@ -100,26 +97,7 @@ fn drops(drops: &Drops) -> HashMap<String, u64> {
         .collect()
 }
 
-/// The records that a request asks for.
-pub(super) fn select(node: &RunningMember, request: &ListSasRequest) -> Vec<Arc<Record>> {
-    let wanted = |record: &&Arc<Record>| {
-        let of_phase = match &record.phase {
-            Phase::Established(_) => true,
-            Phase::Closed(_) => request.closed && !request.established_only,
-            Phase::InitSent(_)
-            | Phase::Intermediate(_)
-            | Phase::AuthSent(_)
-            | Phase::HalfOpen(_) => !request.established_only,
-        };
-        request.ike.is_none_or(|id| record.id.0 == id) && of_phase
-    };
-    node.replica.read(|state| match &request.connection {
-        Some(name) => state.sas_for(name).filter(wanted).cloned().collect(),
-        None => state.sas().filter(wanted).cloned().collect(),
-    })
-}
-
-fn phase(record: &Record) -> IkePhase {
+pub(super) fn phase(record: &Record) -> IkePhase {
     match &record.phase {
         Phase::InitSent(_) | Phase::Intermediate(_) | Phase::AuthSent(_) => IkePhase::Connecting,
         Phase::HalfOpen(_) => IkePhase::HalfOpen,

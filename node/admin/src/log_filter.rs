@@ -1,8 +1,7 @@
 //! Reads and changes what a running member logs.
 
-use crate::doctor::Doctor;
+use crate::{AdminError, doctor::Doctor};
 use evergate_proto::admin::{SetLogFilterRequest, SetLogFilterResponse};
-use tonic::Status;
 
 /// Maximum length of a log filter, in bytes.
 const MAX_FILTER: usize = 4096;
@@ -23,18 +22,20 @@ pub trait LogFilter: Send + Sync {
 pub(super) fn set(
     doctor: &Doctor,
     request: &SetLogFilterRequest,
-) -> Result<SetLogFilterResponse, Status> {
+) -> Result<SetLogFilterResponse, AdminError> {
     let Some(environment) = &doctor.environment else {
-        return Err(Status::unimplemented("this member has no log of its own"));
+        return Err(AdminError::Unsupported(
+            "this member has no log of its own".into(),
+        ));
     };
     let (log, filter) = (&environment.log_filter, &request.filter);
     let previous = log.get();
     if filter.len() > MAX_FILTER {
         let what = format!("the filter is longer than {MAX_FILTER} bytes");
-        return Err(Status::invalid_argument(what));
+        return Err(AdminError::Invalid(what));
     }
     if !filter.is_empty() {
-        let refused = |error| Status::invalid_argument(format!("{error:#}"));
+        let refused = |error| AdminError::Invalid(format!("{error:#}"));
         log.set(filter).map_err(refused)?;
     }
     let filter = log.get();

@@ -31,6 +31,7 @@ use toml::Spanned;
 pub(super) struct ConfigFile {
     pub(super) member: Option<Spanned<MemberTable>>,
     pub(super) cluster: Option<Spanned<ClusterTable>>,
+    pub(super) admin: Option<Spanned<AdminTable>>,
     pub(super) dataplane: Option<Spanned<DataplaneTable>>,
     pub(super) limits: Option<Spanned<LimitsTable>>,
     pub(super) retransmit: Option<Spanned<RetransmitTable>>,
@@ -121,6 +122,31 @@ pub(super) struct ClusterTable {
     pub(super) election_min: Option<Text<Duration>>,
     /// Maximum election timeout.
     pub(super) election_max: Option<Text<Duration>>,
+}
+
+/// `[admin]`: the administration API over TCP.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct AdminTable {
+    /// Listen address for callers.
+    pub(super) listen: Text<SocketAddr>,
+    /// The CAs of callers' certificates. Defaults to the cluster's, as do the next two.
+    pub(super) ca: Option<PathBuf>,
+    /// The certificate that callers are shown.
+    pub(super) cert: Option<PathBuf>,
+    /// Its private key.
+    pub(super) key: Option<PathBuf>,
+    /// The CRLs of those CAs.
+    pub(super) crl: Option<PathBuf>,
+    /// Certificates that are at least readers.
+    #[serde(default)]
+    pub(super) readers: Vec<Text<IdPattern>>,
+    /// Those that are operators.
+    #[serde(default)]
+    pub(super) operators: Vec<Text<IdPattern>>,
+    /// Those that are administrators.
+    #[serde(default)]
+    pub(super) administrators: Vec<Text<IdPattern>>,
 }
 
 /// `[[cluster.members]]`: a member of the cluster.

@@ -9,6 +9,7 @@
 //! replicated as one versioned document. Each value is checked as it is parsed, then the document
 //! as a whole. Every problem has a source location.
 
+mod admin;
 pub mod changes;
 mod child;
 mod cluster;
@@ -32,6 +33,7 @@ mod validate;
 mod values;
 mod volumes;
 
+pub use admin::AdminConfig;
 pub use cluster::{ClusterConfig, is_endpoint};
 pub use document::{DataplaneTable, LimitsTable, MemberTable, PlaneKind, TelemetryTable};
 pub use local::MAX_PLANE_WORKERS;
@@ -59,6 +61,8 @@ pub struct Config {
     pub member: Option<MemberTable>,
     /// The other members; absent where there are none.
     pub cluster: Option<ClusterConfig>,
+    /// The administration API over TCP; absent if there is only the socket.
+    pub admin: Option<AdminConfig>,
     /// The data plane's settings.
     pub dataplane: DataplaneTable,
     /// Limits on load from unauthenticated peers.

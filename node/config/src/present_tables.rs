@@ -18,6 +18,17 @@ pub struct PresentTables {
 }
 
 impl PresentTables {
+    /// Every table, for a policy that replaces the current one as a whole.
+    pub const ALL: Self = Self {
+        gateways: true,
+        connections: true,
+        secrets: true,
+        ppks: true,
+        authorities: true,
+        pools: true,
+        retransmit: true,
+    };
+
     pub(super) fn in_document(document: &ConfigFile) -> Self {
         Self {
             gateways: document.gateways.is_some(),

@@ -37,6 +37,7 @@ pub(super) fn validate(
     let gateways = check.gateways(named(document.gateways));
     check.place(document.member.as_ref());
     let cluster = check.cluster(document.cluster, document.member.as_ref(), &gateways);
+    let admin = check.admin(document.admin, cluster.as_ref());
     let pools = check.pools(named(document.pools));
     let (secrets, private_keys) = check.secrets(named(document.secrets));
     let authorities = check.authorities(named(document.authorities));
@@ -61,6 +62,7 @@ pub(super) fn validate(
         file: None,
         member: document.member.map(Spanned::into_inner),
         cluster,
+        admin,
         dataplane: document
             .dataplane
             .map(Spanned::into_inner)

@@ -102,7 +102,7 @@ async fn start_all(
     let decorator = evergate_member::decorator::Undecorated;
     let checks = HealthChecks::default();
     let starting = answer_while_starting(config, &checks).await?;
-    let running = start(config, keys, reload, &decorator).await?;
+    let running = start(config, keys, Arc::clone(&reload), &decorator).await?;
     drop(starting);
     if let Some(telemetry) = observers.telemetry {
         telemetry.observe(&running)?;
@@ -114,7 +114,11 @@ async fn start_all(
         log_filter: observers.log_filter,
     };
     if let Some(member) = &config.member {
-        evergate_admin::serve(Arc::clone(&running), surroundings, &member.admin_socket).await?;
+        let listeners = evergate_admin::Listeners {
+            socket: &member.admin_socket,
+            tcp: config.admin.as_ref(),
+        };
+        evergate_admin::serve(Arc::clone(&running), surroundings, listeners, reload).await?;
         info!(event = "started", member = member.name, "serving");
     }
     checks.started(&running);

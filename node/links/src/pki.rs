@@ -2,7 +2,7 @@
 
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose, PKCS_ECDSA_P256_SHA256,
+    KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, SanType,
 };
 use std::{
     fmt, fs,
@@ -55,9 +55,7 @@ pub enum PkiError {
     #[error("certificate: {0}")]
     Certificate(#[from] rcgen::Error),
     /// The name is not valid in a certificate.
-    #[error(
-        "{0:?} is not a valid member name: use letters, digits, hyphens and dots, as in a host name"
-    )]
+    #[error("{0:?} is not a valid name: use letters, digits, hyphens and dots, as in a host name")]
     Name(String),
 }
 
@@ -89,18 +87,48 @@ pub fn issue(authority: &PemPair, name: &str) -> Result<PemPair, PkiError> {
     if !is_name(name) {
         return Err(PkiError::Name(name.to_owned()));
     }
-    let issuer =
-        Issuer::from_ca_cert_pem(&authority.certificate, KeyPair::from_pem(&authority.key)?)?;
-    let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
     let mut params = CertificateParams::new(vec![name.to_owned()])?;
-    params.distinguished_name.push(DnType::CommonName, name);
-    params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages = vec![
         ExtendedKeyUsagePurpose::ServerAuth,
         ExtendedKeyUsagePurpose::ClientAuth,
     ];
+    sign(authority, params, name, MEMBER_DAYS)
+}
+
+/// Makes a certificate for a caller of the administration API, with the URI of its role. It has no
+/// DNS name, so it cannot pass for a member.
+///
+/// # Errors
+/// If the name is not like a host name, or the CA cannot be read.
+pub fn issue_caller(
+    authority: &PemPair,
+    name: &str,
+    role_uri: &str,
+    days: u16,
+) -> Result<PemPair, PkiError> {
+    if !is_name(name) {
+        return Err(PkiError::Name(name.to_owned()));
+    }
+    let mut params = CertificateParams::default();
+    params.subject_alt_names = vec![SanType::URI(role_uri.try_into()?)];
+    params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+    sign(authority, params, name, days.into())
+}
+
+/// Completes a certificate for a new key.
+fn sign(
+    authority: &PemPair,
+    mut params: CertificateParams,
+    name: &str,
+    days: i64,
+) -> Result<PemPair, PkiError> {
+    let issuer =
+        Issuer::from_ca_cert_pem(&authority.certificate, KeyPair::from_pem(&authority.key)?)?;
+    let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
+    params.distinguished_name.push(DnType::CommonName, name);
+    params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.use_authority_key_identifier_extension = true;
-    validity(&mut params, MEMBER_DAYS);
+    validity(&mut params, days);
     let certificate = params.signed_by(&key, &issuer)?;
     Ok(PemPair {
         certificate: certificate.pem(),
@@ -142,6 +170,18 @@ pub fn init(dir: &Path) -> Result<PemPair, PkiError> {
 /// # Errors
 /// If there is no CA, the member already has a certificate, or writing fails.
 pub fn issue_in(dir: &Path, name: &str) -> Result<PemPair, PkiError> {
+    make_in(dir, name, |authority| issue(authority, name))
+}
+
+/// Writes what `make` issues with the CA of a directory to `NAME.pem` and `NAME.key` in it.
+///
+/// # Errors
+/// As for [`issue_in`].
+pub fn make_in(
+    dir: &Path,
+    name: &str,
+    make: impl FnOnce(&PemPair) -> Result<PemPair, PkiError>,
+) -> Result<PemPair, PkiError> {
     let read = |file: &str| {
         let path = dir.join(file);
         fs::read_to_string(&path).map_err(io_error(&path))
@@ -150,7 +190,7 @@ pub fn issue_in(dir: &Path, name: &str) -> Result<PemPair, PkiError> {
         certificate: read(AUTHORITY.0)?,
         key: read(AUTHORITY.1)?.into(),
     };
-    let made = issue(&authority, name)?;
+    let made = make(&authority)?;
     write(dir, (&format!("{name}.pem"), &format!("{name}.key")), &made)?;
     Ok(made)
 }

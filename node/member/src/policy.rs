@@ -109,6 +109,7 @@ pub(crate) async fn apply_file(
         }
         if !same || version == 0 {
             let command = Command::SetPolicy {
+                author: format!("the file of {}", member.name),
                 expected: version,
                 policy: Arc::new(policy),
             };
@@ -203,13 +204,13 @@ pub async fn apply(
     gateways: &Gateways,
     (said, given): (PresentTables, &Policy),
     terms: ApplyOptions,
+    author: &str,
 ) -> Result<Applied, ApplyError> {
     let log = &gateways.parts.log;
-    let (version, policy, changes) = log.read(|state| {
-        let policy = said.merge(given, state.policy());
-        let changes = changes_to(state, &policy);
-        (state.policy_version(), policy, changes)
-    });
+    let (version, before) = log.read(|s| (s.policy_version(), Arc::clone(s.policy())));
+    let policy = said.merge(given, &before);
+    let mut changes = changes::between(&before, &policy);
+    log.read(|state| changes::count_sas(&mut changes, &before, state.sas()));
     let expected = terms.expected.unwrap_or(version);
     // Refuse even if the expected version just has not arrived here yet: the policy was derived
     // from an earlier one.
@@ -227,6 +228,7 @@ pub async fn apply(
         return Err(ApplyError::InUse(used));
     }
     let command = Command::SetPolicy {
+        author: author.to_owned(),
         expected,
         policy: Arc::new(policy),
     };
@@ -238,7 +240,7 @@ pub async fn apply(
         Outcome::Refused(refusal) => return Err(refusal.into()),
         outcome => debug_assert_eq!(outcome, Outcome::Applied),
     }
-    let (version, policy) = log.read(|s| (s.policy_version(), Arc::clone(s.policy())));
+    let (version, policy) = (expected + 1, log.read(|s| Arc::clone(s.policy())));
     gateways.adopt_policy(&policy).await;
     info!(
         event = "policy-applied",
@@ -301,6 +303,7 @@ mod tests {
         assert_eq!(now(), (1, named("a")));
         // An operator applies another policy; the file is unchanged.
         let set = Command::SetPolicy {
+            author: String::new(),
             expected: 1,
             policy: Arc::new(secret("b").policy),
         };

@@ -1,6 +1,6 @@
 //! Checks of the replicated state: exhausted pools, and SAs whose configuration was removed.
 
-use crate::subject::Subject;
+use crate::{pools::size, subject::Subject};
 use evergate_ike::{
     policy::{Policy, Pool},
     record::{Phase, Record},
@@ -54,16 +54,6 @@ fn scarce(policy: &Policy, leased: impl Iterator<Item = IpAddr>) -> Vec<String> 
         })
     });
     said.collect()
-}
-
-fn size(pool: &Pool) -> u128 {
-    let number = |address: IpAddr| match address {
-        IpAddr::V4(a) => u128::from(a.to_bits()),
-        IpAddr::V6(a) => a.to_bits(),
-    };
-    number(pool.last)
-        .saturating_sub(number(pool.first))
-        .saturating_add(1)
 }
 
 /// Connections and children that are not configured any more, but carry packets.

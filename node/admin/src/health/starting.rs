@@ -32,7 +32,7 @@ impl StartingSocket {
     /// # Errors
     /// If it cannot be made, or another process listens on it.
     pub async fn open(path: &Path, checks: HealthChecks) -> io::Result<Self> {
-        let connections = UnixListenerStream::new(crate::listen(path).await?);
+        let connections = UnixListenerStream::new(crate::server::listen(path).await?);
         let stop = CancellationToken::new();
         let server = Server::builder()
             .add_service(checks.service())
@@ -48,7 +48,7 @@ impl StartingSocket {
 
 impl Drop for StartingSocket {
     fn drop(&mut self) {
-        crate::remove(&self.path);
+        crate::server::remove(&self.path);
     }
 }
 

@@ -52,6 +52,13 @@ impl PkiAuthenticator {
         self.revocations.at(uris, now).await;
     }
 
+    /// Makes the next use of each CRL and OCSP response fetch it again. They are kept until then,
+    /// in case that fails.
+    pub async fn refresh_revocations(&self) {
+        self.revocations.refresh().await;
+        self.responders.refresh().await;
+    }
+
     /// Describes problems with the CRLs requested so far.
     pub fn troubles(&self, now: UnixMillis) -> Vec<String> {
         self.revocations.troubles(now)

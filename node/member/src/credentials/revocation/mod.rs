@@ -59,6 +59,17 @@ impl CrlCache {
         all.into_iter().flatten().collect()
     }
 
+    /// Makes every entry due.
+    pub(crate) async fn refresh(&self) {
+        let all: Vec<_> = {
+            let entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
+            entries.values().cloned().collect()
+        };
+        for entry in all {
+            entry.lock().await.again = UnixMillis::default();
+        }
+    }
+
     async fn one(&self, uri: &str, now: UnixMillis) -> Option<Arc<Crl>> {
         let entry = self.entry(uri)?;
         let mut entry = entry.lock().await;

@@ -46,6 +46,17 @@ impl OcspCache {
         all.into_iter().flatten().collect()
     }
 
+    /// Makes every entry due.
+    pub(crate) async fn refresh(&self) {
+        let all: Vec<_> = {
+            let entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
+            entries.values().cloned().collect()
+        };
+        for entry in all {
+            entry.lock().await.again = UnixMillis::default();
+        }
+    }
+
     async fn one(&self, inquiry: &OcspQuery, now: UnixMillis) -> Option<Arc<OcspStatus>> {
         let entry = self.entry(&inquiry.id)?;
         let mut entry = entry.lock().await;

@@ -1,0 +1,190 @@
+//! A connection to the API, and what is known of its other end.
+
+use super::{Access, Caller, tokens};
+use crate::AdminError;
+use evergate_links::{BoxStream, handshakes::HandshakePermit};
+use evergate_state::ApiRole;
+use futures::FutureExt;
+use std::{
+    collections::BTreeSet,
+    io,
+    net::SocketAddr,
+    pin::Pin,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    task::{Context, Poll},
+};
+use tokio::{
+    io::{AsyncRead, AsyncWrite, ReadBuf},
+    net::UnixStream,
+    sync::OwnedSemaphorePermit,
+};
+use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
+use tonic::{codegen::http::HeaderValue, transport::server::Connected};
+
+/// The other end of a connection.
+pub(crate) struct Session {
+    /// Its address; `None` on the Unix socket.
+    pub(super) from: Option<SocketAddr>,
+    /// Who it is if a call has no token, or why it is nobody.
+    known_as: Result<Caller, AdminError>,
+    standing: Mutex<Standing>,
+    /// Cancelled to close the connection, and when it is closed.
+    pub(super) closed: CancellationToken,
+}
+
+#[derive(Default)]
+struct Standing {
+    /// Its place among strangers, until it has authenticated.
+    probation: Option<HandshakePermit>,
+    /// Its place among the connections of its role, from then on.
+    place: Option<OwnedSemaphorePermit>,
+    /// The digests of the valid tokens that it has shown.
+    tokens: BTreeSet<tokens::Digest>,
+}
+
+impl Session {
+    fn new(
+        from: Option<SocketAddr>,
+        known_as: Result<Caller, AdminError>,
+        probation: Option<HandshakePermit>,
+    ) -> Arc<Self> {
+        let standing = Standing {
+            probation,
+            ..Standing::default()
+        };
+        Arc::new(Self {
+            from,
+            known_as,
+            standing: Mutex::new(standing),
+            closed: CancellationToken::new(),
+        })
+    }
+
+    /// The other end of a TLS connection.
+    pub(super) fn remote(
+        from: SocketAddr,
+        certified: Result<Caller, AdminError>,
+        probation: HandshakePermit,
+    ) -> Arc<Self> {
+        Self::new(Some(from), certified, Some(probation))
+    }
+
+    fn standing(&self) -> MutexGuard<'_, Standing> {
+        self.standing.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The caller of a call with this authorization header. A token counts before a certificate.
+    /// The first success ends the connection's probation.
+    pub(super) fn caller(
+        &self,
+        access: &Access,
+        authorization: Option<&HeaderValue>,
+    ) -> Result<Caller, AdminError> {
+        let caller = match authorization {
+            Some(header) => {
+                let digest = tokens::in_header(header)?;
+                let caller = tokens::bearer(&access.node, &digest)?;
+                self.standing().tokens.insert(digest);
+                caller
+            }
+            None => self.known_as.clone()?,
+        };
+        let mut standing = self.standing();
+        if let Some(probation) = &standing.probation {
+            probation.proven();
+            standing.place = Some(access.connections.take(caller.role, "connections")?);
+            standing.probation = None;
+        }
+        Ok(caller)
+    }
+
+    /// Whether it has yet to authenticate, or found no place when it did.
+    pub(super) fn is_on_probation(&self) -> bool {
+        self.standing().place.is_none()
+    }
+
+    /// Checks the tokens that it has shown again. Streams outlast the check of their call.
+    pub(super) fn check_tokens(&self, access: &Access) -> Result<(), AdminError> {
+        let shown = self.standing().tokens.clone();
+        let mut shown = shown.iter();
+        shown.try_for_each(|digest| tokens::bearer(&access.node, digest).map(drop))
+    }
+}
+
+/// A connection that ends when its session is closed.
+pub(crate) struct Connection {
+    stream: BoxStream,
+    session: Arc<Session>,
+    closed: Pin<Box<WaitForCancellationFutureOwned>>,
+}
+
+impl Connection {
+    pub(super) fn new(stream: BoxStream, session: Arc<Session>) -> Self {
+        let closed = Box::pin(session.closed.clone().cancelled_owned());
+        Self {
+            stream,
+            session,
+            closed,
+        }
+    }
+
+    /// A connection to the Unix socket, which only administrators can open.
+    pub(crate) fn local(stream: UnixStream) -> Self {
+        let uid = stream.peer_cred().map(|peer| peer.uid().to_string());
+        let caller = Caller {
+            name: format!("uid {}", uid.as_deref().unwrap_or("unknown")),
+            role: ApiRole::Administrator,
+            expires_at_ms: None,
+        };
+        Self::new(Box::new(stream), Session::new(None, Ok(caller), None))
+    }
+
+    fn open(&mut self, cx: &mut Context<'_>) -> io::Result<Pin<&mut BoxStream>> {
+        match self.closed.poll_unpin(cx) {
+            Poll::Ready(()) => Err(io::ErrorKind::ConnectionAborted.into()),
+            Poll::Pending => Ok(Pin::new(&mut self.stream)),
+        }
+    }
+}
+
+impl Drop for Connection {
+    fn drop(&mut self) {
+        self.session.closed.cancel();
+    }
+}
+
+impl Connected for Connection {
+    type ConnectInfo = Arc<Session>;
+
+    fn connect_info(&self) -> Arc<Session> {
+        Arc::clone(&self.session)
+    }
+}
+
+impl AsyncRead for Connection {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        self.open(cx)?.poll_read(cx, buf)
+    }
+}
+
+impl AsyncWrite for Connection {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        self.open(cx)?.poll_write(cx, buf)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.open(cx)?.poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.open(cx)?.poll_shutdown(cx)
+    }
+}

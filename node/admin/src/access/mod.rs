@@ -1,0 +1,258 @@
+//! Who may call what. Every call passes [`Guarded`], which finds out the caller, checks the role,
+//! bounds what the call may cost and gives it a request ID.
+
+mod connection;
+mod roles;
+mod tcp;
+mod tls;
+pub(crate) mod tokens;
+
+pub(crate) use connection::Connection;
+pub(crate) use roles::role_from_proto;
+pub use roles::role_to_proto;
+pub(crate) use tcp::{MAX_STREAMS, accept, listen};
+pub(crate) use tls::ApiTls;
+
+use crate::{AdminError, audit};
+use connection::Session;
+use evergate_gateway::rate::PerSecondLimit;
+use evergate_member::running::RunningMember;
+use evergate_state::ApiRole;
+use futures::{FutureExt, future::BoxFuture};
+use http_body_util::{BodyExt, Limited};
+use std::{
+    convert::Infallible,
+    sync::Arc,
+    task::{Context, Poll},
+    time::Instant,
+};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tonic::{
+    Status,
+    body::Body,
+    codegen::{
+        Service,
+        http::{HeaderMap, HeaderValue, Request, Response, header::AUTHORIZATION},
+    },
+    service::Routes,
+};
+use tracing::{Instrument, debug, info_span, warn};
+
+/// Connections over TCP for each role, so that readers cannot lock out administrators.
+const MAX_CONNECTIONS: usize = 64;
+
+/// Calls in progress over TCP for each role, streams included.
+const MAX_CALLS: usize = 64;
+
+/// Bytes in a request, unless it is an administrator's, which may hold a policy document.
+const MAX_REQUEST: usize = 64 << 10;
+
+/// Refused connections and calls per second that are logged.
+const REFUSALS_PER_SECOND: u32 = 5;
+
+/// The header with the ID of a request.
+const REQUEST_ID: &str = "x-request-id";
+
+/// Length of a request ID that a client chooses.
+const MAX_REQUEST_ID: usize = 64;
+
+/// Somebody who has proven who they are.
+#[derive(Clone, Debug)]
+pub(crate) struct Caller {
+    /// The kind of proof and its name.
+    pub(crate) name: String,
+    pub(crate) role: ApiRole,
+    /// When the proof expires, in Unix milliseconds.
+    pub(crate) expires_at_ms: Option<u64>,
+}
+
+/// A call in progress. Handlers find it among the extensions of their request.
+#[derive(Clone, Debug)]
+pub(crate) struct Call {
+    pub(crate) caller: Caller,
+    /// The caller's address; `None` on the Unix socket.
+    pub(crate) from: Option<std::net::SocketAddr>,
+    pub(crate) request_id: String,
+    /// The name of the method.
+    pub(crate) method: String,
+}
+
+impl Call {
+    /// The call that a request belongs to.
+    pub(crate) fn of<T>(request: &tonic::Request<T>) -> Result<Self, AdminError> {
+        let call = request.extensions().get().cloned();
+        call.ok_or_else(|| AdminError::Internal("the call has not been authorised".into()))
+    }
+}
+
+/// A number of places for each role.
+struct Places([Arc<Semaphore>; ApiRole::ALL.len()]);
+
+impl Places {
+    fn new(each: usize) -> Self {
+        Self(ApiRole::ALL.map(|_| Arc::new(Semaphore::new(each))))
+    }
+
+    fn take(&self, role: ApiRole, of: &str) -> Result<OwnedSemaphorePermit, AdminError> {
+        let taken = Arc::clone(&self.0[role as usize]).try_acquire_owned();
+        taken
+            .map_err(|_| AdminError::Exhausted(format!("this member has too many {of} of {role}s")))
+    }
+}
+
+/// What all connections of a member share.
+pub(crate) struct Access {
+    node: Arc<RunningMember>,
+    connections: Places,
+    calls: Places,
+    /// Limits the log lines about those who have not authenticated.
+    strangers: PerSecondLimit,
+    /// Limits the audit entries about roles that are too low.
+    denials: PerSecondLimit,
+}
+
+impl Access {
+    pub(crate) fn new(node: Arc<RunningMember>) -> Arc<Self> {
+        Arc::new(Self {
+            node,
+            connections: Places::new(MAX_CONNECTIONS),
+            calls: Places::new(MAX_CALLS),
+            strangers: PerSecondLimit::new(REFUSALS_PER_SECOND),
+            denials: PerSecondLimit::new(REFUSALS_PER_SECOND),
+        })
+    }
+
+    /// Logs that a connection or a call was turned away.
+    fn log_refusal(&self, from: std::net::SocketAddr, why: &dyn std::fmt::Display) {
+        if let Some(suppressed) = self.strangers.pass(Instant::now()) {
+            warn!(event = "api-refused", %from, suppressed, "refused a caller of the API: {why}");
+        }
+    }
+
+    /// Decides on a call. One over TCP gets a place, which it must hold until it ends.
+    fn admit(
+        &self,
+        request: &Request<Body>,
+        request_id: &str,
+    ) -> Result<(Call, Option<OwnedSemaphorePermit>), AdminError> {
+        let session = request.extensions().get::<Arc<Session>>();
+        let session = session.ok_or_else(|| AdminError::Internal("there is no session".into()))?;
+        let caller = session.caller(self, request.headers().get(AUTHORIZATION));
+        if let (Err(error), Some(from)) = (&caller, session.from) {
+            self.log_refusal(from, error);
+        }
+        let path = request.uri().path();
+        let call = Call {
+            caller: caller?,
+            from: session.from,
+            request_id: request_id.to_owned(),
+            method: crate::error::clipped(&path.rsplit('/').next().unwrap_or_default()),
+        };
+        let (Caller { name, role, .. }, needed) = (&call.caller, roles::needed_for(path));
+        if *role < needed {
+            let method = &call.method;
+            let error = AdminError::Denied(format!(
+                "{method} needs the role {needed}, and {name} has the role {role}"
+            ));
+            if self.denials.pass(Instant::now()).is_some() {
+                audit::refused(&self.node, &call, "", error.code(), &error);
+            }
+            return Err(error);
+        }
+        debug!(
+            event = "api-call",
+            caller = name,
+            "{} is called",
+            call.method
+        );
+        let place = call.from.map(|_| self.calls.take(*role, "calls"));
+        Ok((call, place.transpose()?))
+    }
+}
+
+/// The services behind the access check.
+#[derive(Clone)]
+pub(crate) struct Guarded {
+    pub(crate) routes: Routes,
+    pub(crate) access: Arc<Access>,
+}
+
+impl Guarded {
+    async fn answer(mut self, mut request: Request<Body>, request_id: &str) -> Response<Body> {
+        let (call, place) = match self.access.admit(&request, request_id) {
+            Ok(admitted) => admitted,
+            Err(error) => return Status::from(error).into_http(),
+        };
+        if call.caller.role < ApiRole::Administrator {
+            let too_long = |_| Status::invalid_argument("the request is too long, or broke off");
+            request =
+                request.map(|body| Body::new(Limited::new(body, MAX_REQUEST).map_err(too_long)));
+        }
+        request.extensions_mut().insert(call);
+        let Ok(response) = self.routes.call(request).await;
+        // A stream holds its place until it ends or its reader goes away.
+        let holding = move |error| {
+            let _held = &place;
+            error
+        };
+        response.map(|body| Body::new(body.map_err(holding)))
+    }
+}
+
+impl Service<Request<Body>> for Guarded {
+    type Response = Response<Body>;
+    type Error = Infallible;
+    type Future = BoxFuture<'static, Result<Self::Response, Infallible>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: Request<Body>) -> Self::Future {
+        let (this, request_id) = (self.clone(), request_id(request.headers()));
+        let span = info_span!("call", request_id);
+        let answered = async move {
+            let mut response = this.answer(request, &request_id).await;
+            if let Ok(value) = HeaderValue::try_from(request_id) {
+                response.headers_mut().insert(REQUEST_ID, value);
+            }
+            Ok(response)
+        };
+        answered.instrument(span).boxed()
+    }
+}
+
+/// The ID that the client has chosen, if it is fit for a log, or else a new one.
+fn request_id(headers: &HeaderMap) -> String {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
+    let given = headers.get(REQUEST_ID).and_then(|id| id.to_str().ok());
+    match given {
+        Some(id) if (1..=MAX_REQUEST_ID).contains(&id.len()) && id.chars().all(is_plain) => {
+            id.to_owned()
+        }
+        _ => base16ct::lower::encode_string(&random::<8>()),
+    }
+}
+
+/// Bytes that nobody can guess.
+pub(crate) fn random<const N: usize>() -> [u8; N] {
+    let mut bytes = [0; N];
+    evergate_ike::env::Entropy::fill(&mut evergate_gateway::clock::SystemEntropy, &mut bytes);
+    bytes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_request_id_cannot_forge_fields_of_the_log() {
+        let chosen = |id: &str| {
+            let headers =
+                HeaderMap::from_iter([(REQUEST_ID.parse().unwrap(), id.parse().unwrap())]);
+            request_id(&headers) == id
+        };
+        assert!(chosen("job-7.a_b"));
+        assert!(!chosen("a event=\"audit\"") && !chosen("") && !chosen(&"a".repeat(65)));
+    }
+}

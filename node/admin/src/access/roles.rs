@@ -1,0 +1,98 @@
+//! The role that each call needs.
+
+use crate::AdminError;
+use evergate_proto::admin::Role;
+use evergate_state::ApiRole;
+
+/// The calls of readers.
+const READING: &[&str] = &[
+    "DiffRevisions",
+    "GetCaller",
+    "GetStatus",
+    "ListAlerts",
+    "ListAlgorithms",
+    "ListAuthorities",
+    "ListBlocked",
+    "ListCertificates",
+    "ListConnections",
+    "ListGateways",
+    "ListKeys",
+    "ListLeases",
+    "ListMembers",
+    "ListPools",
+    "ListRevisions",
+    "ListSas",
+    "WatchEvents",
+    "WatchGateways",
+];
+
+/// The further calls of operators. Diagnose is among them because it makes every member work.
+const OPERATING: &[&str] = &[
+    "Diagnose",
+    "DrainGateways",
+    "DrainMember",
+    "Initiate",
+    "MoveGateway",
+    "Redirect",
+    "Rekey",
+    "Terminate",
+    "Unblock",
+];
+
+/// The lowest role that may call a path. Whatever is not listed is for administrators. That
+/// includes dry runs of ApplyConfig, because a document names files to read and programs to run.
+pub(super) fn needed_for(path: &str) -> ApiRole {
+    match path.rsplit_once('/').unwrap_or_default() {
+        ("/evergate.admin.v1.Admin", method) if READING.contains(&method) => ApiRole::Reader,
+        ("/evergate.admin.v1.Admin", method) if OPERATING.contains(&method) => ApiRole::Operator,
+        (
+            "/grpc.health.v1.Health"
+            | "/grpc.reflection.v1.ServerReflection"
+            | "/grpc.reflection.v1alpha.ServerReflection",
+            _,
+        ) => ApiRole::Reader,
+        _ => ApiRole::Administrator,
+    }
+}
+
+/// A role as the protocol has it.
+pub fn role_to_proto(role: ApiRole) -> Role {
+    match role {
+        ApiRole::Reader => Role::Reader,
+        ApiRole::Operator => Role::Operator,
+        ApiRole::Administrator => Role::Administrator,
+    }
+}
+
+pub(crate) fn role_from_proto(role: Role) -> Result<ApiRole, AdminError> {
+    let found = ApiRole::ALL.into_iter().find(|r| role_to_proto(*r) == role);
+    found.ok_or_else(|| AdminError::field("role", "expected reader, operator or administrator"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_is_not_listed_is_for_administrators() {
+        assert_eq!(
+            needed_for("/evergate.admin.v1.Admin/ListSas"),
+            ApiRole::Reader
+        );
+        assert_eq!(
+            needed_for("/evergate.admin.v1.Admin/Rekey"),
+            ApiRole::Operator
+        );
+        for path in [
+            "/evergate.admin.v1.Admin/Capture",
+            "/evergate.admin.v1.Admin/ApplyConfig",
+            "/evergate.admin.v1.Admin/NotInventedYet",
+            "/evergate.admin.v1.Admin/Capture/ListSas",
+            "/grpc.health.v1.Health/../evergate.admin.v1.Admin/Capture",
+            "/other.Service/ListSas",
+            "",
+        ] {
+            assert_eq!(needed_for(path), ApiRole::Administrator, "{path}");
+        }
+    }
+}

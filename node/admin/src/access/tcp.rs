@@ -1,0 +1,130 @@
+//! Connections over TCP. Anybody can open one, so until it has authenticated it holds one of a few
+//! places, for a few seconds.
+
+use super::{Access, ApiTls, Connection, connection::Session};
+use crate::AdminError;
+use evergate_links::handshakes::{HandshakeLimiter, HandshakePermit, MIN_HOLD_TIME};
+use evergate_member::marked;
+use rustls::pki_types::CertificateDer;
+use std::{io, net::SocketAddr, sync::Arc, time::Duration};
+use tokio::{
+    net::{TcpListener, TcpSocket, TcpStream},
+    sync::mpsc,
+    time::{Instant, sleep, sleep_until, timeout_at},
+};
+use tracing::info;
+
+/// Time from accepting a connection until it must have shown a role.
+const PROBATION: Duration = Duration::from_secs(10);
+
+/// Interval at which the credentials of a connection are checked again.
+const RECHECK: Duration = Duration::from_secs(1);
+
+/// Calls in progress on one connection; further ones wait in the client.
+pub(crate) const MAX_STREAMS: u32 = 16;
+
+/// Connections that the kernel holds until they are accepted.
+const BACKLOG: u32 = 128;
+
+/// Connections that are accepted before other tasks get their turn, and the pause that follows. It
+/// caps the CPU time that a flood of connections takes from IKE.
+const ACCEPTED_AT_ONCE: usize = 32;
+const ACCEPT_PAUSE: Duration = Duration::from_millis(10);
+
+/// Opens the port. Its connections bear the member's mark, so they never depend on a tunnel.
+pub(crate) fn listen(address: SocketAddr) -> io::Result<TcpListener> {
+    let socket = match address {
+        SocketAddr::V4(_) => TcpSocket::new_v4(),
+        SocketAddr::V6(_) => TcpSocket::new_v6(),
+    }?;
+    marked::mark(&socket);
+    socket.set_reuseaddr(true)?;
+    socket.bind(address)?;
+    socket.listen(BACKLOG)
+}
+
+/// Accepts connections, and passes on those that complete the TLS handshake.
+pub(crate) async fn accept(
+    listener: TcpListener,
+    tls: Arc<ApiTls>,
+    access: Arc<Access>,
+    server: mpsc::Sender<Connection>,
+) {
+    let strangers = HandshakeLimiter::new(Vec::new);
+    loop {
+        for _ in 0..ACCEPTED_AT_ONCE {
+            // An error is a connection that is gone again, or a passing lack of descriptors.
+            let Ok((tcp, from)) = listener.accept().await else {
+                break;
+            };
+            let Some(probation) = strangers.try_acquire(Some(from.ip())) else {
+                access.log_refusal(from, &"too many connections have yet to authenticate");
+                continue;
+            };
+            let shared = (Arc::clone(&tls), Arc::clone(&access));
+            tokio::spawn(attend(tcp, from, probation, shared, server.clone()));
+        }
+        sleep(ACCEPT_PAUSE).await;
+    }
+}
+
+/// Hands a connection to the server, and closes it when it has no valid credentials.
+async fn attend(
+    tcp: TcpStream,
+    from: SocketAddr,
+    probation: HandshakePermit,
+    (tls, access): (Arc<ApiTls>, Arc<Access>),
+    server: mpsc::Sender<Connection>,
+) {
+    let began = Instant::now();
+    // If this fails the socket is dead, which the handshake finds out.
+    let _ = tcp.set_nodelay(true);
+    let mut trust = tls.current();
+    let accepted = timeout_at(began + PROBATION, trust.acceptor.accept(tcp)).await;
+    let stream = match accepted.unwrap_or_else(|late| Err(late.into())) {
+        Ok(stream) => stream,
+        Err(error) => {
+            access.log_refusal(from, &format_args!("TLS: {error}"));
+            // Holding the place makes the number of places a limit on the rate too.
+            return sleep_until(began + MIN_HOLD_TIME).await;
+        }
+    };
+    let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
+    let chain: Vec<CertificateDer<'static>> = chain.to_vec();
+    let certified = tls.caller(&access.node, chain.first());
+    let expires_at_ms = certified.as_ref().ok().and_then(|c| c.expires_at_ms);
+    let session = Session::remote(from, certified, probation);
+    // A certificate ends the probation at once. If it does not, the first call is told why.
+    let _ = session.caller(&access, None);
+    let connection = Connection::new(Box::new(stream), Arc::clone(&session));
+    if server.send(connection).await.is_err() {
+        return;
+    }
+    let mut check = || {
+        if session.is_on_probation() && began.elapsed() > PROBATION {
+            return Err(AdminError::Unauthenticated(
+                "it was not admitted in time".into(),
+            ));
+        }
+        let before = std::mem::replace(&mut trust, tls.current());
+        let now = evergate_gateway::clock::calendar().0;
+        if !Arc::ptr_eq(&before, &trust) || expires_at_ms.is_some_and(|end| end < now) {
+            trust.verify(&chain)?;
+        }
+        session.check_tokens(&access)
+    };
+    while session
+        .closed
+        .run_until_cancelled(sleep(RECHECK))
+        .await
+        .is_some()
+    {
+        if let Err(why) = check() {
+            info!(event = "api-closed", %from, "closing a connection to the API: {why}");
+            session.closed.cancel();
+        }
+    }
+    if session.is_on_probation() {
+        sleep_until(began + MIN_HOLD_TIME).await;
+    }
+}

@@ -1,0 +1,249 @@
+//! TLS of the API, and the roles of certificates.
+
+use super::Caller;
+use crate::{AdminError, certificates, error::clipped};
+use anyhow::Context;
+use arc_swap::ArcSwap;
+use evergate_config::AdminConfig;
+use evergate_ike::{
+    certificate::Certificate,
+    identity::{IdPattern, Identity},
+};
+use evergate_links::tls::names;
+use evergate_member::running::RunningMember;
+use evergate_state::ApiRole;
+use rustls::{
+    RootCertStore, ServerConfig,
+    pki_types::{
+        CertificateDer, CertificateRevocationListDer, PrivateKeyDer, UnixTime, pem::PemObject,
+    },
+    server::{NoServerSessionStorage, WebPkiClientVerifier, danger::ClientCertVerifier},
+    version::TLS13,
+};
+use std::{fs, path::Path, sync::Arc, time::Duration};
+use tokio_rustls::TlsAcceptor;
+use tracing::{info, warn};
+use zeroize::Zeroizing;
+
+/// Interval at which the files are compared with those in use.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The TLS settings, which follow their files.
+pub(crate) struct ApiTls {
+    config: AdminConfig,
+    trust: ArcSwap<Trust>,
+}
+
+/// What one version of the files says.
+pub(super) struct Trust {
+    files: Files,
+    pub(super) acceptor: TlsAcceptor,
+    verifier: Arc<dyn ClientCertVerifier>,
+}
+
+/// The contents of the files.
+#[derive(PartialEq)]
+struct Files {
+    ca: Vec<u8>,
+    cert: Vec<u8>,
+    key: Zeroizing<Vec<u8>>,
+    crl: Option<Vec<u8>>,
+}
+
+impl Files {
+    fn read(config: &AdminConfig) -> anyhow::Result<Self> {
+        let read =
+            |path: &Path| fs::read(path).with_context(|| format!("cannot read {}", path.display()));
+        Ok(Self {
+            ca: read(&config.ca)?,
+            cert: read(&config.cert)?,
+            key: read(&config.key)?.into(),
+            crl: config.crl.as_deref().map(read).transpose()?,
+        })
+    }
+}
+
+/// All objects of a kind in a PEM file; at least one.
+fn objects<T: PemObject>(pem: &[u8], key: &str) -> anyhow::Result<Vec<T>> {
+    let all: Result<Vec<T>, _> = T::pem_slice_iter(pem).collect();
+    let all = all.ok().filter(|all| !all.is_empty());
+    all.with_context(|| format!("{key} does not hold what it should, in PEM"))
+}
+
+/// The CRLs of a file in PEM, or the one in DER, as CAs publish it.
+fn crls(file: &[u8]) -> anyhow::Result<Vec<CertificateRevocationListDer<'static>>> {
+    const SEQUENCE: u8 = 0x30;
+    match file {
+        [SEQUENCE, ..] => Ok(vec![file.to_vec().into()]),
+        _ => objects(file, "crl"),
+    }
+}
+
+impl Trust {
+    fn new(files: Files) -> anyhow::Result<Self> {
+        let mut roots = RootCertStore::empty();
+        for certificate in objects(&files.ca, "ca")? {
+            roots.add(certificate).context("ca")?;
+        }
+        let crls = files.crl.as_deref().map(crls);
+        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+        // A client without a certificate may have a token, and is otherwise told what it lacks.
+        let verifier =
+            WebPkiClientVerifier::builder_with_provider(roots.into(), Arc::clone(&provider))
+                .with_crls(crls.transpose()?.unwrap_or_default())
+                .only_check_end_entity_revocation()
+                .allow_unauthenticated()
+                .build()
+                .context("ca or crl")?;
+        let key = PrivateKeyDer::from_pem_slice(&files.key).ok();
+        let key = key.context("key does not hold a private key in PEM")?;
+        let mut server = ServerConfig::builder_with_provider(provider)
+            .with_protocol_versions(&[&TLS13])?
+            .with_client_cert_verifier(Arc::clone(&verifier))
+            .with_single_cert(objects(&files.cert, "cert")?, key)
+            .context("cert and key")?;
+        server.alpn_protocols = vec![b"h2".to_vec()];
+        // A resumed session would skip the check of a certificate that has expired since.
+        server.session_storage = Arc::new(NoServerSessionStorage {});
+        Ok(Self {
+            files,
+            acceptor: Arc::new(server).into(),
+            verifier,
+        })
+    }
+
+    /// Checks the certificates of an established connection again, if it has any.
+    pub(super) fn verify(&self, chain: &[CertificateDer<'_>]) -> Result<(), AdminError> {
+        let Some((own, between)) = chain.split_first() else {
+            return Ok(());
+        };
+        let verified = self
+            .verifier
+            .verify_client_cert(own, between, UnixTime::now());
+        verified
+            .map(drop)
+            .map_err(|e| AdminError::Unauthenticated(e.to_string()))
+    }
+}
+
+impl ApiTls {
+    /// Reads the files.
+    pub(crate) fn new(config: &AdminConfig) -> anyhow::Result<Self> {
+        Ok(Self {
+            trust: ArcSwap::from_pointee(Trust::new(Files::read(config)?)?),
+            config: config.clone(),
+        })
+    }
+
+    pub(super) fn current(&self) -> Arc<Trust> {
+        self.trust.load_full()
+    }
+
+    /// Adopts the files if they have changed. After an error, the former ones stay in use.
+    pub(crate) fn reload(&self) -> anyhow::Result<()> {
+        let files = Files::read(&self.config)?;
+        if files != self.current().files {
+            self.trust.store(Arc::new(Trust::new(files)?));
+            info!(
+                event = "credentials",
+                "the TLS files of the API were reloaded"
+            );
+        }
+        Ok(())
+    }
+
+    /// Follows the files forever, and says once what is wrong with them.
+    pub(crate) async fn follow(self: Arc<Self>) {
+        let mut said = None;
+        loop {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            let wrong = self.reload().err().map(|error| format!("{error:#}"));
+            if let Some(error) = wrong.as_ref().filter(|_| wrong != said) {
+                warn!(
+                    event = "credentials-refused",
+                    "cannot reload the TLS files of the API, keeping the old ones: {error}"
+                );
+            }
+            said = wrong;
+        }
+    }
+
+    /// The caller that a verified certificate stands for.
+    pub(super) fn caller(
+        &self,
+        node: &RunningMember,
+        certificate: Option<&CertificateDer<'_>>,
+    ) -> Result<Caller, AdminError> {
+        let missing = "a client certificate or a bearer token is needed";
+        let certificate = certificate.ok_or_else(|| AdminError::Unauthenticated(missing.into()))?;
+        let members = node.replica.cluster().members();
+        if let Some(member) = members.iter().find(|m| names(certificate, &m.name)) {
+            let name = &member.name;
+            return Err(AdminError::Denied(format!(
+                "this is the certificate of member {name}, which gives no role: see `evergate pki issue --role`"
+            )));
+        }
+        certified(certificate, &self.config.roles)
+    }
+}
+
+/// The caller with the highest role that a certificate names or that a pattern gives it.
+fn certified(
+    der: &CertificateDer<'_>,
+    roles: &[(ApiRole, IdPattern)],
+) -> Result<Caller, AdminError> {
+    let unreadable = |e: &dyn std::fmt::Display| {
+        AdminError::Unauthenticated(format!("the certificate is unreadable: {e}"))
+    };
+    let certificate = Certificate::parse(der).map_err(|e| unreadable(&e))?;
+    let parsed = webpki::EndEntityCert::try_from(der).map_err(|e| unreadable(&e))?;
+    let identities: Vec<_> = certificate
+        .subject_id()
+        .into_iter()
+        .chain(certificate.names)
+        .collect();
+    let name = match identities.first() {
+        Some(Identity::Dn(subject)) => certificates::name(subject),
+        Some(other) => clipped(other),
+        None => "without a name".into(),
+    };
+    let is_named = |role: &ApiRole| parsed.valid_uri_names().any(|uri| uri == role.uri());
+    let given = roles
+        .iter()
+        .filter(|(_, pattern)| identities.iter().any(|id| pattern.matches(id)));
+    let role = ApiRole::ALL
+        .into_iter()
+        .filter(is_named)
+        .chain(given.map(|(role, _)| *role))
+        .max();
+    let role = role.ok_or_else(|| AdminError::Denied(format!("certificate {name} has no role")))?;
+    Ok(Caller {
+        name: format!("certificate {name}"),
+        role,
+        expires_at_ms: Some(certificate.not_after.0),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use evergate_links::pki;
+
+    #[test]
+    fn a_role_is_named_by_the_certificate_or_given_by_a_pattern() {
+        let ca = pki::authority().unwrap();
+        let patterns = [(ApiRole::Operator, "CN=bob".parse().unwrap())];
+        let role = |name, uri: &str| {
+            let pem = pki::issue_caller(&ca, name, uri, 1).unwrap().certificate;
+            let der = CertificateDer::from_pem_slice(pem.as_bytes()).unwrap();
+            certified(&der, &patterns).ok().map(|caller| caller.role)
+        };
+        assert_eq!(role("alice", &ApiRole::Reader.uri()), Some(ApiRole::Reader));
+        assert_eq!(role("bob", &ApiRole::Reader.uri()), Some(ApiRole::Operator));
+        assert_eq!(role("bob", "urn:other"), Some(ApiRole::Operator));
+        assert_eq!(
+            role("administrator", "urn:evergate:role:administrators"),
+            None
+        );
+    }
+}

@@ -1,0 +1,146 @@
+//! Bearer tokens (RFC 6750 §2.1). The replicated state has their digests.
+
+use super::{Caller, random, role_from_proto, role_to_proto};
+use crate::AdminError;
+use aws_lc_rs::digest::{SHA256, digest};
+use evergate_links::pki::is_name;
+use evergate_member::running::RunningMember;
+use evergate_proto::admin::{
+    CreateTokenRequest, CreateTokenResponse, ListTokensResponse, RevokeTokenRequest,
+    RevokeTokenResponse, Token,
+};
+use evergate_state::{ApiToken, Command, Outcome, Refusal};
+use std::time::Duration;
+use tonic::codegen::http::HeaderValue;
+
+/// Prefix that makes a token recognizable, to people and to scanners for leaked secrets.
+const PREFIX: &str = "evergate-api-";
+
+const DAY: u64 = 86_400;
+
+/// Lifetime of a token in days, unless the request names one, and the longest.
+const DEFAULT_DAYS: u64 = 30;
+const MAX_DAYS: u64 = 366;
+
+/// Time that a change of tokens waits for the majority.
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// SHA-256 of a token. A token has 256 random bits, so it needs neither salt nor a slow hash.
+pub(super) type Digest = [u8; 32];
+
+fn digest_of(token: &str) -> Digest {
+    let mut bytes = Digest::default();
+    bytes.copy_from_slice(digest(&SHA256, token.as_bytes()).as_ref());
+    bytes
+}
+
+/// The digest of the token in an authorization header.
+pub(super) fn in_header(header: &HeaderValue) -> Result<Digest, AdminError> {
+    match header.to_str().ok().and_then(|text| text.split_once(' ')) {
+        Some((scheme, token)) if scheme.eq_ignore_ascii_case("bearer") => {
+            Ok(digest_of(token.trim()))
+        }
+        _ => Err(AdminError::Unauthenticated(
+            "the authorization header is not \"Bearer TOKEN\"".into(),
+        )),
+    }
+}
+
+/// The caller that a token stands for.
+pub(super) fn bearer(node: &RunningMember, digest: &Digest) -> Result<Caller, AdminError> {
+    let found = node.replica.read(|state| {
+        let (name, token) = state.api_tokens().find(|(_, t)| t.digest == *digest)?;
+        Some((format!("token {name}"), token.role, token.until))
+    });
+    let unknown = || AdminError::Unauthenticated("the token is unknown, or was revoked".into());
+    let (name, role, until) = found.ok_or_else(unknown)?;
+    let clock = &node.gateways.parts.local.clock;
+    if until <= clock.now() {
+        return Err(AdminError::Unauthenticated(format!("{name} has expired")));
+    }
+    Ok(Caller {
+        name,
+        role,
+        expires_at_ms: Some(clock.shown(until)),
+    })
+}
+
+pub(crate) async fn create(
+    node: &RunningMember,
+    request: CreateTokenRequest,
+    creator: String,
+) -> Result<CreateTokenResponse, AdminError> {
+    if !is_name(&request.name) {
+        return Err(AdminError::field(
+            "name",
+            "expected up to 63 letters, digits, hyphens and dots",
+        ));
+    }
+    let seconds = match request.valid_for {
+        0 => DEFAULT_DAYS * DAY,
+        seconds if seconds <= MAX_DAYS * DAY => seconds,
+        _ => {
+            return Err(AdminError::field(
+                "valid_for",
+                format_args!("expected at most {MAX_DAYS} days"),
+            ));
+        }
+    };
+    let clock = &node.gateways.parts.local.clock;
+    let until = clock.now() + Duration::from_secs(seconds);
+    let secret = format!(
+        "{PREFIX}{}",
+        base16ct::lower::encode_string(&random::<32>())
+    );
+    let token = ApiToken {
+        digest: digest_of(&secret),
+        role: role_from_proto(request.role())?,
+        until,
+        creator,
+    };
+    let name = request.name;
+    commit(node, Command::AddApiToken { name, token }).await?;
+    Ok(CreateTokenResponse {
+        token: secret,
+        expires_at_ms: clock.shown(until),
+    })
+}
+
+pub(crate) async fn revoke(
+    node: &RunningMember,
+    request: RevokeTokenRequest,
+) -> Result<RevokeTokenResponse, AdminError> {
+    if !is_name(&request.name) {
+        return Err(AdminError::field("name", "expected the name of a token"));
+    }
+    commit(node, Command::RevokeApiToken(request.name)).await?;
+    Ok(RevokeTokenResponse {})
+}
+
+pub(crate) fn list(node: &RunningMember) -> ListTokensResponse {
+    let token = |(name, token): (&str, &ApiToken)| Token {
+        name: name.to_owned(),
+        role: role_to_proto(token.role).into(),
+        expires_at_ms: node.gateways.parts.local.clock.shown(token.until),
+        creator: token.creator.clone(),
+    };
+    let tokens = node
+        .replica
+        .read(|state| state.api_tokens().map(token).collect());
+    ListTokensResponse { tokens }
+}
+
+async fn commit(node: &RunningMember, command: Command) -> Result<(), AdminError> {
+    let proposed = node.gateways.parts.log.propose(command);
+    match tokio::time::timeout(COMMIT_TIMEOUT, proposed).await {
+        Ok(Ok(Outcome::Refused(why @ Refusal::UnknownApiToken(_)))) => {
+            Err(AdminError::NotFound(why.to_string()))
+        }
+        Ok(Ok(Outcome::Refused(why))) => Err(AdminError::Refused(why.to_string())),
+        Ok(Ok(_)) => Ok(()),
+        Ok(Err(failed)) => Err(AdminError::Unavailable(failed.to_string())),
+        Err(_) => Err(AdminError::TimedOut(
+            "no quorum: the change takes effect if it returns".into(),
+        )),
+    }
+}

@@ -1,0 +1,116 @@
+//! The arguments of calls, as the audit log shows them.
+
+use evergate_proto::admin::{
+    AddMemberRequest, ApplyConfigRequest, BackupRequest, CaptureRequest, CreateTokenRequest,
+    DrainGatewaysRequest, DrainMemberRequest, InitiateRequest, MoveGatewayRequest,
+    PromoteMemberRequest, RedirectRequest, RekeyRequest, ReloadCredentialsRequest,
+    RemoveMemberRequest, RevokeTokenRequest, RollBackConfigRequest, SetLogFilterRequest,
+    TerminateRequest, UnblockRequest, capture_request, rekey_request, terminate_request,
+};
+
+/// A request that is audited.
+pub(crate) trait Arguments {
+    /// The fields that are set, as `name=value`. None is secret.
+    fn arguments(&self) -> String;
+}
+
+/// The value of a field.
+trait Value {
+    /// `None` if it has its default.
+    fn shown(&self) -> Option<String>;
+}
+
+macro_rules! plain_values {
+    ($($type:ty),*) => {$(
+        impl Value for $type {
+            fn shown(&self) -> Option<String> {
+                (*self != Self::default()).then(|| self.to_string())
+            }
+        }
+    )*};
+}
+
+plain_values!(String, bool, u32, u64);
+
+impl<T: Value> Value for Option<T> {
+    fn shown(&self) -> Option<String> {
+        self.as_ref()?.shown()
+    }
+}
+
+impl<T: Value> Value for Vec<T> {
+    fn shown(&self) -> Option<String> {
+        let all: Vec<String> = self.iter().filter_map(Value::shown).collect();
+        all.join(",").shown()
+    }
+}
+
+macro_rules! targets {
+    ($($module:ident $(+ $named:ident)?),*) => {$(
+        impl Value for $module::Target {
+            fn shown(&self) -> Option<String> {
+                Some(match self {
+                    Self::Ike(spi) => format!("ike:0x{spi:016x}"),
+                    Self::Child(spi) => format!("child:0x{spi:08x}"),
+                    $(Self::$named(name) => format!("connection:{name}"),)?
+                })
+            }
+        }
+    )*};
+}
+
+targets!(
+    capture_request,
+    rekey_request,
+    terminate_request + Connection
+);
+
+fn joined(fields: &[(&str, &dyn Value)]) -> String {
+    let set = fields
+        .iter()
+        .filter_map(|(name, value)| Some(format!("{name}={}", value.shown()?)));
+    set.collect::<Vec<_>>().join(" ")
+}
+
+macro_rules! arguments {
+    ($($request:ty: $($field:ident),*;)*) => {$(
+        impl Arguments for $request {
+            fn arguments(&self) -> String {
+                joined(&[$((stringify!($field), &self.$field)),*])
+            }
+        }
+    )*};
+}
+
+arguments! {
+    AddMemberRequest: name, address, learner, valid_for, replaces;
+    ApplyConfigRequest: expected_version, force;
+    BackupRequest: ;
+    CaptureRequest: target, keys, packets, seconds;
+    DrainGatewaysRequest: gateways, member, to, undo;
+    DrainMemberRequest: member, undo, until_restart;
+    InitiateRequest: connection, child;
+    MoveGatewayRequest: gateway, member;
+    PromoteMemberRequest: name;
+    RedirectRequest: connection, identity, gateways, percent, to, ikes;
+    RekeyRequest: target, reauth;
+    ReloadCredentialsRequest: ;
+    RemoveMemberRequest: name, force;
+    RevokeTokenRequest: name;
+    RollBackConfigRequest: version, expected_version, force;
+    SetLogFilterRequest: filter;
+    TerminateRequest: target;
+    UnblockRequest: address;
+}
+
+impl Arguments for CreateTokenRequest {
+    fn arguments(&self) -> String {
+        let role = crate::access::role_from_proto(self.role()).ok();
+        let role = role.map(|role| role.to_string());
+        joined(&[
+            ("name", &self.name),
+            ("role", &role),
+            ("valid_for", &self.valid_for),
+        ])
+    }
+}

@@ -1,0 +1,176 @@
+//! Writes and reads the audit log.
+//!
+//! A call is entered before it does anything, and again with its result. A caller over TCP waits
+//! for the first entry, so nothing happens from afar without a record. A caller on the socket does
+//! not: it must be able to act while there is no majority.
+
+use crate::{
+    AdminError,
+    access::{Call, random},
+    error::clipped,
+};
+use evergate_member::running::RunningMember;
+use evergate_proto::admin::{self, ListAuditEntriesRequest};
+use evergate_state::{AuditEntry, AuditResult, Command};
+use futures::Stream;
+use std::{fmt::Display, sync::Arc, time::Duration};
+use tonic::Code;
+use tracing::{info, warn};
+
+/// Time that a caller over TCP waits for its entry to be committed.
+const ENTRY_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A call that has been entered and has no result yet. If it is dropped, the caller went away.
+pub(crate) struct Audited<'a> {
+    node: &'a RunningMember,
+    entry: AuditEntry,
+}
+
+impl<'a> Audited<'a> {
+    fn new(node: &'a RunningMember, call: &Call, arguments: &str) -> Self {
+        let entry = AuditEntry {
+            id: u128::from_ne_bytes(random()),
+            at: node.gateways.parts.local.clock.now(),
+            member: node.name.clone(),
+            caller: call.caller.name.clone(),
+            role: call.caller.role.to_string(),
+            from: call
+                .from
+                .map_or_else(|| "socket".into(), |from| from.to_string()),
+            request_id: call.request_id.clone(),
+            call: call.method.clone(),
+            arguments: clipped(&arguments),
+            result: None,
+        };
+        Self { node, entry }
+    }
+
+    /// Enters a call that is about to begin.
+    ///
+    /// # Errors
+    /// If it came over TCP and there is no majority. It must not be carried out then.
+    pub(crate) async fn begin(
+        node: &'a RunningMember,
+        call: &Call,
+        arguments: &str,
+    ) -> Result<Self, AdminError> {
+        let no_quorum = || {
+            AdminError::Unavailable(
+                "no quorum: the call cannot be audited, so nothing was done".into(),
+            )
+        };
+        if call.from.is_some() && node.coordinator.quorum.lost_for().is_some() {
+            return Err(no_quorum());
+        }
+        let audited = Self::new(node, call, arguments);
+        if call.from.is_none() {
+            audited.propose();
+            return Ok(audited);
+        }
+        let proposed = node.replica.propose(vec![audited.command()]);
+        if let Ok(Ok(_)) = tokio::time::timeout(ENTRY_TIMEOUT, proposed).await {
+            return Ok(audited);
+        }
+        audited.end(Code::Unavailable, &no_quorum(), true);
+        Err(no_quorum())
+    }
+
+    /// Enters the result. `refused` says that the call is known to have changed nothing.
+    pub(crate) fn end(mut self, code: Code, text: &dyn Display, refused: bool) {
+        self.entry.result = Some(AuditResult {
+            code: code.into(),
+            text: clipped(text),
+            refused,
+        });
+    }
+
+    /// Enters the result of a call whose response says nothing of interest, or something secret.
+    pub(crate) fn end_with<T>(self, result: &Result<T, AdminError>) {
+        match result {
+            Ok(_) => self.end(Code::Ok, &"done", false),
+            Err(error) => {
+                let refused = matches!(error.code(), Code::InvalidArgument | Code::NotFound);
+                self.end(error.code(), error, refused);
+            }
+        }
+    }
+
+    fn command(&self) -> Command {
+        Command::Audit(Arc::new(self.entry.clone()))
+    }
+
+    fn propose(&self) {
+        if let Err(error) = self.node.replica.propose_lazy(vec![self.command()]) {
+            let call = &self.entry.call;
+            warn!(
+                event = "audit-failed",
+                "{call} is not in the replicated audit log: {error}"
+            );
+        }
+    }
+}
+
+impl Drop for Audited<'_> {
+    fn drop(&mut self) {
+        let entry = &mut self.entry;
+        let result = entry.result.get_or_insert_with(|| AuditResult {
+            code: Code::Cancelled.into(),
+            text: "the caller did not wait for the result".into(),
+            refused: false,
+        });
+        info!(
+            event = "audit",
+            caller = entry.caller,
+            from = entry.from,
+            arguments = entry.arguments,
+            code = ?Code::from(result.code),
+            result = result.text,
+            "{} was called",
+            entry.call
+        );
+        self.propose();
+    }
+}
+
+/// Enters a call that was turned down before it began.
+pub(crate) fn refused(
+    node: &RunningMember,
+    call: &Call,
+    arguments: &str,
+    code: Code,
+    why: &dyn Display,
+) {
+    Audited::new(node, call, arguments).end(code, why, true);
+}
+
+/// The entries that a request asks for.
+pub(crate) fn list(
+    node: &RunningMember,
+    request: &ListAuditEntriesRequest,
+) -> impl Stream<Item = admin::AuditEntry> + use<> {
+    let entries: Vec<_> = node.replica.read(|state| {
+        let later = state
+            .audit_log()
+            .filter(|(number, _)| *number > request.after);
+        let page = later.take(crate::walk::page(request.page_size));
+        page.map(|(number, entry)| (number, Arc::clone(entry)))
+            .collect()
+    });
+    let clock = Arc::clone(&node.gateways.parts.local.clock);
+    futures::stream::iter(entries.into_iter().map(move |(number, entry)| {
+        let entry = Arc::unwrap_or_clone(entry);
+        admin::AuditEntry {
+            number,
+            time_ms: clock.shown(entry.at),
+            member: entry.member,
+            caller: entry.caller,
+            role: entry.role,
+            from: entry.from,
+            request_id: entry.request_id,
+            call: entry.call,
+            arguments: entry.arguments,
+            code: entry.result.as_ref().map(|result| result.code),
+            result: entry.result.map(|result| result.text).unwrap_or_default(),
+        }
+    }))
+}

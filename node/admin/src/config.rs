@@ -1,0 +1,316 @@
+//! Changes of the policy, and its history. A call that has nothing to change leaves no trace, so a
+//! controller may apply the same document over and over.
+
+use crate::{
+    AdminError, HostEnvironment,
+    access::Call,
+    arguments::Arguments,
+    audit::{self, Audited},
+    error::{DOMAIN, clipped},
+    settings,
+};
+use evergate_config::{
+    PresentTables, Problem, Severity,
+    changes::{self, TableChange},
+    review,
+};
+use evergate_gateway::clock::calendar;
+use evergate_ike::policy::Policy;
+use evergate_member::{
+    policy::{self, ApplyError, ApplyOptions},
+    reach,
+    running::RunningMember,
+};
+use evergate_proto::admin::{
+    self, ApplyConfigRequest, ApplyConfigResponse, ChangeKind, DiffRevisionsRequest,
+    DiffRevisionsResponse, ListRevisionsResponse, PolicyChange, RollBackConfigRequest,
+};
+use evergate_state::{Refusal, Revision, State};
+use std::{collections::HashMap, path::Path, sync::Arc};
+use tonic::{Code, Status};
+use tonic_types::{ErrorDetails, StatusExt};
+
+/// Changed items whose settings are compared.
+const MAX_DETAILED: usize = 100;
+
+/// Bytes of problems in a status with details. They are sent three times in its headers, of which
+/// most clients accept 8 KiB.
+const MAX_PROBLEM_BYTES: usize = 1400;
+
+/// Applies a document.
+pub(crate) async fn apply(
+    node: &RunningMember,
+    here: Option<&HostEnvironment>,
+    call: &Call,
+    request: ApplyConfigRequest,
+) -> Result<ApplyConfigResponse, Status> {
+    let arguments = request.arguments();
+    let own = here.and_then(|here| here.file.as_deref()?.parent());
+    let directory = own.filter(|_| request.directory.is_empty());
+    let directory = directory
+        .unwrap_or(Path::new(&request.directory))
+        .to_owned();
+    let parse = move || evergate_config::parse(&request.toml, &directory);
+    let config = crate::blocking(parse).await?.map_err(|problems| {
+        // The problems may quote a secret, so only the caller learns them.
+        if !request.dry_run {
+            audit::refused(
+                node,
+                call,
+                &arguments,
+                Code::InvalidArgument,
+                &"the document has errors",
+            );
+        }
+        invalid(problems, call.from.is_none())
+    })?;
+    // The document may be partial, so derive warnings from the whole resulting policy.
+    let whole = config.present_tables.merge(&config.policy, &current(node));
+    let found = review::warnings(&config, &whole, calendar());
+    let mut warnings: Vec<String> = found.iter().map(ToString::to_string).collect();
+    if let Some(here) = here {
+        let members = reach::known_members(&node.coordinator.cluster);
+        warnings.extend(here.reached_otherwise(&whole, &members));
+    }
+    let terms = ApplyOptions {
+        expected: request.expected_version,
+        dry_run: request.dry_run,
+        force: request.force,
+    };
+    let given = (config.present_tables, &config.policy);
+    let applied = change(node, call, &arguments, given, terms).await?;
+    Ok(ApplyConfigResponse {
+        warnings,
+        ..applied
+    })
+}
+
+/// Applies an earlier version again.
+pub(crate) async fn roll_back(
+    node: &RunningMember,
+    call: &Call,
+    request: RollBackConfigRequest,
+) -> Result<ApplyConfigResponse, AdminError> {
+    let now = node.replica.read(State::policy_version);
+    let earlier = kept(node, request.version.unwrap_or(now.saturating_sub(1)));
+    let earlier = earlier.inspect_err(|error| {
+        if !request.dry_run {
+            audit::refused(node, call, &request.arguments(), error.code(), error);
+        }
+    })?;
+    let terms = ApplyOptions {
+        expected: request.expected_version.or(Some(now)),
+        dry_run: request.dry_run,
+        force: request.force,
+    };
+    change(
+        node,
+        call,
+        &request.arguments(),
+        (PresentTables::ALL, &earlier),
+        terms,
+    )
+    .await
+}
+
+/// Makes a change, and audits it if there is one.
+async fn change(
+    node: &RunningMember,
+    call: &Call,
+    arguments: &str,
+    given: (PresentTables, &Policy),
+    terms: ApplyOptions,
+) -> Result<ApplyConfigResponse, AdminError> {
+    let (before, author) = (current(node), &call.caller.name);
+    let trial = ApplyOptions {
+        dry_run: true,
+        ..terms
+    };
+    let mut applied = policy::apply(&node.gateways, given, trial, author)
+        .await
+        .map_err(refusal);
+    let is_unchanged = applied.as_ref().is_ok_and(|trial| trial.changes.is_empty());
+    if !terms.dry_run && !is_unchanged {
+        let audited = Audited::begin(node, call, arguments).await?;
+        applied = policy::apply(&node.gateways, given, terms, author)
+            .await
+            .map_err(refusal);
+        match &applied {
+            Ok(policy::Applied { version, changes }) => {
+                let done = format!("version {version}: {}", changes::describe(changes));
+                audited.end(Code::Ok, &done, false);
+            }
+            Err(error) => audited.end(error.code(), error, error.code() != Code::Unavailable),
+        }
+    }
+    let policy::Applied { version, changes } = applied?;
+    let after = given.0.merge(given.1, &before);
+    Ok(ApplyConfigResponse {
+        version,
+        warnings: Vec::new(),
+        changed: !changes.is_empty(),
+        changes: to_proto(changes, [&before, &after]),
+    })
+}
+
+fn refusal(error: ApplyError) -> AdminError {
+    match error {
+        ApplyError::Refused(Refusal::StalePolicy { .. }) => {
+            AdminError::Superseded(error.to_string())
+        }
+        ApplyError::Refused(_) | ApplyError::InUse(_) => AdminError::Refused(error.to_string()),
+        ApplyError::Log(failed) => AdminError::Unavailable(failed),
+    }
+}
+
+/// The status for a document with errors: a line and a field violation for each problem. If there
+/// are too many for that, a local caller gets all lines, and any other the first errors.
+fn invalid(mut problems: Vec<Problem>, is_local: bool) -> Status {
+    let mut lines: Vec<String> = problems.iter().map(ToString::to_string).collect();
+    if lines.concat().len() > MAX_PROBLEM_BYTES {
+        if is_local {
+            return Status::invalid_argument(lines.join("\n"));
+        }
+        problems.retain(|problem| problem.severity == Severity::Error);
+        let mut bytes = 0;
+        let fitting = problems.iter().map(|p| clipped(p)).take_while(|line| {
+            let is_first = bytes == 0;
+            bytes += line.len();
+            is_first || bytes <= MAX_PROBLEM_BYTES
+        });
+        lines = fitting.collect();
+    }
+    let errors = || problems.iter().filter(|p| p.severity == Severity::Error);
+    let place = errors()
+        .take(1)
+        .flat_map(|p| [("line", p.line), ("column", p.column)]);
+    let facts = place.chain([("errors", errors().count())]);
+    let facts: HashMap<_, _> = facts
+        .map(|(key, n)| (key.to_owned(), n.to_string()))
+        .collect();
+    let mut details = ErrorDetails::with_error_info("INVALID_DOCUMENT", DOMAIN, facts);
+    for line in &lines {
+        details.add_bad_request_violation("toml", line);
+    }
+    Status::with_error_details(Code::InvalidArgument, lines.join("\n"), details)
+}
+
+/// The policy that is in force.
+pub(crate) fn current(node: &RunningMember) -> Arc<Policy> {
+    node.replica.read(|state| Arc::clone(state.policy()))
+}
+
+/// The versions that were applied and are kept, newest first.
+fn applied(node: &RunningMember) -> Vec<Revision> {
+    let all = |state: &State| {
+        state
+            .revisions()
+            .filter(|r| r.version > 0)
+            .cloned()
+            .collect()
+    };
+    node.replica.read(all)
+}
+
+fn kept(node: &RunningMember, version: u64) -> Result<Arc<Policy>, AdminError> {
+    let found = applied(node).into_iter().find(|r| r.version == version);
+    let unknown = || {
+        AdminError::NotFound(format!(
+            "version {version} of the policy is not in the history"
+        ))
+    };
+    found.map(|revision| revision.policy).ok_or_else(unknown)
+}
+
+pub(crate) fn revisions(node: &RunningMember) -> ListRevisionsResponse {
+    let all = applied(node);
+    let revisions = all.iter().enumerate().map(|(at, revision)| {
+        let changes = all
+            .get(at + 1)
+            .map(|before| changes::between(&before.policy, &revision.policy));
+        admin::Revision {
+            version: revision.version,
+            applied_ms: node.gateways.parts.local.clock.shown(revision.at),
+            author: revision.author.clone(),
+            summary: changes
+                .map(|all| changes::describe(&all))
+                .unwrap_or_default(),
+        }
+    });
+    ListRevisionsResponse {
+        revisions: revisions.collect(),
+    }
+}
+
+pub(crate) fn diff(
+    node: &RunningMember,
+    request: &DiffRevisionsRequest,
+) -> Result<DiffRevisionsResponse, AdminError> {
+    let from = kept(node, request.from)?;
+    let to = request
+        .to
+        .map_or_else(|| Ok(current(node)), |to| kept(node, to))?;
+    Ok(DiffRevisionsResponse {
+        changes: to_proto(changes::between(&from, &to), [&from, &to]),
+    })
+}
+
+fn to_proto(changes: Vec<TableChange>, policies: [&Policy; 2]) -> Vec<PolicyChange> {
+    let mut detailed = 0..MAX_DETAILED;
+    let converted = changes.into_iter().map(|change| {
+        let kind = match change.kind {
+            changes::ChangeKind::Added => ChangeKind::Added,
+            changes::ChangeKind::Changed => ChangeKind::Changed,
+            changes::ChangeKind::Removed => ChangeKind::Removed,
+        };
+        let settings = match kind == ChangeKind::Changed && detailed.next().is_some() {
+            true => settings::differences(policies, &change.table, &change.name),
+            false => Vec::new(),
+        };
+        PolicyChange {
+            kind: kind.into(),
+            table: change.table,
+            name: change.name,
+            ike_sas: change.ike_sas,
+            settings,
+        }
+    });
+    converted.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn any_number_of_problems_fits_the_headers_of_a_remote_client() {
+        let problem = |line| Problem {
+            severity: Severity::Error,
+            line,
+            column: 3,
+            message: "a pool with this name is not in the document".into(),
+        };
+        let problems: Vec<Problem> = (1..=200).map(problem).collect();
+        assert_eq!(
+            invalid(problems.clone(), true).message().lines().count(),
+            200
+        );
+        let status = invalid(problems, false);
+        let details = status.get_error_details();
+        let (facts, fields) = (
+            details.error_info().unwrap(),
+            details.bad_request().unwrap(),
+        );
+        assert_eq!(
+            [&facts.metadata["line"], &facts.metadata["errors"]],
+            ["1", "200"]
+        );
+        assert!(
+            fields.field_violations[1]
+                .description
+                .starts_with("2:3: error: ")
+        );
+        let headers = status.into_http::<()>().headers().clone();
+        assert!(headers.values().map(|value| value.len()).sum::<usize>() < 7500);
+    }
+}

@@ -1,0 +1,126 @@
+//! The configured connections and children, with their state in the cluster.
+
+use crate::{AdminError, events, listing, settings, walk};
+use evergate_ike::{policy, record::ChildState};
+use evergate_member::running::RunningMember;
+use evergate_proto::admin::{
+    Connection, ConnectionChild, IkePhase, ListConnectionsRequest, TunnelState,
+};
+use evergate_state::{Event, EventKind};
+use futures::{
+    StreamExt,
+    stream::{self, BoxStream},
+};
+use std::{collections::HashMap, sync::Arc};
+
+/// What the state holds of one connection.
+#[derive(Default)]
+struct Activity {
+    established: u32,
+    connecting: bool,
+    /// Live Child SAs, by name.
+    children: HashMap<String, u32>,
+    last_failure: Option<(u64, Arc<Event>)>,
+}
+
+impl Activity {
+    fn state(&self, sas: u32) -> TunnelState {
+        match (sas, self.connecting) {
+            (1.., _) => TunnelState::Up,
+            (0, true) => TunnelState::Connecting,
+            (0, false) => TunnelState::Down,
+        }
+    }
+}
+
+/// The connections that a request asks for.
+pub(crate) async fn list(
+    node: &Arc<RunningMember>,
+    request: ListConnectionsRequest,
+) -> Result<BoxStream<'static, Connection>, AdminError> {
+    let policy = node.replica.read(|state| Arc::clone(state.policy()));
+    if let Some(name) = &request.name
+        && policy.connection(name).is_none()
+    {
+        return Err(AdminError::NotFound(format!(
+            "there is no connection {name:?}"
+        )));
+    }
+    let names = policy.connections.iter().map(|c| &c.name);
+    let names = names.filter(|name| request.name.as_ref().is_none_or(|only| only == *name));
+    let mut all: HashMap<_, _> = names
+        .map(|name| (name.clone(), Activity::default()))
+        .collect();
+    count(node, &mut all).await;
+    let node = Arc::clone(node);
+    let described = (0..policy.connections.len()).filter_map(move |at| {
+        let connection = &policy.connections[at];
+        Some(describe(&node, connection, &all.remove(&connection.name)?))
+    });
+    Ok(stream::iter(described).boxed())
+}
+
+async fn count(node: &RunningMember, all: &mut HashMap<String, Activity>) {
+    walk::each_sa(node, |record| {
+        let Some(activity) = all.get_mut(&record.connection) else {
+            return;
+        };
+        match listing::phase(record) {
+            IkePhase::Established => activity.established += 1,
+            IkePhase::Connecting => activity.connecting = true,
+            _ => {}
+        }
+        for child in record
+            .children()
+            .iter()
+            .filter(|c| c.state == ChildState::Live)
+        {
+            *activity.children.entry(child.name.clone()).or_default() += 1;
+        }
+    })
+    .await;
+    let failures: Vec<_> = node.replica.read(|state| {
+        let failed = |kind| {
+            matches!(
+                kind,
+                EventKind::IkeFailed | EventKind::AuthenticationRefused
+            )
+        };
+        let failures = state
+            .events_after(0)
+            .filter(|(_, event)| failed(event.kind));
+        failures
+            .map(|(number, event)| (number, Arc::clone(event)))
+            .collect()
+    });
+    for (number, event) in failures {
+        if let Some(activity) = event.sa.as_ref().and_then(|sa| all.get_mut(&sa.connection)) {
+            activity.last_failure = Some((number, event));
+        }
+    }
+}
+
+fn describe(
+    node: &RunningMember,
+    connection: &policy::Connection,
+    activity: &Activity,
+) -> Connection {
+    let child = |child: &policy::ChildConfig| {
+        let child_sas = activity.children.get(&child.name).copied().unwrap_or(0);
+        ConnectionChild {
+            name: child.name.clone(),
+            state: activity.state(child_sas).into(),
+            child_sas,
+            settings: settings::of_child(child).into_iter().collect(),
+        }
+    };
+    let failure = activity.last_failure.as_ref();
+    Connection {
+        name: connection.name.clone(),
+        state: activity.state(activity.established).into(),
+        ike_sas: activity.established,
+        settings: settings::of_connection(connection).into_iter().collect(),
+        children: connection.children.iter().map(child).collect(),
+        last_failure: failure.map(|(number, event)| events::to_proto(node, *number, event)),
+    }
+}

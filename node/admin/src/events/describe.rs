@@ -1,0 +1,117 @@
+//! What operators are told of an SA's events.
+
+use crate::error::clipped;
+use evergate_gateway::events::{SaEvent, reason_name};
+use evergate_ike::{record::CloseReason, sa::IkeEvent};
+use evergate_model::UnixMillis;
+use evergate_state::{Event, EventKind, EventSa};
+
+/// The event for operators; `None` for a step that only leads up to one.
+pub(super) fn describe(event: &SaEvent, at: UnixMillis, member: &str) -> Option<Event> {
+    let (kind, reason, text) = told(&event.what)?;
+    let record = event.ended.as_ref().unwrap_or(&event.record);
+    let child = match &event.what {
+        IkeEvent::ChildEstablished { name, spi_in, .. }
+        | IkeEvent::ChildClosed { name, spi_in, .. } => Some((name.clone(), *spi_in)),
+        _ => None,
+    };
+    let identity = record.identities().map(|(_, remote)| clipped(remote));
+    let sa = EventSa {
+        ike: record.id,
+        connection: record.connection.clone(),
+        remote: record.path.remote,
+        remote_id: identity.unwrap_or_default(),
+        peer_vips: record.peer_vips().to_vec(),
+        child,
+    };
+    let told = Event::new(at, kind, member, text).because(reason);
+    Some(Event {
+        sa: Some(sa),
+        ..told.of_gateway(record.gateway, event.epoch)
+    })
+}
+
+/// The kind, the reason in a word, and the sentence.
+fn told(what: &IkeEvent) -> Option<(EventKind, &'static str, String)> {
+    use EventKind as Kind;
+    Some(match what {
+        IkeEvent::IkeEstablished { .. } => (Kind::IkeUp, "", "the IKE SA is established".into()),
+        IkeEvent::ChildEstablished { replaces: None, .. } => {
+            (Kind::ChildUp, "", "the Child SA is established".into())
+        }
+        IkeEvent::ChildEstablished {
+            replaces: Some(old),
+            ..
+        } => (
+            Kind::ChildRekeyed,
+            "",
+            format!("it replaces Child SA 0x{old:08x}"),
+        ),
+        // The tunnel stays up, and the rekey has been told.
+        IkeEvent::ChildClosed {
+            reason: CloseReason::Rekeyed,
+            ..
+        }
+        | IkeEvent::IkeClosed {
+            reason: CloseReason::Rekeyed,
+        } => return None,
+        IkeEvent::ChildClosed { reason, .. } => (
+            Kind::ChildDown,
+            reason_name(*reason),
+            sentence(*reason).into(),
+        ),
+        IkeEvent::IkeClosed { reason } => (
+            Kind::IkeDown,
+            reason_name(*reason),
+            sentence(*reason).into(),
+        ),
+        IkeEvent::IkeRekeyed { by } => (
+            Kind::IkeRekeyed,
+            "",
+            format!("IKE SA 0x{:016x} replaces it", by.0),
+        ),
+        IkeEvent::Reauthenticating { by } => (
+            Kind::IkeReauthenticating,
+            "started",
+            format!("IKE SA 0x{:016x} is to replace it", by.0),
+        ),
+        IkeEvent::AskedToReauthenticate => (
+            Kind::IkeReauthenticating,
+            "asked",
+            "the peer is asked to reauthenticate".into(),
+        ),
+        IkeEvent::RedirectSent { to, .. } => (
+            Kind::IkeRedirected,
+            "sent",
+            clipped(&format_args!("the peer is sent to {to}")),
+        ),
+        IkeEvent::RedirectFollowed { to, .. } => (
+            Kind::IkeRedirected,
+            "followed",
+            clipped(&format_args!("we are sent to {to}")),
+        ),
+        IkeEvent::PeerMoved { to } => (Kind::IkeMoved, "peer", format!("the peer is at {to} now")),
+        IkeEvent::Moved { local, remote, .. } => (
+            Kind::IkeMoved,
+            "local",
+            format!("we switched to {local} and {remote}"),
+        ),
+        IkeEvent::Failed { what } => (Kind::IkeFailed, "", clipped(what)),
+        _ => return None,
+    })
+}
+
+fn sentence(reason: CloseReason) -> &'static str {
+    match reason {
+        CloseReason::DeletedByPeer => "the peer deleted it",
+        CloseReason::DeletedByUs => "we deleted it",
+        CloseReason::PeerSilent => "the peer stopped answering",
+        CloseReason::PeerLostState => "the peer proved that it has lost the SA",
+        CloseReason::Rekeyed => "a rekey replaced it",
+        CloseReason::Displaced => "the peer authenticated again with a new IKE SA",
+        CloseReason::Reauthenticated => "we authenticated again with a new IKE SA",
+        CloseReason::Redirected => "the client left for another gateway",
+        CloseReason::Expired => "its lifetime ended",
+        CloseReason::SetupFailed => "setting it up failed",
+    }
+}

@@ -1,0 +1,191 @@
+//! Reports this process's events to the replicated state.
+//!
+//! Events are gathered for a moment and proposed lazily: under load they join an entry that is
+//! written anyway, and no handshake waits for them. Those of its last moment die with a process.
+
+use super::describe::describe;
+use evergate_gateway::events::{GatewayEvent, Notice, StreamItem};
+use evergate_member::running::RunningMember;
+use evergate_model::GatewayId;
+use evergate_state::{Command, Event, EventKind};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use tokio::time::{MissedTickBehavior, interval};
+
+/// Interval between reports.
+const REPORT_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Events that make a report before its time. They fit into an entry at their longest.
+const MAX_BATCH: usize = 512;
+
+struct Reporter {
+    node: Arc<RunningMember>,
+    batch: Vec<Arc<Event>>,
+    /// Events that could not be reported since the last report.
+    lost: u64,
+    /// The epoch of each served gateway, and whether it had its lease at the last look.
+    served: BTreeMap<GatewayId, (u32, bool)>,
+    leads: bool,
+}
+
+/// Subscribes at once, and returns the task that reports until the member stops.
+pub(crate) fn start(node: Arc<RunningMember>) -> impl Future<Output = ()> {
+    let bus = &node.gateways.parts.events;
+    let (mut events, mut notices) = (bus.subscribe(), bus.notices());
+    let (stop, before) = (node.stopping.clone(), node.gateways.all());
+    let mut reporter = Reporter {
+        node,
+        batch: Vec::new(),
+        lost: 0,
+        served: BTreeMap::new(),
+        leads: false,
+    };
+    for service in before.iter().filter(|service| service.may_send()) {
+        reporter.serves(service.gateway, service.epoch, "it is served".into());
+    }
+    async move {
+        let mut period = interval(REPORT_INTERVAL);
+        period.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            tokio::select! {
+                () = stop.cancelled() => break,
+                Some(item) = events.next() => reporter.on_item(item),
+                notice = notices.recv() => notice.into_iter().for_each(|n| reporter.on_notice(n)),
+                _ = period.tick() => {
+                    reporter.look();
+                    reporter.report();
+                }
+            }
+        }
+        while let Some(item) = events.try_next() {
+            reporter.on_item(item);
+        }
+        reporter.report();
+    }
+}
+
+impl Reporter {
+    fn event(&self, kind: EventKind, text: String) -> Event {
+        let now = self.node.gateways.parts.local.clock.now();
+        Event::new(now, kind, &self.node.name, text)
+    }
+
+    fn add(&mut self, event: Event) {
+        self.batch.push(Arc::new(event));
+        if self.batch.len() >= MAX_BATCH {
+            self.report();
+        }
+    }
+
+    fn add_of_gateway(
+        &mut self,
+        kind: EventKind,
+        (gateway, epoch): (GatewayId, u32),
+        text: String,
+    ) {
+        self.add(self.event(kind, text).of_gateway(gateway, epoch));
+    }
+
+    fn serves(&mut self, gateway: GatewayId, epoch: u32, text: String) {
+        let known = self.served.insert(gateway, (epoch, true));
+        if known.is_none_or(|(known, _)| known != epoch) {
+            self.add_of_gateway(EventKind::GatewayServed, (gateway, epoch), text);
+        }
+    }
+
+    fn on_item(&mut self, item: StreamItem) {
+        let event = match item {
+            StreamItem::Event(event) => event,
+            StreamItem::Missed(missed) => return self.lost += missed,
+        };
+        match &*event {
+            GatewayEvent::Served {
+                gateway,
+                epoch,
+                sas,
+            } => {
+                let text = format!("it is served, with {} IKE SAs", sas.len());
+                self.serves(*gateway, *epoch, text);
+            }
+            GatewayEvent::Released { gateway, epoch } => {
+                self.served.remove(gateway);
+                let text = "it is no longer served here".into();
+                self.add_of_gateway(EventKind::GatewayReleased, (*gateway, *epoch), text);
+            }
+            GatewayEvent::Sa(event) => {
+                let now = self.node.gateways.parts.local.clock.now();
+                if let Some(event) = describe(event, now, &self.node.name) {
+                    self.add(event);
+                }
+            }
+        }
+    }
+
+    fn on_notice(&mut self, notice: Notice) {
+        match notice {
+            Notice::Refused { event, suppressed } => {
+                let now = self.node.gateways.parts.local.clock.now();
+                if let Some(mut event) = describe(&event, now, &self.node.name) {
+                    event.kind = EventKind::AuthenticationRefused;
+                    if suppressed > 0 {
+                        event.text += &format!(" ({suppressed} earlier refusals have no event)");
+                    }
+                    self.add(event);
+                }
+            }
+            Notice::Prepared {
+                gateway,
+                epoch,
+                took,
+            } => {
+                let text = format!("its SAs were installed in {took:.1?}; it waits for its lease");
+                self.add_of_gateway(EventKind::GatewayPrepared, (gateway, epoch), text);
+            }
+        }
+    }
+
+    /// Finds the changes that nothing publishes: of leases, and of the leader.
+    fn look(&mut self) {
+        for service in self.node.gateways.all() {
+            let (at, leased) = ((service.gateway, service.epoch), service.may_send());
+            let known = self.served.get_mut(&service.gateway);
+            let Some((_, had)) = known.filter(|known| **known == (service.epoch, !leased)) else {
+                continue;
+            };
+            *had = leased;
+            match leased {
+                true => self.add_of_gateway(EventKind::LeaseRegained, at, "it sends again".into()),
+                false => self.add_of_gateway(
+                    EventKind::LeaseLost,
+                    at,
+                    "it has no lease, and sends nothing".into(),
+                ),
+            }
+        }
+        let coordinator = &self.node.coordinator;
+        let leads = coordinator.leads() && !coordinator.is_alone();
+        if !std::mem::replace(&mut self.leads, leads) && leads {
+            let text = format!("{} is the leader", self.node.name);
+            self.add(self.event(EventKind::MemberLeads, text));
+        }
+    }
+
+    fn report(&mut self) {
+        let mut batch = std::mem::take(&mut self.batch);
+        let count = batch.len() as u64;
+        if self.lost > 0 {
+            let text = format!("{} events could not be reported", self.lost);
+            batch.push(Arc::new(self.event(EventKind::EventsLost, text)));
+        }
+        if batch.is_empty() {
+            return;
+        }
+        self.lost = match self
+            .node
+            .replica
+            .propose_lazy(vec![Command::ReportEvents(batch)])
+        {
+            Ok(()) => 0,
+            Err(_) => self.lost + count,
+        };
+    }
+}

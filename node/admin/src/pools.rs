@@ -1,0 +1,82 @@
+//! Pools of virtual addresses, and their leases.
+
+use crate::{AdminError, sas::pattern, walk};
+use evergate_ike::policy::{Policy, Pool};
+use evergate_member::running::RunningMember;
+use evergate_proto::admin::{self, ListLeasesRequest};
+use futures::{
+    StreamExt, future,
+    stream::{self, BoxStream},
+};
+use std::{net::IpAddr, pin::pin, sync::Arc};
+
+/// The number of a pool's addresses.
+pub(crate) fn size(pool: &Pool) -> u128 {
+    let number = |address: IpAddr| match address {
+        IpAddr::V4(a) => u128::from(a.to_bits()),
+        IpAddr::V6(a) => a.to_bits(),
+    };
+    number(pool.last)
+        .saturating_sub(number(pool.first))
+        .saturating_add(1)
+}
+
+fn pool_of(policy: &Policy, address: IpAddr) -> Option<&Pool> {
+    let mut pools = policy.pools.iter();
+    pools.find(|pool| (pool.first..=pool.last).contains(&address))
+}
+
+/// The pools, with the number of their leases.
+pub(crate) async fn list(node: &RunningMember) -> Vec<admin::Pool> {
+    let policy = node.replica.read(|state| Arc::clone(state.policy()));
+    let mut leased = vec![0; policy.pools.len()];
+    let mut pieces = pin!(walk::leased(node));
+    while let Some(piece) = pieces.next().await {
+        for (pool, leased) in policy.pools.iter().zip(&mut leased) {
+            let before = piece.partition_point(|address| *address < pool.first);
+            *leased += piece[before..].partition_point(|address| *address <= pool.last) as u64;
+        }
+    }
+    let pools = policy.pools.iter().zip(leased);
+    let pools = pools.map(|(pool, leased)| admin::Pool {
+        name: pool.name.clone(),
+        first: pool.first.to_string(),
+        last: pool.last.to_string(),
+        size: size(pool).try_into().unwrap_or(u64::MAX),
+        leased,
+        dns: pool.dns.iter().map(ToString::to_string).collect(),
+    });
+    pools.collect()
+}
+
+/// The leases that a request asks for.
+pub(crate) fn leases(
+    node: &RunningMember,
+    request: ListLeasesRequest,
+) -> Result<BoxStream<'static, admin::Lease>, AdminError> {
+    let policy = node.replica.read(|state| Arc::clone(state.policy()));
+    if let Some(name) = &request.pool
+        && policy.pools.iter().all(|pool| pool.name != *name)
+    {
+        return Err(AdminError::NotFound(format!("there is no pool {name:?}")));
+    }
+    let identity = pattern(request.identity.as_deref())?;
+    let after = request.after.as_deref().map(str::parse).transpose();
+    let after = after.map_err(|error| AdminError::field("after", error))?;
+    let page = walk::page(request.page_size);
+    let all = walk::leases(node, after).flat_map(stream::iter);
+    let wanted = all.filter_map(move |(address, lease)| {
+        let pool = pool_of(&policy, address).map(|pool| &pool.name);
+        let is_wanted = request.pool.as_ref().is_none_or(|name| pool == Some(name))
+            && identity
+                .as_ref()
+                .is_none_or(|id| id.matches(lease.identity()));
+        future::ready(is_wanted.then(|| admin::Lease {
+            address: address.to_string(),
+            pool: pool.cloned().unwrap_or_default(),
+            identity: lease.identity().to_string(),
+            ikes: lease.holders().map(|sa| sa.0).collect(),
+        }))
+    });
+    Ok(wanted.take(page).boxed())
+}

@@ -1,0 +1,206 @@
+//! Serves the API on the Unix socket and, if configured, over TCP.
+
+use crate::{
+    HostEnvironment,
+    access::{self, Access, ApiTls, Connection, Guarded},
+    doctor::{self, Doctor},
+    events, forward,
+    health::HealthChecks,
+    service::AdminService,
+};
+use anyhow::Context;
+use evergate_config::AdminConfig;
+use evergate_member::running::RunningMember;
+use evergate_proto::admin::admin_server::AdminServer;
+use futures::{StreamExt, TryStreamExt, stream};
+use std::{
+    fs, io,
+    os::unix::fs::PermissionsExt,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
+use tokio::{
+    net::{UnixListener, UnixStream},
+    sync::{Notify, mpsc},
+};
+use tokio_stream::wrappers::{ReceiverStream, UnixListenerStream};
+use tonic::{service::Routes, transport::Server};
+use tracing::{error, warn};
+
+/// Maximum size of a policy document, in bytes.
+const MAX_DOCUMENT: usize = 16 << 20;
+
+/// Silence after which a client over TCP is pinged, and the time that it has to answer. A client
+/// that has vanished gives its places back after both.
+const KEEPALIVE: Duration = Duration::from_secs(30);
+
+/// Where the API is served.
+pub struct Listeners<'a> {
+    /// The Unix socket.
+    pub socket: &'a Path,
+    /// TCP with TLS.
+    pub tcp: Option<&'a AdminConfig>,
+}
+
+/// Serves the API until the member stops, then removes the socket. `reload` is notified when a
+/// caller wants the member's files read again.
+///
+/// # Errors
+/// If the socket or the port cannot be opened, or the TLS files are unusable.
+pub async fn serve(
+    node: Arc<RunningMember>,
+    surroundings: HostEnvironment,
+    Listeners { socket, tcp }: Listeners<'_>,
+    reload: Arc<Notify>,
+) -> anyhow::Result<()> {
+    let (stop, tasks) = (node.stopping.clone(), node.tasks.clone());
+    tasks.spawn(events::report::start(Arc::clone(&node)));
+    let alerts = events::alerts::keep(Arc::clone(&node));
+    tasks.spawn(stop.clone().run_until_cancelled_owned(alerts));
+    let doctor = Arc::new(Doctor {
+        environment: Some(surroundings),
+        ..Doctor::default()
+    });
+    forward::answer_others(&node, &doctor);
+    let plane = Arc::clone(&node.gateways.parts.plane);
+    tasks.spawn(doctor::remember(Arc::clone(&doctor), plane, stop.clone()));
+    let tls = tcp.map(ApiTls::new).transpose();
+    let tls = tls
+        .context("the TLS files of [admin] are unusable")?
+        .map(Arc::new);
+    let access = Access::new(Arc::clone(&node));
+    let service = AdminService {
+        node,
+        doctor,
+        tls: tls.clone(),
+        reload,
+    };
+    let guarded = Guarded {
+        routes: routes(service)?,
+        access: Arc::clone(&access),
+    };
+    let serve_on =
+        |server: Server, incoming: stream::BoxStream<'static, io::Result<Connection>>| {
+            let served = server.serve_with_incoming_shutdown(
+                guarded.clone(),
+                incoming,
+                stop.clone().cancelled_owned(),
+            );
+            // Calls in flight do not delay shutdown: a peer can stall them arbitrarily.
+            let served = stop.clone().run_until_cancelled_owned(served);
+            async move {
+                if let Some(Err(e)) = served.await {
+                    error!(event = "admin-failed", "the administration API ended: {e}");
+                }
+            }
+        };
+    if let Some((config, tls)) = tcp.zip(tls) {
+        let listener = access::listen(config.listen);
+        let listener = listener.with_context(|| format!("cannot listen on {}", config.listen))?;
+        let (accepted, incoming) = mpsc::channel(1);
+        tasks.spawn(
+            stop.clone()
+                .run_until_cancelled_owned(Arc::clone(&tls).follow()),
+        );
+        let accept = access::accept(listener, tls, access, accepted);
+        tasks.spawn(stop.clone().run_until_cancelled_owned(accept));
+        let server = Server::builder()
+            .max_concurrent_streams(access::MAX_STREAMS)
+            .http2_keepalive_interval(Some(KEEPALIVE))
+            .http2_keepalive_timeout(Some(KEEPALIVE));
+        tasks.spawn(serve_on(
+            server,
+            ReceiverStream::new(incoming).map(Ok).boxed(),
+        ));
+    }
+    let listener = listen(socket)
+        .await
+        .with_context(|| format!("cannot listen on {}", socket.display()))?;
+    let incoming = UnixListenerStream::new(listener).map_ok(Connection::local);
+    let (served, path) = (
+        serve_on(Server::builder(), incoming.boxed()),
+        socket.to_owned(),
+    );
+    tasks.spawn(async move {
+        served.await;
+        remove(&path);
+    });
+    Ok(())
+}
+
+/// The API with health and reflection.
+fn routes(service: AdminService) -> anyhow::Result<Routes> {
+    let reflection = || {
+        tonic_reflection::server::Builder::configure()
+            .register_encoded_file_descriptor_set(evergate_proto::DESCRIPTORS)
+            .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
+    };
+    let health = HealthChecks::of(&service.node).service();
+    let routes = Routes::new(AdminServer::new(service).max_decoding_message_size(MAX_DOCUMENT))
+        .add_service(health)
+        .add_service(reflection().build_v1()?)
+        // Many clients, Python's among them, know only the older name.
+        .add_service(reflection().build_v1alpha()?);
+    Ok(routes.prepare())
+}
+
+/// Creates the socket with owner-only access, replacing a stale one.
+pub(crate) async fn listen(path: &Path) -> io::Result<UnixListener> {
+    if let Some(directory) = path.parent() {
+        fs::create_dir_all(directory)?;
+    }
+    if path.exists() {
+        if UnixStream::connect(path).await.is_ok() {
+            return Err(io::Error::new(
+                io::ErrorKind::AddrInUse,
+                "another process listens there",
+            ));
+        }
+        fs::remove_file(path)?;
+    }
+    let listener = UnixListener::bind(path)?;
+    // Until now the umask has kept other users out.
+    fs::set_permissions(path, fs::Permissions::from_mode(0o600))?;
+    Ok(listener)
+}
+
+pub(crate) fn remove(path: &PathBuf) {
+    if let Err(e) = fs::remove_file(path) {
+        warn!(
+            event = "admin-socket",
+            "cannot remove {}: {e}",
+            path.display()
+        );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::time::{Duration, Instant};
+
+    #[tokio::test]
+    async fn a_socket_is_private_and_only_a_dead_one_is_replaced() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("sub/admin.sock");
+        let first = listen(&path).await.unwrap();
+        assert_eq!(
+            fs::metadata(&path).unwrap().permissions().mode() & 0o777,
+            0o600
+        );
+        assert_eq!(
+            listen(&path).await.unwrap_err().kind(),
+            io::ErrorKind::AddrInUse
+        );
+        drop(first);
+        assert!(path.exists());
+        // Child processes of other tests hold the socket too, until they exec.
+        let end = Instant::now() + Duration::from_secs(20);
+        while let Err(error) = listen(&path).await {
+            assert_eq!(error.kind(), io::ErrorKind::AddrInUse);
+            assert!(Instant::now() < end, "it is dead");
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    }
+}

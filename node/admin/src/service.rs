@@ -1,0 +1,360 @@
+//! The calls of the API, each passed to the module of its subject. Roles were checked before.
+
+use crate::{
+    AdminError,
+    access::{self, ApiTls, Call, tokens},
+    arguments::Arguments,
+    audit::{self, Audited},
+    backup, blocked, blocking, capture, certificates, cluster, config, connections,
+    doctor::{self, Doctor},
+    events, forward, listing, log_filter, members, pools, redirect, sas, served,
+};
+use evergate_member::running::RunningMember;
+use evergate_proto::admin::{admin_server::Admin, *};
+use futures::{
+    Stream, StreamExt, TryStreamExt,
+    future::ready,
+    stream::{self, BoxStream},
+};
+use std::sync::Arc;
+use tokio::sync::Notify;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Request, Response, Status};
+
+type Reply<T> = Result<Response<T>, Status>;
+type Items<T> = BoxStream<'static, Result<T, Status>>;
+
+fn items<T: 'static>(all: impl Stream<Item = T> + Send + 'static) -> Response<Items<T>> {
+    Response::new(all.map(Ok).boxed())
+}
+
+/// The gRPC service.
+pub(crate) struct AdminService {
+    pub(crate) node: Arc<RunningMember>,
+    pub(crate) doctor: Arc<Doctor>,
+    /// The TLS settings, if it is served over TCP.
+    pub(crate) tls: Option<Arc<ApiTls>>,
+    /// Makes the member read its files again.
+    pub(crate) reload: Arc<Notify>,
+}
+
+impl AdminService {
+    /// Fails if the member's log or data plane has failed: it then only answers queries.
+    fn active(&self) -> Result<&Arc<RunningMember>, AdminError> {
+        if self.node.health.has_failed() {
+            return Err(AdminError::Unavailable(
+                "this member no longer serves anything".into(),
+            ));
+        }
+        Ok(&self.node)
+    }
+
+    /// Runs a call that changes something or exposes keys, and enters it in the audit log.
+    async fn audited<'a, R: Arguments, T, F: Future<Output = Result<T, AdminError>>>(
+        &'a self,
+        request: Request<R>,
+        run: impl FnOnce(&'a Arc<RunningMember>, R) -> F,
+    ) -> Reply<T> {
+        let (node, call, request) = (self.active()?, Call::of(&request)?, request.into_inner());
+        let audited = Audited::begin(node, &call, &request.arguments()).await?;
+        let result = run(node, request).await;
+        audited.end_with(&result);
+        Ok(Response::new(result?))
+    }
+
+    async fn reload(&self) -> Result<ReloadCredentialsResponse, AdminError> {
+        self.reload.notify_one();
+        self.node.credentials.refresh_revocations().await;
+        let reloaded = self.tls.as_deref().map_or(Ok(()), ApiTls::reload);
+        reloaded.map_err(|e| {
+            AdminError::Refused(format!("the TLS files of the API stay as they were: {e:#}"))
+        })?;
+        Ok(ReloadCredentialsResponse {})
+    }
+}
+
+#[tonic::async_trait]
+impl Admin for AdminService {
+    async fn get_status(&self, _: Request<GetStatusRequest>) -> Reply<GetStatusResponse> {
+        Ok(Response::new(listing::status(&self.node).await))
+    }
+
+    type ListSasStream = Items<IkeSa>;
+
+    async fn list_sas(&self, request: Request<ListSasRequest>) -> Reply<Self::ListSasStream> {
+        Ok(items(sas::list(&self.node, request.into_inner())?))
+    }
+
+    async fn initiate(&self, request: Request<InitiateRequest>) -> Reply<InitiateResponse> {
+        self.audited(request, forward::initiate).await
+    }
+
+    async fn terminate(&self, request: Request<TerminateRequest>) -> Reply<TerminateResponse> {
+        self.audited(request, forward::terminate).await
+    }
+
+    async fn rekey(&self, request: Request<RekeyRequest>) -> Reply<RekeyResponse> {
+        self.audited(request, forward::rekey).await
+    }
+
+    async fn list_members(&self, _: Request<ListMembersRequest>) -> Reply<ListMembersResponse> {
+        Ok(Response::new(cluster::members(&self.node)))
+    }
+
+    async fn diagnose(&self, _: Request<DiagnoseRequest>) -> Reply<DiagnoseResponse> {
+        Ok(Response::new(
+            doctor::diagnose(&self.node, &self.doctor).await,
+        ))
+    }
+
+    async fn set_log_filter(
+        &self,
+        request: Request<SetLogFilterRequest>,
+    ) -> Reply<SetLogFilterResponse> {
+        let (call, request) = (Call::of(&request)?, request.into_inner());
+        // An empty filter only asks for the one in force.
+        if request.filter.is_empty() {
+            return Ok(Response::new(log_filter::set(&self.doctor, &request)?));
+        }
+        let audited = Audited::begin(&self.node, &call, &request.arguments()).await?;
+        let result = log_filter::set(&self.doctor, &request);
+        audited.end_with(&result);
+        Ok(Response::new(result?))
+    }
+
+    async fn list_keys(&self, _: Request<ListKeysRequest>) -> Reply<ListKeysResponse> {
+        Ok(Response::new(cluster::keys(&self.node)))
+    }
+
+    async fn list_gateways(&self, _: Request<ListGatewaysRequest>) -> Reply<ListGatewaysResponse> {
+        Ok(Response::new(cluster::gateways(&self.node)))
+    }
+
+    type WatchGatewaysStream = Items<WatchGatewaysResponse>;
+
+    async fn watch_gateways(
+        &self,
+        _: Request<WatchGatewaysRequest>,
+    ) -> Reply<Self::WatchGatewaysStream> {
+        Ok(items(served::watch(&self.node)))
+    }
+
+    async fn move_gateway(
+        &self,
+        request: Request<MoveGatewayRequest>,
+    ) -> Reply<MoveGatewayResponse> {
+        self.audited(request, cluster::move_gateway).await
+    }
+
+    async fn drain_member(
+        &self,
+        request: Request<DrainMemberRequest>,
+    ) -> Reply<DrainMemberResponse> {
+        self.audited(request, cluster::drain).await
+    }
+
+    type RedirectStream = Items<RedirectedPeer>;
+
+    async fn redirect(&self, request: Request<RedirectRequest>) -> Reply<Self::RedirectStream> {
+        let begin = |node, request| ready(redirect::peers(node, request));
+        Ok(items(self.audited(request, begin).await?.into_inner()))
+    }
+
+    async fn drain_gateways(
+        &self,
+        request: Request<DrainGatewaysRequest>,
+    ) -> Reply<DrainGatewaysResponse> {
+        self.audited(request, |node, r| redirect::drain(node, r))
+            .await
+    }
+
+    async fn add_member(&self, request: Request<AddMemberRequest>) -> Reply<AddMemberResponse> {
+        self.audited(request, members::add).await
+    }
+
+    async fn promote_member(
+        &self,
+        request: Request<PromoteMemberRequest>,
+    ) -> Reply<PromoteMemberResponse> {
+        self.audited(request, members::promote).await
+    }
+
+    async fn remove_member(
+        &self,
+        request: Request<RemoveMemberRequest>,
+    ) -> Reply<RemoveMemberResponse> {
+        self.audited(request, members::remove).await
+    }
+
+    type BackupStream = Items<BackupChunk>;
+
+    async fn backup(&self, request: Request<BackupRequest>) -> Reply<Self::BackupStream> {
+        let chunks = self.audited(request, |node, _| backup::take(node)).await?;
+        Ok(chunks.map(|chunks| chunks.err_into().boxed()))
+    }
+
+    type CaptureStream = Items<CaptureChunk>;
+
+    async fn capture(&self, request: Request<CaptureRequest>) -> Reply<Self::CaptureStream> {
+        let begin = |node, request| ready(capture::begin(node, &request));
+        let chunks = self.audited(request, begin).await?;
+        Ok(chunks.map(|chunks| ReceiverStream::new(chunks).err_into().boxed()))
+    }
+
+    async fn apply_config(
+        &self,
+        request: Request<ApplyConfigRequest>,
+    ) -> Reply<ApplyConfigResponse> {
+        let (call, here) = (Call::of(&request)?, self.doctor.environment.as_ref());
+        let applied = config::apply(self.active()?, here, &call, request.into_inner());
+        applied.await.map(Response::new)
+    }
+
+    async fn roll_back_config(
+        &self,
+        request: Request<RollBackConfigRequest>,
+    ) -> Reply<ApplyConfigResponse> {
+        let call = Call::of(&request)?;
+        let applied = config::roll_back(self.active()?, &call, request.into_inner());
+        Ok(Response::new(applied.await?))
+    }
+
+    async fn list_revisions(
+        &self,
+        _: Request<ListRevisionsRequest>,
+    ) -> Reply<ListRevisionsResponse> {
+        let node = Arc::clone(&self.node);
+        Ok(Response::new(
+            blocking(move || config::revisions(&node)).await?,
+        ))
+    }
+
+    async fn diff_revisions(
+        &self,
+        request: Request<DiffRevisionsRequest>,
+    ) -> Reply<DiffRevisionsResponse> {
+        let node = Arc::clone(&self.node);
+        let compared = blocking(move || config::diff(&node, request.get_ref()));
+        Ok(Response::new(compared.await??))
+    }
+
+    async fn get_caller(&self, request: Request<GetCallerRequest>) -> Reply<GetCallerResponse> {
+        let caller = Call::of(&request)?.caller;
+        Ok(Response::new(GetCallerResponse {
+            name: caller.name,
+            role: access::role_to_proto(caller.role).into(),
+            expires_at_ms: caller.expires_at_ms,
+        }))
+    }
+
+    async fn create_token(
+        &self,
+        request: Request<CreateTokenRequest>,
+    ) -> Reply<CreateTokenResponse> {
+        let creator = Call::of(&request)?.caller.name;
+        self.audited(request, |node, r| tokens::create(node, r, creator))
+            .await
+    }
+
+    async fn list_tokens(&self, _: Request<ListTokensRequest>) -> Reply<ListTokensResponse> {
+        Ok(Response::new(tokens::list(&self.node)))
+    }
+
+    async fn revoke_token(
+        &self,
+        request: Request<RevokeTokenRequest>,
+    ) -> Reply<RevokeTokenResponse> {
+        self.audited(request, |node, r| tokens::revoke(node, r))
+            .await
+    }
+
+    type ListAuditEntriesStream = Items<AuditEntry>;
+
+    async fn list_audit_entries(
+        &self,
+        request: Request<ListAuditEntriesRequest>,
+    ) -> Reply<Self::ListAuditEntriesStream> {
+        Ok(items(audit::list(&self.node, request.get_ref())))
+    }
+
+    type WatchEventsStream = Items<Event>;
+
+    async fn watch_events(
+        &self,
+        request: Request<WatchEventsRequest>,
+    ) -> Reply<Self::WatchEventsStream> {
+        let events = events::watch(&self.node, request.into_inner()).await?;
+        Ok(Response::new(events.err_into().boxed()))
+    }
+
+    async fn list_alerts(&self, _: Request<ListAlertsRequest>) -> Reply<ListAlertsResponse> {
+        Ok(Response::new(events::alerts::list(&self.node)))
+    }
+
+    type ListConnectionsStream = Items<Connection>;
+
+    async fn list_connections(
+        &self,
+        request: Request<ListConnectionsRequest>,
+    ) -> Reply<Self::ListConnectionsStream> {
+        Ok(items(
+            connections::list(&self.node, request.into_inner()).await?,
+        ))
+    }
+
+    async fn list_pools(&self, _: Request<ListPoolsRequest>) -> Reply<ListPoolsResponse> {
+        let pools = pools::list(&self.node).await;
+        Ok(Response::new(ListPoolsResponse { pools }))
+    }
+
+    type ListLeasesStream = Items<Lease>;
+
+    async fn list_leases(
+        &self,
+        request: Request<ListLeasesRequest>,
+    ) -> Reply<Self::ListLeasesStream> {
+        Ok(items(pools::leases(&self.node, request.into_inner())?))
+    }
+
+    type ListCertificatesStream = Items<Certificate>;
+
+    async fn list_certificates(
+        &self,
+        _: Request<ListCertificatesRequest>,
+    ) -> Reply<Self::ListCertificatesStream> {
+        let policy = config::current(&self.node);
+        let all = blocking(move || certificates::list(&policy)).await?;
+        Ok(items(stream::iter(all)))
+    }
+
+    async fn list_authorities(
+        &self,
+        _: Request<ListAuthoritiesRequest>,
+    ) -> Reply<ListAuthoritiesResponse> {
+        let policy = config::current(&self.node);
+        Ok(Response::new(certificates::authorities(&policy)))
+    }
+
+    async fn list_algorithms(
+        &self,
+        _: Request<ListAlgorithmsRequest>,
+    ) -> Reply<ListAlgorithmsResponse> {
+        Ok(Response::new(certificates::algorithms()))
+    }
+
+    async fn reload_credentials(
+        &self,
+        request: Request<ReloadCredentialsRequest>,
+    ) -> Reply<ReloadCredentialsResponse> {
+        self.audited(request, |_, _| self.reload()).await
+    }
+
+    async fn list_blocked(&self, _: Request<ListBlockedRequest>) -> Reply<ListBlockedResponse> {
+        Ok(Response::new(blocked::list(&self.node).await))
+    }
+
+    async fn unblock(&self, request: Request<UnblockRequest>) -> Reply<UnblockResponse> {
+        self.audited(request, |node, r| blocked::unblock(node, r))
+            .await
+    }
+}

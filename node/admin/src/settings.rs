@@ -1,0 +1,164 @@
+//! The settings of a policy's items as text, for lists and for differences. Each is named here, so
+//! a secret cannot get in by being added to the policy.
+
+use crate::certificates;
+use evergate_ike::policy::{ChildConfig, Connection, LocalAuth, Policy, RemoteAuth};
+use evergate_proto::admin::SettingChange;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt::Display,
+};
+
+/// Values by the name of their setting.
+pub(crate) type Settings = BTreeMap<String, String>;
+
+/// Flags, numbers, durations and keywords, by the names of their fields.
+macro_rules! plain {
+    ($item:expr; $($field:ident)*) => {
+        [$((stringify!($field), format!("{:?}", $item.$field).to_lowercase())),*]
+    };
+}
+
+fn list<T: Display>(all: impl IntoIterator<Item = T>) -> String {
+    let all: Vec<String> = all.into_iter().map(|item| item.to_string()).collect();
+    all.join(", ")
+}
+
+fn settings(all: impl IntoIterator<Item = (&'static str, String)>) -> Settings {
+    let set = all.into_iter().filter(|(_, value)| !value.is_empty());
+    set.map(|(name, value)| (name.to_owned(), value)).collect()
+}
+
+/// The settings of a connection, without those of its children.
+pub(crate) fn of_connection(c: &Connection) -> Settings {
+    let local_auth = match &c.auth.local {
+        LocalAuth::Psk => "psk".to_owned(),
+        LocalAuth::Pubkey { constraint, .. } => constraint.to_string(),
+    };
+    let remote_auth = match &c.auth.remote {
+        RemoteAuth::Psk => "psk".to_owned(),
+        RemoteAuth::Pubkey { constraint, .. } => constraint.to_string(),
+    };
+    let remotes = c.remote_addrs.iter().map(ToString::to_string);
+    let certs = |all: Vec<&[u8]>| list(all.into_iter().map(certificates::label));
+    let named = [
+        ("local_addrs", list(&c.local_addrs)),
+        ("remote_addrs", list(remotes.chain(c.remote_names.clone()))),
+        ("proposals", list(&c.proposals)),
+        ("local.id", list(&c.local_id)),
+        ("local.auth", local_auth),
+        ("local.certs", certs(certificates::shown(&c.auth.local))),
+        ("remote.id", c.remote_id.to_string()),
+        ("remote.auth", remote_auth),
+        ("remote.certs", certs(certificates::trusted(&c.auth.remote))),
+        ("vips", list(&c.vips)),
+        ("pools", list(&c.pools)),
+    ];
+    let plain = plain!(c;
+        remote_port encap rekey_time reauth_time over_time rand_time dpd_delay crash_detection
+        message_id_sync window_size keyingtries enable_tcp tcp_remote_port mobike
+        return_routability childless unique redirect redirect_in_auth follow_redirects
+        fragmentation fragment_size session_resumption
+    );
+    let auth = plain!(c.auth; send_cert send_certreq downgrade_prevention);
+    settings(named.into_iter().chain(plain).chain(auth))
+}
+
+/// The settings of a child.
+pub(crate) fn of_child(c: &ChildConfig) -> Settings {
+    let named = [
+        ("local_ts", list(&c.local_ts)),
+        ("remote_ts", list(&c.remote_ts)),
+        ("esp_proposals", list(&c.esp_proposals)),
+        ("updown", list(&c.updown)),
+    ];
+    let plain = plain!(c;
+        mode rekey_time life_time rand_time start_action close_action dpd_action replay_window
+        hw_offload
+    );
+    settings(named.into_iter().chain(plain))
+}
+
+/// The settings of an item, which is named as in a list of changes.
+fn of_item(policy: &Policy, table: &str, name: &str) -> Option<Settings> {
+    Some(match table {
+        "connection" => {
+            let connection = policy.connection(name)?;
+            let mut all = of_connection(connection);
+            for child in &connection.children {
+                let within = |(key, value)| (format!("children.{}.{key}", child.name), value);
+                all.extend(of_child(child).into_iter().map(within));
+            }
+            all
+        }
+        "gateway" => {
+            let gateway = policy.gateways.iter().find(|g| g.name == name)?;
+            settings([
+                ("outer", list(&gateway.outer)),
+                ("inner", list(&gateway.inner)),
+            ])
+        }
+        "pool" => {
+            let pool = policy.pools.iter().find(|p| p.name == name)?;
+            settings([
+                ("addrs", format!("{}-{}", pool.first, pool.last)),
+                ("dns", list(&pool.dns)),
+            ])
+        }
+        "secret" => {
+            let secret = policy.secrets.iter().find(|s| s.name == name)?;
+            settings([("ids", list(&secret.ids))])
+        }
+        "authority" => {
+            let all = || policy.authorities.iter().filter(|a| a.name == name);
+            settings([
+                (
+                    "cacert",
+                    list(all().map(|a| certificates::label(&a.certificate))),
+                ),
+                ("crl_uris", list(all().flat_map(|a| &a.crl_uris))),
+                ("ocsp_uris", list(all().flat_map(|a| &a.ocsp_uris))),
+            ])
+        }
+        "retransmission" => settings(plain!(policy.retransmit; timeout growth_percent tries)),
+        _ => return None,
+    })
+}
+
+/// The settings of an item that differ between two policies.
+pub(crate) fn differences(policies: [&Policy; 2], table: &str, name: &str) -> Vec<SettingChange> {
+    let [before, after] = policies.map(|policy| of_item(policy, table, name).unwrap_or_default());
+    let names: BTreeSet<&String> = before.keys().chain(after.keys()).collect();
+    let differing = names
+        .into_iter()
+        .filter(|name| before.get(*name) != after.get(*name));
+    let changes = differing.map(|name| SettingChange {
+        name: name.clone(),
+        before: before.get(name).cloned().unwrap_or_default(),
+        after: after.get(name).cloned().unwrap_or_default(),
+    });
+    changes.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_difference_names_settings_and_shows_no_secret() {
+        let policy = |net: &str, secret: &str| {
+            let text = format!(
+                "[connections.a.children.x]\nlocal_ts = ['{net}']\n[secrets.s]\nsecret = '{secret}'"
+            );
+            evergate_config::parse(&text, ".".as_ref()).unwrap().policy
+        };
+        let both = [&policy("10.1.0.0/16", "old"), &policy("10.2.0.0/16", "new")];
+        let expected = SettingChange {
+            name: "children.x.local_ts".into(),
+            before: "10.1.0.0/16".into(),
+            after: "10.2.0.0/16".into(),
+        };
+        assert_eq!(differences(both, "connection", "a"), [expected]);
+        assert_eq!(differences(both, "secret", "s"), []);
+    }
+}

@@ -1,0 +1,79 @@
+//! Reads large tables of the replicated state piece by piece. Nothing is applied while the state is
+//! read, and the runtime is that of the IKE workers, so neither is held for longer than a piece.
+
+use evergate_cluster::Replica;
+use evergate_ike::record::Record;
+use evergate_member::running::RunningMember;
+use evergate_model::SaId;
+use evergate_state::{Lease, State};
+use futures::{Stream, StreamExt, stream};
+use std::{net::IpAddr, pin::pin, sync::Arc};
+
+/// Items read at a time.
+pub(crate) const PIECE: usize = 256;
+
+/// The number of items that a `page_size` allows.
+pub(crate) fn page(size: u32) -> usize {
+    match size {
+        0 => usize::MAX,
+        size => size as usize,
+    }
+}
+
+/// The pieces that `read` returns for the position after the previous one, up to a short one.
+fn pieces<K: Send + 'static, T: Send + 'static>(
+    replica: Replica,
+    after: Option<K>,
+    read: fn(&State, Option<K>) -> Vec<T>,
+    key: fn(&T) -> K,
+) -> impl Stream<Item = Vec<T>> + Send + use<K, T> {
+    stream::unfold(Some((replica, after)), move |position| async move {
+        let (replica, after) = position?;
+        tokio::task::yield_now().await;
+        let piece = replica.read(|state| read(state, after));
+        let next = piece.get(PIECE - 1).map(|last| (replica, Some(key(last))));
+        Some((piece, next))
+    })
+}
+
+/// The IKE SAs after an ID, in order.
+pub(crate) fn sas(
+    node: &RunningMember,
+    after: Option<SaId>,
+) -> impl Stream<Item = Vec<Arc<Record>>> + Send + use<> {
+    let read = |state: &State, after| state.sas_after(after).take(PIECE).cloned().collect();
+    pieces(node.replica.clone(), after, read, |record: &Arc<Record>| {
+        record.id
+    })
+}
+
+/// The leases after an address, in order.
+pub(crate) fn leases(
+    node: &RunningMember,
+    after: Option<IpAddr>,
+) -> impl Stream<Item = Vec<(IpAddr, Lease)>> + Send + use<> {
+    let read = |state: &State, after| {
+        let piece = state.leases_after(after).take(PIECE);
+        piece
+            .map(|(address, lease)| (address, lease.clone()))
+            .collect()
+    };
+    pieces(node.replica.clone(), after, read, |(address, _)| *address)
+}
+
+/// The leased addresses, in order.
+pub(crate) fn leased(node: &RunningMember) -> impl Stream<Item = Vec<IpAddr>> + Send + use<> {
+    let read = |state: &State, after| {
+        let piece = state.leases_after(after).take(PIECE);
+        piece.map(|(address, _)| address).collect()
+    };
+    pieces(node.replica.clone(), None, read, |address| *address)
+}
+
+/// Shows every IKE SA to `look`.
+pub(crate) async fn each_sa(node: &RunningMember, mut look: impl FnMut(&Record) + Send) {
+    let mut pieces = pin!(sas(node, None));
+    while let Some(piece) = pieces.next().await {
+        piece.iter().for_each(|record| look(record));
+    }
+}

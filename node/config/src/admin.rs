@@ -1,0 +1,101 @@
+//! `[admin]`: the administration API over TCP.
+
+use super::{cluster::ClusterConfig, document::AdminTable, validate::Validator, values::Text};
+use evergate_ike::identity::IdPattern;
+use evergate_state::ApiRole;
+use std::{net::SocketAddr, path::PathBuf};
+use toml::Spanned;
+
+/// Where the administration API listens, and whom it trusts.
+#[derive(Clone, Debug)]
+pub struct AdminConfig {
+    /// The address and port.
+    pub listen: SocketAddr,
+    /// The certificates of the CAs that certify callers.
+    pub ca: PathBuf,
+    /// The certificate that callers are shown.
+    pub cert: PathBuf,
+    /// Its private key.
+    pub key: PathBuf,
+    /// The CRLs of those CAs.
+    pub crl: Option<PathBuf>,
+    /// Roles of certificates by their subject or an alternative name.
+    pub roles: Vec<(ApiRole, IdPattern)>,
+}
+
+impl Validator<'_> {
+    pub(super) fn admin(
+        &mut self,
+        table: Option<Spanned<AdminTable>>,
+        cluster: Option<&ClusterConfig>,
+    ) -> Option<AdminConfig> {
+        let table = table?;
+        let (span, table) = (table.span(), table.into_inner());
+        let listen = table.listen.0;
+        if listen.port() == 0 || cluster.is_some_and(|c| c.listen.port() == listen.port()) {
+            let what = "listen needs a port of its own, expected another than 0 and the cluster's";
+            self.error(span.clone(), what);
+        }
+        if table.cert.is_some() != table.key.is_some() {
+            self.error(span, "expected both \"cert\" and \"key\", or neither");
+            return None;
+        }
+        let file = |given: Option<PathBuf>, default: fn(&ClusterConfig) -> &PathBuf| {
+            let given = given.map(|path| self.directory.join(path));
+            given.or_else(|| cluster.map(default).cloned())
+        };
+        let (Some(ca), Some(cert), Some(key)) = (
+            file(table.ca, |c| &c.ca),
+            file(table.cert, |c| &c.cert),
+            file(table.key, |c| &c.key),
+        ) else {
+            if !self.clustered {
+                let what = "there is no [cluster] to take them from, so \"ca\", \"cert\" and \"key\" are expected";
+                self.error(span, what);
+            }
+            return None;
+        };
+        let lists = [table.readers, table.operators, table.administrators];
+        let roles = ApiRole::ALL.into_iter().zip(lists);
+        let roles = roles.flat_map(|(role, ids)| ids.into_iter().map(move |Text(id)| (role, id)));
+        Some(AdminConfig {
+            listen,
+            ca,
+            cert,
+            key,
+            crl: table.crl.map(|path| self.directory.join(path)),
+            roles: roles.collect(),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::parse;
+    use std::path::Path;
+
+    const CLUSTER: &str = "[member]\nname = 'm'\n[cluster]\nlisten = '10.0.0.1:1'\nca = 'a'\ncert = 'b'\nkey = 'c'\njoin = ['10.0.0.2:1']\n\
+                           [gateways.g]\nouter = ['192.0.2.2/24']\n";
+
+    #[test]
+    fn the_files_of_the_cluster_are_the_default() {
+        let text = format!("{CLUSTER}[admin]\nlisten = '[::]:2'\nca = 'other'");
+        let admin = parse(&text, Path::new("/e")).unwrap().admin.unwrap();
+        assert_eq!([admin.ca, admin.cert], ["/e/other", "/e/b"].map(Path::new));
+    }
+
+    #[test]
+    fn there_is_no_api_without_tls() {
+        for (before, table, error) in [
+            ("", "listen = '[::]:2'", "there is no [cluster]"),
+            (CLUSTER, "listen = '[::]:2'\ncert = 'x'", "or neither"),
+            (CLUSTER, "listen = '[::]:1'", "a port of its own"),
+        ] {
+            let problems = parse(&format!("{before}[admin]\n{table}"), Path::new("/")).unwrap_err();
+            assert!(
+                problems.iter().any(|p| p.message.contains(error)),
+                "{problems:?}"
+            );
+        }
+    }
+}
