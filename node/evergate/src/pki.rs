@@ -1,6 +1,8 @@
-//! `evergate pki`: member certificates for a cluster without an existing CA.
+//! `evergate pki`: certificates of members and operators, for a cluster without an existing CA.
 
+use clap::builder::{PossibleValuesParser, TypedValueParser};
 use evergate_cluster::pki;
+use evergate_state::ApiRole;
 use std::{
     io::{self, Write},
     path::PathBuf,
@@ -15,21 +17,47 @@ pub(crate) enum PkiCommand {
         /// The directory to create it in
         directory: PathBuf,
     },
-    /// Issue a certificate for a member: NAME.pem and NAME.key
+    /// Issue a certificate for a member, or with --role for an operator: NAME.pem and NAME.key
     Issue {
-        /// The name of the member, as in its configuration
+        /// The name of the member, as in its configuration, or of the operator
         #[arg(long)]
         name: String,
+        /// What the operator may do through the administration API
+        #[arg(long, value_parser = role())]
+        role: Option<ApiRole>,
+        /// Days for which the operator's certificate is valid
+        #[arg(long, requires = "role", default_value_t = 90, value_parser = clap::value_parser!(u16).range(1..=3660))]
+        days: u16,
         /// The directory of the CA
         directory: PathBuf,
     },
+}
+
+/// Parses the name of a role.
+pub(crate) fn role() -> impl TypedValueParser<Value = ApiRole> {
+    PossibleValuesParser::new(ApiRole::ALL.map(ApiRole::label)).try_map(|name| {
+        let mut roles = ApiRole::ALL.into_iter();
+        roles
+            .find(|role| role.label() == name)
+            .ok_or("no such role")
+    })
 }
 
 /// Creates files that only their owner can read. Existing files are left alone.
 pub(crate) fn run(command: &PkiCommand) -> ExitCode {
     let made = match command {
         PkiCommand::Init { directory } => pki::init(directory),
-        PkiCommand::Issue { name, directory } => pki::issue_in(directory, name),
+        PkiCommand::Issue {
+            name,
+            role,
+            days,
+            directory,
+        } => match role {
+            Some(role) => pki::make_in(directory, name, |ca| {
+                pki::issue_caller(ca, name, &role.uri(), *days)
+            }),
+            None => pki::issue_in(directory, name),
+        },
     };
     match made {
         Ok(_) => ExitCode::SUCCESS,

@@ -53,7 +53,8 @@ pub(super) enum MemberCommand {
     },
 }
 
-fn duration(text: &str) -> Result<Duration, CtlArgumentError> {
+/// Parses a lifetime of at least a second.
+pub(super) fn duration(text: &str) -> Result<Duration, CtlArgumentError> {
     let read = evergate_config::duration(text)?;
     match read.as_secs() {
         0 => Err(CtlArgumentError::TooShort),

@@ -9,6 +9,10 @@ pub(super) enum CtlError {
     Runtime(io::Error),
     #[error("cannot reach a member at {}: {cause}", socket.display())]
     Unreachable { socket: PathBuf, cause: String },
+    #[error("cannot reach a member at {}", .0.join("; nor at "))]
+    NoServer(Vec<String>),
+    #[error("{0}")]
+    Usage(&'static str),
     #[error("no answer within {seconds} s; the operation continues")]
     TimedOut { seconds: u64 },
     #[error("{0}")]
@@ -44,6 +48,8 @@ pub(super) enum CtlArgumentError {
     NotANumber,
     #[error("expected a 32-bit number")]
     TooLarge,
+    #[error("expected HOST:PORT or NAME=HOST:PORT")]
+    NotAServer,
     #[error("expected at least one second")]
     TooShort,
     #[error(transparent)]

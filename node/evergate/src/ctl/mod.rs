@@ -1,35 +1,29 @@
 //! `evergate ctl`: the administration API on the command line.
 
+mod access;
 mod backup;
 mod capture;
 mod cluster;
 mod commits;
+mod config;
+mod connect;
 mod error;
+mod events;
+mod inventory;
+mod listed;
 mod log_level;
 mod redirect;
 mod tables;
 
+use connect::{Client, connect};
 use error::{CtlArgumentError, CtlError};
-use evergate_config::changes::{self, TableChange, by_kind};
 use evergate_proto::admin::{
-    ApplyConfigRequest, ChangeKind, GetStatusRequest, InitiateRequest, ListSasRequest,
-    PolicyChange, RekeyRequest, TerminateRequest, admin_client::AdminClient, rekey_request,
-    terminate_request,
+    GetStatusRequest, InitiateRequest, ListSasRequest, RekeyRequest, TerminateRequest,
+    rekey_request, terminate_request,
 };
-use hyper_util::rt::TokioIo;
-use serde_json::{Value, json};
-use std::{
-    fs,
-    io::Write,
-    path::{Path, PathBuf},
-    process::ExitCode,
-    time::Duration,
-};
-use tokio::net::UnixStream;
-use tonic::{
-    Code, Request, Status,
-    transport::{Channel, Endpoint, Uri},
-};
+use serde_json::json;
+use std::{io::Write, path::PathBuf, process::ExitCode, time::Duration};
+use tonic::{Code, Request, Status};
 
 /// Arguments of `evergate ctl`.
 #[derive(Debug, clap::Args)]
@@ -50,6 +44,8 @@ pub(crate) struct CtlArgs {
     timeout: u64,
     #[command(subcommand)]
     command: CtlCommand,
+    #[command(flatten)]
+    remote: connect::RemoteArgs,
 }
 
 #[derive(Debug, clap::Subcommand)]
@@ -57,20 +53,11 @@ enum CtlCommand {
     /// Show the member's status
     Status,
     /// List IKE SAs with their Child SAs
-    Sas {
-        /// Only those of this connection
-        #[arg(long)]
-        connection: Option<String>,
-        /// Only the one with this local SPI
-        #[arg(long, value_parser = spi64)]
-        ike: Option<u64>,
-        /// Only established ones
-        #[arg(long)]
-        established: bool,
-        /// Include closed SAs that still answer retransmissions
-        #[arg(long, conflicts_with = "established")]
-        all: bool,
-    },
+    Sas(Sas),
+    /// Show what has happened in the cluster
+    Events(events::EventsArgs),
+    #[command(flatten)]
+    Inventory(inventory::InventoryCommand),
     /// Set up a Child SA, and its IKE SA if there is none; wait until it is up
     Initiate {
         /// The connection
@@ -121,7 +108,43 @@ enum CtlCommand {
     },
     /// Manage the policy document
     #[command(subcommand)]
-    Config(ConfigCommand),
+    Config(config::ConfigCommand),
+    #[command(flatten)]
+    Access(access::AccessCommand),
+}
+
+#[derive(Debug, clap::Args)]
+struct Sas {
+    /// Only those of this connection
+    #[arg(long)]
+    connection: Option<String>,
+    /// Only the one with this local SPI
+    #[arg(long, value_parser = spi64)]
+    ike: Option<u64>,
+    /// Only those whose peer's identity matches this pattern
+    #[arg(long)]
+    identity: Option<String>,
+    /// Only those whose peer has this outer or virtual address, or one in this network
+    #[arg(long)]
+    address: Option<String>,
+    /// Only those of this virtual gateway
+    #[arg(long)]
+    gateway: Option<String>,
+    /// Only those that this member serves
+    #[arg(long)]
+    member: Option<String>,
+    /// Only established ones
+    #[arg(long)]
+    established: bool,
+    /// Include closed SAs that still answer retransmissions
+    #[arg(long, conflicts_with = "established")]
+    all: bool,
+    /// At most this many
+    #[arg(long)]
+    limit: Option<u32>,
+    /// Only those with a higher SPI, for the next page
+    #[arg(long, value_parser = spi64)]
+    after: Option<u64>,
 }
 
 #[derive(Debug, clap::Args)]
@@ -149,27 +172,6 @@ struct Rekey {
     /// Reauthenticate, replacing this IKE SA with a new one
     #[arg(long, requires = "ike")]
     reauth: bool,
-}
-
-#[derive(Debug, clap::Subcommand)]
-enum ConfigCommand {
-    /// Replace the policy tables present in a file; entries missing from those tables are removed
-    Apply(Apply),
-}
-
-#[derive(Debug, clap::Args)]
-struct Apply {
-    /// The file
-    file: PathBuf,
-    /// Apply only if this is the current policy version
-    #[arg(long)]
-    expected_version: Option<u64>,
-    /// Show the changes without applying them
-    #[arg(long)]
-    dry_run: bool,
-    /// Apply even if it removes virtual gateways or connections that have IKE SAs
-    #[arg(long)]
-    force: bool,
 }
 
 fn spi64(text: &str) -> Result<u64, CtlArgumentError> {
@@ -206,10 +208,13 @@ pub(crate) fn run(arguments: &CtlArgs) -> ExitCode {
 }
 
 async fn call(arguments: &CtlArgs) -> Result<String, CtlError> {
-    let mut client = connect(&arguments.socket).await?;
+    let mut client = connect(arguments).await?;
     let called = match &arguments.command {
         CtlCommand::Status => status(&mut client, arguments).await,
-        CtlCommand::Sas { .. } => sas(&mut client, arguments).await,
+        CtlCommand::Sas(wanted) => sas(&mut client, arguments, wanted).await,
+        CtlCommand::Events(wanted) => return events::run(client, arguments, wanted).await,
+        CtlCommand::Inventory(command) => inventory::run(&mut client, arguments, command).await,
+        CtlCommand::Access(command) => access::run(&mut client, arguments, command).await,
         CtlCommand::Initiate { connection, child } => {
             initiate(&mut client, arguments, connection, child.as_deref()).await
         }
@@ -229,15 +234,10 @@ async fn call(arguments: &CtlArgs) -> Result<String, CtlError> {
         | CtlCommand::Keys
         | CtlCommand::Move { .. }
         | CtlCommand::Drain(_) => cluster::call(&mut client, arguments).await,
-        CtlCommand::Config(ConfigCommand::Apply(wanted)) => {
-            let applied = apply(&mut client, arguments, wanted, document(wanted)?).await;
-            return applied.map_err(|status| in_file(&wanted.file.display(), arguments, &status));
-        }
+        CtlCommand::Config(command) => return config::run(&mut client, arguments, command).await,
     };
     called.map_err(|status| error_message(arguments, &status))
 }
-
-type Client = AdminClient<Channel>;
 
 async fn status(client: &mut Client, arguments: &CtlArgs) -> Result<String, Status> {
     let status = client
@@ -246,31 +246,22 @@ async fn status(client: &mut Client, arguments: &CtlArgs) -> Result<String, Stat
     Ok(tables::status(&status.into_inner(), arguments.json))
 }
 
-async fn sas(client: &mut Client, arguments: &CtlArgs) -> Result<String, Status> {
-    let CtlCommand::Sas {
-        connection,
-        ike,
-        established,
-        all,
-    } = &arguments.command
-    else {
-        return Ok(String::new());
-    };
+async fn sas(client: &mut Client, arguments: &CtlArgs, wanted: &Sas) -> Result<String, Status> {
     let request = ListSasRequest {
-        connection: connection.clone(),
-        ike: *ike,
-        established_only: *established,
-        closed: *all,
+        connection: wanted.connection.clone(),
+        ike: wanted.ike,
+        established_only: wanted.established,
+        closed: wanted.all,
         count_everywhere: true,
+        identity: wanted.identity.clone(),
+        address: wanted.address.clone(),
+        gateway: wanted.gateway.clone(),
+        member: wanted.member.clone(),
+        page_size: wanted.limit.unwrap_or(0),
+        after: wanted.after,
+        read_mask: None,
     };
-    let mut stream = client
-        .list_sas(timed(arguments, request))
-        .await?
-        .into_inner();
-    let mut sas = Vec::new();
-    while let Some(sa) = stream.message().await? {
-        sas.push(sa);
-    }
+    let sas = listed::collect(client.list_sas(timed(arguments, request)).await?).await?;
     Ok(tables::sas(&sas, arguments.json))
 }
 
@@ -351,108 +342,10 @@ async fn rekey(client: &mut Client, arguments: &CtlArgs, target: &Rekey) -> Resu
     Ok(tables::either(arguments.json, &json!({ "spi": spi }), line))
 }
 
-async fn apply(
-    client: &mut Client,
-    arguments: &CtlArgs,
-    wanted: &Apply,
-    request: ApplyConfigRequest,
-) -> Result<String, Status> {
-    let answer = client.apply_config(timed(arguments, request)).await?;
-    let done = answer.into_inner();
-    let name = wanted.file.display();
-    let mut text: String = done
-        .warnings
-        .iter()
-        .map(|w| format!("{name}:{w}\n"))
-        .collect();
-    let changes: Vec<TableChange> = done.changes.iter().map(read_change).collect();
-    for part in by_kind(&changes) {
-        text += &format!("{part}\n");
-    }
-    text += &match (wanted.dry_run, done.changed) {
-        (true, true) => format!("policy version {} stays: nothing was done\n", done.version),
-        (false, true) => format!("policy version {} applied\n", done.version),
-        (_, false) => format!("policy version {} unchanged\n", done.version),
-    };
-    let word = |kind| match kind {
-        changes::ChangeKind::Added => "added",
-        changes::ChangeKind::Removed => "removed",
-        changes::ChangeKind::Changed => "changed",
-    };
-    let changes: Value = changes
-        .iter()
-        .map(|c| json!({ "change": word(c.kind), "table": c.table, "name": c.name, "ike_sas": c.ike_sas }))
-        .collect();
-    let value = json!({ "version": done.version, "changed": done.changed, "warnings": done.warnings, "changes": changes });
-    Ok(tables::either(arguments.json, &value, text))
-}
-
-/// Converts a policy change from its API type.
-fn read_change(told: &PolicyChange) -> TableChange {
-    TableChange {
-        kind: match told.kind() {
-            ChangeKind::Added => changes::ChangeKind::Added,
-            ChangeKind::Removed => changes::ChangeKind::Removed,
-            ChangeKind::Changed | ChangeKind::Unspecified => changes::ChangeKind::Changed,
-        },
-        table: told.table.clone(),
-        name: told.name.clone(),
-        ike_sas: told.ike_sas,
-    }
-}
-
-/// Connects to a member's admin socket.
-///
-/// # Errors
-/// If the connection fails.
-async fn connect(socket: &Path) -> Result<AdminClient<Channel>, CtlError> {
-    let path = socket.to_owned();
-    // The URI is a placeholder: the connector uses the socket.
-    let endpoint = Endpoint::from_static("http://evergate").connect_timeout(Duration::from_secs(5));
-    let connector = tower::service_fn(move |_: Uri| {
-        let path = path.clone();
-        async move { UnixStream::connect(path).await.map(TokioIo::new) }
-    });
-    let channel = endpoint
-        .connect_with_connector(connector)
-        .await
-        .map_err(|e| {
-            let cause = std::error::Error::source(&e).map_or_else(|| e.to_string(), innermost);
-            CtlError::Unreachable {
-                socket: socket.to_owned(),
-                cause,
-            }
-        })?;
-    Ok(AdminClient::new(channel))
-}
-
-fn innermost(error: &dyn std::error::Error) -> String {
-    match error.source() {
-        Some(source) => innermost(source),
-        None => error.to_string(),
-    }
-}
-
 fn timed<T>(arguments: &CtlArgs, message: T) -> Request<T> {
     let mut request = Request::new(message);
     request.set_timeout(Duration::from_secs(arguments.timeout));
     request
-}
-
-/// Builds a request from a file, with the base directory for its relative paths.
-fn document(wanted: &Apply) -> Result<ApplyConfigRequest, CtlError> {
-    let file = &wanted.file;
-    let wrong = |e| CtlError::file("read", file.display(), e);
-    let toml = fs::read_to_string(file).map_err(wrong)?;
-    let absolute = file.canonicalize().map_err(wrong)?;
-    let directory = absolute.parent().unwrap_or(Path::new("/"));
-    Ok(ApplyConfigRequest {
-        toml,
-        expected_version: wanted.expected_version,
-        directory: directory.to_string_lossy().into_owned(),
-        dry_run: wanted.dry_run,
-        force: wanted.force,
-    })
 }
 
 fn error_message(arguments: &CtlArgs, status: &Status) -> CtlError {
@@ -461,22 +354,6 @@ fn error_message(arguments: &CtlArgs, status: &Status) -> CtlError {
             seconds: arguments.timeout,
         },
         _ => CtlError::Refused(status.message().to_owned()),
-    }
-}
-
-/// Formats a document's problems, one per line, with their locations in the file.
-fn in_file(name: &dyn std::fmt::Display, arguments: &CtlArgs, status: &Status) -> CtlError {
-    if status.code() != Code::InvalidArgument {
-        return error_message(arguments, status);
-    }
-    let lines: Vec<String> = status
-        .message()
-        .lines()
-        .map(|line| format!("{name}:{line}"))
-        .collect();
-    CtlError::InvalidDocument {
-        name: name.to_string(),
-        lines,
     }
 }
 

@@ -1,0 +1,179 @@
+//! Commands about callers: who one is, tokens, and the audit log.
+
+use super::{
+    Client, CtlArgs, cluster,
+    listed::{collect, listed, moment},
+    tables::either,
+    timed,
+};
+use evergate_proto::admin::{
+    AuditEntry, CreateTokenRequest, GetCallerRequest, ListAuditEntriesRequest, ListTokensRequest,
+    RevokeTokenRequest, Role, Token,
+};
+use serde_json::json;
+use std::time::Duration;
+use tonic::{Code, Status};
+
+#[derive(Debug, clap::Subcommand)]
+pub(super) enum AccessCommand {
+    /// Show who the member takes you for, and your role
+    Whoami,
+    /// Create, list or revoke tokens for the API
+    #[command(subcommand)]
+    Token(TokenCommand),
+    /// Show who has changed what
+    Audit {
+        /// Only entries with a higher number
+        #[arg(long, default_value_t = 0)]
+        after: u64,
+        /// At most this many
+        #[arg(long)]
+        limit: Option<u32>,
+    },
+    /// Make the member read its keys and TLS files again, and fetch CRLs anew
+    Reload,
+}
+
+#[derive(Debug, clap::Subcommand)]
+pub(super) enum TokenCommand {
+    /// Create a token, and print it once
+    Create {
+        /// Its name in the audit log
+        name: String,
+        /// What it may do
+        #[arg(long, value_parser = crate::pki::role())]
+        role: evergate_state::ApiRole,
+        /// Its lifetime, such as 12h or 90d; 30 days by default
+        #[arg(long, value_parser = cluster::duration)]
+        valid_for: Option<Duration>,
+    },
+    /// List the tokens
+    List,
+    /// Revoke a token
+    Revoke {
+        /// Its name
+        name: String,
+    },
+}
+
+fn role_name(role: Role) -> String {
+    role.as_str_name()
+        .trim_start_matches("ROLE_")
+        .to_lowercase()
+}
+
+pub(super) async fn run(
+    client: &mut Client,
+    arguments: &CtlArgs,
+    command: &AccessCommand,
+) -> Result<String, Status> {
+    match command {
+        AccessCommand::Whoami => {
+            let me = client
+                .get_caller(timed(arguments, GetCallerRequest {}))
+                .await?
+                .into_inner();
+            let role = role_name(me.role());
+            let until = me.expires_at_ms.map(|at| format!(" until {}", moment(at)));
+            let line = format!("{}: {role}{}\n", me.name, until.unwrap_or_default());
+            let value = json!({ "name": me.name, "role": role, "expires_at_ms": me.expires_at_ms });
+            Ok(either(arguments.json, &value, line))
+        }
+        AccessCommand::Token(command) => token(client, arguments, command).await,
+        AccessCommand::Audit { after, limit } => {
+            let request = ListAuditEntriesRequest {
+                after: *after,
+                page_size: limit.unwrap_or(0),
+            };
+            let entries =
+                collect(client.list_audit_entries(timed(arguments, request)).await?).await?;
+            Ok(audit(arguments, &entries))
+        }
+        AccessCommand::Reload => {
+            let request = evergate_proto::admin::ReloadCredentialsRequest {};
+            client.reload_credentials(timed(arguments, request)).await?;
+            let line = "the member reads its files again; its log says what came of it\n";
+            Ok(either(arguments.json, &json!({}), line.into()))
+        }
+    }
+}
+
+async fn token(
+    client: &mut Client,
+    arguments: &CtlArgs,
+    command: &TokenCommand,
+) -> Result<String, Status> {
+    match command {
+        TokenCommand::Create {
+            name,
+            role,
+            valid_for,
+        } => {
+            let request = CreateTokenRequest {
+                name: name.clone(),
+                role: evergate_admin::role_to_proto(*role).into(),
+                valid_for: valid_for.map_or(0, |d| d.as_secs()),
+            };
+            let made = client
+                .create_token(timed(arguments, request))
+                .await?
+                .into_inner();
+            let value = json!({ "token": made.token, "expires_at_ms": made.expires_at_ms });
+            Ok(either(arguments.json, &value, made.token + "\n"))
+        }
+        TokenCommand::List => {
+            let all = client
+                .list_tokens(timed(arguments, ListTokensRequest {}))
+                .await?;
+            let head = ["TOKEN", "ROLE", "EXPIRES", "CREATED BY"];
+            let row = |t: &Token| {
+                [
+                    t.name.clone(),
+                    role_name(t.role()),
+                    moment(t.expires_at_ms),
+                    t.creator.clone(),
+                ]
+            };
+            Ok(listed(arguments, &all.get_ref().tokens, head, row, |t| {
+                json!({
+                    "name": t.name, "role": role_name(t.role()),
+                    "expires_at_ms": t.expires_at_ms, "creator": t.creator,
+                })
+            }))
+        }
+        TokenCommand::Revoke { name } => {
+            let request = RevokeTokenRequest { name: name.clone() };
+            client.revoke_token(timed(arguments, request)).await?;
+            let line = format!("token {name} is revoked\n");
+            Ok(either(arguments.json, &json!({ "name": name }), line))
+        }
+    }
+}
+
+fn audit(arguments: &CtlArgs, entries: &[AuditEntry]) -> String {
+    let status = |e: &AuditEntry| e.code.map(|code| format!("{:?}", Code::from(code)));
+    let head = [
+        "NUMBER", "TIME", "MEMBER", "CALLER", "FROM", "CALL", "RESULT",
+    ];
+    let row = |e: &AuditEntry| {
+        [
+            e.number.to_string(),
+            moment(e.time_ms),
+            e.member.clone(),
+            e.caller.clone(),
+            e.from.clone(),
+            format!("{} {}", e.call, e.arguments),
+            status(e).map_or_else(
+                || "not known".into(),
+                |code| format!("{code}: {}", e.result),
+            ),
+        ]
+    };
+    listed(arguments, entries, head, row, |e| {
+        json!({
+            "number": e.number, "time_ms": e.time_ms, "member": e.member, "caller": e.caller,
+            "role": e.role, "from": e.from, "request_id": e.request_id, "call": e.call,
+            "arguments": e.arguments, "status": status(e), "result": e.result,
+        })
+    })
+}

@@ -1,0 +1,262 @@
+//! `evergate ctl config`: the policy and its history.
+
+use super::{
+    Client, CtlArgs,
+    error::CtlError,
+    error_message,
+    listed::{listed, moment},
+    tables::either,
+    timed,
+};
+use evergate_config::changes::{self, TableChange, by_kind};
+use evergate_proto::admin::{
+    ApplyConfigRequest, ApplyConfigResponse, ChangeKind, DiffRevisionsRequest,
+    ListRevisionsRequest, PolicyChange, Revision, RollBackConfigRequest,
+};
+use serde_json::{Value, json};
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
+use tonic::{Code, Status};
+
+#[derive(Debug, clap::Subcommand)]
+pub(super) enum ConfigCommand {
+    /// Replace the policy tables present in a file; entries missing from those tables are removed
+    Apply {
+        /// The file
+        file: PathBuf,
+        #[command(flatten)]
+        terms: Terms,
+    },
+    /// Validate a file and show the settings that it would change, or compare two versions
+    Diff {
+        /// The file
+        #[arg(required_unless_present = "from", conflicts_with_all = ["from", "to"])]
+        file: Option<PathBuf>,
+        /// The version to start from
+        #[arg(long)]
+        from: Option<u64>,
+        /// The version to compare it with; the current one by default
+        #[arg(long)]
+        to: Option<u64>,
+    },
+    /// List the versions of the policy that are kept
+    History,
+    /// Apply an earlier version again
+    Rollback {
+        /// The version; the one before the current one by default
+        version: Option<u64>,
+        #[command(flatten)]
+        terms: Terms,
+    },
+}
+
+#[derive(Debug, Default, clap::Args)]
+pub(super) struct Terms {
+    /// Apply only if this is the current policy version
+    #[arg(long)]
+    expected_version: Option<u64>,
+    /// Show the changes without applying them
+    #[arg(long)]
+    dry_run: bool,
+    /// Apply even if it removes virtual gateways or connections that have IKE SAs
+    #[arg(long)]
+    force: bool,
+}
+
+pub(super) async fn run(
+    client: &mut Client,
+    arguments: &CtlArgs,
+    command: &ConfigCommand,
+) -> Result<String, CtlError> {
+    let failed = |status: Status| error_message(arguments, &status);
+    match command {
+        ConfigCommand::Apply { file, terms } => {
+            let done = apply(client, arguments, file, terms).await?;
+            Ok(applied(arguments, &done, terms, warnings(file, &done)))
+        }
+        ConfigCommand::Diff {
+            file: Some(file), ..
+        } => {
+            let terms = Terms {
+                dry_run: true,
+                ..Terms::default()
+            };
+            let trial = apply(client, arguments, file, &terms).await?;
+            let text = warnings(file, &trial) + &differences(&trial.changes);
+            Ok(either(arguments.json, &applied_object(&trial), text))
+        }
+        ConfigCommand::Diff { from, to, .. } => {
+            let request = DiffRevisionsRequest {
+                from: from.unwrap_or_default(),
+                to: *to,
+            };
+            let compared = client.diff_revisions(timed(arguments, request)).await;
+            let changes = compared.map_err(failed)?.into_inner().changes;
+            let value = json!({ "changes": changes.iter().map(change_object).collect::<Value>() });
+            Ok(either(arguments.json, &value, differences(&changes)))
+        }
+        ConfigCommand::History => history(client, arguments).await.map_err(failed),
+        ConfigCommand::Rollback { version, terms } => {
+            let request = RollBackConfigRequest {
+                version: *version,
+                expected_version: terms.expected_version,
+                dry_run: terms.dry_run,
+                force: terms.force,
+            };
+            let done = client.roll_back_config(timed(arguments, request)).await;
+            Ok(applied(
+                arguments,
+                done.map_err(failed)?.get_ref(),
+                terms,
+                String::new(),
+            ))
+        }
+    }
+}
+
+async fn apply(
+    client: &mut Client,
+    arguments: &CtlArgs,
+    file: &Path,
+    terms: &Terms,
+) -> Result<ApplyConfigResponse, CtlError> {
+    let wrong = |e| CtlError::file("read", file.display(), e);
+    let toml = fs::read_to_string(file).map_err(wrong)?;
+    // A member on another machine takes relative paths from beside its own file.
+    let directory = match arguments.remote.is_used() {
+        true => PathBuf::new(),
+        false => file.canonicalize().map_err(wrong)?.with_file_name(""),
+    };
+    let request = ApplyConfigRequest {
+        toml,
+        expected_version: terms.expected_version,
+        directory: directory.to_string_lossy().into_owned(),
+        dry_run: terms.dry_run,
+        force: terms.force,
+    };
+    match client.apply_config(timed(arguments, request)).await {
+        Ok(done) => Ok(done.into_inner()),
+        Err(status) if status.code() == Code::InvalidArgument => {
+            let name = file.display().to_string();
+            let lines = status
+                .message()
+                .lines()
+                .map(|line| format!("{name}:{line}"))
+                .collect();
+            Err(CtlError::InvalidDocument { name, lines })
+        }
+        Err(status) => Err(error_message(arguments, &status)),
+    }
+}
+
+async fn history(client: &mut Client, arguments: &CtlArgs) -> Result<String, Status> {
+    let all = client
+        .list_revisions(timed(arguments, ListRevisionsRequest {}))
+        .await?;
+    let head = ["VERSION", "APPLIED", "BY", "CHANGES"];
+    let row = |r: &Revision| {
+        [
+            r.version.to_string(),
+            moment(r.applied_ms),
+            r.author.clone(),
+            r.summary.clone(),
+        ]
+    };
+    Ok(listed(
+        arguments,
+        &all.get_ref().revisions,
+        head,
+        row,
+        |r| {
+            json!({
+                "version": r.version, "applied_ms": r.applied_ms,
+                "author": r.author, "summary": r.summary,
+            })
+        },
+    ))
+}
+
+fn warnings(file: &Path, done: &ApplyConfigResponse) -> String {
+    let name = file.display();
+    done.warnings
+        .iter()
+        .map(|w| format!("{name}:{w}\n"))
+        .collect()
+}
+
+/// Appends what was changed, and the resulting version, to `text`.
+fn applied(
+    arguments: &CtlArgs,
+    done: &ApplyConfigResponse,
+    terms: &Terms,
+    mut text: String,
+) -> String {
+    let changes: Vec<TableChange> = done.changes.iter().map(read_change).collect();
+    for part in by_kind(&changes) {
+        text += &format!("{part}\n");
+    }
+    text += &match (terms.dry_run, done.changed) {
+        (true, true) => format!("policy version {} stays: nothing was done\n", done.version),
+        (false, true) => format!("policy version {} applied\n", done.version),
+        (_, false) => format!("policy version {} unchanged\n", done.version),
+    };
+    either(arguments.json, &applied_object(done), text)
+}
+
+fn applied_object(done: &ApplyConfigResponse) -> Value {
+    json!({
+        "version": done.version, "changed": done.changed, "warnings": done.warnings,
+        "changes": done.changes.iter().map(change_object).collect::<Value>(),
+    })
+}
+
+fn word(change: &PolicyChange) -> &'static str {
+    match change.kind() {
+        ChangeKind::Added => "added",
+        ChangeKind::Removed => "removed",
+        ChangeKind::Changed | ChangeKind::Unspecified => "changed",
+    }
+}
+
+fn change_object(c: &PolicyChange) -> Value {
+    let settings = c
+        .settings
+        .iter()
+        .map(|s| json!({ "name": s.name, "before": s.before, "after": s.after }));
+    json!({
+        "change": word(c), "table": c.table, "name": c.name, "ike_sas": c.ike_sas,
+        "settings": settings.collect::<Value>(),
+    })
+}
+
+/// A line for each item, and below it the settings that go and come.
+fn differences(changes: &[PolicyChange]) -> String {
+    let mut text = String::new();
+    for change in changes {
+        text += format!("{} {} {}", word(change), change.table, change.name).trim_end();
+        text.push('\n');
+        for setting in &change.settings {
+            let sides = [('-', &setting.before), ('+', &setting.after)];
+            for (sign, value) in sides.into_iter().filter(|(_, value)| !value.is_empty()) {
+                text += &format!("  {sign} {} = {value}\n", setting.name);
+            }
+        }
+    }
+    text
+}
+
+/// Converts a policy change from its API type.
+fn read_change(told: &PolicyChange) -> TableChange {
+    TableChange {
+        kind: match told.kind() {
+            ChangeKind::Added => changes::ChangeKind::Added,
+            ChangeKind::Removed => changes::ChangeKind::Removed,
+            ChangeKind::Changed | ChangeKind::Unspecified => changes::ChangeKind::Changed,
+        },
+        table: told.table.clone(),
+        name: told.name.clone(),
+        ike_sas: told.ike_sas,
+    }
+}

@@ -1,0 +1,145 @@
+//! `evergate ctl events`: one line for each event, as it arrives.
+
+use super::{
+    Client, CtlArgs, connect::connect_from, error::CtlError, error_message, listed::moment, tables,
+    timed,
+};
+use evergate_proto::admin::{Event, GetStatusRequest, WatchEventsRequest};
+use serde_json::{Value, json};
+use std::{
+    io::{self, Write},
+    time::{Duration, Instant},
+};
+use tonic::Code;
+
+/// Pause before each attempt to go on after a break.
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+
+/// Arguments of `evergate ctl events`.
+#[derive(Debug, clap::Args)]
+pub(super) struct EventsArgs {
+    /// Show new events as they happen; after a break, go on at any of the servers
+    #[arg(long, short)]
+    follow: bool,
+    /// Begin after the event with this number
+    #[arg(long)]
+    after: Option<u64>,
+    /// Only these kinds, such as ike-down, or families of kinds, such as gateway
+    #[arg(long, value_delimiter = ',')]
+    kind: Vec<String>,
+    /// Only events of this connection
+    #[arg(long)]
+    connection: Option<String>,
+}
+
+/// Prints the events. A break is bridged for as long as `--timeout` says.
+pub(super) async fn run(
+    mut client: Client,
+    arguments: &CtlArgs,
+    wanted: &EventsArgs,
+) -> Result<String, CtlError> {
+    let mut request = WatchEventsRequest {
+        after: wanted.after,
+        generation: None,
+        follow: wanted.follow,
+        kinds: wanted.kind.clone(),
+        connection: wanted.connection.clone(),
+    };
+    if wanted.follow {
+        let status = client
+            .get_status(timed(arguments, GetStatusRequest {}))
+            .await;
+        let status = status
+            .map_err(|s| error_message(arguments, &s))?
+            .into_inner();
+        request.after.get_or_insert(status.last_event);
+        request.generation = Some(status.generation);
+    }
+    let (mut broken_since, mut breaks) = (None, 0);
+    loop {
+        let began = Instant::now();
+        let status = match print(&mut client, arguments, &mut request).await {
+            Ok(printed) => return printed.map(|()| String::new()),
+            Err(status) => status,
+        };
+        // A connection that breaks ends its calls with one of these.
+        let is_break = matches!(
+            status.code(),
+            Code::Unavailable | Code::Unknown | Code::Internal | Code::Cancelled
+        );
+        if began.elapsed() > 4 * RETRY_PAUSE {
+            broken_since = None;
+        }
+        let since = *broken_since.get_or_insert_with(Instant::now);
+        if !wanted.follow || !is_break || since.elapsed().as_secs() >= arguments.timeout {
+            return Err(error_message(arguments, &status));
+        }
+        tokio::time::sleep(RETRY_PAUSE).await;
+        breaks += 1;
+        client = loop {
+            match connect_from(arguments, breaks).await {
+                Ok(client) => break client,
+                Err(error) if since.elapsed().as_secs() >= arguments.timeout => return Err(error),
+                Err(_) => tokio::time::sleep(RETRY_PAUSE).await,
+            }
+        };
+    }
+}
+
+/// Prints the events of one call, and moves the request's position along. The outer error is that
+/// of the call, the inner one that of the output.
+async fn print(
+    client: &mut Client,
+    arguments: &CtlArgs,
+    request: &mut WatchEventsRequest,
+) -> Result<Result<(), CtlError>, tonic::Status> {
+    let mut events = client.watch_events(request.clone()).await?.into_inner();
+    while let Some(event) = events.message().await? {
+        request.after = Some(event.number);
+        let line = if arguments.json {
+            object(&event).to_string()
+        } else {
+            line(&event)
+        };
+        if let Err(error) = writeln!(io::stdout(), "{line}") {
+            return Ok(Err(CtlError::file("write", "the events", error)));
+        }
+    }
+    Ok(Ok(()))
+}
+
+fn line(event: &Event) -> String {
+    let facts = [
+        ("member", &event.member),
+        ("gateway", &event.gateway),
+        ("connection", &event.connection),
+        ("child", &event.child_name),
+        ("ike", &event.ike.map(tables::spi64).unwrap_or_default()),
+        ("peer", &event.remote),
+        ("id", &event.remote_id),
+        ("vips", &event.peer_vips.join(",")),
+        ("reason", &event.reason),
+    ];
+    let known = facts.iter().filter(|(_, value)| !value.is_empty());
+    let facts: String = known
+        .map(|(name, value)| format!(" {name}={value}"))
+        .collect();
+    format!(
+        "{} {} {}{facts}: {}",
+        event.number,
+        moment(event.time_ms),
+        event.kind,
+        event.text
+    )
+}
+
+/// An event in JSON.
+pub(super) fn object(e: &Event) -> Value {
+    json!({
+        "number": e.number, "generation": e.generation, "time_ms": e.time_ms, "kind": e.kind,
+        "reason": e.reason, "text": e.text, "member": e.member, "gateway": e.gateway,
+        "epoch": e.epoch, "ike": e.ike.map(tables::spi64), "connection": e.connection,
+        "remote": e.remote, "remote_id": e.remote_id, "peer_vips": e.peer_vips,
+        "child": e.child.map(tables::spi32), "child_name": e.child_name, "missed": e.missed,
+    })
+}

@@ -1,0 +1,356 @@
+//! Commands that list what is configured and in use, and `unblock`.
+
+use super::{
+    Client, CtlArgs, events,
+    listed::{collect, listed, moment},
+    tables::{either, spi64, table},
+    timed,
+};
+use evergate_proto::admin::{
+    Alert, Authority, BlockedSource, Certificate, Connection, ConnectionChild, Lease,
+    ListAlertsRequest, ListAlgorithmsRequest, ListAuthoritiesRequest, ListBlockedRequest,
+    ListCertificatesRequest, ListConnectionsRequest, ListLeasesRequest, ListPoolsRequest, Pool,
+    TunnelState, UnblockRequest,
+};
+use serde_json::{Map, Value, json};
+use std::collections::{BTreeMap, HashMap};
+use tonic::Status;
+
+#[derive(Debug, clap::Subcommand)]
+pub(super) enum InventoryCommand {
+    /// List the configured connections and children, and whether they are up
+    Connections {
+        /// Only this one, with all its settings
+        name: Option<String>,
+    },
+    /// List the pools of virtual addresses, and how full they are
+    Pools,
+    /// List the leased virtual addresses
+    Leases {
+        /// Only those of this pool
+        #[arg(long)]
+        pool: Option<String>,
+        /// Only those of identities that match this pattern
+        #[arg(long)]
+        identity: Option<String>,
+        /// At most this many
+        #[arg(long)]
+        limit: Option<u32>,
+        /// Only higher addresses, for the next page
+        #[arg(long)]
+        after: Option<String>,
+    },
+    /// List the certificates of the policy by their expiry
+    Certificates,
+    /// List the certification authorities
+    Authorities,
+    /// List the algorithms that proposals may name
+    Algorithms,
+    /// List the alerts that are raised
+    Alerts,
+    /// List the sources that have too many half-open or failed IKE SAs
+    Blocked,
+    /// Forget the half-open and failed IKE SAs of a source, so that it may try again at once
+    Unblock {
+        /// An address or a network
+        address: String,
+    },
+}
+
+pub(super) async fn run(
+    client: &mut Client,
+    arguments: &CtlArgs,
+    command: &InventoryCommand,
+) -> Result<String, Status> {
+    match command {
+        InventoryCommand::Connections { name } => {
+            connections(client, arguments, name.clone()).await
+        }
+        InventoryCommand::Pools => pools(client, arguments).await,
+        InventoryCommand::Leases {
+            pool,
+            identity,
+            limit,
+            after,
+        } => {
+            let request = ListLeasesRequest {
+                pool: pool.clone(),
+                identity: identity.clone(),
+                page_size: limit.unwrap_or(0),
+                after: after.clone(),
+            };
+            leases(client, arguments, request).await
+        }
+        InventoryCommand::Certificates => certificates(client, arguments).await,
+        InventoryCommand::Authorities => authorities(client, arguments).await,
+        InventoryCommand::Algorithms => algorithms(client, arguments).await,
+        InventoryCommand::Alerts => alerts(client, arguments).await,
+        InventoryCommand::Blocked => blocked(client, arguments).await,
+        InventoryCommand::Unblock { address } => {
+            let request = UnblockRequest {
+                address: address.clone(),
+            };
+            let done = client
+                .unblock(timed(arguments, request))
+                .await?
+                .into_inner();
+            let text = format!("{} IKE SAs forgotten\n{}", done.count, silent(&done.silent));
+            let value = json!({ "count": done.count, "silent": done.silent });
+            Ok(either(arguments.json, &value, text))
+        }
+    }
+}
+
+fn silent(members: &[String]) -> String {
+    members
+        .iter()
+        .map(|member| format!("warning: {member} does not answer\n"))
+        .collect()
+}
+
+fn state(state: TunnelState) -> &'static str {
+    match state {
+        TunnelState::Up => "up",
+        TunnelState::Connecting => "connecting",
+        TunnelState::Down => "down",
+        TunnelState::Unspecified => "unknown",
+    }
+}
+
+async fn connections(
+    client: &mut Client,
+    arguments: &CtlArgs,
+    name: Option<String>,
+) -> Result<String, Status> {
+    let in_detail = name.is_some();
+    let request = ListConnectionsRequest { name };
+    let all = collect(client.list_connections(timed(arguments, request)).await?).await?;
+    if arguments.json {
+        return Ok(either(
+            true,
+            &all.iter().map(connection_object).collect(),
+            String::new(),
+        ));
+    }
+    let setting = |all: &HashMap<String, String>, name| {
+        all.get(name).cloned().unwrap_or_else(|| "any".into())
+    };
+    let (mut rows, mut details) = (Vec::new(), String::new());
+    for c in &all {
+        let ends = ["local_addrs", "remote_addrs"].map(|name| setting(&c.settings, name));
+        rows.push([
+            c.name.clone(),
+            state(c.state()).into(),
+            c.ike_sas.to_string(),
+            ends.join(" === "),
+        ]);
+        rows.extend(c.children.iter().map(|child| {
+            let ends = ["local_ts", "remote_ts"].map(|name| setting(&child.settings, name));
+            [
+                format!("  {}", child.name),
+                state(child.state()).into(),
+                child.child_sas.to_string(),
+                ends.join(" === "),
+            ]
+        }));
+        if let Some(failure) = c
+            .last_failure
+            .as_ref()
+            .filter(|_| in_detail || c.ike_sas == 0)
+        {
+            details += &format!(
+                "\n{} last failed at {}: {}\n",
+                c.name,
+                moment(failure.time_ms),
+                failure.text
+            );
+        }
+        if in_detail {
+            details += &format!("\n{}", settings(c));
+        }
+    }
+    Ok(table(["CONNECTION", "STATE", "SAS", "BETWEEN"], rows) + &details)
+}
+
+fn settings(connection: &Connection) -> String {
+    let children = connection
+        .children
+        .iter()
+        .map(|c| (format!("children.{}.", c.name), &c.settings));
+    let tables = [(String::new(), &connection.settings)]
+        .into_iter()
+        .chain(children);
+    let rows = tables.flat_map(|(prefix, all)| {
+        let sorted = BTreeMap::from_iter(all).into_iter();
+        sorted.map(move |(name, value)| [format!("{prefix}{name}"), value.clone()])
+    });
+    table(["SETTING", "VALUE"], rows.collect())
+}
+
+fn connection_object(c: &Connection) -> Value {
+    let child = |c: &ConnectionChild| {
+        json!({
+            "name": c.name, "state": state(c.state()), "child_sas": c.child_sas,
+            "settings": BTreeMap::from_iter(&c.settings),
+        })
+    };
+    json!({
+        "name": c.name, "state": state(c.state()), "ike_sas": c.ike_sas,
+        "settings": BTreeMap::from_iter(&c.settings),
+        "children": c.children.iter().map(child).collect::<Value>(),
+        "last_failure": c.last_failure.as_ref().map(events::object),
+    })
+}
+
+async fn pools(client: &mut Client, arguments: &CtlArgs) -> Result<String, Status> {
+    let all = client
+        .list_pools(timed(arguments, ListPoolsRequest {}))
+        .await?;
+    let head = ["POOL", "ADDRESSES", "LEASED", "SIZE", "DNS"];
+    let row = |p: &Pool| {
+        [
+            p.name.clone(),
+            format!("{}-{}", p.first, p.last),
+            p.leased.to_string(),
+            p.size.to_string(),
+            p.dns.join(","),
+        ]
+    };
+    Ok(listed(arguments, &all.get_ref().pools, head, row, |p| {
+        json!({
+            "name": p.name, "first": p.first, "last": p.last,
+            "size": p.size, "leased": p.leased, "dns": p.dns,
+        })
+    }))
+}
+
+async fn leases(
+    client: &mut Client,
+    arguments: &CtlArgs,
+    request: ListLeasesRequest,
+) -> Result<String, Status> {
+    let all = collect(client.list_leases(timed(arguments, request)).await?).await?;
+    let ikes = |l: &Lease| l.ikes.iter().copied().map(spi64).collect::<Vec<_>>();
+    let head = ["ADDRESS", "POOL", "IDENTITY", "IKE SA"];
+    let row = |l: &Lease| {
+        [
+            l.address.clone(),
+            l.pool.clone(),
+            l.identity.clone(),
+            ikes(l).join(","),
+        ]
+    };
+    Ok(listed(
+        arguments,
+        &all,
+        head,
+        row,
+        |l| json!({ "address": l.address, "pool": l.pool, "identity": l.identity, "ikes": ikes(l) }),
+    ))
+}
+
+async fn certificates(client: &mut Client, arguments: &CtlArgs) -> Result<String, Status> {
+    let request = timed(arguments, ListCertificatesRequest {});
+    let all = collect(client.list_certificates(request).await?).await?;
+    let head = ["EXPIRES", "SUBJECT", "ISSUER", "KEY", "USED BY"];
+    let row = |c: &Certificate| {
+        [
+            moment(c.not_after_ms),
+            c.subject.clone(),
+            c.issuer.clone(),
+            c.key.clone(),
+            c.used_by.join("; "),
+        ]
+    };
+    Ok(listed(arguments, &all, head, row, |c| {
+        json!({
+            "subject": c.subject, "issuer": c.issuer, "serial": c.serial, "names": c.names,
+            "key": c.key, "not_before_ms": c.not_before_ms, "not_after_ms": c.not_after_ms,
+            "ca": c.ca, "used_by": c.used_by,
+        })
+    }))
+}
+
+async fn authorities(client: &mut Client, arguments: &CtlArgs) -> Result<String, Status> {
+    let all = client
+        .list_authorities(timed(arguments, ListAuthoritiesRequest {}))
+        .await?;
+    let head = ["AUTHORITY", "SUBJECT", "EXPIRES", "CRL", "OCSP"];
+    let row = |a: &Authority| {
+        [
+            a.name.clone(),
+            a.subject.clone(),
+            moment(a.not_after_ms),
+            a.crl_uris.join(","),
+            a.ocsp_uris.join(","),
+        ]
+    };
+    Ok(listed(
+        arguments,
+        &all.get_ref().authorities,
+        head,
+        row,
+        |a| {
+            json!({
+                "name": a.name, "subject": a.subject, "not_after_ms": a.not_after_ms,
+                "crl_uris": a.crl_uris, "ocsp_uris": a.ocsp_uris,
+            })
+        },
+    ))
+}
+
+async fn algorithms(client: &mut Client, arguments: &CtlArgs) -> Result<String, Status> {
+    let all = client
+        .list_algorithms(timed(arguments, ListAlgorithmsRequest {}))
+        .await?
+        .into_inner();
+    let defaults = [
+        ("default-ike".into(), all.default_ike),
+        ("default-esp".into(), all.default_esp),
+    ];
+    let lists: Vec<_> = all
+        .types
+        .into_iter()
+        .map(|t| (t.name, t.keywords))
+        .chain(defaults)
+        .collect();
+    let rows = lists
+        .iter()
+        .map(|(name, words)| [name.clone(), words.join(" ")]);
+    let text = table(["TYPE", "KEYWORDS"], rows.collect());
+    let value: Map<_, _> = lists
+        .into_iter()
+        .map(|(name, words)| (name, words.into()))
+        .collect();
+    Ok(either(arguments.json, &value.into(), text))
+}
+
+async fn alerts(client: &mut Client, arguments: &CtlArgs) -> Result<String, Status> {
+    let all = client
+        .list_alerts(timed(arguments, ListAlertsRequest {}))
+        .await?;
+    let row = |a: &Alert| [a.name.clone(), moment(a.since_ms), a.text.clone()];
+    Ok(listed(
+        arguments,
+        &all.get_ref().alerts,
+        ["ALERT", "SINCE", "WHAT"],
+        row,
+        |a| json!({ "name": a.name, "subject": a.subject, "text": a.text, "since_ms": a.since_ms }),
+    ))
+}
+
+async fn blocked(client: &mut Client, arguments: &CtlArgs) -> Result<String, Status> {
+    let all = client
+        .list_blocked(timed(arguments, ListBlockedRequest {}))
+        .await?
+        .into_inner();
+    let row = |s: &BlockedSource| [s.network.clone(), s.member.clone(), s.ike_sas.to_string()];
+    let text = table(
+        ["SOURCE", "MEMBER", "IKE SAS"],
+        all.sources.iter().map(row).collect(),
+    );
+    let object = |s: &BlockedSource| json!({ "network": s.network, "member": s.member, "ike_sas": s.ike_sas });
+    let sources: Value = all.sources.iter().map(object).collect();
+    let value = json!({ "sources": sources, "silent": all.silent });
+    Ok(either(arguments.json, &value, text + &silent(&all.silent)))
+}

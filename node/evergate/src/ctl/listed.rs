@@ -1,0 +1,49 @@
+//! What the commands that list something share.
+
+use super::{CtlArgs, tables};
+use serde_json::Value;
+use time::OffsetDateTime;
+use tonic::{Response, Status, Streaming};
+
+/// All items of a stream.
+pub(super) async fn collect<T>(response: Response<Streaming<T>>) -> Result<Vec<T>, Status> {
+    let (mut stream, mut all) = (response.into_inner(), Vec::new());
+    while let Some(item) = stream.message().await? {
+        all.push(item);
+    }
+    Ok(all)
+}
+
+/// A table with a row for each item, or an array with an object for each.
+pub(super) fn listed<T, const N: usize>(
+    arguments: &CtlArgs,
+    items: &[T],
+    head: [&str; N],
+    row: impl Fn(&T) -> [String; N],
+    object: impl Fn(&T) -> Value,
+) -> String {
+    match arguments.json {
+        true => tables::either(true, &items.iter().map(object).collect(), String::new()),
+        false => tables::table(head, items.iter().map(row).collect()),
+    }
+}
+
+/// A time in UTC, to the second, as in RFC 3339.
+pub(super) fn moment(unix_ms: u64) -> String {
+    let Ok(at) = OffsetDateTime::from_unix_timestamp((unix_ms / 1000).cast_signed()) else {
+        return "never".to_owned();
+    };
+    let (hour, minute, second) = at.to_hms();
+    format!("{}T{hour:02}:{minute:02}:{second:02}Z", at.date())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn times_are_in_utc() {
+        assert_eq!(moment(1_000_000_000_999), "2001-09-09T01:46:40Z");
+        assert_eq!(moment(u64::MAX), "never");
+    }
+}
