@@ -120,6 +120,8 @@ pub struct Connection {
     pub limits: String,
     /// More tables of a member's configuration.
     pub tables: String,
+    /// A member's `[admin]`.
+    pub admin: String,
     /// `enable_tcp` of a member, which then listens for TCP, too.
     pub enable_tcp: &'static str,
     /// A member's data plane.
@@ -245,6 +247,7 @@ impl Connection {
             retransmit: String::new(),
             limits: String::new(),
             tables: String::new(),
+            admin: String::new(),
             enable_tcp: "no",
             plane: Plane::usual(),
             dataplane: "",
@@ -494,7 +497,11 @@ impl Connection {
         for (child, local, remote) in self.children() {
             self.child_toml(&mut out, &child, &local, &remote);
         }
-        for (table, lines) in [("retransmit", &self.retransmit), ("limits", &self.limits)] {
+        for (table, lines) in [
+            ("retransmit", &self.retransmit),
+            ("limits", &self.limits),
+            ("admin", &self.admin),
+        ] {
             if !lines.is_empty() {
                 let _ = writeln!(out, "[{table}]\n{lines}");
             }

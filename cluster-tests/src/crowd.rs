@@ -45,18 +45,7 @@ impl Crowd {
         let mut lab = Lab::new(1500)?;
         lab.add_peer(1)?;
         wire(&mut lab, MEMBERS)?;
-        let mut peers = Connection {
-            name: "many".into(),
-            local_id: "*.test".into(),
-            proposals: vec!["aes256gcm16-prfsha256-x25519".into()],
-            local_ts: vec![CLIENT_NET.into()],
-            remote_ts: vec!["10.10.2.0/24".into()],
-            encap: true,
-            unique: "never",
-            // All come from one address.
-            limits: "cookie_threshold = 0\ncookie_threshold_ip = 0\nblock_threshold = 0\nhalf_open = 100000".into(),
-            ..Connection::peer(1, Family::V4)
-        };
+        let mut peers = Self::peers();
         change(&mut peers);
         let plan = Plan {
             hosts: MEMBERS,
@@ -76,6 +65,23 @@ impl Crowd {
         };
         crowd.active()?;
         Ok(crowd)
+    }
+
+    /// The connection of the simulated peers, from their view.
+    #[must_use]
+    pub fn peers() -> Connection {
+        Connection {
+            name: "many".into(),
+            local_id: "*.test".into(),
+            proposals: vec!["aes256gcm16-prfsha256-x25519".into()],
+            local_ts: vec![CLIENT_NET.into()],
+            remote_ts: vec!["10.10.2.0/24".into()],
+            encap: true,
+            unique: "never",
+            // All come from one address.
+            limits: "cookie_threshold = 0\ncookie_threshold_ip = 0\nblock_threshold = 0\nhalf_open = 100000".into(),
+            ..Connection::peer(1, Family::V4)
+        }
     }
 
     /// See [`cluster::active`].

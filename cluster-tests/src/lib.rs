@@ -32,6 +32,7 @@ pub mod pki;
 pub mod process;
 pub mod prometheus;
 pub mod raw;
+pub mod remote;
 pub mod sa;
 pub mod secrets;
 pub mod strongswan;

@@ -2,9 +2,11 @@
 
 mod addresses;
 mod algorithms;
+mod api;
 mod capturing;
 mod certificates;
 mod chart;
+mod cluster_api;
 mod cluster_balance;
 mod cluster_crash_detection;
 mod cluster_cut;

@@ -1,0 +1,274 @@
+//! A cluster that is run from another host: roles, the audit log, events, and the policy's history.
+
+use anyhow::{Context, ensure};
+use evergate_cluster_tests::cluster::{Gateway, MEMBERS, Pace, Trio};
+use evergate_cluster_tests::connection::Connection;
+use evergate_cluster_tests::crowd::Crowd;
+use evergate_cluster_tests::duo::C1;
+use evergate_cluster_tests::lab::Lab;
+use evergate_cluster_tests::member::binary;
+use evergate_cluster_tests::process::run;
+use evergate_cluster_tests::remote::{Operator, PORT, events};
+use evergate_cluster_tests::sa::Endpoint;
+use evergate_cluster_tests::strongswan::Esp;
+use evergate_cluster_tests::{Result, secs, until};
+use serde_json::Value;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+const G: &str = "g1";
+
+fn listen(connection: &mut Connection) {
+    connection.admin = format!("listen = '0.0.0.0:{PORT}'");
+}
+
+fn start() -> Result<Trio> {
+    Trio::start(Pace::Patient, Esp::InUdp, &[Gateway::usual()], listen)
+}
+
+/// The directory of the cluster's CA, after it has certified somebody for each role.
+fn certify(lab: &Lab) -> Result<PathBuf> {
+    let ca = lab.dir().join("pki/ca");
+    for role in ["reader", "operator", "administrator"] {
+        let directory = ca.to_str().context("path")?;
+        run(&[
+            &binary()?,
+            "pki",
+            "issue",
+            "--name",
+            role,
+            "--role",
+            role,
+            directory,
+        ])?;
+    }
+    Ok(ca)
+}
+
+/// The holder of a certificate on the host behind the gateway, who tries these members in turn.
+fn holder(lab: &Lab, ca: &Path, name: &str, members: &[usize]) -> Result<Operator> {
+    let server = |n: &usize| format!("m{}=10.10.2.{}:{PORT}", n + 1, n + 11);
+    let servers: Vec<String> = members.iter().map(server).collect();
+    let anybody = Operator::on(lab, "host", &servers.join(","), &ca.join("ca.pem"))?;
+    let file = |ending| ca.join(format!("{name}.{ending}"));
+    Ok(anybody.certified(&file("pem"), &file("key")))
+}
+
+/// Waits until the audit log has these entries: call, caller and status.
+fn has_audited(administrator: &Operator, expected: &[[&str; 3]]) -> Result<()> {
+    until(secs(30), "the audit log is complete", || {
+        let log = administrator.json(&["audit"])?;
+        let entries = log.as_array().into_iter().flatten();
+        let entry = |e: &Value| {
+            ["call", "caller", "status"].map(|key| e[key].as_str().unwrap_or_default().to_owned())
+        };
+        let mut found: Vec<_> = entries.map(entry).collect();
+        found.sort();
+        ensure!(found == expected, "{found:?}");
+        Ok(true)
+    })
+}
+
+/// Applies two versions of a pool and goes back to the first.
+fn changes_the_policy(administrator: &Operator, file: &str) -> Result<()> {
+    let write = |dns| {
+        fs::write(
+            file,
+            format!("[pools.p]\naddrs = '10.99.0.0/24'\ndns = ['{dns}']"),
+        )
+    };
+    write("10.10.2.53")?;
+    let first = administrator.json(&["config", "apply", file])?["version"].to_string();
+    ensure!(administrator.json(&["config", "apply", file])?["changed"] == false);
+    write("10.10.2.54")?;
+    let diff = administrator.ctl(&["config", "diff", file])?;
+    ensure!(
+        diff.ends_with("changed pool p\n  - dns = 10.10.2.53\n  + dns = 10.10.2.54\n"),
+        "{diff}"
+    );
+    administrator.is_told(
+        &["config", "apply", file, "--expected-version", "1"],
+        "not 1",
+    )?;
+    administrator.ctl(&["config", "apply", file, "--expected-version", &first])?;
+    ensure!(diff.ends_with(&administrator.ctl(&["config", "diff", "--from", &first])?));
+    administrator.ctl(&["config", "rollback"])?;
+    ensure!(administrator.json(&["pools"])?[0]["dns"][0] == "10.10.2.53");
+    let history = administrator.json(&["config", "history"])?;
+    ensure!(
+        history[0]["author"] == "certificate CN=administrator",
+        "{history}"
+    );
+    ensure!(
+        history[2]["version"] == serde_json::from_str::<Value>(&first)?,
+        "{history}"
+    );
+    Ok(())
+}
+
+#[test]
+fn roles_are_enforced_and_changes_are_audited_on_all_members() -> Result<()> {
+    let mut trio = start()?;
+    let ca = certify(&trio.lab)?;
+    let at = |name, n| holder(&trio.lab, &ca, name, &[n]);
+    let (reader, operator, administrator) = (
+        at("reader", 0)?,
+        at("operator", 1)?,
+        at("administrator", 2)?,
+    );
+    at("m2", 0)?.is_told(&["status"], "certificate of member m2")?;
+    reader.is_told(&["initiate", C1], "needs the role operator")?;
+    operator.ctl(&["initiate", C1])?;
+    until(secs(20), "the reader sees it", || {
+        Ok(reader.json(&["connections"])?[0]["state"] == "up")
+    })?;
+    let file = trio.lab.dir().join("pools.toml");
+    let file = file.to_str().context("path")?;
+    changes_the_policy(&administrator, file)?;
+    // A document names files that the member reads, so even a dry run is refused.
+    operator.is_told(&["config", "diff", file], "needs the role administrator")?;
+    let [by_reader, by_operator, by_administrator] =
+        ["reader", "operator", "administrator"].map(|name| format!("certificate CN={name}"));
+    let expected = [
+        ["ApplyConfig", &by_administrator, "Aborted"],
+        ["ApplyConfig", &by_administrator, "Ok"],
+        ["ApplyConfig", &by_administrator, "Ok"],
+        ["ApplyConfig", &by_operator, "PermissionDenied"],
+        ["Initiate", &by_operator, "Ok"],
+        ["Initiate", &by_reader, "PermissionDenied"],
+        ["RollBackConfig", &by_administrator, "Ok"],
+    ];
+    for n in 0..MEMBERS {
+        has_audited(&at("administrator", n)?, &expected)?;
+    }
+
+    // Without a majority a member still answers queries, changes nothing, and can be stopped.
+    trio.members[0].kill9()?;
+    trio.members[1].kill9()?;
+    until(secs(60), "the majority is lost", || {
+        Ok(!administrator.json(&["status"])?["without_majority_ms"].is_null())
+    })?;
+    administrator.is_told(&["terminate", "--connection", C1], "nothing was done")?;
+    administrator.is_told(&["events", "--follow", "--timeout", "1"], "cut off")?;
+    ensure!(administrator.json(&["sas"])?[0]["connection"] == C1);
+    for n in 0..8 {
+        trio.members[2].ctl(&["unblock", &format!("203.0.113.{n}")])?;
+    }
+    trio.members[2].stop()?;
+    trio.finish().map(drop)
+}
+
+#[test]
+fn a_reader_of_events_goes_on_at_another_member_when_its_own_dies() -> Result<()> {
+    let mut trio = start()?;
+    let ca = certify(&trio.lab)?;
+    let active = trio.active(G)?;
+    let order: Vec<usize> = (0..MEMBERS).map(|n| (active + n) % MEMBERS).collect();
+    let reader = holder(&trio.lab, &ca, "reader", &order)?;
+    let file = trio.lab.dir().join("events");
+    let _following = reader.start(&["events", "--follow", "--after", "0", "--json"], &file)?;
+    let seen = || Ok::<_, anyhow::Error>(events(&fs::read_to_string(&file)?));
+    let sees = |kind: &str, reason: &str| {
+        until(secs(60), kind, || {
+            Ok(seen()?
+                .iter()
+                .any(|e| e["kind"] == kind && e["reason"] == reason))
+        })
+    };
+    trio.up(G)?;
+    sees("child-up", "")?;
+    trio.members[active].kill9()?;
+    sees("gateway-assigned", "takeover")?;
+    trio.agree(G, 1)?;
+    trio.peer.rekey_child(C1)?;
+    sees("child-rekeyed", "")?;
+    trio.peer.terminate(C1)?;
+    sees("ike-down", "deleted-by-peer")?;
+    sees("alert-raised", "member-unreachable")?;
+
+    let seen = seen()?;
+    ensure!(
+        (1..)
+            .zip(&seen)
+            .all(|(number, event)| event["number"] == number),
+        "{seen:?}"
+    );
+    let takeover = seen
+        .iter()
+        .find(|e| e["reason"] == "takeover")
+        .context("no takeover")?;
+    let phases = seen
+        .iter()
+        .filter(|e| e["epoch"] == takeover["epoch"])
+        .take(3);
+    let expected = ["gateway-assigned", "gateway-prepared", "gateway-served"];
+    ensure!(
+        phases.map(|e| e["kind"].as_str()).eq(expected.map(Some)),
+        "{seen:?}"
+    );
+    for n in &order[1..] {
+        until(secs(20), "all members tell the same", || {
+            Ok(events(&trio.members[*n].ctl(&["events", "--json"])?).starts_with(&seen))
+        })?;
+    }
+    trio.finish().map(drop)
+}
+
+#[test]
+fn a_generated_python_client_lists_sas_over_mutual_tls() -> Result<()> {
+    /// More than two pieces of a listing.
+    const SAS: &str = "530";
+    let mut crowd = Crowd::start(Pace::Patient, listen)?;
+    let mut peers = crowd.bench(
+        "scale",
+        &["--count", SAS, "--concurrency", "32", "--timeout", "600"],
+    )?;
+    peers.line(secs(600))?;
+    let standby = (crowd.active()? + 1) % MEMBERS;
+    until(secs(60), "the standby has all SAs", || {
+        Ok(crowd.sas(standby)?.0.to_string() == SAS)
+    })?;
+    let (ca, generated) = (certify(&crowd.lab)?, crowd.lab.dir_of("python")?);
+    let (ca, generated) = (
+        ca.to_str().context("path")?,
+        generated.to_str().context("path")?,
+    );
+    let tests = env!("CARGO_MANIFEST_DIR");
+    run(&[
+        "protoc",
+        &format!("--proto_path={tests}/../proto"),
+        &format!("--python_out={generated}"),
+        &format!("--grpc_out={generated}"),
+        "--plugin=protoc-gen-grpc=/usr/bin/grpc_python_plugin",
+        "admin.proto",
+    ])?;
+    let (script, path) = (
+        format!("{tests}/tests/drills/api_client.py"),
+        format!("PYTHONPATH={generated}"),
+    );
+    let (name, address) = (
+        format!("m{}", standby + 1),
+        format!("10.10.2.{}:{PORT}", standby + 11),
+    );
+    crowd.lab.exec(
+        "host",
+        &[
+            "env",
+            &path,
+            "/usr/bin/python3",
+            &script,
+            &address,
+            &name,
+            ca,
+            SAS,
+        ],
+    )?;
+    let log = crowd.members[standby].log()?;
+    ensure!(
+        log.lines()
+            .any(|l| l.contains("job-7") && l.contains("Rekey was called")),
+        "{log}"
+    );
+    crowd.lab.passed();
+    Ok(())
+}
