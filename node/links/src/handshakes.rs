@@ -17,6 +17,10 @@ const MAX_UNKNOWN: usize = 32;
 /// Maximum per unknown address or IPv6 network.
 const MAX_PER_SOURCE: usize = 8;
 
+/// Maximum per source that has presented a certificate, but is not a member's address. One caller
+/// must not be able to take the places of all who are known.
+const MAX_PER_PROVEN: usize = 16;
+
 /// Minimum time a rejected unknown source holds its slot, so that the slot count also limits the
 /// rate.
 pub const MIN_HOLD_TIME: Duration = Duration::from_secs(1);
@@ -45,6 +49,8 @@ pub struct HandshakePermit {
     limiter: Arc<HandshakeLimiter>,
     /// The remote address, if the source is unknown.
     pub unknown_source: Option<IpAddr>,
+    /// The source that is charged for it, unless that is a member.
+    charged: Option<IpAddr>,
 }
 
 /// The accounting key for an address. One host can own a whole /64.
@@ -80,25 +86,29 @@ impl HandshakeLimiter {
     /// addresses are unreachable for outsiders.
     pub fn try_acquire(self: &Arc<Self>, from: Option<IpAddr>) -> Option<HandshakePermit> {
         let from = from.map(|from| from.to_canonical());
-        let unknown_source = from.filter(|from| !self.has_member(*from));
+        let other = from.filter(|from| !self.has_member(*from));
+        let charged = other.map(source);
         let mut taken = self.taken();
-        let unknown_source = unknown_source.filter(|from| !taken.proven.contains(from));
+        let of_source = charged
+            .and_then(|s| taken.by_source.get(&s).copied())
+            .unwrap_or(0);
+        let has_room = taken.members < HANDSHAKES && of_source < MAX_PER_PROVEN;
+        // A proven source that finds no room may still try as an unknown one.
+        let unknown_source = other.filter(|from| !(has_room && taken.proven.contains(from)));
         match unknown_source {
-            None if taken.members >= HANDSHAKES => return None,
+            None if !has_room => return None,
             None => taken.members += 1,
-            Some(from) => {
-                let of_source = taken.by_source.get(&source(from)).copied().unwrap_or(0);
-                if taken.unknown >= MAX_UNKNOWN || of_source >= MAX_PER_SOURCE {
-                    return None;
-                }
-                taken.unknown += 1;
-                *taken.by_source.entry(source(from)).or_default() += 1;
-            }
+            Some(_) if taken.unknown >= MAX_UNKNOWN || of_source >= MAX_PER_SOURCE => return None,
+            Some(_) => taken.unknown += 1,
+        }
+        if let Some(source) = charged {
+            *taken.by_source.entry(source).or_default() += 1;
         }
         drop(taken);
         Some(HandshakePermit {
             limiter: Arc::clone(self),
             unknown_source,
+            charged,
         })
     }
 }
@@ -122,12 +132,13 @@ impl HandshakePermit {
 impl Drop for HandshakePermit {
     fn drop(&mut self) {
         let mut taken = self.limiter.taken();
-        let Some(from) = self.unknown_source else {
-            taken.members -= 1;
-            return;
-        };
-        taken.unknown -= 1;
-        if let Entry::Occupied(mut count) = taken.by_source.entry(source(from)) {
+        match self.unknown_source {
+            None => taken.members -= 1,
+            Some(_) => taken.unknown -= 1,
+        }
+        if let Some(source) = self.charged
+            && let Entry::Occupied(mut count) = taken.by_source.entry(source)
+        {
             *count.get_mut() -= 1;
             if *count.get() == 0 {
                 count.remove();
@@ -157,6 +168,8 @@ mod tests {
         strangers[0].proven();
         assert!(begin("203.0.113.1").is_some() && begin("203.0.113.2").is_none());
         strangers.clear();
+        let proven = (0..99).filter_map(|_| begin("203.0.113.1"));
+        assert_eq!(proven.collect::<Vec<_>>().len(), MAX_PER_PROVEN);
         assert!(begin("203.0.113.2").is_some());
         assert!(places.taken().by_source.is_empty());
     }

@@ -211,6 +211,12 @@ fn certificates(what: &'static str, pem: &[u8]) -> Result<Vec<CertificateDer<'st
         .map_err(|e| TlsError::Unreadable(what, e.to_string()))
 }
 
+/// Whether a certificate has a URI but no DNS name, as those for callers of the API do.
+pub fn is_callers(certificate: &CertificateDer<'_>) -> bool {
+    webpki::EndEntityCert::try_from(certificate)
+        .is_ok_and(|c| c.valid_dns_names().next().is_none() && c.valid_uri_names().next().is_some())
+}
+
 /// Whether a certificate names this member.
 pub fn names(certificate: &CertificateDer<'_>, member: &str) -> bool {
     let Ok(name) = ServerName::try_from(member) else {

@@ -18,7 +18,7 @@ use bytes::BytesMut;
 use evergate_links::{
     BoxStream as Link, Links,
     handshakes::{HandshakeLimiter, HandshakePermit, MIN_HOLD_TIME},
-    tls::{Tls, names},
+    tls::{Tls, is_callers, names},
 };
 use evergate_proto::cluster::{
     HelloReply, HelloRequest, JoinReply, JoinRequest, Payload, ProposeEnd, RelayEnd, SnapshotPart,
@@ -184,6 +184,10 @@ async fn handshake(acceptor: &TlsAcceptor, link: Link) -> io::Result<MemberConne
         .cloned()
         .ok_or_else(|| io::Error::other("no certificate"))?
         .into_owned();
+    // The same CA certifies operators, who must not hold connections or places of members.
+    if is_callers(&certificate) {
+        return Err(io::Error::other("the certificate is not a member's"));
+    }
     Ok(MemberConnection {
         stream,
         certificate: PeerCertificate(certificate),
