@@ -253,6 +253,6 @@ fn a_refused_peer_is_reported_and_can_be_unblocked() -> Result<()> {
     );
     ensure!(json(&duo.member, &["unblock", "203.0.113.0/24"])?["count"] == 0);
     ensure!(json(&duo.member, &["unblock", &source])?["count"] == 1);
-    ensure!(blocked()?.is_null());
+    until(secs(30), "it is free", || Ok(blocked()?.is_null()))?;
     duo.finish().map(drop)
 }

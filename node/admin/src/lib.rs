@@ -41,6 +41,7 @@ pub use server::{Listeners, serve};
 use evergate_member::running::RunningMember;
 use evergate_proto::admin::{AddMemberRequest, RemoveMemberRequest};
 use std::sync::Arc;
+use tokio::sync::Semaphore;
 
 /// Handles operator requests forwarded by other members. [`serve`] does this too.
 pub fn answer_others(node: &Arc<RunningMember>) {
@@ -84,6 +85,14 @@ pub async fn remove_member(node: &Arc<RunningMember>, name: &str) -> Result<(), 
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, AdminError> {
+    // Handshakes sign and verify on the same pool. The turn is held by the work, not by the call,
+    // since the work goes on when its call is cancelled.
+    static TURNS: Semaphore = Semaphore::const_new(2);
+    let turn = TURNS.acquire().await;
+    let work = move || {
+        let _turn = turn;
+        work()
+    };
     let done = tokio::task::spawn_blocking(work).await;
     done.map_err(|error| AdminError::Internal(error.to_string()))
 }

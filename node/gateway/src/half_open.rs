@@ -229,13 +229,21 @@ impl HalfOpenLimits {
     /// The sources that are at their limit, each with its number of SAs.
     pub(crate) fn blocked(&self) -> Vec<(IpNet, usize)> {
         let counts = self.counts();
-        let addresses = counts.in_order.values().map(|(address, _)| *address);
-        let full = addresses.flat_map(|address| counts.with(address, self.limits.block_threshold));
-        let counted = full.filter_map(|source| {
-            let network = IpNet::new(source.0, source.1.try_into().ok()?).ok()?;
-            Some((network, counts.by_source.get(&source)?.count))
+        let full = counts.by_source.iter().filter(|((_, len), of_source)| {
+            let times = if *len == 56 { PER_SITE } else { 1 };
+            reached(
+                self.limits.block_threshold.saturating_mul(times),
+                of_source.count,
+            )
         });
-        BTreeMap::from_iter(counted).into_iter().collect()
+        let full: Vec<(Source, usize)> = full.map(|(source, of)| (*source, of.count)).collect();
+        drop(counts);
+        let network = |((address, len), count): (Source, usize)| {
+            Some((IpNet::new(address, len.try_into().ok()?).ok()?, count))
+        };
+        let mut all: Vec<_> = full.into_iter().filter_map(network).collect();
+        all.sort_unstable();
+        all
     }
 
     /// Evicts the SAs from these addresses, and returns their number.

@@ -154,8 +154,12 @@ impl Access {
             let error = AdminError::Denied(format!(
                 "{method} needs the role {needed}, and {name} has the role {role}"
             ));
-            if self.denials.pass(Instant::now()).is_some() {
-                audit::refused(&self.node, &call, "", error.code(), &error);
+            if let Some(suppressed) = self.denials.pass(Instant::now()) {
+                let why = match suppressed {
+                    0 => error.to_string(),
+                    _ => format!("{error} ({suppressed} earlier refusals have no entry)"),
+                };
+                audit::refused(&self.node, &call, "", error.code(), &why);
             }
             return Err(error);
         }

@@ -96,7 +96,7 @@ fn told(what: &IkeEvent) -> Option<(EventKind, &'static str, String)> {
             "local",
             format!("we switched to {local} and {remote}"),
         ),
-        IkeEvent::Failed { what } => (Kind::IkeFailed, "", clipped(what)),
+        IkeEvent::Failed { what } => (Kind::IkeFailed, what.reason().label(), clipped(what)),
         _ => return None,
     })
 }

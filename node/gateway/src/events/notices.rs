@@ -3,14 +3,18 @@
 //! Notices have a stream of their own, so that unauthenticated peers cannot crowd out events.
 
 use super::{EventBus, SaEvent};
-use crate::rate::PerSecondLimit;
 use evergate_ike::sa::IkeEvent;
 use evergate_model::GatewayId;
-use std::time::{Duration, Instant};
+use std::{
+    sync::{Mutex, PoisonError},
+    time::{Duration, Instant},
+};
 use tokio::sync::broadcast;
 
-/// Refusals per second that become notices; the others are counted.
-const REFUSALS_PER_SECOND: u32 = 5;
+/// Refusals in a row that become notices, and the interval at which further ones do; the others
+/// are counted. Anybody can cause them, and the cluster keeps only so many events.
+const REFUSALS_AT_ONCE: u32 = 20;
+const REFUSAL_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Maximum lag of a listener, in notices.
 const MAX_LAG: usize = 256;
@@ -39,21 +43,42 @@ pub enum Notice {
 #[derive(Debug)]
 pub(super) struct Notices {
     stream: broadcast::Sender<Notice>,
-    refusals: PerSecondLimit,
+    refusals: Mutex<RefusalBudget>,
+}
+
+#[derive(Debug, Default)]
+struct RefusalBudget {
+    /// When it will be whole again.
+    whole_at: Option<Instant>,
+    suppressed: u64,
+}
+
+impl RefusalBudget {
+    /// If there is room for a notice, returns the number of refusals since the last one.
+    fn pass(&mut self, now: Instant) -> Option<u64> {
+        let whole_at = self.whole_at.map_or(now, |at| at.max(now)) + REFUSAL_INTERVAL;
+        if whole_at > now + REFUSAL_INTERVAL * REFUSALS_AT_ONCE {
+            self.suppressed += 1;
+            return None;
+        }
+        self.whole_at = Some(whole_at);
+        Some(std::mem::take(&mut self.suppressed))
+    }
 }
 
 impl Notices {
     pub(super) fn new() -> Self {
         Self {
             stream: broadcast::Sender::new(MAX_LAG),
-            refusals: PerSecondLimit::new(REFUSALS_PER_SECOND),
+            refusals: Mutex::default(),
         }
     }
 
     /// Passes on an event of an unauthenticated peer, if it is a failure.
     pub(super) fn of_stranger(&self, event: &SaEvent) {
+        let budget = || self.refusals.lock().unwrap_or_else(PoisonError::into_inner);
         if matches!(event.what, IkeEvent::Failed { .. })
-            && let Some(suppressed) = self.refusals.pass(Instant::now())
+            && let Some(suppressed) = budget().pass(Instant::now())
         {
             let event = event.clone();
             let _ = self.stream.send(Notice::Refused { event, suppressed });
@@ -74,5 +99,18 @@ impl EventBus {
     /// Listens to all future notices.
     pub fn notices(&self) -> broadcast::Receiver<Notice> {
         self.notices.stream.subscribe()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn after_a_burst_refusals_are_told_rarely_and_counted() {
+        let (mut budget, now) = (RefusalBudget::default(), Instant::now());
+        assert_eq!((0..25).filter_map(|_| budget.pass(now)).count(), 20);
+        assert_eq!(budget.pass(now + REFUSAL_INTERVAL), Some(5));
+        assert_eq!(budget.pass(now + REFUSAL_INTERVAL), None);
     }
 }
