@@ -18,7 +18,7 @@ use zeroize::Zeroizing;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PrivateKeyError {
     /// The file holds no key that we know.
-    #[error("it holds no private key in PEM (PKCS #8, PKCS #1 or SEC 1)")]
+    #[error("it holds no private key in PEM or DER (PKCS #8, PKCS #1 or SEC 1)")]
     NoKey,
     /// The key uses OpenSSL's weak legacy encryption.
     #[error("it uses legacy OpenSSL encryption; convert it with \"openssl pkcs8 -topk8\"")]
@@ -45,7 +45,9 @@ pub fn read_private_key(
     file: &[u8],
     passphrase: Option<&Secret>,
 ) -> Result<PrivateKey, PrivateKeyError> {
-    let text = std::str::from_utf8(file).map_err(|_| PrivateKeyError::NoKey)?;
+    let Ok(text) = std::str::from_utf8(file) else {
+        return of_der(name, file);
+    };
     if text.contains("Proc-Type: 4,ENCRYPTED") {
         return Err(PrivateKeyError::OldEncryption);
     }
@@ -79,6 +81,17 @@ pub fn read_private_key(
         }
     }
     Err(PrivateKeyError::NoKey)
+}
+
+/// An unencrypted key in DER, which has no label that tells its format.
+fn of_der(name: &str, der: &[u8]) -> Result<PrivateKey, PrivateKeyError> {
+    if let Ok(key) = RsaKeyPair::from_der(der) {
+        return of_rsa(name, &key);
+    }
+    let sec1 = |algorithm| EcdsaKeyPair::from_private_key_der(algorithm, der).ok();
+    of_pkcs8(name, der)
+        .or_else(|_| of_ec(name, sec1))
+        .map_err(|_| PrivateKeyError::NoKey)
 }
 
 fn of_pkcs8(name: &str, der: &[u8]) -> Result<PrivateKey, PrivateKeyError> {
@@ -156,6 +169,20 @@ mod tests {
 
     fn passphrase(text: &str) -> Secret {
         Secret::new(text.as_bytes().to_vec())
+    }
+
+    #[test]
+    fn der_gives_the_same_key_as_pem() {
+        for pem in [
+            file!("pkcs1.pem"),
+            file!("sec1.pem"),
+            file!("p384.pem"),
+            file!("ed25519.pem"),
+        ] {
+            let der = rustls_pki_types::PrivateKeyDer::from_pem_slice(pem).unwrap();
+            let [a, b] = [pem, der.secret_der()].map(|key| read_private_key("k", key, None));
+            assert_eq!(a.unwrap().spki, b.unwrap().spki);
+        }
     }
 
     #[test]
