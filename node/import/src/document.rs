@@ -1,0 +1,200 @@
+//! The result as tables, and its validation.
+
+use crate::{ImportError, Note, NoteKind, Origin, values};
+use evergate_config::Severity;
+use evergate_model::Secret;
+use std::{
+    collections::BTreeSet,
+    fmt::{Display, Write},
+    path::Path,
+};
+
+/// The tables of a policy.
+pub(crate) struct Document {
+    /// Notes that belong to no table.
+    pub(crate) notes: Vec<Note>,
+    pub(crate) tables: Vec<Table>,
+}
+
+/// A table that is either in effect or commented out as a whole.
+pub(crate) struct Table {
+    /// Its dotted key.
+    pub(crate) key: String,
+    origin: Origin,
+    /// Its lines, with those of its authentication rounds.
+    lines: Vec<String>,
+    pub(crate) secret: Option<SecretFile>,
+    pub(crate) notes: Vec<Note>,
+    /// The children of a connection.
+    pub(crate) children: Vec<Table>,
+}
+
+/// A secret, and its file relative to the policy.
+#[derive(Clone)]
+pub(crate) struct SecretFile {
+    pub(crate) path: String,
+    pub(crate) secret: Secret,
+}
+
+/// The purpose of a text.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Purpose {
+    /// Secrets are inline, since their files do not exist yet. Such a text is never stored.
+    Validation,
+    Output,
+}
+
+impl Table {
+    pub(crate) fn new(parent: &str, name: &str, origin: &Origin) -> Self {
+        let is_bare = !name.is_empty() && name.chars().all(is_bare);
+        let name = if is_bare { name.into() } else { quote(name) };
+        Self {
+            key: format!("{parent}.{name}"),
+            origin: origin.clone(),
+            lines: Vec::new(),
+            secret: None,
+            notes: Vec::new(),
+            children: Vec::new(),
+        }
+    }
+
+    /// Adds a number or a boolean.
+    pub(crate) fn plain(&mut self, key: &str, value: impl Display) {
+        self.lines.push(format!("{key} = {value}"));
+    }
+
+    pub(crate) fn text(&mut self, key: &str, value: &str) {
+        self.plain(key, quote(value));
+    }
+
+    /// Adds a list, unless it is empty.
+    pub(crate) fn list(&mut self, key: &str, items: impl IntoIterator<Item: AsRef<str>>) {
+        let items: Vec<String> = items.into_iter().map(|i| quote(i.as_ref())).collect();
+        if !items.is_empty() {
+            self.plain(key, format_args!("[{}]", items.join(", ")));
+        }
+    }
+
+    /// Begins a table inside this one, which gets all further values.
+    pub(crate) fn begin(&mut self, name: &str, in_array: bool) {
+        let header = format!("[{}.{name}]", self.key);
+        let header = if in_array {
+            format!("[{header}]")
+        } else {
+            header
+        };
+        self.lines.extend([String::new(), header]);
+    }
+
+    pub(crate) fn is_left_out(&self) -> bool {
+        self.notes.iter().any(|n| n.kind == NoteKind::LeftOut)
+            || (!self.children.is_empty() && self.children.iter().all(Self::is_left_out))
+    }
+
+    /// Appends the table without its children.
+    fn write(&self, out: &mut String, left_out: bool, purpose: Purpose) {
+        out.push('\n');
+        for note in &self.notes {
+            let _ = writeln!(out, "# {note}");
+        }
+        let header = format!("[{}]", self.key);
+        let secret = self.secret.as_ref().map(|file| match purpose {
+            Purpose::Validation => format!("secret = \"{}\"", values::hex(file.secret.expose())),
+            Purpose::Output => format!("secret_file = {}", quote(&file.path)),
+        });
+        for line in [&header].into_iter().chain(&self.lines).chain(&secret) {
+            let mark = if left_out && !line.is_empty() {
+                "# "
+            } else {
+                ""
+            };
+            let _ = writeln!(out, "{mark}{line}");
+        }
+    }
+}
+
+/// The last line of a table in a text, and its indices: in the document, and among the children.
+type Extent = (usize, usize, Option<usize>);
+
+impl Document {
+    /// The tables as TOML, and where each ends.
+    pub(crate) fn write(&self, purpose: Purpose) -> (String, Vec<Extent>) {
+        let (mut text, mut extents, mut lines) = (String::new(), Vec::new(), 0);
+        for (index, table) in self.tables.iter().enumerate() {
+            let children = table.children.iter().enumerate();
+            let children = children.map(|(at, child)| (Some(at), child));
+            let all_left_out = table.is_left_out();
+            for (child, part) in [(None, table)].into_iter().chain(children) {
+                let start = text.len();
+                part.write(&mut text, all_left_out || part.is_left_out(), purpose);
+                lines += text[start..].matches('\n').count();
+                extents.push((lines, index, child));
+            }
+        }
+        (text, extents)
+    }
+
+    /// Comments out the tables that a member would refuse, and then those that needed them.
+    pub(crate) fn leave_out_invalid(&mut self) -> Result<(), ImportError> {
+        // Each pass ends the loop or comments out a table that was in effect.
+        loop {
+            let (text, extents) = self.write(Purpose::Validation);
+            let Err(mut problems) = evergate_config::parse(&text, Path::new("/")) else {
+                return Ok(());
+            };
+            problems.retain(|problem| problem.severity == Severity::Error);
+            let mut progress = false;
+            for problem in &problems {
+                let at = extents.partition_point(|(end, ..)| *end < problem.line);
+                let table = match extents.get(at) {
+                    Some(&(_, index, None)) => &mut self.tables[index],
+                    Some(&(_, index, Some(child))) => &mut self.tables[index].children[child],
+                    None => continue,
+                };
+                progress |= !table.is_left_out();
+                let text = format!("{}: {}", table.key, problem.message);
+                table.notes.push(table.origin.note(NoteKind::LeftOut, text));
+            }
+            if !progress {
+                let messages: Vec<String> = problems.into_iter().map(|p| p.message).collect();
+                return Err(ImportError::Invalid(messages.join("; ")));
+            }
+        }
+    }
+}
+
+/// Gives out names that are unique, and safe as keys and as file names.
+#[derive(Default)]
+pub(crate) struct Names(BTreeSet<String>);
+
+impl Names {
+    pub(crate) fn like(&mut self, wish: &str) -> String {
+        // Names may have 64 characters; the rest is for the number.
+        let safe = wish.chars().map(|c| if is_bare(c) { c } else { '-' });
+        let stem: String = safe.take(56).collect();
+        let (mut name, mut number) = (stem.clone(), 1);
+        while !self.0.insert(name.clone()) {
+            number += 1;
+            name = format!("{stem}-{number}");
+        }
+        name
+    }
+}
+
+/// Whether a character may be in a TOML key without quotes.
+fn is_bare(c: char) -> bool {
+    c.is_ascii_alphanumeric() || c == '-' || c == '_'
+}
+
+/// A TOML string that stays on one line, so that `#` comments all of it out.
+fn quote(text: &str) -> String {
+    let mut quoted = String::from('"');
+    for c in text.chars() {
+        match c {
+            '"' | '\\' => quoted.extend(['\\', c]),
+            c if c.is_control() => quoted += &format!("\\u{:04x}", u32::from(c)),
+            c => quoted.push(c),
+        }
+    }
+    quoted + "\""
+}

@@ -1,0 +1,188 @@
+//! `ike` and `esp` as proposals in strongSwan's keywords.
+
+use super::connection::Conn;
+use crate::{translate::is_key_exchange, tree::Setting, values};
+
+/// What Libreswan 5 uses for the parts that a proposal omits.
+const CIPHERS: &str = "aes_gcm+chacha20_poly1305,aes";
+const HASHES: &str = "sha2_512+sha2_256";
+const GROUPS: &str = "dh19+dh20+dh21+dh31+dh16+dh15+dh14+dh18";
+
+/// Libreswan's names that differ from strongSwan's, except for AES.
+const NAMES: [(&str, &str); 20] = [
+    ("chacha20_poly1305", "chacha20poly1305"),
+    ("sha", "sha1"),
+    ("sha2", "sha256"),
+    ("sha2_256", "sha256"),
+    ("sha2_384", "sha384"),
+    ("sha2_512", "sha512"),
+    ("aes_xcbc", "aesxcbc"),
+    ("aes_cmac", "aescmac"),
+    ("dh14", "modp2048"),
+    ("dh15", "modp3072"),
+    ("dh16", "modp4096"),
+    ("dh17", "modp6144"),
+    ("dh18", "modp8192"),
+    ("dh19", "ecp256"),
+    ("dh20", "ecp384"),
+    ("dh21", "ecp521"),
+    ("dh31", "x25519"),
+    ("ecp_256", "ecp256"),
+    ("ecp_384", "ecp384"),
+    ("ecp_521", "ecp521"),
+];
+
+/// Libreswan's modes of AES. The key length may follow each, so longer names come first.
+const AES_MODES: [(&str, &str); 17] = [
+    ("aes_gcm_16_", "gcm16"),
+    ("aes_gcm_16", "gcm16"),
+    ("aes_gcm_12_", "gcm12"),
+    ("aes_gcm_8_", "gcm8"),
+    ("aes_gcm_a", "gcm8"),
+    ("aes_gcm_b", "gcm12"),
+    ("aes_gcm_c", "gcm16"),
+    ("aes_gcm", "gcm16"),
+    ("aes_ccm_16_", "ccm16"),
+    ("aes_ccm_16", "ccm16"),
+    ("aes_ccm_a", "ccm8"),
+    ("aes_ccm_b", "ccm12"),
+    ("aes_ccm_c", "ccm16"),
+    ("aes_ccm", "ccm16"),
+    ("aes_ctr", "ctr"),
+    ("aes_cbc", ""),
+    ("aes", ""),
+];
+
+pub(super) fn reword(conn: &mut Conn) {
+    if conn.is_libreswan {
+        return libreswan(conn);
+    }
+    // Without an exclamation mark, the daemon adds its defaults.
+    let complete = |list: &Setting| match list.value.strip_suffix('!') {
+        Some(strict) => strict.to_owned(),
+        None => format!("{},default", list.value),
+    };
+    if let Some(ike) = conn.common.take("ike") {
+        conn.connection
+            .set(ike.reworded("proposals", complete(&ike)));
+    }
+    if let Some(esp) = conn.common.take("esp") {
+        conn.child
+            .set(esp.reworded("esp_proposals", complete(&esp)));
+    }
+}
+
+fn libreswan(conn: &mut Conn) {
+    let common = &mut conn.common;
+    let has_pfs = common.take_as("pfs", values::boolean).unwrap_or(true);
+    let esn = match common.take("esn").as_ref().map(|s| s.value.as_str()) {
+        Some("yes") => "esn",
+        Some("no") => "noesn",
+        _ => "esn-noesn",
+    };
+    let (ike, esp) = (common.take("ike"), common.take("esp"));
+    let esp = esp.or_else(|| common.take("phase2alg"));
+    let origin = &common.origin;
+    let ike = ike.unwrap_or_else(|| Setting::new("ike (default)", CIPHERS, origin.clone()));
+    let esp = esp.unwrap_or_else(|| Setting::new("esp (default)", CIPHERS, origin.clone()));
+    let (mut proposals, mut ike_groups) = (Vec::new(), Vec::new());
+    for text in ike.items() {
+        let mut proposal = Proposal::read(text);
+        if proposal.groups.is_empty() {
+            proposal.groups = keywords(GROUPS);
+        }
+        if proposal.is_aead() {
+            for hash in &mut proposal.hashes {
+                hash.insert_str(0, "prf");
+            }
+        }
+        for group in &proposal.groups {
+            if !ike_groups.contains(group) {
+                ike_groups.push(group.clone());
+            }
+        }
+        proposals.push(proposal.write());
+    }
+    let esp_proposals = esp.items().map(|text| {
+        let mut proposal = Proposal::read(text);
+        if proposal.is_aead() {
+            proposal.hashes.clear();
+        }
+        if !has_pfs {
+            proposal.groups.clear();
+        } else if proposal.groups.is_empty() {
+            proposal.groups.clone_from(&ike_groups);
+        }
+        format!("{}-{esn}", proposal.write())
+    });
+    let esp_proposals = Vec::from_iter(esp_proposals).join(",");
+    conn.child.set(esp.reworded("esp_proposals", esp_proposals));
+    let proposals = ike.reworded("proposals", proposals.join(","));
+    conn.connection.set(proposals);
+}
+
+/// A proposal of Libreswan, `CIPHERS-HASHES;GROUPS`, in strongSwan's keywords.
+struct Proposal {
+    ciphers: Vec<String>,
+    hashes: Vec<String>,
+    groups: Vec<String>,
+}
+
+impl Proposal {
+    fn read(text: &str) -> Self {
+        let text = text.to_ascii_lowercase();
+        let (ciphers, rest) = text.split_once(['-', ';']).unwrap_or((&text, ""));
+        let ciphers = keywords(ciphers);
+        let rest = keywords(&rest.replace(['-', ';'], "+")).into_iter();
+        let (groups, mut hashes): (Vec<_>, Vec<_>) = rest.partition(|word| is_key_exchange(word));
+        // An AEAD's integrity algorithm is written as none; with any other cipher that is invalid.
+        let written = hashes.len();
+        hashes.retain(|word| word != "none" && word != "null");
+        let mut proposal = Self {
+            ciphers,
+            hashes,
+            groups,
+        };
+        if proposal.hashes.is_empty() && (written == 0 || proposal.is_aead()) {
+            proposal.hashes = keywords(HASHES);
+        }
+        proposal
+    }
+
+    fn is_aead(&self) -> bool {
+        let is_aead = |cipher: &String| ["gcm", "ccm", "poly"].iter().any(|m| cipher.contains(m));
+        self.ciphers.iter().any(is_aead)
+    }
+
+    fn write(self) -> String {
+        [self.ciphers, self.hashes, self.groups].concat().join("-")
+    }
+}
+
+/// Translates alternatives joined by `+`. Unknown ones stay, and are reported later.
+fn keywords(alternatives: &str) -> Vec<String> {
+    let mut all = Vec::new();
+    for name in alternatives.split('+').filter(|name| !name.is_empty()) {
+        match NAMES.iter().find(|(theirs, _)| *theirs == name) {
+            Some((_, ours)) => all.push((*ours).to_owned()),
+            None => all.extend(aes(name).unwrap_or_else(|| vec![name.to_owned()])),
+        }
+    }
+    all
+}
+
+fn aes(name: &str) -> Option<Vec<String>> {
+    AES_MODES.iter().find_map(|(prefix, mode)| {
+        let sizes = match name.strip_prefix(prefix)?.trim_start_matches('_') {
+            "" => vec!["256", "128"],
+            size @ ("128" | "192" | "256") => vec![size],
+            _ => return None,
+        };
+        Some(
+            sizes
+                .iter()
+                .map(|size| format!("aes{size}{mode}"))
+                .collect(),
+        )
+    })
+}

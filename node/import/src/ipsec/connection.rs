@@ -1,0 +1,413 @@
+//! A `conn` as a connection with its children.
+
+use super::{algorithms, authentication, keywords, lifetimes, rename};
+use crate::{
+    Format,
+    NoteKind::{Changed, LeftOut},
+    store::Store,
+    translate::NO_INTERFACES,
+    tree::{Section, Setting},
+    values,
+};
+use ipnet::Ipv4Net;
+use std::{
+    mem,
+    net::{IpAddr, Ipv4Addr},
+};
+
+/// Children made of one `conn`, which has one for each pair of its `leftsubnets` and
+/// `rightsubnets`.
+const MAX_CHILDREN: usize = 1024;
+
+const OF_CONNECTION: &[(&str, &str)] = &[
+    ("forceencaps", "encap"),
+    ("fragmentation", "fragmentation"),
+    ("ike-frag", "fragmentation"),
+    ("mobike", "mobike"),
+    ("ikedscp", "dscp"),
+    ("enable-tcp", "enable_tcp"),
+    ("tcp-remoteport", "tcp_remote_port"),
+    ("session-resumption", "session_resumption"),
+    ("mediation", "mediation"),
+    ("mediated_by", "mediated_by"),
+    ("me_peerid", "mediation_peer"),
+];
+
+const OF_CHILD: &[(&str, &str)] = &[
+    ("ah", "ah_proposals"),
+    ("compress", "ipcomp"),
+    ("inactivity", "inactivity"),
+    ("installpolicy", "policies"),
+    ("reqid", "reqid"),
+    ("priority", "priority"),
+    ("tfc", "tfc_padding"),
+    ("sha256_96", "sha256_96"),
+    ("sha2-truncbug", "sha256_96"),
+    ("replay_window", "replay_window"),
+    ("replay-window", "replay_window"),
+    ("policy-label", "label"),
+    ("nic-offload", "hw_offload"),
+    ("closeaction", "close_action"),
+    ("mark_in", "mark_in"),
+    ("mark-in", "mark_in"),
+    ("mark_out", "mark_out"),
+    ("mark-out", "mark_out"),
+];
+
+/// What all connections of a file share.
+pub(super) struct Context<'a> {
+    /// `unique` and `revocation`.
+    pub(super) defaults: Section,
+    pub(super) addresses: &'a [IpAddr],
+    pub(super) store: &'a Store<'a>,
+}
+
+/// A `conn` while its settings move to a connection and a child.
+pub(super) struct Conn {
+    pub(super) is_libreswan: bool,
+    /// The settings of neither end.
+    pub(super) common: Section,
+    /// The settings of each end, without `left` or `right`. Its address has the key `host`.
+    pub(super) local: Section,
+    pub(super) remote: Section,
+    pub(super) connection: Section,
+    pub(super) child: Section,
+}
+
+pub(super) fn reword(section: Section, context: &Context<'_>, pools: &mut Section) -> Section {
+    let mut conn = Conn::orient(section, context);
+    conn.mode();
+    conn.actions();
+    let selectors = [&mut conn.local, &mut conn.remote].map(selectors);
+    if matches!(conn.child.value("mode"), Some("pass" | "drop")) {
+        conn.add_children(selectors);
+        conn.connection.notes.append(&mut conn.common.notes);
+        return conn.connection;
+    }
+    rename(&mut conn.common, &mut conn.connection, OF_CONNECTION);
+    if let Some(mark) = conn.common.take("mark") {
+        conn.child.set(mark.reworded("mark_in", &mark.value));
+        conn.child.set(mark.reworded("mark_out", &mark.value));
+    }
+    rename(&mut conn.common, &mut conn.child, OF_CHILD);
+    conn.version();
+    algorithms::reword(&mut conn);
+    lifetimes::reword(&mut conn);
+    authentication::reword(&mut conn, context);
+    conn.addresses();
+    conn.virtual_addresses(pools, &selectors[1]);
+    conn.liveness();
+    conn.uniqueness(context);
+    conn.updown();
+    if conn.is_libreswan {
+        conn.libreswan_extensions();
+    }
+    conn.add_children(selectors);
+    let mut connection = conn.connection;
+    connection.notes.extend(conn.common.finish(keywords::CONN));
+    connection.notes.extend(conn.local.finish(keywords::END));
+    connection.notes.extend(conn.remote.finish(keywords::END));
+    connection
+}
+
+impl Conn {
+    /// Splits the settings by end. Ours is the one with an address of the gateway, else `left`.
+    fn orient(mut common: Section, context: &Context<'_>) -> Self {
+        let empty = Section::new(&common.name, &common.origin);
+        let [mut local, mut remote] = ["left", "right"].map(|side| {
+            let mut end = empty.clone();
+            for setting in common.settings.extract_if(.., |s| s.key.starts_with(side)) {
+                let key = Some(&setting.key[side.len()..]).filter(|key| !key.is_empty());
+                end.set(setting.reworded(key.unwrap_or("host"), &setting.value));
+            }
+            end
+        });
+        let is_libreswan = context.store.format == Format::Libreswan;
+        let is_ours = |end: &Section| {
+            let is_own = |host: &str| host.parse().is_ok_and(|a| context.addresses.contains(&a));
+            let mut hosts = end.get("host").into_iter().flat_map(Setting::items);
+            hosts.any(|host| host == "%defaultroute" || is_own(host))
+        };
+        let is_any = |end: &Section| end.value("host").is_none_or(|h| h.starts_with("%any"));
+        if !is_ours(&local) {
+            // In Libreswan, `%any` is never the local end.
+            if is_ours(&remote) || (is_libreswan && is_any(&local) && !is_any(&remote)) {
+                mem::swap(&mut local, &mut remote);
+            } else if !is_any(&local) && !is_any(&remote) {
+                let why = "neither end has one of the gateway's addresses (--address), so left is \
+                           taken to be ours";
+                common.remark(Changed, why);
+            }
+        }
+        Self {
+            is_libreswan,
+            common,
+            local,
+            remote,
+            connection: empty.clone(),
+            child: empty,
+        }
+    }
+
+    fn mode(&mut self) {
+        if let Some(setting) = self.common.take("type") {
+            let mode = match setting.value.as_str() {
+                "passthrough" => "pass",
+                "reject" => "drop",
+                other => other,
+            };
+            self.child.set(setting.reworded("mode", mode));
+        }
+        if let Some(protocol) = self.common.take("phase2").filter(|s| s.value != "esp") {
+            self.common.note(&protocol, LeftOut, "AH is not supported");
+        }
+    }
+
+    fn version(&mut self) {
+        for key in ["keyexchange", "ikev2"] {
+            if let Some(setting) = self.common.take(key)
+                && matches!(&*setting.value, "ikev1" | "no" | "never" | "permit")
+            {
+                self.connection.set(setting.reworded("version", "1"));
+            }
+        }
+    }
+
+    fn actions(&mut self) {
+        let Some(auto) = self.common.take("auto") else {
+            return;
+        };
+        let start = match auto.value.as_str() {
+            "add" | "keep" => "none",
+            "ondemand" | "route" => "trap",
+            "up" => "start",
+            other => other,
+        };
+        self.child.set(auto.reworded("start_action", start));
+        // Libreswan revives what it started.
+        if self.is_libreswan && (start == "start" || auto.value == "keep") {
+            self.child.set(auto.reworded("close_action", "start"));
+            self.child.set(auto.reworded("dpd_action", "restart"));
+        }
+        let tries = self.common.take("keyingtries").map(|s| s.value);
+        let default = if self.is_libreswan { "0" } else { "3" };
+        if tries.is_some() || start != "none" {
+            let tries = tries.as_deref().unwrap_or(default).replace("%forever", "0");
+            self.connection.imply("keyingtries", &tries);
+        }
+    }
+
+    fn addresses(&mut self) {
+        for (end, side) in [(&mut self.local, "local"), (&mut self.remote, "remote")] {
+            let port = format!("{side}_port");
+            rename(end, &mut self.connection, &[("ikeport", &port)]);
+            let mut allows_any = end.take_as("allowany", values::boolean) == Some(true);
+            let Some(setting) = end.take("host") else {
+                continue;
+            };
+            let mut hosts = Vec::new();
+            for host in setting.items() {
+                match host.strip_prefix('%') {
+                    None | Some("any" | "any4" | "any6") => hosts.push(host),
+                    Some("defaultroute") => hosts.push("%any"),
+                    Some("group" | "opportunistic" | "opportunisticgroup") => {
+                        let why = "opportunistic encryption and policy groups are not supported";
+                        end.note(&setting, LeftOut, why);
+                    }
+                    Some(_) if self.is_libreswan => {
+                        end.note(&setting, Changed, "any interface is accepted");
+                    }
+                    Some(host) => {
+                        hosts.push(host);
+                        allows_any = true;
+                    }
+                }
+            }
+            hosts.extend(allows_any.then_some("%any"));
+            let addresses = setting.reworded(&format!("{side}_addrs"), hosts.join(","));
+            self.connection.set(addresses);
+        }
+    }
+
+    fn virtual_addresses(&mut self, pools: &mut Section, remote_ts: &[Setting]) {
+        let is_v6 = remote_ts.iter().all(|s| s.value.contains(':'));
+        let any = if is_v6 { "::" } else { "0.0.0.0" };
+        let (offered, dns) = if self.is_libreswan {
+            if self.local.take_as("modecfgclient", values::boolean) == Some(true) {
+                self.connection.imply("vips", any);
+            }
+            // These follow from the pool, and from the role of the other end.
+            self.local.take("modecfgserver");
+            self.remote.take("modecfgserver");
+            self.remote.take("modecfgclient");
+            (self.remote.take("addresspool"), "modecfgdns")
+        } else {
+            if let Some(setting) = self.local.take("sourceip") {
+                let vips = setting.items().map(|item| match item {
+                    "%config4" => "0.0.0.0",
+                    "%config6" => "::",
+                    "%config" | "%cfg" | "%modeconfig" | "%modecfg" => any,
+                    address => address,
+                });
+                let vips = Vec::from_iter(vips).join(",");
+                self.connection.set(setting.reworded("vips", vips));
+            }
+            (self.remote.take("sourceip"), "dns")
+        };
+        if let Some(offered) = offered {
+            let dns = self.common.take(dns).or_else(|| self.remote.take(dns));
+            self.add_pools(&offered, dns.as_ref(), pools);
+        }
+    }
+
+    /// Names the pools of this connection. Those with the same addresses are shared.
+    fn add_pools(&mut self, offered: &Setting, dns: Option<&Setting>, pools: &mut Section) {
+        let dns = dns.map(|dns| dns.reworded("dns", dns.value.replace(' ', ",")));
+        let mut names = Vec::new();
+        for addresses in offered.items() {
+            if addresses.starts_with('%') {
+                let why = "addresses can only come from a network or a range";
+                self.common.note(offered, LeftOut, why);
+                continue;
+            }
+            let mut known = pools.sections.iter();
+            if let Some(pool) = known.find(|pool| pool.value("addrs") == Some(addresses)) {
+                if pool.value("dns") != dns.as_ref().map(|dns| dns.value.as_str()) {
+                    let why = "the pool is shared, and has the DNS servers of its first connection";
+                    self.common.note(offered, Changed, why);
+                }
+                names.push(pool.name.clone());
+                continue;
+            }
+            let name = format!("pool-{}", pools.sections.len() + 1);
+            let pool = pools.section(&name, &offered.origin);
+            pool.set(offered.reworded("addrs", addresses));
+            pool.settings.extend(dns.clone());
+            names.push(name);
+        }
+        let names = offered.reworded("pools", names.join(","));
+        self.connection.set(names);
+    }
+
+    fn liveness(&mut self) {
+        // In strongSwan, only an action switches the checks on.
+        if !self.is_libreswan {
+            let Some(action) = self.common.take("dpdaction").filter(|s| s.value != "none") else {
+                self.common.take("dpddelay");
+                return;
+            };
+            self.child.set(action.reworded("dpd_action", &action.value));
+            self.common.imply("dpddelay", "30s");
+        }
+        let delay = [("dpddelay", "dpd_delay")];
+        rename(&mut self.common, &mut self.connection, &delay);
+    }
+
+    fn uniqueness(&mut self, context: &Context<'_>) {
+        let unique = context.defaults.get("unique").cloned();
+        self.connection.settings.extend(unique);
+        // Clients of Libreswan that share a key may share an identity, too.
+        let mut rounds = self.connection.sections.iter();
+        let is_group = self.is_libreswan
+            && self.connection.get("pools").is_some()
+            && rounds.all(|round| round.value("auth") == Some("psk"));
+        if !is_group {
+            self.connection.imply("unique", "replace");
+        }
+    }
+
+    fn updown(&mut self) {
+        // These act on the end that they belong to.
+        for key in ["updown", "firewall", "hostaccess"] {
+            self.remote.take(key);
+        }
+        let updown = self.local.take("updown");
+        let updown = updown.filter(|script| script.value != "%disabled");
+        self.child.settings.extend(updown);
+    }
+
+    fn libreswan_extensions(&mut self) {
+        let (common, connection) = (&mut self.common, &mut self.connection);
+        connection.imply("mobike", "no");
+        if let Some(setting) = common.take("encapsulation").filter(|s| s.value != "auto") {
+            match values::is_off(&setting.value) {
+                true => common.note(&setting, Changed, "ESP is in UDP whenever there is a NAT"),
+                false => connection.set(setting.reworded("encap", &setting.value)),
+            }
+        }
+        let follows = common.take_as("accept-redirect", values::boolean) == Some(true);
+        let targets = common.take("accept-redirect-to");
+        match targets.filter(|targets| follows && targets.value != "%any") {
+            Some(targets) => common.note(&targets, Changed, "no redirects are followed"),
+            None if follows => connection.imply("follow_redirects", "yes"),
+            None => {}
+        }
+        connection.imply("follow_redirects", "no");
+        if let Some(interface) = common.take("ipsec-interface").filter(|s| s.value != "no") {
+            common.note(&interface, LeftOut, NO_INTERFACES);
+        }
+        let inwards = common.take_as("decap-dscp", values::boolean) == Some(true);
+        let outwards = common.take_as("encap-dscp", values::boolean) != Some(false);
+        match (inwards, outwards) {
+            (true, true) => self.child.imply("copy_dscp", "yes"),
+            (true, false) => self.child.imply("copy_dscp", "in"),
+            (false, false) => self.child.imply("copy_dscp", "no"),
+            (false, true) => {}
+        }
+        if common.take_as("nopmtudisc", values::boolean) == Some(true) {
+            self.child.imply("copy_df", "no");
+        }
+    }
+
+    /// Adds a child for each pair of selectors.
+    fn add_children(&mut self, [locals, remotes]: [Vec<Setting>; 2]) {
+        let pairs = locals.len() * remotes.len();
+        if !(1..=MAX_CHILDREN).contains(&pairs) {
+            let why = format!("expected 1 to {MAX_CHILDREN} pairs of subnets");
+            return self.common.remark(LeftOut, &why);
+        }
+        let children = self.connection.section("children", &self.child.origin);
+        for (i, local) in (1..).zip(&locals) {
+            for (j, remote) in (1..).zip(&remotes) {
+                let mut child = self.child.clone();
+                if pairs > 1 {
+                    child.name += &format!("-{i}x{j}");
+                }
+                child.set(local.reworded("local_ts", &local.value));
+                child.set(remote.reworded("remote_ts", &remote.value));
+                children.sections.push(child);
+            }
+        }
+    }
+}
+
+/// The selectors of an end: one list, or one for each of its `subnets`.
+fn selectors(end: &mut Section) -> Vec<Setting> {
+    let restriction = end.take("protoport").map(|setting| {
+        let all_ports = setting.value.strip_suffix("/0");
+        format!("[{}]", all_ports.unwrap_or(&setting.value))
+    });
+    let one = |subnet: &str| match subnet.split_once('[') {
+        Some((addresses, rest)) => format!("{}[{rest}", network(addresses)),
+        None => network(subnet) + restriction.as_deref().unwrap_or_default(),
+    };
+    if let Some(setting) = end.take("subnets") {
+        let subnets = setting.value.split(['{', '}', ',', ' ', '\t']);
+        let subnets = subnets.filter(|subnet| !subnet.is_empty());
+        return subnets.map(|s| setting.reworded("", one(s))).collect();
+    }
+    end.imply("subnet", "%dynamic");
+    let list = |setting: Setting| {
+        let list: Vec<String> = setting.items().map(one).collect();
+        setting.reworded("", list.join(","))
+    };
+    Vec::from_iter(end.take("subnet").map(list))
+}
+
+/// A subnet in our notation, which has no netmasks.
+fn network(subnet: &str) -> String {
+    let masked = subnet.split_once('/').and_then(|(address, mask)| {
+        Ipv4Net::with_netmask(address.parse().ok()?, mask.parse::<Ipv4Addr>().ok()?).ok()
+    });
+    masked.map_or_else(|| subnet.replace("%dynamic", "dynamic"), |n| n.to_string())
+}

@@ -1,0 +1,95 @@
+//! Lifetimes. ipsec.conf gives the end of an SA and a margin; we give the time to rekey.
+
+use super::connection::Conn;
+use crate::{NoteKind::Changed, tree::Section, values};
+
+const HOUR: u64 = 3600;
+/// The default margin of both programs, in seconds.
+const MARGIN: u64 = 9 * 60;
+
+/// When an SA is replaced, in seconds, bytes or packets.
+struct Schedule {
+    life: u64,
+    rekey: u64,
+    rand: u64,
+}
+
+impl Schedule {
+    /// `fuzz` is the percentage by which the margin grows at most.
+    fn new(life: u64, margin: u64, fuzz: u64) -> Self {
+        // The source does not rekey with such a margin, and loses the SA instead.
+        let margin = if margin >= life { life / 10 } else { margin };
+        let rekey = life.saturating_sub(margin.max(1));
+        let rand = (margin.saturating_mul(fuzz) / 100).min(rekey);
+        Self { life, rekey, rand }
+    }
+
+    fn write(&self, child: &mut Section, unit: &str) {
+        for (key, value) in [
+            ("rekey", self.rekey),
+            ("life", self.life),
+            ("rand", self.rand),
+        ] {
+            child.imply(&format!("{key}_{unit}"), &value.to_string());
+        }
+    }
+}
+
+pub(super) fn reword(conn: &mut Conn) {
+    let (common, is_libreswan) = (&mut conn.common, conn.is_libreswan);
+    let mut time = |keys: &[&str], default| {
+        let given = keys
+            .iter()
+            .filter_map(|k| common.take_as(k, values::seconds));
+        given.min().unwrap_or(default)
+    };
+    let (ike_hours, child_hours) = if is_libreswan { (8, 8) } else { (3, 1) };
+    let ike_life = time(&["ikelifetime"], ike_hours * HOUR);
+    let child_keys = ["lifetime", "keylife", "salifetime", "ipsec-lifetime"];
+    let child_life = time(&child_keys, child_hours * HOUR);
+    let margin = time(&["margintime", "rekeymargin"], MARGIN);
+    let percentage = |text: &str| text.trim_end_matches('%').parse().ok();
+    let fuzz = common.take_as("rekeyfuzz", percentage).unwrap_or(100);
+    let rekeys = common.take_as("rekey", values::boolean).unwrap_or(true);
+    let reauth = common.take_as("reauth", values::boolean);
+    volumes(common, &mut conn.child, fuzz);
+    if !rekeys && !is_libreswan {
+        conn.connection.imply("rekey_time", "0");
+        conn.child.imply("rekey_time", "0");
+        return;
+    }
+    if !rekeys {
+        common.remark(Changed, "with rekey=no, SAs are rekeyed rather than expire");
+    }
+    if (1..=margin).contains(&ike_life.min(child_life)) {
+        let why = "the margin is as long as a lifetime, so a tenth of that is used";
+        common.remark(Changed, why);
+    }
+    Schedule::new(child_life, margin, fuzz).write(&mut conn.child, "time");
+    let ike = Schedule::new(ike_life, margin, fuzz);
+    let renewal = match reauth.unwrap_or(!is_libreswan) {
+        true => "reauth_time",
+        false => "rekey_time",
+    };
+    let over = ike.life - ike.rekey;
+    for (key, value) in [
+        (renewal, ike.rekey),
+        ("over_time", over),
+        ("rand_time", ike.rand),
+    ] {
+        conn.connection.imply(key, &value.to_string());
+    }
+}
+
+fn volumes(common: &mut Section, child: &mut Section, fuzz: u64) {
+    for unit in ["bytes", "packets"] {
+        let mut amount = |prefix| common.take_as(&format!("{prefix}{unit}"), values::amount);
+        let (life, margin, max) = (amount("life"), amount("margin"), amount("ipsec-max-"));
+        if let Some(life) = life {
+            Schedule::new(life, margin.unwrap_or(life), fuzz).write(child, unit);
+        } else if let Some(max) = max {
+            // Libreswan rekeys after half of it at the latest.
+            Schedule::new(max, max / 2, 12).write(child, unit);
+        }
+    }
+}

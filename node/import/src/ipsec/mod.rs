@@ -1,0 +1,127 @@
+//! ipsec.conf and ipsec.secrets, reworded as the equivalent swanctl.conf.
+
+mod algorithms;
+mod authentication;
+mod connection;
+mod keywords;
+mod lifetimes;
+mod merge;
+mod secrets;
+mod syntax;
+
+use crate::{
+    Format, ImportError,
+    NoteKind::{Changed, Ignored},
+    Options, Origin,
+    files::{self, Files},
+    store::Store,
+    tree::Section,
+    values,
+};
+use connection::Context;
+use std::path::Path;
+
+/// Whether a file is an ipsec.conf rather than a swanctl.conf.
+pub(crate) fn recognises(file: &Path, text: &str) -> bool {
+    let begins_section = |line: &str| {
+        let line = line.split('#').next().unwrap_or_default();
+        let words: Vec<&str> = line.split_whitespace().collect();
+        matches!(words[..], ["conn" | "config", _]) && !line.contains(['{', '=', ':'])
+    };
+    file.ends_with("ipsec.conf") || text.lines().any(begins_section)
+}
+
+/// Reads an ipsec.conf with its secrets.
+pub(crate) fn read<'a>(
+    files: &'a Files,
+    file: &Path,
+    options: &Options,
+) -> Result<(Section, Store<'a>), ImportError> {
+    let format = match options.format {
+        Some(format) => format,
+        None => keywords::dialect(&syntax::read(files, file, Format::StrongSwan)?)?,
+    };
+    let store = Store::open(files, file, format)?;
+    let mut source = syntax::read(files, file, format)?;
+    let mut root = Section::new("", &Origin::new(file, 0));
+    root.notes.append(&mut source.notes);
+    let mut setup = source.setup()?;
+    let secrets = match (&options.secrets, setup.take("secretsfile")) {
+        (Some(path), _) => Some(files::absolute(path)?),
+        (None, Some(named)) => Some(files.resolve(files::directory_of(file), &named.value)),
+        (None, None) => Some(file.with_file_name("ipsec.secrets")).filter(|path| path.exists()),
+    };
+    let context = Context {
+        defaults: defaults(&mut setup),
+        addresses: &options.addresses,
+        store: &store,
+    };
+    let daemon_only = (Ignored, "this concerns only the daemon");
+    root.notes
+        .extend(setup.finish_or(keywords::SETUP, daemon_only));
+    let [mut connections, mut pools, mut authorities] =
+        ["connections", "pools", "authorities"].map(|name| Section::new(name, &root.origin));
+    let conns = source.loaded("conn", &mut root.notes)?.into_iter();
+    connections.sections = merge::alike(conns.map(|c| connection::reword(c, &context, &mut pools)));
+    let cas = source.loaded("ca", &mut root.notes)?;
+    authorities.sections.extend(cas.into_iter().map(authority));
+    root.sections.extend([connections, pools, authorities]);
+    if let Some(path) = secrets {
+        root.sections.push(secrets::read(files, &path, format)?);
+    }
+    Ok((root, store))
+}
+
+/// Takes the settings of `config setup` that belong to each connection here.
+fn defaults(setup: &mut Section) -> Section {
+    let mut defaults = Section::new("", &setup.origin);
+    if let Some(unique) = setup.take("uniqueids").filter(|s| s.value != "yes") {
+        defaults.set(unique.reworded("unique", &unique.value));
+    }
+    for key in ["strictcrlpolicy", "crl-strict", "ocsp-strict"] {
+        let Some(setting) = setup.take(key).filter(|s| !values::is_off(&s.value)) else {
+            continue;
+        };
+        if key != "strictcrlpolicy" {
+            setup.note(
+                &setting,
+                Changed,
+                "either a CRL or OCSP may vouch for a peer",
+            );
+        }
+        let policy = if setting.value == "ifuri" {
+            "ifuri"
+        } else {
+            "strict"
+        };
+        defaults.set(setting.reworded("revocation", policy));
+    }
+    defaults
+}
+
+fn authority(mut ca: Section) -> Section {
+    ca.take("auto");
+    for (list, keys) in [
+        ("crl_uris", ["crluri", "crluri1", "crluri2"]),
+        ("ocsp_uris", ["ocspuri", "ocspuri1", "ocspuri2"]),
+    ] {
+        let given: Vec<_> = keys.into_iter().filter_map(|key| ca.take(key)).collect();
+        let uris: Vec<&str> = given.iter().map(|uri| uri.value.as_str()).collect();
+        if let Some(first) = given.first() {
+            ca.set(first.reworded(list, uris.join(",")));
+        }
+    }
+    if let Some(base) = ca.take("certuribase") {
+        ca.set(base.reworded("cert_uri_base", &base.value));
+    }
+    ca
+}
+
+/// Moves settings to another section: pairs of the old key and the new one.
+fn rename(from: &mut Section, to: &mut Section, keys: &[(&str, &str)]) {
+    for (old, new) in keys {
+        if let Some(setting) = from.take(old) {
+            to.set(setting.reworded(new, &setting.value));
+        }
+    }
+}

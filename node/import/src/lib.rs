@@ -1,0 +1,112 @@
+//! Translates the configuration of strongSwan or Libreswan to an Evergate policy.
+//!
+//! Every format is first read into a tree in the vocabulary of swanctl.conf (`swanctl`, `ipsec`).
+//! `translate` turns that tree into tables, and `document` has them validated and writes them.
+//!
+//! A setting is consumed when it is translated, and each that remains gets a [`Note`]. One that is
+//! not known to be harmless comments its table out, so that an omission cannot admit more peers or
+//! traffic than the source did.
+
+mod document;
+mod files;
+mod ipsec;
+mod note;
+mod output;
+mod store;
+mod swanctl;
+mod translate;
+mod tree;
+mod values;
+
+pub use note::{Note, NoteKind, Origin};
+pub use output::{Import, POLICY_FILE};
+
+use files::Files;
+use std::{
+    io,
+    net::IpAddr,
+    path::{Path, PathBuf},
+};
+use store::Store;
+
+/// The format of a source.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Format {
+    /// strongSwan's swanctl.conf.
+    Swanctl,
+    /// strongSwan's ipsec.conf and ipsec.secrets.
+    StrongSwan,
+    /// Libreswan's ipsec.conf and ipsec.secrets.
+    Libreswan,
+}
+
+/// What an import needs to know beside the file.
+#[derive(Clone, Debug, Default)]
+pub struct Options {
+    /// The format; by default it is recognised from the content.
+    pub format: Option<Format>,
+    /// The secrets of an ipsec.conf; by default ipsec.secrets beside it, if that exists.
+    pub secrets: Option<PathBuf>,
+    /// The directory that absolute paths in the source start from, if it is a copy.
+    pub root: Option<PathBuf>,
+    /// The gateway's addresses, which tell whether it is `left` or `right` in an ipsec.conf.
+    pub addresses: Vec<IpAddr>,
+}
+
+/// Why there is no import. No message quotes a secret.
+#[derive(Debug, thiserror::Error)]
+pub enum ImportError {
+    /// A file or directory of the source cannot be read.
+    #[error("cannot read {}: {cause}", path.display())]
+    Unreadable {
+        /// Its path.
+        path: PathBuf,
+        /// The I/O error.
+        cause: io::Error,
+    },
+    /// The source is malformed, or exceeds a limit.
+    #[error("{origin}: {problem}")]
+    Malformed {
+        /// Where.
+        origin: Origin,
+        /// What is wrong.
+        problem: String,
+    },
+    /// An ipsec.conf could be in either dialect, and their defaults differ.
+    #[error("cannot tell whether this ipsec.conf is strongSwan's or Libreswan's: use --from")]
+    UnknownDialect,
+    /// The result has an error that belongs to none of its tables.
+    #[error("the result is not a valid configuration: {0}")]
+    Invalid(String),
+    /// A file of the result cannot be created.
+    #[error("cannot create {}: {cause}", path.display())]
+    Unwritable {
+        /// Its path.
+        path: PathBuf,
+        /// The I/O error.
+        cause: io::Error,
+    },
+}
+
+/// Reads a configuration with its includes and credentials, and translates it. Writes nothing.
+///
+/// # Errors
+/// If the source is unreadable or malformed. What cannot be translated is a [`Note`], not an error.
+pub fn import(file: &Path, options: &Options) -> Result<Import, ImportError> {
+    let file = files::absolute(file)?;
+    let root = options.root.as_deref().map(files::absolute).transpose()?;
+    let files = Files::new(root);
+    let is_swanctl = match options.format {
+        Some(format) => format == Format::Swanctl,
+        None => !ipsec::recognises(&file, &files.read(&file)?),
+    };
+    let (tree, store) = if is_swanctl {
+        let tree = swanctl::read(&files, &file)?;
+        (tree, Store::open(&files, &file, Format::Swanctl)?)
+    } else {
+        ipsec::read(&files, &file, options)?
+    };
+    let mut document = translate::translate(tree, &store);
+    document.leave_out_invalid()?;
+    Ok(Import::new(&document, &file))
+}

@@ -1,0 +1,84 @@
+//! Remarks on what was not translated as it stands.
+
+use crate::ImportError;
+use std::{fmt, path::Path, sync::Arc};
+
+/// A place in the source.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Origin {
+    /// The file.
+    pub file: Arc<Path>,
+    /// The line, counted from one; zero for the file as a whole.
+    pub line: usize,
+}
+
+/// How the result differs from the source.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NoteKind {
+    /// The table is commented out: it would not work, or would admit more than the source.
+    LeftOut,
+    /// The table is in effect, but behaves differently.
+    Changed,
+    /// The setting has no counterpart, and no bearing on what is admitted or protected.
+    Ignored,
+}
+
+/// A difference between the source and the result.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Note {
+    /// Its consequence.
+    pub kind: NoteKind,
+    /// Its cause in the source.
+    pub origin: Origin,
+    /// What differs, and why.
+    pub text: String,
+}
+
+impl Origin {
+    pub(crate) fn new(file: &Path, line: usize) -> Self {
+        let file = file.into();
+        Self { file, line }
+    }
+
+    pub(crate) fn note(&self, kind: NoteKind, text: impl Into<String>) -> Note {
+        let (origin, text) = (self.clone(), text.into());
+        Note { kind, origin, text }
+    }
+
+    pub(crate) fn error(&self, problem: impl Into<String>) -> ImportError {
+        let (origin, problem) = (self.clone(), problem.into());
+        ImportError::Malformed { origin, problem }
+    }
+}
+
+impl fmt::Display for Origin {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&one_line(&self.file.to_string_lossy()))?;
+        match self.line {
+            0 => Ok(()),
+            line => write!(f, ":{line}"),
+        }
+    }
+}
+
+impl fmt::Display for NoteKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::LeftOut => "left out",
+            Self::Changed => "changed",
+            Self::Ignored => "ignored",
+        })
+    }
+}
+
+impl fmt::Display for Note {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let text = one_line(&self.text);
+        write!(f, "{}: {}: {text}", self.origin, self.kind)
+    }
+}
+
+/// Replaces control characters, with which text from the source could end a comment.
+fn one_line(text: &str) -> String {
+    text.replace(char::is_control, " ")
+}

@@ -1,0 +1,108 @@
+//! The finished import, and its files.
+
+use crate::{
+    ImportError, Note, NoteKind, Origin,
+    document::{Document, Purpose},
+};
+use evergate_model::Secret;
+use std::{
+    collections::BTreeMap,
+    fs::{self, DirBuilder, OpenOptions},
+    io::{self, Write},
+    os::unix::fs::{DirBuilderExt, OpenOptionsExt},
+    path::Path,
+};
+
+/// The name of the policy in the directory that [`Import::save`] creates.
+pub const POLICY_FILE: &str = "evergate.toml";
+/// The directory of the secrets, beside the policy.
+pub(crate) const SECRETS_DIRECTORY: &str = "secrets";
+
+const INCOMPLETE: &str = "\
+# Tables marked \"left out\" are commented out. Their traffic is neither protected nor blocked, and
+# their peers may match another connection.
+";
+
+/// A translated configuration.
+#[derive(Debug)]
+pub struct Import {
+    /// The policy in TOML, with the notes as comments. It holds no secret.
+    pub policy: String,
+    /// All differences from the source.
+    pub notes: Vec<Note>,
+    /// The number of connections that are in effect.
+    pub connections: usize,
+    secrets: BTreeMap<String, Secret>,
+}
+
+impl Import {
+    pub(crate) fn new(document: &Document, source: &Path) -> Self {
+        let tables = document.tables.iter();
+        let parts = tables
+            .clone()
+            .flat_map(|t| [t].into_iter().chain(&t.children));
+        let notes = document.notes.iter().chain(parts.flat_map(|t| &t.notes));
+        let secrets = tables.clone().filter_map(|table| table.secret.clone());
+        let connections = tables.filter(|t| t.key.starts_with("connections.") && !t.is_left_out());
+        let mut import = Self {
+            policy: format!("# Imported from {}\n", Origin::new(source, 0)),
+            notes: notes.cloned().collect(),
+            connections: connections.count(),
+            secrets: secrets.map(|file| (file.path, file.secret)).collect(),
+        };
+        if !import.is_complete() {
+            import.policy += INCOMPLETE;
+        }
+        for note in &document.notes {
+            import.policy += &format!("# {note}\n");
+        }
+        import.policy += &document.write(Purpose::Output).0;
+        import
+    }
+
+    /// Whether nothing was left out.
+    pub fn is_complete(&self) -> bool {
+        self.notes.iter().all(|n| n.kind != NoteKind::LeftOut)
+    }
+
+    /// Creates a directory with the policy and its secrets, which only the owner can read.
+    ///
+    /// # Errors
+    /// If the directory exists or cannot be written. Nothing is changed or left behind then.
+    pub fn save(&self, directory: &Path) -> Result<(), ImportError> {
+        let unwritable = |cause| ImportError::Unwritable {
+            path: directory.to_owned(),
+            cause,
+        };
+        create_directory(directory).map_err(unwritable)?;
+        self.fill(directory).map_err(|cause| {
+            let _ = fs::remove_dir_all(directory);
+            unwritable(cause)
+        })
+    }
+
+    fn fill(&self, directory: &Path) -> io::Result<()> {
+        if !self.secrets.is_empty() {
+            create_directory(&directory.join(SECRETS_DIRECTORY))?;
+        }
+        for (path, secret) in &self.secrets {
+            // Readers drop one final newline, so a secret that ends with one keeps it.
+            create_file(&directory.join(path), &[secret.expose(), b"\n"])?;
+        }
+        create_file(&directory.join(POLICY_FILE), &[self.policy.as_bytes()])
+    }
+}
+
+fn create_directory(path: &Path) -> io::Result<()> {
+    DirBuilder::new().mode(0o700).create(path)
+}
+
+fn create_file(path: &Path, parts: &[&[u8]]) -> io::Result<()> {
+    let mut options = OpenOptions::new();
+    let mut file = options
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(path)?;
+    parts.iter().try_for_each(|part| file.write_all(part))
+}

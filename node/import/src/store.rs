@@ -1,0 +1,109 @@
+//! The credentials that the source's daemon finds in its directories without being told.
+
+use crate::{
+    Format, ImportError,
+    files::{self, Files},
+};
+use evergate_ike::{
+    certificate::Certificate,
+    identity::{IdPattern, Identity},
+};
+use rustls_pki_types::{CertificateDer, pem::PemObject};
+use std::{
+    fs,
+    io::Read,
+    path::{Path, PathBuf},
+};
+
+/// Bytes read of a certificate file; members accept no more.
+const MAX_FILE: u64 = 1 << 20;
+
+/// swanctl's directories of private keys. Each is also a prefix of sections with passphrases.
+pub(crate) const KEY_DIRECTORIES: [&str; 4] = ["private", "rsa", "ecdsa", "pkcs8"];
+
+/// A file of certificates.
+pub(crate) struct CertificateFile {
+    pub(crate) path: PathBuf,
+    /// Those that can be parsed.
+    pub(crate) certificates: Vec<Certificate>,
+}
+
+/// The credential directories of a source.
+pub(crate) struct Store<'a> {
+    files: &'a Files,
+    directory: PathBuf,
+    pub(crate) format: Format,
+    pub(crate) authorities: Vec<CertificateFile>,
+    pub(crate) certificates: Vec<CertificateFile>,
+    pub(crate) crls: Vec<PathBuf>,
+    pub(crate) keys: Vec<PathBuf>,
+}
+
+impl<'a> Store<'a> {
+    /// Lists the directories that belong to a configuration file.
+    pub(crate) fn open(files: &'a Files, file: &Path, format: Format) -> Result<Self, ImportError> {
+        let mut store = Self {
+            files,
+            directory: files::directory_of(file).to_owned(),
+            format,
+            authorities: Vec::new(),
+            certificates: Vec::new(),
+            crls: Vec::new(),
+            keys: Vec::new(),
+        };
+        let load = |paths: Vec<PathBuf>| paths.into_iter().map(CertificateFile::read).collect();
+        store.authorities = load(files::list(&store.directory("x509ca"))?);
+        store.certificates = load(files::list(&store.directory("x509"))?);
+        store.crls = files::list(&store.directory("x509crl"))?;
+        let key_directories: &[&str] = match format {
+            Format::Swanctl => &KEY_DIRECTORIES,
+            // It loads only the keys that ipsec.secrets names.
+            Format::StrongSwan => &[],
+            Format::Libreswan => &["private"],
+        };
+        for name in key_directories {
+            store.keys.extend(files::list(&store.directory(name))?);
+        }
+        Ok(store)
+    }
+
+    /// The directory that swanctl calls `name`.
+    fn directory(&self, name: &str) -> PathBuf {
+        self.directory.join(match (self.format, name) {
+            (Format::Swanctl, name) => name,
+            (_, "x509" | "pubkey") => "ipsec.d/certs",
+            (_, "x509ca") => "ipsec.d/cacerts",
+            (_, "x509crl") => "ipsec.d/crls",
+            _ => "ipsec.d/private",
+        })
+    }
+
+    /// The file that `name` means in one of swanctl's directories.
+    pub(crate) fn path(&self, directory: &str, name: &str) -> PathBuf {
+        self.files.resolve(&self.directory(directory), name)
+    }
+}
+
+impl CertificateFile {
+    /// Reads PEM or DER. Failures are left to validation, which explains them.
+    pub(crate) fn read(path: PathBuf) -> Self {
+        let mut bytes = Vec::new();
+        let _ = fs::File::open(&path).and_then(|f| f.take(MAX_FILE).read_to_end(&mut bytes));
+        let certificates = match Certificate::parse(&bytes) {
+            Ok(certificate) => vec![certificate],
+            Err(_) => CertificateDer::pem_slice_iter(&bytes)
+                .map_while(Result::ok)
+                .filter_map(|der| Certificate::parse(&der).ok())
+                .collect(),
+        };
+        Self { path, certificates }
+    }
+
+    /// Whether its first certificate has a subject or alternative name like this.
+    pub(crate) fn confirms(&self, id: &IdPattern) -> bool {
+        self.certificates.first().is_some_and(|certificate| {
+            id.matches(&Identity::Dn(certificate.subject.clone()))
+                || certificate.names.iter().any(|name| id.matches(name))
+        })
+    }
+}

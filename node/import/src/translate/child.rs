@@ -1,0 +1,213 @@
+//! The children of connections.
+
+use super::{Same, copy, proposals};
+use crate::{
+    NoteKind::{Changed, Ignored, LeftOut},
+    document::Table,
+    tree::{Section, Setting, Unsupported},
+    values,
+};
+use ipnet::IpNet;
+
+pub(crate) const NO_INTERFACES: &str = "tunnels have no interfaces of their own: all traffic within the selectors would enter this one";
+
+const SAME: &[(&str, Same)] = &[
+    ("local_ts remote_ts", Same::List),
+    ("mode", Same::Word("tunnel transport")),
+    ("rekey_time life_time rand_time", Same::Time),
+    ("rekey_bytes life_bytes rand_bytes", Same::Amount),
+    ("rekey_packets life_packets rand_packets", Same::Amount),
+    ("copy_df copy_ecn", Same::Boolean),
+    ("copy_dscp", Same::Word("out in yes no")),
+    ("hw_offload", Same::Word("no auto crypto yes")),
+    (MARKS, Same::Text),
+];
+
+const MARKS: &str = "mark_in mark_out set_mark_in set_mark_out";
+
+const UNSUPPORTED: &[Unsupported] = &[
+    ("ah_proposals", LeftOut, "AH is not supported"),
+    ("sha256_96", LeftOut, "96-bit truncation is not supported"),
+    ("if_id_in if_id_out", LeftOut, NO_INTERFACES),
+    ("interface", LeftOut, "policies apply to all interfaces"),
+    ("label", LeftOut, "security labels are not supported"),
+    ("tfc_padding", Changed, "packets are not padded"),
+    ("inactivity", Changed, "idle Child SAs stay up"),
+    ("priority", Changed, "policies have no priorities"),
+    (
+        "reqid",
+        Changed,
+        "firewall rules that match this reqid no longer apply",
+    ),
+    ("mark_in_sa", Changed, "marks are set on policies only"),
+    (
+        "hostaccess policies_fwd_out",
+        Ignored,
+        "the host's firewall is left alone",
+    ),
+    ("ipcomp", Ignored, "packets are not compressed"),
+    ("label_mode", Ignored, "security labels are not supported"),
+    ("per_cpu_sas", Ignored, "all CPUs share one Child SA"),
+    ("icmp", Ignored, "ICMP errors are always forwarded"),
+];
+
+/// Whether a child is a bypass or drop policy.
+pub(super) fn is_shunt(child: &Section) -> bool {
+    matches!(child.value("mode"), Some("pass" | "drop"))
+}
+
+pub(super) fn translate(mut section: Section, connection: &str, can_initiate: bool) -> Table {
+    let parent = format!("{connection}.children");
+    let mut table = Table::new(&parent, &section.name, &section.origin);
+    if is_shunt(&section) {
+        shunt(&mut section, &mut table);
+    } else {
+        rekey_before_expiry(&mut section);
+        marks(&mut section);
+        copy(&mut section, &mut table, SAME);
+        proposals::esp(&mut section, &mut table);
+        actions(&mut section, &mut table, can_initiate);
+        replay_window(&mut section, &mut table);
+        updown(&mut section, &mut table);
+    }
+    if section.take_as("policies", values::boolean) == Some(false) {
+        section.remark(LeftOut, "policies are always installed");
+    }
+    table.notes = section.finish(UNSUPPORTED);
+    table
+}
+
+/// Our bypass is a route, so it knows only the destination. It is kept where that is what was
+/// meant: for any source, or within one network.
+fn shunt(section: &mut Section, table: &mut Table) {
+    let mut take = |key| section.take(key).map(|s| s.value).unwrap_or_default();
+    let (mode, action) = (take("mode"), take("start_action"));
+    let [sources, destinations] = ["local_ts", "remote_ts"].map(|key| {
+        let list = take(key);
+        Vec::from_iter(list.split(',').map(|item| item.trim().to_owned()))
+    });
+    table.text("mode", &mode);
+    table.list("remote_ts", &destinations);
+    let is_everything = |s: &String| s.parse::<IpNet>().is_ok_and(|net| net.prefix_len() == 0);
+    if mode == "drop" {
+        section.remark(LeftOut, "there are no drop policies: use the firewall");
+    } else if !action.contains("trap") {
+        section.remark(LeftOut, "the source does not install this bypass");
+    } else if sources.iter().chain(&destinations).any(|s| s.contains('[')) {
+        section.remark(LeftOut, "a bypass would apply to all protocols and ports");
+    } else if sources == destinations && !sources.iter().all(is_everything) {
+        section.remark(Changed, "the bypass applies to packets from any source");
+    } else if !sources.iter().all(is_everything) {
+        section.remark(LeftOut, "a bypass would apply to packets from any source");
+    }
+    // Nothing is negotiated, so the settings of SAs have no effect.
+    let keeps = |s: &Setting| {
+        ["interface", "if_id_", "mark_"]
+            .iter()
+            .any(|k| s.key.starts_with(k))
+    };
+    section.settings.retain(keeps);
+}
+
+/// Derives `rekey_time` from a `life_time` that its default would exceed.
+fn rekey_before_expiry(section: &mut Section) {
+    if let Some(life @ 1..=3600) = section.value("life_time").and_then(values::seconds) {
+        section.imply("rekey_time", &(life * 10 / 11).to_string());
+    }
+}
+
+fn marks(section: &mut Section) {
+    for key in MARKS.split(' ') {
+        let Some(mark) = section.take(key) else {
+            continue;
+        };
+        if mark.value.starts_with("%unique") || mark.value.starts_with("-1") {
+            section.note(&mark, LeftOut, "marks are fixed, the same on every member");
+        } else if !matches!(mark.value.as_str(), "0" | "0/0x00000000") {
+            section.note(&mark, Changed, "needs kind = \"xfrm\" in [dataplane]");
+            section.set(mark);
+        }
+    }
+}
+
+/// Writes the three actions. The source's defaults do nothing, whereas ours follow `start_action`.
+fn actions(section: &mut Section, table: &mut Table, can_initiate: bool) {
+    let traps = section
+        .value("start_action")
+        .is_some_and(|a| a.contains("trap"));
+    let mut read = |key| {
+        let setting = section.take(key)?;
+        let action = match setting.value.replace(' ', "").as_str() {
+            "none" | "clear" => return None,
+            "trap" | "route" | "hold" => "trap",
+            "start" | "restart" | "trap|start" | "start|trap" => "start",
+            _ => {
+                section.note(&setting, LeftOut, "the value is not understood");
+                return None;
+            }
+        };
+        if !can_initiate {
+            let why = "the peer has no fixed address, so it is left to connect";
+            section.note(&setting, Changed, why);
+        }
+        can_initiate.then_some(action)
+    };
+    let start = read("start_action").unwrap_or("none");
+    // A trap policy outlives the SA.
+    let otherwise = if traps && can_initiate {
+        "trap"
+    } else {
+        "none"
+    };
+    let close = read("close_action").unwrap_or(otherwise);
+    let dead = read("dpd_action").unwrap_or(otherwise);
+    if start != "none" {
+        table.text("start_action", start);
+    }
+    if close != start {
+        table.text("close_action", close);
+    }
+    if dead != start {
+        let word = match dead {
+            "none" => "clear",
+            "start" => "restart",
+            trap => trap,
+        };
+        table.text("dpd_action", word);
+    }
+}
+
+fn replay_window(section: &mut Section, table: &mut Table) {
+    let Some(setting) = section.take("replay_window").filter(|s| s.value != "-1") else {
+        return;
+    };
+    match values::amount(&setting.value) {
+        None => section.note(&setting, LeftOut, "the value is not understood"),
+        Some(0) => section.note(&setting, Changed, "replay protection is always on"),
+        Some(size) => {
+            let possible = size.clamp(64, 4096);
+            if possible != size {
+                section.note(&setting, Changed, "the window has 64 to 4096 packets");
+            }
+            table.plain("replay_window", possible);
+        }
+    }
+}
+
+fn updown(section: &mut Section, table: &mut Table) {
+    let Some(setting) = section.take("updown") else {
+        return;
+    };
+    let command = setting.value.as_str();
+    if command.split([' ', '/']).any(|word| word == "_updown") {
+        let why = "this script is not run, so it no longer changes the firewall";
+        section.note(&setting, Changed, why);
+    } else if command.starts_with('/') && !command.contains(' ') {
+        table.text("updown", command);
+        let why = "the script must also handle the verbs takeover-* and release-*";
+        section.note(&setting, Changed, why);
+    } else {
+        let why = "the script may enforce something, and needs an absolute path without arguments";
+        section.note(&setting, LeftOut, why);
+    }
+}

@@ -1,0 +1,178 @@
+//! Connections.
+
+use super::{
+    Same,
+    authentication::{self, Context},
+    child, copy, proposals,
+};
+use crate::{
+    NoteKind::{Changed, Ignored, LeftOut},
+    document::Table,
+    tree::{Section, Unsupported},
+};
+use evergate_ike::identity::{IdPattern, Identity};
+use ipnet::{IpNet, IpSubnets, Ipv4Subnets, Ipv6Subnets};
+use std::net::IpAddr;
+
+/// Some of these keys are not swanctl's, but stand for settings of Libreswan.
+const SAME: &[(&str, Same)] = &[
+    ("remote_port keyingtries tcp_remote_port", Same::Amount),
+    ("vips pools", Same::List),
+    (
+        "rekey_time reauth_time over_time rand_time dpd_delay",
+        Same::Time,
+    ),
+    (
+        "encap mobike send_certreq ppk_required follow_redirects session_resumption",
+        Same::Boolean,
+    ),
+    ("enable_tcp", Same::Word("no fallback yes")),
+    ("fragmentation", Same::Word("yes accept no force")),
+    ("childless", Same::Word("allow prefer force never")),
+    ("send_cert", Same::Word("always ifasked never")),
+    ("unique", Same::Word("no keep replace never")),
+];
+
+const UNSUPPORTED: &[Unsupported] = &[
+    ("aggressive dpd_timeout pull", Ignored, "only for IKEv1"),
+    ("dscp", Ignored, "IKE messages are sent without a DSCP"),
+    (
+        "local_port",
+        Changed,
+        "the port is the same for all connections: ike_port in [member]",
+    ),
+    ("ocsp", Changed, "OCSP inside IKE is not supported"),
+    ("if_id_in if_id_out", LeftOut, child::NO_INTERFACES),
+    (
+        "mediation mediated_by mediation_peer",
+        LeftOut,
+        "mediation is not supported",
+    ),
+];
+
+/// A translated connection.
+pub(super) struct Connection {
+    pub(super) table: Table,
+    /// How few peers it matches: by identity, by their address, and by ours.
+    pub(super) specificity: [usize; 3],
+    /// The identities that we may have in it.
+    pub(super) identities: Vec<Identity>,
+}
+
+pub(super) fn translate(mut section: Section, context: &Context<'_>) -> Connection {
+    let mut table = Table::new("connections", &section.name, &section.origin);
+    let children = section.take_group("children");
+    if !children.is_empty() && children.iter().all(child::is_shunt) {
+        return shunts(section, table, children);
+    }
+    if let Some(version) = section.take("version")
+        && !matches!(version.value.as_str(), "0" | "2")
+    {
+        section.note(&version, LeftOut, "only IKEv2 is supported");
+    }
+    if section.value("local_port") == Some("500") {
+        section.take("local_port");
+    }
+    let local = addresses(&mut section, "local_addrs");
+    let remote = addresses(&mut section, "remote_addrs");
+    table.list("local_addrs", &local);
+    table.list("remote_addrs", &remote);
+    proposals::ike(&mut section, &mut table);
+    let can_initiate = remote.iter().any(|a| !a.contains(['/', '%']));
+    let starts = |child: &Section| child.value("start_action") == Some("start");
+    if can_initiate && children.iter().any(starts) {
+        section.imply("keyingtries", "1");
+    }
+    copy(&mut section, &mut table, SAME);
+    if let Some(id) = section.take("ppk_id") {
+        table.text("ppk_id", super::identity::ppk_id(&id.value));
+    }
+    let ids = authentication::translate(&mut section, &mut table, context);
+    let mut identities = ids.ours;
+    let hosts = local.iter().filter_map(|address| address.parse().ok());
+    identities.extend(hosts.map(Identity::Address));
+    for child in children {
+        let child = child::translate(child, &table.key, can_initiate);
+        table.children.push(child);
+    }
+    table.notes = section.finish(UNSUPPORTED);
+    let by_identity = match &ids.peer {
+        IdPattern::Exact(_) => usize::MAX,
+        IdPattern::Any => 0,
+        pattern => pattern.to_string().replace('*', "").len(),
+    };
+    Connection {
+        table,
+        specificity: [by_identity, narrowness(&remote), narrowness(&local)],
+        identities,
+    }
+}
+
+/// A connection that only holds bypass or drop policies. No peer must be able to select it.
+fn shunts(mut section: Section, mut table: Table, children: Vec<Section>) -> Connection {
+    table.list("remote_addrs", ["127.0.0.1"]);
+    table.notes.append(&mut section.notes);
+    for child in children {
+        let child = child::translate(child, &table.key, false);
+        table.children.push(child);
+    }
+    Connection {
+        table,
+        specificity: [0; 3],
+        identities: Vec::new(),
+    }
+}
+
+/// The outer addresses of one end; empty for any.
+fn addresses(section: &mut Section, key: &str) -> Vec<String> {
+    let Some(setting) = section.take(key) else {
+        return Vec::new();
+    };
+    let mut all = Vec::new();
+    for item in setting.items() {
+        match item {
+            "%any" if setting.value == item => {}
+            "%any" => all.push(item.to_owned()),
+            "%any4" | "0.0.0.0" => all.push("0.0.0.0/0".to_owned()),
+            "%any6" | "::" => all.push("::/0".to_owned()),
+            _ if item.parse::<IpAddr>().is_ok() || item.parse::<IpNet>().is_ok() => {
+                all.push(item.to_owned());
+            }
+            _ => match networks_of_range(item) {
+                Some(networks) => all.extend(networks.map(|net| net.to_string())),
+                None if key == "local_addrs" => {
+                    let why = "our own names are not resolved, so any local address is accepted";
+                    section.note(&setting, Changed, why);
+                    return Vec::new();
+                }
+                None => {
+                    let why =
+                        "a name is only resolved to initiate: peers may come from any address";
+                    section.note(&setting, Changed, why);
+                    all.push(item.to_owned());
+                }
+            },
+        }
+    }
+    all
+}
+
+/// The networks that make up a range of addresses.
+fn networks_of_range(text: &str) -> Option<IpSubnets> {
+    let (first, last) = text.split_once('-')?;
+    match (first.trim().parse().ok()?, last.trim().parse().ok()?) {
+        (IpAddr::V4(a), IpAddr::V4(b)) if a <= b => Some(Ipv4Subnets::new(a, b, 0).into()),
+        (IpAddr::V6(a), IpAddr::V6(b)) if a <= b => Some(Ipv6Subnets::new(a, b, 0).into()),
+        _ => None,
+    }
+}
+
+/// The prefix length of the widest entry; hosts count as the longest.
+fn narrowness(addresses: &[String]) -> usize {
+    let length = |address: &String| match address.parse::<IpNet>() {
+        Ok(net) => net.prefix_len().into(),
+        Err(_) if address.parse::<IpAddr>().is_ok() => 128,
+        Err(_) => 0,
+    };
+    addresses.iter().map(length).min().unwrap_or(0)
+}

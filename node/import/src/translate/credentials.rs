@@ -1,0 +1,226 @@
+//! Secrets, private keys and certification authorities.
+
+use super::identity;
+use crate::{
+    Format, Note,
+    NoteKind::{Changed, Ignored, LeftOut},
+    Origin,
+    document::{Names, SecretFile, Table},
+    output::SECRETS_DIRECTORY,
+    store::{CertificateFile, KEY_DIRECTORIES, Store},
+    tree::{Section, Setting, Unsupported},
+    values,
+};
+use evergate_ike::identity::{IdPattern, Identity};
+use std::{collections::BTreeSet, path::Path};
+
+/// The locations of revocation lists that a member consults for one peer.
+const MAX_CRLS: usize = 16;
+
+pub(super) const TOKENS: &[Unsupported] = &[
+    ("handle slot module", LeftOut, "tokens are not supported"),
+    ("cert_uri_base", Ignored, "certificates are sent whole"),
+];
+
+/// Translates the secrets, and adds the private keys that are loaded without being named. `ours`
+/// are our identities.
+pub(super) fn secrets(root: &mut Section, store: &Store<'_>, ours: &[Identity]) -> Vec<Table> {
+    let (mut tables, mut names, mut keys) = (Vec::new(), Names::default(), store.keys.clone());
+    let mut seen = BTreeSet::new();
+    for mut section in root.take_group("secrets") {
+        let is = |prefix: &str| section.name.starts_with(prefix);
+        if is("ike") {
+            let ids = section.settings.iter().filter(|s| s.key.starts_with("id"));
+            if !seen.insert(BTreeSet::from_iter(ids.map(|id| id.value.clone()))) {
+                section.remark(
+                    Changed,
+                    "of several keys with the same owners, only the last is used",
+                );
+            }
+            tables.extend(shared(section, &mut names, ours, store.format));
+        } else if is("ppk") {
+            tables.push(ppk(section, &mut names));
+        } else if let Some(directory) = KEY_DIRECTORIES.into_iter().find(|d| is(d)) {
+            let name = names.like(&section.name);
+            let mut table = Table::new("secrets", &name, &section.origin);
+            if let Some(file) = section.take("file") {
+                let path = store.path(directory, &file.value);
+                table.text("file", &path.to_string_lossy());
+                keys.retain(|key| *key != path);
+            }
+            table.secret = secret(&mut section, &name, "passphrase");
+            table.notes = section.finish(&[]);
+            tables.push(table);
+        } else {
+            let (kind, why) = match () {
+                () if is("pkcs12") => (LeftOut, "PKCS #12 is not read: unpack it with openssl"),
+                () if is("token") => (LeftOut, "tokens are not supported"),
+                () => (
+                    Ignored,
+                    "only secrets for IKE are used, not for EAP or XAuth",
+                ),
+            };
+            section.remark(kind, why);
+            root.notes.append(&mut section.notes);
+        }
+    }
+    for key in keys {
+        let mut table = Table::new("secrets", &names.like(&stem(&key)), &Origin::new(&key, 0));
+        table.text("file", &key.to_string_lossy());
+        tables.push(table);
+    }
+    tables
+}
+
+fn secret(section: &mut Section, name: &str, extension: &str) -> Option<SecretFile> {
+    let Some(secret) = values::secret(&section.take("secret")?.value) else {
+        let why = "the secret is neither UTF-8, nor valid hexadecimal or Base64";
+        section.remark(LeftOut, why);
+        return None;
+    };
+    let path = format!("{SECRETS_DIRECTORY}/{name}.{extension}");
+    Some(SecretFile { path, secret })
+}
+
+fn take_ids(section: &mut Section) -> Vec<Setting> {
+    let ids = section.settings.extract_if(.., |s| s.key.starts_with("id"));
+    ids.collect()
+}
+
+/// A pre-shared key. Several `ids` of ours must match both ends, so a list that does not name us
+/// becomes one table for each owner.
+fn shared(
+    mut section: Section,
+    names: &mut Names,
+    ours: &[Identity],
+    format: Format,
+) -> Vec<Table> {
+    let mut owners = Vec::new();
+    for id in take_ids(&mut section) {
+        match identity::pattern(&id.value) {
+            Some(pattern) => owners.push(pattern),
+            None => section.note(&id, LeftOut, "this form of identity is not supported"),
+        }
+    }
+    // Beside other owners, `%any` stands for the other end. Here it would match both.
+    let with_anyone = owners.contains(&IdPattern::Any);
+    owners.retain(|owner| *owner != IdPattern::Any);
+    let names_us = owners.iter().any(|o| ours.iter().any(|id| o.matches(id)));
+    let is_libreswan = format == Format::Libreswan;
+    if is_libreswan && owners.len() == 1 && !with_anyone && !names_us {
+        section.remark(Changed, "a single owner may be the peer as well as us");
+    }
+    let together = owners.len() < 2 || (!with_anyone && (names_us || is_libreswan));
+    let owners: Vec<String> = owners.iter().map(ToString::to_string).collect();
+    let groups = match together {
+        true => vec![owners.as_slice()],
+        false => owners.chunks(1).collect(),
+    };
+    let mut name = names.like(&section.name);
+    let file = secret(&mut section, &name, "psk");
+    let origin = section.origin.clone();
+    let notes = section.finish(&[]);
+    let mut tables = Vec::new();
+    for (at, ids) in groups.into_iter().enumerate() {
+        if at > 0 {
+            name = names.like(&owners[at]);
+        }
+        let mut table = Table::new("secrets", &name, &origin);
+        table.list("ids", ids);
+        table.secret.clone_from(&file);
+        table.notes.clone_from(&notes);
+        tables.push(table);
+    }
+    tables
+}
+
+fn ppk(mut section: Section, names: &mut Names) -> Table {
+    let name = names.like(&section.name);
+    let mut table = Table::new("ppks", &name, &section.origin);
+    let ids = take_ids(&mut section);
+    table.list("ids", ids.iter().map(|id| identity::ppk_id(&id.value)));
+    table.secret = secret(&mut section, &name, "ppk");
+    table.notes = section.finish(&[]);
+    table
+}
+
+/// Translates the authorities, and adds those that are loaded without being named. Also returns
+/// their certificates.
+pub(super) fn authorities(
+    root: &mut Section,
+    store: &Store<'_>,
+) -> (Vec<Table>, Vec<CertificateFile>) {
+    let mut all = Vec::new();
+    for mut section in root.take_group("authorities") {
+        match section.take("cacert").or_else(|| section.take("file")) {
+            Some(file) => all.push((store.path("x509ca", &file.value), section)),
+            None => {
+                section.remark(LeftOut, "the authority has no certificate in a file");
+                root.notes.append(&mut section.notes);
+            }
+        }
+    }
+    for CertificateFile { path, .. } in &store.authorities {
+        if all.iter().all(|(named, _)| named != path) {
+            let section = Section::new(&stem(path), &Origin::new(path, 0));
+            all.push((path.clone(), section));
+        }
+    }
+    let (paths, sections): (Vec<_>, Vec<_>) = all.into_iter().unzip();
+    let files: Vec<_> = paths.into_iter().map(CertificateFile::read).collect();
+    let mut crls: Vec<&Path> = store.crls.iter().map(AsRef::as_ref).collect();
+    if crls.len() > MAX_CRLS {
+        let why = format!("members read only {MAX_CRLS} revocation lists for each peer");
+        root.notes.push(root.origin.note(Changed, why));
+    }
+    let (mut tables, mut names) = (Vec::new(), Names::default());
+    for (file, mut section) in files.iter().zip(sections) {
+        let mut table = Table::new("authorities", &names.like(&section.name), &section.origin);
+        table.text("cacert", &file.path.to_string_lossy());
+        let mut crl_uris = uris(&mut section, "crl_uris", &["http://", "file:/"]);
+        // One authority can name the lists of all, provided that it stays in effect.
+        if !file.certificates.is_empty() && file.certificates.iter().all(|c| c.is_ca) {
+            crl_uris.extend(crls.drain(..).map(|p| format!("file://{}", p.display())));
+        }
+        table.list("crl_uris", crl_uris);
+        table.list("ocsp_uris", uris(&mut section, "ocsp_uris", &["http://"]));
+        if lacks_issuer(file, &files) {
+            let why = "its issuer is not configured, so this intermediate CA is a trust anchor";
+            section.remark(Changed, why);
+        }
+        table.notes = section.finish(TOKENS);
+        tables.push(table);
+    }
+    root.notes.extend(crls.into_iter().map(unused_crl));
+    (tables, files)
+}
+
+fn unused_crl(path: &Path) -> Note {
+    let why = "this revocation list is not used: there is no authority to name it in";
+    Origin::new(path, 0).note(Changed, why)
+}
+
+/// The URIs of a list that have one of these schemes.
+fn uris(section: &mut Section, key: &str, schemes: &[&str]) -> Vec<String> {
+    let Some(setting) = section.take(key) else {
+        return Vec::new();
+    };
+    let is_known = |uri: &String| schemes.iter().any(|scheme| uri.starts_with(scheme));
+    let (known, others): (Vec<_>, Vec<_>) = setting.items().map(str::to_owned).partition(is_known);
+    if !others.is_empty() {
+        let why = format!("revocations are not learnt from {}", others.join(", "));
+        section.note(&setting, Changed, &why);
+    }
+    known
+}
+
+fn lacks_issuer(file: &CertificateFile, all: &[CertificateFile]) -> bool {
+    let known = all.iter().flat_map(|file| &file.certificates);
+    let is_known = |issuer: &[u8]| known.clone().any(|c| c.subject == issuer);
+    file.certificates.iter().any(|c| !is_known(&c.issuer))
+}
+
+fn stem(path: &Path) -> String {
+    let stem = path.file_stem().unwrap_or_default();
+    stem.to_string_lossy().into_owned()
+}

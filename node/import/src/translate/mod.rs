@@ -1,0 +1,127 @@
+//! From a tree in the vocabulary of swanctl.conf to our tables.
+
+mod authentication;
+mod child;
+mod connection;
+mod credentials;
+pub(crate) mod identity;
+mod proposals;
+
+use crate::{
+    NoteKind,
+    document::{Document, Table},
+    store::Store,
+    tree::{Section, Unsupported},
+    values,
+};
+use ipnet::IpNet;
+use std::{cmp::Reverse, net::Ipv4Addr};
+
+pub(crate) use child::NO_INTERFACES;
+pub(crate) use proposals::is_key_exchange;
+
+const POOL_UNSUPPORTED: &[Unsupported] = &[(
+    "nbns dhcp netmask server subnet split_include split_exclude",
+    NoteKind::Changed,
+    "only addresses and DNS servers are sent to peers",
+)];
+
+/// Translates a whole source.
+pub(crate) fn translate(mut root: Section, store: &Store<'_>) -> Document {
+    let (authorities, trusted) = credentials::authorities(&mut root, store);
+    let context = authentication::Context {
+        store,
+        authorities: &trusted,
+    };
+    let connections = root.take_group("connections").into_iter();
+    let mut connections: Vec<_> = connections
+        .map(|section| connection::translate(section, &context))
+        .collect();
+    // Both programs prefer the closest match; we take the first.
+    connections.sort_by_key(|connection| Reverse(connection.specificity));
+    let ours = connections.iter().flat_map(|c| c.identities.clone());
+    let mut ours: Vec<_> = ours.collect();
+    ours.sort();
+    ours.dedup();
+    let mut tables: Vec<Table> = connections.into_iter().map(|c| c.table).collect();
+    tables.extend(credentials::secrets(&mut root, store, &ours));
+    tables.extend(authorities);
+    tables.extend(root.take_group("pools").into_iter().map(pool));
+    let notes = root.finish(&[]);
+    Document { notes, tables }
+}
+
+fn pool(mut section: Section) -> Table {
+    let mut table = Table::new("pools", &section.name, &section.origin);
+    if let Some(addresses) = section.take("addrs") {
+        table.text("addrs", &pool_addresses(&addresses.value));
+    }
+    if let Some(dns) = section.take("dns") {
+        table.list("dns", dns.items());
+    }
+    for attribute in section.settings.iter_mut() {
+        if attribute.key.parse::<u16>().is_ok() {
+            // Attributes by number share the fate of the named ones.
+            *attribute = attribute.reworded("server", &attribute.value);
+        }
+    }
+    table.notes = section.finish(POOL_UNSUPPORTED);
+    table
+}
+
+/// A pool's addresses. In the source, a network with host bits begins at that address.
+fn pool_addresses(text: &str) -> String {
+    match text.parse::<IpNet>() {
+        Ok(net) if net.addr() == net.network() => text.to_owned(),
+        Ok(IpNet::V4(net)) if net.prefix_len() < 31 => {
+            let last = Ipv4Addr::from(u32::from(net.broadcast()) - 1);
+            format!("{}-{last}", net.addr())
+        }
+        Ok(net) => format!("{}-{}", net.addr(), net.broadcast()),
+        Err(_) if text.contains('-') => text.to_owned(),
+        Err(_) => format!("{text}-{text}"),
+    }
+}
+
+/// The type of a setting that has the same name and meaning here.
+#[derive(Clone, Copy)]
+enum Same {
+    Boolean,
+    Time,
+    Amount,
+    List,
+    /// One of these words, separated by spaces.
+    Word(&'static str),
+    Text,
+}
+
+/// Moves settings that differ only in notation. Each group has keys separated by spaces.
+fn copy(section: &mut Section, table: &mut Table, groups: &[(&str, Same)]) {
+    for (keys, kind) in groups {
+        for key in keys.split(' ') {
+            copy_one(section, table, key, *kind);
+        }
+    }
+}
+
+fn copy_one(section: &mut Section, table: &mut Table, key: &str, kind: Same) -> Option<()> {
+    match kind {
+        Same::Boolean => table.plain(key, section.take_as(key, values::boolean)?),
+        Same::Amount => table.plain(key, section.take_as(key, values::amount)?),
+        Same::Time => {
+            let seconds = section.take_as(key, values::seconds)?;
+            table.text(key, &values::duration(seconds));
+        }
+        Same::List => table.list(key, section.take(key)?.items()),
+        Same::Text => table.text(key, &section.take(key)?.value),
+        Same::Word(words) => {
+            let setting = section.take(key)?;
+            let word = setting.value.to_ascii_lowercase();
+            match words.split(' ').any(|known| known == word) {
+                true => table.text(key, &word),
+                false => section.note(&setting, NoteKind::LeftOut, "not supported"),
+            }
+        }
+    }
+    Some(())
+}

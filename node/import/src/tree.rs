@@ -1,0 +1,188 @@
+//! Sections and settings as read. They may hold secrets, so they do not implement `Debug`.
+
+use crate::{Note, NoteKind, Origin, values};
+
+/// A key with its value.
+#[derive(Clone)]
+pub(crate) struct Setting {
+    pub(crate) key: String,
+    pub(crate) value: String,
+    pub(crate) origin: Origin,
+    /// How notes refer to it: in the words of the source, even once it is reworded.
+    cited: String,
+}
+
+impl Setting {
+    pub(crate) fn new(key: &str, value: &str, origin: Origin) -> Self {
+        // Raw public keys fill many lines.
+        let shown: String = value.chars().take(80).collect();
+        let more = if shown.len() < value.len() { "…" } else { "" };
+        Self {
+            key: key.to_owned(),
+            value: value.to_owned(),
+            origin,
+            cited: format!("{key} = {shown}{more}"),
+        }
+    }
+
+    /// The same setting in other words.
+    pub(crate) fn reworded(&self, key: &str, value: impl Into<String>) -> Self {
+        Self {
+            key: key.to_owned(),
+            value: value.into(),
+            ..self.clone()
+        }
+    }
+
+    /// A note that quotes the setting. Not for secrets.
+    pub(crate) fn note(&self, kind: NoteKind, why: &str) -> Note {
+        self.origin.note(kind, format!("{}: {why}", self.cited))
+    }
+
+    /// The items of a list with commas.
+    pub(crate) fn items(&self) -> impl Iterator<Item = &str> {
+        let items = self.value.split(',').map(str::trim);
+        items.filter(|item| !item.is_empty())
+    }
+}
+
+/// A named group of settings and sections, each in the order of the source.
+#[derive(Clone)]
+pub(crate) struct Section {
+    pub(crate) name: String,
+    pub(crate) origin: Origin,
+    pub(crate) settings: Vec<Setting>,
+    pub(crate) sections: Vec<Section>,
+    /// The sections that it inherits from, until they are resolved.
+    pub(crate) references: Vec<Setting>,
+    pub(crate) notes: Vec<Note>,
+}
+
+/// What becomes of settings that have no counterpart: their keys, separated by spaces, the
+/// consequence, and its reason.
+pub(crate) type Unsupported = (&'static str, NoteKind, &'static str);
+
+impl Section {
+    pub(crate) fn new(name: &str, origin: &Origin) -> Self {
+        Self {
+            name: name.to_owned(),
+            origin: origin.clone(),
+            settings: Vec::new(),
+            sections: Vec::new(),
+            references: Vec::new(),
+            notes: Vec::new(),
+        }
+    }
+
+    pub(crate) fn get(&self, key: &str) -> Option<&Setting> {
+        self.settings.iter().find(|s| s.key == key)
+    }
+
+    pub(crate) fn value(&self, key: &str) -> Option<&str> {
+        self.get(key).map(|s| s.value.as_str())
+    }
+
+    /// Adds a setting, or replaces the one with its key.
+    pub(crate) fn set(&mut self, setting: Setting) {
+        match self.settings.iter_mut().find(|s| s.key == setting.key) {
+            Some(old) => *old = setting,
+            None => self.settings.push(setting),
+        }
+    }
+
+    /// Adds a setting that the source implies, unless there is one with this key.
+    pub(crate) fn imply(&mut self, key: &str, value: &str) {
+        if self.get(key).is_none() {
+            self.set(Setting::new(key, value, self.origin.clone()));
+        }
+    }
+
+    /// Consumes a setting.
+    pub(crate) fn take(&mut self, key: &str) -> Option<Setting> {
+        let at = self.settings.iter().position(|s| s.key == key)?;
+        Some(self.settings.remove(at))
+    }
+
+    /// Consumes a setting and parses it. If it is malformed, the section is left out.
+    pub(crate) fn take_as<T>(&mut self, key: &str, parse: fn(&str) -> Option<T>) -> Option<T> {
+        let setting = self.take(key)?;
+        let parsed = parse(&setting.value);
+        if parsed.is_none() {
+            self.note(&setting, NoteKind::LeftOut, "the value is not understood");
+        }
+        parsed
+    }
+
+    /// The subsection of this name, which is added if there is none.
+    pub(crate) fn section(&mut self, name: &str, origin: &Origin) -> &mut Self {
+        let found = self.sections.iter().position(|s| s.name == name);
+        let at = found.unwrap_or_else(|| {
+            self.sections.push(Self::new(name, origin));
+            self.sections.len() - 1
+        });
+        &mut self.sections[at]
+    }
+
+    /// Consumes the subsections whose names begin with `prefix`.
+    pub(crate) fn take_sections(&mut self, prefix: &str) -> Vec<Self> {
+        let taken = self.sections.extract_if(.., |s| s.name.starts_with(prefix));
+        taken.collect()
+    }
+
+    /// Consumes a subsection that only groups others, and returns those.
+    pub(crate) fn take_group(&mut self, name: &str) -> Vec<Self> {
+        let Some(at) = self.sections.iter().position(|s| s.name == name) else {
+            return Vec::new();
+        };
+        let group = self.sections.remove(at);
+        self.notes.extend(group.notes);
+        for stray in group.settings {
+            let text = format!("{}: {name} holds sections, not settings", stray.key);
+            self.notes.push(stray.origin.note(NoteKind::Ignored, text));
+        }
+        group.sections
+    }
+
+    pub(crate) fn note(&mut self, setting: &Setting, kind: NoteKind, why: &str) {
+        self.notes.push(setting.note(kind, why));
+    }
+
+    /// Adds a note on the section as a whole.
+    pub(crate) fn remark(&mut self, kind: NoteKind, why: &str) {
+        let text = format!("{}: {why}", self.name);
+        self.notes.push(self.origin.note(kind, text));
+    }
+
+    /// Returns all notes, with one for everything that was not consumed. A known setting that is
+    /// switched off needs none, and an unknown one leaves the section out.
+    pub(crate) fn finish(self, unsupported: &[Unsupported]) -> Vec<Note> {
+        let unknown = (NoteKind::LeftOut, "not known, and it may be a restriction");
+        self.finish_or(unsupported, unknown)
+    }
+
+    /// The same with another consequence and reason for what is unknown.
+    pub(crate) fn finish_or(
+        mut self,
+        unsupported: &[Unsupported],
+        (otherwise, reason): (NoteKind, &str),
+    ) -> Vec<Note> {
+        for setting in &self.settings {
+            let is_listed = |rule: &&Unsupported| rule.0.split(' ').any(|key| key == setting.key);
+            match unsupported.iter().find(is_listed) {
+                Some(_) if values::is_off(&setting.value) => {}
+                Some((_, kind, why)) => self.notes.push(setting.note(*kind, why)),
+                None => {
+                    // The value is not quoted: a misspelt key may hold a secret.
+                    let key = setting.cited.split(' ').next().unwrap_or_default();
+                    let text = format!("{key}: {reason}");
+                    self.notes.push(setting.origin.note(otherwise, text));
+                }
+            }
+        }
+        for section in &self.sections {
+            let text = format!("section {}: {reason}", section.name);
+            self.notes.push(section.origin.note(otherwise, text));
+        }
+        self.notes
+    }
+}

@@ -1,0 +1,110 @@
+//! Certificates, keys and CAs in the directories of each format.
+
+use super::{Host, Outcome};
+use evergate_ike::policy::{RemoteAuth, RevocationPolicy};
+use evergate_import::{
+    Format,
+    NoteKind::{Changed, LeftOut},
+};
+use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
+
+/// A host that trusts two CAs, and has a certificate of the first with its key in DER.
+fn host(format: Format) -> Host {
+    let host = Host::new(Some(format));
+    let [cas, certs, keys, crls] = match format {
+        Format::Swanctl => ["x509ca", "x509", "ecdsa", "x509crl"].map(|d| format!("etc/{d}")),
+        _ => ["cacerts", "certs", "private", "crls"].map(|d| format!("etc/ipsec.d/{d}")),
+    };
+    let named = |name: &str| {
+        let mut params = CertificateParams::new([format!("{name}.example")]).unwrap();
+        params.distinguished_name.push(DnType::CommonName, name);
+        params
+    };
+    let [own, _] = ["own", "partner"].map(|name| {
+        let mut params = named(name);
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        let ca = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
+        host.write(&format!("{cas}/{name}.der"), ca.der());
+        ca
+    });
+    let key = KeyPair::generate().unwrap();
+    let certificate = named("gw").signed_by(&key, &own).unwrap();
+    host.write(&format!("{certs}/gw.pem"), certificate.pem());
+    host.write(&format!("{keys}/gw.key"), key.serialize_der());
+    host.write(&format!("{crls}/own.crl"), "only members read it");
+    host
+}
+
+/// The numbers of CAs and of pinned certificates that connection `a` is restricted to.
+fn trust(done: &Outcome) -> (usize, usize, RevocationPolicy) {
+    match &done.connection("a").auth.remote {
+        RemoteAuth::Pubkey {
+            authorities,
+            certificates,
+            revocation,
+            ..
+        } => (authorities.len(), certificates.len(), *revocation),
+        RemoteAuth::Psk => panic!("{}", done.import.policy),
+    }
+}
+
+fn presents_its_subject(done: &Outcome) -> bool {
+    let id = done.connection("a").own_identity(0, [192, 0, 2, 2].into());
+    id.is_equivalent(&"CN=gw".parse().unwrap())
+}
+
+#[test]
+fn swanctls_directories_are_loaded() {
+    let host = host(Format::Swanctl);
+    let with = |remote: &str| {
+        host.import(&format!(
+            "connections {{ a {{ local {{ id = gw.example }} remote {{ {remote} }} }} }}
+             authorities {{ x {{ cacert = own.der\n crl_uris = ldap://x, http://x/crl }} }}"
+        ))
+    };
+    let done = with("");
+    assert_eq!(trust(&done), (0, 0, RevocationPolicy::Relaxed));
+    assert_eq!(
+        (
+            done.policy.authorities.len(),
+            done.policy.private_keys.len()
+        ),
+        (2, 1)
+    );
+    let crl = format!("file://{}/etc/x509crl/own.crl", host.root.path().display());
+    assert_eq!(done.policy.authorities[0].crl_uris, ["http://x/crl", &crl]);
+    done.notes(Changed, "not learnt from ldap://x");
+
+    assert_eq!(trust(&with("ca_id = CN=partner")).0, 1);
+    assert_eq!(trust(&with("cacert1 { file = own.der }")).0, 1);
+    with("ca_id = CN=partner\n cacerts = own.der").notes(LeftOut, "ca_id");
+    // With both, any certificate of the CA would be accepted.
+    let pinned = with("certs = gw.pem\n cacerts = own.der");
+    assert_eq!(trust(&pinned), (0, 1, RevocationPolicy::Relaxed));
+    pinned.notes(Changed, "no revocation list");
+}
+
+#[test]
+fn strongswan_takes_its_identity_and_ca_from_its_certificate() {
+    let host = host(Format::StrongSwan);
+    let text = "config setup\n strictcrlpolicy=yes
+conn a\n left=192.0.2.2\n leftcert=gw.pem\n rightca=%same\n auto=add";
+    // Its key is in the directory, but is not named.
+    host.import(text).notes(LeftOut, "no private key");
+    host.write("etc/ipsec.secrets", ": ECDSA gw.key");
+    let done = host.import(text);
+    assert!(presents_its_subject(&done));
+    assert_eq!(trust(&done), (1, 0, RevocationPolicy::Strict));
+    let confirmed = host.import(&format!("{text}\n leftid=gw.example"));
+    confirmed.has(&[r#"id = "gw.example""#]);
+}
+
+#[test]
+fn libreswan_trusts_only_its_own_ca_by_default() {
+    let host = host(Format::Libreswan);
+    let text = "conn a\n left=%any\n right=%eth0\n rightcert=gw\n rightid=%fromcert\n auto=add";
+    let done = host.import(text);
+    assert!(presents_its_subject(&done));
+    assert_eq!(trust(&done).0, 1);
+    assert_eq!(trust(&host.import(&format!("{text}\n leftca=%any"))).0, 0);
+}
