@@ -3,14 +3,16 @@
 
 mod check;
 mod ctl;
+mod import;
 mod keygen;
 mod logging;
+mod manual;
 mod member;
 mod pki;
 mod recovery;
 mod run;
 
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory, Parser, Subcommand};
 use evergate_lab::{bench, demo};
 use std::{
     io::{self, Write},
@@ -31,6 +33,8 @@ enum CliCommand {
     Run(run::RunArgs),
     /// Check a configuration file
     Check(check::CheckArgs),
+    /// Translate the configuration of strongSwan or Libreswan
+    Import(import::ImportArgs),
     /// Administer a running member
     Ctl(ctl::CtlArgs),
     /// Demonstrate on this machine that tunnels survive a killed member
@@ -47,12 +51,17 @@ enum CliCommand {
     /// Create certificates for the members of a cluster
     #[command(subcommand)]
     Pki(pki::PkiCommand),
+    /// Print a script that completes these commands in a shell
+    Completions(manual::CompletionsArgs),
+    /// Write a manual page for each command
+    Man(manual::ManArgs),
 }
 
 fn main() -> ExitCode {
     match Cli::parse().command {
         CliCommand::Run(arguments) => run::run(&arguments),
         CliCommand::Check(arguments) => check::run(&arguments),
+        CliCommand::Import(arguments) => import::run(arguments).unwrap_or_else(|e| finish(Err(e))),
         CliCommand::Ctl(arguments) => ctl::run(&arguments),
         CliCommand::Demo(arguments) => finish(demo::run(arguments)),
         CliCommand::Bench(arguments) => finish(bench::run(arguments)),
@@ -60,6 +69,8 @@ fn main() -> ExitCode {
         CliCommand::Recover(arguments) => finish(recovery::recover(&arguments)),
         CliCommand::Restore(arguments) => finish(recovery::restore(&arguments)),
         CliCommand::Pki(command) => pki::run(&command),
+        CliCommand::Completions(arguments) => finish(manual::complete(&arguments, Cli::command())),
+        CliCommand::Man(arguments) => finish(manual::write_pages(&arguments, Cli::command())),
     }
 }
 
