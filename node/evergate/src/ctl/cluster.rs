@@ -3,8 +3,8 @@
 use super::{Client, CtlArgs, CtlArgumentError, CtlCommand, tables::either, timed};
 use evergate_proto::admin::{
     AddMemberRequest, AddMemberResponse, DiagnoseRequest, DrainMemberRequest, ListGatewaysRequest,
-    ListKeysRequest, ListMembersRequest, MemberStage, MoveGatewayRequest, PromoteMemberRequest,
-    RemoveMemberRequest, RemoveMemberResponse, Severity,
+    ListKeysRequest, ListMembersRequest, Member, MemberStage, MoveGatewayRequest,
+    PromoteMemberRequest, RemoveMemberRequest, RemoveMemberResponse, Severity,
 };
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -165,6 +165,17 @@ pub(super) async fn call(client: &mut Client, arguments: &CtlArgs) -> Result<Str
     }
 }
 
+/// A member's part in the cluster, in a word.
+pub(super) fn role(m: &Member) -> &'static str {
+    match (m.leader, m.voter, m.stage()) {
+        (true, ..) => "leader",
+        (false, _, MemberStage::Leaving) => "leaving",
+        (false, true, _) => "follower",
+        (false, false, MemberStage::Invited | MemberStage::Joining) => stage(m.stage()),
+        (false, false, _) => "learner",
+    }
+}
+
 async fn members(client: &mut Client, arguments: &CtlArgs) -> Result<String, Status> {
     let request = timed(arguments, ListMembersRequest {});
     let all = client.list_members(request).await?.into_inner().members;
@@ -177,13 +188,6 @@ async fn members(client: &mut Client, arguments: &CtlArgs) -> Result<String, Sta
         })
         .collect();
     let rows = all.iter().map(|m| {
-        let role = match (m.leader, m.voter, m.stage()) {
-            (true, ..) => "leader",
-            (false, _, MemberStage::Leaving) => "leaving",
-            (false, true, _) => "follower",
-            (false, false, MemberStage::Invited | MemberStage::Joining) => stage(m.stage()),
-            (false, false, _) => "learner",
-        };
         let heard = m
             .acknowledged_ms
             .map_or_else(|| "-".to_owned(), |ms| format!("{ms} ms ago"));
@@ -191,7 +195,7 @@ async fn members(client: &mut Client, arguments: &CtlArgs) -> Result<String, Sta
         [
             m.name.clone(),
             m.address.clone(),
-            role.to_owned(),
+            role(m).to_owned(),
             m.gateways.to_string(),
             heard,
             m.lag.map_or_else(|| "-".to_owned(), |lag| lag.to_string()),

@@ -31,6 +31,10 @@ pub(super) enum CtlError {
     CaptureToTerminal,
     #[error("the capture was interrupted: the member ended the call")]
     CaptureInterrupted,
+    #[error("--watch only repeats commands that list something")]
+    NotAListing,
+    #[error("top needs a terminal and has no JSON: use status --watch, or events --follow")]
+    NoTerminal,
 }
 
 impl CtlError {

@@ -14,6 +14,8 @@ mod listed;
 mod log_level;
 mod redirect;
 mod tables;
+mod top;
+mod watch;
 
 use connect::{Client, connect};
 use error::{CtlArgumentError, CtlError};
@@ -46,12 +48,16 @@ pub(crate) struct CtlArgs {
     command: CtlCommand,
     #[command(flatten)]
     remote: connect::RemoteArgs,
+    #[command(flatten)]
+    watching: watch::WatchArgs,
 }
 
 #[derive(Debug, clap::Subcommand)]
 enum CtlCommand {
     /// Show the member's status
     Status,
+    /// Show members, gateways, throughput, handshakes and takeovers live in the terminal
+    Top,
     /// List IKE SAs with their Child SAs
     Sas(Sas),
     /// Show what has happened in the cluster
@@ -192,6 +198,7 @@ pub(crate) fn run(arguments: &CtlArgs) -> ExitCode {
         .enable_all()
         .build();
     let done = match runtime {
+        Ok(runtime) if arguments.watching.watch => runtime.block_on(watch::run(arguments)),
         Ok(runtime) => runtime.block_on(call(arguments)),
         Err(e) => Err(CtlError::Runtime(e)),
     };
@@ -211,6 +218,7 @@ async fn call(arguments: &CtlArgs) -> Result<String, CtlError> {
     let mut client = connect(arguments).await?;
     let called = match &arguments.command {
         CtlCommand::Status => status(&mut client, arguments).await,
+        CtlCommand::Top => return top::run(arguments).await,
         CtlCommand::Sas(wanted) => sas(&mut client, arguments, wanted).await,
         CtlCommand::Events(wanted) => return events::run(client, arguments, wanted).await,
         CtlCommand::Inventory(command) => inventory::run(&mut client, arguments, command).await,

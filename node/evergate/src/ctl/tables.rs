@@ -122,7 +122,7 @@ fn redirect_rows(s: &GetStatusResponse) -> Vec<(&'static str, String)> {
 }
 
 /// The member's role in the cluster, and the cluster's generation.
-fn cluster_line(s: &GetStatusResponse) -> String {
+pub(super) fn cluster_line(s: &GetStatusResponse) -> String {
     let role = match (s.without_majority_ms, s.leads, s.leader.as_str()) {
         (Some(ms), ..) => format!("no quorum for {}: nothing is committed", duration(ms)),
         (_, true, _) => "leads".to_owned(),

@@ -1,0 +1,91 @@
+//! What `top` knows: the latest sample, and what follows from the earlier ones.
+
+use evergate_proto::admin::{ClusterGateway, Event, GetStatusResponse, Member};
+use std::collections::VecDeque;
+
+/// The kinds of event that are counted as handshakes; the first is success.
+pub(super) const COUNTED: &[&str] = &["ike-up", "ike-failed", "authentication-refused"];
+/// The families of event that are listed.
+pub(super) const LOGGED: &[&str] = &["gateway", "lease", "member", "alert"];
+/// Rates and events that are kept: more than fit on a screen.
+const KEPT: usize = 512;
+
+/// The answers of one member at one time.
+#[derive(Clone, Default)]
+pub(super) struct Sample {
+    pub(super) status: GetStatusResponse,
+    pub(super) members: Vec<Member>,
+    pub(super) gateways: Vec<ClusterGateway>,
+    /// Those since the previous sample.
+    pub(super) events: Vec<Event>,
+}
+
+/// Amounts per second between two samples.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(super) struct Rates {
+    /// Of the member that is asked.
+    pub(super) bits_in: u64,
+    pub(super) bits_out: u64,
+    pub(super) drops: u64,
+    /// Of the whole cluster.
+    pub(super) handshakes: u64,
+    pub(super) failures: u64,
+    /// Whether events were missed, so that there may have been more of these two.
+    pub(super) is_lower_bound: bool,
+}
+
+#[derive(Default)]
+pub(super) struct State {
+    pub(super) latest: Sample,
+    /// Newest first.
+    pub(super) rates: VecDeque<Rates>,
+    /// Newest first.
+    pub(super) log: VecDeque<Event>,
+    /// Why the latest sample is stale.
+    pub(super) failure: Option<String>,
+}
+
+impl State {
+    pub(super) fn new(first: Sample) -> Self {
+        let mut state = Self::default();
+        state.update(first);
+        state
+    }
+
+    pub(super) fn update(&mut self, sample: Sample) {
+        match rates(&self.latest.status, &sample) {
+            Some(rates) => self.rates.push_front(rates),
+            None => self.rates.clear(),
+        }
+        let is_logged = |event: &&Event| LOGGED.iter().any(|kind| event.kind.starts_with(kind));
+        for event in sample.events.iter().filter(is_logged) {
+            self.log.push_front(event.clone());
+        }
+        self.rates.truncate(KEPT);
+        self.log.truncate(KEPT);
+        (self.latest, self.failure) = (sample, None);
+    }
+}
+
+/// The rates by the member's own clock; `None` unless both samples are of the same process.
+fn rates(before: &GetStatusResponse, sample: &Sample) -> Option<Rates> {
+    let now = &sample.status;
+    let millis = now.uptime_ms.checked_sub(before.uptime_ms);
+    let millis = millis.filter(|millis| *millis > 0 && now.member == before.member)?;
+    // Rounded up, so that a single handshake shows.
+    let per_second = |amount: u64| amount.saturating_mul(1000).div_ceil(millis);
+    let (old, new) = (before.data_plane.as_ref()?, now.data_plane.as_ref()?);
+    let [old_drops, new_drops] = [old, new].map(|plane| plane.drops.values().sum::<u64>());
+    let count = |kinds: &[&str]| {
+        let events = sample.events.iter();
+        events.filter(|event| kinds.contains(&&*event.kind)).count() as u64
+    };
+    Some(Rates {
+        bits_in: per_second(new.bytes_in.checked_sub(old.bytes_in)? * 8),
+        bits_out: per_second(new.bytes_out.checked_sub(old.bytes_out)? * 8),
+        drops: per_second(new_drops.checked_sub(old_drops)?),
+        handshakes: per_second(count(&COUNTED[..1])),
+        failures: per_second(count(&COUNTED[1..])),
+        is_lower_bound: count(&["missed"]) > 0,
+    })
+}
