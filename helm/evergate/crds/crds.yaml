@@ -137,8 +137,8 @@ spec:
                 type: array
               psk:
                 description: >-
-                  The pre-shared key of the two identities. Leave it out if each peer is a
-                  VpnUser.
+                  The pre-shared key of remote.id, which must be set. Leave it out if each peer
+                  is a VpnUser.
                 nullable: true
                 properties:
                   key:
