@@ -1,5 +1,6 @@
 //! Every import here is saved and loaded as a member would load it, and the tests look at the
 //! policy that results.
+#![allow(clippy::unwrap_used, reason = "the helpers are test code, too")]
 
 mod certificates;
 mod libreswan;
