@@ -8,6 +8,7 @@ pub(crate) mod report;
 
 use crate::{AdminError, walk::PIECE};
 use evergate_member::running::RunningMember;
+use evergate_model::UnixMillis;
 use evergate_proto::admin::{self, WatchEventsRequest};
 use evergate_state::{Event, EventKind, State};
 use futures::{
@@ -76,12 +77,25 @@ fn kinds(names: &[String]) -> Result<Vec<EventKind>, AdminError> {
     Ok(wanted.collect())
 }
 
+/// An event with a time. A new cluster's first events precede its clock, and count as its start.
+fn dated(state: &State, event: &Arc<Event>) -> Arc<Event> {
+    let is_known = |at: &UnixMillis| *at != UnixMillis::default();
+    if is_known(&event.at) {
+        return Arc::clone(event);
+    }
+    let mut times = state.events_after(0).map(|(_, event)| event.at);
+    Arc::new(Event {
+        at: times.find(is_known).unwrap_or(state.clock()),
+        ..Event::clone(event)
+    })
+}
+
 /// Moves a position past the next piece of events. Returns the number of events before that piece
 /// that the reader has missed, and the piece.
 fn advance(state: &State, after: &mut Option<u64>) -> (u64, Vec<(u64, Arc<Event>)>) {
     let piece = state.events_after(after.unwrap_or(0)).take(PIECE);
     let piece: Vec<_> = piece
-        .map(|(number, event)| (number, Arc::clone(event)))
+        .map(|(number, event)| (number, dated(state, event)))
         .collect();
     let Some(((first, _), (last, _))) = piece.first().zip(piece.last()) else {
         return (0, piece);
