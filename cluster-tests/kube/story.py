@@ -124,8 +124,6 @@ def first_tunnel(release):
     )
     kubectl("wait", "--for=condition=Up", "--timeout=120s", "vpnconnection/branch")
     release.settle()
-    zones = {member["zone"] for member in release.ctl(f"{NAME}-0", "members")}
-    ensure(zones == {"a", "b", "c"}, f"the members are in the zones {zones}")
 
 
 def play(mode, steps, pace):
@@ -137,6 +135,8 @@ def play(mode, steps, pace):
         say(f"{mode}, at {release.addresses[-1]}")
         stack.enter_context(outside.strongswan(release.addresses[-1], release.psk))
         first_tunnel(release)
+        zones = {member["zone"] for member in release.ctl(f"{NAME}-0", "members")}
+        ensure(zones == {"a", "b", "c"}, f"the members are in the zones {zones}")
         spis = outside.peer_spis()
         ensure(len(spis) == 4, f"not one IKE SA and one Child SA: {spis}")
         pings = stack.enter_context(outside.pings())
