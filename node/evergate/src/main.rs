@@ -36,7 +36,7 @@ enum CliCommand {
     /// Translate the configuration of strongSwan or Libreswan
     Import(import::ImportArgs),
     /// Administer a running member
-    Ctl(ctl::CtlArgs),
+    Ctl(Box<ctl::CtlArgs>),
     /// Demonstrate on this machine that tunnels survive a killed member
     Demo(demo::Args),
     /// Benchmark a responder under load
