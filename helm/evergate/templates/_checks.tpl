@@ -23,8 +23,8 @@
 {{- if regexMatch `(?m)^([^#\n]*[\s{,.])?["']?secret["']?\s*=` .Values.policy -}}
 {{- fail "policy contains a secret, which would be readable in a ConfigMap and in Helm's history. Put it into a Secret (kubectl create secret generic NAME --from-file=psk) and write secret_file = \"secrets/NAME/psk\"." -}}
 {{- end -}}
-{{- if regexMatch `(?m)^\s*\[+\s*(member|cluster|dataplane|limits|telemetry|gateways)\s*[.\]]` .Values.policy -}}
-{{- fail "policy contains a table that the chart writes. Move [gateways] to the value gateways, and [member], [cluster], [dataplane], [limits] and [telemetry] to the value config." -}}
+{{- if regexMatch `(?m)^\s*\[+\s*(member|cluster|dataplane|limits|telemetry|admin|gateways)\s*[.\]]` .Values.policy -}}
+{{- fail "policy contains a table that the chart writes. Move [gateways] to the value gateways, and [member], [cluster], [dataplane], [limits], [telemetry] and [admin] to the value config." -}}
 {{- end -}}
 
 {{- if eq .Values.mode "external" -}}
