@@ -1,8 +1,8 @@
 //! The result as tables, and its validation.
 
 use crate::{ImportError, Note, NoteKind, Origin, values};
-use evergate_config::Severity;
-use evergate_model::Secret;
+use evergate_config::{Problem, Severity, review};
+use evergate_model::{Secret, UnixMillis};
 use std::{
     collections::BTreeSet,
     fmt::{Display, Write},
@@ -134,32 +134,45 @@ impl Document {
         (text, extents)
     }
 
-    /// Comments out the tables that a member would refuse, and then those that needed them.
-    pub(crate) fn leave_out_invalid(&mut self) -> Result<(), ImportError> {
+    /// Comments out the tables that a member would refuse, and then those that needed them. What
+    /// `evergate check` would say of the rest becomes notes, since the source worked.
+    pub(crate) fn validate(&mut self, now: UnixMillis) -> Result<(), ImportError> {
         // Each pass ends the loop or comments out a table that was in effect.
         loop {
             let (text, extents) = self.write(Purpose::Validation);
-            let Err(mut problems) = evergate_config::parse(&text, Path::new("/")) else {
-                return Ok(());
+            let mut problems = match evergate_config::parse(&text, Path::new("/")) {
+                Err(problems) => problems,
+                Ok(config) => {
+                    for warning in review::warnings(&config, &config.policy, now) {
+                        self.note(&extents, &warning, NoteKind::Changed);
+                    }
+                    return Ok(());
+                }
             };
             problems.retain(|problem| problem.severity == Severity::Error);
             let mut progress = false;
             for problem in &problems {
-                let at = extents.partition_point(|(end, ..)| *end < problem.line);
-                let table = match extents.get(at) {
-                    Some(&(_, index, None)) => &mut self.tables[index],
-                    Some(&(_, index, Some(child))) => &mut self.tables[index].children[child],
-                    None => continue,
-                };
-                progress |= !table.is_left_out();
-                let text = format!("{}: {}", table.key, problem.message);
-                table.notes.push(table.origin.note(NoteKind::LeftOut, text));
+                progress |= self.note(&extents, problem, NoteKind::LeftOut);
             }
             if !progress {
                 let messages: Vec<String> = problems.into_iter().map(|p| p.message).collect();
                 return Err(ImportError::Invalid(messages.join("; ")));
             }
         }
+    }
+
+    /// Notes a problem at the table that has its line, and returns whether that was in effect.
+    fn note(&mut self, extents: &[Extent], problem: &Problem, kind: NoteKind) -> bool {
+        let at = extents.partition_point(|(end, ..)| *end < problem.line);
+        let table = match extents.get(at) {
+            Some(&(_, index, None)) => &mut self.tables[index],
+            Some(&(_, index, Some(child))) => &mut self.tables[index].children[child],
+            None => return false,
+        };
+        let was_in_effect = !table.is_left_out();
+        let text = format!("{}: {}", table.key, problem.message);
+        table.notes.push(table.origin.note(kind, text));
+        was_in_effect
     }
 }
 

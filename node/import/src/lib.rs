@@ -21,11 +21,13 @@ mod values;
 pub use note::{Note, NoteKind, Origin};
 pub use output::{Import, POLICY_FILE};
 
+use evergate_model::UnixMillis;
 use files::Files;
 use std::{
     io,
     net::IpAddr,
     path::{Path, PathBuf},
+    time::UNIX_EPOCH,
 };
 use store::Store;
 
@@ -106,7 +108,8 @@ pub fn import(file: &Path, options: &Options) -> Result<Import, ImportError> {
     } else {
         ipsec::read(&files, &file, options)?
     };
-    let mut document = translate::translate(tree, &store);
-    document.leave_out_invalid()?;
+    let mut document = translate::translate(tree, &store, &options.addresses);
+    let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis();
+    document.validate(UnixMillis(now.try_into().unwrap_or(u64::MAX)))?;
     Ok(Import::new(&document, &file))
 }

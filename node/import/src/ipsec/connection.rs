@@ -123,17 +123,20 @@ impl Conn {
             end
         });
         let is_libreswan = context.store.format == Format::Libreswan;
-        let is_ours = |end: &Section| {
-            let is_own = |host: &str| host.parse().is_ok_and(|a| context.addresses.contains(&a));
+        let has_address = |end: &Section| {
             let mut hosts = end.get("host").into_iter().flat_map(Setting::items);
-            hosts.any(|host| host == "%defaultroute" || is_own(host))
+            hosts.any(|host| host.parse().is_ok_and(|a| context.addresses.contains(&a)))
         };
+        let is_routed = |end: &Section| end.value("host") == Some("%defaultroute");
         let is_any = |end: &Section| end.value("host").is_none_or(|h| h.starts_with("%any"));
-        if !is_ours(&local) {
-            // In Libreswan, `%any` is never the local end.
-            if is_ours(&remote) || (is_libreswan && is_any(&local) && !is_any(&remote)) {
+        // In Libreswan, `%defaultroute` is always the local end, and `%any` never.
+        let right_by_keyword = is_libreswan
+            && !is_routed(&local)
+            && (is_routed(&remote) || (is_any(&local) && !is_any(&remote)));
+        if !has_address(&local) {
+            if has_address(&remote) || right_by_keyword {
                 mem::swap(&mut local, &mut remote);
-            } else if !is_any(&local) && !is_any(&remote) {
+            } else if !is_routed(&local) && !is_any(&local) && !is_any(&remote) {
                 let why = "neither end has one of the gateway's addresses (--address), so left is \
                            taken to be ours";
                 common.remark(Changed, why);
@@ -393,6 +396,8 @@ fn selectors(end: &mut Section) -> Vec<Setting> {
     };
     if let Some(setting) = end.take("subnets") {
         let subnets = setting.value.split(['{', '}', ',', ' ', '\t']);
+        let single = end.take("subnet").map(|single| single.value);
+        let subnets = single.as_deref().into_iter().chain(subnets);
         let subnets = subnets.filter(|subnet| !subnet.is_empty());
         return subnets.map(|s| setting.reworded("", one(s))).collect();
     }

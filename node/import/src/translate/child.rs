@@ -7,6 +7,7 @@ use crate::{
     tree::{Section, Setting, Unsupported},
     values,
 };
+use evergate_model::selector::SelectorTemplate;
 use ipnet::IpNet;
 
 pub(crate) const NO_INTERFACES: &str = "tunnels have no interfaces of their own: all traffic within the selectors would enter this one";
@@ -54,6 +55,33 @@ const UNSUPPORTED: &[Unsupported] = &[
 /// Whether a child is a bypass or drop policy.
 pub(super) fn is_shunt(child: &Section) -> bool {
     matches!(child.value("mode"), Some("pass" | "drop"))
+}
+
+/// Moves each child ahead of those whose selectors contain its own. The source gives a request the
+/// child that fits best, and we give it the first that fits.
+pub(super) fn narrowest_first(children: Vec<Section>) -> Vec<Section> {
+    let mut ordered: Vec<Section> = Vec::new();
+    for child in children {
+        let is_wider = |other: &Section| contains(other, &child) && !contains(&child, other);
+        let at = ordered.iter().position(is_wider).unwrap_or(ordered.len());
+        ordered.insert(at, child);
+    }
+    ordered
+}
+
+fn contains(wide: &Section, narrow: &Section) -> bool {
+    ["local_ts", "remote_ts"].into_iter().all(|key| {
+        let [wide, narrow] = [wide, narrow].map(|child| {
+            let items = child.value(key).unwrap_or("dynamic").split(',');
+            Vec::<SelectorTemplate>::from_iter(items.filter_map(|item| item.trim().parse().ok()))
+        });
+        narrow.iter().all(|inner| {
+            wide.iter().any(|outer| match (outer, inner) {
+                (SelectorTemplate::Fixed(a), SelectorTemplate::Fixed(b)) => a.contains(b),
+                _ => outer == inner,
+            })
+        })
+    })
 }
 
 pub(super) fn translate(mut section: Section, connection: &str, can_initiate: bool) -> Table {

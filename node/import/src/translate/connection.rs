@@ -91,7 +91,7 @@ pub(super) fn translate(mut section: Section, context: &Context<'_>) -> Connecti
     let mut identities = ids.ours;
     let hosts = local.iter().filter_map(|address| address.parse().ok());
     identities.extend(hosts.map(Identity::Address));
-    for child in children {
+    for child in child::narrowest_first(children) {
         let child = child::translate(child, &table.key, can_initiate);
         table.children.push(child);
     }

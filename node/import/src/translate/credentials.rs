@@ -27,14 +27,19 @@ pub(super) const TOKENS: &[Unsupported] = &[
 pub(super) fn secrets(root: &mut Section, store: &Store<'_>, ours: &[Identity]) -> Vec<Table> {
     let (mut tables, mut names, mut keys) = (Vec::new(), Names::default(), store.keys.clone());
     let mut seen = BTreeSet::new();
-    for mut section in root.take_group("secrets") {
+    let mut sections = root.take_group("secrets");
+    // Of keys that fit equally well Libreswan uses the first, and we use the last.
+    if store.format == Format::Libreswan {
+        sections.reverse();
+    }
+    for mut section in sections {
         let is = |prefix: &str| section.name.starts_with(prefix);
         if is("ike") {
             let ids = section.settings.iter().filter(|s| s.key.starts_with("id"));
             if !seen.insert(BTreeSet::from_iter(ids.map(|id| id.value.clone()))) {
                 section.remark(
                     Changed,
-                    "of several keys with the same owners, only the last is used",
+                    "of several keys with the same owners, only the last in this policy is used",
                 );
             }
             tables.extend(shared(section, &mut names, ours, store.format));
@@ -84,7 +89,13 @@ fn secret(section: &mut Section, name: &str, extension: &str) -> Option<SecretFi
 
 fn take_ids(section: &mut Section) -> Vec<Setting> {
     let ids = section.settings.extract_if(.., |s| s.key.starts_with("id"));
-    ids.collect()
+    let ids = ids.collect();
+    // A value runs to the end of its line, so the missing secret may be part of one of them.
+    if section.value("secret").is_none() {
+        section.remark(LeftOut, "there is no secret on a line of its own");
+        return Vec::new();
+    }
+    ids
 }
 
 /// A pre-shared key. Several `ids` of ours must match both ends, so a list that does not name us
@@ -111,6 +122,12 @@ fn shared(
         section.remark(Changed, "a single owner may be the peer as well as us");
     }
     let together = owners.len() < 2 || (!with_anyone && (names_us || is_libreswan));
+    let is_address = |owner: &IdPattern| matches!(owner, IdPattern::Exact(Identity::Address(_)));
+    if !together && !with_anyone && owners.iter().any(is_address) {
+        let why = "each owner is taken for a peer; if one is an address of ours, name it by \
+                   --address, or the key fits any peer";
+        section.remark(Changed, why);
+    }
     let owners: Vec<String> = owners.iter().map(ToString::to_string).collect();
     let groups = match together {
         true => vec![owners.as_slice()],

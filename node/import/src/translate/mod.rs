@@ -14,8 +14,12 @@ use crate::{
     tree::{Section, Unsupported},
     values,
 };
+use evergate_ike::identity::Identity;
 use ipnet::IpNet;
-use std::{cmp::Reverse, net::Ipv4Addr};
+use std::{
+    cmp::Reverse,
+    net::{IpAddr, Ipv4Addr},
+};
 
 pub(crate) use child::NO_INTERFACES;
 pub(crate) use proposals::is_key_exchange;
@@ -26,8 +30,8 @@ const POOL_UNSUPPORTED: &[Unsupported] = &[(
     "only addresses and DNS servers are sent to peers",
 )];
 
-/// Translates a whole source.
-pub(crate) fn translate(mut root: Section, store: &Store<'_>) -> Document {
+/// Translates a whole source, for a gateway with these addresses.
+pub(crate) fn translate(mut root: Section, store: &Store<'_>, addresses: &[IpAddr]) -> Document {
     let (authorities, trusted) = credentials::authorities(&mut root, store);
     let context = authentication::Context {
         store,
@@ -41,6 +45,7 @@ pub(crate) fn translate(mut root: Section, store: &Store<'_>) -> Document {
     connections.sort_by_key(|connection| Reverse(connection.specificity));
     let ours = connections.iter().flat_map(|c| c.identities.clone());
     let mut ours: Vec<_> = ours.collect();
+    ours.extend(addresses.iter().copied().map(Identity::Address));
     ours.sort();
     ours.dedup();
     let mut tables: Vec<Table> = connections.into_iter().map(|c| c.table).collect();

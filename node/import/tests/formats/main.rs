@@ -4,6 +4,7 @@
 
 mod certificates;
 mod libreswan;
+mod meaning;
 mod strongswan;
 mod swanctl;
 

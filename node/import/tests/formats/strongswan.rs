@@ -39,7 +39,9 @@ fn host() -> Host {
 
 #[test]
 fn a_conn_inherits_and_is_oriented() {
-    let done = host().import(SITE);
+    let host = host();
+    host.write("etc/ipsec.secrets", ": PSK \"a key of some length\"\n");
+    let done = host.import(SITE);
     done.has(&[
         r#"local_addrs = ["192.0.2.2"]"#,
         r#"remote_addrs = ["198.51.100.7"]"#,

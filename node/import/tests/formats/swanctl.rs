@@ -28,13 +28,15 @@ connections {
 fn with(connection: &str, remote: &str, child: &str) -> Outcome {
     Host::new(None).import(&format!(
         "connections {{ a {{ remote_addrs = 198.51.100.7\n {connection}\n local {{ auth = psk }}
-         remote {{ auth = psk\n {remote}\n }} children {{ c {{ {child}\n }} }} }} }}"
+         remote {{ auth = psk\n {remote}\n }} children {{ c {{ {child}\n }} }} }} }}
+         secrets {{ ike {{ secret = \"a key of some length\" }} }}"
     ))
 }
 
 #[test]
 fn templates_are_inherited_overridden_and_cleared() {
-    let done = Host::new(None).import(SITE);
+    let key = "secrets { ike { secret = \"a key of some length\" } }";
+    let done = Host::new(None).import(&format!("{SITE}{key}"));
     assert_eq!(done.import.notes, []);
     let branch = done.connection("branch");
     assert!(branch.encap);
