@@ -156,7 +156,8 @@ fn the_doctor_says_in_words_what_is_wrong() -> Result<()> {
     let name = |n: usize| format!("m{}", n + 1);
     until(secs(30), "nothing is wrong", || {
         let text = trio.members[asked].ctl(&["doctor"])?;
-        ensure!(text == "nothing is wrong; examined: m1, m2, m3\n", "{text}");
+        let well = "nothing is wrong; examined: m1, m2, m3\nrecommended: lease = ";
+        ensure!(text.starts_with(well), "{text}");
         Ok(found(&trio, asked)?.is_empty())
     })?;
     // An address of the gateway on another host.

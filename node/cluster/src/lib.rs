@@ -5,10 +5,12 @@
 //! standalone member.
 
 mod entry;
+mod owners;
 mod queue;
 pub mod raft;
 mod replica;
 
+pub use owners::Owners;
 pub use queue::ProposeError;
 pub use replica::{ApplyEntry, Replica, ReplicaConfig, Stats};
 

@@ -1,6 +1,7 @@
 //! The replicated state as a server sees it.
 
 use crate::{
+    Owners,
     queue::{ProposalQueue, ProposeError, QueuedProposal},
     raft::{self, Cluster, JoinError, RaftAbortHandle, RaftConfig},
 };
@@ -91,6 +92,7 @@ struct Handle {
 pub(crate) struct ReplicaContext {
     pub(crate) queue: ProposalQueue,
     pub(crate) state: RwLock<State>,
+    pub(crate) owners: Owners,
     pub(crate) applied: watch::Sender<u64>,
     pub(crate) failed: FailureSignal,
     pub(crate) ended: watch::Sender<bool>,
@@ -116,6 +118,7 @@ impl ReplicaContext {
             tick: config.tick,
             queue: ProposalQueue::new(),
             state: RwLock::new(State::new()),
+            owners: Owners::default(),
             applied: watch::Sender::new(0),
             failed: FailureSignal::default(),
             ended: watch::Sender::new(false),
@@ -298,6 +301,11 @@ impl Replica {
     /// brief.
     pub fn read<R>(&self, read: impl FnOnce(&State) -> R) -> R {
         self.0.shared.read(read)
+    }
+
+    /// The owners of gateways, which can be read while an entry is applied.
+    pub fn owners(&self) -> Owners {
+        self.0.shared.owners.clone()
     }
 
     /// Reads one piece of a long list for an operator, and records for how long that held up

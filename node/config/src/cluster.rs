@@ -19,6 +19,10 @@ use toml::Spanned;
 /// Maximum length of a zone name, as for other names.
 const MAX_ZONE: usize = 64;
 
+/// The leases between which the other timers follow. Shorter timers would drown in the jitter of
+/// the scheduler, and with longer ones a leader would seem to be gone between two renewals.
+const SCALED_LEASES: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(2));
+
 /// The other members, and how to reach them.
 #[derive(Clone, Debug)]
 pub struct ClusterConfig {
@@ -42,6 +46,8 @@ pub struct ClusterConfig {
     pub lease: lease::LeaseTiming,
     /// Election timing.
     pub election: election::ElectionTiming,
+    /// Whether to ask for real-time priority for the threads that keep leases, and to lock memory.
+    pub realtime: bool,
 }
 
 impl Validator<'_> {
@@ -169,6 +175,7 @@ impl Validator<'_> {
         for what in wrong {
             self.error(span.clone(), what);
         }
+        let is_short = lease.grant < lease::LeaseTiming::default().grant;
         Some(ClusterConfig {
             listen: cluster.listen.0,
             ca: self.map.path(&cluster.ca),
@@ -178,6 +185,7 @@ impl Validator<'_> {
             members,
             join: cluster.join,
             join_token_file: cluster.join_token_file.map(|f| self.map.path(&f)),
+            realtime: cluster.realtime.unwrap_or(is_short),
             lease,
             election: pace,
         })
@@ -220,25 +228,42 @@ impl Validator<'_> {
     }
 }
 
+/// Completes the timers. Those that are not set keep the proportions that the defaults have.
 fn timing(
     [grant, renew]: [Option<Duration>; 2],
     [heartbeat, election_min, election_max]: [Option<Duration>; 3],
 ) -> (lease::LeaseTiming, election::ElectionTiming) {
-    let usual = election::ElectionTiming::default();
-    let pace = election::ElectionTiming {
-        heartbeat: heartbeat.unwrap_or(usual.heartbeat),
-        election_min: election_min.unwrap_or(usual.election_min),
-        election_max: election_max.unwrap_or(usual.election_max),
-    };
-    let usual = lease::LeaseTiming::default();
+    let (usual, pace) = (
+        lease::LeaseTiming::default(),
+        election::ElectionTiming::default(),
+    );
+    let grant = grant.unwrap_or(usual.grant);
+    let scale = (grant.clamp(SCALED_LEASES.0, SCALED_LEASES.1), usual.grant);
+    let election_max = election_max.unwrap_or_else(|| scaled(pace.election_max, scale));
+    let election_min = election_min
+        .unwrap_or_else(|| scaled(pace.election_min, (election_max, pace.election_max)));
+    let heartbeat =
+        heartbeat.unwrap_or_else(|| scaled(pace.heartbeat, (election_min, pace.election_min)));
     let lease = lease::LeaseTiming {
-        grant: grant.unwrap_or(usual.grant),
-        renew: renew.unwrap_or(usual.renew),
+        grant,
+        renew: renew.unwrap_or_else(|| scaled(usual.renew, scale)),
         // That is how long followers refuse to vote.
-        election_timeout_max: pace.election_max,
+        election_timeout_max: election_max,
+        margin: scaled(usual.margin, scale).min(usual.margin),
         ..usual
     };
+    let pace = election::ElectionTiming {
+        heartbeat,
+        election_min,
+        election_max,
+    };
     (lease, pace)
+}
+
+/// A default, changed as another timer was changed from its own. Raft counts whole milliseconds.
+fn scaled(default: Duration, (other, its_default): (Duration, Duration)) -> Duration {
+    let millis = default.as_millis() * other.as_millis() / its_default.as_millis();
+    Duration::from_millis(u64::try_from(millis).unwrap_or(u64::MAX))
 }
 
 fn of(gateway: &GatewayConfig) -> impl Iterator<Item = std::net::IpAddr> + '_ {
@@ -293,16 +318,40 @@ mod tests {
     }
 
     #[test]
+    fn timers_that_are_not_set_follow_the_lease() {
+        let read = |lines: &str| {
+            let config = parse(&document(lines, GATEWAYS), Path::new(".")).unwrap();
+            let cluster = config.cluster.unwrap();
+            let (lease, pace) = (cluster.lease, cluster.election);
+            let timers = [
+                lease.renew,
+                pace.heartbeat,
+                pace.election_min,
+                pace.election_max,
+            ];
+            (timers.map(|t| t.as_millis()), cluster.realtime)
+        };
+        assert_eq!(read(""), ([40, 20, 60, 100], false));
+        assert_eq!(read("lease = '150ms'"), ([17, 8, 25, 42], true));
+        assert_eq!(read("lease = '700ms'"), ([80, 40, 120, 200], false));
+        assert_eq!(read("election_max = '50ms'"), ([40, 10, 30, 50], false));
+        assert!(read("realtime = true").1 && !read("lease = '150ms'\nrealtime = false").1);
+        for millis in (100..3000).step_by(13) {
+            read(&format!("lease = '{millis}ms'"));
+        }
+    }
+
+    #[test]
     fn what_cannot_work_is_refused_where_it_stands() {
         let twice = "[gateways.a]\nouter = ['192.0.2.2/24']\ninner = ['192.0.2.2/32']\n";
         let cases = [
             (document("", ""), "3:1: error: there are no gateways"),
             (
-                document("lease = '60ms'", GATEWAYS),
+                document("lease = '30ms'", GATEWAYS),
                 "3:1: error: a lease must last",
             ),
             (
-                document("lease = '300ms'", GATEWAYS),
+                document("lease = '90ms'", GATEWAYS),
                 "3:1: error: a lease must outlast an election",
             ),
             (

@@ -152,6 +152,8 @@ pub(super) struct ClusterTable {
     pub(super) election_min: Option<Text<Duration>>,
     /// Maximum election timeout.
     pub(super) election_max: Option<Text<Duration>>,
+    /// Whether to ask for real-time priority and locked memory.
+    pub(super) realtime: Option<bool>,
 }
 
 /// `[admin]`: the administration API over TCP.

@@ -24,6 +24,7 @@ pub mod pool_rules;
 pub mod prefix;
 pub mod protection;
 pub mod proxy;
+pub mod realtime;
 mod route_lookup;
 pub mod routes;
 pub mod rtnl;

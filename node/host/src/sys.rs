@@ -1,4 +1,5 @@
-//! Calls that the standard library has no safe wrapper for: socket options and link addresses.
+//! Calls that the standard library has no safe wrapper for: socket options, link addresses and
+//! scheduling.
 //!
 //! The only module of the crate with unsafe code.
 #![allow(unsafe_code)]
@@ -87,6 +88,33 @@ pub fn link_address(ethertype: u16, device: u32, mac: [u8; 6]) -> io::Result<Soc
         })
     };
     made.map(|((), address)| address)
+}
+
+/// Schedules the calling thread by `SCHED_FIFO`, which its children do not inherit.
+pub(crate) fn schedule_fifo(priority: u32) -> io::Result<()> {
+    let attributes = libc::sched_attr {
+        size: 0, // as long as it was at first, which this is
+        sched_policy: libc::SCHED_FIFO.cast_unsigned(),
+        sched_flags: libc::SCHED_FLAG_RESET_ON_FORK.cast_unsigned().into(),
+        sched_nice: 0,
+        sched_priority: priority,
+        sched_runtime: 0,
+        sched_deadline: 0,
+        sched_period: 0,
+    };
+    // SAFETY: the kernel only reads a struct that outlives the call.
+    match unsafe { libc::syscall(libc::SYS_sched_setattr, 0, &raw const attributes, 0) } {
+        0 => Ok(()),
+        _ => Err(io::Error::last_os_error()),
+    }
+}
+
+/// Locks the present and future pages of this process in memory, each when it is first used.
+pub(crate) fn lock_pages() -> io::Result<()> {
+    // SAFETY: the call takes no pointer, and changes the content of no memory.
+    let result =
+        unsafe { libc::mlockall(libc::MCL_CURRENT | libc::MCL_FUTURE | libc::MCL_ONFAULT) };
+    check(result).map(drop)
 }
 
 /// The size of a type, as socket calls take it.

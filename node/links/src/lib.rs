@@ -14,7 +14,7 @@ mod revocation;
 pub mod tls;
 mod token;
 
-pub use links::{Accepted, BoxStream, LinkStream, Links, TcpLinks, connect};
+pub use links::{Accepted, BoxStream, LinkStream, Links, TcpLinks, adopt, connect};
 pub use revocation::UntilRevoked;
 pub use tls::{TlsCredentials, TlsError};
 pub use token::{JoinToken, TokenError};

@@ -4,8 +4,10 @@ use crate::{address_book::AddressBook, names};
 use futures::{FutureExt, future::BoxFuture};
 use socket2::SockRef;
 use std::{
+    any::Any,
     fmt, io,
     net::{IpAddr, SocketAddr},
+    os::fd::AsFd,
     sync::Arc,
     time::Duration,
 };
@@ -24,9 +26,9 @@ const DIAL: Duration = Duration::from_millis(250);
 const UNACKNOWLEDGED: Duration = Duration::from_millis(1000);
 
 /// A connection: bytes both ways, in order.
-pub trait LinkStream: AsyncRead + AsyncWrite + Send + Unpin {}
+pub trait LinkStream: AsyncRead + AsyncWrite + Send + Unpin + Any {}
 
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> LinkStream for T {}
+impl<T: AsyncRead + AsyncWrite + Send + Unpin + Any> LinkStream for T {}
 
 /// A connection of whatever kind.
 pub type BoxStream = Box<dyn LinkStream>;
@@ -97,6 +99,19 @@ impl Links for TcpLinks {
     }
 }
 
+/// Moves a connection to the current runtime, so that it no longer waits for the one that accepted
+/// it. Only TCP is bound to a runtime.
+///
+/// # Errors
+/// If the system refuses.
+pub fn adopt(stream: &mut BoxStream) -> io::Result<()> {
+    let stream: &mut dyn Any = &mut **stream;
+    if let Some(tcp) = stream.downcast_mut::<TcpStream>() {
+        *tcp = TcpStream::from_std(tcp.as_fd().try_clone_to_owned()?.into())?;
+    }
+    Ok(())
+}
+
 /// Splits `host:port` into host and port.
 fn host_of(address: &str) -> Option<(&str, u16)> {
     let (host, port) = address.rsplit_once(':')?;
@@ -163,7 +178,6 @@ fn prepare(tcp: &TcpStream) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::os::fd::AsFd;
 
     fn mark_of(socket: &impl AsFd) -> u32 {
         SockRef::from(socket).mark().unwrap()
@@ -181,6 +195,19 @@ mod tests {
         let dialled = connect((&host, address.port()), tcp.mark, |s| set_mark(s, tcp.mark));
         let (dialled, accepted) = tokio::join!(dialled, tcp.listener.accept());
         Some((dialled.unwrap(), accepted.unwrap().0))
+    }
+
+    #[test]
+    fn an_adopted_connection_outlives_the_runtime_that_accepted_it() {
+        use tokio::io::{AsyncReadExt, AsyncWriteExt};
+        let runtime = || tokio::runtime::Runtime::new().unwrap();
+        let (first, second) = (runtime(), runtime());
+        let (dialled, accepted) = first.block_on(ends(0)).unwrap();
+        let mut ends: [BoxStream; 2] = [Box::new(dialled), Box::new(accepted)];
+        second.block_on(async { ends.iter_mut().try_for_each(adopt).unwrap() });
+        drop(first);
+        second.block_on(ends[0].write_u8(7)).unwrap();
+        assert_eq!(second.block_on(ends[1].read_u8()).unwrap(), 7);
     }
 
     #[test]

@@ -15,6 +15,10 @@ use rustls::{
 use std::{fmt, sync::Arc};
 use zeroize::Zeroizing;
 
+/// The application protocol (RFC 7301) of connections for leases: HTTP/2 like the others, but
+/// served by a thread of its own.
+pub const LEASE_PROTOCOL: &[u8] = b"evergate-leases";
+
 /// A member's TLS credentials, in PEM.
 #[derive(Clone)]
 pub struct TlsCredentials {
@@ -66,6 +70,8 @@ pub struct TlsConfigs {
     pub server: Arc<ServerConfig>,
     /// For connecting to a member by name.
     pub client: Arc<ClientConfig>,
+    /// The same for connections with [`LEASE_PROTOCOL`].
+    pub lease_client: Arc<ClientConfig>,
     /// For connecting to a member of unknown name; any name certified by the CA is accepted.
     pub any_member_client: Arc<ClientConfig>,
     pub(crate) revoked: Revoked,
@@ -165,9 +171,14 @@ impl TlsCredentials {
             .with_client_auth_cert(chain, key()?)
             .map_err(|e| tls(&e))?;
         any_member_client.alpn_protocols = vec![b"h2".to_vec()];
-        server.alpn_protocols = vec![b"h2".to_vec()];
+        server.alpn_protocols = vec![LEASE_PROTOCOL.to_vec(), b"h2".to_vec()];
         client.alpn_protocols = vec![b"h2".to_vec()];
+        let mut lease_client = client.clone();
+        lease_client
+            .alpn_protocols
+            .clone_from(&server.alpn_protocols);
         Ok(TlsConfigs {
+            lease_client: Arc::new(lease_client),
             server: Arc::new(server),
             client: Arc::new(client),
             any_member_client: Arc::new(any_member_client),

@@ -6,7 +6,7 @@
 use crate::{
     balance::{self, ClusterDestinations},
     capabilities,
-    cluster::{self, Coordinator},
+    cluster::{self, Coordinator, Realtime},
     credentials::PkiAuthenticator,
     decorator::PartDecorator,
     dispatch::Dispatcher,
@@ -105,7 +105,8 @@ pub async fn start_on(
 ) -> anyhow::Result<Arc<RunningMember>> {
     let member = member_of(config)?;
     let (replica, me, timing, clock) = join_cluster(config, keys, machine, decorator).await?;
-    let coordinator = Arc::new(Coordinator::new(&replica, me.clone(), timing));
+    let realtime = Realtime::new(config.cluster.as_ref().is_some_and(|c| c.realtime));
+    let coordinator = Arc::new(Coordinator::new(&replica, me.clone(), timing, realtime));
     policy::apply_file(&replica, config, member).await?;
     let cookies = secrets::at_start(&replica).await?;
 

@@ -18,8 +18,9 @@ pub struct RaftNode {
     pub address: String,
 }
 
-/// Election timing. A dead leader is detected after `election_max` plus a random time between the
-/// minimum and maximum timeouts, and replaced a few round trips and disk writes later.
+/// Election timing. A silent leader's first successor stands after `election_max`, and leads a few
+/// round trips and disk writes later. Should all successors fail, members try again after random
+/// times between the minimum and maximum timeouts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ElectionTiming {
     /// Heartbeat interval. Responses that take longer are not counted.

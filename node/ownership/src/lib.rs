@@ -11,5 +11,7 @@ pub mod balance;
 pub mod election;
 pub mod lease;
 pub mod placement;
+mod pledge;
 
 pub use acks::Acks;
+pub use pledge::Pledge;

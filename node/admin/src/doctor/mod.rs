@@ -3,6 +3,7 @@
 //! everywhere, so only the queried member checks those.
 
 mod dropped;
+mod lease;
 mod own;
 mod replicated;
 mod rules;
@@ -49,6 +50,7 @@ pub(crate) async fn examine(node: &Arc<RunningMember>, doctor: &Arc<Doctor>) -> 
     let cluster = node.replica.cluster();
     let leader = cluster.leader().borrow().clone();
     let (lease, remaining) = node.coordinator.headroom(&node.gateways);
+    let (delay, observed) = node.coordinator.renewal_delay();
     let (free, total) = space(node);
     Examination {
         unix_ms: unix_ms(),
@@ -56,6 +58,8 @@ pub(crate) async fn examine(node: &Arc<RunningMember>, doctor: &Arc<Doctor>) -> 
         applied: *node.replica.applied().borrow(),
         lease_ms: millis(lease),
         remaining_ms: remaining.map(millis),
+        renewal_delay_ms: millis(delay),
+        observed_seconds: observed.as_secs(),
         addresses: gateway_addresses(node)
             .iter()
             .map(ToString::to_string)
@@ -101,6 +105,7 @@ pub(crate) async fn diagnose(node: &Arc<RunningMember>, doctor: &Arc<Doctor>) ->
     let members = facts.answered();
     DiagnoseResponse {
         findings: rules::judge(&facts),
+        lease: lease::advice(&facts.examined().collect::<Vec<_>>()),
         members,
     }
 }

@@ -83,6 +83,11 @@ pub(super) async fn findings(node: &Arc<RunningMember>, doctor: &Arc<Doctor>) ->
     add(Subject::Certificate, authority(node));
     add(Subject::Kernel, unshielded(node));
     add(Subject::Link, uplinks(node));
+    let refusals = node.coordinator.realtime.refusals().into_iter();
+    add(
+        Subject::Lease,
+        refusals.map(|text| (Severity::Warning, text)).collect(),
+    );
     let radius = node.radius.troubles(&policy, CRL_TIMEOUT);
     let (crls, radius) = tokio::join!(crls(node, &policy), radius);
     add(Subject::Revocation, crls);

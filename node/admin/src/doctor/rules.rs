@@ -113,7 +113,8 @@ impl ClusterFacts {
         self.examined().map(|(name, _)| name.to_owned()).collect()
     }
 
-    fn examined(&self) -> impl Iterator<Item = (&str, &Examination)> {
+    /// Returns the reports of the members that replied.
+    pub(super) fn examined(&self) -> impl Iterator<Item = (&str, &Examination)> {
         let all = self.members.iter();
         all.filter_map(|(name, seen)| Some((name.as_str(), seen.report.as_ref().ok()?)))
     }
@@ -253,6 +254,17 @@ fn clocks(facts: &ClusterFacts, found: &mut FindingList) {
 }
 
 fn leases(facts: &ClusterFacts, found: &mut FindingList) {
+    let leases: BTreeSet<u64> = facts.examined().map(|(_, r)| r.lease_ms).collect();
+    if leases.len() > 1 {
+        let each = facts
+            .examined()
+            .map(|(name, r)| format!("{name} {} ms", r.lease_ms));
+        let text = format!(
+            "members have different leases ({}): after a failure, two of them may answer for one address",
+            each.collect::<Vec<_>>().join(", ")
+        );
+        found.add(Severity::Error, "", Subject::Lease, text);
+    }
     for (name, report) in facts.examined() {
         let Some(remaining) = report.remaining_ms else {
             continue;

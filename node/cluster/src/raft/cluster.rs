@@ -162,10 +162,16 @@ impl Cluster {
         let counted = leader
             .last_quorum_acked()
             .and_then(|at| now.checked_sub(at.elapsed()));
-        counted.max(self.answers(now))
+        let acked = counted.max(self.answers(now))?;
+        let Some(peers) = &self.0.peers else {
+            return Some(acked);
+        };
+        // The leader counts itself among the quorum, so it is bound like the others.
+        let pledged = peers.pulses().pledge().give(leader.leader_id().term, acked);
+        pledged.map(|_| acked)
     }
 
-    /// The last quorum acknowledgement, counting responses that arrived too late for Raft.
+    /// The last quorum acknowledgement, counting pulses, and responses too late for Raft.
     fn answers(&self, now: Instant) -> Option<Instant> {
         let metrics = self.0.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -249,6 +255,9 @@ impl Cluster {
             return Err(ClusterError::NotLeader);
         }
         let id = self.id_of(to)?;
+        if let (Some(peers), Ok(leader)) = (&self.0.peers, self.0.raft.as_leader()) {
+            peers.pulses().resign(leader.leader_id().term);
+        }
         self.0
             .raft
             .trigger()
@@ -349,7 +358,7 @@ impl Cluster {
     }
 
     /// Sets the handler for other members' [`Cluster::renew_leases`] calls. It receives the
-    /// caller's name and request.
+    /// caller's name and request. It shares a thread with pulses, so it must not block.
     pub fn on_renew_leases(&self, handler: LeaseHandler) {
         self.0.services.leases.set(handler);
     }
@@ -375,12 +384,19 @@ impl Cluster {
             return handler(self.0.name.clone(), request).await.map_err(failed);
         }
         let peers = self.0.peers.as_ref().ok_or_else(|| failed("no peers"))?;
-        let mut peer = peers.member(&RaftNode {
+        let mut peer = peers.leases(&RaftNode {
             name: leader.name.clone(),
             address: leader.address.clone(),
         });
-        self.spawn(async move { peer.renew_leases(request, deadline).await.map_err(failed) })
-            .await
+        peer.renew_leases(request, deadline).await.map_err(failed)
+    }
+
+    /// Runs a function on the thread that sends pulses and serves the connections for leases. A
+    /// standalone member has none.
+    pub fn on_pulse_thread(&self, work: impl FnOnce() + Send + 'static) {
+        if let Some(peers) = &self.0.peers {
+            peers.pulses().runtime().spawn(async move { work() });
+        }
     }
 
     /// Sets the handler for other members' [`Cluster::forward`] calls.

@@ -201,6 +201,11 @@ impl LogStore {
             .find(|t| *t < term)
     }
 
+    /// The term of the stored vote.
+    pub(crate) fn term(&self) -> u64 {
+        self.shared.lock().vote.map_or(0, |v| vote_parts(&v).0)
+    }
+
     /// The latest membership in the log, if it has one.
     pub(crate) fn membership(&self) -> Option<Membership> {
         self.shared.lock().membership()

@@ -269,6 +269,7 @@ impl StateMachine {
             let mut there = shared.unwrap_or_else(PoisonError::into_inner);
             state.replace(&there);
             *there = state;
+            self.shared.owners.follow(&there);
         }
         self.shared.ring.agree(self.shared.read(State::sealing_key));
         self.head = head;
@@ -331,7 +332,9 @@ impl StateMachine {
                 .unwrap_or_else(PoisonError::into_inner);
             let before = (state.format_version(), state.sealing_key());
             let term = at.leader_id.term;
-            ((self.shared.apply)(&mut state, &entry, Some(term)), before)
+            let outcomes = (self.shared.apply)(&mut state, &entry, Some(term));
+            self.shared.owners.follow(&state);
+            (outcomes, before)
         };
         self.follow_format(before)?;
         self.shared.commits.fetch_add(1, Ordering::Relaxed);

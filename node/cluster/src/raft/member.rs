@@ -12,6 +12,7 @@ use super::{
     machine::{LocalProposer, StateMachine},
     member_list::{KnownMembers, MemberList},
     proposer::{Forwarder, gather},
+    pulse::Pulses,
     reconciler, reseal,
     transport::{MemberClients, RpcHandler, Services, serve},
     types::{NodeId, Raft},
@@ -27,7 +28,7 @@ use std::{
     time::{Duration, Instant},
 };
 use tokio::{
-    runtime::Runtime,
+    runtime::{Builder, Handle, Runtime},
     sync::{Notify, oneshot, watch},
     task::JoinSet,
     time,
@@ -66,12 +67,7 @@ pub(crate) async fn start(
     config: RaftConfig,
 ) -> Result<(Arc<ReplicaContext>, Cluster, RaftAbortHandle), JoinError> {
     config.check()?;
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(THREADS)
-        .thread_name("raft")
-        .enable_all()
-        .build()
-        .map_err(|e| JoinError::System("cannot create the raft runtime", e))?;
+    let runtime = new_runtime("raft", THREADS)?;
     let (ready, started) = oneshot::channel();
     let abort = Arc::new(Notify::new());
     let aborted = Arc::clone(&abort);
@@ -86,10 +82,24 @@ pub(crate) async fn start(
     Ok((shared, cluster, RaftAbortHandle { abort }))
 }
 
+fn new_runtime(name: &str, threads: usize) -> Result<Runtime, JoinError> {
+    Builder::new_multi_thread()
+        .worker_threads(threads)
+        .thread_name(name)
+        .enable_all()
+        .build()
+        .map_err(|e| JoinError::System("cannot create a runtime for raft", e))
+}
+
 type Ready = oneshot::Sender<Result<(Arc<ReplicaContext>, Cluster), JoinError>>;
 
 /// Runs a member from start to shutdown.
 fn run_member(runtime: Runtime, config: RaftConfig, ready: Ready, abort: &Notify) {
+    let for_pulses = config.links.is_some().then(|| new_runtime("pulse", 1));
+    let for_pulses = match for_pulses.transpose() {
+        Ok(made) => made,
+        Err(e) => return drop(ready.send(Err(e))),
+    };
     let shared = Arc::new(ReplicaContext::new(&config.replica));
     let OpenedLog {
         log,
@@ -101,11 +111,13 @@ fn run_member(runtime: Runtime, config: RaftConfig, ready: Ready, abort: &Notify
         Err(e) => return drop(ready.send(Err(e.into()))),
     };
     let window = Arc::new(ProposalWindow::default());
+    let handle = for_pulses.as_ref().unwrap_or(&runtime).handle().clone();
+    let pulses = Pulses::new(handle, config.timing, log.term());
     let refused = runtime.block_on(async {
         let member = async {
             let mut ready = ready;
             let begun = tokio::select! {
-                begun = initialize(config, log, identity, snapshots, &shared, &window) => begun,
+                begun = initialize(config, log, identity, snapshots, pulses, &shared, &window) => begun,
                 // The caller has stopped waiting.
                 () = ready.closed() => return None,
             };
@@ -131,7 +143,9 @@ fn run_member(runtime: Runtime, config: RaftConfig, ready: Ready, abort: &Notify
         .map_or(ProposeError::Closed, ProposeError::Failed);
     shared.queue.fail(&why);
     window.end(&why);
-    runtime.shutdown_timeout(Duration::from_secs(1));
+    for runtime in for_pulses.into_iter().chain([runtime]) {
+        runtime.shutdown_timeout(Duration::from_secs(1));
+    }
     end.close();
     shared.ended.send_replace(true);
     if let Some((ready, why)) = refused {
@@ -155,6 +169,7 @@ async fn initialize(
     log: LogStore,
     identity: StoredIdentity,
     snapshots: Arc<dyn SnapshotStore>,
+    pulses: Pulses,
     shared: &Arc<ReplicaContext>,
     window: &Arc<ProposalWindow>,
 ) -> Result<(RaftMember, Cluster), JoinError> {
@@ -163,9 +178,8 @@ async fn initialize(
     let mut tasks = JoinSet::new();
     let secured = open_transport(&mut config)?;
     let generation_guard = GenerationGuard::new(&identity, log.clone(), shared.failed.clone())?;
-    let peers = secured
-        .clone()
-        .map(|(tls, links)| MemberClients::new(tls, links, generation_guard.own.clone()));
+    let clients = |(tls, links)| MemberClients::new(tls, links, &generation_guard.own, &pulses);
+    let peers = secured.clone().map(clients);
     let (running, is_running) = watch::channel(None);
     let services = Services::default();
     let known = KnownMembers::new(config.members.clone(), is_running);
@@ -181,6 +195,7 @@ async fn initialize(
         ring: ring.clone(),
         pristine: identity.pristine,
         greeted: greeted.clone(),
+        pulses,
     };
     if let Some((tls, links)) = secured {
         listen(&mut tasks, links, tls, handler);
@@ -235,7 +250,7 @@ async fn initialize(
         timing: config.timing,
         generation: plan.generation,
         log,
-        runtime: tokio::runtime::Handle::current(),
+        runtime: Handle::current(),
     }));
     spawn_membership_tasks(&mut tasks, &cluster, ring, known, shared, generation_guard);
     let member = RaftMember {

@@ -5,6 +5,7 @@
 //! - `machine`: applies the log to the state; snapshots.
 //! - `window`, `proposer`: the proposals of this process, until they are applied here.
 //! - `transport`: RPC between members. `liveness`: keeps elections fast.
+//! - `pulse`: keeps the leader's quorum lease while Raft is busy, and ranks its successors.
 //! - `admission`: join requests. `reconciler`: adds and removes members, on the leader.
 //!   `member_list`: the members allowed to call this one.
 //! - `reseal`: retires old cluster keys.
@@ -35,6 +36,7 @@ mod member;
 mod member_list;
 mod meta;
 mod proposer;
+mod pulse;
 mod reconciler;
 mod reseal;
 #[cfg(feature = "testing")]

@@ -2,9 +2,10 @@
 //! member's Raft state, and calls from non-members.
 
 use super::{
-    Cluster, JoinError, NewGeneration, OfflineStore, RaftNode,
+    Cluster, ElectionTiming, JoinError, NewGeneration, OfflineStore, RaftNode,
     generation_guard::OwnGeneration,
     machine::LocalProposer,
+    pulse::Pulses,
     transport::MemberClients,
     window::{self, ProposalWindow},
 };
@@ -21,6 +22,7 @@ use evergate_proto::{
 use evergate_store::{ClusterKey, SnapshotStore, Storage, StoreError, seal::Sealer};
 use openraft::async_runtime::WatchReceiver as _;
 use std::{net::TcpListener, sync::Arc, time::Duration};
+use tokio::runtime::Handle;
 use tonic::Status;
 
 pub use super::{
@@ -91,6 +93,12 @@ pub async fn break_raft(cluster: &Cluster) -> bool {
     panics.await.is_err()
 }
 
+/// Stops a member's Raft for a while, as a slow disk or a busy runtime does.
+pub async fn stall_raft(cluster: &Cluster, time: Duration) {
+    let sleep = move || tokio::task::block_in_place(|| std::thread::sleep(time));
+    let _ = cluster.0.raft.with_raft_state(move |_| sleep()).await;
+}
+
 /// A client that calls members over TCP with arbitrary credentials.
 pub struct Caller(MemberClients);
 
@@ -106,7 +114,8 @@ impl Caller {
         Ok(Self(MemberClients::new(
             tls,
             Arc::new(links),
-            OwnGeneration::default(),
+            &OwnGeneration::default(),
+            &Pulses::new(Handle::current(), ElectionTiming::default(), 0),
         )))
     }
 

@@ -3,7 +3,7 @@
 use super::lab::{Lab, check, epoch, kill, leader, same, take, taking, within};
 use evergate_cluster::{
     Replica,
-    raft::testing::{break_raft, purged},
+    raft::testing::{break_raft, purged, stall_raft},
 };
 use futures::stream::{FuturesOrdered, StreamExt};
 
@@ -32,6 +32,31 @@ async fn any_member_proposes_and_all_agree() {
         assert!([1, 2, 3].iter().all(|n| epoch(replica, *n) == 20));
         assert!(replica.failed().borrow().is_none());
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_keeps_its_quorum_lease_and_its_office_while_raft_stands_still() {
+    let mut lab = Lab::patient(3);
+    let replicas = lab.start_all().await;
+    let all: Vec<&Replica> = replicas.iter().collect();
+    take(all[0], 1, 1).await;
+    let cluster = all[leader(&all).await].cluster();
+    let (elected, timing) = (cluster.leader().borrow().clone(), cluster.timing());
+    // Long enough for every time-out of the followers.
+    let stalled = stall_raft(cluster, timing.election_max * 2 + timing.heartbeat * 2);
+    let watched = async {
+        loop {
+            let acked = cluster.last_quorum_acked().expect("it leads");
+            assert!(acked.elapsed() < timing.election_max);
+            tokio::time::sleep(timing.heartbeat).await;
+        }
+    };
+    tokio::select! {
+        () = stalled => {}
+        () = watched => {}
+    }
+    take(all[0], 1, 2).await;
+    assert_eq!(*cluster.leader().borrow(), elected);
 }
 
 /// Many proposals at once, each of which needs the one before it.

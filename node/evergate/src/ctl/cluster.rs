@@ -256,7 +256,13 @@ async fn doctor(client: &mut Client, arguments: &CtlArgs) -> Result<String, Stat
             json!({ "severity": severity(f.severity()), "member": f.member, "subject": f.subject, "text": f.text })
         })
         .collect();
-    let json = json!({ "members": told.members, "findings": findings });
+    let lease = told.lease.as_ref().map(|l| {
+        json!({
+            "lease_ms": l.lease_ms, "recommended_ms": l.recommended_ms, "longest_delay_ms": l.longest_delay_ms,
+            "member": l.member, "observed_seconds": l.observed_seconds,
+        })
+    });
+    let json = json!({ "members": told.members, "findings": findings, "lease": lease });
     let line = |f: &evergate_proto::admin::Finding| {
         let who = if f.member.is_empty() {
             "cluster"
@@ -276,6 +282,12 @@ async fn doctor(client: &mut Client, arguments: &CtlArgs) -> Result<String, Stat
         0 => format!("nothing is wrong; examined: {examined}\n"),
         _ => format!("examined: {examined}\n"),
     });
+    text.extend(told.lease.map(|l| {
+        format!(
+            "recommended: lease = \"{}ms\" (it is {} ms); in {} min, renewals were at most {} ms late, at {}\n",
+            l.recommended_ms, l.lease_ms, l.observed_seconds / 60, l.longest_delay_ms, l.member
+        )
+    }));
     Ok(either(arguments.json, &json, text))
 }
 

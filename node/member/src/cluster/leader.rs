@@ -11,10 +11,9 @@ use crate::gateways::Gateways;
 use bytes::Bytes;
 use evergate_cluster::{
     Replica,
-    lease::{BootTime, Grantor},
+    lease::{BootTime, Grantor, RenewalRequest},
     placement::{Candidate, Fitness, GatewayPlacement, Holding, PlacementAction, plan},
 };
-use evergate_gateway::log::Log;
 use evergate_model::GatewayId;
 use evergate_state::{Command, Outcome, Owner, State};
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
@@ -23,7 +22,10 @@ use std::{
     sync::{Arc, Weak},
     time::Duration,
 };
-use tokio::time::{Instant, timeout};
+use tokio::{
+    task::spawn_blocking,
+    time::{Instant, timeout},
+};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
@@ -85,8 +87,8 @@ pub(super) fn answer(context: &MemberContext) {
     let gateways = Arc::downgrade(&context.gateways);
     let of = Arc::downgrade(coordinator);
     let handler = move |name: String, request: Bytes| {
-        let answered = grant(&gateways, &of, &name, &request);
-        futures::future::ready(answered.map_err(Into::into)).boxed()
+        let answer = respond(gateways.clone(), of.clone(), name, request);
+        answer.map(|answer| answer.map_err(Into::into)).boxed()
     };
     coordinator.cluster.on_renew_leases(Arc::new(handler));
     let of = Arc::downgrade(coordinator);
@@ -104,31 +106,44 @@ pub(super) fn answer(context: &MemberContext) {
     }));
 }
 
-fn grant(
-    gateways: &Weak<Gateways>,
-    coordinator: &Weak<Coordinator>,
-    name: &str,
-    request: &[u8],
+/// Answers a member's request, on the thread of pulses.
+async fn respond(
+    gateways: Weak<Gateways>,
+    coordinator: Weak<Coordinator>,
+    name: String,
+    request: Bytes,
 ) -> Result<Bytes, CoordinationError> {
-    let (Some(gateways), Some(coordinator)) = (gateways.upgrade(), coordinator.upgrade()) else {
-        return Err(CoordinationError::Stopping);
-    };
-    let log = &gateways.parts.log;
-    let (request, fitness) = match decode(request)? {
-        LeaderRequest::Leases(request, fitness) => (request, fitness),
+    let coordinator = coordinator.upgrade().ok_or(CoordinationError::Stopping)?;
+    match decode(&request)? {
+        LeaderRequest::Leases(request, fitness) => {
+            is_own(&name, &request.owner)?;
+            grant(&coordinator, &request, fitness)
+        }
         LeaderRequest::Move { gateway, member } => {
-            return ask_to_move(log, &coordinator, gateway, &member);
+            let gateways = gateways.upgrade().ok_or(CoordinationError::Stopping)?;
+            // This waits for the state.
+            let asked = spawn_blocking(move || {
+                let log = &gateways.parts.log;
+                log.read(|state| ask_to_move(state, &coordinator, gateway, &member))
+            });
+            asked.await.map_err(|_| CoordinationError::Stopping)?
         }
         LeaderRequest::Leave(owner) => {
-            is_own(name, &owner)?;
+            is_own(&name, &owner)?;
             let mut leading = coordinator.leading();
             let leading = leading.as_mut().ok_or(CoordinationError::NotGranting)?;
             leading.leaving.insert(owner);
             coordinator.plan.notify_one();
-            return Ok(Bytes::new());
+            Ok(Bytes::new())
         }
-    };
-    is_own(name, &request.owner)?;
+    }
+}
+
+fn grant(
+    coordinator: &Coordinator,
+    request: &RenewalRequest,
+    fitness: Fitness,
+) -> Result<Bytes, CoordinationError> {
     let until = coordinator
         .quorum_until()
         .ok_or(CoordinationError::NotLeader)?;
@@ -138,10 +153,9 @@ fn grant(
     let leading = leading.as_mut().ok_or(CoordinationError::NotGranting)?;
     let owner = &request.owner;
     let was_live = leading.grantor.is_live(owner, now());
-    let grant = log.read(|state| {
-        let epoch_of = |gateway| state.epoch_of(gateway, owner);
-        leading.grantor.grant(&request, now(), until, epoch_of)
-    })?;
+    let owned = coordinator.owners.of(owner);
+    let epoch_of = |gateway| owned.iter().find(|(g, _)| *g == gateway).map(|(_, e)| *e);
+    let grant = leading.grantor.grant(request, now(), until, epoch_of)?;
     let renewed = grant
         .gateways
         .iter()
@@ -178,7 +192,7 @@ fn is_own(name: &str, owner: &Owner) -> Result<(), CoordinationError> {
 
 /// Moves a gateway at an operator's request.
 fn ask_to_move(
-    log: &Log,
+    state: &State,
     coordinator: &Coordinator,
     gateway: GatewayId,
     member: &str,
@@ -188,20 +202,17 @@ fn ask_to_move(
     let at = now();
     let mut live = leading.grantor.live(at);
     let to = live
-        .find(|owner| owner.member == member && log.read(|s| s.is_current(owner)))
+        .find(|owner| owner.member == member && state.is_current(owner))
         .cloned()
         .ok_or_else(|| CoordinationError::TargetDown(member.to_owned()))?;
-    let (all, target) = (
-        log.read(|state| leading.live(state, at)),
-        leading.fitness_of(&to),
-    );
+    let (all, target) = (leading.live(state, at), leading.fitness_of(&to));
     if all
         .iter()
         .any(|c| !c.draining && c.fitness.relieves(&target, gateway))
     {
         return Err(CoordinationError::TargetUnfit(member.to_owned()));
     }
-    let epoch = log.read(|s| s.epoch(gateway));
+    let epoch = state.epoch(gateway);
     info!(
         event = "moving",
         gateway = gateway.0,
@@ -229,6 +240,8 @@ pub(super) async fn run(context: MemberContext, stop: CancellationToken) {
     let mut assigned: FuturesUnordered<Assigned> = FuturesUnordered::new();
     // Time of the next check.
     let mut next = None;
+    // The term that waits for its first commit, and since when.
+    let mut waiting = None;
     loop {
         tokio::select! {
             () = stop.cancelled() => {
@@ -257,8 +270,13 @@ pub(super) async fn run(context: MemberContext, stop: CancellationToken) {
             continue;
         };
         let known = coordinator.leading().as_ref().map(|l| l.term);
-        if known != Some(term) && !elected(&coordinator, term).await {
-            continue;
+        if known != Some(term) {
+            let since = waiting.take().filter(|(of, _)| *of == term);
+            let since = since.map_or_else(now, |(_, since)| since);
+            if !elected(&coordinator, term, since).await {
+                waiting = Some((term, since));
+                continue;
+            }
         }
         assigned.extend(look(&replica, &coordinator));
         let pause = coordinator.leading().as_ref().map(|l| l.pause(now()));
@@ -267,9 +285,8 @@ pub(super) async fn run(context: MemberContext, stop: CancellationToken) {
 }
 
 /// Starts leading once all previously committed entries are applied. Returns false if that is not
-/// confirmed yet.
-async fn elected(coordinator: &Coordinator, term: u64) -> bool {
-    let since = now();
+/// confirmed yet. This member was elected before `since`, and has granted nothing since.
+async fn elected(coordinator: &Coordinator, term: u64, since: BootTime) -> bool {
     let applied = timeout(
         coordinator.timing.election_timeout_max,
         coordinator.cluster.barrier(),
@@ -316,17 +333,16 @@ fn look(replica: &Replica, coordinator: &Arc<Coordinator>) -> Option<Assigned> {
     {
         return None;
     }
-    let mut leading = coordinator.leading();
-    let leading = leading.as_mut()?;
     let members = coordinator.cluster.members().len();
-    let chosen = replica.read(|state| leading.choose(state, members, coordinator.timing.renew));
-    if chosen.is_empty() {
-        return None;
-    }
+    let (term, chosen, assignments) = replica.read(|state| {
+        let mut leading = coordinator.leading();
+        let leading = leading.as_mut()?;
+        let chosen = leading.choose(state, members, coordinator.timing.renew);
+        let timed = chosen.iter().map(|one| leading.timed(state, one));
+        let assignments: Vec<Assignment> = timed.collect();
+        (!chosen.is_empty()).then_some((leading.term, chosen, assignments))
+    })?;
     let gateways = chosen.iter().map(|(g, e, _)| (*g, *e)).collect();
-    let timed = |state: &State| chosen.iter().map(|one| leading.timed(state, one)).collect();
-    let assignments: Vec<Assignment> = replica.read(timed);
-    let term = leading.term;
     let command = |(gateway, epoch, to): (GatewayId, u32, Owner)| Command::AssignInTerm {
         term,
         gateway,

@@ -27,7 +27,7 @@ use tokio::{
     runtime,
     time::{Instant, MissedTickBehavior, interval, sleep_until},
 };
-use tokio_util::sync::CancellationToken;
+use tokio_util::sync::{CancellationToken, DropGuard};
 use tracing::{debug, info, warn};
 
 /// Maximum number of requests in flight: one lease duration's worth, plus a few extra ones.
@@ -41,21 +41,18 @@ const ASK_AGAIN: Duration = Duration::from_millis(5);
 /// its addresses are silent, or nothing would silence them.
 const SWITCHLESS: Duration = Duration::from_secs(3);
 
-/// Starts the thread that renews leases and performs the leader's duties. It is stopped once all
-/// gateways are released; `ended` signals that the dead-man switch is cleaned up.
+/// Starts the thread that renews leases, and another for the leader's duties, which wait for the
+/// replicated state. They are stopped once all gateways are released; `ended` signals that the
+/// dead-man switch is cleaned up and nothing is granted any more.
 ///
 /// # Errors
-/// If the thread cannot be spawned.
+/// If a thread cannot be spawned.
 pub(super) fn spawn(
     context: &MemberContext,
     switch: Option<Box<dyn Switch>>,
     stop: &CancellationToken,
     ended: &CancellationToken,
 ) -> anyhow::Result<()> {
-    let runtime = runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .context("cannot create the lease runtime")?;
     let keeper = LeaseKeeper {
         coordinator: Arc::clone(&context.coordinator),
         gateways: Arc::clone(&context.gateways),
@@ -68,22 +65,35 @@ pub(super) fn spawn(
         switchless: None,
         again: None,
         backoff: ASK_AGAIN,
+        answered: None,
     };
-    let (context, stop) = (context.clone(), stop.clone());
-    let ended = ended.clone().drop_guard();
+    let ended = Arc::new(ended.clone().drop_guard());
+    let leading = leader::run(context.clone(), stop.clone());
+    on_own_thread("placement", context, &ended, leading)?;
+    on_own_thread("leases", context, &ended, keeper.run(stop.clone()))
+}
+
+/// Runs a future on a new thread, with real-time priority if that is wanted. The thread holds
+/// `ended` until the future is done.
+fn on_own_thread(
+    name: &str,
+    context: &MemberContext,
+    ended: &Arc<DropGuard>,
+    work: impl Future<Output = ()> + Send + 'static,
+) -> anyhow::Result<()> {
+    let runtime = runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .with_context(|| format!("cannot create the runtime for {name}"))?;
+    let (realtime, ended) = (context.coordinator.realtime.clone(), Arc::clone(ended));
     thread::Builder::new()
-        .name("leases".into())
+        .name(name.into())
         .spawn(move || {
-            runtime.block_on(async {
-                let leading = leader::run(context, stop.clone());
-                let keeping = async {
-                    let _ended = ended;
-                    keeper.run(stop).await;
-                };
-                tokio::join!(keeping, leading);
-            });
+            realtime.raise_thread();
+            runtime.block_on(work);
+            drop(ended);
         })
-        .context("cannot start the lease thread")?;
+        .with_context(|| format!("cannot start the thread for {name}"))?;
     Ok(())
 }
 
@@ -114,6 +124,8 @@ struct LeaseKeeper {
     /// Time and delay of the next retry after an incomplete grant.
     again: Option<Instant>,
     backoff: Duration,
+    /// The term and time of the last grant.
+    answered: Option<(u64, Instant)>,
 }
 
 /// A pending reply, with the number of gateways requested.
@@ -134,7 +146,7 @@ impl LeaseKeeper {
                     self.apply();
                     continue;
                 }
-                _ = period.tick() => {}
+                due = period.tick() => coordinator.delays().note(due.elapsed(), now()),
                 () = coordinator.renew.notified() => {}
                 () = at(self.again), if self.again.is_some() => {}
                 changed = leader.changed() => {
@@ -183,7 +195,7 @@ impl LeaseKeeper {
         }
         let coordinator = &self.coordinator;
         let leader = coordinator.cluster.leader().borrow().clone()?;
-        let own = self.gateways.parts.log.read(|state| coordinator.own(state));
+        let own = coordinator.owners.of(&coordinator.me);
         let asked_for = own.len();
         let request = coordinator.holder().request(now(), own);
         let fitness = coordinator.uplinks.fitness();
@@ -221,6 +233,7 @@ impl LeaseKeeper {
         match answer {
             Ok(answer) => {
                 self.coordinator.quorum.heard();
+                self.note_delay(answer.grant.term);
                 self.coordinator.holder().granted(&answer.grant);
                 if !answer.hand_over.is_empty() {
                     let wanted = &self.coordinator.hand_over;
@@ -231,6 +244,15 @@ impl LeaseKeeper {
                 }
             }
             Err(e) => debug!(event = "lease-denied", "no lease: {e}"),
+        }
+    }
+
+    /// Records by how much a grant is late. An election is no delay: its time follows the lease.
+    fn note_delay(&mut self, term: u64) {
+        let before = self.answered.replace((term, Instant::now()));
+        if let Some((_, at)) = before.filter(|(then, _)| *then == term) {
+            let delay = at.elapsed().saturating_sub(self.coordinator.timing.renew);
+            self.coordinator.delays().note(delay, now());
         }
     }
 

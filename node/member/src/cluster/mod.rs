@@ -5,6 +5,7 @@
 //!   switch alive.
 //! - `leader`: grants leases and assigns unowned virtual gateways.
 //! - `follow`: starts and stops serving virtual gateways according to the replicated state.
+//! - `realtime`: shields the threads that keep leases from other load.
 //! - `quorum`: tracks whether a majority is reachable.
 //! - `handover_relay`, `relay`: hold packets for a gateway that was handed over and send them to
 //!   the successor.
@@ -17,6 +18,7 @@ mod leader;
 mod lease;
 mod message;
 mod quorum;
+mod realtime;
 mod relay;
 mod timeline;
 
@@ -26,8 +28,8 @@ use crate::{
 };
 pub use error::CoordinationError;
 use evergate_cluster::{
-    KeyRing, Replica,
-    lease::{BootTime, Holder, LeaseTiming},
+    KeyRing, Owners, Replica,
+    lease::{BootTime, Delays, Holder, LeaseTiming},
     raft::{Cluster, JoinConfig, JoinToken, RaftConfig, TokenError},
 };
 use evergate_config::{ClusterConfig, MemberTable};
@@ -38,6 +40,7 @@ use evergate_state::{Owner, State};
 use leader::LeaderState;
 use message::{HandOver, LeaderRequest, encode};
 pub use quorum::{ADVICE, Quorum};
+pub use realtime::Realtime;
 use std::{
     io,
     sync::{
@@ -83,7 +86,14 @@ pub struct Coordinator {
     pub cluster: Cluster,
     timing: LeaseTiming,
     holder: Mutex<Holder>,
-    /// Leader state, while this member leads.
+    /// For renewing and granting leases, which must not wait for the lock of the state.
+    owners: Owners,
+    /// How late renewals have been.
+    delays: Mutex<Delays>,
+    /// Whether the threads that keep leases run before others.
+    pub realtime: Realtime,
+    /// Leader state, while this member leads. Grants wait for this lock, so whoever holds it must
+    /// not wait for that of the state: take that one first.
     leading: Mutex<Option<LeaderState>>,
     /// Handovers requested by the leader.
     hand_over: Mutex<Vec<HandOver>>,
@@ -115,7 +125,12 @@ pub struct Coordinator {
 
 impl Coordinator {
     /// Creates the membership of a process that has joined a cluster.
-    pub(crate) fn new(replica: &Replica, me: Owner, timing: LeaseTiming) -> Self {
+    pub(crate) fn new(
+        replica: &Replica,
+        me: Owner,
+        timing: LeaseTiming,
+        realtime: Realtime,
+    ) -> Self {
         if !replica.cluster().is_alone() {
             info!(event = "joined", member = me.member, "joined the cluster");
         }
@@ -124,6 +139,9 @@ impl Coordinator {
             me,
             cluster: replica.cluster().clone(),
             timing,
+            owners: replica.owners(),
+            delays: Mutex::new(Delays::new(timing.grant, now())),
+            realtime,
             leading: Mutex::default(),
             hand_over: Mutex::default(),
             certificate_ends: AtomicU64::new(0),
@@ -208,6 +226,12 @@ impl Coordinator {
         (self.timing.grant, left.min().filter(|_| !self.is_alone()))
     }
 
+    /// Returns the longest recent delay of a renewal, and for how long renewals were observed.
+    pub fn renewal_delay(&self) -> (Duration, Duration) {
+        let delays = self.delays();
+        (delays.longest(), delays.observed(now()))
+    }
+
     /// Returns the time left of this process's lease for a gateway in an epoch.
     pub fn lease_left(&self, gateway: GatewayId, epoch: u32) -> Duration {
         self.holder().remaining(gateway, epoch, now())
@@ -238,6 +262,10 @@ impl Coordinator {
 
     fn silence(&self) -> MutexGuard<'_, Vec<oneshot::Sender<()>>> {
         self.silence.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn delays(&self) -> MutexGuard<'_, Delays> {
+        self.delays.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn holder(&self) -> MutexGuard<'_, Holder> {
@@ -334,6 +362,9 @@ pub(crate) fn serve(
     let (address_manager, switch) =
         machine.address_control(&policy, context.coordinator.is_alone())?;
     let switch = switch.map(|switch| decorator.switch(switch));
+    let realtime = context.coordinator.realtime.clone();
+    realtime.lock_memory();
+    (context.coordinator.cluster).on_pulse_thread(move || realtime.raise_thread());
     leader::answer(context);
     relay::answer(context);
     // Leases are renewed and granted until all gateways are released.

@@ -20,11 +20,13 @@
 //! Pure: time is an argument. Times come from a clock that keeps running during suspend
 //! (`CLOCK_BOOTTIME`), and mean nothing on another machine.
 
+mod delays;
 mod grantor;
 mod holder;
 #[cfg(test)]
 mod tests;
 
+pub use delays::{Delays, recommended_ms};
 pub use grantor::{Denied, Grantor};
 pub use holder::Holder;
 

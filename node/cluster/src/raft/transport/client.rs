@@ -2,9 +2,12 @@
 
 use super::{
     GENERATION, MAX_MESSAGE, SNAPSHOT_PART, TO_NODE, decode, encode, error::MemberCallError,
+    pledged,
 };
 use crate::raft::{
     generation_guard::OwnGeneration,
+    meta::vote_parts,
+    pulse::{Pulse, Pulses},
     types::{NodeId, ProposalBatch, RaftNode, Snapshot, TypeConfig, Vote},
 };
 use bytes::Bytes;
@@ -105,10 +108,11 @@ enum Purpose {
     Snapshot,
     /// Proposals.
     Propose,
-    /// Leases and other requests to the leader, which must not queue behind proposals.
+    /// Pulses, leases and other requests to the leader. Both ends serve it from the thread of
+    /// pulses.
     Lease,
-    /// Forwarded operator requests. They can be slow, so they must not use up another connection's
-    /// limit on concurrent calls.
+    /// Forwarded operator requests, greetings and requests to join. They can be slow, so they must
+    /// not use up another connection's limit on concurrent calls.
     Forward,
     /// Packets of gateways that were handed over.
     Relay,
@@ -133,12 +137,19 @@ pub(crate) struct MemberClients {
     channels: Arc<Mutex<Channels>>,
     acks: Acks<Vote>,
     generation: OwnGeneration,
+    pulses: Pulses,
 }
 
 impl MemberClients {
-    pub(crate) fn new(tls: Tls, links: Arc<dyn Links>, generation: OwnGeneration) -> Self {
+    pub(crate) fn new(
+        tls: Tls,
+        links: Arc<dyn Links>,
+        generation: &OwnGeneration,
+        pulses: &Pulses,
+    ) -> Self {
         Self {
-            generation,
+            generation: generation.clone(),
+            pulses: pulses.clone(),
             tls,
             links,
             channels: Arc::default(),
@@ -156,6 +167,29 @@ impl MemberClients {
         &self.acks
     }
 
+    pub(crate) fn pulses(&self) -> &Pulses {
+        &self.pulses
+    }
+
+    /// Sends a pulse. Its answer counts like that of a heartbeat.
+    pub(crate) async fn pulse(
+        &self,
+        id: NodeId,
+        node: &RaftNode,
+        pulse: Pulse,
+    ) -> Result<(), Status> {
+        let mut request = Request::new(Payload {
+            value: encode(&pulse)?,
+        });
+        request.metadata_mut().insert(TO_NODE, id.into());
+        let (mut client, sent) = (self.client(node, Purpose::Lease), Instant::now());
+        let reply = within(LATE, client.pulse(request)).await?;
+        if decode::<bool>(&reply.into_inner().value)? {
+            self.acks.answered(id, &pulse.vote, sent);
+        }
+        Ok(())
+    }
+
     fn channel(&self, node: &RaftNode, purpose: Purpose) -> Channel {
         let key = (node.name.clone(), node.address.clone(), purpose);
         let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
@@ -163,7 +197,14 @@ impl MemberClients {
         // unused.
         channels
             .entry(key)
-            .or_insert_with(|| connect(node, &self.tls, &self.links, |tls| &tls.client))
+            .or_insert_with(|| {
+                if purpose != Purpose::Lease {
+                    return connect(node, &self.tls, &self.links, |tls| &tls.client);
+                }
+                // A connection is driven by the runtime in which its channel was made.
+                let _entered = self.pulses.runtime().enter();
+                connect(node, &self.tls, &self.links, |tls| &tls.lease_client)
+            })
             .clone()
     }
 
@@ -184,6 +225,11 @@ impl MemberClients {
 
     /// For calls from member to member that are not Raft's own.
     pub(crate) fn member(&self, node: &RaftNode) -> RemoteMember {
+        RemoteMember(self.client(node, Purpose::Forward))
+    }
+
+    /// For leases.
+    pub(crate) fn leases(&self, node: &RaftNode) -> RemoteMember {
         RemoteMember(self.client(node, Purpose::Lease))
     }
 
@@ -372,6 +418,7 @@ pub(crate) struct RaftLink {
     id: NodeId,
     purpose: Purpose,
     acks: Acks<Vote>,
+    pulses: Option<Pulses>,
     /// Consecutive failed calls.
     failures: AtomicU32,
 }
@@ -395,6 +442,7 @@ impl RaftLink {
                 .as_ref()
                 .map(|p| p.acks.clone())
                 .unwrap_or_default(),
+            pulses: network.0.as_ref().map(|p| p.pulses.clone()),
             failures: AtomicU32::new(0),
         }
     }
@@ -403,6 +451,14 @@ impl RaftLink {
         self.client
             .clone()
             .ok_or_else(|| Status::unavailable("this member has no credentials"))
+    }
+
+    /// Fails while this member has pledged not to vote, which includes votes for itself.
+    fn may_stand(&self) -> Result<(), RpcFailure> {
+        match self.pulses.as_ref().is_some_and(Pulses::is_bound) {
+            true => Err(unreachable(&pledged())),
+            false => Ok(()),
+        }
     }
 
     /// A request to this node and no other.
@@ -579,6 +635,13 @@ impl RaftNetworkV2<TypeConfig> for RaftLink {
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcFailure> {
+        if let Some(pulses) = &self.pulses {
+            // First, so that no pledge is given after the check.
+            pulses.pledge().voted(vote_parts(&request.vote).0);
+        }
+        if !request.leadership_transfer {
+            self.may_stand()?;
+        }
         self.ask(&request, option.hard_ttl(), |mut c, p| async move {
             c.vote(p).await
         })
@@ -590,10 +653,17 @@ impl RaftNetworkV2<TypeConfig> for RaftLink {
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcFailure> {
-        self.ask(&request, option.hard_ttl(), |mut c, p| async move {
+        self.may_stand()?;
+        let asked = self.ask(&request, option.hard_ttl(), |mut c, p| async move {
             c.pre_vote(p).await
-        })
-        .await
+        });
+        let answer: VoteResponse<TypeConfig> = asked.await?;
+        // A leader that was heard meanwhile would be deposed by the new term.
+        self.may_stand()?;
+        if let Some(pulses) = self.pulses.as_ref().filter(|_| answer.vote_granted) {
+            pulses.backed();
+        }
+        Ok(answer)
     }
 
     async fn full_snapshot(

@@ -4,6 +4,7 @@
 //! connections to each other member, so that a snapshot or a burst of entries never delays a
 //! heartbeat.
 
+mod arrivals;
 mod client;
 mod error;
 mod forward;
@@ -39,6 +40,11 @@ pub(crate) const SNAPSHOT_PART: usize = 256 * 1024;
 
 /// Maximum accepted snapshot size: roughly that of the maximum number of SAs.
 pub(crate) const MAX_SNAPSHOT: usize = 8 << 30;
+
+/// The refusal of a vote, or of a request for one, while a pledge binds this member.
+fn pledged() -> Status {
+    Status::failed_precondition("the leader was heard a moment ago")
+}
 
 fn encode<T: Serialize>(value: &T) -> Result<bytes::Bytes, Status> {
     postcard::to_stdvec(value)

@@ -1,7 +1,9 @@
 //! The RPC server.
 
 use super::{
-    GENERATION, MAX_MESSAGE, MAX_SNAPSHOT, REMOVED, TO_NODE, decode, encode, forward,
+    GENERATION, MAX_SNAPSHOT, REMOVED, TO_NODE,
+    arrivals::{Arrivals, Entrance},
+    decode, encode, pledged,
     services::Services,
 };
 use crate::{
@@ -10,7 +12,9 @@ use crate::{
         admission::{JoinAdmission, JoinDecision},
         generation_guard::{GenerationGuard, from_proto},
         member_list::KnownMembers,
+        meta::vote_parts,
         proposer::log_batches,
+        pulse::Pulses,
         types::{NodeId, ProposalBatch, Raft, RaftNode, Snapshot, SnapshotMeta, TypeConfig, Vote},
     },
 };
@@ -22,8 +26,7 @@ use evergate_links::{
 };
 use evergate_proto::cluster::{
     HelloReply, HelloRequest, JoinReply, JoinRequest, Payload, ProposeEnd, RelayEnd, SnapshotPart,
-    member_server::{Member, MemberServer},
-    snapshot_part::Part,
+    member_server::Member, snapshot_part::Part,
 };
 use evergate_state::{FormatVersion, State};
 use evergate_store::{
@@ -49,26 +52,16 @@ use std::{
 };
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
-    sync::{mpsc, watch},
+    sync::watch,
+    task::JoinSet,
     time,
 };
 use tokio_rustls::{TlsAcceptor, server::TlsStream};
-use tokio_stream::wrappers::ReceiverStream;
-use tonic::{
-    Request, Response, Status, Streaming,
-    transport::{Server, server::Connected},
-};
+use tonic::{Request, Response, Status, Streaming, transport::server::Connected};
 use zeroize::{Zeroize, Zeroizing};
 
 /// TLS handshake timeout, since unauthenticated clients can start handshakes.
 const HANDSHAKE: Duration = Duration::from_secs(3);
-
-/// Calls per connection that may be reset before being accepted: a few seconds' worth of leases and
-/// heartbeats.
-const RESET_CALLS: usize = 1024;
-
-/// Maximum concurrent calls per connection. Members need only a few.
-const CALLS: usize = 64;
 
 /// Timeout for receiving one snapshot chunk.
 const STALL: Duration = Duration::from_secs(10);
@@ -95,15 +88,18 @@ pub(crate) struct RpcHandler {
     pub(crate) pristine: bool,
     /// Becomes true on a hello from a member of an existing cluster.
     pub(crate) greeted: watch::Sender<bool>,
+    /// Answers pulses, and holds back votes.
+    pub(crate) pulses: Pulses,
 }
 
 /// The other end's certificate.
 #[derive(Clone)]
-struct PeerCertificate(CertificateDer<'static>);
+pub(super) struct PeerCertificate(CertificateDer<'static>);
 
 /// Accepts connections until the future is dropped.
 pub(crate) async fn serve(links: Arc<dyn Links>, tls: Tls, handler: RpcHandler) -> io::Result<()> {
-    let (sender, incoming) = mpsc::channel::<io::Result<MemberConnection>>(16);
+    let mut servers = JoinSet::new();
+    let arrivals = Arrivals::start(&handler, &mut servers);
     let known = handler.known.clone();
     let handshakes = HandshakeLimiter::new(move || {
         let nodes = known.latest().nodes.into_iter();
@@ -124,45 +120,23 @@ pub(crate) async fn serve(links: Arc<dyn Links>, tls: Tls, handler: RpcHandler) 
                 tracing::debug!(?from, "too many member connections are pending");
                 continue;
             };
-            tokio::spawn(accept_tls(tls.clone(), link, permit, sender.clone()));
+            tokio::spawn(accept_tls(tls.clone(), link, permit, arrivals.clone()));
         }
     };
-    let forward = forward::service(handler.clone());
-    let service = MemberServer::new(handler)
-        .max_decoding_message_size(MAX_MESSAGE)
-        .max_encoding_message_size(MAX_MESSAGE);
-    let serve = Server::builder()
-        .concurrency_limit_per_connection(CALLS)
-        // When a partition heals, calls that timed out during it arrive all at once, already reset.
-        // This is not an attack, as only members get here, and closing the connection would cost
-        // the lease.
-        .http2_max_pending_accept_reset_streams(Some(RESET_CALLS))
-        .initial_stream_window_size(4 << 20)
-        .initial_connection_window_size(8 << 20)
-        .http2_keepalive_interval(Some(Duration::from_secs(5)))
-        .http2_keepalive_timeout(Some(Duration::from_secs(5)))
-        .add_service(service)
-        .add_service(forward)
-        .serve_with_incoming(ReceiverStream::new(incoming));
     tokio::select! {
         () = accept => Ok(()),
-        result = serve => result.map_err(io::Error::other),
+        Some(ended) = servers.join_next() => ended?,
     }
 }
 
 /// Passes a connection to the server once the client has presented a certificate.
-async fn accept_tls(
-    tls: Tls,
-    link: Link,
-    permit: HandshakePermit,
-    sender: mpsc::Sender<io::Result<MemberConnection>>,
-) {
+async fn accept_tls(tls: Tls, link: Link, permit: HandshakePermit, arrivals: Arrivals) {
     let least = time::sleep(MIN_HOLD_TIME);
-    match time::timeout(HANDSHAKE, handshake(&tls, link)).await {
-        Ok(Ok(connection)) => {
+    match time::timeout(HANDSHAKE, handshake(&tls, link, &arrivals)).await {
+        Ok(Ok((connection, entrance))) => {
             permit.proven();
             drop(permit);
-            let _ = sender.send(Ok(connection)).await;
+            let _ = entrance.send(Ok(connection)).await;
             return;
         }
         Ok(Err(error)) => tracing::debug!(%error, "member connection is refused"),
@@ -173,9 +147,13 @@ async fn accept_tls(
     }
 }
 
-async fn handshake(tls: &Tls, link: Link) -> io::Result<MemberConnection> {
+async fn handshake<'a>(
+    tls: &Tls,
+    link: Link,
+    arrivals: &'a Arrivals,
+) -> io::Result<(MemberConnection, &'a Entrance)> {
     let acceptor = TlsAcceptor::from(Arc::clone(&tls.configs().server));
-    let stream = acceptor.accept(link).await?;
+    let mut stream = acceptor.accept(link).await?;
     let chain = stream.get_ref().1.peer_certificates();
     let chain = chain.unwrap_or_default().to_vec();
     let certificate = chain.first().cloned();
@@ -184,13 +162,15 @@ async fn handshake(tls: &Tls, link: Link) -> io::Result<MemberConnection> {
     if is_callers(&certificate) {
         return Err(io::Error::other("the certificate is not a member's"));
     }
-    Ok(MemberConnection {
+    let entrance = arrivals.direct(&mut stream)?;
+    let connection = MemberConnection {
         stream: UntilRevoked::new(stream, chain, tls)?,
         certificate: PeerCertificate(certificate),
-    })
+    };
+    Ok((connection, entrance))
 }
 
-struct MemberConnection {
+pub(super) struct MemberConnection {
     stream: UntilRevoked<TlsStream<Link>>,
     certificate: PeerCertificate,
 }
@@ -367,13 +347,32 @@ impl Member for RpcHandler {
     async fn vote(&self, request: Request<Payload>) -> Result<Response<Payload>, Status> {
         let raft = self.addressed(&request)?;
         let rpc: VoteRequest<TypeConfig> = decode(&request.into_inner().value)?;
-        payload(&raft.vote(rpc).await.map_err(failed)?)
+        let (term, ..) = vote_parts(&rpc.vote);
+        let ballot = self.pulses.ballot(term, rpc.leadership_transfer);
+        let ballot = ballot.ok_or_else(pledged)?;
+        // The outcome must be learnt even if the caller stops waiting.
+        let deciding = tokio::spawn(async move {
+            let answer = raft.vote(rpc).await.map_err(failed)?;
+            if !answer.vote_granted {
+                ballot.refused();
+            }
+            payload(&answer)
+        });
+        deciding.await.map_err(failed)?
     }
 
     async fn pre_vote(&self, request: Request<Payload>) -> Result<Response<Payload>, Status> {
         let raft = self.addressed(&request)?;
         let rpc: VoteRequest<TypeConfig> = decode(&request.into_inner().value)?;
+        if self.pulses.is_bound() {
+            return Err(pledged());
+        }
         payload(&raft.pre_vote(rpc).await.map_err(failed)?)
+    }
+
+    async fn pulse(&self, request: Request<Payload>) -> Result<Response<Payload>, Status> {
+        self.addressed(&request)?;
+        payload(&self.pulses.answer(decode(&request.into_inner().value)?))
     }
 
     async fn install_snapshot(

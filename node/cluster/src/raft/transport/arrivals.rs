@@ -1,0 +1,84 @@
+//! Two servers behind one listener: connections for leases are served by the thread of pulses, all
+//! others by Raft's runtime.
+
+use super::{
+    MAX_MESSAGE, forward,
+    server::{MemberConnection, RpcHandler},
+};
+use evergate_links::{BoxStream as Link, adopt, tls::LEASE_PROTOCOL};
+use evergate_proto::cluster::member_server::MemberServer;
+use std::{io, time::Duration};
+use tokio::{runtime::Handle, sync::mpsc, task::JoinSet};
+use tokio_rustls::server::TlsStream;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::transport::Server;
+
+/// Calls per connection that may be reset before being accepted: a few seconds' worth of leases and
+/// heartbeats.
+const RESET_CALLS: usize = 1024;
+
+/// Maximum concurrent calls per connection. Members need only a few.
+const CALLS: usize = 64;
+
+/// Takes connections to one server.
+pub(super) type Entrance = mpsc::Sender<io::Result<MemberConnection>>;
+
+/// Where authenticated connections go.
+#[derive(Clone)]
+pub(super) struct Arrivals {
+    usual: Entrance,
+    leases: Entrance,
+    lease_runtime: Handle,
+}
+
+impl Arrivals {
+    /// Starts both servers in this set.
+    pub(super) fn start(handler: &RpcHandler, servers: &mut JoinSet<io::Result<()>>) -> Self {
+        let mut start = |runtime: &Handle| {
+            let (entrance, incoming) = mpsc::channel(16);
+            servers.spawn_on(serve(handler.clone(), incoming), runtime);
+            entrance
+        };
+        let lease_runtime = handler.pulses.runtime().clone();
+        Self {
+            usual: start(&Handle::current()),
+            leases: start(&lease_runtime),
+            lease_runtime,
+        }
+    }
+
+    /// Picks the server for a connection, and binds the connection to its runtime.
+    pub(super) fn direct(&self, stream: &mut TlsStream<Link>) -> io::Result<&Entrance> {
+        let (link, session) = stream.get_mut();
+        if session.alpn_protocol() != Some(LEASE_PROTOCOL) {
+            return Ok(&self.usual);
+        }
+        let _entered = self.lease_runtime.enter();
+        adopt(link).map(|()| &self.leases)
+    }
+}
+
+async fn serve(
+    handler: RpcHandler,
+    incoming: mpsc::Receiver<io::Result<MemberConnection>>,
+) -> io::Result<()> {
+    let forward = forward::service(handler.clone());
+    let service = MemberServer::new(handler)
+        .max_decoding_message_size(MAX_MESSAGE)
+        .max_encoding_message_size(MAX_MESSAGE);
+    Server::builder()
+        .concurrency_limit_per_connection(CALLS)
+        // When a partition heals, calls that timed out during it arrive all at once, already reset.
+        // This is not an attack, as only members get here, and closing the connection would cost
+        // the lease.
+        .http2_max_pending_accept_reset_streams(Some(RESET_CALLS))
+        .initial_stream_window_size(4 << 20)
+        .initial_connection_window_size(8 << 20)
+        .http2_keepalive_interval(Some(Duration::from_secs(5)))
+        .http2_keepalive_timeout(Some(Duration::from_secs(5)))
+        .add_service(service)
+        .add_service(forward)
+        .serve_with_incoming(ReceiverStream::new(incoming))
+        .await
+        .map_err(io::Error::other)
+}

@@ -1,0 +1,63 @@
+//! Real-time priority and locked memory for the threads that keep leases (`cluster.realtime`).
+
+use evergate_host::realtime;
+use std::{
+    collections::BTreeSet,
+    io,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
+use tracing::warn;
+
+/// Whether this process asks for real-time treatment, and what it was refused. It runs on without.
+/// Clones share the refusals.
+#[derive(Clone, Debug)]
+pub struct Realtime {
+    wanted: bool,
+    refused: Arc<Mutex<BTreeSet<String>>>,
+}
+
+impl Realtime {
+    pub(crate) fn new(wanted: bool) -> Self {
+        Self {
+            wanted,
+            refused: Arc::default(),
+        }
+    }
+
+    /// What the system has refused, and how to allow it.
+    pub fn refusals(&self) -> Vec<String> {
+        self.refused().iter().cloned().collect()
+    }
+
+    /// Raises the priority of the calling thread.
+    pub(super) fn raise_thread(&self) {
+        self.ask(
+            realtime::raise_thread,
+            "the threads that keep leases have no real-time priority",
+            "CAP_SYS_NICE or an RLIMIT_RTPRIO of 10, and a control group that allows it",
+        );
+    }
+
+    pub(super) fn lock_memory(&self) {
+        self.ask(
+            realtime::lock_memory,
+            "its memory is not locked",
+            "CAP_IPC_LOCK or an unlimited RLIMIT_MEMLOCK",
+        );
+    }
+
+    fn ask(&self, call: fn() -> io::Result<()>, lack: &str, needs: &str) {
+        let Some(Err(error)) = self.wanted.then(call) else {
+            return;
+        };
+        let text =
+            format!("{lack} ({error}), so a busy host may cost it a lease: that needs {needs}");
+        if self.refused().insert(text.clone()) {
+            warn!(event = "realtime-refused", "{text}");
+        }
+    }
+
+    fn refused(&self) -> MutexGuard<'_, BTreeSet<String>> {
+        self.refused.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

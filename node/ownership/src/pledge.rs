@@ -1,0 +1,122 @@
+//! A member's promise to its leader not to elect another for a while.
+//!
+//! Raft makes the same promise with each heartbeat, but answers only after the disk has caught up.
+//! A pledge needs no disk: a member that restarts waits for as long as one lasts.
+
+use std::time::{Duration, Instant};
+
+/// What a member has promised, and which leaders it can still promise something.
+///
+/// Every vote of the member must pass through it, including those for itself.
+#[derive(Debug)]
+pub struct Pledge {
+    lasts: Duration,
+    /// Leaders of earlier terms may have been replaced with this member's vote.
+    term: u64,
+    until: Option<Instant>,
+    /// Requests for a vote that Raft has not answered yet.
+    ballots: usize,
+}
+
+impl Pledge {
+    /// A member whose pledges last this long, and whose stored vote is of this term.
+    pub fn new(lasts: Duration, term: u64) -> Self {
+        Self {
+            lasts,
+            term,
+            until: None,
+            ballots: 0,
+        }
+    }
+
+    /// Promises the leader of `term` not to vote from `since` on, and returns until when. `None` if
+    /// this member has voted in a later term, or may be doing so.
+    #[must_use]
+    pub fn give(&mut self, term: u64, since: Instant) -> Option<Instant> {
+        if self.ballots > 0 || term < self.term {
+            return None;
+        }
+        self.term = term;
+        self.until = self.until.max(Some(since + self.lasts));
+        self.until
+    }
+
+    /// Whether the member must not vote.
+    pub fn binds(&self, now: Instant) -> bool {
+        self.until.is_some_and(|until| now < until)
+    }
+
+    /// Whether the member has taken part in a term after this one.
+    pub fn is_past(&self, term: u64) -> bool {
+        term < self.term
+    }
+
+    /// Raft is asked for a vote. Nothing is promised until [`Self::close_ballot`].
+    pub fn open_ballot(&mut self) {
+        self.ballots += 1;
+    }
+
+    /// Raft has answered; `cast` is the term if it may have voted.
+    pub fn close_ballot(&mut self, cast: Option<u64>) {
+        self.ballots = self.ballots.saturating_sub(1);
+        self.voted(cast.unwrap_or_default());
+    }
+
+    /// The member has voted in this term, for itself or another.
+    pub fn voted(&mut self, term: u64) {
+        self.term = self.term.max(term);
+    }
+
+    /// Ends the promise to the leader of this term, which is known to rely on it no more.
+    pub fn release(&mut self, term: u64) {
+        if self.term <= term {
+            (self.term, self.until) = (term.saturating_add(1), None);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[expect(clippy::disallowed_methods, reason = "any point in time will do")]
+    fn in_term_5() -> (Pledge, impl Fn(u64) -> Instant) {
+        let start = Instant::now();
+        let at = move |ms| start + Duration::from_millis(ms);
+        (Pledge::new(Duration::from_millis(100), 5), at)
+    }
+
+    #[test]
+    fn a_pledge_binds_for_its_time_and_is_never_shortened() {
+        let (mut pledge, at) = in_term_5();
+        assert!(!pledge.binds(at(0)));
+        assert_eq!(pledge.give(5, at(20)), Some(at(120)));
+        assert_eq!(pledge.give(5, at(10)), Some(at(120)));
+        assert!(pledge.binds(at(119)) && !pledge.binds(at(120)));
+    }
+
+    #[test]
+    fn nothing_is_promised_to_a_leader_that_this_member_may_have_replaced() {
+        let (mut pledge, at) = in_term_5();
+        assert_eq!(pledge.give(4, at(0)), None, "the stored vote is later");
+        pledge.open_ballot();
+        assert_eq!(pledge.give(5, at(0)), None, "the vote is undecided");
+        pledge.close_ballot(None);
+        assert!(pledge.give(5, at(0)).is_some(), "the vote was refused");
+        pledge.open_ballot();
+        pledge.close_ballot(Some(6));
+        assert_eq!(pledge.give(5, at(200)), None);
+        assert!(pledge.give(6, at(200)).is_some() && pledge.is_past(5));
+    }
+
+    #[test]
+    fn a_release_frees_from_that_leader_alone_and_for_good() {
+        let (mut pledge, at) = in_term_5();
+        assert!(pledge.give(5, at(0)).is_some());
+        pledge.release(4);
+        assert!(pledge.binds(at(1)));
+        pledge.release(5);
+        assert_eq!(pledge.give(5, at(1)), None, "a pulse that was under way");
+        assert!(!pledge.binds(at(1)));
+    }
+}
