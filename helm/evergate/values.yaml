@@ -159,6 +159,10 @@ controller:
   resources:
     requests: {cpu: 50m, memory: 64Mi}
 
+# Adds SYS_NICE and IPC_LOCK, for a config.cluster.lease below 350ms. They take effect with an image
+# from `helm/build-image --realtime`, which does not start without them.
+realtimeCapabilities: false
+
 # A device plugin's resource that provides /dev/net/tun. If empty, the node's device is mounted.
 tunResource: ""
 # The pods' sysctls, with mode service, such as net.ipv6.conf.all.forwarding for IPv6 inside of
