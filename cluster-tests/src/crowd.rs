@@ -21,6 +21,9 @@ use std::time::Duration;
 /// The network of the peers' inner addresses.
 const CLIENT_NET: &str = "10.128.0.0/9";
 
+/// The environment of members that start a witness. Builds without one ignore it.
+pub const WITNESSED: &[(&str, &str)] = &[("EVERGATE_WITNESS", "child")];
+
 /// Dropped packet counts by location and reason.
 pub type Drops = BTreeMap<String, u64>;
 
@@ -33,6 +36,8 @@ pub struct Crowd {
     pub lab: Lab,
     /// The gateway's name.
     pub gateway: String,
+    /// The environment that members are started with.
+    pub env: &'static [(&'static str, &'static str)],
 }
 
 impl Crowd {
@@ -42,6 +47,20 @@ impl Crowd {
     /// # Errors
     /// If they do not start.
     pub fn start(pace: Pace, change: impl Fn(&mut Connection)) -> Result<Self> {
+        let mut crowd = Self::unstarted(pace, 1, change)?;
+        crowd.run()?;
+        Ok(crowd)
+    }
+
+    /// Sets up the hosts and files of members with so many gateways. Peers use the first.
+    ///
+    /// # Errors
+    /// If the system refuses.
+    pub fn unstarted(
+        pace: Pace,
+        gateways: usize,
+        change: impl Fn(&mut Connection),
+    ) -> Result<Self> {
         let mut lab = Lab::new(1500)?;
         lab.add_peer(1)?;
         wire(&mut lab, MEMBERS)?;
@@ -52,19 +71,29 @@ impl Crowd {
             forming: MEMBERS,
             pace,
         };
-        let gateway = Gateway::usual();
-        let gateways = std::slice::from_ref(&gateway);
-        let mut members = configure(&lab, plan, gateways, &peers.mirrored(), |_| None)?;
-        for member in &mut members {
-            member.spawn(&[])?;
-        }
-        let mut crowd = Self {
+        let gateways = Gateway::several(gateways);
+        let members = configure(&lab, plan, &gateways, &peers.mirrored(), |_| None)?;
+        Ok(Self {
             members,
             lab,
-            gateway: gateway.name,
-        };
-        crowd.active()?;
-        Ok(crowd)
+            gateway: Gateway::usual().name,
+            env: &[],
+        })
+    }
+
+    /// Adds lines to the `[cluster]` of each member, which it reads when it starts.
+    pub fn configure_cluster(&self, lines: &str) -> Result<()> {
+        let table = format!("[cluster]\n{lines}\n");
+        let mut members = self.members.iter();
+        members.try_for_each(|member| member.reconfigure("[cluster]\n", &table))
+    }
+
+    /// Starts the members, and waits until one serves the gateway.
+    pub fn run(&mut self) -> Result<()> {
+        for member in &mut self.members {
+            member.spawn(self.env)?;
+        }
+        self.active().map(drop)
     }
 
     /// The connection of the simulated peers, from their view.
@@ -101,7 +130,7 @@ impl Crowd {
 
     /// Restarts a killed member and waits until it has caught up.
     pub fn start_again(&mut self, n: usize) -> Result<()> {
-        self.members[n].start_again(&[])?;
+        self.members[n].start_again(self.env)?;
         let name = format!("m{}", n + 1);
         until(secs(60), "the member has caught up", || {
             let leader = self.leader()?;

@@ -15,6 +15,7 @@ pub mod cluster;
 pub mod collector;
 pub mod connection;
 pub mod crowd;
+pub mod death;
 pub mod decrypt;
 pub mod drops;
 pub mod duo;
@@ -108,6 +109,20 @@ pub fn until(
         // A condition that has taken seconds is not worth asking for fifty times a second.
         let pause = pause.max((started.elapsed() / 10).min(millis(300)));
         std::thread::sleep(pause.clamp(millis(20), secs(1) * patience()));
+    }
+}
+
+/// Reads a setting of a measuring program from the environment.
+///
+/// # Errors
+/// If it is set to something else than a `T`.
+pub fn setting<T: std::str::FromStr>(name: &str, usual: T) -> Result<T>
+where
+    T::Err: std::error::Error + Send + Sync + 'static,
+{
+    match std::env::var(name) {
+        Ok(text) => anyhow::Context::with_context(text.parse(), || format!("{name}={text}")),
+        Err(_) => Ok(usual),
     }
 }
 

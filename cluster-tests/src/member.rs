@@ -59,6 +59,8 @@ pub struct Member {
     process: Option<Process>,
     namespace: String,
     dir: PathBuf,
+    /// The binary that it runs, if not the one under test.
+    program: Option<String>,
 }
 
 impl Member {
@@ -85,6 +87,7 @@ impl Member {
             process: None,
             namespace: lab.namespace(host),
             dir,
+            program: None,
         };
         run(&[&binary()?, "keygen", "--out", &member.path("key")?])?;
         member.write_config(connections, pools)?;
@@ -103,7 +106,13 @@ impl Member {
             process: None,
             namespace: lab.namespace(host),
             dir,
+            program: None,
         })
+    }
+
+    /// Has the member run another binary from its next start on.
+    pub fn use_program(&mut self, program: &str) {
+        self.program = Some(program.to_owned());
     }
 
     fn write_config(&self, connections: &[Connection], pools: &[Pool]) -> Result<()> {
@@ -160,7 +169,7 @@ impl Member {
         self.process = None;
         let keys = self.dir.join("keys");
         std::fs::create_dir_all(&keys)?;
-        let program = binary()?;
+        let program = self.program.clone().map_or_else(binary, Ok)?;
         let config = self.path("evergate.toml")?;
         let mut command = vec!["ip", "netns", "exec", &self.namespace];
         // In a mount namespace of its own, so that nothing of this machine changes.

@@ -37,6 +37,7 @@ fn main() -> Result<()> {
     let peer = Member::start(&lab, &host, std::slice::from_ref(&probe), &[])?;
     peer.initiate(&probe.name, &probe.name)?;
     let mut crowd = Crowd {
+        env: &[],
         members: vec![member],
         lab,
         gateway: String::new(),

@@ -91,6 +91,7 @@ fn a_reader_that_was_away_for_too_long_is_told_how_much_it_has_missed() -> Resul
         &[("EVERGATE_LOG", "warn")],
     )?;
     let mut crowd = Crowd {
+        env: &[],
         members: vec![member],
         lab,
         gateway: String::new(),

@@ -5,8 +5,10 @@
 //! address behind the gateway. Commands are read from standard input, one per line, and answered
 //! with one line of JSON:
 //!
-//! - `kill PID` starts some handshakes, kills the process while they are in flight, and waits until
-//!   every SA has a reply again and the handshakes have succeeded or failed;
+//! - `kill PID [SIGNAL]` starts some handshakes, kills the process while they are in flight, and
+//!   waits until every SA has a reply again and the handshakes have succeeded or failed;
+//! - `pause` stops the echo requests, without an answer; `resume` sends them, and tells how many
+//!   SAs are `missing` once all have had a reply or patience has run out;
 //! - `begin`, and later `end`, reports on the time in between;
 //! - `quit`, or the end of the input, prints a final report.
 
@@ -34,6 +36,8 @@ const SETTLE: Duration = Duration::from_millis(500);
 const GRACE: Duration = Duration::from_millis(300);
 /// Delay from the first handshakes to the kill, enough for some to send their second message.
 const HALF_WAY: Duration = Duration::from_millis(4);
+/// Interval at which IKE is served during a pause.
+const IDLE: Duration = Duration::from_millis(10);
 
 /// Arguments of `evergate bench traffic`.
 #[derive(Debug, clap::Args)]
@@ -84,6 +88,7 @@ pub(super) fn run(options: &Options) -> anyhow::Result<()> {
         half_open: options.half_open,
         began: Instant::now(),
         stall: Duration::ZERO,
+        paused: false,
     };
     bench.obey(&super::commands())
 }
@@ -96,6 +101,7 @@ struct Bench<'s> {
     /// Start of the current window.
     began: Instant,
     stall: Duration,
+    paused: bool,
 }
 
 impl Bench<'_> {
@@ -105,11 +111,20 @@ impl Bench<'_> {
                 Ok(line) => match line.split_whitespace().collect::<Vec<_>>()[..] {
                     ["begin"] => self.begin(),
                     ["end"] => self.end("window", None)?,
-                    ["kill", pid] => self.kill(pid.parse().context("kill PID")?)?,
+                    ["kill", pid] => self.kill(pid, "SIGKILL")?,
+                    ["kill", pid, signal] => self.kill(pid, signal)?,
+                    ["pause"] => self.paused = true,
+                    ["resume"] => self.resume()?,
                     ["quit"] => return self.end("quit", None),
-                    _ => bail!("{line:?} is no command: kill PID, begin, end or quit"),
+                    _ => bail!(
+                        "{line:?} is no command: kill PID [SIGNAL], begin, end, pause, resume or quit"
+                    ),
                 },
                 Err(TryRecvError::Disconnected) => return self.end("quit", None),
+                Err(TryRecvError::Empty) if self.paused => {
+                    self.load.serve(&mut |_| {})?;
+                    std::thread::sleep(IDLE);
+                }
                 Err(TryRecvError::Empty) => self.turn()?,
             }
         }
@@ -135,6 +150,17 @@ impl Bench<'_> {
         (self.began, self.stall) = (Instant::now(), Duration::ZERO);
     }
 
+    /// Begins a window, and runs until every SA has had a reply in it.
+    fn resume(&mut self) -> anyhow::Result<()> {
+        self.paused = false;
+        self.begin();
+        while self.flow.silent() > 0 && self.began.elapsed() < self.patience {
+            self.turn()?;
+        }
+        let line = serde_json::json!({ "what": "resume", "missing": self.flow.silent() });
+        Ok(writeln!(std::io::stdout(), "{line}")?)
+    }
+
     /// Ends the current window and reports on it.
     fn end(&mut self, what: &'static str, half_open: Option<HalfOpen>) -> anyhow::Result<()> {
         let took = self.began.elapsed();
@@ -155,7 +181,9 @@ impl Bench<'_> {
     }
 
     /// Kills a process under traffic and handshakes.
-    fn kill(&mut self, pid: i32) -> anyhow::Result<()> {
+    fn kill(&mut self, pid: &str, signal: &str) -> anyhow::Result<()> {
+        let pid = Pid::from_raw(pid.parse().context("kill PID")?);
+        let signal: Signal = signal.parse().context("kill PID SIGNAL")?;
         // Wait until the SAs from the previous kill are deleted.
         let deadline = Instant::now() + self.patience;
         while self.load.busy() > 0 && Instant::now() < deadline {
@@ -170,7 +198,7 @@ impl Bench<'_> {
         let decided = |load: &Load<'_>| (load.tally().latencies().len(), load.tally().failed());
         let (at_kill, before) = (self.load.busy(), decided(&self.load));
         self.begin();
-        kill(Pid::from_raw(pid), Signal::SIGKILL).context("cannot kill the process")?;
+        kill(pid, signal).context("cannot kill the process")?;
         let deadline = self.began + self.patience;
         while self.flow.silent() > 0 && Instant::now() < deadline {
             self.turn()?;

@@ -1,0 +1,275 @@
+//! Measures deaths of the active member, and handovers, with traffic on a thousand SAs: of one
+//! build, or of two in turns. `cluster-tests/measure-kills` builds and starts it.
+
+mod report;
+
+use anyhow::{Context, ensure};
+use evergate_cluster_tests::capture::now;
+use evergate_cluster_tests::cluster::{MEMBERS, Pace};
+use evergate_cluster_tests::crowd::{Bench, Crowd, WITNESSED};
+use evergate_cluster_tests::death::Death;
+use evergate_cluster_tests::{Result, log, millis, secs, setting, until};
+use report::{brief, number, report, say};
+use serde_json::{Value, json};
+use std::fs::OpenOptions;
+use std::io::Write;
+use std::time::Instant;
+
+fn main() -> Result<()> {
+    let arguments: Vec<String> = std::env::args().skip(1).collect();
+    if let Some(("--report", files)) = arguments.split_first().map(|(a, b)| (a.as_str(), b)) {
+        let mut lines = Vec::new();
+        for file in files {
+            let text = std::fs::read_to_string(file).context(file.clone())?;
+            for line in text.lines() {
+                lines.push(serde_json::from_str(line)?);
+            }
+        }
+        return report(&lines);
+    }
+    let old = std::env::var("OLD_BIN").ok();
+    let deaths = setting("DEATHS", "kill".to_owned())?;
+    let deaths = deaths.split_whitespace().map(str::parse);
+    let plan = Plan {
+        kills: arguments.first().map_or(Ok(100), |n| n.parse())?,
+        deaths: deaths.collect::<Result<_>>()?,
+        drains: setting("DRAINS", if old.is_some() { 0 } else { 20 })?,
+        sas: setting("SAS", 1000)?,
+        minutes: setting("MINUTES", 60)?,
+        old,
+    };
+    ensure!(!plan.deaths.is_empty(), "DEATHS is empty");
+    let lines = run(&plan)?;
+    report(&lines)
+}
+
+/// Parameters of the run.
+struct Plan {
+    /// For each build.
+    kills: usize,
+    deaths: Vec<Death>,
+    drains: usize,
+    sas: usize,
+    /// Time limit after which no new round starts.
+    minutes: u64,
+    /// The binary to compare with.
+    old: Option<String>,
+}
+
+fn run(plan: &Plan) -> Result<Vec<Value>> {
+    let end = Instant::now() + secs(plan.minutes * 60);
+    let mut results = match std::env::var_os("RESULTS") {
+        Some(path) => Some(OpenOptions::new().create(true).append(true).open(path)?),
+        None => None,
+    };
+    let mut lines = Vec::new();
+    let mut keep = |build: &str, mut line: Value| -> Result<Value> {
+        line["build"] = build.into();
+        if let Some(file) = &mut results {
+            writeln!(file, "{line}")?;
+        }
+        lines.push(line.clone());
+        Ok(line)
+    };
+    let mut runs = Vec::new();
+    for program in plan.old.as_deref().map(Some).into_iter().chain([None]) {
+        let mut run = Run::start(plan, program)?;
+        keep(run.build, run.turn(Run::quiet)?)?;
+        runs.push(run);
+    }
+    // Each kind of death hits a follower, and then the leader.
+    let deaths = plan.deaths.iter().cycle();
+    let kills = deaths.flat_map(|death| [false, true].map(|leader| Some((*death, leader))));
+    let drains = std::iter::repeat_n(None, plan.drains);
+    for (round, what) in (1..).zip(kills.take(plan.kills).chain(drains)) {
+        if Instant::now() > end {
+            say("the time is over")?;
+            break;
+        }
+        for run in &mut runs {
+            let line = run.turn(|run| match what {
+                Some((death, leader)) => run.kill(death, leader),
+                None => run.drain(),
+            })?;
+            say(&format!("{round:>3}: {}", brief(&keep(run.build, line)?)))?;
+        }
+    }
+    for run in runs {
+        keep(run.build, run.finish()?)?;
+    }
+    Ok(lines)
+}
+
+/// One build's cluster and peers.
+struct Run {
+    build: &'static str,
+    bench: Bench,
+    crowd: Crowd,
+    sas: usize,
+    /// Whether it takes turns with another. Moves and returns are then not measured, to save time.
+    alternates: bool,
+}
+
+impl Run {
+    /// Starts the old binary if one is given, else the new one.
+    fn start(plan: &Plan, old: Option<&str>) -> Result<Self> {
+        let mut crowd = Crowd::unstarted(Pace::Usual, 1, |_| {})?;
+        crowd.env = WITNESSED;
+        if let Some(program) = old {
+            for member in &mut crowd.members {
+                member.use_program(program);
+            }
+        } else if let Ok(lease) = std::env::var("LEASE") {
+            crowd.configure_cluster(&format!("lease = {lease:?}"))?;
+        }
+        crowd.run()?;
+        let close = setting("CLOSE", "100".to_owned())?;
+        let half_open = setting("HALF_OPEN", "8".to_owned())?;
+        Ok(Self {
+            build: if old.is_some() { "old" } else { "new" },
+            bench: crowd.traffic(plan.sas, &["--close", &close, "--half-open", &half_open])?,
+            crowd,
+            sas: plan.sas,
+            alternates: plan.old.is_some(),
+        })
+    }
+
+    /// Acts under traffic. Only one build at a time has traffic.
+    fn turn(&mut self, act: impl FnOnce(&mut Self) -> Result<Value>) -> Result<Value> {
+        self.bench.ask("resume")?;
+        let line = act(self)?;
+        if self.alternates {
+            self.bench.say("pause")?;
+        }
+        Ok(line)
+    }
+
+    /// Measures a baseline: the same traffic without any disruption.
+    fn quiet(&mut self) -> Result<Value> {
+        let window = self.during(|_| {
+            std::thread::sleep(secs(3));
+            Ok(())
+        })?;
+        Ok(json!({ "what": "quiet", "window": window }))
+    }
+
+    /// Measures traffic as peers see it, during an action and shortly after.
+    fn during(&mut self, act: impl FnOnce(&mut Crowd) -> Result<()>) -> Result<Value> {
+        let before = self.crowd.drops()?;
+        self.bench.say("begin")?;
+        act(&mut self.crowd)?;
+        std::thread::sleep(millis(500));
+        let mut window = self.bench.ask("end")?;
+        let mut dropped = self.crowd.drops()?;
+        for (what, count) in &mut dropped {
+            // A member that started meanwhile counts from zero.
+            *count -= before.get(what).filter(|b| *b <= count).unwrap_or(&0);
+        }
+        dropped.retain(|_, count| *count > 0);
+        window["dropped"] = json!(dropped);
+        Ok(window)
+    }
+
+    /// Kills the active member, as leader or follower, and restarts it.
+    fn kill(&mut self, death: Death, leader: bool) -> Result<Value> {
+        // No handover happens if the gateway is already in place. Any move also runs under traffic.
+        let before = self.crowd.active()?;
+        let moved = self.on_the_side(|crowd| crowd.place(leader).map(drop))?;
+        let dead = self.crowd.active()?;
+        let doomed = death.prepare(&mut self.crowd, dead)?;
+        // Let all members and their connections recover from the last kill, for which the other
+        // build's turn has left time.
+        std::thread::sleep(if self.alternates {
+            millis(200)
+        } else {
+            secs(1)
+        });
+        let offsets = self.crowd.log_offsets()?;
+        let (window, struck) = if let Some(signal) = death.signal() {
+            // The bench sends the signal itself, in the middle of its handshakes.
+            let pid = self.crowd.pid(dead)?;
+            (self.bench.ask(&format!("kill {pid} {signal}"))?, None)
+        } else {
+            self.bench.say("begin")?;
+            doomed.strike(&mut self.crowd)?;
+            let struck = now();
+            until(secs(30), "another member serves", || {
+                let logs = self.crowd.logs_but(dead, &offsets)?;
+                Ok(log::first(&logs, "gateway-taken", 0).is_some())
+            })?;
+            let mut window = self.bench.ask("end")?;
+            // Replies from before the death do not show that an SA has survived it.
+            window["missing"] = self.bench.ask("resume")?["missing"].take();
+            (window, Some(struck))
+        };
+        doomed.bury(&mut self.crowd)?;
+        let successor = self.crowd.active()?;
+        let trace = trace(&self.crowd.logs_but(dead, &offsets)?, struck, &window)?;
+        let known = self.crowd.sas(successor)?;
+        if self.alternates {
+            self.bench.say("pause")?;
+        }
+        let rejoin = self.on_the_side(|crowd| crowd.start_again(dead))?;
+        Ok(json!({
+            "what": "kill", "death": death.name(), "leader": leader, "killed": dead + 1, "successor": successor + 1,
+            "window": window, "trace": trace, "known": [known.0, known.1], "rejoin": rejoin,
+            "handover": moved.filter(|_| before != dead),
+        }))
+    }
+
+    /// Does what a kill needs, and measures that too unless builds alternate.
+    fn on_the_side(&mut self, act: impl FnOnce(&mut Crowd) -> Result<()>) -> Result<Option<Value>> {
+        match self.alternates {
+            true => act(&mut self.crowd).map(|()| None),
+            false => self.during(act).map(Some),
+        }
+    }
+
+    /// Takes the gateway away from the member that has it.
+    fn drain(&mut self) -> Result<Value> {
+        let from = self.crowd.active()?;
+        let name = format!("m{}", from + 1);
+        std::thread::sleep(millis(500));
+        let window = self.during(|crowd| crowd.members[from].ctl(&["drain", &name]).map(drop))?;
+        let to = self.crowd.active()?;
+        ensure!(to != from, "nothing was handed over");
+        self.crowd.members[from].ctl(&["drain", &name, "--undo"])?;
+        Ok(json!({ "what": "drain", "from": from + 1, "to": to + 1, "window": window }))
+    }
+
+    /// Collects the final state.
+    fn finish(mut self) -> Result<Value> {
+        let last = self.bench.ask("quit")?;
+        let known = (0..MEMBERS).map(|n| self.crowd.sas(n));
+        let known = known.collect::<Result<Vec<_>>>()?;
+        let dropped = self.crowd.dropped_at_peers()?;
+        self.crowd.lab.passed();
+        Ok(json!({
+            "what": "end", "sas": self.sas, "window": last, "dropped_at_peers": dropped,
+            "known": known.iter().map(|(ike, children)| [ike, children]).collect::<Vec<_>>(),
+        }))
+    }
+}
+
+/// Breaks a gap down into phases, in milliseconds. `struck` is the time of the death, unless the
+/// window begins with it: only then do its first answers mark the end of the gap.
+fn trace(logs: &str, struck: Option<u64>, window: &Value) -> Result<Value> {
+    let began = window["began_us"].as_u64().context("no time")?;
+    let killed = struck.unwrap_or(began);
+    let when = |event: &str| log::first(logs, event, 0);
+    let between = |from: u64, to: u64| (to as f64 - from as f64).max(0.0) / 1000.0;
+    let assigned = when("assigning").context("nobody assigned the gateway")?;
+    let prepared = when("gateway-prepared").context("nobody prepared the gateway")?;
+    let taken = when("gateway-taken").context("nobody took the gateway")?;
+    let soonest = number(&window["soonest_ms"]);
+    let last = number(&window["first_answer"]["worst_ms"]);
+    Ok(json!({
+        "elected_ms": when("leads").filter(|at| *at <= assigned).map(|at| between(killed, at)),
+        "detection_ms": between(killed, assigned),
+        "commit_ms": between(assigned, prepared),
+        "address_ms": between(prepared, taken),
+        // The first packet may precede the log line.
+        "first_packet_ms": struck.is_none().then(|| (soonest - between(killed, taken)).max(0.0)),
+        "last_sa_ms": struck.is_none().then(|| (last - soonest).max(0.0)),
+    }))
+}

@@ -1,0 +1,136 @@
+//! Counts the leases that clusters lose while nothing fails, with several durations side by side.
+//! `cluster-tests/measure-leases` builds and starts it.
+
+use anyhow::{Context, ensure};
+use evergate_cluster_tests::cluster::{MEMBERS, Pace};
+use evergate_cluster_tests::crowd::{Bench, Crowd, WITNESSED};
+use evergate_cluster_tests::process::run;
+use evergate_cluster_tests::{Result, millis, secs, setting, until};
+use nix::sched::{CpuSet, sched_getaffinity, sched_setaffinity};
+use nix::unistd::{Pid, gettid};
+use serde_json::Value;
+use std::io::Write;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::thread::{sleep, spawn};
+use std::time::Instant;
+
+/// The log events that are counted: a lost lease, an election, and a takeover.
+const EVENTS: [&str; 3] = ["lease-over", "leads", "assigning"];
+
+/// The longest stall of a CPU since it was last read, in milliseconds.
+static STALL_MS: AtomicU64 = AtomicU64::new(0);
+
+fn main() -> Result<()> {
+    let minutes: u64 = std::env::args().nth(1).map_or(Ok(60), |n| n.parse())?;
+    let leases = setting("LEASES", "150ms 350ms".to_owned())?;
+    let clusters = leases.split_whitespace().map(Watched::start);
+    let mut clusters = clusters.collect::<Result<Vec<_>>>()?;
+    watch_cpus()?;
+    for cluster in &mut clusters {
+        cluster.before = cluster.counts()?;
+    }
+    let began = Instant::now();
+    say("so far: leases lost, elections, takeovers; in each minute: the longest stall of a CPU")?;
+    for minute in 1..=minutes {
+        sleep(secs(60 * minute).saturating_sub(began.elapsed()));
+        let mut line = format!("{minute:>4} min");
+        for cluster in &clusters {
+            line += &format!("   {}: {:?}", cluster.name, cluster.counts()?);
+        }
+        let stall = STALL_MS.swap(0, Ordering::Relaxed);
+        let load = std::fs::read_to_string("/proc/loadavg")?;
+        let load = load.split(' ').next().unwrap_or_default();
+        say(&format!("{line}   stall {stall} ms, load {load}"))?;
+    }
+    let hours = began.elapsed().as_secs_f64() / 3600.0;
+    clusters.into_iter().try_for_each(|c| c.finish(hours))
+}
+
+/// Three members with a gateway each.
+struct Watched {
+    name: String,
+    /// Its peers, whose traffic makes for a commit every 100 ms.
+    bench: Bench,
+    crowd: Crowd,
+    /// The counts of [`EVENTS`] when the measurement began.
+    before: [usize; 3],
+}
+
+impl Watched {
+    /// Starts a cluster by its description: a lease, and perhaps `,realtime=false` or the like.
+    fn start(name: &str) -> Result<Self> {
+        let (lease, more) = name.split_once(',').unwrap_or((name, ""));
+        let mut crowd = Crowd::unstarted(Pace::Usual, MEMBERS, |_| {})?;
+        crowd.env = WITNESSED;
+        crowd.configure_cluster(&format!("lease = {lease:?}\n{}", more.replace(',', "\n")))?;
+        crowd.run()?;
+        until(secs(60), "each member serves a gateway", || {
+            for member in &crowd.members {
+                let status = member.status()?;
+                let gateways = status["gateways"].as_array().context("no gateways")?;
+                ensure!(gateways.iter().any(|g| g["active"] == true), "{status}");
+            }
+            Ok(true)
+        })?;
+        Ok(Self {
+            name: name.to_owned(),
+            bench: crowd.traffic(setting("SAS", 10)?, &["--close", "0"])?,
+            crowd,
+            before: [0; 3],
+        })
+    }
+
+    /// How often each of [`EVENTS`] has happened.
+    fn counts(&self) -> Result<[usize; 3]> {
+        let logs = self.crowd.members.iter().map(|member| member.log());
+        let logs = logs.collect::<Result<String>>()?;
+        let count = |event: &str| logs.matches(&format!("event=\"{event}\"")).count();
+        Ok(std::array::from_fn(|n| count(EVENTS[n]) - self.before[n]))
+    }
+
+    fn finish(mut self, hours: f64) -> Result<()> {
+        let [lost, elections, takeovers] = self.counts()?.map(|count| count as f64 / hours);
+        let window: Value = self.bench.ask("quit")?;
+        say(&format!(
+            "\n{}: in an hour {lost:.1} leases lost, {elections:.1} elections, {takeovers:.1} takeovers; {} of {} echo requests unanswered",
+            self.name, window["unanswered"], window["requests"]
+        ))?;
+        // A member that has ended loses no lease, so all must answer.
+        for member in &self.crowd.members {
+            member.status()?;
+        }
+        say(self.crowd.members[0].ctl(&["doctor"])?.trim_end())?;
+        self.crowd.lab.passed();
+        Ok(())
+    }
+}
+
+/// Starts a thread on each CPU that outranks the members. What delays it is the kernel or the
+/// hypervisor, against which no priority helps.
+fn watch_cpus() -> Result<()> {
+    let allowed = sched_getaffinity(Pid::this())?;
+    for cpu in (0..CpuSet::count()).filter(|cpu| allowed.is_set(*cpu) == Ok(true)) {
+        let (tell, told) = std::sync::mpsc::channel();
+        spawn(move || {
+            let _ = tell.send(gettid());
+            let mut last = Instant::now();
+            loop {
+                sleep(millis(5));
+                let before = std::mem::replace(&mut last, Instant::now());
+                let late = (last - before).saturating_sub(millis(5)).as_millis();
+                STALL_MS.fetch_max(u64::try_from(late).unwrap_or(u64::MAX), Ordering::Relaxed);
+            }
+        });
+        let (thread, mut only) = (told.recv()?, CpuSet::new());
+        only.set(cpu)?;
+        sched_setaffinity(thread, &only)?;
+        if let Err(error) = run(&["chrt", "--fifo", "--pid", "20", &thread.to_string()]) {
+            say(&format!("stalls include waits for other programs: {error}"))?;
+        }
+    }
+    Ok(())
+}
+
+fn say(line: &str) -> Result<()> {
+    Ok(writeln!(std::io::stdout(), "{line}")?)
+}
