@@ -59,6 +59,11 @@ pub enum Encryption {
         /// Length of the key in bits.
         key_bits: u16,
     },
+    /// AES-GMAC (RFC 4543), which authenticates and does not encrypt: ESP only.
+    AesGmac {
+        /// Length of the key in bits.
+        key_bits: u16,
+    },
 }
 
 impl Encryption {
@@ -74,7 +79,8 @@ impl Encryption {
             | Self::AesGcm16Iiv { key_bits }
             | Self::AesCcm8Iiv { key_bits }
             | Self::AesCtr { key_bits }
-            | Self::AesCbc { key_bits } => key_bits,
+            | Self::AesCbc { key_bits }
+            | Self::AesGmac { key_bits } => key_bits,
             Self::ChaCha20Poly1305 | Self::ChaCha20Poly1305Iiv => 256,
         }
     }
@@ -132,6 +138,11 @@ impl Encryption {
     /// Whether it authenticates too, and is used without an integrity algorithm (RFC 7296 §3.3).
     pub fn is_aead(self) -> bool {
         self.icv_len() > 0
+    }
+
+    /// Whether it hides the payload. If not, it exists in ESP only.
+    pub fn encrypts(self) -> bool {
+        !matches!(self, Self::AesGmac { .. })
     }
 
     /// Whether its IV is not on the wire (RFC 8750), so that it exists in ESP only.

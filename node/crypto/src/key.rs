@@ -3,6 +3,7 @@
 use crate::{
     Cipher, Encryption, MAX_ICV_LEN,
     aead::{Aead, Algorithm, NONCE_LEN},
+    gmac,
     integrity::Mac,
     memory::prefetch,
     modes::{self, BLOCK, DetachedAead, UnauthenticatedCipher},
@@ -89,6 +90,7 @@ impl CipherLengths {
 enum ExpandedKey {
     /// AES-GCM, ChaCha20-Poly1305.
     Aead(Box<Aead>),
+    Gmac(Box<Aead>),
     Ccm(Box<dyn DetachedAead>),
     Ctr(Box<(Box<dyn UnauthenticatedCipher>, Mac)>),
     Cbc(Box<CbcKey>),
@@ -164,6 +166,11 @@ impl Key {
                 iv.copy_from_slice(&number.to_be_bytes()[..iv.len()]);
                 key.seal(&self.nonce(number), associated.aead, text, icv);
             }
+            ExpandedKey::Gmac(key) => {
+                iv.copy_from_slice(&number.to_be_bytes());
+                // The IV is covered, as in Figure 4 of RFC 4543 and in Linux, though §7 denies it.
+                gmac::sign(key, &self.nonce(number), &[associated.aead, iv, text], icv);
+            }
             ExpandedKey::Ccm(key) => {
                 iv.copy_from_slice(&number.to_be_bytes()[..iv.len()]);
                 key.seal(&self.nonce::<11>(number), associated.aead, text, icv);
@@ -211,6 +218,9 @@ impl Key {
         let (text, icv) = sealed.split_at_mut(text_len);
         match self.expanded() {
             ExpandedKey::Aead(key) => key.open(&self.nonce(number), associated.aead, text, icv),
+            ExpandedKey::Gmac(key) => {
+                gmac::verify(key, &self.nonce(number), &[associated.aead, iv, text], icv)
+            }
             ExpandedKey::Ccm(key) => {
                 key.open(&self.nonce::<11>(number), associated.aead, text, icv)
             }
@@ -259,6 +269,9 @@ impl Key {
             | Encryption::AesGcm8 { .. } => aead(Algorithm::AesGcm),
             Encryption::ChaCha20Poly1305 | Encryption::ChaCha20Poly1305Iiv => {
                 aead(Algorithm::ChaCha20Poly1305)
+            }
+            Encryption::AesGmac { .. } => {
+                Aead::new(Algorithm::AesGcm, key, encryption.icv_len()).map(ExpandedKey::Gmac)
             }
             Encryption::AesCcm16 { .. }
             | Encryption::AesCcm12 { .. }
@@ -321,7 +334,10 @@ impl Drop for Key {
     /// can carry them to the heap. IKE drops its key after each message, right above those frames.
     fn drop(&mut self) {
         const STACK_BYTES: usize = 32 * 1024;
-        if !matches!(self.expanded.get(), None | Some(ExpandedKey::Aead(_))) {
+        if !matches!(
+            self.expanded.get(),
+            None | Some(ExpandedKey::Aead(_) | ExpandedKey::Gmac(_))
+        ) {
             zeroize_stack::<STACK_BYTES>();
         }
     }

@@ -9,6 +9,7 @@
 mod aead;
 mod cipher;
 mod encryption;
+mod gmac;
 mod integrity;
 mod key;
 mod mac;

@@ -285,6 +285,7 @@ fn ciphers() -> Vec<Cipher> {
             Encryption::AesCcm8 { key_bits },
             Encryption::AesGcm16Iiv { key_bits },
             Encryption::AesCcm8Iiv { key_bits },
+            Encryption::AesGmac { key_bits },
         ];
         all.extend(aeads.map(Cipher::from));
         for encryption in [

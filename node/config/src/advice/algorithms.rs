@@ -19,8 +19,8 @@ const WEAK: [(&str, &str); 5] = [
 ];
 
 /// Parts of the keywords of algorithms that exist elsewhere.
-const UNSUPPORTED: [&str; 9] = [
-    "null", "gmac", "camellia", "serpent", "twofish", "bp", "ntru", "newhope", "frodo",
+const UNSUPPORTED: [&str; 8] = [
+    "null", "camellia", "serpent", "twofish", "bp", "ntru", "newhope", "frodo",
 ];
 
 /// Names in other programs, and ours.

@@ -79,6 +79,7 @@ static ENCRYPTION: &[Encryption] = &[
     Encryption::ChaCha20Poly1305Iiv,
     Encryption::AesCtr { key_bits: 256 },
     Encryption::AesCbc { key_bits: 256 },
+    Encryption::AesGmac { key_bits: 256 },
 ];
 
 /// The plane in user space: a TUN device and sockets.

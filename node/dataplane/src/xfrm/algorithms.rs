@@ -15,6 +15,7 @@ pub(super) static ENCRYPTION: &[Encryption] = &[
     Encryption::ChaCha20Poly1305,
     Encryption::AesCtr { key_bits: 256 },
     Encryption::AesCbc { key_bits: 256 },
+    Encryption::AesGmac { key_bits: 256 },
 ];
 
 /// The algorithms of a state with this key material: key, salt and integrity key, in this order.
@@ -86,6 +87,7 @@ fn encryption_name(encryption: Encryption) -> Option<&'static str> {
         Encryption::ChaCha20Poly1305 => "rfc7539esp(chacha20,poly1305)",
         Encryption::AesCtr { .. } => "rfc3686(ctr(aes))",
         Encryption::AesCbc { .. } => "cbc(aes)",
+        Encryption::AesGmac { .. } => "rfc4543(gcm(aes))",
         Encryption::AesGcm16Iiv { .. }
         | Encryption::AesCcm8Iiv { .. }
         | Encryption::ChaCha20Poly1305Iiv => return None,

@@ -85,7 +85,7 @@ fn rfc7634_example() {
 
 /// Cipher, ESN, sequence number, length of the inner packet, Next Header, ESP packet.
 #[rustfmt::skip]
-const KNOWN: [(Encryption, bool, u64, usize, u8, &str); 12] = [
+const KNOWN: [(Encryption, bool, u64, usize, u8, &str); 16] = [
     (Encryption::AesGcm16 { key_bits: 128 }, false, 0x1, 20, 4, "deadbeef000000010000000000000001526606ef4ca75179ab437422e33faa2755b553ce97f782a67a93dbee50f9082750921997313d33c6"),
     (Encryption::AesGcm16 { key_bits: 128 }, false, 0xffffffff, 21, 4, "deadbeefffffffff00000000ffffffff3f6c874ab38a6f8c0473c32ed18529cb89bc3cb6022f8accb71987009dc509f18736dbced5cde843"),
     (Encryption::AesGcm16 { key_bits: 128 }, true, 0x100000002, 22, 41, "deadbeef00000002000000010000000257134da670ab941a43a93d7d6f6ccae8af9fc27f4747afcfe5ea050a53ce3605dc5013fc3693f87e"),
@@ -98,6 +98,11 @@ const KNOWN: [(Encryption, bool, u64, usize, u8, &str); 12] = [
     (Encryption::ChaCha20Poly1305, false, 0xffffffff, 21, 4, "deadbeefffffffff00000000ffffffffd21c660442df8f4053c628c66ddc71dbcfd97e9a8e3740c895354b8df6672a6107af984646f97323"),
     (Encryption::ChaCha20Poly1305, true, 0x100000002, 22, 41, "deadbeef00000002000000010000000245d92d01a558314f3a61a6038fb734620081233f139995f662130f49c81bda7937c627ee0f43e067"),
     (Encryption::ChaCha20Poly1305, true, 0xfffffffffffffffe, 23, 41, "deadbeeffffffffefffffffffffffffe9e4749fdccf7e798fe27f39c9e6b3a4ae28a4d72efd4df032d2277af1d15d4a1f1abece8f9b1da32111cf74b"),
+    // By Scapy 2.6.1.
+    (Encryption::AesGmac { key_bits: 128 }, false, 0x1, 20, 4, "deadbeef00000001000000000000000114171a1d202326292c2f3235383b3e4144474a4d01020204266d8913c37c7296de183ae13ff6fd05"),
+    (Encryption::AesGmac { key_bits: 192 }, false, 0xffffffff, 21, 4, "deadbeefffffffff00000000ffffffff15181b1e2124272a2d303336393c3f4245484b4e51010104756616cf94785d278dc0e499d0de250b"),
+    (Encryption::AesGmac { key_bits: 256 }, true, 0x100000002, 22, 41, "deadbeef00000002000000010000000216191c1f2225282b2e3134373a3d404346494c4f525500298d8152ec186c4b6d550e03fd425b2d75"),
+    (Encryption::AesGmac { key_bits: 128 }, true, 0xfffffffffffffffe, 23, 41, "deadbeeffffffffefffffffffffffffe171a1d202326292c2f3235383b3e4144474a4d50535659010203032937eba571a50fdbfec1a88797eb5c8e15"),
 ];
 
 fn known_inner(len: usize) -> Vec<u8> {
@@ -274,6 +279,7 @@ fn ciphers() -> Vec<Cipher> {
         Encryption::ChaCha20Poly1305,
         Encryption::AesGcm16Iiv { key_bits },
         Encryption::AesCcm8Iiv { key_bits },
+        Encryption::AesGmac { key_bits },
         Encryption::ChaCha20Poly1305Iiv,
     ];
     let pairs = [

@@ -100,14 +100,16 @@ fn encryption(text: &str) -> Option<Encryption> {
         "ccm16" | "ccm128" => Encryption::AesCcm16 { key_bits },
         "gcm16iiv" => Encryption::AesGcm16Iiv { key_bits },
         "ccm8iiv" => Encryption::AesCcm8Iiv { key_bits },
+        "gmac" => Encryption::AesGmac { key_bits },
         _ => return None,
     })
 }
 
 /// The keywords of all algorithms, by transform type, without aliases.
 pub fn algorithms() -> [(&'static str, Vec<String>); 4] {
-    const MODES: [&str; 10] = [
+    const MODES: [&str; 11] = [
         "", "ctr", "gcm8", "gcm12", "gcm16", "gcm16iiv", "ccm8", "ccm8iiv", "ccm12", "ccm16",
+        "gmac",
     ];
     fn names<T>(table: &[(&str, T)]) -> Vec<String> {
         table.iter().map(|(name, _)| (*name).to_owned()).collect()
@@ -207,7 +209,9 @@ impl FromStr for IkeProposal {
         };
         for keyword in text.split('-') {
             match Keyword::parse(keyword)? {
-                Keyword::Encryption(e) if !e.implicit_iv() => add(&mut out.encryption, e),
+                Keyword::Encryption(e) if e.encrypts() && !e.implicit_iv() => {
+                    add(&mut out.encryption, e)
+                }
                 Keyword::Integrity(i) => add(&mut out.integrity, i),
                 Keyword::Prf(p) => add(&mut out.prf, p),
                 Keyword::Group(g) => add(&mut out.groups, g),
@@ -294,6 +298,7 @@ fn write_encryption(f: &mut fmt::Formatter<'_>, encryption: Encryption) -> fmt::
         Encryption::AesCcm8 { .. } => "ccm8",
         Encryption::AesGcm16Iiv { .. } => "gcm16iiv",
         Encryption::AesCcm8Iiv { .. } => "ccm8iiv",
+        Encryption::AesGmac { .. } => "gmac",
     };
     write!(f, "aes{}{mode}", encryption.key_bits())
 }

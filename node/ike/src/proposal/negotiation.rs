@@ -452,7 +452,7 @@ fn choose_optional_group(
 type OfKeyBits = fn(u16) -> Encryption;
 
 /// Ciphers by transform ID.
-const ENCRYPTIONS: [(u16, OfKeyBits); 12] = [
+const ENCRYPTIONS: [(u16, OfKeyBits); 13] = [
     (encr::AES_GCM_16, |key_bits| Encryption::AesGcm16 {
         key_bits,
     }),
@@ -473,6 +473,9 @@ const ENCRYPTIONS: [(u16, OfKeyBits); 12] = [
         key_bits,
     }),
     (encr::AES_CCM_8_IIV, |key_bits| Encryption::AesCcm8Iiv {
+        key_bits,
+    }),
+    (encr::NULL_AUTH_AES_GMAC, |key_bits| Encryption::AesGmac {
         key_bits,
     }),
     (encr::CHACHA20_POLY1305, |_| Encryption::ChaCha20Poly1305),

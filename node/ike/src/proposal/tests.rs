@@ -102,6 +102,7 @@ fn other_texts_are_refused_with_the_reason() {
             "aes256-prfsha256-x25519",
             missing("an integrity algorithm (such as sha256)"),
         ),
+        ("aes256gmac-prfsha256-x25519", misplaced("aes256gmac")),
         ("AES256GCM16-prfsha256-x25519", unknown("AES256GCM16")),
         ("aes256gcm16-prfsha256-x25519-esn", misplaced("esn")),
         ("prfsha256-x25519", missing("an encryption algorithm")),

@@ -370,6 +370,8 @@ pub mod encr {
     pub const AES_GCM_12: u16 = 19;
     /// AES-GCM with a 16-byte ICV.
     pub const AES_GCM_16: u16 = 20;
+    /// AES-GMAC: integrity without encryption.
+    pub const NULL_AUTH_AES_GMAC: u16 = 21;
     /// ChaCha20-Poly1305.
     pub const CHACHA20_POLY1305: u16 = 28;
     /// AES-CCM with an 8-byte ICV and an implicit IV.

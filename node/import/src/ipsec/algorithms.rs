@@ -33,7 +33,7 @@ const NAMES: [(&str, &str); 20] = [
 ];
 
 /// Libreswan's modes of AES. The key length may follow each, so longer names come first.
-const AES_MODES: [(&str, &str); 17] = [
+const AES_MODES: [(&str, &str); 19] = [
     ("aes_gcm_16_", "gcm16"),
     ("aes_gcm_16", "gcm16"),
     ("aes_gcm_12_", "gcm12"),
@@ -48,6 +48,8 @@ const AES_MODES: [(&str, &str); 17] = [
     ("aes_ccm_b", "ccm12"),
     ("aes_ccm_c", "ccm16"),
     ("aes_ccm", "ccm16"),
+    ("null_auth_aes_gmac", "gmac"),
+    ("aes_gmac", "gmac"),
     ("aes_ctr", "ctr"),
     ("aes_cbc", ""),
     ("aes", ""),
@@ -150,7 +152,11 @@ impl Proposal {
     }
 
     fn is_aead(&self) -> bool {
-        let is_aead = |cipher: &String| ["gcm", "ccm", "poly"].iter().any(|m| cipher.contains(m));
+        let is_aead = |cipher: &String| {
+            ["gcm", "ccm", "poly", "gmac"]
+                .iter()
+                .any(|m| cipher.contains(m))
+        };
         self.ciphers.iter().any(is_aead)
     }
 

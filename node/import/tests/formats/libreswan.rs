@@ -59,6 +59,11 @@ fn algorithms_are_completed_as_libreswan_does() {
             "aes128gcm16-ecp256-x25519-esn-noesn",
         ),
         (
+            "ike=aes_gcm256-sha2;dh19\n esp=null_auth_aes_gmac128-null\n pfs=no",
+            "aes256gcm16-prfsha256-ecp256",
+            "aes128gmac-esn-noesn",
+        ),
+        (
             "ike=AES-SHA2_384-modp2048\n phase2alg=aes256\n pfs=no\n esn=no",
             "aes256-aes128-sha384-modp2048",
             "aes256-sha512-sha256-noesn",

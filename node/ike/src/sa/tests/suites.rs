@@ -63,6 +63,7 @@ fn every_suite_can_do_everything() {
         ),
         ("aes256gcm16-prfsha256-x25519", "aes256gcm16iiv"),
         ("aes256gcm16-prfsha256-x25519", "aes256ccm8iiv"),
+        ("aes256gcm16-prfsha256-x25519", "aes192gmac-esn"),
         ("aes256gcm16-prfsha256-mlkem512", "aes256gcm16-mlkem1024"),
     ] {
         let mut pair = pair(ike, esp);
