@@ -21,6 +21,8 @@ const FILE: &str = "wire.pcap";
 pub struct Capture {
     tcpdump: Process,
     file: PathBuf,
+    /// Whether ESP is meant to be readable.
+    pub integrity_only: bool,
 }
 
 impl Capture {
@@ -38,7 +40,11 @@ impl Capture {
         until(secs(10), "tcpdump listens", || {
             Ok(std::fs::read_to_string(&log)?.contains("listening on"))
         })?;
-        Ok(Self { tcpdump, file })
+        Ok(Self {
+            tcpdump,
+            file,
+            integrity_only: false,
+        })
     }
 
     /// The frames up to now, while the capture goes on.
@@ -124,6 +130,9 @@ impl Capture {
     /// Ends the capture and runs the checker over it.
     pub fn check(self, hostile: &[IpAddr]) -> Result<Findings> {
         let mut checker = Checker::new(hostile.iter().copied());
+        if self.integrity_only {
+            checker.expect_integrity_only();
+        }
         for (at, frame) in self.stop()? {
             checker.frame(at, &frame);
         }

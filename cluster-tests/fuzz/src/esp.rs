@@ -3,7 +3,10 @@
 use arbitrary::Unstructured;
 use evergate_esp::{
     Cipher, Encryption, HEADROOM, InboundSa, Integrity, Key, OutboundSa, ReplayWindow, Selectors,
-    TAILROOM, fragment, icmp, mss, packet, protocol, spi_of, transport, tunnel, udp,
+    TAILROOM, fragment, icmp, mss,
+    mtu::OuterFamily,
+    packet, protocol, spi_of, transport, tunnel, udp,
+    wesp::{self, Carrier},
 };
 
 const SPI: u32 = 0x0102_0304;
@@ -31,6 +34,11 @@ pub fn esp(input: &[u8]) {
     let edge = u64::from(choice) << 28;
     sa.resume_from(edge);
     let _ = (spi_of(bytes), udp::classify(bytes));
+    for carrier in [Carrier::Ip(OuterFamily::V6), Carrier::Udp(OuterFamily::V4)] {
+        let gmac = Encryption::AesGmac { key_bits: 128 }.into();
+        let is_whole = wesp::wrapper_len(carrier, bytes).is_some_and(|len| len < bytes.len());
+        assert!(is_whole || !wesp::is_right(carrier, gmac, bytes));
+    }
     assert!(
         sa.open(&mut bytes.to_vec()).is_err(),
         "a packet that nobody sealed is accepted"

@@ -313,6 +313,7 @@ impl DataPlane for Plane {
             max_replay_window: 4096,
             udp_encapsulation: true,
             plain_esp: true,
+            wesp: false,
             transport_mode: true,
             tcp: false,
             marks: false,

@@ -96,6 +96,8 @@ pub struct Checker {
     messages: Seen<MessageIdentity>,
     /// Attacker hosts, which may send anything.
     hostile: BTreeSet<IpAddr>,
+    /// Whether ESP is meant to be readable.
+    integrity_only: bool,
     findings: Findings,
 }
 
@@ -109,15 +111,24 @@ impl Checker {
         }
     }
 
+    /// Lets ESP show what it carries. Anything else that does is still a leak.
+    pub fn expect_integrity_only(&mut self) {
+        self.integrity_only = true;
+    }
+
     /// Takes the next frame of the capture.
     pub fn frame(&mut self, at: u64, frame: &[u8]) {
         self.findings.frames_checked += 1;
-        if let Some(what) = in_clear(frame) {
+        let packet = self.parser.frame(at, frame);
+        let is_esp = packet
+            .as_ref()
+            .is_some_and(|p| matches!(p.body, Body::Esp { .. }));
+        if let Some(what) = in_clear(frame).filter(|_| !(self.integrity_only && is_esp)) {
             self.findings
                 .leaks
                 .push(format!("{what} in the clear at {at}"));
         }
-        if let Some(packet) = self.parser.frame(at, frame) {
+        if let Some(packet) = packet {
             self.packet(&packet);
         }
     }

@@ -68,6 +68,7 @@ type Datagram = (IpAddr, IpAddr, u8, Vec<u8>);
 
 const ARP: u16 = 0x0806;
 const ESP: u8 = 50;
+const WESP: u8 = 141;
 const UDP: u8 = 17;
 
 impl Parser {
@@ -166,6 +167,7 @@ fn classify(protocol: u8, payload: Vec<u8>) -> Option<Body> {
             encap: false,
             bytes: payload,
         }),
+        WESP => unwrapped(false, &payload),
         UDP => {
             let ports = [be16(&payload, 0)?, be16(&payload, 2)?];
             let data = payload.get(8..)?;
@@ -175,6 +177,7 @@ fn classify(protocol: u8, payload: Vec<u8>) -> Option<Body> {
                 Some(match data {
                     [0xff] => Body::Keepalive,
                     [0, 0, 0, 0, ike @ ..] => Body::Ike(ike.to_vec()),
+                    [0, 0, 0, 2, wesp @ ..] => unwrapped(true, wesp)?,
                     esp => Body::Esp {
                         encap: true,
                         bytes: esp.to_vec(),
@@ -186,6 +189,13 @@ fn classify(protocol: u8, payload: Vec<u8>) -> Option<Body> {
         }
         other => Some(Body::Other(other, payload)),
     }
+}
+
+/// The ESP packet within WESP, whose header has a flag for four bytes of padding (RFC 5840 §2).
+fn unwrapped(encap: bool, wesp: &[u8]) -> Option<Body> {
+    let header = if wesp.get(3)? & 0x10 == 0 { 4 } else { 8 };
+    let bytes = wesp.get(header..)?.to_vec();
+    Some(Body::Esp { encap, bytes })
 }
 
 /// Exchange types of RFC 7296 §3.1.

@@ -212,6 +212,7 @@ fn child_sa(node: &RunningMember, child: &ChildRecord) -> admin::ChildSa {
         spi_out: child.spi_out,
         state: child_state.into(),
         suite: esp_suite(child.suite),
+        wesp: child.suite.wesp,
         local_ts: child.local_ts.iter().map(ToString::to_string).collect(),
         remote_ts: child.remote_ts.iter().map(ToString::to_string).collect(),
         created_ms: node.gateways.parts.local.clock.shown(child.created),

@@ -99,7 +99,7 @@ pub(crate) fn of_child(c: &ChildConfig) -> Settings {
     ];
     let plain = plain!(c;
         mode rekey_time life_time rand_time inactivity start_action close_action dpd_action
-        replay_window hw_offload
+        replay_window hw_offload wesp
     );
     settings(named.into_iter().chain(plain))
 }

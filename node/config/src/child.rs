@@ -5,9 +5,10 @@ use super::{
     problem::Severity,
     validate::Validator,
     values::{ModeSetting, Named, Text},
+    wesp,
 };
 use evergate_ike::{
-    policy::{ChildConfig, ChildMode, StartAction},
+    policy::{ChildConfig, ChildMode, StartAction, Wesp},
     proposal::{EspProposal, default_esp},
 };
 use evergate_model::{
@@ -120,6 +121,7 @@ impl Validator<'_> {
             remote_ts,
             mode,
             esp_proposals,
+            wesp: c.wesp.map_or(Wesp::No, |w| w.into_inner().0),
             rekey_time,
             life_time,
             rand_time,
@@ -213,7 +215,8 @@ impl Validator<'_> {
     /// members, so the child is only skipped while this member is present.
     fn check_plane_support(&mut self, c: &document::ChildTable) {
         let found = self.plane.as_ref().map(|plane| marks::problems(c, plane));
-        for (span, what) in found.unwrap_or_default() {
+        let wesp = self.plane.as_ref().and_then(|p| wesp::problem(c, p));
+        for (span, what) in found.into_iter().flatten().chain(wesp) {
             match self.clustered {
                 true => self.problem(
                     span,

@@ -14,7 +14,7 @@ use evergate_ike::{
     identity::{IdPattern, Identity},
     policy::{
         Childless, CrashDetection, DowngradePrevention, EnableTcp, ForwardedPorts, Fragmentation,
-        RevocationPolicy, SendCert, StartAction, Unique,
+        RevocationPolicy, SendCert, StartAction, Unique, Wesp,
     },
     proposal::{EspProposal, IkeProposal},
 };
@@ -506,6 +506,7 @@ pub(super) struct ChildTable {
     pub(super) remote_ts: Option<Spanned<Vec<Text<SelectorTemplate>>>>,
     pub(super) mode: Option<Spanned<Text<ModeSetting>>>,
     pub(super) esp_proposals: Option<Spanned<Vec<Text<Proposals<EspProposal>>>>>,
+    pub(super) wesp: Option<Spanned<Text<Wesp>>>,
     pub(super) rekey_time: Option<Text<Duration>>,
     pub(super) life_time: Option<Spanned<Text<Duration>>>,
     pub(super) rand_time: Option<Spanned<Text<Duration>>>,

@@ -43,6 +43,7 @@ mod tree;
 mod validate;
 mod values;
 mod volumes;
+mod wesp;
 
 pub use admin::AdminConfig;
 pub use cluster::{ClusterConfig, is_endpoint};

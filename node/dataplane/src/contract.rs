@@ -281,6 +281,8 @@ pub struct Capabilities {
     pub udp_encapsulation: bool,
     /// ESP directly over IP.
     pub plain_esp: bool,
+    /// [`ChildSa::wesp`].
+    pub wesp: bool,
     /// [`Mode::Transport`].
     pub transport_mode: bool,
     /// IKE and ESP in TCP (RFC 9329).
@@ -306,6 +308,8 @@ pub struct ChildSa {
     pub key_out: Zeroizing<Vec<u8>>,
     /// Extended sequence numbers.
     pub esn: bool,
+    /// Whether the packets of both directions are wrapped (RFC 5840).
+    pub wesp: bool,
     /// Size of the anti-replay window, in packets; 0 accepts every packet, however often. At most
     /// [`Capabilities::max_replay_window`]: clamped.
     pub replay_window: u32,
@@ -363,6 +367,7 @@ impl fmt::Debug for ChildSa {
             .field("spi_out", &format_args!("{:08x}", self.spi_out))
             .field("cipher", &self.cipher)
             .field("esn", &self.esn)
+            .field("wesp", &self.wesp)
             .field("replay_window", &self.replay_window)
             .field("replay_edge", &self.replay_edge)
             .field("mode", &self.mode)
@@ -522,6 +527,8 @@ drop_reasons! {
     UnknownSpi = "unknown_spi",
     /// Inbound: too short for ESP.
     MalformedOuter = "malformed_outer",
+    /// Inbound: a WESP header is missing, unexpected, or says what is not so (RFC 5840 §2).
+    WespMismatch = "wesp_mismatch",
     /// Inbound: received before, or left of the window.
     Replay = "replay",
     /// Inbound: integrity check failed.

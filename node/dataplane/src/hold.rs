@@ -6,7 +6,7 @@
 //! its own device and sockets.
 
 use crate::{DropReason, PlaneError, counters::TrafficCounters};
-use evergate_model::{Lane, TcpEnd};
+use evergate_model::{Lane, TcpEnd, Transport};
 use nix::sys::eventfd::{EfdFlags, EventFd};
 use std::{
     collections::{HashMap, VecDeque},
@@ -56,14 +56,27 @@ pub struct OuterDatagram {
 pub enum DatagramKind {
     /// An IKE message.
     Ike,
-    /// ESP in UDP (RFC 3948).
+    /// ESP or WESP in UDP (RFC 3948).
     EspInUdp,
     /// ESP directly over IP.
     Esp,
     /// An IKE message in TCP (RFC 9329).
     IkeInTcp(TcpEnd),
-    /// ESP in TCP.
+    /// ESP or WESP in TCP.
     EspInTcp(TcpEnd),
+    /// WESP directly over IP (RFC 5840).
+    Wesp,
+}
+
+impl DatagramKind {
+    /// What carries it, unless it is directly over IP.
+    pub(crate) fn transport(self) -> Option<Transport> {
+        match self {
+            Self::Ike | Self::EspInUdp => Some(Transport::Udp),
+            Self::IkeInTcp(end) | Self::EspInTcp(end) => Some(Transport::Tcp(end)),
+            Self::Esp | Self::Wesp => None,
+        }
+    }
 }
 
 impl HeldPacket {

@@ -28,6 +28,7 @@ mod table;
 pub mod transport;
 pub mod tunnel;
 pub mod udp;
+pub mod wesp;
 
 pub use evergate_crypto::{
     Cipher, Encryption, Integrity, Key, KeyMaterialError, MAX_ICV_LEN, MAX_IV_LEN, prefetch,
@@ -66,6 +67,8 @@ pub mod protocol {
     pub const IPV6: u8 = 41;
     /// ESP.
     pub const ESP: u8 = 50;
+    /// Wrapped ESP (RFC 5840).
+    pub const WESP: u8 = 141;
     /// No next header: in ESP, a dummy packet (RFC 4303 §2.6).
     pub const NO_NEXT_HEADER: u8 = 59;
 }

@@ -1,6 +1,7 @@
 //! Size calculations for ESP packets.
 
 use crate::{Cipher, ESP_HEADER_LEN, alignment};
+use std::net::IpAddr;
 
 /// The family of the outer header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -12,6 +13,14 @@ pub enum OuterFamily {
 }
 
 impl OuterFamily {
+    /// The family of an address.
+    pub fn of(address: IpAddr) -> Self {
+        match address {
+            IpAddr::V4(_) => Self::V4,
+            IpAddr::V6(_) => Self::V6,
+        }
+    }
+
     /// Length of the outer IP header in bytes.
     pub fn header_len(self) -> usize {
         match self {

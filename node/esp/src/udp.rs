@@ -7,7 +7,7 @@ pub enum NatDatagram<'a> {
     Keepalive,
     /// An IKE message, without the non-ESP marker.
     Ike(&'a [u8]),
-    /// An ESP packet.
+    /// An ESP packet, which may be [wrapped](crate::wesp::is_in).
     Esp(&'a [u8]),
     /// Unrecognised content.
     Unknown,

@@ -62,6 +62,7 @@ pub(crate) fn install(
         key_in: Zeroizing::new(child.key_in.expose().to_vec()),
         key_out: Zeroizing::new(child.key_out.expose().to_vec()),
         esn: child.suite.esn,
+        wesp: child.suite.wesp,
         replay_window: config.map_or(DEFAULT_WINDOW, |c| c.replay_window),
         replay_edge: service.log.read(|state| state.replay_edge(child.spi_in)),
         mode: child.mode,

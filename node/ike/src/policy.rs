@@ -275,6 +275,9 @@ pub struct ChildConfig {
     pub mode: ChildMode,
     /// Acceptable ESP proposals; never empty.
     pub esp_proposals: Vec<EspProposal>,
+    /// Whether its packets are wrapped.
+    #[serde(default)]
+    pub wesp: Wesp,
     /// Rekey after this time; zero means never.
     pub rekey_time: Duration,
     /// Delete after this time; zero means never.
@@ -322,6 +325,18 @@ pub enum ChildMode {
     /// Omits the inner IP header if the traffic is between the endpoints themselves and the peer
     /// agrees (RFC 7296 §1.3.1); otherwise falls back to tunnel mode.
     Transport,
+}
+
+/// The use of Wrapped ESP (RFC 5840).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Wesp {
+    /// Neither asked for nor granted.
+    #[default]
+    No,
+    /// Asked for and granted; with a peer that has none, ESP is used.
+    Yes,
+    /// There is no Child SA without it.
+    Require,
 }
 
 /// Traffic limits of a Child SA; zero means unlimited.

@@ -1,7 +1,7 @@
 //! Restricts the policy to the capabilities of all members' data planes.
 
 use evergate_dataplane::Capabilities;
-use evergate_ike::policy::{ChildConfig, ChildMode, EnableTcp, Policy};
+use evergate_ike::policy::{ChildConfig, ChildMode, EnableTcp, Policy, Wesp};
 use evergate_model::HwOffload;
 use evergate_state::MemberCapabilities;
 use std::sync::Arc;
@@ -15,6 +15,7 @@ pub(crate) fn of(plane: &Capabilities) -> MemberCapabilities {
             plane.encryption.iter().any(|e| e.implicit_iv()),
         ),
         (MemberCapabilities::TRANSPORT_MODE, plane.transport_mode),
+        (MemberCapabilities::WESP, plane.wesp),
         (MemberCapabilities::TCP, plane.tcp),
         (MemberCapabilities::MARKS, plane.marks),
         (MemberCapabilities::OFFLOAD, plane.offload),
@@ -57,6 +58,9 @@ fn narrow_child(child: &mut ChildConfig, can: MemberCapabilities) {
     if !can.has(MemberCapabilities::TRANSPORT_MODE) {
         child.mode = ChildMode::Tunnel;
     }
+    if child.wesp == Wesp::Yes && !can.has(MemberCapabilities::WESP) {
+        child.wesp = Wesp::No;
+    }
     if !can.has(MemberCapabilities::IMPLICIT_IV) {
         for proposal in &mut child.esp_proposals {
             proposal.encryption.retain(|e| !e.implicit_iv());
@@ -70,6 +74,8 @@ fn narrow_child(child: &mut ChildConfig, can: MemberCapabilities) {
 fn lack(child: &ChildConfig, can: MemberCapabilities) -> Option<&'static str> {
     if child.esp_proposals.is_empty() {
         Some("any of its proposals")
+    } else if child.wesp == Wesp::Require && !can.has(MemberCapabilities::WESP) {
+        Some("WESP")
     } else if !child.marks.is_none() && !can.has(MemberCapabilities::MARKS) {
         Some("its marks")
     } else if child.hw_offload == HwOffload::Crypto && !can.has(MemberCapabilities::OFFLOAD) {
@@ -128,6 +134,20 @@ mod tests {
         assert_eq!(left(MemberCapabilities::NONE), ["plain", "marked", "card"]);
         assert_eq!(left(MemberCapabilities::MARKS), ["plain", "card"]);
         assert_eq!(left(MemberCapabilities::OFFLOAD), ["plain", "marked"]);
+    }
+
+    #[test]
+    fn wesp_is_given_up_unless_it_is_required() {
+        let text = "[connections.a.children.wished]\nwesp = 'yes'\n\
+                    [connections.a.children.required]\nwesp = 'require'\n[secrets.s]\nsecret = 'k'";
+        let policy = Arc::new(parse(text, Path::new(".")).unwrap().policy);
+        let narrow = narrowed(
+            &policy,
+            MemberCapabilities::ALL.without(MemberCapabilities::WESP),
+        );
+        let children = narrow.connections[0].children.iter();
+        let left: Vec<_> = children.map(|c| (c.name.as_str(), c.wesp)).collect();
+        assert_eq!(left, [("wished", Wesp::No)]);
     }
 
     #[test]

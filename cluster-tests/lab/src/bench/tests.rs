@@ -102,6 +102,7 @@ impl Responder {
             marks: Marks::default(),
             interface: None,
             priority: 0,
+            wesp: evergate_ike::policy::Wesp::No,
             hw_offload: HwOffload::No,
             inactivity: Duration::ZERO,
             updown: None,

@@ -6,7 +6,7 @@ use evergate_ike::{
     identity::{IdPattern, Identity},
     policy::{
         Authority, ChildConfig, Connection, LocalAuth, Policy, RedirectPolicy, RemoteAuth,
-        StartAction,
+        StartAction, Wesp,
     },
 };
 use evergate_model::selector::{MAX_SELECTORS, SelectorTemplate};
@@ -223,6 +223,12 @@ fn of_child(connection: &Connection, child: &ChildConfig) -> Vec<(Severity, Stri
             all.push((Severity::Error, text));
         }
     }
+    if is_readable_by_accident(child) {
+        let text = format!(
+            "{name} may carry its traffic unencrypted: AES-GMAC only authenticates. If that is meant, list nothing else in esp_proposals, and set wesp"
+        );
+        all.push((Severity::Warning, text));
+    }
     let is_of_one = matches!(connection.remote_id, IdPattern::Exact(_));
     if !connection.pools.is_empty() && !is_of_one && !remote.is_empty() {
         let text = format!(
@@ -232,6 +238,14 @@ fn of_child(connection: &Connection, child: &ChildConfig) -> Vec<(Severity, Stri
         all.push((Severity::Warning, text));
     }
     all
+}
+
+/// Whether a child may go unencrypted, and nothing shows that this is meant. `gmac` looks much like
+/// `gcm`, and among mixed proposals the peer chooses.
+fn is_readable_by_accident(child: &ChildConfig) -> bool {
+    let mut ciphers = child.esp_proposals.iter().flat_map(|p| &p.encryption);
+    ciphers.clone().any(|e| !e.encrypts())
+        && (child.wesp == Wesp::No || ciphers.any(|e| e.encrypts()))
 }
 
 /// The networks among selectors.
@@ -254,6 +268,22 @@ mod tests {
         format!(
             "[connections.a]\n{first}\n[connections.a.children.x]\n[connections.b]\n{second}\n[connections.b.children.x]\n{SECRET}"
         )
+    }
+
+    #[test]
+    fn traffic_that_is_not_encrypted_is_pointed_out_unless_it_is_clearly_meant() {
+        let child = |proposal: &str, wesp: &str| {
+            format!(
+                "[connections.a.children.x]\nesp_proposals = ['{proposal}']\nwesp = '{wesp}'\n{SECRET}"
+            )
+        };
+        only(&child("aes128gmac", "no"), "connection.a", "unencrypted");
+        only(
+            &child("aes128gcm16-aes128gmac", "yes"),
+            "connection.a",
+            "unencrypted",
+        );
+        nothing(&child("aes128gmac", "yes"));
     }
 
     #[test]

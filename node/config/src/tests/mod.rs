@@ -509,6 +509,11 @@ fn marks_that_cannot_be_are_refused_where_they_stand() {
         ),
         (
             kernel,
+            "wesp = \"require\"",
+            "4:8: error: wesp is required, but Linux has no WESP",
+        ),
+        (
+            kernel,
             "hw_offload = \"packet\"",
             "4:14: error: \"packet\" is not supported",
         ),

@@ -1,4 +1,4 @@
-//! The outer sockets: IKE, ESP in UDP, and plain ESP.
+//! The outer sockets: IKE, ESP in UDP, and plain ESP and WESP.
 //!
 //! Each is bound to the wildcard address of its family, and uses packet information to learn a
 //! datagram's destination and to set the source of replies. All carry the mark that keeps outer
@@ -26,6 +26,7 @@ use crate::{
     sockets::steering::{RxShard, fanout_program},
     sys::{self, Fanout, RecvBatch, RxRing},
 };
+use evergate_esp::protocol::WESP;
 use evergate_host::hop::EthernetDevice;
 use netlink_packet_core::Emitable;
 use netlink_packet_xfrm as xfrm;
@@ -69,6 +70,15 @@ pub(crate) enum SocketRole {
     Esp,
     /// The same by a packet socket of this interface.
     Link(u32),
+    /// WESP directly over IP (RFC 5840).
+    Wesp,
+}
+
+impl SocketRole {
+    /// Whether it is a raw IP socket, which has no port.
+    pub(crate) fn is_raw(self) -> bool {
+        matches!(self, Self::Esp | Self::Wesp)
+    }
 }
 
 /// The component that processes ESP.
@@ -124,6 +134,7 @@ impl OuterSocket {
             SocketRole::Ike => (Type::DGRAM, Protocol::UDP, config.ike_port),
             SocketRole::Nat => (Type::DGRAM, Protocol::UDP, config.nat_port),
             SocketRole::Esp => (Type::RAW, Protocol::from(libc::IPPROTO_ESP), 0),
+            SocketRole::Wesp => (Type::RAW, Protocol::from(i32::from(WESP)), 0),
             SocketRole::Link(index) => {
                 let device = devices.iter().find(|d| d.index == index);
                 let device = device.ok_or(io::ErrorKind::NotFound)?;
@@ -137,7 +148,7 @@ impl OuterSocket {
         let (level, options) = if ipv4 {
             (libc::IPPROTO_IP, [libc::IP_PKTINFO, libc::IP_RECVTOS])
         } else {
-            if role != SocketRole::Esp {
+            if !role.is_raw() {
                 // Raw sockets are of one family anyway.
                 socket.set_only_v6(true)?;
             }
@@ -158,7 +169,7 @@ impl OuterSocket {
             sets_df: role != SocketRole::Ike && esp == EspHandler::Ours,
             unset_df: Mutex::new(()),
             gso: AtomicBool::new(false),
-            queues_errors: role == SocketRole::Esp && (!ipv4 || !config.link_devices.is_empty()),
+            queues_errors: role.is_raw() && (!ipv4 || !config.link_devices.is_empty()),
             ring: None,
             lost: AtomicU32::new(0),
         };
@@ -179,10 +190,10 @@ impl OuterSocket {
             };
             sys::set_option(opened.as_fd(), level, option, 1)?;
         }
-        if role == SocketRole::Esp && shard.of > 1 {
+        if role.is_raw() && shard.of > 1 {
             opened.socket.attach_filter(&shard.filter(ipv4))?;
         }
-        if role != SocketRole::Esp {
+        if !role.is_raw() {
             opened.bind(shard)?;
         }
         Ok(opened)
@@ -389,10 +400,18 @@ impl SocketSet {
         shard: RxShard,
         config: &PlaneConfig,
     ) -> Result<Self, PlaneError> {
+        let links = devices.iter().map(|device| SocketRole::Link(device.index));
+        let usual: Vec<_> = esp.roles().iter().copied().chain(links).collect();
+        // Each packet that is sent searches the set for its socket, so the rare ones come last.
+        let rare = Vec::from_iter((esp == EspHandler::Ours).then_some(SocketRole::Wesp));
         let mut all = Vec::new();
-        for ipv4 in [true, false] {
-            let links = devices.iter().map(|device| SocketRole::Link(device.index));
-            for role in esp.roles().iter().copied().chain(links) {
+        for (roles, ipv4) in [
+            (&usual, true),
+            (&usual, false),
+            (&rare, true),
+            (&rare, false),
+        ] {
+            for &role in roles {
                 if role == SocketRole::Ike && shard.part > 0 {
                     continue;
                 }

@@ -5,9 +5,10 @@
 
 mod outer;
 
-use crate::{DropReason, PlaneError};
+use crate::{DatagramKind, DropReason, PlaneError};
 use arc_swap::ArcSwap;
 use evergate_model::Transport;
+use outer::Next;
 use std::{
     collections::HashSet,
     net::SocketAddr,
@@ -58,7 +59,7 @@ pub enum TapSide {
     /// Packets of the protected networks.
     Clear,
     /// ESP and IKE. The kernel adds and strips the outer IP header, so it is reconstructed:
-    /// addresses, ports, traffic class and lengths match the wire; identification, time to live and
+    /// addresses, next, traffic class and lengths match the wire; identification, time to live and
     /// DF do not.
     Encrypted,
 }
@@ -192,7 +193,7 @@ pub(crate) trait MaybeTapped {
         spi_in: u32,
         ends: (SocketAddr, SocketAddr),
         traffic_class: u8,
-        by: Option<Transport>,
+        kind: DatagramKind,
         packet: &[u8],
     ) -> Option<PendingFrame>;
     /// Captures an ESP packet that was sent.
@@ -201,7 +202,7 @@ pub(crate) trait MaybeTapped {
         spi_in: u32,
         ends: (SocketAddr, SocketAddr),
         traffic_class: u8,
-        by: Option<Transport>,
+        kind: DatagramKind,
         packet: &[u8],
     );
     /// Captures an IKE message.
@@ -259,16 +260,16 @@ impl MaybeTapped for Option<Tapped> {
         spi_in: u32,
         (local, remote): (SocketAddr, SocketAddr),
         traffic_class: u8,
-        by: Option<Transport>,
+        kind: DatagramKind,
         packet: &[u8],
     ) -> Option<PendingFrame> {
         self.as_ref()?.of_child(spi_in).next()?;
-        let ports = by.map(|_| (remote.port(), local.port()));
+        let next = Next::of(kind, (remote.port(), local.port()));
         Some(PendingFrame {
             spi_in,
-            packet: outer::wrap((remote.ip(), local.ip()), ports, traffic_class, &[], packet)?,
+            packet: outer::wrap((remote.ip(), local.ip()), next, traffic_class, &[], packet)?,
             at: SystemTime::now(),
-            in_tcp: matches!(by, Some(Transport::Tcp(_))),
+            in_tcp: matches!(kind, DatagramKind::EspInTcp(_)),
         })
     }
 
@@ -277,17 +278,17 @@ impl MaybeTapped for Option<Tapped> {
         spi_in: u32,
         (local, remote): (SocketAddr, SocketAddr),
         traffic_class: u8,
-        by: Option<Transport>,
+        kind: DatagramKind,
         packet: &[u8],
     ) {
         let Some(tapped) = self else {
             return;
         };
-        let ports = by.map(|_| (local.port(), remote.port()));
-        let note = matches!(by, Some(Transport::Tcp(_))).then_some(FrameNote::InTcp);
+        let next = Next::of(kind, (local.port(), remote.port()));
+        let note = matches!(kind, DatagramKind::EspInTcp(_)).then_some(FrameNote::InTcp);
         for tap in tapped.of_child(spi_in) {
             let ips = (local.ip(), remote.ip());
-            let Some(whole) = outer::wrap(ips, ports, traffic_class, &[], packet) else {
+            let Some(whole) = outer::wrap(ips, next, traffic_class, &[], packet) else {
                 continue;
             };
             tap.put(TapSide::Encrypted, true, SystemTime::now(), &whole, note);
@@ -325,8 +326,8 @@ impl MaybeTapped for Option<Tapped> {
             if !spis.iter().any(|spi| subjects.ike.contains(spi)) {
                 continue;
             }
-            let ports = Some((from.port(), to.port()));
-            let Some(whole) = outer::wrap((from.ip(), to.ip()), ports, 0, marker, message) else {
+            let next = Next::Udp(from.port(), to.port());
+            let Some(whole) = outer::wrap((from.ip(), to.ip()), next, 0, marker, message) else {
                 continue;
             };
             let note = in_tcp.then_some(FrameNote::InTcp);

@@ -1,26 +1,47 @@
 //! Reconstructs a packet's outer headers for a capture.
 
+use crate::DatagramKind;
 use evergate_esp::protocol;
 use std::net::IpAddr;
 
 const TTL: u8 = 64;
 const UDP_HEADER_LEN: usize = 8;
 
-/// Builds an IP packet around a marker and a payload, with a UDP header if ports are given. `None`
-/// if the address families differ or the packet would be too long.
+/// What follows the IP header.
+#[derive(Clone, Copy)]
+pub(super) enum Next {
+    /// A UDP header with this source and destination port.
+    Udp(u16, u16),
+    /// The payload, of this protocol.
+    Protocol(u8),
+}
+
+impl Next {
+    /// What follows for a datagram that has these ports, if it has any.
+    pub(super) fn of(kind: DatagramKind, (from, to): (u16, u16)) -> Self {
+        match kind {
+            DatagramKind::Esp => Self::Protocol(protocol::ESP),
+            DatagramKind::Wesp => Self::Protocol(protocol::WESP),
+            _ => Self::Udp(from, to),
+        }
+    }
+}
+
+/// Builds an IP packet around a marker and a payload. `None` if the address families differ or the
+/// packet would be too long.
 pub(super) fn wrap(
     (from, to): (IpAddr, IpAddr),
-    ports: Option<(u16, u16)>,
+    next: Next,
     traffic_class: u8,
     marker: &[u8],
     payload: &[u8],
 ) -> Option<Vec<u8>> {
+    let (protocol, ports) = match next {
+        Next::Udp(from, to) => (protocol::UDP, Some((from, to))),
+        Next::Protocol(protocol) => (protocol, None),
+    };
     let udp_len = ports.map_or(0, |_| UDP_HEADER_LEN);
     let len = udp_len + marker.len() + payload.len();
-    let protocol = match ports {
-        Some(_) => protocol::UDP,
-        None => protocol::ESP,
-    };
     let mut packet = Vec::with_capacity(40 + len);
     match (from, to) {
         (IpAddr::V4(from), IpAddr::V4(to)) => {

@@ -77,8 +77,11 @@ fn an_esp_packet_says_what_became_of_it() {
     let taps = Arc::new(Taps::default());
     let mut capture = taps.start(subjects(5), 65_535).unwrap();
     let now = taps.now();
-    assert!(now.before_opening(6, ends(), 0, None, b"esp").is_none());
-    let closed = now.before_opening(5, ends(), 0x48, Some(Transport::Udp), b"esp!");
+    assert!(
+        now.before_opening(6, ends(), 0, DatagramKind::Esp, b"esp")
+            .is_none()
+    );
+    let closed = now.before_opening(5, ends(), 0x48, DatagramKind::EspInUdp, b"esp!");
     closed
         .unwrap()
         .opened(now.as_ref(), Some(DropReason::Replay));
@@ -110,7 +113,7 @@ fn ike_is_known_by_either_spi_and_has_its_marker_at_the_nat_port() {
 fn outer_headers_have_good_checksums_in_both_families() {
     let v6 = |text: &str| text.parse::<IpAddr>().unwrap();
     let ends = (v6("2001:db8::1"), v6("2001:db8::2"));
-    let packet = outer::wrap(ends, Some((4500, 4501)), 0xb8, &[0; 4], b"odd").unwrap();
+    let packet = outer::wrap(ends, Next::Udp(4500, 4501), 0xb8, &[0; 4], b"odd").unwrap();
     assert_eq!(packet.len(), 40 + 8 + 4 + 3);
     assert_eq!((packet[0], packet[1]), (0x6b, 0x80));
     let udp: u32 = [&packet[8..], &[0, 15, 0, 17, 0][..]]
@@ -125,6 +128,9 @@ fn outer_headers_have_good_checksums_in_both_families() {
         .sum();
     assert_eq!((udp & 0xffff) + (udp >> 16), 0xffff);
     let mixed = (v6("2001:db8::1"), "192.0.2.1".parse().unwrap());
-    assert_eq!(outer::wrap(mixed, None, 0, &[], b""), None);
-    assert_eq!(outer::wrap(ends, None, 0, &[], &[0; 65_536]), None);
+    assert_eq!(outer::wrap(mixed, Next::Protocol(50), 0, &[], b""), None);
+    assert_eq!(
+        outer::wrap(ends, Next::Protocol(50), 0, &[], &[0; 65_536]),
+        None
+    );
 }

@@ -6,13 +6,13 @@ use crate::{
     counters::{Counter, TrafficCounters},
     userspace::{
         direction::ThreadRole, path::PeerPath, reserve::ReservationMeter, sender_lock::SenderLock,
-        steering::Steering,
+        steering::Steering, wesp,
     },
 };
 use arc_swap::ArcSwap;
 use evergate_esp::{
     InboundSa, Key, OutboundSa, ReplayWindow, Selectors, mtu, prefetch, prefetch_prefix,
-    transport::TransportAddresses,
+    transport::TransportAddresses, wesp::Carrier,
 };
 use evergate_model::{HeaderPolicy, Mode};
 use std::{
@@ -41,6 +41,8 @@ pub(crate) struct UserspaceChild {
     pub(crate) headers: HeaderPolicy,
     /// Whether its selectors name ports, which only the first fragment of a packet has.
     pub(crate) has_ports: bool,
+    /// Whether its packets are wrapped.
+    pub(crate) wesp: bool,
     /// Boxed, because few SAs have any.
     steering: Option<Box<Steering>>,
     /// The endpoint addresses in transport mode. Boxed, because few SAs use it.
@@ -97,6 +99,7 @@ impl UserspaceChild {
         let child = Self {
             spi_in: sa.spi_in,
             has_ports: selectors.have_ports(),
+            wesp: sa.wesp,
             steering: steering.map(Box::new),
             inbound: InboundSa::new(sa.spi_in, key(&sa.key_in)?, sa.esn, selectors, window),
             outbound: OutboundSa::new(sa.spi_out, key(&sa.key_out)?, sa.esn),
@@ -173,13 +176,10 @@ impl UserspaceChild {
 
     /// The largest payload of ESP for this path MTU.
     fn max_covered(&self, outer: &OuterEndpoints, path_mtu: u32) -> usize {
-        let family = if outer.remote.is_ipv4() {
-            mtu::OuterFamily::V4
-        } else {
-            mtu::OuterFamily::V6
-        };
+        let family = mtu::OuterFamily::of(outer.remote.ip());
         let cipher = self.outbound.key().cipher();
-        let path_mtu = path_mtu as usize;
+        let wrapper = wesp::outbound(self, outer).map_or(0, Carrier::wrapper_len);
+        let path_mtu = (path_mtu as usize).saturating_sub(wrapper);
         match outer.encapsulation {
             Encapsulation::None => mtu::max_inner(path_mtu, cipher, family, false),
             Encapsulation::Udp => mtu::max_inner(path_mtu, cipher, family, true),

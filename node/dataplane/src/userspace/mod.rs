@@ -20,6 +20,7 @@ mod tcp;
 mod tun;
 mod tx;
 mod virtio;
+mod wesp;
 
 use self::{
     batch_gate::BatchGate,
@@ -212,6 +213,7 @@ impl DataPlane for Userspace {
             max_replay_window: u32::try_from(ReplayWindow::MAX_SIZE).unwrap_or(u32::MAX),
             udp_encapsulation: true,
             plain_esp: true,
+            wesp: true,
             transport_mode: true,
             tcp: true,
             marks: true,

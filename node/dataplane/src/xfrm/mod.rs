@@ -234,6 +234,7 @@ impl DataPlane for Xfrm {
             max_replay_window: states::MAX_WINDOW,
             udp_encapsulation: true,
             plain_esp: true,
+            wesp: false,
             transport_mode: false,
             tcp: false,
             marks: true,
@@ -242,6 +243,9 @@ impl DataPlane for Xfrm {
     }
 
     fn install(&self, child: ChildSa) -> Result<(), PlaneError> {
+        if child.wesp {
+            return Err(PlaneError::Unsupported("the kernel has no WESP"));
+        }
         marks::check(child.marks, self.shared.tag.mark)?;
         let hint = child.source_hint.map(|s| (ranges(&child.remote_ts), s));
         self.shared.children().install(child, Instant::now())?;

@@ -232,6 +232,7 @@ impl Case {
             key_in: key(n),
             key_out: key(peer),
             esn: self.esn,
+            wesp: false,
             replay_window: 1024,
             // With a high first number, the receiver must know the approximate position (RFC 4303,
             // Appendix A2).

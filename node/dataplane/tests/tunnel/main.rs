@@ -12,4 +12,5 @@ mod packets;
 mod policy;
 mod sizes;
 mod streams;
+mod wesp;
 mod workers;

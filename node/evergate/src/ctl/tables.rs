@@ -369,6 +369,7 @@ fn child_json(c: &ChildSa) -> Value {
         "spi_in": spi32(c.spi_in),
         "spi_out": spi32(c.spi_out),
         "state": child_state(c),
+        "wesp": c.wesp,
         "suite": c.suite,
         "mode": if c.transport { "transport" } else { "tunnel" },
         "local_ts": c.local_ts,

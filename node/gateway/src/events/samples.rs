@@ -25,6 +25,7 @@ pub(crate) fn child(name: &str, spi_in: u32) -> ChildRecord {
             additional: Default::default(),
             group: None,
             esn: true,
+            wesp: false,
         },
         key_in: Secret::new(vec![1; 36]),
         key_out: Secret::new(vec![2; 36]),

@@ -48,6 +48,9 @@ pub struct EspSuite {
     pub additional: Additional,
     /// Extended (64-bit) sequence numbers (RFC 4303 §2.2.1).
     pub esn: bool,
+    /// Whether packets are wrapped (RFC 5840). A notify negotiates that, not a transform.
+    #[serde(default)]
+    pub wesp: bool,
 }
 
 /// Maximum number of additional key exchanges (RFC 9370 §2.2.1).

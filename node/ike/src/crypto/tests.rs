@@ -170,6 +170,7 @@ fn key_schedule_matches_another_implementation() {
             group: None,
             additional: Additional::default(),
             esn: true,
+            wesp: false,
         };
         let child = ChildKeys::derive(esp, case.prf, &keys.d, &[], &nonce_i, &nonce_r);
         assert_eq!(child_keys(&child), hex(case.child));

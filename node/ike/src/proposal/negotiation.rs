@@ -334,6 +334,7 @@ impl ParsedProposal {
             group,
             additional,
             esn: first_in(&ours.esn, &self.esn)?,
+            wesp: false,
         })
     }
 

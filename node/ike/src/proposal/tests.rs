@@ -587,6 +587,7 @@ fn the_answer_for_a_child_sa_is_checked_too() {
         group,
         additional: Default::default(),
         esn: false,
+        wesp: false,
     };
     assert_eq!(
         accept(&[ke(31)], true),

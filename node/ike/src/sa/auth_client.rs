@@ -12,7 +12,7 @@ use super::{
     context::{StepContext, at_most_one, find_error, find_notify, notify, only},
     diagnosis::presented,
     resumption::{AuthForm, ticket_request},
-    transport_mode,
+    transport_mode, wesp,
     window::window_size,
 };
 use crate::{
@@ -326,6 +326,7 @@ impl<'e> StepContext<'_, 'e> {
             )));
             payloads.push(Payload::TsI(state.child.local_ts.clone()));
             payloads.push(Payload::TsR(state.child.remote_ts.clone()));
+            payloads.extend(wesp::request(child));
         }
         payloads.extend(self.offer_mobike(config));
         payloads.extend(window_size(config));

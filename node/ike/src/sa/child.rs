@@ -7,7 +7,7 @@ use super::{
     context::{EstablishedContext, INBOUND_GRACE, Refused, at_most_one, find_notify, only},
     diagnosis::configured_selectors,
     init::nonce,
-    transport_mode,
+    transport_mode, wesp,
 };
 use crate::{
     crypto::{ChildKeys, EspSuite},
@@ -188,12 +188,19 @@ impl<'e> EstablishedContext<'_, 'e> {
             if local_ts.is_empty() || remote_ts.is_empty() {
                 continue;
             }
-            let Some(chosen) = self.choose_esp(config, offered, ke, request.in_auth) else {
+            let Some(mut chosen) = self.choose_esp(config, offered, ke, request.in_auth) else {
                 let what =
                     Failure::NoChildProposal(Mismatch::proposals(offered, &config.esp_proposals));
                 failure = Some(Refused::new(NotifyType::NO_PROPOSAL_CHOSEN, what));
                 continue;
             };
+            match wesp::granted(config, request.payloads) {
+                Ok(granted) => chosen.suite.wesp = granted,
+                Err(what) => {
+                    failure = Some(Refused::new(NotifyType::NO_PROPOSAL_CHOSEN, what));
+                    continue;
+                }
+            }
             let Some(spi_out) = child_spi(&chosen.peer_spi) else {
                 return Err(Refused::syntax("invalid Child SA SPI"));
             };
@@ -218,6 +225,7 @@ impl<'e> EstablishedContext<'_, 'e> {
             if !request.in_auth {
                 answer.push(Payload::Nonce(request.nonce_r.to_vec()));
             }
+            answer.extend(wesp::response(chosen.suite.wesp));
             answer.extend(ke.map(Payload::Ke));
             answer.push(Payload::TsI(remote_ts));
             answer.push(Payload::TsR(local_ts));

@@ -8,7 +8,7 @@ use super::{
     context::{EstablishedContext, at_most_one, find_error, only},
     diagnosis::sides,
     init::nonce,
-    pfs, transport_mode,
+    pfs, transport_mode, wesp,
 };
 use crate::{
     crypto::{Group, KeyPair},
@@ -94,6 +94,7 @@ impl EstablishedContext<'_, '_> {
         }
         payloads.push(Payload::TsI(local_ts.clone()));
         payloads.push(Payload::TsR(remote_ts.clone()));
+        payloads.extend(wesp::request(config));
         payloads.extend(self.widen_window());
         let offer = ChildOffer {
             name: name.to_owned(),
@@ -217,8 +218,9 @@ impl EstablishedContext<'_, '_> {
         let ke = at_most_one!(payloads, Ke).map_err(Failure::Invalid)?;
         let tried = offer.key.as_ref().map(KeyPair::group);
         let offered = pfs::offered(connection, config, tried, self.record.phase.initiated);
-        let chosen = proposal::accepted_esp(&offered, answer, !in_auth)
+        let mut chosen = proposal::accepted_esp(&offered, answer, !in_auth)
             .ok_or_else(|| Failure::NoChildProposal(Mismatch::proposals(answer, offered.iter())))?;
+        chosen.suite.wesp = wesp::agreed(config, payloads)?;
         let spi_out =
             child_spi(&chosen.peer_spi).ok_or(Failure::Invalid("invalid Child SA SPI"))?;
         let (mode, (local_ts, remote_ts)) = self.agreed_mode(&offer, payloads, (ts_i, ts_r))?;

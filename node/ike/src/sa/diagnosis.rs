@@ -241,7 +241,7 @@ impl Failure {
             Self::Ikev1 => FailureReason::Version,
             Self::NoConnection { .. } | Self::Unconfigured(_) => FailureReason::NoConnection,
             Self::NoIkeProposal(_) => FailureReason::NoIkeProposal,
-            Self::NoChildProposal(_) => FailureReason::NoChildProposal,
+            Self::NoChildProposal(_) | Self::NoWesp => FailureReason::NoChildProposal,
             Self::NoSelectors(_) | Self::Narrowed | Self::Uncovered(_) | Self::NotItsOwn(_) => {
                 FailureReason::Selectors
             }

@@ -19,6 +19,9 @@ pub enum Failure {
     /// Nothing that the peer offers is acceptable for the Child SA.
     #[error("no acceptable ESP proposal")]
     NoChildProposal(Box<Mismatch>),
+    /// The child requires Wrapped ESP, which the peer neither asks for nor grants.
+    #[error("the child requires WESP, and the peer does not use it")]
+    NoWesp,
     /// No connection is configured for this pair of addresses.
     #[error("no connection is configured between {local} and {remote}")]
     NoConnection {

@@ -53,6 +53,7 @@ mod tcp;
 mod tests;
 mod transport_mode;
 mod uniqueness;
+mod wesp;
 mod window;
 mod windows;
 

@@ -182,6 +182,8 @@ iana! {
         REDIRECT = 16407,
         /// Another gateway sent the initiator here (RFC 5685 §9.3).
         REDIRECTED_FROM = 16408,
+        /// The Child SA uses Wrapped ESP (RFC 5840 §2.3).
+        USE_WESP_MODE = 16415,
         /// The initiator accepts EAP in place of the responder's signature (RFC 5998 §3).
         EAP_ONLY_AUTHENTICATION = 16417,
         /// IKE_AUTH without a Child SA is supported (RFC 6023).

@@ -73,6 +73,7 @@ enum WireDatagramKind {
     Esp,
     IkeInTcp(TcpEnd),
     EspInTcp(TcpEnd),
+    Wesp,
 }
 
 /// Bytes that are serialized as one block.
@@ -95,6 +96,7 @@ impl<'a> From<&'a HeldPacket> for Wire<'a> {
                     DatagramKind::Ike => WireDatagramKind::Ike,
                     DatagramKind::EspInUdp => WireDatagramKind::EspInUdp,
                     DatagramKind::Esp => WireDatagramKind::Esp,
+                    DatagramKind::Wesp => WireDatagramKind::Wesp,
                     DatagramKind::IkeInTcp(end) => WireDatagramKind::IkeInTcp(end),
                     DatagramKind::EspInTcp(end) => WireDatagramKind::EspInTcp(end),
                 },
@@ -117,6 +119,7 @@ impl From<Wire<'_>> for HeldPacket {
                     WireDatagramKind::Ike => DatagramKind::Ike,
                     WireDatagramKind::EspInUdp => DatagramKind::EspInUdp,
                     WireDatagramKind::Esp => DatagramKind::Esp,
+                    WireDatagramKind::Wesp => DatagramKind::Wesp,
                     WireDatagramKind::IkeInTcp(end) => DatagramKind::IkeInTcp(end),
                     WireDatagramKind::EspInTcp(end) => DatagramKind::EspInTcp(end),
                 },
@@ -337,6 +340,7 @@ mod tests {
             datagram(DatagramKind::Ike),
             datagram(DatagramKind::EspInUdp),
             datagram(DatagramKind::Esp),
+            datagram(DatagramKind::Wesp),
             HeldPacket::Clear(Vec::new()),
             HeldPacket::InLane(
                 Lane::unmarked(Some(evergate_model::InterfaceId::of("a"))),

@@ -101,6 +101,7 @@ fn child(spi_in: u32, esn: bool) -> ChildRecord {
             additional: Default::default(),
             group: None,
             esn,
+            wesp: false,
         },
         key_in: Secret::new(vec![1; 36]),
         key_out: Secret::new(vec![2; 36]),

@@ -194,6 +194,7 @@ fn install(options: &EndOptions, plane: &Userspace) -> anyhow::Result<()> {
             key_in: key(me),
             key_out: key(peer),
             esn: true,
+            wesp: false,
             replay_window: 1024,
             replay_edge: None,
             mode: Mode::Tunnel,

@@ -176,6 +176,7 @@ fn child(id: u32, secret: impl Fn() -> Secret) -> ChildRecord {
             additional: Default::default(),
             group: None,
             esn: true,
+            wesp: false,
         },
         key_in: secret(),
         key_out: secret(),

@@ -23,6 +23,7 @@ pub(crate) fn child_sa(spi_in: u32) -> ChildSa {
         key_in: Zeroizing::new(vec![1; 36]),
         key_out: Zeroizing::new(vec![2; 36]),
         esn: false,
+        wesp: false,
         replay_window: 1024,
         replay_edge: None,
         mode: Mode::Tunnel,

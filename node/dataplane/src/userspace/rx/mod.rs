@@ -16,6 +16,7 @@ use crate::{
         direction::ThreadRole,
         link,
         rx::tun_writer::{TunWriter, TunWriterBuffers, deliver},
+        wesp::{self, Wrapper},
     },
 };
 use evergate_esp::{
@@ -250,7 +251,7 @@ fn look_ahead<'b>(
     let (mut spis, mut count) = ([0; AHEAD], 0);
     for datagram in datagrams {
         let header = match (socket.role, socket.ipv4) {
-            (SocketRole::Ike, _) => return,
+            (SocketRole::Ike | SocketRole::Wesp, _) => return,
             (SocketRole::Esp, true) => ipv4_header_len(datagram),
             (SocketRole::Link(_), true) => link::V4,
             (SocketRole::Link(_), false) => link::V6,
@@ -276,7 +277,7 @@ fn recv_meta(socket: &OuterSocket, received: &Received) -> RecvMeta {
         Ipv6Addr::UNSPECIFIED.into()
     };
     let mut remote = received.remote;
-    if socket.role == SocketRole::Esp {
+    if socket.role.is_raw() {
         // Raw sockets put the protocol in the port field.
         remote.set_port(0);
     }
@@ -337,14 +338,18 @@ impl<'a> RxContext<'a> {
                 }
             },
             SocketRole::Link(_) => self.frame(datagram, tun_writer),
-            SocketRole::Esp => {
+            SocketRole::Esp | SocketRole::Wesp => {
                 let header = if socket.ipv4 {
                     ipv4_header_len(datagram)
                 } else {
                     0
                 };
                 let packet = datagram.get_mut(header..).unwrap_or_default();
-                self.process(DatagramKind::Esp, meta, packet, tun_writer);
+                let kind = match socket.role {
+                    SocketRole::Wesp => DatagramKind::Wesp,
+                    _ => DatagramKind::Esp,
+                };
+                self.process(kind, meta, packet, tun_writer);
             }
         }
     }
@@ -399,14 +404,14 @@ impl<'a> RxContext<'a> {
             }));
             return RxVerdict::Inconclusive;
         }
-        let by = match kind {
-            DatagramKind::Ike => return self.ike(meta, Transport::Udp, bytes),
-            DatagramKind::IkeInTcp(end) => return self.ike(meta, Transport::Tcp(end), bytes),
-            DatagramKind::EspInUdp => Some(Transport::Udp),
-            DatagramKind::EspInTcp(end) => Some(Transport::Tcp(end)),
-            DatagramKind::Esp => None,
-        };
-        self.esp(meta, by, bytes, tun_writer)
+        match kind {
+            DatagramKind::Ike => self.ike(meta, Transport::Udp, bytes),
+            DatagramKind::IkeInTcp(end) => self.ike(meta, Transport::Tcp(end), bytes),
+            DatagramKind::EspInUdp
+            | DatagramKind::EspInTcp(_)
+            | DatagramKind::Esp
+            | DatagramKind::Wesp => self.esp(meta, kind, bytes, tun_writer),
+        }
     }
 
     fn ike(&self, meta: &RecvMeta, transport: Transport, message: &[u8]) -> RxVerdict {
@@ -429,16 +434,17 @@ impl<'a> RxContext<'a> {
         RxVerdict::Inconclusive
     }
 
-    /// Processes ESP received over UDP, TCP or plain IP.
+    /// Processes ESP or WESP received over UDP, TCP or plain IP.
     fn esp<'p>(
         &mut self,
         meta: &RecvMeta,
-        by: Option<Transport>,
+        kind: DatagramKind,
         packet: &'p mut [u8],
         tun_writer: &mut TunWriter<'p>,
     ) -> RxVerdict {
         let shared = self.shared;
-        let Some(spi) = spi_of(packet) else {
+        let wrapper = Wrapper::of(kind, meta.remote.ip(), packet);
+        let Some(spi) = spi_of(&packet[wrapper.map_or(0, |w| w.len)..]) else {
             shared.traffic.dropped(DropReason::MalformedOuter);
             return RxVerdict::Invalid;
         };
@@ -446,7 +452,7 @@ impl<'a> RxContext<'a> {
             self.last = self.find(spi);
         }
         if self.last.is_none() {
-            let kept = shared.early().keep(spi, || early(meta, by, packet));
+            let kept = shared.early().keep(spi, || early(meta, kind, packet));
             if kept {
                 return RxVerdict::Inconclusive;
             }
@@ -460,8 +466,9 @@ impl<'a> RxContext<'a> {
         let ends = (meta.local, meta.remote);
         let closed = self
             .tapped
-            .before_opening(spi, ends, meta.traffic_class, by, packet);
-        let opened = open(shared, last, self.clock, meta, by, packet);
+            .before_opening(spi, ends, meta.traffic_class, kind, packet);
+        let opened = wesp::unwrapped(&last.child, wrapper, packet)
+            .and_then(|esp| open(shared, last, self.clock, meta, kind.transport(), esp));
         if let Some(closed) = closed {
             closed.opened(self.tapped.as_ref(), opened.as_ref().err().copied());
         }
@@ -485,7 +492,9 @@ impl<'a> RxContext<'a> {
             Err(reason) => {
                 last.child.dropped(reason, &shared.traffic);
                 match reason {
-                    DropReason::NotAuthentic | DropReason::MalformedOuter => RxVerdict::Invalid,
+                    DropReason::NotAuthentic
+                    | DropReason::MalformedOuter
+                    | DropReason::WespMismatch => RxVerdict::Invalid,
                     _ => RxVerdict::Inconclusive,
                 }
             }
@@ -517,13 +526,9 @@ impl<'a> RxContext<'a> {
 }
 
 /// Copies an ESP packet as received, for buffering.
-fn early(meta: &RecvMeta, by: Option<Transport>, packet: &[u8]) -> OuterDatagram {
+fn early(meta: &RecvMeta, kind: DatagramKind, packet: &[u8]) -> OuterDatagram {
     OuterDatagram {
-        kind: match by {
-            Some(Transport::Udp) => DatagramKind::EspInUdp,
-            Some(Transport::Tcp(end)) => DatagramKind::EspInTcp(end),
-            None => DatagramKind::Esp,
-        },
+        kind,
         local: meta.local,
         remote: meta.remote,
         traffic_class: meta.traffic_class,

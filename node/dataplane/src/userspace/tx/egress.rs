@@ -8,9 +8,10 @@ use crate::{
         context::{BatchTime, PlaneContext},
         path::PeerPath,
         tcp::TcpEndpoints,
+        wesp,
     },
 };
-use evergate_esp::{packet::InnerPacket, protocol, tunnel};
+use evergate_esp::{packet::InnerPacket, protocol, tunnel, wesp::Carrier};
 use evergate_host::hop::Hop;
 use evergate_model::TcpEnd;
 use std::net::{IpAddr, SocketAddr};
@@ -28,6 +29,8 @@ pub(crate) struct TxDestination {
     pub(crate) fragmentable: bool,
     /// The next hop, when sending on a packet socket.
     pub(crate) hop: Option<Hop>,
+    /// What carries the packet, if it is wrapped.
+    pub(crate) wesp: Option<Carrier>,
 }
 
 /// The socket or connection that a packet is sent on.
@@ -61,6 +64,10 @@ pub(crate) fn destination(
     };
     let egress = match outer.encapsulation {
         Encapsulation::Udp => Egress::Socket(socket(SocketRole::Nat)?),
+        Encapsulation::None if child.wesp => {
+            remote.set_port(0);
+            Egress::Socket(socket(SocketRole::Wesp)?)
+        }
         Encapsulation::None => {
             // A raw socket would interpret the port as a protocol.
             remote.set_port(0);
@@ -96,6 +103,7 @@ pub(crate) fn destination(
         mark,
         fragmentable: false,
         hop,
+        wesp: wesp::outbound(child, outer),
     })
 }
 
@@ -126,7 +134,7 @@ pub(crate) fn is_own(shared: &PlaneContext, path: &PeerPath, packet: &InnerPacke
     let is_ours = |(port, _)| port == outer.local.port() || port == shared.config.nat_port;
     (packet.source, packet.destination) == (outer.local.ip(), outer.remote.ip())
         && match packet.protocol {
-            protocol::ESP => true,
+            protocol::ESP | protocol::WESP => true,
             // Later fragments have no ports.
             protocol::UDP => packet.ports.is_none_or(is_ours),
             _ => false,

@@ -32,6 +32,7 @@ use evergate_esp::{
     protocol,
     segment::{self, GsoKind, Segments},
     transport,
+    wesp::{self, Carrier},
 };
 use evergate_model::Lane;
 use std::{io, mem, net::IpAddr, sync::Arc};
@@ -516,13 +517,19 @@ impl TxWorker {
             self.flush();
             self.should_yield = true;
         }
-        let (buffer, inner) = self.tx_batch.room(child.outbound.head_len(), len);
+        let wrapper = to.wesp.map_or(0, Carrier::wrapper_len);
+        let (buffer, inner) = self.tx_batch.room(wrapper + child.outbound.head_len(), len);
         put(&mut buffer[inner.clone()]);
         let sealed = next_header.and_then(|h| child.outbound.seal(number, h, buffer, inner).ok());
-        match sealed {
-            Some(sealed) => self.tx_batch.add(child, to, sealed, inner_len),
-            None => child.dropped(DropReason::MalformedInner, &self.shared.traffic),
+        let Some(mut sealed) = sealed else {
+            return child.dropped(DropReason::MalformedInner, &self.shared.traffic);
+        };
+        if let Some(carrier) = to.wesp {
+            sealed.start -= wrapper;
+            let cipher = child.outbound.key().cipher();
+            wesp::wrap(carrier, cipher, &mut buffer[sealed.clone()]);
         }
+        self.tx_batch.add(child, to, sealed, inner_len);
     }
 
     /// Sends the sealed packets and releases the claims.

@@ -1,7 +1,7 @@
 //! Transmits sealed packets with as few system calls as possible.
 
 use crate::{
-    DropReason,
+    DatagramKind, DropReason,
     sockets::{self, OuterSocket, SocketRole},
     sys::{BATCH, Outgoing, SendTarget},
     tap::{MaybeTapped, Tapped},
@@ -15,7 +15,7 @@ use crate::{
         },
     },
 };
-use evergate_model::{TcpEnd, Transport};
+use evergate_model::TcpEnd;
 use smallvec::SmallVec;
 use std::{
     io,
@@ -222,17 +222,22 @@ impl<'t> Transmit<'t> {
 
     /// Captures what was sent, by a socket with this role or by TCP.
     fn capture(&self, run: &GsoRun, packets: Range<usize>, role: SocketRole) {
-        let (local, by) = match run.to.egress {
-            Egress::Tcp(ends, end) => (ends.local, Some(Transport::Tcp(end))),
+        let (local, kind) = match run.to.egress {
+            Egress::Tcp(ends, end) => (ends.local, DatagramKind::EspInTcp(end)),
             Egress::Socket(_) => {
                 let local = SocketAddr::new(run.to.local, self.shared.config.nat_port);
-                (local, (role == SocketRole::Nat).then_some(Transport::Udp))
+                let kind = match role {
+                    SocketRole::Nat => DatagramKind::EspInUdp,
+                    SocketRole::Wesp => DatagramKind::Wesp,
+                    _ => DatagramKind::Esp,
+                };
+                (local, kind)
             }
         };
         let (ends, class) = ((local, run.to.remote), run.to.traffic_class);
         for (child, packets) in self.tx_batch.children(run, packets) {
             for packet in packets.map(|i| self.tx_batch.bytes(run, i..i + 1)) {
-                self.tapped.sent(child.spi_in, ends, class, by, packet);
+                self.tapped.sent(child.spi_in, ends, class, kind, packet);
             }
         }
     }

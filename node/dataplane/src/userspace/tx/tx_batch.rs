@@ -4,7 +4,7 @@ use crate::{
     Gate,
     userspace::{child::UserspaceChild, tx::egress::TxDestination},
 };
-use evergate_esp::{HEADROOM, TAILROOM};
+use evergate_esp::{HEADROOM, TAILROOM, wesp};
 use std::{ops::Range, sync::Arc};
 
 /// Batch capacity in bytes, sized to fit one core's cache alongside other data.
@@ -53,7 +53,7 @@ impl TxBatch {
     pub(crate) fn new() -> Self {
         Self {
             // The last packet may begin just before the capacity is reached.
-            bytes: vec![0; CAPACITY + HEADROOM + MAX_INNER + TAILROOM],
+            bytes: vec![0; CAPACITY + wesp::MAX_LEN + HEADROOM + MAX_INNER + TAILROOM],
             used: 0,
             inner_lens: Vec::with_capacity(MAX_PACKETS),
             groups: Vec::with_capacity(MAX_PACKETS),
@@ -198,6 +198,7 @@ mod tests {
             mark: None,
             fragmentable: false,
             hop: None,
+            wesp: None,
         }
     }
 

@@ -36,6 +36,7 @@ fn child(n: u32, gate: &Arc<Gate>) -> ChildSa {
         key_in: Zeroizing::new(vec![1; cipher.material_len()]),
         key_out: Zeroizing::new(vec![2; cipher.material_len()]),
         esn: false,
+        wesp: false,
         replay_window: 32,
         replay_edge: Some(1000),
         mode: Mode::Tunnel,

@@ -22,6 +22,7 @@ fn child(encapsulation: Encapsulation) -> ChildSa {
         key_in: Zeroizing::new(vec![1; cipher.material_len()]),
         key_out: Zeroizing::new(vec![2; cipher.material_len()]),
         esn: true,
+        wesp: false,
         replay_window: 1000,
         replay_edge: None,
         mode: Mode::Tunnel,

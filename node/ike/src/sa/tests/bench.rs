@@ -581,6 +581,7 @@ pub(super) fn policy(local: &str, remote: &str, n: u8) -> Policy {
                 marks: Marks::default(),
                 interface: None,
                 priority: 0,
+                wesp: crate::policy::Wesp::No,
                 hw_offload: HwOffload::No,
                 inactivity: Duration::ZERO,
                 updown: None,

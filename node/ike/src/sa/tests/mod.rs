@@ -31,6 +31,7 @@ mod tcp;
 mod transport_mode;
 mod unanswered;
 mod under_way;
+mod wesp;
 mod window;
 
 /// The policy of one end, for other tests.
