@@ -39,15 +39,28 @@ fn is_wrapped(member: &Member) -> Result<bool> {
 fn dissected(capture: &Path) -> Result<BTreeSet<String>> {
     let file = capture.to_str().context("path")?;
     let mut command = vec!["tshark", "-n", "-X", DISSECTOR, "-r", file];
-    command.extend(["-Y", "wesp.version == 0 && !icmp && !icmpv6", "-T", "fields"]);
-    for field in ["frame.protocols", "wesp.hdr_len", "wesp.padded", "wesp.wrong"] {
+    command.extend([
+        "-Y",
+        "wesp.version == 0 && !icmp && !icmpv6",
+        "-T",
+        "fields",
+    ]);
+    for field in [
+        "frame.protocols",
+        "wesp.hdr_len",
+        "wesp.padded",
+        "wesp.wrong",
+    ] {
         command.extend(["-e", field]);
     }
     let kind = |line: &str| {
         let (protocols, fields) = line.split_once('\t').unwrap_or((line, ""));
         // What Wireshark takes the datagrams' contents for depends on their ports.
         let known = ["ip", "ipv6", "udp", "wesp", "udpwesp", "esp"];
-        let protocols = protocols.split(':').skip(2).take_while(|p| known.contains(p));
+        let protocols = protocols
+            .split(':')
+            .skip(2)
+            .take_while(|p| known.contains(p));
         let protocols = Vec::from_iter(protocols).join(":");
         format!("{protocols} {}", fields.trim_end().replace('\t', " "))
     };
@@ -81,7 +94,13 @@ fn wireshark_reads_every_form_without_keys() -> Result<()> {
         peer.initiate(&connection.name, &connection.name)?;
         ensure!(is_wrapped(&peer)?, "{host}");
         let [address, _] = inside(n);
-        let flow = Flow::start(&lab, (&host, &address), ("host", PROTECTED[0]), millis(5), 200)?;
+        let flow = Flow::start(
+            &lab,
+            (&host, &address),
+            ("host", PROTECTED[0]),
+            millis(5),
+            200,
+        )?;
         flow.runs(20, secs(20))?;
         flow.stop().is_lossless()?;
     }
@@ -118,7 +137,11 @@ fn it_outlasts_a_kill_a_handover_and_rekeys() -> Result<()> {
     trio.keeps(G, &spis)?;
     for by_peer in [false, true] {
         let active = trio.active(G)?;
-        let end = if by_peer { &trio.peer } else { &trio.members[active] };
+        let end = if by_peer {
+            &trio.peer
+        } else {
+            &trio.members[active]
+        };
         end.rekey_child(C1)?;
         spis = trio.agree_on(G, 1, |now| now.child.is_disjoint(&spis.child))?;
         flow.runs(30, secs(20))?;
@@ -141,10 +164,14 @@ fn strongswan_gets_esp_unless_wesp_is_required() -> Result<()> {
     both_families(&duo)?;
     ensure!(!is_wrapped(&duo.member)?);
     duo.member.terminate(C1)?;
-    duo.member.reconfigure("wesp = \"yes\"", "wesp = \"require\"")?;
+    duo.member
+        .reconfigure("wesp = \"yes\"", "wesp = \"require\"")?;
     duo.member.ctl(&["reload"])?;
     let refusal = duo.member.initiate(C1, C1).err().context("it came up")?;
-    ensure!(format!("{refusal:#}").contains("requires WESP"), "{refusal:#}");
+    ensure!(
+        format!("{refusal:#}").contains("requires WESP"),
+        "{refusal:#}"
+    );
     duo.finish()?;
     Ok(())
 }

@@ -1,5 +1,6 @@
 //! `evergate bench`: puts load on a responder or on two data planes, and measures the cost.
 
+mod cipher;
 mod clients;
 mod clock;
 mod echo;
@@ -43,6 +44,12 @@ enum BenchCommand {
     /// Send through two Evergate data planes and report throughput and CPU cost. Needs root and
     /// iproute2
     Esp(esp::Options),
+    /// Report the cycles per byte of ciphers beside those of `openssl speed`, and which of the
+    /// processor's extensions they use
+    Cipher(cipher::Options),
+    /// The process whose instructions the cipher benchmark counts
+    #[command(hide = true)]
+    CipherProbe(cipher::ProbeOptions),
     /// One end of the ESP benchmark
     #[command(hide = true)]
     EspEnd(esp::EndOptions),
@@ -59,6 +66,8 @@ pub fn run(args: Args) -> anyhow::Result<()> {
         BenchCommand::Traffic(options) => traffic::run(&options),
         BenchCommand::Scale(options) => scale::run(&options),
         BenchCommand::Esp(options) => esp::run(&options),
+        BenchCommand::Cipher(options) => cipher::run(&options),
+        BenchCommand::CipherProbe(options) => cipher::run_probe(&options),
         BenchCommand::EspEnd(options) => esp::run_end(&options),
     }
 }
