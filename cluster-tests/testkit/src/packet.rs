@@ -167,7 +167,7 @@ fn classify(protocol: u8, payload: Vec<u8>) -> Option<Body> {
             encap: false,
             bytes: payload,
         }),
-        WESP => unwrapped(false, &payload),
+        WESP => Some(unwrapped(false, &payload)),
         UDP => {
             let ports = [be16(&payload, 0)?, be16(&payload, 2)?];
             let data = payload.get(8..)?;
@@ -177,7 +177,7 @@ fn classify(protocol: u8, payload: Vec<u8>) -> Option<Body> {
                 Some(match data {
                     [0xff] => Body::Keepalive,
                     [0, 0, 0, 0, ike @ ..] => Body::Ike(ike.to_vec()),
-                    [0, 0, 0, 2, wesp @ ..] => unwrapped(true, wesp)?,
+                    [0, 0, 0, 2, wesp @ ..] => unwrapped(true, wesp),
                     esp => Body::Esp {
                         encap: true,
                         bytes: esp.to_vec(),
@@ -192,10 +192,11 @@ fn classify(protocol: u8, payload: Vec<u8>) -> Option<Body> {
 }
 
 /// The ESP packet within WESP, whose header has a flag for four bytes of padding (RFC 5840 §2).
-fn unwrapped(encap: bool, wesp: &[u8]) -> Option<Body> {
-    let header = if wesp.get(3)? & 0x10 == 0 { 4 } else { 8 };
-    let bytes = wesp.get(header..)?.to_vec();
-    Some(Body::Esp { encap, bytes })
+pub(crate) fn unwrapped(encap: bool, wesp: &[u8]) -> Body {
+    let is_padded = wesp.get(3).is_some_and(|flags| flags & 0x10 != 0);
+    let esp = wesp.get(if is_padded { 8 } else { 4 }..);
+    let bytes = esp.unwrap_or_default().to_vec();
+    Body::Esp { encap, bytes }
 }
 
 /// Exchange types of RFC 7296 §3.1.

@@ -1,6 +1,6 @@
 //! Stream reassembly for IKE and ESP in TCP (RFC 9329), as far as the checker needs it.
 
-use crate::packet::{Body, Frame, packets};
+use crate::packet::{Body, Frame, packets, unwrapped};
 use anyhow::Result;
 use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
@@ -120,6 +120,7 @@ impl Direction {
             found.push(match &message[..] {
                 [0xff] => Body::Keepalive,
                 [0, 0, 0, 0, ike @ ..] => Body::Ike(ike.to_vec()),
+                [0, 0, 0, 2, wesp @ ..] => unwrapped(true, wesp),
                 _ => Body::Esp {
                     encap: true,
                     bytes: message,

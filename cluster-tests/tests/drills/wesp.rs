@@ -67,21 +67,28 @@ fn dissected(capture: &Path) -> Result<BTreeSet<String>> {
     Ok(run(&command)?.lines().map(kind).collect())
 }
 
+/// Outer family, cipher, further settings, and what Wireshark makes of it.
+type Form = (Family, &'static str, fn(&mut Connection), &'static str);
+
+#[rustfmt::skip]
+const FORMS: [Form; 7] = [
+    // First, so that the gateway listens. The dissector does not look into TCP.
+    (V4, "aes128gcm16", |c| c.enable_tcp = "yes", ""),
+    (V4, "aes128gmac", |_| {}, "ip:wesp:ip:udp 20 0"),
+    (V6, "aes256gmac-esn", |_| {}, "ipv6:wesp:ip:udp 24 1"),
+    (V4, "aes192gmac", |c| c.encap = true, "ip:udp:udpwesp:ip:udp 20 0"),
+    (V6, "aes128gmac", |c| c.encap = true, "ipv6:udp:udpwesp:ip:udp 20 0"),
+    (V4, "aes128gmac", Connection::host_to_host, "ip:wesp:udp 20 0"),
+    (V6, "aes128gcm16", |_| {}, "ipv6:wesp:esp 0 1"),
+];
+
 #[test]
 fn wireshark_reads_every_form_without_keys() -> Result<()> {
-    // Outer family, whether in UDP, cipher, and what Wireshark makes of it.
-    let forms: [(Family, bool, &str, &str); 5] = [
-        (V4, false, "aes128gmac", "ip:wesp:ip:udp 20 0"),
-        (V6, false, "aes256gmac-esn", "ipv6:wesp:ip:udp 24 1"),
-        (V4, true, "aes192gmac", "ip:udp:udpwesp:ip:udp 20 0"),
-        (V6, true, "aes128gmac", "ipv6:udp:udpwesp:ip:udp 20 0"),
-        (V6, false, "aes128gcm16", "ipv6:wesp:esp 0 1"),
-    ];
     let mut lab = Lab::new(1500)?;
     let (mut peers, mut gateway) = (Vec::new(), Vec::new());
-    for (n, (outer, encap, cipher, _)) in (11..).zip(forms) {
+    for (n, (outer, cipher, change, _)) in (11..).zip(FORMS) {
         let mut connection = Connection::peer(n, outer);
-        connection.encap = encap;
+        change(&mut connection);
         wrapped(&mut connection, cipher, "require");
         gateway.push(connection.mirrored());
         peers.push((n, lab.add_peer(n)?, connection));
@@ -89,29 +96,30 @@ fn wireshark_reads_every_form_without_keys() -> Result<()> {
     let mut capture = Capture::start(&lab)?;
     capture.integrity_only = true;
     let member = Member::start(&lab, "gw", &gateway, &[])?;
-    for (n, host, connection) in peers {
-        let peer = Member::start(&lab, &host, std::slice::from_ref(&connection), &[])?;
-        peer.initiate(&connection.name, &connection.name)?;
+    for (n, host, c) in peers {
+        let peer = Member::start(&lab, &host, std::slice::from_ref(&c), &[])?;
+        peer.initiate(&c.name, &c.name)?;
         ensure!(is_wrapped(&peer)?, "{host}");
-        let [address, _] = inside(n);
-        let flow = Flow::start(
-            &lab,
-            (&host, &address),
-            ("host", PROTECTED[0]),
-            millis(5),
-            200,
-        )?;
-        flow.runs(20, secs(20))?;
+        let [inner, _] = inside(n);
+        let (from, to) = match c.mode {
+            "transport" => (c.local.as_str(), ("gw", c.remote.as_str())),
+            _ => (inner.as_str(), ("host", PROTECTED[0])),
+        };
+        let flow = Flow::start(&lab, (&host, from), to, millis(5), 200)?;
+        flow.runs(20, secs(20)).with_context(|| host.clone())?;
         flow.stop().is_lossless()?;
     }
-    let expected = BTreeSet::from(forms.map(|(.., kind)| kind.to_owned()));
+    let mut expected = BTreeSet::from(FORMS.map(|(.., kind)| kind.to_owned()));
+    expected.remove("");
     until(secs(30), "the capture has all of it", || {
         let found = dissected(&capture.copy()?)?;
         ensure!(found == expected, "{found:#?}");
         Ok(true)
     })?;
     drop(member);
-    capture.check(&[])?.verdict()?;
+    let found = capture.check(&[])?;
+    found.verdict()?;
+    ensure!(found.in_tcp >= 40, "only {} in TCP", found.in_tcp);
     lab.passed();
     Ok(())
 }

@@ -65,7 +65,7 @@ pub fn wrapper_len(carrier: Carrier, packet: &[u8]) -> Option<usize> {
     Some(before + header_len(flags & PADDED != 0))
 }
 
-/// Writes the wrapper before a sealed ESP packet. `packet` is room for the wrapper, and that packet.
+/// Writes the wrapper before a sealed ESP packet. `packet` is room for it, and that packet.
 ///
 /// # Panics
 /// If `packet` is shorter than [`Carrier::wrapper_len`].

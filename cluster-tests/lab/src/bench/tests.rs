@@ -71,15 +71,15 @@ struct Responder {
     sas: HashMap<SaId, IkeSa>,
 }
 
+fn bind() -> UdpSocket {
+    let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
+    let timeout = Some(Duration::from_millis(2));
+    socket.set_read_timeout(timeout).unwrap();
+    socket
+}
+
 impl Responder {
     fn new(quirks: Quirks) -> Self {
-        let bind = || {
-            let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
-            socket
-                .set_read_timeout(Some(Duration::from_millis(2)))
-                .unwrap();
-            socket
-        };
         let child = ChildConfig {
             name: "net".into(),
             local_ts: vec!["10.1.0.0/16".parse().unwrap()],

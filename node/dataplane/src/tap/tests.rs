@@ -73,6 +73,15 @@ fn there_are_so_many_captures_and_no_more() {
 }
 
 #[test]
+fn wesp_keeps_its_protocol_number() {
+    let taps = Arc::new(Taps::default());
+    let mut capture = taps.start(subjects(5), 65_535).unwrap();
+    taps.now().sent(5, ends(), 0, DatagramKind::Wesp, b"wesp");
+    let frame = take(&mut capture).unwrap();
+    assert_eq!((frame.bytes[9], &frame.bytes[20..]), (141, &b"wesp"[..]));
+}
+
+#[test]
 fn an_esp_packet_says_what_became_of_it() {
     let taps = Arc::new(Taps::default());
     let mut capture = taps.start(subjects(5), 65_535).unwrap();

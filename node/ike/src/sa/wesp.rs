@@ -1,6 +1,6 @@
 //! The negotiation of Wrapped ESP (RFC 5840 §2.3).
 //!
-//! Each exchange that makes a Child SA decides anew by the policy, so a rekey follows a changed one.
+//! Each exchange decides anew by the policy, so a rekey follows a changed one.
 
 use super::{
     Failure,

@@ -156,7 +156,7 @@ fn median(mut values: Vec<f64>) -> Option<f64> {
     values.get(values.len().checked_sub(1)? / 2).copied()
 }
 
-/// A packet with its key. What is sealed never leaves the process, so one IV serves again and again.
+/// A packet with its key. What is sealed never leaves the process, so one IV serves throughout.
 struct Packet {
     key: Key,
     iv: Vec<u8>,
