@@ -49,6 +49,7 @@ pub mod trace;
 mod transport;
 pub mod uncovered;
 mod volume;
+mod walk;
 pub mod wireshark;
 mod withdrawn;
 mod worker;

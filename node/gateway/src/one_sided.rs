@@ -5,7 +5,7 @@
 //! the tunnel would be initiated again, or the peer has another one by now. Otherwise a path outage
 //! of a few minutes would close SAs that could have survived it.
 
-use crate::{mailbox::WorkerMessage, service::GatewayService};
+use crate::{mailbox::WorkerMessage, service::GatewayService, walk};
 use evergate_dataplane::LastPackets;
 use evergate_ike::{
     policy::{Policy, StartAction},
@@ -18,7 +18,10 @@ use std::{
     sync::Arc,
     time::{Duration, SystemTime},
 };
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::{
+    task::coop::consume_budget,
+    time::{MissedTickBehavior, interval},
+};
 use tokio_util::sync::CancellationToken;
 
 /// Interval between scans, each of which covers one shard of the IKE SAs.
@@ -38,7 +41,7 @@ pub(crate) async fn run(service: Arc<GatewayService>, stop: CancellationToken) {
             () = service.passive.cancelled() => return,
             _ = period.tick() => {}
         }
-        for sa in silent(&service, part) {
+        for sa in silent(&service, part).await {
             if let Some(worker) = service.workers.of(sa) {
                 let _ = worker.send(WorkerMessage::OneSided(sa)).await;
             }
@@ -47,24 +50,22 @@ pub(crate) async fn run(service: Arc<GatewayService>, stop: CancellationToken) {
 }
 
 /// Returns the IKE SAs in a shard that need a liveness check.
-fn silent(service: &GatewayService, part: u64) -> Vec<SaId> {
-    let records: Vec<Arc<Record>> = service.log.read(|state| {
-        let own = state.sas_of(service.gateway);
-        let part = own.filter(|r| r.id.0 % PARTS == part && !r.children().is_empty());
-        part.cloned().collect()
-    });
-    let now = SystemTime::now();
-    let is_silent = |record: &&Arc<Record>| {
+async fn silent(service: &GatewayService, part: u64) -> Vec<SaId> {
+    let mut records = Vec::new();
+    let ids = walk::part(part, PARTS);
+    walk::each_sa(service, ids, |_, record| records.push(Arc::clone(record))).await;
+    let (now, policy) = (SystemTime::now(), service.policy.load_full());
+    let mut silent = Vec::new();
+    for record in records {
         let children = record.children().iter();
         let last = children.filter_map(|child| service.plane.last_packets(child.spi_in));
-        is_one_sided(last, now)
-    };
-    let policy = service.policy.load();
-    let suspects: Vec<&Arc<Record>> = records.iter().filter(is_silent).collect();
-    let there_is_a_remedy =
-        |record: &&Arc<Record>| service.log.read(|state| has_remedy(state, &policy, record));
-    let asked = suspects.into_iter().filter(there_is_a_remedy);
-    asked.map(|record| record.id).collect()
+        let has_remedy = |state: &State| has_remedy(state, &policy, &record);
+        if is_one_sided(last, now) && service.log.read(has_remedy) {
+            silent.push(record.id);
+        }
+        consume_budget().await;
+    }
+    silent
 }
 
 /// Whether these packet times show recent outbound traffic but no recent inbound traffic.

@@ -2,7 +2,7 @@
 //! deleted.
 
 use super::{AT_ONCE, REPORTS, RequestedActions, VolumeAction, active_stats, ask, margin, report};
-use crate::service::GatewayService;
+use crate::{service::GatewayService, walk};
 use evergate_ike::{
     policy::{ChildConfig, Policy, Volume},
     record::{ChildState, Phase},
@@ -31,7 +31,7 @@ impl ChildLimiter {
             self.counts.clear();
             return;
         }
-        let mut limited = all_limited(service, policy);
+        let mut limited = all_limited(service, policy).await;
         let there: HashSet<u32> = limited.iter().map(|l| l.spi_in).collect();
         limited.retain_mut(|child| child.count(service));
         self.counts.retain(|spi, _| there.contains(spi));
@@ -65,11 +65,15 @@ impl ChildLimiter {
 
 /// Whether any child has a volume limit.
 fn is_limited(policy: &Policy) -> bool {
-    let limited = |c: &ChildConfig| c.bytes != Volume::default() || c.packets != Volume::default();
     policy
         .connections
         .iter()
-        .any(|c| c.children.iter().any(limited))
+        .any(|c| c.children.iter().any(has_limit))
+}
+
+fn has_limit(child: &ChildConfig) -> bool {
+    let limits = [child.bytes, child.packets];
+    limits.iter().any(|v| v.rekey != 0 || v.life != 0)
 }
 
 /// A Child SA with its volume limits.
@@ -114,33 +118,32 @@ impl LimitedChild {
     }
 }
 
-/// Returns the gateway's Child SAs with their volume limits.
-fn all_limited(service: &GatewayService, policy: &Policy) -> Vec<LimitedChild> {
+/// Returns the gateway's Child SAs that have a volume limit.
+async fn all_limited(service: &GatewayService, policy: &Policy) -> Vec<LimitedChild> {
     let mut found = Vec::new();
-    service.log.read(|state| {
-        for record in state.sas_of(service.gateway) {
-            let Some(connection) = policy.connection(&record.connection) else {
-                continue;
-            };
-            let initiated = matches!(&record.phase, Phase::Established(e) if e.initiated);
-            let live = record
-                .children()
-                .iter()
-                .filter(|c| c.state == ChildState::Live);
-            found.extend(live.filter_map(|c| {
-                let config = connection.child(&c.name)?;
-                Some(LimitedChild {
-                    sa: record.id,
-                    initiated,
-                    spi_in: c.spi_in,
-                    bytes: config.bytes,
-                    packets: config.packets,
-                    before: state.usage(c.spi_in),
-                    carried: Usage::default(),
-                })
-            }));
-        }
-    });
+    walk::each_sa(service, walk::ALL, |state, record| {
+        let Some(connection) = policy.connection(&record.connection) else {
+            return;
+        };
+        let initiated = matches!(&record.phase, Phase::Established(e) if e.initiated);
+        let live = record
+            .children()
+            .iter()
+            .filter(|c| c.state == ChildState::Live);
+        found.extend(live.filter_map(|c| {
+            let config = connection.child(&c.name).filter(|c| has_limit(c))?;
+            Some(LimitedChild {
+                sa: record.id,
+                initiated,
+                spi_in: c.spi_in,
+                bytes: config.bytes,
+                packets: config.packets,
+                before: state.usage(c.spi_in),
+                carried: Usage::default(),
+            })
+        }));
+    })
+    .await;
     found
 }
 

@@ -2,7 +2,7 @@
 //! it is rekeyed, reauthenticated or deleted.
 
 use super::{AT_ONCE, REPORTS, RequestedActions, VolumeAction, active_stats, ask, margin, report};
-use crate::service::GatewayService;
+use crate::{service::GatewayService, walk};
 use evergate_ike::{
     policy::{Connection, IkeVolume, Policy},
     record::{Phase, Record},
@@ -43,7 +43,7 @@ impl IkeLimiter {
         if !policy.connections.iter().any(is_limited) {
             return;
         }
-        let limited = all_limited(service, policy);
+        let limited = all_limited(service, policy).await;
         let carried = |spi| {
             let stats = active_stats(service, spi)?;
             Some(Usage {
@@ -82,11 +82,12 @@ impl IkeLimiter {
 }
 
 fn is_limited(c: &Connection) -> bool {
-    c.bytes != IkeVolume::default() || c.packets != IkeVolume::default()
+    let limits = [c.bytes, c.packets];
+    limits.iter().any(|v| v.rekey != 0 || v.reauth != 0)
 }
 
 /// Returns the gateway's IKE SAs that have a volume limit.
-fn all_limited(service: &GatewayService, policy: &Policy) -> Vec<LimitedIke> {
+async fn all_limited(service: &GatewayService, policy: &Policy) -> Vec<LimitedIke> {
     let of = |record: &Record, reported: IkeSaUsage, now| {
         let Phase::Established(e) = &record.phase else {
             return None;
@@ -103,11 +104,12 @@ fn all_limited(service: &GatewayService, policy: &Policy) -> Vec<LimitedIke> {
         })
     };
     let now = service.local.clock.now();
-    service.log.read(|state| {
-        let own = state.sas_of(service.gateway);
-        own.filter_map(|r| of(r, state.ike_usage(r.id), now))
-            .collect()
+    let mut found = Vec::new();
+    walk::each_sa(service, walk::ALL, |state, record| {
+        found.extend(of(record, state.ike_usage(record.id), now));
     })
+    .await;
+    found
 }
 
 impl LimitedIke {
