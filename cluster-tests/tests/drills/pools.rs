@@ -352,3 +352,33 @@ fn only_the_owner_answers_for_a_peer_and_a_successor_announces_it() -> Result<()
     trio.finish()?;
     Ok(())
 }
+
+#[test]
+fn no_member_gives_away_the_address_of_another() -> Result<()> {
+    let mut trio = Trio::start(Pace::Patient, Esp::InUdp, &[Gateway::usual()], |c| {
+        c.local_ts.clear();
+        c.vips = vec!["0.0.0.0".into()];
+        c.pools = vec!["lan".into()];
+        c.tables = "[pools.lan]\naddrs = '10.10.2.100-10.10.2.101'\n".into();
+    })?;
+    let active = trio.active("g1")?;
+    let standby = (active + 1) % trio.members.len();
+    trio.up("g1")?;
+    // The peer would get its address again, had a standby not been given it meanwhile.
+    (trio.lab).ip(&host(standby), "addr add 10.10.2.100/32 dev in0")?;
+    until(secs(60), "the doctor finds the address twice", || {
+        let said = trio.members[active].ctl(&["doctor"])?;
+        ensure!(
+            said.contains("10.10.2.100 is leased to peer1.test"),
+            "{said}"
+        );
+        Ok(true)
+    })?;
+    trio.peer.terminate(C1)?;
+    trio.up("g1")?;
+    assert_eq!(
+        trio.peer.virtual_addresses()?,
+        ["10.10.2.100", "10.10.2.101"]
+    );
+    trio.finish().map(drop)
+}

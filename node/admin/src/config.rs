@@ -153,7 +153,7 @@ async fn change(
     }
     let policy::Applied { version, changes } = applied?;
     let after = given.0.merge(given.1, &before);
-    let sas: Vec<_> = node.replica.read(|state| state.sas().cloned().collect());
+    let sas = crate::walk::all_sas(node).await;
     Ok(ApplyConfigResponse {
         version,
         orphans: orphans::find(&after, &sas),

@@ -11,7 +11,7 @@ use futures::{
 use std::{net::IpAddr, pin::pin, sync::Arc};
 
 /// The number of a pool's addresses.
-pub(crate) fn size(pool: &Pool) -> u128 {
+fn size(pool: &Pool) -> u128 {
     let number = |address: IpAddr| match address {
         IpAddr::V4(a) => u128::from(a.to_bits()),
         IpAddr::V6(a) => a.to_bits(),

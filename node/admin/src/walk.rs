@@ -63,6 +63,11 @@ pub(crate) fn sas(
     })
 }
 
+/// All IKE SAs, in order.
+pub(crate) async fn all_sas(node: &RunningMember) -> Vec<Arc<Record>> {
+    sas(node, None).concat().await
+}
+
 /// The leases after an address, in order.
 pub(crate) fn leases(
     node: &RunningMember,

@@ -224,16 +224,18 @@ impl GatewayService {
         policy.gateway_addresses().any(|own| own == address)
             || self.local.addresses.load().contains(&address)
             || self.process.is_member(address)
+            || self.log.read(|state| state.is_member_address(address))
     }
 
-    /// Keeps a peer from leasing what is the cluster's (invariant 9), which the replicated state
-    /// cannot know for members.
+    /// Keeps a peer from leasing what is the cluster's (invariant 9). Members may have addresses
+    /// that they have not reported yet, so the state alone does not tell.
     pub(crate) fn restrict(&self, policy: &Policy, peer: &Identity, terms: &mut LeaseTerms) {
         for own in [&mut terms.granted, &mut terms.fixed] {
             own.retain(|address| self.may_assign(policy, peer, *address));
         }
         let mut members = self.protection.members();
         members.extend(self.local.addresses.load().iter());
+        (self.log).read(|state| members.extend(state.member_addresses().map(|(_, a)| a)));
         let is_in_pool = |address: &IpAddr| policy.pool_of(*address).is_some();
         terms.excluded = members.into_iter().filter(is_in_pool).collect();
     }

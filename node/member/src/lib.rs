@@ -19,6 +19,7 @@ mod keys;
 pub mod machine;
 pub mod marked;
 mod network;
+mod own_addresses;
 pub mod policy;
 mod pools;
 pub mod ports;

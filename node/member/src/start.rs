@@ -16,7 +16,7 @@ use crate::{
     kernel::LinuxMachine,
     keys,
     machine::{Machine, Plane},
-    network, policy, pools, ports,
+    network, own_addresses, policy, pools, ports,
     process::{MemberLog, MemberProcess},
     radius::Radius,
     reach,
@@ -73,6 +73,8 @@ pub async fn start(
     let (cluster, parts) = (running.coordinator.cluster.clone(), &running.gateways.parts);
     tasks.spawn(reach::keep(cluster, parts.clone(), stop.clone()));
     if config.cluster.is_some() {
+        let reports = own_addresses::report(parts.clone(), running.coordinator.me.clone());
+        tasks.spawn(stop.clone().run_until_cancelled_owned(reports));
         uplinks::watch(
             running.context(),
             member,

@@ -163,6 +163,7 @@ impl State {
             | Command::AnnounceKeys { .. }
             | Command::ReportLoad { .. }
             | Command::ReportSilentServers { .. }
+            | Command::ReportAddresses { .. }
             | Command::SetDraining { .. }
             | Command::Invite { .. }
             | Command::Admit { .. }
@@ -209,6 +210,11 @@ impl State {
                 incarnation,
                 servers,
             } => self.record_silent_servers(member, *incarnation, servers),
+            Command::ReportAddresses {
+                member,
+                incarnation,
+                addresses,
+            } => self.record_addresses(member, *incarnation, addresses),
             Command::SetDraining { member, draining } => self.set_draining(member, *draining),
             Command::Invite { member, enrolment } => self.invite(member, enrolment),
             Command::Admit {

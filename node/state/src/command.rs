@@ -20,7 +20,7 @@ use evergate_ike::{
 };
 use evergate_model::{GatewayId, SaId, Secret, UnixMillis};
 use serde::{Deserialize, Serialize};
-use std::{net::IpAddr, ops::Range, sync::Arc};
+use std::{collections::BTreeSet, net::IpAddr, ops::Range, sync::Arc};
 
 /// A log entry: one batch of commands.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -310,6 +310,15 @@ pub enum Command {
         incarnation: u128,
         /// Their names and ports.
         servers: Vec<String>,
+    },
+    /// Reports the addresses of a member's host.
+    ReportAddresses {
+        /// The member's name.
+        member: String,
+        /// Its process, which must be the one that is registered.
+        incarnation: u128,
+        /// All of them.
+        addresses: BTreeSet<IpAddr>,
     },
     /// Reports what has happened in a process (coalesced, advisory).
     ReportEvents(Vec<Arc<Event>>),

@@ -24,6 +24,7 @@ mod lease;
 mod limits;
 mod load;
 mod logins;
+mod member_addresses;
 mod ownership;
 mod peers;
 mod reservation;

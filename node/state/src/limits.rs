@@ -7,6 +7,9 @@ pub const MAX_SAS: usize = 1_000_000;
 /// Members: far more than a quorum is good for; members that are gone for good are removed.
 pub const MAX_MEMBERS: usize = 256;
 
+/// Addresses that one member reports of its host. Each lease searches those of all members.
+pub const MAX_MEMBER_ADDRESSES: usize = 256;
+
 /// Former processes remembered per member. A registration delayed by more restarts than this is not
 /// recognised as stale.
 pub const MAX_FORMER_INCARNATIONS: usize = 8;

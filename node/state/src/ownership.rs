@@ -26,6 +26,7 @@ impl State {
                 format_version: FormatVersion::FIRST,
                 load: MemberLoad::default(),
                 silent_servers: Vec::new(),
+                addresses: Default::default(),
             };
             self.body.members.insert(name.to_owned(), member);
             self.note_member(EventKind::MemberJoined, name, "has joined the cluster");

@@ -29,7 +29,7 @@ use evergate_ike::{
 use evergate_model::{GatewayId, SaId, UnixMillis};
 use serde::{Deserialize, Serialize};
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fmt,
     net::IpAddr,
     ops::{Bound, Range},
@@ -75,6 +75,8 @@ pub struct RegisteredMember {
     pub(crate) load: MemberLoad,
     /// The RADIUS servers that do not answer it.
     pub silent_servers: Vec<String>,
+    /// The addresses of its host, without those of virtual gateways.
+    pub addresses: BTreeSet<IpAddr>,
 }
 
 /// The replicated state. Members that applied the same entries have equal states, and equal

@@ -112,16 +112,13 @@ pub(crate) async fn diagnose(node: &Arc<RunningMember>, doctor: &Arc<Doctor>) ->
 
 /// Returns the findings from the policy and the replicated state, with their subjects.
 async fn shared(node: &Arc<RunningMember>) -> Vec<(Subject, Severity, String)> {
-    let node = Arc::clone(node);
-    let look = move || {
-        let policy = node.replica.read(|state| Arc::clone(state.policy()));
-        let concerns = review::policy(&policy, calendar()).into_iter();
-        let found = node.replica.read(replicated::troubles).into_iter();
-        let found = found.map(|(subject, text)| (subject, Severity::Warning, text));
-        let all = concerns.map(|c| (Subject::Policy, severity(c.severity), c.text));
-        all.chain(found).collect()
-    };
-    spawn_blocking(look).await.unwrap_or_default()
+    let policy = node.replica.read(|state| Arc::clone(state.policy()));
+    let found = replicated::troubles(node, &policy).await.into_iter();
+    let found = found.map(|(subject, text)| (subject, Severity::Warning, text));
+    let concerns = spawn_blocking(move || review::policy(&policy, calendar())).await;
+    let concerns = concerns.unwrap_or_default().into_iter();
+    let concerns = concerns.map(|c| (Subject::Policy, severity(c.severity), c.text));
+    concerns.chain(found).collect()
 }
 
 async fn ask(node: &RunningMember, member: &str) -> Result<Examination, AdminError> {

@@ -5,6 +5,7 @@ use super::Doctor;
 use crate::{
     LogFilter, host,
     subject::{Subject, severity},
+    walk,
 };
 use evergate_config::{changes, review::age};
 use evergate_gateway::clock::calendar;
@@ -273,6 +274,7 @@ fn on_host(node: &RunningMember, doctor: &Doctor, policy: &Policy) -> Vec<Findin
     peers.extend(node.replica.read(|state| {
         let open = state
             .sas()
+            .take(walk::PIECE)
             .filter(|r| matches!(r.phase, Phase::Established(_)));
         let ends = open.map(|r| (r.path.local.ip(), r.path.remote.ip()));
         let v4 = ends.filter(|(local, _)| local.is_ipv4());

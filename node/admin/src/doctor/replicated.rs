@@ -1,91 +1,93 @@
-//! Checks of the replicated state: exhausted pools, and SAs whose configuration was removed.
+//! Checks of the replicated state: exhausted pools, addresses that two have, and SAs whose
+//! configuration was removed. Large tables are read piece by piece.
 
-use crate::{pools::size, subject::Subject};
+use crate::{pools, subject::Subject, walk};
 use evergate_ike::{
-    policy::{Policy, Pool},
-    record::{Phase, Record},
+    policy::{Connection, Policy},
+    record::Phase,
 };
+use evergate_member::running::RunningMember;
+use evergate_proto::admin::Pool;
 use evergate_state::State;
-use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
-
-/// An established IKE SA: its connection, and the names of its children.
-type SaNames<'a> = (&'a str, Vec<&'a str>);
+use std::collections::BTreeMap;
 
 /// Returns the subject and text of each finding.
-pub(super) fn troubles(state: &State) -> Vec<(Subject, String)> {
-    let policy = state.policy();
-    let leased = state.leases().map(|(address, _)| address);
-    let pools = scarce(policy, leased.chain(state.withheld_addresses()))
-        .into_iter()
-        .map(|t| (Subject::Pool, t));
-    let carrying = state.sas().filter_map(carrying);
-    let orphans = orphans(policy, carrying).into_iter();
-    pools.chain(orphans.map(|t| (Subject::Policy, t))).collect()
-}
-
-fn carrying(record: &Arc<Record>) -> Option<SaNames<'_>> {
-    let Phase::Established(established) = &record.phase else {
-        return None;
-    };
-    let children = established.children.iter().map(|c| &c.name[..]);
-    Some((&record.connection, children.collect()))
-}
-
-/// Pools of which less than a tenth is left.
-fn scarce(policy: &Policy, leased: impl Iterator<Item = IpAddr>) -> Vec<String> {
-    let mut used = vec![0_u128; policy.pools.len()];
-    let has = |pool: &Pool, address: IpAddr| {
-        pool.first.is_ipv4() == address.is_ipv4() && pool.first <= address && address <= pool.last
-    };
-    for address in leased {
-        if let Some(at) = policy.pools.iter().position(|pool| has(pool, address)) {
-            used[at] += 1;
+pub(super) async fn troubles(node: &RunningMember, policy: &Policy) -> Vec<(Subject, String)> {
+    let mut of_pools = Vec::from_iter(pools::list(node).await.iter().filter_map(scarce));
+    of_pools.extend(node.replica.read(contested));
+    let mut orphans = Orphans::of(policy);
+    walk::each_sa(node, |record| {
+        if let Phase::Established(established) = &record.phase {
+            let children = established.children.iter().map(|c| &c.name[..]);
+            orphans.count(&record.connection, children);
         }
-    }
-    let pools = policy.pools.iter().zip(used);
-    let said = pools.filter_map(|(pool, used)| {
-        let size = size(pool);
-        let left = size.saturating_sub(used);
-        (used > 0 && left < size.div_ceil(10)).then(|| {
-            format!(
-                "pool {:?} has {left} of {size} addresses left: when it is exhausted, new peers get no response until an address is free",
-                pool.name
-            )
-        })
+    })
+    .await;
+    let of_pools = of_pools.into_iter().map(|text| (Subject::Pool, text));
+    let orphans = orphans.described().map(|text| (Subject::Policy, text));
+    of_pools.chain(orphans).collect()
+}
+
+/// Describes a pool of which less than a tenth is left.
+fn scarce(pool: &Pool) -> Option<String> {
+    let (name, size, left) = (&pool.name, pool.size, pool.size.saturating_sub(pool.leased));
+    (left < size.div_ceil(10)).then(|| {
+        format!(
+            "pool {name:?} has {left} of {size} addresses left: when it is exhausted, new peers get no response until an address is free"
+        )
+    })
+}
+
+/// Describes the addresses that a member got while a peer had them.
+fn contested(state: &State) -> Vec<String> {
+    let said = state.member_addresses().filter_map(|(member, address)| {
+        let peer = state.lease_of(address)?.identity();
+        Some(format!(
+            "{address} is leased to {peer}, and is an address of {member} too: `ctl terminate` that peer, which then gets another"
+        ))
     });
     said.collect()
 }
 
-/// Connections and children that are not configured any more, but carry packets.
-fn orphans<'a>(policy: &Policy, sas: impl Iterator<Item = SaNames<'a>>) -> Vec<String> {
-    let known: BTreeMap<&str, _> = policy
-        .connections
-        .iter()
-        .map(|c| (&c.name[..], c))
-        .collect();
-    let mut gone: BTreeMap<(&str, Option<&str>), usize> = BTreeMap::new();
-    for (name, children) in sas {
-        match known.get(name) {
-            None => *gone.entry((name, None)).or_default() += 1,
-            Some(connection) => {
-                for child in children {
-                    if connection.child(child).is_none() {
-                        *gone.entry((name, Some(child))).or_default() += 1;
-                    }
-                }
-            }
+/// Counts the SAs of connections and children that are not configured any more.
+struct Orphans<'a> {
+    known: BTreeMap<&'a str, &'a Connection>,
+    /// By connection, and by child if the connection is known.
+    gone: BTreeMap<(String, Option<String>), usize>,
+}
+
+impl<'a> Orphans<'a> {
+    fn of(policy: &'a Policy) -> Self {
+        let connections = policy.connections.iter();
+        Self {
+            known: connections.map(|c| (&c.name[..], c)).collect(),
+            gone: BTreeMap::new(),
         }
     }
-    let say = |((name, child), count): ((&str, Option<&str>), usize)| {
-        let what = match child {
-            Some(child) => format!("child {child:?} of connection {name:?}"),
-            None => format!("connection {name:?}"),
+
+    /// Looks at an established IKE SA, given its connection and the names of its children.
+    fn count<'c>(&mut self, name: &str, children: impl Iterator<Item = &'c str>) {
+        let Some(connection) = self.known.get(name) else {
+            *self.gone.entry((name.to_owned(), None)).or_default() += 1;
+            return;
         };
-        format!(
-            "{what} is no longer configured, but its SAs ({count}) remain until their next rekey: `ctl terminate --connection {name}` ends them now"
-        )
-    };
-    gone.into_iter().map(say).collect()
+        for child in children.filter(|child| connection.child(child).is_none()) {
+            let key = (name.to_owned(), Some(child.to_owned()));
+            *self.gone.entry(key).or_default() += 1;
+        }
+    }
+
+    fn described(self) -> impl Iterator<Item = String> {
+        self.gone.into_iter().map(|((name, child), count)| {
+            let what = match child {
+                Some(child) => format!("child {child:?} of connection {name:?}"),
+                None => format!("connection {name:?}"),
+            };
+            format!(
+                "{what} is no longer configured, but its SAs ({count}) remain until their next rekey: `ctl terminate --connection {name}` ends them now"
+            )
+        })
+    }
 }
 
 #[cfg(test)]
@@ -96,31 +98,31 @@ mod tests {
 
     #[test]
     fn a_pool_that_is_nearly_used_up_is_found() {
-        let text = "[pools.a]\naddrs = '10.9.0.1-10.9.0.20'\n[pools.b]\naddrs = '2001:db8::/64'\n";
-        let policy = parse(text, Path::new(".")).unwrap().policy;
-        let said = |count: u8| {
-            let leased = (1..=count).map(|n| IpAddr::from([10, 9, 0, n]));
-            scarce(&policy, leased.chain(["2001:db8::7".parse().unwrap()]))
+        let said = |leased| {
+            scarce(&Pool {
+                size: 20,
+                leased,
+                ..Pool::default()
+            })
         };
-        assert_eq!(said(18), [""; 0]);
-        assert!(
-            said(19)[0].contains("has 1 of 20 addresses left"),
-            "{:?}",
-            said(19)
-        );
+        assert_eq!(said(18), None);
+        assert!(said(19).unwrap().contains("has 1 of 20 addresses left"));
     }
 
     #[test]
     fn what_carries_packets_without_being_configured_is_found() {
         let text = "[connections.a.children.x]\n[connections.a.children.y]\n";
         let policy = parse(text, Path::new(".")).unwrap().policy;
-        let sas = [
+        let mut orphans = Orphans::of(&policy);
+        for (connection, children) in [
             ("a", vec!["x", "z"]),
             ("b", vec!["x"]),
             ("b", vec![]),
             ("a", vec!["y"]),
-        ];
-        let said = orphans(&policy, sas.into_iter());
+        ] {
+            orphans.count(connection, children.into_iter());
+        }
+        let said: Vec<String> = orphans.described().collect();
         assert!(
             said.len() == 2
                 && said[0].starts_with("child \"z\" of connection \"a\"")

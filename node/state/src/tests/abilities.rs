@@ -59,3 +59,22 @@ fn what_only_a_newer_program_can_name_is_kept() {
     assert_eq!(kept.capabilities(), unknown);
     assert!(unknown.has(MemberCapabilities::TCP) && !unknown.has(MemberCapabilities::IMPLICIT_IV));
 }
+
+#[test]
+fn the_addresses_of_a_member_outlast_its_process_and_are_bounded() {
+    let report = |incarnation, count: u16| Command::ReportAddresses {
+        member: "a".into(),
+        incarnation,
+        addresses: (1..=count).map(|n| ip(&format!("fd00::{n:x}"))).collect(),
+    };
+    let mut state = State::new();
+    apply(&mut state, register("a", 1));
+    assert_eq!(apply(&mut state, report(1, 2)), Outcome::Applied);
+    apply(&mut state, register("a", 2));
+    for refused in [report(1, 1), report(2, 257)] {
+        assert!(matches!(apply(&mut state, refused), Outcome::Refused(_)));
+    }
+    assert!(state.is_member_address(ip("fd00::2")));
+    apply(&mut state, report(2, 1));
+    assert!(state.member_addresses().eq([("a", ip("fd00::1"))]));
+}

@@ -214,6 +214,11 @@ fn administration() -> Vec<Command> {
             incarnation: 1,
             servers: vec!["192.0.2.7:1812".into()],
         },
+        Command::ReportAddresses {
+            member: "a".into(),
+            incarnation: 1,
+            addresses: [ip("10.1.0.11")].into(),
+        },
         administration::report(2),
         administration::alerts(&["b"]),
         administration::audit(1, Some(false)),
@@ -334,6 +339,7 @@ fn each_command_of_the_latest_level_is_in_its_file() {
         Command::UpdateSessions { .. } => 35,
         Command::OrderSessions(_) => 36,
         Command::ReportSilentServers { .. } => 37,
+        Command::ReportAddresses { .. } => 38,
     };
     let entries = history();
     let mut seen: Vec<i32> = entries
@@ -342,5 +348,5 @@ fn each_command_of_the_latest_level_is_in_its_file() {
         .collect();
     seen.sort_unstable();
     seen.dedup();
-    assert_eq!(seen, (0..38).collect::<Vec<_>>());
+    assert_eq!(seen, (0..39).collect::<Vec<_>>());
 }

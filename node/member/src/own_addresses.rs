@@ -1,0 +1,60 @@
+//! Tells the cluster the addresses of this host, so that no other member gives one to a peer.
+
+use evergate_gateway::service::ServiceParts;
+use evergate_ike::policy::Policy;
+use evergate_state::{Command, MAX_MEMBER_ADDRESSES, Owner};
+use std::{collections::BTreeSet, net::IpAddr, time::Duration};
+use tokio::time::sleep;
+
+/// Interval between comparisons, and so the least time between two reports.
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// Reports the addresses whenever the state has others.
+pub(crate) async fn report(parts: ServiceParts, me: Owner) {
+    loop {
+        let addresses = reportable(&parts.policy.load(), &parts.local.addresses.load());
+        let is_news = parts.log.read(|state| {
+            let member = state.member(&me.member).filter(|_| state.is_current(&me));
+            member.is_some_and(|member| member.addresses != addresses)
+        });
+        if is_news {
+            let command = Command::ReportAddresses {
+                member: me.member.clone(),
+                incarnation: me.incarnation,
+                addresses,
+            };
+            // If that fails, it is still news in the next round.
+            let _ = parts.log.propose(command).await;
+        }
+        sleep(INTERVAL).await;
+    }
+}
+
+/// The addresses that are the host's own. If there are too many, those within pools come first.
+fn reportable(policy: &Policy, all: &[IpAddr]) -> BTreeSet<IpAddr> {
+    let floating: BTreeSet<IpAddr> = policy.gateway_addresses().collect();
+    let mut own = all.to_vec();
+    own.retain(|address| !floating.contains(address));
+    own.sort_by_cached_key(|address| (policy.pool_of(*address).is_none(), *address));
+    own.into_iter().take(MAX_MEMBER_ADDRESSES).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::path::Path;
+
+    #[test]
+    fn of_too_many_addresses_those_in_pools_are_reported_and_never_a_gateways() {
+        let text = "[gateways.g]\nouter = ['10.0.0.1/8']\n[pools.p]\naddrs = '10.9.0.0/24'";
+        let policy = evergate_config::parse(&text, Path::new("."))
+            .unwrap()
+            .policy;
+        let services = (0..=255).flat_map(|n| [[10, 0, 0, n], [10, 0, 1, n]]);
+        let all: Vec<IpAddr> = services.chain([[10, 9, 0, 7]]).map(Into::into).collect();
+        let reported = reportable(&policy, &all);
+        assert_eq!(reported.len(), MAX_MEMBER_ADDRESSES);
+        assert!(reported.contains(&IpAddr::from([10, 9, 0, 7])));
+        assert!(!reported.contains(&IpAddr::from([10, 0, 0, 1])));
+    }
+}
