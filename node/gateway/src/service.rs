@@ -45,6 +45,10 @@ pub trait Process: Send + Sync {
     /// Whether a member of the cluster has this address.
     fn is_member(&self, address: IpAddr) -> bool;
 
+    /// Resolves once the host's rules for pools cover the records as they were at this count of
+    /// [changes](State::changes).
+    fn rules_cover(&self, changes: u64) -> BoxFuture<'static, ()>;
+
     /// Resolves a host name.
     fn resolve(&self, name: String) -> BoxFuture<'static, io::Result<Vec<IpAddr>>>;
 
@@ -196,6 +200,12 @@ impl GatewayService {
     /// Resolves a host name.
     pub(crate) fn resolve(&self, name: String) -> BoxFuture<'static, io::Result<Vec<IpAddr>>> {
         self.process.resolve(name)
+    }
+
+    /// Waits until the host's rules for pools cover all records that are applied.
+    pub(crate) async fn rules_are_current(&self) {
+        let changes = self.log.read(State::changes);
+        self.process.rules_cover(changes).await;
     }
 
     /// Our outer addresses: those of the virtual gateway, or, where none is configured, those of

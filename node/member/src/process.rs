@@ -14,6 +14,7 @@ use std::{
     net::{IpAddr, SocketAddr},
     sync::Arc,
 };
+use tokio::sync::watch;
 
 /// The log of this member.
 pub(crate) struct MemberLog(pub(crate) Replica);
@@ -41,6 +42,8 @@ pub(crate) struct MemberProcess {
     pub(crate) cluster: Cluster,
     /// Hold queues of gateways being handed over.
     pub(crate) handovers: Arc<Handovers>,
+    /// The count of changes of IKE SAs up to which the rules for pools are made.
+    pub(crate) ruled: watch::Receiver<u64>,
 }
 
 impl Process for MemberProcess {
@@ -50,6 +53,11 @@ impl Process for MemberProcess {
         addresses
             .map(|at: SocketAddr| at.ip())
             .any(|ip| ip == address)
+    }
+
+    fn rules_cover(&self, changes: u64) -> BoxFuture<'static, ()> {
+        let mut ruled = self.ruled.clone();
+        async move { drop(ruled.wait_for(|ruled| *ruled >= changes).await) }.boxed()
     }
 
     fn resolve(&self, name: String) -> BoxFuture<'static, io::Result<Vec<IpAddr>>> {

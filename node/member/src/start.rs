@@ -140,6 +140,7 @@ pub async fn start_on(
         process: Arc::new(MemberProcess {
             cluster: coordinator.cluster.clone(),
             handovers: Arc::clone(&handovers),
+            ruled: coordinator.ruled.subscribe(),
         }),
         ivs: IvCounter::new,
         taken: GatewayService::is_taken,

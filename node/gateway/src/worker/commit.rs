@@ -11,6 +11,7 @@ use crate::{
 use evergate_ike::{
     certificate::CertificateError,
     identity::Identity,
+    policy::Policy,
     record::{Phase, Record},
     sa::{Effect, NoAddress, Question},
 };
@@ -61,6 +62,13 @@ fn unspecified(address: IpAddr) -> IpAddr {
     }
 }
 
+/// Whether a change gives a peer an address that the rules for pools do not know yet. Its tunnel
+/// must wait for them, or its first packets would be neither isolated nor masqueraded.
+fn needs_rules(policy: &Policy, before: &Record, after: &Record) -> bool {
+    let is_new = |a: &IpAddr| !before.peer_vips().contains(a) && policy.pool_of(*a).is_none();
+    after.peer_vips().iter().any(is_new) && policy.has_pool_rules()
+}
+
 impl Worker {
     /// Proposes new records and defers the effects until they commit.
     pub(super) fn commit(&mut self, id: SaId, mut records: Vec<Record>, effects: Vec<Effect>) {
@@ -84,7 +92,7 @@ impl Worker {
             Effect::SkipSequenceNumbers { delta } => Some(*delta),
             _ => None,
         });
-        let proposal = match skip {
+        let mut proposal = match skip {
             None => self.service.log.propose(command),
             Some(delta) => {
                 let (service, record) = (Arc::clone(&self.service), slot.sa.shared_record());
@@ -97,6 +105,15 @@ impl Worker {
                 skip_first.boxed()
             }
         };
+        let policy = self.service.policy.load();
+        if (records.first()).is_some_and(|new| needs_rules(&policy, slot.sa.record(), new)) {
+            let service = Arc::clone(&self.service);
+            let after_rules = |outcome| async move {
+                service.rules_are_current().await;
+                outcome
+            };
+            proposal = proposal.then(after_rules).boxed();
+        }
         slot.trace.phase("commit");
         slot.committing = Some(Box::new(Committing { records, effects }));
         self.pending.push(

@@ -132,6 +132,11 @@ impl Policy {
         self.pools.iter().find(|pool| pool.has(address))
     }
 
+    /// Whether a pool has firewall rules that go by its peers' addresses.
+    pub fn has_pool_rules(&self) -> bool {
+        self.pools.iter().any(|p| p.isolated || p.masquerade)
+    }
+
     /// The local selectors of a child for the peer of a record: those configured, and the broadcast
     /// address if the peer may send DHCPINFORM.
     pub fn local_ts<P: AnyPhase>(

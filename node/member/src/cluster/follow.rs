@@ -238,8 +238,11 @@ impl GatewaySupervisor {
     /// Keeps address translation in line with the policy and this process's epochs.
     fn translate(&mut self) {
         let policy = self.gateways.parts.policy.load();
+        let changes = self.replica.read(|state| state.changes());
         let outsiders = self.outsiders.follow(&policy, &self.gateways.parts.log);
         let done = (self.address_manager).translate(&policy, &self.begun, outsiders);
+        // Also after a failure, which is reported: no login waits for rules that may never come.
+        self.coordinator.ruled.send_replace(changes);
         let back = matches!(done, Ok(true)).then(|| "a table for translation or pools".to_owned());
         let failed = done.err();
         self.upkeep
@@ -563,6 +566,8 @@ impl GatewaySupervisor {
             if let Ok(done) = timeout(ASK_AGAIN, &mut done).await {
                 return Some(done);
             }
+            // A worker may be waiting for the rules.
+            self.translate();
             let (gateway, epoch) = (service.gateway, service.epoch);
             let leased = self.coordinator.holder().may_act(gateway, epoch, now());
             if leased || self.leased.is_none() {

@@ -51,7 +51,7 @@ use std::{
 };
 pub use timeline::{TakeoverPhase, Timeline};
 use tokio::{
-    sync::{Notify, oneshot},
+    sync::{Notify, oneshot, watch},
     time::timeout,
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
@@ -119,6 +119,8 @@ pub struct Coordinator {
     leaving: AtomicBool,
     /// Triggers a placement check on the leader.
     plan: Notify,
+    /// The count of changes of IKE SAs up to which the rules for pools are made.
+    pub(crate) ruled: watch::Sender<u64>,
     /// Serializes membership changes.
     pub changing: tokio::sync::Mutex<()>,
 }
@@ -155,6 +157,7 @@ impl Coordinator {
             addresses_changed: AtomicBool::new(false),
             leaving: AtomicBool::new(false),
             plan: Notify::new(),
+            ruled: watch::Sender::new(0),
             changing: tokio::sync::Mutex::default(),
         }
     }

@@ -30,7 +30,7 @@ impl OutsiderTracker {
             *self = Self::default();
         }
         let is_new = self.policy.replace(Arc::clone(policy)).is_none();
-        if !policy.pools.iter().any(|p| p.isolated || p.masquerade) {
+        if !policy.has_pool_rules() {
             return &self.all;
         }
         let (seen, records) = log.read(|state| {

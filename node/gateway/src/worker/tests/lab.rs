@@ -403,10 +403,21 @@ impl Authenticator for Nobody {
     }
 }
 
-/// A standalone process.
-struct Alone;
+/// The rules for pools, which a test can hold up.
+#[derive(Default)]
+pub(super) struct Rules {
+    /// Whether somebody has waited for them.
+    pub(super) are_awaited: AtomicBool,
+    /// Cancelled once they are made.
+    pub(super) made: CancellationToken,
+}
 
-impl Process for Alone {
+impl Process for Rules {
+    fn rules_cover(&self, _: u64) -> BoxFuture<'static, ()> {
+        self.are_awaited.store(true, Ordering::Relaxed);
+        self.made.clone().cancelled_owned().boxed()
+    }
+
     fn is_member(&self, _: IpAddr) -> bool {
         false
     }
@@ -419,6 +430,9 @@ impl Process for Alone {
         Some(message)
     }
 }
+
+/// A process without RADIUS and other gateways.
+struct Alone;
 
 impl crate::sessions::Accounting for Alone {
     fn send(
@@ -451,6 +465,7 @@ pub(super) struct Host {
     pub(super) service: Arc<GatewayService>,
     pub(super) plane: Arc<Plane>,
     pub(super) disk: Disk,
+    pub(super) rules: Arc<Rules>,
     address: &'static str,
     text: String,
     stop: CancellationToken,
@@ -496,6 +511,7 @@ impl Host {
             half_open_limits(&config.limits),
             cookies,
         ));
+        let rules = Arc::new(Rules::default());
         let parts = ServiceParts {
             log,
             plane: Arc::clone(&plane) as Arc<dyn DataPlane>,
@@ -515,7 +531,7 @@ impl Host {
             authenticator: Arc::new(Nobody),
             accounting: Arc::new(Alone),
             destinations: Arc::new(Alone),
-            process: Arc::new(Alone),
+            process: Arc::clone(&rules) as _,
             ivs: evergate_ike::sa::IvCounter::new,
             taken: GatewayService::is_taken,
             failed: CancellationToken::new(),
@@ -529,6 +545,7 @@ impl Host {
             service,
             plane,
             disk,
+            rules,
             address,
             text: text.to_owned(),
             stop,

@@ -1,6 +1,7 @@
 //! End-to-end gateway tests over an in-memory network.
 
 mod lab;
+mod people;
 mod qcd;
 mod replay_sync;
 mod resumption;

@@ -1,0 +1,31 @@
+//! Peers that log in.
+
+use super::{
+    lab::{A, B, Host, Net, config, until},
+    *,
+};
+use std::sync::atomic::Ordering;
+
+#[tokio::test]
+async fn an_address_outside_every_pool_has_no_tunnel_before_its_rules() {
+    let net = Arc::new(Net::default());
+    let dynamic = |text: String, side: &str| text.replace(&format!("{side}_ts = ['{A}']"), "");
+    let login = "vips = ['0.0.0.0']\nlocal.auth = 'eap-mschapv2'\nlocal.password = 'right'";
+    let a = Host::start(&net, A, &dynamic(config(A, B, login), "local")).await;
+    let people = "pools = ['p']\nremote.auth = 'eap-mschapv2'\n\
+                  [pools.p]\naddrs = '10.9.0.0/24'\nclient_to_client = false\n\
+                  [users.'a.test']\npassword = 'right'\naddresses = ['10.8.0.7']";
+    let b = Host::start(&net, B, &dynamic(config(B, A, people), "remote")).await;
+    let make_rules = async {
+        let are_awaited = || b.rules.are_awaited.load(Ordering::Relaxed);
+        until("the gateway waits for its rules", are_awaited).await;
+        assert_eq!(
+            b.established()[0].peer_vips(),
+            [IpAddr::from([10, 8, 0, 7])]
+        );
+        assert!(b.sending().is_empty() && a.established().is_empty());
+        b.rules.made.cancel();
+    };
+    tokio::join!(up(&a), make_rules).0.unwrap();
+    agree(&a, &b).await;
+}
