@@ -401,8 +401,11 @@ impl Worker {
         }
         self.share(id);
         self.perform(id, effects);
-        if let Some(slot) = self.slots.get_mut(&id) {
-            slot.ended = None;
+        let ended = self.slots.get_mut(&id).and_then(|slot| slot.ended.take());
+        if let Some(Phase::Established(ended)) = ended.as_ref().map(|record| &record.phase)
+            && let Some(oldest) = self.tombstones.add(&ended.remote_id, id)
+        {
+            self.forget(oldest);
         }
         self.resume_inputs(id);
         // Commands that the old SA has passed on were given before any that name the new one.

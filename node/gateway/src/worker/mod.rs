@@ -14,6 +14,7 @@ mod spis;
 #[cfg(test)]
 mod tests;
 mod timers;
+mod tombstones;
 
 use crate::{
     children,
@@ -46,6 +47,7 @@ use tokio::{
     time::{MissedTickBehavior, interval, sleep_until, timeout},
 };
 use tokio_util::sync::CancellationToken;
+use tombstones::Tombstones;
 
 /// Interval at which the Message IDs of exchanges that change nothing else are proposed.
 const TICK: Duration = Duration::from_millis(20);
@@ -62,6 +64,7 @@ pub(crate) struct Worker {
     // Boxed because the table moves its entries when it grows.
     slots: HashMap<SaId, Box<SaSlot>>,
     timers: Timers,
+    tombstones: Tombstones,
     /// SAs whose Message IDs advanced without any other change.
     dirty: BTreeSet<SaId>,
     /// SAs whose records are to be removed.
@@ -85,6 +88,7 @@ impl Worker {
             service,
             slots: HashMap::new(),
             timers: Timers::default(),
+            tombstones: Tombstones::default(),
             dirty: BTreeSet::new(),
             forgotten: Vec::new(),
             pending: FuturesUnordered::new(),
@@ -445,6 +449,7 @@ impl Worker {
     fn remove(&mut self, id: SaId) {
         self.timers.set(id, None);
         self.dirty.remove(&id);
+        self.tombstones.remove(id);
         self.spis.gone(id);
         self.service.plane.release_claim(id.0);
         self.slots.remove(&id);

@@ -4,6 +4,7 @@ use super::{
     lab::{A, B, Host, Net, config, until},
     *,
 };
+use crate::worker::tombstones::MAX_TOMBSTONES;
 use std::sync::atomic::Ordering;
 
 #[tokio::test]
@@ -28,4 +29,17 @@ async fn an_address_outside_every_pool_has_no_tunnel_before_its_rules() {
     };
     tokio::join!(up(&a), make_rules).0.unwrap();
     agree(&a, &b).await;
+}
+
+#[tokio::test]
+async fn a_peer_that_comes_and_goes_in_a_loop_leaves_a_bounded_number_of_records() {
+    let (_net, a, b) = pair_with("x25519").await;
+    let limit = b.service.workers.count() * MAX_TOMBSTONES;
+    for _ in 0..limit + 20 {
+        up(&a).await.unwrap();
+        down(&a).await;
+    }
+    let records = || b.service.log.read(|state| state.sas().len());
+    until("the oldest are gone", || records() <= limit).await;
+    assert!(records() >= MAX_TOMBSTONES);
 }
