@@ -93,7 +93,9 @@ impl<'e> EstablishedContext<'_, 'e> {
         }
         let children = est.children.iter();
         let selectors: usize = children.map(|c| c.local_ts.len() + c.remote_ts.len()).sum();
-        if est.children.len() >= MAX_CHILDREN || selectors >= MAX_ALL_SELECTORS {
+        // What was granted must be renewable, and a rekey has both Child SAs for a while.
+        let room = find_notify(payloads, NotifyType::REKEY_SA).map_or(1, |_| 2);
+        if est.children.len() >= room * MAX_CHILDREN || selectors >= room * MAX_ALL_SELECTORS {
             return Err(Refused::new(
                 NotifyType::NO_ADDITIONAL_SAS,
                 Failure::Invalid("it has too many Child SAs"),

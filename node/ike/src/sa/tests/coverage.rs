@@ -140,3 +140,23 @@ fn a_child_sa_holds_as_many_networks_as_a_payload_can_count() {
     let child = &pair.a.children()[0];
     assert_eq!((child.local_ts.len(), child.remote_ts.len()), (255, 255));
 }
+
+#[test]
+fn a_peer_with_too_many_selectors_gets_no_further_child_sa_but_keeps_those_it_has() {
+    let mut pair = Pair::with(
+        |a| a.children[0].local_ts = networks(1, 0..255),
+        |b| b.children[0].remote_ts = networks(1, 0..255),
+    );
+    pair.connect();
+    for _ in 0..32 {
+        pair.command(false, SaCommand::CreateChild("net".into()));
+        pair.settle();
+    }
+    assert_eq!(pair.b.children().len(), 8192 / 256);
+    assert!(failures(&pair)[0].contains("NO_ADDITIONAL_SAS"));
+    let old = pair.a.children()[0].spi_in;
+    pair.command(false, SaCommand::RekeyChild(old));
+    assert_eq!(settled(&mut pair).len(), 32);
+    assert!(pair.a.children().iter().all(|child| child.spi_in != old));
+    assert_eq!(failures(&pair).len(), 1);
+}
