@@ -228,8 +228,9 @@ pub struct RelayRequest {
     pub session: u64,
     /// The state of the last [`RelayAnswer::Challenge`]; empty before the first.
     pub state: Vec<u8>,
-    /// The packet. The first of a conversation is the identity.
-    pub packet: Vec<u8>,
+    /// The packet. The first of a conversation is the identity. Secret, because guesses of a
+    /// password can be tested against an MSCHAPv2 response.
+    pub packet: Secret,
 }
 
 /// What came of a [`RelayRequest`].
@@ -237,8 +238,8 @@ pub struct RelayRequest {
 pub enum RelayAnswer {
     /// The conversation goes on.
     Challenge {
-        /// The EAP request.
-        packet: Vec<u8>,
+        /// The EAP request, which in MSCHAPv2 may be derived from the password too.
+        packet: Secret,
         /// What any member needs for the next request. It is committed with the record.
         state: Vec<u8>,
     },
@@ -263,7 +264,9 @@ impl RelayAnswer {
     /// Whether the answer tells the peer that its guess was right or wrong, if it does either.
     pub fn verdict(&self) -> Option<bool> {
         match self {
-            Self::Challenge { packet, .. } => mschapv2::verdict(Packet::parse(packet).ok()?),
+            Self::Challenge { packet, .. } => {
+                mschapv2::verdict(Packet::parse(packet.expose()).ok()?)
+            }
             Self::Accept { .. } => Some(true),
             Self::Reject => Some(false),
             Self::Restart | Self::Silence => None,

@@ -1,6 +1,6 @@
 //! Attributes (RFC 2865 §5): their types, and lists of them.
 
-use std::net::IpAddr;
+use std::{fmt, net::IpAddr};
 
 /// The longest value of an attribute, in bytes.
 pub const MAX_VALUE: usize = 253;
@@ -80,8 +80,16 @@ pub enum Microsoft {
 }
 
 /// Attributes in their order. No value is longer than [`MAX_VALUE`].
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Default, PartialEq, Eq)]
 pub struct Attributes(pub(crate) Vec<(Attribute, Vec<u8>)>);
+
+impl fmt::Debug for Attributes {
+    /// Types and lengths only: values hold keys, and what passwords can be guessed from.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let lengths = self.0.iter().map(|(kind, value)| (kind.0, value.len()));
+        f.debug_map().entries(lengths).finish()
+    }
+}
 
 impl Attributes {
     /// Appends a value, cut to [`MAX_VALUE`]. An empty one is left out (RFC 2865 §5).

@@ -106,7 +106,7 @@ async fn ask(
     };
     let mut attributes = port.attributes(&group.config);
     attributes.push_integer(Attribute::FRAMED_MTU, EAP_MTU);
-    attributes.push_eap(&request.packet);
+    attributes.push_eap(request.packet.expose());
     let Some(before) = before else {
         return group.auth.ask(Code::AccessRequest, &attributes).await;
     };
@@ -133,7 +133,10 @@ fn challenge(answer: &Answer, incarnation: u128) -> RelayAnswer {
         incarnation,
     };
     match (attributes.eap(), postcard::to_stdvec(&conversation)) {
-        (packet, Ok(state)) if !packet.is_empty() => RelayAnswer::Challenge { packet, state },
+        (packet, Ok(state)) if !packet.is_empty() => RelayAnswer::Challenge {
+            packet: packet.into(),
+            state,
+        },
         _ => RelayAnswer::Reject,
     }
 }
@@ -147,7 +150,11 @@ fn accept(
     let user = attributes.first(Attribute::USER_NAME).map(str::from_utf8);
     let user = user.transpose();
     let user = user.map_err(|_| grant::Malformed(Attribute::USER_NAME.0))?;
-    let is_tunnelled = request.packet.get(4).is_some_and(|t| TUNNELLED.contains(t));
+    let is_tunnelled = request
+        .packet
+        .expose()
+        .get(4)
+        .is_some_and(|t| TUNNELLED.contains(t));
     if user.is_none() && is_tunnelled && goes_by_name(policy) {
         return Err(BadAccept::NoUser);
     }

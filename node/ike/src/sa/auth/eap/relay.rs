@@ -80,7 +80,7 @@ impl StepContext<'_, '_> {
             remote: self.record.path.remote,
             session: self.record.id.0,
             state: relayed.state.clone(),
-            packet,
+            packet: packet.into(),
         };
         Next::ask(question(EapQuestion::Relay(request)), Wait::Relay)
     }
@@ -98,11 +98,11 @@ impl StepContext<'_, '_> {
         };
         let (msk, user, grant) = match answer {
             RelayAnswer::Challenge { packet, state } => {
-                let Ok(Packet::Request(id, kind, _)) = Packet::parse(&packet) else {
+                let Ok(Packet::Request(id, kind, _)) = Packet::parse(packet.expose()) else {
                     return Err(LoginFailure::NoServer);
                 };
                 (relayed.request, relayed.state) = ((id, kind), state);
-                return Ok(Next::Send(packet));
+                return Ok(Next::Send(packet.expose().to_vec()));
             }
             RelayAnswer::Accept { msk, user, grant } => (msk, user, grant),
             RelayAnswer::Reject => return Err(LoginFailure::Rejected),

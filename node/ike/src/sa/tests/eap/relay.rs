@@ -10,9 +10,12 @@ use evergate_eap::{Server, ServerEvent};
 
 /// A RADIUS server for MSCHAPv2, whose State is its whole conversation.
 fn radius(request: &RelayRequest) -> RelayAnswer {
+    let response = request.packet.expose();
+    let bytes = format!("{response:?}");
+    assert!(!format!("{request:?}").contains(&bytes));
     let mut server: Server =
-        postcard::from_bytes(&request.state).unwrap_or(Server::start(request.packet[1]).0);
-    let packet = match server.receive(&request.packet, [0; 16]).unwrap() {
+        postcard::from_bytes(&request.state).unwrap_or(Server::start(response[1]).0);
+    let packet = match server.receive(response, [0; 16]).unwrap() {
         ServerEvent::Identity(_) => server.offer(&[Mschapv2], [7; 16]).unwrap(),
         ServerEvent::Password(response) => match response.verify(&nt_hash("right")) {
             Some(proof) => server.accept_password(proof),
@@ -31,7 +34,10 @@ fn radius(request: &RelayRequest) -> RelayAnswer {
         other => panic!("{other:?}"),
     };
     let state = postcard::to_allocvec(&server).unwrap();
-    RelayAnswer::Challenge { packet, state }
+    RelayAnswer::Challenge {
+        packet: packet.into(),
+        state,
+    }
 }
 
 /// Runs a relayed login for half a minute. `change` may replace the server's nth answer.
