@@ -49,6 +49,10 @@ fn users_are_managed_beside_those_of_the_configuration() -> Result<()> {
         let said = user(&member, line).unwrap_or_else(|error| error.to_string());
         ensure!(said.contains(why), "{line}: {said}");
     }
+    for (name, group) in [(" erin", "it"), ("erin ", "it"), ("erin", "staff, it")] {
+        let added = member.ctl(&["user", "add", name, "--no-password", "--group", group]);
+        ensure!(added.is_err_and(|e| e.to_string().contains("blanks around")));
+    }
     let audit = member.ctl(&["audit"])?;
     ensure!(audit.contains("name=dave new_password=true"), "{audit}");
     ensure!(!(audit + &member.log()?).contains(PASSWORD));

@@ -129,7 +129,8 @@ async fn set(
 }
 
 fn name(text: &str) -> Result<String, AdminError> {
-    let expected = "expected a short name of printable characters, without a backslash";
+    let expected =
+        "expected a short name of printable characters, without a backslash or blanks around it";
     user_name(text).ok_or_else(|| AdminError::field("name", expected))
 }
 
@@ -145,10 +146,13 @@ fn hash(password: String) -> Result<Secret, AdminError> {
 
 fn groups(names: Vec<String>) -> Result<Vec<String>, AdminError> {
     let is_name = |name: &String| {
-        (1..=MAX_GROUP_NAME).contains(&name.len()) && !name.contains(char::is_control)
+        let is_plain = !name.contains(char::is_control) && name.trim() == name;
+        (1..=MAX_GROUP_NAME).contains(&name.len()) && is_plain
     };
     if names.len() > MAX_GROUPS || !names.iter().all(is_name) {
-        let expected = format!("expected up to {MAX_GROUPS} names of 1 to {MAX_GROUP_NAME} bytes");
+        let expected = format!(
+            "expected up to {MAX_GROUPS} names of 1 to {MAX_GROUP_NAME} bytes, without blanks around them"
+        );
         return Err(AdminError::field("groups", expected));
     }
     Ok(names)

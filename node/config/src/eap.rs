@@ -109,7 +109,9 @@ impl Validator<'_> {
                 Some(name) => done
                     .insert(name, user)
                     .map(|_| "differs from another only in case"),
-                None => Some("is not valid, expected 1 to 253 printable bytes without a backslash"),
+                None => Some(
+                    "is not valid, expected 1 to 253 printable bytes without a backslash or blanks around them",
+                ),
             };
             if let Some(problem) = problem {
                 self.error(

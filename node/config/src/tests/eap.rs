@@ -41,6 +41,7 @@ fn what_cannot_work_is_refused() {
     for (text, expected) in [
         ("[users.a]\n[users.A]", "only in case"),
         ("[users.'d\\a']", "without a backslash"),
+        ("[users.'a ']", "blanks around"),
         ("[users.a]\npassword = ''", "not empty"),
         ("[users.a]\nnt_hash = 'hunter2'", "32 hexadecimal digits"),
         (

@@ -27,9 +27,10 @@ impl User {
 }
 
 /// The canonical form of a local user's name, in which case does not matter; `None` if no client
-/// could log in by it.
+/// could log in by it, or if blanks around it would make it look like another.
 pub fn user_name(text: &str) -> Option<String> {
-    (is_login_name(text) && !text.contains('\\')).then(|| text.to_lowercase())
+    let is_plain = !text.contains('\\') && text.trim() == text;
+    (is_login_name(text) && is_plain).then(|| text.to_lowercase())
 }
 
 /// Whether a peer may claim this name.
