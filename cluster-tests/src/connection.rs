@@ -603,6 +603,11 @@ impl Connection {
                 if let (Some(own), false) = (how.certificate(), remote) {
                     let _ = writeln!(out, "certs = [\"{}\"]", own.chain.display());
                 }
+                if let (Some(other), Some("eap-tls" | "eap-dynamic")) =
+                    (how.certificate(), served_by)
+                {
+                    let _ = writeln!(out, "cacerts = [\"{}\"]", other.root.display());
+                }
                 if let Auth::RawKey(key) = how {
                     let _ = writeln!(out, "pubkeys = [\"{}\"]", key.public.display());
                 }

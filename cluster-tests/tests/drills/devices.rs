@@ -25,7 +25,7 @@ const TITLE: &str = "B\u{fc}ro's \"VPN\" <&>, $(x)";
 const CONNECTIONS: [(&str, &str); 5] = [
     (
         "cards",
-        "remote = { auth = 'eap-tls', groups = ['cards'] }\nCERTIFIED",
+        "remote = { auth = 'eap-tls', cacerts = ['pki/ca.pem'], groups = ['cards'] }\nCERTIFIED",
     ),
     (
         "hasty",

@@ -229,17 +229,23 @@ impl Validator<'_> {
         known: &KnownCredentials<'_>,
     ) -> RemoteAuth {
         let names_trust = !remote.cacerts.is_empty() || !remote.certs.is_empty();
-        let methods = setting.methods(true, names_trust || !known.authorities.is_empty());
+        // A certificate replaces the password of whichever user it names, so a CA that is there for
+        // another site must not count.
+        let methods = setting.methods(true, names_trust);
         let has_tls = methods.contains(&EapMethod::Tls);
         if (names_trust && !has_tls) || !remote.pubkeys.is_empty() {
             let what = "this EAP method checks no certificates here, expected no certs, cacerts or pubkeys";
+            self.error(name.span(), what);
+        }
+        if has_tls && !names_trust {
+            let what = "eap-tls needs the CAs that issue certificates for logins, expected remote.cacerts: [authorities] alone admits nobody";
             self.error(name.span(), what);
         }
         let server = match setting {
             EapSetting::Radius => EapServer::Radius(radius_group(remote)),
             _ => EapServer::Local {
                 methods,
-                trust: has_tls
+                trust: (has_tls && names_trust)
                     .then(|| self.remote_pubkey(name, Constraint::default(), remote, known)),
             },
         };

@@ -296,3 +296,22 @@ secret = 'a'
         );
     }
 }
+
+#[test]
+fn a_login_by_certificate_needs_a_ca_that_the_connection_names() {
+    let dir = files();
+    let methods = |remote: &str| {
+        let text = format!(
+            "[connections.c]\nlocal.certs = ['chain.pem']\nremote = {{ {remote} }}\n\
+             [secrets.gw]\nfile = 'gw.key'\n[authorities.partner]\ncacert = 'root.pem'"
+        );
+        let policy = read(dir.path(), &text).ok()?.policy;
+        Some(policy.connections[0].remote_eap()?.server.methods().len())
+    };
+    assert_eq!(methods("auth = 'eap-tls'"), None);
+    assert_eq!(methods("auth = 'eap-dynamic'"), Some(1));
+    assert_eq!(
+        methods("auth = 'eap-dynamic', cacerts = ['root.pem']"),
+        Some(2)
+    );
+}

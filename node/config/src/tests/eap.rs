@@ -59,6 +59,7 @@ fn what_cannot_work_is_refused() {
             "[connections.a]\nremote.auth = 'eap-tls'",
             "needs our certificate",
         ),
+        ("[connections.a]\nremote.auth = 'eap-tls'", "remote.cacerts"),
         (
             "[connections.a]\nremote = [{ auth = 'eap' }, { auth = 'psk' }]",
             "in the last",

@@ -59,7 +59,7 @@ pub(super) fn translate(
             }
             match (side, signs) {
                 ("local", true) => own_credentials(&mut round, table, &id, context.store),
-                (_, true) => trust(&mut round, table, context),
+                (_, true) => trust(&mut round, table, context, logs_in),
                 (_, false) => ignore_certificates(&mut round),
             }
             match (side, id) {
@@ -163,7 +163,7 @@ fn own_credentials(round: &mut Section, table: &mut Table, id: &IdPattern, store
 
 /// Writes whom we accept signatures from. The source demands all of its constraints, whereas one of
 /// ours is enough, so only the narrowest is kept.
-fn trust(round: &mut Section, table: &mut Table, context: &Context<'_>) {
+fn trust(round: &mut Section, table: &mut Table, context: &Context<'_>, logs_in: bool) {
     let certs = files(round, "certs", "x509", context.store);
     let pubkeys = files(round, "pubkeys", "pubkey", context.store);
     let mut cacerts = files(round, "cacerts", "x509ca", context.store);
@@ -186,6 +186,11 @@ fn trust(round: &mut Section, table: &mut Table, context: &Context<'_>) {
             round.remark(Changed, why);
         }
         cacerts.clear();
+    } else if logs_in && cacerts.is_empty() {
+        // The source trusts all its CAs for EAP-TLS too, and we only those that are named.
+        let all = context.authorities.iter();
+        let usable = all.filter(|file| file.certificates.iter().any(|c| c.is_ca));
+        cacerts = usable.map(|file| file.path.clone()).collect();
     }
     write_files(table, "certs", &certs);
     write_files(table, "pubkeys", &pubkeys);

@@ -78,6 +78,9 @@ fn swanctls_directories_are_loaded() {
     assert_eq!(trust(&with("ca_id = CN=partner")).0, 1);
     assert_eq!(trust(&with("cacert1 { file = own.der }")).0, 1);
     with("ca_id = CN=partner\n cacerts = own.der").notes(LeftOut, "ca_id");
+    let by_tls = with("auth = eap-tls");
+    assert!(by_tls.connection("a").remote_eap().is_some());
+    assert!(by_tls.import.policy.contains("cacerts = ["));
     // With both, any certificate of the CA would be accepted.
     let pinned = with("certs = gw.pem\n cacerts = own.der");
     assert_eq!(trust(&pinned), (0, 1, RevocationPolicy::Relaxed));
