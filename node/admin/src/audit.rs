@@ -32,7 +32,7 @@ impl<'a> Audited<'a> {
             id: u128::from_ne_bytes(random()),
             at: node.gateways.parts.local.clock.now(),
             member: node.name.clone(),
-            caller: call.caller.name.clone(),
+            caller: clipped(&call.caller.name),
             role: call.caller.role.to_string(),
             from: call
                 .from

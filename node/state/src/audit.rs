@@ -64,6 +64,8 @@ pub(crate) struct AuditLog {
 impl AuditLog {
     pub(crate) fn write(&mut self, entry: &Arc<AuditEntry>) -> Outcome {
         match self.entries.iter_mut().rfind(|(_, e)| e.id == entry.id) {
+            // The first write may be overtaken by the second, if its proposal was slow.
+            Some(_) if entry.result.is_none() => {}
             Some((_, begun)) => *begun = Arc::clone(entry),
             None => {
                 self.last = self.last.saturating_add(1);

@@ -173,3 +173,12 @@ fn the_latest_versions_of_the_policy_are_kept_but_not_backed_up() {
     assert_eq!((oldest.version, &*oldest.policy.pools[0].name), (3, "3"));
     assert_eq!(state.next_generation().revisions().count(), 1);
 }
+
+#[test]
+fn the_late_beginning_of_a_call_does_not_erase_its_result() {
+    let mut state = State::new();
+    apply(&mut state, audit(1, Some(false)));
+    apply(&mut state, audit(1, None));
+    let results = state.audit_log().map(|(_, entry)| entry.result.is_some());
+    assert!(results.eq([true]));
+}
