@@ -128,6 +128,11 @@ impl Pki {
         self.issue_with(name, key, |p| p.not_after = date_time_ymd(2024, 1, 1))
     }
 
+    /// Issues a certificate that is not valid yet.
+    pub fn issue_postdated(&self, name: &str, key: Key) -> Result<Certificate> {
+        self.issue_with(name, key, |p| p.not_before = date_time_ymd(2110, 1, 1))
+    }
+
     /// Issues a certificate with modified parameters.
     pub fn issue_with(
         &self,

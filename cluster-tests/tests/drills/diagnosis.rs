@@ -119,6 +119,14 @@ fn one_line_tells_which_certificate_is_refused() -> Result<()> {
     let present = |c: &mut Connection| c.local_auth = Auth::pubkey(expired.clone());
     // We refuse it in either role, so our own tries have no new cause.
     explains(&duo, present, [&texts, &[]])?;
+    let early = pki.issue_postdated("peer1.test", Key::P256)?;
+    let texts = [
+        "is not valid yet",
+        "2110-01-01T00:00:00Z to 2120-01-01T00:00:00Z",
+        "check our clock",
+    ];
+    let present = |c: &mut Connection| c.local_auth = Auth::pubkey(early.clone());
+    explains(&duo, present, [&texts, &[]])?;
     duo.finish().map(drop)
 }
 

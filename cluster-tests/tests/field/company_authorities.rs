@@ -1,7 +1,7 @@
 //! Chains and revocation lists as companies have them, made by OpenSSL.
 
 use super::openssl::Files;
-use evergate_cluster_tests::{Result, lab::Lab, millis, secs, until};
+use evergate_cluster_tests::{Result, lab::Lab, secs, until};
 use serde_json::Value;
 use std::fmt::Write;
 
@@ -45,16 +45,19 @@ fn judge(files: &Files, cases: &[Case<'_>], tables: &str) -> Result<(String, Str
             .any(|sa| sa["connection"] == name && has_child(sa)))
     };
     for (name, _, refusal) in cases {
-        // Lines about strangers are limited to a few in a second, so peers do not come in a burst.
         // A peer whose status is unknown gets no answer.
-        std::thread::sleep(millis(250));
-        let _ = peers.ctl(&["--timeout", "1", "initiate", name, "net"]);
+        let call = || drop(peers.ctl(&["--timeout", "1", "initiate", name, "net"]));
         let Some(cause) = refusal else {
+            call();
             until(secs(90), name, || is_up(name))?;
             continue;
         };
         let said = format!("the certificate of {name}.test is not accepted: {cause}");
-        until(secs(90), &said, || Ok(gateway.log()?.contains(&said)))?;
+        // Lines about strangers are limited to a few in a second, so it may take another call.
+        until(secs(90), &said, || {
+            call();
+            Ok(gateway.log()?.contains(&said))
+        })?;
         assert!(!is_up(name)?, "{name}");
     }
     let told = (gateway.log()?, gateway.ctl(&["sas"])?);
