@@ -34,6 +34,7 @@ impl FreeRadius {
         let secret = format!("shared_secret = \"{SECRET}\"\n");
         fs::write(dir.join("secret.conf"), secret)?;
         fs::write(dir.join("users"), users)?;
+        fs::write(dir.join("stops"), "answered")?;
         fs::copy(&certificate.key, dir.join("key.pem"))?;
         fs::copy(&certificate.chain, dir.join("chain.pem"))?;
         let authorities = [
@@ -63,6 +64,11 @@ impl FreeRadius {
             ensure!(self.logged(READY) > before, "{}", tail(&log, 10));
             Ok(true)
         })
+    }
+
+    /// From now on it books Stops without acknowledging them.
+    pub fn answer_no_stops(&self) -> Result<()> {
+        Ok(fs::write(self.dir.join("stops"), "lost")?)
     }
 
     /// `kill -9`.

@@ -4,7 +4,7 @@ use super::{G, accounted};
 use anyhow::ensure;
 use evergate_cluster_tests::cluster::{MEMBERS, Trio};
 use evergate_cluster_tests::duo::C1;
-use evergate_cluster_tests::freeradius::Detail;
+use evergate_cluster_tests::freeradius::{Detail, FreeRadius};
 use evergate_cluster_tests::sa::Endpoint;
 use evergate_cluster_tests::{Result, millis, secs, until};
 use std::collections::BTreeSet;
@@ -147,6 +147,40 @@ fn one_session_is_booked_exactly_across_rekeys_a_handover_and_kills() -> Result<
     assert!(all.iter().map(counts).is_sorted(), "{all:?}");
     assert_eq!((all.last(), server.records("Stop").len()), (Some(&stop), 1));
     assert_eq!(server.records("Start").len(), 2);
+    a_repeated_stop_is_the_same(&trio, &server, active)?;
     drop(server);
     trio.finish().map(drop)
+}
+
+/// Ends the second session while the server's answers get lost, so that two members send its Stop.
+fn a_repeated_stop_is_the_same(trio: &Trio, server: &FreeRadius, dead: usize) -> Result<()> {
+    let id = server.record("Start", 1)?["Acct-Unique-Session-Id"].clone();
+    let booked = |status: &str| {
+        let mut all = server.records(status);
+        all.retain(|record| record["Acct-Unique-Session-Id"] == id);
+        all
+    };
+    until(secs(60), "its Start is acknowledged", || {
+        Ok(!booked("Interim-Update").is_empty())
+    })?;
+    server.answer_no_stops()?;
+    trio.peer.terminate(C1)?;
+    until(secs(60), "the Stop is booked", || {
+        Ok(!booked("Stop").is_empty())
+    })?;
+    let first = trio.active(G)?;
+    // The numbers of the three members add up to three.
+    trio.move_to(first, G, MEMBERS - first - dead)?;
+    until(secs(60), "the successor repeats it", || {
+        let stops = booked("Stop");
+        let senders = stops.iter().map(|stop| &stop["Packet-Src-IPv6-Address"]);
+        Ok(senders.collect::<BTreeSet<_>>().len() == 2)
+    })?;
+    let mut stops = booked("Stop");
+    for stop in &mut stops {
+        let of_arrival = |name: &str| name == "Timestamp" || name.starts_with("Packet-");
+        stop.retain(|name, _| !of_arrival(name) && name != "Acct-Delay-Time");
+    }
+    ensure!(stops.iter().all(|stop| *stop == stops[0]), "{stops:?}");
+    Ok(())
 }
