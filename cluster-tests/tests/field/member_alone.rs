@@ -47,6 +47,12 @@ fn without_a_majority_it_says_what_it_waits_for_and_stops_when_asked() -> Result
         );
         Ok(alone.log()?.contains("majority-awaited"))
     })?;
+    // The doctor needs no majority to look at the member's own files and host.
+    std::fs::write(alone.dir().join("cluster.key"), "damaged")?;
+    let said = alone.ctl(&["doctor"])?;
+    for part in ["quorum: it has not started", &absent, ": keys: "] {
+        ensure!(said.contains(part), "{said}");
+    }
     stops_soon(alone)?;
     trio.finish().map(drop)
 }

@@ -1,9 +1,10 @@
 //! Host checks of `evergate check`: whether a member could run on this host.
 
-use crate::host;
+use crate::{host, subject::Subject};
 use evergate_cluster::KeyRing;
 use evergate_config::{ClusterConfig, Config, MemberTable, PlaneKind};
 use evergate_member::{ports, reload};
+use evergate_proto::admin::{Finding, Severity};
 use std::{
     collections::BTreeSet,
     net::{IpAddr, SocketAddr, UdpSocket},
@@ -12,24 +13,32 @@ use std::{
 
 /// Lists the problems and routing changes to expect if the member ran on this host.
 pub fn check_host(config: &Config, member: &MemberTable) -> Vec<String> {
-    let (policy, plane) = (&config.policy, &config.dataplane);
     let mut found = ports::taken(&[member.ike_port, member.nat_port]);
+    let others = check_surroundings(config, member).into_iter();
+    found.extend(others.map(|finding| finding.text));
+    found
+}
+
+/// The same without the ports, which a member that is starting may have itself.
+pub(crate) fn check_surroundings(config: &Config, member: &MemberTable) -> Vec<Finding> {
+    let (policy, plane) = (&config.policy, &config.dataplane);
+    let mut found = Vec::new();
     if let Err(error) = KeyRing::from_file(&member.key_file) {
-        found.push(error.to_string());
+        found.push(Subject::Keys.finding(Severity::Error, error.to_string()));
     }
-    if let Some(cluster) = &config.cluster {
-        found.extend(credentials(cluster, &member.name));
-    }
+    let unusable = (config.cluster.as_ref()).and_then(|cluster| credentials(cluster, &member.name));
+    found.extend(unusable.map(|text| Subject::Certificate.finding(Severity::Error, text)));
     if plane.kind == PlaneKind::Userspace && !Path::new("/dev/net/tun").exists() {
-        found.push("there is no /dev/net/tun: the kernel lacks the module tun".to_owned());
+        let text = "there is no /dev/net/tun: the kernel lacks the module tun".to_owned();
+        found.push(Subject::Kernel.finding(Severity::Error, text));
     }
     let (members, way) = (members(config), (&plane.tun[..], plane.route_table));
-    found.extend(host::reached_otherwise(policy, &members, way));
+    let rerouted = host::reached_otherwise(policy, &members, way).into_iter();
+    found.extend(rerouted.map(|text| Subject::Network.finding(Severity::Info, text)));
     let peers: Vec<(IpAddr, IpAddr)> = host::peers(policy, source).into_iter().collect();
     let mut picture = host::look(policy, &plane.tun, &peers, &members);
     picture.heed_priority(plane.route_table);
-    let judged = host::judge(&picture, policy, &plane.tun).into_iter();
-    found.extend(judged.map(|finding| finding.text));
+    found.extend(host::judge(&picture, policy, &plane.tun));
     found
 }
 

@@ -144,7 +144,7 @@ async fn answer_while_starting(
     }
     // If another member has the socket, the start fails with a reason that says more.
     Ok(
-        StartingSocket::open(&member.admin_socket, checks.clone(), reason)
+        StartingSocket::open(&member.admin_socket, config, checks.clone(), reason)
             .await
             .ok(),
     )

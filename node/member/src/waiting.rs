@@ -1,5 +1,5 @@
 //! Says why a start takes long. A member cannot start before a majority of its cluster has, and has
-//! no administration API until then.
+//! only a part of the administration API until then.
 
 use crate::{cluster::ADVICE, marked};
 use evergate_config::{ClusterConfig, Config};
@@ -26,7 +26,7 @@ pub async fn explain(config: &Config, reason: watch::Sender<String>) -> Infallib
     let mut logged = Instant::now();
     loop {
         sleep(PATIENCE).await;
-        let text = diagnosis(&member.name, cluster).await;
+        let text = diagnosis(&absent(&member.name, cluster).await);
         if reason.send_replace(text.clone()) != text || logged.elapsed() >= REPEAT {
             logged = Instant::now();
             warn!(event = "majority-awaited", "not started yet: {text}");
@@ -34,8 +34,8 @@ pub async fn explain(config: &Config, reason: watch::Sender<String>) -> Infallib
     }
 }
 
-/// Tries the other members that the configuration names.
-async fn diagnosis(own: &str, cluster: &ClusterConfig) -> String {
+/// The other members that the configuration names, and that accept no connection.
+pub async fn absent(own: &str, cluster: &ClusterConfig) -> Vec<String> {
     let others = cluster.members.iter().filter(|member| member.name != own);
     let listed = others.map(|m| (format!("{} ({})", m.name, m.address), &m.address));
     let contacts = cluster
@@ -45,7 +45,11 @@ async fn diagnosis(own: &str, cluster: &ClusterConfig) -> String {
     let tried = listed
         .chain(contacts)
         .map(|(label, address)| async move { (!is_listening(address).await).then_some(label) });
-    let absent: Vec<String> = join_all(tried).await.into_iter().flatten().collect();
+    join_all(tried).await.into_iter().flatten().collect()
+}
+
+/// What a start waits for while these members are [absent].
+pub fn diagnosis(absent: &[String]) -> String {
     if absent.is_empty() {
         return "waiting for its cluster, whose members accept connections: compare their logs, certificates and lists of members".to_owned();
     }

@@ -7,9 +7,11 @@ mod lease;
 mod own;
 mod replicated;
 mod rules;
+mod waiting;
 
 pub(crate) use dropped::{Dropped, remember};
 pub use own::HostEnvironment;
+pub(crate) use waiting::diagnose_start;
 
 use crate::AdminError;
 use crate::subject::{Subject, severity};
@@ -27,6 +29,7 @@ use rules::{ClusterFacts, MemberReport};
 use std::{
     collections::BTreeSet,
     net::IpAddr,
+    path::Path,
     sync::{Arc, atomic::Ordering},
     time::{Duration, SystemTime},
 };
@@ -51,7 +54,7 @@ pub(crate) async fn examine(node: &Arc<RunningMember>, doctor: &Arc<Doctor>) -> 
     let leader = cluster.leader().borrow().clone();
     let (lease, remaining) = node.coordinator.headroom(&node.gateways);
     let (delay, observed) = node.coordinator.renewal_delay();
-    let (free, total) = space(node);
+    let (free, total) = space(&node.state_dir);
     Examination {
         unix_ms: unix_ms(),
         leader: leader.map(|l| l.name).unwrap_or_default(),
@@ -174,8 +177,8 @@ fn gateway_addresses(node: &RunningMember) -> BTreeSet<IpAddr> {
 }
 
 /// Free and total bytes of the disk with the log; zero if that is not known.
-fn space(node: &RunningMember) -> (u64, u64) {
-    let Ok(disk) = statvfs(&node.state_dir) else {
+fn space(state_dir: &Path) -> (u64, u64) {
+    let Ok(disk) = statvfs(state_dir) else {
         return (0, 0);
     };
     let block = disk.fragment_size();

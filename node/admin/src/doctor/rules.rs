@@ -396,14 +396,20 @@ fn reported(facts: &ClusterFacts, found: &mut FindingList) {
 
 fn disks(facts: &ClusterFacts, found: &mut FindingList) {
     for (name, report) in facts.examined() {
-        if report.free_bytes < report.total_bytes / LEAST_FREE {
-            let text = format!(
-                "the disk with its state has {} MiB left: a member whose disk is full stops serving",
-                report.free_bytes >> 20
-            );
+        if let Some(text) = nearly_full((report.free_bytes, report.total_bytes)) {
             found.add(Severity::Warning, name, Subject::Disk, text);
         }
     }
+}
+
+/// Describes a disk with so many free bytes of so many, if they are few.
+pub(super) fn nearly_full((free, total): (u64, u64)) -> Option<String> {
+    (free < total / LEAST_FREE).then(|| {
+        format!(
+            "the disk with its state has {} MiB left: a member whose disk is full stops serving",
+            free >> 20
+        )
+    })
 }
 
 fn certificates(facts: &ClusterFacts, found: &mut FindingList) {

@@ -1,27 +1,36 @@
 //! The administration socket of a member that is waiting for its cluster.
 
 use super::HealthChecks;
-use evergate_proto::admin::admin_server::SERVICE_NAME;
-use futures::future::{self, Ready};
+use crate::doctor::diagnose_start;
+use evergate_config::Config;
+use evergate_proto::admin::{DiagnoseRequest, DiagnoseResponse, admin_server::SERVICE_NAME};
+use futures::{
+    FutureExt,
+    future::{self, BoxFuture},
+};
 use std::{
     convert::Infallible,
     io,
     path::{Path, PathBuf},
+    sync::Arc,
     task::{Context, Poll},
+    time::Instant,
 };
 use tokio::sync::watch;
 use tokio_stream::wrappers::UnixListenerStream;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::{
-    Status,
+    Request, Response, Status,
     body::Body,
     codegen::{Service, http},
-    server::NamedService,
+    server::{Grpc, NamedService, UnaryService},
     transport::Server,
 };
+use tonic_prost::ProstCodec;
 
-/// Answers health checks, and tells other callers to wait. On drop the socket is removed and its
-/// clients are told to connect again, so that [`serve`](crate::serve) can take its place.
+/// Answers health checks and `Diagnose`, and tells other callers what it waits for. On drop the
+/// socket is removed and its clients are told to connect again, so that [`serve`](crate::serve) can
+/// take its place.
 pub struct StartingSocket {
     path: PathBuf,
     _stop: DropGuard,
@@ -34,6 +43,7 @@ impl StartingSocket {
     /// If it cannot be made, or another process listens on it.
     pub async fn open(
         path: &Path,
+        config: &Config,
         checks: HealthChecks,
         reason: watch::Receiver<String>,
     ) -> io::Result<Self> {
@@ -41,7 +51,11 @@ impl StartingSocket {
         let stop = CancellationToken::new();
         let server = Server::builder()
             .add_service(checks.service())
-            .add_service(NotYet(reason));
+            .add_service(NotYet {
+                config: Arc::new(config.clone()),
+                since: Instant::now(),
+                reason,
+            });
         let stopped = stop.clone().cancelled_owned();
         tokio::spawn(server.serve_with_incoming_shutdown(connections, stopped));
         Ok(Self {
@@ -59,7 +73,40 @@ impl Drop for StartingSocket {
 
 /// Stands in for the administration API.
 #[derive(Clone)]
-struct NotYet(watch::Receiver<String>);
+struct NotYet {
+    config: Arc<Config>,
+    since: Instant,
+    reason: watch::Receiver<String>,
+}
+
+impl NotYet {
+    /// The answer to every call that needs the replicated state. It stays an error for `GetStatus`
+    /// too, by which programs wait for a member.
+    fn refusal(&self) -> Status {
+        let name = self.config.member.as_ref().map_or("", |m| &m.name);
+        let (version, seconds) = (env!("CARGO_PKG_VERSION"), self.since.elapsed().as_secs());
+        let why = match self.reason.borrow().as_str() {
+            "" => "may be waiting for the other members".to_owned(),
+            reason => format!("is {reason}"),
+        };
+        Status::unavailable(format!(
+            "the member is starting ({name}, version {version}, for {seconds} s), serves no gateway, and {why}; `ctl doctor` examines it"
+        ))
+    }
+}
+
+/// The one call that needs no state.
+struct Diagnosis(Arc<Config>);
+
+impl UnaryService<DiagnoseRequest> for Diagnosis {
+    type Response = DiagnoseResponse;
+    type Future = BoxFuture<'static, Result<Response<DiagnoseResponse>, Status>>;
+
+    fn call(&mut self, _: Request<DiagnoseRequest>) -> Self::Future {
+        let found = diagnose_start(Arc::clone(&self.0));
+        found.map(|found| Ok(Response::new(found))).boxed()
+    }
+}
 
 impl NamedService for NotYet {
     const NAME: &'static str = SERVICE_NAME;
@@ -68,17 +115,18 @@ impl NamedService for NotYet {
 impl Service<http::Request<Body>> for NotYet {
     type Response = http::Response<Body>;
     type Error = Infallible;
-    type Future = Ready<Result<Self::Response, Infallible>>;
+    type Future = BoxFuture<'static, Result<Self::Response, Infallible>>;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
         Poll::Ready(Ok(()))
     }
 
-    fn call(&mut self, _: http::Request<Body>) -> Self::Future {
-        let why = match self.0.borrow().as_str() {
-            "" => "the member is starting, and may be waiting for the other members".to_owned(),
-            reason => format!("the member is starting, and is {reason}"),
-        };
-        future::ok(Status::unavailable(why).into_http())
+    fn call(&mut self, request: http::Request<Body>) -> Self::Future {
+        if !request.uri().path().ends_with("/Diagnose") {
+            return future::ok(self.refusal().into_http()).boxed();
+        }
+        let diagnosis = Diagnosis(Arc::clone(&self.config));
+        let mut grpc = Grpc::new(ProstCodec::<DiagnoseResponse, DiagnoseRequest>::default());
+        async move { Ok(grpc.unary(diagnosis, request).await) }.boxed()
     }
 }

@@ -1,0 +1,50 @@
+//! The diagnosis of a member that has not started: what its file, its host and the ports of the
+//! other members tell.
+
+use super::{own::truncated, space};
+use crate::{
+    check::check_surroundings,
+    subject::{Subject, severity},
+};
+use evergate_config::{Config, review};
+use evergate_gateway::clock::calendar;
+use evergate_member::waiting;
+use evergate_proto::admin::{DiagnoseResponse, Finding, Severity};
+use std::{cmp::Reverse, sync::Arc};
+
+/// Examines the member of this configuration.
+pub(crate) async fn diagnose_start(config: Arc<Config>) -> DiagnoseResponse {
+    let own = config.member.as_ref().map(|member| member.name.clone());
+    let own = own.unwrap_or_default();
+    let why = match &config.cluster {
+        Some(cluster) => waiting::diagnosis(&waiting::absent(&own, cluster).await),
+        None => "reading its state".to_owned(),
+    };
+    let text = format!("it has not started and serves nothing: it is {why}");
+    let mut findings = vec![Subject::Quorum.finding(Severity::Error, text)];
+    findings.extend(
+        crate::blocking(move || local(&config))
+            .await
+            .unwrap_or_default(),
+    );
+    findings.iter_mut().for_each(|f| f.member.clone_from(&own));
+    findings.sort_by_key(|finding| Reverse(finding.severity));
+    DiagnoseResponse {
+        findings,
+        members: vec![own],
+    }
+}
+
+/// What is wrong with the host, the disk and the policy in the file.
+fn local(config: &Config) -> Vec<Finding> {
+    let Some(member) = &config.member else {
+        return Vec::new();
+    };
+    let mut found = check_surroundings(config, member);
+    let disk = super::rules::nearly_full(space(&member.state_dir));
+    found.extend(disk.map(|text| Subject::Disk.finding(Severity::Warning, text)));
+    let concerns = review::policy(&config.policy, calendar()).into_iter();
+    let concerns = truncated(concerns.map(|c| (severity(c.severity), c.text)).collect());
+    found.extend(concerns.map(|(severity, text)| Subject::File.finding(severity, text)));
+    found
+}
