@@ -137,7 +137,7 @@ fn standby(plane: Plane) -> Result<()> {
         c.actions = format!("interface = \"vpc\"\npriority = {n}\nreplay_window = 0");
         if n == 1 {
             c.actions += "\nstart_action = \"trap\"";
-            c.tables = "[interfaces.vpc]\naddresses = [\"169.254.1.2/30\"]\nroutes = [\"10.7.0.0/16\", \"fd07::/64\"]\n".into();
+            c.tables = "[interfaces.vpc]\naddresses = [\"169.254.1.2/30\"]\nroutes = [\"10.7.0.0/16\", \"fd07::/64\"]\nexclusive = true\n".into();
         }
     })?;
     let from = socket(&sites.lab, "host", "10.10.2.10:9")?;
@@ -176,6 +176,31 @@ fn standby(plane: Plane) -> Result<()> {
     }
     sites.member.kill9()?;
     from.send_to(b"this must not leak", first.local_addr()?)?;
+    // Without its route and its blackhole the network would follow the default route.
+    sites.ip("route flush 10.7.0.0/16")?;
+    ensure!(
+        sites
+            .ip(&format!("route get {FAR}"))?
+            .contains("via 192.0.2.1")
+    );
+    let dropped = |sites: &TwoSites| {
+        let table = sites.lab.exec(
+            "gw",
+            &["nft", "list chain inet evergate-routed-evergate0 forward"],
+        )?;
+        let count = table.split("counter packets ").nth(1);
+        Ok::<u64, anyhow::Error>(
+            count
+                .and_then(|rest| rest.split(' ').next())
+                .context("no counter")?
+                .parse()?,
+        )
+    };
+    let before = dropped(&sites)?;
+    until(secs(20), "the backstop drops it", || {
+        from.send_to(b"nor must this", first.local_addr()?)?;
+        Ok(dropped(&sites)? > before)
+    })?;
     // The next process removes what it no longer needs, and keeps the SAs from routing everything.
     sites.member.reconfigure("vpc", "other")?;
     sites.member.reconfigure(", \"fd07::/64\"", "")?;

@@ -167,7 +167,11 @@ pub(crate) fn of_item(policy: &Policy, table: &str, name: &str) -> Option<Settin
                 ("routes", list(&interface.routes)),
                 ("blackholes", list(&interface.blackholes)),
             ];
-            settings(named.into_iter().chain(plain!(interface; mtu table)))
+            settings(
+                named
+                    .into_iter()
+                    .chain(plain!(interface; mtu table exclusive)),
+            )
         }
         "secret" => {
             let secret = policy.secrets.iter().find(|s| s.name == name)?;

@@ -202,6 +202,8 @@ pub(super) struct InterfaceTable {
     pub(super) routes: Vec<Text<IpNet>>,
     #[serde(default)]
     pub(super) blackholes: Vec<Text<IpNet>>,
+    #[serde(default)]
+    pub(super) exclusive: bool,
     pub(super) table: Option<Spanned<u32>>,
 }
 

@@ -38,7 +38,13 @@ impl Validator<'_> {
                 routes: networks(table.routes),
                 blackholes: networks(table.blackholes),
                 table: self.within(table.table, "table", 1..=u32::MAX, MAIN),
+                exclusive: table.exclusive,
             };
+            let mut networks = interface.routes.iter().chain(&interface.blackholes);
+            if interface.exclusive && networks.any(|net| net.prefix_len() == 0) {
+                let what = "with exclusive, a default route would cut this host off from its own links, expected narrower networks";
+                self.error(name.span(), what);
+            }
             let conflicts = done.iter().filter_map(|other| conflict(other, &interface));
             for what in self.bad_name(&interface.name).into_iter().chain(conflicts) {
                 self.error(name.span(), what);
@@ -99,6 +105,10 @@ mod tests {
             (
                 "[interfaces.a-name-that-is-too-long]",
                 "not the name of a device",
+            ),
+            (
+                "[interfaces.a]\nexclusive = true\nroutes = ['::/0']",
+                "narrower networks",
             ),
             ("[interfaces.evergate0]", "is the device of [dataplane]"),
             ("[interfaces.a]\nmtu = 1000", "mtu is out of range"),

@@ -173,6 +173,7 @@ fn spec(interface: &TunnelInterface) -> InterfaceSpec {
         routes: interface.routes.clone(),
         blackholes: interface.blackholes.clone(),
         table: interface.table,
+        exclusive: interface.exclusive,
     }
 }
 

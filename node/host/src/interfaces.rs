@@ -4,9 +4,11 @@
 //! after a kill. The next process adopts what it needs, and recognises the rest by an alias on the
 //! devices and by protocol and metric on the routes. The data plane makes the devices themselves.
 
+mod backstop;
 mod kernel;
 
 use crate::{HostError, ProtectionConfig, netlink::Netlink, protection::Restored, refused};
+use backstop::Backstop;
 use ipnet::IpNet;
 use kernel::{InterfaceRoute, Kernel};
 use std::{collections::BTreeSet, net::Ipv4Addr};
@@ -36,6 +38,8 @@ pub struct InterfaceSpec {
     pub blackholes: Vec<IpNet>,
     /// The routing table of both.
     pub table: u32,
+    /// Whether packets to both may leave only through tunnels, whatever the routes say.
+    pub exclusive: bool,
 }
 
 /// Creates the device of this name, or checks and adopts the one that is there.
@@ -45,6 +49,7 @@ pub type Attach<'a> = &'a mut dyn FnMut(&str) -> Result<(), HostError>;
 pub struct Interfaces {
     kernel: Kernel,
     netlink: Netlink,
+    backstop: Backstop,
     /// The alias of the devices that this member made.
     alias: String,
     /// Added to the metrics, which tells our routes from those of another member on this host.
@@ -63,6 +68,7 @@ impl Interfaces {
         Ok(Self {
             kernel: Kernel::open().map_err(|e| refused("open netlink socket", e))?,
             netlink: Netlink::open(config)?,
+            backstop: Backstop::new(config),
             alias: format!("tunnel of {}", config.tun_name),
             offset: config.route_table % 1000,
             wanted: None,
@@ -80,7 +86,7 @@ impl Interfaces {
             return Ok(());
         }
         self.wanted = Some(wanted.to_vec());
-        let done = self.reconcile(wanted, attach);
+        let done = self.reconcile(wanted, attach, true);
         if let Err(error) = self.remove_other_devices(wanted) {
             tracing::debug!(%error, "cannot remove former tunnel interfaces");
         }
@@ -91,15 +97,19 @@ impl Interfaces {
     pub fn restore(&mut self, attach: Attach<'_>) -> Restored {
         match self.wanted.clone() {
             Some(wanted) if !wanted.is_empty() || self.incomplete => {
-                self.reconcile(&wanted, attach)
+                let was_gone = self.backstop.is_gone();
+                let mut done = self.reconcile(&wanted, attach, was_gone || self.incomplete);
+                done.note(Ok(was_gone), "the rules for exclusive interfaces");
+                done
             }
             _ => Restored::default(),
         }
     }
 
-    /// Whether something failed, and [`Self::restore`] is due.
-    pub fn is_incomplete(&self) -> bool {
-        self.incomplete
+    /// Whether something failed or the backstop is gone, and [`Self::restore`] is due. The kernel
+    /// does not report the latter, so it must be polled.
+    pub fn is_incomplete(&mut self) -> bool {
+        self.incomplete || self.backstop.is_gone()
     }
 
     /// Brings up a device that only stands for marks, and that no route leads to.
@@ -122,8 +132,17 @@ impl Interfaces {
     }
 
     /// Adds blackholes first and removes routes last, so that there is no gap.
-    fn reconcile(&mut self, wanted: &[InterfaceSpec], attach: Attach<'_>) -> Restored {
+    fn reconcile(
+        &mut self,
+        wanted: &[InterfaceSpec],
+        attach: Attach<'_>,
+        with_backstop: bool,
+    ) -> Restored {
         let mut done = Restored::default();
+        if with_backstop && let Err(e) = self.backstop.set(wanted) {
+            done.failed
+                .push(refused("set the rules for exclusive interfaces", e));
+        }
         let metrics = [METRIC + self.offset, BLACKHOLE_METRIC + self.offset];
         let there = self.kernel.routes(metrics).unwrap_or_else(|e| {
             done.failed.push(refused("list routes", e));

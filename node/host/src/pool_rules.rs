@@ -154,7 +154,12 @@ impl Drop for PoolRules {
 }
 
 /// Adds a set for each family, with these networks in them.
-fn add_sets(transaction: &mut Transaction, table: &str, sets: [&str; 2], networks: &[IpNet]) {
+pub(crate) fn add_sets(
+    transaction: &mut Transaction,
+    table: &str,
+    sets: [&str; 2],
+    networks: &[IpNet],
+) {
     for (set, key) in sets.into_iter().zip(KEYS) {
         transaction.add_interval_set(NftFamily::Inet, table, set, key);
     }

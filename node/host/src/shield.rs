@@ -21,9 +21,9 @@ use std::{
 };
 
 /// The chains and hooks, for forwarded and locally generated packets.
-const CHAINS: [(&str, u32); 2] = [("forward", 2), ("output", 3)];
+pub(crate) const CHAINS: [(&str, u32); 2] = [("forward", 2), ("output", 3)];
 /// Hook priority, ahead of most other rules.
-const PRIORITY: i32 = -10;
+pub(crate) const PRIORITY: i32 = -10;
 /// Set names per family: local networks, protected networks, and protected hosts, which change
 /// individually.
 const SOURCES: [&str; 2] = ["sources4", "sources6"];

@@ -21,6 +21,9 @@ pub struct TunnelInterface {
     pub blackholes: Vec<IpNet>,
     /// The routing table of both.
     pub table: u32,
+    /// Whether packets to both may leave only through tunnels, whatever the routes say.
+    #[serde(default)]
+    pub exclusive: bool,
 }
 
 impl ChildConfig {
