@@ -70,7 +70,7 @@ impl Validator<'_> {
                 crl_uris,
                 ocsp_uris,
             } = authority.into_inner();
-            let certificates = self.certificates(&cacert);
+            let certificates = self.ca_certificates(&cacert);
             let crl = crl.and_then(|file| self.revocation_list(&file, &certificates));
             for certificate in certificates {
                 let authority = self.authority(name.get_ref(), &certificate, &cacert);
@@ -83,6 +83,15 @@ impl Validator<'_> {
             }
         }
         done
+    }
+
+    /// The certificates in a file of CAs. PKCS #12 has them beside the certificate of its key.
+    fn ca_certificates(&mut self, file: &Spanned<PathBuf>) -> Vec<Certificate> {
+        let mut all = self.certificates(file);
+        if self.bundles.contains_key(&self.map.path(file)) && all.iter().any(|c| c.is_ca) {
+            all.retain(|c| c.is_ca);
+        }
+        all
     }
 
     fn authority(
@@ -364,7 +373,7 @@ impl Validator<'_> {
     ) -> RemoteAuth {
         let mut authorities = Vec::new();
         for file in &remote.cacerts {
-            for certificate in self.certificates(file) {
+            for certificate in self.ca_certificates(file) {
                 authorities.extend(self.authority(name.get_ref(), &certificate, file));
             }
         }

@@ -53,7 +53,7 @@ pub use document::{
 pub use local::MAX_PLANE_WORKERS;
 pub use marks::FirewallMark;
 pub use present_tables::PresentTables;
-pub use private_key::{PrivateKeyError, read_private_key};
+pub use private_key::{PrivateKeyError, bundled_certificates, read_private_key};
 pub use problem::{Problem, Severity, TableLocations, TableRef, locate, render};
 pub use secret_file::secret_file_contents;
 pub use sources::{IncludedFile, Sources};

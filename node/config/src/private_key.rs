@@ -62,6 +62,11 @@ pub fn read_private_key(
     read_bundle(name, file, passphrase)?.key
 }
 
+/// The certificates of a PKCS #12 file in DER; none if it is another file, or stays closed.
+pub fn bundled_certificates(file: &[u8], passphrase: Option<&Secret>) -> Vec<Vec<u8>> {
+    read_bundle("", file, passphrase).map_or_else(|_| Vec::new(), |bundle| bundle.certificates)
+}
+
 /// Reads a private key, and the certificates that only its passphrase opens.
 pub(crate) fn read_bundle(
     name: &str,

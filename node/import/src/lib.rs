@@ -102,12 +102,13 @@ pub fn import(file: &Path, options: &Options) -> Result<Import, ImportError> {
         Some(format) => format == Format::Swanctl,
         None => !ipsec::recognises(&file, &files.read(&file)?),
     };
-    let (tree, store) = if is_swanctl {
+    let (mut tree, store) = if is_swanctl {
         let tree = swanctl::read(&files, &file)?;
         (tree, Store::open(&files, &file, Format::Swanctl)?)
     } else {
         ipsec::read(&files, &file, options)?
     };
+    translate::radius::read(&files, &file, &mut tree)?;
     let mut document = translate::translate(tree, &store, &options.addresses);
     let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis();
     document.validate(UnixMillis(now.try_into().unwrap_or(u64::MAX)))?;

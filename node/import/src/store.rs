@@ -8,6 +8,7 @@ use evergate_ike::{
     certificate::Certificate,
     identity::{IdPattern, Identity},
 };
+use evergate_model::Secret;
 use rustls_pki_types::{CertificateDer, pem::PemObject};
 use std::{
     fs,
@@ -19,7 +20,7 @@ use std::{
 const MAX_FILE: u64 = 1 << 20;
 
 /// swanctl's directories of private keys. Each is also a prefix of sections with passphrases.
-pub(crate) const KEY_DIRECTORIES: [&str; 4] = ["private", "rsa", "ecdsa", "pkcs8"];
+pub(crate) const KEY_DIRECTORIES: [&str; 5] = ["private", "rsa", "ecdsa", "pkcs8", "pkcs12"];
 
 /// A file of certificates.
 pub(crate) struct CertificateFile {
@@ -87,8 +88,7 @@ impl<'a> Store<'a> {
 impl CertificateFile {
     /// Reads PEM or DER. Failures are left to validation, which explains them.
     pub(crate) fn read(path: PathBuf) -> Self {
-        let mut bytes = Vec::new();
-        let _ = fs::File::open(&path).and_then(|f| f.take(MAX_FILE).read_to_end(&mut bytes));
+        let bytes = contents(&path);
         let certificates = match Certificate::parse(&bytes) {
             Ok(certificate) => vec![certificate],
             Err(_) => CertificateDer::pem_slice_iter(&bytes)
@@ -99,6 +99,28 @@ impl CertificateFile {
         Self { path, certificates }
     }
 
+    /// Reads PKCS #12, likewise. The certificates of CAs come last.
+    pub(crate) fn of_bundle(path: PathBuf, passphrase: Option<&Secret>) -> Self {
+        let ders = evergate_config::bundled_certificates(&contents(&path), passphrase);
+        let parsed = ders.iter().filter_map(|der| Certificate::parse(der).ok());
+        let mut certificates: Vec<Certificate> = parsed.collect();
+        certificates.sort_by_key(|certificate| certificate.is_ca);
+        Self { path, certificates }
+    }
+
+    /// The same file, as far as it has certificates of CAs.
+    pub(crate) fn authorities(&self) -> Self {
+        Self {
+            path: self.path.clone(),
+            certificates: self
+                .certificates
+                .iter()
+                .filter(|c| c.is_ca)
+                .cloned()
+                .collect(),
+        }
+    }
+
     /// Whether its first certificate has a subject or alternative name like this.
     pub(crate) fn confirms(&self, id: &IdPattern) -> bool {
         self.certificates.first().is_some_and(|certificate| {
@@ -106,4 +128,10 @@ impl CertificateFile {
                 || certificate.names.iter().any(|name| id.matches(name))
         })
     }
+}
+
+fn contents(path: &Path) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    let _ = fs::File::open(path).and_then(|f| f.take(MAX_FILE).read_to_end(&mut bytes));
+    bytes
 }

@@ -17,6 +17,15 @@ const GROUPS: [&str; 4] = ["connections", "secrets", "pools", "authorities"];
 
 /// Reads a file, with its includes and references resolved.
 pub(crate) fn read(files: &Files, file: &Path) -> Result<Section, ImportError> {
+    read_groups(files, file, &GROUPS)
+}
+
+/// Reads these sections of any file in this syntax.
+pub(crate) fn read_groups(
+    files: &Files,
+    file: &Path,
+    groups: &[&str],
+) -> Result<Section, ImportError> {
     let mut written = Section::new("", &Origin::new(file, 0));
     parse_file(files, file, &mut written, 0, 0)?;
     let mut resolver = Resolver {
@@ -26,7 +35,7 @@ pub(crate) fn read(files: &Files, file: &Path) -> Result<Section, ImportError> {
     let mut root = Section::new("", &written.origin);
     root.notes.clone_from(&written.notes);
     for section in &written.sections {
-        if GROUPS.contains(&section.name.as_str()) {
+        if groups.contains(&section.name.as_str()) {
             root.sections.push(resolver.merge(section, &[section], 0)?);
         }
     }

@@ -5,7 +5,7 @@ use crate::{
     Format,
     NoteKind::{Changed, LeftOut},
     store::Store,
-    translate::NO_INTERFACES,
+    translate::interfaces::{DEVICE, DEVICE_ADDRESSES, DEVICE_IS_ROUTED},
     tree::{Section, Setting},
     values,
 };
@@ -101,6 +101,7 @@ pub(super) fn reword(section: Section, context: &Context<'_>, pools: &mut Sectio
     conn.updown();
     if conn.is_libreswan {
         conn.libreswan_extensions();
+        conn.interface();
     }
     conn.add_children(selectors);
     let mut connection = conn.connection;
@@ -270,6 +271,10 @@ impl Conn {
         let domains = domains.map(|all| all.reworded("domains", all.value.replace(' ', ",")));
         let mut names = Vec::new();
         for addresses in offered.items() {
+            if addresses == "%radius" {
+                names.push("radius".to_owned());
+                continue;
+            }
             if addresses.starts_with('%') {
                 let why = "addresses can only come from a network or a range";
                 self.common.note(offered, LeftOut, why);
@@ -348,9 +353,6 @@ impl Conn {
             None => {}
         }
         connection.imply("follow_redirects", "no");
-        if let Some(interface) = common.take("ipsec-interface").filter(|s| s.value != "no") {
-            common.note(&interface, LeftOut, NO_INTERFACES);
-        }
         let inwards = common.take_as("decap-dscp", values::boolean) == Some(true);
         let outwards = common.take_as("encap-dscp", values::boolean) != Some(false);
         match (inwards, outwards) {
@@ -362,6 +364,43 @@ impl Conn {
         if common.take_as("nopmtudisc", values::boolean) == Some(true) {
             self.child.imply("copy_df", "no");
         }
+    }
+
+    /// Libreswan routes the peer's networks into an XFRM interface, and into a VTI on request.
+    fn interface(&mut self) {
+        let xfrm = self
+            .common
+            .take("ipsec-interface")
+            .filter(|s| s.value != "no");
+        let (device, is_routed) = if let Some(setting) = xfrm {
+            let Ok(number @ 1..) = setting.value.replace("yes", "1").parse::<u32>() else {
+                return self
+                    .common
+                    .note(&setting, LeftOut, "expected yes, or a number from 1");
+            };
+            (setting.reworded(DEVICE, format!("ipsec{number}")), true)
+        } else if let Some(setting) = self.common.take("vti-interface") {
+            // They are the key of the VTI.
+            self.child.take("mark_in");
+            self.child.take("mark_out");
+            let is_routed = self.common.take_as("vti-routing", values::boolean);
+            (
+                setting.reworded(DEVICE, &setting.value),
+                is_routed == Some(true),
+            )
+        } else {
+            return;
+        };
+        let addresses = [
+            ("interface-ip", DEVICE_ADDRESSES),
+            ("vti", DEVICE_ADDRESSES),
+        ];
+        rename(&mut self.common, &mut self.child, &addresses);
+        rename(&mut self.local, &mut self.child, &addresses);
+        if is_routed {
+            self.child.imply(DEVICE_IS_ROUTED, "yes");
+        }
+        self.child.set(device);
     }
 
     /// Adds a child for each pair of selectors.

@@ -4,7 +4,6 @@ use super::syntax::Source;
 use crate::{
     Format, ImportError,
     NoteKind::{Changed, Ignored, LeftOut},
-    translate::NO_INTERFACES,
     tree::Unsupported,
 };
 
@@ -74,7 +73,7 @@ pub(super) const CONN: &[Unsupported] = &[
         Changed,
         "packets without a Child SA are always dropped",
     ),
-    ("vti-interface interface-ip", LeftOut, NO_INTERFACES),
+    ("interface-ip", Ignored, "there is no interface"),
     (
         "pam-authorize dns-match-id",
         LeftOut,
@@ -111,7 +110,11 @@ pub(super) const END: &[Unsupported] = &[
         "EAP and XAuth are not supported",
     ),
     ("username xauthusername", Ignored, "only for XAuth"),
-    ("vti interface-ip", LeftOut, NO_INTERFACES),
+    (
+        "vti interface-ip",
+        Ignored,
+        "only our end of an interface has addresses",
+    ),
     ("addresspool", LeftOut, "pools only serve the peer's end"),
     ("cat", LeftOut, "addresses are not translated"),
 ];

@@ -120,8 +120,8 @@ fn entry(
             secrets.notes.push(note);
             return Ok(());
         }
-        ("RSA" | "ECDSA" | "PKCS8", [file, passphrase @ ..]) if passphrase.len() < 2 => {
-            let mut section = new("private");
+        ("RSA" | "ECDSA" | "PKCS8" | "P12", [file, passphrase @ ..]) if passphrase.len() < 2 => {
+            let mut section = new(if kind == "P12" { "pkcs12" } else { "private" });
             section.imply("file", file.text);
             match passphrase.first() {
                 Some(word) if word.text == "%prompt" && !word.is_quoted => {
@@ -133,7 +133,6 @@ fn entry(
             section
         }
         ("NTLM", _) => new("ntlm"),
-        ("P12", _) => new("pkcs12"),
         ("PIN", _) => new("token"),
         _ => {
             let note = at.note(LeftOut, "the type or form of this secret is not known");

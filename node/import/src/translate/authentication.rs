@@ -1,6 +1,6 @@
 //! The authentication rounds of a connection.
 
-use super::{Same, copy, eap, identity};
+use super::{Same, copy, eap, identity, radius};
 use crate::{
     NoteKind::{Changed, Ignored, LeftOut},
     document::Table,
@@ -28,6 +28,9 @@ pub(super) struct Context<'a> {
     pub(super) store: &'a Store<'a>,
     pub(super) authorities: &'a [CertificateFile],
     pub(super) passwords: &'a eap::Passwords,
+    /// The PKCS #12 files.
+    pub(super) bundles: &'a [CertificateFile],
+    pub(super) radius: Option<&'a radius::Group>,
 }
 
 /// The identities in a connection.
@@ -49,8 +52,9 @@ pub(super) fn translate(
         let several = rounds.len() > 1;
         for mut round in rounds {
             table.begin(side, several);
-            let logs_in = round.value("auth").is_some_and(eap::is_supported);
-            let signs = method(&mut round, table, side);
+            let logs_in =
+                (round.value("auth")).is_some_and(|a| eap::is_supported(a) || a == radius::PLUGIN);
+            let signs = method(&mut round, table, side, context);
             let id = id(&mut round, table);
             match (side, logs_in) {
                 ("local", true) => eap::own(&mut round, table, &id, context.passwords),
@@ -58,7 +62,7 @@ pub(super) fn translate(
                 (_, false) => {}
             }
             match (side, signs) {
-                ("local", true) => own_credentials(&mut round, table, &id, context.store),
+                ("local", true) => own_credentials(&mut round, table, &id, context),
                 (_, true) => trust(&mut round, table, context, logs_in),
                 (_, false) => ignore_certificates(&mut round),
             }
@@ -89,7 +93,7 @@ fn rounds(connection: &mut Section, side: &str) -> Vec<Section> {
 }
 
 /// Writes `auth`, whose default differs from ours. Returns whether it may involve a certificate.
-fn method(round: &mut Section, table: &mut Table, side: &str) -> bool {
+fn method(round: &mut Section, table: &mut Table, side: &str, context: &Context<'_>) -> bool {
     let Some(setting) = round.take("auth") else {
         table.text("auth", "pubkey");
         return true;
@@ -100,9 +104,8 @@ fn method(round: &mut Section, table: &mut Table, side: &str) -> bool {
     let signs = method.parse::<Constraint>().is_ok();
     if eap::is_supported(method) {
         return method != "eap-mschapv2";
-    } else if method == "eap-radius" {
-        let why = "the servers are in strongswan.conf, which is not read: add [radius.NAME]";
-        round.note(&setting, LeftOut, why);
+    } else if method == radius::PLUGIN {
+        radius::round(round, &setting, table, context.radius);
     } else if method.starts_with("eap") || method.starts_with("xauth") {
         let why = "of EAP only MSCHAPv2 and TLS are supported, and XAuth is not";
         round.note(&setting, LeftOut, why);
@@ -149,12 +152,13 @@ fn write_files(table: &mut Table, key: &str, files: &[PathBuf]) {
     table.list(key, files.iter().map(|path| path.to_string_lossy()));
 }
 
-fn own_credentials(round: &mut Section, table: &mut Table, id: &IdPattern, store: &Store<'_>) {
-    let mut certs = files(round, "certs", "x509", store);
-    let pubkeys = files(round, "pubkeys", "pubkey", store);
+fn own_credentials(round: &mut Section, table: &mut Table, id: &IdPattern, context: &Context<'_>) {
+    let mut certs = files(round, "certs", "x509", context.store);
+    let pubkeys = files(round, "pubkeys", "pubkey", context.store);
     if certs.is_empty() && pubkeys.is_empty() && *id != IdPattern::Any {
         // The daemon finds its certificate by the identity.
-        let found = store.certificates.iter().filter(|file| file.confirms(id));
+        let all = context.store.certificates.iter().chain(context.bundles);
+        let found = all.filter(|file| file.confirms(id));
         certs.extend(found.map(|file| file.path.clone()));
     }
     write_files(table, "certs", &certs);

@@ -1,6 +1,6 @@
 //! The children of connections.
 
-use super::{Same, copy, proposals};
+use super::{Same, copy, interfaces::DEVICE, proposals};
 use crate::{
     NoteKind::{Changed, Ignored, LeftOut},
     document::Table,
@@ -10,7 +10,7 @@ use crate::{
 use evergate_model::selector::SelectorTemplate;
 use ipnet::IpNet;
 
-pub(crate) const NO_INTERFACES: &str = "interfaces are not translated, and without one all traffic within the selectors would enter this tunnel: write an [interfaces] table";
+const UNLIKE_IDS: &str = "an interface needs one fixed ID in both directions, and without one all traffic within the selectors would enter this tunnel";
 
 const SAME: &[(&str, Same)] = &[
     ("local_ts remote_ts", Same::List),
@@ -29,7 +29,7 @@ const MARKS: &str = "mark_in mark_out set_mark_in set_mark_out";
 const UNSUPPORTED: &[Unsupported] = &[
     ("ah_proposals", LeftOut, "AH is not supported"),
     ("sha256_96", LeftOut, "96-bit truncation is not supported"),
-    ("if_id_in if_id_out", LeftOut, NO_INTERFACES),
+    ("if_id_in if_id_out", LeftOut, UNLIKE_IDS),
     ("interface", LeftOut, "policies apply to all interfaces"),
     ("label", LeftOut, "security labels are not supported"),
     ("tfc_padding", Changed, "packets are not padded"),
@@ -93,6 +93,9 @@ pub(super) fn translate(mut section: Section, connection: &str, can_initiate: bo
         marks(&mut section);
         let is_mesh = !can_initiate && traps_hosts(&section);
         copy(&mut section, &mut table, SAME);
+        if let Some(device) = section.take(DEVICE) {
+            table.text("interface", &device.value);
+        }
         proposals::esp(&mut section, &mut table);
         match is_mesh {
             true => trap_only(&mut section, &mut table),

@@ -42,7 +42,6 @@ const UNSUPPORTED: &[Unsupported] = &[
         "the port is the same for all connections: ike_port in [member]",
     ),
     ("ocsp", Changed, "OCSP inside IKE is not supported"),
-    ("if_id_in if_id_out", LeftOut, child::NO_INTERFACES),
     (
         "mediation mediated_by mediation_peer",
         LeftOut,
@@ -83,6 +82,7 @@ pub(super) fn translate(mut section: Section, context: &Context<'_>) -> Connecti
     if can_initiate && children.iter().any(starts) {
         section.imply("keyingtries", "1");
     }
+    super::radius::without_pool(&mut section);
     copy(&mut section, &mut table, SAME);
     match section.take("ppk_id") {
         Some(id) if id.value.contains('*') || id.value == "%any" => {

@@ -57,13 +57,9 @@ pub(super) fn secrets(root: &mut Section, store: &Store<'_>, ours: &[Identity]) 
             table.notes = section.finish(&[]);
             tables.push(table);
         } else {
-            let (kind, why) = match () {
-                () if is("pkcs12") => (
-                    LeftOut,
-                    "name the PKCS #12 file in [secrets] and local.certs",
-                ),
-                () if is("token") => (LeftOut, "tokens are not supported"),
-                () => (
+            let (kind, why) = match is("token") {
+                true => (LeftOut, "tokens are not supported"),
+                false => (
                     Ignored,
                     "only keys and passwords are used, not this kind of secret",
                 ),
@@ -169,6 +165,7 @@ fn ppk(mut section: Section, names: &mut Names) -> Table {
 pub(super) fn authorities(
     root: &mut Section,
     store: &Store<'_>,
+    bundles: &[CertificateFile],
 ) -> (Vec<Table>, Vec<CertificateFile>) {
     let mut all = Vec::new();
     for mut section in root.take_group("authorities") {
@@ -186,8 +183,13 @@ pub(super) fn authorities(
             all.push((path.clone(), section));
         }
     }
-    let (paths, sections): (Vec<_>, Vec<_>) = all.into_iter().unzip();
-    let files: Vec<_> = paths.into_iter().map(CertificateFile::read).collect();
+    let (paths, mut sections): (Vec<_>, Vec<_>) = all.into_iter().unzip();
+    let mut files: Vec<_> = paths.into_iter().map(CertificateFile::read).collect();
+    let bundled = bundles.iter().map(CertificateFile::authorities);
+    for file in bundled.filter(|file| !file.certificates.is_empty()) {
+        sections.push(Section::new(&stem(&file.path), &Origin::new(&file.path, 0)));
+        files.push(file);
+    }
     let mut crls: Vec<&Path> = store.crls.iter().map(AsRef::as_ref).collect();
     if crls.len() > MAX_CRLS {
         let why = format!("members read only {MAX_CRLS} revocation lists for each peer");

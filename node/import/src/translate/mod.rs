@@ -1,13 +1,16 @@
 //! From a tree in the vocabulary of swanctl.conf to our tables.
 
 mod authentication;
+mod bundles;
 mod child;
 mod connection;
 mod credentials;
 mod eap;
 pub(crate) mod identity;
+pub(crate) mod interfaces;
 mod pool;
 mod proposals;
+pub(crate) mod radius;
 
 use crate::{
     NoteKind,
@@ -19,20 +22,25 @@ use crate::{
 use evergate_ike::identity::Identity;
 use std::{cmp::Reverse, net::IpAddr};
 
-pub(crate) use child::NO_INTERFACES;
 pub(crate) use proposals::is_key_exchange;
 
 /// Translates a whole source, for a gateway with these addresses.
 pub(crate) fn translate(mut root: Section, store: &Store<'_>, addresses: &[IpAddr]) -> Document {
-    let (authorities, trusted) = credentials::authorities(&mut root, store);
+    let bundles = bundles::open(&root, store);
+    let (authorities, trusted) = credentials::authorities(&mut root, store, &bundles);
+    let radius = radius::translate(&mut root);
     let (users, passwords) = eap::users(&mut root);
     let context = authentication::Context {
         store,
         authorities: &trusted,
         passwords: &passwords,
+        bundles: &bundles,
+        radius: radius.as_ref(),
     };
-    let connections = root.take_group("connections").into_iter();
+    let mut connections = root.take_group("connections");
+    let interfaces = interfaces::translate(&mut connections);
     let mut connections: Vec<_> = connections
+        .into_iter()
         .map(|section| connection::translate(section, &context))
         .collect();
     // Both programs prefer the closest match; we take the first.
@@ -44,6 +52,8 @@ pub(crate) fn translate(mut root: Section, store: &Store<'_>, addresses: &[IpAdd
     ours.dedup();
     let mut tables: Vec<Table> = connections.into_iter().map(|c| c.table).collect();
     tables.extend(credentials::secrets(&mut root, store, &ours));
+    tables.extend(interfaces);
+    tables.extend(radius.map(|group| group.table));
     tables.extend(users);
     tables.extend(authorities);
     tables.extend(root.take_group("pools").into_iter().map(pool::translate));

@@ -111,3 +111,34 @@ fn libreswan_trusts_only_its_own_ca_by_default() {
     assert_eq!(trust(&done).0, 1);
     assert_eq!(trust(&host.import(&format!("{text}\n leftca=%any"))).0, 0);
 }
+
+#[test]
+fn pkcs12_gives_the_key_its_certificate_and_its_ca() {
+    for (format, directory, source) in [
+        (
+            Format::Swanctl,
+            "etc/pkcs12",
+            "connections { a { local { id = gw.example } remote { } } }
+             secrets { pkcs12-gw { file = gw.p12\n secret = hunter2 } }",
+        ),
+        (
+            Format::StrongSwan,
+            "etc/ipsec.d/private",
+            "conn a\n leftid=gw.example\n auto=add",
+        ),
+    ] {
+        let host = Host::new(Some(format));
+        host.write(&format!("{directory}/gw.p12"), include_bytes!("gw.p12"));
+        host.write("etc/ipsec.secrets", ": P12 gw.p12 \"hunter2\"");
+        let done = host.import(source);
+        assert!(done.import.is_complete(), "{}", done.import.policy);
+        assert_eq!(done.connection("a").auth.local.credentials().len(), 1);
+        assert_eq!(
+            (
+                done.policy.authorities.len(),
+                done.policy.private_keys.len()
+            ),
+            (1, 1)
+        );
+    }
+}

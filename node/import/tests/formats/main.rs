@@ -4,8 +4,10 @@
 
 mod certificates;
 mod eap;
+mod interfaces;
 mod libreswan;
 mod meaning;
+mod radius;
 mod strongswan;
 mod swanctl;
 

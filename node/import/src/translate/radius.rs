@@ -1,0 +1,204 @@
+//! The servers of strongSwan's plugin eap-radius, which are set in strongswan.conf.
+
+use super::credentials::secret;
+use crate::{
+    ImportError,
+    NoteKind::{Changed, Ignored, LeftOut},
+    document::Table,
+    files::{self, Files},
+    swanctl,
+    tree::{Section, Setting},
+    values,
+};
+use std::{cmp::Reverse, path::Path};
+
+/// The name of the plugin's section, of its method, and of the group that it becomes.
+pub(super) const PLUGIN: &str = "eap-radius";
+
+/// What all servers of a group have in common, with the defaults of the source.
+const SHARED: [(&str, &str); 4] = [
+    ("secret", ""),
+    ("auth_port", "1812"),
+    ("acct_port", "1813"),
+    ("nas_identifier", "strongSwan"),
+];
+
+/// The translated group.
+pub(super) struct Group {
+    pub(super) table: Table,
+    /// Whether the source takes a user's groups from Filter-Id alone, as we do.
+    pub(super) has_our_groups: bool,
+}
+
+/// Adds the plugin's section to a source that uses it. strongswan.conf is beside ipsec.conf, and
+/// one directory above swanctl.conf.
+pub(crate) fn read(files: &Files, file: &Path, root: &mut Section) -> Result<(), ImportError> {
+    let places = files::directory_of(file).ancestors().take(2);
+    let mut candidates = places.map(|directory| directory.join("strongswan.conf"));
+    let Some(path) = candidates.find(|path| is_used(root) && path.exists()) else {
+        return Ok(());
+    };
+    // The settings of charon-systemd override those of charon.
+    let daemons = ["charon", "charon-systemd"];
+    let mut settings = swanctl::read_groups(files, &path, &daemons)?;
+    let mut plugin: Option<Section> = None;
+    for daemon in daemons {
+        let groups = settings.take_group(daemon).into_iter();
+        let plugins = groups
+            .filter(|g| g.name == "plugins")
+            .flat_map(|g| g.sections);
+        for own in plugins.filter(|own| own.name == PLUGIN) {
+            match &mut plugin {
+                Some(common) => overlay(common, own),
+                None => plugin = Some(own),
+            }
+        }
+    }
+    root.sections.extend(plugin);
+    Ok(())
+}
+
+fn is_used(section: &Section) -> bool {
+    section.value("auth") == Some(PLUGIN) || section.sections.iter().any(is_used)
+}
+
+fn overlay(lower: &mut Section, upper: Section) {
+    upper.settings.into_iter().for_each(|s| lower.set(s));
+    for section in upper.sections {
+        overlay(lower.section(&section.name, &section.origin), section);
+    }
+}
+
+/// Translates the plugin's section, if it names a server.
+pub(super) fn translate(root: &mut Section) -> Option<Group> {
+    let mut plugin = root.take_sections(PLUGIN).pop()?;
+    let mut servers = servers(&mut plugin).into_iter();
+    let mut first = servers.next()?;
+    let mut table = Table::new("radius", PLUGIN, &plugin.origin);
+    let mut addresses = Vec::from_iter(first.take("address"));
+    for mut server in servers {
+        let is_alike = |(key, _): &(&str, &str)| server.value(key) == first.value(key);
+        if SHARED.iter().all(is_alike) {
+            addresses.extend(server.take("address"));
+        } else {
+            let why = "this server is not asked: its secret, ports or NAS identifier differ";
+            table.notes.push(server.origin.note(Changed, why));
+        }
+    }
+    table.list("servers", addresses.iter().map(|address| &address.value));
+    for key in ["auth_port", "acct_port"] {
+        if let Some(port) = first.take_as(key, values::amount) {
+            table.plain(key, port);
+        }
+    }
+    table.text("nas_identifier", first.value("nas_identifier")?);
+    accounting(&mut plugin, &mut table);
+    let shared_secret = first.take("secret")?.value;
+    dynamic_authorization(&mut plugin, &mut table, &shared_secret);
+    // Unlike in swanctl.conf, a secret that begins with 0x is meant as it stands.
+    first.imply("secret", &values::hex(shared_secret.as_bytes()));
+    table.secret = secret(&mut first, PLUGIN, "secret");
+    table.notes.append(&mut first.notes);
+    let has_our_groups = is_on(&mut plugin, "filter_id") & !is_on(&mut plugin, "class_group");
+    plugin.take("load");
+    plugin.sections.retain(|inner| !inner.settings.is_empty());
+    let otherwise = (Ignored, "not translated: see the keys of [radius]");
+    table.notes.extend(plugin.finish_or(&[], otherwise));
+    Some(Group {
+        table,
+        has_our_groups,
+    })
+}
+
+/// The servers, the preferred one first, each with an address and all of [`SHARED`].
+fn servers(plugin: &mut Section) -> Vec<Section> {
+    let mut all = plugin.take_group("servers");
+    // The older way to name a single server makes the source ignore the list.
+    if let Some(address) = plugin.take("server") {
+        let mut only = Section::new("server", &address.origin);
+        only.set(address.reworded("address", &address.value));
+        all = vec![only];
+    }
+    let common = ["secret", "nas_identifier", "port"].map(|key| plugin.take(key));
+    all.retain(|server| server.get("address").is_some());
+    for server in &mut all {
+        for setting in common.iter().flatten() {
+            server.imply(&setting.key, &setting.value);
+        }
+        if let Some(port) = server.take("port") {
+            server.imply("auth_port", &port.value);
+        }
+        for (key, default) in SHARED {
+            server.imply(key, default);
+        }
+    }
+    let preference = |server: &Section| server.value("preference")?.parse::<i64>().ok();
+    all.sort_by_key(|server| Reverse(preference(server).unwrap_or(0)));
+    all
+}
+
+fn is_on(section: &mut Section, key: &str) -> bool {
+    section.take_as(key, values::boolean) == Some(true)
+}
+
+fn accounting(plugin: &mut Section, table: &mut Table) {
+    let interval = plugin.take_as("accounting_interval", values::seconds);
+    if is_on(plugin, "accounting") {
+        table.plain("accounting", true);
+        if let Some(seconds @ 1..) = interval {
+            table.text("interim_interval", &values::duration(seconds));
+        }
+        let why = "only its users are accounted; set accounting in other connections";
+        plugin.remark(Changed, why);
+    }
+}
+
+fn dynamic_authorization(plugin: &mut Section, table: &mut Table, shared_secret: &str) {
+    let Some(mut dae) = plugin.take_sections("dae").pop() else {
+        return;
+    };
+    if !is_on(&mut dae, "enable") {
+        return;
+    }
+    if dae.value("secret") == Some(shared_secret) {
+        table.plain("dae", true);
+        if let Some(port) = dae.take_as("port", values::amount) {
+            table.plain("dae_port", port);
+        }
+        dae.remark(
+            Changed,
+            "only the servers may ask, unless dae_clients is set",
+        );
+    } else {
+        dae.remark(
+            Changed,
+            "it is off, because it needs the servers' secret here",
+        );
+    }
+    plugin.notes.append(&mut dae.notes);
+}
+
+/// Writes a round that RADIUS decides.
+pub(super) fn round(round: &mut Section, auth: &Setting, table: &mut Table, group: Option<&Group>) {
+    let Some(group) = group else {
+        let why = "no strongswan.conf beside the source names a server: add [radius.NAME]";
+        return round.note(auth, LeftOut, why);
+    };
+    table.text("radius", PLUGIN);
+    if group.has_our_groups
+        && let Some(groups) = round.take("groups")
+    {
+        table.list("groups", groups.items());
+    }
+}
+
+/// Takes RADIUS out of a connection's pools: what its server assigns needs no pool here.
+pub(super) fn without_pool(connection: &mut Section) {
+    let mut rounds = connection.sections.iter();
+    if rounds.any(|round| round.value("auth") == Some(PLUGIN))
+        && let Some(pools) = connection.take("pools")
+    {
+        let others: Vec<&str> = pools.items().filter(|name| *name != "radius").collect();
+        connection.set(pools.reworded("pools", others.join(",")));
+    }
+}
