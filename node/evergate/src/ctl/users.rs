@@ -115,99 +115,101 @@ pub(super) async fn run(
     arguments: &CtlArgs,
     command: &UserCommand,
 ) -> Result<String, CtlError> {
-    let of = |name: &String| UpdateUserRequest {
-        name: name.clone(),
-        ..UpdateUserRequest::default()
-    };
-    let called = match command {
-        UserCommand::Add {
-            name,
-            password,
-            no_password,
-            grants,
-        } => {
-            let request = AddUserRequest {
-                name: name.clone(),
-                password: (!no_password).then(|| password.read()).transpose()?,
-                groups: grants.group.clone(),
-                addresses: grants.addresses(),
-            };
+    let called = match command.call()? {
+        Call::Add(request) => {
             let added = client.add_user(timed(arguments, request)).await;
             added.map(|user| done(arguments, user.get_ref(), "is added"))
         }
-        UserCommand::Passwd { name, password } => {
-            let password = Some(password.read()?);
-            let request = UpdateUserRequest {
-                password,
-                ..of(name)
-            };
-            update(client, arguments, request, "has a new password").await
+        Call::Update(request, what) => {
+            let updated = client.update_user(timed(arguments, request)).await;
+            updated.map(|user| done(arguments, user.get_ref(), what))
         }
-        UserCommand::Set {
-            name,
-            grants,
-            no_groups,
-            no_addresses,
-        } => {
-            let new = |items: Vec<String>, none: bool| {
-                (none || !items.is_empty()).then_some(Replacement { items })
-            };
-            let groups = new(grants.group.clone(), *no_groups);
-            let addresses = new(grants.addresses(), *no_addresses);
-            if groups.is_none() && addresses.is_none() {
-                return Err(CtlError::Usage("nothing to set: use --group or --address"));
-            }
-            let request = UpdateUserRequest {
-                groups,
-                addresses,
-                ..of(name)
-            };
-            update(client, arguments, request, "is changed").await
-        }
-        UserCommand::Disable { name } => {
-            let request = UpdateUserRequest {
-                disabled: Some(true),
-                ..of(name)
-            };
-            update(client, arguments, request, "is disabled").await
-        }
-        UserCommand::Enable { name } => {
-            let request = UpdateUserRequest {
-                disabled: Some(false),
-                ..of(name)
-            };
-            update(client, arguments, request, "is enabled").await
-        }
-        UserCommand::Remove { name } => {
+        Call::Remove(name) => {
             let request = RemoveUserRequest { name: name.clone() };
             let removed = client.remove_user(timed(arguments, request)).await;
             let line = format!("user {name} is removed\n");
             removed.map(|_| either(arguments.json, &json!({ "name": name }), line))
         }
-        UserCommand::List {
-            group,
-            limit,
-            after,
-        } => {
-            let request = ListUsersRequest {
-                group: group.clone(),
-                page_size: limit.unwrap_or(0),
-                after: after.clone(),
-            };
-            list(client, arguments, request).await
-        }
+        Call::List(request) => list(client, arguments, request).await,
     };
     called.map_err(|status| error_message(arguments, &status))
 }
 
-async fn update(
-    client: &mut Client,
-    arguments: &CtlArgs,
-    request: UpdateUserRequest,
-    what: &str,
-) -> Result<String, Status> {
-    let user = client.update_user(timed(arguments, request)).await?;
-    Ok(done(arguments, user.get_ref(), what))
+/// The call that a command makes.
+enum Call {
+    Add(AddUserRequest),
+    /// With what is said of the user afterwards.
+    Update(UpdateUserRequest, &'static str),
+    Remove(String),
+    List(ListUsersRequest),
+}
+
+impl Call {
+    fn update(name: &str, what: &'static str, change: impl FnOnce(&mut UpdateUserRequest)) -> Self {
+        let mut request = UpdateUserRequest {
+            name: name.to_owned(),
+            ..UpdateUserRequest::default()
+        };
+        change(&mut request);
+        Self::Update(request, what)
+    }
+}
+
+impl UserCommand {
+    /// Reads the password, if one is needed, and makes the request.
+    fn call(&self) -> Result<Call, CtlError> {
+        Ok(match self {
+            Self::Add {
+                name,
+                password,
+                no_password,
+                grants,
+            } => Call::Add(AddUserRequest {
+                name: name.clone(),
+                password: (!no_password).then(|| password.read()).transpose()?,
+                groups: grants.group.clone(),
+                addresses: grants.addresses(),
+            }),
+            Self::Passwd { name, password } => {
+                let password = Some(password.read()?);
+                Call::update(name, "has a new password", |r| r.password = password)
+            }
+            Self::Set {
+                name,
+                grants,
+                no_groups,
+                no_addresses,
+            } => {
+                let groups = replacement(grants.group.clone(), *no_groups);
+                let addresses = replacement(grants.addresses(), *no_addresses);
+                if groups.is_none() && addresses.is_none() {
+                    return Err(CtlError::Usage("nothing to set: use --group or --address"));
+                }
+                Call::update(name, "is changed", |r| {
+                    (r.groups, r.addresses) = (groups, addresses)
+                })
+            }
+            Self::Disable { name } => {
+                Call::update(name, "is disabled", |r| r.disabled = Some(true))
+            }
+            Self::Enable { name } => Call::update(name, "is enabled", |r| r.disabled = Some(false)),
+            Self::Remove { name } => Call::Remove(name.clone()),
+            Self::List {
+                group,
+                limit,
+                after,
+            } => Call::List(ListUsersRequest {
+                group: group.clone(),
+                page_size: limit.unwrap_or(0),
+                after: after.clone(),
+            }),
+        })
+    }
+}
+
+/// A new list, if there are items or it is to be emptied.
+fn replacement(items: Vec<String>, is_emptied: bool) -> Option<Replacement> {
+    (is_emptied || !items.is_empty()).then_some(Replacement { items })
 }
 
 fn done(arguments: &CtlArgs, user: &User, what: &str) -> String {
