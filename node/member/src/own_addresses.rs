@@ -47,9 +47,7 @@ mod tests {
     #[test]
     fn of_too_many_addresses_those_in_pools_are_reported_and_never_a_gateways() {
         let text = "[gateways.g]\nouter = ['10.0.0.1/8']\n[pools.p]\naddrs = '10.9.0.0/24'";
-        let policy = evergate_config::parse(&text, Path::new("."))
-            .unwrap()
-            .policy;
+        let policy = evergate_config::parse(text, Path::new(".")).unwrap().policy;
         let services = (0..=255).flat_map(|n| [[10, 0, 0, n], [10, 0, 1, n]]);
         let all: Vec<IpAddr> = services.chain([[10, 9, 0, 7]]).map(Into::into).collect();
         let reported = reportable(&policy, &all);

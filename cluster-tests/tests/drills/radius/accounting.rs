@@ -147,13 +147,13 @@ fn one_session_is_booked_exactly_across_rekeys_a_handover_and_kills() -> Result<
     assert!(all.iter().map(counts).is_sorted(), "{all:?}");
     assert_eq!((all.last(), server.records("Stop").len()), (Some(&stop), 1));
     assert_eq!(server.records("Start").len(), 2);
-    a_repeated_stop_is_the_same(&trio, &server, active)?;
+    a_repeated_stop_is_the_same(&mut trio, &server, active)?;
     drop(server);
     trio.finish().map(drop)
 }
 
 /// Ends the second session while the server's answers get lost, so that two members send its Stop.
-fn a_repeated_stop_is_the_same(trio: &Trio, server: &FreeRadius, dead: usize) -> Result<()> {
+fn a_repeated_stop_is_the_same(trio: &mut Trio, server: &FreeRadius, dead: usize) -> Result<()> {
     let id = server.record("Start", 1)?["Acct-Unique-Session-Id"].clone();
     let booked = |status: &str| {
         let mut all = server.records(status);

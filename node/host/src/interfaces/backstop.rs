@@ -1,5 +1,6 @@
-//! Keeps the networks of exclusive interfaces from leaving by any other device. Their blackholes are
-//! routes, which any program can remove or outbid; this table holds regardless, and after a kill.
+//! Keeps the networks of exclusive interfaces from leaving by any other device. Their blackholes
+//! are routes, which any program can remove or outbid; this table holds regardless, and after a
+//! kill.
 
 use super::InterfaceSpec;
 use crate::{
