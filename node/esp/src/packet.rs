@@ -13,7 +13,8 @@ pub struct PacketSelectors {
     /// The upper-layer protocol; for a non-first IPv6 fragment, the one in its fragment header.
     pub protocol: u8,
     /// Source and destination port; `None` if the protocol has none, or they are not in this
-    /// fragment. For ICMP both are type and code as one number.
+    /// fragment. For ICMP both are type and code as one number; for the Mobility Header, the type
+    /// in the upper byte.
     pub ports: Option<(u16, u16)>,
 }
 
@@ -76,6 +77,7 @@ const UDP: u8 = 17;
 const DCCP: u8 = 33;
 const ICMPV6: u8 = 58;
 const SCTP: u8 = 132;
+const MOBILITY: u8 = 135;
 const UDP_LITE: u8 = 136;
 
 const HOP_BY_HOP: u8 = 0;
@@ -243,7 +245,7 @@ fn classify_fragment(offset: usize, more: bool, len: usize) -> Result<Fragment, 
     }
 }
 
-/// Returns the ports, or ICMP type and code, if `upper` contains them.
+/// Returns the ports, or the message type, if `upper` contains them.
 fn ports(protocol: u8, fragment: Fragment, upper: &[u8]) -> Option<(u16, u16)> {
     if fragment == Fragment::Later {
         return None;
@@ -256,6 +258,11 @@ fn ports(protocol: u8, fragment: Fragment, upper: &[u8]) -> Option<(u16, u16)> {
         ICMP | ICMPV6 => {
             let type_and_code = u16::from_be_bytes(*upper.first_chunk()?);
             Some((type_and_code, type_and_code))
+        }
+        MOBILITY => {
+            // RFC 6275 §6.1.1.
+            let kind = u16::from(*upper.get(2)?) << 8;
+            Some((kind, kind))
         }
         _ => None,
     }

@@ -28,26 +28,12 @@ impl Selectors {
 
     /// Whether an outbound packet matches.
     pub fn match_outbound(&self, packet: &PacketSelectors) -> bool {
-        let (source_port, destination_port) = packet.ports.unzip();
-        any(&self.local, packet.source, packet.protocol, source_port)
-            && any(
-                &self.remote,
-                packet.destination,
-                packet.protocol,
-                destination_port,
-            )
+        any_pair(&self.local, &self.remote, packet)
     }
 
     /// Whether an inbound packet matches.
     pub fn match_inbound(&self, packet: &PacketSelectors) -> bool {
-        let (source_port, destination_port) = packet.ports.unzip();
-        any(&self.remote, packet.source, packet.protocol, source_port)
-            && any(
-                &self.local,
-                packet.destination,
-                packet.protocol,
-                destination_port,
-            )
+        any_pair(&self.remote, &self.local, packet)
     }
 }
 
@@ -67,18 +53,29 @@ impl FirstSelectorPair {
     }
 
     pub(crate) fn match_inbound(&self, packet: &PacketSelectors) -> bool {
-        let (source_port, destination_port) = packet.ports.unzip();
-        self.remote
-            .matches(packet.source, packet.protocol, source_port)
-            && self
-                .local
-                .matches(packet.destination, packet.protocol, destination_port)
+        packet.goes(&self.remote, &self.local)
     }
 }
 
-fn any(side: &[TrafficSelector], address: IpAddr, protocol: u8, port: Option<u16>) -> bool {
-    side.iter()
-        .any(|selector| selector.matches(address, protocol, port))
+impl PacketSelectors {
+    /// Whether the packet matches these selectors of its source's and its destination's side.
+    #[inline]
+    pub(crate) fn goes(&self, from: &TrafficSelector, to: &TrafficSelector) -> bool {
+        let (source_port, destination_port) = self.ports.unzip();
+        from.matches(self.source, self.protocol, source_port)
+            && to.receives(from, self.destination, self.protocol, destination_port)
+    }
+}
+
+/// Whether a packet matches any pair of selectors. It takes one pass over each side, because a
+/// source that names message types is accepted wherever another is.
+fn any_pair(from: &[TrafficSelector], to: &[TrafficSelector], packet: &PacketSelectors) -> bool {
+    let (source_port, _) = packet.ports.unzip();
+    let is_source = |s: &&TrafficSelector| s.matches(packet.source, packet.protocol, source_port);
+    let mut sources = from.iter().filter(is_source);
+    let is_received = |from: &TrafficSelector| to.iter().any(|to| packet.goes(from, to));
+    sources.next().is_some_and(is_received)
+        || sources.find(|s| s.has_ports()).is_some_and(is_received)
 }
 
 #[cfg(test)]

@@ -239,12 +239,7 @@ impl<S> SpdRule<S> {
     }
 
     fn matches(&self, packet: &PacketSelectors) -> bool {
-        let (source_port, destination_port) = packet.ports.unzip();
-        self.local
-            .matches(packet.source, packet.protocol, source_port)
-            && self
-                .remote
-                .matches(packet.destination, packet.protocol, destination_port)
+        packet.goes(&self.local, &self.remote)
     }
 }
 

@@ -9,7 +9,7 @@ use evergate_ike::{
 };
 use evergate_model::{
     GatewayId, InterfaceId,
-    selector::{SelectorTemplate, TrafficSelector},
+    selector::{SelectorTemplate, TrafficSelector, has_port_numbers},
 };
 use std::{
     collections::HashMap,
@@ -23,9 +23,6 @@ const MAX_FLOWS: usize = 16;
 
 /// The full port range, also used for unknown ports.
 const ANY: (u16, u16) = (0, u16::MAX);
-
-/// Protocols that have ports: TCP, UDP, DCCP, SCTP and UDP-Lite.
-const WITH_PORTS: [u8; 5] = [6, 17, 33, 132, 136];
 
 /// The header fields of a triggering packet.
 #[derive(Clone, Copy, Debug)]
@@ -62,7 +59,7 @@ impl TriggerPacket {
                 end: address,
             }
         };
-        let has_ports = WITH_PORTS.contains(&self.protocol);
+        let has_ports = has_port_numbers(self.protocol);
         let (from, to) = self.ports.filter(|_| has_ports).unzip();
         TriggerFlow {
             local: selector(self.src, from),
@@ -133,29 +130,19 @@ fn is_wanted(child: &ChildConfig) -> bool {
 
 fn is_for(connection: &Connection, child: &ChildConfig, packet: &TriggerPacket) -> bool {
     let (from, to) = packet.ports.unzip();
-    let ours = |t: &SelectorTemplate| match t {
-        SelectorTemplate::Fixed(ts) => covers(ts, packet.src, packet.protocol, from),
-        // Our own address, or a virtual one that we do not have yet.
-        SelectorTemplate::Dynamic { .. } => true,
+    // `dynamic` is our own address, or a virtual one that we do not have yet.
+    let ours = child.local_ts.iter().flat_map(|t| t.resolve(&[packet.src]));
+    let mut sources = ours.filter(|ts| ts.matches(packet.src, packet.protocol, from));
+    let may_be_theirs = |t: &&SelectorTemplate| {
+        matches!(t, SelectorTemplate::Fixed(_))
+            || connection.remote_hosts().any(|a| a == packet.dst)
     };
-    let theirs = |t: &SelectorTemplate| match t {
-        SelectorTemplate::Fixed(ts) => covers(ts, packet.dst, packet.protocol, to),
-        SelectorTemplate::Dynamic { .. } => connection.remote_hosts().any(|a| a == packet.dst),
+    let is_received = |source: TrafficSelector| {
+        let theirs = child.remote_ts.iter().filter(may_be_theirs);
+        let mut theirs = theirs.flat_map(|t| t.resolve(&[packet.dst]));
+        theirs.any(|ts| ts.receives(&source, packet.dst, packet.protocol, to))
     };
-    child.interface_id() == packet.interface
-        && child.local_ts.iter().any(ours)
-        && child.remote_ts.iter().any(theirs)
-}
-
-fn covers(ts: &TrafficSelector, address: IpAddr, protocol: u8, port: Option<u16>) -> bool {
-    let family = ts.start.is_ipv4() == address.is_ipv4();
-    let all_ports = ts.start_port == 0 && ts.end_port == u16::MAX;
-    let port = all_ports || port.is_some_and(|p| ts.start_port <= p && p <= ts.end_port);
-    family
-        && ts.start <= address
-        && address <= ts.end
-        && (ts.protocol == 0 || ts.protocol == protocol)
-        && port
+    child.interface_id() == packet.interface && sources.any(is_received)
 }
 
 #[cfg(test)]
@@ -242,5 +229,24 @@ mod tests {
         assert_eq!(flow.local.to_string(), "10.2.0.1/32[tcp/50000]");
         packet.protocol = 1;
         assert_eq!(packet.flow().remote.to_string(), "10.1.0.1/32[icmp]");
+    }
+
+    #[test]
+    fn a_packet_triggers_the_child_for_its_port_or_message_type() {
+        let fits = |child: &str, packet: &TriggerPacket| {
+            let c = connection(child);
+            is_for(&c, &c.children[0], packet)
+        };
+        let to_port = |port| packet("192.0.2.2", "192.0.2.1", port);
+        assert!(fits("remote_ts = ['dynamic[/80]']", &to_port(80)));
+        assert!(!fits("remote_ts = ['dynamic[/80]']", &to_port(81)));
+        assert!(!fits("local_ts = ['dynamic[sctp]']", &to_port(80)));
+        let icmp = |kind| TriggerPacket {
+            protocol: 1,
+            ports: Some((kind, kind)),
+            ..to_port(0)
+        };
+        let pings = "local_ts = ['dynamic[icmp/8]']\nremote_ts = ['dynamic[icmp/0]']";
+        assert!(fits(pings, &icmp(0x0800)) && !fits(pings, &icmp(0)));
     }
 }

@@ -20,6 +20,24 @@ const ANY: (u16, u16) = (0, u16::MAX);
 /// Only packets whose ports are not known, such as fragments (RFC 4301 §4.4.1.1).
 const OPAQUE: (u16, u16) = (u16::MAX, 0);
 
+/// The protocol number of ICMP.
+pub const ICMP: u8 = 1;
+/// The protocol number of ICMPv6.
+pub const ICMPV6: u8 = 58;
+/// The protocol number of the Mobility Header (MH, RFC 6275 §6.1).
+pub const MOBILITY: u8 = 135;
+
+/// Whether a protocol has source and destination ports: TCP, UDP, DCCP, SCTP and UDP-Lite.
+pub const fn has_port_numbers(protocol: u8) -> bool {
+    matches!(protocol, 6 | 17 | 33 | 132 | 136)
+}
+
+/// Whether a protocol has a message type in place of ports. The type is the upper byte of the
+/// "port"; the lower one is ICMP's code, or zero (RFC 7296 §3.13.1).
+pub const fn has_message_types(protocol: u8) -> bool {
+    matches!(protocol, ICMP | ICMPV6 | MOBILITY)
+}
+
 /// A traffic selector (RFC 7296 §3.13.1): an inclusive range of addresses and of ports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct TrafficSelector {
@@ -135,6 +153,40 @@ impl TrafficSelector {
         }
     }
 
+    /// Whether a packet that matches `sender` on its source's side matches this selector on its
+    /// destination's side.
+    ///
+    /// Message types belong to neither end of a packet. Each side's selector names those that this
+    /// side may send, and `opaque` names none (RFC 4301 §4.4.1.3). The destination's types count
+    /// only where the source has any, since other implementations take them from either side.
+    #[inline]
+    pub fn receives(
+        &self,
+        sender: &Self,
+        address: IpAddr,
+        protocol: u8,
+        port: Option<u16>,
+    ) -> bool {
+        self.matches(address, protocol, port)
+            || self.protocol == protocol
+                && self.leaves_types_to(sender)
+                && self.range().contains(&address)
+    }
+
+    /// The range of message types, with their codes, that may go from this side to `receiver`; see
+    /// [`Self::receives`]. `None` if there are none.
+    pub fn types_sent_to(&self, receiver: &Self) -> Option<(u16, u16)> {
+        let types = match receiver.leaves_types_to(self) {
+            true => self.ports(),
+            false => common_ports(self.ports(), receiver.ports())?,
+        };
+        (types != OPAQUE).then_some(types)
+    }
+
+    fn leaves_types_to(&self, sender: &Self) -> bool {
+        has_message_types(self.protocol) && (sender.has_ports() || self.ports() == OPAQUE)
+    }
+
     /// Whether every packet of `other` is one of ours too.
     pub fn contains(&self, other: &Self) -> bool {
         self.same_family(other)
@@ -232,6 +284,12 @@ fn cover<E: std::fmt::Debug>(
         next = (last < end).then(|| last + 1);
     }
     networks
+}
+
+/// Whether each of the `parts` lies within one of `all`.
+pub fn covers(all: &[TrafficSelector], parts: &[TrafficSelector]) -> bool {
+    let is_covered = |part| all.iter().any(|one| one.contains(part));
+    parts.iter().all(is_covered)
 }
 
 /// The intersection of what was offered with what is allowed, without parts that others contain, in

@@ -1,7 +1,10 @@
 //! Traffic selectors as the kernel can match them: prefixes, and ports with a mask.
 
 use crate::{ChildSa, PlaneError};
-use evergate_model::{InterfaceId, Mark, selector::TrafficSelector};
+use evergate_model::{
+    InterfaceId, Mark,
+    selector::{MOBILITY, TrafficSelector, has_message_types, has_port_numbers},
+};
 use ipnet::{IpNet, Ipv4Subnets, Ipv6Subnets};
 use netlink_packet_xfrm as xfrm;
 use std::net::IpAddr;
@@ -10,9 +13,6 @@ use std::net::IpAddr;
 /// kernel memory.
 pub(super) const MAX_FLOWS: usize = 256;
 
-const ICMP: u8 = 1;
-const ICMP_V6: u8 = 58;
-
 /// The traffic that one policy matches, in either direction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct PolicyFlow {
@@ -20,7 +20,7 @@ pub(super) struct PolicyFlow {
     pub(super) remote: IpNet,
     /// 0 is any.
     pub(super) protocol: u8,
-    /// The local port, or the ICMP type.
+    /// The local port, or the message type.
     pub(super) local_port: MaskedPort,
     /// The remote port, or the ICMP code.
     pub(super) remote_port: MaskedPort,
@@ -30,7 +30,7 @@ pub(super) struct PolicyFlow {
     pub(super) interface: Option<InterfaceId>,
 }
 
-/// A Child SA's outbound and inbound flows, which share selectors but have separate marks.
+/// A Child SA's outbound and inbound flows, which differ in marks and message types.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct ChildFlows {
     pub(super) sent: Vec<PolicyFlow>,
@@ -39,20 +39,16 @@ pub(super) struct ChildFlows {
 
 impl ChildFlows {
     pub(super) fn of(sa: &ChildSa) -> Result<Self, PlaneError> {
-        let all = flows(&sa.local_ts, &sa.remote_ts)?;
-        let interface = sa.interface;
-        let marked = |mark| {
-            all.iter()
-                .map(|f| PolicyFlow {
-                    mark,
-                    interface,
-                    ..*f
-                })
-                .collect()
+        let marked = |direction, mark| -> Result<Vec<PolicyFlow>, PlaneError> {
+            let mut all = flows(&sa.local_ts, &sa.remote_ts, direction)?;
+            for flow in &mut all {
+                (flow.mark, flow.interface) = (mark, sa.interface);
+            }
+            Ok(all)
         };
         Ok(Self {
-            sent: marked(sa.marks.mark_out),
-            received: marked(sa.marks.mark_in),
+            sent: marked(PolicyDirection::Out, sa.marks.mark_out)?,
+            received: marked(PolicyDirection::In, sa.marks.mark_in)?,
         })
     }
 }
@@ -67,10 +63,14 @@ pub(super) struct MaskedPort {
 impl MaskedPort {
     pub(super) const ANY: Self = Self { value: 0, mask: 0 };
 
-    fn one(value: u16) -> Self {
-        Self {
-            value,
-            mask: u16::MAX,
+    /// A field of one byte, which the kernel widens to a port.
+    fn byte(value: u8, mask: u8) -> Self {
+        match mask {
+            0 => Self::ANY,
+            _ => Self {
+                value: value.into(),
+                mask: u16::from_be_bytes([u8::MAX, mask]),
+            },
         }
     }
 }
@@ -130,7 +130,7 @@ impl PolicyFlow {
         };
         // Type and code keep this order in both directions.
         let (source_port, destination_port) = match direction {
-            _ if is_icmp(self.protocol) => (self.local_port, self.remote_port),
+            _ if has_message_types(self.protocol) => (self.local_port, self.remote_port),
             PolicyDirection::Out => (self.local_port, self.remote_port),
             PolicyDirection::In | PolicyDirection::Forward => (self.remote_port, self.local_port),
         };
@@ -173,11 +173,12 @@ pub(super) fn address(address: &xfrm::Address, family: u16) -> IpAddr {
 fn flows(
     local: &[TrafficSelector],
     remote: &[TrafficSelector],
+    direction: PolicyDirection,
 ) -> Result<Vec<PolicyFlow>, PlaneError> {
     let mut all = Vec::new();
     for ours in local {
         for theirs in remote {
-            pair(ours, theirs, &mut all)?;
+            pair(ours, theirs, direction, &mut all)?;
         }
     }
     all.sort_unstable();
@@ -188,6 +189,7 @@ fn flows(
 fn pair(
     ours: &TrafficSelector,
     theirs: &TrafficSelector,
+    direction: PolicyDirection,
     all: &mut Vec<PolicyFlow>,
 ) -> Result<(), PlaneError> {
     let protocol = match (ours.protocol, theirs.protocol) {
@@ -200,8 +202,9 @@ fn pair(
     if ours.start.is_ipv4() != theirs.start.is_ipv4() {
         return Ok(());
     }
-    let ports = match is_icmp(protocol) {
-        true => vec![icmp(ours, theirs)?],
+    let ports = match has_message_types(protocol) {
+        true if direction == PolicyDirection::Out => types(protocol, ours, theirs),
+        true => types(protocol, theirs, ours),
         false => {
             let theirs = ports(theirs)?;
             let both = ports(ours)?.into_iter();
@@ -209,6 +212,9 @@ fn pair(
                 .collect()
         }
     };
+    if ports.is_empty() {
+        return Ok(());
+    }
     for local in networks(ours) {
         for remote in networks(theirs) {
             for &(local_port, remote_port) in &ports {
@@ -230,10 +236,6 @@ fn pair(
     Ok(())
 }
 
-fn is_icmp(protocol: u8) -> bool {
-    matches!(protocol, ICMP | ICMP_V6)
-}
-
 /// Splits an address range into prefixes, stopping just past the limit.
 fn networks(selector: &TrafficSelector) -> Vec<IpNet> {
     match (selector.start, selector.end) {
@@ -252,12 +254,16 @@ fn networks(selector: &TrafficSelector) -> Vec<IpNet> {
 /// A range of ports, as ports with masks.
 fn ports(selector: &TrafficSelector) -> Result<Vec<MaskedPort>, PlaneError> {
     let (start, end) = (selector.start_port, selector.end_port);
-    if (start, end) == (0, u16::MAX) {
-        return Ok(vec![MaskedPort::ANY]);
+    match selector.protocol {
+        _ if start <= end => Ok(blocks(start, end)),
+        // All packets of a protocol without ports are opaque (RFC 4301 §4.4.1.3).
+        protocol if protocol != 0 && !has_port_numbers(protocol) => Ok(vec![MaskedPort::ANY]),
+        _ => Err(OPAQUE),
     }
-    if start > end {
-        return Err(OPAQUE);
-    }
+}
+
+/// The aligned blocks that make up a range of numbers.
+fn blocks(start: u16, end: u16) -> Vec<MaskedPort> {
     let (mut next, end) = (u32::from(start), u32::from(end));
     let mut all = Vec::new();
     while next <= end {
@@ -270,33 +276,38 @@ fn ports(selector: &TrafficSelector) -> Result<Vec<MaskedPort>, PlaneError> {
         });
         next += size;
     }
-    Ok(all)
+    all
 }
 
 /// The error for opaque port selectors, which the kernel cannot match.
 const OPAQUE: PlaneError =
     PlaneError::Unsupported("the kernel has no policies for packets without visible ports");
 
-/// Converts an ICMP type and code selector (RFC 4301 §4.4.1.1): any, one type, or one type and
-/// code. Either side's selector may specify it.
-fn icmp(
-    ours: &TrafficSelector,
-    theirs: &TrafficSelector,
-) -> Result<(MaskedPort, MaskedPort), PlaneError> {
-    let any = |s: &TrafficSelector| (s.start_port, s.end_port) == (0, u16::MAX);
-    let says = if any(ours) { theirs } else { ours };
-    if any(says) {
-        return Ok((MaskedPort::ANY, MaskedPort::ANY));
+/// The message types and codes that may go from one side to the other (RFC 4301 §4.4.1.3).
+fn types(
+    protocol: u8,
+    from: &TrafficSelector,
+    to: &TrafficSelector,
+) -> Vec<(MaskedPort, MaskedPort)> {
+    let Some((mut first, mut last)) = from.types_sent_to(to) else {
+        return Vec::new();
+    };
+    if protocol == MOBILITY {
+        // It has no code: a type is in the range if its code 0 is.
+        let Some(whole) = first.checked_next_multiple_of(0x100) else {
+            return Vec::new();
+        };
+        (first, last) = (whole, last | 0xff);
     }
-    let [kind, first] = says.start_port.to_be_bytes();
-    let [last_kind, last] = says.end_port.to_be_bytes();
-    match (kind == last_kind, first, last) {
-        (true, 0, u8::MAX) => Ok((MaskedPort::one(kind.into()), MaskedPort::ANY)),
-        (true, a, b) if a == b => Ok((MaskedPort::one(kind.into()), MaskedPort::one(a.into()))),
-        _ => Err(PlaneError::Unsupported(
-            "the kernel has no policies for ranges of ICMP types",
-        )),
-    }
+    let split = |block: MaskedPort| {
+        let ([kind, code], [of_kind, of_code]) =
+            (block.value.to_be_bytes(), block.mask.to_be_bytes());
+        (
+            MaskedPort::byte(kind, of_kind),
+            MaskedPort::byte(code, of_code),
+        )
+    };
+    blocks(first, last).into_iter().map(split).collect()
 }
 
 #[cfg(test)]

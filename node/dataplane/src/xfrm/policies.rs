@@ -5,6 +5,7 @@ use super::{
     flows::{LOWEST_PRIORITY, PolicyDirection, PolicyFlow, address, family},
 };
 use crate::OuterEndpoints;
+use evergate_model::selector::has_message_types;
 use netlink_packet_xfrm as xfrm;
 use netlink_packet_xfrm::{XfrmAttrs, policy};
 use std::net::{IpAddr, Ipv4Addr};
@@ -166,8 +167,13 @@ pub(super) fn if_id(attributes: &[XfrmAttrs]) -> Option<u32> {
 
 /// Returns the source, destination, protocol and ports of the packet that triggered an acquire.
 pub(super) fn packet_of(selector: &xfrm::Selector) -> (IpAddr, IpAddr, u8, Option<(u16, u16)>) {
-    let ports = (selector.sport_mask | selector.dport_mask != 0)
-        .then_some((selector.sport, selector.dport));
+    // The kernel has a message's type and code as two ports.
+    let both = selector.sport << 8 | selector.dport & 0xff;
+    let ports = match has_message_types(selector.proto) {
+        true => (both, both),
+        false => (selector.sport, selector.dport),
+    };
+    let ports = (selector.sport_mask | selector.dport_mask != 0).then_some(ports);
     (
         address(&selector.saddr, selector.family),
         address(&selector.daddr, selector.family),

@@ -83,6 +83,8 @@ fn ports_only_where_a_protocol_has_them() {
     }
     let icmp = parse(&v4(ICMP, 0, &[], &[8, 3, 0, 0])).unwrap();
     assert_eq!(icmp.selectors.ports, Some((0x803, 0x803)));
+    let mobility = parse(&v4(MOBILITY, 0, &[], &[59, 1, 5, 7])).unwrap();
+    assert_eq!(mobility.selectors.ports, Some((0x500, 0x500)));
     assert_eq!(
         parse(&v4(TCP, 0, &[], &[1, 2, 3])).unwrap().selectors.ports,
         None

@@ -21,7 +21,7 @@ use crate::{
 };
 use evergate_model::{
     Mode, Secret,
-    selector::{TrafficSelector, narrow},
+    selector::{TrafficSelector, covers, narrow},
 };
 use std::time::Duration;
 
@@ -171,7 +171,8 @@ impl<'e> EstablishedContext<'_, 'e> {
         let ts_i = only!(request.payloads, TsI).map_err(Refused::syntax)?;
         let ts_r = only!(request.payloads, TsR).map_err(Refused::syntax)?;
         let ke = at_most_one!(request.payloads, Ke).map_err(Refused::syntax)?;
-        let configs = self.first_for_packet(request, (ts_r, ts_i), configs.collect());
+        let configs = self.exact_first(request, (ts_r, ts_i), configs.collect());
+        let configs = self.first_for_packet(request, (ts_r, ts_i), configs);
         let mut failure = None;
         for &config in &configs {
             let transport = self.grants_transport(config, request.payloads, (ts_r, ts_i));
@@ -242,6 +243,22 @@ impl<'e> EstablishedContext<'_, 'e> {
             let mismatch = Mismatch::selectors((ts_r, ts_i), configured_selectors(configs));
             Refused::new(NotifyType::TS_UNACCEPTABLE, Failure::NoSelectors(mismatch))
         }))
+    }
+
+    /// Moves to the front the configurations with just the selectors that the peer asks for. A
+    /// child for one protocol and a child for the rest would otherwise get each other's requests.
+    fn exact_first(
+        &mut self,
+        request: &ChildRequest<'_>,
+        (ours, theirs): (&[TrafficSelector], &[TrafficSelector]),
+        mut configs: Vec<&'e ChildConfig>,
+    ) -> Vec<&'e ChildConfig> {
+        let are_same = |a: &[TrafficSelector], b: &[TrafficSelector]| covers(a, b) && covers(b, a);
+        configs.sort_by_cached_key(|config| {
+            let (local, remote) = self.allowed_in_place_of(config, request.replaces);
+            !(are_same(&local, ours) && are_same(&remote, theirs))
+        });
+        configs
     }
 
     /// Moves to the front the configurations that cover the triggering packet, whose selectors the

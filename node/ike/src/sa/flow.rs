@@ -9,7 +9,7 @@ use super::{
     transport_mode::SelectorSets,
 };
 use crate::record::{ChildRecord, ChildState};
-use evergate_model::selector::{MAX_SELECTORS, TrafficSelector};
+use evergate_model::selector::{MAX_SELECTORS, TrafficSelector, covers};
 
 /// Maximum number of packet-triggered Child SAs with the same name in one IKE SA. Bounds peers that
 /// create one per flow.
@@ -203,9 +203,5 @@ impl EstablishedContext<'_, '_> {
 
 /// Whether a Child SA carries all that another does.
 fn carries_all(one: &ChildRecord, other: &ChildRecord) -> bool {
-    let has_all = |ours: &[TrafficSelector], theirs: &[TrafficSelector]| {
-        let mut theirs = theirs.iter();
-        theirs.all(|ts| ours.iter().any(|o| o.contains(ts)))
-    };
-    has_all(&one.local_ts, &other.local_ts) && has_all(&one.remote_ts, &other.remote_ts)
+    covers(&one.local_ts, &other.local_ts) && covers(&one.remote_ts, &other.remote_ts)
 }

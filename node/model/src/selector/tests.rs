@@ -58,6 +58,8 @@ fn forms_are_swanctls() {
         ("10.1.0.1[icmp/3(4)]", host(1, (0x0304, 0x0304))),
         ("10.1.0.1[icmp/3(4)-5]", host(1, (0x0304, 0x05ff))),
         ("10.1.0.1[icmp6/33024]", host(58, (0x8100, 0x8100))),
+        ("10.1.0.1[mh/5]", host(135, (0x0500, 0x0500))),
+        ("10.1.0.1[mobility-header/1-4]", host(135, (0x0100, 0x0400))),
     ] {
         assert_eq!(ts(text), want, "{text}");
     }
@@ -109,11 +111,44 @@ fn selectors_are_written_as_they_are_configured() {
         ("10.1.0.1[icmp/8]", "10.1.0.1/32[icmp/8]"),
         ("10.1.0.1[icmp/3(4)]", "10.1.0.1/32[icmp/3(4)]"),
         ("[/53]", "dynamic[/53]"),
+        ("[135/1-4]", "dynamic[mh/1-4]"),
+        ("[icmp/3-5]", "dynamic[icmp/3-5]"),
         ("[99/opaque]", "dynamic[99/opaque]"),
         ("2001:db8::/32", "2001:db8::/32"),
     ] {
         assert_eq!(template(text).to_string(), want);
     }
+}
+
+#[test]
+fn each_side_names_the_message_types_that_it_sends() {
+    let (request, reply) = (0x0800, 0);
+    for (from, to, expected) in [
+        ("icmp/8", "icmp/0", [true, false]),
+        ("icmp/0", "icmp/8", [false, true]),
+        ("icmp/8", "icmp/opaque", [true, false]),
+        ("icmp/opaque", "icmp/8", [false, false]),
+        ("icmp", "icmp/opaque", [true, true]),
+        ("icmp", "icmp/8", [true, false]),
+        ("any", "icmp/8", [true, false]),
+        ("icmp/8", "any", [true, false]),
+    ] {
+        let (from, to) = (
+            ts(&format!("10.1.0.1[{from}]")),
+            ts(&format!("10.2.0.1[{to}]")),
+        );
+        let passes = |kind| {
+            from.matches(from.start, ICMP, Some(kind))
+                && to.receives(&from, to.start, ICMP, Some(kind))
+        };
+        assert_eq!([request, reply].map(passes), expected, "{from} to {to}");
+        let types = from.types_sent_to(&to);
+        let is_listed = |kind| types.is_some_and(|(first, last)| (first..=last).contains(&kind));
+        assert_eq!([request, reply].map(is_listed), expected, "{from} to {to}");
+        assert!(!to.receives(&from, from.start, ICMP, Some(request)));
+    }
+    let (from, to) = (ts("10.1.0.1[udp/8]"), ts("10.2.0.1[udp/9]"));
+    assert!(!to.receives(&from, to.start, 17, Some(8)));
 }
 
 #[test]

@@ -1,20 +1,20 @@
 //! Traffic selectors as text, in swanctl's forms.
 
-use super::{ANY, OPAQUE, SelectorError, SelectorTemplate, TrafficSelector};
+use super::{
+    ANY, ICMP, ICMPV6, MOBILITY, OPAQUE, SelectorError, SelectorTemplate, TrafficSelector,
+    has_message_types,
+};
 use ipnet::IpNet;
 use std::{fmt, net::IpAddr, str::FromStr};
 
-/// Protocols whose "port" is a message type and a code (RFC 4301 §4.4.1.1).
-const ICMP: u8 = 1;
-const ICMPV6: u8 = 58;
-
 /// Protocol names. The first name for a number is used for output.
-const PROTOCOLS: [(&str, u8); 17] = [
+const PROTOCOLS: [(&str, u8); 20] = [
     ("icmp", ICMP),
     ("igmp", 2),
     ("ipip", 4),
     ("tcp", 6),
     ("udp", 17),
+    ("dccp", 33),
     ("ipv6", 41),
     ("gre", 47),
     ("esp", 50),
@@ -26,6 +26,8 @@ const PROTOCOLS: [(&str, u8); 17] = [
     ("vrrp", 112),
     ("l2tp", 115),
     ("sctp", 132),
+    ("mh", MOBILITY),
+    ("mobility-header", MOBILITY),
     ("udplite", 136),
 ];
 
@@ -62,7 +64,8 @@ impl FromStr for SelectorTemplate {
     /// optional `[proto/port]`, as in `10.1.0.1[tcp/http]`, `[udp/5000-6000]`, `[/53]`, `[icmp]`.
     ///
     /// Ports are numbers, names, ranges, `any` or `opaque`; for ICMP they are types, as in
-    /// `[icmp/8]`, or a type with its code, as in `[icmp/3(4)]`.
+    /// `[icmp/8]`, or a type with its code, as in `[icmp/3(4)]`. The Mobility Header has types
+    /// too, as in `[mh/5]`.
     fn from_str(text: &str) -> Result<Self, SelectorError> {
         parse(text).ok_or_else(|| SelectorError(text.to_owned()))
     }
@@ -137,7 +140,7 @@ fn parse_ports(protocol: u8, text: &str) -> Option<(u16, u16)> {
 
 /// The range that one port stands for: itself, or for an ICMP type all its codes.
 fn parse_port(protocol: u8, text: &str) -> Option<(u16, u16)> {
-    if !has_types(protocol) {
+    if !has_message_types(protocol) {
         let port = lookup(&SERVICES, text).or_else(|| text.parse().ok())?;
         return Some((port, port));
     }
@@ -146,13 +149,14 @@ fn parse_port(protocol: u8, text: &str) -> Option<(u16, u16)> {
         return Some((port, port));
     }
     match text.parse::<u16>().ok()? {
-        kind @ 0..=255 => Some((kind << 8, kind << 8 | 0xff)),
+        kind @ 0..=255 => Some((kind << 8, kind << 8 | u16::from(last_code(protocol)))),
         both => Some((both, both)),
     }
 }
 
-fn has_types(protocol: u8) -> bool {
-    matches!(protocol, ICMP | ICMPV6)
+/// The highest code of a message type. The Mobility Header has no codes.
+fn last_code(protocol: u8) -> u8 {
+    if protocol == MOBILITY { 0 } else { u8::MAX }
 }
 
 fn lookup<T: Copy>(names: &[(&str, T)], name: &str) -> Option<T> {
@@ -206,7 +210,7 @@ impl fmt::Display for Restriction {
         match ports {
             ANY => {}
             OPAQUE => f.write_str("/opaque")?,
-            (start, end) if has_types(protocol) => write_types(f, start, end)?,
+            (start, end) if has_message_types(protocol) => write_types(f, protocol, start, end)?,
             (start, end) if start == end => write!(f, "/{start}")?,
             (start, end) => write!(f, "/{start}-{end}")?,
         }
@@ -214,10 +218,13 @@ impl fmt::Display for Restriction {
     }
 }
 
-fn write_types(f: &mut fmt::Formatter<'_>, start: u16, end: u16) -> fmt::Result {
+fn write_types(f: &mut fmt::Formatter<'_>, protocol: u8, start: u16, end: u16) -> fmt::Result {
     let ([kind, first], [last_kind, last]) = (start.to_be_bytes(), end.to_be_bytes());
-    if (kind, first, last) == (last_kind, 0, 0xff) {
+    let has_whole_types = (first, last) == (0, last_code(protocol));
+    if has_whole_types && kind == last_kind {
         write!(f, "/{kind}")
+    } else if has_whole_types {
+        write!(f, "/{kind}-{last_kind}")
     } else if start == end {
         write!(f, "/{kind}({first})")
     } else {

@@ -1,5 +1,12 @@
 use super::*;
 
+fn flows(
+    local: &[TrafficSelector],
+    remote: &[TrafficSelector],
+) -> Result<Vec<PolicyFlow>, PlaneError> {
+    super::flows(local, remote, PolicyDirection::Out)
+}
+
 fn selector(start: &str, end: &str) -> TrafficSelector {
     TrafficSelector::addresses(start.parse().unwrap(), end.parse().unwrap())
 }
@@ -105,7 +112,39 @@ fn icmp_has_its_type_and_code_in_both_directions() {
             );
         }
     }
-    assert!(flows(&[with_ports(1, 0x0300, 0x0500)], &[any]).is_err());
+}
+
+#[test]
+fn policies_pass_the_message_types_that_user_space_does() {
+    let ranges = [
+        (0, u16::MAX),
+        (u16::MAX, 0),
+        (0x0304, 0x0500),
+        (0x0800, 0x08ff),
+        (0xff01, 0xff09),
+    ];
+    let is = |port: MaskedPort, value: u8| (u16::from(value) ^ port.value) & port.mask == 0;
+    for (protocol, codes) in [(1, &[0, 3, 4, 255][..]), (MOBILITY, &[0][..])] {
+        let all = ranges.map(|(first, last)| with_ports(protocol, first, last));
+        for (from, to) in all.iter().flat_map(|a| all.iter().map(move |b| (*a, *b))) {
+            let sent = super::flows(&[from], &[to], PolicyDirection::Out).unwrap();
+            assert_eq!(
+                sent,
+                super::flows(&[to], &[from], PolicyDirection::In).unwrap()
+            );
+            for (kind, &code) in (0..=255).flat_map(|kind| codes.iter().map(move |c| (kind, c))) {
+                let port = Some(u16::from_be_bytes([kind, code]));
+                let expected = from.matches(from.start, protocol, port)
+                    && to.receives(&from, to.start, protocol, port);
+                let passes = |f: &PolicyFlow| is(f.local_port, kind) && is(f.remote_port, code);
+                assert_eq!(
+                    sent.iter().any(passes),
+                    expected,
+                    "{kind}({code}), {from} to {to}"
+                );
+            }
+        }
+    }
 }
 
 #[test]
@@ -115,6 +154,7 @@ fn what_the_kernel_cannot_tell_apart_or_is_too_much_is_refused() {
         flows(&[with_ports(6, u16::MAX, 0)], &[any]),
         Err(PlaneError::Unsupported(_))
     ));
+    assert!(flows(&[with_ports(47, u16::MAX, 0)], &[any]).is_ok());
     let many = [selector("::1", "ffff:ffff:ffff:ffff:ffff:ffff:ffff:fffe")];
     assert!(matches!(flows(&many, &many), Err(PlaneError::Limit(_))));
 }
@@ -130,8 +170,8 @@ fn narrower_flows_go_first() {
     let narrow = flow("10.0.0.0/8", "10.2.0.0/16").priority();
     let host = PolicyFlow {
         protocol: 6,
-        local_port: MaskedPort::one(80),
-        remote_port: MaskedPort::one(80),
+        local_port: blocks(80, 80)[0],
+        remote_port: blocks(80, 80)[0],
         ..flow("fd00::1/128", "fd00::2/128")
     };
     let marked = |flow: PolicyFlow| PolicyFlow {

@@ -160,3 +160,21 @@ fn a_peer_with_too_many_selectors_gets_no_further_child_sa_but_keeps_those_it_ha
     assert!(pair.a.children().iter().all(|child| child.spi_in != old));
     assert_eq!(failures(&pair).len(), 1);
 }
+
+#[test]
+fn a_child_for_one_protocol_stands_beside_one_for_the_rest() {
+    let with_sctp = |c: &mut Connection, at: usize| {
+        let mut child = c.children[0].clone();
+        child.name = "sctp".into();
+        for side in [&mut child.local_ts, &mut child.remote_ts] {
+            side[0] = format!("{}[sctp]", side[0]).parse().unwrap();
+        }
+        c.children.insert(at, child);
+    };
+    for at in [0, 1] {
+        let mut pair = Pair::with(|a| with_sctp(a, 1), |b| with_sctp(b, at));
+        pair.connect();
+        pair.command(false, SaCommand::CreateChild("sctp".into()));
+        assert_eq!(settled(&mut pair), ["net", "sctp"]);
+    }
+}
