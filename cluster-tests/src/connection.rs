@@ -103,6 +103,8 @@ pub struct Connection {
     pub child_rekey: u32,
     /// Packets after which the child is rekeyed, on a member; 0 for no limit.
     pub child_rekey_packets: u32,
+    /// `per_cpu_sas` of swanctl: yes, no or encap.
+    pub per_cpu_sas: &'static str,
     /// Seconds between liveness checks; 0 for none.
     pub dpd: u32,
     /// The other side's liveness check interval, if different.
@@ -250,6 +252,7 @@ impl Connection {
             make_before_break: false,
             child_rekey: 0,
             child_rekey_packets: 0,
+            per_cpu_sas: "no",
             dpd: 0,
             remote_dpd: None,
             message_id_sync: true,
@@ -432,7 +435,10 @@ impl Connection {
         let mut children = String::new();
         for (name, local, remote) in self.children() {
             let (local, remote) = (selectors(&local), selectors(&remote));
-            let settings = self.child_settings();
+            let mut settings = self.child_settings();
+            if self.per_cpu_sas != "no" {
+                let _ = writeln!(settings, " per_cpu_sas = {}", self.per_cpu_sas);
+            }
             let _ = write!(
                 children,
                 " {name} {{\n local_ts = {local}\n remote_ts = {remote}\n {settings} }}\n"
@@ -653,6 +659,9 @@ impl Connection {
             return;
         }
         let _ = writeln!(out, "mode = \"{}\"", self.mode);
+        if self.per_cpu_sas != "no" {
+            let _ = writeln!(out, "per_cpu_sas = true");
+        }
         let _ = writeln!(out, "esp_proposals = {}", array(&self.esp));
         let _ = writeln!(
             out,

@@ -155,6 +155,39 @@ impl Lab {
         Ok(host)
     }
 
+    /// Adds a host behind peer number `n`, which routes for it. It has the addresses that end in 10
+    /// in the networks of the peer's [`inside`] addresses.
+    pub fn add_host_behind(&mut self, n: u8) -> Result<String> {
+        let (peer, host) = (format!("peer{n}"), format!("host{n}"));
+        self.add_namespace(&host)?;
+        let (peer_ns, host_ns) = (self.namespace(&peer), self.namespace(&host));
+        run(&words(&format!(
+            "ip link add in0 netns {peer_ns} type veth peer name eth0 netns {host_ns}"
+        )))?;
+        for (ns, dev, last) in [(&peer, "in0", 2), (&host, "eth0", 10)] {
+            self.ip_batch(
+                ns,
+                &[
+                    &format!("addr add 10.10.{n}.{last}/24 dev {dev}"),
+                    &format!("addr add fd00:10:{n}::{last}/64 dev {dev} nodad"),
+                    &format!("link set {dev} up"),
+                ],
+            )?;
+        }
+        self.sysctl(
+            &peer,
+            &["net.ipv4.ip_forward=1", "net.ipv6.conf.all.forwarding=1"],
+        )?;
+        self.ip_batch(
+            &host,
+            &[
+                &format!("route add 10.0.0.0/8 via 10.10.{n}.2"),
+                &format!("route add fd00::/8 via fd00:10:{n}::2"),
+            ],
+        )?;
+        Ok(host)
+    }
+
     fn add_namespace(&mut self, host: &str) -> Result<()> {
         run(&["ip", "netns", "add", &self.namespace(host)])?;
         self.hosts.push(host.to_owned());

@@ -222,6 +222,8 @@ fn child_sa(node: &RunningMember, child: &ChildRecord) -> admin::ChildSa {
         expires_at_ms: child
             .expires_at
             .map(|t| node.gateways.parts.local.clock.shown(t)),
+        per_cpu: child.per_cpu.is_some(),
+        cpu: child.cpu().map(u32::from),
         stats: None,
         transport: child.mode != Mode::Tunnel,
     }

@@ -96,6 +96,11 @@ pub(crate) fn of_child(c: &ChildConfig) -> Settings {
         ("updown", list(&c.updown)),
         ("interface", list(&c.interface)),
         ("priority", list(Some(c.priority).filter(|p| *p > 0))),
+        ("per_cpu_sas", list(c.per_cpu_sas.then_some(true))),
+        (
+            "max_per_cpu_sas",
+            list(c.per_cpu_sas.then_some(c.max_per_cpu_sas)),
+        ),
     ];
     let plain = plain!(c;
         mode rekey_time life_time rand_time inactivity start_action close_action dpd_action

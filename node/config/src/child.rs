@@ -21,6 +21,8 @@ use toml::Spanned;
 
 /// Allowed anti-replay window sizes, in packets.
 const REPLAY_WINDOW: RangeInclusive<u32> = 64..=4096;
+/// Maximum number of per-CPU Child SAs for the same selectors: as many as there can be workers.
+const MAX_PER_CPU_SAS: u16 = 64;
 /// Maximum length of a program with its arguments, in bytes.
 const MAX_COMMAND: usize = 1024;
 
@@ -141,9 +143,20 @@ impl Validator<'_> {
             marks,
             interface: c.interface.map(|name| self.interface_of_child(name)),
             priority: c.priority,
+            per_cpu_sas: c.per_cpu_sas,
+            max_per_cpu_sas: self.max_per_cpu_sas(c.max_per_cpu_sas),
             hw_offload: c.hw_offload.map_or(HwOffload::No, |o| o.into_inner().0),
             updown: c.updown.map(|program| self.program(program)),
         }
+    }
+
+    fn max_per_cpu_sas(&mut self, given: Option<Spanned<u16>>) -> u16 {
+        self.within(
+            given,
+            "max_per_cpu_sas",
+            1..=MAX_PER_CPU_SAS,
+            MAX_PER_CPU_SAS,
+        )
     }
 
     /// The size of the anti-replay window. Without one, extended sequence numbers are not

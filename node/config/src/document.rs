@@ -536,6 +536,9 @@ pub(super) struct ChildTable {
     pub(super) interface: Option<Spanned<String>>,
     #[serde(default)]
     pub(super) priority: u32,
+    #[serde(default)]
+    pub(super) per_cpu_sas: bool,
+    pub(super) max_per_cpu_sas: Option<Spanned<u16>>,
     pub(super) hw_offload: Option<Spanned<Text<HwOffload>>>,
     pub(super) updown: Option<Spanned<String>>,
 }

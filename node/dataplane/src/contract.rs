@@ -10,7 +10,7 @@ use evergate_host::{
     protection::{ProtectedPrefix, Restored},
 };
 use evergate_model::{
-    Endpoints, HeaderPolicy, HwOffload, InterfaceId, Marks, Mode, TcpEnd, Transport,
+    Endpoints, HeaderPolicy, HwOffload, InterfaceId, Marks, Mode, PerCpu, TcpEnd, Transport,
     selector::TrafficSelector,
 };
 use ipnet::IpNet;
@@ -31,6 +31,12 @@ use zeroize::Zeroizing;
 pub trait DataPlane: Send + Sync {
     /// Returns the supported features. Proposals use only those that every member's plane supports.
     fn capabilities(&self) -> Capabilities;
+
+    /// Returns the number of CPUs or workers that can each send on a Child SA of their own, see
+    /// [`ChildSa::per_cpu`]. Every plane receives on any number of them.
+    fn cpus(&self) -> u16 {
+        0
+    }
 
     /// Starts to receive on a Child SA, and to send if `outbound_active`.
     ///
@@ -347,6 +353,9 @@ pub struct ChildSa {
     pub interface: Option<InterfaceId>,
     /// Among Child SAs with the same selectors, the one with the lowest value sends.
     pub priority: u32,
+    /// Its place among Child SAs that share their traffic (RFC 9611). A packet for any of them goes
+    /// on the one of the CPU that handles it, or else on the fallback SA, or else on any.
+    pub per_cpu: Option<PerCpu>,
     /// Whether the network card encrypts and decrypts.
     pub offload: HwOffload,
     /// The source address for this host's own packets into the tunnel, see

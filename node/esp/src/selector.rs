@@ -2,7 +2,6 @@
 
 use crate::packet::PacketSelectors;
 use evergate_model::selector::TrafficSelector;
-use std::net::IpAddr;
 
 /// The selectors of an SA or a policy. Any local selector combines with any remote one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]

@@ -78,6 +78,7 @@ pub(crate) fn install(
         marks,
         interface: child.interface,
         priority: config.map_or(0, |c| c.priority),
+        per_cpu: child.per_cpu,
         offload,
         gate: Arc::clone(&service.gate),
         activity: Arc::clone(&service.activity),

@@ -8,6 +8,7 @@ use evergate_ike::{
     policy::{ChildConfig, Policy, RedirectPolicy},
     record::{AnyPhase, ChildState, Record},
     sa::{Failure, IkeEvent, MissingPairs, SaCommand},
+    wire::NotifyType,
 };
 use evergate_model::SaId;
 use std::{sync::Arc, time::Duration};
@@ -57,6 +58,9 @@ pub enum OperationError {
 }
 
 /// The result of an operation.
+/// The refusal of a further per-CPU Child SA, which no operation has asked for.
+const ENOUGH_CPUS: Failure = Failure::PeerRefused(NotifyType::TS_MAX_QUEUE);
+
 type OperationResult<T> = Result<T, OperationError>;
 
 /// A pending operation.
@@ -103,6 +107,7 @@ pub async fn initiate(
         IkeEvent::Failed {
             what: Failure::Uncovered(missing),
         } if missing.child != name => None,
+        IkeEvent::Failed { what } if *what == ENOUGH_CPUS => None,
         IkeEvent::Failed { what } => Some(Err(OperationError::Failed(what.clone()))),
         IkeEvent::IkeClosed { .. } => Some(Err(OperationError::IkeClosed)),
         _ => None,
@@ -119,8 +124,8 @@ pub async fn initiate(
     PendingOperation(outcome).done().await
 }
 
-/// The IKE SA and first Child SA of a child that has one for each of its pairs of networks. Asking
-/// again would only double the first pair.
+/// The IKE SA and first Child SA of a child that has one for each of its pairs of networks or
+/// CPUs. Asking again would only double one of them.
 fn complete_in_parts(
     service: &GatewayService,
     connection: &str,
@@ -132,7 +137,8 @@ fn complete_in_parts(
     let children = e.children.iter();
     let mut parts = children.filter(|c| c.name == config.name && c.state == ChildState::Live);
     let first = parts.next()?;
-    let has_parts = parts.any(|c| c.local_ts != first.local_ts || c.remote_ts != first.remote_ts);
+    let has_parts = first.per_cpu.is_some()
+        || parts.any(|c| c.local_ts != first.local_ts || c.remote_ts != first.remote_ts);
     (has_parts && MissingPairs::of(config, &[e]).is_none()).then_some((sa, first.spi_in))
 }
 
@@ -226,6 +232,7 @@ pub async fn renew(service: &GatewayService, sa: SaId, renewal: RekeyKind) -> Op
         (IkeEvent::ChildClosed { spi_in, .. }, Some(old)) if *spi_in == old => {
             Some(Err(OperationError::ChildClosed))
         }
+        (IkeEvent::Failed { what }, _) if *what == ENOUGH_CPUS => None,
         (IkeEvent::Failed { what }, _) if !matches!(what, Failure::Uncovered(_)) => {
             Some(Err(OperationError::Failed(what.clone())))
         }

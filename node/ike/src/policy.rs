@@ -309,6 +309,12 @@ pub struct ChildConfig {
     /// Among Child SAs with the same selectors, the one with the lowest value sends.
     #[serde(default)]
     pub priority: u32,
+    /// Whether to negotiate a Child SA for each CPU (RFC 9611).
+    #[serde(default)]
+    pub per_cpu_sas: bool,
+    /// Maximum number of those, besides the fallback SA, for the same selectors.
+    #[serde(default)]
+    pub max_per_cpu_sas: u16,
     /// Whether the network card encrypts and decrypts.
     pub hw_offload: HwOffload,
     /// The program to run when the Child SA goes up or down, if any: an absolute path, and

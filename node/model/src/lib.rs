@@ -14,7 +14,7 @@ mod transport;
 
 pub use lane::{InterfaceId, Lane};
 pub use names::{GatewayId, SaId};
-pub use packets::{HeaderPolicy, HwOffload, Mark, Marks, Mode, OriginalAddresses};
+pub use packets::{HeaderPolicy, HwOffload, Mark, Marks, Mode, OriginalAddresses, PerCpu};
 pub use secret::{Secret, is_private_file};
 pub use time::UnixMillis;
 pub use transport::{Endpoints, TcpEnd, Transport};

@@ -98,3 +98,13 @@ pub enum HwOffload {
     /// Offload is required; the Child SA fails without it.
     Crypto,
 }
+
+/// A Child SA's place among several that carry the same traffic, one for each CPU (RFC 9611).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PerCpu {
+    /// A random number that the SAs share, and that outlasts their rekeys.
+    pub group: u64,
+    /// The CPU that sends on this SA, counted from zero; in user space, the worker. `None` for the
+    /// fallback SA, which serves CPUs without one. Each end has its own numbers.
+    pub cpu: Option<u16>,
+}

@@ -78,35 +78,41 @@ fn bind() -> UdpSocket {
     socket
 }
 
+fn child_config(quirks: Quirks) -> ChildConfig {
+    ChildConfig {
+        name: "net".into(),
+        local_ts: vec!["10.1.0.0/16".parse().unwrap()],
+        remote_ts: vec!["10.9.0.0/16".parse().unwrap()],
+        mode: ChildMode::Tunnel,
+        esp_proposals: match quirks.other_esp {
+            true => vec!["chacha20poly1305".parse().unwrap()],
+            false => default_esp(),
+        },
+        rekey_time: Duration::ZERO,
+        life_time: Duration::ZERO,
+        rand_time: Duration::ZERO,
+        bytes: Volume::default(),
+        packets: Volume::default(),
+        start_action: StartAction::None,
+        close_action: StartAction::None,
+        dpd_action: StartAction::None,
+        replay_window: 1024,
+        headers: HeaderPolicy::default(),
+        marks: Marks::default(),
+        interface: None,
+        priority: 0,
+        wesp: evergate_ike::policy::Wesp::No,
+        per_cpu_sas: false,
+        max_per_cpu_sas: 64,
+        hw_offload: HwOffload::No,
+        inactivity: Duration::ZERO,
+        updown: None,
+    }
+}
+
 impl Responder {
     fn new(quirks: Quirks) -> Self {
-        let child = ChildConfig {
-            name: "net".into(),
-            local_ts: vec!["10.1.0.0/16".parse().unwrap()],
-            remote_ts: vec!["10.9.0.0/16".parse().unwrap()],
-            mode: ChildMode::Tunnel,
-            esp_proposals: match quirks.other_esp {
-                true => vec!["chacha20poly1305".parse().unwrap()],
-                false => default_esp(),
-            },
-            rekey_time: Duration::ZERO,
-            life_time: Duration::ZERO,
-            rand_time: Duration::ZERO,
-            bytes: Volume::default(),
-            packets: Volume::default(),
-            start_action: StartAction::None,
-            close_action: StartAction::None,
-            dpd_action: StartAction::None,
-            replay_window: 1024,
-            headers: HeaderPolicy::default(),
-            marks: Marks::default(),
-            interface: None,
-            priority: 0,
-            wesp: evergate_ike::policy::Wesp::No,
-            hw_offload: HwOffload::No,
-            inactivity: Duration::ZERO,
-            updown: None,
-        };
+        let child = child_config(quirks);
         let connection = Connection {
             name: "all".into(),
             local_addrs: vec![],

@@ -5,8 +5,8 @@ use crate::{
     PlaneError,
     counters::{Counter, TrafficCounters},
     userspace::{
-        direction::ThreadRole, path::PeerPath, reserve::ReservationMeter, sender_lock::SenderLock,
-        steering::Steering, wesp,
+        direction::ThreadRole, path::PeerPath, per_cpu::Membership, reserve::ReservationMeter,
+        sender_lock::SenderLock, steering::Steering, wesp,
     },
 };
 use arc_swap::ArcSwap;
@@ -47,6 +47,8 @@ pub(crate) struct UserspaceChild {
     steering: Option<Box<Steering>>,
     /// The endpoint addresses in transport mode. Boxed, because few SAs use it.
     pub(crate) transport: Option<Box<TransportAddresses>>,
+    /// Its part in a group of per-CPU SAs. Boxed, because few SAs have one.
+    pub(crate) per_cpu: Option<Box<Membership>>,
     pub(crate) path: ArcSwap<PeerPath>,
     pub(crate) gate: Arc<Gate>,
     pub(crate) traffic: TrafficCounters,
@@ -105,6 +107,7 @@ impl UserspaceChild {
             outbound: OutboundSa::new(sa.spi_out, key(&sa.key_out)?, sa.esn),
             headers: sa.headers,
             transport: ends(sa).map(Box::new),
+            per_cpu: None,
             gate: Arc::clone(&sa.gate),
             traffic: TrafficCounters::default(),
             reserve: ReservationMeter::default(),

@@ -14,6 +14,7 @@ use crate::{
         direction::ThreadRole,
         early::EarlyEsp,
         link::LinkDevices,
+        mailbox::Mailbox,
         path::PathMtuCache,
         sender_lock::Waiters,
         steering::DeviceRole,
@@ -46,6 +47,8 @@ pub(crate) struct PlaneContext {
     pub(super) control: IkeCounters,
     pub(super) events: PlaneEventSender,
     pub(super) tables: SaTables,
+    /// Packets of per-CPU Child SAs on their way to the workers that open them.
+    pub(super) mailboxes: Vec<Mailbox>,
     pub(super) paths: PathMtuCache,
     /// The interfaces that use packet sockets for plain ESP.
     pub(super) links: Option<LinkDevices>,

@@ -10,7 +10,9 @@ mod devices;
 mod direction;
 mod early;
 mod link;
+mod mailbox;
 mod path;
+mod per_cpu;
 mod reserve;
 mod rx;
 mod sender_lock;
@@ -28,6 +30,7 @@ use self::{
     devices::Devices,
     direction::ThreadRole,
     link::LinkDevices,
+    mailbox::Mailbox,
     path::PathMtuCache,
     rx::RxWorker,
     sender_lock::Waiters,
@@ -116,6 +119,7 @@ impl Userspace {
         let device = netlink.bring_up(name, config.tun_mtu)?;
         let protection = RouteProtection::new(netlink, device, &config.protection)?;
         let stop = Stop::new().map_err(|e| failed("create an eventfd", e))?;
+        let mailboxes: io::Result<_> = (0..workers).map(|_| Mailbox::new()).collect();
         let (sender, receiver) = mpsc::channel(config.event_queue.max(1));
         let traffic = ShardedCounters::new(2 * workers + 1);
         let hold_budget = HoldBudget::new(Arc::clone(traffic.others()));
@@ -131,7 +135,8 @@ impl Userspace {
             workers,
             control: IkeCounters::default(),
             events: PlaneEventSender(sender),
-            tables: SaTables::default(),
+            tables: SaTables::new(workers),
+            mailboxes: mailboxes.map_err(|e| failed("create an eventfd", e))?,
             paths: PathMtuCache::default(),
             links,
             early: Mutex::default(),
@@ -219,6 +224,10 @@ impl DataPlane for Userspace {
             marks: true,
             offload: false,
         }
+    }
+
+    fn cpus(&self) -> u16 {
+        u16::try_from(self.shared.workers).unwrap_or(u16::MAX)
     }
 
     fn install(&self, child: ChildSa) -> Result<(), PlaneError> {

@@ -2,14 +2,17 @@
 
 use crate::{
     ChildSa, PlaneError,
-    userspace::{child::UserspaceChild, direction::ThreadRole},
+    userspace::{child::UserspaceChild, direction::ThreadRole, per_cpu::CpuGroups},
 };
 use arc_swap::ArcSwap;
 use evergate_esp::{Policies, PolicyId, Sad, Spd, SpdAction, SpdEntry, packet::PacketSelectors};
 use evergate_model::Lane;
 use std::{
     collections::{BTreeSet, HashMap},
-    sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::Ordering},
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
     time::{Duration, Instant},
 };
 
@@ -27,6 +30,9 @@ pub(crate) struct SaTables {
     /// The policies of the other lanes. The configuration bounds their number.
     lanes: ArcSwap<HashMap<Lane, Arc<Policies<UserspaceChild>>>>,
     writer: Mutex<SaTablesWriter>,
+    workers: usize,
+    /// Whether any Child SA is one of a per-CPU group.
+    has_groups: AtomicBool,
 }
 
 /// State needed only for updates.
@@ -43,23 +49,32 @@ struct SaTablesWriter {
     /// SAs that defer to another, with their deadline.
     deferring: BTreeSet<(Instant, u32)>,
     activations: u64,
+    groups: CpuGroups,
 }
 
+#[cfg(test)]
 impl Default for SaTables {
     fn default() -> Self {
+        Self::new(1)
+    }
+}
+
+impl SaTables {
+    /// Creates empty tables for this many workers.
+    pub(crate) fn new(workers: usize) -> Self {
         let writer = SaTablesWriter::default();
         Self {
             sad: Sad::default(),
             policies: Arc::clone(writer.spd.policies()),
             lanes: ArcSwap::default(),
             writer: Mutex::new(writer),
+            workers,
+            has_groups: AtomicBool::new(false),
         }
     }
-}
 
-impl SaTables {
     pub(crate) fn install(&self, sa: &ChildSa, now: Instant) -> Result<(), PlaneError> {
-        let child = Arc::new(UserspaceChild::new(sa)?);
+        let child = UserspaceChild::new(sa)?;
         let mut writer = self.writer();
         if self.sad.get(sa.spi_in).is_some() {
             return Err(PlaneError::SpiInUse(sa.spi_in));
@@ -67,6 +82,13 @@ impl SaTables {
         if self.sad.len() >= MAX_CHILDREN {
             return Err(PlaneError::Limit("Child SAs"));
         }
+        let child = match sa.per_cpu {
+            Some(place) => {
+                self.has_groups.store(true, Ordering::Relaxed);
+                writer.groups.join(child, place, self.workers)
+            }
+            None => Arc::new(child),
+        };
         let lane = child.steering().lane();
         if lane != Lane::default() && !writer.lanes.contains_key(&lane) {
             let mut lanes = HashMap::clone(&self.lanes.load());
@@ -108,6 +130,28 @@ impl SaTables {
         packet: &PacketSelectors,
     ) -> Option<Arc<UserspaceChild>> {
         self.search(lane, |policies| policies.lookup(packet)?.sa)
+    }
+
+    /// The Child SA on which a worker sends this packet. It differs from [`Self::outbound`] only
+    /// within a group of per-CPU SAs.
+    #[inline]
+    pub(crate) fn outbound_for(
+        &self,
+        worker: usize,
+        lane: Lane,
+        packet: &PacketSelectors,
+    ) -> Option<Arc<UserspaceChild>> {
+        let found = self.outbound(lane, packet)?;
+        let own = found
+            .per_cpu
+            .as_ref()
+            .and_then(|group| group.sender(worker));
+        Some(own.unwrap_or(found))
+    }
+
+    /// Whether received packets may belong to another worker than the one that reads them.
+    pub(crate) fn spreads_inbound(&self) -> bool {
+        self.workers > 1 && self.has_groups.load(Ordering::Relaxed)
     }
 
     /// Whether ports can decide which Child SA sends the packets between these hosts.
@@ -201,8 +245,13 @@ impl SaTables {
         let mut writer = self.writer();
         while let Some((_, spi_in)) = pop(&mut writer.ends) {
             writer.leaving.remove(&spi_in);
+            if let Some(child) = self.sad.get(spi_in) {
+                writer.groups.leave(&child);
+            }
             self.sad.remove(spi_in);
         }
+        let has_groups = !writer.groups.is_empty();
+        self.has_groups.store(has_groups, Ordering::Relaxed);
         while let Some((_, spi_in)) = pop(&mut writer.deferring) {
             if let Some(child) = self.sad.get(spi_in)
                 && writer.is_sending(spi_in)
@@ -271,6 +320,7 @@ impl SaTablesWriter {
             .insert((now.checked_add(wait).unwrap_or(now), child.spi_in));
         self.sending.insert(child.spi_in, id);
         child.sending.store(true, Ordering::Relaxed);
+        self.groups.refresh(child);
         self.spd_of(child).add_behind(id, Arc::clone(child))
     }
 
@@ -297,14 +347,17 @@ impl SaTablesWriter {
         let selectors = Arc::clone(child.inbound.selectors());
         let mut entry = SpdEntry::new(id, SpdAction::Protect, child.steering().priority, selectors);
         entry.add(Arc::clone(child), true);
+        child.sending.store(true, Ordering::Relaxed);
+        // The group comes first, or a worker might take this SA for want of its own.
+        self.groups.refresh(child);
         self.spd_of(child).insert(entry);
         self.sending.insert(child.spi_in, id);
-        child.sending.store(true, Ordering::Relaxed);
     }
 
     fn deactivate(&mut self, child: &Arc<UserspaceChild>) {
         child.deferring.store(false, Ordering::Relaxed);
         child.sending.store(false, Ordering::Relaxed);
+        self.groups.refresh(child);
         if let Some(id) = self.sending.remove(&child.spi_in) {
             self.leave_policy(id, child);
         }

@@ -1,7 +1,14 @@
 //! The desired and observed state of a Child SA.
 
-use super::{flows::ChildFlows, half::SaHalf, sequence::SequenceRange};
-use crate::{ActivityMarker, ChildSa};
+use super::{
+    flows::ChildFlows,
+    half::SaHalf,
+    per_cpu::Membership,
+    sequence::{PacketLimits, SequenceRange},
+    states::StateParams,
+};
+use crate::{ActivityMarker, ChildSa, PlaneError};
+use netlink_packet_xfrm::state::ModifyMessage;
 use std::{
     net::SocketAddr,
     time::{Instant, SystemTime},
@@ -12,6 +19,8 @@ pub(super) struct XfrmChild {
     pub(super) sa: ChildSa,
     pub(super) flows: ChildFlows,
     pub(super) reqid: u32,
+    /// Its part in a group of per-CPU SAs.
+    pub(super) group: Option<Membership>,
     pub(super) numbers: SequenceRange,
     pub(super) inbound: SaHalf,
     pub(super) outbound: SaHalf,
@@ -58,6 +67,7 @@ impl XfrmChild {
         }
         Self {
             reqid,
+            group: None,
             flows,
             numbers,
             inbound: SaHalf::default(),
@@ -78,6 +88,24 @@ impl XfrmChild {
             extension_requested: false,
             sa,
         }
+    }
+
+    /// Whether it is a per-CPU SA that no CPU sends on.
+    pub(super) fn only_receives(&self) -> bool {
+        self.group.is_some_and(|group| group.binding.is_none())
+    }
+
+    /// Builds its outbound state with these limits.
+    pub(super) fn outbound_state(
+        &self,
+        params: &StateParams<'_>,
+        limits: PacketLimits,
+    ) -> Result<ModifyMessage, PlaneError> {
+        let mut message = params.outbound(limits)?;
+        if let Some(group) = self.group {
+            group.apply(&mut message);
+        }
+        Ok(message)
     }
 
     /// Notes the highest sequence number that the kernel has received.

@@ -73,7 +73,10 @@ fn absorb(
         child.outbound.totals(told_out.as_ref()),
     );
     note_outbound(child, sent.packets);
-    let counted = told_out.as_ref().map_or(u64::MAX, |report| report.packets);
+    let without_state = if child.only_receives() { 0 } else { u64::MAX };
+    let counted = told_out
+        .as_ref()
+        .map_or(without_state, |report| report.packets);
     Some(ChildStats {
         packets_in: received.packets,
         bytes_in: received.bytes,

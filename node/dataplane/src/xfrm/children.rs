@@ -1,5 +1,6 @@
 //! The Child SAs and their kernel states.
 
+mod groups;
 mod jumps;
 
 use super::{
@@ -10,6 +11,7 @@ use super::{
     kernel::{DeletionListener, XfrmSocket},
     leftovers::Leftovers,
     offload::OffloadRequest,
+    per_cpu,
     reqids::Reqids,
     sequence::{ExtendAction, SequenceRange},
     spd::XfrmSpd,
@@ -39,6 +41,10 @@ pub(super) struct Children {
     /// Maps each outbound state to its Child SA's inbound SPI.
     by_outbound: HashMap<StateId, u32>,
     reqids: Reqids,
+    /// The inbound SPIs in each group of per-CPU SAs, by its `reqid`.
+    groups: HashMap<u32, Vec<u32>>,
+    /// The number of CPUs that states can be bound to.
+    pub(super) cpus: u16,
     pub(super) gates: Gates,
     pub(super) spd: XfrmSpd,
     leftovers: Leftovers,
@@ -56,8 +62,15 @@ pub(super) struct Children {
 pub(super) type Hint = (Vec<TrafficSelector>, IpAddr);
 
 impl Children {
-    pub(super) fn new(kernel: XfrmSocket, tag: Tag, nat_port: u16, leftovers: Leftovers) -> Self {
+    pub(super) fn new(
+        mut kernel: XfrmSocket,
+        tag: Tag,
+        nat_port: u16,
+        leftovers: Leftovers,
+    ) -> Self {
         Self {
+            cpus: per_cpu::cpus(&mut kernel),
+            groups: HashMap::new(),
             kernel,
             tag,
             nat_port,
@@ -143,7 +156,8 @@ impl Children {
         let left = self.leftovers.edge(&sa);
         let edge = sa.replay_edge.unwrap_or(0).max(left.unwrap_or(0));
         let reqid = self.reqids.enter(&sa);
-        let child = XfrmChild::new(sa, flows, reqid, numbers, edge);
+        let mut child = XfrmChild::new(sa, flows, reqid, numbers, edge);
+        self.join_group(&mut child);
         let gives_way = child.sa.defer_for;
         let flows = child.flows.clone();
         self.gates.enter(&child.sa.gate, boot_time());
@@ -166,7 +180,7 @@ impl Children {
             // It sends as soon as its peer does.
             self.child(spi_in)?.defer_until = Some(now);
         }
-        self.sync_policies()
+        self.bind_group(spi_in)
     }
 
     /// Whether a newer Child SA sends one of these flows.
@@ -192,7 +206,7 @@ impl Children {
             (_, true) => self.spd.add_sender(&flows.sent, spi_in, true),
             (_, false) => self.spd.remove_sender(&flows.sent, spi_in),
         }
-        self.sync_policies()
+        self.bind_group(spi_in)
     }
 
     /// Promotes a deferring Child SA once the peer has proved that it has it.
@@ -259,7 +273,7 @@ impl Children {
         let hint = source.map(|source| (child.sa.remote_ts.clone(), source));
         let (flows, out) = (child.flows.clone(), StateId::outbound(&child.sa));
         self.spd.remove_sender(&flows.sent, spi_in);
-        let settled = self.sync_policies();
+        let settled = self.bind_group(spi_in);
         if self.all[&spi_in].outbound.installed {
             let report = self.kernel.end_state(out);
             let report = report.map_err(|e| refused("remove an outbound XFRM state", e))?;
@@ -323,6 +337,7 @@ impl Children {
     fn forget(&mut self, spi_in: u32) {
         if let Some(child) = self.all.remove(&spi_in) {
             self.reqids.leave(&child.sa);
+            self.leave_group(&child);
             self.gates.leave(&child.sa.gate);
             let out = StateId::outbound(&child.sa);
             if self.by_outbound.get(&out) == Some(&spi_in) {
@@ -362,7 +377,7 @@ impl Children {
         let Some(limits) = child.numbers.limits() else {
             return Ok(false);
         };
-        let message = self.description(child).outbound(limits)?;
+        let message = child.outbound_state(&self.description(child), limits)?;
         match self.kernel.update_state(message) {
             Ok(()) => Ok(true),
             // The state has reached its hard limit.
@@ -415,7 +430,7 @@ impl Children {
         let Some(limits) = child.numbers.limits() else {
             return Ok(());
         };
-        if child.held || child.leaving.is_some() {
+        if child.held || child.leaving.is_some() || child.only_receives() {
             return Ok(());
         }
         let id = StateId::outbound(&child.sa);
@@ -425,7 +440,7 @@ impl Children {
             let twice = io::Error::from(io::ErrorKind::AlreadyExists);
             return Err(refused("add an outbound XFRM state", twice));
         }
-        let message = self.description(child).outbound(limits)?;
+        let message = child.outbound_state(&self.description(child), limits)?;
         let offload_request = OffloadRequest::outbound(&child.sa);
         offload_request.add(&mut self.kernel, message)?;
         self.by_outbound.insert(id, spi_in);
@@ -581,6 +596,7 @@ impl Children {
             }
         }
         self.all.clear();
+        self.groups.clear();
         self.by_outbound.clear();
         Ok(())
     }

@@ -162,6 +162,12 @@ impl XfrmSocket {
         }
     }
 
+    /// Whether the kernel refuses this query for a state as invalid.
+    pub(super) fn finds_invalid(&mut self, question: state::DelGetMessage) -> bool {
+        let answer = self.requests.get(XfrmMessage::GetSa(question));
+        answer.is_err_and(|e| e.raw_os_error() == Some(libc::EINVAL))
+    }
+
     /// All states that are ours, also embryonic ones.
     pub(super) fn states(&mut self) -> io::Result<Vec<(StateId, StateReport)>> {
         let all = XfrmMessage::GetDumpSa(state::GetDumpMessage { nlas: Vec::new() });

@@ -6,7 +6,7 @@
 //! is touched.
 //!
 //! - [`children`], [`child`]: the Child SAs and their states; [`half`]: their counters;
-//!   [`offload`]: hardware offload
+//!   [`offload`]: hardware offload; [`per_cpu`]: states for each CPU
 //! - [`numbers`]: why a state uses no sequence number twice
 //! - [`spd`], [`flows`], [`policies`], [`rules`], [`reqids`]: policies; [`gates`]: lease
 //!   enforcement
@@ -28,6 +28,7 @@ mod kernel;
 mod leftovers;
 mod monitor;
 mod offload;
+mod per_cpu;
 mod policies;
 mod reqids;
 mod rules;
@@ -113,6 +114,8 @@ pub struct Xfrm {
     /// The device's counters at startup.
     before: DeviceCounters,
     interfaces: Mutex<Interfaces>,
+    /// The number of CPUs that states can be bound to.
+    cpus: u16,
 }
 
 /// State shared by the plane's threads.
@@ -154,6 +157,7 @@ impl Xfrm {
         let sockets = Sockets::open(config, EspHandler::Kernel, &[], 1)?;
         let open = || XfrmSocket::open(tag).map_err(|e| refused("open an XFRM socket", e));
         let children = begin(open()?, tag, config.nat_port)?;
+        let cpus = children.cpus;
         interface::make(&protected.tun_name, tag.if_id)?;
         let device = netlink.bring_up(&protected.tun_name, config.tun_mtu)?;
         let before = netlink.counters(device);
@@ -181,6 +185,7 @@ impl Xfrm {
             queries: Mutex::new(open()?),
             hold_budget: HoldBudget::new(traffic),
             before,
+            cpus,
             interfaces: Mutex::new(Interfaces::open(protected)?),
             shared,
         });
@@ -240,6 +245,10 @@ impl DataPlane for Xfrm {
             marks: true,
             offload: true,
         }
+    }
+
+    fn cpus(&self) -> u16 {
+        self.cpus
     }
 
     fn install(&self, child: ChildSa) -> Result<(), PlaneError> {

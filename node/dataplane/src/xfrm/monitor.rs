@@ -190,6 +190,11 @@ impl Monitor {
         let Some(child) = child.filter(is_it).filter(|c| c.sa.replay_window > 0) else {
             return;
         };
+        // strongSwan can give each per-CPU SA a source port of its own, at which it does not
+        // listen.
+        if child.sa.per_cpu.is_some_and(|place| place.cpu.is_some()) {
+            return;
+        }
         if remote == child.sa.outer.remote || child.seen.replace(remote) == Some(remote) {
             return;
         }

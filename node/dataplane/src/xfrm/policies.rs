@@ -27,7 +27,7 @@ pub(super) struct XfrmPolicyId {
 /// The action of a policy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum XfrmRule {
-    /// Send packets on this Child SA.
+    /// Send packets on this Child SA; with SPI 0, on any that has the `reqid`.
     Send {
         outer: OuterEndpoints,
         spi: u32,

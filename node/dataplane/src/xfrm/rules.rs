@@ -3,6 +3,7 @@
 use super::{
     children::Children,
     flows::{PolicyDirection, PolicyFlow},
+    per_cpu::Binding,
     policies::{XfrmPolicyId, XfrmRule},
 };
 use crate::{PlaneError, contract::refused};
@@ -54,7 +55,10 @@ impl Children {
                 // could send.
                 let senders = self.spd.senders(&id.flow);
                 let senders = senders.filter_map(|spi| self.all.get(&spi));
-                let able = senders.filter(|c| c.outbound.installed || c.held || c.closed);
+                // The state of one CPU does not decide: the fallback SA stands in for it.
+                let able = senders
+                    .filter(|c| c.group.is_none_or(|g| g.binding == Some(Binding::Any)))
+                    .filter(|c| c.outbound.installed || c.held || c.closed);
                 let Some(child) = able.min_by_key(|c| c.sa.priority) else {
                     let interface = id.flow.interface;
                     let is_trapped = interface.is_none_or(|id| self.interfaces.contains(&id))
@@ -64,10 +68,15 @@ impl Children {
                 if child.held || child.closed || !self.gates.is_open(&child.sa.gate) {
                     return Some(XfrmRule::Closed);
                 }
+                // Among per-CPU SAs, the kernel chooses.
+                let (spi, reqid) = match child.group {
+                    Some(group) => (0, group.reqid),
+                    None => (child.sa.spi_out, child.reqid),
+                };
                 Some(XfrmRule::Send {
                     outer: child.sa.outer,
-                    spi: child.sa.spi_out,
-                    reqid: child.reqid,
+                    spi,
+                    reqid,
                 })
             }
             PolicyDirection::In | PolicyDirection::Forward => {

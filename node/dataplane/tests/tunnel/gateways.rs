@@ -256,6 +256,7 @@ impl Case {
             marks: Marks::default(),
             interface: None,
             priority: 0,
+            per_cpu: None,
             offload: HwOffload::No,
             source_hint: Some(format!("10.{n}.0.1").parse().unwrap()),
             gate: Arc::default(),

@@ -5,7 +5,8 @@ use crate::{
     hosts::privileged,
 };
 use evergate_dataplane::{ChildSa, DataPlane, DropReason, PlaneConfig};
-use std::{collections::HashMap, net::UdpSocket, path::PathBuf, thread};
+use evergate_model::PerCpu;
+use std::{collections::HashMap, net::UdpSocket, ops::Range, path::PathBuf, thread};
 
 const WORKERS: usize = 4;
 const FLOWS: u16 = 16;
@@ -76,6 +77,19 @@ fn talk(near: &UdpSocket, far: &UdpSocket) {
     }
 }
 
+/// Talks on these flows at once.
+fn talk_on_flows(pair: &Pair, flows: Range<u16>) {
+    thread::scope(|scope| {
+        for flow in flows {
+            let near = pair.a.host.udp(&format!("10.1.0.1:{}", 5000 + flow));
+            let far = pair.b.host.udp(&format!("10.2.0.1:{}", 6000 + flow));
+            near.connect(far.local_addr().unwrap()).unwrap();
+            far.connect(near.local_addr().unwrap()).unwrap();
+            scope.spawn(move || talk(&near, &far));
+        }
+    });
+}
+
 fn next(socket: &UdpSocket) -> u32 {
     let mut buffer = [0; 4];
     let received = uninterrupted(|| socket.recv(&mut buffer));
@@ -133,15 +147,7 @@ fn flows_are_spread_and_none_is_reordered() {
                 gateway.plane.install(end).unwrap();
             }
             let before = worked_before(&pair, "evergate-out");
-            thread::scope(|scope| {
-                for flow in 0..FLOWS {
-                    let near = pair.a.host.udp(&format!("10.1.0.1:{}", 5000 + flow));
-                    let far = pair.b.host.udp(&format!("10.2.0.1:{}", 6000 + flow));
-                    near.connect(far.local_addr().unwrap()).unwrap();
-                    far.connect(near.local_addr().unwrap()).unwrap();
-                    scope.spawn(move || talk(&near, &far));
-                }
-            });
+            talk_on_flows(&pair, 0..FLOWS);
             assert!(busy(&before, &worked(&pair, "evergate-out")) >= 2);
             for gateway in [&pair.a, &pair.b] {
                 let drops = gateway.plane.totals().drops;
@@ -149,4 +155,54 @@ fn flows_are_spread_and_none_is_reordered() {
             }
         }
     });
+}
+
+#[test]
+fn per_cpu_sas_put_one_peer_on_all_workers_in_order() {
+    privileged(
+        "workers::per_cpu_sas_put_one_peer_on_all_workers_in_order",
+        || {
+            for (case, link_devices) in [
+                (Case::PLAIN, vec![]),
+                (Case::IN_UDP, vec![]),
+                (Case::PLAIN, vec!["wire".into()]),
+            ] {
+                let pair = Pair::with(PlaneConfig {
+                    workers: WORKERS,
+                    link_devices,
+                    ..PlaneConfig::default()
+                });
+                let cpus = [None, Some(0), Some(1), Some(2), Some(3)];
+                let spis = [0x1000, 0x1002, 0x1004, 0x1006, 0x1008];
+                for (spi, cpu) in spis.into_iter().zip(cpus) {
+                    for (gateway, n) in [(&pair.a, 1), (&pair.b, 2)] {
+                        let mut end = case.end(n, spi);
+                        end.per_cpu = Some(PerCpu { group: 7, cpu });
+                        (end.replay_window, end.reservation) = (64, 1..1_000_000);
+                        gateway.plane.install(end).unwrap();
+                    }
+                }
+                // Until the next hop is known, packets take another way than later ones.
+                exchange(
+                    &pair.a.host.udp("10.1.0.1:0"),
+                    &pair.b.host.udp("10.2.0.1:0"),
+                    100,
+                );
+                let before = worked_before(&pair, "evergate-in");
+                let carried = |spi: u32| pair.a.stats(spi).packets_out >= (BURSTS * BURST).into();
+                // The kernel's hash decides which worker gets a flow.
+                let all_carry = (0..8).any(|round| {
+                    talk_on_flows(&pair, round * FLOWS..(round + 1) * FLOWS);
+                    spis[1..].iter().copied().all(carried)
+                });
+                assert!(all_carry, "{case:?}");
+                assert_eq!(pair.a.stats(spis[0]).packets_out, 0, "the fallback");
+                assert_eq!(
+                    busy(&before, &worked(&pair, "evergate-in")),
+                    WORKERS,
+                    "{case:?}"
+                );
+            }
+        },
+    );
 }

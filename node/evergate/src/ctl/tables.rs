@@ -213,7 +213,7 @@ pub(super) fn sas(sas: &[IkeSa], as_json: bool) -> String {
             };
             [
                 spi32(c.spi_in),
-                c.name.clone(),
+                child_name(c),
                 spi64(sa.id),
                 child_state(c).to_owned(),
                 spi32(c.spi_out),
@@ -233,6 +233,15 @@ pub(super) fn sas(sas: &[IkeSa], as_json: bool) -> String {
         out += &table(["DROPPED FOR", "NAME", "PACKETS", "REASON"], drops);
     }
     out
+}
+
+/// The name of a Child SA, with its place among per-CPU ones.
+fn child_name(c: &ChildSa) -> String {
+    match c.cpu {
+        Some(cpu) => format!("{} (CPU {cpu})", c.name),
+        None if c.per_cpu => format!("{} (fallback)", c.name),
+        None => c.name.clone(),
+    }
 }
 
 fn ike_table(sas: &[IkeSa]) -> String {
@@ -372,6 +381,8 @@ fn child_json(c: &ChildSa) -> Value {
         "wesp": c.wesp,
         "suite": c.suite,
         "mode": if c.transport { "transport" } else { "tunnel" },
+        "per_cpu": c.per_cpu,
+        "cpu": c.cpu,
         "local_ts": c.local_ts,
         "remote_ts": c.remote_ts,
         "created_ms": c.created_ms,

@@ -38,6 +38,7 @@ pub(crate) fn child(name: &str, spi_in: u32) -> ChildRecord {
         expires_at: None,
         initiated: false,
         lowest_nonce: Vec::new(),
+        per_cpu: None,
         replaces: None,
         state: ChildState::Live,
     }

@@ -432,6 +432,7 @@ impl Worker {
     }
 
     fn insert(&mut self, id: SaId, mut slot: SaSlot) {
+        slot.sa.set_cpus(self.service.plane.cpus());
         let record = slot.sa.record();
         transport::claim(&*self.service.plane, record);
         // Half-open SAs inherited from a predecessor count too.

@@ -1,7 +1,7 @@
 //! Child SAs: pairs of ESP SAs.
 
 use crate::crypto::EspSuite;
-use evergate_model::{InterfaceId, Mode, Secret, UnixMillis, selector::TrafficSelector};
+use evergate_model::{InterfaceId, Mode, PerCpu, Secret, UnixMillis, selector::TrafficSelector};
 use serde::{Deserialize, Serialize};
 
 /// A Child SA: a pair of ESP SAs.
@@ -41,8 +41,17 @@ pub struct ChildRecord {
     pub lowest_nonce: Vec<u8>,
     /// Our inbound SPI of the Child SA that it replaces, while that one exists.
     pub replaces: Option<u32>,
+    /// Its place among per-CPU Child SAs, if both ends agreed on those.
+    pub per_cpu: Option<PerCpu>,
     /// The lifecycle state.
     pub state: ChildState,
+}
+
+impl ChildRecord {
+    /// The CPU that sends on it, unless it is an ordinary or a fallback SA.
+    pub fn cpu(&self) -> Option<u16> {
+        self.per_cpu?.cpu
+    }
 }
 
 /// The lifecycle state of a Child SA.

@@ -132,6 +132,8 @@ pub struct AgreedChild {
     pub nonce_r: Vec<u8>,
     /// Our inbound SPI of the Child SA that is to be replaced.
     pub replaces: Option<u32>,
+    /// Whether it is one of several for the same traffic (RFC 9611).
+    pub per_cpu: bool,
 }
 
 /// An IKE SA that both ends agreed on.

@@ -2,8 +2,8 @@
 //! action to take.
 
 use super::{
-    Failure, SaCommand, Timer, context::EstablishedContext, reauthentication::ReauthAction,
-    session::Session,
+    Failure, SaCommand, Timer, context::EstablishedContext, per_cpu,
+    reauthentication::ReauthAction, session::Session,
 };
 use crate::{
     policy::Policy,
@@ -38,6 +38,8 @@ enum AgendaItem {
     RekeyChild(u32),
     /// Ask for the next missing pair of networks of this child.
     CompleteChild(String),
+    /// Ask for another per-CPU Child SA of this child, beside this fallback SA.
+    AddCpu(String, u32),
     RequestTicket,
     Liveness,
     /// Give the peer a new QCD token.
@@ -54,6 +56,7 @@ impl AgendaItem {
             Self::Command
             | Self::Mobike(_)
             | Self::CompleteChild(_)
+            | Self::AddCpu(..)
             | Self::FollowRedirect
             | Self::QcdToken
             | Self::SyncReplayCounters => Timer::Retry,
@@ -69,7 +72,7 @@ impl AgendaItem {
     fn is_optional(&self, session: &Session) -> bool {
         let mut commands = session.commands.waiting.iter();
         match self {
-            Self::SyncReplayCounters => true,
+            Self::SyncReplayCounters | Self::AddCpu(..) => true,
             Self::Command => commands.all(|c| matches!(c, SaCommand::Redirect(_))),
             _ => false,
         }
@@ -97,13 +100,14 @@ impl AgendaItem {
             Self::RequestTicket => Some(RequestScope::IkeSa),
             Self::DeleteChildren(spis) => Some(RequestScope::children(spis.clone())),
             Self::RekeyChild(spi) => Some(RequestScope::children(vec![*spi])),
-            Self::ContinueReauth(ReauthAction::Child(name)) | Self::CompleteChild(name) => {
-                Some(RequestScope::child(name, None))
-            }
+            Self::ContinueReauth(ReauthAction::Child(name))
+            | Self::CompleteChild(name)
+            | Self::AddCpu(name, _) => Some(RequestScope::child(name, None)),
             Self::Command => match session.commands.waiting.front()? {
                 SaCommand::CreateChild(name) => Some(RequestScope::child(name, None)),
-                SaCommand::RekeyChild(spi) | SaCommand::DeleteChild(spi) => {
-                    Some(RequestScope::children(vec![*spi]))
+                SaCommand::RekeyChild(spi) => Some(RequestScope::children(vec![*spi])),
+                SaCommand::DeleteChild(spi) => {
+                    Some(RequestScope::children(per_cpu::with_dependants(e, *spi)))
                 }
                 SaCommand::RekeyIke
                 | SaCommand::Reauthenticate
@@ -242,6 +246,9 @@ fn requests<P>(
         for name in session.coverage.due().filter(|_| e.successor.is_none()) {
             due.push((wait, AgendaItem::CompleteChild(name.clone())));
         }
+        for (at, c) in per_cpu::wanted(e, session, connection) {
+            due.push((at.max(wait), AgendaItem::AddCpu(c.name.clone(), c.spi_in)));
+        }
         if e.qcd.is_token_due(record.path.local.ip()) {
             due.push((wait, AgendaItem::QcdToken));
         }
@@ -351,6 +358,7 @@ impl EstablishedContext<'_, '_> {
                 AgendaItem::FollowRedirect => self.follow_redirect(),
                 AgendaItem::RekeyChild(spi) => self.rekey_child(spi),
                 AgendaItem::CompleteChild(name) => self.ask_for_next_pair(&name),
+                AgendaItem::AddCpu(_, fallback) => self.ask_for_cpu(fallback),
                 AgendaItem::Command => self.next_command(),
                 AgendaItem::QcdToken => self.send_token(),
                 AgendaItem::Mobike(purpose) => self.ask_mobike(purpose),
@@ -374,13 +382,16 @@ impl EstablishedContext<'_, '_> {
         }
     }
 
-    /// Whether request `id` serves only a redirect or replay counter synchronisation, and holds up
-    /// nothing else. Without it we would not have noticed that the peer is away, so it must not end
-    /// the SA (invariant 10).
+    /// Whether request `id` serves only a redirect, replay counter synchronisation or a further CPU,
+    /// and holds up nothing else. Without it we would not have noticed that the peer is away, so it
+    /// must not end the SA (invariant 10).
     pub(super) fn is_optional(&self, id: u32) -> bool {
         let record = &self.record;
         let serves_option = match record.outbound.get(id).map(|p| &p.task) {
             Some(RequestKind::SyncReplayCounters(_) | RequestKind::Redirect) => true,
+            Some(RequestKind::CreateChild(offer)) => {
+                per_cpu::enlarged_by(&record.phase, offer).is_some()
+            }
             Some(RequestKind::Liveness) => self.session.message_ids.optional_probe == Some(id),
             _ => false,
         };
@@ -425,7 +436,8 @@ impl EstablishedContext<'_, '_> {
             Some(SaCommand::DeleteChild(spi))
                 if self.record.children().iter().any(|c| c.spi_in == spi) =>
             {
-                self.delete_children(vec![spi]);
+                let spis = per_cpu::with_dependants(&self.record.phase, spi);
+                self.delete_children(spis);
             }
             Some(SaCommand::Delete) => self.delete_ike(),
             _ => {} // the others never wait

@@ -11,6 +11,7 @@ use super::{
     configuration,
     context::{StepContext, at_most_one, find_error, find_notify, notify, only},
     diagnosis::presented,
+    per_cpu,
     resumption::{AuthForm, ticket_request},
     transport_mode, wesp,
     window::window_size,
@@ -319,6 +320,7 @@ impl<'e> StepContext<'_, 'e> {
         }
         if !state.childless {
             payloads.extend(state.child.transport.then(transport_mode::payload));
+            payloads.extend(child.per_cpu_sas.then(per_cpu::payload));
             payloads.push(Payload::Sa(proposal::offer_esp(
                 &proposal::applicable(&child.esp_proposals, true),
                 state.child.spi_in,

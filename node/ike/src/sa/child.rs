@@ -7,7 +7,7 @@ use super::{
     context::{EstablishedContext, INBOUND_GRACE, Refused, at_most_one, find_notify, only},
     diagnosis::configured_selectors,
     init::nonce,
-    transport_mode, wesp,
+    per_cpu, transport_mode, wesp,
 };
 use crate::{
     crypto::{ChildKeys, EspSuite},
@@ -51,6 +51,8 @@ pub(super) struct ChildParams {
     pub(super) mode: Mode,
     pub(super) local_ts: Vec<TrafficSelector>,
     pub(super) remote_ts: Vec<TrafficSelector>,
+    /// Whether both ends sent SA_RESOURCE_INFO.
+    pub(super) per_cpu: bool,
 }
 
 /// Details of the exchange that created a Child SA.
@@ -207,6 +209,7 @@ impl<'e> EstablishedContext<'_, 'e> {
             let Some(spi_out) = child_spi(&chosen.peer_spi) else {
                 return Err(Refused::syntax("invalid Child SA SPI"));
             };
+            let per_cpu = self.grants_per_cpu(config, request, (&local_ts, &remote_ts))?;
             let pair = self.answer_key_exchange(chosen.suite, ke)?;
             let spi_in = self.env.spis.child(self.env.rng);
             let (ke, secret) = pair.unzip();
@@ -221,10 +224,12 @@ impl<'e> EstablishedContext<'_, 'e> {
                 nonce_i: request.nonce_i.to_vec(),
                 nonce_r: request.nonce_r.to_vec(),
                 replaces: request.replaces,
+                per_cpu,
             };
             let more = self.make_or_await(config, goal, secret);
             let mut answer = vec![Payload::Sa(vec![proposal::answer_esp(&chosen, spi_in)])];
             answer.extend((mode != Mode::Tunnel).then(transport_mode::payload));
+            answer.extend(per_cpu.then(per_cpu::payload));
             if !request.in_auth {
                 answer.push(Payload::Nonce(request.nonce_r.to_vec()));
             }
@@ -304,6 +309,7 @@ impl<'e> EstablishedContext<'_, 'e> {
             mode: goal.mode,
             local_ts: goal.local_ts,
             remote_ts: goal.remote_ts,
+            per_cpu: goal.per_cpu,
         };
         let shared = secret.as_ref();
         let origin = ChildOrigin {
@@ -384,6 +390,7 @@ impl<'e> EstablishedContext<'_, 'e> {
             Some(_) => origin.nonce_i.min(origin.nonce_r).to_vec(),
             None => Vec::new(),
         };
+        let per_cpu = self.place_per_cpu(&config.name, &terms, origin.replaces);
         let child = ChildRecord {
             name: config.name.clone(),
             spi_in: terms.spi_in,
@@ -401,6 +408,7 @@ impl<'e> EstablishedContext<'_, 'e> {
             initiated: origin.initiated,
             lowest_nonce,
             replaces: origin.replaces,
+            per_cpu,
             state: origin.state,
         };
         let (name, spi_in, spi_out, replaces) = (
@@ -466,6 +474,7 @@ impl<'e> EstablishedContext<'_, 'e> {
                 successor = Some(child.spi_in);
             }
         }
+        self.left_group(gone.per_cpu);
         // Install the new SA first, so that there is always one to send on.
         if let Some(spi) = successor {
             self.install(spi);

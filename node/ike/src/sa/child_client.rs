@@ -8,7 +8,9 @@ use super::{
     context::{EstablishedContext, at_most_one, find_error, only},
     diagnosis::sides,
     init::nonce,
-    pfs, transport_mode, wesp,
+    per_cpu, pfs,
+    transport_mode::{self, SelectorSets},
+    wesp,
 };
 use crate::{
     crypto::{Group, KeyPair},
@@ -41,6 +43,17 @@ impl EstablishedContext<'_, '_> {
         replaces: Option<u32>,
         pair: Option<SelectorPair>,
     ) {
+        let only = pair.map(|pair| (vec![pair.local], vec![pair.remote]));
+        self.offer_child(name, replaces, only);
+    }
+
+    /// The same, offering `only` these selectors if there are any.
+    pub(super) fn offer_child(
+        &mut self,
+        name: &str,
+        replaces: Option<u32>,
+        only: Option<SelectorSets>,
+    ) {
         let policy = self.env.policy;
         let connection = policy.connection(&self.record.connection);
         let config = connection.and_then(|c| Some((c, c.child(name)?)));
@@ -58,13 +71,14 @@ impl EstablishedContext<'_, '_> {
             .iter()
             .find(|c| Some(c.spi_in) == replaces)
             .cloned();
-        let (local_ts, remote_ts) = match (&old, pair) {
+        let is_given = only.is_some();
+        let (local_ts, remote_ts) = match (&old, only) {
             (Some(old), _) => self.offered_again(config, old),
-            (None, Some(pair)) => (vec![pair.local], vec![pair.remote]),
+            (None, Some(only)) => only,
             (None, None) => self.allowed_selectors(config),
         };
         let transport = self.asks_for_transport(config, old.as_ref(), (&local_ts, &remote_ts));
-        let (local_ts, remote_ts) = match transport || old.is_some() || pair.is_some() {
+        let (local_ts, remote_ts) = match transport || old.is_some() || is_given {
             true => (local_ts, remote_ts),
             false => self.session.with_trigger_first(name, (local_ts, remote_ts)),
         };
@@ -84,6 +98,7 @@ impl EstablishedContext<'_, '_> {
             }));
         }
         payloads.extend(transport.then(transport_mode::payload));
+        payloads.extend((config.per_cpu_sas && old.is_none()).then(per_cpu::payload));
         payloads.push(Payload::Sa(proposal::offer_esp(&proposals, spi_in, true)));
         payloads.push(Payload::Nonce(nonce.clone()));
         if let Some(key) = &key {
@@ -116,8 +131,12 @@ impl EstablishedContext<'_, '_> {
 
     /// Handles the response to our CREATE_CHILD_SA for a Child SA.
     pub(super) fn child_response(&mut self, offer: ChildOffer, payloads: &[Payload]) {
+        let enlarged = per_cpu::enlarged_by(&self.record.phase, &offer);
         if let Some(error) = find_error(payloads) {
-            return self.child_refused(&offer, error);
+            return match enlarged {
+                Some(group) => self.cpu_refused(group, &offer, error),
+                None => self.child_refused(&offer, error),
+            };
         }
         let (spi_in, name, replaces) = (offer.spi_in, offer.name.clone(), offer.replaces);
         let completed = match only!(payloads, Nonce) {
@@ -129,6 +148,8 @@ impl EstablishedContext<'_, '_> {
             self.cannot_take_over(&name);
             if let Some(old) = replaces {
                 self.child_not_replaced(old);
+            } else if let Some(group) = enlarged {
+                self.decline(group);
             }
             // The peer has created a Child SA that we cannot accept.
             self.delete_children(vec![spi_in]);
@@ -225,6 +246,8 @@ impl EstablishedContext<'_, '_> {
             child_spi(&chosen.peer_spi).ok_or(Failure::Invalid("invalid Child SA SPI"))?;
         let (mode, (local_ts, remote_ts)) = self.agreed_mode(&offer, payloads, (ts_i, ts_r))?;
         let remote_ts = self.accept_selectors(&offer, &local_ts, remote_ts)?;
+        let per_cpu = offer.replaces.is_none() && per_cpu::is_agreed(config, payloads);
+        self.check_joins(&offer, per_cpu, (&local_ts, &remote_ts))?;
         let shared = Self::child_secret(chosen.suite.group, offer.key.as_ref(), ke)?;
         if let Some(secret) = shared
             .clone()
@@ -241,6 +264,7 @@ impl EstablishedContext<'_, '_> {
                 nonce_i: offer.nonce,
                 nonce_r: nonce_r.to_vec(),
                 replaces: offer.replaces,
+                per_cpu,
             };
             let follow_up = FollowUp::new(AgreedSa::Child(goal), secret);
             return self
@@ -254,6 +278,7 @@ impl EstablishedContext<'_, '_> {
             mode,
             local_ts,
             remote_ts,
+            per_cpu,
         };
         let shared = shared.as_ref();
         let origin = ChildOrigin {

@@ -98,6 +98,8 @@ impl EstablishedContext<'_, '_> {
     fn queue_command(&mut self, command: SaCommand) {
         match command {
             SaCommand::CompleteChild(name) => self.ask_for_all_pairs(&name),
+            // The pending Delete of a group of per-CPU SAs has more of them than the queue holds.
+            SaCommand::DeleteChild(spi) if self.record.outbound.deleting().contains(&spi) => {}
             SaCommand::CreateChildFor(name, flow) => {
                 if self.note_flow(&name, flow) {
                     self.session.commands.enqueue(SaCommand::CreateChild(name));

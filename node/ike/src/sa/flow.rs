@@ -120,7 +120,7 @@ impl EstablishedContext<'_, '_> {
         if alike.clone().any(carries) {
             return false;
         }
-        let alike = alike.count();
+        let alike = alike.filter(|c| c.cpu().is_none()).count();
         if alike > 0 && !self.may_offer(name, &flow) {
             return false;
         }
@@ -158,7 +158,9 @@ impl EstablishedContext<'_, '_> {
         };
         let until = self.env.now + OVERLAP;
         let children = &mut self.established().children;
-        let new = children.iter().position(|c| c.spi_in == spi_in);
+        let new = children
+            .iter()
+            .position(|c| c.spi_in == spi_in && c.cpu().is_none());
         let wanted = flows.wanted.as_ref();
         if let (Some(at), Some((name, flow))) = (new, wanted)
             && children[at].name == *name

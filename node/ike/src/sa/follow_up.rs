@@ -9,6 +9,7 @@ use super::{
     child::{ChildOrigin, ChildParams},
     context::{EstablishedContext, Refused, find_error, find_notify, notify, only},
     ike_rekey::NewIke,
+    per_cpu,
 };
 use crate::{
     crypto::{Group, KeyPair},
@@ -209,7 +210,9 @@ impl EstablishedContext<'_, '_> {
             } else {
                 RETRY
             };
-            if let (true, AgreedSa::Child(goal)) = (temporary, &follow_up.goal) {
+            if let (true, AgreedSa::Child(goal)) = (temporary, &follow_up.goal)
+                && per_cpu::joined_by(&self.record.phase, goal).is_none()
+            {
                 self.ask_again(&goal.name, goal.replaces, wait);
             }
             self.session.pacing.not_before = Some(self.env.now + wait);
@@ -254,6 +257,8 @@ impl EstablishedContext<'_, '_> {
             AgreedSa::Child(goal) => {
                 if let Some(old) = goal.replaces {
                     self.child_not_replaced(old);
+                } else if let Some(group) = per_cpu::joined_by(&self.record.phase, goal) {
+                    self.decline(group);
                 }
             }
             AgreedSa::Ike(_) => self.ike_not_replaced(),
@@ -307,6 +312,7 @@ impl EstablishedContext<'_, '_> {
             mode: goal.mode,
             local_ts: goal.local_ts.clone(),
             remote_ts: goal.remote_ts.clone(),
+            per_cpu: goal.per_cpu,
         };
         let origin = ChildOrigin {
             initiated,

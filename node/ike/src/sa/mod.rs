@@ -37,6 +37,7 @@ mod intermediate;
 mod mobike;
 mod nat;
 mod next_address;
+mod per_cpu;
 mod pfs;
 mod qcd;
 mod reauthentication;

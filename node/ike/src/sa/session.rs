@@ -92,6 +92,7 @@ pub(super) struct Session {
     pub(super) flows: Option<Box<super::flow::TriggerState>>,
     /// Children whose pairs of networks are asked for one by one.
     pub(super) coverage: super::coverage::Coverage,
+    pub(super) per_cpu: super::per_cpu::PerCpuState,
     /// Local roaming state.
     pub(super) roaming: Option<Box<super::mobike::Roaming>>,
 }
@@ -273,6 +274,7 @@ impl IkeSa {
             reassembly: Reassembly::default(),
             flows: None,
             coverage: super::coverage::Coverage::default(),
+            per_cpu: super::per_cpu::PerCpuState::default(),
             roaming: None,
         };
         Self { record, session }
@@ -355,6 +357,12 @@ impl IkeSa {
     /// be sent only once all earlier ones are accounted for.
     pub fn outbound_committed(&mut self, next: u32) {
         self.session.message_ids.committed = self.session.message_ids.committed.max(next);
+    }
+
+    /// Sets the number of CPUs for which to ask for Child SAs of their own (RFC 9611), where the
+    /// policy wants those. It is zero at first.
+    pub fn set_cpus(&mut self, cpus: u16) {
+        self.session.per_cpu.cpus = cpus;
     }
 
     /// Requests a liveness check.

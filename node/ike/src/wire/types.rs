@@ -132,6 +132,8 @@ iana! {
         CHILD_SA_NOT_FOUND = 44,
         /// The additional key exchange to continue is unknown (RFC 9370).
         STATE_NOT_FOUND = 47,
+        /// No further per-CPU Child SA is accepted for these selectors (RFC 9611).
+        TS_MAX_QUEUE = 48,
         /// This IKE SA is the only one with the peer.
         INITIAL_CONTACT = 16384,
         /// The window of outstanding requests.
@@ -212,6 +214,8 @@ iana! {
         INTERMEDIATE_EXCHANGE_SUPPORTED = 16438,
         /// Identifies an additional key exchange in progress (RFC 9370).
         ADDITIONAL_KEY_EXCHANGE = 16441,
+        /// The Child SA is one of several for the same traffic (RFC 9611).
+        SA_RESOURCE_INFO = 16444,
         /// A new ticket and its lifetime (RFC 5723 §7).
         TICKET_LT_OPAQUE = 16409,
         /// A request for a ticket (RFC 5723 §7).

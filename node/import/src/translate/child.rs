@@ -47,7 +47,6 @@ const UNSUPPORTED: &[Unsupported] = &[
     ),
     ("ipcomp", Ignored, "packets are not compressed"),
     ("label_mode", Ignored, "security labels are not supported"),
-    ("per_cpu_sas", Ignored, "all CPUs share one Child SA"),
     ("icmp", Ignored, "ICMP errors are always forwarded"),
 ];
 
@@ -91,6 +90,7 @@ pub(super) fn translate(mut section: Section, connection: &str, can_initiate: bo
     } else {
         rekey_before_expiry(&mut section);
         marks(&mut section);
+        per_cpu_sas(&mut section, &mut table);
         let is_mesh = !can_initiate && traps_hosts(&section);
         copy(&mut section, &mut table, SAME);
         if let Some(device) = section.take(DEVICE) {
@@ -141,6 +141,22 @@ fn shunt(section: &mut Section, table: &mut Table) {
             .any(|k| s.key.starts_with(k))
     };
     section.settings.retain(keeps);
+}
+
+/// The value `encap` also gives each Child SA a source port of its own.
+fn per_cpu_sas(section: &mut Section, table: &mut Table) {
+    let key = "per_cpu_sas";
+    if section.value(key) != Some("encap") {
+        return copy(section, table, &[(key, Same::Boolean)]);
+    }
+    if let Some(setting) = section.take(key) {
+        table.plain(key, true);
+        section.note(
+            &setting,
+            Changed,
+            "all Child SAs are sent from one UDP port",
+        );
+    }
 }
 
 /// Derives `rekey_time` from a `life_time` that its default would exceed.

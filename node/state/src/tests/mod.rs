@@ -114,6 +114,7 @@ fn child(spi_in: u32, esn: bool) -> ChildRecord {
         expires_at: None,
         initiated: false,
         lowest_nonce: vec![3; 32],
+        per_cpu: None,
         replaces: None,
         state: ChildState::Live,
     }

@@ -10,7 +10,7 @@ use evergate_dataplane::{
     Userspace,
 };
 use evergate_host::protection::ProtectedPrefix;
-use evergate_model::{HeaderPolicy, HwOffload, Marks, Mode, selector::TrafficSelector};
+use evergate_model::{HeaderPolicy, HwOffload, Marks, Mode, PerCpu, selector::TrafficSelector};
 use nix::sched::{CloneFlags, unshare};
 use serde::{Deserialize, Serialize};
 use std::{
@@ -48,9 +48,20 @@ pub(in crate::bench) struct EndOptions {
     sas: u32,
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     hosts: u32,
+    #[arg(long)]
+    per_cpu: bool,
 }
 
 impl EndOptions {
+    /// Lists the Child SAs to install: the index of their hosts, and their place in its group.
+    fn places(&self, cpus: u16) -> impl Iterator<Item = (u32, Option<PerCpu>)> {
+        let (per_cpu, cpus) = (self.per_cpu, if self.per_cpu { cpus } else { 0 });
+        (0..self.sas).flat_map(move |sa| {
+            let (all, group) = ([None].into_iter().chain((0..cpus).map(Some)), sa.into());
+            all.map(move |cpu| (sa, per_cpu.then_some(PerCpu { group, cpu })))
+        })
+    }
+
     /// Returns the hosts behind the second end that a Child SA covers.
     fn hosts_of(&self, sa: u32) -> RangeInclusive<Ipv4Addr> {
         let (sa, sas, hosts) = (u64::from(sa), u64::from(self.sas), u64::from(self.hosts));
@@ -176,13 +187,13 @@ fn install(options: &EndOptions, plane: &Userspace) -> anyhow::Result<()> {
         let (first, last) = addresses.into_inner();
         vec![TrafficSelector::addresses(first.into(), last.into())]
     };
-    for i in 0..options.sas {
+    for (number, (i, per_cpu)) in (0_u32..).zip(options.places(plane.cpus())) {
         let key = |direction: u8| {
             let mut key = vec![direction; cipher.material_len()];
-            key[..4].copy_from_slice(&i.to_be_bytes());
+            key[..4].copy_from_slice(&number.to_be_bytes());
             Zeroizing::new(key)
         };
-        let spi = |of: u8| FIRST_SPI + 2 * i + u32::from(of);
+        let spi = |of: u8| FIRST_SPI + 2 * number + u32::from(of);
         let (behind_me, behind_peer) = match me {
             1 => (hosts(CLIENT..=CLIENT), hosts(options.hosts_of(i))),
             _ => (hosts(options.hosts_of(i)), hosts(CLIENT..=CLIENT)),
@@ -216,6 +227,7 @@ fn install(options: &EndOptions, plane: &Userspace) -> anyhow::Result<()> {
             marks: Marks::default(),
             interface: None,
             priority: 0,
+            per_cpu,
             offload: HwOffload::No,
             source_hint: None,
             gate: Arc::clone(&gate),

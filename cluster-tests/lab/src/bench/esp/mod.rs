@@ -82,6 +82,14 @@ pub(super) struct Options {
         default_value = "udp,none"
     )]
     encap: Vec<Encap>,
+    /// Whether each Child SA has one more beside it for each worker (RFC 9611)
+    #[arg(
+        long,
+        value_name = "WHETHER",
+        value_delimiter = ',',
+        default_value = "false"
+    )]
+    per_cpu: Vec<bool>,
     /// Print JSON
     #[arg(long)]
     json: bool,
@@ -94,6 +102,7 @@ struct Case {
     cipher: CipherName,
     sas: u32,
     hosts: u32,
+    per_cpu: bool,
 }
 
 /// Runs the loads and prints the report.
@@ -148,13 +157,16 @@ fn cases(options: &Options) -> Vec<Case> {
     let mut cases = Vec::new();
     for &cipher in &options.cipher {
         for &encap in &options.encap {
-            let of = |&sas| Case {
-                encap,
-                cipher,
-                sas,
-                hosts: options.hosts.unwrap_or(sas),
-            };
-            cases.extend(options.sas.iter().map(of));
+            for &per_cpu in &options.per_cpu {
+                let of = |&sas| Case {
+                    encap,
+                    cipher,
+                    sas,
+                    hosts: options.hosts.unwrap_or(sas),
+                    per_cpu,
+                };
+                cases.extend(options.sas.iter().map(of));
+            }
         }
     }
     cases
@@ -232,6 +244,7 @@ impl End {
             .args(["--cipher", &value(&case.cipher)])
             .args(["--sas", &case.sas.to_string()])
             .args(["--hosts", &case.hosts.to_string()])
+            .args(case.per_cpu.then_some("--per-cpu"))
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()

@@ -100,10 +100,11 @@ impl fmt::Display for Report {
                 format!("{:?}", m.case.cipher).to_lowercase(),
                 format!("{:?}", m.case.encap).to_lowercase(),
             );
+            let sas = format!("{}{}", m.case.sas, if m.case.per_cpu { "/CPU" } else { "" });
             writeln!(
                 f,
                 "{cipher:<18} {encap:<5} {:>7} {:<9} {:>8.0} {:>9.2} {:>10.0}",
-                m.case.sas, m.load, m.mbit_per_second, m.cpu_seconds_per_gb, m.cpu_ns_per_packet
+                sas, m.load, m.mbit_per_second, m.cpu_seconds_per_gb, m.cpu_ns_per_packet
             )?;
         }
         Ok(())
@@ -125,6 +126,7 @@ mod tests {
                 cipher: CipherName::Aes256gcm16,
                 sas,
                 hosts: sas,
+                per_cpu: false,
             };
             let after = Snapshot {
                 plane_cpu_ns: 2_000_000_000,

@@ -189,6 +189,7 @@ fn child(id: u32, secret: impl Fn() -> Secret) -> ChildRecord {
         expires_at: None,
         initiated: false,
         lowest_nonce: vec![3; 32],
+        per_cpu: None,
         replaces: None,
         state: ChildState::Live,
     }

@@ -42,6 +42,7 @@ pub(crate) fn child_sa(spi_in: u32) -> ChildSa {
         marks: Marks::default(),
         interface: None,
         priority: 0,
+        per_cpu: None,
         offload: HwOffload::No,
         source_hint: None,
         gate: Arc::default(),

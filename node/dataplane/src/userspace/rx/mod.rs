@@ -1,6 +1,7 @@
 //! The receive path: ESP from the peers to the TUN device, and IKE to the dispatcher.
 
 mod fragments;
+mod handoff;
 pub(super) mod tun_writer;
 
 use crate::{
@@ -15,6 +16,7 @@ use crate::{
         context::{BatchTime, PlaneContext},
         direction::ThreadRole,
         link,
+        mailbox::Packets,
         rx::tun_writer::{TunWriter, TunWriterBuffers, deliver},
         wesp::{self, Wrapper},
     },
@@ -47,6 +49,8 @@ pub(crate) struct RxWorker {
     shared: Arc<PlaneContext>,
     worker: usize,
     batch: RecvBatch,
+    /// The buffer for packets from other workers.
+    handed: Packets,
     writer_buffers: TunWriterBuffers,
     limit: EventRateLimit,
     clock: BatchTime,
@@ -73,6 +77,8 @@ pub(crate) struct RxContext<'a> {
     last: Option<CachedChild>,
     /// The last destination found to be local, which the next packet usually shares.
     local: Option<IpAddr>,
+    /// Set while packets may be for other workers.
+    reader: Option<handoff::Reader>,
 }
 
 /// A Child SA that was looked up in this batch.
@@ -100,6 +106,7 @@ impl RxWorker {
         Self {
             worker,
             batch: RecvBatch::new(),
+            handed: Packets::default(),
             writer_buffers: TunWriterBuffers::default(),
             limit: EventRateLimit::share(clock.instant, shared.workers),
             swept: clock.instant,
@@ -113,6 +120,7 @@ impl RxWorker {
         let shared = Arc::clone(&self.shared);
         let sockets = shared.sockets.of(self.worker).all();
         let mut fds: Vec<&dyn AsFd> = sockets.iter().map(|s| s as &dyn AsFd).collect();
+        fds.push(&shared.mailboxes[self.worker]);
         // The first worker does the plane-wide tasks.
         let sweep = (self.worker == 0).then_some(SWEEP);
         if self.worker == 0 {
@@ -129,6 +137,9 @@ impl RxWorker {
                 if ready & (1 << index) != 0 {
                     busy |= self.read(socket);
                 }
+            }
+            if ready & (1 << sockets.len()) != 0 {
+                self.read_mailbox();
             }
             if self.worker == 0 {
                 self.sweep();
@@ -186,11 +197,13 @@ impl RxWorker {
         let holds = shared.enter(ThreadRole::In, self.worker);
         self.drain_inbox(&holds);
         look_ahead(&shared, socket, frames.peek());
-        let mut rx = RxContext::new(&shared, &mut self.limit, &self.clock, &holds);
+        let mut rx =
+            RxContext::new(&shared, &mut self.limit, &self.clock, &holds).read_by(self.worker);
         let mut tun_writer = self.writer_buffers.take();
         for packet in frames.packets() {
             rx.frame(packet, &mut tun_writer);
         }
+        rx.wake_others();
         self.writer_buffers = tun_writer.finish(&shared);
     }
 
@@ -208,7 +221,8 @@ impl RxWorker {
         let holds = shared.enter(ThreadRole::In, self.worker);
         self.drain_inbox(&holds);
         look_ahead(&shared, socket, self.batch.peek());
-        let mut rx = RxContext::new(&shared, &mut self.limit, &self.clock, &holds);
+        let mut rx =
+            RxContext::new(&shared, &mut self.limit, &self.clock, &holds).read_by(self.worker);
         let mut tun_writer = self.writer_buffers.take();
         for (received, bytes) in self.batch.arrived() {
             let meta = recv_meta(socket, &received);
@@ -219,6 +233,7 @@ impl RxWorker {
                 rx.datagram(socket, &meta, datagram, &mut tun_writer);
             }
         }
+        rx.wake_others();
         self.writer_buffers = tun_writer.finish(&shared);
         self.overrun(socket.newly_lost(&self.batch));
     }
@@ -308,6 +323,7 @@ impl<'a> RxContext<'a> {
             tapped: shared.taps.now(),
             last: None,
             local: None,
+            reader: None,
         }
     }
 
@@ -394,6 +410,10 @@ impl<'a> RxContext<'a> {
         bytes: &'p mut [u8],
         tun_writer: &mut TunWriter<'p>,
     ) -> RxVerdict {
+        // Before the hold, so that one thread puts all packets of an SA there, in order.
+        if self.reader.is_some() && self.hands_off(kind, meta, bytes) {
+            return RxVerdict::Inconclusive;
+        }
         if let Some(hold) = self.holds.of(meta.local.ip()) {
             hold.push(HeldPacket::Outer(OuterDatagram {
                 kind,
@@ -651,7 +671,11 @@ fn note_remote(
     seq: u64,
 ) {
     let is_newest = child.inbound.refuses_replays() && seq >= child.inbound.right_edge();
-    if !is_newest || !child.path.load().saw(remote) {
+    let path = child.path.load();
+    // strongSwan can give each per-CPU SA a source port of its own, at which it does not listen.
+    let has_own_port = child.per_cpu.as_ref().is_some_and(|group| group.has_cpu())
+        && path.seen() != Some(path.outer.remote);
+    if !is_newest || !path.saw(remote) || has_own_port {
         return;
     }
     // Advisory: liveness checks and the next move come from the same address.

@@ -204,7 +204,7 @@ fn packets_find_a_sender_all_the_time() {
     let now = Instant::now();
     let tables = SaTables::default();
     tables.install(&child_sa(0x1000), now).unwrap();
-    let done = std::sync::atomic::AtomicBool::new(false);
+    let done = AtomicBool::new(false);
     // Both begin together, however slow this machine is.
     let begin = std::sync::Barrier::new(2);
     std::thread::scope(|scope| {
@@ -229,4 +229,50 @@ fn packets_find_a_sender_all_the_time() {
         }
         done.store(true, Ordering::Relaxed);
     });
+}
+
+#[test]
+fn each_worker_sends_on_its_own_sa_or_on_the_fallback() {
+    let (tables, now) = (SaTables::new(3), Instant::now());
+    let member = |spi_in: u32, cpu| ChildSa {
+        per_cpu: Some(evergate_model::PerCpu { group: 7, cpu }),
+        created_at: spi_in.into(),
+        ..child_sa(spi_in)
+    };
+    let senders = || {
+        let packet = packet("10.1.0.1", "10.2.0.1");
+        let of = |worker| tables.outbound_for(worker, Lane::default(), &packet);
+        [0, 1, 2].map(|worker| of(worker).map_or(0, |child| child.spi_in))
+    };
+    for (spi_in, cpu) in [(1000, None), (1001, Some(0)), (1009, Some(9))] {
+        tables.install(&member(spi_in, cpu), now).unwrap();
+    }
+    let mut unproven = member(1002, Some(1));
+    unproven.defer_for = Duration::from_secs(5);
+    tables.install(&unproven, now).unwrap();
+    assert_eq!(senders(), [1001, 1000, 1000]);
+    tables.sweep(now + unproven.defer_for);
+    assert_eq!(senders(), [1001, 1002, 1000]);
+    let mut rekeyed = member(1010, Some(0));
+    rekeyed.outbound_active = false;
+    tables.install(&rekeyed, now).unwrap();
+    assert_eq!(senders(), [1001, 1002, 1000]);
+    tables.set_outbound(1010, true).unwrap();
+    assert_eq!(senders(), [1010, 1002, 1000]);
+    let receiver = |spi| tables.inbound(spi)?.per_cpu.as_ref().map(|m| m.receiver());
+    assert!(receiver(1001) == receiver(1010) && receiver(1001) != receiver(1002));
+    for spi_in in [1001, 1010, 1000] {
+        tables.remove(spi_in, now).unwrap();
+    }
+    assert_eq!(
+        senders(),
+        [1009, 1002, 1009],
+        "without a fallback, any will do"
+    );
+    assert!(tables.spreads_inbound());
+    for spi_in in [1002, 1009] {
+        tables.remove(spi_in, now).unwrap();
+    }
+    tables.sweep(now);
+    assert!(senders() == [0; 3] && !tables.spreads_inbound());
 }

@@ -209,12 +209,14 @@ impl TxWorker {
         held: impl FnOnce(&crate::Hold),
     ) -> Option<TxRoute> {
         let tables = &self.shared.tables;
-        let child = tables.outbound(self.lane, &inner.selectors).or_else(|| {
-            // An ICMP error uses the SA that a reply to the quoted packet would use (RFC
-            // 4301 §6.2).
-            let answers = icmp::reply_selectors(bytes, inner)?;
-            tables.outbound(self.lane, &answers)
-        });
+        let child = tables
+            .outbound_for(self.worker, self.lane, &inner.selectors)
+            .or_else(|| {
+                // An ICMP error uses the SA that a reply to the quoted packet would use (RFC
+                // 4301 §6.2).
+                let answers = icmp::reply_selectors(bytes, inner)?;
+                tables.outbound_for(self.worker, self.lane, &answers)
+            });
         let Some(child) = child else {
             self.no_child(&inner.selectors, count);
             return None;
@@ -462,7 +464,10 @@ impl TxWorker {
         count: usize,
         bytes: &[u8],
     ) -> Attempt {
-        let sends_now = self.shared.tables.outbound(self.lane, packet);
+        let sends_now = self
+            .shared
+            .tables
+            .outbound_for(self.worker, self.lane, packet);
         if sends_now.is_some_and(|other| !Arc::ptr_eq(&other, child)) {
             return Attempt::Superseded;
         }

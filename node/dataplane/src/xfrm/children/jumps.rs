@@ -37,7 +37,12 @@ impl Children {
     /// The limit is lowered first, so that the state cannot reach the number that it will jump to,
     /// however long this process stalls. Number and packet count are then set in one step.
     fn skip_in_place(&mut self, spi_in: u32, count: u64) -> Result<bool, PlaneError> {
-        let id = StateId::outbound(&self.child(spi_in)?.sa);
+        let child = self.child(spi_in)?;
+        // The state of one CPU is simply replaced: the fallback SA stands in for it meanwhile.
+        if child.sa.per_cpu.is_some_and(|place| place.cpu.is_some()) {
+            return Ok(false);
+        }
+        let id = StateId::outbound(&child.sa);
         // A network card may keep a copy of the number.
         let Some(before) = self.report(id)?.filter(|r| !r.offloaded) else {
             return Ok(false);

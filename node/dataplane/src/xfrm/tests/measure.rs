@@ -55,6 +55,7 @@ fn child(n: u32, gate: &Arc<Gate>) -> ChildSa {
         marks: Marks::default(),
         interface: None,
         priority: 0,
+        per_cpu: None,
         offload: HwOffload::No,
         source_hint: None,
         gate: Arc::clone(gate),

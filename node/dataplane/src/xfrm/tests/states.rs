@@ -41,6 +41,7 @@ fn child(encapsulation: Encapsulation) -> ChildSa {
         marks: Marks::default(),
         interface: None,
         priority: 0,
+        per_cpu: None,
         offload: HwOffload::No,
         source_hint: None,
         gate: Arc::new(Gate::default()),

@@ -582,6 +582,8 @@ pub(super) fn policy(local: &str, remote: &str, n: u8) -> Policy {
                 interface: None,
                 priority: 0,
                 wesp: crate::policy::Wesp::No,
+                per_cpu_sas: false,
+                max_per_cpu_sas: 64,
                 hw_offload: HwOffload::No,
                 inactivity: Duration::ZERO,
                 updown: None,

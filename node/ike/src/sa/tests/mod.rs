@@ -15,6 +15,7 @@ mod fragments;
 mod hybrid;
 mod initiation;
 mod mobike;
+mod per_cpu;
 mod ppk;
 mod qcd;
 mod reauthentication;
