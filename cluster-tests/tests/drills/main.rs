@@ -48,6 +48,7 @@ mod diagnosis;
 mod doctor;
 mod documents;
 mod eap;
+mod encrypted_dns;
 mod entitlement;
 mod establish;
 #[path = "../field/mod.rs"]

@@ -129,6 +129,7 @@ fn of_pool(policy: &Policy, pool: &Pool) -> Settings {
         ("groups", list(&pool.groups)),
         ("gateway", list(pool.gateway.map(gateway))),
         ("dns", list(&pool.dns)),
+        ("encrypted_dns", list(&pool.encrypted_dns)),
         ("domains", list(&pool.domains)),
         ("nbns", list(&pool.nbns)),
         (

@@ -23,6 +23,7 @@ use ipnet::IpNet;
 use serde::Deserialize;
 use std::{
     net::{IpAddr, SocketAddr},
+    num::NonZeroU16,
     path::PathBuf,
     time::Duration,
 };
@@ -605,6 +606,8 @@ pub(super) struct PoolTable {
     #[serde(default)]
     pub(super) dns: Vec<Text<IpAddr>>,
     #[serde(default)]
+    pub(super) encrypted_dns: Vec<Spanned<EncryptedDnsTable>>,
+    #[serde(default)]
     pub(super) domains: Vec<Text<Domain>>,
     #[serde(default)]
     pub(super) nbns: Vec<Text<NetbiosServer>>,
@@ -620,6 +623,19 @@ pub(super) struct PoolTable {
     pub(super) client_to_client: Option<bool>,
     #[serde(default)]
     pub(super) dhcp_inform: bool,
+}
+
+/// `[[pools.NAME.encrypted_dns]]`: a resolver that speaks DNS over TLS, HTTPS or QUIC.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct EncryptedDnsTable {
+    pub(super) name: Text<Domain>,
+    pub(super) addrs: Vec<Text<IpAddr>>,
+    pub(super) alpn: Option<Vec<String>>,
+    pub(super) port: Option<NonZeroU16>,
+    pub(super) dohpath: Option<String>,
+    pub(super) priority: Option<NonZeroU16>,
+    pub(super) cert: Option<Spanned<PathBuf>>,
 }
 
 fn state_dir() -> PathBuf {

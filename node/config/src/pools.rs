@@ -1,5 +1,6 @@
 //! `[pools.NAME]`: validation of a pool, alone and beside the others.
 
+mod encrypted_dns;
 #[cfg(test)]
 mod tests;
 mod values;
@@ -15,7 +16,7 @@ use crate::{
 use evergate_ike::{
     identity::Identity,
     policy::{GatewayConfig, Pool},
-    wire::CfgAttrType,
+    wire::{CfgAttrType, EncryptedResolver},
 };
 use evergate_model::GatewayId;
 use ipnet::IpNet;
@@ -25,11 +26,11 @@ use toml::Spanned;
 /// The settings that a pool sends to a peer. Those of two pools fit into one CP payload.
 const MAX_SETTINGS: usize = 120;
 
-/// Bytes of its domains and further attributes together: a few fragments of IKE_AUTH.
+/// Bytes of its domains, encrypted resolvers and further attributes: a few fragments of IKE_AUTH.
 const MAX_SETTINGS_LEN: usize = 4096;
 
 /// The attributes that have a key of their own, or that are sent only as an answer.
-const HAVE_KEYS: [(u16, &str); 10] = [
+const HAVE_KEYS: [(u16, &str); 13] = [
     (1, "addrs"),
     (2, "netmask"),
     (3, "dns"),
@@ -40,6 +41,9 @@ const HAVE_KEYS: [(u16, &str); 10] = [
     (14, "none: it is answered when asked for"),
     (15, "subnet"),
     (25, "domains"),
+    (27, "encrypted_dns"),
+    (28, "encrypted_dns"),
+    (29, "cert in encrypted_dns"),
 ];
 
 impl Validator<'_> {
@@ -75,6 +79,7 @@ impl Validator<'_> {
             groups: table.groups,
             gateway: table.gateway.map(|name| self.pool_gateway(&name, gateways)),
             dns: table.dns.into_iter().map(|t| t.0).collect(),
+            encrypted_dns: self.encrypted_dns(table.encrypted_dns),
             domains: table.domains.into_iter().map(|t| t.0.0).collect(),
             nbns: table.nbns.into_iter().map(|t| t.0.0).collect(),
             prefix_len: table.netmask.map(|mask| self.prefix_len(&mask, first)),
@@ -166,15 +171,18 @@ impl Validator<'_> {
     /// Checks what peers are told, as a whole.
     fn settings(&mut self, pool: &Pool, span: Range<usize>) {
         let count = pool.dns.len() + pool.domains.len() + pool.nbns.len() + pool.subnets.len();
+        let encrypted = EncryptedResolver::reply(&Vec::from_iter(&pool.encrypted_dns), |_| true);
         let values = pool.attributes.iter().map(|(_, value)| value.len());
+        let values = values.chain(encrypted.iter().map(|attribute| attribute.value.len()));
         let len: usize = values.chain(pool.domains.iter().map(String::len)).sum();
-        if count + pool.attributes.len() > MAX_SETTINGS || len > MAX_SETTINGS_LEN {
+        if count + encrypted.len() + pool.attributes.len() > MAX_SETTINGS || len > MAX_SETTINGS_LEN
+        {
             let what = format!(
                 "the pool has too much to tell peers, expected up to {MAX_SETTINGS} servers, domains, subnets and attributes, the domains and attributes with {MAX_SETTINGS_LEN} bytes in all"
             );
             self.error(span.clone(), what);
         }
-        if !pool.domains.is_empty() && pool.dns.is_empty() {
+        if !pool.domains.is_empty() && pool.dns.is_empty() && encrypted.is_empty() {
             let what = "domains are sent only with a DNS server, expected dns beside them";
             self.problem(span.clone(), Severity::Warning, what);
         }

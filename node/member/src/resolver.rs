@@ -7,12 +7,15 @@
 use crate::gateways::Gateways;
 use anyhow::{Context, ensure};
 use evergate_config::{MemberTable, ResolverKind};
-use evergate_ike::record::{AnyPhase, DnsSettings, Record};
+use evergate_ike::{
+    record::{AnyPhase, DnsSettings, Record},
+    wire::EncryptedResolver,
+};
 use evergate_model::selector::TrafficSelector;
 use evergate_state::State;
 use std::{
     env, fs,
-    net::IpAddr,
+    net::{IpAddr, SocketAddr},
     path::{Path, PathBuf},
     process::Stdio,
     sync::Arc,
@@ -44,6 +47,9 @@ const IN_USE: &str = "resolver-in-use";
 /// The domain that stands for all.
 const ROOT: &str = ".";
 
+/// The ALPN identifier and the usual port of DNS over TLS (RFC 7858).
+const DOT: (&str, u16) = ("dot", 853);
+
 /// A program that configures the resolver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Tool {
@@ -55,7 +61,28 @@ enum Tool {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Wanted {
     servers: Vec<IpAddr>,
+    /// Servers for DNS over TLS, each with the name in its certificate. Empty unless every tunnel
+    /// has one, because a device has TLS for all its servers or for none.
+    over_tls: Vec<(SocketAddr, String)>,
     domains: Vec<String>,
+}
+
+impl Wanted {
+    /// The servers that this program is given, in its notation, and whether they have TLS. Those
+    /// that encrypt are preferred (RFC 9464 §4).
+    fn servers_for(&self, tool: Tool) -> (Vec<String>, bool) {
+        if tool == Tool::Resolvectl && !self.over_tls.is_empty() {
+            let all = self
+                .over_tls
+                .iter()
+                .map(|(at, name)| format!("{at}#{name}"));
+            return (all.collect(), true);
+        }
+        (
+            self.servers.iter().map(ToString::to_string).collect(),
+            false,
+        )
+    }
 }
 
 /// This host's resolver.
@@ -65,6 +92,8 @@ pub(crate) struct Resolver {
     in_use: PathBuf,
     /// The process that withdraws our settings.
     guard: Option<Child>,
+    /// Whether the device may have been set to DNS over TLS.
+    has_tls: bool,
 }
 
 impl Resolver {
@@ -75,6 +104,7 @@ impl Resolver {
             tun: tun.to_owned(),
             in_use: member.state_dir.join(IN_USE),
             guard: None,
+            has_tls: false,
         }
     }
 
@@ -96,7 +126,9 @@ impl Resolver {
 
     /// Changes the settings, and returns them unless that failed.
     async fn change(&mut self, wanted: Wanted) -> Option<Wanted> {
-        let Wanted { servers, domains } = &wanted;
+        let Wanted {
+            servers, domains, ..
+        } = &wanted;
         let Some(tool) = Tool::choose(self.kind) else {
             if self.kind == ResolverKind::Auto && !servers.is_empty() {
                 warn!(
@@ -106,6 +138,13 @@ impl Resolver {
             }
             return Some(wanted);
         };
+        let (servers, _) = wanted.servers_for(tool);
+        if servers.is_empty() && !domains.is_empty() {
+            warn!(
+                event = "resolver-failed",
+                "peers have named only encrypted DNS servers that this host's resolver cannot use"
+            );
+        }
         let done = match servers.is_empty() {
             true => timeout(RUN_TIMEOUT, self.withdraw(tool)).await,
             false => timeout(RUN_TIMEOUT, self.give(tool, &wanted)).await,
@@ -119,12 +158,18 @@ impl Resolver {
         }
         info!(
             event = "resolver-changed",
-            "DNS servers from peers: {servers:?}, for {domains:?}"
+            "DNS servers from peers: [{}], for {domains:?}",
+            servers.join(", ")
         );
         Some(wanted)
     }
 
     async fn give(&mut self, tool: Tool, wanted: &Wanted) -> anyhow::Result<()> {
+        let (_, has_tls) = wanted.servers_for(tool);
+        if self.has_tls && !has_tls {
+            self.withdraw(tool).await?;
+        }
+        self.has_tls = has_tls;
         if self.guard.is_none() {
             fs::write(&self.in_use, "").context("cannot write to the state directory")?;
             self.guard = Some(guard(&tool.withdrawal(&self.tun))?);
@@ -168,7 +213,7 @@ impl Tool {
 
     /// The commands that install these settings, each with its input.
     fn commands(self, tun: &str, wanted: &Wanted) -> Vec<(Vec<String>, String)> {
-        let servers = wanted.servers.iter().map(ToString::to_string);
+        let (servers, has_tls) = wanted.servers_for(self);
         match self {
             Self::Resolvectl => {
                 // With a tilde a domain only routes queries, and completes no names.
@@ -179,13 +224,14 @@ impl Tool {
                         String::new(),
                     )
                 };
-                vec![
-                    command("domain", domains.collect()),
-                    command("dns", servers.collect()),
-                ]
+                let mut all = vec![command("domain", domains.collect())];
+                all.extend(has_tls.then(|| command("dnsovertls", words(&["yes"]))));
+                all.push(command("dns", servers));
+                all
             }
             Self::Resolvconf => {
-                let mut input: Vec<String> = servers.map(|a| format!("nameserver {a}\n")).collect();
+                let lines = servers.iter().map(|a| format!("nameserver {a}\n"));
+                let mut input: Vec<String> = lines.collect();
                 let named = wanted.domains.iter().filter(|domain| *domain != ROOT);
                 let named: Vec<&str> = named.map(String::as_str).collect();
                 if !named.is_empty() {
@@ -301,6 +347,20 @@ fn settings_of(record: &Record) -> Option<DnsSettings> {
     Some(settings)
 }
 
+/// The servers that systemd-resolved can use. It has neither HTTPS nor QUIC, and cannot check the
+/// digest of a key, without which a server that has one must not be used (RFC 9464 §4).
+fn over_tls(resolvers: &[EncryptedResolver]) -> Vec<(SocketAddr, String)> {
+    let mut all = Vec::new();
+    for resolver in resolvers {
+        if resolver.spki_sha256.is_none() && resolver.alpn.iter().any(|p| p == DOT.0) {
+            let port = resolver.port.unwrap_or(DOT.1);
+            let addresses = resolver.addresses.iter();
+            all.extend(addresses.map(|a| (SocketAddr::new(*a, port), resolver.name.clone())));
+        }
+    }
+    all
+}
+
 fn merged<'a>(all: impl Iterator<Item = &'a DnsSettings>) -> Wanted {
     fn add<T: Clone + PartialEq>(to: &mut Vec<T>, more: &[T]) {
         for one in more {
@@ -310,7 +370,16 @@ fn merged<'a>(all: impl Iterator<Item = &'a DnsSettings>) -> Wanted {
         }
     }
     let (mut wanted, root) = (Wanted::default(), [ROOT.to_owned()]);
-    for DnsSettings { servers, domains } in all {
+    let mut all_have_tls = true;
+    for DnsSettings {
+        servers,
+        encrypted,
+        domains,
+    } in all
+    {
+        let over_tls = over_tls(encrypted);
+        all_have_tls &= !over_tls.is_empty();
+        add(&mut wanted.over_tls, &over_tls);
         add(&mut wanted.servers, servers);
         add(
             &mut wanted.domains,
@@ -320,6 +389,9 @@ fn merged<'a>(all: impl Iterator<Item = &'a DnsSettings>) -> Wanted {
                 &domains[..]
             },
         );
+    }
+    if !all_have_tls {
+        wanted.over_tls.clear();
     }
     wanted
 }
@@ -332,6 +404,7 @@ mod tests {
     fn a_tunnel_without_domains_gets_all_queries() {
         let settings = |server: &str, domains: &[&str]| DnsSettings {
             servers: vec![server.parse().unwrap()],
+            encrypted: Vec::new(),
             domains: words(domains),
         };
         let (split, full) = (
@@ -353,5 +426,29 @@ mod tests {
             lines(Tool::Resolvconf),
             "resolvconf -a lo.t0\nnameserver 10.1.0.53\nnameserver fd02::53\nsearch corp.test\n"
         );
+    }
+
+    #[test]
+    fn tls_is_used_if_every_tunnel_has_a_server_that_needs_no_more() {
+        let settings = |alpn: &str, spki_sha256| DnsSettings {
+            servers: vec![[10, 1, 0, 53].into()],
+            encrypted: vec![EncryptedResolver {
+                name: "dns.test".into(),
+                addresses: vec!["fd01::53".parse().unwrap()],
+                alpn: words(&[alpn]),
+                spki_sha256,
+                ..EncryptedResolver::default()
+            }],
+            domains: Vec::new(),
+        };
+        let (tls, plain) = (settings("dot", None), (words(&["10.1.0.53"]), false));
+        let wanted = merged([&tls].into_iter());
+        let encrypted = (words(&["[fd01::53]:853#dns.test"]), true);
+        assert_eq!(wanted.servers_for(Tool::Resolvectl), encrypted);
+        assert_eq!(wanted.servers_for(Tool::Resolvconf), plain);
+        for other in [settings("h2", None), settings("dot", Some([7; 32]))] {
+            let wanted = merged([&tls, &other].into_iter());
+            assert_eq!(wanted.servers_for(Tool::Resolvectl), plain);
+        }
     }
 }

@@ -78,3 +78,33 @@ fn wrong_settings_are_refused_with_their_cause() {
         assert!(said.contains(expected), "{line}: {said}");
     }
 }
+
+#[test]
+fn encrypted_resolvers_have_defaults_and_are_checked() {
+    let with = |more: &str| {
+        let table = "[[pools.p.encrypted_dns]]\nname = 'DNS.test.'";
+        pool(&format!(
+            "addrs = '10.9.0.0/24'\n{table}\naddrs = ['10.1.0.53']\n{table}\n{more}"
+        ))
+    };
+    let second = "addrs = ['fd01::53']\nalpn = ['h2']\ndohpath = '/q{?dns}'\nport = 8443";
+    let all = with(second).unwrap().encrypted_dns;
+    assert_eq!(
+        Vec::from_iter(all.iter().map(ToString::to_string)),
+        [
+            "1 dns.test addrs=10.1.0.53 alpn=dot",
+            "2 dns.test addrs=fd01::53 alpn=h2 port=8443 dohpath=/q{?dns}"
+        ]
+    );
+    for (old, new, expected) in [
+        ("'fd01::53'", "", "invalid addrs"),
+        ("'h2'", "'h 2'", "invalid alpn"),
+        ("'h2'", "'doq'", "invalid dohpath"),
+        ("{?dns}", "", "invalid dohpath"),
+        ("port = 8443", "priority = 0", "nonzero"),
+        ("port = 8443", "cert = 'absent.pem'", "cannot read"),
+    ] {
+        let said = with(&second.replace(old, new)).unwrap_err();
+        assert!(said.contains(expected), "{new}: {said}");
+    }
+}

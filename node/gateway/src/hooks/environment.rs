@@ -189,6 +189,9 @@ impl HookContext {
                 }
             }
             set("PLUTO_PEER_DOMAIN_INFO", dns.domains.join(" "));
+            for (number, resolver) in (1..).zip(&dns.encrypted) {
+                set(&format!("EVERGATE_ENCDNS_{number}"), resolver.to_string());
+            }
         }
         if self.encapsulated {
             set("PLUTO_UDP_ENC", self.remote.port().to_string());

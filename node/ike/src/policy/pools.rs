@@ -4,7 +4,7 @@ use super::{ChildConfig, Connection, Policy};
 use crate::{
     identity::{IdPattern, Identity},
     record::{AnyPhase, Login, Record},
-    wire::CfgAttrType,
+    wire::{CfgAttrType, EncryptedResolver},
 };
 use evergate_model::{
     GatewayId,
@@ -40,6 +40,9 @@ pub struct Pool {
     pub gateway: Option<GatewayId>,
     /// DNS servers for the peers.
     pub dns: Vec<IpAddr>,
+    /// DNS servers that encrypt, for the peers that ask for them (RFC 9464).
+    #[serde(default)]
+    pub encrypted_dns: Vec<EncryptedResolver>,
     /// The domains that those servers are for (RFC 8598).
     #[serde(default)]
     pub domains: Vec<String>,
@@ -81,6 +84,7 @@ impl Pool {
             groups: Vec::new(),
             gateway: None,
             dns: Vec::new(),
+            encrypted_dns: Vec::new(),
             domains: Vec::new(),
             nbns: Vec::new(),
             prefix_len: None,
@@ -265,6 +269,15 @@ impl<'a> PoolClient<'a> {
             Some(login) => login.grant.dns.clone(),
             None => pools.iter().flat_map(|pool| &pool.dns).copied().collect(),
         }
+    }
+
+    /// The encrypted DNS servers of these pools, unless RADIUS names servers: the peer would prefer
+    /// them to those.
+    pub fn encrypted_dns<'p>(&self, pools: &[&'p Pool]) -> Vec<&'p EncryptedResolver> {
+        if self.login.is_some_and(|login| !login.grant.dns.is_empty()) {
+            return Vec::new();
+        }
+        pools.iter().flat_map(|pool| &pool.encrypted_dns).collect()
     }
 
     /// The pools of its connection that lease at its gateway.

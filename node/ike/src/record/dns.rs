@@ -1,5 +1,6 @@
 //! The name servers that a peer has given us.
 
+use crate::wire::EncryptedResolver;
 use serde::{Deserialize, Serialize};
 use std::net::IpAddr;
 
@@ -8,6 +9,8 @@ use std::net::IpAddr;
 pub struct DnsSettings {
     /// The servers, in order of preference.
     pub servers: Vec<IpAddr>,
+    /// Servers that encrypt (RFC 9464), in order of preference. They come before the others.
+    pub encrypted: Vec<EncryptedResolver>,
     /// The domains that they resolve (RFC 8598); all, if there is none. Each is a valid host name,
     /// so it is safe in a command line.
     pub domains: Vec<String>,

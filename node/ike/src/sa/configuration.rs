@@ -1,13 +1,13 @@
-//! The configuration payload (RFC 7296 §2.19, §3.15; RFC 8598): virtual addresses, and the settings
-//! that come with them.
+//! The configuration payload (RFC 7296 §2.19, §3.15; RFC 8598; RFC 9464): virtual addresses, and
+//! the settings that come with them.
 
 use super::Question;
 use crate::{
     policy::{Pool, PoolClient, Unique},
     record::DnsSettings,
     wire::{
-        CfgAttrType, CfgAttribute, CfgType, Configuration, MAX_CFG_ATTRIBUTES, Payload,
-        is_host_name,
+        CfgAttrType, CfgAttribute, CfgType, Configuration, EncryptedResolver, MAX_CFG_ATTRIBUTES,
+        Payload, is_host_name,
     },
 };
 use ipnet::{IpNet, Ipv4Net};
@@ -17,7 +17,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 const MAX_DNS_ENTRIES: usize = 32;
 
 /// The attributes that a pool has settings for.
-const SUPPORTED: [CfgAttrType; 10] = [
+const SUPPORTED: [CfgAttrType; 13] = [
     CfgAttrType::INTERNAL_IP4_ADDRESS,
     CfgAttrType::INTERNAL_IP4_NETMASK,
     CfgAttrType::INTERNAL_IP4_DNS,
@@ -28,6 +28,9 @@ const SUPPORTED: [CfgAttrType; 10] = [
     CfgAttrType::SUPPORTED_ATTRIBUTES,
     CfgAttrType::INTERNAL_IP6_SUBNET,
     CfgAttrType::INTERNAL_DNS_DOMAIN,
+    CfgAttrType::ENCDNS_IP4,
+    CfgAttrType::ENCDNS_IP6,
+    CfgAttrType::ENCDNS_DIGEST_INFO,
 ];
 
 /// The CFG_REQUEST among these payloads.
@@ -76,7 +79,8 @@ pub(super) fn question(
 /// The configuration for a peer: its addresses, and the settings of their pools.
 ///
 /// Settings are sent unasked (RFC 7296 §3.15.1), because Windows never asks for a netmask and no
-/// client can be relied on to ask for subnets. Domains are the exception (RFC 8598 §3.1).
+/// client can be relied on to ask for subnets. Domains (RFC 8598 §3.1) and encrypted DNS (RFC 9464
+/// §4) are the exceptions.
 pub(super) fn reply(
     client: &PoolClient<'_>,
     request: &Configuration,
@@ -94,8 +98,11 @@ pub(super) fn reply(
         IpAddr::V4(a) => attribute(CfgAttrType::INTERNAL_IP4_DNS, &a.octets()),
         IpAddr::V6(a) => attribute(CfgAttrType::INTERNAL_IP6_DNS, &a.octets()),
     }));
-    // A domain needs a server (RFC 8598 §3.2).
-    if asks(CfgAttrType::INTERNAL_DNS_DOMAIN) && !servers.is_empty() {
+    let encrypted = EncryptedResolver::reply(&client.encrypted_dns(&pools), asks);
+    let has_server = !servers.is_empty() || !encrypted.is_empty();
+    all.extend(encrypted);
+    // A domain needs a server (RFC 8598 §3.2) of either kind (RFC 9464 §4).
+    if asks(CfgAttrType::INTERNAL_DNS_DOMAIN) && has_server {
         let domains = pools.iter().flat_map(|pool| &pool.domains);
         all.extend(domains.map(|d| attribute(CfgAttrType::INTERNAL_DNS_DOMAIN, d.as_bytes())));
     }
@@ -228,12 +235,13 @@ pub(super) fn dns(reply: &Configuration) -> Option<DnsSettings> {
     let servers = all().filter_map(server).filter(|a| !a.is_unspecified());
     let settings = DnsSettings {
         servers: servers.take(MAX_DNS_ENTRIES).collect(),
+        encrypted: EncryptedResolver::announced(&reply.attributes),
         domains: all().filter_map(domain).take(MAX_DNS_ENTRIES).collect(),
     };
-    (!settings.servers.is_empty()).then_some(settings)
+    (!settings.servers.is_empty() || !settings.encrypted.is_empty()).then_some(settings)
 }
 
-/// Asks for these virtual addresses, and for DNS servers with their domains.
+/// Asks for these virtual addresses, and for DNS servers of both kinds with their domains.
 pub(super) fn request(vips: &[IpAddr]) -> Configuration {
     let mut attributes = Vec::new();
     for vip in vips {
@@ -259,6 +267,14 @@ pub(super) fn request(vips: &[IpAddr]) -> Configuration {
         });
     }
     attributes.push(attribute(CfgAttrType::INTERNAL_DNS_DOMAIN, &[]));
+    let families = [
+        (true, CfgAttrType::ENCDNS_IP4),
+        (false, CfgAttrType::ENCDNS_IP6),
+    ];
+    let own = |(v4, kind): (bool, _)| vips.iter().any(|a| a.is_ipv4() == v4).then_some(kind);
+    attributes.extend(EncryptedResolver::request(
+        families.into_iter().filter_map(own),
+    ));
     Configuration {
         kind: CfgType::REQUEST,
         attributes,

@@ -5,6 +5,7 @@
 
 mod codec;
 mod cursor;
+mod encrypted_dns;
 mod header;
 mod limits;
 mod payload;
@@ -15,6 +16,7 @@ mod types;
 
 pub(crate) use codec::skim;
 pub use codec::{emit, emit_chain, parse_chain};
+pub use encrypted_dns::*;
 pub use header::*;
 pub use limits::*;
 pub use payload::*;

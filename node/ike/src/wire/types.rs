@@ -334,6 +334,12 @@ iana! {
         INTERNAL_IP6_SUBNET = 15,
         /// A domain that the DNS servers are for (RFC 8598 §4.1).
         INTERNAL_DNS_DOMAIN = 25,
+        /// An encrypted DNS resolver with IPv4 addresses (RFC 9464 §3.1).
+        ENCDNS_IP4 = 27,
+        /// An encrypted DNS resolver with IPv6 addresses.
+        ENCDNS_IP6 = 28,
+        /// The hash of such a resolver's public key (RFC 9464 §3.2).
+        ENCDNS_DIGEST_INFO = 29,
     }
 }
 

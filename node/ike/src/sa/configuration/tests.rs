@@ -194,3 +194,31 @@ fn only_well_formed_servers_and_domains_are_taken_from_a_reply() {
     assert_eq!(settings.domains, ["corp.test"]);
     assert_eq!(settings.servers.len(), MAX_DNS_ENTRIES);
 }
+
+#[test]
+fn encrypted_dns_is_for_clients_that_ask_in_its_family_and_is_enough_for_a_domain() {
+    let (mut policy, carol) = (policy(), "carol.test".parse().unwrap());
+    let east = &mut policy.pools[0];
+    (east.dns, east.domains) = (Vec::new(), vec!["corp.test".into()]);
+    east.encrypted_dns = vec![EncryptedResolver {
+        priority: 1,
+        name: "dns.corp.test".into(),
+        addresses: vec![ip("10.1.0.53")],
+        spki_sha256: Some([7; 32]),
+        ..EncryptedResolver::default()
+    }];
+    let kinds = |login: Option<&Login>, asked: &[u16]| -> Vec<u16> {
+        let got = answered(&client(&policy, &carol, login), asked, &["10.9.1.1"]);
+        got.into_iter().map(|(kind, _)| kind).collect()
+    };
+    assert_eq!(kinds(None, &[25, 27, 28]), [1, 27, 29, 25]);
+    assert_eq!(kinds(None, &[25, 28, 29]), [1]);
+    let grant = Grant {
+        dns: vec![ip("10.2.0.53")],
+        ..Grant::default()
+    };
+    assert_eq!(kinds(Some(&login(true, grant)), &[27]), [1, 3]);
+    let (carol, ours) = (client(&policy, &carol, None), request(&[ip("0.0.0.0")]));
+    let taken = dns(&reply(&carol, &ours, &[ip("10.9.1.1")])).unwrap();
+    assert_eq!(taken.encrypted, policy.pools[0].encrypted_dns);
+}
