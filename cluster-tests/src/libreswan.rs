@@ -15,12 +15,13 @@ use std::fs;
 use std::path::Path;
 
 /// Starts pluto with its files in the directory $0. A library there is preloaded from /run, since
-/// that directory may forbid programs.
+/// that directory may forbid programs. A resolv.conf there replaces the machine's.
 const START: &str = r#"mount -t tmpfs run /run && mkdir /run/pluto && cd "$0" &&
 certutil -N -d "sql:$0" --empty-password &&
 if [ -e own.p12 ]; then
     certutil -A -d "sql:$0" -n root -t CT,, -i root.pem && pk12util -d "sql:$0" -i own.p12 -W ""
 fi &&
+if [ -e resolv.conf ]; then mount --bind resolv.conf /etc/resolv.conf; fi &&
 if [ -e without_esp.so ]; then cp without_esp.so /run && export LD_PRELOAD=/run/without_esp.so; fi &&
 exec /usr/libexec/ipsec/pluto --nofork --stderrlog --config "$0/ipsec.conf" \
     --secretsfile "$0/ipsec.secrets" --ipsecdir "$0" --nssdir "$0""#;
@@ -28,15 +29,12 @@ exec /usr/libexec/ipsec/pluto --nofork --stderrlog --config "$0/ipsec.conf" \
 /// Runs a command with the programs of the package in $1 where pluto looks for its helpers.
 const UNPACKED: &str = r#"mount --bind "$1/usr/libexec" /usr/libexec && shift 2 && exec "$@""#;
 
-/// What every drill's configuration begins with.
-const CONF: &str = "config setup
-    dnssec-enable=no
-conn c1
+/// What every drill's connection begins with.
+const CONF: &str = "conn c1
     auto=add
     leftid=@peer1.test
     leftupdown=/bin/true
     right=192.0.2.2
-    rightid=@gw.test
 ";
 
 /// A release of Libreswan.
@@ -55,6 +53,10 @@ pub struct Setup<'a> {
     pub release: Release,
     /// The lines of its connection `c1`, apart from identities and the gateway's address.
     pub lines: &'a [&'a str],
+    /// The lines of its `config setup`.
+    pub options: &'a [&'a str],
+    /// The gateway's identity.
+    pub gateway: &'a str,
     /// Its certificate, which `leftcert=own` names. The root of that is trusted.
     pub certificate: Option<&'a Certificate>,
     /// Whether the kernel has ESP. Otherwise pluto is made to believe so.
@@ -68,6 +70,8 @@ impl<'a> Setup<'a> {
         Self {
             release,
             lines,
+            options: &["dnssec-enable=no"],
+            gateway: "gw.test",
             certificate: None,
             has_esp: false,
         }
@@ -76,8 +80,11 @@ impl<'a> Setup<'a> {
     fn write(&self, dir: &Path) -> Result<()> {
         let path = |name: &str| dir.join(name).display().to_string();
         let lines = self.lines.join("\n    ");
-        fs::write(path("ipsec.conf"), format!("{CONF}    {lines}\n"))?;
-        let secret = format!("@peer1.test @gw.test : PSK \"{SECRET}\"\n");
+        let (options, gateway) = (self.options.join("\n    "), self.gateway);
+        let conf =
+            format!("config setup\n    {options}\n{CONF}    rightid=@{gateway}\n    {lines}\n");
+        fs::write(path("ipsec.conf"), conf)?;
+        let secret = format!("@peer1.test @{gateway} : PSK \"{SECRET}\"\n");
         fs::write(path("ipsec.secrets"), secret)?;
         if let Some(own) = self.certificate {
             fs::copy(&own.root, path("root.pem"))?;
@@ -123,7 +130,7 @@ impl Libreswan {
             process,
             release: setup.release,
         };
-        peer.logs("added IKEv2 connection", 1)?;
+        peer.logs("added IKEv", 1)?;
         peer.logs("loading secrets", 1)?;
         Ok(peer)
     }
@@ -142,10 +149,28 @@ impl Libreswan {
         })
     }
 
+    /// Its key as `showhostkey` prints it for a zone file, without the owner's name.
+    pub fn ipseckey(&self) -> Result<String> {
+        let dir = self.process.log_path().parent().and_then(Path::to_str);
+        let database = ["--nssdir", dir.context("path")?];
+        let show = |what: &[&str]| self.helper("showhostkey", &[what, &database].concat());
+        let list = show(&["--list"])?;
+        let id = list.split_whitespace().last().context("it has no key")?;
+        let line = show(&["--ipseckey", "--ckaid", id])?;
+        let (_, record) = line.split_once(char::is_whitespace).context("no record")?;
+        Ok(record.to_owned())
+    }
+
     fn ask(&self, arguments: &[&str]) -> Result<String> {
+        self.helper("whack", arguments)
+    }
+
+    /// Runs one of its programs where pluto runs.
+    fn helper(&self, program: &str, arguments: &[&str]) -> Result<String> {
+        let program = format!("/usr/libexec/ipsec/{program}");
         let pid = self.process.pid().to_string();
         let enter = ["nsenter", "--target", &pid, "--mount", "--root"];
-        run(&[&enter[..], &["/usr/libexec/ipsec/whack"], arguments].concat())
+        run(&[&enter[..], &[&program], arguments].concat())
     }
 
     /// The SPIs of its Child SAs as the gateway sees them: inbound, then outbound.

@@ -57,6 +57,7 @@ mod flood;
 mod fragments;
 mod headers;
 mod hooks;
+mod ikev1;
 mod import;
 mod initiation;
 mod kernel_marks;

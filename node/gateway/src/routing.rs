@@ -111,7 +111,6 @@ pub fn route(
             }
             let why = "a request of another major version";
             admission.dropped(IkeDrop::Version, local, remote, &why);
-            // The header of the answer says which version we speak (RFC 7296 §2.5).
             return service.answer_other_version(&bytes, ends);
         }
         IkeDestination::Drop(reason, why) => return admission.dropped(reason, local, remote, &why),

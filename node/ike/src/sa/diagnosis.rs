@@ -344,7 +344,9 @@ impl Failure {
             Self::UnknownIdentity { .. } => "make local.id of each end the remote.id of the other",
             Self::NoSecret { .. } => "add a secret whose ids match both identities",
             Self::KeysDiffer { .. } => "give both ends the same key, and the same PPK if any",
-            Self::Ikev1 => "switch the peer to IKEv2",
+            Self::Ikev1 => {
+                "switch the peer to IKEv2 (swanctl.conf: version = 2; ipsec.conf: keyexchange=ikev2, for Libreswan 4 ikev2=insist)"
+            }
             Self::BadAuthMethod(_) => "make remote.auth the method that the peer uses",
             Self::Certificate { error, .. } => certificate_advice(error),
             Self::Login { why, .. } => login_advice(why)?,

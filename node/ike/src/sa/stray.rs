@@ -44,15 +44,44 @@ impl StrayRequest {
     }
 }
 
-/// Answers a request of a later major version (RFC 7296 §2.5).
+/// Answers a request of a later major version (RFC 7296 §2.5), or the first message of IKEv1.
 pub fn answer_other_version(bytes: &[u8]) -> Option<Vec<u8>> {
     let (major, header) = Header::parse_any_version(bytes).ok()?;
+    if major == 1 {
+        // The source may be forged, so the answer is never the longer one.
+        return refuse_ikev1(&header).filter(|answer| answer.len() <= bytes.len());
+    }
     (major > 2 && !header.is_response).then(|| {
         response(
             header,
             &[notify(NotifyType::INVALID_MAJOR_VERSION, Vec::new())],
         )
     })
+}
+
+/// INVALID-MAJOR-VERSION in an Informational exchange of ISAKMP (RFC 2408 §3.14, §4.8, §5.2): a peer
+/// that has only IKEv1 cannot read a message of IKEv2. No notification is answered, so two
+/// gateways cannot keep each other busy.
+fn refuse_ikev1(request: &Header) -> Option<Vec<u8>> {
+    const MAIN_MODE: u8 = 2;
+    const AGGRESSIVE_MODE: u8 = 4;
+    const INFORMATIONAL: u8 = 5;
+    const NOTIFICATION: u8 = 11;
+    const VERSION: u8 = 0x10;
+    let is_phase_1 = [MAIN_MODE, AGGRESSIVE_MODE].contains(&request.exchange.0);
+    if !is_phase_1 || request.responder_spi != 0 || request.message_id != 0 {
+        return None;
+    }
+    let mut answer = request.initiator_spi.to_be_bytes().to_vec();
+    answer.extend([0; 8]); // no responder's cookie: there is no SA
+    answer.extend([NOTIFICATION, VERSION, INFORMATIONAL, 0]);
+    answer.extend([0; 4]); // Message ID
+    answer.extend(40_u32.to_be_bytes());
+    answer.extend([0, 0, 0, 12]); // the last payload, and its length
+    answer.extend([0, 0, 0, 1]); // the IPsec DOI
+    answer.extend([1, 0]); // about ISAKMP, without an SPI
+    answer.extend(NotifyType::INVALID_MAJOR_VERSION.0.to_be_bytes());
+    Some(answer)
 }
 
 /// The message that reports an ESP packet with an unknown SPI.
@@ -94,4 +123,26 @@ fn response(request: Header, payloads: &[Payload]) -> Vec<u8> {
         ..request
     };
     wire::emit(&header, payloads)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_first_message_of_ikev1_is_answered_and_never_at_greater_length() {
+        let mut first = [0; 80];
+        (first[0], first[16], first[17], first[18]) = (7, 1, 0x10, 2);
+        let answer = answer_other_version(&first).unwrap();
+        assert_eq!(answer[..16], first[..16]);
+        assert_eq!(usize::from(answer[27]), answer.len());
+        assert_eq!(answer_other_version(&answer), None);
+        assert_eq!(answer_other_version(&first[..39]), None);
+        // Aggressive Mode; Quick Mode; a later message of Main Mode.
+        for (at, byte, is_answered) in [(18, 4, true), (18, 32, false), (8, 1, false)] {
+            let mut other = first;
+            other[at] = byte;
+            assert_eq!(answer_other_version(&other).is_some(), is_answered);
+        }
+    }
 }
