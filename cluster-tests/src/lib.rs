@@ -24,6 +24,7 @@ pub mod fleet;
 pub mod flow;
 pub mod freeradius;
 pub mod hook;
+pub mod knot;
 pub mod kubernetes;
 pub mod lab;
 pub mod libreswan;

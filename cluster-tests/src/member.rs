@@ -28,8 +28,11 @@ pub(crate) const LOG: &str = "evergate.log";
 /// Environment variable naming a file to mount as a member's `/etc/hosts`.
 pub const HOSTS: &str = "EVERGATE_DRILL_HOSTS";
 
-/// Runs a command with the file $1 as `/etc/hosts`.
-const WITH_HOSTS: &str = r#"h=$1; shift; mount --bind "$h" /etc/hosts && exec "$@""#;
+/// Environment variable naming a file to mount as a member's `/etc/resolv.conf`.
+pub const RESOLV_CONF: &str = "EVERGATE_DRILL_RESOLV_CONF";
+
+/// Runs a command with the file $1 in place of $2.
+const WITH_FILE: &str = r#"f=$1 t=$2; shift 2; mount --bind "$f" "$t" && exec "$@""#;
 
 /// Environment variable with mount options for a private in-memory disk that holds a member's
 /// state. Its contents vanish with the process.
@@ -173,8 +176,10 @@ impl Member {
         let config = self.path("evergate.toml")?;
         let mut command = vec!["ip", "netns", "exec", &self.namespace];
         // In a mount namespace of its own, so that nothing of this machine changes.
-        if let Some((_, hosts)) = env.iter().find(|(name, _)| *name == HOSTS) {
-            command.extend(["unshare", "-m", "sh", "-c", WITH_HOSTS, "-", hosts]);
+        for (variable, at) in [(HOSTS, "/etc/hosts"), (RESOLV_CONF, "/etc/resolv.conf")] {
+            if let Some((_, file)) = env.iter().find(|(name, _)| *name == variable) {
+                command.extend(["unshare", "-m", "sh", "-c", WITH_FILE, "-", file, at]);
+            }
         }
         let state = self.path("state")?;
         if let Some((_, options)) = env.iter().find(|(name, _)| *name == DISK) {

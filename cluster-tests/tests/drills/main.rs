@@ -60,6 +60,7 @@ mod hooks;
 mod ikev1;
 mod import;
 mod initiation;
+mod ipseckey;
 mod kernel_marks;
 mod kernel_peer;
 mod kernel_plane;

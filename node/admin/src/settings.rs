@@ -57,6 +57,8 @@ pub(crate) fn of_connection(c: &Connection) -> Settings {
     };
     let eap = c.remote_eap();
     let remotes = c.remote_addrs.iter().map(ToString::to_string);
+    let dns = c.auth.remote.dns_key_source();
+    let anchors = dns.iter().flat_map(|dns| &dns.trust_anchors);
     let certs = |all: Vec<&[u8]>| list(all.into_iter().map(certificates::label));
     let named = [
         ("local_addrs", list(&c.local_addrs)),
@@ -68,6 +70,12 @@ pub(crate) fn of_connection(c: &Connection) -> Settings {
         ("remote.id", c.remote_id.to_string()),
         ("remote.auth", remote_auth),
         ("remote.certs", certs(certificates::trusted(&c.auth.remote))),
+        ("remote.ipseckey", list(dns.map(|_| true))),
+        ("remote.trust_anchors", list(anchors)),
+        (
+            "remote.name_servers",
+            list(dns.iter().flat_map(|dns| &dns.name_servers)),
+        ),
         ("remote.eap_id", list(eap.map(|eap| &eap.id))),
         (
             "remote.groups",

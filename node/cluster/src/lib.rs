@@ -15,7 +15,7 @@ pub use queue::ProposeError;
 pub use replica::{ApplyEntry, Replica, ReplicaConfig, Stats};
 
 /// Links between members.
-pub use evergate_links::{names, pki};
+pub use evergate_links::{dnssec, names, pki};
 /// Ownership of virtual gateways.
 pub use evergate_ownership::{balance, lease, placement};
 /// A member's on-disk data and the keys that seal it.

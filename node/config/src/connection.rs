@@ -166,7 +166,7 @@ impl Validator<'_> {
     }
 }
 
-/// Makes `auth` default to signatures for an end that names certificates or public keys.
+/// Makes `auth` default to signatures for an end that names certificates or public keys, or DNS.
 fn imply_signatures(connection: &mut document::ConnectionTable) {
     let imply = |auth: &mut Option<Text<AuthSetting>>, files: usize| {
         if auth.is_none() && files > 0 {
@@ -178,7 +178,7 @@ fn imply_signatures(connection: &mut document::ConnectionTable) {
     }
     for remote in &mut connection.remote.0 {
         let files = remote.certs.len() + remote.cacerts.len() + remote.pubkeys.len();
-        imply(&mut remote.auth, files);
+        imply(&mut remote.auth, files + usize::from(remote.ipseckey));
     }
 }
 

@@ -346,6 +346,7 @@ impl Validator<'_> {
         remote: &document::RemoteTable,
         known: &KnownCredentials<'_>,
     ) -> RemoteAuth {
+        self.check_ipseckey(name, remote);
         if let Some(setting) = EapSetting::of(remote.auth.as_ref()) {
             return self.remote_eap(name, setting, remote, known);
         }
@@ -388,8 +389,10 @@ impl Validator<'_> {
         let keys = remote.pubkeys.iter().take(MAX_PUBKEYS);
         let keys = keys.filter_map(|file| self.public_key(file));
         let raw_keys: Vec<Vec<u8>> = keys.map(|(spki, _)| spki).collect();
-        let none =
-            remote.certs.is_empty() && remote.cacerts.is_empty() && remote.pubkeys.is_empty();
+        let none = remote.certs.is_empty()
+            && remote.cacerts.is_empty()
+            && remote.pubkeys.is_empty()
+            && !remote.ipseckey;
         if none && known.authorities.is_empty() && !self.has_refused("authority", [].iter()) {
             let what = format!(
                 "connection {:?} trusts no certificate, expected [authorities.NAME], or cacerts, certs or pubkeys of its remote",
@@ -402,6 +405,7 @@ impl Validator<'_> {
             authorities,
             certificates,
             raw_keys,
+            ipseckey: self.dns_key_source(remote),
             revocation: remote.revocation.as_ref().map(|t| t.0).unwrap_or_default(),
         }
     }

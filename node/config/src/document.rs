@@ -498,6 +498,12 @@ pub(super) struct RemoteTable {
     pub(super) cacerts: Vec<Spanned<PathBuf>>,
     #[serde(default)]
     pub(super) pubkeys: Vec<Spanned<PathBuf>>,
+    #[serde(default)]
+    pub(super) ipseckey: bool,
+    #[serde(default)]
+    pub(super) trust_anchors: Vec<Spanned<PathBuf>>,
+    #[serde(default)]
+    pub(super) name_servers: Vec<Text<IpAddr>>,
     pub(super) revocation: Option<Text<RevocationPolicy>>,
 }
 

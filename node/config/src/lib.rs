@@ -22,6 +22,7 @@ mod files;
 mod forwarded;
 mod headers;
 mod interfaces;
+mod ipseckey;
 mod local;
 mod marks;
 mod pools;
@@ -50,6 +51,7 @@ pub use cluster::{ClusterConfig, is_endpoint};
 pub use document::{
     DataplaneTable, LimitsTable, MemberTable, PlaneKind, ResolverKind, TelemetryTable, UplinkCheck,
 };
+pub use ipseckey::own_ipseckey_records;
 pub use local::MAX_PLANE_WORKERS;
 pub use marks::FirewallMark;
 pub use present_tables::PresentTables;

@@ -16,8 +16,10 @@ use tracing_subscriber::{
 };
 
 /// Libraries that are quieter unless the filter names them. openraft warns about every message that
-/// it cannot deliver to a dead member, and OpenTelemetry about every batch.
-const QUIET: [(&str, LevelFilter); 2] = [
+/// it cannot deliver to a dead member, OpenTelemetry about every batch, and hickory about every
+/// bad answer, for names that strangers choose.
+const QUIET: [(&str, LevelFilter); 3] = [
+    ("hickory", LevelFilter::OFF),
     ("openraft", LevelFilter::ERROR),
     ("opentelemetry", LevelFilter::OFF),
 ];

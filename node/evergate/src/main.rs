@@ -4,6 +4,7 @@
 mod check;
 mod ctl;
 mod import;
+mod ipseckey;
 mod keygen;
 mod logging;
 mod manual;
@@ -37,6 +38,8 @@ enum CliCommand {
     Check(check::CheckArgs),
     /// Translate the configuration of strongSwan or Libreswan
     Import(import::ImportArgs),
+    /// Print our public keys as IPSECKEY records for DNS
+    Ipseckey(ipseckey::IpseckeyArgs),
     /// Administer a running member
     Ctl(Box<ctl::CtlArgs>),
     /// Demonstrate on this machine that tunnels survive a killed member
@@ -64,6 +67,7 @@ fn main() -> ExitCode {
         CliCommand::Run(arguments) => run::run(&arguments),
         CliCommand::Check(arguments) => check::run(&arguments),
         CliCommand::Import(arguments) => import::run(arguments).unwrap_or_else(|e| finish(Err(e))),
+        CliCommand::Ipseckey(arguments) => finish(ipseckey::run(&arguments)),
         CliCommand::Ctl(arguments) => ctl::run(&arguments),
         CliCommand::Demo(arguments) => finish(demo::run(arguments)),
         CliCommand::Bench(arguments) => finish(bench::run(arguments)),

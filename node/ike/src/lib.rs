@@ -9,6 +9,7 @@ pub mod crypto;
 pub mod eap;
 pub mod env;
 pub mod identity;
+pub mod ipseckey;
 #[cfg(test)]
 mod memory;
 pub mod policy;

@@ -6,6 +6,7 @@
 //! belong to other crates.
 
 mod address_book;
+pub mod dnssec;
 pub mod handshakes;
 mod links;
 pub mod names;

@@ -11,7 +11,9 @@ use hickory_resolver::{
     config::{ResolveHosts, ResolverConfig, ResolverOpts},
     net::{
         NetError,
-        runtime::{RuntimeProvider, TokioHandle, TokioRuntimeProvider},
+        runtime::{
+            RuntimeProvider, TokioHandle, TokioRuntimeProvider, iocompat::AsyncIoTokioAsStd,
+        },
     },
     proto::{
         op::Query,
@@ -19,14 +21,14 @@ use hickory_resolver::{
     },
     system_conf::{parse_resolv_conf, read_system_conf},
 };
-use socket2::{Domain, Protocol, Socket, Type};
+use socket2::{Domain, Protocol, SockRef, Socket, Type};
 use std::{
     io,
     net::{IpAddr, Ipv4Addr, SocketAddr},
     time::Duration,
 };
 use tokio::{
-    net::{UdpSocket, lookup_host},
+    net::{TcpSocket, UdpSocket, lookup_host},
     task, time,
 };
 
@@ -98,7 +100,7 @@ fn in_hosts(hosts: &Hosts, name: &str) -> Vec<IpAddr> {
 }
 
 /// This host's name servers and resolver options.
-fn configuration() -> Result<(ResolverConfig, ResolverOpts), NetError> {
+pub(crate) fn configuration() -> Result<(ResolverConfig, ResolverOpts), NetError> {
     let found = read_system_conf()?;
     let is_stub = found.0.name_servers().iter().any(|s| s.ip == STUB);
     match std::fs::read(BEHIND_STUB) {
@@ -124,13 +126,13 @@ async fn ask(
 
 /// Provides marked sockets.
 #[derive(Clone)]
-struct Marked {
+pub(crate) struct Marked {
     tokio: TokioRuntimeProvider,
     mark: u32,
 }
 
 impl Marked {
-    fn new(mark: u32) -> Self {
+    pub(crate) fn new(mark: u32) -> Self {
         let tokio = TokioRuntimeProvider::new();
         Self { tokio, mark }
     }
@@ -146,14 +148,23 @@ impl RuntimeProvider for Marked {
         self.tokio.create_handle()
     }
 
-    /// Responses too large for UDP are left to the system resolver.
     fn connect_tcp(
         &self,
-        _: SocketAddr,
+        to: SocketAddr,
         _: Option<SocketAddr>,
-        _: Option<Duration>,
+        within: Option<Duration>,
     ) -> BoxFuture<'static, io::Result<Self::Tcp>> {
-        future::ready(Err(io::ErrorKind::Unsupported.into())).boxed()
+        let mark = self.mark;
+        let connected = async move {
+            let socket = match to {
+                SocketAddr::V4(_) => TcpSocket::new_v4()?,
+                SocketAddr::V6(_) => TcpSocket::new_v6()?,
+            };
+            set_mark(&SockRef::from(&socket), mark)?;
+            let stream = time::timeout(within.unwrap_or(ANSWER), socket.connect(to)).await??;
+            Ok(AsyncIoTokioAsStd(stream))
+        };
+        connected.boxed()
     }
 
     fn bind_udp(
@@ -168,10 +179,18 @@ impl RuntimeProvider for Marked {
 
 fn udp_socket(from: SocketAddr, mark: u32) -> io::Result<UdpSocket> {
     let socket = Socket::new(Domain::for_address(from), Type::DGRAM, Some(Protocol::UDP))?;
-    socket.set_mark(mark)?;
+    set_mark(&socket, mark)?;
     socket.set_nonblocking(true)?;
     socket.bind(&from.into())?;
     UdpSocket::from_std(socket.into())
+}
+
+/// Even the mark zero would take a privilege.
+fn set_mark(socket: &Socket, mark: u32) -> io::Result<()> {
+    match mark {
+        0 => Ok(()),
+        mark => socket.set_mark(mark),
+    }
 }
 
 #[cfg(test)]
@@ -225,7 +244,7 @@ mod tests {
         let local = "127.0.0.1:0".parse().unwrap();
         let mark = match udp_socket(local, MARK) {
             Ok(socket) => {
-                assert_eq!(socket2::SockRef::from(&socket).mark().unwrap(), MARK);
+                assert_eq!(SockRef::from(&socket).mark().unwrap(), MARK);
                 MARK
             }
             Err(_) => 0, // no right to set marks

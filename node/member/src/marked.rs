@@ -28,6 +28,11 @@ pub(crate) fn set_mark(mark: u32) {
     MARK.store(mark, Ordering::Relaxed);
 }
 
+/// The mark for this process's connections; zero for none.
+pub(crate) fn current() -> u32 {
+    MARK.load(Ordering::Relaxed)
+}
+
 /// Marks a socket. Without permission to do so, leaves it unmarked and warns once.
 pub fn mark(socket: &impl AsFd) {
     let mark = MARK.load(Ordering::Relaxed);

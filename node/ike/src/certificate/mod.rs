@@ -28,6 +28,7 @@ pub use verification::{PeerCredentials, RevocationSources, Verification, Verifie
 
 use crate::{
     identity::Identity,
+    ipseckey::DnsKeyError,
     signature::{KeyKind, MIN_RSA_BITS},
 };
 use aws_lc_rs::digest;
@@ -136,9 +137,22 @@ pub enum CertificateError {
     /// The AUTH payload does not verify with the certificate's key.
     #[error("the AUTH payload does not verify with its key")]
     Auth,
+    /// The peer's key is to come from DNS, and does not.
+    #[error("{0}")]
+    Dns(DnsKeyError),
     /// Any other path validation failure.
     #[error("its chain is invalid: {0}")]
     Chain(String),
+}
+
+impl CertificateError {
+    /// What is not accepted, for messages.
+    pub(crate) fn subject(&self) -> &'static str {
+        match self {
+            Self::Dns(_) => "key",
+            _ => "certificate",
+        }
+    }
 }
 
 /// A parsed certificate, reduced to the fields that IKE needs.

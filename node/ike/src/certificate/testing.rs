@@ -222,6 +222,7 @@ pub(crate) fn pubkey() -> RemoteAuth {
         authorities: Vec::new(),
         certificates: Vec::new(),
         raw_keys: Vec::new(),
+        ipseckey: None,
         revocation: RevocationPolicy::default(),
     }
 }
@@ -233,6 +234,7 @@ pub(crate) fn named_keys(keys: &[&Issued]) -> RemoteAuth {
         authorities: Vec::new(),
         certificates: Vec::new(),
         raw_keys: keys.iter().map(|k| k.certificate().spki).collect(),
+        ipseckey: None,
         revocation: RevocationPolicy::default(),
     }
 }

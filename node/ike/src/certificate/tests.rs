@@ -347,6 +347,7 @@ fn a_certificate_that_the_connection_names_needs_no_authority() {
             authorities: vec![],
             certificates: vec![der],
             raw_keys: vec![],
+            ipseckey: None,
             revocation: RevocationPolicy::default(),
         };
     };
@@ -456,6 +457,7 @@ fn the_constraint_of_a_connection_holds() {
             authorities: vec![],
             certificates: vec![],
             raw_keys: vec![],
+            ipseckey: None,
             revocation: RevocationPolicy::default(),
         };
         assert_eq!(case.run().is_ok(), good, "{constraint}");

@@ -12,7 +12,8 @@ use super::{
 };
 use crate::{
     identity::Identity,
-    policy::{Authority, Policy, RemoteAuth, RevocationPolicy},
+    ipseckey::{DnsKeyError, KeyAnswer, KeyQuery},
+    policy::{Authority, Connection, Policy, RemoteAuth, RevocationPolicy},
     signature::{Constraint, PeerSignature},
 };
 use evergate_model::UnixMillis;
@@ -22,6 +23,9 @@ use std::sync::Arc;
 const MAX_CRLS: usize = 16;
 /// Maximum number of responders queried for one certificate; each may cost a timeout.
 const MAX_RESPONDERS: usize = 2;
+
+/// Maximum number of lookups for one peer. Connections share one unless their settings differ.
+const MAX_KEY_QUERIES: usize = 2;
 
 /// Encodings of CERT payloads (RFC 7296 §3.6).
 pub(crate) mod encoding {
@@ -156,13 +160,47 @@ impl Verification {
         now: UnixMillis,
         known: Option<RevocationData<'_>>,
     ) -> Result<VerifiedIdentity, CertificateError> {
+        self.run_with_keys(policy, now, known, &[])
+    }
+
+    /// The lookups in DNS whose answers [`Self::run_with_keys`] needs.
+    pub fn key_queries(&self, policy: &Policy) -> Vec<KeyQuery> {
+        let mut all = Vec::new();
+        for connection in self.candidates.iter().filter_map(|c| policy.connection(c)) {
+            if let Some(Ok(query)) = self.key_query(policy, connection)
+                && all.len() < MAX_KEY_QUERIES
+                && !all.contains(&query)
+            {
+                all.push(query);
+            }
+        }
+        all
+    }
+
+    /// Like [`Self::run`], for a policy that may have peers' keys in DNS.
+    ///
+    /// # Errors
+    /// If no connection accepts the peer; the error is that of the first candidate.
+    pub fn run_with_keys(
+        &self,
+        policy: &Policy,
+        now: UnixMillis,
+        known: Option<RevocationData<'_>>,
+        published: &[(KeyQuery, KeyAnswer)],
+    ) -> Result<VerifiedIdentity, CertificateError> {
         let mut first = None;
         for candidate in &self.candidates {
             let Some(connection) = policy.connection(candidate) else {
                 continue;
             };
             let wanted = connection.remote_auth(self.round).certificates();
-            let found = self.verify_against(wanted, policy, now, known);
+            let found = match self.key_query(policy, connection) {
+                Some(query) => {
+                    let found = self.by_dns_key(wanted, query, published);
+                    found.map(|()| (None, Vec::new()))
+                }
+                None => self.verify_against(wanted, policy, now, known),
+            };
             let found = found.and_then(|(certificate, issuers)| {
                 if connection.auth.strict_eku {
                     usage::check_strictly(certificate.as_ref(), &issuers)?;
@@ -249,6 +287,42 @@ impl Verification {
         let signs = |key: &&Vec<u8>| self.signed.verify(key, &self.octets, constraint).is_some();
         let mut possible = named.iter().filter(|key| shown.is_none_or(|s| s == *key));
         possible.find(signs).map(drop).ok_or(CertificateError::Auth)
+    }
+
+    /// The lookup that a connection needs; `None` if its keys are not in DNS.
+    fn key_query(
+        &self,
+        policy: &Policy,
+        connection: &Connection,
+    ) -> Option<Result<KeyQuery, DnsKeyError>> {
+        let source = connection.remote_auth(self.round).dns_key_source()?;
+        let round = (connection, self.round);
+        Some(KeyQuery::new(policy, round, source, &self.id))
+    }
+
+    /// Verifies the signature against the keys that DNS has for the claimed identity (RFC 4025).
+    /// What the peer presented plays no part.
+    fn by_dns_key(
+        &self,
+        wanted: &RemoteAuth,
+        query: Result<KeyQuery, DnsKeyError>,
+        published: &[(KeyQuery, KeyAnswer)],
+    ) -> Result<(), CertificateError> {
+        let constraint = match wanted {
+            RemoteAuth::Pubkey { constraint, .. } if self.signed.is_allowed(constraint) => {
+                constraint
+            }
+            _ => return Err(CertificateError::Scheme),
+        };
+        let keys = query.and_then(|query| {
+            let answer = published.iter().find(|(asked, _)| *asked == query);
+            answer.map_or(Err(DnsKeyError::Busy), |(_, answer)| answer.clone())
+        });
+        let signs = |key: &Vec<u8>| self.signed.verify(key, &self.octets, constraint).is_some();
+        match keys.map_err(CertificateError::Dns)?.iter().any(signs) {
+            true => Ok(()),
+            false => Err(CertificateError::Dns(DnsKeyError::OtherKey)),
+        }
     }
 
     /// The certificate to verify: the one the peer sent, or else the pinned one that matches its

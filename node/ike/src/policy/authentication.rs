@@ -3,6 +3,7 @@
 use super::{LocalEap, LocalRound, Policy, RemoteEap, RemoteRound};
 use crate::{
     certificate::{Certificate, CertificateError, KEY_HASH_LEN},
+    ipseckey::DnsKeySource,
     signature::{Constraint, KeyKind},
 };
 use evergate_model::{Secret, UnixMillis};
@@ -123,6 +124,9 @@ pub enum RemoteAuth {
         /// The public keys that are accepted without a certificate (RFC 7670), as
         /// SubjectPublicKeyInfo in DER.
         raw_keys: Vec<Vec<u8>>,
+        /// Where the peer's keys are looked up (RFC 4025). If set, nothing else is accepted.
+        #[serde(default)]
+        ipseckey: Option<Box<DnsKeySource>>,
         /// The revocation policy.
         revocation: RevocationPolicy,
     },
@@ -258,6 +262,7 @@ impl RemoteAuth {
     pub fn takes_certificates(&self, policy: &Policy) -> bool {
         match self.certificates() {
             Self::Psk | Self::Eap(_) => false,
+            keys if keys.dns_key_source().is_some() => false,
             Self::Pubkey {
                 certificates,
                 raw_keys,
@@ -273,10 +278,19 @@ impl RemoteAuth {
         matches!(self, Self::Pubkey { raw_keys, .. } if !raw_keys.is_empty())
     }
 
+    /// Where the peer's keys are looked up, if they come from DNS (RFC 4025).
+    pub fn dns_key_source(&self) -> Option<&DnsKeySource> {
+        match self {
+            Self::Pubkey { ipseckey, .. } => ipseckey.as_deref(),
+            Self::Psk | Self::Eap(_) => None,
+        }
+    }
+
     /// The CAs trusted for this peer under `policy`.
     pub fn anchors<'a>(&'a self, policy: &'a Policy) -> Vec<&'a Authority> {
         match self.certificates() {
             Self::Psk | Self::Eap(_) => Vec::new(),
+            keys if keys.dns_key_source().is_some() => Vec::new(),
             Self::Pubkey { certificates, .. } if !certificates.is_empty() => Vec::new(),
             Self::Pubkey { authorities, .. } if !authorities.is_empty() => {
                 authorities.iter().collect()

@@ -9,6 +9,7 @@ use crate::{
     certificate::{Certificate, CertificateError},
     eap::LoginFailure,
     identity::{IdPattern, Identity, dn},
+    ipseckey::DnsKeyError,
     policy::{ChildConfig, Connection, LocalAuth, Policy},
     proposal::{self, Offered, differ_in_key_exchange_only},
     record::{AnyPhase, Record, Role},
@@ -397,7 +398,24 @@ fn certificate_advice(error: &CertificateError) -> &'static str {
         CertificateError::Algorithm(_) => "have it issued again with SHA-256 or better",
         CertificateError::Scheme => "widen remote.auth",
         CertificateError::Auth => "check that the peer's private key belongs to its certificate",
+        CertificateError::Dns(error) => dns_key_advice(error),
         _ => "the peer needs another certificate",
+    }
+}
+
+fn dns_key_advice(error: &DnsKeyError) -> &'static str {
+    match error {
+        DnsKeyError::Identity => "have the peer use its host name as its identity",
+        DnsKeyError::Configured(_) => "update that connection's key, or remove the connection",
+        DnsKeyError::NoKey | DnsKeyError::OtherKey => "publish the peer's current key",
+        DnsKeyError::Insecure => "sign the peer's zone, and put its DS record into the parent zone",
+        DnsKeyError::Bogus => {
+            "check our clock, remote.trust_anchors, the zone's signatures, and that the name servers pass on DNSSEC records"
+        }
+        DnsKeyError::Unavailable(_) => {
+            "check the name servers; one that validates reports a broken zone as a server failure"
+        }
+        DnsKeyError::Busy => "give important peers a connection with their exact remote.id",
     }
 }
 

@@ -74,7 +74,7 @@ pub enum Failure {
         error: SignatureError,
     },
     /// The peer's certificate is not accepted.
-    #[error("the certificate of {id} is not accepted: {error}")]
+    #[error("the {} of {id} is not accepted: {error}", .error.subject())]
     Certificate {
         /// The peer's identity.
         id: Identity,

@@ -7,6 +7,7 @@
 mod constraint;
 mod ecdsa;
 mod identifier;
+pub(crate) mod key_oid;
 mod rsa;
 #[cfg(test)]
 mod tests;
@@ -22,7 +23,7 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 use webpki::{RawPublicKeyEntity, aws_lc_rs as algorithms};
 use x509_cert::{
-    der::{Decode, asn1::ObjectIdentifier, referenced::OwnedToRef},
+    der::{Decode, referenced::OwnedToRef},
     spki::SubjectPublicKeyInfoOwned,
 };
 
@@ -109,13 +110,7 @@ pub enum KeyKind {
 impl KeyKind {
     /// The kind of a key, given its SubjectPublicKeyInfo; `None` for kinds that cannot be used.
     pub fn of(spki: &[u8]) -> Option<Self> {
-        const RSA: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.113549.1.1.1");
-        const PSS: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.113549.1.1.10");
-        const EC: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.10045.2.1");
-        const ED25519: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.101.112");
-        const P256: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.10045.3.1.7");
-        const P384: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.132.0.34");
-        const P521: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.132.0.35");
+        use key_oid::{EC, ED25519, P256, P384, P521, PSS, RSA};
         let info = SubjectPublicKeyInfoOwned::from_der(spki).ok()?;
         let info = info.owned_to_ref();
         match info.algorithm.oid {

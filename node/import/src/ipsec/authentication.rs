@@ -211,8 +211,15 @@ fn libreswan(
         round.set(setting.reworded("auth", libreswan_method(&setting.value)));
     }
     let signs = round.value("auth") != Some("psk");
+    let is_named = side == "remote" && end.value("id").is_some_and(|id| id.starts_with('@'));
     for key in ["rsasigkey", "ecdsakey", "pubkey", "ckaid"] {
-        if let Some(key) = end.take(key).filter(|key| signs && key.value != "%cert") {
+        let key = end.take(key).filter(|key| signs && key.value != "%cert");
+        if let Some(key) = key
+            .as_ref()
+            .filter(|key| is_named && key.value == "%dnsondemand")
+        {
+            round.set(key.reworded("ipseckey", "yes"));
+        } else if let Some(key) = key {
             let why = "raw keys and key IDs are not converted: export the keys, and set pubkeys";
             round.note(&key, LeftOut, why);
         }

@@ -168,6 +168,9 @@ fn own_credentials(round: &mut Section, table: &mut Table, id: &IdPattern, conte
 /// Writes whom we accept signatures from. The source demands all of its constraints, whereas one of
 /// ours is enough, so only the narrowest is kept.
 fn trust(round: &mut Section, table: &mut Table, context: &Context<'_>, logs_in: bool) {
+    if round.get("ipseckey").is_some() {
+        return copy(round, table, &[("ipseckey", Same::Boolean)]);
+    }
     let certs = files(round, "certs", "x509", context.store);
     let pubkeys = files(round, "pubkeys", "pubkey", context.store);
     let mut cacerts = files(round, "cacerts", "x509ca", context.store);

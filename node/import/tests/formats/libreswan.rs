@@ -133,3 +133,9 @@ fn secrets_may_span_lines_and_any_stands_for_one_end() {
     assert_eq!(done.policy.ppks[0].secret.expose(), [1, 2, 3, 4]);
     done.has(&["ppk_required = true", r#"ppk_id = "p1""#]);
 }
+
+#[test]
+fn a_peer_whose_key_is_in_dns_stays_so() {
+    let done = with("rightauth=rsasig\n rightid=@peer.test\n rightrsasigkey=%dnsondemand");
+    assert!(done.connection("a").auth.remote.dns_key_source().is_some());
+}

@@ -22,7 +22,7 @@ pub(super) const TABLES: [&str; 11] = [
 ];
 
 /// The settings whose values are paths of files.
-const FILE_KEYS: [&str; 8] = [
+const FILE_KEYS: [&str; 10] = [
     "secret_file",
     "password_file",
     "file",
@@ -31,6 +31,8 @@ const FILE_KEYS: [&str; 8] = [
     "cacerts",
     "crl",
     "pubkeys",
+    "trust_anchors",
+    "cert",
 ];
 
 /// A file of the policy: a key of a Secret. It is displayed as its path.

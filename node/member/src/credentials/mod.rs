@@ -3,6 +3,7 @@
 //! Both can take milliseconds, so they run on separate threads, at most one per CPU, while the
 //! calling worker continues with its other SAs.
 
+mod dns_keys;
 mod keys;
 mod revocation;
 mod rsa_sha1;
@@ -12,6 +13,7 @@ mod tests;
 pub use keys::{KeyStore, SignError};
 
 use crate::radius::Radius;
+use dns_keys::DnsKeyCache;
 use evergate_gateway::authenticator::Authenticator;
 use evergate_ike::{
     certificate::{
@@ -20,6 +22,7 @@ use evergate_ike::{
         ocsp::{CertificateId, OcspStatus},
     },
     eap::{EapAnswer, LoginFailure, RelayAnswer, RelayRequest, TlsStep},
+    ipseckey::{KeyAnswer, KeyQuery},
     policy::Policy,
     signature::Scheme,
 };
@@ -35,6 +38,7 @@ pub struct PkiAuthenticator {
     keys: Arc<KeyStore>,
     revocations: Arc<CrlCache>,
     responders: Arc<OcspCache>,
+    dns_keys: Arc<DnsKeyCache>,
     radius: Arc<Radius>,
     /// Limits the number of busy threads. The number of half-open SAs bounds the waiters.
     threads: Arc<Semaphore>,
@@ -48,6 +52,7 @@ impl PkiAuthenticator {
             keys: Arc::default(),
             revocations: Arc::new(CrlCache::new(crl_bytes as usize)),
             responders: Arc::default(),
+            dns_keys: Arc::default(),
             radius,
             threads: Arc::new(Semaphore::new(processors)),
         }
@@ -91,7 +96,7 @@ impl Authenticator for PkiAuthenticator {
         signed.map(Option::flatten).boxed()
     }
 
-    /// Fetches revocation data only after all other checks pass.
+    /// Fetches revocation data only after all other checks pass. Keys from DNS are needed first.
     fn verify(
         &self,
         policy: Arc<Policy>,
@@ -101,13 +106,14 @@ impl Authenticator for PkiAuthenticator {
         let threads = Arc::clone(&self.threads);
         let (revocations, responders) =
             (Arc::clone(&self.revocations), Arc::clone(&self.responders));
+        let (dns_keys, key_queries) = (Arc::clone(&self.dns_keys), question.key_queries(&policy));
         let (question, shared) = (Arc::new(question), Arc::clone(&threads));
-        let run = move |fetched: Option<FetchedRevocations>| {
+        let run = move |keys: Vec<(KeyQuery, KeyAnswer)>, fetched: Option<FetchedRevocations>| {
             let (policy, question) = (Arc::clone(&policy), Arc::clone(&question));
             let work = move || -> Result<(Box<VerifiedIdentity>, Option<RevocationSources>), CertificateError> {
                 let verified = match &fetched {
-                    Some(fetched) => fetched.with(|known| question.run(&policy, now, Some(known)))?,
-                    None => question.run(&policy, now, None)?,
+                    Some(fetched) => fetched.with(|known| question.run_with_keys(&policy, now, Some(known), &keys))?,
+                    None => question.run_with_keys(&policy, now, None, &keys)?,
                 };
                 let sources = question.sources(&verified, &policy);
                 Ok((Box::new(verified), sources))
@@ -118,7 +124,12 @@ impl Authenticator for PkiAuthenticator {
             })
         };
         let verified = async move {
-            let (mut verified, mut more) = run(None).await?;
+            let mut keys = Vec::new();
+            for query in key_queries {
+                let answer = dns_keys.get(&query).await;
+                keys.push((query, answer));
+            }
+            let (mut verified, mut more) = run(keys.clone(), None).await?;
             let mut asked: Option<RevocationSources> = None;
             // Revocation data may lead to a different chain, which needs data of its own.
             while let Some(sources) = more {
@@ -129,7 +140,7 @@ impl Authenticator for PkiAuthenticator {
                 }
                 let fetched = FetchedRevocations::find(all, &responders, &revocations, now).await;
                 fetched.complain(&shared, &revocations, verified, now).await;
-                (verified, more) = run(Some(fetched)).await?;
+                (verified, more) = run(keys.clone(), Some(fetched)).await?;
             }
             Ok(verified)
         };

@@ -267,6 +267,7 @@ fn with_others(unique: Unique) -> State {
         authorities: vec![],
         certificates: vec![],
         raw_keys: vec![vec![1]],
+        ipseckey: None,
         revocation: Default::default(),
     };
     policy.connections.extend([devices, named("alike")]);
