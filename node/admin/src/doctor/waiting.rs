@@ -32,6 +32,7 @@ pub(crate) async fn diagnose_start(config: Arc<Config>) -> DiagnoseResponse {
     DiagnoseResponse {
         findings,
         members: vec![own],
+        lease: None,
     }
 }
 
