@@ -120,10 +120,8 @@ impl Checker {
     pub fn frame(&mut self, at: u64, frame: &[u8]) {
         self.findings.frames_checked += 1;
         let packet = self.parser.frame(at, frame);
-        let is_esp = packet
-            .as_ref()
-            .is_some_and(|p| matches!(p.body, Body::Esp { .. }));
-        if let Some(what) = in_clear(frame).filter(|_| !(self.integrity_only && is_esp)) {
+        let is_readable = self.integrity_only && packet.as_ref().is_some_and(may_show_esp);
+        if let Some(what) = in_clear(frame).filter(|_| !is_readable) {
             self.findings
                 .leaks
                 .push(format!("{what} in the clear at {at}"));
@@ -329,6 +327,17 @@ fn is_inner(address: IpAddr) -> bool {
     match address {
         IpAddr::V4(v4) => v4.octets()[0] == INNER_V4,
         IpAddr::V6(v6) => v6.octets()[0] == 0xfd,
+    }
+}
+
+/// Whether a packet is ESP, or ICMP between outer addresses: the host of a killed member quotes the
+/// ESP that it no longer takes.
+fn may_show_esp(packet: &Packet) -> bool {
+    let is_outer = !is_inner(packet.src) && !is_inner(packet.dst);
+    match packet.body {
+        Body::Esp { .. } => is_outer,
+        Body::Other(protocol, _) => is_outer && ICMP.contains(&protocol),
+        Body::Ike(_) | Body::Keepalive => false,
     }
 }
 

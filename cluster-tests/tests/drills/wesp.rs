@@ -164,22 +164,22 @@ fn it_outlasts_a_kill_a_handover_and_rekeys() -> Result<()> {
 
 #[test]
 fn strongswan_gets_esp_unless_wesp_is_required() -> Result<()> {
-    let mut setup = Setup::new(V4);
-    wrapped(&mut setup.gateway, "aes256gcm16", "yes");
-    let duo = Duo::start(&setup)?;
+    let start = |wesp| {
+        let mut setup = Setup::new(V4);
+        wrapped(&mut setup.gateway, "aes256gcm16", wesp);
+        Duo::start(&setup)
+    };
+    let duo = start("yes")?;
     duo.member.initiate(C1, C1)?;
     duo.agree(1)?;
     both_families(&duo)?;
     ensure!(!is_wrapped(&duo.member)?);
-    duo.member.terminate(C1)?;
-    duo.member
-        .reconfigure("wesp = \"yes\"", "wesp = \"require\"")?;
-    duo.member.ctl(&["reload"])?;
+    duo.finish()?;
+
+    let duo = start("require")?;
     let refusal = duo.member.initiate(C1, C1).err().context("it came up")?;
-    ensure!(
-        format!("{refusal:#}").contains("requires WESP"),
-        "{refusal:#}"
-    );
+    let refusal = format!("{refusal:#}");
+    ensure!(refusal.contains("requires WESP"), "{refusal}");
     duo.finish()?;
     Ok(())
 }
