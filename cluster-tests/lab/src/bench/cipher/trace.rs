@@ -21,8 +21,9 @@ use std::{
     ptr,
 };
 
-/// Far more instructions than the longest packet takes, and about a minute of stepping.
-const MAX_STEPS: u32 = 5_000_000;
+/// More instructions than the longest packet takes in an optimised build, and some seconds of
+/// stepping.
+const MAX_STEPS: u32 = 500_000;
 
 /// Lets the parent step through `work`, which lies between two stops.
 #[allow(unsafe_code)]
