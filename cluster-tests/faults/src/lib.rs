@@ -31,6 +31,7 @@ use evergate_member::decorator::PartDecorator;
 use evergate_model::UnixMillis;
 use evergate_state::FormatVersion;
 use evergate_store::{KeyRing, Storage};
+use evergate_witness::Post;
 use failpoint::FailPoint;
 use keylog::KeyLog;
 use plant::Plant;
@@ -68,6 +69,14 @@ impl Faults {
                 text.parse().ok().map(FormatVersion)
             })?,
         })
+    }
+
+    /// Wraps the post of a witness.
+    pub fn witness(&self, post: Box<dyn Post>) -> Box<dyn Post> {
+        match self.plant {
+            Some(Plant::Witness) => Box::new(plant::HastyWitness(post, 0)),
+            _ => post,
+        }
     }
 
     /// Wraps storage whose entries are sealed with `keys`.

@@ -23,6 +23,7 @@ use evergate_store::{
     KeyRing, Storage,
     seal::{BlobKind, Sealer},
 };
+use evergate_witness::{Ending, Post, WitnessError};
 use std::{
     collections::BTreeSet,
     net::IpAddr,
@@ -44,6 +45,8 @@ pub(crate) enum Plant {
     Iv,
     /// The dead-man switch lets addresses speak long after their lease.
     Lease,
+    /// A witness tells before it has fenced.
+    Witness,
     /// Whoever takes a gateway over knows nothing of its SAs, and does not tell their peers.
     Amnesia,
     /// QCD tokens are given out for SAs that other processes have committed.
@@ -75,6 +78,7 @@ impl Plant {
             "reservation" => Self::Reservation,
             "iv" => Self::Iv,
             "lease" => Self::Lease,
+            "witness" => Self::Witness,
             "amnesia" => Self::Amnesia,
             "token" => Self::Token,
             "apply" => Self::Apply,
@@ -109,7 +113,7 @@ impl Plant {
             }),
             Self::Greed => parts.taken = |_, _, _| false,
             Self::Panic => panic!("a planted panic"),
-            Self::Lease | Self::Apply | Self::Seal => {}
+            Self::Lease | Self::Witness | Self::Apply | Self::Seal => {}
         }
     }
 }
@@ -253,5 +257,23 @@ impl Switch for LateSwitch {
 
     fn close(self: Box<Self>) {
         self.0.close();
+    }
+}
+
+/// A witness that tells first and fences afterwards, with the number of members that it has told.
+pub(crate) struct HastyWitness(pub(crate) Box<dyn Post>, pub(crate) usize);
+
+impl Post for HastyWitness {
+    fn await_end(&mut self) -> Ending {
+        self.0.await_end()
+    }
+
+    fn fence(&mut self) -> Result<(), WitnessError> {
+        self.1 = self.0.tell();
+        self.0.fence()
+    }
+
+    fn tell(&mut self) -> usize {
+        self.1
     }
 }

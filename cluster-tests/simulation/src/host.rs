@@ -14,7 +14,7 @@ use crate::{
 use anyhow::bail;
 use evergate_cluster::{
     ClusterKey,
-    raft::{LinkSource, TlsCredentials},
+    raft::{DeathCertificate, LinkSource, TlsCredentials},
     store::{Disk, Storage, WritePhase},
 };
 use evergate_dataplane::PlaneError;
@@ -33,7 +33,7 @@ use std::{
     net::IpAddr,
     os::unix::fs::OpenOptionsExt,
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{Arc, OnceLock},
     time::Duration,
 };
 use tokio::sync::mpsc;
@@ -92,6 +92,10 @@ pub(crate) struct Host {
     pub(crate) off: BTreeSet<Pid>,
     /// Addresses guarded by the dead-man switch.
     pub(crate) guarded: BTreeSet<IpAddr>,
+    /// The certificate that the process has left to its witness.
+    pub(crate) will: Option<DeathCertificate>,
+    /// Whether the witness of a dead process has the switch, which the next process waits for.
+    pub(crate) is_switch_held: bool,
     pub(crate) deadly_send: Option<CrashTrigger>,
     pub(crate) deadly_append: Option<CrashTrigger>,
     /// Whether its disk has lost data, which the next start must detect.
@@ -124,6 +128,7 @@ impl Host {
             disk: this.disk.clone(),
             credentials: this.credentials.clone(),
             address: this.address,
+            certificate: OnceLock::new(),
         };
         let (text, directory, name) =
             (this.text.clone(), this.directory.clone(), this.name.clone());
@@ -150,12 +155,17 @@ impl Host {
             this.orders.take(),
         ));
         (this.deadly_send, this.deadly_append) = (None, None);
+        let will = this.will.take().filter(|_| !machine);
+        this.is_switch_held |= will.is_some();
         if machine {
             this.off.insert(process);
             scene.checks.off(host);
             scene.taken.retain(|_, at| *at != host);
         }
         drop(scene);
+        if let Some(certificate) = will {
+            world.schedule(conductor::now(), Event::Death(host, certificate));
+        }
         for connection in world.connections_of(process) {
             connection.died(process, !machine, world);
         }
@@ -321,6 +331,7 @@ struct SimulatedMachine {
     disk: Disk,
     credentials: Option<TlsCredentials>,
     address: Option<IpAddr>,
+    certificate: OnceLock<DeathCertificate>,
 }
 
 impl Machine for SimulatedMachine {
@@ -341,6 +352,10 @@ impl Machine for SimulatedMachine {
         Ok(self.credentials.clone().map(source))
     }
 
+    fn entrust(&self, certificate: DeathCertificate) {
+        self.certificate.get_or_init(|| certificate);
+    }
+
     fn plane(&self) -> Result<machine::Plane, PlaneError> {
         let (events, received) = mpsc::channel(4096);
         let plane = Arc::new(Plane::new(self.host, self.process, events));
@@ -353,6 +368,10 @@ impl Machine for SimulatedMachine {
     }
 
     fn address_control(&self, policy: &Policy, alone: bool) -> anyhow::Result<AddressControl> {
+        while world().scene().hosts[self.host].is_switch_held {
+            conductor::sleep_until(conductor::now() + 10 * conductor::MILLI);
+        }
+        world().scene().hosts[self.host].will = self.certificate.get().filter(|_| !alone).cloned();
         let switch = SimulatedSwitch(self.host);
         let all: Vec<IpAddr> = policy
             .gateways
@@ -438,5 +457,7 @@ impl Switch for SimulatedSwitch {
         Ok(())
     }
 
-    fn close(self: Box<Self>) {}
+    fn close(self: Box<Self>) {
+        world().scene().hosts[self.0].will = None;
+    }
 }

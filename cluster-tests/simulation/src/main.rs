@@ -2,8 +2,8 @@
 //!
 //! - `conductor`: runs the threads of all processes one at a time, in an order determined by the
 //!   seed.
-//! - `host`, `plane`, `wire`, `network`: the parts of a simulated machine. `world`: connects the
-//!   machines.
+//! - `host`, `plane`, `wire`, `network`, `witness`: the parts of a simulated machine. `world`:
+//!   connects the machines.
 //! - `config`, `script`: the participants and the faults. `checks`, `secrecy`, `agreement`: the
 //!   invariants.
 
@@ -24,6 +24,7 @@ mod seeds;
 mod tokens;
 mod trace;
 mod wire;
+mod witness;
 mod world;
 
 use clap::Parser;

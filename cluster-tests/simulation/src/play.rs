@@ -175,6 +175,8 @@ fn host(name: String, directory: PathBuf, random: &mut Random) -> Host {
         orders: None,
         off: BTreeSet::new(),
         guarded: BTreeSet::new(),
+        will: None,
+        is_switch_held: false,
         deadly_send: None,
         deadly_append: None,
         damaged: false,

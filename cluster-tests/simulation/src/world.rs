@@ -11,7 +11,9 @@ use crate::{
     tokens,
     trace::say,
     wire::{AcceptQueue, Connection},
+    witness,
 };
+use evergate_cluster::raft::DeathCertificate;
 use evergate_member::running::RunningMember;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -41,6 +43,8 @@ pub(crate) enum Event {
     Arrival(Datagram),
     /// A datagram that passed the gate before its process was paused.
     Late(Datagram),
+    /// A process has died, and left this to its witness.
+    Death(HostId, DeathCertificate),
     /// A scripted action.
     Act(Act),
 }
@@ -234,6 +238,7 @@ impl World {
             Event::Part(connection, side) => connection.arrive(side, self),
             Event::Arrival(datagram) => self.arrive(datagram),
             Event::Late(datagram) => self.leave(datagram, true),
+            Event::Death(host, certificate) => witness::start(self, host, certificate),
             Event::Act(act) => act.perform(self),
         }
     }

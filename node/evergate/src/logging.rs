@@ -8,6 +8,7 @@ use evergate_telemetry::Telemetry;
 use std::{
     fmt::Display,
     io::{self, Write},
+    process::ExitCode,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 use tracing::{error, info, level_filters::LevelFilter, subscriber::with_default};
@@ -73,6 +74,14 @@ pub(crate) fn last_words(format: LogFormat, error: &dyn Display) {
             with_default(line.finish(), || error!(event = "fatal", "{error}"));
         }
     }
+}
+
+/// Returns the exit code of a process, after reporting the error that ends it, if any.
+pub(crate) fn exit_code(format: LogFormat, ended: anyhow::Result<ExitCode>) -> ExitCode {
+    ended.unwrap_or_else(|e| {
+        last_words(format, &format_args!("{e:#}"));
+        ExitCode::FAILURE
+    })
 }
 
 fn parse(text: &str) -> anyhow::Result<EnvFilter> {

@@ -14,6 +14,7 @@ mod pki;
 mod pki_user;
 mod recovery;
 mod run;
+mod witness;
 
 use clap::{CommandFactory, Parser, Subcommand};
 use evergate_lab::{bench, demo};
@@ -34,6 +35,8 @@ struct Cli {
 enum CliCommand {
     /// Run a member
     Run(run::RunArgs),
+    /// Watch a member from another container or service, and tell its cluster when it dies
+    Witness(witness::WitnessArgs),
     /// Check a configuration file
     Check(check::CheckArgs),
     /// Translate the configuration of strongSwan or Libreswan
@@ -65,6 +68,7 @@ enum CliCommand {
 fn main() -> ExitCode {
     match Cli::parse().command {
         CliCommand::Run(arguments) => run::run(&arguments),
+        CliCommand::Witness(arguments) => witness::run(&arguments),
         CliCommand::Check(arguments) => check::run(&arguments),
         CliCommand::Import(arguments) => import::run(arguments).unwrap_or_else(|e| finish(Err(e))),
         CliCommand::Ipseckey(arguments) => finish(ipseckey::run(&arguments)),

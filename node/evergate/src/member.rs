@@ -7,7 +7,7 @@ use evergate_admin::{
 };
 use evergate_cluster::KeyRing;
 use evergate_config::{Config, Text};
-use evergate_member::{running::RunningMember, start::start, waiting};
+use evergate_member::{running::RunningMember, start::start, waiting, witness::WitnessSource};
 use evergate_telemetry::Telemetry;
 use std::{sync::Arc, time::Duration};
 use tokio::{
@@ -30,7 +30,11 @@ pub(crate) struct Observers<'a> {
 ///
 /// # Errors
 /// If it cannot start.
-pub(crate) fn until_signal(config: Config, observers: Observers<'_>) -> anyhow::Result<()> {
+pub(crate) fn until_signal(
+    config: Config,
+    witness: Option<WitnessSource>,
+    observers: Observers<'_>,
+) -> anyhow::Result<()> {
     let key_file = config
         .member
         .as_ref()
@@ -40,7 +44,7 @@ pub(crate) fn until_signal(config: Config, observers: Observers<'_>) -> anyhow::
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build()?;
-    let ended = runtime.block_on(until_stopped(config, keys, observers));
+    let ended = runtime.block_on(until_stopped(config, keys, witness, observers));
     runtime.shutdown_timeout(BLOCKED_CALLS);
     ended
 }
@@ -48,6 +52,7 @@ pub(crate) fn until_signal(config: Config, observers: Observers<'_>) -> anyhow::
 async fn until_stopped(
     config: Config,
     keys: KeyRing,
+    witness: Option<WitnessSource>,
     observers: Observers<'_>,
 ) -> anyhow::Result<()> {
     // Registered first, so that a signal during startup is not lost.
@@ -71,7 +76,7 @@ async fn until_stopped(
     tokio::pin!(stop);
     // A start waits for a majority, which may never come. Abandoning it is as safe as a kill.
     let running = tokio::select! {
-        running = start_all(&config, keys, reload, observers) => running?,
+        running = start_all(&config, keys, reload, witness, observers) => running?,
         name = &mut stop => {
             info!(event = "stopping", signal = name, "stopping before the member has started");
             return Ok(());
@@ -94,6 +99,7 @@ async fn start_all(
     config: &Config,
     keys: KeyRing,
     reload: Arc<Notify>,
+    witness: Option<WitnessSource>,
     observers: Observers<'_>,
 ) -> anyhow::Result<Arc<RunningMember>> {
     #[cfg(feature = "drills")]
@@ -104,7 +110,7 @@ async fn start_all(
     let (explained, reason) = watch::channel(String::new());
     let starting = answer_while_starting(config, &checks, reason).await?;
     let running = tokio::select! {
-        running = start(config, keys, Arc::clone(&reload), &decorator) => running?,
+        running = start(config, keys, Arc::clone(&reload), witness, &decorator) => running?,
         never = waiting::explain(config, explained) => match never {},
     };
     drop(starting);

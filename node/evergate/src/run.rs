@@ -3,6 +3,7 @@
 use crate::{
     logging::{self, LogFormat},
     member::{Observers, until_signal},
+    witness::{self, WitnessChoice},
 };
 use anyhow::Context;
 use evergate_config::review;
@@ -24,6 +25,16 @@ pub(crate) struct RunArgs {
     /// File with a new member's join token; overrides `join_token_file`
     #[arg(long)]
     join_token_file: Option<PathBuf>,
+    /// What tells the cluster at once if this member dies: "child", "off", or the socket of an
+    /// `evergate witness`
+    #[arg(long, env = "EVERGATE_WITNESS", default_value = "child", value_parser = WitnessChoice::parse)]
+    witness: WitnessChoice,
+    /// Run the member as a child of its witness, which starts it again when it dies
+    #[arg(long)]
+    restart: bool,
+    /// Marks that child
+    #[arg(long, hide = true)]
+    supervised: bool,
     /// Log format
     #[arg(long, value_enum, default_value_t = LogFormat::Human)]
     log_format: LogFormat,
@@ -40,13 +51,11 @@ pub(crate) fn run(arguments: &RunArgs) -> ExitCode {
             logging::last_words(LogFormat::Json, panic)
         }));
     }
-    match member(arguments) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(e) => {
-            logging::last_words(arguments.log_format, &format_args!("{e:#}"));
-            ExitCode::FAILURE
-        }
-    }
+    let ended = match arguments.restart && !arguments.supervised {
+        true => witness::restart(arguments.log_format, &arguments.log),
+        false => member(arguments).map(|()| ExitCode::SUCCESS),
+    };
+    logging::exit_code(arguments.log_format, ended)
 }
 
 /// Tunes glibc's allocator. Log and snapshot buffers are mapped from the system and returned to it;
@@ -71,6 +80,7 @@ fn tune_allocator() {
 fn member(arguments: &RunArgs) -> anyhow::Result<()> {
     keep_secrets()?;
     tune_allocator();
+    let parent = arguments.supervised.then(witness::supervised).transpose()?;
     let mut config = evergate_config::load(&arguments.config)?;
     if let Some(file) = &arguments.join_token_file {
         let cluster = config.cluster.as_mut();
@@ -92,7 +102,8 @@ fn member(arguments: &RunArgs) -> anyhow::Result<()> {
         log_filter,
         telemetry: telemetry.as_ref(),
     };
-    let ended = until_signal(config, observers);
+    let log = (arguments.log_format, arguments.log.as_str());
+    let ended = until_signal(config, arguments.witness.source(parent, log), observers);
     if let Some(telemetry) = telemetry {
         telemetry.stop();
     }

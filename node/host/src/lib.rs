@@ -41,7 +41,7 @@ pub use addresses::{
 };
 pub use clock::boot_time;
 pub use config::ProtectionConfig;
-pub use deadman::{DeadMan, DeadManConfig};
+pub use deadman::{DeadMan, DeadManConfig, DeadManTrigger};
 pub use error::{HostError, refused};
 pub use forwarding::forward_in_container;
 pub use local::{

@@ -8,7 +8,12 @@ pub use expression::{Base, Expression};
 use crate::rtnl;
 use expression::encode;
 use netlink_sys::{Socket, protocols::NETLINK_NETFILTER};
-use std::{io, time::Duration};
+use nix::sys::socket::{MsgFlags, recv};
+use std::{
+    io,
+    os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd},
+    time::Duration,
+};
 
 const SUBSYSTEM: u16 = 10;
 const BATCH_BEGIN: u16 = 16;
@@ -97,6 +102,16 @@ impl Nftables {
         })
     }
 
+    /// Goes on with the socket of a dead process. Replies that it has not read are dropped, so that
+    /// none is taken for the acknowledgement of a new transaction.
+    pub(crate) fn adopt(socket: OwnedFd) -> Self {
+        while recv(socket.as_raw_fd(), &mut [0], MsgFlags::MSG_DONTWAIT).is_ok_and(|len| len > 0) {}
+        Self {
+            socket: crate::sys::netlink_socket(socket),
+            sequence: 0,
+        }
+    }
+
     /// Returns the socket's netlink port.
     pub(crate) fn port(&self) -> u32 {
         rtnl::port(&self.socket).unwrap_or(0)
@@ -104,7 +119,7 @@ impl Nftables {
 
     /// Sets the send buffer size, which limits the size of a transaction.
     pub(crate) fn set_send_buffer(&self, bytes: i32) -> io::Result<()> {
-        let socket = std::os::fd::AsFd::as_fd(&self.socket);
+        let socket = self.as_fd();
         crate::sys::set_option(socket, libc::SOL_SOCKET, libc::SO_SNDBUFFORCE, bytes)
     }
 
@@ -192,6 +207,12 @@ impl Nftables {
                 }
             }
         }
+    }
+}
+
+impl AsFd for Nftables {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.socket.as_fd()
     }
 }
 

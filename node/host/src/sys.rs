@@ -7,7 +7,7 @@
 use socket2::SockAddr;
 use std::{
     io,
-    os::fd::{AsRawFd, BorrowedFd},
+    os::fd::{AsRawFd, BorrowedFd, FromRawFd, IntoRawFd, OwnedFd},
 };
 
 /// Sets an integer socket option.
@@ -115,6 +115,12 @@ pub(crate) fn lock_pages() -> io::Result<()> {
     let result =
         unsafe { libc::mlockall(libc::MCL_CURRENT | libc::MCL_FUTURE | libc::MCL_ONFAULT) };
     check(result).map(drop)
+}
+
+/// Takes a descriptor for a netlink socket.
+pub(crate) fn netlink_socket(fd: OwnedFd) -> netlink_sys::Socket {
+    // SAFETY: the descriptor is open, and its ownership passes to the socket.
+    unsafe { netlink_sys::Socket::from_raw_fd(fd.into_raw_fd()) }
 }
 
 /// The size of a type, as socket calls take it.

@@ -2,10 +2,11 @@
 //!
 //! A member is resolved by name ([`names`]) and reached over any byte stream ([`Links`]). Both ends
 //! present certificates from the cluster's own CA ([`tls`], [`pki`]), and handshakes from unknown
-//! sources are limited ([`handshakes`]). New members need a [`JoinToken`]. The protocols on top
-//! belong to other crates.
+//! sources are limited ([`handshakes`]). New members need a [`JoinToken`]. A witness needs no
+//! credentials to deliver a [`DeathCertificate`]. The protocols on top belong to other crates.
 
 mod address_book;
+mod death;
 pub mod dnssec;
 pub mod handshakes;
 mod links;
@@ -15,6 +16,7 @@ mod revocation;
 pub mod tls;
 mod token;
 
+pub use death::{DeathCertificate, Opening};
 pub use links::{Accepted, BoxStream, LinkStream, Links, TcpLinks, adopt, connect};
 pub use revocation::UntilRevoked;
 pub use tls::{TlsCredentials, TlsError};

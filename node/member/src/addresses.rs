@@ -1,27 +1,32 @@
 //! The addresses of virtual gateways.
 
 use crate::{
-    machine::{AddressControl, AddressManager, Outsiders},
+    machine::{AddressManager, Outsiders},
     translation::Translation,
 };
 use anyhow::{Context, bail, ensure};
 use evergate_host::{
     ANNOUNCEMENTS, AddressSide, Addresses, AddressesConfig, Announcer, AssignedAddress, DeadMan,
-    DeadManConfig, HostError, Switch,
+    DeadManConfig, HostError,
 };
 use evergate_ike::policy::Policy;
 use evergate_model::GatewayId;
 use ipnet::IpNet;
 use std::{
     collections::{BTreeMap, BTreeSet},
+    io,
+    net::IpAddr,
     sync::Arc,
-    time::Duration,
+    time::{Duration, Instant},
 };
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, error, warn};
 
 /// The table of the dead-man switch.
 const TABLE: &str = "evergate";
+
+/// Time that a start waits for the tables of an earlier process.
+const HELD: Duration = Duration::from_secs(1);
 
 /// The addresses of the virtual gateways that this process serves.
 struct KernelAddressManager {
@@ -65,7 +70,7 @@ pub(crate) fn open(
     links: &[String],
     policy: &Policy,
     alone: bool,
-) -> anyhow::Result<AddressControl> {
+) -> anyhow::Result<(Box<dyn AddressManager>, Option<DeadMan>)> {
     let mut all = Addresses::open(config).context("cannot move addresses")?;
     let mut devices = BTreeSet::new();
     for gateway in policy.gateway_ids() {
@@ -86,7 +91,7 @@ pub(crate) fn open(
     };
     // Fail closed: unless something silences a suspended process, two could send from one address.
     let switch = (!alone || !guarded.is_empty())
-        .then(|| DeadMan::install(config, &guarded).context("cannot create the dead-man switch"))
+        .then(|| install(&config, &guarded).context("cannot create the dead-man switch"))
         .transpose()?;
     if let Some(switch) = switch.as_ref().filter(|_| !links.is_empty()) {
         ensure!(
@@ -107,8 +112,22 @@ pub(crate) fn open(
         held: BTreeMap::new(),
     };
     address_manager.set(policy);
-    let switch = switch.map(|s| Box::new(s) as Box<dyn Switch>);
     Ok((Box::new(address_manager), switch))
+}
+
+/// Installs the switch, once the witness of an earlier process has let go of its tables.
+fn install(config: &DeadManConfig, guarded: &[IpAddr]) -> anyhow::Result<DeadMan> {
+    let end = Instant::now() + HELD;
+    loop {
+        match DeadMan::install(config.clone(), guarded) {
+            Err(e) if e.source.kind() == io::ErrorKind::PermissionDenied => ensure!(
+                Instant::now() < end,
+                "{e}: its tables belong to another member on this host, or to a witness that is stopped"
+            ),
+            installed => return Ok(installed?),
+        }
+        std::thread::sleep(HELD / 100);
+    }
 }
 
 impl AddressManager for KernelAddressManager {

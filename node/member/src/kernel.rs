@@ -5,17 +5,20 @@ use crate::{
     machine::{AddressControl, Machine, Plane},
     marked, reload,
     translation::Translation,
+    witness::WitnessedSwitch,
 };
 use anyhow::Context;
 use evergate_cluster::{
-    raft::{LinkSource, TlsCredentials},
+    raft::{DeathCertificate, LinkSource, TlsCredentials},
     store::Storage,
 };
 use evergate_config::{Config, MAX_PLANE_WORKERS, MemberTable, PlaneKind};
 use evergate_dataplane::{MAX_WORKERS, PlaneConfig, PlaneError, Userspace, Xfrm};
-use evergate_host::{AddressesConfig, ProtectionConfig, host_addresses};
+use evergate_host::{AddressesConfig, DeadMan, ProtectionConfig, Switch, host_addresses};
 use evergate_ike::policy::Policy;
-use std::net::IpAddr;
+use evergate_witness::{Will, WitnessError};
+use std::{net::IpAddr, sync::OnceLock};
+use tracing::warn;
 
 // The configuration's worker limit must match the data plane's.
 const _: () = assert!(MAX_PLANE_WORKERS == MAX_WORKERS);
@@ -24,13 +27,47 @@ const _: () = assert!(MAX_PLANE_WORKERS == MAX_WORKERS);
 pub(crate) struct LinuxMachine<'a> {
     config: &'a Config,
     member: &'a MemberTable,
+    /// Whether the process is to have a witness.
+    is_witnessed: bool,
+    certificate: OnceLock<DeathCertificate>,
+    will: OnceLock<Will>,
 }
 
 impl<'a> LinuxMachine<'a> {
     /// Creates the machine from the configuration.
-    pub(crate) fn new(config: &'a Config, member: &'a MemberTable) -> Self {
+    pub(crate) fn new(config: &'a Config, member: &'a MemberTable, is_witnessed: bool) -> Self {
         marked::set_mark(config.dataplane.mark.0.value);
-        Self { config, member }
+        Self {
+            config,
+            member,
+            is_witnessed,
+            certificate: OnceLock::new(),
+            will: OnceLock::new(),
+        }
+    }
+
+    /// The will of a process that has started with a cluster, a dead-man switch and a witness.
+    pub(crate) fn into_will(self) -> Option<Will> {
+        self.will.into_inner()
+    }
+
+    /// Makes the will, if there is to be one, and ties the switch to its lifeline.
+    fn bequeath(&self, switch: DeadMan) -> Box<dyn Switch> {
+        let Some(certificate) = self.certificate.get().filter(|_| self.is_witnessed) else {
+            return Box::new(switch);
+        };
+        let mark = self.config.dataplane.mark.0.value;
+        let trigger = switch.trigger().map_err(WitnessError::from);
+        match trigger.and_then(|trigger| Will::new(certificate.clone(), trigger, mark)) {
+            Ok(will) => {
+                let lifeline = self.will.get_or_init(|| will).lifeline().clone();
+                Box::new(WitnessedSwitch { switch, lifeline })
+            }
+            Err(e) => {
+                warn!(event = "witness-lost", "there will be no witness: {e}");
+                Box::new(switch)
+            }
+        }
     }
 
     fn plane_config(&self) -> PlaneConfig {
@@ -77,6 +114,10 @@ impl Machine for LinuxMachine<'_> {
         )))
     }
 
+    fn entrust(&self, certificate: DeathCertificate) {
+        self.certificate.get_or_init(|| certificate);
+    }
+
     fn plane(&self) -> Result<Plane, PlaneError> {
         let settings = self.plane_config();
         Ok(match self.config.dataplane.kind {
@@ -103,6 +144,7 @@ impl Machine for LinuxMachine<'_> {
         };
         let links = &self.config.dataplane.link_devices;
         let translation = Translation::open(self.member, &self.config.dataplane, policy)?;
-        addresses::open(addresses, translation, links, policy, alone)
+        let (manager, switch) = addresses::open(addresses, translation, links, policy, alone)?;
+        Ok((manager, switch.map(|switch| self.bequeath(switch))))
     }
 }

@@ -38,3 +38,4 @@ mod time;
 mod translation;
 pub mod uplinks;
 pub mod waiting;
+pub mod witness;

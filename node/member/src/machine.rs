@@ -2,7 +2,7 @@
 //! of the member unchanged.
 
 use evergate_cluster::{
-    raft::{LinkSource, TlsCredentials},
+    raft::{DeathCertificate, LinkSource, TlsCredentials},
     store::Storage,
 };
 use evergate_dataplane::{DataPlane, PlaneError, PlaneEvent};
@@ -36,6 +36,9 @@ pub trait Machine: Send + Sync {
     /// # Errors
     /// If credentials cannot be read, or the address cannot be listened on.
     fn links(&self) -> anyhow::Result<Option<(LinkSource, TlsCredentials)>>;
+
+    /// Keeps the death certificate of a process that has joined a cluster, for its witness.
+    fn entrust(&self, certificate: DeathCertificate);
 
     /// Starts the data plane.
     ///

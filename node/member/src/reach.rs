@@ -9,7 +9,7 @@ use std::{
     net::{IpAddr, SocketAddr},
     time::Duration,
 };
-use tokio::time::timeout;
+use tokio::{sync::watch, time::timeout};
 use tokio_util::sync::CancellationToken;
 
 /// Interval between checks of the member list.
@@ -30,8 +30,14 @@ pub fn known_members(cluster: &Cluster) -> BTreeSet<IpAddr> {
 }
 
 /// Keeps member addresses exempt from protection. Marks alone are not enough: the reverse path
-/// filter looks up the source of incoming packets, which carry no mark.
-pub(crate) async fn keep(cluster: Cluster, parts: ServiceParts, stop: CancellationToken) {
+/// filter looks up the source of incoming packets, which carry no mark. Each round sends the
+/// cluster ports of the other members to `others`.
+pub(crate) async fn keep(
+    cluster: Cluster,
+    parts: ServiceParts,
+    others: watch::Sender<Vec<SocketAddr>>,
+    stop: CancellationToken,
+) {
     // Resolved names. If a lookup fails, the previous result stays.
     let mut named: BTreeMap<String, BTreeSet<IpAddr>> = BTreeMap::new();
     let mut round = 0_u32;
@@ -51,10 +57,28 @@ pub(crate) async fn keep(cluster: Cluster, parts: ServiceParts, stop: Cancellati
         let mut all = known_members(&cluster);
         all.extend(named.values().flatten());
         parts.protection.except(&parts.plane, all);
+        others.send_replace(ports_of_others(&cluster, &named));
         round = round.wrapping_add(1);
         let wait = tokio::time::sleep(POLL_INTERVAL);
         if stop.run_until_cancelled(wait).await.is_none() {
             return;
         }
     }
+}
+
+/// The cluster ports of the other members, given the addresses of those that are known by name.
+fn ports_of_others(
+    cluster: &Cluster,
+    named: &BTreeMap<String, BTreeSet<IpAddr>>,
+) -> Vec<SocketAddr> {
+    let mut ports = Vec::new();
+    for member in cluster.members().iter().filter(|m| m.id != cluster.id()) {
+        let at = &member.address;
+        let port = at.rsplit_once(':').and_then(|(_, port)| port.parse().ok());
+        match named.get(at).zip(port) {
+            Some((found, port)) => ports.extend(found.iter().map(|ip| SocketAddr::new(*ip, port))),
+            None => ports.extend(at.parse::<SocketAddr>()),
+        }
+    }
+    ports
 }

@@ -3,7 +3,7 @@
 
 use crate::{capabilities, health::Health};
 use anyhow::Context;
-use evergate_cluster::Replica;
+use evergate_cluster::{Replica, raft::DeathCertificate};
 use evergate_dataplane::DataPlane;
 use evergate_gateway::{clock::SystemEntropy, log::Log};
 use evergate_ike::env::Entropy;
@@ -42,15 +42,19 @@ pub(crate) async fn commit_all(
     Ok(outcomes)
 }
 
-/// Registers this process as its member's current incarnation.
+/// Registers this process as its member's current incarnation, and returns it with its death
+/// certificate.
 ///
 /// # Errors
 /// If the log fails.
-pub(crate) async fn register(replica: &Replica, member: &str) -> anyhow::Result<Owner> {
-    let me = new_process(member);
+pub(crate) async fn register(
+    replica: &Replica,
+    member: &str,
+) -> anyhow::Result<(Owner, DeathCertificate)> {
+    let (me, certificate) = new_process(member);
     let registered = commit_all(replica, registration(replica, &me).into()).await;
     registered.context("cannot register this process")?;
-    Ok(me)
+    Ok((me, certificate))
 }
 
 /// Registers a standalone member's process and assigns it the only gateway in a new epoch. No other
@@ -59,7 +63,7 @@ pub(crate) async fn register(replica: &Replica, member: &str) -> anyhow::Result<
 /// # Errors
 /// If the log fails.
 pub(crate) async fn take_all(replica: &Replica, member: &str) -> anyhow::Result<Owner> {
-    let me = new_process(member);
+    let (me, _) = new_process(member);
     let mut commands = Vec::from(registration(replica, &me));
     commands.push(Command::AssignGateway {
         gateway: GATEWAY,
@@ -110,13 +114,13 @@ fn registration(replica: &Replica, me: &Owner) -> [Command; 2] {
     ]
 }
 
-fn new_process(member: &str) -> Owner {
-    let mut bytes = [0; 16];
-    SystemEntropy.fill(&mut bytes);
-    Owner {
+fn new_process(member: &str) -> (Owner, DeathCertificate) {
+    let certificate = DeathCertificate::generate(|secret| SystemEntropy.fill(secret));
+    let me = Owner {
         member: member.to_owned(),
-        incarnation: u128::from_be_bytes(bytes),
-    }
+        incarnation: certificate.incarnation(),
+    };
+    (me, certificate)
 }
 
 /// Announces this member's zone and weight, as soon as all members can read them.

@@ -25,6 +25,7 @@ use crate::{
     resolver,
     running::RunningMember,
     secrets, time, uplinks,
+    witness::{Attendance, WitnessSource},
 };
 use anyhow::Context;
 use arc_swap::ArcSwap;
@@ -47,11 +48,11 @@ use evergate_host::upkeep::Upkeep;
 use evergate_ike::sa::IvCounter;
 use evergate_state::{MemberPlacement, Owner, State};
 use std::{sync::Arc, thread};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 /// Starts a member on this machine, without the administration API. Reloadable files are checked
-/// periodically and when `now` is notified.
+/// periodically and when `now` is notified. Only a member of a cluster has use for a `witness`.
 ///
 /// # Errors
 /// If its state cannot be opened, or the device or ports are unavailable.
@@ -59,10 +60,11 @@ pub async fn start(
     config: &Config,
     keys: KeyRing,
     now: Arc<Notify>,
+    witness: Option<WitnessSource>,
     decorator: &dyn PartDecorator,
 ) -> anyhow::Result<Arc<RunningMember>> {
     let member = member_of(config)?;
-    let kernel = LinuxMachine::new(config, member);
+    let kernel = LinuxMachine::new(config, member, witness.is_some());
     let running = start_on(config, keys, &kernel, decorator).await?;
     let (stop, tasks) = (&running.stopping, &running.tasks);
     let tun = config.dataplane.tun.clone();
@@ -71,7 +73,17 @@ pub async fn start(
     tasks.spawn(resolver.keep(Arc::clone(&running.gateways), stop.clone()));
     tasks.spawn(network::watch(running.context(), tun, stop.clone()));
     let (cluster, parts) = (running.coordinator.cluster.clone(), &running.gateways.parts);
-    tasks.spawn(reach::keep(cluster, parts.clone(), stop.clone()));
+    let (found, others) = watch::channel(Vec::new());
+    tasks.spawn(reach::keep(cluster, parts.clone(), found, stop.clone()));
+    if let Some((source, will)) = witness.zip(kernel.into_will()) {
+        let attendance = Attendance {
+            source,
+            will,
+            gateways: Arc::clone(&running.gateways),
+            others,
+        };
+        tasks.spawn(stop.clone().run_until_cancelled_owned(attendance.keep()));
+    }
     if config.cluster.is_some() {
         let reports = own_addresses::report(parts.clone(), running.coordinator.me.clone());
         tasks.spawn(stop.clone().run_until_cancelled_owned(reports));
@@ -210,7 +222,11 @@ async fn join_cluster(
         format!("cannot resume from the state in {directory}")
     })?;
     let (me, timing) = match &config.cluster {
-        Some(cluster) => (register(&replica, &member.name).await?, cluster.lease),
+        Some(cluster) => {
+            let (me, certificate) = register(&replica, &member.name).await?;
+            machine.entrust(certificate);
+            (me, cluster.lease)
+        }
         None => (take_all(&replica, &member.name).await?, LeaseTiming::ALONE),
     };
     // All earlier writes are applied now. The clock stayed unset until here, because all members

@@ -6,6 +6,7 @@
 //! - `window`, `proposer`: the proposals of this process, until they are applied here.
 //! - `transport`: RPC between members. `liveness`: keeps elections fast.
 //! - `pulse`: keeps the leader's quorum lease while Raft is busy, and ranks its successors.
+//! - `succession`: elections after the certified death of a leader.
 //! - `admission`: join requests. `reconciler`: adds and removes members, on the leader.
 //!   `member_list`: the members allowed to call this one.
 //! - `reseal`: retires old cluster keys.
@@ -39,6 +40,7 @@ mod proposer;
 mod pulse;
 mod reconciler;
 mod reseal;
+mod succession;
 #[cfg(feature = "testing")]
 #[doc(hidden)]
 pub mod testing;
@@ -52,12 +54,14 @@ pub use cluster::{Cluster, ClusterError, Leader, MemberStatus};
 pub use config::{JoinConfig, JoinError, LinkSource, RaftConfig};
 pub use log::sealed_proposals;
 pub use recovery::{NewGeneration, OfflineStore};
-pub use transport::{ForwardHandler, HandlerRefusal, LeaseHandler, RelayHandler, StepDownHandler};
+pub use transport::{
+    DeathHandler, ForwardHandler, HandlerRefusal, LeaseHandler, RelayHandler, StepDownHandler,
+};
 
 /// Member links and credentials.
 pub use evergate_links::{
-    Accepted, BoxStream, JoinToken, LinkStream, Links, TlsCredentials, TlsError, TokenError,
-    connect,
+    Accepted, BoxStream, DeathCertificate, JoinToken, LinkStream, Links, TlsCredentials, TlsError,
+    TokenError, connect,
 };
 /// Election participants and timing.
 pub use evergate_ownership::election::{ElectionTiming, MAX_VOTERS, NodeId, RaftNode};

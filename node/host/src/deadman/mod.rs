@@ -21,6 +21,10 @@
 //! A refresh sends about 200 bytes per address and table directly to the kernel. That takes tens of
 //! microseconds, whereas starting `nft` takes milliseconds.
 
+mod trigger;
+
+pub use trigger::DeadManTrigger;
+
 use crate::{
     Addresses, HostError, boot_time,
     nftables::{

@@ -340,6 +340,8 @@ impl GatewaySupervisor {
 
     fn prepare(&mut self, gateway: GatewayId, epoch: u32) {
         self.begun.insert(gateway, epoch);
+        // The lease is requested while the SAs are installed.
+        self.coordinator.renew.notify_one();
         let started = Instant::now();
         let service = self.gateways.service(gateway, epoch, Gate::closed());
         // Hold packets that arrive before the lease.

@@ -337,6 +337,7 @@ fn look(replica: &Replica, coordinator: &Arc<Coordinator>) -> Option<Assigned> {
     let (term, chosen, assignments) = replica.read(|state| {
         let mut leading = coordinator.leading();
         let leading = leading.as_mut()?;
+        leading.grantor.set_fenced(coordinator.deaths.all());
         let chosen = leading.choose(state, members, coordinator.timing.renew);
         let timed = chosen.iter().map(|one| leading.timed(state, one));
         let assignments: Vec<Assignment> = timed.collect();
@@ -416,9 +417,13 @@ impl LeaderState {
         // that has not made contact may still serve gateways, the least loaded one is unknown.
         let unheard = seats.iter().any(|s| s.holding == Holding::Uncertain);
         let since = self.since;
+        // Nobody waits for a member that is certified as dead.
+        let dead = self.grantor.fenced().filter(|dead| state.is_current(dead));
+        let all_known = live.len() + dead.count() >= members;
         let patient = |epoch: u32| {
             let wait = if epoch == 0 { GATHER } else { renew };
-            complete || (at >= since.after(wait) && (epoch == 0 || !unheard))
+            let has_waited = at >= since.after(wait) && (epoch == 0 || !unheard);
+            complete || has_waited || (all_known && epoch != 0)
         };
         let at_rest =
             self.moving.is_empty() && self.assigning.is_empty() && self.leaving.is_empty();

@@ -37,6 +37,9 @@ const OUTSTANDING: usize = 12;
 /// applied all earlier commits.
 const ASK_AGAIN: Duration = Duration::from_millis(5);
 
+/// Retry delay just after a death certificate, when a takeover waits for this request.
+const HURRY: Duration = Duration::from_millis(1);
+
 /// Time after which a clustered member stops serving if its dead-man switch cannot be set: either
 /// its addresses are silent, or nothing would silence them.
 const SWITCHLESS: Duration = Duration::from_secs(3);
@@ -226,6 +229,8 @@ impl LeaseKeeper {
             .is_ok_and(|a| a.grant.gateways.len() >= asked_for)
         {
             self.backoff = ASK_AGAIN;
+        } else if self.coordinator.deaths.is_recent() {
+            self.again = Some(Instant::now() + HURRY);
         } else {
             self.again = Some(Instant::now() + self.backoff);
             self.backoff = (self.backoff * 2).min(self.coordinator.timing.renew);

@@ -6,11 +6,13 @@
 //! - `leader`: grants leases and assigns unowned virtual gateways.
 //! - `follow`: starts and stops serving virtual gateways according to the replicated state.
 //! - `realtime`: shields the threads that keep leases from other load.
+//! - `deaths`: takes the certificates of other members' witnesses.
 //! - `quorum`: tracks whether a majority is reachable.
 //! - `handover_relay`, `relay`: hold packets for a gateway that was handed over and send them to
 //!   the successor.
 //! - `timeline`: times the phases of takeovers and handovers.
 
+mod deaths;
 mod error;
 mod follow;
 mod handover_relay;
@@ -26,6 +28,7 @@ use crate::{
     decorator::PartDecorator, gateways::Gateways, health::Health, machine::Machine,
     uplinks::Uplinks,
 };
+use deaths::Deaths;
 pub use error::CoordinationError;
 use evergate_cluster::{
     KeyRing, Owners, Replica,
@@ -95,6 +98,8 @@ pub struct Coordinator {
     /// Leader state, while this member leads. Grants wait for this lock, so whoever holds it must
     /// not wait for that of the state: take that one first.
     leading: Mutex<Option<LeaderState>>,
+    /// The processes that are certified as dead.
+    deaths: Deaths,
     /// Handovers requested by the leader.
     hand_over: Mutex<Vec<HandOver>>,
     /// Expiry of this member's certificate in Unix milliseconds, or zero if unknown.
@@ -145,6 +150,7 @@ impl Coordinator {
             delays: Mutex::new(Delays::new(timing.grant, now())),
             realtime,
             leading: Mutex::default(),
+            deaths: Deaths::default(),
             hand_over: Mutex::default(),
             certificate_ends: AtomicU64::new(0),
             authority_ends: AtomicU64::new(0),
@@ -369,6 +375,7 @@ pub(crate) fn serve(
     realtime.lock_memory();
     (context.coordinator.cluster).on_pulse_thread(move || realtime.raise_thread());
     leader::answer(context);
+    deaths::answer(context);
     relay::answer(context);
     // Leases are renewed and granted until all gateways are released.
     let over = CancellationToken::new();

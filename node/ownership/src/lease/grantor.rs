@@ -33,6 +33,8 @@ pub struct Grantor {
     until: BTreeMap<Owner, BootTime>,
     /// Gateways that are being assigned to somebody else, with the epoch that ends.
     ending: BTreeSet<(GatewayId, u32)>,
+    /// Processes that are certified as dead and fenced.
+    fenced: BTreeSet<Owner>,
     stopped: bool,
 }
 
@@ -56,6 +58,7 @@ impl Grantor {
             me,
             until: BTreeMap::new(),
             ending: BTreeSet::new(),
+            fenced: BTreeSet::new(),
             stopped: false,
         }
     }
@@ -106,9 +109,23 @@ impl Grantor {
         self.stopped = true;
     }
 
+    /// Names the processes that are certified as dead and fenced. Their leases are over, whoever
+    /// granted them, and requests of theirs that are still under way do not revive them.
+    pub fn set_fenced(&mut self, fenced: BTreeSet<Owner>) {
+        self.fenced = fenced;
+    }
+
+    /// The processes that are certified as dead and fenced.
+    pub fn fenced(&self) -> impl Iterator<Item = &Owner> {
+        self.fenced.iter()
+    }
+
     /// The time a process's lease expires unless renewed. Its gateways may be reassigned from then
     /// on.
     pub fn silent_from(&self, owner: &Owner) -> BootTime {
+        if self.fenced.contains(owner) {
+            return BootTime::default();
+        }
         match self.until.get(owner) {
             // A grant from this term outlasts all earlier ones.
             Some(until) => *until,
@@ -121,13 +138,13 @@ impl Grantor {
 
     /// Whether a process holds a valid lease from this term.
     pub fn is_live(&self, owner: &Owner, now: BootTime) -> bool {
-        self.until.get(owner).is_some_and(|until| now < *until)
+        self.until.contains_key(owner) && now < self.silent_from(owner)
     }
 
     /// Processes with valid leases, ordered by name.
     pub fn live(&self, now: BootTime) -> impl Iterator<Item = &Owner> {
-        let running = self.until.iter().filter(move |(_, until)| now < **until);
-        running.map(|(owner, _)| owner)
+        let known = self.until.keys();
+        known.filter(move |owner| self.is_live(owner, now))
     }
 
     /// The next lease expiry, assuming no renewals.

@@ -299,3 +299,23 @@ fn a_cluster_of_one_has_its_lease_for_ever() {
     assert!(holder.may_act(G1, 3, later));
     assert!(grantor.is_live(&owner("a"), later));
 }
+
+#[test]
+fn a_certificate_ends_the_leases_of_one_process_and_no_other() {
+    let mut grantor = grantor(Some("former"));
+    let request = holder().request(at(0), vec![(G1, 1)]);
+    let ask = |grantor: &mut Grantor| grantor.grant(&request, at(1001), at(2000), |_| Some(1));
+    ask(&mut grantor).unwrap();
+    grantor.set_fenced([owner("a"), owner("former")].into());
+    // A request that was under way.
+    ask(&mut grantor).unwrap();
+    assert_eq!(grantor.live(at(1002)).count(), 0);
+    let next = Owner {
+        incarnation: 2,
+        ..owner("a")
+    };
+    let mut is_free = |of: Owner| grantor.reassign(G1, 1, Some(&of), at(1002));
+    assert!(!is_free(owner("b")), "the dead leader may have granted it");
+    assert!(!is_free(next));
+    assert!(is_free(owner("a")) && is_free(owner("former")));
+}

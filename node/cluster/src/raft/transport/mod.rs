@@ -15,7 +15,7 @@ pub(crate) use client::{MemberClients, Network};
 pub use forward::ForwardHandler;
 pub(crate) use server::{RpcHandler, serve};
 pub(crate) use services::Services;
-pub use services::{HandlerRefusal, LeaseHandler, RelayHandler, StepDownHandler};
+pub use services::{DeathHandler, HandlerRefusal, LeaseHandler, RelayHandler, StepDownHandler};
 
 use serde::{Serialize, de::DeserializeOwned};
 use tonic::Status;

@@ -20,7 +20,7 @@ use crate::{
 };
 use bytes::BytesMut;
 use evergate_links::{
-    BoxStream as Link, Links, UntilRevoked,
+    BoxStream as Link, Links, Opening, UntilRevoked,
     handshakes::{HandshakeLimiter, HandshakePermit, MIN_HOLD_TIME},
     tls::{Tls, is_callers, names},
 };
@@ -105,6 +105,7 @@ pub(crate) async fn serve(links: Arc<dyn Links>, tls: Tls, handler: RpcHandler) 
         let nodes = known.latest().nodes.into_iter();
         nodes.map(|node| node.address).collect()
     });
+    let services = handler.services.clone();
     let accept = async move {
         loop {
             let (link, from) = match links.accept().await {
@@ -120,7 +121,8 @@ pub(crate) async fn serve(links: Arc<dyn Links>, tls: Tls, handler: RpcHandler) 
                 tracing::debug!(?from, "too many member connections are pending");
                 continue;
             };
-            tokio::spawn(accept_tls(tls.clone(), link, permit, arrivals.clone()));
+            let (tls, services) = (tls.clone(), services.clone());
+            tokio::spawn(accept_tls(tls, services, link, permit, arrivals.clone()));
         }
     };
     tokio::select! {
@@ -129,11 +131,30 @@ pub(crate) async fn serve(links: Arc<dyn Links>, tls: Tls, handler: RpcHandler) 
     }
 }
 
-/// Passes a connection to the server once the client has presented a certificate.
-async fn accept_tls(tls: Tls, link: Link, permit: HandshakePermit, arrivals: Arrivals) {
+/// Passes a connection to the server once the client has presented a certificate. A witness
+/// presents none: it delivers a death certificate instead of a handshake.
+async fn accept_tls(
+    tls: Tls,
+    services: Services,
+    mut link: Link,
+    permit: HandshakePermit,
+    arrivals: Arrivals,
+) {
     let least = time::sleep(MIN_HOLD_TIME);
-    match time::timeout(HANDSHAKE, handshake(&tls, link, &arrivals)).await {
-        Ok(Ok((connection, entrance))) => {
+    let opened = async {
+        match Opening::read(&mut link).await? {
+            Opening::Tls(first) => handshake(&tls, link, first, &arrivals).await.map(Some),
+            Opening::Death(certificate) => {
+                if let Some(handler) = services.deaths.get() {
+                    handler(certificate.incarnation());
+                }
+                Ok(None)
+            }
+        }
+    };
+    match time::timeout(HANDSHAKE, opened).await {
+        Ok(Ok(None)) => {}
+        Ok(Ok(Some((connection, entrance)))) => {
             permit.proven();
             drop(permit);
             let _ = entrance.send(Ok(connection)).await;
@@ -147,13 +168,16 @@ async fn accept_tls(tls: Tls, link: Link, permit: HandshakePermit, arrivals: Arr
     }
 }
 
+/// Accepts TLS on a connection whose `first` byte has been read.
 async fn handshake<'a>(
     tls: &Tls,
     link: Link,
+    first: u8,
     arrivals: &'a Arrivals,
 ) -> io::Result<(MemberConnection, &'a Entrance)> {
     let acceptor = TlsAcceptor::from(Arc::clone(&tls.configs().server));
-    let mut stream = acceptor.accept(link).await?;
+    let stream = acceptor.accept_with(link, |session| drop(session.read_tls(&mut &[first][..])));
+    let mut stream = stream.await?;
     let chain = stream.get_ref().1.peer_certificates();
     let chain = chain.unwrap_or_default().to_vec();
     let certificate = chain.first().cloned();

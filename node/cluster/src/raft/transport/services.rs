@@ -28,6 +28,10 @@ pub type RelayHandler = Arc<
 /// failed.
 pub type StepDownHandler = Arc<dyn Fn(bool) + Send + Sync>;
 
+/// Handles a death certificate. Receives the incarnation that it names, which anybody may have made
+/// up, but not chosen.
+pub type DeathHandler = Arc<dyn Fn(u128) + Send + Sync>;
+
 /// A value that is set later and shared between clones.
 pub(crate) struct HandlerSlot<T>(Arc<RwLock<Option<T>>>);
 
@@ -60,6 +64,7 @@ pub(crate) struct Services {
     pub(crate) leases: HandlerSlot<LeaseHandler>,
     /// Handles operator requests forwarded by other members.
     pub(crate) forwarded: HandlerSlot<ForwardHandler>,
+    pub(crate) deaths: HandlerSlot<DeathHandler>,
     pub(crate) relays: HandlerSlot<RelayHandler>,
     pub(crate) step_down: HandlerSlot<StepDownHandler>,
 }

@@ -1,0 +1,159 @@
+//! The witness of a simulated member: the real order of its duties, on a host where each step may
+//! be late or never come.
+
+use crate::{
+    conductor::{self, MICRO, MILLI, Pid},
+    network::HostId,
+    trace::{self, say},
+    wire::Wires,
+    world::{World, world},
+};
+use evergate_cluster::raft::{DeathCertificate, Links};
+use evergate_faults::Faults;
+use evergate_witness::{Ending, Post, WitnessError, testify};
+use std::{sync::Arc, time::Duration};
+use tokio::io::AsyncWriteExt;
+
+/// What happens to a witness.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Fate {
+    /// Nothing.
+    Prompt,
+    /// It is dead before the member.
+    Absent,
+    /// It is still starting, and finds its member dead, and often replaced by another process.
+    Starting,
+    /// It is stopped just before it closes the switch.
+    Stopped,
+    /// It dies there.
+    DiesAtFence,
+    /// It dies after the fence.
+    DiesUnheard,
+    /// It tells seconds after the fence, when the member's next process may serve or lead.
+    Late,
+    /// It reaches only some members.
+    CutOff,
+    /// Somebody repeats its certificate seconds later.
+    Replayed,
+}
+
+/// Each fate, with its name in the summary.
+const FATES: [(Fate, &str); 9] = [
+    (Fate::Prompt, "prompt witness"),
+    (Fate::Absent, "no witness"),
+    (Fate::Starting, "starting witness"),
+    (Fate::Stopped, "stopped witness"),
+    (Fate::DiesAtFence, "witness dies before the fence"),
+    (Fate::DiesUnheard, "witness dies after the fence"),
+    (Fate::Late, "late certificate"),
+    (Fate::CutOff, "witness cut off"),
+    (Fate::Replayed, "replayed certificate"),
+];
+
+/// Runs the witness of a process that has just died, as a process of its own.
+pub(crate) fn start(world: &World, host: HostId, certificate: DeathCertificate) {
+    let (fate, what) = *world.scene().random.pick(&FATES);
+    world.count(what);
+    let name = format!("w{}", host + 1);
+    let process = conductor::new_process();
+    trace::name(process, &name);
+    let post = SimulatedPost {
+        host,
+        process,
+        fate,
+        certificate,
+    };
+    conductor::spawn(process, name, move || {
+        say!("{what}");
+        let faults = Faults::from_env().expect("the faults of the members");
+        testify(&mut *faults.witness(Box::new(post)));
+    });
+}
+
+struct SimulatedPost {
+    host: HostId,
+    process: Pid,
+    fate: Fate,
+    certificate: DeathCertificate,
+}
+
+impl SimulatedPost {
+    /// Lets a step take its time, which is up to four seconds if this is the witness's fate.
+    fn delay(&self, stalls: Fate) {
+        let (least, most) = match self.fate == stalls {
+            true => (20 * MILLI, 4000 * MILLI),
+            false => (20 * MICRO, 500 * MICRO),
+        };
+        let delay = world().scene().random.range(least, most);
+        conductor::sleep_until(conductor::now() + delay);
+    }
+
+    /// Ends the witness if this is its fate.
+    fn dies_if(&self, fate: Fate) {
+        if self.fate == fate {
+            self.let_go();
+            conductor::kill(self.process);
+        }
+    }
+
+    /// Lets the host's next process install its switch.
+    fn let_go(&self) {
+        world().scene().hosts[self.host].is_switch_held = false;
+    }
+
+    /// The cluster addresses of the members that it reaches.
+    fn contacts(&self) -> Vec<String> {
+        let mut scene = world().scene();
+        let others = scene.hosts.iter().enumerate();
+        let others = others.filter(|(at, host)| host.is_member && *at != self.host);
+        let mut addresses: Vec<String> = others.map(|(_, host)| host.listens.clone()).collect();
+        addresses.retain(|_| self.fate != Fate::CutOff || scene.random.one_in(2));
+        addresses
+    }
+
+    /// Sends the certificate, and returns how many members took it.
+    fn send(&self) -> usize {
+        let wires = &Wires {
+            host: self.host,
+            process: self.process,
+            door: Arc::default(),
+        };
+        let all = self.contacts().into_iter().map(|address| async move {
+            let mut link = wires.dial(address).await?;
+            link.write_all(self.certificate.reveal()).await
+        });
+        let mut runtime = tokio::runtime::Builder::new_current_thread();
+        let runtime = runtime.enable_all().build().expect("a runtime");
+        let results = runtime.block_on(futures::future::join_all(all));
+        results.into_iter().flatten().count()
+    }
+}
+
+impl Post for SimulatedPost {
+    fn await_end(&mut self) -> Ending {
+        self.dies_if(Fate::Absent);
+        self.delay(Fate::Starting);
+        Ending::Died
+    }
+
+    fn fence(&mut self) -> Result<(), WitnessError> {
+        self.delay(Fate::Stopped);
+        self.dies_if(Fate::DiesAtFence);
+        let guarded = world().scene().hosts[self.host].guarded.clone();
+        let silent: Vec<_> = guarded.into_iter().map(|a| (a, Duration::ZERO)).collect();
+        world().allow(self.host, &silent);
+        self.let_go();
+        self.dies_if(Fate::DiesUnheard);
+        Ok(())
+    }
+
+    fn tell(&mut self) -> usize {
+        self.delay(Fate::Late);
+        let told = self.send();
+        if self.fate == Fate::Replayed {
+            self.delay(Fate::Replayed);
+            self.send();
+        }
+        told
+    }
+}

@@ -1,0 +1,62 @@
+//! Elections after the certified death of a leader, without a time-out.
+//!
+//! A follower promises its leader to help elect no other for a while, so that the leader may grant
+//! leases meanwhile. A dead leader grants nothing, so each follower that has its certificate takes
+//! its own promise back. The rest is an ordinary election.
+
+use super::{
+    Cluster, DeathHandler,
+    types::{NodeId, TypeConfig},
+};
+use openraft::{errors::Fatal, raft::TransferLeaderRequest};
+use tokio::time::{Instant, sleep};
+
+/// Turns to stand for election in each heartbeat interval. A turn must outlast a round trip.
+const TURNS: u32 = 4;
+
+impl Cluster {
+    /// Sets the handler for death certificates.
+    pub fn on_death(&self, handler: DeathHandler) {
+        self.0.services.deaths.set(handler);
+    }
+
+    /// Starts an election if this member still follows the leader of this term. The caller must
+    /// have proof that the process which led in it is dead.
+    pub fn replace_dead_leader(&self, term: u64) {
+        // A failure of Raft is reported where it is observed.
+        drop(self.0.runtime.spawn(succeed(self.clone(), term)));
+    }
+}
+
+async fn succeed(cluster: Cluster, term: u64) -> Result<(), Fatal<TypeConfig>> {
+    let raft = &cluster.0.raft;
+    let current = || raft.with_raft_state(|state| *state.vote_ref());
+    let vote = current().await?;
+    let dead = vote.leader_id.voted_for;
+    if !vote.committed || vote.leader_id.term != term || dead == cluster.id() {
+        return Ok(());
+    }
+    if let Some(peers) = &cluster.0.peers {
+        peers.pulses().pledge().release(term);
+    }
+    // A transfer to another node only ends Raft's promise, and only if the vote is still this one.
+    let transfer = TransferLeaderRequest::new(vote, dead, None);
+    let _ = raft.handle_transfer_leader(transfer).await?;
+
+    // Voters take turns, so that no vote is split. A pre-vote costs nothing if this member's log is
+    // too short, or the others have no certificate yet.
+    let mut voters: Vec<NodeId> = raft.voter_ids().filter(|id| *id != dead).collect();
+    voters.sort_unstable();
+    let timing = cluster.timing();
+    let end = Instant::now() + timing.election_max;
+    for voter in voters.into_iter().cycle() {
+        if current().await? != vote || Instant::now() >= end {
+            break;
+        }
+        if voter == cluster.id() {
+            raft.trigger().elect(true).await?;
+        }
+        sleep(timing.heartbeat / TURNS).await;
+    }
+    Ok(())
+}

@@ -1,0 +1,151 @@
+//! `evergate witness`, and the ways in which `evergate run` comes by one.
+
+use crate::{
+    logging::{self, LogFormat},
+    run::keep_secrets,
+};
+use anyhow::Context;
+use clap::ValueEnum;
+use evergate_member::witness::WitnessSource;
+use evergate_witness::{Channel, attend, serve, supervise};
+use nix::sys::{
+    prctl,
+    signal::{SigSet, Signal},
+};
+use std::{
+    env,
+    os::unix::process::CommandExt,
+    path::{Path, PathBuf},
+    process::{self, Command, ExitCode},
+    thread,
+};
+
+/// This very program, even if an upgrade has replaced its file.
+const PROGRAM: &str = "/proc/self/exe";
+
+/// Arguments of `evergate witness`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct WitnessArgs {
+    /// The socket to listen on, which the member is given with `--witness`
+    #[arg(long, required_unless_present = "child")]
+    socket: Option<PathBuf>,
+    /// Watch the parent, on the channel that is the standard input
+    #[arg(long, hide = true, conflicts_with = "socket")]
+    child: bool,
+    /// Log format
+    #[arg(long, value_enum, default_value_t = LogFormat::Human)]
+    log_format: LogFormat,
+    /// Log filter, such as "info" or "debug"
+    #[arg(long, env = "EVERGATE_LOG", default_value = "info")]
+    log: String,
+}
+
+/// The value of `evergate run --witness`.
+#[derive(Clone, Debug)]
+pub(crate) enum WitnessChoice {
+    Child,
+    Off,
+    Socket(PathBuf),
+}
+
+impl WitnessChoice {
+    /// Parses the option.
+    pub(crate) fn parse(text: &str) -> Result<Self, &'static str> {
+        match text {
+            "child" => Ok(Self::Child),
+            "off" => Ok(Self::Off),
+            path if path.contains('/') => Ok(Self::Socket(path.into())),
+            _ => Err("expected child, off, or the path of a socket with a / in it"),
+        }
+    }
+
+    /// Where the member finds its witness. A `parent` that is one takes the place of a child, which
+    /// would log as given.
+    pub(crate) fn source(
+        &self,
+        parent: Option<Channel>,
+        (format, filter): (LogFormat, &str),
+    ) -> Option<WitnessSource> {
+        Some(match self {
+            Self::Off => return None,
+            Self::Socket(path) => WitnessSource::Socket(path.clone()),
+            Self::Child if parent.is_some() => WitnessSource::Parent(parent),
+            Self::Child => {
+                let mut command = Command::new(PROGRAM);
+                command.arg0("evergate-witness");
+                command.args(["witness", "--child", "--log", filter, "--log-format"]);
+                command.arg(format.to_possible_value()?.get_name());
+                // A kill of the member's process group must leave it alive.
+                command.process_group(0);
+                WitnessSource::Child(Box::new(command.into()))
+            }
+        })
+    }
+}
+
+/// Runs a witness.
+pub(crate) fn run(arguments: &WitnessArgs) -> ExitCode {
+    let watch = || {
+        keep_secrets()?;
+        logging::start(arguments.log_format, &arguments.log, None)?;
+        match &arguments.socket {
+            Some(path) => stand_alone(path),
+            None => watch_parent(),
+        }
+    };
+    logging::exit_code(arguments.log_format, watch().map(|()| ExitCode::SUCCESS))
+}
+
+/// Watches whoever connects, until SIGTERM or SIGINT.
+fn stand_alone(path: &Path) -> anyhow::Result<()> {
+    // The first process of a container gets no signal that it does not ask for.
+    let stop = SigSet::from_iter([Signal::SIGTERM, Signal::SIGINT]);
+    stop.thread_block()?;
+    thread::Builder::new().spawn(move || {
+        if stop.wait().is_ok() {
+            process::exit(0);
+        }
+    })?;
+    let Err(e) = serve(path);
+    Err(e).with_context(|| path.display().to_string())
+}
+
+/// Watches the parent, and ends after it. Signals that are meant for both are left to the parent.
+fn watch_parent() -> anyhow::Result<()> {
+    use Signal::{SIGCONT, SIGHUP, SIGINT, SIGTERM, SIGTTOU};
+    SigSet::from_iter([SIGHUP, SIGINT, SIGTERM, SIGTTOU]).thread_block()?;
+    // A witness that stays stopped would keep the dead-man switch from the next process.
+    prctl::set_pdeathsig(SIGCONT)?;
+    // Not the member's name, which a kill by name would match.
+    prctl::set_name(c"witness")?;
+    let channel = Channel::inherited().context("no member is at the standard input")?;
+    Ok(attend(channel)?)
+}
+
+/// Becomes the witness of a member with this process's arguments, and starts it again when it dies.
+///
+/// # Errors
+/// If the log filter is invalid, or no process can be started.
+pub(crate) fn restart(format: LogFormat, filter: &str) -> anyhow::Result<ExitCode> {
+    keep_secrets()?;
+    logging::start(format, filter, None)?;
+    let member = || {
+        let mut command = Command::new(PROGRAM);
+        command.arg0("evergate").args(env::args_os().skip(1));
+        command.arg("--supervised");
+        command
+    };
+    Ok(supervise(member)?.into())
+}
+
+/// Sets up a member that [`restart`] has started, and returns the channel to its parent. Called
+/// before any thread is spawned.
+///
+/// # Errors
+/// If it was started in another way.
+pub(crate) fn supervised() -> anyhow::Result<Channel> {
+    SigSet::all().thread_unblock()?;
+    prctl::set_pdeathsig(Signal::SIGTERM)?;
+    prctl::set_name(c"evergate")?;
+    Channel::inherited().context("no witness is at the standard input")
+}

@@ -1,0 +1,119 @@
+//! Death certificates: proof that one process of a member is dead and fenced.
+//!
+//! A process draws a secret and registers under its hash, as its incarnation. It gives the secret
+//! to nobody but its witness, which reveals it after the fence. Whoever shows the secret thus
+//! proves the death of exactly that process. This needs no key and no secure channel, and a replay
+//! only repeats what stays true.
+
+use aws_lc_rs::digest;
+use std::{fmt, io};
+use tokio::io::{AsyncRead, AsyncReadExt};
+use zeroize::Zeroizing;
+
+/// Begins a certificate on the wire, and in the hash. No TLS record begins with its first byte.
+const LABEL: &[u8; 8] = b"EVGDEAD1";
+
+/// Length of the secret in bytes.
+const SECRET: usize = 32;
+
+/// Length of a certificate on the wire.
+const LEN: usize = LABEL.len() + SECRET;
+
+/// The certificate of one process. It is a secret for as long as that process lives.
+#[derive(Clone)]
+pub struct DeathCertificate(Zeroizing<[u8; LEN]>);
+
+impl DeathCertificate {
+    /// Creates the certificate of a new process. `fill` supplies random bytes.
+    pub fn generate(fill: impl FnOnce(&mut [u8])) -> Self {
+        let mut bytes = Zeroizing::new([0; LEN]);
+        let (label, secret) = bytes.split_at_mut(LABEL.len());
+        label.copy_from_slice(LABEL);
+        fill(secret);
+        Self(bytes)
+    }
+
+    /// Reads what [`Self::reveal`] returned.
+    pub fn parse(bytes: &[u8]) -> Option<Self> {
+        let bytes = Zeroizing::new(<[u8; LEN]>::try_from(bytes).ok()?);
+        bytes.starts_with(LABEL).then_some(Self(bytes))
+    }
+
+    /// The incarnation of the process whose death it proves.
+    pub fn incarnation(&self) -> u128 {
+        let hash = digest::digest(&digest::SHA256, self.reveal());
+        let first = hash.as_ref().iter().take(size_of::<u128>());
+        first.fold(0, |number, byte| number << 8 | u128::from(*byte))
+    }
+
+    /// The bytes that a witness sends to a member's cluster port.
+    pub fn reveal(&self) -> &[u8] {
+        self.0.as_slice()
+    }
+}
+
+impl fmt::Debug for DeathCertificate {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "DeathCertificate({:032x})", self.incarnation())
+    }
+}
+
+/// How a connection to the cluster port begins.
+#[derive(Debug)]
+pub enum Opening {
+    /// With this byte, which is for TLS to judge.
+    Tls(u8),
+    /// With a certificate, which may be of no process at all.
+    Death(DeathCertificate),
+}
+
+impl Opening {
+    /// Reads no more than it takes to tell.
+    ///
+    /// # Errors
+    /// If the connection fails or ends early, or only its first byte is that of a certificate.
+    pub async fn read(link: &mut (impl AsyncRead + Unpin)) -> io::Result<Self> {
+        let first = link.read_u8().await?;
+        if first != LABEL[0] {
+            return Ok(Self::Tls(first));
+        }
+        let mut bytes = [first; LEN];
+        link.read_exact(&mut bytes[1..]).await?;
+        let certificate = DeathCertificate::parse(&bytes).map(Self::Death);
+        certificate.ok_or_else(|| io::Error::other("neither TLS nor a death certificate"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn certificate() -> DeathCertificate {
+        DeathCertificate::generate(|secret| secret.fill(0xab))
+    }
+
+    #[test]
+    fn every_changed_bit_spoils_a_certificate() {
+        let real = certificate();
+        for bit in 0..LEN * 8 {
+            let mut bytes = real.reveal().to_vec();
+            bytes[bit / 8] ^= 1 << (bit % 8);
+            let proves = DeathCertificate::parse(&bytes).map(|c| c.incarnation());
+            assert_ne!(proves, Some(real.incarnation()), "bit {bit}");
+        }
+        assert!(!format!("{real:?}").contains("abab"));
+    }
+
+    #[tokio::test]
+    async fn a_connection_begins_with_a_whole_certificate_or_is_left_to_tls() {
+        let real = certificate();
+        let opening = Opening::read(&mut real.reveal()).await.unwrap();
+        assert!(matches!(opening, Opening::Death(c) if c.incarnation() == real.incarnation()));
+        let mut hello = &[0x16, 3, 1][..];
+        let opening = Opening::read(&mut hello).await.unwrap();
+        assert!(matches!(opening, Opening::Tls(0x16)) && hello == [3, 1]);
+        for mut bad in [&real.reveal()[..LEN - 1], &[b'E'; LEN][..], &[][..]] {
+            assert!(Opening::read(&mut bad).await.is_err());
+        }
+    }
+}

@@ -1,0 +1,130 @@
+//! The processes of other members that their witnesses have certified as dead and fenced.
+
+use super::{Coordinator, MemberContext};
+use evergate_state::{Owner, State};
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::{Duration, Instant},
+};
+use tracing::{debug, warn};
+
+/// Time after a certificate in which a takeover is expected.
+const RECENT: Duration = Duration::from_millis(200);
+
+/// The certified deaths that still matter. They are not replicated: each member is told, and a
+/// leader that was not goes by leases.
+#[derive(Default)]
+pub(super) struct Deaths(Mutex<KnownDeaths>);
+
+#[derive(Default)]
+struct KnownDeaths {
+    dead: BTreeSet<Owner>,
+    latest: Option<Instant>,
+}
+
+impl Deaths {
+    fn lock(&self) -> MutexGuard<'_, KnownDeaths> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The dead processes.
+    pub(super) fn all(&self) -> BTreeSet<Owner> {
+        self.lock().dead.clone()
+    }
+
+    /// Whether a certificate has just come.
+    pub(super) fn is_recent(&self) -> bool {
+        self.lock().latest.is_some_and(|at| at.elapsed() < RECENT)
+    }
+
+    /// Notes a certificate, and returns its process if that is one of these and was not known to be
+    /// dead. Other processes are forgotten, which bounds the set.
+    fn note(&self, incarnation: u128, processes: &BTreeSet<Owner>) -> Option<Owner> {
+        let dead = processes.iter().find(|p| p.incarnation == incarnation)?;
+        let mut known = self.lock();
+        known.dead.retain(|process| processes.contains(process));
+        known.dead.insert(dead.clone()).then(|| {
+            known.latest = Some(Instant::now());
+            dead.clone()
+        })
+    }
+}
+
+/// Installs the handler for death certificates.
+pub(super) fn answer(context: &MemberContext) {
+    // The cluster outlives the member: it must not keep it alive.
+    let gateways = Arc::downgrade(&context.gateways);
+    let of = Arc::downgrade(&context.coordinator);
+    let handler = move |incarnation| {
+        if let (Some(gateways), Some(coordinator)) = (gateways.upgrade(), of.upgrade()) {
+            let mut others = gateways.parts.log.read(processes);
+            others.remove(&coordinator.me);
+            certified(&coordinator, incarnation, &others);
+        }
+    };
+    context.coordinator.cluster.on_death(Arc::new(handler));
+}
+
+/// The processes that are registered, or have been succeeded and still own a gateway.
+fn processes(state: &State) -> BTreeSet<Owner> {
+    let registered = state.members().map(|(name, member)| Owner {
+        member: name.to_owned(),
+        incarnation: member.incarnation,
+    });
+    let owners = state.gateways().filter_map(|(_, g)| g.owner.clone());
+    registered.chain(owners).collect()
+}
+
+fn certified(coordinator: &Coordinator, incarnation: u128, others: &BTreeSet<Owner>) {
+    let Some(dead) = coordinator.deaths.note(incarnation, others) else {
+        debug!("a death certificate is forged, repeated or out of date");
+        return;
+    };
+    coordinator.plan.notify_one();
+    // The member's name would not do: its next process may lead by now. A grant names the process.
+    let term = coordinator
+        .cluster
+        .leader()
+        .borrow()
+        .as_ref()
+        .map(|l| l.term);
+    let led = term.filter(|term| coordinator.holder().former_leader(*term).as_ref() == Some(&dead));
+    if let Some(term) = led {
+        coordinator.cluster.replace_dead_leader(term);
+    }
+    warn!(
+        event = "member-dead",
+        member = dead.member,
+        led = led.is_some(),
+        "{} has died, and its witness has fenced it",
+        dead.member
+    );
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn process(incarnation: u128) -> Owner {
+        let member = "m1".to_owned();
+        Owner {
+            member,
+            incarnation,
+        }
+    }
+
+    #[test]
+    fn a_certificate_counts_once_and_for_no_other_process_of_its_member() {
+        let deaths = Deaths::default();
+        let (first, second) = ([process(1)].into(), [process(2)].into());
+        assert_eq!(deaths.note(9, &first), None, "forged");
+        assert!(!deaths.is_recent());
+        assert_eq!(deaths.note(1, &first), Some(process(1)));
+        assert_eq!(deaths.note(1, &first), None, "repeated");
+        assert_eq!(deaths.note(1, &second), None, "out of date");
+        assert_eq!(deaths.all(), first);
+        assert_eq!(deaths.note(2, &second), Some(process(2)));
+        assert_eq!(deaths.all(), second);
+    }
+}

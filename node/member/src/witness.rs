@@ -1,0 +1,147 @@
+//! The member's side of its witness: keeps one in attendance, with a will that is up to date.
+
+use crate::{addresses::addresses, gateways::Gateways};
+use evergate_host::{DeadMan, HostError, Switch};
+use evergate_witness::{Channel, Contacts, Lifeline, Will};
+use std::{
+    convert::Infallible,
+    io,
+    net::{IpAddr, SocketAddr},
+    os::fd::AsFd,
+    path::PathBuf,
+    process::Stdio,
+    sync::Arc,
+    time::Duration,
+};
+use tokio::{io::Interest, net::UnixDatagram, process::Command, sync::watch, time::sleep};
+use tracing::{info, warn};
+
+/// Time after which a witness that was lost is replaced.
+const AGAIN: Duration = Duration::from_secs(1);
+
+/// Where a member finds its witness.
+#[derive(Debug)]
+pub enum WitnessSource {
+    /// It starts one with this command, and gives it the channel as standard input.
+    Child(Box<Command>),
+    /// One listens on this socket.
+    Socket(PathBuf),
+    /// Its parent is one, on this channel. There is no second one.
+    Parent(Option<Channel>),
+}
+
+impl WitnessSource {
+    fn open(&mut self) -> io::Result<Channel> {
+        match self {
+            Self::Child(command) => {
+                let (channel, other) = Channel::pair()?;
+                let child = command.stdin(other).spawn();
+                // The command has a copy of the other end, which would hide the child's death.
+                command.stdin(Stdio::null());
+                // The runtime reaps a child that was dropped.
+                child.map(|_| channel)
+            }
+            Self::Socket(path) => Channel::connect(path)
+                .map_err(|e| io::Error::new(e.kind(), format!("{}: {e}", path.display()))),
+            Self::Parent(channel) => channel.take().ok_or(io::ErrorKind::NotConnected.into()),
+        }
+    }
+}
+
+/// Keeps a witness in attendance.
+pub(crate) struct Attendance {
+    pub(crate) source: WitnessSource,
+    pub(crate) will: Will,
+    pub(crate) gateways: Arc<Gateways>,
+    /// The cluster ports of the other members, sent anew every few seconds.
+    pub(crate) others: watch::Receiver<Vec<SocketAddr>>,
+}
+
+impl Attendance {
+    /// Runs for as long as the dead-man switch is in use.
+    pub(crate) async fn keep(mut self) {
+        // A witness that knows nobody is of no use.
+        if self.others.changed().await.is_err() {
+            return;
+        }
+        let mut is_missed = false;
+        loop {
+            let Err(e) = self.attended(&mut is_missed).await;
+            if self.will.lifeline().ending().is_some() || self.others.has_changed().is_err() {
+                return;
+            }
+            if !std::mem::replace(&mut is_missed, true) {
+                warn!(
+                    event = "witness-lost",
+                    "there is no witness, so a takeover from this member would wait for its leases: {e}"
+                );
+            }
+            sleep(AGAIN).await;
+        }
+    }
+
+    /// Leaves the will with one witness, and keeps it informed until it is gone.
+    async fn attended(&mut self, is_missed: &mut bool) -> io::Result<Infallible> {
+        let channel = self.source.open()?;
+        channel.send_will(&self.will)?;
+        let readiness = readiness(&channel)?;
+        let mut sent = None;
+        loop {
+            let contacts = Contacts {
+                members: self.others.borrow_and_update().clone(),
+                addresses: addresses(&self.gateways.parts.policy.load()).collect(),
+            };
+            // What a witness does not take now is sent in the next round.
+            if sent.as_ref() != Some(&contacts) && channel.send_contacts(&contacts).is_ok() {
+                sent = Some(contacts);
+            }
+            tokio::select! {
+                changed = self.others.changed() => changed.map_err(io::Error::other)?,
+                confirmed = readiness.async_io(Interest::READABLE, || channel.confirmation()) => {
+                    confirmed?;
+                    *is_missed = false;
+                    info!(event = "witness-ready", "a witness watches this member");
+                }
+            }
+        }
+    }
+}
+
+/// A copy of a channel's socket, by which the runtime learns that it can be read.
+fn readiness(channel: &Channel) -> io::Result<UnixDatagram> {
+    let socket = std::os::unix::net::UnixDatagram::from(channel.as_fd().try_clone_to_owned()?);
+    socket.set_nonblocking(true)?;
+    UnixDatagram::from_std(socket)
+}
+
+/// A dead-man switch whose writer holds the lifeline, so that no write can follow its cut.
+pub(crate) struct WitnessedSwitch {
+    pub(crate) switch: DeadMan,
+    pub(crate) lifeline: Lifeline,
+}
+
+impl WitnessedSwitch {
+    fn held(&mut self) -> &mut DeadMan {
+        self.lifeline.hold();
+        &mut self.switch
+    }
+}
+
+impl Switch for WitnessedSwitch {
+    fn guard(&mut self, addresses: &[IpAddr]) -> Result<(), HostError> {
+        self.held().guard(addresses)
+    }
+
+    fn refresh(&mut self, changes: &[(IpAddr, Duration)]) -> Result<(), HostError> {
+        self.held().refresh(changes)
+    }
+
+    fn restore(&mut self) -> Result<bool, HostError> {
+        self.held().restore()
+    }
+
+    fn close(self: Box<Self>) {
+        self.lifeline.release();
+        Box::new(self.switch).close();
+    }
+}

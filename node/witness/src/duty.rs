@@ -1,0 +1,93 @@
+//! What a witness does, and in which order. The simulation runs this on a host of its own making.
+
+use crate::WitnessError;
+use tracing::{error, warn};
+
+/// How the watch over a member ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Ending {
+    /// It is dead, and will never touch its dead-man switch again.
+    Died,
+    /// It gave up its gateways and dismissed its witness.
+    Left,
+}
+
+/// A witness's place beside one process of a member.
+pub trait Post {
+    /// Blocks for as long as the member lives.
+    fn await_end(&mut self) -> Ending;
+
+    /// Silences all addresses of virtual gateways on this host, for the kernel too.
+    ///
+    /// # Errors
+    /// If it is not certain that they are silent.
+    fn fence(&mut self) -> Result<(), WitnessError>;
+
+    /// Sends the death certificate to the other members, and returns how many were reached.
+    fn tell(&mut self) -> usize;
+}
+
+/// Waits for the end of a member. The certificate lets a successor use the addresses at once, so it
+/// is sent only after the fence (invariant 2).
+pub fn testify(post: &mut dyn Post) {
+    if post.await_end() == Ending::Left {
+        return;
+    }
+    match post.fence() {
+        Ok(()) => {
+            let told = post.tell();
+            warn!(
+                event = "fenced",
+                told, "the member has died: its addresses are silent, and {told} members were told"
+            );
+        }
+        Err(e) => error!(
+            event = "fence-failed",
+            "the member has died, and its leases must run out: {e}"
+        ),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    struct Recorder {
+        ending: Ending,
+        fences: bool,
+        done: Vec<&'static str>,
+    }
+
+    impl Post for Recorder {
+        fn await_end(&mut self) -> Ending {
+            self.ending
+        }
+
+        fn fence(&mut self) -> Result<(), WitnessError> {
+            self.done.push("fence");
+            self.fences.then_some(()).ok_or(WitnessError::Unreadable)
+        }
+
+        fn tell(&mut self) -> usize {
+            self.done.push("tell");
+            0
+        }
+    }
+
+    #[test]
+    fn nobody_is_told_without_a_death_and_a_fence() {
+        let done = |ending, fences| {
+            let done = Vec::new();
+            let mut post = Recorder {
+                ending,
+                fences,
+                done,
+            };
+            testify(&mut post);
+            post.done
+        };
+        assert_eq!(done(Ending::Died, true), ["fence", "tell"]);
+        assert_eq!(done(Ending::Died, false), ["fence"]);
+        assert!(done(Ending::Left, true).is_empty());
+    }
+}

@@ -1,0 +1,25 @@
+//! The witness: a second process of a member, which says when the first is dead.
+//!
+//! The member leaves it a [`Will`]. When the member's [`Lifeline`] is cut, the witness closes the
+//! dead-man switch, removes the addresses, and only then sends the member's death certificate to
+//! the others ([`testify`]), so that they need not wait for a lease. If any of that fails, leases
+//! decide as if there were no witness.
+//!
+//! A witness is the member's child or stands alone ([`attend`], [`serve`]), or it is its parent and
+//! starts it again ([`supervise`]).
+
+mod confine;
+mod delivery;
+mod duty;
+mod error;
+mod lifeline;
+mod post;
+mod restart;
+mod will;
+
+pub use duty::{Ending, Post, testify};
+pub use error::WitnessError;
+pub use lifeline::Lifeline;
+pub use post::{attend, serve};
+pub use restart::supervise;
+pub use will::{Channel, Contacts, Will};

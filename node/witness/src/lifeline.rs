@@ -1,0 +1,222 @@
+//! Shows another process the death of one thread, as soon as the kernel knows of it.
+//!
+//! A pidfd, a pipe or a socket reports a death only after the address space is torn down, and a
+//! pidfd only after all devices and sockets are closed, which waits for RCU grace periods. A robust
+//! futex (`set_robust_list(2)`) is marked before all that. The thread that writes the dead-man
+//! switch holds one, in a page that the witness shares.
+//!
+//! A thread that returns or panics releases it first. The mark therefore means that the whole
+//! process is being killed or is exiting, and that no refresh of the switch is under way.
+#![allow(unsafe_code)]
+
+use crate::Ending;
+use nix::{
+    errno::Errno,
+    sys::memfd::{MFdFlags, memfd_create},
+    unistd::{ftruncate, gettid},
+};
+use std::{
+    cell::OnceCell,
+    io,
+    os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd},
+    ptr,
+    sync::{
+        Arc,
+        atomic::{AtomicU32, Ordering},
+    },
+    time::Duration,
+};
+
+/// Makes the kernel wake a waiter when it marks the word.
+const WAITERS: u32 = 0x8000_0000;
+
+/// The kernel's mark.
+const OWNER_DIED: u32 = 0x4000_0000;
+
+/// The word after a release. No thread has this ID.
+const RELEASED: u32 = 0x3fff_ffff;
+
+/// The size of a `robust_list_head`: first entry, offset from an entry to its word, pending entry.
+const HEAD: usize = size_of::<[usize; 3]>();
+
+thread_local! {
+    static HELD: OnceCell<Option<Hold>> = const { OnceCell::new() };
+}
+
+/// A futex word in shared memory. Clones are the same lifeline.
+#[derive(Clone, Debug)]
+pub struct Lifeline(Arc<Page>);
+
+#[derive(Debug)]
+struct Page {
+    file: OwnedFd,
+    address: usize,
+}
+
+/// A thread's hold of a lifeline.
+struct Hold {
+    lifeline: Lifeline,
+    /// The thread's robust list: its head, and one entry.
+    _list: Box<[usize; 4]>,
+}
+
+impl Lifeline {
+    /// Creates a lifeline that no thread holds yet.
+    pub(crate) fn new() -> io::Result<Self> {
+        let file = memfd_create(c"evergate-lifeline", MFdFlags::MFD_CLOEXEC)?;
+        ftruncate(&file, 4)?;
+        Self::open(file)
+    }
+
+    /// Opens the lifeline of another process.
+    pub(crate) fn open(file: OwnedFd) -> io::Result<Self> {
+        let (access, fd) = (libc::PROT_READ | libc::PROT_WRITE, file.as_raw_fd());
+        // SAFETY: the kernel picks an address that nothing uses.
+        let mapped = unsafe { libc::mmap(ptr::null_mut(), 4, access, libc::MAP_SHARED, fd, 0) };
+        if mapped == libc::MAP_FAILED {
+            return Err(io::Error::last_os_error());
+        }
+        let address = mapped.expose_provenance();
+        Ok(Self(Arc::new(Page { file, address })))
+    }
+
+    fn word(&self) -> &AtomicU32 {
+        // SAFETY: the page is mapped while `self` lives, and all access to it is atomic.
+        unsafe { AtomicU32::from_ptr(ptr::with_exposed_provenance_mut(self.0.address)) }
+    }
+
+    /// Ties the lifeline to the calling thread, which must use no other lifeline and no robust
+    /// mutex. Where the kernel refuses, the witness waits for the end of the process.
+    pub fn hold(&self) {
+        if HELD.with(|held| held.get_or_init(|| Hold::new(self)).is_some()) {
+            let thread = gettid().as_raw().cast_unsigned();
+            self.word().store(thread | WAITERS, Ordering::SeqCst);
+        }
+    }
+
+    /// Dismisses the witness.
+    pub fn release(&self) {
+        self.word().store(RELEASED, Ordering::SeqCst);
+        self.futex(libc::FUTEX_WAKE, i32::MAX.cast_unsigned(), None);
+    }
+
+    /// Whether it was cut or released.
+    pub fn ending(&self) -> Option<Ending> {
+        ending(self.word().load(Ordering::SeqCst))
+    }
+
+    /// Waits for an ending, for this many milliseconds at most.
+    pub(crate) fn wait(&self, millis: u16) -> Option<Ending> {
+        let seen = self.word().load(Ordering::SeqCst);
+        ending(seen).or_else(|| {
+            let limit = Duration::from_millis(millis.into());
+            self.futex(libc::FUTEX_WAIT, seen, Some(limit));
+            self.ending()
+        })
+    }
+
+    /// Waits or wakes. Callers read the word afterwards, so the result does not matter.
+    fn futex(&self, operation: i32, value: u32, limit: Option<Duration>) {
+        let limit = limit.map(nix::sys::time::TimeSpec::from_duration);
+        let limit: Option<&libc::timespec> = limit.as_ref().map(AsRef::as_ref);
+        let (word, limit) = (self.word(), limit.map_or(ptr::null(), ptr::from_ref));
+        // SAFETY: the word and the time-out, if any, outlive the call.
+        unsafe { libc::syscall(libc::SYS_futex, word.as_ptr(), operation, value, limit) };
+    }
+}
+
+fn ending(word: u32) -> Option<Ending> {
+    match word {
+        RELEASED => Some(Ending::Left),
+        _ => (word & OWNER_DIED != 0).then_some(Ending::Died),
+    }
+}
+
+impl AsFd for Lifeline {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.0.file.as_fd()
+    }
+}
+
+impl Drop for Page {
+    fn drop(&mut self) {
+        // SAFETY: the last reference to the word is gone.
+        unsafe { libc::munmap(ptr::with_exposed_provenance_mut(self.address), 4) };
+    }
+}
+
+impl Hold {
+    fn new(lifeline: &Lifeline) -> Option<Self> {
+        let mut list = Box::new([0; 4]);
+        let head = list.as_ptr().expose_provenance();
+        let entry = head + HEAD;
+        *list = [entry, lifeline.0.address.wrapping_sub(entry), 0, head];
+        // SAFETY: list and word live until `drop` has taken the list from the kernel again.
+        let set = unsafe { libc::syscall(libc::SYS_set_robust_list, list.as_ptr(), HEAD) };
+        Errno::result(set).ok().map(|_| Self {
+            lifeline: lifeline.clone(),
+            _list: list,
+        })
+    }
+}
+
+impl Drop for Hold {
+    fn drop(&mut self) {
+        self.lifeline.release();
+        // SAFETY: the kernel takes a null pointer for no list.
+        unsafe { libc::syscall(libc::SYS_set_robust_list, ptr::null::<usize>(), HEAD) };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::{
+        process::{Command, Stdio},
+        thread,
+    };
+
+    /// Makes [`holder`] hold the lifeline that is its standard input.
+    const HOLDS: &str = "EVERGATE_TEST_HOLDS";
+
+    #[test]
+    fn a_thread_that_ends_alone_is_no_death() {
+        let lifeline = Lifeline::new().unwrap();
+        let own = lifeline.clone();
+        let ended = thread::spawn(move || {
+            own.hold();
+            assert_eq!(own.wait(1), None);
+            std::panic::resume_unwind(Box::new(()));
+        });
+        assert!(ended.join().is_err_and(|cause| cause.is::<()>()));
+        assert_eq!(lifeline.ending(), Some(Ending::Left));
+    }
+
+    /// The other process of the next test.
+    #[test]
+    fn holder() {
+        if std::env::var_os(HOLDS).is_some() {
+            let file = io::stdin().as_fd().try_clone_to_owned().unwrap();
+            Lifeline::open(file).unwrap().hold();
+            thread::sleep(Duration::from_secs(60));
+        }
+    }
+
+    #[test]
+    fn a_kill_cuts_the_lifeline() {
+        let lifeline = Lifeline::new().unwrap();
+        let mut child = Command::new(std::env::current_exe().unwrap())
+            .args(["--exact", "lifeline::tests::holder"])
+            .env(HOLDS, "")
+            .stdin(lifeline.as_fd().try_clone_to_owned().unwrap())
+            .stdout(Stdio::null())
+            .spawn()
+            .unwrap();
+        let is_held = |_| lifeline.wait(10).is_none() && lifeline.word().load(Ordering::SeqCst) > 0;
+        let was_held = (0..5000).any(is_held);
+        child.kill().unwrap();
+        let ending = lifeline.wait(50_000);
+        child.wait().unwrap();
+        assert_eq!((was_held, ending), (true, Some(Ending::Died)));
+    }
+}

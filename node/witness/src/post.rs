@@ -1,0 +1,155 @@
+//! A witness on a real host.
+
+use crate::{
+    Channel, Contacts, Ending, Lifeline, Post, Will, WitnessError, confine::confine,
+    delivery::deliver, error::cannot, testify,
+};
+use evergate_host::{Addresses, AddressesConfig, DeadManTrigger};
+use evergate_links::DeathCertificate;
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use socket2::{Domain, SockAddr, Socket, Type};
+use std::{
+    convert::Infallible,
+    fs, io,
+    os::{
+        fd::{AsFd, OwnedFd},
+        unix::fs::FileTypeExt,
+    },
+    path::Path,
+    time::Duration,
+};
+use tracing::{error, warn};
+
+/// Milliseconds between looks at the channel and the pidfd. The lifeline wakes the witness at once.
+const LOOK_MS: u16 = 100;
+
+/// Timeouts of the attempts to connect to a member. TCP would repeat a lost SYN only after a
+/// second, when the leases have run out anyway.
+const ATTEMPTS_MS: [u64; 4] = [20, 40, 80, 160];
+
+/// Time within which a caller of a witness that stands alone must send its will.
+const PATIENCE: Duration = Duration::from_secs(5);
+
+/// Watches the member at the other end of a channel until it has died or left. The calling thread
+/// loses its privileges.
+///
+/// # Errors
+/// If it lacks `CAP_NET_ADMIN`, or cannot read the will.
+pub fn attend(channel: Channel) -> Result<(), WitnessError> {
+    confine()?;
+    watch(channel)
+}
+
+/// Watches each process that connects to a socket, one after the other.
+///
+/// # Errors
+/// If it cannot listen there, or lacks `CAP_NET_ADMIN`.
+pub fn serve(path: &Path) -> Result<Infallible, WitnessError> {
+    let listener = listen(path).map_err(cannot("listen"))?;
+    confine()?;
+    loop {
+        let (socket, _) = listener.accept().map_err(cannot("accept a member"))?;
+        let limited = socket.set_read_timeout(Some(PATIENCE));
+        let limited = limited.map_err(cannot("accept a member"));
+        if let Err(e) = limited.and_then(|()| watch(Channel::accepted(socket))) {
+            error!(event = "witness-failed", "the member is not watched: {e}");
+        }
+    }
+}
+
+/// Listens on a socket, in place of one that an earlier witness has left.
+fn listen(path: &Path) -> io::Result<Socket> {
+    let is_socket = fs::symlink_metadata(path).is_ok_and(|m| m.file_type().is_socket());
+    let is_refused = |e: io::Error| e.kind() == io::ErrorKind::ConnectionRefused;
+    if is_socket && Channel::connect(path).is_err_and(is_refused) {
+        fs::remove_file(path)?;
+    }
+    let listener = Socket::new(Domain::UNIX, Type::SEQPACKET, None)?;
+    listener.bind(&SockAddr::unix(path)?)?;
+    listener.listen(1)?;
+    Ok(listener)
+}
+
+fn watch(channel: Channel) -> Result<(), WitnessError> {
+    let Some(will) = channel.receive_will()? else {
+        return Ok(());
+    };
+    let mut post = HostPost::new(will, channel)?;
+    // The member may be dead already.
+    let _ = post.channel.confirm();
+    testify(&mut post);
+    Ok(())
+}
+
+struct HostPost {
+    channel: Channel,
+    contacts: Contacts,
+    lifeline: Lifeline,
+    process: OwnedFd,
+    /// Dropped as early as possible, because the member's next process waits for that.
+    trigger: Option<DeadManTrigger>,
+    addresses: Addresses,
+    certificate: DeathCertificate,
+    mark: u32,
+}
+
+impl HostPost {
+    fn new(will: Will, channel: Channel) -> Result<Self, WitnessError> {
+        let ours = AddressesConfig {
+            origin: AddressesConfig::ORIGIN,
+            ..AddressesConfig::default()
+        };
+        Ok(Self {
+            channel,
+            contacts: Contacts::default(),
+            lifeline: will.lifeline,
+            process: will.process,
+            trigger: Some(will.trigger),
+            addresses: Addresses::open(ours)?,
+            certificate: will.certificate,
+            mark: will.mark,
+        })
+    }
+
+    /// The ending of a process that is gone, even if no thread had taken hold of the lifeline.
+    fn exit(&self) -> Option<Ending> {
+        let mut process = [PollFd::new(self.process.as_fd(), PollFlags::POLLIN)];
+        let is_gone = poll(&mut process, PollTimeout::ZERO) == Ok(1);
+        is_gone.then(|| self.lifeline.ending().unwrap_or(Ending::Died))
+    }
+}
+
+impl Post for HostPost {
+    fn await_end(&mut self) -> Ending {
+        loop {
+            let ending = self.lifeline.wait(LOOK_MS).or_else(|| self.exit());
+            if let Some(contacts) = self.channel.receive_contacts() {
+                self.contacts = contacts;
+            }
+            if let Some(ending) = ending {
+                return ending;
+            }
+        }
+    }
+
+    fn fence(&mut self) -> Result<(), WitnessError> {
+        self.trigger.iter().try_for_each(DeadManTrigger::pull)?;
+        // The switch keeps an address silent that cannot be removed, as it does without a witness.
+        let removed = self.addresses.set(&[], &self.contacts.addresses);
+        for e in removed.map_or_else(|e| vec![e], |changes| changes.errors) {
+            warn!(event = "address-failed", "an address of a gateway: {e}");
+        }
+        Ok(())
+    }
+
+    fn tell(&mut self) -> usize {
+        let mut untold = self.contacts.members.clone();
+        for limit in ATTEMPTS_MS.map(Duration::from_millis) {
+            let told = deliver(&self.certificate, &untold, self.mark, limit);
+            untold.retain(|member| !told.contains(member));
+            // Not earlier, because closing this socket may wait for an RCU grace period.
+            self.trigger = None;
+        }
+        self.contacts.members.len() - untold.len()
+    }
+}

@@ -1,0 +1,302 @@
+//! What a member leaves to its witness, and the socket on which it does.
+//!
+//! The will names no process ID: it carries descriptors, which mean the same process in any
+//! namespace and after any reuse of its number. They wait in the socket until they are read, so a
+//! member may die before its witness has started.
+
+use crate::{Lifeline, WitnessError, error::cannot};
+use evergate_host::DeadManTrigger;
+use evergate_links::DeathCertificate;
+use ipnet::IpNet;
+use nix::{
+    errno::Errno,
+    sys::socket::{ControlMessage, ControlMessageOwned, MsgFlags, recv, recvmsg, sendmsg},
+};
+use serde::{Deserialize, Serialize};
+use socket2::{Domain, SockAddr, Socket, Type};
+use std::{
+    io::{self, IoSlice, IoSliceMut},
+    net::SocketAddr,
+    os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd},
+    path::Path,
+};
+
+/// The version of these messages.
+const VERSION: u8 = 1;
+
+/// Maximum size of a message: thousands of addresses.
+const MAX_MESSAGE: usize = 1 << 17;
+
+/// All that a witness knows of its member. There is no key in it.
+#[derive(Debug)]
+pub struct Will {
+    pub(crate) certificate: DeathCertificate,
+    /// The firewall mark of the member's own connections.
+    pub(crate) mark: u32,
+    pub(crate) trigger: DeadManTrigger,
+    pub(crate) lifeline: Lifeline,
+    /// A pidfd of the member.
+    pub(crate) process: OwnedFd,
+}
+
+/// The part of a will that is no descriptor.
+#[derive(Serialize, Deserialize)]
+struct Text<'a> {
+    version: u8,
+    certificate: &'a [u8],
+    mark: u32,
+    table: &'a str,
+    guards_packet_sockets: bool,
+}
+
+/// What changes while a member runs. Each message replaces the one before.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Contacts {
+    /// The cluster ports of the other members.
+    pub members: Vec<SocketAddr>,
+    /// The addresses of all virtual gateways.
+    pub addresses: Vec<IpNet>,
+}
+
+impl Will {
+    /// Makes the will of the calling process.
+    ///
+    /// # Errors
+    /// If the kernel has no pidfds (Linux 5.3), or the process has too many open files.
+    pub fn new(
+        certificate: DeathCertificate,
+        trigger: DeadManTrigger,
+        mark: u32,
+    ) -> Result<Self, WitnessError> {
+        Ok(Self {
+            certificate,
+            mark,
+            trigger,
+            lifeline: Lifeline::new().map_err(cannot("share memory with a witness"))?,
+            process: own_pidfd().map_err(cannot("open a pidfd"))?,
+        })
+    }
+
+    /// The lifeline, for the thread that writes the dead-man switch to hold.
+    pub fn lifeline(&self) -> &Lifeline {
+        &self.lifeline
+    }
+}
+
+/// One end of the connection between a member and its witness.
+#[derive(Debug)]
+pub struct Channel(Socket);
+
+impl Channel {
+    /// Returns a channel, and its other end for a child to inherit.
+    ///
+    /// # Errors
+    /// If the process has too many open files.
+    pub fn pair() -> io::Result<(Self, OwnedFd)> {
+        let (own, other) = Socket::pair(Domain::UNIX, Type::SEQPACKET, None)?;
+        Ok((Self(own), other.into()))
+    }
+
+    /// Takes the channel that is this process's standard input, which its children do not get.
+    ///
+    /// # Errors
+    /// If the standard input is no socket.
+    pub fn inherited() -> io::Result<Self> {
+        let socket = Socket::from(io::stdin().as_fd().try_clone_to_owned()?);
+        socket.r#type()?;
+        nix::unistd::dup2_stdin(std::fs::File::open("/dev/null")?)?;
+        Ok(Self(socket))
+    }
+
+    /// Connects to a witness that stands alone, without blocking.
+    ///
+    /// # Errors
+    /// If none listens there.
+    pub fn connect(path: &Path) -> io::Result<Self> {
+        let socket = Socket::new(Domain::UNIX, Type::SEQPACKET.nonblocking(), None)?;
+        socket.connect(&SockAddr::unix(path)?)?;
+        Ok(Self(socket))
+    }
+
+    pub(crate) fn accepted(socket: Socket) -> Self {
+        Self(socket)
+    }
+
+    /// Sends the will, as the first message.
+    ///
+    /// # Errors
+    /// If the witness is gone.
+    pub fn send_will(&self, will: &Will) -> io::Result<()> {
+        let text = Text {
+            version: VERSION,
+            certificate: will.certificate.reveal(),
+            mark: will.mark,
+            table: &will.trigger.table,
+            guards_packet_sockets: will.trigger.guards_packet_sockets,
+        };
+        let files = [
+            will.trigger.socket.as_raw_fd(),
+            will.lifeline.as_fd().as_raw_fd(),
+            will.process.as_raw_fd(),
+        ];
+        self.send(&text, &[ControlMessage::ScmRights(&files)])
+    }
+
+    /// Sends the current contacts.
+    ///
+    /// # Errors
+    /// If the witness is gone, or has not been reading (`WouldBlock`).
+    pub fn send_contacts(&self, contacts: &Contacts) -> io::Result<()> {
+        self.send(contacts, &[])
+    }
+
+    /// Tells the member that its will was understood.
+    pub(crate) fn confirm(&self) -> io::Result<()> {
+        self.send(&VERSION, &[])
+    }
+
+    /// Reads the witness's only message, without blocking.
+    ///
+    /// # Errors
+    /// If there is none (`WouldBlock`), or the witness is gone.
+    pub fn confirmation(&self) -> io::Result<()> {
+        match recv(self.0.as_raw_fd(), &mut [0], MsgFlags::MSG_DONTWAIT)? {
+            0 => Err(io::Error::other("it has ended")),
+            _ => Ok(()),
+        }
+    }
+
+    fn send(&self, message: &impl Serialize, control: &[ControlMessage<'_>]) -> io::Result<()> {
+        let bytes = postcard::to_stdvec(message).map_err(io::Error::other)?;
+        let flags = MsgFlags::MSG_DONTWAIT | MsgFlags::MSG_NOSIGNAL;
+        let parts = [IoSlice::new(&bytes)];
+        sendmsg::<()>(self.0.as_raw_fd(), &parts, control, flags, None)?;
+        Ok(())
+    }
+
+    /// Waits for the will. Returns `None` if the member closes the channel without one.
+    pub(crate) fn receive_will(&self) -> Result<Option<Will>, WitnessError> {
+        let mut bytes = [0; 512];
+        let received = self.receive_with_files(&mut bytes);
+        let (len, files) = received.map_err(cannot("receive the member's will"))?;
+        if len == 0 {
+            return Ok(None);
+        }
+        let text = postcard::from_bytes::<Text<'_>>(&bytes[..len]).ok();
+        let text = text.filter(|text| text.version == VERSION);
+        let (Some(text), Ok([socket, page, process])) = (text, <[OwnedFd; 3]>::try_from(files))
+        else {
+            return Err(WitnessError::Unreadable);
+        };
+        let certificate = DeathCertificate::parse(text.certificate);
+        Ok(Some(Will {
+            certificate: certificate.ok_or(WitnessError::Unreadable)?,
+            mark: text.mark,
+            trigger: DeadManTrigger {
+                socket,
+                table: text.table.to_owned(),
+                guards_packet_sockets: text.guards_packet_sockets,
+            },
+            lifeline: Lifeline::open(page).map_err(cannot("map the member's lifeline"))?,
+            process,
+        }))
+    }
+
+    #[allow(unsafe_code)]
+    fn receive_with_files(&self, bytes: &mut [u8]) -> nix::Result<(usize, Vec<OwnedFd>)> {
+        let (mut parts, mut space) = ([IoSliceMut::new(bytes)], nix::cmsg_space!([RawFd; 3]));
+        let (fd, flags) = (self.0.as_raw_fd(), MsgFlags::MSG_CMSG_CLOEXEC);
+        let message = recvmsg::<()>(fd, &mut parts, Some(&mut space), flags)?;
+        let mut files = Vec::new();
+        for control in message.cmsgs()? {
+            if let ControlMessageOwned::ScmRights(numbers) = control {
+                // SAFETY: the kernel has just opened them for this process.
+                let own = |number| unsafe { OwnedFd::from_raw_fd(number) };
+                files.extend(numbers.into_iter().map(own));
+            }
+        }
+        Ok((message.bytes, files))
+    }
+
+    /// Returns the latest of the contacts that have arrived, without blocking.
+    pub(crate) fn receive_contacts(&self) -> Option<Contacts> {
+        let (fd, mut latest) = (self.0.as_raw_fd(), None);
+        let peek = MsgFlags::MSG_DONTWAIT | MsgFlags::MSG_PEEK | MsgFlags::MSG_TRUNC;
+        loop {
+            match recv(fd, &mut [], peek) {
+                Ok(len @ 1..) => {
+                    let mut bytes = vec![0; len.min(MAX_MESSAGE)];
+                    let read = recv(fd, &mut bytes, MsgFlags::MSG_DONTWAIT);
+                    let contacts = read.ok().and_then(|_| postcard::from_bytes(&bytes).ok());
+                    latest = contacts.or(latest);
+                }
+                // A member that died before it read the confirmation. Its messages come next.
+                Err(Errno::ECONNRESET) => {}
+                _ => return latest,
+            }
+        }
+    }
+}
+
+impl AsFd for Channel {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.0.as_fd()
+    }
+}
+
+#[allow(unsafe_code)]
+fn own_pidfd() -> io::Result<OwnedFd> {
+    // SAFETY: the call takes no pointer.
+    let opened = unsafe { libc::syscall(libc::SYS_pidfd_open, std::process::id(), 0) };
+    let number = RawFd::try_from(Errno::result(opened)?).map_err(io::Error::other)?;
+    // SAFETY: the descriptor is new, and nothing else has it.
+    Ok(unsafe { OwnedFd::from_raw_fd(number) })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Ending;
+
+    fn pair() -> (Channel, Channel) {
+        let (member, other) = Channel::pair().unwrap();
+        (member, Channel::accepted(other.into()))
+    }
+
+    #[test]
+    fn a_will_and_the_latest_contacts_outlast_the_member() {
+        let (member, witness) = pair();
+        let trigger = DeadManTrigger {
+            socket: own_pidfd().unwrap(),
+            table: "table".to_owned(),
+            guards_packet_sockets: true,
+        };
+        let certificate = DeathCertificate::generate(|secret| secret.fill(7));
+        let will = Will::new(certificate.clone(), trigger, 0xe6).unwrap();
+        member.send_will(&will).unwrap();
+        let contacts = Contacts {
+            members: vec!["192.0.2.1:4510".parse().unwrap()],
+            addresses: vec!["2001:db8::2/64".parse().unwrap()],
+        };
+        member.send_contacts(&Contacts::default()).unwrap();
+        member.send_contacts(&contacts).unwrap();
+        let read = witness.receive_will().unwrap().unwrap();
+        witness.confirm().unwrap();
+        will.lifeline().release();
+        drop((member, will));
+
+        assert_eq!(read.certificate.reveal(), certificate.reveal());
+        assert_eq!((read.mark, &*read.trigger.table), (0xe6, "table"));
+        assert_eq!(read.lifeline.ending(), Some(Ending::Left));
+        assert_eq!(witness.receive_contacts(), Some(contacts));
+        assert_eq!(witness.receive_contacts(), None);
+    }
+
+    #[test]
+    fn anything_else_is_no_will() {
+        let (member, witness) = pair();
+        member.send_contacts(&Contacts::default()).unwrap();
+        let read = witness.receive_will();
+        assert!(matches!(read, Err(WitnessError::Unreadable)), "{read:?}");
+    }
+}
