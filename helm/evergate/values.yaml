@@ -163,6 +163,13 @@ controller:
 # from `helm/build-image --realtime`, which does not start without them.
 realtimeCapabilities: false
 
+# A container that tells the other members at once when the member's dies. Without it, they wait for
+# its lease. See docs/operations/witness.md.
+witness:
+  enabled: true
+  resources:
+    requests: {cpu: 50m, memory: 16Mi}
+
 # A device plugin's resource that provides /dev/net/tun. If empty, the node's device is mounted.
 tunResource: ""
 # The pods' sysctls, with mode service, such as net.ipv6.conf.all.forwarding for IPv6 inside of

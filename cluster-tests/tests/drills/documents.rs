@@ -214,10 +214,16 @@ fn a_certificate_is_renewed_under_a_tunnel() -> Result<()> {
 
 #[test]
 fn systemd_accepts_the_unit() -> Result<()> {
+    ["evergate.service", "evergate-witness.service"]
+        .into_iter()
+        .try_for_each(systemd_accepts)
+}
+
+fn systemd_accepts(name: &str) -> Result<()> {
     let directory = tempfile::tempdir()?;
-    let file = directory.path().join("evergate.service");
+    let file = directory.path().join(name);
     let program = fs::canonicalize(binary()?)?.display().to_string();
-    let unit = pages::read("packaging/evergate.service")?;
+    let unit = pages::read(&format!("packaging/{name}"))?;
     fs::write(&file, unit.replace("/usr/local/bin/evergate", &program))?;
     let path = file.to_str().context("path")?;
     let verdict = output(&["systemd-analyze", "verify", "--man=no", path], &[])?;

@@ -60,6 +60,23 @@
     {{- end }}
 {{- end }}
 
+{{/* Outlives the member's container, and shares nothing with it but a socket. */}}
+{{- define "evergate.witnessContainer" -}}
+- name: witness
+  restartPolicy: Always
+  image: {{ include "evergate.image" . | quote }}
+  imagePullPolicy: {{ .Values.image.pullPolicy }}
+  command: [evergate, witness, --socket=/run/evergate-witness/witness.sock, --log-format={{ .Values.log.format }}]
+  env:
+    - name: EVERGATE_LOG
+      value: {{ .Values.log.level | quote }}
+  {{- include "evergate.capable" . | nindent 2 }}
+  resources: {{ toJson .Values.witness.resources }}
+  terminationMessagePolicy: FallbackToLogsOnError
+  volumeMounts:
+    - {name: witness, mountPath: /run/evergate-witness}
+{{- end }}
+
 {{- define "evergate.memberContainer" -}}
 - name: member
   image: {{ include "evergate.image" . | quote }}
@@ -68,6 +85,8 @@
   env:
     - name: EVERGATE_LOG
       value: {{ .Values.log.level | quote }}
+    - name: EVERGATE_WITNESS
+      value: {{ .Values.witness.enabled | ternary "/run/evergate-witness/witness.sock" "off" | quote }}
   ports:
     {{- if ne .Values.mode "service" }}
     - {name: ike, protocol: UDP, containerPort: {{ (.Values.config.member).ike_port | default 500 }}}
@@ -101,6 +120,9 @@
     - {name: run, mountPath: /run/evergate}
     - {name: key, mountPath: /etc/evergate/key, readOnly: true}
     - {name: members, mountPath: /etc/evergate/members, readOnly: true}
+    {{- if .Values.witness.enabled }}
+    - {name: witness, mountPath: /run/evergate-witness}
+    {{- end }}
     {{- if not .Values.tunResource }}
     - {name: tun, mountPath: /dev/net/tun}
     {{- end }}

@@ -78,10 +78,17 @@ spec:
         - {{ merge (dict "restartPolicy" "Always") . | toYaml | nindent 10 | trim }}
         {{- end }}
         {{- include "evergate.controllerContainer" . | nindent 8 }}
+        {{- if .Values.witness.enabled }}
+        {{- include "evergate.witnessContainer" . | nindent 8 }}
+        {{- end }}
       containers:
         {{- include "evergate.memberContainer" . | nindent 8 }}
       volumes:
         {{- include "evergate.volumes" . | nindent 8 }}
+        {{- if .Values.witness.enabled }}
+        - name: witness
+          emptyDir: {medium: Memory, sizeLimit: 1Mi}
+        {{- end }}
         {{- if not .Values.tunResource }}
         - name: tun
           hostPath: {path: /dev/net/tun, type: CharDevice}
