@@ -10,6 +10,7 @@
 
 mod setup;
 mod sites;
+mod succession;
 
 pub(crate) use setup::{configure, wire};
 pub use sites::TwoSites;
@@ -20,7 +21,7 @@ use crate::connection::{Connection, Plane};
 use crate::duo::C1;
 use crate::flow::{Flow, Report};
 use crate::lab::{Family, Lab, PROTECTED, inside};
-use crate::member::Member;
+use crate::member::{Member, WITNESSED};
 use crate::promise::Promise;
 use crate::sa::{Endpoint, Spis};
 use crate::strongswan::{Esp, StrongSwan};
@@ -215,7 +216,7 @@ impl Trio {
     }
 
     /// Starts a cluster for `cluster-tests/guest`, with the given data plane for each member
-    /// (indexed from 0) and the kernel's for the peer.
+    /// (indexed from 0) and the kernel's for the peer. The members have witnesses.
     pub fn start_in_kernels(planes: [Plane; MEMBERS]) -> Result<Self> {
         let start = |lab: &Lab, connection: &Connection| {
             let connections = std::slice::from_ref(connection);
@@ -227,7 +228,7 @@ impl Trio {
             &[Gateway::usual()],
             |_| {},
             plane,
-            &[],
+            &[WITNESSED],
             start,
         )
     }

@@ -42,6 +42,7 @@ pub mod sa;
 pub mod secrets;
 pub mod strongswan;
 pub mod wire;
+pub mod witness;
 
 pub use evergate_testkit::{checker, packet, promise, streams};
 

@@ -56,6 +56,20 @@ mknod -m 666 /dev/net/tun c 10 200 && : >/dev/net/evergate && mount --bind "$p" 
 exec setpriv --reuid "$u" --regid "$u" --clear-groups --inh-caps $c --ambient-caps $c \
     --bounding-set $c /dev/net/evergate "$@""#;
 
+/// Environment variable that chooses a member's witness. It is `off` unless a drill or its caller
+/// sets it, so that drills show the takeover by leases, which every other one falls back on.
+pub const WITNESS: &str = "EVERGATE_WITNESS";
+
+/// The environment of a member with the witness that it has by default.
+pub const WITNESSED: (&str, &str) = (WITNESS, "child");
+
+/// Environment variable that, if present, runs a member with `--restart`.
+pub const RESTARTED: &str = "EVERGATE_DRILL_RESTARTED";
+
+/// Environment variable that, if present, makes a member the first process of a PID namespace. It
+/// ends only by [`Member::kill9`], which kills all that is in there.
+pub const OWN_PIDS: &str = "EVERGATE_DRILL_OWN_PIDS";
+
 /// A member, running or killed.
 #[derive(Debug)]
 pub struct Member {
@@ -189,10 +203,18 @@ impl Member {
         if env.iter().any(|(name, _)| *name == CONTAINED) {
             command.extend(["unshare", "-m", "sh", "-c", CONTAIN, "-", &user]);
         }
+        if env.iter().any(|(name, _)| *name == OWN_PIDS) {
+            command.extend(["unshare", "--pid", "--mount-proc", "--kill-child"]);
+        }
         command.extend([&program, "run", "--config", &config]);
+        if env.iter().any(|(name, _)| *name == RESTARTED) {
+            command.push("--restart");
+        }
+        let witness = std::env::var(WITNESS).unwrap_or_else(|_| "off".to_owned());
         let mut all = vec![
             ("EVERGATE_KEYLOG", keys.to_str().context("path")?),
             ("RUST_BACKTRACE", "1"),
+            (WITNESS, &witness),
         ];
         all.extend(env);
         self.process = Some(Process::start(&command, &all, &self.log_path())?);

@@ -12,6 +12,7 @@ use evergate_cluster_tests::lab::Family::V4;
 use evergate_cluster_tests::lab::{PROTECTED, inside};
 use evergate_cluster_tests::promise::Promise;
 use evergate_cluster_tests::sa::Spis;
+use evergate_cluster_tests::witness::logged;
 use evergate_cluster_tests::{Result, secs, until};
 use nix::sys::signal::Signal;
 use std::time::Instant;
@@ -85,8 +86,16 @@ impl Run {
         self.trio.members[n].ctl(words).map(drop)
     }
 
+    /// Kills a member that still has its first process, and so its witness. Its kernel keeps its
+    /// states, but must be silent from the certificate on, seconds before the lease ends.
     fn kill(&mut self, n: usize) -> Result<()> {
-        self.trio.members[n].kill9()
+        logged(&self.trio.members[n], "witness-ready", 0)?;
+        let killed = now();
+        self.trio.members[n].kill9()?;
+        let other = &self.trio.members[(n + 1) % self.trio.members.len()];
+        let certified = logged(other, "member-dead", killed)?;
+        self.flow.runs(SOME, secs(20))?;
+        self.trio.has_one_owner_since(certified)
     }
 
     /// Number of packets a member's kernel has sent with the gateway's XFRM states.

@@ -41,6 +41,7 @@ mod cluster_upgrade;
 mod cluster_upkeep;
 mod cluster_volume;
 mod cluster_window;
+mod cluster_witness;
 mod datagrams;
 mod decryption;
 mod devices;
