@@ -2,6 +2,7 @@
 //!
 //! A target returns if all is well and panics if not: libFuzzer takes a panic as a finding.
 
+mod aggfrag;
 #[allow(unsafe_code)] // an allocator that counts
 mod allocations;
 mod certificates;

@@ -9,6 +9,7 @@
 //! sequence numbers come only out of reserved ranges, so that two members that hold disjoint ranges
 //! can never use one twice.
 
+pub mod aggfrag;
 mod checksum;
 pub mod fragment;
 pub mod icmp;
@@ -71,6 +72,8 @@ pub mod protocol {
     pub const WESP: u8 = 141;
     /// No next header: in ESP, a dummy packet (RFC 4303 §2.6).
     pub const NO_NEXT_HEADER: u8 = 59;
+    /// In ESP, aggregated and fragmented packets (RFC 9347 §6.1).
+    pub const AGGFRAG: u8 = 144;
 }
 
 /// The SPI of an ESP packet, if there are enough bytes for one.
