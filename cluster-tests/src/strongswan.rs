@@ -21,6 +21,8 @@ pub enum Esp {
     /// This machine's strongSwan with kernel ESP, which is plain unless there is a NAT. If the
     /// kernel lacks ESP, these drills need `cluster-tests/guest`.
     Kernel,
+    /// strongSwan 6.1 with kernel ESP, for drills that run in `cluster-tests/newer-kernel`.
+    NewerKernel,
 }
 
 /// A running charon.
@@ -68,7 +70,7 @@ impl StrongSwan {
         let root = forky_root();
         let lab_dir = lab.dir().to_str().context("path")?;
         let mut command = vec!["ip", "netns", "exec", &namespace];
-        if esp == Esp::Plain {
+        if matches!(esp, Esp::Plain | Esp::NewerKernel) {
             let root = root.to_str().context("path")?;
             command.extend(["unshare", "-m", "sh", "-c", IN_ROOT, "-", root, lab_dir]);
         }

@@ -124,6 +124,9 @@ impl Plan {
         plan.timed.extend(demo);
         plan.drills.extend(others);
         plan.guest.retain(|task| !task.name.starts_with(PLANTED));
+        // They are left to `cluster-tests/newer-kernel`.
+        plan.guest
+            .retain(|task| !task.name.contains("newer_kernel"));
         plan.drills.sort_by_key(|task| rank(&LONG, &task.name));
         if all {
             // Some of these run until a timeout.
