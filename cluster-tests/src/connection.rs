@@ -80,7 +80,7 @@ pub struct Connection {
     pub by_default: bool,
     /// Use a separate child for IPv6, named with the suffix "-v6".
     pub split: bool,
-    /// `mode` of swanctl: tunnel or transport.
+    /// `mode` of swanctl: tunnel, transport or iptfs.
     pub mode: &'static str,
     /// Force UDP encapsulation.
     pub encap: bool,

@@ -315,6 +315,7 @@ impl DataPlane for Plane {
             plain_esp: true,
             wesp: false,
             transport_mode: true,
+            iptfs: true,
             tcp: false,
             marks: false,
             offload: false,

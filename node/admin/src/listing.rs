@@ -10,7 +10,6 @@ use evergate_ike::{
     record::{ChildRecord, ChildState, Phase, Record, Role},
 };
 use evergate_member::running::RunningMember;
-use evergate_model::Mode;
 use evergate_proto::{
     admin::{self, ChildSaState, GetStatusResponse, IkePhase, IkeSa},
     forward::{call_reply::Result as Answer, call_request::Call},
@@ -225,7 +224,8 @@ fn child_sa(node: &RunningMember, child: &ChildRecord) -> admin::ChildSa {
         per_cpu: child.per_cpu.is_some(),
         cpu: child.cpu().map(u32::from),
         stats: None,
-        transport: child.mode != Mode::Tunnel,
+        transport: child.mode.is_transport(),
+        iptfs: child.mode.is_iptfs(),
     }
 }
 

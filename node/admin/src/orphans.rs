@@ -5,10 +5,7 @@ use evergate_ike::{
     policy::{ChildConfig, Connection, Policy},
     record::{ChildRecord, ChildState, Record},
 };
-use evergate_model::{
-    Mode,
-    selector::{SelectorTemplate, TrafficSelector},
-};
+use evergate_model::selector::{SelectorTemplate, TrafficSelector};
 use evergate_proto::admin::{OrphanKind, Orphans};
 use std::{
     collections::{BTreeMap, HashMap},
@@ -70,6 +67,6 @@ fn exceeds(child: &ChildRecord, local: &[SelectorTemplate], config: &ChildConfig
             allowed.any(|allowed| allowed.contains(ts))
         })
     };
-    child.mode == Mode::Tunnel
+    !child.mode.is_transport()
         && !(within(&child.local_ts, local) && within(&child.remote_ts, &config.remote_ts))
 }

@@ -84,6 +84,7 @@ impl Validator<'_> {
         self.check_plane_support(&c);
         self.check_sides_differ(&c);
         let marks = marks::of(&c);
+        let mode = self.child_mode(&mut c);
         let [start_action, close_action, dpd_action] = self.actions(&mut c, reach);
         let rekey_time = c.rekey_time.map_or(Duration::from_secs(3600), |t| t.0);
         let life_time = self.child_life_time(c.life_time, rekey_time);
@@ -101,10 +102,6 @@ impl Validator<'_> {
             .as_ref()
             .filter(|m| m.get_ref().0 == ModeSetting::Pass);
         let passes = passes.map(Spanned::span);
-        let mode = match c.mode.map(|m| m.into_inner().0) {
-            Some(ModeSetting::Protect(mode)) => mode,
-            _ => ChildMode::default(),
-        };
         let mut local_ts = self.list(c.local_ts, dynamic, "traffic selector");
         let mut remote_ts = self.list(c.remote_ts, dynamic, "traffic selector");
         if let Some(span) = passes {
@@ -181,8 +178,11 @@ impl Validator<'_> {
         let (Some(local), Some(remote)) = (&c.local_ts, &c.remote_ts) else {
             return;
         };
-        let tunnel = ModeSetting::Protect(ChildMode::Tunnel);
-        let is_tunnel = c.mode.as_ref().is_none_or(|m| m.get_ref().0 == tunnel);
+        let others = [
+            ModeSetting::Protect(ChildMode::Transport),
+            ModeSetting::Pass,
+        ];
+        let is_tunnel = (c.mode.as_ref()).is_none_or(|m| !others.contains(&m.get_ref().0));
         if !is_tunnel || c.interface.is_some() || c.mark_out.is_some() {
             return;
         }

@@ -2,6 +2,7 @@
 
 use super::eap::Password;
 use super::headers::CopyDscp;
+use super::iptfs::Bandwidth;
 use super::marks::{FirewallMark, SetMark};
 use super::pools::{AttributeValue, Domain, NetbiosServer, Netmask, PoolRange};
 use super::radius::ServerHost;
@@ -514,6 +515,11 @@ pub(super) struct ChildTable {
     pub(super) local_ts: Option<Spanned<Vec<Text<SelectorTemplate>>>>,
     pub(super) remote_ts: Option<Spanned<Vec<Text<SelectorTemplate>>>>,
     pub(super) mode: Option<Spanned<Text<ModeSetting>>>,
+    pub(super) iptfs_bandwidth: Option<Spanned<Text<Bandwidth>>>,
+    pub(super) iptfs_packet_size: Option<Spanned<u16>>,
+    pub(super) iptfs_fragmentation: Option<Spanned<bool>>,
+    pub(super) iptfs_reorder_window: Option<Spanned<u8>>,
+    pub(super) iptfs_max_queue_size: Option<Spanned<u32>>,
     pub(super) esp_proposals: Option<Spanned<Vec<Text<Proposals<EspProposal>>>>>,
     pub(super) wesp: Option<Spanned<Text<Wesp>>>,
     pub(super) rekey_time: Option<Text<Duration>>,

@@ -23,6 +23,7 @@ mod forwarded;
 mod headers;
 mod interfaces;
 mod ipseckey;
+mod iptfs;
 mod local;
 mod marks;
 mod pools;

@@ -154,6 +154,13 @@ pub(super) fn problems(
         let what = "hw_offload needs a data plane of kind xfrm, or to be \"auto\": only the kernel can offload to network cards";
         found.push((offload.span(), what.to_owned()));
     }
+    if let Some(bandwidth) = &c.iptfs_bandwidth
+        && plane.kind != PlaneKind::Userspace
+    {
+        let what =
+            "iptfs_bandwidth needs a data plane of kind userspace: the kernel has no constant rate";
+        found.push((bandwidth.span(), what.to_owned()));
+    }
     let ours = plane.mark.0;
     if let Some(set) = &c.set_mark_out
         && of(c).set_mark_out.mask & ours.mask != 0

@@ -12,7 +12,7 @@ use evergate_ike::{
     signature::Constraint,
     wire::is_host_name,
 };
-use evergate_model::{Secret, selector::SelectorTemplate};
+use evergate_model::{IptfsSettings, Secret, selector::SelectorTemplate};
 use ipnet::IpNet;
 use serde::{
     Deserialize, Deserializer,
@@ -345,12 +345,13 @@ pub(crate) enum ModeSetting {
 }
 
 impl Textual for ModeSetting {
-    const EXPECTED: &'static str = "\"tunnel\", \"transport\" or \"pass\"";
+    const EXPECTED: &'static str = "\"tunnel\", \"transport\", \"iptfs\" or \"pass\"";
 
     fn read(text: &str) -> Result<Self, String> {
         match text {
             "tunnel" => Ok(Self::Protect(ChildMode::Tunnel)),
             "transport" => Ok(Self::Protect(ChildMode::Transport)),
+            "iptfs" => Ok(Self::Protect(ChildMode::Iptfs(IptfsSettings::default()))),
             "pass" => Ok(Self::Pass),
             _ => Err(format!("{text:?} is not a mode")),
         }

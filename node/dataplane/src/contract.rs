@@ -291,6 +291,8 @@ pub struct Capabilities {
     pub wesp: bool,
     /// [`Mode::Transport`].
     pub transport_mode: bool,
+    /// [`Mode::Iptfs`].
+    pub iptfs: bool,
     /// IKE and ESP in TCP (RFC 9329).
     pub tcp: bool,
     /// [`ChildSa::marks`].
@@ -530,6 +532,8 @@ drop_reasons! {
     NotConnected = "not_connected",
     /// Outbound: the TCP connection is full, because the path or the peer cannot keep up.
     TcpFull = "tcp_full",
+    /// Outbound: packets come faster than the constant rate of IP-TFS takes them.
+    IptfsQueueFull = "iptfs_queue_full",
     /// Inbound: the kernel's buffer overflowed, because packets arrive faster than they are read.
     Overrun = "overrun",
     /// Inbound: no SA has the SPI.

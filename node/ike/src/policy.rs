@@ -26,7 +26,7 @@ use crate::{
     proposal::{EspProposal, IkeProposal},
 };
 use evergate_model::{
-    GatewayId, HeaderPolicy, HwOffload, Marks, Secret, selector::SelectorTemplate,
+    GatewayId, HeaderPolicy, HwOffload, IptfsSettings, Marks, Secret, selector::SelectorTemplate,
 };
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
@@ -331,6 +331,16 @@ pub enum ChildMode {
     /// Omits the inner IP header if the traffic is between the endpoints themselves and the peer
     /// agrees (RFC 7296 §1.3.1); otherwise falls back to tunnel mode.
     Transport,
+    /// Aggregates and fragments whole packets if the peer agrees (RFC 9347); otherwise falls back
+    /// to tunnel mode, unless it is paced.
+    Iptfs(IptfsSettings),
+}
+
+impl ChildMode {
+    /// Whether it is IP-TFS at a constant rate, for which no other mode can stand in.
+    pub fn is_paced(self) -> bool {
+        matches!(self, Self::Iptfs(settings) if settings.is_paced())
+    }
 }
 
 /// The use of Wrapped ESP (RFC 5840).

@@ -16,6 +16,7 @@ pub(crate) fn of(plane: &Capabilities) -> MemberCapabilities {
         ),
         (MemberCapabilities::TRANSPORT_MODE, plane.transport_mode),
         (MemberCapabilities::WESP, plane.wesp),
+        (MemberCapabilities::IPTFS, plane.iptfs),
         (MemberCapabilities::TCP, plane.tcp),
         (MemberCapabilities::MARKS, plane.marks),
         (MemberCapabilities::OFFLOAD, plane.offload),
@@ -55,7 +56,12 @@ pub(crate) fn narrowed(policy: &Arc<Policy>, can: MemberCapabilities) -> Arc<Pol
 
 /// Removes unsupported optional features from a child.
 fn narrow_child(child: &mut ChildConfig, can: MemberCapabilities) {
-    if !can.has(MemberCapabilities::TRANSPORT_MODE) {
+    let needs = match child.mode {
+        ChildMode::Transport => MemberCapabilities::TRANSPORT_MODE,
+        ChildMode::Iptfs(settings) if !settings.is_paced() => MemberCapabilities::IPTFS,
+        ChildMode::Iptfs(_) | ChildMode::Tunnel => MemberCapabilities::NONE,
+    };
+    if !can.has(needs) {
         child.mode = ChildMode::Tunnel;
     }
     if child.wesp == Wesp::Yes && !can.has(MemberCapabilities::WESP) {
@@ -78,6 +84,8 @@ fn lack(child: &ChildConfig, can: MemberCapabilities) -> Option<&'static str> {
         Some("WESP")
     } else if !child.marks.is_none() && !can.has(MemberCapabilities::MARKS) {
         Some("its marks")
+    } else if child.mode.is_paced() && !can.has(MemberCapabilities::IPTFS) {
+        Some("its iptfs_bandwidth")
     } else if child.hw_offload == HwOffload::Crypto && !can.has(MemberCapabilities::OFFLOAD) {
         Some("its hw_offload")
     } else {
@@ -148,6 +156,24 @@ mod tests {
         let children = narrow.connections[0].children.iter();
         let left: Vec<_> = children.map(|c| (c.name.as_str(), c.wesp)).collect();
         assert_eq!(left, [("wished", Wesp::No)]);
+    }
+
+    #[test]
+    fn without_iptfs_a_paced_child_is_left_out_and_another_is_a_tunnel() {
+        let text = "[connections.a.children.paced]\nmode = 'iptfs'\niptfs_bandwidth = '1Mbit'\n\
+                    [connections.a.children.other]\nmode = 'iptfs'\n[secrets.s]\nsecret = 'k'";
+        let policy = Arc::new(parse(text, Path::new(".")).unwrap().policy);
+        let modes = |without| {
+            let narrow = narrowed(&policy, MemberCapabilities::ALL.without(without));
+            let children = &narrow.connections[0].children;
+            children.iter().map(|c| c.mode).collect::<Vec<_>>()
+        };
+        assert_eq!(modes(MemberCapabilities::IPTFS), [ChildMode::Tunnel]);
+        let kept = modes(MemberCapabilities::TRANSPORT_MODE);
+        assert!(matches!(
+            kept[..],
+            [ChildMode::Iptfs(_), ChildMode::Iptfs(_)]
+        ));
     }
 
     #[test]

@@ -4,6 +4,7 @@
 //! Plain values, without I/O, clock or randomness. Replicated types are serialized as defined here,
 //! so changing their fields changes the replicated format.
 
+mod iptfs;
 mod lane;
 mod names;
 mod packets;
@@ -12,6 +13,7 @@ pub mod selector;
 mod time;
 mod transport;
 
+pub use iptfs::IptfsSettings;
 pub use lane::{InterfaceId, Lane};
 pub use names::{GatewayId, SaId};
 pub use packets::{HeaderPolicy, HwOffload, Mark, Marks, Mode, OriginalAddresses, PerCpu};

@@ -1,5 +1,6 @@
 //! Packet handling options of a Child SA.
 
+use crate::IptfsSettings;
 use serde::{Deserialize, Serialize};
 use std::net::IpAddr;
 
@@ -11,6 +12,29 @@ pub enum Mode {
     /// Packets without their IP header. Each side's selectors hold one address: that endpoint's, as
     /// we see it.
     Transport(OriginalAddresses),
+    /// A tunnel whose ESP packets carry any number of whole packets, and parts of them (RFC 9347).
+    Iptfs(IptfsSettings),
+}
+
+impl Mode {
+    /// Whether it is transport mode. The other modes are tunnels.
+    pub const fn is_transport(&self) -> bool {
+        matches!(self, Self::Transport(_))
+    }
+
+    /// Whether it is IP-TFS.
+    pub const fn is_iptfs(&self) -> bool {
+        matches!(self, Self::Iptfs(_))
+    }
+
+    /// Its name in the configuration.
+    pub const fn name(&self) -> &'static str {
+        match self {
+            Self::Tunnel => "tunnel",
+            Self::Transport(_) => "transport",
+            Self::Iptfs(_) => "iptfs",
+        }
+    }
 }
 
 /// Both endpoint addresses as the peer sees them, which differ from ours behind a NAT (RFC

@@ -27,11 +27,14 @@ impl MemberCapabilities {
     pub const OFFLOAD: Self = Self(1 << 4);
     /// Wrapped ESP (RFC 5840).
     pub const WESP: Self = Self(1 << 9);
+    /// IP-TFS (RFC 9347).
+    pub const IPTFS: Self = Self(1 << 7);
     /// All capabilities known to this version.
     pub const KNOWN: Self = Self(
         Self::IMPLICIT_IV.0
             | Self::TRANSPORT_MODE.0
             | Self::WESP.0
+            | Self::IPTFS.0
             | Self::TCP.0
             | Self::MARKS.0
             | Self::OFFLOAD.0,

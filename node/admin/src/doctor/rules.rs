@@ -433,6 +433,7 @@ fn differences(facts: &ClusterFacts, found: &mut FindingList) {
     let lacks = [
         (MemberCapabilities::IMPLICIT_IV, "ciphers with implicit IVs"),
         (MemberCapabilities::TRANSPORT_MODE, "transport mode"),
+        (MemberCapabilities::IPTFS, "IP-TFS"),
         (MemberCapabilities::TCP, "TCP encapsulation"),
     ];
     for (name, abilities) in &facts.abilities {

@@ -3,6 +3,7 @@ mod credentials;
 mod eap;
 mod errors;
 mod includes;
+mod iptfs;
 
 use super::*;
 use evergate_ike::{

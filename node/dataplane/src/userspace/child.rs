@@ -5,13 +5,13 @@ use crate::{
     PlaneError,
     counters::{Counter, TrafficCounters},
     userspace::{
-        direction::ThreadRole, path::PeerPath, per_cpu::Membership, reserve::ReservationMeter,
-        sender_lock::SenderLock, steering::Steering, wesp,
+        direction::ThreadRole, iptfs::Iptfs, path::PeerPath, per_cpu::Membership,
+        reserve::ReservationMeter, sender_lock::SenderLock, steering::Steering, wesp,
     },
 };
 use arc_swap::ArcSwap;
 use evergate_esp::{
-    InboundSa, Key, OutboundSa, ReplayWindow, Selectors, mtu, prefetch, prefetch_prefix,
+    InboundSa, Key, OutboundSa, ReplayWindow, Selectors, aggfrag, mtu, prefetch, prefetch_prefix,
     transport::TransportAddresses, wesp::Carrier,
 };
 use evergate_model::{HeaderPolicy, Mode};
@@ -49,6 +49,8 @@ pub(crate) struct UserspaceChild {
     pub(crate) transport: Option<Box<TransportAddresses>>,
     /// Its part in a group of per-CPU SAs. Boxed, because few SAs have one.
     pub(crate) per_cpu: Option<Box<Membership>>,
+    /// The state of IP-TFS mode. Boxed likewise.
+    pub(crate) iptfs: Option<Box<Iptfs>>,
     pub(crate) path: ArcSwap<PeerPath>,
     pub(crate) gate: Arc<Gate>,
     pub(crate) traffic: TrafficCounters,
@@ -80,6 +82,20 @@ fn ends(sa: &ChildSa) -> Option<TransportAddresses> {
     })
 }
 
+/// The fields that are copied between headers. An outer packet of IP-TFS has no one inner packet,
+/// and is to tell nothing about them (RFC 9347 §2.2.5, §3.1).
+fn headers(sa: &ChildSa) -> HeaderPolicy {
+    match sa.mode.is_iptfs() {
+        true => HeaderPolicy {
+            dscp_out: false,
+            dscp_in: false,
+            ecn: false,
+            ..sa.headers
+        },
+        false => sa.headers,
+    }
+}
+
 impl UserspaceChild {
     pub(crate) fn new(sa: &ChildSa) -> Result<Self, PlaneError> {
         if sa.spi_in < 256 || sa.spi_out < 256 {
@@ -105,7 +121,11 @@ impl UserspaceChild {
             steering: steering.map(Box::new),
             inbound: InboundSa::new(sa.spi_in, key(&sa.key_in)?, sa.esn, selectors, window),
             outbound: OutboundSa::new(sa.spi_out, key(&sa.key_out)?, sa.esn),
-            headers: sa.headers,
+            headers: headers(sa),
+            iptfs: match sa.mode {
+                Mode::Iptfs(settings) => Some(Box::new(Iptfs::new(settings))),
+                Mode::Tunnel | Mode::Transport(_) => None,
+            },
             transport: ends(sa).map(Box::new),
             per_cpu: None,
             gate: Arc::clone(&sa.gate),
@@ -152,7 +172,7 @@ impl UserspaceChild {
     pub(crate) fn fetch(&self, direction: ThreadRole) {
         prefetch_prefix(self, offset_of!(Self, outbound));
         match direction {
-            ThreadRole::Out => self.outbound.fetch(),
+            ThreadRole::Out | ThreadRole::Pacer => self.outbound.fetch(),
             ThreadRole::In | ThreadRole::Tcp => self.inbound.fetch(),
         }
     }
@@ -160,7 +180,7 @@ impl UserspaceChild {
     /// Prefetches the data that those fields point to.
     pub(crate) fn warm(&self, direction: ThreadRole) {
         match direction {
-            ThreadRole::Out => self.outbound.warm(),
+            ThreadRole::Out | ThreadRole::Pacer => self.outbound.warm(),
             ThreadRole::In | ThreadRole::Tcp => self.inbound.warm(),
         }
         prefetch(&**self.path.load());
@@ -168,6 +188,12 @@ impl UserspaceChild {
 
     /// The largest inner packet for this path MTU.
     pub(crate) fn max_inner(&self, outer: &OuterEndpoints, path_mtu: u32) -> usize {
+        if let Some(iptfs) = &self.iptfs {
+            return match iptfs.settings.fragmentation {
+                true => usize::MAX,
+                false => (self.max_aggregate(outer, path_mtu)).saturating_sub(aggfrag::HEADER_LEN),
+            };
+        }
         // In transport mode the inner size includes the IP header, which stays outside ESP.
         let outside = match &self.transport {
             None => 0,
@@ -175,6 +201,12 @@ impl UserspaceChild {
             Some(_) => mtu::OuterFamily::V6.header_len(),
         };
         outside + self.max_covered(outer, path_mtu)
+    }
+
+    /// The largest AGGFRAG payload for this path MTU.
+    pub(crate) fn max_aggregate(&self, outer: &OuterEndpoints, path_mtu: u32) -> usize {
+        let size = self.iptfs.as_ref().map(|iptfs| iptfs.packet_size(path_mtu));
+        self.max_covered(outer, size.unwrap_or(path_mtu))
     }
 
     /// The largest payload of ESP for this path MTU.

@@ -121,6 +121,7 @@ impl PlaneContext {
             ThreadRole::Out => worker,
             ThreadRole::In => self.workers + worker,
             ThreadRole::Tcp => 2 * self.workers,
+            ThreadRole::Pacer => 2 * self.workers + 1,
         }
     }
 

@@ -9,4 +9,6 @@ pub(crate) enum ThreadRole {
     In,
     /// From TCP peers to the device. There is one such thread.
     Tcp,
+    /// From queues to the peers, at a constant rate. There is one such thread.
+    Pacer,
 }

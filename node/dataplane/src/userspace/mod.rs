@@ -9,6 +9,7 @@ mod context;
 mod devices;
 mod direction;
 mod early;
+mod iptfs;
 mod link;
 mod mailbox;
 mod path;
@@ -38,7 +39,7 @@ use self::{
     tables::SaTables,
     tcp::{TcpConnections, TcpEndpoints},
     tun::Tun,
-    tx::TxWorker,
+    tx::{Pacer, PacerCommand, TxWorker},
 };
 use crate::{
     Capabilities, Capture, CaptureFilter, ChildSa, ChildStats, DataPlane, DropReason, Encryption,
@@ -58,7 +59,7 @@ use evergate_host::{
     netlink::Netlink,
     protection::{ProtectedPrefix, Restored, RouteProtection},
 };
-use evergate_model::{Endpoints, Mark, TcpEnd, Transport};
+use evergate_model::{Endpoints, Mark, Mode, TcpEnd, Transport};
 use ipnet::IpNet;
 use std::{
     io,
@@ -95,6 +96,8 @@ pub struct Userspace {
     shared: Arc<PlaneContext>,
     protection: Mutex<RouteProtection>,
     threads: Mutex<Vec<JoinHandle<()>>>,
+    /// Holds at most one command for each Child SA.
+    pacer: std::sync::mpsc::Sender<PacerCommand>,
 }
 
 impl Userspace {
@@ -121,7 +124,7 @@ impl Userspace {
         let stop = Stop::new().map_err(|e| failed("create an eventfd", e))?;
         let mailboxes: io::Result<_> = (0..workers).map(|_| Mailbox::new()).collect();
         let (sender, receiver) = mpsc::channel(config.event_queue.max(1));
-        let traffic = ShardedCounters::new(2 * workers + 1);
+        let traffic = ShardedCounters::new(2 * workers + 2);
         let hold_budget = HoldBudget::new(Arc::clone(traffic.others()));
         let shared = Arc::new(PlaneContext {
             devices: Devices::open(&config, workers)?,
@@ -140,7 +143,7 @@ impl Userspace {
             paths: PathMtuCache::default(),
             links,
             early: Mutex::default(),
-            batch_gate: BatchGate::new(2 * workers + 1),
+            batch_gate: BatchGate::new(2 * workers + 2),
             taps: Arc::default(),
             waiters: Waiters::default(),
             clear: Inbox::new(Arc::clone(&hold_budget))?,
@@ -149,7 +152,9 @@ impl Userspace {
             started: Instant::now(),
             stop,
         });
+        let (pacer, commands) = std::sync::mpsc::channel();
         let plane = Arc::new(Self {
+            pacer,
             protection: Mutex::new(protection),
             threads: Mutex::default(),
             shared,
@@ -157,6 +162,8 @@ impl Userspace {
         let tcp = tcp::TcpWorker::new(Arc::clone(&plane.shared));
         let tcp = tcp.map_err(|e| failed("wait for TCP connections", e))?;
         plane.spawn(ThreadRole::Tcp, 0, move || tcp.run())?;
+        let pacer = Pacer::new(Arc::clone(&plane.shared));
+        plane.spawn(ThreadRole::Pacer, 0, move || pacer.run(&commands))?;
         if plane.shared.links.is_some() {
             let watch = link::NextHopWatch::open(Arc::clone(&plane.shared));
             let watch = watch.map_err(|e| refused("watch for network changes", e))?;
@@ -182,6 +189,7 @@ impl Userspace {
             ThreadRole::Out => format!("evergate-out{worker}"),
             ThreadRole::In => format!("evergate-in{worker}"),
             ThreadRole::Tcp => "evergate-tcp".to_owned(),
+            ThreadRole::Pacer => "evergate-pacer".to_owned(),
         };
         self.spawn_named(&name, move || {
             ShardedCounters::choose(slot);
@@ -220,6 +228,7 @@ impl DataPlane for Userspace {
             plain_esp: true,
             wesp: true,
             transport_mode: true,
+            iptfs: true,
             tcp: true,
             marks: true,
             offload: false,
@@ -237,6 +246,11 @@ impl DataPlane for Userspace {
         marks::check_offload(child.offload)?;
         self.shared.devices.prepare(&Steering::of(&child))?;
         self.shared.tables.install(&child, Instant::now())?;
+        if matches!(child.mode, Mode::Iptfs(settings) if settings.is_paced()) {
+            let paced = Arc::downgrade(&self.shared.tables.live(child.spi_in)?);
+            // It fails only after the plane has stopped.
+            let _ = self.pacer.send(PacerCommand::Pace(paced));
+        }
         // New packets now find the SA. Inject those that arrived early.
         let waited = self.shared.early().take(child.spi_in);
         self.feed(waited.into_iter().map(HeldPacket::Outer).collect());
@@ -451,6 +465,8 @@ impl DataPlane for Userspace {
 
     fn shutdown(&self) {
         lock(&self.protection).lower_shield();
+        // It fails if the pacer has stopped already.
+        let _ = self.pacer.send(PacerCommand::Stop);
         if let Err(error) = self.shared.stop.stop() {
             tracing::error!(%error, "cannot stop the plane's threads");
             return;

@@ -241,6 +241,7 @@ impl DataPlane for Xfrm {
             plain_esp: true,
             wesp: false,
             transport_mode: false,
+            iptfs: false,
             tcp: false,
             marks: true,
             offload: true,

@@ -195,7 +195,7 @@ impl StateParams<'_> {
         }
         if self.sa.mode != Mode::Tunnel {
             return Err(PlaneError::Unsupported(
-                "the kernel's data plane has no transport mode",
+                "the kernel's data plane has neither transport mode nor IP-TFS",
             ));
         }
         let mut nlas = algorithms::attributes(self.sa.cipher, key)?;

@@ -7,6 +7,7 @@ mod handover;
 mod headers;
 #[path = "../../../host/tests/fence/hosts.rs"]
 mod hosts;
+mod iptfs;
 mod link;
 mod packets;
 mod policy;

@@ -380,7 +380,11 @@ fn child_json(c: &ChildSa) -> Value {
         "state": child_state(c),
         "wesp": c.wesp,
         "suite": c.suite,
-        "mode": if c.transport { "transport" } else { "tunnel" },
+        "mode": match (c.transport, c.iptfs) {
+            (true, _) => "transport",
+            (_, true) => "iptfs",
+            _ => "tunnel",
+        },
         "per_cpu": c.per_cpu,
         "cpu": c.cpu,
         "local_ts": c.local_ts,

@@ -206,10 +206,7 @@ impl HookContext {
         set("EVERGATE_EPOCH", self.epoch.to_string());
         set("EVERGATE_CONNECTION", self.connection.clone());
         set("EVERGATE_CHILD", self.child.clone());
-        let mode = match self.mode {
-            Mode::Tunnel => "tunnel",
-            Mode::Transport(_) => "transport",
-        };
+        let mode = self.mode.name();
         set("EVERGATE_MODE", mode.into());
         set("EVERGATE_SPI_IN", format!("0x{:08x}", self.spis.0));
         set("EVERGATE_SPI_OUT", format!("0x{:08x}", self.spis.1));

@@ -72,6 +72,8 @@ pub struct ChildOffer {
     pub remote_ts: Vec<TrafficSelector>,
     /// Whether transport mode was asked for.
     pub transport: bool,
+    /// Whether IP-TFS was asked for.
+    pub aggfrag: bool,
     /// Our inbound SPI of the Child SA that is to be replaced.
     pub replaces: Option<u32>,
 }

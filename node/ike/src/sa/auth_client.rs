@@ -1,7 +1,7 @@
 //! IKE_AUTH as initiator (RFC 7296 §1.2, §2.15, §2.21.2).
 
 use super::{
-    Failure, Question,
+    Failure, Question, aggfrag,
     auth::{
         Authenticated, CertRequests, OwnAuth, PendingAuth, UnsignedRequest, accepts,
         announced_hashes, certificate_requests, octets_of_initiator, octets_of_responder, ppk,
@@ -66,6 +66,7 @@ impl<'e> StepContext<'_, 'e> {
                 .session
                 .with_trigger_first(&child, (local_ts, remote_ts)),
         };
+        let aggfrag = (config.child(&child)).is_some_and(|c| self.asks_for_aggfrag(c, None));
         let child = ChildOffer {
             name: child,
             spi_in: self.env.spis.child(self.env.rng),
@@ -74,6 +75,7 @@ impl<'e> StepContext<'_, 'e> {
             local_ts,
             remote_ts,
             transport,
+            aggfrag,
             replaces: None,
         };
         let local_id = match &negotiated.resumes {
@@ -321,6 +323,7 @@ impl<'e> StepContext<'_, 'e> {
         if !state.childless {
             payloads.extend(state.child.transport.then(transport_mode::payload));
             payloads.extend(child.per_cpu_sas.then(per_cpu::payload));
+            payloads.extend(state.child.aggfrag.then(aggfrag::payload));
             payloads.push(Payload::Sa(proposal::offer_esp(
                 &proposal::applicable(&child.esp_proposals, true),
                 state.child.spi_in,

@@ -2,7 +2,7 @@
 //! 7296 §1.3.1, §1.3.3, §2.8, §2.9, §2.17, §2.25.1).
 
 use super::{
-    Effect, Failure, IkeEvent, Mismatch,
+    Effect, Failure, IkeEvent, Mismatch, aggfrag,
     auth::randomised,
     context::{EstablishedContext, INBOUND_GRACE, Refused, at_most_one, find_notify, only},
     diagnosis::configured_selectors,
@@ -193,6 +193,11 @@ impl<'e> EstablishedContext<'_, 'e> {
             if local_ts.is_empty() || remote_ts.is_empty() {
                 continue;
             }
+            let Ok(mode) = aggfrag::mode_with(config, request.payloads, mode) else {
+                let what = Failure::NoIptfs;
+                failure = Some(Refused::new(NotifyType::NO_PROPOSAL_CHOSEN, what));
+                continue;
+            };
             let Some(mut chosen) = self.choose_esp(config, offered, ke, request.in_auth) else {
                 let what =
                     Failure::NoChildProposal(Mismatch::proposals(offered, &config.esp_proposals));
@@ -228,7 +233,8 @@ impl<'e> EstablishedContext<'_, 'e> {
             };
             let more = self.make_or_await(config, goal, secret);
             let mut answer = vec![Payload::Sa(vec![proposal::answer_esp(&chosen, spi_in)])];
-            answer.extend((mode != Mode::Tunnel).then(transport_mode::payload));
+            answer.extend(mode.is_transport().then(transport_mode::payload));
+            answer.extend(mode.is_iptfs().then(aggfrag::payload));
             answer.extend(per_cpu.then(per_cpu::payload));
             if !request.in_auth {
                 answer.push(Payload::Nonce(request.nonce_r.to_vec()));

@@ -4,6 +4,7 @@
 use super::{
     Failure, Mismatch, SaCommand, SelectorPair,
     agenda::OVERLAP,
+    aggfrag,
     child::{ChildOrigin, ChildParams, child_spi},
     context::{EstablishedContext, at_most_one, find_error, only},
     diagnosis::sides,
@@ -99,6 +100,8 @@ impl EstablishedContext<'_, '_> {
         }
         payloads.extend(transport.then(transport_mode::payload));
         payloads.extend((config.per_cpu_sas && old.is_none()).then(per_cpu::payload));
+        let aggfrag = self.asks_for_aggfrag(config, old.as_ref());
+        payloads.extend(aggfrag.then(aggfrag::payload));
         payloads.push(Payload::Sa(proposal::offer_esp(&proposals, spi_in, true)));
         payloads.push(Payload::Nonce(nonce.clone()));
         if let Some(key) = &key {
@@ -119,6 +122,7 @@ impl EstablishedContext<'_, '_> {
             local_ts,
             remote_ts,
             transport,
+            aggfrag,
             replaces,
         };
         self.request(
@@ -175,6 +179,9 @@ impl EstablishedContext<'_, '_> {
                 if let Some(group) = self.fallback_group(offer, error) {
                     self.session.rekey.group_hint = Some(group);
                     return self.start_child_for(&offer.name, offer.replaces, pair);
+                }
+                if self.gives_up_aggfrag(offer, error.kind) {
+                    return self.start_child_for(&offer.name, None, pair);
                 }
             }
         }
@@ -245,6 +252,7 @@ impl EstablishedContext<'_, '_> {
         let spi_out =
             child_spi(&chosen.peer_spi).ok_or(Failure::Invalid("invalid Child SA SPI"))?;
         let (mode, (local_ts, remote_ts)) = self.agreed_mode(&offer, payloads, (ts_i, ts_r))?;
+        let mode = aggfrag::agreed(config, &offer, payloads, mode)?;
         let remote_ts = self.accept_selectors(&offer, &local_ts, remote_ts)?;
         let per_cpu = offer.replaces.is_none() && per_cpu::is_agreed(config, payloads);
         self.check_joins(&offer, per_cpu, (&local_ts, &remote_ts))?;

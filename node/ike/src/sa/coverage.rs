@@ -16,10 +16,7 @@ use crate::{
     record::{ChildOffer, ChildRecord, ChildState, Established},
     wire::NotifyType,
 };
-use evergate_model::{
-    Mode,
-    selector::{SelectorTemplate, TrafficSelector},
-};
+use evergate_model::selector::{SelectorTemplate, TrafficSelector};
 use std::{fmt, net::IpAddr};
 
 /// Maximum number of missing pairs that are listed, and so asked for.
@@ -66,7 +63,7 @@ impl MissingPairs {
         let children: Vec<&ChildRecord> = children
             .filter(|c| c.name == config.name && c.state != ChildState::Replaced)
             .collect();
-        if children.is_empty() || children.iter().any(|c| c.mode != Mode::Tunnel) {
+        if children.is_empty() || children.iter().any(|c| c.mode.is_transport()) {
             return None;
         }
         let local = side(

@@ -133,6 +133,9 @@ pub enum Failure {
     /// The connection requires childless IKE_AUTH, which the peer does not support.
     #[error("the peer does not support IKE SAs without a Child SA, which the connection asks for")]
     NoChildless,
+    /// The child is paced, and the peer does not agree to IP-TFS.
+    #[error("the peer does not agree to IP-TFS, which iptfs_bandwidth requires")]
+    NoIptfs,
     /// No virtual address is left, or none is configured.
     #[error("no virtual address for {0}")]
     NoAddress(Identity),

@@ -13,6 +13,7 @@
 //! - `agenda`: exchanges that this end starts by itself.
 
 mod agenda;
+mod aggfrag;
 mod auth;
 mod auth_client;
 mod authorization;

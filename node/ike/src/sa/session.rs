@@ -165,6 +165,8 @@ pub(super) struct RekeyState {
     pub(super) group_hint: Option<u16>,
     /// Whether the peer refused the current suite for an IKE rekey.
     pub(super) other_suite: bool,
+    /// The children that the peer refused when they asked for IP-TFS.
+    pub(super) without_aggfrag: Vec<String>,
     /// Earliest time to start another IKE SA for a refused Child SA.
     pub(super) anew_after: UnixMillis,
 }
@@ -264,6 +266,7 @@ impl IkeSa {
                 keepalive_at: record.path.wants_keepalives().then_some(now),
             },
             rekey: RekeyState {
+                without_aggfrag: Vec::new(),
                 spent: Vec::new(),
                 group_hint: None,
                 other_suite: false,

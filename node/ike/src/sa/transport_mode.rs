@@ -45,7 +45,7 @@ impl<P> StepContext<'_, '_, P> {
         (local, remote): (&[TrafficSelector], &[TrafficSelector]),
     ) -> bool {
         let wanted = match old {
-            Some(old) => old.mode != Mode::Tunnel,
+            Some(old) => old.mode.is_transport(),
             None => config.mode == policy::ChildMode::Transport,
         };
         wanted && between_hosts(&self.record.path, local, remote)
@@ -61,7 +61,7 @@ impl EstablishedContext<'_, '_> {
         old: &ChildRecord,
     ) -> SelectorSets {
         let path = self.record.path;
-        if old.mode == Mode::Tunnel {
+        if !old.mode.is_transport() {
             let remote = self.remote_templates(config, &hosts_of(&old.remote_ts));
             let remote = renewed(&old.remote_ts, &remote);
             let local = self.env.policy.local_ts(&self.record, config);

@@ -214,6 +214,8 @@ iana! {
         INTERMEDIATE_EXCHANGE_SUPPORTED = 16438,
         /// Identifies an additional key exchange in progress (RFC 9370).
         ADDITIONAL_KEY_EXCHANGE = 16441,
+        /// Requests or accepts IP-TFS for a Child SA (RFC 9347 §5.1).
+        USE_AGGFRAG = 16442,
         /// The Child SA is one of several for the same traffic (RFC 9611).
         SA_RESOURCE_INFO = 16444,
         /// A new ticket and its lifetime (RFC 5723 §7).

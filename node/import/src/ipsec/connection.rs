@@ -165,6 +165,24 @@ impl Conn {
         if let Some(protocol) = self.common.take("phase2").filter(|s| s.value != "esp") {
             self.common.note(&protocol, LeftOut, "AH is not supported");
         }
+        self.iptfs();
+    }
+
+    /// Libreswan has a switch beside the mode, and ignores the settings without it.
+    fn iptfs(&mut self) {
+        let switch = self.common.take("iptfs");
+        let switch = switch.filter(|s| values::boolean(&s.value) == Some(true));
+        for key in ["fragmentation", "packet-size", "reorder-window"] {
+            let setting = self.common.take(&format!("iptfs-{key}"));
+            if let Some(setting) = setting.filter(|_| switch.is_some()) {
+                let key = format!("iptfs_{}", key.replace('-', "_"));
+                self.child
+                    .set(setting.reworded(&key, setting.value.as_str()));
+            }
+        }
+        if let Some(switch) = switch {
+            self.child.set(switch.reworded("mode", "iptfs"));
+        }
     }
 
     fn version(&mut self) {

@@ -84,7 +84,11 @@ pub(super) const CONN: &[Unsupported] = &[
         LeftOut,
         "set redirect by hand, or peers are served here",
     ),
-    ("iptfs", LeftOut, "IP-TFS is not supported"),
+    (
+        "iptfs-init-delay iptfs-drop-time iptfs-max-queue-size",
+        Ignored,
+        "packets of IP-TFS wait for no timer",
+    ),
 ];
 
 /// After `left` or `right`.

@@ -14,7 +14,9 @@ const UNLIKE_IDS: &str = "an interface needs one fixed ID in both directions, an
 
 const SAME: &[(&str, Same)] = &[
     ("local_ts remote_ts", Same::List),
-    ("mode", Same::Word("tunnel transport")),
+    ("mode", Same::Word("tunnel transport iptfs")),
+    ("iptfs_fragmentation", Same::Boolean),
+    ("iptfs_packet_size iptfs_reorder_window", Same::Amount),
     ("rekey_time life_time rand_time inactivity", Same::Time),
     ("rekey_bytes life_bytes rand_bytes", Same::Amount),
     ("rekey_packets life_packets rand_packets", Same::Amount),

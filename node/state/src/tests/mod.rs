@@ -248,6 +248,7 @@ fn offer(spi_in: u32) -> ChildOffer {
         local_ts: vec![],
         remote_ts: vec![],
         transport: false,
+        aggfrag: false,
         replaces: None,
     }
 }

@@ -82,7 +82,7 @@ impl RxWorker {
         shared.mailboxes[self.worker].take(&mut self.handed);
         self.drain_inbox(&holds);
         let mut rx = RxContext::new(&shared, &mut self.limit, &self.clock, &holds);
-        let mut tun_writer = self.writer_buffers.take();
+        let mut tun_writer = self.writer_buffers.take(&mut self.joined);
         for (arrival, packet) in self.handed.iter_mut() {
             let meta = RecvMeta {
                 local: arrival.local,

@@ -1,5 +1,6 @@
 //! The receive path: ESP from the peers to the TUN device, and IKE to the dispatcher.
 
+mod aggregate;
 mod fragments;
 mod handoff;
 pub(super) mod tun_writer;
@@ -24,7 +25,7 @@ use crate::{
 use evergate_esp::{
     AHEAD, EspOpenError, icmp, mss,
     packet::{self, InnerPacket},
-    spi_of, transport, tunnel, udp,
+    protocol, spi_of, transport, tunnel, udp,
 };
 use evergate_model::{Endpoints, Transport};
 use std::{
@@ -41,6 +42,9 @@ const BUSY: usize = 4;
 /// one costs more than decrypting them, and writing them to the device singly costs the kernel
 /// twice as much as ten at a time. The kernel may add up to the same delay again.
 const COALESCE: Duration = Duration::from_micros(50);
+/// Bytes of reassembled IP-TFS packets that can be coalesced in one batch. Pages that are never
+/// used cost nothing.
+const JOINED_ROOM: usize = 1 << 20;
 /// Interval between sweeps for SAs whose grace period has ended.
 const SWEEP: Duration = Duration::from_millis(100);
 
@@ -52,6 +56,8 @@ pub(crate) struct RxWorker {
     /// The buffer for packets from other workers.
     handed: Packets,
     writer_buffers: TunWriterBuffers,
+    /// Holds the packets of a batch that were put together from IP-TFS fragments.
+    joined: Vec<u8>,
     limit: EventRateLimit,
     clock: BatchTime,
     swept: Instant,
@@ -108,6 +114,7 @@ impl RxWorker {
             batch: RecvBatch::new(),
             handed: Packets::default(),
             writer_buffers: TunWriterBuffers::default(),
+            joined: vec![0; JOINED_ROOM],
             limit: EventRateLimit::share(clock.instant, shared.workers),
             swept: clock.instant,
             clock,
@@ -155,7 +162,7 @@ impl RxWorker {
         let (shared, writer_buffers) = (&self.shared, &mut self.writer_buffers);
         shared.outer.drain(BATCH, |mut packets| {
             let mut rx = RxContext::new(shared, &mut self.limit, &self.clock, holds);
-            let mut tun_writer = writer_buffers.take();
+            let mut tun_writer = writer_buffers.take(&mut self.joined);
             for packet in &mut packets {
                 let HeldPacket::Outer(datagram) = packet else {
                     continue;
@@ -199,7 +206,7 @@ impl RxWorker {
         look_ahead(&shared, socket, frames.peek());
         let mut rx =
             RxContext::new(&shared, &mut self.limit, &self.clock, &holds).read_by(self.worker);
-        let mut tun_writer = self.writer_buffers.take();
+        let mut tun_writer = self.writer_buffers.take(&mut self.joined);
         for packet in frames.packets() {
             rx.frame(packet, &mut tun_writer);
         }
@@ -223,7 +230,7 @@ impl RxWorker {
         look_ahead(&shared, socket, self.batch.peek());
         let mut rx =
             RxContext::new(&shared, &mut self.limit, &self.clock, &holds).read_by(self.worker);
-        let mut tun_writer = self.writer_buffers.take();
+        let mut tun_writer = self.writer_buffers.take(&mut self.joined);
         for (received, bytes) in self.batch.arrived() {
             let meta = recv_meta(socket, &received);
             let each = received.segment.unwrap_or(bytes.len()).max(1);
@@ -493,20 +500,17 @@ impl<'a> RxContext<'a> {
             closed.opened(self.tapped.as_ref(), opened.as_ref().err().copied());
         }
         match opened {
-            Ok((content, inner)) => {
-                self.tapped.clear(spi, false, content.bytes(), None);
+            Ok(content) => {
                 if last.child.confirm_by_peer() {
                     shared.tables.promote(&last.child);
                 }
-                match content {
-                    Decrypted::Inside(packet) => {
-                        tun_writer.put(shared, &last.child, packet, &inner)
-                    }
-                    Decrypted::Restored(packet) => deliver(shared, &last.child, &packet),
-                    Decrypted::Fragments(_, due) => {
-                        due.iter().for_each(|one| deliver(shared, &last.child, one));
-                    }
-                }
+                let delivery = Delivery {
+                    shared,
+                    child: &last.child,
+                    clock: self.clock,
+                    tapped: &self.tapped,
+                };
+                delivery.deliver(content, tun_writer);
                 RxVerdict::Authentic
             }
             Err(reason) => {
@@ -559,19 +563,42 @@ fn early(meta: &RecvMeta, kind: DatagramKind, packet: &[u8]) -> OuterDatagram {
 /// The decrypted content of an ESP packet.
 enum Decrypted<'p> {
     /// A whole packet.
-    Inside(&'p mut [u8]),
+    Inside(&'p mut [u8], InnerPacket),
     /// A transport-mode packet with a rebuilt IP header.
     Restored(Vec<u8>),
     /// A packet, and the fragments that are to be delivered in its place.
     Fragments(&'p [u8], Vec<Vec<u8>>),
+    /// An AGGFRAG payload, whose packets are yet to be checked, and its sequence number.
+    Aggregate(&'p mut [u8], u64),
 }
 
-impl Decrypted<'_> {
-    fn bytes(&self) -> &[u8] {
-        match self {
-            Decrypted::Inside(packet) => packet,
-            Decrypted::Restored(packet) => packet,
-            Decrypted::Fragments(packet, _) => packet,
+/// What it takes to deliver the content of a Child SA's packets.
+struct Delivery<'a> {
+    shared: &'a PlaneContext,
+    child: &'a Arc<UserspaceChild>,
+    clock: &'a BatchTime,
+    tapped: &'a Option<Tapped>,
+}
+
+impl Delivery<'_> {
+    #[inline]
+    fn deliver<'p>(&self, content: Decrypted<'p>, tun_writer: &mut TunWriter<'p>) {
+        let Self { shared, child, .. } = *self;
+        let capture = |packet: &[u8]| self.tapped.clear(child.spi_in, false, packet, None);
+        match content {
+            Decrypted::Inside(packet, inner) => {
+                capture(packet);
+                tun_writer.put(shared, child, packet, &inner);
+            }
+            Decrypted::Restored(packet) => {
+                capture(&packet);
+                deliver(shared, child, &packet);
+            }
+            Decrypted::Fragments(packet, due) => {
+                capture(packet);
+                due.iter().for_each(|one| deliver(shared, child, one));
+            }
+            Decrypted::Aggregate(payload, seq) => self.aggregate(payload, seq, tun_writer),
         }
     }
 }
@@ -584,7 +611,7 @@ fn open<'p>(
     meta: &RecvMeta,
     by: Option<Transport>,
     packet: &'p mut [u8],
-) -> Result<(Decrypted<'p>, InnerPacket), DropReason> {
+) -> Result<Decrypted<'p>, DropReason> {
     let child = &last.child;
     let opened = child.inbound.open(packet).map_err(|e| match e {
         EspOpenError::Malformed => DropReason::MalformedOuter,
@@ -613,11 +640,36 @@ fn open<'p>(
             return Err(DropReason::SelectorMismatch);
         }
         clamp(shared, child, clock, &mut restored, &inner);
-        return Ok((Decrypted::Restored(restored), inner));
+        return Ok(Decrypted::Restored(restored));
     }
-    if packet::next_header(payload) != Some(opened.next_header) {
-        return Err(DropReason::MalformedPayload);
+    // An SA carries AGGFRAG payloads or none (RFC 9347 §2.3).
+    match &child.iptfs {
+        None if packet::next_header(payload) == Some(opened.next_header) => tunnelled(
+            shared,
+            child,
+            clock,
+            payload,
+            opened.seq,
+            meta.traffic_class,
+        ),
+        Some(_) if opened.next_header == protocol::AGGFRAG => {
+            Ok(Decrypted::Aggregate(payload, opened.seq))
+        }
+        _ => Err(DropReason::MalformedPayload),
     }
+}
+
+/// Checks a packet that came through a tunnel, in an ESP packet with this sequence number and outer
+/// traffic class, and makes it ready for the kernel.
+#[inline]
+fn tunnelled<'p>(
+    shared: &PlaneContext,
+    child: &UserspaceChild,
+    clock: &BatchTime,
+    payload: &'p mut [u8],
+    seq: u64,
+    traffic_class: u8,
+) -> Result<Decrypted<'p>, DropReason> {
     let inner = packet::parse(payload).map_err(|_| DropReason::MalformedPayload)?;
     // Any trailing bytes are traffic flow confidentiality padding (RFC 4303 §2.7).
     let payload = &mut payload[..inner.total_len];
@@ -625,16 +677,16 @@ fn open<'p>(
     if !is_admitted && !fragments::may_follow(child, &inner) {
         return Err(DropReason::SelectorMismatch);
     }
-    let crossed = tunnel::inwards(child.headers, payload, meta.traffic_class);
+    let crossed = tunnel::inwards(child.headers, payload, traffic_class);
     crossed.map_err(|_| DropReason::Ecn)?;
     if child.has_ports {
         let checked = (&*payload, &inner, is_admitted);
-        if let Some(due) = fragments::due(shared, child, checked, opened.seq, clock) {
-            return Ok((Decrypted::Fragments(payload, due), inner));
+        if let Some(due) = fragments::due(shared, child, checked, seq, clock) {
+            return Ok(Decrypted::Fragments(payload, due));
         }
     }
     clamp(shared, child, clock, payload, &inner);
-    Ok((Decrypted::Inside(payload), inner))
+    Ok(Decrypted::Inside(payload, inner))
 }
 
 /// Whether a packet matches its Child SA's selectors, or is an ICMP error about a packet sent on

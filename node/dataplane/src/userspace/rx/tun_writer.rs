@@ -28,6 +28,8 @@ pub(crate) struct TunWriter<'p> {
     waiting: Vec<PendingFlow<'p>>,
     /// Empty segment lists, kept for reuse.
     spare: Vec<Vec<IoSlice<'p>>>,
+    /// Room for packets that lie in no receive buffer.
+    room: &'p mut [u8],
 }
 
 /// A writer's allocations, kept for the next batch.
@@ -39,11 +41,12 @@ pub(crate) struct TunWriterBuffers {
 
 impl TunWriterBuffers {
     /// Creates a writer that reuses these allocations.
-    pub(crate) fn take<'p>(&mut self) -> TunWriter<'p> {
+    pub(crate) fn take<'p>(&mut self, room: &'p mut [u8]) -> TunWriter<'p> {
         let spare = mem::take(&mut self.spare);
         TunWriter {
             waiting: recycle(mem::take(&mut self.waiting)),
             spare: spare.into_iter().map(recycle).collect(),
+            room,
         }
     }
 }
@@ -138,14 +141,27 @@ impl<'p> TunWriter<'p> {
         self.spare.push(behind);
     }
 
-    /// Flushes all pending packets and returns the allocations.
-    pub(crate) fn finish(mut self, shared: &PlaneContext) -> TunWriterBuffers {
+    /// Copies a packet to where it can wait like the others. `None` if there is no room left.
+    pub(crate) fn keep(&mut self, packet: &[u8]) -> Option<&'p mut [u8]> {
+        let copy = self.room.split_off_mut(..packet.len())?;
+        copy.copy_from_slice(packet);
+        Some(copy)
+    }
+
+    /// Writes all pending packets.
+    pub(crate) fn flush(&mut self, shared: &PlaneContext) {
         let mut all = mem::take(&mut self.waiting);
         for waiting in all.drain(..) {
             self.write(shared, waiting);
         }
+        self.waiting = all;
+    }
+
+    /// Flushes all pending packets and returns the allocations.
+    pub(crate) fn finish(mut self, shared: &PlaneContext) -> TunWriterBuffers {
+        self.flush(shared);
         TunWriterBuffers {
-            waiting: recycle(all),
+            waiting: recycle(self.waiting),
             spare: self.spare.into_iter().map(recycle).collect(),
         }
     }

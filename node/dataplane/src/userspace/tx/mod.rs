@@ -1,10 +1,14 @@
 //! The transmit path, from the TUN device to the peers.
 
+mod aggregate;
 mod egress;
 mod fragments;
+mod pacer;
 mod transmit;
 mod tun_reader;
 mod tx_batch;
+
+pub(crate) use pacer::{Pacer, PacerCommand};
 
 use crate::{
     DropReason, HeldPacket, PlaneEvent,
@@ -15,10 +19,12 @@ use crate::{
         child::UserspaceChild,
         context::{BatchTime, PlaneContext},
         direction::ThreadRole,
+        iptfs::Carried,
         sender_lock::HeldSenderLocks,
         steering::DeviceRole,
         tun::Tun,
         tx::{
+            aggregate::Aggregator,
             egress::{TxDestination, destination, query_path_mtu},
             tun_reader::TunReader,
             tx_batch::TxBatch,
@@ -35,7 +41,7 @@ use evergate_esp::{
     wesp::{self, Carrier},
 };
 use evergate_model::Lane;
-use std::{io, mem, net::IpAddr, sync::Arc};
+use std::{io, mem, net::IpAddr, sync::Arc, thread};
 
 /// Maximum packets read from the device before the clock is refreshed and a hold can take effect. A
 /// GSO packet counts once.
@@ -53,6 +59,7 @@ pub(crate) struct TxWorker {
     /// The packets that were read.
     tun_reader: TunReader,
     tx_batch: TxBatch,
+    aggregator: Aggregator,
     sender_locks: HeldSenderLocks,
     /// A full batch was sent under the current claims: waiting workers are due a turn.
     should_yield: bool,
@@ -87,6 +94,7 @@ impl TxWorker {
         Self {
             tun_reader: TunReader::new(),
             tx_batch: TxBatch::new(),
+            aggregator: Aggregator::default(),
             sender_locks: HeldSenderLocks::new(worker),
             should_yield: false,
             lane: Lane::default(),
@@ -113,9 +121,16 @@ impl TxWorker {
             if self.worker == 0 {
                 shared.clear.clear_wakeup();
             }
-            if let Err(error) = self.batch(ready & 1 != 0) {
-                tracing::error!(%error, "cannot read the TUN device: this worker stops sending");
-                return;
+            let reads = match self.batch(ready & 1 != 0) {
+                Ok(reads) => reads,
+                Err(error) => {
+                    tracing::error!(%error, "cannot read the TUN device: this worker stops sending");
+                    return;
+                }
+            };
+            let drained = (reads < READS).then_some(reads);
+            if let Some(pause) = self.aggregator.pause(self.clock.instant, drained) {
+                thread::sleep(pause);
             }
         }
     }
@@ -139,20 +154,19 @@ impl TxWorker {
         });
     }
 
-    /// Reads the plane's own device, and the others if one of them is ready.
-    fn batch(&mut self, others: bool) -> io::Result<()> {
+    /// Reads the plane's own device, and the others if one of them is ready. Returns the number of
+    /// packets read.
+    fn batch(&mut self, others: bool) -> io::Result<usize> {
         let shared = Arc::clone(&self.shared);
         let holds = shared.enter(ThreadRole::Out, self.worker);
         self.tapped = shared.taps.now();
         self.drain_inbox(&shared, &holds);
-        let read = self.read((&shared.tun, self.worker), Some(Lane::default()), &holds);
+        let mut read = self.read((&shared.tun, self.worker), Some(Lane::default()), &holds);
         if others {
             for device in shared.devices.ready(self.worker) {
-                if self
-                    .read((&device.tun, 0), device.role.lane(), &holds)
-                    .is_err()
-                {
-                    shared.devices.lost(&device);
+                match self.read((&device.tun, 0), device.role.lane(), &holds) {
+                    Ok(more) => read = read.map(|count| count + more),
+                    Err(_) => shared.devices.lost(&device),
                 }
             }
         }
@@ -160,13 +174,13 @@ impl TxWorker {
         read
     }
 
-    /// Reads a queue of a device. Without a lane, its packets are discarded.
+    /// Reads a queue of a device, and counts the packets. Without a lane, they are discarded.
     fn read(
         &mut self,
         (tun, queue): (&Tun, usize),
         lane: Option<Lane>,
         holds: &Holds,
-    ) -> io::Result<()> {
+    ) -> io::Result<usize> {
         let (mut left, mut more) = (READS, Ok(true));
         self.lane = lane.unwrap_or_default();
         while left > 0 && matches!(more, Ok(true)) {
@@ -180,7 +194,7 @@ impl TxWorker {
             }
             self.tun_reader = tun_reader;
         }
-        more.map(|_| ())
+        more.map(|_| READS - left)
     }
 
     /// Handles a packet read from the device.
@@ -356,6 +370,10 @@ impl TxWorker {
             // or the SA uses transport mode or does not set DF.
             return each(0, &mut |mut packet| self.packet(&mut packet, holds));
         }
+        if let Some(iptfs) = &route.child.iptfs {
+            let left = self.aggregate_segments((&route, iptfs), &segments, &inner);
+            return each(left, &mut |mut packet| self.packet(&mut packet, holds));
+        }
         let (mut next, next_header) = (0, packet::next_header(bytes));
         let (spi_in, tapped) = (route.child.spi_in, self.tapped.clone());
         while next < segments.count() {
@@ -374,7 +392,8 @@ impl TxWorker {
                     tapped.clear(spi_in, true, room, None);
                 };
                 let len = segments.len(next);
-                self.seal(&route.child, route.to, number, (len, len), next_header, put);
+                let lens = (len, Carried::one(len));
+                self.seal(&route.child, route.to, number, lens, next_header, put);
                 next += 1;
             }
         }
@@ -496,24 +515,27 @@ impl TxWorker {
         covered: &Covered<'_>,
         inner: &InnerPacket,
     ) -> Attempt {
+        if let Some(iptfs) = &child.iptfs {
+            return self.aggregate((child, iptfs), to, covered.packet, inner);
+        }
         let Some(number) = self.numbers(child, 1).and_then(|mut n| n.next()) else {
             return self.no_number(child, &inner.selectors, 1, covered.packet);
         };
         self.tapped.clear(child.spi_in, true, covered.packet, None);
         let put = |room: &mut [u8]| room.copy_from_slice(covered.bytes);
-        let lens = (covered.bytes.len(), covered.inner_len);
+        let lens = (covered.bytes.len(), Carried::one(covered.inner_len));
         self.seal(child, to, number, lens, Some(covered.next_header), put);
         Attempt::Done
     }
 
-    /// Appends `len` bytes to the batch and encrypts them in place. They represent an inner packet
-    /// of `inner_len` bytes.
+    /// Appends `len` bytes to the batch and encrypts them in place. They stand for the inner
+    /// packets that are `carried`.
     fn seal(
         &mut self,
         child: &Arc<UserspaceChild>,
         to: TxDestination,
         number: SequenceNumber,
-        (len, inner_len): (usize, usize),
+        (len, carried): (usize, Carried),
         next_header: Option<u8>,
         put: impl FnOnce(&mut [u8]),
     ) {
@@ -534,11 +556,12 @@ impl TxWorker {
             let cipher = child.outbound.key().cipher();
             wesp::wrap(carrier, cipher, &mut buffer[sealed.clone()]);
         }
-        self.tx_batch.add(child, to, sealed, inner_len);
+        self.tx_batch.add(child, to, sealed, carried);
     }
 
     /// Sends the sealed packets and releases the claims.
     fn transmit(&mut self) {
+        self.seal_payloads();
         self.flush();
         self.sender_locks.release(&self.shared.waiters);
         self.should_yield = false;

@@ -206,17 +206,18 @@ impl<'t> Transmit<'t> {
 
     fn sent(&self, run: &GsoRun, packets: Range<usize>) {
         for (child, packets) in self.tx_batch.children(run, packets.clone()) {
-            let (count, bytes) = (packets.len(), self.tx_batch.inner_bytes(run, packets));
-            child.traffic.sent(count, bytes);
+            let carried = self.tx_batch.carried(run, packets);
+            child.traffic.sent(carried.packets, carried.bytes);
             child.last_outbound.set(self.unix_ms);
         }
-        let (count, bytes) = (packets.len(), self.tx_batch.inner_bytes(run, packets));
-        self.shared.traffic.sent(count, bytes);
+        let carried = self.tx_batch.carried(run, packets);
+        self.shared.traffic.sent(carried.packets, carried.bytes);
     }
 
     fn dropped(&self, run: &GsoRun, packets: Range<usize>, reason: DropReason) {
         for (child, packets) in self.tx_batch.children(run, packets) {
-            child.dropped_many(reason, packets.len(), &self.shared.traffic);
+            let carried = self.tx_batch.carried(run, packets);
+            child.dropped_many(reason, carried.packets, &self.shared.traffic);
         }
     }
 

@@ -2,7 +2,7 @@
 
 use crate::{
     Gate,
-    userspace::{child::UserspaceChild, tx::egress::TxDestination},
+    userspace::{child::UserspaceChild, iptfs::Carried, tx::egress::TxDestination},
 };
 use evergate_esp::{HEADROOM, TAILROOM, wesp};
 use std::{ops::Range, sync::Arc};
@@ -43,8 +43,8 @@ struct ChildSpan {
 pub(crate) struct TxBatch {
     bytes: Vec<u8>,
     used: usize,
-    /// The length of the inner packet of each.
-    inner_lens: Vec<usize>,
+    /// The inner packets of each.
+    carried: Vec<Carried>,
     groups: Vec<ChildSpan>,
     runs: Vec<GsoRun>,
 }
@@ -55,7 +55,7 @@ impl TxBatch {
             // The last packet may begin just before the capacity is reached.
             bytes: vec![0; CAPACITY + wesp::MAX_LEN + HEADROOM + MAX_INNER + TAILROOM],
             used: 0,
-            inner_lens: Vec::with_capacity(MAX_PACKETS),
+            carried: Vec::with_capacity(MAX_PACKETS),
             groups: Vec::with_capacity(MAX_PACKETS),
             runs: Vec::with_capacity(MAX_PACKETS),
         }
@@ -63,7 +63,7 @@ impl TxBatch {
 
     /// Whether the batch must be transmitted before adding to it.
     pub(crate) fn is_full(&self) -> bool {
-        self.used >= CAPACITY || self.inner_lens.len() >= MAX_PACKETS
+        self.used >= CAPACITY || self.carried.len() >= MAX_PACKETS
     }
 
     pub(crate) fn runs(&self) -> &[GsoRun] {
@@ -83,11 +83,11 @@ impl TxBatch {
         child: &Arc<UserspaceChild>,
         to: TxDestination,
         sealed: Range<usize>,
-        inner_len: usize,
+        carried: Carried,
     ) {
-        let first = self.inner_lens.len();
+        let first = self.carried.len();
         self.used = sealed.end;
-        self.inner_lens.push(inner_len);
+        self.carried.push(carried);
         let same_gate = self.belongs_to(child, first);
         if let Some(last) = self.runs.last_mut()
             && same_gate
@@ -126,7 +126,7 @@ impl TxBatch {
 
     pub(crate) fn clear(&mut self) {
         self.used = 0;
-        self.inner_lens.clear();
+        self.carried.clear();
         self.groups.clear();
         self.runs.clear();
     }
@@ -138,10 +138,10 @@ impl TxBatch {
         &self.bytes[start..end.min(run.bytes.end)]
     }
 
-    /// Returns the total inner length of these packets.
-    pub(crate) fn inner_bytes(&self, run: &GsoRun, packets: Range<usize>) -> usize {
-        let lens = &self.inner_lens[run.first + packets.start..run.first + packets.end];
-        lens.iter().sum()
+    /// Counts the inner packets of these packets.
+    pub(crate) fn carried(&self, run: &GsoRun, packets: Range<usize>) -> Carried {
+        let each = &self.carried[run.first + packets.start..run.first + packets.end];
+        each.iter().copied().fold(Carried::default(), Carried::and)
     }
 
     /// Splits these packets of a run into consecutive ranges by Child SA.
@@ -207,7 +207,7 @@ mod tests {
         let (buffer, inner) = tx_batch.room(4, len);
         let sealed = inner.start - 4..inner.end;
         buffer[sealed.clone()].fill(fill);
-        tx_batch.add(child, to(class), sealed, len);
+        tx_batch.add(child, to(class), sealed, Carried::one(len));
     }
 
     fn shape(tx_batch: &TxBatch) -> Vec<(usize, usize)> {
@@ -244,9 +244,9 @@ mod tests {
         assert_eq!(tx_batch.bytes(first, 0..3).len(), 104 + 104 + 64);
         assert_eq!(tx_batch.bytes(first, 1..2), [2; 104]);
         assert_eq!(tx_batch.bytes(first, 2..3), [3; 64]);
-        assert_eq!(tx_batch.inner_bytes(first, 0..3), 260);
-        assert_eq!(tx_batch.inner_bytes(first, 2..3), 60);
-        assert_eq!(tx_batch.inner_bytes(&tx_batch.runs()[3], 0..1), 100);
+        assert_eq!(tx_batch.carried(first, 0..3).bytes, 260);
+        assert_eq!(tx_batch.carried(first, 2..3).bytes, 60);
+        assert_eq!(tx_batch.carried(&tx_batch.runs()[3], 0..1).bytes, 100);
         assert_eq!(owners(&tx_batch, 0, 0..3, &a), [(true, 0..3)]);
         assert_eq!(owners(&tx_batch, 3, 0..1, &a), [(true, 0..1)]);
     }

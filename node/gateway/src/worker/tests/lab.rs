@@ -171,6 +171,7 @@ impl DataPlane for Plane {
             plain_esp: true,
             wesp: false,
             transport_mode: true,
+            iptfs: true,
             tcp: true,
             marks: false,
             offload: false,

@@ -11,7 +11,9 @@ use crate::{
         auth::pending::{AuthRedirect, AuthRequest},
         child::ChildRequest,
         configuration,
-        context::{EstablishedContext, Refused, StepContext, at_most_one, find_notify, notify},
+        context::{
+            EstablishedContext, Refused, StepContext, at_most_one, find_error, find_notify, notify,
+        },
         sync,
         window::window_size,
     },
@@ -240,7 +242,8 @@ impl<'e> EstablishedContext<'_, 'e> {
             }
         }
         self.note_first_ticket(payloads);
-        if childless {
+        let error = find_error(payloads);
+        if childless || error.is_some_and(|e| self.gives_up_aggfrag(&child, e.kind)) {
             if self.record.succeeds.is_some() {
                 return; // all Child SAs that it takes over are asked for
             }

@@ -1,5 +1,6 @@
 //! Exchanges between two ends, on virtual time, each end committing as a member would.
 
+mod aggfrag;
 mod authorization;
 mod basics;
 mod bench;
