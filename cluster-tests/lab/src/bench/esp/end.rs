@@ -1,7 +1,7 @@
 //! One end of the benchmark: a data plane with Child SAs and traffic, in its own network namespace.
 
 use super::{
-    CipherName, Encap,
+    CipherName, Encap, ModeName,
     load::{Load, Sinks},
 };
 use anyhow::{Context, ensure};
@@ -10,7 +10,9 @@ use evergate_dataplane::{
     Userspace,
 };
 use evergate_host::protection::ProtectedPrefix;
-use evergate_model::{HeaderPolicy, HwOffload, Marks, Mode, PerCpu, selector::TrafficSelector};
+use evergate_model::{
+    HeaderPolicy, HwOffload, IptfsSettings, Marks, Mode, PerCpu, selector::TrafficSelector,
+};
 use nix::sched::{CloneFlags, unshare};
 use serde::{Deserialize, Serialize};
 use std::{
@@ -44,6 +46,10 @@ pub(in crate::bench) struct EndOptions {
     encap: Encap,
     #[arg(long)]
     cipher: CipherName,
+    #[arg(long)]
+    mode: ModeName,
+    #[arg(long)]
+    udp_packet: u16,
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     sas: u32,
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
@@ -129,7 +135,7 @@ pub(super) fn run(options: &EndOptions) -> anyhow::Result<()> {
                 writeln!(out, "stopped")?;
             }
             other => {
-                load = Some(Load::start(other, &servers)?);
+                load = Some(Load::start(other, &servers, options.udp_packet)?);
                 writeln!(out, "started")?;
             }
         }
@@ -208,7 +214,10 @@ fn install(options: &EndOptions, plane: &Userspace) -> anyhow::Result<()> {
             wesp: false,
             replay_window: 1024,
             replay_edge: None,
-            mode: Mode::Tunnel,
+            mode: match options.mode {
+                ModeName::Tunnel => Mode::Tunnel,
+                ModeName::Iptfs => Mode::Iptfs(IptfsSettings::default()),
+            },
             outer: OuterEndpoints {
                 local: outer(me),
                 remote: outer(peer),

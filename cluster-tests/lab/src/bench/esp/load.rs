@@ -14,8 +14,8 @@ use std::{
 
 const PORT: u16 = 7000;
 const CHUNK: usize = 128 << 10;
-/// Payload of a datagram in bytes.
-const DATAGRAM: usize = 1350;
+/// Length of the IP and UDP header of a datagram.
+const HEADERS: u16 = 28;
 /// Interval between bursts of datagrams.
 const PACE: Duration = Duration::from_millis(1);
 
@@ -68,8 +68,12 @@ pub(super) struct Load {
 }
 
 impl Load {
-    /// Starts `tcp STREAMS` or `udp MBIT`.
-    pub(super) fn start(what: &str, servers: &Arc<[IpAddr]>) -> anyhow::Result<Self> {
+    /// Starts `tcp STREAMS` or `udp MBIT`, the latter with IP packets of `udp_packet` bytes.
+    pub(super) fn start(
+        what: &str,
+        servers: &Arc<[IpAddr]>,
+        udp_packet: u16,
+    ) -> anyhow::Result<Self> {
         let mut load = Self {
             stop: Arc::default(),
             threads: Vec::new(),
@@ -90,7 +94,8 @@ impl Load {
                 let bytes_per_second = rate.parse::<f64>()? * 1e6 / 8.0;
                 let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
                 let (stop, servers) = (Arc::clone(&load.stop), Arc::clone(servers));
-                let drip = move || drip(&socket, &servers, bytes_per_second, &stop);
+                let bytes = vec![0x5a; udp_packet.saturating_sub(HEADERS).max(1).into()];
+                let drip = move || drip(&socket, &servers, &bytes, bytes_per_second, &stop);
                 load.threads.push(thread::spawn(drip));
             }
             _ => bail!("no such load: {what}"),
@@ -119,16 +124,23 @@ fn pour(mut stream: &TcpStream, stop: &AtomicBool) {
 }
 
 /// Sends paced datagrams to the servers, round-robin.
-fn drip(socket: &UdpSocket, servers: &[IpAddr], bytes_per_second: f64, stop: &AtomicBool) {
-    let bytes = [0x5a; DATAGRAM];
+fn drip(
+    socket: &UdpSocket,
+    servers: &[IpAddr],
+    bytes: &[u8],
+    bytes_per_second: f64,
+    stop: &AtomicBool,
+) {
     let (began, mut sent) = (Instant::now(), 0.0);
     let mut servers = servers.iter().cycle();
     while !stop.load(Ordering::Relaxed) {
-        while sent < began.elapsed().as_secs_f64() * bytes_per_second {
+        while !stop.load(Ordering::Relaxed)
+            && sent < began.elapsed().as_secs_f64() * bytes_per_second
+        {
             let Some(server) = servers.next() else { return };
             // Datagrams that overflow the device queue are lost, as with any sender.
-            let _ = socket.send_to(&bytes, (*server, PORT));
-            sent += DATAGRAM as f64;
+            let _ = socket.send_to(bytes, (*server, PORT));
+            sent += bytes.len() as f64;
         }
         thread::sleep(PACE);
     }

@@ -37,6 +37,16 @@ pub(super) enum CipherName {
     Chacha20poly1305,
 }
 
+/// The mode of all Child SAs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum, serde::Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum ModeName {
+    /// One inner packet in each ESP packet.
+    Tunnel,
+    /// IP-TFS (RFC 9347), on demand.
+    Iptfs,
+}
+
 /// Arguments of `evergate bench esp`.
 #[derive(Debug, clap::Args)]
 pub(super) struct Options {
@@ -49,8 +59,7 @@ pub(super) struct Options {
     /// Number of concurrent TCP streams
     #[arg(long, value_name = "N", value_delimiter = ',', default_value = "1,8")]
     streams: Vec<u16>,
-    /// Offered UDP load in Mbit/s, as 1350-byte datagrams spread over all Child SAs; zero disables
-    /// it
+    /// Offered UDP load in Mbit/s of payload, spread over all Child SAs; zero disables it
     #[arg(
         long,
         value_name = "MBIT",
@@ -58,6 +67,17 @@ pub(super) struct Options {
         default_value = "400"
     )]
     udp: Vec<u32>,
+    /// Length of the IP packets of the UDP load
+    #[arg(long, value_name = "BYTES", default_value_t = 1378, value_parser = clap::value_parser!(u16).range(29..=1400))]
+    udp_packet: u16,
+    /// Modes of the Child SAs. With both, IP-TFS is also given as a multiple of tunnel mode
+    #[arg(
+        long,
+        value_name = "MODE",
+        value_delimiter = ',',
+        default_value = "tunnel"
+    )]
+    mode: Vec<ModeName>,
     /// Number of Child SAs
     #[arg(long, value_name = "N", value_delimiter = ',', default_value = "1")]
     sas: Vec<u32>,
@@ -100,6 +120,8 @@ pub(super) struct Options {
 struct Case {
     encap: Encap,
     cipher: CipherName,
+    mode: ModeName,
+    udp_packet: u16,
     sas: u32,
     hosts: u32,
     per_cpu: bool,
@@ -158,14 +180,17 @@ fn cases(options: &Options) -> Vec<Case> {
     for &cipher in &options.cipher {
         for &encap in &options.encap {
             for &per_cpu in &options.per_cpu {
-                let of = |&sas| Case {
-                    encap,
-                    cipher,
-                    sas,
-                    hosts: options.hosts.unwrap_or(sas),
-                    per_cpu,
-                };
-                cases.extend(options.sas.iter().map(of));
+                for &sas in &options.sas {
+                    cases.extend(options.mode.iter().map(|&mode| Case {
+                        encap,
+                        cipher,
+                        mode,
+                        udp_packet: options.udp_packet,
+                        sas,
+                        per_cpu,
+                        hosts: options.hosts.unwrap_or(sas),
+                    }));
+                }
             }
         }
     }
@@ -242,6 +267,8 @@ impl End {
             .args(["bench", "esp-end", "--number", &number.to_string()])
             .args(["--encap", &value(&case.encap)])
             .args(["--cipher", &value(&case.cipher)])
+            .args(["--mode", &value(&case.mode)])
+            .args(["--udp-packet", &case.udp_packet.to_string()])
             .args(["--sas", &case.sas.to_string()])
             .args(["--hosts", &case.hosts.to_string()])
             .args(case.per_cpu.then_some("--per-cpu"))

@@ -1,6 +1,6 @@
 //! Results of the ESP benchmark.
 
-use super::{Case, end::Snapshot};
+use super::{Case, ModeName, end::Snapshot};
 use serde::Serialize;
 use std::{fmt, time::Duration};
 
@@ -82,6 +82,16 @@ impl Report {
         }
     }
 
+    /// How many times the payload of tunnel mode a median of IP-TFS delivers per CPU second. With
+    /// UDP that is also the ratio of packets.
+    fn gain(&self, iptfs: &Measured) -> Option<f64> {
+        let mut like = iptfs.clone();
+        like.case.mode = ModeName::Tunnel;
+        let tunnel = self.medians.iter().find(|m| m.is_like(&like))?;
+        let is_iptfs = iptfs.case.mode == ModeName::Iptfs;
+        is_iptfs.then_some(tunnel.cpu_seconds_per_gb / iptfs.cpu_seconds_per_gb)
+    }
+
     /// Whether traffic arrived in every run.
     pub(super) fn is_whole(&self) -> bool {
         self.runs.iter().all(|m| m.mbit_per_second > 0.0)
@@ -101,11 +111,18 @@ impl fmt::Display for Report {
                 format!("{:?}", m.case.encap).to_lowercase(),
             );
             let sas = format!("{}{}", m.case.sas, if m.case.per_cpu { "/CPU" } else { "" });
-            writeln!(
+            write!(
                 f,
                 "{cipher:<18} {encap:<5} {:>7} {:<9} {:>8.0} {:>9.2} {:>10.0}",
                 sas, m.load, m.mbit_per_second, m.cpu_seconds_per_gb, m.cpu_ns_per_packet
             )?;
+            match (m.case.mode, self.gain(m)) {
+                (ModeName::Tunnel, _) => writeln!(f)?,
+                (ModeName::Iptfs, None) => writeln!(f, "  IP-TFS")?,
+                (ModeName::Iptfs, Some(gain)) => {
+                    writeln!(f, "  IP-TFS: {gain:.2} times as much per CPU second")?;
+                }
+            }
         }
         Ok(())
     }
@@ -124,6 +141,8 @@ mod tests {
             let case = Case {
                 encap: Encap::Udp,
                 cipher: CipherName::Aes256gcm16,
+                mode: ModeName::Tunnel,
+                udp_packet: 1378,
                 sas,
                 hosts: sas,
                 per_cpu: false,
