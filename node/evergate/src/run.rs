@@ -61,13 +61,15 @@ pub(crate) fn run(arguments: &RunArgs) -> ExitCode {
 /// Tunes glibc's allocator. Log and snapshot buffers are mapped from the system and returned to it;
 /// by default glibc keeps them among long-lived allocations after the first few of a size, which
 /// costs a tenth of the memory with 10,000 IKE SAs. Threads share one arena per CPU instead of
-/// eight, so one can reuse what another frees, which saves a twentieth.
-fn tune_allocator() {
+/// eight, so one can reuse what another frees, which saves a twentieth. With `realtime`, each
+/// thread has its own instead: one that keeps leases must not wait for an ordinary one.
+fn tune_allocator(realtime: bool) {
     #[cfg(target_env = "gnu")]
     {
         const LARGE: libc::c_int = 128 << 10;
         let processors = std::thread::available_parallelism().map_or(2, usize::from);
-        let arenas = libc::c_int::try_from(processors.max(2)).unwrap_or(libc::c_int::MAX);
+        let arenas = if realtime { 1 << 16 } else { processors.max(2) };
+        let arenas = libc::c_int::try_from(arenas).unwrap_or(libc::c_int::MAX);
         // SAFETY: the calls only set allocator parameters and touch no existing memory.
         #[allow(unsafe_code)]
         unsafe {
@@ -79,9 +81,9 @@ fn tune_allocator() {
 
 fn member(arguments: &RunArgs) -> anyhow::Result<()> {
     keep_secrets()?;
-    tune_allocator();
     let parent = arguments.supervised.then(witness::supervised).transpose()?;
     let mut config = evergate_config::load(&arguments.config)?;
+    tune_allocator(config.cluster.as_ref().is_some_and(|c| c.realtime));
     if let Some(file) = &arguments.join_token_file {
         let cluster = config.cluster.as_mut();
         let cluster = cluster.context("--join-token-file is given, but there is no [cluster]")?;

@@ -40,6 +40,12 @@ impl<Vote: Copy + PartialEq> Acks<Vote> {
             .or_insert_with(|| (*vote, sent));
     }
 
+    /// Send time of the latest heartbeat that a member has acknowledged.
+    pub fn latest(&self, member: NodeId) -> Option<Instant> {
+        let latest = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        latest.get(&member).map(|(_, at)| *at)
+    }
+
     /// Send time of the latest heartbeat acknowledged under this vote by a majority of each set,
     /// counting `own`.
     pub fn quorum(

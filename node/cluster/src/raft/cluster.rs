@@ -3,6 +3,8 @@
 use super::{
     ElectionTiming,
     log::LogStore,
+    meta::vote_parts,
+    office::Office,
     reseal,
     transport::{
         ForwardHandler, LeaseHandler, MemberClients, RelayHandler, Services, StepDownHandler,
@@ -95,6 +97,7 @@ pub struct Cluster(pub(super) Arc<ClusterInner>);
 
 pub(super) struct ClusterInner {
     pub(super) raft: Raft,
+    pub(super) office: watch::Receiver<Office>,
     pub(super) id: NodeId,
     pub(super) name: String,
     pub(super) leader: watch::Receiver<Option<Leader>>,
@@ -152,8 +155,8 @@ impl Cluster {
         self.0.peers.is_some()
     }
 
-    /// Send time of the last message acknowledged by a quorum. No other member can lead until
-    /// `election_max` after it, except by leadership transfer. `None` if this member is not the
+    /// Send time of the last message acknowledged by a quorum. Its other members vote for nobody
+    /// until `election_max` after it, except in a transfer. `None` if this member is not the
     /// leader or has no acknowledgement yet. A standalone member is its own quorum.
     pub fn last_quorum_acked(&self) -> Option<Instant> {
         // Read the clock first, so the result errs on the early side.
@@ -162,22 +165,41 @@ impl Cluster {
         let counted = leader
             .last_quorum_acked()
             .and_then(|at| now.checked_sub(at.elapsed()));
-        let acked = counted.max(self.answers(now))?;
-        let Some(peers) = &self.0.peers else {
-            return Some(acked);
-        };
-        // The leader counts itself among the quorum, so it is bound like the others.
-        let pledged = peers.pulses().pledge().give(leader.leader_id().term, acked);
-        pledged.map(|_| acked)
+        counted.max(self.answers(&Office::of(&self.0.raft), now))
     }
 
-    /// The last quorum acknowledgement, counting pulses, and responses too late for Raft.
-    fn answers(&self, now: Instant) -> Option<Instant> {
-        let metrics = self.0.raft.metrics();
-        let metrics = metrics.borrow_watched();
-        let sets = metrics.membership_config.get_joint_config();
-        let acks = self.0.peers.as_ref()?.acks();
-        acks.quorum(&metrics.vote, self.0.id, sets, now)
+    /// The last quorum acknowledgement by pulses and heartbeats, even those too late for Raft.
+    pub(super) fn answers(&self, office: &Office, now: Instant) -> Option<Instant> {
+        let vote = office.leading.as_ref()?;
+        let sets = office.membership.get_joint_config();
+        match &self.0.peers {
+            Some(peers) => peers.acks().quorum(vote, self.0.id, sets, now),
+            None => Some(now),
+        }
+    }
+
+    /// Like [`Self::last_quorum_acked`], but fit to grant leases by: this member pledges what the
+    /// others have, because it counts itself among the quorum. Takes no lock of Raft's.
+    pub fn quorum_pledged(&self) -> Option<Instant> {
+        let now = Instant::now();
+        let office = self.0.office.borrow().clone();
+        let acked = self.answers(&office, now)?;
+        if let Some(peers) = &self.0.peers {
+            let (term, ..) = vote_parts(&office.leading?);
+            peers.pulses().pledge().give(term, acked)?;
+        }
+        Some(acked)
+    }
+
+    /// [`Self::is_leader`] as of a moment ago. Takes no lock of Raft's.
+    pub fn was_leader(&self) -> bool {
+        self.0.office.borrow().leading.is_some()
+    }
+
+    /// [`Self::is_alone`] as of a moment ago. Takes no lock of Raft's.
+    pub fn was_alone(&self) -> bool {
+        let office = self.0.office.borrow();
+        office.membership.nodes().map(|(id, _)| *id).eq([self.0.id])
     }
 
     /// The term of the last log entry before this term; there was no leader in between. `None` if

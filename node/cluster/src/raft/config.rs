@@ -164,9 +164,14 @@ impl RaftConfig {
     pub(super) fn raft(&self) -> Result<openraft::Config, JoinError> {
         let millis = |d: Duration| u64::try_from(d.as_millis()).unwrap_or(u64::MAX);
         let entries = self.replica.snapshot_entries.max(1);
+        // Pulses keep up with a short interval. Raft would wake up five times in each, and give up
+        // on every answer that takes longer.
+        let own_heartbeat = ElectionTiming::default()
+            .heartbeat
+            .min(self.timing.election_min / 5 * 4);
         openraft::Config {
             cluster_name: "evergate".into(),
-            heartbeat_interval: millis(self.timing.heartbeat),
+            heartbeat_interval: millis(self.timing.heartbeat.max(own_heartbeat)),
             election_timeout_min: millis(self.timing.election_min),
             election_timeout_max: millis(self.timing.election_max),
             enable_pre_vote: Some(true),

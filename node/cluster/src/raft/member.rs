@@ -11,6 +11,7 @@ use super::{
     log::{LogStore, OpenedLog, StoredIdentity},
     machine::{LocalProposer, StateMachine},
     member_list::{KnownMembers, MemberList},
+    office::Office,
     proposer::{Forwarder, gather},
     pulse::Pulses,
     reconciler, reseal,
@@ -195,7 +196,7 @@ async fn initialize(
         ring: ring.clone(),
         pristine: identity.pristine,
         greeted: greeted.clone(),
-        pulses,
+        pulses: pulses.clone(),
     };
     if let Some((tls, links)) = secured {
         listen(&mut tasks, links, tls, handler);
@@ -242,6 +243,7 @@ async fn initialize(
     let gathered = start_gathering(shared, &own, sealer()?, config.replica.clock)?;
     let cluster = Cluster(Arc::new(ClusterInner {
         raft: raft.clone(),
+        office: Office::watch(&raft, &mut tasks, pulses.runtime()),
         id: plan.node,
         name: config.name,
         leader,

@@ -7,6 +7,7 @@
 //! - `transport`: RPC between members. `liveness`: keeps elections fast.
 //! - `pulse`: keeps the leader's quorum lease while Raft is busy, and ranks its successors.
 //! - `succession`: elections after the certified death of a leader.
+//! - `office`: this member's role, without Raft's locks.
 //! - `admission`: join requests. `reconciler`: adds and removes members, on the leader.
 //!   `member_list`: the members allowed to call this one.
 //! - `reseal`: retires old cluster keys.
@@ -36,6 +37,7 @@ mod machine;
 mod member;
 mod member_list;
 mod meta;
+mod office;
 mod proposer;
 mod pulse;
 mod reconciler;

@@ -9,18 +9,17 @@
 //! election in that order: the first without delay, and no two at once.
 
 use super::{
-    Cluster, ElectionTiming, MemberStatus,
+    Cluster, ElectionTiming,
     meta::vote_parts,
+    office::Office,
     transport::MemberClients,
-    types::{NodeId, Raft, Vote},
+    types::{NodeId, Raft, RaftNode, Vote},
 };
 use evergate_ownership::Pledge;
-use futures::{StreamExt, future::pending, stream::FuturesUnordered};
-use openraft::{Instant as _, async_runtime::WatchReceiver as _};
+use futures::future::{join, join_all, pending};
+use openraft::Instant as _;
 use serde::{Deserialize, Serialize};
 use std::{
-    cmp::Reverse,
-    collections::BTreeMap,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicBool, AtomicU64, Ordering},
@@ -33,13 +32,14 @@ use tokio::{
     task::JoinSet,
     time::{self, MissedTickBehavior},
 };
+use tonic::Status;
 
 /// Time without a quorum in Raft itself after which a leader sends no pulses: they must not keep a
 /// leader in office that can commit nothing.
 const STALLED: Duration = Duration::from_secs(5);
 
-/// Unanswered pulses to one member at most. More would only queue behind them.
-const IN_FLIGHT: usize = 4;
+/// Time for an answer, after which the stream is opened anew; at least `election_max`.
+const ANSWER: Duration = Duration::from_millis(500);
 
 /// Turns that each successor gets. After them, Raft's random time-outs are left.
 const TURNS: u32 = 2;
@@ -50,7 +50,7 @@ const TRIES: u32 = 6;
 /// A leader's message to one voter.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Pulse {
-    pub(crate) vote: Vote,
+    vote: Vote,
     /// The receiver's place among the successors, from 0, and how many there are.
     rank: u8,
     successors: u8,
@@ -67,7 +67,6 @@ struct Shared {
     last: watch::Sender<Option<(Pulse, Instant)>>,
     /// Whether another member has granted a pre-vote in this turn.
     backed: AtomicBool,
-    paused: AtomicBool,
     /// The first term in which this member may send pulses.
     from_term: AtomicU64,
 }
@@ -80,7 +79,6 @@ impl Pulses {
             pledge: Mutex::new(Pledge::new(timing.election_max, term)),
             last: watch::Sender::new(None),
             backed: AtomicBool::new(false),
-            paused: AtomicBool::new(false),
             from_term: AtomicU64::new(0),
         }))
     }
@@ -109,8 +107,8 @@ impl Pulses {
         until.is_some()
     }
 
-    /// Lets a request for a vote in this term through to Raft, unless this member is bound. A leader
-    /// that transfers its office has stopped relying on pledges.
+    /// Lets a request for a vote in this term through to Raft, unless this member is bound. A
+    /// leader that transfers its office has stopped relying on pledges.
     pub(crate) fn ballot(&self, term: u64, is_transfer: bool) -> Option<Ballot> {
         let mut pledge = self.pledge();
         if !is_transfer && pledge.binds(Instant::now()) {
@@ -128,19 +126,9 @@ impl Pulses {
         self.0.backed.store(true, Ordering::Relaxed);
     }
 
-    /// Stops or resumes the pulses of a leader.
-    pub(super) fn pause(&self, paused: bool) {
-        self.0.paused.store(paused, Ordering::Relaxed);
-    }
-
     /// Ends the pulses of this term, so that the others can elect a leader if a transfer fails.
     pub(super) fn resign(&self, term: u64) {
         self.0.from_term.fetch_max(term + 1, Ordering::Relaxed);
-    }
-
-    fn may_send(&self, vote: &Vote) -> bool {
-        let from_term = self.0.from_term.load(Ordering::Relaxed);
-        vote_parts(vote).0 >= from_term && !self.0.paused.load(Ordering::Relaxed)
     }
 }
 
@@ -174,81 +162,125 @@ pub(super) fn spawn(tasks: &mut JoinSet<()>, cluster: &Cluster, peers: &MemberCl
 
 /// Sends pulses whenever this member leads.
 async fn lead(cluster: Cluster, peers: MemberClients) {
-    let mut leader = cluster.leader();
+    let mut watched = cluster.0.office.clone();
     loop {
-        let leads = leader.borrow_and_update().as_ref().map(|l| l.id) == Some(cluster.id());
-        tokio::select! {
-            changed = leader.changed() => if changed.is_err() { return },
-            () = send(&cluster, &peers), if leads => {}
-        }
-    }
-}
-
-/// Sends the pulses of one term, until it is dropped.
-async fn send(cluster: &Cluster, peers: &MemberClients) {
-    let (timing, elected) = (cluster.timing(), Instant::now());
-    let mut beat = time::interval(timing.heartbeat);
-    beat.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut calls = FuturesUnordered::new();
-    let mut in_flight = BTreeMap::<NodeId, usize>::new();
-    loop {
-        tokio::select! {
-            Some(id) = calls.next() => {
-                in_flight.entry(id).and_modify(|count| *count -= 1);
-                continue;
+        let office = watched.borrow_and_update().clone();
+        let sending = async {
+            if let Some(vote) = office.leading {
+                Term::new(&cluster, &peers, office, vote).send().await;
             }
-            _ = beat.tick() => {}
-        }
-        let vote = working_vote(cluster, elected);
-        let Some(vote) = vote.filter(|vote| peers.pulses().may_send(vote)) else {
-            continue;
+            pending::<()>().await;
         };
-        let ranked = successors(cluster.members(), cluster.id(), timing);
-        let successors = u8::try_from(ranked.len()).unwrap_or(u8::MAX);
-        for (rank, member) in (0..successors).zip(ranked) {
-            let count = in_flight.entry(member.id).or_default();
-            if *count >= IN_FLIGHT {
-                continue;
-            }
-            *count += 1;
-            let pulse = Pulse {
-                vote,
-                rank,
-                successors,
-            };
-            calls.push(async move {
-                if peers.pulse(member.id, &member.node(), pulse).await.is_err() {
-                    // Each call to a dead member is an attempt to connect.
-                    time::sleep(timing.election_max * 2).await;
-                }
-                member.id
-            });
+        tokio::select! {
+            biased;
+            changed = watched.changed() => if changed.is_err() { return },
+            () = sending => {}
         }
     }
 }
 
-/// This member's vote, if it leads and its Raft has not stalled.
-fn working_vote(cluster: &Cluster, elected: Instant) -> Option<Vote> {
-    let acked = cluster.0.raft.as_leader().ok()?.last_quorum_acked();
-    let silence = acked.map_or_else(|| elected.elapsed(), |at| at.elapsed());
-    let vote = cluster.0.raft.metrics().borrow_watched().vote;
-    let (_, leader, is_elected) = vote_parts(&vote);
-    let works = silence < STALLED.max(cluster.timing().election_max * 10);
-    (is_elected && leader == cluster.id() && cluster.is_leader() && works).then_some(vote)
+/// A leader's term, or the part of it in which the members stay the same.
+struct Term<'a> {
+    cluster: &'a Cluster,
+    peers: &'a MemberClients,
+    office: Office,
+    vote: Vote,
+    began: Instant,
+    /// The other voters.
+    voters: Vec<(NodeId, RaftNode)>,
+    /// Whether Raft itself has had no quorum for [`STALLED`].
+    stalled: AtomicBool,
 }
 
-/// The other voters, those that answer Raft first. Their order is otherwise fixed: voters that have
-/// missed different pulses must not take the same turn.
-fn successors(
-    mut members: Vec<MemberStatus>,
-    own: NodeId,
-    timing: ElectionTiming,
-) -> Vec<MemberStatus> {
-    let patience = timing.election_max * 4;
-    let answers = |m: &MemberStatus| m.acknowledged.is_some_and(|ago| ago < patience);
-    members.retain(|m| m.voter && m.id != own);
-    members.sort_by_key(|m| Reverse((answers(m), m.id)));
-    members
+impl<'a> Term<'a> {
+    fn new(cluster: &'a Cluster, peers: &'a MemberClients, office: Office, vote: Vote) -> Self {
+        let others = office
+            .membership
+            .voter_ids()
+            .filter(|id| *id != cluster.id());
+        let voters = others.filter_map(|id| Some((id, office.membership.get_node(&id)?.clone())));
+        Self {
+            voters: voters.collect(),
+            cluster,
+            peers,
+            office,
+            vote,
+            began: Instant::now(),
+            stalled: AtomicBool::new(false),
+        }
+    }
+
+    /// Sends until it is dropped.
+    async fn send(&self) {
+        let each = self.voters.iter().map(|(id, node)| async move {
+            loop {
+                if let Err(status) = self.stream_to(*id, node).await {
+                    tracing::debug!(member = node.name, %status, "no pulses");
+                }
+                // Each stream to a dead member is an attempt to connect.
+                time::sleep(self.cluster.timing().election_max).await;
+            }
+        });
+        join(join_all(each), self.watch_raft()).await;
+    }
+
+    async fn stream_to(&self, id: NodeId, node: &RaftNode) -> Result<(), Status> {
+        let timing = self.cluster.timing();
+        let deadline = ANSWER.max(timing.election_max);
+        let mut stream = self.peers.open_pulses(id, node, deadline).await?;
+        let mut beat = time::interval(timing.heartbeat);
+        beat.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            beat.tick().await;
+            let sent = Instant::now();
+            if self.is_worth_keeping(sent) && stream.send(&self.pulse_for(id, sent)).await? {
+                self.peers.acks().answered(id, &self.vote, sent);
+            }
+        }
+    }
+
+    async fn watch_raft(&self) {
+        let limit = STALLED.max(self.cluster.timing().election_max * 10);
+        loop {
+            time::sleep(STALLED / 5).await;
+            let leader = self.cluster.0.raft.as_leader().ok();
+            let acked = leader.and_then(|leader| leader.last_quorum_acked());
+            let silence = acked.map_or_else(|| self.began.elapsed(), |at| at.elapsed());
+            self.stalled.store(silence > limit, Ordering::Relaxed);
+        }
+    }
+
+    /// Whether to ask for pledges. Without a quorum, they would only keep a minority from helping
+    /// to elect a better leader; Raft's heartbeats then find out when a quorum is back.
+    fn is_worth_keeping(&self, now: Instant) -> bool {
+        let acked = self
+            .cluster
+            .answers(&self.office, now)
+            .max(Some(self.began));
+        let from_term = self.peers.pulses().0.from_term.load(Ordering::Relaxed);
+        self.is_recent(acked, now)
+            && vote_parts(&self.vote).0 >= from_term
+            && !self.stalled.load(Ordering::Relaxed)
+    }
+
+    fn is_recent(&self, time: Option<Instant>, now: Instant) -> bool {
+        let patience = self.cluster.timing().election_max * 4;
+        time.is_some_and(|time| now < time + patience)
+    }
+
+    /// Voters that answer rank first. Their order is otherwise fixed: voters that have missed
+    /// different pulses must not take the same turn.
+    fn pulse_for(&self, voter: NodeId, now: Instant) -> Pulse {
+        let place = |id: NodeId| (!self.is_recent(self.peers.acks().latest(id), now), id);
+        let own = place(voter);
+        let before = self.voters.iter().filter(|(id, _)| place(*id) < own);
+        let small = |count: usize| u8::try_from(count).unwrap_or(u8::MAX);
+        Pulse {
+            vote: self.vote,
+            rank: small(before.count()),
+            successors: small(self.voters.len()),
+        }
+    }
 }
 
 /// Stands for election whenever a pledge runs out.

@@ -42,11 +42,17 @@ async fn a_leader_keeps_its_quorum_lease_and_its_office_while_raft_stands_still(
     take(all[0], 1, 1).await;
     let cluster = all[leader(&all).await].cluster();
     let (elected, timing) = (cluster.leader().borrow().clone(), cluster.timing());
+    within(async {
+        while cluster.quorum_pledged().is_none() {
+            tokio::time::sleep(timing.heartbeat).await;
+        }
+    })
+    .await;
     // Long enough for every time-out of the followers.
     let stalled = stall_raft(cluster, timing.election_max * 2 + timing.heartbeat * 2);
     let watched = async {
         loop {
-            let acked = cluster.last_quorum_acked().expect("it leads");
+            let acked = cluster.quorum_pledged().expect("it leads");
             assert!(acked.elapsed() < timing.election_max);
             tokio::time::sleep(timing.heartbeat).await;
         }

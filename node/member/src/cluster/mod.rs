@@ -170,7 +170,7 @@ impl Coordinator {
 
     /// Whether this member leads, as far as it knows.
     pub fn leads(&self) -> bool {
-        self.cluster.is_leader()
+        self.cluster.was_leader()
     }
 
     /// Signals that this host's addresses changed, so gateway addresses may need restoring.
@@ -181,7 +181,7 @@ impl Coordinator {
 
     /// Whether there is no other member that could own a gateway.
     pub fn is_alone(&self) -> bool {
-        self.cluster.is_alone()
+        self.cluster.was_alone()
     }
 
     /// Has the leader move this process's gateways away. It gets none again, unless no other member
@@ -252,7 +252,7 @@ impl Coordinator {
         if self.is_alone() {
             return self.leads().then_some(BootTime::FOREVER);
         }
-        let acked = self.cluster.last_quorum_acked()?;
+        let acked = self.cluster.quorum_pledged()?;
         // The boot-time clock is read first, so a stall between the readings shortens the lease.
         let boot = boot_time();
         let ago = Instant::now().saturating_duration_since(acked);

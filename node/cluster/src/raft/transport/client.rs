@@ -7,7 +7,7 @@ use super::{
 use crate::raft::{
     generation_guard::OwnGeneration,
     meta::vote_parts,
-    pulse::{Pulse, Pulses},
+    pulse::Pulses,
     types::{NodeId, ProposalBatch, RaftNode, Snapshot, TypeConfig, Vote},
 };
 use bytes::Bytes;
@@ -53,7 +53,7 @@ use tonic::{
 };
 use tower::service_fn;
 
-type RaftRpcClient = MemberClient<Stamped>;
+pub(super) type RaftRpcClient = MemberClient<Stamped>;
 
 /// A channel that tags each call with this member's generation.
 pub(super) type Stamped = InterceptedService<Channel, Stamp>;
@@ -101,7 +101,7 @@ const UNKNOWN_NAME: &str = "member.invalid";
 
 /// The purpose of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-enum Purpose {
+pub(super) enum Purpose {
     /// Entries, votes.
     Bulk,
     Heartbeat,
@@ -171,25 +171,6 @@ impl MemberClients {
         &self.pulses
     }
 
-    /// Sends a pulse. Its answer counts like that of a heartbeat.
-    pub(crate) async fn pulse(
-        &self,
-        id: NodeId,
-        node: &RaftNode,
-        pulse: Pulse,
-    ) -> Result<(), Status> {
-        let mut request = Request::new(Payload {
-            value: encode(&pulse)?,
-        });
-        request.metadata_mut().insert(TO_NODE, id.into());
-        let (mut client, sent) = (self.client(node, Purpose::Lease), Instant::now());
-        let reply = within(LATE, client.pulse(request)).await?;
-        if decode::<bool>(&reply.into_inner().value)? {
-            self.acks.answered(id, &pulse.vote, sent);
-        }
-        Ok(())
-    }
-
     fn channel(&self, node: &RaftNode, purpose: Purpose) -> Channel {
         let key = (node.name.clone(), node.address.clone(), purpose);
         let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
@@ -217,7 +198,7 @@ impl MemberClients {
         InterceptedService::new(channel, Stamp(self.generation.clone()))
     }
 
-    fn client(&self, node: &RaftNode, purpose: Purpose) -> RaftRpcClient {
+    pub(super) fn client(&self, node: &RaftNode, purpose: Purpose) -> RaftRpcClient {
         MemberClient::new(self.stamped(self.channel(node, purpose)))
             .max_decoding_message_size(MAX_MESSAGE)
             .max_encoding_message_size(MAX_MESSAGE)

@@ -8,6 +8,7 @@ mod arrivals;
 mod client;
 mod error;
 mod forward;
+mod pulse_stream;
 mod server;
 mod services;
 

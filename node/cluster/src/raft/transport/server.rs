@@ -394,9 +394,19 @@ impl Member for RpcHandler {
         payload(&raft.pre_vote(rpc).await.map_err(failed)?)
     }
 
-    async fn pulse(&self, request: Request<Payload>) -> Result<Response<Payload>, Status> {
+    type PulseStream = PayloadStream;
+
+    async fn pulse(
+        &self,
+        request: Request<Streaming<Payload>>,
+    ) -> Result<Response<PayloadStream>, Status> {
         self.addressed(&request)?;
-        payload(&self.pulses.answer(decode(&request.into_inner().value)?))
+        let pulses = self.pulses.clone();
+        let answers = request.into_inner().map(move |pulse| {
+            let value = encode(&pulses.answer(decode(&pulse?.value)?))?;
+            Ok(Payload { value })
+        });
+        Ok(Response::new(answers.boxed()))
     }
 
     async fn install_snapshot(

@@ -1,0 +1,58 @@
+//! Who leads and who votes, for the threads that keep leases.
+//!
+//! Raft locks its metrics for every message that it handles. A real-time thread that read them
+//! would now and then wait for an ordinary one that has lost its CPU. This copy is written only
+//! when it changes, by the thread that sends pulses, so no pulse rests on an older one.
+
+use super::{
+    meta::vote_parts,
+    types::{Membership, Raft, Vote},
+};
+use openraft::async_runtime::WatchReceiver as _;
+use std::sync::Arc;
+use tokio::{runtime::Handle, sync::watch, task::JoinSet};
+
+/// This member's role, as of a moment ago.
+#[derive(Clone, PartialEq)]
+pub(super) struct Office {
+    /// The vote by which it leads, if it does.
+    pub(super) leading: Option<Vote>,
+    pub(super) membership: Arc<Membership>,
+}
+
+impl Office {
+    /// Reads the role from Raft itself.
+    pub(super) fn of(raft: &Raft) -> Self {
+        let metrics = raft.server_metrics();
+        let metrics = metrics.borrow_watched();
+        let (_, leader, is_elected) = vote_parts(&metrics.vote);
+        let leads = metrics.state.is_leader() && is_elected && leader == metrics.id;
+        Self {
+            leading: leads.then_some(metrics.vote),
+            membership: Arc::clone(&metrics.membership_config),
+        }
+    }
+
+    /// Keeps a copy up to date, by a task on this runtime.
+    pub(super) fn watch(
+        raft: &Raft,
+        tasks: &mut JoinSet<()>,
+        runtime: &Handle,
+    ) -> watch::Receiver<Self> {
+        let (raft, mut metrics) = (raft.clone(), raft.server_metrics());
+        let (office, watched) = watch::channel(Self::of(&raft));
+        let following = async move {
+            loop {
+                let now = Self::of(&raft);
+                if *office.borrow() != now {
+                    office.send_replace(now);
+                }
+                if metrics.changed().await.is_err() {
+                    return office.send_modify(|office| office.leading = None);
+                }
+            }
+        };
+        tasks.spawn_on(following, runtime);
+        watched
+    }
+}

@@ -1,0 +1,57 @@
+//! The leader's end of a stream of pulses. A stream costs far less than a call for each.
+
+use super::{
+    MemberClients, TO_NODE,
+    client::{Purpose, within},
+    decode, encode,
+};
+use crate::raft::{
+    pulse::Pulse,
+    types::{NodeId, RaftNode},
+};
+use evergate_proto::cluster::Payload;
+use std::time::Duration;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Request, Status, Streaming};
+
+/// Pulses to one member, each answered before the next is sent.
+pub(crate) struct PulseStream {
+    pulses: mpsc::Sender<Payload>,
+    answers: Streaming<Payload>,
+    deadline: Duration,
+}
+
+impl MemberClients {
+    /// Opens a stream to this node and no other. It fails if an answer misses the deadline.
+    pub(crate) async fn open_pulses(
+        &self,
+        id: NodeId,
+        node: &RaftNode,
+        deadline: Duration,
+    ) -> Result<PulseStream, Status> {
+        let (pulses, queued) = mpsc::channel(1);
+        let mut request = Request::new(ReceiverStream::new(queued));
+        request.metadata_mut().insert(TO_NODE, id.into());
+        let mut client = self.client(node, Purpose::Lease);
+        let answers = within(deadline, client.pulse(request)).await?.into_inner();
+        Ok(PulseStream {
+            pulses,
+            answers,
+            deadline,
+        })
+    }
+}
+
+impl PulseStream {
+    /// Sends a pulse, and returns whether the member has pledged.
+    pub(crate) async fn send(&mut self, pulse: &Pulse) -> Result<bool, Status> {
+        let ended = || Status::unavailable("the stream of pulses has ended");
+        let value = encode(pulse)?;
+        self.pulses
+            .try_send(Payload { value })
+            .map_err(|_| ended())?;
+        let answer = within(self.deadline, self.answers.message()).await?;
+        decode(&answer.ok_or_else(ended)?.value)
+    }
+}
