@@ -21,9 +21,6 @@ use std::time::Duration;
 /// The network of the peers' inner addresses.
 const CLIENT_NET: &str = "10.128.0.0/9";
 
-/// The environment of members that start a witness. Builds without one ignore it.
-pub const WITNESSED: &[(&str, &str)] = &[("EVERGATE_WITNESS", "child")];
-
 /// Dropped packet counts by location and reason.
 pub type Drops = BTreeMap<String, u64>;
 

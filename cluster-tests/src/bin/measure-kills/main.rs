@@ -6,8 +6,9 @@ mod report;
 use anyhow::{Context, ensure};
 use evergate_cluster_tests::capture::now;
 use evergate_cluster_tests::cluster::{MEMBERS, Pace};
-use evergate_cluster_tests::crowd::{Bench, Crowd, WITNESSED};
+use evergate_cluster_tests::crowd::{Bench, Crowd};
 use evergate_cluster_tests::death::Death;
+use evergate_cluster_tests::member::WITNESSED;
 use evergate_cluster_tests::{Result, log, millis, secs, setting, until};
 use report::{brief, number, report, say};
 use serde_json::{Value, json};
@@ -114,7 +115,7 @@ impl Run {
     /// Starts the old binary if one is given, else the new one.
     fn start(plan: &Plan, old: Option<&str>) -> Result<Self> {
         let mut crowd = Crowd::unstarted(Pace::Usual, 1, |_| {})?;
-        crowd.env = WITNESSED;
+        crowd.env = &[WITNESSED];
         if let Some(program) = old {
             for member in &mut crowd.members {
                 member.use_program(program);
