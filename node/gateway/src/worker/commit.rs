@@ -4,25 +4,17 @@ use super::{
     Worker,
     slot::{Committing, QueuedInput},
 };
-use crate::{
-    counters::IkeDrop, destinations::RedirectCandidate, log::LogFailed, logins,
-    mailbox::WorkerMessage, outer, reservations, transport,
-};
+use crate::{counters::IkeDrop, log::LogFailed, mailbox::WorkerMessage, reservations, transport};
 use evergate_ike::{
     certificate::CertificateError,
-    identity::Identity,
     policy::Policy,
     record::{Phase, Record},
-    sa::{Effect, NoAddress, Question},
+    sa::{Effect, NoAddress},
 };
 use evergate_model::SaId;
 use evergate_state::{Command, Counters, Outcome, Refusal};
 use futures::FutureExt;
-use std::{
-    net::{IpAddr, Ipv4Addr, Ipv6Addr},
-    sync::Arc,
-    time::Duration,
-};
+use std::{net::IpAddr, sync::Arc, time::Duration};
 use tracing::warn;
 
 /// Delay before an SA's timers run again after a change was refused.
@@ -52,14 +44,6 @@ pub(super) enum WorkerCompletion {
     },
     /// An SA's query was answered without the log.
     Answered { sa: SaId, answer: QueuedInput },
-}
-
-/// Returns the unspecified address of the same family.
-fn unspecified(address: IpAddr) -> IpAddr {
-    match address {
-        IpAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
-        IpAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
-    }
 }
 
 /// Whether a change gives a peer an address that the rules for pools do not know yet. Its tunnel
@@ -201,115 +185,6 @@ impl Worker {
                 .map(move |outcome| WorkerCompletion::Counted { counters, outcome })
                 .boxed(),
         );
-    }
-
-    /// Starts a query that the state machine cannot answer itself.
-    pub(super) fn ask(&mut self, id: SaId, question: Question) {
-        let authenticator = &self.service.authenticator;
-        let policy = self.service.policy.load_full();
-        let answered = move |answer| WorkerCompletion::Answered { sa: id, answer };
-        let answer = match question {
-            Question::Addresses {
-                connection,
-                pools,
-                identity,
-                v4,
-                v6,
-                takes_over,
-                mut terms,
-            } => {
-                self.service.restrict(&policy, &identity, &mut terms);
-                let ([v4, v6], takes_over) =
-                    self.unless_namesake(id, (&connection, &identity), ([v4, v6], takes_over));
-                let outcome = self.service.log.propose(Command::LeaseAddresses {
-                    epoch: self.service.epoch,
-                    sa: id,
-                    gateway: self.service.gateway,
-                    identity,
-                    pools,
-                    v4,
-                    v6,
-                    takes_over,
-                    terms,
-                });
-                let leased = move |outcome| WorkerCompletion::Leased { sa: id, outcome };
-                outcome.map(leased).boxed()
-            }
-            Question::Exists(other) => {
-                let exists = self.service.log.read(|state| {
-                    let other = state.sa(other);
-                    other.is_some_and(|r| !matches!(r.phase, Phase::Closed(_)))
-                });
-                std::future::ready(answered(QueuedInput::Exists(other, exists))).boxed()
-            }
-            Question::Place(connection) => {
-                let known = self.slots.get(&id).zip(policy.connection(&connection));
-                let to = known.and_then(|(slot, connection)| {
-                    let peer = RedirectCandidate::of(slot.sa.record(), connection);
-                    self.service.place(&peer, slot.sa.record().path.ends())
-                });
-                std::future::ready(answered(QueuedInput::Placed(to))).boxed()
-            }
-            Question::Locate {
-                connection,
-                gateway,
-            } => outer::locate(Arc::clone(&self.service), connection, gateway)
-                .map(move |pairs| answered(QueuedInput::Located(pairs)))
-                .boxed(),
-            Question::KeyExchange { group, theirs } => {
-                let service = Arc::clone(&self.service);
-                let exchange = self.service.exchanges.additional(group, theirs);
-                let count = move |exchanged: Option<_>| {
-                    if exchanged.is_none() {
-                        service.admission.drops.count(IkeDrop::NewcomersBusy);
-                    }
-                    answered(QueuedInput::Exchanged(exchanged))
-                };
-                exchange.map(count).boxed()
-            }
-            Question::Verify(question) => authenticator
-                .verify(policy, self.service.local.clock.calendar(), *question)
-                .map(move |answer| answered(QueuedInput::Verified(answer)))
-                .boxed(),
-            Question::Revalidate(question) => authenticator
-                .revalidate(policy, self.service.local.clock.calendar(), question)
-                .map(move |answer| answered(QueuedInput::Revalidated(answer)))
-                .boxed(),
-            Question::Eap(question) => {
-                let Some(slot) = self.slots.get(&id) else {
-                    return;
-                };
-                let peer = slot.sa.record().path.remote.ip();
-                logins::answer(Arc::clone(&self.service), peer, *question)
-                    .map(move |answer| answered(QueuedInput::Eap(Box::new(answer))))
-                    .boxed()
-            }
-            Question::Sign {
-                key,
-                scheme,
-                octets,
-            } => authenticator
-                .sign(policy, key, scheme, octets)
-                .map(move |signature| answered(QueuedInput::Signed(signature)))
-                .boxed(),
-        };
-        self.pending.push(answer);
-    }
-
-    /// The addresses that a peer wishes for, and whether it takes those of its other SAs over. An
-    /// address leased to another peer with the same identity is not granted, even on request.
-    fn unless_namesake(
-        &self,
-        id: SaId,
-        (connection, identity): (&str, &Identity),
-        (wishes, takes_over): ([Option<IpAddr>; 2], bool),
-    ) -> ([Option<IpAddr>; 2], bool) {
-        let named: Vec<IpAddr> = wishes.into_iter().flatten().collect();
-        let log = &self.service.log;
-        match log.read(|state| state.has_identity_conflict(id, connection, identity, &named)) {
-            true => (wishes.map(|wish| wish.map(unspecified)), false),
-            false => (wishes, takes_over),
-        }
     }
 
     /// Handles a completed proposal or query.

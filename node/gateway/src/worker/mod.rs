@@ -8,6 +8,7 @@ mod commit;
 mod early;
 mod effects;
 mod init;
+mod questions;
 mod roam;
 mod slot;
 mod spis;

@@ -1,0 +1,160 @@
+//! Answers the questions that the state machine cannot answer itself.
+
+use super::{Worker, commit::WorkerCompletion, slot::QueuedInput};
+use crate::{counters::IkeDrop, destinations::RedirectCandidate, logins, outer};
+use evergate_ike::{
+    crypto::Group, identity::Identity, policy::LeaseTerms, record::Phase, sa::Question,
+};
+use evergate_model::SaId;
+use evergate_state::Command;
+use futures::FutureExt;
+use std::{
+    future::ready,
+    net::{IpAddr, Ipv4Addr, Ipv6Addr},
+    sync::Arc,
+};
+
+/// The address of each family that a peer wishes for, and whether it takes those of its other SAs
+/// over.
+type Wishes = ([Option<IpAddr>; 2], bool);
+
+impl Worker {
+    /// Starts on a question. The answer becomes an input of the SA.
+    pub(super) fn ask(&mut self, id: SaId, question: Question) {
+        let (service, policy) = (Arc::clone(&self.service), self.service.policy.load_full());
+        let (authenticator, clock) = (&self.service.authenticator, &self.service.local.clock);
+        let answer = match question {
+            Question::Addresses {
+                connection,
+                pools,
+                identity,
+                v4,
+                v6,
+                takes_over,
+                terms,
+            } => {
+                let wishes =
+                    self.unless_namesake(id, (&connection, &identity), ([v4, v6], takes_over));
+                return self.lease(id, identity, pools, wishes, terms);
+            }
+            Question::Exists(other) => ready(self.exists(other)).boxed(),
+            Question::Place(connection) => ready(self.place(id, &connection)).boxed(),
+            Question::Locate {
+                connection,
+                gateway,
+            } => {
+                let pairs = outer::locate(service, connection, gateway);
+                pairs.map(QueuedInput::Located).boxed()
+            }
+            Question::KeyExchange { group, theirs } => self.exchange(group, theirs).boxed(),
+            Question::Verify(question) => {
+                let verified = authenticator.verify(policy, clock.calendar(), *question);
+                verified.map(QueuedInput::Verified).boxed()
+            }
+            Question::Revalidate(question) => {
+                let valid = authenticator.revalidate(policy, clock.calendar(), question);
+                valid.map(QueuedInput::Revalidated).boxed()
+            }
+            Question::Eap(question) => {
+                let Some(slot) = self.slots.get(&id) else {
+                    return;
+                };
+                let answer = logins::answer(service, slot.sa.record().path.remote.ip(), *question);
+                answer.map(Box::new).map(QueuedInput::Eap).boxed()
+            }
+            Question::Sign {
+                key,
+                scheme,
+                octets,
+            } => {
+                let signature = authenticator.sign(policy, key, scheme, octets);
+                signature.map(QueuedInput::Signed).boxed()
+            }
+        };
+        let answered = move |answer| WorkerCompletion::Answered { sa: id, answer };
+        self.pending.push(answer.map(answered).boxed());
+    }
+
+    /// Proposes a lease, which only the log can decide (invariant 6).
+    fn lease(
+        &mut self,
+        sa: SaId,
+        identity: Identity,
+        pools: Vec<String>,
+        ([v4, v6], takes_over): Wishes,
+        mut terms: Box<LeaseTerms>,
+    ) {
+        let service = &self.service;
+        service.restrict(&service.policy.load(), &identity, &mut terms);
+        let outcome = service.log.propose(Command::LeaseAddresses {
+            epoch: service.epoch,
+            sa,
+            gateway: service.gateway,
+            identity,
+            pools,
+            v4,
+            v6,
+            takes_over,
+            terms,
+        });
+        let leased = move |outcome| WorkerCompletion::Leased { sa, outcome };
+        self.pending.push(outcome.map(leased).boxed());
+    }
+
+    /// A peer's wishes as far as they count. An address leased to another peer with the same
+    /// identity is not granted, even on request.
+    fn unless_namesake(
+        &self,
+        id: SaId,
+        (connection, identity): (&str, &Identity),
+        (wishes, takes_over): Wishes,
+    ) -> Wishes {
+        let named: Vec<IpAddr> = wishes.into_iter().flatten().collect();
+        let log = &self.service.log;
+        match log.read(|state| state.has_identity_conflict(id, connection, identity, &named)) {
+            true => (wishes.map(|wish| wish.map(unspecified)), false),
+            false => (wishes, takes_over),
+        }
+    }
+
+    fn exists(&self, other: SaId) -> QueuedInput {
+        let exists = self.service.log.read(|state| {
+            let other = state.sa(other);
+            other.is_some_and(|r| !matches!(r.phase, Phase::Closed(_)))
+        });
+        QueuedInput::Exists(other, exists)
+    }
+
+    /// The gateway that an SA's peer belongs at, if that is another.
+    fn place(&self, id: SaId, connection: &str) -> QueuedInput {
+        let policy = self.service.policy.load();
+        let known = self.slots.get(&id).zip(policy.connection(connection));
+        QueuedInput::Placed(known.and_then(|(slot, connection)| {
+            let peer = RedirectCandidate::of(slot.sa.record(), connection);
+            self.service.place(&peer, slot.sa.record().path.ends())
+        }))
+    }
+
+    fn exchange(
+        &self,
+        group: Group,
+        theirs: Vec<u8>,
+    ) -> impl Future<Output = QueuedInput> + Send + use<> {
+        let service = Arc::clone(&self.service);
+        let exchange = self.service.exchanges.additional(group, theirs);
+        exchange.map(move |exchanged: Option<_>| {
+            if exchanged.is_none() {
+                service.admission.drops.count(IkeDrop::NewcomersBusy);
+            }
+            QueuedInput::Exchanged(exchanged)
+        })
+    }
+}
+
+/// Returns the unspecified address of the same family.
+fn unspecified(address: IpAddr) -> IpAddr {
+    match address {
+        IpAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
+        IpAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
+    }
+}
