@@ -6,7 +6,7 @@ use super::{
     reauthentication::ReauthAction, session::Session,
 };
 use crate::{
-    policy::Policy,
+    policy::{Connection, Policy},
     record::{
         ChildRecord, ChildState, Established, MAX_IN_FLIGHT, MobikePurpose, Phase, Record,
         RequestKind, RequestScope,
@@ -188,23 +188,7 @@ fn requests<P>(
     if let Some(at) = e.expires_at {
         due.push((at, AgendaItem::DeleteIke));
     }
-    let deleting = record.outbound.deleting();
-    let there = || (e.children.iter()).filter(|c| !deleting.contains(&c.spi_in));
-    let replaced: Vec<u32> = there()
-        .filter(|c| c.state == ChildState::Replaced)
-        .map(|c| c.spi_in)
-        .collect();
-    if !replaced.is_empty() {
-        due.push((
-            session.pacing.overlaps_until,
-            AgendaItem::DeleteChildren(replaced),
-        ));
-    }
-    for child in there() {
-        if let Some(at) = child.expires_at {
-            due.push((at, AgendaItem::DeleteChildren(vec![child.spi_in])));
-        }
-    }
+    child_deletions(&mut due, e, record, session);
     if e.replaced_by.is_none() {
         let connection = policy.connection(&record.connection);
         if !session.commands.waiting.is_empty() {
@@ -214,41 +198,8 @@ fn requests<P>(
             ));
         }
         let wait = session.pacing.not_before.unwrap_or_default();
-        if let Some((at, step)) = super::reauthentication::wanted(e, record, session) {
-            due.push((at, AgendaItem::ContinueReauth(step)));
-        }
-        if record.redirect.is_due(session) && e.successor.is_none() && record.succeeds.is_none() {
-            due.push((UnixMillis(0), AgendaItem::FollowRedirect));
-        }
-        if let (Some(at), None) = (session.retirement.displaced_at, e.successor) {
-            due.push((at, AgendaItem::DeleteIke));
-        }
-        if let (Some(at), None) = (e.rekey_at, e.successor) {
-            due.push((at.max(wait), AgendaItem::RekeyIke));
-        }
-        if let (Some(at), None, true) = (e.reauth_at, e.successor, e.initiated) {
-            due.push((at.max(wait), AgendaItem::Reauthenticate));
-        }
-        if let Some(at) = super::resumption::renewal_time(e) {
-            due.push((at.max(wait), AgendaItem::RequestTicket));
-        }
-        let ask = connection.and_then(|c| super::reauthentication::time_to_ask(e, record, c));
-        if let Some(at) = ask {
-            due.push((at.max(wait), AgendaItem::Reauthenticate));
-        }
-        for child in e.children.iter().filter(|c| c.state == ChildState::Live) {
-            // Skip SAs that the peer is already rekeying.
-            let taken = e.children.iter().any(|c| c.replaces == Some(child.spi_in));
-            if let (Some(at), false) = (child.rekey_at, taken) {
-                due.push((at.max(wait), AgendaItem::RekeyChild(child.spi_in)));
-            }
-        }
-        for name in session.coverage.due().filter(|_| e.successor.is_none()) {
-            due.push((wait, AgendaItem::CompleteChild(name.clone())));
-        }
-        for (at, c) in per_cpu::wanted(e, session, connection) {
-            due.push((at.max(wait), AgendaItem::AddCpu(c.name.clone(), c.spi_in)));
-        }
+        ike_renewals(&mut due, e, record, session, connection);
+        child_renewals(&mut due, e, session, connection);
         if e.qcd.is_token_due(record.path.local.ip()) {
             due.push((wait, AgendaItem::QcdToken));
         }
@@ -267,6 +218,88 @@ fn requests<P>(
         waiting.for_each(|(at, _)| *at = (*at).max(blocked));
     }
     due
+}
+
+/// Adds the deletions of Child SAs that are replaced or will expire.
+fn child_deletions<P>(
+    due: &mut Vec<(UnixMillis, AgendaItem)>,
+    e: &Established,
+    record: &Record<P>,
+    session: &Session,
+) {
+    let deleting = record.outbound.deleting();
+    let there = || (e.children.iter()).filter(|c| !deleting.contains(&c.spi_in));
+    let replaced: Vec<u32> = there()
+        .filter(|c| c.state == ChildState::Replaced)
+        .map(|c| c.spi_in)
+        .collect();
+    if !replaced.is_empty() {
+        due.push((
+            session.pacing.overlaps_until,
+            AgendaItem::DeleteChildren(replaced),
+        ));
+    }
+    for child in there() {
+        if let Some(at) = child.expires_at {
+            due.push((at, AgendaItem::DeleteChildren(vec![child.spi_in])));
+        }
+    }
+}
+
+/// Adds what replaces or renews the IKE SA.
+fn ike_renewals<P>(
+    due: &mut Vec<(UnixMillis, AgendaItem)>,
+    e: &Established,
+    record: &Record<P>,
+    session: &Session,
+    connection: Option<&Connection>,
+) {
+    let wait = session.pacing.not_before.unwrap_or_default();
+    if let Some((at, step)) = super::reauthentication::wanted(e, record, session) {
+        due.push((at, AgendaItem::ContinueReauth(step)));
+    }
+    if record.redirect.is_due(session) && e.successor.is_none() && record.succeeds.is_none() {
+        due.push((UnixMillis(0), AgendaItem::FollowRedirect));
+    }
+    if let (Some(at), None) = (session.retirement.displaced_at, e.successor) {
+        due.push((at, AgendaItem::DeleteIke));
+    }
+    if let (Some(at), None) = (e.rekey_at, e.successor) {
+        due.push((at.max(wait), AgendaItem::RekeyIke));
+    }
+    if let (Some(at), None, true) = (e.reauth_at, e.successor, e.initiated) {
+        due.push((at.max(wait), AgendaItem::Reauthenticate));
+    }
+    if let Some(at) = super::resumption::renewal_time(e) {
+        due.push((at.max(wait), AgendaItem::RequestTicket));
+    }
+    let ask = connection.and_then(|c| super::reauthentication::time_to_ask(e, record, c));
+    if let Some(at) = ask {
+        due.push((at.max(wait), AgendaItem::Reauthenticate));
+    }
+}
+
+/// Adds the rekeys of Child SAs, and the further ones that their children need.
+fn child_renewals(
+    due: &mut Vec<(UnixMillis, AgendaItem)>,
+    e: &Established,
+    session: &Session,
+    connection: Option<&Connection>,
+) {
+    let wait = session.pacing.not_before.unwrap_or_default();
+    for child in e.children.iter().filter(|c| c.state == ChildState::Live) {
+        // Skip SAs that the peer is already rekeying.
+        let taken = e.children.iter().any(|c| c.replaces == Some(child.spi_in));
+        if let (Some(at), false) = (child.rekey_at, taken) {
+            due.push((at.max(wait), AgendaItem::RekeyChild(child.spi_in)));
+        }
+    }
+    for name in session.coverage.due().filter(|_| e.successor.is_none()) {
+        due.push((wait, AgendaItem::CompleteChild(name.clone())));
+    }
+    for (at, c) in per_cpu::wanted(e, session, connection) {
+        due.push((at.max(wait), AgendaItem::AddCpu(c.name.clone(), c.spi_in)));
+    }
 }
 
 /// The SA's next timeout and its reason.
