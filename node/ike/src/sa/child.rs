@@ -7,7 +7,7 @@ use super::{
     context::{EstablishedContext, INBOUND_GRACE, Refused, at_most_one, find_notify, only},
     diagnosis::configured_selectors,
     init::nonce,
-    per_cpu, transport_mode, wesp,
+    labels, per_cpu, transport_mode, wesp,
 };
 use crate::{
     crypto::{ChildKeys, EspSuite},
@@ -169,6 +169,8 @@ impl<'e> EstablishedContext<'_, 'e> {
         request: &ChildRequest<'_>,
         configs: impl Iterator<Item = &'e ChildConfig>,
     ) -> Result<Vec<Payload>, Refused> {
+        labels::check_none(request.payloads)
+            .map_err(|failure| Refused::new(NotifyType::TS_UNACCEPTABLE, failure))?;
         let offered = only!(request.payloads, Sa).map_err(Refused::syntax)?;
         let ts_i = only!(request.payloads, TsI).map_err(Refused::syntax)?;
         let ts_r = only!(request.payloads, TsR).map_err(Refused::syntax)?;

@@ -240,6 +240,7 @@ impl EstablishedContext<'_, '_> {
         if let Some(error) = find_error(payloads) {
             return Err(Failure::PeerRefused(error.kind));
         }
+        super::labels::check_none(payloads)?;
         let answer = only!(payloads, Sa).map_err(Failure::Invalid)?;
         let ts_i = only!(payloads, TsI).map_err(Failure::Invalid)?;
         let ts_r = only!(payloads, TsR).map_err(Failure::Invalid)?;

@@ -243,9 +243,11 @@ impl Failure {
             Self::NoConnection { .. } | Self::Unconfigured(_) => FailureReason::NoConnection,
             Self::NoIkeProposal(_) => FailureReason::NoIkeProposal,
             Self::NoChildProposal(_) | Self::NoWesp => FailureReason::NoChildProposal,
-            Self::NoSelectors(_) | Self::Narrowed | Self::Uncovered(_) | Self::NotItsOwn(_) => {
-                FailureReason::Selectors
-            }
+            Self::NoSelectors(_)
+            | Self::Narrowed
+            | Self::Uncovered(_)
+            | Self::SecurityLabel(_)
+            | Self::NotItsOwn(_) => FailureReason::Selectors,
             Self::UnknownIdentity { .. } => FailureReason::UnknownIdentity,
             Self::KeysDiffer { .. }
             | Self::BadAuth(_)
@@ -340,6 +342,7 @@ impl Failure {
             | Self::PeerRefused(NotifyType::TS_UNACCEPTABLE) => {
                 "make local_ts of each end the remote_ts of the other"
             }
+            Self::SecurityLabel(_) => "remove label or policy-label at the peer",
             Self::NotItsOwn(_) => "take that address out of the peer's selectors",
             Self::NoConnection { .. } => "add these addresses to local_addrs and remote_addrs",
             Self::UnknownIdentity { .. } => "make local.id of each end the remote.id of the other",

@@ -121,6 +121,9 @@ pub enum Failure {
     /// The peer grants a child only some of its pairs of networks.
     #[error("the peer does not grant all networks: {0}")]
     Uncovered(Box<MissingPairs>),
+    /// The peer's selectors have a security label (RFC 9478), of which this is the beginning.
+    #[error("its traffic selectors have the security label \"{0}\", and labels are not supported")]
+    SecurityLabel(String),
     /// The peer requested traffic for another party's address.
     #[error("it requests traffic for {0}, which is not its own address")]
     NotItsOwn(IpAddr),

@@ -35,6 +35,7 @@ mod informational;
 mod init;
 mod init_client;
 mod intermediate;
+mod labels;
 mod mobike;
 mod nat;
 mod next_address;

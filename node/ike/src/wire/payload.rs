@@ -43,6 +43,8 @@ pub enum Payload {
     TsI(Vec<TrafficSelector>),
     /// Traffic selectors of the responder.
     TsR(Vec<TrafficSelector>),
+    /// Traffic selectors of either end, with security labels among them.
+    LabeledTs(Box<LabeledSelectors>),
     /// Configuration.
     Cp(Configuration),
     /// An EAP message, opaque here.
@@ -54,6 +56,18 @@ pub enum Payload {
         /// Its body.
         data: Vec<u8>,
     },
+}
+
+/// A TS payload that has security labels (RFC 9478 §2.1). It is a payload of its own, so that
+/// nothing takes its address ranges and overlooks the labels that restrict them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LabeledSelectors {
+    /// TSi or TSr.
+    pub kind: PayloadType,
+    /// The address ranges.
+    pub selectors: Vec<TrafficSelector>,
+    /// The labels, which are opaque; at least one.
+    pub labels: Vec<Vec<u8>>,
 }
 
 /// A proposal (RFC 7296 §3.3.1).

@@ -343,6 +343,11 @@ impl<P> StepContext<'_, '_, P> {
 
 /// Whether an IKE_AUTH request has no Child SA payloads (RFC 6023 §5).
 fn is_childless(payloads: &[Payload]) -> bool {
-    let of_child = |p: &Payload| matches!(p, Payload::Sa(_) | Payload::TsI(_) | Payload::TsR(_));
+    let of_child = |p: &Payload| {
+        matches!(
+            p,
+            Payload::Sa(_) | Payload::TsI(_) | Payload::TsR(_) | Payload::LabeledTs(_)
+        )
+    };
     !payloads.iter().any(of_child)
 }

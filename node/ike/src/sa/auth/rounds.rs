@@ -217,6 +217,7 @@ pub(super) fn deferred_payloads(payloads: &[Payload]) -> (u8, Vec<u8>) {
             Payload::Sa(_)
                 | Payload::TsI(_)
                 | Payload::TsR(_)
+                | Payload::LabeledTs(_)
                 | Payload::Cp(_)
                 | Payload::Notify(_)
                 | Payload::CertReq { .. }

@@ -28,6 +28,7 @@ impl Payload {
             Self::Vendor(_) => PayloadType::VENDOR,
             Self::TsI(_) => PayloadType::TS_I,
             Self::TsR(_) => PayloadType::TS_R,
+            Self::LabeledTs(labeled) => labeled.kind,
             Self::Cp(_) => PayloadType::CP,
             Self::Eap(_) => PayloadType::EAP,
             Self::Unknown { kind, .. } => *kind,
@@ -62,8 +63,7 @@ pub(super) fn parse(kind: PayloadType, c: &mut Cursor<'_>) -> Result<Payload, Pa
         PayloadType::NOTIFY => Payload::Notify(parse_notify(c)?),
         PayloadType::DELETE => Payload::Delete(parse_delete(c)?),
         PayloadType::VENDOR => Payload::Vendor(c.rest().to_vec()),
-        PayloadType::TS_I => Payload::TsI(ts::parse(c)?),
-        PayloadType::TS_R => Payload::TsR(ts::parse(c)?),
+        PayloadType::TS_I | PayloadType::TS_R => ts::parse(kind, c)?,
         PayloadType::CP => Payload::Cp(parse_cp(c)?),
         PayloadType::EAP => Payload::Eap(parse_eap(c)?),
         kind => Payload::Unknown {
@@ -97,7 +97,8 @@ pub(super) fn emit(out: &mut Vec<u8>, payload: &Payload) {
         }
         Payload::Notify(notify) => emit_notify(out, notify),
         Payload::Delete(delete) => emit_delete(out, delete),
-        Payload::TsI(selectors) | Payload::TsR(selectors) => ts::emit(out, selectors),
+        Payload::TsI(selectors) | Payload::TsR(selectors) => ts::emit(out, selectors, &[]),
+        Payload::LabeledTs(labeled) => ts::emit(out, &labeled.selectors, &labeled.labels),
         Payload::Cp(cp) => emit_cp(out, cp),
         Payload::Nonce(data)
         | Payload::Vendor(data)

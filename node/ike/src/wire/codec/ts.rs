@@ -1,7 +1,7 @@
-//! Traffic selectors (RFC 7296 §3.13).
+//! Traffic selectors (RFC 7296 §3.13, RFC 9478 §2.1).
 
 use crate::wire::{
-    ParseError,
+    LabeledSelectors, ParseError, Payload, PayloadType,
     cursor::{Cursor, count_u8, with_length},
 };
 use evergate_model::selector::TrafficSelector;
@@ -11,8 +11,17 @@ use std::net::IpAddr;
 const IPV4_RANGE: u8 = 7;
 /// TS_IPV6_ADDR_RANGE.
 const IPV6_RANGE: u8 = 8;
+/// TS_SECLABEL.
+const LABEL: u8 = 10;
 /// Length of a selector's type, protocol and length fields.
 const HEAD_LEN: usize = 4;
+
+/// One entry of a TS payload.
+enum Entry {
+    Range(TrafficSelector),
+    Label(Vec<u8>),
+    Unknown,
+}
 
 fn invalid<T>(what: &'static str, offset: usize) -> Result<T, ParseError> {
     Err(ParseError::Invalid { what, offset })
@@ -20,22 +29,34 @@ fn invalid<T>(what: &'static str, offset: usize) -> Result<T, ParseError> {
 
 /// Parses the body of a TS payload. Selectors of an unknown type are left out (RFC 7296 §2.9), so
 /// the list may be empty; then nothing in it is acceptable.
-pub(super) fn parse(c: &mut Cursor<'_>) -> Result<Vec<TrafficSelector>, ParseError> {
+pub(super) fn parse(kind: PayloadType, c: &mut Cursor<'_>) -> Result<Payload, ParseError> {
     let offset = c.offset();
     let count = usize::from(c.u8("number of traffic selectors")?);
     c.array::<3>("reserved field of Traffic Selector")?;
     if count == 0 {
         return invalid("number of traffic selectors", offset);
     }
-    let mut selectors = Vec::new();
+    let (mut selectors, mut labels) = (Vec::new(), Vec::new());
     for _ in 0..count {
-        selectors.extend(parse_selector(c)?);
+        match parse_selector(c)? {
+            Entry::Range(selector) => selectors.push(selector),
+            Entry::Label(label) => labels.push(label),
+            Entry::Unknown => {}
+        }
     }
     c.finish("data after the last traffic selector")?;
-    Ok(selectors)
+    Ok(match kind {
+        _ if !labels.is_empty() => Payload::LabeledTs(Box::new(LabeledSelectors {
+            kind,
+            selectors,
+            labels,
+        })),
+        PayloadType::TS_I => Payload::TsI(selectors),
+        _ => Payload::TsR(selectors),
+    })
 }
 
-fn parse_selector(c: &mut Cursor<'_>) -> Result<Option<TrafficSelector>, ParseError> {
+fn parse_selector(c: &mut Cursor<'_>) -> Result<Entry, ParseError> {
     const WHAT: &str = "traffic selector";
     let offset = c.offset();
     let truncated = |_| ParseError::Truncated { what: WHAT, offset };
@@ -52,8 +73,11 @@ fn parse_selector(c: &mut Cursor<'_>) -> Result<Option<TrafficSelector>, ParseEr
         return invalid("length of a traffic selector", offset + 2);
     }
     let mut body = c.sub(length - HEAD_LEN, WHAT).map_err(truncated)?;
+    if kind == LABEL {
+        return Ok(Entry::Label(body.rest().to_vec()));
+    }
     if address_len.is_none() {
-        return Ok(None);
+        return Ok(Entry::Unknown);
     }
     let (start_port, end_port) = (body.u16(WHAT)?, body.u16(WHAT)?);
     let (start, end) = (address(&mut body, kind)?, address(&mut body, kind)?);
@@ -64,7 +88,7 @@ fn parse_selector(c: &mut Cursor<'_>) -> Result<Option<TrafficSelector>, ParseEr
     if start > end {
         return invalid("addresses of a traffic selector", offset + HEAD_LEN + 4);
     }
-    Ok(Some(TrafficSelector {
+    Ok(Entry::Range(TrafficSelector {
         protocol,
         start_port,
         end_port,
@@ -83,8 +107,8 @@ fn address(c: &mut Cursor<'_>, kind: u8) -> Result<IpAddr, ParseError> {
 }
 
 /// Writes the body of a TS payload.
-pub(super) fn emit(out: &mut Vec<u8>, selectors: &[TrafficSelector]) {
-    out.extend_from_slice(&[count_u8(selectors.len()), 0, 0, 0]);
+pub(super) fn emit(out: &mut Vec<u8>, selectors: &[TrafficSelector], labels: &[Vec<u8>]) {
+    out.extend_from_slice(&[count_u8(selectors.len() + labels.len()), 0, 0, 0]);
     for ts in selectors {
         let kind = if ts.start.is_ipv4() {
             IPV4_RANGE
@@ -100,6 +124,11 @@ pub(super) fn emit(out: &mut Vec<u8>, selectors: &[TrafficSelector]) {
                     IpAddr::V6(a) => out.extend_from_slice(&a.octets()),
                 }
             }
+        });
+    }
+    for label in labels {
+        with_length(out, &[LABEL, 0, 0, 0], 2, |out| {
+            out.extend_from_slice(label)
         });
     }
 }

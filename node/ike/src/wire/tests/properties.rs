@@ -215,6 +215,11 @@ fn heap(payloads: &[Payload]) -> usize {
                     .sum::<usize>()
         }
         Payload::TsI(list) | Payload::TsR(list) => list.capacity() * size_of::<TrafficSelector>(),
+        Payload::LabeledTs(labeled) => {
+            labeled.selectors.capacity() * size_of::<TrafficSelector>()
+                + labeled.labels.capacity() * size_of::<Vec<u8>>()
+                + labeled.labels.iter().map(Vec::capacity).sum::<usize>()
+        }
         Payload::Cp(cp) => {
             cp.attributes.capacity() * size_of::<CfgAttribute>()
                 + cp.attributes

@@ -356,15 +356,29 @@ fn attributes_that_are_not_a_key_length_are_unknown() {
 #[test]
 fn selectors_of_unknown_types_are_left_out() {
     let bytes = hex("00 00 0020 02 000000
-         0a 00 0008 61626364
+         09 00 0008 61626364
          07 00 0010 0000 ffff 0a000000 0a0000ff");
     let payloads = parse_chain(PayloadType::TS_R, &bytes).unwrap();
     assert!(matches!(&payloads[..], [Payload::TsR(s)] if s.len() == 1));
-    let only = hex("00 00 000c 01 000000 0a 00 0004");
+    let only = hex("00 00 000c 01 000000 09 00 0004");
     assert_eq!(
         parse_chain(PayloadType::TS_R, &only),
         Ok(vec![Payload::TsR(vec![])])
     );
+}
+
+#[test]
+fn security_labels_are_kept_beside_the_ranges() {
+    let bytes = hex("00 00 0020 02 000000
+         07 00 0010 0000 ffff 0a000000 0a0000ff
+         0a 00 0008 61626364");
+    let payloads = parse_chain(PayloadType::TS_R, &bytes).unwrap();
+    let [Payload::LabeledTs(labeled)] = &payloads[..] else {
+        panic!("{payloads:?}");
+    };
+    assert_eq!(labeled.labels, [b"abcd"]);
+    assert_eq!(labeled.selectors.len(), 1);
+    assert_eq!(emit_chain(&payloads), (PayloadType::TS_R, bytes));
 }
 
 #[test]
