@@ -91,7 +91,9 @@ pub(crate) fn of_connection(c: &Connection) -> Settings {
         return_routability childless unique redirect redirect_in_auth follow_redirects
         fragmentation fragment_size session_resumption
     );
-    let auth = plain!(c.auth; send_cert send_certreq strict_eku downgrade_prevention);
+    let auth = plain!(c.auth;
+        send_cert send_certreq send_supported_auth_methods strict_eku downgrade_prevention
+    );
     settings(named.into_iter().chain(plain).chain(auth))
 }
 

@@ -57,7 +57,9 @@ impl Validator<'_> {
         let mut auth = self.authentication(name, locals, remotes, certificates, known);
         auth.strict_eku = c.strict_eku;
         self.check_eap(name, (locals, remotes), &auth);
-        auth.ppk = self.ppk_use(c.ppk_id, c.ppk_required, known);
+        auth.send_supported_auth_methods = c.send_supported_auth_methods;
+        let intermediate = c.ppk_intermediate.map(|t| t.0).unwrap_or_default();
+        auth.ppk = self.ppk_use(c.ppk_id, c.ppk_required, intermediate, known);
         auth.downgrade_prevention = c.downgrade_prevention.map(|t| t.0).unwrap_or_default();
         self.references(&c.pools, pools);
         let proposals = self.proposals(c.proposals, default_ike);

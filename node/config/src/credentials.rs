@@ -12,8 +12,8 @@ use evergate_ike::{
     certificate::{Certificate, MAX_RAW_KEY},
     identity::{IdPattern, Identity},
     policy::{
-        Authentication, Authority, Credential, LocalAuth, LocalRound, Ppk, PpkUse, PrivateKey,
-        PublicCredential, RemoteAuth, RemoteRound, SendCert,
+        Authentication, Authority, Credential, LocalAuth, LocalRound, Ppk, PpkIntermediate, PpkUse,
+        PrivateKey, PublicCredential, RemoteAuth, RemoteRound, SendCert,
     },
     signature::{Constraint, KeyKind, is_same_key},
 };
@@ -49,7 +49,7 @@ impl Validator<'_> {
         let kind = KeyKind::of(&der).filter(|_| der.len() <= MAX_RAW_KEY);
         if kind.is_none() {
             let what = format!(
-                "{} is not a usable public key, expected a SubjectPublicKeyInfo (BEGIN PUBLIC KEY) of an RSA, ECDSA or Ed25519 key",
+                "{} is not a usable public key, expected a SubjectPublicKeyInfo (BEGIN PUBLIC KEY) of an RSA, ECDSA, Ed25519 or ML-DSA key",
                 file.get_ref().display()
             );
             self.error(file.span(), what);
@@ -205,6 +205,7 @@ impl Validator<'_> {
         &mut self,
         id: Option<Spanned<String>>,
         required: bool,
+        intermediate: PpkIntermediate,
         known: &KnownCredentials<'_>,
     ) -> Option<PpkUse> {
         if let Some(id) = &id
@@ -220,10 +221,12 @@ impl Validator<'_> {
             );
             self.error(id.span(), what);
         }
+        let required = required || intermediate == PpkIntermediate::Require;
         let used = id.is_some() || required || !known.ppks.is_empty();
         used.then(|| PpkUse {
             id: id.map(|id| id.into_inner().into_bytes()),
             required,
+            intermediate,
         })
     }
 

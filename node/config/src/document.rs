@@ -15,7 +15,7 @@ use evergate_ike::{
     identity::{IdPattern, Identity},
     policy::{
         Childless, CrashDetection, DowngradePrevention, EnableTcp, ForwardedPorts, Fragmentation,
-        RevocationPolicy, SendCert, StartAction, Unique, Wesp,
+        PpkIntermediate, RevocationPolicy, SendCert, StartAction, Unique, Wesp,
     },
     proposal::{EspProposal, IkeProposal},
 };
@@ -440,11 +440,14 @@ pub(super) struct ConnectionTable {
     pub(super) send_cert: Option<Text<SendCert>>,
     #[serde(default = "yes")]
     pub(super) send_certreq: bool,
+    #[serde(default = "yes")]
+    pub(super) send_supported_auth_methods: bool,
     #[serde(default)]
     pub(super) strict_eku: bool,
     pub(super) ppk_id: Option<Spanned<String>>,
     #[serde(default)]
     pub(super) ppk_required: bool,
+    pub(super) ppk_intermediate: Option<Text<PpkIntermediate>>,
     pub(super) downgrade_prevention: Option<Text<DowngradePrevention>>,
     #[serde(default)]
     pub(super) keyingtries: u32,

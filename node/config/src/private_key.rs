@@ -11,7 +11,10 @@ use aws_lc_rs::{
         KeyPair, RsaKeyPair,
     },
 };
-use evergate_ike::{policy::PrivateKey, signature::KeyKind};
+use evergate_ike::{
+    policy::PrivateKey,
+    signature::{KeyKind, MlDsa},
+};
 use evergate_model::Secret;
 use pkcs8::{EncryptedPrivateKeyInfoRef, PrivateKeyInfoRef, SecretDocument, der::AnyRef};
 use rustls_pki_types::pem::{PemObject, SectionKind};
@@ -37,7 +40,7 @@ pub enum PrivateKeyError {
     Decryption,
     /// The key type is not supported.
     #[error(
-        "it is not an RSA key of 2048 to 8192 bits, ECDSA key on P-256, P-384 or P-521, or Ed25519 key"
+        "it is not an RSA key of 2048 to 8192 bits, ECDSA key on P-256, P-384 or P-521, or Ed25519 or ML-DSA key"
     )]
     Kind,
 }
@@ -193,6 +196,16 @@ fn of_pkcs8(name: &str, der: &[u8]) -> Result<PrivateKey, PrivateKeyError> {
             private.as_ref(),
             public.as_ref(),
         ));
+    }
+    if let Some((set, key)) = MlDsa::read_key(der) {
+        let public: PublicKeyX509Der<'_> = key
+            .public_key()
+            .as_der()
+            .map_err(|_| PrivateKeyError::Kind)?;
+        // The library writes only the seed, which a file need not have.
+        let seed = key.to_pkcs8v1();
+        let private = seed.as_ref().map_or(der, AsRef::as_ref);
+        return Ok(made(name, KeyKind::MlDsa(set), private, public.as_ref()));
     }
     of_ec(name, |algorithm| {
         EcdsaKeyPair::from_pkcs8(algorithm, der).ok()

@@ -6,7 +6,7 @@ use evergate_ike::{
     identity::{IdPattern, Identity},
     policy::{
         ChildMode, Childless, CrashDetection, DowngradePrevention, EnableTcp, Fragmentation,
-        MAX_ROUNDS, RevocationPolicy, SendCert, StartAction, Unique,
+        MAX_ROUNDS, PpkIntermediate, RevocationPolicy, SendCert, StartAction, Unique,
     },
     proposal::{EspProposal, IkeProposal, ProposalError, parse_esp, parse_ike},
     signature::Constraint,
@@ -394,6 +394,19 @@ impl Textual for DowngradePrevention {
             "yes" => Ok(Self::Yes),
             "require" => Ok(Self::Require),
             _ => Err(format!("{text:?} is not a mode of downgrade prevention")),
+        }
+    }
+}
+
+impl Textual for PpkIntermediate {
+    const EXPECTED: &'static str = "\"no\", \"yes\" or \"require\"";
+
+    fn read(text: &str) -> Result<Self, String> {
+        match text {
+            "no" => Ok(Self::No),
+            "yes" => Ok(Self::Yes),
+            "require" => Ok(Self::Require),
+            _ => Err(format!("{text:?} is not a use of IKE_INTERMEDIATE")),
         }
     }
 }

@@ -25,7 +25,7 @@ const PATIENT: Duration = Duration::from_millis(500);
 
 /// Messages per second processed for an SA with an unauthenticated peer: one maximally fragmented
 /// message and one retransmission.
-const MESSAGES_PER_SECOND: u32 = 128;
+const MESSAGES_PER_SECOND: u32 = 256;
 
 /// Limits on half-open IKE SAs. Zero disables any of the first three.
 #[derive(Clone, Debug)]

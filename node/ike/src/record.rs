@@ -39,8 +39,8 @@ pub use request::{
 };
 pub use resumption::{AuthBasis, HeldTicket, Resumable, SavedSession, TicketState};
 pub use setup::{
-    AuthParams, AuthRounds, AuthSent, HalfOpen, InitSent, Intermediate, Intermediates, Negotiated,
-    Opening,
+    AuthParams, AuthRounds, AuthSent, HalfOpen, InitSent, Intermediate, IntermediatePpk,
+    Intermediates, Negotiated, Opening,
 };
 pub use window::{CachedResponse, InboundWindow};
 

@@ -70,6 +70,8 @@ message_id_sync = false
 window_size = 4
 crash_detection = "always"
 downgrade_prevention = "require"
+ppk_intermediate = "require"
+send_supported_auth_methods = false
 unique = "keep"
 childless = "prefer"
 fragmentation = "accept"
@@ -229,6 +231,7 @@ fn every_key_arrives() {
     );
     assert_eq!(c.crash_detection, CrashDetection::Always);
     assert_eq!(c.auth.downgrade_prevention, DowngradePrevention::Require);
+    assert!(c.auth.ppk.as_ref().unwrap().required && !c.auth.send_supported_auth_methods);
     assert_eq!(c.childless, Childless::Prefer);
     assert_eq!(
         (c.fragmentation, c.fragment_size, c.unique),

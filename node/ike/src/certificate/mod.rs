@@ -48,8 +48,8 @@ use x509_cert::{
 pub const MAX_CERTIFICATE: usize = 16_384;
 /// Maximum number of certificates in one message: the peer's own plus intermediates.
 pub const MAX_CERTIFICATES: usize = 8;
-/// Maximum raw public key size in bytes; enough for 8192-bit RSA.
-pub const MAX_RAW_KEY: usize = 2048;
+/// Maximum raw public key size in bytes; enough for ML-DSA-87.
+pub const MAX_RAW_KEY: usize = 4096;
 /// Maximum number of URIs used from one certificate, per purpose.
 const MAX_URIS: usize = 4;
 
@@ -75,7 +75,7 @@ pub enum CertificateError {
     #[error("it is malformed: {0}")]
     Malformed(String),
     /// The key cannot be used.
-    #[error("its key is not for RSA, Ed25519, or ECDSA on P-256, P-384 or P-521")]
+    #[error("its key is not for RSA, Ed25519, ML-DSA, or ECDSA on P-256, P-384 or P-521")]
     Key,
     /// An RSA key in the chain has only this many bits.
     #[error("its RSA key, or an issuer's, has {0} bits, and at least {MIN_RSA_BITS} are needed")]
@@ -83,6 +83,9 @@ pub enum CertificateError {
     /// A signature in the chain uses this algorithm.
     #[error("it, or one of its issuers, is signed with {0}, which is not accepted")]
     Algorithm(String),
+    /// The connection requires ML-DSA, and an issuer has a key of this other kind.
+    #[error("one of its issuers has an {0} key, and the connection requires ML-DSA throughout")]
+    ClassicalIssuer(KeyKind),
     /// The chain has a critical extension with this OID, which we do not know (RFC 5280 §4.2).
     #[error("it, or one of its issuers, has the unknown critical extension {0}")]
     CriticalExtension(String),

@@ -6,7 +6,7 @@ use crate::{
         Authentication, Authority, Credential, LocalAuth, PrivateKey, PublicCredential, RemoteAuth,
         RevocationPolicy, SendCert,
     },
-    signature::{Constraint, KeyKind},
+    signature::{Constraint, KeyKind, MlDsa},
 };
 use evergate_model::Secret;
 use rcgen::{
@@ -29,6 +29,9 @@ pub(crate) fn key(kind: KeyKind) -> KeyPair {
         KeyKind::P384 => &rcgen::PKCS_ECDSA_P384_SHA384,
         KeyKind::P521 => &rcgen::PKCS_ECDSA_P521_SHA512,
         KeyKind::Ed25519 => &rcgen::PKCS_ED25519,
+        KeyKind::MlDsa(MlDsa::P44) => &rcgen::PKCS_ML_DSA_44,
+        KeyKind::MlDsa(MlDsa::P65) => &rcgen::PKCS_ML_DSA_65,
+        KeyKind::MlDsa(MlDsa::P87) => &rcgen::PKCS_ML_DSA_87,
     };
     KeyPair::generate_for(algorithm).unwrap()
 }
@@ -60,14 +63,23 @@ pub(crate) fn root(name: &str) -> Issued {
 
 /// Creates a root CA with modified parameters.
 pub(crate) fn root_with(name: &str, change: impl FnOnce(&mut CertificateParams)) -> Issued {
-    let (mut params, key) = (authority(name), key(KeyKind::P256));
+    root_of(KeyKind::P256, name, change)
+}
+
+/// Creates a root CA with a key of this kind.
+pub(crate) fn root_of(
+    kind: KeyKind,
+    name: &str,
+    change: impl FnOnce(&mut CertificateParams),
+) -> Issued {
+    let (mut params, key) = (authority(name), key(kind));
     change(&mut params);
     let der = params.self_signed(&key).unwrap().der().to_vec();
     Issued { params, key, der }
 }
 
 impl Issued {
-    /// Issues an intermediate CA.
+    /// Issues an intermediate CA with the same kind of key.
     pub(crate) fn intermediate(
         &self,
         name: &str,
@@ -75,7 +87,7 @@ impl Issued {
     ) -> Self {
         let mut params = authority(name);
         change(&mut params);
-        self.sign(params, key(KeyKind::P256))
+        self.sign(params, KeyPair::generate_for(self.key.algorithm()).unwrap())
     }
 
     /// Cross-certifies a CA that already has a certificate from another issuer.

@@ -61,6 +61,7 @@ impl Case {
             KeyKind::P521 => crate::signature::Scheme::Ecdsa(crate::signature::Hash::Sha512),
             KeyKind::P256 => crate::signature::Scheme::Ecdsa(crate::signature::Hash::Sha256),
             KeyKind::Ed25519 => crate::signature::Scheme::Ed25519,
+            KeyKind::MlDsa(set) => crate::signature::Scheme::MlDsa(set),
         };
         let choice = crate::signature::SigningMethod {
             method: AuthMethod::SIGNATURE,

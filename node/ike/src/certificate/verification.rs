@@ -269,6 +269,12 @@ impl Verification {
             check_pinned(&certificate, now)?;
             Vec::new()
         };
+        // Whoever breaks an issuer's key can certify an ML-DSA key of their own.
+        if constraint.is_post_quantum()
+            && let Some(issuer) = issuers.iter().find(|i| !i.key.is_post_quantum())
+        {
+            return Err(CertificateError::ClassicalIssuer(issuer.key));
+        }
         Ok((Some(certificate), issuers))
     }
 

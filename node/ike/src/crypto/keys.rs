@@ -164,6 +164,17 @@ impl IkeKeys {
             ..self.clone()
         }
     }
+
+    /// Derives all keys anew from a post-quantum pre-shared key and SK_d (RFC 9867 §3.1.1).
+    pub fn renewed_with_ppk(
+        &self,
+        suite: IkeSuite,
+        ppk: &Secret,
+        exchanged: NoncesAndSpis<'_>,
+    ) -> Self {
+        let seed = (suite.prf).expand(ppk.expose(), &[self.d.expose()], self.d.len());
+        Self::expand(suite, &seed, exchanged)
+    }
 }
 
 /// The octets covered by AUTH (RFC 7296 §2.15). `message` is the signer's whole IKE_SA_INIT

@@ -25,6 +25,8 @@ pub struct Authentication {
     pub send_cert: SendCert,
     /// Whether to send a CERTREQ listing the trusted CAs.
     pub send_certreq: bool,
+    /// Whether to announce the methods that the peer may use (RFC 9593).
+    pub send_supported_auth_methods: bool,
     /// Whether an extended key usage in the peer's chain must name IKE (RFC 4945 §5.1.3.12).
     pub strict_eku: bool,
     /// Post-quantum pre-shared keys (RFC 8784), if any are to be used.
@@ -52,6 +54,20 @@ pub struct PpkUse {
     pub id: Option<Vec<u8>>,
     /// Whether peers without a PPK are rejected.
     pub required: bool,
+    /// Whether the PPK is mixed in before IKE_AUTH.
+    pub intermediate: PpkIntermediate,
+}
+
+/// Use of a PPK in IKE_INTERMEDIATE (RFC 9867), where it also protects IKE_AUTH and the IKE SA.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum PpkIntermediate {
+    /// Do not announce it.
+    No,
+    /// Use it if the peer supports it, and RFC 8784 otherwise.
+    #[default]
+    Yes,
+    /// Refuse peers without it.
+    Require,
 }
 
 /// A post-quantum pre-shared key.
@@ -237,9 +253,9 @@ impl Authority {
 
 impl Policy {
     /// The post-quantum pre-shared key with this identity.
-    pub fn ppk(&self, id: &[u8]) -> Option<&Secret> {
+    pub fn ppk(&self, id: &[u8]) -> Option<&Ppk> {
         let named = |ppk: &&Ppk| ppk.ids.iter().any(|own| own == id);
-        self.ppks.iter().find(named).map(|ppk| &ppk.secret)
+        self.ppks.iter().find(named)
     }
 
     /// The private key of this name.

@@ -5,7 +5,8 @@ use crate::{
     certificate::PeerCertificates,
     crypto::{IkeKeys, IkeSuite, KeyPair},
     identity::Identity,
-    wire::Identification,
+    signature::AuthMethods,
+    wire::{Identification, NotifyType},
 };
 use evergate_model::{Secret, UnixMillis};
 use serde::{Deserialize, Serialize};
@@ -71,14 +72,13 @@ pub struct Negotiated {
     pub init_response: Vec<u8>,
     /// Whether each AUTH covers both of these messages (downgrade prevention).
     pub full_transcript: bool,
-    /// The additional key exchanges so far.
+    /// The IKE_INTERMEDIATE exchanges so far.
     pub intermediates: Intermediates,
     /// The session being resumed, if the first exchange was IKE_SESSION_RESUME.
     pub resumes: Option<Box<SavedSession>>,
 }
 
-/// The IKE_INTERMEDIATE exchanges so far, one for each additional key exchange (RFC 9242, RFC
-/// 9370).
+/// The IKE_INTERMEDIATE exchanges so far (RFC 9242), and what is left for them to do.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Intermediates {
     /// Number of completed exchanges.
@@ -89,6 +89,24 @@ pub struct Intermediates {
     pub auth_r: Secret,
     /// The keys before the last exchange, which protect retransmissions of its request.
     pub previous: Option<IkeKeys>,
+    /// The progress of a post-quantum pre-shared key.
+    pub ppk: IntermediatePpk,
+    /// Whether the responder has yet to list its authentication methods (RFC 9593 §3.1).
+    pub methods_follow: bool,
+    /// The authentication methods that the peer has listed in these exchanges.
+    pub peer_methods: AuthMethods,
+}
+
+/// The progress of a post-quantum pre-shared key in IKE_INTERMEDIATE (RFC 9867 §3.1).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum IntermediatePpk {
+    /// It was not agreed on, or the ends have no key in common.
+    #[default]
+    Unused,
+    /// The initiator is going to offer its keys, in notifies of this type.
+    Agreed(NotifyType),
+    /// The keys derive from one.
+    Mixed,
 }
 
 /// We sent IKE_INTERMEDIATE.
@@ -98,8 +116,10 @@ pub struct Intermediate {
     pub negotiated: Negotiated,
     /// Parameters for the IKE_AUTH request.
     pub intent: AuthParams,
-    /// Our key pair.
-    pub key: KeyPair,
+    /// Our key pair, if this is a key exchange.
+    pub key: Option<KeyPair>,
+    /// The data of our PPK_IDENTITY_KEY notify, if we sent one.
+    pub ppk_offer: Option<Vec<u8>>,
 }
 
 /// Parameters for the upcoming IKE_AUTH request.

@@ -7,12 +7,14 @@
 mod contact;
 mod eap;
 mod established;
+pub(super) mod methods;
 mod own;
 mod own_id;
 mod payloads;
 mod peer;
 mod pending;
 pub(super) mod ppk;
+pub(super) mod ppk_intermediate;
 pub(super) mod rounds;
 pub(super) mod transcript;
 

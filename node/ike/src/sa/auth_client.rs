@@ -4,8 +4,8 @@ use super::{
     Failure, Question, aggfrag,
     auth::{
         Authenticated, CertRequests, OwnAuth, PendingAuth, UnsignedRequest, accepts,
-        announced_hashes, certificate_requests, octets_of_initiator, octets_of_responder, ppk,
-        rounds, verification,
+        announced_hashes, certificate_requests, methods, octets_of_initiator, octets_of_responder,
+        ppk, rounds, verification,
     },
     child_client::offered_selectors,
     configuration,
@@ -134,10 +134,17 @@ impl<'e> StepContext<'_, 'e> {
         match config.local_auth(state.rounds.current()) {
             local @ LocalAuth::Pubkey { .. } => {
                 let init = &negotiated.init_response;
-                let (hashes, asked) = (announced_hashes(init), requested_in(init));
+                let payloads = Message::parse(init).map(|m| m.payloads).unwrap_or_default();
+                let (hashes, asked) = (announced_hashes(init), CertRequests::of(&payloads));
+                let announced = methods::of_peer(negotiated, &payloads);
                 let send = config.auth.send_cert;
-                self.ask_for_signature((local, send), octets, hashes.as_deref(), &asked)
-                    .map(OwnAuth::Unsigned)
+                self.ask_for_signature(
+                    (local, send),
+                    octets,
+                    hashes.as_deref(),
+                    (&asked, &announced),
+                )
+                .map(OwnAuth::Unsigned)
             }
             LocalAuth::Eap(_) => Ok(OwnAuth::Ready(Vec::new())),
             LocalAuth::Psk => self
@@ -222,7 +229,7 @@ impl<'e> StepContext<'_, 'e> {
             return Err(Failure::Invalid("not waiting for IKE_AUTH"));
         };
         let mut state = (**state).clone();
-        if state.rounds.done > 0 || state.awaits_msk(config) {
+        if state.rounds.done > 0 || state.awaits_msk(config) || state.negotiated.has_ppk() {
             return Ok(state);
         }
         let used = find_notify(payloads, NotifyType::PPK_IDENTITY).is_some();
@@ -285,6 +292,9 @@ impl<'e> StepContext<'_, 'e> {
         }
         if state.is_eap_only(config) {
             payloads.push(notify(NotifyType::EAP_ONLY_AUTHENTICATION, Vec::new()));
+        }
+        if first && is_full {
+            payloads.extend(methods::announcement(std::iter::once(config)));
         }
         if first && !logs_in {
             payloads.extend(self.ppk_notifies(config, without_ppk));
@@ -530,12 +540,4 @@ fn expected_identity(pattern: &IdPattern, remote: IpAddr) -> Identity {
         IdPattern::Exact(id) => id.clone(),
         _ => Identity::Address(remote),
     }
-}
-
-/// The certificates that an IKE_SA_INIT response asks for.
-fn requested_in(init: &[u8]) -> CertRequests {
-    Message::parse(init).map_or_else(
-        |_| CertRequests::default(),
-        |m| CertRequests::of(&m.payloads),
-    )
 }

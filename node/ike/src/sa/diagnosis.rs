@@ -254,6 +254,7 @@ impl Failure {
             | Self::BadAuthMethod(_)
             | Self::BadSignature { .. }
             | Self::UnknownPpk
+            | Self::PpkDiffers(_)
             | Self::NoDowngradePrevention
             | Self::Rounds => FailureReason::Authentication,
             Self::Certificate { .. } => FailureReason::Certificate,
@@ -355,7 +356,8 @@ impl Failure {
             Self::Certificate { error, .. } => certificate_advice(error),
             Self::Login { why, .. } => login_advice(why)?,
             Self::NoScheme => "widen local.auth, or use a key that the peer accepts",
-            Self::UnknownPpk => "give both ends the same entry in ppks",
+            Self::UnknownPpk => "give both ends the same entry in ppks, and see ppk_intermediate",
+            Self::PpkDiffers(_) => "give both ends the same secret in ppks",
             Self::Rounds => "configure the same rounds on both ends",
             Self::NoAddress(_) => "enlarge the pool, or have the peer ask for a virtual address",
             Self::PeerRefused(NotifyType::NO_PROPOSAL_CHOSEN) => {
@@ -399,7 +401,7 @@ fn certificate_advice(error: &CertificateError) -> &'static str {
             "update remote.certs or remote.pubkeys"
         }
         CertificateError::Algorithm(_) => "have it issued again with SHA-256 or better",
-        CertificateError::Scheme => "widen remote.auth",
+        CertificateError::Scheme | CertificateError::ClassicalIssuer(_) => "widen remote.auth",
         CertificateError::Auth => "check that the peer's private key belongs to its certificate",
         CertificateError::Dns(error) => dns_key_advice(error),
         _ => "the peer needs another certificate",

@@ -341,8 +341,11 @@ impl<P: AnyPhase> StepContext<'_, '_, P> {
         if exchange == ExchangeType::IKE_AUTH && refused.failure.is_local() {
             return self.stay_silent(refused.failure);
         }
-        let fatal =
-            refused.notify.kind == NotifyType::INVALID_SYNTAX || exchange == ExchangeType::IKE_AUTH;
+        let fatal = refused.notify.kind == NotifyType::INVALID_SYNTAX
+            || matches!(
+                exchange,
+                ExchangeType::IKE_AUTH | ExchangeType::IKE_INTERMEDIATE
+            );
         self.commit();
         self.fail(refused.failure);
         self.respond(exchange, id, &[Payload::Notify(refused.notify)]);

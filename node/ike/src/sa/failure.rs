@@ -101,6 +101,9 @@ pub enum Failure {
         "a post-quantum pre-shared key is missing: it is required, or the peer named one that is not known"
     )]
     UnknownPpk,
+    /// The peer offers a post-quantum pre-shared key by the identity of this one, but has another.
+    #[error("the peer's post-quantum pre-shared key differs from ppks.{0}, and cannot be used")]
+    PpkDiffers(String),
     /// The connection requires downgrade prevention, which the peer did not announce.
     #[error("downgrade prevention is required, but the peer did not announce it")]
     NoDowngradePrevention,

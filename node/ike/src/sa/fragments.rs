@@ -24,11 +24,11 @@ use zeroize::Zeroizing;
 
 /// Maximum fragments per message; enough for the longest message at the smallest fragment size that
 /// peers use.
-const MAX_FRAGMENTS: u16 = 64;
+const MAX_FRAGMENTS: u16 = 128;
 
-/// Maximum payload bytes in reassembly per SA. Exceeds any real certificate chain, and bounds the
-/// memory that an unauthenticated peer can tie up.
-const MAX_REASSEMBLED: usize = 1 << 15;
+/// Maximum payload bytes in reassembly per SA. Enough for five certificates and two signatures of
+/// ML-DSA-87, and bounds the memory that an unauthenticated peer can tie up.
+const MAX_REASSEMBLED: usize = 48 << 10;
 
 /// Maximum messages in reassembly per SA: a full window in each direction.
 const MAX_PARTIAL: usize = 16;

@@ -4,7 +4,7 @@
 
 use super::{
     Env, Failure, Mismatch,
-    auth::{certificate_requests, ppk, transcript},
+    auth::{certificate_requests, methods, ppk, ppk_intermediate, transcript},
     context::{find_notify, header, notify, only},
     nat, redirect,
     resumption::accept_ticket,
@@ -494,11 +494,12 @@ fn half_open(
     ));
     payloads.extend(capabilities(connection, record.fragmentation));
     if record.resumes().is_none() {
-        payloads.extend(authentication(request, env));
+        prepare_authentication(&mut payloads, request, env.policy);
     }
     let response = wire::emit(&header, &payloads);
     if let Phase::HalfOpen(h) = &mut record.phase {
         h.negotiated.init_response = response.clone();
+        h.negotiated.intermediates = Intermediates::planned_by(&payloads);
         h.negotiated.full_transcript |= transcript::is_agreed(&response, request.payloads);
     }
     record.inbound = InboundWindow::after_first(vec![response]);
@@ -534,15 +535,12 @@ fn capabilities(connection: &Connection, fragmentation: bool) -> impl Iterator<I
     supported.map(|kind| notify(kind, Vec::new()))
 }
 
-/// Payloads that the peer needs before authenticating with a signature: our supported hashes (RFC
-/// 7427 §4) and trusted CAs (RFC 7296 §1.2, §3.7). Covers all candidate connections, since none is
+/// Adds what the peer needs before it authenticates: our supported hashes (RFC 7427 §4), trusted
+/// CAs (RFC 7296 §1.2, §3.7) and extensions. Covers all candidate connections, since none is
 /// selected yet.
-fn authentication(request: &InitRequest<'_>, env: &Env<'_>) -> Vec<Payload> {
-    let candidates = || {
-        env.policy
-            .candidates(request.ends.local, request.ends.remote)
-    };
-    let mut payloads: Vec<Payload> = certificate_requests(env.policy, candidates()).collect();
+fn prepare_authentication(payloads: &mut Vec<Payload>, request: &InitRequest<'_>, policy: &Policy) {
+    let candidates = || policy.candidates(request.ends.local, request.ends.remote);
+    payloads.extend(certificate_requests(policy, candidates()));
     if candidates().any(Connection::has_rounds) {
         payloads.push(notify(NotifyType::MULTIPLE_AUTH_SUPPORTED, Vec::new()));
     }
@@ -550,12 +548,18 @@ fn authentication(request: &InitRequest<'_>, env: &Env<'_>) -> Vec<Payload> {
     if announced.is_some() && candidates().any(|c| c.auth.has_signatures()) {
         payloads.push(signature_hashes());
     }
-    let ppk = find_notify(request.payloads, NotifyType::USE_PPK);
-    if ppk.is_some() && candidates().any(|c| c.auth.ppk.is_some()) {
-        payloads.push(ppk::announcement());
-    }
+    let has_intermediate = request.supports_intermediate();
+    let early = ppk_intermediate::agreement(request.payloads, candidates());
+    let early = early.filter(|_| has_intermediate);
+    let is_early = early.is_some();
+    payloads.extend(early.or_else(|| ppk::agreement(request.payloads, candidates())));
     payloads.extend(candidates().find_map(transcript::announcement));
-    payloads
+    let list = methods::in_init_response(candidates(), payloads, has_intermediate);
+    payloads.extend(list);
+    let supported = NotifyType::INTERMEDIATE_EXCHANGE_SUPPORTED;
+    if (is_early || methods::is_deferred(payloads)) && find_notify(payloads, supported).is_none() {
+        payloads.push(notify(supported, Vec::new()));
+    }
 }
 
 /// Announces the signature hashes that we support.

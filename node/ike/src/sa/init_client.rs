@@ -2,7 +2,7 @@
 
 use super::{
     Effect, Env, Failure, Mismatch,
-    auth::{PendingAuth, ppk, transcript},
+    auth::{PendingAuth, ppk, ppk_intermediate, transcript},
     context::{StepContext, find_error, find_notify, header, notify, only},
     init::{named_group, nonce, signature_hashes},
     nat,
@@ -255,21 +255,22 @@ fn offer(config: &Connection, key: &KeyPair, nonce: Payload) -> Vec<Payload> {
         nonce,
     ];
     let additional = |p: &IkeProposal| p.additional.iter().any(|menu| !menu.is_empty());
-    if config.proposals.iter().any(additional) {
+    let early_ppk = ppk_intermediate::announcements(config);
+    if config.proposals.iter().any(additional) || !early_ppk.is_empty() {
         payloads.push(notify(
             NotifyType::INTERMEDIATE_EXCHANGE_SUPPORTED,
             Vec::new(),
         ));
     }
+    payloads.extend(early_ppk);
     payloads
 }
 
 /// The notifies that prepare a full authentication.
 fn authentication(config: &Connection) -> impl Iterator<Item = Payload> {
-    let has_ppk = config.auth.ppk.as_ref().is_some_and(|ppk| ppk.id.is_some());
     let notifies = [
         config.auth.has_signatures().then(signature_hashes),
-        has_ppk.then(ppk::announcement),
+        ppk::announcement(config),
         transcript::announcement(config),
     ];
     notifies.into_iter().flatten()
@@ -454,7 +455,7 @@ impl StepContext<'_, '_> {
             full_transcript: transcript::is_agreed(&init_request, payloads),
             init_request,
             init_response: bytes.to_vec(),
-            intermediates: Intermediates::default(),
+            intermediates: Intermediates::planned_by(payloads),
             resumes: None,
         };
         if !transcript::suffices(config, negotiated.full_transcript) {

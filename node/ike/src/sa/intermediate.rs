@@ -1,7 +1,8 @@
-//! Additional key exchanges before IKE_AUTH: one IKE_INTERMEDIATE for each (RFC 9242, RFC 9370
-//! §2.2.2).
+//! IKE_INTERMEDIATE (RFC 9242): one exchange before IKE_AUTH for each additional key exchange (RFC
+//! 9370 §2.2.2). The last also carries a PPK (RFC 9867) and a long list of authentication methods
+//! (RFC 9593), which get an exchange of their own if there is none.
 //!
-//! IKE_SA_INIT fixes the number of exchanges, so a peer cannot force more. Each is committed with
+//! IKE_SA_INIT bounds the number of exchanges, so a peer cannot force more. Each is committed with
 //! its keys before it is answered, so a successor can continue with the next.
 //!
 //! As responder, we delegate the computation to the caller ([`Question::KeyExchange`]): the peer is
@@ -9,28 +10,34 @@
 
 use super::{
     Failure, Question,
-    auth::PendingAuth,
-    context::{Refused, StepContext, find_error, header, only},
+    auth::{PendingAuth, methods, ppk_intermediate},
+    context::{Refused, StepContext, at_most_one, find_error, find_notify, header, notify, only},
 };
 use crate::{
     crypto::{self, BadPublicValue, Group, KeyPair, NoncesAndSpis},
     policy::Connection,
-    record::{AuthParams, Intermediate, Negotiated, Phase, RequestKind},
-    wire::{self, ExchangeType, KeyExchange, Message, ParseError, Payload},
+    record::{
+        AuthParams, Intermediate, IntermediatePpk, Intermediates, Negotiated, Phase, RequestKind,
+    },
+    wire::{self, ExchangeType, KeyExchange, Message, NotifyType, ParseError, Payload},
 };
 use evergate_model::Secret;
 use std::net::SocketAddr;
 
+/// Exchanges that an initiator may add after the key exchanges: one for methods, one for a PPK.
+const MAX_EXTRA_EXCHANGES: usize = 2;
+
 /// The payloads of an authentic message, if they are well-formed.
 type Opened = Result<Vec<Payload>, ParseError>;
 
-/// A request that waits for our part of its key exchange.
+/// A request, which may have to wait for our part of its key exchange.
 #[derive(Debug)]
 pub(super) struct PendingIntermediate {
     /// Its Message ID.
     id: u32,
     /// The request's octets covered by AUTH.
     octets: Vec<u8>,
+    payloads: Vec<Payload>,
     local: SocketAddr,
     remote: SocketAddr,
 }
@@ -44,6 +51,24 @@ struct IntAuthOctets {
     response: Vec<u8>,
 }
 
+fn is_announced(payloads: &[Payload]) -> bool {
+    find_notify(payloads, NotifyType::INTERMEDIATE_EXCHANGE_SUPPORTED).is_some()
+}
+
+impl Intermediates {
+    /// The state before the first exchange, given the payloads of the IKE_SA_INIT response.
+    pub(super) fn planned_by(response: &[Payload]) -> Self {
+        if !is_announced(response) {
+            return Self::default();
+        }
+        Self {
+            ppk: ppk_intermediate::agreed(response),
+            methods_follow: methods::is_deferred(response),
+            ..Self::default()
+        }
+    }
+}
+
 impl Negotiated {
     /// The method of the next additional key exchange, if any remains.
     pub(super) fn next_exchange(&self) -> Option<Group> {
@@ -52,6 +77,18 @@ impl Negotiated {
         }
         let done = usize::try_from(self.intermediates.done).ok()?;
         self.suite.additional.methods().nth(done)
+    }
+
+    /// Whether no key exchange is left after the next IKE_INTERMEDIATE.
+    fn next_is_last(&self) -> bool {
+        self.intermediates.done as usize + 1 >= self.suite.additional.methods().count()
+    }
+
+    /// Whether the initiator may have another exchange that is no key exchange.
+    fn allows_extra_exchange(&self) -> bool {
+        let all = self.suite.additional.methods().count() + MAX_EXTRA_EXCHANGES;
+        (self.intermediates.done as usize) < all
+            && Message::parse(&self.init_response).is_ok_and(|m| is_announced(&m.payloads))
     }
 
     /// The Message ID of the first IKE_AUTH (RFC 9242 §3.2).
@@ -70,8 +107,13 @@ impl Negotiated {
     }
 
     /// Completes an exchange: adds both messages to IntAuth under the current keys, then derives
-    /// new keys.
-    fn advance(&mut self, octets: &IntAuthOctets, shared: &Secret, (spi_i, spi_r): (u64, u64)) {
+    /// new keys from its shared secret, and after that from its PPK (RFC 9867 §3.1.1).
+    fn advance(
+        &mut self,
+        octets: &IntAuthOctets,
+        (shared, ppk): (Option<&Secret>, Option<&Secret>),
+        (spi_i, spi_r): (u64, u64),
+    ) {
         let prf = self.suite.prf;
         let done = &mut self.intermediates;
         let chain = |key: &Secret, before: &Secret, octets: &[u8]| {
@@ -86,8 +128,14 @@ impl Negotiated {
             spi_i,
             spi_r,
         };
-        let keys = self.keys.updated(self.suite, shared, exchanged);
-        done.previous = Some(std::mem::replace(&mut self.keys, keys));
+        done.previous = Some(self.keys.clone());
+        if let Some(shared) = shared {
+            self.keys = self.keys.updated(self.suite, shared, exchanged);
+        }
+        if let Some(ppk) = ppk {
+            self.keys = self.keys.renewed_with_ppk(self.suite, ppk, exchanged);
+            done.ppk = IntermediatePpk::Mixed;
+        }
     }
 }
 
@@ -97,6 +145,20 @@ fn ke(group: Group, data: Vec<u8>) -> Payload {
         group: group.id(),
         data,
     })
+}
+
+impl Intermediate {
+    /// The payloads of our request.
+    fn payloads(&self) -> Vec<Payload> {
+        let key = self.key.iter();
+        let mut payloads: Vec<_> = key
+            .map(|key| ke(key.group(), key.public().to_vec()))
+            .collect();
+        if let IntermediatePpk::Agreed(kind) = self.negotiated.intermediates.ppk {
+            payloads.extend(self.ppk_offer.clone().map(|offer| notify(kind, offer)));
+        }
+        payloads
+    }
 }
 
 impl StepContext<'_, '_> {
@@ -127,7 +189,8 @@ impl StepContext<'_, '_> {
         Some((octets, payloads))
     }
 
-    fn spis(&self) -> (u64, u64) {
+    /// The SPIs of initiator and responder.
+    pub(super) fn spis(&self) -> (u64, u64) {
         let h = header(&self.record, ExchangeType::IKE_INTERMEDIATE, false, 0);
         (h.initiator_spi, h.responder_spi)
     }
@@ -155,36 +218,46 @@ impl StepContext<'_, '_> {
                 return self.malformed_request(ExchangeType::IKE_INTERMEDIATE, id, error);
             }
         };
-        match self.agreed_exchange(&payloads) {
-            Ok(question) => {
+        let agreed = self.agreed_exchange(&payloads);
+        let request = PendingIntermediate {
+            id,
+            octets,
+            payloads,
+            local,
+            remote,
+        };
+        match agreed {
+            Ok(Some(question)) => {
                 self.ask(question);
-                self.suspend(PendingAuth::Exchanging(PendingIntermediate {
-                    id,
-                    octets,
-                    local,
-                    remote,
-                }));
+                self.suspend(PendingAuth::Exchanging(request));
             }
-            Err(refused) => {
-                self.heard_before_auth(local, remote);
-                self.refuse(ExchangeType::IKE_INTERMEDIATE, id, refused);
-            }
+            Ok(None) => self.conclude_intermediate(request, Ok(None)),
+            Err(refused) => self.conclude_intermediate(request, Err(refused)),
         }
     }
 
-    /// Builds the key exchange request for the caller, if the peer used the expected method.
-    fn agreed_exchange(&self, payloads: &[Payload]) -> Result<Question, Refused> {
-        let Phase::HalfOpen(half) = &self.record.phase else {
-            return Err(Refused::syntax("IKE_INTERMEDIATE after IKE_AUTH"));
+    /// Checks that this exchange is due, and builds the request for its key exchange, if any.
+    fn agreed_exchange(&self, payloads: &[Payload]) -> Result<Option<Question>, Refused> {
+        let negotiated = match &self.record.phase {
+            Phase::HalfOpen(half) if half.rounds.done == 0 && half.rounds.login.is_none() => {
+                &half.negotiated
+            }
+            _ => return Err(Refused::syntax("IKE_INTERMEDIATE after IKE_AUTH")),
         };
-        let next = half.negotiated.next_exchange();
-        let group = next.ok_or_else(|| Refused::syntax("a key exchange that was not agreed on"))?;
-        let theirs = only!(payloads, Ke).map_err(Refused::syntax)?;
-        if theirs.group != group.id() {
-            return Err(Refused::syntax("a key exchange with the wrong method"));
+        let theirs = at_most_one!(payloads, Ke).map_err(Refused::syntax)?;
+        match (negotiated.next_exchange(), theirs) {
+            (Some(group), Some(theirs)) if theirs.group == group.id() => {
+                let theirs = theirs.data.clone();
+                Ok(Some(Question::KeyExchange { group, theirs }))
+            }
+            (Some(_), Some(_)) => Err(Refused::syntax("a key exchange with the wrong method")),
+            (Some(_), None) => Err(Refused::syntax("no Ke payload")),
+            (None, Some(_)) => Err(Refused::syntax("a key exchange that was not agreed on")),
+            (None, None) if negotiated.allows_extra_exchange() => Ok(None),
+            (None, None) => Err(Refused::syntax(
+                "an IKE_INTERMEDIATE that was not agreed on",
+            )),
         }
-        let theirs = theirs.data.clone();
-        Ok(Question::KeyExchange { group, theirs })
     }
 
     /// Handles the key exchange result. If the caller was too busy, the request is dropped and the
@@ -198,35 +271,56 @@ impl StepContext<'_, '_> {
             return;
         };
         self.arrived = Some((waiting.local, waiting.remote));
-        self.heard_before_auth(waiting.local, waiting.remote);
-        if let Err(refused) = self.answer_intermediate(waiting.id, waiting.octets, answer) {
-            self.refuse(ExchangeType::IKE_INTERMEDIATE, waiting.id, refused);
+        let answer = answer.map_err(|e| Refused::syntax_because(e.into()));
+        self.conclude_intermediate(waiting, answer.map(Some));
+    }
+
+    /// Answers or refuses a request, given the result of its key exchange if it has one.
+    fn conclude_intermediate(
+        &mut self,
+        request: PendingIntermediate,
+        exchanged: Result<Option<KeOutput>, Refused>,
+    ) {
+        let id = request.id;
+        self.heard_before_auth(request.local, request.remote);
+        if let Err(refused) = exchanged.and_then(|ke| self.answer_intermediate(request, ke)) {
+            self.refuse(ExchangeType::IKE_INTERMEDIATE, id, refused);
         }
     }
 
     fn answer_intermediate(
         &mut self,
-        id: u32,
-        request: Vec<u8>,
-        answer: Result<KeOutput, BadPublicValue>,
+        request: PendingIntermediate,
+        exchanged: Option<KeOutput>,
     ) -> Result<(), Refused> {
-        let (public, shared) = answer.map_err(|e| Refused::syntax_because(e.into()))?;
         let Phase::HalfOpen(half) = &self.record.phase else {
             return Ok(());
         };
         let mut negotiated = half.negotiated.clone();
-        let Some(group) = negotiated.next_exchange() else {
-            return Ok(());
-        };
-        let answer = [ke(group, public)];
+        let (public, shared) = exchanged.unzip();
+        let ours = negotiated.next_exchange().zip(public);
+        let mut answer = Vec::from_iter(ours.map(|(group, public)| ke(group, public)));
+        let mut ppk = None;
+        if negotiated.next_is_last() {
+            if let Some((secret, named)) = self.select_ppk(&negotiated, &request.payloads)? {
+                ppk = Some(secret);
+                answer.push(named);
+            }
+            if std::mem::take(&mut negotiated.intermediates.methods_follow) {
+                let (policy, path) = (self.env.policy, self.record.path);
+                let candidates = policy.candidates(path.local, path.remote);
+                answer.extend(methods::announcement(candidates));
+            }
+        }
+        negotiated.intermediates.peer_methods = methods::of_peer(&negotiated, &request.payloads);
         let octets = IntAuthOctets {
-            request,
-            response: self.own_octets(true, id, &answer),
+            request: request.octets,
+            response: self.own_octets(true, request.id, &answer),
         };
-        negotiated.advance(&octets, &shared, self.spis());
+        negotiated.advance(&octets, (shared.as_ref(), ppk), self.spis());
         self.commit();
         // Still under the keys that protected the request.
-        self.respond(ExchangeType::IKE_INTERMEDIATE, id, &answer);
+        self.respond(ExchangeType::IKE_INTERMEDIATE, request.id, &answer);
         if let Phase::HalfOpen(half) = &mut self.record.phase {
             half.negotiated = negotiated;
         }
@@ -235,26 +329,33 @@ impl StepContext<'_, '_> {
 
     // ---- as initiator ----
 
-    /// Continues with the next additional key exchange, or with IKE_AUTH.
+    /// Continues with the next IKE_INTERMEDIATE, or with IKE_AUTH.
     pub(super) fn proceed_to_auth(
         &mut self,
         config: &Connection,
         negotiated: Negotiated,
         intent: AuthParams,
     ) {
-        let Some(group) = negotiated.next_exchange() else {
+        let (group, left) = (negotiated.next_exchange(), &negotiated.intermediates);
+        let offers_ppk = matches!(left.ppk, IntermediatePpk::Agreed(_));
+        if group.is_none() && !offers_ppk && !left.methods_follow {
             self.prepare_auth(negotiated, intent);
             return self.auth_start(config);
+        }
+        let ppk_offer = match offers_ppk && negotiated.next_is_last() {
+            true => self.ppk_offer(config, &negotiated),
+            false => None,
         };
-        let key = KeyPair::generate(group, self.env.rng);
-        let payloads = [ke(group, key.public().to_vec())];
         self.session.requests.forget();
         self.record.outbound.restart(negotiated.auth_id());
-        self.record.phase = Phase::Intermediate(Box::new(Intermediate {
+        let state = Intermediate {
             negotiated,
             intent,
-            key,
-        }));
+            key: group.map(|group| KeyPair::generate(group, self.env.rng)),
+            ppk_offer,
+        };
+        let payloads = state.payloads();
+        self.record.phase = Phase::Intermediate(Box::new(state));
         self.request(
             ExchangeType::IKE_INTERMEDIATE,
             &payloads,
@@ -300,19 +401,33 @@ impl StepContext<'_, '_> {
         if let Some(error) = find_error(payloads) {
             return Err(Failure::PeerRefused(error.kind));
         }
-        let theirs = only!(payloads, Ke).map_err(Failure::Invalid)?;
-        let group = state.key.group();
-        if theirs.group != group.id() {
-            return Err(Failure::Invalid("a key exchange with the wrong method"));
-        }
-        let shared = state.key.agree(&theirs.data)?;
-        let ours = [ke(group, state.key.public().to_vec())];
+        let shared = state.key.as_ref().map(|key| shared_secret(key, payloads));
+        let shared = shared.transpose()?;
+        let ppk = match &state.ppk_offer {
+            Some(offer) => self.selected_ppk(&state.negotiated, offer, payloads)?,
+            None => None,
+        };
         let octets = IntAuthOctets {
-            request: self.own_octets(false, id, &ours),
+            request: self.own_octets(false, id, &state.payloads()),
             response,
         };
         let mut negotiated = state.negotiated.clone();
-        negotiated.advance(&octets, &shared, self.spis());
+        negotiated.intermediates.peer_methods = methods::of_peer(&negotiated, payloads);
+        if negotiated.next_is_last() {
+            // Neither is asked for twice, whatever the response has.
+            negotiated.intermediates.ppk = IntermediatePpk::Unused;
+            negotiated.intermediates.methods_follow = false;
+        }
+        negotiated.advance(&octets, (shared.as_ref(), ppk), self.spis());
         Ok(negotiated)
     }
+}
+
+/// The secret of our key exchange, from the payloads of the response.
+fn shared_secret(key: &KeyPair, payloads: &[Payload]) -> Result<Secret, Failure> {
+    let theirs = only!(payloads, Ke).map_err(Failure::Invalid)?;
+    if theirs.group != key.group().id() {
+        return Err(Failure::Invalid("a key exchange with the wrong method"));
+    }
+    Ok(key.agree(&theirs.data)?)
 }

@@ -1,7 +1,7 @@
 //! Signature constraints in strongSwan's syntax: `pubkey`, `rsa`, `rsa/pss-sha256-sha384`, `ecdsa`,
-//! `ed25519`.
+//! `ed25519`, `mldsa`, `mldsa65`.
 
-use super::{Hash, Scheme};
+use super::{Hash, MlDsa, Scheme};
 use serde::{Deserialize, Serialize};
 use std::{fmt, str::FromStr};
 
@@ -14,6 +14,8 @@ pub enum KeyFamily {
     Ecdsa,
     /// Ed25519.
     Ed25519,
+    /// ML-DSA with one parameter set, or with any.
+    MlDsa(Option<MlDsa>),
 }
 
 /// The acceptable signature schemes. Defaults to all supported ones.
@@ -38,19 +40,20 @@ impl Constraint {
             Scheme::RsaPkcs1(_) | Scheme::RsaPss(_) | Scheme::RsaSha1 => KeyFamily::Rsa,
             Scheme::Ecdsa(_) => KeyFamily::Ecdsa,
             Scheme::Ed25519 => KeyFamily::Ed25519,
+            Scheme::MlDsa(_) if self.family == Some(KeyFamily::MlDsa(None)) => return true,
+            Scheme::MlDsa(set) => KeyFamily::MlDsa(Some(set)),
         };
         self.family.is_none_or(|f| f == family)
             && (!self.pss || matches!(scheme, Scheme::RsaPss(_)))
             && (self.hashes.is_empty()
-                || scheme == Scheme::Ed25519
                 || scheme
                     .hash()
-                    .is_some_and(|hash| self.hashes.contains(&hash)))
+                    .is_some_and(|hash| hash == Hash::Identity || self.hashes.contains(&hash)))
     }
 
-    /// Whether RSA keys sign with PSS.
-    pub fn pss(&self) -> bool {
-        self.pss
+    /// Whether it allows only signatures that withstand a quantum computer.
+    pub fn is_post_quantum(&self) -> bool {
+        matches!(self.family, Some(KeyFamily::MlDsa(_)))
     }
 }
 
@@ -65,7 +68,12 @@ impl FromStr for Constraint {
             Some("rsa/pss") => (Some(KeyFamily::Rsa), true),
             Some("ecdsa") => (Some(KeyFamily::Ecdsa), false),
             Some("ed25519") => (Some(KeyFamily::Ed25519), false),
-            _ => return Err(ConstraintError(text.to_owned())),
+            Some("mldsa") => (Some(KeyFamily::MlDsa(None)), false),
+            other => {
+                let set = MlDsa::ALL.into_iter().find(|s| Some(s.keyword()) == other);
+                let set = set.ok_or_else(|| ConstraintError(text.to_owned()))?;
+                (Some(KeyFamily::MlDsa(Some(set))), false)
+            }
         };
         let hash = |part| match part {
             "sha256" => Some(Hash::Sha256),
@@ -75,7 +83,9 @@ impl FromStr for Constraint {
         };
         let hashes: Option<Vec<Hash>> = parts.map(hash).collect();
         let hashes = hashes
-            .filter(|h| h.is_empty() || family != Some(KeyFamily::Ed25519))
+            .filter(|h| {
+                h.is_empty() || !matches!(family, Some(KeyFamily::Ed25519 | KeyFamily::MlDsa(_)))
+            })
             .ok_or_else(|| ConstraintError(text.to_owned()))?;
         Ok(Self {
             family,
@@ -93,6 +103,7 @@ impl fmt::Display for Constraint {
             (Some(KeyFamily::Rsa), true) => "rsa/pss",
             (Some(KeyFamily::Ecdsa), _) => "ecdsa",
             (Some(KeyFamily::Ed25519), _) => "ed25519",
+            (Some(KeyFamily::MlDsa(set)), _) => set.map_or("mldsa", MlDsa::keyword),
         })?;
         self.hashes.iter().try_for_each(|hash| write!(f, "-{hash}"))
     }

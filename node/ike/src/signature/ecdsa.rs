@@ -16,7 +16,7 @@ pub(super) fn field_len(key: KeyKind) -> Option<usize> {
         KeyKind::P256 => Some(32),
         KeyKind::P384 => Some(48),
         KeyKind::P521 => Some(66),
-        KeyKind::Rsa | KeyKind::RsaPss | KeyKind::Ed25519 => None,
+        KeyKind::Rsa | KeyKind::RsaPss | KeyKind::Ed25519 | KeyKind::MlDsa(_) => None,
     }
 }
 

@@ -1,6 +1,7 @@
-//! The AlgorithmIdentifiers of signature schemes in DER (RFC 7427 Appendix A, RFC 8420 Appendix A).
+//! The AlgorithmIdentifiers of signature schemes in DER (RFC 7427 Appendix A, RFC 8420 Appendix A,
+//! RFC 9881 §2).
 
-use super::{Hash, Scheme};
+use super::{Hash, MlDsa, Scheme};
 
 const SEQUENCE: u8 = 0x30;
 const NULL: &[u8] = &[0x05, 0x00];
@@ -13,7 +14,8 @@ const NIST_HASHES: &[u8] = &[0x60, 0x86, 0x48, 0x01, 0x65, 0x03, 0x04, 0x02];
 /// 1.3.101.112.
 const ED25519: &[u8] = &[0x2b, 0x65, 0x70];
 
-const ALL: [Scheme; 10] = [
+/// The schemes of the method Digital Signature, the least preferred first.
+pub(super) const ALL: [Scheme; 13] = [
     Scheme::RsaPkcs1(Hash::Sha256),
     Scheme::RsaPkcs1(Hash::Sha384),
     Scheme::RsaPkcs1(Hash::Sha512),
@@ -24,6 +26,9 @@ const ALL: [Scheme; 10] = [
     Scheme::Ecdsa(Hash::Sha384),
     Scheme::Ecdsa(Hash::Sha512),
     Scheme::Ed25519,
+    Scheme::MlDsa(MlDsa::P44),
+    Scheme::MlDsa(MlDsa::P65),
+    Scheme::MlDsa(MlDsa::P87),
 ];
 
 /// The identifier of a scheme, as we send it.
@@ -31,19 +36,22 @@ pub(super) fn of(scheme: Scheme) -> Vec<u8> {
     write(scheme, NULL)
 }
 
-/// The scheme of an identifier. Where RSA wants NULL parameters they may be absent (RFC 4055 §2.1,
-/// §5).
+/// The scheme of an identifier.
 pub(super) fn parse(der: &[u8]) -> Option<Scheme> {
-    let is_written = |scheme: &Scheme, null: &[u8]| match *scheme {
+    ALL.into_iter().find(|scheme| names(der, *scheme))
+}
+
+/// Whether an identifier is one of this scheme. Where RSA wants NULL parameters they may be absent
+/// (RFC 4055 §2.1, §5).
+pub(super) fn names(der: &[u8], scheme: Scheme) -> bool {
+    [NULL, &[]].into_iter().any(|null| match scheme {
         // The length of the salt comes last, in one or two bytes, unless it is the default.
         Scheme::RsaPss(hash) => (0..=2).any(|len| {
             let salt = der.get(der.len().saturating_sub(len)..).unwrap_or_default();
             pss(hash, null, salt) == der
         }),
         scheme => write(scheme, null) == der,
-    };
-    ALL.into_iter()
-        .find(|scheme| [NULL, &[]].iter().any(|null| is_written(scheme, null)))
+    })
 }
 
 fn write(scheme: Scheme, null: &[u8]) -> Vec<u8> {
@@ -69,6 +77,7 @@ fn write(scheme: Scheme, null: &[u8]) -> Vec<u8> {
             tlv(SEQUENCE, &[&oid(ECDSA, &[arc])])
         }
         Scheme::Ed25519 => tlv(SEQUENCE, &[&oid(ED25519, &[])]),
+        Scheme::MlDsa(set) => tlv(SEQUENCE, &[&oid(set.oid().as_bytes(), &[])]),
     }
 }
 

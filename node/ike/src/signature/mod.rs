@@ -1,5 +1,5 @@
-//! Signatures in AUTH payloads: Digital Signature (RFC 7427, RFC 8420) and the older methods (RFC
-//! 7296 §3.8, RFC 4754).
+//! Signatures in AUTH payloads: Digital Signature (RFC 7427, RFC 8420, ML-DSA) and the older
+//! methods (RFC 7296 §3.8, RFC 4754).
 //!
 //! Verification is a pure function and happens here. Signing needs randomness and a private key, so
 //! it is delegated to the caller ([`crate::sa::Question::Sign`]).
@@ -8,11 +8,16 @@ mod constraint;
 mod ecdsa;
 mod identifier;
 pub(crate) mod key_oid;
+mod methods;
+mod mldsa;
 mod rsa;
 #[cfg(test)]
 mod tests;
 
 pub use constraint::{Constraint, ConstraintError, KeyFamily};
+pub(crate) use methods::ANY_AUTHORITY;
+pub use methods::AuthMethods;
+pub use mldsa::MlDsa;
 pub(crate) use rsa::rsa_bits;
 pub use rsa::{MIN_RSA_BITS, is_same_key};
 
@@ -27,8 +32,8 @@ use x509_cert::{
     spki::SubjectPublicKeyInfoOwned,
 };
 
-/// Longest signature: RSA with 8192 bits.
-pub const MAX_SIGNATURE: usize = 1024;
+/// Longest signature in bytes: that of ML-DSA-87.
+pub const MAX_SIGNATURE: usize = 4627;
 
 /// Hash algorithms of SIGNATURE_HASH_ALGORITHMS (RFC 7427 §7, RFC 8420 §2). SHA-1 is not among them
 /// (RFC 8247 §3.2.1).
@@ -105,6 +110,8 @@ pub enum KeyKind {
     Ed25519,
     /// RSA, for RSASSA-PSS only (RFC 4055 §1.2).
     RsaPss,
+    /// ML-DSA.
+    MlDsa(MlDsa),
 }
 
 impl KeyKind {
@@ -123,8 +130,16 @@ impl KeyKind {
                 P521 => Some(Self::P521),
                 _ => None,
             },
-            _ => None,
+            oid => {
+                let set = MlDsa::ALL.into_iter().find(|set| set.oid() == oid);
+                set.map(Self::MlDsa)
+            }
         }
+    }
+
+    /// Whether its signatures are expected to withstand a quantum computer.
+    pub fn is_post_quantum(self) -> bool {
+        matches!(self, Self::MlDsa(_))
     }
 }
 
@@ -137,6 +152,7 @@ impl fmt::Display for KeyKind {
             Self::P384 => "ECDSA P-384",
             Self::P521 => "ECDSA P-521",
             Self::Ed25519 => "Ed25519",
+            Self::MlDsa(set) => return set.fmt(f),
         })
     }
 }
@@ -155,6 +171,8 @@ pub enum Scheme {
     /// RSASSA-PKCS1-v1_5 with SHA-1, for AUTH method 1 only (RFC 7296 §3.8). Peers without RFC 7427
     /// assume this hash, and Windows has no other way to use RSA.
     RsaSha1,
+    /// ML-DSA.
+    MlDsa(MlDsa),
 }
 
 impl Scheme {
@@ -173,7 +191,7 @@ impl Scheme {
     pub fn hash(self) -> Option<Hash> {
         match self {
             Self::RsaPkcs1(hash) | Self::RsaPss(hash) | Self::Ecdsa(hash) => Some(hash),
-            Self::Ed25519 => Some(Hash::Identity),
+            Self::Ed25519 | Self::MlDsa(_) => Some(Hash::Identity),
             Self::RsaSha1 => None,
         }
     }
@@ -185,6 +203,7 @@ impl Scheme {
             Self::RsaPss(_) => matches!(key, KeyKind::Rsa | KeyKind::RsaPss),
             Self::Ecdsa(_) => matches!(key, KeyKind::P256 | KeyKind::P384 | KeyKind::P521),
             Self::Ed25519 => key == KeyKind::Ed25519,
+            Self::MlDsa(set) => key == KeyKind::MlDsa(set),
         }
     }
 
@@ -205,6 +224,7 @@ impl Scheme {
             (Self::Ecdsa(Sha384), KeyKind::P521) => algorithms::ECDSA_P521_SHA384,
             (Self::Ecdsa(Sha512), KeyKind::P521) => algorithms::ECDSA_P521_SHA512,
             (Self::Ed25519, KeyKind::Ed25519) => algorithms::ED25519,
+            (Self::MlDsa(set), _) if self.fits(key) => set.verification(),
             _ => return None,
         })
     }
@@ -245,6 +265,7 @@ impl Scheme {
                 Self::Ecdsa(Sha256),
             ],
             KeyKind::Ed25519 => vec![Self::Ed25519],
+            KeyKind::MlDsa(set) => vec![Self::MlDsa(set)],
         }
     }
 }
@@ -263,6 +284,7 @@ impl fmt::Display for Scheme {
             Self::Ecdsa(hash) => write!(f, "ecdsa-{hash}"),
             Self::Ed25519 => f.write_str("ed25519"),
             Self::RsaSha1 => f.write_str("rsa-sha1"),
+            Self::MlDsa(set) => f.write_str(set.keyword()),
         }
     }
 }
@@ -281,26 +303,28 @@ impl SigningMethod {
     /// announcement, uses the legacy methods: RSA with SHA-1 (RFC 7296 §3.8) unless the constraint
     /// names hashes, or ECDSA with the curve's own hash (RFC 4754).
     pub fn make(key: KeyKind, peer: Option<&[Hash]>, constraint: &Constraint) -> Option<Self> {
-        let schemes = Scheme::of_key(key, constraint.pss());
+        Self::all(key, peer, constraint).next()
+    }
+
+    /// All methods among which [`Self::make`] selects, best first. Some may occur twice.
+    pub(crate) fn all(
+        key: KeyKind,
+        peer: Option<&[Hash]>,
+        constraint: &Constraint,
+    ) -> impl Iterator<Item = Self> {
         let sha1 = Some(Scheme::RsaSha1).filter(|s| s.fits(key));
-        let mut allowed = sha1
-            .into_iter()
-            .chain(schemes)
-            .filter(|s| constraint.allows(*s));
-        match peer {
-            Some(hashes) => allowed
-                .find(|s| s.hash().is_some_and(|hash| hashes.contains(&hash)))
-                .map(|scheme| Self {
-                    method: AuthMethod::SIGNATURE,
-                    scheme,
-                }),
-            None => allowed.find_map(|scheme| {
-                Some(Self {
-                    method: old_method(key, scheme)?,
-                    scheme,
-                })
-            }),
-        }
+        let schemes = [false, true].map(|pss| Scheme::of_key(key, pss));
+        let all = sha1.into_iter().chain(schemes.into_iter().flatten());
+        let allowed = all.filter(|s| constraint.allows(*s));
+        allowed.filter_map(move |scheme| {
+            let method = match peer {
+                Some(hashes) => hashes
+                    .contains(&scheme.hash()?)
+                    .then_some(AuthMethod::SIGNATURE),
+                None => old_method(key, scheme),
+            }?;
+            Some(Self { method, scheme })
+        })
     }
 
     /// Encodes a signature (ASN.1 for ECDSA) as AUTH payload data.
@@ -401,7 +425,8 @@ impl PeerSignature {
         Ok(Self { schemes, signature })
     }
 
-    /// A signature of a TLS handshake, by the number of its scheme (RFC 8446 §4.2.3).
+    /// A signature of a TLS handshake, by the number of its scheme (RFC 8446 §4.2.3,
+    /// draft-ietf-tls-mldsa).
     pub(crate) fn of_tls(scheme: u16, signature: Vec<u8>) -> Option<Self> {
         let hash = |number| match number {
             4 => Some(Hash::Sha256),
@@ -412,6 +437,9 @@ impl PeerSignature {
         let schemes = vec![match scheme.to_be_bytes() {
             [8, 7] => Scheme::Ed25519,
             [8, number] => Scheme::RsaPss(hash(number)?),
+            [9, 4] => Scheme::MlDsa(MlDsa::P44),
+            [9, 5] => Scheme::MlDsa(MlDsa::P65),
+            [9, 6] => Scheme::MlDsa(MlDsa::P87),
             [number, 1] => Scheme::RsaPkcs1(hash(number)?),
             [number, 3] => Scheme::Ecdsa(hash(number)?),
             _ => return None,

@@ -1,6 +1,6 @@
 //! RSA keys in both their forms: for any use, or restricted to RSASSA-PSS (RFC 4055 §1.2).
 
-use super::{Hash, KeyKind, MAX_SIGNATURE};
+use super::{Hash, KeyKind};
 use aws_lc_rs::digest;
 use aws_lc_sys as lc;
 use x509_cert::{
@@ -10,6 +10,8 @@ use x509_cert::{
 
 /// The shortest modulus that is accepted, in bits (RFC 8247 §3.1.1).
 pub const MIN_RSA_BITS: usize = 2048;
+/// The longest one, as for the library's other RSA schemes.
+const MAX_RSA_BITS: usize = 8192;
 
 /// The RSAPublicKey in a SubjectPublicKeyInfo.
 fn public_key(spki: &[u8]) -> Option<&[u8]> {
@@ -34,7 +36,7 @@ pub fn is_same_key(a: &[u8], b: &[u8]) -> bool {
 /// library's safe interface takes only the length of the hash.
 #[allow(unsafe_code)]
 pub(super) fn verify_pss(hash: Hash, spki: &[u8], message: &[u8], signature: &[u8]) -> bool {
-    let has_size = |bits| (MIN_RSA_BITS..=8 * MAX_SIGNATURE).contains(&bits);
+    let has_size = |bits| (MIN_RSA_BITS..=MAX_RSA_BITS).contains(&bits);
     let Some(key) = public_key(spki).filter(|_| rsa_bits(spki).is_some_and(has_size)) else {
         return false;
     };

@@ -216,8 +216,18 @@ iana! {
         ADDITIONAL_KEY_EXCHANGE = 16441,
         /// Requests or accepts IP-TFS for a Child SA (RFC 9347 §5.1).
         USE_AGGFRAG = 16442,
+        /// The authentication methods that the sender accepts (RFC 9593 §3.2).
+        SUPPORTED_AUTH_METHODS = 16443,
         /// The Child SA is one of several for the same traffic (RFC 9611).
         SA_RESOURCE_INFO = 16444,
+        /// A PPK can be mixed in during IKE_INTERMEDIATE (RFC 9867 §3.1).
+        USE_PPK_INT = 16445,
+        /// Offers a PPK, with proof that the sender has it (RFC 9867 §3.1).
+        PPK_IDENTITY_KEY = 16446,
+        /// PPK_IDENTITY_KEY in Libreswan 5.2 and 5.3, which predate its number.
+        LIBRESWAN_PPK_IDENTITY_KEY = 50208,
+        /// USE_PPK_INT in Libreswan 5.2 and 5.3.
+        LIBRESWAN_USE_PPK_INT = 50209,
         /// A new ticket and its lifetime (RFC 5723 §7).
         TICKET_LT_OPAQUE = 16409,
         /// A request for a ticket (RFC 5723 §7).

@@ -28,6 +28,7 @@ const OF_CONNECTION: &[(&str, &str)] = &[
     ("enable-tcp", "enable_tcp"),
     ("tcp-remoteport", "tcp_remote_port"),
     ("session-resumption", "session_resumption"),
+    ("send-supported-auth-methods", "send_supported_auth_methods"),
     ("mediation", "mediation"),
     ("mediated_by", "mediated_by"),
     ("me_peerid", "mediation_peer"),

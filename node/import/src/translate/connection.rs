@@ -26,6 +26,7 @@ const SAME: &[(&str, Same)] = &[
         "encap mobike send_certreq ppk_required follow_redirects session_resumption",
         Same::Boolean,
     ),
+    ("send_supported_auth_methods", Same::Boolean),
     ("enable_tcp", Same::Word("no fallback yes")),
     ("fragmentation", Same::Word("yes accept no force")),
     ("childless", Same::Word("allow prefer force never")),

@@ -7,13 +7,13 @@ use aws_lc_rs::{
         ECDSA_P256_SHA256_ASN1_SIGNING, ECDSA_P384_SHA384_ASN1_SIGNING,
         ECDSA_P521_SHA256_ASN1_SIGNING, ECDSA_P521_SHA384_ASN1_SIGNING,
         ECDSA_P521_SHA512_ASN1_SIGNING, EcdsaKeyPair, EcdsaSigningAlgorithm, Ed25519KeyPair,
-        RSA_PKCS1_SHA256, RSA_PKCS1_SHA384, RSA_PKCS1_SHA512, RSA_PSS_SHA256, RSA_PSS_SHA384,
-        RSA_PSS_SHA512, RsaEncoding, RsaKeyPair,
+        PqdsaKeyPair, RSA_PKCS1_SHA256, RSA_PKCS1_SHA384, RSA_PKCS1_SHA512, RSA_PSS_SHA256,
+        RSA_PSS_SHA384, RSA_PSS_SHA512, RsaEncoding, RsaKeyPair,
     },
 };
 use evergate_ike::{
     policy::{Policy, PrivateKey},
-    signature::{Hash, KeyKind, Scheme},
+    signature::{Hash, KeyKind, MlDsa, Scheme},
 };
 use std::{
     collections::HashMap,
@@ -66,6 +66,7 @@ enum PreparedSigner {
     RsaSha1(RsaSha1Signer),
     Ec(EcdsaKeyPair),
     Ed25519(Ed25519KeyPair),
+    MlDsa(PqdsaKeyPair),
 }
 
 impl PreparedSigner {
@@ -84,6 +85,10 @@ impl PreparedSigner {
             (KeyKind::Ed25519, Scheme::Ed25519) => {
                 let pair = Ed25519KeyPair::from_pkcs8_maybe_unchecked(pkcs8);
                 pair.map(Self::Ed25519).map_err(|_| SignError::Damaged)
+            }
+            (kind, Scheme::MlDsa(_)) if scheme.fits(kind) => {
+                let (_, pair) = MlDsa::read_key(pkcs8).ok_or(SignError::Damaged)?;
+                Ok(Self::MlDsa(pair))
             }
             (kind, Scheme::Ecdsa(hash)) => {
                 let algorithm = ec_algorithm(kind, hash).ok_or(SignError::Scheme)?;
@@ -109,6 +114,12 @@ impl PreparedSigner {
                 Ok(signature.as_ref().to_vec())
             }
             Self::Ed25519(pair) => Ok(pair.sign(octets).as_ref().to_vec()),
+            Self::MlDsa(pair) => {
+                let mut signature = vec![0; pair.algorithm().signature_len()];
+                pair.sign(octets, &mut signature)
+                    .map_err(|_| SignError::Scheme)?;
+                Ok(signature)
+            }
         }
     }
 }

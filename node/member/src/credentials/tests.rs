@@ -3,10 +3,13 @@ use super::{
     *,
 };
 use evergate_config::read_private_key;
-use evergate_ike::{policy::PrivateKey, signature::Hash};
+use evergate_ike::{
+    policy::PrivateKey,
+    signature::{Hash, MlDsa},
+};
 use rcgen::{
     KeyPair, PKCS_ECDSA_P256_SHA256, PKCS_ECDSA_P384_SHA384, PKCS_ECDSA_P521_SHA512, PKCS_ED25519,
-    PKCS_RSA_SHA256, SignatureAlgorithm,
+    PKCS_ML_DSA_44, PKCS_ML_DSA_65, PKCS_ML_DSA_87, PKCS_RSA_SHA256, SignatureAlgorithm,
 };
 
 /// A new private key for signatures of this kind.
@@ -30,6 +33,8 @@ fn signatures_verify_under_their_public_key() {
     cases.push((p256.clone(), Scheme::Ecdsa(Hash::Sha256)));
     cases.push((key(&PKCS_ECDSA_P384_SHA384), Scheme::Ecdsa(Hash::Sha384)));
     cases.push((key(&PKCS_ED25519), Scheme::Ed25519));
+    let of_ml_dsa = [&PKCS_ML_DSA_44, &PKCS_ML_DSA_65, &PKCS_ML_DSA_87].map(key);
+    cases.extend(of_ml_dsa.into_iter().zip(MlDsa::ALL.map(Scheme::MlDsa)));
     for (key, scheme) in cases {
         // Twice: uncached, then cached.
         for _ in 0..2 {
@@ -40,6 +45,7 @@ fn signatures_verify_under_their_public_key() {
     }
     for scheme in [
         Scheme::Ed25519,
+        Scheme::MlDsa(MlDsa::P44),
         Scheme::Ecdsa(Hash::Sha384),
         Scheme::RsaPkcs1(Hash::Sha256),
     ] {

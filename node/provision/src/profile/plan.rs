@@ -148,6 +148,7 @@ impl<'a> Plan<'a> {
         let unusable_key = match own.key {
             KeyKind::Ed25519 => apple || windows,
             KeyKind::P521 => windows,
+            KeyKind::MlDsa(_) => true,
             _ => false,
         };
         // Windows sends no IDr, and looks for what was typed among the DNS names.

@@ -263,9 +263,9 @@ async fn a_flood_for_a_half_open_sa_is_not_looked_at() {
         let mut all = b.service.admission.drops.nonzero();
         all.find(|(what, _)| *what == reason).map_or(0, |(_, n)| n)
     };
-    (0..500).for_each(|_| net.send(from, to, &emit(&nonsense, &[])));
+    (0..1000).for_each(|_| net.send(from, to, &emit(&nonsense, &[])));
     until("all are counted", || {
-        counted("ignored") + counted("sa_busy") == 500
+        counted("ignored") + counted("sa_busy") == 1000
     })
     .await;
     assert!(counted("sa_busy") > 100);

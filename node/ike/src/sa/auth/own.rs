@@ -1,7 +1,8 @@
 //! Our own AUTH payload (RFC 7296 §2.15, RFC 7427), and the certificates that go with it.
 
 use super::{
-    octets_of_responder, payloads::CertRequests, peer::AuthenticatedPeer, pending::AuthRequest,
+    methods, octets_of_responder, payloads::CertRequests, peer::AuthenticatedPeer,
+    pending::AuthRequest,
 };
 use crate::{
     certificate::encoding,
@@ -11,7 +12,7 @@ use crate::{
         Failure, Question,
         context::{Refused, StepContext, find_notify},
     },
-    signature::{Hash, SigningMethod},
+    signature::{AuthMethods, Constraint, Hash, SigningMethod},
     wire::{Auth, AuthMethod, Message, NotifyType, Payload},
 };
 
@@ -77,6 +78,32 @@ pub(in crate::sa) fn announced_hashes(init: &[u8]) -> Option<Vec<Hash>> {
     Some(Hash::announced(&notify.data))
 }
 
+/// The credentials that the peer may be able to verify, the preferred one first, each with its
+/// method. Announcements are only advice: if none fits, the peer gets to judge.
+fn verifiable<'c>(
+    credentials: &'c [Credential],
+    constraint: &Constraint,
+    hashes: Option<&[Hash]>,
+    (asked, announced): (&CertRequests, &AuthMethods),
+) -> Vec<(&'c Credential, SigningMethod)> {
+    let as_announced = |credential: &'c Credential| {
+        let is_announced = |method: &SigningMethod| {
+            let mut links = announced.cert_links(*method);
+            links.any(|link| asked.links(link, credential))
+        };
+        let mut all = SigningMethod::all(credential.key, hashes, constraint);
+        Some((credential, all.find(is_announced)?))
+    };
+    let mut found: Vec<_> = credentials.iter().filter_map(as_announced).collect();
+    if found.is_empty() {
+        let method = |c: &'c Credential| Some((c, SigningMethod::make(c.key, hashes, constraint)?));
+        found.extend(credentials.iter().filter_map(method));
+        // The hash "identity" is no sign of ML-DSA: most peers announce it for Ed25519.
+        found.sort_by_key(|(credential, _)| credential.key.is_post_quantum());
+    }
+    found
+}
+
 impl StepContext<'_, '_> {
     /// Prepares our authentication payloads as responder.
     pub(super) fn own_auth_as_responder(
@@ -114,22 +141,28 @@ impl StepContext<'_, '_> {
             local @ LocalAuth::Pubkey { .. } => {
                 let hashes = announced_hashes(&negotiated.init_request);
                 let asked = CertRequests::of_initiator(request.first());
+                let announced = methods::of_peer(negotiated, request.first());
                 let send = connection.auth.send_cert;
-                self.ask_for_signature((local, send), octets, hashes.as_deref(), &asked)
-                    .map(OwnAuth::Unsigned)
-                    .map_err(denied)
+                self.ask_for_signature(
+                    (local, send),
+                    octets,
+                    hashes.as_deref(),
+                    (&asked, &announced),
+                )
+                .map(OwnAuth::Unsigned)
+                .map_err(denied)
             }
         }
     }
 
     /// Requests a signature over `octets` that the peer can verify. `asked` holds the peer's
-    /// certificate requests.
+    /// certificate requests, and `announced` the methods that it accepts.
     pub(in crate::sa) fn ask_for_signature(
         &mut self,
         (local, send): (&LocalAuth, SendCert),
         octets: Vec<u8>,
         hashes: Option<&[Hash]>,
-        asked: &CertRequests,
+        (asked, announced): (&CertRequests, &AuthMethods),
     ) -> Result<AuthBuilder, Failure> {
         let LocalAuth::Pubkey {
             constraint,
@@ -138,12 +171,8 @@ impl StepContext<'_, '_> {
         else {
             return Err(Failure::NoScheme);
         };
-        let usable = || {
-            credentials.iter().filter_map(|credential| {
-                let choice = SigningMethod::make(credential.key, hashes, constraint)?;
-                Some((credential, choice))
-            })
-        };
+        let verifiable = verifiable(credentials, constraint, hashes, (asked, announced));
+        let usable = || verifiable.iter().copied();
         let (credential, choice) = usable()
             .find(|(credential, _)| asked.names(credential) || asked.presumes(credential))
             .or_else(|| usable().find(|(credential, _)| asked.wants(credential)))

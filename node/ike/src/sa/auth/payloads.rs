@@ -3,7 +3,7 @@
 use crate::{
     certificate::{KEY_HASH_LEN, encoding},
     policy::{Connection, Credential, Policy, PublicCredential},
-    signature::KeyKind,
+    signature::{ANY_AUTHORITY, KeyKind},
     wire::Payload,
 };
 
@@ -97,6 +97,16 @@ impl CertRequests {
             }
             (PublicCredential::Chain(_), None) => false,
         }
+    }
+
+    /// Whether an announcement with this Cert Link holds for the credential. A link counts the
+    /// requested CAs from 1, and means nothing without any (RFC 9593 §3.2.2).
+    pub(in crate::sa) fn links(&self, link: u8, credential: &Credential) -> bool {
+        let asked = self.authorities.as_deref().unwrap_or_default();
+        let is_issuer = |authority| credential.issuers.contains(authority);
+        link == ANY_AUTHORITY
+            || asked.is_empty()
+            || asked.get(usize::from(link) - 1).is_some_and(is_issuer)
     }
 
     /// Whether the peer requests this kind of credential.

@@ -2,7 +2,7 @@
 //! the key exchange later does not reveal them.
 
 use crate::{
-    policy::{Connection, Policy, PpkUse},
+    policy::{Connection, Policy, PpkIntermediate, PpkUse},
     record::Negotiated,
     sa::{
         Failure,
@@ -12,16 +12,27 @@ use crate::{
 };
 
 /// The only type of PPK_ID that we use: fixed (RFC 8784 §5.1).
-const FIXED: u8 = 2;
+pub(super) const FIXED: u8 = 2;
 
 /// Whether an IKE_SA_INIT message announces PPK support.
 pub(in crate::sa) fn announced(init: &[u8]) -> bool {
     Message::parse(init).is_ok_and(|m| find_notify(&m.payloads, NotifyType::USE_PPK).is_some())
 }
 
-/// The USE_PPK notify.
-pub(in crate::sa) fn announcement() -> Payload {
-    notify(NotifyType::USE_PPK, Vec::new())
+/// The notify for our IKE_SA_INIT request, if we would use a PPK in IKE_AUTH.
+pub(in crate::sa) fn announcement(connection: &Connection) -> Option<Payload> {
+    let ppk = connection.auth.ppk.as_ref()?;
+    (ppk.id.is_some() && ppk.allows_auth()).then(|| notify(NotifyType::USE_PPK, Vec::new()))
+}
+
+/// The notify that agrees to an IKE_SA_INIT request, if one of these connections may have a PPK.
+pub(in crate::sa) fn agreement<'a>(
+    request: &[Payload],
+    mut connections: impl Iterator<Item = &'a Connection>,
+) -> Option<Payload> {
+    find_notify(request, NotifyType::USE_PPK)?;
+    let has_one = connections.any(|c| c.auth.ppk.is_some());
+    has_one.then(|| notify(NotifyType::USE_PPK, Vec::new()))
 }
 
 /// The keys of an IKE SA, and whether a PPK is mixed in.
@@ -44,7 +55,7 @@ impl PpkKeys {
     fn with(negotiated: &Negotiated, policy: &Policy, id: &[u8]) -> Option<Self> {
         let ppk = policy.ppk(id)?;
         let mut mixed = negotiated.clone();
-        mixed.keys = mixed.keys.with_ppk(mixed.suite.prf, ppk);
+        mixed.keys = mixed.keys.with_ppk(mixed.suite.prf, &ppk.secret);
         Some(Self {
             negotiated: mixed,
             used: true,
@@ -90,35 +101,56 @@ pub(super) fn of_request(
 
 /// Whether these keys meet the connection's PPK requirement.
 pub(in crate::sa) fn suffices(connection: &Connection, mixed: &PpkKeys) -> bool {
-    mixed.used || !matches!(&connection.auth.ppk, Some(PpkUse { required: true, .. }))
+    is_content(connection, &mixed.negotiated, || mixed.used)
 }
 
 /// Whether an initiator that has named no PPK yet may still meet the connection's requirement.
 pub(super) fn may_suffice(connection: &Connection, negotiated: &Negotiated) -> bool {
-    !matches!(&connection.auth.ppk, Some(PpkUse { required: true, .. }))
-        || announced(&negotiated.init_request)
+    is_content(connection, negotiated, || {
+        announced(&negotiated.init_request)
+    })
 }
 
-/// The initiator's keys with its PPK mixed in, and the PPK_IDENTITY notify; `None` if no PPK is
-/// used.
+/// Whether a connection's requirement is met. `in_auth` tells whether IKE_AUTH has a PPK.
+fn is_content(
+    connection: &Connection,
+    negotiated: &Negotiated,
+    in_auth: impl Fn() -> bool,
+) -> bool {
+    connection
+        .auth
+        .ppk
+        .as_ref()
+        .is_none_or(|ppk| !ppk.required || negotiated.has_ppk() || (ppk.allows_auth() && in_auth()))
+}
+
+impl PpkUse {
+    /// Whether it is enough to mix the PPK in during IKE_AUTH.
+    fn allows_auth(&self) -> bool {
+        self.intermediate != PpkIntermediate::Require
+    }
+}
+
+/// The initiator's keys with its PPK mixed in, and the PPK_IDENTITY notify; `None` if IKE_AUTH
+/// adds no PPK.
 pub(in crate::sa) fn of_initiator(
     negotiated: &Negotiated,
     policy: &Policy,
     connection: &Connection,
 ) -> Result<Option<(PpkKeys, Payload)>, Failure> {
-    let Some(PpkUse { id, required }) = &connection.auth.ppk else {
+    let ppk = connection.auth.ppk.as_ref();
+    let Some(ppk) = ppk.filter(|_| !negotiated.has_ppk()) else {
         return Ok(None);
     };
-    let id = id
-        .as_deref()
-        .filter(|_| announced(&negotiated.init_response));
+    let id = ppk.id.as_deref();
+    let id = id.filter(|_| ppk.allows_auth() && announced(&negotiated.init_response));
     let mixed = id.and_then(|id| Some((PpkKeys::with(negotiated, policy, id)?, id)));
     match mixed {
         Some((mixed, id)) => {
             let data = [&[FIXED], id].concat();
             Ok(Some((mixed, notify(NotifyType::PPK_IDENTITY, data))))
         }
-        None if *required => Err(Failure::UnknownPpk),
+        None if ppk.required => Err(Failure::UnknownPpk),
         None => Ok(None),
     }
 }

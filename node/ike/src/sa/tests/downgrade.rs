@@ -43,7 +43,7 @@ fn has_tunnel(end: &End) -> bool {
     !end.plane.is_empty()
 }
 
-fn half_open(end: &End) -> Negotiated {
+pub(super) fn half_open(end: &End) -> Negotiated {
     match &end.committed.values().next().unwrap().phase {
         Phase::HalfOpen(half) => half.negotiated.clone(),
         other => panic!("{other:?}"),

@@ -69,7 +69,7 @@ fn carol(pair: &mut Pair) -> &mut User {
 }
 
 /// A gateway that offers both methods, MSCHAPv2 first, and a client that has this one.
-fn pair(method: EapMethod) -> Pair {
+pub(super) fn pair(method: EapMethod) -> Pair {
     let (root, mut pair) = (root("root"), Pair::new());
     for (at_b, names) in [(false, ["a.test", "carol"]), (true, ["b.test", "aaa.test"])] {
         let between = root.intermediate("between", |_| {});
@@ -112,7 +112,7 @@ fn eap_only() -> Pair {
 }
 
 /// A pair in which the machine authenticates with its certificate first (RFC 4739).
-fn second_round(method: EapMethod) -> Pair {
+pub(super) fn second_round(method: EapMethod) -> Pair {
     let mut pair = pair(method);
     let credential = own(&mut pair).credentials[0].clone();
     let auth = &mut pair.a.policy.connections[0].auth;

@@ -3,7 +3,7 @@
 use super::bench::Pair;
 use crate::{
     certificate::testing::{root, signing},
-    policy::{Ppk, PpkUse},
+    policy::{Ppk, PpkIntermediate, PpkUse},
     sa::{Failure, IkeEvent},
     signature::KeyKind,
     wire::NotifyType,
@@ -22,9 +22,14 @@ pub(super) fn pair(a_requires: bool, b: Option<bool>, b_knows: bool) -> Pair {
     pair.a.policy.connections[0].auth.ppk = Some(PpkUse {
         id: Some(b"x".to_vec()),
         required: a_requires,
+        intermediate: PpkIntermediate::No,
     });
     pair.b.policy.ppks = b_knows.then(|| key(1)).into_iter().collect();
-    pair.b.policy.connections[0].auth.ppk = b.map(|required| PpkUse { id: None, required });
+    pair.b.policy.connections[0].auth.ppk = b.map(|required| PpkUse {
+        id: None,
+        required,
+        intermediate: PpkIntermediate::Yes,
+    });
     pair
 }
 
@@ -104,7 +109,7 @@ fn another_key_of_the_same_name_does_not_authenticate() {
 }
 
 /// Adds certificates to both ends.
-fn certified(mut pair: Pair) -> Pair {
+pub(super) fn certified(mut pair: Pair) -> Pair {
     let root = root("root");
     for (at_b, name) in [(false, "a.test"), (true, "b.test")] {
         let own = root.issue(KeyKind::P256, &[name]);

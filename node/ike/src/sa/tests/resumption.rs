@@ -9,7 +9,10 @@ use crate::{
     certificate::{CertificateError, testing::root},
     crypto::{self, IkeKeys, NoncesAndSpis},
     identity::IdPattern,
-    policy::{CrashDetection, DowngradePrevention, EnableTcp, Policy, Ppk, PpkUse, RedirectPolicy},
+    policy::{
+        CrashDetection, DowngradePrevention, EnableTcp, Policy, Ppk, PpkIntermediate, PpkUse,
+        RedirectPolicy,
+    },
     proposal::parse_ike,
     record::{AnyPhase, Established, HeldTicket},
     sa::{Failure, IkeEvent, SaCommand, TicketError, context::notify, redirect_init},
@@ -103,6 +106,7 @@ pub(super) fn with_ppk(policy: &mut Policy) {
     policy.connections[0].auth.ppk = Some(PpkUse {
         id: Some(id),
         required: true,
+        intermediate: PpkIntermediate::No,
     });
 }
 

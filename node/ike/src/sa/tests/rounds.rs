@@ -4,7 +4,9 @@ use super::bench::{Packet, Pair};
 use crate::{
     certificate::testing::{named_keys, root, signing},
     identity::{IdPattern, Identity},
-    policy::{LocalAuth, LocalRound, Ppk, PpkUse, RemoteAuth, RemoteRound, SharedSecret},
+    policy::{
+        LocalAuth, LocalRound, Ppk, PpkIntermediate, PpkUse, RemoteAuth, RemoteRound, SharedSecret,
+    },
     sa::{Failure, IkeEvent},
     signature::KeyKind,
     wire::{ExchangeType, NotifyType},
@@ -246,6 +248,7 @@ fn a_post_quantum_key_is_mixed_in_once() {
             policy.connections[0].auth.ppk = Some(PpkUse {
                 id: Some(b"x".to_vec()),
                 required: true,
+                intermediate: PpkIntermediate::No,
             });
         }
         pair.connect();
