@@ -2,8 +2,13 @@
 
 use crate::password;
 use anyhow::Context;
-use clap::value_parser;
-use evergate_provision::authority::{Authority, Issued, MAX_GATEWAY_DAYS, Terms, random_password};
+use clap::{
+    builder::{PossibleValuesParser, TypedValueParser},
+    value_parser,
+};
+use evergate_provision::authority::{
+    Authority, Issued, KeyType, MAX_GATEWAY_DAYS, Terms, random_password,
+};
 use std::{
     io::{self, Write},
     path::{Path, PathBuf},
@@ -17,6 +22,9 @@ pub(crate) enum UserPkiCommand {
         /// The name that devices show for it
         #[arg(long, default_value = "Evergate users")]
         name: String,
+        /// The kind of its key and of all that it certifies; built-in clients accept only rsa
+        #[arg(long, default_value = "rsa", value_parser = key_type())]
+        key_type: KeyType,
         /// The directory to create it in
         directory: PathBuf,
     },
@@ -66,11 +74,24 @@ pub(crate) enum UserPkiCommand {
     },
 }
 
+/// Parses the name of a kind of key.
+fn key_type() -> impl TypedValueParser<Value = KeyType> {
+    PossibleValuesParser::new(KeyType::all().map(KeyType::keyword)).try_map(|name| {
+        KeyType::all()
+            .find(|kind| kind.keyword() == name)
+            .ok_or("no such kind of key")
+    })
+}
+
 pub(crate) fn run(command: &UserPkiCommand) -> anyhow::Result<()> {
     let mut out = io::stdout();
     match command {
-        UserPkiCommand::Init { name, directory } => {
-            Authority::create(directory, name)?;
+        UserPkiCommand::Init {
+            name,
+            key_type,
+            directory,
+        } => {
+            Authority::create(directory, name, *key_type)?;
             print_paths(&["ca.pem", "crl.pem"].map(|file| directory.join(file)))?;
         }
         UserPkiCommand::Gateway {

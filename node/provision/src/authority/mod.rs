@@ -9,14 +9,18 @@
 //! | `issued/SERIAL.pem` | every certificate that was issued |
 //! | `revoked/SERIAL` | the Unix time at which one was revoked |
 
+mod keys;
 mod templates;
 #[cfg(test)]
 mod tests;
 
+pub use keys::KeyType;
+
+use self::keys::AuthorityKey;
 use crate::files::{self, FileError, at, write_private};
 use base16ct::lower::encode_string as hex;
 use evergate_ike::{certificate::Certificate, identity::Identity, policy::user_identity};
-use rcgen::{CertificateParams, Issuer, KeyPair};
+use rcgen::{CertificateParams, Issuer, KeyPair, KeyUsagePurpose};
 use std::{
     fs::{self, File},
     io,
@@ -103,23 +107,24 @@ pub struct Terms {
 /// An authority. No other process uses its directory while this exists.
 pub struct Authority {
     directory: PathBuf,
-    issuer: Issuer<'static, KeyPair>,
+    issuer: Issuer<'static, AuthorityKey>,
     _lock: File,
 }
 
 impl Authority {
-    /// Creates an authority with an empty revocation list. Devices show its `name`.
+    /// Creates an authority with an empty revocation list. Devices show its `name`. Its own key
+    /// and all that it certifies are of the given type.
     ///
     /// # Errors
     /// If the directory has one already, the name is invalid, or writing fails.
-    pub fn create(directory: &Path, name: &str) -> Result<Self, AuthorityError> {
+    pub fn create(directory: &Path, name: &str, keys: KeyType) -> Result<Self, AuthorityError> {
         if !(1..=MAX_NAME).contains(&name.chars().count()) || name.contains(char::is_control) {
             return Err(invalid(name, "1 to 64 printable characters"));
         }
         if directory.join("ca.pem").exists() {
             return Err(AuthorityError::Exists(directory.to_owned()));
         }
-        let key = templates::key(rcgen::RsaKeySize::_3072)?;
+        let key = keys.generate(rcgen::RsaKeySize::_3072)?;
         let certificate = templates::authority(name)?.self_signed(&key)?;
         let secret = Zeroizing::new(key.serialize_pem());
         // The certificate comes last: it marks the directory as taken.
@@ -142,7 +147,7 @@ impl Authority {
         let lock = File::open(&key).and_then(|file| file.lock().map(|()| file));
         let lock = lock.map_err(at(&key))?;
         let text = |path: &Path| fs::read_to_string(path).map_err(at(path));
-        let key = KeyPair::from_pem(&Zeroizing::new(text(&key)?))?;
+        let key = AuthorityKey::from_pem(&Zeroizing::new(text(&key)?))?;
         Ok(Self {
             directory: directory.to_owned(),
             issuer: Issuer::from_ca_cert_pem(&text(&certificate)?, key)?,
@@ -168,7 +173,7 @@ impl Authority {
         }
         self.check_holder(&names, true, terms)?;
         let params = templates::gateway(first, &names, terms.days.min(MAX_GATEWAY_DAYS))?;
-        let (certificate, key) = self.sign(&params)?;
+        let (certificate, key) = self.sign(params)?;
         let paths =
             ["pem", "key"].map(|kind| self.directory.join(format!("gateways/{first}.{kind}")));
         write_private(&paths[1], Zeroizing::new(key.serialize_pem()).as_bytes())?;
@@ -196,7 +201,7 @@ impl Authority {
         }
         self.check_holder(std::slice::from_ref(&name), false, terms)?;
         let is_email = matches!(user_identity(&name), Identity::Email(_));
-        let (certificate, key) = self.sign(&templates::user(&name, is_email, terms.days)?)?;
+        let (certificate, key) = self.sign(templates::user(&name, is_email, terms.days)?)?;
         let paths = ["pem", "p12"].map(|kind| self.directory.join(format!("users/{name}.{kind}")));
         write_private(
             &paths[1],
@@ -300,9 +305,14 @@ impl Authority {
     /// Certifies a new key, and records that before anybody gets the certificate.
     fn sign(
         &self,
-        params: &CertificateParams,
+        mut params: CertificateParams,
     ) -> Result<(rcgen::Certificate, KeyPair), AuthorityError> {
-        let key = templates::key(rcgen::RsaKeySize::_2048)?;
+        let keys = self.issuer.key().certifies();
+        // The certificate of an ML-DSA key must not claim this (RFC 9881 §5).
+        if keys == KeyType::Rsa {
+            params.key_usages.push(KeyUsagePurpose::KeyEncipherment);
+        }
+        let key = keys.generate(rcgen::RsaKeySize::_2048)?;
         let certificate = params.signed_by(&key, &self.issuer)?;
         let serial = params.serial_number.as_ref().map(|s| hex(s.as_ref()));
         let record = format!("issued/{}.pem", serial.unwrap_or_default());

@@ -1,4 +1,4 @@
-//! Keys, certificates and files in the forms that all built-in clients accept.
+//! Certificates and files in the forms that all built-in clients accept.
 
 use super::{AuthorityError, Issued, MAX_NAME};
 use p12_keystore::{
@@ -7,7 +7,7 @@ use p12_keystore::{
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, DistinguishedName,
     DnType, Error, ExtendedKeyUsagePurpose as Purpose, IsCa, KeyIdMethod, KeyPair, KeyUsagePurpose,
-    PKCS_RSA_SHA256, RevokedCertParams, RsaKeySize, SanType,
+    RevokedCertParams, SanType,
 };
 use time::{Duration, OffsetDateTime};
 
@@ -22,11 +22,6 @@ const IPSEC_IKE: [u64; 9] = [1, 3, 6, 1, 5, 5, 7, 3, 17];
 
 /// The purpose by which Windows and older Macs know a gateway.
 const IKE_INTERMEDIATE: [u64; 9] = [1, 3, 6, 1, 5, 5, 8, 2, 2];
-
-/// A new key. Android, and iOS without a profile, accept only RSA.
-pub(super) fn key(size: RsaKeySize) -> Result<KeyPair, Error> {
-    KeyPair::generate_rsa_for(&PKCS_RSA_SHA256, size)
-}
 
 pub(super) fn random<const N: usize>() -> Result<[u8; N], Error> {
     let mut bytes = [0; N];
@@ -60,10 +55,7 @@ fn end_entity(name: &str, days: u16, purpose: Purpose) -> Result<CertificatePara
     let mut params = common(name, days)?;
     params.is_ca = IsCa::ExplicitNoCa;
     params.use_authority_key_identifier_extension = true;
-    params.key_usages = vec![
-        KeyUsagePurpose::DigitalSignature,
-        KeyUsagePurpose::KeyEncipherment,
-    ];
+    params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages = vec![purpose, Purpose::Other(IPSEC_IKE.to_vec())];
     Ok(params)
 }

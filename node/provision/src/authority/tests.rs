@@ -15,9 +15,9 @@ fn certificates_are_issued_once_renewed_on_request_and_revoked_together() {
         Authority::open(&path),
         Err(AuthorityError::Missing(_))
     ));
-    let authority = Authority::create(&path, "Example").unwrap();
+    let authority = Authority::create(&path, "Example", KeyType::Rsa).unwrap();
     assert!(matches!(
-        Authority::create(&path, "Other"),
+        Authority::create(&path, "Other", KeyType::Rsa),
         Err(AuthorityError::Exists(_))
     ));
 
