@@ -82,6 +82,8 @@ pub struct Connection {
     pub split: bool,
     /// `mode` of swanctl: tunnel, transport or iptfs.
     pub mode: &'static str,
+    /// The security label that strongSwan negotiates for the child (RFC 9478).
+    pub label: Option<&'static str>,
     /// Force UDP encapsulation.
     pub encap: bool,
     /// Addresses to ask for.
@@ -146,7 +148,7 @@ pub struct Connection {
 }
 
 /// The post-quantum pre-shared key of every drill, and its name.
-const PPK: (&str, &str) = (
+pub(crate) const PPK: (&str, &str) = (
     "ppk.test",
     "a key of which nobody has heard, long enough for quantum computers",
 );
@@ -242,6 +244,7 @@ impl Connection {
             by_default: false,
             split: false,
             mode: "tunnel",
+            label: None,
             encap: false,
             vips: Vec::new(),
             pools: Vec::new(),
@@ -438,6 +441,9 @@ impl Connection {
             let mut settings = self.child_settings();
             if self.per_cpu_sas != "no" {
                 let _ = writeln!(settings, " per_cpu_sas = {}", self.per_cpu_sas);
+            }
+            if let Some(label) = self.label {
+                let _ = writeln!(settings, " label = {label}\n label_mode = simple");
             }
             let _ = write!(
                 children,

@@ -2,7 +2,7 @@
 //! unpacks it. It has ESP only in the kernel: outside `cluster-tests/guest` its Child SAs are
 //! negotiated, but carry nothing.
 
-use crate::connection::SECRET;
+use crate::connection::{PPK, SECRET};
 use crate::lab::Lab;
 use crate::pki::Certificate;
 use crate::process::{Process, run};
@@ -84,7 +84,10 @@ impl<'a> Setup<'a> {
         let conf =
             format!("config setup\n    {options}\n{CONF}    rightid=@{gateway}\n    {lines}\n");
         fs::write(path("ipsec.conf"), conf)?;
-        let secret = format!("@peer1.test @{gateway} : PSK \"{SECRET}\"\n");
+        let mut secret = format!("@peer1.test @{gateway} : PSK \"{SECRET}\"\n");
+        if lines.contains("ppk=") {
+            secret += &format!("@peer1.test @{gateway} : PPKS {:?} {:?}\n", PPK.0, PPK.1);
+        }
         fs::write(path("ipsec.secrets"), secret)?;
         if let Some(own) = self.certificate {
             fs::copy(&own.root, path("root.pem"))?;

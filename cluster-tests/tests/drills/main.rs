@@ -28,6 +28,7 @@ mod cluster_membership;
 mod cluster_operators;
 mod cluster_placement;
 mod cluster_pods;
+mod cluster_ppk;
 mod cluster_reauthentication;
 mod cluster_recovery;
 mod cluster_resumption;

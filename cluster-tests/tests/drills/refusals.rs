@@ -130,6 +130,17 @@ fn no_common_ike_proposal() -> Result<()> {
 }
 
 #[test]
+fn a_security_label() -> Result<()> {
+    Refusal {
+        wrong: &|c| c.label = Some("system_u:object_r:ipsec_spd_t:s0"),
+        notify: "TS_UNACCEPTABLE",
+        cause: "system_u:object_r:ipsec_spd_t:s0",
+        ike_stays: true,
+    }
+    .run()
+}
+
+#[test]
 fn no_common_esp_proposal() -> Result<()> {
     Refusal {
         wrong: &|c| c.esp = vec!["chacha20poly1305".into()],

@@ -13,6 +13,7 @@ mod impatient_operator;
 mod key_files;
 mod libreswan;
 mod member_alone;
+mod ml_dsa;
 mod one_pair_at_a_time;
 mod openssl;
 mod route_based;
