@@ -1,7 +1,7 @@
 //! Child SAs for each CPU (RFC 9611), against strongSwan 6.1 and between members.
 
 use anyhow::{Context, ensure};
-use evergate_cluster_tests::connection::Connection;
+use evergate_cluster_tests::connection::{Connection, Plane};
 use evergate_cluster_tests::duo::{C1, Duo, Setup};
 use evergate_cluster_tests::flow::Flow;
 use evergate_cluster_tests::lab::{Family::V4, Lab, PROTECTED, inside};
@@ -164,4 +164,65 @@ fn flows_keep_their_order_through_rekeys_and_successors_have_other_cpus() -> Res
     drop((gateway, peer));
     lab.passed();
     Ok(())
+}
+
+/// Pings across the tunnel from each of the guest's two CPUs, starting at either side.
+fn ping_from_each_cpu(lab: &Lab) -> Result<()> {
+    let [far, _] = inside(1);
+    for (host, from, to) in [
+        ("host", PROTECTED[0], &*far),
+        ("peer1", &*far, PROTECTED[0]),
+    ] {
+        for cpu in ["0", "1"] {
+            let ping = ["taskset", "-c", cpu, "ping", "-c1", "-W5", "-I", from, to];
+            lab.exec(host, &ping)?;
+        }
+    }
+    Ok(())
+}
+
+#[test]
+#[ignore = "needs Linux 6.13: runs in cluster-tests/newer-kernel"]
+fn newer_kernels_send_on_the_sa_of_each_cpu() -> Result<()> {
+    let mut setup = Setup::new(V4).both(|c| (c.per_cpu_sas, c.plane) = ("yes", Plane::Kernel));
+    setup.esp = Esp::NewerKernel;
+    let mut duo = Duo::start(&setup)?;
+    let uses_both = |duo: &Duo| {
+        for key in ["packets_out", "packets_in"] {
+            let spread = spreads(&duo.member, (2, 2), key, || ping_from_each_cpu(&duo.lab));
+            spread.with_context(|| duo.lab.kernel("gw") + &duo.lab.kernel("peer1"))?;
+        }
+        anyhow::Ok(())
+    };
+    duo.member.initiate(C1, C1)?;
+    let first = duo.agree(3)?;
+    uses_both(&duo)?;
+    duo.peer.rekey_child(C1)?;
+    duo.agree_on(3, |now| now.child.is_disjoint(&first.child))?;
+    rekey_all(&duo.member)?;
+    let spis = duo.agree(3)?;
+    uses_both(&duo)?;
+    duo.member.kill9()?;
+    duo.member.start_again(&[])?;
+    duo.keeps(&spis)?;
+    uses_both(&duo)?;
+    duo.finish().map(drop)
+}
+
+#[test]
+#[ignore = "needs Linux 6.13: runs in cluster-tests/newer-kernel"]
+fn newer_kernels_may_send_each_sa_from_its_own_port() -> Result<()> {
+    let mut setup = Setup::new(V4).both(|c| (c.per_cpu_sas, c.encap) = ("encap", true));
+    setup.esp = Esp::NewerKernel;
+    (setup.gateway.plane, setup.gateway.dataplane) = (Plane::Userspace, "workers = 2\n");
+    let duo = Duo::start(&setup)?;
+    duo.peer.initiate(C1, C1)?;
+    duo.agree(3)?;
+    spreads(&duo.member, (2, 2), "packets_in", || {
+        ping_from_each_cpu(&duo.lab)
+    })?;
+    let sas: Value = serde_json::from_str(&duo.member.ctl(&["sas", "--json"])?)?;
+    ensure!(sas[0]["remote"] == "192.0.2.1:4500", "{sas}");
+    rekey_all(&duo.member)?;
+    duo.finish().map(drop)
 }

@@ -290,3 +290,17 @@ fn a_bypass_is_kept_only_where_it_is_no_wider_than_meant() {
         assert!(!done.policy.connections.iter().any(|c| c.covers(us, peer)));
     }
 }
+
+#[test]
+fn per_cpu_sas_are_kept_without_ports_of_their_own() {
+    for (value, is_on) in [("no", false), ("yes", true), ("encap", true)] {
+        let done = Host::new(None).import(&format!(
+            "connections {{ a {{ local {{ auth = psk }} remote {{ auth = psk }}
+             children {{ c {{ per_cpu_sas = {value} }} }} }} }}
+             secrets {{ ike {{ secret = \"a key that is long enough\" }} }}"
+        ));
+        assert_eq!(done.policy.connections[0].children[0].per_cpu_sas, is_on);
+        let is_noted = done.import.policy.contains("from one UDP port");
+        assert_eq!(is_noted, value == "encap", "{}", done.import.policy);
+    }
+}
