@@ -1,6 +1,7 @@
 //! Counters, and the queue of events.
 
 use crate::{DropReason, Drops, PlaneEvent, Totals};
+use evergate_esp::packet::PacketSelectors;
 use evergate_model::Endpoints;
 use std::{
     cell::Cell,
@@ -210,6 +211,8 @@ pub(crate) struct EventRateLimit {
 impl EventRateLimit {
     const SLOTS: usize = 256;
     const PER_SECOND: u32 = 100;
+    /// Odd, because message types are multiples of 256.
+    const PORT_CLASSES: u16 = 7;
     const PERIOD: Duration = Duration::from_secs(1);
 
     pub(crate) fn new(now: Instant) -> Self {
@@ -248,6 +251,17 @@ impl EventRateLimit {
         self.in_second += 1;
         *slot = Some((hash, now));
         true
+    }
+
+    /// Whether a packet without a Child SA may be reported now. Other traffic between its hosts
+    /// must not hide it from the trap for its protocol or port, and a port scan must not use up the
+    /// rate, so destination ports fall into a few classes.
+    pub(crate) fn admit_packet(&mut self, packet: &PacketSelectors, now: Instant) -> bool {
+        let class = packet.ports.map(|(_, port)| port % Self::PORT_CLASSES);
+        self.admit(
+            (packet.source, packet.destination, packet.protocol, class),
+            now,
+        )
     }
 }
 

@@ -9,6 +9,7 @@ use super::{
     states::{StateId, StateReport},
 };
 use crate::{DropReason, PlaneEvent, counters::EventRateLimit};
+use evergate_esp::packet::PacketSelectors;
 use evergate_host::{boot_time, rtnl};
 use evergate_model::{InterfaceId, Transport};
 use netlink_packet_core::{NetlinkMessage, NetlinkPayload};
@@ -166,7 +167,13 @@ impl Monitor {
     ) {
         let (src, dst, protocol, ports) = policies::packet_of(selector);
         self.shared.traffic.dropped(DropReason::NoChild);
-        if self.limit.admit((src, dst, protocol), Instant::now()) {
+        let packet = PacketSelectors {
+            source: src,
+            destination: dst,
+            protocol,
+            ports,
+        };
+        if self.limit.admit_packet(&packet, Instant::now()) {
             // Advisory: the next packet reports it again, once this acquire has expired.
             let _ = self.shared.events.emit(PlaneEvent::NoChild {
                 src,

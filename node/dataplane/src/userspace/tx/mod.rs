@@ -411,7 +411,7 @@ impl TxWorker {
         let traffic = &self.shared.traffic;
         traffic.dropped_many(DropReason::NoChild, count);
         let (src, dst) = (packet.source, packet.destination);
-        if is_housekeeping(dst) || !self.limit.admit((src, dst), self.clock.instant) {
+        if is_housekeeping(dst) || !self.limit.admit_packet(packet, self.clock.instant) {
             return;
         }
         // Advisory: the next packet reports it again.
