@@ -62,7 +62,7 @@ fn a_peer_that_agrees_and_then_refuses_gets_a_tunnel() -> Result<()> {
     let duo = Duo::start(&setup)?;
     duo.member.initiate(C1, C1)?;
     duo.agree(1)?;
-    ensure!(duo.peer.logged("N(USE_AGGFRAG)")? > 0, "it was asked for");
+    ensure!(duo.peer.logged("N(AGGFRAG)")? > 0, "it was asked for");
     has_mode(&duo.member, "tunnel")?;
     both_families(&duo)?;
     duo.finish().map(drop)
