@@ -1,4 +1,5 @@
 use super::*;
+use std::net::IpAddr;
 
 fn address(text: &str) -> IpAddr {
     text.parse().unwrap()
