@@ -177,9 +177,10 @@ fn a_repeated_stop_is_the_same(trio: &mut Trio, server: &FreeRadius, dead: usize
         Ok(senders.collect::<BTreeSet<_>>().len() == 2)
     })?;
     let mut stops = booked("Stop");
+    // These are about the datagram, and not about the session.
+    let own = ["Timestamp", "Message-Authenticator", "Acct-Delay-Time"];
     for stop in &mut stops {
-        let of_arrival = |name: &str| name == "Timestamp" || name.starts_with("Packet-");
-        stop.retain(|name, _| !of_arrival(name) && name != "Acct-Delay-Time");
+        stop.retain(|name, _| !own.contains(&&name[..]) && !name.starts_with("Packet-"));
     }
     ensure!(stops.iter().all(|stop| *stop == stops[0]), "{stops:?}");
     Ok(())
