@@ -1,6 +1,7 @@
-//! Recipes are run by a test or marked as not run, and the lines of the migration are true.
+//! Recipes and promises are run by a test or marked as not run, and the lines of the migration are
+//! true.
 
-use super::{Source, anchor, documents, has_test, quoted, read, rows, verdict};
+use super::{Source, anchor, documents, files, has_test, quoted, read, rows, verdict};
 use anyhow::{Context, ensure};
 use evergate_cluster_tests::{Result, member::binary, pages, process::output};
 use std::{collections::BTreeSet, fs};
@@ -20,20 +21,41 @@ fn every_recipe_is_run_by_a_test_or_marked_as_not_run() -> Result<()> {
         recipes.extend(blocks.map(|block| format!("{link}#{}", anchor(&block.heading))));
     }
     ensure!(recipes.len() > 20, "only {recipes:?} were found");
-    let (text, mut source) = (read("docs/recipes.md")?, Source::default());
+    accounts_for("docs/recipes.md", ["recipe", "run by", "not run"], recipes)
+}
+
+#[test]
+fn every_promise_is_shown_by_a_test_or_marked_as_not_run() -> Result<()> {
+    let mut sections = BTreeSet::new();
+    for page in files("docs/operations", "md")? {
+        let (link, text) = (page.trim_start_matches("docs/"), read(&page)?);
+        let headings = text.lines().filter_map(|line| line.strip_prefix("## "));
+        sections.extend(headings.map(|heading| format!("{link}#{}", anchor(heading))));
+    }
+    ensure!(sections.len() > 50, "only {sections:?} were found");
+    accounts_for(
+        "docs/promises.md",
+        ["promises about", "shown by", "not run"],
+        sections,
+    )
+}
+
+/// Checks that a page's table has each of these sections once, with tests that exist or with a
+/// remark on what is not run. A link to a page stands for all its sections.
+fn accounts_for(page: &str, head: [&str; 3], mut sections: BTreeSet<String>) -> Result<()> {
+    let (text, mut source) = (read(page)?, Source::default());
     let mut complaints = Vec::new();
-    for (line, row) in rows(&text, &["recipe", "run by", "not run"]) {
+    for (line, row) in rows(&text, &head) {
         let [links, tests, not_run] = row[..] else {
             anyhow::bail!("line {line} has not three cells");
         };
-        for link in links
-            .split("](")
-            .skip(1)
-            .filter_map(|rest| rest.split(')').next())
-        {
-            if !recipes.remove(link) {
+        let links = links.split("](").skip(1);
+        for link in links.filter_map(|rest| rest.split(')').next()) {
+            let before = sections.len();
+            sections.retain(|section| section != link && section.split('#').next() != Some(link));
+            if sections.len() == before {
                 complaints.push(format!(
-                    "line {line}: {link} has no recipe, or is listed twice"
+                    "line {line}: {link} needs no row, or is listed twice"
                 ));
             }
         }
@@ -42,7 +64,7 @@ fn every_recipe_is_run_by_a_test_or_marked_as_not_run() -> Result<()> {
         }
         complaints.extend(source.check(tests, "cluster-tests/tests", has_test));
     }
-    complaints.extend(recipes.iter().map(|r| format!("docs/recipes.md lacks {r}")));
+    complaints.extend(sections.iter().map(|s| format!("{page} lacks {s}")));
     verdict(&complaints)
 }
 
