@@ -108,13 +108,13 @@ pub enum DnsKeyError {
 }
 
 impl KeyQuery {
-    /// The query for a peer that claims `id` in this round of a connection.
+    /// The query for a peer that claims `id` in this authentication round.
     ///
     /// # Errors
     /// If DNS must not, or cannot, be asked about this identity.
     pub(crate) fn new(
         policy: &Policy,
-        (connection, round): (&Connection, usize),
+        round: usize,
         source: &DnsKeySource,
         id: &Identity,
     ) -> Result<Self, DnsKeyError> {
@@ -123,10 +123,11 @@ impl KeyQuery {
         if let Some(other) = all.find(|other| has_key_for(policy, other, round, id)) {
             return Err(DnsKeyError::Configured(other.name.clone()));
         }
+        let spells_out = |c: &Connection| is_exactly(c.remote_id_in(round), id);
         Ok(Self {
             owner,
             source: source.clone(),
-            is_configured: matches!(connection.remote_id_in(round), IdPattern::Exact(_)),
+            is_configured: policy.connections.iter().any(spells_out),
         })
     }
 }
@@ -138,8 +139,7 @@ fn has_key_for(policy: &Policy, connection: &Connection, round: usize, id: &Iden
     if round >= connection.rounds().1 || !pattern.matches(id) {
         return false;
     }
-    let names_it =
-        |pattern: &IdPattern| matches!(pattern, IdPattern::Exact(_)) && pattern.matches(id);
+    let names_it = |pattern: &IdPattern| is_exactly(pattern, id);
     match connection.remote_auth(round) {
         RemoteAuth::Psk => {
             names_it(pattern) || policy.secrets.iter().any(|s| s.ids.iter().any(names_it))
@@ -157,6 +157,10 @@ fn has_key_for(policy: &Policy, connection: &Connection, round: usize, id: &Iden
         }
         RemoteAuth::Pubkey { .. } | RemoteAuth::Eap(_) => false,
     }
+}
+
+fn is_exactly(pattern: &IdPattern, id: &Identity) -> bool {
+    matches!(pattern, IdPattern::Exact(_)) && pattern.matches(id)
 }
 
 /// The name of an identity's records: the host name itself, or an address's place in the reverse

@@ -302,8 +302,7 @@ impl Verification {
         connection: &Connection,
     ) -> Option<Result<KeyQuery, DnsKeyError>> {
         let source = connection.remote_auth(self.round).dns_key_source()?;
-        let round = (connection, self.round);
-        Some(KeyQuery::new(policy, round, source, &self.id))
+        Some(KeyQuery::new(policy, self.round, source, &self.id))
     }
 
     /// Verifies the signature against the keys that DNS has for the claimed identity (RFC 4025).

@@ -79,18 +79,31 @@ fn dns_is_not_asked_about_a_peer_that_has_a_configured_key() {
         ("%any", RemoteAuth::Psk, true),
     ] {
         let mut policy = testing_policy();
-        let mut by_dns = policy.connections[0].clone();
-        by_dns.remote_id = "*.peers.test".parse().unwrap();
         policy.connections[0].remote_id = pattern.parse().unwrap();
         policy.connections[0].auth.remote = auth;
         let source = DnsKeySource::default();
-        let query = KeyQuery::new(&policy, (&by_dns, 0), &source, &id("a.peers.test"));
+        let query = KeyQuery::new(&policy, 0, &source, &id("a.peers.test"));
         let expected = match is_asked {
             true => Ok(false),
             false => Err(DnsKeyError::Configured("c".into())),
         };
         assert_eq!(query.map(|q| q.is_configured), expected, "{pattern}");
     }
+}
+
+#[test]
+fn a_name_that_any_connection_spells_out_cannot_be_made_up() {
+    let (mut policy, source) = (testing_policy(), DnsKeySource::default());
+    let connection = &mut policy.connections[0];
+    (connection.remote_id, connection.auth.remote) = ("a.test".parse().unwrap(), pubkey());
+    if let RemoteAuth::Pubkey { ipseckey, .. } = &mut connection.auth.remote {
+        *ipseckey = Some(Box::default());
+    }
+    let is_configured = |name: &str| {
+        let query = KeyQuery::new(&policy, 0, &source, &id(name));
+        query.unwrap().is_configured
+    };
+    assert!(is_configured("a.test") && !is_configured("b.test"));
 }
 
 proptest! {

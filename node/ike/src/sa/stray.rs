@@ -59,8 +59,8 @@ pub fn answer_other_version(bytes: &[u8]) -> Option<Vec<u8>> {
     })
 }
 
-/// INVALID-MAJOR-VERSION in an Informational exchange of ISAKMP (RFC 2408 §3.14, §4.8, §5.2): a peer
-/// that has only IKEv1 cannot read a message of IKEv2. No notification is answered, so two
+/// INVALID-MAJOR-VERSION in an Informational exchange of ISAKMP (RFC 2408 §3.14, §4.8, §5.2): a
+/// peer that has only IKEv1 cannot read a message of IKEv2. No notification is answered, so two
 /// gateways cannot keep each other busy.
 fn refuse_ikev1(request: &Header) -> Option<Vec<u8>> {
     const MAIN_MODE: u8 = 2;
