@@ -415,9 +415,9 @@ impl EstablishedContext<'_, '_> {
         }
     }
 
-    /// Whether request `id` serves only a redirect, replay counter synchronisation or a further CPU,
-    /// and holds up nothing else. Without it we would not have noticed that the peer is away, so it
-    /// must not end the SA (invariant 10).
+    /// Whether request `id` serves only a redirect, replay counter synchronisation or a further
+    /// CPU, and holds up nothing else. Without it we would not have noticed that the peer is away,
+    /// so it must not end the SA (invariant 10).
     pub(super) fn is_optional(&self, id: u32) -> bool {
         let record = &self.record;
         let serves_option = match record.outbound.get(id).map(|p| &p.task) {
