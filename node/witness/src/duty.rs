@@ -1,6 +1,7 @@
 //! What a witness does, and in which order. The simulation runs this on a host of its own making.
 
 use crate::WitnessError;
+use std::time::Instant;
 use tracing::{error, warn};
 
 /// How the watch over a member ended.
@@ -33,12 +34,16 @@ pub fn testify(post: &mut dyn Post) {
     if post.await_end() == Ending::Left {
         return;
     }
+    let died = Instant::now();
     match post.fence() {
         Ok(()) => {
+            let took_us = u64::try_from(died.elapsed().as_micros()).unwrap_or(u64::MAX);
             let told = post.tell();
             warn!(
                 event = "fenced",
-                told, "the member has died: its addresses are silent, and {told} members were told"
+                told,
+                took_us,
+                "the member has died: its addresses are silent, and {told} members were told"
             );
         }
         Err(e) => error!(

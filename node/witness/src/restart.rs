@@ -84,7 +84,8 @@ pub fn supervise(member: impl Fn() -> Command) -> Result<u8, WitnessError> {
         };
         warn!(
             event = "restarting",
-            "the member has ended with {how}: it starts again in {pause:?}"
+            "the member has ended with {how}: it starts again in {} ms",
+            pause.as_millis()
         );
         signals.pause(pause).map_err(cannot("receive signals"))?;
         if signals.is_stopping {

@@ -33,7 +33,8 @@ const TIMED: [&str; 3] = ["cluster_many::", "cluster_takeover::", "cluster_cut::
 const DRILLS_PER_CPU: usize = 4;
 
 /// The longest drills start first, so that they do not delay the end of the run.
-const LONG: [&str; 8] = [
+const LONG: [&str; 9] = [
+    "cluster_witness",
     "ciphers",
     "_for_a_minute",
     "liveness",
