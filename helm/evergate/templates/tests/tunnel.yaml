@@ -16,7 +16,7 @@ annotations:
   image: {{ include "evergate.image" (first .) | quote }}
   imagePullPolicy: {{ (first .).Values.image.pullPolicy }}
   command: {{ concat (list "evergate" "ctl" "--timeout=20") (slice . 2) | toJson }}
-  {{- include "evergate.capable" . | nindent 2 }}
+  {{- include "evergate.capable" (first .) | nindent 2 }}
   resources: {{ toJson (first .).Values.controller.resources }}
   terminationMessagePolicy: FallbackToLogsOnError
   volumeMounts:
