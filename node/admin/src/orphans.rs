@@ -67,6 +67,6 @@ fn exceeds(child: &ChildRecord, local: &[SelectorTemplate], config: &ChildConfig
             allowed.any(|allowed| allowed.contains(ts))
         })
     };
-    !child.mode.is_transport()
-        && !(within(&child.local_ts, local) && within(&child.remote_ts, &config.remote_ts))
+    let is_covered = within(&child.local_ts, local) && within(&child.remote_ts, &config.remote_ts);
+    !(child.mode.is_transport() || is_covered)
 }
