@@ -214,7 +214,8 @@ mod tests {
     #[test]
     fn keys_from_dns_need_an_identity_and_exclude_other_keys() {
         let read = |remote: &str| {
-            let text = format!("[connections.c]\nremote = {{ {remote} }}\n");
+            let text =
+                format!("[connections.c]\nremote = {{ {remote} }}\n[connections.c.children.c]");
             match parse(&text, Path::new(".")) {
                 Ok(config) => config.warnings,
                 Err(problems) => problems,
