@@ -176,7 +176,8 @@ impl Sites {
                 .any(|bytes| bytes.ends_with(&message.bytes(ends)[8..]))
         };
         until(secs(30), &format!("{good:?} arrives on {child}"), || {
-            for message in bad.iter().chain([&good]) {
+            // The kernel reports only the first packet that has no Child SA.
+            for message in [&good].into_iter().chain(bad).chain([&good]) {
                 sender.send_to(&message.bytes(ends), (ends[1], 0))?;
             }
             let mut buffer = [0; 2000];
@@ -213,7 +214,9 @@ impl Sites {
         );
         let mut running = None;
         let mut echoes = |line: &str| {
-            until(secs(60), &format!("{line:?} comes back"), || {
+            writeln!(input, "{line}")?;
+            // On a loaded machine, SCTP measures long round trips and waits for several of them.
+            until(secs(240), &format!("{line:?} comes back"), || {
                 // The client gives up if the server does not listen yet.
                 if running
                     .as_mut()
@@ -222,7 +225,6 @@ impl Sites {
                     ensure!(line == "first path", "the association has ended");
                     running = Some(on(CLIENT.0, &client, "client.log")?);
                 }
-                writeln!(input, "{line}")?;
                 Ok(fs::read_to_string(dir.join("client.log"))?.contains(line))
             })
         };
@@ -245,9 +247,9 @@ impl Sites {
         )?;
         self.carries("ping", true, Icmp(8), &[Icmp(0), Icmp(13)])?;
         self.carries("ping", false, Icmp(0), &[Icmp(8)])?;
-        self.carries("errors", false, IcmpV6(3), &[IcmpV6(4), IcmpV6(128)])?;
         self.carries("mh", true, Mobility(5), &[Mobility(0), Mobility(6)])?;
         self.carries("mh", false, Mobility(6), &[Mobility(5), Mobility(8)])?;
+        self.carries("errors", false, IcmpV6(3), &[IcmpV6(4), IcmpV6(128)])?;
         ensure!(
             self.counted(C1)? == 0,
             "the child for TCP has carried something else"
