@@ -208,6 +208,11 @@ impl Sites {
         let mut input = fs::File::options().read(true).write(true).open(&lines)?;
         // The zeros turn encapsulation in UDP off.
         let _server = on(SERVER.0, "/usr/lib/usrsctp/echo_server 0 0", "server.log")?;
+        until(secs(60), "the server has its raw socket", || {
+            Ok(lab
+                .exec(SERVER.0, &["cat", "/proc/net/raw"])?
+                .contains(":0084 "))
+        })?;
         let client = format!(
             "/usr/lib/usrsctp/client 10.10.2.10 7 0 0 0 <{}",
             lines.display()
@@ -224,6 +229,8 @@ impl Sites {
                 {
                     ensure!(line == "first path", "the association has ended");
                     running = Some(on(CLIENT.0, &client, "client.log")?);
+                    // Its predecessor may have taken the line.
+                    writeln!(input, "{line}")?;
                 }
                 Ok(fs::read_to_string(dir.join("client.log"))?.contains(line))
             })
