@@ -191,9 +191,10 @@ impl Cluster {
         Some(acked)
     }
 
-    /// [`Self::is_leader`] as of a moment ago. Takes no lock of Raft's.
-    pub fn was_leader(&self) -> bool {
-        self.0.office.borrow().leading.is_some()
+    /// The term in which this member led a moment ago, if it did. Takes no lock of Raft's.
+    pub fn led_term(&self) -> Option<u64> {
+        let leading = self.0.office.borrow().leading;
+        leading.map(|vote| vote_parts(&vote).0)
     }
 
     /// [`Self::is_alone`] as of a moment ago. Takes no lock of Raft's.

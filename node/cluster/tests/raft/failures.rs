@@ -63,6 +63,7 @@ async fn a_leader_keeps_its_quorum_lease_and_its_office_while_raft_stands_still(
     }
     take(all[0], 1, 2).await;
     assert_eq!(*cluster.leader().borrow(), elected);
+    assert_eq!(cluster.led_term(), elected.map(|leader| leader.term));
 }
 
 /// Many proposals at once, each of which needs the one before it.

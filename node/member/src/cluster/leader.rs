@@ -149,8 +149,11 @@ fn grant(
         .ok_or(CoordinationError::NotLeader)?;
     // Bound the leader's own leases before granting any to others.
     coordinator.holder().lead(until);
+    // A grantor that is left from an earlier term knows nothing of the leaders in between.
+    let term = coordinator.cluster.led_term();
     let mut leading = coordinator.leading();
-    let leading = leading.as_mut().ok_or(CoordinationError::NotGranting)?;
+    let leading = leading.as_mut().filter(|l| Some(l.term) == term);
+    let leading = leading.ok_or(CoordinationError::NotGranting)?;
     let owner = &request.owner;
     let was_live = leading.grantor.is_live(owner, now());
     let owned = coordinator.owners.of(owner);

@@ -170,7 +170,7 @@ impl Coordinator {
 
     /// Whether this member leads, as far as it knows.
     pub fn leads(&self) -> bool {
-        self.cluster.was_leader()
+        self.cluster.led_term().is_some()
     }
 
     /// Signals that this host's addresses changed, so gateway addresses may need restoring.
