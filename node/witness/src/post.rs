@@ -133,13 +133,14 @@ impl Post for HostPost {
     }
 
     fn fence(&mut self) -> Result<(), WitnessError> {
-        self.trigger.iter().try_for_each(DeadManTrigger::pull)?;
+        let closed = self.trigger.iter().try_for_each(DeadManTrigger::pull);
+        // The addresses go even if that failed: with the tables gone, nothing else silences them.
         // The switch keeps an address silent that cannot be removed, as it does without a witness.
         let removed = self.addresses.set(&[], &self.contacts.addresses);
         for e in removed.map_or_else(|e| vec![e], |changes| changes.errors) {
             warn!(event = "address-failed", "an address of a gateway: {e}");
         }
-        Ok(())
+        closed.map_err(WitnessError::from)
     }
 
     fn tell(&mut self) -> usize {
