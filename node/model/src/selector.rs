@@ -292,6 +292,37 @@ pub fn covers(all: &[TrafficSelector], parts: &[TrafficSelector]) -> bool {
     parts.iter().all(is_covered)
 }
 
+/// Whether narrowed selectors pass message types from one side to the other that the `allowed` ones
+/// do not. Both have the sending side first. A side without types is held to those of the other,
+/// and would escape them by naming types of its own; see [`TrafficSelector::receives`].
+pub fn gains_types(
+    (allowed_from, allowed_to): (&[TrafficSelector], &[TrafficSelector]),
+    (from, to): (&[TrafficSelector], &[TrafficSelector]),
+) -> bool {
+    let gains = |sender: &TrafficSelector, receiver: &TrafficSelector| {
+        let is_pair = receiver.leaves_types_to(sender)
+            && receiver.same_family(sender)
+            && [0, receiver.protocol].contains(&sender.protocol);
+        let Some(types) = sender.types_sent_to(receiver).filter(|_| is_pair) else {
+            return false;
+        };
+        let has_its_hosts = |wide: &&TrafficSelector| {
+            [0, receiver.protocol].contains(&wide.protocol)
+                && wide.start <= receiver.start
+                && receiver.end <= wide.end
+        };
+        let has_the_types = |wide: (u16, u16)| wide.0 <= types.0 && types.1 <= wide.1;
+        let passes_them = |source: &TrafficSelector| {
+            let mut targets = allowed_to.iter().filter(has_its_hosts);
+            targets.any(|target| source.types_sent_to(target).is_some_and(has_the_types))
+        };
+        let mut sources = allowed_from.iter().filter(|wide| wide.contains(sender));
+        !sources.any(passes_them)
+    };
+    from.iter()
+        .any(|sender| to.iter().any(|receiver| gains(sender, receiver)))
+}
+
 /// The intersection of what was offered with what is allowed, without parts that others contain, in
 /// the order of the offer. At most 255 selectors come out.
 pub fn narrow(offered: &[TrafficSelector], allowed: &[TrafficSelector]) -> Vec<TrafficSelector> {

@@ -17,7 +17,7 @@ use crate::{
     policy::{ChildConfig, Connection},
     wire::NotifyType,
 };
-use evergate_model::selector::{SelectorTemplate, TrafficSelector, narrow};
+use evergate_model::selector::{SelectorTemplate, TrafficSelector, gains_types, narrow};
 use std::net::IpAddr;
 
 impl<P> StepContext<'_, '_, P> {
@@ -175,6 +175,20 @@ impl EstablishedContext<'_, '_> {
             .map(|n| n.addr());
         hosts.find(|address| !leased.contains(address) && (self.env.taken)(*address))
     }
+}
+
+/// Whether a child's selectors, as the peer has narrowed them, may make a Child SA: neither side is
+/// empty, and they pass no message type that the child's do not.
+pub(super) fn are_usable(
+    config: &ChildConfig,
+    local: &[TrafficSelector],
+    remote: &[TrafficSelector],
+) -> bool {
+    let ours = resolve(&config.local_ts, &hosts_of(local));
+    let theirs = resolve(&config.remote_ts, &hosts_of(remote));
+    let gains = gains_types((&ours, &theirs), (local, remote))
+        || gains_types((&theirs, &ours), (remote, local));
+    !(local.is_empty() || remote.is_empty() || gains)
 }
 
 /// Resolves selector templates against an end's addresses.

@@ -4,6 +4,7 @@
 use super::{
     Effect, Failure, IkeEvent, Mismatch, aggfrag,
     auth::randomised,
+    authorization::are_usable,
     context::{EstablishedContext, INBOUND_GRACE, Refused, at_most_one, find_notify, only},
     diagnosis::configured_selectors,
     init::nonce,
@@ -192,7 +193,7 @@ impl<'e> EstablishedContext<'_, 'e> {
                 let what = Failure::NotItsOwn(address);
                 failure = Some(Refused::new(NotifyType::TS_UNACCEPTABLE, what));
             }
-            if local_ts.is_empty() || remote_ts.is_empty() {
+            if !are_usable(config, &local_ts, &remote_ts) {
                 continue;
             }
             let Ok(mode) = aggfrag::mode_with(config, request.payloads, mode) else {

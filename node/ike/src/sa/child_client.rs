@@ -5,6 +5,7 @@ use super::{
     Failure, Mismatch, SaCommand, SelectorPair,
     agenda::OVERLAP,
     aggfrag,
+    authorization::are_usable,
     child::{ChildOrigin, ChildParams, child_spi},
     context::{EstablishedContext, at_most_one, find_error, only},
     diagnosis::sides,
@@ -255,6 +256,11 @@ impl EstablishedContext<'_, '_> {
         let (mode, (local_ts, remote_ts)) = self.agreed_mode(&offer, payloads, (ts_i, ts_r))?;
         let mode = aggfrag::agreed(config, &offer, payloads, mode)?;
         let remote_ts = self.accept_selectors(&offer, &local_ts, remote_ts)?;
+        if !are_usable(config, &local_ts, &remote_ts) {
+            return Err(Failure::Invalid(
+                "its selectors name message types that the child does not allow",
+            ));
+        }
         let per_cpu = offer.replaces.is_none() && per_cpu::is_agreed(config, payloads);
         self.check_joins(&offer, per_cpu, (&local_ts, &remote_ts))?;
         let shared = Self::child_secret(chosen.suite.group, offer.key.as_ref(), ke)?;

@@ -152,6 +152,31 @@ fn each_side_names_the_message_types_that_it_sends() {
 }
 
 #[test]
+fn a_side_without_types_gains_none_by_naming_some() {
+    let side = |address: &str, all: &str| -> Vec<TrafficSelector> {
+        let one = |what| ts(&format!("{address}[{what}]"));
+        all.split(' ').map(one).collect()
+    };
+    for (allowed_from, allowed_to, from, to, expected) in [
+        ("any", "icmp/8", "icmp/5", "icmp/8", true),
+        ("any", "icmp/8", "icmp/0-254", "icmp/8", true),
+        ("any", "icmp/8", "icmp/8", "icmp/8", false),
+        ("any", "icmp/8", "icmp", "icmp/8", false),
+        ("any", "icmp/8", "udp/5", "icmp/8", false),
+        ("any", "icmp/8 icmp/0", "icmp/8", "icmp/8 icmp/0", false),
+        ("any", "any", "icmp/8", "icmp/0", false),
+        ("any", "any", "icmp", "icmp/opaque", false),
+        ("icmp/8", "icmp/0", "icmp/8", "icmp/0", false),
+        ("icmp/8", "icmp/opaque", "icmp/8", "icmp/opaque", false),
+    ] {
+        let wide = (side("10.1.0.1", allowed_from), side("10.2.0.1", allowed_to));
+        let got = (side("10.1.0.1", from), side("10.2.0.1", to));
+        let gains = gains_types((&wide.0, &wide.1), (&got.0, &got.1));
+        assert_eq!(gains, expected, "{got:?} within {wide:?}");
+    }
+}
+
+#[test]
 fn dynamic_stands_for_the_addresses() {
     let addresses = ["10.3.0.1".parse().unwrap(), "2001:db8::1".parse().unwrap()];
     assert_eq!(

@@ -178,3 +178,24 @@ fn a_child_for_one_protocol_stands_beside_one_for_the_rest() {
         assert_eq!(settled(&mut pair), ["net", "sctp"]);
     }
 }
+
+#[test]
+fn a_peer_gains_no_message_types_by_narrowing_its_own_side() {
+    let limit = |c: &mut Connection, local: &str, remote: &str| {
+        let child = &mut c.children[0];
+        child.local_ts[0] = format!("{}[{local}]", child.local_ts[0]).parse().unwrap();
+        child.remote_ts[0] = format!("{}[{remote}]", child.remote_ts[0]).parse().unwrap();
+    };
+    for (sent, is_refused) in [("icmp/8", false), ("icmp/5", true)] {
+        for (at_a, at_b) in [
+            ((sent, "icmp/8"), ("icmp/8", "any")),
+            (("icmp/8", "any"), (sent, "icmp/8")),
+        ] {
+            let mut pair = Pair::with(|a| limit(a, at_a.0, at_a.1), |b| limit(b, at_b.0, at_b.1));
+            pair.start();
+            pair.settle();
+            let have_none = [pair.a.plane.is_empty(), pair.b.plane.is_empty()];
+            assert_eq!(have_none, [is_refused; 2], "{at_a:?} to {at_b:?}");
+        }
+    }
+}
