@@ -42,6 +42,9 @@ const CHILDREN: [(&str, &str, &str); 5] = [
     ("mh", "'fd00:10:1::/64[mh/5]'", "'fd00:10:2::/64[mh/6-7]'"),
 ];
 
+/// The selectors of `mh` for the kernel, which cannot tell the types of that protocol apart.
+const ANY_MOBILITY: (&str, &str) = ("'fd00:10:1::/64[mh]'", "'fd00:10:2::/64[mh]'");
+
 /// A message for a raw socket.
 #[derive(Clone, Copy, Debug)]
 enum Message {
@@ -104,6 +107,7 @@ struct Sites {
     gateway: Member,
     peer: Member,
     lab: Lab,
+    plane: Plane,
 }
 
 impl Sites {
@@ -120,11 +124,17 @@ impl Sites {
         let mut ours = theirs.mirrored();
         (ours.plane, theirs.plane) = (plane, Plane::Userspace);
         for (name, client, server) in CHILDREN {
+            let (client, server) = match (plane, name) {
+                (Plane::Kernel, "mh") => ANY_MOBILITY,
+                _ => (client, server),
+            };
             for (c, local, remote) in [(&mut theirs, client, server), (&mut ours, server, client)] {
                 let table = format!("[connections.c1.children.{name}]");
                 c.tables += &format!("{table}\nlocal_ts = [{local}]\nremote_ts = [{remote}]\n");
                 // The first packet of its kind brings the child up.
-                if (name, local) == ("errors", server) || (name, local) == ("ping", client) {
+                let in_user_space = matches!(c.plane, Plane::Userspace);
+                if in_user_space && [("errors", server), ("ping", client)].contains(&(name, local))
+                {
                     c.tables += "start_action = 'trap'\n";
                 }
             }
@@ -134,7 +144,16 @@ impl Sites {
         for child in [C1, "sctp", "udplite", "mh"] {
             peer.initiate(C1, child)?;
         }
-        Ok(Self { gateway, peer, lab })
+        // Only a plane in user space has traps here.
+        if matches!(plane, Plane::Kernel) {
+            peer.initiate(C1, "errors")?;
+        }
+        Ok(Self {
+            gateway,
+            peer,
+            lab,
+            plane,
+        })
     }
 
     /// The packets that the gateway has received and sent on a child.
@@ -254,8 +273,12 @@ impl Sites {
         )?;
         self.carries("ping", true, Icmp(8), &[Icmp(0), Icmp(13)])?;
         self.carries("ping", false, Icmp(0), &[Icmp(8)])?;
-        self.carries("mh", true, Mobility(5), &[Mobility(0), Mobility(6)])?;
-        self.carries("mh", false, Mobility(6), &[Mobility(5), Mobility(8)])?;
+        let (forth, back): (&[Message], &[Message]) = match self.plane {
+            Plane::Userspace => (&[Mobility(0), Mobility(6)], &[Mobility(5), Mobility(8)]),
+            Plane::Kernel => (&[], &[]),
+        };
+        self.carries("mh", true, Mobility(5), forth)?;
+        self.carries("mh", false, Mobility(6), back)?;
         self.carries("errors", false, IcmpV6(3), &[IcmpV6(4), IcmpV6(128)])?;
         ensure!(
             self.counted(C1)? == 0,

@@ -203,8 +203,8 @@ fn pair(
         return Ok(());
     }
     let ports = match has_message_types(protocol) {
-        true if direction == PolicyDirection::Out => types(protocol, ours, theirs),
-        true => types(protocol, theirs, ours),
+        true if direction == PolicyDirection::Out => types(protocol, ours, theirs)?,
+        true => types(protocol, theirs, ours)?,
         false => {
             let theirs = ports(theirs)?;
             let both = ports(ours)?.into_iter();
@@ -283,21 +283,22 @@ fn blocks(start: u16, end: u16) -> Vec<MaskedPort> {
 const OPAQUE: PlaneError =
     PlaneError::Unsupported("the kernel has no policies for packets without visible ports");
 
+/// The error for types of the Mobility Header. The kernel takes policies for them, but they do not
+/// match the packets that it forwards.
+const MOBILITY_TYPES: PlaneError =
+    PlaneError::Unsupported("the kernel cannot select by the type of a Mobility Header");
+
 /// The message types and codes that may go from one side to the other (RFC 4301 §4.4.1.3).
 fn types(
     protocol: u8,
     from: &TrafficSelector,
     to: &TrafficSelector,
-) -> Vec<(MaskedPort, MaskedPort)> {
-    let Some((mut first, mut last)) = from.types_sent_to(to) else {
-        return Vec::new();
+) -> Result<Vec<(MaskedPort, MaskedPort)>, PlaneError> {
+    let Some((first, last)) = from.types_sent_to(to) else {
+        return Ok(Vec::new());
     };
-    if protocol == MOBILITY {
-        // It has no code: a type is in the range if its code 0 is.
-        let Some(whole) = first.checked_next_multiple_of(0x100) else {
-            return Vec::new();
-        };
-        (first, last) = (whole, last | 0xff);
+    if protocol == MOBILITY && (first, last) != (0, u16::MAX) {
+        return Err(MOBILITY_TYPES);
     }
     let split = |block: MaskedPort| {
         let ([kind, code], [of_kind, of_code]) =
@@ -307,7 +308,7 @@ fn types(
             MaskedPort::byte(code, of_code),
         )
     };
-    blocks(first, last).into_iter().map(split).collect()
+    Ok(blocks(first, last).into_iter().map(split).collect())
 }
 
 #[cfg(test)]

@@ -124,7 +124,7 @@ fn policies_pass_the_message_types_that_user_space_does() {
         (0xff01, 0xff09),
     ];
     let is = |port: MaskedPort, value: u8| (u16::from(value) ^ port.value) & port.mask == 0;
-    for (protocol, codes) in [(1, &[0, 3, 4, 255][..]), (MOBILITY, &[0][..])] {
+    for (protocol, codes) in [(1, [0, 3, 4, 255]), (58, [0, 1, 4, 255])] {
         let all = ranges.map(|(first, last)| with_ports(protocol, first, last));
         for (from, to) in all.iter().flat_map(|a| all.iter().map(move |b| (*a, *b))) {
             let sent = super::flows(&[from], &[to], PolicyDirection::Out).unwrap();
@@ -185,4 +185,14 @@ fn narrower_flows_go_first() {
     assert!(wide < PolicyFlow::everything(true).priority());
     assert!(PolicyFlow::everything(false).priority() < LOWEST_PRIORITY);
     assert!(host.priority() < 1 << 15);
+}
+
+#[test]
+fn the_mobility_header_is_selected_whole_or_not_at_all() {
+    let flows = |first, last| {
+        let selectors = [with_ports(MOBILITY, first, last)];
+        super::flows(&selectors, &selectors, PolicyDirection::Out)
+    };
+    assert_eq!(flows(0, u16::MAX).unwrap().len(), 1);
+    assert!(matches!(flows(0, 0x05ff), Err(PlaneError::Unsupported(_))));
 }
