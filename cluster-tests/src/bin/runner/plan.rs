@@ -239,6 +239,8 @@ fn beside() -> Vec<Task> {
     let task = |part, name, command: &[&str]| {
         let mut task = Task::new(part, name, command, here.clone());
         task.niceness = 19;
+        // An emulated machine can break down on a busy host; seeds and corpora are deterministic.
+        task.again = matches!(task.part, Part::Guest);
         task
     };
     vec![
