@@ -21,7 +21,7 @@ pub enum Esp {
     /// This machine's strongSwan with kernel ESP, which is plain unless there is a NAT. If the
     /// kernel lacks ESP, these drills need `cluster-tests/guest`.
     Kernel,
-    /// strongSwan 6.1 with kernel ESP, for drills that run in `cluster-tests/newer-kernel`.
+    /// strongSwan 6.1 with kernel ESP, for drills that run on `cluster-tests/newer-kernel`.
     NewerKernel,
 }
 

@@ -1,5 +1,5 @@
-//! strongSwan 6.1 on a kernel that is newer than that of Debian 12. `cluster-tests/run` leaves
-//! these drills to `cluster-tests/newer-kernel`.
+//! strongSwan 6.1 on a kernel that is newer than that of Debian 12. `cluster-tests/newer-kernel`
+//! makes it.
 
 use crate::establish::both_families;
 use crate::iptfs::has_mode;
@@ -55,7 +55,7 @@ fn kernel_packs(duo: &Duo, size: &str, expected: std::cmp::Ordering) -> Result<(
 }
 
 #[test]
-#[ignore = "needs a kernel with IP-TFS: runs in cluster-tests/newer-kernel"]
+#[ignore = "needs a kernel with IP-TFS: runs in the guest"]
 fn iptfs_with_linux() -> Result<()> {
     let mut setup = Setup::new(V4).both(|c| c.mode = "iptfs");
     setup.esp = Esp::NewerKernel;

@@ -182,7 +182,7 @@ fn ping_from_each_cpu(lab: &Lab) -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs Linux 6.13: runs in cluster-tests/newer-kernel"]
+#[ignore = "needs Linux 6.13: runs in the guest"]
 fn newer_kernels_send_on_the_sa_of_each_cpu() -> Result<()> {
     let mut setup = Setup::new(V4).both(|c| (c.per_cpu_sas, c.plane) = ("yes", Plane::Kernel));
     setup.esp = Esp::NewerKernel;
@@ -210,7 +210,7 @@ fn newer_kernels_send_on_the_sa_of_each_cpu() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs Linux 6.13: runs in cluster-tests/newer-kernel"]
+#[ignore = "needs Linux 6.13: runs in the guest"]
 fn newer_kernels_may_send_each_sa_from_its_own_port() -> Result<()> {
     let mut setup = Setup::new(V4).both(|c| (c.per_cpu_sas, c.encap) = ("encap", true));
     setup.esp = Esp::NewerKernel;

@@ -1,10 +1,10 @@
-//! Drills that need a kernel with ESP, VLANs or bonds: all of them in one boot of
-//! `cluster-tests/guest`.
+//! Drills that need a kernel with ESP, VLANs or bonds: one boot of `cluster-tests/guest` for
+//! each of two kernels.
 
 use crate::play;
 use crate::task::{Outcome, Part, Played, Task, logs};
 use anyhow::{Context, ensure};
-use evergate_cluster_tests::Result;
+use evergate_cluster_tests::{Result, process::run};
 use std::fs::{self, File, OpenOptions};
 use std::io::Write;
 use std::path::Path;
@@ -17,12 +17,35 @@ pub(crate) const PLAY: &str = "--play";
 /// Number of concurrent drills. Each spends most of its time waiting for processes to start.
 const LANES: usize = 3;
 
+/// The task that tests the guest. It runs on the host.
+pub(crate) const SELF_CHECK: &str = "the guest itself";
+
+/// Tells `cluster-tests/guest` to boot another kernel.
+const OTHER_KERNEL: &str = "EVERGATE_GUEST_KERNEL";
+
+/// The kernel of a guest.
+#[derive(Clone, Copy)]
+enum Kernel {
+    /// That of Debian 12.
+    Stable,
+    /// The one from `cluster-tests/newer-kernel`, for drills with `newer_kernel` in their name.
+    Newer,
+}
+
 /// Runs tasks in the guest. A task with no reported result has failed.
 pub(crate) fn play(tasks: &[Task]) -> Vec<Played> {
+    let all = tasks.iter().cloned();
+    let (newer, stable): (Vec<_>, Vec<_>) = all.partition(|t| t.name.contains("newer_kernel"));
+    let mut played = play_on(Kernel::Stable, &stable);
+    played.extend(play_on(Kernel::Newer, &newer));
+    played
+}
+
+fn play_on(kernel: Kernel, tasks: &[Task]) -> Vec<Played> {
     if tasks.is_empty() {
         return Vec::new();
     }
-    let (told, why) = match boot(tasks) {
+    let (told, why) = match boot(kernel, tasks) {
         Ok(told) => (told, "the guest ended before it".to_owned()),
         Err(error) => (Vec::new(), format!("{error:#}")),
     };
@@ -40,14 +63,25 @@ pub(crate) fn play(tasks: &[Task]) -> Vec<Played> {
     played.inspect(play::say).collect()
 }
 
-fn boot(tasks: &[Task]) -> Result<Vec<Played>> {
+/// Makes the newer kernel unless it is there, and returns its directory.
+fn newer_kernel() -> Result<String> {
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/newer-kernel");
+    let told = run(&[script])?;
+    Ok(told.lines().last().context(script)?.to_owned())
+}
+
+fn boot(kernel: Kernel, tasks: &[Task]) -> Result<Vec<Played>> {
     let logs = logs();
     fs::create_dir_all(&logs)?;
     let logs = logs.canonicalize()?;
     let (list, results) = (logs.join("guest.tasks"), logs.join("guest.results"));
     fs::write(&list, serde_json::to_vec(tasks)?)?;
     File::create(&results)?;
-    let log = File::create(logs.join("guest.log"))?;
+    let (name, directory) = match kernel {
+        Kernel::Stable => ("guest.log", None),
+        Kernel::Newer => ("guest-newer.log", Some(newer_kernel()?)),
+    };
+    let log = File::create(logs.join(name))?;
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/guest");
     let status = Command::new("setpriv")
         .args(["--pdeathsig", "TERM", script, "-t", "3600", "-w"])
@@ -55,6 +89,7 @@ fn boot(tasks: &[Task]) -> Result<Vec<Played>> {
         .arg(std::env::current_exe()?)
         .arg(PLAY)
         .args([&list, &results])
+        .envs(directory.map(|directory| (OTHER_KERNEL, directory)))
         .stdin(Stdio::null())
         .stdout(log.try_clone()?)
         .stderr(log)
@@ -63,7 +98,7 @@ fn boot(tasks: &[Task]) -> Result<Vec<Played>> {
     let told = read(&results)?;
     ensure!(
         status.success() || !told.is_empty(),
-        "the guest: {status}, see guest.log"
+        "the guest: {status}, see {name}"
     );
     Ok(told)
 }
@@ -82,7 +117,9 @@ pub(crate) fn play_here(tasks: &Path, results: &Path) -> Result<()> {
     let tasks: Vec<Task> = serde_json::from_slice(&fs::read(tasks)?)?;
     ensure!(tasks.iter().all(|t| t.part == Part::Guest), "other tasks");
     let file = OpenOptions::new().append(true).open(results)?;
-    play::play(tasks, LANES, |played| {
+    // The drills for the newer kernel place their traffic on both CPUs.
+    let lanes = std::env::var_os(OTHER_KERNEL).map_or(LANES, |_| 1);
+    play::play(tasks, lanes, |played| {
         // The host treats a missing result as a failure.
         let line = serde_json::to_string(played).unwrap_or_default() + "\n";
         let _ = (&file).write_all(line.as_bytes());

@@ -125,9 +125,6 @@ impl Plan {
         plan.timed.extend(demo);
         plan.drills.extend(others);
         plan.guest.retain(|task| !task.name.starts_with(PLANTED));
-        // They are left to `cluster-tests/newer-kernel`.
-        plan.guest
-            .retain(|task| !task.name.contains("newer_kernel"));
         plan.drills.sort_by_key(|task| rank(&LONG, &task.name));
         if all {
             // Some of these run until a timeout.
@@ -250,11 +247,7 @@ fn beside() -> Vec<Task> {
             &["./simulate", "--plants"],
         ),
         task(Part::Simulation, "200 seeds", &["./simulate", "--strict"]),
-        task(
-            Part::Guest,
-            "the guest itself",
-            &["./guest", "--self-check"],
-        ),
+        task(Part::Guest, guest::SELF_CHECK, &["./guest", "--self-check"]),
         task(Part::Fuzzing, "all targets", &["fuzz/run"]),
     ]
 }

@@ -51,7 +51,7 @@ pub(crate) fn again(played: &mut [Played]) {
             }
             task.niceness = 0;
             let mut second = match task.part {
-                Part::Guest => guest::play(&[task]),
+                Part::Guest if task.name != guest::SELF_CHECK => guest::play(&[task]),
                 _ => play(vec![task], 1, say),
             };
             if let Some(second) = second.pop() {
