@@ -157,6 +157,16 @@ pub(crate) fn listens(n: usize) -> String {
 /// The file with the token of a member that joins.
 pub(crate) const TOKEN: &str = "token";
 
+const USUAL_TIMERS: &str = "lease = '1100ms'\nrenew = '120ms'\nheartbeat = '60ms'\n\
+                            election_min = '180ms'\nelection_max = '300ms'\n";
+
+/// A member's configuration after an operator has perhaps changed its lease, and so all its timers.
+pub(crate) fn with_any_lease(text: &str, random: &mut Random) -> String {
+    let timers = [USUAL_TIMERS, "lease = '600ms'\n", "lease = '2s'\n"];
+    let chosen: &&str = random.pick(&timers);
+    text.replace(USUAL_TIMERS, chosen)
+}
+
 /// Renders a member's configuration. The first `count` members form the cluster; later ones join
 /// it.
 pub(crate) fn member(
@@ -169,7 +179,7 @@ pub(crate) fn member(
     let mut out = format!(
         "[member]\nname = 'm{n}'\nworkers = 2\nstate_dir = '{}'\n\
          [cluster]\nlisten = '{}'\nca = 'ca.pem'\ncert = 'm.pem'\nkey = 'm.key'\n\
-         lease = '1100ms'\nrenew = '120ms'\nheartbeat = '60ms'\nelection_min = '180ms'\nelection_max = '300ms'\n",
+         {USUAL_TIMERS}",
         directory.display(),
         listens(n)
     );

@@ -3,7 +3,7 @@
 use crate::{
     checks::violated,
     conductor::{self, MICRO, Pid},
-    config::TOKEN,
+    config::{self, TOKEN},
     network::HostId,
     plane::Plane,
     script::Act,
@@ -74,6 +74,8 @@ pub(crate) struct Host {
     /// Its cluster listen address; empty if it has none.
     pub(crate) listens: String,
     pub(crate) text: String,
+    /// Whether each of its processes may have another lease.
+    pub(crate) changes_lease: bool,
     pub(crate) directory: PathBuf,
     pub(crate) credentials: Option<TlsCredentials>,
     pub(crate) disk: Disk,
@@ -132,6 +134,10 @@ impl Host {
         };
         let (text, directory, name) =
             (this.text.clone(), this.directory.clone(), this.name.clone());
+        let text = match this.changes_lease {
+            true => config::with_any_lease(&text, &mut scene.random),
+            false => text,
+        };
         drop(scene);
         trace::name(process, &name);
         say!("{name} starts");

@@ -98,6 +98,7 @@ fn begin(
     let peers: Vec<Peer> = (1..=u8::try_from(random.range(2, 4))?)
         .map(|n| Peer::draw(n, &gateways, random))
         .collect();
+    let changes_lease = random.one_in(3);
     let authority = pki::authority()?;
     let mut hosts = Vec::new();
     for n in 1..=members {
@@ -112,6 +113,7 @@ fn begin(
             },
             listens: config::listens(n),
             is_member: true,
+            changes_lease,
             credentials: Some(TlsCredentials {
                 crl: None,
                 authority: authority.certificate.clone().into_bytes(),
@@ -181,6 +183,7 @@ fn host(name: String, directory: PathBuf, random: &mut Random) -> Host {
         deadly_append: None,
         damaged: false,
         disk_delay: 0,
+        changes_lease: false,
         part: HostMembership::In,
         asked: 0,
     }

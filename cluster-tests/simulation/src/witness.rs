@@ -35,10 +35,13 @@ enum Fate {
     CutOff,
     /// Somebody repeats its certificate seconds later.
     Replayed,
+    /// It takes the member's next process, which has the same process ID, for its own. The real one
+    /// has descriptors and cannot, but nothing may rest on that.
+    ReusedPid,
 }
 
 /// Each fate, with its name in the summary.
-const FATES: [(Fate, &str); 9] = [
+const FATES: [(Fate, &str); 10] = [
     (Fate::Prompt, "prompt witness"),
     (Fate::Absent, "no witness"),
     (Fate::Starting, "starting witness"),
@@ -48,6 +51,7 @@ const FATES: [(Fate, &str); 9] = [
     (Fate::Late, "late certificate"),
     (Fate::CutOff, "witness cut off"),
     (Fate::Replayed, "replayed certificate"),
+    (Fate::ReusedPid, "reused process ID"),
 ];
 
 /// Runs the witness of a process that has just died, as a process of its own.
@@ -101,6 +105,18 @@ impl SimulatedPost {
         world().scene().hosts[self.host].is_switch_held = false;
     }
 
+    /// Waits for the death of the host's next process, for ten seconds at most.
+    fn outlives_next_process(&self) -> bool {
+        self.let_go();
+        let mut next = None;
+        (0..2000).any(|_| {
+            conductor::sleep_until(conductor::now() + 5 * MILLI);
+            let host = &world().scene().hosts[self.host];
+            next = next.or(host.process);
+            next.is_some() && host.process.is_none()
+        })
+    }
+
     /// The cluster addresses of the members that it reaches.
     fn contacts(&self) -> Vec<String> {
         let mut scene = world().scene();
@@ -132,6 +148,9 @@ impl SimulatedPost {
 impl Post for SimulatedPost {
     fn await_end(&mut self) -> Ending {
         self.dies_if(Fate::Absent);
+        if self.fate == Fate::ReusedPid && !self.outlives_next_process() {
+            return Ending::Left;
+        }
         self.delay(Fate::Starting);
         Ending::Died
     }
@@ -142,7 +161,10 @@ impl Post for SimulatedPost {
         let guarded = world().scene().hosts[self.host].guarded.clone();
         let silent: Vec<_> = guarded.into_iter().map(|a| (a, Duration::ZERO)).collect();
         world().allow(self.host, &silent);
-        self.let_go();
+        // By then the switch belongs to the witness of the next process.
+        if self.fate != Fate::ReusedPid {
+            self.let_go();
+        }
         self.dies_if(Fate::DiesUnheard);
         Ok(())
     }

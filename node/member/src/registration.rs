@@ -8,7 +8,7 @@ use evergate_dataplane::DataPlane;
 use evergate_gateway::{clock::SystemEntropy, log::Log};
 use evergate_ike::env::Entropy;
 use evergate_model::GatewayId;
-use evergate_state::{Command, MemberPlacement, Outcome, Owner};
+use evergate_state::{Command, LeaseTerms, MemberPlacement, Outcome, Owner};
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
@@ -50,9 +50,16 @@ pub(crate) async fn commit_all(
 pub(crate) async fn register(
     replica: &Replica,
     member: &str,
+    terms: LeaseTerms,
 ) -> anyhow::Result<(Owner, DeathCertificate)> {
     let (me, certificate) = new_process(member);
-    let registered = commit_all(replica, registration(replica, &me).into()).await;
+    let mut commands = Vec::from(registration(replica, &me));
+    commands.push(Command::DeclareLeaseTerms {
+        member: me.member.clone(),
+        incarnation: me.incarnation,
+        terms,
+    });
+    let registered = commit_all(replica, commands).await;
     registered.context("cannot register this process")?;
     Ok((me, certificate))
 }

@@ -223,7 +223,7 @@ async fn join_cluster(
     })?;
     let (me, timing) = match &config.cluster {
         Some(cluster) => {
-            let (me, certificate) = register(&replica, &member.name).await?;
+            let (me, certificate) = register(&replica, &member.name, cluster.lease.terms()).await?;
             machine.entrust(certificate);
             (me, cluster.lease)
         }

@@ -41,6 +41,17 @@ impl Pledge {
         self.until
     }
 
+    /// How long a pledge of this member lasts.
+    pub fn lasts(&self) -> Duration {
+        self.lasts
+    }
+
+    /// From when a leader may count the pledge of a member that was asked at `sent`, if it lasts
+    /// for `theirs`. A leader reckons with its own duration, so a shorter one is backdated.
+    pub fn counts_from(&self, sent: Instant, theirs: Duration) -> Option<Instant> {
+        sent.checked_sub(self.lasts.saturating_sub(theirs))
+    }
+
     /// Whether the member must not vote.
     pub fn binds(&self, now: Instant) -> bool {
         self.until.is_some_and(|until| now < until)
@@ -107,6 +118,13 @@ mod tests {
         pledge.close_ballot(Some(6));
         assert_eq!(pledge.give(5, at(200)), None);
         assert!(pledge.give(6, at(200)).is_some() && pledge.is_past(5));
+    }
+
+    #[test]
+    fn the_pledge_of_another_member_is_relied_on_no_longer_than_it_lasts() {
+        let (pledge, at) = in_term_5();
+        let from = |theirs| pledge.counts_from(at(500), Duration::from_millis(theirs));
+        assert_eq!([40, 100, 900].map(from), [440, 500, 500].map(at).map(Some));
     }
 
     #[test]

@@ -164,6 +164,7 @@ impl State {
             | Command::ReportLoad { .. }
             | Command::ReportSilentServers { .. }
             | Command::ReportAddresses { .. }
+            | Command::DeclareLeaseTerms { .. }
             | Command::SetDraining { .. }
             | Command::Invite { .. }
             | Command::Admit { .. }
@@ -215,6 +216,11 @@ impl State {
                 incarnation,
                 addresses,
             } => self.record_addresses(member, *incarnation, addresses),
+            Command::DeclareLeaseTerms {
+                member,
+                incarnation,
+                terms,
+            } => self.declare_lease_terms(member, *incarnation, *terms),
             Command::SetDraining { member, draining } => self.set_draining(member, *draining),
             Command::Invite { member, enrolment } => self.invite(member, enrolment),
             Command::Admit {

@@ -8,6 +8,7 @@ use crate::enrolment::{Enrolment, MemberPlacement};
 use crate::events::{Alert, Event};
 use crate::format_version::FormatVersion;
 use crate::keys::MemberKeys;
+use crate::lease_terms::LeaseTerms;
 use crate::load::MemberLoad;
 use crate::logins::{LoginAttempt, LoginScope};
 use crate::secrets::SecretPurpose;
@@ -319,6 +320,15 @@ pub enum Command {
         incarnation: u128,
         /// All of them.
         addresses: BTreeSet<IpAddr>,
+    },
+    /// Declares how long the leases of a process last, in the entry that registers it.
+    DeclareLeaseTerms {
+        /// The member's name.
+        member: String,
+        /// Its process, which must be the one that is registered.
+        incarnation: u128,
+        /// The durations.
+        terms: LeaseTerms,
     },
     /// Reports what has happened in a process (coalesced, advisory).
     ReportEvents(Vec<Arc<Event>>),

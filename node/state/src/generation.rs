@@ -1,6 +1,9 @@
 //! The state that a cluster passes to its next generation.
 
-use crate::state::{Body, GatewayOwnership, State};
+use crate::{
+    lease_terms::LeaseTerms,
+    state::{Body, GatewayOwnership, State},
+};
 
 impl State {
     /// The initial state of the next generation: the policy with its secrets, the virtual gateways,
@@ -15,6 +18,7 @@ impl State {
                 epoch: gateway.epoch,
                 owner: None,
                 taken_over: None,
+                terms: LeaseTerms::default(),
             };
             (*id, inherited)
         };

@@ -5,6 +5,7 @@ use crate::{
     command::{Outcome, Refusal},
     events::{Event, EventKind},
     format_version::FormatVersion,
+    lease_terms::LeaseTerms,
     limits::{MAX_EPOCH, MAX_FORMER_INCARNATIONS, MAX_GATEWAYS, MAX_MEMBERS},
     load::MemberLoad,
     state::{GatewayOwnership, Owner, RegisteredMember, State},
@@ -27,6 +28,7 @@ impl State {
                 load: MemberLoad::default(),
                 silent_servers: Vec::new(),
                 addresses: Default::default(),
+                terms: LeaseTerms::default(),
             };
             self.body.members.insert(name.to_owned(), member);
             self.note_member(EventKind::MemberJoined, name, "has joined the cluster");
@@ -44,6 +46,7 @@ impl State {
         member.former.push(member.incarnation);
         member.incarnation = incarnation;
         member.load = MemberLoad::default();
+        member.terms = LeaseTerms::default();
         // Another version of the program may run now.
         member.format_version = FormatVersion::FIRST;
         self.note_member(EventKind::MemberRestarted, name, "runs in a new process");
@@ -91,7 +94,7 @@ impl State {
         expected: u32,
         by_leader: bool,
     ) -> Result<Outcome, Refusal> {
-        self.current(member, incarnation)?;
+        let terms = self.current(member, incarnation)?.terms;
         let current = self.epoch(gateway);
         if current != expected {
             return Err(Refusal::StaleEpoch {
@@ -137,6 +140,7 @@ impl State {
                 epoch,
                 owner,
                 taken_over,
+                terms,
             },
         );
         let reservations = self.body.reservations.values_mut();

@@ -12,6 +12,7 @@ use crate::{
     index::SaIndex,
     keys::ClusterKeyState,
     lease::{Lease, Leases},
+    lease_terms::LeaseTerms,
     load::MemberLoad,
     logins::LoginLimits,
     reservation::Reservation,
@@ -46,6 +47,8 @@ pub struct GatewayOwnership {
     /// When it was last taken from a process that had not given it up, and so had not reported its
     /// final replay edges.
     pub taken_over: Option<UnixMillis>,
+    /// What its owner has declared about its leases.
+    pub(crate) terms: LeaseTerms,
 }
 
 /// One process of one member.
@@ -77,6 +80,8 @@ pub struct RegisteredMember {
     pub silent_servers: Vec<String>,
     /// The addresses of its host, without those of virtual gateways.
     pub addresses: BTreeSet<IpAddr>,
+    /// What its process has declared about its leases.
+    pub(crate) terms: LeaseTerms,
 }
 
 /// The replicated state. Members that applied the same entries have equal states, and equal

@@ -260,10 +260,10 @@ fn leases(facts: &ClusterFacts, found: &mut FindingList) {
             .examined()
             .map(|(name, r)| format!("{name} {} ms", r.lease_ms));
         let text = format!(
-            "members have different leases ({}): after a failure, two of them may answer for one address",
+            "members have different leases ({}): a takeover may wait for the longest, and an election may outlast the shortest",
             each.collect::<Vec<_>>().join(", ")
         );
-        found.add(Severity::Error, "", Subject::Lease, text);
+        found.add(Severity::Warning, "", Subject::Lease, text);
     }
     for (name, report) in facts.examined() {
         let Some(remaining) = report.remaining_ms else {

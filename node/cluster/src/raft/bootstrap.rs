@@ -350,7 +350,7 @@ async fn start_raft(
 pub(super) async fn start_when_safe(
     config: &RaftConfig,
     plan: &StartPlan,
-    log: &LogStore,
+    (log, identity): (&LogStore, &StoredIdentity),
     machine: StateMachine,
     peers: Option<MemberClients>,
     shared: &ReplicaContext,
@@ -361,8 +361,12 @@ pub(super) async fn start_when_safe(
     let alone = is_alone(config, plan.node, &stored)?;
     if plan.mode == StartMode::Restart && !alone {
         // Raft forgets its leader lease across a restart, so it must not vote until that lease
-        // would have expired.
-        time::sleep(config.timing.election_max).await;
+        // would have expired. The last process may have had another timing.
+        time::sleep(identity.pledge).await;
+    }
+    if peers.is_some() {
+        let noted = log.set_pledge(config.timing.election_max).await;
+        noted.map_err(|e| JoinError::System("log", e))?;
     }
     if !alone {
         log.forget_leadership(plan.node);

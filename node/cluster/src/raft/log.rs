@@ -23,6 +23,7 @@ use std::{
     path::PathBuf,
     sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc},
     thread,
+    time::Duration,
 };
 use tokio::sync::oneshot;
 
@@ -99,6 +100,8 @@ pub struct StoredIdentity {
     pub generation: Generation,
     /// A later generation that has begun.
     pub superseded: Option<Generation>,
+    /// For how long after its end the last process may have promised not to vote.
+    pub pledge: Duration,
 }
 
 /// The result of [`LogStore::open`].
@@ -240,6 +243,7 @@ impl LogStore {
             purged: memory.purged.map(|id| id.index),
             generation: meta.generation,
             superseded: meta.superseded,
+            pledge: Duration::from_millis(meta.pledge_ms),
         };
         let (writer, ops) = mpsc::channel();
         let work = RaftLogWriter {
@@ -276,6 +280,12 @@ impl LogStore {
     /// Persists the node ID.
     pub async fn set_node_id(&self, node: NodeId) -> io::Result<()> {
         self.ask(|done| Op::SetNodeId(node, done)).await
+    }
+
+    /// Persists for how long this process promises not to vote, before it first does.
+    pub(crate) async fn set_pledge(&self, lasts: Duration) -> io::Result<()> {
+        let ms = u64::try_from(lasts.as_micros().div_ceil(1000)).unwrap_or(u64::MAX);
+        self.ask(|done| Op::SetPledge(ms, done)).await
     }
 
     /// Persists the cluster generation.

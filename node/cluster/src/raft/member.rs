@@ -228,7 +228,8 @@ async fn initialize(
             .await?;
     }
     known.update(member_list);
-    let raft = start_when_safe(&config, &plan, &log, machine, peers.clone(), shared).await?;
+    let stored = (&log, &identity);
+    let raft = start_when_safe(&config, &plan, stored, machine, peers.clone(), shared).await?;
     running.send_replace(Some(raft.clone()));
     // Kept alive as long as the tasks are.
     tasks.spawn(async move { running.closed().await });

@@ -97,14 +97,12 @@ impl Pulses {
         self.pledge().binds(Instant::now())
     }
 
-    /// Takes a leader's pulse, and returns whether this member has pledged.
-    pub(crate) fn answer(&self, pulse: Pulse) -> bool {
+    /// Takes a leader's pulse, and returns for how long this member has pledged, if it has.
+    pub(crate) fn answer(&self, pulse: Pulse) -> Option<Duration> {
         let (term, ..) = vote_parts(&pulse.vote);
-        let until = self.pledge().give(term, Instant::now());
-        if let Some(until) = until {
-            self.0.last.send_replace(Some((pulse, until)));
-        }
-        until.is_some()
+        let until = self.pledge().give(term, Instant::now())?;
+        self.0.last.send_replace(Some((pulse, until)));
+        Some(self.pledge().lasts())
     }
 
     /// Lets a request for a vote in this term through to Raft, unless this member is bound. A
@@ -233,8 +231,10 @@ impl<'a> Term<'a> {
         loop {
             beat.tick().await;
             let sent = Instant::now();
-            if self.is_worth_keeping(sent) && stream.send(&self.pulse_for(id, sent)).await? {
-                self.peers.acks().answered(id, &self.vote, sent);
+            if self.is_worth_keeping(sent)
+                && let Some(lasts) = stream.send(&self.pulse_for(id, sent)).await?
+            {
+                self.peers.pledged(id, &self.vote, sent, lasts);
             }
         }
     }

@@ -34,6 +34,8 @@ pub(super) enum Op {
     /// Everything up to this one, by term and index, is in a snapshot.
     Purge((u64, u64), Done),
     SetNodeId(NodeId, Done),
+    /// For how many milliseconds this process promises not to vote.
+    SetPledge(u64, Done),
     /// The generation of the cluster.
     SetGeneration(Generation, Done),
     /// A later generation has begun.
@@ -101,6 +103,7 @@ impl RaftLogWriter {
                 }
                 Op::Vote(vote, done) => (self.set(|m| m.vote = Some(vote)), done),
                 Op::SetNodeId(node, done) => (self.set(|m| m.node = node), done),
+                Op::SetPledge(ms, done) => (self.set(|m| m.pledge_ms = ms), done),
                 Op::SetGeneration(to, done) => (self.set(|m| m.generation = to), done),
                 Op::Supersede(by, done) => (self.set(|m| m.superseded = Some(by)), done),
                 Op::Truncate(from, done) => (self.guarded(|s| s.truncate(from)), done),

@@ -284,7 +284,7 @@ async fn doctor(client: &mut Client, arguments: &CtlArgs) -> Result<String, Stat
     });
     text.extend(told.lease.map(|l| {
         format!(
-            "recommended: lease = \"{}ms\" (it is {} ms); in {} min, renewals were at most {} ms late, at {}\nto change it, stop all members first: they must never run with different leases\n",
+            "recommended: lease = \"{}ms\" (it is {} ms); in {} min, renewals were at most {} ms late, at {}\n",
             l.recommended_ms, l.lease_ms, l.observed_seconds / 60, l.longest_delay_ms, l.member
         )
     }));

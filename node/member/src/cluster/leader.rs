@@ -276,7 +276,7 @@ pub(super) async fn run(context: MemberContext, stop: CancellationToken) {
         if known != Some(term) {
             let since = waiting.take().filter(|(of, _)| *of == term);
             let since = since.map_or_else(now, |(_, since)| since);
-            if !elected(&coordinator, term, since).await {
+            if !elected(&replica, &coordinator, term, since).await {
                 waiting = Some((term, since));
                 continue;
             }
@@ -289,7 +289,7 @@ pub(super) async fn run(context: MemberContext, stop: CancellationToken) {
 
 /// Starts leading once all previously committed entries are applied. Returns false if that is not
 /// confirmed yet. This member was elected before `since`, and has granted nothing since.
-async fn elected(coordinator: &Coordinator, term: u64, since: BootTime) -> bool {
+async fn elected(replica: &Replica, coordinator: &Coordinator, term: u64, since: BootTime) -> bool {
     let applied = timeout(
         coordinator.timing.election_timeout_max,
         coordinator.cluster.barrier(),
@@ -307,11 +307,14 @@ async fn elected(coordinator: &Coordinator, term: u64, since: BootTime) -> bool 
         former = former.as_ref().map(|f| f.member.as_str()),
         "this member is now the leader"
     );
-    let me = coordinator.me.clone();
+    let (me, owners) = (
+        coordinator.me.clone(),
+        replica.read(State::longest_lease_terms),
+    );
     *coordinator.leading() = Some(LeaderState {
         term,
         since,
-        grantor: Grantor::new(coordinator.timing, term, me, former, since),
+        grantor: Grantor::new(coordinator.timing, term, me, former, owners, since),
         moving: BTreeMap::new(),
         assigning: BTreeSet::new(),
         leaving: BTreeSet::new(),

@@ -2,7 +2,7 @@
 
 use super::{BootTime, Grant, LeaseTiming, RenewalRequest};
 use evergate_model::GatewayId;
-use evergate_state::Owner;
+use evergate_state::{LeaseTerms, Owner};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Why nothing was granted.
@@ -40,19 +40,21 @@ pub struct Grantor {
 
 impl Grantor {
     /// A leader that was elected before `now`. `former` comes from
-    /// [`Holder::former_leader`](super::Holder::former_leader).
+    /// [`Holder::former_leader`](super::Holder::former_leader), and `owners` from
+    /// [`State::longest_lease_terms`](evergate_state::State::longest_lease_terms).
     pub fn new(
         timing: LeaseTiming,
         term: u64,
         me: Owner,
         former: Option<Owner>,
+        owners: LeaseTerms,
         now: BootTime,
     ) -> Self {
         Self {
-            inherited: now.after(timing.with_drift(timing.grant)),
+            inherited: now.after(timing.with_drift(owners.grant)),
             former: former
                 .filter(|f| *f != me)
-                .map(|f| (f, now.after(timing.with_drift(timing.overlap())))),
+                .map(|f| (f, now.after(timing.with_drift(owners.overlap)))),
             timing,
             term,
             me,
@@ -88,7 +90,7 @@ impl Grantor {
             leader: self.me.clone(),
             gateways,
         };
-        if request.unheard > self.timing.unheard() {
+        if request.is_deaf() {
             // The process can send but not receive, so it holds no lease and its gateways should
             // move. If this response does arrive, its next request will show that.
             return Ok(answer(Vec::new()));
@@ -97,7 +99,7 @@ impl Grantor {
         gateways.retain(|(gateway, epoch)| {
             epoch_of(*gateway) == Some(*epoch) && !self.ending.contains(&(*gateway, *epoch))
         });
-        let until = now.after(self.timing.with_drift(self.timing.grant));
+        let until = now.after(self.timing.with_drift(request.lease));
         let known = self.until.entry(request.owner.clone()).or_insert(until);
         *known = until.max(*known);
         Ok(answer(gateways))

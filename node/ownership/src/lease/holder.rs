@@ -63,6 +63,7 @@ impl Holder {
             owner: self.me.clone(),
             gateways,
             unheard: self.heard.get_or_insert(now).until(now),
+            lease: self.timing.grant,
         }
     }
 

@@ -16,6 +16,9 @@
 //!   if followers are briefly silent: in that time it is re-elected, or a new leader renews them. A
 //!   new leader waits that long before reassigning its predecessor's gateways, provided it knows
 //!   that the predecessor applied this bound: see [`Holder::lead`] and [`Holder::former_leader`].
+//! - Members may have different timing. Every duration is that of the process which is bound by it:
+//!   a request names its lease, the state has the [`LeaseTerms`] of silent owners, and a follower's
+//!   answer says how long it pledges.
 //!
 //! Pure: time is an argument. Times come from a clock that keeps running during suspend
 //! (`CLOCK_BOOTTIME`), and mean nothing on another machine.
@@ -31,7 +34,7 @@ pub use grantor::{Denied, Grantor};
 pub use holder::Holder;
 
 use evergate_model::GatewayId;
-use evergate_state::Owner;
+use evergate_state::{LeaseTerms, Owner};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
@@ -55,7 +58,7 @@ impl BootTime {
     }
 }
 
-/// Lease timing. Must be the same on all members.
+/// The lease timing of one process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct LeaseTiming {
@@ -125,10 +128,12 @@ impl LeaseTiming {
         quorum_until.after(overlap.saturating_sub(self.drift(overlap)))
     }
 
-    /// A process without a response for this long is granted nothing until it receives one. Grants
-    /// it never receives would only keep its gateways from others.
-    pub(crate) fn unheard(&self) -> Duration {
-        self.grant / 2
+    /// What other members must know of this timing.
+    pub fn terms(&self) -> LeaseTerms {
+        LeaseTerms {
+            grant: self.grant,
+            overlap: self.overlap(),
+        }
     }
 
     /// The shortest lease that outlasts an election: one timeout in which followers still trust the
@@ -178,6 +183,16 @@ pub struct RenewalRequest {
     pub gateways: Vec<(GatewayId, u32)>,
     /// Time since it sent the latest request that was answered.
     pub unheard: Duration,
+    /// For how long it will use a grant.
+    pub lease: Duration,
+}
+
+impl RenewalRequest {
+    /// Whether the process has had no response for so long that it is granted nothing until it
+    /// receives one. Grants it never receives would only keep its gateways from others.
+    fn is_deaf(&self) -> bool {
+        self.unheard > self.lease / 2
+    }
 }
 
 /// The response to a lease request.

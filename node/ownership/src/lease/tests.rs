@@ -32,7 +32,14 @@ fn timing() -> LeaseTiming {
 }
 
 fn grantor(former: Option<&str>) -> Grantor {
-    Grantor::new(timing(), 5, owner("l"), former.map(owner), at(1000))
+    Grantor::new(
+        timing(),
+        5,
+        owner("l"),
+        former.map(owner),
+        timing().terms(),
+        at(1000),
+    )
 }
 
 fn holder() -> Holder {
@@ -289,7 +296,8 @@ fn timings_that_cannot_work_are_refused() {
 
 #[test]
 fn a_cluster_of_one_has_its_lease_for_ever() {
-    let mut grantor = Grantor::new(LeaseTiming::ALONE, 1, owner("a"), None, at(5));
+    let nobody = LeaseTerms::default();
+    let mut grantor = Grantor::new(LeaseTiming::ALONE, 1, owner("a"), None, nobody, at(5));
     let mut holder = Holder::new(LeaseTiming::ALONE, owner("a"));
     holder.lead(BootTime::FOREVER);
     let request = holder.request(at(10), vec![(G1, 3)]);
@@ -318,4 +326,24 @@ fn a_certificate_ends_the_leases_of_one_process_and_no_other() {
     assert!(!is_free(owner("b")), "the dead leader may have granted it");
     assert!(!is_free(next));
     assert!(is_free(owner("a")) && is_free(owner("former")));
+}
+
+#[test]
+fn a_leader_waits_for_the_lease_of_the_owner_and_not_for_its_own() {
+    let slow = LeaseTiming {
+        grant: ms(1000),
+        election_timeout_max: ms(200),
+        ..timing()
+    };
+    let former = Some(owner("former"));
+    let mut grantor = Grantor::new(timing(), 5, owner("l"), former, slow.terms(), at(0));
+    let mut holder = Holder::new(slow, owner("a"));
+    holder.request(at(0), Vec::new());
+    let request = holder.request(at(400), vec![(G1, 3)]);
+    let grant = grantor.grant(&request, at(400), at(500), |_| Some(3));
+    assert_eq!(grant.unwrap().gateways, [(G1, 3)], "it renews less often");
+    for (name, ends) in [("a", 1410), ("unheard", 1010), ("former", 404)] {
+        let silent_from = grantor.silent_from(&owner(name));
+        assert!((at(ends)..at(ends + 1)).contains(&silent_from), "{name}");
+    }
 }

@@ -78,3 +78,19 @@ fn the_addresses_of_a_member_outlast_its_process_and_are_bounded() {
     apply(&mut state, report(2, 1));
     assert!(state.member_addresses().eq([("a", ip("fd00::1"))]));
 }
+
+#[test]
+fn the_lease_terms_of_an_owner_count_until_its_gateway_has_another() {
+    let longest = |state: &State| state.longest_lease_terms().grant.as_millis();
+    let mut state = State::new();
+    apply(&mut state, register("a", 1));
+    apply(&mut state, declare("a", 1, 2000));
+    assert_eq!(longest(&state), 0, "it owns nothing");
+    apply(&mut state, assign(GW, "a", 1, 0));
+    assert_eq!(longest(&state), 2000);
+    apply(&mut state, register("a", 2));
+    apply(&mut state, declare("a", 2, 150));
+    assert_eq!(longest(&state), 2000, "its host may still answer");
+    apply(&mut state, assign(GW, "a", 2, 1));
+    assert_eq!(longest(&state), 150);
+}

@@ -219,6 +219,7 @@ fn administration() -> Vec<Command> {
             incarnation: 1,
             addresses: [ip("10.1.0.11")].into(),
         },
+        declare("a", 1, 350),
         administration::report(2),
         administration::alerts(&["b"]),
         administration::audit(1, Some(false)),
@@ -340,6 +341,7 @@ fn each_command_of_the_latest_level_is_in_its_file() {
         Command::OrderSessions(_) => 36,
         Command::ReportSilentServers { .. } => 37,
         Command::ReportAddresses { .. } => 38,
+        Command::DeclareLeaseTerms { .. } => 39,
     };
     let entries = history();
     let mut seen: Vec<i32> = entries
@@ -348,5 +350,5 @@ fn each_command_of_the_latest_level_is_in_its_file() {
         .collect();
     seen.sort_unstable();
     seen.dedup();
-    assert_eq!(seen, (0..39).collect::<Vec<_>>());
+    assert_eq!(seen, (0..40).collect::<Vec<_>>());
 }

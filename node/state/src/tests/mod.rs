@@ -20,7 +20,7 @@ mod tickets;
 mod unique;
 mod users;
 
-use crate::{Command, Entry, Outcome, SecretPurpose, State};
+use crate::{Command, Entry, LeaseTerms, Outcome, SecretPurpose, State};
 use evergate_ike::{
     crypto::{Encryption, EspSuite, Group, IkeKeys, IkeSuite, Prf},
     identity::Identity,
@@ -285,5 +285,17 @@ fn rotate(purpose: SecretPurpose, expected: u64, byte: u8) -> Command {
         purpose,
         expected,
         secret: Secret::new(vec![byte; 32]),
+    }
+}
+
+fn declare(member: &str, incarnation: u128, grant_ms: u64) -> Command {
+    let grant = std::time::Duration::from_millis(grant_ms);
+    Command::DeclareLeaseTerms {
+        member: member.into(),
+        incarnation,
+        terms: LeaseTerms {
+            grant,
+            overlap: grant / 2,
+        },
     }
 }

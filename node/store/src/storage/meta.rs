@@ -34,16 +34,18 @@ pub struct Meta {
     /// A later generation that has started, or is about to start here. The store must then no
     /// longer be served from.
     pub superseded: Option<Generation>,
+    /// For how many milliseconds after its end the last process may have promised not to vote.
+    pub pledge_ms: u64,
 }
 
 /// The file's prefix, before the version byte.
 const MAGIC: [u8; 7] = *b"EVGMETA";
 
 /// The version of the file.
-const VERSION: u8 = b'3';
+const VERSION: u8 = b'4';
 
 /// The number of integer fields.
-const COUNT: usize = 18;
+const COUNT: usize = 19;
 
 /// Magic and version, sequence, numbers, checksum.
 const LEN: usize = 8 + 8 + COUNT * 8 + 4;
@@ -73,6 +75,7 @@ impl Meta {
             self.superseded.is_some().into(),
             later.number,
             later.founded,
+            self.pledge_ms,
         ]
     }
 
@@ -96,6 +99,7 @@ impl Meta {
             superseded,
             later_number,
             later_founded,
+            pledge_ms,
         ] = numbers;
         let generation = |number, founded| Generation { founded, number };
         Self {
@@ -107,6 +111,7 @@ impl Meta {
             committed: (has_committed != 0).then_some((committed_term, committed_index)),
             generation: generation(number, founded),
             superseded: (superseded != 0).then_some(generation(later_number, later_founded)),
+            pledge_ms,
         }
     }
 }

@@ -71,7 +71,7 @@ fn only(facts: &ClusterFacts, subject: &str, member: &str, text: &str) {
 }
 
 #[test]
-fn leases_that_differ_are_an_error() {
+fn leases_that_differ_are_reported() {
     let mut facts = cluster();
     change(&mut facts.members, "m2", |told| told.lease_ms = 150);
     only(&facts, "lease", "", "m1 350 ms, m2 150 ms, m3 350 ms");

@@ -8,12 +8,14 @@ mod arrivals;
 mod client;
 mod error;
 mod forward;
+mod network;
 mod pulse_stream;
 mod server;
 mod services;
 
-pub(crate) use client::{MemberClients, Network};
+pub(crate) use client::MemberClients;
 pub use forward::ForwardHandler;
+pub(crate) use network::Network;
 pub(crate) use server::{RpcHandler, serve};
 pub(crate) use services::Services;
 pub use services::{DeathHandler, HandlerRefusal, LeaseHandler, RelayHandler, StepDownHandler};

@@ -44,8 +44,8 @@ impl MemberClients {
 }
 
 impl PulseStream {
-    /// Sends a pulse, and returns whether the member has pledged.
-    pub(crate) async fn send(&mut self, pulse: &Pulse) -> Result<bool, Status> {
+    /// Sends a pulse, and returns for how long the member has pledged, if it has.
+    pub(crate) async fn send(&mut self, pulse: &Pulse) -> Result<Option<Duration>, Status> {
         let ended = || Status::unavailable("the stream of pulses has ended");
         let value = encode(pulse)?;
         self.pulses

@@ -348,7 +348,8 @@ impl Member for RpcHandler {
     async fn append(&self, request: Request<Payload>) -> Result<Response<Payload>, Status> {
         let raft = self.addressed(&request)?;
         let rpc: AppendEntriesRequest<TypeConfig> = decode(&request.into_inner().value)?;
-        payload(&raft.append_entries(rpc).await.map_err(failed)?)
+        let answer = raft.append_entries(rpc).await.map_err(failed)?;
+        payload(&(answer, self.pulses.pledge().lasts()))
     }
 
     type AppendStreamStream = PayloadStream;

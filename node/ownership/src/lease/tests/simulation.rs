@@ -521,6 +521,7 @@ impl World {
             self.term,
             name(next),
             former,
+            self.timing().terms(),
             now,
         ));
     }

@@ -1,0 +1,394 @@
+//! Raft's calls to other members: heartbeats, entries, votes and snapshots.
+
+use super::{
+    MemberClients, SNAPSHOT_PART, TO_NODE,
+    client::{Purpose, RaftRpcClient, within},
+    decode, encode, pledged,
+};
+use crate::raft::{
+    meta::vote_parts,
+    pulse::Pulses,
+    types::{NodeId, RaftNode, Snapshot, TypeConfig, Vote},
+};
+use bytes::Bytes;
+use evergate_proto::cluster::{Payload, SnapshotPart, snapshot_part::Part};
+use futures::{Stream, StreamExt, stream};
+use openraft::{
+    OptionalSend, RaftNetworkFactory, RaftNetworkV2,
+    base::{BoxFuture, BoxStream},
+    errors::{RPCError, ReplicationClosed, StreamingError, Unreachable},
+    network::{Backoff, RPCOption, stream_append_sequential},
+    raft::{
+        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
+        TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    },
+};
+use serde::{Serialize, de::DeserializeOwned};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU32, AtomicU64, Ordering},
+    },
+    time::{Duration, Instant},
+};
+use tokio::{sync::mpsc, time};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Request, Response, Status};
+
+type RpcFailure = RPCError<TypeConfig>;
+
+/// Time for which a heartbeat response still counts toward the leader's lease, which is no longer
+/// than this with default timing.
+const LATE: Duration = Duration::from_millis(500);
+
+/// Time a member may take to persist entries before its connection is considered dead. This
+/// concerns only the connection; heartbeats track liveness.
+const APPEND: Duration = Duration::from_secs(2);
+
+/// Timeouts for sending one snapshot chunk, and for installing the snapshot.
+const SNAPSHOT_STALL: Duration = Duration::from_secs(5);
+const SNAPSHOT_INSTALL: Duration = Duration::from_secs(60);
+
+/// Initial and maximum back-off after failures.
+const BACKOFF: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(160));
+
+/// Makes connections for Raft.
+#[derive(Clone)]
+pub(crate) struct Network(pub(crate) Option<MemberClients>);
+
+impl RaftNetworkFactory<TypeConfig> for Network {
+    type Network = RaftLink;
+
+    async fn new_client(&mut self, id: NodeId, node: &RaftNode) -> RaftLink {
+        RaftLink::new(self, id, node, Purpose::Bulk)
+    }
+
+    async fn new_heartbeat_client(&mut self, id: NodeId, node: &RaftNode) -> RaftLink {
+        RaftLink::new(self, id, node, Purpose::Heartbeat)
+    }
+
+    async fn new_snapshot_client(&mut self, id: NodeId, node: &RaftNode) -> RaftLink {
+        RaftLink::new(self, id, node, Purpose::Snapshot)
+    }
+}
+
+/// Raft's connection to another member.
+pub(crate) struct RaftLink {
+    /// `None` on a member that is alone, which never calls.
+    client: Option<RaftRpcClient>,
+    /// The target node; another may have replaced it at the same address.
+    id: NodeId,
+    purpose: Purpose,
+    peers: Option<MemberClients>,
+    /// Consecutive failed calls.
+    failures: AtomicU32,
+}
+
+fn unreachable(status: &Status) -> RpcFailure {
+    RPCError::Unreachable(Unreachable::from_string(format!(
+        "{:?}: {}",
+        status.code(),
+        status.message()
+    )))
+}
+
+impl RaftLink {
+    fn new(network: &Network, id: NodeId, node: &RaftNode, purpose: Purpose) -> Self {
+        Self {
+            id,
+            client: network.0.as_ref().map(|p| p.client(node, purpose)),
+            purpose,
+            peers: network.0.clone(),
+            failures: AtomicU32::new(0),
+        }
+    }
+
+    fn client(&self) -> Result<RaftRpcClient, Status> {
+        self.client
+            .clone()
+            .ok_or_else(|| Status::unavailable("this member has no credentials"))
+    }
+
+    fn pulses(&self) -> Option<&Pulses> {
+        self.peers.as_ref().map(MemberClients::pulses)
+    }
+
+    /// Fails while this member has pledged not to vote, which includes votes for itself.
+    fn may_stand(&self) -> Result<(), RpcFailure> {
+        match self.pulses().is_some_and(Pulses::is_bound) {
+            true => Err(unreachable(&pledged())),
+            false => Ok(()),
+        }
+    }
+
+    /// A request to this node and no other.
+    fn addressed<T>(&self, message: T) -> Request<T> {
+        let mut request = Request::new(message);
+        request.metadata_mut().insert(TO_NODE, self.id.into());
+        request
+    }
+
+    /// Exponential back-off. Raft itself would retry at once when a stream fails before it is read.
+    async fn back_off(&self) {
+        let failures = self.failures.fetch_add(1, Ordering::Relaxed).min(16);
+        let wait = BACKOFF.0.saturating_mul(1 << failures).min(BACKOFF.1);
+        time::sleep(wait).await;
+    }
+
+    async fn ask<Q, A, F>(
+        &self,
+        request: &Q,
+        deadline: Duration,
+        call: impl FnOnce(RaftRpcClient, Request<Payload>) -> F,
+    ) -> Result<A, RpcFailure>
+    where
+        Q: Serialize,
+        A: DeserializeOwned,
+        F: Future<Output = Result<Response<Payload>, Status>>,
+    {
+        let asked = async {
+            let payload = Payload {
+                value: encode(request)?,
+            };
+            let reply = within(deadline, call(self.client()?, self.addressed(payload))).await?;
+            decode(&reply.into_inner().value)
+        };
+        match asked.await {
+            Ok(answer) => {
+                self.failures.store(0, Ordering::Relaxed);
+                Ok(answer)
+            }
+            Err(status) => Err(unreachable(&status)),
+        }
+    }
+
+    /// Sends a heartbeat. The response counts for leases even if the caller has stopped waiting.
+    async fn beat(
+        &self,
+        request: AppendEntriesRequest<TypeConfig>,
+    ) -> Result<AppendEntriesResponse<TypeConfig>, Status> {
+        let payload = Payload {
+            value: encode(&request)?,
+        };
+        let (mut client, message) = (self.client()?, self.addressed(payload));
+        let (peers, id, sent) = (self.peers.clone(), self.id, Instant::now());
+        let call = tokio::spawn(async move {
+            let reply = within(LATE, client.append(message)).await?;
+            let (answer, lasts): (AppendEntriesResponse<TypeConfig>, _) =
+                decode(&reply.into_inner().value)?;
+            if let Some(peers) = peers.filter(|_| answer.is_success()) {
+                peers.pledged(id, &request.vote, sent, lasts);
+            }
+            Result::<_, Status>::Ok(answer)
+        });
+        call.await
+            .unwrap_or_else(|e| Err(Status::internal(e.to_string())))
+    }
+
+    /// Opens a stream of appends, answered in order.
+    async fn open<S>(&self, input: S) -> Result<(Answers, Arc<AtomicU64>), Status>
+    where
+        S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
+    {
+        let sent = Arc::new(AtomicU64::new(0));
+        let counter = Arc::clone(&sent);
+        let requests = input.map(move |request| {
+            counter.fetch_add(1, Ordering::Relaxed);
+            Payload {
+                // An empty one is refused by the other end, and so ends the stream.
+                value: encode(&request).unwrap_or_default(),
+            }
+        });
+        let mut client = self.client()?;
+        let reply = within(APPEND, client.append_stream(self.addressed(requests))).await?;
+        Ok((reply.into_inner(), sent))
+    }
+}
+
+type Answers = tonic::Streaming<Payload>;
+
+/// The next response on a stream. There is no deadline while nothing is in flight.
+async fn next_answer(
+    answers: &mut Answers,
+    sent: &AtomicU64,
+    received: u64,
+) -> Option<Result<StreamAppendResult<TypeConfig>, RpcFailure>> {
+    loop {
+        match time::timeout(APPEND, answers.next()).await {
+            Ok(None) => return None,
+            Ok(Some(Ok(payload))) => {
+                return Some(decode(&payload.value).map_err(|e| unreachable(&e)));
+            }
+            Ok(Some(Err(status))) => return Some(Err(unreachable(&status))),
+            Err(_) if sent.load(Ordering::Relaxed) > received => {
+                let status = Status::deadline_exceeded("entries are not acknowledged in time");
+                return Some(Err(unreachable(&status)));
+            }
+            Err(_) => {}
+        }
+    }
+}
+
+impl RaftNetworkV2<TypeConfig> for RaftLink {
+    type SnapshotData = Bytes;
+
+    async fn append_entries(
+        &mut self,
+        request: AppendEntriesRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Result<AppendEntriesResponse<TypeConfig>, RpcFailure> {
+        let answer = time::timeout(option.hard_ttl(), self.beat(request)).await;
+        let answer = answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer in time")));
+        match answer {
+            Ok(answer) => {
+                self.failures.store(0, Ordering::Relaxed);
+                Ok(answer)
+            }
+            Err(status) => {
+                self.back_off().await;
+                Err(unreachable(&status))
+            }
+        }
+    }
+
+    fn stream_append<'s, S>(
+        &'s mut self,
+        input: S,
+        option: RPCOption,
+    ) -> BoxFuture<
+        's,
+        Result<BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RpcFailure>>, RpcFailure>,
+    >
+    where
+        S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
+    {
+        if self.purpose == Purpose::Heartbeat {
+            // One request and one answer: not worth a stream.
+            return stream_append_sequential(self, input, option);
+        }
+        Box::pin(async move {
+            let (answers, sent) = match self.open(input).await {
+                Ok(open) => open,
+                Err(status) => {
+                    self.back_off().await;
+                    return Err(unreachable(&status));
+                }
+            };
+            let link = &*self;
+            let results = stream::unfold(Some((answers, sent, 0u64)), move |state| async move {
+                let (mut answers, sent, received) = state?;
+                let result = next_answer(&mut answers, &sent, received).await?;
+                let goes_on = matches!(result, Ok(Ok(_)));
+                if result.is_err() {
+                    link.back_off().await;
+                } else {
+                    link.failures.store(0, Ordering::Relaxed);
+                }
+                Some((result, goes_on.then_some((answers, sent, received + 1))))
+            });
+            let results: BoxStream<'s, _> = Box::pin(results);
+            Ok(results)
+        })
+    }
+
+    async fn vote(
+        &mut self,
+        request: VoteRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Result<VoteResponse<TypeConfig>, RpcFailure> {
+        if let Some(pulses) = self.pulses() {
+            // First, so that no pledge is given after the check.
+            pulses.pledge().voted(vote_parts(&request.vote).0);
+        }
+        if !request.leadership_transfer {
+            self.may_stand()?;
+        }
+        self.ask(&request, option.hard_ttl(), |mut c, p| async move {
+            c.vote(p).await
+        })
+        .await
+    }
+
+    async fn pre_vote(
+        &mut self,
+        request: VoteRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Result<VoteResponse<TypeConfig>, RpcFailure> {
+        self.may_stand()?;
+        let asked = self.ask(&request, option.hard_ttl(), |mut c, p| async move {
+            c.pre_vote(p).await
+        });
+        let answer: VoteResponse<TypeConfig> = asked.await?;
+        // A leader that was heard meanwhile would be deposed by the new term.
+        self.may_stand()?;
+        if let Some(pulses) = self.pulses().filter(|_| answer.vote_granted) {
+            pulses.backed();
+        }
+        Ok(answer)
+    }
+
+    async fn full_snapshot(
+        &mut self,
+        vote: Vote,
+        snapshot: Snapshot,
+        cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
+        _: RPCOption,
+    ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
+        let failed = |status: &Status| {
+            StreamingError::Unreachable(Unreachable::from_string(status.message()))
+        };
+        let description = encode(&(vote, &snapshot.meta)).map_err(|e| failed(&e))?;
+        let (parts, receiver) = mpsc::channel(4);
+        let mut client = self.client().map_err(|e| failed(&e))?;
+        let send = async move {
+            let first = SnapshotPart {
+                part: Some(Part::Description(description)),
+            };
+            let rest = (0..snapshot.snapshot.len())
+                .step_by(SNAPSHOT_PART)
+                .map(|at| {
+                    let end = snapshot.snapshot.len().min(at + SNAPSHOT_PART);
+                    SnapshotPart {
+                        part: Some(Part::Data(snapshot.snapshot.slice(at..end))),
+                    }
+                });
+            for part in [first].into_iter().chain(rest) {
+                // On timeout the sender is dropped, and the receiver sees a truncated stream.
+                let taken = time::timeout(SNAPSHOT_STALL, parts.send(part)).await;
+                if !matches!(taken, Ok(Ok(()))) {
+                    return Err(Status::deadline_exceeded("the snapshot was not accepted"));
+                }
+            }
+            drop(parts);
+            time::sleep(SNAPSHOT_INSTALL).await;
+            Err(Status::deadline_exceeded("the snapshot is not installed"))
+        };
+        let answer = tokio::select! {
+            reply = client.install_snapshot(self.addressed(ReceiverStream::new(receiver))) => reply,
+            stalled = send => stalled,
+            closed = cancel => return Err(closed.into()),
+        };
+        let answer = answer.and_then(|reply| decode(&reply.into_inner().value));
+        if let Err(status) = &answer {
+            tracing::debug!(%status, "snapshot is not installed");
+            self.back_off().await;
+        }
+        answer.map_err(|e| failed(&e))
+    }
+
+    async fn transfer_leader(
+        &mut self,
+        request: TransferLeaderRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Result<TransferLeaderResponse<TypeConfig>, RpcFailure> {
+        self.ask(&request, option.soft_ttl(), |mut c, p| async move {
+            c.transfer_leader(p).await
+        })
+        .await
+    }
+
+    fn backoff(&self) -> Option<Backoff> {
+        let waits = std::iter::successors(Some(BACKOFF.0), |wait| Some((*wait * 2).min(BACKOFF.1)));
+        Some(Backoff::new(waits))
+    }
+}

@@ -1,0 +1,50 @@
+//! How long the leases of each process last. Members may be configured differently, as they are
+//! while an operator changes the value, so a leader cannot go by its own (invariant 2).
+
+use crate::{
+    command::{Outcome, Refusal},
+    state::State,
+};
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+
+/// For how long a process goes on using the addresses of its gateways without a renewal.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LeaseTerms {
+    /// From its request for a lease.
+    pub grant: Duration,
+    /// From the end of its quorum lease, if it leads.
+    pub overlap: Duration,
+}
+
+impl LeaseTerms {
+    /// Terms that outlast both.
+    #[must_use]
+    pub fn max(self, other: Self) -> Self {
+        Self {
+            grant: self.grant.max(other.grant),
+            overlap: self.overlap.max(other.overlap),
+        }
+    }
+}
+
+impl State {
+    /// Terms that outlast those of every owner of a gateway, even one whose member has started
+    /// again with others.
+    pub fn longest_lease_terms(&self) -> LeaseTerms {
+        let owned = self.gateways().filter(|(_, g)| g.owner.is_some());
+        owned.fold(LeaseTerms::default(), |longest, (_, g)| {
+            longest.max(g.terms)
+        })
+    }
+
+    pub(crate) fn declare_lease_terms(
+        &mut self,
+        member: &str,
+        incarnation: u128,
+        terms: LeaseTerms,
+    ) -> Result<Outcome, Refusal> {
+        self.current(member, incarnation)?.terms = terms;
+        Ok(Outcome::Applied)
+    }
+}
