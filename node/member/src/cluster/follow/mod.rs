@@ -1,0 +1,318 @@
+//! Serves virtual gateways according to the replicated state and the leases.
+//!
+//! A gateway assigned to this process is first *prepared*: its SAs are installed in the data plane,
+//! but nothing is sent yet. Once the lease is granted it is *served*: its addresses are added and
+//! announced, and its workers run. When the assignment ends, everything stops at once. If only the
+//! lease expires, the gate closes and nothing else changes.
+//!
+//! After a handover, packets that still arrive for the gateway are *relayed* to its successor.
+
+mod acquire;
+mod release;
+
+use super::{
+    Coordinator, MemberContext,
+    handover_relay::{HandoverQueue, HandoverRelay},
+};
+use crate::{gateways::Gateways, health::Health, machine::AddressManager, pools::OutsiderTracker};
+use evergate_cluster::Replica;
+use evergate_gateway::{serve::PreparedGateway, service::GatewayService};
+use evergate_host::upkeep::{Upkeep, UpkeepPart};
+use evergate_model::GatewayId;
+use evergate_state::{Command, MemberCapabilities};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, PoisonError, atomic::Ordering},
+    time::{Duration, Instant},
+};
+use tokio::{
+    sync::Notify,
+    time::{MissedTickBehavior, interval},
+};
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use tracing::{info, warn};
+
+/// Interval between checks, in addition to those triggered by changes.
+const PERIOD: Duration = Duration::from_millis(50);
+
+/// The lifecycle stage of a gateway.
+enum GatewayStage {
+    Prepared(PreparedGateway),
+    Served,
+    /// Stopping; its SAs are being removed from the data plane.
+    Ending,
+}
+
+/// A gateway that is or was assigned to this process.
+struct AssignedGateway {
+    service: Arc<GatewayService>,
+    stage: GatewayStage,
+    stop: CancellationToken,
+    tasks: TaskTracker,
+    /// Packets that arrived before it is served.
+    held: HandoverQueue,
+    /// When its SAs were installed.
+    installed: Instant,
+}
+
+/// Starts and stops gateway services.
+struct GatewaySupervisor {
+    coordinator: Arc<Coordinator>,
+    gateways: Arc<Gateways>,
+    replica: Replica,
+    upkeep: Arc<Upkeep>,
+    health: Health,
+    address_manager: Box<dyn AddressManager>,
+    outsiders: OutsiderTracker,
+    assigned: BTreeMap<GatewayId, AssignedGateway>,
+    /// Gateways that were handed over, but whose packets still arrive here.
+    relays: BTreeMap<GatewayId, HandoverRelay>,
+    /// The last epoch this process started, by gateway.
+    begun: BTreeMap<GatewayId, u32>,
+    /// The last epoch this process released, by gateway.
+    given_back: BTreeMap<GatewayId, u32>,
+    /// Notified when a gateway's tasks have ended.
+    ended: Arc<Notify>,
+    /// Whether the process is stopping and accepts no new gateways.
+    leaving: bool,
+    /// The last time a lease was valid while releasing a gateway.
+    leased: Option<Instant>,
+    /// The active policy version and the capabilities common to all members.
+    policy: (u64, MemberCapabilities),
+}
+
+/// Serves the gateways assigned to this process until cancelled, then releases them all.
+pub(super) async fn run(
+    context: MemberContext,
+    address_manager: Box<dyn AddressManager>,
+    stop: CancellationToken,
+) {
+    let MemberContext {
+        coordinator,
+        gateways,
+        replica,
+        upkeep,
+        health,
+    } = context;
+    let mut applied = replica.applied();
+    let mut period = interval(PERIOD);
+    period.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let policy = replica.read(|s| (s.policy_version(), s.capabilities()));
+    let mut supervisor = GatewaySupervisor {
+        coordinator: Arc::clone(&coordinator),
+        gateways,
+        replica,
+        upkeep,
+        health,
+        address_manager,
+        outsiders: OutsiderTracker::default(),
+        assigned: BTreeMap::new(),
+        relays: BTreeMap::new(),
+        begun: BTreeMap::new(),
+        given_back: BTreeMap::new(),
+        ended: Arc::new(Notify::new()),
+        leaving: false,
+        leased: None,
+        policy,
+    };
+    let ended = Arc::clone(&supervisor.ended);
+    loop {
+        tokio::select! {
+            () = stop.cancelled() => return supervisor.give_up().await,
+            _ = period.tick() => {}
+            changed = applied.changed() => if changed.is_err() { return supervisor.give_up().await },
+            () = coordinator.changed.notified() => {}
+            () = ended.notified() => {}
+        }
+        supervisor.reconcile().await;
+    }
+}
+
+impl GatewaySupervisor {
+    async fn reconcile(&mut self) {
+        self.adopt().await;
+        let id = self.coordinator.cluster.id();
+        if self.replica.read(|state| state.dismissed(id).is_some()) {
+            self.health
+                .fail(&"this member was removed from the cluster by an operator");
+        }
+        let own: BTreeMap<GatewayId, u32> = self
+            .replica
+            .read(|state| self.coordinator.own(state))
+            .into_iter()
+            .collect();
+        self.lose(&own);
+        self.restore_addresses();
+        self.clear();
+        drop(self.end_expired_relays());
+        let failed = self.health.has_failed();
+        for (gateway, epoch) in own {
+            if failed || self.leaving || self.assigned.contains_key(&gateway) {
+                continue;
+            }
+            // Never start an epoch twice: IV counters and reservations would restart.
+            if self.begun.get(&gateway).is_some_and(|e| epoch <= *e) {
+                self.ask_for_another(gateway, epoch);
+            } else {
+                self.prepare(gateway, epoch);
+            }
+        }
+        self.translate();
+        self.serve();
+        self.publish();
+        let wanted = std::mem::take(
+            &mut *self
+                .coordinator
+                .hand_over
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner),
+        );
+        for wanted in wanted {
+            self.hand_over(wanted).await;
+        }
+    }
+
+    /// Adopts changes to the replicated policy and cookie secrets.
+    async fn adopt(&mut self) {
+        let (known, policy, cookies) = self.replica.read(|state| {
+            let known = (state.policy_version(), state.capabilities());
+            let news = known != self.policy;
+            let policy = news.then(|| Arc::clone(state.policy()));
+            (known, policy, state.secrets().cookies())
+        });
+        if let Some(policy) = policy {
+            self.policy = known;
+            self.gateways.adopt_policy(&policy).await;
+            // The addresses may have changed.
+            for (gateway, assignment) in &self.assigned {
+                if matches!(assignment.stage, GatewayStage::Served) {
+                    self.address_manager
+                        .take(&policy, *gateway, &assignment.service.passive);
+                }
+            }
+        }
+        let in_use = &self.gateways.parts.admission.cookies;
+        if let Some(cookies) = cookies.filter(|c| *c != **in_use.load()) {
+            in_use.store(Arc::new(cookies));
+        }
+    }
+
+    /// Restores gateway addresses that other programs removed.
+    fn restore_addresses(&mut self) {
+        let changed = &self.coordinator.addresses_changed;
+        if changed.swap(false, Ordering::Acquire) {
+            let back = self
+                .address_manager
+                .restore(&self.gateways.parts.policy.load());
+            let failed: &[String] = &[];
+            self.upkeep.note(UpkeepPart::Addresses, &back, failed);
+        }
+    }
+
+    /// Keeps address translation in line with the policy and this process's epochs.
+    fn translate(&mut self) {
+        let policy = self.gateways.parts.policy.load();
+        let changes = self.replica.read(|state| state.changes());
+        let outsiders = self.outsiders.follow(&policy, &self.gateways.parts.log);
+        let done = (self.address_manager).translate(&policy, &self.begun, outsiders);
+        // Also after a failure, which is reported: no login waits for rules that may never come.
+        self.coordinator.ruled.send_replace(changes);
+        let back = matches!(done, Ok(true)).then(|| "a table for translation or pools".to_owned());
+        let failed = done.err();
+        self.upkeep
+            .note(UpkeepPart::Nat, back.as_slice(), failed.as_slice());
+    }
+
+    /// Tells watchers which gateways are served.
+    fn publish(&self) {
+        let all = self.assigned.values();
+        let served = all.filter(|assignment| matches!(assignment.stage, GatewayStage::Served));
+        self.gateways
+            .set_running(served.map(|assignment| &*assignment.service));
+    }
+
+    /// Stops gateways that were lost or reassigned.
+    fn lose(&mut self, own: &BTreeMap<GatewayId, u32>) {
+        let lost: Vec<GatewayId> = self
+            .assigned
+            .iter()
+            .filter(|(gateway, assignment)| {
+                let stays = own.get(gateway) == Some(&assignment.service.epoch)
+                    && !assignment.service.passive.is_cancelled();
+                !stays && !matches!(assignment.stage, GatewayStage::Ending)
+            })
+            .map(|(gateway, _)| *gateway)
+            .collect();
+        for gateway in lost {
+            if let Some(assignment) = self.assigned.get(&gateway) {
+                info!(
+                    event = "gateway-lost",
+                    gateway = gateway.0,
+                    epoch = assignment.service.epoch,
+                    "no longer serving gateway {} in epoch {}",
+                    gateway.0,
+                    assignment.service.epoch
+                );
+            }
+            self.end(gateway);
+        }
+    }
+
+    /// Stops at once: first sending, then the addresses, then the rest.
+    fn end(&mut self, gateway: GatewayId) {
+        let Some(assignment) = self.assigned.get_mut(&gateway) else {
+            return;
+        };
+        assignment.service.stop_sending();
+        assignment.held.give_up(&assignment.service);
+        self.coordinator.holder().drop_gateway(gateway);
+        self.address_manager
+            .leave(&self.gateways.parts.policy.load(), gateway);
+        self.gateways.unregister(gateway);
+        // The lease keeper silences the addresses of gateways that are not served.
+        self.coordinator.renew.notify_one();
+        if let GatewayStage::Prepared(prepared) =
+            std::mem::replace(&mut assignment.stage, GatewayStage::Ending)
+        {
+            // The workers remove their SAs from the data plane.
+            prepared.run(&assignment.stop, &assignment.tasks);
+        }
+        assignment.tasks.close();
+        let (tasks, ended) = (assignment.tasks.clone(), Arc::clone(&self.ended));
+        tokio::spawn(async move {
+            tasks.wait().await;
+            ended.notify_one();
+        });
+    }
+
+    /// Forgets gateways that have fully stopped.
+    fn clear(&mut self) {
+        self.assigned.retain(|_, assignment| {
+            !matches!(assignment.stage, GatewayStage::Ending) || !assignment.tasks.is_empty()
+        });
+    }
+
+    /// Releases a gateway that is still assigned to us but whose epoch has ended locally, so that
+    /// it is reassigned in a new epoch.
+    fn ask_for_another(&mut self, gateway: GatewayId, epoch: u32) {
+        if self.given_back.insert(gateway, epoch) == Some(epoch) {
+            return;
+        }
+        let release = Command::ReleaseGateway { gateway, epoch };
+        let done = self.gateways.parts.log.propose(release);
+        tokio::spawn(async move {
+            if let Err(e) = done.await {
+                warn!(
+                    event = "handover-failed",
+                    gateway = gateway.0,
+                    "gateway {} was not released: {e}",
+                    gateway.0
+                );
+            }
+        });
+    }
+}
+
+fn micros(since: Instant) -> u64 {
+    u64::try_from(since.elapsed().as_micros()).unwrap_or(u64::MAX)
+}

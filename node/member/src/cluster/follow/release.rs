@@ -1,0 +1,298 @@
+//! Gives gateways up in good order: by handover, or by releasing them when the process stops.
+
+use super::{AssignedGateway, GatewayStage, GatewaySupervisor, micros};
+use crate::cluster::{
+    TakeoverPhase,
+    handover_relay::{HandoverQueue, HandoverRelay, records},
+    message::{HandOver, LeaderRequest},
+    now,
+    relay::Relay,
+};
+use evergate_cluster::Replica;
+use evergate_gateway::{children::uninstall, service::GatewayService, sessions::last_report};
+use evergate_model::GatewayId;
+use evergate_state::{Command, Outcome};
+use std::{
+    pin::pin,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+use tokio::{
+    task::JoinHandle,
+    time::{sleep_until, timeout},
+};
+use tracing::{info, warn};
+
+/// Timeout for gracefully releasing a gateway.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Time without a lease after which waiting for a majority is pointless.
+const NO_LEASE_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// Time a stopping process waits for others to take its gateways.
+const LEAVING: Duration = Duration::from_secs(1);
+
+/// Polling interval during that wait.
+const ASK_AGAIN: Duration = Duration::from_millis(10);
+
+impl GatewaySupervisor {
+    fn serves_any(&self) -> bool {
+        let served =
+            |assignment: &AssignedGateway| matches!(assignment.stage, GatewayStage::Served);
+        self.assigned.values().any(served)
+    }
+
+    /// Hands a gateway over to another process.
+    pub(super) async fn hand_over(&mut self, wanted: HandOver) {
+        let HandOver { gateway, epoch, to } = wanted;
+        let serves = self.assigned.get(&gateway).is_some_and(|assignment| {
+            assignment.service.epoch == epoch && matches!(assignment.stage, GatewayStage::Served)
+        });
+        if serves {
+            let relay = Relay::open(&self.coordinator, &to.member, gateway, epoch + 1).await;
+            let relay = relay.inspect_err(|e| {
+                warn!(
+                    event = "relay-failed",
+                    gateway = gateway.0,
+                    epoch,
+                    "packets for gateway {} are lost during the handover: {e}",
+                    gateway.0
+                );
+            });
+            let command = Command::AssignGateway {
+                gateway,
+                member: to.member.clone(),
+                incarnation: to.incarnation,
+                expected_epoch: epoch,
+            };
+            info!(
+                event = "handing-over",
+                gateway = gateway.0,
+                epoch,
+                to = to.member,
+                "handing gateway {} over to {}",
+                gateway.0,
+                to.member
+            );
+            self.leave(gateway, command, relay.ok()).await;
+        }
+    }
+
+    /// Releases a gateway gracefully: commits its workers' pending changes, stops sending, and
+    /// commits the replay edges in the same entry that ends the epoch. Later packets are held for
+    /// the successor.
+    async fn leave(&mut self, gateway: GatewayId, last: Command, relay: Option<Relay>) {
+        let Some(assignment) = self.assigned.get_mut(&gateway) else {
+            return;
+        };
+        let began = Instant::now();
+        let successor = match &last {
+            Command::AssignGateway { member, .. } => Some(member.clone()),
+            _ => None,
+        };
+        let service = Arc::clone(&assignment.service);
+        let held = HandoverQueue::new(&service, &self.gateways.handovers);
+        held.ike(&service);
+        assignment.stop.cancel();
+        assignment.tasks.close();
+        let tasks = assignment.tasks.clone();
+        if self.while_leased(&service, tasks.wait()).await.is_none() {
+            warn!(
+                event = "drain-incomplete",
+                gateway = gateway.0,
+                "the workers did not end in time"
+            );
+        }
+        let started = Instant::now();
+        held.packets(&service);
+        service.stop_sending();
+        self.publish();
+        // Addresses that were not silenced could send until the lease expires, so they must be
+        // removed.
+        let silent = self.coordinator.silenced().await;
+        let relay = relay.filter(|_| silent);
+        if relay.is_none() {
+            held.hold.close();
+            self.address_manager
+                .leave(&self.gateways.parts.policy.load(), gateway);
+        }
+        let records = records(&service);
+        let replica = self.replica.clone();
+        let ended = commit_end(&replica, &service, last);
+        let done = self.while_leased(&service, ended).await;
+        if done.is_none() {
+            warn!(
+                event = "handover-failed",
+                gateway = gateway.0,
+                "the release of gateway {} was not committed in time: no quorum",
+                gateway.0
+            );
+        }
+        self.coordinator.holder().drop_gateway(gateway);
+        self.gateways.unregister(gateway);
+        self.coordinator.renew.notify_one();
+        self.assigned.remove(&gateway);
+        if let (Some(to), Some(true)) = (successor, done) {
+            let (timeline, of) = (&self.coordinator.timeline, (gateway, service.epoch + 1));
+            timeline.phase(of, TakeoverPhase::Drain, began..started);
+            timeline.phase(of, TakeoverPhase::Release, started..Instant::now());
+            timeline.root(
+                of,
+                "handover",
+                (Some(&self.coordinator.me.member), &to),
+                began,
+            );
+        }
+        match relay.filter(|_| done == Some(true)) {
+            Some(relay) => {
+                info!(
+                    event = "handed-over",
+                    gateway = gateway.0,
+                    epoch = service.epoch,
+                    took_us = micros(started),
+                    "gateway {} belongs to another member",
+                    gateway.0
+                );
+                let handover = HandoverRelay::start(service, held, records, relay);
+                self.relays.insert(gateway, handover);
+            }
+            None => {
+                held.give_up(&service);
+                self.address_manager
+                    .leave(&self.gateways.parts.policy.load(), gateway);
+                records
+                    .iter()
+                    .for_each(|record| uninstall(&service, record));
+            }
+        }
+    }
+
+    /// Ends expired handover relays. The returned tasks finish once the successors have received
+    /// all packets.
+    pub(super) fn end_expired_relays(&mut self) -> Vec<JoinHandle<()>> {
+        let now = Instant::now();
+        let over = self
+            .relays
+            .extract_if(.., |_, handover| handover.until <= now);
+        let over: Vec<(GatewayId, HandoverRelay)> = over.collect();
+        let policy = self.gateways.parts.policy.load();
+        let end = |(gateway, handover): (GatewayId, HandoverRelay)| {
+            self.address_manager.leave(&policy, gateway);
+            handover.end()
+        };
+        over.into_iter().map(end).collect()
+    }
+
+    /// Waits for an operation that needs a majority, giving up on timeout or soon after the lease
+    /// expires.
+    async fn while_leased<T>(
+        &mut self,
+        service: &GatewayService,
+        done: impl Future<Output = T>,
+    ) -> Option<T> {
+        let mut done = pin!(done);
+        let until = Instant::now() + RELEASE_TIMEOUT;
+        loop {
+            if let Ok(done) = timeout(ASK_AGAIN, &mut done).await {
+                return Some(done);
+            }
+            // A worker may be waiting for the rules.
+            self.translate();
+            let (gateway, epoch) = (service.gateway, service.epoch);
+            let leased = self.coordinator.holder().may_act(gateway, epoch, now());
+            if leased || self.leased.is_none() {
+                self.leased = Some(Instant::now());
+            }
+            let hopeless = self
+                .leased
+                .is_some_and(|at| at.elapsed() > NO_LEASE_TIMEOUT);
+            if hopeless || Instant::now() >= until {
+                return None;
+            }
+        }
+    }
+
+    /// Gives up all gateways so that others need not wait for the leases to expire: by handover if
+    /// there are other members, or else by releasing them.
+    pub(super) async fn give_up(mut self) {
+        self.leaving = true;
+        let wanted = LeaderRequest::Leave(self.coordinator.me.clone());
+        let until = Instant::now() + LEAVING;
+        if self.serves_any()
+            && !self.health.has_failed()
+            && matches!(
+                timeout(LEAVING, self.coordinator.ask(&wanted)).await,
+                Ok(Ok(()))
+            )
+            && !self.coordinator.is_alone()
+        {
+            while self.serves_any() && Instant::now() < until {
+                self.coordinator.renew.notify_one();
+                let _ = timeout(ASK_AGAIN, self.coordinator.changed.notified()).await;
+                self.reconcile().await;
+            }
+        }
+        let all: Vec<(GatewayId, u32)> = self
+            .assigned
+            .iter()
+            .filter(|(_, assignment)| matches!(assignment.stage, GatewayStage::Served))
+            .map(|(gateway, assignment)| (*gateway, assignment.service.epoch))
+            .collect();
+        for (gateway, epoch) in all {
+            let last = Command::ReleaseGateway { gateway, epoch };
+            if self.health.has_failed() {
+                self.end(gateway);
+            } else {
+                self.leave(gateway, last, None).await;
+            }
+        }
+        while let Some(until) = self.relays.values().map(|l| l.until).max() {
+            sleep_until(until.into()).await;
+            for relayed in self.end_expired_relays() {
+                let _ = relayed.await;
+            }
+        }
+        // Stop prepared but unserved gateways from sending too, so that the dead-man switch can be
+        // removed.
+        for assignment in self.assigned.values() {
+            assignment.service.stop_sending();
+        }
+        self.publish();
+    }
+}
+
+/// Commits the replay edges and the sessions' traffic together with the end of this epoch. Returns
+/// whether it succeeded.
+async fn commit_end(replica: &Replica, service: &GatewayService, last: Command) -> bool {
+    let gateway = service.gateway;
+    let spis: Vec<u32> = service.log.read(|state| {
+        let children = state.sas_of(gateway).flat_map(|sa| sa.children());
+        children.map(|child| child.spi_in).collect()
+    });
+    let edges = service.plane.replay_edges(&spis);
+    let report = Command::ReportReplayEdges {
+        gateway,
+        epoch: service.epoch,
+        edges,
+    };
+    let commands = [Some(report), last_report(service), Some(last)];
+    let commands = commands.into_iter().flatten().collect();
+    let done = timeout(RELEASE_TIMEOUT, replica.propose(commands)).await;
+    let failed = |why: &dyn std::fmt::Display| {
+        warn!(
+            event = "handover-failed",
+            gateway = gateway.0,
+            "the release of gateway {} was not committed: {why}",
+            gateway.0
+        );
+        false
+    };
+    match done {
+        Ok(Ok(outcomes)) => match outcomes.last() {
+            Some(Outcome::Refused(refusal)) => failed(refusal),
+            _ => true,
+        },
+        Ok(Err(e)) => failed(&e),
+        Err(e) => failed(&e),
+    }
+}
