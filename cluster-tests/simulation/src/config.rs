@@ -162,7 +162,7 @@ const USUAL_TIMERS: &str = "lease = '1100ms'\nrenew = '120ms'\nheartbeat = '60ms
 
 /// A member's configuration after an operator has perhaps changed its lease, and so all its timers.
 pub(crate) fn with_any_lease(text: &str, random: &mut Random) -> String {
-    let timers = [USUAL_TIMERS, "lease = '600ms'\n", "lease = '2s'\n"];
+    let timers = [USUAL_TIMERS, "lease = '350ms'\n", "lease = '2s'\n"];
     let chosen: &&str = random.pick(&timers);
     text.replace(USUAL_TIMERS, chosen)
 }

@@ -55,14 +55,15 @@ impl RecoveryContext {
     }
 
     /// Waits until all leases of the previous generation have expired.
-    fn outwait_leases(&self) {
+    fn outwait_leases(&self, state: &State) {
         if let Some(cluster) = &self.config.cluster {
-            thread::sleep(cluster.lease.with_drift(cluster.lease.grant));
+            let longest = state.longest_lease_terms().max(cluster.lease.terms());
+            thread::sleep(cluster.lease.with_drift(longest.grant));
         }
     }
 
     fn start_generation(&self, stored: OfflineStore, seed: &NewGeneration) -> anyhow::Result<()> {
-        self.outwait_leases();
+        self.outwait_leases(&seed.state);
         stored.start_generation(seed)?;
         let (number, name) = (seed.generation.number, &seed.member.name);
         info!(

@@ -31,6 +31,18 @@ pub struct ElectionTiming {
     pub election_max: Duration,
 }
 
+impl ElectionTiming {
+    /// The time between pulses to a voter whose pledges last this long. Shorter ones than this
+    /// member's own need more pulses in proportion, or they would run out between two.
+    pub fn pulse_interval(&self, pledge: Duration) -> Duration {
+        if pledge >= self.election_max {
+            return self.heartbeat;
+        }
+        let share = pledge.div_duration_f64(self.election_max);
+        self.heartbeat.mul_f64(share).max(Duration::from_millis(1))
+    }
+}
+
 impl Default for ElectionTiming {
     fn default() -> Self {
         Self {
@@ -38,5 +50,17 @@ impl Default for ElectionTiming {
             election_min: Duration::from_millis(60),
             election_max: Duration::from_millis(100),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_voter_with_shorter_timers_gets_more_pulses() {
+        let timing = ElectionTiming::default();
+        let interval = |ms| timing.pulse_interval(Duration::from_millis(ms)).as_millis();
+        assert_eq!([0, 25, 100, 600].map(interval), [1, 5, 20, 20]);
     }
 }

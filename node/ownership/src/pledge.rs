@@ -11,6 +11,8 @@ use std::time::{Duration, Instant};
 #[derive(Debug)]
 pub struct Pledge {
     lasts: Duration,
+    /// The longest that this member has heard of, its own included.
+    longest: Duration,
     /// Leaders of earlier terms may have been replaced with this member's vote.
     term: u64,
     until: Option<Instant>,
@@ -23,6 +25,7 @@ impl Pledge {
     pub fn new(lasts: Duration, term: u64) -> Self {
         Self {
             lasts,
+            longest: lasts,
             term,
             until: None,
             ballots: 0,
@@ -46,9 +49,15 @@ impl Pledge {
         self.lasts
     }
 
+    /// How long the longest pledge lasts that this member has given or counted.
+    pub fn longest(&self) -> Duration {
+        self.longest
+    }
+
     /// From when a leader may count the pledge of a member that was asked at `sent`, if it lasts
     /// for `theirs`. A leader reckons with its own duration, so a shorter one is backdated.
-    pub fn counts_from(&self, sent: Instant, theirs: Duration) -> Option<Instant> {
+    pub fn counts_from(&mut self, sent: Instant, theirs: Duration) -> Option<Instant> {
+        self.longest = self.longest.max(theirs);
         sent.checked_sub(self.lasts.saturating_sub(theirs))
     }
 
@@ -122,9 +131,10 @@ mod tests {
 
     #[test]
     fn the_pledge_of_another_member_is_relied_on_no_longer_than_it_lasts() {
-        let (pledge, at) = in_term_5();
+        let (mut pledge, at) = in_term_5();
         let from = |theirs| pledge.counts_from(at(500), Duration::from_millis(theirs));
-        assert_eq!([40, 100, 900].map(from), [440, 500, 500].map(at).map(Some));
+        assert_eq!([40, 100, 900].map(from), [440, 500, 500].map(&at).map(Some));
+        assert_eq!(pledge.longest(), Duration::from_millis(900));
     }
 
     #[test]

@@ -1,9 +1,6 @@
 //! The state that a cluster passes to its next generation.
 
-use crate::{
-    lease_terms::LeaseTerms,
-    state::{Body, GatewayOwnership, State},
-};
+use crate::state::{Body, GatewayOwnership, State};
 
 impl State {
     /// The initial state of the next generation: the policy with its secrets, the virtual gateways,
@@ -18,7 +15,8 @@ impl State {
                 epoch: gateway.epoch,
                 owner: None,
                 taken_over: None,
-                terms: LeaseTerms::default(),
+                by_takeover: false,
+                terms: gateway.terms,
             };
             (*id, inherited)
         };

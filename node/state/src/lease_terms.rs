@@ -30,12 +30,10 @@ impl LeaseTerms {
 
 impl State {
     /// Terms that outlast those of every owner of a gateway, even one whose member has started
-    /// again with others.
+    /// again with others, or belongs to the generation before.
     pub fn longest_lease_terms(&self) -> LeaseTerms {
-        let owned = self.gateways().filter(|(_, g)| g.owner.is_some());
-        owned.fold(LeaseTerms::default(), |longest, (_, g)| {
-            longest.max(g.terms)
-        })
+        let all = self.gateways().map(|(_, gateway)| gateway.terms);
+        all.fold(LeaseTerms::default(), LeaseTerms::max)
     }
 
     pub(crate) fn declare_lease_terms(

@@ -127,6 +127,7 @@ impl State {
                 None,
             ),
         };
+        let by_takeover = taken_over.is_some();
         let taken_over = taken_over.or(before.and_then(|g| g.taken_over));
         let event = Event::new(self.clock(), EventKind::GatewayAssigned, member, text);
         self.note(event.of_gateway(gateway, epoch).because(reason));
@@ -140,6 +141,7 @@ impl State {
                 epoch,
                 owner,
                 taken_over,
+                by_takeover,
                 terms,
             },
         );
@@ -153,7 +155,7 @@ impl State {
     pub(crate) fn release(&mut self, gateway: GatewayId, epoch: u32) -> Result<Outcome, Refusal> {
         self.check_epoch(gateway, epoch)?;
         if let Some(gateway) = self.body.gateways.get_mut(&gateway) {
-            gateway.owner = None;
+            (gateway.owner, gateway.terms) = (None, LeaseTerms::default());
         }
         Ok(Outcome::Applied)
     }

@@ -47,6 +47,8 @@ pub struct GatewayOwnership {
     /// When it was last taken from a process that had not given it up, and so had not reported its
     /// final replay edges.
     pub taken_over: Option<UnixMillis>,
+    /// Whether this very epoch began that way.
+    pub by_takeover: bool,
     /// What its owner has declared about its leases.
     pub(crate) terms: LeaseTerms,
 }

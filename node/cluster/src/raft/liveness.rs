@@ -5,7 +5,7 @@ use super::{
     bootstrap::key_check,
     generation_guard::GenerationGuard,
     member_list::{KnownMembers, MemberList},
-    pulse,
+    pulse::{self, Pulses},
     transport::{MemberClients, decode},
     types::{NodeId, Raft, RaftNode},
 };
@@ -48,7 +48,7 @@ pub(super) fn spawn(
         return;
     };
     pulse::spawn(tasks, cluster, &peers);
-    let raft = &cluster.0.raft;
+    let (raft, pulses) = (&cluster.0.raft, peers.pulses().clone());
     let keeper = LinkWarmer {
         raft: raft.clone(),
         own: cluster.id(),
@@ -62,6 +62,7 @@ pub(super) fn spawn(
     tasks.spawn(pause_heartbeats_without_quorum(
         raft.clone(),
         cluster.clone(),
+        pulses,
     ));
 }
 
@@ -140,7 +141,7 @@ impl LinkWarmer {
 
 /// Pauses heartbeats when no quorum responds, until followers time out or a response arrives.
 /// Otherwise a leader that can send but not receive would prevent the election of a working one.
-async fn pause_heartbeats_without_quorum(raft: Raft, cluster: Cluster) {
+async fn pause_heartbeats_without_quorum(raft: Raft, cluster: Cluster, pulses: Pulses) {
     let pace = cluster.timing();
     let mut beat = time::interval(pace.heartbeat);
     beat.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -164,7 +165,8 @@ async fn pause_heartbeats_without_quorum(raft: Raft, cluster: Cluster) {
             "this leader has no quorum: it stays silent so that the others can elect a new leader"
         );
         raft.runtime_config().heartbeat(false);
-        let until = Instant::now() + pace.election_max * 3;
+        let longest = pulses.pledge().longest();
+        let until = Instant::now() + longest * 3;
         while raft.is_leader() && cluster.last_quorum_acked() <= acked && Instant::now() < until {
             beat.tick().await;
         }

@@ -226,8 +226,7 @@ impl<'a> Term<'a> {
         let timing = self.cluster.timing();
         let deadline = ANSWER.max(timing.election_max);
         let mut stream = self.peers.open_pulses(id, node, deadline).await?;
-        let mut beat = time::interval(timing.heartbeat);
-        beat.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut beat = every(timing.heartbeat);
         loop {
             beat.tick().await;
             let sent = Instant::now();
@@ -235,6 +234,10 @@ impl<'a> Term<'a> {
                 && let Some(lasts) = stream.send(&self.pulse_for(id, sent)).await?
             {
                 self.peers.pledged(id, &self.vote, sent, lasts);
+                let period = timing.pulse_interval(lasts);
+                if period != beat.period() {
+                    beat = every(period);
+                }
             }
         }
     }
@@ -281,6 +284,12 @@ impl<'a> Term<'a> {
             successors: small(self.voters.len()),
         }
     }
+}
+
+fn every(period: Duration) -> time::Interval {
+    let mut interval = time::interval(period);
+    interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    interval
 }
 
 /// Stands for election whenever a pledge runs out.

@@ -91,6 +91,7 @@ fn the_lease_terms_of_an_owner_count_until_its_gateway_has_another() {
     apply(&mut state, register("a", 2));
     apply(&mut state, declare("a", 2, 150));
     assert_eq!(longest(&state), 2000, "its host may still answer");
+    assert_eq!(longest(&state.next_generation()), 2000);
     apply(&mut state, assign(GW, "a", 2, 1));
     assert_eq!(longest(&state), 150);
 }

@@ -204,7 +204,9 @@ fn a_takeover_is_told_from_a_handover() {
     let mut taken_over_after = |at, commands| {
         let at = UnixMillis(at);
         state.apply_in_term(&Entry { at, commands }, Some(1));
-        state.gateway(GW).unwrap().taken_over.map(|at| at.0)
+        let gateway = state.gateway(GW).unwrap();
+        assert_eq!(gateway.by_takeover, gateway.taken_over == Some(at));
+        gateway.taken_over.map(|at| at.0)
     };
     let by_leader = |expected_epoch| Command::AssignInTerm {
         term: 1,
