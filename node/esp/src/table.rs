@@ -53,7 +53,11 @@ fn empty<T>(count: usize) -> Buckets<T> {
 }
 
 fn of<T>(buckets: &Buckets<T>, hash: u32) -> &ArcSwapOption<ChainNode<T>> {
-    &buckets[hash as usize & (buckets.len() - 1)]
+    &buckets[index(buckets.len(), hash)]
+}
+
+fn index(buckets: usize, hash: u32) -> usize {
+    hash as usize & (buckets - 1)
 }
 
 impl<T: Clone> RcuTable<T> {
@@ -173,7 +177,8 @@ impl<T: Clone> RcuTable<T> {
     /// started.
     fn grow(&self) {
         let old = self.buckets.load();
-        let new = empty(old.len() * 2);
+        // Plain chains, because each change of a shared bucket looks at every reading thread.
+        let mut new: Vec<Chain<T>> = vec![None; old.len() * 2];
         for bucket in old.iter() {
             let mut nodes = Vec::new();
             let mut next = bucket.load_full();
@@ -183,11 +188,11 @@ impl<T: Clone> RcuTable<T> {
             }
             // From the last to the first, so that each chain keeps its order.
             for n in nodes.into_iter().rev() {
-                let bucket = of(&new, n.hash);
-                let behind = bucket.load_full();
-                bucket.store(Some(node(n.hash, n.item.clone(), behind)));
+                let chain = &mut new[index(old.len() * 2, n.hash)];
+                *chain = Some(node(n.hash, n.item.clone(), chain.take()));
             }
         }
+        let new = new.into_iter().map(ArcSwapOption::new).collect();
         self.buckets.store(Arc::new(new));
     }
 }
