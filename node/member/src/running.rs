@@ -49,6 +49,44 @@ pub struct RunningMember {
     pub(crate) keep_closed: bool,
 }
 
+// Stating these spares the compiler a walk through nearly all types of the program. It would repeat
+// that for each method of the API, which made `admin` by far the slowest crate to check.
+// SAFETY: every field is `Send` and `Sync`, or the constant below would not compile.
+#[allow(unsafe_code)]
+unsafe impl Send for RunningMember {}
+#[allow(unsafe_code)]
+unsafe impl Sync for RunningMember {}
+
+const _: fn(RunningMember) -> Box<dyn Send + Sync> = |member| {
+    let RunningMember {
+        name,
+        replica,
+        coordinator,
+        gateways,
+        credentials,
+        radius,
+        upkeep,
+        health,
+        state_dir,
+        stopping,
+        tasks,
+        hooks,
+        keep_closed,
+    } = member;
+    Box::new((
+        (name, replica, coordinator, gateways, credentials, radius),
+        (
+            upkeep,
+            health,
+            state_dir,
+            stopping,
+            tasks,
+            hooks,
+            keep_closed,
+        ),
+    ))
+};
+
 impl RunningMember {
     /// Returns the components needed to serve gateways.
     pub(crate) fn context(&self) -> MemberContext {
