@@ -283,8 +283,7 @@ fn blocks(start: u16, end: u16) -> Vec<MaskedPort> {
 const OPAQUE: PlaneError =
     PlaneError::Unsupported("the kernel has no policies for packets without visible ports");
 
-/// The error for types of the Mobility Header. The kernel takes policies for them, but they do not
-/// match the packets that it forwards.
+/// The error for types of the Mobility Header, which not every kernel supports.
 const MOBILITY_TYPES: PlaneError =
     PlaneError::Unsupported("the kernel cannot select by the type of a Mobility Header");
 
