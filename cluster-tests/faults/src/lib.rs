@@ -8,6 +8,7 @@
 //! - `EVERGATE_KEYLOG`: a directory that the keys of all SAs are written to (`keylog.rs`).
 //! - `EVERGATE_CLOCK_AHEAD`: seconds by which the system's clock is ahead.
 //! - `EVERGATE_SLOW_DISK`: milliseconds that each write to the log takes longer.
+//! - `EVERGATE_SLOW_INSTALL`: milliseconds that the data plane takes longer for each Child SA.
 //! - `EVERGATE_LEVEL`: the format level that the member understands, to play another version.
 
 mod failpoint;
@@ -49,6 +50,7 @@ pub struct Faults {
     key_log: Option<Arc<KeyLog>>,
     level: Option<FormatVersion>,
     slow_disk: Option<Duration>,
+    slow_install: Option<Duration>,
 }
 
 impl Faults {
@@ -57,14 +59,14 @@ impl Faults {
     /// # Errors
     /// If a variable names no plant, fail point or level.
     pub fn from_env() -> anyhow::Result<Self> {
+        let millis = |text: &str| text.parse().ok().map(Duration::from_millis);
         let key_log = env::var_os("EVERGATE_KEYLOG").and_then(|at| KeyLog::open(at.as_ref()));
         Ok(Self {
             plant: variable("EVERGATE_PLANT", Plant::parse)?,
             fail_point: variable("EVERGATE_FAILPOINT", FailPoint::parse)?,
             key_log: key_log.map(Arc::new),
-            slow_disk: variable("EVERGATE_SLOW_DISK", |text| {
-                text.parse().ok().map(Duration::from_millis)
-            })?,
+            slow_disk: variable("EVERGATE_SLOW_DISK", millis)?,
+            slow_install: variable("EVERGATE_SLOW_INSTALL", millis)?,
             level: variable("EVERGATE_LEVEL", |text| {
                 text.parse().ok().map(FormatVersion)
             })?,
@@ -116,6 +118,9 @@ impl PartDecorator for Faults {
     fn parts(&self, mut parts: ServiceParts) -> ServiceParts {
         if let Some(plant) = self.plant {
             plant.wrap(&mut parts);
+        }
+        if let Some(delay) = self.slow_install {
+            plane::on_install(&mut parts, move |_| std::thread::sleep(delay));
         }
         if let Some(key_log) = &self.key_log {
             key_log.wrap(&mut parts);

@@ -448,6 +448,10 @@ impl AddressManager for SimulatedFront {
         tokio::spawn(async move { stop.run_until_cancelled(again).await });
     }
 
+    fn take_outer(&mut self, policy: &Policy, gateway: GatewayId) {
+        world().announce(self.0, &outer(policy, gateway));
+    }
+
     fn leave(&mut self, _: &Policy, _: GatewayId) {}
 }
 

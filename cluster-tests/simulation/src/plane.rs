@@ -319,6 +319,7 @@ impl DataPlane for Plane {
             tcp: false,
             marks: false,
             offload: false,
+            holds_esp: true,
         }
     }
 

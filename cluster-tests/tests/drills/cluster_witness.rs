@@ -21,6 +21,7 @@ use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::os::unix::process::ExitStatusExt;
+use std::time::Duration;
 
 const G: &str = "g1";
 
@@ -289,6 +290,24 @@ fn a_witness_outlives_containers_and_restarts_its_member() -> Result<()> {
     run.trio.members[1].stop()?;
     run.trio.members[0].kill9()?;
     drop(witness);
+    run.finish()
+}
+
+#[test]
+fn what_a_peer_sends_while_its_sa_is_installed_is_delayed_and_not_lost() -> Result<()> {
+    // With its usual timers the peer's kernel keeps the dead neighbour, and so queues nothing.
+    let trio = Trio::unstarted(Esp::InUdp, Gateway::usual(), |_| {})?;
+    let slow = [WITNESSED, ("EVERGATE_SLOW_INSTALL", "3000")];
+    let mut run = Run::start(trio, [&slow; MEMBERS])?;
+    run.settled()?;
+    let (active, before) = (run.trio.active(G)?, run.flow.elapsed());
+    run.trio.members[active].kill9()?;
+    until(secs(30), "datagrams have waited at the successor", || {
+        let has_waited = |(sent, delay): &(Duration, Duration)| *sent > before && *delay > secs(1);
+        Ok(run.flow.delays().into_iter().filter(has_waited).count() >= 20)
+    })?;
+    run.flow.runs(20, secs(20))?;
+    run.trio.keeps(G, &run.spis)?;
     run.finish()
 }
 

@@ -22,7 +22,12 @@ pub(super) async fn status(node: &RunningMember) -> GetStatusResponse {
     let mut status = GetStatusResponse {
         member: node.name.clone(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
-        gateways: node.gateways.all().iter().map(|s| gateway(s)).collect(),
+        gateways: node
+            .gateways
+            .all()
+            .iter()
+            .map(|s| gateway(node, s))
+            .collect(),
         uptime_ms: node.gateways.parts.local.clock.uptime_millis(),
         data_plane: Some(data_plane(node)),
         ike_drops: labelled(admission.drops.nonzero()),
@@ -106,14 +111,14 @@ pub(super) async fn traffic(node: &RunningMember) -> admin::ListTrafficResponse 
 }
 
 /// A virtual gateway that this process serves.
-fn gateway(service: &GatewayService) -> admin::Gateway {
+fn gateway(node: &RunningMember, service: &GatewayService) -> admin::Gateway {
     let policy = service.policy.load();
     let config = policy.gateways.iter().find(|g| g.id == service.gateway);
     admin::Gateway {
         name: config.map(|g| g.name.clone()).unwrap_or_default(),
         id: service.gateway.0,
         epoch: service.epoch,
-        active: service.may_send(),
+        active: node.gateways.is_served(service),
     }
 }
 

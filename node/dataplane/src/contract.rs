@@ -299,6 +299,9 @@ pub struct Capabilities {
     pub marks: bool,
     /// [`HwOffload::Crypto`]. Every plane accepts optional offload.
     pub offload: bool,
+    /// [`DataPlane::hold`] queues ESP and inner packets too, even of Child SAs that are installed
+    /// afterwards.
+    pub holds_esp: bool,
 }
 
 /// A Child SA: a pair of ESP SAs.

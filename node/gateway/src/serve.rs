@@ -29,6 +29,7 @@ pub struct PreparedGateway {
 /// Takes over the gateway's SAs by installing their committed state in the data plane. They are not
 /// processed until the gateway is served.
 pub fn prepare(service: &Arc<GatewayService>) -> PreparedGateway {
+    let inboxes = service.workers.open();
     let sas: Vec<Arc<Record>> = service.log.read(|state| {
         let own = state.sas_of(service.gateway);
         own.cloned().collect()
@@ -39,7 +40,6 @@ pub fn prepare(service: &Arc<GatewayService>) -> PreparedGateway {
     for record in &sas {
         shares[worker_of(record.id, count)].push(Arc::clone(record));
     }
-    let inboxes = service.workers.open();
     let workers = resume(service, shares).into_iter().zip(inboxes).collect();
     if !sas.is_empty() {
         let sas = sas.iter().filter(|r| r.identities().is_some()).count();

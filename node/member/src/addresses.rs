@@ -132,19 +132,31 @@ fn install(config: &DeadManConfig, guarded: &[IpAddr]) -> anyhow::Result<DeadMan
 
 impl AddressManager for KernelAddressManager {
     fn take(&mut self, policy: &Policy, gateway: GatewayId, stop: &CancellationToken) {
-        let places = of(policy, gateway);
+        let mut places = of(policy, gateway);
         let stayed = self.held.insert(gateway, places.clone()).is_some();
         let mut taken = self.set(policy);
-        if stayed {
-            // Another member may have held them in the meantime, so announce them all.
-            taken = self.places(&places);
-        }
         self.announce(&taken);
+        if stayed {
+            // Another member may have held the others in the meantime.
+            let is_added = |address: &IpNet| taken.iter().any(|t| t.address == *address);
+            places.retain(|(address, _)| !is_added(address));
+            let others = self.places(&places);
+            self.announce(&others);
+            taken.extend(others);
+        }
         let (announcer, stop) = (Arc::clone(&self.announcer), stop.clone());
         tokio::spawn(async move {
             let repeated = repeat(&announcer, &taken);
             stop.run_until_cancelled(repeated).await;
         });
+    }
+
+    fn take_outer(&mut self, policy: &Policy, gateway: GatewayId) {
+        let mut outer = of(policy, gateway);
+        outer.retain(|(_, side)| *side == AddressSide::Outer);
+        self.held.entry(gateway).or_insert(outer);
+        let taken = self.set(policy);
+        self.announce(&taken);
     }
 
     fn restore(&mut self, policy: &Policy) -> Vec<String> {

@@ -16,6 +16,8 @@ use tokio::sync::watch;
 /// A virtual gateway that this process serves with a valid lease.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServedGateway {
+    /// Which one it is.
+    pub id: GatewayId,
     /// The epoch that it is served in.
     pub epoch: u32,
     /// Its name and addresses; `None` for the one gateway of a standalone member.
@@ -90,10 +92,18 @@ impl Gateways {
         self.served.subscribe()
     }
 
+    /// Whether a service has its SAs, its addresses and a lease.
+    pub fn is_served(&self, service: &GatewayService) -> bool {
+        let is_it =
+            |served: &ServedGateway| (served.id, served.epoch) == (service.gateway, service.epoch);
+        service.may_send() && self.served.borrow().iter().any(is_it)
+    }
+
     /// Publishes those of the running services that have a lease.
     pub(crate) fn set_running<'a>(&self, running: impl Iterator<Item = &'a GatewayService>) {
         let policy = self.parts.policy.load();
         let describe = |service: &GatewayService| ServedGateway {
+            id: service.gateway,
             epoch: service.epoch,
             config: policy.gateway(service.gateway).cloned(),
         };

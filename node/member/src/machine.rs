@@ -63,6 +63,10 @@ pub trait AddressManager: Send {
     /// until `stop`.
     fn take(&mut self, policy: &Policy, gateway: GatewayId, stop: &CancellationToken);
 
+    /// Adds only a gateway's outer addresses, and announces them once. [`Self::take`] or
+    /// [`Self::leave`] follows.
+    fn take_outer(&mut self, policy: &Policy, gateway: GatewayId);
+
     /// Restores addresses that other programs removed, and returns them.
     fn restore(&mut self, policy: &Policy) -> Vec<String> {
         let _ = policy;

@@ -232,6 +232,7 @@ impl DataPlane for Userspace {
             tcp: true,
             marks: true,
             offload: false,
+            holds_esp: true,
         }
     }
 

@@ -245,6 +245,7 @@ impl DataPlane for Xfrm {
             tcp: false,
             marks: true,
             offload: true,
+            holds_esp: false,
         }
     }
 

@@ -59,6 +59,10 @@ const TIMERS_AT_ONCE: usize = 64;
 /// Time a stopping worker waits for its pending proposals.
 const DRAIN: Duration = Duration::from_secs(3);
 
+/// When the first NAT keepalives after a takeover begin, and the time that they are spread over.
+/// All are due at once, and would delay the traffic that resumes just then.
+const KEEPALIVES: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
+
 /// One worker.
 pub(crate) struct Worker {
     service: Arc<GatewayService>,
@@ -87,7 +91,7 @@ impl Worker {
         let spis = Spis::new(Arc::clone(&service), index);
         let mut worker = Self {
             service,
-            slots: HashMap::new(),
+            slots: HashMap::with_capacity(records.len()),
             timers: Timers::default(),
             tombstones: Tombstones::default(),
             dirty: BTreeSet::new(),
@@ -110,7 +114,7 @@ impl Worker {
             if away {
                 sa.request_liveness_check();
             }
-            worker.insert(id, SaSlot::new(sa));
+            worker.insert_unscheduled(id, SaSlot::new(sa));
         }
         worker
     }
@@ -122,8 +126,9 @@ impl Worker {
         stop: CancellationToken,
     ) {
         let service = Arc::clone(&self.service);
-        // A previous process may have died before notifying displaced SAs.
         let all: Vec<SaId> = self.slots.keys().copied().collect();
+        self.schedule_resumed(&all);
+        // A previous process may have died before notifying displaced SAs.
         self.displace(&all);
         let mut tick = interval(TICK);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -155,6 +160,19 @@ impl Worker {
         inbox.close();
         while let Ok(message) = inbox.try_recv() {
             service.pass_on(message);
+        }
+    }
+
+    /// Sets the timers of the SAs that were taken over.
+    fn schedule_resumed(&mut self, all: &[SaId]) {
+        let (begin, spread) = KEEPALIVES;
+        let first = self.service.local.clock.now() + begin;
+        let apart = spread.div_f64(all.len().max(1) as f64);
+        for (n, id) in (0..).zip(all) {
+            if let Some(slot) = self.slots.get_mut(id) {
+                slot.sa.postpone_keepalive(first + apart * n);
+            }
+            self.reschedule(*id);
         }
     }
 
@@ -432,7 +450,12 @@ impl Worker {
         }
     }
 
-    fn insert(&mut self, id: SaId, mut slot: SaSlot) {
+    fn insert(&mut self, id: SaId, slot: SaSlot) {
+        self.insert_unscheduled(id, slot);
+        self.reschedule(id);
+    }
+
+    fn insert_unscheduled(&mut self, id: SaId, mut slot: SaSlot) {
         slot.sa.set_cpus(self.service.plane.cpus());
         let record = slot.sa.record();
         transport::claim(&*self.service.plane, record);
@@ -444,7 +467,6 @@ impl Worker {
             slot.claim = self.service.inits.claim(first, id);
         }
         self.slots.insert(id, Box::new(slot));
-        self.reschedule(id);
     }
 
     /// Forgets an SA.

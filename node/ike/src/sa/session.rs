@@ -368,6 +368,12 @@ impl IkeSa {
         self.session.per_cpu.cpus = cpus;
     }
 
+    /// Sends no NAT keepalive before this time.
+    pub fn postpone_keepalive(&mut self, until: UnixMillis) {
+        let at = &mut self.session.pacing.keepalive_at;
+        *at = at.map(|at| at.max(until));
+    }
+
     /// Requests a liveness check.
     pub fn request_liveness_check(&mut self) {
         self.session.probe_due = matches!(self.record.phase, Phase::Established(_));

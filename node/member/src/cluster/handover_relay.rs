@@ -42,6 +42,11 @@ impl HandoverQueue {
         }
     }
 
+    /// Whether the gateway has outer addresses of its own. Only their packets are held.
+    pub(super) fn has_addresses(&self) -> bool {
+        !self.addresses.is_empty()
+    }
+
     /// Starts holding IKE messages that the data plane has already received.
     pub(super) fn ike(&self, service: &GatewayService) {
         (self.handovers).hold(service.gateway, service.epoch, &self.hold);

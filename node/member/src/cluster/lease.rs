@@ -268,7 +268,7 @@ impl LeaseKeeper {
         // waiting.
         let waiting = std::mem::take(&mut *self.coordinator.silence());
         let services = self.gateways.all();
-        let mut live = BTreeMap::new();
+        let (mut live, mut opening) = (BTreeMap::new(), Vec::new());
         let mut changes: Vec<(IpAddr, Duration)> = Vec::new();
         {
             let holder = self.coordinator.holder();
@@ -279,7 +279,10 @@ impl LeaseKeeper {
                     service.gate.close();
                     continue;
                 }
-                service.gate.open_until(at.after(left).0);
+                match self.live.contains_key(&service.gateway) {
+                    true => service.gate.open_until(at.after(left).0),
+                    false => opening.push((&service.gate, at.after(left))),
+                }
                 let config = policy.gateway(service.gateway);
                 let addresses: Vec<IpAddr> = config
                     .map(|g| {
@@ -307,6 +310,10 @@ impl LeaseKeeper {
             for silent in waiting {
                 let _ = silent.send(());
             }
+        }
+        // A gate that opened before the switch would let it drop the first announcements.
+        for (gate, until) in opening {
+            gate.open_until(until.0);
         }
         self.live = live;
         if news {

@@ -93,7 +93,12 @@ fn gateways(sheet: &mut Sheet<'_>, member: &RunningMember, policy: &Policy) -> f
         let name = policy.gateway(id).map_or("default", |g| &g.name[..]);
         [("gateway", name)]
     };
-    let is_served = |id| member.gateways.get(id).is_some_and(|s| s.may_send());
+    let is_served = |id| {
+        member
+            .gateways
+            .get(id)
+            .is_some_and(|s| member.gateways.is_served(&s))
+    };
     sheet.gauges(
         "gateway_served",
         "Whether this member serves a virtual gateway, with a valid lease.",

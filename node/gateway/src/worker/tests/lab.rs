@@ -175,6 +175,7 @@ impl DataPlane for Plane {
             tcp: true,
             marks: false,
             offload: false,
+            holds_esp: false,
         }
     }
     fn install(&self, child: ChildSa) -> Result<(), PlaneError> {

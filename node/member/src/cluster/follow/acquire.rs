@@ -3,15 +3,20 @@
 use super::{AssignedGateway, GatewayStage, GatewaySupervisor, micros};
 use crate::cluster::{TakeoverPhase, handover_relay::HandoverQueue};
 use evergate_dataplane::Gate;
-use evergate_gateway::serve::prepare;
+use evergate_gateway::{
+    serve::{PreparedGateway, prepare},
+    service::GatewayService,
+};
 use evergate_model::GatewayId;
-use std::time::Instant;
+use evergate_state::State;
+use std::{future::pending, panic::resume_unwind, sync::Arc, time::Instant};
+use tokio::task::{JoinError, spawn_blocking};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing::info;
 
 impl GatewaySupervisor {
     /// Installs the SAs of a gateway that was assigned to this process.
-    pub(super) fn prepare(&mut self, gateway: GatewayId, epoch: u32) {
+    pub(super) async fn prepare(&mut self, gateway: GatewayId, epoch: u32) {
         self.begun.insert(gateway, epoch);
         // The lease is requested while the SAs are installed.
         self.coordinator.renew.notify_one();
@@ -24,7 +29,10 @@ impl GatewaySupervisor {
         if let Some(handover) = self.relays.remove(&gateway) {
             handover.turn_back(&held);
         }
-        let prepared = prepare(&service);
+        let prepared = match self.may_announce_early(&service, &held) {
+            true => self.install_and_announce(&service).await,
+            false => prepare(&service),
+        };
         self.gateways.register(&service);
         self.gateways
             .parts
@@ -51,6 +59,51 @@ impl GatewaySupervisor {
         };
         self.assigned.insert(gateway, assignment);
         self.coordinator.renew.notify_one();
+    }
+
+    /// Whether the peers' packets should come here while the SAs are still being installed. They
+    /// must all wait in the queue: with half of the policies, a packet could take a wrong tunnel
+    /// (invariant 9). In a handover they wait at the former owner, which keeps them in order, and a
+    /// load balancer goes by no announcement.
+    fn may_announce_early(&self, service: &GatewayService, held: &HandoverQueue) -> bool {
+        let is_takeover = |state: &State| {
+            state
+                .gateway(service.gateway)
+                .is_some_and(|g| g.by_takeover)
+        };
+        service.plane.capabilities().holds_esp
+            && held.has_addresses()
+            && !service.policy.load().is_forwarded(service.gateway)
+            && self.replica.read(is_takeover)
+    }
+
+    /// Installs the SAs on another thread, and takes the outer addresses as soon as the lease
+    /// allows. What peers send meanwhile is then delayed and not lost.
+    async fn install_and_announce(&mut self, service: &Arc<GatewayService>) -> PreparedGateway {
+        let own = Arc::clone(service);
+        let mut installing = spawn_blocking(move || prepare(&own));
+        // The dead-man switch opens for registered services only.
+        self.gateways.register(service);
+        self.coordinator.renew.notify_one();
+        let leased = async {
+            while !service.may_send() {
+                self.coordinator.changed.notified().await;
+            }
+        };
+        let installed = tokio::select! {
+            biased;
+            installed = &mut installing => installed,
+            () = leased => {
+                self.address_manager.take_outer(&service.policy.load(), service.gateway);
+                installing.await
+            }
+        };
+        match installed.map_err(JoinError::try_into_panic) {
+            Ok(prepared) => prepared,
+            Err(Ok(panic)) => resume_unwind(panic),
+            // The runtime is shutting down, and drops this task too.
+            Err(Err(_)) => pending().await,
+        }
     }
 
     /// Starts serving prepared gateways that have a lease.

@@ -154,7 +154,7 @@ impl GatewaySupervisor {
             if self.begun.get(&gateway).is_some_and(|e| epoch <= *e) {
                 self.ask_for_another(gateway, epoch);
             } else {
-                self.prepare(gateway, epoch);
+                self.prepare(gateway, epoch).await;
             }
         }
         self.translate();

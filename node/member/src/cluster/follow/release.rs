@@ -253,9 +253,11 @@ impl GatewaySupervisor {
             }
         }
         // Stop prepared but unserved gateways from sending too, so that the dead-man switch can be
-        // removed.
-        for assignment in self.assigned.values() {
+        // removed. They may have their outer addresses already.
+        for (gateway, assignment) in &self.assigned {
             assignment.service.stop_sending();
+            self.address_manager
+                .leave(&self.gateways.parts.policy.load(), *gateway);
         }
         self.publish();
     }
