@@ -18,7 +18,10 @@ def test(release, _):
 
 def kill(release, _):
     """kill -9 of the active member"""
-    os.kill(release.pid(release.owner()), signal.SIGKILL)
+    pod = release.owner()
+    os.kill(release.pid(pod), signal.SIGKILL)
+    told = "its addresses are silent, and 2 members were told"
+    until("its witness tells", lambda: told in kubectl("logs", pod, "--container=witness"), 30)
 
 
 def delete(release, _):
