@@ -9,14 +9,20 @@ use crate::{
     worker::Worker,
 };
 use evergate_ike::record::Record;
-use std::{sync::Arc, thread};
-use tokio::{runtime::Handle, sync::mpsc};
+use futures::FutureExt;
+use std::{sync::Arc, thread, time::Duration};
+use tokio::{runtime::Handle, sync::mpsc, time::sleep};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing::info;
 
 /// Number of SAs from which takeover is worth running on threads. Each SA takes tens of
 /// microseconds.
 const MANY: usize = 1024;
+
+/// Time for each SA, and in all, for which the tasks of a gateway leave the CPUs to packets that
+/// have queued up while its SAs were installed. Most of them begin with a look at every SA.
+const PAUSE_PER_SA: Duration = Duration::from_micros(30);
+const LONGEST_PAUSE: Duration = Duration::from_millis(50);
 
 /// A virtual gateway whose Child SAs are installed, but which is not served yet.
 pub struct PreparedGateway {
@@ -95,7 +101,7 @@ impl PreparedGateway {
     /// Serves the gateway from now on; or, if it is lost already, takes its SAs out of the data
     /// plane.
     pub fn run(self, stop: &CancellationToken, tasks: &TaskTracker) {
-        let service = self.service;
+        let (service, later) = (self.service, LaterTasks::new(tasks, self.sas.len()));
         let events = service.events.subscribe();
         if !service.passive.is_cancelled() {
             service
@@ -103,17 +109,42 @@ impl PreparedGateway {
                 .serve(service.gateway, service.epoch, self.sas);
         }
         for (worker, inbox) in self.workers {
-            tasks.spawn(worker.run(inbox, stop.clone()));
+            later.spawn(worker.run(inbox, stop.clone()));
         }
-        tasks.spawn(initiator::run(Arc::clone(&service), events, stop.clone()));
-        tasks.spawn(volume::run(Arc::clone(&service), stop.clone()));
-        tasks.spawn(inactivity::run(Arc::clone(&service), stop.clone()));
-        tasks.spawn(sessions::run(Arc::clone(&service), stop.clone()));
-        tasks.spawn(strays::run(Arc::clone(&service), stop.clone()));
-        tasks.spawn(displaced::run(Arc::clone(&service), stop.clone()));
-        tasks.spawn(withdrawn::run(Arc::clone(&service), stop.clone()));
-        tasks.spawn(one_sided::run(Arc::clone(&service), stop.clone()));
-        tasks.spawn(replay_sync::run(Arc::clone(&service), stop.clone()));
-        tasks.spawn(replay_edges::run(service, stop.clone()));
+        later.spawn(initiator::run(Arc::clone(&service), events, stop.clone()));
+        later.spawn(volume::run(Arc::clone(&service), stop.clone()));
+        later.spawn(inactivity::run(Arc::clone(&service), stop.clone()));
+        later.spawn(sessions::run(Arc::clone(&service), stop.clone()));
+        later.spawn(strays::run(Arc::clone(&service), stop.clone()));
+        later.spawn(displaced::run(Arc::clone(&service), stop.clone()));
+        later.spawn(withdrawn::run(Arc::clone(&service), stop.clone()));
+        later.spawn(one_sided::run(Arc::clone(&service), stop.clone()));
+        later.spawn(replay_sync::run(Arc::clone(&service), stop.clone()));
+        later.spawn(replay_edges::run(service, stop.clone()));
+    }
+}
+
+/// Spawns tasks that begin after a pause.
+struct LaterTasks<'a> {
+    tasks: &'a TaskTracker,
+    pause: Duration,
+}
+
+impl<'a> LaterTasks<'a> {
+    fn new(tasks: &'a TaskTracker, sas: usize) -> Self {
+        let sas = u32::try_from(sas).unwrap_or(u32::MAX);
+        let pause = PAUSE_PER_SA.saturating_mul(sas).min(LONGEST_PAUSE);
+        Self { tasks, pause }
+    }
+
+    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        let (pause, task) = (self.pause, task.boxed());
+        self.tasks.spawn(async move {
+            // A timer would make a whole millisecond of less.
+            if pause.as_millis() > 0 {
+                sleep(pause).await;
+            }
+            task.await;
+        });
     }
 }

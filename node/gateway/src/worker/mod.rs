@@ -9,6 +9,7 @@ mod early;
 mod effects;
 mod init;
 mod questions;
+mod resume;
 mod roam;
 mod slot;
 mod spis;
@@ -34,6 +35,7 @@ use evergate_ike::{
 };
 use evergate_model::{Endpoints, SaId};
 use futures::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
+use resume::Inherited;
 use slot::{QueuedInput, SaSlot};
 use spis::Spis;
 use std::{
@@ -59,10 +61,6 @@ const TIMERS_AT_ONCE: usize = 64;
 /// Time a stopping worker waits for its pending proposals.
 const DRAIN: Duration = Duration::from_secs(3);
 
-/// When the first NAT keepalives after a takeover begin, and the time that they are spread over.
-/// All are due at once, and would delay the traffic that resumes just then.
-const KEEPALIVES: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
-
 /// One worker.
 pub(crate) struct Worker {
     service: Arc<GatewayService>,
@@ -79,46 +77,11 @@ pub(crate) struct Worker {
     early: EarlyMessages,
     rng: SystemEntropy,
     index: usize,
+    /// What is left to do for the SAs that it has taken over.
+    inherited: Inherited,
 }
 
 impl Worker {
-    /// Creates a worker for these records and installs their Child SAs.
-    pub(crate) fn resume(
-        service: Arc<GatewayService>,
-        index: usize,
-        records: Vec<Arc<Record>>,
-    ) -> Self {
-        let spis = Spis::new(Arc::clone(&service), index);
-        let mut worker = Self {
-            service,
-            slots: HashMap::with_capacity(records.len()),
-            timers: Timers::default(),
-            tombstones: Tombstones::default(),
-            dirty: BTreeSet::new(),
-            forgotten: Vec::new(),
-            pending: FuturesUnordered::new(),
-            spis,
-            early: EarlyMessages::default(),
-            rng: SystemEntropy,
-            index,
-        };
-        let now = worker.service.local.clock.now();
-        let away = worker.service.local.clock.was_away();
-        for record in records {
-            worker.install_all(&record);
-            for coming in record.pending_replacements() {
-                worker.spis.take(coming.0);
-            }
-            let id = record.id;
-            let mut sa = IkeSa::resume(record, now);
-            if away {
-                sa.request_liveness_check();
-            }
-            worker.insert_unscheduled(id, SaSlot::new(sa));
-        }
-        worker
-    }
-
     /// Runs until cancelled, or until the gateway is lost.
     pub(crate) async fn run(
         mut self,
@@ -126,9 +89,9 @@ impl Worker {
         stop: CancellationToken,
     ) {
         let service = Arc::clone(&self.service);
-        let all: Vec<SaId> = self.slots.keys().copied().collect();
-        self.schedule_resumed(&all);
+        self.finish_resuming();
         // A previous process may have died before notifying displaced SAs.
+        let all: Vec<SaId> = self.slots.keys().copied().collect();
         self.displace(&all);
         let mut tick = interval(TICK);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -160,19 +123,6 @@ impl Worker {
         inbox.close();
         while let Ok(message) = inbox.try_recv() {
             service.pass_on(message);
-        }
-    }
-
-    /// Sets the timers of the SAs that were taken over.
-    fn schedule_resumed(&mut self, all: &[SaId]) {
-        let (begin, spread) = KEEPALIVES;
-        let first = self.service.local.clock.now() + begin;
-        let apart = spread.div_f64(all.len().max(1) as f64);
-        for (n, id) in (0..).zip(all) {
-            if let Some(slot) = self.slots.get_mut(id) {
-                slot.sa.postpone_keepalive(first + apart * n);
-            }
-            self.reschedule(*id);
         }
     }
 
@@ -450,12 +400,7 @@ impl Worker {
         }
     }
 
-    fn insert(&mut self, id: SaId, slot: SaSlot) {
-        self.insert_unscheduled(id, slot);
-        self.reschedule(id);
-    }
-
-    fn insert_unscheduled(&mut self, id: SaId, mut slot: SaSlot) {
+    fn insert(&mut self, id: SaId, mut slot: SaSlot) {
         slot.sa.set_cpus(self.service.plane.cpus());
         let record = slot.sa.record();
         transport::claim(&*self.service.plane, record);
@@ -467,6 +412,7 @@ impl Worker {
             slot.claim = self.service.inits.claim(first, id);
         }
         self.slots.insert(id, Box::new(slot));
+        self.reschedule(id);
     }
 
     /// Forgets an SA.

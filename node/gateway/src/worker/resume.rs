@@ -1,0 +1,91 @@
+//! Takes SAs over from another process: first what their traffic needs, and later the rest.
+
+use super::{
+    Worker, early::EarlyMessages, slot::SaSlot, spis::Spis, timers::Timers, tombstones::Tombstones,
+};
+use crate::{clock::SystemEntropy, service::GatewayService};
+use evergate_ike::{
+    record::{AnyPhase, Record},
+    sa::IkeSa,
+};
+use evergate_model::{Transport, UnixMillis};
+use futures::stream::FuturesUnordered;
+use std::{
+    collections::{BTreeSet, HashMap},
+    sync::Arc,
+    time::Duration,
+};
+
+/// The time that the first NAT keepalives are spread over. They are all due at once.
+const KEEPALIVE_SPREAD: Duration = Duration::from_secs(1);
+
+/// Established SAs whose Child SAs are installed, but which have no session yet.
+#[derive(Default)]
+pub(super) struct Inherited {
+    records: Vec<Arc<Record>>,
+    /// Whether nothing was heard of their peers for a long time.
+    was_away: bool,
+}
+
+impl Worker {
+    /// Creates a worker for these records and installs their Child SAs.
+    pub(crate) fn resume(
+        service: Arc<GatewayService>,
+        index: usize,
+        records: Vec<Arc<Record>>,
+    ) -> Self {
+        let inherited = Inherited {
+            records: Vec::with_capacity(records.len()),
+            was_away: service.local.clock.was_away(),
+        };
+        let mut worker = Self {
+            spis: Spis::new(Arc::clone(&service), index),
+            service,
+            slots: HashMap::new(),
+            timers: Timers::default(),
+            tombstones: Tombstones::default(),
+            dirty: BTreeSet::new(),
+            forgotten: Vec::new(),
+            pending: FuturesUnordered::new(),
+            early: EarlyMessages::default(),
+            rng: SystemEntropy,
+            index,
+            inherited,
+        };
+        let now = worker.service.local.clock.now();
+        for record in records {
+            worker.install_all(&record);
+            for coming in record.pending_replacements() {
+                worker.spis.take(coming.0);
+            }
+            // The others claim a first message or a TCP connection, before any can arrive.
+            if record.phase.established().is_some() && record.path.transport == Transport::Udp {
+                worker.inherited.records.push(record);
+            } else {
+                worker.resume_sa(record, now, Duration::ZERO);
+            }
+        }
+        worker
+    }
+
+    /// Creates the remaining sessions.
+    pub(super) fn finish_resuming(&mut self) {
+        let records = std::mem::take(&mut self.inherited.records);
+        let count = u32::try_from(records.len()).unwrap_or(u32::MAX);
+        self.slots.reserve(records.len());
+        let now = self.service.local.clock.now();
+        for (n, record) in (0..).zip(records) {
+            self.resume_sa(record, now, KEEPALIVE_SPREAD / count * n);
+        }
+    }
+
+    fn resume_sa(&mut self, record: Arc<Record>, now: UnixMillis, keepalive_after: Duration) {
+        let id = record.id;
+        let mut sa = IkeSa::resume(record, now);
+        sa.postpone_keepalive(now + keepalive_after);
+        if self.inherited.was_away {
+            sa.request_liveness_check();
+        }
+        self.insert(id, SaSlot::new(sa));
+    }
+}
