@@ -190,7 +190,7 @@ fn trace_rows(some: &[&Value]) -> Result<()> {
             "    of it until there is a leader, if it died",
             "elected_ms",
         ),
-        ("  until the successor knows it (commit)", "commit_ms"),
+        ("  until its SAs are installed (commit)", "commit_ms"),
         ("  until it serves (lease, address)", "address_ms"),
         ("  until the first answer of any SA", "first_packet_ms"),
         ("  until every SA had one", "last_sa_ms"),
