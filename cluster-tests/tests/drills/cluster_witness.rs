@@ -254,8 +254,10 @@ fn a_witness_outlives_containers_and_restarts_its_member() -> Result<()> {
     let contained = [(WITNESS, socket), (OWN_PIDS, "")];
     let restarted = [WITNESSED, (RESTARTED, "")];
     let mut run = Run::start(trio, [&contained, &restarted, &[WITNESSED]])?;
-    let status = fs::read_to_string(format!("/proc/{}/status", witness.pid()))?;
-    ensure!(status.contains("CapPrm:\t0000000000001000"), "{status}");
+    for thread in fs::read_dir(format!("/proc/{}/task", witness.pid()))? {
+        let status = fs::read_to_string(thread?.path().join("status"))?;
+        ensure!(status.contains("CapPrm:\t0000000000001000"), "{status}");
+    }
     eprintln!("the witness has {} KiB", witness.resident_kib()?);
 
     // Both processes have the ID 1. The witness is stopped when the second dies.

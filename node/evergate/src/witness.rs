@@ -17,7 +17,6 @@ use std::{
     os::unix::process::CommandExt,
     path::{Path, PathBuf},
     process::{self, Command, ExitCode},
-    thread,
 };
 
 /// This very program, even if an upgrade has replaced its file.
@@ -101,12 +100,11 @@ fn stand_alone(path: &Path) -> anyhow::Result<()> {
     // The first process of a container gets no signal that it does not ask for.
     let stop = SigSet::from_iter([Signal::SIGTERM, Signal::SIGINT]);
     stop.thread_block()?;
-    thread::Builder::new().spawn(move || {
+    let Err(e) = serve(path, move || {
         if stop.wait().is_ok() {
             process::exit(0);
         }
-    })?;
-    let Err(e) = serve(path);
+    });
     Err(e).with_context(|| path.display().to_string())
 }
 

@@ -16,6 +16,7 @@ use std::{
         unix::fs::FileTypeExt,
     },
     path::Path,
+    thread,
     time::Duration,
 };
 use tracing::{error, warn};
@@ -40,13 +41,20 @@ pub fn attend(channel: Channel) -> Result<(), WitnessError> {
     watch(channel)
 }
 
-/// Watches each process that connects to a socket, one after the other.
+/// Watches each process that connects to a socket, one after the other. `beside` runs on a second
+/// thread, which is as confined as the first.
 ///
 /// # Errors
 /// If it cannot listen there, or lacks `CAP_NET_ADMIN`.
-pub fn serve(path: &Path) -> Result<Infallible, WitnessError> {
+pub fn serve(
+    path: &Path,
+    beside: impl FnOnce() + Send + 'static,
+) -> Result<Infallible, WitnessError> {
     let listener = listen(path).map_err(cannot("listen"))?;
     confine()?;
+    thread::Builder::new()
+        .spawn(beside)
+        .map_err(cannot("start a thread"))?;
     loop {
         let (socket, _) = listener.accept().map_err(cannot("accept a member"))?;
         let limited = socket.set_read_timeout(Some(PATIENCE));
