@@ -101,7 +101,10 @@ impl PreparedGateway {
     /// Serves the gateway from now on; or, if it is lost already, takes its SAs out of the data
     /// plane.
     pub fn run(self, stop: &CancellationToken, tasks: &TaskTracker) {
-        let (service, later) = (self.service, LaterTasks::new(tasks, self.sas.len()));
+        let service = self.service;
+        // A handover must lose no IKE message, and inboxes could overflow during a pause.
+        let pauses = service.began_by_takeover() && !service.passive.is_cancelled();
+        let later = LaterTasks::new(tasks, if pauses { self.sas.len() } else { 0 });
         let events = service.events.subscribe();
         if !service.passive.is_cancelled() {
             service

@@ -311,6 +311,12 @@ impl GatewayService {
         }
     }
 
+    /// Whether this epoch took the gateway from a process that had not given it up.
+    pub fn began_by_takeover(&self) -> bool {
+        let ownership = self.log.read(|state| state.gateway(self.gateway).cloned());
+        ownership.is_some_and(|g| g.epoch == self.epoch && g.by_takeover)
+    }
+
     /// Whether sending is allowed: this process owns the gateway and its lease is valid.
     pub fn may_send(&self) -> bool {
         !self.passive.is_cancelled() && self.gate.is_open(boot_time())

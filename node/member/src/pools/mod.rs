@@ -70,5 +70,6 @@ fn receiver(gateways: &Gateways, address: IpAddr) -> Option<Arc<Record>> {
         holders.max_by_key(|record| record.created).cloned()
     };
     let record = gateways.parts.log.read(latest)?;
-    gateways.get(record.gateway)?.may_send().then_some(record)
+    let service = gateways.get(record.gateway)?;
+    gateways.is_served(&service).then_some(record)
 }

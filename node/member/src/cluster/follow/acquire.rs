@@ -8,7 +8,6 @@ use evergate_gateway::{
     service::GatewayService,
 };
 use evergate_model::GatewayId;
-use evergate_state::State;
 use std::{future::pending, panic::resume_unwind, sync::Arc, time::Instant};
 use tokio::task::{JoinError, spawn_blocking};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
@@ -66,15 +65,17 @@ impl GatewaySupervisor {
     /// (invariant 9). In a handover they wait at the former owner, which keeps them in order, and a
     /// load balancer goes by no announcement.
     fn may_announce_early(&self, service: &GatewayService, held: &HandoverQueue) -> bool {
-        let is_takeover = |state: &State| {
-            state
-                .gateway(service.gateway)
-                .is_some_and(|g| g.by_takeover)
-        };
+        let policy = service.policy.load();
+        // Without inner addresses, the outer ones attract cleartext too. If its own SA is not
+        // installed yet, a wider one of another gateway would take it.
+        let has_inner = policy
+            .gateway(service.gateway)
+            .is_some_and(|g| !g.inner.is_empty());
         service.plane.capabilities().holds_esp
+            && (has_inner || self.assigned.is_empty())
             && held.has_addresses()
-            && !service.policy.load().is_forwarded(service.gateway)
-            && self.replica.read(is_takeover)
+            && !policy.is_forwarded(service.gateway)
+            && service.began_by_takeover()
     }
 
     /// Installs the SAs on another thread, and takes the outer addresses as soon as the lease
