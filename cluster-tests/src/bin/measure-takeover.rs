@@ -156,7 +156,7 @@ fn report(what: &str, some: &[&Value]) -> Result<()> {
             "detection_ms",
         ),
         ("  of it until there is a leader, if it died", "elected_ms"),
-        ("  until the successor knows it (commit)", "commit_ms"),
+        ("  until its SAs are installed (commit)", "commit_ms"),
         ("  until it serves (lease, address)", "address_ms"),
         ("  until its first packet", "first_packet_ms"),
     ];
