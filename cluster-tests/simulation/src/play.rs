@@ -38,7 +38,9 @@ pub(crate) fn play(seed: u64, loud: bool, strict: bool, log: &str) -> ExitCode {
         let directory = tempfile::Builder::new()
             .prefix("evergate-simulation")
             .tempdir();
-        directory.context("no directory")
+        let directory = directory.context("no directory")?;
+        trace::hide(directory.path());
+        Ok(directory)
     });
     let directory = match made {
         Ok(directory) => directory,

@@ -4,7 +4,8 @@ use crate::conductor::{self, MICRO, SECOND};
 use std::{
     collections::VecDeque,
     io::{self, Write},
-    sync::{Mutex, MutexGuard, PoisonError},
+    path::Path,
+    sync::{Mutex, MutexGuard, OnceLock, PoisonError},
 };
 use tracing_subscriber::{EnvFilter, fmt::MakeWriter};
 
@@ -24,6 +25,9 @@ static TRACE: Mutex<Trace> = Mutex::new(Trace {
     loud: false,
 });
 
+/// The directory of this run.
+static DIRECTORY: OnceLock<String> = OnceLock::new();
+
 fn trace() -> MutexGuard<'static, Trace> {
     TRACE.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -42,6 +46,11 @@ pub(crate) fn begin(loud: bool, filter: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Keeps a directory out of the lines: its name is not determined by the seed.
+pub(crate) fn hide(directory: &Path) {
+    DIRECTORY.get_or_init(|| directory.display().to_string());
+}
+
 /// Names a process.
 pub(crate) fn name(process: usize, name: &str) {
     let mut trace = trace();
@@ -56,6 +65,10 @@ pub(crate) fn line(text: &str) {
     let now = conductor::now();
     let process = conductor::process();
     crate::secrecy::search_line(text);
+    let text = match DIRECTORY.get() {
+        Some(directory) => text.replace(directory, "."),
+        None => text.to_owned(),
+    };
     conductor::note(text.as_bytes());
     let mut trace = trace();
     let name = trace.names.get(process).cloned().unwrap_or_default();
