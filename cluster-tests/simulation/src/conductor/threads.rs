@@ -224,7 +224,10 @@ impl Core {
     }
 
     pub(super) fn jump(&mut self, process: Pid, by: i64) {
-        self.processes[process].clock.wall += by;
+        // The members' certificates are backdated by a day. Before that, a member is rightly alone.
+        const EARLIEST: i64 = -24 * 3600 * 1_000_000_000;
+        let wall = &mut self.processes[process].clock.wall;
+        *wall = (*wall + by).max(EARLIEST);
     }
 
     /// Returns the uptime and Unix time of this thread's process.
