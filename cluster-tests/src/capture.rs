@@ -31,11 +31,13 @@ impl Capture {
         let (file, log) = (lab.dir().join(FILE), lab.dir().join("tcpdump.log"));
         let namespace = lab.namespace("inet");
         let path = file.to_str().context("path")?;
-        let mut command = vec!["ip", "netns", "exec", &namespace];
+        // tcpdump outranks the drills, so that a small ring does for a busy machine.
+        let mut command = vec!["nice", "-n", "-10", "ip", "netns", "exec", &namespace];
         // As root: tcpdump would otherwise drop to a user that cannot write here.
         command.extend(["tcpdump", "--immediate-mode", "-i", "br0", "-U", "-w", path]);
-        // Slots of one whole frame, and enough of them for a busy machine.
-        command.extend(["-s", "2048", "-B", "65536", "-Z", "root"]);
+        // The ring has 8,000 slots, two in a page. A kernel without preemption runs nothing else on
+        // the CPU that allocates it, so a large one costs the members of other drills their leases.
+        command.extend(["-s", "1920", "-B", "16384", "-Z", "root"]);
         let tcpdump = Process::start(&command, &[], &log)?;
         until(secs(10), "tcpdump listens", || {
             Ok(std::fs::read_to_string(&log)?.contains("listening on"))
