@@ -1,0 +1,65 @@
+//! What a data plane reports without being asked.
+
+use evergate_model::{Endpoints, InterfaceId, Transport};
+use std::net::{IpAddr, SocketAddr};
+
+/// An event reported by the plane through a bounded queue.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum PlaneEvent {
+    /// An IKE message, without the non-ESP marker. Dropped and counted if the queue is full.
+    Ike {
+        /// The message's destination, source and transport.
+        ends: Endpoints,
+        /// The message.
+        bytes: Vec<u8>,
+    },
+    /// A Child SA will soon be out of sequence numbers. Comes once until
+    /// [`extend`](crate::DataPlane::extend).
+    LowReservation {
+        /// Inbound SPI of the Child SA.
+        spi_in: u32,
+        /// Number of sequence numbers left.
+        remaining: u64,
+        /// Peak rate so far, in packets per second.
+        rate: u64,
+    },
+    /// An authentic ESP packet came by UDP or TCP from another address than the Child SA's. Once
+    /// per new address. Advisory: nothing was changed.
+    PeerMoved {
+        /// Inbound SPI of the Child SA.
+        spi_in: u32,
+        /// The packet's source address.
+        remote: SocketAddr,
+        /// The transport it arrived on.
+        transport: Transport,
+    },
+    /// An outgoing TCP connection was established or re-established.
+    Connected {
+        /// The nominal local endpoint.
+        local: SocketAddr,
+        /// The peer's endpoint.
+        remote: SocketAddr,
+    },
+    /// ESP arrived with an unknown SPI. Rate-limited.
+    UnknownSpi {
+        /// The SPI.
+        spi: u32,
+        /// Destination address; port 0 for plain ESP.
+        local: SocketAddr,
+        /// Source address; port 0 for plain ESP.
+        remote: SocketAddr,
+    },
+    /// A protected packet had no sending Child SA. Rate-limited.
+    NoChild {
+        /// Inner source.
+        src: IpAddr,
+        /// Inner destination.
+        dst: IpAddr,
+        /// IP protocol.
+        protocol: u8,
+        /// Source and destination port, where they are known.
+        ports: Option<(u16, u16)>,
+        /// The tunnel interface that it was routed into.
+        interface: Option<InterfaceId>,
+    },
+}

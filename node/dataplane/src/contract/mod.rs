@@ -1,0 +1,313 @@
+//! The contract that every data plane implements.
+//!
+//! All methods return quickly: none waits for the network, a peer or the log. They may be called
+//! from any thread. A Child SA is named by its inbound SPI, which is unique in the cluster.
+
+mod child;
+mod drops;
+mod error;
+mod event;
+mod stats;
+
+pub(crate) use child::ranges;
+pub use child::{ChildSa, Encapsulation, OuterEndpoints};
+pub use drops::{DropReason, Drops};
+pub use error::PlaneError;
+pub(crate) use error::refused;
+pub use event::PlaneEvent;
+pub use stats::{ChildStats, LastPackets, Totals};
+
+use crate::{Capture, CaptureFilter, Encryption, HeldPacket, Hold};
+use evergate_host::{
+    interfaces::InterfaceSpec,
+    protection::{ProtectedPrefix, Restored},
+};
+use evergate_model::{Endpoints, TcpEnd};
+use ipnet::IpNet;
+use std::{
+    net::{IpAddr, SocketAddr},
+    ops::Range,
+    sync::Arc,
+    time::Duration,
+};
+
+/// A data plane, which carries packets between the protected networks and the peers.
+///
+/// Fail closed (invariant 8): a packet to a protected prefix for which there is no sending
+/// Child SA, or no sequence number left, is dropped and counted. What [`DataPlane::protect`] set up
+/// outlives the process, so that a killed one lets nothing out either.
+pub trait DataPlane: Send + Sync {
+    /// Returns the supported features. Proposals use only those that every member's plane supports.
+    fn capabilities(&self) -> Capabilities;
+
+    /// Returns the number of CPUs or workers that can each send on a Child SA of their own, see
+    /// [`ChildSa::per_cpu`]. Every plane receives on any number of them.
+    fn cpus(&self) -> u16 {
+        0
+    }
+
+    /// Starts to receive on a Child SA, and to send if `outbound_active`.
+    ///
+    /// If several sending Child SAs match a packet, the narrowest is used, then the one with the
+    /// lowest [`ChildSa::priority`], then the newest by [`ChildSa::created_at`].
+    ///
+    /// # Errors
+    /// [`PlaneError::SpiInUse`] if the SPI is installed (also if in grace),
+    /// [`PlaneError::SpiReserved`] below 256, [`PlaneError::Key`] if a key does not fit the cipher,
+    /// [`PlaneError::Reservation`] for an impossible range, [`PlaneError::Limit`] if there are too
+    /// many.
+    fn install(&self, child: ChildSa) -> Result<(), PlaneError>;
+
+    /// Announces that a Child SA with this SPI has been requested. Packets that arrive before it is
+    /// installed are buffered, within time and size limits.
+    fn announce_spi(&self, spi_in: u32) {
+        let _ = spi_in;
+    }
+
+    /// Lets a Child SA send, or stops it from sending. It receives either way.
+    ///
+    /// # Errors
+    /// [`PlaneError::NoSuchChild`].
+    fn set_outbound(&self, spi_in: u32, active: bool) -> Result<(), PlaneError>;
+
+    /// Changes outer addresses and encapsulation (MOBIKE, a changed NAT mapping). Discards cached
+    /// path state.
+    ///
+    /// # Errors
+    /// [`PlaneError::NoSuchChild`].
+    fn move_child(&self, spi_in: u32, outer: OuterEndpoints) -> Result<(), PlaneError>;
+
+    /// Stops sending at once, and receiving after `grace`.
+    ///
+    /// # Errors
+    /// [`PlaneError::NoSuchChild`].
+    fn remove(&self, spi_in: u32, grace: Duration) -> Result<(), PlaneError>;
+
+    /// Adds outbound sequence numbers to a Child SA's reservation.
+    ///
+    /// # Errors
+    /// [`PlaneError::NoSuchChild`]; [`PlaneError::Reservation`] if the range is empty, does not lie
+    /// above all that it had before, or ends above 2^32 without ESN. Nothing changes then.
+    fn extend(&self, spi_in: u32, range: Range<u64>) -> Result<(), PlaneError>;
+
+    /// Advances a Child SA's next outbound sequence number by at least `count`, or to the end of
+    /// its reservation. Sending is not interrupted while numbers are left.
+    ///
+    /// # Errors
+    /// [`PlaneError::NoSuchChild`], [`PlaneError::Host`].
+    fn skip(&self, spi_in: u32, count: u64) -> Result<(), PlaneError>;
+
+    /// Moves a Child SA's replay window up to `edge`, and refuses that number and all below. A
+    /// window that is beyond it already may be left as it is.
+    ///
+    /// # Errors
+    /// [`PlaneError::NoSuchChild`], [`PlaneError::Host`].
+    fn raise_replay_edge(&self, spi_in: u32, edge: u64) -> Result<(), PlaneError>;
+
+    /// Returns a Child SA's statistics, or `None` if it does not exist.
+    fn stats(&self, spi_in: u32) -> Option<ChildStats>;
+
+    /// Returns the cached times at which a Child SA last received and sent a packet, which lag by
+    /// at most [`LastPackets::MAX_LAG`]. `None` if the SA does not exist.
+    fn last_packets(&self, spi_in: u32) -> Option<LastPackets> {
+        let stats = self.stats(spi_in)?;
+        Some(LastPackets {
+            inbound: stats.last_inbound,
+            outbound: stats.last_outbound,
+        })
+    }
+
+    /// Returns the right edges of the replay windows of these Child SAs, by inbound SPI. Those that
+    /// are unknown or whose edge is still zero are left out.
+    fn replay_edges(&self, spis: &[u32]) -> Vec<(u32, u64)>;
+
+    /// Returns the plane's counters since it started.
+    fn totals(&self) -> Totals;
+
+    /// Sets the destinations protected by policy. Replaces the previous set, including one left by
+    /// an earlier process.
+    ///
+    /// The plane routes them into itself, and blackholes them with a worse metric, so that they
+    /// stay closed without it.
+    ///
+    /// # Errors
+    /// [`PlaneError::Host`] when the kernel refuses a route. Protection that could be set up stays.
+    fn protect(&self, prefixes: Vec<ProtectedPrefix>) -> Result<(), PlaneError>;
+
+    /// Removes all protection from the kernel, for a process that is exiting. Formerly protected
+    /// traffic then follows the host's other routes.
+    ///
+    /// # Errors
+    /// [`PlaneError::Host`] when the kernel refuses.
+    fn unprotect_all(&self) -> Result<(), PlaneError> {
+        self.protect(Vec::new())
+    }
+
+    /// Adds or updates a few prefixes. The cost is independent of the number of existing prefixes,
+    /// unless an earlier change failed, in which case all are applied again.
+    ///
+    /// # Errors
+    /// As [`DataPlane::protect`].
+    fn protect_more(&self, prefixes: &[ProtectedPrefix]) -> Result<(), PlaneError>;
+
+    /// Removes a few prefixes; their addresses fall back to the enclosing prefix, if any. Unknown
+    /// prefixes are ignored. Costs the same as [`DataPlane::protect_more`].
+    ///
+    /// # Errors
+    /// As [`DataPlane::protect`]; they stay protected then.
+    fn unprotect(&self, prefixes: &[IpNet]) -> Result<(), PlaneError>;
+
+    /// Sets the local networks. Where the plane supports it, packets from them to protected
+    /// prefixes leave through its device or not at all, regardless of the routes.
+    fn protect_from(&self, sources: &[IpNet]) {
+        let _ = sources;
+    }
+
+    /// Sets the interfaces of route-based tunnels. Replaces the previous ones, including those left
+    /// by an earlier process.
+    ///
+    /// # Errors
+    /// [`PlaneError::Host`]. What could be set up stays, and [`DataPlane::restore`] tries again.
+    fn set_interfaces(&self, interfaces: &[InterfaceSpec]) -> Result<(), PlaneError> {
+        let _ = interfaces;
+        Ok(())
+    }
+
+    /// Compares the kernel's rules, routes and inner addresses with those the plane installed, and
+    /// restores any that others removed. The cost grows with their number.
+    fn restore(&self) -> Restored {
+        Restored::default()
+    }
+
+    /// Cheaply checks for removals that the kernel does not report. If it returns true, call
+    /// [`DataPlane::restore`].
+    fn needs_restore(&self) -> bool {
+        false
+    }
+
+    /// Returns the reason if protection relies only on routes, which others may remove.
+    fn unshielded(&self) -> Option<String> {
+        None
+    }
+
+    /// The netlink port used to change rules and routes, which distinguishes the plane's changes
+    /// from those of other programs. Zero if there is none.
+    fn port(&self) -> u32 {
+        0
+    }
+
+    /// Assigns an inner (virtual) address to this host. Idempotent.
+    ///
+    /// # Errors
+    /// [`PlaneError::Host`].
+    fn assign_address(&self, address: IpAddr) -> Result<(), PlaneError>;
+
+    /// Releases an inner address. Idempotent.
+    ///
+    /// # Errors
+    /// [`PlaneError::Host`].
+    fn release_address(&self, address: IpAddr) -> Result<(), PlaneError>;
+
+    /// Sends an IKE message. Our end is the source; with UDP its port must be the IKE port or the
+    /// NAT port, and on the latter the non-ESP marker (RFC 3948 §2.2) is put in front. An
+    /// unspecified address of ours lets the kernel choose. May be fragmented on the way.
+    ///
+    /// With TCP the message uses the connection between these endpoints. If there is none and we
+    /// are the originator, one is opened and reported by [`PlaneEvent::Connected`]; this message is
+    /// lost.
+    ///
+    /// # Errors
+    /// [`PlaneError::Io`] with the kernel's error. The caller is responsible for retransmission.
+    fn send_ike(&self, ends: Endpoints, message: &[u8]) -> Result<(), PlaneError>;
+
+    /// Claims the TCP connection between these endpoints for the IKE SA identified by `owner`,
+    /// replacing its previous claim. If we are the originator, the connection is opened, and
+    /// reopened when it breaks. Unclaimed connections are closed after a while.
+    fn claim(&self, owner: u64, local: SocketAddr, remote: SocketAddr, end: TcpEnd);
+
+    /// Releases an IKE SA's claim on its TCP connection.
+    fn release_claim(&self, owner: u64);
+
+    /// Sends a NAT keepalive (RFC 3948 §2.3). `local` has the NAT port.
+    ///
+    /// # Errors
+    /// [`PlaneError::Io`].
+    fn keepalive(&self, local: SocketAddr, remote: SocketAddr) -> Result<(), PlaneError>;
+
+    /// A queue for packets that are held back, see [`DataPlane::hold`].
+    fn queue(&self) -> Arc<Hold>;
+
+    /// Holds back all traffic for these local outer addresses, replacing any earlier hold: ESP and
+    /// IKE sent to them, and packets from the device for Child SAs that use them. Also closes their
+    /// TCP connections, so that the originators reconnect. Waits for packets being processed. After
+    /// it returns the plane processes no more such packets: everything sealed has been passed to
+    /// the kernel, and [`DataPlane::replay_edges`] covers everything delivered.
+    fn hold(&self, addresses: &[IpAddr], hold: &Arc<Hold>);
+
+    /// Ends this hold for those addresses to which it still applies. Queued packets stay in the
+    /// queue.
+    fn unhold(&self, addresses: &[IpAddr], hold: &Arc<Hold>);
+
+    /// Ends the hold and processes the queued packets ahead of any later ones.
+    fn resume(&self, addresses: &[IpAddr], hold: &Arc<Hold>);
+
+    /// Injects packets as if they had just arrived on the device or the sockets. They share the
+    /// bound on held packets.
+    fn feed(&self, packets: Vec<HeldPacket>);
+
+    /// Counts packets that were held elsewhere for this member and then lost.
+    fn lost_in_handover(&self, packets: usize);
+
+    /// Returns the source address the kernel currently uses for outer packets to a peer. With
+    /// `from`, checks that this source is usable. `None` if there is no route.
+    fn source_to(&self, from: Option<IpAddr>, to: IpAddr) -> Option<IpAddr>;
+
+    /// Starts capturing the packets of some SAs, up to `snaplen` bytes each. Packets not read in
+    /// time are left out and counted; a capture never delays traffic.
+    ///
+    /// # Errors
+    /// [`PlaneError::Unsupported`] if the plane never sees packets; [`PlaneError::Limit`] if there
+    /// are [`crate::MAX_CAPTURES`] already.
+    fn capture(&self, subjects: CaptureFilter, snaplen: usize) -> Result<Capture, PlaneError> {
+        let _ = (subjects, snaplen);
+        Err(PlaneError::Unsupported(
+            "the kernel's data plane cannot capture packets: capture on the XFRM interface and on the outer interface",
+        ))
+    }
+
+    /// Stops and joins all threads. Prefixes set by [`DataPlane::protect`] stay blocked; to avoid
+    /// that, protect an empty set first. Later calls to any method fail or do nothing.
+    fn shutdown(&self);
+}
+
+/// The features that a plane supports.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Capabilities {
+    /// Name of the implementation, as in the configuration.
+    pub name: &'static str,
+    /// Encryption algorithms, each with every key length and integrity algorithm.
+    pub encryption: &'static [Encryption],
+    /// Extended sequence numbers (RFC 4303 §2.2.1).
+    pub esn: bool,
+    /// Largest anti-replay window, in packets.
+    pub max_replay_window: u32,
+    /// ESP in UDP (RFC 3948).
+    pub udp_encapsulation: bool,
+    /// ESP directly over IP.
+    pub plain_esp: bool,
+    /// [`ChildSa::wesp`].
+    pub wesp: bool,
+    /// [`Mode::Transport`].
+    pub transport_mode: bool,
+    /// [`Mode::Iptfs`].
+    pub iptfs: bool,
+    /// IKE and ESP in TCP (RFC 9329).
+    pub tcp: bool,
+    /// [`ChildSa::marks`].
+    pub marks: bool,
+    /// [`HwOffload::Crypto`]. Every plane accepts optional offload.
+    pub offload: bool,
+    /// [`DataPlane::hold`] queues ESP and inner packets too, even of Child SAs that are installed
+    /// afterwards.
+    pub holds_esp: bool,
+}

@@ -1,0 +1,85 @@
+//! What a data plane counts, for each Child SA and in all.
+
+use super::Drops;
+use std::{
+    net::SocketAddr,
+    time::{Duration, SystemTime},
+};
+
+/// Statistics of a Child SA. Byte counts refer to inner packets.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ChildStats {
+    /// Inner packets received and delivered.
+    pub packets_in: u64,
+    /// Bytes received and delivered.
+    pub bytes_in: u64,
+    /// Inner packets sent.
+    pub packets_out: u64,
+    /// Bytes sent.
+    pub bytes_out: u64,
+    /// Arrival time of the last authentic packet, which proves that the peer is alive.
+    pub last_inbound: Option<SystemTime>,
+    /// When the last packet was sent.
+    pub last_outbound: Option<SystemTime>,
+    /// The sequence number that the next outbound packet takes; `None` if none is left.
+    pub next_sequence: Option<u64>,
+    /// Number of outbound sequence numbers left.
+    pub remaining: u64,
+    /// The right edge of the anti-replay window: the highest sequence number received.
+    pub replay_edge: u64,
+    /// Path MTU for outer packets, if learnt.
+    pub path_mtu: Option<u32>,
+    /// Whether it sends.
+    pub outbound_active: bool,
+    /// Source of the last authentic packet, if it arrived over UDP or TCP.
+    pub seen_remote: Option<SocketAddr>,
+    /// Dropped packets that could be attributed to it.
+    pub drops: Drops,
+}
+
+/// The times at which a Child SA last received an authentic packet and last sent one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LastPackets {
+    /// Time of the last packet received.
+    pub inbound: Option<SystemTime>,
+    /// Time of the last packet sent.
+    pub outbound: Option<SystemTime>,
+}
+
+impl LastPackets {
+    /// Maximum lag of these times while traffic flows.
+    pub const MAX_LAG: Duration = Duration::from_secs(15);
+
+    /// Whether the SA is currently idle in both directions.
+    pub fn is_idle(self, now: SystemTime) -> bool {
+        // A clock that was set back is no evidence of idleness.
+        let ago = |at: SystemTime| now.duration_since(at).unwrap_or_default();
+        let last = self.inbound.max(self.outbound);
+        last.is_none_or(|at| ago(at) > Self::MAX_LAG)
+    }
+}
+
+/// A plane's counters since it started.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Totals {
+    /// Inner packets received and delivered.
+    pub packets_in: u64,
+    /// Bytes received and delivered.
+    pub bytes_in: u64,
+    /// Inner packets sent.
+    pub packets_out: u64,
+    /// Bytes sent.
+    pub bytes_out: u64,
+    /// IKE messages received and handed on.
+    pub ike_in: u64,
+    /// IKE messages sent.
+    pub ike_out: u64,
+    /// NAT keepalives received.
+    pub keepalives_in: u64,
+    /// NAT keepalives sent.
+    pub keepalives_out: u64,
+    /// Current number of TCP connections.
+    pub tcp_connections: usize,
+    /// Packets that were dropped.
+    pub drops: Drops,
+}
