@@ -1,6 +1,9 @@
 //! Inbound AGGFRAG payloads (RFC 9347 §2.5).
 
-use super::{Delivery, tun_writer::TunWriter, tunnelled};
+use super::{
+    inner::{Delivery, tunnelled},
+    tun_writer::TunWriter,
+};
 use crate::{DropReason, userspace::context::lock};
 use evergate_esp::aggfrag::Block;
 

@@ -1,0 +1,301 @@
+//! Sends each received datagram on its way: to a hold, to IKE, or to its Child SA.
+
+use super::{
+    handoff::Reader,
+    inner::{CachedChild, Delivery, open},
+    tun_writer::TunWriter,
+};
+use crate::{
+    DatagramKind, DropReason, HeldPacket, OuterDatagram, PlaneEvent,
+    counters::{EventRateLimit, forward_ike},
+    hold::Holds,
+    sockets::{OuterSocket, SocketRole},
+    tap::{MaybeTapped, Tapped},
+    userspace::{
+        context::{BatchTime, PlaneContext},
+        link,
+        wesp::{self, Wrapper},
+    },
+};
+use evergate_esp::{spi_of, udp};
+use evergate_model::{Endpoints, Transport};
+use std::net::{IpAddr, SocketAddr};
+
+/// The addresses and traffic class of a received outer packet.
+#[derive(Clone, Copy)]
+pub(crate) struct RecvMeta {
+    pub(crate) local: SocketAddr,
+    pub(crate) remote: SocketAddr,
+    pub(crate) traffic_class: u8,
+}
+
+/// Context for processing a batch of datagrams.
+pub(crate) struct RxContext<'a> {
+    pub(crate) shared: &'a PlaneContext,
+    limit: &'a mut EventRateLimit,
+    clock: &'a BatchTime,
+    holds: &'a Holds,
+    /// The active captures.
+    tapped: Option<Tapped>,
+    /// The previous packet's Child SA, which the next packet usually shares.
+    pub(super) last: Option<CachedChild>,
+    /// The last destination found to be local, which the next packet usually shares.
+    local: Option<IpAddr>,
+    /// Set while packets may be for other workers.
+    pub(super) reader: Option<Reader>,
+}
+
+/// The evidence that a packet gives about its sender.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum RxVerdict {
+    /// The sender is an authenticated peer.
+    Authentic,
+    /// The packet proves nothing either way.
+    Inconclusive,
+    /// The packet is invalid.
+    Invalid,
+}
+
+impl<'a> RxContext<'a> {
+    pub(crate) fn new(
+        shared: &'a PlaneContext,
+        limit: &'a mut EventRateLimit,
+        clock: &'a BatchTime,
+        holds: &'a Holds,
+    ) -> Self {
+        Self {
+            shared,
+            limit,
+            clock,
+            holds,
+            tapped: shared.taps.now(),
+            last: None,
+            local: None,
+            reader: None,
+        }
+    }
+
+    /// Processes a datagram from a socket.
+    pub(super) fn datagram<'p>(
+        &mut self,
+        socket: &OuterSocket,
+        meta: &RecvMeta,
+        datagram: &'p mut [u8],
+        tun_writer: &mut TunWriter<'p>,
+    ) {
+        match socket.role {
+            SocketRole::Ike => {
+                self.process(DatagramKind::Ike, meta, datagram, tun_writer);
+            }
+            SocketRole::Nat => match udp::classify(datagram) {
+                udp::NatDatagram::Keepalive => self.shared.control.keepalives_in.add(1),
+                udp::NatDatagram::Ike(message) => {
+                    let marker = datagram.len() - message.len();
+                    let message = datagram.get_mut(marker..).unwrap_or_default();
+                    self.process(DatagramKind::Ike, meta, message, tun_writer);
+                }
+                udp::NatDatagram::Esp(_) => {
+                    self.process(DatagramKind::EspInUdp, meta, datagram, tun_writer);
+                }
+                udp::NatDatagram::Unknown => {
+                    self.shared.traffic.dropped(DropReason::MalformedOuter);
+                }
+            },
+            SocketRole::Link(_) => self.frame(datagram, tun_writer),
+            SocketRole::Esp | SocketRole::Wesp => {
+                let header = if socket.ipv4 {
+                    ipv4_header_len(datagram)
+                } else {
+                    0
+                };
+                let packet = datagram.get_mut(header..).unwrap_or_default();
+                let kind = match socket.role {
+                    SocketRole::Wesp => DatagramKind::Wesp,
+                    _ => DatagramKind::Esp,
+                };
+                self.process(kind, meta, packet, tun_writer);
+            }
+        }
+    }
+
+    /// Processes a packet from a packet socket.
+    pub(super) fn frame<'p>(&mut self, packet: &'p mut [u8], tun_writer: &mut TunWriter<'p>) {
+        let Some(parsed) = link::parse(packet) else {
+            return self.shared.traffic.dropped(DropReason::MalformedOuter);
+        };
+        let meta = RecvMeta {
+            local: SocketAddr::new(parsed.destination, 0),
+            remote: SocketAddr::new(parsed.source, 0),
+            traffic_class: parsed.traffic_class,
+        };
+        let esp = packet.get_mut(parsed.start..parsed.end).unwrap_or_default();
+        if self.is_ours(parsed.destination, esp) {
+            self.process(DatagramKind::Esp, &meta, esp, tun_writer);
+        }
+    }
+
+    /// Whether a packet is for this host rather than to be forwarded. A newly added address may not
+    /// be known as local yet, so the Child SA's address is checked too.
+    fn is_ours(&mut self, destination: IpAddr, esp: &[u8]) -> bool {
+        if self.local == Some(destination) {
+            return true;
+        }
+        let links = self.shared.links.as_ref();
+        if links.is_some_and(|links| links.is_local(destination)) {
+            self.local = Some(destination);
+            return true;
+        }
+        spi_of(esp)
+            .and_then(|spi| self.shared.tables.inbound(spi))
+            .is_some_and(|child| child.path.load().outer.local.ip() == destination)
+    }
+
+    /// Processes a datagram, unless it must be held back.
+    pub(crate) fn process<'p>(
+        &mut self,
+        kind: DatagramKind,
+        meta: &RecvMeta,
+        bytes: &'p mut [u8],
+        tun_writer: &mut TunWriter<'p>,
+    ) -> RxVerdict {
+        // Before the hold, so that one thread puts all packets of an SA there, in order.
+        if self.reader.is_some() && self.hands_off(kind, meta, bytes) {
+            return RxVerdict::Inconclusive;
+        }
+        if let Some(hold) = self.holds.of(meta.local.ip()) {
+            hold.push(HeldPacket::Outer(copy(meta, kind, bytes)));
+            return RxVerdict::Inconclusive;
+        }
+        match kind {
+            DatagramKind::Ike => self.ike(meta, Transport::Udp, bytes),
+            DatagramKind::IkeInTcp(end) => self.ike(meta, Transport::Tcp(end), bytes),
+            DatagramKind::EspInUdp
+            | DatagramKind::EspInTcp(_)
+            | DatagramKind::Esp
+            | DatagramKind::Wesp => self.esp(meta, kind, bytes, tun_writer),
+        }
+    }
+
+    fn ike(&self, meta: &RecvMeta, transport: Transport, message: &[u8]) -> RxVerdict {
+        let shared = self.shared;
+        let ends = (meta.local, meta.remote);
+        let nat_port = shared.config.nat_port;
+        self.tapped.ike(false, ends, nat_port, transport, message);
+        let ends = Endpoints {
+            local: meta.local,
+            remote: meta.remote,
+            transport,
+        };
+        forward_ike(
+            &shared.events,
+            &shared.control,
+            &shared.traffic,
+            ends,
+            message,
+        );
+        RxVerdict::Inconclusive
+    }
+
+    /// Processes ESP or WESP received over UDP, TCP or plain IP.
+    fn esp<'p>(
+        &mut self,
+        meta: &RecvMeta,
+        kind: DatagramKind,
+        packet: &'p mut [u8],
+        tun_writer: &mut TunWriter<'p>,
+    ) -> RxVerdict {
+        let shared = self.shared;
+        let wrapper = Wrapper::of(kind, meta.remote.ip(), packet);
+        let Some(spi) = spi_of(&packet[wrapper.map_or(0, |w| w.len)..]) else {
+            shared.traffic.dropped(DropReason::MalformedOuter);
+            return RxVerdict::Invalid;
+        };
+        if self.last.as_ref().is_none_or(|l| l.child.spi_in != spi) {
+            self.last = self.find(spi);
+        }
+        if self.last.is_none() {
+            let kept = shared.early().keep(spi, || copy(meta, kind, packet));
+            if kept {
+                return RxVerdict::Inconclusive;
+            }
+            // It may just have been installed.
+            self.last = self.find(spi);
+        }
+        let Some(last) = &mut self.last else {
+            self.unknown(spi, meta);
+            return RxVerdict::Invalid;
+        };
+        let ends = (meta.local, meta.remote);
+        let closed = self
+            .tapped
+            .before_opening(spi, ends, meta.traffic_class, kind, packet);
+        let opened = wesp::unwrapped(&last.child, wrapper, packet)
+            .and_then(|esp| open(shared, last, self.clock, meta, kind.transport(), esp));
+        if let Some(closed) = closed {
+            closed.opened(self.tapped.as_ref(), opened.as_ref().err().copied());
+        }
+        match opened {
+            Ok(content) => {
+                if last.child.confirm_by_peer() {
+                    shared.tables.promote(&last.child);
+                }
+                let delivery = Delivery {
+                    shared,
+                    child: &last.child,
+                    clock: self.clock,
+                    tapped: &self.tapped,
+                };
+                delivery.deliver(content, tun_writer);
+                RxVerdict::Authentic
+            }
+            Err(reason) => {
+                last.child.dropped(reason, &shared.traffic);
+                match reason {
+                    DropReason::NotAuthentic
+                    | DropReason::MalformedOuter
+                    | DropReason::WespMismatch => RxVerdict::Invalid,
+                    _ => RxVerdict::Inconclusive,
+                }
+            }
+        }
+    }
+
+    pub(super) fn find(&self, spi: u32) -> Option<CachedChild> {
+        let child = self.shared.tables.inbound(spi);
+        child.map(|child| CachedChild {
+            child,
+            remote: None,
+        })
+    }
+
+    fn unknown(&mut self, spi: u32, meta: &RecvMeta) {
+        self.shared.traffic.dropped(DropReason::UnknownSpi);
+        if self
+            .limit
+            .admit((spi, meta.remote.ip()), self.clock.instant)
+        {
+            // Advisory: the next packet reports it again.
+            let _ = self.shared.events.emit(PlaneEvent::UnknownSpi {
+                spi,
+                local: meta.local,
+                remote: meta.remote,
+            });
+        }
+    }
+}
+
+/// Copies a datagram as received, for buffering.
+fn copy(meta: &RecvMeta, kind: DatagramKind, packet: &[u8]) -> OuterDatagram {
+    OuterDatagram {
+        kind,
+        local: meta.local,
+        remote: meta.remote,
+        traffic_class: meta.traffic_class,
+        bytes: packet.to_vec(),
+    }
+}
+
+/// Raw IPv4 sockets deliver the header too.
+pub(super) fn ipv4_header_len(datagram: &[u8]) -> usize {
+    datagram.first().map_or(0, |b| usize::from(b & 0x0f) * 4)
+}
