@@ -82,28 +82,11 @@ impl GatewaySupervisor {
     /// commits the replay edges in the same entry that ends the epoch. Later packets are held for
     /// the successor.
     async fn leave(&mut self, gateway: GatewayId, last: Command, relay: Option<Relay>) {
-        let Some(assignment) = self.assigned.get_mut(&gateway) else {
+        let began = Instant::now();
+        let Some((service, held)) = self.drain(gateway).await else {
             return;
         };
-        let began = Instant::now();
-        let successor = match &last {
-            Command::AssignGateway { member, .. } => Some(member.clone()),
-            _ => None,
-        };
-        let service = Arc::clone(&assignment.service);
-        let held = HandoverQueue::new(&service, &self.gateways.handovers);
-        held.ike(&service);
-        assignment.stop.cancel();
-        assignment.tasks.close();
-        let tasks = assignment.tasks.clone();
-        if self.while_leased(&service, tasks.wait()).await.is_none() {
-            warn!(
-                event = "drain-incomplete",
-                gateway = gateway.0,
-                "the workers did not end in time"
-            );
-        }
-        let started = Instant::now();
+        let drained = Instant::now();
         held.packets(&service);
         service.stop_sending();
         self.publish();
@@ -113,13 +96,62 @@ impl GatewaySupervisor {
         let relay = relay.filter(|_| silent);
         if relay.is_none() {
             held.hold.close();
-            self.address_manager
-                .leave(&self.gateways.parts.policy.load(), gateway);
+            self.remove_addresses(gateway);
         }
         let records = records(&service);
-        let replica = self.replica.clone();
-        let ended = commit_end(&replica, &service, last);
-        let done = self.while_leased(&service, ended).await;
+        let successor = match &last {
+            Command::AssignGateway { member, .. } => Some(member.clone()),
+            _ => None,
+        };
+        let is_committed = self.end_epoch(&service, last).await;
+        if let Some(to) = successor.filter(|_| is_committed) {
+            let (timeline, of) = (&self.coordinator.timeline, (gateway, service.epoch + 1));
+            timeline.phase(of, TakeoverPhase::Drain, began..drained);
+            timeline.phase(of, TakeoverPhase::Release, drained..Instant::now());
+            let from = Some(self.coordinator.me.member.as_str());
+            timeline.root(of, "handover", (from, &to), began);
+        }
+        let Some(relay) = relay.filter(|_| is_committed) else {
+            held.give_up(&service);
+            self.remove_addresses(gateway);
+            return (records.iter()).for_each(|record| uninstall(&service, record));
+        };
+        info!(
+            event = "handed-over",
+            gateway = gateway.0,
+            epoch = service.epoch,
+            took_us = micros(drained),
+            "gateway {} belongs to another member",
+            gateway.0
+        );
+        let handover = HandoverRelay::start(service, held, records, relay);
+        self.relays.insert(gateway, handover);
+    }
+
+    /// Lets a gateway's workers finish. Later IKE messages wait in the returned queue.
+    async fn drain(&mut self, gateway: GatewayId) -> Option<(Arc<GatewayService>, HandoverQueue)> {
+        let assignment = self.assigned.get(&gateway)?;
+        let (service, tasks) = (Arc::clone(&assignment.service), assignment.tasks.clone());
+        let held = HandoverQueue::new(&service, &self.gateways.handovers);
+        held.ike(&service);
+        assignment.stop.cancel();
+        tasks.close();
+        if self.while_leased(&service, tasks.wait()).await.is_none() {
+            warn!(
+                event = "drain-incomplete",
+                gateway = gateway.0,
+                "the workers did not end in time"
+            );
+        }
+        Some((service, held))
+    }
+
+    /// Commits the end of a service's epoch, and forgets the gateway even if that fails. Returns
+    /// whether it was committed.
+    async fn end_epoch(&mut self, service: &GatewayService, last: Command) -> bool {
+        let (gateway, replica) = (service.gateway, self.replica.clone());
+        let ended = commit_end(&replica, service, last);
+        let done = self.while_leased(service, ended).await;
         if done.is_none() {
             warn!(
                 event = "handover-failed",
@@ -132,39 +164,12 @@ impl GatewaySupervisor {
         self.gateways.unregister(gateway);
         self.coordinator.renew.notify_one();
         self.assigned.remove(&gateway);
-        if let (Some(to), Some(true)) = (successor, done) {
-            let (timeline, of) = (&self.coordinator.timeline, (gateway, service.epoch + 1));
-            timeline.phase(of, TakeoverPhase::Drain, began..started);
-            timeline.phase(of, TakeoverPhase::Release, started..Instant::now());
-            timeline.root(
-                of,
-                "handover",
-                (Some(&self.coordinator.me.member), &to),
-                began,
-            );
-        }
-        match relay.filter(|_| done == Some(true)) {
-            Some(relay) => {
-                info!(
-                    event = "handed-over",
-                    gateway = gateway.0,
-                    epoch = service.epoch,
-                    took_us = micros(started),
-                    "gateway {} belongs to another member",
-                    gateway.0
-                );
-                let handover = HandoverRelay::start(service, held, records, relay);
-                self.relays.insert(gateway, handover);
-            }
-            None => {
-                held.give_up(&service);
-                self.address_manager
-                    .leave(&self.gateways.parts.policy.load(), gateway);
-                records
-                    .iter()
-                    .for_each(|record| uninstall(&service, record));
-            }
-        }
+        done == Some(true)
+    }
+
+    fn remove_addresses(&mut self, gateway: GatewayId) {
+        let policy = self.gateways.parts.policy.load();
+        self.address_manager.leave(&policy, gateway);
     }
 
     /// Ends expired handover relays. The returned tasks finish once the successors have received
