@@ -31,6 +31,7 @@ use anyhow::Context;
 use arc_swap::ArcSwap;
 use evergate_cluster::{KeyRing, Replica, lease::LeaseTiming};
 use evergate_config::{Config, MemberTable};
+use evergate_dataplane::DataPlane;
 use evergate_gateway::{
     admission::AdmissionControl,
     clock::ClusterClock,
@@ -50,6 +51,8 @@ use evergate_state::{MemberPlacement, Owner, State};
 use std::{sync::Arc, thread};
 use tokio::sync::{Notify, watch};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
+
+const NO_THREADS: &str = "cannot start the threads for new peers";
 
 /// Starts a member on this machine, without the administration API. Reloadable files are checked
 /// periodically and when `now` is notified. Only a member of a cluster has use for a `witness`.
@@ -126,54 +129,23 @@ pub async fn start_on(
 
     let (plane, from_plane) = plane(machine, member)?;
     describe(&replica, &me, plane.as_ref()).await?;
-    let (health, handovers) = (Health::default(), Arc::<Handovers>::default());
-    let radius = Arc::new(Radius::new(me.clone()));
-    let credentials = PkiAuthenticator::new(config.limits.crl_bytes, Arc::clone(&radius));
-    let credentials = Arc::new(credentials);
-    let admission = Arc::new(AdmissionControl::new(limits(config), cookies));
-    let log = Log::new(MemberLog(replica.clone()));
-    let destinations = Arc::new(ClusterDestinations::new(log.clone()));
-    let parts = decorator.parts(ServiceParts {
-        log,
-        destinations: Arc::clone(&destinations) as _,
-        plane,
-        protection: Arc::new(PrefixTracker::default()),
-        policy: Arc::new(ArcSwap::new(
-            replica.read(|s| capabilities::narrowed(s.policy(), s.capabilities())),
-        )),
-        local: local(member, machine, clock),
-        events: Arc::new(EventBus::new(&admission)),
-        admission,
-        exchanges: Arc::new(
-            KeyExchangePool::start().context("cannot start the threads for new peers")?,
-        ),
-        authenticator: Arc::clone(&credentials) as _,
-        accounting: Arc::clone(&radius) as _,
-        process: Arc::new(MemberProcess {
-            cluster: coordinator.cluster.clone(),
-            handovers: Arc::clone(&handovers),
-            ruled: coordinator.ruled.subscribe(),
-        }),
-        ivs: IvCounter::new,
-        taken: GatewayService::is_taken,
-        failed: health.token().clone(),
-        workers: member
-            .workers
-            .unwrap_or_else(|| thread::available_parallelism().map_or(1, usize::from)),
-    });
+    let admission = AdmissionControl::new(limits(config), cookies);
+    let own = MemberParts::new(config, &replica, &coordinator);
+    let parts = own.service_parts(member, plane, local(member, machine, clock), admission)?;
+    let parts = decorator.parts(parts);
     let from_plane = decorator.plane_events(from_plane, &parts.log);
     // Subscribe before serving anything, so that hooks see every event.
     let events = parts.events.subscribe();
     let context = cluster::MemberContext {
         coordinator,
-        gateways: Arc::new(Gateways::new(parts, handovers)),
+        gateways: Arc::new(Gateways::new(parts, own.handovers)),
         replica,
         upkeep: Arc::new(Upkeep::default()),
-        health,
+        health: own.health,
     };
     let dispatcher = Dispatcher {
         gateways: Arc::clone(&context.gateways),
-        init_responder: InitResponder::start().context("cannot start the threads for new peers")?,
+        init_responder: InitResponder::start().context(NO_THREADS)?,
         health: context.health.clone(),
     };
     let (stop, tasks) = (CancellationToken::new(), TaskTracker::new());
@@ -181,7 +153,7 @@ pub async fn start_on(
     let over = cluster::serve(&context, machine, decorator, &stop, &tasks)?;
     // Gateways may have to be handed over after `stop`.
     tasks.spawn(dispatcher.run(from_plane, over));
-    keep_up(&context, destinations, &stop, &tasks);
+    keep_up(&context, own.destinations, &stop, &tasks);
     let parts = &context.gateways.parts;
     let place = MemberPlacement {
         zone: member.zone.clone(),
@@ -195,8 +167,8 @@ pub async fn start_on(
         replica: context.replica,
         coordinator: context.coordinator,
         gateways: context.gateways,
-        credentials,
-        radius,
+        credentials: own.credentials,
+        radius: own.radius,
         upkeep: context.upkeep,
         health: context.health,
         state_dir: member.state_dir.clone(),
@@ -204,6 +176,71 @@ pub async fn start_on(
         tasks,
         keep_closed: config.dataplane.keep_closed,
     }))
+}
+
+/// What a member lends its gateways behind traits, and uses itself by their own types.
+struct MemberParts {
+    log: Log,
+    destinations: Arc<ClusterDestinations>,
+    credentials: Arc<PkiAuthenticator>,
+    radius: Arc<Radius>,
+    process: Arc<MemberProcess>,
+    handovers: Arc<Handovers>,
+    health: Health,
+}
+
+impl MemberParts {
+    fn new(config: &Config, replica: &Replica, coordinator: &Coordinator) -> Self {
+        let log = Log::new(MemberLog(replica.clone()));
+        let radius = Arc::new(Radius::new(coordinator.me.clone()));
+        let credentials = PkiAuthenticator::new(config.limits.crl_bytes, Arc::clone(&radius));
+        let handovers = Arc::<Handovers>::default();
+        Self {
+            destinations: Arc::new(ClusterDestinations::new(log.clone())),
+            log,
+            credentials: Arc::new(credentials),
+            radius,
+            process: Arc::new(MemberProcess {
+                cluster: coordinator.cluster.clone(),
+                handovers: Arc::clone(&handovers),
+                ruled: coordinator.ruled.subscribe(),
+            }),
+            handovers,
+            health: Health::default(),
+        }
+    }
+
+    /// Completes them to what the gateways' services need.
+    fn service_parts(
+        &self,
+        member: &MemberTable,
+        plane: Arc<dyn DataPlane>,
+        local: Arc<LocalContext>,
+        admission: AdmissionControl,
+    ) -> anyhow::Result<ServiceParts> {
+        let policy = (self.log).read(|s| capabilities::narrowed(s.policy(), s.capabilities()));
+        let exchanges = KeyExchangePool::start().context(NO_THREADS)?;
+        let admission = Arc::new(admission);
+        let cpus = || thread::available_parallelism().map_or(1, usize::from);
+        Ok(ServiceParts {
+            log: self.log.clone(),
+            destinations: Arc::clone(&self.destinations) as _,
+            plane,
+            protection: Arc::new(PrefixTracker::default()),
+            policy: Arc::new(ArcSwap::new(policy)),
+            local,
+            events: Arc::new(EventBus::new(&admission)),
+            admission,
+            exchanges: Arc::new(exchanges),
+            authenticator: Arc::clone(&self.credentials) as _,
+            accounting: Arc::clone(&self.radius) as _,
+            process: Arc::clone(&self.process) as _,
+            ivs: IvCounter::new,
+            taken: GatewayService::is_taken,
+            failed: self.health.token().clone(),
+            workers: member.workers.unwrap_or_else(cpus),
+        })
+    }
 }
 
 /// Joins the cluster, registers this process, and sets its clock from the replicated state.
