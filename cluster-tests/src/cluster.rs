@@ -553,9 +553,14 @@ impl<P: Endpoint> Trio<P> {
     /// Returns the MAC addresses that sent from the default gateway's outer addresses after `since`
     /// (microseconds of Unix time), including ARP and neighbour advertisements.
     pub fn speakers(&self, since: u64) -> Result<BTreeSet<String>> {
+        self.speakers_in(since..u64::MAX)
+    }
+
+    /// The same within a span of time.
+    pub fn speakers_in(&self, span: std::ops::Range<u64>) -> Result<BTreeSet<String>> {
         let frames = self.capture.so_far()?;
-        let recent = frames.iter().filter(|(at, _)| *at >= since);
-        Ok(recent.filter_map(|(_, frame)| speaker(frame)).collect())
+        let within = frames.iter().filter(|(at, _)| span.contains(at));
+        Ok(within.filter_map(|(_, frame)| speaker(frame)).collect())
     }
 
     /// Checks that exactly one host sent from the default gateway's outer addresses after `since`

@@ -301,13 +301,17 @@ fn what_a_peer_sends_while_its_sa_is_installed_is_delayed_and_not_lost() -> Resu
     let trio = Trio::unstarted(Esp::InUdp, Gateway::usual(), |_| {})?;
     let slow = [WITNESSED, ("EVERGATE_SLOW_INSTALL", "3000")];
     let mut run = Run::start(trio, [&slow; MEMBERS])?;
-    run.settled()?;
-    let (active, before) = (run.trio.active(G)?, run.flow.elapsed());
+    let since = run.settled()?;
+    let (active, before, killed) = (run.trio.active(G)?, run.flow.elapsed(), now());
     run.trio.members[active].kill9()?;
     until(secs(30), "datagrams have waited at the successor", || {
         let has_waited = |(sent, delay): &(Duration, Duration)| *sent > before && *delay > secs(1);
         Ok(run.flow.delays().into_iter().filter(has_waited).count() >= 20)
     })?;
+    let successor = run.trio.active(G)?;
+    let installed = logged(&run.trio.members[successor], "gateway-prepared", killed)?;
+    let speakers = run.trio.speakers_in(since..installed)?;
+    ensure!(speakers.len() == 2, "no early announcement: {speakers:?}");
     run.flow.runs(20, secs(20))?;
     run.trio.keeps(G, &run.spis)?;
     run.finish()
