@@ -4,8 +4,9 @@ use crate::{service::GatewayService, sessions};
 use evergate_dataplane::{ChildSa, OuterEndpoints, PlaneError};
 use evergate_host::local_address_within;
 use evergate_ike::record::{ChildRecord, ChildState, Path, Phase, Record};
-use evergate_model::{HeaderPolicy, selector::TrafficSelector};
-use std::{net::IpAddr, sync::Arc, time::Duration};
+use evergate_model::{HeaderPolicy, HwOffload, Marks, selector::TrafficSelector};
+use evergate_state::State;
+use std::{net::IpAddr, ops::Range, sync::Arc, time::Duration};
 use zeroize::Zeroizing;
 
 /// Anti-replay window, in packets, of a Child SA that is no longer in the policy.
@@ -17,7 +18,32 @@ const DEFAULT_WINDOW: u32 = 1024;
 const GIVES_WAY: Duration = Duration::from_secs(5);
 
 /// No sequence numbers at all.
-const NOTHING: std::ops::Range<u64> = 1..1;
+const NOTHING: Range<u64> = 1..1;
+
+/// What the replicated state has for a Child SA beside its record.
+struct Committed {
+    reservation: Range<u64>,
+    replay_edge: Option<u64>,
+    marks: Marks,
+    offload: HwOffload,
+}
+
+impl Committed {
+    fn of(state: &State, epoch: u32, connection: &str, child: &ChildRecord) -> Self {
+        // The negotiation policy omits features that some data planes lack, but an existing SA must
+        // not silently lose them.
+        let connection = state.policy().connection(connection);
+        let wanted = connection.and_then(|c| c.child(&child.name));
+        let (marks, offload) = wanted.map_or_else(Default::default, |c| (c.marks, c.hw_offload));
+        Self {
+            // Only this epoch's numbers are ours: a process that has since taken over has others.
+            reservation: state.reservation_in(child.spi_in, epoch).unwrap_or(NOTHING),
+            replay_edge: state.replay_edge(child.spi_in),
+            marks,
+            offload,
+        }
+    }
+}
 
 /// Installs or updates the data plane's SA pair to match the record.
 ///
@@ -34,22 +60,11 @@ pub(crate) fn install(
         sessions::watch(service, child.spi_in, Some(&so_far));
         return service.plane.set_outbound(child.spi_in, outbound_active);
     }
-    // Use only our own epoch's sequence numbers: a process that has since taken over uses different
-    // ones.
-    let reservation = service
-        .log
-        .read(|state| state.reservation_in(child.spi_in, service.epoch));
+    let committed = (service.log).read(|s| Committed::of(s, service.epoch, connection, child));
     let policy = service.policy.load();
     let config = policy
         .connection(connection)
         .and_then(|c| c.child(&child.name));
-    // The negotiation policy omits features that some data planes lack, but an existing SA must not
-    // silently lose them.
-    let (marks, offload) = service.log.read(|state| {
-        let connection = state.policy().connection(connection);
-        let wanted = connection.and_then(|c| c.child(&child.name));
-        wanted.map_or_else(Default::default, |c| (c.marks, c.hw_offload))
-    });
     // The routes into a tunnel interface are the operator's.
     let is_ours_to_route = child.interface.is_none();
     if is_ours_to_route {
@@ -64,7 +79,7 @@ pub(crate) fn install(
         esn: child.suite.esn,
         wesp: child.suite.wesp,
         replay_window: config.map_or(DEFAULT_WINDOW, |c| c.replay_window),
-        replay_edge: service.log.read(|state| state.replay_edge(child.spi_in)),
+        replay_edge: committed.replay_edge,
         mode: child.mode,
         outer: outer(path),
         source_hint: source_hint(&child.local_ts).filter(|_| is_ours_to_route),
@@ -73,13 +88,13 @@ pub(crate) fn install(
         outbound_active,
         created_at: child.created.0,
         defer_for: gives_way(service, child),
-        reservation: reservation.unwrap_or(NOTHING),
+        reservation: committed.reservation,
         headers: config.map_or_else(HeaderPolicy::default, |c| c.headers),
-        marks,
+        marks: committed.marks,
         interface: child.interface,
         priority: config.map_or(0, |c| c.priority),
         per_cpu: child.per_cpu,
-        offload,
+        offload: committed.offload,
         gate: Arc::clone(&service.gate),
         activity: Arc::clone(&service.activity),
     })?;

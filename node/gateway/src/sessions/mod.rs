@@ -57,7 +57,7 @@ pub(crate) async fn run(service: Arc<GatewayService>, stop: CancellationToken) {
 /// before this service knew it.
 pub(crate) fn watch(service: &GatewayService, spi_in: u32, so_far: Option<&ChildStats>) {
     let session = service.log.read(|state| {
-        let id = state.session_of(state.spi_owner(spi_in)?)?;
+        let id = state.session_of_child(spi_in)?;
         Some((id, state.session((service.gateway, id))?.traffic))
     });
     if let Some(session) = session {

@@ -92,6 +92,15 @@ impl State {
         self.body.sessions.open.get(&sa).copied()
     }
 
+    /// The open session that a Child SA belongs to, by our inbound SPI.
+    pub fn session_of_child(&self, spi_in: u32) -> Option<SaId> {
+        // Sites have no sessions, and a takeover asks for each of their Child SAs.
+        if self.body.sessions.open.is_empty() {
+            return None;
+        }
+        self.session_of(self.spi_owner(spi_in)?)
+    }
+
     /// A number that grows whenever a session opens, or its stage or terms change.
     pub fn session_changes(&self) -> u64 {
         self.body.sessions.changes
