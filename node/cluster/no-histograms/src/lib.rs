@@ -2,7 +2,7 @@
 //!
 //! openraft fills them even without its feature `runtime-stats`, and their library spends 26 MB on
 //! tables when the first one is made (`findings/openraft-builds-unused-histogram-tables.sh`). That
-//! was most of a small member's memory, and of the time that it takes to start and to die. The
+//! was most of a small member's anonymous memory, and a third of the time that a restart takes. The
 //! workspace therefore patches this crate in. It has the names that openraft uses, and records
 //! nothing. Drop it once openraft makes the library optional.
 
