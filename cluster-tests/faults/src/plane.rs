@@ -74,7 +74,6 @@ impl DataPlane for InterceptedPlane {
     forward! {
         fn capabilities() -> Capabilities;
         fn cpus() -> u16;
-        fn make_room(children: usize);
         fn announce_spi(spi_in: u32);
         fn set_outbound(spi_in: u32, active: bool) -> PlaneResult;
         fn move_child(spi_in: u32, outer: OuterEndpoints) -> PlaneResult;

@@ -237,11 +237,6 @@ impl<S> Sad<S> {
         before.map(|(_, sa)| sa)
     }
 
-    /// Makes room for `more` SAs.
-    pub fn reserve(&self, more: usize) {
-        self.by_spi.reserve(more);
-    }
-
     /// The SA with this SPI.
     pub fn get(&self, spi: u32) -> Option<Arc<S>> {
         let is = |(other, sa): &(u32, Arc<S>)| (*other == spi).then(|| Arc::clone(sa));

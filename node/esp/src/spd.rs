@@ -374,12 +374,6 @@ impl<S> Spd<S> {
         &self.rules
     }
 
-    /// Makes room for `more` policies with one pair of selectors each.
-    pub fn reserve(&mut self, more: usize) {
-        self.entries.reserve(more);
-        self.rules.rules.reserve(more);
-    }
-
     /// Adds a policy and returns the previous one with this id. That one is removed first, so
     /// lookups may briefly find neither. The cost is proportional to the product of the local and
     /// remote selector counts.

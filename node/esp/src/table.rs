@@ -2,7 +2,7 @@
 //!
 //! A bucket is a chain of immutable nodes. A writer copies the nodes before the change and then
 //! swaps the chain's head, so a reader sees either the old chain or the new one. A full table is
-//! rebuilt with at least twice as many buckets, so insertion takes amortised constant time.
+//! rebuilt with twice as many buckets, so insertion takes amortised constant time.
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use evergate_crypto::prefetch;
@@ -119,16 +119,12 @@ impl<T: Clone> RcuTable<T> {
     /// end.
     pub(crate) fn insert_before(&self, hash: u32, item: T, before: impl Fn(&T) -> bool) {
         let mut count = self.write_lock();
-        self.grow_to(*count + 1);
+        if *count >= self.buckets.load().len() {
+            self.grow();
+        }
         let (ahead, behind) = self.split(hash, before);
         self.put(hash, &ahead, Some(node(hash, item, behind)));
         *count += 1;
-    }
-
-    /// Makes room for `more` items, so that inserting them rebuilds nothing.
-    pub(crate) fn reserve(&self, more: usize) {
-        let count = self.write_lock();
-        self.grow_to(*count + more);
     }
 
     /// Replaces the item that satisfies `is` and returns it. Does nothing if there is none.
@@ -177,16 +173,12 @@ impl<T: Clone> RcuTable<T> {
         of(&self.buckets.load(), hash).store(chain);
     }
 
-    /// Ensures a bucket for each of so many items. Readers of the old buckets still see the table
-    /// as it was when they started.
-    fn grow_to(&self, items: usize) {
+    /// Doubles the buckets. Readers of the old ones still see the table as it was when they
+    /// started.
+    fn grow(&self) {
         let old = self.buckets.load();
-        if items <= old.len() {
-            return;
-        }
-        let size = items.next_power_of_two();
         // Plain chains, because each change of a shared bucket looks at every reading thread.
-        let mut new: Vec<Chain<T>> = vec![None; size];
+        let mut new: Vec<Chain<T>> = vec![None; old.len() * 2];
         for bucket in old.iter() {
             let mut nodes = Vec::new();
             let mut next = bucket.load_full();
@@ -196,7 +188,7 @@ impl<T: Clone> RcuTable<T> {
             }
             // From the last to the first, so that each chain keeps its order.
             for n in nodes.into_iter().rev() {
-                let chain = &mut new[index(size, n.hash)];
+                let chain = &mut new[index(old.len() * 2, n.hash)];
                 *chain = Some(node(n.hash, n.item.clone(), chain.take()));
             }
         }

@@ -125,11 +125,6 @@ impl PrefixTracker {
         }
     }
 
-    /// Prepares for so many calls of [`Self::hold`].
-    pub(crate) fn make_room(&self, children: usize) {
-        self.lock().children.reserve(children);
-    }
-
     /// Protects a Child SA's remote prefixes for its lifetime, where the policy does not.
     pub(crate) fn hold(
         &self,
@@ -281,15 +276,14 @@ impl TrackerState {
         if self.children.contains_key(&spi_in) {
             return Vec::new();
         }
-        let needed: Vec<IpNet> = match remote_ts {
-            [only] => only.networks(),
-            all => all.iter().flat_map(TrafficSelector::networks).collect(),
-        };
-        // A prefix that occurs twice is also given back twice.
-        let more = needed.iter().filter_map(|prefix| self.take(*prefix));
-        let more = more.collect();
-        self.children.insert(spi_in, needed);
-        more
+        let needed: BTreeSet<IpNet> = remote_ts
+            .iter()
+            .flat_map(TrafficSelector::networks)
+            .collect();
+        self.children
+            .insert(spi_in, needed.iter().copied().collect());
+        let more = needed.into_iter().filter_map(|prefix| self.take(prefix));
+        more.collect()
     }
 
     fn release(&mut self, spi_in: u32) -> Released {

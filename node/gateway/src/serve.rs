@@ -41,8 +41,6 @@ pub fn prepare(service: &Arc<GatewayService>) -> PreparedGateway {
         own.cloned().collect()
     });
     let children: usize = sas.iter().map(|r| r.children().len()).sum();
-    service.plane.make_room(children);
-    service.protection.make_room(children);
     let count = service.workers.count();
     let mut shares: Vec<Vec<Arc<Record>>> = vec![Vec::new(); count];
     for record in &sas {

@@ -58,11 +58,6 @@ pub trait DataPlane: Send + Sync {
     /// many.
     fn install(&self, child: ChildSa) -> Result<(), PlaneError>;
 
-    /// Announces that so many Child SAs are about to be installed, so that tables grow only once.
-    fn make_room(&self, children: usize) {
-        let _ = children;
-    }
-
     /// Announces that a Child SA with this SPI has been requested. Packets that arrive before it is
     /// installed are buffered, within time and size limits.
     fn announce_spi(&self, spi_in: u32) {

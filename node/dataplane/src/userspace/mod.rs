@@ -262,10 +262,6 @@ impl DataPlane for Userspace {
         Ok(())
     }
 
-    fn make_room(&self, children: usize) {
-        self.shared.tables.reserve(children);
-    }
-
     fn announce_spi(&self, spi_in: u32) {
         self.shared.early().announce_spi(spi_in, Instant::now());
     }

@@ -73,14 +73,6 @@ impl SaTables {
         }
     }
 
-    /// Makes room for `more` Child SAs, taking them to be in the default lane.
-    pub(crate) fn reserve(&self, more: usize) {
-        let (mut writer, more) = (self.writer(), more.min(MAX_CHILDREN));
-        self.sad.reserve(more);
-        writer.spd.reserve(more);
-        writer.sending.reserve(more);
-    }
-
     pub(crate) fn install(&self, sa: &ChildSa, now: Instant) -> Result<(), PlaneError> {
         let child = UserspaceChild::new(sa)?;
         let mut writer = self.writer();

@@ -100,15 +100,3 @@ fn readers_are_never_told_that_nothing_is_there() {
         done.store(true, Ordering::Relaxed);
     });
 }
-
-#[test]
-fn reserved_room_keeps_the_items_and_is_filled_without_a_rebuild() {
-    let table = RcuTable::default();
-    (0..50).for_each(|n| table.insert_before(hash(n), n, |_| false));
-    table.reserve(950);
-    let buckets = table.buckets.load_full();
-    (50..1000).for_each(|n| table.insert_before(hash(n), n, |_| false));
-    assert!(Arc::ptr_eq(&buckets, &table.buckets.load()));
-    assert!((0..1000).all(|n| holds(&table, n)));
-    assert_eq!(table.find(hash(5), |n| (n / 3 == 1).then_some(*n)), Some(3));
-}
