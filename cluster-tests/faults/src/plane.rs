@@ -1,8 +1,8 @@
 //! A decorator for the data plane.
 
 use evergate_dataplane::{
-    Capabilities, Capture, CaptureFilter, ChildSa, ChildStats, DataPlane, HeldPacket, Hold,
-    LastPackets, OuterEndpoints, PlaneError, Totals,
+    Activation, Capabilities, Capture, CaptureFilter, ChildSa, ChildStats, DataPlane, HeldPacket,
+    Hold, LastPackets, OuterEndpoints, PlaneError, StandbyPlane, Totals,
 };
 use evergate_gateway::service::ServiceParts;
 use evergate_host::{
@@ -19,17 +19,25 @@ use std::{
 };
 
 type PlaneResult = Result<(), PlaneError>;
+type InstallHook = dyn Fn(&mut ChildSa) + Send + Sync;
 type SendHook = dyn Fn(&dyn DataPlane, Endpoints, &[u8]) -> PlaneResult + Send + Sync;
 
-/// Lets `install` see and change every Child SA before it is installed.
+/// Lets `install` see and change every Child SA before it is installed. None is preinstalled then.
 pub(crate) fn on_install(
     parts: &mut ServiceParts,
     install: impl Fn(&mut ChildSa) + Send + Sync + 'static,
 ) {
     parts.plane = Arc::new(InterceptedPlane {
-        inner: Arc::clone(&parts.plane),
-        install: Box::new(install),
-        send: Box::new(|plane, ends, message| plane.send_ike(ends, message)),
+        install: Some(Box::new(install)),
+        ..InterceptedPlane::around(parts)
+    });
+}
+
+/// Tells `start` the inbound SPI of every Child SA before it is installed or activated.
+pub(crate) fn on_start(parts: &mut ServiceParts, start: impl Fn(u32) + Send + Sync + 'static) {
+    parts.plane = Arc::new(InterceptedPlane {
+        start: Box::new(start),
+        ..InterceptedPlane::around(parts)
     });
 }
 
@@ -39,16 +47,52 @@ pub(crate) fn on_send(
     send: impl Fn(&dyn DataPlane, Endpoints, &[u8]) -> PlaneResult + Send + Sync + 'static,
 ) {
     parts.plane = Arc::new(InterceptedPlane {
-        inner: Arc::clone(&parts.plane),
-        install: Box::new(|_| {}),
         send: Box::new(send),
+        ..InterceptedPlane::around(parts)
     });
 }
 
 struct InterceptedPlane {
     inner: Arc<dyn DataPlane>,
-    install: Box<dyn Fn(&mut ChildSa) + Send + Sync>,
+    install: Option<Box<InstallHook>>,
+    start: Box<dyn Fn(u32) + Send + Sync>,
     send: Box<SendHook>,
+}
+
+impl InterceptedPlane {
+    /// Wraps the plane of `parts` without changing anything.
+    fn around(parts: &ServiceParts) -> Self {
+        Self {
+            inner: Arc::clone(&parts.plane),
+            install: None,
+            start: Box::new(|_| {}),
+            send: Box::new(|plane, ends, message| plane.send_ike(ends, message)),
+        }
+    }
+
+    fn inner_standby(&self) -> &dyn StandbyPlane {
+        let standby = self.inner.standby();
+        standby.expect("it is offered only if the wrapped plane has one")
+    }
+}
+
+impl StandbyPlane for InterceptedPlane {
+    fn preinstall(&self, child: ChildSa) -> PlaneResult {
+        self.inner_standby().preinstall(child)
+    }
+
+    fn activate(&self, spi_in: u32, activation: Activation) -> PlaneResult {
+        (self.start)(spi_in);
+        self.inner_standby().activate(spi_in, activation)
+    }
+
+    fn set_source_hint(&self, spi_in: u32, source: IpAddr) {
+        self.inner_standby().set_source_hint(spi_in, source);
+    }
+
+    fn discard(&self, spi_in: u32) {
+        self.inner_standby().discard(spi_in);
+    }
 }
 
 macro_rules! forward {
@@ -63,8 +107,13 @@ macro_rules! forward {
 #[deny(clippy::missing_trait_methods)]
 impl DataPlane for InterceptedPlane {
     fn install(&self, mut child: ChildSa) -> PlaneResult {
-        (self.install)(&mut child);
+        self.install.iter().for_each(|install| install(&mut child));
+        (self.start)(child.spi_in);
         self.inner.install(child)
+    }
+
+    fn standby(&self) -> Option<&dyn StandbyPlane> {
+        (self.install.is_none() && self.inner.standby().is_some()).then_some(self)
     }
 
     fn send_ike(&self, ends: Endpoints, message: &[u8]) -> PlaneResult {

@@ -8,8 +8,8 @@ use crate::{
     world::{Datagram, world},
 };
 use evergate_dataplane::{
-    ActivityMarker, Capabilities, ChildSa, ChildStats, DataPlane, DatagramKind, HeldPacket, Hold,
-    OuterEndpoints, PlaneError, PlaneEvent, Totals,
+    Activation, ActivityMarker, Capabilities, ChildSa, ChildStats, DataPlane, DatagramKind,
+    HeldPacket, Hold, OuterEndpoints, PlaneError, PlaneEvent, StandbyPlane, Totals,
 };
 use evergate_host::protection::ProtectedPrefix;
 use evergate_model::{Endpoints, TcpEnd, selector::TrafficSelector};
@@ -135,6 +135,7 @@ impl Installed {
 #[derive(Default)]
 struct Content {
     children: BTreeMap<u32, Installed>,
+    preinstalled: BTreeMap<u32, ChildSa>,
     order: u64,
     holds: BTreeMap<IpAddr, Arc<Hold>>,
 }
@@ -304,6 +305,29 @@ impl Plane {
     }
 }
 
+impl StandbyPlane for Plane {
+    fn preinstall(&self, child: ChildSa) -> Result<(), PlaneError> {
+        let spi_in = child.spi_in;
+        if self.stats(spi_in).is_some() || self.content().preinstalled.contains_key(&spi_in) {
+            return Err(PlaneError::SpiInUse(spi_in));
+        }
+        self.content().preinstalled.insert(spi_in, child);
+        Ok(())
+    }
+
+    fn activate(&self, spi_in: u32, activation: Activation) -> Result<(), PlaneError> {
+        let child = self.content().preinstalled.get(&spi_in).cloned();
+        let child = child.ok_or(PlaneError::NoSuchChild(spi_in))?;
+        self.install(child.with(activation))
+    }
+
+    fn set_source_hint(&self, _: u32, _: IpAddr) {}
+
+    fn discard(&self, spi_in: u32) {
+        self.content().preinstalled.remove(&spi_in);
+    }
+}
+
 impl DataPlane for Plane {
     fn capabilities(&self) -> Capabilities {
         Capabilities {
@@ -335,6 +359,7 @@ impl DataPlane for Plane {
         if content.children.get(&spi_in).is_some_and(|c| !free(c)) {
             return Err(PlaneError::SpiInUse(spi_in));
         }
+        content.preinstalled.remove(&spi_in);
         content.order += 1;
         let numbers = match sa.reservation.is_empty() {
             true => VecDeque::new(),
@@ -355,6 +380,10 @@ impl DataPlane for Plane {
         };
         content.children.insert(spi_in, child);
         Ok(())
+    }
+
+    fn standby(&self) -> Option<&dyn StandbyPlane> {
+        Some(self)
     }
 
     fn set_outbound(&self, spi_in: u32, active: bool) -> Result<(), PlaneError> {

@@ -24,8 +24,8 @@ mod xfrm;
 pub use activity::{ActivityMarker, InboundActivity};
 pub use config::{MAX_WORKERS, PlaneConfig};
 pub use contract::{
-    Capabilities, ChildSa, ChildStats, DataPlane, DropReason, Drops, Encapsulation, LastPackets,
-    OuterEndpoints, PlaneError, PlaneEvent, Totals,
+    Activation, Capabilities, ChildSa, ChildStats, DataPlane, DropReason, Drops, Encapsulation,
+    LastPackets, OuterEndpoints, PlaneError, PlaneEvent, StandbyPlane, Totals,
 };
 pub use evergate_esp::{Cipher, Encryption, Integrity};
 pub use gate::Gate;

@@ -241,6 +241,11 @@ impl<S> SpdRule<S> {
     fn matches(&self, packet: &PacketSelectors) -> bool {
         packet.goes(&self.local, &self.remote)
     }
+
+    /// Whether it counts. One without an SA always does, so that its packets are dropped.
+    fn is_among(&self, counts: impl Fn(&S) -> bool) -> bool {
+        self.sa.as_deref().is_none_or(counts)
+    }
 }
 
 impl<S> Default for Policies<S> {
@@ -255,7 +260,13 @@ impl<S> Default for Policies<S> {
 
 impl<S> Policies<S> {
     /// The policy for a packet that we would send.
-    pub fn lookup(&self, packet: &PacketSelectors) -> Option<SpdMatch<S>> {
+    ///
+    /// Policies whose SA does not satisfy `counts` are passed over, as if they were not there.
+    pub fn lookup(
+        &self,
+        packet: &PacketSelectors,
+        counts: impl Fn(&S) -> bool,
+    ) -> Option<SpdMatch<S>> {
         let lengths = self.lengths.load();
         let lengths = match packet.destination {
             IpAddr::V4(_) => &lengths.v4,
@@ -268,8 +279,8 @@ impl<S> Policies<S> {
                 local: Prefix::new(packet.source, local),
             };
             let found = self.rules.find(self.hash(&pair), |rule| {
-                let goes_first = rule.matches(packet).then(|| rule.rank())?;
-                Some((goes_first, rule.found()))
+                let applies = rule.matches(packet) && rule.is_among(&counts);
+                applies.then(|| (rule.rank(), rule.found()))
             });
             match (&best, found) {
                 (Some((rank, _)), Some(found)) if found.0 >= *rank => {}
@@ -281,8 +292,13 @@ impl<S> Policies<S> {
     }
 
     /// Whether ports can decide the policy for packets between these hosts, so that a fragment
-    /// alone does not.
-    pub fn depends_on_ports(&self, source: IpAddr, destination: IpAddr) -> bool {
+    /// alone does not. `counts` is as for [`Self::lookup`].
+    pub fn depends_on_ports(
+        &self,
+        source: IpAddr,
+        destination: IpAddr,
+        counts: impl Fn(&S) -> bool,
+    ) -> bool {
         let lengths = self.lengths.load();
         let lengths = match destination {
             IpAddr::V4(_) => &lengths.v4,
@@ -297,7 +313,8 @@ impl<S> Policies<S> {
             let found = self.rules.find(self.hash(&pair), |rule| {
                 let hosts = rule.local.range().contains(&source)
                     && rule.remote.range().contains(&destination);
-                (hosts && (rule.local.has_ports() || rule.remote.has_ports())).then_some(())
+                let has_ports = rule.local.has_ports() || rule.remote.has_ports();
+                (hosts && has_ports && rule.is_among(&counts)).then_some(())
             });
             depends |= found.is_some();
         });
@@ -519,13 +536,14 @@ impl<S> Spd<S> {
         })
     }
 
-    /// Returns the highest-ranked policy with exactly these selectors.
-    pub fn same(&self, selectors: &Selectors) -> Option<PolicyId> {
+    /// Returns the highest-ranked policy with exactly these selectors. `counts` is as for
+    /// [`Policies::lookup`].
+    pub fn same(&self, selectors: &Selectors, counts: impl Fn(&S) -> bool) -> Option<PolicyId> {
         let pair =
             pairs(selectors).find_map(|(remote, local)| PrefixPair::covering(&remote, &local))?;
         self.rules.rules.find(self.rules.hash(&pair), |rule| {
             let entry = self.entries.get(&rule.id)?;
-            (*entry.selectors == *selectors).then_some(rule.id)
+            (*entry.selectors == *selectors && rule.is_among(&counts)).then_some(rule.id)
         })
     }
 
@@ -542,7 +560,7 @@ impl<S> Spd<S> {
 
     /// The policy for a packet that we would send.
     pub fn lookup(&self, packet: &PacketSelectors) -> Option<SpdMatch<S>> {
-        self.rules.lookup(packet)
+        self.rules.lookup(packet, |_| true)
     }
 
     /// All policies, in no particular order.

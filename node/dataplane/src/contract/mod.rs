@@ -7,6 +7,7 @@ mod child;
 mod drops;
 mod error;
 mod event;
+mod standby;
 mod stats;
 
 pub(crate) use child::ranges;
@@ -15,6 +16,7 @@ pub use drops::{DropReason, Drops};
 pub use error::PlaneError;
 pub(crate) use error::refused;
 pub use event::PlaneEvent;
+pub use standby::{Activation, StandbyPlane};
 pub use stats::{ChildStats, LastPackets, Totals};
 
 use crate::{Capture, CaptureFilter, Encryption, HeldPacket, Hold};
@@ -57,6 +59,11 @@ pub trait DataPlane: Send + Sync {
     /// [`PlaneError::Reservation`] for an impossible range, [`PlaneError::Limit`] if there are too
     /// many.
     fn install(&self, child: ChildSa) -> Result<(), PlaneError>;
+
+    /// Returns the plane's warm standby, if it has one.
+    fn standby(&self) -> Option<&dyn StandbyPlane> {
+        None
+    }
 
     /// Announces that a Child SA with this SPI has been requested. Packets that arrive before it is
     /// installed are buffered, within time and size limits.

@@ -80,6 +80,8 @@ pub struct Totals {
     pub keepalives_out: u64,
     /// Current number of TCP connections.
     pub tcp_connections: usize,
+    /// Child SAs that are preinstalled now; see [`StandbyPlane`](super::StandbyPlane).
+    pub preinstalled: usize,
     /// Packets that were dropped.
     pub drops: Drops,
 }

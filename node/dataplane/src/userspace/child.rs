@@ -20,7 +20,7 @@ use std::{
     net::IpAddr,
     ops::Range,
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicBool, Ordering},
     },
     time::{Duration, SystemTime},
@@ -37,6 +37,8 @@ pub(crate) struct UserspaceChild {
     pub(crate) deferring: AtomicBool,
     /// Whether it is in the SPD. Statistics read this, so that they need no lock.
     pub(crate) sending: AtomicBool,
+    /// Whether it is only preinstalled; see [`crate::StandbyPlane`].
+    pub(crate) preinstalled: AtomicBool,
     pub(crate) sender: SenderLock,
     pub(crate) headers: HeaderPolicy,
     /// Whether its selectors name ports, which only the first fragment of a packet has.
@@ -63,7 +65,7 @@ pub(crate) struct UserspaceChild {
     pub(crate) outbound: OutboundSa,
     pub(crate) inbound: InboundSa,
     /// Preferred source address for routes to the peer's networks.
-    pub(crate) source_hint: Option<IpAddr>,
+    pub(crate) source_hint: OnceLock<IpAddr>,
     /// Creation time; see [`ChildSa::created_at`].
     pub(crate) created_at: u64,
 }
@@ -136,7 +138,8 @@ impl UserspaceChild {
             last_outbound: Counter::default(),
             deferring: AtomicBool::new(false),
             sending: AtomicBool::new(false),
-            source_hint: sa.source_hint,
+            preinstalled: AtomicBool::new(false),
+            source_hint: OnceLock::new(),
             created_at: sa.created_at,
             sender: SenderLock::default(),
             path: ArcSwap::new(PeerPath::new(sa.outer)),
@@ -145,6 +148,12 @@ impl UserspaceChild {
             child.extend(sa.reservation.clone())?;
         }
         Ok(child)
+    }
+
+    /// Whether it exists for packets, which it does unless it is only preinstalled.
+    #[inline]
+    pub(crate) fn is_installed(&self) -> bool {
+        !self.preinstalled.load(Ordering::Acquire)
     }
 
     /// Its interface, marks and priority.

@@ -17,6 +17,7 @@ mod per_cpu;
 mod reserve;
 mod rx;
 mod sender_lock;
+mod standby;
 mod steering;
 mod tables;
 mod tcp;
@@ -43,7 +44,8 @@ use self::{
 };
 use crate::{
     Capabilities, Capture, CaptureFilter, ChildSa, ChildStats, DataPlane, DropReason, Encryption,
-    HeldPacket, Hold, MAX_WORKERS, OuterEndpoints, PlaneConfig, PlaneError, PlaneEvent, Totals,
+    HeldPacket, Hold, MAX_WORKERS, OuterEndpoints, PlaneConfig, PlaneError, PlaneEvent,
+    StandbyPlane, Totals,
     contract::{ranges, refused},
     counters::{IkeCounters, PlaneEventSender, ShardedCounters},
     hold::{HoldBudget, Holds, Inbox},
@@ -208,6 +210,14 @@ impl Userspace {
         Ok(())
     }
 
+    /// Checks that this plane can do what a Child SA's marks and offload ask for.
+    fn check(&self, child: &ChildSa) -> Result<(), PlaneError> {
+        let ours = &self.shared.config.protection;
+        let (value, mask) = (ours.mark, ours.mark_mask);
+        marks::check(child.marks, Mark { value, mask })?;
+        marks::check_offload(child.offload)
+    }
+
     /// Logs a failure to apply a Child SA's source hint to the routes. It affects only the host's
     /// own packets, so it is not fatal.
     fn follow_hint(followed: Result<(), HostError>) {
@@ -241,10 +251,7 @@ impl DataPlane for Userspace {
     }
 
     fn install(&self, child: ChildSa) -> Result<(), PlaneError> {
-        let ours = &self.shared.config.protection;
-        let (value, mask) = (ours.mark, ours.mark_mask);
-        marks::check(child.marks, Mark { value, mask })?;
-        marks::check_offload(child.offload)?;
+        self.check(&child)?;
         self.shared.devices.prepare(&Steering::of(&child))?;
         self.shared.tables.install(&child, Instant::now())?;
         if matches!(child.mode, Mode::Iptfs(settings) if settings.is_paced()) {
@@ -256,10 +263,13 @@ impl DataPlane for Userspace {
         let waited = self.shared.early().take(child.spi_in);
         self.feed(waited.into_iter().map(HeldPacket::Outer).collect());
         if let Some(source) = child.source_hint {
-            let remote = ranges(&child.remote_ts);
-            Self::follow_hint(lock(&self.protection).add_hint(&remote, source));
+            self.set_source_hint(child.spi_in, source);
         }
         Ok(())
+    }
+
+    fn standby(&self) -> Option<&dyn StandbyPlane> {
+        Some(self)
     }
 
     fn announce_spi(&self, spi_in: u32) {
@@ -281,7 +291,7 @@ impl DataPlane for Userspace {
         let removed = self.shared.tables.remove(spi_in, until)?;
         self.shared.tables.sweep(now);
         if let Some(child) = removed
-            && let Some(source) = child.source_hint
+            && let Some(&source) = child.source_hint.get()
         {
             let remote = ranges(&child.inbound.selectors().remote);
             Self::follow_hint(lock(&self.protection).remove_hint(&remote, source));
@@ -322,6 +332,7 @@ impl DataPlane for Userspace {
             ike_out: control.ike_out.get(),
             keepalives_in: control.keepalives_in.get(),
             keepalives_out: control.keepalives_out.get(),
+            preinstalled: self.shared.tables.preinstalled(),
             tcp_connections: self.shared.tcp.count(),
             ..self.shared.traffic.sum()
         }

@@ -1,5 +1,7 @@
 //! Lookup tables from packets to Child SAs.
 
+mod standby;
+
 use crate::{
     ChildSa, PlaneError,
     userspace::{child::UserspaceChild, direction::ThreadRole, per_cpu::CpuGroups},
@@ -11,7 +13,7 @@ use std::{
     collections::{BTreeSet, HashMap},
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicUsize, Ordering},
     },
     time::{Duration, Instant},
 };
@@ -33,6 +35,8 @@ pub(crate) struct SaTables {
     workers: usize,
     /// Whether any Child SA is one of a per-CPU group.
     has_groups: AtomicBool,
+    /// The number of preinstalled Child SAs. Statistics read this, so that they need no lock.
+    preinstalled: AtomicUsize,
 }
 
 /// State needed only for updates.
@@ -70,18 +74,15 @@ impl SaTables {
             writer: Mutex::new(writer),
             workers,
             has_groups: AtomicBool::new(false),
+            preinstalled: AtomicUsize::new(0),
         }
     }
 
     pub(crate) fn install(&self, sa: &ChildSa, now: Instant) -> Result<(), PlaneError> {
         let child = UserspaceChild::new(sa)?;
         let mut writer = self.writer();
-        if self.sad.get(sa.spi_in).is_some() {
-            return Err(PlaneError::SpiInUse(sa.spi_in));
-        }
-        if self.sad.len() >= MAX_CHILDREN {
-            return Err(PlaneError::Limit("Child SAs"));
-        }
+        self.discard_with(&mut writer, sa.spi_in);
+        self.check_room(sa.spi_in)?;
         let child = match sa.per_cpu {
             Some(place) => {
                 self.has_groups.store(true, Ordering::Relaxed);
@@ -89,13 +90,7 @@ impl SaTables {
             }
             None => Arc::new(child),
         };
-        let lane = child.steering().lane();
-        if lane != Lane::default() && !writer.lanes.contains_key(&lane) {
-            let mut lanes = HashMap::clone(&self.lanes.load());
-            lanes.insert(lane, Arc::clone(writer.spd_of(&child).policies()));
-            self.lanes.store(Arc::new(lanes));
-        }
-        self.sad.insert(sa.spi_in, Arc::clone(&child));
+        self.insert(&mut writer, &child);
         match sa.outbound_active {
             true if writer.defer(&child, now, sa.defer_for) => {}
             true => writer.activate(&child),
@@ -106,9 +101,30 @@ impl SaTables {
         Ok(())
     }
 
+    fn check_room(&self, spi_in: u32) -> Result<(), PlaneError> {
+        if self.sad.get(spi_in).is_some() {
+            return Err(PlaneError::SpiInUse(spi_in));
+        }
+        if self.sad.len() >= MAX_CHILDREN {
+            return Err(PlaneError::Limit("Child SAs"));
+        }
+        Ok(())
+    }
+
+    /// Adds a Child SA to the SAD, and publishes its lane.
+    fn insert(&self, writer: &mut SaTablesWriter, child: &Arc<UserspaceChild>) {
+        let lane = child.steering().lane();
+        if lane != Lane::default() && !writer.lanes.contains_key(&lane) {
+            let mut lanes = HashMap::clone(&self.lanes.load());
+            lanes.insert(lane, Arc::clone(writer.spd_of(child).policies()));
+            self.lanes.store(Arc::new(lanes));
+        }
+        self.sad.insert(child.spi_in, Arc::clone(child));
+    }
+
     /// The Child SA that receives with this SPI.
     pub(crate) fn inbound(&self, spi: u32) -> Option<Arc<UserspaceChild>> {
-        self.sad.get(spi)
+        self.sad.get(spi).filter(|child| child.is_installed())
     }
 
     /// Prefetches the state needed to open packets with these SPIs; see [`Sad::look_ahead`].
@@ -129,7 +145,9 @@ impl SaTables {
         lane: Lane,
         packet: &PacketSelectors,
     ) -> Option<Arc<UserspaceChild>> {
-        self.search(lane, |policies| policies.lookup(packet)?.sa)
+        self.search(lane, |policies| {
+            policies.lookup(packet, UserspaceChild::is_installed)?.sa
+        })
     }
 
     /// The Child SA on which a worker sends this packet. It differs from [`Self::outbound`] only
@@ -157,7 +175,10 @@ impl SaTables {
     /// Whether ports can decide which Child SA sends the packets between these hosts.
     pub(crate) fn depends_on_ports(&self, lane: Lane, packet: &PacketSelectors) -> bool {
         let (from, to) = (packet.source, packet.destination);
-        let found = self.search(lane, |p| p.depends_on_ports(from, to).then_some(()));
+        let found = self.search(lane, |p| {
+            p.depends_on_ports(from, to, UserspaceChild::is_installed)
+                .then_some(())
+        });
         found.is_some()
     }
 
@@ -207,7 +228,7 @@ impl SaTables {
         spi_in: u32,
     ) -> Result<Arc<UserspaceChild>, PlaneError> {
         let stays = !writer.leaving.contains_key(&spi_in);
-        let child = self.sad.get(spi_in).filter(|_| stays);
+        let child = self.inbound(spi_in).filter(|_| stays);
         child.ok_or(PlaneError::NoSuchChild(spi_in))
     }
 
@@ -219,7 +240,7 @@ impl SaTables {
         until: Instant,
     ) -> Result<Option<Arc<UserspaceChild>>, PlaneError> {
         let mut writer = self.writer();
-        let child = self.sad.get(spi_in);
+        let child = self.inbound(spi_in);
         let child = child.ok_or(PlaneError::NoSuchChild(spi_in))?;
         writer.deactivate(&child);
         // Order matters: a worker that finds no number left repeats the lookup, and must not find
@@ -253,7 +274,7 @@ impl SaTables {
         let has_groups = !writer.groups.is_empty();
         self.has_groups.store(has_groups, Ordering::Relaxed);
         while let Some((_, spi_in)) = pop(&mut writer.deferring) {
-            if let Some(child) = self.sad.get(spi_in)
+            if let Some(child) = self.inbound(spi_in)
                 && writer.is_sending(spi_in)
             {
                 writer.promote(&child);
@@ -303,16 +324,24 @@ impl SaTablesWriter {
         before.is_none()
     }
 
-    /// Makes a Child SA defer to one with the same selectors, if there is one, which keeps sending.
-    fn defer(&mut self, child: &Arc<UserspaceChild>, now: Instant, wait: Duration) -> bool {
+    /// The policy of the Child SA to which this one defers, if it is to wait at all.
+    fn predecessor(&mut self, child: &UserspaceChild, wait: Duration) -> Option<PolicyId> {
+        if wait.is_zero() {
+            return None;
+        }
         let spd = self.spd_of(child);
         // A standby tunnel must not take the place of the one that is preferred, nor wait for it.
         let is_equal = |id: &PolicyId| {
             spd.get(*id)
                 .is_some_and(|e| e.priority == child.steering().priority)
         };
-        let same = spd.same(child.inbound.selectors()).filter(is_equal);
-        let (Some(id), false) = (same, wait.is_zero()) else {
+        let same = spd.same(child.inbound.selectors(), UserspaceChild::is_installed);
+        same.filter(is_equal)
+    }
+
+    /// Makes a Child SA defer to one with the same selectors, if there is one, which keeps sending.
+    fn defer(&mut self, child: &Arc<UserspaceChild>, now: Instant, wait: Duration) -> bool {
+        let Some(id) = self.predecessor(child, wait) else {
             return false;
         };
         child.deferring.store(true, Ordering::Relaxed);

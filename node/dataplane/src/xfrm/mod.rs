@@ -339,6 +339,7 @@ impl DataPlane for Xfrm {
             keepalives_in: control.keepalives_in.get(),
             keepalives_out: control.keepalives_out.get(),
             tcp_connections: 0,
+            preinstalled: 0,
             drops: counts,
         }
     }

@@ -1,0 +1,67 @@
+//! The contract of planes that can keep Child SAs ready for a takeover.
+
+use super::{ChildSa, PlaneError};
+use std::{net::IpAddr, ops::Range, time::Duration};
+
+/// A data plane that takes Child SAs ahead of time, while another member still serves them.
+///
+/// A *preinstalled* Child SA has its keys expanded and its place in all tables, but it does not
+/// exist for packets, nor for the methods of [`DataPlane`](super::DataPlane). Installing another
+/// with the same SPI discards it.
+pub trait StandbyPlane: Send + Sync {
+    /// Preinstalls a Child SA that will send. What [`Activation`] has, and the source hint, are
+    /// ignored.
+    ///
+    /// # Errors
+    /// As [`DataPlane::install`](super::DataPlane::install); [`PlaneError::Unsupported`] for an SA
+    /// that cannot be there without any effect.
+    fn preinstall(&self, child: ChildSa) -> Result<(), PlaneError>;
+
+    /// Makes a preinstalled Child SA an installed one.
+    ///
+    /// # Errors
+    /// [`PlaneError::NoSuchChild`] if none is preinstalled with this SPI,
+    /// [`PlaneError::Reservation`] for an impossible range. It stays preinstalled then.
+    fn activate(&self, spi_in: u32, activation: Activation) -> Result<(), PlaneError>;
+
+    /// Sets [`ChildSa::source_hint`] of an installed Child SA, unless it has one.
+    fn set_source_hint(&self, spi_in: u32, source: IpAddr);
+
+    /// Removes a preinstalled Child SA. Installed ones are not affected.
+    fn discard(&self, spi_in: u32);
+}
+
+/// The fields of a [`ChildSa`] that are known only once its gateway is assigned to this process.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Activation {
+    /// See [`ChildSa::reservation`].
+    pub reservation: Range<u64>,
+    /// See [`ChildSa::replay_edge`].
+    pub replay_edge: Option<u64>,
+    /// See [`ChildSa::defer_for`].
+    pub defer_for: Duration,
+}
+
+impl ChildSa {
+    /// Returns this SA with the fields of an activation.
+    #[must_use]
+    pub fn with(self, activation: Activation) -> Self {
+        Self {
+            reservation: activation.reservation,
+            replay_edge: activation.replay_edge,
+            defer_for: activation.defer_for,
+            ..self
+        }
+    }
+}
+
+impl Default for Activation {
+    /// No sequence numbers at all.
+    fn default() -> Self {
+        Self {
+            reservation: 1..1,
+            replay_edge: None,
+            defer_for: Duration::ZERO,
+        }
+    }
+}
