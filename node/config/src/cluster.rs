@@ -23,6 +23,12 @@ const MAX_ZONE: usize = 64;
 /// the scheduler, and with longer ones a leader would seem to be gone between two renewals.
 const SCALED_LEASES: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(2));
 
+/// The default of `warm_standby`, which takes some tens of megabytes when it is all used.
+const WARM_STANDBY: usize = 16_384;
+
+/// Its maximum. A data plane holds four times as many Child SAs, and the member's own come first.
+const MAX_WARM_STANDBY: usize = 262_144;
+
 /// The other members, and how to reach them.
 #[derive(Clone, Debug)]
 pub struct ClusterConfig {
@@ -48,6 +54,8 @@ pub struct ClusterConfig {
     pub election: election::ElectionTiming,
     /// Whether to ask for real-time priority for the threads that keep leases, and to lock memory.
     pub realtime: bool,
+    /// Maximum number of other members' Child SAs that are kept ready for a takeover.
+    pub warm_standby: usize,
 }
 
 impl Validator<'_> {
@@ -172,6 +180,12 @@ impl Validator<'_> {
             let what = "invalid timing, expected election_min to be at least two heartbeats, and election_max to be greater";
             wrong.push(what.to_owned());
         }
+        let warm_standby = cluster.warm_standby.unwrap_or(WARM_STANDBY);
+        if warm_standby > MAX_WARM_STANDBY {
+            wrong.push(format!(
+                "warm_standby is {warm_standby}, expected 0 to {MAX_WARM_STANDBY}"
+            ));
+        }
         for what in wrong {
             self.error(span.clone(), what);
         }
@@ -186,6 +200,7 @@ impl Validator<'_> {
             join: cluster.join,
             join_token_file: cluster.join_token_file.map(|f| self.map.path(&f)),
             realtime: cluster.realtime.unwrap_or(is_short),
+            warm_standby,
             lease,
             election: pace,
         })

@@ -156,6 +156,8 @@ pub(super) struct ClusterTable {
     pub(super) election_max: Option<Text<Duration>>,
     /// Whether to ask for real-time priority and locked memory.
     pub(super) realtime: Option<bool>,
+    /// Maximum number of other members' Child SAs that are kept ready.
+    pub(super) warm_standby: Option<usize>,
 }
 
 /// `[admin]`: the administration API over TCP.

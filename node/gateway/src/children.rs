@@ -1,12 +1,15 @@
 //! Installs Child SAs from records into the data plane.
 
 use crate::{service::GatewayService, sessions};
-use evergate_dataplane::{ChildSa, OuterEndpoints, PlaneError};
+use evergate_dataplane::{Activation, ChildSa, Gate, InboundActivity, OuterEndpoints, PlaneError};
 use evergate_host::local_address_within;
-use evergate_ike::record::{ChildRecord, ChildState, Path, Phase, Record};
-use evergate_model::{HeaderPolicy, HwOffload, Marks, selector::TrafficSelector};
+use evergate_ike::{
+    policy::Policy,
+    record::{ChildRecord, ChildState, Path, Phase, Record},
+};
+use evergate_model::{HeaderPolicy, HwOffload, Marks, UnixMillis, selector::TrafficSelector};
 use evergate_state::State;
-use std::{net::IpAddr, ops::Range, sync::Arc, time::Duration};
+use std::{net::IpAddr, sync::Arc, time::Duration};
 use zeroize::Zeroizing;
 
 /// Anti-replay window, in packets, of a Child SA that is no longer in the policy.
@@ -17,31 +20,91 @@ const DEFAULT_WINDOW: u32 = 1024;
 /// break). A peer that missed our response retransmits within four seconds.
 const GIVES_WAY: Duration = Duration::from_secs(5);
 
-/// No sequence numbers at all.
-const NOTHING: Range<u64> = 1..1;
-
-/// What the replicated state has for a Child SA beside its record.
-struct Committed {
-    reservation: Range<u64>,
-    replay_edge: Option<u64>,
+/// What a Child SA gets from its IKE SA's path and from the policy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct ChildSettings {
+    outer: OuterEndpoints,
+    replay_window: u32,
+    headers: HeaderPolicy,
+    priority: u32,
     marks: Marks,
     offload: HwOffload,
 }
 
-impl Committed {
-    fn of(state: &State, epoch: u32, connection: &str, child: &ChildRecord) -> Self {
-        // The negotiation policy omits features that some data planes lack, but an existing SA must
-        // not silently lose them.
-        let connection = state.policy().connection(connection);
-        let wanted = connection.and_then(|c| c.child(&child.name));
+impl ChildSettings {
+    /// `in_force` is the policy for negotiations. It omits features that some data planes lack,
+    /// which an existing SA must not silently lose: those come from the `committed` one.
+    pub(crate) fn of(
+        (in_force, committed): (&Policy, &Policy),
+        child: &ChildRecord,
+        path: &Path,
+        connection: &str,
+    ) -> Self {
+        let [config, wanted] =
+            [in_force, committed].map(|policy| policy.connection(connection)?.child(&child.name));
         let (marks, offload) = wanted.map_or_else(Default::default, |c| (c.marks, c.hw_offload));
         Self {
-            // Only this epoch's numbers are ours: a process that has since taken over has others.
-            reservation: state.reservation_in(child.spi_in, epoch).unwrap_or(NOTHING),
-            replay_edge: state.replay_edge(child.spi_in),
+            outer: outer(path),
+            replay_window: config.map_or(DEFAULT_WINDOW, |c| c.replay_window),
+            headers: config.map_or_else(HeaderPolicy::default, |c| c.headers),
+            priority: config.map_or(0, |c| c.priority),
             marks,
             offload,
         }
+    }
+
+    /// Returns the Child SA for the data plane, without an [`Activation`] or a source hint.
+    pub(crate) fn child_sa(
+        self,
+        child: &ChildRecord,
+        gate: &Arc<Gate>,
+        activity: &Arc<InboundActivity>,
+    ) -> ChildSa {
+        let inactive = Activation::default();
+        ChildSa {
+            spi_in: child.spi_in,
+            spi_out: child.spi_out,
+            cipher: child.suite.cipher(),
+            key_in: Zeroizing::new(child.key_in.expose().to_vec()),
+            key_out: Zeroizing::new(child.key_out.expose().to_vec()),
+            esn: child.suite.esn,
+            wesp: child.suite.wesp,
+            replay_window: self.replay_window,
+            replay_edge: inactive.replay_edge,
+            mode: child.mode,
+            outer: self.outer,
+            source_hint: None,
+            local_ts: child.local_ts.clone(),
+            remote_ts: child.remote_ts.clone(),
+            outbound_active: child.state == ChildState::Live,
+            created_at: child.created.0,
+            defer_for: inactive.defer_for,
+            reservation: inactive.reservation,
+            headers: self.headers,
+            marks: self.marks,
+            interface: child.interface,
+            priority: self.priority,
+            per_cpu: child.per_cpu,
+            offload: self.offload,
+            gate: Arc::clone(gate),
+            activity: Arc::clone(activity),
+        }
+    }
+}
+
+/// Returns what a Child SA starts with in an epoch.
+pub(crate) fn activation(
+    state: &State,
+    epoch: u32,
+    child: &ChildRecord,
+    now: UnixMillis,
+) -> Activation {
+    // Only this epoch's numbers are ours: a process that has since taken over has others.
+    let reservation = state.reservation_in(child.spi_in, epoch);
+    Activation {
+        reservation: reservation.unwrap_or(Activation::default().reservation),
+        replay_edge: state.replay_edge(child.spi_in),
+        defer_for: gives_way(child, now),
     }
 }
 
@@ -55,62 +118,50 @@ pub(crate) fn install(
     path: &Path,
     connection: &str,
 ) -> Result<(), PlaneError> {
-    let outbound_active = child.state == ChildState::Live;
     if let Some(so_far) = service.plane.stats(child.spi_in) {
         sessions::watch(service, child.spi_in, Some(&so_far));
-        return service.plane.set_outbound(child.spi_in, outbound_active);
+        return (service.plane).set_outbound(child.spi_in, child.state == ChildState::Live);
     }
-    let committed = (service.log).read(|s| Committed::of(s, service.epoch, connection, child));
-    let policy = service.policy.load();
-    let config = policy
-        .connection(connection)
-        .and_then(|c| c.child(&child.name));
-    // The routes into a tunnel interface are the operator's.
-    let is_ours_to_route = child.interface.is_none();
-    if is_ours_to_route {
-        (service.protection).hold(&service.plane, child.spi_in, &child.remote_ts);
-    }
+    let (policy, now) = (service.policy.load(), service.local.clock.now());
+    let (settings, activation) = service.log.read(|state| {
+        let settings = ChildSettings::of((&policy, state.policy()), child, path, connection);
+        (settings, activation(state, service.epoch, child, now))
+    });
+    let sa = settings.child_sa(child, &service.gate, &service.activity);
     service.plane.install(ChildSa {
-        spi_in: child.spi_in,
-        spi_out: child.spi_out,
-        cipher: child.suite.cipher(),
-        key_in: Zeroizing::new(child.key_in.expose().to_vec()),
-        key_out: Zeroizing::new(child.key_out.expose().to_vec()),
-        esn: child.suite.esn,
-        wesp: child.suite.wesp,
-        replay_window: config.map_or(DEFAULT_WINDOW, |c| c.replay_window),
-        replay_edge: committed.replay_edge,
-        mode: child.mode,
-        outer: outer(path),
-        source_hint: source_hint(&child.local_ts).filter(|_| is_ours_to_route),
-        local_ts: child.local_ts.clone(),
-        remote_ts: child.remote_ts.clone(),
-        outbound_active,
-        created_at: child.created.0,
-        defer_for: gives_way(service, child),
-        reservation: committed.reservation,
-        headers: config.map_or_else(HeaderPolicy::default, |c| c.headers),
-        marks: committed.marks,
-        interface: child.interface,
-        priority: config.map_or(0, |c| c.priority),
-        per_cpu: child.per_cpu,
-        offload: committed.offload,
-        gate: Arc::clone(&service.gate),
-        activity: Arc::clone(&service.activity),
+        source_hint: protect(service, child),
+        ..sa.with(activation)
     })?;
     sessions::watch(service, child.spi_in, None);
     Ok(())
 }
 
+/// Does for a preinstalled Child SA what its activation has left out. Its peer's traffic does not
+/// wait for this: every member protects the networks of all records.
+pub(crate) fn complete(service: &GatewayService, child: &ChildRecord) {
+    if let (Some(source), Some(plane)) = (protect(service, child), service.plane.standby()) {
+        plane.set_source_hint(child.spi_in, source);
+    }
+}
+
+/// Protects a Child SA's remote networks for as long as it is installed. Returns the preferred
+/// source for the routes to them.
+fn protect(service: &GatewayService, child: &ChildRecord) -> Option<IpAddr> {
+    // The routes into a tunnel interface are the operator's.
+    if child.interface.is_some() {
+        return None;
+    }
+    (service.protection).hold(&service.plane, child.spi_in, &child.remote_ts);
+    source_hint(&child.local_ts)
+}
+
 /// Returns the remaining time for which a Child SA leaves sending to others.
-fn gives_way(service: &GatewayService, child: &ChildRecord) -> Duration {
+fn gives_way(child: &ChildRecord, now: UnixMillis) -> Duration {
     match (child.state, child.initiated) {
         // Until the peer sends on it, or deletes what it replaces (RFC 7296 §2.8).
         (ChildState::Standby, _) => GIVES_WAY,
         (ChildState::Replaced, _) | (ChildState::Live, true) => Duration::ZERO,
-        (ChildState::Live, false) => {
-            GIVES_WAY.saturating_sub(service.local.clock.now().since(child.created))
-        }
+        (ChildState::Live, false) => GIVES_WAY.saturating_sub(now.since(child.created)),
     }
 }
 

@@ -44,6 +44,7 @@ pub mod routing;
 pub mod serve;
 pub mod service;
 pub mod sessions;
+pub mod standby;
 mod strays;
 pub mod trace;
 mod transport;

@@ -5,12 +5,14 @@ use crate::{
     mailbox::{WorkerMessage, worker_of},
     one_sided, replay_edges, replay_sync,
     service::GatewayService,
-    sessions, strays, volume, withdrawn,
+    sessions,
+    standby::Preinstalled,
+    strays, volume, withdrawn,
     worker::Worker,
 };
 use evergate_ike::record::Record;
 use futures::FutureExt;
-use std::{sync::Arc, thread, time::Duration};
+use std::{collections::HashSet, sync::Arc, thread, time::Duration};
 use tokio::{runtime::Handle, sync::mpsc, time::sleep};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing::info;
@@ -34,19 +36,23 @@ pub struct PreparedGateway {
 
 /// Takes over the gateway's SAs by installing their committed state in the data plane. They are not
 /// processed until the gateway is served.
-pub fn prepare(service: &Arc<GatewayService>) -> PreparedGateway {
+pub fn prepare(service: &Arc<GatewayService>, preinstalled: Preinstalled) -> PreparedGateway {
     let inboxes = service.workers.open();
     let sas: Vec<Arc<Record>> = service.log.read(|state| {
         let own = state.sas_of(service.gateway);
         own.cloned().collect()
     });
     let children: usize = sas.iter().map(|r| r.children().len()).sum();
+    let activated = preinstalled.activate(service, &sas);
     let count = service.workers.count();
     let mut shares: Vec<Vec<Arc<Record>>> = vec![Vec::new(); count];
     for record in &sas {
         shares[worker_of(record.id, count)].push(Arc::clone(record));
     }
-    let workers = resume(service, shares).into_iter().zip(inboxes).collect();
+    let workers = resume(service, shares, &activated)
+        .into_iter()
+        .zip(inboxes)
+        .collect();
     if !sas.is_empty() {
         let sas = sas.iter().filter(|r| r.identities().is_some()).count();
         info!(
@@ -54,6 +60,7 @@ pub fn prepare(service: &Arc<GatewayService>) -> PreparedGateway {
             gateway = service.gateway.0,
             sas,
             children,
+            preinstalled = activated.len(),
             "resumed {sas} IKE SAs with {children} Child SAs"
         );
     }
@@ -66,11 +73,16 @@ pub fn prepare(service: &Arc<GatewayService>) -> PreparedGateway {
 
 /// Creates the workers with their SAs. Large sets are taken over on all CPUs in parallel, because
 /// none passes traffic until all are done.
-fn resume(service: &Arc<GatewayService>, shares: Vec<Vec<Arc<Record>>>) -> Vec<Worker> {
-    let many = shares.iter().map(Vec::len).sum::<usize>() >= MANY;
+fn resume(
+    service: &Arc<GatewayService>,
+    shares: Vec<Vec<Arc<Record>>>,
+    activated: &HashSet<u32>,
+) -> Vec<Worker> {
+    let many = shares.iter().map(Vec::len).sum::<usize>() >= MANY + activated.len();
     let shares = shares.into_iter().enumerate();
     if !many {
-        let worker = |(index, records)| Worker::resume(Arc::clone(service), index, records);
+        let worker =
+            |(index, records)| Worker::resume(Arc::clone(service), index, records, activated);
         return shares.map(worker).collect();
     }
     let runtime = Handle::try_current();
@@ -80,7 +92,7 @@ fn resume(service: &Arc<GatewayService>, shares: Vec<Vec<Arc<Record>>>) -> Vec<W
                 let (service, runtime) = (Arc::clone(service), &runtime);
                 scope.spawn(move || {
                     let _entered = runtime.as_ref().map(Handle::enter);
-                    Worker::resume(service, index, records)
+                    Worker::resume(service, index, records, activated)
                 })
             })
             .collect();

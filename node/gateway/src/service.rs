@@ -17,6 +17,7 @@ use crate::{
     protection::PrefixTracker,
     replay_sync::Turnstile,
     sessions::{Accounting, Meter},
+    standby::Preinstalled,
     strays::StrayQueue,
 };
 use arc_swap::ArcSwap;
@@ -157,8 +158,14 @@ pub struct GatewayService {
 }
 
 impl GatewayService {
-    /// Creates the service for a gateway and epoch, without starting it.
-    pub fn new(parts: &ServiceParts, gateway: GatewayId, epoch: u32, gate: Gate) -> Arc<Self> {
+    /// Creates the service for a gateway and epoch, without starting it. It gets its gate from
+    /// the Child SAs that are `preinstalled` for it.
+    pub fn new(
+        parts: &ServiceParts,
+        gateway: GatewayId,
+        epoch: u32,
+        preinstalled: &Preinstalled,
+    ) -> Arc<Self> {
         let parts = parts.clone();
         // No record of the gateway is newer than the entry that assigned it.
         parts.local.clock.follow(parts.log.read(State::clock));
@@ -173,8 +180,8 @@ impl GatewayService {
             strays: StrayQueue::default(),
             window_looks: Turnstile::default(),
             taken: parts.taken,
-            gate: Arc::new(gate),
-            activity: Arc::default(),
+            gate: Arc::clone(&preinstalled.gate),
+            activity: Arc::clone(&preinstalled.activity),
             passive: parts.failed.child_token(),
             workers: Mailboxes::new(parts.workers),
             inits: Arc::default(),

@@ -1,7 +1,6 @@
 //! The virtual gateways that this process serves.
 
 use crate::{capabilities, handovers::Handovers};
-use evergate_dataplane::Gate;
 use evergate_gateway::service::{GatewayService, ServiceParts};
 use evergate_ike::policy::{GatewayConfig, Policy};
 use evergate_model::GatewayId;
@@ -43,16 +42,6 @@ impl Gateways {
             services: RwLock::default(),
             served: watch::Sender::default(),
         }
-    }
-
-    /// Creates the service for a gateway and epoch, without registering it.
-    pub(crate) fn service(
-        &self,
-        gateway: GatewayId,
-        epoch: u32,
-        gate: Gate,
-    ) -> Arc<GatewayService> {
-        GatewayService::new(&self.parts, gateway, epoch, gate)
     }
 
     /// Registers a service to receive its gateway's messages.

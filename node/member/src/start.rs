@@ -150,7 +150,8 @@ pub async fn start_on(
     };
     let (stop, tasks) = (CancellationToken::new(), TaskTracker::new());
     protect(&context);
-    let over = cluster::serve(&context, machine, decorator, &stop, &tasks)?;
+    let warm_standby = config.cluster.as_ref().map_or(0, |c| c.warm_standby);
+    let over = cluster::serve(&context, warm_standby, machine, decorator, &stop, &tasks)?;
     // Gateways may have to be handed over after `stop`.
     tasks.spawn(dispatcher.run(from_plane, over));
     keep_up(&context, own.destinations, &stop, &tasks);

@@ -14,6 +14,7 @@ use evergate_ike::{
 use evergate_model::{Endpoints, SaId, UnixMillis};
 use evergate_state::State;
 use std::{
+    collections::HashSet,
     net::IpAddr,
     sync::Arc,
     time::{Duration, SystemTime},
@@ -285,8 +286,8 @@ impl Worker {
     }
 
     /// Installs an SA in the data plane after a takeover: our virtual addresses, then its Child
-    /// SAs.
-    pub(super) fn install_all(&self, record: &Record) {
+    /// SAs that are not `activated` already. Returns the number of those.
+    pub(super) fn install_all(&self, record: &Record, activated: &HashSet<u32>) -> usize {
         if let Phase::Established(e) = &record.phase {
             self.assign(record.id, &e.our_vips);
         }
@@ -294,9 +295,14 @@ impl Worker {
             .offered_children()
             .for_each(|spi| self.service.plane.announce_spi(spi));
         let path = record.children_path();
+        let mut missing = 0;
         for child in record.children() {
-            let done = children::install(&self.service, child, &path, &record.connection);
-            self.log_plane_error(record.id, "install", child.spi_in, done);
+            if !activated.contains(&child.spi_in) {
+                let done = children::install(&self.service, child, &path, &record.connection);
+                self.log_plane_error(record.id, "install", child.spi_in, done);
+                missing += 1;
+            }
         }
+        missing
     }
 }

@@ -3,7 +3,7 @@
 use super::{
     Worker, early::EarlyMessages, slot::SaSlot, spis::Spis, timers::Timers, tombstones::Tombstones,
 };
-use crate::{clock::SystemEntropy, service::GatewayService};
+use crate::{children, clock::SystemEntropy, service::GatewayService};
 use evergate_ike::{
     record::{AnyPhase, Record},
     sa::IkeSa,
@@ -11,7 +11,7 @@ use evergate_ike::{
 use evergate_model::{Transport, UnixMillis};
 use futures::stream::FuturesUnordered;
 use std::{
-    collections::{BTreeSet, HashMap},
+    collections::{BTreeSet, HashMap, HashSet},
     sync::Arc,
     time::Duration,
 };
@@ -23,19 +23,24 @@ const KEEPALIVE_SPREAD: Duration = Duration::from_secs(1);
 #[derive(Default)]
 pub(super) struct Inherited {
     records: Vec<Arc<Record>>,
+    /// The records with Child SAs that were preinstalled, and are yet to be completed.
+    incomplete: Vec<Arc<Record>>,
     /// Whether nothing was heard of their peers for a long time.
     was_away: bool,
 }
 
 impl Worker {
-    /// Creates a worker for these records and installs their Child SAs.
+    /// Creates a worker for these records and installs their Child SAs, except those with the
+    /// `activated` inbound SPIs.
     pub(crate) fn resume(
         service: Arc<GatewayService>,
         index: usize,
         records: Vec<Arc<Record>>,
+        activated: &HashSet<u32>,
     ) -> Self {
         let inherited = Inherited {
             records: Vec::with_capacity(records.len()),
+            incomplete: Vec::new(),
             was_away: service.local.clock.was_away(),
         };
         let mut worker = Self {
@@ -54,7 +59,9 @@ impl Worker {
         };
         let now = worker.service.local.clock.now();
         for record in records {
-            worker.install_all(&record);
+            if worker.install_all(&record, activated) < record.children().len() {
+                worker.inherited.incomplete.push(Arc::clone(&record));
+            }
             for coming in record.pending_replacements() {
                 worker.spis.take(coming.0);
             }
@@ -68,8 +75,12 @@ impl Worker {
         worker
     }
 
-    /// Creates the remaining sessions.
+    /// Completes the Child SAs that were preinstalled, and creates the remaining sessions.
     pub(super) fn finish_resuming(&mut self) {
+        let incomplete = std::mem::take(&mut self.inherited.incomplete);
+        for child in incomplete.iter().flat_map(|record| record.children()) {
+            children::complete(&self.service, child);
+        }
         let records = std::mem::take(&mut self.inherited.records);
         let count = u32::try_from(records.len()).unwrap_or(u32::MAX);
         self.slots.reserve(records.len());

@@ -37,6 +37,7 @@ use evergate_cluster::{
 };
 use evergate_config::{ClusterConfig, MemberTable};
 use evergate_gateway::clock::ClusterClock;
+use evergate_gateway::standby::Standby;
 use evergate_host::{boot_time, upkeep::Upkeep};
 use evergate_model::GatewayId;
 use evergate_state::{Owner, State};
@@ -355,13 +356,15 @@ fn entrance(config: &ClusterConfig) -> anyhow::Result<Option<JoinConfig>> {
     }))
 }
 
-/// Serves the virtual gateways assigned to this process until cancelled. The returned token is
-/// cancelled once all are released.
+/// Serves the virtual gateways assigned to this process until cancelled, and keeps up to
+/// `warm_standby` Child SAs of the others preinstalled. The returned token is cancelled once all
+/// are released.
 ///
 /// # Errors
 /// If addresses cannot be moved, or there is no dead-man switch.
 pub(crate) fn serve(
     context: &MemberContext,
+    warm_standby: usize,
     machine: &dyn Machine,
     decorator: &dyn PartDecorator,
     stop: &CancellationToken,
@@ -381,7 +384,8 @@ pub(crate) fn serve(
     let over = CancellationToken::new();
     let ended = CancellationToken::new();
     lease::spawn(context, switch, &over, &ended)?;
-    let followed = follow::run(context.clone(), address_manager, stop.clone());
+    let standby = Standby::new(&context.gateways.parts, warm_standby);
+    let followed = follow::run(context.clone(), address_manager, standby, stop.clone());
     let guard = over.clone().drop_guard();
     tasks.spawn(async move {
         followed.await;

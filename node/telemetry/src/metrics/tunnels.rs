@@ -25,6 +25,8 @@ pub(super) fn write(sheet: &mut Sheet<'_>, member: &RunningMember) -> fmt::Resul
     sheet.counters("ike_messages", help, both(totals.ike_in, totals.ike_out))?;
     let help = "Open TCP connections with peers.";
     sheet.gauge("tcp_connections", help, totals.tcp_connections)?;
+    let help = "Child SAs of other members that are ready for a takeover.";
+    sheet.gauge("preinstalled_child_sas", help, totals.preinstalled)?;
 
     let by_reason = |(reason, n)| ([("reason", reason)], n);
     let drops = totals.drops.iter().map(|(reason, n)| (reason.label(), n));

@@ -14,6 +14,7 @@ use crate::{
     routing::route,
     serve::prepare,
     service::{GatewayService, Process, ServiceParts},
+    standby::Preinstalled,
 };
 use arc_swap::ArcSwap;
 use evergate_config::{LimitsTable, parse};
@@ -539,9 +540,10 @@ impl Host {
             failed: CancellationToken::new(),
             workers: 3,
         };
-        let service = GatewayService::new(&parts, GATEWAY, epoch, Gate::default());
+        let preinstalled = Preinstalled::none(Gate::default());
+        let service = GatewayService::new(&parts, GATEWAY, epoch, &preinstalled);
         let (stop, tasks) = (CancellationToken::new(), TaskTracker::new());
-        prepare(&service).run(&stop, &tasks);
+        prepare(&service, preinstalled).run(&stop, &tasks);
         tasks.spawn(hear(Arc::clone(&service), events, stop.clone()));
         Self {
             service,

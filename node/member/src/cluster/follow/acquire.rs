@@ -2,10 +2,10 @@
 
 use super::{AssignedGateway, GatewayStage, GatewaySupervisor, micros};
 use crate::cluster::{TakeoverPhase, handover_relay::HandoverQueue};
-use evergate_dataplane::Gate;
 use evergate_gateway::{
     serve::{PreparedGateway, prepare},
     service::GatewayService,
+    standby::Preinstalled,
 };
 use evergate_model::GatewayId;
 use std::{future::pending, panic::resume_unwind, sync::Arc, time::Instant};
@@ -14,13 +14,28 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing::info;
 
 impl GatewaySupervisor {
+    /// Keeps the Child SAs of those gateways preinstalled that have none installed here.
+    pub(super) fn stand_by(&mut self) {
+        // A gateway that waits for its lease must find this task free.
+        let is_waiting = |a: &AssignedGateway| matches!(a.stage, GatewayStage::Prepared(_));
+        if self.assigned.values().any(is_waiting) {
+            return;
+        }
+        let is_elsewhere =
+            |id: &GatewayId| !self.assigned.contains_key(id) && !self.relays.contains_key(id);
+        let all = self.gateways.parts.policy.load().gateway_ids();
+        let others = all.into_iter().filter(is_elsewhere).collect();
+        self.standby.follow(&others);
+    }
+
     /// Installs the SAs of a gateway that was assigned to this process.
     pub(super) async fn prepare(&mut self, gateway: GatewayId, epoch: u32) {
         self.begun.insert(gateway, epoch);
         // The lease is requested while the SAs are installed.
         self.coordinator.renew.notify_one();
         let started = Instant::now();
-        let service = self.gateways.service(gateway, epoch, Gate::closed());
+        let preinstalled = self.standby.take(gateway);
+        let service = GatewayService::new(&self.gateways.parts, gateway, epoch, &preinstalled);
         // Hold packets that arrive before the lease.
         let held = HandoverQueue::new(&service, &self.gateways.handovers);
         held.ike(&service);
@@ -29,8 +44,8 @@ impl GatewaySupervisor {
             handover.turn_back(&held);
         }
         let prepared = match self.may_announce_early(&service, &held) {
-            true => self.install_and_announce(&service).await,
-            false => prepare(&service),
+            true => self.install_and_announce(&service, preinstalled).await,
+            false => prepare(&service, preinstalled),
         };
         self.gateways.register(&service);
         self.gateways
@@ -80,9 +95,13 @@ impl GatewaySupervisor {
 
     /// Installs the SAs on another thread, and takes the outer addresses as soon as the lease
     /// allows. What peers send meanwhile is then delayed and not lost.
-    async fn install_and_announce(&mut self, service: &Arc<GatewayService>) -> PreparedGateway {
+    async fn install_and_announce(
+        &mut self,
+        service: &Arc<GatewayService>,
+        preinstalled: Preinstalled,
+    ) -> PreparedGateway {
         let own = Arc::clone(service);
-        let mut installing = spawn_blocking(move || prepare(&own));
+        let mut installing = spawn_blocking(move || prepare(&own, preinstalled));
         // The dead-man switch opens for registered services only.
         self.gateways.register(service);
         self.coordinator.renew.notify_one();

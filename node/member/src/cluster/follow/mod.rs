@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{gateways::Gateways, health::Health, machine::AddressManager, pools::OutsiderTracker};
 use evergate_cluster::Replica;
-use evergate_gateway::{serve::PreparedGateway, service::GatewayService};
+use evergate_gateway::{serve::PreparedGateway, service::GatewayService, standby::Standby};
 use evergate_host::upkeep::{Upkeep, UpkeepPart};
 use evergate_model::GatewayId;
 use evergate_state::{Command, MemberCapabilities};
@@ -64,6 +64,7 @@ struct GatewaySupervisor {
     health: Health,
     address_manager: Box<dyn AddressManager>,
     outsiders: OutsiderTracker,
+    standby: Standby,
     assigned: BTreeMap<GatewayId, AssignedGateway>,
     /// Gateways that were handed over, but whose packets still arrive here.
     relays: BTreeMap<GatewayId, HandoverRelay>,
@@ -85,6 +86,7 @@ struct GatewaySupervisor {
 pub(super) async fn run(
     context: MemberContext,
     address_manager: Box<dyn AddressManager>,
+    standby: Standby,
     stop: CancellationToken,
 ) {
     let MemberContext {
@@ -106,6 +108,7 @@ pub(super) async fn run(
         health,
         address_manager,
         outsiders: OutsiderTracker::default(),
+        standby,
         assigned: BTreeMap::new(),
         relays: BTreeMap::new(),
         begun: BTreeMap::new(),
@@ -125,6 +128,7 @@ pub(super) async fn run(
             () = ended.notified() => {}
         }
         supervisor.reconcile().await;
+        supervisor.stand_by();
     }
 }
 
