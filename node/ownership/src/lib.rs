@@ -12,6 +12,8 @@ pub mod election;
 pub mod lease;
 pub mod placement;
 mod pledge;
+mod rivals;
 
 pub use acks::Acks;
 pub use pledge::Pledge;
+pub use rivals::{Candidacy, Rivals};

@@ -1,6 +1,8 @@
 //! Conversions between Raft's IDs and votes and their stored form.
 
-use super::types::{LogId, NodeId, Vote};
+use super::types::{LogId, NodeId, TypeConfig, Vote};
+use evergate_ownership::Candidacy;
+use openraft::raft::VoteRequest;
 use openraft::vote::{RaftCommittedLeaderId, RaftLeaderId};
 
 pub(super) fn log_id((term, index): (u64, u64)) -> LogId {
@@ -38,4 +40,10 @@ pub(super) fn vote_parts(vote: &Vote) -> (u64, NodeId, bool) {
         vote.leader_id.voted_for,
         vote.committed,
     )
+}
+
+pub(super) fn candidacy(request: &VoteRequest<TypeConfig>) -> Candidacy {
+    let (term, node, _) = vote_parts(&request.vote);
+    let log = request.last_log_id.as_ref().map(log_id_parts);
+    Candidacy { term, log, node }
 }

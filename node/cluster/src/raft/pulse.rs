@@ -15,7 +15,7 @@ use super::{
     transport::MemberClients,
     types::{NodeId, Raft, RaftNode, Vote},
 };
-use evergate_ownership::Pledge;
+use evergate_ownership::{Pledge, Rivals};
 use futures::future::{join, join_all, pending};
 use openraft::Instant as _;
 use serde::{Deserialize, Serialize};
@@ -63,6 +63,7 @@ pub(crate) struct Pulses(Arc<Shared>);
 struct Shared {
     runtime: Handle,
     pledge: Mutex<Pledge>,
+    rivals: Mutex<Rivals>,
     /// The last pulse that was answered, and when its pledge ends.
     last: watch::Sender<Option<(Pulse, Instant)>>,
     /// Whether another member has granted a pre-vote in this turn.
@@ -77,6 +78,7 @@ impl Pulses {
         Self(Arc::new(Shared {
             runtime,
             pledge: Mutex::new(Pledge::new(timing.election_max, term)),
+            rivals: Mutex::new(Rivals::new(timing.election_min / 2)),
             last: watch::Sender::new(None),
             backed: AtomicBool::new(false),
             from_term: AtomicU64::new(0),
@@ -90,6 +92,10 @@ impl Pulses {
 
     pub(crate) fn pledge(&self) -> MutexGuard<'_, Pledge> {
         self.0.pledge.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn rivals(&self) -> MutexGuard<'_, Rivals> {
+        self.0.rivals.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Whether this member has pledged not to vote now.

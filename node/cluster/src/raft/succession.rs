@@ -43,8 +43,8 @@ async fn succeed(cluster: Cluster, term: u64) -> Result<(), Fatal<TypeConfig>> {
     let transfer = TransferLeaderRequest::new(vote, dead, None);
     let _ = raft.handle_transfer_leader(transfer).await?;
 
-    // Voters take turns, so that no vote is split. A pre-vote costs nothing if this member's log is
-    // too short, or the others have no certificate yet.
+    // Voters take turns, so that they are seldom rivals. A pre-vote costs nothing if this
+    // member's log is too short, or the others have no certificate yet.
     let mut voters: Vec<NodeId> = raft.voter_ids().filter(|id| *id != dead).collect();
     voters.sort_unstable();
     let timing = cluster.timing();

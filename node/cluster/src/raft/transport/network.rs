@@ -6,7 +6,7 @@ use super::{
     decode, encode, pledged,
 };
 use crate::raft::{
-    meta::vote_parts,
+    meta::{candidacy, vote_parts},
     pulse::Pulses,
     types::{NodeId, RaftNode, Snapshot, TypeConfig, Vote},
 };
@@ -322,6 +322,9 @@ impl RaftNetworkV2<TypeConfig> for RaftLink {
         // A leader that was heard meanwhile would be deposed by the new term.
         self.may_stand()?;
         if let Some(pulses) = self.pulses().filter(|_| answer.vote_granted) {
+            if (pulses.rivals()).should_yield(candidacy(&request), Instant::now()) {
+                return Err(unreachable(&Status::aborted("another member stands first")));
+            }
             pulses.backed();
         }
         Ok(answer)

@@ -12,7 +12,7 @@ use crate::{
         admission::{JoinAdmission, JoinDecision},
         generation_guard::{GenerationGuard, from_proto},
         member_list::KnownMembers,
-        meta::vote_parts,
+        meta::{candidacy, vote_parts},
         proposer::log_batches,
         pulse::Pulses,
         types::{NodeId, ProposalBatch, Raft, RaftNode, Snapshot, SnapshotMeta, TypeConfig, Vote},
@@ -392,6 +392,9 @@ impl Member for RpcHandler {
         if self.pulses.is_bound() {
             return Err(pledged());
         }
+        self.pulses
+            .rivals()
+            .note(candidacy(&rpc), std::time::Instant::now());
         payload(&raft.pre_vote(rpc).await.map_err(failed)?)
     }
 

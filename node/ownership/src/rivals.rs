@@ -1,0 +1,124 @@
+//! Breaks the tie between members that ask for pre-votes at the same time.
+//!
+//! A pre-vote binds nobody, so two such members grant each other's. Both then vote for themselves,
+//! and the next election waits for a time-out. Taking turns does not prevent that when a message is
+//! slower than a turn. So the member that ranks lower does not act on its pre-votes.
+
+use crate::election::NodeId;
+use std::{
+    cmp::Reverse,
+    time::{Duration, Instant},
+};
+
+/// A member yields in only one of so many equal periods. A rival that can send but not receive
+/// keeps asking, and must not keep everybody from standing.
+const PERIODS: u32 = 8;
+
+/// A request for pre-votes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Candidacy {
+    /// The term in which its sender would stand.
+    pub term: u64,
+    /// Term and index of the last entry in its log.
+    pub log: Option<(u64, u64)>,
+    /// Its sender.
+    pub node: NodeId,
+}
+
+impl Candidacy {
+    /// The greater one goes first. Like Raft, it prefers the longer log.
+    fn rank(&self) -> impl Ord {
+        (self.term, self.log, Reverse(self.node))
+    }
+}
+
+/// The other members that have lately asked this one for a pre-vote.
+#[derive(Debug)]
+pub struct Rivals {
+    patience: Duration,
+    /// The one that ranks highest, and when the first of its term was heard.
+    best: Option<(Candidacy, Instant)>,
+}
+
+impl Rivals {
+    /// For a member that leaves a rival this much time to win.
+    pub fn new(patience: Duration) -> Self {
+        Self {
+            patience,
+            best: None,
+        }
+    }
+
+    /// Notes another member's request. Call it before Raft answers.
+    pub fn note(&mut self, rival: Candidacy, now: Instant) {
+        match &mut self.best {
+            Some((best, since))
+                if rival.term <= best.term && now < *since + self.patience * PERIODS =>
+            {
+                if rival.rank() > best.rank() {
+                    *best = rival;
+                }
+            }
+            _ => self.best = Some((rival, now)),
+        }
+    }
+
+    /// Whether this member should ignore the answers to its own request.
+    pub fn should_yield(&self, own: Candidacy, now: Instant) -> bool {
+        self.best
+            .is_some_and(|(best, since)| best.rank() > own.rank() && now < since + self.patience)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const PATIENCE: Duration = Duration::from_millis(10);
+
+    #[expect(clippy::disallowed_methods, reason = "any point in time will do")]
+    fn some_time() -> Instant {
+        Instant::now()
+    }
+
+    fn candidacy(term: u64, index: u64, node: NodeId) -> Candidacy {
+        let log = Some((1, index));
+        Candidacy { term, log, node }
+    }
+
+    fn yields(own: Candidacy, rival: Candidacy) -> bool {
+        let (mut rivals, now) = (Rivals::new(PATIENCE), some_time());
+        assert!(!rivals.should_yield(own, now));
+        rivals.note(rival, now);
+        rivals.should_yield(own, now)
+    }
+
+    #[test]
+    fn of_two_exactly_one_yields_and_never_to_one_that_cannot_win() {
+        let first = candidacy(2, 7, 5);
+        for second in [candidacy(2, 7, 6), candidacy(2, 6, 4), candidacy(1, 8, 4)] {
+            assert!(yields(second, first), "{second:?}");
+            assert!(!yields(first, second), "{second:?}");
+        }
+    }
+
+    #[test]
+    fn a_rival_that_keeps_asking_leaves_most_of_the_time_to_others() {
+        let (mut rivals, start) = (Rivals::new(PATIENCE), some_time());
+        let yielded = (0..160).filter(|ms| {
+            let now = start + Duration::from_millis(*ms);
+            rivals.note(candidacy(2, 7, 1), now);
+            rivals.should_yield(candidacy(2, 7, 2), now)
+        });
+        let expected: Vec<u64> = (0..10).chain(80..90).collect();
+        assert_eq!(yielded.collect::<Vec<_>>(), expected);
+    }
+
+    #[test]
+    fn a_later_term_begins_anew() {
+        let (mut rivals, start) = (Rivals::new(PATIENCE), some_time());
+        rivals.note(candidacy(2, 7, 1), start);
+        rivals.note(candidacy(3, 7, 1), start + PATIENCE * 2);
+        assert!(rivals.should_yield(candidacy(3, 7, 2), start + PATIENCE * 2));
+    }
+}
