@@ -117,6 +117,7 @@ async fn respond(
     match decode(&request)? {
         LeaderRequest::Leases(request, fitness) => {
             is_own(&name, &request.owner)?;
+            until_elected(&coordinator).await;
             grant(&coordinator, &request, fitness)
         }
         LeaderRequest::Move { gateway, member } => {
@@ -136,6 +137,17 @@ async fn respond(
             coordinator.plan.notify_one();
             Ok(Bytes::new())
         }
+    }
+}
+
+/// Holds a request back while a takeover waits for this member's first commit as the leader.
+/// Requests that are refused and repeated would take the CPUs from that commit. A lease counts from
+/// its request, so a late answer does not extend it.
+async fn until_elected(coordinator: &Coordinator) {
+    let elected = coordinator.elected.notified();
+    let is_granting = coordinator.leading().is_some();
+    if !is_granting && coordinator.deaths.is_recent() {
+        let _ = timeout(coordinator.timing.renew, elected).await;
     }
 }
 
@@ -327,6 +339,7 @@ async fn elected(replica: &Replica, coordinator: &Coordinator, term: u64, since:
         elected: (Instant::now(), coordinator.quorum.last_heard()),
         renewed: BTreeMap::new(),
     });
+    coordinator.elected.notify_waiters();
     coordinator.renew.notify_one();
     true
 }

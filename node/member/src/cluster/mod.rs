@@ -125,6 +125,8 @@ pub struct Coordinator {
     leaving: AtomicBool,
     /// Triggers a placement check on the leader.
     plan: Notify,
+    /// Notified when this member begins to grant leases.
+    elected: Notify,
     /// The count of changes of IKE SAs up to which the rules for pools are made.
     pub(crate) ruled: watch::Sender<u64>,
     /// Serializes membership changes.
@@ -164,6 +166,7 @@ impl Coordinator {
             addresses_changed: AtomicBool::new(false),
             leaving: AtomicBool::new(false),
             plan: Notify::new(),
+            elected: Notify::new(),
             ruled: watch::Sender::new(0),
             changing: tokio::sync::Mutex::default(),
         }
