@@ -117,6 +117,29 @@ pub(crate) fn lock_pages() -> io::Result<()> {
     check(result).map(drop)
 }
 
+/// The name and the address of an interface in a socket's network namespace; `None` if it is not
+/// Ethernet. Unlike a list of all interfaces, this costs the same on a host that has thousands.
+pub(crate) fn ethernet(fd: BorrowedFd<'_>, device: u32) -> io::Result<Option<(String, [u8; 6])>> {
+    // SAFETY: all zeros are a valid `ifreq`.
+    let mut request: libc::ifreq = unsafe { std::mem::zeroed() };
+    request.ifr_ifru.ifru_ifindex = device.cast_signed();
+    for call in [libc::SIOCGIFNAME, libc::SIOCGIFHWADDR] {
+        // SAFETY: the kernel reads and writes one `ifreq`.
+        check(unsafe { libc::ioctl(fd.as_raw_fd(), call as _, &raw mut request) })?;
+    }
+    // SAFETY: the second call has left an address in the union.
+    let address = unsafe { request.ifr_ifru.ifru_hwaddr };
+    let byte = |c: libc::c_char| c.to_ne_bytes()[0];
+    let name = request
+        .ifr_name
+        .into_iter()
+        .map(byte)
+        .take_while(|b| *b != 0);
+    let name = String::from_utf8_lossy(&name.collect::<Vec<_>>()).into_owned();
+    let mac = std::array::from_fn(|i| byte(address.sa_data[i]));
+    Ok((address.sa_family == libc::ARPHRD_ETHER).then_some((name, mac)))
+}
+
 /// Takes a descriptor for a netlink socket.
 pub(crate) fn netlink_socket(fd: OwnedFd) -> netlink_sys::Socket {
     // SAFETY: the descriptor is open, and its ownership passes to the socket.

@@ -10,7 +10,7 @@ use socket2::{Domain, Socket, Type};
 use std::{
     io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
-    os::fd::AsRawFd,
+    os::fd::{AsFd, AsRawFd},
     time::Duration,
 };
 
@@ -64,9 +64,7 @@ impl Announcer {
     }
 
     fn send(&self, taken: &AssignedAddress) -> io::Result<()> {
-        let name = nix::net::if_::if_indextoname(taken.device)?;
-        let name = name.to_string_lossy();
-        let Some(mac) = mac_of(&name)? else {
+        let Some((name, mac)) = sys::ethernet(self.socket.as_fd(), taken.device)? else {
             return Ok(());
         };
         match taken.address.addr() {
@@ -175,15 +173,6 @@ fn checksum(from: Ipv6Addr, to: Ipv6Addr, icmp: &[u8]) -> u16 {
         sum = (sum & 0xffff) + (sum >> 16);
     }
     !u16::try_from(sum).unwrap_or(0)
-}
-
-/// The Ethernet address of an interface, if it has one.
-fn mac_of(name: &str) -> io::Result<Option<[u8; 6]>> {
-    let interfaces = nix::ifaddrs::getifaddrs()?;
-    let mut macs = interfaces
-        .filter(|i| i.interface_name == name)
-        .filter_map(|i| i.address?.as_link_addr()?.addr());
-    Ok(macs.find(|mac| *mac != [0; 6]))
 }
 
 /// Whether the kernel says in its own advertisements that this is a router.

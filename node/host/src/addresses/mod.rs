@@ -136,7 +136,12 @@ impl Addresses {
             }
         }
         // The kernel may have removed more than was asked for.
-        let left = self.present()?;
+        let is_untouched = changed.removed.is_empty() && changed.errors.is_empty();
+        let left = if is_untouched {
+            present
+        } else {
+            self.present()?
+        };
         for place in places {
             let there = |p: &ListedAddress| p.address == place.address && p.device == place.device;
             if left.iter().any(there) {
