@@ -306,8 +306,13 @@ impl Inbox {
         })
     }
 
-    pub(crate) fn push(&self, packet: HeldPacket) {
-        self.queue.push(packet);
+    /// Appends packets, and wakes the threads once.
+    pub(crate) fn extend(&self, packets: impl IntoIterator<Item = HeldPacket>) {
+        let mut packets = packets.into_iter().peekable();
+        if packets.peek().is_none() {
+            return;
+        }
+        packets.for_each(|packet| self.queue.push(packet));
         self.pending.store(true, Ordering::Release);
         // Fails only if the counter is saturated, in which case it is readable anyway.
         let _ = self.event.write(1);

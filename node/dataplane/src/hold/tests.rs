@@ -75,7 +75,7 @@ fn an_inbox_is_readable_from_its_first_packet_until_it_is_calmed() {
     let room = HoldBudget::new(Arc::default());
     let inbox = Inbox::new(room).unwrap();
     for _ in 0..3 {
-        inbox.push(clear(1));
+        inbox.extend([clear(1)]);
     }
     let readable = || {
         let mut fds = [nix::poll::PollFd::new(
@@ -91,7 +91,7 @@ fn an_inbox_is_readable_from_its_first_packet_until_it_is_calmed() {
     inbox.drain(2, |packets| portions.push(packets.len()));
     assert_eq!(portions, [2, 1]);
     inbox.drain(2, |_| panic!("there is nothing"));
-    inbox.push(clear(1));
+    inbox.extend([clear(1)]);
     assert!(readable());
 }
 

@@ -452,13 +452,10 @@ impl DataPlane for Userspace {
     }
 
     fn feed(&self, packets: Vec<HeldPacket>) {
-        for packet in packets {
-            let inbox = match packet {
-                HeldPacket::Clear(_) | HeldPacket::InLane(..) => &self.shared.clear,
-                HeldPacket::Outer(_) => &self.shared.outer,
-            };
-            inbox.push(packet);
-        }
+        let is_outer = |packet: &HeldPacket| matches!(packet, HeldPacket::Outer(_));
+        let (outer, clear): (Vec<_>, Vec<_>) = packets.into_iter().partition(is_outer);
+        self.shared.clear.extend(clear);
+        self.shared.outer.extend(outer);
     }
 
     fn lost_in_handover(&self, packets: usize) {

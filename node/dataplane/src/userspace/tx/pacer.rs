@@ -111,7 +111,7 @@ impl Pacer {
             waiting().for_each(|packet| hold.push(packet));
         } else if !child.sending.load(Ordering::Relaxed) {
             // They take the Child SA that has replaced this one.
-            waiting().for_each(|packet| shared.clear.push(packet));
+            shared.clear.extend(waiting());
         } else if !child.gate.is_open(clock.boot) {
             child.dropped_many(DropReason::NoLease, waiting().len(), &shared.traffic);
         } else {
