@@ -31,8 +31,6 @@ impl GatewaySupervisor {
     /// Installs the SAs of a gateway that was assigned to this process.
     pub(super) async fn prepare(&mut self, gateway: GatewayId, epoch: u32) {
         self.begun.insert(gateway, epoch);
-        // The lease is requested while the SAs are installed.
-        self.coordinator.renew.notify_one();
         let started = Instant::now();
         let preinstalled = self.standby.take(gateway);
         let service = GatewayService::new(&self.gateways.parts, gateway, epoch, &preinstalled);
@@ -45,9 +43,8 @@ impl GatewaySupervisor {
         }
         let prepared = match self.may_announce_early(&service, &held) {
             true => self.install_and_announce(&service, preinstalled).await,
-            false => prepare(&service, preinstalled),
+            false => self.install(&service, preinstalled),
         };
-        self.gateways.register(&service);
         self.gateways
             .parts
             .events
@@ -72,6 +69,23 @@ impl GatewaySupervisor {
             held,
         };
         self.assigned.insert(gateway, assignment);
+    }
+
+    /// Installs the SAs while the lease is requested.
+    fn install(
+        &self,
+        service: &Arc<GatewayService>,
+        preinstalled: Preinstalled,
+    ) -> PreparedGateway {
+        self.coordinator.renew.notify_one();
+        let prepared = prepare(service, preinstalled);
+        self.register(service);
+        prepared
+    }
+
+    /// Registers a service, and has its gate and the dead-man switch opened as soon as may be.
+    fn register(&self, service: &Arc<GatewayService>) {
+        self.gateways.register(service);
         self.coordinator.renew.notify_one();
     }
 
@@ -100,11 +114,9 @@ impl GatewaySupervisor {
         service: &Arc<GatewayService>,
         preinstalled: Preinstalled,
     ) -> PreparedGateway {
+        self.register(service);
         let own = Arc::clone(service);
         let mut installing = spawn_blocking(move || prepare(&own, preinstalled));
-        // The dead-man switch opens for registered services only.
-        self.gateways.register(service);
-        self.coordinator.renew.notify_one();
         let leased = async {
             while !service.may_send() {
                 self.coordinator.changed.notified().await;
