@@ -35,11 +35,13 @@ fn main() -> Result<()> {
         kills: arguments.first().map_or(Ok(100), |n| n.parse())?,
         deaths: deaths.collect::<Result<_>>()?,
         drains: setting("DRAINS", if old.is_some() { 0 } else { 20 })?,
+        turn: setting("TURN", 14)?,
         sas: setting("SAS", 1000)?,
         minutes: setting("MINUTES", 60)?,
         old,
     };
     ensure!(!plan.deaths.is_empty(), "DEATHS is empty");
+    ensure!(plan.turn > 0, "TURN is 0");
     let lines = run(&plan)?;
     report(&lines)
 }
@@ -50,6 +52,8 @@ struct Plan {
     kills: usize,
     deaths: Vec<Death>,
     drains: usize,
+    /// Rounds of one build before it is the other's turn.
+    turn: usize,
     sas: usize,
     /// Time limit after which no new round starts.
     minutes: u64,
@@ -72,31 +76,33 @@ fn run(plan: &Plan) -> Result<Vec<Value>> {
         lines.push(line.clone());
         Ok(line)
     };
-    let mut runs = Vec::new();
-    for program in plan.old.as_deref().map(Some).into_iter().chain([None]) {
-        let mut run = Run::start(plan, program)?;
-        keep(run.build, run.turn(Run::quiet)?)?;
-        runs.push(run);
-    }
     // Each kind of death hits a follower, and then the leader.
     let deaths = plan.deaths.iter().cycle();
     let kills = deaths.flat_map(|death| [false, true].map(|leader| Some((*death, leader))));
     let drains = std::iter::repeat_n(None, plan.drains);
-    for (round, what) in (1..).zip(kills.take(plan.kills).chain(drains)) {
-        if Instant::now() > end {
-            say("the time is over")?;
-            break;
-        }
-        for run in &mut runs {
-            let line = run.turn(|run| match what {
-                Some((death, leader)) => run.kill(death, leader),
-                None => run.drain(),
-            })?;
-            say(&format!("{round:>3}: {}", brief(&keep(run.build, line)?)))?;
+    let rounds: Vec<_> = (1..).zip(kills.take(plan.kills).chain(drains)).collect();
+    // Only one cluster exists at a time: an idle one would take a tenth of two CPUs from the other.
+    let turns = rounds.chunks(if plan.old.is_some() {
+        plan.turn
+    } else {
+        usize::MAX
+    });
+    for turn in turns.take_while(|_| Instant::now() < end) {
+        for program in plan.old.as_deref().map(Some).into_iter().chain([None]) {
+            let mut run = Run::start(plan, program)?;
+            keep(run.build, run.under_traffic(Run::quiet)?)?;
+            for (round, what) in turn.iter().take_while(|_| Instant::now() < end) {
+                let line = run.under_traffic(|run| match *what {
+                    Some((death, leader)) => run.kill(death, leader),
+                    None => run.drain(),
+                })?;
+                say(&format!("{round:>3}: {}", brief(&keep(run.build, line)?)))?;
+            }
+            keep(run.build, run.finish()?)?;
         }
     }
-    for run in runs {
-        keep(run.build, run.finish()?)?;
+    if Instant::now() > end {
+        say("the time is over")?;
     }
     Ok(lines)
 }
@@ -116,6 +122,10 @@ impl Run {
     fn start(plan: &Plan, old: Option<&str>) -> Result<Self> {
         let mut crowd = Crowd::unstarted(Pace::Usual, 1, |_| {})?;
         crowd.env = &[WITNESSED];
+        // The bridges stand for cables. This fails if they have no IP hooks anyway.
+        for host in ["inet", "gw"] {
+            let _ = (crowd.lab).sysctl(host, &["net.bridge.bridge-nf-call-iptables=0"]);
+        }
         if let Some(program) = old {
             for member in &mut crowd.members {
                 member.use_program(program);
@@ -135,14 +145,10 @@ impl Run {
         })
     }
 
-    /// Acts under traffic. Only one build at a time has traffic.
-    fn turn(&mut self, act: impl FnOnce(&mut Self) -> Result<Value>) -> Result<Value> {
+    /// Acts under traffic. It waits until every SA has had a reply.
+    fn under_traffic(&mut self, act: impl FnOnce(&mut Self) -> Result<Value>) -> Result<Value> {
         self.bench.ask("resume")?;
-        let line = act(self)?;
-        if self.alternates {
-            self.bench.say("pause")?;
-        }
-        Ok(line)
+        act(self)
     }
 
     /// Measures a baseline: the same traffic without any disruption.
@@ -178,13 +184,8 @@ impl Run {
         let moved = self.on_the_side(|crowd| crowd.place(leader).map(drop))?;
         let dead = self.crowd.active()?;
         let doomed = death.prepare(&mut self.crowd, dead)?;
-        // Let all members and their connections recover from the last kill, for which the other
-        // build's turn has left time.
-        std::thread::sleep(if self.alternates {
-            millis(200)
-        } else {
-            secs(1)
-        });
+        // Let all members and their connections recover from the last kill.
+        std::thread::sleep(secs(1));
         let offsets = self.crowd.log_offsets()?;
         let (window, struck) = if let Some(signal) = death.signal() {
             // The bench sends the signal itself, in the middle of its handshakes.
