@@ -5,6 +5,7 @@ use crate::crowd::Crowd;
 use anyhow::{Context, bail};
 use nix::sys::signal::Signal;
 use std::fs;
+use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
@@ -22,6 +23,9 @@ pub enum Death {
     Crash,
     /// The out-of-memory killer of its control group.
     OutOfMemory,
+    /// The same, if the memory was wanted for refreshing the dead-man switch. The kernel then takes
+    /// an RCU grace period to abort that transaction, and the witness can fence only afterwards.
+    OutOfMemoryInRefresh,
     /// Its control group is killed, as a container runtime does it. A witness is outside.
     Container,
     /// Its host neither sends nor receives, with no link going down.
@@ -29,11 +33,12 @@ pub enum Death {
 }
 
 /// Each kind with its name.
-const NAMES: [(Death, &str); 6] = [
+const NAMES: [(Death, &str); 7] = [
     (Death::Kill, "kill"),
     (Death::Abort, "abort"),
     (Death::Crash, "crash"),
     (Death::OutOfMemory, "oom"),
+    (Death::OutOfMemoryInRefresh, "oom-refresh"),
     (Death::Container, "container"),
     (Death::HostGone, "host"),
 ];
@@ -53,7 +58,9 @@ impl Death {
             Self::Kill => Some(Signal::SIGKILL),
             Self::Abort => Some(Signal::SIGABRT),
             Self::Crash => Some(Signal::SIGILL),
-            Self::OutOfMemory | Self::Container | Self::HostGone => None,
+            Self::OutOfMemory | Self::OutOfMemoryInRefresh | Self::Container | Self::HostGone => {
+                None
+            }
         }
     }
 
@@ -61,7 +68,7 @@ impl Death {
     pub fn prepare(self, crowd: &mut Crowd, n: usize) -> Result<Doomed> {
         let pid = crowd.pid(n)?;
         let group = match self {
-            Self::OutOfMemory => Some(Group::without_memory(pid)?),
+            Self::OutOfMemory | Self::OutOfMemoryInRefresh => Some(Group::without_memory(pid)?),
             Self::Container => Some(Group::around(pid)?),
             _ => None,
         };
@@ -104,7 +111,15 @@ impl Doomed {
         match (self.death.signal(), &self.group) {
             (Some(signal), _) => crowd.members[self.n].process()?.signal(signal),
             (_, Some(group)) if self.death == Death::Container => group.set("cgroup.kill", 1),
-            (_, Some(group)) => group.set("cgroup.procs", crowd.pid(self.n)?),
+            (_, Some(group)) => {
+                group.set("cgroup.procs", crowd.pid(self.n)?)?;
+                // Left alone, a member needs memory for nothing but its next refresh. If that has
+                // come first, the connection fails.
+                if self.death == Death::OutOfMemory {
+                    let _ = UnixStream::connect(crowd.members[self.n].dir().join("admin.sock"));
+                }
+                Ok(())
+            }
             (None, None) => {
                 let rules =
                     "add rule netdev gone ingresses drop; add rule netdev gone egresses drop";
