@@ -14,13 +14,13 @@ use crate::{
     routing::route,
     serve::prepare,
     service::{GatewayService, Process, ServiceParts},
-    standby::Preinstalled,
+    standby::Standby,
 };
 use arc_swap::ArcSwap;
 use evergate_config::{LimitsTable, parse};
 use evergate_dataplane::{
-    Capabilities, ChildSa, ChildStats, DataPlane, Gate, HeldPacket, Hold, OuterEndpoints,
-    PlaneError, PlaneEvent, Totals,
+    Activation, Capabilities, ChildSa, ChildStats, DataPlane, HeldPacket, Hold, OuterEndpoints,
+    PlaneError, PlaneEvent, StandbyPlane, Totals,
 };
 use evergate_host::protection::ProtectedPrefix;
 use evergate_ike::{
@@ -149,6 +149,10 @@ impl Net {
 pub(super) struct Plane {
     net: Arc<Net>,
     pub(super) children: Mutex<BTreeMap<u32, ChildSa>>,
+    pub(super) preinstalled: Mutex<BTreeMap<u32, ChildSa>>,
+    /// The SPIs of all Child SAs that were ever preinstalled, and of those that were activated.
+    pub(super) ever_preinstalled: Mutex<Vec<u32>>,
+    pub(super) activated: Mutex<Vec<u32>>,
     /// The virtual addresses that are ours.
     pub(super) addresses: Mutex<BTreeSet<IpAddr>>,
     /// Every reservation that a Child SA was ever installed or extended with.
@@ -161,7 +165,28 @@ pub(super) struct Plane {
     pub(super) edge_error: Mutex<Option<PlaneError>>,
 }
 
+impl StandbyPlane for Plane {
+    fn preinstall(&self, child: ChildSa) -> Result<(), PlaneError> {
+        self.ever_preinstalled.lock().unwrap().push(child.spi_in);
+        let mut all = self.preinstalled.lock().unwrap();
+        assert!(all.insert(child.spi_in, child).is_none());
+        Ok(())
+    }
+    fn activate(&self, spi_in: u32, activation: Activation) -> Result<(), PlaneError> {
+        self.activated.lock().unwrap().push(spi_in);
+        let child = self.preinstalled.lock().unwrap().remove(&spi_in).unwrap();
+        self.install(child.with(activation))
+    }
+    fn set_source_hint(&self, _: u32, _: IpAddr) {}
+    fn discard(&self, spi_in: u32) {
+        self.preinstalled.lock().unwrap().remove(&spi_in).unwrap();
+    }
+}
+
 impl DataPlane for Plane {
+    fn standby(&self) -> Option<&dyn StandbyPlane> {
+        Some(self)
+    }
     fn capabilities(&self) -> Capabilities {
         Capabilities {
             name: "none",
@@ -463,48 +488,26 @@ impl Destinations for Alone {
 
 const GATEWAY: GatewayId = GatewayId(0);
 
-/// A gateway, and the process that serves it.
-pub(super) struct Host {
-    pub(super) service: Arc<GatewayService>,
+/// A process that does not serve the gateway yet.
+pub(super) struct Spare {
+    pub(super) parts: ServiceParts,
     pub(super) plane: Arc<Plane>,
-    pub(super) disk: Disk,
-    pub(super) rules: Arc<Rules>,
+    pub(super) standby: Standby,
+    disk: Disk,
+    rules: Arc<Rules>,
     address: &'static str,
     text: String,
-    stop: CancellationToken,
-    tasks: TaskTracker,
 }
 
-impl Host {
-    /// Starts a gateway with a configuration, on an empty disk.
-    pub(super) async fn start(net: &Arc<Net>, address: &'static str, text: &str) -> Self {
-        Self::on(net, address, text, Disk::default())
-    }
-
-    fn on(net: &Arc<Net>, address: &'static str, text: &str, disk: Disk) -> Self {
-        let epoch = disk.take("m");
-        let rotate = Command::RotateSecret {
-            purpose: SecretPurpose::QcdTokens,
-            expected: 0,
-            secret: Secret::new(address.into()),
-        };
-        disk.commit(rotate).unwrap();
+impl Spare {
+    fn new(net: &Arc<Net>, address: &'static str, text: &str, disk: Disk, limit: usize) -> Self {
         let config = parse(text, std::path::Path::new(".")).unwrap();
-        let log = Log::new(disk.clone());
-        let policy = Arc::new(config.policy);
-        let set = Command::SetPolicy {
-            author: String::new(),
-            expected: log.read(State::policy_version),
-            policy: Arc::clone(&policy),
-        };
-        assert_eq!(disk.commit(set).unwrap(), Outcome::Applied);
+        let (log, policy) = (Log::new(disk.clone()), Arc::new(config.policy));
         let plane = Arc::new(Plane {
             net: Arc::clone(net),
             ..Plane::default()
         });
-        let (sender, events) = mpsc::channel(1024);
         let ip: IpAddr = address.parse().unwrap();
-        net.ends.lock().unwrap().insert(ip, sender);
         let secret = || Secret::new(vec![7; 32]);
         let cookies = CookieSecrets {
             current: secret(),
@@ -540,21 +543,85 @@ impl Host {
             failed: CancellationToken::new(),
             workers: 3,
         };
-        let preinstalled = Preinstalled::none(Gate::default());
-        let service = GatewayService::new(&parts, GATEWAY, epoch, &preinstalled);
-        let (stop, tasks) = (CancellationToken::new(), TaskTracker::new());
-        prepare(&service, preinstalled).run(&stop, &tasks);
-        tasks.spawn(hear(Arc::clone(&service), events, stop.clone()));
         Self {
-            service,
+            standby: Standby::new(&parts, limit),
+            parts,
             plane,
             disk,
             rules,
             address,
             text: text.to_owned(),
+        }
+    }
+
+    /// Catches up with the log, and returns the SPIs of the preinstalled Child SAs.
+    pub(super) fn follow(&mut self) -> Vec<u32> {
+        self.standby.follow(&[GATEWAY].into());
+        let all = self.plane.preinstalled.lock().unwrap();
+        all.keys().copied().collect()
+    }
+
+    pub(super) fn take_over(mut self, net: &Net) -> Host {
+        let epoch = self.disk.take("m");
+        let rotate = Command::RotateSecret {
+            purpose: SecretPurpose::QcdTokens,
+            expected: 0,
+            secret: Secret::new(self.address.into()),
+        };
+        self.disk.commit(rotate).unwrap();
+        let set = Command::SetPolicy {
+            author: String::new(),
+            expected: self.parts.log.read(State::policy_version),
+            policy: self.parts.policy.load_full(),
+        };
+        assert_eq!(self.disk.commit(set).unwrap(), Outcome::Applied);
+        let (sender, events) = mpsc::channel(1024);
+        let ip: IpAddr = self.address.parse().unwrap();
+        net.ends.lock().unwrap().insert(ip, sender);
+        let preinstalled = self.standby.take(GATEWAY);
+        let service = GatewayService::new(&self.parts, GATEWAY, epoch, &preinstalled);
+        service.gate.open_until(Duration::MAX);
+        let (stop, tasks) = (CancellationToken::new(), TaskTracker::new());
+        prepare(&service, preinstalled).run(&stop, &tasks);
+        tasks.spawn(hear(Arc::clone(&service), events, stop.clone()));
+        Host {
+            service,
+            plane: self.plane,
+            disk: self.disk,
+            rules: self.rules,
+            address: self.address,
+            text: self.text,
             stop,
             tasks,
         }
+    }
+}
+
+/// A gateway, and the process that serves it.
+pub(super) struct Host {
+    pub(super) service: Arc<GatewayService>,
+    pub(super) plane: Arc<Plane>,
+    pub(super) disk: Disk,
+    pub(super) rules: Arc<Rules>,
+    address: &'static str,
+    text: String,
+    stop: CancellationToken,
+    tasks: TaskTracker,
+}
+
+impl Host {
+    /// Starts a gateway with a configuration, on an empty disk.
+    pub(super) async fn start(net: &Arc<Net>, address: &'static str, text: &str) -> Self {
+        Self::on(net, address, text, Disk::default())
+    }
+
+    fn on(net: &Arc<Net>, address: &'static str, text: &str, disk: Disk) -> Self {
+        Spare::new(net, address, text, disk, 0).take_over(net)
+    }
+
+    /// Starts another process on the same log, with room for so many preinstalled Child SAs.
+    pub(super) fn spare(&self, net: &Arc<Net>, limit: usize) -> Spare {
+        Spare::new(net, self.address, &self.text, self.disk.clone(), limit)
     }
 
     /// Kills the member.

@@ -5,6 +5,7 @@ mod people;
 mod qcd;
 mod replay_sync;
 mod resumption;
+mod standby;
 mod unauthenticated;
 
 use super::effects::still_answers;

@@ -1,3 +1,5 @@
+mod standby;
+
 use super::*;
 use crate::userspace::child::tests::{child_sa, ip, net};
 use zeroize::Zeroizing;
