@@ -318,6 +318,39 @@ fn what_a_peer_sends_while_its_sa_is_installed_is_delayed_and_not_lost() -> Resu
 }
 
 #[test]
+fn a_standby_follows_a_rekey_and_has_nothing_to_install_in_the_takeover() -> Result<()> {
+    let mut run = Run::start(Run::unstarted()?, [&[WITNESSED]; MEMBERS])?;
+    run.trio.peer.rekey_child(C1)?;
+    let before = run.spis.clone();
+    until(secs(20), "both ends have the new Child SA alone", || {
+        run.spis = run.trio.agree(G, 1)?;
+        Ok(run.spis != before)
+    })?;
+    let (dead, since) = (run.trio.active(G)?, run.settled()?);
+    for n in (0..MEMBERS).filter(|n| *n != dead) {
+        run.trio.has_caught_up(n)?;
+    }
+    run.trio.members[dead].kill9()?;
+    run.goes_on_without(dead, since)?;
+    let successor = run.trio.active(G)?;
+    let log = run.trio.members[successor].log()?;
+    ensure!(log.contains("children=1 preinstalled=1"), "{log}");
+    until(
+        secs(20),
+        "its own packets have a source for the tunnel",
+        || {
+            let routes = ["ip", "route", "show", "table", "all", "dev", "evergate0"];
+            Ok(run
+                .trio
+                .lab
+                .exec(&host(successor), &routes)?
+                .contains(" src 10."))
+        },
+    )?;
+    run.finish()
+}
+
+#[test]
 fn a_member_that_is_alone_is_started_again_with_its_tunnel() -> Result<()> {
     let mut duo = Duo::start(&Setup::new(V4))?;
     duo.member.stop()?;
