@@ -126,6 +126,11 @@ impl Key {
         })
     }
 
+    /// Expands the key now, so that its first packet does not have to.
+    pub fn expand_now(&self) {
+        self.expanded();
+    }
+
     /// Prefetches the expanded key into the cache. Does not expand it.
     pub fn warm(&self) {
         if let Some(ExpandedKey::Aead(key)) = self.expanded.get() {

@@ -12,6 +12,8 @@ impl SaTables {
     pub(crate) fn preinstall(&self, sa: ChildSa) -> Result<(), PlaneError> {
         let child = Arc::new(UserspaceChild::new(&sa.with(Activation::default()))?);
         child.preinstalled.store(true, Ordering::Release);
+        child.inbound.key().expand_now();
+        child.outbound.key().expand_now();
         let mut writer = self.writer();
         self.check_room(child.spi_in)?;
         self.insert(&mut writer, &child);
