@@ -17,7 +17,7 @@ use tokio::{runtime::Handle, sync::mpsc, time::sleep};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing::info;
 
-/// Number of SAs from which takeover is worth running on threads. Each SA takes tens of
+/// Number of Child SAs from which installing them is worth threads. Each takes tens of
 /// microseconds.
 const MANY: usize = 1024;
 
@@ -31,25 +31,28 @@ pub struct PreparedGateway {
     service: Arc<GatewayService>,
     /// Its IKE SAs.
     sas: Vec<Arc<Record>>,
+    /// What the standby knew of them. Freeing it can wait until packets pass.
+    preinstalled: Preinstalled,
     workers: Vec<(Worker, mpsc::Receiver<WorkerMessage>)>,
 }
 
 /// Takes over the gateway's SAs by installing their committed state in the data plane. They are not
 /// processed until the gateway is served.
-pub fn prepare(service: &Arc<GatewayService>, preinstalled: Preinstalled) -> PreparedGateway {
+pub fn prepare(service: &Arc<GatewayService>, mut preinstalled: Preinstalled) -> PreparedGateway {
     let inboxes = service.workers.open();
     let sas: Vec<Arc<Record>> = service.log.read(|state| {
         let own = state.sas_of(service.gateway);
         own.cloned().collect()
     });
     let children: usize = sas.iter().map(|r| r.children().len()).sum();
-    let activated = preinstalled.activate(service, &sas);
+    let activated = preinstalled.activate(service);
+    let missing = children.saturating_sub(activated.len());
     let count = service.workers.count();
     let mut shares: Vec<Vec<Arc<Record>>> = vec![Vec::new(); count];
     for record in &sas {
         shares[worker_of(record.id, count)].push(Arc::clone(record));
     }
-    let workers = resume(service, shares, &activated)
+    let workers = resume(service, shares, &activated, missing)
         .into_iter()
         .zip(inboxes)
         .collect();
@@ -67,20 +70,21 @@ pub fn prepare(service: &Arc<GatewayService>, preinstalled: Preinstalled) -> Pre
     PreparedGateway {
         service: Arc::clone(service),
         sas,
+        preinstalled,
         workers,
     }
 }
 
-/// Creates the workers with their SAs. Large sets are taken over on all CPUs in parallel, because
-/// none passes traffic until all are done.
+/// Creates the workers with their SAs. If many Child SAs are `missing` from the plane, all CPUs
+/// install them, because none passes traffic until all are done.
 fn resume(
     service: &Arc<GatewayService>,
     shares: Vec<Vec<Arc<Record>>>,
     activated: &HashSet<u32>,
+    missing: usize,
 ) -> Vec<Worker> {
-    let many = shares.iter().map(Vec::len).sum::<usize>() >= MANY + activated.len();
     let shares = shares.into_iter().enumerate();
-    if !many {
+    if missing < MANY {
         let worker =
             |(index, records)| Worker::resume(Arc::clone(service), index, records, activated);
         return shares.map(worker).collect();
@@ -126,6 +130,8 @@ impl PreparedGateway {
         for (worker, inbox) in self.workers {
             later.spawn(worker.run(inbox, stop.clone()));
         }
+        let preinstalled = self.preinstalled;
+        later.spawn(async move { drop(preinstalled) });
         later.spawn(initiator::run(Arc::clone(&service), events, stop.clone()));
         later.spawn(volume::run(Arc::clone(&service), stop.clone()));
         later.spawn(inactivity::run(Arc::clone(&service), stop.clone()));

@@ -21,7 +21,7 @@ use std::{
 };
 
 /// Maximum number of steps in one call, each with a record or a Child SA: a takeover that begins
-/// just then waits for about a millisecond.
+/// just then waits for a millisecond or two.
 const AT_ONCE: usize = 256;
 
 /// The preinstalled Child SAs of a process.
@@ -32,6 +32,8 @@ pub struct Standby {
     gateways: BTreeMap<GatewayId, Preinstalled>,
     /// The gateway of each IKE SA in `gateways`, which a deleted record no longer tells.
     owners: BTreeMap<SaId, GatewayId>,
+    /// IKE SAs whose preinstalled Child SAs may be outdated.
+    suspect: BTreeSet<SaId>,
     /// IKE SAs that may have Child SAs to preinstall.
     waiting: BTreeSet<SaId>,
     /// The count of [changes](State::changes) that all of this corresponds to.
@@ -47,6 +49,7 @@ impl Standby {
             limit,
             gateways: BTreeMap::new(),
             owners: BTreeMap::new(),
+            suspect: BTreeSet::new(),
             waiting: BTreeSet::new(),
             seen: parts.log.read(State::changes),
             policy: parts.policy.load_full(),
@@ -54,8 +57,8 @@ impl Standby {
         }
     }
 
-    /// Stands by for exactly these gateways. Discards all that is outdated, and preinstalls some of
-    /// what is missing, so it must be called again and again.
+    /// Stands by for exactly these gateways. Discards some of what is outdated, or preinstalls some
+    /// of what is missing, so it must be called again and again.
     pub fn follow(&mut self, gateways: &BTreeSet<GatewayId>) {
         let plane = Arc::clone(&self.parts.plane);
         let Some(plane) = plane.standby().filter(|_| self.limit > 0) else {
@@ -69,17 +72,38 @@ impl Standby {
             (self.gateways).insert(gateway, Preinstalled::none(Gate::closed()));
             (self.parts.log).read(|state| self.waiting.extend(ids(state, gateway)));
         }
-        self.catch_up(plane);
-        self.fill(plane);
+        self.catch_up();
+        let mut count = self.count();
+        for _ in 0..AT_ONCE {
+            // These come first: a Child SA may have gone to the record of a rekeyed IKE SA.
+            if let Some(id) = self.suspect.pop_first() {
+                self.check(plane, id);
+                count = self.count();
+            } else if let Some(&id) = self.waiting.first().filter(|_| count < self.limit) {
+                count += usize::from(self.preinstall_one(plane, id));
+            } else {
+                break;
+            }
+        }
     }
 
     /// Gives up a gateway's preinstalled Child SAs, for the service that takes it over.
     pub fn take(&mut self, gateway: GatewayId) -> Preinstalled {
         let plane = Arc::clone(&self.parts.plane);
         if let Some(plane) = plane.standby().filter(|_| !self.owners.is_empty()) {
-            self.catch_up(plane);
+            self.catch_up();
+            let is_its = |id: &SaId| self.owners.get(id) == Some(&gateway);
+            for id in self.suspect.extract_if(.., is_its).collect::<Vec<_>>() {
+                self.check(plane, id);
+            }
         }
-        self.remove(gateway)
+        let mut taken = self.remove(gateway);
+        taken.seen = self.seen;
+        taken
+    }
+
+    fn count(&self) -> usize {
+        self.gateways.values().map(Preinstalled::count).sum()
     }
 
     fn remove(&mut self, gateway: GatewayId) -> Preinstalled {
@@ -88,65 +112,86 @@ impl Standby {
         removed.unwrap_or_else(|| Preinstalled::none(Gate::closed()))
     }
 
-    /// Goes through what has changed since the last call.
-    fn catch_up(&mut self, plane: &dyn StandbyPlane) {
+    /// Notes what has changed since the last call.
+    fn catch_up(&mut self) {
         let before = std::mem::replace(&mut self.policy, self.parts.policy.load_full());
-        let is_same_policy = Arc::ptr_eq(&before, &self.policy);
-        let suspect: BTreeSet<SaId> = self.parts.log.read(|state| {
+        if !Arc::ptr_eq(&before, &self.policy) {
+            self.suspect = self.owners.keys().copied().collect();
+        }
+        self.parts.log.read(|state| {
             let seen = std::mem::replace(&mut self.seen, state.changes());
-            let Some(changed) = state.changed_since(seen).filter(|_| is_same_policy) else {
+            let Some(changed) = state.changed_since(seen) else {
+                self.suspect = self.owners.keys().copied().collect();
                 self.waiting = self.gateways.keys().flat_map(|g| ids(state, *g)).collect();
-                return self.owners.keys().copied().collect();
-            };
-            let changed = changed.inspect(|id| {
-                match state.sa(*id) {
-                    Some(sa) if self.gateways.contains_key(&sa.gateway) => self.waiting.insert(*id),
-                    _ => self.waiting.remove(id),
-                };
-            });
-            changed.filter(|id| self.owners.contains_key(id)).collect()
-        });
-        for id in suspect {
-            self.refresh(plane, id);
-        }
-    }
-
-    /// Reads an IKE SA's record, and discards those of its Child SAs that are outdated.
-    fn refresh(&mut self, plane: &dyn StandbyPlane, id: SaId) {
-        let mut now = self.parts.log.read(|state| {
-            let record = state.sa(id).filter(|r| !r.children().is_empty())?;
-            let is_wanted = self.gateways.contains_key(&record.gateway);
-            is_wanted.then(|| StandbySa::new(Arc::clone(record), (&self.policy, state.policy())))
-        });
-        let owner = self.owners.remove(&id);
-        if let Some(mut before) = owner.and_then(|g| self.gateways.get_mut(&g)?.remove(id)) {
-            now.iter_mut().for_each(|now| now.keep_of(&mut before));
-            before.discard(plane);
-        }
-        if let Some(sa) = now
-            && let Some(gateway) = self.gateways.get_mut(&sa.record.gateway)
-        {
-            self.owners.insert(id, sa.record.gateway);
-            gateway.insert(sa);
-        }
-    }
-
-    /// Preinstalls some of the waiting Child SAs.
-    fn fill(&mut self, plane: &dyn StandbyPlane) {
-        let mut count: usize = self.gateways.values().map(Preinstalled::count).sum();
-        for _ in 0..AT_ONCE {
-            let Some(&id) = self.waiting.first().filter(|_| count < self.limit) else {
                 return;
             };
-            if !self.owners.contains_key(&id) {
-                self.refresh(plane, id);
+            for id in changed {
+                if self.owners.contains_key(&id) {
+                    self.suspect.insert(id);
+                }
+                match state.sa(id) {
+                    Some(sa) if self.gateways.contains_key(&sa.gateway) => self.waiting.insert(id),
+                    _ => self.waiting.remove(&id),
+                };
             }
-            let gateway = self.owners.get(&id).and_then(|g| self.gateways.get_mut(g));
-            match gateway.and_then(|gateway| gateway.preinstall_one(plane, id)) {
-                Some(is_done) => count += usize::from(is_done),
-                None => _ = self.waiting.remove(&id),
+        });
+    }
+
+    /// Discards those Child SAs of an IKE SA that are outdated.
+    fn check(&mut self, plane: &dyn StandbyPlane, id: SaId) {
+        let Some((owner, mut before)) = self.untrack(id) else {
+            return;
+        };
+        if let Some((gateway, mut now)) = self.read(id) {
+            if gateway == owner {
+                now.keep_of(&mut before);
             }
+            if now.count() > 0 {
+                self.track(id, gateway, now);
+            }
+            self.waiting.insert(id);
         }
+        before.discard(plane);
+    }
+
+    /// Tries the next Child SA of a waiting IKE SA, and returns whether it is preinstalled now.
+    fn preinstall_one(&mut self, plane: &dyn StandbyPlane, id: SaId) -> bool {
+        let Some((gateway, mut sa)) = self.untrack(id).or_else(|| self.read(id)) else {
+            self.waiting.remove(&id);
+            return false;
+        };
+        let of = self.gateways.get(&gateway);
+        let done = of.and_then(|gateway| gateway.preinstall_one(plane, &mut sa));
+        if done.is_none() {
+            self.waiting.remove(&id);
+        }
+        if done.is_some() || sa.count() > 0 {
+            self.track(id, gateway, sa);
+        }
+        done == Some(true)
+    }
+
+    /// Reads an IKE SA from the state, if it is of one of the gateways.
+    fn read(&self, id: SaId) -> Option<(GatewayId, StandbySa)> {
+        self.parts.log.read(|state| {
+            let record = state
+                .sa(id)
+                .filter(|r| self.gateways.contains_key(&r.gateway))?;
+            let sa = StandbySa::new(record, (&self.policy, state.policy()));
+            Some((record.gateway, sa))
+        })
+    }
+
+    fn track(&mut self, id: SaId, gateway: GatewayId, sa: StandbySa) {
+        if let Some(preinstalled) = self.gateways.get_mut(&gateway) {
+            self.owners.insert(id, gateway);
+            preinstalled.insert(id, sa);
+        }
+    }
+
+    fn untrack(&mut self, id: SaId) -> Option<(GatewayId, StandbySa)> {
+        let gateway = self.owners.remove(&id)?;
+        Some((gateway, self.gateways.get_mut(&gateway)?.remove(id)?))
     }
 }
 

@@ -3,7 +3,6 @@
 use super::sa::StandbySa;
 use crate::{children::activation, service::GatewayService, sessions};
 use evergate_dataplane::{Gate, InboundActivity, StandbyPlane};
-use evergate_ike::record::Record;
 use evergate_model::SaId;
 use std::{
     collections::{BTreeMap, HashSet},
@@ -17,6 +16,8 @@ pub struct Preinstalled {
     sas: BTreeMap<SaId, StandbySa>,
     /// The number of preinstalled Child SAs.
     count: usize,
+    /// The count of changes of the state at which they were given up by the standby.
+    pub(super) seen: u64,
 }
 
 impl Preinstalled {
@@ -27,6 +28,7 @@ impl Preinstalled {
             activity: Arc::default(),
             sas: BTreeMap::new(),
             count: 0,
+            seen: 0,
         }
     }
 
@@ -34,9 +36,9 @@ impl Preinstalled {
         self.count
     }
 
-    pub(super) fn insert(&mut self, sa: StandbySa) {
+    pub(super) fn insert(&mut self, id: SaId, sa: StandbySa) {
         self.count += sa.count();
-        self.sas.insert(sa.record.id, sa);
+        self.sas.insert(id, sa);
     }
 
     pub(super) fn remove(&mut self, id: SaId) -> Option<StandbySa> {
@@ -45,44 +47,41 @@ impl Preinstalled {
 
     /// Tries the next waiting Child SA of an IKE SA, and returns whether the plane took it. `None`
     /// if none waits. A refusal is not reported: the takeover tries again, and does.
-    pub(super) fn preinstall_one(&mut self, plane: &dyn StandbyPlane, id: SaId) -> Option<bool> {
-        let is_done = self.sas.get_mut(&id)?.advance(|child, settings| {
+    pub(super) fn preinstall_one(
+        &self,
+        plane: &dyn StandbyPlane,
+        sa: &mut StandbySa,
+    ) -> Option<bool> {
+        sa.advance(|child, settings| {
             let sa = settings.child_sa(child, &self.gate, &self.activity);
             plane.preinstall(sa).is_ok()
-        })?;
-        self.count += usize::from(is_done);
-        Some(is_done)
+        })
     }
 
     pub(super) fn discard(self, plane: &dyn StandbyPlane) {
         self.sas.into_values().for_each(|sa| sa.discard(plane));
     }
 
-    /// Activates the Child SAs that were made from these very records, and discards all others.
+    /// Activates the Child SAs whose records have not changed since, and discards all others.
     /// Returns the inbound SPIs of the former.
-    pub(crate) fn activate(
-        mut self,
-        service: &GatewayService,
-        sas: &[Arc<Record>],
-    ) -> HashSet<u32> {
+    pub(crate) fn activate(&mut self, service: &GatewayService) -> HashSet<u32> {
         let Some(plane) = service.plane.standby() else {
             return HashSet::new();
         };
-        let mut current = Vec::with_capacity(self.sas.len());
-        for record in sas {
-            match self.sas.remove(&record.id) {
-                Some(sa) if Arc::ptr_eq(&sa.record, record) => current.push(sa),
-                Some(outdated) => outdated.discard(plane),
-                None => {}
-            }
-        }
-        self.discard(plane);
         let now = service.local.clock.now();
-        let all: Vec<_> = service.log.read(|state| {
-            let children = current.iter().flat_map(StandbySa::preinstalled);
+        let (outdated, all) = service.log.read(|state| {
+            // Nothing has changed, unless yet another process has the gateway by now.
+            let changed: Vec<SaId> = match state.changed_since(self.seen) {
+                Some(changed) => changed.collect(),
+                None => self.sas.keys().copied().collect(),
+            };
+            let outdated: Vec<_> = changed.iter().filter_map(|id| self.remove(*id)).collect();
+            let children = self.sas.values().flat_map(StandbySa::preinstalled);
             let of = |child| activation(state, service.epoch, child, now);
-            children.map(|child| (child.spi_in, of(child))).collect()
+            let all = children.map(|child| (child.spi_in, of(child)));
+            (outdated, all.collect::<Vec<_>>())
         });
+        outdated.into_iter().for_each(|sa| sa.discard(plane));
         let mut activated = HashSet::with_capacity(all.len());
         for (spi_in, activation) in all {
             if plane.activate(spi_in, activation).is_ok() {

@@ -1,4 +1,4 @@
-//! One IKE SA of another member, and which of its Child SAs are preinstalled.
+//! The Child SAs of another member's IKE SA, and which of them are preinstalled.
 
 use crate::children::ChildSettings;
 use evergate_dataplane::StandbyPlane;
@@ -6,7 +6,7 @@ use evergate_ike::{
     policy::Policy,
     record::{ChildRecord, ChildState, Record},
 };
-use std::{collections::BTreeMap, sync::Arc};
+use std::collections::BTreeMap;
 
 /// How far a Child SA has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -17,40 +17,39 @@ enum Progress {
     Skipped,
 }
 
-/// A record, with the settings and the progress of each of its Child SAs.
-pub(super) struct StandbySa {
-    pub(super) record: Arc<Record>,
-    children: Vec<(ChildSettings, Progress)>,
+struct StandbyChild {
+    /// A copy: to share the IKE SA's record would make apply copy all of it for a liveness check.
+    record: ChildRecord,
+    settings: ChildSettings,
+    progress: Progress,
 }
+
+/// Those Child SAs of an IKE SA that send. The other states last for one exchange of a rekey.
+pub(super) struct StandbySa(Vec<StandbyChild>);
 
 impl StandbySa {
     /// `policies` are those of [`ChildSettings::of`].
-    pub(super) fn new(record: Arc<Record>, policies: (&Policy, &Policy)) -> Self {
+    pub(super) fn new(record: &Record, policies: (&Policy, &Policy)) -> Self {
         let path = record.children_path();
-        let children = record.children().iter().map(|child| {
-            let progress = match child.state {
-                ChildState::Live => Progress::Waiting,
-                // These last for one exchange of a rekey.
-                ChildState::Standby | ChildState::Replaced => Progress::Skipped,
-            };
-            let settings = ChildSettings::of(policies, child, &path, &record.connection);
-            (settings, progress)
-        });
-        Self {
-            children: children.collect(),
-            record,
-        }
+        let mut children = Vec::with_capacity(record.children().len());
+        let live = (record.children().iter()).filter(|child| child.state == ChildState::Live);
+        children.extend(live.map(|child| StandbyChild {
+            record: child.clone(),
+            settings: ChildSettings::of(policies, child, &path, &record.connection),
+            progress: Progress::Waiting,
+        }));
+        Self(children)
     }
 
-    /// Takes over those preinstalled Child SAs of an earlier version that are unchanged.
+    /// Takes over those Child SAs of an earlier version that are unchanged.
     pub(super) fn keep_of(&mut self, before: &mut Self) {
-        let all = before.record.children().iter().zip(&mut before.children);
-        let mut earlier: BTreeMap<u32, _> = all.map(|each| (each.0.spi_in, each)).collect();
-        for (child, now) in self.record.children().iter().zip(&mut self.children) {
-            if let Some((was, then)) = earlier.remove(&child.spi_in)
-                && (was, then.0) == (child, now.0)
+        let earlier = before.0.iter_mut().map(|was| (was.record.spi_in, was));
+        let mut earlier: BTreeMap<u32, _> = earlier.collect();
+        for child in &mut self.0 {
+            if let Some(was) = earlier.remove(&child.record.spi_in)
+                && (&was.record, was.settings) == (&child.record, child.settings)
             {
-                now.1 = std::mem::replace(&mut then.1, Progress::Skipped);
+                child.progress = std::mem::replace(&mut was.progress, Progress::Skipped);
             }
         }
     }
@@ -61,10 +60,9 @@ impl StandbySa {
         &mut self,
         preinstall: impl FnOnce(&ChildRecord, ChildSettings) -> bool,
     ) -> Option<bool> {
-        let mut all = self.record.children().iter().zip(&mut self.children);
-        let (child, (settings, progress)) = all.find(|(_, (_, p))| *p == Progress::Waiting)?;
-        let is_done = preinstall(child, *settings);
-        *progress = match is_done {
+        let child = (self.0.iter_mut()).find(|child| child.progress == Progress::Waiting)?;
+        let is_done = preinstall(&child.record, child.settings);
+        child.progress = match is_done {
             true => Progress::Preinstalled,
             false => Progress::Skipped,
         };
@@ -73,8 +71,8 @@ impl StandbySa {
 
     /// Its preinstalled Child SAs.
     pub(super) fn preinstalled(&self) -> impl Iterator<Item = &ChildRecord> {
-        let all = self.record.children().iter().zip(&self.children);
-        all.filter_map(|(child, (_, p))| (*p == Progress::Preinstalled).then_some(child))
+        let all = self.0.iter();
+        all.filter_map(|child| (child.progress == Progress::Preinstalled).then_some(&child.record))
     }
 
     /// The number of its preinstalled Child SAs.

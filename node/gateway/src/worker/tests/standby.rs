@@ -1,7 +1,7 @@
 //! A process keeps the Child SAs of another preinstalled, and takes them over.
 
 use super::*;
-use evergate_state::Command;
+use evergate_state::{Command, Counters};
 
 #[tokio::test]
 async fn a_takeover_activates_with_the_numbers_and_the_edge_of_its_own_epoch() {
@@ -20,6 +20,21 @@ async fn a_takeover_activates_with_the_numbers_and_the_edge_of_its_own_epoch() {
         edges,
     };
     b.disk.commit(report).unwrap();
+    // A liveness check changes the record, but none of its Child SAs.
+    let counters = vec![Counters {
+        sa: b.only().0,
+        inbound_next: 0,
+        outbound_next: 1,
+    }];
+    let before = b.established().remove(0);
+    b.disk
+        .commit(Command::Counters {
+            gateway,
+            epoch,
+            counters,
+        })
+        .unwrap();
+    assert_ne!(before, b.established()[0]);
     let (_, old) = b.plane.reservations.lock().unwrap()[0].clone();
     b.kill(&net).await;
 
@@ -30,7 +45,7 @@ async fn a_takeover_activates_with_the_numbers_and_the_edge_of_its_own_epoch() {
     assert_eq!(child.replay_edge, Some(77));
     assert!(Arc::ptr_eq(&child.gate, &b.service.gate));
     assert!(Arc::ptr_eq(&child.activity, &b.service.activity));
-    rekey_child(&b, spi).await.unwrap();
+    rekey_child(&a, a.only().1).await.unwrap();
     agree(&a, &b).await;
 }
 
