@@ -1,5 +1,6 @@
 //! In-process gateways with real workers, in-memory logs, and a fake network and data planes.
 
+use super::{net::Net, plane::Plane};
 use crate::{
     admission::AdmissionControl,
     authenticator::Authenticator,
@@ -18,11 +19,7 @@ use crate::{
 };
 use arc_swap::ArcSwap;
 use evergate_config::{LimitsTable, parse};
-use evergate_dataplane::{
-    Activation, Capabilities, ChildSa, ChildStats, DataPlane, HeldPacket, Hold, OuterEndpoints,
-    PlaneError, PlaneEvent, StandbyPlane, Totals,
-};
-use evergate_host::protection::ProtectedPrefix;
+use evergate_dataplane::{DataPlane, PlaneEvent};
 use evergate_ike::{
     certificate::{CertificateError, Revalidation, Verification, VerifiedIdentity},
     eap::{EapAnswer, RelayAnswer, RelayRequest, TlsStep},
@@ -31,16 +28,13 @@ use evergate_ike::{
     sa::CookieSecrets,
     signature::Scheme,
 };
-use evergate_model::{Endpoints, GatewayId, SaId, Secret, TcpEnd, UnixMillis};
+use evergate_model::{Endpoints, GatewayId, SaId, Secret, UnixMillis};
 use evergate_state::{Command, Entry, FormatVersion, Outcome, SecretPurpose, State};
 use futures::{FutureExt, future::BoxFuture};
-use ipnet::IpNet;
 use std::{
-    collections::{BTreeMap, BTreeSet, HashMap},
     future::Future,
     io,
-    net::{IpAddr, SocketAddr},
-    ops::Range,
+    net::IpAddr,
     sync::{
         Arc, Mutex, RwLock,
         atomic::{AtomicBool, Ordering},
@@ -52,257 +46,6 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 pub(super) const A: &str = "192.0.2.1";
 pub(super) const B: &str = "192.0.2.2";
-
-type Check = Box<dyn Fn(&[u8]) + Send + Sync>;
-
-/// A lossless network between members.
-#[derive(Default)]
-pub(super) struct Net {
-    ends: Mutex<HashMap<IpAddr, mpsc::Sender<PlaneEvent>>>,
-    /// All sent messages: source, destination and bytes.
-    pub(super) sent: Mutex<Vec<Message>>,
-    /// Callbacks that inspect a member's messages as they are sent.
-    checks: Mutex<HashMap<IpAddr, Check>>,
-    /// Port offsets of the hosts behind a NAT.
-    translated: Mutex<HashMap<IpAddr, u16>>,
-    /// Hosts whose next two messages are swapped, with the delayed message.
-    swaps: Mutex<HashMap<IpAddr, Option<Message>>>,
-}
-
-/// Source, destination and bytes.
-type Message = (SocketAddr, SocketAddr, Vec<u8>);
-
-impl Net {
-    pub(super) fn check(&self, from: &str, check: impl Fn(&[u8]) + Send + Sync + 'static) {
-        self.checks
-            .lock()
-            .unwrap()
-            .insert(from.parse().unwrap(), Box::new(check));
-    }
-
-    pub(super) fn sent_by(&self, from: &str) -> Vec<Vec<u8>> {
-        let from: IpAddr = from.parse().unwrap();
-        self.sent
-            .lock()
-            .unwrap()
-            .iter()
-            .filter(|(f, ..)| f.ip() == from)
-            .map(|(_, _, m)| m.clone())
-            .collect()
-    }
-
-    /// Puts a message on the wire.
-    pub(super) fn send(&self, local: SocketAddr, remote: SocketAddr, message: &[u8]) {
-        if let Some(check) = self.checks.lock().unwrap().get(&local.ip()) {
-            check(message);
-        }
-        self.sent
-            .lock()
-            .unwrap()
-            .push((local, remote, message.to_vec()));
-        let mut swaps = self.swaps.lock().unwrap();
-        let first = match swaps.get_mut(&local.ip()) {
-            Some(swap @ None) => {
-                *swap = Some((local, remote, message.to_vec()));
-                return;
-            }
-            Some(_) => swaps.remove(&local.ip()).flatten(),
-            None => None,
-        };
-        self.deliver(local, remote, message);
-        if let Some((local, remote, message)) = first {
-            self.deliver(local, remote, &message);
-        }
-    }
-
-    /// Swaps this member's next two messages.
-    pub(super) fn swap_next(&self, from: &str) {
-        let mut swaps = self.swaps.lock().unwrap();
-        swaps.insert(from.parse().unwrap(), None);
-    }
-
-    /// Puts a host behind a NAT that changes only its ports.
-    pub(super) fn translate(&self, host: &str, by: u16) {
-        let mut translated = self.translated.lock().unwrap();
-        translated.insert(host.parse().unwrap(), by);
-    }
-
-    fn deliver(&self, mut local: SocketAddr, mut remote: SocketAddr, message: &[u8]) {
-        let by = |ip| self.translated.lock().unwrap().get(&ip).copied();
-        if let Some(by) = by(local.ip()) {
-            local.set_port(local.port() + by);
-        }
-        if let Some(by) = by(remote.ip()) {
-            remote.set_port(remote.port().saturating_sub(by));
-        }
-        if let Some(end) = self.ends.lock().unwrap().get(&remote.ip()) {
-            let _ = end.try_send(PlaneEvent::Ike {
-                ends: Endpoints::udp(remote, local),
-                bytes: message.to_vec(),
-            });
-        }
-    }
-}
-
-/// A data plane that only records calls.
-#[derive(Default)]
-pub(super) struct Plane {
-    net: Arc<Net>,
-    pub(super) children: Mutex<BTreeMap<u32, ChildSa>>,
-    pub(super) preinstalled: Mutex<BTreeMap<u32, ChildSa>>,
-    /// The SPIs of all Child SAs that were ever preinstalled, and of those that were activated.
-    pub(super) ever_preinstalled: Mutex<Vec<u32>>,
-    pub(super) activated: Mutex<Vec<u32>>,
-    /// The virtual addresses that are ours.
-    pub(super) addresses: Mutex<BTreeSet<IpAddr>>,
-    /// Every reservation that a Child SA was ever installed or extended with.
-    pub(super) reservations: Mutex<Vec<(u32, Range<u64>)>>,
-    /// The counts of sequence numbers that Child SAs have skipped.
-    pub(super) skipped: Mutex<Vec<(u32, u64)>>,
-    /// What every Child SA reports.
-    pub(super) stats: Mutex<ChildStats>,
-    /// The error of the next attempt to raise a replay edge.
-    pub(super) edge_error: Mutex<Option<PlaneError>>,
-}
-
-impl StandbyPlane for Plane {
-    fn preinstall(&self, child: ChildSa) -> Result<(), PlaneError> {
-        self.ever_preinstalled.lock().unwrap().push(child.spi_in);
-        let mut all = self.preinstalled.lock().unwrap();
-        assert!(all.insert(child.spi_in, child).is_none());
-        Ok(())
-    }
-    fn activate(&self, spi_in: u32, activation: Activation) -> Result<(), PlaneError> {
-        self.activated.lock().unwrap().push(spi_in);
-        let child = self.preinstalled.lock().unwrap().remove(&spi_in).unwrap();
-        self.install(child.with(activation))
-    }
-    fn set_source_hint(&self, _: u32, _: IpAddr) {}
-    fn discard(&self, spi_in: u32) {
-        self.preinstalled.lock().unwrap().remove(&spi_in).unwrap();
-    }
-}
-
-impl DataPlane for Plane {
-    fn standby(&self) -> Option<&dyn StandbyPlane> {
-        Some(self)
-    }
-    fn capabilities(&self) -> Capabilities {
-        Capabilities {
-            name: "none",
-            encryption: &[],
-            esn: true,
-            max_replay_window: 4096,
-            udp_encapsulation: true,
-            plain_esp: true,
-            wesp: false,
-            transport_mode: true,
-            iptfs: true,
-            tcp: true,
-            marks: false,
-            offload: false,
-            holds_esp: false,
-        }
-    }
-    fn install(&self, child: ChildSa) -> Result<(), PlaneError> {
-        self.reservations
-            .lock()
-            .unwrap()
-            .push((child.spi_in, child.reservation.clone()));
-        match self.children.lock().unwrap().insert(child.spi_in, child) {
-            None => Ok(()),
-            Some(before) => Err(PlaneError::SpiInUse(before.spi_in)),
-        }
-    }
-    fn set_outbound(&self, spi_in: u32, active: bool) -> Result<(), PlaneError> {
-        let mut children = self.children.lock().unwrap();
-        children
-            .get_mut(&spi_in)
-            .ok_or(PlaneError::NoSuchChild(spi_in))?
-            .outbound_active = active;
-        Ok(())
-    }
-    fn move_child(&self, spi_in: u32, outer: OuterEndpoints) -> Result<(), PlaneError> {
-        let mut children = self.children.lock().unwrap();
-        children
-            .get_mut(&spi_in)
-            .ok_or(PlaneError::NoSuchChild(spi_in))?
-            .outer = outer;
-        Ok(())
-    }
-    fn remove(&self, spi_in: u32, _: Duration) -> Result<(), PlaneError> {
-        let removed = self.children.lock().unwrap().remove(&spi_in);
-        removed.map(drop).ok_or(PlaneError::NoSuchChild(spi_in))
-    }
-    fn extend(&self, spi_in: u32, range: Range<u64>) -> Result<(), PlaneError> {
-        self.reservations.lock().unwrap().push((spi_in, range));
-        Ok(())
-    }
-    fn replay_edges(&self, _: &[u32]) -> Vec<(u32, u64)> {
-        Vec::new()
-    }
-    fn skip(&self, spi_in: u32, count: u64) -> Result<(), PlaneError> {
-        self.skipped.lock().unwrap().push((spi_in, count));
-        Ok(())
-    }
-
-    fn raise_replay_edge(&self, spi_in: u32, edge: u64) -> Result<(), PlaneError> {
-        self.edge_error.lock().unwrap().take().map_or(Ok(()), Err)?;
-        let mut children = self.children.lock().unwrap();
-        let child = children.get_mut(&spi_in);
-        child.ok_or(PlaneError::NoSuchChild(spi_in))?.replay_edge = Some(edge);
-        Ok(())
-    }
-
-    fn stats(&self, spi_in: u32) -> Option<ChildStats> {
-        self.children
-            .lock()
-            .unwrap()
-            .get(&spi_in)
-            .map(|_| self.stats.lock().unwrap().clone())
-    }
-    fn totals(&self) -> Totals {
-        Totals::default()
-    }
-    fn protect(&self, _: Vec<ProtectedPrefix>) -> Result<(), PlaneError> {
-        Ok(())
-    }
-    fn protect_more(&self, _: &[ProtectedPrefix]) -> Result<(), PlaneError> {
-        Ok(())
-    }
-    fn unprotect(&self, _: &[IpNet]) -> Result<(), PlaneError> {
-        Ok(())
-    }
-    fn assign_address(&self, address: IpAddr) -> Result<(), PlaneError> {
-        self.addresses.lock().unwrap().insert(address);
-        Ok(())
-    }
-    fn release_address(&self, address: IpAddr) -> Result<(), PlaneError> {
-        self.addresses.lock().unwrap().remove(&address);
-        Ok(())
-    }
-    fn send_ike(&self, ends: Endpoints, message: &[u8]) -> Result<(), PlaneError> {
-        self.net.send(ends.local, ends.remote, message);
-        Ok(())
-    }
-    fn keepalive(&self, _: SocketAddr, _: SocketAddr) -> Result<(), PlaneError> {
-        Ok(())
-    }
-    fn claim(&self, _: u64, _: SocketAddr, _: SocketAddr, _: TcpEnd) {}
-    fn release_claim(&self, _: u64) {}
-    fn queue(&self) -> Arc<Hold> {
-        Arc::default()
-    }
-    fn hold(&self, _: &[IpAddr], _: &Arc<Hold>) {}
-    fn unhold(&self, _: &[IpAddr], _: &Arc<Hold>) {}
-    fn resume(&self, _: &[IpAddr], _: &Arc<Hold>) {}
-    fn feed(&self, _: Vec<HeldPacket>) {}
-    fn lost_in_handover(&self, _: usize) {}
-    fn source_to(&self, from: Option<IpAddr>, _: IpAddr) -> Option<IpAddr> {
-        from
-    }
-    fn shutdown(&self) {}
-}
 
 /// An in-memory log that outlives its writers.
 #[derive(Clone, Default)]

@@ -1,7 +1,9 @@
 //! End-to-end gateway tests over an in-memory network.
 
 mod lab;
+mod net;
 mod people;
+mod plane;
 mod qcd;
 mod replay_sync;
 mod resumption;
@@ -21,7 +23,8 @@ use evergate_ike::{
     wire::{ExchangeType, Header, MAX_INIT, Message, NotifyType, Payload, emit},
 };
 use evergate_model::SaId;
-use lab::{A, B, Host, Net, config, limits, until};
+use lab::{A, B, Host, config, limits, until};
+use net::Net;
 use std::{
     collections::BTreeSet,
     net::{IpAddr, SocketAddr},

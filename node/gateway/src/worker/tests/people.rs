@@ -1,7 +1,8 @@
 //! Peers that log in.
 
 use super::{
-    lab::{A, B, Host, Net, config, until},
+    lab::{A, B, Host, config, until},
+    net::Net,
     *,
 };
 use crate::worker::tombstones::MAX_TOMBSTONES;
