@@ -48,7 +48,7 @@ pub struct AssociatedData<'a> {
 }
 
 /// The key for one direction, with its salt and integrity key. Key schedules are computed on the
-/// first packet, so taking over an SA has no up-front cost.
+/// first packet, so taking over an SA has no up-front cost, or earlier by [`Self::expand_now`].
 #[repr(C)] // what each packet needs lies together
 pub struct Key {
     cipher: Cipher,

@@ -10,7 +10,7 @@ mod sa;
 pub use preinstalled::Preinstalled;
 
 use crate::service::ServiceParts;
-use evergate_dataplane::{Gate, StandbyPlane};
+use evergate_dataplane::StandbyPlane;
 use evergate_ike::policy::Policy;
 use evergate_model::{GatewayId, SaId};
 use evergate_state::State;
@@ -69,7 +69,7 @@ impl Standby {
             self.remove(gateway).discard(plane);
         }
         for &gateway in gateways.difference(&known) {
-            (self.gateways).insert(gateway, Preinstalled::none(Gate::closed()));
+            self.gateways.insert(gateway, Preinstalled::none());
             (self.parts.log).read(|state| self.waiting.extend(ids(state, gateway)));
         }
         self.catch_up();
@@ -109,7 +109,7 @@ impl Standby {
     fn remove(&mut self, gateway: GatewayId) -> Preinstalled {
         self.owners.retain(|_, owner| *owner != gateway);
         let removed = self.gateways.remove(&gateway);
-        removed.unwrap_or_else(|| Preinstalled::none(Gate::closed()))
+        removed.unwrap_or_else(Preinstalled::none)
     }
 
     /// Notes what has changed since the last call.

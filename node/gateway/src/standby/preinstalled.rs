@@ -21,10 +21,10 @@ pub struct Preinstalled {
 }
 
 impl Preinstalled {
-    /// No Child SAs, for a service with this gate.
-    pub fn none(gate: Gate) -> Self {
+    /// No Child SAs, behind a closed gate.
+    pub(super) fn none() -> Self {
         Self {
-            gate: Arc::new(gate),
+            gate: Arc::new(Gate::closed()),
             activity: Arc::default(),
             sas: BTreeMap::new(),
             count: 0,
