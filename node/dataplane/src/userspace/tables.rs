@@ -21,9 +21,9 @@ use std::{
 /// Maximum number of Child SAs: several times a member's intended load.
 const MAX_CHILDREN: usize = 1 << 20;
 
-/// Bits that order SAs created in the same millisecond, enough for more activations than fit in
+/// Bits that order SAs created in the same millisecond, enough for more than can start sending in
 /// one. The remaining bits hold times up to the year 2527.
-const ACTIVATIONS: u32 = 20;
+const ORDER_BITS: u32 = 20;
 
 /// Maps packets to Child SAs. Lookups are lock-free.
 pub(crate) struct SaTables {
@@ -52,7 +52,8 @@ struct SaTablesWriter {
     ends: BTreeSet<(Instant, u32)>,
     /// SAs that defer to another, with their deadline.
     deferring: BTreeSet<(Instant, u32)>,
-    activations: u64,
+    /// How often a Child SA has started sending.
+    starts: u64,
     groups: CpuGroups,
 }
 
@@ -93,7 +94,7 @@ impl SaTables {
         self.insert(&mut writer, &child);
         match sa.outbound_active {
             true if writer.defer(&child, now, sa.defer_for) => {}
-            true => writer.activate(&child),
+            true => writer.start_sending(&child),
             false => child
                 .deferring
                 .store(!sa.defer_for.is_zero(), Ordering::Relaxed),
@@ -209,7 +210,7 @@ impl SaTables {
         let mut writer = self.writer();
         let child = self.live_of(&writer, spi_in)?;
         match (active, writer.is_sending(spi_in)) {
-            (true, false) => writer.activate(&child),
+            (true, false) => writer.start_sending(&child),
             (true, true) if child.confirm_by_peer() => writer.promote(&child),
             (false, true) => writer.deactivate(&child),
             _ => {}
@@ -361,18 +362,18 @@ impl SaTablesWriter {
         }
         let before = self.sending.get(&child.spi_in).copied();
         child.deferring.store(false, Ordering::Relaxed);
-        self.activate(child);
+        self.start_sending(child);
         if let Some(before) = before {
             self.leave_policy(before, child);
         }
     }
 
     /// One policy per sending Child SA: among policies with the same selectors the lowest id wins,
-    /// so ids count down with age, and for the same age in the order of activations.
-    fn activate(&mut self, child: &Arc<UserspaceChild>) {
-        self.activations += 1;
-        let order = self.activations & ((1 << ACTIVATIONS) - 1);
-        let id = u64::MAX - (child.created_at << ACTIVATIONS | order);
+    /// so ids count down with age, and for the same age in the order they started sending.
+    fn start_sending(&mut self, child: &Arc<UserspaceChild>) {
+        self.starts += 1;
+        let order = self.starts & ((1 << ORDER_BITS) - 1);
+        let id = u64::MAX - (child.created_at << ORDER_BITS | order);
         let selectors = Arc::clone(child.inbound.selectors());
         let mut entry = SpdEntry::new(id, SpdAction::Protect, child.steering().priority, selectors);
         entry.add(Arc::clone(child), true);

@@ -17,7 +17,7 @@ impl SaTables {
         let mut writer = self.writer();
         self.check_room(child.spi_in)?;
         self.insert(&mut writer, &child);
-        writer.activate(&child);
+        writer.start_sending(&child);
         self.preinstalled.fetch_add(1, Ordering::Relaxed);
         Ok(())
     }
