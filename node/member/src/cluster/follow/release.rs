@@ -180,9 +180,8 @@ impl GatewaySupervisor {
             .relays
             .extract_if(.., |_, handover| handover.until <= now);
         let over: Vec<(GatewayId, HandoverRelay)> = over.collect();
-        let policy = self.gateways.parts.policy.load();
         let end = |(gateway, handover): (GatewayId, HandoverRelay)| {
-            self.address_manager.leave(&policy, gateway);
+            self.remove_addresses(gateway);
             handover.end()
         };
         over.into_iter().map(end).collect()
