@@ -381,6 +381,10 @@ mod tests {
                 document("", twice),
                 "10:1: error: an address is listed twice",
             ),
+            (
+                document("warm_standby = 262145", GATEWAYS),
+                "3:1: error: warm_standby is 262145, expected 0 to 262144",
+            ),
             (document("x = 1", GATEWAYS), "9:1: error: unknown field `x`"),
             (
                 document("", GATEWAYS).replace("'m1', address", "'m3', address"),
