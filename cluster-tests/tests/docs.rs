@@ -607,7 +607,8 @@ fn comments_and_pages_are_wrapped() -> Result<()> {
     let pages = documents()?;
     let sources = ["node", "proto", "cluster-tests"].map(|d| files(d, "rs"));
     let sources = sources.into_iter().collect::<Result<Vec<_>>>()?.concat();
-    for path in pages.iter().chain(&sources) {
+    let sources = sources.iter().filter(|path| !path.contains("/generated/"));
+    for path in pages.iter().chain(sources) {
         let (text, is_page) = (read(path)?, path.ends_with(".md"));
         let mut is_quoted = false;
         for (number, line) in (1..).zip(text.lines()) {

@@ -1,15 +1,14 @@
-//! Keeps docs/api.md current, and admin.proto compatible with its clients.
+//! Keeps the generated code and docs/api.md current, and admin.proto compatible with its clients.
 //!
-//! `EVERGATE_REWRITE=1 cargo test -p evergate-proto --test api` writes the page anew, and adds what
-//! is new to the baseline.
+//! `EVERGATE_REWRITE=1 cargo test -p evergate-proto --test api` writes the code and the page anew,
+//! and adds what is new to the baseline.
 
 mod compatibility;
+mod generated;
 mod reference;
 
-use prost::Message;
 use prost_types::{
-    DescriptorProto, FieldDescriptorProto, FileDescriptorProto, FileDescriptorSet,
-    field_descriptor_proto::Label,
+    DescriptorProto, FieldDescriptorProto, FileDescriptorProto, field_descriptor_proto::Label,
 };
 use std::{env, error::Error, fs, path::Path};
 
@@ -17,20 +16,29 @@ type Result<T = ()> = std::result::Result<T, Box<dyn Error>>;
 
 const PACKAGE: &str = ".evergate.admin.v1.";
 
+/// The command that brings outdated files up to date.
+const REWRITE: &str = "EVERGATE_REWRITE=1 cargo test -p evergate-proto --test api";
+
 /// admin.proto as compiled, with its comments.
 fn admin() -> Result<FileDescriptorProto> {
-    let files = FileDescriptorSet::decode(evergate_proto::DESCRIPTORS)?.file;
+    let files = generated::compile("admin.proto")?.file;
     let admin = files.into_iter().find(|file| file.name() == "admin.proto");
     Ok(admin.ok_or("admin.proto is not among the descriptors")?)
 }
 
 /// Reads a file, by its path from this crate. If a rewrite is asked for, `update` changes it first.
-fn committed(path: &str, update: impl FnOnce(&str) -> String) -> Result<String> {
+fn committed_bytes(path: &str, update: impl FnOnce(&[u8]) -> Vec<u8>) -> Result<Vec<u8>> {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(path);
     if env::var_os("EVERGATE_REWRITE").is_some() {
-        fs::write(&path, update(&fs::read_to_string(&path)?))?;
+        fs::write(&path, update(&fs::read(&path).unwrap_or_default()))?;
     }
-    Ok(fs::read_to_string(path)?)
+    Ok(fs::read(path)?)
+}
+
+/// [`committed_bytes`] for text.
+fn committed(path: &str, update: impl FnOnce(&str) -> String) -> Result<String> {
+    let update = |old: &[u8]| update(&String::from_utf8_lossy(old)).into_bytes();
+    Ok(String::from_utf8(committed_bytes(path, update)?)?)
 }
 
 /// The name of a type, without the package if that is ours.

@@ -1,6 +1,6 @@
 //! docs/api.md, from the comments of admin.proto.
 
-use super::{PACKAGE, Result, admin, committed, short, type_of};
+use super::{PACKAGE, REWRITE, Result, admin, committed, short, type_of};
 use prost_types::{FileDescriptorProto, source_code_info::Location};
 
 const INTRODUCTION: &str = "\
@@ -152,7 +152,7 @@ fn the_page_is_current() -> Result {
     assert!(page.contains("| `remote_id` | 9 | string | The peer's identity"));
     assert!(
         committed("../docs/api.md", |_| page.clone())? == page,
-        "docs/api.md is outdated: EVERGATE_REWRITE=1 cargo test -p evergate-proto --test api"
+        "docs/api.md is outdated: {REWRITE}"
     );
     Ok(())
 }
