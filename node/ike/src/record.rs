@@ -5,6 +5,7 @@
 //! last heard, the number of sealed messages) lives in the SA's session instead.
 
 mod child;
+mod datagrams;
 mod dns;
 mod eap;
 mod established;
@@ -22,6 +23,7 @@ mod setup;
 mod window;
 
 pub use child::{ChildRecord, ChildState, ReplayEdge};
+pub use datagrams::Datagrams;
 pub use dns::DnsSettings;
 pub use eap::{LoginProgress, LoginStage, OwnLogin, ProvenUser, Relayed};
 pub use established::{CollidingRekey, Established, SyncAnswer, SyncRequest};
@@ -34,8 +36,7 @@ pub use qcd::QcdState;
 pub use reauth::ReauthState;
 pub use redirect::{RedirectStage, RedirectState, RedirectSupport, RedirectTrail};
 pub use request::{
-    AgreedChild, AgreedIke, AgreedSa, ChildOffer, Datagrams, FollowUp, IkeOffer, PendingRequest,
-    RequestKind,
+    AgreedChild, AgreedIke, AgreedSa, ChildOffer, FollowUp, IkeOffer, PendingRequest, RequestKind,
 };
 pub use resumption::{AuthBasis, HeldTicket, Resumable, SavedSession, TicketState};
 pub use setup::{

@@ -1,13 +1,9 @@
 //! Our pending requests, with the state needed to process their responses.
 
-use super::{MobikePurpose, MobikeRequest, QcdState, ReplayEdge};
+use super::{Datagrams, MobikePurpose, MobikeRequest, QcdState, ReplayEdge};
 use crate::crypto::{EspSuite, IkeSuite, KeyPair};
 use evergate_model::{Mode, SaId, Secret, UnixMillis, selector::TrafficSelector};
 use serde::{Deserialize, Serialize};
-
-/// A message as sent: one datagram, or its fragments in order (RFC 7383). A retransmission sends
-/// all of them.
-pub type Datagrams = Vec<Vec<u8>>;
 
 /// An unanswered request, as first sent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -15,6 +11,7 @@ pub struct PendingRequest {
     /// Its Message ID.
     pub id: u32,
     /// The whole message; a successor sends the same bytes.
+    #[serde(with = "super::datagrams")]
     pub datagrams: Datagrams,
     /// The purpose of the request.
     pub task: RequestKind,

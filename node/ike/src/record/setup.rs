@@ -67,8 +67,10 @@ pub struct Negotiated {
     /// The responder's nonce.
     pub nonce_r: Vec<u8>,
     /// The encoded IKE_SA_INIT request, covered by AUTH.
+    #[serde(with = "serde_bytes")]
     pub init_request: Vec<u8>,
     /// The encoded IKE_SA_INIT response, covered by AUTH.
+    #[serde(with = "serde_bytes")]
     pub init_response: Vec<u8>,
     /// Whether each AUTH covers both of these messages (downgrade prevention).
     pub full_transcript: bool,

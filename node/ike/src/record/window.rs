@@ -9,6 +9,7 @@ pub struct CachedResponse {
     /// Its Message ID.
     pub id: u32,
     /// The response.
+    #[serde(with = "super::datagrams")]
     pub response: Datagrams,
 }
 
