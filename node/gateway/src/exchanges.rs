@@ -7,13 +7,8 @@
 use crate::clock::SystemEntropy;
 use evergate_ike::crypto::{BadPublicValue, Group};
 use evergate_model::Secret;
-use std::{
-    future::Future,
-    io,
-    sync::{Arc, Mutex, PoisonError},
-    thread,
-};
-use tokio::sync::{mpsc, oneshot};
+use std::{future::Future, io, thread};
+use tokio::sync::oneshot;
 
 /// Capacity of the key exchange queue. With the most expensive common group (MODP-3072) this is a
 /// second or two on one CPU; a peer that waits longer retransmits.
@@ -36,7 +31,7 @@ type Exchanged = Result<(Vec<u8>, Secret), BadPublicValue>;
 type Work = Box<dyn FnOnce() + Send>;
 
 /// Threads for key exchanges. They end when this is dropped.
-pub struct KeyExchangePool(mpsc::Sender<Work>);
+pub struct KeyExchangePool(crossbeam_channel::Sender<Work>);
 
 impl KeyExchangePool {
     /// Starts the threads.
@@ -44,13 +39,12 @@ impl KeyExchangePool {
     /// # Errors
     /// If a thread cannot be spawned.
     pub fn start() -> io::Result<Self> {
-        let (work, waiting) = mpsc::channel(EXCHANGES);
-        let waiting = Arc::new(Mutex::new(waiting));
+        let (work, waiting) = crossbeam_channel::bounded::<Work>(EXCHANGES);
         let processors = thread::available_parallelism().map_or(1, usize::from);
         for n in 0..processors {
-            let waiting = Arc::clone(&waiting);
+            let waiting = waiting.clone();
             spawn_low_priority(format!("exchanges{n}"), move || {
-                while let Some(work) = next(&waiting) {
+                for work in waiting {
                     work();
                 }
             })?;
@@ -60,7 +54,7 @@ impl KeyExchangePool {
 
     /// Whether there is room for a first key exchange.
     pub(crate) fn have_room(&self) -> bool {
-        self.0.capacity() > RESERVED_FOR_ADDITIONAL
+        self.0.len() < EXCHANGES - RESERVED_FOR_ADDITIONAL
     }
 
     /// Queues a job for an initial key exchange. Returns false if the queue is full.
@@ -83,12 +77,6 @@ impl KeyExchangePool {
         let _ = self.0.try_send(Box::new(work));
         async move { answer.await.ok() }
     }
-}
-
-/// Waits for the next job. The lock holder waits on the queue, the other threads on the lock.
-fn next(waiting: &Mutex<mpsc::Receiver<Work>>) -> Option<Work> {
-    let mut waiting = waiting.lock().unwrap_or_else(PoisonError::into_inner);
-    waiting.blocking_recv()
 }
 
 /// Spawns a low-priority thread.
