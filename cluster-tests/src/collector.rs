@@ -21,7 +21,7 @@ use tonic::{
     transport::{Server, server::TcpIncoming},
 };
 
-/// What the collector does with a batch.
+/// The collector's treatment of a batch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Conduct {
     /// It keeps the spans.

@@ -8,7 +8,7 @@ use std::fmt::Write;
 use std::fs;
 use std::path::PathBuf;
 
-/// How a zone is signed. Its parent has its DS record, unless said otherwise.
+/// The way in which a zone is signed. Its parent has its DS record, unless said otherwise.
 #[derive(Debug, Clone, Copy)]
 pub enum Signing<'a> {
     /// As it should be.

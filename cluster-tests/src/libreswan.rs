@@ -29,7 +29,7 @@ exec /usr/libexec/ipsec/pluto --nofork --stderrlog --config "$0/ipsec.conf" \
 /// Runs a command with the programs of the package in $1 where pluto looks for its helpers.
 const UNPACKED: &str = r#"mount --bind "$1/usr/libexec" /usr/libexec && shift 2 && exec "$@""#;
 
-/// What every drill's connection begins with.
+/// The common beginning of every drill's connection.
 const CONF: &str = "conn c1
     auto=add
     leftid=@peer1.test

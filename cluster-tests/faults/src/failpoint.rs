@@ -36,7 +36,8 @@ pub(crate) struct FailPoint {
 }
 
 impl FailPoint {
-    /// What follows the last colon counts only if it is a number: names have colons of their own.
+    /// Parses a fail point. The text after the last colon counts only if it is a number: names have
+    /// colons of their own.
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let numbered = text
             .rsplit_once(':')

@@ -32,7 +32,7 @@ use std::{
     time::Duration,
 };
 
-/// What is wrong with this process.
+/// The defect planted in this process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Plant {
     /// Responses leave before what they tell is committed.
@@ -51,7 +51,7 @@ pub(crate) enum Plant {
     Amnesia,
     /// QCD tokens are given out for SAs that other processes have committed.
     Token,
-    /// What is applied depends on who applies it.
+    /// The result of apply depends on the member that applies.
     Apply,
     /// A repeated request is answered anew, with other bytes.
     Answer,

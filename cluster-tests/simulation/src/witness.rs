@@ -14,7 +14,7 @@ use evergate_witness::{Ending, Post, WitnessError, testify};
 use std::{sync::Arc, time::Duration};
 use tokio::io::AsyncWriteExt;
 
-/// What happens to a witness.
+/// The fault that a witness suffers, if any.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fate {
     /// Nothing.

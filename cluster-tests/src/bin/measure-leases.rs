@@ -81,7 +81,7 @@ impl Watched {
         })
     }
 
-    /// How often each of [`EVENTS`] has happened.
+    /// Counts the occurrences of each of [`EVENTS`].
     fn counts(&self) -> Result<[usize; 3]> {
         let logs = self.crowd.members.iter().map(|member| member.log());
         let logs = logs.collect::<Result<String>>()?;

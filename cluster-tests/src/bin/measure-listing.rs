@@ -97,7 +97,7 @@ fn main() -> Result<()> {
     Ok(())
 }
 
-/// How often lists have held the replicated state for so many microseconds.
+/// Returns a histogram of the time for which lists have held the replicated state, in microseconds.
 fn holds(crowd: &Crowd) -> Result<BTreeMap<u64, usize>> {
     let all = crowd.members[0].status()?["listing_holds_us"].take();
     Ok(serde_json::from_value::<Vec<_>>(all)?.into_iter().collect())

@@ -24,7 +24,7 @@ const PEER_NET: &str = "10.128.0.0/9";
 /// The peers share one outer address, so limits per address are off.
 const LIMITS: &str = "cookie_threshold_ip = 0\nblock_threshold = 0";
 
-/// How many peers return, and how many at a time.
+/// The number of peers that return, in total and at a time.
 #[derive(Clone, Copy)]
 struct Peers {
     count: u32,

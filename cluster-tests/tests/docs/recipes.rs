@@ -101,7 +101,7 @@ fn commands_have_only_options_that_exist() -> Result<()> {
     verdict(&complaints)
 }
 
-/// What each row of the migration's table is added to.
+/// The base configuration that each row of the migration's table is added to.
 const IPSEC_CONF: &str = "conn c\n left=192.0.2.2\n right=192.0.2.1\n authby=secret\n";
 const SWANCTL_CONF: &str = "connections { c {\n remote_addrs = 192.0.2.1\n local { auth = psk\n }\n \
     remote { auth = psk\n }\n children { c { } } } }\n";

@@ -1,4 +1,4 @@
-//! What operators are told as things happen in a cluster: by events, and by `ctl top`.
+//! Reporting of cluster activity to operators: by events, and by `ctl top`.
 
 use crate::mobike::relocate;
 use anyhow::{Context, ensure};

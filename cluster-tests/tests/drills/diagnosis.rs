@@ -1,4 +1,4 @@
-//! What the log says when a tunnel does not come up, and changing what is logged.
+//! Log messages for a tunnel that does not come up, and changes of the log filter.
 
 use anyhow::{Context, ensure};
 use evergate_cluster_tests::connection::{Auth, Connection};

@@ -21,7 +21,7 @@ const RUNNING: &str = "docs/operations/running.md";
 const PEERS: &str = "docs/peers.md";
 const CERTIFICATES: &str = "docs/operations/certificates.md";
 
-/// What stands for the pre-shared key in the pages.
+/// The placeholder for the pre-shared key in the pages.
 const PLACEHOLDER: &str = "THE-KEY";
 
 /// The default paths, written out so that they can be moved.

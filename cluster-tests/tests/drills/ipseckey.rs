@@ -43,7 +43,7 @@ fn gateway(lab: &Lab, policy: &str, env: &[(&str, &str)]) -> Result<Member> {
     Ok(member)
 }
 
-/// What `evergate ipseckey` prints for an identity with this key.
+/// Returns the output of `evergate ipseckey` for an identity with this key.
 fn record(lab: &Lab, id: &str, own: &Certificate) -> Result<String> {
     let file = lab.dir().join("publish.toml");
     let remote = "id = 'gw.test', ipseckey = true";

@@ -57,7 +57,7 @@ impl TwoSites {
         })
     }
 
-    /// What `ip` prints on the gateway.
+    /// Returns the output of `ip` on the gateway.
     pub(super) fn ip(&self, arguments: &str) -> Result<String> {
         let command: Vec<&str> = ["ip"].into_iter().chain(arguments.split(' ')).collect();
         self.lab.exec("gw", &command)

@@ -14,7 +14,7 @@ use tokio::{
 };
 use tonic::{body::Body, codegen::Body as _};
 
-/// How long the end of the process waits for the thread, which may get little CPU time.
+/// The time that the end of the process waits for the thread, which may get little CPU time.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Ends the thread when it is dropped, and waits for that.

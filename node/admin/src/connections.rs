@@ -13,7 +13,7 @@ use futures::{
 };
 use std::{collections::HashMap, sync::Arc};
 
-/// What the state holds of one connection.
+/// The activity of one connection, as recorded in the state.
 #[derive(Default)]
 struct Activity {
     established: u32,

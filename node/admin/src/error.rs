@@ -38,7 +38,7 @@ pub enum AdminError {
     Field {
         /// The field's name in the protocol.
         field: &'static str,
-        /// What is wrong with it.
+        /// The problem with its value.
         problem: String,
     },
     /// A position in a list lies outside of it.

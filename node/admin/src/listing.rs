@@ -86,7 +86,7 @@ fn data_plane(node: &RunningMember) -> admin::DataPlane {
     }
 }
 
-/// What this member's data plane has carried.
+/// Returns the traffic that this member's data plane has carried.
 pub(super) fn traffic_here(node: &RunningMember) -> admin::MemberTraffic {
     admin::MemberTraffic {
         member: node.name.clone(),
@@ -95,7 +95,7 @@ pub(super) fn traffic_here(node: &RunningMember) -> admin::MemberTraffic {
     }
 }
 
-/// What the data planes of all members have carried.
+/// Returns the traffic that the data planes of all members have carried.
 pub(super) async fn traffic(node: &RunningMember) -> admin::ListTrafficResponse {
     let mut all = admin::ListTrafficResponse::default();
     all.members.push(traffic_here(node));

@@ -37,7 +37,7 @@ const MAX_DOCUMENT: usize = 16 << 20;
 /// that has vanished gives its places back after both.
 const KEEPALIVE: Duration = Duration::from_secs(30);
 
-/// Where the API is served.
+/// The listeners on which the API is served.
 pub struct Listeners<'a> {
     /// The Unix socket.
     pub socket: &'a Path,

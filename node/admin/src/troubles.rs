@@ -1,5 +1,5 @@
-//! Why connections fail, and what is being done about it. Only the member that serves a connection
-//! knows, so the others are asked.
+//! Connection failures: their causes and the recovery in progress. Only the member that serves a
+//! connection knows, so the others are asked.
 
 use crate::forward::ask_others;
 use evergate_gateway::clock::calendar;

@@ -1,4 +1,4 @@
-//! Who owns which gateway, for threads that must not wait for apply.
+//! The owner of each gateway, for threads that must not wait for apply.
 
 use evergate_model::GatewayId;
 use evergate_state::{Owner, State};

@@ -13,7 +13,7 @@ use zeroize::Zeroizing;
 /// proposal must fit into one entry.
 pub(crate) const MAX_ENTRY: usize = 4 << 20;
 
-/// Why a proposal has no outcome.
+/// The reason why a proposal has no outcome.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
     /// The member's storage failed, and it must stop serving. Whether this proposal is durable is

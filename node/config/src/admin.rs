@@ -6,7 +6,7 @@ use evergate_state::ApiRole;
 use std::{net::SocketAddr, path::PathBuf};
 use toml::Spanned;
 
-/// Where the administration API listens, and whom it trusts.
+/// Listener and trust settings of the administration API.
 #[derive(Clone, Debug)]
 pub struct AdminConfig {
     /// The address and port.

@@ -33,7 +33,7 @@ const DYNAMIC: SelectorTemplate = SelectorTemplate::Dynamic {
     end_port: u16::MAX,
 };
 
-/// Whom a connection can initiate to.
+/// The peers that a connection can initiate to.
 #[derive(Clone, Copy)]
 pub(super) enum Reach<'a> {
     /// Its peer, which has an address or a name.

@@ -22,7 +22,7 @@ use rustls_pki_types::{SubjectPublicKeyInfoDer, pem::PemObject};
 use std::path::PathBuf;
 use toml::Spanned;
 
-/// What messages call a table of `[ppks]`.
+/// The term used in messages for a table of `[ppks]`.
 const PPK: &str = "post-quantum pre-shared key";
 
 /// Maximum length of a post-quantum pre-shared key's ID, in bytes, as for other identities.

@@ -88,10 +88,10 @@ pub struct MemberTable {
     pub outer_interface: Option<String>,
     /// Interface for their inner addresses. Defaults to the one whose network contains them.
     pub inner_interface: Option<String>,
-    /// How the DNS servers that peers give us reach this host's resolver.
+    /// The mechanism that passes DNS servers from peers to this host's resolver.
     #[serde(default)]
     pub resolver: ResolverKind,
-    /// How far the way to the peers is checked, to decide which member serves.
+    /// The extent to which the path to the peers is checked, to decide which member serves.
     #[serde(default)]
     pub uplink_check: UplinkCheck,
     /// Failure domain. Gateways are spread across zones.

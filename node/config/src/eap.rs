@@ -301,7 +301,7 @@ impl Validator<'_> {
     }
 }
 
-/// Why the two ends' rounds do not go together, if they do not.
+/// Returns the reason why the two ends' rounds are incompatible, if they are.
 fn contradiction(auth: &Authentication) -> Option<&'static str> {
     let more_local = auth.more_local.iter().map(|round| &round.auth);
     let more_remote = auth.more_remote.iter().map(|round| &round.auth);

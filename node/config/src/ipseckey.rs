@@ -54,7 +54,7 @@ impl Validator<'_> {
         }
     }
 
-    /// Where the peer's keys are looked up, if they are.
+    /// Returns the DNS source of the peer's keys, if they are looked up.
     pub(super) fn dns_key_source(&mut self, remote: &RemoteTable) -> Option<Box<DnsKeySource>> {
         let files = remote.trust_anchors.iter();
         let source = DnsKeySource {

@@ -9,7 +9,7 @@ use toml::Spanned;
 
 /// Allowed MTUs of the TUN device. IPv6 needs 1280 (RFC 8200 §5).
 pub(super) const MTU: RangeInclusive<u16> = 1280..=65_000;
-/// How long a half-open IKE SA may wait for IKE_AUTH.
+/// The time that a half-open IKE SA may wait for IKE_AUTH.
 const HALF_OPEN_TIMEOUT: RangeInclusive<Duration> =
     Duration::from_secs(1)..=Duration::from_secs(600);
 /// Maximum length of a network device name, in bytes (IFNAMSIZ without the terminator).

@@ -45,7 +45,7 @@ pub enum PrivateKeyError {
     Kind,
 }
 
-/// What a file with a private key holds.
+/// The contents of a private key file.
 pub(crate) struct Bundle {
     /// Its key. A PKCS #12 file may have certificates only.
     pub(crate) key: Result<PrivateKey, PrivateKeyError>,

@@ -23,7 +23,7 @@ pub struct Problem {
     pub line: usize,
     /// Column.
     pub column: usize,
-    /// What is wrong and what is expected.
+    /// A description of the problem and of what is expected.
     pub message: String,
 }
 

@@ -20,7 +20,7 @@ impl Textual for Wesp {
     }
 }
 
-/// Where and why this file's data plane cannot do what the child requires.
+/// Returns the location and the reason if this file's data plane cannot do what the child requires.
 pub(super) fn problem(c: &ChildTable, plane: &DataplaneTable) -> Option<(Range<usize>, String)> {
     let wesp = c.wesp.as_ref()?;
     let what = "wesp is required, but Linux has no WESP, expected a data plane of kind userspace";

@@ -69,7 +69,7 @@ pub enum DatagramKind {
 }
 
 impl DatagramKind {
-    /// What carries it, unless it is directly over IP.
+    /// Returns its transport, unless it is directly over IP.
     pub(crate) fn transport(self) -> Option<Transport> {
         match self {
             Self::Ike | Self::EspInUdp => Some(Transport::Udp),

@@ -2,7 +2,7 @@
 
 use crate::tls::MAX_TLS_MESSAGE;
 
-/// Why an EAP conversation cannot go on.
+/// Error that ends an EAP conversation.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EapError {
     /// A packet cannot be parsed.

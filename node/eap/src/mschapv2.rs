@@ -47,7 +47,7 @@ pub struct Response {
     nt_response: Secret,
 }
 
-/// What both ends derive from a correct response.
+/// The values that both ends derive from a correct response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Proof {
     /// The authenticator response, `S=` and 40 digits (RFC 2759 §8.7).

@@ -32,7 +32,7 @@ enum Stage {
     },
 }
 
-/// Who the peer is, and how it can prove that.
+/// The peer's identity and credentials.
 #[derive(Clone, Copy, Debug)]
 pub struct PeerSettings<'a> {
     /// Its identity, which is also its name in MSCHAPv2.
@@ -43,7 +43,7 @@ pub struct PeerSettings<'a> {
     pub nt_hash: Option<&'a Secret>,
 }
 
-/// What a server's packet calls for.
+/// The action required by a server's packet.
 #[derive(Debug, PartialEq, Eq)]
 pub enum PeerEvent<'a> {
     /// Send this response.

@@ -19,7 +19,8 @@ pub struct Server {
     stage: Stage,
 }
 
-/// What was sent last. `others` are the methods that the peer may still ask for by a Nak.
+/// The stage of the conversation, named after the last message sent. `others` are the methods that
+/// the peer may still ask for by a Nak.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 enum Stage {
     Identity,
@@ -38,7 +39,7 @@ enum Stage {
     },
 }
 
-/// What a response calls for.
+/// The action required by a response.
 #[derive(Debug, PartialEq, Eq)]
 pub enum ServerEvent<'a> {
     /// The peer claims this identity, which may be empty. Go on with [`Server::offer`].

@@ -2,7 +2,7 @@
 
 use crate::{checksum::checksum, packet};
 
-/// Why a packet was not fragmented.
+/// The reason why a packet was not fragmented.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FragmentError {
     /// It is not IPv4, or its header is malformed.

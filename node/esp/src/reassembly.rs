@@ -28,7 +28,7 @@ const FRAGMENT: u8 = 44;
 /// The extension headers that may precede a fragment header (RFC 8200 §4.5).
 const PER_FRAGMENT: [u8; 3] = [0, 43, 60];
 
-/// Where fragments come from. Those of different origins are never put together.
+/// The origin of fragments. Those of different origins are never put together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Origin {
     /// From this host or its networks.

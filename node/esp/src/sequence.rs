@@ -61,7 +61,7 @@ impl ExactSizeIterator for SequenceNumbers {
 #[error("the reserved sequence numbers are used up")]
 pub struct Exhausted;
 
-/// Why a range cannot be reserved.
+/// The reason why a range cannot be reserved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RangeError {
     /// The range contains 0, or ends before it starts.

@@ -27,7 +27,7 @@ pub struct TransportAddresses {
     pub remote_at_peer: IpAddr,
 }
 
-/// Why a packet cannot go in transport mode.
+/// The reason why a packet cannot go in transport mode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TransportError {
     /// The packet is a fragment; only whole packets can be protected (RFC 4303 §3.1.1).

@@ -55,7 +55,7 @@ pub fn inwards(
 /// The bits of a traffic class that are ECN.
 const ECN: u8 = 3;
 
-/// Why a decapsulated packet must be dropped.
+/// The reason why a decapsulated packet must be dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecapsulateError {
     /// Congestion was marked outside on a packet whose transport would not understand it (RFC 6040

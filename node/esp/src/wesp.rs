@@ -19,7 +19,7 @@ const ENCRYPTED: u8 = 0x20;
 const PADDED: u8 = 0x10;
 const RESERVED: u8 = 0x0f;
 
-/// What carries a WESP packet.
+/// The protocol that carries a WESP packet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Carrier {
     /// IP protocol 141.

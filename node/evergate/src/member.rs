@@ -19,7 +19,7 @@ use tracing::{error, info};
 /// Time that an exit waits for blocking calls, such as a lookup with a name server that is gone.
 const BLOCKED_CALLS: Duration = Duration::from_secs(1);
 
-/// What observes a member, and is set up before it.
+/// A member's logging and telemetry, which are set up before it.
 pub(crate) struct Observers<'a> {
     pub(crate) log_filter: Arc<dyn LogFilter>,
     pub(crate) telemetry: Option<&'a Telemetry>,

@@ -58,8 +58,8 @@ impl WitnessChoice {
         }
     }
 
-    /// Where the member finds its witness. A `parent` that is one takes the place of a child, which
-    /// would log as given.
+    /// Returns the source of the member's witness. A `parent` that is one takes the place of a
+    /// child, which would log as given.
     pub(crate) fn source(
         &self,
         parent: Option<Channel>,

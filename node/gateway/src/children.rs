@@ -20,7 +20,7 @@ const DEFAULT_WINDOW: u32 = 1024;
 /// break). A peer that missed our response retransmits within four seconds.
 const GIVES_WAY: Duration = Duration::from_secs(5);
 
-/// What a Child SA gets from its IKE SA's path and from the policy.
+/// The settings that a Child SA gets from its IKE SA's path and from the policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ChildSettings {
     outer: OuterEndpoints,

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 macro_rules! ike_drops {
     ($($(#[$doc:meta])* $name:ident = $label:literal,)*) => {
-        /// Why an IKE message was dropped before it reached an SA, or was not sent.
+        /// The reason why an IKE message was dropped before it reached an SA, or was not sent.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum IkeDrop { $($(#[$doc])* $name,)* }
 

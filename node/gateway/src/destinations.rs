@@ -23,8 +23,8 @@ pub struct RedirectCandidate<'a> {
 /// and is not the peer's present one. The address is of the peer's family, and a connection for
 /// the peer covers it. Strangers cause calls at any rate, so calls must be cheap and not block.
 pub trait Destinations: Send + Sync {
-    /// Where a new peer should go to even out the load; `None` if it should stay. It is asked once
-    /// per setup, and never about a peer that was just redirected.
+    /// Returns the address that a new peer should go to, to even out the load; `None` if it should
+    /// stay. It is asked once per setup, and never about a peer that was just redirected.
     fn for_newcomer(&self, peer: &RedirectCandidate<'_>) -> Option<IpAddr>;
 
     /// The address of this gateway, if it is eligible.

@@ -22,9 +22,9 @@ pub struct MissingChild {
     pub target: Target,
     /// The time this process first saw it down.
     pub since: Instant,
-    /// Why the last attempt failed.
+    /// The reason why the last attempt failed.
     pub why: Option<String>,
-    /// What is done about it.
+    /// The retry status.
     pub retries: Retries,
 }
 

@@ -99,7 +99,8 @@ impl GatewayService {
         Some(response)
     }
 
-    /// Where a new peer belongs; `None` if it stays. `ends` are those of its first message.
+    /// Returns the gateway that a new peer belongs at; `None` if it stays. `ends` are those of its
+    /// first message.
     pub(crate) fn place(
         &self,
         peer: &RedirectCandidate<'_>,

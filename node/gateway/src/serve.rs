@@ -31,7 +31,7 @@ pub struct PreparedGateway {
     service: Arc<GatewayService>,
     /// Its IKE SAs.
     sas: Vec<Arc<Record>>,
-    /// What the standby knew of them. Freeing it can wait until packets pass.
+    /// The standby's state for those SAs. Freeing it can wait until packets pass.
     preinstalled: Preinstalled,
     workers: Vec<(Worker, mpsc::Receiver<WorkerMessage>)>,
 }

@@ -8,7 +8,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// What those children miss, and since when, for reporting to operators.
+/// The coverage that those children lack, with the time it was first missing, for reporting to
+/// operators.
 #[derive(Debug, Default)]
 pub struct UncoveredChildren(Mutex<BTreeMap<Target, (Instant, String)>>);
 

@@ -30,7 +30,7 @@ const UDP: u8 = 17;
 /// The port of DHCP servers (RFC 2131 §4.1).
 pub const DHCP_SERVER_PORT: u16 = 67;
 
-/// What the pools ask for.
+/// The packet treatment that the pools require.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PoolTreatment {
     /// The addresses of all pools.

@@ -1,4 +1,4 @@
-//! What an IKE SA asks its caller during EAP, and the answers.
+//! Requests from an IKE SA to its caller during EAP, and the answers.
 //!
 //! The SA leads the conversation itself. It asks only for what it cannot have: the users, which are
 //! many and change apart from the policy; TLS, which takes milliseconds; and RADIUS.
@@ -36,15 +36,15 @@ pub enum EapAnswer {
     Password(Proof, User),
     /// The name and entry of the user that was found.
     User(Option<(String, User)>),
-    /// What TLS has to say.
+    /// The output of the TLS session.
     Tls(TlsTurn),
-    /// What RADIUS has to say.
+    /// The answer from RADIUS.
     Relayed(RelayAnswer),
     /// The login cannot go on, or not now.
     Failed(LoginFailure),
 }
 
-/// Why a login fails. The peer learns none of it.
+/// The reason why a login fails. The peer learns none of it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LoginFailure {
     /// The conversation broke down.
@@ -233,14 +233,14 @@ pub struct RelayRequest {
     pub packet: Secret,
 }
 
-/// What came of a [`RelayRequest`].
+/// The outcome of a [`RelayRequest`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RelayAnswer {
     /// The conversation goes on.
     Challenge {
         /// The EAP request, which in MSCHAPv2 may be derived from the password too.
         packet: Secret,
-        /// What any member needs for the next request. It is committed with the record.
+        /// The state that any member needs for the next request. It is committed with the record.
         state: Vec<u8>,
     },
     /// The user is accepted.
@@ -249,7 +249,7 @@ pub enum RelayAnswer {
         msk: Secret,
         /// The user's name, if the server names one.
         user: Option<String>,
-        /// What the user is granted.
+        /// The user's authorization.
         grant: Grant,
     },
     /// The user is refused.

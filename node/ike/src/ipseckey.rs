@@ -34,7 +34,7 @@ const EDDSA: u8 = 4;
 /// The first byte of an uncompressed point, which DNS leaves out (RFC 6605 §4).
 const UNCOMPRESSED: u8 = 4;
 
-/// How a connection finds its peers' keys in DNS.
+/// Settings with which a connection looks up its peers' keys in DNS.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct DnsKeySource {
     /// The keys at which validation begins; empty for those of the Internet's root zone.
@@ -67,7 +67,7 @@ impl fmt::Display for TrustAnchor {
 pub struct KeyQuery {
     /// The name of its records, with the final dot.
     pub owner: String,
-    /// Whom to ask, and whom to trust.
+    /// The resolvers to ask, and the trust settings.
     pub source: DnsKeySource,
     /// Whether the policy spells out this identity. Otherwise a stranger may have made it up.
     pub is_configured: bool,
@@ -76,7 +76,7 @@ pub struct KeyQuery {
 /// The keys of a name as SubjectPublicKeyInfo in DER, of which there is at least one.
 pub type KeyAnswer = Result<Vec<Vec<u8>>, DnsKeyError>;
 
-/// Why DNS yields no key for a peer.
+/// The reason why DNS yields no key for a peer.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DnsKeyError {
     /// Its identity has no place in DNS.
@@ -232,7 +232,7 @@ fn key_in(rdata: &[u8]) -> Option<Vec<u8>> {
     info.to_der().ok().filter(|der| der.len() <= MAX_RAW_KEY)
 }
 
-/// What follows a name in wire format, which must not be compressed (RFC 4025 §2.5).
+/// Returns the bytes after a name in wire format, which must not be compressed (RFC 4025 §2.5).
 fn after_name(mut bytes: &[u8]) -> Option<&[u8]> {
     loop {
         match bytes.split_first()? {

@@ -194,7 +194,7 @@ pub struct Connection {
     pub local_id: Option<Identity>,
     /// Accepted peer identities.
     pub remote_id: IdPattern,
-    /// How both ends authenticate.
+    /// The authentication settings of both ends.
     pub auth: Authentication,
     /// Force UDP encapsulation by pretending that there is a NAT.
     pub encap: bool,
@@ -244,7 +244,7 @@ pub struct Connection {
     pub childless: Childless,
     /// Uniqueness policy for a peer's IKE SAs.
     pub unique: Unique,
-    /// Where new peers are redirected to (RFC 5685).
+    /// The redirect policy for new peers (RFC 5685).
     pub redirect: RedirectPolicy,
     /// Whether a peer whose identity decides is redirected in IKE_AUTH, or served first and then
     /// asked to leave. Not all clients that announce support cope with the former (invariant 10).

@@ -82,7 +82,7 @@ pub struct Record<P = Phase> {
     pub path: Path,
     /// Whether both ends support fragmentation (RFC 7383).
     pub fragmentation: bool,
-    /// When it was created.
+    /// Creation time.
     pub created: UnixMillis,
     /// The peer's requests.
     pub inbound: InboundWindow,

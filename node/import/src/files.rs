@@ -12,7 +12,7 @@ use std::{
 const MAX_INCLUDE_DEPTH: usize = 10;
 /// Bytes read in one import. Files that include each other several times multiply.
 const MAX_BYTES: u64 = 64 << 20;
-/// What each file counts for at least, which bounds their number.
+/// The minimum cost charged for each file, which bounds their number.
 const MIN_COST: u64 = 1024;
 
 /// The files of a source.

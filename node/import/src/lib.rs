@@ -42,7 +42,7 @@ pub enum Format {
     Libreswan,
 }
 
-/// What an import needs to know beside the file.
+/// The inputs of an import besides the file.
 #[derive(Clone, Debug, Default)]
 pub struct Options {
     /// The format; by default it is recognised from the content.
@@ -55,7 +55,7 @@ pub struct Options {
     pub addresses: Vec<IpAddr>,
 }
 
-/// Why there is no import. No message quotes a secret.
+/// Error from an import. No message quotes a secret.
 #[derive(Debug, thiserror::Error)]
 pub enum ImportError {
     /// A file or directory of the source cannot be read.
@@ -71,7 +71,7 @@ pub enum ImportError {
     Malformed {
         /// Where.
         origin: Origin,
-        /// What is wrong.
+        /// A description of the problem.
         problem: String,
     },
     /// An ipsec.conf could be in either dialect, and their defaults differ.

@@ -12,7 +12,7 @@ pub struct Origin {
     pub line: usize,
 }
 
-/// How the result differs from the source.
+/// The kind of difference between the result and the source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NoteKind {
     /// The table is commented out: it would not work, or would admit more than the source.
@@ -30,7 +30,7 @@ pub struct Note {
     pub kind: NoteKind,
     /// Its cause in the source.
     pub origin: Origin,
-    /// What differs, and why.
+    /// The difference and its reason.
     pub text: String,
 }
 

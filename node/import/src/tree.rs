@@ -8,7 +8,7 @@ pub(crate) struct Setting {
     pub(crate) key: String,
     pub(crate) value: String,
     pub(crate) origin: Origin,
-    /// How notes refer to it: in the words of the source, even once it is reworded.
+    /// Its name in notes: in the words of the source, even once it is reworded.
     cited: String,
 }
 
@@ -63,7 +63,7 @@ pub(crate) struct Section {
     pub(crate) notes: Vec<Note>,
 }
 
-/// What becomes of settings that have no counterpart: their keys, separated by spaces, the
+/// The treatment of settings that have no counterpart: their keys, separated by spaces, the
 /// consequence, and its reason.
 pub(crate) type Unsupported = (&'static str, NoteKind, &'static str);
 

@@ -77,7 +77,7 @@ pub(crate) struct ApiServer {
     /// The address that calls go to, unless it is a name.
     address: Option<IpAddr>,
     events: Recorder,
-    /// When the last call failed, during an outage.
+    /// Time of the last failed call, during an outage.
     failed: Arc<Mutex<Option<Instant>>>,
 }
 

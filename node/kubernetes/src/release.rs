@@ -97,8 +97,8 @@ pub(crate) struct Pod {
 }
 
 impl Pod {
-    /// Where to listen: on the pod's own address unless another is named. On the host's network,
-    /// the unspecified address would include the gateways' public ones.
+    /// Returns the listen address: the pod's own address unless another is named. On the host's
+    /// network, the unspecified address would include the gateways' public ones.
     pub(crate) fn listener(&self, address: SocketAddr) -> SocketAddr {
         match self.addresses.first() {
             Some(own) if address.ip().is_unspecified() => SocketAddr::new(*own, address.port()),

@@ -40,7 +40,7 @@ pub(crate) struct AddressBook {
 struct Entry {
     /// The last answer that had addresses.
     addresses: Vec<IpAddr>,
-    /// Why the last lookup failed.
+    /// The error from the last lookup.
     error: String,
     lookup: Lookup,
 }

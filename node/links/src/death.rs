@@ -58,7 +58,7 @@ impl fmt::Debug for DeathCertificate {
     }
 }
 
-/// How a connection to the cluster port begins.
+/// The opening of a connection to the cluster port.
 #[derive(Debug)]
 pub enum Opening {
     /// With this byte, which is for TLS to judge.

@@ -16,7 +16,7 @@ use tokio::task;
 /// Timeout for a name server's response. It may have to ask several others first.
 const ANSWER: Duration = Duration::from_secs(2);
 
-/// Why there are no proven records.
+/// The reason why there are no proven records.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DnssecError {
     /// The name has no such records.
@@ -48,7 +48,7 @@ impl From<NetError> for DnssecError {
 pub struct ProvenRecords {
     /// The RDATA of each; never empty.
     pub rdata: Vec<Vec<u8>>,
-    /// How long they may be used. It ends no later than their signatures.
+    /// The time for which they may be used. It ends no later than their signatures.
     pub ttl: Duration,
 }
 

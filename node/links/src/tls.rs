@@ -39,7 +39,7 @@ impl fmt::Debug for TlsCredentials {
     }
 }
 
-/// Why credentials cannot be used.
+/// The reason why credentials cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
     /// A part is not valid PEM, or has the wrong type.

@@ -15,7 +15,7 @@ use tokio::sync::watch;
 /// A virtual gateway that this process serves with a valid lease.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServedGateway {
-    /// Which one it is.
+    /// The gateway's ID.
     pub id: GatewayId,
     /// The epoch that it is served in.
     pub epoch: u32,

@@ -203,7 +203,7 @@ pub struct ApplyOptions {
     pub force: bool,
 }
 
-/// Why a policy was not applied.
+/// The reason why a policy was not applied.
 #[derive(Debug, thiserror::Error)]
 pub enum ApplyError {
     /// It was refused.

@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-/// How often the leader checks whether a secret is due.
+/// The interval at which the leader checks whether a secret is due.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Length of a secret in bytes.

@@ -179,7 +179,8 @@ pub async fn start_on(
     }))
 }
 
-/// What a member lends its gateways behind traits, and uses itself by their own types.
+/// Components that a member lends to its gateways behind traits, and uses itself by their concrete
+/// types.
 struct MemberParts {
     log: Log,
     destinations: Arc<ClusterDestinations>,

@@ -24,7 +24,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 pub(crate) struct Translation {
     nat: Nat,
     pool_rules: PoolRules,
-    /// What those rules were made for; `None` if they are to be made.
+    /// The inputs that those rules were made for; `None` if they are to be made.
     treated: Option<(Vec<Pool>, Vec<TunnelInterface>, Outsiders)>,
     /// The ports at which the data plane receives.
     ports: IkePorts,

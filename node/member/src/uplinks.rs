@@ -55,7 +55,7 @@ pub enum UplinkFault {
     Silent(IpAddr),
 }
 
-/// What the latest check found.
+/// The result of the latest check.
 #[derive(Default)]
 pub struct Uplinks(Mutex<(Fitness, BTreeSet<UplinkFault>)>);
 
@@ -134,7 +134,7 @@ struct Checker {
     tracker: FitnessTracker,
 }
 
-/// What one check has found so far. Gateways mostly share links and peers.
+/// The results of one check so far. Gateways mostly share links and peers.
 struct Round {
     links: Vec<HostLink>,
     ways: HashMap<(IpAddr, IpAddr), Way>,

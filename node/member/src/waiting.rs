@@ -48,7 +48,7 @@ pub async fn absent(own: &str, cluster: &ClusterConfig) -> Vec<String> {
     join_all(tried).await.into_iter().flatten().collect()
 }
 
-/// What a start waits for while these members are [absent].
+/// Describes what a start waits for while these members are [absent].
 pub fn diagnosis(absent: &[String]) -> String {
     if absent.is_empty() {
         return "waiting for its cluster, whose members accept connections: compare their logs, certificates and lists of members".to_owned();

@@ -19,7 +19,7 @@ use tracing::{info, warn};
 /// Time after which a witness that was lost is replaced.
 const AGAIN: Duration = Duration::from_secs(1);
 
-/// Where a member finds its witness.
+/// The source of a member's witness.
 #[derive(Debug)]
 pub enum WitnessSource {
     /// It starts one with this command, and gives it the channel as standard input.

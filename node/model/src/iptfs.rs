@@ -2,15 +2,15 @@
 
 use serde::{Deserialize, Serialize};
 
-/// How one end of a Child SA aggregates and fragments inner packets. The ends need not agree on any
-/// of it (RFC 9347 §4).
+/// Settings for aggregating and fragmenting inner packets at one end of a Child SA. The ends need
+/// not agree on any of it (RFC 9347 §4).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IptfsSettings {
     /// The largest outer IP packet in bytes, if the path allows it; zero for the path MTU.
     pub packet_size: u16,
     /// Whether an inner packet may be spread over several outer ones.
     pub fragmentation: bool,
-    /// How many outer packets may overtake one whose fragment is still of use.
+    /// The number of outer packets that may overtake one whose fragment is still of use.
     pub reorder_window: u8,
     /// The constant rate of outer IP packets in kbit/s. Zero sends on demand, without padding.
     pub kbit_per_second: u32,

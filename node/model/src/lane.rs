@@ -31,7 +31,8 @@ impl InterfaceId {
     }
 }
 
-/// What tells packets apart besides their headers. Each lane has outbound policies of its own.
+/// The attributes that distinguish packets besides their headers. Each lane has outbound policies
+/// of its own.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Lane {
     /// The tunnel interface that they were routed into; `None` for the data plane's own device.

@@ -71,7 +71,7 @@ pub enum SelectorTemplate {
     },
 }
 
-/// Why a text is not a traffic selector.
+/// Error from parsing a traffic selector.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} is not a traffic selector")]
 pub struct SelectorError(pub String);

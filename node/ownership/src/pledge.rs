@@ -5,7 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-/// What a member has promised, and which leaders it can still promise something.
+/// A member's promise, and the leaders to which it can still make one.
 ///
 /// Every vote of the member must pass through it, including those for itself.
 #[derive(Debug)]
@@ -44,12 +44,12 @@ impl Pledge {
         self.until
     }
 
-    /// How long a pledge of this member lasts.
+    /// Returns the duration of this member's pledges.
     pub fn lasts(&self) -> Duration {
         self.lasts
     }
 
-    /// How long the longest pledge lasts that this member has given or counted.
+    /// Returns the duration of the longest pledge that this member has given or counted.
     pub fn longest(&self) -> Duration {
         self.longest
     }

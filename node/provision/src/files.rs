@@ -16,7 +16,7 @@ use std::{
 pub struct FileError {
     /// The file.
     pub path: PathBuf,
-    /// What went wrong.
+    /// The underlying error.
     pub cause: io::Error,
 }
 

@@ -1,4 +1,4 @@
-//! What the devices of users need: certificates and client profiles.
+//! Provisioning of users' devices: certificates and client profiles.
 //!
 //! This runs in the command line and not in a member, so the keys and passwords of users never
 //! reach the cluster through it.

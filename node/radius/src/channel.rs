@@ -28,7 +28,7 @@ use tokio::{
 /// Requests in flight to one server; further ones wait. That takes 16 sockets.
 const MAX_IN_FLIGHT: usize = 4096;
 
-/// Why a datagram was not taken as an answer.
+/// The reason why a datagram was not taken as an answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Discard {
     /// It is no RADIUS packet, or no response to such a request.
@@ -155,7 +155,7 @@ impl Channel {
         })
     }
 
-    /// How many datagrams were discarded for this reason.
+    /// Returns the number of datagrams discarded for this reason.
     pub(crate) fn discarded(&self, why: Discard) -> u64 {
         self.discards[why as usize].load(Ordering::Relaxed)
     }

@@ -24,11 +24,11 @@ pub struct ClientConfig {
     pub timeout: Duration,
     /// Transmissions to one server before the next is asked.
     pub tries: u32,
-    /// How long a silent server is asked last.
+    /// The time during which a silent server is asked last.
     pub dead_time: Duration,
 }
 
-/// Where an answer came from.
+/// The source of an answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServerAddress {
     /// The server, as it is configured.
@@ -48,7 +48,7 @@ pub struct Answer {
     pub from: ServerAddress,
 }
 
-/// Why there is no answer.
+/// The reason why there is no answer.
 #[derive(Debug, thiserror::Error)]
 pub enum ExchangeError {
     /// Nothing came back.
@@ -146,7 +146,7 @@ impl Client {
         join_all(all).await.contains(&true)
     }
 
-    /// What is known of each server.
+    /// Returns the status of each server.
     pub fn status(&self) -> Vec<ServerStatus> {
         self.servers.iter().map(Server::status).collect()
     }

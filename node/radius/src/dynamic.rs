@@ -7,7 +7,7 @@ use crate::{
 use evergate_model::Secret;
 use std::{net::IpAddr, time::Duration};
 
-/// Why a request is refused (§3.5).
+/// The reason why a request is refused (§3.5).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ErrorCause {
     /// All attributes are mandatory (§2.3), and one is not known.
@@ -63,7 +63,7 @@ impl Criterion<'_> {
     }
 }
 
-/// What a CoA-Request changes. What it does not name stays as it is.
+/// The changes that a CoA-Request makes. Anything it does not name stays as it is.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Changes {
     /// Session-Timeout.
@@ -76,12 +76,12 @@ pub struct Changes {
     pub class: Vec<Vec<u8>>,
 }
 
-/// What a request asks for.
+/// The content of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Request<'p> {
     /// It concerns every session that meets all of these. At least one is not of the NAS.
     pub criteria: Vec<Criterion<'p>>,
-    /// What it changes; `None` if it is a Disconnect-Request.
+    /// The requested changes; `None` if it is a Disconnect-Request.
     pub changes: Option<Changes>,
 }
 

@@ -1,4 +1,4 @@
-//! What RADIUS needs of its host.
+//! The host services that RADIUS needs.
 
 use futures::future::BoxFuture;
 use socket2::{Domain, Socket, Type};

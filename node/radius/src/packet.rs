@@ -12,7 +12,7 @@ pub(crate) const MAX_PACKET: usize = 4096;
 /// The length of the header, in bytes.
 const HEADER: usize = 20;
 
-/// What stands in for a checksum while it is computed.
+/// The placeholder for a checksum while it is computed.
 const ZEROS: [u8; 16] = [0; 16];
 
 /// The type of a packet.
@@ -79,7 +79,7 @@ impl Code {
     }
 }
 
-/// Why a packet cannot be read, written or believed.
+/// Error from decoding, encoding or authenticating a packet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PacketError {
     /// It is cut short, or the lengths of its attributes do not add up.

@@ -23,12 +23,12 @@ const RESOLVE_AGAIN: Duration = Duration::from_secs(30);
 /// Time after which a server's silence is forgotten, if nothing has been asked of it since.
 const SILENCE_KEPT: Duration = Duration::from_secs(600);
 
-/// What is known of a server.
+/// The status of a server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ServerStatus {
     /// Its name or address, with the port.
     pub name: String,
-    /// Why it counts as silent, if it does.
+    /// The reason why it counts as silent, if it does.
     pub silence: Option<String>,
     /// Requests that it has answered.
     pub answered: u64,
@@ -43,7 +43,7 @@ pub struct ServerStatus {
 #[derive(Default)]
 struct Health {
     heard: Option<Instant>,
-    /// When a request last found it silent, and why, unless it has answered since.
+    /// The time when a request last found it silent, and the reason, unless it has answered since.
     silent: Option<(Instant, String)>,
     answered: u64,
     unanswered: u64,
@@ -114,7 +114,7 @@ impl Server {
         current == Some(address) || self.resolved.lock().await.0.contains(&address)
     }
 
-    /// When it was found silent, if that was within `time`.
+    /// Returns the time when it was found silent, if that was within `time`.
     pub(crate) fn silent_within(&self, time: Duration) -> Option<Instant> {
         let since = lock(&self.health).silent.as_ref().map(|(at, _)| *at);
         since.filter(|at| at.elapsed() < time)

@@ -9,7 +9,8 @@ use evergate_model::UnixMillis;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// What a caller of the administration API may do. Each role includes those before it.
+/// The role of a caller of the administration API, which sets its permissions. Each role includes
+/// those before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum ApiRole {
     /// Sees the state, but no secrets.
@@ -45,16 +46,16 @@ impl fmt::Display for ApiRole {
     }
 }
 
-/// What is kept of a token.
+/// The stored data of a token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ApiToken {
     /// SHA-256 of the token.
     pub digest: [u8; 32],
     /// The role that it grants.
     pub role: ApiRole,
-    /// When it expires, on the cluster's clock.
+    /// Expiry time, on the cluster's clock.
     pub until: UnixMillis,
-    /// Who created it.
+    /// Its creator.
     pub creator: String,
 }
 

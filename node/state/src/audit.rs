@@ -17,11 +17,11 @@ use std::{
 pub struct AuditEntry {
     /// Chosen at random by the member; the same in both writes.
     pub id: u128,
-    /// When the call arrived, on the cluster's clock.
+    /// Arrival time of the call, on the cluster's clock.
     pub at: UnixMillis,
     /// The member that was called.
     pub member: String,
-    /// Who called, and how that was proven.
+    /// The caller, and its authentication method.
     pub caller: String,
     /// The caller's role.
     pub role: String,
@@ -37,12 +37,12 @@ pub struct AuditEntry {
     pub result: Option<AuditResult>,
 }
 
-/// What came of a call.
+/// The outcome of a call.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditResult {
     /// The status code of gRPC.
     pub code: i32,
-    /// What was done, or the error.
+    /// A description of the action taken, or the error.
     pub text: String,
     /// The call is known to have changed nothing.
     pub refused: bool,

@@ -62,7 +62,7 @@ pub enum Command {
     Evacuate {
         /// The gateways.
         gateways: Vec<GatewayId>,
-        /// Where the peers go; [`RedirectPolicy::No`] ends the evacuation.
+        /// The destination of the peers; [`RedirectPolicy::No`] ends the evacuation.
         to: RedirectPolicy,
     },
     /// Assigns a virtual gateway to a process. Atomically starts a new epoch and opens the next
@@ -173,12 +173,12 @@ pub enum Command {
         /// The document.
         #[serde(with = "document")]
         policy: Arc<Policy>,
-        /// Who applies it.
+        /// The caller that applies it.
         author: String,
     },
     /// Replaces a cluster-wide secret. Has no effect if another member has just done so.
     RotateSecret {
-        /// What it is used for.
+        /// Its purpose.
         purpose: SecretPurpose,
         /// The serial of the secret that it replaces.
         expected: u64,
@@ -356,7 +356,7 @@ pub enum Command {
     },
     /// Asks whether a peer may learn the result of a login, and counts a failure.
     AttemptLogin {
-        /// Who tries.
+        /// The origin of the attempt.
         attempt: LoginAttempt,
         /// Whether the guess was wrong.
         failed: bool,
@@ -396,7 +396,7 @@ pub enum Outcome {
     Refused(Refusal),
 }
 
-/// Why a command was refused.
+/// The reason why a command was refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     /// The epoch is not the current one: somebody else has the gateway.

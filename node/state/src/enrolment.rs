@@ -31,7 +31,7 @@ pub enum EnrolmentStage {
     Invited {
         /// SHA-256 of the token.
         digest: [u8; 32],
-        /// When the token expires, by the clock of the log.
+        /// Expiry time of the token, by the clock of the log.
         until: UnixMillis,
     },
     /// The member may join as this Raft node.

@@ -5,7 +5,7 @@ use evergate_ike::policy::RedirectPolicy;
 use evergate_model::GatewayId;
 
 impl State {
-    /// Where a gateway sends all new peers, if it is being emptied.
+    /// Returns the destination to which a gateway sends all new peers, if it is being emptied.
     pub fn evacuation(&self, gateway: GatewayId) -> Option<&RedirectPolicy> {
         self.body.evacuations.get(&gateway)
     }

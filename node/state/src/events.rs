@@ -19,7 +19,7 @@ use std::{
 
 macro_rules! event_kinds {
     ($($(#[$doc:meta])* $kind:ident = $label:literal,)*) => {
-        /// What an event is about. Encoded by position: new kinds go to the end.
+        /// The kind of an event. Encoded by position: new kinds go to the end.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
         pub enum EventKind {
             $($(#[$doc])* $kind,)*
@@ -99,7 +99,7 @@ event_kinds! {
 pub struct Event {
     /// When, on the cluster's clock.
     pub at: UnixMillis,
-    /// What it is about.
+    /// The kind of event.
     pub kind: EventKind,
     /// The member where it happened or that it concerns; empty if none.
     pub member: String,
@@ -109,7 +109,7 @@ pub struct Event {
     pub sa: Option<EventSa>,
     /// The cause in a word; may be empty.
     pub reason: String,
-    /// What happened, in a sentence.
+    /// A one-sentence description of the event.
     pub text: String,
 }
 
@@ -164,11 +164,11 @@ impl Event {
 pub struct Alert {
     /// The condition, in a word.
     pub name: String,
-    /// What has it: a member, a gateway, a pool or a certificate.
+    /// The affected object: a member, a gateway, a pool or a certificate.
     pub subject: String,
     /// The condition when it was raised, in a sentence.
     pub text: String,
-    /// When it was raised.
+    /// The time when it was raised.
     pub since: UnixMillis,
 }
 

@@ -28,7 +28,8 @@ use vacancies::Vacancies;
 /// devices, but thousands of peers may share an identity.
 const MAX_LOOKED_AT: usize = 32;
 
-/// How long an SA keeps an address that its record does not have yet: IKE_AUTH ends well within.
+/// The time that an SA keeps an address that its record does not have yet: IKE_AUTH ends well
+/// within.
 pub const PENDING_LEASE: Duration = Duration::from_secs(60);
 
 /// A leased address.
@@ -330,7 +331,7 @@ impl Leases {
         }
     }
 
-    /// How many former addresses are remembered.
+    /// Returns the number of former addresses that are remembered.
     #[cfg(test)]
     pub(crate) fn remembered(&self) -> usize {
         self.vacancies.remembered()

@@ -1,5 +1,5 @@
-//! How long the leases of each process last. Members may be configured differently, as they are
-//! while an operator changes the value, so a leader cannot go by its own (invariant 2).
+//! The lease duration of each process. Members may be configured differently, as they are while an
+//! operator changes the value, so a leader cannot go by its own (invariant 2).
 
 use crate::{
     command::{Outcome, Refusal},

@@ -6,7 +6,7 @@ use crate::{
 };
 use serde::{Deserialize, Serialize};
 
-/// What a member's process measures of itself. Its SAs are counted from the records.
+/// The load that a member's process measures for itself. Its SAs are counted from the records.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberLoad {
     /// IKE SAs established per second.

@@ -25,7 +25,7 @@ const IPV6_SOURCE: u8 = 56;
 /// Interval at which counts that have run down are removed.
 const SWEEP_INTERVAL_MS: u64 = 60_000;
 
-/// Who tries to log in.
+/// The origin of a login attempt.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LoginAttempt {
     /// The claimed name, as [`local_user`] gives it.
@@ -34,7 +34,7 @@ pub struct LoginAttempt {
     pub address: Option<IpAddr>,
 }
 
-/// What failures are counted for: a name, a source, or a name from a source.
+/// The scope for which failures are counted: a name, a source, or a name from a source.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct LoginScope {
     /// The name.
@@ -46,7 +46,7 @@ pub struct LoginScope {
 /// The recent failures.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct LoginLimits {
-    /// When each count will have run down.
+    /// The time when each count will have run down.
     counts: BTreeMap<LoginScope, UnixMillis>,
     /// The source of each user's last login.
     familiar: BTreeMap<String, IpNet>,

@@ -60,7 +60,7 @@ impl Reservation {
         self.range.clone()
     }
 
-    /// How many numbers of the SA's space were never reserved.
+    /// Returns the count of numbers in the SA's space that were never reserved.
     pub fn unreserved(&self) -> u64 {
         self.limit().saturating_sub(self.range.end)
     }

@@ -17,9 +17,9 @@ use std::{collections::VecDeque, sync::Arc};
 pub struct Revision {
     /// The number of times that the policy had been set, this time included.
     pub version: u64,
-    /// When it was applied.
+    /// The time when it was applied.
     pub at: UnixMillis,
-    /// Who applied it.
+    /// The caller that applied it.
     pub author: String,
     /// The document.
     #[serde(with = "document")]

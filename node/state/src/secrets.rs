@@ -9,7 +9,7 @@ use std::time::Duration;
 /// Cookie secrets are changed this often (RFC 7296 §2.6).
 const COOKIE_LIFE: Duration = Duration::from_secs(600);
 
-/// What a cluster-wide secret is used for.
+/// The purpose of a cluster-wide secret.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SecretPurpose {
     /// Stateless cookies (RFC 7296 §2.6).
@@ -24,7 +24,7 @@ impl SecretPurpose {
     /// Every purpose.
     pub const ALL: [Self; 3] = [Self::Cookies, Self::Tickets, Self::QcdTokens];
 
-    /// How long a secret is the current one; `None` for a whole generation.
+    /// Returns the time for which a secret is the current one; `None` for a whole generation.
     fn period(self) -> Option<Duration> {
         match self {
             Self::Cookies => Some(COOKIE_LIFE),
@@ -34,7 +34,7 @@ impl SecretPurpose {
         }
     }
 
-    /// How many replaced secrets stay valid.
+    /// Returns the number of replaced secrets that stay valid.
     fn kept(self) -> usize {
         match self {
             Self::Cookies => 1,
@@ -104,8 +104,8 @@ impl ClusterSecrets {
         })
     }
 
-    /// What the next generation inherits: nothing to issue with, and only what it needs to tell
-    /// peers that their SAs are gone.
+    /// Returns the secrets that the next generation inherits: nothing to issue with, and only what
+    /// it needs to tell peers that their SAs are gone.
     pub(crate) fn inherited(&self) -> Self {
         let purpose = SecretPurpose::QcdTokens;
         let mut ring = self.of(purpose).clone();

@@ -44,12 +44,12 @@ pub struct GatewayOwnership {
     pub epoch: u32,
     /// The process to which it was assigned last, unless it gave it up.
     pub owner: Option<Owner>,
-    /// When it was last taken from a process that had not given it up, and so had not reported its
-    /// final replay edges.
+    /// The time when it was last taken from a process that had not given it up, and so had not
+    /// reported its final replay edges.
     pub taken_over: Option<UnixMillis>,
     /// Whether this very epoch began that way.
     pub by_takeover: bool,
-    /// What its owner has declared about its leases.
+    /// The lease terms that its owner has declared.
     pub(crate) terms: LeaseTerms,
 }
 
@@ -82,7 +82,7 @@ pub struct RegisteredMember {
     pub silent_servers: Vec<String>,
     /// The addresses of its host, without those of virtual gateways.
     pub addresses: BTreeSet<IpAddr>,
-    /// What its process has declared about its leases.
+    /// The lease terms that its process has declared.
     pub(crate) terms: LeaseTerms,
 }
 
@@ -217,7 +217,7 @@ impl State {
         (reservation.epoch() == epoch).then(|| reservation.range())
     }
 
-    /// How many outbound sequence numbers of a Child SA can still be reserved.
+    /// Returns the count of a Child SA's outbound sequence numbers that can still be reserved.
     pub fn unreserved(&self, spi_in: u32) -> Option<u64> {
         self.body
             .reservations

@@ -1,5 +1,5 @@
-//! Which resumption tickets are valid (RFC 5723 §4.3.1, §6.2). Decided in log order, so a ticket
-//! works once in the whole cluster.
+//! Validity of resumption tickets (RFC 5723 §4.3.1, §6.2). Decided in log order, so a ticket works
+//! once in the whole cluster.
 //!
 //! The state lists the valid tickets rather than the used ones, so forgetting an entry can only
 //! cost a full handshake. A ticket is listed in the record of its IKE SA, and here once that SA has
@@ -28,7 +28,7 @@ pub(crate) struct SuspendedTickets {
     held: BTreeMap<String, HeldTicket>,
 }
 
-/// What a ticket cannot carry itself.
+/// The data that a ticket cannot carry itself.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct IssuedTicket {
     expires_at: UnixMillis,

@@ -11,7 +11,7 @@ use std::{fmt, str::FromStr};
 /// started a second generation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Generation {
-    /// When it was founded, in milliseconds of Unix time; zero for the first generation.
+    /// Founding time, in milliseconds of Unix time; zero for the first generation.
     pub founded: u64,
     /// Counts generations, from 1.
     pub number: u64,

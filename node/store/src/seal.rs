@@ -68,7 +68,7 @@ impl From<u64> for BlobPosition {
     }
 }
 
-/// Why something cannot be sealed or opened.
+/// Error from sealing or opening a blob.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BlobSealError {
     /// The data was not produced by [`Sealer::seal`].

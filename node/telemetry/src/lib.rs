@@ -19,7 +19,7 @@ use traces::Traces;
 use tracing::Subscriber;
 use tracing_subscriber::{Layer, registry::LookupSpan};
 
-/// Why telemetry cannot start.
+/// Error that prevents telemetry from starting.
 #[derive(Debug, thiserror::Error)]
 pub enum TelemetryError {
     /// Its thread cannot be spawned.

@@ -1,10 +1,10 @@
-//! What a witness does, and in which order. The simulation runs this on a host of its own making.
+//! The steps that a witness takes, in order. The simulation runs this on a host of its own making.
 
 use crate::WitnessError;
 use std::time::Instant;
 use tracing::{error, warn};
 
-/// How the watch over a member ended.
+/// The outcome of the watch over a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ending {
     /// It is dead, and will never touch its dead-man switch again.

@@ -1,9 +1,9 @@
-//! Why a witness cannot do its work.
+//! Errors that keep a witness from doing its work.
 
 use evergate_host::HostError;
 use std::io;
 
-/// Why a witness cannot do its work.
+/// Error that keeps a witness from doing its work.
 #[derive(Debug, thiserror::Error)]
 pub enum WitnessError {
     /// The system refused something.
@@ -12,7 +12,7 @@ pub enum WitnessError {
     /// The kernel refused a change of the network.
     #[error("cannot {0}")]
     Host(#[from] HostError),
-    /// What came from the member is no will that this version knows.
+    /// The member's message is not a will that this version knows.
     #[error("the member's will cannot be read: member and witness must be of one version")]
     Unreadable,
 }

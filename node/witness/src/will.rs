@@ -1,4 +1,4 @@
-//! What a member leaves to its witness, and the socket on which it does.
+//! The will that a member leaves to its witness, and the socket that carries it.
 //!
 //! The will names no process ID: it carries descriptors, which mean the same process in any
 //! namespace and after any reuse of its number. They wait in the socket until they are read, so a
@@ -49,7 +49,7 @@ struct Text<'a> {
     guards_packet_sockets: bool,
 }
 
-/// What changes while a member runs. Each message replaces the one before.
+/// The data that changes while a member runs. Each message replaces the one before.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Contacts {
     /// The cluster ports of the other members.

@@ -78,7 +78,7 @@ struct Client {
     link: usize,
     sa: IkeSa,
     stage: Stage,
-    /// When its first message was sent.
+    /// The time when its first message was sent.
     started: Instant,
     /// Deadline of its entry in the timer queue.
     armed: Option<UnixMillis>,

@@ -68,7 +68,7 @@ struct Report {
     setup_seconds: f64,
     rate: u32,
     before: Times,
-    /// When the process was killed, in microseconds of Unix time.
+    /// The time when the process was killed, in microseconds of Unix time.
     killed_us: Option<u64>,
     after: Option<Times>,
 }

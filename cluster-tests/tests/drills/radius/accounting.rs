@@ -1,4 +1,4 @@
-//! What FreeRADIUS books of a session whose SAs and members come and go.
+//! FreeRADIUS's accounting records for a session whose SAs and members come and go.
 
 use super::{G, accounted};
 use anyhow::ensure;

@@ -30,7 +30,7 @@ const TABLES: &str = "[pools.people]\naddrs = \"10.99.0.0/24\"\n\
                       [pools.second]\naddrs = \"10.98.0.0/24\"\n\
                       [telemetry]\nmetrics = \"0.0.0.0:9451\"\n";
 
-/// What strongSwan logs when it is told not to try again.
+/// The text that strongSwan logs when it is told not to try again.
 const FAILURE: &str = "EAP_FAILURE";
 
 /// A cluster whose connection is for the group `staff`, and two servers, of which the first runs.

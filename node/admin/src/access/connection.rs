@@ -25,7 +25,7 @@ use tonic::{codegen::http::HeaderValue, transport::server::Connected};
 pub(crate) struct Session {
     /// Its address; `None` on the Unix socket.
     pub(super) from: Option<SocketAddr>,
-    /// Who it is if a call has no token, or why it is nobody.
+    /// The caller for calls without a token, or the reason why there is none.
     known_as: Result<Caller, AdminError>,
     standing: Mutex<Standing>,
     /// Cancelled to close the connection, and when it is closed.

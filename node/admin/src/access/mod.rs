@@ -1,4 +1,4 @@
-//! Who may call what. Every call passes [`Guarded`], which finds out the caller, checks the role,
+//! Access control. Every call passes [`Guarded`], which finds out the caller, checks the role,
 //! bounds what the call may cost and gives it a request ID.
 
 mod connection;
@@ -70,7 +70,7 @@ pub(crate) struct Caller {
     /// The kind of proof and its name.
     pub(crate) name: String,
     pub(crate) role: ApiRole,
-    /// When the proof expires, in Unix milliseconds.
+    /// Expiry time of the proof, in Unix milliseconds.
     pub(crate) expires_at_ms: Option<u64>,
 }
 
@@ -108,7 +108,7 @@ impl Places {
     }
 }
 
-/// What all connections of a member share.
+/// State shared by all connections of a member.
 pub(crate) struct Access {
     node: Arc<RunningMember>,
     connections: Places,

@@ -34,7 +34,7 @@ pub(crate) struct ApiTls {
     trust: ArcSwap<Trust>,
 }
 
-/// What one version of the files says.
+/// The TLS configuration built from one version of the files.
 pub(super) struct Trust {
     files: Files,
     pub(super) acceptor: TlsAcceptor,

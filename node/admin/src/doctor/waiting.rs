@@ -36,7 +36,7 @@ pub(crate) async fn diagnose_start(config: Arc<Config>) -> DiagnoseResponse {
     }
 }
 
-/// What is wrong with the host, the disk and the policy in the file.
+/// Returns the problems with the host, the disk and the policy in the file.
 fn local(config: &Config) -> Vec<Finding> {
     let Some(member) = &config.member else {
         return Vec::new();

@@ -1,4 +1,4 @@
-//! What operators are told of an SA's events.
+//! Descriptions of an SA's events for operators.
 
 use crate::error::clipped;
 use evergate_gateway::events::{SaEvent, reason_name};

@@ -11,7 +11,8 @@ use std::{
 /// The age of an unacknowledged Stop at which accounting counts as stuck.
 const STUCK: Duration = Duration::from_secs(120);
 
-/// What an `unreachable` member last reported may no longer be true.
+/// Returns the RADIUS problems. Ignores the last report of an `unreachable` member, which may no
+/// longer be true.
 pub(super) fn troubles(state: &State, unreachable: &[Found], now: UnixMillis) -> Vec<Found> {
     let mut silent: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for (name, member) in state.members() {

@@ -28,7 +28,7 @@ pub(super) struct Departure {
     earlier: Option<UnixMillis>,
     /// The gateway that it was told to go to.
     told: Option<String>,
-    /// What has kept us from asking it; `None` once it is asked.
+    /// The problem that has kept us from asking it; `None` once it is asked.
     problem: Option<String>,
 }
 

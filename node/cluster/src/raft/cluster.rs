@@ -71,7 +71,7 @@ impl MemberStatus {
     }
 }
 
-/// Why a change of the cluster failed.
+/// Error from a change of the cluster.
 #[derive(Debug, thiserror::Error)]
 pub enum ClusterError {
     /// Only the leader can do it.

@@ -48,7 +48,7 @@ pub enum LinkSource {
     Other(Arc<dyn Links>),
 }
 
-/// Why a member cannot start.
+/// Error that prevents a member from starting.
 #[derive(Debug, thiserror::Error)]
 pub enum JoinError {
     /// The log or snapshot store failed.

@@ -1,4 +1,4 @@
-//! Who leads and who votes, for the threads that keep leases.
+//! The current leader and voters, for the threads that keep leases.
 //!
 //! Raft locks its metrics for every message that it handles. A real-time thread that read them
 //! would now and then wait for an ordinary one that has lost its CPU. This copy is written only

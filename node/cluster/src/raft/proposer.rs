@@ -69,7 +69,8 @@ pub(super) struct Forwarder {
     pub(super) own: LocalProposer,
     pub(super) peers: Option<MemberClients>,
     pub(super) leader: watch::Receiver<Option<Leader>>,
-    /// How long the first batch may remain unapplied under one leader before all are sent again.
+    /// The time that the first batch may remain unapplied under one leader before all are sent
+    /// again.
     pub(super) resend_after: Duration,
 }
 

@@ -15,11 +15,11 @@ use tokio::sync::Notify;
 /// commit; few, so proposals coalesce under load.
 pub(crate) const WIDTH: usize = 4;
 
-/// How long a batch waits for those in flight before it follows them. Each batch costs every member
-/// a flush and several wake-ups, so pipelining pays only where commits are slower than this.
+/// The time that a batch waits for those in flight before it follows them. Each batch costs every
+/// member a flush and several wake-ups, so pipelining pays only where commits are slower than this.
 const GROUP_COMMIT_DELAY: Duration = Duration::from_millis(2);
 
-/// How long a stopping member waits for room before it gives up the proposals that are left.
+/// The time that a stopping member waits for room before it gives up the proposals that are left.
 const STALLED: Duration = Duration::from_secs(1);
 
 /// The in-flight batches.

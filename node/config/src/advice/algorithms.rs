@@ -1,4 +1,4 @@
-//! Why a keyword in a proposal is not accepted.
+//! Explanations for proposal keywords that are not accepted.
 
 use super::nearest;
 use evergate_ike::proposal::{ProposalError, algorithms};

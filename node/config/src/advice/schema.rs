@@ -9,7 +9,7 @@ use toml::Value;
 
 /// A table of the schema.
 struct TableSchema {
-    /// Where it is in a document.
+    /// Its location in a document.
     place: &'static str,
     /// Returns the error for a document with only this table, if any.
     refusal: fn(&str) -> Option<String>,

@@ -38,7 +38,7 @@ impl Validator<'_> {
     }
 }
 
-/// What is wrong with a resolver, alone or beside the earlier ones.
+/// Returns the problem with a resolver, alone or beside the earlier ones.
 fn fault(resolver: &EncryptedResolver, earlier: &[EncryptedResolver]) -> Option<String> {
     let (addresses, alpn) = (&resolver.addresses, &resolver.alpn);
     let is_http = alpn.iter().any(|protocol| HTTP.contains(&&protocol[..]));

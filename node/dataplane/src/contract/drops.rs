@@ -1,8 +1,8 @@
-//! Why a data plane drops packets.
+//! Reasons why a data plane drops packets.
 
 macro_rules! drop_reasons {
     ($($(#[$doc:meta])* $name:ident = $label:literal,)*) => {
-        /// Why a packet was dropped.
+        /// The reason why a packet was dropped.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
         pub enum DropReason { $($(#[$doc])* $name,)* }
 

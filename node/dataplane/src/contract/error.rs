@@ -1,4 +1,4 @@
-//! Why a data plane refuses a call.
+//! Errors with which a data plane refuses a call.
 
 use evergate_host::HostError;
 use std::{io, ops::Range};

@@ -1,4 +1,4 @@
-//! What a data plane reports without being asked.
+//! Unsolicited events from a data plane.
 
 use evergate_model::{Endpoints, InterfaceId, Transport};
 use std::net::{IpAddr, SocketAddr};

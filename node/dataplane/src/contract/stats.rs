@@ -1,4 +1,4 @@
-//! What a data plane counts, for each Child SA and in all.
+//! Data plane counters, per Child SA and in total.
 
 use super::Drops;
 use std::{
@@ -19,7 +19,7 @@ pub struct ChildStats {
     pub bytes_out: u64,
     /// Arrival time of the last authentic packet, which proves that the peer is alive.
     pub last_inbound: Option<SystemTime>,
-    /// When the last packet was sent.
+    /// The time when the last packet was sent.
     pub last_outbound: Option<SystemTime>,
     /// The sequence number that the next outbound packet takes; `None` if none is left.
     pub next_sequence: Option<u64>,

@@ -7,7 +7,7 @@ use std::net::IpAddr;
 const TTL: u8 = 64;
 const UDP_HEADER_LEN: usize = 8;
 
-/// What follows the IP header.
+/// The header or payload that follows the IP header.
 #[derive(Clone, Copy)]
 pub(super) enum Next {
     /// A UDP header with this source and destination port.
@@ -17,7 +17,7 @@ pub(super) enum Next {
 }
 
 impl Next {
-    /// What follows for a datagram that has these ports, if it has any.
+    /// Returns the next header for a datagram with these ports, if it has any.
     pub(super) fn of(kind: DatagramKind, (from, to): (u16, u16)) -> Self {
         match kind {
             DatagramKind::Esp => Self::Protocol(protocol::ESP),

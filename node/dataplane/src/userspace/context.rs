@@ -31,7 +31,7 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 
-/// What the threads share.
+/// State shared by the threads.
 pub(crate) struct PlaneContext {
     pub(super) config: PlaneConfig,
     pub(super) tun: Tun,
@@ -42,7 +42,7 @@ pub(crate) struct PlaneContext {
     pub(super) sockets: Sockets,
     pub(super) tcp: TcpConnections,
     pub(super) traffic: ShardedCounters,
-    /// How many there are.
+    /// The number of workers.
     pub(super) workers: usize,
     pub(super) control: IkeCounters,
     pub(super) events: PlaneEventSender,

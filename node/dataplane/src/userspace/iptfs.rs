@@ -1,4 +1,4 @@
-//! What a Child SA in IP-TFS mode (RFC 9347) keeps between batches.
+//! State that a Child SA in IP-TFS mode (RFC 9347) keeps between batches.
 
 use evergate_esp::aggfrag::{Decoder, Encoder};
 use evergate_model::{IptfsSettings, Lane};

@@ -14,7 +14,7 @@ const MAILBOX_BYTES: usize = 4 << 20;
 /// Maximum packets in a mailbox, which bounds the memory for very short ones.
 const MAILBOX_PACKETS: usize = 16_384;
 
-/// How a packet arrived.
+/// Arrival metadata of a packet.
 #[derive(Clone, Copy)]
 pub(crate) struct Arrival {
     pub(crate) kind: DatagramKind,
@@ -27,7 +27,7 @@ pub(crate) struct Arrival {
 #[derive(Default)]
 pub(crate) struct Packets {
     bytes: Vec<u8>,
-    /// How each arrived, and its length.
+    /// The arrival metadata and length of each packet.
     each: Vec<(Arrival, usize)>,
 }
 

@@ -41,8 +41,8 @@ impl Membership {
     }
 }
 
-/// What the SAs of a group have in common. Rekeys under a new policy change the selectors one SA at
-/// a time, and an SA must not get another's traffic meanwhile.
+/// The key shared by the SAs of a group. Rekeys under a new policy change the selectors one SA at a
+/// time, and an SA must not get another's traffic meanwhile.
 type GroupKey = (u64, Lane, Arc<Selectors>);
 
 struct Group {

@@ -1,4 +1,4 @@
-//! What decides, besides its selectors, which packets a Child SA carries.
+//! Criteria, besides its selectors, that decide which packets a Child SA carries.
 
 use crate::ChildSa;
 use evergate_model::{InterfaceId, Lane, Mark, Marks};
@@ -11,7 +11,7 @@ pub(crate) struct Steering {
     pub(crate) priority: u32,
 }
 
-/// What a device besides the plane's own is for.
+/// The purpose of a device other than the plane's own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum DeviceRole {
     /// A tunnel interface.

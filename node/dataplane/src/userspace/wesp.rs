@@ -1,4 +1,4 @@
-//! Which packets of the plane are Wrapped ESP (RFC 5840), and what carries them.
+//! Wrapped ESP (RFC 5840): selects the plane's packets that use it, and their carrier.
 
 use crate::{
     DatagramKind, DropReason, Encapsulation, OuterEndpoints, userspace::child::UserspaceChild,
@@ -9,7 +9,7 @@ use evergate_esp::{
 };
 use std::net::IpAddr;
 
-/// What carries the packets of a Child SA on this path, if they are wrapped.
+/// Returns the carrier for the packets of a Child SA on this path, if they are wrapped.
 pub(crate) fn outbound(child: &UserspaceChild, outer: &OuterEndpoints) -> Option<Carrier> {
     child.wesp.then(|| {
         let family = OuterFamily::of(outer.remote.ip());

@@ -43,7 +43,7 @@ pub enum TlsRole {
     Peer,
 }
 
-/// What a session is made from.
+/// Settings for creating a session.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TlsSettings {
     /// Our end.

@@ -10,14 +10,15 @@ use rustls::{
 };
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// What the other end has presented. Nothing says yet that its certificate is trusted.
+/// The credentials that the other end has presented. Nothing says yet that its certificate is
+/// trusted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TlsEvidence {
     /// Its certificate, then any intermediates, in DER.
     pub certificates: Vec<Vec<u8>>,
     /// The SignatureScheme of its signature (RFC 8446 §4.2.3).
     pub scheme: u16,
-    /// What it has signed, which belongs to this handshake alone.
+    /// The signed data, unique to this handshake.
     pub signed: Vec<u8>,
     /// The signature.
     pub signature: Vec<u8>,

@@ -26,7 +26,8 @@ pub enum AggfragError {
     DataBlock,
 }
 
-/// What a payload yields. A packet is as long as its IP header says, and otherwise unchecked.
+/// A block decoded from a payload. A packet is as long as its IP header says, and otherwise
+/// unchecked.
 pub enum Block<'p, 'd> {
     /// A packet that lies in the payload.
     Whole(&'p mut [u8]),
@@ -56,7 +57,7 @@ struct Begun {
     bytes: Vec<u8>,
 }
 
-/// What a payload has for a packet that began before it.
+/// The part of a payload that continues a packet begun earlier.
 struct Continuation<B> {
     seq: u64,
     /// The BlockOffset: how much of the packet was left. Zero in an all-pad payload, which may

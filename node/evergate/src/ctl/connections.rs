@@ -102,7 +102,7 @@ fn next_try(child: &ConnectionChild, now_ms: u64) -> String {
     }
 }
 
-/// Why a connection last failed, and why its children did if that is something else.
+/// Returns the cause of a connection's last failure, and that of its children's if it differs.
 fn failures(c: &Connection) -> Vec<String> {
     let explained = c.explanation.as_ref();
     let explained = explained.map(|e| (e.time_ms, &e.remote, &e.text));

@@ -1,4 +1,4 @@
-//! What the commands that list something share.
+//! Code shared by the listing commands.
 
 use super::{CtlArgs, tables};
 use serde_json::Value;

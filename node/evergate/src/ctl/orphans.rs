@@ -53,7 +53,7 @@ pub(super) fn object(orphans: &Orphans) -> Value {
     })
 }
 
-/// What is done about orphans.
+/// The action taken on orphans.
 enum Remedy {
     Close(Target),
     Rekey(u32),

@@ -19,7 +19,7 @@ use std::{
 /// and go. Further ones are not explained, and their retries are logged.
 const MAX_CONNECTIONS: usize = 16_384;
 
-/// Why a connection last failed.
+/// A connection's last failure.
 #[derive(Clone, Debug)]
 pub struct LastFailure {
     /// When.
@@ -36,7 +36,7 @@ pub struct LastFailure {
 struct Trouble {
     updated: Instant,
     last: Option<LastFailure>,
-    /// When an attempt of our own last failed.
+    /// Time of the last failed attempt of our own.
     own_failed: Option<Instant>,
     /// Whether our latest attempt followed such a failure.
     is_retried: bool,
@@ -102,7 +102,7 @@ impl ConnectionFailures {
         })
     }
 
-    /// What [`Self::attempt`] has last returned.
+    /// Returns the last result of [`Self::attempt`].
     pub(super) fn is_retried(&self, connection: &str) -> bool {
         self.lock().get(connection).is_some_and(|t| t.is_retried)
     }

@@ -1,4 +1,4 @@
-//! What operators want to hear of, but no subscriber acts on.
+//! Notices for operators, on which no subscriber acts.
 //!
 //! Notices have a stream of their own, so that unauthenticated peers cannot crowd out events.
 
@@ -35,7 +35,7 @@ pub enum Notice {
         gateway: GatewayId,
         /// Its new epoch.
         epoch: u32,
-        /// How long the installation took.
+        /// Duration of the installation.
         took: Duration,
     },
 }
@@ -48,7 +48,7 @@ pub(super) struct Notices {
 
 #[derive(Debug, Default)]
 struct RefusalBudget {
-    /// When it will be whole again.
+    /// The time when the budget will be full again.
     whole_at: Option<Instant>,
     suppressed: u64,
 }

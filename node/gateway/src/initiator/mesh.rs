@@ -32,7 +32,7 @@ pub(super) struct MeshInitiator {
     calls: JoinSet<()>,
 }
 
-/// What a packet to a host needs.
+/// The SA that must be set up for a packet to a host.
 enum Need {
     /// Nothing: a Child SA carries it, or an IKE SA is being set up.
     Nothing,

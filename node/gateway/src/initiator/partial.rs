@@ -31,7 +31,7 @@ pub(super) struct PartialChildren {
 #[derive(Debug)]
 struct Partial {
     missing: MissingPairs,
-    /// When to ask, and the delay after that.
+    /// The time of the next request, and the delay after that.
     next: (Instant, Duration),
 }
 

@@ -32,7 +32,7 @@ pub(crate) struct IncomingInit {
     pub(crate) resumes: bool,
     /// Local address, remote address and transport.
     pub(crate) ends: Endpoints,
-    /// When it was queued.
+    /// The time when it was queued.
     pub(crate) arrived: Instant,
 }
 

@@ -36,21 +36,21 @@ pub trait Accounting: Send + Sync {
 /// One accounting record (RFC 2866).
 #[derive(Clone, Debug)]
 pub struct AccountingRecord {
-    /// What it reports.
+    /// The kind of event reported.
     pub kind: RecordKind,
     /// The session's first IKE SA.
     pub id: SaId,
     /// The session.
     pub session: Session,
-    /// When that happened, by the calendar.
+    /// Wall-clock time of the event.
     pub at: UnixMillis,
-    /// How long the session had lasted then.
+    /// Duration of the session at the time of the event.
     pub duration: Duration,
-    /// How long ago that is.
+    /// Time elapsed since the event.
     pub delay: Duration,
 }
 
-/// What an accounting record reports.
+/// The kind of event that an accounting record reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RecordKind {
     /// The session has begun.

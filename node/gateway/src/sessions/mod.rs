@@ -195,7 +195,8 @@ fn forget_settled(service: &GatewayService) {
     }
 }
 
-/// What a round needs of a session, so that the state is not held while the data plane is asked.
+/// The session data that a round needs, so that the state is not held while the data plane is
+/// asked.
 struct Outline {
     id: SaId,
     sa: SaId,

@@ -8,7 +8,7 @@ use evergate_ike::{
 };
 use std::collections::BTreeMap;
 
-/// How far a Child SA has come.
+/// The progress of a Child SA.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Progress {
     Waiting,

@@ -32,7 +32,7 @@ fn has_another(state: &State, id: SaId, address: IpAddr) -> bool {
     state.sas_with(address).any(|record| record.id != id)
 }
 
-/// When the data plane last received an authentic packet of this SA's peer.
+/// Returns the time when the data plane last received an authentic packet of this SA's peer.
 pub(super) fn last_inbound(service: &GatewayService, record: &Record) -> Option<UnixMillis> {
     let children = record.children().iter();
     let times = children.filter_map(|c| service.plane.last_packets(c.spi_in)?.inbound);

@@ -77,7 +77,7 @@ pub(crate) struct Worker {
     early: EarlyMessages,
     rng: SystemEntropy,
     index: usize,
-    /// What is left to do for the SAs that it has taken over.
+    /// Remaining work for the SAs that it has taken over.
     inherited: Inherited,
 }
 

@@ -8,7 +8,7 @@ use crate::{
 };
 use std::os::fd::{AsFd, OwnedFd};
 
-/// What it takes to close a switch. Its parts can be sent to another process.
+/// The resources needed to close a switch. Its parts can be sent to another process.
 ///
 /// It shares the switch's socket, because no other socket may change tables that this one owns.
 /// Waiting for the kernel to close that socket would take longer than the rest of a takeover. For

@@ -86,7 +86,8 @@ impl Search<'_> {
     }
 }
 
-/// How much an error says about the peer. A CA of the same name but with another key says little.
+/// Ranks an error by how much it says about the peer. A CA of the same name but with another key
+/// says little.
 fn telling(error: &CertificateError) -> u8 {
     match error {
         CertificateError::UnknownIssuer => 0,

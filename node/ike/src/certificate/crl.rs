@@ -27,7 +27,8 @@ const SCOPE: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.29.28");
 #[derive(Debug)]
 pub struct Crl {
     der: Vec<u8>,
-    /// Where the revoked serial numbers are in `der`, without leading zeros, sorted by their bytes.
+    /// Positions of the revoked serial numbers in `der`, without leading zeros, sorted by their
+    /// bytes.
     serials: Vec<Range<usize>>,
     /// DER of its issuer.
     pub(super) issuer: Vec<u8>,

@@ -53,7 +53,7 @@ pub const MAX_RAW_KEY: usize = 4096;
 /// Maximum number of URIs used from one certificate, per purpose.
 const MAX_URIS: usize = 4;
 
-/// Why a certificate is not accepted.
+/// The reason why a certificate is not accepted.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CertificateError {
     /// The peer sent none, and none is configured for it.
@@ -149,7 +149,7 @@ pub enum CertificateError {
 }
 
 impl CertificateError {
-    /// What is not accepted, for messages.
+    /// Returns the kind of credential that is not accepted, for messages.
     pub(crate) fn subject(&self) -> &'static str {
         match self {
             Self::Dns(_) => "key",

@@ -41,7 +41,7 @@ impl RevocationData<'_> {
     }
 }
 
-/// Why a CRL does not tell a certificate's current status, if it does not.
+/// Returns the reason why a CRL does not tell a certificate's current status, if it does not.
 fn flaw(crl: &Crl, of: &Certificate, issuer: &Certificate, now: UnixMillis) -> Option<String> {
     if !crl.is_signed_by(&issuer.spki) {
         return Some("is signed by another key".to_owned());

@@ -8,7 +8,7 @@ use crate::policy::{Authority, Policy, RemoteAuth, RevocationPolicy};
 use evergate_model::UnixMillis;
 use serde::{Deserialize, Serialize};
 
-/// What is kept of a peer's certificates, over all authentication rounds.
+/// The data kept from a peer's certificates, over all authentication rounds.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PeerCertificates {
     /// The calendar time at which the first of them expires.
@@ -39,7 +39,7 @@ pub struct Revalidation {
 /// A [`Revalidation`] that lacks only the revocation data.
 #[derive(Debug, Default)]
 pub struct RevocationCheck {
-    /// Where to get the data.
+    /// The sources of the revocation data.
     pub sources: RevocationSources,
     paths: Vec<(VerifiedIdentity, RevocationPolicy)>,
 }

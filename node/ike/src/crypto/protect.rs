@@ -15,7 +15,7 @@ const NEXT_PAYLOAD: usize = 16;
 /// Offset of the Length field in the IKE header.
 const LENGTH: usize = 24;
 
-/// Why a protected message could not be opened.
+/// The reason why a protected message could not be opened.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum IkeOpenError {
     /// The message was sealed with another key or modified in transit. Never answered.

@@ -21,7 +21,7 @@ pub struct Authentication {
     pub more_local: Vec<LocalRound>,
     /// The peer's additional authentication rounds.
     pub more_remote: Vec<RemoteRound>,
-    /// When our certificate is sent.
+    /// The condition for sending our certificate.
     pub send_cert: SendCert,
     /// Whether to send a CERTREQ listing the trusted CAs.
     pub send_certreq: bool,
@@ -140,7 +140,7 @@ pub enum RemoteAuth {
         /// The public keys that are accepted without a certificate (RFC 7670), as
         /// SubjectPublicKeyInfo in DER.
         raw_keys: Vec<Vec<u8>>,
-        /// Where the peer's keys are looked up (RFC 4025). If set, nothing else is accepted.
+        /// The DNS source of the peer's keys (RFC 4025). If set, nothing else is accepted.
         #[serde(default)]
         ipseckey: Option<Box<DnsKeySource>>,
         /// The revocation policy.
@@ -162,17 +162,17 @@ pub enum RevocationPolicy {
     Relaxed,
 }
 
-/// When our certificate is sent.
+/// The condition for sending our certificate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SendCert {
     /// Always.
     Always,
-    /// When the peer sent a CERTREQ.
+    /// Send it if the peer sent a CERTREQ.
     IfAsked,
     /// Never: the peer has it.
     Never,
-    /// When the peer sent a CERTREQ, and as responder also when it did not. Android never asks, and
-    /// Apple's clients only if their profile names the issuer.
+    /// Send it if the peer sent a CERTREQ, and as responder also if it did not. Android never asks,
+    /// and Apple's clients only if their profile names the issuer.
     #[default]
     Auto,
 }
@@ -294,7 +294,7 @@ impl RemoteAuth {
         matches!(self, Self::Pubkey { raw_keys, .. } if !raw_keys.is_empty())
     }
 
-    /// Where the peer's keys are looked up, if they come from DNS (RFC 4025).
+    /// Returns the source of the peer's keys, if they come from DNS (RFC 4025).
     pub fn dns_key_source(&self) -> Option<&DnsKeySource> {
         match self {
             Self::Pubkey { ipseckey, .. } => ipseckey.as_deref(),

@@ -25,7 +25,7 @@ pub struct LocalEap {
 /// The peer's authentication by EAP, which is always its last round.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RemoteEap {
-    /// Who checks the peer's credentials.
+    /// The server that checks the peer's credentials.
     pub server: EapServer,
     /// The accepted users, by their proven identities.
     pub id: IdPattern,

@@ -169,7 +169,7 @@ impl Policy {
     }
 }
 
-/// What decides a lease besides the peer's identity and its pools.
+/// The inputs that decide a lease besides the peer's identity and its pools.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaseTerms {
     /// The addresses that a RADIUS server has assigned. They yield to anybody's fixed address.
@@ -178,7 +178,7 @@ pub struct LeaseTerms {
     pub fixed: Vec<IpAddr>,
     /// The addresses within pools that members have, as far as the asking one knows.
     pub excluded: Vec<IpAddr>,
-    /// Which of a user's devices asks ([`Login::device`]).
+    /// The user's requesting device ([`Login::device`]).
     pub device: Option<Identity>,
     /// Whether an SA that displaces others displaces those of the user's other devices, too.
     pub across_devices: bool,

@@ -23,7 +23,7 @@ pub struct RadiusGroup {
     pub timeout: Duration,
     /// Transmissions to one server before the next is asked.
     pub tries: u32,
-    /// How long a silent server is asked last.
+    /// The time during which a silent server is asked last.
     pub dead_time: Duration,
     /// Whether the servers answer Status-Server (RFC 5997).
     pub status_server: bool,
@@ -39,7 +39,7 @@ pub struct RadiusGroup {
     pub dae: Option<DynamicAuthorization>,
 }
 
-/// Who may send Disconnect and CoA requests (RFC 5176), and where to.
+/// The permitted senders of Disconnect and CoA requests (RFC 5176), and where they send them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DynamicAuthorization {
     /// The UDP port on every member.

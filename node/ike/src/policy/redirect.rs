@@ -1,4 +1,4 @@
-//! Where a connection's peers are redirected to (RFC 5685).
+//! Redirect targets for a connection's peers (RFC 5685).
 
 use super::{Connection, Policy};
 use crate::wire::GatewayIdentity;
@@ -10,7 +10,7 @@ use std::net::IpAddr;
 /// Maximum number of connections whose copies are looked for on behalf of a stranger.
 const MAX_COMPARED: usize = 8;
 
-/// Where the new peers of a connection belong.
+/// The policy that assigns a connection's new peers to a gateway.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RedirectPolicy {
     /// On the gateway that they connect to.

@@ -30,9 +30,9 @@ pub struct ChildRecord {
     pub remote_ts: Vec<TrafficSelector>,
     /// Creation time.
     pub created: UnixMillis,
-    /// When to rekey it, if ever.
+    /// Rekey time, if any.
     pub rekey_at: Option<UnixMillis>,
-    /// When to delete it, if ever.
+    /// Deletion time, if any.
     pub expires_at: Option<UnixMillis>,
     /// Whether we initiated the exchange that made it.
     pub initiated: bool,

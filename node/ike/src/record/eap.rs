@@ -13,7 +13,7 @@ pub struct LoginProgress {
     pub id_i: Identification,
     /// Our identity, which ours covers.
     pub local_id: Identity,
-    /// What we wait for.
+    /// The stage of the login: the input that we wait for.
     pub stage: LoginStage,
 }
 
@@ -49,7 +49,7 @@ pub struct Relayed {
     pub group: String,
     /// The name that the peer claims.
     pub name: String,
-    /// What the relay needs to go on, opaque here.
+    /// The state that the relay needs to go on, opaque here.
     pub state: Vec<u8>,
     /// The identifier and type of the last request.
     pub request: (u8, EapType),

@@ -24,7 +24,7 @@ pub struct Established {
     pub login: Option<Box<Login>>,
     /// Whether the peer sent INITIAL_CONTACT when it authenticated (RFC 7296 §2.4).
     pub initial_contact: bool,
-    /// When both ends were authenticated; an IKE rekey does not change it.
+    /// The time when both ends were authenticated; an IKE rekey does not change it.
     pub authenticated: UnixMillis,
     /// Whether that authentication had downgrade prevention.
     pub full_transcript: bool,
@@ -37,11 +37,11 @@ pub struct Established {
     /// Our new IKE SA that will replace this one once authenticated. The reverse link is
     /// [`Record::succeeds`].
     pub successor: Option<SaId>,
-    /// When to rekey it, if ever.
+    /// Rekey time, if any.
     pub rekey_at: Option<UnixMillis>,
-    /// When the peer will have earned all IKE rekeys that it has made; limits their rate.
+    /// The time when the peer will have earned all IKE rekeys that it has made; limits their rate.
     pub rekeys_paid_at: UnixMillis,
-    /// When to delete it, if ever.
+    /// Deletion time, if any.
     pub expires_at: Option<UnixMillis>,
     /// Virtual addresses assigned to the peer from our pools.
     pub peer_vips: Vec<IpAddr>,
@@ -71,7 +71,7 @@ pub struct Established {
     pub collision: Option<Box<CollidingRekey>>,
     /// The IKE SA that replaced this one, which then only awaits deletion.
     pub replaced_by: Option<SaId>,
-    /// When it was set up from a ticket (RFC 5723), if it was. Unchanged by rekeys.
+    /// The time when it was set up from a ticket (RFC 5723), if it was. Unchanged by rekeys.
     pub resumed: Option<UnixMillis>,
     /// Its own ticket, if it has or may get one.
     pub resumption: Option<Box<Resumable>>,

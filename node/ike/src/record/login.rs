@@ -1,4 +1,4 @@
-//! What EAP has proved of a peer, and what the peer was granted for it.
+//! A peer's identity as proved by EAP, and the authorization granted for it.
 
 use crate::{identity::Identity, policy::User};
 use evergate_model::Secret;
@@ -20,7 +20,7 @@ pub struct Login {
     pub account: Option<Secret>,
     /// Identifies the session in RADIUS, whichever member serves it: our SPI of its first IKE SA.
     pub session: u64,
-    /// What the user was granted.
+    /// The user's authorization.
     pub grant: Grant,
 }
 
@@ -36,7 +36,7 @@ impl Login {
     }
 }
 
-/// What a user is entitled to, from the user's entry or from an Access-Accept (RFC 2865 §4.2).
+/// A user's authorization, from the user's entry or from an Access-Accept (RFC 2865 §4.2).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Grant {
     /// The user's groups (Filter-Id).
@@ -49,9 +49,9 @@ pub struct Grant {
     pub dns: Vec<IpAddr>,
     /// Opaque values that accounting returns to the server (Class).
     pub class: Vec<Vec<u8>>,
-    /// How long after authentication the session ends (Session-Timeout).
+    /// The time from authentication until the session ends (Session-Timeout).
     pub session_timeout: Option<Duration>,
-    /// How long the session may be without traffic (Idle-Timeout).
+    /// The time that the session may be without traffic (Idle-Timeout).
     pub idle_timeout: Option<Duration>,
     /// The time between interim accounting updates (Acct-Interim-Interval, RFC 2869 §5.16).
     pub interim_interval: Option<Duration>,

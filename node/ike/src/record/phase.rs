@@ -34,7 +34,7 @@ impl Phase {
     }
 }
 
-/// Why an IKE SA ended.
+/// The reason why an IKE SA ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CloseReason {
     /// The peer deleted it.
@@ -71,9 +71,9 @@ impl CloseReason {
 pub struct Tombstone {
     /// Suite and keys, kept to verify retransmitted requests before answering them.
     pub protection: Option<(IkeSuite, IkeKeys)>,
-    /// Why it ended.
+    /// The reason why it ended.
     pub reason: CloseReason,
-    /// When to forget it.
+    /// The time when it is discarded.
     pub expires_at: UnixMillis,
 }
 

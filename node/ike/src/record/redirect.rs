@@ -1,4 +1,4 @@
-//! What an IKE SA remembers of redirects (RFC 5685).
+//! The redirect state of an IKE SA (RFC 5685).
 
 use crate::wire::GatewayIdentity;
 use evergate_model::UnixMillis;
@@ -8,7 +8,7 @@ use std::net::IpAddr;
 /// The redirects of an IKE SA. A rekey keeps them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RedirectState {
-    /// What the original initiator announced.
+    /// The redirect support that the original initiator announced.
     pub support: RedirectSupport,
     /// The latest redirect away from this SA.
     pub stage: Option<Box<RedirectStage>>,
@@ -16,7 +16,7 @@ pub struct RedirectState {
     pub trail: Option<Box<RedirectTrail>>,
 }
 
-/// What a client says about redirects in its first message (RFC 5685 §3).
+/// The redirect support that a client announces in its first message (RFC 5685 §3).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum RedirectSupport {
     /// Nothing, so it must not be redirected.
@@ -37,7 +37,7 @@ pub enum RedirectStage {
     Sent {
         /// The other gateway.
         to: GatewayIdentity,
-        /// When we asked or, once it has answered, when it did.
+        /// The time of our request or, once the peer has answered, of its answer.
         at: UnixMillis,
     },
     /// As client: we acknowledged a redirect, and have yet to start the new IKE SA.
@@ -68,7 +68,7 @@ impl RedirectState {
         self.stage.as_deref() == Some(&RedirectStage::Following)
     }
 
-    /// Where and when we last asked the established peer to go.
+    /// Returns the target and time of our last redirect of the established peer.
     pub fn sent(&self) -> Option<(&GatewayIdentity, UnixMillis)> {
         match self.stage.as_deref()? {
             RedirectStage::Sent { to, at } => Some((to, *at)),

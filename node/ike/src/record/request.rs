@@ -95,7 +95,7 @@ pub struct FollowUp {
     pub goal: AgreedSa,
     /// The secrets of the completed key exchanges, in order; never empty.
     pub secrets: Vec<Secret>,
-    /// When a responder forgets it.
+    /// The time when a responder discards it.
     pub expires_at: UnixMillis,
 }
 

@@ -9,13 +9,13 @@ use std::net::IpAddr;
 /// The resumption state of an established IKE SA that has or may get a ticket.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Resumable {
-    /// What its authentication depends on.
+    /// The basis of its authentication.
     pub basis: AuthBasis,
     /// Its ticket.
     pub ticket: TicketState,
 }
 
-/// What a full authentication depended on. Rekeys and resumptions pass it on unchanged.
+/// The inputs that a full authentication depended on. Rekeys and resumptions pass it on unchanged.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuthBasis {
     /// A digest of the connection, its secrets and its CAs.
@@ -31,20 +31,20 @@ pub enum TicketState {
     Missing,
     /// We are the gateway, and have issued one.
     Issued {
-        /// When it expires.
+        /// Expiry time.
         expires_at: UnixMillis,
     },
     /// We are the client, and hold one.
     Held {
         /// The ticket.
         ticket: Box<HeldTicket>,
-        /// When to ask for the next one, if ever.
+        /// The time to ask for the next one, if ever.
         renew_at: Option<UnixMillis>,
     },
 }
 
-/// What both ends need to resume an IKE SA (RFC 5723 §5). The gateway seals it into the ticket; the
-/// client stores it beside the ticket.
+/// The state that both ends need to resume an IKE SA (RFC 5723 §5). The gateway seals it into the
+/// ticket; the client stores it beside the ticket.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SavedSession {
     /// The IKE SA, which also identifies the ticket.
@@ -65,13 +65,13 @@ pub struct SavedSession {
     pub authenticated: UnixMillis,
     /// Whether AUTH covers both first messages, which is not negotiated again.
     pub full_transcript: bool,
-    /// What that authentication depended on.
+    /// The basis of that authentication.
     pub basis: AuthBasis,
     /// The client's virtual addresses.
     pub addresses: Vec<IpAddr>,
     /// The peer's address, unless a NAT was detected.
     pub direct_peer: Option<IpAddr>,
-    /// When the ticket expires.
+    /// Expiry time of the ticket.
     pub expires_at: UnixMillis,
 }
 
@@ -91,7 +91,7 @@ impl Established {
         resumable.filter(|_| self.replaced_by.is_none())
     }
 
-    /// When its ticket expires, if it has one.
+    /// Returns the expiry time of its ticket, if it has one.
     pub fn ticket_expires_at(&self) -> Option<UnixMillis> {
         match &self.resumable()?.ticket {
             TicketState::Missing => None,

@@ -22,7 +22,7 @@ pub struct InitSent {
     /// Address pairs that got no response. Retried over TCP if the connection allows it (RFC
     /// 9329 §5.1).
     pub silent: Vec<(IpAddr, IpAddr)>,
-    /// What the keys will derive from.
+    /// The input to key derivation.
     pub opening: Opening,
     /// Whether the connection's ticket outlasts this attempt, because only silence has met it.
     pub keeps_ticket: bool,
@@ -142,7 +142,7 @@ pub struct HalfOpen {
     pub negotiated: Negotiated,
     /// Authentication progress of both ends.
     pub rounds: AuthRounds,
-    /// When to forget it.
+    /// The time when it is discarded.
     pub expires_at: UnixMillis,
 }
 

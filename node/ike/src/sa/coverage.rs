@@ -139,7 +139,8 @@ fn untouched<'a>(
         .take(MAX_MISSING)
 }
 
-/// What was asked for on behalf of the children that had missing pairs. A successor starts afresh.
+/// The selector pairs requested on behalf of the children that had missing pairs. A successor
+/// starts afresh.
 #[derive(Debug, Default)]
 pub(super) struct Coverage(Vec<ChildCoverage>);
 

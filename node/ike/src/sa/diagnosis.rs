@@ -27,7 +27,7 @@ use x509_cert::der::DateTime;
 /// Maximum number of items listed. A policy can have thousands of connections.
 const MAX_LISTED: usize = 8;
 
-/// What the two ends could not agree on.
+/// The parameters that the two ends could not agree on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Mismatch {
     /// The offer of an IKE_SA_INIT request. Anyone can send these at any rate, so it is described
@@ -35,9 +35,9 @@ pub enum Mismatch {
     FirstOffer(Vec<wire::Proposal>),
     /// Both sides, in the words of the configuration.
     Described {
-        /// What the peer offered or answered.
+        /// The peer's offer or answer.
         theirs: String,
-        /// What we would have taken.
+        /// The values that we would have accepted.
         ours: String,
         /// Whether two proposals agree in all but their key exchange.
         only_key_exchange: bool,
@@ -204,16 +204,16 @@ failure_reasons! {
     Other = "other",
 }
 
-/// What an operator needs besides the message of a [`Failure`].
+/// Details that an operator needs besides the message of a [`Failure`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Diagnosis {
-    /// What the peer offered or presented, where that is known and not in the message.
+    /// The values that the peer offered or presented, where that is known and not in the message.
     pub theirs: Option<String>,
-    /// What we offered or would have taken.
+    /// The values that we offered or would have accepted.
     pub ours: Option<String>,
-    /// Which part of the two differs, where that is easy to overlook.
+    /// The part of the two that differs, where that is easy to overlook.
     pub differs: Option<&'static str>,
-    /// What to check or change.
+    /// Advice on what to check or change.
     pub advice: Option<&'static str>,
 }
 

@@ -107,7 +107,7 @@ struct InitRequest<'a> {
     ends: Endpoints,
 }
 
-/// What the initiator offers to derive keys from.
+/// The initiator's offered input to key derivation.
 #[derive(Clone, Copy)]
 enum InitOffer<'a> {
     KeyExchange(&'a [wire::Proposal], &'a KeyExchange),

@@ -303,7 +303,7 @@ pub enum Effect {
     /// far. Unlike other effects, this comes *before* the commit: a successor would repeat the
     /// committed response without skipping anything.
     SkipSequenceNumbers {
-        /// How many to skip, at least.
+        /// The minimum number to skip.
         delta: u64,
     },
     /// The peer sends only above this edge now. Refuse the rest, once packets in flight are in.
@@ -364,9 +364,9 @@ pub enum Question {
     },
     /// Whether this IKE SA exists and is not closed; answered by [`Input::Exists`].
     Exists(SaId),
-    /// Where a verified peer of this connection belongs; answered by [`Input::Placed`].
+    /// Choose the gateway for a verified peer of this connection; answered by [`Input::Placed`].
     Place(String),
-    /// How to reach the gateway that a redirect names; answered by [`Input::Located`].
+    /// Locate the gateway that a redirect names; answered by [`Input::Located`].
     Locate {
         /// Our connection.
         connection: String,
@@ -442,7 +442,7 @@ pub enum IkeEvent {
     AskedToReauthenticate,
     /// The peer, a cluster that has failed over, asked us to skip ESP sequence numbers.
     AskedToSkip {
-        /// How many.
+        /// The number to skip.
         delta: u64,
     },
     /// We redirected the peer.
@@ -477,7 +477,7 @@ pub enum IkeEvent {
         from: IpAddr,
         /// The next address.
         to: IpAddr,
-        /// Why it failed.
+        /// The cause of the failure.
         why: Failure,
     },
     /// The peer does not respond over UDP, so a new IKE SA is set up over TCP (RFC 9329 §5.1).
@@ -494,7 +494,7 @@ pub enum IkeEvent {
     NotResumed {
         /// The new IKE SA.
         by: SaId,
-        /// Why it failed.
+        /// The cause of the failure.
         why: Failure,
     },
     /// We switched to new addresses.

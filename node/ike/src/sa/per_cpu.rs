@@ -35,7 +35,7 @@ const INITIATOR_FIRST: Duration = Duration::from_secs(2);
 /// The local and remote selectors of a group.
 type Sides<'a> = (&'a [TrafficSelector], &'a [TrafficSelector]);
 
-/// What the serving process knows about per-CPU Child SAs.
+/// The serving process's state for per-CPU Child SAs.
 #[derive(Debug, Default)]
 pub(super) struct PerCpuState {
     /// The number of CPUs that can send on an SA of their own.

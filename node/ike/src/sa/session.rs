@@ -151,7 +151,7 @@ pub(super) struct Pacing {
     pub(super) poll_at: UnixMillis,
     /// Earliest time to act on another INVALID_SPI.
     pub(super) next_hint: UnixMillis,
-    /// When to send a NAT keepalive.
+    /// Time of the next NAT keepalive.
     pub(super) keepalive_at: Option<UnixMillis>,
 }
 
@@ -208,7 +208,7 @@ pub(super) struct SetupState {
 pub(super) struct RetransmitState {
     /// Number of transmissions by this process.
     pub(super) sent: u32,
-    /// When to send it again.
+    /// Time of the next retransmission.
     pub(super) at: UnixMillis,
 }
 
@@ -414,7 +414,7 @@ impl IkeSa {
         self.session.setup.has_other_sa = true;
     }
 
-    /// When to call [`IkeSa::step`] with [`Input::Timeout`], and what for.
+    /// Returns the time to call [`IkeSa::step`] with [`Input::Timeout`], and the timer due then.
     pub fn next_timeout(&self, policy: &crate::policy::Policy) -> Option<(UnixMillis, Timer)> {
         super::agenda::next_timeout(&self.record, &self.session, policy)
     }

@@ -1,4 +1,4 @@
-//! What an operator needs to know when a Windows client fails.
+//! Advice for operators on failures of Windows clients.
 
 use super::{Failure, Mismatch};
 use crate::wire::{Notify, NotifyType, Payload, TransformType};
@@ -27,7 +27,7 @@ pub(super) fn reported(payloads: &[Payload]) -> Option<Failure> {
     })
 }
 
-/// What to do about a failure that is typical of Windows.
+/// Returns advice for a failure that is typical of Windows.
 pub(super) fn advice(failure: &Failure) -> Option<&'static str> {
     Some(match failure {
         Failure::NoIkeProposal(mismatch) if has_only_modp_1024(mismatch) => {

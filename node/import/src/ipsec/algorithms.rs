@@ -3,7 +3,7 @@
 use super::connection::Conn;
 use crate::{translate::is_key_exchange, tree::Setting, values};
 
-/// What Libreswan 5 uses for the parts that a proposal omits.
+/// Libreswan 5's defaults for the parts that a proposal omits.
 const CIPHERS: &str = "aes_gcm+chacha20_poly1305,aes";
 const HASHES: &str = "sha2_512+sha2_256";
 const GROUPS: &str = "dh19+dh20+dh21+dh31+dh16+dh15+dh14+dh18";

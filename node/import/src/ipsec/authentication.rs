@@ -1,4 +1,4 @@
-//! How the ends of a `conn` authenticate, as rounds.
+//! Authentication of the ends of a `conn`, as rounds.
 
 use super::{
     connection::{Conn, Context},

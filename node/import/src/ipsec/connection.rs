@@ -55,7 +55,7 @@ const OF_CHILD: &[(&str, &str)] = &[
     ("mark-out", "mark_out"),
 ];
 
-/// What all connections of a file share.
+/// Context shared by all connections of a file.
 pub(super) struct Context<'a> {
     /// `unique` and `revocation`.
     pub(super) defaults: Section,

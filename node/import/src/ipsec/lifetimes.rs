@@ -7,7 +7,7 @@ const HOUR: u64 = 3600;
 /// The default margin of both programs, in seconds.
 const MARGIN: u64 = 9 * 60;
 
-/// When an SA is replaced, in seconds, bytes or packets.
+/// The thresholds at which an SA is replaced, in seconds, bytes or packets.
 struct Schedule {
     life: u64,
     rekey: u64,

@@ -53,7 +53,7 @@ const UNSUPPORTED: &[Unsupported] = &[
 /// A translated connection.
 pub(super) struct Connection {
     pub(super) table: Table,
-    /// How few peers it matches: by identity, by their address, and by ours.
+    /// The specificity of its peer match: by identity, by their address, and by ours.
     pub(super) specificity: [usize; 3],
     /// The identities that we may have in it.
     pub(super) identities: Vec<Identity>,

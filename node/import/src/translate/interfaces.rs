@@ -19,7 +19,7 @@ pub(crate) const DEVICE_IS_ROUTED: &str = "= routed";
 const IDS: [&str; 2] = ["if_id_in", "if_id_out"];
 const MARKS: [&str; 2] = ["mark_in", "mark_out"];
 
-/// What the children of one interface say about it.
+/// The settings of one interface, collected from its children.
 struct Interface {
     named_by: Setting,
     addresses: BTreeSet<String>,

@@ -15,7 +15,7 @@ use std::{cmp::Reverse, path::Path};
 /// The name of the plugin's section, of its method, and of the group that it becomes.
 pub(super) const PLUGIN: &str = "eap-radius";
 
-/// What all servers of a group have in common, with the defaults of the source.
+/// The settings shared by all servers of a group, with the defaults of the source.
 const SHARED: [(&str, &str); 4] = [
     ("secret", ""),
     ("auth_port", "1812"),

@@ -22,7 +22,7 @@ use tracing::{debug, info};
 /// The annotation with the epoch in which the listed pod took the gateway.
 const EPOCH: &str = "evergate.io/epoch";
 
-/// Why an endpoint was not replaced.
+/// The reason why an endpoint was not replaced.
 #[derive(Debug, thiserror::Error)]
 enum ClaimError {
     #[error(transparent)]

@@ -46,7 +46,7 @@ pub(crate) struct MemberSetup {
     volume: PathBuf,
 }
 
-/// How a member starts.
+/// The way in which a member starts.
 #[derive(Debug, PartialEq, Eq)]
 enum Start<'a> {
     /// It forms the cluster with the other founders, or finds that they have done so.

@@ -22,7 +22,7 @@ pub(super) struct Roster {
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Invitation {
     pub(super) token: String,
-    /// When it was issued, in seconds since the Unix epoch.
+    /// Issue time, in seconds since the Unix epoch.
     pub(super) issued: i64,
 }
 

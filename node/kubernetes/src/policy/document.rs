@@ -17,7 +17,7 @@ use toml::Value;
 /// The kernel's main routing table.
 const MAIN_TABLE: u32 = 254;
 
-/// What one source would contribute.
+/// The candidate contribution of one source.
 pub(super) struct Offer {
     /// Its versions, newest first.
     pub(super) versions: Vec<Result<Fragment, FragmentError>>,
@@ -25,7 +25,7 @@ pub(super) struct Offer {
     pub(super) essential: bool,
 }
 
-/// What a document is validated against.
+/// The environment that a document is validated against.
 pub(super) struct Surroundings<'a> {
     /// The directory that the paths of its files start from.
     pub(super) directory: &'a Path,
@@ -35,7 +35,7 @@ pub(super) struct Surroundings<'a> {
     pub(super) api_addresses: &'a [IpAddr],
 }
 
-/// Why a source's newest version is not in force.
+/// The reason why a source's newest version is not in force.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Rejection {
     pub(super) reason: String,
@@ -61,7 +61,7 @@ pub(super) struct Blocked {
     pub(super) reason: String,
 }
 
-/// Where an entry is in the document.
+/// The location of an entry in the document.
 struct Place {
     line: usize,
     source: usize,

@@ -63,7 +63,7 @@ impl fmt::Display for SecretFile {
     }
 }
 
-/// Why an object yields no fragment.
+/// The reason why an object yields no fragment.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum FragmentError {
     #[error("line {line}: {message}")]

@@ -69,15 +69,15 @@ struct Decision {
     policy: Option<Policy>,
 }
 
-/// What a controller knows while its member leads.
+/// A controller's state while its member leads.
 #[derive(Default)]
 struct Term {
     sources: Vec<Source>,
     secrets: Secrets,
-    /// When the sources must be read again; `None` for at once.
+    /// The time when the sources must be read again; `None` for at once.
     read_due: Option<Instant>,
     decision: Option<Decision>,
-    /// When the SAs must be listed again; `None` for at once.
+    /// The time when the SAs must be listed again; `None` for at once.
     survey_due: Option<Instant>,
     tunnels: Tunnels,
     /// Whether SAs of deleted objects may be left.

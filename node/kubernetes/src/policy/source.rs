@@ -18,7 +18,7 @@ use kube::{
 use serde::{Serialize, de::DeserializeOwned};
 use std::cmp::Reverse;
 
-/// What a source is.
+/// The kind of a source.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
     /// This key of a ConfigMap.
@@ -35,7 +35,7 @@ pub(super) struct Source {
     /// The object, in the version that was read.
     pub(super) object: ObjectReference,
     pub(super) offer: Offer,
-    /// What only custom resources have.
+    /// State that only custom resources have.
     pub(super) resource: Option<ResourceState>,
 }
 

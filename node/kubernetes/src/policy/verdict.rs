@@ -1,11 +1,11 @@
-//! What a round has made of each source.
+//! The outcome of a round for each source.
 
 use super::{
     document::{Blocked, Merged, Rejection},
     source::Source,
 };
 
-/// What became of a source's present contents.
+/// The outcome for a source's present contents.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
     /// They are in force, with these warnings.

@@ -20,7 +20,8 @@ use std::{
     time::Duration,
 };
 
-/// How long a reading of the state is used, so that a flood of requests does not hold up the log.
+/// The time for which a reading of the state is used, so that a flood of requests does not hold up
+/// the log.
 const FRESH: Duration = Duration::from_millis(10);
 
 /// Chooses among the gateways of this cluster.

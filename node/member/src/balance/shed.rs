@@ -24,7 +24,7 @@ use tracing::info;
 /// No peer is moved this soon after a redirect: the loop detection period of RFC 5685 §7.
 const REST: Duration = Duration::from_secs(300);
 
-/// How long a member is overloaded before it acts. Gateways have been placed by then.
+/// The time for which a member is overloaded before it acts. Gateways have been placed by then.
 const SUSTAINED: Duration = Duration::from_secs(5);
 
 /// Interval between looks at the load, and between batches of redirects.

@@ -1,4 +1,4 @@
-//! Which gateways are candidates.
+//! Tests of the selection of candidate gateways.
 
 use super::*;
 use evergate_ike::policy::GatewayConfig;

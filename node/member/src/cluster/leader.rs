@@ -61,7 +61,7 @@ pub(super) struct LeaderState {
     assigning: BTreeSet<GatewayId>,
     /// Processes that announced their shutdown.
     leaving: BTreeSet<Owner>,
-    /// What each process last said about its links.
+    /// Each process's last report on its links.
     fitness: BTreeMap<Owner, Fitness>,
     /// Whether gateways were placed while members differed in fitness. They are balanced again once
     /// that is over.
@@ -74,9 +74,9 @@ pub(super) struct LeaderState {
     changed: BootTime,
     /// Whether placement was stable at the last check.
     calm: bool,
-    /// When this member began to lead, and when a leader last answered it before.
+    /// The times when this member began to lead, and when a leader last answered it before.
     elected: (Instant, Option<std::time::Instant>),
-    /// When the lease of each gateway was last renewed in this term.
+    /// Time of each gateway's last lease renewal in this term.
     renewed: BTreeMap<GatewayId, Instant>,
 }
 

@@ -92,7 +92,7 @@ pub struct Coordinator {
     holder: Mutex<Holder>,
     /// For renewing and granting leases, which must not wait for the lock of the state.
     owners: Owners,
-    /// How late renewals have been.
+    /// The observed delays of renewals.
     delays: Mutex<Delays>,
     /// Whether the threads that keep leases run before others.
     pub realtime: Realtime,

@@ -24,7 +24,7 @@ impl Realtime {
         }
     }
 
-    /// What the system has refused, and how to allow it.
+    /// Returns the requests that the system has refused, and how to allow them.
     pub fn refusals(&self) -> Vec<String> {
         self.refused().iter().cloned().collect()
     }

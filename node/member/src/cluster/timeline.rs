@@ -1,4 +1,4 @@
-//! Where the time goes when a virtual gateway changes its owner.
+//! Timeline of a virtual gateway's change of owner.
 //!
 //! Each member times the phases that it performs. Their spans form one trace, because all members
 //! name it by generation, gateway and new epoch. Its root comes from the member that ended the old
@@ -135,7 +135,7 @@ pub(super) struct Assignment {
     /// The silent owner, if there is one, and when its lease was last renewed, as far as known.
     pub(super) from: Option<(String, Instant)>,
     pub(super) to: String,
-    /// When this member began to lead.
+    /// The time when this member began to lead.
     pub(super) elected: Instant,
     pub(super) proposed: Instant,
 }

@@ -46,7 +46,7 @@ pub(super) struct Inform<'a> {
     requested: &'a [u8],
 }
 
-/// What a client is told.
+/// The parameters sent to a client.
 #[derive(Debug)]
 pub(super) struct Parameters {
     /// The address that the answer comes from.

@@ -60,7 +60,8 @@ fn answer(gateways: &Gateways, packet: &[u8]) -> Option<(Ipv4Addr, Vec<u8>)> {
     Some((inform.client, inform.acknowledge(&parameters)))
 }
 
-/// What a peer is told, if its pool has `dhcp_inform`. `own` are this host's addresses.
+/// Returns the parameters for a peer, if its pool has `dhcp_inform`. `own` are this host's
+/// addresses.
 fn parameters(
     policy: &Policy,
     record: &Record,

@@ -1,5 +1,5 @@
-//! What a member says on behalf of peers with addresses from pools, and to them: proxy ARP and
-//! neighbour discovery on its links, and answers to DHCPINFORM in their tunnels.
+//! Messages that a member sends on behalf of peers with addresses from pools, and to them: proxy
+//! ARP and neighbour discovery on its links, and answers to DHCPINFORM in their tunnels.
 
 mod dhcp;
 mod inform;

@@ -32,7 +32,7 @@ use tracing::{error, info, warn};
 /// Requests that are served at once on one port. Further ones wait in its socket.
 const MAX_SERVED: usize = 64;
 
-/// What became of a request.
+/// The outcome of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DaeResult {
     /// It was carried out.
@@ -43,7 +43,7 @@ pub enum DaeResult {
     Ignored,
 }
 
-/// What the listeners have to tell.
+/// The status of the listeners.
 #[derive(Default)]
 pub(super) struct DaeStatus {
     counts: [AtomicU64; 3],
@@ -58,13 +58,13 @@ impl DaeStatus {
 }
 
 impl Radius {
-    /// How many Disconnect and CoA requests have had this result here.
+    /// Returns the number of Disconnect and CoA requests that have had this result here.
     pub fn dae_requests(&self, result: DaeResult) -> u64 {
         self.dae.counts[result as usize].load(Ordering::Relaxed)
     }
 }
 
-/// Why a datagram gets no answer.
+/// The reason why a datagram gets no answer.
 #[derive(Debug, thiserror::Error)]
 enum Ignored {
     #[error(transparent)]
@@ -242,8 +242,9 @@ fn is_current(packet: &Packet, dae: &DynamicAuthorization) -> bool {
     }
 }
 
-/// What a request is remembered by. With a timestamp its content is unique, wherever it comes from.
-/// Without one, a new request for the same thing may differ in nothing but its source port.
+/// Returns the key by which a request is remembered. With a timestamp its content is unique,
+/// wherever it comes from. Without one, a new request for the same thing may differ in nothing but
+/// its source port.
 fn id(packet: &Packet, from: SocketAddr) -> [u8; 16] {
     let mut hash = Context::new(&SHA256);
     hash.update(packet.authenticator());

@@ -1,4 +1,4 @@
-//! What an Access-Accept grants.
+//! The authorization granted by an Access-Accept.
 
 use evergate_ike::record::Grant;
 use evergate_radius::{Attribute, Attributes, Microsoft};

@@ -123,7 +123,8 @@ impl Radius {
         }
     }
 
-    /// What this process knows of each server that the policy uses, with the name of its group.
+    /// Returns this process's status of each server that the policy uses, with the name of its
+    /// group.
     pub fn servers(&self, policy: &Policy) -> Vec<(String, ServerStatus)> {
         let mut all = Vec::new();
         for group in self.groups(policy) {

@@ -21,7 +21,8 @@ const EAP_MTU: u32 = 1100;
 /// sees, while the one that we see is anybody's choice.
 const TUNNELLED: [u8; 4] = [25, 21, 43, 55];
 
-/// What the next request needs of the last Access-Challenge. It is kept in the IKE SA's record.
+/// State from the last Access-Challenge, needed for the next request. It is kept in the IKE SA's
+/// record.
 #[derive(Serialize, Deserialize)]
 struct Conversation {
     host: String,
@@ -32,7 +33,7 @@ struct Conversation {
     incarnation: u128,
 }
 
-/// Why an Access-Accept is not honoured.
+/// The reason why an Access-Accept is not honoured.
 #[derive(Debug, thiserror::Error)]
 enum BadAccept {
     #[error(transparent)]

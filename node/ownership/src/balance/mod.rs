@@ -114,8 +114,8 @@ impl Balancer {
         all.any(|g| g.id == gateway && g.is_open)
     }
 
-    /// Where a new peer at `here` should go; `None` if it should stay. `request` is a hash that a
-    /// retransmission shares.
+    /// Returns the gateway that a new peer at `here` should go to; `None` if it should stay.
+    /// `request` is a hash that a retransmission shares.
     pub fn place(
         &mut self,
         here: GatewayId,
@@ -162,8 +162,8 @@ impl Balancer {
         both.is_some_and(|(own, best)| own.share(0.0) > best.share(1.0) * OVERLOADED)
     }
 
-    /// Where an established peer should move once `leaving` others have left its member; `None` if
-    /// that member then has no clear excess, both of peers and of load.
+    /// Returns the gateway that an established peer should move to once `leaving` others have left
+    /// its member; `None` if that member then has no clear excess, both of peers and of load.
     pub fn shed(
         &mut self,
         here: GatewayId,

@@ -1,5 +1,5 @@
-//! What a balancer remembers of its own choices. Strangers cause these, so the memory has a fixed
-//! size and fades.
+//! A balancer's memory of its own choices. Strangers cause these, so the memory has a fixed size
+//! and fades.
 
 use evergate_model::GatewayId;
 use std::{collections::BTreeMap, time::Duration};
@@ -10,7 +10,7 @@ const ARRIVAL: Duration = Duration::from_secs(5);
 /// Choices that are kept for retransmissions: a few seconds of a busy cluster's setups.
 const SLOTS: u64 = 4096;
 
-/// How long a choice is repeated: for a peer's first three retransmissions or so.
+/// The time for which a choice is repeated: for a peer's first three retransmissions or so.
 const REPEATED_FOR: Duration = Duration::from_secs(30);
 
 /// The peers that were sent to a gateway and are not among its SAs yet.

@@ -1,4 +1,4 @@
-//! How late renewals have been, and which lease that calls for.
+//! Renewal delays, and the lease duration that they require.
 
 use super::BootTime;
 use std::{collections::VecDeque, time::Duration};

@@ -5,7 +5,7 @@ use evergate_model::GatewayId;
 use evergate_state::{LeaseTerms, Owner};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Why nothing was granted.
+/// The reason why nothing was granted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Denied {
     /// The leader has not heard from a quorum for too long: there may be another leader.

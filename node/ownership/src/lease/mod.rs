@@ -128,7 +128,7 @@ impl LeaseTiming {
         quorum_until.after(overlap.saturating_sub(self.drift(overlap)))
     }
 
-    /// What other members must know of this timing.
+    /// Returns the parts of this timing that other members must know.
     pub fn terms(&self) -> LeaseTerms {
         LeaseTerms {
             grant: self.grant,

@@ -1,4 +1,4 @@
-//! How well a member's links let it serve each gateway.
+//! The fitness of a member's links for serving each gateway.
 //!
 //! Fitness is only ever compared between members. A fault that all of them have moves nothing, and
 //! leaves no gateway unserved. Two rules keep gateways from going back and forth: a fault counts
@@ -18,7 +18,7 @@ const REACH_GRACE: Duration = Duration::from_secs(3);
 /// Time for which a fault that is over still keeps gateways from a member.
 const HOLD_DOWN: Duration = Duration::from_secs(10);
 
-/// What is wrong with a member's way to a gateway's peers. Less is better, and links weigh most.
+/// The faults on a member's path to a gateway's peers. Less is better, and links weigh most.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Impairment {
     /// The gateway's addresses whose link is down or missing.

@@ -36,7 +36,7 @@ const MAX_NAME: usize = 64;
 /// Longest lifetime of a gateway's certificate in days. Apple's devices refuse more than 825.
 pub const MAX_GATEWAY_DAYS: u16 = 820;
 
-/// Why the authority does not do something.
+/// Error from an operation of the authority.
 #[derive(Debug, thiserror::Error)]
 pub enum AuthorityError {
     /// A file operation failed.
@@ -59,7 +59,7 @@ pub enum AuthorityError {
     Name {
         /// The name.
         name: String,
-        /// What a name is like.
+        /// The expected form of a name.
         expected: &'static str,
     },
     /// The holder has a valid certificate, and no renewal was asked for.
@@ -84,7 +84,7 @@ pub struct Issued {
     pub serial: String,
     /// The end of its validity.
     pub expires: OffsetDateTime,
-    /// When it was revoked.
+    /// Revocation time.
     pub revoked: Option<OffsetDateTime>,
 }
 

@@ -57,7 +57,7 @@ impl Format {
     }
 }
 
-/// How the user proves who they are.
+/// The user's authentication method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Login {
     /// With a password, by EAP-MSCHAPv2.
@@ -73,7 +73,7 @@ pub enum Login {
 pub struct Gateway {
     /// The name of the connection.
     pub connection: String,
-    /// How the user logs in.
+    /// The user's login method.
     pub login: Login,
     /// Whether the connection accepts any IKE identity.
     pub any_peer: bool,
@@ -100,7 +100,7 @@ pub struct UserCertificate {
     pub pkcs12: Vec<u8>,
 }
 
-/// Whom a profile is for.
+/// A request for a profile, naming its user.
 pub struct Request {
     /// The user's name.
     pub user: String,
@@ -135,11 +135,11 @@ impl ProfileFile {
 pub struct Profile {
     /// Its files, the main one first.
     pub files: Vec<ProfileFile>,
-    /// What may keep the client from connecting, and what is left to do.
+    /// Possible obstacles to the client's connecting, and remaining steps.
     pub warnings: Vec<String>,
 }
 
-/// Why there is no profile.
+/// Error from creating a profile.
 #[derive(Debug, thiserror::Error)]
 pub enum ProfileError {
     /// The gateway and the client have no algorithms in common.

@@ -1,4 +1,4 @@
-//! What a profile says in any format, and what may be wrong with it.
+//! The format-independent content of a profile, and its possible problems.
 
 use super::{
     Format, Gateway, Login, ProfileError, Request, UserCertificate,
@@ -139,7 +139,7 @@ impl<'a> Plan<'a> {
             .join("-")
     }
 
-    /// What may keep the client from connecting.
+    /// Returns the problems that may keep the client from connecting.
     pub(super) fn warnings(&self, now_ms: u64) -> Vec<String> {
         let (format, own) = (self.format, &self.gateway.certificate);
         let (apple, windows) = (format == Format::Apple, format == Format::Windows);

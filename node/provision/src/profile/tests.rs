@@ -1,4 +1,5 @@
-//! What is chosen and what is said. The drills have other programs read the files.
+//! Tests of the settings chosen and the messages given. The drills have other programs read the
+//! files.
 
 use super::*;
 use evergate_ike::proposal::{default_esp, default_ike};

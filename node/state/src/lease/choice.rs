@@ -1,4 +1,4 @@
-//! Which address a peer gets.
+//! Selection of a peer's address.
 
 use super::{Device, Lease, LeaseRequest, Leases};
 use std::net::IpAddr;

@@ -22,11 +22,11 @@ use std::{
 struct FormerHolder {
     identity: Identity,
     device: Device,
-    /// When it left, as a count of ended leases.
+    /// The time when it left, as a count of ended leases.
     stamp: u64,
 }
 
-/// What is known of vacant addresses.
+/// The state kept on vacant addresses.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Vacancies {
     /// None of these is leased or fixed.
@@ -39,7 +39,7 @@ pub(super) struct Vacancies {
 /// Derived from the former holders, the leases, the policy and the users.
 #[derive(Clone, Default, PartialEq, Eq)]
 struct VacancyIndex {
-    /// What is leased, fixed or remembered, for IPv4 and for IPv6.
+    /// The addresses that are leased, fixed or remembered, for IPv4 and for IPv6.
     spoken_for: [Intervals; 2],
     /// The addresses that pools must not give, with the number of places that say so.
     fixed: BTreeMap<IpAddr, usize>,

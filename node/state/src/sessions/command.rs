@@ -10,11 +10,11 @@ use evergate_model::{GatewayId, SaId};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-/// How far the timestamp of a Disconnect or CoA request may be from ours, in either direction (RFC
-/// 5176 §6.3). A request is remembered for as long as it could be taken.
+/// The maximum offset of a Disconnect or CoA request's timestamp from ours, in either direction
+/// (RFC 5176 §6.3). A request is remembered for as long as it could be taken.
 pub const ORDER_WINDOW: Duration = Duration::from_secs(300);
 
-/// What the owner of a gateway says about one of its sessions.
+/// An update from the owner of a gateway about one of its sessions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SessionUpdate {
     /// Its traffic since it began.

@@ -32,21 +32,21 @@ pub struct Session {
     pub addresses: Vec<IpAddr>,
     /// The values of Class that accounting returns.
     pub class: Vec<Vec<u8>>,
-    /// When it began.
+    /// Start time.
     pub started: UnixMillis,
     /// Its traffic in all epochs, as far as it was reported.
     pub traffic: Traffic,
-    /// When that last grew, or when its idle timeout was set.
+    /// The time when its traffic last grew, or when its idle timeout was set.
     pub active_at: UnixMillis,
-    /// When it must end.
+    /// The time when it must end.
     pub expires_at: Option<UnixMillis>,
-    /// How long it may be without traffic.
+    /// The time that it may be without traffic.
     pub idle_timeout: Option<Duration>,
     /// The time between interim updates that the server has asked for.
     pub interim_interval: Option<Duration>,
-    /// When a server last acknowledged a record of it; `None` while its Start is owed.
+    /// The time when a server last acknowledged a record of it; `None` while its Start is owed.
     pub accounted_at: Option<UnixMillis>,
-    /// How far it is from its end.
+    /// Its stage on the way to its end.
     pub stage: SessionStage,
 }
 
@@ -63,7 +63,7 @@ pub enum SessionStage {
     Settled(EndCause, UnixMillis),
 }
 
-/// Why a session ended, as Acct-Terminate-Cause numbers it (RFC 2866 §5.10).
+/// The reason why a session ended, as Acct-Terminate-Cause numbers it (RFC 2866 §5.10).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum EndCause {
     /// The peer deleted its IKE SA.
@@ -123,7 +123,7 @@ impl Traffic {
 pub struct SessionTerms {
     /// The time that is left from now.
     pub session_timeout: Option<Duration>,
-    /// How long it may be without traffic, counted from now.
+    /// The time that it may be without traffic, counted from now.
     pub idle_timeout: Option<Duration>,
     /// The time between interim updates.
     pub interim_interval: Option<Duration>,
@@ -185,7 +185,7 @@ impl Session {
         matches!(self.stage, SessionStage::Live | SessionStage::Ending(_))
     }
 
-    /// When it will have been idle for too long, unless it has traffic.
+    /// Returns the time when it will have been idle for too long, unless it has traffic.
     pub fn idle_at(&self) -> Option<UnixMillis> {
         self.idle_timeout.map(|timeout| self.active_at + timeout)
     }

@@ -1,4 +1,4 @@
-//! Which address a person gets: sticky, fixed, and one for each device.
+//! Tests of address assignment to a person: sticky, fixed, and one for each device.
 
 use super::{
     unique::{authenticate, half_open, with},

@@ -1,4 +1,4 @@
-//! How failed logins slow down further ones.
+//! Tests of login throttling after failed logins.
 
 use super::{unique::half_open, *};
 use crate::{LoginAttempt, LoginScope, MAX_LOGIN_COUNTS, Refusal};
@@ -17,7 +17,7 @@ fn tries(state: &mut State, at: u64, attempt: LoginAttempt, failed: bool) -> boo
     outcome != Outcome::Refused(Refusal::Throttled)
 }
 
-/// How many of a thousand guesses, one every 100 ms, learn their result.
+/// Counts how many of a thousand guesses, one every 100 ms, learn their result.
 fn guesses(state: &mut State, of: impl Fn(u64) -> LoginAttempt) -> usize {
     (0..1000)
         .filter(|n| tries(state, n * 100, of(*n), true))

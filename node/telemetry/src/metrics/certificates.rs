@@ -1,4 +1,4 @@
-//! When the certificates of a member and of its policy expire.
+//! Expiry times of the certificates of a member and of its policy.
 
 use super::sheet::Sheet;
 use evergate_ike::{

@@ -71,7 +71,7 @@ struct MemberCollector {
     member: Arc<RunningMember>,
     events: Arc<EventCounts>,
     exports: Option<Arc<ExportCounts>>,
-    /// What one scrape leaves for the next.
+    /// State kept from one scrape to the next.
     remembered: Mutex<(Certificates, Traffic)>,
 }
 

@@ -31,7 +31,7 @@ impl Volume {
     }
 }
 
-/// What the data plane says of a Child SA.
+/// The data plane's statistics for a Child SA.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Reading {
     volume: Volume,

@@ -13,7 +13,7 @@ use std::sync::{
 use tokio::{runtime::Handle, time::timeout};
 use tracing::{info, warn};
 
-/// What has become of the spans.
+/// Counts of spans by outcome.
 #[derive(Debug, Default)]
 pub(crate) struct ExportCounts {
     queued: AtomicUsize,

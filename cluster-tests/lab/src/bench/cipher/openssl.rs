@@ -1,4 +1,4 @@
-//! What `openssl speed` reaches on this machine.
+//! The throughput of `openssl speed` on this machine.
 
 use anyhow::{Context, bail};
 use evergate_crypto::{Cipher, Encryption, Integrity};

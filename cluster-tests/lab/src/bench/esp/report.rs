@@ -82,8 +82,8 @@ impl Report {
         }
     }
 
-    /// How many times the payload of tunnel mode a median of IP-TFS delivers per CPU second. With
-    /// UDP that is also the ratio of packets.
+    /// Returns the median payload per CPU second of IP-TFS, as a multiple of that of tunnel mode.
+    /// With UDP that is also the ratio of packets.
     fn gain(&self, iptfs: &Measured) -> Option<f64> {
         let mut like = iptfs.clone();
         like.case.mode = ModeName::Tunnel;

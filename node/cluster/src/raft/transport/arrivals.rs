@@ -23,7 +23,7 @@ const CALLS: usize = 64;
 /// Takes connections to one server.
 pub(super) type Entrance = mpsc::Sender<io::Result<MemberConnection>>;
 
-/// Where authenticated connections go.
+/// The destinations of authenticated connections.
 #[derive(Clone)]
 pub(super) struct Arrivals {
     usual: Entrance,

@@ -54,7 +54,7 @@ impl Interceptor for Stamp {
     }
 }
 
-/// How long to wait for a connection with its handshake.
+/// Timeout for a connection, including its handshake.
 const CONNECT: Duration = Duration::from_millis(1000);
 
 /// Timeout for a join request, which requires a commit on the leader.

@@ -40,7 +40,7 @@ pub(super) enum Decrypted<'p> {
     Aggregate(&'p mut [u8], u64),
 }
 
-/// What it takes to deliver the content of a Child SA's packets.
+/// Context for delivering the content of a Child SA's packets.
 pub(super) struct Delivery<'a> {
     pub(super) shared: &'a PlaneContext,
     pub(super) child: &'a Arc<UserspaceChild>,

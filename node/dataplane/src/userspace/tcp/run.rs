@@ -77,7 +77,7 @@ struct TcpReader {
     attempts: u32,
 }
 
-/// Why a connection is closed.
+/// The reason why a connection is closed.
 #[derive(Debug, thiserror::Error)]
 enum TcpCloseReason {
     #[error("the other end has closed it")]

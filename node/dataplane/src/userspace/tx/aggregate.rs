@@ -53,7 +53,7 @@ pub(super) struct Aggregator {
     segment: Vec<u8>,
     /// The packets aggregated in this batch.
     batch: Carried,
-    /// When the last batch with such packets ended.
+    /// End time of the last batch with such packets.
     last_batch: Option<Instant>,
 }
 

@@ -29,7 +29,7 @@ pub(crate) struct TxDestination {
     pub(crate) fragmentable: bool,
     /// The next hop, when sending on a packet socket.
     pub(crate) hop: Option<Hop>,
-    /// What carries the packet, if it is wrapped.
+    /// The carrier of the packet, if it is wrapped.
     pub(crate) wesp: Option<Carrier>,
 }
 

@@ -31,7 +31,7 @@ const MAX_BURST: u32 = 256;
 /// Interval at which a Child SA that may not send is looked at again.
 const RECHECK: Duration = Duration::from_millis(5);
 
-/// What the pacer is told.
+/// A command to the pacer.
 pub(crate) enum PacerCommand {
     /// Pace this Child SA for as long as it exists.
     Pace(Weak<UserspaceChild>),

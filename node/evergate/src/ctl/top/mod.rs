@@ -25,7 +25,7 @@ use tokio::{
     time::timeout,
 };
 
-/// How long a member may take for one sample before its figures are shown as stale.
+/// The time that a member may take for one sample before its figures are shown as stale.
 const PATIENCE: Duration = Duration::from_secs(3);
 
 /// A reason to draw again, or to stop.

@@ -1,4 +1,4 @@
-//! What `top` knows: the latest sample, and what follows from the earlier ones.
+//! The state of `top`: the latest sample, and values derived from the earlier ones.
 
 use evergate_proto::admin::{ClusterGateway, Event, GetStatusResponse, Member, MemberTraffic};
 use std::collections::{BTreeMap, VecDeque};
@@ -22,7 +22,7 @@ pub(super) struct Sample {
     pub(super) events: Vec<Event>,
 }
 
-/// What a data plane carries per second.
+/// A data plane's traffic per second.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(super) struct Throughput {
     pub(super) bits_in: u64,
@@ -49,7 +49,7 @@ pub(super) struct State {
     pub(super) members: BTreeMap<String, Throughput>,
     /// Newest first.
     pub(super) log: VecDeque<Event>,
-    /// Why the latest sample is stale.
+    /// The reason why the latest sample is stale.
     pub(super) failure: Option<String>,
 }
 

@@ -31,7 +31,7 @@ pub(super) struct Plane {
     pub(super) reservations: Mutex<Vec<(u32, Range<u64>)>>,
     /// The counts of sequence numbers that Child SAs have skipped.
     pub(super) skipped: Mutex<Vec<(u32, u64)>>,
-    /// What every Child SA reports.
+    /// The statistics that every Child SA reports.
     pub(super) stats: Mutex<ChildStats>,
     /// The error of the next attempt to raise a replay edge.
     pub(super) edge_error: Mutex<Option<PlaneError>>,

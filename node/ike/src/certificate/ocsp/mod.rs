@@ -40,7 +40,7 @@ const SKEW: Duration = Duration::from_secs(300);
 /// Validity period of a response without a next-update time.
 const MAX_AGE: Duration = Duration::from_secs(3600);
 
-/// Why an OCSP response is unusable.
+/// The reason why an OCSP response is unusable.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OcspError {
     /// Not an OCSP response, or not of the basic type.

@@ -93,7 +93,7 @@ pub(in crate::sa) fn agreement<'a>(
         .then(|| notify(kind, Vec::new()))
 }
 
-/// What an IKE_SA_INIT response has agreed to.
+/// Returns the PPK use that an IKE_SA_INIT response has agreed to.
 pub(in crate::sa) fn agreed(response: &[Payload]) -> IntermediatePpk {
     numbering(response).map_or(IntermediatePpk::Unused, |(_, kind)| {
         IntermediatePpk::Agreed(kind)

@@ -35,7 +35,7 @@ pub fn redirect_init(
     (response.len() <= request.len()).then_some(response)
 }
 
-/// What a first message says about redirects.
+/// Returns the redirect support that a first message announces.
 pub(in crate::sa) fn support(payloads: &[Payload]) -> RedirectSupport {
     let each = payloads.iter().map(|payload| match payload {
         Payload::Notify(notify) => announced_by(notify.kind),

@@ -17,7 +17,7 @@ use crate::{
 };
 use subtle::ConstantTimeEq;
 
-/// What the AUTH payload of a resumed session covers.
+/// The data that the AUTH payload of a resumed session covers.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::sa) enum AuthForm {
     /// The signed octets of RFC 7296 §2.15.

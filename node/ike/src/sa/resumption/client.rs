@@ -35,7 +35,7 @@ pub(in crate::sa) fn ticket_request() -> Payload {
     notify(NotifyType::TICKET_REQUEST, Vec::new())
 }
 
-/// When to ask for a ticket in an INFORMATIONAL exchange, if ever.
+/// Returns the time to ask for a ticket in an INFORMATIONAL exchange, if ever.
 pub(in crate::sa) fn renewal_time(e: &Established) -> Option<UnixMillis> {
     match e.resumable()?.ticket {
         TicketState::Missing if e.initiated => Some(UnixMillis(0)),

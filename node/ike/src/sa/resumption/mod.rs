@@ -37,7 +37,7 @@ use std::time::Duration;
 /// Maximum lifetime of a ticket. The cluster keeps a replaced ticket key for this long.
 const MAX_TICKET_LIFETIME: Duration = Duration::from_secs(86400);
 
-/// Why a ticket cannot be used.
+/// The reason why a ticket cannot be used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TicketError {
     /// None of our keys opens it.

@@ -1,4 +1,4 @@
-//! What session resumption needs to know beyond one IKE SA.
+//! Session resumption state that outlives one IKE SA.
 
 use crate::{certificate::RevocablePath, policy::User, record::HeldTicket};
 use evergate_model::{SaId, Secret, UnixMillis};

@@ -78,7 +78,7 @@ pub(super) struct End {
     pub(super) addresses: Vec<IpAddr>,
     /// Addresses of others that are known here: members, virtual gateways, peers with a lease.
     pub(super) taken: Vec<IpAddr>,
-    /// Where it sends peers whose identity decides.
+    /// The gateway to which it sends peers whose identity decides.
     pub(super) places_at: Option<GatewayIdentity>,
     /// The addresses that it finds for a gateway.
     pub(super) finds: Vec<(IpAddr, IpAddr)>,
@@ -99,7 +99,7 @@ pub(super) struct End {
     /// Number of requests for alternative paths.
     pub(super) ways_wanted: u32,
     pub(super) events: Vec<IkeEvent>,
-    /// Why first messages were refused.
+    /// The reasons why first messages were refused.
     pub(super) refusals: Vec<Failure>,
     pub(super) tickets: MemoryTickets,
     /// The CRL for resumed sessions.

@@ -40,7 +40,8 @@ fn request_to(pair: &mut Pair, to_b: bool) -> Vec<u8> {
     pair.wire.pop_back().unwrap().bytes
 }
 
-/// What an end would answer to a request if it had lost the SA three generations ago.
+/// Returns the answer that an end would give to a request if it had lost the SA three generations
+/// ago.
 fn answer(pair: &mut Pair, at_b: bool, request: &[u8]) -> Vec<u8> {
     let mut secrets = vec![Secret::new(vec![9; 32]); 3];
     secrets.push(secret(at_b));

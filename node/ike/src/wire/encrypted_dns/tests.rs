@@ -1,7 +1,7 @@
 use super::*;
 use proptest::prelude::*;
 
-/// What Knot DNS 3.2 makes of `alpn=dot,h2 port=8853 key7="/q{?dns}"` in an SVCB record.
+/// Knot DNS 3.2's encoding of `alpn=dot,h2 port=8853 key7="/q{?dns}"` in an SVCB record.
 const PARAMETERS: &[u8] = b"\0\x01\0\x07\x03dot\x02h2\0\x03\0\x02\x22\x95\0\x07\0\x08/q{?dns}";
 
 /// Priority 2, one address and a name of 8 bytes.

@@ -51,7 +51,7 @@ struct AssignedGateway {
     tasks: TaskTracker,
     /// Packets that arrived before it is served.
     held: HandoverQueue,
-    /// When its SAs were installed.
+    /// The time when its SAs were installed.
     installed: Instant,
 }
 

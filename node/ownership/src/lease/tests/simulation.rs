@@ -104,7 +104,7 @@ struct World {
     queue: BinaryHeap<At>,
     random: Random,
     processes: Vec<Process>,
-    /// What is committed: owner (MEMBERS: nobody) and epoch.
+    /// The committed state: owner (MEMBERS: nobody) and epoch.
     committed: Vec<(usize, u32)>,
     term: u64,
     /// The latest term that granted something; what the log would say.
@@ -206,7 +206,7 @@ impl World {
         self.timing().quorum_until(self.clock_at(n, acked))
     }
 
-    /// How long a message takes; `None` if it is lost.
+    /// Returns the delay of a message; `None` if it is lost.
     fn delay(&mut self) -> Option<u64> {
         match self.random.below(20) {
             0..3 => None,

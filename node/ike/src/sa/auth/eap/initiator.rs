@@ -23,7 +23,7 @@ use evergate_model::Secret;
 pub(in crate::sa) struct PendingOwnLogin {
     state: AuthSent,
     peer: Peer,
-    /// What TLS has to send once the server's certificate is accepted.
+    /// The TLS output to send once the server's certificate is accepted.
     turn: Option<TlsTurn>,
 }
 

@@ -20,7 +20,7 @@ use evergate_eap::{EapError, Server, ServerEvent, TlsEvidence, TlsRole, TlsTurn}
 /// Maximum number of CAs that we name in TLS, as in CERTREQ.
 const MAX_AUTHORITIES: usize = 32;
 
-/// What a local method waits for.
+/// The input that a local method waits for.
 #[derive(Debug)]
 pub(super) enum LocalWait {
     Password,

@@ -47,7 +47,7 @@ pub(super) struct LoginExchange {
 #[derive(Debug)]
 pub(in crate::sa) struct PendingLogin(LoginExchange, Wait);
 
-/// What it waits for.
+/// The input that it waits for.
 #[derive(Debug)]
 pub(super) enum Wait {
     Local(LocalWait),
