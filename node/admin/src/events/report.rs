@@ -49,7 +49,7 @@ pub(crate) fn start(node: Arc<RunningMember>) -> impl Future<Output = ()> {
             tokio::select! {
                 () = stop.cancelled() => break,
                 Some(item) = events.next() => reporter.on_item(item),
-                notice = notices.recv() => notice.into_iter().for_each(|n| reporter.on_notice(n)),
+                Some(notice) = notices.next() => reporter.on_notice(notice),
                 _ = period.tick() => {
                     reporter.look();
                     reporter.report();
@@ -123,6 +123,7 @@ impl Reporter {
 
     fn on_notice(&mut self, notice: Notice) {
         match notice {
+            Notice::Missed(missed) => self.lost += missed,
             Notice::Refused { event, suppressed } => {
                 let now = self.node.gateways.parts.local.clock.now();
                 if let Some(mut event) = describe(&event, now, &self.node.name) {

@@ -8,6 +8,8 @@
 //! - the log ([`log`]), whose lines follow the order of outgoing messages and appear before a peer
 //!   can learn of the event;
 //! - callers waiting for the outcome of a command ([`watchers`]), which must never miss it.
+//!
+//! Failures of unauthenticated peers are kept off the stream. A few become a [`Notice`].
 
 mod connections;
 mod failures;
@@ -21,7 +23,7 @@ pub use connections::{ConnectionFailures, LastFailure};
 pub use failures::FailureLog;
 pub(crate) use log::missed;
 pub use log::reason_name;
-pub use notices::Notice;
+pub use notices::{Notice, NoticeListener};
 pub(crate) use watchers::OutcomeWatcher;
 
 use crate::{admission::AdmissionControl, rate::PerSecondLimit, trace::HandshakeSampler};

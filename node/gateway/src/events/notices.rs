@@ -9,7 +9,7 @@ use std::{
     sync::{Mutex, PoisonError},
     time::{Duration, Instant},
 };
-use tokio::sync::broadcast;
+use tokio::sync::broadcast::{self, error::RecvError};
 
 /// Refusals in a row that become notices, and the interval at which further ones do; the others
 /// are counted. Anybody can cause them, and the cluster keeps only so many events.
@@ -38,6 +38,23 @@ pub enum Notice {
         /// Duration of the installation.
         took: Duration,
     },
+    /// The listener lagged, and missed this many notices.
+    Missed(u64),
+}
+
+/// A listener to notices.
+#[derive(Debug)]
+pub struct NoticeListener(broadcast::Receiver<Notice>);
+
+impl NoticeListener {
+    /// Waits for the next notice. Returns `None` once the bus is gone.
+    pub async fn next(&mut self) -> Option<Notice> {
+        match self.0.recv().await {
+            Ok(notice) => Some(notice),
+            Err(RecvError::Lagged(missed)) => Some(Notice::Missed(missed)),
+            Err(RecvError::Closed) => None,
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -97,14 +114,28 @@ impl EventBus {
     }
 
     /// Listens to all future notices.
-    pub fn notices(&self) -> broadcast::Receiver<Notice> {
-        self.notices.stream.subscribe()
+    pub fn notices(&self) -> NoticeListener {
+        NoticeListener(self.notices.stream.subscribe())
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::rate::PerSecondLimit;
+    use std::sync::Arc;
+
+    #[tokio::test]
+    async fn a_slow_listener_learns_how_many_it_missed() {
+        let bus = EventBus::with(Arc::new(PerSecondLimit::new(1)));
+        let mut listener = bus.notices();
+        for _ in 0..MAX_LAG + 3 {
+            bus.prepared(GatewayId(1), 1, Duration::ZERO);
+        }
+        assert!(matches!(listener.next().await, Some(Notice::Missed(3))));
+        let next = listener.next().await;
+        assert!(matches!(next, Some(Notice::Prepared { .. })));
+    }
 
     #[test]
     fn after_a_burst_refusals_are_told_rarely_and_counted() {
