@@ -116,26 +116,30 @@ fn limited(
         if connection.children.iter().all(|c| c.inactivity.is_zero()) {
             continue;
         }
-        service.log.read(|state| {
-            let records = state.sas_for(&connection.name);
-            for record in records.filter(|r| r.gateway == service.gateway) {
-                for child in record.children() {
-                    let limit = connection.child(&child.name).map(|c| c.inactivity);
-                    let Some(limit) = limit.filter(|limit| !limit.is_zero()) else {
-                        continue;
-                    };
-                    let names = (&connection.name, &child.name, record.identities());
-                    let key = hasher.hash_one((names, &child.local_ts, &child.remote_ts));
-                    let tunnel = tunnels.entry(key).or_insert(Tunnel {
-                        limit,
-                        children: Vec::new(),
-                        is_live: false,
-                    });
-                    tunnel.children.push((record.id, child.spi_in));
-                    tunnel.is_live |= child.state == ChildState::Live;
-                }
-            }
+        // Nothing is applied while the state is read, so the hashing is done afterwards.
+        let records: Vec<_> = service.log.read(|state| {
+            let all = state.sas_for(&connection.name);
+            all.filter(|r| r.gateway == service.gateway)
+                .cloned()
+                .collect()
         });
+        for record in records {
+            for child in record.children() {
+                let limit = connection.child(&child.name).map(|c| c.inactivity);
+                let Some(limit) = limit.filter(|limit| !limit.is_zero()) else {
+                    continue;
+                };
+                let names = (&connection.name, &child.name, record.identities());
+                let key = hasher.hash_one((names, &child.local_ts, &child.remote_ts));
+                let tunnel = tunnels.entry(key).or_insert(Tunnel {
+                    limit,
+                    children: Vec::new(),
+                    is_live: false,
+                });
+                tunnel.children.push((record.id, child.spi_in));
+                tunnel.is_live |= child.state == ChildState::Live;
+            }
+        }
     }
     tunnels
 }
