@@ -37,13 +37,35 @@ const MAX_DETAILED: usize = 100;
 /// most clients accept 8 KiB.
 const MAX_PROBLEM_BYTES: usize = 1400;
 
+/// Why a document was not applied.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum DocumentError {
+    /// The document has errors. A local caller learns all problems, a remote one those that fit.
+    #[error("the document has errors")]
+    Invalid {
+        problems: Vec<Problem>,
+        is_local: bool,
+    },
+    #[error(transparent)]
+    Other(#[from] AdminError),
+}
+
+impl From<DocumentError> for Status {
+    fn from(error: DocumentError) -> Self {
+        match error {
+            DocumentError::Invalid { problems, is_local } => invalid(problems, is_local),
+            DocumentError::Other(error) => error.into(),
+        }
+    }
+}
+
 /// Applies a document.
 pub(crate) async fn apply(
     node: &RunningMember,
     here: Option<&HostEnvironment>,
     call: &Call,
     request: ApplyConfigRequest,
-) -> Result<ApplyConfigResponse, Status> {
+) -> Result<ApplyConfigResponse, DocumentError> {
     let arguments = request.arguments();
     let own = here.and_then(|here| here.file.as_deref()?.parent());
     let directory = own.filter(|_| request.directory.is_empty());
@@ -60,17 +82,13 @@ pub(crate) async fn apply(
     };
     let parse = move || evergate_config::parse_sources(&sources, &directory);
     let config = crate::blocking(parse).await?.map_err(|problems| {
-        // The problems may quote a secret, so only the caller learns them.
+        let is_local = call.from.is_none();
+        let error = DocumentError::Invalid { problems, is_local };
+        // The problems may quote a secret, so the error's text leaves them out.
         if !request.dry_run {
-            audit::refused(
-                node,
-                call,
-                &arguments,
-                Code::InvalidArgument,
-                &"the document has errors",
-            );
+            audit::refused(node, call, &arguments, Code::InvalidArgument, &error);
         }
-        invalid(problems, call.from.is_none())
+        error
     })?;
     // The document may be partial, so derive warnings from the whole resulting policy.
     let whole = config.present_tables.merge(&config.policy, &current(node));

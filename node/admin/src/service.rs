@@ -207,7 +207,7 @@ impl Admin for AdminService {
     ) -> Reply<ApplyConfigResponse> {
         let (call, here) = (Call::of(&request)?, self.doctor.environment.as_ref());
         let applied = config::apply(self.active()?, here, &call, request.into_inner());
-        applied.await.map(Response::new)
+        Ok(Response::new(applied.await?))
     }
 
     async fn roll_back_config(

@@ -2,12 +2,18 @@
 
 use evergate_state::{Command, Outcome, State};
 use futures::future::BoxFuture;
-use std::sync::Arc;
+use std::{error::Error, sync::Arc};
 
 /// The log failed to respond: the proposal may or may not be committed.
 #[derive(Clone, Debug, thiserror::Error)]
-#[error("the log failed: {0}")]
-pub struct LogFailed(pub String);
+pub enum LogFailed {
+    /// The log did not take the proposal, or lost track of it.
+    #[error("the log failed: {0}")]
+    Proposal(Arc<dyn Error + Send + Sync>),
+    /// The log answered without an outcome for the command.
+    #[error("the log failed: a command has no outcome")]
+    NoOutcome,
+}
 
 /// A log and its state machine. Tests can implement it in memory.
 pub trait Replicated: Send + Sync {

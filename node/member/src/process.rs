@@ -24,9 +24,8 @@ impl Replicated for MemberLog {
         let replica = self.0.clone();
         let proposal = async move {
             let outcomes = replica.propose(vec![command]).await;
-            let outcomes = outcomes.map_err(|e| LogFailed(e.to_string()))?;
-            let none = || LogFailed("a command has no outcome".to_owned());
-            outcomes.into_iter().next().ok_or_else(none)
+            let outcomes = outcomes.map_err(|e| LogFailed::Proposal(Arc::new(e)))?;
+            outcomes.into_iter().next().ok_or(LogFailed::NoOutcome)
         };
         proposal.boxed()
     }

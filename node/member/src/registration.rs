@@ -16,7 +16,7 @@ use tracing::{debug, warn};
 /// The only virtual gateway of a member that is alone.
 pub(crate) const GATEWAY: GatewayId = GatewayId(0);
 
-/// Delay before a member announces its zone and weight again, if older members could not read them.
+/// Delay before a member announces its zone and weight again, after the log failed to answer.
 const PLACE_AGAIN: Duration = Duration::from_secs(5);
 
 /// Proposes a command that must not be refused.
@@ -130,7 +130,7 @@ fn new_process(member: &str) -> (Owner, DeathCertificate) {
     (me, certificate)
 }
 
-/// Announces this member's zone and weight, as soon as all members can read them.
+/// Announces this member's zone and weight, until the replicated state has them.
 pub(crate) async fn put_in_place(
     (log, health): (Log, Health),
     me: Owner,

@@ -71,7 +71,8 @@ impl Disk {
 
     pub(super) fn commit(&self, command: Command) -> Result<Outcome, LogFailed> {
         if self.0.is_full.load(Ordering::Relaxed) {
-            return Err(LogFailed("the disk is full".into()));
+            let full = io::Error::from(io::ErrorKind::StorageFull);
+            return Err(LogFailed::Proposal(Arc::new(full)));
         }
         let entry = Entry {
             at: calendar(),
