@@ -16,7 +16,7 @@ use tokio::io::AsyncWriteExt;
 
 /// The fault that a witness suffers, if any.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Fate {
+enum WitnessFault {
     /// Nothing.
     Prompt,
     /// It is dead before the member.
@@ -40,23 +40,23 @@ enum Fate {
     ReusedPid,
 }
 
-/// Each fate, with its name in the summary.
-const FATES: [(Fate, &str); 10] = [
-    (Fate::Prompt, "prompt witness"),
-    (Fate::Absent, "no witness"),
-    (Fate::Starting, "starting witness"),
-    (Fate::Stopped, "stopped witness"),
-    (Fate::DiesAtFence, "witness dies before the fence"),
-    (Fate::DiesUnheard, "witness dies after the fence"),
-    (Fate::Late, "late certificate"),
-    (Fate::CutOff, "witness cut off"),
-    (Fate::Replayed, "replayed certificate"),
-    (Fate::ReusedPid, "reused process ID"),
+/// Each fault, with its name in the summary.
+const FAULTS: [(WitnessFault, &str); 10] = [
+    (WitnessFault::Prompt, "prompt witness"),
+    (WitnessFault::Absent, "no witness"),
+    (WitnessFault::Starting, "starting witness"),
+    (WitnessFault::Stopped, "stopped witness"),
+    (WitnessFault::DiesAtFence, "witness dies before the fence"),
+    (WitnessFault::DiesUnheard, "witness dies after the fence"),
+    (WitnessFault::Late, "late certificate"),
+    (WitnessFault::CutOff, "witness cut off"),
+    (WitnessFault::Replayed, "replayed certificate"),
+    (WitnessFault::ReusedPid, "reused process ID"),
 ];
 
 /// Runs the witness of a process that has just died, as a process of its own.
 pub(crate) fn start(world: &World, host: HostId, certificate: DeathCertificate) {
-    let (fate, what) = *world.scene().random.pick(&FATES);
+    let (fault, what) = *world.scene().random.pick(&FAULTS);
     world.count(what);
     let name = format!("w{}", host + 1);
     let process = conductor::new_process();
@@ -64,7 +64,7 @@ pub(crate) fn start(world: &World, host: HostId, certificate: DeathCertificate) 
     let post = SimulatedPost {
         host,
         process,
-        fate,
+        fault,
         certificate,
     };
     conductor::spawn(process, name, move || {
@@ -77,14 +77,14 @@ pub(crate) fn start(world: &World, host: HostId, certificate: DeathCertificate) 
 struct SimulatedPost {
     host: HostId,
     process: Pid,
-    fate: Fate,
+    fault: WitnessFault,
     certificate: DeathCertificate,
 }
 
 impl SimulatedPost {
-    /// Lets a step take its time, which is up to four seconds if this is the witness's fate.
-    fn delay(&self, stalls: Fate) {
-        let (least, most) = match self.fate == stalls {
+    /// Lets a step take its time, which is up to four seconds if this is the witness's fault.
+    fn delay(&self, stalls: WitnessFault) {
+        let (least, most) = match self.fault == stalls {
             true => (20 * MILLI, 4000 * MILLI),
             false => (20 * MICRO, 500 * MICRO),
         };
@@ -92,9 +92,9 @@ impl SimulatedPost {
         conductor::sleep_until(conductor::now() + delay);
     }
 
-    /// Ends the witness if this is its fate.
-    fn dies_if(&self, fate: Fate) {
-        if self.fate == fate {
+    /// Ends the witness if this is its fault.
+    fn dies_if(&self, fault: WitnessFault) {
+        if self.fault == fault {
             self.let_go();
             conductor::kill(self.process);
         }
@@ -123,7 +123,7 @@ impl SimulatedPost {
         let others = scene.hosts.iter().enumerate();
         let others = others.filter(|(at, host)| host.is_member && *at != self.host);
         let mut addresses: Vec<String> = others.map(|(_, host)| host.listens.clone()).collect();
-        addresses.retain(|_| self.fate != Fate::CutOff || scene.random.one_in(2));
+        addresses.retain(|_| self.fault != WitnessFault::CutOff || scene.random.one_in(2));
         addresses
     }
 
@@ -147,33 +147,33 @@ impl SimulatedPost {
 
 impl Post for SimulatedPost {
     fn await_end(&mut self) -> Ending {
-        self.dies_if(Fate::Absent);
-        if self.fate == Fate::ReusedPid && !self.outlives_next_process() {
+        self.dies_if(WitnessFault::Absent);
+        if self.fault == WitnessFault::ReusedPid && !self.outlives_next_process() {
             return Ending::Left;
         }
-        self.delay(Fate::Starting);
+        self.delay(WitnessFault::Starting);
         Ending::Died
     }
 
     fn fence(&mut self) -> Result<(), WitnessError> {
-        self.delay(Fate::Stopped);
-        self.dies_if(Fate::DiesAtFence);
+        self.delay(WitnessFault::Stopped);
+        self.dies_if(WitnessFault::DiesAtFence);
         let guarded = world().scene().hosts[self.host].guarded.clone();
         let silent: Vec<_> = guarded.into_iter().map(|a| (a, Duration::ZERO)).collect();
         world().allow(self.host, &silent);
         // By then the switch belongs to the witness of the next process.
-        if self.fate != Fate::ReusedPid {
+        if self.fault != WitnessFault::ReusedPid {
             self.let_go();
         }
-        self.dies_if(Fate::DiesUnheard);
+        self.dies_if(WitnessFault::DiesUnheard);
         Ok(())
     }
 
     fn tell(&mut self) -> usize {
-        self.delay(Fate::Late);
+        self.delay(WitnessFault::Late);
         let told = self.send();
-        if self.fate == Fate::Replayed {
-            self.delay(Fate::Replayed);
+        if self.fault == WitnessFault::Replayed {
+            self.delay(WitnessFault::Replayed);
             self.send();
         }
         told

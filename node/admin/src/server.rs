@@ -2,7 +2,7 @@
 
 use crate::{
     HostEnvironment,
-    access::{self, Access, ApiTls, Connection, Guarded},
+    access::{self, Access, ApiStream, ApiTls, Guarded},
     background,
     doctor::{self, Doctor},
     events, forward,
@@ -85,21 +85,20 @@ pub async fn serve(
     };
     let background = background::start().await;
     let background = background.context("cannot start the API's thread")?;
-    let serve_on =
-        |server: Server, incoming: stream::BoxStream<'static, io::Result<Connection>>| {
-            let served = server.serve_with_incoming_shutdown(
-                guarded.clone(),
-                incoming,
-                stop.clone().cancelled_owned(),
-            );
-            // Calls in flight do not delay shutdown: a peer can stall them arbitrarily.
-            let served = stop.clone().run_until_cancelled_owned(served);
-            async move {
-                if let Some(Err(e)) = served.await {
-                    error!(event = "admin-failed", "the administration API ended: {e}");
-                }
+    let serve_on = |server: Server, incoming: stream::BoxStream<'static, io::Result<ApiStream>>| {
+        let served = server.serve_with_incoming_shutdown(
+            guarded.clone(),
+            incoming,
+            stop.clone().cancelled_owned(),
+        );
+        // Calls in flight do not delay shutdown: a peer can stall them arbitrarily.
+        let served = stop.clone().run_until_cancelled_owned(served);
+        async move {
+            if let Some(Err(e)) = served.await {
+                error!(event = "admin-failed", "the administration API ended: {e}");
             }
-        };
+        }
+    };
     if let Some((config, tls)) = tcp.zip(tls) {
         let listener = access::listen(config.listen);
         let listener = listener.with_context(|| format!("cannot listen on {}", config.listen))?;
@@ -120,7 +119,7 @@ pub async fn serve(
     let listener = listen(socket)
         .await
         .with_context(|| format!("cannot listen on {}", socket.display()))?;
-    let incoming = UnixListenerStream::new(listener).map_ok(Connection::local);
+    let incoming = UnixListenerStream::new(listener).map_ok(ApiStream::local);
     let (served, path) = (
         serve_on(Server::builder(), incoming.boxed()),
         socket.to_owned(),

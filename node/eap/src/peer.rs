@@ -110,8 +110,8 @@ impl Peer {
                 (Stage::Tls, PeerEvent::Tls { data, is_first })
             }
             (Stage::Open, ..) => {
-                let wishes: Vec<u8> = settings.methods.iter().map(|m| m.kind().0).collect();
-                return Ok(send(EapType::NAK, &wishes));
+                let wanted: Vec<u8> = settings.methods.iter().map(|m| m.kind().0).collect();
+                return Ok(send(EapType::NAK, &wanted));
             }
             _ => return Err(EapError::OutOfOrder("the method has changed")),
         };

@@ -8,8 +8,8 @@ use crate::{
 use evergate_model::Secret;
 use serde::{Deserialize, Serialize};
 
-/// Number of a peer's wishes that an error names.
-const MAX_WISHES: usize = 8;
+/// Number of a peer's proposed methods that an error names.
+const MAX_NAMED_METHODS: usize = 8;
 
 /// A server that has sent a request and waits for the response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -96,8 +96,9 @@ impl Server {
             (Stage::Challenge { others, .. } | Stage::TlsStart { others }, EapType::NAK) => {
                 let mut wanted = others.clone();
                 wanted.retain(|method| data.contains(&method.kind().0));
-                let wishes = || EapError::NoMethod(data.iter().copied().take(MAX_WISHES).collect());
-                let request = self.offer(&wanted, random).ok_or_else(wishes)?;
+                let no_method =
+                    || EapError::NoMethod(data.iter().copied().take(MAX_NAMED_METHODS).collect());
+                let request = self.offer(&wanted, random).ok_or_else(no_method)?;
                 Ok(ServerEvent::Send(request))
             }
             (Stage::Challenge { challenge, .. }, EapType::MSCHAPV2) => {

@@ -7,7 +7,7 @@ use crate::{
 use anyhow::Context;
 use clap::ValueEnum;
 use evergate_member::witness::WitnessSource;
-use evergate_witness::{Channel, attend, serve, supervise};
+use evergate_witness::{WitnessChannel, attend, serve, supervise};
 use nix::sys::{
     prctl,
     signal::{SigSet, Signal},
@@ -62,7 +62,7 @@ impl WitnessChoice {
     /// child, which would log as given.
     pub(crate) fn source(
         &self,
-        parent: Option<Channel>,
+        parent: Option<WitnessChannel>,
         (format, filter): (LogFormat, &str),
     ) -> Option<WitnessSource> {
         Some(match self {
@@ -116,7 +116,7 @@ fn watch_parent() -> anyhow::Result<()> {
     prctl::set_pdeathsig(SIGCONT)?;
     // Not the member's name, which a kill by name would match.
     prctl::set_name(c"witness")?;
-    let channel = Channel::inherited().context("no member is at the standard input")?;
+    let channel = WitnessChannel::inherited().context("no member is at the standard input")?;
     Ok(attend(channel)?)
 }
 
@@ -141,9 +141,9 @@ pub(crate) fn restart(format: LogFormat, filter: &str) -> anyhow::Result<ExitCod
 ///
 /// # Errors
 /// If it was started in another way.
-pub(crate) fn supervised() -> anyhow::Result<Channel> {
+pub(crate) fn supervised() -> anyhow::Result<WitnessChannel> {
     SigSet::all().thread_unblock()?;
     prctl::set_pdeathsig(Signal::SIGTERM)?;
     prctl::set_name(c"evergate")?;
-    Channel::inherited().context("no witness is at the standard input")
+    WitnessChannel::inherited().context("no witness is at the standard input")
 }

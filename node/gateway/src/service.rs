@@ -25,7 +25,7 @@ use evergate_dataplane::{DataPlane, Gate, InboundActivity, PlaneError};
 use evergate_host::boot_time;
 use evergate_ike::{
     identity::Identity,
-    policy::{LeaseTerms, Policy},
+    policy::{AddressTerms, Policy},
     record::Phase,
     sa::{self, IvCounter},
 };
@@ -246,7 +246,7 @@ impl GatewayService {
 
     /// Keeps a peer from leasing what is the cluster's (invariant 9). Members may have addresses
     /// that they have not reported yet, so the state alone does not tell.
-    pub(crate) fn restrict(&self, policy: &Policy, peer: &Identity, terms: &mut LeaseTerms) {
+    pub(crate) fn restrict(&self, policy: &Policy, peer: &Identity, terms: &mut AddressTerms) {
         for own in [&mut terms.granted, &mut terms.fixed] {
             own.retain(|address| self.may_assign(policy, peer, *address));
         }

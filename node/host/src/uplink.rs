@@ -37,13 +37,13 @@ pub struct Neighbour {
     pub address: IpAddr,
 }
 
-/// The way to a peer.
+/// The next hop towards a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Way {
+pub enum NextHop {
     /// There is no route.
     None,
     /// Packets go to this neighbour, which may be the peer itself.
-    By(Neighbour),
+    Neighbour(Neighbour),
     /// There is a route, but no neighbour to ask, or the kernel did not say.
     Other,
 }
@@ -70,25 +70,27 @@ impl UplinkProbe {
     }
 
     /// Returns the way that outer packets from an address of this host take to a peer.
-    pub fn way(&mut self, from: IpAddr, to: IpAddr) -> Way {
+    pub fn next_hop(&mut self, from: IpAddr, to: IpAddr) -> NextHop {
         let route = match self.rtnl.get(route_query(Some(from), to, self.mark)) {
             Ok(Some(Message::NewRoute(route))) => route,
             // Each kind of route that discards packets has an error number of its own.
-            Err(e) if e.raw_os_error().is_some() => return Way::None,
-            _ => return Way::Other,
+            Err(e) if e.raw_os_error().is_some() => return NextHop::None,
+            _ => return NextHop::Other,
         };
         let (mut device, mut address) = (None, Some(to));
         for attribute in &route.attributes {
             match attribute {
                 RouteAttribute::Oif(index) => device = Some(*index),
                 RouteAttribute::Gateway(gateway) => address = ip(gateway),
-                RouteAttribute::Encap(_) | RouteAttribute::Via(_) => return Way::Other,
+                RouteAttribute::Encap(_) | RouteAttribute::Via(_) => return NextHop::Other,
                 _ => {}
             }
         }
         match (route.header.kind, device.zip(address)) {
-            (RouteType::Unicast, Some((device, address))) => Way::By(Neighbour { device, address }),
-            _ => Way::Other,
+            (RouteType::Unicast, Some((device, address))) => {
+                NextHop::Neighbour(Neighbour { device, address })
+            }
+            _ => NextHop::Other,
         }
     }
 

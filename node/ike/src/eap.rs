@@ -3,7 +3,7 @@
 //! The SA leads the conversation itself. It asks only for what it cannot have: the users, which are
 //! many and change apart from the policy; TLS, which takes milliseconds; and RADIUS.
 
-use crate::{certificate::CertificateError, policy::User, record::Grant};
+use crate::{certificate::CertificateError, policy::User, record::Entitlements};
 use evergate_eap::{
     EapError, Packet, TlsSession, TlsSettings, TlsTurn,
     mschapv2::{self, Proof, Response},
@@ -250,7 +250,7 @@ pub enum RelayAnswer {
         /// The user's name, if the server names one.
         user: Option<String>,
         /// The user's authorization.
-        grant: Grant,
+        grant: Entitlements,
     },
     /// The user is refused.
     Reject,

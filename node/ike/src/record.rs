@@ -27,7 +27,7 @@ pub use datagrams::Datagrams;
 pub use dns::DnsSettings;
 pub use eap::{LoginProgress, LoginStage, OwnLogin, ProvenUser, Relayed};
 pub use established::{CollidingRekey, Established, SyncAnswer, SyncRequest};
-pub use login::{Grant, Login};
+pub use login::{Entitlements, Login};
 pub use mobike::{Mobike, MobikePurpose, MobikeRequest};
 pub use outbound::{MAX_IN_FLIGHT, OutboundWindow, RequestScope};
 pub use path::Path;

@@ -1,6 +1,6 @@
 //! The result as tables, and its validation.
 
-use crate::{ImportError, Note, NoteKind, Origin, values};
+use crate::{ImportError, Note, NoteKind, SourceLocation, values};
 use evergate_config::{Problem, Severity, review};
 use evergate_model::{Secret, UnixMillis};
 use std::{
@@ -20,7 +20,7 @@ pub(crate) struct Document {
 pub(crate) struct Table {
     /// Its dotted key.
     pub(crate) key: String,
-    origin: Origin,
+    origin: SourceLocation,
     /// Its lines, with those of its authentication rounds.
     lines: Vec<String>,
     pub(crate) secret: Option<SecretFile>,
@@ -47,7 +47,7 @@ pub(crate) enum Purpose {
 }
 
 impl Table {
-    pub(crate) fn new(parent: &str, name: &str, origin: &Origin) -> Self {
+    pub(crate) fn new(parent: &str, name: &str, origin: &SourceLocation) -> Self {
         let is_bare = !name.is_empty() && name.chars().all(is_bare);
         let name = if is_bare { name.into() } else { quote(name) };
         Self {

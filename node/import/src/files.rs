@@ -1,6 +1,6 @@
 //! Reading the source: paths, includes and their limits.
 
-use crate::{ImportError, Note, NoteKind, Origin};
+use crate::{ImportError, Note, NoteKind, SourceLocation};
 use std::{
     cell::Cell,
     fs,
@@ -36,7 +36,7 @@ impl Files {
             .map_err(|cause| unreadable(path, cause))?;
         let Some(left) = left.checked_sub((bytes.len() as u64).max(MIN_COST)) else {
             let problem = format!("the source is larger than {} MiB", MAX_BYTES >> 20);
-            return Err(Origin::new(path, 0).error(problem));
+            return Err(SourceLocation::new(path, 0).error(problem));
         };
         self.bytes_left.set(left);
         Ok(String::from_utf8_lossy(&bytes).into_owned())
@@ -62,7 +62,7 @@ impl Files {
     pub(crate) fn included(
         &self,
         pattern: &str,
-        at: &Origin,
+        at: &SourceLocation,
         depth: usize,
         notes: &mut Vec<Note>,
     ) -> Result<Vec<PathBuf>, ImportError> {

@@ -18,7 +18,7 @@ mod translate;
 mod tree;
 mod values;
 
-pub use note::{Note, NoteKind, Origin};
+pub use note::{Note, NoteKind, SourceLocation};
 pub use output::{Import, POLICY_FILE};
 
 use evergate_model::UnixMillis;
@@ -29,7 +29,7 @@ use std::{
     path::{Path, PathBuf},
     time::UNIX_EPOCH,
 };
-use store::Store;
+use store::CredentialStore;
 
 /// The format of a source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,7 +70,7 @@ pub enum ImportError {
     #[error("{origin}: {problem}")]
     Malformed {
         /// Where.
-        origin: Origin,
+        origin: SourceLocation,
         /// A description of the problem.
         problem: String,
     },
@@ -104,7 +104,7 @@ pub fn import(file: &Path, options: &Options) -> Result<Import, ImportError> {
     };
     let (mut tree, store) = if is_swanctl {
         let tree = swanctl::read(&files, &file)?;
-        (tree, Store::open(&files, &file, Format::Swanctl)?)
+        (tree, CredentialStore::open(&files, &file, Format::Swanctl)?)
     } else {
         ipsec::read(&files, &file, options)?
     };

@@ -5,7 +5,7 @@ use std::{fmt, path::Path, sync::Arc};
 
 /// A place in the source.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Origin {
+pub struct SourceLocation {
     /// The file.
     pub file: Arc<Path>,
     /// The line, counted from one; zero for the file as a whole.
@@ -29,12 +29,12 @@ pub struct Note {
     /// Its consequence.
     pub kind: NoteKind,
     /// Its cause in the source.
-    pub origin: Origin,
+    pub origin: SourceLocation,
     /// The difference and its reason.
     pub text: String,
 }
 
-impl Origin {
+impl SourceLocation {
     pub(crate) fn new(file: &Path, line: usize) -> Self {
         let file = file.into();
         Self { file, line }
@@ -51,7 +51,7 @@ impl Origin {
     }
 }
 
-impl fmt::Display for Origin {
+impl fmt::Display for SourceLocation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&one_line(&self.file.to_string_lossy()))?;
         match self.line {

@@ -1,7 +1,7 @@
 //! The finished import, and its files.
 
 use crate::{
-    ImportError, Note, NoteKind, Origin,
+    ImportError, Note, NoteKind, SourceLocation,
     document::{Document, Purpose},
 };
 use evergate_model::Secret;
@@ -45,7 +45,7 @@ impl Import {
         let secrets = tables.clone().filter_map(|table| table.secret.clone());
         let connections = tables.filter(|t| t.key.starts_with("connections.") && !t.is_left_out());
         let mut import = Self {
-            policy: format!("# Imported from {}\n", Origin::new(source, 0)),
+            policy: format!("# Imported from {}\n", SourceLocation::new(source, 0)),
             notes: notes.cloned().collect(),
             connections: connections.count(),
             secrets: secrets.map(|file| (file.path, file.secret)).collect(),

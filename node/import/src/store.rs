@@ -30,7 +30,7 @@ pub(crate) struct CertificateFile {
 }
 
 /// The credential directories of a source.
-pub(crate) struct Store<'a> {
+pub(crate) struct CredentialStore<'a> {
     files: &'a Files,
     directory: PathBuf,
     pub(crate) format: Format,
@@ -40,7 +40,7 @@ pub(crate) struct Store<'a> {
     pub(crate) keys: Vec<PathBuf>,
 }
 
-impl<'a> Store<'a> {
+impl<'a> CredentialStore<'a> {
     /// Lists the directories that belong to a configuration file.
     pub(crate) fn open(files: &'a Files, file: &Path, format: Format) -> Result<Self, ImportError> {
         let mut store = Self {

@@ -1,7 +1,7 @@
 //! The syntax of swanctl.conf, as in strongswan.conf(5): sections, includes and references.
 
 use crate::{
-    ImportError, Origin,
+    ImportError, SourceLocation,
     files::Files,
     tree::{Section, Setting},
 };
@@ -26,7 +26,7 @@ pub(crate) fn read_groups(
     file: &Path,
     groups: &[&str],
 ) -> Result<Section, ImportError> {
-    let mut written = Section::new("", &Origin::new(file, 0));
+    let mut written = Section::new("", &SourceLocation::new(file, 0));
     parse_file(files, file, &mut written, 0, 0)?;
     let mut resolver = Resolver {
         root: &written,
@@ -53,7 +53,7 @@ fn parse_file(
     let mut parser = Parser {
         files,
         rest: &text,
-        at: Origin::new(file, 1),
+        at: SourceLocation::new(file, 1),
         includes,
         notes: Vec::new(),
     };
@@ -68,7 +68,7 @@ fn parse_file(
 struct Parser<'a> {
     files: &'a Files,
     rest: &'a str,
-    at: Origin,
+    at: SourceLocation,
     /// The number of includes that led to this file.
     includes: usize,
     notes: Vec<crate::Note>,
@@ -107,7 +107,7 @@ impl<'a> Parser<'a> {
     fn section(
         &mut self,
         into: &mut Section,
-        at: &Origin,
+        at: &SourceLocation,
         depth: usize,
     ) -> Result<(), ImportError> {
         self.skip_space();

@@ -1,19 +1,19 @@
 //! Sections and settings as read. They may hold secrets, so they do not implement `Debug`.
 
-use crate::{Note, NoteKind, Origin, values};
+use crate::{Note, NoteKind, SourceLocation, values};
 
 /// A key with its value.
 #[derive(Clone)]
 pub(crate) struct Setting {
     pub(crate) key: String,
     pub(crate) value: String,
-    pub(crate) origin: Origin,
+    pub(crate) origin: SourceLocation,
     /// Its name in notes: in the words of the source, even once it is reworded.
     cited: String,
 }
 
 impl Setting {
-    pub(crate) fn new(key: &str, value: &str, origin: Origin) -> Self {
+    pub(crate) fn new(key: &str, value: &str, origin: SourceLocation) -> Self {
         // Raw public keys fill many lines.
         let shown: String = value.chars().take(80).collect();
         let more = if shown.len() < value.len() { "…" } else { "" };
@@ -55,7 +55,7 @@ impl Setting {
 #[derive(Clone)]
 pub(crate) struct Section {
     pub(crate) name: String,
-    pub(crate) origin: Origin,
+    pub(crate) origin: SourceLocation,
     pub(crate) settings: Vec<Setting>,
     pub(crate) sections: Vec<Section>,
     /// The sections that it inherits from, until they are resolved.
@@ -68,7 +68,7 @@ pub(crate) struct Section {
 pub(crate) type Unsupported = (&'static str, NoteKind, &'static str);
 
 impl Section {
-    pub(crate) fn new(name: &str, origin: &Origin) -> Self {
+    pub(crate) fn new(name: &str, origin: &SourceLocation) -> Self {
         Self {
             name: name.to_owned(),
             origin: origin.clone(),
@@ -119,7 +119,7 @@ impl Section {
     }
 
     /// The subsection of this name, which is added if there is none.
-    pub(crate) fn section(&mut self, name: &str, origin: &Origin) -> &mut Self {
+    pub(crate) fn section(&mut self, name: &str, origin: &SourceLocation) -> &mut Self {
         let found = self.sections.iter().position(|s| s.name == name);
         let at = found.unwrap_or_else(|| {
             self.sections.push(Self::new(name, origin));

@@ -2,7 +2,7 @@
 
 use crate::{
     api::ApiServer,
-    exposure::{endpoints::Endpoints, hook::Hook},
+    exposure::{endpoints::EndpointSliceWriter, hook::Hook},
     member::LocalMember,
     membership::{prepare::MemberSetup, scale::Scaler, stop::Departure},
     metrics::Metrics,
@@ -54,7 +54,7 @@ pub(crate) async fn run(arguments: ControllerArgs) -> anyhow::Result<()> {
     let policy = PolicyReconciler::new(&api, &member, directory, metrics.policy_valid());
     tasks.spawn(policy.run(arguments.custom_resources));
     if arguments.endpoints {
-        tasks.spawn(Endpoints::new(&api, &member, pod).run(served.clone()));
+        tasks.spawn(EndpointSliceWriter::new(&api, &member, pod).run(served.clone()));
     }
     if let Some(program) = &arguments.hook {
         tasks.spawn(Hook::new(program, directory).run(served));

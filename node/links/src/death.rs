@@ -60,14 +60,14 @@ impl fmt::Debug for DeathCertificate {
 
 /// The opening of a connection to the cluster port.
 #[derive(Debug)]
-pub enum Opening {
+pub enum Preamble {
     /// With this byte, which is for TLS to judge.
     Tls(u8),
     /// With a certificate, which may be of no process at all.
     Death(DeathCertificate),
 }
 
-impl Opening {
+impl Preamble {
     /// Reads no more than it takes to tell.
     ///
     /// # Errors
@@ -107,13 +107,13 @@ mod tests {
     #[tokio::test]
     async fn a_connection_begins_with_a_whole_certificate_or_is_left_to_tls() {
         let real = certificate();
-        let opening = Opening::read(&mut real.reveal()).await.unwrap();
-        assert!(matches!(opening, Opening::Death(c) if c.incarnation() == real.incarnation()));
+        let opening = Preamble::read(&mut real.reveal()).await.unwrap();
+        assert!(matches!(opening, Preamble::Death(c) if c.incarnation() == real.incarnation()));
         let mut hello = &[0x16, 3, 1][..];
-        let opening = Opening::read(&mut hello).await.unwrap();
-        assert!(matches!(opening, Opening::Tls(0x16)) && hello == [3, 1]);
+        let opening = Preamble::read(&mut hello).await.unwrap();
+        assert!(matches!(opening, Preamble::Tls(0x16)) && hello == [3, 1]);
         for mut bad in [&real.reveal()[..LEN - 1], &[b'E'; LEN][..], &[][..]] {
-            assert!(Opening::read(&mut bad).await.is_err());
+            assert!(Preamble::read(&mut bad).await.is_err());
         }
     }
 }

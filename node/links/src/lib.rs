@@ -16,7 +16,7 @@ mod revocation;
 pub mod tls;
 mod token;
 
-pub use death::{DeathCertificate, Opening};
+pub use death::{DeathCertificate, Preamble};
 pub use links::{Accepted, BoxStream, LinkStream, Links, TcpLinks, adopt, connect};
 pub use revocation::UntilRevoked;
 pub use tls::{TlsCredentials, TlsError};

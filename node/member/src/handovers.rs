@@ -25,7 +25,7 @@ struct HandoverEntry {
 
 /// The outcome of delivering relayed packets.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Relayed {
+pub(crate) enum RelayOutcome {
     /// They were processed or queued.
     Taken,
     /// This process does not know yet that it has the gateway in that epoch.
@@ -103,18 +103,18 @@ impl Handovers {
         epoch: u32,
         packets: Vec<HeldPacket>,
         feed: impl FnOnce(Vec<HeldPacket>),
-    ) -> Relayed {
+    ) -> RelayOutcome {
         let entries = self.entries();
         match entries.get(&gateway) {
-            Some(entry) if entry.epoch > epoch => Relayed::Late(packets),
+            Some(entry) if entry.epoch > epoch => RelayOutcome::Late(packets),
             Some(HandoverEntry { epoch: own, hold }) if *own == epoch => {
                 match hold {
                     Some(hold) => packets.into_iter().for_each(|p| hold.push(p)),
                     None => feed(packets),
                 }
-                Relayed::Taken
+                RelayOutcome::Taken
             }
-            _ => Relayed::Early(packets),
+            _ => RelayOutcome::Early(packets),
         }
     }
 
@@ -141,24 +141,24 @@ mod tests {
     #[test]
     fn relayed_packets_wait_until_the_gateway_is_served_in_their_epoch() {
         let all = Handovers::default();
-        let early = || Relayed::Early(packet());
+        let early = || RelayOutcome::Early(packet());
         assert_eq!(all.relayed(G, 5, packet(), never), early());
         let hold = Arc::<Hold>::default();
         all.hold(G, 5, &hold);
         assert_eq!(all.relayed(G, 6, packet(), never), early());
         assert_eq!(
             all.relayed(G, 4, packet(), never),
-            Relayed::Late(packet()),
+            RelayOutcome::Late(packet()),
             "of an epoch that is over"
         );
-        assert_eq!(all.relayed(G, 5, packet(), never), Relayed::Taken);
+        assert_eq!(all.relayed(G, 5, packet(), never), RelayOutcome::Taken);
         all.open(G, 4, |_| panic!("another epoch"));
         let mut waited = Vec::new();
         all.open(G, 5, |hold| waited = hold.take(usize::MAX));
         assert_eq!(waited, packet());
         let mut fed = Vec::new();
         let relayed = all.relayed(G, 5, packet(), |packets| fed = packets);
-        assert_eq!((relayed, fed), (Relayed::Taken, packet()));
+        assert_eq!((relayed, fed), (RelayOutcome::Taken, packet()));
         all.end(G, 4);
         assert!(all.is_past(G, 4) && !all.is_past(G, 5));
         all.end(G, 5);

@@ -10,7 +10,7 @@ use evergate_cluster::placement::{Fitness, FitnessTracker, Impairment};
 use evergate_config::{MemberTable, UplinkCheck};
 use evergate_host::{
     HostLink, boot_time, host_links,
-    uplink::{Neighbour, UplinkProbe, Way},
+    uplink::{Neighbour, NextHop, UplinkProbe},
 };
 use evergate_ike::policy::{Connection, GatewayConfig, Policy};
 use std::{
@@ -137,7 +137,7 @@ struct Checker {
 /// The results of one check so far. Gateways mostly share links and peers.
 struct Round {
     links: Vec<HostLink>,
-    ways: HashMap<(IpAddr, IpAddr), Way>,
+    next_hops: HashMap<(IpAddr, IpAddr), NextHop>,
     silent: HashMap<Neighbour, bool>,
 }
 
@@ -153,7 +153,7 @@ impl Checker {
         }
         let mut round = Round {
             links: host_links(),
-            ways: HashMap::new(),
+            next_hops: HashMap::new(),
             silent: HashMap::new(),
         };
         let floating: BTreeSet<IpAddr> = addresses(&policy).map(|net| net.addr()).collect();
@@ -205,24 +205,24 @@ impl Checker {
     }
 
     fn reach(&mut self, own: IpAddr, peer: IpAddr, round: &mut Round) -> Option<UplinkFault> {
-        let way = round.ways.entry((own, peer));
-        let way = *way.or_insert_with(|| self.probe.way(own, peer));
+        let next_hop = round.next_hops.entry((own, peer));
+        let next_hop = *next_hop.or_insert_with(|| self.probe.next_hop(own, peer));
         let is_anybody = ANYBODY.contains(&peer);
-        if is_anybody && way != Way::None {
+        if is_anybody && next_hop != NextHop::None {
             self.routed.insert(own);
         }
-        match way {
-            Way::None if is_anybody => Some(UplinkFault::NoDefaultRoute(own)),
-            Way::None => Some(UplinkFault::NoRoute(peer)),
+        match next_hop {
+            NextHop::None if is_anybody => Some(UplinkFault::NoDefaultRoute(own)),
+            NextHop::None => Some(UplinkFault::NoRoute(peer)),
             // A default route without a router leads to no particular neighbour.
-            Way::By(hop) if ANYBODY.contains(&hop.address) => None,
-            Way::By(hop) if self.member.uplink_check == UplinkCheck::Neighbour => {
+            NextHop::Neighbour(hop) if ANYBODY.contains(&hop.address) => None,
+            NextHop::Neighbour(hop) if self.member.uplink_check == UplinkCheck::Neighbour => {
                 let silent = round.silent.entry(hop);
                 let is_silent =
                     *silent.or_insert_with(|| self.probe.is_silent(hop, Instant::now()));
                 is_silent.then_some(UplinkFault::Silent(hop.address))
             }
-            Way::By(_) | Way::Other => None,
+            NextHop::Neighbour(_) | NextHop::Other => None,
         }
     }
 }

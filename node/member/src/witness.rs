@@ -2,7 +2,7 @@
 
 use crate::{addresses::addresses, gateways::Gateways};
 use evergate_host::{DeadMan, HostError, Switch};
-use evergate_witness::{Channel, Contacts, Lifeline, Will};
+use evergate_witness::{Contacts, Lifeline, Will, WitnessChannel};
 use std::{
     convert::Infallible,
     io,
@@ -27,21 +27,21 @@ pub enum WitnessSource {
     /// One listens on this socket.
     Socket(PathBuf),
     /// Its parent is one, on this channel. There is no second one.
-    Parent(Option<Channel>),
+    Parent(Option<WitnessChannel>),
 }
 
 impl WitnessSource {
-    fn open(&mut self) -> io::Result<Channel> {
+    fn open(&mut self) -> io::Result<WitnessChannel> {
         match self {
             Self::Child(command) => {
-                let (channel, other) = Channel::pair()?;
+                let (channel, other) = WitnessChannel::pair()?;
                 let child = command.stdin(other).spawn();
                 // The command has a copy of the other end, which would hide the child's death.
                 command.stdin(Stdio::null());
                 // The runtime reaps a child that was dropped.
                 child.map(|_| channel)
             }
-            Self::Socket(path) => Channel::connect(path)
+            Self::Socket(path) => WitnessChannel::connect(path)
                 .map_err(|e| io::Error::new(e.kind(), format!("{}: {e}", path.display()))),
             Self::Parent(channel) => channel.take().ok_or(io::ErrorKind::NotConnected.into()),
         }
@@ -108,7 +108,7 @@ impl Attendance {
 }
 
 /// A copy of a channel's socket, by which the runtime learns that it can be read.
-fn readiness(channel: &Channel) -> io::Result<UnixDatagram> {
+fn readiness(channel: &WitnessChannel) -> io::Result<UnixDatagram> {
     let socket = std::os::unix::net::UnixDatagram::from(channel.as_fd().try_clone_to_owned()?);
     socket.set_nonblocking(true)?;
     UnixDatagram::from_std(socket)

@@ -2,7 +2,7 @@
 
 use crate::{
     command::{Command, Counters, Entry, Outcome, Refusal},
-    lease::{AddressClaim, Device, LeaseRequest},
+    lease::{AddressClaim, DeviceId, LeaseRequest},
     limits::{MAX_CHILDREN, MAX_SAS, MAX_VIPS},
     reservation::Reservation,
     sessions::EndCause,
@@ -535,7 +535,7 @@ fn claims_of(record: &Record) -> impl Iterator<Item = AddressClaim<'_>> {
         e.peer_vips.iter().map(move |&address| AddressClaim {
             sa: record.id,
             identity: &e.remote_id,
-            device: Device::of(e.login.as_ref().map(|login| &login.device)),
+            device: DeviceId::of(e.login.as_ref().map(|login| &login.device)),
             address,
         })
     })

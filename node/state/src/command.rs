@@ -164,7 +164,7 @@ pub enum Command {
         /// they hold.
         takes_over: bool,
         /// The peer's own addresses, and its device.
-        terms: Box<evergate_ike::policy::LeaseTerms>,
+        terms: Box<evergate_ike::policy::AddressTerms>,
     },
     /// A new policy document.
     SetPolicy {

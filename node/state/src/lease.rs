@@ -11,7 +11,7 @@ use crate::{
 };
 use evergate_ike::{
     identity::Identity,
-    policy::{LeaseTerms, Pool},
+    policy::{AddressTerms, Pool},
     record::SavedSession,
 };
 use evergate_model::{SaId, UnixMillis};
@@ -37,7 +37,7 @@ pub const PENDING_LEASE: Duration = Duration::from_secs(60);
 pub struct Lease {
     identity: Identity,
     /// The device of its latest holder.
-    device: Device,
+    device: DeviceId,
     holders: BTreeSet<SaId>,
     pending: Option<PendingLease>,
 }
@@ -45,9 +45,9 @@ pub struct Lease {
 /// Tells the devices of one user apart, in less room than the identity that each claims. It is
 /// replicated, so it is a hash that no release changes (FNV-1a).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Device(u64);
+pub(crate) struct DeviceId(u64);
 
-impl Device {
+impl DeviceId {
     /// The device that claims this identity. Peers without a login have none, and are all alike.
     pub(crate) fn of(claimed: Option<&Identity>) -> Self {
         let mix = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
@@ -95,7 +95,7 @@ impl Lease {
 pub(crate) struct AddressClaim<'a> {
     pub(crate) sa: SaId,
     pub(crate) identity: &'a Identity,
-    pub(crate) device: Device,
+    pub(crate) device: DeviceId,
     pub(crate) address: IpAddr,
 }
 
@@ -111,7 +111,7 @@ pub(crate) struct LeaseRequest<'a> {
     pub(crate) v6: Option<IpAddr>,
     /// It may have an address that other SAs of the identity hold.
     pub(crate) takes_over: bool,
-    pub(crate) terms: &'a LeaseTerms,
+    pub(crate) terms: &'a AddressTerms,
     /// The session that the SA resumes.
     pub(crate) resumes: Option<&'a SavedSession>,
 }
@@ -242,7 +242,7 @@ impl Leases {
     }
 
     /// The lease of an address, which is made for this peer if there is none.
-    fn open(&mut self, address: IpAddr, identity: &Identity, device: Device) -> &mut Lease {
+    fn open(&mut self, address: IpAddr, identity: &Identity, device: DeviceId) -> &mut Lease {
         self.by_address.entry(address).or_insert_with(|| {
             self.vacancies.occupy(address);
             self.index.by_identity.insert((digest(identity), address));

@@ -57,8 +57,8 @@ pub use reservation::Reservation;
 pub use revisions::Revision;
 pub use secrets::{ClusterSecrets, SecretPurpose, SecretRing};
 pub use sessions::{
-    EndCause, ORDER_WINDOW, Session, SessionKey, SessionOrder, SessionStage, SessionTerms,
-    SessionUpdate, Traffic,
+    AccountingSession, EndCause, ORDER_WINDOW, SessionKey, SessionOrder, SessionStage,
+    SessionTerms, SessionUpdate, Traffic,
 };
 pub use snapshot::SnapshotError;
 pub use state::{GatewayOwnership, Owner, RegisteredMember, State};

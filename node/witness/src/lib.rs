@@ -22,4 +22,4 @@ pub use error::WitnessError;
 pub use lifeline::Lifeline;
 pub use post::{attend, serve};
 pub use restart::supervise;
-pub use will::{Channel, Contacts, Will};
+pub use will::{Contacts, Will, WitnessChannel};

@@ -1,7 +1,7 @@
 //! A witness on a real host.
 
 use crate::{
-    Channel, Contacts, Ending, Lifeline, Post, Will, WitnessError, confine::confine,
+    Contacts, Ending, Lifeline, Post, Will, WitnessChannel, WitnessError, confine::confine,
     delivery::deliver, error::cannot, testify,
 };
 use evergate_host::{Addresses, AddressesConfig, DeadManTrigger};
@@ -36,7 +36,7 @@ const PATIENCE: Duration = Duration::from_secs(5);
 ///
 /// # Errors
 /// If it lacks `CAP_NET_ADMIN`, or cannot read the will.
-pub fn attend(channel: Channel) -> Result<(), WitnessError> {
+pub fn attend(channel: WitnessChannel) -> Result<(), WitnessError> {
     confine()?;
     watch(channel)
 }
@@ -59,7 +59,7 @@ pub fn serve(
         let (socket, _) = listener.accept().map_err(cannot("accept a member"))?;
         let limited = socket.set_read_timeout(Some(PATIENCE));
         let limited = limited.map_err(cannot("accept a member"));
-        if let Err(e) = limited.and_then(|()| watch(Channel::accepted(socket))) {
+        if let Err(e) = limited.and_then(|()| watch(WitnessChannel::accepted(socket))) {
             error!(event = "witness-failed", "the member is not watched: {e}");
         }
     }
@@ -69,7 +69,7 @@ pub fn serve(
 fn listen(path: &Path) -> io::Result<Socket> {
     let is_socket = fs::symlink_metadata(path).is_ok_and(|m| m.file_type().is_socket());
     let is_refused = |e: io::Error| e.kind() == io::ErrorKind::ConnectionRefused;
-    if is_socket && Channel::connect(path).is_err_and(is_refused) {
+    if is_socket && WitnessChannel::connect(path).is_err_and(is_refused) {
         fs::remove_file(path)?;
     }
     let listener = Socket::new(Domain::UNIX, Type::SEQPACKET, None)?;
@@ -78,7 +78,7 @@ fn listen(path: &Path) -> io::Result<Socket> {
     Ok(listener)
 }
 
-fn watch(channel: Channel) -> Result<(), WitnessError> {
+fn watch(channel: WitnessChannel) -> Result<(), WitnessError> {
     let Some(will) = channel.receive_will()? else {
         return Ok(());
     };
@@ -90,7 +90,7 @@ fn watch(channel: Channel) -> Result<(), WitnessError> {
 }
 
 struct HostPost {
-    channel: Channel,
+    channel: WitnessChannel,
     contacts: Contacts,
     lifeline: Lifeline,
     process: OwnedFd,
@@ -102,7 +102,7 @@ struct HostPost {
 }
 
 impl HostPost {
-    fn new(will: Will, channel: Channel) -> Result<Self, WitnessError> {
+    fn new(will: Will, channel: WitnessChannel) -> Result<Self, WitnessError> {
         let ours = AddressesConfig {
             origin: AddressesConfig::ORIGIN,
             ..AddressesConfig::default()

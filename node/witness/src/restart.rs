@@ -1,7 +1,7 @@
 //! A witness that is its member's parent, and starts it again. It does what a container expects of
 //! its first process: it passes signals on, and reaps orphans.
 
-use crate::{Channel, WitnessError, attend, error::cannot};
+use crate::{WitnessChannel, WitnessError, attend, error::cannot};
 use nix::{
     errno::Errno,
     poll::{PollFd, PollFlags, PollTimeout, poll},
@@ -96,7 +96,7 @@ pub fn supervise(member: impl Fn() -> Command) -> Result<u8, WitnessError> {
 
 /// Starts a process, and a thread that is its witness.
 fn start(mut member: Command) -> Result<Pid, WitnessError> {
-    let (channel, other) = Channel::pair().map_err(cannot("open a socket"))?;
+    let (channel, other) = WitnessChannel::pair().map_err(cannot("open a socket"))?;
     let watch = move || {
         if let Err(e) = attend(channel) {
             error!(event = "witness-failed", "the member is not watched: {e}");

@@ -85,9 +85,9 @@ impl Will {
 
 /// One end of the connection between a member and its witness.
 #[derive(Debug)]
-pub struct Channel(Socket);
+pub struct WitnessChannel(Socket);
 
-impl Channel {
+impl WitnessChannel {
     /// Returns a channel, and its other end for a child to inherit.
     ///
     /// # Errors
@@ -238,7 +238,7 @@ impl Channel {
     }
 }
 
-impl AsFd for Channel {
+impl AsFd for WitnessChannel {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.0.as_fd()
     }
@@ -258,9 +258,9 @@ mod tests {
     use super::*;
     use crate::Ending;
 
-    fn pair() -> (Channel, Channel) {
-        let (member, other) = Channel::pair().unwrap();
-        (member, Channel::accepted(other.into()))
+    fn pair() -> (WitnessChannel, WitnessChannel) {
+        let (member, other) = WitnessChannel::pair().unwrap();
+        (member, WitnessChannel::accepted(other.into()))
     }
 
     #[test]

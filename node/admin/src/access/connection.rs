@@ -22,7 +22,7 @@ use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tonic::{codegen::http::HeaderValue, transport::server::Connected};
 
 /// The other end of a connection.
-pub(crate) struct Session {
+pub(crate) struct ApiClient {
     /// Its address; `None` on the Unix socket.
     pub(super) from: Option<SocketAddr>,
     /// The caller for calls without a token, or the reason why there is none.
@@ -42,7 +42,7 @@ struct Standing {
     tokens: BTreeSet<tokens::Digest>,
 }
 
-impl Session {
+impl ApiClient {
     fn new(
         from: Option<SocketAddr>,
         known_as: Result<Caller, AdminError>,
@@ -112,14 +112,14 @@ impl Session {
 }
 
 /// A connection that ends when its session is closed.
-pub(crate) struct Connection {
+pub(crate) struct ApiStream {
     stream: BoxStream,
-    session: Arc<Session>,
+    session: Arc<ApiClient>,
     closed: Pin<Box<WaitForCancellationFutureOwned>>,
 }
 
-impl Connection {
-    pub(super) fn new(stream: BoxStream, session: Arc<Session>) -> Self {
+impl ApiStream {
+    pub(super) fn new(stream: BoxStream, session: Arc<ApiClient>) -> Self {
         let closed = Box::pin(session.closed.clone().cancelled_owned());
         Self {
             stream,
@@ -136,7 +136,7 @@ impl Connection {
             role: ApiRole::Administrator,
             expires_at_ms: None,
         };
-        Self::new(Box::new(stream), Session::new(None, Ok(caller), None))
+        Self::new(Box::new(stream), ApiClient::new(None, Ok(caller), None))
     }
 
     fn open(&mut self, cx: &mut Context<'_>) -> io::Result<Pin<&mut BoxStream>> {
@@ -147,21 +147,21 @@ impl Connection {
     }
 }
 
-impl Drop for Connection {
+impl Drop for ApiStream {
     fn drop(&mut self) {
         self.session.closed.cancel();
     }
 }
 
-impl Connected for Connection {
-    type ConnectInfo = Arc<Session>;
+impl Connected for ApiStream {
+    type ConnectInfo = Arc<ApiClient>;
 
-    fn connect_info(&self) -> Arc<Session> {
+    fn connect_info(&self) -> Arc<ApiClient> {
         Arc::clone(&self.session)
     }
 }
 
-impl AsyncRead for Connection {
+impl AsyncRead for ApiStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -171,7 +171,7 @@ impl AsyncRead for Connection {
     }
 }
 
-impl AsyncWrite for Connection {
+impl AsyncWrite for ApiStream {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,

@@ -7,14 +7,14 @@ mod tcp;
 mod tls;
 pub(crate) mod tokens;
 
-pub(crate) use connection::Connection;
+pub(crate) use connection::ApiStream;
 pub(crate) use roles::role_from_proto;
 pub use roles::role_to_proto;
 pub(crate) use tcp::{MAX_STREAMS, accept, listen};
 pub(crate) use tls::ApiTls;
 
 use crate::{AdminError, audit, background};
-use connection::Session;
+use connection::ApiClient;
 use evergate_gateway::rate::PerSecondLimit;
 use evergate_member::running::RunningMember;
 use evergate_state::ApiRole;
@@ -154,7 +154,7 @@ impl Access {
         request: &Request<Body>,
         request_id: &str,
     ) -> Result<(Call, Option<OwnedSemaphorePermit>), AdminError> {
-        let session = request.extensions().get::<Arc<Session>>();
+        let session = request.extensions().get::<Arc<ApiClient>>();
         let session = session.ok_or_else(|| AdminError::Internal("there is no session".into()))?;
         let caller = session.caller(self, request.headers().get(AUTHORIZATION));
         if let (Err(error), Some(from)) = (&caller, session.from) {

@@ -1,7 +1,7 @@
 //! Connections over TCP. Anybody can open one, so until it has authenticated it holds one of a few
 //! places, for a few seconds.
 
-use super::{Access, ApiTls, Connection, connection::Session};
+use super::{Access, ApiStream, ApiTls, connection::ApiClient};
 use crate::AdminError;
 use evergate_links::handshakes::{HandshakeLimiter, HandshakePermit, MIN_HOLD_TIME};
 use evergate_member::marked;
@@ -48,7 +48,7 @@ pub(crate) async fn accept(
     listener: TcpListener,
     tls: Arc<ApiTls>,
     access: Arc<Access>,
-    server: mpsc::Sender<Connection>,
+    server: mpsc::Sender<ApiStream>,
 ) {
     let strangers = HandshakeLimiter::new(Vec::new);
     loop {
@@ -74,7 +74,7 @@ async fn attend(
     from: SocketAddr,
     probation: HandshakePermit,
     (tls, access): (Arc<ApiTls>, Arc<Access>),
-    server: mpsc::Sender<Connection>,
+    server: mpsc::Sender<ApiStream>,
 ) {
     let began = Instant::now();
     // If this fails the socket is dead, which the handshake finds out.
@@ -93,10 +93,10 @@ async fn attend(
     let chain: Vec<CertificateDer<'static>> = chain.to_vec();
     let certified = tls.caller(&access.node, chain.first());
     let expires_at_ms = certified.as_ref().ok().and_then(|c| c.expires_at_ms);
-    let session = Session::remote(from, certified, probation);
+    let session = ApiClient::remote(from, certified, probation);
     // A certificate ends the probation at once. If it does not, the first call is told why.
     let _ = session.caller(&access, None);
-    let connection = Connection::new(Box::new(stream), Arc::clone(&session));
+    let connection = ApiStream::new(Box::new(stream), Arc::clone(&session));
     if server.send(connection).await.is_err() {
         return;
     }

@@ -58,9 +58,9 @@ pub(crate) struct Pulse {
 
 /// A member's part in pulses, as leader and as voter. Clones share it.
 #[derive(Clone)]
-pub(crate) struct Pulses(Arc<Shared>);
+pub(crate) struct Pulses(Arc<PulseState>);
 
-struct Shared {
+struct PulseState {
     runtime: Handle,
     pledge: Mutex<Pledge>,
     rivals: Mutex<Rivals>,
@@ -75,7 +75,7 @@ struct Shared {
 impl Pulses {
     /// `runtime` is the one for leases, and `term` that of the stored vote.
     pub(crate) fn new(runtime: Handle, timing: ElectionTiming, term: u64) -> Self {
-        Self(Arc::new(Shared {
+        Self(Arc::new(PulseState {
             runtime,
             pledge: Mutex::new(Pledge::new(timing.election_max, term)),
             rivals: Mutex::new(Rivals::new(timing.election_min / 2)),

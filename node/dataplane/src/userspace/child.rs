@@ -5,7 +5,7 @@ use crate::{
     PlaneError,
     counters::{Counter, TrafficCounters},
     userspace::{
-        direction::ThreadRole, iptfs::Iptfs, path::PeerPath, per_cpu::Membership,
+        direction::ThreadRole, iptfs::Iptfs, path::PeerPath, per_cpu::GroupSlot,
         reserve::ReservationMeter, sender_lock::SenderLock, steering::Steering, wesp,
     },
 };
@@ -50,7 +50,7 @@ pub(crate) struct UserspaceChild {
     /// The endpoint addresses in transport mode. Boxed, because few SAs use it.
     pub(crate) transport: Option<Box<TransportAddresses>>,
     /// Its part in a group of per-CPU SAs. Boxed, because few SAs have one.
-    pub(crate) per_cpu: Option<Box<Membership>>,
+    pub(crate) per_cpu: Option<Box<GroupSlot>>,
     /// The state of IP-TFS mode. Boxed likewise.
     pub(crate) iptfs: Option<Box<Iptfs>>,
     pub(crate) path: ArcSwap<PeerPath>,

@@ -16,12 +16,12 @@ use std::{
 type Senders = [ArcSwapOption<UserspaceChild>];
 
 /// A Child SA's part in a group.
-pub(crate) struct Membership {
+pub(crate) struct GroupSlot {
     place: PerCpu,
     senders: Arc<Senders>,
 }
 
-impl Membership {
+impl GroupSlot {
     /// The SA of the group that a worker sends on.
     pub(crate) fn sender(&self, worker: usize) -> Option<Arc<UserspaceChild>> {
         self.senders.get(worker)?.load_full()
@@ -75,7 +75,7 @@ impl CpuGroups {
             members: Vec::new(),
         });
         let senders = Arc::clone(&group.senders);
-        child.per_cpu = Some(Box::new(Membership { place, senders }));
+        child.per_cpu = Some(Box::new(GroupSlot { place, senders }));
         let child = Arc::new(child);
         group.members.push(Arc::clone(&child));
         child

@@ -3,7 +3,7 @@
 use super::{
     flows::ChildFlows,
     half::SaHalf,
-    per_cpu::Membership,
+    per_cpu::GroupSlot,
     sequence::{PacketLimits, SequenceRange},
     states::StateParams,
 };
@@ -20,7 +20,7 @@ pub(super) struct XfrmChild {
     pub(super) flows: ChildFlows,
     pub(super) reqid: u32,
     /// Its part in a group of per-CPU SAs.
-    pub(super) group: Option<Membership>,
+    pub(super) group: Option<GroupSlot>,
     pub(super) numbers: SequenceRange,
     pub(super) inbound: SaHalf,
     pub(super) outbound: SaHalf,

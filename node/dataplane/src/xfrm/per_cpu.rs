@@ -26,14 +26,14 @@ pub(super) enum Binding {
 
 /// A Child SA's part in a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Membership {
+pub(super) struct GroupSlot {
     /// The `reqid` of the group's outbound states.
     pub(super) reqid: u32,
     /// `None` while it is to have no outbound state.
     pub(super) binding: Option<Binding>,
 }
 
-impl Membership {
+impl GroupSlot {
     /// Turns an ordinary outbound state into one of the group.
     pub(super) fn apply(self, message: &mut state::ModifyMessage) {
         message.user_sa_info.reqid = self.reqid;
@@ -151,7 +151,7 @@ mod tests {
         (rekeyed.active, rekeyed.sa.created_at) = (false, 1);
         assert_eq!(bindings(&[&fallback, &first, &rekeyed], 8)[2], None);
         let binding = Some(Cpu(0));
-        first.group = Some(Membership { reqid: 1, binding });
+        first.group = Some(GroupSlot { reqid: 1, binding });
         (rekeyed.active, first.active) = (true, false);
         assert_eq!(
             bindings(&[&fallback, &first, &rekeyed], 8)[1..],

@@ -8,7 +8,7 @@ use evergate_ike::certificate::Certificate;
 use evergate_proto::admin::{ClientSettings, GetClientSettingsRequest, LoginMethod};
 use evergate_provision::{
     files,
-    profile::{self, Format, Gateway, Login, Request, UserCertificate},
+    profile::{self, Format, Gateway, ProfileLogin, Request, UserCertificate},
 };
 use serde_json::json;
 use std::{fmt::Display, path::PathBuf, str::FromStr};
@@ -139,9 +139,9 @@ fn gateway(settings: &ClientSettings) -> Result<Gateway, CtlError> {
     Ok(Gateway {
         connection: settings.connection.clone(),
         login: match settings.login() {
-            LoginMethod::Password => Login::Password,
-            LoginMethod::EapTls => Login::EapTls,
-            LoginMethod::Signature => Login::Signature,
+            LoginMethod::Password => ProfileLogin::Password,
+            LoginMethod::EapTls => ProfileLogin::EapTls,
+            LoginMethod::Signature => ProfileLogin::Signature,
             LoginMethod::Unspecified => return Err(unreadable("the login method is unknown")),
         },
         any_peer: settings.any_peer,

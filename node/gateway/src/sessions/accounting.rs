@@ -8,7 +8,7 @@ use super::{Rounds, command};
 use crate::{service::GatewayService, volume::report};
 use evergate_ike::policy::Policy;
 use evergate_model::{SaId, UnixMillis};
-use evergate_state::{EndCause, Session, SessionStage, SessionUpdate};
+use evergate_state::{AccountingSession, EndCause, SessionStage, SessionUpdate};
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use std::{
     collections::{BTreeMap, HashSet, VecDeque},
@@ -41,7 +41,7 @@ pub struct AccountingRecord {
     /// The session's first IKE SA.
     pub id: SaId,
     /// The session.
-    pub session: Session,
+    pub session: AccountingSession,
     /// Wall-clock time of the event.
     pub at: UnixMillis,
     /// Duration of the session at the time of the event.
@@ -62,7 +62,11 @@ pub enum RecordKind {
 }
 
 /// The record that a session owes, and the time of what that reports.
-fn owed(session: &Session, policy: &Policy, now: UnixMillis) -> Option<(RecordKind, UnixMillis)> {
+fn owed(
+    session: &AccountingSession,
+    policy: &Policy,
+    now: UnixMillis,
+) -> Option<(RecordKind, UnixMillis)> {
     let group = session.accounted_by.as_deref()?;
     match (session.accounted_at, session.stage) {
         (None, _) => Some((RecordKind::Start, session.started)),

@@ -14,7 +14,9 @@ use crate::{service::GatewayService, volume::report};
 use evergate_dataplane::ChildStats;
 use evergate_ike::sa::SaCommand;
 use evergate_model::{SaId, UnixMillis};
-use evergate_state::{Command, EndCause, Session, SessionStage, SessionUpdate, State, Traffic};
+use evergate_state::{
+    AccountingSession, Command, EndCause, SessionStage, SessionUpdate, State, Traffic,
+};
 use std::{
     collections::HashMap,
     sync::Arc,
@@ -187,7 +189,7 @@ async fn delete(service: &GatewayService, sessions: &[Outline], before: &Deletin
 fn forget_settled(service: &GatewayService) {
     let mut gone = service.meter.sessions();
     service.log.read(|state| {
-        let is_settled = |s: &Session| matches!(s.stage, SessionStage::Settled(..));
+        let is_settled = |s: &AccountingSession| matches!(s.stage, SessionStage::Settled(..));
         gone.retain(|id| state.session((service.gateway, *id)).is_none_or(is_settled));
     });
     for id in gone {
@@ -209,12 +211,12 @@ struct Outline {
 
 /// The sessions that are ending or have ended, and if so wanted those that are live.
 fn outlines(service: &GatewayService, with_live: bool) -> Vec<Outline> {
-    let is_wanted = |(_, session): &(SaId, &Session)| match session.stage {
+    let is_wanted = |(_, session): &(SaId, &AccountingSession)| match session.stage {
         SessionStage::Live => with_live,
         SessionStage::Ending(_) | SessionStage::Ended(..) => true,
         SessionStage::Settled(..) => false,
     };
-    let outline = |(id, s): (SaId, &Session)| Outline {
+    let outline = |(id, s): (SaId, &AccountingSession)| Outline {
         id,
         sa: s.sa,
         stage: s.stage,

@@ -3,7 +3,7 @@
 use super::{Worker, commit::WorkerCompletion, slot::QueuedInput};
 use crate::{counters::IkeDrop, destinations::RedirectCandidate, logins, outer};
 use evergate_ike::{
-    crypto::Group, identity::Identity, policy::LeaseTerms, record::Phase, sa::Question,
+    crypto::Group, identity::Identity, policy::AddressTerms, record::Phase, sa::Question,
 };
 use evergate_model::SaId;
 use evergate_state::Command;
@@ -14,9 +14,9 @@ use std::{
     sync::Arc,
 };
 
-/// The address of each family that a peer wishes for, and whether it takes those of its other SAs
+/// The address of each family that a peer requests, and whether it takes those of its other SAs
 /// over.
-type Wishes = ([Option<IpAddr>; 2], bool);
+type RequestedAddresses = ([Option<IpAddr>; 2], bool);
 
 impl Worker {
     /// Starts on a question. The answer becomes an input of the SA.
@@ -33,9 +33,9 @@ impl Worker {
                 takes_over,
                 terms,
             } => {
-                let wishes =
+                let requested =
                     self.unless_namesake(id, (&connection, &identity), ([v4, v6], takes_over));
-                return self.lease(id, identity, pools, wishes, terms);
+                return self.lease(id, identity, pools, requested, terms);
             }
             Question::Exists(other) => ready(self.exists(other)).boxed(),
             Question::Place(connection) => ready(self.place(id, &connection)).boxed(),
@@ -81,8 +81,8 @@ impl Worker {
         sa: SaId,
         identity: Identity,
         pools: Vec<String>,
-        ([v4, v6], takes_over): Wishes,
-        mut terms: Box<LeaseTerms>,
+        ([v4, v6], takes_over): RequestedAddresses,
+        mut terms: Box<AddressTerms>,
     ) {
         let service = &self.service;
         service.restrict(&service.policy.load(), &identity, &mut terms);
@@ -101,19 +101,19 @@ impl Worker {
         self.pending.push(outcome.map(leased).boxed());
     }
 
-    /// A peer's wishes as far as they count. An address leased to another peer with the same
+    /// A peer's request as far as it counts. An address leased to another peer with the same
     /// identity is not granted, even on request.
     fn unless_namesake(
         &self,
         id: SaId,
         (connection, identity): (&str, &Identity),
-        (wishes, takes_over): Wishes,
-    ) -> Wishes {
-        let named: Vec<IpAddr> = wishes.into_iter().flatten().collect();
+        (requested, takes_over): RequestedAddresses,
+    ) -> RequestedAddresses {
+        let named: Vec<IpAddr> = requested.into_iter().flatten().collect();
         let log = &self.service.log;
         match log.read(|state| state.has_identity_conflict(id, connection, identity, &named)) {
-            true => (wishes.map(|wish| wish.map(unspecified)), false),
-            false => (wishes, takes_over),
+            true => (requested.map(|address| address.map(unspecified)), false),
+            false => (requested, takes_over),
         }
     }
 

@@ -171,7 +171,7 @@ impl Policy {
 
 /// The inputs that decide a lease besides the peer's identity and its pools.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LeaseTerms {
+pub struct AddressTerms {
     /// The addresses that a RADIUS server has assigned. They yield to anybody's fixed address.
     pub granted: Vec<IpAddr>,
     /// The addresses that our own configuration keeps for this peer, in order of preference.
@@ -236,8 +236,8 @@ impl<'a> PoolClient<'a> {
     }
 
     /// Its own addresses. Those in another gateway's pool are left out, being routed there.
-    pub fn terms(&self) -> LeaseTerms {
-        let mut terms = LeaseTerms::default();
+    pub fn terms(&self) -> AddressTerms {
+        let mut terms = AddressTerms::default();
         if let Some(login) = self.login {
             let is_routed_here = |address: &&IpAddr| {
                 let pool = self.policy.pool_of(**address);

@@ -21,7 +21,7 @@ pub struct Login {
     /// Identifies the session in RADIUS, whichever member serves it: our SPI of its first IKE SA.
     pub session: u64,
     /// The user's authorization.
-    pub grant: Grant,
+    pub grant: Entitlements,
 }
 
 impl Login {
@@ -38,7 +38,7 @@ impl Login {
 
 /// A user's authorization, from the user's entry or from an Access-Accept (RFC 2865 §4.2).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Grant {
+pub struct Entitlements {
     /// The user's groups (Filter-Id).
     pub groups: Vec<String>,
     /// Fixed virtual addresses (Framed-IP-Address, Framed-IPv6-Address).

@@ -360,7 +360,7 @@ pub enum Question {
         /// Whether the SA displaces the peer's existing SAs, and so may reuse their addresses.
         takes_over: bool,
         /// The peer's own addresses, and its device.
-        terms: Box<crate::policy::LeaseTerms>,
+        terms: Box<crate::policy::AddressTerms>,
     },
     /// Whether this IKE SA exists and is not closed; answered by [`Input::Exists`].
     Exists(SaId),

@@ -6,7 +6,7 @@ use super::{
 };
 use crate::{
     NoteKind::{Changed, LeftOut},
-    store::{CertificateFile, Store},
+    store::{CertificateFile, CredentialStore},
     translate::identity,
     tree::{Section, Setting},
     values,
@@ -103,7 +103,7 @@ fn ppk(conn: &mut Conn) {
 }
 
 /// The first certificate file of a round.
-fn certificate(round: &Section, store: &Store<'_>) -> Option<CertificateFile> {
+fn certificate(round: &Section, store: &CredentialStore<'_>) -> Option<CertificateFile> {
     let name = round.get("certs")?.items().next()?;
     Some(CertificateFile::read(store.path("x509", name)))
 }
@@ -135,7 +135,7 @@ fn strongswan(
     end: &mut Section,
     side: &str,
     authby: Option<&Setting>,
-    store: &Store<'_>,
+    store: &CredentialStore<'_>,
 ) -> Vec<Section> {
     if let Some(authby) = authby.filter(|_| end.get("auth").is_none()) {
         let is_signature = matches!(&*authby.value, "rsasig" | "ecdsasig" | "rsa" | "ecdsa");
@@ -182,7 +182,7 @@ fn strongswan(
 }
 
 /// strongSwan replaces an identity that the round's certificate does not confirm by its subject.
-fn confirm_id(round: &mut Section, store: &Store<'_>) {
+fn confirm_id(round: &mut Section, store: &CredentialStore<'_>) {
     // A percent sign only keeps the identity out of the request.
     let id = round.take("id").map(|id| match id.value.strip_prefix('%') {
         Some(rest) if !rest.starts_with("any") => id.reworded("id", rest),
@@ -204,7 +204,7 @@ fn libreswan(
     end: &mut Section,
     side: &str,
     authby: Option<&Setting>,
-    store: &Store<'_>,
+    store: &CredentialStore<'_>,
 ) -> Vec<Section> {
     let mut round = Section::new(side, &end.origin);
     if let Some(setting) = end.take("auth").as_ref().or(authby) {

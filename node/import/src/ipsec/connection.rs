@@ -4,7 +4,7 @@ use super::{algorithms, authentication, keywords, lifetimes, rename};
 use crate::{
     Format,
     NoteKind::{Changed, LeftOut},
-    store::Store,
+    store::CredentialStore,
     translate::interfaces::{DEVICE, DEVICE_ADDRESSES, DEVICE_IS_ROUTED},
     tree::{Section, Setting},
     values,
@@ -60,7 +60,7 @@ pub(super) struct Context<'a> {
     /// `unique` and `revocation`.
     pub(super) defaults: Section,
     pub(super) addresses: &'a [IpAddr],
-    pub(super) store: &'a Store<'a>,
+    pub(super) store: &'a CredentialStore<'a>,
 }
 
 /// A `conn` while its settings move to a connection and a child.

@@ -12,9 +12,9 @@ mod syntax;
 use crate::{
     Format, ImportError,
     NoteKind::{Changed, Ignored},
-    Options, Origin,
+    Options, SourceLocation,
     files::{self, Files},
-    store::Store,
+    store::CredentialStore,
     tree::Section,
     values,
 };
@@ -36,14 +36,14 @@ pub(crate) fn read<'a>(
     files: &'a Files,
     file: &Path,
     options: &Options,
-) -> Result<(Section, Store<'a>), ImportError> {
+) -> Result<(Section, CredentialStore<'a>), ImportError> {
     let format = match options.format {
         Some(format) => format,
         None => keywords::dialect(&syntax::read(files, file, Format::StrongSwan)?)?,
     };
-    let store = Store::open(files, file, format)?;
+    let store = CredentialStore::open(files, file, format)?;
     let mut source = syntax::read(files, file, format)?;
-    let mut root = Section::new("", &Origin::new(file, 0));
+    let mut root = Section::new("", &SourceLocation::new(file, 0));
     root.notes.append(&mut source.notes);
     let mut setup = source.setup()?;
     let secrets = match (&options.secrets, setup.take("secretsfile")) {

@@ -4,7 +4,7 @@ use super::authentication::libreswan_id;
 use crate::{
     Format, ImportError,
     NoteKind::{Changed, Ignored, LeftOut},
-    Origin,
+    SourceLocation,
     files::Files,
     tree::{Section, Setting},
     values,
@@ -18,7 +18,7 @@ struct Token<'a> {
 }
 
 pub(super) fn read(files: &Files, file: &Path, format: Format) -> Result<Section, ImportError> {
-    let mut secrets = Section::new("secrets", &Origin::new(file, 0));
+    let mut secrets = Section::new("secrets", &SourceLocation::new(file, 0));
     parse(files, file, format, &mut secrets, 0)?;
     Ok(secrets)
 }
@@ -31,9 +31,9 @@ fn parse(
     depth: usize,
 ) -> Result<(), ImportError> {
     let text = files.read(file)?;
-    let mut entries: Vec<(Origin, Vec<Token<'_>>)> = Vec::new();
+    let mut entries: Vec<(SourceLocation, Vec<Token<'_>>)> = Vec::new();
     for (number, line) in (1..).zip(text.lines()) {
-        let at = Origin::new(file, number);
+        let at = SourceLocation::new(file, number);
         let tokens = tokens(line).ok_or_else(|| at.error("unclosed quote"))?;
         let continues = format == Format::Libreswan && line.starts_with([' ', '\t']);
         match entries.last_mut().filter(|_| continues) {
@@ -80,7 +80,7 @@ fn tokens(line: &str) -> Option<Vec<Token<'_>>> {
 
 fn entry(
     mut owners: Vec<Token<'_>>,
-    at: &Origin,
+    at: &SourceLocation,
     format: Format,
     secrets: &mut Section,
 ) -> Result<(), ImportError> {

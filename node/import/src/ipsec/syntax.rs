@@ -1,7 +1,7 @@
 //! The syntax of ipsec.conf: sections, includes, `also` and `%default`.
 
 use crate::{
-    Format, ImportError, Note, NoteKind, Origin,
+    Format, ImportError, Note, NoteKind, SourceLocation,
     files::Files,
     swanctl::unquote,
     tree::{Section, Setting},
@@ -21,7 +21,7 @@ type Heading = (&'static str, String);
 /// The sections of a file as written: with repeated keys, and with `also`.
 pub(super) struct Source {
     format: Format,
-    origin: Origin,
+    origin: SourceLocation,
     pub(super) sections: BTreeMap<Heading, Section>,
     order: Vec<Heading>,
     /// The section that further settings belong to.
@@ -32,7 +32,7 @@ pub(super) struct Source {
 pub(super) fn read(files: &Files, file: &Path, format: Format) -> Result<Source, ImportError> {
     let mut source = Source {
         format,
-        origin: Origin::new(file, 0),
+        origin: SourceLocation::new(file, 0),
         sections: BTreeMap::new(),
         order: Vec::new(),
         current: None,
@@ -45,7 +45,7 @@ pub(super) fn read(files: &Files, file: &Path, format: Format) -> Result<Source,
 impl Source {
     fn parse(&mut self, files: &Files, file: &Path, depth: usize) -> Result<(), ImportError> {
         let text = files.read(file)?;
-        let (mut rest, mut at) = (text.as_str(), Origin::new(file, 1));
+        let (mut rest, mut at) = (text.as_str(), SourceLocation::new(file, 1));
         while let Some(line) = rest.split_inclusive('\n').next() {
             let code = without_comment(line);
             let mut length = line.len();
@@ -69,7 +69,7 @@ impl Source {
         Ok(())
     }
 
-    fn begin(&mut self, kind: &'static str, name: &str, at: &Origin) {
+    fn begin(&mut self, kind: &'static str, name: &str, at: &SourceLocation) {
         let heading = (kind, name.trim_matches('"').to_owned());
         if !self.sections.contains_key(&heading) {
             let section = Section::new(&heading.1, at);
@@ -80,7 +80,12 @@ impl Source {
     }
 
     /// Reads the setting in `line`, with which `rest` begins. Returns the bytes that it covers.
-    fn setting(&mut self, rest: &str, line: &str, at: &Origin) -> Result<usize, ImportError> {
+    fn setting(
+        &mut self,
+        rest: &str,
+        line: &str,
+        at: &SourceLocation,
+    ) -> Result<usize, ImportError> {
         let (key, written) = line.split_once('=').unwrap_or_default();
         let mut key = key.trim().to_ascii_lowercase();
         let is_libreswan = self.format == Format::Libreswan;

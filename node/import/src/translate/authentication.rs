@@ -4,7 +4,7 @@ use super::{Same, copy, eap, identity, radius};
 use crate::{
     NoteKind::{Changed, Ignored, LeftOut},
     document::Table,
-    store::{CertificateFile, Store},
+    store::{CertificateFile, CredentialStore},
     tree::{Section, Unsupported},
 };
 use evergate_ike::{
@@ -25,7 +25,7 @@ const UNSUPPORTED: &[Unsupported] = &[
 
 /// The credentials that rounds can refer to.
 pub(super) struct Context<'a> {
-    pub(super) store: &'a Store<'a>,
+    pub(super) store: &'a CredentialStore<'a>,
     pub(super) authorities: &'a [CertificateFile],
     pub(super) passwords: &'a eap::Passwords,
     /// The PKCS #12 files.
@@ -136,7 +136,12 @@ fn id(round: &mut Section, table: &mut Table) -> IdPattern {
 }
 
 /// Consumes the files of a list such as `certs`, and of sections such as `cert1 { file = … }`.
-fn files(round: &mut Section, list: &str, directory: &str, store: &Store<'_>) -> Vec<PathBuf> {
+fn files(
+    round: &mut Section,
+    list: &str,
+    directory: &str,
+    store: &CredentialStore<'_>,
+) -> Vec<PathBuf> {
     let mut settings = Vec::from_iter(round.take(list));
     for mut section in round.take_sections(list.trim_end_matches('s')) {
         settings.extend(section.take("file"));

@@ -1,7 +1,7 @@
 //! PKCS #12 files, whose certificates only their passphrase reveals.
 
 use crate::{
-    store::{CertificateFile, Store},
+    store::{CertificateFile, CredentialStore},
     tree::Section,
     values,
 };
@@ -12,7 +12,7 @@ use std::{collections::BTreeMap, path::PathBuf};
 const PKCS12: &str = "pkcs12";
 
 /// Opens the files that the source loads. The certificate of each file's key comes first.
-pub(super) fn open(root: &Section, store: &Store<'_>) -> Vec<CertificateFile> {
+pub(super) fn open(root: &Section, store: &CredentialStore<'_>) -> Vec<CertificateFile> {
     let directory = store.path(PKCS12, "");
     let unnamed = store.keys.iter().filter(|key| key.starts_with(&directory));
     let mut all: BTreeMap<PathBuf, Option<Secret>> =

@@ -4,10 +4,10 @@ use super::identity;
 use crate::{
     Format, Note,
     NoteKind::{Changed, Ignored, LeftOut},
-    Origin,
+    SourceLocation,
     document::{Names, SecretFile, Table},
     output::SECRETS_DIRECTORY,
-    store::{CertificateFile, KEY_DIRECTORIES, Store},
+    store::{CertificateFile, CredentialStore, KEY_DIRECTORIES},
     tree::{Section, Setting, Unsupported},
     values,
 };
@@ -24,7 +24,11 @@ pub(super) const TOKENS: &[Unsupported] = &[
 
 /// Translates the secrets, and adds the private keys that are loaded without being named. `ours`
 /// are our identities.
-pub(super) fn secrets(root: &mut Section, store: &Store<'_>, ours: &[Identity]) -> Vec<Table> {
+pub(super) fn secrets(
+    root: &mut Section,
+    store: &CredentialStore<'_>,
+    ours: &[Identity],
+) -> Vec<Table> {
     let (mut tables, mut names, mut keys) = (Vec::new(), Names::default(), store.keys.clone());
     let mut seen = BTreeSet::new();
     let mut sections = root.take_group("secrets");
@@ -69,7 +73,11 @@ pub(super) fn secrets(root: &mut Section, store: &Store<'_>, ours: &[Identity]) 
         }
     }
     for key in keys {
-        let mut table = Table::new("secrets", &names.like(&stem(&key)), &Origin::new(&key, 0));
+        let mut table = Table::new(
+            "secrets",
+            &names.like(&stem(&key)),
+            &SourceLocation::new(&key, 0),
+        );
         table.text("file", &key.to_string_lossy());
         tables.push(table);
     }
@@ -164,7 +172,7 @@ fn ppk(mut section: Section, names: &mut Names) -> Table {
 /// their certificates.
 pub(super) fn authorities(
     root: &mut Section,
-    store: &Store<'_>,
+    store: &CredentialStore<'_>,
     bundles: &[CertificateFile],
 ) -> (Vec<Table>, Vec<CertificateFile>) {
     let mut all = Vec::new();
@@ -179,7 +187,7 @@ pub(super) fn authorities(
     }
     for CertificateFile { path, .. } in &store.authorities {
         if all.iter().all(|(named, _)| named != path) {
-            let section = Section::new(&stem(path), &Origin::new(path, 0));
+            let section = Section::new(&stem(path), &SourceLocation::new(path, 0));
             all.push((path.clone(), section));
         }
     }
@@ -187,7 +195,10 @@ pub(super) fn authorities(
     let mut files: Vec<_> = paths.into_iter().map(CertificateFile::read).collect();
     let bundled = bundles.iter().map(CertificateFile::authorities);
     for file in bundled.filter(|file| !file.certificates.is_empty()) {
-        sections.push(Section::new(&stem(&file.path), &Origin::new(&file.path, 0)));
+        sections.push(Section::new(
+            &stem(&file.path),
+            &SourceLocation::new(&file.path, 0),
+        ));
         files.push(file);
     }
     let mut crls: Vec<&Path> = store.crls.iter().map(AsRef::as_ref).collect();
@@ -219,7 +230,7 @@ pub(super) fn authorities(
 
 fn unused_crl(path: &Path) -> Note {
     let why = "this revocation list is not used: there is no authority to name it in";
-    Origin::new(path, 0).note(Changed, why)
+    SourceLocation::new(path, 0).note(Changed, why)
 }
 
 /// The URIs of a list that have one of these schemes.

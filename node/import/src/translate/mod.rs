@@ -15,7 +15,7 @@ pub(crate) mod radius;
 use crate::{
     NoteKind,
     document::{Document, Table},
-    store::Store,
+    store::CredentialStore,
     tree::Section,
     values,
 };
@@ -25,7 +25,11 @@ use std::{cmp::Reverse, net::IpAddr};
 pub(crate) use proposals::is_key_exchange;
 
 /// Translates a whole source, for a gateway with these addresses.
-pub(crate) fn translate(mut root: Section, store: &Store<'_>, addresses: &[IpAddr]) -> Document {
+pub(crate) fn translate(
+    mut root: Section,
+    store: &CredentialStore<'_>,
+    addresses: &[IpAddr],
+) -> Document {
     let bundles = bundles::open(&root, store);
     let (authorities, trusted) = credentials::authorities(&mut root, store, &bundles);
     let radius = radius::translate(&mut root);

@@ -32,13 +32,13 @@ enum ClaimError {
 }
 
 /// The writer of the EndpointSlices of the gateways that this pod's member serves.
-pub(crate) struct Endpoints {
+pub(crate) struct EndpointSliceWriter {
     api: ApiServer,
     member: LocalMember,
     pod: Pod,
 }
 
-impl Endpoints {
+impl EndpointSliceWriter {
     pub(crate) fn new(api: &ApiServer, member: &LocalMember, pod: &Pod) -> Self {
         Self {
             api: api.clone(),

@@ -4,7 +4,7 @@ use super::{
     CoordinationError, Coordinator, MemberContext,
     message::{decode, encode},
 };
-use crate::{gateways::Gateways, handovers::Relayed, health::Health};
+use crate::{gateways::Gateways, handovers::RelayOutcome, health::Health};
 use bytes::Bytes;
 use evergate_dataplane::{DataPlane, DatagramKind, HeldPacket, Hold, OuterDatagram};
 use evergate_model::{GatewayId, Lane, TcpEnd};
@@ -306,12 +306,12 @@ async fn deliver(
         let feed = |packets| plane.feed(packets);
         let relayed = handovers.relayed(head.gateway, head.epoch, packets, feed);
         match relayed {
-            Relayed::Taken => return true,
-            Relayed::Late(late) => {
+            RelayOutcome::Taken => return true,
+            RelayOutcome::Late(late) => {
                 plane.lost_in_handover(late.len());
                 return false;
             }
-            Relayed::Early(early) => packets = early,
+            RelayOutcome::Early(early) => packets = early,
         }
         if !matches!(timeout_at(until, changed.changed()).await, Ok(Ok(()))) {
             plane.lost_in_handover(packets.len());

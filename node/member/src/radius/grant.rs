@@ -1,6 +1,6 @@
 //! The authorization granted by an Access-Accept.
 
-use evergate_ike::record::Grant;
+use evergate_ike::record::Entitlements;
 use evergate_radius::{Attribute, Attributes, Microsoft};
 use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
@@ -17,8 +17,8 @@ pub(super) const MAX_CLASSES: usize = 8;
 pub(super) struct Malformed(pub(super) u8);
 
 /// Reads an Access-Accept. Attributes that mean nothing here, Framed-MTU among them, are ignored.
-pub(super) fn read(accept: &Attributes) -> Result<Grant, Malformed> {
-    let mut grant = Grant::default();
+pub(super) fn read(accept: &Attributes) -> Result<Entitlements, Malformed> {
+    let mut grant = Entitlements::default();
     let v4 = [Microsoft::PrimaryDnsServer, Microsoft::SecondaryDnsServer].into_iter();
     let v4 = v4.filter_map(|which| ipv4(accept.microsoft(which)?));
     grant.dns.extend(v4.map(IpAddr::from));
@@ -30,7 +30,7 @@ pub(super) fn read(accept: &Attributes) -> Result<Grant, Malformed> {
     Ok(grant)
 }
 
-fn take(grant: &mut Grant, attribute: Attribute, value: &[u8]) -> Option<()> {
+fn take(grant: &mut Entitlements, attribute: Attribute, value: &[u8]) -> Option<()> {
     let text = || str::from_utf8(value).ok().map(str::to_owned);
     let seconds = || {
         let seconds = u32::from_be_bytes(value.try_into().ok()?);
@@ -60,7 +60,7 @@ fn take(grant: &mut Grant, attribute: Attribute, value: &[u8]) -> Option<()> {
 }
 
 /// The first address of each family counts.
-fn fix_address(grant: &mut Grant, address: IpAddr) {
+fn fix_address(grant: &mut Entitlements, address: IpAddr) {
     let mut fixed = grant.addresses.iter();
     if !address.is_unspecified() && fixed.all(|a| a.is_ipv4() != address.is_ipv4()) {
         grant.addresses.push(address);
@@ -79,7 +79,7 @@ fn ipv6(value: &[u8]) -> Option<Ipv6Addr> {
 mod tests {
     use super::*;
 
-    fn granted(all: &[(u8, &[u8])]) -> Result<Grant, Malformed> {
+    fn granted(all: &[(u8, &[u8])]) -> Result<Entitlements, Malformed> {
         let mut attributes = Attributes::default();
         for (attribute, value) in all {
             attributes.push(Attribute(*attribute), value);
@@ -106,7 +106,7 @@ mod tests {
             (85, &[0, 0, 0, 90]),
             (12, &[0, 0, 3, 226]),
         ]);
-        let expected = Grant {
+        let expected = Entitlements {
             groups: vec!["staff".into(), "admins".into()],
             addresses: vec![[10, 9, 0, 7].into(), v6.into()],
             pools: vec!["four".into(), "six".into()],
@@ -117,7 +117,10 @@ mod tests {
             interim_interval: Some(Duration::from_secs(90)),
         };
         assert_eq!(grant, Ok(expected));
-        assert_eq!(granted(&[(8, &[255, 255, 255, 254])]), Ok(Grant::default()));
+        assert_eq!(
+            granted(&[(8, &[255, 255, 255, 254])]),
+            Ok(Entitlements::default())
+        );
     }
 
     #[test]

@@ -4,7 +4,7 @@
 use evergate_ike::policy::RadiusGroup;
 use evergate_model::SaId;
 use evergate_radius::{Attribute, Attributes, dynamic::Criterion};
-use evergate_state::Session;
+use evergate_state::AccountingSession;
 use std::net::IpAddr;
 
 /// The NAS-Port-Type "Virtual" (RFC 2865 §5.41).
@@ -31,7 +31,7 @@ pub(super) fn identity(group: &RadiusGroup) -> Attributes {
 }
 
 impl<'a> NasPort<'a> {
-    pub(super) fn of(id: SaId, session: &'a Session) -> Self {
+    pub(super) fn of(id: SaId, session: &'a AccountingSession) -> Self {
         Self {
             id,
             user: &session.user,

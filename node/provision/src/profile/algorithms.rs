@@ -10,7 +10,7 @@ use evergate_ike::{
 pub(super) type Named = (&'static str, &'static str);
 
 /// The algorithms of a client, the preferred ones first.
-pub(super) struct Abilities {
+pub(super) struct ClientAlgorithms {
     pub(super) ike_ciphers: &'static [Named],
     /// Each is both the PRF and, without an AEAD, the integrity algorithm.
     pub(super) ike_hashes: &'static [Named],
@@ -37,7 +37,7 @@ const GROUPS: &[Named] = same!(
 );
 
 /// strongSwan, its app and its plugin for NetworkManager.
-const STRONGSWAN: Abilities = Abilities {
+const STRONGSWAN: ClientAlgorithms = ClientAlgorithms {
     ike_ciphers: CIPHERS,
     ike_hashes: HASHES,
     groups: GROUPS,
@@ -133,11 +133,11 @@ impl Esp {
     }
 }
 
-impl Abilities {
+impl ClientAlgorithms {
     pub(super) fn of(format: Format) -> &'static Self {
         match format {
-            Format::Apple => &super::apple::ABILITIES,
-            Format::Windows => &super::windows::ABILITIES,
+            Format::Apple => &super::apple::ALGORITHMS,
+            Format::Windows => &super::windows::ALGORITHMS,
             Format::Android | Format::NetworkManager | Format::StrongSwan => &STRONGSWAN,
         }
     }

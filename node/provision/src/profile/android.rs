@@ -1,6 +1,6 @@
 //! A profile for strongSwan's app, and the authority for Android's own client.
 
-use super::{Login, ProfileFile, plan::Plan, strongswan::identity};
+use super::{ProfileFile, ProfileLogin, plan::Plan, strongswan::identity};
 use crate::files::pem;
 use base64ct::{Base64, Encoding};
 use evergate_ike::policy::user_identity;
@@ -11,9 +11,9 @@ pub(super) fn files(plan: &Plan<'_>) -> Vec<ProfileFile> {
         "uuid": plan.uuid("sswan"),
         "name": plan.title,
         "type": match plan.gateway.login {
-            Login::Password => "ikev2-eap",
-            Login::EapTls => "ikev2-eap-tls",
-            Login::Signature => "ikev2-cert",
+            ProfileLogin::Password => "ikev2-eap",
+            ProfileLogin::EapTls => "ikev2-eap-tls",
+            ProfileLogin::Signature => "ikev2-cert",
         },
         "remote": { "addr": plan.address, "id": identity(&plan.remote_id) },
         "local": {},

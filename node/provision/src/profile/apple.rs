@@ -1,8 +1,8 @@
 //! A configuration profile for iOS, iPadOS and macOS.
 
 use super::{
-    Login, ProfileError, ProfileFile,
-    algorithms::{Abilities, Named},
+    ProfileError, ProfileFile, ProfileLogin,
+    algorithms::{ClientAlgorithms, Named},
     plan::{Plan, bare},
 };
 use evergate_ike::signature::KeyKind;
@@ -35,7 +35,7 @@ const GROUPS: &[Named] = &[
     ("modp8192", "18"),
 ];
 
-pub(super) const ABILITIES: Abilities = Abilities {
+pub(super) const ALGORITHMS: ClientAlgorithms = ClientAlgorithms {
     ike_ciphers: CIPHERS,
     ike_hashes: HASHES,
     groups: GROUPS,
@@ -121,7 +121,7 @@ fn ikev2(plan: &Plan<'_>) -> Result<Dictionary, ProfileError> {
     set(
         &mut all,
         "ExtendedAuthEnabled",
-        u8::from(login != Login::Signature),
+        u8::from(login != ProfileLogin::Signature),
     );
     match plan.certificate {
         Some(own) => {

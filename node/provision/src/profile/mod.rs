@@ -59,7 +59,7 @@ impl Format {
 
 /// The user's authentication method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Login {
+pub enum ProfileLogin {
     /// With a password, by EAP-MSCHAPv2.
     Password,
     /// With a certificate, by EAP-TLS.
@@ -74,7 +74,7 @@ pub struct Gateway {
     /// The name of the connection.
     pub connection: String,
     /// The user's login method.
-    pub login: Login,
+    pub login: ProfileLogin,
     /// Whether the connection accepts any IKE identity.
     pub any_peer: bool,
     /// The gateway's identity; `None` if it answers to every name in its certificate.

@@ -1,6 +1,6 @@
 //! A shell script that adds a connection for NetworkManager's strongSwan plugin.
 
-use super::{Login, ProfileFile, plan::Plan, strongswan::identity};
+use super::{ProfileFile, ProfileLogin, plan::Plan, strongswan::identity};
 use crate::files::{base64_lines, pem};
 use evergate_ike::policy::user_identity;
 
@@ -42,9 +42,9 @@ listed=$(printf %s "$directory" | sed 's/[\\,]/\\&/g')
     data.push(entry(
         "method",
         match plan.gateway.login {
-            Login::Password => "eap",
-            Login::EapTls => "eap-tls",
-            Login::Signature => "cert",
+            ProfileLogin::Password => "eap",
+            ProfileLogin::EapTls => "eap-tls",
+            ProfileLogin::Signature => "cert",
         },
     ));
     if let Some(authority) = &plan.gateway.authority {

@@ -1,8 +1,8 @@
 //! The format-independent content of a profile, and its possible problems.
 
 use super::{
-    Format, Gateway, Login, ProfileError, Request, UserCertificate,
-    algorithms::{Abilities, Esp, Ike},
+    Format, Gateway, ProfileError, ProfileLogin, Request, UserCertificate,
+    algorithms::{ClientAlgorithms, Esp, Ike},
 };
 use crate::{host_identity, is_host};
 use aws_lc_rs::digest::{SHA256, digest};
@@ -79,13 +79,13 @@ impl<'a> Plan<'a> {
             gateway.login,
             request.certificate.as_ref().filter(is_theirs),
         ) {
-            (Login::Password, _) => None,
+            (ProfileLogin::Password, _) => None,
             (_, Some(own)) => Some(own),
             (_, None) => return Err(ProfileError::Certificate(user.to_owned())),
         };
         let title = request.title.as_deref().unwrap_or(&address);
         let password = request.password.as_ref().map(|p| printable(p, "password"));
-        let abilities = Abilities::of(format);
+        let supported = ClientAlgorithms::of(format);
         Ok(Self {
             format,
             gateway,
@@ -95,15 +95,15 @@ impl<'a> Plan<'a> {
             remote_id,
             certificate,
             password: password.transpose()?,
-            ike: abilities.ike(gateway)?,
-            esp: abilities.esp(gateway)?,
+            ike: supported.ike(gateway)?,
+            esp: supported.esp(gateway)?,
         })
     }
 
     /// The client's IKE identity. Where EAP alone tells who the user is, it is left to the device:
     /// two devices with the same one would displace each other.
     pub(super) fn local_id(&self) -> Option<&str> {
-        let is_free = self.gateway.login == Login::Password && self.gateway.any_peer;
+        let is_free = self.gateway.login == ProfileLogin::Password && self.gateway.any_peer;
         (!is_free).then_some(self.user)
     }
 
@@ -187,11 +187,11 @@ impl<'a> Plan<'a> {
         let (format, gateway) = (self.format, self.gateway);
         let keeps_password = match format {
             Format::Apple | Format::StrongSwan => true,
-            Format::Android => gateway.login == Login::Password,
+            Format::Android => gateway.login == ProfileLogin::Password,
             Format::Windows | Format::NetworkManager => false,
         };
-        let by_password = gateway.login == Login::Password;
-        let by_subject = format == Format::Windows && gateway.login == Login::Signature;
+        let by_password = gateway.login == ProfileLogin::Password;
+        let by_subject = format == Format::Windows && gateway.login == ProfileLogin::Signature;
         let all = [
             (
                 gateway.authority.is_none(),

@@ -1,7 +1,7 @@
 //! A `swanctl.conf`, with the directories in which swanctl looks for certificates and keys.
 
 use super::{
-    Login, ProfileFile,
+    ProfileFile, ProfileLogin,
     plan::{Plan, bare},
 };
 use crate::files::pem;
@@ -54,9 +54,9 @@ fn connection(plan: &Plan<'_>) -> String {
     let (name, address) = (plan.slug(), &plan.address);
     let user = identity(&user_identity(plan.user));
     let mut local = match plan.gateway.login {
-        Login::Password => format!("auth = eap-mschapv2\n            eap_id = \"{user}\""),
-        Login::EapTls => "auth = eap-tls".to_owned(),
-        Login::Signature => "auth = pubkey".to_owned(),
+        ProfileLogin::Password => format!("auth = eap-mschapv2\n            eap_id = \"{user}\""),
+        ProfileLogin::EapTls => "auth = eap-tls".to_owned(),
+        ProfileLogin::Signature => "auth = pubkey".to_owned(),
     };
     if plan.local_id().is_some() {
         local += &format!("\n            id = \"{user}\"");

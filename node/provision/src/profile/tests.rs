@@ -21,7 +21,7 @@ fn certificate(names: &[&str], change: impl FnOnce(&mut CertificateParams)) -> C
 fn gateway() -> Gateway {
     Gateway {
         connection: "people".to_owned(),
-        login: Login::Password,
+        login: ProfileLogin::Password,
         any_peer: true,
         id: None,
         certificate: certificate(&["vpn.example"], |_| {}),
@@ -132,7 +132,7 @@ fn what_cannot_work_is_an_error() {
     );
 
     let by_certificate = Gateway {
-        login: Login::EapTls,
+        login: ProfileLogin::EapTls,
         ..gateway()
     };
     let others = Some(UserCertificate {

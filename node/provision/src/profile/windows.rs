@@ -1,12 +1,12 @@
 //! A PowerShell script that adds a connection for the client of Windows 10 and 11.
 
-use super::{Login, ProfileFile, algorithms::Abilities, plan::Plan};
+use super::{ProfileFile, ProfileLogin, algorithms::ClientAlgorithms, plan::Plan};
 use crate::files::base64_lines;
 use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use ipnet::IpNet;
 
 /// AES-GCM comes last for IKE, because Windows 10 is not known to have it there.
-pub(super) const ABILITIES: Abilities = Abilities {
+pub(super) const ALGORITHMS: ClientAlgorithms = ClientAlgorithms {
     ike_ciphers: &[
         ("aes256", "AES256"),
         ("aes128", "AES128"),
@@ -79,7 +79,7 @@ $name = {}
     }
     if let Some(own) = plan.certificate {
         let store = match plan.gateway.login {
-            Login::Signature => "LocalMachine",
+            ProfileLogin::Signature => "LocalMachine",
             _ => "CurrentUser",
         };
         script += "$password = Read-Host -AsSecureString 'Password of your certificate'\n";
@@ -97,9 +97,11 @@ $name = {}
 
 fn connection(plan: &Plan<'_>) -> String {
     let login = match plan.gateway.login {
-        Login::Password => "Eap -RememberCredential".to_owned(),
-        Login::EapTls => format!("Eap -EapConfigXmlStream ([xml]{})", quoted(&eap_tls(plan))),
-        Login::Signature => "MachineCertificate".to_owned(),
+        ProfileLogin::Password => "Eap -RememberCredential".to_owned(),
+        ProfileLogin::EapTls => {
+            format!("Eap -EapConfigXmlStream ([xml]{})", quoted(&eap_tls(plan)))
+        }
+        ProfileLogin::Signature => "MachineCertificate".to_owned(),
     };
     let is_everything = |net: &IpNet| net.prefix_len() == 0;
     let is_full = plan

@@ -1,11 +1,11 @@
 //! Selection of a peer's address.
 
-use super::{Device, Lease, LeaseRequest, Leases};
+use super::{DeviceId, Lease, LeaseRequest, Leases};
 use std::net::IpAddr;
 
 impl LeaseRequest<'_> {
-    pub(super) fn device(&self) -> Device {
-        Device::of(self.terms.device.as_ref())
+    pub(super) fn device(&self) -> DeviceId {
+        DeviceId::of(self.terms.device.as_ref())
     }
 
     /// Whether the SA may have an address beside its present holders. One that displaces them may,

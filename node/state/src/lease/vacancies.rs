@@ -4,7 +4,7 @@
 //! their address back for as long as the pool's size allows. No step depends on that size, and each
 //! is a few lookups in ordered sets.
 
-use super::{Device, MAX_LOOKED_AT};
+use super::{DeviceId, MAX_LOOKED_AT};
 use crate::{
     index::digest,
     intervals::Intervals,
@@ -21,7 +21,7 @@ use std::{
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct FormerHolder {
     identity: Identity,
-    device: Device,
+    device: DeviceId,
     /// The time when it left, as a count of ended leases.
     stamp: u64,
 }
@@ -80,7 +80,7 @@ impl Vacancies {
     }
 
     /// The vacant addresses that an identity had, each with the device, the latest first.
-    pub(super) fn left_by(&self, identity: &Identity) -> Vec<(IpAddr, Device)> {
+    pub(super) fn left_by(&self, identity: &Identity) -> Vec<(IpAddr, DeviceId)> {
         let key = digest(identity);
         let stamps = self.index.by_identity.range((key, 0)..=(key, u64::MAX));
         let own = stamps.rev().filter_map(|(_, stamp)| {
@@ -98,7 +98,7 @@ impl Vacancies {
     }
 
     /// Notes that a lease has ended.
-    pub(super) fn vacate(&mut self, address: IpAddr, identity: Identity, device: Device) {
+    pub(super) fn vacate(&mut self, address: IpAddr, identity: Identity, device: DeviceId) {
         if self.is_fixed(address) {
             return;
         }

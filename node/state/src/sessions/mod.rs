@@ -9,7 +9,7 @@ mod command;
 mod session;
 
 pub use command::{ORDER_WINDOW, SessionOrder, SessionUpdate};
-pub use session::{EndCause, Session, SessionStage, SessionTerms, Traffic};
+pub use session::{AccountingSession, EndCause, SessionStage, SessionTerms, Traffic};
 
 use crate::{apply::RecordBatch, limits::MAX_UNSENT_STOPS, state::State};
 use evergate_ike::record::{CloseReason, Phase, Record};
@@ -22,7 +22,7 @@ pub type SessionKey = (GatewayId, SaId);
 
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Sessions {
-    pub(crate) all: BTreeMap<SessionKey, Session>,
+    pub(crate) all: BTreeMap<SessionKey, AccountingSession>,
     /// The first IKE SA of each open session, by its latest.
     open: BTreeMap<SaId, SaId>,
     /// Recent orders: until when each is remembered, and whether it found a session.
@@ -71,17 +71,20 @@ impl Sessions {
 
 impl State {
     /// A session.
-    pub fn session(&self, key: SessionKey) -> Option<&Session> {
+    pub fn session(&self, key: SessionKey) -> Option<&AccountingSession> {
         self.body.sessions.all.get(&key)
     }
 
     /// All sessions, in the order of their keys.
-    pub fn sessions(&self) -> impl Iterator<Item = (SessionKey, &Session)> {
+    pub fn sessions(&self) -> impl Iterator<Item = (SessionKey, &AccountingSession)> {
         self.body.sessions.all.iter().map(|(key, s)| (*key, s))
     }
 
     /// The sessions of a gateway, each with its first IKE SA.
-    pub fn sessions_of(&self, gateway: GatewayId) -> impl Iterator<Item = (SaId, &Session)> {
+    pub fn sessions_of(
+        &self,
+        gateway: GatewayId,
+    ) -> impl Iterator<Item = (SaId, &AccountingSession)> {
         let range = (gateway, SaId(0))..=(gateway, SaId(u64::MAX));
         let own = self.body.sessions.all.range(range);
         own.map(|((_, id), session)| (*id, session))
@@ -123,7 +126,7 @@ impl State {
             // The IKE SA that a rekey creates has no earlier record.
             let before = self.sa(record.id).map(|before| &before.phase);
             if before.is_some_and(|phase| !matches!(phase, Phase::Established(_)))
-                && let Some(session) = Session::of(record, self.policy(), now)
+                && let Some(session) = AccountingSession::of(record, self.policy(), now)
             {
                 let sessions = &mut self.body.sessions;
                 sessions.all.insert((record.gateway, record.id), session);
@@ -140,9 +143,9 @@ impl State {
             _ => CloseReason::Rekeyed,
         };
         // A rekey collision can replace and close an IKE SA in one step.
-        let heir = batch.values().find(|other| other.identities().is_some());
-        match heir.filter(|_| reason == CloseReason::Rekeyed) {
-            Some(heir) => self.body.sessions.pass_on(record, heir.id),
+        let successor = batch.values().find(|other| other.identities().is_some());
+        match successor.filter(|_| reason == CloseReason::Rekeyed) {
+            Some(successor) => self.body.sessions.pass_on(record, successor.id),
             None => self.body.sessions.end(record, reason.into(), now),
         }
     }
@@ -151,7 +154,7 @@ impl State {
     /// first gateway, because nobody will own theirs again.
     pub(crate) fn adopt_sessions(&mut self) {
         let (gateways, now) = (self.policy().gateway_ids(), self.clock());
-        let (Some(&heir), body) = (gateways.first(), &mut self.body) else {
+        let (Some(&successor), body) = (gateways.first(), &mut self.body) else {
             return;
         };
         let all = body.sessions.all.iter();
@@ -162,7 +165,7 @@ impl State {
                 body.sessions.end(record, EndCause::NasRequest, now);
             }
             if let Some(session) = body.sessions.all.remove(&key) {
-                body.sessions.all.insert((heir, key.1), session);
+                body.sessions.all.insert((successor, key.1), session);
             }
         }
     }

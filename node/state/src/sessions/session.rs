@@ -2,7 +2,7 @@
 
 use evergate_ike::{
     policy::Policy,
-    record::{AnyPhase, CloseReason, Grant, Record},
+    record::{AnyPhase, CloseReason, Entitlements, Record},
 };
 use evergate_model::{SaId, UnixMillis};
 use serde::{Deserialize, Serialize};
@@ -13,7 +13,7 @@ const MIN_INTERIM: Duration = Duration::from_secs(60);
 
 /// A session that RADIUS knows of.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Session {
+pub struct AccountingSession {
     /// Its latest IKE SA.
     pub sa: SaId,
     /// Its connection.
@@ -131,8 +131,8 @@ pub struct SessionTerms {
     pub class: Option<Vec<Vec<u8>>>,
 }
 
-impl From<&Grant> for SessionTerms {
-    fn from(grant: &Grant) -> Self {
+impl From<&Entitlements> for SessionTerms {
+    fn from(grant: &Entitlements) -> Self {
         Self {
             session_timeout: grant.session_timeout,
             idle_timeout: grant.idle_timeout,
@@ -142,7 +142,7 @@ impl From<&Grant> for SessionTerms {
     }
 }
 
-impl Session {
+impl AccountingSession {
     /// The session of a peer that has just authenticated, if RADIUS has a part in it.
     pub(super) fn of(record: &Record, policy: &Policy, now: UnixMillis) -> Option<Self> {
         let established = record.phase.established()?;

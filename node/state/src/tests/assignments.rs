@@ -6,12 +6,12 @@ use super::{
 };
 use crate::Refusal;
 use evergate_ike::{
-    policy::{GatewayConfig, LeaseTerms, Unique, User},
-    record::{Grant, Login},
+    policy::{AddressTerms, GatewayConfig, Unique, User},
+    record::{Entitlements, Login},
 };
 
 /// Leases from pool `p`, and returns the last byte of the address.
-fn ask(state: &mut State, sa: u64, who: &str, wish: &str, terms: LeaseTerms) -> Option<u8> {
+fn ask(state: &mut State, sa: u64, who: &str, wish: &str, terms: AddressTerms) -> Option<u8> {
     let command = Command::LeaseAddresses {
         epoch: 1,
         sa: SaId(sa),
@@ -35,7 +35,7 @@ fn ask(state: &mut State, sa: u64, who: &str, wish: &str, terms: LeaseTerms) -> 
 }
 
 fn any(state: &mut State, sa: u64, who: &str) -> Option<u8> {
-    ask(state, sa, who, "0.0.0.0", LeaseTerms::default())
+    ask(state, sa, who, "0.0.0.0", AddressTerms::default())
 }
 
 fn leave(state: &mut State, sa: u64) {
@@ -57,7 +57,7 @@ fn an_address_waits_for_its_last_holder_until_the_pool_has_no_other() {
     for sa in [3, 2, 1] {
         leave(&mut state, sa);
     }
-    let wish = ask(&mut state, 4, "d", "10.0.0.1", LeaseTerms::default());
+    let wish = ask(&mut state, 4, "d", "10.0.0.1", AddressTerms::default());
     assert_eq!(wish, Some(4));
     assert_eq!(any(&mut state, 5, "e"), Some(3), "vacant for longest");
     assert_eq!(any(&mut state, 6, "a"), Some(1));
@@ -69,9 +69,9 @@ fn an_address_waits_for_its_last_holder_until_the_pool_has_no_other() {
 #[test]
 fn a_members_address_is_passed_over_even_if_it_is_asked_for() {
     let mut state = with(Unique::No);
-    let terms = LeaseTerms {
+    let terms = AddressTerms {
         excluded: vec![ip("10.0.0.1"), ip("10.0.0.2")],
-        ..LeaseTerms::default()
+        ..AddressTerms::default()
     };
     assert_eq!(ask(&mut state, 1, "a", "10.0.0.2", terms), Some(3));
 }
@@ -122,10 +122,10 @@ fn a_fixed_address_goes_to_nobody_else() {
     let taken = Outcome::Refused(Refusal::AddressFixed(ip("10.0.0.3")));
     assert_eq!(set_user(&mut state, "erin", Some("10.0.0.3")), taken);
     assert!(state.fixed_addresses().eq([ip("10.0.0.2"), ip("10.0.0.3")]));
-    let terms = |granted: &[&str], fixed: &[&str]| LeaseTerms {
+    let terms = |granted: &[&str], fixed: &[&str]| AddressTerms {
         granted: granted.iter().map(|a| ip(a)).collect(),
         fixed: fixed.iter().map(|a| ip(a)).collect(),
-        ..LeaseTerms::default()
+        ..AddressTerms::default()
     };
     let mut gets = |sa, who, terms| ask(&mut state, sa, who, "10.0.0.2", terms);
     assert_eq!(gets(1, "x", terms(&["10.0.0.3"], &[])), Some(4));
@@ -145,10 +145,10 @@ fn a_fixed_address_goes_to_nobody_else() {
 /// A device of carol's logs in with INITIAL_CONTACT. The first two ask for 10.0.0.1.
 fn logs_in(state: &mut State, sa: u64, device: &str) -> (u8, Outcome) {
     apply(state, put(1, vec![half_open(sa)]));
-    let terms = LeaseTerms {
+    let terms = AddressTerms {
         device: Some(identity(device)),
         across_devices: state.policy().connections[0].unique == Unique::Replace,
-        ..LeaseTerms::default()
+        ..AddressTerms::default()
     };
     let wish = if sa < 3 { "10.0.0.1" } else { "0.0.0.0" };
     let got = ask(state, sa, "carol", wish, terms).unwrap();
@@ -163,7 +163,7 @@ fn logs_in(state: &mut State, sa: u64, device: &str) -> (u8, Outcome) {
                 radius: None,
                 session: sa,
                 account: None,
-                grant: Grant::default(),
+                grant: Entitlements::default(),
             }));
         }
     }

@@ -2,12 +2,12 @@
 
 use super::*;
 use crate::{
-    EndCause, MAX_UNSENT_STOPS, ORDER_WINDOW, Refusal, Session, SessionOrder, SessionStage,
-    SessionTerms, SessionUpdate, Traffic,
+    AccountingSession, EndCause, MAX_UNSENT_STOPS, ORDER_WINDOW, Refusal, SessionOrder,
+    SessionStage, SessionTerms, SessionUpdate, Traffic,
 };
 use evergate_ike::{
     policy::{GatewayConfig, RadiusGroup},
-    record::{AnyPhase, Grant, Login},
+    record::{AnyPhase, Entitlements, Login},
 };
 use std::time::Duration;
 
@@ -45,10 +45,10 @@ fn carol(id: u64, revision: u64) -> Record {
         radius: Some("corp".into()),
         account: None,
         session: 1,
-        grant: Grant {
+        grant: Entitlements {
             session_timeout: Some(Duration::from_secs(100)),
             interim_interval: Some(Duration::from_secs(1)),
-            ..Grant::default()
+            ..Entitlements::default()
         },
     }));
     record
@@ -68,7 +68,7 @@ fn logged_in(accounting: bool) -> State {
     state
 }
 
-fn session(state: &State) -> &Session {
+fn session(state: &State) -> &AccountingSession {
     state.session(KEY).unwrap()
 }
 

@@ -20,7 +20,7 @@ use crate::{
 };
 use bytes::BytesMut;
 use evergate_links::{
-    BoxStream as Link, Links, Opening, UntilRevoked,
+    BoxStream as Link, Links, Preamble, UntilRevoked,
     handshakes::{HandshakeLimiter, HandshakePermit, MIN_HOLD_TIME},
     tls::{Tls, is_callers, names},
 };
@@ -142,9 +142,9 @@ async fn accept_tls(
 ) {
     let least = time::sleep(MIN_HOLD_TIME);
     let opened = async {
-        match Opening::read(&mut link).await? {
-            Opening::Tls(first) => handshake(&tls, link, first, &arrivals).await.map(Some),
-            Opening::Death(certificate) => {
+        match Preamble::read(&mut link).await? {
+            Preamble::Tls(first) => handshake(&tls, link, first, &arrivals).await.map(Some),
+            Preamble::Death(certificate) => {
                 if let Some(handler) = services.deaths.get() {
                     handler(certificate.incarnation());
                 }

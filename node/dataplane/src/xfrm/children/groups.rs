@@ -6,7 +6,7 @@ use crate::{
     xfrm::{
         child::XfrmChild,
         kernel::DeletionListener,
-        per_cpu::{self, Membership},
+        per_cpu::{self, GroupSlot},
     },
 };
 
@@ -16,7 +16,7 @@ impl Children {
     pub(super) fn join_group(&mut self, child: &mut XfrmChild) {
         if let Some(reqid) = self.reqids.enter_group(&child.sa) {
             self.groups.entry(reqid).or_default().push(child.sa.spi_in);
-            child.group = Some(Membership {
+            child.group = Some(GroupSlot {
                 reqid,
                 binding: None,
             });
@@ -24,7 +24,7 @@ impl Children {
     }
 
     pub(super) fn leave_group(&mut self, child: &XfrmChild) {
-        let Some(Membership { reqid, .. }) = child.group else {
+        let Some(GroupSlot { reqid, .. }) = child.group else {
             return;
         };
         self.reqids.leave_group(&child.sa);
@@ -48,9 +48,9 @@ impl Children {
         let bindings = per_cpu::bindings(&members, self.cpus);
         let changed = members.iter().zip(bindings).filter_map(|(child, binding)| {
             let group = child.group.filter(|group| group.binding != binding)?;
-            Some((child.sa.spi_in, Membership { binding, ..group }))
+            Some((child.sa.spi_in, GroupSlot { binding, ..group }))
         });
-        let mut changed: Vec<(u32, Membership)> = changed.collect();
+        let mut changed: Vec<(u32, GroupSlot)> = changed.collect();
         // New states come first, so that no CPU is without one.
         changed.sort_by_key(|(_, group)| group.binding.is_none());
         let mut result = Ok(());
@@ -60,7 +60,7 @@ impl Children {
         result.and(self.sync_policies())
     }
 
-    fn rebind(&mut self, spi_in: u32, group: Membership) -> Result<(), PlaneError> {
+    fn rebind(&mut self, spi_in: u32, group: GroupSlot) -> Result<(), PlaneError> {
         if self.child(spi_in)?.outbound.installed {
             self.end_outbound(spi_in, &DeletionListener::open())?;
         }

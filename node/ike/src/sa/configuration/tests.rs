@@ -1,8 +1,8 @@
 use super::*;
 use crate::{
     identity::Identity,
-    policy::{LeaseTerms, Policy},
-    record::{Grant, Login},
+    policy::{AddressTerms, Policy},
+    record::{Entitlements, Login},
     sa::tests::testing_policy,
 };
 use evergate_model::GatewayId;
@@ -37,7 +37,7 @@ fn policy() -> Policy {
     policy
 }
 
-fn login(radius: bool, grant: Grant) -> Login {
+fn login(radius: bool, grant: Entitlements) -> Login {
     Login {
         user: "carol".into(),
         device: "phone.test".parse().unwrap(),
@@ -59,7 +59,7 @@ fn client<'a>(policy: &'a Policy, id: &'a Identity, login: Option<&'a Login>) ->
 }
 
 /// The pools and terms of a peer that asks for both families.
-fn asked(client: &PoolClient<'_>) -> Option<(String, LeaseTerms)> {
+fn asked(client: &PoolClient<'_>) -> Option<(String, AddressTerms)> {
     let both = Payload::Cp(request(&[ip("0.0.0.0"), ip("::")]));
     match question(client, &[both], false)? {
         Question::Addresses { pools, terms, .. } => Some((pools.join(" "), *terms)),
@@ -84,10 +84,10 @@ fn pools_are_chosen_by_gateway_identity_group_and_radius() {
         ("admins", Some("west"), Some("v6")),
         ("admins", Some("misspelt"), None),
     ] {
-        let grant = Grant {
+        let grant = Entitlements {
             groups: vec![group.into()],
             pools: pool.into_iter().map(Into::into).collect(),
-            ..Grant::default()
+            ..Entitlements::default()
         };
         let got = pools(client(&policy, &carol, Some(&login(true, grant))));
         assert_eq!(got.as_deref(), expected, "{group} {pool:?}");
@@ -97,9 +97,9 @@ fn pools_are_chosen_by_gateway_identity_group_and_radius() {
 #[test]
 fn own_addresses_need_no_pool_but_must_be_routed_to_this_gateway() {
     let (mut policy, dave) = (policy(), "dave.test".parse().unwrap());
-    let grant = Grant {
+    let grant = Entitlements {
         addresses: vec![ip("10.9.2.5"), ip("10.7.0.1")],
-        ..Grant::default()
+        ..Entitlements::default()
     };
     let (local, remote) = (login(false, grant.clone()), login(true, grant));
     let (_, terms) = asked(&client(&policy, &dave, Some(&local))).unwrap();
@@ -161,9 +161,9 @@ fn each_client_gets_the_settings_of_the_pools_that_its_addresses_are_from() {
 fn a_domain_needs_a_server_and_those_from_radius_come_instead() {
     let (mut policy, carol) = (policy(), "carol.test".parse().unwrap());
     policy.pools[0].domains = vec!["corp.test".into()];
-    let grant = Grant {
+    let grant = Entitlements {
         dns: vec![ip("10.2.0.53")],
-        ..Grant::default()
+        ..Entitlements::default()
     };
     let login = login(true, grant);
     let got = answered(&client(&policy, &carol, Some(&login)), &[25], &["10.9.1.1"]);
@@ -213,9 +213,9 @@ fn encrypted_dns_is_for_clients_that_ask_in_its_family_and_is_enough_for_a_domai
     };
     assert_eq!(kinds(None, &[25, 27, 28]), [1, 27, 29, 25]);
     assert_eq!(kinds(None, &[25, 28, 29]), [1]);
-    let grant = Grant {
+    let grant = Entitlements {
         dns: vec![ip("10.2.0.53")],
-        ..Grant::default()
+        ..Entitlements::default()
     };
     assert_eq!(kinds(Some(&login(true, grant)), &[27]), [1, 3]);
     let (carol, ours) = (client(&policy, &carol, None), request(&[ip("0.0.0.0")]));

@@ -12,7 +12,7 @@ use crate::{
     policy::{
         EapMethod, EapServer, User, is_login_name, local_user, user_identity, without_domain,
     },
-    record::{Grant, Login, LoginStage, Phase, ProvenUser},
+    record::{Entitlements, Login, LoginStage, Phase, ProvenUser},
     sa::{auth::AuthInput, context::StepContext},
 };
 use evergate_eap::{EapError, Server, ServerEvent, TlsEvidence, TlsRole, TlsTurn};
@@ -169,10 +169,10 @@ impl<'e> StepContext<'_, 'e> {
             radius: None,
             account,
             session: self.record.id.0,
-            grant: Grant {
+            grant: Entitlements {
                 groups: entry.groups,
                 addresses: entry.addresses,
-                ..Grant::default()
+                ..Entitlements::default()
             },
         }
     }

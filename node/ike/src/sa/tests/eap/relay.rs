@@ -3,7 +3,7 @@
 use super::*;
 use crate::{
     eap::{EapAnswer, EapQuestion, RelayAnswer, RelayRequest},
-    record::Grant,
+    record::Entitlements,
     sa::Question,
 };
 use evergate_eap::{Server, ServerEvent};
@@ -25,9 +25,9 @@ fn radius(request: &RelayRequest) -> RelayAnswer {
             return RelayAnswer::Accept {
                 msk: Secret::new(msk.expose()[..32].to_vec()),
                 user: Some("carol".into()),
-                grant: Grant {
+                grant: Entitlements {
                     groups: vec!["staff".into()],
-                    ..Grant::default()
+                    ..Entitlements::default()
                 },
             };
         }
