@@ -591,6 +591,19 @@ fn comments_have_no_code_that_nobody_runs() -> Result<()> {
     verdict(&complaints)
 }
 
+#[test]
+fn headers_of_modules_name_the_thing_first() -> Result<()> {
+    let mut complaints = Vec::new();
+    for path in [files("node", "rs")?, files("cluster-tests", "rs")?].concat() {
+        let text = read(&path)?;
+        let first = text.strip_prefix("//! ").and_then(|t| t.split(' ').next());
+        if let Some(word @ ("What" | "Who" | "Where" | "Which" | "How")) = first {
+            complaints.push(format!("{path}:1: begins with \"{word}\""));
+        }
+    }
+    verdict(&complaints)
+}
+
 /// The line width that rustfmt uses for code.
 const WIDTH: usize = 100;
 
