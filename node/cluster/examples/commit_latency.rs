@@ -3,7 +3,9 @@
 //! TLS on loopback, each with its own log on the disk. With the feature `testing` also how long it
 //! takes after the leader was killed.
 //!
-//! `cargo run --profile dist -p evergate-cluster --features testing --example commit_latency [DIRECTORY]`
+//! ```text
+//! cargo run --profile dist -p evergate-cluster --features testing --example commit_latency [DIR]
+//! ```
 
 #![allow(clippy::print_stdout, clippy::unwrap_used, missing_docs)]
 

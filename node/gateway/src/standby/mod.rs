@@ -1,8 +1,8 @@
 //! Warm standby: keeps the Child SAs of other members' gateways in the data plane, ready to send.
 //!
 //! Installing Child SAs is most of the work of a takeover, and only their sequence numbers depend
-//! on it. [`Standby`] follows the replicated state and does the rest ahead of time. It is a cache:
-//! whatever it lacks, or has in an outdated form, is installed in the takeover.
+//! on it. [`WarmStandby`] follows the replicated state and does the rest ahead of time. It is a
+//! cache: whatever it lacks, or has in an outdated form, is installed in the takeover.
 
 mod preinstalled;
 mod sa;
@@ -25,7 +25,7 @@ use std::{
 const AT_ONCE: usize = 256;
 
 /// The preinstalled Child SAs of a process.
-pub struct Standby {
+pub struct WarmStandby {
     parts: ServiceParts,
     /// Maximum number of preinstalled Child SAs.
     limit: usize,
@@ -42,7 +42,7 @@ pub struct Standby {
     policy: Arc<Policy>,
 }
 
-impl Standby {
+impl WarmStandby {
     /// Creates a standby for at most `limit` Child SAs. It does nothing if the plane has none.
     pub fn new(parts: &ServiceParts, limit: usize) -> Self {
         Self {

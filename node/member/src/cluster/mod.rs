@@ -37,7 +37,7 @@ use evergate_cluster::{
 };
 use evergate_config::{ClusterConfig, MemberTable};
 use evergate_gateway::clock::ClusterClock;
-use evergate_gateway::standby::Standby;
+use evergate_gateway::standby::WarmStandby;
 use evergate_host::{boot_time, upkeep::Upkeep};
 use evergate_model::GatewayId;
 use evergate_state::{Owner, State};
@@ -387,7 +387,7 @@ pub(crate) fn serve(
     let over = CancellationToken::new();
     let ended = CancellationToken::new();
     lease::spawn(context, switch, &over, &ended)?;
-    let standby = Standby::new(&context.gateways.parts, warm_standby);
+    let standby = WarmStandby::new(&context.gateways.parts, warm_standby);
     let followed = follow::run(context.clone(), address_manager, standby, stop.clone());
     let guard = over.clone().drop_guard();
     tasks.spawn(async move {

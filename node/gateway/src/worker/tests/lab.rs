@@ -15,7 +15,7 @@ use crate::{
     routing::route,
     serve::prepare,
     service::{GatewayService, Process, ServiceParts},
-    standby::Standby,
+    standby::WarmStandby,
 };
 use arc_swap::ArcSwap;
 use evergate_config::{LimitsTable, parse};
@@ -236,7 +236,7 @@ const GATEWAY: GatewayId = GatewayId(0);
 pub(super) struct Spare {
     pub(super) parts: ServiceParts,
     pub(super) plane: Arc<Plane>,
-    pub(super) standby: Standby,
+    pub(super) standby: WarmStandby,
     disk: Disk,
     rules: Arc<Rules>,
     address: &'static str,
@@ -288,7 +288,7 @@ impl Spare {
             workers: 3,
         };
         Self {
-            standby: Standby::new(&parts, limit),
+            standby: WarmStandby::new(&parts, limit),
             parts,
             plane,
             disk,

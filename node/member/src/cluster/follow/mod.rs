@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{gateways::Gateways, health::Health, machine::AddressManager, pools::OutsiderTracker};
 use evergate_cluster::Replica;
-use evergate_gateway::{serve::PreparedGateway, service::GatewayService, standby::Standby};
+use evergate_gateway::{serve::PreparedGateway, service::GatewayService, standby::WarmStandby};
 use evergate_host::upkeep::{Upkeep, UpkeepPart};
 use evergate_model::GatewayId;
 use evergate_state::{Command, MemberCapabilities};
@@ -64,7 +64,7 @@ struct GatewaySupervisor {
     health: Health,
     address_manager: Box<dyn AddressManager>,
     outsiders: OutsiderTracker,
-    standby: Standby,
+    standby: WarmStandby,
     assigned: BTreeMap<GatewayId, AssignedGateway>,
     /// Gateways that were handed over, but whose packets still arrive here.
     relays: BTreeMap<GatewayId, HandoverRelay>,
@@ -86,7 +86,7 @@ struct GatewaySupervisor {
 pub(super) async fn run(
     context: MemberContext,
     address_manager: Box<dyn AddressManager>,
-    standby: Standby,
+    standby: WarmStandby,
     stop: CancellationToken,
 ) {
     let MemberContext {
