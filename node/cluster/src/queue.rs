@@ -1,6 +1,7 @@
 //! Bounded FIFO queue of proposals waiting to be committed.
 
 use evergate_state::{Command, FormatVersion, Outcome};
+use evergate_store::CommitPacer;
 use std::{
     collections::VecDeque,
     sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError},
@@ -100,6 +101,7 @@ struct ProposalQueueState {
     due: Option<Instant>,
     /// A proposer is waiting for its outcome.
     eager: bool,
+    pacer: CommitPacer,
     /// The reason the queue was closed.
     ended: Option<ProposeError>,
 }
@@ -146,18 +148,17 @@ impl ProposalQueue {
         let mut inner = self.lock();
         loop {
             let now = Instant::now();
-            let ripe =
-                inner.eager || inner.due.is_some_and(|due| due <= now) || inner.ended.is_some();
-            if ripe && !inner.waiting.is_empty() {
-                return Some(inner.drain());
+            let deadline = inner.deadline(now);
+            if deadline.is_some_and(|deadline| deadline <= now) {
+                return Some(inner.drain(now));
             }
             if inner.ended.is_some() {
                 return None;
             }
-            inner = match inner.due {
-                Some(due) => self
+            inner = match deadline {
+                Some(deadline) => self
                     .changed
-                    .wait_timeout(inner, due.saturating_duration_since(now))
+                    .wait_timeout(inner, deadline.saturating_duration_since(now))
                     .map(|(i, _)| i)
                     .unwrap_or_else(|e| e.into_inner().0),
                 None => self
@@ -193,7 +194,17 @@ impl ProposalQueue {
 }
 
 impl ProposalQueueState {
-    fn drain(&mut self) -> Vec<QueuedProposal> {
+    /// The time at which the waiting proposals are taken, if there are any.
+    fn deadline(&self, now: Instant) -> Option<Instant> {
+        match self {
+            _ if self.waiting.is_empty() => None,
+            Self { ended: Some(_), .. } => Some(now),
+            Self { eager: true, .. } => Some(self.pacer.next(now)),
+            Self { due, .. } => *due,
+        }
+    }
+
+    fn drain(&mut self, now: Instant) -> Vec<QueuedProposal> {
         let mut bytes = 0;
         let fits = self
             .waiting
@@ -208,6 +219,8 @@ impl ProposalQueueState {
         if self.waiting.is_empty() {
             self.due = None;
         }
+        let proposers = taken.iter().filter(|p| p.answer.is_some()).count();
+        self.pacer.begin(proposers, now);
         taken
     }
 }

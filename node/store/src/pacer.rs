@@ -1,0 +1,47 @@
+//! Group commit: spaces out log entries while many proposers are at work.
+//!
+//! An entry costs a flush and a dozen wake-ups whatever it holds. On a fast disk, small entries in
+//! quick succession would take CPU time from the handshakes that wait for them.
+
+use std::time::{Duration, Instant};
+
+/// The number of waiting proposers in one entry from which the next entry is delayed.
+const SIBLINGS: usize = 4;
+
+/// The time from the beginning of such an entry to that of the next.
+const INTERVAL: Duration = Duration::from_micros(1500);
+
+/// Decides when the next entry may begin. A proposer that is alone never waits.
+#[derive(Debug, Default)]
+pub struct CommitPacer {
+    not_before: Option<Instant>,
+}
+
+impl CommitPacer {
+    /// Notes that an entry begins for which this many proposers wait.
+    pub fn begin(&mut self, proposers: usize, now: Instant) {
+        self.not_before = (proposers >= SIBLINGS).then(|| now + INTERVAL);
+    }
+
+    /// The earliest time for the next entry.
+    pub fn next(&self, now: Instant) -> Instant {
+        self.not_before.map_or(now, |at| at.max(now))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_entry_of_many_proposers_delays_the_next() {
+        let (mut pacer, start) = (CommitPacer::default(), Instant::now());
+        assert_eq!(pacer.next(start), start);
+        pacer.begin(SIBLINGS, start);
+        assert_eq!(pacer.next(start + INTERVAL / 2), start + INTERVAL);
+        let later = start + INTERVAL * 2;
+        assert_eq!(pacer.next(later), later);
+        pacer.begin(SIBLINGS - 1, later);
+        assert_eq!(pacer.next(later), later);
+    }
+}
