@@ -111,19 +111,19 @@ impl ApiClient {
     }
 }
 
-/// A connection that ends when its session is closed.
+/// A connection that ends when its client is disconnected.
 pub(crate) struct ApiStream {
     stream: BoxStream,
-    session: Arc<ApiClient>,
+    client: Arc<ApiClient>,
     closed: Pin<Box<WaitForCancellationFutureOwned>>,
 }
 
 impl ApiStream {
-    pub(super) fn new(stream: BoxStream, session: Arc<ApiClient>) -> Self {
-        let closed = Box::pin(session.closed.clone().cancelled_owned());
+    pub(super) fn new(stream: BoxStream, client: Arc<ApiClient>) -> Self {
+        let closed = Box::pin(client.closed.clone().cancelled_owned());
         Self {
             stream,
-            session,
+            client,
             closed,
         }
     }
@@ -149,7 +149,7 @@ impl ApiStream {
 
 impl Drop for ApiStream {
     fn drop(&mut self) {
-        self.session.closed.cancel();
+        self.client.closed.cancel();
     }
 }
 
@@ -157,7 +157,7 @@ impl Connected for ApiStream {
     type ConnectInfo = Arc<ApiClient>;
 
     fn connect_info(&self) -> Arc<ApiClient> {
-        Arc::clone(&self.session)
+        Arc::clone(&self.client)
     }
 }
 

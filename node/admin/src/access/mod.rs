@@ -154,16 +154,16 @@ impl Access {
         request: &Request<Body>,
         request_id: &str,
     ) -> Result<(Call, Option<OwnedSemaphorePermit>), AdminError> {
-        let session = request.extensions().get::<Arc<ApiClient>>();
-        let session = session.ok_or_else(|| AdminError::Internal("there is no session".into()))?;
-        let caller = session.caller(self, request.headers().get(AUTHORIZATION));
-        if let (Err(error), Some(from)) = (&caller, session.from) {
+        let client = request.extensions().get::<Arc<ApiClient>>();
+        let client = client.ok_or_else(|| AdminError::Internal("the client is unknown".into()))?;
+        let caller = client.caller(self, request.headers().get(AUTHORIZATION));
+        if let (Err(error), Some(from)) = (&caller, client.from) {
             self.log_refusal(from, error);
         }
         let path = request.uri().path();
         let call = Call {
             caller: caller?,
-            from: session.from,
+            from: client.from,
             request_id: request_id.to_owned(),
             method: crate::error::clipped(&path.rsplit('/').next().unwrap_or_default()),
         };

@@ -93,15 +93,15 @@ async fn attend(
     let chain: Vec<CertificateDer<'static>> = chain.to_vec();
     let certified = tls.caller(&access.node, chain.first());
     let expires_at_ms = certified.as_ref().ok().and_then(|c| c.expires_at_ms);
-    let session = ApiClient::remote(from, certified, probation);
+    let client = ApiClient::remote(from, certified, probation);
     // A certificate ends the probation at once. If it does not, the first call is told why.
-    let _ = session.caller(&access, None);
-    let connection = ApiStream::new(Box::new(stream), Arc::clone(&session));
+    let _ = client.caller(&access, None);
+    let connection = ApiStream::new(Box::new(stream), Arc::clone(&client));
     if server.send(connection).await.is_err() {
         return;
     }
     let mut check = || {
-        if session.is_on_probation() && began.elapsed() > PROBATION {
+        if client.is_on_probation() && began.elapsed() > PROBATION {
             return Err(AdminError::Unauthenticated(
                 "it was not admitted in time".into(),
             ));
@@ -111,9 +111,9 @@ async fn attend(
         if !Arc::ptr_eq(&before, &trust) || expires_at_ms.is_some_and(|end| end < now) {
             trust.verify(&chain)?;
         }
-        session.check_tokens(&access)
+        client.check_tokens(&access)
     };
-    while session
+    while client
         .closed
         .run_until_cancelled(sleep(RECHECK))
         .await
@@ -121,10 +121,10 @@ async fn attend(
     {
         if let Err(why) = check() {
             info!(event = "api-closed", %from, "closing a connection to the API: {why}");
-            session.closed.cancel();
+            client.closed.cancel();
         }
     }
-    if session.is_on_probation() {
+    if client.is_on_probation() {
         sleep_until(began + MIN_HOLD_TIME).await;
     }
 }
