@@ -82,7 +82,7 @@ struct SimulatedPost {
 }
 
 impl SimulatedPost {
-    /// Lets a step take its time, which is up to four seconds if this is the witness's fault.
+    /// Lets a step take its time, which is up to four seconds if the witness has this fault.
     fn delay(&self, stalls: WitnessFault) {
         let (least, most) = match self.fault == stalls {
             true => (20 * MILLI, 4000 * MILLI),
@@ -92,7 +92,7 @@ impl SimulatedPost {
         conductor::sleep_until(conductor::now() + delay);
     }
 
-    /// Ends the witness if this is its fault.
+    /// Ends the witness if it has this fault.
     fn dies_if(&self, fault: WitnessFault) {
         if self.fault == fault {
             self.let_go();

@@ -69,7 +69,7 @@ impl UplinkProbe {
         })
     }
 
-    /// Returns the way that outer packets from an address of this host take to a peer.
+    /// Returns the next hop of outer packets from an address of this host to a peer.
     pub fn next_hop(&mut self, from: IpAddr, to: IpAddr) -> NextHop {
         let route = match self.rtnl.get(route_query(Some(from), to, self.mark)) {
             Ok(Some(Message::NewRoute(route))) => route,

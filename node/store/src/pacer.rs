@@ -11,7 +11,7 @@ const SIBLINGS: usize = 4;
 /// The time from the beginning of such an entry to that of the next.
 const INTERVAL: Duration = Duration::from_micros(1500);
 
-/// Decides when the next entry may begin. A proposer that is alone never waits.
+/// Decides when the next entry may begin. Only an entry of many proposers delays the next.
 #[derive(Debug, Default)]
 pub struct CommitPacer {
     not_before: Option<Instant>,

@@ -41,7 +41,7 @@ impl GroupSlot {
     }
 }
 
-/// The key shared by the SAs of a group. Rekeys under a new policy change the selectors one SA at a
+/// The identity of a group of Child SAs. Rekeys under a new policy change the selectors one SA at a
 /// time, and an SA must not get another's traffic meanwhile.
 type GroupKey = (u64, Lane, Arc<Selectors>);
 
