@@ -7,6 +7,7 @@ mod aggregate;
 mod fragments;
 mod handoff;
 mod inner;
+mod moderation;
 mod outer;
 pub(super) mod tun_writer;
 
@@ -26,22 +27,16 @@ use crate::{
     },
 };
 use evergate_esp::{AHEAD, spi_of};
+use moderation::Inflow;
 use outer::ipv4_header_len;
 use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     os::fd::AsFd,
     sync::Arc,
-    thread,
     time::{Duration, Instant},
 };
 use tun_writer::TunWriterBuffers;
 
-/// A batch of at least this many ring packets indicates that more will follow.
-const BUSY: usize = 4;
-/// Delay after a busy batch, like a network card's interrupt coalescing. Fetching packets one by
-/// one costs more than decrypting them, and writing them to the device singly costs the kernel
-/// twice as much as ten at a time. The kernel may add up to the same delay again.
-const COALESCE: Duration = Duration::from_micros(50);
 /// Bytes of reassembled IP-TFS packets that can be coalesced in one batch. Pages that are never
 /// used cost nothing.
 const JOINED_ROOM: usize = 1 << 20;
@@ -96,10 +91,10 @@ impl RxWorker {
                 shared.outer.clear_wakeup();
                 self.drain_inbox(&shared.enter(ThreadRole::In, self.worker));
             }
-            let mut busy = false;
+            let mut inflow = Inflow::Sparse;
             for (index, socket) in sockets.iter().enumerate() {
                 if ready & (1 << index) != 0 {
-                    busy |= self.read(socket);
+                    inflow = inflow.max(self.read(socket));
                 }
             }
             if ready & (1 << sockets.len()) != 0 {
@@ -108,9 +103,7 @@ impl RxWorker {
             if self.worker == 0 {
                 self.sweep();
             }
-            if busy {
-                thread::sleep(COALESCE);
-            }
+            inflow.pause();
         }
     }
 
@@ -135,12 +128,10 @@ impl RxWorker {
         });
     }
 
-    /// Reads a single batch, so that a busy socket cannot starve the others. Returns whether to let
-    /// more packets accumulate before the next read.
-    fn read(&mut self, socket: &OuterSocket) -> bool {
+    /// Reads a single batch, so that a busy socket cannot starve the others.
+    fn read(&mut self, socket: &OuterSocket) -> Inflow {
         let Some(mut ring) = socket.ring() else {
-            self.read_queue(socket);
-            return false;
+            return Inflow::of_queue(socket.role, self.read_queue(socket));
         };
         let mut frames = ring.take();
         match frames.lost(socket.as_fd()) {
@@ -148,11 +139,11 @@ impl RxWorker {
             Err(error) => tracing::debug!(%error, "cannot read the count of lost packets"),
         }
         self.frames(socket, &mut frames);
-        let busy = frames.count() >= BUSY;
+        let inflow = Inflow::of_ring(frames.count());
         if frames.may_be_queued() {
             self.read_queue(socket);
         }
-        busy
+        inflow
     }
 
     /// Processes the packets in a packet socket's ring.
@@ -171,16 +162,19 @@ impl RxWorker {
         self.writer_buffers = tun_writer.finish(&shared);
     }
 
-    /// Processes the packets in a socket's queue.
-    fn read_queue(&mut self, socket: &OuterSocket) {
+    /// Processes the packets in a socket's queue, and returns the number of messages.
+    fn read_queue(&mut self, socket: &OuterSocket) -> usize {
         if socket.queues_errors() && self.batch.discard_errors(socket.as_fd()) {
             self.shared.invalidate_path_mtus(&self.clock);
         }
         // Nothing there, or an error that belongs to a datagram that we sent: nothing is lost.
-        if let Err(error) = self.batch.recv(socket.as_fd()) {
-            tracing::trace!(role = ?socket.role, %error, "nothing received");
-            return;
-        }
+        let messages = match self.batch.recv(socket.as_fd()) {
+            Ok(messages) => messages,
+            Err(error) => {
+                tracing::trace!(role = ?socket.role, %error, "nothing received");
+                return 0;
+            }
+        };
         let shared = Arc::clone(&self.shared);
         let holds = shared.enter(ThreadRole::In, self.worker);
         self.drain_inbox(&holds);
@@ -200,6 +194,7 @@ impl RxWorker {
         rx.wake_others();
         self.writer_buffers = tun_writer.finish(&shared);
         self.overrun(socket.newly_lost(&self.batch));
+        messages
     }
 
     /// Counts packets lost to a receive buffer overrun.
