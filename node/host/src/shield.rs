@@ -228,10 +228,11 @@ fn table(device: &str) -> String {
 
 fn rules(config: &ProtectionConfig) -> Vec<Vec<Expression<'_>>> {
     let (mark, mask) = (config.mark, config.mark_mask);
+    // The mark comes first: each ESP packet passes here, while inner ones come many to a buffer.
     let mut rules = vec![
+        vec![Expression::Mark(mark, mask), Expression::Accept],
         vec![Expression::To(&config.tun_name), Expression::Accept],
         vec![Expression::To("lo"), Expression::Accept],
-        vec![Expression::Mark(mark, mask), Expression::Accept],
     ];
     for message in DISCOVERY {
         let is_it = Expression::Byte(Base::Transport, 0, message);
