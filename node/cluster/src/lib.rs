@@ -5,6 +5,7 @@
 //! standalone member.
 
 mod entry;
+mod group_commit;
 mod owners;
 mod queue;
 pub mod raft;

@@ -1,7 +1,7 @@
 //! Bounded FIFO queue of proposals waiting to be committed.
 
+use crate::group_commit::CommitPacer;
 use evergate_state::{Command, FormatVersion, Outcome};
-use evergate_store::CommitPacer;
 use std::{
     collections::VecDeque,
     sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError},
@@ -222,5 +222,48 @@ impl ProposalQueueState {
         let proposers = taken.iter().filter(|p| p.answer.is_some()).count();
         self.pacer.begin(proposers, now);
         taken
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::group_commit::SIBLINGS;
+    use tokio::sync::Semaphore;
+
+    /// Queues proposals whose proposers wait for them, or lazy ones.
+    fn push(queue: &ProposalQueue, count: usize, eager: bool) {
+        for _ in 0..count {
+            let permit = Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap();
+            let answer = eager.then(|| oneshot::channel().0);
+            let proposal = QueuedProposal::new(Vec::new(), answer, permit).unwrap();
+            queue.push(proposal, Duration::from_secs(60)).unwrap();
+        }
+    }
+
+    /// A queue with one waiting proposer, from which such an entry was taken at `now`.
+    fn after_entry(eager: usize, lazy: usize, now: Instant) -> ProposalQueue {
+        let queue = ProposalQueue::new();
+        push(&queue, eager, true);
+        push(&queue, lazy, false);
+        assert_eq!(queue.lock().drain(now).len(), eager + lazy);
+        push(&queue, 1, true);
+        queue
+    }
+
+    #[test]
+    fn lazy_proposals_do_not_count_as_load() {
+        let now = Instant::now();
+        let queue = after_entry(SIBLINGS - 1, SIBLINGS, now);
+        assert_eq!(queue.lock().deadline(now), Some(now));
+    }
+
+    #[test]
+    fn an_entry_waits_under_load_unless_the_queue_is_closed() {
+        let now = Instant::now();
+        let queue = after_entry(SIBLINGS, 0, now);
+        assert!(queue.lock().deadline(now) > Some(now));
+        queue.end(ProposeError::Closed);
+        assert_eq!(queue.lock().deadline(now), Some(now));
     }
 }

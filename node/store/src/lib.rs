@@ -9,7 +9,6 @@ mod key;
 mod keyring;
 pub mod keys_in_use;
 mod latency;
-mod pacer;
 pub mod seal;
 mod storage;
 
@@ -18,7 +17,6 @@ pub use generation::{Generation, ParseGenerationError};
 pub use key::{ClusterKey, ClusterKeyError};
 pub use keyring::{KeyRing, RingError};
 pub use latency::{Histogram, Latencies};
-pub use pacer::CommitPacer;
 pub use storage::{
     Disk, Meta, OpenedStore, SnapshotStore, Storage, StorageBackend, Store, StoreError, WritePhase,
 };

@@ -1,7 +1,10 @@
 //! This process's in-flight batches: sealed and numbered, but not yet applied.
 
 use super::types::ProposalBatch;
-use crate::queue::{ProposeError, QueuedProposal};
+use crate::{
+    group_commit::PIPELINE_DELAY,
+    queue::{ProposeError, QueuedProposal},
+};
 use evergate_model::UnixMillis;
 use evergate_state::{Entry, Outcome};
 use std::{
@@ -14,10 +17,6 @@ use tokio::sync::Notify;
 /// Maximum batches in flight. More than one, so a proposal need not wait for the previous batch to
 /// commit; few, so proposals coalesce under load.
 pub(crate) const WIDTH: usize = 4;
-
-/// The time that a batch waits for those in flight before it follows them. Each batch costs every
-/// member a flush and several wake-ups, so pipelining pays only where commits are slower than this.
-const GROUP_COMMIT_DELAY: Duration = Duration::from_millis(2);
 
 /// The time that a stopping member waits for room before it gives up the proposals that are left.
 const STALLED: Duration = Duration::from_secs(1);
@@ -56,7 +55,7 @@ impl ProposalWindow {
         let is_busy = |inner: &mut ProposalWindowState| !inner.in_flight.is_empty();
         let (mut inner, _) = self
             .room
-            .wait_timeout_while(self.lock(), GROUP_COMMIT_DELAY, is_busy)
+            .wait_timeout_while(self.lock(), PIPELINE_DELAY, is_busy)
             .unwrap_or_else(PoisonError::into_inner);
         while inner.in_flight.len() >= WIDTH && inner.ended.is_none() {
             let waited = self.room.wait_timeout(inner, STALLED);

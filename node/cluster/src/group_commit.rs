@@ -1,30 +1,36 @@
-//! Group commit: spaces out log entries while many proposers are at work.
+//! Group commit: the rules that delay a log entry, so that more proposals share it.
 //!
 //! An entry costs a flush and a dozen wake-ups whatever it holds. On a fast disk, small entries in
-//! quick succession would take CPU time from the handshakes that wait for them.
+//! quick succession would take CPU time from the handshakes that wait for them. An entry
+//! therefore waits for the commit of the one before it ([`PIPELINE_DELAY`]), and under load also
+//! keeps a distance from it ([`CommitPacer`]). A lone proposer is never delayed.
 
 use std::time::{Duration, Instant};
 
+/// The time that an entry waits for those in flight before it follows them. Pipelining pays only
+/// where commits are slower than this.
+pub(crate) const PIPELINE_DELAY: Duration = Duration::from_millis(2);
+
 /// The number of waiting proposers in one entry from which the next entry is delayed.
-const SIBLINGS: usize = 4;
+pub(crate) const SIBLINGS: usize = 4;
 
 /// The time from the beginning of such an entry to that of the next.
 const INTERVAL: Duration = Duration::from_micros(1500);
 
 /// Decides when the next entry may begin. Only an entry of many proposers delays the next.
 #[derive(Debug, Default)]
-pub struct CommitPacer {
+pub(crate) struct CommitPacer {
     not_before: Option<Instant>,
 }
 
 impl CommitPacer {
     /// Notes that an entry begins for which this many proposers wait.
-    pub fn begin(&mut self, proposers: usize, now: Instant) {
+    pub(crate) fn begin(&mut self, proposers: usize, now: Instant) {
         self.not_before = (proposers >= SIBLINGS).then(|| now + INTERVAL);
     }
 
     /// The earliest time for the next entry.
-    pub fn next(&self, now: Instant) -> Instant {
+    pub(crate) fn next(&self, now: Instant) -> Instant {
         self.not_before.map_or(now, |at| at.max(now))
     }
 }
