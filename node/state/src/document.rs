@@ -16,15 +16,25 @@ use zeroize::Zeroizing;
 
 pub(crate) fn serialize<S: Serializer>(policy: &Policy, to: S) -> Result<S::Ok, S::Error> {
     let mut length = Length(0);
-    ciborium::into_writer(policy, &mut length).map_err(ser::Error::custom)?;
+    encode(policy, &mut length).map_err(ser::Error::custom)?;
     // Allocate the final size up front: growing would leave copies of secrets behind.
     let mut bytes = Zeroizing::new(Vec::with_capacity(length.0));
-    ciborium::into_writer(policy, &mut *bytes).map_err(ser::Error::custom)?;
+    encode(policy, &mut *bytes).map_err(ser::Error::custom)?;
     to.serialize_bytes(&bytes)
 }
 
 pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Arc<Policy>, D::Error> {
     from.deserialize_bytes(PolicyVisitor)
+}
+
+// The codec is half of this crate's machine code. These two functions are not generic, so that it
+// is compiled once, and not for each writer and in each crate that encodes a command.
+fn encode(policy: &Policy, to: &mut dyn Write) -> Result<(), ciborium::ser::Error<io::Error>> {
+    ciborium::into_writer(policy, to)
+}
+
+fn decode(from: &mut &[u8]) -> Result<Arc<Policy>, ciborium::de::Error<io::Error>> {
+    ciborium::from_reader(from)
 }
 
 struct PolicyVisitor;
@@ -37,7 +47,7 @@ impl de::Visitor<'_> for PolicyVisitor {
     }
 
     fn visit_bytes<E: de::Error>(self, mut bytes: &[u8]) -> Result<Self::Value, E> {
-        let policy = ciborium::from_reader(&mut bytes).map_err(E::custom)?;
+        let policy = decode(&mut bytes).map_err(E::custom)?;
         if bytes.is_empty() {
             Ok(policy)
         } else {
