@@ -212,7 +212,7 @@ impl SaTables {
         match (active, writer.is_sending(spi_in)) {
             (true, false) => writer.start_sending(&child),
             (true, true) if child.confirm_by_peer() => writer.promote(&child),
-            (false, true) => writer.deactivate(&child),
+            (false, true) => writer.stop_sending(&child),
             _ => {}
         }
         Ok(())
@@ -243,7 +243,7 @@ impl SaTables {
         let mut writer = self.writer();
         let child = self.inbound(spi_in);
         let child = child.ok_or(PlaneError::NoSuchChild(spi_in))?;
-        writer.deactivate(&child);
+        writer.stop_sending(&child);
         // Order matters: a worker that finds no number left repeats the lookup, and must not find
         // this SA again.
         child.outbound.revoke();
@@ -384,7 +384,7 @@ impl SaTablesWriter {
         self.sending.insert(child.spi_in, id);
     }
 
-    fn deactivate(&mut self, child: &Arc<UserspaceChild>) {
+    fn stop_sending(&mut self, child: &Arc<UserspaceChild>) {
         child.deferring.store(false, Ordering::Relaxed);
         child.sending.store(false, Ordering::Relaxed);
         self.groups.refresh(child);

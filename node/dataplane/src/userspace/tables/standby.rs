@@ -38,7 +38,7 @@ impl SaTables {
             child.inbound.resume_from(edge);
         }
         if writer.predecessor(&child, activation.defer_for).is_some() {
-            writer.deactivate(&child);
+            writer.stop_sending(&child);
             writer.defer(&child, now, activation.defer_for);
         }
         // This comes last, so that no packet finds the SA without its replay edge.
@@ -53,7 +53,7 @@ impl SaTables {
 
     pub(super) fn discard_with(&self, writer: &mut SaTablesWriter, spi_in: u32) {
         if let Some(child) = self.sad.get(spi_in).filter(|child| !child.is_installed()) {
-            writer.deactivate(&child);
+            writer.stop_sending(&child);
             self.sad.remove(spi_in);
             self.preinstalled.fetch_sub(1, Ordering::Relaxed);
         }
