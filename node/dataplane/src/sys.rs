@@ -10,7 +10,7 @@ mod ring;
 use evergate_host::sys::{check, link_address, socklen};
 pub(crate) use evergate_host::sys::{option, set_option, set_option_bytes};
 pub(crate) use fanout::Fanout;
-pub(crate) use ring::{Frames, RxRing};
+pub(crate) use ring::{Frames, RING_BATCH, RxRing};
 use socket2::SockAddr;
 use std::{
     io, mem,

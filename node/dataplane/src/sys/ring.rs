@@ -25,7 +25,7 @@ const MIN_BLOCK: usize = 64 << 10;
 const FRONT: usize = 128;
 /// Maximum packets taken at a time: as many as are coalesced (`tun_writer.rs`), plus some of
 /// another flow.
-const AT_ONCE: usize = 96;
+pub(crate) const RING_BATCH: usize = 96;
 
 /// A ring.
 pub(crate) struct RxRing {
@@ -89,7 +89,7 @@ impl RxRing {
 
     /// Takes up to one batch of received packets.
     pub(crate) fn take(&mut self) -> Frames<'_> {
-        let most = self.slots.min(AT_ONCE);
+        let most = self.slots.min(RING_BATCH);
         // The acquire load makes the kernel's writes to the slot visible.
         let is_ours =
             |i: &usize| self.status(*i).load(Ordering::Acquire) & libc::TP_STATUS_USER != 0;

@@ -3,7 +3,10 @@
 //! Fetching packets one by one costs more than decrypting them, and writing them to the device
 //! singly costs the kernel twice as much as ten at a time.
 
-use crate::{sockets::SocketRole, sys::BATCH};
+use crate::{
+    sockets::SocketRole,
+    sys::{BATCH, RING_BATCH},
+};
 use std::{thread, time::Duration};
 
 /// A batch of at least this many packets indicates that more will follow.
@@ -19,7 +22,7 @@ pub(super) enum Inflow {
     Sparse,
     /// A pause makes the next batch larger.
     Burst,
-    /// The batch was full, so the next one is probably waiting.
+    /// The batch was large, so the next one is probably waiting.
     Backlog,
 }
 
@@ -28,6 +31,7 @@ impl Inflow {
     pub(super) fn of_ring(packets: usize) -> Self {
         match packets {
             ..BURST => Self::Sparse,
+            RING_BATCH.. => Self::Backlog,
             _ => Self::Burst,
         }
     }
@@ -36,9 +40,9 @@ impl Inflow {
     /// joins the datagrams of a burst into one message (GRO).
     pub(super) fn of_queue(role: SocketRole, messages: usize) -> Self {
         match messages {
-            BATCH.. => Self::Backlog,
-            BURST.. if role.is_raw() => Self::Burst,
-            _ => Self::Sparse,
+            ..BURST => Self::Sparse,
+            BURST..BATCH if role.is_raw() => Self::Burst,
+            _ => Self::Backlog,
         }
     }
 
@@ -60,12 +64,13 @@ mod tests {
         assert_eq!(plain(BURST - 1), Inflow::Sparse);
         assert_eq!(plain(BURST), Inflow::Burst);
         assert_eq!(plain(BATCH), Inflow::Backlog);
-        assert_eq!(Inflow::of_queue(SocketRole::Nat, BURST), Inflow::Sparse);
+        assert_eq!(Inflow::of_ring(BATCH), Inflow::Burst);
+        assert_eq!(Inflow::of_ring(RING_BATCH), Inflow::Backlog);
     }
 
     #[test]
     fn a_burst_on_one_socket_does_not_hold_up_the_backlog_of_another() {
-        let udp = Inflow::of_queue(SocketRole::Nat, BATCH);
+        let udp = Inflow::of_queue(SocketRole::Nat, BURST);
         assert_eq!(Inflow::of_ring(BURST).max(udp), Inflow::Backlog);
     }
 }
