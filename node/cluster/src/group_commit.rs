@@ -1,9 +1,9 @@
 //! Group commit: the rules that delay a log entry, so that more proposals share it.
 //!
 //! An entry costs a flush and a dozen wake-ups whatever it holds. On a fast disk, small entries in
-//! quick succession would take CPU time from the handshakes that wait for them. An entry
-//! therefore waits for the commit of the one before it ([`PIPELINE_DELAY`]), and under load also
-//! keeps a distance from it ([`CommitPacer`]). A lone proposer is never delayed.
+//! quick succession would take CPU time from the handshakes that wait for them. Under load
+//! an entry therefore keeps a distance from the one before it ([`CommitPacer`]). With Raft it also
+//! waits for that one's commit ([`PIPELINE_DELAY`]). An idle log delays nothing.
 
 use std::time::{Duration, Instant};
 
