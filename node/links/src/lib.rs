@@ -11,6 +11,7 @@ pub mod dnssec;
 pub mod handshakes;
 mod links;
 pub mod names;
+mod path_length;
 pub mod pki;
 mod revocation;
 pub mod tls;

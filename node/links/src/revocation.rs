@@ -65,10 +65,10 @@ impl<S> UntilRevoked<S> {
     /// Wraps a connection whose other end has presented this chain.
     ///
     /// # Errors
-    /// If it is revoked already.
+    /// If it is revoked already, or longer than the CA allows.
     pub fn new(stream: S, chain: Vec<CertificateDer<'static>>, tls: &Tls) -> io::Result<Self> {
         Ok(Self {
-            checked: unless_revoked(tls, &chain)?,
+            checked: unless_refused(tls, &chain)?,
             stream,
             chain,
             tls: tls.clone(),
@@ -77,19 +77,23 @@ impl<S> UntilRevoked<S> {
 
     fn check(&mut self) -> io::Result<()> {
         if !self.tls.is_current(&self.checked) {
-            self.checked = unless_revoked(&self.tls, &self.chain)?;
+            self.checked = unless_refused(&self.tls, &self.chain)?;
         }
         Ok(())
     }
 }
 
-/// The current credentials, unless they revoke this chain.
-fn unless_revoked(tls: &Tls, chain: &[CertificateDer<'_>]) -> io::Result<Arc<TlsConfigs>> {
+/// The current credentials, unless they revoke this chain or limit its length.
+fn unless_refused(tls: &Tls, chain: &[CertificateDer<'_>]) -> io::Result<Arc<TlsConfigs>> {
     let configs = tls.configs();
-    match configs.revoked.has_any(chain) {
-        true => Err(io::Error::other("the member's certificate is revoked")),
-        false => Ok(configs),
+    if configs.revoked.has_any(chain) {
+        return Err(io::Error::other("the member's certificate is revoked"));
     }
+    if !configs.path_lengths.allow(chain) {
+        let why = "the member's certificate exceeds the path length that the CA allows";
+        return Err(io::Error::other(why));
+    }
+    Ok(configs)
 }
 
 impl<S: AsyncRead + Unpin> AsyncRead for UntilRevoked<S> {

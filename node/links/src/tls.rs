@@ -1,6 +1,6 @@
 //! Certificates and TLS of members.
 
-use crate::revocation::Revoked;
+use crate::{path_length::PathLengths, revocation::Revoked};
 use arc_swap::ArcSwap;
 use rustls::{
     ClientConfig, DigitallySignedStruct, RootCertStore, ServerConfig, SignatureScheme,
@@ -54,6 +54,9 @@ pub enum TlsError {
     /// The certificate is in the member's own CRL.
     #[error("this member's certificate is revoked")]
     Revoked,
+    /// The certificate is below more intermediate CAs than the cluster's CA allows.
+    #[error("this member's certificate exceeds the path length that the CA allows")]
+    PathLength,
 }
 
 /// TLS configuration with the latest credentials, shared between clones. Renewal affects existing
@@ -75,6 +78,7 @@ pub struct TlsConfigs {
     /// For connecting to a member of unknown name; any name certified by the CA is accepted.
     pub any_member_client: Arc<ClientConfig>,
     pub(crate) revoked: Revoked,
+    pub(crate) path_lengths: PathLengths,
 }
 
 impl Tls {
@@ -123,7 +127,9 @@ impl TlsCredentials {
     fn configs(&self, name: &str) -> Result<TlsConfigs, TlsError> {
         let tls = |e: &dyn fmt::Display| TlsError::Tls(e.to_string());
         let mut roots = RootCertStore::empty();
-        for certificate in certificates("authority", &self.authority)? {
+        let anchors = certificates("authority", &self.authority)?;
+        let path_lengths = PathLengths::of(&anchors);
+        for certificate in anchors {
             roots.add(certificate).map_err(|e| tls(&e))?;
         }
         let roots = Arc::new(roots);
@@ -138,6 +144,9 @@ impl TlsCredentials {
         let revoked = revoked.unwrap_or_default();
         if revoked.has_any(&chain) {
             return Err(TlsError::Revoked);
+        }
+        if !path_lengths.allow(&chain) {
+            return Err(TlsError::PathLength);
         }
         let key = || {
             PrivateKeyDer::from_pem_slice(&self.key)
@@ -183,6 +192,7 @@ impl TlsCredentials {
             client: Arc::new(client),
             any_member_client: Arc::new(any_member_client),
             revoked,
+            path_lengths,
         })
     }
 }
