@@ -1,6 +1,6 @@
 //! Host checks of `evergate check`: whether a member could run on this host.
 
-use crate::{host, subject::Subject};
+use crate::{access::ApiTls, host, subject::Subject};
 use evergate_cluster::KeyRing;
 use evergate_config::{ClusterConfig, Config, MemberTable, PlaneKind};
 use evergate_member::{ports, reload};
@@ -28,6 +28,10 @@ pub(crate) fn check_surroundings(config: &Config, member: &MemberTable) -> Vec<F
     }
     let unusable = (config.cluster.as_ref()).and_then(|cluster| credentials(cluster, &member.name));
     found.extend(unusable.map(|text| Subject::Certificate.finding(Severity::Error, text)));
+    if let Some(Err(error)) = config.admin.as_ref().map(ApiTls::new) {
+        let text = format!("the files of [admin] cannot be used: {error:#}");
+        found.push(Subject::Certificate.finding(Severity::Error, text));
+    }
     if plane.kind == PlaneKind::Userspace && !Path::new("/dev/net/tun").exists() {
         let text = "there is no /dev/net/tun: the kernel lacks the module tun".to_owned();
         found.push(Subject::Kernel.finding(Severity::Error, text));
@@ -68,4 +72,19 @@ fn credentials(cluster: &ClusterConfig, name: &str) -> Option<String> {
         "{} cannot be used: {wrong}",
         cluster.cert.display()
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_revocation_list_of_the_api_that_is_missing_is_named() {
+        let text = "[member]\nname = 'm'\n[admin]\nlisten = '[::1]:2'\n\
+                    ca = 'a'\ncert = 'b'\nkey = 'c'\ncrl = 'lost.crl'";
+        let config = evergate_config::parse(text, Path::new("/nowhere")).unwrap();
+        let found = check_surroundings(&config, config.member.as_ref().unwrap());
+        let is_named = |finding: &Finding| finding.text.contains("lost.crl");
+        assert!(found.iter().any(is_named), "{found:?}");
+    }
 }
