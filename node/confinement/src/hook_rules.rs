@@ -13,7 +13,7 @@ use std::{
     collections::BTreeSet,
     env,
     fs::{self, Metadata},
-    io,
+    io, mem,
     os::unix::fs::MetadataExt,
     path::{self, Path, PathBuf},
 };
@@ -41,10 +41,16 @@ const LOCKS: &str = "/run";
 /// The permissions by which a file is known to be no secret: anybody reads it, or it is a program.
 const PUBLIC: u32 = 0o115;
 
+/// The levels of directories, and the entries in them, that are searched for private files.
+const MAX_DEPTH: usize = 3;
+const MAX_ENTRIES: usize = 10_000;
+
 /// The limits of hooks.
 #[derive(Clone, Debug)]
 pub struct HookRules {
     secrets: Vec<PathBuf>,
+    /// The directory in and below which every private file is taken for a secret.
+    configuration: Option<PathBuf>,
     writable: Vec<PathBuf>,
 }
 
@@ -54,7 +60,21 @@ impl HookRules {
     pub fn new(secrets: Vec<PathBuf>, directories: &[PathBuf]) -> Self {
         let usual = WRITABLE.iter().map(PathBuf::from).chain([env::temp_dir()]);
         let writable = usual.chain(directories.iter().cloned()).collect();
-        Self { secrets, writable }
+        Self {
+            secrets,
+            configuration: None,
+            writable,
+        }
+    }
+
+    /// Hides the private files in and below this directory too. They may be keys that the member's
+    /// configuration does not name: that of a CA, or those that `ctl config apply` sends.
+    #[must_use]
+    pub fn with_configuration(self, directory: Option<PathBuf>) -> Self {
+        Self {
+            configuration: directory,
+            ..self
+        }
     }
 
     /// Returns the places in which a hook may change anything at all.
@@ -65,7 +85,9 @@ impl HookRules {
     /// Imposes the limits on the calling thread.
     pub(crate) fn enforce(&self) -> io::Result<()> {
         let read = Rights::from(AccessFs::ReadFile);
-        let (mut rules, hidden) = (Rules::denying(changes() | read)?, Hidden::of(&self.secrets));
+        let unnamed = (self.configuration.iter()).flat_map(|at| private_files(at, &self.writable));
+        let hidden = Hidden::of(&unnamed.chain(self.secrets.clone()).collect::<Vec<_>>());
+        let mut rules = Rules::denying(changes() | read)?;
         hidden.grant_around(&mut rules, Path::new("/"), read)?;
         for path in self.writable.iter().filter_map(|p| p.canonicalize().ok()) {
             if hidden.ways.contains(&path) {
@@ -84,6 +106,28 @@ impl HookRules {
         rules.enforce()?;
         calls::deny_detours()
     }
+}
+
+/// Lists the private files in and below a directory. Links, other file systems and the directories
+/// of `except` are not entered.
+fn private_files(directory: &Path, except: &[PathBuf]) -> Vec<PathBuf> {
+    let device = fs::metadata(directory).ok().map(|found| found.dev());
+    let (mut found, mut level, mut room) = (Vec::new(), vec![directory.to_owned()], MAX_ENTRIES);
+    for _ in 0..MAX_DEPTH {
+        let listed = mem::take(&mut level).into_iter().flat_map(fs::read_dir);
+        for entry in listed.flatten().flatten().take(room) {
+            room -= 1;
+            match entry.metadata() {
+                Ok(kind) if kind.is_dir() => {
+                    let is_entered = Some(kind.dev()) == device && !except.contains(&entry.path());
+                    level.extend(is_entered.then(|| entry.path()));
+                }
+                Ok(kind) if kind.is_file() && kind.mode() & PUBLIC == 0 => found.push(entry.path()),
+                _ => {}
+            }
+        }
+    }
+    found
 }
 
 /// The secrets as they are now, by paths without links.
@@ -166,15 +210,18 @@ mod tests {
         assert!(works(
             "umask 077; mkdir -p state own mount/..1; echo >key; echo >key.old; echo >state/meta
              echo >mount/..1/key; ln -s ..1 mount/..data; ln -s ..data/key mount/key
-             umask 022; echo >public"
+             mkdir -p etc/pki; echo >etc/pki/ca.key
+             umask 022; echo >public; echo >etc/pki/ca.pem"
         ));
         let secrets = ["key", "state", "mount/key"].map(|name| directory.path().join(name));
-        let rules = HookRules::new(secrets.into(), &[]);
+        let configuration = Some(directory.path().join("etc"));
+        let rules = HookRules::new(secrets.into(), &[]).with_configuration(configuration);
         let hook = |script: &str| {
             let confined = || rules.enforce().map(|()| works(script)).unwrap();
             thread::scope(|scope| scope.spawn(confined).join().unwrap())
         };
         assert!(hook("cat public /etc/passwd; echo >own/a; cat own/a"));
+        assert!(hook("cat etc/pki/ca.pem"));
         assert!(hook("mv own/a own/b; rm own/b; echo >>log; ln key second"));
         assert!(works(
             "umask 077; echo >new; mv new key; mkdir mount/..2; echo >mount/..2/key"
@@ -182,6 +229,7 @@ mod tests {
         for script in [
             "cat key",
             "cat key.old",
+            "cat etc/pki/ca.key",
             "cat second",
             "cat state/meta",
             "cat mount/key",

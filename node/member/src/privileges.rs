@@ -80,7 +80,9 @@ impl Privileges {
         let capabilities = keep_only(&wanted)?;
         let seccomp = calls::deny_unneeded();
 
-        let rules = HookRules::new([secrets, state].concat(), &member.hook_dirs);
+        let file = config.file.as_deref().map(path::absolute).transpose()?;
+        let rules = HookRules::new([secrets, state].concat(), &member.hook_dirs)
+            .with_configuration(file.and_then(|file| Some(file.parent()?.to_owned())));
         let launcher = launcher(member.hooks, &rules, has_tools)?;
         let written = [written, KERNEL_FILES.map(PathBuf::from).into()].concat();
         let landlock = files::write_only(&written, &sockets);
