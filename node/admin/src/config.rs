@@ -94,14 +94,14 @@ pub(crate) async fn apply(
         }
     };
     refuse_new_paths(&config.policy, &current(node)).inspect_err(note_refusal)?;
-    let kept = config.policy.keep_revocations(&current(node), false);
+    let kept = config.policy.keep_revocations(&current(node));
     // The document may be partial, so derive warnings from the whole resulting policy.
     let whole = config.present_tables.merge(&config.policy, &current(node));
     let found = review::warnings(&config, &whole, calendar());
     let mut warnings: Vec<String> = found.iter().map(ToString::to_string).collect();
     warnings.extend(kept.iter().map(|name| {
         format!(
-            "warning: the CRL of authority {name:?} is older than the one in force, which stays"
+            "warning: the CRL of authority {name:?} is missing or older than the one in force, which stays"
         )
     }));
     let of_users = |state: &State| crate::users::review_policy(state, &whole);
@@ -150,8 +150,6 @@ pub(crate) async fn roll_back(
             audit::refused(node, call, &request.arguments(), error.code(), error);
         }
     })?;
-    let mut earlier = Arc::unwrap_or_clone(earlier);
-    earlier.keep_revocations(&current(node), true);
     let terms = ApplyOptions {
         expected: request.expected_version.or(Some(now)),
         dry_run: request.dry_run,
@@ -160,7 +158,7 @@ pub(crate) async fn roll_back(
     // An earlier version was valid once, so only the warnings count.
     let of_users = |state: &State| crate::users::review_policy(state, &earlier);
     let warnings = node.replica.read(of_users).unwrap_or_default();
-    let given = (PresentTables::ALL, &earlier);
+    let given = (PresentTables::ALL, &*earlier);
     let applied = change(node, call, &request.arguments(), given, terms).await?;
     Ok(ApplyConfigResponse {
         warnings,

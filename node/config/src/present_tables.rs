@@ -52,12 +52,13 @@ impl PresentTables {
         }
     }
 
-    /// Merges a document into the current policy.
+    /// Merges a document into the current policy, whose revocations stay.
     pub fn merge(self, given: &Policy, present: &Policy) -> Policy {
         fn choose<T: Clone>(in_file: bool, given: &T, present: &T) -> T {
             if in_file { given } else { present }.clone()
         }
-        Policy {
+        let mut merged = Policy {
+            former_authorities: Vec::new(),
             connections: choose(self.connections, &given.connections, &present.connections),
             secrets: choose(self.secrets, &given.secrets, &present.secrets),
             ppks: choose(self.ppks, &given.ppks, &present.ppks),
@@ -70,7 +71,9 @@ impl PresentTables {
             retransmit: choose(self.retransmit, &given.retransmit, &present.retransmit),
             gateways: choose(self.gateways, &given.gateways, &present.gateways),
             users: choose(self.users, &given.users, &present.users),
-        }
+        };
+        merged.keep_revocations(present);
+        merged
     }
 }
 

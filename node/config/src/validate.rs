@@ -101,6 +101,7 @@ pub(super) fn validate<'a>(
             radius,
             ppks,
             private_keys,
+            former_authorities: Vec::new(),
             authorities,
             pools,
             interfaces,

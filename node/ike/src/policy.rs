@@ -52,6 +52,10 @@ pub struct Policy {
     pub private_keys: Vec<PrivateKey>,
     /// Certification authorities.
     pub authorities: Vec<Authority>,
+    /// CAs of earlier policies that have revoked certificates, the last to be removed first. They
+    /// are not trusted; only their `crl` counts. See [`Self::keep_revocations`].
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub former_authorities: Vec<Authority>,
     /// Pools of virtual addresses.
     pub pools: Vec<Pool>,
     /// Devices of route-based tunnels.

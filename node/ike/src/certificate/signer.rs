@@ -274,7 +274,8 @@ impl Policy {
     /// The CRLs that are part of the policy, each once.
     pub fn held_crls(&self) -> Vec<Arc<Vec<u8>>> {
         let mut all = Vec::new();
-        for crl in self.all_authorities().filter_map(|a| a.crl.as_ref()) {
+        let holders = self.all_authorities().chain(&self.former_authorities);
+        for crl in holders.filter_map(|a| a.crl.as_ref()) {
             if !all.contains(crl) {
                 all.push(Arc::clone(crl));
             }

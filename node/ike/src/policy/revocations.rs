@@ -3,26 +3,59 @@
 use super::{Authority, Policy};
 use crate::certificate::Crl;
 
+/// The number of removed CAs whose revocations are remembered.
+const MAX_FORMER_AUTHORITIES: usize = 16;
+
+impl Authority {
+    fn is_same(&self, other: &Self) -> bool {
+        (&self.subject, self.key_hash) == (&other.subject, other.key_hash)
+    }
+
+    fn parsed_crl(&self) -> Option<Crl> {
+        Crl::parse(self.crl.as_ref()?).ok()
+    }
+
+    /// Its CRL, if that revokes anything.
+    fn revocations(&self) -> Option<Crl> {
+        self.parsed_crl()
+            .filter(|crl| crl.entries().next().is_some())
+    }
+}
+
 impl Policy {
-    /// Gives each authority the CRL that it has in the `present` policy, if its own is no newer and
-    /// lacks a revocation. With `fills_gaps`, so does an authority that has no CRL. Returns the
-    /// names of those authorities.
-    pub fn keep_revocations(&mut self, present: &Self, fills_gaps: bool) -> Vec<String> {
-        let crl = |authority: &Authority| Crl::parse(authority.crl.as_ref()?).ok();
-        let mut kept = Vec::new();
-        for own in &mut self.authorities {
-            let is_same = |a: &&Authority| (&a.subject, a.key_hash) == (&own.subject, own.key_hash);
-            let same = present.authorities.iter().find(is_same);
-            let Some((same, in_force)) = same.and_then(|a| Some((a, crl(a)?))) else {
-                continue;
-            };
-            let revokes = in_force.entries().next().is_some();
-            if crl(own).map_or(fills_gaps && revokes, |own| own.takes_back(&in_force)) {
-                own.crl.clone_from(&same.crl);
-                kept.push(own.name.clone());
+    /// Carries the revocations of the `present` policy over to this one.
+    ///
+    /// An authority gets the CRL that is in force if it has none, or one that is no newer and lacks
+    /// a revocation; the names of those authorities are returned. One that this policy lacks is
+    /// kept among the [former ones](Self::former_authorities).
+    pub fn keep_revocations(&mut self, present: &Self) -> Vec<String> {
+        let (mut kept, mut former) = (Vec::new(), Vec::<Authority>::new());
+        for earlier in present.crl_holders() {
+            let own = self.authorities.iter_mut();
+            let mut same = own.filter(|own| own.is_same(earlier)).peekable();
+            if same.peek().is_none() {
+                let is_new = former.iter().all(|other| !other.is_same(earlier));
+                if is_new && earlier.revocations().is_some() {
+                    former.push(earlier.clone());
+                }
+            }
+            for own in same.filter(|own| own.crl != earlier.crl) {
+                if let Some(in_force) = earlier.revocations()
+                    && own.parsed_crl().is_none_or(|crl| crl.takes_back(&in_force))
+                {
+                    own.crl.clone_from(&earlier.crl);
+                    kept.push(own.name.clone());
+                }
             }
         }
+        former.truncate(MAX_FORMER_AUTHORITIES);
+        self.former_authorities = former;
         kept
+    }
+
+    /// The CAs whose `crl` counts.
+    pub(crate) fn crl_holders(&self) -> impl Iterator<Item = &Authority> {
+        self.authorities.iter().chain(&self.former_authorities)
     }
 }
 
@@ -43,16 +76,39 @@ mod tests {
             ..Policy::default()
         };
         let present = policy(Some((&[&[7]], 2025)));
-        for (mut given, fills_gaps, is_kept) in [
-            (policy(Some((&[], 2024))), false, true),
-            (policy(Some((&[&[8]], 2025))), false, true),
-            (policy(Some((&[&[7], &[8]], 2025))), false, false),
-            (policy(Some((&[], 2026))), true, false),
-            (policy(None), true, true),
-            (policy(None), false, false),
+        for (mut given, is_kept) in [
+            (policy(Some((&[], 2024))), true),
+            (policy(Some((&[&[8]], 2025))), true),
+            (policy(Some((&[&[7], &[8]], 2025))), false),
+            (policy(Some((&[], 2026))), false),
+            (policy(None), true),
         ] {
-            let kept = given.keep_revocations(&present, fills_gaps);
+            let kept = given.keep_revocations(&present);
             assert_eq!((kept.len() == 1, given == present), (is_kept, is_kept));
         }
+    }
+
+    #[test]
+    fn revocations_outlast_their_authority() {
+        let ca = root("ca");
+        let with = |revoked: &[&[u8]], year| Policy {
+            authorities: vec![Authority {
+                crl: Some(Arc::new(ca.crl_der(revoked, year, 2090))),
+                ..ca.authority()
+            }],
+            ..Policy::default()
+        };
+        let after = |present: &Policy, mut given: Policy| {
+            given.keep_revocations(present);
+            given
+        };
+        let revoking = with(&[&[7]], 2025);
+        let without = after(&after(&revoking, Policy::default()), Policy::default());
+        assert!(without.authorities.is_empty());
+        assert_eq!(without.held_crls(), revoking.held_crls());
+        assert_eq!(after(&without, with(&[], 2024)), revoking);
+        let newer = with(&[], 2026);
+        assert_eq!(after(&without, newer.clone()), newer);
+        assert_eq!(after(&newer, Policy::default()), Policy::default());
     }
 }
