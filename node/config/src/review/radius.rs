@@ -47,12 +47,12 @@ fn unproven_names(policy: &Policy, connection: &Connection) -> Option<Concern> {
     let mut pools = connection.pools.iter().filter_map(|name| policy.pool(name));
     let by = if eap.id != IdPattern::Any {
         "its eap_id"
-    } else if pools.any(|pool| !pool.ids.is_empty() || !pool.fixed.is_empty()) {
-        "the ids or fixed addresses of its pools"
-    } else if policy.users.values().any(|user| user.disabled) {
-        "disabled users"
+    } else if !eap.groups.is_empty() {
+        "its groups, which servers look up by name"
+    } else if pools.any(|p| !(p.ids.is_empty() && p.groups.is_empty() && p.fixed.is_empty())) {
+        "the ids, groups or fixed addresses of its pools"
     } else {
-        return None;
+        "disabled users and max_devices"
     };
     let (name, group) = (&connection.name, &group.name);
     let text = format!(
@@ -83,8 +83,9 @@ mod tests {
         let pool = "pools = ['p']\n[pools.p]\naddrs = '10.9.0.0/24'\nfixed = { boss = '10.9.0.7' }";
         for (lines, part) in [
             ("remote.eap_id = 'boss'", "its eap_id"),
+            ("remote.groups = ['staff']", "its groups"),
             (pool, "fixed addresses"),
-            ("[users.boss]\ndisabled = true", "disabled users"),
+            ("", "disabled users"),
         ] {
             let text = format!("{people}{lines}\n{group}");
             only(&text, "connection.a", part);
@@ -97,7 +98,8 @@ mod tests {
     fn a_relay_needs_one_group() {
         let people = "[connections.a]\nlocal.auth = 'eap'\nremote.auth = 'eap-radius'\n\
                       [connections.a.children.x]\n";
-        let group = |name| format!("[radius.{name}]\nservers = ['::1']\nsecret = 'k'\n");
+        let keys = "servers = ['::1']\nsecret = 'k'\nmethods = ['mschapv2']";
+        let group = |name| format!("[radius.{name}]\n{keys}\n");
         let (one, two) = (group("one"), group("two"));
         only(people, "connection.a", "needs a [radius.NAME] table");
         nothing(&format!("{people}{one}"));
