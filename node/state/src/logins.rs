@@ -105,7 +105,8 @@ impl LoginLimits {
         };
         match source {
             None => vec![scope(user, None)],
-            _ if attempt.hides_name => vec![scope(user, source), scope(None, source)],
+            // An office shares one outer name, while a guesser can change it at will.
+            _ if attempt.hides_name => vec![scope(None, source)],
             _ if self.familiar.get(&attempt.user) == source.as_ref() => vec![scope(user, source)],
             _ => vec![scope(user, source), scope(user, None), scope(None, source)],
         }

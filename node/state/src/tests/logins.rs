@@ -160,6 +160,8 @@ fn an_outer_name_is_counted_only_with_its_source() {
     };
     let many_names = |n| outer(&format!("u{n}"), "203.0.113.1");
     assert_eq!(guesses(&mut State::new(), many_names), 30 + 33);
+    let one_name = |_| outer("anonymous", "203.0.113.1");
+    assert_eq!(guesses(&mut State::new(), one_name), 30 + 33);
     let (mut state, others) = (State::new(), |n| {
         outer("anonymous", &format!("10.0.0.{}", n % 99))
     });
