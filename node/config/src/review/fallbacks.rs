@@ -50,16 +50,19 @@ pub(super) fn review(policy: &Policy) -> Vec<Concern> {
     all
 }
 
-/// Warnings about the connections that a change removes, or takes a group from.
+/// Warnings about the connections that a change removes, or takes a group or identities from.
 pub fn widenings(before: &Policy, after: &Policy) -> Vec<String> {
     let kept = after.connections.iter().map(|c| (&c.name, c));
     let kept: HashMap<&String, &Connection> = kept.collect();
     let mut all = Vec::new();
     for (index, lost) in before.connections.iter().enumerate() {
-        let has_groups = |now: &&Connection| {
-            groups(now).is_empty() || groups(lost).iter().all(|g| groups(now).contains(g))
+        let keeps_peers = |now: &&Connection| {
+            let logins = now.remote_eap().zip(lost.remote_eap());
+            (groups(now).is_empty() || groups(lost).iter().all(|g| groups(now).contains(g)))
+                && contains_id(&now.remote_id, &lost.remote_id)
+                && logins.is_none_or(|(now, lost)| contains_id(&now.id, &lost.id))
         };
-        if kept.get(&lost.name).is_some_and(has_groups) {
+        if kept.get(&lost.name).is_some_and(keeps_peers) {
             continue;
         }
         let mut later = before.connections[index + 1..].iter();
@@ -96,6 +99,8 @@ mod tests {
             let both = policy(&(connection("some", ", groups = ['g']", network) + &general));
             assert_eq!(review(&both).len(), warnings);
             assert_eq!(widenings(&both, &policy(&general)).len(), warnings);
+            let one = connection("some", ", groups = ['g'], eap_id = 'carol'", network) + &general;
+            assert_eq!(widenings(&both, &policy(&one)).len(), warnings);
             assert!(widenings(&both, &both).is_empty());
         }
     }

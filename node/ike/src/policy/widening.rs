@@ -121,7 +121,12 @@ impl<'a> AccessChange<'a> {
                 return AccessShift::Widened { lost, instead };
             }
         }
-        match after.iter().any(is_granted) {
+        // A connection that an earlier one hides is no grant: the user would get that one.
+        let is_reached = |(index, entrance): (usize, &Entrance<'_>)| {
+            let mut methods = entrance.1.server.methods().iter();
+            is_granted(entrance) && methods.any(|method| is_chosen(&after, index, *method))
+        };
+        match after.iter().enumerate().any(is_reached) {
             true => AccessShift::Granted,
             false => AccessShift::Harmless,
         }

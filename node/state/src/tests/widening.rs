@@ -258,8 +258,8 @@ fn only_a_fall_to_other_networks_suspends_and_a_grant_lifts_that() {
         addresses: 0,
         user: None,
     };
-    let (admins, contractors) = (1, 2);
-    let sketches = [of(admins, 7), of(contractors, 1), of(0, 3)];
+    let (admins, contractors, hidden) = (1, 2, 4);
+    let sketches = [of(admins, 7), of(contractors, 1), of(0, 3), of(hidden, 1)];
     for (index, name) in USERS.into_iter().enumerate() {
         let mut state = started(&sketches, [admins | contractors; 2]);
         for (now, is_suspended) in [
@@ -267,6 +267,7 @@ fn only_a_fall_to_other_networks_suspends_and_a_grant_lifts_that() {
             (0, false),
             (contractors, false),
             (0, true),
+            (hidden, true),
             (0, true),
             (contractors, false),
             (admins, false),
