@@ -211,9 +211,13 @@ impl Siege {
     /// Starts the command that takes a peer's access away, at member `n`.
     pub fn withdraw(&self, n: usize, peer: &mut Resister, how: Withdrawal) -> Result<Order> {
         let (sa, policy) = (format!("0x{}", peer.report()?.sa), self.path("policy.toml"));
+        // Names are compared without case.
+        let upper = peer.name.to_uppercase();
+        let in_domain = format!("CORP\\{upper}");
         let arguments = match how {
             Withdrawal::TerminateIke => ["terminate", "--ike", &sa],
-            Withdrawal::Terminate(option) => ["terminate", option, &peer.name],
+            Withdrawal::Terminate("--user") => ["terminate", "--user", &in_domain],
+            Withdrawal::Terminate(option) => ["terminate", option, &upper],
             Withdrawal::Disable => ["user", "disable", &peer.name],
             Withdrawal::Revoke => {
                 self.pki("revoke", &["--name", &peer.name])?;

@@ -3,8 +3,8 @@
 
 use crate::{AdminError, operations, sas::pattern, walk};
 use evergate_ike::{
-    identity::{IdPattern, Identity},
-    policy::user_identity,
+    identity::IdPattern,
+    policy::{barred_user, local_user},
     record::{AnyPhase, Phase, Record},
 };
 use evergate_member::running::RunningMember;
@@ -30,8 +30,8 @@ enum Selector {
     Session(Arc<Record>, UnixMillis),
     Connection(String),
     Identity(IdPattern),
-    /// A user, by the identity of its name.
-    User(Identity),
+    /// A user, under each of the names by which disabling it would end an SA.
+    User(String),
 }
 
 impl Selector {
@@ -56,8 +56,7 @@ impl Selector {
             Self::Connection(name) => record.connection == *name,
             Self::Identity(pattern) => e.is_some_and(|e| pattern.matches(&e.remote_id)),
             Self::User(name) => e.is_some_and(|e| {
-                let own = e.login.as_ref().map(|login| user_identity(&login.user));
-                name.is_equivalent(own.as_ref().unwrap_or(&e.remote_id))
+                barred_user(&e.remote_id, e.login.as_deref(), &e.proof, |n| n == name).is_some()
             }),
         };
         is_named && began <= by && !matches!(record.phase, Phase::Closed(_))
@@ -88,7 +87,7 @@ pub(super) async fn terminate(
         }
         Target::User(name) => {
             let what = format!("user {name:?}");
-            end_all(node, &Selector::User(user_identity(&name)), &what).await?
+            end_all(node, &Selector::User(local_user(&name)), &what).await?
         }
     };
     Ok(TerminateResponse { count })

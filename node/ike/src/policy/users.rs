@@ -86,7 +86,7 @@ pub fn name_of(id: &Identity) -> String {
 
 /// All names of users that an identity may stand for: its own, the common names in a distinguished
 /// name, and the text of a key ID.
-pub(crate) fn names_in(id: &Identity) -> Vec<String> {
+pub fn names_in(id: &Identity) -> Vec<String> {
     let mut names = vec![name_of(id)];
     match id {
         Identity::Dn(der) => names.extend(dn::common_names(der)),
@@ -101,7 +101,7 @@ pub(crate) fn names_in(id: &Identity) -> Vec<String> {
 ///
 /// `id` is the peer's proven identity. A RADIUS server takes `DOMAIN\carol` and `carol@realm` for
 /// `carol`, so these count as that user too.
-pub(crate) fn barred_user(
+pub fn barred_user(
     id: &Identity,
     login: Option<&Login>,
     proof: &Proof,
