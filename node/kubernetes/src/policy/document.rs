@@ -88,13 +88,15 @@ pub(super) struct Document {
 impl Document {
     fn new(fragments: &[(usize, &Fragment)]) -> Self {
         let (mut text, mut places, mut line) = (String::new(), Vec::new(), 1);
+        let named = fragments.iter().flat_map(|(_, f)| f.named_groups());
+        let named: BTreeSet<&str> = named.collect();
         for table in TABLES {
             text += &format!("[{table}]\n");
             line += 1;
             for &(source, fragment) in fragments {
                 for entry in fragment.entries.iter().filter(|e| e.table == table) {
-                    let name = entry.name.clone();
-                    let rendered = format!("{} = {}\n", Value::from(name.as_str()), entry.value);
+                    let (name, value) = (entry.name.clone(), fragment.value_of(entry, &named));
+                    let rendered = format!("{} = {value}\n", Value::from(name.as_str()));
                     places.push(Place {
                         line,
                         source,

@@ -87,6 +87,19 @@ pub(super) enum FragmentError {
     Unwritable(#[from] toml::ser::Error),
 }
 
+/// The items of each list of `groups` in a value, at any depth.
+fn groups_in(value: &Value) -> Vec<&str> {
+    match value {
+        Value::Array(items) => items.iter().flat_map(groups_in).collect(),
+        Value::Table(table) => {
+            let own = table.get("groups").and_then(Value::as_array);
+            let own = own.into_iter().flatten().filter_map(Value::as_str);
+            own.chain(table.values().flat_map(groups_in)).collect()
+        }
+        _ => Vec::new(),
+    }
+}
+
 /// One named item of the policy, such as a connection.
 #[derive(Clone, PartialEq)]
 pub(super) struct Entry {
@@ -103,6 +116,8 @@ pub(super) struct Fragment {
     pub(super) files: BTreeSet<SecretFile>,
     /// The identity of the `VpnUser` that it is made of.
     pub(super) user: Option<Identity>,
+    /// The groups with which that user was accepted before, and which are therefore not misspelt.
+    pub(super) accepted_groups: Vec<String>,
 }
 
 impl Fragment {
@@ -201,6 +216,24 @@ impl Fragment {
     pub(super) fn disables(&self) -> bool {
         let is_disabled = |e: &Entry| e.value.get("disabled") == Some(&Value::Boolean(true));
         self.user.is_some() && self.entries.iter().any(is_disabled)
+    }
+
+    /// The groups that its connections, templates and pools name.
+    pub(super) fn named_groups(&self) -> impl Iterator<Item = &str> {
+        let others = self.entries.iter().filter(|entry| entry.table != "users");
+        others.flat_map(|entry| groups_in(&entry.value))
+    }
+
+    /// An entry's value without the accepted groups that are no longer `named`. With them, the
+    /// deletion of a connection would make its users invalid, and cost them their other tunnels.
+    pub(super) fn value_of(&self, entry: &Entry, named: &BTreeSet<&str>) -> Value {
+        let is_left_over =
+            |group: &str| !named.contains(group) && self.accepted_groups.iter().any(|g| g == group);
+        let mut value = entry.value.clone();
+        if let Some(groups) = value.get_mut("groups").and_then(Value::as_array_mut) {
+            groups.retain(|group| !group.as_str().is_some_and(is_left_over));
+        }
+        value
     }
 
     fn add(

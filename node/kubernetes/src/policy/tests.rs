@@ -369,12 +369,23 @@ fn a_user_with_a_misspelt_group_is_refused() {
 }
 
 #[test]
+fn a_user_outlasts_the_last_connection_of_one_of_its_groups() {
+    let text = "[connections.a]\nremote = { auth = 'eap-mschapv2', groups = ['staff'] }";
+    let carol = json!({ "id": "carol", "groups": ["staff", "lab"] });
+    let source = users::source(&object("carol", carol.clone(), Some(&carol)));
+    let merged = merged(text, &[source]).unwrap();
+    assert_eq!(merged.rejections, BTreeMap::new());
+    assert_eq!(merged.policy.users["carol"].groups, ["staff"]);
+}
+
+#[test]
 fn no_user_has_the_identity_of_a_site_or_a_gateway() {
     let text = "[connections.a]\nlocal.id = 'gw.example'\nremote.id = 'a.example'\n\
+                [connections.c]\nremote.id = 'CN=c.example'\n\
                 [connections.shops]\nremote.id = '*.shop.example'\n\
                 children.net.remote_ts = ['10.8.0.0/16']\n\
                 [secrets.b]\nids = ['b.example']\nsecret = 'a key of some length'";
-    let ids = "A.example b.example gw.example x.shop.example 192.0.2.1 alice";
+    let ids = "A.example b.example c.example gw.example x.shop.example 192.0.2.1 alice";
     let sources: Vec<Source> = ids.split(' ').map(|id| user(id, id, "there")).collect();
     let merged = merged(text, &sources).unwrap();
     assert_eq!(Vec::from_iter(merged.policy.users.keys()), ["alice"]);

@@ -11,7 +11,7 @@ use crate::{
 };
 use evergate_ike::{
     identity::{IdPattern, Identity},
-    policy::{Connection, Policy, name_of, user_name},
+    policy::{Connection, Policy, name_of, names_in, user_name},
 };
 use evergate_model::selector::SelectorTemplate;
 use evergate_proto::admin::{ListUsersRequest, UpdateUserRequest};
@@ -32,7 +32,10 @@ pub(super) fn source(user: &VpnUser) -> Source {
     let status = user.status.as_ref();
     let accepted = status.and_then(|status| status.last_accepted_spec.as_deref());
     let accepted = accepted.and_then(|json| serde_json::from_str::<VpnUserSpec>(json).ok());
-    let id = accepted.map(|spec| spec.id);
+    let (id, had) = accepted.map(|spec| (spec.id, spec.groups)).unzip();
+    for version in source.offer.versions.iter_mut().flatten() {
+        version.accepted_groups = had.clone().flatten().unwrap_or_default();
+    }
     let bare = id.or_else(|| is_disabled.then(|| user.spec.id.clone()));
     let bare = bare.map(|id| VpnUserSpec {
         id,
@@ -67,13 +70,16 @@ impl<'a> Sites<'a> {
         let secrets = secrets.filter(|secret| !of_users.contains(secret.name.as_str()));
         let ids = (peers.clone().map(|c| &c.remote_id)).chain(secrets.flat_map(|s| &s.ids));
         let exact = ids.filter_map(|id| match id {
-            IdPattern::Exact(id) => Some(name_of(id)),
+            IdPattern::Exact(id) => Some(names_in(id)),
             _ => None,
         });
         let own = |c: &Connection| name_of(&c.own_identity(0, Ipv4Addr::UNSPECIFIED.into()));
         let patterns = peers.filter(|c| has_networks(c)).map(|c| &c.remote_id);
         Self {
-            names: exact.chain(policy.connections.iter().map(own)).collect(),
+            names: exact
+                .flatten()
+                .chain(policy.connections.iter().map(own))
+                .collect(),
             patterns: patterns
                 .filter(|id| !matches!(id, IdPattern::Any | IdPattern::Exact(_)))
                 .collect(),
