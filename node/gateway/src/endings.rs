@@ -12,14 +12,16 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-/// Interval between checks. It must leave most of the time before a deadline to the Delete.
+/// The least time between two checks. It must leave most of the time before a deadline to the
+/// Delete.
 const PERIOD: Duration = Duration::from_millis(250);
 
 /// Runs until the service stops. An SA is told again until its record has the deadline.
 pub(crate) async fn run(service: Arc<GatewayService>, stop: CancellationToken) {
     let tell = async {
-        let mut told = BTreeSet::new();
+        let (mut told, mut applied) = (BTreeSet::new(), service.applied());
         loop {
+            applied.mark_unchanged();
             let untold = service.log.read(|state| untold(&service, state));
             let before = std::mem::take(&mut told);
             for (key, sa, deadline) in untold {
@@ -34,6 +36,10 @@ pub(crate) async fn run(service: Arc<GatewayService>, stop: CancellationToken) {
                 service.workers.command(sa, command).await;
             }
             sleep(PERIOD).await;
+            if told.is_empty() {
+                // If the log has stopped, so does this task in a moment.
+                let _ = applied.changed().await;
+            }
         }
     };
     let until_passive = service.passive.run_until_cancelled(tell);

@@ -24,6 +24,10 @@ const MAX_QUEUED: usize = 32;
 /// they have room that datagrams cannot fill.
 const MAX_QUEUED_LOCAL: usize = 256;
 
+/// Queue length up to which the end of an SA is accepted (invariant 11). There is room for that of
+/// each Child SA that a peer may have, however many other inputs wait.
+const MAX_QUEUED_ENDS: usize = 2048;
+
 /// An owned input that can be queued.
 #[derive(Debug)]
 pub(super) enum QueuedInput {
@@ -54,6 +58,9 @@ impl QueuedInput {
     fn fits_behind(&self, waiting: usize) -> bool {
         match self {
             Self::Datagram { .. } | Self::EspFrom(..) | Self::Connected(..) => waiting < MAX_QUEUED,
+            Self::Command(sa::SaCommand::End(_) | sa::SaCommand::EndChild(..)) => {
+                waiting < MAX_QUEUED_ENDS
+            }
             Self::Command(_) | Self::Roam(_) => waiting < MAX_QUEUED_LOCAL,
             // Answers are bounded by the SA's questions, and it asks none during a commit.
             Self::Addresses(_)
@@ -174,6 +181,7 @@ impl SaSlot {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use evergate_ike::record::{CloseReason, Deadline};
 
     #[test]
     fn datagrams_leave_room_for_commands_and_answers() {
@@ -187,6 +195,9 @@ mod tests {
         let command = QueuedInput::Command(sa::SaCommand::Delete);
         assert!(command.fits_behind(MAX_QUEUED));
         assert!(!command.fits_behind(MAX_QUEUED_LOCAL));
+        let deadline = Deadline::after_delete(UnixMillis(1), CloseReason::Expired);
+        let end = QueuedInput::Command(sa::SaCommand::EndChild(7, deadline));
+        assert!(end.fits_behind(MAX_QUEUED_LOCAL + 512));
         assert!(QueuedInput::Signed(None).fits_behind(MAX_QUEUED_LOCAL));
     }
 }
