@@ -100,7 +100,10 @@ fn strongswan_logs_in_with_a_certificate() -> Result<()> {
         ..by_certificate(&pki, Key::Rsa)?
     };
     logs_in(choosing.setup(&pki)?, InUdp, "EAP/RES/NAK")?;
-    let eap = by_certificate(&pki, Key::P256)?;
+    // A chain of 9 kB, more than three RSA-4096 certificates have, fits what a login may write.
+    let names = (0..130).filter_map(|n| Pki::dns(&format!("{n:056}.test")));
+    let long = pki.issue_with(USER, Key::P256, |p| p.subject_alt_names.extend(names))?;
+    let eap = Eap::tls(USER, long);
     logs_in(eap.clone().setup(&pki)?, Plain, "negotiated TLS 1.2")?;
     let mut setup = eap.setup(&pki)?;
     setup.charon = vec![TLS_13.to_owned()];
@@ -250,7 +253,7 @@ fn a_login_that_never_authenticates_has_little_written() -> Result<()> {
         ensure!(said.ends_with("exchanges"), "{way}: {said}");
         eprintln!("{way}: {bytes} bytes in {said}");
         // The store writes each byte of the log about three times, more or less as its pages fill.
-        ensure!((2000..=100_000).contains(&bytes), "{way}: {bytes}, {said}");
+        ensure!((2000..=64_000).contains(&bytes), "{way}: {bytes}, {said}");
     }
     lab.passed();
     Ok(())

@@ -94,7 +94,7 @@ fn with_the_lines_of_the_manual_the_inner_name_decides() -> Result<()> {
 fn the_right_one_of_many_guesses_at_once_is_not_confirmed() -> Result<()> {
     let (mut server, mut duo, _pki) = start("")?;
     server.start()?;
-    let said = script(&duo.lab, &["guesses", "30", "mallory", "her own"])?;
+    let said = script(&duo.lab, &["guesses", "100", "mallory", "her own"])?;
     assert_eq!(said, "nothing");
     ensure!(duo.member.log()?.contains("login_throttled"));
     duo.lab.passed();

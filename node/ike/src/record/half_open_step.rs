@@ -12,11 +12,12 @@ const MAX_WRITTEN: usize = 56_000;
 
 /// The part of them that is not our own messages, for a peer that has proved nothing. Only our
 /// certificates make those long, while the rest is the peer's choice. The store writes each byte
-/// of the log about three times, which is about 70 kB with this limit.
+/// of the log about three times, which stays below 64 kB with this limit.
 const MAX_WRITTEN_FOR_PEER: usize = 10_000;
 
-/// The least that an exchange counts besides its response: what a relayed one takes.
-const LEAST_PER_EXCHANGE: usize = 240;
+/// The least that an exchange counts besides its response. A relayed one takes 240 bytes of the
+/// log, but the store rewrites short entries more often than long ones.
+const LEAST_PER_EXCHANGE: usize = 360;
 
 /// Length from which a response is taken for a fragment of certificates, so that its exchange is
 /// ours and not the peer's.
