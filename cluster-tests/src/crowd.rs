@@ -8,6 +8,7 @@ use crate::cluster::{self, Gateway, MEMBERS, Pace, Plan, configure, host, wire};
 use crate::connection::{Connection, SECRET};
 use crate::lab::{Family, GATEWAY, Lab, PROTECTED};
 use crate::member::{Member, bench_binary};
+use crate::sa::Endpoint;
 use crate::{Result, secs, until};
 use anyhow::{Context, bail, ensure};
 use serde_json::Value;
@@ -38,6 +39,32 @@ pub struct Crowd {
 }
 
 impl Crowd {
+    /// Starts a standalone member, and has `count` peers connect to it. Another Evergate, on the
+    /// host of peer 3, has a tunnel of its own for probes. Both kinds of peers are returned too.
+    ///
+    /// # Errors
+    /// If a tunnel does not come up.
+    pub fn standalone_with(count: &str) -> Result<(Self, Bench, Member)> {
+        let mut lab = Lab::new(1500)?;
+        lab.add_peer(1)?;
+        let host = lab.add_peer(3)?;
+        let probe = Connection::peer(3, Family::V4);
+        let connections = [Self::peers().mirrored(), probe.mirrored()];
+        let member = Member::start(&lab, "gw", &connections, &[])?;
+        let peer = Member::start(&lab, &host, std::slice::from_ref(&probe), &[])?;
+        peer.initiate(&probe.name, &probe.name)?;
+        let crowd = Self {
+            env: &[],
+            members: vec![member],
+            lab,
+            gateway: String::new(),
+        };
+        let arguments = ["--count", count, "--concurrency", "32", "--timeout", "3600"];
+        let mut peers = crowd.bench("scale", &arguments)?;
+        peers.line(secs(3600))?;
+        Ok((crowd, peers, peer))
+    }
+
     /// Starts the members, and waits until one serves the gateway. `change` is for the connection
     /// of the peers, from their view.
     ///

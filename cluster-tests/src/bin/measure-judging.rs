@@ -2,12 +2,10 @@
 //! few away. `cluster-tests/measure-judging` builds and starts it.
 
 use anyhow::{Context, ensure};
-use evergate_cluster_tests::connection::Connection;
 use evergate_cluster_tests::crowd::Crowd;
 use evergate_cluster_tests::flow::Flow;
-use evergate_cluster_tests::lab::{Family, Lab, PROTECTED, inside};
+use evergate_cluster_tests::lab::{PROTECTED, inside};
 use evergate_cluster_tests::member::Member;
-use evergate_cluster_tests::sa::Endpoint;
 use evergate_cluster_tests::{Result, secs, until};
 use std::io::Write;
 use std::time::Duration;
@@ -21,39 +19,16 @@ const INTERVAL: Duration = Duration::from_micros(500);
 
 fn main() -> Result<()> {
     let count = std::env::args().nth(1).unwrap_or_else(|| "100000".into());
-    let mut lab = Lab::new(1500)?;
-    lab.add_peer(1)?;
-    let host = lab.add_peer(3)?;
-    let probe = Connection::peer(3, Family::V4);
-    let connections = [Crowd::peers().mirrored(), probe.mirrored()];
-    let member = Member::start(&lab, "gw", &connections, &[])?;
-    let peer = Member::start(&lab, &host, std::slice::from_ref(&probe), &[])?;
-    peer.initiate(&probe.name, &probe.name)?;
-    let crowd = Crowd {
-        env: &[],
-        members: vec![member],
-        lab,
-        gateway: String::new(),
-    };
-    let arguments = [
-        "--count",
-        &count,
-        "--concurrency",
-        "32",
-        "--timeout",
-        "3600",
-    ];
-    let mut peers = crowd.bench("scale", &arguments)?;
-    peers.line(secs(3600))?;
+    let (crowd, _peers, _prober) = Crowd::standalone_with(&count)?;
     // A snapshot may still be in progress.
     std::thread::sleep(secs(3));
-    measure(crowd, &host)
+    measure(crowd)
 }
 
-fn measure(mut crowd: Crowd, host: &str) -> Result<()> {
+fn measure(mut crowd: Crowd) -> Result<()> {
     let (member, mut out) = (&crowd.members[0], std::io::stdout());
     let ids = Vec::from_iter((1..=ROUNDS * LOSERS).map(|n| format!("'client-{n}.test'")));
-    let ends = ((host, &*inside(3)[0]), ("host", PROTECTED[0]));
+    let ends = (("peer3", &*inside(3)[0]), ("host", PROTECTED[0]));
     let flow = Flow::start(&crowd.lab, ends.0, ends.1, INTERVAL, 200)?;
     flow.runs(1000, secs(60))?;
     let head =

@@ -5,13 +5,11 @@
 //! under one flow, and the delays of both kinds are set side by side.
 
 use anyhow::ensure;
-use evergate_cluster_tests::connection::Connection;
 use evergate_cluster_tests::crowd::Crowd;
 use evergate_cluster_tests::flow::Flow;
-use evergate_cluster_tests::lab::{Family, Lab, PROTECTED, inside};
-use evergate_cluster_tests::member::{Member, binary};
+use evergate_cluster_tests::lab::{PROTECTED, inside};
+use evergate_cluster_tests::member::binary;
 use evergate_cluster_tests::process::Process;
-use evergate_cluster_tests::sa::Endpoint;
 use evergate_cluster_tests::{Result, secs};
 use evergate_testkit::usage::Usage;
 use std::collections::BTreeMap;
@@ -28,30 +26,7 @@ const SAMPLING: Duration = Duration::from_millis(20);
 
 fn main() -> Result<()> {
     let count = std::env::args().nth(1).unwrap_or_else(|| "100000".into());
-    let mut lab = Lab::new(1500)?;
-    lab.add_peer(1)?;
-    let host = lab.add_peer(3)?;
-    let probe = Connection::peer(3, Family::V4);
-    let connections = [Crowd::peers().mirrored(), probe.mirrored()];
-    let member = Member::start(&lab, "gw", &connections, &[])?;
-    let peer = Member::start(&lab, &host, std::slice::from_ref(&probe), &[])?;
-    peer.initiate(&probe.name, &probe.name)?;
-    let mut crowd = Crowd {
-        env: &[],
-        members: vec![member],
-        lab,
-        gateway: String::new(),
-    };
-    let arguments = [
-        "--count",
-        &count,
-        "--concurrency",
-        "32",
-        "--timeout",
-        "3600",
-    ];
-    let mut peers = crowd.bench("scale", &arguments)?;
-    peers.line(secs(3600))?;
+    let (mut crowd, _peers, _prober) = Crowd::standalone_with(&count)?;
     // A snapshot may still be in progress.
     std::thread::sleep(secs(3));
     let mut out = std::io::stdout();
@@ -61,7 +36,7 @@ fn main() -> Result<()> {
         crowd.sas(0)?.0,
         Usage::of(&[crowd.pid(0)?])?.rss_kib
     )?;
-    let ends = ((&*host, &*inside(3)[0]), ("host", PROTECTED[0]));
+    let ends = (("peer3", &*inside(3)[0]), ("host", PROTECTED[0]));
     let flow = Flow::start(&crowd.lab, ends.0, ends.1, INTERVAL, 200)?;
     let (mut listing, mut idle, held) = (Vec::new(), Vec::new(), holds(&crowd)?);
     writeln!(out, "listing  seconds  member's CPU s  KiB more")?;
