@@ -189,10 +189,11 @@ impl Crl {
         signer.is_some_and(|key| other.this_update < self.this_update || !other.is_signed_by(key))
     }
 
-    /// Whether it lacks a revocation of `other` without being newer.
-    pub(crate) fn takes_back(&self, other: &Self) -> bool {
+    /// Whether it is older than `other`, or as old and lacks one of that list's revocations.
+    pub(crate) fn is_superseded_by(&self, other: &Self) -> bool {
         let lacks = |(issuer, serial): (&[u8], &[u8])| !self.lists(issuer, serial);
-        self.this_update <= other.this_update && other.entries().any(lacks)
+        self.this_update < other.this_update
+            || (self.this_update == other.this_update && other.entries().any(lacks))
     }
 
     /// Whether the CRL lists this certificate.

@@ -25,9 +25,9 @@ impl Authority {
 impl Policy {
     /// Carries the revocations of the `present` policy over to this one.
     ///
-    /// An authority gets the CRL that is in force if it has none, or one that is no newer and lacks
-    /// a revocation; the names of those authorities are returned. One that this policy lacks is
-    /// kept among the [former ones](Self::former_authorities).
+    /// An authority gets the CRL that is in force if it has none, or one that the list in force
+    /// supersedes; the names of those authorities are returned. One that this policy lacks is kept
+    /// among the [former ones](Self::former_authorities).
     pub fn keep_revocations(&mut self, present: &Self) -> Vec<String> {
         let (mut kept, mut former) = (Vec::new(), Vec::<Authority>::new());
         for earlier in present.crl_holders() {
@@ -41,7 +41,9 @@ impl Policy {
             }
             for own in same.filter(|own| own.crl != earlier.crl) {
                 if let Some(in_force) = earlier.revocations()
-                    && own.parsed_crl().is_none_or(|crl| crl.takes_back(&in_force))
+                    && own
+                        .parsed_crl()
+                        .is_none_or(|crl| crl.is_superseded_by(&in_force))
                 {
                     own.crl.clone_from(&earlier.crl);
                     kept.push(own.name.clone());
@@ -78,6 +80,8 @@ mod tests {
         let present = policy(Some((&[&[7]], 2025)));
         for (mut given, is_kept) in [
             (policy(Some((&[], 2024))), true),
+            // In force, it would let a list of the time between take the revocation back.
+            (policy(Some((&[&[7]], 2023))), true),
             (policy(Some((&[&[8]], 2025))), true),
             (policy(Some((&[&[7], &[8]], 2025))), false),
             (policy(Some((&[], 2026))), false),
