@@ -11,13 +11,19 @@ use serde::{Deserialize, Serialize};
 const MAX_WRITTEN: usize = 56_000;
 
 /// The part of them that is not our own messages, for a peer that has proved nothing. Only our
-/// certificates make those long, while the rest is the peer's choice. The store writes each byte
-/// of the log about three times, which stays below 64 kB with this limit.
+/// certificates make those long, while the rest is the peer's choice.
 const MAX_WRITTEN_FOR_PEER: usize = 10_000;
 
-/// The least that an exchange counts besides its response. A relayed one takes 240 bytes of the
-/// log, but the store rewrites short entries more often than long ones.
-const LEAST_PER_EXCHANGE: usize = 360;
+/// The EAP exchanges of such a peer. The store writes each byte of the log about three times, and
+/// short entries more often, which stays below 64 kB with this limit.
+const MAX_EXCHANGES_FOR_PEER: u32 = 28;
+
+/// Bytes of our own messages from which the exchanges are not limited that far. Our certificates
+/// are post-quantum ones then, and the peer's need as many fragments.
+const LONG_CHAINS: usize = 16_000;
+
+/// The least that an exchange counts besides its response: what a relayed one takes.
+const LEAST_PER_EXCHANGE: usize = 240;
 
 /// Length from which a response is taken for a fragment of certificates, so that its exchange is
 /// ours and not the peer's.
@@ -163,8 +169,9 @@ impl HalfOpen {
                 ..
             })
         );
-        let for_peer = all.saturating_sub(ours);
-        !is_proven
-            && (all > MAX_WRITTEN || (self.rounds.done == 0 && for_peer > MAX_WRITTEN_FOR_PEER))
+        let is_drawn_out =
+            ours < LONG_CHAINS && self.rounds.eap_exchanges >= MAX_EXCHANGES_FOR_PEER;
+        let has_chosen_enough = is_drawn_out || all.saturating_sub(ours) > MAX_WRITTEN_FOR_PEER;
+        !is_proven && (all > MAX_WRITTEN || (self.rounds.done == 0 && has_chosen_enough))
     }
 }
