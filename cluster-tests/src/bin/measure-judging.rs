@@ -12,6 +12,8 @@ use std::time::Duration;
 
 /// Changes of the policy.
 const ROUNDS: usize = 5;
+/// Other sites that each change adds, with a connection and a pre-shared key for each.
+const SITES: usize = 250;
 /// Peers whose pre-shared key each change replaces.
 const LOSERS: usize = 4;
 /// Interval between the datagrams of the flow, in each direction.
@@ -34,7 +36,8 @@ fn measure(mut crowd: Crowd) -> Result<()> {
     let head =
         "SAs judged  judging ms  `ctl config apply` ms  SAs ended  longest delay of others ms";
     writeln!(out, "{head}")?;
-    for losers in ids.chunks(LOSERS) {
+    for (round, losers) in ids.chunks(LOSERS).enumerate() {
+        add_sites(member, round * SITES)?;
         let (before, began) = (member.log()?.len(), flow.elapsed());
         replace_keys(member, losers)?;
         let applying = (flow.elapsed() - began).as_millis();
@@ -64,6 +67,23 @@ fn measure(mut crowd: Crowd) -> Result<()> {
     writeln!(out, "{lost} packets of another tunnel lost")?;
     crowd.lab.passed();
     Ok(())
+}
+
+/// Writes sites into the member's file, ahead of the peers' connection.
+fn add_sites(member: &Member, first: usize) -> Result<()> {
+    let site = |n| {
+        format!(
+            "[connections.site{n}]\nremote.id = 'site{n}.test'\n\
+             children.net.local_ts = ['10.10.2.0/24']\n\
+             [secrets.site{n}]\nids = ['gw.test', 'site{n}.test']\nsecret = 'the key of site {n} alone'\n"
+        )
+    };
+    let path = member.dir().join("evergate.toml");
+    let sites: String = (first..first + SITES).map(site).collect();
+    Ok(std::fs::write(
+        &path,
+        sites + &std::fs::read_to_string(&path)?,
+    )?)
 }
 
 /// Gives each of these identities, which are in quotes, a pre-shared key of its own.

@@ -5,6 +5,7 @@
 
 mod authentication;
 mod eap;
+mod id_index;
 mod interfaces;
 mod pools;
 mod radius;
@@ -16,6 +17,7 @@ mod widening;
 
 pub use authentication::*;
 pub use eap::*;
+pub(crate) use id_index::IdIndex;
 pub use interfaces::*;
 pub use pools::*;
 pub use radius::*;
@@ -508,11 +510,7 @@ impl Policy {
 
     /// The entry that [`Self::secret`] takes its key from.
     pub fn shared_secret(&self, local: &Identity, remote: &Identity) -> Option<&SharedSecret> {
-        self.secrets
-            .iter()
-            .filter_map(|s| s.fit(local, remote).map(|score| (score, s)))
-            .max_by(|(a, _), (b, _)| a.cmp(b))
-            .map(|(_, s)| s)
+        SharedSecret::best(&self.secrets, local, remote)
     }
 }
 
@@ -540,6 +538,16 @@ impl Connection {
 }
 
 impl SharedSecret {
+    /// The one of these secrets that fits a pair of identities best; among equals, the last.
+    pub(crate) fn best<'a>(
+        secrets: impl IntoIterator<Item = &'a Self>,
+        local: &Identity,
+        remote: &Identity,
+    ) -> Option<&'a Self> {
+        let fitting = (secrets.into_iter()).filter_map(|s| Some((s.fit(local, remote)?, s)));
+        fitting.max_by_key(|(score, _)| *score).map(|(_, s)| s)
+    }
+
     /// Scores the secret against a pair of identities, ranking exact matches above patterns; `None`
     /// if it does not match.
     fn fit(&self, local: &Identity, remote: &Identity) -> Option<u32> {

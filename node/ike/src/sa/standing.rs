@@ -14,8 +14,8 @@ use crate::{
     eap::EapAnswer,
     identity::Identity,
     policy::{
-        ChildConfig, Connection, EapMethod, EapServer, Policy, Pool, PoolClient, RemoteAuth, User,
-        barred_user,
+        ChildConfig, Connection, EapMethod, EapServer, IdIndex, Policy, Pool, PoolClient,
+        RemoteAuth, SharedSecret, User, barred_user,
     },
     record::{
         AnyPhase, ChildRecord, Established, Evidence, Fingerprint, Login, Proof, ProvenCredential,
@@ -95,6 +95,12 @@ pub struct Judge {
     crls: KnownCrls,
     /// The position of each connection, by name.
     positions: BTreeMap<String, usize>,
+    /// The connections by the peer's first identity, all secrets by their identities, and those
+    /// with one identity, which may be ours. With a connection and a secret for each site, a look
+    /// at all of them for each SA would take minutes.
+    connections: IdIndex,
+    secrets: IdIndex,
+    own_secrets: IdIndex,
     ppks: BTreeSet<Fingerprint>,
     crl_uris: BTreeSet<String>,
 }
@@ -114,8 +120,21 @@ impl Judge {
     pub fn new(policy: Arc<Policy>, crls: KnownCrls) -> Self {
         let names = policy.connections.iter().map(|c| c.name.clone());
         let ppks = policy.ppks.iter();
+        let [mut connections, mut secrets, mut own_secrets]: [IdIndex; 3] = Default::default();
+        for (position, connection) in policy.connections.iter().enumerate() {
+            connections.add(position, std::slice::from_ref(connection.remote_id_in(0)));
+        }
+        for (position, secret) in policy.secrets.iter().enumerate() {
+            secrets.add(position, &secret.ids);
+            if secret.ids.len() == 1 {
+                own_secrets.add(position, &secret.ids);
+            }
+        }
         Self {
             positions: names.zip(0..).collect(),
+            connections,
+            secrets,
+            own_secrets,
             ppks: ppks.map(|p| Fingerprint::of(p.secret.expose())).collect(),
             crl_uris: policy.crl_uris().cloned().collect(),
             crls,
@@ -163,10 +182,7 @@ impl Judge {
     fn connection_of(&self, case: &Case<'_>) -> Result<&Connection, Withdrawal> {
         let position = self.positions.get(&case.record.connection);
         let position = *position.ok_or(Withdrawal::NoConnection)?;
-        let (earlier, own) = (
-            &self.policy.connections[..position],
-            &self.policy.connections[position],
-        );
+        let own = &self.policy.connections[position];
         if case.proof.ppk.is_some_and(|p| !self.ppks.contains(&p.key)) {
             return Err(Withdrawal::Ppk);
         }
@@ -174,13 +190,36 @@ impl Judge {
             return Err(Withdrawal::Addresses);
         }
         case.meets(own)?;
-        case.check_psks()?;
+        self.check_psks(case)?;
         // An initiator chooses its connection itself.
-        let mut rivals = earlier.iter().filter(|_| !case.sa.initiated);
+        let Some(first) = (case.proof.credentials.first()).filter(|_| !case.sa.initiated) else {
+            return Ok(own);
+        };
+        let earlier: BTreeSet<usize> = match first.round {
+            0 => (self.connections.candidates(case.claimed(first))).collect(),
+            _ => (0..position).collect(),
+        };
+        let mut rivals = (earlier.range(..position)).map(|at| &self.policy.connections[*at]);
         match rivals.find(|other| case.is_taken_by(other, own)) {
             Some(other) => Err(Withdrawal::OtherConnection(other.name.clone())),
             None => Ok(own),
         }
+    }
+
+    fn check_psks(&self, case: &Case<'_>) -> Result<(), Withdrawal> {
+        let holds = |credential: &ProvenCredential| {
+            let Evidence::Psk(proved) = credential.evidence else {
+                return true;
+            };
+            let (local, remote) = case.identities(credential);
+            let found = self.secrets.candidates(remote);
+            let found: BTreeSet<usize> = found.chain(self.own_secrets.candidates(local)).collect();
+            let secrets = found.into_iter().map(|at| &self.policy.secrets[at]);
+            let best = SharedSecret::best(secrets, local, remote);
+            best.is_some_and(|best| Fingerprint::of(best.secret.expose()) == proved)
+        };
+        let all_hold = case.proof.credentials.iter().all(holds);
+        all_hold.then_some(()).ok_or(Withdrawal::Psk)
     }
 }
 
@@ -223,6 +262,17 @@ impl Case<'_> {
         }
     }
 
+    /// The SA's login, if a credential is that of EAP.
+    fn login_of(&self, proven: &ProvenCredential) -> Option<&Login> {
+        let by_auth = matches!(proven.evidence, Evidence::Psk(_) | Evidence::Signature(_));
+        self.login.filter(|_| !by_auth)
+    }
+
+    /// The identity that the peer has sent in the round of a credential.
+    fn claimed<'c>(&'c self, proven: &'c ProvenCredential) -> &'c Identity {
+        (self.login_of(proven)).map_or(self.identities(proven).1, |login| &login.device)
+    }
+
     /// Whether the SA's own connection is for its outer addresses. A peer that moves by MOBIKE is
     /// held to the connection's addresses, so its present ones count. Any other may have been
     /// followed to an address that is not the connection's.
@@ -262,10 +312,8 @@ impl Case<'_> {
 
     fn check_round(&self, c: &Connection, proven: &ProvenCredential) -> Result<(), Withdrawal> {
         let (round, wanted) = (proven.round, c.remote_auth(proven.round));
-        let by_auth = matches!(proven.evidence, Evidence::Psk(_) | Evidence::Signature(_));
-        let login = self.login.filter(|_| !by_auth);
-        let claimed = login.map_or(self.identities(proven).1, |login| &login.device);
-        if !c.remote_id_in(round).matches(claimed) {
+        let login = self.login_of(proven);
+        if !c.remote_id_in(round).matches(self.claimed(proven)) {
             return Err(Withdrawal::Identity);
         }
         let server = wanted.eap().map(|eap| &eap.server);
@@ -294,19 +342,6 @@ impl Case<'_> {
         }
         let checked = signer.map_or(Ok(()), |signer| signer.check(c, round, self.trust));
         checked.map_err(Withdrawal::Certificate)
-    }
-
-    fn check_psks(&self) -> Result<(), Withdrawal> {
-        let holds = |credential: &ProvenCredential| {
-            let Evidence::Psk(proved) = credential.evidence else {
-                return true;
-            };
-            let (local, remote) = self.identities(credential);
-            let key = self.trust.policy.secret(local, remote);
-            key.is_some_and(|key| Fingerprint::of(key.expose()) == proved)
-        };
-        let all_hold = self.proof.credentials.iter().all(holds);
-        all_hold.then_some(()).ok_or(Withdrawal::Psk)
     }
 
     /// Whether a connection that is tried before the SA's own would take its peer.
