@@ -8,51 +8,42 @@ const CIPHERS: &str = "aes_gcm+chacha20_poly1305,aes";
 const HASHES: &str = "sha2_512+sha2_256";
 const GROUPS: &str = "dh19+dh20+dh21+dh31+dh16+dh15+dh14+dh18";
 
-/// Libreswan's names that differ from strongSwan's, except for AES.
+/// strongSwan's names, each with those that Libreswan has besides. A hash may also have `hmac_`
+/// before it. The names of AES as a cipher are put together from [`AES_MODES`].
 const NAMES: [(&str, &str); 20] = [
-    ("chacha20_poly1305", "chacha20poly1305"),
-    ("sha", "sha1"),
-    ("sha2", "sha256"),
-    ("sha2_256", "sha256"),
-    ("sha2_384", "sha384"),
-    ("sha2_512", "sha512"),
-    ("aes_xcbc", "aesxcbc"),
-    ("aes_cmac", "aescmac"),
-    ("dh14", "modp2048"),
-    ("dh15", "modp3072"),
-    ("dh16", "modp4096"),
-    ("dh17", "modp6144"),
-    ("dh18", "modp8192"),
-    ("dh19", "ecp256"),
-    ("dh20", "ecp384"),
-    ("dh21", "ecp521"),
-    ("dh31", "x25519"),
-    ("ecp_256", "ecp256"),
-    ("ecp_384", "ecp384"),
-    ("ecp_521", "ecp521"),
+    ("chacha20poly1305", "chacha20_poly1305"),
+    ("sha1", "sha sha1_96"),
+    ("sha256", "sha2 sha2_256 sha2_256_128"),
+    ("sha384", "sha2_384 sha2_384_192"),
+    ("sha512", "sha2_512 sha2_512_256"),
+    ("aesxcbc", "aes_xcbc aes_xcbc_96 aes128_xcbc aes128_xcbc_96"),
+    ("aescmac", "aes_cmac aes_cmac_96"),
+    ("none", "null dh0"),
+    ("modp1024", "dh2"),
+    ("modp1536", "dh5"),
+    ("modp2048", "dh14"),
+    ("modp3072", "dh15"),
+    ("modp4096", "dh16"),
+    ("modp6144", "dh17"),
+    ("modp8192", "dh18"),
+    ("ecp256", "dh19 ecp_256"),
+    ("ecp384", "dh20 ecp_384"),
+    ("ecp521", "dh21 ecp_521"),
+    ("x25519", "dh31 curve25519"),
+    ("mlkem768", "ml_kem_768"),
 ];
 
-/// Libreswan's modes of AES. The key length may follow each, so longer names come first.
-const AES_MODES: [(&str, &str); 19] = [
-    ("aes_gcm_16_", "gcm16"),
-    ("aes_gcm_16", "gcm16"),
-    ("aes_gcm_12_", "gcm12"),
-    ("aes_gcm_8_", "gcm8"),
-    ("aes_gcm_a", "gcm8"),
-    ("aes_gcm_b", "gcm12"),
-    ("aes_gcm_c", "gcm16"),
-    ("aes_gcm", "gcm16"),
-    ("aes_ccm_16_", "ccm16"),
-    ("aes_ccm_16", "ccm16"),
-    ("aes_ccm_a", "ccm8"),
-    ("aes_ccm_b", "ccm12"),
-    ("aes_ccm_c", "ccm16"),
-    ("aes_ccm", "ccm16"),
-    ("null_auth_aes_gmac", "gmac"),
-    ("aes_gmac", "gmac"),
-    ("aes_ctr", "ctr"),
-    ("aes_cbc", ""),
-    ("aes", ""),
+/// The modes of AES, each with Libreswan's names. The key length may follow those.
+const AES_MODES: [(&str, &str); 9] = [
+    ("gcm16", "aes_gcm aes_gcm_c aes_gcm_16"),
+    ("gcm12", "aes_gcm_b aes_gcm_12"),
+    ("gcm8", "aes_gcm_a aes_gcm_8"),
+    ("ccm16", "aes_ccm aes_ccm_c aes_ccm_16"),
+    ("ccm12", "aes_ccm_b aes_ccm_12"),
+    ("ccm8", "aes_ccm_a aes_ccm_8"),
+    ("gmac", "null_auth_aes_gmac aes_gmac"),
+    ("ctr", "aes_ctr aesctr"),
+    ("", "aes aes_cbc"),
 ];
 
 pub(super) fn reword(conn: &mut Conn) {
@@ -134,12 +125,14 @@ impl Proposal {
     fn read(text: &str) -> Self {
         let text = text.to_ascii_lowercase();
         let (ciphers, rest) = text.split_once(['-', ';']).unwrap_or((&text, ""));
-        let ciphers = keywords(ciphers);
+        // As a cipher, `null` is not the absence of one.
+        let ciphers = keywords(ciphers).into_iter();
+        let ciphers = ciphers.map(|c| c.replace("none", "null")).collect();
         let rest = keywords(&rest.replace(['-', ';'], "+")).into_iter();
         let (groups, mut hashes): (Vec<_>, Vec<_>) = rest.partition(|word| is_key_exchange(word));
         // An AEAD's integrity algorithm is written as none; with any other cipher that is invalid.
         let written = hashes.len();
-        hashes.retain(|word| word != "none" && word != "null");
+        hashes.retain(|word| word != "none");
         let mut proposal = Self {
             ciphers,
             hashes,
@@ -169,8 +162,10 @@ impl Proposal {
 fn keywords(alternatives: &str) -> Vec<String> {
     let mut all = Vec::new();
     for name in alternatives.split('+').filter(|name| !name.is_empty()) {
-        match NAMES.iter().find(|(theirs, _)| *theirs == name) {
-            Some((_, ours)) => all.push((*ours).to_owned()),
+        let name = name.trim_start_matches("hmac_");
+        let is_named = |(_, theirs): &&(&str, &str)| theirs.split(' ').any(|n| n == name);
+        match NAMES.iter().find(is_named) {
+            Some((ours, _)) => all.push((*ours).to_owned()),
             None => all.extend(aes(name).unwrap_or_else(|| vec![name.to_owned()])),
         }
     }
@@ -178,7 +173,9 @@ fn keywords(alternatives: &str) -> Vec<String> {
 }
 
 fn aes(name: &str) -> Option<Vec<String>> {
-    AES_MODES.iter().find_map(|(prefix, mode)| {
+    let names = AES_MODES.iter();
+    let mut names = names.flat_map(|(mode, theirs)| theirs.split(' ').map(move |n| (n, mode)));
+    names.find_map(|(prefix, mode)| {
         let sizes = match name.strip_prefix(prefix)?.trim_start_matches('_') {
             "" => vec!["256", "128"],
             size @ ("128" | "192" | "256") => vec![size],

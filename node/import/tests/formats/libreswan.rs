@@ -64,6 +64,16 @@ fn algorithms_are_completed_as_libreswan_does() {
             "aes128gmac-esn-noesn",
         ),
         (
+            "ike=aes_gcm_c_256-hmac_sha2_256-ecp_256\n esp=aes_ccm_12_256\n pfs=no",
+            "aes256gcm16-prfsha256-ecp256",
+            "aes256ccm12-esn-noesn",
+        ),
+        (
+            "ike=aesctr128-HMAC_SHA2_384_192;curve25519\n esp=aes_cbc_128-aes128_xcbc_96",
+            "aes128ctr-sha384-x25519",
+            "aes128-aesxcbc-x25519-esn-noesn",
+        ),
+        (
             "ike=AES-SHA2_384-modp2048\n phase2alg=aes256\n pfs=no\n esn=no",
             "aes256-aes128-sha384-modp2048",
             "aes256-sha512-sha256-noesn",
@@ -95,6 +105,7 @@ fn what_we_lack_leaves_the_conn_out() {
         "rightsubnets={}",
         "leftxauthserver=yes",
         "esp=aes-none",
+        "esp=null-sha1",
     ] {
         let done = with(line);
         assert!(
