@@ -7,20 +7,46 @@ use crate::{
 };
 use evergate_ike::proposal::{ProposalError, parse_esp, parse_ike};
 
-type Check = fn(&str) -> Result<(), ProposalError>;
+/// What differs between the proposals of IKE and those of ESP.
+struct Protocol {
+    check: fn(&str) -> Result<(), ProposalError>,
+    /// What strongSwan's `default` accepts, as far as we have it. Our own `default` is narrower.
+    default: [&'static str; 3],
+}
+
+const IKE: Protocol = Protocol {
+    check: |text| parse_ike(text).map(drop),
+    default: [
+        "default",
+        "aes128-aes192-aes256-aes128ctr-aes192ctr-aes256ctr-sha256-sha384-sha512-aesxcbc-aescmac-\
+         sha1-x25519-x448-ecp256-ecp384-ecp521-modp3072-modp4096-modp6144-modp8192-modp2048",
+        "aes128gcm16-aes192gcm16-aes256gcm16-chacha20poly1305-aes128ccm16-aes192ccm16-aes256ccm16-\
+         aes128gcm12-aes192gcm12-aes256gcm12-aes128gcm8-aes192gcm8-aes256gcm8-prfsha256-prfsha384-\
+         prfsha512-prfaesxcbc-prfaescmac-prfsha1-x25519-x448-ecp256-ecp384-ecp521-modp3072-\
+         modp4096-modp6144-modp8192-modp2048",
+    ],
+};
+
+const ESP: Protocol = Protocol {
+    check: |text| parse_esp(text).map(drop),
+    default: [
+        "default",
+        "aes192gcm16",
+        "aes128-aes192-aes256-sha256-sha384-sha512-sha1-aesxcbc",
+    ],
+};
+
+/// The groups that are too weak for us, and that cloud vendors' samples still have.
+const WEAK_GROUPS: [&str; 3] = ["modp768", "modp1024", "modp1536"];
 
 pub(super) fn ike(section: &mut Section, table: &mut Table) {
-    if let Some(setting) = section.take("proposals") {
-        let kept = supported(section, &setting, |text| parse_ike(text).map(drop));
-        table.list("proposals", kept);
-    }
+    let setting = take(section, "proposals");
+    table.list("proposals", supported(section, &setting, &IKE));
 }
 
 pub(super) fn esp(section: &mut Section, table: &mut Table) {
-    let Some(setting) = section.take("esp_proposals") else {
-        return;
-    };
-    let kept = supported(section, &setting, |text| parse_esp(text).map(drop));
+    let setting = take(section, "esp_proposals");
+    let kept = supported(section, &setting, &ESP);
     let demands_pfs = |p: &str| p.split('-').any(is_key_exchange) && !p.split('-').any(is_none);
     if !kept.is_empty() && setting.items().all(demands_pfs) {
         let why = "we ask for this key exchange, but also accept another; if the peer uses none, \
@@ -41,10 +67,16 @@ fn is_none(word: &str) -> bool {
     matches!(word, "none" | "modpnone")
 }
 
-fn supported(section: &mut Section, setting: &Setting, check: Check) -> Vec<String> {
+fn take(section: &mut Section, key: &str) -> Setting {
+    let given = section.take(key);
+    given.unwrap_or_else(|| Setting::new(key, "default", section.origin.clone()))
+}
+
+fn supported(section: &mut Section, setting: &Setting, protocol: &Protocol) -> Vec<String> {
     let (mut kept, mut lacking) = (Vec::new(), Vec::new());
     for proposal in setting.items() {
-        match reduce(proposal, check) {
+        match reduce(proposal, protocol) {
+            _ if proposal == "default" => kept.extend(protocol.default.map(str::to_owned)),
             Some((reduced, removed)) => {
                 kept.push(reduced);
                 lacking.extend(removed);
@@ -53,9 +85,40 @@ fn supported(section: &mut Section, setting: &Setting, check: Check) -> Vec<Stri
         }
     }
     if kept.is_empty() {
-        section.note(setting, LeftOut, "none of these proposals is supported");
-    } else if !lacking.is_empty() {
+        return with_stronger_group(section, setting, protocol);
+    }
+    if !lacking.is_empty() {
         let why = format!("not supported, and removed: {}", lacking.join(", "));
+        section.note(setting, Changed, &why);
+    }
+    kept
+}
+
+/// The last resort for a list of which nothing is supported: the next group that we have.
+fn with_stronger_group(
+    section: &mut Section,
+    setting: &Setting,
+    protocol: &Protocol,
+) -> Vec<String> {
+    let stronger = |proposal: &str| {
+        let words = proposal.split('-');
+        let words = words.map(|w| {
+            if WEAK_GROUPS.contains(&w) {
+                "modp2048"
+            } else {
+                w
+            }
+        });
+        Some(reduce(&Vec::from_iter(words).join("-"), protocol)?.0)
+    };
+    let kept: Vec<String> = setting.items().filter_map(stronger).collect();
+    if kept.is_empty() {
+        section.note(setting, LeftOut, "none of these proposals is supported");
+    } else {
+        let why = format!(
+            "groups below 2048 bits are not supported: the peer must allow {} (group 14)",
+            kept.join(" or ")
+        );
         section.note(setting, Changed, &why);
     }
     kept
@@ -63,11 +126,11 @@ fn supported(section: &mut Section, setting: &Setting, check: Check) -> Vec<Stri
 
 /// A proposal without the alternatives that we lack, and those. `None` if a kind of transform has
 /// none left: without its key exchange, for example, a proposal would be valid but weaker.
-fn reduce(proposal: &str, check: Check) -> Option<(String, Vec<String>)> {
+fn reduce(proposal: &str, protocol: &Protocol) -> Option<(String, Vec<String>)> {
     let words = proposal.split('-').filter(|word| !is_none(word));
-    let mut words: Vec<String> = words.map(with_tag_length).collect();
+    let mut words: Vec<String> = words.map(spelt_out).collect();
     let mut removed = Vec::new();
-    while let Err(error) = check(&words.join("-")) {
+    while let Err(error) = (protocol.check)(&words.join("-")) {
         let (ProposalError::Unknown(word) | ProposalError::Misplaced(word)) = &error else {
             return None;
         };
@@ -91,11 +154,12 @@ fn kind(word: &str) -> &str {
     }
 }
 
-/// The keyword with the default length of an AEAD's tag spelt out.
-fn with_tag_length(word: &str) -> String {
+/// The keyword with the default length of its key or tag.
+fn spelt_out(word: &str) -> String {
     let word = word.to_ascii_lowercase();
     match word.ends_with("gcm") || word.ends_with("ccm") {
         true => word + "16",
+        false if word == "aes" => word + "128",
         false => word,
     }
 }

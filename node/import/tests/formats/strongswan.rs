@@ -49,8 +49,9 @@ fn a_conn_inherits_and_is_oriented() {
         r#"local_ts = ["10.2.0.0/16", "10.3.0.1[tcp/22]"]"#,
         r#"remote_ts = ["10.1.0.0/16[udp]"]"#,
         r#"proposals = ["aes256-sha384-ecp384"]"#,
-        r#"esp_proposals = ["aes256gcm16", "default"]"#,
     ]);
+    let policy = &done.import.policy;
+    assert!(policy.contains(r#"esp_proposals = ["aes256gcm16", "default", "#));
     let branch = done.connection("branch");
     assert!(branch.mobike);
     // Without `rightid` only the address is accepted as the identity.

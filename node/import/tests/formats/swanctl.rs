@@ -120,7 +120,7 @@ fn a_restriction_that_we_lack_leaves_its_table_out() {
         ("", "groups = staff", ""),
         ("", "id = vpn*.example", ""),
         ("", "", "ah_proposals = sha256"),
-        ("", "", "esp_proposals = aes128-sha256-modp1024"),
+        ("", "", "esp_proposals = aes128-sha256-ecp256bp"),
         ("", "", "esp_proposals = aes128gcm16-x25519-ke1_bike3"),
         ("", "", "mode = beet"),
         ("", "", "mark_in = %unique"),
@@ -178,10 +178,11 @@ fn what_is_weaker_or_wider_is_said() {
 
 #[test]
 fn proposals_lose_only_alternatives() {
-    let ike = "proposals = aes256-3des-sha256-modp1024-ecp256, camellia128-sha256-x25519, default";
+    let ike =
+        "proposals = aes256-3des-sha256-modp1024-ecp256, camellia128-sha256-x25519, aes-sha-x448";
     let done = with(ike, "", "esp_proposals = aes128gcm-prfsha256-x25519-none");
     done.has(&[
-        r#"proposals = ["aes256-sha256-ecp256", "default"]"#,
+        r#"proposals = ["aes256-sha256-ecp256", "aes128-sha-x448"]"#,
         r#"esp_proposals = ["aes128gcm16-x25519"]"#,
     ]);
     done.notes(
@@ -189,6 +190,23 @@ fn proposals_lose_only_alternatives() {
         "removed: 3des, modp1024, camellia128-sha256-x25519",
     );
     assert_eq!(done.import.notes.len(), 1);
+}
+
+#[test]
+fn the_default_proposals_accept_what_those_of_the_source_do() {
+    let done = with("", "", "");
+    let ike = done
+        .connection("a")
+        .proposals
+        .iter()
+        .map(ToString::to_string);
+    let ike: Vec<String> = ike.collect();
+    assert!(ike[0].contains("mlkem768"));
+    let has = |words: [&str; 3]| {
+        ike.iter()
+            .any(|p| words.iter().all(|word| p.contains(word)))
+    };
+    assert!(has(["aes256-", "-sha1", "modp2048"]) && has(["aes192gcm16", "prfsha512", "ecp521"]));
 }
 
 #[test]
