@@ -128,6 +128,12 @@ impl Section {
         &mut self.sections[at]
     }
 
+    /// The sections in a subsection that only groups others.
+    pub(crate) fn group_mut(&mut self, name: &str) -> impl Iterator<Item = &mut Self> {
+        let group = self.sections.iter_mut().find(|s| s.name == name);
+        group.into_iter().flat_map(|group| &mut group.sections)
+    }
+
     /// Consumes the subsections whose names begin with `prefix`.
     pub(crate) fn take_sections(&mut self, prefix: &str) -> Vec<Self> {
         let taken = self.sections.extract_if(.., |s| s.name.starts_with(prefix));

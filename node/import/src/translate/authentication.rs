@@ -1,6 +1,6 @@
 //! The authentication rounds of a connection.
 
-use super::{Same, copy, eap, identity, radius};
+use super::{Same, copy, eap, identity, radius, users};
 use crate::{
     NoteKind::{Changed, Ignored, LeftOut},
     document::Table,
@@ -27,7 +27,7 @@ const UNSUPPORTED: &[Unsupported] = &[
 pub(super) struct Context<'a> {
     pub(super) store: &'a CredentialStore<'a>,
     pub(super) authorities: &'a [CertificateFile],
-    pub(super) passwords: &'a eap::Passwords,
+    pub(super) passwords: &'a users::Passwords,
     /// The PKCS #12 files.
     pub(super) bundles: &'a [CertificateFile],
     pub(super) radius: Option<&'a radius::Group>,

@@ -89,7 +89,7 @@ pub(super) fn translate(mut section: Section, context: &Context<'_>) -> Connecti
         Some(id) if id.value.contains('*') || id.value == "%any" => {
             section.note(&id, Changed, "peers may use any of the keys in [ppks]");
         }
-        Some(id) => table.text("ppk_id", super::identity::ppk_id(&id.value)),
+        Some(id) => table.text("ppk_id", super::identity::without_type(&id.value)),
         None => {}
     }
     let ids = authentication::translate(&mut section, &mut table, context);

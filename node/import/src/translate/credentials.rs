@@ -70,14 +70,12 @@ pub(super) fn secrets(
             table.notes = section.finish(&[]);
             tables.push(table);
         } else {
-            let (kind, why) = match is("token") {
-                true => (LeftOut, "tokens are not supported"),
-                false => (
-                    Ignored,
-                    "only keys and passwords are used, not this kind of secret",
-                ),
+            let why = match (is("token"), is("ntlm")) {
+                (true, _) => "tokens are not supported",
+                (_, true) => "this user cannot log in: add [users.NAME] with nt_hash",
+                _ => "this kind of secret is not known",
             };
-            section.remark(kind, why);
+            section.remark(LeftOut, why);
             root.notes.append(&mut section.notes);
         }
     }
@@ -171,7 +169,10 @@ fn ppk(mut section: Section, names: &mut Names) -> Table {
     let name = names.like(&section.name);
     let mut table = Table::new("ppks", &name, &section.origin);
     let ids = take_ids(&mut section);
-    table.list("ids", ids.iter().map(|id| identity::ppk_id(&id.value)));
+    table.list(
+        "ids",
+        ids.iter().map(|id| identity::without_type(&id.value)),
+    );
     table.secret = secret(&mut section, &name, "ppk");
     table.notes = section.finish(&[]);
     table

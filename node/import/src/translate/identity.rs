@@ -47,8 +47,8 @@ fn typed(text: &str) -> Option<String> {
     })
 }
 
-/// The bytes that name a post-quantum pre-shared key: an identity without its type.
-pub(super) fn ppk_id(text: &str) -> &str {
+/// An identity without its type, which is how users and post-quantum pre-shared keys are named.
+pub(super) fn without_type(text: &str) -> &str {
     let typed = text.split_once(':');
     match typed.filter(|(prefix, _)| TYPES.iter().any(|(name, _)| name == prefix)) {
         Some((_, data)) => data,

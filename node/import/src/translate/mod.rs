@@ -11,6 +11,7 @@ pub(crate) mod interfaces;
 mod pool;
 mod proposals;
 pub(crate) mod radius;
+mod users;
 
 use crate::{
     NoteKind,
@@ -33,7 +34,7 @@ pub(crate) fn translate(
     let bundles = bundles::open(&root, store);
     let (authorities, trusted) = credentials::authorities(&mut root, store, &bundles);
     let radius = radius::translate(&mut root);
-    let (users, passwords) = eap::users(&mut root);
+    let (users, passwords) = users::translate(&mut root, store, addresses);
     let context = authentication::Context {
         store,
         authorities: &trusted,

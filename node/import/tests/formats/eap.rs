@@ -1,6 +1,9 @@
 //! EAP rounds and passwords.
 
-use super::{Format, Host};
+use super::{
+    Format, Host,
+    NoteKind::{Changed, LeftOut},
+};
 use evergate_ike::identity::IdPattern;
 
 #[test]
@@ -33,4 +36,23 @@ fn ipsec_conf_gives_them_too() {
         IdPattern::Any
     );
     assert!(done.policy.users["carol"].nt_hash.is_some());
+}
+
+#[test]
+fn a_gateway_among_the_owners_of_a_password_is_no_user() {
+    let done = Host::new(Some(Format::Swanctl)).import(
+        "connections {
+            people { local { auth = psk\n id = vpn.example } remote { auth = eap-mschapv2 } }
+            client { local { auth = eap-mschapv2\n id = carol }
+                remote { auth = psk\n id = hq.example } } }
+        secrets { eap-1 { id-0 = userfqdn:john@vpn.example\n id-1 = VPN.example\n secret = hunter2 }
+            eap-2 { id-0 = hq.example\n id-1 = carol\n secret = hunter2 }
+            xauth-3 { id-0 = 192.0.2.2\n id-1 = dave\n id-2 = erin\n id-3 = %any
+                secret = hunter2 }
+            ntlm-4 { id = frank\n secret = 0x00 } }",
+    );
+    let users = done.policy.users.keys();
+    assert!(users.eq(["carol", "dave", "erin", "john@vpn.example"]));
+    done.notes(Changed, "id-1 = VPN.example: the gateway is no user");
+    done.notes(LeftOut, "nt_hash");
 }
