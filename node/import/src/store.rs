@@ -4,12 +4,13 @@ use crate::{
     Format, ImportError,
     files::{self, Files},
 };
+use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use evergate_ike::{
     certificate::Certificate,
     identity::{IdPattern, Identity},
 };
 use evergate_model::Secret;
-use rustls_pki_types::{CertificateDer, pem::PemObject};
+use rustls_pki_types::{CertificateDer, SubjectPublicKeyInfoDer, pem::PemObject};
 use std::{
     fs,
     io::Read,
@@ -128,6 +129,14 @@ impl CertificateFile {
                 || certificate.names.iter().any(|name| id.matches(name))
         })
     }
+}
+
+/// The identity that strongSwan gives a raw public key: the SHA-1 hash of its SubjectPublicKeyInfo.
+pub(crate) fn key_id(path: &Path) -> String {
+    let bytes = contents(path);
+    let pem = SubjectPublicKeyInfoDer::from_pem_slice(&bytes);
+    let hash = digest(&SHA1_FOR_LEGACY_USE_ONLY, pem.as_deref().unwrap_or(&bytes));
+    format!("keyid:#{}", base16ct::lower::encode_string(hash.as_ref()))
 }
 
 fn contents(path: &Path) -> Vec<u8> {

@@ -4,7 +4,7 @@ use super::{Same, copy, eap, identity, radius, users};
 use crate::{
     NoteKind::{Changed, Ignored, LeftOut},
     document::Table,
-    store::{CertificateFile, CredentialStore},
+    store::{self, CertificateFile, CredentialStore},
     tree::{Section, Unsupported},
 };
 use evergate_ike::{
@@ -55,6 +55,9 @@ pub(super) fn translate(
             let logs_in =
                 (round.value("auth")).is_some_and(|a| eap::is_supported(a) || a == radius::PLUGIN);
             let signs = method(&mut round, table, side, context);
+            if signs {
+                default_to_key_id(&mut round, context.store);
+            }
             let id = id(&mut round, table);
             match (side, logs_in) {
                 ("local", true) => eap::own(&mut round, table, &id, context.passwords),
@@ -117,6 +120,14 @@ fn method(round: &mut Section, table: &mut Table, side: &str, context: &Context<
         round.note(&setting, Changed, why);
     }
     signs
+}
+
+/// Without an identity or a certificate, strongSwan names an end after its first raw key.
+fn default_to_key_id(round: &mut Section, store: &CredentialStore<'_>) {
+    let key = round.get("pubkeys").and_then(|keys| keys.items().next());
+    if let Some(key) = key.filter(|_| round.get("certs").is_none()) {
+        round.imply("id", &store::key_id(&store.path("pubkey", key)));
+    }
 }
 
 fn id(round: &mut Section, table: &mut Table) -> IdPattern {

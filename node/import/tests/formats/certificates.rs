@@ -176,3 +176,17 @@ fn pkcs12_gives_the_key_its_certificate_and_its_ca() {
         );
     }
 }
+
+#[test]
+fn a_raw_key_without_an_identity_is_known_by_its_hash() {
+    let host = Host::new(Some(Format::Swanctl));
+    let key = "-----BEGIN PUBLIC KEY-----
+MCowBQYDK2VwAyEA11qYAYKxCrfVS/7TyWQHOg7hcvPapiMlrwIaaPcHURo=
+-----END PUBLIC KEY-----
+";
+    host.write("etc/pubkey/peer.pem", key);
+    let done =
+        host.import("connections { a { local { auth = psk } remote { pubkeys = peer.pem } } }");
+    let id = done.connection("a").remote_id.to_string();
+    assert_eq!(id, "keyid:0xa566be19840173413a61048350eff23e8fe22266");
+}
