@@ -38,6 +38,7 @@ pub fn import(input: &[u8]) {
     let options = Options {
         format,
         secrets: None,
+        strongswan_conf: None,
         root: Some(root.to_owned()),
         addresses: vec![[192, 0, 2, 2].into()],
     };

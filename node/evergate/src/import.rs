@@ -27,6 +27,9 @@ pub(crate) struct ImportArgs {
     /// The secrets of an ipsec.conf; by default ipsec.secrets beside it
     #[arg(long, value_name = "FILE")]
     secrets: Option<PathBuf>,
+    /// strongSwan's settings; by default strongswan.conf beside the file, or above a swanctl.conf
+    #[arg(long, value_name = "FILE")]
+    strongswan_conf: Option<PathBuf>,
     /// An address of the gateway, to tell left from right; by default those of this host
     #[arg(long)]
     address: Vec<IpAddr>,
@@ -54,6 +57,7 @@ pub(crate) fn run(arguments: ImportArgs) -> anyhow::Result<ExitCode> {
             SourceFormat::Libreswan => Format::Libreswan,
         }),
         secrets: arguments.secrets,
+        strongswan_conf: arguments.strongswan_conf,
         root: arguments.root,
         addresses: match arguments.address.is_empty() {
             true => host_addresses()?,

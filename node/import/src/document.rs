@@ -50,8 +50,13 @@ impl Table {
     pub(crate) fn new(parent: &str, name: &str, origin: &SourceLocation) -> Self {
         let is_bare = !name.is_empty() && name.chars().all(is_bare);
         let name = if is_bare { name.into() } else { quote(name) };
+        Self::top(&format!("{parent}.{name}"), origin)
+    }
+
+    /// A table with this dotted key.
+    pub(crate) fn top(key: &str, origin: &SourceLocation) -> Self {
         Self {
-            key: format!("{parent}.{name}"),
+            key: key.to_owned(),
             origin: origin.clone(),
             lines: Vec::new(),
             secret: None,

@@ -1,14 +1,17 @@
 //! Translates the configuration of strongSwan or Libreswan to an Evergate policy.
 //!
 //! Every format is first read into a tree in the vocabulary of swanctl.conf (`swanctl`, `ipsec`).
-//! `translate` turns that tree into tables, and `document` has them validated and writes them.
+//! `charon` adds what strongswan.conf sets. `translate` turns that tree into tables, and `document`
+//! has them validated and writes them.
 //!
 //! A setting is consumed when it is translated, and each that remains gets a [`Note`]. One that is
 //! not known to be harmless comments its table out, so that an omission cannot admit more peers or
 //! traffic than the source did.
 
+mod charon;
 mod document;
 mod files;
+mod ignored;
 mod ipsec;
 mod note;
 mod output;
@@ -18,6 +21,7 @@ mod translate;
 mod tree;
 mod values;
 
+pub use ignored::{IGNORED, IgnoredKeys, Place};
 pub use note::{Note, NoteKind, SourceLocation};
 pub use output::{Import, POLICY_FILE};
 
@@ -49,6 +53,9 @@ pub struct Options {
     pub format: Option<Format>,
     /// The secrets of an ipsec.conf; by default ipsec.secrets beside it, if that exists.
     pub secrets: Option<PathBuf>,
+    /// strongSwan's settings; by default strongswan.conf beside the file, or above a swanctl.conf,
+    /// if that exists.
+    pub strongswan_conf: Option<PathBuf>,
     /// The directory that absolute paths in the source start from, if it is a copy.
     pub root: Option<PathBuf>,
     /// The gateway's addresses, which tell whether it is `left` or `right` in an ipsec.conf.
@@ -108,9 +115,15 @@ pub fn import(file: &Path, options: &Options) -> Result<Import, ImportError> {
     } else {
         ipsec::read(&files, &file, options)?
     };
-    translate::radius::read(&files, &file, &mut tree)?;
+    let settings = match &options.strongswan_conf {
+        Some(path) => Some(files::absolute(path)?),
+        None => charon::find(&file, store.format),
+    };
+    if let Some(settings) = &settings {
+        charon::apply(&files, settings, store.format, &mut tree)?;
+    }
     let mut document = translate::translate(tree, &store, &options.addresses);
     let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis();
     document.validate(UnixMillis(now.try_into().unwrap_or(u64::MAX)))?;
-    Ok(Import::new(&document, &file))
+    Ok(Import::new(&document, &file, settings.as_deref()))
 }

@@ -19,7 +19,7 @@ pub enum NoteKind {
     LeftOut,
     /// The table is in effect, but behaves differently.
     Changed,
-    /// The setting has no counterpart, and no bearing on what is admitted or protected.
+    /// The setting has no effect on peers or traffic in the source, either.
     Ignored,
 }
 

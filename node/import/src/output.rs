@@ -36,7 +36,7 @@ pub struct Import {
 }
 
 impl Import {
-    pub(crate) fn new(document: &Document, source: &Path) -> Self {
+    pub(crate) fn new(document: &Document, source: &Path, settings: Option<&Path>) -> Self {
         let tables = document.tables.iter();
         let parts = tables
             .clone()
@@ -50,6 +50,9 @@ impl Import {
             connections: connections.count(),
             secrets: secrets.map(|file| (file.path, file.secret)).collect(),
         };
+        if let Some(settings) = settings {
+            import.policy += &format!("# and {}\n", SourceLocation::new(settings, 0));
+        }
         if !import.is_complete() {
             import.policy += INCOMPLETE;
         }

@@ -84,6 +84,15 @@ impl<'a> CredentialStore<'a> {
     pub(crate) fn path(&self, directory: &str, name: &str) -> PathBuf {
         self.files.resolve(&self.directory(directory), name)
     }
+
+    /// The text of a script with an absolute path; empty if it cannot be read.
+    pub(crate) fn script(&self, name: &str) -> String {
+        let path = self.files.resolve(&self.directory, name);
+        match name.starts_with('/') && path.is_file() {
+            true => String::from_utf8_lossy(&contents(&path)).into_owned(),
+            false => String::new(),
+        }
+    }
 }
 
 impl CertificateFile {

@@ -64,7 +64,8 @@ pub(crate) struct Section {
 }
 
 /// The treatment of settings that have no counterpart: their keys, separated by spaces, the
-/// consequence, and its reason.
+/// consequence, and its reason. A setting needs no note if it is switched off or, where the key is
+/// listed as `KEY=VALUE`, if it has that value.
 pub(crate) type Unsupported = (&'static str, NoteKind, &'static str);
 
 impl Section {
@@ -99,6 +100,15 @@ impl Section {
     pub(crate) fn imply(&mut self, key: &str, value: &str) {
         if self.get(key).is_none() {
             self.set(Setting::new(key, value, self.origin.clone()));
+        }
+    }
+
+    /// Adds those of these settings whose keys it lacks.
+    pub(crate) fn inherit<'a>(&mut self, settings: impl IntoIterator<Item = &'a Setting>) {
+        for setting in settings {
+            if self.get(&setting.key).is_none() {
+                self.settings.push(setting.clone());
+            }
         }
     }
 
@@ -149,7 +159,7 @@ impl Section {
         self.notes.extend(group.notes);
         for stray in group.settings {
             let text = format!("{}: {name} holds sections, not settings", stray.key);
-            self.notes.push(stray.origin.note(NoteKind::Ignored, text));
+            self.notes.push(stray.origin.note(NoteKind::Changed, text));
         }
         group.sections
     }
@@ -164,8 +174,8 @@ impl Section {
         self.notes.push(self.origin.note(kind, text));
     }
 
-    /// Returns all notes, with one for everything that was not consumed. A known setting that is
-    /// switched off needs none, and an unknown one leaves the section out.
+    /// Returns all notes, with one for everything that was not consumed. An unknown setting
+    /// leaves the section out.
     pub(crate) fn finish(self, unsupported: &[Unsupported]) -> Vec<Note> {
         let unknown = (NoteKind::LeftOut, "not known, and it may be a restriction");
         self.finish_or(unsupported, unknown)
@@ -178,10 +188,10 @@ impl Section {
         (otherwise, reason): (NoteKind, &str),
     ) -> Vec<Note> {
         for setting in &self.settings {
-            let is_listed = |rule: &&Unsupported| rule.0.split(' ').any(|key| key == setting.key);
-            match unsupported.iter().find(is_listed) {
-                Some(_) if values::is_off(&setting.value) => {}
-                Some((_, kind, why)) => self.notes.push(setting.note(*kind, why)),
+            let listed = |rule: &Unsupported| Some((is_neutral(setting, rule.0)?, *rule));
+            match unsupported.iter().find_map(listed) {
+                Some((true, _)) => {}
+                Some((false, (_, kind, why))) => self.notes.push(setting.note(kind, why)),
                 None => {
                     // The value is not quoted: a misspelt key may hold a secret.
                     let key = setting.cited.split(' ').next().unwrap_or_default();
@@ -196,4 +206,15 @@ impl Section {
         }
         self.notes
     }
+}
+
+/// Whether a setting has the value that needs no note; `None` if it is not among `keys`.
+fn is_neutral(setting: &Setting, keys: &str) -> Option<bool> {
+    keys.split(' ')
+        .find_map(|entry| match entry.split_once('=') {
+            Some((key, value)) => {
+                (key == setting.key).then(|| values::are_same(value, &setting.value))
+            }
+            None => (entry == setting.key).then(|| values::is_off(&setting.value)),
+        })
 }

@@ -19,6 +19,11 @@ pub(crate) fn is_off(text: &str) -> bool {
     matches!(text, "no" | "false" | "none" | "0" | "0s" | "000000")
 }
 
+/// Whether two values are the same, be it in different words for yes or no.
+pub(crate) fn are_same(a: &str, b: &str) -> bool {
+    a == b || boolean(a).is_some_and(|a| boolean(b) == Some(a))
+}
+
 /// A time in seconds, from a decimal number with an optional unit.
 pub(crate) fn seconds(text: &str) -> Option<u64> {
     let (number, unit) = split_unit(text);

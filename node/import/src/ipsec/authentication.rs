@@ -36,7 +36,10 @@ pub(super) fn reword(conn: &mut Conn, context: &Context<'_>) {
         Some(Identity::Dn(own.certificates.first()?.issuer.clone()).to_string())
     });
     for round in &mut remotes {
-        if round.value("auth") == Some("psk") {
+        if matches!(
+            round.value("auth"),
+            Some("psk" | "secret" | "eap-mschapv2" | "eap-radius")
+        ) {
             continue;
         }
         let revocation = context.defaults.get("revocation").cloned();
@@ -258,7 +261,7 @@ fn libreswan(
 fn libreswan_method(methods: &str) -> String {
     let one = |method: &str| match method.trim() {
         "secret" => Some("psk".to_owned()),
-        "rsasig" | "rsa" => Some("rsa".to_owned()),
+        "rsasig" | "rsa" | "rsa-sha1" => Some("rsa".to_owned()),
         "rsa-sha2" => Some("rsa/pss".to_owned()),
         "ecdsa" | "ecdsa-sha2" => Some("ecdsa".to_owned()),
         other => match other.split_once("-sha2_")? {

@@ -4,8 +4,9 @@ use super::{algorithms, authentication, keywords, lifetimes, rename};
 use crate::{
     Format,
     NoteKind::{Changed, LeftOut},
+    ignored::{self, Place},
     store::CredentialStore,
-    translate::interfaces::{DEVICE, DEVICE_ADDRESSES, DEVICE_IS_ROUTED},
+    translate::interfaces::{DEVICE, DEVICE_ADDRESSES, DEVICE_IS_ROUTED, DEVICE_MTU},
     tree::{Section, Setting},
     values,
 };
@@ -79,6 +80,7 @@ pub(super) fn reword(section: Section, context: &Context<'_>, pools: &mut Sectio
     let mut conn = Conn::orient(section, context);
     conn.mode();
     conn.actions();
+    conn.source_addresses();
     let selectors = [&mut conn.local, &mut conn.remote].map(selectors);
     if matches!(conn.child.value("mode"), Some("pass" | "drop")) {
         conn.add_children(selectors);
@@ -101,10 +103,14 @@ pub(super) fn reword(section: Section, context: &Context<'_>, pools: &mut Sectio
     conn.uniqueness(context);
     conn.updown();
     if conn.is_libreswan {
+        conn.narrowing();
         conn.libreswan_extensions();
         conn.interface();
     }
     conn.add_children(selectors);
+    let format = context.store.format;
+    ignored::take(&mut conn.common, format, Place::Connection);
+    ignored::take(&mut conn.remote, format, Place::Peer);
     let mut connection = conn.connection;
     connection.notes.extend(conn.common.finish(keywords::CONN));
     connection.notes.extend(conn.local.finish(keywords::END));
@@ -163,8 +169,11 @@ impl Conn {
             };
             self.child.set(setting.reworded("mode", mode));
         }
-        if let Some(protocol) = self.common.take("phase2").filter(|s| s.value != "esp") {
-            self.common.note(&protocol, LeftOut, "AH is not supported");
+        // The second is the name in Openswan, and in strongSwan 4.
+        for key in ["phase2", "auth"] {
+            if let Some(protocol) = self.common.take(key).filter(|s| s.value != "esp") {
+                self.common.note(&protocol, LeftOut, "AH is not supported");
+            }
         }
         self.iptfs();
     }
@@ -188,11 +197,16 @@ impl Conn {
 
     fn version(&mut self) {
         for key in ["keyexchange", "ikev2"] {
-            if let Some(setting) = self.common.take(key)
-                && matches!(&*setting.value, "ikev1" | "no" | "never" | "permit")
-            {
-                self.connection.set(setting.reworded("version", "1"));
-            }
+            let Some(setting) = self.common.take(key) else {
+                continue;
+            };
+            let version = match &*setting.value {
+                "ikev1" | "no" | "never" | "permit" => "1",
+                // In Libreswan this word only says that keys are not set by hand.
+                "ike" if !self.is_libreswan => "0",
+                _ => continue,
+            };
+            self.connection.set(setting.reworded("version", version));
         }
     }
 
@@ -212,11 +226,59 @@ impl Conn {
             self.child.set(auto.reworded("close_action", "start"));
             self.child.set(auto.reworded("dpd_action", "restart"));
         }
+        if self.is_libreswan {
+            return self.revival();
+        }
         let tries = self.common.take("keyingtries").map(|s| s.value);
-        let default = if self.is_libreswan { "0" } else { "3" };
         if tries.is_some() || start != "none" {
-            let tries = tries.as_deref().unwrap_or(default).replace("%forever", "0");
+            let tries = tries.as_deref().unwrap_or("3").replace("%forever", "0");
             self.connection.imply("keyingtries", &tries);
+        }
+    }
+
+    /// Libreswan 5 goes by `auto` alone. The keys of its older versions may say something else.
+    fn revival(&mut self) {
+        let revives = self.child.get("dpd_action").is_some();
+        let is_limited = |tries: &Setting| !matches!(&*tries.value, "0" | "%forever");
+        if let Some(tries) = self.common.take("keyingtries").filter(is_limited) {
+            let why = "attempts are not limited, as in Libreswan 5";
+            self.common.note(&tries, Changed, why);
+        }
+        self.connection.imply("keyingtries", "0");
+        let differs = |action: &Setting| action.value.starts_with("restart") != revives;
+        if let Some(action) = self.common.take("dpdaction").filter(differs) {
+            let why = "auto decides whether the tunnel is started again, as in Libreswan 5";
+            self.common.note(&action, Changed, why);
+        }
+    }
+
+    /// In Libreswan, an end with a source address and no subnet protects that address.
+    fn source_addresses(&mut self) {
+        let is_libreswan = self.is_libreswan;
+        for end in [&mut self.local, &mut self.remote] {
+            let source = end
+                .get("sourceip")
+                .filter(|_| is_libreswan && end.get("subnets").is_none());
+            let subnet = source.map(|source| source.reworded("subnet", &source.value));
+            end.inherit(&subnet);
+        }
+        if is_libreswan {
+            self.remote.take("sourceip");
+        }
+    }
+
+    /// Libreswan narrows on request, and for virtual addresses. We always do.
+    fn narrowing(&mut self) {
+        let is_virtual = ["pools", "vips"]
+            .iter()
+            .any(|key| self.connection.get(key).is_some());
+        if !self
+            .common
+            .take_as("narrowing", values::boolean)
+            .unwrap_or(is_virtual)
+        {
+            let why = "as with narrowing=yes, a peer may get a part of the subnets";
+            self.common.remark(Changed, why);
         }
     }
 
@@ -346,10 +408,6 @@ impl Conn {
     }
 
     fn updown(&mut self) {
-        // These act on the end that they belong to.
-        for key in ["updown", "firewall", "hostaccess"] {
-            self.remote.take(key);
-        }
         let updown = self.local.take("updown");
         let updown = updown.filter(|script| script.value != "%disabled");
         self.child.settings.extend(updown);
@@ -402,6 +460,8 @@ impl Conn {
             // They are the key of the VTI.
             self.child.take("mark_in");
             self.child.take("mark_out");
+            // Children that name the same interface always share it.
+            self.common.take("vti-shared");
             let is_routed = self.common.take_as("vti-routing", values::boolean);
             (
                 setting.reworded(DEVICE, &setting.value),
@@ -416,6 +476,7 @@ impl Conn {
         ];
         rename(&mut self.common, &mut self.child, &addresses);
         rename(&mut self.local, &mut self.child, &addresses);
+        rename(&mut self.common, &mut self.child, &[("mtu", DEVICE_MTU)]);
         if is_routed {
             self.child.imply(DEVICE_IS_ROUTED, "yes");
         }
@@ -447,12 +508,18 @@ impl Conn {
 /// The selectors of an end: one list, or one for each of its `subnets`.
 fn selectors(end: &mut Section) -> Vec<Setting> {
     let restriction = end.take("protoport").map(|setting| {
-        let all_ports = setting.value.strip_suffix("/0");
+        let all_ports = ["/0", "/%any"]
+            .iter()
+            .find_map(|any| setting.value.strip_suffix(any));
         format!("[{}]", all_ports.unwrap_or(&setting.value))
     });
     let one = |subnet: &str| match subnet.split_once('[') {
         Some((addresses, rest)) => format!("{}[{rest}", network(addresses)),
-        None => network(subnet) + restriction.as_deref().unwrap_or_default(),
+        // Libreswan 5 has NETWORK/LENGTH/PROTOCOL/PORT.
+        None => match subnet.match_indices('/').nth(1) {
+            Some((at, _)) => format!("{}[{}]", network(&subnet[..at]), &subnet[at + 1..]),
+            None => network(subnet) + restriction.as_deref().unwrap_or_default(),
+        },
     };
     if let Some(setting) = end.take("subnets") {
         let subnets = setting.value.split(['{', '}', ',', ' ', '\t']);

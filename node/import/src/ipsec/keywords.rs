@@ -3,16 +3,21 @@
 use super::syntax::Source;
 use crate::{
     Format, ImportError,
-    NoteKind::{Changed, Ignored, LeftOut},
+    NoteKind::{Changed, LeftOut},
     tree::Unsupported,
 };
 
-/// In `config setup`. All others concern the daemon's process, and are ignored.
+/// In `config setup`. All others are noted as changes, too.
 pub(super) const SETUP: &[Unsupported] = &[
     (
-        "listen listen-tcp listen-udp",
+        "listen listen-tcp listen-udp=yes",
         Changed,
         "listening is set in [member], and narrowed by local_addrs",
+    ),
+    (
+        "nat-traversal=yes nat_traversal=yes charonstart=yes oe=off cachecrls",
+        Changed,
+        "this cannot be chosen",
     ),
     (
         "ddos-mode ddos-ike-threshold max-halfopen-ike",
@@ -34,46 +39,73 @@ pub(super) const SETUP: &[Unsupported] = &[
 /// In `conn`.
 pub(super) const CONN: &[Unsupported] = &[
     (
-        "aggressive aggrmode dpdtimeout modeconfig modecfgpull nat-ikev1-method ikepad \
-         cisco-unity remote-peer-type xauth xauthby xauthfail",
-        Ignored,
-        "only for IKEv1",
+        "aggressive aggrmode",
+        Changed,
+        "IKEv2 has no aggressive mode",
     ),
     (
-        "eap_identity aaa_identity xauth_identity",
-        Ignored,
-        "only for EAP and XAuth",
+        "hostaddrfamily clientaddrfamily connaddrfamily",
+        Changed,
+        "both families are used, unless addresses and selectors restrict that",
     ),
     (
-        "hostaddrfamily clientaddrfamily connaddrfamily narrowing intermediate initial-contact \
-         nat-keepalive dpdaction sendca send-no-esp-tfc pfs",
-        Ignored,
-        "this is automatic",
+        "initial-contact=yes",
+        Changed,
+        "INITIAL_CONTACT is sent unless unique = \"never\"",
     ),
     (
-        "send-vendorid fake-strongswan nm-configured ignore-peer-dns debug nflog nflog-group \
-         metric overlapip ms-dh-downgrade pfs-rekey-workaround modecfgbanner vti-routing \
-         vti-shared require-id-on-certificate",
-        Ignored,
+        "nat-keepalive=yes",
+        Changed,
+        "keepalives are sent from behind a NAT",
+    ),
+    (
+        "sendca=all",
+        Changed,
+        "our certificate is sent with all its intermediates",
+    ),
+    (
+        "require-id-on-certificate=yes",
+        Changed,
+        "a peer's certificate must confirm its identity",
+    ),
+    (
+        "intermediate",
+        Changed,
+        "IKE_INTERMEDIATE is used only where it is needed",
+    ),
+    (
+        "ignore-peer-dns",
+        Changed,
+        "set resolver = \"none\" in [member]",
+    ),
+    (
+        "send-vendorid fake-strongswan cisco-unity remote-peer-type=ietf send-no-esp-tfc \
+         nm-configured debug nflog nflog-group metric overlapip ms-dh-downgrade \
+         pfs-rekey-workaround modecfgbanner",
+        Changed,
         "there is no such setting",
     ),
     (
         "retransmit-timeout retransmit-interval",
-        Ignored,
+        Changed,
         "set this for all connections in [retransmit]",
     ),
-    ("mtu", Ignored, "set this for all tunnels in [dataplane]"),
+    ("mtu", Changed, "set this for all tunnels in [dataplane]"),
     (
         "modecfgdomains modecfgdns",
         Changed,
         "only pools announce anything",
     ),
     (
-        "failureshunt negotiationshunt",
+        "failureshunt=drop negotiationshunt=hold",
         Changed,
         "packets without a Child SA are always dropped",
     ),
-    ("interface-ip", Ignored, "there is no interface"),
+    (
+        "interface-ip vti-routing vti-shared",
+        Changed,
+        "there is no interface",
+    ),
     (
         "pam-authorize dns-match-id",
         LeftOut,
@@ -86,7 +118,7 @@ pub(super) const CONN: &[Unsupported] = &[
     ),
     (
         "iptfs-init-delay iptfs-drop-time iptfs-max-queue-size",
-        Ignored,
+        Changed,
         "packets of IP-TFS wait for no timer",
     ),
 ];
@@ -94,8 +126,8 @@ pub(super) const CONN: &[Unsupported] = &[
 /// After `left` or `right`.
 pub(super) const END: &[Unsupported] = &[
     (
-        "nexthop sourceip",
-        Ignored,
+        "nexthop=%defaultroute sourceip",
+        Changed,
         "the host's routes choose next hops and source addresses",
     ),
     (
@@ -113,11 +145,11 @@ pub(super) const END: &[Unsupported] = &[
         LeftOut,
         "EAP and XAuth are not supported",
     ),
-    ("username xauthusername", Ignored, "only for XAuth"),
+    ("username xauthusername", Changed, "XAuth is not supported"),
     (
         "vti interface-ip",
-        Ignored,
-        "only our end of an interface has addresses",
+        Changed,
+        "only our end of an interface gets an address",
     ),
     ("addresspool", LeftOut, "pools only serve the peer's end"),
     ("cat", LeftOut, "addresses are not translated"),
@@ -126,14 +158,17 @@ pub(super) const END: &[Unsupported] = &[
 /// Keys that only one dialect has; `left` stands for both ends. Some come with a value.
 const STRONGSWAN: &str = "charondebug cachecrls closeaction margintime forceencaps eap_identity \
     inactivity leftfirewall lefthostaccess leftdns leftsigkey leftauth2 lifebytes installpolicy \
-    leftauth=pubkey leftauth=psk authby=pubkey authby=psk leftsourceip=%config";
+    leftauth=pubkey leftauth=psk authby=pubkey authby=psk leftsourceip=%config \
+    mark=%unique";
 const LIBRESWAN: &str = "plutodebug protostack logfile virtual-private virtual_private ikev2 \
     salifetime phase2 phase2alg leftsubnets leftaddresspool leftmodecfgserver leftmodecfgclient \
     modecfgdns narrowing encapsulation dnssec-enable ipsec-interface vti-interface alsoflip \
-    auto=ondemand auto=up auto=keep leftid=%fromcert leftrsasigkey=%cert";
+    auto=ondemand auto=up auto=keep leftid=%fromcert leftrsasigkey=%cert \
+    dpdaction=restart_by_peer";
 
-/// The dialect of a file, if its keywords belong to just one.
-pub(super) fn dialect(source: &Source) -> Result<Format, ImportError> {
+/// The dialect of a file, if its keywords belong to just one. If they belong to neither, it decides
+/// whether the file `has_settings` in a strongswan.conf.
+pub(super) fn dialect(source: &Source, has_settings: bool) -> Result<Format, ImportError> {
     let (mut strongswan, mut libreswan) = (false, false);
     for ((kind, _), section) in &source.sections {
         strongswan |= *kind == "ca";
@@ -148,6 +183,7 @@ pub(super) fn dialect(source: &Source) -> Result<Format, ImportError> {
     }
     match (strongswan, libreswan) {
         (true, false) => Ok(Format::StrongSwan),
+        (false, false) if has_settings => Ok(Format::StrongSwan),
         (false, true) => Ok(Format::Libreswan),
         _ => Err(ImportError::UnknownDialect),
     }

@@ -53,13 +53,18 @@ pub(super) fn reword(conn: &mut Conn) {
     let rekeys = common.take_as("rekey", values::boolean).unwrap_or(true);
     let reauth = common.take_as("reauth", values::boolean);
     volumes(common, &mut conn.child, fuzz);
-    if !rekeys && !is_libreswan {
+    if !rekeys {
         conn.connection.imply("rekey_time", "0");
         conn.child.imply("rekey_time", "0");
+        // strongSwan then has no lifetimes, whereas Libreswan's SAs expire.
+        if is_libreswan {
+            conn.child.imply("life_time", &child_life.to_string());
+            common.remark(
+                Changed,
+                "with rekey=no, Child SAs expire, but the IKE SA does not",
+            );
+        }
         return;
-    }
-    if !rekeys {
-        common.remark(Changed, "with rekey=no, SAs are rekeyed rather than expire");
     }
     if (1..=margin).contains(&ike_life.min(child_life)) {
         let why = "the margin is as long as a lifetime, so a tenth of that is used";

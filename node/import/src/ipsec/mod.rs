@@ -11,9 +11,10 @@ mod syntax;
 
 use crate::{
     Format, ImportError,
-    NoteKind::{Changed, Ignored},
-    Options, SourceLocation,
+    NoteKind::Changed,
+    Options, SourceLocation, charon,
     files::{self, Files},
+    ignored::{self, Place},
     store::CredentialStore,
     tree::Section,
     values,
@@ -39,7 +40,14 @@ pub(crate) fn read<'a>(
 ) -> Result<(Section, CredentialStore<'a>), ImportError> {
     let format = match options.format {
         Some(format) => format,
-        None => keywords::dialect(&syntax::read(files, file, Format::StrongSwan)?)?,
+        None => {
+            let has_settings = options.strongswan_conf.is_some()
+                || charon::find(file, Format::StrongSwan).is_some();
+            keywords::dialect(
+                &syntax::read(files, file, Format::StrongSwan)?,
+                has_settings,
+            )?
+        }
     };
     let store = CredentialStore::open(files, file, format)?;
     let mut source = syntax::read(files, file, format)?;
@@ -56,9 +64,9 @@ pub(crate) fn read<'a>(
         addresses: &options.addresses,
         store: &store,
     };
-    let daemon_only = (Ignored, "this concerns only the daemon");
-    root.notes
-        .extend(setup.finish_or(keywords::SETUP, daemon_only));
+    ignored::take(&mut setup, format, Place::Daemon);
+    let unknown = (Changed, "this setting of the daemon is not translated");
+    root.notes.extend(setup.finish_or(keywords::SETUP, unknown));
     let [mut connections, mut pools, mut authorities] =
         ["connections", "pools", "authorities"].map(|name| Section::new(name, &root.origin));
     let conns = source.loaded("conn", &mut root.notes)?.into_iter();

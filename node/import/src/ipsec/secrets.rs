@@ -3,7 +3,7 @@
 use super::authentication::libreswan_id;
 use crate::{
     Format, ImportError,
-    NoteKind::{Changed, Ignored, LeftOut},
+    NoteKind::{Changed, LeftOut},
     SourceLocation,
     files::Files,
     tree::{Section, Setting},
@@ -116,7 +116,7 @@ fn entry(
             section
         }
         ("RSA" | "ECDSA" | "PKCS8", _) if format == Format::Libreswan => {
-            let note = at.note(Ignored, "private keys are read from ipsec.d/private");
+            let note = at.note(Changed, "private keys are read from ipsec.d/private");
             secrets.notes.push(note);
             return Ok(());
         }

@@ -2,7 +2,7 @@
 
 use super::{Same, copy, eap, identity, radius, users};
 use crate::{
-    NoteKind::{Changed, Ignored, LeftOut},
+    NoteKind::{Changed, LeftOut},
     document::Table,
     store::{self, CertificateFile, CredentialStore},
     tree::{Section, Unsupported},
@@ -20,7 +20,11 @@ const UNSUPPORTED: &[Unsupported] = &[
         LeftOut,
         "certificate policies cannot be checked",
     ),
-    ("eap_id aaa_id xauth_id", Ignored, "not used by this round"),
+    (
+        "eap_id=%any aaa_id xauth_id",
+        Changed,
+        "this identity is neither sent nor checked in this round",
+    ),
 ];
 
 /// The credentials that rounds can refer to.
@@ -106,6 +110,13 @@ fn method(round: &mut Section, table: &mut Table, side: &str, context: &Context<
     table.text("auth", method);
     let signs = method.parse::<Constraint>().is_ok();
     if eap::is_supported(method) {
+        if matches!(method, "eap" | "eap-dynamic") {
+            round.note(
+                &setting,
+                Changed,
+                "of all methods, only MSCHAPv2 and EAP-TLS remain",
+            );
+        }
         return method != "eap-mschapv2";
     } else if method == radius::PLUGIN {
         radius::round(round, &setting, table, context.radius);
@@ -223,10 +234,13 @@ fn trust(round: &mut Section, table: &mut Table, context: &Context<'_>, logs_in:
 }
 
 fn ignore_certificates(round: &mut Section) {
-    round.take("revocation");
-    for key in ["certs", "cacerts", "pubkeys", "ca_id"] {
-        if let Some(setting) = round.take(key) {
-            round.note(&setting, Ignored, "this round uses no signature");
+    for key in ["certs", "cacerts", "pubkeys", "ca_id", "revocation"] {
+        if let Some(setting) = round.take(key).filter(|s| s.value != "relaxed") {
+            round.note(
+                &setting,
+                Changed,
+                "not used, since this round has no signature",
+            );
         }
     }
 }

@@ -1,8 +1,12 @@
 //! The children of connections.
 
-use super::{Same, copy, interfaces::DEVICE, proposals};
+use super::{
+    Same, copy,
+    interfaces::{DEVICE, PRIORITY},
+    proposals,
+};
 use crate::{
-    NoteKind::{Changed, Ignored, LeftOut},
+    NoteKind::{Changed, LeftOut},
     document::Table,
     tree::{Section, Setting, Unsupported},
     values,
@@ -44,12 +48,16 @@ const UNSUPPORTED: &[Unsupported] = &[
     ("mark_in_sa", Changed, "marks are set on policies only"),
     (
         "hostaccess policies_fwd_out",
-        Ignored,
+        Changed,
         "the host's firewall is left alone",
     ),
-    ("ipcomp", Ignored, "packets are not compressed"),
-    ("label_mode", Ignored, "security labels are not supported"),
-    ("icmp", Ignored, "ICMP errors are always forwarded"),
+    ("ipcomp", Changed, "packets are not compressed"),
+    (
+        "label_mode=system",
+        Changed,
+        "security labels are not supported",
+    ),
+    ("icmp=yes", Changed, "ICMP errors are always forwarded"),
 ];
 
 /// Whether a child is a bypass or drop policy.
@@ -98,6 +106,9 @@ pub(super) fn translate(mut section: Section, connection: &str, can_initiate: bo
         if let Some(device) = section.take(DEVICE) {
             table.text("interface", &device.value);
         }
+        if let Some(priority) = section.take_as(PRIORITY, values::amount) {
+            table.plain("priority", priority);
+        }
         proposals::esp(&mut section, &mut table);
         match is_mesh {
             true => trap_only(&mut section, &mut table),
@@ -107,7 +118,10 @@ pub(super) fn translate(mut section: Section, connection: &str, can_initiate: bo
         updown(&mut section, &mut table);
     }
     if section.take_as("policies", values::boolean) == Some(false) {
-        section.remark(LeftOut, "policies are always installed");
+        section.remark(
+            LeftOut,
+            "policies are always installed, unless the child is route-based",
+        );
     }
     table.notes = section.finish(UNSUPPORTED);
     table
@@ -138,7 +152,7 @@ fn shunt(section: &mut Section, table: &mut Table) {
     }
     // Nothing is negotiated, so the settings of SAs have no effect.
     let keeps = |s: &Setting| {
-        ["interface", "if_id_", "mark_"]
+        ["interface", "if_id_", "mark_", "priority"]
             .iter()
             .any(|k| s.key.starts_with(k))
     };

@@ -3,12 +3,15 @@
 use super::{
     Same,
     authentication::{self, Context},
-    child, copy, proposals,
+    child, copy, proposals, selectors,
 };
 use crate::{
-    NoteKind::{Changed, Ignored, LeftOut},
+    Format,
+    NoteKind::{Changed, LeftOut},
     document::Table,
-    tree::{Section, Unsupported},
+    ignored::{self, Place},
+    tree::{Section, Setting, Unsupported},
+    values,
 };
 use evergate_ike::identity::{IdPattern, Identity};
 use ipnet::{IpNet, IpSubnets, Ipv4Subnets, Ipv6Subnets};
@@ -16,7 +19,10 @@ use std::net::IpAddr;
 
 /// Some of these keys are not swanctl's, but stand for settings of Libreswan.
 const SAME: &[(&str, Same)] = &[
-    ("remote_port keyingtries tcp_remote_port", Same::Amount),
+    (
+        "remote_port keyingtries tcp_remote_port fragment_size",
+        Same::Amount,
+    ),
     ("vips pools", Same::List),
     (
         "rekey_time reauth_time over_time rand_time dpd_delay",
@@ -35,14 +41,13 @@ const SAME: &[(&str, Same)] = &[
 ];
 
 const UNSUPPORTED: &[Unsupported] = &[
-    ("aggressive dpd_timeout pull", Ignored, "only for IKEv1"),
-    ("dscp", Ignored, "IKE messages are sent without a DSCP"),
+    ("dscp", Changed, "IKE messages are sent without a DSCP"),
     (
-        "local_port",
+        "local_port=500",
         Changed,
         "the port is the same for all connections: ike_port in [member]",
     ),
-    ("ocsp", Changed, "OCSP inside IKE is not supported"),
+    ("ocsp=never", Changed, "OCSP inside IKE is not supported"),
     (
         "mediation mediated_by mediation_peer",
         LeftOut,
@@ -65,19 +70,16 @@ pub(super) fn translate(mut section: Section, context: &Context<'_>) -> Connecti
     if !children.is_empty() && children.iter().all(child::is_shunt) {
         return shunts(section, table, children);
     }
-    if let Some(version) = section.take("version")
-        && !matches!(version.value.as_str(), "0" | "2")
-    {
-        section.note(&version, LeftOut, "only IKEv2 is supported");
-    }
-    if section.value("local_port") == Some("500") {
-        section.take("local_port");
-    }
+    ignored::take(&mut section, Format::Swanctl, Place::Connection);
+    version(&mut section);
+    let has_pools = section.get("pools").is_some();
     let local = addresses(&mut section, "local_addrs");
     let remote = addresses(&mut section, "remote_addrs");
     table.list("local_addrs", &local);
     table.list("remote_addrs", &remote);
     proposals::ike(&mut section, &mut table);
+    mobility(&mut section, &remote);
+    devices(&section, &mut table);
     let can_initiate = remote.iter().any(|a| !a.contains(['/', '%']));
     let starts = |child: &Section| child.value("start_action") == Some("start");
     if can_initiate && children.iter().any(starts) {
@@ -96,7 +98,10 @@ pub(super) fn translate(mut section: Section, context: &Context<'_>) -> Connecti
     let mut identities = ids.ours;
     let hosts = local.iter().filter_map(|address| address.parse().ok());
     identities.extend(hosts.map(Identity::Address));
-    for child in child::narrowest_first(children) {
+    for mut child in child::narrowest_first(children) {
+        if !child::is_shunt(&child) {
+            selectors::review(&mut child, has_pools);
+        }
         let child = child::translate(child, &table.key, can_initiate);
         table.children.push(child);
     }
@@ -110,6 +115,52 @@ pub(super) fn translate(mut section: Section, context: &Context<'_>) -> Connecti
         table,
         specificity: [by_identity, narrowness(&remote), narrowness(&local)],
         identities,
+    }
+}
+
+/// Whether a connection has the address or name of a peer.
+pub(super) fn names_peer(connection: &Section) -> bool {
+    let mut addresses = connection
+        .get("remote_addrs")
+        .into_iter()
+        .flat_map(Setting::items);
+    addresses.any(|a| !a.contains(['/', '%']) && !matches!(a, "0.0.0.0" | "::"))
+}
+
+/// Another gateway mostly has IKEv2 as well. Clients that are set up for IKEv1 do not.
+fn version(section: &mut Section) {
+    let Some(version) = section.take("version") else {
+        return;
+    };
+    match version.value.as_str() {
+        "2" => {}
+        "0" => section.note(&version, Changed, "peers can no longer use IKEv1"),
+        "1" if names_peer(section) => {
+            let why = "IKEv2 is used instead, and the peer must allow that";
+            section.note(&version, Changed, why);
+        }
+        _ => section.note(&version, LeftOut, "only IKEv2 is supported"),
+    }
+}
+
+/// The source checks `remote_addrs` only when an IKE SA is set up, and we at each move too.
+fn mobility(section: &mut Section, remote: &[String]) {
+    let is_on = section.value("mobike").and_then(values::boolean) != Some(false);
+    if is_on && narrowness(remote) > 0 {
+        let why =
+            "with MOBIKE, the peer can move only within remote_addrs: add its other addresses";
+        section.remark(Changed, why);
+    }
+}
+
+/// The source does not limit the devices of a user, which we do by default.
+fn devices(section: &Section, table: &mut Table) {
+    let logs_in = |round: &Section| {
+        round.name.starts_with("remote")
+            && round.value("auth").is_some_and(|a| a.starts_with("eap"))
+    };
+    if section.get("pools").is_some() || section.sections.iter().any(logs_in) {
+        table.plain("max_devices", 0_u8);
     }
 }
 

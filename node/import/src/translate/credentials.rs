@@ -3,7 +3,7 @@
 use super::identity;
 use crate::{
     Format,
-    NoteKind::{Changed, Ignored, LeftOut},
+    NoteKind::{Changed, LeftOut},
     SourceLocation,
     document::{Names, SecretFile, Table},
     output::SECRETS_DIRECTORY,
@@ -28,7 +28,7 @@ const MAX_CRL: u64 = 64 << 20;
 
 pub(super) const TOKENS: &[Unsupported] = &[
     ("handle slot module", LeftOut, "tokens are not supported"),
-    ("cert_uri_base", Ignored, "certificates are sent whole"),
+    ("cert_uri_base", Changed, "certificates are sent whole"),
 ];
 
 /// Translates the secrets, and adds the private keys that are loaded without being named. `ours`

@@ -8,9 +8,11 @@ mod credentials;
 mod eap;
 pub(crate) mod identity;
 pub(crate) mod interfaces;
-mod pool;
+pub(crate) mod pool;
 mod proposals;
 pub(crate) mod radius;
+pub(crate) mod retransmit;
+mod selectors;
 mod users;
 
 use crate::{
@@ -43,7 +45,7 @@ pub(crate) fn translate(
         radius: radius.as_ref(),
     };
     let mut connections = root.take_group("connections");
-    let interfaces = interfaces::translate(&mut connections);
+    let interfaces = interfaces::translate(&mut connections, store);
     let mut connections: Vec<_> = connections
         .into_iter()
         .map(|section| connection::translate(section, &context))
@@ -62,6 +64,7 @@ pub(crate) fn translate(
     tables.extend(users);
     tables.extend(authorities);
     tables.extend(root.take_group("pools").into_iter().map(pool::translate));
+    tables.extend(retransmit::translate(&mut root));
     let notes = root.finish(&[]);
     Document { notes, tables }
 }

@@ -6,7 +6,10 @@ use crate::{
     document::Table,
     tree::{Section, Unsupported},
 };
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A setting that no source can spell: ARP requests for leased addresses are answered.
+pub(crate) const PROXY_ARP: &str = "= proxy ARP";
 
 const UNSUPPORTED: &[Unsupported] = &[(
     "split_include split_exclude",
@@ -15,7 +18,11 @@ const UNSUPPORTED: &[Unsupported] = &[(
 )];
 
 /// The attributes that the source names and we number, for IPv4 and for IPv6.
-const NUMBERED: [(&str, [u16; 2]); 2] = [("dhcp", [6, 12]), ("server", [23456, 23457])];
+const NUMBERED: [(&str, [u16; 2]); 3] = [
+    ("dhcp", [6, 12]),
+    ("p_cscf", [20, 21]),
+    ("server", [23456, 23457]),
+];
 
 /// Our lists, with the keys of the source that go into them.
 const LISTS: [(&str, &str); 4] = [
@@ -33,7 +40,13 @@ pub(super) fn translate(mut section: Section) -> Table {
             .split(' ')
             .filter_map(|key| section.take(key))
             .collect();
-        table.list(list, given.iter().flat_map(|setting| setting.items()));
+        let items = given.iter().flat_map(|setting| setting.items());
+        let mut seen = BTreeSet::new();
+        let items = items.flat_map(str::split_whitespace);
+        table.list(list, items.filter(|item| seen.insert(*item)));
+    }
+    if section.take(PROXY_ARP).is_some() {
+        table.plain("proxy_arp", true);
     }
     let mut attributes: BTreeMap<u16, Vec<String>> = BTreeMap::new();
     for (key, numbers) in NUMBERED {

@@ -2,18 +2,16 @@
 
 use super::credentials::secret;
 use crate::{
-    ImportError,
-    NoteKind::{Changed, Ignored, LeftOut},
+    Note,
+    NoteKind::{self, Changed, LeftOut},
     document::Table,
-    files::{self, Files},
-    swanctl,
     tree::{Section, Setting},
     values,
 };
-use std::{cmp::Reverse, path::Path};
+use std::cmp::Reverse;
 
 /// The name of the plugin's section, of its method, and of the group that it becomes.
-pub(super) const PLUGIN: &str = "eap-radius";
+pub(crate) const PLUGIN: &str = "eap-radius";
 
 /// The settings shared by all servers of a group, with the defaults of the source.
 const SHARED: [(&str, &str); 4] = [
@@ -23,6 +21,9 @@ const SHARED: [(&str, &str); 4] = [
     ("nas_identifier", "strongSwan"),
 ];
 
+/// The treatment of all other keys of the plugin and its servers.
+const OTHERWISE: (NoteKind, &str) = (Changed, "not translated: see the keys of [radius]");
+
 /// The translated group.
 pub(super) struct Group {
     pub(super) table: Table,
@@ -30,43 +31,9 @@ pub(super) struct Group {
     pub(super) has_our_groups: bool,
 }
 
-/// Adds the plugin's section to a source that uses it. strongswan.conf is beside ipsec.conf, and
-/// one directory above swanctl.conf.
-pub(crate) fn read(files: &Files, file: &Path, root: &mut Section) -> Result<(), ImportError> {
-    let places = files::directory_of(file).ancestors().take(2);
-    let mut candidates = places.map(|directory| directory.join("strongswan.conf"));
-    let Some(path) = candidates.find(|path| is_used(root) && path.exists()) else {
-        return Ok(());
-    };
-    // The settings of charon-systemd override those of charon.
-    let daemons = ["charon", "charon-systemd"];
-    let mut settings = swanctl::read_groups(files, &path, &daemons)?;
-    let mut plugin: Option<Section> = None;
-    for daemon in daemons {
-        let groups = settings.take_group(daemon).into_iter();
-        let plugins = groups
-            .filter(|g| g.name == "plugins")
-            .flat_map(|g| g.sections);
-        for own in plugins.filter(|own| own.name == PLUGIN) {
-            match &mut plugin {
-                Some(common) => overlay(common, own),
-                None => plugin = Some(own),
-            }
-        }
-    }
-    root.sections.extend(plugin);
-    Ok(())
-}
-
-fn is_used(section: &Section) -> bool {
+/// Whether a round in this section is decided by RADIUS.
+pub(crate) fn is_used(section: &Section) -> bool {
     section.value("auth") == Some(PLUGIN) || section.sections.iter().any(is_used)
-}
-
-fn overlay(lower: &mut Section, upper: Section) {
-    upper.settings.into_iter().for_each(|s| lower.set(s));
-    for section in upper.sections {
-        overlay(lower.section(&section.name, &section.origin), section);
-    }
 }
 
 /// Translates the plugin's section, if it names a server.
@@ -80,6 +47,7 @@ pub(super) fn translate(root: &mut Section) -> Option<Group> {
         let is_alike = |(key, _): &(&str, &str)| server.value(key) == first.value(key);
         if SHARED.iter().all(is_alike) {
             addresses.extend(server.take("address"));
+            table.notes.extend(finish_server(server));
         } else {
             let why = "this server is not asked: its secret, ports or NAS identifier differ";
             table.notes.push(server.origin.note(Changed, why));
@@ -92,7 +60,9 @@ pub(super) fn translate(root: &mut Section) -> Option<Group> {
         }
     }
     table.text("nas_identifier", first.value("nas_identifier")?);
-    let why = "only MSCHAPv2 and EAP-TLS are relayed; see methods for PEAP, EAP-TTLS and others";
+    let why = "only MSCHAPv2 and EAP-TLS are relayed; see methods for PEAP, EAP-TTLS and others. \
+               EAP-MD5 and EAP-GTC give no key and are refused, so a server that proposes them \
+               first needs another default (FreeRADIUS: default_eap_type = mschapv2)";
     plugin.remark(Changed, why);
     accounting(&mut plugin, &mut table);
     let shared_secret = first.take("secret")?.value;
@@ -100,12 +70,11 @@ pub(super) fn translate(root: &mut Section) -> Option<Group> {
     // Unlike in swanctl.conf, a secret that begins with 0x is meant as it stands.
     first.imply("secret", &values::hex(shared_secret.as_bytes()));
     table.secret = secret(&mut first, PLUGIN, "secret");
-    table.notes.append(&mut first.notes);
+    table.notes.extend(finish_server(first));
     let has_our_groups = is_on(&mut plugin, "filter_id") & !is_on(&mut plugin, "class_group");
     plugin.take("load");
     plugin.sections.retain(|inner| !inner.settings.is_empty());
-    let otherwise = (Ignored, "not translated: see the keys of [radius]");
-    table.notes.extend(plugin.finish_or(&[], otherwise));
+    table.notes.extend(plugin.finish_or(&[], OTHERWISE));
     Some(Group {
         table,
         has_our_groups,
@@ -137,6 +106,13 @@ fn servers(plugin: &mut Section) -> Vec<Section> {
     let preference = |server: &Section| server.value("preference")?.parse::<i64>().ok();
     all.sort_by_key(|server| Reverse(preference(server).unwrap_or(0)));
     all
+}
+
+/// The notes of a server that is asked.
+fn finish_server(mut server: Section) -> Vec<Note> {
+    let is_shared = |key: &str| SHARED.iter().any(|(shared, _)| *shared == key);
+    (server.settings).retain(|s| s.key != "preference" && !is_shared(&s.key));
+    server.finish_or(&[], OTHERWISE)
 }
 
 fn is_on(section: &mut Section, key: &str) -> bool {
@@ -177,7 +153,8 @@ fn dynamic_authorization(plugin: &mut Section, table: &mut Table, shared_secret:
             "it is off, because it needs the servers' secret here",
         );
     }
-    plugin.notes.append(&mut dae.notes);
+    dae.take("secret");
+    plugin.notes.extend(dae.finish_or(&[], OTHERWISE));
 }
 
 /// Writes a round that RADIUS decides.

@@ -55,4 +55,5 @@ fn a_gateway_among_the_owners_of_a_password_is_no_user() {
     assert!(users.eq(["carol", "dave", "erin", "john@vpn.example"]));
     done.notes(Changed, "id-1 = VPN.example: the gateway is no user");
     done.notes(LeftOut, "nt_hash");
+    done.has(&["max_devices = 0"]);
 }

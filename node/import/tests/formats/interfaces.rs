@@ -13,7 +13,7 @@ fn children_with_one_id_share_an_interface_and_their_networks_stay_closed() {
         connections {
             a : psk { if_id_in = 7\n if_id_out = 7\n children { x { remote_ts = 10.7.0.0/16 } } }
             b : psk { children { x { remote_ts = 0.0.0.0/0\n if_id_in = 0x7\n if_id_out = 7 } } }
-            c : psk { children { x { if_id_in = %unique\n if_id_out = %unique } } } }",
+            c : psk { children { x { if_id_in = %unique-dir\n if_id_out = %unique-dir } } } }",
     );
     assert_eq!(
         ["a", "b"].map(|c| interface_of(&done, c)),
@@ -28,7 +28,7 @@ fn children_with_one_id_share_an_interface_and_their_networks_stay_closed() {
 }
 
 #[test]
-fn a_mark_is_the_key_of_a_vti_only_with_selectors_for_everything() {
+fn a_mark_alone_is_not_the_key_of_a_vti() {
     let with = |subnet: &str| {
         Host::new(Some(Format::StrongSwan)).import(&format!(
             "conn a\n authby=psk\n auto=add\n mark=100\n leftsubnet=0.0.0.0/0\n rightsubnet={subnet}"
@@ -63,4 +63,19 @@ fn libreswan_gives_names_addresses_and_routes() {
         let networks = format!(r#"{key} = ["10.7.0.0/16"]"#);
         done.has(&[r#"addresses = ["169.254.1.2/30"]"#, &networks]);
     }
+}
+
+#[test]
+fn conns_of_libreswan_share_their_interface() {
+    let done = Host::new(Some(Format::Libreswan)).import(
+        "conn %default\n left=192.0.2.2\n authby=secret\n auto=add\n mark=-1\n mtu=1380
+ vti-interface=vti0\n vti-shared=yes\n vti-routing=yes
+conn a\n right=192.0.2.1\n rightsubnet=10.7.0.0/16
+conn b\n right=192.0.2.3\n rightsubnet=10.8.0.0/16",
+    );
+    done.has(&[r#"routes = ["10.7.0.0/16", "10.8.0.0/16"]"#, "mtu = 1380"]);
+    assert_eq!(
+        ["a", "b"].map(|c| interface_of(&done, c)),
+        [Some("vti0"); 2]
+    );
 }

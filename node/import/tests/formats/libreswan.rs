@@ -2,7 +2,10 @@
 
 use super::{Host, Outcome, minutes};
 use evergate_ike::policy::StartAction;
-use evergate_import::{Format, NoteKind::LeftOut};
+use evergate_import::{
+    Format,
+    NoteKind::{Changed, LeftOut},
+};
 
 pub(super) const SITE: &str = r#"
 version 2.0
@@ -149,4 +152,17 @@ fn secrets_may_span_lines_and_any_stands_for_one_end() {
 fn a_peer_whose_key_is_in_dns_stays_so() {
     let done = with("rightauth=rsasig\n rightid=@peer.test\n rightrsasigkey=%dnsondemand");
     assert!(done.connection("a").auth.remote.dns_key_source().is_some());
+}
+
+#[test]
+fn words_have_the_meaning_that_libreswan_gives_them() {
+    let done = with("rekey=no\n leftsubnet=10.2.0.0/16/tcp/22\n rightsourceip=10.1.0.1");
+    done.has(&[
+        r#"local_ts = ["10.2.0.0/16[tcp/22]"]"#,
+        r#"remote_ts = ["10.1.0.1"]"#,
+    ]);
+    let child = &done.connection("a").children[0];
+    assert_eq!([child.rekey_time, child.life_time], [0, 480].map(minutes));
+    done.notes(Changed, "as with narrowing=yes");
+    assert!(!with("narrowing=yes").import.policy.contains("narrowing"));
 }

@@ -3,13 +3,16 @@
 #![allow(clippy::unwrap_used, reason = "the helpers are test code, too")]
 
 mod certificates;
+mod charon;
 mod eap;
+mod ignored;
 mod interfaces;
 mod libreswan;
 mod meaning;
 mod radius;
 mod strongswan;
 mod swanctl;
+mod vendors;
 
 use evergate_ike::policy::{Connection, Policy};
 use evergate_import::{Format, Import, ImportError, NoteKind, Options, POLICY_FILE, import};
@@ -34,7 +37,7 @@ impl Host {
             format,
             root: Some(root.path().to_owned()),
             addresses: vec!["192.0.2.2".parse().unwrap()],
-            secrets: None,
+            ..Options::default()
         };
         Self { root, options }
     }

@@ -19,7 +19,7 @@ fn servers_with_one_secret_become_a_group() {
     );
     let plugin = "eap-radius { load = yes\n secret = 0xhunter2\n filter_id = yes
         dae { enable = yes\n secret = 0xhunter2 } forward { }
-        servers { a { address = 10.1.0.1 } b { address = 10.1.0.2\n preference = 9 }
+        servers { a { address = 10.1.0.1\n sockets = 20 } b { address = 10.1.0.2\n preference = 9 }
                   c { address = 10.1.0.3\n secret = hunter3 } } }";
     host.write("strongswan.d/radius.conf", plugin);
     let done = host.import(PEOPLE);
@@ -30,6 +30,8 @@ fn servers_with_one_secret_become_a_group() {
     assert_eq!(done.connection("a").remote_eap().unwrap().groups, ["staff"]);
     done.notes(Changed, "this server is not asked");
     done.notes(Changed, "only MSCHAPv2 and EAP-TLS are relayed");
+    done.notes(Changed, "EAP-MD5");
+    done.notes(Changed, "sockets");
     assert!(!format!("{:?}", done.import).contains("hunter"));
 
     // Groups from Class are not ours, so the restriction cannot be kept.

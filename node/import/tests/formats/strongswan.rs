@@ -58,7 +58,8 @@ fn a_conn_inherits_and_is_oriented() {
     assert_eq!(branch.remote_id.to_string(), "198.51.100.7");
     done.notes(Ignored, "conn spare");
     done.notes(Ignored, "charondebug");
-    assert_eq!((done.import.notes.len(), done.import.connections), (2, 1));
+    done.notes(Changed, "MOBIKE");
+    assert_eq!((done.import.notes.len(), done.import.connections), (3, 1));
 }
 
 #[test]

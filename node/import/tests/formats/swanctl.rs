@@ -2,7 +2,7 @@
 
 use super::{Host, Outcome, minutes};
 use evergate_ike::policy::StartAction::{self, Start, Trap};
-use evergate_import::NoteKind::{Changed, Ignored, LeftOut};
+use evergate_import::NoteKind::{Changed, LeftOut};
 
 pub(super) const SITE: &str = r#"
 keys { local { auth = psk
@@ -15,6 +15,7 @@ connections {
   branch : keys {
     remote_addrs = 198.51.100.7
     encap = Enabled
+    mobike = no
     remote { id = "branch.example" }
     children { net : short {
         local_ts = 10.2.0.0/16,  10.3.0.0/16[tcp/443]
@@ -27,7 +28,8 @@ connections {
 /// A connection with a pre-shared key, and more lines for it, its `remote` and its child.
 fn with(connection: &str, remote: &str, child: &str) -> Outcome {
     Host::new(None).import(&format!(
-        "connections {{ a {{ remote_addrs = 198.51.100.7\n {connection}\n local {{ auth = psk }}
+        "connections {{ a {{ remote_addrs = 198.51.100.7\n mobike = no\n {connection}
+         local {{ auth = psk }}
          remote {{ auth = psk\n {remote}\n }} children {{ c {{ {child}\n }} }} }} }}
          secrets {{ ike {{ secret = \"a key of some length\" }} }}"
     ))
@@ -109,7 +111,7 @@ fn malformed_files_are_refused_with_the_place() {
 fn a_restriction_that_we_lack_leaves_its_table_out() {
     assert_eq!(with("", "", "").children(), 1);
     for (connection, remote, child) in [
-        ("version = 1", "", ""),
+        ("version = 1\n remote_addrs = %any", "", ""),
         ("if_id_out = 7", "", ""),
         ("proposals = 3des-md5-modp1024", "", ""),
         ("pools = radius", "", ""),
@@ -164,6 +166,10 @@ fn what_is_weaker_or_wider_is_said() {
         ("remote_addrs = b.example", "", "from any address"),
         ("local_addrs = a.example", "", "any local address"),
         ("", "esp_proposals = aes128gcm16-ecp384", "accept another"),
+        ("mobike = yes", "", "move only within remote_addrs"),
+        ("version = 0", "", "no longer use IKEv1"),
+        ("dscp = 101110", "", "without a DSCP"),
+        ("", "ipcomp = yes", "not compressed"),
         ("", "tfc_padding = mtu", "not padded"),
         ("", "replay_window = 32", "64 to 4096"),
         ("", "updown = /usr/lib/ipsec/_updown iptables", "firewall"),
@@ -172,8 +178,7 @@ fn what_is_weaker_or_wider_is_said() {
         done.notes(Changed, words);
         assert_eq!(done.children(), 1);
     }
-    with("", "", "ipcomp = yes").notes(Ignored, "ipcomp = yes");
-    assert_eq!(with("aggressive = no", "", "").import.notes, []);
+    assert_eq!(with("", "", "ipcomp = no").import.notes, []);
 }
 
 #[test]

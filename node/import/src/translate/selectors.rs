@@ -1,0 +1,46 @@
+//! What the selectors of a child mean for routing. The source protects what a Child SA or a trap
+//! covers, by source and destination. We route all of `remote_ts` into the tunnel, from the start.
+
+use super::interfaces::{DEVICE, NO_ROUTES};
+use crate::{
+    NoteKind::Changed,
+    tree::{Section, Setting},
+};
+use evergate_model::selector::SelectorTemplate;
+use ipnet::IpNet;
+
+/// The fixed networks of `local_ts` or `remote_ts`.
+pub(super) fn networks(child: &Section, key: &str) -> Vec<IpNet> {
+    let selectors = child.get(key).into_iter().flat_map(Setting::items);
+    let networks = selectors.flat_map(|text| match text.parse() {
+        Ok(SelectorTemplate::Fixed(selector)) => selector.networks(),
+        _ => Vec::new(),
+    });
+    networks.collect()
+}
+
+/// Whether a list covers all addresses of a family, however it is written.
+pub(super) fn has_everything(child: &Section, key: &str) -> bool {
+    let networks = IpNet::aggregate(&networks(child, key));
+    networks.iter().any(|network| network.prefix_len() == 0)
+}
+
+/// Notes where the routes of a policy-based child differ from those of the source.
+pub(super) fn review(child: &mut Section, has_pools: bool) {
+    if let Some(setting) = child.take(NO_ROUTES) {
+        let why = format!("the remote_ts of {} is routed into the tunnel", child.name);
+        child.note(&setting, Changed, &why);
+    }
+    let is_wide = child.get(DEVICE).is_none() && has_everything(child, "remote_ts");
+    let Some(setting) = child.get("remote_ts").filter(|_| is_wide).cloned() else {
+        return;
+    };
+    let why = if has_pools {
+        child.set(setting.reworded("remote_ts", "dynamic"));
+        "each peer gets only its virtual address, or the default route would lead into the tunnel"
+    } else {
+        "the default route leads into the tunnel, also while that is down, and packets from \
+         outside local_ts are dropped: exempt networks by a child with mode = \"pass\""
+    };
+    child.note(&setting, Changed, why);
+}
