@@ -83,6 +83,12 @@ impl Shell {
             self.moved(command)
         );
         let line = ["ip", "netns", "exec", &namespace, "sh", "-c", &script];
+        if command.starts_with("evergate import") {
+            // The status 4 only says that there are notes to read.
+            let done = output(&line, &[])?;
+            ensure!(matches!(done.status.code(), Some(0 | 4)), "{done:?}");
+            return Ok(String::from_utf8(done.stdout)?);
+        }
         if !command.starts_with("evergate run") {
             return run(&line);
         }

@@ -41,11 +41,10 @@ fn carries_traffic(file: &Path, setup: &Setup) -> Result<()> {
     ])?;
     // On the gateway's host, whose addresses tell left from right.
     let on_gateway = ["ip", "netns", "exec", &lab.namespace("gw"), &program];
-    run(&[
-        on_gateway.as_slice(),
-        &["import", text(file)?, "--out", text(&out)?],
-    ]
-    .concat())?;
+    let import = ["import", text(file)?, "--out", text(&out)?];
+    let done = output(&[on_gateway.as_slice(), import.as_slice()].concat(), &[])?;
+    let said = String::from_utf8(done.stderr)?;
+    ensure!(matches!(done.status.code(), Some(0 | 4)), "{said}");
     member.start_again(&[])?;
     member.ctl(&["config", "apply", text(&out.join("evergate.toml"))?])?;
     let duo = Duo::with(lab, capture, member, setup)?;
@@ -119,7 +118,7 @@ fn import_and_check(file: &Path, arguments: &[&str]) -> Result<String> {
     let done = output(&[&import, arguments].concat(), &[])?;
     let said = String::from_utf8(done.stderr)?;
     match done.status.code() {
-        Some(0 | 3) => drop(run(&[
+        Some(0 | 3 | 4) => drop(run(&[
             &program,
             "check",
             text(&out.join("evergate.toml"))?,
@@ -135,7 +134,8 @@ fn every_option_of_the_packaged_swanctl_conf_is_known() -> Result<()> {
     for root in [Path::new("/"), &forky_root()] {
         let packaged = root.join("etc/swanctl/swanctl.conf");
         let said = import_and_check(&packaged, &[])?;
-        ensure!(said.contains("0 left out"), "{said}");
+        // The package's strongswan.conf is read with it.
+        ensure!(said.contains(" 0 left out, 0 changed, 0 ignored"), "{said}");
         let mut options = String::new();
         for line in fs::read_to_string(packaged)?.lines() {
             let line = line.trim_start_matches([' ', '#']).replace("<suffix>", "");

@@ -11,10 +11,12 @@ use std::{
 
 /// The exit status if something was left out. 1 is for errors, and 2 for a wrong command line.
 const INCOMPLETE: u8 = 3;
+/// The exit status if all is in effect, but something behaves differently.
+const CHANGED: u8 = 4;
 
 /// Arguments of `evergate import`.
 #[derive(Debug, clap::Args)]
-#[command(after_help = "Exits with 3 if something had to be left out.")]
+#[command(after_help = "Exits with 3 if something was left out, or with 4 if it was changed.")]
 pub(crate) struct ImportArgs {
     /// A swanctl.conf or an ipsec.conf
     file: PathBuf,
@@ -86,9 +88,10 @@ pub(crate) fn run(arguments: ImportArgs) -> anyhow::Result<ExitCode> {
     });
     let (connections, counts) = (import.connections, counts.join(", "));
     writeln!(log, "{connections} connections; notes: {counts}; {outcome}")?;
-    Ok(match import.is_complete() {
-        true => ExitCode::SUCCESS,
-        false => ExitCode::from(INCOMPLETE),
+    Ok(match (import.is_complete(), import.is_faithful()) {
+        (false, _) => ExitCode::from(INCOMPLETE),
+        (true, false) => ExitCode::from(CHANGED),
+        (true, true) => ExitCode::SUCCESS,
     })
 }
 

@@ -68,6 +68,11 @@ impl Import {
         self.notes.iter().all(|n| n.kind != NoteKind::LeftOut)
     }
 
+    /// Whether nothing was left out or changed.
+    pub fn is_faithful(&self) -> bool {
+        self.notes.iter().all(|n| n.kind == NoteKind::Ignored)
+    }
+
     /// Creates a directory with the policy and its secrets, which only the owner can read.
     ///
     /// # Errors

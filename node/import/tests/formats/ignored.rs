@@ -66,6 +66,6 @@ fn a_key_with_an_effect_is_a_change_even_if_it_is_switched_off() {
         let conn = format!("conn a\n left=192.0.2.2\n authby=secret\n auto=add\n {line}");
         let done = Host::new(Some(Format::Libreswan)).import(&conn);
         done.notes(NoteKind::Changed, &line.replace('=', " = "));
-        assert!(done.import.is_complete());
+        assert!(done.import.is_complete() && !done.import.is_faithful());
     }
 }
