@@ -14,6 +14,7 @@ mod key_files;
 mod libreswan;
 mod member_alone;
 mod ml_dsa;
+mod moving_over;
 mod one_pair_at_a_time;
 mod openssl;
 mod route_based;
