@@ -1,7 +1,7 @@
 //! Message dispatch: separates new, retransmitted and foreign messages (RFC 7296 §2.1 to §2.3).
 
 use super::{
-    Failure,
+    Failure, IkeEvent,
     context::{EstablishedContext, Refused, StepContext, header},
     session::RetransmitState,
 };
@@ -76,11 +76,13 @@ impl EstablishedContext<'_, '_> {
         let Some(pending) = self.complete(id) else {
             return;
         };
-        if !matches!(pending.task, RequestKind::Mobike(_))
-            && let Some(roaming) = &mut self.session.roaming
-        {
-            roaming.settled();
+        if let Some(roaming) = &mut self.session.roaming {
+            roaming.answered();
+            if !matches!(pending.task, RequestKind::Mobike(_)) {
+                roaming.settled();
+            }
         }
+        self.count_retry(&pending.task, payloads);
         // An empty exchange replicates only its Message ID, so it must change nothing else.
         if pending.task != RequestKind::Liveness {
             self.note_window_size(payloads);
@@ -94,6 +96,11 @@ impl EstablishedContext<'_, '_> {
             RequestKind::Liveness => {
                 self.session.message_ids.uncertain = false;
                 self.commit_lazily();
+                if std::mem::take(&mut self.session.confirms_child)
+                    && let [only] = self.record.children()
+                {
+                    self.install(only.spi_in);
+                }
             }
             RequestKind::CreateChild(offer) => {
                 self.commit();
@@ -199,6 +206,7 @@ impl EstablishedContext<'_, '_> {
                 let at = self.env.now + self.env.policy.retransmit.timeout * OPTIONAL_TIMEOUTS;
                 let uncounted = RetransmitState { sent: 0, at };
                 self.session.requests.retransmits.insert(id, uncounted);
+                (self.session.roaming.iter_mut()).for_each(|roaming| roaming.answered());
             }
         }
     }
@@ -353,7 +361,10 @@ impl<P: AnyPhase> StepContext<'_, '_, P> {
                 ExchangeType::IKE_AUTH | ExchangeType::IKE_INTERMEDIATE
             );
         self.commit();
-        self.fail(refused.failure);
+        match refused.failure {
+            Failure::Busy(why) => self.report(IkeEvent::Postponed { why }),
+            failure => self.fail(failure),
+        }
         self.respond(exchange, id, &[Payload::Notify(refused.notify)]);
         if fatal {
             self.close(CloseReason::SetupFailed);
@@ -405,8 +416,16 @@ impl<P: AnyPhase> StepContext<'_, '_, P> {
     fn next_retransmit(&self, sent: u32, task: &RequestKind) -> Option<RetransmitState> {
         let now = self.env.now;
         let times = self.env.policy.retransmit;
+        let last = times.tries + 2;
+        // Each path of a search begins the schedule anew, so the search has a limit of its own.
+        let limit = (self.session.roaming.as_ref()).and_then(|r| r.search_ends_at());
+        let sent = match limit {
+            Some(limit) if limit <= now => last + 1,
+            _ => sent,
+        };
         let after = |sent, wait| {
-            let at = now + wait;
+            let limit = limit.filter(|limit| *limit > now);
+            let at = limit.map_or(now + wait, |limit| limit.min(now + wait));
             Some(RetransmitState { sent, at })
         };
         if let Some(wait) = times.wait(sent) {
@@ -414,7 +433,6 @@ impl<P: AnyPhase> StepContext<'_, '_, P> {
         }
         let e = self.record.phase.established()?;
         // The peer may have come back during the last and longest timeout, so try once more.
-        let last = times.tries + 2;
         if sent <= last {
             return after(sent, times.timeout);
         }

@@ -254,7 +254,7 @@ impl EstablishedContext<'_, '_> {
         self.session.message_ids.sync_retransmit = None;
         self.session.heard = self.now();
         self.session.message_ids.uncertain = false;
-        self.session.requests.forget();
+        self.forget_requests();
         self.record.outbound.restart(data.receive);
         self.record.inbound.restart(data.send);
         self.commit();
@@ -317,9 +317,17 @@ impl EstablishedContext<'_, '_> {
         true
     }
 
+    /// Stops the timers of the pending requests, now that the peer has answered otherwise.
+    fn forget_requests(&mut self) {
+        self.session.requests.forget();
+        if let Some(roaming) = &mut self.session.roaming {
+            roaming.answered();
+        }
+    }
+
     /// Requeues pending requests to be restarted with new Message IDs.
     fn abandon_pending(&mut self) {
-        self.session.requests.forget();
+        self.forget_requests();
         for pending in std::mem::take(&mut self.record.outbound.pending) {
             self.want_again(pending.task);
         }

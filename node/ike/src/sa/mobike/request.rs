@@ -150,7 +150,7 @@ impl EstablishedContext<'_, '_> {
         remote: SocketAddr,
     ) {
         let used = self.record.path.remote.ip();
-        let gone = used != remote.ip() && !list.contains(&used);
+        let gone = used != remote.ip() && !list.contains(&used) && self.may_move_to(remote.ip());
         let Some(mobike) = self.mobike() else {
             return;
         };

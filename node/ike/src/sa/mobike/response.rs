@@ -43,6 +43,9 @@ impl EstablishedContext<'_, '_> {
             // will be reissued if still needed.
             return;
         }
+        if let (Some(roaming), None) = (&mut self.session.roaming, refused) {
+            roaming.settled();
+        }
         match (asked.purpose, refused) {
             (MobikePurpose::Update, None) => self.updated(header, payloads),
             (MobikePurpose::Update, Some(kind)) => self.update_refused(kind),
@@ -73,9 +76,6 @@ impl EstablishedContext<'_, '_> {
             mobike.pending_update = false;
             mobike.seen_as = seen;
         }
-        if let Some(roaming) = &mut self.session.roaming {
-            roaming.settled();
-        }
         self.move_children();
     }
 
@@ -86,6 +86,7 @@ impl EstablishedContext<'_, '_> {
             mobike.pending_update = false;
         }
         self.find_paths();
+        self.session.roaming().was_refused(&self.record.path);
     }
 
     /// Schedules an update if our NAT mapping has changed.

@@ -1,5 +1,8 @@
 //! Path selection when our addresses or routes change (RFC 4555 §3.5, §3.6), or the current path
 //! fails.
+//!
+//! A search for a working path has one time limit, however many paths it tries (RFC 7296 §2.4). It
+//! spends the second half of that time on the addresses where it began.
 
 use super::{
     super::{Effect, IkeEvent, context::EstablishedContext, tcp},
@@ -7,7 +10,7 @@ use super::{
 };
 use crate::{
     policy::{Connection, EnableTcp},
-    record::Path,
+    record::{CloseReason, Deadline, Path},
 };
 use evergate_model::{TcpEnd, Transport, UnixMillis};
 use std::{
@@ -18,7 +21,7 @@ use std::{
 /// Number of unanswered transmissions before another path is tried.
 pub(in crate::sa) const UNANSWERED: u32 = 3;
 
-/// Maximum number of failed paths remembered; beyond that, all are tried again.
+/// Maximum number of paths that one search tries.
 const MAX_TRIED: usize = 64;
 
 /// Minimum interval between address updates triggered by ESP.
@@ -29,13 +32,28 @@ const FOLLOW_AGAIN: Duration = Duration::from_secs(1);
 pub(in crate::sa) struct Roaming {
     /// Our additional outer addresses to announce, once known.
     others: Option<Vec<IpAddr>>,
-    /// Paths that have failed since the last success.
+    /// Paths that have failed since the last success, in that order.
     tried: Vec<CandidatePath>,
+    /// The path whose update the peer has just refused.
+    refused: Option<CandidatePath>,
+    /// The search that began when the peer fell silent.
+    search: Option<Search>,
     /// The address pairs available at that time. If they change, all paths are tried again.
     pairs: Vec<(IpAddr, IpAddr)>,
     /// The source of the peer's newest ESP packet, if not yet applied.
     esp: Option<SocketAddr>,
     not_before: UnixMillis,
+}
+
+/// A search for a path on which the peer answers.
+#[derive(Clone, Copy, Debug)]
+struct Search {
+    /// The peer's address when it began.
+    origin: IpAddr,
+    /// The time after which no further path is tried.
+    returns_at: UnixMillis,
+    /// The time at which the peer counts as dead.
+    ends_at: UnixMillis,
 }
 
 /// A candidate path to the peer.
@@ -95,6 +113,57 @@ impl Roaming {
         self.tried.clear();
     }
 
+    /// Ends the search, because the peer has answered somewhere.
+    pub(in crate::sa) fn answered(&mut self) {
+        self.search = None;
+    }
+
+    /// Notes that the peer has refused the update for this path.
+    pub(super) fn was_refused(&mut self, path: &Path) {
+        self.refused = Some(CandidatePath::of(path));
+        // The peer is not silent, and the next request has a time limit of its own.
+        self.answered();
+    }
+
+    /// The time limit of the search that is under way.
+    pub(in crate::sa) fn search_ends_at(&self) -> Option<UnixMillis> {
+        self.search.map(|search| search.ends_at)
+    }
+
+    /// Notes the address pairs that are available. Their order depends on the path in use, so only
+    /// other pairs are a change of the network.
+    fn note_pairs(&mut self, pairs: &[(IpAddr, IpAddr)]) {
+        let are_same =
+            self.pairs.len() == pairs.len() && pairs.iter().all(|pair| self.pairs.contains(pair));
+        if !are_same && !self.pairs.is_empty() {
+            self.tried.clear();
+        }
+        self.pairs = pairs.to_vec();
+    }
+
+    /// The path to use in place of `current`: one that has not failed, or else the one to wait on.
+    /// That leads to the address where the search began, over TCP if that is allowed.
+    fn next_path(
+        &self,
+        all: &[CandidatePath],
+        current: CandidatePath,
+        now: UnixMillis,
+    ) -> Option<CandidatePath> {
+        let has_time = self.search.is_none_or(|search| now < search.returns_at);
+        let may_explore = (has_time && self.tried.len() < MAX_TRIED) || !all.contains(&current);
+        let is_fresh = |path: &&CandidatePath| **path != current && !self.tried.contains(path);
+        let fresh = all.iter().find(is_fresh).filter(|_| may_explore);
+        let first = self.tried.first();
+        let origin = (self.search.map(|s| s.origin)).or(first.map(|path| path.remote));
+        let to_origin = all.iter().filter(|path| Some(path.remote) == origin);
+        let rank = |path: &&CandidatePath| {
+            let is_first = first.is_some_and(|first| first.local == path.local);
+            (!path.transport.is_tcp(), !is_first, **path != current)
+        };
+        let next = fresh.or_else(|| to_origin.min_by_key(rank));
+        next.copied().filter(|next| *next != current)
+    }
+
     pub(super) fn esp_came_from(&mut self, remote: SocketAddr) {
         self.esp = Some(remote);
     }
@@ -122,7 +191,7 @@ impl Roaming {
 
 impl EstablishedContext<'_, '_> {
     /// Re-evaluates the path after a possible address or route change.
-    pub(in crate::sa) fn roam(&mut self, candidates: PathCandidates) {
+    pub(in crate::sa) fn roam(&mut self, mut candidates: PathCandidates) {
         let e = &self.record.phase;
         let (Some(mobike), None) = (&e.mobike, e.replaced_by) else {
             return;
@@ -140,6 +209,8 @@ impl EstablishedContext<'_, '_> {
             let all = notifies::others(&candidates.own, nobody, connection);
             self.session.roaming().others = Some(all);
         }
+        (candidates.pairs).retain(|(_, remote)| self.may_move_to(*remote));
+        let now = self.env.now;
         let roaming = self.session.roaming();
         // The first pair has the source that the host's routes prefer.
         let preferred = |pairs: &[(IpAddr, IpAddr)]| {
@@ -148,13 +219,8 @@ impl EstablishedContext<'_, '_> {
         };
         let rerouted = preferred(&roaming.pairs)
             .zip(preferred(&candidates.pairs))
-            .is_some_and(|(before, now)| now != before && now != current.local);
-        if roaming.pairs != candidates.pairs {
-            if !roaming.pairs.is_empty() {
-                roaming.tried.clear();
-            }
-            roaming.pairs.clone_from(&candidates.pairs);
-        }
+            .is_some_and(|(before, after)| after != before && after != current.local);
+        roaming.note_pairs(&candidates.pairs);
         let all = CandidatePath::all(&candidates.pairs, initiator, connection, path.transport);
         // The initiator keeps a path while it is usable, unless the routes have just come to prefer
         // another; the responder keeps it while it has the local address.
@@ -162,17 +228,31 @@ impl EstablishedContext<'_, '_> {
             true => all.contains(&current) && !roaming.tried.contains(&current) && !rerouted,
             false => candidates.own.contains(&current.local),
         };
-        // Once all paths have been tried, stay on the last, over TCP if allowed, so that an SA with
-        // an unreachable peer times out.
-        let mut others = all.iter().filter(|candidate| **candidate != current);
-        let next = others.find(|candidate| !roaming.tried.contains(candidate));
-        let last = all
-            .last()
-            .filter(|candidate| candidate.transport.is_tcp() && !current.transport.is_tcp());
-        if let (false, Some(candidate)) = (stays, next.or(last)) {
-            let (local, remote) = self.ends_of(*candidate);
-            self.move_to(local, remote, candidate.transport);
+        let is_refused = roaming.refused.take() == Some(current);
+        let Some(next) = roaming.next_path(&all, current, now).filter(|_| !stays) else {
+            // The peer would answer liveness checks here, and send its ESP elsewhere for ever.
+            if is_refused {
+                self.end_ike(Deadline::after_delete(now, CloseReason::PeerSilent));
+            }
+            return;
+        };
+        // The peer's list leaves out the address in use, which must stay a candidate.
+        if let Some(mobike) = self.mobike().filter(|_| next.remote != current.remote)
+            && !mobike.peer_addresses.contains(&current.remote)
+        {
+            mobike.peer_addresses.insert(0, current.remote);
         }
+        let (local, remote) = self.ends_of(next);
+        self.move_to(local, remote, next.transport);
+    }
+
+    /// Whether `remote_addrs` lets us look for the peer at this address. A gateway that we were
+    /// redirected to need not be in that list.
+    pub(super) fn may_move_to(&self, remote: IpAddr) -> bool {
+        let connection = self.env.policy.connection(&self.record.connection);
+        remote == self.record.path.remote.ip()
+            || self.record.redirect.trail.is_some()
+            || connection.is_none_or(|c| c.covers_remote(remote))
     }
 
     /// The socket addresses for a candidate path.
@@ -231,12 +311,15 @@ impl EstablishedContext<'_, '_> {
             return;
         }
         let candidate = CandidatePath::of(&self.record.path);
-        let tried = &mut self.session.roaming().tried;
-        if tried.len() >= MAX_TRIED {
-            tried.clear();
-        }
-        if !tried.contains(&candidate) {
-            tried.push(candidate);
+        let (now, limit) = (self.env.now, self.env.policy.retransmit.total());
+        let roaming = self.session.roaming();
+        roaming.search.get_or_insert(Search {
+            origin: candidate.remote,
+            returns_at: now + limit / 2,
+            ends_at: now + limit,
+        });
+        if roaming.tried.len() <= MAX_TRIED && !roaming.tried.contains(&candidate) {
+            roaming.tried.push(candidate);
         }
         self.effects.push(Effect::FindPaths);
     }
