@@ -49,6 +49,9 @@ pub(super) fn write(event: &SaEvent, is_unauthenticated: bool, bus: &EventBus) {
         IkeEvent::AskedToSkip { delta } => {
             info!(event = "replay-counter-sync", %sa, connection, %peer, delta, "the peer has failed over, and asks to skip {delta} sequence numbers")
         }
+        IkeEvent::Postponed { why } => {
+            debug!(event = "postponed", %sa, connection, %peer, "the peer has to ask again: {why}")
+        }
         IkeEvent::IkeClosed { .. } if is_unauthenticated => {}
         IkeEvent::IkeClosed { reason } => ike_closed(event, *reason, bus),
         IkeEvent::Displaced => {
@@ -167,6 +170,7 @@ pub fn reason_name(reason: CloseReason) -> &'static str {
         CloseReason::PeerSilent => "peer-silent",
         CloseReason::PeerLostState => "peer-lost-state",
         CloseReason::Rekeyed => "rekeyed",
+        CloseReason::Childless => "childless",
         CloseReason::Withdrawn => "withdrawn",
         CloseReason::Displaced => "displaced",
         CloseReason::Reauthenticated => "reauthenticated",

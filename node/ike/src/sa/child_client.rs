@@ -149,7 +149,11 @@ impl EstablishedContext<'_, '_> {
             Err(what) => Err(Failure::Invalid(what)),
         };
         if let Err(failure) = completed {
+            if matches!(failure, Failure::NoSelectors(_)) {
+                self.session.setup.not_rekeyed = replaces;
+            }
             self.fail(failure);
+            self.expect_child();
             self.cannot_take_over(&name);
             if let Some(old) = replaces {
                 self.child_not_replaced(old);
@@ -172,8 +176,9 @@ impl EstablishedContext<'_, '_> {
                     self.remove_child(old, CloseReason::DeletedByPeer);
                 }
             }
+            _ if !self.may_retry() => {}
             NotifyType::TEMPORARY_FAILURE if pair.is_none() => {
-                let wait = self.collision_backoff();
+                let wait = self.child_backoff();
                 return self.ask_again(&offer.name, offer.replaces, wait);
             }
             _ => {
@@ -186,6 +191,10 @@ impl EstablishedContext<'_, '_> {
                 }
             }
         }
+        // A final refusal ends the series, unless it is that of the limit itself.
+        if self.may_retry() && error.kind != NotifyType::TEMPORARY_FAILURE {
+            self.session.rekey.refusals = 0;
+        }
         if pair.is_some() {
             return self.pair_refused(&offer.name, error.kind);
         }
@@ -193,6 +202,7 @@ impl EstablishedContext<'_, '_> {
             self.session.forget_flow(&offer.name);
         }
         self.fail(Failure::refusal(error));
+        self.expect_child();
         match offer.replaces {
             Some(old) => self.child_not_replaced(old),
             None if self.record.succeeds.is_some() => self.cannot_take_over(&offer.name),
@@ -218,11 +228,6 @@ impl EstablishedContext<'_, '_> {
             None => SaCommand::CreateChild(name.to_owned()),
         };
         self.session.commands.requeue(command, at);
-    }
-
-    /// A short delay, randomised so that the two ends do not collide again.
-    pub(super) fn collision_backoff(&mut self) -> Duration {
-        Duration::from_millis(300 + u64::from(self.env.rng.next_u32() % 1200))
     }
 
     /// Validates the peer's selection for our Child SA and adds the SA.

@@ -271,6 +271,9 @@ impl<P: AnyPhase> StepContext<'_, '_, P> {
         };
         self.send(&datagrams);
         self.session.probe_due = false;
+        if self.record.outbound.pending.is_empty() {
+            self.session.requests.since = self.env.now;
+        }
         self.record.outbound.push(PendingRequest {
             id,
             datagrams,

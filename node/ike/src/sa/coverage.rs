@@ -236,9 +236,9 @@ impl EstablishedContext<'_, '_> {
     /// Handles the refusal of the pair that was asked for last.
     pub(super) fn pair_refused(&mut self, name: &str, why: NotifyType) {
         match why {
-            NotifyType::TEMPORARY_FAILURE => {
+            NotifyType::TEMPORARY_FAILURE if self.may_retry() => {
                 self.session.coverage.of(name).asked.pop();
-                self.session.pacing.not_before = Some(self.env.now + self.collision_backoff());
+                self.session.pacing.not_before = Some(self.env.now + self.child_backoff());
             }
             // Any other pair would get the same answer.
             NotifyType::NO_ADDITIONAL_SAS => {

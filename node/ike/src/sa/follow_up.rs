@@ -89,7 +89,7 @@ impl EstablishedContext<'_, '_> {
         let known = known.map(|at| Box::new(waiting.remove(at)));
         let Some((mut follow_up, group)) = known.and_then(|f| f.next_exchange().map(|g| (f, g)))
         else {
-            let failure = Failure::Invalid("it continues an unknown key exchange");
+            let failure = Failure::Busy("the key exchange that it continues is not known");
             return Err(Refused::new(NotifyType::STATE_NOT_FOUND, failure));
         };
         self.refuse_if_busy(&follow_up.goal)?;
@@ -121,7 +121,7 @@ impl EstablishedContext<'_, '_> {
         let busy = self.record.outbound.tasks().any(forbids);
         let est = self.established();
         if busy || est.replaced_by.is_some() || est.collision.is_some() {
-            let failure = Failure::Invalid("the IKE SA is being replaced or deleted");
+            let failure = Failure::Busy("the IKE SA is being replaced or deleted");
             return Err(Refused::new(NotifyType::TEMPORARY_FAILURE, failure));
         }
         Ok(())
@@ -198,17 +198,18 @@ impl EstablishedContext<'_, '_> {
         payloads: &[Payload],
     ) {
         if let Some(error) = find_error(payloads) {
-            let temporary = matches!(
-                error.kind,
-                NotifyType::TEMPORARY_FAILURE | NotifyType::STATE_NOT_FOUND
-            );
+            let temporary = self.may_retry()
+                && matches!(
+                    error.kind,
+                    NotifyType::TEMPORARY_FAILURE | NotifyType::STATE_NOT_FOUND
+                );
             if matches!(follow_up.goal, AgreedSa::Ike(_)) && self.adopt_colliding_rekey() {
                 return; // ours is not needed any more
             }
-            let wait = if temporary {
-                self.collision_backoff()
-            } else {
-                RETRY
+            let wait = match (temporary, &follow_up.goal) {
+                (true, AgreedSa::Child(_)) => self.child_backoff(),
+                (true, AgreedSa::Ike(_)) => self.ike_backoff(),
+                (false, _) => RETRY,
             };
             if let (true, AgreedSa::Child(goal)) = (temporary, &follow_up.goal)
                 && per_cpu::joined_by(&self.record.phase, goal).is_none()

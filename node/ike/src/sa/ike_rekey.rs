@@ -62,7 +62,7 @@ impl EstablishedContext<'_, '_> {
         let ending = est.replaced_by.is_some() || est.successor.is_some();
         if busy || ending || est.collision.is_some() {
             let failure =
-                Failure::Invalid("it rekeys the IKE SA while another exchange is in progress");
+                Failure::Busy("it rekeys the IKE SA while another exchange is in progress");
             return Err(Refused::new(NotifyType::TEMPORARY_FAILURE, failure));
         }
         if self.record.phase.rekeys_paid_at.since(self.env.now) > REKEY_COST * (REKEY_BURST - 1) {
@@ -224,7 +224,7 @@ impl EstablishedContext<'_, '_> {
         if self.adopt_colliding_rekey() {
             return; // ours is not needed any more
         }
-        if error.kind == NotifyType::INVALID_KE_PAYLOAD {
+        if error.kind == NotifyType::INVALID_KE_PAYLOAD && self.may_retry() {
             let policy = self.env.policy;
             let connection = policy.connection(&self.record.connection);
             let ours = connection.map_or(&[][..], |c| &c.proposals);
@@ -238,13 +238,13 @@ impl EstablishedContext<'_, '_> {
             self.session.rekey.other_suite = true;
             return self.start_ike_rekey();
         }
-        if error.kind != NotifyType::TEMPORARY_FAILURE {
+        if error.kind != NotifyType::TEMPORARY_FAILURE || !self.may_retry() {
             self.fail(Failure::refusal(error));
             return self.ike_not_replaced();
         }
         let now = self.env.now;
-        let at = now + self.collision_backoff();
-        self.session.pacing.not_before = Some(at);
+        let at = now + self.ike_backoff();
+        self.session.rekey.ike_not_before = at;
         // A due rekey is retried automatically; a commanded one is requeued.
         if self.established().rekey_at.is_none_or(|due| due > now) {
             self.session.commands.requeue(SaCommand::RekeyIke, at);

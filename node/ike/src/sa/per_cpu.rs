@@ -173,9 +173,10 @@ impl EstablishedContext<'_, '_> {
     /// Handles the refusal of a further SA for a group, whose traffic the fallback SA goes on to
     /// carry. Unless the group is declined, the agenda asks again.
     pub(super) fn cpu_refused(&mut self, group: u64, offer: &ChildOffer, error: &Notify) {
-        if error.kind == NotifyType::TEMPORARY_FAILURE {
-            self.session.pacing.not_before = Some(self.env.now + self.collision_backoff());
-        } else if let Some(other) = self.fallback_group(offer, error) {
+        let may_retry = self.may_retry();
+        if may_retry && error.kind == NotifyType::TEMPORARY_FAILURE {
+            self.session.pacing.not_before = Some(self.env.now + self.child_backoff());
+        } else if let Some(other) = self.fallback_group(offer, error).filter(|_| may_retry) {
             self.session.rekey.group_hint = Some(other);
             let sides = (offer.local_ts.clone(), offer.remote_ts.clone());
             self.offer_child(&offer.name, None, Some(sides));

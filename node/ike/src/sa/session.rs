@@ -26,6 +26,10 @@ const MAX_QUEUED_COMMANDS: usize = 32;
 /// Silence after which we check the liveness of a peer that we are sending packets to.
 pub const SILENCE: Duration = Duration::from_secs(20);
 
+/// The time for which a peer may leave a request unanswered, and send nothing else, before it
+/// counts as unresponsive. It covers one lost message.
+const UNRESPONSIVE: Duration = Duration::from_secs(6);
+
 /// IV generator for one epoch of a virtual gateway: `epoch || counter`, 24 and 40 bits (RFC
 /// 5282 §3.1 only requires IVs to be unique per key). All SAs of the gateway share one counter, so
 /// no per-SA event in this process can rewind it.
@@ -75,6 +79,8 @@ pub(super) struct Session {
     /// Whether to send a request soon, to announce a new TCP connection or check liveness after a
     /// long silence.
     pub(super) probe_due: bool,
+    /// Whether the answer to a liveness check lets the first Child SA send.
+    pub(super) confirms_child: bool,
     /// Whether our last message could not leave, because the load balancer has no way to the peer.
     pub(super) unreachable: bool,
     pub(super) requests: InFlightRequests,
@@ -104,6 +110,8 @@ pub(super) struct InFlightRequests {
     pub(super) retransmits: BTreeMap<u32, RetransmitState>,
     /// Responses deferred until an older one arrives, by Message ID.
     pub(super) answers: BTreeMap<u32, (Header, Vec<Payload>)>,
+    /// The time since which some request has been pending.
+    pub(super) since: UnixMillis,
 }
 
 /// Message ID tracking across takeovers; a predecessor may have used more IDs than it committed.
@@ -169,6 +177,10 @@ pub(super) struct RekeyState {
     pub(super) without_aggfrag: Vec<String>,
     /// Earliest time to start another IKE SA for a refused Child SA.
     pub(super) anew_after: UnixMillis,
+    /// The number of our requests for an SA that the peer has refused in a row.
+    pub(super) refusals: u32,
+    /// Earliest time for an IKE rekey, after the peer has postponed one.
+    pub(super) ike_not_before: UnixMillis,
 }
 
 /// The reason and timing of the SA's deletion.
@@ -179,7 +191,7 @@ pub(super) struct Retirement {
     /// Whether the caller is looking up the gateway that this SA was redirected to.
     pub(super) locating: bool,
     /// The liveness check that decides whether this SA is kept.
-    pub(super) uniqueness_check: Option<super::uniqueness::UniquenessCheck>,
+    pub(super) contest: Option<super::uniqueness::Contest>,
 }
 
 /// State of the SA's setup, some of which is used later.
@@ -195,6 +207,11 @@ pub(super) struct SetupState {
     pub(super) answering: Option<Box<(SocketAddr, SocketAddr)>>,
     /// The reason IKE_AUTH is unanswered, kept so that it is reported only once.
     pub(super) unanswered: Option<Box<Failure>>,
+    /// Our inbound SPI of a Child SA whose selectors have the peer's new address in place of the
+    /// one that it proposed.
+    pub(super) readdressed: Option<u32>,
+    /// The Child SA whose rekey the peer has last answered with unacceptable selectors.
+    pub(super) not_rekeyed: Option<u32>,
     /// The peer's address at authentication, proved by the IKE_SA_INIT response.
     pub(super) authenticated_at: Option<IpAddr>,
 }
@@ -235,10 +252,12 @@ impl IkeSa {
         let session = Session {
             heard: now,
             probe_due: false,
+            confirms_child: false,
             unreachable: false,
             requests: InFlightRequests {
                 retransmits: repeats.collect(),
                 answers: BTreeMap::new(),
+                since: now,
             },
             message_ids: MessageIds {
                 committed: record.outbound.accounted(),
@@ -267,6 +286,8 @@ impl IkeSa {
                 group_hint: None,
                 other_suite: false,
                 anew_after: now,
+                refusals: 0,
+                ike_not_before: UnixMillis::default(),
             },
             retirement: Retirement::default(),
             setup: SetupState::default(),
@@ -385,6 +406,14 @@ impl IkeSa {
     /// silent too (RFC 7296 §2.4).
     pub fn check_liveness_if_silent(&mut self, now: UnixMillis) {
         self.session.probe_due |= self.session.heard + SILENCE <= now;
+    }
+
+    /// If the established peer is unresponsive: the time since which it has owed us a response and
+    /// sent nothing.
+    pub fn unresponsive_since(&self, now: UnixMillis) -> Option<UnixMillis> {
+        let since = self.session.requests.since.max(self.session.heard);
+        let waits = self.record.identities().is_some() && !self.record.outbound.pending.is_empty();
+        (waits && since + UNRESPONSIVE <= now).then_some(since)
     }
 
     /// Records that the data plane received authentic packets from the peer at time `at`.

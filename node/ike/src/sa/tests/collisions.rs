@@ -352,3 +352,28 @@ fn what_the_peer_is_replacing_is_not_replaced_by_us_too() {
     assert!(pair.a.events.iter().any(told), "{:?}", pair.a.events);
     finish(pair, "one rekey");
 }
+
+/// On a slow path, each repetition would cross the other end's unless one of them yields.
+#[test]
+fn rekeys_that_refuse_each_other_both_succeed_soon() {
+    for round_trip in [100, 1000, 2000].map(Duration::from_millis) {
+        let mut pair = Pair::new();
+        pair.connect();
+        let (ike, child) = (pair.a.established().id, pair.a.children()[0].spi_in);
+        pair.command(true, SaCommand::RekeyIke);
+        pair.command(false, SaCommand::RekeyChild(child));
+        let end = pair.now + Duration::from_secs(30);
+        while pair.now < end {
+            let under_way = std::mem::take(&mut pair.wire);
+            pair.now = pair.now + round_trip / 2;
+            pair.wake(pair.now);
+            under_way.iter().for_each(|packet| pair.deliver(packet));
+        }
+        pair.settle();
+        assert_ne!(pair.a.established().id, ike, "{round_trip:?}");
+        assert!(
+            pair.a.children().iter().all(|c| c.spi_in != child),
+            "{round_trip:?}"
+        );
+    }
+}
