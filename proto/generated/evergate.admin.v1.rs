@@ -195,6 +195,9 @@ pub struct ClientSettings {
     /// Settings that may keep clients from connecting.
     #[prost(string, repeated, tag = "10")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The domains of split DNS in its pools.
+    #[prost(string, repeated, tag = "11")]
+    pub domains: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListKeysRequest {}
@@ -477,7 +480,7 @@ pub struct RedirectedPeer {
     /// The gateway that it was told to go to, if it is known to have been told.
     #[prost(string, optional, tag = "5")]
     pub to: ::core::option::Option<::prost::alloc::string::String>,
-    /// Otherwise, what prevented that.
+    /// Otherwise, what prevented that. For a peer that was told: what is wrong or unknown since.
     #[prost(string, optional, tag = "6")]
     pub problem: ::core::option::Option<::prost::alloc::string::String>,
 }
@@ -1888,7 +1891,8 @@ impl MemberStage {
 #[repr(i32)]
 pub enum RedirectOutcome {
     Unspecified = 0,
-    /// It deleted its IKE SA.
+    /// It deleted its IKE SA, and has its Child SAs at the other gateway. Of a gateway outside this
+    /// cluster only the first is known.
     Left = 1,
     /// It still has its IKE SA at the end of the wait.
     Stayed = 2,
@@ -1896,6 +1900,8 @@ pub enum RedirectOutcome {
     Skipped = 3,
     /// Its IKE SA ended for another reason.
     Closed = 4,
+    /// It deleted its IKE SA, and lacks Child SAs at the other gateway at the end of the wait.
+    Lost = 5,
 }
 impl RedirectOutcome {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -1909,6 +1915,7 @@ impl RedirectOutcome {
             Self::Stayed => "REDIRECT_OUTCOME_STAYED",
             Self::Skipped => "REDIRECT_OUTCOME_SKIPPED",
             Self::Closed => "REDIRECT_OUTCOME_CLOSED",
+            Self::Lost => "REDIRECT_OUTCOME_LOST",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -1919,6 +1926,7 @@ impl RedirectOutcome {
             "REDIRECT_OUTCOME_STAYED" => Some(Self::Stayed),
             "REDIRECT_OUTCOME_SKIPPED" => Some(Self::Skipped),
             "REDIRECT_OUTCOME_CLOSED" => Some(Self::Closed),
+            "REDIRECT_OUTCOME_LOST" => Some(Self::Lost),
             _ => None,
         }
     }
@@ -2121,8 +2129,11 @@ pub enum TunnelState {
     Down = 1,
     /// It has no SA, and we are setting up an IKE SA of the connection.
     Connecting = 2,
-    /// It has at least one SA.
+    /// It has at least one SA whose peer is not unresponsive.
     Up = 3,
+    /// It has SAs, but each of their peers has left a request unanswered for some seconds, and has
+    /// sent nothing else.
+    Unresponsive = 4,
 }
 impl TunnelState {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -2135,6 +2146,7 @@ impl TunnelState {
             Self::Down => "TUNNEL_STATE_DOWN",
             Self::Connecting => "TUNNEL_STATE_CONNECTING",
             Self::Up => "TUNNEL_STATE_UP",
+            Self::Unresponsive => "TUNNEL_STATE_UNRESPONSIVE",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -2144,6 +2156,7 @@ impl TunnelState {
             "TUNNEL_STATE_DOWN" => Some(Self::Down),
             "TUNNEL_STATE_CONNECTING" => Some(Self::Connecting),
             "TUNNEL_STATE_UP" => Some(Self::Up),
+            "TUNNEL_STATE_UNRESPONSIVE" => Some(Self::Unresponsive),
             _ => None,
         }
     }

@@ -118,6 +118,20 @@ pub struct Troubles {
     /// The children that should be up and are not.
     #[prost(message, repeated, tag = "2")]
     pub missing: ::prost::alloc::vec::Vec<MissingChild>,
+    /// The SAs whose peers do not answer, by the name of their connection.
+    #[prost(map = "string, message", tag = "3")]
+    pub unresponsive: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        UnresponsiveSas,
+    >,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct UnresponsiveSas {
+    #[prost(uint32, tag = "1")]
+    pub ike_sas: u32,
+    /// Live Child SAs, by the name of their child.
+    #[prost(map = "string, uint32", tag = "2")]
+    pub child_sas: ::std::collections::HashMap<::prost::alloc::string::String, u32>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MissingChild {
@@ -179,6 +193,9 @@ pub struct Examination {
     /// Expiry of its cluster certificate in Unix milliseconds; zero if unknown.
     #[prost(uint64, tag = "12")]
     pub certificate_ends_ms: u64,
+    /// The beginning of its validity, in the same form.
+    #[prost(uint64, tag = "18")]
+    pub certificate_begins_ms: u64,
     /// Descriptions of problems with its kernel configuration.
     #[prost(string, repeated, tag = "13")]
     pub kernel: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,

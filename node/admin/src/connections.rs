@@ -24,8 +24,9 @@ struct Activity {
 }
 
 impl Activity {
-    fn state(&self, sas: u32) -> TunnelState {
+    fn state(&self, sas: u32, unresponsive: u32) -> TunnelState {
         match (sas, self.connecting) {
+            (1.., _) if sas <= unresponsive => TunnelState::Unresponsive,
             (1.., _) => TunnelState::Up,
             (0, true) => TunnelState::Connecting,
             (0, false) => TunnelState::Down,
@@ -108,7 +109,9 @@ fn describe(
     activity: &Activity,
     troubles: &ClusterTroubles,
 ) -> Connection {
+    let silent = troubles.unresponsive.get(&connection.name);
     let child = |child: &policy::ChildConfig| {
+        let silent = silent.and_then(|sas| sas.child_sas.get(&child.name));
         let child_sas = activity.children.get(&child.name).copied().unwrap_or(0);
         let target = (connection.name.clone(), child.name.clone());
         let attempts = troubles.missing.get(&target).filter(|_| child_sas == 0);
@@ -117,7 +120,9 @@ fn describe(
             wanted: attempts.is_some() || (starts && (child_sas > 0 || troubles.is_incomplete)),
             attempts: attempts.cloned(),
             name: child.name.clone(),
-            state: activity.state(child_sas).into(),
+            state: activity
+                .state(child_sas, silent.copied().unwrap_or(0))
+                .into(),
             child_sas,
             settings: settings::of_child(child).into_iter().collect(),
         }
@@ -125,7 +130,9 @@ fn describe(
     let failure = activity.last_failure.as_ref();
     Connection {
         name: connection.name.clone(),
-        state: activity.state(activity.established).into(),
+        state: activity
+            .state(activity.established, silent.map_or(0, |sas| sas.ike_sas))
+            .into(),
         ike_sas: activity.established,
         settings: settings::of_connection(connection).into_iter().collect(),
         children: connection.children.iter().map(child).collect(),

@@ -201,7 +201,7 @@ async fn answer(
             done.map(|()| Answer::Redirect(RedirectCommitted {}))
         }
         Some(Call::Count(request)) => Ok(Answer::Count(count(node, &request))),
-        Some(Call::Troubles(request)) => Ok(Answer::Troubles(troubles::here(node, &request))),
+        Some(Call::Troubles(request)) => Ok(Answer::Troubles(troubles::here(node, &request).await)),
         Some(Call::Traffic(_)) => Ok(Answer::Traffic(listing::traffic_here(node))),
         Some(Call::Blocked(_)) => Ok(Answer::Blocked(blocked::list_here(node))),
         Some(Call::Unblock(request)) => blocked::unblock_here(node, &request).map(Answer::Unblock),

@@ -3,10 +3,13 @@
 
 use crate::forward::ask_others;
 use evergate_gateway::clock::calendar;
+use evergate_ike::record::ChildState;
 use evergate_member::running::RunningMember;
 use evergate_proto::{
     admin::{Attempts, ExplainedFailure, ListConnectionsRequest},
-    forward::{MissingChild, Troubles, call_reply::Result as Answer, call_request::Call},
+    forward::{
+        MissingChild, Troubles, UnresponsiveSas, call_reply::Result as Answer, call_request::Call,
+    },
 };
 use std::{collections::HashMap, time::Instant};
 
@@ -20,6 +23,8 @@ pub(crate) struct ClusterTroubles {
     pub(crate) failures: HashMap<String, ExplainedFailure>,
     /// By connection and child.
     pub(crate) missing: HashMap<(String, String), Attempts>,
+    /// By connection.
+    pub(crate) unresponsive: HashMap<String, UnresponsiveSas>,
     /// Whether a child that is down and not among the missing may still be wanted.
     pub(crate) is_incomplete: bool,
 }
@@ -28,7 +33,7 @@ impl ClusterTroubles {
     /// Asks all members about the connections that a request names.
     pub(crate) async fn gather(node: &RunningMember, request: &ListConnectionsRequest) -> Self {
         let mut all = Self::default();
-        all.add(here(node, request));
+        all.add(here(node, request).await);
         for (_, answer) in ask_others(node, &Call::Troubles(request.clone())).await {
             match answer {
                 Some(Answer::Troubles(there)) => all.add(there),
@@ -46,6 +51,13 @@ impl ClusterTroubles {
                 *known = failure;
             }
         }
+        for (connection, there) in troubles.unresponsive {
+            let sum = self.unresponsive.entry(connection).or_default();
+            sum.ike_sas += there.ike_sas;
+            for (child, count) in there.child_sas {
+                *sum.child_sas.entry(child).or_default() += count;
+            }
+        }
         let missing = troubles.missing.into_iter();
         let keyed = missing.filter_map(|m| Some(((m.connection, m.child), m.attempts?)));
         self.missing.extend(keyed);
@@ -53,7 +65,8 @@ impl ClusterTroubles {
 }
 
 /// The troubles of the connections that this member serves.
-pub(crate) fn here(node: &RunningMember, request: &ListConnectionsRequest) -> Troubles {
+pub(crate) async fn here(node: &RunningMember, request: &ListConnectionsRequest) -> Troubles {
+    let unresponsive = unresponsive(node).await;
     let (parts, services) = (&node.gateways.parts, node.gateways.all());
     let is_asked = |name: &str| request.name.as_deref().is_none_or(|only| only == name);
     let failures = parts.events.failures.connections.all().into_iter();
@@ -83,7 +96,24 @@ pub(crate) fn here(node: &RunningMember, request: &ListConnectionsRequest) -> Tr
     Troubles {
         failures: failures.collect(),
         missing: missing.collect(),
+        unresponsive,
     }
+}
+
+/// Counts the SAs whose peers do not answer this member, by connection.
+async fn unresponsive(node: &RunningMember) -> HashMap<String, UnresponsiveSas> {
+    let mut all: HashMap<String, UnresponsiveSas> = HashMap::new();
+    for service in node.gateways.all() {
+        for peer in service.unresponsive_peers().await {
+            let sum = all.entry(peer.record.connection.clone()).or_default();
+            sum.ike_sas += 1;
+            let children = peer.record.children().iter();
+            for child in children.filter(|c| c.state == ChildState::Live) {
+                *sum.child_sas.entry(child.name.clone()).or_default() += 1;
+            }
+        }
+    }
+    all
 }
 
 /// A moment of this process in Unix milliseconds.

@@ -1,6 +1,9 @@
 //! The queues of a gateway's workers, and their messages.
 
-use crate::{events::OutcomeWatcher, half_open::Permit, inits::InitClaim, trace::HandshakeTrace};
+use crate::{
+    events::OutcomeWatcher, half_open::Permit, inits::InitClaim, trace::HandshakeTrace,
+    unresponsive::UnresponsivePeer,
+};
 use evergate_ike::{
     record::Record,
     sa::{self, Failure},
@@ -61,6 +64,8 @@ pub(crate) enum WorkerMessage {
     PolicyChanged,
     /// Packets are being sent to the SA's peer, but none has arrived for a long time.
     OneSided(SaId),
+    /// Asks for the SAs whose peers do not answer.
+    Unresponsive(oneshot::Sender<Vec<UnresponsivePeer>>),
     /// This host's addresses or routes changed.
     NetworkChanged,
     /// The peer's newest authentic ESP packet came from a different address.

@@ -56,6 +56,7 @@ pub(super) async fn run(
 fn state(state: TunnelState) -> &'static str {
     match state {
         TunnelState::Up => "up",
+        TunnelState::Unresponsive => "unresponsive",
         TunnelState::Connecting => "connecting",
         TunnelState::Down => "down",
         TunnelState::Unspecified => "unknown",

@@ -26,6 +26,7 @@ use crate::{
     mailbox::{WorkerMessage, worker_of},
     service::GatewayService,
     transport,
+    unresponsive::UnresponsivePeer,
 };
 use commit::WorkerCompletion;
 use early::EarlyMessages;
@@ -202,6 +203,7 @@ impl Worker {
                 self.roam_all();
             }
             WorkerMessage::OneSided(sa) => self.one_sided(sa),
+            WorkerMessage::Unresponsive(reply) => drop(reply.send(self.unresponsive())),
             WorkerMessage::NetworkChanged => self.roam_all(),
             WorkerMessage::EspFrom {
                 sa,
@@ -227,6 +229,22 @@ impl Worker {
             slot.sa.check_liveness_if_silent(now);
             self.reschedule(sa);
         }
+    }
+
+    /// The SAs whose peers answer no request, and send no ESP either.
+    fn unresponsive(&mut self) -> Vec<UnresponsivePeer> {
+        let (service, now) = (&self.service, self.service.local.clock.now());
+        let found = self.slots.values_mut().filter_map(|slot| {
+            slot.sa.unresponsive_since(now)?;
+            if let Some(at) = effects::last_inbound(service, slot.sa.record()) {
+                slot.sa.heard(at);
+            }
+            Some(UnresponsivePeer {
+                silence: now.since(slot.sa.unresponsive_since(now)?),
+                record: slot.sa.shared_record(),
+            })
+        });
+        found.collect()
     }
 
     /// Notifies an SA that its TCP connection is up again.
