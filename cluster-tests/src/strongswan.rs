@@ -66,6 +66,26 @@ impl StrongSwan {
         let dir = lab.dir_of(host)?;
         let vici = format!("unix://{}/vici.sock", dir.display());
         std::fs::write(dir.join(CONF), conf(&dir, &vici, esp, connections, charon))?;
+        let peer = Self::run(lab, host, esp)?;
+        peer.load(connections)?;
+        Ok(peer)
+    }
+
+    /// Starts charon with the settings and plugins of its packages, and loads this swanctl.conf.
+    pub fn shipped(lab: &Lab, host: &str, esp: Esp, swanctl: &str) -> Result<Self> {
+        let dir = lab.dir_of(host)?;
+        let conf = include_str!("strongswan.conf").replace("{dir}", dir.to_str().context("path")?);
+        let raw = if esp == Esp::Plain { "yes" } else { "no" };
+        std::fs::write(dir.join(CONF), conf.replace("{raw}", raw))?;
+        let peer = Self::run(lab, host, esp)?;
+        peer.load_text(swanctl)?;
+        Ok(peer)
+    }
+
+    /// Starts charon with the strongswan.conf in its host's directory.
+    fn run(lab: &Lab, host: &str, esp: Esp) -> Result<Self> {
+        let dir = lab.dir_of(host)?;
+        let vici = format!("unix://{}/vici.sock", dir.display());
         let namespace = lab.namespace(host);
         let root = forky_root();
         let lab_dir = lab.dir().to_str().context("path")?;
@@ -91,7 +111,6 @@ impl StrongSwan {
         until(secs(60), "charon listens", || {
             Ok(UnixStream::connect(&socket).is_ok())
         })?;
-        peer.load(connections)?;
         Ok(peer)
     }
 

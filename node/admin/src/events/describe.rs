@@ -108,6 +108,7 @@ fn sentence(reason: CloseReason) -> &'static str {
         CloseReason::PeerSilent => "the peer stopped answering",
         CloseReason::PeerLostState => "the peer proved that it has lost the SA",
         CloseReason::Rekeyed => "a rekey replaced it",
+        CloseReason::Childless => "it was left without a Child SA",
         CloseReason::Withdrawn => "the policy no longer admits it",
         CloseReason::Displaced => "the peer authenticated again with a new IKE SA",
         CloseReason::Reauthenticated => "we authenticated again with a new IKE SA",

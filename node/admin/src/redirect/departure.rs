@@ -2,7 +2,7 @@
 
 use crate::{AdminError, forward};
 use evergate_gateway::operations::is_usable;
-use evergate_ike::record::{CloseReason, Phase, Record};
+use evergate_ike::record::{ChildRecord, CloseReason, Phase, Record};
 use evergate_member::running::RunningMember;
 use evergate_model::UnixMillis;
 use evergate_proto::{
@@ -10,7 +10,7 @@ use evergate_proto::{
     forward::RedirectPeer,
 };
 use evergate_state::State;
-use std::{sync::Arc, time::Duration};
+use std::{net::IpAddr, sync::Arc, time::Duration};
 use tokio::time::{sleep, timeout};
 
 /// Interval at which the state is read, and a request that reached no owner is repeated.
@@ -30,6 +30,8 @@ pub(super) struct Departure {
     told: Option<String>,
     /// The problem that has kept us from asking it; `None` once it is asked.
     problem: Option<String>,
+    /// The outcome if the wait ends now.
+    so_far: RedirectOutcome,
 }
 
 impl Departure {
@@ -42,14 +44,14 @@ impl Departure {
             earlier,
             told: None,
             problem,
+            so_far: RedirectOutcome::Stayed,
         }
     }
 
     /// Redirects the peer and waits for it to leave.
     pub(super) async fn run(mut self, to: Option<String>, wait: Duration) -> RedirectedPeer {
-        let outcome = timeout(wait, self.outcome(to))
-            .await
-            .unwrap_or(RedirectOutcome::Stayed);
+        let outcome = timeout(wait, self.outcome(to)).await;
+        let outcome = outcome.unwrap_or(self.so_far);
         let remote_id = self.record.identities().map(|(_, id)| id.to_string());
         RedirectedPeer {
             ike: self.record.id.0,
@@ -57,7 +59,7 @@ impl Departure {
             remote: self.record.path.remote.to_string(),
             outcome: outcome.into(),
             to: self.told,
-            problem: self.problem.filter(|_| outcome != RedirectOutcome::Left),
+            problem: self.problem,
         }
     }
 
@@ -65,8 +67,9 @@ impl Departure {
         let mut refused = false;
         loop {
             match self.node.replica.read(|state| present(state, &self.record)) {
+                Some(record) if record.children().is_empty() && self.told.is_some() => {}
                 Some(record) => self.record = record,
-                None => return self.ending(),
+                None => return self.ending().await,
             }
             self.told = self.destination_in(&self.record);
             if self.told.is_some() {
@@ -101,18 +104,77 @@ impl Departure {
         (Some(at) != self.earlier).then(|| to.to_string())
     }
 
-    /// The outcome for a peer whose SA has ended.
-    fn ending(&mut self) -> RedirectOutcome {
+    /// The outcome for a peer whose SA has ended. Waits for its Child SAs at the other gateway.
+    async fn ending(&mut self) -> RedirectOutcome {
         let last = self.node.replica.read(|s| s.sa(self.record.id).cloned());
-        let Some(last) = last else {
+        let told = last.as_ref().and_then(|last| self.destination_in(last));
+        self.told = told.or(self.told.take());
+        let Some(told) = &self.told else {
             return RedirectOutcome::Closed;
         };
-        self.told = self.destination_in(&last);
+        self.problem = None;
+        let policy = self.node.gateways.parts.policy.load_full();
+        if !policy.gateway_addresses().any(|a| a.to_string() == *told) {
+            return self.ending_elsewhere(last.as_deref());
+        }
+        self.so_far = RedirectOutcome::Lost;
+        // A peer may delete the first Child SA that it gets, so one look is not enough.
+        let mut before = Err(String::new());
+        loop {
+            let now = self.node.replica.read(|state| arrival(state, &self.record));
+            self.problem = now.as_ref().err().cloned();
+            if now.is_ok() && now == before {
+                return RedirectOutcome::Left;
+            }
+            self.so_far = (now.as_ref()).map_or(RedirectOutcome::Lost, |_| RedirectOutcome::Left);
+            before = now;
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// The outcome for a peer that was sent where this cluster cannot look.
+    fn ending_elsewhere(&mut self, last: Option<&Record>) -> RedirectOutcome {
         let by_peer = [CloseReason::Redirected, CloseReason::DeletedByPeer];
-        match &last.phase {
-            Phase::Closed(closed) if by_peer.contains(&closed.reason) => RedirectOutcome::Left,
+        match last.map(|last| &last.phase) {
+            Some(Phase::Closed(closed)) if by_peer.contains(&closed.reason) => {
+                self.problem = Some("only that site can tell whether it has a tunnel".to_owned());
+                RedirectOutcome::Left
+            }
             _ => RedirectOutcome::Closed,
         }
+    }
+}
+
+/// Our SPIs of the Child SAs that carry on those of an ended IKE SA at another gateway.
+///
+/// # Errors
+/// What is missing there.
+fn arrival(state: &State, old: &Record) -> Result<Vec<u32>, String> {
+    let is_heir = |new: &&Arc<Record>| {
+        new.gateway != old.gateway
+            && new.created >= old.created
+            && new.path.remote.ip() == old.path.remote.ip()
+            && new.device().is_same(old.device())
+            && is_usable(new)
+    };
+    let heirs: Vec<_> = state.tunnels_like(old).filter(is_heir).collect();
+    if heirs.is_empty() {
+        return Err("it has not arrived there".to_owned());
+    }
+    let has_family = |of: &&IpAddr| {
+        let mut all = heirs.iter().flat_map(|new| new.peer_vips());
+        all.any(|address| address.is_ipv4() == of.is_ipv4())
+    };
+    if let Some(lost) = old.peer_vips().iter().find(|of| !has_family(of)) {
+        return Err(format!("it has no address there in place of {lost}"));
+    }
+    let children = || heirs.iter().flat_map(|new| new.children());
+    let carries_on = |before: &ChildRecord| {
+        children().any(|c| c.name == before.name || c.local_ts == before.local_ts)
+    };
+    match old.children().iter().find(|before| !carries_on(before)) {
+        Some(lost) => Err(format!("it has no Child SA {:?} there", lost.name)),
+        None => Ok(children().map(|child| child.spi_in).collect()),
     }
 }
 

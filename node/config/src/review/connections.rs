@@ -44,6 +44,9 @@ pub(super) fn review(policy: &Policy) -> Vec<Concern> {
             let text = format!("connection {name:?} redirects to an unknown gateway");
             add(Severity::Error, text);
         }
+        if let Some(text) = no_return_route(connection, policy) {
+            add(Severity::Warning, text);
+        }
         if initiates_behind_balancer(connection, policy) {
             let text = format!(
                 "connection {name:?} cannot initiate: its gateway is forwarded, and reaches only peers that have sent to it"
@@ -137,6 +140,43 @@ pub(super) fn contains_id(all: &IdPattern, some: &IdPattern) -> bool {
         (all, IdPattern::Exact(id)) => all.matches(id),
         (all, some) => all == some,
     }
+}
+
+/// Warns if a connection spreads its peers over gateways, and nothing brings the answers of the
+/// protected network to the one that has a peer. A script or a routing daemon may do so.
+fn no_return_route(connection: &Connection, policy: &Policy) -> Option<String> {
+    let redirects = matches!(
+        connection.redirect,
+        RedirectPolicy::Load | RedirectPolicy::Gateway(_)
+    );
+    let is_unrouted = |c: &&ChildConfig| c.updown.is_none() && c.interface.is_none();
+    let children: Vec<_> = connection.children.iter().filter(is_unrouted).collect();
+    if !redirects || policy.gateways.len() < 2 || children.is_empty() {
+        return None;
+    }
+    let mut pools = connection.pools.iter().filter_map(|name| policy.pool(name));
+    let shared = pools.find(|pool| pool.gateway.is_none() && !pool.proxy_arp && !pool.masquerade);
+    let is_fixed = |ts: &SelectorTemplate| matches!(ts, SelectorTemplate::Fixed(_));
+    let site = children.iter().find(|c| c.remote_ts.iter().any(is_fixed));
+    let is_load = connection.redirect == RedirectPolicy::Load;
+    let (what, cure) = match (
+        shared,
+        site.filter(|_| is_load && connection.pools.is_empty()),
+    ) {
+        (Some(pool), _) => (
+            format!("pool {:?}", pool.name),
+            "give each gateway a pool (gateway), or set proxy_arp or masquerade",
+        ),
+        (None, Some(child)) => (
+            format!("remote_ts of child {:?}", child.name),
+            "move the route with updown",
+        ),
+        (None, None) => return None,
+    };
+    Some(format!(
+        "connection {:?} redirects, and a peer has no return route unless the protected network routes {what} to the gateway that it is sent to: {cure}",
+        connection.name
+    ))
 }
 
 /// Whether a connection would start tunnels from a forwarded gateway.
@@ -384,5 +424,25 @@ mod tests {
         );
         nothing(&roaming("*@staff.test", "dynamic"));
         nothing(&roaming("bob@staff.test", "10.7.0.0/24"));
+    }
+
+    #[test]
+    fn redirects_need_a_return_route() {
+        let cluster = "[gateways.a]\nouter = ['192.0.2.2/24']\n[gateways.b]\nouter = ['192.0.2.3/24']\n\
+                       [secrets.s]\nsecret = '0x000102030405060708090a0b0c0d0e0f1011121314151617'\n\
+                       [connections.c]\nredirect = 'load'\n";
+        let is_warned = |rest: &str| {
+            let all = crate::review::testing::said(&format!("{cluster}{rest}"));
+            all.iter().any(|(_, text)| text.contains("no return route"))
+        };
+        let people = "pools = ['p']\nchildren.x.local_ts = ['10.1.0.0/16']\n[pools.p]\naddrs = '10.9.0.0/24'\n";
+        assert!(is_warned(people));
+        assert!(!is_warned(&format!("{people}gateway = 'a'")));
+        assert!(!is_warned(&format!("{people}masquerade = true")));
+        let site = "[connections.c.children.x]\nremote_ts = ['10.2.0.0/16']\n";
+        assert!(is_warned(site));
+        assert!(!is_warned(&format!(
+            "{site}updown = '/usr/local/bin/route'"
+        )));
     }
 }

@@ -31,7 +31,7 @@ pub(super) struct Options {
     #[arg(long, default_value_t = 0, hide_default_value = true)]
     count: u64,
     /// Stop after this many seconds, at most 3600
-    #[arg(long, default_value_t = 60)]
+    #[arg(long, default_value_t = 60, value_parser = super::seconds)]
     seconds: u32,
     /// Keep this many bytes of each packet
     #[arg(long, default_value_t = 0, hide_default_value = true)]

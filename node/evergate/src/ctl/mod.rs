@@ -47,8 +47,8 @@ pub(crate) struct CtlArgs {
     /// Print JSON
     #[arg(long, global = true)]
     json: bool,
-    /// Seconds to wait for an answer
-    #[arg(long, global = true, default_value_t = 60)]
+    /// Time to wait for an answer, such as 90 (seconds) or 2m
+    #[arg(long, global = true, default_value_t = 60, value_parser = |t: &str| seconds(t).map(u64::from))]
     timeout: u64,
     #[command(subcommand)]
     command: CtlCommand,
@@ -195,6 +195,16 @@ struct Rekey {
     /// Reauthenticate, replacing this IKE SA with a new one
     #[arg(long, requires = "ike")]
     reauth: bool,
+}
+
+/// Parses a time of at least a second into seconds. A number without a unit is seconds.
+fn seconds(text: &str) -> Result<u32, CtlArgumentError> {
+    let read = match text.parse::<u64>() {
+        Ok(0) => return Err(CtlArgumentError::TooShort),
+        Ok(seconds) => seconds,
+        Err(_) => cluster::duration(text)?.as_secs(),
+    };
+    read.try_into().map_err(|_| CtlArgumentError::TooLarge)
 }
 
 fn spi64(text: &str) -> Result<u64, CtlArgumentError> {

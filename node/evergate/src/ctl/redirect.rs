@@ -60,8 +60,8 @@ struct DepartureArgs {
     /// Peers to ask per second [default: 50]
     #[arg(long, value_parser = value_parser!(u32).range(1..))]
     rate: Option<u32>,
-    /// Seconds to wait for each peer to leave [default: 30]
-    #[arg(long, value_parser = value_parser!(u32).range(1..))]
+    /// Time to wait for each peer to leave, such as 12s or 2m [default: 30s]
+    #[arg(long, value_parser = super::seconds)]
     wait: Option<u32>,
 }
 
@@ -139,16 +139,17 @@ async fn outcomes(
 /// The outcomes as JSON and as text.
 fn report(peers: &[RedirectedPeer]) -> (Value, String) {
     let count = |wanted| peers.iter().filter(|p| outcome(p) == wanted).count();
-    let [left, stayed, skipped, closed] = ["left", "stayed", "skipped", "closed"].map(count);
+    let [left, stayed, skipped, closed, lost] =
+        ["left", "stayed", "skipped", "closed", "lost"].map(count);
     let listed = peers.iter().map(|p| {
         json!({ "ike": tables::spi64(p.ike), "remote_id": p.remote_id, "remote": p.remote,
                 "outcome": outcome(p), "to": p.to, "problem": p.problem })
     });
     let value = json!({ "left": left, "stayed": stayed, "skipped": skipped, "closed": closed,
-                        "peers": listed.collect::<Value>() });
+                        "lost": lost, "peers": listed.collect::<Value>() });
     let rows = peers.iter().map(|p| {
         let told = p.to.as_ref().map(|to| format!("redirected to {to}"));
-        let detail = told.or_else(|| p.problem.clone()).unwrap_or_default();
+        let detail = Vec::from_iter(told.into_iter().chain(p.problem.clone())).join(": ");
         [
             tables::spi64(p.ike),
             p.remote_id.clone(),
@@ -159,7 +160,9 @@ fn report(peers: &[RedirectedPeer]) -> (Value, String) {
     let table = tables::table(["IKE SA", "PEER", "OUTCOME", "DETAIL"], rows.collect());
     (
         value,
-        format!("{table}{left} left, {stayed} stayed, {skipped} skipped, {closed} closed\n"),
+        format!(
+            "{table}{left} left, {stayed} stayed, {skipped} skipped, {closed} closed, {lost} lost\n"
+        ),
     )
 }
 
@@ -169,5 +172,6 @@ fn outcome(peer: &RedirectedPeer) -> &'static str {
         RedirectOutcome::Stayed | RedirectOutcome::Unspecified => "stayed",
         RedirectOutcome::Skipped => "skipped",
         RedirectOutcome::Closed => "closed",
+        RedirectOutcome::Lost => "lost",
     }
 }

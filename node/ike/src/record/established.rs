@@ -50,11 +50,16 @@ pub struct Established {
     pub expires_at: Option<UnixMillis>,
     /// Its end, if one was decided. Rekeys pass it on. See [`Self::end`].
     pub deadline: Option<Deadline>,
+    /// The time by which it must have a Child SA again, after its only one was refused or
+    /// withdrawn.
+    pub child_due: Option<UnixMillis>,
     /// Our inbound SPIs of Child SAs that reached their deadline before the peer had answered a
     /// Delete for them.
     pub owed_deletes: Vec<u32>,
     /// Virtual addresses assigned to the peer from our pools.
     pub peer_vips: Vec<IpAddr>,
+    /// Whether the IPv4 address among those is from a DHCP server.
+    pub has_dhcp_lease: bool,
     /// Virtual addresses that we have from the peer.
     pub our_vips: Vec<IpAddr>,
     /// The DNS servers that came with them.

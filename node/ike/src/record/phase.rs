@@ -59,6 +59,8 @@ pub enum CloseReason {
     SetupFailed,
     /// The policy no longer admits it.
     Withdrawn,
+    /// It was left without a Child SA.
+    Childless,
 }
 
 impl CloseReason {

@@ -263,6 +263,7 @@ fn ike_renewals<P>(
         due.push((UnixMillis(0), AgendaItem::FollowRedirect));
     }
     if let (Some(at), None) = (e.rekey_at, e.successor) {
+        let at = at.max(session.rekey.ike_not_before);
         due.push((at.max(wait), AgendaItem::RekeyIke));
     }
     if let (Some(at), None, true) = (e.reauth_at, e.successor, e.initiated) {
@@ -322,16 +323,14 @@ pub(super) fn next_timeout(
                 .sync_retransmit
                 .filter(|_| e.sync_request.is_some());
             let esp = session.roaming.as_ref().and_then(|r| r.follow_at());
-            let contest = session
-                .retirement
-                .uniqueness_check
-                .map(|contest| contest.until());
+            let contest = session.retirement.contest.map(|contest| contest.next_at);
+            let childless = super::childless::deletion_time(e, record.outbound.tasks());
             timers.extend([
                 (sync.map(|repeat| repeat.at), Timer::Retransmit),
                 (session.pacing.keepalive_at, Timer::Keepalive),
                 // A rate-limited address update from ESP is pending.
                 (esp, Timer::Retry),
-                // Deadline of the uniqueness liveness check.
+                (childless, Timer::Expire),
                 (contest, Timer::Liveness),
                 (e.deadlines().min(), Timer::Expire),
             ]);

@@ -137,7 +137,7 @@ impl EstablishedContext<'_, '_> {
         match refused.notify.kind {
             NotifyType::TS_UNACCEPTABLE if is_moving => {
                 let why = "its new address is still being checked";
-                Refused::new(NotifyType::TEMPORARY_FAILURE, Failure::Invalid(why))
+                Refused::new(NotifyType::TEMPORARY_FAILURE, Failure::Busy(why))
             }
             _ => refused,
         }

@@ -77,7 +77,7 @@ impl<'e> EstablishedContext<'_, 'e> {
         self.note_window_size(payloads);
         self.answer(ExchangeType::CREATE_CHILD_SA, id, |ctx| {
             if ctx.record.phase.is_ending(ctx.env.now) && ctx.record.phase.replaced_by.is_none() {
-                let failure = Failure::Invalid("the IKE SA is being deleted");
+                let failure = Failure::Busy("the IKE SA is being deleted");
                 Err(Refused::new(NotifyType::TEMPORARY_FAILURE, failure))
             } else if for_ike {
                 ctx.ike_rekey_request(payloads)
@@ -85,12 +85,15 @@ impl<'e> EstablishedContext<'_, 'e> {
                 ctx.child_request(payloads)
             }
         });
+        if !for_ike && self.record.phase.follow_ups.is_empty() && !self.is_closed() {
+            self.expect_child();
+        }
     }
 
     fn child_request(&mut self, payloads: &[Payload]) -> Result<Vec<Payload>, Refused> {
         let busy = Refused::new(
             NotifyType::TEMPORARY_FAILURE,
-            Failure::Invalid("the IKE SA is being replaced or deleted"),
+            Failure::Busy("the IKE SA is being replaced or deleted"),
         );
         let ends = |task: &RequestKind| task.is_ike_rekey() || *task == RequestKind::DeleteIke;
         let ending = self.record.outbound.tasks().any(ends);
@@ -151,7 +154,7 @@ impl<'e> EstablishedContext<'_, 'e> {
             // drop it.
             if self.record.outbound.tasks().any(RequestKind::makes_child) {
                 let failure =
-                    Failure::Invalid("it wants to rekey a Child SA that we may not know yet");
+                    Failure::Busy("it wants to rekey a Child SA that we may not know yet");
                 return Err(Refused::new(NotifyType::TEMPORARY_FAILURE, failure));
             }
             let failure = Failure::Invalid("it wants to rekey a Child SA that does not exist");
@@ -162,7 +165,7 @@ impl<'e> EstablishedContext<'_, 'e> {
         };
         let is_ending = child.state == ChildState::Replaced || child.deadline.is_some();
         if is_ending || deleting.contains(&child.spi_in) {
-            let failure = Failure::Invalid("it wants to rekey a Child SA that is being deleted");
+            let failure = Failure::Busy("it wants to rekey a Child SA that is being deleted");
             return Err(Refused::new(NotifyType::TEMPORARY_FAILURE, failure));
         }
         Ok((child.spi_in, child.name.clone()))
@@ -179,6 +182,8 @@ impl<'e> EstablishedContext<'_, 'e> {
             .map_err(|failure| Refused::new(NotifyType::TS_UNACCEPTABLE, failure))?;
         let offered = only!(request.payloads, Sa).map_err(Refused::syntax)?;
         let ts_i = only!(request.payloads, TsI).map_err(Refused::syntax)?;
+        let readdressed = self.readdressed(ts_i, request.replaces);
+        let ts_i = readdressed.as_ref().unwrap_or(ts_i);
         let ts_r = only!(request.payloads, TsR).map_err(Refused::syntax)?;
         let ke = at_most_one!(request.payloads, Ke).map_err(Refused::syntax)?;
         let configs = self.exact_first(request, (ts_r, ts_i), configs.collect());
@@ -225,6 +230,7 @@ impl<'e> EstablishedContext<'_, 'e> {
             let per_cpu = self.grants_per_cpu(config, request, (&local_ts, &remote_ts))?;
             let pair = self.answer_key_exchange(chosen.suite, ke)?;
             let spi_in = self.env.spis.child(self.env.rng);
+            self.note_accepted(spi_in, readdressed.is_some(), (&local_ts, &remote_ts));
             let (ke, secret) = pair.unzip();
             let goal = AgreedChild {
                 name: config.name.clone(),
@@ -244,13 +250,10 @@ impl<'e> EstablishedContext<'_, 'e> {
             answer.extend(mode.is_transport().then(transport_mode::payload));
             answer.extend(mode.is_iptfs().then(aggfrag::payload));
             answer.extend(per_cpu.then(per_cpu::payload));
-            if !request.in_auth {
-                answer.push(Payload::Nonce(request.nonce_r.to_vec()));
-            }
+            answer.extend((!request.in_auth).then(|| Payload::Nonce(request.nonce_r.to_vec())));
             answer.extend(wesp::response(chosen.suite.wesp));
             answer.extend(ke.map(Payload::Ke));
-            answer.push(Payload::TsI(remote_ts));
-            answer.push(Payload::TsR(local_ts));
+            answer.extend([Payload::TsI(remote_ts), Payload::TsR(local_ts)]);
             answer.extend(more);
             if !request.in_auth {
                 self.compensate_missing_pfs(config, chosen.suite, true);
@@ -435,6 +438,7 @@ impl<'e> EstablishedContext<'_, 'e> {
         // IKE SAs are numerous and most have only one child, so do not over-allocate.
         self.established().children.reserve_exact(1);
         self.established().children.push(child);
+        self.established().child_due = None;
         self.install(spi_in);
         // A peer that asks for only some of our networks may not want the others.
         let is_ours = match replaces {
@@ -499,6 +503,11 @@ impl<'e> EstablishedContext<'_, 'e> {
             spi_in,
             grace: inbound_grace(last_packet, self.env.now),
         });
+        if reason == CloseReason::DeletedByPeer {
+            self.offer_if_rejected(&gone);
+        } else if reason == CloseReason::Withdrawn {
+            self.expect_child();
+        }
         self.report(IkeEvent::ChildClosed {
             name: gone.name,
             spi_in,

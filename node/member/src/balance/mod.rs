@@ -9,7 +9,7 @@ use evergate_gateway::{
     log::Log,
 };
 use evergate_host::boot_time;
-use evergate_ike::policy::{Policy, RedirectPolicy};
+use evergate_ike::policy::{Policy, Pool, RedirectPolicy};
 use evergate_model::GatewayId;
 use evergate_state::State;
 use std::{
@@ -35,6 +35,8 @@ pub(crate) struct ClusterDestinations {
 struct LoadView {
     balancer: Balancer,
     policy: Arc<Policy>,
+    /// The names of the pools that have no address left.
+    full_pools: Vec<String>,
     until: Duration,
 }
 
@@ -48,7 +50,15 @@ impl ClusterDestinations {
         let mut view = self.view.lock().unwrap_or_else(PoisonError::into_inner);
         let now = boot_time();
         if now >= view.until {
-            let (members, policy) = self.log.read(|s| (owners(s), Arc::clone(s.policy())));
+            let (members, policy) = self.log.read(|state| {
+                let full = state
+                    .policy()
+                    .pools
+                    .iter()
+                    .filter(|pool| !state.has_room(pool));
+                view.full_pools = full.map(|pool| pool.name.clone()).collect();
+                (owners(state), Arc::clone(state.policy()))
+            });
             view.balancer.update(members, now);
             (view.policy, view.until) = (policy, now.saturating_add(FRESH));
         }
@@ -62,10 +72,26 @@ impl ClusterDestinations {
         pick: impl FnOnce(&mut Balancer, Reachable<'_>) -> Option<GatewayId>,
     ) -> Option<IpAddr> {
         let LoadView {
-            balancer, policy, ..
+            balancer,
+            policy,
+            full_pools,
+            ..
         } = &mut *self.view();
+        // A peer that is sent where all its pools are full would get no answer.
+        let has_room = |gateway| {
+            let names = peer.connection.pools.iter();
+            let is_there = |pool: &&Pool| pool.gateway.is_none_or(|own| own == gateway);
+            let mut pools = names
+                .filter_map(|name| policy.pool(name))
+                .filter(is_there)
+                .peekable();
+            pools.peek().is_none() || pools.any(|pool| !full_pools.contains(&pool.name))
+        };
         let address = |gateway| policy.address_for(gateway, peer.connection, peer.address);
-        pick(balancer, &|gateway| address(gateway).is_some()).and_then(address)
+        pick(balancer, &|gateway| {
+            address(gateway).is_some() && (gateway == peer.gateway || has_room(gateway))
+        })
+        .and_then(address)
     }
 }
 

@@ -1,17 +1,18 @@
 //! Moves idle peers away from a member that has too many.
 //!
-//! Tunnels in use stay: some clients break before they make when they follow a redirect.
+//! Tunnels in use stay: some clients break before they make when they follow a redirect. So do
+//! peers whose virtual address would change.
 
 use super::ClusterDestinations;
 use crate::gateways::Gateways;
 use evergate_gateway::{destinations::RedirectCandidate, operations, service::GatewayService};
 use evergate_ike::{
-    policy::RedirectPolicy,
+    policy::{Policy, PoolClient, RedirectPolicy},
     record::{AnyPhase, Record, RedirectSupport},
     sa::NotRedirectable,
     wire::GatewayIdentity,
 };
-use evergate_model::{SaId, UnixMillis};
+use evergate_model::{GatewayId, SaId, UnixMillis};
 use futures::future::join_all;
 use std::{
     net::IpAddr,
@@ -146,7 +147,8 @@ impl Shedder<'_> {
             let connection = connection.filter(|c| c.redirect == RedirectPolicy::Load)?;
             let peer = RedirectCandidate::of(record, connection);
             let to = self.destinations.choose(&peer, |balancer, reachable| {
-                balancer.shed(peer.gateway, leaving, reachable)
+                let serves = |to| reachable(to) && keeps_addresses(&policy, record, to);
+                balancer.shed(peer.gateway, leaving, &serves)
             })?;
             leaving += 1;
             Some((*service, record.id, to))
@@ -162,6 +164,14 @@ fn has_rested(record: &Record, now: UnixMillis) -> bool {
     let came = authenticated.filter(|_| record.redirect.support == RedirectSupport::Redirected);
     let sent = record.redirect.sent().map(|(_, at)| at);
     record.check_redirectable(now).is_ok() && came.max(sent).is_none_or(|at| now.since(at) >= REST)
+}
+
+/// Whether a peer would have the same virtual addresses at another gateway. Its connections inside
+/// the tunnel would not survive a change.
+fn keeps_addresses(policy: &Policy, record: &Record, gateway: GatewayId) -> bool {
+    let client = PoolClient::of(policy, record);
+    let keeps = |address: &IpAddr| client.is_some_and(|c| c.keeps_address_at(*address, gateway));
+    record.peer_vips().iter().all(keeps)
 }
 
 fn is_idle(service: &GatewayService, record: &Record) -> bool {

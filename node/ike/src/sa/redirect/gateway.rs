@@ -18,6 +18,10 @@ use std::time::Duration;
 /// might set up an IKE SA for each.
 const TIME_TO_LEAVE: Duration = Duration::from_secs(30);
 
+/// The time that a client has to delete an IKE SA which was turned away in IKE_AUTH. The SA carries
+/// nothing, and Libreswan never deletes it.
+const TIME_TO_DELETE: Duration = Duration::from_secs(10);
+
 /// Answers a first message with a redirect (RFC 5685 §3), if its sender supports that, was not just
 /// redirected, and `choose` names a gateway. This takes no cryptography and leaves no state.
 pub fn redirect_init(
@@ -99,7 +103,7 @@ impl EstablishedContext<'_, '_> {
         // The response announces no extensions.
         (e.message_id_sync, e.replay_counter_sync) = (false, false);
         e.rekey_at = None;
-        e.expires_at = Some(self.env.now + TIME_TO_LEAVE);
+        e.expires_at = Some(self.env.now + TIME_TO_DELETE);
         let place = RedirectPlace::Auth;
         self.report(IkeEvent::RedirectSent { to, place });
         redirect

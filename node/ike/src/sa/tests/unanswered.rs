@@ -48,7 +48,7 @@ fn a_pool_without_room() {
         assert!(pair.b.step(id, full, now).is_empty(), "it is silent");
         pass(&mut pair, seconds);
     }
-    let (now, leased) = (pair.now, Input::Addresses(Ok(vec![address])));
+    let (now, leased) = (pair.now, Input::Addresses(Ok(vec![address].into())));
     for bytes in pair.b.step(id, leased, now) {
         pair.transmit(true, bytes);
     }
@@ -93,4 +93,32 @@ fn nobody_says_what_was_revoked() {
     }
     pair.settle();
     is_served(&pair);
+}
+
+#[test]
+fn a_selector_for_no_address_or_an_old_one_stands_for_the_leased_one() {
+    for proposed in ["0.0.0.0/32", "10.99.0.1/32"] {
+        let mut pair = Pair::with(
+            |a| {
+                a.vips = vec!["0.0.0.0".parse().unwrap()];
+                a.children[0].local_ts = vec![proposed.parse().unwrap()];
+            },
+            |b| {
+                b.pools = vec!["p".into()];
+                b.children[0].remote_ts = vec!["dynamic".parse().unwrap()];
+            },
+        );
+        let address = "10.1.0.9".parse().unwrap();
+        pair.b.policy.pools = vec![Pool::new("p", address, address)];
+        pair.start();
+        pair.settle();
+        let id = *pair.b.sas.keys().next().unwrap();
+        let (now, leased) = (pair.now, Input::Addresses(Ok(vec![address].into())));
+        pair.b.step(id, leased, now);
+        assert_eq!(
+            pair.b.children()[0].remote_ts[0].start,
+            address,
+            "{proposed}"
+        );
+    }
 }
