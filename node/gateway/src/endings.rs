@@ -1,5 +1,6 @@
 //! Passes the cluster's decisions that SAs end to those SAs (invariant 11). Each decision has its
-//! deadline already, so neither this task's delay nor a takeover moves the end.
+//! deadline already, so neither this task's delay nor a takeover moves the end. An SA whose address
+//! is contested ends only if its peer does not answer.
 
 use crate::{service::GatewayService, sessions};
 use evergate_ike::{
@@ -20,8 +21,10 @@ const PERIOD: Duration = Duration::from_millis(250);
 pub(crate) async fn run(service: Arc<GatewayService>, stop: CancellationToken) {
     let tell = async {
         let (mut told, mut applied) = (BTreeSet::new(), service.applied());
+        let mut asked = BTreeSet::new();
         loop {
             applied.mark_unchanged();
+            asked = ask_contested(&service, &asked).await;
             let untold = service.log.read(|state| untold(&service, state));
             let before = std::mem::take(&mut told);
             for (key, sa, deadline) in untold {
@@ -44,6 +47,19 @@ pub(crate) async fn run(service: Arc<GatewayService>, stop: CancellationToken) {
     };
     let until_passive = service.passive.run_until_cancelled(tell);
     stop.run_until_cancelled(until_passive).await;
+}
+
+/// Has the contested SAs prove that they are alive, once for each contest. Returns the contests.
+async fn ask_contested(
+    service: &GatewayService,
+    asked: &BTreeSet<(SaId, UnixMillis)>,
+) -> BTreeSet<(SaId, UnixMillis)> {
+    let contests: BTreeSet<_> = (service.log).read(|s| s.contested(service.gateway).collect());
+    let now = service.local.clock.now();
+    for (sa, _) in contests.difference(asked).filter(|(_, until)| *until > now) {
+        service.workers.command(*sa, SaCommand::ProveAlive).await;
+    }
+    contests
 }
 
 /// The decisions for this gateway that are not in the records yet.

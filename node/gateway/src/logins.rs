@@ -2,10 +2,11 @@
 
 use crate::service::GatewayService;
 use evergate_ike::{
-    eap::{EapAnswer, EapQuestion, LoginFailure, RelayRequest},
-    policy::local_user,
+    eap::{EapAnswer, EapQuestion, LoginFailure, RelayAnswer, RelayRequest},
+    policy::{Policy, local_user},
 };
-use evergate_state::{Command, LoginAttempt, Outcome};
+use evergate_model::SaId;
+use evergate_state::{AcceptedLogin, Command, LoginAttempt, Outcome};
 use std::{
     net::IpAddr,
     sync::{Arc, atomic::Ordering},
@@ -60,13 +61,45 @@ async fn relay(
         return THROTTLED;
     }
     let policy = service.policy.load_full();
+    let login = accounted(&policy, &request);
     let answer = service.authenticator.relay(policy, request).await;
+    let accepted = login.and_then(|login| accepted(login, &answer));
+    let noted = accepted.map(|login| service.log.propose(Command::AcceptLogin(Box::new(login))));
     if cost.refund > 0 && answer.is_success() {
         let count = cost.refund;
         // A refund that is lost costs the user an attempt, and not the login.
         let _ = (service.log.propose(Command::RefundLogin { attempt, count })).await;
     }
+    if let Some(noted) = noted {
+        let _ = noted.await;
+    }
     EapAnswer::Relayed(answer)
+}
+
+/// The login that a request is part of, if the group that decides on it keeps its account too.
+fn accounted(policy: &Policy, request: &RelayRequest) -> Option<AcceptedLogin> {
+    let group = policy.radius_group(&request.group)?;
+    let named = (policy.connection(&request.connection)).and_then(|c| c.accounting.as_ref());
+    let is_accounted = named.map_or(group.accounting, |name| *name == group.name);
+    is_accounted.then(|| AcceptedLogin {
+        sa: SaId(request.session),
+        user: request.user.clone(),
+        group: group.name.clone(),
+        class: Vec::new(),
+    })
+}
+
+/// A login as the server knows it after this answer, if that is an Access-Accept.
+fn accepted(login: AcceptedLogin, answer: &RelayAnswer) -> Option<AcceptedLogin> {
+    match answer {
+        RelayAnswer::Accept { user, grant, .. } => Some(AcceptedLogin {
+            user: user.clone().unwrap_or(login.user),
+            class: grant.class.clone(),
+            ..login
+        }),
+        RelayAnswer::BadAccept(_) => Some(login),
+        _ => None,
+    }
 }
 
 /// Whether the log allows the attempt.

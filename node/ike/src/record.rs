@@ -33,7 +33,7 @@ pub use dns::DnsSettings;
 pub use eap::{LoginProgress, LoginStage, OwnLogin, ProvenUser, Relayed};
 pub use established::{CollidingRekey, Established, SyncAnswer, SyncRequest};
 pub use half_open_step::{HalfOpenStep, Written};
-pub use login::{Entitlements, Login};
+pub use login::{Device, Entitlements, Login};
 pub use mobike::{Mobike, MobikePurpose, MobikeRequest};
 pub use outbound::{MAX_IN_FLIGHT, OutboundWindow, RequestScope};
 pub use path::Path;

@@ -12,7 +12,10 @@ use evergate_ike::{
     sa::Displaced,
 };
 use evergate_model::SaId;
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 /// The established SAs that peers have initiated, by a digest of their [`holder`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -48,6 +51,17 @@ fn is_successor(old: &Record, new: &Record) -> bool {
 }
 
 impl State {
+    /// The established SAs that the peer of this one has initiated, whichever identity of ours they
+    /// are for.
+    pub fn tunnels_like(&self, record: &Record) -> impl Iterator<Item = &Arc<Record>> {
+        let name = holder(record);
+        let key = name.as_ref().map(digest);
+        let ids = key
+            .into_iter()
+            .flat_map(|key| found(&self.index.devices.0, key));
+        (ids.filter_map(|id| self.sa(id))).filter(move |r| holder(r) == name)
+    }
+
     fn max_devices(&self, record: &Record) -> usize {
         let connection = self.policy().connection(&record.connection);
         connection.map_or(0, |c| c.max_devices.into())

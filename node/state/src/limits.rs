@@ -104,3 +104,10 @@ pub const MAX_REMOVED_USERS: usize = 100_000;
 
 /// Names and sources whose failed logins are counted. A stranger chooses both.
 pub const MAX_LOGIN_COUNTS: usize = 32_768;
+
+/// IKE SAs that are asked at one time whether they still need their virtual address. Beyond it, a
+/// new SA gets what is free.
+pub const MAX_CONTESTED: usize = 1024;
+
+/// Pairs of a RADIUS group and a NAS address for which Accounting-On is sent.
+pub const MAX_ANNOUNCED: usize = 1024;

@@ -10,14 +10,15 @@ use crate::{
 };
 use evergate_ike::{
     identity::Identity,
-    policy::{RedirectPolicy, Unique},
-    record::{AnyPhase, Phase, Record, RedirectSupport, Role},
+    policy::{AddressTerms, RedirectPolicy, Unique},
+    record::{AnyPhase, Device, Phase, Record, RedirectSupport, Role},
     sa::Displaced,
 };
-use evergate_model::SaId;
+use evergate_model::{GatewayId, SaId};
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::IpAddr,
+    sync::Arc,
 };
 
 /// The established SAs by a digest of their two identities.
@@ -47,8 +48,7 @@ fn is_reauthentication(old: &Record, new: &Record) -> bool {
 
 /// Whether two SAs of one identity are from different devices of a user.
 fn is_other_device(one: &Record, other: &Record) -> bool {
-    let [one, other] = [one, other].map(|r| r.phase.established().and_then(|e| e.login.as_ref()));
-    one.map(|login| &login.device) != other.map(|login| &login.device)
+    !one.device().is_same(other.device())
 }
 
 impl State {
@@ -60,6 +60,26 @@ impl State {
             self.sa(*id)
                 .is_some_and(|r| r.identities() == Some((local, remote)))
         })
+    }
+
+    /// Whether an older IKE SA of the same peer has a Child SA for the same traffic as this one, as
+    /// when the peer has lost its state and does not say so.
+    pub fn has_older_twin(&self, new: &Record) -> bool {
+        /// Thousands of peers may share an identity.
+        const LOOKED_AT: usize = 32;
+        let (Some((local, remote)), Some(child)) = (new.identities(), new.children().first())
+        else {
+            return false;
+        };
+        let others = self
+            .between(local, remote)
+            .filter(|id| *id != new.id)
+            .take(LOOKED_AT);
+        let older = others
+            .filter_map(|id| self.sa(id))
+            .filter(|r| r.created <= new.created);
+        (older.flat_map(|old| old.children()))
+            .any(|old| old.remote_ts == child.remote_ts && old.local_ts == child.local_ts)
     }
 
     /// Whether two connections authenticate their peers with the same trust settings. If not, the
@@ -87,6 +107,45 @@ impl State {
             let record = self.sa(holder).filter(|_| holder != sa);
             record.is_some_and(|r| !self.same_trust(&r.connection, connection))
         })
+    }
+
+    /// The SAs of an identity that hold addresses, among them the `named` ones, and that are of the
+    /// same device as the `new` SA.
+    pub(crate) fn tunnels_of_device(
+        &self,
+        new: Option<&Record>,
+        identity: &Identity,
+        terms: &AddressTerms,
+        named: &[IpAddr],
+    ) -> Vec<SaId> {
+        let is_same = |old: &Record| {
+            let source = new.unwrap_or(old).path.remote;
+            let claimed = terms.device.as_ref();
+            old.device().is_same(Device { claimed, source })
+        };
+        let holders = self.body.leases.holders_of(identity, named);
+        let own = holders.filter(|sa| self.sa(*sa).is_some_and(|old| is_same(old)));
+        own.collect()
+    }
+
+    /// The address that an SA asks for. One that has followed a redirect and names none means that
+    /// of the tunnel which it replaces: one of `own`, from the same host, that we asked to leave.
+    pub(crate) fn address_before_redirect(&self, sa: SaId, own: &[SaId], wanted: IpAddr) -> IpAddr {
+        let has_followed = |r: &&Arc<Record>| r.redirect.support == RedirectSupport::Redirected;
+        let Some(new) = (self.sa(sa).filter(has_followed)).filter(|_| wanted.is_unspecified())
+        else {
+            return wanted;
+        };
+        let mut left: Vec<_> = own.iter().filter_map(|id| self.sa(*id)).collect();
+        left.retain(|r| r.redirect.sent().is_some() && r.path.remote.ip() == new.path.remote.ip());
+        left.sort_by_key(|old| old.path.remote != new.path.remote);
+        let addresses = left.iter().flat_map(|old| old.peer_vips()).copied();
+        // Peers may share identity and host, and each address has one successor.
+        let has_successor = |a: &IpAddr| {
+            (self.lease_of(*a)).is_some_and(|l| l.pending().is_some() || l.holders().count() > 1)
+        };
+        let mut free = addresses.filter(|a| a.is_ipv4() == wanted.is_ipv4() && !has_successor(a));
+        free.next().unwrap_or(wanted)
     }
 
     /// The SAs that a batch displaces, and how.
@@ -117,16 +176,37 @@ impl State {
         let (Some(fresh), Some(stale)) = (new.phase.established(), old.phase.established()) else {
             return false;
         };
-        let is_placed = |r: &Record| {
-            let connection = self.policy().connection(&r.connection);
-            r.redirect.support == RedirectSupport::Redirected
-                || connection.is_some_and(|c| c.redirect == RedirectPolicy::Load)
-        };
         // A peer that we asked to leave deletes the old SA itself, if the new one is of use to it.
         let replaces = unique == Unique::Replace && old.redirect.sent().is_none();
         (fresh.initial_contact || replaces)
             && !(fresh.initiated || stale.initiated)
-            && (is_placed(new) || is_placed(old))
+            && (self.is_placed(new) || self.is_placed(old))
+    }
+
+    /// Whether we chose the gateway of an SA.
+    fn is_placed(&self, record: &Record) -> bool {
+        let connection = self.policy().connection(&record.connection);
+        record.redirect.support == RedirectSupport::Redirected
+            || connection.is_some_and(|c| c.redirect == RedirectPolicy::Load)
+    }
+
+    /// The SAs of an identity that hold addresses at other gateways, and that a new SA at this one
+    /// cannot displace. Their addresses are not its to share.
+    pub(crate) fn tunnels_beyond_reach(
+        &self,
+        (gateway, new): (GatewayId, Option<&Record>),
+        identity: &Identity,
+        named: &[IpAddr],
+    ) -> Vec<SaId> {
+        let is_beyond = |old: &Record| {
+            old.gateway != gateway
+                && !self.is_placed(old)
+                && !new.is_some_and(|new| self.is_placed(new))
+        };
+        let holders = self.body.leases.holders_of(identity, named);
+        holders
+            .filter(|sa| self.sa(*sa).is_some_and(|old| is_beyond(old)))
+            .collect()
     }
 
     fn displaced_by(

@@ -51,7 +51,7 @@ impl RemoteEap {
     /// Whether a user with this proven identity and these groups may use the connection.
     pub fn admits(&self, id: &Identity, groups: &[String]) -> bool {
         let is_member = self.groups.is_empty() || self.groups.iter().any(|g| groups.contains(g));
-        is_member && self.id.matches(id)
+        is_member && self.id.matches_user(id)
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::{Connection, Pool};
 use crate::{
-    identity::{Identity, dn},
+    identity::{IdPattern, Identity, dn},
     record::{Login, Proof},
 };
 use evergate_model::Secret;
@@ -40,6 +40,26 @@ pub fn user_name(text: &str) -> Option<String> {
 /// Whether a peer may claim this name.
 pub(crate) fn is_login_name(text: &str) -> bool {
     (1..=evergate_eap::MAX_IDENTITY).contains(&text.len()) && !text.contains(char::is_control)
+}
+
+/// A user's name as a client or a server sends it: in UTF-8, or else in ISO 8859-1, as older
+/// Windows clients do.
+pub fn name_from_bytes(bytes: &[u8]) -> String {
+    let latin1 = |_| bytes.iter().copied().map(char::from).collect();
+    str::from_utf8(bytes).map_or_else(latin1, str::to_owned)
+}
+
+/// Whether two names are those of one user. Wherever names of users are compared, case does not
+/// matter, nor does the spelling of a distinguished name.
+pub fn is_same_name(one: &str, other: &str) -> bool {
+    one == other || canonical(one) == canonical(other)
+}
+
+impl IdPattern {
+    /// Whether the identity of a user who has logged in matches, by the rule of [`is_same_name`].
+    pub fn matches_user(&self, user: &Identity) -> bool {
+        self.matches(user) || matches!(self, Self::Exact(id) if name_of(id) == name_of(user))
+    }
 }
 
 /// The local user that a client means by a name: without `DOMAIN\`, and in lower case.

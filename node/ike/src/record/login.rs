@@ -1,9 +1,13 @@
 //! A peer's identity as proved by EAP, and the authorization granted for it.
 
+use super::{AnyPhase, Record};
 use crate::identity::Identity;
 use evergate_model::Secret;
 use serde::{Deserialize, Serialize};
-use std::{net::IpAddr, time::Duration};
+use std::{
+    net::{IpAddr, SocketAddr},
+    time::Duration,
+};
 
 /// A successful EAP authentication. It passes unchanged to the IKE SAs that rekeys create.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,10 +28,45 @@ pub struct Login {
     pub grant: Entitlements,
 }
 
+/// What tells the devices of one user apart.
+#[derive(Clone, Copy, Debug)]
+pub struct Device<'a> {
+    /// The identity that it claims ([`Login::device`]); `None` for a peer without a login.
+    pub claimed: Option<&'a Identity>,
+    /// Its outer address and port.
+    pub source: SocketAddr,
+}
+
+impl Device<'_> {
+    /// Whether both are known to be one device. An address as identity is mostly a private one: it
+    /// changes with the network, and recurs behind other NATs. So it counts only together with the
+    /// outer address, and the same outer port tells more. Peers without a login are all alike.
+    pub fn is_same(self, other: Self) -> bool {
+        match (self.claimed, other.claimed) {
+            (Some(Identity::Address(one)), Some(Identity::Address(another))) => {
+                self.source == other.source
+                    || (one == another && self.source.ip() == other.source.ip())
+            }
+            (one, another) => one == another,
+        }
+    }
+}
+
+impl<P: AnyPhase> Record<P> {
+    /// The device of the peer.
+    pub fn device(&self) -> Device<'_> {
+        let login = self.phase.established().and_then(|e| e.login.as_ref());
+        Device {
+            claimed: login.map(|login| &login.device),
+            source: self.path.remote,
+        }
+    }
+}
+
 /// A user's authorization, from the user's entry or from an Access-Accept (RFC 2865 §4.2).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entitlements {
-    /// The user's groups (Filter-Id).
+    /// The user's groups (Filter-Id or Class).
     pub groups: Vec<String>,
     /// Fixed virtual addresses (Framed-IP-Address, Framed-IPv6-Address).
     pub addresses: Vec<IpAddr>,

@@ -48,7 +48,8 @@ impl EstablishedContext<'_, '_> {
 
     /// Starts any due exchanges and finishes the step.
     pub(super) fn conclude(mut self) -> Step {
-        self.finish_uniqueness_check();
+        self.continue_contest();
+        self.end_if_childless();
         self.limit_replaced_children();
         self.start_next_exchange();
         self.finish()
@@ -88,7 +89,11 @@ impl EstablishedContext<'_, '_> {
             SaCommand::InvalidSpiHint => self.invalid_spi_hint(),
             SaCommand::VolumeLimit(what) => self.volume_limit_reached(what),
             SaCommand::SyncReplayCounters(edges) => self.want_replay_sync(edges),
-            SaCommand::CheckUniqueness(by) => self.start_uniqueness_check(by),
+            SaCommand::CheckUniqueness(by) => self.start_contest(Some(by)),
+            SaCommand::ProveAlive => self.start_contest(None),
+            SaCommand::ConfirmChild => {
+                (self.session.probe_due, self.session.confirms_child) = (true, true)
+            }
             SaCommand::NotUnique => {}
             // After a rekey, a command follows those that were queued before it.
             command => match self.record.phase.replaced_by {
@@ -129,7 +134,7 @@ impl<P> StepContext<'_, '_, P> {
         }
     }
 
-    fn forward_command(&mut self, sa: SaId, command: SaCommand) {
+    pub(super) fn forward_command(&mut self, sa: SaId, command: SaCommand) {
         if command != SaCommand::RekeyIke {
             self.effects.push(Effect::SendCommand { sa, command });
         }

@@ -225,6 +225,8 @@ impl StepContext<'_, '_> {
                 | SaCommand::Retire
                 | SaCommand::InvalidSpiHint
                 | SaCommand::VolumeLimit(_)
+                | SaCommand::ProveAlive
+                | SaCommand::ConfirmChild
                 | SaCommand::CheckUniqueness(_),
                 _,
             ) => {}

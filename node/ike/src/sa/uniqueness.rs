@@ -1,5 +1,5 @@
-//! Uniqueness check for a peer that authenticates a second IKE SA under
-//! [`Unique::Keep`](crate::policy::Unique).
+//! Contests between two IKE SAs of a peer: for its one place under
+//! [`Unique::Keep`](crate::policy::Unique), or for a virtual address.
 //!
 //! The existing SA is kept only if its peer passes a liveness check. Meanwhile the new request goes
 //! unanswered: a rejected peer may give up for good, as strongSwan does, while an unanswered one
@@ -11,30 +11,38 @@ use super::{
     context::{EstablishedContext, Refused, StepContext},
 };
 use crate::{
-    record::Phase,
+    record::{Deadline, Phase},
     wire::{ExchangeType, NotifyType},
 };
 use evergate_model::{SaId, UnixMillis};
 use std::time::Duration;
 
-/// Time allowed for the older IKE SA's peer to respond; covers three transmissions. Some waiting
-/// initiators (Android) give up after 15 s and retransmit for the last time after half that.
+/// Time allowed for the older IKE SA's peer to respond. Some waiting initiators (Android) give up
+/// after 15 s and retransmit for the last time after half that.
 const LIVENESS_TIMEOUT: Duration = Duration::from_secs(7);
+
+/// The time in which a peer must answer to keep a virtual address that its user waits for.
+pub const PROOF_OF_LIFE: Duration = Duration::from_secs(2);
+
+/// The time after which a check that has no request under way looks again.
+const UNTIL_ASKED: Duration = Duration::from_millis(30);
+
+/// The number of transmissions in either time.
+const TRANSMISSIONS: u32 = 4;
 
 /// A liveness check that decides whether a new IKE SA replaces this one.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct UniquenessCheck {
-    /// The new IKE SA.
-    by: SaId,
+pub(super) struct Contest {
+    /// The new IKE SA, if it is to be rejected when this one is alive.
+    by: Option<SaId>,
     /// Start of the check. Any later message from the peer proves liveness.
     since: UnixMillis,
-}
-
-impl UniquenessCheck {
-    /// The deadline of the check.
-    pub(super) fn until(self) -> UnixMillis {
-        self.since + LIVENESS_TIMEOUT
-    }
+    /// The time that the peer has.
+    limit: Duration,
+    /// The number of transmissions so far.
+    sent: u32,
+    /// The time of the next transmission, or of the end.
+    pub(super) next_at: UnixMillis,
 }
 
 impl StepContext<'_, '_> {
@@ -63,45 +71,64 @@ impl StepContext<'_, '_> {
 impl EstablishedContext<'_, '_> {
     // ---- the existing IKE SA ----
 
-    /// Starts the liveness check. Pending requests are retransmitted immediately, since their next
-    /// timeout may be far off.
-    pub(super) fn start_uniqueness_check(&mut self, by: SaId) {
-        let asked = self.record.outbound.pending.iter();
-        let asked: Vec<_> = asked.map(|p| p.datagrams.clone()).collect();
-        for datagrams in asked {
-            self.send(&datagrams);
-        }
+    /// Starts the liveness check, unless one is under way.
+    pub(super) fn start_contest(&mut self, by: Option<SaId>) {
         let now = self.env.now;
-        let since = match self.session.retirement.uniqueness_check {
-            Some(contest) => contest.since,
-            None => {
-                self.session.heard = self.session.heard.min(UnixMillis(now.0.saturating_sub(1)));
-                self.session.probe_due = true;
-                now
-            }
-        };
-        self.session.retirement.uniqueness_check = Some(UniquenessCheck { by, since });
+        if let Some(contest) = &mut self.session.retirement.contest {
+            contest.by = by.or(contest.by);
+            return;
+        }
+        self.session.heard = self.session.heard.min(UnixMillis(now.0.saturating_sub(1)));
+        self.session.probe_due = true;
+        self.session.retirement.contest = Some(Contest {
+            by,
+            since: now,
+            limit: by.map_or(PROOF_OF_LIFE, |_| LIVENESS_TIMEOUT),
+            sent: 0,
+            next_at: now,
+        });
     }
 
-    /// Acts on the outcome of the check, once it is known.
-    pub(super) fn finish_uniqueness_check(&mut self) {
-        let Some(contest) = self.session.retirement.uniqueness_check else {
+    /// Asks the peer again, or acts on the outcome of the check. Pending requests are retransmitted
+    /// out of turn, since their next timeout may be far off.
+    pub(super) fn continue_contest(&mut self) {
+        let contest = self.session.retirement.contest.take();
+        let Some(mut contest) = contest.filter(|_| !self.is_closed()) else {
             return;
         };
-        let lives = self.session.heard >= contest.since;
-        if !lives && self.env.now < contest.until() {
-            return;
-        }
-        self.session.retirement.uniqueness_check = None;
-        if self.is_closed() {
-            return;
-        }
-        if lives {
+        if self.session.heard >= contest.since {
             let command = SaCommand::NotUnique;
-            let sa = contest.by;
-            self.effects.push(Effect::SendCommand { sa, command });
-        } else {
-            self.end_ike(Displaced::Forgotten.deadline(self.env.now));
+            let reject = contest.by.map(|sa| Effect::SendCommand { sa, command });
+            return self.effects.extend(reject);
         }
+        // A rekeyed SA sends no liveness checks: its successor answers for the peer.
+        if let Some(successor) = self.record.phase.replaced_by {
+            let command = contest
+                .by
+                .map_or(SaCommand::ProveAlive, SaCommand::CheckUniqueness);
+            return self.forward_command(successor, command);
+        }
+        if contest.next_at <= self.env.now {
+            if contest.sent == TRANSMISSIONS {
+                // A device that only sleeps learns of the end from the Delete.
+                return self.end_ike(Deadline {
+                    is_silent: contest.by.is_some(),
+                    ..Displaced::Forgotten.deadline(self.env.now)
+                });
+            }
+            // Time in which nothing could be sent, as while a commit is late, does not count.
+            let is_asked = !self.record.outbound.pending.is_empty();
+            contest.sent += u32::from(is_asked);
+            contest.next_at = self.env.now
+                + if is_asked {
+                    contest.limit / TRANSMISSIONS
+                } else {
+                    UNTIL_ASKED
+                };
+            for request in self.record.outbound.pending.clone() {
+                self.send(&request.datagrams);
+            }
+        }
+        self.session.retirement.contest = Some(contest);
     }
 }

@@ -14,8 +14,12 @@ impl LeaseRequest<'_> {
     fn may_share(&self, lease: &Lease, is_named: bool) -> bool {
         let displaces_all = self.takes_over && self.terms.across_devices;
         let succeeds = self.takes_over || (is_named && self.resumes.is_none());
-        lease.identity == *self.identity
-            && (displaces_all || (succeeds && lease.device == self.device()))
+        let is_own = match lease.holders.is_empty() {
+            true => lease.device == self.device(),
+            false => lease.holders().any(|sa| self.same_device.contains(&sa)),
+        };
+        let stays = lease.holders().any(|sa| self.beyond_reach.contains(&sa));
+        lease.identity == *self.identity && !stays && (displaces_all || (succeeds && is_own))
     }
 
     /// Whether the SA that this one resumes holds a lease.
@@ -38,6 +42,14 @@ impl Leases {
                 let mut spare = pools.flat_map(|pool| self.vacancies.spare(pool));
                 spare.find(|a| !request.terms.excluded.contains(a))
             })
+            .or_else(|| self.granted_by_dhcp(request).filter(|_| wanted.is_ipv4()))
+    }
+
+    /// Whether one of a request's pools may give an address, once it is free.
+    pub(super) fn is_in_pools(&self, request: &LeaseRequest<'_>, address: IpAddr) -> bool {
+        (request.pools.iter()).any(|pool| pool.spans(address) || self.is_from_dhcp(pool, address))
+            && !self.vacancies.is_fixed(address)
+            && !request.terms.excluded.contains(&address)
     }
 
     /// An address that is assigned to the peer, unless another tunnel has it.
@@ -57,11 +69,7 @@ impl Leases {
     /// which it succeeds, one that it had before, or the one that it asks for.
     fn familiar_address(&self, request: &LeaseRequest<'_>, wanted: IpAddr) -> Option<IpAddr> {
         let (v4, identity) = (wanted.is_ipv4(), request.identity);
-        let in_pools = |a: &IpAddr| {
-            let spanned = request.pools.iter().any(|pool| pool.spans(*a));
-            let is_kept = self.vacancies.is_fixed(*a) || request.terms.excluded.contains(a);
-            spanned && a.is_ipv4() == v4 && !is_kept
-        };
+        let in_pools = |a: &IpAddr| a.is_ipv4() == v4 && self.is_in_pools(request, *a);
         let resumed = request.resumes.into_iter().flat_map(|s| &s.addresses);
         let is_left = |a: &IpAddr| self.of(*a).is_none_or(|l| request.resumes_holder_of(l));
         let resumed = resumed.copied().filter(is_left);

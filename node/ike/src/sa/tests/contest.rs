@@ -1,9 +1,10 @@
-//! A peer authenticates a second IKE SA under a policy that keeps the first.
+//! IKE SAs that must show that they are of use: against a second one, or by a Child SA.
 
 use super::bench::Pair;
 use crate::{
+    record::AnyPhase,
     sa::{Failure, IkeEvent, SaCommand},
-    wire::NotifyType,
+    wire::{ExchangeType, NotifyType},
 };
 use evergate_model::SaId;
 use std::time::Duration;
@@ -82,4 +83,61 @@ fn who_is_back_in_time_stays() {
     pair.check_agreement();
     assert_eq!(pair.b.established().id, first);
     assert_eq!(refusals(&pair).len(), 1, "{:?}", pair.a.events);
+}
+
+#[test]
+fn who_holds_a_wanted_address_keeps_it_only_by_answering() {
+    let mut pair = Pair::new();
+    pair.connect();
+    pair.command(true, SaCommand::ProveAlive);
+    pair.pass(secs(10));
+    pair.check_agreement();
+    pair.a.dead = true;
+    pair.command(true, SaCommand::ProveAlive);
+    pair.pass(Duration::from_millis(1900));
+    assert_eq!(pair.b.plane.len(), 1);
+    pair.pass(Duration::from_millis(700));
+    assert!(pair.b.plane.is_empty(), "{:?}", pair.b.events);
+}
+
+#[test]
+fn a_rekeyed_sa_leaves_the_answer_to_its_successor() {
+    let mut pair = Pair::new();
+    pair.connect();
+    let old = pair.b.established().id;
+    pair.command(false, SaCommand::RekeyIke);
+    // The Delete of the old SA is lost.
+    pair.settle_if(|packet| packet.exchange() != ExchangeType::INFORMATIONAL);
+    pair.a.sas.retain(|_, sa| {
+        sa.record()
+            .phase
+            .established()
+            .is_some_and(|e| e.replaced_by.is_none())
+    });
+    let (now, command) = (pair.now, crate::sa::Input::Command(SaCommand::ProveAlive));
+    for bytes in pair.b.step(old, command, now) {
+        pair.transmit(true, bytes);
+    }
+    pair.pass(secs(10));
+    assert_eq!(pair.b.plane.len(), 1, "{:?}", pair.b.events);
+}
+
+#[test]
+fn an_sa_that_was_refused_its_only_child_is_deleted() {
+    let mut pair = Pair::with(
+        |_| {},
+        |b| b.children[0].local_ts = b.children[0].remote_ts.clone(),
+    );
+    pair.start();
+    pair.settle();
+    let stands = |pair: &Pair| {
+        pair.b
+            .sas
+            .values()
+            .any(|sa| sa.record().phase.established().is_some())
+    };
+    pair.pass(secs(9));
+    assert!(stands(&pair) && pair.b.plane.is_empty());
+    pair.pass(secs(3));
+    assert!(!stands(&pair), "{:?}", pair.b.events);
 }

@@ -1,0 +1,71 @@
+//! Addresses that a peer should get, and that an older tunnel of its own still holds.
+//!
+//! That tunnel may be dead, as when a laptop was opened on another network, or belong to a second
+//! device. The state lists it as contested; the owner of its gateway has it prove that it is alive,
+//! and the new SA asks again when the older one is gone or [`CONTEST_WAIT`] is over.
+
+use super::{Lease, LeaseRequest, Leases};
+use crate::{limits::MAX_CONTESTED, state::State};
+use evergate_ike::sa::PROOF_OF_LIFE;
+use evergate_model::{GatewayId, SaId, UnixMillis};
+use std::{net::IpAddr, time::Duration};
+
+/// The time for which a new SA waits: for the proof, for the other owner to hear of the contest,
+/// and for the commit of the end.
+pub const CONTEST_WAIT: Duration = PROOF_OF_LIFE.saturating_add(Duration::from_millis(800));
+
+/// Maximum number of an identity's addresses that are contested because its pools are exhausted.
+/// An identity with more is shared by many peers.
+const MAX_DEVICES: usize = 8;
+
+impl Leases {
+    /// Lists as contested the SAs that stand between a request and its addresses, and returns them.
+    pub(crate) fn contest(&mut self, request: &LeaseRequest<'_>, now: UnixMillis) -> Vec<SaId> {
+        if !request.terms.may_contest || self.contested.len() >= MAX_CONTESTED {
+            return Vec::new();
+        }
+        let families = [request.v4, request.v6].into_iter().flatten();
+        let missed = families.flat_map(|wanted| self.missed(request, wanted));
+        let leases = missed.filter_map(|address| self.of(address));
+        let mut rivals: Vec<SaId> = leases.flat_map(Lease::holders).collect();
+        rivals.sort_unstable();
+        rivals.dedup();
+        let until = now + CONTEST_WAIT;
+        self.contested.extend(rivals.iter().map(|sa| (*sa, until)));
+        rivals
+    }
+
+    /// The addresses of `wanted`'s family that the peer would rather have than what it can get now:
+    /// its own, under whichever name it holds that; the one of its identity's that it names; or any
+    /// of those if it can get none.
+    fn missed(&self, request: &LeaseRequest<'_>, wanted: IpAddr) -> Vec<IpAddr> {
+        let (chosen, terms) = (self.choose(request, wanted), request.terms);
+        let own = terms.granted.iter().chain(&terms.fixed).copied();
+        let mut better: Vec<_> = own.filter(|a| a.is_ipv4() == wanted.is_ipv4()).collect();
+        let is_its = |lease: &Lease| lease.identity == *request.identity;
+        let had_wanted = self.is_in_pools(request, wanted) && self.of(wanted).is_some_and(is_its);
+        if better.is_empty() && had_wanted {
+            better.push(wanted);
+        }
+        if chosen.is_some_and(|chosen| better.contains(&chosen)) {
+            return Vec::new();
+        }
+        let asks_dhcp = request.pools.iter().any(|pool| pool.dhcp.is_some());
+        if chosen.is_none() && (!asks_dhcp || terms.has_tried_dhcp || wanted.is_ipv6()) {
+            let held = self.held_by(request.identity, wanted.is_ipv4());
+            let held: Vec<_> = held.filter(|a| self.is_in_pools(request, *a)).collect();
+            better.extend(held.iter().filter(|_| held.len() <= MAX_DEVICES));
+        }
+        better
+    }
+}
+
+impl State {
+    /// The SAs of a gateway that must prove that they are alive, each with the time until which
+    /// another SA waits for its address.
+    pub fn contested(&self, gateway: GatewayId) -> impl Iterator<Item = (SaId, UnixMillis)> {
+        let all = self.body.leases.contested.iter();
+        let here = all.filter(move |(sa, _)| self.sa(**sa).is_some_and(|r| r.gateway == gateway));
+        here.map(|(sa, until)| (*sa, *until))
+    }
+}
