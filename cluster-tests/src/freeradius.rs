@@ -1,6 +1,6 @@
 //! Debian's FreeRADIUS on a host of the lab, run by hand, and its `radclient`.
 
-use crate::lab::Lab;
+use crate::lab::{Lab, walk};
 use crate::pki::Certificate;
 use crate::process::{Process, output, run, tail};
 use crate::{Result, patience, secs, until};
@@ -63,6 +63,9 @@ impl FreeRadius {
         };
         let copy = server.dir.join("shipped");
         run(&["cp", "-a", SHIPPED, copy.to_str().context("path")?])?;
+        let log = server.dir.join("log");
+        fs::create_dir(&log)?;
+        run(&["chown", "freerad:", log.to_str().context("path")?])?;
         let client = format!("client members {{\nipaddr = 192.0.2.0/24\nsecret = \"{SECRET}\"\n}}");
         server.insert("clients.conf", "", &client)?;
         server.insert("mods-config/files/authorize", "", users)?;
@@ -78,6 +81,34 @@ impl FreeRadius {
         Ok(fs::write(path, text)?)
     }
 
+    /// Enables the shipped site for RADIUS over TLS, with this certificate, for the outer network.
+    pub fn enable_tls(&self, certificate: &Certificate) -> Result<()> {
+        let shipped = self.dir.join("shipped");
+        let mut site = fs::read_to_string(shipped.join("sites-available/tls"))?;
+        for (example, own, name) in [
+            (
+                "/etc/ssl/private/ssl-cert-snakeoil.key",
+                &certificate.key,
+                "own.key",
+            ),
+            (
+                "/etc/ssl/certs/ssl-cert-snakeoil.pem",
+                &certificate.chain,
+                "own.pem",
+            ),
+            (
+                "/etc/ssl/certs/ca-certificates.crt",
+                &certificate.root,
+                "root.pem",
+            ),
+        ] {
+            fs::write(shipped.join(name), fs::read(own)?)?;
+            site = site.replace(example, &format!("{SHIPPED}/{name}"));
+        }
+        let site = site.replacen("ipaddr = 127.0.0.1", "ipaddr = 192.0.2.0/24", 1);
+        Ok(fs::write(shipped.join("sites-enabled/tls"), site)?)
+    }
+
     /// Starts it, and waits until it serves.
     pub fn start(&mut self) -> Result<()> {
         const READY: &str = "Ready to process requests";
@@ -89,7 +120,9 @@ impl FreeRadius {
         let server = "exec /usr/sbin/freeradius -f -l stdout";
         // The shipped files name their own directory. `ip netns exec` keeps the mount private.
         let line = match self.dir.join("shipped").exists() {
-            true => format!("mount --bind \"$0/shipped\" {SHIPPED} && {server}"),
+            true => format!(
+                "mount --bind \"$0/shipped\" {SHIPPED} && mount --bind \"$0/log\" /var/log/freeradius && {server}"
+            ),
             false => format!("{server} -d \"$0\""),
         };
         let server = ["sh", "-c", &line, dir];
@@ -121,7 +154,13 @@ impl FreeRadius {
     /// The accounting records of one Acct-Status-Type that it has booked, or all for "".
     #[must_use]
     pub fn records(&self, status: &str) -> Vec<Detail> {
-        let text = fs::read_to_string(self.dir.join("detail")).unwrap_or_default();
+        let mut files = walk(&self.dir.join("log")).unwrap_or_default();
+        files.retain(|file| file.to_string_lossy().contains("/detail-"));
+        files.push(self.dir.join("detail"));
+        let text: String = files
+            .iter()
+            .filter_map(|file| fs::read_to_string(file).ok())
+            .collect();
         let complete = text.split_inclusive("\n\n").filter(|r| r.ends_with("\n\n"));
         let records = complete.map(|record| {
             let pairs = record.lines().filter_map(|l| l.trim().split_once(" = "));

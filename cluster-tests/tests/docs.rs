@@ -248,7 +248,7 @@ fn blocks(text: &str) -> Vec<(&str, String)> {
 fn check(toml: &str) -> Result<(bool, String)> {
     let directory = tempfile::tempdir()?;
     for line in toml.lines() {
-        if let Some(value) = line.trim().strip_prefix("secret_file = \"") {
+        if let Some((_, value)) = line.split_once("secret_file = \"") {
             let name = value.split('"').next().unwrap_or_default();
             fs::write(directory.path().join(name), "a key of an example\n")?;
         }
@@ -367,7 +367,7 @@ fn links_lead_somewhere() -> Result<()> {
 /// The tables of the configuration with their keys, as the source declares them: from the first
 /// name in backticks of a structure's comment, and its fields.
 fn declared_keys() -> Result<BTreeMap<String, BTreeSet<String>>> {
-    let source = read("node/config/src/document.rs")?;
+    let source = read("node/config/src/document.rs")? + &read("node/config/src/radius/table.rs")?;
     let mut tables: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     let (mut comment, mut table, mut renamed) = (None, None, None);
     for line in source.lines() {

@@ -93,7 +93,7 @@ impl Validator<'_> {
     }
 
     /// The certificates in a file of CAs. PKCS #12 has them beside the certificate of its key.
-    fn ca_certificates(&mut self, file: &Spanned<PathBuf>) -> Vec<Certificate> {
+    pub(super) fn ca_certificates(&mut self, file: &Spanned<PathBuf>) -> Vec<Certificate> {
         let mut all = self.certificates(file);
         if self.bundles.contains_key(&self.map.path(file)) && all.iter().any(|c| c.is_ca) {
             all.retain(|c| c.is_ca);

@@ -1,16 +1,30 @@
 //! `[radius.NAME]`: groups of RADIUS servers.
 
+mod table;
+
+pub(crate) use table::RadiusTable;
+
 use super::{
-    document::RadiusTable,
+    credentials::KnownCredentials,
     problem::Severity,
     validate::Validator,
     values::{Text, Textual},
 };
 use evergate_ike::{
-    policy::{Connection, DynamicAuthorization, EapServer, EapType, RadiusGroup, RemoteAuth},
+    policy::{
+        Connection, DynamicAuthorization, EapServer, EapType, GroupAttribute, RadiusGroup,
+        RadiusServer, RadiusTls, RemoteAuth,
+    },
     wire::is_host_name,
 };
-use std::{net::IpAddr, ops::RangeInclusive, time::Duration};
+use evergate_model::Secret;
+use std::{
+    net::IpAddr,
+    ops::{Range, RangeInclusive},
+    path::PathBuf,
+    time::Duration,
+};
+use table::{ServerEntry, TlsTable};
 use toml::Spanned;
 
 /// Servers in one group. A login that finds all silent waits for each in turn.
@@ -20,6 +34,12 @@ const MAX_SERVERS: usize = 8;
 const SHORT_SECRET: usize = 16;
 
 const PORTS: RangeInclusive<u16> = 1..=u16::MAX;
+
+/// The port of RADIUS over TLS, for authentication and accounting (RFC 6614 §2.1).
+const TLS_PORT: u16 = 2083;
+
+/// The longest `conversation_timeout`. An IKE SA waits 90 s for the next step of its login.
+const LONGEST_CONVERSATION: Duration = Duration::from_secs(80);
 
 /// A server: its address in canonical form, or its name.
 #[derive(Clone, Debug)]
@@ -77,21 +97,41 @@ impl Validator<'_> {
     pub(super) fn radius_groups(
         &mut self,
         groups: Vec<(Spanned<String>, Spanned<RadiusTable>)>,
+        known: &KnownCredentials<'_>,
     ) -> Vec<RadiusGroup> {
         let groups = groups.into_iter();
-        let groups = groups.map(|(name, table)| self.radius_table(&name, table.into_inner()));
+        let groups =
+            groups.map(|(name, table)| self.radius_table(&name, table.into_inner(), known));
         groups.collect()
     }
 
-    fn radius_table(&mut self, name: &Spanned<String>, mut table: RadiusTable) -> RadiusGroup {
+    fn radius_table(
+        &mut self,
+        name: &Spanned<String>,
+        mut table: RadiusTable,
+        known: &KnownCredentials<'_>,
+    ) -> RadiusGroup {
         self.name(name, "RADIUS group");
         let dae = self.dynamic_authorization(name, &mut table);
-        let secret = self.secret(table.secret, table.secret_file, name.span());
-        if secret.as_ref().is_some_and(|s| s.len() < SHORT_SECRET) {
-            let what = format!(
-                "the secret has fewer than {SHORT_SECRET} bytes: whoever sees one packet can guess at it, and then read the keys of logins"
-            );
-            self.problem(name.span(), Severity::Warning, what);
+        let has_tls = table.tls.is_some();
+        let (auth_port, acct_port) = if has_tls {
+            (TLS_PORT, TLS_PORT)
+        } else {
+            (1812, 1813)
+        };
+        let usual = RadiusServer {
+            host: String::new(),
+            auth_port: self.within(table.auth_port, "auth_port", PORTS, auth_port),
+            acct_port: self.within(table.acct_port, "acct_port", PORTS, acct_port),
+            secret: self.radius_secret(table.secret, table.secret_file, name.span()),
+        };
+        let servers = self.radius_servers(table.servers, &usual);
+        let needs_own = dae.as_ref().is_some_and(|dae| !dae.clients.is_empty());
+        let needs_each = !has_tls || (dae.is_some() && !needs_own);
+        if (needs_own && usual.secret.is_none())
+            || (needs_each && servers.iter().any(|s| s.secret.is_none()))
+        {
+            self.error(name.span(), "expected either \"secret\" or \"secret_file\"");
         }
         let nas_identifier = table.nas_identifier.map(|given| {
             if !(1..=253).contains(&given.get_ref().len()) {
@@ -100,20 +140,20 @@ impl Validator<'_> {
             }
             given.into_inner()
         });
-        let timeout = table.timeout.map(|given| {
-            let allowed = Duration::from_millis(100)..=Duration::from_secs(60);
-            if !allowed.contains(&given.get_ref().0) {
-                let what = "timeout is out of range, expected 100ms to 60s";
-                self.error(given.span(), what);
-            }
-            given.into_inner().0
-        });
+        let timeout = self.radius_wait(table.timeout, "timeout", Duration::from_secs(60));
+        let (given, longest) = (table.conversation_timeout, LONGEST_CONVERSATION);
+        let conversation_timeout = self.radius_wait(given, "conversation_timeout", longest);
+        let attributes = (table.group_attributes).map(|all| all.iter().map(|t| t.0).collect());
         RadiusGroup {
             name: name.get_ref().clone(),
-            servers: self.radius_servers(table.servers),
-            auth_port: self.within(table.auth_port, "auth_port", PORTS, 1812),
-            acct_port: self.within(table.acct_port, "acct_port", PORTS, 1813),
-            secret: secret.unwrap_or_default(),
+            servers,
+            secret: usual.secret,
+            source_addrs: table.source_addrs.iter().map(|t| t.0).collect(),
+            tls: table.tls.and_then(|tls| self.radius_tls(tls, known)),
+            group_attributes: attributes.unwrap_or_else(|| vec![GroupAttribute::FilterId]),
+            returns_inner_name: table.returns_inner_name,
+            conversation_timeout: conversation_timeout.unwrap_or(Duration::from_secs(60)),
+            accounting_on: table.accounting_on.unwrap_or(true),
             methods: self.relayed_methods(table.methods, table.returns_inner_name),
             checks_certificate_name: table.checks_certificate_name,
             timeout: timeout.unwrap_or(Duration::from_secs(2)),
@@ -154,16 +194,76 @@ impl Validator<'_> {
         methods
     }
 
-    fn radius_servers(&mut self, given: Spanned<Vec<Text<ServerHost>>>) -> Vec<String> {
-        let span = given.span();
-        let servers: Vec<String> = given.into_inner().into_iter().map(|t| t.0.0).collect();
-        if !(1..=MAX_SERVERS).contains(&servers.len()) {
-            let count = servers.len();
+    /// Reads a shared secret, if one is given. One that is refused counts as given.
+    fn radius_secret(
+        &mut self,
+        secret: Option<Text<Secret>>,
+        file: Option<Spanned<PathBuf>>,
+        span: Range<usize>,
+    ) -> Option<Secret> {
+        if secret.is_none() && file.is_none() {
+            return None;
+        }
+        let secret = self.secret(secret, file, span.clone());
+        if secret.as_ref().is_some_and(|s| s.len() < SHORT_SECRET) {
+            let what = format!(
+                "the secret has fewer than {SHORT_SECRET} bytes: whoever sees one packet can guess at it, and then read the keys of logins"
+            );
+            self.problem(span, Severity::Warning, what);
+        }
+        Some(secret.unwrap_or_default())
+    }
+
+    fn radius_wait(
+        &mut self,
+        given: Option<Spanned<Text<Duration>>>,
+        key: &str,
+        longest: Duration,
+    ) -> Option<Duration> {
+        let given = given?;
+        if !(Duration::from_millis(100)..=longest).contains(&given.get_ref().0) {
+            let longest = longest.as_secs();
+            let what = format!("{key} is out of range, expected 100ms to {longest}s");
+            self.error(given.span(), what);
+        }
+        Some(given.into_inner().0)
+    }
+
+    fn radius_tls(&mut self, table: TlsTable, known: &KnownCredentials<'_>) -> Option<RadiusTls> {
+        let authorities = self.ca_certificates(&table.cacert).into_iter();
+        Some(RadiusTls {
+            authorities: authorities.map(|certificate| certificate.der).collect(),
+            credential: self.credential(&table.cert, known)?,
+            server_name: table.server_name.map(|name| name.0.0),
+        })
+    }
+
+    /// Reads the servers. What one of them does not say is as `usual`.
+    fn radius_servers(
+        &mut self,
+        given: Spanned<Vec<Spanned<ServerEntry>>>,
+        usual: &RadiusServer,
+    ) -> Vec<RadiusServer> {
+        let count = given.get_ref().len();
+        if !(1..=MAX_SERVERS).contains(&count) {
             let what = format!("there are {count} servers, expected 1 to {MAX_SERVERS}");
-            self.error(span, what);
-        } else if let Some(at) = (1..servers.len()).find(|n| servers[..*n].contains(&servers[*n])) {
-            let what = format!("server {:?} is named twice, expected once", servers[at]);
-            self.error(span, what);
+            self.error(given.span(), what);
+        }
+        let mut servers: Vec<RadiusServer> = Vec::new();
+        for entry in given.into_inner().into_iter().take(MAX_SERVERS) {
+            let (span, ServerEntry(table)) = (entry.span(), entry.into_inner());
+            let ServerHost(host) = table.address.0;
+            if servers.iter().any(|server| server.host == host) {
+                let what = format!("server {host:?} is named twice, expected once");
+                self.error(span.clone(), what);
+            }
+            let own = self.radius_secret(table.secret, table.secret_file, span);
+            servers.push(RadiusServer {
+                host,
+                auth_port: self.within(table.auth_port, "auth_port", PORTS, usual.auth_port),
+                acct_port: self.within(table.acct_port, "acct_port", PORTS, usual.acct_port),
+                secret: own.or_else(|| usual.secret.clone()),
+            });
         }
         servers
     }
@@ -199,10 +299,15 @@ mod tests {
         let text = format!("{SECRET}servers = ['2001:DB8::0:7', 'aaa.example']\ndae = true");
         let config = parse(&text, Path::new(".")).unwrap();
         let group = config.policy.radius_group("").unwrap();
-        assert_eq!(group.servers, ["2001:db8::7", "aaa.example"]);
+        let hosts: Vec<_> = group.servers.iter().map(|s| &s.host[..]).collect();
+        assert_eq!(hosts, ["2001:db8::7", "aaa.example"]);
         let dae_port = group.dae.as_ref().unwrap().port;
         assert_eq!(
-            [group.auth_port, group.acct_port, dae_port],
+            [
+                group.servers[1].auth_port,
+                group.servers[1].acct_port,
+                dae_port
+            ],
             [1812, 1813, 3799]
         );
         assert!(config.warnings.is_empty() && !format!("{group:?}").contains("sixteen"));
@@ -233,5 +338,21 @@ mod tests {
         }
         let text = "[radius.corp]\nservers = ['::1']\nsecret = 'testing123'\ndae_port = 1700";
         assert_eq!(parse(text, Path::new(".")).unwrap().warnings.len(), 2);
+    }
+
+    #[test]
+    fn a_server_may_have_its_own_secret_and_ports() {
+        let own = "{ address = '::2', secret = 'another of sixteen bytes', auth_port = 1645 }";
+        let config = parse(&format!("{SECRET}servers = ['::1', {own}]"), Path::new(".")).unwrap();
+        let servers = config.policy.radius[0].servers.iter();
+        let read = servers.map(|s| (s.auth_port, s.acct_port, s.secret.as_ref().unwrap().len()));
+        assert_eq!(Vec::from_iter(read), [(1812, 1813, 21), (1645, 1813, 24)]);
+        let alone = |servers: &str| {
+            parse(
+                &format!("[radius.r]\nservers = [{servers}]"),
+                Path::new("."),
+            )
+        };
+        assert!(alone(own).is_ok() && alone(&format!("'::1', {own}")).is_err());
     }
 }

@@ -71,6 +71,12 @@ pub enum LoginFailure {
     /// The RADIUS server sent an Access-Reject.
     #[error("the RADIUS server rejects the user")]
     Rejected,
+    /// The RADIUS server sent an Access-Accept that cannot be used.
+    #[error("the RADIUS server accepts the user, but its Access-Accept {0}")]
+    BadAccept(String),
+    /// The RADIUS server has kept the conversation waiting for too long.
+    #[error("the RADIUS server has not decided in time")]
+    Undecided,
     /// The user is proven, and fits the `eap_id` and `groups` of no connection.
     #[error("no connection admits the user")]
     NotAdmitted,
@@ -222,8 +228,10 @@ pub struct RelayRequest {
     pub group: String,
     /// The first connection that fits. The login decides on the real one.
     pub connection: String,
-    /// The name that the peer claims, as it sent it.
+    /// The name that the peer claims.
     pub user: String,
+    /// That name as the peer has encoded it.
+    pub user_name: Vec<u8>,
     /// The virtual gateway.
     pub gateway: GatewayId,
     /// Our address and port.
@@ -271,6 +279,12 @@ pub enum RelayAnswer {
         /// The user's authorization.
         grant: Entitlements,
     },
+    /// The user is accepted, but the Access-Accept cannot be used. The text says what it has or
+    /// lacks.
+    BadAccept(String),
+    /// The server has kept the conversation waiting for too long. It may have asked a person to
+    /// confirm the login, whom another conversation would ask again.
+    Undecided,
     /// The user is refused.
     Reject,
     /// The conversation cannot go on, and a new one may succeed.
@@ -287,6 +301,7 @@ impl RelayAnswer {
                 Packet::parse(packet.expose()).is_ok_and(mschapv2::is_success)
             }
             Self::Accept { .. } => true,
+            Self::BadAccept(_) | Self::Undecided => false,
             Self::Reject | Self::Restart | Self::Silence => false,
         }
     }

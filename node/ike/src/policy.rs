@@ -517,10 +517,16 @@ impl Policy {
 impl Connection {
     /// Whether this pair of outer addresses is one of this connection's.
     pub fn covers(&self, local: IpAddr, remote: IpAddr) -> bool {
-        let any =
-            |nets: &[IpNet], ip: &IpAddr| nets.is_empty() || nets.iter().any(|n| n.contains(ip));
-        let named = !self.remote_names.is_empty();
-        any(&self.local_addrs, &local) && (named || any(&self.remote_addrs, &remote))
+        let is_ours = |net: &IpNet| net.contains(&local);
+        (self.local_addrs.is_empty() || self.local_addrs.iter().any(is_ours))
+            && self.covers_remote(remote)
+    }
+
+    /// Whether the peer may have this outer address.
+    pub(crate) fn covers_remote(&self, remote: IpAddr) -> bool {
+        self.remote_addrs.is_empty()
+            || !self.remote_names.is_empty()
+            || self.remote_addrs.iter().any(|net| net.contains(&remote))
     }
 
     /// Whether each host of a child's `remote_ts` is a peer of its own, which traffic to it makes

@@ -127,6 +127,7 @@ impl Gateways {
         let parts = &self.parts;
         let policy = capabilities::narrowed(policy, parts.log.read(State::capabilities));
         parts.policy.store(Arc::clone(&policy));
+        crate::marked::follow_policy(&policy);
         (parts.protection).set_policy(&parts.plane, &policy, &parts.log);
         for service in self.all() {
             service.policy_changed().await;

@@ -1,20 +1,27 @@
-//! The member's own connections, to other members and for fetches. They must not take a protected
-//! route, which could lead into a tunnel that itself depends on the connection. They therefore
-//! carry the mark by which the data plane's rule recognizes outer packets.
+//! The member's own connections that a tunnel may need in order to come up: those to other members,
+//! and look-ups of a peer's address, key or revocation status. They must not take a protected
+//! route, which could lead into that very tunnel. They therefore carry the mark by which the data
+//! plane's rule recognizes outer packets. All other connections follow the policy.
 
 use evergate_cluster::{names, raft};
+use evergate_ike::policy::{Connection, Policy, RemoteAuth};
+use futures::{FutureExt, future::select_ok};
+use ipnet::IpNet;
 use socket2::{Domain, SockRef, Socket, Type};
 use std::{
     io,
     net::{IpAddr, SocketAddr},
     os::fd::AsFd,
     sync::{
-        Once,
+        Mutex, Once, PoisonError,
         atomic::{AtomicBool, AtomicU32, Ordering},
     },
     time::Duration,
 };
-use tokio::net::{TcpSocket, TcpStream};
+use tokio::{
+    net::{TcpSocket, TcpStream},
+    time::sleep,
+};
 use tracing::warn;
 
 /// The mark of this process's single data plane. Zero until it is known, or if there is none.
@@ -22,6 +29,13 @@ static MARK: AtomicU32 = AtomicU32::new(0);
 
 /// Whether callers of the API and of the metrics may come through tunnels.
 static MANAGED_THROUGH_TUNNELS: AtomicBool = AtomicBool::new(false);
+
+/// The networks behind tunnels whose own peers are checked for revocation.
+static BEHIND_CHECKED_PEERS: Mutex<Vec<IpNet>> = Mutex::new(Vec::new());
+
+/// The time that a connection into one of those networks has before it is also tried outside the
+/// tunnel. It covers a round trip to another continent.
+const THROUGH_TUNNEL: Duration = Duration::from_millis(500);
 
 /// Ensures that a failure to set marks is logged only once.
 static REFUSED: Once = Once::new();
@@ -64,16 +78,65 @@ pub fn mark(socket: &impl AsFd) {
     }
 }
 
-/// Connects to a host.
+/// Connects to a host, outside all tunnels.
 ///
 /// # Errors
 /// If it has no address, or none answers.
-pub async fn connect(host: (&str, u16)) -> io::Result<TcpStream> {
+pub(crate) async fn connect(host: (&str, u16)) -> io::Result<TcpStream> {
     let prepare = |socket: &TcpSocket| {
         mark(socket);
         Ok(())
     };
     raft::connect(host, MARK.load(Ordering::Relaxed), prepare).await
+}
+
+/// Notes which tunnels of a policy need the revocation status of their own peers.
+pub(crate) fn follow_policy(policy: &Policy) {
+    let is_checked = |c: &&Connection| {
+        (c.remote_auths()).any(|auth| matches!(auth.certificates(), RemoteAuth::Pubkey { .. }))
+    };
+    let checked = policy.connections.iter().filter(is_checked);
+    let templates = checked.flat_map(|c| &c.children).flat_map(|c| &c.remote_ts);
+    let networks = templates
+        .flat_map(|ts| ts.resolve(&[]))
+        .flat_map(|ts| ts.networks());
+    *(BEHIND_CHECKED_PEERS.lock()).unwrap_or_else(PoisonError::into_inner) = networks.collect();
+}
+
+/// Connects to a server of CRLs or OCSP, by the routes that the policy gives. Only if the server is
+/// behind a tunnel that may be waiting for the answer is it also tried outside that tunnel.
+///
+/// # Errors
+/// If it has no address, or none answers.
+pub(crate) async fn connect_for_revocation((host, port): (&str, u16)) -> io::Result<TcpStream> {
+    let networks = (BEHIND_CHECKED_PEERS.lock())
+        .unwrap_or_else(PoisonError::into_inner)
+        .clone();
+    let plain = connect_by_policy((host, port));
+    if networks.is_empty() {
+        return plain.await;
+    }
+    let outside = async {
+        sleep(THROUGH_TUNNEL).await;
+        let found = resolve(host).await?;
+        // A server elsewhere may have been out of reach only because its name server is behind one.
+        let is_behind = |address: &IpAddr| networks.iter().any(|net| net.contains(address));
+        let address = found.first().ok_or(io::ErrorKind::NotFound)?.to_string();
+        match found.iter().all(is_behind) {
+            true => connect((host, port)).await,
+            false => connect_by_policy((&address, port)).await,
+        }
+    };
+    let (stream, _) = select_ok([plain.boxed(), outside.boxed()]).await?;
+    Ok(stream)
+}
+
+/// Connects to a host by the routes that the policy gives: through a tunnel if it is behind one.
+///
+/// # Errors
+/// If it has no address, or none answers.
+pub async fn connect_by_policy(host: (&str, u16)) -> io::Result<TcpStream> {
+    raft::connect(host, 0, |_: &TcpSocket| Ok(())).await
 }
 
 /// Resolves a host name.

@@ -1,27 +1,31 @@
 //! The sockets towards one server, and the requests that wait for an answer on them.
 //!
 //! A request's identifier has eight bits, so each 256 requests in flight need another socket. The
-//! sockets are not connected: that would pin their source address, which may leave this host.
+//! UDP sockets are not connected: that would pin their source address, which may leave this host.
+//! With TLS a socket is a connection, and one that has ended is replaced by the next request.
 
 use crate::{
     attribute::Attributes,
-    client::ExchangeError,
-    network::{Network, bind},
+    client::{ClientConfig, ExchangeError, ServerConfig},
+    network::{bind, source_for},
     packet::{Code, MAX_PACKET, Packet, PacketError},
+    tls::{TlsConfig, read_packet},
 };
 use evergate_model::Secret;
 use std::{
     collections::{HashMap, VecDeque},
+    convert::Infallible,
     io,
-    net::SocketAddr,
+    net::{IpAddr, SocketAddr},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
         atomic::{AtomicU64, Ordering},
     },
 };
 use tokio::{
+    io::AsyncWriteExt,
     net::UdpSocket,
-    sync::{Semaphore, SemaphorePermit, oneshot},
+    sync::{Notify, Semaphore, SemaphorePermit, mpsc, oneshot},
     task::JoinSet,
 };
 
@@ -79,8 +83,8 @@ type DiscardCounts = [AtomicU64; Discard::ALL.len()];
 
 /// The way to one server.
 pub(crate) struct Channel {
-    network: Arc<dyn Network>,
-    secret: Secret,
+    config: Arc<ClientConfig>,
+    server: ServerConfig,
     room: Semaphore,
     /// The sockets, and the tasks that read them, which end with the channel.
     ports: Mutex<(Vec<Arc<Port>>, JoinSet<()>)>,
@@ -89,11 +93,26 @@ pub(crate) struct Channel {
 
 /// One socket, with its 256 identifiers.
 struct Port {
-    socket: UdpSocket,
-    ipv6: bool,
+    link: Link,
+    /// Our address, which may be the unspecified one of the server's family.
+    source: IpAddr,
     /// The longest unused comes first, so that a late answer rarely meets a new request.
     free: Mutex<VecDeque<u8>>,
     waiting: Mutex<HashMap<u8, Waiter>>,
+}
+
+enum Link {
+    Udp(UdpSocket),
+    Tls(Connection),
+}
+
+/// A TLS connection, which a task of the channel opens and serves.
+struct Connection {
+    to: SocketAddr,
+    packets: mpsc::Sender<Vec<u8>>,
+    close: Notify,
+    /// The reason why it has ended, once it has.
+    end: OnceLock<String>,
 }
 
 struct Waiter {
@@ -118,10 +137,10 @@ pub(crate) struct Request<'c> {
 }
 
 impl Channel {
-    pub(crate) fn new(network: Arc<dyn Network>, secret: Secret) -> Self {
+    pub(crate) fn new(config: Arc<ClientConfig>, server: ServerConfig) -> Self {
         Self {
-            network,
-            secret,
+            config,
+            server,
             room: Semaphore::new(MAX_IN_FLIGHT),
             ports: Mutex::default(),
             discards: Arc::default(),
@@ -136,8 +155,8 @@ impl Channel {
         attributes: &Attributes,
     ) -> Result<Request<'_>, ExchangeError> {
         let room = self.room.acquire().await.map_err(io::Error::other)?;
-        let identifier = self.identifier(to.is_ipv6())?;
-        let packet = Packet::request(code, identifier.id, attributes, &self.secret);
+        let identifier = self.identifier(to)?;
+        let packet = Packet::request(code, identifier.id, attributes, &self.server.secret);
         let packet = packet.map_err(ExchangeError::Request)?;
         let (sender, answer) = oneshot::channel();
         let waiter = Waiter {
@@ -160,10 +179,22 @@ impl Channel {
         self.discards[why as usize].load(Ordering::Relaxed)
     }
 
-    fn identifier(&self, ipv6: bool) -> io::Result<Identifier> {
-        let (ports, readers) = &mut *lock(&self.ports);
-        let mut of_family = ports.iter().filter(|port| port.ipv6 == ipv6);
-        let unused = of_family.find_map(|port| {
+    /// Ends the TLS connections. The server's host may have forgotten them without a word.
+    pub(crate) fn disconnect(&self) {
+        for port in &lock(&self.ports).0 {
+            if let Link::Tls(connection) = &port.link {
+                connection.close.notify_one();
+            }
+        }
+    }
+
+    fn identifier(&self, to: SocketAddr) -> io::Result<Identifier> {
+        let source = source_for(to.ip(), &self.config.sources)?;
+        let (ports, tasks) = &mut *lock(&self.ports);
+        ports.retain(|port| port.end().is_none());
+        while tasks.try_join_next().is_some() {}
+        let mut usable = ports.iter().filter(|port| port.leads(source, to));
+        let unused = usable.find_map(|port| {
             let id = lock(&port.free).pop_front()?;
             let port = Arc::clone(port);
             Some(Identifier { port, id })
@@ -171,27 +202,122 @@ impl Channel {
         if let Some(unused) = unused {
             return Ok(unused);
         }
-        let port = Arc::new(Port {
-            socket: bind(&*self.network, ipv6, 0)?,
-            ipv6,
-            free: Mutex::new((1..=u8::MAX).collect()),
-            waiting: Mutex::default(),
-        });
-        readers.spawn(Arc::clone(&port).read(self.secret.clone(), Arc::clone(&self.discards)));
+        let port = self.open(source, to, tasks)?;
         ports.push(Arc::clone(&port));
         Ok(Identifier { port, id: 0 })
+    }
+
+    /// Opens a socket, of which identifier 0 is taken, and starts the task that reads it.
+    fn open(
+        &self,
+        source: IpAddr,
+        to: SocketAddr,
+        tasks: &mut JoinSet<()>,
+    ) -> io::Result<Arc<Port>> {
+        let reader = |link| Reader {
+            port: Arc::new(Port {
+                link,
+                source,
+                free: Mutex::new((1..=u8::MAX).collect()),
+                waiting: Mutex::default(),
+            }),
+            server: self.server.clone(),
+            discards: Arc::clone(&self.discards),
+        };
+        let Some(tls) = self.config.tls.clone() else {
+            let reader = reader(Link::Udp(bind(SocketAddr::new(source, 0))?));
+            let port = Arc::clone(&reader.port);
+            tasks.spawn(reader.receive());
+            return Ok(port);
+        };
+        let (packets, queue) = mpsc::channel(usize::from(u8::MAX) + 1);
+        let reader = reader(Link::Tls(Connection {
+            to,
+            packets,
+            close: Notify::new(),
+            end: OnceLock::new(),
+        }));
+        let port = Arc::clone(&reader.port);
+        tasks.spawn(reader.serve_connection(tls, queue));
+        Ok(port)
+    }
+}
+
+/// The task of one socket.
+struct Reader {
+    port: Arc<Port>,
+    server: ServerConfig,
+    discards: Arc<DiscardCounts>,
+}
+
+impl Reader {
+    async fn receive(self) {
+        let mut buffer = vec![0; MAX_PACKET];
+        while let Link::Udp(socket) = &self.port.link {
+            if let Ok((length, from)) = socket.recv_from(&mut buffer).await {
+                self.take(&buffer[..length], from);
+            }
+        }
+    }
+
+    /// Serves a connection until it ends, and then fails the requests that wait on it.
+    async fn serve_connection(self, tls: TlsConfig, queue: mpsc::Receiver<Vec<u8>>) {
+        let Link::Tls(connection) = &self.port.link else {
+            return;
+        };
+        let why = tokio::select! {
+            Err(error) = self.converse(&tls, connection.to, queue) => error.to_string(),
+            () = connection.close.notified() => "the server was silent".to_owned(),
+        };
+        let _ = connection.end.set(why);
+        lock(&self.port.waiting).clear();
+    }
+
+    async fn converse(
+        &self,
+        tls: &TlsConfig,
+        to: SocketAddr,
+        mut queue: mpsc::Receiver<Vec<u8>>,
+    ) -> io::Result<Infallible> {
+        let stream = tls.connect(&self.server.host, self.port.source, to).await?;
+        let (mut incoming, mut outgoing) = tokio::io::split(stream);
+        let write = async {
+            loop {
+                let packet = queue.recv().await.ok_or(io::ErrorKind::BrokenPipe)?;
+                outgoing.write_all(&packet).await?;
+                outgoing.flush().await?;
+            }
+        };
+        let read = async {
+            loop {
+                self.take(&read_packet(&mut incoming).await?, to);
+            }
+        };
+        tokio::select! {
+            ended = write => ended,
+            ended = read => ended,
+        }
+    }
+
+    fn take(&self, packet: &[u8], from: SocketAddr) {
+        if let Err(why) = self.port.deliver(packet, from, &self.server.secret) {
+            self.discards[why as usize].fetch_add(1, Ordering::Relaxed);
+        }
     }
 }
 
 impl Port {
-    async fn read(self: Arc<Self>, secret: Secret, discards: Arc<DiscardCounts>) {
-        let mut buffer = vec![0; MAX_PACKET];
-        loop {
-            if let Ok((length, from)) = self.socket.recv_from(&mut buffer).await
-                && let Err(why) = self.deliver(&buffer[..length], from, &secret)
-            {
-                discards[why as usize].fetch_add(1, Ordering::Relaxed);
-            }
+    /// Whether a request between these addresses can take it.
+    fn leads(&self, source: IpAddr, to: SocketAddr) -> bool {
+        let is_bound_elsewhere = matches!(&self.link, Link::Tls(c) if c.to != to);
+        self.source == source && !is_bound_elsewhere
+    }
+
+    /// The reason why its connection has ended, if it has.
+    fn end(&self) -> Option<&String> {
+        match &self.link {
+            Link::Udp(_) => None,
+            Link::Tls(connection) => connection.end.get(),
         }
     }
 
@@ -210,9 +336,18 @@ impl Port {
 }
 
 impl Request<'_> {
-    pub(crate) async fn send(&self) -> io::Result<()> {
-        let (socket, datagram) = (&self.identifier.port.socket, self.packet.to_bytes());
-        socket.send_to(&datagram, self.to).await.map(drop)
+    pub(crate) async fn send(&self) -> Result<(), ExchangeError> {
+        let bytes = self.packet.to_bytes();
+        match &self.identifier.port.link {
+            Link::Udp(socket) => Ok(socket.send_to(&bytes, self.to).await.map(drop)?),
+            Link::Tls(connection) => (connection.packets.try_send(bytes)).map_err(|_| self.lost()),
+        }
+    }
+
+    /// The error of a request whose connection takes or brings nothing more.
+    pub(crate) fn lost(&self) -> ExchangeError {
+        let why = self.identifier.port.end().cloned();
+        ExchangeError::Connection(why.unwrap_or_else(|| "it takes no more requests".to_owned()))
     }
 }
 

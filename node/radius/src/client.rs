@@ -5,7 +5,8 @@ use crate::{
     channel::Discard,
     network::Network,
     packet::{Code, Packet, PacketError},
-    server::{Server, ServerStatus},
+    server::{SILENCE_KEPT, Server, ServerStatus},
+    tls::TlsConfig,
 };
 use evergate_model::Secret;
 use futures::future::join_all;
@@ -14,18 +15,35 @@ use std::{io, net::IpAddr, sync::Arc, time::Duration};
 /// The servers of a client, and how long it waits for them.
 #[derive(Clone, Debug)]
 pub struct ClientConfig {
-    /// Addresses or host names, the preferred one first.
-    pub servers: Vec<String>,
-    /// Their UDP port.
-    pub port: u16,
-    /// The shared secret.
-    pub secret: Secret,
+    /// The servers, the preferred one first.
+    pub servers: Vec<ServerConfig>,
+    /// The addresses to send from: the first of a server's family that this host has. Without one
+    /// of that family, the routes choose.
+    pub sources: Vec<IpAddr>,
+    /// Set if requests go over TLS instead of UDP.
+    pub tls: Option<TlsConfig>,
     /// The wait for an answer after each transmission.
     pub timeout: Duration,
     /// Transmissions to one server before the next is asked.
     pub tries: u32,
-    /// The time during which a silent server is asked last.
+    /// The wait for a server that has answered before in the same conversation, and may be waiting
+    /// for a person.
+    pub conversation_timeout: Duration,
+    /// The time during which a silent server is asked last, if Status-Server cannot tell.
     pub dead_time: Duration,
+    /// The attributes of Status-Server requests (RFC 5997); `None` to send none.
+    pub status: Option<Attributes>,
+}
+
+/// One server.
+#[derive(Clone, Debug)]
+pub struct ServerConfig {
+    /// Its address or host name.
+    pub host: String,
+    /// Its port.
+    pub port: u16,
+    /// The shared secret.
+    pub secret: Secret,
 }
 
 /// The source of an answer.
@@ -57,6 +75,12 @@ pub enum ExchangeError {
     /// Only datagrams that could not be believed came back.
     #[error("its answers are discarded as {}", .0.label())]
     Discarded(Discard),
+    /// The TLS connection could not be made, or has ended.
+    #[error("its TLS connection has failed: {0}")]
+    Connection(String),
+    /// The server is not known to be down, and has kept a conversation waiting for too long.
+    #[error("it has not decided within conversation_timeout")]
+    Undecided,
     /// The server is not one of the client's.
     #[error("it is no longer configured")]
     UnknownServer,
@@ -92,10 +116,16 @@ impl Client {
     /// That of the last server.
     pub async fn ask(&self, code: Code, attributes: &Attributes) -> Result<Answer, ExchangeError> {
         let mut order: Vec<&Server> = self.servers.iter().collect();
-        order.sort_by_cached_key(|server| server.silent_within(self.dead_time));
+        // Servers of one group are alike, so one that is back would answer Status-Server.
+        let is_watched = self.servers.iter().any(Server::answers_status);
+        let passed_over = match is_watched {
+            true => SILENCE_KEPT.max(self.dead_time),
+            false => self.dead_time,
+        };
+        order.sort_by_cached_key(|server| server.silent_within(passed_over));
         let mut result = Err(ExchangeError::UnknownServer);
         for server in order {
-            result = server.ask(None, code, attributes).await;
+            result = server.ask(code, attributes).await;
             if matches!(result, Ok(_) | Err(ExchangeError::Request(_))) {
                 break;
             }
@@ -103,7 +133,8 @@ impl Client {
         result
     }
 
-    /// Asks the server that has answered before, because only it knows the conversation.
+    /// Asks the server that has answered before, because only it knows the conversation. Waits for
+    /// as long as that may take, unless Status-Server shows that the server is down.
     ///
     /// # Errors
     /// If it does not answer, or is no longer one of the client's.
@@ -113,37 +144,34 @@ impl Client {
         code: Code,
         attributes: &Attributes,
     ) -> Result<Answer, ExchangeError> {
-        let server = self.servers.iter().find(|s| s.host == known.host);
+        let server = self.servers.iter().find(|s| s.host() == known.host);
         let server = server.ok_or(ExchangeError::UnknownServer)?;
-        server.ask(Some(known.address), code, attributes).await
+        server.ask_again(known.address, code, attributes).await
     }
 
     /// Sends Status-Server to the silent servers, so that one that is back is used again without a
-    /// user having to wait for it.
-    pub async fn revive(&self, attributes: &Attributes) {
-        let silent = self.servers.iter().filter(|server| server.is_silent());
-        join_all(silent.map(|server| server.probe(attributes))).await;
+    /// user having to wait for it, and to those that are not yet known to answer such requests.
+    pub async fn watch(&self) {
+        join_all(self.servers.iter().map(Server::watch)).await;
     }
 
     /// Sends Status-Server to all servers. Returns the names of those that do not answer `within`
     /// this time, with the reasons.
-    pub async fn probe(
-        &self,
-        attributes: &Attributes,
-        within: Duration,
-    ) -> Vec<(String, ExchangeError)> {
+    pub async fn probe(&self, within: Duration) -> Vec<(String, ExchangeError)> {
         let probes = self.servers.iter().map(|server| async move {
-            let result = tokio::time::timeout(within, server.probe(attributes)).await;
+            let result = tokio::time::timeout(within, server.probe(None)).await;
             let why = result.unwrap_or(Err(ExchangeError::Silent)).err()?;
             Some((server.name(), why))
         });
         join_all(probes).await.into_iter().flatten().collect()
     }
 
-    /// Whether one of the servers has this address.
-    pub async fn has_server_at(&self, address: IpAddr) -> bool {
-        let all = self.servers.iter().map(|server| server.is_at(address));
-        join_all(all).await.contains(&true)
+    /// Whether the server that is configured as `host` has this address.
+    pub async fn has_server_at(&self, host: &str, address: IpAddr) -> bool {
+        match self.servers.iter().find(|server| server.host() == host) {
+            Some(server) => server.is_at(address).await,
+            None => false,
+        }
     }
 
     /// Returns the status of each server.

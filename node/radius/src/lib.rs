@@ -15,11 +15,13 @@ mod packet;
 mod server;
 #[cfg(test)]
 mod tests;
+mod tls;
 
 pub use attribute::{Attribute, Attributes, MAX_VALUE, Microsoft};
 pub use channel::Discard;
-pub use client::{Answer, Client, ClientConfig, ExchangeError, ServerAddress};
+pub use client::{Answer, Client, ClientConfig, ExchangeError, ServerAddress, ServerConfig};
 pub use listener::{Datagram, Listener};
-pub use network::Network;
+pub use network::{Network, is_local};
 pub use packet::{Code, Packet, PacketError};
 pub use server::ServerStatus;
+pub use tls::{TLS_SECRET, TlsConfig};

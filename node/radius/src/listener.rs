@@ -2,7 +2,7 @@
 //! address that it has asked, which routing alone would not choose.
 
 use crate::{
-    network::{Network, bind},
+    network::{any, bind},
     packet::MAX_PACKET,
 };
 use nix::{
@@ -41,8 +41,8 @@ impl Listener {
     ///
     /// # Errors
     /// If it is taken, or the host lacks the family.
-    pub fn bind(network: &dyn Network, ipv6: bool, port: u16) -> io::Result<Self> {
-        let socket = bind(network, ipv6, port)?;
+    pub fn bind(ipv6: bool, port: u16) -> io::Result<Self> {
+        let socket = bind(SocketAddr::new(any(ipv6), port))?;
         match ipv6 {
             true => setsockopt(&socket, sockopt::Ipv6RecvPacketInfo, &true)?,
             false => setsockopt(&socket, sockopt::Ipv4PacketInfo, &true)?,

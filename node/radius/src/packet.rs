@@ -10,7 +10,7 @@ use subtle::ConstantTimeEq;
 pub(crate) const MAX_PACKET: usize = 4096;
 
 /// The length of the header, in bytes.
-const HEADER: usize = 20;
+pub(crate) const HEADER: usize = 20;
 
 /// The placeholder for a checksum while it is computed.
 const ZEROS: [u8; 16] = [0; 16];

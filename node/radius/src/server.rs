@@ -3,7 +3,7 @@
 use crate::{
     attribute::{Attribute, Attributes},
     channel::{Channel, Discard, lock},
-    client::{Answer, ClientConfig, ExchangeError, ServerAddress},
+    client::{Answer, ClientConfig, ExchangeError, ServerAddress, ServerConfig},
     mppe,
     network::Network,
     packet::Code,
@@ -14,14 +14,20 @@ use std::{
     sync::{Arc, Mutex},
     time::{Duration, Instant},
 };
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
 /// Time after which a name is resolved again.
 const RESOLVE_AGAIN: Duration = Duration::from_secs(30);
 
 /// Time after which a server's silence is forgotten, if nothing has been asked of it since.
-const SILENCE_KEPT: Duration = Duration::from_secs(600);
+pub(crate) const SILENCE_KEPT: Duration = Duration::from_secs(600);
+
+/// Number of unanswered Status-Server requests after which a server is taken not to know them.
+const STATUS_TRIALS: u32 = 3;
+
+/// Longest pause between transmissions within a conversation.
+const LONGEST_PAUSE: Duration = Duration::from_secs(8);
 
 /// The status of a server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -45,13 +51,17 @@ struct Health {
     heard: Option<Instant>,
     /// The time when a request last found it silent, and the reason, unless it has answered since.
     silent: Option<(Instant, String)>,
+    /// Whether it has ever answered Status-Server.
+    answers_status: bool,
+    /// The Status-Server requests that were sent to find that out.
+    status_trials: u32,
     answered: u64,
     unanswered: u64,
     retransmissions: u64,
 }
 
 pub(crate) struct Server {
-    pub(crate) host: String,
+    own: ServerConfig,
     config: Arc<ClientConfig>,
     network: Arc<dyn Network>,
     channel: Channel,
@@ -61,38 +71,92 @@ pub(crate) struct Server {
 }
 
 impl Server {
-    pub(crate) fn new(host: &str, config: &Arc<ClientConfig>, network: &Arc<dyn Network>) -> Self {
+    pub(crate) fn new(
+        own: &ServerConfig,
+        config: &Arc<ClientConfig>,
+        network: &Arc<dyn Network>,
+    ) -> Self {
         Self {
-            host: host.to_owned(),
+            own: own.clone(),
             config: Arc::clone(config),
             network: Arc::clone(network),
-            channel: Channel::new(Arc::clone(network), config.secret.clone()),
+            channel: Channel::new(Arc::clone(config), own.clone()),
             health: Mutex::default(),
             resolved: tokio::sync::Mutex::default(),
         }
     }
 
-    /// Sends a request until it is answered or given up: to the given address, or else to the
-    /// server's current one.
+    pub(crate) fn host(&self) -> &str {
+        &self.own.host
+    }
+
+    /// Sends a request for which another server could step in, until it is answered or `tries` are
+    /// used up.
     pub(crate) async fn ask(
         &self,
-        at: Option<IpAddr>,
         code: Code,
         attributes: &Attributes,
     ) -> Result<Answer, ExchangeError> {
         let began = Instant::now();
-        let address = match at {
-            Some(address) => address,
-            None => {
-                let found = self.address().await;
-                found.inspect_err(|why| self.unanswered(began, why))?
-            }
+        let address = self.address().await;
+        let address = address.inspect_err(|why| self.unanswered(began, why))?;
+        let waits = (0..self.config.tries).map(|_| self.config.timeout);
+        let result = self.transmit(address, code, attributes, waits).await;
+        self.note(began, address, result).await
+    }
+
+    /// Sends a request within a conversation to the address that has answered before. It is the
+    /// same request all the time, so the server asks the person only once.
+    pub(crate) async fn ask_again(
+        &self,
+        address: IpAddr,
+        code: Code,
+        attributes: &Attributes,
+    ) -> Result<Answer, ExchangeError> {
+        let (began, first) = (Instant::now(), self.config.timeout);
+        let longer = |wait: &Duration| Some((*wait * 2).min(LONGEST_PAUSE).max(first));
+        let waits = (1..self.config.tries).map(|_| first);
+        let waits = waits.chain(std::iter::successors(Some(first), longer));
+        let limit = (self.config.conversation_timeout).max(first * self.config.tries);
+        let result = tokio::select! {
+            result = self.transmit(address, code, attributes, waits) => result,
+            why = self.found_down(address) => Err(why),
+            () = sleep(limit) => Err(ExchangeError::Undecided),
         };
-        let result = self.transmit(address, code, attributes, self.config.tries);
-        let result = result.await;
+        self.note(began, address, result).await
+    }
+
+    /// Resolves when a server that knows Status-Server has left `tries` of them in a row
+    /// unanswered.
+    async fn found_down(&self, address: IpAddr) -> ExchangeError {
+        let mut missed = 0;
+        loop {
+            if missed == 0 {
+                sleep(self.config.timeout).await;
+            }
+            if !self.answers_status() {
+                continue;
+            }
+            match self.probe(Some(address)).await {
+                Ok(()) => missed = 0,
+                Err(why) if missed + 1 >= self.config.tries => return why,
+                Err(_) => missed += 1,
+            }
+        }
+    }
+
+    /// Counts the result of a request that began at this time.
+    async fn note(
+        &self,
+        began: Instant,
+        address: IpAddr,
+        result: Result<Answer, ExchangeError>,
+    ) -> Result<Answer, ExchangeError> {
         match &result {
             Ok(_) => lock(&self.health).answered += 1,
             Err(ExchangeError::Request(_)) => {}
+            // A person who does not confirm a login says nothing about the server.
+            Err(ExchangeError::Undecided) => lock(&self.health).unanswered += 1,
             Err(why) => {
                 self.unanswered(began, why);
                 self.pass_over(address).await;
@@ -101,12 +165,42 @@ impl Server {
         result
     }
 
-    /// Sends one Status-Server request (RFC 5997). Silence counts for nothing, because not every
-    /// server knows it.
-    pub(crate) async fn probe(&self, attributes: &Attributes) -> Result<(), ExchangeError> {
-        let address = self.address().await?;
-        let answer = self.transmit(address, Code::StatusServer, attributes, 1);
-        answer.await.map(drop)
+    /// Sends one Status-Server request (RFC 5997), unless there are to be none: to the given
+    /// address, or else to the server's current one.
+    pub(crate) async fn probe(&self, at: Option<IpAddr>) -> Result<(), ExchangeError> {
+        let Some(attributes) = &self.config.status else {
+            return Ok(());
+        };
+        let address = match at {
+            Some(address) => address,
+            None => self.address().await?,
+        };
+        let once = std::iter::once(self.config.timeout);
+        (self.transmit(address, Code::StatusServer, attributes, once)).await?;
+        lock(&self.health).answers_status = true;
+        Ok(())
+    }
+
+    /// Probes the server if it is silent, or to learn whether it answers probes. One that does
+    /// stays silent until it answers again.
+    pub(crate) async fn watch(&self) {
+        let is_silent = self.is_silent();
+        let is_trial = {
+            let mut health = lock(&self.health);
+            let is_trial = !health.answers_status && health.status_trials < STATUS_TRIALS;
+            health.status_trials += u32::from(is_trial);
+            is_trial
+        };
+        if (is_silent || is_trial) && self.probe(None).await.is_err() {
+            let health = &mut *lock(&self.health);
+            if let (Some((since, _)), true) = (&mut health.silent, health.answers_status) {
+                *since = Instant::now();
+            }
+        }
+    }
+
+    pub(crate) fn answers_status(&self) -> bool {
+        lock(&self.health).answers_status
     }
 
     pub(crate) async fn is_at(&self, address: IpAddr) -> bool {
@@ -125,9 +219,9 @@ impl Server {
     }
 
     pub(crate) fn name(&self) -> String {
-        match self.host.parse() {
-            Ok(address) => SocketAddr::new(address, self.config.port).to_string(),
-            Err(_) => format!("{}:{}", self.host, self.config.port),
+        match self.own.host.parse() {
+            Ok(address) => SocketAddr::new(address, self.own.port).to_string(),
+            Err(_) => format!("{}:{}", self.own.host, self.own.port),
         }
     }
 
@@ -146,31 +240,40 @@ impl Server {
         }
     }
 
+    /// Sends a request before each of the `waits`; over TLS only before the first (RFC 6613
+    /// §2.6.1).
     async fn transmit(
         &self,
         address: IpAddr,
         code: Code,
         attributes: &Attributes,
-        tries: u32,
+        waits: impl Iterator<Item = Duration>,
     ) -> Result<Answer, ExchangeError> {
-        let to = SocketAddr::new(address, self.config.port);
+        let to = SocketAddr::new(address, self.own.port);
         let attributes = with_nas_address(attributes, address);
         let mut request = self.channel.request(to, code, &attributes).await?;
         let suspects = [Discard::Forged, Discard::Unsigned, Discard::Foreign];
         let before = suspects.map(|why| (why, self.channel.discarded(why)));
-        for sent in 0..tries {
-            lock(&self.health).retransmissions += u64::from(sent > 0);
-            request.send().await?;
-            if let Ok(Ok(packet)) = timeout(self.config.timeout, &mut request.answer).await {
+        for (sent, wait) in waits.enumerate() {
+            if sent == 0 || self.config.tls.is_none() {
+                lock(&self.health).retransmissions += u64::from(sent > 0);
+                request.send().await?;
+            }
+            if let Ok(answered) = timeout(wait, &mut request.answer).await {
+                let packet = answered.map_err(|_| request.lost())?;
                 self.heard();
-                let (authenticator, secret) = (request.packet.authenticator(), &self.config.secret);
-                let host = self.host.clone();
+                let (authenticator, secret) = (request.packet.authenticator(), &self.own.secret);
+                let host = self.own.host.clone();
                 return Ok(Answer {
                     msk: mppe::msk(packet.attributes(), authenticator, secret),
                     packet,
                     from: ServerAddress { host, address },
                 });
             }
+        }
+        // While it is silent, each probe tries a new connection.
+        if self.is_silent() {
+            self.channel.disconnect();
         }
         let has_grown = |(why, count): &(Discard, u64)| self.channel.discarded(*why) > *count;
         Err(match before.into_iter().find(has_grown) {
@@ -181,7 +284,10 @@ impl Server {
 
     fn heard(&self) {
         let mut health = lock(&self.health);
-        health.heard = Some(Instant::now());
+        // It may have been down when it was tried.
+        if health.heard.replace(Instant::now()).is_none() {
+            health.status_trials = 0;
+        }
         if health.silent.take().is_some() {
             let server = self.name();
             info!(
@@ -197,9 +303,13 @@ impl Server {
         let was_silent = self.is_silent();
         let mut health = lock(&self.health);
         health.unanswered += 1;
-        if health.heard.is_some_and(|heard| heard > began) {
+        // An answer at the beginning of a long wait says nothing about its end.
+        let lately = self.config.timeout * self.config.tries * 2;
+        let is_ignored = |heard: Instant| heard > began && heard.elapsed() < lately;
+        if health.heard.is_some_and(is_ignored) {
             return;
         }
+        self.channel.disconnect();
         health.silent = Some((Instant::now(), why.to_string()));
         if !was_silent {
             let server = self.name();
@@ -212,7 +322,7 @@ impl Server {
 
     /// The address to use. While the resolver fails, that is the one from before.
     async fn address(&self) -> Result<IpAddr, ExchangeError> {
-        if let Ok(address) = self.host.parse() {
+        if let Ok(address) = self.own.host.parse() {
             return Ok(address);
         }
         let (addresses, looked_up) = &mut *self.resolved.lock().await;
@@ -221,7 +331,10 @@ impl Server {
             false => RESOLVE_AGAIN,
         };
         if looked_up.is_none_or(|at| at.elapsed() >= kept) {
-            let lookup = timeout(self.config.timeout, self.network.resolve(self.host.clone()));
+            let lookup = timeout(
+                self.config.timeout,
+                self.network.resolve(self.own.host.clone()),
+            );
             if let Ok(Ok(mut found)) = lookup.await {
                 found.sort_by_key(|address| addresses.first() != Some(address));
                 *addresses = found;

@@ -5,7 +5,6 @@ mod dynamic;
 mod logins;
 mod shipped;
 
-use anyhow::ensure;
 use evergate_cluster_tests::Result;
 use evergate_cluster_tests::cluster::{Gateway, Trio};
 use evergate_cluster_tests::freeradius::{FreeRadius, SECRET};
@@ -28,15 +27,12 @@ fn start(trio: &mut Trio) -> Result<()> {
     trio.active(G).map(drop)
 }
 
-/// A cluster that has the sessions of its usual peer accounted by the server at `peer5`. The policy
-/// protects that server's IPv4 address, for a peer that never comes.
+/// A cluster that has the sessions of its usual peer accounted by the server at `peer5`.
 fn accounted(lines: &str) -> Result<(Trio, FreeRadius)> {
-    let absent = "[connections.absent]\nremote_addrs = [\"192.0.2.99\"]\n\
-                  [connections.absent.children.net]\nremote_ts = [\"192.0.2.4/30\"]\n";
     let mut trio = Trio::unstarted(Esp::InUdp, Gateway::usual(), |_| {})?;
     for member in &trio.members {
         let header = "[connections.c1]\n";
-        let tables = format!("{}{absent}{header}accounting = \"corp\"\n", group(lines));
+        let tables = format!("{}{header}accounting = \"corp\"\n", group(lines));
         member.reconfigure(header, &tables)?;
     }
     let pki = Pki::new("Company", Key::P256)?;
@@ -48,9 +44,5 @@ fn accounted(lines: &str) -> Result<(Trio, FreeRadius)> {
     }
     server.start()?;
     start(&mut trio)?;
-    let route = trio
-        .lab
-        .exec("peer11", &["ip", "route", "get", "192.0.2.5"]);
-    ensure!(!route.unwrap_or_default().contains("up0"), "not protected");
     Ok((trio, server))
 }

@@ -1,12 +1,13 @@
 //! Connections that name a RADIUS group which the policy does not have, or that go by names
-//! which nothing proves.
+//! which nothing proves; and servers behind a tunnel that not every request can take.
 
 use super::Concern;
 use crate::Severity;
 use evergate_ike::{
     identity::IdPattern,
-    policy::{Connection, EapServer, EapType, Policy},
+    policy::{Connection, EapServer, EapType, Policy, RadiusGroup},
 };
+use std::net::IpAddr;
 
 pub(super) fn review(policy: &Policy) -> Vec<Concern> {
     let mut all = Vec::new();
@@ -30,7 +31,35 @@ pub(super) fn review(policy: &Policy) -> Vec<Concern> {
         }
         all.extend(unproven_names(policy, connection));
     }
+    all.extend(
+        policy
+            .radius
+            .iter()
+            .filter_map(|g| behind_tunnel(policy, g)),
+    );
     all
+}
+
+/// Only the owner of a tunnel can send through it, and only from within its selectors.
+fn behind_tunnel(policy: &Policy, group: &RadiusGroup) -> Option<Concern> {
+    let (server, (connection, child)) =
+        (group.servers.iter()).find_map(|s| Some((&s.host, policy.tunnel_to(s)?)))?;
+    let is_inside = |source: &IpAddr| {
+        let mut selectors = child.local_ts.iter().flat_map(|ts| ts.resolve(&[*source]));
+        selectors.any(|ts| (ts.start..=ts.end).contains(source))
+    };
+    let problem = if !group.source_addrs.is_empty() && !group.source_addrs.iter().any(is_inside) {
+        "none of source_addrs is in its local_ts: requests are dropped"
+    } else if policy.gateways.len() > 1 {
+        "only the member that serves that tunnel can use it: logins at other members fail"
+    } else {
+        return None;
+    };
+    let (name, tunnel) = (&group.name, &connection.name);
+    let text = format!(
+        "server {server} of RADIUS group {name:?} is behind connection {tunnel:?}, but {problem}"
+    );
+    Some(Concern::new(Severity::Warning, "RADIUS group", name, text))
 }
 
 /// A relay cannot see the certificate in EAP-TLS, and servers do not compare it with the EAP
@@ -108,5 +137,16 @@ mod tests {
             "connection.a",
             "which RADIUS group",
         );
+    }
+
+    #[test]
+    fn a_server_behind_a_tunnel_needs_a_source_within_it() {
+        let text = "[secrets.s]\nsecret = 'k'\n[connections.hq.children.x]\n\
+                    local_ts = ['10.1.0.0/24']\nremote_ts = ['10.7.0.0/24']\n\
+                    [radius.corp]\nservers = ['10.7.0.12']\nsecret = 'k'\n";
+        nothing(text);
+        nothing(&format!("{text}source_addrs = ['10.1.0.1']"));
+        let outside = format!("{text}source_addrs = ['192.0.2.2']");
+        only(&outside, "RADIUS group.corp", "requests are dropped");
     }
 }

@@ -158,7 +158,15 @@ fn unused(policy: &Policy) -> Vec<Concern> {
         let (ours, _) = c.rounds();
         (0..ours).flat_map(move |round| c.local_auth(round).credentials())
     });
-    let signing: HashSet<&str> = credentials.map(|c| &c.private_key[..]).collect();
+    let of_radius = policy
+        .radius
+        .iter()
+        .flat_map(|g| &g.tls)
+        .map(|tls| &tls.credential);
+    let signing: HashSet<&str> = credentials
+        .chain(of_radius)
+        .map(|c| &c.private_key[..])
+        .collect();
     let keys = policy.private_keys.iter();
     all.extend(keys.filter(|k| !signing.contains(&k.name[..])).map(|k| {
         let text = format!(

@@ -4,7 +4,7 @@
 //! is committed. So counters never go back, nothing follows a Stop, and a Stop that has to be
 //! repeated says the same from any member.
 
-use super::{Rounds, command};
+use super::{Rounds, accounting_on, command};
 use crate::{service::GatewayService, volume::report};
 use evergate_ike::policy::Policy;
 use evergate_model::{SaId, UnixMillis};
@@ -12,6 +12,7 @@ use evergate_state::{AccountingSession, EndCause, SessionStage, SessionUpdate};
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use std::{
     collections::{BTreeMap, HashSet, VecDeque},
+    net::IpAddr,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -31,6 +32,9 @@ const DRAIN: Duration = Duration::from_millis(250);
 pub trait Accounting: Send + Sync {
     /// Resolves to whether the record is dealt with. If not, it will be offered again.
     fn send(&self, policy: Arc<Policy>, record: AccountingRecord) -> BoxFuture<'static, bool>;
+
+    /// Sends Accounting-On for a NAS address to a group. Resolves like [`Self::send`].
+    fn announce(&self, policy: Arc<Policy>, group: &str, nas: IpAddr) -> BoxFuture<'static, bool>;
 }
 
 /// One accounting record (RFC 2866).
@@ -85,6 +89,8 @@ fn owed(
 #[derive(Default)]
 struct Queue {
     waiting: VecDeque<SaId>,
+    /// A NAS address whose Accounting-On comes before the sessions, and whether it is under way.
+    first: Option<(IpAddr, bool)>,
     under_way: usize,
     paused_until: Option<Instant>,
 }
@@ -94,8 +100,9 @@ struct Outbox<'s> {
     queues: BTreeMap<String, Queue>,
     /// The sessions that wait or are under way.
     known: HashSet<SaId>,
-    /// Each resolves to its group, its session, and whether it was acknowledged.
-    under_way: FuturesUnordered<BoxFuture<'s, (String, SaId, bool)>>,
+    /// Each resolves to its group, its session unless it is an Accounting-On, and whether it was
+    /// acknowledged.
+    under_way: FuturesUnordered<BoxFuture<'s, (String, Option<SaId>, bool)>>,
     /// Cancelled when the lease runs out, which ends retransmissions.
     leased: CancellationToken,
 }
@@ -132,6 +139,10 @@ impl Outbox<'_> {
         let service = self.service;
         let now = service.local.clock.now();
         service.log.read(|state| {
+            for (group, nas) in accounting_on::owed(service, state) {
+                let queue = self.queues.entry(group).or_default();
+                queue.first.get_or_insert((nas, false));
+            }
             for (id, session) in state.sessions_of(service.gateway) {
                 if let Some(group) = &session.accounted_by
                     && owed(session, state.policy(), now).is_some()
@@ -150,21 +161,37 @@ impl Outbox<'_> {
             return std::mem::take(&mut self.leased).cancel();
         }
         for (group, queue) in &mut self.queues {
-            while queue.under_way < MAX_UNDER_WAY
+            if let Some((nas, is_sent @ false)) = &mut queue.first {
+                *is_sent = true;
+                let (group, nas, leased) = (group.clone(), *nas, self.leased.clone());
+                let sent = async move {
+                    let sent = accounting_on::send(service, &group, nas);
+                    let is_done = leased.run_until_cancelled(sent).await == Some(true);
+                    (group, None, is_done)
+                };
+                self.under_way.push(sent.boxed());
+            }
+            while queue.first.is_none()
+                && queue.under_way < MAX_UNDER_WAY
                 && queue.paused_until.is_none_or(|end| end <= Instant::now())
                 && let Some(id) = queue.waiting.pop_front()
             {
                 queue.under_way += 1;
                 let (group, sent) = (group.clone(), send(service, id, self.leased.clone()));
-                let sent = sent.map(move |is_done| (group, id, is_done));
+                let sent = sent.map(move |is_done| (group, Some(id), is_done));
                 self.under_way.push(sent.boxed());
             }
         }
     }
 
-    fn finish(&mut self, (group, id, is_done): (String, SaId, bool)) {
-        self.known.remove(&id);
+    fn finish(&mut self, (group, id, is_done): (String, Option<SaId>, bool)) {
         let queue = self.queues.entry(group).or_default();
+        let Some(id) = id else {
+            queue.first = None;
+            // Another address may be next, and no Start may get ahead of it.
+            return self.collect();
+        };
+        self.known.remove(&id);
         queue.under_way = queue.under_way.saturating_sub(1);
         queue.paused_until = (!is_done).then(|| Instant::now() + BACK_OFF);
     }

@@ -5,6 +5,7 @@
 //! replicated sessions and go on.
 
 mod accounting;
+mod accounting_on;
 mod meter;
 
 pub use accounting::{Accounting, AccountingRecord, RecordKind};

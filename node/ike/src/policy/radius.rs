@@ -1,6 +1,6 @@
 //! RADIUS servers, which authenticate users and keep accounts of sessions.
 
-use super::Policy;
+use super::{ChildConfig, Connection, Credential, Policy};
 use evergate_eap::EapType;
 use evergate_model::Secret;
 use ipnet::IpNet;
@@ -12,14 +12,18 @@ use std::{net::IpAddr, time::Duration};
 pub struct RadiusGroup {
     /// Its name.
     pub name: String,
-    /// Addresses or host names, the preferred one first.
-    pub servers: Vec<String>,
-    /// Their UDP port for authentication.
-    pub auth_port: u16,
-    /// Their UDP port for accounting.
-    pub acct_port: u16,
-    /// The shared secret.
-    pub secret: Secret,
+    /// The servers, the preferred one first.
+    pub servers: Vec<RadiusServer>,
+    /// The group's own shared secret, which senders of Disconnect and CoA requests may use too.
+    pub secret: Option<Secret>,
+    /// The addresses to send requests from: the first that a member has.
+    pub source_addrs: Vec<IpAddr>,
+    /// Set if requests go over TLS (RFC 6614).
+    pub tls: Option<RadiusTls>,
+    /// The attributes of an Access-Accept whose values are the user's groups.
+    pub group_attributes: Vec<GroupAttribute>,
+    /// The operator's statement that the servers return the name that they have verified.
+    pub returns_inner_name: bool,
     /// The EAP methods that are relayed, the preferred one first.
     pub methods: Vec<EapType>,
     /// The operator's statement that the servers tie the name of an EAP-TLS user to the
@@ -29,7 +33,9 @@ pub struct RadiusGroup {
     pub timeout: Duration,
     /// Transmissions to one server before the next is asked.
     pub tries: u32,
-    /// The time during which a silent server is asked last.
+    /// The wait for an answer within a login, during which a person may be asked to confirm it.
+    pub conversation_timeout: Duration,
+    /// The time during which a silent server is asked last, if Status-Server cannot tell.
     pub dead_time: Duration,
     /// Whether the servers answer Status-Server (RFC 5997).
     pub status_server: bool,
@@ -39,10 +45,45 @@ pub struct RadiusGroup {
     pub nas_address: Option<IpAddr>,
     /// Whether the sessions of the users whom it accepts are accounted.
     pub accounting: bool,
+    /// Whether a new cluster says that it has no sessions (Accounting-On, RFC 2866 §5.1).
+    pub accounting_on: bool,
     /// The time between interim updates, whatever the server asks for; zero means none.
     pub interim_interval: Option<Duration>,
     /// Set if its sessions may be ended and changed from outside.
     pub dae: Option<DynamicAuthorization>,
+}
+
+/// One server of a group.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RadiusServer {
+    /// Its address in canonical form, or its host name.
+    pub host: String,
+    /// Its port for authentication.
+    pub auth_port: u16,
+    /// Its port for accounting.
+    pub acct_port: u16,
+    /// The secret that it shares with us; `None` if TLS makes one unnecessary.
+    pub secret: Option<Secret>,
+}
+
+/// The credentials for RADIUS over TLS.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RadiusTls {
+    /// The certificates of the servers' authorities, in DER.
+    pub authorities: Vec<Vec<u8>>,
+    /// Our certificate.
+    pub credential: Credential,
+    /// The name in the servers' certificates, if it is not each server's `host`.
+    pub server_name: Option<String>,
+}
+
+/// An attribute that names a group of users.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum GroupAttribute {
+    /// Filter-Id (RFC 2865 §5.11).
+    FilterId,
+    /// Class (RFC 2865 §5.25), as pfSense and OPNsense use it.
+    Class,
 }
 
 /// The permitted senders of Disconnect and CoA requests (RFC 5176), and where they send them.
@@ -57,6 +98,17 @@ pub struct DynamicAuthorization {
 }
 
 impl Policy {
+    /// A child whose configured selectors take packets for this server into a tunnel. Only servers
+    /// that are given by address are found, and no route-based child.
+    pub fn tunnel_to(&self, server: &RadiusServer) -> Option<(&Connection, &ChildConfig)> {
+        let address: IpAddr = server.host.parse().ok()?;
+        let covers = |child: &&ChildConfig| {
+            let mut selectors = child.remote_ts.iter().flat_map(|ts| ts.resolve(&[]));
+            child.interface.is_none() && selectors.any(|ts| (ts.start..=ts.end).contains(&address))
+        };
+        (self.connections.iter()).find_map(|c| Some((c, c.children.iter().find(covers)?)))
+    }
+
     /// The RADIUS group of this name. The empty name stands for the only group.
     pub fn radius_group(&self, name: &str) -> Option<&RadiusGroup> {
         match (name, &self.radius[..]) {

@@ -15,6 +15,8 @@ pub struct LoginProgress {
     pub local_id: Identity,
     /// The stage of the login: the input that we wait for.
     pub stage: LoginStage,
+    /// The number of times that the conversation has begun anew.
+    pub restarts: u8,
 }
 
 /// The stages of a login.
@@ -49,6 +51,10 @@ pub struct Relayed {
     pub group: String,
     /// The name that the peer claims.
     pub name: String,
+    /// Whether it has sent that name in ISO 8859-1, and not in UTF-8.
+    pub is_latin1: bool,
+    /// Whether the method has used that name without its domain or realm.
+    pub is_shortened: bool,
     /// The state that the relay needs to go on, opaque here.
     pub state: Vec<u8>,
     /// The identifier and type of the last request.

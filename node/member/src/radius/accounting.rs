@@ -1,22 +1,58 @@
 //! Accounting-Requests (RFC 2866, RFC 2869).
 
-use super::{Radius, nas::NasPort};
-use evergate_gateway::sessions::{Accounting, AccountingRecord, RecordKind};
+use super::{
+    Radius,
+    nas::{self, NasPort},
+};
+use evergate_gateway::{
+    clock::calendar,
+    sessions::{Accounting, AccountingRecord, RecordKind},
+};
 use evergate_ike::policy::{Policy, RadiusGroup};
+use evergate_model::SaId;
 use evergate_radius::{Attribute, Attributes, Code};
 use evergate_state::Traffic;
 use futures::{FutureExt, future::BoxFuture};
-use std::sync::Arc;
+use std::{net::IpAddr, sync::Arc};
+
+/// The Acct-Status-Type "Accounting-On" (RFC 2866 §5.1).
+const ACCOUNTING_ON: u32 = 7;
 
 impl Accounting for Radius {
-    /// A record for a group that is no longer configured is dealt with by dropping it.
     fn send(&self, policy: Arc<Policy>, record: AccountingRecord) -> BoxFuture<'static, bool> {
         let name = record.session.accounted_by.as_deref();
-        let config = name.and_then(|name| policy.radius_group(name));
-        let Some(group) = config.map(|config| self.group(config)) else {
+        self.account(&policy, name, |group| attributes(&record, group))
+    }
+
+    fn announce(&self, policy: Arc<Policy>, group: &str, nas: IpAddr) -> BoxFuture<'static, bool> {
+        self.account(&policy, Some(group), |group| {
+            let mut all = nas::identity(group);
+            all.push_address(
+                [Attribute::NAS_IP_ADDRESS, Attribute::NAS_IPV6_ADDRESS],
+                nas,
+            );
+            all.push_integer(Attribute::ACCT_STATUS_TYPE, ACCOUNTING_ON);
+            // Every record needs one (RFC 2866 §5.13). No IKE SA has this SPI.
+            all.push(Attribute::ACCT_SESSION_ID, SaId(0).to_string());
+            all.push_integer(Attribute::EVENT_TIMESTAMP, capped(calendar().0 / 1000));
+            all
+        })
+    }
+}
+
+impl Radius {
+    /// Sends a record. One for a group that is no longer configured is dealt with by dropping it.
+    fn account(
+        &self,
+        policy: &Policy,
+        group: Option<&str>,
+        attributes: impl FnOnce(&RadiusGroup) -> Attributes,
+    ) -> BoxFuture<'static, bool> {
+        let config = group.and_then(|name| policy.radius_group(name));
+        let Some(group) = config.map(|config| self.group(config, policy)) else {
             return std::future::ready(true).boxed();
         };
-        let attributes = attributes(&record, &group.config);
+        let attributes = attributes(&group.config);
         async move {
             let answer = group.acct.ask(Code::AccountingRequest, &attributes);
             answer.await.is_ok()

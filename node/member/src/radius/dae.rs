@@ -4,10 +4,11 @@
 //! commits an order; their owners carry it out. The log also remembers the request, so a repeated
 //! or replayed one gets the same answer from any member, and does nothing.
 
-use super::{Group, MarkedNetwork, Radius, UPKEEP_PERIOD, grant::MAX_CLASSES, lock, nas::NasPort};
+use super::{Group, Radius, UPKEEP_PERIOD, grant::MAX_CLASSES, lock, nas::NasPort};
 use aws_lc_rs::digest::{Context, SHA256};
 use evergate_gateway::{clock::calendar, log::Log, rate::PerSecondLimit, service::ServiceParts};
 use evergate_ike::policy::{DynamicAuthorization, Policy};
+use evergate_model::Secret;
 use evergate_radius::{
     Attribute, Code, Datagram, Listener, Packet, PacketError,
     dynamic::{Changes, Criterion, ErrorCause, Request, respond},
@@ -16,7 +17,7 @@ use evergate_state::{Command, ORDER_WINDOW, SessionKey, SessionOrder, SessionTer
 use futures::{StreamExt, stream::FuturesUnordered};
 use std::{
     collections::BTreeMap,
-    net::SocketAddr,
+    net::{IpAddr, SocketAddr},
     sync::{
         Arc, Mutex,
         atomic::{AtomicU64, Ordering},
@@ -111,7 +112,7 @@ impl Listeners {
             if self.open.contains_key(&(port, ipv6)) {
                 continue;
             }
-            match Listener::bind(&MarkedNetwork, ipv6, port) {
+            match Listener::bind(ipv6, port) {
                 Ok(listener) => {
                     let server = DaeServer {
                         radius: Arc::clone(radius),
@@ -178,12 +179,12 @@ impl DaeServer {
             other => return Err(PacketError::Code(other as u8).into()),
         };
         let policy = self.parts.policy.load_full();
-        let groups = self.senders(&policy, &packet, from).await?;
+        let (groups, secret) = self.senders(&policy, &packet, from).await?;
         let result = match Request::read(&packet) {
             Ok(request) => carry_out(&self.parts.log, &groups, request, id(&packet, from)).await?,
             Err(cause) => Err(cause),
         };
-        let response = respond(&packet, result, &groups[0].config.secret)?;
+        let response = respond(&packet, result, &secret)?;
         // If the response is lost, the request comes again.
         let _ = self.listener.reply(datagram, &response.to_bytes());
         let user = packet.attributes().first(Attribute::USER_NAME);
@@ -200,37 +201,59 @@ impl DaeServer {
         })
     }
 
-    /// The groups for which a request speaks. There is at least one, and all have the same secret.
+    /// The groups for which a request speaks, of which there is at least one, and its secret.
     async fn senders(
         &self,
         policy: &Policy,
         packet: &Packet,
         from: SocketAddr,
-    ) -> Result<Vec<Arc<Group>>, Ignored> {
-        let (mut groups, mut why) = (Vec::new(), Ignored::from(PacketError::Forged));
+    ) -> Result<(Vec<Arc<Group>>, Secret), Ignored> {
+        let (mut groups, mut result) = (Vec::new(), Err(Ignored::from(PacketError::Forged)));
         for config in &policy.radius {
             let Some(dae) = config.dae.as_ref().filter(|dae| dae.port == self.port) else {
                 continue;
             };
-            if packet.verify_request(&config.secret).is_err() {
+            let group = self.radius.group(config, policy);
+            match group.secret_of_sender(dae, packet, from.ip()).await {
+                Ok(secret) if is_current(packet, dae) => {
+                    result = Ok(secret);
+                    groups.push(group);
+                }
+                Err(Ignored::Packet(_)) => {}
+                refused => result = result.or(refused.and(Err(Ignored::Stale))),
+            }
+        }
+        result.map(|secret| (groups, secret))
+    }
+}
+
+impl Group {
+    /// The secret that a request was made with, if that is the one of its permitted sender.
+    async fn secret_of_sender(
+        &self,
+        dae: &DynamicAuthorization,
+        packet: &Packet,
+        from: IpAddr,
+    ) -> Result<Secret, Ignored> {
+        let fits = |secret: &&Secret| packet.verify_request(secret).is_ok();
+        let is_listed = dae.clients.iter().any(|net| net.contains(&from));
+        let common = self.config.secret.as_ref().filter(fits);
+        let mut result = match common {
+            Some(secret) if is_listed => return Ok(secret.clone()),
+            Some(_) => Ignored::Sender,
+            None => PacketError::Forged.into(),
+        };
+        for server in &self.config.servers {
+            let Some(secret) = server.secret.as_ref().filter(fits) else {
                 continue;
-            }
-            let group = self.radius.group(config);
-            let is_client = match &dae.clients[..] {
-                [] => group.auth.has_server_at(from.ip()).await,
-                clients => clients.iter().any(|net| net.contains(&from.ip())),
             };
-            match (is_client, is_current(packet, dae)) {
-                (false, _) => why = Ignored::Sender,
-                (true, false) => why = Ignored::Stale,
-                (true, true) => groups.push(group),
+            let may_send = is_listed || dae.clients.is_empty();
+            if may_send && self.auth.has_server_at(&server.host, from).await {
+                return Ok(secret.clone());
             }
+            result = Ignored::Sender;
         }
-        if groups.is_empty() {
-            Err(why)
-        } else {
-            Ok(groups)
-        }
+        Err(result)
     }
 }
 

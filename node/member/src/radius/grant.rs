@@ -1,6 +1,6 @@
 //! The authorization granted by an Access-Accept.
 
-use evergate_ike::record::Entitlements;
+use evergate_ike::{policy::GroupAttribute, record::Entitlements};
 use evergate_radius::{Attribute, Attributes, Microsoft};
 use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
@@ -13,17 +13,29 @@ pub(super) const MAX_CLASSES: usize = 8;
 /// An attribute of this type has a value that it cannot have. To ignore it could lift a limit, so
 /// the Accept counts as a Reject (RFC 2865 §5).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("its attribute {0} is malformed")]
+#[error("has a malformed attribute {0}")]
 pub(super) struct Malformed(pub(super) u8);
 
 /// Reads an Access-Accept. Attributes that mean nothing here, Framed-MTU among them, are ignored.
-pub(super) fn read(accept: &Attributes) -> Result<Entitlements, Malformed> {
+pub(super) fn read(
+    accept: &Attributes,
+    groups: &[GroupAttribute],
+) -> Result<Entitlements, Malformed> {
     let mut grant = Entitlements::default();
     let v4 = [Microsoft::PrimaryDnsServer, Microsoft::SecondaryDnsServer].into_iter();
     let v4 = v4.filter_map(|which| ipv4(accept.microsoft(which)?));
     grant.dns.extend(v4.map(IpAddr::from));
     for (attribute, value) in accept.iter() {
         take(&mut grant, attribute, value).ok_or(Malformed(attribute.0))?;
+    }
+    if !groups.contains(&GroupAttribute::FilterId) {
+        grant.groups.clear();
+    }
+    if groups.contains(&GroupAttribute::Class) {
+        // Servers also put values of their own there, which are not text.
+        let names = grant.class.iter().filter_map(|v| str::from_utf8(v).ok());
+        let names = names.filter(|name| !name.contains(char::is_control));
+        grant.groups.extend(names.map(str::to_owned));
     }
     grant.dns.retain(|address| !address.is_unspecified());
     grant.class.truncate(MAX_CLASSES);
@@ -84,7 +96,7 @@ mod tests {
         for (attribute, value) in all {
             attributes.push(Attribute(*attribute), value);
         }
-        read(&attributes)
+        read(&attributes, &[GroupAttribute::FilterId])
     }
 
     #[test]
@@ -128,5 +140,16 @@ mod tests {
         for attribute in [8, 11, 27, 28, 88, 168] {
             assert_eq!(granted(&[(attribute, &[255])]), Err(Malformed(attribute)));
         }
+    }
+
+    #[test]
+    fn groups_come_only_from_the_attributes_that_are_named() {
+        let mut accept = Attributes::default();
+        accept.push(Attribute::FILTER_ID, "acl-7");
+        accept.push(Attribute::CLASS, "vpnusers");
+        accept.push(Attribute::CLASS, [0, 1, 55]);
+        let groups = |from: &[GroupAttribute]| read(&accept, from).unwrap().groups;
+        assert_eq!(groups(&[GroupAttribute::FilterId]), ["acl-7"]);
+        assert_eq!(groups(&[GroupAttribute::Class]), ["vpnusers"]);
     }
 }

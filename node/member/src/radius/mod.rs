@@ -3,6 +3,8 @@
 //!
 //! Nothing here outlasts the process. What a successor needs is in an IKE SA's record, or among the
 //! replicated sessions.
+//!
+//! Requests follow the policy like any packet: to a server behind a tunnel they take the tunnel.
 
 mod accounting;
 mod dae;
@@ -12,16 +14,18 @@ mod relay;
 
 pub use dae::DaeResult;
 
-use crate::marked;
+use evergate_cluster::names;
 use evergate_gateway::{log::Log, service::ServiceParts};
-use evergate_ike::policy::{Policy, RadiusGroup};
-use evergate_radius::{Client, ClientConfig, Network, ServerStatus};
+use evergate_ike::policy::{Policy, PublicCredential, RadiusGroup, RadiusServer};
+use evergate_model::Secret;
+use evergate_radius::{
+    Client, ClientConfig, Network, ServerConfig, ServerStatus, TLS_SECRET, TlsConfig, is_local,
+};
 use evergate_state::{Command, MAX_ALERTS, Owner};
 use futures::{
     FutureExt,
     future::{BoxFuture, join_all},
 };
-use socket2::Socket;
 use std::{
     collections::BTreeMap,
     io,
@@ -44,42 +48,88 @@ pub struct Radius {
 /// The clients of one `[radius.NAME]`. A server can fail at one port and work at the other.
 struct Group {
     config: RadiusGroup,
+    /// The private key for TLS, which the policy has apart from the group.
+    key: Option<Secret>,
     auth: Client,
     acct: Client,
 }
 
-/// Keeps RADIUS off protected routes: a login must not depend on a tunnel.
-struct MarkedNetwork;
+/// The host's own resolver.
+struct SystemResolver;
 
-impl Network for MarkedNetwork {
-    fn prepare(&self, socket: &Socket) {
-        marked::mark(socket);
-    }
-
+impl Network for SystemResolver {
     fn resolve(&self, name: String) -> BoxFuture<'static, io::Result<Vec<IpAddr>>> {
-        async move { marked::resolve(&name).await }.boxed()
+        async move { names::resolve(&name, 0).await }.boxed()
+    }
+}
+
+/// The private key with which a group authenticates in TLS.
+fn key_of<'p>(config: &RadiusGroup, policy: &'p Policy) -> Option<&'p Secret> {
+    let key = policy.private_key(&config.tls.as_ref()?.credential.private_key)?;
+    Some(&key.pkcs8)
+}
+
+/// The settings of the client for one of the servers' ports.
+fn client_config(
+    config: &RadiusGroup,
+    key: Option<&Secret>,
+    port: fn(&RadiusServer) -> u16,
+) -> ClientConfig {
+    let server = |server: &RadiusServer| ServerConfig {
+        host: server.host.clone(),
+        port: port(server),
+        secret: (server.secret.clone().filter(|_| config.tls.is_none()))
+            .unwrap_or_else(|| Secret::new(TLS_SECRET.to_vec())),
+    };
+    let tls = config.tls.as_ref().map(|tls| TlsConfig {
+        authorities: tls.authorities.clone(),
+        chain: match &tls.credential.shown {
+            PublicCredential::Chain(chain) => chain.clone(),
+            PublicCredential::RawKey(_) => Vec::new(),
+        },
+        key: key.cloned().unwrap_or_default(),
+        server_name: tls.server_name.clone(),
+    });
+    ClientConfig {
+        servers: config.servers.iter().map(server).collect(),
+        sources: config.source_addrs.clone(),
+        tls,
+        timeout: config.timeout,
+        tries: config.tries,
+        conversation_timeout: config.conversation_timeout,
+        dead_time: config.dead_time,
+        status: config.status_server.then(|| nas::identity(config)),
     }
 }
 
 impl Group {
-    fn new(config: &RadiusGroup) -> Self {
-        let network: Arc<dyn Network> = Arc::new(MarkedNetwork);
-        let client = |port| {
-            let config = ClientConfig {
-                servers: config.servers.clone(),
-                port,
-                secret: config.secret.clone(),
-                timeout: config.timeout,
-                tries: config.tries,
-                dead_time: config.dead_time,
-            };
-            Client::new(config, &network)
-        };
+    fn new(config: &RadiusGroup, key: Option<&Secret>) -> Self {
+        let network: Arc<dyn Network> = Arc::new(SystemResolver);
+        let client = |port| Client::new(client_config(config, key, port), &network);
         Self {
-            auth: client(config.auth_port),
-            acct: client(config.acct_port),
+            auth: client(|server| server.auth_port),
+            acct: client(|server| server.acct_port),
             config: config.clone(),
+            key: key.cloned(),
         }
+    }
+
+    /// Whether a member needs a gateway's tunnel or address to reach the servers.
+    fn needs_gateway(&self, policy: &Policy) -> bool {
+        let (servers, sources) = (&self.config.servers, &self.config.source_addrs);
+        let is_routed = |server: &RadiusServer| {
+            let interfaces = policy.interfaces.iter();
+            let mut networks = interfaces
+                .flat_map(|i| [&i.routes, &i.blackholes, &i.addresses])
+                .flatten();
+            (server.host.parse::<IpAddr>())
+                .is_ok_and(|address| networks.any(|net| net.contains(&address)))
+        };
+        let is_of_gateway = |source: &IpAddr| policy.gateway_addresses().any(|a| a == *source);
+        servers
+            .iter()
+            .any(|s| policy.tunnel_to(s).is_some() || is_routed(s))
+            || (sources.iter().any(is_of_gateway) && !sources.iter().copied().any(is_local))
     }
 
     /// The clients that the policy has a use for.
@@ -92,25 +142,11 @@ impl Group {
 
     /// The servers that do not answer Status-Server, each with the reason.
     async fn probe(&self, policy: &Policy, within: Duration) -> Vec<(String, String)> {
-        let (identity, mut probes) = (nas::identity(&self.config), Vec::new());
-        for client in self.clients(policy) {
-            probes.extend(
-                self.config
-                    .status_server
-                    .then(|| client.probe(&identity, within)),
-            );
-        }
+        let probes = self.clients(policy).into_iter().map(|c| c.probe(within));
         let found = join_all(probes).await.into_iter().flatten();
         found
             .map(|(server, why)| (server, why.to_string()))
             .collect()
-    }
-
-    async fn revive(&self) {
-        if self.config.status_server {
-            let identity = nas::identity(&self.config);
-            tokio::join!(self.auth.revive(&identity), self.acct.revive(&identity));
-        }
     }
 }
 
@@ -135,9 +171,11 @@ impl Radius {
     }
 
     /// Describes what keeps RADIUS from working here. It asks every server, so that a member that
-    /// they do not know is found before it has to take over.
-    pub async fn troubles(&self, policy: &Policy, within: Duration) -> Vec<String> {
-        let (groups, mut silent) = (self.groups(policy), BTreeMap::new());
+    /// they do not know is found before it has to take over. Servers that only a gateway's owner
+    /// can reach are asked only if this member `serves` one.
+    pub async fn troubles(&self, policy: &Policy, serves: bool, within: Duration) -> Vec<String> {
+        let (mut groups, mut silent) = (self.groups(policy), BTreeMap::new());
+        groups.retain(|group| serves || !group.needs_gateway(policy));
         let probed = join_all(groups.iter().map(|group| group.probe(policy, within))).await;
         for (group, found) in groups.iter().zip(probed) {
             for (server, why) in found {
@@ -158,12 +196,14 @@ impl Radius {
     }
 
     /// The clients of a group. Requests that are under way when it changes keep the old ones.
-    fn group(&self, config: &RadiusGroup) -> Arc<Group> {
-        let mut groups = lock(&self.groups);
+    fn group(&self, config: &RadiusGroup, policy: &Policy) -> Arc<Group> {
+        let (mut groups, key) = (lock(&self.groups), key_of(config, policy));
         match groups.get(&config.name) {
-            Some(group) if group.config == *config => Arc::clone(group),
+            Some(group) if group.config == *config && group.key.as_ref() == key => {
+                Arc::clone(group)
+            }
             _ => {
-                let group = Arc::new(Group::new(config));
+                let group = Arc::new(Group::new(config, key));
                 groups.insert(config.name.clone(), Arc::clone(&group));
                 group
             }
@@ -171,7 +211,11 @@ impl Radius {
     }
 
     fn groups(&self, policy: &Policy) -> Vec<Arc<Group>> {
-        policy.radius.iter().map(|g| self.group(g)).collect()
+        policy
+            .radius
+            .iter()
+            .map(|g| self.group(g, policy))
+            .collect()
     }
 
     /// Serves dynamic authorization and looks after silent servers, forever.
@@ -182,7 +226,10 @@ impl Radius {
                 let policy = parts.policy.load_full();
                 lock(&self.groups).retain(|name, _| policy.radius_group(name).is_some());
                 self.report_silent(&policy, &parts.log).await;
-                join_all(self.groups(&policy).iter().map(|group| group.revive())).await;
+                let groups = self.groups(&policy);
+                let clients = groups.iter().flat_map(|group| group.clients(&policy));
+                let watches: Vec<_> = clients.map(Client::watch).collect();
+                join_all(watches).await;
             }
         };
         tokio::join!(upkeep, dae::run(&self, &parts));

@@ -1,7 +1,7 @@
 //! The attributes by which a server recognises the cluster and a session. None depends on the
 //! member that sends them: to a server, another value means another session.
 
-use evergate_ike::policy::RadiusGroup;
+use evergate_ike::policy::{RadiusGroup, is_same_name, name_from_bytes};
 use evergate_model::SaId;
 use evergate_radius::{Attribute, Attributes, dynamic::Criterion};
 use evergate_state::AccountingSession;
@@ -17,7 +17,7 @@ const FRAMED: u32 = 2;
 pub(super) struct NasPort<'a> {
     /// Its first IKE SA.
     pub(super) id: SaId,
-    pub(super) user: &'a str,
+    pub(super) user: &'a [u8],
     pub(super) connection: &'a str,
     pub(super) local: IpAddr,
     pub(super) remote: IpAddr,
@@ -34,7 +34,7 @@ impl<'a> NasPort<'a> {
     pub(super) fn of(id: SaId, session: &'a AccountingSession) -> Self {
         Self {
             id,
-            user: &session.user,
+            user: session.user.as_bytes(),
             connection: &session.connection,
             local: session.local,
             remote: session.remote,
@@ -73,7 +73,9 @@ impl<'a> NasPort<'a> {
             Criterion::NasAddress(address) => {
                 address.is_unspecified() || address.to_canonical() == self.nas_address(group)
             }
-            Criterion::User(name) => name == self.user.as_bytes(),
+            Criterion::User(name) => {
+                is_same_name(&name_from_bytes(name), &name_from_bytes(self.user))
+            }
             Criterion::SessionId(id) => {
                 let number = str::from_utf8(id).ok().filter(|id| id.len() == 16);
                 number.is_some_and(|id| u64::from_str_radix(id, 16) == Ok(self.id.0))

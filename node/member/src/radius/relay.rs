@@ -3,14 +3,13 @@
 use super::{Group, Radius, grant, nas::NasPort};
 use evergate_ike::{
     eap::{RelayAnswer, RelayRequest},
-    policy::Policy,
+    policy::{Policy, RadiusGroup, name_from_bytes},
 };
 use evergate_model::SaId;
 use evergate_radius::{Answer, Attribute, Code, ExchangeError, MAX_VALUE, ServerAddress};
 use futures::{FutureExt, future::BoxFuture};
 use serde::{Deserialize, Serialize};
 use std::{net::IpAddr, sync::Arc};
-use tracing::warn;
 
 /// The size of EAP packets that servers are asked to keep to, in bytes (RFC 3579 §2.4). With it an
 /// IKE message needs no fragments.
@@ -33,9 +32,9 @@ struct Conversation {
 enum BadAccept {
     #[error(transparent)]
     Malformed(#[from] grant::Malformed),
-    #[error("it has no MPPE keys: the EAP method must derive a key")]
+    #[error("has no MPPE keys, which the EAP method must derive")]
     NoKey,
-    #[error("it names two different users")]
+    #[error("names two different users")]
     TwoUsers,
 }
 
@@ -46,7 +45,10 @@ impl Radius {
         policy: Arc<Policy>,
         request: RelayRequest,
     ) -> BoxFuture<'static, RelayAnswer> {
-        let Some(group) = policy.radius_group(&request.group).map(|g| self.group(g)) else {
+        let Some(group) = policy
+            .radius_group(&request.group)
+            .map(|g| self.group(g, &policy))
+        else {
             return std::future::ready(RelayAnswer::Silence).boxed();
         };
         let incarnation = self.me.incarnation;
@@ -56,26 +58,21 @@ impl Radius {
 
 async fn exchange(group: &Group, request: &RelayRequest, incarnation: u128) -> RelayAnswer {
     // The server would accept the part of the name that fits, and we the whole.
-    if request.user.len() > MAX_VALUE {
+    if request.user.len().max(request.user_name.len()) > MAX_VALUE {
         return RelayAnswer::Reject;
     }
     let before: Option<Conversation> = postcard::from_bytes(&request.state).ok();
     let answer = match ask(group, request, before.as_ref()).await {
         Ok(answer) => answer,
         Err(ExchangeError::Request(_)) => return RelayAnswer::Reject,
+        Err(ExchangeError::Undecided) => return RelayAnswer::Undecided,
         Err(_) if before.is_some() => return RelayAnswer::Restart,
         Err(_) => return RelayAnswer::Silence,
     };
     match answer.packet.code() {
         Code::AccessChallenge => challenge(&answer, incarnation),
-        Code::AccessAccept => accept(&answer).unwrap_or_else(|why| {
-            let (server, user) = (&answer.from.host, &request.user);
-            warn!(
-                event = "radius-bad-accept",
-                server, "the Access-Accept for {user:?} is not honoured: {why}"
-            );
-            RelayAnswer::Reject
-        }),
+        Code::AccessAccept => accept(&answer, &group.config)
+            .unwrap_or_else(|why| RelayAnswer::BadAccept(why.to_string())),
         // A predecessor may have sent this very response before it died. A server takes each State
         // once, and its Reject then says nothing about the user.
         _ if before.is_some_and(|before| before.incarnation != incarnation) => RelayAnswer::Restart,
@@ -90,7 +87,7 @@ async fn ask(
 ) -> Result<Answer, ExchangeError> {
     let port = NasPort {
         id: SaId(request.session),
-        user: &request.user,
+        user: &request.user_name,
         connection: &request.connection,
         local: request.local.ip(),
         remote: request.remote.ip(),
@@ -132,18 +129,16 @@ fn challenge(answer: &Answer, incarnation: u128) -> RelayAnswer {
     }
 }
 
-fn accept(answer: &Answer) -> Result<RelayAnswer, BadAccept> {
+fn accept(answer: &Answer, group: &RadiusGroup) -> Result<RelayAnswer, BadAccept> {
     let attributes = answer.packet.attributes();
     let user = attributes.first(Attribute::USER_NAME);
     // One of them would be the outer identity.
     if (attributes.all(Attribute::USER_NAME)).any(|other| Some(other) != user) {
         return Err(BadAccept::TwoUsers);
     }
-    let user = user.map(str::from_utf8).transpose();
-    let user = user.map_err(|_| grant::Malformed(Attribute::USER_NAME.0))?;
     Ok(RelayAnswer::Accept {
         msk: answer.msk.clone().ok_or(BadAccept::NoKey)?,
-        user: user.map(str::to_owned),
-        grant: grant::read(attributes)?,
+        user: user.map(name_from_bytes),
+        grant: grant::read(attributes, &group.group_attributes)?,
     })
 }

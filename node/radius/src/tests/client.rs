@@ -1,6 +1,7 @@
 use super::{Loopback, attributes, codec::unsigned, other_secret, secret};
 use crate::{
     Attribute, Attributes, Client, ClientConfig, Code, Discard, ExchangeError, Network, Packet,
+    ServerConfig,
 };
 use futures::future::join_all;
 use std::{collections::BTreeSet, net::SocketAddr, sync::Arc, time::Duration};
@@ -60,10 +61,17 @@ impl Server {
 }
 
 fn client(servers: &[&str], port: u16, timeout: Duration) -> Client {
-    let config = ClientConfig {
-        servers: servers.iter().map(|s| (*s).to_owned()).collect(),
+    let server = |host: &&str| ServerConfig {
+        host: (*host).to_owned(),
         port,
         secret: secret(),
+    };
+    let config = ClientConfig {
+        servers: servers.iter().map(server).collect(),
+        sources: Vec::new(),
+        tls: None,
+        conversation_timeout: timeout * 50,
+        status: Some(Attributes::default()),
         timeout,
         tries: 10,
         dead_time: LONG,
@@ -157,7 +165,7 @@ async fn a_silent_server_is_asked_last_until_it_answers_a_probe() {
 
     for _ in 0..100 {
         if client.status()[1].silence.is_some() {
-            first.serves(client.revive(&none)).await;
+            first.serves(client.watch()).await;
         }
     }
     assert_eq!(first.serves(ask()).await.unwrap().from.host, "127.0.0.1");
@@ -165,6 +173,32 @@ async fn a_silent_server_is_asked_last_until_it_answers_a_probe() {
     let again = || client.ask_again(&earlier, Code::AccessRequest, &none);
     assert_eq!(second.serves(again()).await.unwrap().from, earlier);
     assert!(first.serves(again()).await.is_err());
+}
+
+#[tokio::test]
+async fn within_a_conversation_one_request_waits_for_a_person() {
+    let (server, _) = Server::pair().await;
+    let client = client(&["127.0.0.1"], server.port(), SHORT * 5);
+    let none = Attributes::default();
+    let began = server.serves(client.ask(Code::AccessRequest, &none)).await;
+    let known = began.unwrap().from;
+    let slow = async {
+        // The copies of the first request may still be queued.
+        let mut last = server.receive().await;
+        let mut copies = 1;
+        while copies <= 10 {
+            let next = server.receive().await;
+            copies = if next == last { copies + 1 } else { 1 };
+            last = next;
+        }
+        server.accept(&last).await;
+    };
+    let (answer, ()) = join!(client.ask_again(&known, Code::AccessRequest, &none), slow);
+    assert!(
+        answer.is_ok(),
+        "more transmissions than `tries`: {answer:?}"
+    );
+    assert_eq!(client.status()[0].silence, None);
 }
 
 #[tokio::test]

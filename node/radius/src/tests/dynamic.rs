@@ -1,4 +1,4 @@
-use super::{Loopback, attributes, secret};
+use super::{attributes, secret};
 use crate::{
     Attribute, Code, Listener, Packet,
     dynamic::{Criterion, ErrorCause, Request, respond},
@@ -53,7 +53,7 @@ fn a_response_returns_what_proxies_have_added() {
 #[tokio::test]
 async fn a_response_comes_from_the_address_that_was_asked() {
     let client = UdpSocket::bind("127.0.0.1:0").await.unwrap();
-    let mut free = (40_000..41_000).map(|port| (port, Listener::bind(&Loopback, false, port)));
+    let mut free = (40_000..41_000).map(|port| (port, Listener::bind(false, port)));
     let (port, listener) = free.find_map(|(port, l)| Some((port, l.ok()?))).unwrap();
     client.send_to(b"ping", ("127.0.0.9", port)).await.unwrap();
     let exchange = async {

@@ -8,7 +8,6 @@ mod dynamic;
 use crate::{Attribute, Attributes, Network};
 use evergate_model::Secret;
 use futures::{FutureExt, future::BoxFuture};
-use socket2::Socket;
 use std::{io, net::IpAddr};
 
 /// The secret of the examples in RFC 2865 §7 and RFC 5997 §6.
@@ -32,8 +31,6 @@ fn attributes(all: &[(Attribute, &[u8])]) -> Attributes {
 struct Loopback;
 
 impl Network for Loopback {
-    fn prepare(&self, _: &Socket) {}
-
     fn resolve(&self, name: String) -> BoxFuture<'static, io::Result<Vec<IpAddr>>> {
         let found = match &name[..] {
             "both.example" => Ok(vec![[127, 0, 0, 1].into(), [127, 0, 0, 2].into()]),

@@ -3,11 +3,15 @@
 //!
 //! Apply opens and ends a session in the very entry that establishes or closes its IKE SA. Each
 //! therefore begins once and ends once, whoever dies. One that has ended stays until a server has
-//! acknowledged its Stop.
+//! acknowledged its Stop. A login that a server has accepted, and that never completes, has only a
+//! Stop.
 
+mod accepted;
+mod announced;
 mod command;
 mod session;
 
+pub use accepted::AcceptedLogin;
 pub use command::{ORDER_WINDOW, SessionOrder, SessionUpdate};
 pub use session::{AccountingSession, EndCause, SessionStage, SessionTerms, Traffic};
 
@@ -15,7 +19,10 @@ use crate::{apply::RecordBatch, limits::MAX_UNSENT_STOPS, state::State};
 use evergate_ike::record::{CloseReason, Phase, Record};
 use evergate_model::{GatewayId, SaId, UnixMillis};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+};
 
 /// Identifies a session: its gateway, and its first IKE SA.
 pub type SessionKey = (GatewayId, SaId);
@@ -25,6 +32,10 @@ pub(crate) struct Sessions {
     pub(crate) all: BTreeMap<SessionKey, AccountingSession>,
     /// The first IKE SA of each open session, by its latest.
     open: BTreeMap<SaId, SaId>,
+    /// The logins that a server has accepted, by their IKE SAs, which are still half-open.
+    accepted: BTreeMap<SaId, AccountingSession>,
+    /// The groups and NAS addresses for which Accounting-On is no longer owed.
+    announced: BTreeSet<(String, IpAddr)>,
     /// Recent orders: until when each is remembered, and whether it found a session.
     orders: BTreeMap<[u8; 16], (UnixMillis, bool)>,
     /// Counts changes of stages and terms.
@@ -37,6 +48,7 @@ impl Sessions {
     /// Ends the session of an IKE SA, if it has one.
     pub(crate) fn end(&mut self, record: &Record, cause: EndCause, now: UnixMillis) {
         let is_full = self.unsent_stops() >= MAX_UNSENT_STOPS;
+        self.abandon_login(record, is_full, now);
         let Some(key) = self.open.remove(&record.id).map(|id| (record.gateway, id)) else {
             return;
         };
@@ -123,6 +135,7 @@ impl State {
     pub(crate) fn track_session(&mut self, record: &Record, batch: &RecordBatch<'_>) {
         let now = self.clock();
         if record.identities().is_some() {
+            self.body.sessions.accepted.remove(&record.id);
             // The IKE SA that a rekey creates has no earlier record.
             let before = self.sa(record.id).map(|before| &before.phase);
             if before.is_some_and(|phase| !matches!(phase, Phase::Established(_)))

@@ -78,6 +78,8 @@ pub enum EndCause {
     AdminReset = 6,
     /// Another IKE SA took its place, or its gateway was removed.
     NasRequest = 10,
+    /// The server accepted the login, but no IKE SA came of it.
+    ServiceUnavailable = 15,
 }
 
 impl From<CloseReason> for EndCause {
@@ -86,7 +88,9 @@ impl From<CloseReason> for EndCause {
             CloseReason::DeletedByPeer => Self::UserRequest,
             CloseReason::PeerSilent | CloseReason::PeerLostState => Self::LostCarrier,
             CloseReason::Expired => Self::SessionTimeout,
-            CloseReason::DeletedByUs | CloseReason::Withdrawn => Self::AdminReset,
+            CloseReason::DeletedByUs | CloseReason::Withdrawn | CloseReason::Childless => {
+                Self::AdminReset
+            }
             _ => Self::NasRequest,
         }
     }
@@ -155,15 +159,29 @@ impl AccountingSession {
         if accounted_by.is_none() && login.is_none_or(|l| l.radius.is_none()) {
             return None;
         }
+        let user = login.map_or_else(|| established.remote_id.to_string(), |l| l.user.clone());
         let mut session = Self {
-            sa: record.id,
-            connection: record.connection.clone(),
-            user: login.map_or_else(|| established.remote_id.to_string(), |l| l.user.clone()),
             accepted_by: accepted_by.map(|group| group.name.clone()),
             accounted_by,
+            ..Self::new(record, user, now)
+        };
+        if let Some(login) = login {
+            session.change(&SessionTerms::from(&login.grant), now);
+        }
+        Some(session)
+    }
+
+    /// A session of this IKE SA that begins now, without a RADIUS group and without limits.
+    pub(super) fn new(record: &Record, user: String, now: UnixMillis) -> Self {
+        Self {
+            sa: record.id,
+            connection: record.connection.clone(),
+            user,
+            accepted_by: None,
+            accounted_by: None,
             local: record.path.local.ip(),
             remote: record.path.remote.ip(),
-            addresses: established.peer_vips.clone(),
+            addresses: record.peer_vips().to_vec(),
             class: Vec::new(),
             started: now,
             traffic: Traffic::default(),
@@ -173,11 +191,7 @@ impl AccountingSession {
             interim_interval: None,
             accounted_at: None,
             stage: SessionStage::Live,
-        };
-        if let Some(login) = login {
-            session.change(&SessionTerms::from(&login.grant), now);
         }
-        Some(session)
     }
 
     /// Whether it still has an IKE SA.

@@ -104,7 +104,7 @@ impl Traces {
     }
 }
 
-/// A channel whose connections, like all of the member's own, take no protected route.
+/// A channel whose connections follow the policy: traces name users, and no tunnel waits for them.
 fn channel(collector: &OtlpEndpoint) -> Result<Channel, TelemetryError> {
     let endpoint = Endpoint::from_shared(collector.to_string())
         .map_err(|error| TelemetryError::Exporter(error.into()))?
@@ -116,7 +116,11 @@ fn channel(collector: &OtlpEndpoint) -> Result<Channel, TelemetryError> {
     let collector = collector.clone();
     let connector = tower::service_fn(move |_| {
         let OtlpEndpoint { host, port } = collector.clone();
-        async move { marked::connect((&host, port)).await.map(TokioIo::new) }
+        async move {
+            marked::connect_by_policy((&host, port))
+                .await
+                .map(TokioIo::new)
+        }
     });
     Ok(endpoint.connect_with_connector_lazy(connector))
 }

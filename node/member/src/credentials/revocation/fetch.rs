@@ -85,7 +85,7 @@ async fn exchange(
         .host()
         .trim_start_matches('[')
         .trim_end_matches(']');
-    let stream = marked::connect((host, port)).await?;
+    let stream = marked::connect_for_revocation((host, port)).await?;
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
     let path = uri.path_and_query().map_or("/", |p| p.as_str());
     let mut request = Request::builder()

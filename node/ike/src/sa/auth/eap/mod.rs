@@ -17,7 +17,7 @@ use crate::{
     crypto,
     eap::{EapQuestion, LoginFailure, SharedTls, TlsStep},
     identity::Identity,
-    policy::{LocalAuth, PublicCredential, is_login_name},
+    policy::{LocalAuth, PublicCredential, is_login_name, name_from_bytes},
     record::Negotiated,
     sa::{
         Failure, Question,
@@ -64,9 +64,15 @@ fn claimed_name(bytes: &[u8], id_i: &Identification) -> Result<String, EapError>
         _ if is_address && bytes == id_i.data => Ok(Identity::from_wire(id_i).to_string()),
         Some(text) => Ok(text.to_owned()),
         None => crate::identity::dn::to_text(bytes)
+            .or_else(|| Some(name_from_bytes(bytes)))
             .filter(|text| is_login_name(text))
             .ok_or(EapError::Malformed("the identity is not a printable name")),
     }
+}
+
+/// A name in ISO 8859-1, without the characters that it does not have.
+fn latin1(name: &str) -> Vec<u8> {
+    name.chars().filter_map(|c| u8::try_from(c).ok()).collect()
 }
 
 /// The AUTH payload over these octets (RFC 7296 §2.16).

@@ -4,13 +4,16 @@
 //! the peer's place, and take it out of the peer's Nak.
 
 use super::{
-    question,
+    latin1, question,
     responder::{LoginExchange, Next, Wait},
 };
 use crate::{
     eap::{EapAnswer, EapQuestion, GuessCost, LoginFailure, RelayAnswer, RelayRequest},
     identity::Identity,
-    policy::{EapServer, is_login_name, user_identity},
+    policy::{
+        EapServer, RadiusGroup, is_login_name, is_same_name, name_from_bytes, user_identity,
+        without_domain,
+    },
     record::{Evidence, Login, LoginStage, Relayed},
     sa::{auth::AuthInput, context::StepContext},
 };
@@ -39,8 +42,9 @@ impl Relayed {
     fn pass(
         &mut self,
         response: Packet<'_>,
-        listed: &[EapType],
+        group: &RadiusGroup,
     ) -> Result<(Vec<u8>, GuessCost), LoginFailure> {
+        let listed = &group.methods;
         let (id, kind, data) = match response {
             Packet::Response(id, kind, data) if (id, kind) == self.request => (id, kind, data),
             Packet::Response(id, EapType::NAK, data)
@@ -55,10 +59,9 @@ impl Relayed {
             EapType::MSCHAPV2 => mschapv2::named_response(data)?,
             _ => None,
         };
-        // The server may accept without saying whom, so no packet may name another user.
-        let is_other = |name: &[u8]| !name.eq_ignore_ascii_case(self.name.as_bytes());
-        if named.as_ref().is_some_and(|(name, _)| is_other(name)) {
-            return Err(LoginFailure::OtherName);
+        if let Some((name, _)) = &named {
+            let may_shorten = kind.is_method() && group.returns_inner_name;
+            self.check_name(&name_from_bytes(name), may_shorten)?;
         }
         let data = named.as_ref().map_or(data, |(_, data)| data);
         let cost = self.cost(kind, data);
@@ -66,6 +69,28 @@ impl Relayed {
             (self.method, self.responses) = (Some(kind), self.responses.saturating_add(1));
         }
         Ok((Packet::Response(id, kind, data).to_bytes(), cost))
+    }
+
+    /// The server may accept without saying whom, so no packet may name another user. A server that
+    /// returns the name that it has verified may be given the name without its domain or realm.
+    fn check_name(&mut self, given: &str, may_shorten: bool) -> Result<(), LoginFailure> {
+        if is_same_name(given, &self.name) {
+            return Ok(());
+        }
+        let short = without_domain(&self.name);
+        let short = short.split_once('@').map_or(short, |(user, _)| user);
+        self.is_shortened = may_shorten && is_same_name(given, short);
+        self.is_shortened
+            .then_some(())
+            .ok_or(LoginFailure::OtherName)
+    }
+
+    /// The claimed name as the peer has encoded it.
+    fn encoded_name(&self) -> Vec<u8> {
+        match self.is_latin1 {
+            true => latin1(&self.name),
+            false => self.name.clone().into_bytes(),
+        }
     }
 
     /// The cost of the next response. EAP-TLS has no password to guess.
@@ -111,17 +136,20 @@ impl<'e> StepContext<'_, 'e> {
         exchange: &mut LoginExchange,
         server: &Server,
         group: &str,
-        name: String,
+        (name, is_latin1): (String, bool),
     ) -> Next {
-        let identity = Packet::Response(server.id(), EapType::IDENTITY, name.as_bytes()).to_bytes();
         let relayed = Relayed {
             group: group.to_owned(),
             name,
+            is_latin1,
+            is_shortened: false,
             state: Vec::new(),
             request: (server.id(), EapType::IDENTITY),
             method: None,
             responses: 0,
         };
+        let name = relayed.encoded_name();
+        let identity = Packet::Response(server.id(), EapType::IDENTITY, &name).to_bytes();
         let next = self.ask_server(&relayed, (identity, GuessCost::default()), Wait::Relay);
         exchange.progress.stage = LoginStage::Relayed(relayed);
         next
@@ -133,13 +161,13 @@ impl<'e> StepContext<'_, 'e> {
         relayed: &mut Relayed,
         packet: &[u8],
     ) -> Result<Next, LoginFailure> {
-        let passed = relayed.pass(Packet::parse(packet)?, self.listed_methods(relayed)?)?;
+        let passed = relayed.pass(Packet::parse(packet)?, self.group_of(relayed)?)?;
         Ok(self.ask_server(relayed, passed, Wait::Relay))
     }
 
-    fn listed_methods(&self, relayed: &Relayed) -> Result<&'e [EapType], LoginFailure> {
+    fn group_of(&self, relayed: &Relayed) -> Result<&'e RadiusGroup, LoginFailure> {
         let group = self.env.policy.radius_group(&relayed.group);
-        Ok(&group.ok_or(LoginFailure::NoServer)?.methods)
+        group.ok_or(LoginFailure::NoServer)
     }
 
     fn ask_server(
@@ -152,6 +180,7 @@ impl<'e> StepContext<'_, 'e> {
             group: relayed.group.clone(),
             connection: self.record.connection.clone(),
             user: relayed.name.clone(),
+            user_name: relayed.encoded_name(),
             gateway: self.record.gateway,
             local: self.record.path.local,
             remote: self.record.path.remote,
@@ -174,7 +203,7 @@ impl<'e> StepContext<'_, 'e> {
         let Ok(Packet::Request(id, kind, _)) = Packet::parse(packet) else {
             return Err(LoginFailure::NoServer);
         };
-        let listed = self.listed_methods(relayed)?;
+        let listed = &self.group_of(relayed)?.methods;
         if relayed.lets_through(kind, listed) {
             relayed.request = (id, kind);
             return Ok(Next::Send(packet.to_vec()));
@@ -205,12 +234,14 @@ impl<'e> StepContext<'_, 'e> {
                 return self.relay_request(relayed, packet.expose(), has_declined);
             }
             RelayAnswer::Accept { msk, user, grant } => (msk, user, grant),
+            RelayAnswer::BadAccept(what) => return Err(LoginFailure::BadAccept(what)),
+            RelayAnswer::Undecided => return Err(LoginFailure::Undecided),
             RelayAnswer::Reject => return Err(LoginFailure::Rejected),
             RelayAnswer::Restart => return Err(LoginFailure::Interrupted),
             RelayAnswer::Silence => return Err(LoginFailure::NoServer),
         };
         let method = relayed.method.ok_or(LoginFailure::WeakMethod)?;
-        if !self.listed_methods(relayed)?.contains(&method) {
+        if !self.group_of(relayed)?.methods.contains(&method) {
             return Err(LoginFailure::NotRelayed(vec![method.0]));
         }
         let connection = self.env.policy.connection(&self.record.connection);
@@ -218,7 +249,7 @@ impl<'e> StepContext<'_, 'e> {
         if msk.is_empty() || (is_alone && !method.is_safe_alone()) {
             return Err(LoginFailure::WeakMethod);
         }
-        if user.is_none() && method.has_inner_name() {
+        if user.is_none() && (method.has_inner_name() || relayed.is_shortened) {
             return Err(LoginFailure::NoInnerName);
         }
         let user = user.unwrap_or_else(|| relayed.name.clone());
@@ -248,10 +279,19 @@ mod tests {
     const PEAP: EapType = EapType(25);
     const LISTED: [EapType; 3] = [EapType::MSCHAPV2, EapType::TLS, PEAP];
 
+    fn group() -> RadiusGroup {
+        RadiusGroup {
+            methods: LISTED.to_vec(),
+            ..RadiusGroup::default()
+        }
+    }
+
     fn asked(kind: EapType) -> Relayed {
         Relayed {
             group: String::new(),
             name: "carol".into(),
+            is_latin1: false,
+            is_shortened: false,
             state: Vec::new(),
             request: (7, kind),
             method: None,
@@ -267,7 +307,7 @@ mod tests {
     fn only_a_response_of_the_requested_type_or_a_nak_is_relayed() {
         let passes = |id, kind| {
             let response = Packet::Response(id, kind, &[13]);
-            asked(EapType::MSCHAPV2).pass(response, &LISTED).is_ok()
+            asked(EapType::MSCHAPV2).pass(response, &group()).is_ok()
         };
         assert!(passes(7, EapType::MSCHAPV2) && passes(7, EapType::NAK));
         assert!(!passes(8, EapType::MSCHAPV2) && !passes(8, EapType::NAK));
@@ -278,7 +318,7 @@ mod tests {
     #[test]
     fn a_nak_names_only_listed_methods_and_never_follows_one() {
         let nak = |relayed: &mut Relayed, wanted: &[u8]| {
-            let passed = relayed.pass(Packet::Response(7, EapType::NAK, wanted), &LISTED);
+            let passed = relayed.pass(Packet::Response(7, EapType::NAK, wanted), &group());
             passed.map(|(packet, _)| packet[5..].to_vec())
         };
         let mut relayed = asked(EapType::TLS);
@@ -286,7 +326,7 @@ mod tests {
         let refused = LoginFailure::NotRelayed(vec![21, 254]);
         assert_eq!(nak(&mut relayed, &[21, 254]), Err(refused));
         let hello = Packet::Response(7, EapType::TLS, &[0]);
-        relayed.pass(hello, &LISTED).unwrap();
+        relayed.pass(hello, &group()).unwrap();
         assert!(nak(&mut relayed, &[25]).is_err() && !relayed.lets_through(PEAP, &LISTED));
     }
 
@@ -294,7 +334,7 @@ mod tests {
     fn the_server_reads_no_other_name_in_mschapv2_than_the_identity() {
         let pass = |data: Vec<u8>| {
             let response = Packet::Response(7, EapType::MSCHAPV2, &data);
-            let passed = asked(EapType::MSCHAPV2).pass(response, &LISTED);
+            let passed = asked(EapType::MSCHAPV2).pass(response, &group());
             passed.map(|(packet, _)| packet[5..].to_vec())
         };
         assert_eq!(pass(password(58, 49, "boss")), Err(LoginFailure::OtherName));
@@ -307,7 +347,7 @@ mod tests {
     fn each_password_is_an_attempt_and_a_tunnel_pays_as_it_goes() {
         let attempts = |kind, data: &[u8]| {
             let mut relayed = asked(kind);
-            let pass = |_| relayed.pass(Packet::Response(7, kind, data), &LISTED);
+            let pass = |_| relayed.pass(Packet::Response(7, kind, data), &group());
             let costs: Vec<_> = (0..25).map(pass).map(|passed| passed.unwrap().1).collect();
             let charged = costs.iter().filter(|cost| cost.is_attempt).count();
             (charged, costs[24].refund)
@@ -317,5 +357,21 @@ mod tests {
         assert_eq!(attempts(EapType::MSCHAPV2, &[3]), (0, 0));
         assert_eq!(attempts(EapType::TLS, &[0]), (0, 0));
         assert_eq!(attempts(PEAP, &[0]), (3, 3));
+    }
+
+    #[test]
+    fn a_name_is_the_same_in_any_case_and_shorter_only_for_servers_that_return_it() {
+        let check = |claimed: &str, given, may_shorten| {
+            let mut relayed = asked(EapType::MSCHAPV2);
+            relayed.name = claimed.to_owned();
+            (relayed.check_name(given, may_shorten)).map(|()| relayed.is_shortened)
+        };
+        assert_eq!(check("MÜLLER", "müller", false), Ok(false));
+        for claimed in ["alice@example.org", r"CORP\alice"] {
+            assert_eq!(check(claimed, "alice", true), Ok(true));
+            assert!(
+                check(claimed, "alice", false).is_err() && check(claimed, "bob", true).is_err()
+            );
+        }
     }
 }

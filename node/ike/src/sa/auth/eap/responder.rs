@@ -4,8 +4,8 @@
 //! choose one. What a peer merely claims decides nothing but the server that hears it.
 
 use super::{
-    MAX_EAP_EXCHANGES, claimed_name, is_same_auth, local::LocalWait, login_failure, msk_auth,
-    packet_in,
+    MAX_EAP_EXCHANGES, claimed_name, is_same_auth, latin1, local::LocalWait, login_failure,
+    msk_auth, packet_in,
 };
 use crate::{
     eap::{EapAnswer, LoginFailure},
@@ -35,6 +35,9 @@ const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Time after IKE_SA_INIT at which a login ends, however it progresses.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// Number of times that a login may begin anew. Each time may ask a person to confirm it.
+const MAX_RESTARTS: u8 = 3;
 
 /// A request of a login, with the progress that its response will commit.
 #[derive(Debug)]
@@ -143,6 +146,7 @@ impl<'e> StepContext<'_, 'e> {
             id_i: id_i.clone(),
             local_id: peer.local_id.clone(),
             stage: LoginStage::Identifying(server),
+            restarts: 0,
         };
         self.respond_in_login(request.id, progress, &answer);
         Ok(())
@@ -214,7 +218,10 @@ impl<'e> StepContext<'_, 'e> {
         let name = claimed_name(claimed, &exchange.progress.id_i)?;
         let candidates = self.candidates_for(&name);
         match candidates.first().map(|(_, eap)| &eap.server) {
-            Some(EapServer::Radius(group)) => Ok(self.begin_relay(exchange, &server, group, name)),
+            Some(EapServer::Radius(group)) => {
+                let is_latin1 = !name.is_ascii() && claimed.starts_with(&latin1(&name));
+                Ok(self.begin_relay(exchange, &server, group, (name, is_latin1)))
+            }
             _ => self.begin_method(exchange, server, &candidates, name),
         }
     }
@@ -233,6 +240,11 @@ impl<'e> StepContext<'_, 'e> {
 
     fn continue_login(&mut self, mut exchange: LoginExchange, next: Result<Next, LoginFailure>) {
         let (id, stage) = (exchange.id, &mut exchange.progress.stage);
+        let restarts = &mut exchange.progress.restarts;
+        let next = next.map_err(|why| match why {
+            LoginFailure::Interrupted if *restarts == MAX_RESTARTS => LoginFailure::Endless,
+            why => why,
+        });
         self.arrived = Some(exchange.ends);
         let packet = match next {
             Ok(Next::Send(packet)) => packet,
@@ -250,6 +262,7 @@ impl<'e> StepContext<'_, 'e> {
                 self.fail(login_failure(stage.name(), why));
                 let (server, packet) = Server::start(stage.request_id().wrapping_add(1));
                 *stage = LoginStage::Identifying(server);
+                *restarts += 1;
                 packet
             }
             Err(why) => {
@@ -299,7 +312,7 @@ impl<'e> StepContext<'_, 'e> {
     fn candidates_for(&self, name: &str) -> Vec<Candidate<'e>> {
         let mut all = self.candidates();
         let accepts = |(_, eap): &Candidate<'_>| {
-            eap.id.matches(&user_identity(match eap.server {
+            eap.id.matches_user(&user_identity(match eap.server {
                 EapServer::Local { .. } => without_domain(name),
                 EapServer::Radius(_) => name,
             }))

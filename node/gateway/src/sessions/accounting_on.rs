@@ -1,0 +1,80 @@
+//! Tells RADIUS servers that a NAS address has no sessions, before its first Start (RFC 2866 §5.1).
+
+use crate::{service::GatewayService, volume::report};
+use evergate_ike::policy::{Policy, RadiusGroup};
+use evergate_state::{Command, State};
+use std::{collections::BTreeSet, net::IpAddr, time::Duration};
+use tokio::time::sleep;
+
+/// Attempts after which the sessions wait no longer: the servers may not take such records.
+const MAX_ATTEMPTS: u32 = 20;
+
+/// Pause between two attempts.
+const PAUSE: Duration = Duration::from_secs(1);
+
+/// The groups and NAS addresses for which this gateway owes Accounting-On: those that are
+/// configured, and those of sessions that have yet to be started.
+pub(super) fn owed(service: &GatewayService, state: &State) -> BTreeSet<(String, IpAddr)> {
+    let (policy, mut all) = (state.policy(), BTreeSet::new());
+    for group in policy.radius.iter().filter(|g| accounts(policy, g)) {
+        let addresses = configured(service, policy, group).into_iter();
+        all.extend(addresses.map(|nas| (group.name.clone(), nas)));
+    }
+    let sessions = state.sessions_of(service.gateway).map(|(_, s)| s);
+    for session in sessions.filter(|session| session.accounted_at.is_none()) {
+        let group = (session.accounted_by.as_ref()).and_then(|name| policy.radius_group(name));
+        all.extend(group.map(|group| {
+            (
+                group.name.clone(),
+                group.nas_address.unwrap_or(session.local),
+            )
+        }));
+    }
+    all.retain(|(group, nas)| state.owes_accounting_on(group, *nas));
+    all
+}
+
+fn accounts(policy: &Policy, group: &RadiusGroup) -> bool {
+    let mut named = policy
+        .connections
+        .iter()
+        .filter_map(|c| c.accounting.as_ref());
+    group.accounting || named.any(|name| *name == group.name)
+}
+
+/// The NAS addresses that are known to be this gateway's. The first gateway speaks for one that all
+/// have in common. A host's other addresses may be private ones that another NAS has, too.
+fn configured(service: &GatewayService, policy: &Policy, group: &RadiusGroup) -> Vec<IpAddr> {
+    if let Some(common) = group.nas_address {
+        let is_first = policy.gateway_ids().first() == Some(&service.gateway);
+        return Vec::from_iter(is_first.then_some(common));
+    }
+    let mut own = service.outer_addresses(policy);
+    if policy.gateways.is_empty() {
+        let named = || policy.connections.iter().flat_map(|c| &c.local_addrs);
+        own.retain(|address| named().any(|net| *net == (*address).into()));
+    }
+    own
+}
+
+/// Sends Accounting-On until it is acknowledged, no longer owed, or given up. Returns whether the
+/// group's other records may follow.
+pub(super) async fn send(service: &GatewayService, group: &str, nas: IpAddr) -> bool {
+    for _ in 0..MAX_ATTEMPTS {
+        if !service.log.read(|s| s.owes_accounting_on(group, nas)) {
+            break;
+        }
+        let policy = service.policy.load_full();
+        // For an address that all gateways have in common, the others wait for the first.
+        let is_common = policy
+            .radius_group(group)
+            .is_some_and(|g| g.nas_address.is_some());
+        let speaks = !is_common || policy.gateway_ids().first() == Some(&service.gateway);
+        if speaks && service.accounting.announce(policy, group, nas).await {
+            break;
+        }
+        sleep(PAUSE).await;
+    }
+    let group = group.to_owned();
+    report(service, Command::AnnounceNas { group, nas }).await
+}
