@@ -126,8 +126,8 @@ tests:
               runbook: docs/operations/runbooks.md#evergatepoolnearlyexhausted
   - interval: 1m
     input_series:
-      - series: 'evergate_certificate_expiry_timestamp_seconds{job="vpn", instance="a", kind="local", name="site"}'
-        values: 1211400x60
+      - series: 'evergate_certificate_overdue_timestamp_seconds{job="vpn", instance="a", kind="local", name="site"}'
+        values: 1800x60
     alert_rule_test:
       - {alertname: EvergateCertificateExpiring, eval_time: 29m}
       - alertname: EvergateCertificateExpiring
@@ -135,7 +135,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: vpn, kind: local, name: site}
             exp_annotations:
-              summary: "The local certificate of site has less than 14 days left."
+              summary: "The local certificate of site expires soon, and has not been replaced."
               runbook: docs/operations/runbooks.md#evergatecertificateexpiring
   - interval: 1m
     input_series:

@@ -73,12 +73,12 @@ groups:
           summary: "Pool {{ $labels.pool }} has less than a tenth of its addresses left."
           runbook: docs/operations/runbooks.md#evergatepoolnearlyexhausted
       - alert: EvergateCertificateExpiring
-        expr: min by (namespace, job, kind, name) (evergate_certificate_expiry_timestamp_seconds) - time() < 14 * 86400
+        expr: min by (namespace, job, kind, name) (evergate_certificate_overdue_timestamp_seconds) < time()
         for: 10m
         labels:
           severity: warning
         annotations:
-          summary: "The {{ $labels.kind }} certificate of {{ $labels.name }} has less than 14 days left."
+          summary: "The {{ $labels.kind }} certificate of {{ $labels.name }} expires soon, and has not been replaced."
           runbook: docs/operations/runbooks.md#evergatecertificateexpiring
       - alert: EvergateRadiusSilent
         expr: max by (namespace, job, server) (evergate_radius_server_silent) == 1

@@ -53,8 +53,13 @@ pub(crate) fn name(der: &[u8]) -> String {
 
 /// The subject and serial number of a certificate.
 pub(crate) fn label(der: &[u8]) -> String {
-    let label =
-        |c: Certificate| format!("{} (serial {})", name(&c.subject), encode_string(&c.serial));
+    let label = |c: Certificate| {
+        let title = match c.title() {
+            Some(Identity::Dn(der)) => name(&der),
+            other => other.map(|id| id.to_string()).unwrap_or_default(),
+        };
+        format!("{title} (serial {})", encode_string(&c.serial))
+    };
     Certificate::parse(der).map_or_else(|error| error.to_string(), label)
 }
 
@@ -83,6 +88,16 @@ pub(crate) fn list(policy: &Policy) -> Vec<admin::Certificate> {
             add(der, format!("connection {name}, remote"));
         }
     }
+    for group in &policy.radius {
+        let Some(tls) = &group.tls else { continue };
+        let own = match &tls.credential.shown {
+            PublicCredential::Chain(chain) => &chain[..],
+            PublicCredential::RawKey(_) => &[],
+        };
+        for der in own.iter().chain(&tls.authorities) {
+            add(der, format!("RADIUS group {}", group.name));
+        }
+    }
     let described = users.into_iter().filter_map(|(der, mut used_by)| {
         let certificate = Certificate::parse(der).ok()?;
         used_by.dedup();
@@ -94,7 +109,12 @@ pub(crate) fn list(policy: &Policy) -> Vec<admin::Certificate> {
             subject: name(&certificate.subject),
             issuer: name(&certificate.issuer),
             serial: encode_string(&certificate.serial),
-            names: certificate.names.iter().map(ToString::to_string).collect(),
+            names: certificate
+                .names
+                .iter()
+                .chain(&certificate.principals)
+                .map(ToString::to_string)
+                .collect(),
             key: certificate.key.to_string(),
             not_before_ms: certificate.not_before.0,
             not_after_ms: certificate.not_after.0,

@@ -33,6 +33,7 @@ mod present_tables;
 mod private_key;
 mod problem;
 mod radius;
+pub mod renewal;
 pub mod review;
 mod revocation_list;
 mod secret_file;

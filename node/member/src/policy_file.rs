@@ -1,8 +1,8 @@
 //! The policy in a member's own file.
 //!
-//! In a cluster the file seeds the first version, and never changes the policy again. A standalone
-//! member follows its file: on a reload, and at a start if the file has changed since the policy
-//! last did. Each version that comes from a file is in the audit log.
+//! In a cluster the file seeds the first version; later a reload takes only renewed certificates. A
+//! standalone member follows its file: on a reload, and at a start if the file has changed since
+//! the policy last did. Each version that comes from a file is in the audit log.
 
 use crate::{
     policy::{ApplyError, check_interfaces},
@@ -14,7 +14,9 @@ use evergate_cluster::Replica;
 use evergate_config::{
     Config, MemberTable, PresentTables,
     changes::{self, TableChange},
+    renewal::{declined, renewed},
 };
+use evergate_gateway::clock::calendar;
 use evergate_ike::policy::Policy;
 use evergate_state::{AuditEntry, AuditResult, Command, Outcome, Refusal, State};
 use serde::{Deserialize, Serialize};
@@ -139,8 +141,8 @@ fn report_kept(replica: &Replica, config: &Config, member: &MemberTable, is_news
     differs
 }
 
-/// Applies the file of a running standalone member; in a cluster, only compares it. Returns a
-/// sentence that says what came of it.
+/// Applies the file of a running standalone member; in a cluster, takes its renewed certificates
+/// and compares the rest. Returns a sentence that says what came of it.
 ///
 /// # Errors
 /// If the policy is refused, the log fails or the state directory cannot be written.
@@ -153,12 +155,26 @@ pub async fn reload(node: &RunningMember, config: &Config) -> anyhow::Result<Str
         replica.read(|state| (state.policy_version(), !state.policy().gateways.is_empty()));
     // The file may have lost its [cluster] since the start.
     if is_clustered || config.cluster.is_some() {
+        let present = replica.read(|state| Arc::clone(state.policy()));
+        let result = match renewed(&present, &config.policy, calendar()) {
+            Some(policy) => {
+                let done = replace(replica, (config, member), (version, policy), "reload").await?;
+                format!("renewed certificates in policy {done}")
+            }
+            None => format!("policy version {version} unchanged"),
+        };
+        let present = replica.read(|state| Arc::clone(state.policy()));
+        if let Some(table) = declined(&present, &config.policy) {
+            anyhow::bail!(
+                "{result}: the new certificate of {table} is not valid now, or has another subject, other names, another kind of key or no issuer; `ctl config apply` applies it"
+            );
+        }
         let differs = report_kept(replica, config, member, has_changed(config, member));
         let advice = match differs {
             true => ": the file differs, but in a cluster only `ctl config apply` applies it",
             false => "",
         };
-        return Ok(format!("policy version {version} unchanged{advice}"));
+        return Ok(format!("{result}{advice}"));
     }
     let done = commit(replica, config, member, version, "reload").await?;
     let policy = replica.read(|state| Arc::clone(state.policy()));
@@ -184,7 +200,19 @@ async fn commit(
     if version != 0 && policy == *present {
         return Ok(None);
     }
+    let done = replace(replica, (config, member), (version, policy), occasion);
+    done.await.map(Some)
+}
+
+/// Replaces this version of the policy in the name of the file, and describes the new one.
+async fn replace(
+    replica: &Replica,
+    (config, member): (&Config, &MemberTable),
+    (version, policy): (u64, Policy),
+    occasion: &str,
+) -> Result<String, ApplyError> {
     check_interfaces(&policy)?;
+    let present = replica.read(|state| Arc::clone(state.policy()));
     let changes = changes::describe(&changes::between(&present, &policy));
     let mut entry = audit_entry(replica, config, member, version, occasion);
     let set = Command::SetPolicy {
@@ -212,7 +240,7 @@ async fn commit(
     entry.at = replica.read(State::clock);
     let ended = replica.propose(vec![Command::Audit(Arc::new(entry))]).await;
     ended.map_err(|e| failed(&e))?;
-    Ok(Some(done))
+    Ok(done)
 }
 
 /// The entry of the audit log for the version that follows `version`.

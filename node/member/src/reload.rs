@@ -5,12 +5,13 @@ use anyhow::Context;
 use evergate_cluster::{Replica, raft::TlsCredentials};
 use evergate_config::{ClusterConfig, MemberTable};
 use evergate_ike::certificate::Certificate;
+use evergate_model::UnixMillis;
 use rustls_pki_types::{CertificateDer, pem::PemObject};
 use std::{
     fs, io,
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
-    sync::{Arc, atomic::Ordering},
+    sync::Arc,
     time::Duration,
 };
 use tokio::{
@@ -139,22 +140,29 @@ fn renew(coordinator: &Coordinator, config: &ClusterConfig) {
     }
 }
 
-/// Records certificate expiry times for diagnostics.
-fn note_expiry(coordinator: &Coordinator, config: &ClusterConfig) {
-    let ends = |path: &Path| fs::read(path).map(|pem| expiries(&pem)).unwrap_or_default();
-    let own = ends(&config.cert).first().copied().unwrap_or_default();
-    let authority = ends(&config.ca).into_iter().min().unwrap_or_default();
-    coordinator.certificate_ends.store(own, Ordering::Relaxed);
-    coordinator
-        .authority_ends
-        .store(authority, Ordering::Relaxed);
+/// The beginning and end of the validity of a member's certificates; `None` where unknown.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct CertificatePeriods {
+    /// That of its own.
+    pub own: Option<(UnixMillis, UnixMillis)>,
+    /// That of the CA certificate that expires first.
+    pub authority: Option<(UnixMillis, UnixMillis)>,
 }
 
-/// Returns the expiry of each certificate, in Unix milliseconds.
-fn expiries(pem: &[u8]) -> Vec<u64> {
+/// Records the validity periods for diagnostics.
+fn note_expiry(coordinator: &Coordinator, config: &ClusterConfig) {
+    let of = |path: &Path| fs::read(path).map(|pem| periods(&pem)).unwrap_or_default();
+    coordinator.certificates.store(Arc::new(CertificatePeriods {
+        own: of(&config.cert).first().copied(),
+        authority: of(&config.ca).into_iter().min_by_key(|(_, end)| *end),
+    }));
+}
+
+/// Returns the validity period of each certificate.
+fn periods(pem: &[u8]) -> Vec<(UnixMillis, UnixMillis)> {
     let all = CertificateDer::pem_slice_iter(pem).filter_map(Result::ok);
     let parsed = all.filter_map(|der| Certificate::parse(&der).ok());
-    parsed.map(|c| c.not_after.0).collect()
+    parsed.map(|c| (c.not_before, c.not_after)).collect()
 }
 
 #[cfg(test)]
@@ -183,15 +191,15 @@ mod tests {
         let pair = pki::issue(&authority, "m1").unwrap();
         let now = time_now();
         let both = pair.certificate + &authority.certificate;
-        let days = expiries(both.as_bytes())
+        let days = periods(both.as_bytes())
             .into_iter()
-            .map(|ends| (ends - now) / 86_400_000);
+            .map(|(_, ends)| (ends.0 - now) / 86_400_000);
         let days: Vec<u64> = days.collect();
         assert!(
             days.len() == 2 && (1824..=1826).contains(&days[0]) && days[1] > 7000,
             "{days:?}"
         );
-        assert!(expiries(b"nothing").is_empty());
+        assert!(periods(b"nothing").is_empty());
     }
 
     fn time_now() -> u64 {

@@ -30,7 +30,7 @@ use std::{
     collections::BTreeSet,
     net::IpAddr,
     path::Path,
-    sync::{Arc, atomic::Ordering},
+    sync::Arc,
     time::{Duration, SystemTime},
 };
 use tokio::task::spawn_blocking;
@@ -74,7 +74,18 @@ pub(crate) async fn examine(node: &Arc<RunningMember>, doctor: &Arc<Doctor>) -> 
         version: env!("CARGO_PKG_VERSION").to_owned(),
         level: node.replica.format_version().0.into(),
         failure: failure(node),
-        certificate_ends_ms: node.coordinator.certificate_ends.load(Ordering::Relaxed),
+        certificate_begins_ms: node
+            .coordinator
+            .certificates
+            .load()
+            .own
+            .map_or(0, |own| own.0.0),
+        certificate_ends_ms: node
+            .coordinator
+            .certificates
+            .load()
+            .own
+            .map_or(0, |own| own.1.0),
         kernel: node.upkeep.troubles(),
         cut_off: cut_off(node, doctor),
         findings,

@@ -10,20 +10,20 @@ use crate::{
 use evergate_config::{changes, review::age};
 use evergate_gateway::clock::calendar;
 use evergate_ike::{
-    policy::{Connection, Policy, RemoteAuth, RevocationPolicy},
+    policy::{Connection, DhcpLease, Policy, RemoteAuth, RevocationPolicy},
     record::Phase,
+    sa::FailureReason,
 };
 use evergate_member::{
     policy_file, privileges::Privileges, running::RunningMember, uplinks::UplinkFault,
 };
-use evergate_model::UnixMillis;
 use evergate_proto::admin::{Finding, Severity};
 use evergate_state::State;
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::IpAddr,
     path::{Path, PathBuf},
-    sync::{Arc, atomic::Ordering},
+    sync::Arc,
     time::Duration,
 };
 use tokio::{task::spawn_blocking, time::timeout};
@@ -72,12 +72,15 @@ impl HostEnvironment {
 /// Runs all local checks.
 pub(super) async fn findings(node: &Arc<RunningMember>, doctor: &Arc<Doctor>) -> Vec<Finding> {
     let policy = node.gateways.parts.policy.load_full();
-    let mut all = Vec::new();
+    let (mut all, silent) = (Vec::new(), unresponsive(node, &policy).await);
     let mut add = |subject: Subject, found: Vec<(Severity, String)>| {
         all.extend(truncated(found).map(|(severity, text)| subject.finding(severity, text)));
     };
     add(Subject::Tunnel, missing(node));
     add(Subject::Tunnel, uncovered(node));
+    add(Subject::Tunnel, silent);
+    add(Subject::Tunnel, without_child(node, &policy));
+    add(Subject::Tunnel, without_address(node, &policy));
     add(Subject::Tunnel, refused(node, &policy));
     add(
         Subject::Packets,
@@ -98,7 +101,9 @@ pub(super) async fn findings(node: &Arc<RunningMember>, doctor: &Arc<Doctor>) ->
         Subject::Lease,
         refusals.map(|text| (Severity::Warning, text)).collect(),
     );
-    let radius = node.radius.troubles(&policy, CRL_TIMEOUT);
+    let radius = node
+        .radius
+        .troubles(&policy, !node.gateways.all().is_empty(), CRL_TIMEOUT);
     let (crls, radius) = tokio::join!(crls(node, &policy), radius);
     add(Subject::Revocation, crls);
     let radius = radius.into_iter().map(|text| (Severity::Warning, text));
@@ -157,6 +162,76 @@ fn uncovered(node: &RunningMember) -> Vec<(Severity, String)> {
         (Severity::Warning, text)
     })
     .collect()
+}
+
+/// Reports known peers that have SAs, but do not answer. People's devices do that all the time.
+async fn unresponsive(node: &RunningMember, policy: &Policy) -> Vec<(Severity, String)> {
+    let mut found = Vec::new();
+    for service in node.gateways.all() {
+        for peer in service.unresponsive_peers().await {
+            let (name, address) = (&peer.record.connection, peer.record.path.remote.ip());
+            if policy.connection(name).is_some_and(has_known_peer) {
+                let seconds = peer.silence.as_secs();
+                let text = format!(
+                    "the peer of connection {name:?} has not answered for {seconds} s, and is asked at {address}"
+                );
+                found.push((Severity::Warning, text));
+            }
+        }
+    }
+    found
+}
+
+/// Reports connections for any peer that have lately refused an authenticated one its Child SA.
+fn without_child(node: &RunningMember, policy: &Policy) -> Vec<(Severity, String)> {
+    let failures = node.gateways.parts.events.failures.connections.all();
+    let lately = failures.into_iter().filter(|(name, last)| {
+        [FailureReason::Selectors, FailureReason::NoChildProposal].contains(&last.reason)
+            && last.at.elapsed() < RECENT_FAILURE
+            && policy.connection(name).is_some_and(|c| !has_known_peer(c))
+    });
+    let said = lately.map(|(name, last)| {
+        let (seconds, peer, why) = (last.at.elapsed().as_secs(), last.peer.ip(), last.text);
+        let text = format!(
+            "the peer at {peer} authenticated for connection {name:?}, and was refused a Child SA {seconds} s ago: {why}"
+        );
+        (Severity::Warning, text)
+    });
+    said.collect()
+}
+
+/// Reports pools whose DHCP servers renew no leases, and peers that have lately got no address.
+fn without_address(node: &RunningMember, policy: &Policy) -> Vec<(Severity, String)> {
+    let mut found = Vec::new();
+    for pool in policy.pools.iter().filter(|pool| pool.dhcp.is_some()) {
+        let is_overdue = |lease: &&DhcpLease| lease.pool == pool.name && lease.is_overdue;
+        let count = (node.replica).read(|state| state.dhcp_leases().filter(is_overdue).count());
+        let failures = node.gateways.parts.events.failures.connections.all();
+        let is_refused = failures.into_iter().any(|(name, last)| {
+            let uses_pool = policy
+                .connection(&name)
+                .is_some_and(|c| c.pools.contains(&pool.name));
+            uses_pool
+                && last.reason == FailureReason::NoAddress
+                && last.at.elapsed() < RECENT_FAILURE
+        });
+        let what = match count {
+            0 if !is_refused => continue,
+            0 => "have lately given a peer no address".to_owned(),
+            _ => format!("have not renewed {count} leases, whose tunnels end with them"),
+        };
+        let text = format!(
+            "the DHCP servers of pool {:?} {what}: see dhcp-failed in the log",
+            pool.name
+        );
+        found.push((Severity::Warning, text));
+    }
+    found
+}
+
+/// Whether a connection is for certain addresses, and not open to anybody.
+fn has_known_peer(connection: &Connection) -> bool {
+    !connection.remote_addrs.is_empty() || !connection.remote_names.is_empty()
 }
 
 /// Reports what keeps gateways from this member. A link without carrier is found with the host.
@@ -219,11 +294,8 @@ fn unshielded(node: &RunningMember) -> Vec<(Severity, String)> {
 
 /// Checks the expiry of the CA that issues member certificates.
 fn authority(node: &RunningMember) -> Vec<(Severity, String)> {
-    let ends = node.coordinator.authority_ends.load(Ordering::Relaxed);
-    if ends == 0 {
-        return Vec::new();
-    }
-    let found = age((UnixMillis(0), UnixMillis(ends)), calendar());
+    let period = node.coordinator.certificates.load().authority;
+    let found = period.and_then(|period| age(period, calendar()));
     let say = |(found, when)| {
         let text = format!(
             "a certificate in its ca file {when}: member certificates from that CA are refused while it is invalid"
@@ -342,7 +414,9 @@ fn file(node: &RunningMember, path: &Path) -> Option<String> {
     }
     let changes = policy_file::differences(&node.replica, &config, member);
     let how = match config.cluster {
-        Some(_) => "is not in force: in a cluster only `ctl config apply` applies it",
+        Some(_) => {
+            "is not in force: in a cluster only `ctl config apply` applies it, or `ctl reload` its renewed certificates"
+        }
         None => "will be applied by `ctl reload` or at the next start",
     };
     let what = changes::describe(&changes);

@@ -7,7 +7,9 @@ use super::{name_of, own::truncated};
 use crate::AdminError;
 use crate::subject::Subject;
 use evergate_cluster::raft::MemberStatus;
+use evergate_config::review::age;
 use evergate_member::cluster::ADVICE;
+use evergate_model::UnixMillis;
 use evergate_proto::{
     admin::{Finding, Severity},
     forward::Examination,
@@ -20,11 +22,6 @@ const CLOCKS_MS: u64 = 5_000;
 
 /// Maximum replication lag. A member further behind needs more entries than are kept in memory.
 const BEHIND: u64 = 1_000;
-
-const DAY_MS: u64 = 86_400_000;
-
-/// A certificate that expires within this many days should be replaced.
-const SOON_DAYS: u64 = 30;
 
 /// A disk with less than 1/N free is reported as nearly full: it must hold a log and two snapshots.
 const LEAST_FREE: u64 = 10;
@@ -414,14 +411,12 @@ pub(super) fn nearly_full((free, total): (u64, u64)) -> Option<String> {
 
 fn certificates(facts: &ClusterFacts, found: &mut FindingList) {
     for (name, report) in facts.examined() {
-        let left = report.certificate_ends_ms.saturating_sub(report.unix_ms) / DAY_MS;
-        if report.certificate_ends_ms == 0 || left >= SOON_DAYS {
+        let period = [report.certificate_begins_ms, report.certificate_ends_ms].map(UnixMillis);
+        let aged = age(period.into(), UnixMillis(report.unix_ms));
+        let Some((severity, when)) = aged.filter(|_| report.certificate_ends_ms != 0) else {
             continue;
-        }
-        let (severity, when) = match report.certificate_ends_ms <= report.unix_ms {
-            true => (Severity::Error, "has expired".to_owned()),
-            false => (Severity::Warning, format!("expires in {left} days")),
         };
+        let severity = crate::subject::severity(severity);
         let text =
             format!("its certificate {when}: new connections to other members need a valid one");
         found.add(severity, name, Subject::Certificate, text);

@@ -2,8 +2,10 @@
 //! a new leader neither repeats nor forgets one.
 
 use crate::{certificates, config, error::clipped, pools};
+use evergate_config::review::renewal_overdue;
 use evergate_gateway::clock::calendar;
 use evergate_member::running::RunningMember;
+use evergate_model::UnixMillis;
 use evergate_proto::admin::{self, ListAlertsResponse};
 use evergate_state::{Alert, Command, MAX_ALERTS, State};
 use std::{sync::Arc, time::Duration};
@@ -13,11 +15,6 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Silence after which a member counts as unreachable.
 const SILENCE: Duration = Duration::from_secs(3);
-
-/// Days before the end of a certificate at which its alert is raised.
-const EXPIRY_DAYS: u64 = 14;
-
-const DAY_MS: u64 = 86_400_000;
 
 /// A condition: its name, its subject and its text.
 pub(super) type Found = (&'static str, String, String);
@@ -117,12 +114,17 @@ fn scarce(pools: Vec<admin::Pool>) -> Vec<Found> {
 }
 
 fn expiring(all: &[admin::Certificate], now_ms: u64) -> Vec<Found> {
+    let validity =
+        |c: &admin::Certificate| (UnixMillis(c.not_before_ms), UnixMillis(c.not_after_ms));
     let soon = all
         .iter()
-        .filter(|c| c.not_after_ms < now_ms + EXPIRY_DAYS * DAY_MS);
+        .filter(|c| renewal_overdue(validity(c)).0 < now_ms);
     let found = soon.map(|c| {
-        let subject = format!("{} (serial {})", c.subject, c.serial);
-        let text = format!("certificate {subject} is not valid for another {EXPIRY_DAYS} days");
+        let name = Some(&c.subject)
+            .filter(|s| !s.is_empty())
+            .or(c.names.first());
+        let subject = format!("{} (serial {})", name.unwrap_or(&c.subject), c.serial);
+        let text = format!("certificate {subject} expires soon, and has not been replaced");
         ("certificate-expiring", subject, text)
     });
     found.collect()
@@ -157,13 +159,15 @@ mod tests {
             [90, 91, 100].map(|n| scarce(vec![pool(n)]).len()),
             [0, 1, 1]
         );
-        let ends = [admin::Certificate {
-            not_after_ms: 20 * DAY_MS,
-            ..admin::Certificate::default()
-        }];
-        assert_eq!(
-            [5, 7, 21].map(|day| expiring(&ends, day * DAY_MS).len()),
-            [0, 1, 1]
-        );
+        const DAY_MS: u64 = 86_400_000;
+        let raised = |lifetime: u64, days: [u64; 3]| {
+            let ends = [admin::Certificate {
+                not_after_ms: lifetime * DAY_MS,
+                ..admin::Certificate::default()
+            }];
+            days.map(|day| expiring(&ends, day * DAY_MS + 1).len())
+        };
+        assert_eq!(raised(365, [350, 351, 366]), [0, 1, 1]);
+        assert_eq!(raised(6, [0, 4, 5]), [0, 0, 1]);
     }
 }

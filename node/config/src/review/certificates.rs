@@ -14,6 +14,16 @@ const DAY_MS: u64 = 86_400_000;
 /// Days of warning before expiry, to allow time for a replacement.
 const SOON_DAYS: u64 = 30;
 
+/// Days before expiry at which an alert is raised.
+const ALERT_DAYS: u64 = 14;
+
+/// The time at which the replacement of a certificate with this validity period is overdue. Clients
+/// of ACME renew when a third of the lifetime is left, or half of a short one; this is at a sixth.
+pub fn renewal_overdue((begins, ends): (UnixMillis, UnixMillis)) -> UnixMillis {
+    let lifetime = ends.0.saturating_sub(begins.0);
+    UnixMillis(ends.0 - (lifetime / 6).min(ALERT_DAYS * DAY_MS))
+}
+
 pub(super) fn review(policy: &Policy, now: UnixMillis) -> Vec<Concern> {
     let mut all = Vec::new();
     for authority in &policy.authorities {
@@ -34,7 +44,7 @@ pub(super) fn review(policy: &Policy, now: UnixMillis) -> Vec<Concern> {
 }
 
 /// Severity and description of a problem with a certificate's validity period; none if it stays
-/// valid for long enough.
+/// valid for long enough, or for a quarter of its lifetime.
 pub fn age(
     (begins, ends): (UnixMillis, UnixMillis),
     now: UnixMillis,
@@ -53,8 +63,12 @@ pub fn age(
         );
         return Some((Severity::Error, text));
     }
-    let left = days(now, ends);
-    (left < SOON_DAYS).then(|| (Severity::Warning, format!("expires in {left} days")))
+    let (left, lifetime) = (ends.0 - now.0, ends.0 - begins.0);
+    let when = match days(now, ends) {
+        0 | 1 => format!("expires in {} hours", left / (DAY_MS / 24)),
+        days => format!("expires in {days} days"),
+    };
+    (left < (lifetime / 4).min(SOON_DAYS * DAY_MS)).then_some((Severity::Warning, when))
 }
 
 fn age_of(authority: &Authority, now: UnixMillis) -> Option<(Severity, String)> {
@@ -126,6 +140,11 @@ fn of_ours(
             format!("our certificate does not name {id}, which is local.id: peers refuse us");
         (Severity::Error, text)
     });
+    let is_nameless = id.is_none() && parsed.first().is_some_and(|own| own.subject_id().is_none());
+    let nameless = is_nameless.then(|| {
+        let text = "our certificate has no subject and there is no local.id: peers that do not ask for one of its names refuse us";
+        (Severity::Warning, text.to_owned())
+    });
     let ages = parsed.into_iter().enumerate().filter_map(move |(at, c)| {
         let whose = match at {
             0 => "our certificate",
@@ -137,7 +156,7 @@ fn of_ours(
             format!("{whose} {when}: peers refuse us while it is invalid"),
         ))
     });
-    misses.into_iter().chain(ages)
+    misses.into_iter().chain(nameless).chain(ages)
 }
 
 #[cfg(test)]
@@ -196,10 +215,11 @@ mod tests {
     fn certificates_that_peers_will_refuse_are_found() {
         let this = "Error connection.c";
         assert_eq!(said("gw.test", (2031, 1), 11), []);
+        assert_eq!(said("gw.test", (2030, 16), 13), [], "six days are usual");
         only(
-            &said("gw.test", (2030, 20), 11),
+            &said("gw.test", (2030, 30), 26),
             "Warning connection.c",
-            "our certificate expires in 9 days",
+            "our certificate expires in 4 days",
         );
         only(
             &said("gw.test", (2030, 20), 23),

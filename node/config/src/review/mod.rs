@@ -10,7 +10,7 @@ mod identities;
 mod radius;
 mod secrets;
 
-pub use certificates::age;
+pub use certificates::{age, renewal_overdue};
 pub use fallbacks::widenings;
 
 use crate::{Config, Problem, Severity, TableRef};

@@ -137,6 +137,9 @@ pub enum CertificateError {
     /// The certificate does not match the peer's identity.
     #[error("it does not name {0}")]
     Identity(Identity),
+    /// The peer's identity is the empty subject of its certificate (RFC 4945 §3.1.5).
+    #[error("the peer's identity is empty, as is the subject of the certificate")]
+    EmptyIdentity,
     /// The AUTH payload uses a method or algorithm that the connection does not accept.
     #[error("the signature uses a scheme that the connection does not accept")]
     Scheme,
@@ -180,6 +183,9 @@ pub struct Certificate {
     pub key_id: Option<Vec<u8>>,
     /// The identities among its subject alternative names.
     pub names: Vec<Identity>,
+    /// Its user principal names, as e-mail addresses. Only our own path validation constrains
+    /// them.
+    pub principals: Vec<Identity>,
     /// Start of the validity period.
     pub not_before: UnixMillis,
     /// End of the validity period.
@@ -232,6 +238,7 @@ impl Certificate {
             spki,
             key_id: key_id.map(|(_, id)| id.0.as_bytes().to_vec()),
             names: names::of(tbs)?,
+            principals: names::principals(tbs)?,
             not_before: millis(tbs.validity().not_before),
             not_after: millis(tbs.validity().not_after),
             // Version 1 has no extensions, and old roots still use it.
@@ -258,7 +265,7 @@ impl Certificate {
     /// The local users that it may belong to: its names and its subject, in lower case.
     pub(crate) fn users(&self) -> Vec<String> {
         let subject = self.subject_id();
-        let all = self.names.iter().chain(&subject);
+        let all = self.names.iter().chain(&self.principals).chain(&subject);
         let names = all.filter_map(|id| match id {
             Identity::Fqdn(name) | Identity::Email(name) => Some(name.to_lowercase()),
             Identity::Dn(der) => dn::folded_text(der),
@@ -271,9 +278,15 @@ impl Certificate {
     /// with a user of such a name.
     pub(crate) fn aliases(&self) -> Vec<String> {
         let (users, subject) = (self.users(), self.subject_id());
-        let all = self.names.iter().chain(&subject);
+        let all = self.names.iter().chain(&self.principals).chain(&subject);
         let all = all.flat_map(crate::policy::names_in);
         all.filter(|name| !users.contains(name)).collect()
+    }
+
+    /// What people know it by: its subject, or its first name if that is empty.
+    pub fn title(&self) -> Option<Identity> {
+        let first = || self.names.iter().chain(&self.principals).next().cloned();
+        self.subject_id().or_else(first)
     }
 
     /// Whether this key signed it.

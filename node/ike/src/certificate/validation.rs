@@ -46,7 +46,8 @@ pub(super) fn validate(path: &[&Certificate]) -> Result<(), CertificateError> {
     // SAFETY: only touches this thread's error queue.
     unsafe { lc::ERR_clear_error() };
     match verdict {
-        Some((lc::X509_V_OK, _)) => Ok(()),
+        Some((lc::X509_V_OK, _)) => (path.iter().skip(1))
+            .try_for_each(|issuer| super::names::check_principals(path[0], issuer)),
         Some((code, depth)) => Err(error(code, path.get(depth).copied())),
         None => Err(super::malformed("the path cannot be read")),
     }

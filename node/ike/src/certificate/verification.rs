@@ -304,7 +304,10 @@ impl Verification {
             return Err(CertificateError::Auth);
         }
         if !certificate.confirms(&self.id) {
-            return Err(CertificateError::Identity(self.id.clone()));
+            return Err(match &self.id {
+                Identity::Dn(der) if der.len() <= 2 => CertificateError::EmptyIdentity,
+                id => CertificateError::Identity(id.clone()),
+            });
         }
         let issuers = if pinned.is_empty() {
             let revocation = known.map(|known| (known, *revocation));

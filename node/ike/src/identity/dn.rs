@@ -12,7 +12,7 @@ use x509_cert::{
     name::{RdnSequence, RelativeDistinguishedName},
 };
 
-/// Maximum number of RDNs in a name; real names have up to about ten.
+/// Maximum number of attributes in a name; real names have up to about ten.
 const MAX_PARTS: usize = 32;
 
 /// Attribute types with a short name (RFC 4519, RFC 2985), and their string types. Of several names
@@ -62,9 +62,15 @@ const TYPES: &[(&str, &str, Tag)] = &[
     ),
 ];
 
+/// A relative distinguished name: a set of attributes, mostly one (RFC 5280 §4.1.2.4).
+type Rdn = Vec<Attribute>;
+
+/// An RDN of a pattern: dotted OIDs with values, of which `None` matches any.
+type RdnPattern = Vec<(String, Option<String>)>;
+
 /// An attribute of an RDN: its type as a dotted OID, and its value.
-#[derive(Clone, Debug, PartialEq, Eq)]
-struct Rdn {
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Attribute {
     kind: String,
     value: String,
 }
@@ -72,22 +78,22 @@ struct Rdn {
 /// A distinguished name with wildcards.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct DnPattern {
-    /// Dotted OIDs and values, in order; `None` matches any value.
-    parts: Vec<(String, Option<String>)>,
+    /// The RDNs, in order.
+    parts: Vec<RdnPattern>,
     /// Whether other RDNs may appear between and after these.
     open: bool,
 }
 
 /// Converts a name from text to DER; `None` if the text is invalid.
 pub(super) fn from_text(text: &str) -> Option<Vec<u8>> {
-    let parts: Option<Vec<(String, Option<String>)>> = split(text)?.into_iter().map(pair).collect();
     let mut names = RdnSequence::default();
-    for (kind, value) in parts? {
-        let value = value?;
+    for rdn in patterns(split(text)?)? {
         let mut name = RelativeDistinguishedName::default();
-        let oid = ObjectIdentifier::new(&kind).ok()?;
-        let value = any(&kind, &value)?;
-        name.insert(AttributeTypeAndValue { oid, value }).ok()?;
+        for (kind, value) in rdn {
+            let oid = ObjectIdentifier::new(&kind).ok()?;
+            let value = any(&kind, &value?)?;
+            name.insert(AttributeTypeAndValue { oid, value }).ok()?;
+        }
         names.push(name);
     }
     names.to_der().ok()
@@ -95,98 +101,108 @@ pub(super) fn from_text(text: &str) -> Option<Vec<u8>> {
 
 /// The name as text; it may not read back as the same DER.
 pub(crate) fn to_text(der: &[u8]) -> Option<String> {
-    let parts = parts(der)?;
-    let written = parts.iter().map(|Rdn { kind, value }| {
-        let short = TYPES.iter().find(|(_, oid, _)| oid == kind);
-        format!("{}={}", short.map_or(&**kind, |t| t.0), escaped(value))
-    });
-    Some(written.collect::<Vec<_>>().join(", "))
+    parts(der).map(|parts| text_of(&parts))
 }
 
 /// Whether two DER names are equivalent (RFC 5280 §7.1), ignoring case and collapsing whitespace.
 pub(super) fn same(a: &[u8], b: &[u8]) -> bool {
-    if a == b {
-        return true;
-    }
-    let (Some(a), Some(b)) = (parts(a), parts(b)) else {
-        return false;
-    };
-    let equal = |(a, b): (&Rdn, &Rdn)| a.kind == b.kind && folded(&a.value) == folded(&b.value);
-    a.len() == b.len() && a.iter().zip(&b).all(equal)
+    a == b || folded_parts(a).is_some_and(|a| Some(a) == folded_parts(b))
 }
 
 /// A name as text that is the same for all names that are [`same`].
 pub(crate) fn folded_text(der: &[u8]) -> Option<String> {
-    let parts = parts(der)?;
-    let written = parts.iter().map(|Rdn { kind, value }| {
-        let short = TYPES.iter().find(|(_, oid, _)| oid == kind);
-        let value = escaped(&folded(value));
-        format!("{}={value}", short.map_or(&**kind, |t| t.0))
-    });
-    Some(written.collect::<Vec<_>>().join(", ").to_lowercase())
+    folded_parts(der).map(|parts| text_of(&parts).to_lowercase())
 }
 
 /// The common names in a name, in lower case.
 pub(crate) fn common_names(der: &[u8]) -> impl Iterator<Item = String> {
-    let (all, common) = (parts(der).into_iter().flatten(), oid_of("CN"));
+    let (all, common) = (parts(der).into_iter().flatten().flatten(), oid_of("CN"));
     all.filter(move |part| Some(&part.kind) == common.as_ref())
         .map(|part| folded(&part.value))
 }
 
+/// The RDNs of a name in the form in which they are compared.
+fn folded_parts(der: &[u8]) -> Option<Vec<Rdn>> {
+    let mut parts = parts(der)?;
+    for rdn in &mut parts {
+        rdn.iter_mut().for_each(|a| a.value = folded(&a.value));
+        rdn.sort();
+    }
+    Some(parts)
+}
+
+fn text_of(parts: &[Rdn]) -> String {
+    joined(parts, |a| (a.kind.clone(), escaped(&a.value)))
+}
+
+/// Writes RDNs, given the dotted OID and the written value of each attribute.
+fn joined<T>(parts: &[Vec<T>], written: impl Fn(&T) -> (String, String)) -> String {
+    let attribute = |(kind, value): (String, String)| {
+        let short = TYPES.iter().find(|(_, oid, _)| *oid == kind);
+        format!("{}={value}", short.map_or(&*kind, |t| t.0))
+    };
+    let rdn = |rdn: &Vec<T>| Vec::from_iter(rdn.iter().map(&written).map(attribute)).join(" + ");
+    Vec::from_iter(parts.iter().map(rdn)).join(", ")
+}
+
+/// Whether each attribute of a pattern has one of its own in the RDN.
+fn is_subset(pattern: &RdnPattern, rdn: &Rdn) -> bool {
+    let mut left: Vec<&Attribute> = rdn.iter().collect();
+    // Wildcards come last, so that they take what the values leave.
+    let (exact, wild): (Vec<_>, Vec<_>) = pattern.iter().partition(|(_, value)| value.is_some());
+    exact.into_iter().chain(wild).all(|(kind, value)| {
+        let is_value = |a: &Attribute| value.as_ref().is_none_or(|v| folded(v) == folded(&a.value));
+        let at = left.iter().position(|a| a.kind == *kind && is_value(a));
+        at.map(|at| left.swap_remove(at)).is_some()
+    })
+}
+
 impl DnPattern {
     /// Parses `C=CH, O=Example, CN=*`. The value `*` matches anything; a final `*` allows other
-    /// RDNs between and after the listed ones.
+    /// attributes between and after the listed ones.
     pub(super) fn from_text(text: &str) -> Option<Self> {
         let mut parts = split(text)?;
-        let open = parts.last().is_some_and(|p| p == "*");
-        if open {
-            parts.pop();
-        }
-        let parts: Option<Vec<_>> = parts.into_iter().map(pair).collect();
-        let parts = parts.filter(|p| !p.is_empty())?;
-        (open || parts.iter().any(|(_, value)| value.is_none())).then_some(Self { parts, open })
+        let open = parts.pop_if(|rdn| *rdn == ["*"]).is_some();
+        let parts = patterns(parts).filter(|p| !p.is_empty())?;
+        let is_wild = parts.iter().flatten().any(|(_, value)| value.is_none());
+        (open || is_wild).then_some(Self { parts, open })
     }
 
     pub(super) fn matches(&self, der: &[u8]) -> bool {
         let Some(given) = parts(der) else {
             return false;
         };
-        let fits = |(kind, value): &(String, Option<String>), part: &Rdn| {
-            *kind == part.kind
-                && value
-                    .as_ref()
-                    .is_none_or(|v| folded(v) == folded(&part.value))
-        };
         if !self.open {
             let mut pairs = self.parts.iter().zip(&given);
-            return self.parts.len() == given.len() && pairs.all(|(p, g)| fits(p, g));
+            return self.parts.len() == given.len()
+                && pairs.all(|(wanted, rdn)| wanted.len() == rdn.len() && is_subset(wanted, rdn));
         }
         let mut rest = given.iter();
-        self.parts
-            .iter()
-            .all(|wanted| rest.any(|part| fits(wanted, part)))
+        (self.parts.iter()).all(|wanted| rest.any(|rdn| is_subset(wanted, rdn)))
     }
 }
 
 impl fmt::Display for DnPattern {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (i, (kind, value)) in self.parts.iter().enumerate() {
-            let short = TYPES.iter().find(|(_, oid, _)| oid == kind);
-            let separator = if i == 0 { "" } else { ", " };
-            let value = value.as_deref().map_or("*".to_owned(), escaped);
-            write!(f, "{separator}{}={value}", short.map_or(&**kind, |t| t.0))?;
-        }
-        if self.open {
-            f.write_str(", *")
-        } else {
-            Ok(())
-        }
+        let text = joined(&self.parts, |(kind, value)| {
+            (
+                kind.clone(),
+                value.as_deref().map_or("*".to_owned(), escaped),
+            )
+        });
+        write!(f, "{text}{}", if self.open { ", *" } else { "" })
     }
 }
 
-/// Splits the text into attributes: at commas, or at slashes if it begins with one, and at a plus
-/// sign between two attributes of one RDN. Quotes and backslashes protect all of these.
-fn split(text: &str) -> Option<Vec<String>> {
+/// Reads the attributes of each RDN.
+fn patterns(rdns: Vec<Vec<String>>) -> Option<Vec<RdnPattern>> {
+    let read = |rdn: Vec<String>| rdn.into_iter().map(pair).collect();
+    rdns.into_iter().map(read).collect()
+}
+
+/// Splits the text into RDNs at commas, or at slashes if it begins with one, and each RDN into its
+/// attributes at plus signs. Quotes and backslashes protect all of these.
+fn split(text: &str) -> Option<Vec<Vec<String>>> {
     let text = text.trim_start();
     let text = text.strip_prefix("subject=").unwrap_or(text).trim_start();
     let (text, separator) = text
@@ -194,6 +210,7 @@ fn split(text: &str) -> Option<Vec<String>> {
         .map_or((text, ','), |rest| (rest, '/'));
     let begins_attribute = |rest: &str| rest.split_once('=').and_then(|(k, _)| oid_of(k)).is_some();
     let (mut parts, mut start, mut escape, mut quoted) = (Vec::new(), 0, false, false);
+    let mut rdn = Vec::new();
     for (at, c) in text.char_indices() {
         let ends = match c {
             _ if escape || quoted => false,
@@ -204,15 +221,17 @@ fn split(text: &str) -> Option<Vec<String>> {
             _ => false,
         };
         if ends {
-            parts.push(text[start..at].trim().to_owned());
+            rdn.push(text[start..at].trim().to_owned());
+            parts.extend((c != '+').then(|| std::mem::take(&mut rdn)));
             start = at + 1;
         }
         quoted ^= c == '"' && !escape;
         escape = c == '\\' && !escape;
     }
-    parts.push(text[start..].trim().to_owned());
-    let is_whole = !escape && !quoted && parts.iter().all(|p| !p.is_empty());
-    (is_whole && parts.len() <= MAX_PARTS).then_some(parts)
+    rdn.push(text[start..].trim().to_owned());
+    parts.push(rdn);
+    let is_whole = !escape && !quoted && parts.iter().flatten().all(|p| !p.is_empty());
+    (is_whole && parts.iter().flatten().count() <= MAX_PARTS).then_some(parts)
 }
 
 /// The dotted OID of an attribute type.
@@ -289,16 +308,16 @@ fn any(kind: &str, value: &str) -> Option<Any> {
     Any::new(tag, value.as_bytes()).ok()
 }
 
-/// The attributes of a DER name, those of one RDN in turn; `None` if it is malformed or a value is
-/// not a string.
+/// The RDNs of a DER name; `None` if it is malformed or a value is not a string.
 fn parts(der: &[u8]) -> Option<Vec<Rdn>> {
     let names = RdnSequence::from_der(der).ok()?;
-    let attributes = names.iter().flat_map(RelativeDistinguishedName::iter);
-    let parts: Vec<Rdn> = attributes.map(part).collect::<Option<_>>()?;
-    (1..=MAX_PARTS).contains(&parts.len()).then_some(parts)
+    let read = |rdn: &RelativeDistinguishedName| rdn.iter().map(part).collect();
+    let parts: Vec<Rdn> = names.iter().map(read).collect::<Option<_>>()?;
+    let is_sound = (1..=MAX_PARTS).contains(&parts.iter().flatten().count());
+    (is_sound && parts.iter().all(|rdn| !rdn.is_empty())).then_some(parts)
 }
 
-fn part(attribute: &AttributeTypeAndValue) -> Option<Rdn> {
+fn part(attribute: &AttributeTypeAndValue) -> Option<Attribute> {
     let bytes = attribute.value.value();
     let value = match attribute.value.tag() {
         Tag::Utf8String
@@ -316,7 +335,7 @@ fn part(attribute: &AttributeTypeAndValue) -> Option<Rdn> {
         }
         _ => return None,
     };
-    (!value.is_empty()).then(|| Rdn {
+    (!value.is_empty()).then(|| Attribute {
         kind: attribute.oid.to_string(),
         value,
     })

@@ -243,7 +243,7 @@ fn names_are_read_as_openssl_prints_them() {
         r#"subject=C = US, O = "Example, Inc.", OU = a/b, CN = "Zo\C3\AB: 1+1", emailAddress = a@b.test"#,
         r"/C=US/O=Example, Inc./OU=a\/b/CN=Zo\xC3\xAB: 1\+1/emailAddress=a@b.test",
         "subject= /C=US/O=Example, Inc./OU=a/b/CN=Zoë: 1+1/emailAddress=a@b.test",
-        r"countryName=US, O=Example\, Inc. + OU=a/b, commonName=Zoë: 1+1, E=a@b.test",
+        r"countryName=US, O=Example\, Inc. , OU=a/b, commonName=Zoë: 1+1, E=a@b.test",
         shown,
     ] {
         assert_eq!(dn(text).to_string(), shown, "{text}");
@@ -325,4 +325,20 @@ proptest! {
         }
         let _ = text.parse::<IdPattern>();
     }
+}
+
+#[test]
+fn the_attributes_of_one_rdn_are_a_set() {
+    let [one, other, apart] = [
+        "O=Example, UID=4711+CN=branch",
+        "O=Example, CN=Branch + UID=4711",
+        "O=Example, CN=branch, UID=4711",
+    ]
+    .map(dn);
+    assert!(one.is_equivalent(&other) && !one.is_equivalent(&apart));
+    assert_eq!(one.to_string(), "O=Example, CN=branch + UID=4711");
+    assert_eq!(crate::policy::name_of(&one), crate::policy::name_of(&other));
+    let matches = |pattern: &str| pattern.parse::<IdPattern>().unwrap().matches(&one);
+    assert!(matches("O=Example, UID=*+CN=branch") && matches("UID=4711, *"));
+    assert!(!matches("O=Example, CN=*") && !matches("O=Example, CN=*, UID=*"));
 }

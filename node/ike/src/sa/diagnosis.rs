@@ -140,7 +140,7 @@ pub(super) fn presented(payloads: &[Payload]) -> Option<Box<str>> {
         date(certificate.not_after)?,
         name(&certificate.subject),
         name(&certificate.issuer),
-        list(&certificate.names),
+        list(certificate.names.iter().chain(&certificate.principals)),
     );
     Some(text.into())
 }
@@ -266,7 +266,7 @@ impl Failure {
                 _ => FailureReason::Login,
             },
             Self::NoSecret { .. } | Self::NoScheme | Self::Signing => FailureReason::OwnCredentials,
-            Self::NoAddress(_) => FailureReason::NoAddress,
+            Self::NoAddress(_) | Self::OwnAddressInUse { .. } => FailureReason::NoAddress,
             Self::NotUnique => FailureReason::NotUnique,
             Self::Ticket(_) => FailureReason::Ticket,
             Self::PeerRefused(_) | Self::Windows(_) => FailureReason::PeerRefused,
@@ -360,6 +360,9 @@ impl Failure {
             Self::PpkDiffers(_) => "give both ends the same secret in ppks",
             Self::Rounds => "configure the same rounds on both ends",
             Self::NoAddress(_) => "enlarge the pool, or have the peer ask for a virtual address",
+            Self::OwnAddressInUse { .. } => {
+                "`ctl leases` shows who has it; a user's further devices need a pool in the connection"
+            }
             Self::PeerRefused(NotifyType::NO_PROPOSAL_CHOSEN) => {
                 "compare with the peer's proposals, and check that it expects our address"
             }
@@ -383,6 +386,12 @@ fn login_advice(why: &LoginFailure) -> Option<&'static str> {
             "compare `methods` of the RADIUS group with the methods of the client and the server"
         }
         LoginFailure::NoInnerName => "have the server return the inner name as User-Name",
+        LoginFailure::Undecided => {
+            "the user did not confirm the login, or the server is down; see conversation_timeout"
+        }
+        LoginFailure::BadAccept(_) => {
+            "correct the reply attributes or the EAP method at the server"
+        }
         LoginFailure::Rejected => "the RADIUS server's log says why",
         _ => return None,
     })
@@ -400,6 +409,7 @@ fn certificate_advice(error: &CertificateError) -> &'static str {
             "check our clock, then renew the certificate"
         }
         CertificateError::RevocationUnknown => "make the issuer's CRL or OCSP responder reachable",
+        CertificateError::EmptyIdentity => "set the peer's id to one of its certificate's names",
         CertificateError::Identity(_) => "have the peer use an identity that its certificate names",
         CertificateError::NotPinned | CertificateError::NotNamedKey => {
             "update remote.certs or remote.pubkeys"

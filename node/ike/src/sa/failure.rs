@@ -145,12 +145,23 @@ pub enum Failure {
     /// No virtual address is left, or none is configured.
     #[error("no virtual address for {0}")]
     NoAddress(Identity),
+    /// The address that is kept for a peer is not free.
+    #[error("{id} does not get its own address {address}, which is in use")]
+    OwnAddressInUse {
+        /// The peer's identity.
+        id: Identity,
+        /// The address.
+        address: IpAddr,
+    },
     /// The peer refused; the notify says why.
     #[error("the peer answered {0}")]
     PeerRefused(crate::wire::NotifyType),
     /// A Windows client sent this Win32 error code.
     #[error("the peer reports Windows error {0}")]
     Windows(u32),
+    /// The peer's request collides with what we are doing, and may be repeated (RFC 7296 §2.25).
+    #[error("the peer has to ask again: {0}")]
+    Busy(&'static str),
     /// The peer sent something malformed or out of place.
     #[error("the peer's message is invalid: {0}")]
     Invalid(&'static str),
@@ -216,7 +227,8 @@ impl Failure {
     /// dropped rather than refused.
     pub(super) fn is_local(&self) -> bool {
         match self {
-            Self::NoAddress(_) | Self::Signing | Self::Unconfigured(_) => true,
+            Self::NoAddress(_) | Self::OwnAddressInUse { .. } => true,
+            Self::Signing | Self::Unconfigured(_) => true,
             Self::Certificate { error, .. } => **error == CertificateError::RevocationUnknown,
             _ => false,
         }

@@ -24,10 +24,12 @@ mod realtime;
 mod relay;
 mod timeline;
 
+use crate::reload::CertificatePeriods;
 use crate::{
     decorator::PartDecorator, gateways::Gateways, health::Health, machine::Machine,
     uplinks::Uplinks,
 };
+use arc_swap::ArcSwap;
 use deaths::Deaths;
 pub use error::CoordinationError;
 use evergate_cluster::{
@@ -49,7 +51,7 @@ use std::{
     io,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        atomic::{AtomicBool, Ordering},
     },
     time::{Duration, Instant},
 };
@@ -103,10 +105,8 @@ pub struct Coordinator {
     deaths: Deaths,
     /// Handovers requested by the leader.
     hand_over: Mutex<Vec<HandOver>>,
-    /// Expiry of this member's certificate in Unix milliseconds, or zero if unknown.
-    pub certificate_ends: AtomicU64,
-    /// The earliest expiry among the CA certificates, in the same form.
-    pub authority_ends: AtomicU64,
+    /// The validity periods of this member's certificates.
+    pub certificates: ArcSwap<CertificatePeriods>,
     /// Tracks whether a majority is reachable.
     pub quorum: Quorum,
     /// The state of this member's links.
@@ -155,8 +155,7 @@ impl Coordinator {
             leading: Mutex::default(),
             deaths: Deaths::default(),
             hand_over: Mutex::default(),
-            certificate_ends: AtomicU64::new(0),
-            authority_ends: AtomicU64::new(0),
+            certificates: ArcSwap::default(),
             quorum: Quorum::default(),
             uplinks: Uplinks::default(),
             timeline: Timeline::new(replica.cluster().clone()),

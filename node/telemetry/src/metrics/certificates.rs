@@ -1,6 +1,7 @@
 //! Expiry times of the certificates of a member and of its policy.
 
 use super::sheet::Sheet;
+use evergate_config::review::renewal_overdue;
 use evergate_ike::{
     certificate::Certificate,
     policy::{Connection, Policy, PublicCredential, RemoteAuth},
@@ -10,7 +11,7 @@ use evergate_model::UnixMillis;
 use std::{
     collections::BTreeMap,
     fmt,
-    sync::{Arc, Weak, atomic::Ordering},
+    sync::{Arc, Weak},
 };
 
 /// The earliest expiry among the certificates of each kind and name. They are parsed once for each
@@ -18,7 +19,23 @@ use std::{
 #[derive(Default)]
 pub(super) struct Certificates {
     policy: Weak<Policy>,
-    ends: BTreeMap<(&'static str, String), UnixMillis>,
+    ends: BTreeMap<(&'static str, String), Times>,
+}
+
+/// The end of a certificate, and the time at which its replacement is overdue.
+#[derive(Clone, Copy)]
+struct Times {
+    overdue: UnixMillis,
+    end: UnixMillis,
+}
+
+impl Times {
+    fn of(period: (UnixMillis, UnixMillis)) -> Self {
+        Self {
+            overdue: renewal_overdue(period),
+            end: period.1,
+        }
+    }
 }
 
 impl Certificates {
@@ -31,24 +48,26 @@ impl Certificates {
         if !self.policy.ptr_eq(&Arc::downgrade(policy)) {
             self.read(policy);
         }
-        let cluster = [
-            ("member", &member.coordinator.certificate_ends),
-            ("cluster_ca", &member.coordinator.authority_ends),
-        ];
+        let own = **member.coordinator.certificates.load();
+        let cluster = [("member", own.own), ("cluster_ca", own.authority)].into_iter();
         let cluster =
-            cluster.map(|(kind, end)| (kind, &member.name[..], end.load(Ordering::Relaxed)));
-        let configured = self
-            .ends
-            .iter()
-            .map(|((kind, name), end)| (*kind, &name[..], end.0));
-        let all = cluster
-            .into_iter()
-            .filter(|(.., end)| *end != 0)
-            .chain(configured);
+            cluster.filter_map(|(kind, period)| Some((kind, &member.name[..], Times::of(period?))));
+        let configured = (self.ends.iter()).map(|((kind, name), times)| (*kind, &name[..], *times));
+        let all: Vec<_> = cluster.chain(configured).collect();
+        let series = |time: fn(&Times) -> UnixMillis| {
+            (all.iter()).map(move |(kind, name, times)| {
+                ([("kind", *kind), ("name", *name)], time(times).0 / 1000)
+            })
+        };
         sheet.gauges(
             "certificate_expiry_timestamp_seconds",
             "When the first certificate of this kind and name expires, in Unix time.",
-            all.map(|(kind, name, end)| ([("kind", kind), ("name", name)], end / 1000)),
+            series(|times| times.end),
+        )?;
+        sheet.gauges(
+            "certificate_overdue_timestamp_seconds",
+            "When its replacement is overdue, in Unix time.",
+            series(|times| times.overdue),
         )
     }
 
@@ -56,7 +75,11 @@ impl Certificates {
         self.policy = Arc::downgrade(policy);
         self.ends.clear();
         for authority in &policy.authorities {
-            self.note("authority", &authority.name, authority.not_after);
+            self.note(
+                "authority",
+                &authority.name,
+                Times::of((authority.not_before, authority.not_after)),
+            );
         }
         for connection in &policy.connections {
             for (kind, end) in of_connection(connection) {
@@ -65,15 +88,20 @@ impl Certificates {
         }
     }
 
-    fn note(&mut self, kind: &'static str, name: &str, end: UnixMillis) {
-        let earliest = self.ends.entry((kind, name.to_owned())).or_insert(end);
-        *earliest = end.min(*earliest);
+    fn note(&mut self, kind: &'static str, name: &str, times: Times) {
+        let earliest = self.ends.entry((kind, name.to_owned())).or_insert(times);
+        earliest.end = earliest.end.min(times.end);
+        earliest.overdue = earliest.overdue.min(times.overdue);
     }
 }
 
 /// The kind and expiry of each certificate that a connection names.
-fn of_connection(connection: &Connection) -> Vec<(&'static str, UnixMillis)> {
-    let end = |der: &Vec<u8>| Some(Certificate::parse(der).ok()?.not_after);
+fn of_connection(connection: &Connection) -> Vec<(&'static str, Times)> {
+    let end = |der: &Vec<u8>| {
+        Certificate::parse(der)
+            .ok()
+            .map(|c| Times::of((c.not_before, c.not_after)))
+    };
     let mut all = Vec::new();
     for round in 0..connection.rounds().0 {
         for credential in connection.local_auth(round).credentials() {
@@ -89,7 +117,11 @@ fn of_connection(connection: &Connection) -> Vec<(&'static str, UnixMillis)> {
             ..
         } = remote.certificates()
         {
-            all.extend(authorities.iter().map(|a| ("remote_ca", a.not_after)));
+            all.extend(
+                authorities
+                    .iter()
+                    .map(|a| ("remote_ca", Times::of((a.not_before, a.not_after)))),
+            );
             all.extend(
                 certificates
                     .iter()

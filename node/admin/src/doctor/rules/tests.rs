@@ -144,16 +144,16 @@ fn each_thing_that_is_wrong_is_said_by_itself() {
         "5 MiB",
     );
     only(
-        &with("m2", |t| t.certificate_ends_ms = t.unix_ms + 3 * DAY_MS),
+        &with("m2", |t| t.certificate_ends_ms = t.unix_ms + 1000),
         "certificate",
         "m2",
-        "expires in 3 days",
+        "expires in 0 hours",
     );
     only(
         &with("m2", |t| t.certificate_ends_ms = 1),
         "certificate",
         "m2",
-        "has expired",
+        "expired",
     );
     only(
         &with("m2", |t| t.failure = "disk full".into()),
