@@ -73,6 +73,27 @@ impl Cover {
     }
 }
 
+/// Placeholder for an arbitrary peer: the IPv4 dummy address (RFC 7600 §6).
+pub const ANYBODY: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 0, 8));
+
+/// An outer IPv4 address of each peer that a protected prefix contains. [`ANYBODY`] stands for the
+/// peers whose address the policy does not give.
+pub fn covered_peers(policy: &Policy) -> BTreeSet<IpAddr> {
+    let cover = Cover::of(policy);
+    let peers = policy.connections.iter().flat_map(|connection| {
+        let narrow = connection
+            .remote_addrs
+            .iter()
+            .filter(|net| net.prefix_len() > 0);
+        let hosts: Vec<IpAddr> = narrow.filter_map(|net| net.hosts().next()).collect();
+        let is_open = hosts.is_empty() || !connection.remote_names.is_empty();
+        hosts.into_iter().chain(is_open.then_some(ANYBODY))
+    });
+    peers
+        .filter(|peer| peer.is_ipv4() && cover.has((*peer).into()))
+        .collect()
+}
+
 /// Describes the on-link networks that a policy routes into tunnels. Hosts there, perhaps an
 /// operator's, can no longer reach this host.
 pub fn cut_off(policy: &Policy, links: &[IpNet]) -> Vec<String> {

@@ -13,6 +13,8 @@ pub struct ProtectionConfig {
     pub route_table: u32,
     /// Priority of the rule that leads to the table.
     pub rule_priority: u32,
+    /// Whether firewall rules clamp the TCP MSS in tunnels, because the data plane does not.
+    pub clamps_mss: bool,
 }
 
 impl Default for ProtectionConfig {
@@ -23,6 +25,7 @@ impl Default for ProtectionConfig {
             mark_mask: u32::MAX,
             route_table: 220,
             rule_priority: 220,
+            clamps_mss: false,
         }
     }
 }

@@ -33,15 +33,20 @@ fn forward_everywhere() -> io::Result<()> {
     let mut settings = InetDevConf::default();
     settings.forwarding = 1;
     for interface in &if_nameindex()? {
-        let mut link = LinkMessage::default();
-        link.header.index = interface.index();
-        let of_ipv4 = AfSpecUnspec::Inet(vec![AfSpecInet::DevConfRequest(settings)]);
-        link.attributes = vec![LinkAttribute::AfSpecUnspec(vec![of_ipv4])];
-        match rtnl.request(RouteNetlinkMessage::SetLink(link), 0) {
+        match set_ipv4(&mut rtnl, interface.index(), settings) {
             // The interface is gone, or has no IPv4.
             Err(e) if matches!(e.raw_os_error(), Some(libc::ENODEV | libc::EAFNOSUPPORT)) => {}
             set => set?,
         }
     }
     Ok(())
+}
+
+/// Changes those IPv4 settings of an interface that are not zero here.
+pub(crate) fn set_ipv4(rtnl: &mut Rtnl, index: u32, settings: InetDevConf) -> io::Result<()> {
+    let mut link = LinkMessage::default();
+    link.header.index = index;
+    let of_ipv4 = AfSpecUnspec::Inet(vec![AfSpecInet::DevConfRequest(settings)]);
+    link.attributes = vec![LinkAttribute::AfSpecUnspec(vec![of_ipv4])];
+    rtnl.request(RouteNetlinkMessage::SetLink(link), 0)
 }

@@ -26,6 +26,7 @@ pub mod prefix;
 pub mod protection;
 pub mod proxy;
 pub mod realtime;
+mod reverse_path;
 mod route_lookup;
 pub mod routes;
 pub mod rtnl;
@@ -48,6 +49,7 @@ pub use forwarding::forward_in_container;
 pub use local::{
     HostLink, device_with, host_addresses, host_links, host_networks, local_address_within,
 };
+pub use reverse_path::loosen_filters;
 pub use route_lookup::RouteLookup;
 pub use switch::Switch;
 pub use watch::{NetworkChanges, NetworkWatch};

@@ -22,7 +22,17 @@ impl RouteLookup {
     /// Returns the output device for unmarked packets to an address, if there is a route; loopback
     /// for a local address. `from` is an optional local source address.
     pub fn device(&mut self, from: Option<IpAddr>, to: IpAddr) -> Option<String> {
-        let answer = self.0.get(route_query(from, to, 0)).ok()??;
+        self.marked_device(from, to, 0)
+    }
+
+    /// The same for packets with a mark.
+    pub(crate) fn marked_device(
+        &mut self,
+        from: Option<IpAddr>,
+        to: IpAddr,
+        mark: u32,
+    ) -> Option<String> {
+        let answer = self.0.get(route_query(from, to, mark)).ok()??;
         let RouteNetlinkMessage::NewRoute(route) = answer else {
             return None;
         };

@@ -21,6 +21,8 @@ use std::{
 
 /// The chain and its hook. Only after routing is the output device final.
 const CHAIN: (&str, u32) = ("postrouting", 4);
+/// The chain for the MSS and its hook. The host's own connections go by their routes anyway.
+const MSS_CHAIN: (&str, u32) = ("forward", 2);
 /// Hook priority, ahead of most other rules.
 pub(crate) const PRIORITY: i32 = -10;
 /// Set names per family: protected networks, and protected hosts, which change individually.
@@ -95,7 +97,32 @@ impl Shield {
     fn make_table(&mut self) -> io::Result<()> {
         // Only the kernel data plane needs XFRM.
         self.make_table_for(true)
-            .or_else(|_| self.make_table_for(false))
+            .or_else(|_| self.make_table_for(false))?;
+        if self.config.clamps_mss
+            && let Err(error) = self.clamp_mss()
+        {
+            tracing::warn!(
+                event = "mss-unclamped",
+                "the TCP MSS in tunnels is not clamped: {error}"
+            );
+        }
+        Ok(())
+    }
+
+    /// Adds the chain that clamps the TCP MSS of packets that the kernel encrypts or has decrypted.
+    fn clamp_mss(&mut self) -> io::Result<()> {
+        let (family, table, (chain, hook)) = (NftFamily::Inet, &self.table, MSS_CHAIN);
+        let mut transaction = Transaction::default();
+        transaction.add_chain(family, table, chain, (hook, PRIORITY), &[]);
+        for way in [
+            Expression::ToXfrm,
+            Expression::FromXfrm,
+            Expression::ToKind("xfrm"),
+        ] {
+            let rule = [Expression::L4Proto(6), way, Expression::ClampMss];
+            transaction.add_rule(family, table, chain, &rule);
+        }
+        self.nftables.commit(transaction)
     }
 
     fn make_table_for(&mut self, has_xfrm: bool) -> io::Result<()> {

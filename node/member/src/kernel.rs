@@ -90,6 +90,7 @@ impl<'a> LinuxMachine<'a> {
                 mark_mask: config.dataplane.mark.0.mask,
                 route_table: config.dataplane.route_table,
                 rule_priority: config.dataplane.route_table,
+                ..usual.protection.clone()
             },
             tun_mtu: u32::from(config.dataplane.mtu),
             workers: config.dataplane.workers.unwrap_or(usual.workers),

@@ -1,12 +1,19 @@
 //! Watches this host's addresses and routes, so that IKE SAs can change paths and settings removed
 //! by other programs are restored.
 
-use crate::cluster::MemberContext;
-use evergate_host::{NetworkWatch, host_addresses, upkeep::UpkeepPart};
-use std::{io, sync::Arc, thread, time::Duration};
+use crate::{cluster::MemberContext, marked};
+use evergate_gateway::cover::covered_peers;
+use evergate_host::{NetworkWatch, host_addresses, loosen_filters, upkeep::UpkeepPart};
+use std::{
+    io,
+    net::IpAddr,
+    sync::{Arc, Weak},
+    thread,
+    time::Duration,
+};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
-use tracing::{debug, warn};
+use tracing::{debug, info, warn};
 
 /// Debounce interval for changes.
 const SETTLE: Duration = Duration::from_millis(100);
@@ -24,8 +31,17 @@ pub(crate) async fn watch(context: MemberContext, tun: String, stop: Cancellatio
         );
         return;
     }
+    let (mut applied, mut policy) = (context.replica.applied(), Weak::new());
+    let mut peers = Vec::new();
     loop {
+        let present = context.replica.read(|state| Arc::clone(state.policy()));
+        if !policy.ptr_eq(&Arc::downgrade(&present)) {
+            policy = Arc::downgrade(&present);
+            peers = Vec::from_iter(covered_peers(&present));
+            let_peers_in(&peers);
+        }
         let changed = tokio::select! {
+            Ok(()) = applied.changed() => continue,
             () = stop.cancelled() => return,
             () = context.health.failed() => return,
             changed = changes.recv() => changed,
@@ -34,6 +50,20 @@ pub(crate) async fn watch(context: MemberContext, tun: String, stop: Cancellatio
             Some(()) => look(&context, &tun).await,
             None => return,
         }
+        let_peers_in(&peers);
+    }
+}
+
+/// Keeps strict reverse path filters from dropping the packets of peers in protected prefixes.
+fn let_peers_in(peers: &[IpAddr]) {
+    if peers.is_empty() {
+        return;
+    }
+    match loosen_filters(peers, marked::current()) {
+        Ok(links) => links.iter().for_each(|link| {
+            info!(event = "filter-loosened", link, "set rp_filter of {link} to 2: a remote_ts contains the address of a peer, whose packets a strict filter would drop");
+        }),
+        Err(error) => warn!(event = "filter-loosened", "{error}"),
     }
 }
 

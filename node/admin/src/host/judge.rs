@@ -20,7 +20,7 @@ pub(crate) fn judge(host: &Host, policy: &Policy, tun: &str) -> Vec<Finding> {
     for text in misrouted(host, tun) {
         add(Severity::Error, Subject::Routing, text);
     }
-    for text in filtered(host, policy, tun) {
+    for text in filtered(host, tun) {
         add(Severity::Error, Subject::Filter, text);
     }
     for text in not_forwarded(host, policy) {
@@ -89,9 +89,9 @@ fn misrouted(host: &Host, tun: &str) -> Vec<String> {
     others.map(say).collect()
 }
 
-/// Reports peers whose packets the kernel's reverse path filter drops.
-fn filtered(host: &Host, policy: &Policy, tun: &str) -> Vec<String> {
-    let cover = Cover::of(policy);
+/// Reports peers whose packets the kernel's reverse path filter drops. A member that starts loosens
+/// the filters that its own routes would trip.
+fn filtered(host: &Host, tun: &str) -> Vec<String> {
     let mut found: BTreeSet<String> = BTreeSet::new();
     for ReversePath {
         peer,
@@ -103,12 +103,7 @@ fn filtered(host: &Host, policy: &Policy, tun: &str) -> Vec<String> {
         let Some(link) = link_of(host, *local).filter(|l| host.strict.contains(&l.name)) else {
             continue;
         };
-        // If the member is not running, its routes are not installed yet.
-        let by = match !host.own_routes_first && cover.has((*peer).into()) {
-            true => Some(tun),
-            false => by.as_deref(),
-        };
-        let Some(by) = by.filter(|by| *by != link.name && *by != "lo") else {
+        let Some(by) = by.as_deref().filter(|by| *by != link.name && *by != "lo") else {
             continue;
         };
         // Packets for a host address, as found on lo and dummy devices, may arrive on any link.
@@ -190,6 +185,13 @@ fn circular_names(host: &Host, policy: &Policy) -> Vec<String> {
         let is_protected = !server.is_loopback() && cover.has((*server).into());
         is_protected && !is_near(server) && !is_all_tunnelled(server)
     };
+    let is_local =
+        !host.name_servers.is_empty() && host.name_servers.iter().all(IpAddr::is_loopback);
+    if is_local && is_all_tunnelled(&evergate_gateway::cover::ANYBODY) {
+        return vec![format!(
+            "the name server is on this host, and a tunnel takes all that it forwards: {what} cannot be resolved before the tunnel is up; use an address, add the name to /etc/hosts, or make an exception for its servers with mode = \"pass\""
+        )];
+    }
     let servers: Vec<String> = host.name_servers.iter().map(ToString::to_string).collect();
     match !servers.is_empty() && host.name_servers.iter().all(is_behind) {
         true => vec![format!(
@@ -308,6 +310,12 @@ mod tests {
             "remote_addrs of connection \"a\" cannot be resolved",
         );
         assert_eq!(found(|h| h.name_servers.push(ip("10.10.7.53"))), []);
+        let full = parse(&TEXT.replace("10.10.0.0/16", "0.0.0.0/0"), Path::new("."));
+        let forwarding = Host {
+            name_servers: vec![ip("127.0.0.1")],
+            ..well()
+        };
+        assert_eq!(circular_names(&forwarding, &full.unwrap().policy).len(), 1);
     }
 
     #[test]
@@ -337,10 +345,7 @@ mod tests {
         assert_eq!(found(|h| (by("other")(h), h.strict.clear()).1), []);
         let alone = |h: &mut Host| h.links[0].addresses = vec!["192.0.2.2/32".parse().unwrap()];
         assert_eq!(found(|h| (by("other")(h), alone(h)).1), []);
-        // This is detected even if the member is not running.
-        let within = |h: &mut Host| h.reverse_paths[0].peer = ip("10.10.7.7");
-        only(within, "rp_filter", "is via evergate0");
-        assert_eq!(found(|h| (within(h), h.heed_priority(40_000)).1), []);
+        only(by("evergate0"), "rp_filter", "is via evergate0");
         // A member that does not serve the gateway yet.
         let waits = |h: &mut Host| {
             h.links[0].addresses = vec!["192.0.2.11/24".parse().unwrap()];

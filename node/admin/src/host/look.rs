@@ -1,7 +1,7 @@
 //! Takes the host snapshot. All I/O is here.
 
 use super::{Host, ReversePath};
-use evergate_gateway::cover::Cover;
+use evergate_gateway::cover::{ANYBODY, Cover};
 use evergate_host::{HostLink, RouteLookup, host_links};
 use evergate_ike::policy::Policy;
 use evergate_model::selector::SelectorTemplate;
@@ -10,9 +10,6 @@ use std::{collections::BTreeSet, fs, net::IpAddr, os::unix::fs::PermissionsExt, 
 
 /// Number of peers and networks sampled. A problem usually affects all of them.
 const SAMPLES: usize = 32;
-
-/// Placeholder for an arbitrary peer: the IPv4 dummy address (RFC 7600 §6).
-const ANYBODY: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 0, 8));
 
 /// Inspects the host in the calling thread's network namespace. `tun` is the tunnel device; `peers`
 /// are pairs of local and remote IPv4 addresses; `members` are reached directly, even inside
@@ -160,12 +157,13 @@ fn protected(policy: &Policy, members: &BTreeSet<IpAddr>) -> Vec<(IpNet, IpAddr)
     hosts.take(SAMPLES).collect()
 }
 
-/// Returns the system resolver's name servers, or the upstream servers of a local stub resolver.
+/// Returns the system resolver's name servers, or the upstream servers of systemd's stub resolver.
 fn name_servers() -> Vec<IpAddr> {
     let of = |path: &str| servers_in(&fs::read_to_string(path).unwrap_or_default());
     let servers = of("/etc/resolv.conf");
-    match servers.iter().all(IpAddr::is_loopback) {
-        true => of("/run/systemd/resolve/resolv.conf"),
+    let upstream = of("/run/systemd/resolve/resolv.conf");
+    match servers.iter().all(IpAddr::is_loopback) && !upstream.is_empty() {
+        true => upstream,
         false => servers,
     }
 }

@@ -146,7 +146,10 @@ impl Xfrm {
     pub fn start(
         config: &PlaneConfig,
     ) -> Result<(Arc<Self>, mpsc::Receiver<PlaneEvent>), PlaneError> {
-        let protected = &config.protection;
+        let protected = &evergate_host::ProtectionConfig {
+            clamps_mss: true,
+            ..config.protection.clone()
+        };
         let tag = Tag {
             if_id: protected.mark,
             mark: Mark {

@@ -18,6 +18,9 @@ const META_IN_NAME: u32 = 6;
 const META_IN_TYPE: u32 = 8;
 /// The fragment header of IPv6.
 const FRAGMENT: u8 = 44;
+const META_SECPATH: u32 = 25;
+const META_OUT_KIND: u32 = 27;
+const RT_MSS: u32 = 3;
 const RT_XFRM: u32 = 4;
 const CT_STATUS: u32 = 2;
 const CT_MARK: u32 = 3;
@@ -110,6 +113,12 @@ pub enum Expression<'a> {
     DestinationNat(SocketAddr),
     /// Translates the flow's source to an address of the output interface.
     Masquerade,
+    /// Matches packets that the kernel has decrypted; only before `postrouting`.
+    FromXfrm,
+    /// Matches the kind of the output interface, such as `xfrm`.
+    ToKind(&'a str),
+    /// Lowers the MSS in a TCP SYN to what the routes of both directions carry.
+    ClampMss,
     /// Counts the packets that reach this point.
     Count,
     /// Counts them in the table's counter of this name.
@@ -154,6 +163,9 @@ pub(super) fn encode(list: Attributes, expression: &Expression<'_>) -> Attribute
             let route = Attributes::default().number(1, REGISTER).number(2, RT_XFRM);
             equals(list.expression("rt", route), &[1])
         }
+        Expression::FromXfrm => equals(meta(list, META_SECPATH), &[1]),
+        Expression::ToKind(kind) => equals(meta(list, META_OUT_KIND), &padded(kind)),
+        Expression::ClampMss => clamp_mss(list),
         Expression::ForHost => equals(meta(list, 19), &[libc::PACKET_HOST]),
         Expression::Local => is_local(list, FIB_DESTINATION),
         Expression::LocalOnInput => is_local(list, FIB_DESTINATION | FIB_INPUT),
@@ -192,6 +204,32 @@ pub(super) fn encode(list: Attributes, expression: &Expression<'_>) -> Attribute
         Expression::Accept => verdict(list, code(ACCEPT)),
         Expression::Drop => verdict(list, code(DROP)),
     }
+}
+
+/// In a rule that has matched TCP: if SYN is set, writes the routes' MSS into option 2.
+fn clamp_mss(list: Attributes) -> Attributes {
+    const SYN: u8 = 2;
+    let list = equals(
+        masked(payload(list, Base::Transport, 13, 1), &[SYN]),
+        &[SYN],
+    );
+    let mss = Attributes::default().number(1, REGISTER).number(2, RT_MSS);
+    let to_network_order = Attributes::default()
+        .number(1, REGISTER)
+        .number(2, REGISTER)
+        .number(3, 1)
+        .number(4, 2)
+        .number(5, 2);
+    let option = Attributes::default()
+        .bytes(2, &[2])
+        .number(3, 2)
+        .number(4, 2)
+        .number(6, 1)
+        .number(7, REGISTER);
+    let list = list
+        .expression("rt", mss)
+        .expression("byteorder", to_network_order);
+    list.expression("exthdr", option)
 }
 
 /// Matches if a route lookup with these flags finds a local address.

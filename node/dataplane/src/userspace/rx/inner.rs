@@ -10,6 +10,7 @@ use crate::{
     userspace::{
         child::UserspaceChild,
         context::{BatchTime, PlaneContext},
+        tx::query_path_mtu,
     },
 };
 use evergate_esp::{
@@ -179,8 +180,8 @@ fn clamp(
 ) {
     if mss::is_syn(packet, inner) {
         let path = child.path.load();
-        let mtu = shared.paths.cached(&path, clock.ms);
-        let limit = mtu.map_or(usize::MAX, |mtu| child.max_inner(&path.outer, mtu));
+        let mtu = (shared.paths).mtu(&path, clock.ms, || query_path_mtu(shared, &path));
+        let limit = child.max_inner(&path.outer, mtu);
         mss::clamp(packet, limit.min(shared.device_mtu(child)));
     }
 }

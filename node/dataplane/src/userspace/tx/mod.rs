@@ -8,6 +8,7 @@ mod transmit;
 mod tun_reader;
 mod tx_batch;
 
+pub(crate) use egress::query_path_mtu;
 pub(crate) use pacer::{Pacer, PacerCommand};
 
 use crate::{
@@ -25,7 +26,7 @@ use crate::{
         tun::Tun,
         tx::{
             aggregate::Aggregator,
-            egress::{TxDestination, destination, query_path_mtu},
+            egress::{TxDestination, destination},
             tun_reader::TunReader,
             tx_batch::TxBatch,
         },
