@@ -144,6 +144,9 @@ fn describe(
             .collect(),
         networks: networks.map(|net| net.to_string()).collect(),
         warnings: warnings(connection, user),
+        domains: (connection.pools.iter().filter_map(|name| policy.pool(name)))
+            .flat_map(|pool| pool.domains.clone())
+            .collect(),
     })
 }
 

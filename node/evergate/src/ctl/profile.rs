@@ -151,6 +151,7 @@ fn gateway(settings: &ClientSettings) -> Result<Gateway, CtlError> {
         proposals: parsed(&settings.proposals)?,
         esp_proposals: parsed(&settings.esp_proposals)?,
         networks: parsed(&settings.networks)?,
+        domains: settings.domains.clone(),
     })
 }
 

@@ -89,6 +89,8 @@ pub struct Gateway {
     pub esp_proposals: Vec<EspProposal>,
     /// The networks behind the gateway.
     pub networks: Vec<IpNet>,
+    /// The domains of split DNS.
+    pub domains: Vec<String>,
 }
 
 /// A user's certificate.

@@ -194,6 +194,11 @@ impl<'a> Plan<'a> {
         let by_subject = format == Format::Windows && gateway.login == ProfileLogin::Signature;
         let all = [
             (
+                format == Format::Android && gateway.certificate.key != KeyKind::Rsa,
+                "the gateway's certificate has no RSA key, which the client that is built into \
+                 Android needs; the strongSwan app does not",
+            ),
+            (
                 gateway.authority.is_none(),
                 "the profile has no authority, so the device must trust the issuer of the \
                  gateway's certificate already; otherwise name it with --authority",

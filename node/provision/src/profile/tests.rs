@@ -29,6 +29,7 @@ fn gateway() -> Gateway {
         proposals: default_ike(),
         esp_proposals: default_esp(),
         networks: vec!["10.1.0.0/16".parse().unwrap()],
+        domains: vec!["corp.example".to_owned()],
     }
 }
 
@@ -108,7 +109,8 @@ fn a_certificate_that_a_client_refuses_is_a_warning() {
     assert_eq!(warnings(Format::Apple, by_address(), "192.0.2.2"), "");
     assert!(warnings(Format::Windows, by_address(), "192.0.2.2").contains("does not name"));
     let plain = || certificate(&["a.test"], |p| p.extended_key_usages.clear());
-    assert_eq!(warnings(Format::Android, plain(), "a.test"), "");
+    let for_android = warnings(Format::Android, plain(), "a.test");
+    assert!(for_android.contains("no RSA key") && !for_android.contains("serverAuth"));
     assert!(warnings(Format::Windows, plain(), "a.test").contains("serverAuth"));
     let until = |year| certificate(&["a.test"], |p| p.not_after = date_time_ymd(year, 12, 1));
     assert!(warnings(Format::Apple, until(2030), "a.test").contains("825 days"));

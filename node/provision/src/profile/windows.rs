@@ -109,11 +109,17 @@ fn connection(plan: &Plan<'_>) -> String {
         .any(|net| is_everything(net) && net.addr().is_ipv4());
     let split = if is_full { "" } else { " -SplitTunneling" };
     let (ike, esp, address) = (plan.ike, plan.esp, quoted(&plan.address));
+    let suffix = plan.gateway.domains.first();
+    let suffix = suffix.map_or(String::new(), |domain| {
+        format!(" -DnsSuffix {}", quoted(domain))
+    });
+    // The administrator who runs the script may not be the person who connects.
     let mut script = format!(
-        "Get-VpnConnection | Where-Object Name -EQ $name | Remove-VpnConnection -Force
+        "Get-VpnConnection -AllUserConnection | Where-Object Name -EQ $name |
+    Remove-VpnConnection -AllUserConnection -Force
 Add-VpnConnection -Name $name -ServerAddress {address} -TunnelType Ikev2{split} `
-    -EncryptionLevel Required -AuthenticationMethod {login}
-Set-VpnConnectionIPsecConfiguration -ConnectionName $name -Force `
+    -AllUserConnection{suffix} -EncryptionLevel Required -AuthenticationMethod {login}
+Set-VpnConnectionIPsecConfiguration -ConnectionName $name -AllUserConnection -Force `
     -EncryptionMethod {} -IntegrityCheckMethod {} -DHGroup {} `
     -CipherTransformConstants {} -AuthenticationTransformConstants {} -PfsGroup {}
 ",
@@ -135,7 +141,7 @@ Set-VpnConnectionIPsecConfiguration -ConnectionName $name -Force `
         };
         for prefix in prefixes {
             script += &format!(
-                "Add-VpnConnectionRoute -ConnectionName $name -DestinationPrefix '{prefix}'\n"
+                "Add-VpnConnectionRoute -ConnectionName $name -DestinationPrefix '{prefix}' -AllUserConnection\n"
             );
         }
     }
