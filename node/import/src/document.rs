@@ -162,6 +162,8 @@ impl Document {
         // Each pass ends the loop or comments out a table that was in effect.
         loop {
             let (text, extents) = self.write(Purpose::Validation);
+            // With the table, a pool that is missing is an error.
+            let text = text + "[pools]\n";
             let mut problems = match evergate_config::parse(&text, Path::new("/")) {
                 Err(problems) => problems,
                 Ok(config) => {

@@ -41,8 +41,11 @@ impl Import {
         let parts = tables
             .clone()
             .flat_map(|t| [t].into_iter().chain(&t.children));
-        let notes = document.notes.iter().chain(parts.flat_map(|t| &t.notes));
-        let secrets = tables.clone().filter_map(|table| table.secret.clone());
+        let notes = document
+            .notes
+            .iter()
+            .chain(parts.clone().flat_map(|t| &t.notes));
+        let secrets = parts.filter_map(|table| table.secret.clone());
         let connections = tables.filter(|t| t.key.starts_with("connections.") && !t.is_left_out());
         let mut import = Self {
             policy: format!("# Imported from {}\n", SourceLocation::new(source, 0)),

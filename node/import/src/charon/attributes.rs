@@ -1,4 +1,4 @@
-//! What the daemon does for every peer with a virtual address, and we do for those of a pool.
+//! Settings that the daemon has for every peer with a virtual address, and we for a pool.
 
 use super::Plugins;
 use crate::{
@@ -41,7 +41,7 @@ pub(super) fn add_to_pools(daemon: &mut Section, plugins: &Plugins, root: &mut S
     }
     for pool in root.group_mut("pools") {
         settings.iter().for_each(|setting| add(setting, pool));
-        let is_ipv4 = pool.value("addrs").is_some_and(|a| !a.contains(':'));
+        let is_ipv4 = pool.value("addrs").is_none_or(|a| !a.contains(':'));
         if is_ipv4 && plugins.has("farp") == Some(true) {
             pool.imply(PROXY_ARP, "yes");
         }

@@ -2,6 +2,7 @@
 //! source, so that `translate` sees one tree.
 
 mod attributes;
+mod dhcp;
 mod keys;
 mod plugins;
 
@@ -45,6 +46,7 @@ pub(crate) fn apply(
     let mut daemon = Section::new("charon", &nested.origin);
     flatten(nested, "", &mut daemon);
     let plugins = Plugins::take(&mut daemon);
+    dhcp::add_pool(&mut daemon, root);
     attributes::add_to_pools(&mut daemon, &plugins, root);
     connections(&mut daemon, root);
     retransmission(&mut daemon, root);

@@ -1,4 +1,4 @@
-//! Which plugins the daemon loads.
+//! The plugins that the daemon loads.
 
 use crate::{
     NoteKind::Changed,

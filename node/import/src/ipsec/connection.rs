@@ -352,8 +352,12 @@ impl Conn {
         let domains = domains.map(|all| all.reworded("domains", all.value.replace(' ', ",")));
         let mut names = Vec::new();
         for addresses in offered.items() {
-            if addresses == "%radius" {
-                names.push("radius".to_owned());
+            if let Some(plugin @ ("radius" | "dhcp")) = addresses.strip_prefix('%') {
+                names.push(plugin.to_owned());
+                for setting in dns.iter().chain(&domains) {
+                    let why = "not announced with addresses from a server: set it in the pool";
+                    self.common.note(setting, Changed, why);
+                }
                 continue;
             }
             if addresses.starts_with('%') {

@@ -143,7 +143,7 @@ pub(super) const END: &[Unsupported] = &[
     (
         "xauthserver xauthclient autheap",
         LeftOut,
-        "EAP and XAuth are not supported",
+        "XAuth, and EAP as Libreswan sets it up, are not translated",
     ),
     ("username xauthusername", Changed, "XAuth is not supported"),
     (

@@ -11,6 +11,12 @@ use std::collections::{BTreeMap, BTreeSet};
 /// A setting that no source can spell: ARP requests for leased addresses are answered.
 pub(crate) const PROXY_ARP: &str = "= proxy ARP";
 
+/// The name of the pool that stands for strongSwan's plugin `dhcp`.
+pub(crate) const DHCP: &str = "dhcp";
+
+/// A setting that no source can spell: the server of that pool.
+pub(crate) const DHCP_SERVER: &str = "= DHCP server";
+
 const UNSUPPORTED: &[Unsupported] = &[(
     "split_include split_exclude",
     NoteKind::Changed,
@@ -35,6 +41,7 @@ const LISTS: [(&str, &str); 4] = [
 pub(super) fn translate(mut section: Section) -> Table {
     let mut table = Table::new("pools", &section.name, &section.origin);
     copy(&mut section, &mut table, &[("addrs netmask", Same::Text)]);
+    table.list("dhcp.servers", section.take(DHCP_SERVER).map(|s| s.value));
     for (list, keys) in LISTS {
         let given: Vec<_> = keys
             .split(' ')

@@ -87,11 +87,34 @@ fn supported(section: &mut Section, setting: &Setting, protocol: &Protocol) -> V
     if kept.is_empty() {
         return with_stronger_group(section, setting, protocol);
     }
+    // Beside `default` alone, the named proposals would be gone, and PFS with them.
+    let is_weak = |p: &String| p.split('-').any(|word| WEAK_GROUPS.contains(&word));
+    if kept == protocol.default && lacking.iter().any(is_weak) {
+        let named = setting.reworded(&setting.key, lacking.join(","));
+        let stronger = named
+            .items()
+            .any(|p| reduce(&stronger_group(p), protocol).is_some());
+        if stronger {
+            return [with_stronger_group(section, &named, protocol), kept].concat();
+        }
+    }
     if !lacking.is_empty() {
         let why = format!("not supported, and removed: {}", lacking.join(", "));
         section.note(setting, Changed, &why);
     }
     kept
+}
+
+/// A proposal with MODP-2048 in place of weaker groups.
+fn stronger_group(proposal: &str) -> String {
+    let word = |w| {
+        if WEAK_GROUPS.contains(&w) {
+            "modp2048"
+        } else {
+            w
+        }
+    };
+    Vec::from_iter(proposal.split('-').map(word)).join("-")
 }
 
 /// The last resort for a list of which nothing is supported: the next group that we have.
@@ -100,17 +123,7 @@ fn with_stronger_group(
     setting: &Setting,
     protocol: &Protocol,
 ) -> Vec<String> {
-    let stronger = |proposal: &str| {
-        let words = proposal.split('-');
-        let words = words.map(|w| {
-            if WEAK_GROUPS.contains(&w) {
-                "modp2048"
-            } else {
-                w
-            }
-        });
-        Some(reduce(&Vec::from_iter(words).join("-"), protocol)?.0)
-    };
+    let stronger = |proposal: &str| Some(reduce(&stronger_group(proposal), protocol)?.0);
     let kept: Vec<String> = setting.items().filter_map(stronger).collect();
     if kept.is_empty() {
         section.note(setting, LeftOut, "none of these proposals is supported");

@@ -13,7 +13,7 @@ use std::cmp::Reverse;
 /// The name of the plugin's section, of its method, and of the group that it becomes.
 pub(crate) const PLUGIN: &str = "eap-radius";
 
-/// The settings shared by all servers of a group, with the defaults of the source.
+/// The settings that a server may have of its own, with the defaults of the source.
 const SHARED: [(&str, &str); 4] = [
     ("secret", ""),
     ("auth_port", "1812"),
@@ -27,7 +27,7 @@ const OTHERWISE: (NoteKind, &str) = (Changed, "not translated: see the keys of [
 /// The translated group.
 pub(super) struct Group {
     pub(super) table: Table,
-    /// Whether the source takes a user's groups from Filter-Id alone, as we do.
+    /// Whether the source takes a user's groups from attributes of the server's answer.
     pub(super) has_our_groups: bool,
 }
 
@@ -39,39 +39,53 @@ pub(crate) fn is_used(section: &Section) -> bool {
 /// Translates the plugin's section, if it names a server.
 pub(super) fn translate(root: &mut Section) -> Option<Group> {
     let mut plugin = root.take_sections(PLUGIN).pop()?;
-    let mut servers = servers(&mut plugin).into_iter();
-    let mut first = servers.next()?;
+    let servers = servers(&mut plugin);
+    let first = servers.first()?;
+    let (nas, shared_secret) = (
+        first.value("nas_identifier")?,
+        first.value("secret")?.to_owned(),
+    );
     let mut table = Table::new("radius", PLUGIN, &plugin.origin);
-    let mut addresses = Vec::from_iter(first.take("address"));
-    for mut server in servers {
-        let is_alike = |(key, _): &(&str, &str)| server.value(key) == first.value(key);
-        if SHARED.iter().all(is_alike) {
-            addresses.extend(server.take("address"));
-            table.notes.extend(finish_server(server));
-        } else {
-            let why = "this server is not asked: its secret, ports or NAS identifier differ";
-            table.notes.push(server.origin.note(Changed, why));
+    table.text("nas_identifier", nas);
+    if servers
+        .iter()
+        .any(|server| server.value("nas_identifier") != Some(nas))
+    {
+        plugin.remark(
+            Changed,
+            "all servers get the NAS identifier of the preferred one",
+        );
+    }
+    let is_alike = |server: &Section| {
+        (SHARED[..3].iter()).all(|(key, _)| server.value(key) == first.value(key))
+    };
+    if servers.iter().all(is_alike) {
+        table.list("servers", servers.iter().filter_map(|s| s.value("address")));
+        let mut servers = servers.into_iter();
+        server_settings(servers.next()?, PLUGIN, &mut table);
+        table.notes.extend(servers.flat_map(finish_server));
+    } else {
+        for (server, number) in servers.into_iter().zip(1..) {
+            let mut own = Table::top(&format!("[{}.servers]", table.key), &server.origin);
+            own.text("address", server.value("address")?);
+            server_settings(server, &format!("{PLUGIN}-{number}"), &mut own);
+            table.children.push(own);
         }
     }
-    table.list("servers", addresses.iter().map(|address| &address.value));
-    for key in ["auth_port", "acct_port"] {
-        if let Some(port) = first.take_as(key, values::amount) {
-            table.plain(key, port);
-        }
-    }
-    table.text("nas_identifier", first.value("nas_identifier")?);
+    let sources = plugin.take("source");
+    table.list("source_addrs", sources.iter().flat_map(Setting::items));
     let why = "only MSCHAPv2 and EAP-TLS are relayed; see methods for PEAP, EAP-TTLS and others. \
-               EAP-MD5 and EAP-GTC give no key and are refused, so a server that proposes them \
-               first needs another default (FreeRADIUS: default_eap_type = mschapv2)";
+               EAP-MD5 and EAP-GTC give no key, so a server that proposes them is asked for \
+               another method";
     plugin.remark(Changed, why);
     accounting(&mut plugin, &mut table);
-    let shared_secret = first.take("secret")?.value;
     dynamic_authorization(&mut plugin, &mut table, &shared_secret);
-    // Unlike in swanctl.conf, a secret that begins with 0x is meant as it stands.
-    first.imply("secret", &values::hex(shared_secret.as_bytes()));
-    table.secret = secret(&mut first, PLUGIN, "secret");
-    table.notes.extend(finish_server(first));
-    let has_our_groups = is_on(&mut plugin, "filter_id") & !is_on(&mut plugin, "class_group");
+    let attributes = [("filter_id", "filter-id"), ("class_group", "class")].into_iter();
+    let attributes: Vec<_> = attributes
+        .filter(|(key, _)| is_on(&mut plugin, key))
+        .collect();
+    table.list("group_attributes", attributes.iter().map(|(_, ours)| ours));
+    let has_our_groups = !attributes.is_empty();
     plugin.take("load");
     plugin.sections.retain(|inner| !inner.settings.is_empty());
     table.notes.extend(plugin.finish_or(&[], OTHERWISE));
@@ -79,6 +93,20 @@ pub(super) fn translate(root: &mut Section) -> Option<Group> {
         table,
         has_our_groups,
     })
+}
+
+/// Writes the ports and the secret of a server, whose file gets this name.
+fn server_settings(mut server: Section, name: &str, table: &mut Table) {
+    for key in ["auth_port", "acct_port"] {
+        if let Some(port) = server.take_as(key, values::amount) {
+            table.plain(key, port);
+        }
+    }
+    // Unlike in swanctl.conf, a secret that begins with 0x is meant as it stands.
+    let given = server.take("secret").map(|s| s.value).unwrap_or_default();
+    server.imply("secret", &values::hex(given.as_bytes()));
+    table.secret = secret(&mut server, name, "secret");
+    table.notes.extend(finish_server(server));
 }
 
 /// The servers, the preferred one first, each with an address and all of [`SHARED`].
@@ -111,7 +139,7 @@ fn servers(plugin: &mut Section) -> Vec<Section> {
 /// The notes of a server that is asked.
 fn finish_server(mut server: Section) -> Vec<Note> {
     let is_shared = |key: &str| SHARED.iter().any(|(shared, _)| *shared == key);
-    (server.settings).retain(|s| s.key != "preference" && !is_shared(&s.key));
+    (server.settings).retain(|s| s.key != "preference" && s.key != "address" && !is_shared(&s.key));
     server.finish_or(&[], OTHERWISE)
 }
 

@@ -1,4 +1,4 @@
-//! What the selectors of a child mean for routing. The source protects what a Child SA or a trap
+//! The meaning of a child's selectors for routing. The source protects what a Child SA or a trap
 //! covers, by source and destination. We route all of `remote_ts` into the tunnel, from the start.
 
 use super::interfaces::{DEVICE, NO_ROUTES};

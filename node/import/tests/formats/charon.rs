@@ -88,3 +88,15 @@ fn it_may_be_named_and_then_tells_the_dialect() {
     done.has(&[r#"dns = ["10.0.0.2"]"#]);
     host.import(conn).notes(Changed, "address of a pool");
 }
+
+#[test]
+fn the_plugin_dhcp_becomes_a_pool() {
+    let host = Host::new(Some(Format::StrongSwan));
+    let plugins = "dhcp { server = 10.1.0.2\n force_server_address = yes } farp { load = yes }";
+    let conf = format!("charon {{ load_modular = yes\n plugins {{ {plugins} }} }}");
+    host.write("etc/strongswan.conf", conf);
+    let done = host.import("conn a\n authby=psk\n rightsourceip=%dhcp\n auto=add");
+    done.has(&[r#"dhcp.servers = ["10.1.0.2"]"#, "proxy_arp = true"]);
+    done.notes(Changed, "reservations");
+    assert_eq!(done.connection("a").pools, ["dhcp"]);
+}

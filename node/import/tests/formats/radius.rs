@@ -9,7 +9,7 @@ const PEOPLE: &str = "connections { a { pools = radius
     local { auth = psk }\n remote { auth = eap-radius\n groups = staff } } }";
 
 #[test]
-fn servers_with_one_secret_become_a_group() {
+fn servers_become_a_group() {
     let host = Host::new(Some(Format::Swanctl));
     host.import(PEOPLE).notes(LeftOut, "no strongswan.conf");
     host.write(
@@ -24,20 +24,36 @@ fn servers_with_one_secret_become_a_group() {
     host.write("strongswan.d/radius.conf", plugin);
     let done = host.import(PEOPLE);
     let group = done.policy.radius_group("eap-radius").unwrap();
-    assert_eq!(group.servers, ["10.1.0.2", "10.1.0.1"]);
-    assert_eq!(group.secret.expose(), b"0xhunter2");
+    let servers = group.servers.iter();
+    let servers: Vec<_> = servers
+        .map(|s| (&s.host[..], s.secret.as_ref().unwrap().expose()))
+        .collect();
+    let (shared, own) = (&b"0xhunter2"[..], &b"hunter3"[..]);
+    assert_eq!(
+        servers,
+        [
+            ("10.1.0.2", shared),
+            ("10.1.0.1", shared),
+            ("10.1.0.3", own)
+        ]
+    );
     assert!(group.accounting && group.dae.is_some() && group.nas_identifier == "strongSwan");
     assert_eq!(done.connection("a").remote_eap().unwrap().groups, ["staff"]);
-    done.notes(Changed, "this server is not asked");
     done.notes(Changed, "only MSCHAPv2 and EAP-TLS are relayed");
     done.notes(Changed, "EAP-MD5");
     done.notes(Changed, "sockets");
     assert!(!format!("{:?}", done.import).contains("hunter"));
 
-    // Groups from Class are not ours, so the restriction cannot be kept.
     host.write(
         "strongswan.d/radius.conf",
         plugin.replace("filter_id", "class_group"),
+    );
+    host.import(PEOPLE)
+        .has(&[r#"group_attributes = ["class"]"#]);
+    // Without an attribute for groups, the source admits nobody.
+    host.write(
+        "strongswan.d/radius.conf",
+        plugin.replace("filter_id = yes", ""),
     );
     host.import(PEOPLE).notes(LeftOut, "groups = staff");
 }

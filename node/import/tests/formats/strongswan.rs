@@ -140,7 +140,7 @@ conn d\n rightsourceip=%dhcp\nconn e\n keyexchange=ikev1\nconn f\n rightgroups=s
     done.notes(Changed, "dpdaction = restart");
     for cause in [
         "rightauth = eap",
-        "%dhcp",
+        "no pool \"dhcp\"",
         "keyexchange = ikev1",
         "rightgroups",
     ] {

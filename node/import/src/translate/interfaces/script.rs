@@ -1,4 +1,4 @@
-//! What an `updown` script does to the device of a route-based tunnel. Vendors put its name,
+//! The effects of an `updown` script on the device of a route-based tunnel. Vendors put its name,
 //! addresses and routes into the script's arguments or its text. The script is never run.
 
 use crate::store::CredentialStore;
