@@ -379,6 +379,7 @@ spec:
                 description: >-
                   A network such as 10.99.0.0/24, a range such as 10.99.0.10-10.99.0.99, or one
                   address.
+                nullable: true
                 type: string
               attributes:
                 additionalProperties:
@@ -392,6 +393,23 @@ spec:
                 description: Whether its peers can exchange packets with other peers of pools.
                 nullable: true
                 type: boolean
+              dhcp:
+                description: The DHCP servers that lease the addresses, in place of `addrs`.
+                nullable: true
+                properties:
+                  relayAddress:
+                    description: >-
+                      Our address in the network that they lease from; the gateway's inner address by
+                      default.
+                    nullable: true
+                    type: string
+                  servers:
+                    description: Their addresses; a broadcast by default.
+                    items:
+                      type: string
+                    nullable: true
+                    type: array
+                type: object
               dhcpInform:
                 description: Answer DHCPINFORM in the tunnel, which gives Windows its routes.
                 nullable: true
@@ -454,8 +472,6 @@ spec:
                   type: string
                 nullable: true
                 type: array
-            required:
-            - addrs
             type: object
           status:
             description: What the cluster made of an object.

@@ -97,6 +97,7 @@ pub(crate) async fn apply(
     let kept = config.policy.keep_revocations(&current(node));
     // The document may be partial, so derive warnings from the whole resulting policy.
     let whole = config.present_tables.merge(&config.policy, &current(node));
+    refuse_unknown_pools(&config.policy, &whole).inspect_err(note_refusal)?;
     let found = review::warnings(&config, &whole, calendar());
     let mut warnings: Vec<String> = found.iter().map(ToString::to_string).collect();
     warnings.extend(kept.iter().map(|name| {
@@ -108,7 +109,8 @@ pub(crate) async fn apply(
     warnings.extend(node.replica.read(of_users).inspect_err(note_refusal)?);
     if let Some(here) = here {
         let members = reach::known_members(&node.coordinator.cluster);
-        warnings.extend(here.reached_otherwise(&whole, &members));
+        let said = here.reached_otherwise(&whole, &members).into_iter();
+        warnings.extend(said.map(|text| format!("warning: {text}")));
     }
     let terms = ApplyOptions {
         expected: request.expected_version,
@@ -121,6 +123,19 @@ pub(crate) async fn apply(
         warnings,
         ..applied
     })
+}
+
+/// Refuses a connection of a document whose pool is not in the resulting policy.
+fn refuse_unknown_pools(given: &Policy, whole: &Policy) -> Result<(), AdminError> {
+    for connection in &given.connections {
+        if let Some(pool) = connection.pools.iter().find(|p| whole.pool(p).is_none()) {
+            return Err(AdminError::Refused(format!(
+                "connection {:?} names pool {pool:?}, which neither the file nor the policy has; nothing was changed",
+                connection.name
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// Refuses a CRL at a path that the policy does not have yet. Only the own file of a standalone

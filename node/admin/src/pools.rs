@@ -4,22 +4,12 @@ use crate::{AdminError, sas::pattern, walk};
 use evergate_ike::policy::Pool;
 use evergate_member::running::RunningMember;
 use evergate_proto::admin::{self, ListLeasesRequest};
+use evergate_state::State;
 use futures::{
     StreamExt, future,
     stream::{self, BoxStream},
 };
 use std::{net::IpAddr, pin::pin, sync::Arc};
-
-/// The number of a pool's addresses.
-fn size(pool: &Pool) -> u128 {
-    let number = |address: IpAddr| match address {
-        IpAddr::V4(a) => u128::from(a.to_bits()),
-        IpAddr::V6(a) => a.to_bits(),
-    };
-    number(pool.last)
-        .saturating_sub(number(pool.first))
-        .saturating_add(1)
-}
 
 /// The pools, with the number of their leases. An address that waits for its owner is of no use to
 /// others, so it does not count for the size.
@@ -36,13 +26,26 @@ pub(crate) async fn list(node: &RunningMember) -> Vec<admin::Pool> {
     let withheld: Vec<IpAddr> = node.replica.read(|s| s.withheld_addresses().collect());
     let usable = |pool: &Pool| {
         let lacking = withheld.iter().filter(|address| pool.spans(**address));
-        size(pool).saturating_sub(lacking.count() as u128)
+        pool.size().saturating_sub(lacking.count() as u128)
+    };
+    for (pool, leased) in policy
+        .pools
+        .iter()
+        .zip(&mut leased)
+        .filter(|(pool, _)| pool.dhcp.is_some())
+    {
+        let of_pool = |state: &State| state.dhcp_leases().filter(|l| l.pool == pool.name).count();
+        *leased = node.replica.read(of_pool) as u64;
+    }
+    let end = |pool: &Pool, address: IpAddr| match pool.dhcp {
+        None => address.to_string(),
+        Some(_) => String::new(),
     };
     let pools = policy.pools.iter().zip(leased);
     let pools = pools.map(|(pool, leased)| admin::Pool {
         name: pool.name.clone(),
-        first: pool.first.to_string(),
-        last: pool.last.to_string(),
+        first: end(pool, pool.first),
+        last: end(pool, pool.last),
         size: usable(pool).try_into().unwrap_or(u64::MAX),
         leased,
         dns: pool.dns.iter().map(ToString::to_string).collect(),
@@ -66,8 +69,13 @@ pub(crate) fn leases(
     let after = after.map_err(|error| AdminError::field("after", error))?;
     let page = walk::page(request.page_size);
     let all = walk::leases(node, after).flat_map(stream::iter);
+    let replica = node.replica.clone();
     let wanted = all.filter_map(move |(address, lease)| {
-        let pool = policy.pool_of(address).map(|pool| &pool.name);
+        let from_dhcp = || replica.read(|state| policy.pool(&state.dhcp_lease(address)?.pool));
+        let pool = policy
+            .pool_of(address)
+            .or_else(from_dhcp)
+            .map(|pool| &pool.name);
         let is_wanted = request.pool.as_ref().is_none_or(|name| pool == Some(name))
             && identity
                 .as_ref()

@@ -129,11 +129,25 @@ fn of_pool(policy: &Policy, pool: &Pool) -> Settings {
         .fixed
         .iter()
         .map(|(address, id)| format!("{id} = {address}"));
-    let attributes = pool.attributes.iter();
+    let (attributes, dhcp) = (pool.attributes.iter(), pool.dhcp.as_ref());
     let attributes =
         attributes.map(|(kind, value)| format!("{} = {}", kind.0, value.escape_ascii()));
     let named = [
-        ("addrs", format!("{}-{}", pool.first, pool.last)),
+        (
+            "addrs",
+            list(
+                dhcp.is_none()
+                    .then(|| format!("{}-{}", pool.first, pool.last)),
+            ),
+        ),
+        (
+            "dhcp.servers",
+            list(dhcp.iter().flat_map(|dhcp| &dhcp.addresses)),
+        ),
+        (
+            "dhcp.relay_address",
+            list(dhcp.and_then(|dhcp| dhcp.relay_address)),
+        ),
         ("fixed", list(fixed)),
         ("ids", list(&pool.ids)),
         ("groups", list(&pool.groups)),

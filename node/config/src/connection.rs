@@ -174,7 +174,11 @@ impl Validator<'_> {
         let mut seen = HashMap::new();
         for name in names {
             let n = name.get_ref();
-            if !pools.iter().any(|p| p.name == *n) {
+            if !self.has_pools && !self.is_of_member {
+                let message =
+                    format!("the file has no [pools], so pool {n:?} must be in the policy already");
+                self.problem(name.span(), crate::Severity::Warning, message);
+            } else if !pools.iter().any(|p| p.name == *n) {
                 let message = format!("there is no pool {n:?}, expected {}", known(pools));
                 self.error(name.span(), message);
             } else if seen.insert(n, ()).is_some() {

@@ -5,7 +5,7 @@ use super::headers::CopyDscp;
 use super::iptfs::Bandwidth;
 use super::marks::{FirewallMark, SetMark};
 use super::pools::{AttributeValue, Domain, NetbiosServer, Netmask, PoolRange};
-use super::radius::{RelayedMethod, ServerHost};
+use super::radius::RadiusTable;
 use super::telemetry::OtlpEndpoint;
 use super::values::{
     AuthSetting, CrlUri, DpdAction, ModeSetting, Named, OcspUri, OuterNets, Proposals, Remote,
@@ -332,38 +332,6 @@ impl LimitsTable {
     }
 }
 
-/// `[radius.NAME]`: a group of RADIUS servers; replicated with the policy.
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct RadiusTable {
-    pub(super) servers: Spanned<Vec<Text<ServerHost>>>,
-    pub(super) secret: Option<Text<Secret>>,
-    pub(super) secret_file: Option<Spanned<PathBuf>>,
-    pub(super) methods: Option<Spanned<Vec<Text<RelayedMethod>>>>,
-    #[serde(default)]
-    pub(super) returns_inner_name: bool,
-    #[serde(default)]
-    pub(super) checks_certificate_name: bool,
-    pub(super) auth_port: Option<Spanned<u16>>,
-    pub(super) acct_port: Option<Spanned<u16>>,
-    pub(super) timeout: Option<Spanned<Text<Duration>>>,
-    pub(super) tries: Option<Spanned<u32>>,
-    pub(super) dead_time: Option<Text<Duration>>,
-    pub(super) status_server: Option<bool>,
-    pub(super) nas_identifier: Option<Spanned<String>>,
-    pub(super) nas_address: Option<Text<IpAddr>>,
-    #[serde(default)]
-    pub(super) accounting: bool,
-    pub(super) interim_interval: Option<Text<Duration>>,
-    #[serde(default)]
-    pub(super) dae: bool,
-    pub(super) dae_port: Option<Spanned<u16>>,
-    #[serde(default)]
-    pub(super) dae_clients: Vec<Text<OuterNets>>,
-    #[serde(default)]
-    pub(super) dae_require_timestamp: bool,
-}
-
 /// `[retransmit]`: retransmission of requests; replicated with the policy.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -646,7 +614,8 @@ pub(super) struct AuthorityTable {
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct PoolTable {
-    pub(super) addrs: Spanned<Text<PoolRange>>,
+    pub(super) addrs: Option<Spanned<Text<PoolRange>>>,
+    pub(super) dhcp: Option<DhcpTable>,
     #[serde(default)]
     pub(super) fixed: Named<Spanned<Text<IpAddr>>>,
     #[serde(default)]
@@ -674,6 +643,15 @@ pub(super) struct PoolTable {
     pub(super) client_to_client: Option<bool>,
     #[serde(default)]
     pub(super) dhcp_inform: bool,
+}
+
+/// `[pools.NAME.dhcp]`.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct DhcpTable {
+    #[serde(default)]
+    pub(super) servers: Vec<Spanned<Text<IpAddr>>>,
+    pub(super) relay_address: Option<Spanned<Text<IpAddr>>>,
 }
 
 /// `[[pools.NAME.encrypted_dns]]`: a resolver that speaks DNS over TLS, HTTPS or QUIC.

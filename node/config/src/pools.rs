@@ -9,18 +9,21 @@ pub(super) use values::{AttributeValue, Domain, NetbiosServer, Netmask, PoolRang
 
 use crate::{
     Severity, cluster,
-    document::PoolTable,
+    document::{DhcpTable, PoolTable},
     validate::Validator,
     values::{Named, Text, Textual},
 };
 use evergate_ike::{
     identity::Identity,
-    policy::{GatewayConfig, Pool},
+    policy::{DhcpServers, GatewayConfig, Pool},
     wire::{CfgAttrType, EncryptedResolver},
 };
 use evergate_model::GatewayId;
 use ipnet::IpNet;
-use std::{net::IpAddr, ops::Range};
+use std::{
+    net::{IpAddr, Ipv4Addr},
+    ops::Range,
+};
 use toml::Spanned;
 
 /// The settings that a pool sends to a peer. Those of two pools fit into one CP payload.
@@ -56,8 +59,8 @@ impl Validator<'_> {
         let mut done: Vec<Pool> = Vec::new();
         for (name, table) in tables {
             self.name(&name, "pool");
-            let addrs = table.addrs.span();
-            let pool = self.pool(name.get_ref(), table, gateways);
+            let addrs = table.addrs.as_ref().map_or(name.span(), Spanned::span);
+            let pool = self.pool(&name, table, gateways);
             if let Some(other) = done.iter().find(|other| overlap(other, &pool)) {
                 let message = format!(
                     "the addresses overlap with those of pool {:?}, expected each address in one pool",
@@ -72,8 +75,21 @@ impl Validator<'_> {
         done
     }
 
-    fn pool(&mut self, name: &str, table: PoolTable, gateways: &[GatewayConfig]) -> Pool {
-        let Text(PoolRange { first, last }) = table.addrs.into_inner();
+    fn pool(
+        &mut self,
+        name: &Spanned<String>,
+        table: PoolTable,
+        gateways: &[GatewayConfig],
+    ) -> Pool {
+        if table.addrs.is_some() == table.dhcp.is_some() {
+            let what = "the pool has no single source of addresses, expected either addrs or dhcp";
+            self.error(name.span(), what);
+        }
+        let plain = match table.addrs.map(Spanned::into_inner) {
+            Some(Text(PoolRange { first, last })) => Pool::new(name.get_ref(), first, last),
+            None => Pool::from_dhcp(name.get_ref(), self.dhcp_servers(table.dhcp)),
+        };
+        let first = plain.first;
         let mut pool = Pool {
             ids: table.ids.into_iter().map(|t| t.0).collect(),
             groups: table.groups,
@@ -89,12 +105,40 @@ impl Validator<'_> {
             masquerade: table.masquerade,
             isolated: table.client_to_client == Some(false),
             dhcp_inform: table.dhcp_inform,
-            ..Pool::new(name, first, last)
+            ..plain
         };
         for (identity, address) in table.fixed.0 {
             self.fix(&mut pool, &identity, &address);
         }
         pool
+    }
+
+    fn dhcp_servers(&mut self, table: Option<DhcpTable>) -> DhcpServers {
+        let mut ipv4 = |given: Spanned<Text<IpAddr>>| match given.get_ref().0 {
+            IpAddr::V4(address)
+                if !(address.is_unspecified()
+                    || address.is_multicast()
+                    || address.is_loopback()) =>
+            {
+                Some(address)
+            }
+            other => {
+                let what = format!("DHCP cannot use {other}, expected the IPv4 address of a host");
+                self.error(given.span(), what);
+                None
+            }
+        };
+        let (servers, relay) = table
+            .map(|t| (t.servers, t.relay_address))
+            .unwrap_or_default();
+        let mut addresses: Vec<_> = servers.into_iter().filter_map(&mut ipv4).collect();
+        if addresses.is_empty() {
+            addresses.push(Ipv4Addr::BROADCAST);
+        }
+        DhcpServers {
+            addresses,
+            relay_address: relay.and_then(ipv4),
+        }
     }
 
     fn pool_gateway(&mut self, name: &Spanned<String>, gateways: &[GatewayConfig]) -> GatewayId {
@@ -182,7 +226,11 @@ impl Validator<'_> {
             );
             self.error(span.clone(), what);
         }
-        if !pool.domains.is_empty() && pool.dns.is_empty() && encrypted.is_empty() {
+        if !pool.domains.is_empty()
+            && pool.dns.is_empty()
+            && encrypted.is_empty()
+            && pool.dhcp.is_none()
+        {
             let what = "domains are sent only with a DNS server, expected dns beside them";
             self.problem(span.clone(), Severity::Warning, what);
         }
@@ -203,11 +251,44 @@ impl Validator<'_> {
         let mut serving = gateways
             .iter()
             .filter(|g| pool.gateway.is_none_or(|id| id == g.id));
-        if let Some(gateway) = serving.find(|g| pool.proxy_arp && !is_beside(g)) {
+        if let Some(gateway) =
+            serving.find(|g| pool.proxy_arp && pool.dhcp.is_none() && !is_beside(g))
+        {
             let what = format!(
                 "proxy_arp is set, but the pool is not within the network of an address of gateway {:?}, expected an inner address on that link",
                 gateway.name
             );
+            self.error(span.clone(), what);
+        }
+        if let Some(dhcp) = &pool.dhcp {
+            let is_relay = |net: &IpNet| {
+                dhcp.relay_address
+                    .map_or(net.addr().is_ipv4(), |a| net.addr() == a)
+            };
+            let is_moving = dhcp.relay_address.is_some_and(|a| {
+                gateways
+                    .iter()
+                    .flat_map(|g| &g.inner)
+                    .any(|net| net.addr() == a)
+            });
+            let needs_inner =
+                is_moving || (dhcp.relay_address.is_none() && dhcp.addresses[0].is_broadcast());
+            let mut serving = gateways
+                .iter()
+                .filter(|g| pool.gateway.is_none_or(|id| id == g.id));
+            if let Some(gateway) = serving.find(|g| needs_inner && !g.inner.iter().any(is_relay)) {
+                let what = format!(
+                    "gateway {:?} lacks the relay address for DHCP, expected an inner IPv4 address in each gateway and no dhcp.relay_address, or a pool for each gateway",
+                    gateway.name
+                );
+                self.error(span.clone(), what);
+            }
+        }
+        let is_lost =
+            |dhcp: &DhcpServers| dhcp.relay_address.is_none() && dhcp.addresses[0].is_broadcast();
+        if self.is_of_member && !self.clustered && pool.dhcp.as_ref().is_some_and(is_lost) {
+            let what =
+                "the link for DHCP is not known, expected dhcp.servers or dhcp.relay_address";
             self.error(span, what);
         }
     }

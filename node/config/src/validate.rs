@@ -37,6 +37,8 @@ pub(super) fn validate<'a>(
         has_unusable_key: false,
         plane: None,
         clustered: document.cluster.is_some(),
+        is_of_member: document.member.is_some(),
+        has_pools: document.pools.is_some(),
         problems: warnings,
         names: Vec::new(),
     };
@@ -49,7 +51,6 @@ pub(super) fn validate<'a>(
     let pools = check.pools(named(document.pools), &gateways);
     let (secrets, private_keys) = check.secrets(named(document.secrets));
     let authorities = check.authorities(named(document.authorities), !gateways.is_empty());
-    let radius = check.radius_groups(named(document.radius));
     let ppks = check.ppks(named(document.ppks));
     let (users, has_connections) = (named(document.users), document.connections.is_some());
     let members = users
@@ -62,6 +63,7 @@ pub(super) fn validate<'a>(
         ppks: &ppks,
         authorities: &authorities,
     };
+    let radius = check.radius_groups(named(document.radius), &known);
     // A policy-only file applies to members with any data plane.
     let planes = document.member.is_some() || document.dataplane.is_some();
     let plane = document.dataplane.as_ref().map(Spanned::get_ref);
@@ -133,6 +135,10 @@ pub(super) struct Validator<'a> {
     pub(super) plane: Option<DataplaneTable>,
     /// Whether there are other members, which may use other data planes.
     pub(super) clustered: bool,
+    /// Whether it is a member's own file, which must be complete.
+    pub(super) is_of_member: bool,
+    /// Whether it has `[pools]`. Otherwise the pools in force stay.
+    pub(super) has_pools: bool,
     problems: Vec<Problem>,
     /// Table names and their byte offsets.
     names: Vec<(TableRef, usize)>,

@@ -1,7 +1,7 @@
 //! Starts serving a virtual gateway: installs its SAs, then starts its workers and other tasks.
 
 use crate::{
-    endings, inactivity, initiator,
+    dhcp, endings, inactivity, initiator,
     mailbox::{WorkerMessage, worker_of},
     one_sided, replay_edges, replay_sync,
     service::GatewayService,
@@ -138,6 +138,7 @@ impl PreparedGateway {
         later.spawn(sessions::run(Arc::clone(&service), stop.clone()));
         later.spawn(strays::run(Arc::clone(&service), stop.clone()));
         later.spawn(endings::run(Arc::clone(&service), stop.clone()));
+        later.spawn(dhcp::run(Arc::clone(&service), stop.clone()));
         later.spawn(standing::run(Arc::clone(&service), stop.clone()));
         later.spawn(one_sided::run(Arc::clone(&service), stop.clone()));
         later.spawn(replay_sync::run(Arc::clone(&service), stop.clone()));

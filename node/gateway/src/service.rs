@@ -6,6 +6,7 @@ use crate::{
     authenticator::Authenticator,
     counters::IkeDrop,
     destinations::Destinations,
+    dhcp::{DhcpError, DhcpGrant, DhcpQuery},
     events::EventBus,
     exchanges::KeyExchangePool,
     half_open::EvictFn,
@@ -56,6 +57,9 @@ pub trait Process: Send + Sync {
 
     /// Resolves a host name.
     fn resolve(&self, name: String) -> BoxFuture<'static, io::Result<Vec<IpAddr>>>;
+
+    /// Asks DHCP servers for a lease, or for its extension. Resolves within a few seconds.
+    fn ask_dhcp(&self, query: DhcpQuery) -> BoxFuture<'static, Result<DhcpGrant, DhcpError>>;
 
     /// Queues an IKE message for the gateway's successor, or returns it if there is none.
     fn hold_back(&self, gateway: GatewayId, ends: Endpoints, message: Vec<u8>) -> Option<Vec<u8>>;
@@ -158,7 +162,7 @@ pub struct GatewayService {
     pub(crate) destinations: Arc<dyn Destinations>,
     /// The event bus.
     pub(crate) events: Arc<EventBus>,
-    process: Arc<dyn Process>,
+    pub(crate) process: Arc<dyn Process>,
 }
 
 impl GatewayService {
@@ -268,7 +272,7 @@ impl GatewayService {
 
     /// Whether a peer may have an address that its entry or a RADIUS server assigns to it. Logs if
     /// not.
-    fn may_assign(&self, policy: &Policy, peer: &Identity, address: IpAddr) -> bool {
+    pub(crate) fn may_assign(&self, policy: &Policy, peer: &Identity, address: IpAddr) -> bool {
         let is_broadcast = matches!(address, IpAddr::V4(a) if a.is_broadcast());
         let is_special =
             address.is_unspecified() || address.is_loopback() || address.is_multicast();
@@ -277,7 +281,7 @@ impl GatewayService {
             warn!(
                 event = "address-unusable",
                 %address,
-                "{peer} does not get its fixed address {address}: it is no host's, or a member's or gateway's"
+                "{peer} does not get the address {address} that is assigned to it: it is no host's, or a member's or gateway's"
             );
         }
         may

@@ -202,7 +202,9 @@ pub(crate) struct SecretKeyRef {
 #[serde(rename_all = "camelCase")]
 pub(crate) struct VpnPoolSpec {
     /// A network such as 10.99.0.0/24, a range such as 10.99.0.10-10.99.0.99, or one address.
-    addrs: String,
+    addrs: Option<String>,
+    /// The DHCP servers that lease the addresses, in place of `addrs`.
+    dhcp: Option<PoolDhcp>,
     /// Addresses that only one peer gets, by its identity.
     fixed: Option<BTreeMap<String, String>>,
     /// The identities that the pool is for.
@@ -231,6 +233,16 @@ pub(crate) struct VpnPoolSpec {
     client_to_client: Option<bool>,
     /// Answer DHCPINFORM in the tunnel, which gives Windows its routes.
     dhcp_inform: Option<bool>,
+}
+
+/// The DHCP servers of a pool.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct PoolDhcp {
+    /// Their addresses; a broadcast by default.
+    servers: Option<Vec<String>>,
+    /// Our address in the network that they lease from; the gateway's inner address by default.
+    relay_address: Option<String>,
 }
 
 /// A peer with a key or a password of its own, for any connection that admits it.

@@ -1,8 +1,9 @@
 //! This process's implementations of the traits that gateway services use.
 
-use crate::{handovers::Handovers, marked};
+use crate::{handovers::Handovers, marked, pools::DhcpRelay};
 use evergate_cluster::{Replica, raft::Cluster};
 use evergate_gateway::{
+    dhcp::{DhcpError, DhcpGrant, DhcpQuery},
     log::{LogFailed, Replicated},
     service::Process,
 };
@@ -45,6 +46,8 @@ pub(crate) struct MemberProcess {
     pub(crate) ruled: watch::Receiver<u64>,
     /// The index of the last applied entry.
     pub(crate) applied: watch::Receiver<u64>,
+    /// Talks to DHCP servers.
+    pub(crate) dhcp: Arc<DhcpRelay>,
 }
 
 impl Process for MemberProcess {
@@ -67,6 +70,11 @@ impl Process for MemberProcess {
 
     fn resolve(&self, name: String) -> BoxFuture<'static, io::Result<Vec<IpAddr>>> {
         async move { marked::resolve(&name).await }.boxed()
+    }
+
+    fn ask_dhcp(&self, query: DhcpQuery) -> BoxFuture<'static, Result<DhcpGrant, DhcpError>> {
+        let relay = Arc::clone(&self.dhcp);
+        async move { relay.ask(query).await }.boxed()
     }
 
     fn hold_back(&self, gateway: GatewayId, ends: Endpoints, message: Vec<u8>) -> Option<Vec<u8>> {

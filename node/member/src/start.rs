@@ -216,6 +216,7 @@ impl MemberParts {
                 handovers: Arc::clone(&handovers),
                 ruled: coordinator.ruled.subscribe(),
                 applied: replica.applied(),
+                dhcp: Arc::default(),
             }),
             handovers,
             health: Health::default(),
@@ -337,6 +338,7 @@ fn protect(context: &cluster::MemberContext) {
     let members = reach::known_members(&context.coordinator.cluster);
     parts.protection.except(&parts.plane, members);
     let policy = parts.policy.load_full();
+    crate::marked::follow_policy(&policy);
     (parts.protection).set_policy(&parts.plane, &policy, &parts.log);
 }
 

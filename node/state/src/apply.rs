@@ -128,6 +128,11 @@ impl State {
                 updates,
             } => self.update_sessions(*gateway, *epoch, updates),
             Command::OrderSessions(order) => self.order_sessions(order),
+            Command::AcceptLogin(login) => Ok(self.accept_login(login)),
+            Command::AnnounceNas { group, nas } => Ok(self.announce_nas(group, *nas)),
+            Command::UpdateDhcpLease { identity, lease } => {
+                Ok(self.update_dhcp_lease(identity, lease))
+            }
             Command::Terminate(sas) => Ok(self.terminate(sas)),
             Command::ReportEvents(events) => Ok(self.record_events(events)),
             Command::SetAlerts(alerts) => self.set_alerts(alerts),
@@ -280,17 +285,35 @@ impl State {
         self.check_gateway(*gateway, *sa)?;
         let policy = Arc::clone(self.policy());
         let record = self.sa(*sa).cloned();
+        let named = terms.granted.iter().chain(&terms.fixed);
+        let named: Vec<_> = named.chain(v4).chain(v6).copied().collect();
+        let same_device = self.tunnels_of_device(record.as_deref(), identity, terms, &named);
+        let or_former = |wanted| self.address_before_redirect(*sa, &same_device, wanted);
         let request = LeaseRequest {
             sa: *sa,
             identity,
             pools: pools.iter().filter_map(|name| policy.pool(name)).collect(),
             names: pools,
-            v4: *v4,
-            v6: *v6,
+            v4: v4.map(or_former),
+            v6: v6.map(or_former),
             takes_over: *takes_over,
             terms,
             resumes: record.as_deref().and_then(Record::resumes),
+            same_device,
+            beyond_reach: self.tunnels_beyond_reach(
+                (*gateway, record.as_deref()),
+                identity,
+                &named,
+            ),
         };
+        let rivals = self.body.leases.contest(&request, self.body.clock);
+        if !rivals.is_empty() {
+            return Ok(Outcome::Contested(rivals));
+        }
+        let needs = self.body.leases.needs_dhcp(&request);
+        if let Some(outcome) = needs.filter(|_| !terms.has_tried_dhcp) {
+            return Ok(outcome);
+        }
         let leased = self.body.leases.lease(&request, self.body.clock);
         leased.map(Outcome::Leased)
     }

@@ -389,6 +389,23 @@ pub enum Command {
     /// Ends SAs, and those that replace them, whoever serves them: with a Delete at once, and a
     /// [deadline](evergate_ike::record::Deadline) for their packets.
     Terminate(Vec<SaKey>),
+    /// Notes that a RADIUS server has accepted a login, so that it gets a Stop in any case.
+    AcceptLogin(Box<crate::AcceptedLogin>),
+    /// Notes that Accounting-On was sent, or given up.
+    AnnounceNas {
+        /// The RADIUS group.
+        group: String,
+        /// The NAS address.
+        nas: IpAddr,
+    },
+    /// Notes the result of an attempt to extend a lease from a DHCP server, unless the address has
+    /// changed hands or is lost already.
+    UpdateDhcpLease {
+        /// The identity that it is leased to.
+        identity: Identity,
+        /// The lease as it is now.
+        lease: Box<evergate_ike::policy::DhcpLease>,
+    },
 }
 
 /// Message IDs advanced by exchanges that changed no state.
@@ -418,6 +435,16 @@ pub enum Outcome {
     Reserved(Vec<(u32, Range<u64>)>),
     /// Addresses were leased.
     Leased(Vec<IpAddr>),
+    /// Nothing was leased yet: these SAs of the same peer have what it should get, and are asked
+    /// whether they are alive.
+    Contested(Vec<SaId>),
+    /// Nothing was leased yet: the DHCP servers of a pool must be asked first.
+    NeedsDhcp {
+        /// The pool.
+        pool: String,
+        /// The slot of the identity to ask for.
+        slot: u8,
+    },
     /// It was refused and changed nothing.
     Refused(Refusal),
 }

@@ -1,6 +1,8 @@
 //! Allocation of peers' virtual addresses, which happens only here.
 
 mod choice;
+mod contest;
+mod dhcp;
 mod fixed;
 mod vacancies;
 
@@ -11,7 +13,7 @@ use crate::{
 };
 use evergate_ike::{
     identity::Identity,
-    policy::{AddressTerms, Pool},
+    policy::{AddressTerms, DhcpLease, Pool},
     record::SavedSession,
 };
 use evergate_model::{SaId, UnixMillis};
@@ -23,6 +25,8 @@ use std::{
     time::Duration,
 };
 use vacancies::Vacancies;
+
+pub use contest::CONTEST_WAIT;
 
 /// The addresses of one identity and family that are looked at, held or former. People have a few
 /// devices, but thousands of peers may share an identity.
@@ -114,6 +118,10 @@ pub(crate) struct LeaseRequest<'a> {
     pub(crate) terms: &'a AddressTerms,
     /// The session that the SA resumes.
     pub(crate) resumes: Option<&'a SavedSession>,
+    /// The SAs of the identity that hold an address and are of the requesting device.
+    pub(crate) same_device: Vec<SaId>,
+    /// Those that hold one at another gateway, and that it will not displace.
+    pub(crate) beyond_reach: Vec<SaId>,
 }
 
 /// All leases.
@@ -121,6 +129,10 @@ pub(crate) struct LeaseRequest<'a> {
 pub(crate) struct Leases {
     by_address: BTreeMap<IpAddr, Lease>,
     vacancies: Vacancies,
+    /// The SAs that must prove that they are alive, each with the time until which somebody waits.
+    contested: BTreeMap<SaId, UnixMillis>,
+    /// What DHCP servers have granted for those of the leased addresses that come from them.
+    dhcp: BTreeMap<IpAddr, DhcpLease>,
     #[serde(skip)]
     index: LeaseIndex,
 }
@@ -195,6 +207,9 @@ impl Leases {
         }
         for &address in &chosen {
             self.make_pending(request, address, now + PENDING_LEASE);
+            let granted = request.terms.dhcp.iter().filter(|l| l.address == address);
+            self.dhcp
+                .extend(granted.map(|lease| (address, lease.clone())));
         }
         Ok(chosen)
     }
@@ -259,6 +274,7 @@ impl Leases {
     fn close(&mut self, address: IpAddr) {
         if let Some(lease) = self.by_address.remove(&address) {
             let key = digest(&lease.identity);
+            self.dhcp.remove(&address);
             self.index.by_identity.remove(&(key, address));
             self.vacancies.vacate(address, lease.identity, lease.device);
         }
@@ -297,6 +313,7 @@ impl Leases {
     /// Frees expired pending leases, at most [`MAX_EXPIRED_PER_ENTRY`] at once; later entries free
     /// the rest.
     pub(crate) fn expire(&mut self, now: UnixMillis) {
+        self.contested.retain(|_, until| *until > now);
         for _ in 0..MAX_EXPIRED_PER_ENTRY {
             let Some(&(until, address)) = self
                 .index

@@ -51,7 +51,7 @@ pub use enrolment::{Enrolment, EnrolmentStage, MemberPlacement};
 pub use events::{Alert, Event, EventKind, EventSa};
 pub use format_version::FormatVersion;
 pub use keys::{KeyId, MemberKeys};
-pub use lease::{Lease, PENDING_LEASE};
+pub use lease::{CONTEST_WAIT, Lease, PENDING_LEASE};
 pub use lease_terms::LeaseTerms;
 pub use limits::*;
 pub use load::MemberLoad;
@@ -61,8 +61,8 @@ pub use reservation::Reservation;
 pub use revisions::Revision;
 pub use secrets::{ClusterSecrets, SecretPurpose, SecretRing};
 pub use sessions::{
-    AccountingSession, EndCause, ORDER_WINDOW, SessionKey, SessionOrder, SessionStage,
-    SessionTerms, SessionUpdate, Traffic,
+    AcceptedLogin, AccountingSession, EndCause, ORDER_WINDOW, SessionKey, SessionOrder,
+    SessionStage, SessionTerms, SessionUpdate, Traffic,
 };
 pub use snapshot::SnapshotError;
 pub use state::{GatewayOwnership, Owner, RegisteredMember, State};

@@ -452,7 +452,7 @@ fn answer(question: &Question, policy: &Policy) -> Input<'static> {
             Input::Addresses(if all.is_empty() {
                 Err(NoAddress)
             } else {
-                Ok(all)
+                Ok(all.into())
             })
         }
     }

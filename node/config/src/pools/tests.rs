@@ -108,3 +108,46 @@ fn encrypted_resolvers_have_defaults_and_are_checked() {
         assert!(said.contains(expected), "{new}: {said}");
     }
 }
+
+#[test]
+fn dhcp_needs_a_relay_address_at_every_gateway() {
+    let by_server = pool("dhcp.servers = ['10.1.0.2']").unwrap();
+    assert!(by_server.networks().is_empty() && by_server.size() == 0);
+    let second = "[gateways.west]\nouter = ['192.0.2.3/24']\ninner = ['10.1.0.3/24']";
+    for (lines, expected) in [
+        ("dhcp = {}".to_owned(), "lacks the relay address"),
+        (
+            format!("dhcp.relay_address = '10.1.0.3'\n{second}"),
+            "gateway \"east\" lacks",
+        ),
+        (
+            "dhcp.servers = ['224.0.0.1']".to_owned(),
+            "address of a host",
+        ),
+        (
+            "dhcp.servers = ['10.1.0.2']\naddrs = '10.9.0.1'".to_owned(),
+            "either addrs or dhcp",
+        ),
+    ] {
+        let said = pool(&lines).unwrap_err();
+        assert!(said.contains(expected), "{lines}: {said}");
+    }
+}
+
+#[test]
+fn only_an_address_of_a_shared_pool_follows_its_peer() {
+    let text = "[gateways.a]\nouter = ['192.0.2.2/24']\n[gateways.b]\nouter = ['192.0.2.3/24']\n\
+                [pools.own]\naddrs = '10.8.0.0/24'\ngateway = 'a'\n[pools.shared]\naddrs = '10.9.0.0/24'\n\
+                [connections.c]\npools = ['own', 'shared']";
+    let policy = parse(text, Path::new(".")).unwrap().policy;
+    let client = evergate_ike::policy::PoolClient {
+        policy: &policy,
+        connection: &policy.connections[0],
+        gateway: policy.gateways[0].id,
+        identity: &"carol.test".parse().unwrap(),
+        login: None,
+    };
+    let keeps =
+        |address: &str| client.keeps_address_at(address.parse().unwrap(), policy.gateways[1].id);
+    assert!(keeps("10.9.0.1") && !keeps("10.8.0.1"));
+}

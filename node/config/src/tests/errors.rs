@@ -35,7 +35,7 @@ fn unknown_keys_are_refused_where_they_stand() {
         ),
         (
             "[pools.a]\naddrs='10.0.0.0/8'\nx = 1",
-            "3:1: error: unknown field `x`, expected one of `addrs`, `fixed`",
+            "3:1: error: unknown field `x`, expected one of `addrs`, `dhcp`",
         ),
         (
             "[dataplane]\nx = 1",
@@ -119,11 +119,6 @@ fn wrong_values_are_refused_where_they_stand() {
             "rekey_time = '1h'\nrand_time = '2h'",
             13,
             "rand_time is longer than rekey_time, expected less",
-        ),
-        (
-            "pools = ['p']",
-            10,
-            "there is no pool \"p\", expected a [pools.NAME] table for it",
         ),
     ];
     for (line, column, expected) in in_connection {
@@ -272,7 +267,10 @@ fn wrong_pools_are_refused_where_they_are_wrong() {
             "[pools.a]\naddrs='x'",
             "2:7: error: \"x\" is not a pool, expected a network such as",
         ),
-        ("[pools.a]\ndns=[]", "1:1: error: missing field `addrs`"),
+        (
+            "[pools.a]\ndns=[]",
+            "1:8: error: the pool has no single source",
+        ),
         (
             "[pools.a]\naddrs='10.0.0.0/24'\n[pools.b]\naddrs='10.0.0.200-10.0.1.1'",
             "4:7: error: the addresses overlap with those of pool \"a\", expected each address in one pool",

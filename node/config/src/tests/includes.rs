@@ -66,7 +66,7 @@ fn files_follow_in_order_and_inherit() {
 #[test]
 fn errors_name_the_file_and_line_that_have_them() {
     let twice = "[templates.t]\npools = ['p']\n[connections.x]\ninherit = ['t', 'branch']\n\
-                 [connections.y]\ninherit = ['t', 'branch']";
+                 [connections.y]\ninherit = ['t', 'branch']\n[pools]";
     for (text, expected) in [
         ("\n[connections.a\n", "2:15: error: "),
         (

@@ -125,9 +125,15 @@ async fn pools(client: &mut Client, arguments: &CtlArgs) -> Result<String, Statu
     let row = |p: &Pool| {
         [
             p.name.clone(),
-            format!("{}-{}", p.first, p.last),
+            match p.first.is_empty() {
+                true => "DHCP".to_owned(),
+                false => format!("{}-{}", p.first, p.last),
+            },
             p.leased.to_string(),
-            p.size.to_string(),
+            match p.first.is_empty() {
+                true => "-".to_owned(),
+                false => p.size.to_string(),
+            },
             p.dns.join(","),
         ]
     };
@@ -171,7 +177,10 @@ async fn certificates(client: &mut Client, arguments: &CtlArgs) -> Result<String
     let row = |c: &Certificate| {
         [
             moment(c.not_after_ms),
-            c.subject.clone(),
+            match c.subject.is_empty() {
+                true => format!("(none; names {})", c.names.join(", ")),
+                false => c.subject.clone(),
+            },
             c.issuer.clone(),
             c.key.clone(),
             c.used_by.join("; "),

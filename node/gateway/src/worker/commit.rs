@@ -4,12 +4,13 @@ use super::{
     Worker,
     slot::{Committing, QueuedInput},
 };
+use crate::service::GatewayService;
 use crate::{counters::IkeDrop, log::LogFailed, mailbox::WorkerMessage, reservations, transport};
 use evergate_ike::{
     certificate::CertificateError,
     policy::Policy,
     record::{HalfOpenStep, Phase, Record},
-    sa::{Effect, NoAddress},
+    sa::{Assignment, Effect, NoAddress, SaCommand},
 };
 use evergate_model::SaId;
 use evergate_state::{Command, Counters, Outcome, Refusal, SaKey};
@@ -51,6 +52,15 @@ pub(super) enum WorkerCompletion {
 fn needs_rules(policy: &Policy, before: &Record, after: &Record) -> bool {
     let is_new = |a: &IpAddr| !before.peer_vips().contains(a) && policy.pool_of(*a).is_none();
     after.peer_vips().iter().any(is_new) && policy.has_pool_rules()
+}
+
+/// Has a new SA confirm its Child SA, unless the peer soon deletes the older one for the same
+/// traffic. That one may be dead, and would get all packets until the peer sends on the new one.
+async fn confirm_child(service: Arc<GatewayService>, sa: SaId) {
+    tokio::time::sleep(Duration::from_millis(500)).await;
+    if (service.log).read(|state| state.sa(sa).is_some_and(|new| state.has_older_twin(new))) {
+        service.workers.command(sa, SaCommand::ConfirmChild).await;
+    }
 }
 
 impl Worker {
@@ -240,7 +250,9 @@ impl Worker {
             }
             WorkerCompletion::Leased { sa, outcome } => match self.decided(outcome) {
                 Some(Ok(Outcome::Leased(addresses))) => {
-                    self.feed(sa, QueuedInput::Addresses(Ok(addresses)))
+                    let dhcp = (self.service.log).read(|state| state.dns_from_dhcp(&addresses));
+                    let assigned = Assignment { addresses, dhcp };
+                    self.feed(sa, QueuedInput::Addresses(Ok(assigned)))
                 }
                 Some(_) => self.feed(sa, QueuedInput::Addresses(Err(NoAddress))),
                 None => {}
@@ -277,8 +289,11 @@ impl Worker {
             slot.ended = matches!(own.phase, Phase::Closed(_)).then(|| slot.sa.shared_record());
             slot.sa.adopt(own);
         }
-        if matches!(slot.sa.record().phase, Phase::Established(_)) {
-            slot.permit = None;
+        if matches!(slot.sa.record().phase, Phase::Established(_))
+            && slot.permit.take().is_some()
+            && (self.service.log).read(|state| state.has_older_twin(slot.sa.record()))
+        {
+            tokio::spawn(confirm_child(Arc::clone(&self.service), id));
         }
         let mut new = Vec::new();
         for created in records {
@@ -352,7 +367,7 @@ impl Worker {
             let worker = worker.clone();
             let message = WorkerMessage::Command {
                 sa,
-                command: evergate_ike::sa::SaCommand::End(deadline),
+                command: SaCommand::End(deadline),
                 watcher: None,
                 reply: None,
             };

@@ -1,18 +1,22 @@
 //! Answers the questions that the state machine cannot answer itself.
 
 use super::{Worker, commit::WorkerCompletion, slot::QueuedInput};
-use crate::{counters::IkeDrop, destinations::RedirectCandidate, logins, outer};
+use crate::{
+    counters::IkeDrop, destinations::RedirectCandidate, dhcp, logins, outer,
+    service::GatewayService,
+};
 use evergate_ike::{
     crypto::Group, identity::Identity, policy::AddressTerms, record::Phase, sa::Question,
 };
 use evergate_model::SaId;
-use evergate_state::Command;
+use evergate_state::{CONTEST_WAIT, Command, Outcome, State};
 use futures::FutureExt;
 use std::{
     future::ready,
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
     sync::Arc,
 };
+use tokio::time::timeout;
 
 /// The address of each family that a peer requests, and whether it takes those of its other SAs
 /// over.
@@ -31,10 +35,14 @@ impl Worker {
                 v4,
                 v6,
                 takes_over,
-                terms,
+                mut terms,
             } => {
-                let requested =
-                    self.unless_namesake(id, (&connection, &identity), ([v4, v6], takes_over));
+                let mut requested = ([v4, v6], takes_over);
+                // An address that another peer of the same identity has is not this one's to claim.
+                terms.may_contest = !self.has_namesake(id, (&connection, &identity), [v4, v6]);
+                if !terms.may_contest {
+                    requested = ([v4, v6].map(|address| address.map(unspecified)), false);
+                }
                 return self.lease(id, identity, pools, requested, terms);
             }
             Question::Exists(other) => ready(self.exists(other)).boxed(),
@@ -86,42 +94,61 @@ impl Worker {
     ) {
         let service = &self.service;
         service.restrict(&service.policy.load(), &identity, &mut terms);
-        let outcome = service.log.propose(Command::LeaseAddresses {
-            epoch: service.epoch,
+        let (epoch, gateway, peer) = (service.epoch, service.gateway, identity.clone());
+        let command = move |terms| Command::LeaseAddresses {
+            epoch,
             sa,
-            gateway: service.gateway,
-            identity,
-            pools,
+            gateway,
+            identity: identity.clone(),
+            pools: pools.clone(),
             v4,
             v6,
             takes_over,
             terms,
-        });
-        let leased = move |outcome| WorkerCompletion::Leased { sa, outcome };
-        self.pending.push(outcome.map(leased).boxed());
+        };
+        let (service, first) = (
+            Arc::clone(service),
+            service.log.propose(command(terms.clone())),
+        );
+        let leased = async move {
+            let mut outcome = first.await;
+            // The terms allow one contest and two questions to DHCP servers.
+            loop {
+                match &outcome {
+                    Ok(Outcome::Contested(rivals)) if terms.may_contest => {
+                        let _ = timeout(CONTEST_WAIT, ended(&service, rivals)).await;
+                        terms.may_contest = false;
+                    }
+                    Ok(Outcome::NeedsDhcp { pool, slot }) if !terms.has_tried_dhcp => {
+                        // Two devices of one identity may have asked for one slot at once.
+                        let is_second = terms.dhcp.is_some();
+                        terms.dhcp = dhcp::acquire(&service, pool, &peer, *slot).await;
+                        terms.has_tried_dhcp = is_second || terms.dhcp.is_none();
+                    }
+                    _ => break,
+                }
+                outcome = service.log.propose(command(terms.clone())).await;
+            }
+            WorkerCompletion::Leased { sa, outcome }
+        };
+        self.pending.push(leased.boxed());
     }
 
-    /// A peer's request as far as it counts. An address leased to another peer with the same
-    /// identity is not granted, even on request.
-    fn unless_namesake(
+    /// Whether another peer, which only has the same identity, holds an address that this one could
+    /// take over.
+    fn has_namesake(
         &self,
         id: SaId,
         (connection, identity): (&str, &Identity),
-        (requested, takes_over): RequestedAddresses,
-    ) -> RequestedAddresses {
+        requested: [Option<IpAddr>; 2],
+    ) -> bool {
         let named: Vec<IpAddr> = requested.into_iter().flatten().collect();
         let log = &self.service.log;
-        match log.read(|state| state.has_identity_conflict(id, connection, identity, &named)) {
-            true => (requested.map(|address| address.map(unspecified)), false),
-            false => (requested, takes_over),
-        }
+        log.read(|state| state.has_identity_conflict(id, connection, identity, &named))
     }
 
     fn exists(&self, other: SaId) -> QueuedInput {
-        let exists = self.service.log.read(|state| {
-            let other = state.sa(other);
-            other.is_some_and(|r| !matches!(r.phase, Phase::Closed(_)))
-        });
+        let exists = self.service.log.read(|state| is_open(state, other));
         QueuedInput::Exists(other, exists)
     }
 
@@ -149,6 +176,17 @@ impl Worker {
             QueuedInput::Exchanged(exchanged)
         })
     }
+}
+
+fn is_open(state: &State, sa: SaId) -> bool {
+    (state.sa(sa)).is_some_and(|r| !matches!(r.phase, Phase::Closed(_)))
+}
+
+/// Waits until these SAs have ended, or the log has.
+async fn ended(service: &GatewayService, sas: &[SaId]) {
+    let mut applied = service.applied();
+    let any_is_open = |state: &State| sas.iter().any(|sa| is_open(state, *sa));
+    while service.log.read(any_is_open) && applied.changed().await.is_ok() {}
 }
 
 /// Returns the unspecified address of the same family.

@@ -35,7 +35,7 @@ pub(super) enum QueuedInput {
         bytes: Vec<u8>,
         ends: Endpoints,
     },
-    Addresses(Result<Vec<IpAddr>, NoAddress>),
+    Addresses(Result<sa::Assignment, NoAddress>),
     Verified(Result<Box<VerifiedIdentity>, CertificateError>),
     Revalidated(Result<(), CertificateError>),
     Signed(Option<Vec<u8>>),

@@ -1,13 +1,13 @@
 //! Pools of virtual addresses, and which of them serve a peer.
 
-use super::{ChildConfig, Connection, Policy};
+use super::{ChildConfig, Connection, Policy, name_of};
 use crate::{
     identity::{IdPattern, Identity},
     record::{AnyPhase, Login, Record},
     wire::{CfgAttrType, EncryptedResolver},
 };
 use evergate_model::{
-    GatewayId,
+    GatewayId, UnixMillis,
     selector::{SelectorTemplate, TrafficSelector},
 };
 use ipnet::IpNet;
@@ -24,8 +24,11 @@ pub struct Pool {
     pub name: String,
     /// First address.
     pub first: IpAddr,
-    /// Last address, of the same family.
+    /// Last address, of the same family. It is before the first if the pool has no range.
     pub last: IpAddr,
+    /// The servers that lease the addresses of a pool without a range.
+    #[serde(default)]
+    pub dhcp: Option<DhcpServers>,
     /// Addresses that only one identity gets. They may be outside the range.
     #[serde(default)]
     pub fixed: BTreeMap<IpAddr, Identity>,
@@ -72,13 +75,43 @@ pub struct Pool {
     pub dhcp_inform: bool,
 }
 
+/// The DHCP servers of a pool, which are asked as a relay agent asks them (RFC 2131 §4.1).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DhcpServers {
+    /// Their addresses, or broadcast addresses; never empty.
+    pub addresses: Vec<Ipv4Addr>,
+    /// Our address in the network that they lease from. Defaults to the virtual gateway's inner
+    /// address, or else to the address by which the host reaches the first server.
+    pub relay_address: Option<Ipv4Addr>,
+}
+
 impl Pool {
+    /// A pool for everybody, whose addresses come from DHCP servers.
+    pub fn from_dhcp(name: &str, servers: DhcpServers) -> Self {
+        let (first, last) = (Ipv4Addr::BROADCAST.into(), Ipv4Addr::UNSPECIFIED.into());
+        Self {
+            dhcp: Some(servers),
+            ..Self::new(name, first, last)
+        }
+    }
+
+    /// The number of addresses in its range.
+    pub fn size(&self) -> u128 {
+        let number = |address: IpAddr| match address {
+            IpAddr::V4(a) => u128::from(a.to_bits()),
+            IpAddr::V6(a) => a.to_bits(),
+        };
+        let distance = number(self.last).checked_sub(number(self.first));
+        distance.map_or(0, |distance| distance.saturating_add(1))
+    }
+
     /// A pool for everybody, which gives nothing but addresses.
     pub fn new(name: &str, first: IpAddr, last: IpAddr) -> Self {
         Self {
             name: name.to_owned(),
             first,
             last,
+            dhcp: None,
             fixed: BTreeMap::new(),
             ids: Vec::new(),
             groups: Vec::new(),
@@ -110,7 +143,10 @@ impl Pool {
 
     /// All its addresses, as networks.
     pub fn networks(&self) -> Vec<IpNet> {
-        let mut networks = TrafficSelector::addresses(self.first, self.last).networks();
+        let mut networks = match self.dhcp {
+            None => TrafficSelector::addresses(self.first, self.last).networks(),
+            Some(_) => Vec::new(),
+        };
         let outside = self.fixed.keys().filter(|fixed| !self.spans(**fixed));
         networks.extend(outside.copied().map(IpNet::from));
         networks
@@ -182,6 +218,34 @@ pub struct AddressTerms {
     pub device: Option<Identity>,
     /// Whether an SA that displaces others displaces those of the user's other devices, too.
     pub across_devices: bool,
+    /// Whether the peer can wait while its other SAs are asked if they still need an address that
+    /// it should get.
+    pub may_contest: bool,
+    /// The lease that a DHCP server has just granted for this peer.
+    pub dhcp: Option<DhcpLease>,
+    /// Whether DHCP servers are not to be asked again, so that the peer gets what there is.
+    pub has_tried_dhcp: bool,
+}
+
+/// An address that a DHCP server has leased for a peer.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DhcpLease {
+    /// The pool whose servers were asked.
+    pub pool: String,
+    /// Tells apart the leases that one identity has at a time, counting from 0.
+    pub slot: u8,
+    /// The address.
+    pub address: Ipv4Addr,
+    /// The identifier of the server that has leased it.
+    pub server: Ipv4Addr,
+    /// The DNS servers that came with it.
+    pub dns: Vec<Ipv4Addr>,
+    /// The time of the next attempt to extend it; `None` once it is lost.
+    pub renew_at: Option<UnixMillis>,
+    /// The time from which the address must not be used.
+    pub expires_at: UnixMillis,
+    /// Whether the last attempt to extend it has failed.
+    pub is_overdue: bool,
 }
 
 /// An authenticated peer, as far as pools tell peers apart.
@@ -251,16 +315,42 @@ impl<'a> PoolClient<'a> {
             terms.device = Some(login.device.clone());
         }
         let fixed = self.listed().flat_map(|pool| &pool.fixed);
-        let own = fixed.filter(|(_, owner)| owner.is_equivalent(self.identity));
+        let user = self.login.map(|_| name_of(self.identity));
+        let own = fixed.filter(|(_, owner)| {
+            owner.is_equivalent(self.identity)
+                || user.as_ref().is_some_and(|user| *user == name_of(owner))
+        });
         terms.fixed.extend(own.map(|(address, _)| *address));
         terms
     }
 
-    /// The pool whose settings come with an address: the one that has it, or else the first that
-    /// the peer could have leased from.
+    /// The pool whose settings come with an address: the one that has it, the one whose DHCP
+    /// servers may have leased it, or else the first that the peer could have leased from.
     pub fn home_of(&self, address: IpAddr) -> Option<&'a Pool> {
         let first = || self.pools(address.is_ipv4()).first().copied();
-        self.policy.pool_of(address).or_else(first)
+        let known = self.policy.pool_of(address);
+        known.or_else(|| self.dhcp_pool_of(address)).or_else(first)
+    }
+
+    /// Its first pool with DHCP servers, if an address has no other origin.
+    pub fn dhcp_pool_of(&self, address: IpAddr) -> Option<&'a Pool> {
+        let is_own = self
+            .login
+            .is_some_and(|l| l.grant.addresses.contains(&address));
+        let mut pools = self.pools(address.is_ipv4()).into_iter();
+        let pool = pools.find(|pool| pool.dhcp.is_some())?;
+        (!is_own && self.policy.pool_of(address).is_none()).then_some(pool)
+    }
+
+    /// Whether it could have this address at another gateway, too.
+    pub fn keeps_address_at(&self, address: IpAddr, gateway: GatewayId) -> bool {
+        let there = Self { gateway, ..*self };
+        let terms = there.terms();
+        let pools = there.pools(address.is_ipv4());
+        terms.granted.contains(&address)
+            || terms.fixed.contains(&address)
+            || pools.iter().any(|pool| pool.spans(address))
+            || (self.dhcp_pool_of(address)).is_some_and(|pool| pools.contains(&pool))
     }
 
     /// The DNS servers for a peer with the settings of these pools. Those from RADIUS come instead.
@@ -288,9 +378,17 @@ impl<'a> PoolClient<'a> {
         pools.filter(move |pool| pool.is_at(gateway))
     }
 
+    /// Whether a pattern names the peer, or the user who has logged in.
+    fn is(&self, pattern: &IdPattern) -> bool {
+        match self.login {
+            Some(_) => pattern.matches_user(self.identity),
+            None => pattern.matches(self.identity),
+        }
+    }
+
     fn is_named_by(&self, pool: &Pool) -> bool {
         let groups = self.login.map_or(&[][..], |login| &login.grant.groups);
-        pool.ids.iter().any(|id| id.matches(self.identity))
+        pool.ids.iter().any(|id| self.is(id))
             || pool.groups.iter().any(|group| groups.contains(group))
     }
 }

@@ -28,7 +28,7 @@ pub(super) use pending::{AuthInput, AuthRequest, PendingAuth, UnsignedRequest, V
 
 use self::pending::AuthRedirect;
 use super::{
-    Failure, NoAddress, Question, configuration,
+    Assignment, Failure, NoAddress, Question, configuration,
     context::{Refused, StepContext, at_most_one},
 };
 use crate::{
@@ -39,10 +39,7 @@ use crate::{
     record::{Negotiated, Phase, Role},
     wire::{self, ExchangeType, Identification, NotifyType, Payload},
 };
-use std::{
-    net::{IpAddr, SocketAddr},
-    time::Duration,
-};
+use std::{net::SocketAddr, time::Duration};
 
 /// The body of an ID payload, which AUTH covers.
 fn id_body(id: &Identification) -> Vec<u8> {
@@ -179,7 +176,7 @@ impl<'e> StepContext<'_, 'e> {
         &mut self,
         verified: VerifiedRequest,
         own: Option<Vec<Payload>>,
-        leased: Option<Result<Vec<IpAddr>, NoAddress>>,
+        leased: Option<Result<Assignment, NoAddress>>,
     ) {
         let id = verified.request.id;
         self.arrived = Some((verified.request.local, verified.request.remote));
@@ -192,7 +189,7 @@ impl<'e> StepContext<'_, 'e> {
         &mut self,
         VerifiedRequest { request, peer }: VerifiedRequest,
         own: Option<Vec<Payload>>,
-        leased: Option<Result<Vec<IpAddr>, NoAddress>>,
+        leased: Option<Result<Assignment, NoAddress>>,
     ) -> Result<(), Refused> {
         let Phase::HalfOpen(_) = &self.record.phase else {
             return Err(Refused::syntax("not waiting for IKE_AUTH"));
@@ -201,7 +198,9 @@ impl<'e> StepContext<'_, 'e> {
         let own =
             own.ok_or_else(|| Refused::new(NotifyType::AUTHENTICATION_FAILED, Failure::Signing))?;
         let Ok(leased) = leased.transpose() else {
-            let failure = Failure::NoAddress(peer.remote_id);
+            let client = self.pool_client(connection, &peer.remote_id, &request);
+            let in_use = configuration::displacement(&client, &[]);
+            let failure = in_use.unwrap_or(Failure::NoAddress(peer.remote_id));
             self.keep_waiting();
             return Err(Refused::new(NotifyType::INTERNAL_ADDRESS_FAILURE, failure));
         };
@@ -234,6 +233,24 @@ impl<'e> StepContext<'_, 'e> {
         }
     }
 
+    fn pool_client<'a>(
+        &self,
+        connection: &'a Connection,
+        identity: &'a Identity,
+        request: &'a AuthRequest,
+    ) -> PoolClient<'a>
+    where
+        'e: 'a,
+    {
+        PoolClient {
+            policy: self.env.policy,
+            connection,
+            gateway: self.record.gateway,
+            identity,
+            login: request.login.as_deref(),
+        }
+    }
+
     /// Requests virtual addresses if the peer wants some and a suitable pool exists. Returns
     /// whether the exchange must wait for them.
     fn ask_for_addresses(
@@ -244,13 +261,7 @@ impl<'e> StepContext<'_, 'e> {
     ) -> Result<bool, Refused> {
         let payloads = request.first();
         at_most_one!(payloads, Cp).map_err(Refused::syntax)?;
-        let client = PoolClient {
-            policy: self.env.policy,
-            connection,
-            gateway: self.record.gateway,
-            identity,
-            login: request.login.as_deref(),
-        };
+        let client = self.pool_client(connection, identity, request);
         let Some(question) =
             configuration::question(&client, payloads, request.is_initial_contact())
         else {

@@ -1,7 +1,7 @@
 //! The configuration payload (RFC 7296 §2.19, §3.15; RFC 8598; RFC 9464): virtual addresses, and
 //! the settings that come with them.
 
-use super::Question;
+use super::{Failure, Question, readdress::proposed_address};
 use crate::{
     policy::{Pool, PoolClient, Unique},
     record::DnsSettings,
@@ -52,6 +52,8 @@ pub(super) fn question(
     let mut pools = Vec::new();
     let mut wish = |kind, v4| {
         let wanted = requested_address(request, kind)?;
+        let proposed = proposed_address(payloads, v4).filter(|_| wanted.is_unspecified());
+        let wanted = proposed.unwrap_or(wanted);
         let of_family = client.pools(v4);
         pools.extend(of_family.iter().map(|pool| pool.name.clone()));
         let mut own = terms.granted.iter().chain(&terms.fixed);
@@ -76,6 +78,20 @@ pub(super) fn question(
     })
 }
 
+/// The failure of a peer that has an address of its own, and was given only these.
+pub(super) fn displacement(client: &PoolClient<'_>, given: &[IpAddr]) -> Option<Failure> {
+    let terms = client.terms();
+    let own = || terms.granted.iter().chain(&terms.fixed);
+    let is_replaced = |address: &&IpAddr| {
+        let other = given.iter().find(|a| a.is_ipv4() == address.is_ipv4());
+        other.map_or(given.is_empty(), |other| own().all(|a| a != other))
+    };
+    Some(Failure::OwnAddressInUse {
+        address: *own().find(is_replaced)?,
+        id: client.identity.clone(),
+    })
+}
+
 /// The configuration for a peer: its addresses, and the settings of their pools.
 ///
 /// Settings are sent unasked (RFC 7296 §3.15.1), because Windows never asks for a netmask and no
@@ -85,6 +101,7 @@ pub(super) fn reply(
     client: &PoolClient<'_>,
     request: &Configuration,
     addresses: &[IpAddr],
+    dns_from_dhcp: &[IpAddr],
 ) -> Configuration {
     let asks = |kind| request.attributes.iter().any(|a| a.kind == kind);
     let (mut all, mut pools) = (Vec::new(), Vec::new());
@@ -93,7 +110,10 @@ pub(super) fn reply(
         all.extend(of_address(address, pool.and_then(|pool| pool.prefix_len)));
         pools.extend(pool);
     }
-    let servers = client.dns(&pools);
+    let mut servers = client.dns(&pools);
+    if servers.is_empty() {
+        servers.extend(dns_from_dhcp);
+    }
     all.extend(servers.iter().map(|server| match server {
         IpAddr::V4(a) => attribute(CfgAttrType::INTERNAL_IP4_DNS, &a.octets()),
         IpAddr::V6(a) => attribute(CfgAttrType::INTERNAL_IP6_DNS, &a.octets()),

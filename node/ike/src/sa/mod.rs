@@ -21,6 +21,7 @@ mod auth_client;
 mod authorization;
 mod child;
 mod child_client;
+mod childless;
 mod configuration;
 mod context;
 mod coverage;
@@ -45,11 +46,13 @@ mod next_address;
 mod per_cpu;
 mod pfs;
 mod qcd;
+mod readdress;
 mod reauthentication;
 mod redirect;
 mod refused;
 mod replay_sync;
 mod resumption;
+mod retry;
 mod session;
 mod setup;
 mod standing;
@@ -81,6 +84,7 @@ pub use resumption::{MemoryTickets, TicketError, TicketStore};
 pub use session::{IkeSa, IvCounter, SILENCE};
 pub use standing::{Judge, Loss, Users, Withdrawal};
 pub use stray::{StrayRequest, answer_other_version, invalid_spi, reported_spi};
+pub use uniqueness::PROOF_OF_LIFE;
 
 use crate::{
     certificate::{CertificateError, Revalidation, Verification, VerifiedIdentity},
@@ -150,7 +154,7 @@ pub enum Input<'a> {
     /// The established record was refused, because its ticket was used or withdrawn meanwhile.
     TicketSpent,
     /// The answer to [`Question::Addresses`].
-    Addresses(Result<Vec<IpAddr>, NoAddress>),
+    Addresses(Result<Assignment, NoAddress>),
     /// The answer to [`Question::Verify`].
     Verified(Result<Box<VerifiedIdentity>, CertificateError>),
     /// The answer to [`Question::Revalidate`].
@@ -183,6 +187,25 @@ pub enum Input<'a> {
         /// The peer's address and port.
         remote: SocketAddr,
     },
+}
+
+/// The virtual addresses that are leased to a peer.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Assignment {
+    /// At most one of each family.
+    pub addresses: Vec<IpAddr>,
+    /// Set if one is from a DHCP server: the DNS servers that it has named. They count if no others
+    /// are configured.
+    pub dhcp: Option<Vec<IpAddr>>,
+}
+
+impl From<Vec<IpAddr>> for Assignment {
+    fn from(addresses: Vec<IpAddr>) -> Self {
+        Self {
+            addresses,
+            dhcp: None,
+        }
+    }
 }
 
 /// No virtual address is available.
@@ -229,6 +252,12 @@ pub enum SaCommand {
     /// Check liveness because the peer has authenticated the given new IKE SA. If this SA is alive,
     /// it is kept and the new one rejected.
     CheckUniqueness(SaId),
+    /// Check liveness at short notice, because the same user waits for this SA's virtual address.
+    /// The SA ends unless its peer answers within [`PROOF_OF_LIFE`].
+    ProveAlive,
+    /// Send a liveness check now. Its answer shows that the peer has our first Child SA, which then
+    /// no longer leaves sending to older ones.
+    ConfirmChild,
     /// Reject this new IKE SA because the existing one is alive.
     NotUnique,
 }
@@ -437,6 +466,11 @@ pub enum IkeEvent {
     AskedToSkip {
         /// The number to skip.
         delta: u64,
+    },
+    /// We answered a request with TEMPORARY_FAILURE, which is normal (RFC 7296 §2.25).
+    Postponed {
+        /// What the request collides with.
+        why: &'static str,
     },
     /// We redirected the peer.
     RedirectSent {

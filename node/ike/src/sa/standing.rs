@@ -385,6 +385,7 @@ impl Case<'_> {
         let is_leasable = |address: &IpAddr| {
             let offers = |pool: &&Pool| pool.spans(*address) && !pool.fixed.contains_key(address);
             client.pools(address.is_ipv4()).iter().any(offers)
+                || (self.sa.has_dhcp_lease && client.dhcp_pool_of(*address).is_some())
         };
         let is_own = |address: &IpAddr| {
             let terms = client.terms();

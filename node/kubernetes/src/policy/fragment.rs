@@ -312,5 +312,13 @@ fn settings(spec: &impl Serialize, except: &[&str]) -> Result<Table, FragmentErr
     };
     let fields = Table::try_from(spec)?.into_iter();
     let fields = fields.filter(|(name, _)| !except.contains(&name.as_str()));
-    Ok(fields.map(|(name, v)| (snake_case(&name), v)).collect())
+    // The keys of other inner tables are the user's.
+    let renamed = |(name, value): (String, Value)| match value {
+        Value::Table(inner) if name == "dhcp" => {
+            let inner = inner.into_iter().map(|(name, v)| (snake_case(&name), v));
+            (name, Table::from_iter(inner).into())
+        }
+        value => (snake_case(&name), value),
+    };
+    Ok(fields.map(renamed).collect())
 }

@@ -10,10 +10,10 @@ const IP_HEADER: usize = 20;
 const UDP_HEADER: usize = 8;
 
 /// The length of a message before its options, which begin with the cookie (RFC 2131 §2, §3).
-const FIXED: usize = 236;
+pub(super) const FIXED: usize = 236;
 const COOKIE: [u8; 4] = [99, 130, 83, 99];
 /// The shortest message that every client takes (RFC 1542 §2.1).
-const SHORTEST: usize = 300;
+pub(super) const SHORTEST: usize = 300;
 const BOOT_REQUEST: u8 = 1;
 const BOOT_REPLY: u8 = 2;
 const ACK: u8 = 5;
@@ -125,7 +125,7 @@ impl<'a> Inform<'a> {
 }
 
 /// The value of an option.
-fn option(mut options: &[u8], wanted: u8) -> Option<&[u8]> {
+pub(super) fn option(mut options: &[u8], wanted: u8) -> Option<&[u8]> {
     loop {
         options = match options {
             [] | [END, ..] | [_] => return None,

@@ -1,12 +1,15 @@
 //! Messages that a member sends on behalf of peers with addresses from pools, and to them: proxy
-//! ARP and neighbour discovery on its links, and answers to DHCPINFORM in their tunnels.
+//! ARP and neighbour discovery on its links, requests to DHCP servers, and answers to DHCPINFORM in
+//! their tunnels.
 
 mod dhcp;
 mod inform;
 mod neighbours;
 mod outsiders;
+mod relay;
 
 pub(crate) use outsiders::OutsiderTracker;
+pub(crate) use relay::DhcpRelay;
 
 use crate::{gateways::Gateways, running::RunningMember};
 use evergate_ike::{policy::Pool, record::Record};

@@ -3,7 +3,7 @@
 
 use super::Leases;
 use crate::{command::Refusal, state::State};
-use evergate_ike::policy::{Policy, User};
+use evergate_ike::policy::{Policy, Pool, User};
 use std::{collections::BTreeSet, net::IpAddr};
 
 fn fixed_by(policy: &Policy) -> impl Iterator<Item = IpAddr> {
@@ -58,6 +58,11 @@ impl State {
     /// Whether an address is leased, kept for a peer, or a virtual gateway's.
     pub fn is_assigned(&self, address: IpAddr) -> bool {
         self.lease_of(address).is_some() || self.body.leases.vacancies.is_fixed(address)
+    }
+
+    /// Whether a pool may have an address for somebody new.
+    pub fn has_room(&self, pool: &Pool) -> bool {
+        pool.dhcp.is_some() || self.body.leases.vacancies.spare(pool).next().is_some()
     }
 
     /// The addresses that are kept for certain peers, connected or not, in order.

@@ -256,6 +256,20 @@ fn administration() -> Vec<Command> {
             count: 2,
         },
         logins::step(9),
+        Command::AcceptLogin(Box::new(crate::AcceptedLogin {
+            sa: SaId(9),
+            user: "carol".into(),
+            group: "aaa".into(),
+            class: vec![b"staff".to_vec()],
+        })),
+        Command::AnnounceNas {
+            group: "aaa".into(),
+            nas: [192, 0, 2, 2].into(),
+        },
+        Command::UpdateDhcpLease {
+            identity: Identity::Fqdn("carol".into()),
+            lease: Box::new(leases::from_dhcp(77, 0)),
+        },
         Command::ForgetLoginFailures(crate::LoginScope {
             user: Some("dave".into()),
             source: None,
@@ -366,6 +380,9 @@ fn each_command_of_the_latest_level_is_in_its_file() {
         Command::RevokeApiCertificates(_) => 41,
         Command::LiftBar(_) => 44,
         Command::SuspendUser(_) => 45,
+        Command::AcceptLogin(_) => 46,
+        Command::AnnounceNas { .. } => 47,
+        Command::UpdateDhcpLease { .. } => 48,
     };
     let entries = history();
     let mut seen: Vec<i32> = entries
@@ -374,5 +391,5 @@ fn each_command_of_the_latest_level_is_in_its_file() {
         .collect();
     seen.sort_unstable();
     seen.dedup();
-    assert_eq!(seen, (0..46).collect::<Vec<_>>());
+    assert_eq!(seen, (0..49).collect::<Vec<_>>());
 }

@@ -1,5 +1,6 @@
 use super::*;
 use crate::{MAX_FORMER, MAX_PENDING_LEASES, Refusal};
+use evergate_ike::policy::{DhcpLease, DhcpServers, Pool};
 
 const ANY4: Option<IpAddr> = Some(IpAddr::V4(std::net::Ipv4Addr::UNSPECIFIED));
 const ANY6: Option<IpAddr> = Some(IpAddr::V6(std::net::Ipv6Addr::UNSPECIFIED));
@@ -268,4 +269,72 @@ fn an_sa_whose_pending_lease_was_replaced_has_no_claim_to_the_address() {
         apply(&mut state, ask(1, "a", ANY4, None)),
         leased(&["10.0.0.2"])
     );
+}
+
+/// A lease of 10.1.0.`host` from the servers of pool p4.
+pub(super) fn from_dhcp(host: u8, slot: u8) -> DhcpLease {
+    DhcpLease {
+        pool: "p4".into(),
+        slot,
+        address: [10, 1, 0, host].into(),
+        server: [10, 1, 0, 2].into(),
+        dns: vec![[10, 1, 0, 53].into()],
+        renew_at: Some(UnixMillis(60_000)),
+        expires_at: UnixMillis(120_000),
+        is_overdue: false,
+    }
+}
+
+#[test]
+fn an_address_from_dhcp_is_given_once_and_each_device_has_its_slot() {
+    let mut state = taken();
+    let servers = DhcpServers {
+        addresses: vec![[10, 1, 0, 2].into()],
+        relay_address: None,
+    };
+    set_pools(&mut state, vec![Pool::from_dhcp("p4", servers)]);
+    let bringing = |sa, who, lease: Option<DhcpLease>| {
+        let mut command = ask(sa, who, ANY4, None);
+        if let Command::LeaseAddresses { terms, .. } = &mut command {
+            (terms.has_tried_dhcp, terms.dhcp) = (lease.is_none(), lease);
+        }
+        command
+    };
+    let needs = |slot| Outcome::NeedsDhcp {
+        pool: "p4".into(),
+        slot,
+    };
+    assert_eq!(apply(&mut state, ask(1, "a", ANY4, None)), needs(0));
+    assert_eq!(apply(&mut state, bringing(1, "a", None)), none_left());
+    let first = || Some(from_dhcp(77, 0));
+    assert_eq!(
+        apply(&mut state, bringing(1, "a", first())),
+        leased(&["10.1.0.77"])
+    );
+    assert_eq!(
+        state.dns_from_dhcp(&[ip("10.1.0.77")]),
+        Some(vec![ip("10.1.0.53")])
+    );
+    // A server that has lost its leases gives the address again.
+    assert_eq!(apply(&mut state, bringing(2, "b", first())), needs(0));
+    assert_eq!(apply(&mut state, ask(3, "a", ANY4, None)), needs(1));
+
+    let update = |who, renew_at| Command::UpdateDhcpLease {
+        identity: identity(who),
+        lease: Box::new(DhcpLease {
+            renew_at,
+            ..from_dhcp(77, 0)
+        }),
+    };
+    apply(&mut state, update("b", None));
+    assert_eq!(state.dhcp_leases().next(), first().as_ref());
+    apply(&mut state, update("a", None));
+    apply(&mut state, update("a", Some(UnixMillis(9))));
+    assert_eq!(
+        state.dhcp_leases().next().unwrap().renew_at,
+        None,
+        "lost is lost"
+    );
+    apply(&mut state, put(1, vec![closed(1, 1)]));
+    assert_eq!(state.dhcp_leases().count(), 0);
 }

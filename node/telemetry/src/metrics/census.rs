@@ -69,7 +69,9 @@ impl<'p> Census<'p> {
         });
         Self {
             connections: connections.collect(),
-            pools: policy.pools.iter().map(|pool| (pool, 0)).collect(),
+            pools: (policy.pools.iter().filter(|pool| pool.dhcp.is_none()))
+                .map(|pool| (pool, 0))
+                .collect(),
             connecting: 0,
             half_open: 0,
             established: 0,
@@ -129,7 +131,7 @@ impl<'p> Census<'p> {
         let pools = || {
             self.pools
                 .iter()
-                .map(|(pool, leased)| ([("pool", &pool.name[..])], size(pool), *leased))
+                .map(|(pool, leased)| ([("pool", &pool.name[..])], pool.size() as f64, *leased))
         };
         let sizes = pools().map(|(labels, size, _)| (labels, size));
         sheet.gauges("pool_addresses", "Addresses of a pool.", sizes)?;
@@ -160,15 +162,6 @@ impl<'p> Census<'p> {
     }
 }
 
-/// The number of addresses of a pool, which for IPv6 can exceed any integer of Prometheus.
-fn size(pool: &Pool) -> f64 {
-    let number = |address| match address {
-        IpAddr::V4(address) => u128::from(address.to_bits()),
-        IpAddr::V6(address) => address.to_bits(),
-    };
-    number(pool.last).saturating_sub(number(pool.first)) as f64 + 1.0
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -183,7 +176,11 @@ mod tests {
         for address in ["10.9.0.1", "10.9.0.20", "10.9.0.21", "::7"] {
             census.count_lease(address.parse().unwrap());
         }
-        let pools: Vec<_> = census.pools.iter().map(|(p, n)| (size(p), *n)).collect();
+        let pools: Vec<_> = census
+            .pools
+            .iter()
+            .map(|(p, n)| (p.size() as f64, *n))
+            .collect();
         assert_eq!(pools, [(20.0, 2), (f64::from(u32::MAX), 1)]);
     }
 }

@@ -6,6 +6,7 @@ use crate::{
     authenticator::Authenticator,
     clock::{ClusterClock, calendar},
     destinations::{Destinations, RedirectCandidate},
+    dhcp::{DhcpError, DhcpGrant, DhcpQuery},
     events::EventBus,
     exchanges::KeyExchangePool,
     half_open,
@@ -226,6 +227,10 @@ impl Process for Rules {
         std::future::ready(Err(io::ErrorKind::NotFound.into())).boxed()
     }
 
+    fn ask_dhcp(&self, _: DhcpQuery) -> BoxFuture<'static, Result<DhcpGrant, DhcpError>> {
+        std::future::ready(Err(DhcpError::Silent)).boxed()
+    }
+
     fn hold_back(&self, _: GatewayId, _: Endpoints, message: Vec<u8>) -> Option<Vec<u8>> {
         Some(message)
     }
@@ -235,6 +240,10 @@ impl Process for Rules {
 struct Alone;
 
 impl crate::sessions::Accounting for Alone {
+    fn announce(&self, _: Arc<Policy>, _: &str, _: IpAddr) -> BoxFuture<'static, bool> {
+        std::future::ready(true).boxed()
+    }
+
     fn send(
         &self,
         _: Arc<Policy>,

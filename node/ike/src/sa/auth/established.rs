@@ -6,7 +6,7 @@ use crate::{
     policy::{Childless, Connection, PoolClient},
     record::{AuthSent, ChildOffer, Established, Negotiated, Proof, Role},
     sa::{
-        Effect, Failure, IkeEvent, SaCommand,
+        Assignment, Effect, Failure, IkeEvent, SaCommand,
         auth::pending::{AuthRedirect, AuthRequest},
         child::ChildRequest,
         configuration,
@@ -19,7 +19,7 @@ use crate::{
     wire::{self, ExchangeType, NotifyType, Payload},
 };
 use evergate_model::UnixMillis;
-use std::{net::IpAddr, sync::Arc};
+use std::sync::Arc;
 
 /// The remaining work once both ends are authenticated.
 pub(in crate::sa) enum Authenticated<'e> {
@@ -32,7 +32,7 @@ pub(in crate::sa) enum Authenticated<'e> {
         /// Our authentication payloads.
         own: Vec<Payload>,
         /// The virtual addresses leased to the peer, if it requested any.
-        leased: Option<Vec<IpAddr>>,
+        leased: Option<Assignment>,
     },
     /// Process the response to our IKE_AUTH request.
     AsInitiator {
@@ -167,8 +167,10 @@ impl<'t, 'e> StepContext<'t, 'e> {
             rekey_at,
             expires_at,
             deadline: None,
+            child_due: None,
             owed_deletes: Vec::new(),
             peer_vips: Vec::new(),
+            has_dhcp_lease: false,
             our_vips: Vec::new(),
             our_dns: None,
             message_id_sync: syncs(NotifyType::IKEV2_MESSAGE_ID_SYNC_SUPPORTED),
@@ -195,7 +197,7 @@ impl<'e> EstablishedContext<'_, 'e> {
         connection: &'e Connection,
         request: &AuthRequest,
         own: Vec<Payload>,
-        leased: Option<Vec<IpAddr>>,
+        leased: Option<Assignment>,
     ) {
         let payloads = request.first();
         let est = self.established();
@@ -230,6 +232,7 @@ impl<'e> EstablishedContext<'_, 'e> {
             Ok(child) => answer.extend(child),
             Err(refused) => {
                 self.fail(refused.failure);
+                self.expect_child();
                 answer.push(Payload::Notify(refused.notify));
             }
         }
@@ -284,6 +287,7 @@ impl<'e> EstablishedContext<'_, 'e> {
             let refused = matches!(failure, Failure::PeerRefused(_));
             self.cannot_take_over(&name);
             self.fail(failure);
+            self.expect_child();
             if !refused {
                 // The peer has created a Child SA that we cannot accept.
                 self.delete_children(vec![spi_in]);
@@ -299,17 +303,25 @@ impl<'e> EstablishedContext<'_, 'e> {
         &mut self,
         connection: &Connection,
         payloads: &[Payload],
-        leased: Option<Vec<IpAddr>>,
+        leased: Option<Assignment>,
     ) -> Result<Option<Payload>, Refused> {
         let request = configuration::request_in(payloads);
         let asked = request.is_some_and(configuration::wants_address);
         let needs_none = connection.pools.is_empty() || is_childless(payloads);
         let missing = match leased {
-            Some(addresses) => {
+            Some(Assignment { addresses, dhcp }) => {
+                self.established().has_dhcp_lease = dhcp.is_some();
+                let dns = dhcp.unwrap_or_default();
                 let client = PoolClient::of(self.env.policy, &self.record);
                 let reply = (client.zip(request).filter(|_| !addresses.is_empty()))
-                    .map(|(client, request)| configuration::reply(&client, request, &addresses))
+                    .map(|(client, request)| {
+                        configuration::reply(&client, request, &addresses, &dns)
+                    })
                     .map(Payload::Cp);
+                if let Some(why) = client.and_then(|c| configuration::displacement(&c, &addresses))
+                {
+                    self.fail(why);
+                }
                 self.established().peer_vips = addresses;
                 return Ok(reply);
             }

@@ -81,7 +81,7 @@ pub(in crate::sa) enum AuthInput {
 }
 
 /// Virtual addresses for a peer.
-type LeaseResult = Result<Vec<IpAddr>, NoAddress>;
+type LeaseResult = Result<crate::sa::Assignment, NoAddress>;
 
 /// An IKE_AUTH request of the peer.
 #[derive(Debug)]

@@ -119,7 +119,9 @@ fn answered(client: &PoolClient<'_>, kinds: &[u16], addresses: &[&str]) -> Vec<(
         attributes: attributes.collect(),
     };
     let addresses: Vec<IpAddr> = addresses.iter().map(|a| ip(a)).collect();
-    let all = reply(client, &request, &addresses).attributes.into_iter();
+    let all = reply(client, &request, &addresses, &[])
+        .attributes
+        .into_iter();
     all.map(|a| (a.kind.0, a.value)).collect()
 }
 
@@ -219,6 +221,6 @@ fn encrypted_dns_is_for_clients_that_ask_in_its_family_and_is_enough_for_a_domai
     };
     assert_eq!(kinds(Some(&login(true, grant)), &[27]), [1, 3]);
     let (carol, ours) = (client(&policy, &carol, None), request(&[ip("0.0.0.0")]));
-    let taken = dns(&reply(&carol, &ours, &[ip("10.9.1.1")])).unwrap();
+    let taken = dns(&reply(&carol, &ours, &[ip("10.9.1.1")], &[])).unwrap();
     assert_eq!(taken.encrypted, policy.pools[0].encrypted_dns);
 }

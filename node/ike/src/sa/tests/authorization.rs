@@ -295,7 +295,7 @@ fn addresses_and_dns_servers_are_taken_only_by_who_asks_for_them() {
             pair.a.policy.connections[0].vips.clear();
         }
         let id = *pair.b.sas.keys().next().unwrap();
-        let (now, leased) = (pair.now, Input::Addresses(Ok(vec![address])));
+        let (now, leased) = (pair.now, Input::Addresses(Ok(vec![address].into())));
         for bytes in pair.b.step(id, leased, now) {
             pair.transmit(true, bytes);
         }

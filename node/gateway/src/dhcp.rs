@@ -1,0 +1,259 @@
+//! Leases from DHCP servers (RFC 2131): getting one for a peer, and extending it for as long as the
+//! peer has the address. The leases are replicated, so a successor goes on with them.
+
+use crate::{service::GatewayService, volume::report};
+use evergate_ike::{
+    identity::Identity,
+    policy::{DhcpLease, DhcpServers},
+};
+use evergate_model::UnixMillis;
+use evergate_state::{Command, SaKey, State};
+use futures::{StreamExt, stream::FuturesUnordered};
+use std::{
+    collections::BTreeSet,
+    io,
+    net::{IpAddr, Ipv4Addr},
+    sync::Arc,
+    time::Duration,
+};
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+use tracing::{debug, warn};
+
+/// The least time between two looks at the leases, in which the changes of a busy log add up.
+const PAUSE: Duration = Duration::from_millis(250);
+
+/// The time before its end at which a lease is given up: ending a tunnel takes a second.
+const MARGIN: Duration = Duration::from_secs(2);
+
+/// The least time between two attempts to extend a lease.
+const LEAST_RETRY: Duration = Duration::from_secs(1);
+
+/// Maximum number of leases that a gateway extends at a time.
+const MAX_RENEWALS: usize = 64;
+
+/// A request to the DHCP servers of a pool.
+pub struct DhcpQuery {
+    /// The servers, with the relay address if the policy gives one.
+    pub servers: DhcpServers,
+    /// The name by which the servers know the client. It is the same on all members.
+    pub client: String,
+    /// The address to extend, and the server that has leased it; `None` for a new lease.
+    pub extends: Option<(Ipv4Addr, Ipv4Addr)>,
+    /// Whether a peer has an address already. A server that has lost its leases offers such.
+    pub is_in_use: Box<dyn Fn(Ipv4Addr) -> bool + Send + Sync>,
+}
+
+/// A server's acknowledgement.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DhcpGrant {
+    /// The leased address.
+    pub address: Ipv4Addr,
+    /// The server's identifier.
+    pub server: Ipv4Addr,
+    /// The DNS servers that it names.
+    pub dns: Vec<Ipv4Addr>,
+    /// The time after which it wants to be asked again (T1).
+    pub renewal: Duration,
+    /// The duration of the lease.
+    pub lifetime: Duration,
+}
+
+/// The reason why there is no lease.
+#[derive(Debug, thiserror::Error)]
+pub enum DhcpError {
+    /// No server has answered.
+    #[error(
+        "no server answers: it is down, has no address left, or does not serve the relay address"
+    )]
+    Silent,
+    /// The server has sent DHCPNAK, with this message.
+    #[error("the server refuses{}", if .0.is_empty() { String::new() } else { format!(" ({:?})", .0) })]
+    Refused(String),
+    /// The servers insist on an address that a peer has.
+    #[error("the server offers {0}, which another peer has: it may have lost its leases")]
+    InUse(Ipv4Addr),
+    /// Nothing could be sent.
+    #[error("cannot send from port 67 of {0}: {1}")]
+    Socket(Ipv4Addr, io::Error),
+    /// The host has no address in the servers' network.
+    #[error("the pool needs dhcp.relay_address, or the address of a server in dhcp.servers")]
+    NoRelayAddress,
+}
+
+/// Gets a lease for one slot of an identity. Logs why if there is none.
+pub(crate) async fn acquire(
+    service: &GatewayService,
+    pool: &str,
+    peer: &Identity,
+    slot: u8,
+) -> Option<DhcpLease> {
+    let lease = ask(service, (pool, slot), peer, None)
+        .await
+        .inspect_err(|error| {
+            warn!(
+                event = "dhcp-failed",
+                pool, "{peer} gets no address by DHCP: {error}"
+            );
+        });
+    let (lease, policy) = (lease.ok()?, service.policy.load());
+    if let Some(other) = policy.pool_of(lease.address.into()) {
+        let (address, other) = (lease.address, &other.name);
+        warn!(
+            event = "dhcp-failed",
+            pool, "{peer} does not get {address} from DHCP: pool {other:?} has that address"
+        );
+        return None;
+    }
+    (service.may_assign(&policy, peer, lease.address.into())).then_some(lease)
+}
+
+async fn ask(
+    service: &GatewayService,
+    (pool, slot): (&str, u8),
+    peer: &Identity,
+    extends: Option<(Ipv4Addr, Ipv4Addr)>,
+) -> Result<DhcpLease, DhcpError> {
+    let policy = service.policy.load_full();
+    let servers = policy.pool(pool).and_then(|pool| pool.dhcp.clone());
+    let mut servers = servers.ok_or(DhcpError::Silent)?;
+    let inner = policy
+        .gateway(service.gateway)
+        .into_iter()
+        .flat_map(|g| &g.inner);
+    let mut inner = inner.filter_map(|net| match net.addr() {
+        IpAddr::V4(address) => Some(address),
+        IpAddr::V6(_) => None,
+    });
+    servers.relay_address = servers.relay_address.or_else(|| inner.next());
+    // No identity can pass for another's slot, since its own slot always comes last.
+    let client = format!("{peer}#{slot}");
+    // A lease counts from the request (RFC 2131 §4.4.1).
+    let began = service.local.clock.now();
+    let log = service.log.clone();
+    let query = DhcpQuery {
+        is_in_use: Box::new(move |address| log.read(|state| state.is_assigned(address.into()))),
+        servers,
+        client,
+        extends,
+    };
+    let grant = service.process.ask_dhcp(query).await?;
+    Ok(DhcpLease {
+        pool: pool.to_owned(),
+        slot,
+        address: grant.address,
+        server: grant.server,
+        dns: grant.dns,
+        renew_at: Some(began + grant.renewal.max(LEAST_RETRY)),
+        expires_at: began + grant.lifetime,
+        is_overdue: false,
+    })
+}
+
+/// Extends the leases of the gateway's peers, and ends the tunnels whose lease is lost, until the
+/// service stops.
+pub(crate) async fn run(service: Arc<GatewayService>, stop: CancellationToken) {
+    let keep = async {
+        let (mut applied, mut renewals) = (service.applied(), FuturesUnordered::new());
+        let mut under_way = BTreeSet::new();
+        loop {
+            applied.mark_unchanged();
+            let now = service.local.clock.now();
+            let work = service.log.read(|state| Work::at(&service, state, now));
+            if !work.lost.is_empty() {
+                report(&service, Command::Terminate(work.lost)).await;
+            }
+            for (peer, lease) in work.due {
+                if under_way.len() < MAX_RENEWALS && under_way.insert(lease.address) {
+                    renewals.push(renew(&service, peer, lease));
+                }
+            }
+            let wait = work.next.map_or(Duration::MAX, |at| at.since(now));
+            let changed = async {
+                sleep(PAUSE).await;
+                applied.changed().await
+            };
+            tokio::select! {
+                biased;
+                Some(address) = renewals.next() => drop(under_way.remove(&address)),
+                () = sleep(wait) => {}
+                changed = changed => if changed.is_err() { return },
+            }
+        }
+    };
+    let until_passive = service.passive.run_until_cancelled(keep);
+    stop.run_until_cancelled(until_passive).await;
+}
+
+/// What the leases need of one gateway.
+#[derive(Default)]
+struct Work {
+    /// The leases to extend now, each with its peer.
+    due: Vec<(Identity, DhcpLease)>,
+    /// The SAs whose lease is lost.
+    lost: Vec<SaKey>,
+    /// The time at which the next lease of any gateway is due.
+    next: Option<UnixMillis>,
+}
+
+impl Work {
+    fn at(service: &GatewayService, state: &State, now: UnixMillis) -> Self {
+        let mut work = Self::default();
+        let is_here = |sa: &_| state.sa(*sa).is_some_and(|r| r.gateway == service.gateway);
+        for lease in state.dhcp_leases() {
+            if let Some(at) = lease.renew_at.filter(|at| *at > now) {
+                work.next = Some(work.next.map_or(at, |next| next.min(at)));
+            } else if let Some(held) = state.lease_of(lease.address.into()) {
+                let mut own = held.holders().filter(is_here).map(SaKey::Ike);
+                if lease.renew_at.is_none() {
+                    work.lost
+                        .extend(own.filter(|sa| state.ending(*sa).is_none()));
+                } else if own.next().is_some() {
+                    work.due.push((held.identity().clone(), lease.clone()));
+                }
+            }
+        }
+        work
+    }
+}
+
+/// Makes one attempt to extend a lease, and commits the result. Returns the address.
+async fn renew(service: &GatewayService, peer: Identity, old: DhcpLease) -> Ipv4Addr {
+    let (address, pool) = (old.address, &old.pool);
+    let left = || (old.expires_at.since(service.local.clock.now())).saturating_sub(MARGIN);
+    let asked = ask(
+        service,
+        (pool, old.slot),
+        &peer,
+        Some((address, old.server)),
+    );
+    // After an outage of the whole cluster, a lease that has run out may still be extended.
+    let answer = timeout(left().max(LEAST_RETRY), asked).await;
+    let lease = match answer.unwrap_or(Err(DhcpError::Silent)) {
+        Ok(lease) => {
+            debug!(event = "dhcp-renewed", pool, %address, "extended the DHCP lease of {peer}");
+            lease
+        }
+        Err(error) => {
+            let is_lost = matches!(error, DhcpError::Refused(_)) || left() < LEAST_RETRY;
+            // Half of the rest each time (RFC 2131 §4.4.5).
+            let retry = service.local.clock.now() + left() / 2;
+            match is_lost {
+                true => {
+                    warn!(event = "dhcp-lost", pool, %address, "ending the tunnel of {peer}, whose DHCP lease is over: {error}")
+                }
+                false => {
+                    warn!(event = "dhcp-failed", pool, %address, "cannot extend the DHCP lease of {peer}, which has {} s left: {error}", left().as_secs())
+                }
+            }
+            DhcpLease {
+                renew_at: (!is_lost).then_some(retry),
+                is_overdue: true,
+                ..old.clone()
+            }
+        }
+    };
+    let (identity, lease) = (peer, Box::new(lease));
+    report(service, Command::UpdateDhcpLease { identity, lease }).await;
+    address
+}

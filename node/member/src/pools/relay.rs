@@ -1,0 +1,336 @@
+//! Exchanges with DHCP servers on behalf of peers, as a relay agent (RFC 2131 §3.1, §4.1). Servers
+//! answer to port 67 of the relay address, which is open only while an exchange is under way.
+
+use super::dhcp::{FIXED, SHORTEST, option};
+use aws_lc_rs::{digest, rand};
+use dhcproto::{
+    Decodable, Encodable,
+    v4::{DhcpOption, Message, MessageType, Opcode, OptionCode},
+};
+use evergate_gateway::dhcp::{DhcpError, DhcpGrant, DhcpQuery};
+use evergate_host::pool_rules::DHCP_SERVER_PORT;
+use socket2::{Domain, Socket, Type};
+use std::{
+    collections::HashMap,
+    io,
+    net::{IpAddr, Ipv4Addr, SocketAddr},
+    sync::{Arc, Mutex, PoisonError, Weak},
+    time::Duration,
+};
+use tokio::{net::UdpSocket, sync::broadcast, time::timeout};
+use tokio_util::task::AbortOnDropHandle;
+
+/// The waits for an answer after each transmission. dnsmasq pings an address for 3 s before it
+/// offers it, and some IKE clients give up after 15 s.
+const WAITS: [Duration; 3] = [
+    Duration::from_secs(1),
+    Duration::from_secs(3),
+    Duration::from_secs(4),
+];
+
+/// The offers that are asked for until one is of an unused address.
+const OFFERS: usize = 4;
+
+/// The answers that an exchange may be behind. It sends again if its own is among those it misses.
+const BACKLOG: usize = 256;
+
+/// The DNS servers that are kept of a lease.
+const MAX_DNS: usize = 8;
+
+/// The options of an answer that are read: the wanted ones, the type, the server and its message.
+const READ: [u8; 6] = [6, 51, 58, 53, 54, 56];
+
+/// The open ports of this process, by relay address.
+#[derive(Default)]
+pub(crate) struct DhcpRelay(Mutex<HashMap<Ipv4Addr, Weak<Port>>>);
+
+/// Port 67 of one address, shared by all exchanges from there.
+struct Port {
+    socket: Arc<UdpSocket>,
+    answers: broadcast::Sender<Arc<[u8]>>,
+    _reader: AbortOnDropHandle<()>,
+}
+
+impl DhcpRelay {
+    /// Gets a lease, or extends one.
+    pub(crate) async fn ask(&self, query: DhcpQuery) -> Result<DhcpGrant, DhcpError> {
+        let servers = &query.servers.addresses;
+        let relay = query
+            .servers
+            .relay_address
+            .or_else(|| source_for(*servers.first()?));
+        let relay = relay.ok_or(DhcpError::NoRelayAddress)?;
+        let port = self.port(relay).map_err(|e| DhcpError::Socket(relay, e))?;
+        let mut request = request(&query.client, relay);
+        let (address, server) = match query.extends {
+            Some((address, server)) => {
+                request.set_ciaddr(address);
+                (address, server)
+            }
+            None => {
+                let (address, server) = port.offer(&mut request, &query).await?;
+                (request.opts_mut()).insert(DhcpOption::RequestedIpAddress(address));
+                (request.opts_mut()).insert(DhcpOption::ServerIdentifier(server));
+                (address, server)
+            }
+        };
+        (request.opts_mut()).insert(DhcpOption::MessageType(MessageType::Request));
+        let verdict = |answer: &Message| verdict(answer, address, server);
+        port.exchange(&request, servers, verdict).await?
+    }
+
+    fn port(&self, relay: Ipv4Addr) -> io::Result<Arc<Port>> {
+        let mut ports = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        ports.retain(|_, port| port.strong_count() > 0);
+        if let Some(open) = ports.get(&relay).and_then(Weak::upgrade) {
+            return Ok(open);
+        }
+        let port = Arc::new(Port::open(relay)?);
+        ports.insert(relay, Arc::downgrade(&port));
+        Ok(port)
+    }
+}
+
+impl Port {
+    fn open(relay: Ipv4Addr) -> io::Result<Self> {
+        let socket = Socket::new(Domain::IPV4, Type::DGRAM, None)?;
+        socket.set_nonblocking(true)?;
+        socket.set_broadcast(true)?;
+        socket.set_reuse_address(true)?;
+        socket.bind(&SocketAddr::from((relay, DHCP_SERVER_PORT)).into())?;
+        let socket = Arc::new(UdpSocket::from_std(socket.into())?);
+        let (own, answers) = (Arc::clone(&socket), broadcast::Sender::new(BACKLOG));
+        let to_exchanges = answers.clone();
+        let reader = tokio::spawn(async move {
+            let mut buffer = [0; 1500];
+            while let Ok(len) = own.recv(&mut buffer).await {
+                let _ = to_exchanges.send(Arc::from(&buffer[..len]));
+            }
+        });
+        Ok(Self {
+            socket,
+            answers,
+            _reader: AbortOnDropHandle::new(reader),
+        })
+    }
+
+    /// Gets the offer of an address that no peer has, and its server. After one that a peer has, it
+    /// asks for the next that none has.
+    async fn offer(
+        &self,
+        discover: &mut Message,
+        query: &DhcpQuery,
+    ) -> Result<(Ipv4Addr, Ipv4Addr), DhcpError> {
+        let is_offer = |answer: &Message| kind(answer) == Some(MessageType::Offer);
+        let offer = |a: &Message| Some((a.yiaddr(), server_of(a)?)).filter(|_| is_offer(a));
+        let mut result = Err(DhcpError::Silent);
+        for _ in 0..OFFERS {
+            let (address, server) = self
+                .exchange(discover, &query.servers.addresses, offer)
+                .await?;
+            let following = (address.to_bits()..=u32::MAX).map(Ipv4Addr::from_bits);
+            match following
+                .take(usize::from(u16::MAX))
+                .find(|a| !(query.is_in_use)(*a))
+            {
+                Some(free) if free == address => return Ok((address, server)),
+                Some(free) => drop(
+                    discover
+                        .opts_mut()
+                        .insert(DhcpOption::RequestedIpAddress(free)),
+                ),
+                None => {}
+            }
+            discover.set_xid(discover.xid().wrapping_add(1));
+            result = Err(DhcpError::InUse(address));
+        }
+        result
+    }
+
+    /// Sends a request to all servers until `take` accepts an answer.
+    async fn exchange<T>(
+        &self,
+        request: &Message,
+        servers: &[Ipv4Addr],
+        take: impl Fn(&Message) -> Option<T>,
+    ) -> Result<T, DhcpError> {
+        let failed = |error| DhcpError::Socket(request.giaddr(), error);
+        let mut bytes = request.to_vec().map_err(|e| failed(io::Error::other(e)))?;
+        bytes.resize(bytes.len().max(SHORTEST), 0);
+        let mut answers = self.answers.subscribe();
+        for wait in WAITS {
+            let mut errors = Vec::new();
+            for server in servers {
+                errors.extend(
+                    self.socket
+                        .send_to(&bytes, (*server, DHCP_SERVER_PORT))
+                        .await
+                        .err(),
+                );
+            }
+            if errors.len() == servers.len()
+                && let Some(error) = errors.pop()
+            {
+                return Err(failed(error));
+            }
+            let answered = async {
+                loop {
+                    let answer = answers.recv().await.ok();
+                    let answer = answer.and_then(|bytes| read(&bytes, request.xid()));
+                    if let Some(taken) = answer.as_ref().and_then(&take) {
+                        return taken;
+                    }
+                }
+            };
+            if let Ok(taken) = timeout(wait, answered).await {
+                return Ok(taken);
+            }
+        }
+        Err(DhcpError::Silent)
+    }
+}
+
+/// The address from which this host reaches a server. A broadcast has none.
+fn source_for(server: Ipv4Addr) -> Option<Ipv4Addr> {
+    let socket = std::net::UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
+    socket.set_broadcast(!server.is_broadcast()).ok()?;
+    socket.connect((server, DHCP_SERVER_PORT)).ok()?;
+    match socket.local_addr().ok()?.ip() {
+        IpAddr::V4(address) => Some(address),
+        IpAddr::V6(_) => None,
+    }
+}
+
+/// A DHCPDISCOVER for a client. Its hardware address is a locally administered one, made from its
+/// name; its identifier is the name (RFC 2132 §9.14), or the digest of a long one.
+fn request(client: &str, relay: Ipv4Addr) -> Message {
+    let digest = digest::digest(&digest::SHA256, client.as_bytes());
+    let hardware = [&[0x02], &digest.as_ref()[..5]].concat();
+    // Some servers take no more than 128 bytes.
+    let name = match client.len() < 128 {
+        true => client.as_bytes(),
+        false => digest.as_ref(),
+    };
+    let (mut xid, none) = ([0; 4], Ipv4Addr::UNSPECIFIED);
+    let _ = rand::fill(&mut xid);
+    let mut message =
+        Message::new_with_id(u32::from_ne_bytes(xid), none, none, none, relay, &hardware);
+    let wanted = READ[..3].iter().copied().map(OptionCode::from).collect();
+    let options = message.set_hops(1).opts_mut();
+    options.insert(DhcpOption::MessageType(MessageType::Discover));
+    options.insert(DhcpOption::ClientIdentifier([&[0], name].concat()));
+    options.insert(DhcpOption::ParameterRequestList(wanted));
+    message
+}
+
+/// Decodes an answer in this transaction. The library drops all options behind one that it cannot
+/// decode, so it gets only those that are needed.
+fn read(bytes: &[u8], xid: u32) -> Option<Message> {
+    let (fixed, options) = bytes.split_at_checked(FIXED + 4)?;
+    if fixed[4..8] != xid.to_be_bytes() {
+        return None;
+    }
+    let mut plain = fixed.to_vec();
+    for (code, value) in READ
+        .iter()
+        .filter_map(|code| Some((*code, option(options, *code)?)))
+    {
+        plain.extend([code, value.len().try_into().ok()?]);
+        plain.extend(value);
+    }
+    plain.push(u8::MAX);
+    (Message::from_bytes(&plain).ok()).filter(|answer| answer.opcode() == Opcode::BootReply)
+}
+
+fn kind(answer: &Message) -> Option<MessageType> {
+    answer.opts().msg_type()
+}
+
+fn server_of(answer: &Message) -> Option<Ipv4Addr> {
+    match answer.opts().get(OptionCode::ServerIdentifier)? {
+        DhcpOption::ServerIdentifier(server) => Some(*server),
+        _ => None,
+    }
+}
+
+/// The meaning of an answer to a DHCPREQUEST. Any server may extend a lease, as the partner of a
+/// failed one does, but only the one that has leased the address may refuse.
+fn verdict(
+    answer: &Message,
+    address: Ipv4Addr,
+    asked: Ipv4Addr,
+) -> Option<Result<DhcpGrant, DhcpError>> {
+    let (server, mut dns, mut text) = (server_of(answer)?, Vec::new(), "");
+    let (mut lifetime, mut renewal) = (None, None);
+    for (_, option) in answer.opts().iter() {
+        match option {
+            DhcpOption::DomainNameServer(all) => dns.extend(all.iter().take(MAX_DNS)),
+            DhcpOption::AddressLeaseTime(s) => lifetime = Some(Duration::from_secs((*s).into())),
+            DhcpOption::Renewal(s) => renewal = Some(Duration::from_secs((*s).into())),
+            DhcpOption::Message(message) => text = message,
+            _ => {}
+        }
+    }
+    match kind(answer)? {
+        MessageType::Nak if server == asked => Some(Err(DhcpError::Refused(text.to_owned()))),
+        MessageType::Ack if answer.yiaddr() == address => {
+            let lifetime = lifetime?;
+            Some(Ok(DhcpGrant {
+                address,
+                server,
+                dns,
+                renewal: renewal.unwrap_or(lifetime).min(lifetime / 2),
+                lifetime,
+            }))
+        }
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LEASED: Ipv4Addr = Ipv4Addr::new(10, 1, 0, 77);
+    const SERVER: Ipv4Addr = Ipv4Addr::new(10, 1, 0, 2);
+
+    /// An answer of this type from the server, with a domain name that is not UTF-8 in front.
+    fn answer(kind: u8) -> Vec<u8> {
+        let mut bytes = vec![0; FIXED];
+        (bytes[0], bytes[7]) = (2, 9);
+        bytes[16..20].copy_from_slice(&LEASED.octets());
+        bytes.extend([
+            99, 130, 83, 99, 15, 1, 0xfc, 53, 1, kind, 54, 4, 10, 1, 0, 2,
+        ]);
+        bytes.extend([51, 4, 0, 0, 0, 120, 6, 4, 10, 1, 0, 53, 255]);
+        bytes
+    }
+
+    #[test]
+    fn only_answers_about_this_lease_count() {
+        let ack = read(&answer(5), 9).unwrap();
+        let grant = verdict(&ack, LEASED, LEASED).unwrap().unwrap();
+        assert_eq!(
+            (grant.server, grant.renewal.as_secs(), grant.dns.len()),
+            (SERVER, 60, 1)
+        );
+        assert!(verdict(&ack, SERVER, SERVER).is_none(), "another address");
+        assert!(read(&answer(5), 8).is_none(), "another transaction");
+        let nak = read(&answer(6), 9).unwrap();
+        assert!(verdict(&nak, LEASED, SERVER).unwrap().is_err());
+        assert!(verdict(&nak, LEASED, LEASED).is_none(), "another server");
+    }
+
+    #[test]
+    fn a_damaged_answer_is_read_without_a_panic() {
+        let whole = answer(5);
+        for at in 0..whole.len() {
+            read(&whole[..at], 9);
+            for value in [0, 1, 3, 255] {
+                let mut damaged = whole.clone();
+                damaged[at] = value;
+                read(&damaged, 9).map(|answer| verdict(&answer, LEASED, SERVER));
+            }
+        }
+    }
+}
