@@ -1,7 +1,11 @@
 //! Configurations for members and peers, written as an operator would.
 
 use crate::conductor::Random;
-use std::{fmt::Write, net::Ipv4Addr, path::Path};
+use std::{
+    fmt::Write,
+    net::{IpAddr, Ipv4Addr},
+    path::Path,
+};
 
 /// A virtual gateway, and its outer address.
 #[derive(Clone, Debug)]
@@ -37,6 +41,21 @@ pub(crate) const PROTECTED: Ipv4Addr = Ipv4Addr::new(10, 10, 2, 9);
 
 /// The virtual addresses that the cluster has for peers.
 const POOL: &str = "10.99.0.0/28";
+
+/// The addresses of a peer's host. Every other one has a LAN and a DMZ, whose addresses MOBIKE
+/// announces although nobody outside reaches them.
+pub(crate) fn addresses_of_peer(outer: IpAddr) -> Vec<IpAddr> {
+    match outer {
+        IpAddr::V4(address) if address.octets()[3] % 2 == 1 => {
+            let inner = |net| IpAddr::from([172, 16, net, address.octets()[3]]);
+            vec![outer, inner(1), inner(2)]
+        }
+        _ => vec![outer],
+    }
+}
+
+/// The networks of those inner addresses.
+const UNREACHABLE: &str = "172.16.0.0/16";
 
 /// The gateways of a cluster.
 pub(crate) fn gateways(count: u8) -> Vec<Gateway> {
@@ -108,7 +127,7 @@ impl Peer {
     fn at_cluster(&self, n: usize, out: &mut String) {
         let _ = writeln!(
             out,
-            "[connections.c{n}]\nlocal_addrs = ['{}']\nremote_addrs = ['{}']\nremote.id = 'peer{n}'",
+            "[connections.c{n}]\nlocal_addrs = ['{}']\nremote_addrs = ['{}', '{UNREACHABLE}']\nremote.id = 'peer{n}'",
             self.gateway, self.address
         );
         self.common(out, "gw", 0);
@@ -131,7 +150,7 @@ impl Peer {
         out.push_str(RETRANSMIT);
         let _ = writeln!(
             out,
-            "[connections.c]\nlocal_addrs = ['{}']\nremote_addrs = ['{}']\nremote.id = 'gw'",
+            "[connections.c]\nlocal_addrs = ['{}', '{UNREACHABLE}']\nremote_addrs = ['{}']\nremote.id = 'gw'",
             self.address, self.gateway
         );
         self.common(&mut out, &format!("peer{n}"), 1);

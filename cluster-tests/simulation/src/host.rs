@@ -411,7 +411,8 @@ impl Machine for SimulatedMachine {
     }
 
     fn addresses(&self) -> Vec<IpAddr> {
-        self.address.into_iter().collect()
+        let all = self.address.into_iter();
+        all.flat_map(config::addresses_of_peer).collect()
     }
 
     fn address_control(&self, policy: &Policy, alone: bool) -> anyhow::Result<AddressControl> {

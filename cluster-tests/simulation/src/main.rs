@@ -56,9 +56,6 @@ struct Arguments {
     /// Print no trace, even with --seed
     #[arg(long)]
     quiet: bool,
-    /// Also fail if a cluster does not recover in time after the faults
-    #[arg(long)]
-    strict: bool,
     /// Succeed once an invariant whose name starts with this is violated, and fail otherwise
     #[arg(long, value_name = "INVARIANT")]
     expect: Option<String>,
@@ -67,13 +64,12 @@ struct Arguments {
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
     match arguments.seed {
-        Some(seed) => seeds::one(seed, !arguments.quiet, arguments.strict, &arguments.log),
+        Some(seed) => seeds::one(seed, !arguments.quiet, &arguments.log),
         None => seeds::many(&seeds::Range {
             from: arguments.from,
             count: arguments.seeds,
             jobs: arguments.jobs,
             log: &arguments.log,
-            strict: arguments.strict,
             expect: arguments.expect.as_deref(),
         }),
     }

@@ -27,14 +27,11 @@ const BEGINNING: u64 = 40 * SECOND;
 /// Range for the duration of the fault phase, in seconds.
 const FAULTS: (u64, u64) = (4, 11);
 
-/// Time allowed for recovery after the faults.
+/// Time after the last fault within which every tunnel must carry traffic again (invariant 13).
 const HEALING: u64 = 45 * SECOND;
 
-/// Message for a cluster that does not recover in time.
-pub(crate) const UNWELL: &str = "not well in time";
-
 /// Runs one seed to completion.
-pub(crate) fn play(seed: u64, loud: bool, strict: bool, log: &str) -> ExitCode {
+pub(crate) fn play(seed: u64, loud: bool, log: &str) -> ExitCode {
     let made = trace::begin(loud, log).and_then(|()| {
         let directory = tempfile::Builder::new()
             .prefix("evergate-simulation")
@@ -58,7 +55,7 @@ pub(crate) fn play(seed: u64, loud: bool, strict: bool, log: &str) -> ExitCode {
         Ok(begun) => begun,
         Err(e) => trace::fatal(&format!("{e:#}")),
     };
-    let summary = run(world, &script, strict, &mut random);
+    let summary = run(world, &script, &mut random);
     // The directory holds only our own temporary files.
     let _ = std::fs::remove_dir_all(directory.path());
     let happened = happened(world);
@@ -193,7 +190,7 @@ fn host(name: String, directory: PathBuf, random: &mut Random) -> Host {
 }
 
 /// Runs the start-up, fault and recovery phases, and returns a summary.
-fn run(world: &'static World, script: &Script, strict: bool, random: &mut Random) -> String {
+fn run(world: &'static World, script: &Script, random: &mut Random) -> String {
     let act = |at: u64, act: Act| world.schedule(at, Event::Act(act));
     for host in 0..script.hosts {
         act(random.below(300) * MILLI, Act::Start(host));
@@ -221,11 +218,10 @@ fn run(world: &'static World, script: &Script, strict: bool, random: &mut Random
     search_disks(world);
     match missing {
         None => agreement::same_state(world),
-        Some(missing) if strict => trace::fatal(&format!(
+        Some(missing) => trace::fatal(&format!(
             "violated: every tunnel that should be up is: {} s after the last fault: {missing}",
             HEALING / SECOND
         )),
-        Some(missing) => return format!("{UNWELL}: {missing}"),
     }
     let scene = world.scene();
     format!(

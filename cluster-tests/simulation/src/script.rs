@@ -46,6 +46,8 @@ pub(crate) enum Act {
     Move { gateway: IpAddr, to: HostId },
     /// Destroys data on a host's disk while its process is down.
     BadDisk { host: HostId, loss: Loss },
+    /// Gives a peer that is switched off an empty disk.
+    Forget(HostId),
     /// Adds a host as a member, optionally replacing another.
     Join {
         host: HostId,
@@ -129,6 +131,7 @@ impl Act {
                 world.scene().hosts[host].deadly_append = Some(deadly);
             }
             Self::BadDisk { host, loss } => bad_disk(world, host, loss),
+            Self::Forget(host) => forget(world, host),
             Self::Join { host, replaces } => {
                 let absent = world.scene().hosts[host].part == HostMembership::Absent;
                 if absent && !ask_any(world, || Order::Add(host, replaces)) {
@@ -171,6 +174,7 @@ impl Act {
                 loss: Loss::Bit(_), ..
             } => "bit rot",
             Self::BadDisk { .. } => "lost tail",
+            Self::Forget(_) => "forgetful peer",
             Self::Move { .. } => "handover",
             Self::Resist { .. } => "resisting peer",
             _ => return None,
@@ -562,6 +566,10 @@ impl Script {
                         machine: true,
                     },
                 ));
+                // Most peers know nothing of their SAs after a restart.
+                if !random.one_in(3) {
+                    acts.push((at + 1, Act::Forget(host)));
+                }
             }
             FaultKind::Move => {
                 let gateway = *random.pick(&self.gateways);
@@ -618,5 +626,12 @@ impl Script {
             acts.push((at + span, Act::Cut { ways, cut: false }));
             at += span + random.range(20, 600) * MILLI;
         }
+    }
+}
+
+fn forget(world: &World, host: HostId) {
+    let peer = &mut world.scene().hosts[host];
+    if peer.process.is_none() {
+        peer.disk = evergate_cluster::store::Disk::new();
     }
 }

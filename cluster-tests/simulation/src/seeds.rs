@@ -19,7 +19,6 @@ pub(crate) struct Range<'a> {
     pub(crate) count: u64,
     pub(crate) jobs: Option<usize>,
     pub(crate) log: &'a str,
-    pub(crate) strict: bool,
     /// The expected violation, if any.
     pub(crate) expect: Option<&'a str>,
 }
@@ -35,9 +34,9 @@ const SOME: u64 = 500;
 const TOO_LONG: Duration = Duration::from_secs(300);
 
 /// Runs one seed in this process.
-pub(crate) fn one(seed: u64, loud: bool, strict: bool, log: &str) -> ExitCode {
+pub(crate) fn one(seed: u64, loud: bool, log: &str) -> ExitCode {
     fix_addresses();
-    play::play(seed, loud, strict, log)
+    play::play(seed, loud, log)
 }
 
 /// Disables address space randomisation, so that addresses cannot change any ordering between runs.
@@ -84,7 +83,6 @@ impl Running {
         let mut command = Command::new(std::env::current_exe()?);
         command
             .args(["--quiet", "--seed", &seed.to_string(), "--log", range.log])
-            .args(range.strict.then_some("--strict"))
             .stdout(Stdio::piped());
         if let Some(processor) = processor {
             stay_on(&mut command, processor);
@@ -155,7 +153,6 @@ pub(crate) fn many(range: &Range<'_>) -> ExitCode {
     let began = Instant::now();
     let mut running: BTreeMap<u64, Running> = BTreeMap::new();
     let (mut next, mut done, mut findings) = (range.from, 0, Vec::new());
-    let mut unwell = Vec::new();
     let mut faults = BTreeMap::new();
     let end = range.from + range.count;
     // When a specific violation is expected, other findings do not stop the run.
@@ -190,9 +187,6 @@ pub(crate) fn many(range: &Range<'_>) -> ExitCode {
             let said = child.wait_with_output().map(|o| o.stdout);
             let said = said.unwrap_or_default();
             let said = String::from_utf8_lossy(&said).into_owned();
-            if over.is_empty() && said.contains(play::UNWELL) {
-                unwell.push(seed);
-            }
             count(&said, &mut faults);
             if done % SOME == 0 && range.count > SOME {
                 println!("{done} seeds, {} findings", findings.len());
@@ -213,7 +207,7 @@ pub(crate) fn many(range: &Range<'_>) -> ExitCode {
         }
     }
     println!(
-        "{done} seeds in {:.0} s, findings: {findings:?}, not well in time: {unwell:?}",
+        "{done} seeds in {:.0} s, findings: {findings:?}",
         began.elapsed().as_secs_f64()
     );
     let faults: Vec<_> = faults

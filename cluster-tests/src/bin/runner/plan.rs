@@ -246,7 +246,7 @@ fn beside() -> Vec<Task> {
             "planted bugs",
             &["./simulate", "--plants"],
         ),
-        task(Part::Simulation, "200 seeds", &["./simulate", "--strict"]),
+        task(Part::Simulation, "200 seeds", &["./simulate"]),
         task(Part::Guest, guest::SELF_CHECK, &["./guest", "--self-check"]),
         task(Part::Fuzzing, "all targets", &["fuzz/run"]),
     ]
