@@ -3,7 +3,7 @@
 use super::datagram::{arrives, never_came};
 use super::two_sites::{FAR, PEERS, TwoSites};
 use anyhow::{Context, ensure};
-use evergate_cluster_tests::cluster::{Gateway, MEMBERS, Pace, Trio};
+use evergate_cluster_tests::cluster::{Gateway, MEMBERS, Pace, Trio, host};
 use evergate_cluster_tests::connection::Plane;
 use evergate_cluster_tests::lab::{Family, Lab};
 use evergate_cluster_tests::pings::Pings;
@@ -18,7 +18,7 @@ fn bird(lab: &Lab, host: &str, id: u8, protocols: &str) -> Result<Process> {
     let dir = lab.dir_of(&format!("{host}-bird"))?;
     let config = format!(
         "log stderr all;\nrouter id 192.0.2.{id};\nprotocol device {{}}\n\
-         protocol kernel {{ scan time 2; ipv4 {{ export where source = RTS_BGP; }}; }}\n\
+         protocol kernel {{ ipv4 {{ export where source = RTS_BGP; }}; }}\n\
          template bgp quick {{ hold time 6; connect delay time 1; connect retry time 2; error wait time 1, 2; }}\n\
          {protocols}"
     );
@@ -229,4 +229,41 @@ fn a_handover_loses_nothing_that_is_routed_into_an_interface() -> Result<()> {
     trio.lost_nothing(&flow.stop())?;
     trio.keeps("g1", &spis)?;
     trio.finish().map(drop)
+}
+
+#[test]
+fn bgp_with_the_timers_of_bird_follows_a_handover() -> Result<()> {
+    let mut trio = Trio::start(Pace::Patient, Esp::InUdp, &[Gateway::usual()], |c| {
+        c.local_ts = vec!["169.254.1.1/32".into(), "10.7.0.0/16".into()];
+        c.remote_ts = vec!["169.254.1.2/32".into(), "10.10.2.0/24".into()];
+        c.actions += "\ninterface = \"aws1\"";
+        c.tables = "[interfaces.aws1]\naddresses = [\"169.254.1.2/30\"]\n".into();
+    })?;
+    trio.lab.ip("peer1", &format!("addr add {FAR} dev lo"))?;
+    trio.lab.ip("peer1", "addr add 169.254.1.1/30 dev ipsec0")?;
+    trio.up("g1")?;
+    let theirs = "protocol static { ipv4; route 10.7.0.0/16 blackhole; }\n\
+                  protocol bgp { local 169.254.1.1 as 64512; neighbor 169.254.1.2 as 65001; ipv4 { import all; export all; }; }";
+    let manual = include_str!("../../../docs/operations/route-based.md");
+    let ours = manual
+        .split("protocol bgp aws")
+        .nth(1)
+        .context("no example")?;
+    let mut birds = vec![bird(&trio.lab, "peer1", 1, theirs)?];
+    for n in 0..MEMBERS {
+        birds.push(bird(
+            &trio.lab,
+            &host(n),
+            2,
+            &format!("protocol bgp aws{ours}"),
+        )?);
+    }
+    let pings = Pings::start(&trio.lab, "host", FAR, "0.1")?;
+    pings.run(5, secs(60))?;
+    let active = trio.active("g1")?;
+    trio.move_to(active, "g1", (active + 1) % MEMBERS)?;
+    // Without graceful restart, the far router keeps the old session for a minute or more.
+    pings.run(20, secs(25))?;
+    trio.lab.passed();
+    Ok(())
 }
