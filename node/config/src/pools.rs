@@ -131,10 +131,10 @@ impl Validator<'_> {
         let (servers, relay) = table
             .map(|t| (t.servers, t.relay_address))
             .unwrap_or_default();
-        let mut addresses: Vec<_> = servers.into_iter().filter_map(&mut ipv4).collect();
-        if addresses.is_empty() {
-            addresses.push(Ipv4Addr::BROADCAST);
-        }
+        let addresses = match servers.is_empty() {
+            true => vec![Ipv4Addr::BROADCAST],
+            false => servers.into_iter().filter_map(&mut ipv4).collect(),
+        };
         DhcpServers {
             addresses,
             relay_address: relay.and_then(ipv4),
@@ -271,8 +271,8 @@ impl Validator<'_> {
                     .flat_map(|g| &g.inner)
                     .any(|net| net.addr() == a)
             });
-            let needs_inner =
-                is_moving || (dhcp.relay_address.is_none() && dhcp.addresses[0].is_broadcast());
+            let is_broadcast = dhcp.addresses.iter().any(Ipv4Addr::is_broadcast);
+            let needs_inner = is_moving || (dhcp.relay_address.is_none() && is_broadcast);
             let mut serving = gateways
                 .iter()
                 .filter(|g| pool.gateway.is_none_or(|id| id == g.id));
@@ -284,8 +284,9 @@ impl Validator<'_> {
                 self.error(span.clone(), what);
             }
         }
-        let is_lost =
-            |dhcp: &DhcpServers| dhcp.relay_address.is_none() && dhcp.addresses[0].is_broadcast();
+        let is_lost = |dhcp: &DhcpServers| {
+            dhcp.relay_address.is_none() && dhcp.addresses.iter().any(Ipv4Addr::is_broadcast)
+        };
         if self.is_of_member && !self.clustered && pool.dhcp.as_ref().is_some_and(is_lost) {
             let what =
                 "the link for DHCP is not known, expected dhcp.servers or dhcp.relay_address";
