@@ -21,8 +21,9 @@ use std::{
 
 /// The chain and its hook. Only after routing is the output device final.
 const CHAIN: (&str, u32) = ("postrouting", 4);
-/// The chain for the MSS and its hook. The host's own connections go by their routes anyway.
-const MSS_CHAIN: (&str, u32) = ("forward", 2);
+/// The chains for the MSS, and their hooks.
+const MSS_FORWARD: (&str, u32) = ("mss_forward", 2);
+const MSS_POSTROUTING: (&str, u32) = ("mss_postrouting", 4);
 /// Hook priority, ahead of most other rules.
 pub(crate) const PRIORITY: i32 = -10;
 /// Set names per family: protected networks, and protected hosts, which change individually.
@@ -109,16 +110,18 @@ impl Shield {
         Ok(())
     }
 
-    /// Adds the chain that clamps the TCP MSS of packets that the kernel encrypts or has decrypted.
+    /// Adds the chains that clamp the TCP MSS of packets that the kernel encrypts or has decrypted.
+    ///
+    /// A packet that is routed into an XFRM interface gets the route of its SA, and with it the MTU
+    /// of the path, only after the forward hook.
     fn clamp_mss(&mut self) -> io::Result<()> {
-        let (family, table, (chain, hook)) = (NftFamily::Inet, &self.table, MSS_CHAIN);
+        let (family, table) = (NftFamily::Inet, &self.table);
         let mut transaction = Transaction::default();
-        transaction.add_chain(family, table, chain, (hook, PRIORITY), &[]);
-        for way in [
-            Expression::ToXfrm,
-            Expression::FromXfrm,
-            Expression::ToKind("xfrm"),
+        for ((chain, hook), way) in [
+            (MSS_FORWARD, Expression::FromXfrm),
+            (MSS_POSTROUTING, Expression::ToXfrm),
         ] {
+            transaction.add_chain(family, table, chain, (hook, PRIORITY), &[]);
             let rule = [Expression::L4Proto(6), way, Expression::ClampMss];
             transaction.add_rule(family, table, chain, &rule);
         }

@@ -19,7 +19,6 @@ const META_IN_TYPE: u32 = 8;
 /// The fragment header of IPv6.
 const FRAGMENT: u8 = 44;
 const META_SECPATH: u32 = 25;
-const META_OUT_KIND: u32 = 27;
 const RT_MSS: u32 = 3;
 const RT_XFRM: u32 = 4;
 const CT_STATUS: u32 = 2;
@@ -115,8 +114,6 @@ pub enum Expression<'a> {
     Masquerade,
     /// Matches packets that the kernel has decrypted; only before `postrouting`.
     FromXfrm,
-    /// Matches the kind of the output interface, such as `xfrm`.
-    ToKind(&'a str),
     /// Lowers the MSS in a TCP SYN to what the routes of both directions carry.
     ClampMss,
     /// Counts the packets that reach this point.
@@ -164,7 +161,6 @@ pub(super) fn encode(list: Attributes, expression: &Expression<'_>) -> Attribute
             equals(list.expression("rt", route), &[1])
         }
         Expression::FromXfrm => equals(meta(list, META_SECPATH), &[1]),
-        Expression::ToKind(kind) => equals(meta(list, META_OUT_KIND), &padded(kind)),
         Expression::ClampMss => clamp_mss(list),
         Expression::ForHost => equals(meta(list, 19), &[libc::PACKET_HOST]),
         Expression::Local => is_local(list, FIB_DESTINATION),
