@@ -8,6 +8,7 @@ use evergate_gateway::events::{GatewayEvent, Notice, StreamItem};
 use evergate_member::running::RunningMember;
 use evergate_model::GatewayId;
 use evergate_state::{Command, Event, EventKind};
+use futures::FutureExt;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::time::{MissedTickBehavior, interval};
 
@@ -48,7 +49,13 @@ pub(crate) fn start(node: Arc<RunningMember>) -> impl Future<Output = ()> {
         loop {
             tokio::select! {
                 () = stop.cancelled() => break,
-                Some(item) = events.next() => reporter.on_item(item),
+                Some(item) = events.next() => {
+                    // A gateway is prepared before it is served, and the two streams have no order.
+                    while let Some(Some(notice)) = notices.next().now_or_never() {
+                        reporter.on_notice(notice);
+                    }
+                    reporter.on_item(item);
+                }
                 Some(notice) = notices.next() => reporter.on_notice(notice),
                 _ = period.tick() => {
                     reporter.look();
