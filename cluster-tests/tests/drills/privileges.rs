@@ -24,7 +24,11 @@ can() { name=$1; shift; "$@" >/dev/null && printf '%s ' "$name"; }
     can key cat "$1/key"
     can file cat "$1/evergate.toml"
     can state cat "$1/state/meta"
-    can socket python3 -c "import socket; socket.socket(socket.AF_UNIX).connect('$1/admin.sock')"
+    can socket python3 -c "import socket, time
+for _ in range(200): # The first hooks may run before the member listens.
+    try: socket.socket(socket.AF_UNIX).connect('$1/admin.sock'); exit(0)
+    except (FileNotFoundError, ConnectionRefusedError): time.sleep(0.02)
+exit(1)"
     can memory sh -c ": </proc/$PPID/mem"
     can detour cat "/proc/$PPID/root$1/key"
     can system sh -c ': >>/etc/passwd'

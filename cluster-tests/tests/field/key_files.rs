@@ -33,7 +33,13 @@ openssl req -new -key gw.key -subj /CN=gw -out gw.csr
 touch empty.pem
 install -m 644 gw.key public.key
 host expired between '' -days -1
-host soon between '' -days 3
+host soon between
+touch dated.index && echo 01 >dated.serial
+printf '[ca]\ndefault_ca=it\n[it]\ndatabase=dated.index\nserial=dated.serial\npolicy=any\n[any]\nCN=supplied\n' >dated.cnf
+openssl req -new -key soon.key -subj /CN=soon -out soon.csr
+openssl ca -batch -notext -config dated.cnf -cert between.pem -keyfile between.key -md sha256 \
+    -outdir . -startdate 250101000000Z -days 3 -extfile soon.ext -in soon.csr 2>/dev/null |
+    cat - between.chain >soon.chain
 "#;
 
 /// A policy with this certificate and key. `key` may go on with further lines.

@@ -157,6 +157,14 @@ fn silent_servers_cost_time_and_never_the_login() -> Result<()> {
     site.servers[1].start()?;
     let active = site.trio.active(G)?;
 
+    // Only a server that is known to answer Status-Server is given up within a conversation.
+    until(secs(60), "both servers answer Status-Server", || {
+        let said = site.trio.members[active].ctl(&["doctor"]);
+        Ok(!said
+            .unwrap_or_else(|e| format!("{e:#}"))
+            .contains("Status-Server"))
+    })?;
+
     // The first server begins the conversation, and is not heard of again.
     let rule = "udp dport 1812 limit rate over 1/day burst 1 packets drop";
     let table =
