@@ -7,7 +7,7 @@
 #
 #   medians in ms: a change 0.12, a check 8.0, a change during a check 14.5
 #
-# A refresh of Evergate's dead-man switch and the witness's fence wait in the same way, for a check
+# A refresh of Evergate's dead-man switch and the fencer's fence wait in the same way, for a check
 # and for any transaction that fails.
 #
 # Needs Debian 12, Python 3 and root. Fails if the behaviour changes.

@@ -21,7 +21,7 @@ def kill(release, _):
     pod = release.owner()
     os.kill(release.pid(pod), signal.SIGKILL)
     told = "its addresses are silent, and 2 members were told"
-    until("its witness tells", lambda: told in kubectl("logs", pod, "--container=witness"), 30)
+    until("its fencer tells", lambda: told in kubectl("logs", pod, "--container=fencer"), 30)
 
 
 def delete(release, _):

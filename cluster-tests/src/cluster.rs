@@ -21,7 +21,7 @@ use crate::connection::{Connection, Plane};
 use crate::duo::C1;
 use crate::flow::{Flow, Report};
 use crate::lab::{Family, Lab, PROTECTED, inside};
-use crate::member::{Member, WITNESSED};
+use crate::member::{Member, WITH_FENCER};
 use crate::promise::Promise;
 use crate::sa::{Endpoint, Spis};
 use crate::strongswan::{Esp, StrongSwan};
@@ -216,7 +216,7 @@ impl Trio {
     }
 
     /// Starts a cluster for `cluster-tests/guest`, with the given data plane for each member
-    /// (indexed from 0) and the kernel's for the peer. The members have witnesses.
+    /// (indexed from 0) and the kernel's for the peer. The members have fencers.
     pub fn start_in_kernels(planes: [Plane; MEMBERS]) -> Result<Self> {
         let start = |lab: &Lab, connection: &Connection| {
             let connections = std::slice::from_ref(connection);
@@ -228,7 +228,7 @@ impl Trio {
             &[Gateway::usual()],
             |_| {},
             plane,
-            &[WITNESSED],
+            &[WITH_FENCER],
             start,
         )
     }

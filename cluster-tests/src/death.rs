@@ -24,9 +24,9 @@ pub enum Death {
     /// The out-of-memory killer of its control group.
     OutOfMemory,
     /// The same, if the memory was wanted for refreshing the dead-man switch. The kernel then takes
-    /// an RCU grace period to abort that transaction, and the witness can fence only afterwards.
+    /// an RCU grace period to abort that transaction, and the fencer can fence only afterwards.
     OutOfMemoryInRefresh,
-    /// Its control group is killed, as a container runtime does it. A witness is outside.
+    /// Its control group is killed, as a container runtime does it. A fencer is outside.
     Container,
     /// Its host neither sends nor receives, with no link going down.
     HostGone,

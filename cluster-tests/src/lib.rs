@@ -20,6 +20,7 @@ pub mod decrypt;
 pub mod drops;
 pub mod duo;
 pub mod eap;
+pub mod fencer;
 pub mod fleet;
 pub mod flow;
 pub mod freeradius;
@@ -44,7 +45,6 @@ pub mod sa;
 pub mod secrets;
 pub mod strongswan;
 pub mod wire;
-pub mod witness;
 
 pub use evergate_testkit::{checker, packet, promise, streams};
 

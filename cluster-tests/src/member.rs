@@ -56,12 +56,12 @@ mknod -m 666 /dev/net/tun c 10 200 && : >/dev/net/evergate && mount --bind "$p" 
 exec setpriv --reuid "$u" --regid "$u" --clear-groups --inh-caps $c --ambient-caps $c \
     --bounding-set $c /dev/net/evergate "$@""#;
 
-/// Environment variable that chooses a member's witness. It is `off` unless a drill or its caller
+/// Environment variable that chooses a member's fencer. It is `off` unless a drill or its caller
 /// sets it, so that drills show the takeover by leases, which every other one falls back on.
-pub const WITNESS: &str = "EVERGATE_WITNESS";
+pub const FENCER: &str = "EVERGATE_FENCER";
 
-/// The environment of a member with the witness that it has by default.
-pub const WITNESSED: (&str, &str) = (WITNESS, "child");
+/// The environment of a member with the fencer that it has by default.
+pub const WITH_FENCER: (&str, &str) = (FENCER, "child");
 
 /// Environment variable that, if present, runs a member with `--restart`.
 pub const RESTARTED: &str = "EVERGATE_DRILL_RESTARTED";
@@ -210,11 +210,11 @@ impl Member {
         if env.iter().any(|(name, _)| *name == RESTARTED) {
             command.push("--restart");
         }
-        let witness = std::env::var(WITNESS).unwrap_or_else(|_| "off".to_owned());
+        let fencer = std::env::var(FENCER).unwrap_or_else(|_| "off".to_owned());
         let mut all = vec![
             ("EVERGATE_KEYLOG", keys.to_str().context("path")?),
             ("RUST_BACKTRACE", "1"),
-            (WITNESS, &witness),
+            (FENCER, &fencer),
         ];
         all.extend(env);
         self.process = Some(Process::start(&command, &all, &self.log_path())?);

@@ -167,8 +167,8 @@ controller:
 realtimeCapabilities: false
 
 # A container that tells the other members at once when the member's dies. Without it, they wait for
-# its lease. See docs/operations/witness.md.
-witness:
+# its lease. See docs/operations/fencer.md.
+fencer:
   enabled: true
   resources:
     requests: {cpu: 50m, memory: 16Mi}

@@ -22,6 +22,7 @@ mod unsent;
 use anyhow::Context;
 use evergate_cluster::raft::RaftConfig;
 use evergate_dataplane::PlaneEvent;
+use evergate_fencer::Post;
 use evergate_gateway::{
     clock::{ClusterClock, calendar},
     log::Log,
@@ -32,7 +33,6 @@ use evergate_member::decorator::PartDecorator;
 use evergate_model::UnixMillis;
 use evergate_state::FormatVersion;
 use evergate_store::{KeyRing, Storage};
-use evergate_witness::Post;
 use failpoint::FailPoint;
 use keylog::KeyLog;
 use plant::Plant;
@@ -74,10 +74,10 @@ impl Faults {
         })
     }
 
-    /// Wraps the post of a witness.
-    pub fn witness(&self, post: Box<dyn Post>) -> Box<dyn Post> {
+    /// Wraps the post of a fencer.
+    pub fn fencer(&self, post: Box<dyn Post>) -> Box<dyn Post> {
         match self.plant {
-            Some(Plant::Witness) => Box::new(plant::HastyWitness(post, 0)),
+            Some(Plant::Fencer) => Box::new(plant::HastyFencer(post, 0)),
             _ => post,
         }
     }

@@ -7,6 +7,7 @@ use crate::{
     unsent::SendHistory,
 };
 use evergate_cluster::{ApplyEntry, raft::sealed_proposals};
+use evergate_fencer::{Ending, FencerError, Post};
 use evergate_gateway::{
     log::{Log, Replicated},
     service::ServiceParts,
@@ -23,7 +24,6 @@ use evergate_store::{
     KeyRing, Storage,
     seal::{BlobKind, Sealer},
 };
-use evergate_witness::{Ending, Post, WitnessError};
 use std::{
     collections::BTreeSet,
     net::IpAddr,
@@ -45,8 +45,8 @@ pub(crate) enum Plant {
     Iv,
     /// The dead-man switch lets addresses speak long after their lease.
     Lease,
-    /// A witness tells before it has fenced.
-    Witness,
+    /// A fencer tells before it has fenced.
+    Fencer,
     /// Whoever takes a gateway over knows nothing of its SAs, and does not tell their peers.
     Amnesia,
     /// QCD tokens are given out for SAs that other processes have committed.
@@ -80,7 +80,7 @@ impl Plant {
             "reservation" => Self::Reservation,
             "iv" => Self::Iv,
             "lease" => Self::Lease,
-            "witness" => Self::Witness,
+            "fencer" => Self::Fencer,
             "amnesia" => Self::Amnesia,
             "token" => Self::Token,
             "apply" => Self::Apply,
@@ -117,7 +117,7 @@ impl Plant {
             Self::Greed => parts.taken = |_, _, _| false,
             Self::Deadline => plane::on_remove(parts, |_| Duration::from_secs(60)),
             Self::Panic => panic!("a planted panic"),
-            Self::Lease | Self::Witness | Self::Apply | Self::Seal => {}
+            Self::Lease | Self::Fencer | Self::Apply | Self::Seal => {}
         }
     }
 }
@@ -264,15 +264,15 @@ impl Switch for LateSwitch {
     }
 }
 
-/// A witness that tells first and fences afterwards, with the number of members that it has told.
-pub(crate) struct HastyWitness(pub(crate) Box<dyn Post>, pub(crate) usize);
+/// A fencer that tells first and fences afterwards, with the number of members that it has told.
+pub(crate) struct HastyFencer(pub(crate) Box<dyn Post>, pub(crate) usize);
 
-impl Post for HastyWitness {
+impl Post for HastyFencer {
     fn await_end(&mut self) -> Ending {
         self.0.await_end()
     }
 
-    fn fence(&mut self) -> Result<(), WitnessError> {
+    fn fence(&mut self) -> Result<(), FencerError> {
         self.1 = self.0.tell();
         self.0.fence()
     }

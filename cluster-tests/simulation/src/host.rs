@@ -101,9 +101,9 @@ pub(crate) struct Host {
     pub(crate) off: BTreeSet<Pid>,
     /// Addresses guarded by the dead-man switch.
     pub(crate) guarded: BTreeSet<IpAddr>,
-    /// The certificate that the process has left to its witness.
+    /// The certificate that the process has left to its fencer.
     pub(crate) will: Option<DeathCertificate>,
-    /// Whether the witness of a dead process has the switch, which the next process waits for.
+    /// Whether the fencer of a dead process has the switch, which the next process waits for.
     pub(crate) is_switch_held: bool,
     pub(crate) deadly_send: Option<CrashTrigger>,
     pub(crate) deadly_append: Option<CrashTrigger>,

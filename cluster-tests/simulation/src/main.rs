@@ -2,7 +2,7 @@
 //!
 //! - `conductor`: runs the threads of all processes one at a time, in an order determined by the
 //!   seed.
-//! - `host`, `plane`, `wire`, `network`, `witness`: the parts of a simulated machine. `world`:
+//! - `host`, `plane`, `wire`, `network`, `fencer`: the parts of a simulated machine. `world`:
 //!   connects the machines.
 //! - `config`, `script`: the participants and the faults. `checks`, `secrecy`, `agreement`: the
 //!   invariants. `resistance`: a peer that resists the end of its SAs.
@@ -14,6 +14,7 @@ mod agreement;
 mod checks;
 mod conductor;
 mod config;
+mod fencer;
 mod host;
 mod network;
 mod plane;
@@ -25,7 +26,6 @@ mod seeds;
 mod tokens;
 mod trace;
 mod wire;
-mod witness;
 mod world;
 
 use clap::Parser;

@@ -4,6 +4,7 @@ use crate::{
     checks::{self, Checks},
     conductor::{self, MICRO, Pid, Random},
     config::Peer,
+    fencer,
     host::{Host, HostMembership},
     network::{Cuts, HostId, Weather},
     plane::Esp,
@@ -12,7 +13,6 @@ use crate::{
     tokens,
     trace::say,
     wire::{AcceptQueue, Connection},
-    witness,
 };
 use evergate_cluster::raft::DeathCertificate;
 use evergate_member::running::RunningMember;
@@ -44,7 +44,7 @@ pub(crate) enum Event {
     Arrival(Datagram),
     /// A datagram that passed the gate before its process was paused.
     Late(Datagram),
-    /// A process has died, and left this to its witness.
+    /// A process has died, and left this to its fencer.
     Death(HostId, DeathCertificate),
     /// A scripted action.
     Act(Act),
@@ -253,7 +253,7 @@ impl World {
             Event::Part(connection, side) => connection.arrive(side, self),
             Event::Arrival(datagram) => self.arrive(datagram),
             Event::Late(datagram) => self.leave(datagram, true),
-            Event::Death(host, certificate) => witness::start(self, host, certificate),
+            Event::Death(host, certificate) => fencer::start(self, host, certificate),
             Event::Act(act) => act.perform(self),
         }
     }

@@ -4,7 +4,7 @@
 use anyhow::{Context, ensure};
 use evergate_cluster_tests::cluster::{MEMBERS, Pace};
 use evergate_cluster_tests::crowd::{Bench, Crowd};
-use evergate_cluster_tests::member::WITNESSED;
+use evergate_cluster_tests::member::WITH_FENCER;
 use evergate_cluster_tests::process::run;
 use evergate_cluster_tests::{Result, millis, secs, setting, until};
 use nix::sched::{CpuSet, sched_getaffinity, sched_setaffinity};
@@ -62,7 +62,7 @@ impl Watched {
     fn start(name: &str) -> Result<Self> {
         let (lease, more) = name.split_once(',').unwrap_or((name, ""));
         let mut crowd = Crowd::unstarted(Pace::Usual, MEMBERS, |_| {})?;
-        crowd.env = &[WITNESSED];
+        crowd.env = &[WITH_FENCER];
         crowd.configure_cluster(&format!("lease = {lease:?}\n{}", more.replace(',', "\n")))?;
         crowd.run()?;
         until(secs(60), "each member serves a gateway", || {

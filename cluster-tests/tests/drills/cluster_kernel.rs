@@ -7,12 +7,12 @@ use anyhow::ensure;
 use evergate_cluster_tests::capture::now;
 use evergate_cluster_tests::cluster::{Trio, host};
 use evergate_cluster_tests::connection::Plane::{Kernel, Userspace};
+use evergate_cluster_tests::fencer::logged;
 use evergate_cluster_tests::flow::Flow;
 use evergate_cluster_tests::lab::Family::V4;
 use evergate_cluster_tests::lab::{PROTECTED, inside};
 use evergate_cluster_tests::promise::Promise;
 use evergate_cluster_tests::sa::Spis;
-use evergate_cluster_tests::witness::logged;
 use evergate_cluster_tests::{Result, secs, until};
 use nix::sys::signal::Signal;
 use std::time::Instant;
@@ -86,10 +86,10 @@ impl Run {
         self.trio.members[n].ctl(words).map(drop)
     }
 
-    /// Kills a member that still has its first process, and so its witness. Its kernel keeps its
+    /// Kills a member that still has its first process, and so its fencer. Its kernel keeps its
     /// states, but must be silent from the certificate on, seconds before the lease ends.
     fn kill(&mut self, n: usize) -> Result<()> {
-        logged(&self.trio.members[n], "witness-ready", 0)?;
+        logged(&self.trio.members[n], "fencer-ready", 0)?;
         let killed = now();
         self.trio.members[n].kill9()?;
         let other = &self.trio.members[(n + 1) % self.trio.members.len()];

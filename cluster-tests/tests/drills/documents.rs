@@ -220,7 +220,7 @@ fn a_certificate_is_renewed_under_a_tunnel() -> Result<()> {
 
 #[test]
 fn systemd_accepts_the_unit() -> Result<()> {
-    ["evergate.service", "evergate-witness.service"]
+    ["evergate.service", "evergate-fencer.service"]
         .into_iter()
         .try_for_each(systemd_accepts)
 }

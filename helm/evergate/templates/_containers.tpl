@@ -63,20 +63,20 @@
 {{- end }}
 
 {{/* Outlives the member's container, and shares nothing with it but a socket. */}}
-{{- define "evergate.witnessContainer" -}}
-- name: witness
+{{- define "evergate.fencerContainer" -}}
+- name: fencer
   restartPolicy: Always
   image: {{ include "evergate.image" . | quote }}
   imagePullPolicy: {{ .Values.image.pullPolicy }}
-  command: [evergate, witness, --socket=/run/evergate-witness/witness.sock, --log-format={{ .Values.log.format }}]
+  command: [evergate, fencer, --socket=/run/evergate-fencer/fencer.sock, --log-format={{ .Values.log.format }}]
   env:
     - name: EVERGATE_LOG
       value: {{ .Values.log.level | quote }}
   {{- include "evergate.capable" . | nindent 2 }}
-  resources: {{ toJson .Values.witness.resources }}
+  resources: {{ toJson .Values.fencer.resources }}
   terminationMessagePolicy: FallbackToLogsOnError
   volumeMounts:
-    - {name: witness, mountPath: /run/evergate-witness}
+    - {name: fencer, mountPath: /run/evergate-fencer}
 {{- end }}
 
 {{- define "evergate.memberContainer" -}}
@@ -89,8 +89,8 @@
       value: {{ .Values.log.level | quote }}
     - name: POD_NAME
       valueFrom: {fieldRef: {fieldPath: metadata.name}}
-    - name: EVERGATE_WITNESS
-      value: {{ .Values.witness.enabled | ternary "/run/evergate-witness/witness.sock" "off" | quote }}
+    - name: EVERGATE_FENCER
+      value: {{ .Values.fencer.enabled | ternary "/run/evergate-fencer/fencer.sock" "off" | quote }}
   ports:
     {{- if ne .Values.mode "service" }}
     - {name: ike, protocol: UDP, containerPort: {{ (.Values.config.member).ike_port | default 500 }}}
@@ -125,8 +125,8 @@
     - {name: key, mountPath: /etc/evergate/key, readOnly: true}
     - {name: members, mountPath: /etc/evergate/members, readOnly: true}
     - {name: member-keys, mountPath: /etc/evergate/member.key, subPathExpr: $(POD_NAME).key, readOnly: true}
-    {{- if .Values.witness.enabled }}
-    - {name: witness, mountPath: /run/evergate-witness}
+    {{- if .Values.fencer.enabled }}
+    - {name: fencer, mountPath: /run/evergate-fencer}
     {{- end }}
     {{- if not .Values.tunResource }}
     - {name: tun, mountPath: /dev/net/tun}

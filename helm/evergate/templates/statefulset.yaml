@@ -78,15 +78,15 @@ spec:
         - {{ merge (dict "restartPolicy" "Always") . | toYaml | nindent 10 | trim }}
         {{- end }}
         {{- include "evergate.controllerContainer" . | nindent 8 }}
-        {{- if .Values.witness.enabled }}
-        {{- include "evergate.witnessContainer" . | nindent 8 }}
+        {{- if .Values.fencer.enabled }}
+        {{- include "evergate.fencerContainer" . | nindent 8 }}
         {{- end }}
       containers:
         {{- include "evergate.memberContainer" . | nindent 8 }}
       volumes:
         {{- include "evergate.volumes" . | nindent 8 }}
-        {{- if .Values.witness.enabled }}
-        - name: witness
+        {{- if .Values.fencer.enabled }}
+        - name: fencer
           emptyDir: {medium: Memory, sizeLimit: 1Mi}
         {{- end }}
         {{- if not .Values.tunResource }}

@@ -1,4 +1,4 @@
-//! Least privilege for members, witnesses and hooks.
+//! Least privilege for members, fencers and hooks.
 //!
 //! Every restriction here concerns the calling thread, and the threads and processes that it starts
 //! later. None can be undone. A process is therefore confined before it has a second thread.

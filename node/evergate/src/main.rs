@@ -3,6 +3,7 @@
 
 mod check;
 mod ctl;
+mod fencer;
 mod import;
 mod ipseckey;
 mod keygen;
@@ -14,7 +15,6 @@ mod pki;
 mod pki_user;
 mod recovery;
 mod run;
-mod witness;
 
 use clap::{CommandFactory, Parser, Subcommand};
 use evergate_lab::demo;
@@ -36,7 +36,7 @@ enum CliCommand {
     /// Run a member
     Run(run::RunArgs),
     /// Watch a member from another container or service, and tell its cluster when it dies
-    Witness(witness::WitnessArgs),
+    Fencer(fencer::FencerArgs),
     /// Check a configuration file
     Check(check::CheckArgs),
     /// Translate the configuration of strongSwan or Libreswan
@@ -66,7 +66,7 @@ enum CliCommand {
 fn main() -> ExitCode {
     match Cli::parse().command {
         CliCommand::Run(arguments) => run::run(&arguments),
-        CliCommand::Witness(arguments) => witness::run(&arguments),
+        CliCommand::Fencer(arguments) => fencer::run(&arguments),
         CliCommand::Check(arguments) => check::run(&arguments),
         CliCommand::Import(arguments) => import::run(arguments).unwrap_or_else(|e| finish(Err(e))),
         CliCommand::Ipseckey(arguments) => finish(ipseckey::run(&arguments)),

@@ -8,7 +8,7 @@ use evergate_admin::{
 use evergate_cluster::KeyRing;
 use evergate_config::{Config, Text};
 use evergate_member::{
-    privileges::Privileges, running::RunningMember, start::start, waiting, witness::WitnessSource,
+    fencer::FencerSource, privileges::Privileges, running::RunningMember, start::start, waiting,
 };
 use evergate_telemetry::Telemetry;
 use std::{sync::Arc, time::Duration};
@@ -33,7 +33,7 @@ pub(crate) struct Observers<'a> {
 /// If it cannot start.
 pub(crate) fn until_signal(
     config: Config,
-    witness: Option<WitnessSource>,
+    fencer: Option<FencerSource>,
     privileges: Arc<Privileges>,
     observers: Observers<'_>,
 ) -> anyhow::Result<()> {
@@ -46,7 +46,7 @@ pub(crate) fn until_signal(
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build()?;
-    let ended = runtime.block_on(until_stopped(config, keys, witness, privileges, observers));
+    let ended = runtime.block_on(until_stopped(config, keys, fencer, privileges, observers));
     runtime.shutdown_timeout(BLOCKED_CALLS);
     ended
 }
@@ -54,7 +54,7 @@ pub(crate) fn until_signal(
 async fn until_stopped(
     config: Config,
     keys: KeyRing,
-    witness: Option<WitnessSource>,
+    fencer: Option<FencerSource>,
     privileges: Arc<Privileges>,
     observers: Observers<'_>,
 ) -> anyhow::Result<()> {
@@ -82,7 +82,7 @@ async fn until_stopped(
     tokio::pin!(stop);
     // A start waits for a majority, which may never come. Abandoning it is as safe as a kill.
     let running = tokio::select! {
-        running = start_all(&config, keys, reload, witness, privileges, observers) => running?,
+        running = start_all(&config, keys, reload, fencer, privileges, observers) => running?,
         name = &mut stop => {
             info!(event = "stopping", signal = name, "stopping before the member has started");
             return Ok(());
@@ -105,7 +105,7 @@ async fn start_all(
     config: &Config,
     keys: KeyRing,
     reload: ReloadSignals,
-    witness: Option<WitnessSource>,
+    fencer: Option<FencerSource>,
     privileges: Arc<Privileges>,
     observers: Observers<'_>,
 ) -> anyhow::Result<Arc<RunningMember>> {
@@ -117,7 +117,7 @@ async fn start_all(
     let (explained, reason) = watch::channel(String::new());
     let starting = answer_while_starting(config, &checks, reason).await?;
     let running = tokio::select! {
-        running = start(config, keys, Arc::clone(&reload.credentials), witness, &privileges, &decorator) => running?,
+        running = start(config, keys, Arc::clone(&reload.credentials), fencer, &privileges, &decorator) => running?,
         never = waiting::explain(config, explained) => match never {},
     };
     drop(starting);

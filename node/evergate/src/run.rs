@@ -1,9 +1,9 @@
 //! `evergate run`.
 
 use crate::{
+    fencer::{self, FencerChoice},
     logging::{self, LogFormat},
     member::{Observers, until_signal},
-    witness::{self, WitnessChoice},
 };
 use anyhow::Context;
 use evergate_config::{Config, review};
@@ -27,10 +27,10 @@ pub(crate) struct RunArgs {
     #[arg(long)]
     join_token_file: Option<PathBuf>,
     /// What tells the cluster at once if this member dies: "child", "off", or the socket of an
-    /// `evergate witness`
-    #[arg(long, env = "EVERGATE_WITNESS", default_value = "child", value_parser = WitnessChoice::parse)]
-    witness: WitnessChoice,
-    /// Run the member as a child of its witness, which starts it again when it dies
+    /// `evergate fencer`
+    #[arg(long, env = "EVERGATE_FENCER", default_value = "child", value_parser = FencerChoice::parse)]
+    fencer: FencerChoice,
+    /// Run the member as a child of its fencer, which starts it again when it dies
     #[arg(long)]
     restart: bool,
     /// Marks that child
@@ -53,7 +53,7 @@ pub(crate) fn run(arguments: &RunArgs) -> ExitCode {
         }));
     }
     let ended = match arguments.restart && !arguments.supervised {
-        true => witness::restart(arguments.log_format, &arguments.log),
+        true => fencer::restart(arguments.log_format, &arguments.log),
         false => member(arguments).map(|()| ExitCode::SUCCESS),
     };
     logging::exit_code(arguments.log_format, ended)
@@ -82,7 +82,7 @@ fn tune_allocator(realtime: bool) {
 
 fn member(arguments: &RunArgs) -> anyhow::Result<()> {
     keep_secrets()?;
-    let parent = arguments.supervised.then(witness::supervised).transpose()?;
+    let parent = arguments.supervised.then(fencer::supervised).transpose()?;
     let mut config = evergate_config::load(&arguments.config)?;
     tune_allocator(config.cluster.as_ref().is_some_and(|c| c.realtime));
     if let Some(file) = &arguments.join_token_file {
@@ -90,8 +90,8 @@ fn member(arguments: &RunArgs) -> anyhow::Result<()> {
         let cluster = cluster.context("--join-token-file is given, but there is no [cluster]")?;
         cluster.join_token_file = Some(file.clone());
     }
-    let child_witness = matches!(arguments.witness, WitnessChoice::Child) && parent.is_none();
-    let privileges = Arc::new(reduce_privileges(&config, child_witness)?);
+    let child_fencer = matches!(arguments.fencer, FencerChoice::Child) && parent.is_none();
+    let privileges = Arc::new(reduce_privileges(&config, child_fencer)?);
     let name = config.member.as_ref().map_or("", |member| &member.name);
     let telemetry = Telemetry::new(&config.telemetry, name)?;
     let log_filter = logging::start(arguments.log_format, &arguments.log, telemetry.as_ref())?;
@@ -109,8 +109,8 @@ fn member(arguments: &RunArgs) -> anyhow::Result<()> {
         telemetry: telemetry.as_ref(),
     };
     let log = (arguments.log_format, arguments.log.as_str());
-    let witness = arguments.witness.source(parent, log);
-    let ended = until_signal(config, witness, privileges, observers);
+    let fencer = arguments.fencer.source(parent, log);
+    let ended = until_signal(config, fencer, privileges, observers);
     if let Some(telemetry) = telemetry {
         telemetry.stop();
     }
@@ -118,11 +118,11 @@ fn member(arguments: &RunArgs) -> anyhow::Result<()> {
 }
 
 /// Gives up what the member does not need. Called before any thread is spawned.
-fn reduce_privileges(config: &Config, child_witness: bool) -> anyhow::Result<Privileges> {
+fn reduce_privileges(config: &Config, child_fencer: bool) -> anyhow::Result<Privileges> {
     let member = config.member.as_ref();
     let member = member.context("the configuration has no [member] table")?;
     let needs = Needs {
-        child_witness,
+        child_fencer,
         #[cfg(feature = "drills")]
         directories: Vec::from_iter(evergate_faults::key_log_directory()),
         #[cfg(not(feature = "drills"))]

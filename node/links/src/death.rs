@@ -1,7 +1,7 @@
 //! Death certificates: proof that one process of a member is dead and fenced.
 //!
 //! A process draws a secret and registers under its hash, as its incarnation. It gives the secret
-//! to nobody but its witness, which reveals it after the fence. Whoever shows the secret thus
+//! to nobody but its fencer, which reveals it after the fence. Whoever shows the secret thus
 //! proves the death of exactly that process. This needs no key and no secure channel, and a replay
 //! only repeats what stays true.
 
@@ -46,7 +46,7 @@ impl DeathCertificate {
         first.fold(0, |number, byte| number << 8 | u128::from(*byte))
     }
 
-    /// The bytes that a witness sends to a member's cluster port.
+    /// The bytes that a fencer sends to a member's cluster port.
     pub fn reveal(&self) -> &[u8] {
         self.0.as_slice()
     }

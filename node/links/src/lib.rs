@@ -2,7 +2,7 @@
 //!
 //! A member is resolved by name ([`names`]) and reached over any byte stream ([`Links`]). Both ends
 //! present certificates from the cluster's own CA ([`tls`], [`pki`]), and handshakes from unknown
-//! sources are limited ([`handshakes`]). New members need a [`JoinToken`]. A witness needs no
+//! sources are limited ([`handshakes`]). New members need a [`JoinToken`]. A fencer needs no
 //! credentials to deliver a [`DeathCertificate`]. The protocols on top belong to other crates.
 
 mod address_book;

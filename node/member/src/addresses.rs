@@ -115,14 +115,14 @@ pub(crate) fn open(
     Ok((Box::new(address_manager), switch))
 }
 
-/// Installs the switch, once the witness of an earlier process has let go of its tables.
+/// Installs the switch, once the fencer of an earlier process has let go of its tables.
 fn install(config: &DeadManConfig, guarded: &[IpAddr]) -> anyhow::Result<DeadMan> {
     let end = Instant::now() + HELD;
     loop {
         match DeadMan::install(config.clone(), guarded) {
             Err(e) if e.source.kind() == io::ErrorKind::PermissionDenied => ensure!(
                 Instant::now() < end,
-                "{e}: its tables belong to another member on this host, or to a witness that is stopped"
+                "{e}: its tables belong to another member on this host, or to a fencer that is stopped"
             ),
             installed => return Ok(installed?),
         }

@@ -2,12 +2,12 @@
 
 use crate::{
     addresses,
+    fencer::LifelineSwitch,
     machine::{AddressControl, Machine, Plane},
     marked,
     privileges::Privileges,
     reload,
     translation::Translation,
-    witness::WitnessedSwitch,
 };
 use anyhow::Context;
 use evergate_cluster::{
@@ -16,9 +16,9 @@ use evergate_cluster::{
 };
 use evergate_config::{Config, MAX_PLANE_WORKERS, MemberTable, PlaneKind};
 use evergate_dataplane::{MAX_WORKERS, PlaneConfig, PlaneError, Userspace, Xfrm};
+use evergate_fencer::{FencerError, Will};
 use evergate_host::{AddressesConfig, DeadMan, ProtectionConfig, Switch, host_addresses};
 use evergate_ike::policy::Policy;
-use evergate_witness::{Will, WitnessError};
 use std::{net::IpAddr, sync::OnceLock};
 use tracing::warn;
 
@@ -30,8 +30,8 @@ pub(crate) struct LinuxMachine<'a> {
     config: &'a Config,
     member: &'a MemberTable,
     privileges: &'a Privileges,
-    /// Whether the process is to have a witness.
-    is_witnessed: bool,
+    /// Whether the process is to have a fencer.
+    has_fencer: bool,
     certificate: OnceLock<DeathCertificate>,
     will: OnceLock<Will>,
 }
@@ -42,7 +42,7 @@ impl<'a> LinuxMachine<'a> {
         config: &'a Config,
         member: &'a MemberTable,
         privileges: &'a Privileges,
-        is_witnessed: bool,
+        has_fencer: bool,
     ) -> Self {
         marked::set_mark(config.dataplane.mark.0.value);
         marked::set_managed_through_tunnels(!config.dataplane.management_from.is_empty());
@@ -50,31 +50,31 @@ impl<'a> LinuxMachine<'a> {
             config,
             member,
             privileges,
-            is_witnessed,
+            has_fencer,
             certificate: OnceLock::new(),
             will: OnceLock::new(),
         }
     }
 
-    /// The will of a process that has started with a cluster, a dead-man switch and a witness.
+    /// The will of a process that has started with a cluster, a dead-man switch and a fencer.
     pub(crate) fn into_will(self) -> Option<Will> {
         self.will.into_inner()
     }
 
     /// Makes the will, if there is to be one, and ties the switch to its lifeline.
     fn bequeath(&self, switch: DeadMan) -> Box<dyn Switch> {
-        let Some(certificate) = self.certificate.get().filter(|_| self.is_witnessed) else {
+        let Some(certificate) = self.certificate.get().filter(|_| self.has_fencer) else {
             return Box::new(switch);
         };
         let mark = self.config.dataplane.mark.0.value;
-        let trigger = switch.trigger().map_err(WitnessError::from);
+        let trigger = switch.trigger().map_err(FencerError::from);
         match trigger.and_then(|trigger| Will::new(certificate.clone(), trigger, mark)) {
             Ok(will) => {
                 let lifeline = self.will.get_or_init(|| will).lifeline().clone();
-                Box::new(WitnessedSwitch { switch, lifeline })
+                Box::new(LifelineSwitch { switch, lifeline })
             }
             Err(e) => {
-                warn!(event = "witness-lost", "there will be no witness: {e}");
+                warn!(event = "fencer-lost", "there will be no fencer: {e}");
                 Box::new(switch)
             }
         }

@@ -38,7 +38,7 @@ pub trait Machine: Send + Sync {
     /// If credentials cannot be read, or the address cannot be listened on.
     fn links(&self) -> anyhow::Result<Option<(LinkSource, TlsCredentials)>>;
 
-    /// Keeps the death certificate of a process that has joined a cluster, for its witness.
+    /// Keeps the death certificate of a process that has joined a cluster, for its fencer.
     fn entrust(&self, certificate: DeathCertificate);
 
     /// Returns what is left of the process's privileges, on a machine that has such.

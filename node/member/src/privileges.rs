@@ -32,8 +32,8 @@ const STATE_DEPTH: usize = 3;
 /// What the command line adds to the needs of a configuration.
 #[derive(Debug, Default)]
 pub struct Needs {
-    /// Whether a member of a cluster starts its own witness.
-    pub child_witness: bool,
+    /// Whether a member of a cluster starts its own fencer.
+    pub child_fencer: bool,
     /// Further directories that are written to.
     pub directories: Vec<PathBuf>,
 }
@@ -71,8 +71,8 @@ impl Privileges {
         }
         let (state, secrets) = (state_paths(member), secrets(config, member));
         let written = [&state[..], &needs.directories].concat();
-        let has_witness = needs.child_witness && config.cluster.is_some();
-        let mut wanted = for_scheduling(config, has_witness);
+        let has_fencer = needs.child_fencer && config.cluster.is_some();
+        let mut wanted = for_scheduling(config, has_fencer);
         wanted.extend(NETWORK);
         let read = read_again(config, &secrets);
         let changed = [with_contents(&written), sockets.clone()].concat();
@@ -86,7 +86,7 @@ impl Privileges {
         let launcher = launcher(member.hooks, &rules, has_tools)?;
         let written = [written, KERNEL_FILES.map(PathBuf::from).into()].concat();
         let landlock = files::write_only(&written, &sockets);
-        let seccomp = match has_witness {
+        let seccomp = match has_fencer {
             true => seccomp,
             false => seccomp.and_then(|()| calls::deny_programs()),
         };
@@ -197,11 +197,11 @@ fn read_again(config: &Config, secrets: &[PathBuf]) -> Vec<PathBuf> {
     tls.chain(secrets).cloned().collect()
 }
 
-/// The capabilities for real-time priority, which a witness asks for too, and for locked memory.
-fn for_scheduling(config: &Config, has_witness: bool) -> Vec<Capability> {
+/// The capabilities for real-time priority, which a fencer asks for too, and for locked memory.
+fn for_scheduling(config: &Config, has_fencer: bool) -> Vec<Capability> {
     match config.cluster.as_ref().is_some_and(|c| c.realtime) {
         true => vec![CAP_SYS_NICE, CAP_IPC_LOCK],
-        false => Vec::from_iter(has_witness.then_some(CAP_SYS_NICE)),
+        false => Vec::from_iter(has_fencer.then_some(CAP_SYS_NICE)),
     }
 }
 

@@ -10,6 +10,7 @@ use crate::{
     credentials::PkiAuthenticator,
     decorator::PartDecorator,
     dispatch::Dispatcher,
+    fencer::{Attendance, FencerSource},
     gateways::Gateways,
     guard::GuardSettings,
     handovers::Handovers,
@@ -27,7 +28,6 @@ use crate::{
     resolver,
     running::RunningMember,
     secrets, time, uplinks,
-    witness::{Attendance, WitnessSource},
 };
 use anyhow::Context;
 use arc_swap::ArcSwap;
@@ -58,7 +58,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 const NO_THREADS: &str = "cannot start the threads for new peers";
 
 /// Starts a member on this machine, without the administration API. Reloadable files are checked
-/// periodically and when `now` is notified. Only a member of a cluster has use for a `witness`.
+/// periodically and when `now` is notified. Only a member of a cluster has use for a `fencer`.
 ///
 /// # Errors
 /// If its state cannot be opened, or the device or ports are unavailable.
@@ -66,12 +66,12 @@ pub async fn start(
     config: &Config,
     keys: KeyRing,
     now: Arc<Notify>,
-    witness: Option<WitnessSource>,
+    fencer: Option<FencerSource>,
     privileges: &Privileges,
     decorator: &dyn PartDecorator,
 ) -> anyhow::Result<Arc<RunningMember>> {
     let member = member_of(config)?;
-    let kernel = LinuxMachine::new(config, member, privileges, witness.is_some());
+    let kernel = LinuxMachine::new(config, member, privileges, fencer.is_some());
     let running = start_on(config, keys, &kernel, decorator).await?;
     let (stop, tasks) = (&running.stopping, &running.tasks);
     let tun = config.dataplane.tun.clone();
@@ -86,7 +86,7 @@ pub async fn start(
     let ports = guard.ports.clone();
     let guarding = guard.keep(parts.clone(), running.replica.clone(), others.clone());
     tasks.spawn(stop.clone().run_until_cancelled_owned(guarding));
-    if let Some((source, will)) = witness.zip(kernel.into_will()) {
+    if let Some((source, will)) = fencer.zip(kernel.into_will()) {
         let attendance = Attendance {
             source,
             will,

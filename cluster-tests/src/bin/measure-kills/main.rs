@@ -8,7 +8,7 @@ use evergate_cluster_tests::capture::now;
 use evergate_cluster_tests::cluster::{MEMBERS, Pace};
 use evergate_cluster_tests::crowd::{Bench, Crowd};
 use evergate_cluster_tests::death::Death;
-use evergate_cluster_tests::member::WITNESSED;
+use evergate_cluster_tests::member::WITH_FENCER;
 use evergate_cluster_tests::{Result, log, millis, secs, setting, until};
 use report::{brief, number, report, say};
 use serde_json::{Value, json};
@@ -121,7 +121,7 @@ impl Run {
     /// Starts the old binary if one is given, else the new one.
     fn start(plan: &Plan, old: Option<&str>) -> Result<Self> {
         let mut crowd = Crowd::unstarted(Pace::Usual, 1, |_| {})?;
-        crowd.env = &[WITNESSED];
+        crowd.env = &[WITH_FENCER];
         // The bridges stand for cables. This fails if they have no IP hooks anyway.
         for host in ["inet", "gw"] {
             let _ = (crowd.lab).sysctl(host, &["net.bridge.bridge-nf-call-iptables=0"]);

@@ -34,7 +34,7 @@ const DRILLS_PER_CPU: usize = 4;
 
 /// The longest drills start first, so that they do not delay the end of the run.
 const LONG: [&str; 9] = [
-    "cluster_witness",
+    "cluster_fencer",
     "ciphers",
     "_for_a_minute",
     "liveness",

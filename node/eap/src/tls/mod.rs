@@ -28,7 +28,7 @@ use std::{
     net::{IpAddr, Ipv4Addr},
     sync::Arc,
 };
-use verifier::Witness;
+use verifier::Fencer;
 use zeroize::Zeroizing;
 
 /// The application data by which a TLS 1.3 server says that it has finished (RFC 9190 §2.5).
@@ -69,7 +69,7 @@ pub struct TlsTurn {
 /// One end of a TLS handshake.
 pub struct TlsSession {
     connection: Connection,
-    witness: Arc<Witness>,
+    fencer: Arc<Fencer>,
     incoming: Incoming,
     outgoing: Outgoing,
     /// Whether the handshake has ended, with TLS 1.3 by the commitment.
@@ -107,13 +107,13 @@ impl TlsSession {
             chain.collect(),
             key,
         )));
-        let witness = Arc::new(Witness::new(&provider, &settings.role));
+        let fencer = Arc::new(Fencer::new(&provider, &settings.role));
         let connection = match settings.role {
             TlsRole::Server(_) => {
                 let mut config = ServerConfig::builder_with_provider(provider)
                     .with_protocol_versions(versions)
                     .map_err(failed)?
-                    .with_client_cert_verifier(Arc::clone(&witness) as _)
+                    .with_client_cert_verifier(Arc::clone(&fencer) as _)
                     .with_cert_resolver(own);
                 config.session_storage = Arc::new(NoServerSessionStorage {});
                 config.send_tls13_tickets = 0;
@@ -124,7 +124,7 @@ impl TlsSession {
                     .with_protocol_versions(versions)
                     .map_err(failed)?
                     .dangerous()
-                    .with_custom_certificate_verifier(Arc::clone(&witness) as _)
+                    .with_custom_certificate_verifier(Arc::clone(&fencer) as _)
                     .with_client_cert_resolver(own);
                 config.resumption = Resumption::disabled();
                 // An address is never sent as a server name, and the caller checks the real one.
@@ -134,7 +134,7 @@ impl TlsSession {
         };
         Ok(Self {
             connection: connection.map_err(failed)?,
-            witness,
+            fencer,
             incoming: Incoming::default(),
             outgoing: Outgoing::default(),
             is_finished: false,
@@ -159,7 +159,7 @@ impl TlsSession {
         let may_judge = self.is_finished || matches!(self.connection, Connection::Client(_));
         Ok(TlsTurn {
             data: data.unwrap_or_else(|| ACKNOWLEDGEMENT.to_vec()),
-            evidence: may_judge.then(|| self.witness.take()).flatten(),
+            evidence: may_judge.then(|| self.fencer.take()).flatten(),
             msk: is_last.then(|| self.msk()).transpose()?,
         })
     }

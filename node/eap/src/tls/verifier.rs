@@ -26,7 +26,7 @@ pub struct TlsEvidence {
 
 /// The verifier of one session.
 #[derive(Debug)]
-pub(super) struct Witness {
+pub(super) struct Fencer {
     algorithms: WebPkiSupportedAlgorithms,
     authorities: Vec<DistinguishedName>,
     evidence: Mutex<TlsEvidence>,
@@ -34,7 +34,7 @@ pub(super) struct Witness {
 
 type Signed = Result<HandshakeSignatureValid, Error>;
 
-impl Witness {
+impl Fencer {
     pub(super) fn new(provider: &CryptoProvider, role: &TlsRole) -> Self {
         let authorities = match role {
             TlsRole::Server(subjects) => subjects.iter().cloned().map(Into::into).collect(),
@@ -99,7 +99,7 @@ macro_rules! signature_methods {
     };
 }
 
-impl ClientCertVerifier for Witness {
+impl ClientCertVerifier for Fencer {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &self.authorities
     }
@@ -117,7 +117,7 @@ impl ClientCertVerifier for Witness {
     signature_methods!();
 }
 
-impl ServerCertVerifier for Witness {
+impl ServerCertVerifier for Fencer {
     fn verify_server_cert(
         &self,
         own: &CertificateDer<'_>,

@@ -1,4 +1,4 @@
-//! The processes of other members that their witnesses have certified as dead and fenced.
+//! The processes of other members that their fencers have certified as dead and fenced.
 
 use super::{Coordinator, MemberContext};
 use evergate_state::{Owner, State};
@@ -97,7 +97,7 @@ fn certified(coordinator: &Coordinator, incarnation: u128, others: &BTreeSet<Own
         event = "member-dead",
         member = dead.member,
         led = led.is_some(),
-        "{} has died, and its witness has fenced it",
+        "{} has died, and its fencer has fenced it",
         dead.member
     );
 }

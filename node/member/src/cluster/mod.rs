@@ -6,7 +6,7 @@
 //! - `leader`: grants leases and assigns unowned virtual gateways.
 //! - `follow`: starts and stops serving virtual gateways according to the replicated state.
 //! - `realtime`: shields the threads that keep leases from other load.
-//! - `deaths`: takes the certificates of other members' witnesses.
+//! - `deaths`: takes the certificates of other members' fencers.
 //! - `quorum`: tracks whether a majority is reachable.
 //! - `handover_relay`, `relay`: hold packets for a gateway that was handed over and send them to
 //!   the successor.

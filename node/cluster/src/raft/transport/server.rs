@@ -131,7 +131,7 @@ pub(crate) async fn serve(links: Arc<dyn Links>, tls: Tls, handler: RpcHandler) 
     }
 }
 
-/// Passes a connection to the server once the client has presented a certificate. A witness
+/// Passes a connection to the server once the client has presented a certificate. A fencer
 /// presents none: it delivers a death certificate instead of a handshake.
 async fn accept_tls(
     tls: Tls,

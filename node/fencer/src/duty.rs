@@ -1,6 +1,6 @@
-//! The steps that a witness takes, in order. The simulation runs this on a host of its own making.
+//! The steps that a fencer takes, in order. The simulation runs this on a host of its own making.
 
-use crate::WitnessError;
+use crate::FencerError;
 use std::time::Instant;
 use tracing::{error, warn};
 
@@ -9,11 +9,11 @@ use tracing::{error, warn};
 pub enum Ending {
     /// It is dead, and will never touch its dead-man switch again.
     Died,
-    /// It gave up its gateways and dismissed its witness.
+    /// It gave up its gateways and dismissed its fencer.
     Left,
 }
 
-/// A witness's place beside one process of a member.
+/// A fencer's place beside one process of a member.
 pub trait Post {
     /// Blocks for as long as the member lives.
     fn await_end(&mut self) -> Ending;
@@ -22,7 +22,7 @@ pub trait Post {
     ///
     /// # Errors
     /// If it is not certain that they are silent.
-    fn fence(&mut self) -> Result<(), WitnessError>;
+    fn fence(&mut self) -> Result<(), FencerError>;
 
     /// Sends the death certificate to the other members, and returns how many were reached.
     fn tell(&mut self) -> usize;
@@ -68,9 +68,9 @@ mod tests {
             self.ending
         }
 
-        fn fence(&mut self) -> Result<(), WitnessError> {
+        fn fence(&mut self) -> Result<(), FencerError> {
             self.done.push("fence");
-            self.fences.then_some(()).ok_or(WitnessError::Unreadable)
+            self.fences.then_some(()).ok_or(FencerError::Unreadable)
         }
 
         fn tell(&mut self) -> usize {

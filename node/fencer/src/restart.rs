@@ -1,7 +1,7 @@
-//! A witness that is its member's parent, and starts it again. It does what a container expects of
+//! A fencer that is its member's parent, and starts it again. It does what a container expects of
 //! its first process: it passes signals on, and reaps orphans.
 
-use crate::{WitnessChannel, WitnessError, attend, error::cannot};
+use crate::{FencerChannel, FencerError, attend, error::cannot};
 use nix::{
     errno::Errno,
     poll::{PollFd, PollFlags, PollTimeout, poll},
@@ -62,7 +62,7 @@ impl Backoff {
 ///
 /// # Errors
 /// If signals cannot be received, or a process cannot be started.
-pub fn supervise(member: impl Fn() -> Command) -> Result<u8, WitnessError> {
+pub fn supervise(member: impl Fn() -> Command) -> Result<u8, FencerError> {
     let mut signals = Signals::block().map_err(cannot("receive signals"))?;
     let mut backoff = Backoff::default();
     loop {
@@ -94,15 +94,15 @@ pub fn supervise(member: impl Fn() -> Command) -> Result<u8, WitnessError> {
     }
 }
 
-/// Starts a process, and a thread that is its witness.
-fn start(mut member: Command) -> Result<Pid, WitnessError> {
-    let (channel, other) = WitnessChannel::pair().map_err(cannot("open a socket"))?;
+/// Starts a process, and a thread that is its fencer.
+fn start(mut member: Command) -> Result<Pid, FencerError> {
+    let (channel, other) = FencerChannel::pair().map_err(cannot("open a socket"))?;
     let watch = move || {
         if let Err(e) = attend(channel) {
-            error!(event = "witness-failed", "the member is not watched: {e}");
+            error!(event = "fencer-failed", "the member is not watched: {e}");
         }
     };
-    let watching = thread::Builder::new().name("witness".into()).spawn(watch);
+    let watching = thread::Builder::new().name("fencer".into()).spawn(watch);
     watching.map_err(cannot("start a thread"))?;
     let child = member.stdin(other).spawn();
     let child = child.map_err(cannot("start the member"))?;

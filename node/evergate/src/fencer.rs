@@ -1,4 +1,4 @@
-//! `evergate witness`, and the ways in which `evergate run` comes by one.
+//! `evergate fencer`, and the ways in which `evergate run` comes by one.
 
 use crate::{
     logging::{self, LogFormat},
@@ -6,8 +6,8 @@ use crate::{
 };
 use anyhow::Context;
 use clap::ValueEnum;
-use evergate_member::{privileges::reduce_for_parent, witness::WitnessSource};
-use evergate_witness::{WitnessChannel, attend, serve, supervise};
+use evergate_fencer::{FencerChannel, attend, serve, supervise};
+use evergate_member::{fencer::FencerSource, privileges::reduce_for_parent};
 use nix::sys::{
     prctl,
     signal::{SigSet, Signal},
@@ -22,10 +22,10 @@ use std::{
 /// This very program, even if an upgrade has replaced its file.
 const PROGRAM: &str = "/proc/self/exe";
 
-/// Arguments of `evergate witness`.
+/// Arguments of `evergate fencer`.
 #[derive(Debug, clap::Args)]
-pub(crate) struct WitnessArgs {
-    /// The socket to listen on, which the member is given with `--witness`
+pub(crate) struct FencerArgs {
+    /// The socket to listen on, which the member is given with `--fencer`
     #[arg(long, required_unless_present = "child")]
     socket: Option<PathBuf>,
     /// Watch the parent, on the channel that is the standard input
@@ -39,15 +39,15 @@ pub(crate) struct WitnessArgs {
     log: String,
 }
 
-/// The value of `evergate run --witness`.
+/// The value of `evergate run --fencer`.
 #[derive(Clone, Debug)]
-pub(crate) enum WitnessChoice {
+pub(crate) enum FencerChoice {
     Child,
     Off,
     Socket(PathBuf),
 }
 
-impl WitnessChoice {
+impl FencerChoice {
     /// Parses the option.
     pub(crate) fn parse(text: &str) -> Result<Self, &'static str> {
         match text {
@@ -58,32 +58,32 @@ impl WitnessChoice {
         }
     }
 
-    /// Returns the source of the member's witness. A `parent` that is one takes the place of a
+    /// Returns the source of the member's fencer. A `parent` that is one takes the place of a
     /// child, which would log as given.
     pub(crate) fn source(
         &self,
-        parent: Option<WitnessChannel>,
+        parent: Option<FencerChannel>,
         (format, filter): (LogFormat, &str),
-    ) -> Option<WitnessSource> {
+    ) -> Option<FencerSource> {
         Some(match self {
             Self::Off => return None,
-            Self::Socket(path) => WitnessSource::Socket(path.clone()),
-            Self::Child if parent.is_some() => WitnessSource::Parent(parent),
+            Self::Socket(path) => FencerSource::Socket(path.clone()),
+            Self::Child if parent.is_some() => FencerSource::Parent(parent),
             Self::Child => {
                 let mut command = Command::new(PROGRAM);
-                command.arg0("evergate-witness");
-                command.args(["witness", "--child", "--log", filter, "--log-format"]);
+                command.arg0("evergate-fencer");
+                command.args(["fencer", "--child", "--log", filter, "--log-format"]);
                 command.arg(format.to_possible_value()?.get_name());
                 // A kill of the member's process group must leave it alive.
                 command.process_group(0);
-                WitnessSource::Child(Box::new(command.into()))
+                FencerSource::Child(Box::new(command.into()))
             }
         })
     }
 }
 
-/// Runs a witness.
-pub(crate) fn run(arguments: &WitnessArgs) -> ExitCode {
+/// Runs a fencer.
+pub(crate) fn run(arguments: &FencerArgs) -> ExitCode {
     let watch = || {
         keep_secrets()?;
         logging::start(arguments.log_format, &arguments.log, None)?;
@@ -112,15 +112,15 @@ fn stand_alone(path: &Path) -> anyhow::Result<()> {
 fn watch_parent() -> anyhow::Result<()> {
     use Signal::{SIGCONT, SIGHUP, SIGINT, SIGTERM, SIGTTOU};
     SigSet::from_iter([SIGHUP, SIGINT, SIGTERM, SIGTTOU]).thread_block()?;
-    // A witness that stays stopped would keep the dead-man switch from the next process.
+    // A fencer that stays stopped would keep the dead-man switch from the next process.
     prctl::set_pdeathsig(SIGCONT)?;
     // Not the member's name, which a kill by name would match.
-    prctl::set_name(c"witness")?;
-    let channel = WitnessChannel::inherited().context("no member is at the standard input")?;
+    prctl::set_name(c"fencer")?;
+    let channel = FencerChannel::inherited().context("no member is at the standard input")?;
     Ok(attend(channel)?)
 }
 
-/// Becomes the witness of a member with this process's arguments, and starts it again when it dies.
+/// Becomes the fencer of a member with this process's arguments, and starts it again when it dies.
 ///
 /// # Errors
 /// If the log filter is invalid, or no process can be started.
@@ -142,9 +142,9 @@ pub(crate) fn restart(format: LogFormat, filter: &str) -> anyhow::Result<ExitCod
 ///
 /// # Errors
 /// If it was started in another way.
-pub(crate) fn supervised() -> anyhow::Result<WitnessChannel> {
+pub(crate) fn supervised() -> anyhow::Result<FencerChannel> {
     SigSet::all().thread_unblock()?;
     prctl::set_pdeathsig(Signal::SIGTERM)?;
     prctl::set_name(c"evergate")?;
-    WitnessChannel::inherited().context("no witness is at the standard input")
+    FencerChannel::inherited().context("no fencer is at the standard input")
 }

@@ -1,11 +1,11 @@
-//! Errors that keep a witness from doing its work.
+//! Errors that keep a fencer from doing its work.
 
 use evergate_host::HostError;
 use std::io;
 
-/// Error that keeps a witness from doing its work.
+/// Error that keeps a fencer from doing its work.
 #[derive(Debug, thiserror::Error)]
-pub enum WitnessError {
+pub enum FencerError {
     /// The system refused something.
     #[error("cannot {0}: {1}")]
     System(&'static str, io::Error),
@@ -13,11 +13,11 @@ pub enum WitnessError {
     #[error("cannot {0}")]
     Host(#[from] HostError),
     /// The member's message is not a will that this version knows.
-    #[error("the member's will cannot be read: member and witness must be of one version")]
+    #[error("the member's will cannot be read: member and fencer must be of one version")]
     Unreadable,
 }
 
 /// Names what was attempted, for `map_err`.
-pub(crate) fn cannot<E: Into<io::Error>>(what: &'static str) -> impl Fn(E) -> WitnessError {
-    move |error| WitnessError::System(what, error.into())
+pub(crate) fn cannot<E: Into<io::Error>>(what: &'static str) -> impl Fn(E) -> FencerError {
+    move |error| FencerError::System(what, error.into())
 }

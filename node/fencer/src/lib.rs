@@ -1,11 +1,11 @@
-//! The witness: a second process of a member, which says when the first is dead.
+//! The fencer: a second process of a member, which says when the first is dead.
 //!
-//! The member leaves it a [`Will`]. When the member's [`Lifeline`] is cut, the witness closes the
+//! The member leaves it a [`Will`]. When the member's [`Lifeline`] is cut, the fencer closes the
 //! dead-man switch, removes the addresses, and only then sends the member's death certificate to
 //! the others ([`testify`]), so that they need not wait for a lease. If any of that fails, leases
-//! decide as if there were no witness.
+//! decide as if there were no fencer.
 //!
-//! A witness is the member's child or stands alone ([`attend`], [`serve`]), or it is its parent and
+//! A fencer is the member's child or stands alone ([`attend`], [`serve`]), or it is its parent and
 //! starts it again ([`supervise`]).
 
 mod confine;
@@ -18,8 +18,8 @@ mod restart;
 mod will;
 
 pub use duty::{Ending, Post, testify};
-pub use error::WitnessError;
+pub use error::FencerError;
 pub use lifeline::Lifeline;
 pub use post::{attend, serve};
 pub use restart::supervise;
-pub use will::{Contacts, Will, WitnessChannel};
+pub use will::{Contacts, FencerChannel, Will};

@@ -1,4 +1,4 @@
-//! Witnesses of members, and ways to die in front of them.
+//! Fencers of members, and ways to die in front of them.
 
 use crate::lab::Lab;
 use crate::member::{Member, binary};
@@ -10,12 +10,12 @@ use nix::unistd::Pid;
 use std::fs;
 use std::path::PathBuf;
 
-/// Starts a witness that stands alone on `host`, as in a container of its own.
+/// Starts a fencer that stands alone on `host`, as in a container of its own.
 pub fn start(lab: &Lab, host: &str, socket: &str) -> Result<Process> {
     let (namespace, program) = (lab.namespace(host), binary()?);
     let command = ["ip", "netns", "exec", &namespace, &program];
-    let command = [&command[..], &["witness", "--socket", socket]].concat();
-    Process::start(&command, &[], &lab.dir_of(host)?.join("witness.log"))
+    let command = [&command[..], &["fencer", "--socket", socket]].concat();
+    Process::start(&command, &[], &lab.dir_of(host)?.join("fencer.log"))
 }
 
 /// Waits until a member logs an event after `since`, and returns when it did. Both are microseconds
@@ -29,7 +29,7 @@ pub fn logged(member: &Member, event: &str, since: u64) -> Result<u64> {
     at.context("no time")
 }
 
-/// Kills the only child of a process: a member's witness, or a witness's member.
+/// Kills the only child of a process: a member's fencer, or a fencer's member.
 pub fn kill_child_of(parent: u32) -> Result<()> {
     let line = format!("\nPPid:\t{parent}\n");
     let is_child = |pid: &i32| {

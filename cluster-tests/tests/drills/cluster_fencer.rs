@@ -1,19 +1,19 @@
-//! A member dies in front of its witness. Leases last for 90 s here, so only a certificate can
-//! bring a takeover about, and only the witness can have silenced the dead member's kernel.
+//! A member dies in front of its fencer. Leases last for 90 s here, so only a certificate can
+//! bring a takeover about, and only the fencer can have silenced the dead member's kernel.
 
 use anyhow::{Context, ensure};
 use evergate_cluster_tests::capture::now;
 use evergate_cluster_tests::cluster::{Gateway, MEMBERS, Trio, host, place};
 use evergate_cluster_tests::duo::{C1, Duo, Setup};
+use evergate_cluster_tests::fencer::{self, NoMemory, kill_child_of, logged};
 use evergate_cluster_tests::flow::Flow;
 use evergate_cluster_tests::lab::Family::V4;
-use evergate_cluster_tests::member::{OWN_PIDS, RESTARTED, WITNESS, WITNESSED};
+use evergate_cluster_tests::member::{FENCER, OWN_PIDS, RESTARTED, WITH_FENCER};
 use evergate_cluster_tests::pings::Pings;
 use evergate_cluster_tests::process::{Process, output};
 use evergate_cluster_tests::promise::Promise;
 use evergate_cluster_tests::sa::{Endpoint, Spis};
 use evergate_cluster_tests::strongswan::Esp;
-use evergate_cluster_tests::witness::{self, NoMemory, kill_child_of, logged};
 use evergate_cluster_tests::{Result, log, millis, secs, until};
 use nix::sys::signal::Signal;
 use std::collections::BTreeSet;
@@ -64,7 +64,7 @@ impl Run {
         }
         trio.all_serve()?;
         for member in &trio.members {
-            logged(member, "witness-ready", 0)?;
+            logged(member, "fencer-ready", 0)?;
         }
         trio.active(G)?;
         Ok(Self {
@@ -110,7 +110,7 @@ impl Run {
     fn start_again(&mut self, n: usize, env: &[(&str, &str)]) -> Result<()> {
         let since = now();
         self.trio.members[n].start_again(env)?;
-        logged(&self.trio.members[n], "witness-ready", since)?;
+        logged(&self.trio.members[n], "fencer-ready", since)?;
         self.trio.has_caught_up(n)
     }
 
@@ -148,7 +148,7 @@ impl Run {
             .1
             .zip(times[0].1)
             .map(|(to, from)| to.saturating_sub(from));
-        self.start_again(dead, &[WITNESSED])?;
+        self.start_again(dead, &[WITH_FENCER])?;
         Ok((dead, election))
     }
 
@@ -203,14 +203,14 @@ impl Run {
 
 #[test]
 fn any_death_is_certified_and_no_false_certificate_counts() -> Result<()> {
-    let mut run = Run::start(Run::unstarted()?, [&[WITNESSED]; MEMBERS])?;
+    let mut run = Run::start(Run::unstarted()?, [&[WITH_FENCER]; MEMBERS])?;
     let eavesdropper = run.eavesdrop()?;
 
-    // A witness that dies is replaced.
+    // A fencer that dies is replaced.
     let (active, since) = (place(&mut run.trio.members, G, false)?, now());
     kill_child_of(run.trio.members[active].process()?.pid())?;
-    logged(&run.trio.members[active], "witness-lost", since)?;
-    logged(&run.trio.members[active], "witness-ready", since)?;
+    logged(&run.trio.members[active], "fencer-lost", since)?;
+    logged(&run.trio.members[active], "fencer-ready", since)?;
 
     // A member that dumped its core would linger meanwhile. It does not, whatever the limit is.
     let crash = |process: &mut Process| {
@@ -246,34 +246,34 @@ fn any_death_is_certified_and_no_false_certificate_counts() -> Result<()> {
 }
 
 #[test]
-fn a_witness_outlives_containers_and_restarts_its_member() -> Result<()> {
+fn a_fencer_outlives_containers_and_restarts_its_member() -> Result<()> {
     let trio = Run::unstarted()?;
-    let socket = trio.members[0].dir().join("witness.sock");
+    let socket = trio.members[0].dir().join("fencer.sock");
     let socket = socket.to_str().context("path")?;
-    let witness = witness::start(&trio.lab, &host(0), socket)?;
-    let contained = [(WITNESS, socket), (OWN_PIDS, "")];
-    let restarted = [WITNESSED, (RESTARTED, "")];
-    let mut run = Run::start(trio, [&contained, &restarted, &[WITNESSED]])?;
-    for thread in fs::read_dir(format!("/proc/{}/task", witness.pid()))? {
+    let fencer = fencer::start(&trio.lab, &host(0), socket)?;
+    let contained = [(FENCER, socket), (OWN_PIDS, "")];
+    let restarted = [WITH_FENCER, (RESTARTED, "")];
+    let mut run = Run::start(trio, [&contained, &restarted, &[WITH_FENCER]])?;
+    for thread in fs::read_dir(format!("/proc/{}/task", fencer.pid()))? {
         let status = fs::read_to_string(thread?.path().join("status"))?;
         ensure!(status.contains("CapPrm:\t0000000000001000"), "{status}");
     }
-    eprintln!("the witness has {} KiB", witness.resident_kib()?);
+    eprintln!("the fencer has {} KiB", fencer.resident_kib()?);
 
-    // Both processes have the ID 1. The witness is stopped when the second dies.
+    // Both processes have the ID 1. The fencer is stopped when the second dies.
     for is_stopped in [false, true] {
         run.trio.move_to(0, G, 0)?;
         until(secs(20), "it serves", || run.trio.serves(0, G))?;
         let since = run.settled()?;
         if is_stopped {
-            witness.signal(Signal::SIGSTOP)?;
+            fencer.signal(Signal::SIGSTOP)?;
         }
         run.trio.members[0].kill9()?;
         if is_stopped {
             // All connections are closed by now, which proves nothing.
             std::thread::sleep(millis(500));
             let is_taken = run.trio.serves(1, G)? || run.trio.serves(2, G)?;
-            witness.signal(Signal::SIGCONT)?;
+            fencer.signal(Signal::SIGCONT)?;
             Promise::Owner.kept(!is_taken, "a takeover without a certificate")?;
         }
         run.goes_on_without(0, since)?;
@@ -284,14 +284,14 @@ fn a_witness_outlives_containers_and_restarts_its_member() -> Result<()> {
     until(secs(20), "it serves", || run.trio.serves(1, G))?;
     let since = run.settled()?;
     kill_child_of(run.trio.members[1].process()?.pid())?;
-    logged(&run.trio.members[1], "witness-ready", since)?;
+    logged(&run.trio.members[1], "fencer-ready", since)?;
     logged(&run.trio.members[2], "member-dead", since)?;
     run.flow.runs(20, secs(20))?;
     run.trio.keeps(G, &run.spis)?;
 
     run.trio.members[1].stop()?;
     run.trio.members[0].kill9()?;
-    drop(witness);
+    drop(fencer);
     run.finish()
 }
 
@@ -299,7 +299,7 @@ fn a_witness_outlives_containers_and_restarts_its_member() -> Result<()> {
 fn what_a_peer_sends_while_its_sa_is_installed_is_delayed_and_not_lost() -> Result<()> {
     // With its usual timers the peer's kernel keeps the dead neighbour, and so queues nothing.
     let trio = Trio::unstarted(Esp::InUdp, Gateway::usual(), |_| {})?;
-    let slow = [WITNESSED, ("EVERGATE_SLOW_INSTALL", "3000")];
+    let slow = [WITH_FENCER, ("EVERGATE_SLOW_INSTALL", "3000")];
     let mut run = Run::start(trio, [&slow; MEMBERS])?;
     let since = run.settled()?;
     let (active, before, killed) = (run.trio.active(G)?, run.flow.elapsed(), now());
@@ -319,7 +319,7 @@ fn what_a_peer_sends_while_its_sa_is_installed_is_delayed_and_not_lost() -> Resu
 
 #[test]
 fn a_standby_follows_a_rekey_and_has_nothing_to_install_in_the_takeover() -> Result<()> {
-    let mut run = Run::start(Run::unstarted()?, [&[WITNESSED]; MEMBERS])?;
+    let mut run = Run::start(Run::unstarted()?, [&[WITH_FENCER]; MEMBERS])?;
     run.trio.peer.rekey_child(C1)?;
     let before = run.spis.clone();
     until(secs(20), "both ends have the new Child SA alone", || {
@@ -358,8 +358,8 @@ fn a_member_that_is_alone_is_started_again_with_its_tunnel() -> Result<()> {
     duo.peer.initiate(C1, C1)?;
     let spis = duo.agree(1)?;
     for _ in 0..2 {
-        let (witness, killed) = (duo.member.process()?.pid(), now());
-        kill_child_of(witness)?;
+        let (fencer, killed) = (duo.member.process()?.pid(), now());
+        kill_child_of(fencer)?;
         let back = logged(&duo.member, "gateway-taken", killed)?;
         eprintln!("back after {} ms", (back - killed) / 1000);
         logged(&duo.member, "started", killed)?;

@@ -1,7 +1,7 @@
-//! A witness on a real host.
+//! A fencer on a real host.
 
 use crate::{
-    Contacts, Ending, Lifeline, Post, Will, WitnessChannel, WitnessError, confine::confine,
+    Contacts, Ending, FencerChannel, FencerError, Lifeline, Post, Will, confine::confine,
     delivery::deliver, error::cannot, testify,
 };
 use evergate_host::{Addresses, AddressesConfig, DeadManTrigger};
@@ -21,14 +21,14 @@ use std::{
 };
 use tracing::{error, warn};
 
-/// Milliseconds between looks at the channel and the pidfd. The lifeline wakes the witness at once.
+/// Milliseconds between looks at the channel and the pidfd. The lifeline wakes the fencer at once.
 const LOOK_MS: u16 = 100;
 
 /// Timeouts of the attempts to connect to a member. TCP would repeat a lost SYN only after a
 /// second, when the leases have run out anyway.
 const ATTEMPTS_MS: [u64; 4] = [20, 40, 80, 160];
 
-/// Time within which a caller of a witness that stands alone must send its will.
+/// Time within which a caller of a fencer that stands alone must send its will.
 const PATIENCE: Duration = Duration::from_secs(5);
 
 /// Watches the member at the other end of a channel until it has died or left. The calling thread
@@ -36,7 +36,7 @@ const PATIENCE: Duration = Duration::from_secs(5);
 ///
 /// # Errors
 /// If it lacks `CAP_NET_ADMIN`, or cannot read the will.
-pub fn attend(channel: WitnessChannel) -> Result<(), WitnessError> {
+pub fn attend(channel: FencerChannel) -> Result<(), FencerError> {
     confine()?;
     watch(channel)
 }
@@ -49,7 +49,7 @@ pub fn attend(channel: WitnessChannel) -> Result<(), WitnessError> {
 pub fn serve(
     path: &Path,
     beside: impl FnOnce() + Send + 'static,
-) -> Result<Infallible, WitnessError> {
+) -> Result<Infallible, FencerError> {
     let listener = listen(path).map_err(cannot("listen"))?;
     confine()?;
     thread::Builder::new()
@@ -59,17 +59,17 @@ pub fn serve(
         let (socket, _) = listener.accept().map_err(cannot("accept a member"))?;
         let limited = socket.set_read_timeout(Some(PATIENCE));
         let limited = limited.map_err(cannot("accept a member"));
-        if let Err(e) = limited.and_then(|()| watch(WitnessChannel::accepted(socket))) {
-            error!(event = "witness-failed", "the member is not watched: {e}");
+        if let Err(e) = limited.and_then(|()| watch(FencerChannel::accepted(socket))) {
+            error!(event = "fencer-failed", "the member is not watched: {e}");
         }
     }
 }
 
-/// Listens on a socket, in place of one that an earlier witness has left.
+/// Listens on a socket, in place of one that an earlier fencer has left.
 fn listen(path: &Path) -> io::Result<Socket> {
     let is_socket = fs::symlink_metadata(path).is_ok_and(|m| m.file_type().is_socket());
     let is_refused = |e: io::Error| e.kind() == io::ErrorKind::ConnectionRefused;
-    if is_socket && WitnessChannel::connect(path).is_err_and(is_refused) {
+    if is_socket && FencerChannel::connect(path).is_err_and(is_refused) {
         fs::remove_file(path)?;
     }
     let listener = Socket::new(Domain::UNIX, Type::SEQPACKET, None)?;
@@ -78,7 +78,7 @@ fn listen(path: &Path) -> io::Result<Socket> {
     Ok(listener)
 }
 
-fn watch(channel: WitnessChannel) -> Result<(), WitnessError> {
+fn watch(channel: FencerChannel) -> Result<(), FencerError> {
     let Some(will) = channel.receive_will()? else {
         return Ok(());
     };
@@ -90,7 +90,7 @@ fn watch(channel: WitnessChannel) -> Result<(), WitnessError> {
 }
 
 struct HostPost {
-    channel: WitnessChannel,
+    channel: FencerChannel,
     contacts: Contacts,
     lifeline: Lifeline,
     process: OwnedFd,
@@ -102,7 +102,7 @@ struct HostPost {
 }
 
 impl HostPost {
-    fn new(will: Will, channel: WitnessChannel) -> Result<Self, WitnessError> {
+    fn new(will: Will, channel: FencerChannel) -> Result<Self, FencerError> {
         let ours = AddressesConfig {
             origin: AddressesConfig::ORIGIN,
             ..AddressesConfig::default()
@@ -140,15 +140,15 @@ impl Post for HostPost {
         }
     }
 
-    fn fence(&mut self) -> Result<(), WitnessError> {
+    fn fence(&mut self) -> Result<(), FencerError> {
         let closed = self.trigger.iter().try_for_each(DeadManTrigger::pull);
         // The addresses go even if that failed: with the tables gone, nothing else silences them.
-        // The switch keeps an address silent that cannot be removed, as it does without a witness.
+        // The switch keeps an address silent that cannot be removed, as it does without a fencer.
         let removed = self.addresses.set(&[], &self.contacts.addresses);
         for e in removed.map_or_else(|e| vec![e], |changes| changes.errors) {
             warn!(event = "address-failed", "an address of a gateway: {e}");
         }
-        closed.map_err(WitnessError::from)
+        closed.map_err(FencerError::from)
     }
 
     fn tell(&mut self) -> usize {

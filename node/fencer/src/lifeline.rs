@@ -3,7 +3,7 @@
 //! A pidfd, a pipe or a socket reports a death only after the address space is torn down, and a
 //! pidfd only after all devices and sockets are closed, which waits for RCU grace periods. A robust
 //! futex (`set_robust_list(2)`) is marked before all that. The thread that writes the dead-man
-//! switch holds one, in a page that the witness shares.
+//! switch holds one, in a page that the fencer shares.
 //!
 //! A thread that returns or panics releases it first. The mark therefore means that the whole
 //! process is being killed or is exiting, and that no refresh of the switch is under way.
@@ -86,7 +86,7 @@ impl Lifeline {
     }
 
     /// Ties the lifeline to the calling thread, which must use no other lifeline and no robust
-    /// mutex. Where the kernel refuses, the witness waits for the end of the process.
+    /// mutex. Where the kernel refuses, the fencer waits for the end of the process.
     pub fn hold(&self) {
         if HELD.with(|held| held.get_or_init(|| Hold::new(self)).is_some()) {
             let thread = gettid().as_raw().cast_unsigned();
@@ -94,7 +94,7 @@ impl Lifeline {
         }
     }
 
-    /// Dismisses the witness.
+    /// Dismisses the fencer.
     pub fn release(&self) {
         self.word().store(RELEASED, Ordering::SeqCst);
         self.futex(libc::FUTEX_WAKE, i32::MAX.cast_unsigned(), None);

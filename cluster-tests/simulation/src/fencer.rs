@@ -1,4 +1,4 @@
-//! The witness of a simulated member: the real order of its duties, on a host where each step may
+//! The fencer of a simulated member: the real order of its duties, on a host where each step may
 //! be late or never come.
 
 use crate::{
@@ -10,13 +10,13 @@ use crate::{
 };
 use evergate_cluster::raft::{DeathCertificate, Links};
 use evergate_faults::Faults;
-use evergate_witness::{Ending, Post, WitnessError, testify};
+use evergate_fencer::{Ending, FencerError, Post, testify};
 use std::{sync::Arc, time::Duration};
 use tokio::io::AsyncWriteExt;
 
-/// The fault that a witness suffers, if any.
+/// The fault that a fencer suffers, if any.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum WitnessFault {
+enum FencerFault {
     /// Nothing.
     Prompt,
     /// It is dead before the member.
@@ -41,20 +41,20 @@ enum WitnessFault {
 }
 
 /// Each fault, with its name in the summary.
-const FAULTS: [(WitnessFault, &str); 10] = [
-    (WitnessFault::Prompt, "prompt witness"),
-    (WitnessFault::Absent, "no witness"),
-    (WitnessFault::Starting, "starting witness"),
-    (WitnessFault::Stopped, "stopped witness"),
-    (WitnessFault::DiesAtFence, "witness dies before the fence"),
-    (WitnessFault::DiesUnheard, "witness dies after the fence"),
-    (WitnessFault::Late, "late certificate"),
-    (WitnessFault::CutOff, "witness cut off"),
-    (WitnessFault::Replayed, "replayed certificate"),
-    (WitnessFault::ReusedPid, "reused process ID"),
+const FAULTS: [(FencerFault, &str); 10] = [
+    (FencerFault::Prompt, "prompt fencer"),
+    (FencerFault::Absent, "no fencer"),
+    (FencerFault::Starting, "starting fencer"),
+    (FencerFault::Stopped, "stopped fencer"),
+    (FencerFault::DiesAtFence, "fencer dies before the fence"),
+    (FencerFault::DiesUnheard, "fencer dies after the fence"),
+    (FencerFault::Late, "late certificate"),
+    (FencerFault::CutOff, "fencer cut off"),
+    (FencerFault::Replayed, "replayed certificate"),
+    (FencerFault::ReusedPid, "reused process ID"),
 ];
 
-/// Runs the witness of a process that has just died, as a process of its own.
+/// Runs the fencer of a process that has just died, as a process of its own.
 pub(crate) fn start(world: &World, host: HostId, certificate: DeathCertificate) {
     let (fault, what) = *world.scene().random.pick(&FAULTS);
     world.count(what);
@@ -70,20 +70,20 @@ pub(crate) fn start(world: &World, host: HostId, certificate: DeathCertificate) 
     conductor::spawn(process, name, move || {
         say!("{what}");
         let faults = Faults::from_env().expect("the faults of the members");
-        testify(&mut *faults.witness(Box::new(post)));
+        testify(&mut *faults.fencer(Box::new(post)));
     });
 }
 
 struct SimulatedPost {
     host: HostId,
     process: Pid,
-    fault: WitnessFault,
+    fault: FencerFault,
     certificate: DeathCertificate,
 }
 
 impl SimulatedPost {
-    /// Lets a step take its time, which is up to four seconds if the witness has this fault.
-    fn delay(&self, stalls: WitnessFault) {
+    /// Lets a step take its time, which is up to four seconds if the fencer has this fault.
+    fn delay(&self, stalls: FencerFault) {
         let (least, most) = match self.fault == stalls {
             true => (20 * MILLI, 4000 * MILLI),
             false => (20 * MICRO, 500 * MICRO),
@@ -92,8 +92,8 @@ impl SimulatedPost {
         conductor::sleep_until(conductor::now() + delay);
     }
 
-    /// Ends the witness if it has this fault.
-    fn dies_if(&self, fault: WitnessFault) {
+    /// Ends the fencer if it has this fault.
+    fn dies_if(&self, fault: FencerFault) {
         if self.fault == fault {
             self.let_go();
             conductor::kill(self.process);
@@ -123,7 +123,7 @@ impl SimulatedPost {
         let others = scene.hosts.iter().enumerate();
         let others = others.filter(|(at, host)| host.is_member && *at != self.host);
         let mut addresses: Vec<String> = others.map(|(_, host)| host.listens.clone()).collect();
-        addresses.retain(|_| self.fault != WitnessFault::CutOff || scene.random.one_in(2));
+        addresses.retain(|_| self.fault != FencerFault::CutOff || scene.random.one_in(2));
         addresses
     }
 
@@ -147,33 +147,33 @@ impl SimulatedPost {
 
 impl Post for SimulatedPost {
     fn await_end(&mut self) -> Ending {
-        self.dies_if(WitnessFault::Absent);
-        if self.fault == WitnessFault::ReusedPid && !self.outlives_next_process() {
+        self.dies_if(FencerFault::Absent);
+        if self.fault == FencerFault::ReusedPid && !self.outlives_next_process() {
             return Ending::Left;
         }
-        self.delay(WitnessFault::Starting);
+        self.delay(FencerFault::Starting);
         Ending::Died
     }
 
-    fn fence(&mut self) -> Result<(), WitnessError> {
-        self.delay(WitnessFault::Stopped);
-        self.dies_if(WitnessFault::DiesAtFence);
+    fn fence(&mut self) -> Result<(), FencerError> {
+        self.delay(FencerFault::Stopped);
+        self.dies_if(FencerFault::DiesAtFence);
         let guarded = world().scene().hosts[self.host].guarded.clone();
         let silent: Vec<_> = guarded.into_iter().map(|a| (a, Duration::ZERO)).collect();
         world().allow(self.host, &silent);
-        // By then the switch belongs to the witness of the next process.
-        if self.fault != WitnessFault::ReusedPid {
+        // By then the switch belongs to the fencer of the next process.
+        if self.fault != FencerFault::ReusedPid {
             self.let_go();
         }
-        self.dies_if(WitnessFault::DiesUnheard);
+        self.dies_if(FencerFault::DiesUnheard);
         Ok(())
     }
 
     fn tell(&mut self) -> usize {
-        self.delay(WitnessFault::Late);
+        self.delay(FencerFault::Late);
         let told = self.send();
-        if self.fault == WitnessFault::Replayed {
-            self.delay(WitnessFault::Replayed);
+        if self.fault == FencerFault::Replayed {
+            self.delay(FencerFault::Replayed);
             self.send();
         }
         told

@@ -1,10 +1,10 @@
-//! The will that a member leaves to its witness, and the socket that carries it.
+//! The will that a member leaves to its fencer, and the socket that carries it.
 //!
 //! The will names no process ID: it carries descriptors, which mean the same process in any
 //! namespace and after any reuse of its number. They wait in the socket until they are read, so a
-//! member may die before its witness has started.
+//! member may die before its fencer has started.
 
-use crate::{Lifeline, WitnessError, error::cannot};
+use crate::{FencerError, Lifeline, error::cannot};
 use evergate_host::DeadManTrigger;
 use evergate_links::DeathCertificate;
 use ipnet::IpNet;
@@ -27,7 +27,7 @@ const VERSION: u8 = 1;
 /// Maximum size of a message: thousands of addresses.
 const MAX_MESSAGE: usize = 1 << 17;
 
-/// All that a witness knows of its member. There is no key in it.
+/// All that a fencer knows of its member. There is no key in it.
 #[derive(Debug)]
 pub struct Will {
     pub(crate) certificate: DeathCertificate,
@@ -67,12 +67,12 @@ impl Will {
         certificate: DeathCertificate,
         trigger: DeadManTrigger,
         mark: u32,
-    ) -> Result<Self, WitnessError> {
+    ) -> Result<Self, FencerError> {
         Ok(Self {
             certificate,
             mark,
             trigger,
-            lifeline: Lifeline::new().map_err(cannot("share memory with a witness"))?,
+            lifeline: Lifeline::new().map_err(cannot("share memory with a fencer"))?,
             process: own_pidfd().map_err(cannot("open a pidfd"))?,
         })
     }
@@ -83,11 +83,11 @@ impl Will {
     }
 }
 
-/// One end of the connection between a member and its witness.
+/// One end of the connection between a member and its fencer.
 #[derive(Debug)]
-pub struct WitnessChannel(Socket);
+pub struct FencerChannel(Socket);
 
-impl WitnessChannel {
+impl FencerChannel {
     /// Returns a channel, and its other end for a child to inherit.
     ///
     /// # Errors
@@ -108,7 +108,7 @@ impl WitnessChannel {
         Ok(Self(socket))
     }
 
-    /// Connects to a witness that stands alone, without blocking.
+    /// Connects to a fencer that stands alone, without blocking.
     ///
     /// # Errors
     /// If none listens there.
@@ -125,7 +125,7 @@ impl WitnessChannel {
     /// Sends the will, as the first message.
     ///
     /// # Errors
-    /// If the witness is gone.
+    /// If the fencer is gone.
     pub fn send_will(&self, will: &Will) -> io::Result<()> {
         let text = Text {
             version: VERSION,
@@ -145,7 +145,7 @@ impl WitnessChannel {
     /// Sends the current contacts.
     ///
     /// # Errors
-    /// If the witness is gone, or has not been reading (`WouldBlock`).
+    /// If the fencer is gone, or has not been reading (`WouldBlock`).
     pub fn send_contacts(&self, contacts: &Contacts) -> io::Result<()> {
         self.send(contacts, &[])
     }
@@ -155,10 +155,10 @@ impl WitnessChannel {
         self.send(&VERSION, &[])
     }
 
-    /// Reads the witness's only message, without blocking.
+    /// Reads the fencer's only message, without blocking.
     ///
     /// # Errors
-    /// If there is none (`WouldBlock`), or the witness is gone.
+    /// If there is none (`WouldBlock`), or the fencer is gone.
     pub fn confirmation(&self) -> io::Result<()> {
         match recv(self.0.as_raw_fd(), &mut [0], MsgFlags::MSG_DONTWAIT)? {
             0 => Err(io::Error::other("it has ended")),
@@ -175,7 +175,7 @@ impl WitnessChannel {
     }
 
     /// Waits for the will. Returns `None` if the member closes the channel without one.
-    pub(crate) fn receive_will(&self) -> Result<Option<Will>, WitnessError> {
+    pub(crate) fn receive_will(&self) -> Result<Option<Will>, FencerError> {
         let mut bytes = [0; 512];
         let received = self.receive_with_files(&mut bytes);
         let (len, files) = received.map_err(cannot("receive the member's will"))?;
@@ -186,11 +186,11 @@ impl WitnessChannel {
         let text = text.filter(|text| text.version == VERSION);
         let (Some(text), Ok([socket, page, process])) = (text, <[OwnedFd; 3]>::try_from(files))
         else {
-            return Err(WitnessError::Unreadable);
+            return Err(FencerError::Unreadable);
         };
         let certificate = DeathCertificate::parse(text.certificate);
         Ok(Some(Will {
-            certificate: certificate.ok_or(WitnessError::Unreadable)?,
+            certificate: certificate.ok_or(FencerError::Unreadable)?,
             mark: text.mark,
             trigger: DeadManTrigger {
                 socket,
@@ -238,7 +238,7 @@ impl WitnessChannel {
     }
 }
 
-impl AsFd for WitnessChannel {
+impl AsFd for FencerChannel {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.0.as_fd()
     }
@@ -258,14 +258,14 @@ mod tests {
     use super::*;
     use crate::Ending;
 
-    fn pair() -> (WitnessChannel, WitnessChannel) {
-        let (member, other) = WitnessChannel::pair().unwrap();
-        (member, WitnessChannel::accepted(other.into()))
+    fn pair() -> (FencerChannel, FencerChannel) {
+        let (member, other) = FencerChannel::pair().unwrap();
+        (member, FencerChannel::accepted(other.into()))
     }
 
     #[test]
     fn a_will_and_the_latest_contacts_outlast_the_member() {
-        let (member, witness) = pair();
+        let (member, fencer) = pair();
         let trigger = DeadManTrigger {
             socket: own_pidfd().unwrap(),
             table: "table".to_owned(),
@@ -280,23 +280,23 @@ mod tests {
         };
         member.send_contacts(&Contacts::default()).unwrap();
         member.send_contacts(&contacts).unwrap();
-        let read = witness.receive_will().unwrap().unwrap();
-        witness.confirm().unwrap();
+        let read = fencer.receive_will().unwrap().unwrap();
+        fencer.confirm().unwrap();
         will.lifeline().release();
         drop((member, will));
 
         assert_eq!(read.certificate.reveal(), certificate.reveal());
         assert_eq!((read.mark, &*read.trigger.table), (0xe6, "table"));
         assert_eq!(read.lifeline.ending(), Some(Ending::Left));
-        assert_eq!(witness.receive_contacts(), Some(contacts));
-        assert_eq!(witness.receive_contacts(), None);
+        assert_eq!(fencer.receive_contacts(), Some(contacts));
+        assert_eq!(fencer.receive_contacts(), None);
     }
 
     #[test]
     fn anything_else_is_no_will() {
-        let (member, witness) = pair();
+        let (member, fencer) = pair();
         member.send_contacts(&Contacts::default()).unwrap();
-        let read = witness.receive_will();
-        assert!(matches!(read, Err(WitnessError::Unreadable)), "{read:?}");
+        let read = fencer.receive_will();
+        assert!(matches!(read, Err(FencerError::Unreadable)), "{read:?}");
     }
 }

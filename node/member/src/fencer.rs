@@ -1,8 +1,8 @@
-//! The member's side of its witness: keeps one in attendance, with a will that is up to date.
+//! The member's side of its fencer: keeps one in attendance, with a will that is up to date.
 
 use crate::{addresses::addresses, gateways::Gateways};
+use evergate_fencer::{Contacts, FencerChannel, Lifeline, Will};
 use evergate_host::{DeadMan, HostError, Switch};
-use evergate_witness::{Contacts, Lifeline, Will, WitnessChannel};
 use std::{
     convert::Infallible,
     io,
@@ -16,41 +16,41 @@ use std::{
 use tokio::{io::Interest, net::UnixDatagram, process::Command, sync::watch, time::sleep};
 use tracing::{info, warn};
 
-/// Time after which a witness that was lost is replaced.
+/// Time after which a fencer that was lost is replaced.
 const AGAIN: Duration = Duration::from_secs(1);
 
-/// The source of a member's witness.
+/// The source of a member's fencer.
 #[derive(Debug)]
-pub enum WitnessSource {
+pub enum FencerSource {
     /// It starts one with this command, and gives it the channel as standard input.
     Child(Box<Command>),
     /// One listens on this socket.
     Socket(PathBuf),
     /// Its parent is one, on this channel. There is no second one.
-    Parent(Option<WitnessChannel>),
+    Parent(Option<FencerChannel>),
 }
 
-impl WitnessSource {
-    fn open(&mut self) -> io::Result<WitnessChannel> {
+impl FencerSource {
+    fn open(&mut self) -> io::Result<FencerChannel> {
         match self {
             Self::Child(command) => {
-                let (channel, other) = WitnessChannel::pair()?;
+                let (channel, other) = FencerChannel::pair()?;
                 let child = command.stdin(other).spawn();
                 // The command has a copy of the other end, which would hide the child's death.
                 command.stdin(Stdio::null());
                 // The runtime reaps a child that was dropped.
                 child.map(|_| channel)
             }
-            Self::Socket(path) => WitnessChannel::connect(path)
+            Self::Socket(path) => FencerChannel::connect(path)
                 .map_err(|e| io::Error::new(e.kind(), format!("{}: {e}", path.display()))),
             Self::Parent(channel) => channel.take().ok_or(io::ErrorKind::NotConnected.into()),
         }
     }
 }
 
-/// Keeps a witness in attendance.
+/// Keeps a fencer in attendance.
 pub(crate) struct Attendance {
-    pub(crate) source: WitnessSource,
+    pub(crate) source: FencerSource,
     pub(crate) will: Will,
     pub(crate) gateways: Arc<Gateways>,
     /// The cluster ports of the other members, sent anew every few seconds.
@@ -60,7 +60,7 @@ pub(crate) struct Attendance {
 impl Attendance {
     /// Runs for as long as the dead-man switch is in use.
     pub(crate) async fn keep(mut self) {
-        // A witness that knows nobody is of no use.
+        // A fencer that knows nobody is of no use.
         if self.others.changed().await.is_err() {
             return;
         }
@@ -72,15 +72,15 @@ impl Attendance {
             }
             if !std::mem::replace(&mut is_missed, true) {
                 warn!(
-                    event = "witness-lost",
-                    "there is no witness, so a takeover from this member would wait for its leases: {e}"
+                    event = "fencer-lost",
+                    "there is no fencer, so a takeover from this member would wait for its leases: {e}"
                 );
             }
             sleep(AGAIN).await;
         }
     }
 
-    /// Leaves the will with one witness, and keeps it informed until it is gone.
+    /// Leaves the will with one fencer, and keeps it informed until it is gone.
     async fn attended(&mut self, is_missed: &mut bool) -> io::Result<Infallible> {
         let channel = self.source.open()?;
         channel.send_will(&self.will)?;
@@ -91,7 +91,7 @@ impl Attendance {
                 members: self.others.borrow_and_update().clone(),
                 addresses: addresses(&self.gateways.parts.policy.load()).collect(),
             };
-            // What a witness does not take now is sent in the next round.
+            // What a fencer does not take now is sent in the next round.
             if sent.as_ref() != Some(&contacts) && channel.send_contacts(&contacts).is_ok() {
                 sent = Some(contacts);
             }
@@ -100,7 +100,7 @@ impl Attendance {
                 confirmed = readiness.async_io(Interest::READABLE, || channel.confirmation()) => {
                     confirmed?;
                     *is_missed = false;
-                    info!(event = "witness-ready", "a witness watches this member");
+                    info!(event = "fencer-ready", "a fencer watches this member");
                 }
             }
         }
@@ -108,26 +108,26 @@ impl Attendance {
 }
 
 /// A copy of a channel's socket, by which the runtime learns that it can be read.
-fn readiness(channel: &WitnessChannel) -> io::Result<UnixDatagram> {
+fn readiness(channel: &FencerChannel) -> io::Result<UnixDatagram> {
     let socket = std::os::unix::net::UnixDatagram::from(channel.as_fd().try_clone_to_owned()?);
     socket.set_nonblocking(true)?;
     UnixDatagram::from_std(socket)
 }
 
 /// A dead-man switch whose writer holds the lifeline, so that no write can follow its cut.
-pub(crate) struct WitnessedSwitch {
+pub(crate) struct LifelineSwitch {
     pub(crate) switch: DeadMan,
     pub(crate) lifeline: Lifeline,
 }
 
-impl WitnessedSwitch {
+impl LifelineSwitch {
     fn held(&mut self) -> &mut DeadMan {
         self.lifeline.hold();
         &mut self.switch
     }
 }
 
-impl Switch for WitnessedSwitch {
+impl Switch for LifelineSwitch {
     fn guard(&mut self, addresses: &[IpAddr]) -> Result<(), HostError> {
         self.held().guard(addresses)
     }

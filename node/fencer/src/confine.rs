@@ -1,7 +1,7 @@
-//! Takes from a witness what it does not need. All of it concerns only the calling thread, so a
-//! witness that is the member's parent can still start the member.
+//! Takes from a fencer what it does not need. All of it concerns only the calling thread, so a
+//! fencer that is the member's parent can still start the member.
 
-use crate::{WitnessError, error::cannot};
+use crate::{FencerError, error::cannot};
 use evergate_confinement::{
     calls,
     capabilities::{Capability, keep_only},
@@ -17,16 +17,16 @@ use tracing::debug;
 ///
 /// # Errors
 /// If it does not have that capability.
-pub(crate) fn confine() -> Result<(), WitnessError> {
+pub(crate) fn confine() -> Result<(), FencerError> {
     if let Err(error) = raise_thread() {
-        debug!(%error, "the witness has no real-time priority");
+        debug!(%error, "the fencer has no real-time priority");
     }
-    keep_net_admin().map_err(cannot("keep CAP_NET_ADMIN, which a witness needs"))?;
+    keep_net_admin().map_err(cannot("keep CAP_NET_ADMIN, which a fencer needs"))?;
     if let Err(error) = files::read_nothing() {
-        debug!(%error, "the witness is not confined by Landlock");
+        debug!(%error, "the fencer is not confined by Landlock");
     }
     if let Err(error) = calls::deny_unneeded().and_then(|()| calls::deny_programs()) {
-        debug!(%error, "the witness is not confined by seccomp");
+        debug!(%error, "the fencer is not confined by seccomp");
     }
     Ok(())
 }
