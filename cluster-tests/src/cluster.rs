@@ -8,10 +8,12 @@
 //! The virtual gateway has 192.0.2.2 outside and 10.10.2.1 inside, as the one
 //! gateway of other drills has.
 
+mod conditions;
 mod setup;
 mod sites;
 mod succession;
 
+pub use conditions::{Conditions, Strained};
 pub(crate) use setup::{configure, wire};
 pub use sites::TwoSites;
 
@@ -204,13 +206,23 @@ impl Trio {
     /// Sets up the hosts, the members' files and the peer, but starts no member, so that a drill
     /// can change them first.
     pub fn unstarted(esp: Esp, gateway: Gateway, change: impl Fn(&mut Connection)) -> Result<Self> {
+        Self::unstarted_at(Pace::Patient, esp, gateway, change)
+    }
+
+    /// The same with these timers.
+    pub fn unstarted_at(
+        pace: Pace,
+        esp: Esp,
+        gateway: Gateway,
+        change: impl Fn(&mut Connection),
+    ) -> Result<Self> {
         let start = |lab: &Lab, connection: &Connection| {
             StrongSwan::start(lab, "peer1", esp, std::slice::from_ref(connection))
         };
         let plan = Plan {
             hosts: MEMBERS,
             forming: MEMBERS,
-            pace: Pace::Patient,
+            pace,
         };
         Self::set_up(plan, &[gateway], change, |_| None, start)
     }
@@ -519,6 +531,16 @@ impl<P: Endpoint> Trio<P> {
         until(secs(30), "the gateway moves", || {
             let moved = self.members[through].ctl(&["move", gateway, &name]);
             moved.map(|_| true)
+        })
+    }
+
+    /// Waits until the doctor, asked at member `n`, says all of this.
+    pub fn doctor_says(&self, n: usize, parts: &[&str]) -> Result<()> {
+        until(secs(30), "the doctor says it", || {
+            let said = self.members[n].ctl(&["doctor"]);
+            let said = said.unwrap_or_else(|e| format!("{e:#}"));
+            ensure!(parts.iter().all(|part| said.contains(part)), "{said}");
+            Ok(true)
         })
     }
 

@@ -257,6 +257,14 @@ impl Member {
         Ok(())
     }
 
+    /// Undoes [`Self::fill_disk`].
+    pub fn free_disk(&mut self) -> Result<()> {
+        let (pid, state) = (self.process()?.pid(), self.path("state")?);
+        Ok(std::fs::remove_file(format!(
+            "/proc/{pid}/root{state}/filler"
+        ))?)
+    }
+
     /// `kill -9`.
     pub fn kill9(&mut self) -> Result<()> {
         self.process()?.kill9()?;

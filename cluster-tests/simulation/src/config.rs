@@ -198,7 +198,7 @@ pub(crate) fn member(
     let mut out = format!(
         "[member]\nname = 'm{n}'\nworkers = 2\nstate_dir = '{}'\n\
          [cluster]\nlisten = '{}'\nca = 'ca.pem'\ncert = 'm.pem'\nkey = 'm.key'\n\
-         {USUAL_TIMERS}",
+         realtime = false\n{USUAL_TIMERS}",
         directory.display(),
         listens(n)
     );

@@ -4,7 +4,7 @@ use anyhow::ensure;
 use evergate_cluster_tests::cluster::{Gateway, MEMBERS, Pace, Trio};
 use evergate_cluster_tests::duo::C1;
 use evergate_cluster_tests::lab::Family::V4;
-use evergate_cluster_tests::member::DISK;
+use evergate_cluster_tests::member::{DISK, Member, RESTARTED};
 use evergate_cluster_tests::promise::Promise;
 use evergate_cluster_tests::sa::Endpoint;
 use evergate_cluster_tests::strongswan::Esp;
@@ -81,6 +81,27 @@ fn a_member_whose_disk_is_full_serves_no_more_and_joins_again_with_another() -> 
     trio.active(G)?;
     flow.runs(100, secs(20))?;
     flow.stop().has_no_duplicate()?;
+    trio.finish().map(drop)
+}
+
+#[test]
+fn members_whose_disks_were_full_for_a_moment_come_back_by_themselves() -> Result<()> {
+    let env = [SMALL[0], (RESTARTED, "")];
+    let mut trio = Trio::start_with(Pace::Patient, Esp::InUdp, &[Gateway::usual()], |_| {}, &env)?;
+    let up = trio.up(G)?;
+    let flow = trio.traffic(V4, 5)?;
+    for full in 0..2 {
+        trio.members[full].fill_disk()?;
+        until(secs(60), "the member waits for room", || {
+            Ok(trio.members[full].log()?.contains("disk-awaited"))
+        })?;
+        trio.members[full].free_disk()?;
+        trio.doctor_says(2, &["nothing is wrong"])?;
+        flow.runs(100, secs(20))?;
+    }
+    trio.keeps(G, &up)?;
+    flow.stop().has_no_duplicate()?;
+    trio.members.iter_mut().try_for_each(Member::stop)?;
     trio.finish().map(drop)
 }
 

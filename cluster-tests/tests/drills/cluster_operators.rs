@@ -128,6 +128,7 @@ fn found(trio: &Trio, n: usize) -> Result<Vec<[String; 3]>> {
     let all = told["findings"].as_array().context("no findings")?.iter();
     let text = |f: &Value, key: &str| f[key].as_str().unwrap_or_default().to_owned();
     Ok(all
+        .filter(|f| !text(f, "text").starts_with("there is one path between members"))
         .map(|f| ["subject", "member", "text"].map(|key| text(f, key)))
         .collect())
 }
@@ -156,8 +157,9 @@ fn the_doctor_says_in_words_what_is_wrong() -> Result<()> {
     let name = |n: usize| format!("m{}", n + 1);
     until(secs(30), "nothing is wrong", || {
         let text = trio.members[asked].ctl(&["doctor"])?;
-        let well = "nothing is wrong; examined: m1, m2, m3\nrecommended: lease = ";
+        let well = "nothing is wrong; examined: m1, m2, m3\n";
         ensure!(text.starts_with(well), "{text}");
+        ensure!(text.contains("\nrecommended: lease = "), "{text}");
         Ok(found(&trio, asked)?.is_empty())
     })?;
     // An address of the gateway on another host.

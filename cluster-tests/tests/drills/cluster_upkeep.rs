@@ -115,8 +115,10 @@ fn a_member_that_loses_its_device_loses_its_gateway() -> Result<()> {
             .map(|n| trio.serves(n, G))
             .any(|s| s.unwrap_or(false)))
     })?;
-    ensure!(trio.active(G)? != active);
+    // It exits, because a new process makes a new device.
+    trio.members[active].wait_for_end()?;
     carries(&trio)?;
+    trio.start_again(active)?;
     trio.keeps(G, &spis)?;
     trio.finish().map(drop)
 }

@@ -2,6 +2,7 @@
 
 use crate::{access::ApiTls, host, subject::Subject};
 use evergate_cluster::KeyRing;
+use evergate_cluster::paths::split;
 use evergate_config::{ClusterConfig, Config, MemberTable, PlaneKind};
 use evergate_member::{ports, reload};
 use evergate_proto::admin::{Finding, Severity};
@@ -50,7 +51,9 @@ pub(crate) fn check_surroundings(config: &Config, member: &MemberTable) -> Vec<F
 fn members(config: &Config) -> BTreeSet<IpAddr> {
     let cluster = config.cluster.iter();
     let named = cluster.flat_map(|c| c.members.iter().map(|m| &m.address).chain(&c.join));
-    let addresses = named.filter_map(|at| at.parse().ok());
+    let addresses = named
+        .flat_map(|at| split(at))
+        .filter_map(|at| at.parse().ok());
     addresses.map(|at: SocketAddr| at.ip()).collect()
 }
 

@@ -3,11 +3,12 @@
 
 use super::{cluster::no_member, forward::unexpected_reply};
 use crate::AdminError;
+use evergate_cluster::paths::{MAX_PATHS, split};
 use evergate_cluster::{
     pki,
     raft::{JoinToken, MAX_VOTERS, MemberStatus},
 };
-use evergate_config::is_endpoint;
+use evergate_config::is_member_address;
 use evergate_member::running::RunningMember;
 use evergate_model::UnixMillis;
 use evergate_proto::{
@@ -468,9 +469,9 @@ fn check_newcomer(
             "{name:?} is not a valid member name: use letters, digits, hyphens and dots, as in a host name"
         )));
     }
-    if !is_endpoint(address) {
+    if !is_member_address(address) {
         return Err(AdminError::Invalid(format!(
-            "{address:?} is not a member address, expected a host and a port"
+            "{address:?} is not a member address, expected a host and a port, or up to {MAX_PATHS} with commas between them"
         )));
     }
     if members.iter().any(|m| m.name == name) {
@@ -478,7 +479,8 @@ fn check_newcomer(
             "{name:?} is a member already: to change its address, replace it under a new name (`ctl member replace {name} NEW ADDRESS`)"
         )));
     }
-    let same = |m: &&MemberStatus| m.address == address && Some(m.name.as_str()) != replaces;
+    let shares = |m: &MemberStatus| split(&m.address).any(|a| split(address).any(|b| a == b));
+    let same = |m: &&MemberStatus| shares(m) && Some(m.name.as_str()) != replaces;
     if let Some(other) = members.iter().find(same) {
         return Err(AdminError::Refused(format!(
             "{address} is the address of {:?}",

@@ -58,7 +58,7 @@ impl Cluster {
             links: self.listeners[n]
                 .take()
                 .or_else(|| TcpListener::bind(address).ok())
-                .map(LinkSource::Tcp),
+                .map(|listener| LinkSource::Tcp(vec![listener])),
             members: self.members.clone(),
             join: None,
             credentials: Some(TlsCredentials {

@@ -12,7 +12,7 @@ use std::{
     fmt,
     sync::{
         Arc, PoisonError, RwLock,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::{Duration, Instant},
 };
@@ -185,24 +185,34 @@ fn queue_slots(config: &ReplicaConfig) -> Arc<Semaphore> {
 
 /// The fatal error that prevents further commits. Clones share it.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct FailureSignal(watch::Sender<Option<Arc<str>>>);
+pub(crate) struct FailureSignal {
+    reason: watch::Sender<Option<Arc<str>>>,
+    /// Whether the member is no longer part of its cluster.
+    excluded: Arc<AtomicBool>,
+}
 
 impl FailureSignal {
     /// Keeps the first reason, since later ones are consequences.
     pub(crate) fn set(&self, why: &str) {
-        self.0.send_if_modified(|reason| {
+        self.reason.send_if_modified(|reason| {
             let first = reason.is_none();
             reason.get_or_insert_with(|| why.into());
             first
         });
     }
 
+    /// The same for a member that is no longer part of its cluster, which no restart cures.
+    pub(crate) fn exclude(&self, why: &str) {
+        self.excluded.store(true, Ordering::Release);
+        self.set(why);
+    }
+
     pub(crate) fn get(&self) -> Option<Arc<str>> {
-        self.0.borrow().clone()
+        self.reason.borrow().clone()
     }
 
     pub(crate) fn subscribe(&self) -> watch::Receiver<Option<Arc<str>>> {
-        self.0.subscribe()
+        self.reason.subscribe()
     }
 }
 
@@ -328,6 +338,13 @@ impl Replica {
     /// commit.
     pub fn failed(&self) -> watch::Receiver<Option<Arc<str>>> {
         self.0.shared.failed.subscribe()
+    }
+
+    /// Whether this member was removed, or belongs to a former generation of its cluster.
+    pub fn is_excluded(&self) -> bool {
+        let own = self.cluster().id();
+        let reported = self.0.shared.failed.excluded.load(Ordering::Acquire);
+        reported || self.read(|state| state.dismissed(own).is_some())
     }
 
     /// The index of the last entry that was applied here.

@@ -36,7 +36,9 @@ impl Validator<'_> {
         let table = table?;
         let (span, table) = (table.span(), table.into_inner());
         let listen = table.listen.0;
-        if listen.port() == 0 || cluster.is_some_and(|c| c.listen.port() == listen.port()) {
+        if listen.port() == 0
+            || cluster.is_some_and(|c| c.listen.iter().any(|at| at.port() == listen.port()))
+        {
             let what = "listen needs a port of its own, expected another than 0 and the cluster's";
             self.error(span.clone(), what);
         }

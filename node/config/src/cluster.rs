@@ -10,6 +10,7 @@ use evergate_model::GatewayId;
 use evergate_ownership::{
     election::{self, MAX_VOTERS, RaftNode},
     lease,
+    paths::{self, MAX_PATHS},
 };
 use evergate_state::MAX_WEIGHT;
 use ipnet::IpNet;
@@ -29,11 +30,23 @@ const WARM_STANDBY: usize = 16_384;
 /// Its maximum. A data plane holds four times as many Child SAs, and the member's own come first.
 const MAX_WARM_STANDBY: usize = 262_144;
 
+/// The protection of the threads that keep leases from other load.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum RealtimeSetting {
+    /// They are ordinary threads.
+    #[default]
+    Off,
+    /// They have real-time priority if the system permits that.
+    IfPermitted,
+    /// They have real-time priority and the memory is locked; a refusal is reported.
+    Required,
+}
+
 /// The other members, and how to reach them.
 #[derive(Clone, Debug)]
 pub struct ClusterConfig {
-    /// Listen address for other members.
-    pub listen: SocketAddr,
+    /// Listen addresses for other members; at least one.
+    pub listen: Vec<SocketAddr>,
     /// The certificate of the cluster CA.
     pub ca: PathBuf,
     /// This member's certificate.
@@ -52,10 +65,22 @@ pub struct ClusterConfig {
     pub lease: lease::LeaseTiming,
     /// Election timing.
     pub election: election::ElectionTiming,
-    /// Whether to ask for real-time priority for the threads that keep leases, and to lock memory.
-    pub realtime: bool,
+    /// The protection of the threads that keep leases from other load.
+    pub realtime: RealtimeSetting,
+    /// Whether gateways move to even out the members' shares, while this member leads.
+    pub rebalance: bool,
     /// Maximum number of other members' Child SAs that are kept ready for a takeover.
     pub warm_standby: usize,
+}
+
+impl crate::Config {
+    /// The setting of `realtime`. A standalone member has no leases to keep.
+    pub fn realtime(&self) -> RealtimeSetting {
+        self.cluster
+            .as_ref()
+            .map(|c| c.realtime)
+            .unwrap_or_default()
+    }
 }
 
 impl Validator<'_> {
@@ -145,7 +170,7 @@ impl Validator<'_> {
             .into_iter()
             .map(|m| RaftNode {
                 name: m.name,
-                address: m.address,
+                address: m.address.0.join(","),
             })
             .collect();
         // All members must have them in the same order.
@@ -191,7 +216,7 @@ impl Validator<'_> {
         }
         let is_short = lease.grant < lease::LeaseTiming::default().grant;
         Some(ClusterConfig {
-            listen: cluster.listen.0,
+            listen: cluster.listen.0.into_iter().map(|at| at.0).collect(),
             ca: self.map.path(&cluster.ca),
             cert: self.map.path(&cluster.cert),
             key: self.private_path(&cluster.key),
@@ -199,7 +224,12 @@ impl Validator<'_> {
             members,
             join: cluster.join,
             join_token_file: cluster.join_token_file.map(|f| self.map.path(&f)),
-            realtime: cluster.realtime.unwrap_or(is_short),
+            realtime: match cluster.realtime {
+                None if !is_short => RealtimeSetting::IfPermitted,
+                None | Some(true) => RealtimeSetting::Required,
+                Some(false) => RealtimeSetting::Off,
+            },
+            rebalance: cluster.rebalance.unwrap_or(true),
             warm_standby,
             lease,
             election: pace,
@@ -234,9 +264,9 @@ impl Validator<'_> {
             ));
         }
         let mut addresses = members.iter().map(|m| &m.address).chain(join);
-        if let Some(bad) = addresses.find(|address| !is_endpoint(address)) {
+        if let Some(bad) = addresses.find(|address| !is_member_address(address)) {
             wrong.push(format!(
-                "{bad:?} is not a member address, expected a host and a port"
+                "{bad:?} is not a member address, expected a host and a port, for up to {MAX_PATHS} paths"
             ));
         }
         wrong
@@ -285,8 +315,13 @@ fn of(gateway: &GatewayConfig) -> impl Iterator<Item = std::net::IpAddr> + '_ {
     gateway.outer.iter().chain(&gateway.inner).map(IpNet::addr)
 }
 
-/// Whether it is a host and a port.
-pub fn is_endpoint(address: &str) -> bool {
+/// Whether it is a host and a port for each of a member's [`paths`].
+pub fn is_member_address(addresses: &str) -> bool {
+    let mut all = paths::split(addresses);
+    all.clone().count() <= MAX_PATHS && all.all(is_endpoint)
+}
+
+fn is_endpoint(address: &str) -> bool {
     let parts = address.rsplit_once(':');
     parts.is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok_and(|p| p != 0))
 }
@@ -301,6 +336,7 @@ pub(super) fn number(name: &str) -> GatewayId {
 
 #[cfg(test)]
 mod tests {
+    use super::RealtimeSetting::Required;
     use crate::parse;
     use std::{path::Path, time::Duration};
 
@@ -333,6 +369,24 @@ mod tests {
     }
 
     #[test]
+    fn a_member_has_an_address_for_each_path() {
+        let read = |list: &str| {
+            let text = document("", GATEWAYS).replace("'198.51.100.1:4510'", list);
+            parse(&text, Path::new(".")).map(|config| config.cluster.unwrap())
+        };
+        let cluster = read("['198.51.100.1:4510', '[2001:db8::1]:4510']").unwrap();
+        assert_eq!(cluster.listen.len(), 2);
+        assert_eq!(
+            cluster.members[0].address,
+            "198.51.100.1:4510,[2001:db8::1]:4510"
+        );
+        let many = format!("[{}]", "'198.51.100.1:4510',".repeat(5));
+        for wrong in ["[]", "['198.51.100.1:4510', '198.51.100.9']", &many] {
+            assert!(read(wrong).is_err(), "{wrong}");
+        }
+    }
+
+    #[test]
     fn timers_that_are_not_set_follow_the_lease() {
         let read = |lines: &str| {
             let config = parse(&document(lines, GATEWAYS), Path::new(".")).unwrap();
@@ -344,7 +398,7 @@ mod tests {
                 pace.election_min,
                 pace.election_max,
             ];
-            (timers.map(|t| t.as_millis()), cluster.realtime)
+            (timers.map(|t| t.as_millis()), cluster.realtime == Required)
         };
         assert_eq!(read(""), ([40, 20, 60, 100], false));
         assert_eq!(read("lease = '150ms'"), ([17, 8, 25, 42], true));

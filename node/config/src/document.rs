@@ -8,8 +8,8 @@ use super::pools::{AttributeValue, Domain, NetbiosServer, Netmask, PoolRange};
 use super::radius::RadiusTable;
 use super::telemetry::OtlpEndpoint;
 use super::values::{
-    AuthSetting, CrlUri, DpdAction, ModeSetting, Named, OcspUri, OuterNets, Proposals, Remote,
-    RoundTables, Text,
+    AuthSetting, CrlUri, DpdAction, ModeSetting, Named, OcspUri, OneOrMore, OuterNets, Proposals,
+    Remote, RoundTables, Text,
 };
 use evergate_ike::{
     identity::{IdPattern, Identity},
@@ -145,8 +145,8 @@ fn weight() -> u32 {
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct ClusterTable {
-    /// Listen address for other members.
-    pub(super) listen: Text<SocketAddr>,
+    /// Listen addresses for other members.
+    pub(super) listen: OneOrMore<Text<SocketAddr>>,
     /// The certificate of the cluster CA.
     pub(super) ca: Spanned<PathBuf>,
     /// This member's certificate.
@@ -175,6 +175,8 @@ pub(super) struct ClusterTable {
     pub(super) election_max: Option<Text<Duration>>,
     /// Whether to ask for real-time priority and locked memory.
     pub(super) realtime: Option<bool>,
+    /// Whether gateways move to even out the members' shares.
+    pub(super) rebalance: Option<bool>,
     /// Maximum number of other members' Child SAs that are kept ready.
     pub(super) warm_standby: Option<usize>,
 }
@@ -210,8 +212,8 @@ pub(super) struct AdminTable {
 pub(super) struct ClusterMemberTable {
     /// Its name.
     pub(super) name: String,
-    /// Host and port at which other members reach it.
-    pub(super) address: String,
+    /// Host and port at which other members reach it, for each path.
+    pub(super) address: OneOrMore<String>,
 }
 
 /// `[interfaces.NAME]`: the device of route-based tunnels; replicated with the policy.

@@ -51,7 +51,7 @@ mod volumes;
 mod wesp;
 
 pub use admin::AdminConfig;
-pub use cluster::{ClusterConfig, is_endpoint};
+pub use cluster::{ClusterConfig, RealtimeSetting, is_member_address};
 pub use document::{
     DataplaneTable, HookMode, LimitsTable, MemberTable, PlaneKind, ResolverKind, TelemetryTable,
     UplinkCheck,

@@ -82,6 +82,33 @@ pub(super) trait Textual: Sized {
     }
 }
 
+/// One text, or a list of them.
+#[derive(Clone, Debug)]
+pub(super) struct OneOrMore<T>(pub(super) Vec<T>);
+
+impl<'de, T: Deserialize<'de>> Deserialize<'de> for OneOrMore<T> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        struct Reader<T>(PhantomData<T>);
+        impl<'de, T: Deserialize<'de>> Visitor<'de> for Reader<T> {
+            type Value = Vec<T>;
+            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.write_str("a text, or a list of at least one")
+            }
+            fn visit_str<E: de::Error>(self, text: &str) -> Result<Self::Value, E> {
+                Ok(vec![T::deserialize(de::value::StrDeserializer::new(text))?])
+            }
+            fn visit_seq<A: SeqAccess<'de>>(self, list: A) -> Result<Self::Value, A::Error> {
+                let all = Vec::deserialize(de::value::SeqAccessDeserializer::new(list))?;
+                match all.is_empty() {
+                    true => Err(de::Error::invalid_length(0, &self)),
+                    false => Ok(all),
+                }
+            }
+        }
+        deserializer.deserialize_any(Reader(PhantomData)).map(Self)
+    }
+}
+
 /// A value that is written as a text.
 #[derive(Clone, Debug)]
 pub struct Text<T>(pub T);

@@ -14,6 +14,7 @@ mod marks;
 #[cfg(test)]
 #[path = "../../host/src/namespace.rs"]
 mod namespace;
+mod random;
 mod sockets;
 mod stop;
 mod sys;
@@ -30,6 +31,7 @@ pub use contract::{
 pub use evergate_esp::{Cipher, Encryption, Integrity};
 pub use gate::Gate;
 pub use hold::{DatagramKind, HeldPacket, Hold, OuterDatagram};
+pub use random::random_bits;
 pub use tap::{
     CAPTURE_QUEUE, CAPTURE_QUEUE_BYTES, Capture, CaptureFilter, Frame, FrameNote, MAX_CAPTURES,
     TapSide,

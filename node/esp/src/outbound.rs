@@ -5,6 +5,7 @@ use crate::{
     sequence::Allocator,
 };
 use evergate_crypto::{AssociatedData, prefetch_prefix};
+use evergate_model::RESERVABLE_ESN_BITS;
 use std::{mem::offset_of, ops::Range};
 
 /// A failure to seal a packet. The cause is always the caller's buffer, never the packet's content.
@@ -22,6 +23,8 @@ pub enum EspSealError {
 pub struct OutboundSa {
     spi: u32,
     esn: bool,
+    /// The bits of each IV above those of the sequence number.
+    iv_field: u64,
     key: Key,
     sequence: Allocator,
 }
@@ -34,8 +37,21 @@ impl OutboundSa {
             spi,
             key,
             esn,
+            iv_field: 0,
             sequence,
         }
+    }
+
+    /// Fills the bits of each IV that no sequence number reaches from `random`: 32, or 24 with
+    /// extended sequence numbers. Distinct numbers still give distinct IVs, and a number that is
+    /// used again after a rollback gets another IV unless the fields agree (RFC 4106 §3.1). An
+    /// implicit IV is the sequence number, and has no such field (RFC 8750 §4).
+    #[must_use]
+    pub fn with_iv_field(mut self, random: u64) -> Self {
+        if self.key.lengths().iv_len > 0 {
+            self.iv_field = random << if self.esn { RESERVABLE_ESN_BITS } else { 32 };
+        }
+        self
     }
 
     /// Prefetches the fields that every packet needs.
@@ -132,9 +148,14 @@ impl OutboundSa {
         buf: &mut [u8],
         inner: Range<usize>,
     ) -> Result<Range<usize>, EspSealError> {
-        // The IV is a function of key and sequence number, and each number is taken once (RFC 4106
-        // §3.1).
-        self.seal_numbered(seq.get(), seq.get(), next_header, buf, inner)
+        // Each number is taken once, and so is each IV (RFC 4106 §3.1).
+        self.seal_numbered(
+            seq.get(),
+            seq.get() ^ self.iv_field,
+            next_header,
+            buf,
+            inner,
+        )
     }
 
     /// Seals under the sequence number `seq` with the IV that belongs to `number`.

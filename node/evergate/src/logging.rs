@@ -1,5 +1,6 @@
 //! The process's subscriber: the log, whose filter can change at run time, and traces.
 
+use crate::log_queue::LogQueue;
 use anyhow::{Context, ensure};
 use clap::ValueEnum;
 use evergate_admin::LogFilter;
@@ -9,7 +10,7 @@ use std::{
     fmt::Display,
     io::{self, Write},
     process::ExitCode,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
 };
 use tracing::{error, info, level_filters::LevelFilter, subscriber::with_default};
 use tracing_subscriber::{
@@ -39,6 +40,35 @@ struct Reloadable {
     text: Mutex<String>,
 }
 
+/// The queue of a member's log. Other processes write directly: they may have no second thread.
+static QUEUE: OnceLock<LogQueue> = OnceLock::new();
+
+/// Has all further lines written by a thread of their own.
+///
+/// # Errors
+/// If the thread cannot be spawned.
+pub(crate) fn use_queue() -> anyhow::Result<()> {
+    let queue = LogQueue::start(io::stderr()).context("cannot start the thread of the log")?;
+    QUEUE.get_or_init(|| queue);
+    Ok(())
+}
+
+/// The number of lines that were dropped because the reader of the log did not take them.
+pub(crate) fn dropped_lines() -> u64 {
+    QUEUE.get().map_or(0, LogQueue::dropped)
+}
+
+fn output() -> Box<dyn Write> {
+    match QUEUE.get() {
+        Some(queue) => Box::new(queue),
+        None => Box::new(io::stderr()),
+    }
+}
+
+fn drain() {
+    QUEUE.get().inspect(|queue| queue.drain());
+}
+
 /// Installs the subscriber, and returns the filter of its log.
 ///
 /// # Errors
@@ -49,7 +79,7 @@ pub(crate) fn start(
     telemetry: Option<&Telemetry>,
 ) -> anyhow::Result<Arc<dyn LogFilter>> {
     let (reloadable, handle) = reload::Layer::new(parse(filter)?);
-    let lines = fmt::layer().with_writer(io::stderr);
+    let lines = fmt::layer().with_writer(output);
     let lines = match format {
         LogFormat::Human => lines.with_ansi(false).with_target(false).boxed(),
         LogFormat::Json => lines.json().flatten_event(true).boxed(),
@@ -68,20 +98,30 @@ pub(crate) fn start(
 /// its filter does not apply.
 pub(crate) fn last_words(format: LogFormat, error: &dyn Display) {
     match format {
-        LogFormat::Human => drop(writeln!(io::stderr(), "error: {error}")),
+        LogFormat::Human => drop(output().write_all(format!("error: {error}\n").as_bytes())),
         LogFormat::Json => {
-            let line = fmt().json().flatten_event(true).with_writer(io::stderr);
+            let line = fmt().json().flatten_event(true).with_writer(output);
             with_default(line.finish(), || error!(event = "fatal", "{error}"));
         }
     }
+    drain();
 }
 
 /// Returns the exit code of a process, after reporting the error that ends it, if any.
 pub(crate) fn exit_code(format: LogFormat, ended: anyhow::Result<ExitCode>) -> ExitCode {
-    ended.unwrap_or_else(|e| {
-        last_words(format, &format_args!("{e:#}"));
-        ExitCode::FAILURE
-    })
+    match ended {
+        Ok(code) => {
+            drain();
+            code
+        }
+        Err(e) => {
+            last_words(format, &format_args!("{e:#}"));
+            match e.is::<evergate_member::failure::Curable>() {
+                true => evergate_fencer::TRY_AGAIN.into(),
+                false => ExitCode::FAILURE,
+            }
+        }
+    }
 }
 
 fn parse(text: &str) -> anyhow::Result<EnvFilter> {

@@ -7,6 +7,7 @@ mod fencer;
 mod import;
 mod ipseckey;
 mod keygen;
+mod log_queue;
 mod logging;
 mod manual;
 mod member;

@@ -1,5 +1,6 @@
 //! Runs a member on this machine, from startup to shutdown.
 
+use crate::logging;
 use anyhow::Context;
 use evergate_admin::{
     HostEnvironment, LogFilter, ReloadSignals,
@@ -8,7 +9,8 @@ use evergate_admin::{
 use evergate_cluster::KeyRing;
 use evergate_config::{Config, Text};
 use evergate_member::{
-    fencer::FencerSource, privileges::Privileges, running::RunningMember, start::start, waiting,
+    failure, fencer::FencerSource, privileges::Privileges, running::RunningMember, start::start,
+    waiting,
 };
 use evergate_telemetry::Telemetry;
 use std::{sync::Arc, time::Duration};
@@ -16,7 +18,7 @@ use tokio::{
     signal::unix::{SignalKind, signal},
     sync::{Notify, watch},
 };
-use tracing::{error, info};
+use tracing::info;
 
 /// Time that an exit waits for blocking calls, such as a lookup with a name server that is gone.
 const BLOCKED_CALLS: Duration = Duration::from_secs(1);
@@ -30,7 +32,7 @@ pub(crate) struct Observers<'a> {
 /// Runs a member until SIGTERM or SIGINT. SIGHUP does what `ctl reload` does.
 ///
 /// # Errors
-/// If it cannot start.
+/// If it cannot start, or has failed in a way that a new process may cure.
 pub(crate) fn until_signal(
     config: Config,
     fencer: Option<FencerSource>,
@@ -90,9 +92,9 @@ async fn until_stopped(
     };
     let name = tokio::select! {
         name = &mut stop => name,
-        () = running.health.failed() => {
-            error!(event = "passive", "this member has stopped serving; waiting to be stopped");
-            stop.await
+        () = failure::until_curable(&running) => {
+            running.stop().await;
+            return Err(failure::Curable.into());
         }
     };
     info!(event = "stopping", signal = name, "stopping");
@@ -122,13 +124,14 @@ async fn start_all(
     };
     drop(starting);
     if let Some(telemetry) = observers.telemetry {
-        telemetry.observe(&running)?;
+        telemetry.observe(&running, logging::dropped_lines)?;
     }
     let surroundings = HostEnvironment {
         file: config.file.clone(),
         tun: config.dataplane.tun.clone(),
         route_table: config.dataplane.route_table,
         log_filter: observers.log_filter,
+        dropped_lines: logging::dropped_lines,
         privileges,
     };
     if let Some(member) = &config.member {

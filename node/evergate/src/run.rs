@@ -84,7 +84,7 @@ fn member(arguments: &RunArgs) -> anyhow::Result<()> {
     keep_secrets()?;
     let parent = arguments.supervised.then(fencer::supervised).transpose()?;
     let mut config = evergate_config::load(&arguments.config)?;
-    tune_allocator(config.cluster.as_ref().is_some_and(|c| c.realtime));
+    tune_allocator(config.realtime() != evergate_config::RealtimeSetting::Off);
     if let Some(file) = &arguments.join_token_file {
         let cluster = config.cluster.as_mut();
         let cluster = cluster.context("--join-token-file is given, but there is no [cluster]")?;
@@ -94,6 +94,7 @@ fn member(arguments: &RunArgs) -> anyhow::Result<()> {
     let privileges = Arc::new(reduce_privileges(&config, child_fencer)?);
     let name = config.member.as_ref().map_or("", |member| &member.name);
     let telemetry = Telemetry::new(&config.telemetry, name)?;
+    logging::use_queue()?;
     let log_filter = logging::start(arguments.log_format, &arguments.log, telemetry.as_ref())?;
     privileges.log();
     for warning in review::warnings(&config, &config.policy, calendar()) {

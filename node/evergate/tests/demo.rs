@@ -189,18 +189,18 @@ fn a_gap_that_is_too_long_fails_the_demo() {
     assert_eq!(report["same_spis"], true, "{report:#}");
 }
 
-/// Rolls the state back so that the member reuses a reservation, which must never happen.
+/// The planted bug begins the IVs of IKE anew in each epoch.
 #[cfg(feature = "drills")]
 #[test]
 fn ivs_that_are_used_again_are_found() {
     let output = Command::new(env!("CARGO_BIN_EXE_evergate"))
         .args(["demo", "--json", "--members", "1", "--kills", "2"])
-        .arg("--roll-back")
+        .env("EVERGATE_PLANT", "iv")
         .output()
         .unwrap();
     assert_eq!(output.status.code(), Some(1), "{output:?}");
     let report: Value = serde_json::from_slice(&output.stdout).unwrap();
-    assert!(report["iv_reuse"].as_u64() > Some(100), "{report:#}");
+    assert!(report["iv_reuse"].as_u64() > Some(0), "{report:#}");
     assert_eq!(report["ok"], false);
     assert_eq!(report["kills"], 2);
 }

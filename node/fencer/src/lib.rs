@@ -21,5 +21,5 @@ pub use duty::{Ending, Post, testify};
 pub use error::FencerError;
 pub use lifeline::Lifeline;
 pub use post::{attend, serve};
-pub use restart::supervise;
+pub use restart::{TRY_AGAIN, supervise};
 pub use will::{Contacts, FencerChannel, Will};

@@ -20,6 +20,9 @@ use std::{
 };
 use tracing::{error, warn};
 
+/// The exit code of a member that asks to be started again (`EX_TEMPFAIL`).
+pub const TRY_AGAIN: u8 = 75;
+
 /// A process that has lived this long is followed at once.
 const STEADY: Duration = Duration::from_secs(10);
 
@@ -48,7 +51,7 @@ impl Backoff {
         let pause = match (exit, self.next) {
             (Exit::Code(0), _) => return None,
             _ if lived >= STEADY => Duration::ZERO,
-            (Exit::Code(_), None) => return None,
+            (Exit::Code(code), None) if code != i32::from(TRY_AGAIN) => return None,
             (_, next) => next.unwrap_or_default(),
         };
         self.next = Some((pause * 2).clamp(FIRST_PAUSE, LONGEST_PAUSE));

@@ -95,7 +95,7 @@ pub struct ServiceParts {
     pub events: Arc<EventBus>,
     /// The process.
     pub process: Arc<dyn Process>,
-    /// Creates the IV counter of an epoch: [`IvCounter::new`].
+    /// Creates the IV counter of an epoch: [`IvCounter::with_random_start`].
     pub ivs: fn(u32) -> IvCounter,
     /// Decides which addresses peers may not claim: [`GatewayService::is_taken`].
     pub taken: TakenRule,

@@ -1,7 +1,10 @@
 //! Byte streams between members. The layers above (TLS, gRPC) are independent of the transport.
 
 use crate::{address_book::AddressBook, names};
-use futures::{FutureExt, future::BoxFuture};
+use futures::{
+    FutureExt,
+    future::{BoxFuture, select_all},
+};
 use socket2::SockRef;
 use std::{
     any::Any,
@@ -49,25 +52,30 @@ pub trait Links: fmt::Debug + Send + Sync {
 /// TCP.
 #[derive(Debug)]
 pub struct TcpLinks {
-    listener: TcpListener,
-    /// The listener's firewall mark. Accepted connections inherit it, and it is set on outgoing
+    listeners: Vec<TcpListener>,
+    /// The listeners' firewall mark. Accepted connections inherit it, and it is set on outgoing
     /// ones.
     mark: u32,
     book: Arc<AddressBook>,
 }
 
 impl TcpLinks {
-    /// Accepts connections from this listener. Bound to the current runtime.
+    /// Accepts connections from these listeners, which have the same mark. Bound to the current
+    /// runtime.
     ///
     /// # Errors
-    /// If the system refuses.
-    pub fn new(listener: std::net::TcpListener) -> io::Result<Self> {
-        listener.set_nonblocking(true)?;
-        let mark = SockRef::from(&listener).mark()?;
-        let listener = TcpListener::from_std(listener)?;
+    /// If there is no listener, or the system refuses.
+    pub fn new(listeners: Vec<std::net::TcpListener>) -> io::Result<Self> {
+        let first = listeners.first().ok_or(io::ErrorKind::InvalidInput)?;
+        let mark = SockRef::from(first).mark()?;
+        let register = |listener: std::net::TcpListener| {
+            listener.set_nonblocking(true)?;
+            TcpListener::from_std(listener)
+        };
+        let listeners = listeners.into_iter().map(register);
         let book = Arc::new(AddressBook::new(mark));
         Ok(Self {
-            listener,
+            listeners: listeners.collect::<io::Result<_>>()?,
             mark,
             book,
         })
@@ -77,7 +85,8 @@ impl TcpLinks {
 impl Links for TcpLinks {
     fn accept(&self) -> BoxFuture<'_, io::Result<Accepted>> {
         let accepted = async {
-            let (tcp, from) = self.listener.accept().await?;
+            let all = self.listeners.iter().map(|one| one.accept().boxed());
+            let (tcp, from) = select_all(all).await.0?;
             // If this fails the socket is dead, which shows on first use.
             let _ = prepare(&tcp);
             Ok((Box::new(tcp) as BoxStream, Some(from.ip())))
@@ -189,11 +198,11 @@ mod tests {
         if mark != 0 && SockRef::from(&listener).set_mark(mark).is_err() {
             return None;
         }
-        let tcp = TcpLinks::new(listener).unwrap();
-        let address = tcp.listener.local_addr().unwrap();
+        let tcp = TcpLinks::new(vec![listener]).unwrap();
+        let address = tcp.listeners[0].local_addr().unwrap();
         let host = address.ip().to_string();
         let dialled = connect((&host, address.port()), tcp.mark, |s| set_mark(s, tcp.mark));
-        let (dialled, accepted) = tokio::join!(dialled, tcp.listener.accept());
+        let (dialled, accepted) = tokio::join!(dialled, tcp.listeners[0].accept());
         Some((dialled.unwrap(), accepted.unwrap().0))
     }
 

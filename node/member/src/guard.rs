@@ -40,13 +40,14 @@ impl GuardSettings {
     pub(crate) fn of(config: &Config) -> Self {
         let plane = &config.dataplane;
         let networks = |all: &[Text<IpNet>]| all.iter().map(|net| net.0.trunc()).collect();
-        let cluster = config.cluster.as_ref().map(|cluster| cluster.listen);
+        let cluster = config.cluster.iter().flat_map(|cluster| &cluster.listen);
+        let cluster: Vec<_> = cluster.copied().map(Some).collect();
         let api = config.admin.as_ref().map(|admin| admin.listen);
         let metrics = config.telemetry.metrics.as_ref().map(|at| at.0);
         let member = config.member.as_ref();
         let health = member.and_then(|m| m.health_listen.as_ref()).map(|at| at.0);
         // The connections of marked listeners bypass the tunnels, so their ports must be closed.
-        let (mut closed, mut management) = (reachable(&[cluster]), reachable(&[health]));
+        let (mut closed, mut management) = (reachable(&cluster), reachable(&[health]));
         closed.extend(member.filter(|m| m.listen_tcp).map(|m| m.tcp_port));
         match plane.management_from.is_empty() {
             true => closed.extend(reachable(&[api, metrics])),

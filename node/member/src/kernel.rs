@@ -115,12 +115,16 @@ impl Machine for LinuxMachine<'_> {
         let Some(config) = &self.config.cluster else {
             return Ok(None);
         };
-        let listener = std::net::TcpListener::bind(config.listen)
-            .with_context(|| format!("cannot listen on {}", config.listen))?;
-        // Accepted and outgoing connections take their mark from the listener.
-        marked::mark(&listener);
+        let listen = |address: &std::net::SocketAddr| {
+            let listener = std::net::TcpListener::bind(address)
+                .with_context(|| format!("cannot listen on {address}"))?;
+            // Accepted and outgoing connections take their mark from the listener.
+            marked::mark(&listener);
+            anyhow::Ok(listener)
+        };
+        let listeners = config.listen.iter().map(listen);
         Ok(Some((
-            LinkSource::Tcp(listener),
+            LinkSource::Tcp(listeners.collect::<Result<_, _>>()?),
             reload::credentials(config)?,
         )))
     }

@@ -11,6 +11,7 @@ pub mod cluster;
 pub mod credentials;
 pub mod decorator;
 mod dispatch;
+pub mod failure;
 pub mod fencer;
 pub mod gateways;
 mod guard;

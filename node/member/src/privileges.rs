@@ -1,6 +1,7 @@
 //! The privileges that a member keeps, chosen by its configuration.
 
 use crate::{ports, resolver};
+use evergate_config::RealtimeSetting;
 use evergate_config::{Config, HookMode, MemberTable};
 use evergate_confinement::{
     HookLauncher, HookRules, Launcher, calls,
@@ -199,9 +200,10 @@ fn read_again(config: &Config, secrets: &[PathBuf]) -> Vec<PathBuf> {
 
 /// The capabilities for real-time priority, which a fencer asks for too, and for locked memory.
 fn for_scheduling(config: &Config, has_fencer: bool) -> Vec<Capability> {
-    match config.cluster.as_ref().is_some_and(|c| c.realtime) {
-        true => vec![CAP_SYS_NICE, CAP_IPC_LOCK],
-        false => Vec::from_iter(has_fencer.then_some(CAP_SYS_NICE)),
+    match config.realtime() {
+        RealtimeSetting::Required => vec![CAP_SYS_NICE, CAP_IPC_LOCK],
+        RealtimeSetting::IfPermitted => vec![CAP_SYS_NICE],
+        RealtimeSetting::Off => Vec::from_iter(has_fencer.then_some(CAP_SYS_NICE)),
     }
 }
 

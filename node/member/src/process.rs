@@ -10,11 +10,7 @@ use evergate_gateway::{
 use evergate_model::{Endpoints, GatewayId};
 use evergate_state::{Command, Outcome, State};
 use futures::{FutureExt, future::BoxFuture};
-use std::{
-    io,
-    net::{IpAddr, SocketAddr},
-    sync::Arc,
-};
+use std::{io, net::IpAddr, sync::Arc};
 use tokio::sync::watch;
 
 /// The log of this member.
@@ -52,11 +48,7 @@ pub(crate) struct MemberProcess {
 
 impl Process for MemberProcess {
     fn is_member(&self, address: IpAddr) -> bool {
-        let members = self.cluster.members();
-        let addresses = members.iter().filter_map(|m| m.address.parse().ok());
-        addresses
-            .map(|at: SocketAddr| at.ip())
-            .any(|ip| ip == address)
+        crate::reach::known_members(&self.cluster).contains(&address)
     }
 
     fn rules_cover(&self, changes: u64) -> BoxFuture<'static, ()> {

@@ -2,6 +2,7 @@
 //! network between them would break quorum.
 
 use crate::marked;
+use evergate_cluster::paths::split;
 use evergate_cluster::raft::Cluster;
 use evergate_gateway::service::ServiceParts;
 use std::{
@@ -25,7 +26,8 @@ const RESOLVE: Duration = Duration::from_secs(1);
 /// Returns the member addresses that need no name resolution.
 pub fn known_members(cluster: &Cluster) -> BTreeSet<IpAddr> {
     let members = cluster.members();
-    let known = members.iter().filter_map(|m| m.address.parse().ok());
+    let known = members.iter().flat_map(|m| split(&m.address));
+    let known = known.filter_map(|at| at.parse().ok());
     known.map(|at: SocketAddr| at.ip()).collect()
 }
 
@@ -42,9 +44,10 @@ pub(crate) async fn keep(
     let mut named: BTreeMap<String, BTreeSet<IpAddr>> = BTreeMap::new();
     let mut round = 0_u32;
     loop {
-        let members = cluster.members().into_iter();
-        let is_name = |at: &String| !at.is_empty() && at.parse::<SocketAddr>().is_err();
-        let names: Vec<String> = members.map(|m| m.address).filter(is_name).collect();
+        let members = cluster.members();
+        let is_name = |at: &&str| !at.is_empty() && at.parse::<SocketAddr>().is_err();
+        let names = members.iter().flat_map(|m| split(&m.address));
+        let names: Vec<String> = names.filter(is_name).map(str::to_owned).collect();
         named.retain(|name, _| names.contains(name));
         for name in names {
             if round.is_multiple_of(AGAIN) || !named.contains_key(&name) {
@@ -72,8 +75,9 @@ fn ports_of_others(
     named: &BTreeMap<String, BTreeSet<IpAddr>>,
 ) -> Vec<SocketAddr> {
     let mut ports = Vec::new();
-    for member in cluster.members().iter().filter(|m| m.id != cluster.id()) {
-        let at = &member.address;
+    let members = cluster.members();
+    let others = members.iter().filter(|m| m.id != cluster.id());
+    for at in others.flat_map(|m| split(&m.address)) {
         let port = at.rsplit_once(':').and_then(|(_, port)| port.parse().ok());
         match named.get(at).zip(port) {
             Some((found, port)) => ports.extend(found.iter().map(|ip| SocketAddr::new(*ip, port))),

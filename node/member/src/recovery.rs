@@ -3,6 +3,7 @@
 
 use crate::{marked, policy_file};
 use anyhow::{Context, bail, ensure};
+use evergate_cluster::paths::split;
 use evergate_cluster::{
     Backup, Generation, KeyRing,
     raft::{NewGeneration, OfflineStore, RaftNode},
@@ -199,10 +200,15 @@ fn address(name: &str, cluster: Option<&ClusterConfig>) -> anyhow::Result<String
         return Ok(node.address.clone());
     }
     ensure!(
-        !cluster.listen.ip().is_unspecified(),
+        cluster.listen.iter().all(|at| !at.ip().is_unspecified()),
         "the cluster address of {name} is not configured: add it to `members`, or set an address in `listen`"
     );
-    Ok(cluster.listen.to_string())
+    Ok(listen_addresses(cluster))
+}
+
+fn listen_addresses(cluster: &ClusterConfig) -> String {
+    let all: Vec<String> = cluster.listen.iter().map(ToString::to_string).collect();
+    all.join(",")
 }
 
 /// Describes the surviving state.
@@ -261,7 +267,7 @@ fn describe_new(seed: &NewGeneration) -> String {
 fn look_for<'a>(others: impl Iterator<Item = &'a RaftNode>) -> anyhow::Result<Vec<String>> {
     let mut found = Vec::new();
     for node in others {
-        let listens = listens(&node.address);
+        let listens = split(&node.address).any(listens);
         let what = if listens { "it answers" } else { "no response" };
         say(&format!("{} ({}): {what}\n", node.name, node.address))?;
         if listens {
@@ -281,9 +287,11 @@ fn configured(context: &RecoveryContext) -> Vec<RaftNode> {
         address: address.clone(),
     });
     let all = cluster.members.iter().cloned().chain(joined);
-    let own = cluster.listen.to_string();
-    all.filter(|n| n.name != context.member.name && n.address != own)
-        .collect()
+    let own = listen_addresses(cluster);
+    all.filter(|n| {
+        n.name != context.member.name && split(&n.address).all(|a| split(&own).all(|b| a != b))
+    })
+    .collect()
 }
 
 fn listens(address: &str) -> bool {

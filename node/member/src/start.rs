@@ -35,6 +35,7 @@ use evergate_cluster::{KeyRing, Replica, lease::LeaseTiming};
 use evergate_config::{Config, MemberTable};
 use evergate_confinement::HookLauncher;
 use evergate_dataplane::DataPlane;
+use evergate_dataplane::random_bits;
 use evergate_gateway::{
     admission::AdmissionControl,
     clock::ClusterClock,
@@ -130,7 +131,7 @@ pub async fn start_on(
 ) -> anyhow::Result<Arc<RunningMember>> {
     let member = member_of(config)?;
     let (replica, me, timing, clock) = join_cluster(config, keys, machine, decorator).await?;
-    let realtime = Realtime::new(config.cluster.as_ref().is_some_and(|c| c.realtime));
+    let realtime = Realtime::new(config.realtime());
     let coordinator = Arc::new(Coordinator::new(&replica, me.clone(), timing, realtime));
     policy_file::at_start(&replica, config, member).await?;
     let cookies = secrets::at_start(&replica).await?;
@@ -160,8 +161,8 @@ pub async fn start_on(
     protect(&context);
     let parts = &context.gateways.parts;
     (parts.plane).guard(&GuardSettings::of(config).rules(parts, &[]));
-    let warm_standby = config.cluster.as_ref().map_or(0, |c| c.warm_standby);
-    let over = cluster::serve(&context, warm_standby, machine, decorator, &stop, &tasks)?;
+    let settings = config.cluster.as_ref();
+    let over = cluster::serve(&context, settings, machine, decorator, &stop, &tasks)?;
     // Gateways may have to be handed over after `stop`.
     tasks.spawn(dispatcher.run(from_plane, over));
     keep_up(&context, own.destinations, &stop, &tasks);
@@ -248,7 +249,7 @@ impl MemberParts {
             authenticator: Arc::clone(&self.credentials) as _,
             accounting: Arc::clone(&self.radius) as _,
             process: Arc::clone(&self.process) as _,
-            ivs: IvCounter::new,
+            ivs: |epoch| IvCounter::with_random_start(epoch, random_bits()),
             taken: GatewayService::is_taken,
             failed: self.health.token().clone(),
             workers: member.workers.unwrap_or_else(cpus),

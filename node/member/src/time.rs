@@ -25,13 +25,9 @@ pub(crate) async fn keep(log: Log, clock: Arc<ClusterClock>, stop: CancellationT
             continue;
         }
         // The log has been idle for a while. Record the time with a no-op entry.
-        let nothing = Command::PutSas {
-            epoch: 0,
-            records: Vec::new(),
-        };
         tokio::select! {
             () = stop.cancelled() => return,
-            _ = log.propose(nothing) => {}
+            _ = log.propose(Command::nothing()) => {}
         }
     }
 }

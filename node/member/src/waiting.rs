@@ -2,6 +2,7 @@
 //! only a part of the administration API until then.
 
 use crate::{cluster::ADVICE, marked};
+use evergate_cluster::paths::split;
 use evergate_config::{ClusterConfig, Config};
 use futures::future::join_all;
 use std::{convert::Infallible, time::Duration};
@@ -42,9 +43,10 @@ pub async fn absent(own: &str, cluster: &ClusterConfig) -> Vec<String> {
         .join
         .iter()
         .map(|address| (address.clone(), address));
-    let tried = listed
-        .chain(contacts)
-        .map(|(label, address)| async move { (!is_listening(address).await).then_some(label) });
+    let tried = listed.chain(contacts).map(|(label, address)| async move {
+        let paths = join_all(split(address).map(is_listening)).await;
+        (!paths.contains(&true)).then_some(label)
+    });
     join_all(tried).await.into_iter().flatten().collect()
 }
 

@@ -20,3 +20,7 @@ pub use packets::{HeaderPolicy, HwOffload, Mark, Marks, Mode, OriginalAddresses,
 pub use secret::{Secret, is_private_file};
 pub use time::UnixMillis;
 pub use transport::{Endpoints, TcpEnd, Transport};
+
+/// The bits of an extended sequence number that are ever reserved for sending. The other bits of an
+/// IV are random. An SA is rekeyed before it has used them up.
+pub const RESERVABLE_ESN_BITS: u32 = 40;

@@ -1,9 +1,7 @@
 //! Tracks followers by their heartbeat acknowledgements.
 //!
-//! Raft stops waiting for a heartbeat response when the next heartbeat is due, and then ignores it.
-//! On a busy machine that would cost leases although all members follow, so late responses are
-//! counted here. They count from the heartbeat's send time, so a late one proves no more than it
-//! should.
+//! Answers count from the send time of their pulse or heartbeat, so a late one proves no more than
+//! it should.
 
 use crate::election::NodeId;
 use std::{
@@ -69,7 +67,8 @@ impl<Vote: Copy + PartialEq> Acks<Vote> {
             // The latest that a majority has reached.
             *times.get(times.len().checked_sub(1)? / 2)?
         };
-        sets.iter().map(acked).min()?
+        // A long pledge is postdated.
+        Some(sets.iter().map(acked).min()??.min(now))
     }
 }
 

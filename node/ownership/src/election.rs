@@ -14,24 +14,39 @@ pub type NodeId = u64;
 pub struct RaftNode {
     /// The member's name, which is in its certificate.
     pub name: String,
-    /// The `host:port` at which other members reach it.
+    /// The `host:port` at which other members reach it, or one for each of its
+    /// [`paths`](crate::paths).
     pub address: String,
 }
 
-/// Election timing. A silent leader's first successor stands after `election_max`, and leads a few
-/// round trips and disk writes later. Should all successors fail, members try again after random
-/// times between the minimum and maximum timeouts.
+/// The longest extension of a pledge, and the step in which extensions grow.
+const MAX_EXTENSION: Duration = Duration::from_secs(1);
+const EXTENSION_STEP_MS: u128 = 50;
+
+/// Election timing on a fast network with fast disks; what is measured is added to it. A silent
+/// leader's first successor stands after `election_max`, and leads a few round trips and disk
+/// writes later. Should all successors fail, members try again after random times.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ElectionTiming {
-    /// Heartbeat interval. Responses that take longer are not counted.
+    /// The interval between pulses.
     pub heartbeat: Duration,
-    /// The shortest time after which a member stands for election.
+    /// The time that an election is given at least.
     pub election_min: Duration,
-    /// The maximum election timeout; also how long a member keeps following a silent leader.
+    /// The time for which a member keeps following a silent leader.
     pub election_max: Duration,
 }
 
 impl ElectionTiming {
+    /// The time by which a pledge to a leader at this distance outlasts `election_max`. A pulse is
+    /// sent when the one before is answered, so a pledge must last for more than two round trips.
+    pub fn extension(&self, round_trip: Duration) -> Duration {
+        if round_trip <= self.election_max / 8 {
+            return Duration::ZERO;
+        }
+        let millis = (round_trip.as_millis() * 3).next_multiple_of(EXTENSION_STEP_MS);
+        Duration::from_millis(u64::try_from(millis).unwrap_or(u64::MAX)).min(MAX_EXTENSION)
+    }
+
     /// The time between pulses to a voter whose pledges last this long. Shorter ones than this
     /// member's own need more pulses in proportion, or they would run out between two.
     pub fn pulse_interval(&self, pledge: Duration) -> Duration {
@@ -62,5 +77,12 @@ mod tests {
         let timing = ElectionTiming::default();
         let interval = |ms| timing.pulse_interval(Duration::from_millis(ms)).as_millis();
         assert_eq!([0, 25, 100, 600].map(interval), [1, 5, 20, 20]);
+    }
+
+    #[test]
+    fn only_a_distant_leader_gets_longer_pledges() {
+        let timing = ElectionTiming::default();
+        let extension = |ms| timing.extension(Duration::from_millis(ms)).as_millis();
+        assert_eq!([0, 12, 13, 150, 900].map(extension), [0, 0, 50, 450, 1000]);
     }
 }

@@ -1,6 +1,6 @@
 //! A member's promise to its leader not to elect another for a while.
 //!
-//! Raft makes the same promise with each heartbeat, but answers only after the disk has caught up.
+//! Raft's own promise has a fixed duration, and is made only after the disk has caught up.
 //! A pledge needs no disk: a member that restarts waits for as long as one lasts.
 
 use std::time::{Duration, Instant};
@@ -11,8 +11,6 @@ use std::time::{Duration, Instant};
 #[derive(Debug)]
 pub struct Pledge {
     lasts: Duration,
-    /// The longest that this member has heard of, its own included.
-    longest: Duration,
     /// Leaders of earlier terms may have been replaced with this member's vote.
     term: u64,
     until: Option<Instant>,
@@ -25,7 +23,6 @@ impl Pledge {
     pub fn new(lasts: Duration, term: u64) -> Self {
         Self {
             lasts,
-            longest: lasts,
             term,
             until: None,
             ballots: 0,
@@ -49,16 +46,14 @@ impl Pledge {
         self.lasts
     }
 
-    /// Returns the duration of the longest pledge that this member has given or counted.
-    pub fn longest(&self) -> Duration {
-        self.longest
-    }
-
     /// From when a leader may count the pledge of a member that was asked at `sent`, if it lasts
-    /// for `theirs`. A leader reckons with its own duration, so a shorter one is backdated.
-    pub fn counts_from(&mut self, sent: Instant, theirs: Duration) -> Option<Instant> {
-        self.longest = self.longest.max(theirs);
-        sent.checked_sub(self.lasts.saturating_sub(theirs))
+    /// for `theirs`. A leader reckons with its own duration, so a shorter one is backdated, and a
+    /// longer one postdated, less a sixteenth for the drift of clocks.
+    pub fn counts_from(&self, sent: Instant, theirs: Duration) -> Option<Instant> {
+        match theirs.checked_sub(self.lasts) {
+            Some(longer) => sent.checked_add(longer - longer / 16),
+            None => sent.checked_sub(self.lasts - theirs),
+        }
     }
 
     /// Whether the member must not vote.
@@ -131,10 +126,12 @@ mod tests {
 
     #[test]
     fn the_pledge_of_another_member_is_relied_on_no_longer_than_it_lasts() {
-        let (mut pledge, at) = in_term_5();
+        let (pledge, at) = in_term_5();
         let from = |theirs| pledge.counts_from(at(500), Duration::from_millis(theirs));
-        assert_eq!([40, 100, 900].map(from), [440, 500, 500].map(&at).map(Some));
-        assert_eq!(pledge.longest(), Duration::from_millis(900));
+        assert_eq!(
+            [40, 100, 900].map(from),
+            [440, 500, 1250].map(&at).map(Some)
+        );
     }
 
     #[test]

@@ -573,3 +573,13 @@ impl Refusal {
         )
     }
 }
+
+impl Command {
+    /// A command that changes nothing but the time of the state.
+    pub fn nothing() -> Self {
+        Self::PutSas {
+            epoch: 0,
+            records: Vec::new(),
+        }
+    }
+}

@@ -4,7 +4,7 @@
 //! different epochs never overlap, however much was used. This does not depend on clocks or leases.
 
 use crate::limits::MAX_EXTENSION;
-use evergate_model::GatewayId;
+use evergate_model::{GatewayId, RESERVABLE_ESN_BITS};
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
 
@@ -87,6 +87,6 @@ impl Reservation {
 
     /// The end of the space: a sequence number must not cycle (RFC 4303 §3.3.3).
     fn limit(&self) -> u64 {
-        if self.esn { u64::MAX } else { 1 << 32 }
+        1 << if self.esn { RESERVABLE_ESN_BITS } else { 32 }
     }
 }

@@ -87,11 +87,16 @@ impl Telemetry {
         self.traces.as_ref().map(Traces::layer)
     }
 
-    /// Begins to trace the member's handshakes and to serve its metrics.
+    /// Begins to trace the member's handshakes and to serve its metrics. `dropped_lines` counts
+    /// what its log has lost.
     ///
     /// # Errors
     /// If the process has no descriptor left.
-    pub fn observe(&self, member: &Arc<RunningMember>) -> Result<(), TelemetryError> {
+    pub fn observe(
+        &self,
+        member: &Arc<RunningMember>,
+        dropped_lines: fn() -> u64,
+    ) -> Result<(), TelemetryError> {
         if self.traces.is_some() {
             let sampler = &member.gateways.parts.events.sampler;
             sampler.enable(self.config.handshake_traces_per_second);
@@ -101,7 +106,7 @@ impl Telemetry {
         };
         let _entered = self.runtime.enter();
         let exports = self.traces.as_ref().map(Traces::counts);
-        metrics::serve(listener, member, &self.config, exports)
+        metrics::serve(listener, member, &self.config, exports, dropped_lines)
             .map_err(|error| TelemetryError::Listen(*address, error))
     }
 

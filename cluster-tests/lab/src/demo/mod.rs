@@ -13,8 +13,6 @@ mod play;
 mod process;
 mod progress;
 mod report;
-#[cfg(feature = "drills")]
-mod rollback;
 #[cfg(test)]
 mod tests;
 mod topology;
@@ -55,10 +53,6 @@ pub struct Args {
     /// Keep configurations, state and logs in this directory, instead of in memory only
     #[arg(long, value_name = "DIR")]
     keep: Option<PathBuf>,
-    /// Restore an earlier state at the second kill
-    #[cfg(feature = "drills")]
-    #[arg(long, hide = true)]
-    roll_back: bool,
     #[arg(long, hide = true)]
     inside: bool,
 }

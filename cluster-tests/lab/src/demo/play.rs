@@ -1,7 +1,5 @@
 //! The demo scenario.
 
-#[cfg(feature = "drills")]
-use super::rollback::Rollback;
 use super::{
     Args,
     capture::Capture,
@@ -52,8 +50,6 @@ struct Stage {
     gap: Option<Duration>,
     active: Option<Active>,
     asked: Option<Instant>,
-    #[cfg(feature = "drills")]
-    rollback: Option<Rollback>,
 }
 
 /// The member that serves the virtual gateway.
@@ -162,10 +158,6 @@ impl Stage {
             gap: None,
             active: None,
             asked: None,
-            #[cfg(feature = "drills")]
-            rollback: args
-                .roll_back
-                .then(|| Rollback::new(&root.join(&topology.members[0].name))),
         })
     }
 
@@ -267,10 +259,6 @@ impl Stage {
 
     /// Restarts a single member and waits for traffic.
     async fn restarted(&mut self, active: Active, at: u64) -> Result<Kill> {
-        #[cfg(feature = "drills")]
-        if let Some(rollback) = &self.rollback {
-            rollback.play()?;
-        }
         let begun = self.now()?;
         self.members[active.index].start()?;
         self.wait_for_traffic_again(begun).await?;

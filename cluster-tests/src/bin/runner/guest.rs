@@ -3,7 +3,7 @@
 
 use crate::play;
 use crate::task::{Outcome, Part, Played, Task, logs};
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use evergate_cluster_tests::{Result, process::run};
 use std::fs::{self, File, OpenOptions};
 use std::io::Write;
@@ -96,10 +96,11 @@ fn boot(kernel: Kernel, tasks: &[Task]) -> Result<Vec<Played>> {
         .status()
         .context(script)?;
     let told = read(&results)?;
-    ensure!(
-        status.success() || !told.is_empty(),
-        "the guest: {status}, see {name}"
-    );
+    if !status.success() && told.is_empty() {
+        // The next boot replaces the log.
+        eprintln!("{}", String::from_utf8_lossy(&fs::read(logs.join(name))?));
+        bail!("the guest: {status}");
+    }
     Ok(told)
 }
 

@@ -27,7 +27,12 @@ const PLANTS_ALONE: &str = "plants";
 
 /// Timing-sensitive drills, whose members use the default leases. They run one per CPU, with only
 /// low-priority tasks alongside.
-const TIMED: [&str; 3] = ["cluster_many::", "cluster_takeover::", "cluster_cut::"];
+const TIMED: [&str; 4] = [
+    "cluster_availability::",
+    "cluster_many::",
+    "cluster_takeover::",
+    "cluster_cut::",
+];
 
 /// Patient drills that run side by side on each CPU. A drill waits for most of its time.
 const DRILLS_PER_CPU: usize = 4;

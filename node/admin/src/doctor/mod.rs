@@ -5,6 +5,7 @@
 mod dropped;
 mod lease;
 mod own;
+mod progress;
 mod replicated;
 mod rules;
 mod waiting;
@@ -23,7 +24,7 @@ use evergate_proto::{
     admin::{DiagnoseResponse, Severity},
     forward::{CallRequest, Examination, call_reply::Result as Answer, call_request::Call},
 };
-use futures::future::{join, join_all};
+use futures::future::{join_all, join3};
 use nix::{ifaddrs::getifaddrs, sys::statvfs::statvfs};
 use rules::{ClusterFacts, MemberReport};
 use std::{
@@ -112,12 +113,13 @@ pub(crate) async fn diagnose(node: &Arc<RunningMember>, doctor: &Arc<Doctor>) ->
             },
         )
     });
-    let (seen, shared) = join(join_all(asked), shared(node)).await;
+    let (seen, shared, commit) =
+        join3(join_all(asked), shared(node), progress::test_commit(node)).await;
     let seen = seen.into_iter().collect();
     let mut facts = node
         .replica
         .read(|state| ClusterFacts::new(&node.name, state, &members, seen));
-    facts.shared = shared;
+    facts.shared = [shared, commit, progress::single_path(node)].concat();
     let members = facts.answered();
     DiagnoseResponse {
         findings: rules::judge(&facts),

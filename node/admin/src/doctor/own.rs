@@ -54,6 +54,8 @@ pub struct HostEnvironment {
     pub route_table: u32,
     /// The filter of its log.
     pub log_filter: Arc<dyn LogFilter>,
+    /// Counts the lines that its log has dropped.
+    pub dropped_lines: fn() -> u64,
     /// What is left of its privileges.
     pub privileges: Arc<Privileges>,
 }
@@ -108,6 +110,9 @@ pub(super) async fn findings(node: &Arc<RunningMember>, doctor: &Arc<Doctor>) ->
     add(Subject::Revocation, crls);
     let radius = radius.into_iter().map(|text| (Severity::Warning, text));
     add(Subject::Radius, radius.collect());
+    add(Subject::File, lost_lines(doctor));
+    let measured = super::progress::own(node).into_iter();
+    all.extend(measured.map(|(subject, severity, text)| subject.finding(severity, text)));
     let here = (Arc::clone(node), Arc::clone(doctor));
     let found = spawn_blocking(move || on_host(&here.0, &here.1, &policy)).await;
     all.extend(found.unwrap_or_default());
@@ -124,6 +129,17 @@ pub(super) fn truncated(
     let rest = rest.filter(|_| more > 0);
     let rest = rest.map(|severity| (severity, format!("and {more} more like these")));
     found.into_iter().chain(rest)
+}
+
+fn lost_lines(doctor: &Doctor) -> Vec<(Severity, String)> {
+    let count = doctor
+        .environment
+        .as_ref()
+        .map_or(0, |e| (e.dropped_lines)());
+    let text = format!(
+        "{count} lines of its log were dropped: the reader of its standard error hangs, or has hung"
+    );
+    Vec::from_iter((count > 0).then_some((Severity::Warning, text)))
 }
 
 /// Reports tunnels that are configured to be up but are down.

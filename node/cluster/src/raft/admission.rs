@@ -8,7 +8,7 @@ use crate::replica::ReplicaContext;
 use evergate_links::JoinToken;
 use evergate_model::UnixMillis;
 use evergate_state::{Command, EnrolmentStage, Outcome, Refusal};
-use openraft::ChangeMembers;
+use openraft::{ChangeMembers, Instant as _, async_runtime::WatchReceiver as _};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{Arc, Mutex, PoisonError},
@@ -40,6 +40,9 @@ const WRONG_TOKENS_IN: Duration = Duration::from_secs(60);
 
 /// Maximum number of names tracked for wrong tokens. Each needs a certificate from the cluster CA.
 const MAX_NAMES: usize = 64;
+
+/// Time since its last acknowledgement for which a node counts as running.
+pub(super) const ANSWERING: Duration = Duration::from_secs(2);
 
 /// Commit timeout, after which the joiner retries.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -100,6 +103,9 @@ impl JoinAdmission {
                 return Ok(JoinDecision::AskLeader(member_list));
             }
             if !former.contains_key(&node) {
+                if former.keys().any(|id| answers(&raft, *id)) {
+                    return Err(self.turn_away(name));
+                }
                 let voters: BTreeSet<NodeId> = membership.voter_ids().collect();
                 let learners = former.keys().filter(|id| !voters.contains(id));
                 readmit(&raft, node, own.clone(), learners.copied().collect()).await?;
@@ -199,6 +205,16 @@ impl JoinAdmission {
         }
     }
 
+    /// Puts off a process whose member still answers as another node. That is a clone, unless the
+    /// member has lost its data a moment ago.
+    fn turn_away(&self, name: &str) -> EnrolmentError {
+        let why = format!(
+            "{name:?} still answers with its state: is this process a copy of it? It is not admitted while that member runs"
+        );
+        self.refuse(name, &why);
+        EnrolmentError::Unavailable(why)
+    }
+
     /// Refuses the joiner and counts the attempt.
     fn refuse(&self, name: &str, why: &str) -> EnrolmentError {
         let mut wrong = self.wrong.lock().unwrap_or_else(PoisonError::into_inner);
@@ -222,6 +238,14 @@ impl JoinAdmission {
         }
         EnrolmentError::Denied(why.to_owned())
     }
+}
+
+/// Whether a node is this leader, or has answered it of late.
+fn answers(raft: &Raft, node: NodeId) -> bool {
+    let metrics = raft.metrics();
+    let metrics = metrics.borrow_watched();
+    let heard = metrics.heartbeat.as_ref().and_then(|all| *all.get(&node)?);
+    node == metrics.id || heard.is_some_and(|at| at.elapsed() < ANSWERING)
 }
 
 /// Adds a member that lost its data as a new learner node, replacing any learner of that name. If

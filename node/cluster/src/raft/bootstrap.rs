@@ -259,13 +259,24 @@ async fn join(
 ) {
     let has_this = |members: Arc<Membership>| members.get_node(&request.id).is_some();
     let taken_in = || known.membership().is_some_and(has_this);
+    let mut last_logged: BTreeMap<String, String> = BTreeMap::new();
     while !taken_in() {
         for node in others(&configured, &known.latest(), &request.name) {
             let answer = peers.member(&node).join(request.clone()).await;
             match answer.and_then(|reply| Ok(decode::<MemberList>(&reply.members)?)) {
                 Ok(member_list) => known.update(member_list),
+                Err(status)
+                    if last_logged
+                        .get(&node.name)
+                        .is_some_and(|l| l == status.message()) => {}
                 Err(status) => {
-                    tracing::debug!(member = node.name, %status, "join request not accepted yet");
+                    let why = status.message().to_owned();
+                    tracing::info!(
+                        event = "join-waits",
+                        "not admitted yet: {}: {why}",
+                        node.name
+                    );
+                    last_logged.insert(node.name, why);
                 }
             }
         }

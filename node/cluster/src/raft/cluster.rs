@@ -1,7 +1,7 @@
 //! A member's view of the cluster: leader, membership, and changes to both.
 
 use super::{
-    ElectionTiming,
+    ElectionTiming, Measured,
     log::LogStore,
     meta::vote_parts,
     office::Office,
@@ -14,13 +14,14 @@ use super::{
 use crate::replica::ReplicaContext;
 use bytes::Bytes;
 use evergate_links::{TlsCredentials, TlsError};
+use evergate_ownership::paths::PathStatus;
 use evergate_proto::forward::{CallReply, CallRequest};
 use evergate_state::KeyId;
 use evergate_store::Generation;
 use futures::{FutureExt, future::BoxFuture};
 use openraft::{ChangeMembers, Instant as _, async_runtime::WatchReceiver as _};
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     fmt,
     sync::Arc,
     time::{Duration, Instant},
@@ -34,7 +35,7 @@ pub struct Leader {
     pub id: NodeId,
     /// Member name.
     pub name: String,
-    /// Network address.
+    /// Its address on each [path](evergate_ownership::paths).
     pub address: String,
     /// Its term: a later leader has a greater one.
     pub term: u64,
@@ -47,7 +48,7 @@ pub struct MemberStatus {
     pub id: NodeId,
     /// Member name.
     pub name: String,
-    /// Network address.
+    /// Its address on each [path](evergate_ownership::paths).
     pub address: String,
     /// Whether it is a voter rather than a learner.
     pub voter: bool,
@@ -131,6 +132,26 @@ impl Cluster {
         self.0.timing
     }
 
+    /// The round trips and disk writes of late.
+    pub fn measured(&self) -> Measured {
+        self.0.log.measurements().read()
+    }
+
+    /// The longest round-trip time to the member with these addresses; zero if it is not known.
+    pub fn round_trip(&self, addresses: &str) -> Duration {
+        self.0.log.measurements().paths().round_trip(addresses)
+    }
+
+    /// The paths to each other member, by its name.
+    pub fn paths(&self) -> BTreeMap<String, Vec<PathStatus>> {
+        let others = self.members().into_iter().filter(|m| m.name != self.0.name);
+        let status = |m: &MemberStatus| {
+            let paths = self.0.log.measurements().paths();
+            paths.status(&m.address, Instant::now())
+        };
+        others.map(|m| (m.name.clone(), status(&m))).collect()
+    }
+
     /// Watches the current leader.
     pub fn leader(&self) -> watch::Receiver<Option<Leader>> {
         self.0.leader.clone()
@@ -155,8 +176,7 @@ impl Cluster {
         self.0.peers.is_some()
     }
 
-    /// Send time of the last message acknowledged by a quorum. Its other members vote for nobody
-    /// until `election_max` after it, except in a transfer. `None` if this member is not the
+    /// Send time of the last message acknowledged by a quorum. `None` if this member is not the
     /// leader or has no acknowledgement yet. A standalone member is its own quorum.
     pub fn last_quorum_acked(&self) -> Option<Instant> {
         // Read the clock first, so the result errs on the early side.
@@ -178,8 +198,9 @@ impl Cluster {
         }
     }
 
-    /// Like [`Self::last_quorum_acked`], but fit to grant leases by: this member pledges what the
-    /// others have, because it counts itself among the quorum. Takes no lock of Raft's.
+    /// The time from which a quorum has pledged to vote for nobody for `election_max`, except in a
+    /// transfer. This member pledges what the others have, because it counts itself among the
+    /// quorum. Takes no lock of Raft's.
     pub fn quorum_pledged(&self) -> Option<Instant> {
         let now = Instant::now();
         let office = self.0.office.borrow().clone();
@@ -287,7 +308,7 @@ impl Cluster {
             .transfer_leader(id)
             .await
             .map_err(failed)?;
-        let limit = self.0.timing.election_max * 4;
+        let limit = self.0.timing.election_max * 4 + self.measured().commit() * 8;
         let mut leader = self.leader();
         let took = leader.wait_for(|l| l.as_ref().is_some_and(|l| l.id == id));
         match tokio::time::timeout(limit, took).await {
@@ -407,11 +428,9 @@ impl Cluster {
             return handler(self.0.name.clone(), request).await.map_err(failed);
         }
         let peers = self.0.peers.as_ref().ok_or_else(|| failed("no peers"))?;
-        let mut peer = peers.leases(&RaftNode {
-            name: leader.name.clone(),
-            address: leader.address.clone(),
-        });
-        peer.renew_leases(request, deadline).await.map_err(failed)
+        let to = (leader.name.as_str(), leader.address.as_str());
+        let answer = peers.renew_leases(to, request, deadline).await;
+        answer.map_err(failed)
     }
 
     /// Runs a function on the thread that sends pulses and serves the connections for leases. A

@@ -7,6 +7,12 @@ use evergate_state::SnapshotError;
 use evergate_store::{Storage, StoreError, seal::BlobSealError};
 use std::{io, sync::Arc, time::Duration};
 
+/// Raft's own timers. They are fixed when it starts, and are also its time-outs for answers, so
+/// they are longer than any network or disk needs. Pulses and [elections](super::election) keep the
+/// time instead.
+const RAFT_HEARTBEAT: Duration = Duration::from_millis(250);
+pub(super) const RAFT_PATIENCE: Duration = Duration::from_secs(10);
+
 /// Raft configuration of a member.
 #[derive(Debug)]
 pub struct RaftConfig {
@@ -42,8 +48,8 @@ pub struct JoinConfig {
 /// Source of connections to other members.
 #[derive(Debug)]
 pub enum LinkSource {
-    /// TCP, with this listener for incoming connections.
-    Tcp(std::net::TcpListener),
+    /// TCP, with these listeners for incoming connections.
+    Tcp(Vec<std::net::TcpListener>),
     /// A custom transport.
     Other(Arc<dyn Links>),
 }
@@ -164,16 +170,14 @@ impl RaftConfig {
     pub(super) fn raft(&self) -> Result<openraft::Config, JoinError> {
         let millis = |d: Duration| u64::try_from(d.as_millis()).unwrap_or(u64::MAX);
         let entries = self.replica.snapshot_entries.max(1);
-        // Pulses keep up with a short interval. Raft would wake up five times in each, and give up
-        // on every answer that takes longer.
-        let own_heartbeat = ElectionTiming::default()
-            .heartbeat
-            .min(self.timing.election_min / 5 * 4);
+        let patience = RAFT_PATIENCE.max(self.timing.election_max * 4);
         openraft::Config {
             cluster_name: "evergate".into(),
-            heartbeat_interval: millis(self.timing.heartbeat.max(own_heartbeat)),
-            election_timeout_min: millis(self.timing.election_min),
-            election_timeout_max: millis(self.timing.election_max),
+            heartbeat_interval: millis(RAFT_HEARTBEAT.max(self.timing.heartbeat)),
+            election_timeout_min: millis(patience),
+            election_timeout_max: millis(patience + patience / 5),
+            // Our links report a log that has shrunk. Raft must bear the cases that they miss.
+            allow_log_reversion: Some(true),
             enable_pre_vote: Some(true),
             install_snapshot_timeout: 60_000,
             max_payload_entries: 1024,

@@ -136,7 +136,7 @@ impl GenerationGuard {
         if let Err(error) = self.log.supersede(later).await {
             tracing::warn!(%error, "cannot record that this generation is superseded");
         }
-        self.failed.set(&why);
+        self.failed.exclude(&why);
     }
 
     /// Asks these members whether there is a later generation.

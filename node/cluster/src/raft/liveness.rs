@@ -1,23 +1,20 @@
-//! Background tasks that keep elections possible and fast.
+//! Background tasks that keep elections possible and fast, and probe the paths to other members.
 
 use super::{
     Cluster,
     bootstrap::key_check,
     generation_guard::GenerationGuard,
     member_list::{KnownMembers, MemberList},
-    pulse::{self, Pulses},
+    pulse,
     transport::{MemberClients, decode},
-    types::{NodeId, Raft, RaftNode},
+    types::RaftNode,
 };
 use crate::replica::ReplicaContext;
 use bytes::Bytes;
 use evergate_proto::cluster::HelloRequest;
 use evergate_store::KeyRing;
 use openraft::async_runtime::WatchReceiver as _;
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{sync::Arc, time::Duration};
 use tokio::{
     task::JoinSet,
     time::{self, MissedTickBehavior},
@@ -28,11 +25,6 @@ const WARM: Duration = Duration::from_secs(1);
 
 /// The failure message of a removed member.
 const REMOVED_TEXT: &str = "this member was removed from the cluster: to rejoin, it needs a new token and an empty state_dir";
-
-/// Initial and maximum number of heartbeats without a quorum response after which a leader pauses
-/// them. The count doubles each time no other leader is elected, so that pauses do not stall a
-/// machine too slow to hold an election.
-const UNANSWERED: (u32, u32) = (10, 320);
 
 /// Spawns the tasks that run for the member's lifetime.
 pub(super) fn spawn(
@@ -48,10 +40,8 @@ pub(super) fn spawn(
         return;
     };
     pulse::spawn(tasks, cluster, &peers);
-    let (raft, pulses) = (&cluster.0.raft, peers.pulses().clone());
     let keeper = LinkWarmer {
-        raft: raft.clone(),
-        own: cluster.id(),
+        cluster: cluster.clone(),
         peers,
         ring,
         known,
@@ -59,18 +49,12 @@ pub(super) fn spawn(
         generation_guard,
     };
     tasks.spawn(keeper.run());
-    tasks.spawn(pause_heartbeats_without_quorum(
-        raft.clone(),
-        cluster.clone(),
-        pulses,
-    ));
 }
 
 /// Keeps connections to all other members open, so that elections need no handshakes, and learns
 /// the member list from them.
 struct LinkWarmer {
-    raft: Raft,
-    own: NodeId,
+    cluster: Cluster,
     peers: MemberClients,
     ring: KeyRing,
     known: KnownMembers,
@@ -84,9 +68,9 @@ impl LinkWarmer {
         again.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             again.tick().await;
-            let own = self.own;
+            let own = self.cluster.id();
             let (others, alone): (Vec<RaftNode>, bool) = {
-                let metrics = self.raft.server_metrics();
+                let metrics = self.cluster.0.raft.server_metrics();
                 let metrics = metrics.borrow_watched();
                 let nodes = metrics.membership_config.nodes();
                 let others: Vec<RaftNode> = nodes
@@ -126,6 +110,22 @@ impl LinkWarmer {
                     }
                 }
             }
+            let addresses = others.iter().map(|node| node.address.as_str());
+            self.peers.pulses().measurements().survey(addresses);
+            self.extend_pledges().await;
+        }
+    }
+
+    /// Allows pledges that are long enough for the most distant member. The next process must wait
+    /// for them to end, so their duration is stored first.
+    async fn extend_pledges(&self) {
+        let (pulses, timing) = (self.peers.pulses(), self.cluster.timing());
+        let needed = timing.extension(self.cluster.measured().round_trip);
+        let stored = *pulses.stored_extension();
+        let log = &self.cluster.0.log;
+        // A log that cannot be written ends this member.
+        if needed > stored && log.set_pledge(timing.election_max + needed).await.is_ok() {
+            *pulses.stored_extension() = needed;
         }
     }
 
@@ -135,47 +135,6 @@ impl LinkWarmer {
             event = "removed",
             "this member was removed from the cluster and serves nothing: to rejoin, it needs a new token and an empty state_dir"
         );
-        self.shared.failed.set(REMOVED_TEXT);
+        self.shared.failed.exclude(REMOVED_TEXT);
     }
-}
-
-/// Pauses heartbeats when no quorum responds, until followers time out or a response arrives.
-/// Otherwise a leader that can send but not receive would prevent the election of a working one.
-async fn pause_heartbeats_without_quorum(raft: Raft, cluster: Cluster, pulses: Pulses) {
-    let pace = cluster.timing();
-    let mut beat = time::interval(pace.heartbeat);
-    beat.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let (mut acked, mut unanswered, mut patience) = (None, 0, UNANSWERED.0);
-    loop {
-        beat.tick().await;
-        // Check for new responses, not their age: after a machine stall they are still waiting to
-        // be read.
-        let latest = cluster.last_quorum_acked();
-        let answered = !raft.is_leader() || alone(&raft) || latest > acked;
-        acked = latest;
-        if answered {
-            (unanswered, patience) = (0, UNANSWERED.0);
-            continue;
-        }
-        unanswered += 1;
-        if unanswered < patience {
-            continue;
-        }
-        tracing::info!(
-            "this leader has no quorum: it stays silent so that the others can elect a new leader"
-        );
-        raft.runtime_config().heartbeat(false);
-        let longest = pulses.pledge().longest();
-        let until = Instant::now() + longest * 3;
-        while raft.is_leader() && cluster.last_quorum_acked() <= acked && Instant::now() < until {
-            beat.tick().await;
-        }
-        raft.runtime_config().heartbeat(true);
-        (unanswered, patience) = (0, (patience * 2).min(UNANSWERED.1));
-    }
-}
-
-/// Whether a member is its own majority: nobody has to answer.
-fn alone(raft: &Raft) -> bool {
-    raft.voter_ids().count() == 1
 }

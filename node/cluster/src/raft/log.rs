@@ -4,6 +4,7 @@
 //! store.
 
 use super::{
+    measurements::Measurements,
     meta::{log_id, log_id_parts, vote, vote_parts},
     types::{LogEntry, LogId, Membership, NodeId, TypeConfig, Vote},
     writer::{Append, Done, Op, RaftLogWriter},
@@ -38,6 +39,7 @@ const RESIDENT: usize = 1 << 20;
 pub struct LogStore {
     shared: Arc<SharedLogCache>,
     writer: mpsc::Sender<Op>,
+    measurements: Measurements,
 }
 
 /// Handle to stop and join the writer thread.
@@ -204,6 +206,16 @@ impl LogStore {
             .find(|t| *t < term)
     }
 
+    /// The measurements to which the durations of writes go.
+    pub(crate) fn measurements(&self) -> &Measurements {
+        &self.measurements
+    }
+
+    /// The ID of the last entry.
+    pub(crate) fn last(&self) -> Option<LogId> {
+        self.shared.lock().last
+    }
+
     /// The term of the stored vote.
     pub(crate) fn term(&self) -> u64 {
         self.shared.lock().vote.map_or(0, |v| vote_parts(&v).0)
@@ -246,11 +258,13 @@ impl LogStore {
             pledge: Duration::from_millis(meta.pledge_ms),
         };
         let (writer, ops) = mpsc::channel();
+        let measurements = Measurements::default();
         let work = RaftLogWriter {
             store: opened.store,
             failed,
             broken: None,
             settle_at: None,
+            measurements: measurements.clone(),
         };
         let thread = thread::Builder::new()
             .name("raft-log".into())
@@ -262,6 +276,7 @@ impl LogStore {
         let log = Self {
             shared: Arc::new(SharedLogCache(Mutex::new(memory))),
             writer: writer.clone(),
+            measurements,
         };
         Ok(OpenedLog {
             log,

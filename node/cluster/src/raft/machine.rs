@@ -308,7 +308,16 @@ impl StateMachine {
         true
     }
 
+    /// Reports a process of this node that is later than this one. Processes are ordered by a count
+    /// on the disk, so that has gone back.
+    fn check_own(&self, member: NodeId, incarnation: Incarnation) {
+        if member == self.own.member && incarnation > self.own.incarnation {
+            self.own.window.outdated.notify_one();
+        }
+    }
+
     fn apply_batch(&mut self, batch: &ProposalBatch, at: &LogId) -> io::Result<()> {
+        self.check_own(batch.member, batch.incarnation);
         if !self.is_next(batch) {
             tracing::debug!(%batch, "ignored an out-of-sequence batch");
             return Ok(());
@@ -464,6 +473,9 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             Ok((head, state))
         })
         .await?;
+        for (member, progress) in &head.proposers {
+            self.check_own(*member, progress.incarnation);
+        }
         let own = head
             .proposers
             .get(&self.own.member)

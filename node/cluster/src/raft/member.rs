@@ -1,7 +1,7 @@
 //! The lifecycle of a Raft member.
 
 use super::{
-    Cluster, JoinError, Leader, RaftConfig,
+    Cluster, ElectionTiming, JoinError, Leader, RaftConfig,
     admission::JoinAdmission,
     bootstrap::{StartPlan, ask_to_join, decide, ensure_no_cluster, random, start_when_safe},
     cluster::ClusterInner,
@@ -14,7 +14,7 @@ use super::{
     office::Office,
     proposer::{Forwarder, gather},
     pulse::Pulses,
-    reconciler, reseal,
+    reconciler, reseal, rollback,
     transport::{MemberClients, RpcHandler, Services, serve},
     types::{NodeId, Raft},
     window::ProposalWindow,
@@ -113,7 +113,12 @@ fn run_member(runtime: Runtime, config: RaftConfig, ready: Ready, abort: &Notify
     };
     let window = Arc::new(ProposalWindow::default());
     let handle = for_pulses.as_ref().unwrap_or(&runtime).handle().clone();
-    let pulses = Pulses::new(handle, config.timing, log.term());
+    let pulses = Pulses::new(
+        handle,
+        config.timing,
+        log.term(),
+        log.measurements().clone(),
+    );
     let refused = runtime.block_on(async {
         let member = async {
             let mut ready = ready;
@@ -197,6 +202,7 @@ async fn initialize(
         pristine: identity.pristine,
         greeted: greeted.clone(),
         pulses: pulses.clone(),
+        log: log.clone(),
     };
     if let Some((tls, links)) = secured {
         listen(&mut tasks, links, tls, handler);
@@ -239,8 +245,7 @@ async fn initialize(
     tasks.spawn(observe(raft.clone(), leader_sender, Arc::clone(shared)));
     tasks.spawn(make_snapshots(raft.clone(), full));
     tasks.spawn(reseal::reseal(raft.clone(), Arc::clone(shared)));
-    let resend_after = config.timing.election_max * 4;
-    tasks.spawn(forwarder(&raft, &own, peers.as_ref(), &leader, resend_after).run());
+    tasks.spawn(forwarder(&raft, &own, peers.as_ref(), &leader, config.timing).run());
     let gathered = start_gathering(shared, &own, sealer()?, config.replica.clock)?;
     let cluster = Cluster(Arc::new(ClusterInner {
         raft: raft.clone(),
@@ -282,14 +287,14 @@ fn forwarder(
     own: &LocalProposer,
     peers: Option<&MemberClients>,
     leader: &watch::Receiver<Option<Leader>>,
-    resend_after: Duration,
+    timing: ElectionTiming,
 ) -> Forwarder {
     Forwarder {
         raft: raft.clone(),
         own: own.clone(),
         peers: peers.cloned(),
         leader: leader.clone(),
-        resend_after,
+        resend_after: timing.election_max * 4,
     }
 }
 
@@ -347,9 +352,9 @@ fn spawn_membership_tasks(
 
 fn open_links(source: LinkSource) -> Result<Arc<dyn Links>, JoinError> {
     match source {
-        LinkSource::Tcp(listener) => {
+        LinkSource::Tcp(listeners) => {
             let tcp =
-                TcpLinks::new(listener).map_err(|e| JoinError::System("member listener", e))?;
+                TcpLinks::new(listeners).map_err(|e| JoinError::System("member listener", e))?;
             Ok(Arc::new(tcp))
         }
         LinkSource::Other(links) => Ok(links),
@@ -394,6 +399,9 @@ impl RaftMember {
         let mut failed = self.shared.failed.subscribe();
         tokio::select! {
             _ = &mut self.gathered => {}
+            () = self.own.window.outdated.notified() => {
+                rollback::give_up(&self.cluster.0.log, &self.shared.failed).await;
+            }
             _ = failed.wait_for(Option::is_some) => {}
         }
         if self.shared.failed.get().is_none() {
@@ -414,7 +422,8 @@ impl RaftMember {
             if first.replace(next) != Some(next) {
                 progress = Instant::now();
             }
-            if progress.elapsed() > NO_PROGRESS || begun.elapsed() > SHUTDOWN_TIMEOUT {
+            let patience = NO_PROGRESS + self.cluster.measured().commit() * 2;
+            if progress.elapsed() > patience || begun.elapsed() > SHUTDOWN_TIMEOUT {
                 let (batches, commands) = self.own.window.waiting();
                 tracing::warn!(
                     batches,

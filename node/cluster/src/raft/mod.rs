@@ -4,12 +4,15 @@
 //!   and votes are stored.
 //! - `machine`: applies the log to the state; snapshots.
 //! - `window`, `proposer`: the proposals of this process, until they are applied here.
-//! - `transport`: RPC between members. `liveness`: keeps elections fast.
+//! - `transport`: RPC between members. `liveness`: keeps connections open, and probes them.
 //! - `pulse`: keeps the leader's quorum lease while Raft is busy, and ranks its successors.
+//! - `election`: when this member stands. `measurements`: the round trips and disk writes that
+//!   timers follow.
 //! - `succession`: elections after the certified death of a leader.
 //! - `office`: this member's role, without Raft's locks.
 //! - `admission`: join requests. `reconciler`: adds and removes members, on the leader.
 //!   `member_list`: the members allowed to call this one.
+//! - `rollback`: recognises a disk that was restored from an old copy.
 //! - `reseal`: retires old cluster keys.
 //! - `recovery`: starts a new generation of a cluster. `generation_guard`: stops members of an
 //!   older one.
@@ -26,7 +29,9 @@ mod admission;
 mod bootstrap;
 mod cluster;
 mod config;
+mod election;
 mod liveness;
+mod measurements;
 mod recovery;
 // Public items in modules with this attribute exist only for `testing`.
 mod generation_guard;
@@ -42,6 +47,7 @@ mod proposer;
 mod pulse;
 mod reconciler;
 mod reseal;
+mod rollback;
 mod succession;
 #[cfg(feature = "testing")]
 #[doc(hidden)]
@@ -55,6 +61,7 @@ mod writer;
 pub use cluster::{Cluster, ClusterError, Leader, MemberStatus};
 pub use config::{JoinConfig, JoinError, LinkSource, RaftConfig};
 pub use log::sealed_proposals;
+pub use measurements::Measured;
 pub use recovery::{NewGeneration, OfflineStore};
 pub use transport::{
     DeathHandler, ForwardHandler, HandlerRefusal, LeaseHandler, RelayHandler, StepDownHandler,

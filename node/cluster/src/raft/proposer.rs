@@ -108,6 +108,7 @@ impl Forwarder {
                     Err(()) if !self.pause().await => return,
                     Err(()) => break,
                 }
+                let patience = self.patience();
                 tokio::select! {
                     changed = self.leader.changed() => {
                         if changed.is_err() {
@@ -124,7 +125,7 @@ impl Forwarder {
                         }
                         break;
                     }
-                    () = time::sleep(self.resend_after) => {
+                    () = time::sleep(patience) => {
                         // The timeout does not affect correctness: a duplicate batch is applied
                         // only once.
                         let first = self.own.window.first();
@@ -139,6 +140,15 @@ impl Forwarder {
             route = LeaderRoute::None;
             drop(route);
         }
+    }
+
+    /// The time after which a batch that is not applied is sent again.
+    fn patience(&self) -> Duration {
+        let measured = self
+            .peers
+            .as_ref()
+            .map(|p| p.pulses().measurements().read());
+        self.resend_after + measured.unwrap_or_default().commit() * 4
     }
 
     /// Pauses briefly, or until the leader changes. Returns false once Raft has shut down.
@@ -175,7 +185,16 @@ impl Forwarder {
                 name: leader.name.clone(),
                 address: leader.address.clone(),
             });
-            tokio::spawn(async move { ended(&peer.propose(receiver).await) })
+            let (displaced, proposing) = (
+                peer.displaced(),
+                async move { peer.propose(receiver).await },
+            );
+            tokio::spawn(async move {
+                tokio::select! {
+                    status = proposing => ended(&status),
+                    () = displaced => ended(&"another path is used"),
+                }
+            })
         } else {
             return LeaderRoute::None;
         };

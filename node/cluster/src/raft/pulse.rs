@@ -2,20 +2,22 @@
 //!
 //! Raft answers a heartbeat only when its log is written, on threads that also apply it. The leader
 //! therefore sends each voter a pulse as well, from a thread and on a connection that only leases
-//! use. A voter that answers [pledges](Pledge) not to vote for `election_max`, so its answer counts
-//! towards the leader's quorum lease just as Raft's does.
+//! use. A voter that answers [pledges](Pledge) not to vote for `election_max`, or longer if the
+//! leader is far away. The leader's quorum lease rests on those pledges alone. Pulses take every
+//! path to a voter at once, so the loss of one path costs no time.
 //!
 //! A pulse also ranks its receiver among the leader's successors. When pulses stop, they stand for
-//! election in that order: the first without delay, and no two at once.
+//! [election](super::election) in that order: the first without delay, and no two at once.
 
 use super::{
-    Cluster, ElectionTiming,
+    Cluster, ElectionTiming, election,
+    measurements::Measurements,
     meta::vote_parts,
     office::Office,
     transport::MemberClients,
-    types::{NodeId, Raft, RaftNode, Vote},
+    types::{NodeId, RaftNode, Vote},
 };
-use evergate_ownership::{Pledge, Rivals};
+use evergate_ownership::{ElectionBackoff, Pledge, Rivals, paths::split};
 use futures::future::{join, join_all, pending};
 use openraft::Instant as _;
 use serde::{Deserialize, Serialize};
@@ -41,19 +43,13 @@ const STALLED: Duration = Duration::from_secs(5);
 /// Time for an answer, after which the stream is opened anew; at least `election_max`.
 const ANSWER: Duration = Duration::from_millis(500);
 
-/// Turns that each successor gets. After them, Raft's random time-outs are left.
-const TURNS: u32 = 2;
-
-/// Pre-votes in one turn at most. The first may come before Raft's own lease has ended.
-const TRIES: u32 = 6;
-
 /// A leader's message to one voter.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Pulse {
-    vote: Vote,
+    pub(super) vote: Vote,
     /// The receiver's place among the successors, from 0, and how many there are.
-    rank: u8,
-    successors: u8,
+    pub(super) rank: u8,
+    pub(super) successors: u8,
 }
 
 /// A member's part in pulses, as leader and as voter. Clones share it.
@@ -62,7 +58,12 @@ pub(crate) struct Pulses(Arc<PulseState>);
 
 struct PulseState {
     runtime: Handle,
+    timing: ElectionTiming,
+    measurements: Measurements,
     pledge: Mutex<Pledge>,
+    /// The longest extension of a pledge that the next process would wait out.
+    stored_extension: Mutex<Duration>,
+    backoff: Mutex<ElectionBackoff>,
     rivals: Mutex<Rivals>,
     /// The last pulse that was answered, and when its pledge ends.
     last: watch::Sender<Option<(Pulse, Instant)>>,
@@ -74,9 +75,18 @@ struct PulseState {
 
 impl Pulses {
     /// `runtime` is the one for leases, and `term` that of the stored vote.
-    pub(crate) fn new(runtime: Handle, timing: ElectionTiming, term: u64) -> Self {
+    pub(crate) fn new(
+        runtime: Handle,
+        timing: ElectionTiming,
+        term: u64,
+        measurements: Measurements,
+    ) -> Self {
         Self(Arc::new(PulseState {
             runtime,
+            timing,
+            measurements,
+            stored_extension: Mutex::default(),
+            backoff: Mutex::new(ElectionBackoff::new(term)),
             pledge: Mutex::new(Pledge::new(timing.election_max, term)),
             rivals: Mutex::new(Rivals::new(timing.election_min / 2)),
             last: watch::Sender::new(None),
@@ -103,12 +113,52 @@ impl Pulses {
         self.pledge().binds(Instant::now())
     }
 
-    /// Takes a leader's pulse, and returns for how long this member has pledged, if it has.
-    pub(crate) fn answer(&self, pulse: Pulse) -> Option<Duration> {
+    pub(crate) fn measurements(&self) -> &Measurements {
+        &self.0.measurements
+    }
+
+    pub(crate) fn backoff(&self) -> MutexGuard<'_, ElectionBackoff> {
+        self.0
+            .backoff
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn stored_extension(&self) -> MutexGuard<'_, Duration> {
+        let stored = self.0.stored_extension.lock();
+        stored.unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The time that an election takes at most, by what is measured: a vote and the new leader's
+    /// first message each need a round trip, and a write at both ends.
+    pub(crate) fn election_time(&self) -> Duration {
+        self.0.timing.election_min + self.0.measurements.read().commit() * 4
+    }
+
+    /// Whether the election that began `term`, in which this member is, may still succeed.
+    pub(crate) fn is_electing(&self, term: u64) -> bool {
+        let (usual, now) = (self.election_time(), Instant::now());
+        let mut backoff = self.backoff();
+        backoff.entered(term, now);
+        backoff.is_running(usual, now)
+    }
+
+    /// Takes a pulse from the leader at these addresses, and returns for how long this member has
+    /// pledged, if it has.
+    pub(crate) fn answer(&self, pulse: Pulse, leader: &str) -> Option<Duration> {
         let (term, ..) = vote_parts(&pulse.vote);
-        let until = self.pledge().give(term, Instant::now())?;
+        let distance = self.0.measurements.paths().round_trip(leader);
+        let extension = self.0.timing.extension(distance);
+        let extension = extension.min(*self.stored_extension());
+        let until = self.pledge().give(term, Instant::now() + extension)?;
+        self.backoff().led(term);
         self.0.last.send_replace(Some((pulse, until)));
-        Some(self.pledge().lasts())
+        Some(self.pledge().lasts() + extension)
+    }
+
+    /// Watches the last pulse that was answered, with the end of its pledge.
+    pub(super) fn last(&self) -> watch::Receiver<Option<(Pulse, Instant)>> {
+        self.0.last.subscribe()
     }
 
     /// Lets a request for a vote in this term through to Raft, unless this member is bound. A
@@ -128,6 +178,11 @@ impl Pulses {
     /// Notes that another member has granted a pre-vote.
     pub(crate) fn backed(&self) {
         self.0.backed.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether a pre-vote was granted since the last call.
+    pub(super) fn take_backing(&self) -> bool {
+        self.0.backed.swap(false, Ordering::Relaxed)
     }
 
     /// Ends the pulses of this term, so that the others can elect a leader if a transfer fails.
@@ -158,9 +213,9 @@ impl Drop for Ballot {
 
 /// Spawns the tasks of a leader and of a successor.
 pub(super) fn spawn(tasks: &mut JoinSet<()>, cluster: &Cluster, peers: &MemberClients) {
-    let (pulses, raft) = (peers.pulses(), cluster.0.raft.clone());
+    let pulses = peers.pulses();
     tasks.spawn_on(lead(cluster.clone(), peers.clone()), pulses.runtime());
-    let succeeding = succeed(raft, pulses.clone(), cluster.timing());
+    let succeeding = election::run(cluster.clone(), pulses.clone());
     tasks.spawn_on(succeeding, pulses.runtime());
 }
 
@@ -216,22 +271,30 @@ impl<'a> Term<'a> {
 
     /// Sends until it is dropped.
     async fn send(&self) {
-        let each = self.voters.iter().map(|(id, node)| async move {
+        let paths = self.voters.iter();
+        let paths = paths.flat_map(|(id, node)| split(&node.address).map(move |at| (id, node, at)));
+        let each = paths.map(|(id, node, address)| async move {
             loop {
-                if let Err(status) = self.stream_to(*id, node).await {
-                    tracing::debug!(member = node.name, %status, "no pulses");
+                if let Err(status) = self.stream_to(*id, (&node.name, address)).await {
+                    tracing::debug!(member = node.name, address, %status, "no pulses");
                 }
                 // Each stream to a dead member is an attempt to connect.
                 time::sleep(self.cluster.timing().election_max).await;
             }
         });
+        let each: Vec<_> = each.collect();
         join(join_all(each), self.watch_raft()).await;
     }
 
-    async fn stream_to(&self, id: NodeId, node: &RaftNode) -> Result<(), Status> {
+    async fn stream_to(&self, id: NodeId, to: (&str, &str)) -> Result<(), Status> {
         let timing = self.cluster.timing();
         let deadline = ANSWER.max(timing.election_max);
-        let mut stream = self.peers.open_pulses(id, node, deadline).await?;
+        let mut stream = self.peers.open_pulses(id, to, deadline).await?;
+        // A member that has just started learns of its leader from Raft. A failure of Raft is
+        // reported where it is observed.
+        let raft = self.cluster.0.raft.clone();
+        let runtime = &self.cluster.0.runtime;
+        drop(runtime.spawn(async move { raft.trigger().heartbeat().await.is_ok() }));
         let mut beat = every(timing.heartbeat);
         loop {
             beat.tick().await;
@@ -240,6 +303,9 @@ impl<'a> Term<'a> {
                 && let Some(lasts) = stream.send(&self.pulse_for(id, sent)).await?
             {
                 self.peers.pledged(id, &self.vote, sent, lasts);
+                if self.cluster.quorum_pledged().is_some() {
+                    self.peers.pulses().backoff().led(vote_parts(&self.vote).0);
+                }
                 let period = timing.pulse_interval(lasts);
                 if period != beat.period() {
                     beat = every(period);
@@ -255,7 +321,10 @@ impl<'a> Term<'a> {
             let leader = self.cluster.0.raft.as_leader().ok();
             let acked = leader.and_then(|leader| leader.last_quorum_acked());
             let silence = acked.map_or_else(|| self.began.elapsed(), |at| at.elapsed());
-            self.stalled.store(silence > limit, Ordering::Relaxed);
+            // A slow disk is no reason for another leader, whose disk is likely the same.
+            let slowness = self.cluster.measured().usual_write.min(STALLED) * 4;
+            self.stalled
+                .store(silence > limit + slowness, Ordering::Relaxed);
         }
     }
 
@@ -296,44 +365,4 @@ fn every(period: Duration) -> time::Interval {
     let mut interval = time::interval(period);
     interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
     interval
-}
-
-/// Stands for election whenever a pledge runs out.
-async fn succeed(raft: Raft, pulses: Pulses, timing: ElectionTiming) {
-    let mut last = pulses.0.last.subscribe();
-    loop {
-        let answered = *last.borrow_and_update();
-        let standing = async {
-            if let Some((pulse, free)) = answered {
-                stand(&raft, &pulses, pulse, free, timing.election_min / 2).await;
-            }
-            pending::<()>().await;
-        };
-        tokio::select! {
-            biased;
-            changed = last.changed() => if changed.is_err() { return },
-            () = standing => {}
-        }
-    }
-}
-
-/// Asks for pre-votes in this member's turns, until some election has begun.
-async fn stand(raft: &Raft, pulses: &Pulses, pulse: Pulse, free: Instant, turn: Duration) {
-    let (term, ..) = vote_parts(&pulse.vote);
-    for round in 0..TURNS {
-        let before = round * u32::from(pulse.successors) + u32::from(pulse.rank);
-        let begin = time::Instant::from_std(free + turn * before);
-        time::sleep_until(begin).await;
-        pulses.0.backed.store(false, Ordering::Relaxed);
-        for tried in 1..=TRIES {
-            if pulses.pledge().is_past(term) || raft.trigger().elect(true).await.is_err() {
-                return;
-            }
-            time::sleep_until(begin + turn * tried / TRIES).await;
-            // Another pre-vote would queue behind the election that is beginning, and upset it.
-            if pulses.0.backed.load(Ordering::Relaxed) || begin.elapsed() >= turn {
-                break;
-            }
-        }
-    }
 }

@@ -7,6 +7,7 @@
 //! voters with one dead tolerate no further failure.
 
 use super::{
+    admission::ANSWERING,
     cluster::{Cluster, ClusterError, MemberStatus},
     types::{NodeId, RaftNode},
 };
@@ -80,6 +81,12 @@ impl MembershipView<'_> {
         {
             return Some(step);
         }
+        if let Some(clone) = self.abandoned() {
+            return Some(MembershipStep::Change {
+                voters: BTreeMap::new(),
+                gone: [(clone, false)].into(),
+            });
+        }
         if let Some((name, node, enrolment)) = self.rejoining()
             && let Some(step) = self.add_member(&name, node, &enrolment)
         {
@@ -98,6 +105,18 @@ impl MembershipView<'_> {
             voters: BTreeMap::new(),
             gone: [(gone.id, gone.voter)].into(),
         })
+    }
+
+    /// Finds a node that was admitted while its member was away, and has never answered, now that
+    /// the member is back with its data.
+    fn abandoned(&self) -> Option<NodeId> {
+        let is_back = |name: &str| {
+            let mut members = self.members.iter();
+            members.any(|m| m.voter && m.name == name && answers(m))
+        };
+        let mut silent = self.members.iter().filter(|m| m.acknowledged.is_none());
+        let clone = silent.find(|m| !m.voter && is_back(&m.name));
+        clone.map(|m| m.id)
     }
 
     /// Finds a voter that lost its data and rejoined as a learner under a new node ID.
@@ -138,7 +157,8 @@ impl MembershipView<'_> {
         if votes && leaving.is_empty() {
             return Some(MembershipStep::Settle(name.to_owned(), node));
         }
-        let caught_up = there.lag.is_some_and(|lag| lag <= MAX_LAG);
+        // In a short log, a node that was never reached lags only a little.
+        let caught_up = answers(there) && there.lag.is_some_and(|lag| lag <= MAX_LAG);
         if !caught_up || (!there.voter && !self.promotable.contains(&node)) {
             return None;
         }
@@ -174,6 +194,10 @@ impl MembershipView<'_> {
         }
         Some(Some(MembershipStep::Dismiss(old.id, old.name.clone())))
     }
+}
+
+fn answers(member: &MemberStatus) -> bool {
+    member.acknowledged.is_some_and(|ago| ago < ANSWERING)
 }
 
 /// Reconciles the membership whenever this member leads.

@@ -5,10 +5,10 @@
 //! its own promise back. The rest is an ordinary election.
 
 use super::{
-    Cluster, DeathHandler,
+    Cluster, DeathHandler, election,
     types::{NodeId, TypeConfig},
 };
-use openraft::{errors::Fatal, raft::TransferLeaderRequest};
+use openraft::errors::Fatal;
 use tokio::time::{Instant, sleep};
 
 /// Turns to stand for election in each heartbeat interval. A turn must outlast a round trip.
@@ -39,16 +39,15 @@ async fn succeed(cluster: Cluster, term: u64) -> Result<(), Fatal<TypeConfig>> {
     if let Some(peers) = &cluster.0.peers {
         peers.pulses().pledge().release(term);
     }
-    // A transfer to another node only ends Raft's promise, and only if the vote is still this one.
-    let transfer = TransferLeaderRequest::new(vote, dead, None);
-    let _ = raft.handle_transfer_leader(transfer).await?;
+    election::release(raft).await?;
 
     // Voters take turns, so that they are seldom rivals. A pre-vote costs nothing if this
     // member's log is too short, or the others have no certificate yet.
     let mut voters: Vec<NodeId> = raft.voter_ids().filter(|id| *id != dead).collect();
     voters.sort_unstable();
     let timing = cluster.timing();
-    let end = Instant::now() + timing.election_max;
+    let round_trip = cluster.measured().round_trip;
+    let end = Instant::now() + timing.election_max + round_trip * 4;
     for voter in voters.into_iter().cycle() {
         if current().await? != vote || Instant::now() >= end {
             break;
@@ -56,7 +55,7 @@ async fn succeed(cluster: Cluster, term: u64) -> Result<(), Fatal<TypeConfig>> {
         if voter == cluster.id() {
             raft.trigger().elect(true).await?;
         }
-        sleep(timing.heartbeat / TURNS).await;
+        sleep((timing.heartbeat / TURNS).max(round_trip * 2)).await;
     }
     Ok(())
 }

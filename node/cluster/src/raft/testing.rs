@@ -5,6 +5,7 @@ use super::{
     Cluster, ElectionTiming, JoinError, NewGeneration, OfflineStore, RaftNode,
     generation_guard::OwnGeneration,
     machine::LocalProposer,
+    measurements::Measurements,
     pulse::Pulses,
     transport::MemberClients,
     window::{self, ProposalWindow},
@@ -108,14 +109,19 @@ impl Caller {
     /// # Errors
     /// If the credentials cannot be used, or are of another name.
     pub fn new(credentials: &TlsCredentials, name: &str) -> Result<Self, JoinError> {
-        let listener = TcpListener::bind("127.0.0.1:0").and_then(TcpLinks::new);
+        let listener = TcpListener::bind("127.0.0.1:0").and_then(|one| TcpLinks::new(vec![one]));
         let links = listener.map_err(|e| JoinError::System("no socket", e))?;
         let tls = credentials.tls(name)?;
         Ok(Self(MemberClients::new(
             tls,
             Arc::new(links),
             &OwnGeneration::default(),
-            &Pulses::new(Handle::current(), ElectionTiming::default(), 0),
+            &Pulses::new(
+                Handle::current(),
+                ElectionTiming::default(),
+                0,
+                Measurements::default(),
+            ),
         )))
     }
 

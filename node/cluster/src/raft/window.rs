@@ -28,6 +28,8 @@ pub(crate) struct ProposalWindow {
     room: Condvar,
     /// Something was added or applied.
     pub(crate) changed: Notify,
+    /// The log has batches of a later process of this node, so it would ignore those of this one.
+    pub(crate) outdated: Notify,
 }
 
 #[derive(Default)]

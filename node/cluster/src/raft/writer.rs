@@ -1,6 +1,7 @@
 //! The log writer thread. It merges all queued appends into one record, syncs once, and notifies
 //! all waiters.
 
+use super::measurements::Measurements;
 use super::types::{NodeId, TypeConfig};
 use crate::replica::FailureSignal;
 use evergate_store::{Generation, Meta, Store, StoreError};
@@ -70,6 +71,8 @@ pub(super) struct RaftLogWriter {
     pub(super) broken: Option<Arc<StoreError>>,
     /// Deadline for syncing the log's end marker, if one is pending.
     pub(super) settle_at: Option<Instant>,
+    /// Receives the durations of writes.
+    pub(super) measurements: Measurements,
 }
 
 impl RaftLogWriter {
@@ -81,7 +84,7 @@ impl RaftLogWriter {
                 Op::End => break,
                 Op::Append(mut append) => {
                     held = append.gather(ops);
-                    let result = self.guarded(|store| {
+                    let result = self.timed(|store| {
                         store.append(append.first, &append.entries, append.committed)
                     });
                     self.settle_at
@@ -135,16 +138,21 @@ impl RaftLogWriter {
     }
 
     fn set(&mut self, change: impl FnOnce(&mut Meta)) -> Result<(), Arc<StoreError>> {
-        self.guarded(|store| {
-            let before = store.meta();
-            let mut meta = before;
-            change(&mut meta);
-            // Unchanged metadata is already durable, like everything set here.
-            if meta == before {
-                return Ok(());
-            }
-            store.set_meta(meta)
-        })
+        let before = self.store.meta();
+        let mut meta = before;
+        change(&mut meta);
+        // Unchanged metadata is already durable, like everything set here.
+        match meta == before {
+            true => self.guarded(|_| Ok(())),
+            false => self.timed(|store| store.set_meta(meta)),
+        }
+    }
+
+    fn timed(
+        &mut self,
+        work: impl FnOnce(&mut dyn Store) -> Result<(), StoreError>,
+    ) -> Result<(), Arc<StoreError>> {
+        self.measurements.clone().write(|| self.guarded(work))
     }
 
     /// After a failure nothing is written any more.

@@ -103,7 +103,7 @@ impl Lab {
             },
             storage: Storage::Directory(self.dir.path().join(format!("m{n}"))),
             name: format!("m{n}"),
-            links: Some(LinkSource::Tcp(listener)),
+            links: Some(LinkSource::Tcp(vec![listener])),
             members: self.members.clone(),
             join: None,
             credentials: Some(self.credentials(&format!("m{n}"))),

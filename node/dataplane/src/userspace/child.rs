@@ -125,7 +125,8 @@ impl UserspaceChild {
             wesp: sa.wesp,
             steering: steering.map(Box::new),
             inbound: InboundSa::new(sa.spi_in, key(&sa.key_in)?, sa.esn, selectors, window),
-            outbound: OutboundSa::new(sa.spi_out, key(&sa.key_out)?, sa.esn),
+            outbound: OutboundSa::new(sa.spi_out, key(&sa.key_out)?, sa.esn)
+                .with_iv_field(*crate::random::IV_FIELD),
             headers: headers(sa),
             iptfs: match sa.mode {
                 Mode::Iptfs(settings) => Some(Box::new(Iptfs::new(settings))),

@@ -427,3 +427,15 @@ proptest! {
         prop_assert!(inbound(SPI, key(Encryption::ChaCha20Poly1305, 0), esn).open(&mut packet).is_err());
     }
 }
+
+#[test]
+fn the_random_field_fills_the_iv_above_the_sequence_number() {
+    let gcm = Encryption::AesGcm16 { key_bits: 128 };
+    for (esn, seq, iv) in [
+        (false, 0xffff_fffe, "89abcdeffffffffe"),
+        (true, 0xff_ffff_fffe, "abcdeffffffffffe"),
+    ] {
+        let sa = OutboundSa::new(SPI, key(gcm, 0), esn).with_iv_field(0x0123_4567_89ab_cdef);
+        assert_eq!(seal(&sa, seq, protocol::IPV4, &[0; 20])[8..HEAD], hex(iv));
+    }
+}

@@ -276,12 +276,12 @@ async fn doctor(client: &mut Client, arguments: &CtlArgs) -> Result<String, Stat
             f.text
         )
     };
-    let mut text: String = told.findings.iter().map(line).collect();
+    let findings: String = told.findings.iter().map(line).collect();
     let examined = told.members.join(", ");
-    text.push_str(&match told.findings.len() {
-        0 => format!("nothing is wrong; examined: {examined}\n"),
-        _ => format!("examined: {examined}\n"),
-    });
+    let mut text = match told.findings.iter().all(|f| f.severity() == Severity::Info) {
+        true => format!("nothing is wrong; examined: {examined}\n{findings}"),
+        false => format!("{findings}examined: {examined}\n"),
+    };
     text.extend(told.lease.map(|l| {
         format!(
             "recommended: lease = \"{}ms\" (it is {} ms); in {} min, renewals were at most {} ms late, at {}\n",

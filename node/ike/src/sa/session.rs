@@ -47,9 +47,16 @@ impl IvCounter {
 
     /// Creates the counter for an epoch. Only one may ever exist per epoch in the cluster.
     pub fn new(epoch: u32) -> Self {
+        Self::with_random_start(epoch, 0)
+    }
+
+    /// The same, beginning anywhere in the lower half of the counter's range. If a disk that was
+    /// rolled back repeats an epoch, two messages of one SA share an IV with a probability of
+    /// 2^-39.
+    pub fn with_random_start(epoch: u32, random: u64) -> Self {
         Self {
             epoch,
-            next: AtomicU64::new(0),
+            next: AtomicU64::new(random % (1 << (Self::COUNTER_BITS - 1))),
         }
     }
 

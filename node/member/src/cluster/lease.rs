@@ -4,11 +4,12 @@
 
 use super::{
     CoordinationError, Coordinator, MemberContext, leader,
-    message::{LeaderReply, LeaderRequest, decode, encode},
+    message::{LeaderRequest, decode, encode},
     now,
 };
 use crate::{addresses::addresses, gateways::Gateways, health::Health};
 use anyhow::Context as _;
+use evergate_cluster::leadership::Renewal;
 use evergate_gateway::service::GatewayService;
 use evergate_host::{
     Switch,
@@ -53,6 +54,7 @@ const SWITCHLESS: Duration = Duration::from_secs(3);
 pub(super) fn spawn(
     context: &MemberContext,
     switch: Option<Box<dyn Switch>>,
+    rebalance: bool,
     stop: &CancellationToken,
     ended: &CancellationToken,
 ) -> anyhow::Result<()> {
@@ -71,7 +73,7 @@ pub(super) fn spawn(
         answered: None,
     };
     let ended = Arc::new(ended.clone().drop_guard());
-    let leading = leader::run(context.clone(), stop.clone());
+    let leading = leader::run(context.clone(), rebalance, stop.clone());
     on_own_thread("placement", context, &ended, leading)?;
     on_own_thread("leases", context, &ended, keeper.run(stop.clone()))
 }
@@ -132,7 +134,7 @@ struct LeaseKeeper {
 }
 
 /// A pending reply, with the number of gateways requested.
-type PendingRenewal = BoxFuture<'static, (usize, Result<LeaderReply, CoordinationError>)>;
+type PendingRenewal = BoxFuture<'static, (usize, Result<Renewal, CoordinationError>)>;
 
 impl LeaseKeeper {
     async fn run(mut self, stop: CancellationToken) {
@@ -200,7 +202,12 @@ impl LeaseKeeper {
         let leader = coordinator.cluster.leader().borrow().clone()?;
         let own = coordinator.owners.of(&coordinator.me);
         let asked_for = own.len();
-        let request = coordinator.holder().request(now(), own);
+        let mut request = coordinator.holder().request(now(), own);
+        // An answer that is on its way is no sign of deafness.
+        let under_way = coordinator.cluster.round_trip(&leader.address);
+        request.unheard = request
+            .unheard
+            .saturating_sub(under_way.min(request.lease / 3));
         let fitness = coordinator.uplinks.fitness();
         let ask = encode(&LeaderRequest::Leases(request, fitness)).ok()?;
         let (cluster, deadline) = (coordinator.cluster.clone(), coordinator.timing.grant);
@@ -223,7 +230,7 @@ impl LeaseKeeper {
         Some(asked.boxed())
     }
 
-    fn answered(&mut self, asked_for: usize, answer: Result<LeaderReply, CoordinationError>) {
+    fn answered(&mut self, asked_for: usize, answer: Result<Renewal, CoordinationError>) {
         if answer
             .as_ref()
             .is_ok_and(|a| a.grant.gateways.len() >= asked_for)

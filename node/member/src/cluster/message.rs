@@ -1,10 +1,7 @@
 //! Lease messages between members and the leader.
 
 use super::CoordinationError;
-use evergate_cluster::{
-    lease::{Grant, RenewalRequest},
-    placement::Fitness,
-};
+use evergate_cluster::{lease::RenewalRequest, placement::Fitness};
 use evergate_model::GatewayId;
 use evergate_state::Owner;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -23,26 +20,6 @@ pub(super) enum LeaderRequest {
     },
     /// Hand over all gateways of a stopping process.
     Leave(Owner),
-}
-
-/// The leader's reply to a lease request.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct LeaderReply {
-    /// The granted leases.
-    pub(super) grant: Grant,
-    /// The gateways to hand over.
-    pub(super) hand_over: Vec<HandOver>,
-}
-
-/// A gateway that should go to another process.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct HandOver {
-    /// The gateway to hand over.
-    pub(super) gateway: GatewayId,
-    /// The epoch that ends.
-    pub(super) epoch: u32,
-    /// The new owner.
-    pub(super) to: Owner,
 }
 
 /// Writes a message.

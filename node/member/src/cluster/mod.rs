@@ -34,6 +34,7 @@ use deaths::Deaths;
 pub use error::CoordinationError;
 use evergate_cluster::{
     KeyRing, Owners, Replica,
+    leadership::HandOver,
     lease::{BootTime, Delays, Holder, LeaseTiming},
     raft::{Cluster, JoinConfig, JoinToken, RaftConfig, TokenError},
 };
@@ -44,7 +45,7 @@ use evergate_host::{boot_time, upkeep::Upkeep};
 use evergate_model::GatewayId;
 use evergate_state::{Owner, State};
 use leader::LeaderState;
-use message::{HandOver, LeaderRequest, encode};
+use message::{LeaderRequest, encode};
 pub use quorum::{ADVICE, Quorum};
 pub use realtime::Realtime;
 use std::{
@@ -358,15 +359,14 @@ fn entrance(config: &ClusterConfig) -> anyhow::Result<Option<JoinConfig>> {
     }))
 }
 
-/// Serves the virtual gateways assigned to this process until cancelled, and keeps up to
-/// `warm_standby` Child SAs of the others preinstalled. The returned token is cancelled once all
-/// are released.
+/// Serves the virtual gateways assigned to this process until cancelled, and keeps Child SAs of the
+/// others preinstalled. The returned token is cancelled once all are released.
 ///
 /// # Errors
 /// If addresses cannot be moved, or there is no dead-man switch.
 pub(crate) fn serve(
     context: &MemberContext,
-    warm_standby: usize,
+    config: Option<&ClusterConfig>,
     machine: &dyn Machine,
     decorator: &dyn PartDecorator,
     stop: &CancellationToken,
@@ -385,7 +385,8 @@ pub(crate) fn serve(
     // Leases are renewed and granted until all gateways are released.
     let over = CancellationToken::new();
     let ended = CancellationToken::new();
-    lease::spawn(context, switch, &over, &ended)?;
+    let (warm_standby, rebalance) = config.map_or((0, false), |c| (c.warm_standby, c.rebalance));
+    lease::spawn(context, switch, rebalance, &over, &ended)?;
     let standby = WarmStandby::new(&context.gateways.parts, warm_standby);
     let followed = follow::run(context.clone(), address_manager, standby, stop.clone());
     let guard = over.clone().drop_guard();

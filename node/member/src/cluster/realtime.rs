@@ -1,5 +1,6 @@
 //! Real-time priority and locked memory for the threads that keep leases (`cluster.realtime`).
 
+use evergate_config::RealtimeSetting;
 use evergate_host::realtime;
 use std::{
     collections::BTreeSet,
@@ -12,14 +13,14 @@ use tracing::warn;
 /// Clones share the refusals.
 #[derive(Clone, Debug)]
 pub struct Realtime {
-    wanted: bool,
+    setting: RealtimeSetting,
     refused: Arc<Mutex<BTreeSet<String>>>,
 }
 
 impl Realtime {
-    pub(crate) fn new(wanted: bool) -> Self {
+    pub(crate) fn new(setting: RealtimeSetting) -> Self {
         Self {
-            wanted,
+            setting,
             refused: Arc::default(),
         }
     }
@@ -31,6 +32,9 @@ impl Realtime {
 
     /// Raises the priority of the calling thread.
     pub(super) fn raise_thread(&self) {
+        if self.setting == RealtimeSetting::IfPermitted {
+            return drop(realtime::raise_thread());
+        }
         self.ask(
             realtime::raise_thread,
             "the threads that keep leases have no real-time priority",
@@ -47,7 +51,7 @@ impl Realtime {
     }
 
     fn ask(&self, call: fn() -> io::Result<()>, lack: &str, needs: &str) {
-        let Some(Err(error)) = self.wanted.then(call) else {
+        let Some(Err(error)) = (self.setting == RealtimeSetting::Required).then(call) else {
             return;
         };
         let text =

@@ -1,6 +1,7 @@
 //! Metrics of a member's part in its cluster: health, Raft, gateways and leases.
 
 use super::sheet::{NO_LABELS, Sheet};
+use evergate_cluster::paths::PathStatus;
 use evergate_ike::policy::Policy;
 use evergate_member::running::RunningMember;
 use evergate_model::GatewayId;
@@ -37,6 +38,7 @@ pub(super) fn write(sheet: &mut Sheet<'_>, member: &RunningMember, policy: &Poli
         member.replica.read(State::policy_version),
     )?;
     raft(sheet, member)?;
+    measured(sheet, member)?;
     gateways(sheet, member, policy)
 }
 
@@ -85,6 +87,35 @@ fn raft(sheet: &mut Sheet<'_>, member: &RunningMember) -> fmt::Result {
     let lags = lags.filter_map(|other| Some(([("member", &other.name[..])], other.lag?)));
     let help = "Log entries that another member lacks; reported by the leader.";
     sheet.gauges("raft_replication_lag_entries", help, lags)
+}
+
+fn measured(sheet: &mut Sheet<'_>, member: &RunningMember) -> fmt::Result {
+    let cluster = &member.coordinator.cluster;
+    let help = "Duration of a durable write to the log, or of one that has not ended.";
+    let write = cluster.measured().usual_write.as_secs_f64();
+    sheet.gauge("disk_write_seconds", help, write)?;
+    let all = cluster.paths();
+    let paths = || {
+        all.iter().flat_map(|(name, paths)| {
+            let labelled = paths.iter();
+            labelled.map(|path| {
+                (
+                    [("member", &name[..]), ("address", &path.address[..])],
+                    path,
+                )
+            })
+        })
+    };
+    let is_up = |path: &PathStatus| path.down_for.is_none_or(|silence| silence < SILENCE);
+    let up = paths().map(|(labels, path)| (labels, u32::from(is_up(path))));
+    sheet.gauges(
+        "path_up",
+        "Whether another member answers at an address.",
+        up,
+    )?;
+    let times = paths().filter_map(|(labels, path)| Some((labels, path.round_trip?.as_secs_f64())));
+    let help = "Round-trip time to another member at an address.";
+    sheet.gauges("path_round_trip_seconds", help, times)
 }
 
 fn gateways(sheet: &mut Sheet<'_>, member: &RunningMember, policy: &Policy) -> fmt::Result {

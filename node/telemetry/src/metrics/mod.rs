@@ -42,6 +42,7 @@ pub(crate) fn serve(
     member: &Arc<RunningMember>,
     config: &TelemetryTable,
     exports: Option<Arc<ExportCounts>>,
+    dropped_lines: fn() -> u64,
 ) -> io::Result<()> {
     let (address, listener) = (listener.local_addr()?, listener.try_clone()?);
     listener.set_nonblocking(true)?;
@@ -56,6 +57,7 @@ pub(crate) fn serve(
         member: Arc::clone(member),
         events,
         exports,
+        dropped_lines,
         remembered: Mutex::new((Certificates::default(), Traffic::new(config))),
     }));
     tokio::spawn(server::run(listener, move || {
@@ -71,6 +73,7 @@ struct MemberCollector {
     member: Arc<RunningMember>,
     events: Arc<EventCounts>,
     exports: Option<Arc<ExportCounts>>,
+    dropped_lines: fn() -> u64,
     /// State kept from one scrape to the next.
     remembered: Mutex<(Certificates, Traffic)>,
 }
@@ -114,6 +117,8 @@ impl Collector for MemberCollector {
         self.events.write(sheet)?;
         certificates.write(sheet, member, &policy)?;
         traffic.write(sheet)?;
+        let help = "Lines of the log that were dropped because its reader did not take them.";
+        sheet.counter("log_lines_dropped", help, (self.dropped_lines)())?;
         if let Some(exports) = &self.exports {
             let help = "Spans that were meant for the collector, by result.";
             let results = exports

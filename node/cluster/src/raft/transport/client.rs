@@ -3,6 +3,7 @@
 use super::{GENERATION, MAX_MESSAGE, encode, error::MemberCallError};
 use crate::raft::{
     generation_guard::OwnGeneration,
+    measurements::Measurements,
     pulse::Pulses,
     types::{NodeId, ProposalBatch, RaftNode, Vote},
 };
@@ -11,11 +12,15 @@ use evergate_links::{
     Links, TlsCredentials, TlsError, UntilRevoked,
     tls::{Tls, TlsConfigs},
 };
-use evergate_ownership::Acks;
+use evergate_ownership::{Acks, paths::split};
 use evergate_proto::cluster::{
     HelloReply, HelloRequest, JoinReply, JoinRequest, Payload, member_client::MemberClient,
 };
-use futures::{StreamExt, stream};
+use futures::{
+    StreamExt,
+    future::join_all,
+    stream::{self, FuturesUnordered},
+};
 use hyper_util::rt::TokioIo;
 use rustls::{ClientConfig, pki_types::ServerName};
 use std::{
@@ -28,7 +33,7 @@ use tokio::{sync::mpsc, time};
 use tokio_rustls::TlsConnector;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{
-    Request, Status,
+    Request, Response, Status,
     service::{Interceptor, interceptor::InterceptedService},
     transport::{Channel, Endpoint},
 };
@@ -90,6 +95,9 @@ const WARM: [Purpose; 4] = [
     Purpose::Lease,
 ];
 
+/// A member's name, and one of its addresses.
+pub(crate) type Target<'a> = (&'a str, &'a str);
+
 /// By name, address and purpose.
 type Channels = HashMap<(String, String, Purpose), Channel>;
 
@@ -144,8 +152,13 @@ impl MemberClients {
         &self.pulses
     }
 
-    fn channel(&self, node: &RaftNode, purpose: Purpose) -> Channel {
-        let key = (node.name.clone(), node.address.clone(), purpose);
+    /// Returns a member's name, and its address on the path to use now.
+    pub(super) fn choose<'a>(&self, node: &'a RaftNode) -> Target<'a> {
+        (&node.name, self.pulses.measurements().choose(&node.address))
+    }
+
+    fn channel(&self, to: Target<'_>, purpose: Purpose) -> Channel {
+        let key = (to.0.to_owned(), to.1.to_owned(), purpose);
         let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
         // Channels of removed members are never dropped: there are few, and they cost nothing when
         // unused.
@@ -153,95 +166,136 @@ impl MemberClients {
             .entry(key)
             .or_insert_with(|| {
                 if purpose != Purpose::Lease {
-                    return connect(node, &self.tls, &self.links, |tls| &tls.client);
+                    return connect(to, &self.tls, &self.links, |tls| &tls.client);
                 }
                 // A connection is driven by the runtime in which its channel was made.
                 let _entered = self.pulses.runtime().enter();
-                connect(node, &self.tls, &self.links, |tls| &tls.lease_client)
+                connect(to, &self.tls, &self.links, |tls| &tls.lease_client)
             })
             .clone()
     }
 
     /// The connection for forwarded operator requests.
     pub(super) fn for_operators(&self, node: &RaftNode) -> Stamped {
-        self.stamped(self.channel(node, Purpose::Forward))
+        self.stamped(self.channel(self.choose(node), Purpose::Forward))
     }
 
     fn stamped(&self, channel: Channel) -> Stamped {
         InterceptedService::new(channel, Stamp(self.generation.clone()))
     }
 
-    pub(super) fn client(&self, node: &RaftNode, purpose: Purpose) -> RaftRpcClient {
-        MemberClient::new(self.stamped(self.channel(node, purpose)))
+    pub(super) fn client(&self, to: Target<'_>, purpose: Purpose) -> RaftRpcClient {
+        self.client_on(self.channel(to, purpose))
+    }
+
+    fn client_on(&self, channel: Channel) -> RaftRpcClient {
+        MemberClient::new(self.stamped(channel))
             .max_decoding_message_size(MAX_MESSAGE)
             .max_encoding_message_size(MAX_MESSAGE)
     }
 
+    /// A client on one of the paths to the member with these `addresses`.
+    fn remote(&self, to: Target<'_>, addresses: &str, purpose: Purpose) -> RemoteMember {
+        RemoteMember {
+            client: self.client(to, purpose),
+            address: to.1.to_owned(),
+            addresses: addresses.to_owned(),
+            measurements: self.pulses.measurements().clone(),
+        }
+    }
+
     /// For calls from member to member that are not Raft's own.
     pub(crate) fn member(&self, node: &RaftNode) -> RemoteMember {
-        RemoteMember(self.client(node, Purpose::Forward))
+        self.remote(self.choose(node), &node.address, Purpose::Forward)
     }
 
-    /// For leases.
-    pub(crate) fn leases(&self, node: &RaftNode) -> RemoteMember {
-        RemoteMember(self.client(node, Purpose::Lease))
-    }
-
-    /// A client for this address that accepts any name certified by the CA. The connection is not
-    /// cached.
-    pub(crate) fn by_address(&self, address: &str) -> RemoteMember {
-        let node = RaftNode {
-            name: UNKNOWN_NAME.to_owned(),
-            address: address.to_owned(),
-        };
-        let channel = connect(&node, &self.tls, &self.links, |tls| &tls.any_member_client);
-        RemoteMember(
-            MemberClient::new(self.stamped(channel))
-                .max_decoding_message_size(MAX_MESSAGE)
-                .max_encoding_message_size(MAX_MESSAGE),
-        )
+    /// A client for these addresses that accepts any name certified by the CA. The connection is
+    /// not cached.
+    pub(crate) fn by_address(&self, addresses: &str) -> RemoteMember {
+        let measurements = self.pulses.measurements().clone();
+        let to = (UNKNOWN_NAME, measurements.choose(addresses));
+        let channel = connect(to, &self.tls, &self.links, |tls| &tls.any_member_client);
+        RemoteMember {
+            client: self.client_on(channel),
+            address: to.1.to_owned(),
+            addresses: addresses.to_owned(),
+            measurements,
+        }
     }
 
     /// For proposals.
     pub(crate) fn proposals(&self, node: &RaftNode) -> RemoteMember {
-        RemoteMember(self.client(node, Purpose::Propose))
+        self.remote(self.choose(node), &node.address, Purpose::Propose)
     }
 
     /// For packets.
     pub(crate) fn relay(&self, node: &RaftNode) -> RemoteMember {
-        RemoteMember(self.client(node, Purpose::Relay))
+        self.remote(self.choose(node), &node.address, Purpose::Relay)
     }
 
-    /// Opens any missing connections to a member by sending a hello on each. Returns one of the
-    /// responses.
+    /// Sends a request to the leader on all its paths at once, and returns the first answer.
+    pub(crate) async fn renew_leases(
+        &self,
+        (name, addresses): (&str, &str),
+        value: Bytes,
+        deadline: Duration,
+    ) -> Result<Bytes, MemberCallError> {
+        let call = |address| {
+            let mut peer = self.remote((name, address), addresses, Purpose::Lease);
+            let value = value.clone();
+            async move { peer.renew_leases(value, deadline).await }
+        };
+        if split(addresses).count() == 1 {
+            return call(addresses).await;
+        }
+        // The slower calls go on, because they show whether their paths work.
+        let spawn = |address| self.pulses.runtime().spawn(call(address));
+        let mut calls: FuturesUnordered<_> = split(addresses).map(spawn).collect();
+        let mut failure = Status::cancelled("this member is stopping").into();
+        while let Some(Ok(answer)) = calls.next().await {
+            match answer {
+                Err(error) if error.is_unanswered() => failure = error,
+                answer => return answer,
+            }
+        }
+        Err(failure)
+    }
+
+    /// Opens any missing connections to a member, on all its paths, by sending a hello on each.
+    /// Returns one of the responses.
     pub(crate) async fn warm(
         &self,
         node: &RaftNode,
         request: &HelloRequest,
     ) -> Result<HelloReply, MemberCallError> {
-        let calls = WARM.map(|purpose| {
-            let mut peer = RemoteMember(self.client(node, purpose));
-            let request = request.clone();
-            async move { peer.hello(request).await }
-        });
-        let mut last = Err(Status::unavailable("no request was sent").into());
-        for (purpose, answer) in WARM.iter().zip(futures::future::join_all(calls).await) {
-            if let Err(status) = &answer {
-                tracing::debug!(member = node.name, ?purpose, %status, "no connection");
+        let mut calls = Vec::new();
+        for address in split(&node.address) {
+            for purpose in WARM {
+                let mut peer = self.remote((&node.name, address), &node.address, purpose);
+                let request = request.clone();
+                calls.push(async move { (address, purpose, peer.hello(request).await) });
             }
-            last = answer;
         }
-        last
+        let mut best = Err(Status::unavailable("no request was sent").into());
+        for (address, purpose, answer) in join_all(calls).await {
+            if let Err(status) = &answer {
+                tracing::debug!(member = node.name, address, ?purpose, %status, "no connection");
+            }
+            if best.as_ref().is_err_and(MemberCallError::is_unanswered) {
+                best = answer;
+            }
+        }
+        best
     }
 }
 
 fn connect(
-    node: &RaftNode,
+    (name, address): Target<'_>,
     tls: &Tls,
     links: &Arc<dyn Links>,
     as_whom: fn(&TlsConfigs) -> &Arc<ClientConfig>,
 ) -> Channel {
-    let (address, name, links) = (node.address.clone(), node.name.clone(), Arc::clone(links));
+    let (address, name, links) = (address.to_owned(), name.to_owned(), Arc::clone(links));
     let tls = tls.clone();
     let dial = service_fn(move |_| {
         let (dialled, name) = (links.dial(address.clone()), name.clone());
@@ -269,10 +323,39 @@ fn connect(
         .connect_with_connector_lazy(dial)
 }
 
-/// A client for another member.
-pub(crate) struct RemoteMember(RaftRpcClient);
+/// A client for another member, on one of its paths.
+pub(crate) struct RemoteMember {
+    client: RaftRpcClient,
+    address: String,
+    /// The addresses on all paths.
+    addresses: String,
+    measurements: Measurements,
+}
 
 impl RemoteMember {
+    /// Resolves when another path is to be used.
+    pub(crate) fn displaced(&self) -> impl Future<Output = ()> + Send + use<> {
+        let (address, addresses) = (self.address.clone(), self.addresses.clone());
+        let measurements = self.measurements.clone();
+        async move { measurements.displaced(&addresses, &address).await }
+    }
+
+    /// Notes whether the path has answered. `asked` is the time of a request that waits for nothing
+    /// at the other end.
+    fn note<T>(
+        &self,
+        asked: Option<Instant>,
+        reply: Result<Response<T>, Status>,
+    ) -> Result<T, MemberCallError> {
+        let reply = reply
+            .map(Response::into_inner)
+            .map_err(MemberCallError::from);
+        if !reply.as_ref().is_err_and(MemberCallError::is_unanswered) {
+            self.measurements.answered(&self.address, asked);
+        }
+        reply
+    }
+
     /// Streams batches to the leader, in order, and returns the status with which it stops
     /// accepting them.
     pub(crate) async fn propose(
@@ -282,7 +365,7 @@ impl RemoteMember {
         let stream = ReceiverStream::new(batches).map(|batch| Payload {
             value: encode(&batch).unwrap_or_default(),
         });
-        match self.0.propose(stream).await {
+        match self.client.propose(stream).await {
             Ok(_) => Status::cancelled("the leader closed the proposal stream").into(),
             Err(status) => status.into(),
         }
@@ -293,8 +376,9 @@ impl RemoteMember {
         &mut self,
         request: HelloRequest,
     ) -> Result<HelloReply, MemberCallError> {
-        let reply = within(CONNECT, self.0.hello(request)).await?;
-        Ok(reply.into_inner())
+        let asked = self.measurements.asked(&self.address);
+        let reply = within(CONNECT, self.client.hello(request)).await;
+        self.note(Some(asked), reply)
     }
 
     /// Asks to join the cluster.
@@ -302,8 +386,9 @@ impl RemoteMember {
         &mut self,
         request: JoinRequest,
     ) -> Result<JoinReply, MemberCallError> {
-        let reply = within(JOIN, self.0.join(request)).await?;
-        Ok(reply.into_inner())
+        self.measurements.asked(&self.address);
+        let reply = within(JOIN, self.client.join(request)).await;
+        self.note(None, reply)
     }
 
     /// Streams a gateway's packets, in order. Returns once the member is ready for them; the
@@ -317,7 +402,9 @@ impl RemoteMember {
         let payload = |value| Payload { value };
         let first = stream::once(std::future::ready(payload(first)));
         let stream = first.chain(ReceiverStream::new(packets).map(payload));
-        let mut end = within(deadline, self.0.relay(stream)).await?.into_inner();
+        let mut end = within(deadline, self.client.relay(stream))
+            .await?
+            .into_inner();
         Ok(async move {
             // Any message or error ends the relay.
             let _ = end.message().await;
@@ -325,13 +412,14 @@ impl RemoteMember {
     }
 
     /// Sends a lease request.
-    pub(crate) async fn renew_leases(
+    async fn renew_leases(
         &mut self,
         value: Bytes,
         deadline: Duration,
     ) -> Result<Bytes, MemberCallError> {
-        let reply = within(deadline, self.0.renew_leases(Payload { value })).await?;
-        Ok(reply.into_inner().value)
+        let asked = self.measurements.asked(&self.address);
+        let reply = within(deadline, self.client.renew_leases(Payload { value })).await;
+        Ok(self.note(Some(asked), reply)?.value)
     }
 }
 

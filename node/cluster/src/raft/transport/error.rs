@@ -31,6 +31,11 @@ impl MemberCallError {
         )
     }
 
+    /// Whether the call may not have reached the other member.
+    pub(crate) fn is_unanswered(&self) -> bool {
+        !self.is_final()
+    }
+
     /// Whether the other member reports that this one was removed from the cluster.
     pub(crate) fn is_removal(&self) -> bool {
         self.0.metadata().contains_key(REMOVED)

@@ -49,6 +49,11 @@ fn pledged() -> Status {
     Status::failed_precondition("the leader was heard a moment ago")
 }
 
+/// The same while an election is under way.
+fn electing() -> Status {
+    Status::failed_precondition("an election is under way")
+}
+
 fn encode<T: Serialize>(value: &T) -> Result<bytes::Bytes, Status> {
     postcard::to_stdvec(value)
         .map(Into::into)

@@ -3,9 +3,10 @@
 use super::{
     MemberClients, SNAPSHOT_PART, TO_NODE,
     client::{Purpose, RaftRpcClient, within},
-    decode, encode, pledged,
+    decode, electing, encode, pledged,
 };
 use crate::raft::{
+    config::RAFT_PATIENCE,
     meta::{candidacy, vote_parts},
     pulse::Pulses,
     types::{NodeId, RaftNode, Snapshot, TypeConfig, Vote},
@@ -19,15 +20,16 @@ use openraft::{
     errors::{RPCError, ReplicationClosed, StreamingError, Unreachable},
     network::{Backoff, RPCOption, stream_append_sequential},
     raft::{
-        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
-        TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError,
+        StreamAppendResult, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
+        VoteResponse,
     },
 };
 use serde::{Serialize, de::DeserializeOwned};
 use std::{
     sync::{
         Arc,
-        atomic::{AtomicU32, AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering},
     },
     time::{Duration, Instant},
 };
@@ -37,13 +39,12 @@ use tonic::{Request, Response, Status};
 
 type RpcFailure = RPCError<TypeConfig>;
 
-/// Time for which a heartbeat response still counts toward the leader's lease, which is no longer
-/// than this with default timing.
+/// Time for which the response to a heartbeat is awaited, whether or not Raft still does.
 const LATE: Duration = Duration::from_millis(500);
 
-/// Time a member may take to persist entries before its connection is considered dead. This
-/// concerns only the connection; heartbeats track liveness.
-const APPEND: Duration = Duration::from_secs(2);
+/// Time a member may take to persist entries before its stream is opened anew. A dead connection is
+/// noticed much earlier.
+const APPEND: Duration = RAFT_PATIENCE;
 
 /// Timeouts for sending one snapshot chunk, and for installing the snapshot.
 const SNAPSHOT_STALL: Duration = Duration::from_secs(5);
@@ -74,14 +75,18 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 
 /// Raft's connection to another member.
 pub(crate) struct RaftLink {
-    /// `None` on a member that is alone, which never calls.
-    client: Option<RaftRpcClient>,
+    node: RaftNode,
     /// The target node; another may have replaced it at the same address.
     id: NodeId,
     purpose: Purpose,
+    /// `None` on a member that is alone, which never calls.
     peers: Option<MemberClients>,
     /// Consecutive failed calls.
     failures: AtomicU32,
+    /// The index after the last entry that the node has acknowledged on this link.
+    acknowledged: AtomicU64,
+    /// Whether it was reported that the node's log has shrunk.
+    has_shrunk: AtomicBool,
 }
 
 fn unreachable(status: &Status) -> RpcFailure {
@@ -96,17 +101,71 @@ impl RaftLink {
     fn new(network: &Network, id: NodeId, node: &RaftNode, purpose: Purpose) -> Self {
         Self {
             id,
-            client: network.0.as_ref().map(|p| p.client(node, purpose)),
+            node: node.clone(),
             purpose,
             peers: network.0.clone(),
             failures: AtomicU32::new(0),
+            acknowledged: AtomicU64::new(0),
+            has_shrunk: AtomicBool::new(false),
         }
     }
 
+    fn peers(&self) -> Result<&MemberClients, Status> {
+        let none = || Status::unavailable("this member has no credentials");
+        self.peers.as_ref().ok_or_else(none)
+    }
+
+    /// A client on the path to use now.
     fn client(&self) -> Result<RaftRpcClient, Status> {
-        self.client
-            .clone()
-            .ok_or_else(|| Status::unavailable("this member has no credentials"))
+        let peers = self.peers()?;
+        Ok(peers.client(peers.choose(&self.node), self.purpose))
+    }
+
+    /// Runs a call on the path with this address, until another path is to be used.
+    async fn on_path<T>(&self, address: &str, call: impl Future<Output = T>) -> Result<T, Status> {
+        let measurements = self.peers()?.pulses().measurements();
+        tokio::select! {
+            biased;
+            result = call => Ok(result),
+            () = measurements.displaced(&self.node.address, address) => {
+                Err(Status::unavailable("another path is used"))
+            }
+        }
+    }
+
+    /// Reports that the node lacks an entry that it has acknowledged. Raft is not told, so its
+    /// heartbeats keep referring to that entry until the node has given itself up.
+    fn shrunk(&self) -> Status {
+        if self.purpose == Purpose::Heartbeat && !self.has_shrunk.swap(true, Ordering::Relaxed) {
+            tracing::warn!(
+                event = "member-rolled-back",
+                member = self.node.name,
+                "the log of {:?} has shrunk, so its disk was restored from a copy: it does not count until it has rejoined",
+                self.node.name
+            );
+        }
+        Status::data_loss("the log has shrunk")
+    }
+
+    /// Passes the answer to entries on, unless it shows that the node's log has shrunk.
+    fn checked(
+        &self,
+        answer: StreamAppendResult<TypeConfig>,
+    ) -> Result<StreamAppendResult<TypeConfig>, RpcFailure> {
+        match &answer {
+            Ok(Some(last)) => {
+                _ = self
+                    .acknowledged
+                    .fetch_max(last.index + 1, Ordering::Relaxed)
+            }
+            Err(StreamAppendError::Conflict(lacked))
+                if lacked.index < self.acknowledged.load(Ordering::Relaxed) =>
+            {
+                return Err(unreachable(&self.shrunk()));
+            }
+            _ => {}
+        }
+        Ok(answer)
     }
 
     fn pulses(&self) -> Option<&Pulses> {
@@ -162,7 +221,8 @@ impl RaftLink {
         }
     }
 
-    /// Sends a heartbeat. The response counts for leases even if the caller has stopped waiting.
+    /// Sends a heartbeat. The response pledges nothing, but shows that pulses are worth sending,
+    /// even if the caller has stopped waiting.
     async fn beat(
         &self,
         request: AppendEntriesRequest<TypeConfig>,
@@ -172,21 +232,25 @@ impl RaftLink {
         };
         let (mut client, message) = (self.client()?, self.addressed(payload));
         let (peers, id, sent) = (self.peers.clone(), self.id, Instant::now());
+        // A heartbeat refers to the last entry that the node has acknowledged.
+        let has_acknowledged = request.prev_log_id.is_some();
         let call = tokio::spawn(async move {
             let reply = within(LATE, client.append(message)).await?;
-            let (answer, lasts): (AppendEntriesResponse<TypeConfig>, _) =
-                decode(&reply.into_inner().value)?;
+            let answer: AppendEntriesResponse<TypeConfig> = decode(&reply.into_inner().value)?;
             if let Some(peers) = peers.filter(|_| answer.is_success()) {
-                peers.pledged(id, &request.vote, sent, lasts);
+                peers.pledged(id, &request.vote, sent, Duration::ZERO);
             }
             Result::<_, Status>::Ok(answer)
         });
-        call.await
-            .unwrap_or_else(|e| Err(Status::internal(e.to_string())))
+        match call.await.map_err(|e| Status::internal(e.to_string()))?? {
+            AppendEntriesResponse::Conflict if has_acknowledged => Err(self.shrunk()),
+            answer => Ok(answer),
+        }
     }
 
-    /// Opens a stream of appends, answered in order.
-    async fn open<S>(&self, input: S) -> Result<(Answers, Arc<AtomicU64>), Status>
+    /// Opens a stream of appends, answered in order. Returns it with the count of requests and the
+    /// address of its path.
+    async fn open<S>(&self, input: S) -> Result<(Answers, Arc<AtomicU64>, &str), Status>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
@@ -199,9 +263,11 @@ impl RaftLink {
                 value: encode(&request).unwrap_or_default(),
             }
         });
-        let mut client = self.client()?;
-        let reply = within(APPEND, client.append_stream(self.addressed(requests))).await?;
-        Ok((reply.into_inner(), sent))
+        let to = self.peers()?.choose(&self.node);
+        let mut client = self.peers()?.client(to, self.purpose);
+        let opening = within(APPEND, client.append_stream(self.addressed(requests)));
+        let reply = self.on_path(to.1, opening).await??;
+        Ok((reply.into_inner(), sent, to.1))
     }
 }
 
@@ -267,17 +333,21 @@ impl RaftNetworkV2<TypeConfig> for RaftLink {
             return stream_append_sequential(self, input, option);
         }
         Box::pin(async move {
-            let (answers, sent) = match self.open(input).await {
+            let link = &*self;
+            let (answers, sent, address) = match link.open(input).await {
                 Ok(open) => open,
                 Err(status) => {
-                    self.back_off().await;
+                    link.back_off().await;
                     return Err(unreachable(&status));
                 }
             };
-            let link = &*self;
             let results = stream::unfold(Some((answers, sent, 0u64)), move |state| async move {
                 let (mut answers, sent, received) = state?;
-                let result = next_answer(&mut answers, &sent, received).await?;
+                let next = next_answer(&mut answers, &sent, received);
+                let result = match link.on_path(address, next).await {
+                    Ok(result) => result?.and_then(|answer| link.checked(answer)),
+                    Err(status) => Err(unreachable(&status)),
+                };
                 let goes_on = matches!(result, Ok(Ok(_)));
                 if result.is_err() {
                     link.back_off().await;
@@ -298,7 +368,9 @@ impl RaftNetworkV2<TypeConfig> for RaftLink {
     ) -> Result<VoteResponse<TypeConfig>, RpcFailure> {
         if let Some(pulses) = self.pulses() {
             // First, so that no pledge is given after the check.
-            pulses.pledge().voted(vote_parts(&request.vote).0);
+            let (term, ..) = vote_parts(&request.vote);
+            pulses.pledge().voted(term);
+            pulses.backoff().entered(term, Instant::now());
         }
         if !request.leadership_transfer {
             self.may_stand()?;
@@ -315,9 +387,19 @@ impl RaftNetworkV2<TypeConfig> for RaftLink {
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcFailure> {
         self.may_stand()?;
-        let asked = self.ask(&request, option.hard_ttl(), |mut c, p| async move {
-            c.pre_vote(p).await
-        });
+        let (next_term, ..) = vote_parts(&request.vote);
+        if (self.pulses()).is_some_and(|pulses| pulses.is_electing(next_term.saturating_sub(1))) {
+            return Err(unreachable(&electing()));
+        }
+        // Pre-votes are repeated often, and must not pile up for a member that is gone.
+        let deadline = self
+            .pulses()
+            .map_or(option.hard_ttl(), Pulses::election_time);
+        let asked = self.ask(
+            &request,
+            deadline,
+            |mut c, p| async move { c.pre_vote(p).await },
+        );
         let answer: VoteResponse<TypeConfig> = asked.await?;
         // A leader that was heard meanwhile would be deposed by the new term.
         self.may_stand()?;

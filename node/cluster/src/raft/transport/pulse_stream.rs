@@ -2,13 +2,10 @@
 
 use super::{
     MemberClients, TO_NODE,
-    client::{Purpose, within},
+    client::{Purpose, Target, within},
     decode, encode,
 };
-use crate::raft::{
-    pulse::Pulse,
-    types::{NodeId, RaftNode},
-};
+use crate::raft::{measurements::Measurements, pulse::Pulse, types::NodeId};
 use evergate_proto::cluster::Payload;
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -20,6 +17,8 @@ pub(crate) struct PulseStream {
     pulses: mpsc::Sender<Payload>,
     answers: Streaming<Payload>,
     deadline: Duration,
+    address: String,
+    measurements: Measurements,
 }
 
 impl MemberClients {
@@ -27,18 +26,23 @@ impl MemberClients {
     pub(crate) async fn open_pulses(
         &self,
         id: NodeId,
-        node: &RaftNode,
+        to: Target<'_>,
         deadline: Duration,
     ) -> Result<PulseStream, Status> {
         let (pulses, queued) = mpsc::channel(1);
         let mut request = Request::new(ReceiverStream::new(queued));
         request.metadata_mut().insert(TO_NODE, id.into());
-        let mut client = self.client(node, Purpose::Lease);
+        let mut client = self.client(to, Purpose::Lease);
+        let measurements = self.pulses().measurements().clone();
+        measurements.asked(to.1);
         let answers = within(deadline, client.pulse(request)).await?.into_inner();
+        measurements.answered(to.1, None);
         Ok(PulseStream {
             pulses,
             answers,
             deadline,
+            address: to.1.to_owned(),
+            measurements,
         })
     }
 }
@@ -48,10 +52,13 @@ impl PulseStream {
     pub(crate) async fn send(&mut self, pulse: &Pulse) -> Result<Option<Duration>, Status> {
         let ended = || Status::unavailable("the stream of pulses has ended");
         let value = encode(pulse)?;
+        let asked = self.measurements.asked(&self.address);
         self.pulses
             .try_send(Payload { value })
             .map_err(|_| ended())?;
         let answer = within(self.deadline, self.answers.message()).await?;
-        decode(&answer.ok_or_else(ended)?.value)
+        let answer = answer.ok_or_else(ended)?;
+        self.measurements.answered(&self.address, Some(asked));
+        decode(&answer.value)
     }
 }

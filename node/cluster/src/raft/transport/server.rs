@@ -3,18 +3,21 @@
 use super::{
     GENERATION, MAX_SNAPSHOT, REMOVED, TO_NODE,
     arrivals::{Arrivals, Entrance},
-    decode, encode, pledged,
+    decode, electing, encode, pledged,
     services::Services,
 };
 use crate::{
     entry,
     raft::{
         admission::{JoinAdmission, JoinDecision},
+        election,
         generation_guard::{GenerationGuard, from_proto},
+        log::LogStore,
         member_list::KnownMembers,
         meta::{candidacy, vote_parts},
         proposer::log_batches,
         pulse::Pulses,
+        rollback,
         types::{NodeId, ProposalBatch, Raft, RaftNode, Snapshot, SnapshotMeta, TypeConfig, Vote},
     },
 };
@@ -24,6 +27,7 @@ use evergate_links::{
     handshakes::{HandshakeLimiter, HandshakePermit, MIN_HOLD_TIME},
     tls::{Tls, is_callers, names},
 };
+use evergate_ownership::paths::split;
 use evergate_proto::cluster::{
     HelloReply, HelloRequest, JoinReply, JoinRequest, Payload, ProposeEnd, RelayEnd, SnapshotPart,
     member_server::Member, snapshot_part::Part,
@@ -39,7 +43,10 @@ use futures::{
 };
 use openraft::{
     async_runtime::WatchReceiver as _,
-    raft::{AppendEntriesRequest, StreamAppendError, TransferLeaderRequest, VoteRequest},
+    raft::{
+        AppendEntriesRequest, AppendEntriesResponse, StreamAppendError, TransferLeaderRequest,
+        VoteRequest, VoteResponse,
+    },
 };
 use rustls::pki_types::CertificateDer;
 use serde::Serialize;
@@ -48,7 +55,7 @@ use std::{
     pin::Pin,
     sync::{Arc, Mutex, PoisonError},
     task::{Context, Poll},
-    time::Duration,
+    time::{Duration, Instant},
 };
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
@@ -90,6 +97,7 @@ pub(crate) struct RpcHandler {
     pub(crate) greeted: watch::Sender<bool>,
     /// Answers pulses, and holds back votes.
     pub(crate) pulses: Pulses,
+    pub(crate) log: LogStore,
 }
 
 /// The other end's certificate.
@@ -102,8 +110,9 @@ pub(crate) async fn serve(links: Arc<dyn Links>, tls: Tls, handler: RpcHandler) 
     let arrivals = Arrivals::start(&handler, &mut servers);
     let known = handler.known.clone();
     let handshakes = HandshakeLimiter::new(move || {
-        let nodes = known.latest().nodes.into_iter();
-        nodes.map(|node| node.address).collect()
+        let nodes = known.latest().nodes;
+        let addresses = nodes.iter().flat_map(|node| split(&node.address));
+        addresses.map(str::to_owned).collect()
     });
     let services = handler.services.clone();
     let accept = async move {
@@ -348,8 +357,14 @@ impl Member for RpcHandler {
     async fn append(&self, request: Request<Payload>) -> Result<Response<Payload>, Status> {
         let raft = self.addressed(&request)?;
         let rpc: AppendEntriesRequest<TypeConfig> = decode(&request.into_inner().value)?;
+        // A heartbeat refers to the last entry that this node has acknowledged.
+        let has_acknowledged = rpc.prev_log_id.is_some();
         let answer = raft.append_entries(rpc).await.map_err(failed)?;
-        payload(&(answer, self.pulses.pledge().lasts()))
+        if has_acknowledged && matches!(answer, AppendEntriesResponse::Conflict) {
+            let (log, shared) = (self.log.clone(), Arc::clone(&self.admission.shared));
+            tokio::spawn(async move { rollback::give_up(&log, &shared.failed).await });
+        }
+        payload(&answer)
     }
 
     type AppendStreamStream = PayloadStream;
@@ -371,15 +386,19 @@ impl Member for RpcHandler {
 
     async fn vote(&self, request: Request<Payload>) -> Result<Response<Payload>, Status> {
         let raft = self.addressed(&request)?;
-        let rpc: VoteRequest<TypeConfig> = decode(&request.into_inner().value)?;
+        let mut rpc: VoteRequest<TypeConfig> = decode(&request.into_inner().value)?;
         let (term, ..) = vote_parts(&rpc.vote);
         let ballot = self.pulses.ballot(term, rpc.leadership_transfer);
         let ballot = ballot.ok_or_else(pledged)?;
+        // Only the pledge counts, and this flag keeps Raft from applying its own, longer promise.
+        rpc.leadership_transfer = true;
+        let pulses = self.pulses.clone();
         // The outcome must be learnt even if the caller stops waiting.
         let deciding = tokio::spawn(async move {
             let answer = raft.vote(rpc).await.map_err(failed)?;
-            if !answer.vote_granted {
-                ballot.refused();
+            match answer.vote_granted {
+                true => pulses.backoff().entered(term, Instant::now()),
+                false => ballot.refused(),
             }
             payload(&answer)
         });
@@ -392,9 +411,17 @@ impl Member for RpcHandler {
         if self.pulses.is_bound() {
             return Err(pledged());
         }
-        self.pulses
-            .rivals()
-            .note(candidacy(&rpc), std::time::Instant::now());
+        let vote = raft.server_metrics().borrow_watched().vote;
+        if self.pulses.is_electing(vote_parts(&vote).0) {
+            return Err(electing());
+        }
+        self.pulses.rivals().note(candidacy(&rpc), Instant::now());
+        // This leader has no quorum, or it would be bound. Raft would refuse for much longer.
+        let last = self.log.last();
+        if raft.is_leader() && rpc.last_log_id >= last && rpc.vote > vote {
+            return payload(&VoteResponse::<TypeConfig>::new(vote, last, true));
+        }
+        election::release(&raft).await.map_err(failed)?;
         payload(&raft.pre_vote(rpc).await.map_err(failed)?)
     }
 
@@ -405,9 +432,11 @@ impl Member for RpcHandler {
         request: Request<Streaming<Payload>>,
     ) -> Result<Response<PayloadStream>, Status> {
         self.addressed(&request)?;
-        let pulses = self.pulses.clone();
+        let (caller, pulses) = (self.caller(&request)?, self.pulses.clone());
+        let mut members = self.known.latest().nodes.into_iter();
+        let leader = members.find(|node| node.name == caller).unwrap_or_default();
         let answers = request.into_inner().map(move |pulse| {
-            let value = encode(&pulses.answer(decode(&pulse?.value)?))?;
+            let value = encode(&pulses.answer(decode(&pulse?.value)?, &leader.address))?;
             Ok(Payload { value })
         });
         Ok(Response::new(answers.boxed()))

@@ -4,11 +4,12 @@ use super::{AssignedGateway, GatewayStage, GatewaySupervisor, micros};
 use crate::cluster::{
     TakeoverPhase,
     handover_relay::{HandoverQueue, HandoverRelay, records},
-    message::{HandOver, LeaderRequest},
+    message::LeaderRequest,
     now,
     relay::Relay,
 };
 use evergate_cluster::Replica;
+use evergate_cluster::leadership::HandOver;
 use evergate_gateway::{children::uninstall, service::GatewayService, sessions::last_report};
 use evergate_model::GatewayId;
 use evergate_state::{Command, Outcome};

@@ -1,0 +1,163 @@
+//! The things that a commit needs: the paths to other members, their acknowledgements, and the
+//! disk. A member that answers the doctor may lack any of them.
+
+use crate::subject::Subject;
+use evergate_cluster::{paths::PathStatus, raft::MemberStatus};
+use evergate_member::running::RunningMember;
+use evergate_proto::admin::Severity;
+use evergate_state::Command;
+use std::{collections::BTreeMap, time::Duration};
+use tokio::time::timeout;
+
+/// Time for the test commit, beyond what the measured round trips and writes explain.
+const COMMIT: Duration = Duration::from_secs(3);
+
+/// Silence of a path, or of a voter, from which it is reported.
+const SILENCE: Duration = Duration::from_secs(2);
+
+/// Duration of a write, and of a round trip, from which they are reported.
+const SLOW_WRITE: Duration = Duration::from_millis(50);
+const FAR: Duration = Duration::from_millis(20);
+
+/// Duration of a write that counts as a fault. Peers retransmit their requests after a few seconds.
+const HUNG_WRITE: Duration = Duration::from_secs(2);
+
+type Found = Vec<(Subject, Severity, String)>;
+
+/// Makes a test commit, unless the member knows that there is no majority.
+pub(super) async fn test_commit(node: &RunningMember) -> Found {
+    if node.coordinator.quorum.lost_for().is_some() || node.health.has_failed() {
+        return Vec::new();
+    }
+    let limit = COMMIT + node.replica.cluster().measured().commit().min(COMMIT) * 3;
+    let why = match timeout(limit, node.replica.propose(vec![Command::nothing()])).await {
+        Ok(Ok(_)) => return Vec::new(),
+        Ok(Err(error)) => format!("has failed: {error}"),
+        Err(_) => format!("has not ended within {} s", limit.as_secs()),
+    };
+    let text = format!("a test commit {why}; no tunnel can be set up, rekeyed or taken over");
+    vec![(Subject::Replication, Severity::Error, text)]
+}
+
+/// Reports the cluster's dependence on one network.
+pub(super) fn single_path(node: &RunningMember) -> Found {
+    let paths = node.replica.cluster().paths();
+    let is_single = !paths.is_empty() && paths.values().all(|paths| paths.len() == 1);
+    let text = "there is one path between members: the failure of its network would stop all traffic. Give each member an address on a second one";
+    Vec::from_iter(is_single.then(|| (Subject::Network, Severity::Info, text.to_owned())))
+}
+
+/// Returns what this member has measured, as far as it matters.
+pub(super) fn own(node: &RunningMember) -> Found {
+    let cluster = node.replica.cluster();
+    let mut found = disk(cluster.measured().usual_write);
+    let all = cluster.paths();
+    found.extend(all.iter().flat_map(|(name, all)| paths(name, all)));
+    if node.coordinator.leads() {
+        found.extend(silent_voters(&cluster.members(), &all));
+    }
+    found
+}
+
+fn disk(write: Duration) -> Found {
+    let severity = match write {
+        _ if write >= HUNG_WRITE => Severity::Warning,
+        _ if write >= SLOW_WRITE => Severity::Info,
+        _ => return Vec::new(),
+    };
+    let text = format!(
+        "a write to its log takes {} ms: handshakes wait for a few of them, and a takeover for up to ten",
+        write.as_millis()
+    );
+    vec![(Subject::Disk, severity, text)]
+}
+
+fn is_down(path: &PathStatus) -> bool {
+    path.down_for.is_some_and(|silence| silence >= SILENCE)
+}
+
+/// A member that answers on no path is reported as such, not here.
+fn paths(member: &str, all: &[PathStatus]) -> Found {
+    let finding = |path: &PathStatus| {
+        let address = &path.address;
+        if is_down(path) {
+            let text = format!("its path to {member} at {address} is down: another one is used");
+            return Some((Subject::Network, Severity::Warning, text));
+        }
+        let millis = path.round_trip.filter(|time| *time >= FAR)?.as_millis();
+        let text = format!("a round trip to {member} at {address} takes {millis} ms");
+        Some((Subject::Network, Severity::Info, text))
+    };
+    let is_reached = !all.iter().all(is_down);
+    all.iter()
+        .filter(|_| is_reached)
+        .filter_map(finding)
+        .collect()
+}
+
+/// Finds the voters that can be reached, but acknowledge nothing to this leader.
+fn silent_voters(members: &[MemberStatus], paths: &BTreeMap<String, Vec<PathStatus>>) -> Found {
+    let answers = |path: &PathStatus| path.down_for.is_none();
+    let is_reached = |name| paths.get(name).is_some_and(|all| all.iter().any(answers));
+    let silent = members.iter().filter(|m| {
+        m.voter && is_reached(&m.name) && m.acknowledged.is_none_or(|ago| ago >= SILENCE)
+    });
+    let finding = |m: &MemberStatus| {
+        let text = format!(
+            "{} runs, but acknowledges nothing, so it does not count for the majority: look at its disk and its log",
+            m.name
+        );
+        (Subject::Quorum, Severity::Warning, text)
+    };
+    silent.map(finding).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn path(round_trip_ms: u64, down_seconds: Option<u64>) -> PathStatus {
+        PathStatus {
+            address: "a:1".into(),
+            round_trip: Some(Duration::from_millis(round_trip_ms)),
+            down_for: down_seconds.map(Duration::from_secs),
+        }
+    }
+
+    fn severities(found: &Found) -> Vec<Severity> {
+        found.iter().map(|(_, severity, _)| *severity).collect()
+    }
+
+    #[test]
+    fn a_path_is_reported_if_it_is_long_or_the_only_one_that_is_down() {
+        let said = |all: &[PathStatus]| severities(&paths("m2", all));
+        assert_eq!(said(&[path(1, None), path(1, Some(1))]), []);
+        assert_eq!(
+            said(&[path(80, None), path(1, Some(2))]),
+            [Severity::Info, Severity::Warning]
+        );
+        assert_eq!(said(&[path(80, Some(9)), path(1, Some(9))]), []);
+    }
+
+    #[test]
+    fn a_voter_that_is_reached_must_acknowledge() {
+        let said = |acknowledged: Option<u64>, down| {
+            let member = MemberStatus {
+                id: 2,
+                name: "m2".into(),
+                address: "a:1".into(),
+                voter: true,
+                leader: false,
+                acknowledged: acknowledged.map(Duration::from_secs),
+                next_index: None,
+                lag: None,
+            };
+            silent_voters(&[member], &[("m2".into(), vec![path(1, down)])].into()).len()
+        };
+        assert_eq!(
+            [Some(0), Some(52), None].map(|ago| said(ago, None)),
+            [0, 1, 1]
+        );
+        assert_eq!(said(Some(52), Some(52)), 0);
+    }
+}

@@ -1,0 +1,116 @@
+//! The times at which this member stands for election.
+//!
+//! Raft's own time-outs are fixed when it starts, so they are set too long to matter. A voter
+//! stands when its pledge has run out: first in the turns that the leader gave its successors, then
+//! at random times. Both follow the measured round trips and disk writes, and no member upsets an
+//! election that may still succeed ([`Pulses::is_electing`]).
+
+use super::{
+    Cluster,
+    bootstrap::random,
+    meta::vote_parts,
+    office::Office,
+    pulse::{Pulse, Pulses},
+    types::{Raft, TypeConfig},
+};
+use openraft::{async_runtime::WatchReceiver as _, errors::Fatal, raft::TransferLeaderRequest};
+use std::time::{Duration, Instant};
+use tokio::time;
+
+/// Turns that each successor gets.
+const TURNS: u32 = 2;
+
+/// Pre-votes in one turn at most. The first may come before the others' pledges have ended.
+const TRIES: u32 = 6;
+
+/// The longest random pause between two attempts.
+const LONGEST_PAUSE: Duration = Duration::from_secs(5);
+
+/// Stands for election whenever no leader is heard.
+pub(super) async fn run(cluster: Cluster, pulses: Pulses) {
+    let mut last = pulses.last();
+    loop {
+        let answered = *last.borrow_and_update();
+        let standing = async {
+            if let Some((pulse, free)) = answered {
+                in_turn(&cluster, &pulses, pulse, free).await?;
+            }
+            at_random(&cluster, &pulses).await
+        };
+        tokio::select! {
+            biased;
+            changed = last.changed() => if changed.is_err() { return },
+            // A failure of Raft is reported where it is observed.
+            _ = standing => return,
+        }
+    }
+}
+
+/// Asks for pre-votes in this member's turns, until some election has begun.
+async fn in_turn(
+    cluster: &Cluster,
+    pulses: &Pulses,
+    pulse: Pulse,
+    free: Instant,
+) -> Result<(), Fatal<TypeConfig>> {
+    let (term, ..) = vote_parts(&pulse.vote);
+    time::sleep_until(free.into()).await;
+    let turn = cluster.timing().election_min / 2 + cluster.measured().round_trip * 2;
+    for round in 0..TURNS {
+        let before = round * u32::from(pulse.successors) + u32::from(pulse.rank);
+        let begin = time::Instant::from_std(free + turn * before);
+        time::sleep_until(begin).await;
+        pulses.take_backing();
+        for tried in 1..=TRIES {
+            if pulses.pledge().is_past(term) {
+                return Ok(());
+            }
+            stand(&cluster.0.raft).await?;
+            time::sleep_until(begin + turn * tried / TRIES).await;
+            // Another pre-vote would queue behind the election that is beginning, and upset it.
+            if pulses.take_backing() || begin.elapsed() >= turn {
+                break;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Asks for pre-votes after random pauses, whenever this member is a voter that does not lead.
+async fn at_random(cluster: &Cluster, pulses: &Pulses) -> Result<(), Fatal<TypeConfig>> {
+    let mut office = cluster.0.office.clone();
+    let may_stand = |office: &Office| {
+        office.leading.is_none() && office.membership.voter_ids().any(|id| id == cluster.id())
+    };
+    while office.wait_for(may_stand).await.is_ok() {
+        let share = u32::try_from(random().unwrap_or_default() % 1000).unwrap_or_default();
+        let spread = pulses.election_time().min(LONGEST_PAUSE) * share / 1000;
+        time::sleep(cluster.timing().election_min / 2 + spread).await;
+        if !pulses.is_bound() {
+            stand(&cluster.0.raft).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Asks for pre-votes. A leader does not.
+async fn stand(raft: &Raft) -> Result<(), Fatal<TypeConfig>> {
+    release(raft).await?;
+    raft.trigger().elect(true).await
+}
+
+/// Ends the promise that Raft itself has made to another leader. Only pledges count.
+pub(super) async fn release(raft: &Raft) -> Result<(), Fatal<TypeConfig>> {
+    let (own, vote) = {
+        let metrics = raft.server_metrics();
+        let metrics = metrics.borrow_watched();
+        (metrics.id, metrics.vote)
+    };
+    let (_, leader, is_elected) = vote_parts(&vote);
+    if is_elected && leader != own {
+        // A transfer to another node does nothing else, and only if the vote is still this one.
+        let transfer = TransferLeaderRequest::new(vote, leader, None);
+        let _ = raft.handle_transfer_leader(transfer).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,120 @@
+//! The round trips to other members and the duration of disk writes, which timers follow.
+
+use evergate_ownership::paths::{PathTable, split};
+use std::{
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::{Duration, Instant},
+};
+use tokio::sync::Notify;
+
+/// What a member has measured of late.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Measured {
+    /// The round-trip time to the most distant member.
+    pub round_trip: Duration,
+    /// The duration of the last durable write to the log, or of the present one if that is longer.
+    pub last_write: Duration,
+    /// The same with the shortest of the last three writes, which a single slow one does not raise.
+    pub usual_write: Duration,
+}
+
+impl Measured {
+    /// The time of one step that needs another member's disk, if that is like this member's.
+    pub fn commit(&self) -> Duration {
+        self.round_trip + self.last_write
+    }
+}
+
+/// The measurements of this process. Clones share them.
+#[derive(Clone, Default)]
+pub(crate) struct Measurements(Arc<Shared>);
+
+#[derive(Default)]
+struct Shared {
+    paths: Mutex<PathTable>,
+    /// Notified at each answer on a path.
+    answered: Notify,
+    /// The round-trip time to the most distant member.
+    farthest: Mutex<Duration>,
+    writes: Mutex<Writes>,
+}
+
+#[derive(Default)]
+struct Writes {
+    /// The durations of the last ones, newest first.
+    recent: [Duration; 3],
+    running_since: Option<Instant>,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Measurements {
+    pub(crate) fn read(&self) -> Measured {
+        let round_trip = *lock(&self.0.farthest);
+        let writes = lock(&self.0.writes);
+        let running = writes.running_since.map_or(Duration::ZERO, |t| t.elapsed());
+        let shortest = writes.recent.into_iter().min().unwrap_or_default();
+        Measured {
+            round_trip,
+            last_write: writes.recent[0].max(running),
+            usual_write: shortest.max(running),
+        }
+    }
+
+    /// Runs and times a durable write.
+    pub(crate) fn write<T>(&self, write: impl FnOnce() -> T) -> T {
+        let began = Instant::now();
+        lock(&self.0.writes).running_since = Some(began);
+        let result = write();
+        let mut writes = lock(&self.0.writes);
+        writes.running_since = None;
+        writes.recent.rotate_right(1);
+        writes.recent[0] = began.elapsed();
+        result
+    }
+
+    pub(crate) fn paths(&self) -> MutexGuard<'_, PathTable> {
+        lock(&self.0.paths)
+    }
+
+    /// Takes the most distant of the members with these addresses as the measure from now on.
+    pub(crate) fn survey<'a>(&self, members: impl Iterator<Item = &'a str>) {
+        let times = members.map(|addresses| self.paths().round_trip(addresses));
+        let farthest = times.max().unwrap_or_default();
+        *lock(&self.0.farthest) = farthest;
+    }
+
+    /// Notes that a request is sent to one address, and returns the time.
+    pub(crate) fn asked(&self, address: &str) -> Instant {
+        let now = Instant::now();
+        self.paths().asked(address, now);
+        now
+    }
+
+    /// Notes an answer, with the time of its request if it is a measure of the round trip.
+    pub(crate) fn answered(&self, address: &str, asked: Option<Instant>) {
+        self.paths().answered(address, asked.map(|t| t.elapsed()));
+        self.0.answered.notify_waiters();
+    }
+
+    /// Returns the one of a member's addresses to use now.
+    pub(crate) fn choose<'a>(&self, addresses: &'a str) -> &'a str {
+        self.paths().choose(addresses, Instant::now())
+    }
+
+    /// Resolves when another of a member's addresses is to be used than this one.
+    pub(crate) async fn displaced(&self, addresses: &str, used: &str) {
+        if split(addresses).nth(1).is_none() {
+            return std::future::pending().await;
+        }
+        loop {
+            let answered = self.0.answered.notified();
+            if self.choose(addresses) != used {
+                return;
+            }
+            answered.await;
+        }
+    }
+}

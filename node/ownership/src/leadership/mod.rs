@@ -1,0 +1,362 @@
+//! The decisions of a leader in one term: whose leases it renews, and when a gateway is assigned or
+//! handed over.
+//!
+//! The caller commits assignments, passes handovers on, and reports the outcomes.
+
+mod flapping;
+#[cfg(test)]
+mod tests;
+
+use crate::{
+    lease::{BootTime, Denied, Grant, Grantor, RenewalRequest},
+    placement::{Candidate, Fitness, GatewayPlacement, Holding, PlacementAction, plan},
+};
+use evergate_model::GatewayId;
+use evergate_state::{Owner, State};
+use flapping::Flapping;
+use serde::{Deserialize, Serialize};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+/// Interval between decisions while changes are in progress.
+pub const PERIOD: Duration = Duration::from_millis(5);
+
+/// Maximum interval while placement is stable, unless a lease could expire sooner. Policy changes
+/// send no notification.
+const CALM_PERIOD: Duration = Duration::from_millis(50);
+
+/// Timer granularity, added so that a deadline has passed when the timer fires.
+const GRAIN: Duration = Duration::from_millis(1);
+
+/// Time a new leader waits for other members before the first assignment of a gateway, since
+/// members start at about the same time.
+const GATHER: Duration = Duration::from_secs(2);
+
+/// While members are missing, the time the live set must be stable before gateways are rebalanced.
+const SETTLED: Duration = Duration::from_secs(2);
+
+/// Timeout after which an unfinished handover is planned again.
+const HANDOVER: Duration = Duration::from_secs(5);
+
+/// A gateway that should go to another process.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HandOver {
+    /// The gateway to hand over.
+    pub gateway: GatewayId,
+    /// The epoch that ends.
+    pub epoch: u32,
+    /// The new owner.
+    pub to: Owner,
+}
+
+/// The leader's reply to a request for leases.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Renewal {
+    /// The granted leases.
+    pub grant: Grant,
+    /// The gateways to hand over.
+    pub hand_over: Vec<HandOver>,
+}
+
+/// The reason why a gateway is not moved to the member that an operator has named.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MoveRefusal {
+    /// The member has no lease.
+    Down,
+    /// Its links are worse than another member's, so the gateway would move on at once.
+    Unfit,
+}
+
+/// What a leader goes by, beside the replicated state.
+#[derive(Clone, Copy, Debug)]
+pub struct LeaderSettings {
+    /// The time in which every live member has asked a new leader for leases.
+    pub contact: Duration,
+    /// Whether gateways move to even out the members' shares.
+    pub rebalance: bool,
+}
+
+/// The leader's state for one term.
+#[derive(Debug)]
+pub struct Leadership {
+    settings: LeaderSettings,
+    /// The time from which requests were granted.
+    since: BootTime,
+    grantor: Grantor,
+    /// Requested handovers, with the times of the requests.
+    moving: BTreeMap<GatewayId, (HandOver, BootTime)>,
+    /// Assignments that are being committed.
+    assigning: BTreeSet<GatewayId>,
+    /// Processes that announced their shutdown.
+    leaving: BTreeSet<Owner>,
+    /// Each process's last report on its links.
+    fitness: BTreeMap<Owner, Fitness>,
+    flapping: Flapping,
+    rebalancing: Rebalancing,
+    /// Whether placement was stable at the last decision.
+    calm: bool,
+}
+
+/// Decides when gateways are rebalanced: once after each change among the candidates, so that it
+/// does not undo an operator's move.
+#[derive(Debug, Default)]
+struct Rebalancing {
+    /// The candidates at the last decision, without their fitness, and the time of their last
+    /// change.
+    candidates: Vec<Candidate>,
+    changed: BootTime,
+    pending: bool,
+    /// Whether gateways were placed while members differed in fitness. They are balanced again once
+    /// that is over.
+    displaced: bool,
+}
+
+impl Rebalancing {
+    fn is_due(&mut self, live: &[Candidate], complete: bool, now: BootTime) -> bool {
+        let bare = |c: &Candidate| Candidate {
+            fitness: Fitness::default(),
+            ..c.clone()
+        };
+        let members: Vec<Candidate> = live.iter().map(bare).collect();
+        if self.candidates != members || (self.displaced && are_equally_fit(live)) {
+            self.candidates = members;
+            (self.pending, self.displaced, self.changed) = (true, false, now);
+        }
+        self.pending && (complete || now >= self.changed.after(SETTLED))
+    }
+}
+
+fn are_equally_fit(live: &[Candidate]) -> bool {
+    let mut pairs = live.iter().zip(live.iter().skip(1));
+    pairs.all(|(a, b)| a.fitness.gateways == b.fitness.gateways)
+}
+
+impl Leadership {
+    /// For a leader that has applied all entries of earlier terms, and grants from `now` on.
+    pub fn new(grantor: Grantor, settings: LeaderSettings, now: BootTime) -> Self {
+        Self {
+            settings,
+            since: now,
+            grantor,
+            moving: BTreeMap::new(),
+            assigning: BTreeSet::new(),
+            leaving: BTreeSet::new(),
+            fitness: BTreeMap::new(),
+            flapping: Flapping::default(),
+            rebalancing: Rebalancing {
+                changed: now,
+                ..Rebalancing::default()
+            },
+            calm: false,
+        }
+    }
+
+    /// Whether a process holds a valid lease from this term.
+    pub fn is_live(&self, owner: &Owner, now: BootTime) -> bool {
+        self.grantor.is_live(owner, now)
+    }
+
+    /// Answers a request for leases, as [`Grantor::grant`] does, and notes the state of the links
+    /// of its sender.
+    ///
+    /// # Errors
+    /// If nothing may be granted at the moment.
+    pub fn renew(
+        &mut self,
+        (request, fitness): (&RenewalRequest, Fitness),
+        now: BootTime,
+        quorum_until: BootTime,
+        epoch_of: impl Fn(GatewayId) -> Option<u32>,
+    ) -> Result<Renewal, Denied> {
+        let owner = &request.owner;
+        let was_live = self.is_live(owner, now);
+        let grant = self.grantor.grant(request, now, quorum_until, epoch_of)?;
+        if !was_live && self.is_live(owner, now) {
+            self.flapping.appeared(owner, now);
+        }
+        self.fitness.insert(owner.clone(), fitness);
+        let is_theirs =
+            |h: &&HandOver| request.gateways.contains(&(h.gateway, h.epoch)) && h.to != *owner;
+        let moving = self.moving.values().map(|(hand_over, _)| hand_over);
+        let hand_over = moving.filter(is_theirs).cloned().collect();
+        Ok(Renewal { grant, hand_over })
+    }
+
+    /// Grants nothing more, before the leadership is transferred.
+    pub fn stop(&mut self) {
+        self.grantor.stop();
+    }
+
+    /// Notes that a process is about to stop, and should have no gateways.
+    pub fn leave(&mut self, owner: Owner) {
+        self.leaving.insert(owner);
+    }
+
+    /// Moves a gateway at an operator's request, and returns the epoch that ends.
+    ///
+    /// # Errors
+    /// If the member could not keep the gateway.
+    pub fn move_to(
+        &mut self,
+        state: &State,
+        gateway: GatewayId,
+        member: &str,
+        now: BootTime,
+    ) -> Result<u32, MoveRefusal> {
+        let live = self.candidates(state, now);
+        let target = live.iter().find(|c| c.owner.member == member);
+        let target = target.ok_or(MoveRefusal::Down)?;
+        let relieves = |c: &Candidate| !c.draining && c.fitness.relieves(&target.fitness, gateway);
+        if live.iter().any(relieves) {
+            return Err(MoveRefusal::Unfit);
+        }
+        let (epoch, to) = (state.epoch(gateway), target.owner.clone());
+        let hand_over = HandOver { gateway, epoch, to };
+        self.moving.insert(gateway, (hand_over, now));
+        Ok(epoch)
+    }
+
+    /// Begins what is due in a cluster of this many members, and returns it. `fenced` are the
+    /// processes that are certified as dead. The caller must commit each assignment and then call
+    /// [`Self::assigned`]; owners learn of handovers from [`Self::renew`].
+    pub fn decide(
+        &mut self,
+        state: &State,
+        members: usize,
+        fenced: BTreeSet<Owner>,
+        now: BootTime,
+    ) -> Vec<PlacementAction> {
+        self.grantor.set_fenced(fenced);
+        let live = self.candidates(state, now);
+        let complete = live.len() >= members;
+        self.forget(state, &live, now);
+        let unassigned = state.policy().gateway_ids().into_iter();
+        let unassigned = unassigned.filter(|id| !self.assigning.contains(id));
+        let seats: Vec<_> = unassigned.map(|id| self.seat(state, id, now)).collect();
+        let mut actions = self.plan(state, &seats, (&live, complete), now);
+        // Live members contact a new leader at once; first assignments wait longer. While a member
+        // that has not made contact may still serve gateways, the least loaded one is unknown.
+        let unheard = seats.iter().any(|s| s.holding == Holding::Uncertain);
+        // Nobody waits for a member that is certified as dead.
+        let dead = self.grantor.fenced().filter(|dead| state.is_current(dead));
+        let all_known = live.len() + dead.count() >= members;
+        let has_waited = |wait| now >= self.since.after(wait);
+        let may_begin = complete || has_waited(GATHER);
+        let may_succeed = all_known || (has_waited(self.settings.contact) && !unheard);
+        actions.retain(|action| match action {
+            PlacementAction::Assign { gateway, epoch, .. } => {
+                let owner = state.gateway(*gateway).and_then(|g| g.owner.as_ref());
+                let is_due = if *epoch == 0 { may_begin } else { may_succeed };
+                is_due
+                    && self.grantor.reassign(*gateway, *epoch, owner, now)
+                    && self.assigning.insert(*gateway)
+            }
+            PlacementAction::Move {
+                gateway, epoch, to, ..
+            } => {
+                let (gateway, epoch, to) = (*gateway, *epoch, to.clone());
+                let hand_over = HandOver { gateway, epoch, to };
+                self.moving.insert(gateway, (hand_over, now));
+                true
+            }
+        });
+        actions
+    }
+
+    /// Notes the end of an assignment's proposal. If its outcome is not `decided`, it may be
+    /// proposed again, but nothing is granted under the old epoch.
+    pub fn assigned(&mut self, gateway: GatewayId, epoch: u32, decided: bool) {
+        self.assigning.remove(&gateway);
+        if decided {
+            self.grantor.settled(gateway, epoch);
+        }
+    }
+
+    /// Returns the time until the next decision is due, unless something is reported earlier.
+    pub fn pause(&self, now: BootTime) -> Duration {
+        match self.grantor.next_end(now) {
+            Some(end) if self.calm => CALM_PERIOD.min(now.until(end)) + GRAIN,
+            _ => PERIOD,
+        }
+    }
+
+    /// Computes the placement, given the candidates and whether all members are among them.
+    fn plan(
+        &mut self,
+        state: &State,
+        seats: &[GatewayPlacement],
+        (live, complete): (&[Candidate], bool),
+        now: BootTime,
+    ) -> Vec<PlacementAction> {
+        let targets = self.moving.iter().map(|(id, (h, _))| (*id, h.to.clone()));
+        let moving: BTreeMap<GatewayId, Owner> = targets.collect();
+        let is_due = self.rebalancing.is_due(live, complete, now) && moving.is_empty();
+        // A forwarded gateway works at another member only once somebody has told its load
+        // balancer, which may be impossible just now. It moves only if it must.
+        let forwarded = seats.iter().any(|s| state.policy().is_forwarded(s.gateway));
+        let balance = is_due && self.settings.rebalance && !forwarded;
+        let actions = plan(seats, live, &moving, balance);
+        self.rebalancing.displaced |= (is_due || !actions.is_empty()) && !are_equally_fit(live);
+        self.rebalancing.pending &= !(is_due && actions.is_empty());
+        let at_rest = moving.is_empty() && self.assigning.is_empty() && self.leaving.is_empty();
+        let all_held = seats.iter().all(|s| matches!(s.holding, Holding::Held(_)));
+        self.calm = at_rest && all_held && actions.is_empty() && !self.rebalancing.pending;
+        actions
+    }
+
+    /// Discards stale entries.
+    fn forget(&mut self, state: &State, live: &[Candidate], now: BootTime) {
+        self.leaving.retain(|owner| state.is_current(owner));
+        self.fitness.retain(|owner, _| state.is_current(owner));
+        self.flapping.retain(|owner| state.is_current(owner));
+        self.moving.retain(|gateway, (hand_over, asked)| {
+            state.epoch(*gateway) == hand_over.epoch
+                && live.iter().any(|c| c.owner == hand_over.to)
+                && now < asked.after(HANDOVER)
+        });
+        self.grantor.forget(now, |owner| {
+            let mut gateways = state.gateways();
+            gateways.any(|(_, g)| g.owner.as_ref() == Some(owner))
+        });
+    }
+
+    /// Returns the live processes. One that flaps gets no gateway while another can have it, but
+    /// keeps those that it has.
+    fn candidates(&self, state: &State, now: BootTime) -> Vec<Candidate> {
+        let live = self.grantor.live(now).filter(|o| state.is_current(o));
+        let candidate = |owner: &Owner| Candidate {
+            owner: owner.clone(),
+            placement: state.placement(&owner.member),
+            fitness: self.fitness.get(owner).cloned().unwrap_or_default(),
+            draining: self.leaving.contains(owner)
+                || state.member(&owner.member).is_some_and(|m| m.draining),
+        };
+        let mut live: Vec<Candidate> = live.map(candidate).collect();
+        let flaps = |c: &Candidate| {
+            self.flapping.is_held_down(&c.owner, now) && state.gateways_of(&c.owner.member) == 0
+        };
+        if live.iter().any(|c| !c.draining && !flaps(c)) {
+            for candidate in &mut live {
+                candidate.draining |= flaps(candidate);
+            }
+        }
+        live
+    }
+
+    fn seat(&self, state: &State, gateway: GatewayId, now: BootTime) -> GatewayPlacement {
+        let owner = state.gateway(gateway).and_then(|g| g.owner.as_ref());
+        let holding = match owner {
+            None => Holding::Free,
+            Some(owner) if self.is_live(owner, now) => Holding::Held(owner.clone()),
+            Some(owner) if now >= self.grantor.silent_from(owner) => Holding::Free,
+            Some(_) => Holding::Uncertain,
+        };
+        GatewayPlacement {
+            gateway,
+            epoch: state.epoch(gateway),
+            holding,
+        }
+    }
+}

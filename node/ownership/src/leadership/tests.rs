@@ -1,0 +1,200 @@
+//! A leader's decisions among three members that do as they are told.
+
+use super::*;
+use crate::lease::LeaseTiming;
+use evergate_ike::policy::{GatewayConfig, Policy};
+use evergate_model::UnixMillis;
+use evergate_state::{Command, Entry, Outcome};
+
+const ALL: [&str; 3] = ["a", "b", "c"];
+const STEP: Duration = Duration::from_millis(10);
+
+fn owner(member: &str) -> Owner {
+    Owner {
+        member: member.to_owned(),
+        incarnation: 1,
+    }
+}
+
+struct Scene {
+    state: State,
+    leadership: Leadership,
+    now: BootTime,
+    fenced: BTreeSet<Owner>,
+}
+
+impl Scene {
+    /// Three gateways that nobody has yet, and member `a` as the leader.
+    fn new(rebalance: bool) -> Self {
+        let (timing, now) = (LeaseTiming::default(), BootTime(Duration::from_secs(1)));
+        let grantor = Grantor::new(timing, 1, owner("a"), None, timing.terms(), now);
+        let contact = timing.renew;
+        let mut scene = Self {
+            state: State::new(),
+            leadership: Leadership::new(grantor, LeaderSettings { contact, rebalance }, now),
+            now,
+            fenced: BTreeSet::new(),
+        };
+        let gateway = |n: u32| GatewayConfig {
+            id: GatewayId(n),
+            name: format!("g{n}"),
+            outer: Vec::new(),
+            inner: Vec::new(),
+            forwarded: None,
+        };
+        let mut policy = Policy::default();
+        policy.gateways.extend((1..=3).map(gateway));
+        scene.commit(Command::SetPolicy {
+            expected: 0,
+            policy: policy.into(),
+            author: String::new(),
+        });
+        for Owner {
+            member,
+            incarnation,
+        } in ALL.map(owner)
+        {
+            scene.commit(Command::RegisterMember {
+                member,
+                incarnation,
+            });
+        }
+        scene
+    }
+
+    /// The same when each member has a gateway.
+    fn settled(rebalance: bool) -> Self {
+        let mut scene = Self::new(rebalance);
+        assert_eq!(scene.run(1000, &ALL), [1, 1, 1]);
+        scene
+    }
+
+    fn commit(&mut self, command: Command) {
+        let (at, commands) = (UnixMillis(0), vec![command]);
+        let outcomes = self.state.apply(&Entry { at, commands });
+        assert!(!matches!(outcomes[0], Outcome::Refused(_)), "{outcomes:?}");
+    }
+
+    fn assign(&mut self, gateway: GatewayId, expected_epoch: u32, to: Owner) {
+        self.commit(Command::AssignGateway {
+            gateway,
+            member: to.member,
+            incarnation: to.incarnation,
+            expected_epoch,
+        });
+    }
+
+    fn renew(&mut self, member: &str) -> Renewal {
+        let owner = owner(member);
+        let epoch_of = |gateway| self.state.epoch_of(gateway, &owner);
+        let ids = self.state.policy().gateway_ids().into_iter();
+        let request = RenewalRequest {
+            id: 0,
+            owner: owner.clone(),
+            gateways: ids.filter_map(|id| Some((id, epoch_of(id)?))).collect(),
+            unheard: Duration::ZERO,
+            lease: LeaseTiming::default().grant,
+        };
+        let asked = (&request, Fitness::default());
+        let renewal = self
+            .leadership
+            .renew(asked, self.now, BootTime::FOREVER, epoch_of);
+        renewal.unwrap()
+    }
+
+    fn decide(&mut self) -> Vec<PlacementAction> {
+        (self.leadership).decide(&self.state, ALL.len(), self.fenced.clone(), self.now)
+    }
+
+    /// Lets time pass in which these members are heard, and returns how many gateways each has.
+    fn run(&mut self, millis: u64, heard: &[&str]) -> [usize; 3] {
+        let end = self.now.after(Duration::from_millis(millis));
+        while self.now < end {
+            for member in heard {
+                for HandOver { gateway, epoch, to } in self.renew(member).hand_over {
+                    self.assign(gateway, epoch, to);
+                }
+            }
+            for action in self.decide() {
+                if let PlacementAction::Assign { gateway, epoch, to } = action {
+                    self.assign(gateway, epoch, to);
+                    self.leadership.assigned(gateway, epoch, true);
+                }
+            }
+            self.now = self.now.after(STEP);
+        }
+        ALL.map(|member| self.state.gateways_of(member))
+    }
+}
+
+#[test]
+fn first_assignments_wait_a_while_for_a_member_that_is_missing() {
+    let mut scene = Scene::new(true);
+    assert_eq!(scene.run(1990, &["a", "b"]), [0, 0, 0]);
+    assert_eq!(scene.run(30, &["a", "b"]), [2, 1, 0]);
+}
+
+#[test]
+fn a_silent_owner_keeps_its_gateway_for_its_lease_unless_it_is_fenced() {
+    let mut scene = Scene::settled(true);
+    assert_eq!(scene.run(340, &["a", "b"])[2], 1);
+    assert_eq!(scene.run(20, &["a", "b"])[2], 0);
+    scene.fenced.insert(owner("b"));
+    assert_eq!(scene.run(10, &["a"]), [3, 0, 0]);
+}
+
+#[test]
+fn an_assignment_of_unknown_outcome_is_repeated_and_its_old_epoch_is_never_granted() {
+    let mut scene = Scene::settled(true);
+    scene.run(340, &["a", "b"]);
+    scene.now = scene.now.after(STEP * 2);
+    let begun = scene.decide();
+    let [PlacementAction::Assign { gateway, epoch, .. }] = begun[..] else {
+        panic!("{begun:?}");
+    };
+    assert_eq!(scene.decide(), [], "it is being committed");
+    scene.leadership.assigned(gateway, epoch, false);
+    assert_eq!(scene.decide(), begun);
+    assert_eq!(scene.renew("c").grant.gateways, []);
+}
+
+#[test]
+fn a_member_that_returns_gets_its_share_unless_rebalancing_is_off() {
+    for rebalance in [true, false] {
+        let mut scene = Scene::settled(rebalance);
+        scene.run(1000, &["a", "b"]);
+        assert_eq!(scene.run(5000, &ALL)[2], usize::from(rebalance));
+    }
+}
+
+#[test]
+fn a_member_that_flaps_gets_gateways_only_after_a_while_or_as_the_last_one() {
+    let flapped = || {
+        let mut scene = Scene::settled(true);
+        let shares = [(); 3].map(|()| {
+            scene.run(2000, &["a", "b"]);
+            scene.run(4000, &ALL)[2]
+        });
+        assert_eq!(shares, [1, 0, 0]);
+        scene
+    };
+    let mut scene = flapped();
+    assert_eq!(scene.run(115_000, &ALL)[2], 0);
+    assert_eq!(scene.run(2000, &ALL), [1, 1, 1]);
+    let mut scene = flapped();
+    scene.leadership.leave(owner("a"));
+    assert_eq!(scene.run(1000, &["a", "c"]), [0, 0, 3]);
+}
+
+#[test]
+fn an_operators_move_lasts_and_needs_a_live_member() {
+    let mut scene = Scene::settled(true);
+    for n in 1..=3 {
+        let moved = (scene.leadership).move_to(&scene.state, GatewayId(n), "b", scene.now);
+        assert_eq!(moved, Ok(1));
+    }
+    assert_eq!(scene.run(10_000, &ALL), [0, 3, 0]);
+    scene.run(1000, &["a", "b"]);
+    let moved = (scene.leadership).move_to(&scene.state, GatewayId(1), "c", scene.now);
+    assert_eq!(moved, Err(MoveRefusal::Down));
+}
