@@ -134,11 +134,18 @@ impl Worker {
                     debug!(event = "send-failed", sa = %id, peer = %remote, "cannot send a keepalive: {e}");
                 }
             }
+            // The Child SA has reached its deadline during the commit.
+            Effect::InstallChild {
+                child,
+                is_new: false,
+                ..
+            } if self.service.plane.stats(child.spi_in).is_none() => {}
             Effect::InstallChild {
                 ike,
                 child,
                 path,
                 connection,
+                ..
             } => {
                 let done = children::install(&self.service, ike, &child, &path, &connection);
                 self.log_plane_error(ike, "install", child.spi_in, done);

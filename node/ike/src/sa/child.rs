@@ -439,7 +439,7 @@ impl<'e> EstablishedContext<'_, 'e> {
         self.established().children.reserve_exact(1);
         self.established().children.push(child);
         self.established().child_due = None;
-        self.install(spi_in);
+        self.put_in_plane(spi_in, true);
         // A peer that asks for only some of our networks may not want the others.
         let is_ours = match replaces {
             Some(_) => self.record.phase.initiated,
@@ -456,9 +456,14 @@ impl<'e> EstablishedContext<'_, 'e> {
         });
     }
 
+    /// Updates an installed Child SA from the record.
+    pub(super) fn update_plane(&mut self, spi_in: u32) {
+        self.put_in_plane(spi_in, false);
+    }
+
     /// Installs or updates a Child SA in the data plane from the record, unless the IKE SA closes
     /// in this step.
-    pub(super) fn install(&mut self, spi_in: u32) {
+    fn put_in_plane(&mut self, spi_in: u32, is_new: bool) {
         if self.is_closed() {
             return;
         }
@@ -469,6 +474,7 @@ impl<'e> EstablishedContext<'_, 'e> {
                 child: Box::new(child.clone()),
                 path: self.record.children_path(),
                 connection: self.record.connection.clone(),
+                is_new,
             });
         }
     }
@@ -495,9 +501,9 @@ impl<'e> EstablishedContext<'_, 'e> {
             }
         }
         self.left_group(gone.per_cpu);
-        // Install the new SA first, so that there is always one to send on.
+        // Activate the new SA first, so that there is always one to send on.
         if let Some(spi) = successor {
-            self.install(spi);
+            self.update_plane(spi);
         }
         self.effects.push(Effect::RemoveChild {
             spi_in,

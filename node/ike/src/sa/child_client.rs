@@ -414,7 +414,7 @@ impl EstablishedContext<'_, '_> {
                 child.replaces = None;
             }
         }
-        self.install(old);
+        self.update_plane(old);
     }
 
     /// Handles the response to our deletion of Child SAs.

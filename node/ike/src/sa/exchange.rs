@@ -99,7 +99,7 @@ impl EstablishedContext<'_, '_> {
                 if std::mem::take(&mut self.session.confirms_child)
                     && let [only] = self.record.children()
                 {
-                    self.install(only.spi_in);
+                    self.update_plane(only.spi_in);
                 }
             }
             RequestKind::CreateChild(offer) => {

@@ -175,7 +175,7 @@ impl EstablishedContext<'_, '_> {
                 children[at].state = ChildState::Replaced;
                 children[at].expires_at = Some(until);
                 self.session.pacing.overlaps_until = until;
-                self.install(spi_in);
+                self.update_plane(spi_in);
                 if !std::mem::replace(&mut flows.is_reported, true) {
                     self.fail(Failure::Narrowed);
                 }

@@ -312,6 +312,9 @@ pub enum Effect {
         path: Path,
         /// Name of the connection.
         connection: String,
+        /// Whether this step has created the Child SA. Any other is only updated: a second
+        /// installation would repeat its sequence numbers.
+        is_new: bool,
     },
     /// Remove a Child SA from the data plane; inbound packets still in flight are accepted for
     /// `grace`.

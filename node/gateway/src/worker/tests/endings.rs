@@ -1,6 +1,7 @@
 //! Decisions that SAs end, with a peer that answers nothing (invariant 11).
 
-use super::{lab::until, tunnel};
+use super::{lab::until, rekey_child, tunnel};
+use crate::children;
 use evergate_ike::record::Record;
 use evergate_state::{Command, SaKey};
 use std::{sync::Arc, time::Duration};
@@ -38,4 +39,17 @@ async fn a_successor_carries_out_what_its_predecessor_never_heard_of() {
     let b = b.killed_and_started(&net).await;
     assert!(b.sending().is_empty(), "the Child SA is never installed");
     until("the IKE SA is closed", || b.established().is_empty()).await;
+}
+
+/// A deadline can stop a Child SA while a commit that updates it is pending (invariant 1).
+#[tokio::test]
+async fn a_child_that_was_stopped_is_not_installed_again() {
+    let (_net, a, _b) = tunnel().await;
+    let (_, old) = a.only();
+    children::remove(&a.service, old, Duration::ZERO).unwrap();
+    rekey_child(&a, old).await.unwrap();
+    let is_deleted = || a.service.log.read(|state| state.spi_owner(old).is_none());
+    until("the old Child SA is deleted", is_deleted).await;
+    let given = a.plane.reservations.lock().unwrap();
+    assert_eq!(given.iter().filter(|(spi, _)| *spi == old).count(), 1);
 }
