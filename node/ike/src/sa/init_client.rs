@@ -295,6 +295,8 @@ impl StepContext<'_, '_> {
             || h.initiator_spi != self.record.id.0
             || self.transport != self.record.path.transport
             || remote.ip() != self.record.path.remote.ip()
+            // The request from an earlier address of ours had other bytes, which AUTH covers.
+            || local.ip() != self.record.path.local.ip()
         {
             return self.ignore(Failure::Invalid("not a response to our IKE_SA_INIT"));
         }

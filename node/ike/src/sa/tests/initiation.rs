@@ -83,3 +83,24 @@ fn a_refusal_leads_to_the_next_address_too() {
     pair.check_agreement();
     assert!(matches!(tried(&pair)[..], [(_, Failure::PeerRefused(_))]));
 }
+
+#[test]
+fn a_late_response_to_our_former_address_is_ignored() {
+    let mut pair = Pair::with(
+        |a| a.local_addrs.clear(),
+        |b| b.remote_addrs = vec!["192.0.2.0/24".parse().unwrap()],
+    );
+    let (second, theirs) = (ip("192.0.2.11"), ip("192.0.2.2"));
+    pair.a.addresses = vec![second];
+    pair.start_with(&[(ip("192.0.2.1"), theirs), (second, theirs)]);
+    let request = pair.wire.pop_front().unwrap();
+    pair.deliver(&request);
+    let late = pair.wire.pop_front().unwrap();
+    pair.b.dead = true;
+    while tried(&pair).is_empty() {
+        pair.pass(Duration::from_secs(1));
+    }
+    pair.deliver(&late);
+    let sa = pair.a.sas.values().next().unwrap();
+    assert!(matches!(sa.record().phase, Phase::InitSent(_)));
+}
