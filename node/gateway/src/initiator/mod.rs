@@ -292,6 +292,8 @@ fn of_record(record: &Record, child: &str) -> ChildStatus {
     match &record.phase {
         Phase::InitSent(_) | Phase::Intermediate(_) | Phase::AuthSent(_) => ChildStatus::Pending,
         Phase::HalfOpen(_) | Phase::Closed(_) => ChildStatus::Down,
+        // A rekeyed IKE SA only waits for its Delete, which may take minutes.
+        Phase::Established(e) if e.replaced_by.is_some() => ChildStatus::Down,
         Phase::Established(_) if !is_usable(record) => ChildStatus::Pending,
         Phase::Established(e) if e.children.iter().any(|c| c.name == child) => ChildStatus::Up,
         Phase::Established(_) if !record.outbound.admits(&RequestScope::child(child, None)) => {

@@ -367,6 +367,28 @@ async fn what_should_be_started_is_started_again_when_it_is_down() {
     agree(&a, &b).await;
 }
 
+#[tokio::test]
+async fn a_rekeyed_ike_sa_that_lingers_holds_up_no_new_attempt() {
+    let net = Arc::new(Net::default());
+    let text = config(A, B, "").replace("children.x]", "children.x]\nstart_action = 'start'");
+    let a = Host::start(&net, A, &text).await;
+    let b = Host::start(&net, B, &config(B, A, "")).await;
+    agree(&a, &b).await;
+    let (old, _) = a.only();
+    net.lose(move |h| h.initiator_spi == old.0 && h.exchange == ExchangeType::INFORMATIONAL);
+    rekey_ike(&b).await;
+    let (rekeyed, _) = a.only();
+    down(&b).await;
+    until("it comes up again", || {
+        a.established().first().is_some_and(|r| r.id != rekeyed)
+    })
+    .await;
+    assert_eq!(
+        a.service.log.read(|s| s.sa(old)?.replaced_by()),
+        Some(rekeyed)
+    );
+}
+
 /// Packets for a Child SA can wake the initiator task at any moment.
 #[tokio::test]
 async fn what_is_taken_down_stays_down_while_packets_come_for_it() {

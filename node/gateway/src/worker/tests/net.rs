@@ -1,6 +1,7 @@
 //! An in-memory network for IKE messages.
 
 use evergate_dataplane::PlaneEvent;
+use evergate_ike::wire::Header;
 use evergate_model::Endpoints;
 use std::{
     collections::HashMap,
@@ -10,8 +11,9 @@ use std::{
 use tokio::sync::mpsc;
 
 type Check = Box<dyn Fn(&[u8]) + Send + Sync>;
+type Filter = Box<dyn Fn(Header) -> bool + Send>;
 
-/// A lossless network between members.
+/// A network between members.
 #[derive(Default)]
 pub(super) struct Net {
     pub(super) ends: Mutex<HashMap<IpAddr, mpsc::Sender<PlaneEvent>>>,
@@ -19,6 +21,8 @@ pub(super) struct Net {
     pub(super) sent: Mutex<Vec<Message>>,
     /// Callbacks that inspect a member's messages as they are sent.
     checks: Mutex<HashMap<IpAddr, Check>>,
+    /// Chooses the messages that are lost.
+    lost: Mutex<Option<Filter>>,
     /// Port offsets of the hosts behind a NAT.
     translated: Mutex<HashMap<IpAddr, u16>>,
     /// Hosts whose next two messages are swapped, with the delayed message.
@@ -71,6 +75,11 @@ impl Net {
         }
     }
 
+    /// Loses the chosen messages from now on.
+    pub(super) fn lose(&self, chosen: impl Fn(Header) -> bool + Send + 'static) {
+        *self.lost.lock().unwrap() = Some(Box::new(chosen));
+    }
+
     /// Swaps this member's next two messages.
     pub(super) fn swap_next(&self, from: &str) {
         let mut swaps = self.swaps.lock().unwrap();
@@ -84,6 +93,11 @@ impl Net {
     }
 
     fn deliver(&self, mut local: SocketAddr, mut remote: SocketAddr, message: &[u8]) {
+        if let Some(is_lost) = &*self.lost.lock().unwrap()
+            && Header::parse(message).is_ok_and(is_lost)
+        {
+            return;
+        }
         let by = |ip| self.translated.lock().unwrap().get(&ip).copied();
         if let Some(by) = by(local.ip()) {
             local.set_port(local.port() + by);
