@@ -89,6 +89,12 @@ impl ClusterClock {
         self.offset.fetch_max(offset, Ordering::Relaxed);
     }
 
+    /// Follows the timestamp of an entry that was just applied. Clocks tick at different moments
+    /// within a millisecond, and would drive each other ahead if they adopted that difference.
+    pub fn observe(&self, written: UnixMillis) {
+        self.follow(UnixMillis(written.0.saturating_sub(1)));
+    }
+
     /// Returns the current time.
     pub fn now(&self) -> UnixMillis {
         match self.offset.load(Ordering::Relaxed) {

@@ -369,7 +369,7 @@ fn keep_up(
     tasks.spawn(stop.clone().run_until_cancelled_owned(shedding));
     tasks.spawn(keys::announce(replica.clone(), me, stop.clone()));
     let (log, clock) = (parts.log.clone(), Arc::clone(&parts.local.clock));
-    tasks.spawn(time::keep(log, clock, stop.clone()));
+    tasks.spawn(time::keep(log, replica.applied(), clock, stop.clone()));
 }
 
 /// Updates the protected prefixes as SAs change, including those of other members.
