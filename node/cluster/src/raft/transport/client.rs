@@ -273,7 +273,15 @@ impl MemberClients {
             for purpose in WARM {
                 let mut peer = self.remote((&node.name, address), &node.address, purpose);
                 let request = request.clone();
-                calls.push(async move { (address, purpose, peer.hello(request).await) });
+                calls.push(async move {
+                    let answer = peer.hello(request.clone()).await;
+                    // All these hellos may have waited for handshakes, or for the member's start.
+                    // Only a second one measures the round trip.
+                    if purpose == Purpose::Heartbeat && answer.is_ok() {
+                        let _ = peer.hello(request).await;
+                    }
+                    (address, purpose, answer)
+                });
             }
         }
         let mut best = Err(Status::unavailable("no request was sent").into());
