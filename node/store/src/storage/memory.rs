@@ -32,7 +32,7 @@ impl fmt::Debug for WriteHook {
     }
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct DiskContent {
     watcher: Option<WriteHook>,
     meta: Meta,
@@ -152,6 +152,12 @@ impl Disk {
         let mut content = self.lock();
         let lost = (0..count).filter_map(|_| content.entries.pop_last());
         lost.count() > 0
+    }
+
+    /// Returns an independent disk with the same contents, like a hypervisor's snapshot.
+    #[must_use]
+    pub fn copy(&self) -> Self {
+        Self(Arc::new(Mutex::new(self.lock().clone())))
     }
 
     /// Erases the disk and clears its faults.
