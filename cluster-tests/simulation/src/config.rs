@@ -1,6 +1,6 @@
 //! Configurations for members and peers, written as an operator would.
 
-use crate::conductor::Random;
+use crate::{conductor::Random, layout::Layout};
 use std::{
     fmt::Write,
     net::{IpAddr, Ipv4Addr},
@@ -168,11 +168,6 @@ impl Peer {
 
 const RETRANSMIT: &str = "[retransmit]\ntimeout = '400ms'\nbase = 1.4\ntries = 8\n";
 
-/// Returns a member's cluster listen address.
-pub(crate) fn listens(n: usize) -> String {
-    format!("10.77.0.{n}:4510")
-}
-
 /// The file with the token of a member that joins.
 pub(crate) const TOKEN: &str = "token";
 
@@ -186,28 +181,28 @@ pub(crate) fn with_any_lease(text: &str, random: &mut Random) -> String {
     text.replace(USUAL_TIMERS, chosen)
 }
 
-/// Renders a member's configuration. The first `count` members form the cluster; later ones join
-/// it.
+/// Renders a member's configuration. The initial members form the cluster; later ones join it.
 pub(crate) fn member(
     n: usize,
-    count: usize,
+    layout: &Layout,
     gateways: &[Gateway],
     peers: &[Peer],
     directory: &Path,
 ) -> String {
     let mut out = format!(
         "[member]\nname = 'm{n}'\nworkers = 2\nstate_dir = '{}'\n\
-         [cluster]\nlisten = '{}'\nca = 'ca.pem'\ncert = 'm.pem'\nkey = 'm.key'\n\
+         [cluster]\nlisten = {:?}\nca = 'ca.pem'\ncert = 'm.pem'\nkey = 'm.key'\n\
          realtime = false\n{USUAL_TIMERS}",
         directory.display(),
-        listens(n)
+        layout.addresses(n)
     );
-    let joins = n > count;
+    let joins = n > layout.first;
     out.push_str(if joins { "join = [" } else { "members = [" });
-    for m in 1..=count {
+    for m in 1..=layout.first {
+        let addresses = layout.addresses(m);
         let _ = match joins {
-            true => write!(out, "'{}',", listens(m)),
-            false => write!(out, "{{ name = 'm{m}', address = '{}' }},", listens(m)),
+            true => write!(out, "'{}',", addresses[0]),
+            false => write!(out, "{{ name = 'm{m}', address = {addresses:?} }},"),
         };
     }
     out.push_str("]\n");

@@ -122,7 +122,8 @@ impl SimulatedPost {
         let mut scene = world().scene();
         let others = scene.hosts.iter().enumerate();
         let others = others.filter(|(at, host)| host.is_member && *at != self.host);
-        let mut addresses: Vec<String> = others.map(|(_, host)| host.listens.clone()).collect();
+        let mut addresses: Vec<String> =
+            others.flat_map(|(_, host)| host.listens.clone()).collect();
         addresses.retain(|_| self.fault != FencerFault::CutOff || scene.random.one_in(2));
         addresses
     }

@@ -78,11 +78,9 @@ pub(crate) struct Host {
     pub(crate) is_member: bool,
     /// Its address, if it is a peer.
     pub(crate) address: Option<IpAddr>,
-    /// Its cluster listen address; empty if it has none.
-    pub(crate) listens: String,
+    /// Its cluster listen addresses, one on each path.
+    pub(crate) listens: Vec<String>,
     pub(crate) text: String,
-    /// Whether each of its processes may have another lease.
-    pub(crate) changes_lease: bool,
     pub(crate) directory: PathBuf,
     pub(crate) credentials: Option<TlsCredentials>,
     pub(crate) disk: Disk,
@@ -111,6 +109,8 @@ pub(crate) struct Host {
     pub(crate) damaged: bool,
     /// Additional disk latency in nanoseconds.
     pub(crate) disk_delay: u64,
+    /// The time until which its disk completes no write.
+    pub(crate) disk_hangs_until: u64,
 }
 
 impl Host {
@@ -141,7 +141,7 @@ impl Host {
         };
         let (text, directory, name) =
             (this.text.clone(), this.directory.clone(), this.name.clone());
-        let text = match this.changes_lease {
+        let text = match world.layout.changes_lease {
             true => config::with_any_lease(&text, &mut scene.random),
             false => text,
         };
@@ -151,6 +151,32 @@ impl Host {
         conductor::spawn(process, name, move || {
             live(&machine, &text, &directory, received)
         });
+    }
+
+    /// Starts a process with a member's configuration and certificate, on an empty disk and at an
+    /// address that no member knows.
+    pub(crate) fn start_clone(world: &World, host: HostId) -> Pid {
+        let (process, scene) = (conductor::new_process(), world.scene());
+        let this = &scene.hosts[host];
+        let machine = SimulatedMachine {
+            host,
+            process,
+            door: Arc::default(),
+            disk: Disk::new(),
+            credentials: this.credentials.clone(),
+            address: None,
+            certificate: OnceLock::new(),
+        };
+        let (text, directory) = (this.text.clone(), this.directory.clone());
+        drop(scene);
+        trace::name(process, "clone");
+        conductor::spawn(process, "clone".to_owned(), move || {
+            runtime().block_on(async {
+                let _started = start(&machine, &text, &directory).await;
+                std::future::pending().await
+            })
+        });
+        process
     }
 
     /// Ends the process of a host, or the whole machine. Does not return if it is the caller's own.
@@ -179,11 +205,25 @@ impl Host {
         if let Some(certificate) = will {
             world.schedule(conductor::now(), Event::Death(host, certificate));
         }
-        for connection in world.connections_of(process) {
-            connection.died(process, !machine, world);
-        }
-        conductor::kill(process);
+        end_process(world, process, machine);
     }
+}
+
+/// Ends a process. Its connections are closed, unless its `machine` dies too.
+pub(crate) fn end_process(world: &World, process: Pid, machine: bool) {
+    for connection in world.connections_of(process) {
+        connection.died(process, !machine, world);
+    }
+    conductor::kill(process);
+}
+
+fn runtime() -> tokio::runtime::Runtime {
+    let mut builder = tokio::runtime::Builder::new_multi_thread();
+    builder
+        .worker_threads(1)
+        .enable_all()
+        .build()
+        .expect("a runtime")
 }
 
 /// Starts a member and has it serve requests from other members.
@@ -209,11 +249,7 @@ fn live(
     directory: &Path,
     mut orders: mpsc::UnboundedReceiver<Order>,
 ) {
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(1)
-        .enable_all()
-        .build()
-        .expect("a runtime");
+    let runtime = runtime();
     runtime.block_on(async {
         let member = match start(machine, text, directory).await {
             Ok(member) => member,
@@ -302,7 +338,7 @@ async fn add(member: Arc<RunningMember>, host: HostId, replaces: Option<HostId>)
         let this = &scene.hosts[host];
         let old = replaces.map(|old| scene.hosts[old].name.clone());
         let file = this.directory.join(TOKEN);
-        (this.name.clone(), this.listens.clone(), file, old)
+        (this.name.clone(), this.listens.join(","), file, old)
     };
     let added = evergate_admin::add_member(&member, &name, &address, old.as_deref()).await;
     match added {
@@ -439,8 +475,14 @@ fn disk_works(host: HostId, moment: WritePhase) {
     let world = world();
     let mut scene = world.scene();
     let usual = scene.random.range(20 * MICRO, 300 * MICRO);
-    let delay = usual + scene.hosts[host].disk_delay;
     let before = moment == WritePhase::Before;
+    let this = &scene.hosts[host];
+    let sync = if before && this.is_member {
+        world.layout.sync
+    } else {
+        0
+    };
+    let done = (conductor::now() + usual + sync + this.disk_delay).max(this.disk_hangs_until);
     let deadly = &mut scene.hosts[host].deadly_append;
     let dies = match deadly {
         Some(d) if d.before == before => {
@@ -450,7 +492,7 @@ fn disk_works(host: HostId, moment: WritePhase) {
         _ => false,
     };
     drop(scene);
-    conductor::sleep_until(conductor::now() + delay);
+    conductor::sleep_until(done);
     if dies {
         let what = if before { "before" } else { "after" };
         world.count("death at a write");

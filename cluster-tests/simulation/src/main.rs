@@ -4,8 +4,9 @@
 //!   seed.
 //! - `host`, `plane`, `wire`, `network`, `fencer`: the parts of a simulated machine. `world`:
 //!   connects the machines.
-//! - `config`, `script`: the participants and the faults. `checks`, `secrecy`, `agreement`: the
-//!   invariants. `resistance`: a peer that resists the end of its SAs.
+//! - `layout`, `config`, `script`: the participants and the faults. `trial`: single faults whose
+//!   cost is bounded. `resistance`: a peer that resists the end of its SAs.
+//! - `checks`, `holdover`, `secrecy`, `agreement`: the invariants.
 
 // The output is meant for humans, and bugs in the simulation itself panic.
 #![allow(clippy::print_stdout)]
@@ -16,6 +17,7 @@ mod conductor;
 mod config;
 mod fencer;
 mod host;
+mod layout;
 mod network;
 mod plane;
 mod play;
@@ -25,6 +27,7 @@ mod secrecy;
 mod seeds;
 mod tokens;
 mod trace;
+mod trial;
 mod wire;
 mod world;
 

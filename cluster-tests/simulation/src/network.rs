@@ -44,15 +44,19 @@ impl Weather {
     }
 }
 
-/// Network partitions, as directed cuts between hosts.
+/// Network partitions, as directed cuts between hosts and failed paths between members.
 #[derive(Default)]
-pub(crate) struct Cuts(BTreeMap<(HostId, HostId), u32>);
+pub(crate) struct Cuts {
+    ways: BTreeMap<(HostId, HostId), u32>,
+    /// The path between members that is down, if any.
+    pub(crate) path: Option<usize>,
+}
 
 impl Cuts {
     /// Adds or removes a cut in one direction between two hosts. Cuts are counted, so they may
     /// overlap.
     pub(crate) fn set(&mut self, from: HostId, to: HostId, cut: bool) {
-        let times = self.0.entry((from, to)).or_default();
+        let times = self.ways.entry((from, to)).or_default();
         *times = if cut {
             *times + 1
         } else {
@@ -62,10 +66,10 @@ impl Cuts {
 
     /// Removes all cuts.
     pub(crate) fn heal(&mut self) {
-        self.0.clear();
+        *self = Self::default();
     }
 
     pub(crate) fn is_cut(&self, from: HostId, to: HostId) -> bool {
-        self.0.get(&(from, to)).is_some_and(|times| *times > 0)
+        self.ways.get(&(from, to)).is_some_and(|times| *times > 0)
     }
 }

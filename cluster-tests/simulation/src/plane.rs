@@ -96,10 +96,10 @@ impl Installed {
         self.numbers.iter().map(|r| r.end - r.start).sum()
     }
 
-    /// Takes a sequence number, skipping a random number of others.
-    fn take(&mut self, random: &mut Random) -> Option<u64> {
+    /// Takes a sequence number, skipping up to `skip` others.
+    fn take(&mut self, skip: u64) -> Option<u64> {
         let range = self.numbers.front_mut()?;
-        let skip = random.below(BURST).min(range.end - range.start - 1);
+        let skip = skip.min(range.end - range.start - 1);
         let number = range.start + skip;
         range.start = number + 1;
         if range.is_empty() {
@@ -178,6 +178,11 @@ impl Plane {
         id: u64,
         random: &mut Random,
     ) -> Option<Datagram> {
+        let skip = if world().scene().has_bursts {
+            random.below(BURST)
+        } else {
+            0
+        };
         let (boot, wall) = (self.boot_time(), self.wall_clock());
         let now = conductor::now();
         let mut content = self.content();
@@ -196,7 +201,7 @@ impl Plane {
         if held.contains_key(&child.sa.outer.local.ip()) || !child.sa.gate.is_open(boot) {
             return None;
         }
-        let sequence = child.take(random)?;
+        let sequence = child.take(skip)?;
         child.stats.packets_out += 1;
         child.stats.last_outbound = Some(wall);
         let low = (child.left() < LOW && !child.told_low).then_some(child.sa.spi_in);

@@ -5,11 +5,13 @@ use crate::{
     conductor::{self, MILLI, Random, SECOND},
     config::{self, Gateway, Peer},
     host::{Host, HostMembership},
+    layout::Layout,
     network::{HostId, Weather},
     resistance,
     script::{Act, Script},
     secrecy,
     trace::{self, say},
+    trial::{self, Trial},
     world::{Event, World},
 };
 use anyhow::Context;
@@ -24,7 +26,7 @@ use std::{
 /// Time within which all tunnels must come up without faults.
 const BEGINNING: u64 = 40 * SECOND;
 
-/// Range for the duration of the fault phase, in seconds.
+/// Range for the duration of the fault phase, in seconds. It is short after a trial.
 const FAULTS: (u64, u64) = (4, 11);
 
 /// Time after the last fault within which every tunnel must carry traffic again (invariant 13).
@@ -55,7 +57,7 @@ pub(crate) fn play(seed: u64, loud: bool, log: &str) -> ExitCode {
         Ok(begun) => begun,
         Err(e) => trace::fatal(&format!("{e:#}")),
     };
-    let summary = run(world, &script, &mut random);
+    let summary = run(world, Trial::of(seed), &script, &mut random);
     // The directory holds only our own temporary files.
     let _ = std::fs::remove_dir_all(directory.path());
     let happened = happened(world);
@@ -91,29 +93,32 @@ fn begin(
     random: &mut Random,
     directory: &Path,
 ) -> anyhow::Result<(&'static World, Script)> {
-    let first = if random.one_in(4) { 5 } else { 3 };
+    let trial = Trial::of(seed);
+    let mut layout = Layout::draw(random);
+    if let Some(trial) = trial {
+        trial.prepare(&mut layout);
+    }
+    let first = layout.first;
     // A cluster of three has a spare host that may join.
     let members = if first == 3 { 4 } else { first };
     let gateways = config::gateways(u8::try_from(random.range(1, 4))?);
     let peers: Vec<Peer> = (1..=u8::try_from(random.range(2, 4))?)
         .map(|n| Peer::draw(n, &gateways, random))
         .collect();
-    let changes_lease = random.one_in(3);
     let authority = pki::authority()?;
     let mut hosts = Vec::new();
     for n in 1..=members {
         let pair = pki::issue(&authority, &format!("m{n}"))?;
         let directory = place(directory, &format!("m{n}"))?;
         hosts.push(Host {
-            text: config::member(n, first, &gateways, &peers, &directory),
+            text: config::member(n, &layout, &gateways, &peers, &directory),
             part: if n > first {
                 HostMembership::Absent
             } else {
                 HostMembership::In
             },
-            listens: config::listens(n),
+            listens: layout.addresses(n),
             is_member: true,
-            changes_lease,
             credentials: Some(TlsCredentials {
                 crl: None,
                 authority: authority.certificate.clone().into_bytes(),
@@ -132,19 +137,26 @@ fn begin(
         });
     }
     say!(
-        "{first} members, {} gateways, {} peers: {peers:?}",
+        "{layout:?}, {} gateways, {} peers: {peers:?}",
         gateways.len(),
         peers.len()
     );
     let script = Script {
         members,
-        first,
+        layout,
         hosts: hosts.len(),
         gateways: addresses(&gateways),
         from: 0,
-        to: random.range(FAULTS.0, FAULTS.1) * SECOND,
+        to: random.range(
+            FAULTS.0,
+            if trial.is_some() {
+                FAULTS.0 + 1
+            } else {
+                FAULTS.1
+            },
+        ) * SECOND,
     };
-    Ok((World::create(seed, hosts, members, peers), script))
+    Ok((World::create(seed, layout, hosts, members, peers), script))
 }
 
 fn addresses(gateways: &[Gateway]) -> Vec<IpAddr> {
@@ -166,7 +178,7 @@ fn host(name: String, directory: PathBuf, random: &mut Random) -> Host {
         ppm,
         is_member: false,
         address: None,
-        listens: String::new(),
+        listens: Vec::new(),
         text: String::new(),
         credentials: None,
         disk: Disk::new(),
@@ -183,14 +195,19 @@ fn host(name: String, directory: PathBuf, random: &mut Random) -> Host {
         deadly_append: None,
         damaged: false,
         disk_delay: 0,
-        changes_lease: false,
+        disk_hangs_until: 0,
         part: HostMembership::In,
         asked: 0,
     }
 }
 
 /// Runs the start-up, fault and recovery phases, and returns a summary.
-fn run(world: &'static World, script: &Script, random: &mut Random) -> String {
+fn run(
+    world: &'static World,
+    trial: Option<Trial>,
+    script: &Script,
+    random: &mut Random,
+) -> String {
     let act = |at: u64, act: Act| world.schedule(at, Event::Act(act));
     for host in 0..script.hosts {
         act(random.below(300) * MILLI, Act::Start(host));
@@ -204,6 +221,12 @@ fn run(world: &'static World, script: &Script, random: &mut Random) -> String {
             "violated: every tunnel is up from the beginning: {missing}"
         ));
     }
+    trial::check_round_trips(world);
+    if let Some(trial) = trial {
+        trial.run(world, random);
+        recover(world, script.hosts);
+    }
+    world.scene().has_bursts = true;
     let began = conductor::now();
     say!("all is well, and faults begin");
     let mut faults = script.draw(random);
@@ -212,27 +235,32 @@ fn run(world: &'static World, script: &Script, random: &mut Random) -> String {
         act(began + at, fault);
     }
     world.run_until(began + script.to);
-    heal(world, script.hosts);
     let healed = conductor::now();
-    let missing = until_well(world, healed, HEALING);
-    search_disks(world);
-    match missing {
-        None => agreement::same_state(world),
-        Some(missing) => trace::fatal(&format!(
-            "violated: every tunnel that should be up is: {} s after the last fault: {missing}",
-            HEALING / SECOND
-        )),
-    }
+    recover(world, script.hosts);
+    agreement::same_state(world);
     let scene = world.scene();
     format!(
         "{} members, {:.1} s, well {:.1} s after the last fault, {} IKE messages, {} ESP packets, {} silenced",
-        script.first,
+        script.layout.first,
         seconds(conductor::now()),
         seconds(conductor::now() - healed),
         scene.checks.ike,
         scene.checks.esp,
         scene.silenced
     )
+}
+
+/// Ends all faults, and checks that every tunnel comes back (invariant 13).
+fn recover(world: &World, hosts: HostId) {
+    heal(world, hosts);
+    let missing = until_well(world, conductor::now(), HEALING);
+    search_disks(world);
+    if let Some(missing) = missing {
+        trace::fatal(&format!(
+            "violated: every tunnel that should be up is: {} s after the last fault: {missing}",
+            HEALING / SECOND
+        ));
+    }
 }
 
 /// Ends all faults and restarts dead processes.

@@ -5,6 +5,7 @@ use crate::{
     conductor::{self, MILLI, Random, SECOND},
     config::{PROTECTED, Peer},
     host::{Host, HostMembership, Order},
+    layout::Layout,
     network::{HostId, Weather},
     resistance,
     trace::say,
@@ -34,6 +35,10 @@ pub(crate) enum Act {
     Jump { host: HostId, by: i64 },
     /// Adds `delay` to a host's disk latency.
     SlowDisk { host: HostId, delay: u64 },
+    /// Lets no write to a host's disk complete for `span`.
+    HungDisk { host: HostId, span: u64 },
+    /// Takes one path between all members down, or none.
+    LostPath(Option<usize>),
     /// Makes the next append fail after `written` entries.
     TornAppend { host: HostId, written: usize },
     /// Fills a host's disk.
@@ -120,6 +125,10 @@ impl Act {
                 }
             }
             Self::SlowDisk { host, delay } => world.scene().hosts[host].disk_delay = delay,
+            Self::HungDisk { host, span } => {
+                world.scene().hosts[host].disk_hangs_until = conductor::now() + span;
+            }
+            Self::LostPath(path) => world.scene().cuts.path = path,
             Self::TornAppend { host, written } => {
                 world.scene().hosts[host].disk.tear_next_append(written);
             }
@@ -164,6 +173,8 @@ impl Act {
             Self::Weather(Weather { loss, late, .. }) if loss + late > 0 => "bad weather",
             Self::Jump { .. } => "clock jump",
             Self::SlowDisk { delay: 1.., .. } => "slow disk",
+            Self::HungDisk { .. } => "hung disk",
+            Self::LostPath(Some(_)) => "lost path",
             Self::TornAppend { .. } => "torn append",
             Self::FullDisk(_) => "full disk",
             Self::BadDisk {
@@ -384,8 +395,7 @@ fn look(world: &World) {
 /// Parameters for generating faults within a time range.
 pub(crate) struct Script {
     pub(crate) members: usize,
-    /// Number of initial members; one more may join.
-    pub(crate) first: usize,
+    pub(crate) layout: Layout,
     pub(crate) hosts: usize,
     pub(crate) gateways: Vec<IpAddr>,
     pub(crate) from: u64,
@@ -402,6 +412,8 @@ enum FaultKind {
     Weather,
     ClockJump,
     SlowDisk,
+    HungDisk,
+    LostPath,
     TornAppend,
     FullDisk,
     DeadlySend,
@@ -412,7 +424,7 @@ enum FaultKind {
 
 impl FaultKind {
     /// All kinds. Changing the order changes what each seed plays.
-    const ALL: [Self; 13] = [
+    const ALL: [Self; 15] = [
         Self::Kill,
         Self::Pause,
         Self::Stop,
@@ -420,6 +432,8 @@ impl FaultKind {
         Self::Weather,
         Self::ClockJump,
         Self::SlowDisk,
+        Self::HungDisk,
+        Self::LostPath,
         Self::TornAppend,
         Self::FullDisk,
         Self::DeadlySend,
@@ -449,7 +463,7 @@ impl Script {
     /// Generates the events that occur at most once: disk loss and membership changes.
     fn rare(&self, random: &mut Random, acts: &mut Vec<(u64, Act)>) {
         let at = |random: &mut Random| random.range(self.from, self.to);
-        let host = usize::try_from(random.below(self.first as u64)).unwrap_or_default();
+        let host = usize::try_from(random.below(self.layout.first as u64)).unwrap_or_default();
         let loses_disk = random.one_in(4);
         if loses_disk {
             let loss = match random.below(3) {
@@ -463,15 +477,15 @@ impl Script {
             return;
         }
         // A two-member cluster must not lose a disk, or it would lose its majority permanently.
-        let may_shrink = !loses_disk || self.first > 3;
-        let (at, host) = (at(random), (host + 1) % self.first);
+        let may_shrink = !loses_disk || self.layout.first > 3;
+        let (at, host) = (at(random), (host + 1) % self.layout.first);
         let replaces = random.one_in(2).then_some(host);
-        if self.first == self.members {
+        if self.layout.first == self.members {
             if may_shrink {
                 acts.push((at, Act::Remove(host)));
             }
         } else {
-            let newcomer = self.first;
+            let newcomer = self.layout.first;
             let joins = Act::Join {
                 host: newcomer,
                 replaces,
@@ -531,10 +545,19 @@ impl Script {
                 acts.push((at, Act::Jump { host, by }));
             }
             FaultKind::SlowDisk => {
-                let delay = random.range(5, 400) * MILLI;
+                let delay = random.range(5, 500) * MILLI;
                 acts.push((at, Act::SlowDisk { host, delay }));
                 let end = at + random.range(300, 2500) * MILLI;
                 acts.push((end, Act::SlowDisk { host, delay: 0 }));
+            }
+            FaultKind::HungDisk => {
+                let span = (random.range(500, 8000) * MILLI).min(self.to - at);
+                acts.push((at, Act::HungDisk { host, span }));
+            }
+            FaultKind::LostPath => {
+                let path = usize::from(self.layout.paths > 1 && random.one_in(3));
+                acts.push((at, Act::LostPath(Some(path))));
+                acts.push((at + random.range(100, 4000) * MILLI, Act::LostPath(None)));
             }
             FaultKind::TornAppend => {
                 let written = usize::try_from(random.below(3)).unwrap_or_default();

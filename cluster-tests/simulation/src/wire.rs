@@ -53,6 +53,7 @@ struct DuplexState {
 /// A connection.
 pub(crate) struct Connection {
     ends: [(HostId, Pid); 2],
+    path: usize,
     both: Mutex<DuplexState>,
 }
 
@@ -74,7 +75,7 @@ impl Connection {
     /// Sends bytes from the end `side`. An empty buffer closes the stream.
     fn send(self: &Arc<Self>, side: usize, bytes: Vec<u8>, world: &World) {
         crate::secrecy::search("what a member sends to another", &bytes);
-        let delay = world.member_delay();
+        let delay = world.member_delay(self.ends[0].0, self.ends[1].0);
         let mut both = self.both();
         let way = &mut both.ways[side];
         if bytes.is_empty() {
@@ -93,9 +94,7 @@ impl Connection {
     /// Delivers the next chunk sent by `side`, if the receiver is reachable.
     pub(crate) fn arrive(self: &Arc<Self>, side: usize, world: &World) {
         let (from, to) = (self.ends[side], self.ends[1 - side]);
-        // Acknowledgements go the other way.
-        let cut = world.is_cut(from.0, to.0) || world.is_cut(to.0, from.0);
-        let reachable = !cut && !world.is_off(to);
+        let reachable = world.connects(from.0, to.0, self.path) && !world.is_off(to);
         let now = conductor::now();
         let mut both = self.both();
         if both.broken {
@@ -267,20 +266,21 @@ impl Links for Wires {
         let own = (self.host, self.process);
         let dialled = async move {
             let world = world();
-            let trip = Duration::from_nanos(2 * world.member_delay());
+            let (host, path) = world
+                .listener(&address)
+                .ok_or(io::ErrorKind::HostUnreachable)?;
+            let trip = Duration::from_nanos(2 * world.member_delay(own.0, host));
             tokio::time::sleep(trip).await;
-            let Some((host, process, door)) = world.door_at(&address) else {
-                return Err(io::ErrorKind::ConnectionRefused.into());
-            };
-            if world.is_cut(own.0, host)
-                || world.is_cut(host, own.0)
-                || world.is_off((host, process))
-            {
+            let (process, door) = world
+                .door_of(host)
+                .ok_or(io::ErrorKind::ConnectionRefused)?;
+            if !world.connects(own.0, host, path) || world.is_off((host, process)) {
                 tokio::time::sleep(DIAL).await;
                 return Err(io::ErrorKind::TimedOut.into());
             }
             let connection = Arc::new(Connection {
                 ends: [own, (host, process)],
+                path,
                 both: Mutex::new(DuplexState {
                     ways: Default::default(),
                     broken: false,

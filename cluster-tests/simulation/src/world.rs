@@ -6,6 +6,7 @@ use crate::{
     config::Peer,
     fencer,
     host::{Host, HostMembership},
+    layout::Layout,
     network::{Cuts, HostId, Weather},
     plane::Esp,
     resistance::Resistance,
@@ -80,6 +81,8 @@ pub(crate) struct WorldState {
     pub(crate) happened: BTreeMap<&'static str, u64>,
     /// Number of hosts that are members; the peers follow them in order.
     pub(crate) members: usize,
+    /// Whether a packet consumes many sequence numbers.
+    pub(crate) has_bursts: bool,
     ids: u32,
 }
 
@@ -103,6 +106,7 @@ impl WorldState {
 pub(crate) struct World {
     scene: Mutex<WorldState>,
     peers: Vec<Peer>,
+    pub(crate) layout: Layout,
 }
 
 static WORLD: OnceLock<World> = OnceLock::new();
@@ -116,6 +120,7 @@ impl World {
     /// Creates the global world.
     pub(crate) fn create(
         seed: u64,
+        layout: Layout,
         hosts: Vec<Host>,
         members: usize,
         peers: Vec<Peer>,
@@ -136,11 +141,13 @@ impl World {
             silenced: 0,
             happened: BTreeMap::new(),
             members,
+            has_bursts: false,
             ids: 0,
         };
         WORLD.get_or_init(|| Self {
             scene: Mutex::new(scene),
             peers,
+            layout,
         })
     }
 
@@ -258,9 +265,10 @@ impl World {
         }
     }
 
-    /// Whether the link from one host to another is cut.
-    pub(crate) fn is_cut(&self, from: HostId, to: HostId) -> bool {
-        self.scene().cuts.is_cut(from, to)
+    /// Whether a path works between two members. A stream needs both directions.
+    pub(crate) fn connects(&self, one: HostId, other: HostId, path: usize) -> bool {
+        let cuts = &self.scene().cuts;
+        !cuts.is_cut(one, other) && !cuts.is_cut(other, one) && cuts.path != Some(path)
     }
 
     /// Whether the process's machine was powered off while it ran, so that no kernel responds for
@@ -270,9 +278,9 @@ impl World {
     }
 
     /// Returns a random delay for bytes between members.
-    pub(crate) fn member_delay(&self) -> u64 {
+    pub(crate) fn member_delay(&self, from: HostId, to: HostId) -> u64 {
         let mut scene = self.scene();
-        let usual = scene.random.range(80 * MICRO, 400 * MICRO);
+        let usual = scene.random.range(80 * MICRO, 400 * MICRO) + self.layout.delay(from, to);
         let late = scene.weather.late;
         if late != 0 && scene.random.one_in(late) {
             let longest = scene.weather.delay.max(MICRO);
@@ -281,12 +289,19 @@ impl World {
         usual
     }
 
-    /// Returns the member listening on a cluster address.
-    pub(crate) fn door_at(&self, address: &str) -> Option<(HostId, Pid, Arc<AcceptQueue>)> {
+    /// Returns the host and the path of a cluster address.
+    pub(crate) fn listener(&self, address: &str) -> Option<(HostId, usize)> {
+        let path = |host: &Host| host.listens.iter().position(|own| own == address);
         let scene = self.scene();
-        let at = scene.hosts.iter().position(|h| h.listens == address)?;
-        let host = &scene.hosts[at];
-        Some((at, host.process?, host.door.clone()?))
+        (0..)
+            .zip(&scene.hosts)
+            .find_map(|(at, host)| Some((at, path(host)?)))
+    }
+
+    /// Returns the process that accepts connections on a host.
+    pub(crate) fn door_of(&self, host: HostId) -> Option<(Pid, Arc<AcceptQueue>)> {
+        let host = &self.scene().hosts[host];
+        host.process.zip(host.door.clone())
     }
 
     /// Registers a new connection.

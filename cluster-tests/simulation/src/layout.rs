@@ -1,0 +1,54 @@
+//! The shape of a cluster: its members, the paths and distances between them, and its settings.
+
+use crate::{
+    conductor::{MILLI, Random},
+    network::HostId,
+};
+
+/// The properties of a cluster that no fault changes.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Layout {
+    /// Number of initial members.
+    pub(crate) first: usize,
+    /// Number of networks between the members.
+    pub(crate) paths: usize,
+    /// The round trip to a distant member, in nanoseconds.
+    pub(crate) round_trip: u64,
+    /// Whether all members are distant from each other, and not only the last initial one.
+    all_distant: bool,
+    /// The time of each write to a member's disk, in nanoseconds.
+    pub(crate) sync: u64,
+    /// Whether each process may have another lease.
+    pub(crate) changes_lease: bool,
+}
+
+impl Layout {
+    pub(crate) fn draw(random: &mut Random) -> Self {
+        let first = if random.one_in(6) { 5 } else { 3 };
+        Self {
+            first,
+            paths: if first == 3 && random.one_in(4) { 2 } else { 1 },
+            round_trip: random.pick(&[0, 0, 0, 0, 0, 0, 30, 80, 150]) * MILLI,
+            all_distant: random.one_in(2),
+            sync: if random.one_in(8) { 100 * MILLI } else { 0 },
+            changes_lease: random.one_in(3),
+        }
+    }
+
+    /// The time that distance adds to the way between two members.
+    pub(crate) fn delay(&self, from: HostId, to: HostId) -> u64 {
+        let is_distant = self.all_distant || [from, to].contains(&(self.first - 1));
+        if is_distant && from != to {
+            self.round_trip / 2
+        } else {
+            0
+        }
+    }
+
+    /// The addresses of the member with this number, one on each path.
+    pub(crate) fn addresses(&self, n: usize) -> Vec<String> {
+        (0..self.paths)
+            .map(|path| format!("10.77.{path}.{n}:4510"))
+            .collect()
+    }
+}

@@ -1,0 +1,187 @@
+//! Trials: a single fault in a healthy cluster, so that its cost can be bounded (invariants 12 and
+//! 13). A trial comes before the random faults, as soon as all tunnels are up.
+
+use crate::{
+    checks::violated,
+    conductor::{self, MILLI, Random, SECOND},
+    host::{self, Host},
+    layout::Layout,
+    network::HostId,
+    script::Act,
+    trace::say,
+    world::World,
+};
+use evergate_cluster::raft::{Cluster, NodeId};
+use std::collections::BTreeSet;
+
+/// The duration of a fault: longer than any lease.
+const SPAN: u64 = 3 * SECOND;
+
+/// The longest time between two deliveries of a flow that loses at most one packet in a row.
+const GAP: u64 = 200 * MILLI;
+
+/// The interval between looks at the flows.
+const STEP: u64 = 20 * MILLI;
+
+/// The fault of a trial. The owner is the member that serves the first peer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Trial {
+    /// The owner's machine dies.
+    OwnerOff,
+    /// The first of two paths fails.
+    LostPath,
+    /// The disks of all members hang.
+    HungDisks,
+    /// A member returns with an earlier copy of its disk.
+    Rollback,
+    /// An empty clone of a member starts.
+    Clone,
+}
+
+impl Trial {
+    const ALL: [Self; 5] = [
+        Self::OwnerOff,
+        Self::LostPath,
+        Self::HungDisks,
+        Self::Rollback,
+        Self::Clone,
+    ];
+
+    /// Even seeds have the trials in turn, so that a few seeds cover all of them.
+    pub(crate) fn of(seed: u64) -> Option<Self> {
+        let turn = usize::try_from(seed / 2).ok()? % Self::ALL.len();
+        seed.is_multiple_of(2).then_some(Self::ALL[turn])
+    }
+
+    /// Gives a cluster what it needs to pass the trial.
+    pub(crate) fn prepare(self, layout: &mut Layout) {
+        if self == Self::LostPath {
+            layout.paths = 2;
+        }
+    }
+
+    /// Injects the fault and checks its cost. The caller ends the fault.
+    pub(crate) fn run(self, world: &World, random: &mut Random) {
+        say!("trial: {self:?}");
+        world.count("trial");
+        let members: Vec<HostId> = (0..world.layout.first).collect();
+        let owner = owner_of(world, 0).expect("all tunnels are up");
+        match self {
+            Self::OwnerOff => {
+                Host::kill(world, owner, true);
+                return expect_takeover(world, owner);
+            }
+            Self::Rollback => return roll_back(world, *random.pick(&members)),
+            Self::Clone => return clone(world, *random.pick(&members)),
+            Self::LostPath => Act::LostPath(Some(0)).perform(world),
+            Self::HungDisks => {
+                for host in members {
+                    Act::HungDisk { host, span: SPAN }.perform(world);
+                }
+            }
+        }
+        expect_traffic(world);
+    }
+}
+
+/// The host that neighbours take for the owner of a peer's gateway.
+fn owner_of(world: &World, peer: usize) -> Option<HostId> {
+    let address = world.peers()[peer].gateway.into();
+    world.scene().taken.get(&address).copied()
+}
+
+/// The time since which one direction of a peer's tunnel has delivered nothing.
+fn last_delivery(world: &World, peer: usize) -> u64 {
+    let (scene, flow) = (
+        world.scene(),
+        2 * (u32::try_from(peer).unwrap_or_default() + 1),
+    );
+    let last = |flow| scene.delivered.get(&flow).copied().unwrap_or_default();
+    last(flow).min(last(flow + 1))
+}
+
+/// Invariant 12: the tunnels of all owners that run carry traffic throughout the fault.
+fn expect_traffic(world: &World) {
+    let began = conductor::now();
+    let served = |peer: &usize| owner_of(world, *peer).is_some();
+    let peers: Vec<usize> = (0..world.peers().len()).filter(served).collect();
+    while conductor::now() < began + SPAN {
+        world.run_until(conductor::now() + STEP);
+        let is_silent =
+            |peer: &&usize| last_delivery(world, **peer).max(began) + GAP < conductor::now();
+        if let Some(peer) = peers.iter().find(is_silent) {
+            let what = format!("the traffic of peer{} has stopped", peer + 1);
+            violated("12, never less available than one box", &what);
+        }
+    }
+}
+
+/// Invariant 13: a successor carries the first peer's traffic within the lease, a second, and ten
+/// round trips and writes.
+fn expect_takeover(world: &World, former: HostId) {
+    let layout = world.layout;
+    let lease = if layout.changes_lease { 2000 } else { 1100 } * MILLI;
+    let bound = lease + SECOND + 10 * (layout.round_trip + layout.sync);
+    let (began, mut unserved) = (conductor::now(), conductor::now());
+    while last_delivery(world, 0) <= unserved {
+        if conductor::now() > began + bound {
+            let what = format!("no successor serves peer1 after {} ms", bound / MILLI);
+            violated("13, a takeover in bounded time", &what);
+        }
+        world.run_until(conductor::now() + STEP);
+        if owner_of(world, 0).is_none_or(|owner| owner == former) {
+            unserved = conductor::now();
+        }
+    }
+}
+
+/// Reads the view of each running member and peer.
+fn views<T>(world: &World, read: impl Fn(&Cluster) -> T) -> Vec<T> {
+    let running = world.running();
+    let views = running
+        .iter()
+        .map(|(member, _)| read(member.replica.cluster()));
+    let views = views.collect();
+    conductor::leak_foreign(running);
+    views
+}
+
+/// Checks that no member of a new cluster has taken handshakes for round trips: its timers would
+/// delay a takeover.
+pub(crate) fn check_round_trips(world: &World) {
+    let most = u128::from(world.layout.round_trip + 10 * MILLI);
+    let measured = views(world, |cluster| cluster.measured().round_trip);
+    if measured.iter().any(|time| time.as_nanos() > most) {
+        violated("timers follow the distance", &format!("{measured:?}"));
+    }
+}
+
+/// Puts an earlier copy of a member's disk back. The others have all that it forgets: beside other
+/// faults, a rollback could lose committed entries.
+fn roll_back(world: &World, host: HostId) {
+    world.count("rollback");
+    let copy = world.scene().hosts[host].disk.copy();
+    world.run_until(conductor::now() + SECOND);
+    Host::kill(world, host, true);
+    world.scene().hosts[host].disk = copy;
+    world.run_until(conductor::now() + SECOND);
+}
+
+/// Runs a clone of a member, which must change neither the members nor the traffic.
+fn clone(world: &World, host: HostId) {
+    world.count("clone");
+    let nodes = || -> BTreeSet<NodeId> {
+        views(world, Cluster::members)
+            .iter()
+            .flatten()
+            .map(|member| member.id)
+            .collect()
+    };
+    let before = nodes();
+    let process = Host::start_clone(world, host);
+    expect_traffic(world);
+    if nodes() != before {
+        violated("a clone displaces no member", "the clone was admitted");
+    }
+    host::end_process(world, process, false);
+}
