@@ -308,10 +308,11 @@ impl StateMachine {
         true
     }
 
-    /// Reports a process of this node that is later than this one. Processes are ordered by a count
-    /// on the disk, so that has gone back.
+    /// Reports a process of this node that this disk does not remember.
     fn check_own(&self, member: NodeId, incarnation: Incarnation) {
-        if member == self.own.member && incarnation > self.own.incarnation {
+        if member == self.own.member
+            && super::rollback::is_forgotten(incarnation, self.own.incarnation)
+        {
             self.own.window.outdated.notify_one();
         }
     }
