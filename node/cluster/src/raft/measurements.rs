@@ -63,13 +63,20 @@ impl Measurements {
         }
     }
 
+    /// Runs any access to the disk. It counts as a write while it lasts, because writes wait for
+    /// it.
+    pub(crate) fn access<T>(&self, access: impl FnOnce() -> T) -> T {
+        lock(&self.0.writes).running_since = Some(Instant::now());
+        let result = access();
+        lock(&self.0.writes).running_since = None;
+        result
+    }
+
     /// Runs and times a durable write.
     pub(crate) fn write<T>(&self, write: impl FnOnce() -> T) -> T {
         let began = Instant::now();
-        lock(&self.0.writes).running_since = Some(began);
         let result = write();
         let mut writes = lock(&self.0.writes);
-        writes.running_since = None;
         writes.recent.rotate_right(1);
         writes.recent[0] = began.elapsed();
         result

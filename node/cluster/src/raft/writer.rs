@@ -163,7 +163,8 @@ impl RaftLogWriter {
         if let Some(why) = &self.broken {
             return Err(why.clone());
         }
-        work(self.store.as_mut()).map_err(|e| {
+        let result = self.measurements.access(|| work(self.store.as_mut()));
+        result.map_err(|e| {
             let why = e.to_string();
             tracing::error!(%why, "the log cannot be used");
             self.failed.set(&why);
