@@ -19,7 +19,7 @@ use super::{
 };
 use evergate_ownership::{ElectionBackoff, Pledge, Rivals, paths::split};
 use futures::future::{join, join_all, pending};
-use openraft::Instant as _;
+use openraft::{Instant as _, async_runtime::WatchReceiver as _};
 use serde::{Deserialize, Serialize};
 use std::{
     sync::{
@@ -36,8 +36,8 @@ use tokio::{
 };
 use tonic::Status;
 
-/// Time without a quorum in Raft itself after which a leader sends no pulses: they must not keep a
-/// leader in office that can commit nothing.
+/// Time without a quorum in Raft itself, or without a commit while entries wait, after which a
+/// leader sends no pulses: they must not keep a leader in office that can commit nothing.
 const STALLED: Duration = Duration::from_secs(5);
 
 /// Time for an answer, after which the stream is opened anew; at least `election_max`.
@@ -247,7 +247,7 @@ struct Term<'a> {
     began: Instant,
     /// The other voters.
     voters: Vec<(NodeId, RaftNode)>,
-    /// Whether Raft itself has had no quorum for [`STALLED`].
+    /// Whether Raft itself has made no progress for [`STALLED`].
     stalled: AtomicBool,
 }
 
@@ -316,16 +316,35 @@ impl<'a> Term<'a> {
 
     async fn watch_raft(&self) {
         let limit = STALLED.max(self.cluster.timing().election_max * 10);
+        let (mut awaited, mut since) = (None, Instant::now());
         loop {
             time::sleep(STALLED / 5).await;
             let leader = self.cluster.0.raft.as_leader().ok();
             let acked = leader.and_then(|leader| leader.last_quorum_acked());
             let silence = acked.map_or_else(|| self.began.elapsed(), |at| at.elapsed());
+            // Heartbeats may pass where entries do not, as on a path that drops large packets.
+            let next = self.awaited_entry();
+            if next.is_none() || next != awaited {
+                (awaited, since) = (next, Instant::now());
+            }
             // A slow disk is no reason for another leader, whose disk is likely the same.
             let slowness = self.cluster.measured().usual_write.min(STALLED) * 4;
-            self.stalled
-                .store(silence > limit + slowness, Ordering::Relaxed);
+            let is_stalled = silence.max(since.elapsed()) > limit + slowness;
+            if !self.stalled.swap(is_stalled, Ordering::Relaxed) && is_stalled {
+                tracing::warn!(
+                    event = "leader-stalled",
+                    "this leader commits nothing, and lets the other voters elect another one"
+                );
+            }
         }
+    }
+
+    /// The index of the first entry of the log that is not applied, if there is one.
+    fn awaited_entry(&self) -> Option<u64> {
+        let metrics = self.cluster.0.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let next = metrics.last_applied.as_ref().map_or(0, |id| id.index + 1);
+        (next <= metrics.last_log_index?).then_some(next)
     }
 
     /// Whether to ask for pledges. Without a quorum, they would only keep a minority from helping
