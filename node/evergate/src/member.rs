@@ -118,6 +118,9 @@ async fn start_all(
     let checks = HealthChecks::default();
     let (explained, reason) = watch::channel(String::new());
     let starting = answer_while_starting(config, &checks, reason).await?;
+    if let Some(member) = &config.member {
+        waiting::until_room(&member.state_dir, &explained).await;
+    }
     let running = tokio::select! {
         running = start(config, keys, Arc::clone(&reload.credentials), fencer, &privileges, &decorator) => running?,
         never = waiting::explain(config, explained) => match never {},

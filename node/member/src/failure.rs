@@ -6,10 +6,10 @@ use tokio::{task::spawn_blocking, time::sleep};
 use tracing::{error, warn};
 
 /// Interval between attempts to write to a disk that has failed. Nothing tells when it has room.
-const RETRY: Duration = Duration::from_secs(1);
+pub(crate) const RETRY: Duration = Duration::from_secs(1);
 
 /// Bytes that a disk must take: enough for a start, which opens a new part of the log.
-const ROOM: usize = 4 << 20;
+pub(crate) const ROOM: usize = 4 << 20;
 
 /// The error that ends a member which should be started again.
 #[derive(Debug, thiserror::Error)]
@@ -44,7 +44,7 @@ pub async fn until_curable(member: &RunningMember) {
     }
 }
 
-fn try_disk(directory: &Path) -> io::Result<()> {
+pub(crate) fn try_disk(directory: &Path) -> io::Result<()> {
     let path = directory.join("probe");
     let mut file = fs::File::create(&path)?;
     // The space is then freed however this process ends.

@@ -1,13 +1,19 @@
 //! Says why a start takes long. A member cannot start before a majority of its cluster has, and has
 //! only a part of the administration API until then.
 
-use crate::{cluster::ADVICE, marked};
+use crate::{
+    cluster::ADVICE,
+    failure::{RETRY, ROOM, try_disk},
+    marked,
+};
 use evergate_cluster::paths::split;
 use evergate_config::{ClusterConfig, Config};
 use futures::future::join_all;
-use std::{convert::Infallible, time::Duration};
+use nix::sys::statvfs::statvfs;
+use std::{convert::Infallible, io::ErrorKind, path::Path, sync::Mutex, time::Duration};
 use tokio::{
     sync::watch,
+    task::spawn_blocking,
     time::{Instant, sleep, timeout},
 };
 use tracing::warn;
@@ -18,6 +24,41 @@ const PATIENCE: Duration = Duration::from_secs(5);
 const REPEAT: Duration = Duration::from_secs(60);
 /// Timeout for connecting to another member.
 const CONNECT: Duration = Duration::from_secs(1);
+
+/// Keeps the doctor from removing the file with which the start tries the disk.
+static PROBING: Mutex<()> = Mutex::new(());
+
+/// Waits while the disk has no room for a start, and logs and publishes that. A start would fail,
+/// and could leave the files of a new store incomplete.
+pub async fn until_room(directory: &Path, reason: &watch::Sender<String>) {
+    while let Some(text) = lack_of_room(directory).await {
+        if reason.send_replace(text.clone()) != text {
+            warn!(event = "disk-awaited", "not started yet: {text}");
+        }
+        sleep(RETRY).await;
+    }
+    reason.send_replace(String::new());
+}
+
+/// Describes the wait for a full disk, if the disk is full.
+pub async fn lack_of_room(directory: &Path) -> Option<String> {
+    let directory = directory.to_owned();
+    let look = move || {
+        let disk = statvfs(&directory).ok()?;
+        if disk.blocks_available().saturating_mul(disk.fragment_size()) >= ROOM as u64 {
+            return None;
+        }
+        // Only a write tells whether this process may use reserved blocks.
+        let _alone = PROBING.lock();
+        let error = try_disk(&directory).err()?;
+        let is_full = matches!(
+            error.kind(),
+            ErrorKind::StorageFull | ErrorKind::QuotaExceeded
+        );
+        is_full.then(|| format!("waiting for room in {}: {error}", directory.display()))
+    };
+    spawn_blocking(look).await.ok()?
+}
 
 /// Logs and publishes what the start is waiting for, until it is dropped.
 pub async fn explain(config: &Config, reason: watch::Sender<String>) -> Infallible {

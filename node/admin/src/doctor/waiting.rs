@@ -16,12 +16,9 @@ use std::{cmp::Reverse, sync::Arc};
 pub(crate) async fn diagnose_start(config: Arc<Config>) -> DiagnoseResponse {
     let own = config.member.as_ref().map(|member| member.name.clone());
     let own = own.unwrap_or_default();
-    let why = match &config.cluster {
-        Some(cluster) => waiting::diagnosis(&waiting::absent(&own, cluster).await),
-        None => "reading its state".to_owned(),
-    };
+    let (subject, why) = awaited(&own, &config).await;
     let text = format!("it has not started and serves nothing: it is {why}");
-    let mut findings = vec![Subject::Quorum.finding(Severity::Error, text)];
+    let mut findings = vec![subject.finding(Severity::Error, text)];
     findings.extend(
         crate::blocking(move || local(&config))
             .await
@@ -34,6 +31,20 @@ pub(crate) async fn diagnose_start(config: Arc<Config>) -> DiagnoseResponse {
         members: vec![own],
         lease: None,
     }
+}
+
+/// Describes what the start waits for.
+async fn awaited(own: &str, config: &Config) -> (Subject, String) {
+    if let Some(member) = &config.member
+        && let Some(why) = waiting::lack_of_room(&member.state_dir).await
+    {
+        return (Subject::Disk, why);
+    }
+    let why = match &config.cluster {
+        Some(cluster) => waiting::diagnosis(&waiting::absent(own, cluster).await),
+        None => "reading its state".to_owned(),
+    };
+    (Subject::Quorum, why)
 }
 
 /// Returns the problems with the host, the disk and the policy in the file.
