@@ -9,6 +9,7 @@
 //! gateway of other drills has.
 
 mod conditions;
+mod defaults;
 mod setup;
 mod sites;
 mod succession;

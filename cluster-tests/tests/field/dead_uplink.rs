@@ -88,6 +88,24 @@ fn a_silent_next_hop_and_a_missing_route_cost_the_gateway() -> Result<()> {
 }
 
 #[test]
+fn an_inner_port_that_passes_nothing_costs_the_gateway() -> Result<()> {
+    let mut trio = Trio::unstarted(Esp::InUdp, Gateway::usual(), |_| {})?;
+    for n in 0..MEMBERS {
+        trio.configure_member(n, "inner_probes = ['10.10.2.10']")?;
+    }
+    trio.serve_metrics()?;
+    trio.start_members(&[])?;
+    let spis = trio.up(G)?;
+    let first = trio.active(G)?;
+    trio.lab.ip("gw", &format!("link set ip{first} nomaster"))?;
+    moves_from(&mut trio, first)?;
+    doctor_says(&trio, "the next hop 10.10.2.10 does not answer")?;
+    trio.has_metric(first, "uplink_faults", 1.0..=1.0)?;
+    trio.keeps(G, &spis)?;
+    trio.finish().map(drop)
+}
+
+#[test]
 fn the_second_provider_is_tried_when_the_first_is_dead() -> Result<()> {
     let providers = ["192.0.2.2", "192.0.2.22"];
     let mut setup = Setup::new(V4).both(|c| c.mobike = true);

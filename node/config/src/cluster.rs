@@ -17,6 +17,9 @@ use ipnet::IpNet;
 use std::{net::SocketAddr, path::PathBuf, time::Duration};
 use toml::Spanned;
 
+/// Maximum number of `inner_probes`.
+const MAX_INNER_PROBES: usize = 8;
+
 /// Maximum length of a zone name, as for other names.
 const MAX_ZONE: usize = 64;
 
@@ -133,10 +136,25 @@ impl Validator<'_> {
         done
     }
 
-    /// Validates a member's zone and weight.
+    /// Validates what decides on a member's gateways: its zone, weight and inner probes.
     pub(super) fn place(&mut self, member: Option<&Spanned<MemberTable>>) {
         let Some(member) = member else { return };
-        let MemberTable { zone, weight, .. } = member.get_ref();
+        let MemberTable {
+            zone,
+            weight,
+            inner_probes,
+            ..
+        } = member.get_ref();
+        if inner_probes.len() > MAX_INNER_PROBES {
+            let what = format!("inner_probes has more than {MAX_INNER_PROBES} addresses");
+            self.error(member.span(), what);
+        }
+        for address in inner_probes.iter().map(|probe| probe.0) {
+            if address.is_unspecified() || address.is_multicast() || address.is_loopback() {
+                let what = format!("inner_probes has {address}, expected another host's address");
+                self.error(member.span(), what);
+            }
+        }
         if !(1..=MAX_WEIGHT).contains(weight) {
             let what = format!("weight is {weight}, expected 1 to {MAX_WEIGHT}");
             self.error(member.span(), what);

@@ -100,6 +100,9 @@ pub struct MemberTable {
     /// The extent to which the path to the peers is checked, to decide which member serves.
     #[serde(default)]
     pub uplink_check: UplinkCheck,
+    /// Addresses behind the inner links that are checked like peers.
+    #[serde(default)]
+    pub inner_probes: Vec<Text<IpAddr>>,
     /// Failure domain. Gateways are spread across zones.
     #[serde(default)]
     pub zone: String,

@@ -47,6 +47,9 @@ pub enum UplinkFault {
     /// There is no route to this peer.
     #[error("there is no route to the peer {0}")]
     NoRoute(IpAddr),
+    /// There is no route to this one of the `inner_probes`.
+    #[error("there is no route to the inner address {0}")]
+    NoInnerRoute(IpAddr),
     /// There is no route from this address to peers at unknown addresses.
     #[error("there is no default route from {0}")]
     NoDefaultRoute(IpAddr),
@@ -127,7 +130,7 @@ struct Checker {
     member: MemberTable,
     probe: UplinkProbe,
     policy: Arc<Policy>,
-    /// The peers to check, by outer address.
+    /// The peers or inner probes to check, by a gateway's address.
     peers: HashMap<IpAddr, Vec<IpAddr>>,
     /// Our addresses that have had a default route. Where there never was one, none may be needed.
     routed: BTreeSet<IpAddr>,
@@ -149,6 +152,16 @@ impl Checker {
             self.peers = outer
                 .map(|net| (net.addr(), peers(&policy, net.addr())))
                 .collect();
+            let inner = policy.gateways.iter().flat_map(|g| &g.inner);
+            for address in inner.map(ipnet::IpNet::addr) {
+                let probes = self.member.inner_probes.iter().map(|probe| probe.0);
+                // A gateway's address would answer for its owner alone.
+                let probes = probes.filter(|probe| {
+                    probe.is_ipv4() == address.is_ipv4()
+                        && addresses(&policy).all(|net| net.addr() != *probe)
+                });
+                self.peers.entry(address).or_default().extend(probes);
+            }
             self.policy = Arc::clone(&policy);
         }
         let mut round = Round {
@@ -213,6 +226,9 @@ impl Checker {
         }
         match next_hop {
             NextHop::None if is_anybody => Some(UplinkFault::NoDefaultRoute(own)),
+            NextHop::None if self.member.inner_probes.iter().any(|probe| probe.0 == peer) => {
+                Some(UplinkFault::NoInnerRoute(peer))
+            }
             NextHop::None => Some(UplinkFault::NoRoute(peer)),
             // A default route without a router leads to no particular neighbour.
             NextHop::Neighbour(hop) if ANYBODY.contains(&hop.address) => None,

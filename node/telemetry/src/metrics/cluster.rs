@@ -39,6 +39,7 @@ pub(super) fn write(sheet: &mut Sheet<'_>, member: &RunningMember, policy: &Poli
     )?;
     raft(sheet, member)?;
     measured(sheet, member)?;
+    super::faults::write(sheet, member)?;
     gateways(sheet, member, policy)
 }
 

@@ -7,6 +7,7 @@ mod census;
 mod certificates;
 mod cluster;
 mod events;
+mod faults;
 mod radius;
 mod server;
 mod sheet;
