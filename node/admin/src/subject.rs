@@ -7,6 +7,9 @@ use evergate_proto::admin::{Finding, Severity};
 pub(crate) enum Subject {
     Quorum,
     Failure,
+    Redundancy,
+    Workers,
+    Cpu,
     Clock,
     Lease,
     Replication,
@@ -43,6 +46,9 @@ impl Subject {
         match self {
             Self::Quorum => "quorum",
             Self::Failure => "failure",
+            Self::Redundancy => "redundancy",
+            Self::Workers => "workers",
+            Self::Cpu => "cpu",
             Self::Clock => "clock",
             Self::Lease => "lease",
             Self::Replication => "replication",

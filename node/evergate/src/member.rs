@@ -23,6 +23,9 @@ use tracing::info;
 /// Time that an exit waits for blocking calls, such as a lookup with a name server that is gone.
 const BLOCKED_CALLS: Duration = Duration::from_secs(1);
 
+/// Time that a member which has failed gets to stop in good order.
+const FAILED_STOP: Duration = Duration::from_secs(10);
+
 /// A member's logging and telemetry, which are set up before it.
 pub(crate) struct Observers<'a> {
     pub(crate) log_filter: Arc<dyn LogFilter>,
@@ -93,6 +96,7 @@ async fn until_stopped(
     let name = tokio::select! {
         name = &mut stop => name,
         () = failure::until_curable(&running) => {
+            limit_stop();
             running.stop().await;
             return Err(failure::Curable.into());
         }
@@ -100,6 +104,17 @@ async fn until_stopped(
     info!(event = "stopping", signal = name, "stopping");
     running.stop().await;
     Ok(())
+}
+
+/// Ends the process after [`FAILED_STOP`]. What has failed may block the stop, and the timers of
+/// the runtime too.
+fn limit_stop() {
+    let exit = || {
+        std::thread::sleep(FAILED_STOP);
+        std::process::exit(evergate_fencer::TRY_AGAIN.into());
+    };
+    // Without the thread, the stop is still tried.
+    drop(std::thread::Builder::new().name("exit".into()).spawn(exit));
 }
 
 /// Starts a member with its administration API.

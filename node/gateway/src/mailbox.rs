@@ -12,12 +12,18 @@ use evergate_model::{Endpoints, SaId, Transport};
 use std::{
     hash::{DefaultHasher, Hash, Hasher},
     net::{IpAddr, SocketAddr},
-    sync::OnceLock,
+    sync::{
+        OnceLock,
+        atomic::{AtomicU32, Ordering::Relaxed},
+    },
 };
 use tokio::sync::{mpsc, oneshot};
 
 /// Capacity of a worker's queue.
 const QUEUE: usize = 1024;
+
+/// Checks without a turn after which a worker is woken, since it may be idle.
+const IDLE_CHECKS: u32 = 4;
 
 /// A message to a worker.
 pub(crate) enum WorkerMessage {
@@ -60,6 +66,8 @@ pub(crate) enum WorkerMessage {
     Admit(Box<Record>),
     /// Evict a half-open or failed SA to make room for another.
     Evict(SaId),
+    /// Makes an idle worker take a turn, to show that it can.
+    Wake,
     /// The policy changed, which may affect timers.
     PolicyChanged,
     /// Packets are being sent to the SA's peer, but none has arrived for a long time.
@@ -109,6 +117,8 @@ pub(crate) fn worker_of(sa: SaId, workers: usize) -> usize {
 pub(crate) struct Mailboxes {
     workers: usize,
     queues: OnceLock<Vec<mpsc::Sender<WorkerMessage>>>,
+    /// For each worker, one more than the checks since its last turn; 0 until it runs.
+    checks: Vec<AtomicU32>,
 }
 
 impl Mailboxes {
@@ -117,6 +127,7 @@ impl Mailboxes {
         Self {
             workers,
             queues: OnceLock::new(),
+            checks: (0..workers).map(|_| AtomicU32::new(0)).collect(),
         }
     }
 
@@ -168,6 +179,32 @@ impl Mailboxes {
         let mut hasher = DefaultHasher::new();
         name.hash(&mut hasher);
         self.of(SaId(hasher.finish()))
+    }
+
+    /// Notes that a worker is ready for its next input.
+    pub(crate) fn note_turn(&self, worker: usize) {
+        self.checks[worker].store(1, Relaxed);
+    }
+
+    /// Counts a check, and returns the most checks that a worker has had since its last turn.
+    pub(crate) fn check_progress(&self) -> u32 {
+        let check = |(checks, queue): (&AtomicU32, &mpsc::Sender<WorkerMessage>)| {
+            if checks.load(Relaxed) == 0 {
+                return 0;
+            }
+            let count = checks.fetch_add(1, Relaxed);
+            if count == IDLE_CHECKS {
+                // A worker whose queue is full is not idle.
+                let _ = queue.try_send(WorkerMessage::Wake);
+            }
+            count
+        };
+        self.checks
+            .iter()
+            .zip(self.all())
+            .map(check)
+            .max()
+            .unwrap_or(0)
     }
 
     /// Whether all queues are closed.

@@ -294,6 +294,15 @@ impl GatewayService {
         }
     }
 
+    /// Checks the workers, and returns the number of checks for which one of them has been unable
+    /// to take an input. A wait for a commit does not count: the worker takes inputs meanwhile.
+    pub fn check_progress(&self) -> u32 {
+        match self.passive.is_cancelled() {
+            true => 0,
+            false => self.workers.check_progress(),
+        }
+    }
+
     /// Notifies the service that this host's addresses or routes changed.
     pub async fn network_changed(&self) {
         for worker in self.workers.all() {

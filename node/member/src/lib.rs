@@ -29,6 +29,7 @@ mod pools;
 pub mod ports;
 pub mod privileges;
 mod process;
+pub mod progress;
 pub mod radius;
 pub mod reach;
 pub mod readiness;

@@ -1,11 +1,15 @@
 //! Watches the links, routes and next hops that each virtual gateway would use on this member,
 //! whether or not it serves it. The leader compares what members find
-//! ([`Fitness`](evergate_cluster::placement::Fitness)).
+//! ([`Fitness`](evergate_cluster::placement::Fitness)), which includes their [`Progress`].
 //!
 //! The checks use the member's own address on a link, never a gateway's, so the owner looks neither
 //! better nor worse for being the owner.
 
-use crate::{addresses::addresses, cluster::MemberContext};
+use crate::{
+    addresses::addresses,
+    cluster::MemberContext,
+    progress::{Progress, ProgressWatch},
+};
 use evergate_cluster::placement::{Fitness, FitnessTracker, Impairment};
 use evergate_config::{MemberTable, UplinkCheck};
 use evergate_host::{
@@ -60,19 +64,31 @@ pub enum UplinkFault {
 
 /// The result of the latest check.
 #[derive(Default)]
-pub struct Uplinks(Mutex<(Fitness, BTreeSet<UplinkFault>)>);
+pub struct Uplinks(Mutex<Checked>);
+
+#[derive(Default)]
+struct Checked {
+    fitness: Fitness,
+    faults: BTreeSet<UplinkFault>,
+    progress: Progress,
+}
 
 impl Uplinks {
     /// The faults that have lasted.
     pub fn faults(&self) -> BTreeSet<UplinkFault> {
-        self.lock().1.clone()
+        self.lock().faults.clone()
+    }
+
+    /// The progress of the workers.
+    pub fn progress(&self) -> Progress {
+        self.lock().progress
     }
 
     pub(crate) fn fitness(&self) -> Fitness {
-        self.lock().0.clone()
+        self.lock().fitness.clone()
     }
 
-    fn lock(&self) -> MutexGuard<'_, (Fitness, BTreeSet<UplinkFault>)> {
+    fn lock(&self) -> MutexGuard<'_, Checked> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -93,16 +109,24 @@ pub(crate) fn watch(
             routed: BTreeSet::new(),
             tracker: FitnessTracker::default(),
         };
+        let (mut workers, mut delay) = (ProgressWatch::new(), Duration::ZERO);
         thread::Builder::new()
             .name("evergate-uplink".to_owned())
             .spawn(move || {
                 while !stop.is_cancelled() {
-                    let (fitness, faults) =
-                        checker.check(context.gateways.parts.policy.load_full());
+                    let progress = workers.check(&context.gateways, delay);
+                    let policy = context.gateways.parts.policy.load_full();
+                    let (fitness, faults) = checker.check(policy, progress.is_stalled);
                     let uplinks = &context.coordinator.uplinks;
                     log_changes(&uplinks.faults(), &faults);
-                    *uplinks.lock() = (fitness, faults);
+                    *uplinks.lock() = Checked {
+                        fitness,
+                        faults,
+                        progress,
+                    };
+                    let due = Instant::now() + PERIOD;
                     thread::sleep(PERIOD);
+                    delay = due.elapsed();
                 }
             })
     };
@@ -146,7 +170,7 @@ struct Round {
 
 impl Checker {
     /// Returns the fitness, and the faults that an operator should know of.
-    fn check(&mut self, policy: Arc<Policy>) -> (Fitness, BTreeSet<UplinkFault>) {
+    fn check(&mut self, policy: Arc<Policy>, is_stalled: bool) -> (Fitness, BTreeSet<UplinkFault>) {
         if !Arc::ptr_eq(&policy, &self.policy) {
             let outer = policy.gateways.iter().flat_map(|g| &g.outer);
             self.peers = outer
@@ -178,7 +202,10 @@ impl Checker {
         let found: BTreeMap<_, _> = gateways
             .map(|g| (g.id, self.faults(g, &mut round)))
             .collect();
-        let seen = found.iter().map(|(id, faults)| (*id, impairment(faults)));
+        let seen = policy.gateways.iter().map(|g| {
+            let faults = found.get(&g.id).map_or(&[][..], Vec::as_slice);
+            (g.id, impairment(faults, is_stalled))
+        });
         let fitness = self.tracker.observe(boot_time(), seen.collect());
         let lasting = found
             .into_iter()
@@ -243,13 +270,14 @@ impl Checker {
     }
 }
 
-fn impairment(faults: &[UplinkFault]) -> Impairment {
+fn impairment(faults: &[UplinkFault], is_stalled: bool) -> Impairment {
     let of_link =
         |f: &&UplinkFault| matches!(f, UplinkFault::NoLink(_) | UplinkFault::NoCarrier(_));
     let links = faults.iter().filter(of_link).count();
     let small = |count: usize| u8::try_from(count).unwrap_or(u8::MAX);
     Impairment {
         links: small(links),
+        is_stalled,
         peers: small(faults.len() - links),
     }
 }

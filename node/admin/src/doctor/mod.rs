@@ -162,12 +162,17 @@ fn cut_off(node: &RunningMember, doctor: &Doctor) -> Vec<String> {
     said.unwrap_or_default()
 }
 
+/// Whether this member's Raft has ended, and with it the connections to the other members.
+fn is_detached(node: &RunningMember) -> bool {
+    node.replica.failed().borrow().is_some()
+}
+
 /// Returns the reason this member stopped serving.
 fn failure(node: &RunningMember) -> String {
     let log = node.replica.failed().borrow().clone();
     match log {
         Some(reason) => reason.to_string(),
-        None if node.health.has_failed() => "the data plane failed".into(),
+        None if node.health.has_failed() => "the event `passive` in its log has the reason".into(),
         None => String::new(),
     }
 }

@@ -3,7 +3,7 @@
 
 use crate::subject::Subject;
 use evergate_cluster::{paths::PathStatus, raft::MemberStatus};
-use evergate_member::running::RunningMember;
+use evergate_member::{progress::Progress, running::RunningMember};
 use evergate_proto::admin::Severity;
 use evergate_state::Command;
 use std::{collections::BTreeMap, time::Duration};
@@ -21,6 +21,10 @@ const FAR: Duration = Duration::from_millis(20);
 
 /// Duration of a write that counts as a fault. Peers retransmit their requests after a few seconds.
 const HUNG_WRITE: Duration = Duration::from_secs(2);
+
+/// Wait for a CPU from which it is reported, and from which it counts as a fault.
+const BUSY: Duration = Duration::from_millis(10);
+const STARVED: Duration = Duration::from_millis(500);
 
 type Found = Vec<(Subject, Severity, String)>;
 
@@ -51,12 +55,35 @@ pub(super) fn single_path(node: &RunningMember) -> Found {
 pub(super) fn own(node: &RunningMember) -> Found {
     let cluster = node.replica.cluster();
     let mut found = disk(cluster.measured().usual_write);
+    found.extend(workers(node.coordinator.uplinks.progress()));
+    if super::is_detached(node) {
+        return found;
+    }
     let all = cluster.paths();
     found.extend(all.iter().flat_map(|(name, all)| paths(name, all)));
     if node.coordinator.leads() {
         found.extend(silent_voters(&cluster.members(), &all));
     }
     found
+}
+
+fn workers(progress: Progress) -> Found {
+    let text = "its workers make no progress, so peers get no answers: it gives its gateways up as soon as another member can take them";
+    let stalled = progress
+        .is_stalled
+        .then(|| (Subject::Workers, Severity::Error, text.to_owned()));
+    let wait = progress.cpu_wait;
+    let severity = if wait >= STARVED {
+        Severity::Warning
+    } else {
+        Severity::Info
+    };
+    let text = format!(
+        "its host is overloaded: packets and handshakes wait {} ms for a CPU",
+        wait.as_millis()
+    );
+    let busy = (wait >= BUSY).then_some((Subject::Cpu, severity, text));
+    stalled.into_iter().chain(busy).collect()
 }
 
 fn disk(write: Duration) -> Found {

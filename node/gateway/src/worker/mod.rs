@@ -96,6 +96,7 @@ impl Worker {
         // The host, or its addresses, may have changed since the predecessor last checked.
         self.roam_all();
         loop {
+            service.workers.note_turn(self.index);
             let wake = self
                 .timers
                 .next()
@@ -194,6 +195,7 @@ impl Worker {
                 self.admit(*record);
                 self.feed_early(id);
             }
+            WorkerMessage::Wake => {}
             WorkerMessage::Evict(sa) => self.evict(sa),
             WorkerMessage::PolicyChanged => {
                 let all: Vec<SaId> = self.slots.keys().copied().collect();

@@ -248,6 +248,10 @@ impl LeaseKeeper {
                 self.note_delay(answer.grant.term);
                 self.coordinator.holder().granted(&answer.grant);
                 if !answer.hand_over.is_empty() {
+                    // Stalled workers cannot drain, and may block the task that hands over.
+                    if self.coordinator.uplinks.progress().is_stalled {
+                        self.health.fail(&"its workers make no progress");
+                    }
                     let wanted = &self.coordinator.hand_over;
                     *wanted
                         .lock()

@@ -1,4 +1,4 @@
-//! The fitness of a member's links for serving each gateway.
+//! The fitness of a member's links and workers for serving each gateway.
 //!
 //! Fitness is only ever compared between members. A fault that all of them have moves nothing, and
 //! leaves no gateway unserved. Two rules keep gateways from going back and forth: a fault counts
@@ -23,6 +23,8 @@ const HOLD_DOWN: Duration = Duration::from_secs(10);
 pub struct Impairment {
     /// The gateway's addresses whose link is down or missing.
     pub links: u8,
+    /// Whether the member's workers make no progress.
+    pub is_stalled: bool,
     /// The sampled peers without a route, or whose next hop does not answer.
     pub peers: u8,
 }
@@ -81,12 +83,15 @@ impl FitnessTracker {
             if *seen != Impairment::default() {
                 let recent = &mut gateways.entry(*gateway).or_default().recent;
                 recent.links = recent.links.max(seen.links);
+                recent.is_stalled |= seen.is_stalled;
                 recent.peers = recent.peers.max(seen.peers);
             }
         }
         for (gateway, condition) in &mut gateways {
             condition.lasting = Impairment {
                 links: self.least(*gateway, now.saturating_sub(LINK_GRACE), |i| i.links),
+                // A stall is reported only once it has lasted.
+                is_stalled: self.least(*gateway, now, |i| i.is_stalled.into()) > 0,
                 peers: self.least(*gateway, now.saturating_sub(REACH_GRACE), |i| i.peers),
             };
         }
@@ -117,7 +122,14 @@ mod tests {
         let mut tracker = FitnessTracker::default();
         let each = (100..).zip(link.chars()).map(|(quarter, state)| {
             let links = u8::from(state == 'x');
-            let seen = [(G, Impairment { links, peers: 0 })].into();
+            let seen = [(
+                G,
+                Impairment {
+                    links,
+                    ..Impairment::default()
+                },
+            )]
+            .into();
             tracker.observe(Duration::from_millis(250 * quarter), seen)
         });
         each.collect()
@@ -133,6 +145,28 @@ mod tests {
         assert!(sound.relieves(down, G) && !sound.relieves(&back[0], G));
         let trusted = back.iter().position(|now| now.relieves(down, G));
         assert_eq!(trusted, Some(40));
+    }
+
+    #[test]
+    fn a_stalled_member_is_relieved_only_by_one_that_can_serve() {
+        let with = |links, is_stalled| {
+            let mut tracker = FitnessTracker::default();
+            let seen = BTreeMap::from([(
+                G,
+                Impairment {
+                    links,
+                    is_stalled,
+                    peers: 0,
+                },
+            )]);
+            tracker.observe(Duration::ZERO, seen.clone());
+            tracker.observe(REACH_GRACE, seen)
+        };
+        let others = [with(0, false), with(0, true), with(1, false)];
+        assert_eq!(
+            others.map(|other| other.relieves(&with(0, true), G)),
+            [true, false, false]
+        );
     }
 
     #[test]

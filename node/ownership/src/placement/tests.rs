@@ -336,7 +336,10 @@ fn a_gateway_goes_where_its_links_work_and_stays_if_they_work_nowhere() {
     let members = |links: [u8; 3]| {
         let mut all = live(&["a", "b", "c"]);
         for (member, links) in all.iter_mut().zip(links) {
-            let lasting = Impairment { links, peers: 0 };
+            let lasting = Impairment {
+                links,
+                ..Impairment::default()
+            };
             let recent = lasting;
             let conditions = [1, 2].map(|g| (GatewayId(g), Condition { lasting, recent }));
             member.fitness.is_observed = true;

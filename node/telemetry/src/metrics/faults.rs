@@ -6,6 +6,11 @@ use std::fmt;
 
 pub(super) fn write(sheet: &mut Sheet<'_>, member: &RunningMember) -> fmt::Result {
     let uplinks = &member.coordinator.uplinks;
+    let progress = uplinks.progress();
+    let help = "Whether the workers of a cluster member make no progress.";
+    sheet.gauge("workers_stalled", help, u32::from(progress.is_stalled))?;
+    let help = "Time that an ordinary thread of a cluster member waits for a CPU.";
+    sheet.gauge("cpu_wait_seconds", help, progress.cpu_wait.as_secs_f64())?;
     let help = "Links, routes and next hops of gateways that do not work on this member.";
     sheet.gauge("uplink_faults", help, uplinks.faults().len() as u64)
 }

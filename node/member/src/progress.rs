@@ -1,0 +1,74 @@
+//! The progress of a member's workers, and the time that its ordinary threads wait for a CPU.
+//!
+//! Leases are renewed on a thread of their own, so they show neither. Stalls are counted in checks
+//! rather than seconds: a stopped process or an overloaded host delays the checks as well.
+
+use crate::gateways::Gateways;
+use std::{collections::VecDeque, time::Duration};
+use tokio::{runtime::Handle, task::JoinHandle};
+use tracing::{error, info};
+
+/// Checks without progress from which workers count as stalled.
+const STALLED_CHECKS: u32 = 40;
+
+/// Number of recent checks that the wait for a CPU is taken from.
+const SAMPLES: usize = 16;
+
+/// The result of a check.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Progress {
+    /// Whether a worker, or the runtime of the workers, has stopped taking inputs.
+    pub is_stalled: bool,
+    /// The upper quartile of an ordinary thread's recent waits for a CPU.
+    pub cpu_wait: Duration,
+}
+
+/// Checks the progress from an ordinary thread outside the runtime.
+pub(crate) struct ProgressWatch {
+    runtime: Handle,
+    /// An empty task, and the checks that it has outlasted. A standby has no workers to check.
+    task: (JoinHandle<()>, u32),
+    delays: VecDeque<Duration>,
+    was_stalled: bool,
+}
+
+impl ProgressWatch {
+    /// Watches the current runtime.
+    pub(crate) fn new() -> Self {
+        Self {
+            runtime: Handle::current(),
+            task: (tokio::spawn(async {}), 0),
+            delays: [Duration::ZERO; SAMPLES].into(),
+            was_stalled: false,
+        }
+    }
+
+    /// Makes a check, for which the calling thread has woken `delay` too late.
+    pub(crate) fn check(&mut self, gateways: &Gateways, delay: Duration) -> Progress {
+        match self.task.0.is_finished() {
+            true => self.task = (self.runtime.spawn(async {}), 0),
+            false => self.task.1 += 1,
+        }
+        let workers = gateways.all().into_iter().map(|s| s.check_progress());
+        let is_stalled = workers.fold(self.task.1, u32::max) >= STALLED_CHECKS;
+        match (
+            std::mem::replace(&mut self.was_stalled, is_stalled),
+            is_stalled,
+        ) {
+            (false, true) => error!(
+                event = "workers-stalled",
+                "the workers make no progress: gateways go to another member if one can take them"
+            ),
+            (true, false) => info!(event = "workers-back", "no worker is stalled any more"),
+            _ => {}
+        }
+        self.delays.pop_front();
+        self.delays.push_back(delay);
+        let mut delays = Vec::from(self.delays.clone());
+        let cpu_wait = *delays.select_nth_unstable(SAMPLES * 3 / 4).1;
+        Progress {
+            is_stalled,
+            cpu_wait,
+        }
+    }
+}
