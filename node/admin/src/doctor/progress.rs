@@ -2,7 +2,10 @@
 //! disk. A member that answers the doctor may lack any of them.
 
 use crate::subject::Subject;
-use evergate_cluster::{paths::PathStatus, raft::MemberStatus};
+use evergate_cluster::{
+    paths::PathStatus,
+    raft::{CopyKind, MemberStatus},
+};
 use evergate_member::{progress::Progress, running::RunningMember};
 use evergate_proto::admin::Severity;
 use evergate_state::Command;
@@ -59,6 +62,7 @@ pub(super) fn own(node: &RunningMember) -> Found {
     if super::is_detached(node) {
         return found;
     }
+    found.extend(cluster.copies().into_iter().map(copy));
     let all = cluster.paths();
     found.extend(all.iter().flat_map(|(name, all)| paths(name, all)));
     if node.coordinator.leads() {
@@ -84,6 +88,18 @@ fn workers(progress: Progress) -> Found {
     );
     let busy = (wait >= BUSY).then_some((Subject::Cpu, severity, text));
     stalled.into_iter().chain(busy).collect()
+}
+
+fn copy((member, kind): (String, CopyKind)) -> (Subject, Severity, String) {
+    let text = match kind {
+        CopyKind::Restored => format!(
+            "the disk of {member} was restored from a copy: it does not count for the majority until it is started again and has rejoined"
+        ),
+        CopyKind::Clone => format!(
+            "a clone of {member} asks to join with its certificate, and is turned away: stop the clone"
+        ),
+    };
+    (Subject::Quorum, Severity::Warning, text)
 }
 
 fn disk(write: Duration) -> Found {

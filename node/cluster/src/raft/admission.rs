@@ -28,6 +28,9 @@ pub(crate) enum EnrolmentError {
     /// The cluster cannot decide now. A later attempt may succeed.
     #[error("{0}")]
     Unavailable(String),
+    /// The member still answers as another node. A later attempt may succeed.
+    #[error("{0}")]
+    StillAnswers(String),
     /// An unexpected failure.
     #[error("{0}")]
     Internal(String),
@@ -212,7 +215,7 @@ impl JoinAdmission {
             "{name:?} still answers with its state: is this process a copy of it? It is not admitted while that member runs"
         );
         self.refuse(name, &why);
-        EnrolmentError::Unavailable(why)
+        EnrolmentError::StillAnswers(why)
     }
 
     /// Refuses the joiner and counts the attempt.

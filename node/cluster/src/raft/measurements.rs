@@ -1,5 +1,6 @@
 //! The round trips to other members and the duration of disk writes, which timers follow.
 
+use super::copies::Copies;
 use evergate_ownership::paths::{PathTable, split};
 use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -37,6 +38,7 @@ struct Shared {
     /// The round-trip time to the most distant member.
     farthest: Mutex<Duration>,
     writes: Mutex<Writes>,
+    copies: Mutex<Copies>,
 }
 
 #[derive(Default)]
@@ -80,6 +82,10 @@ impl Measurements {
         writes.recent.rotate_right(1);
         writes.recent[0] = began.elapsed();
         result
+    }
+
+    pub(crate) fn copies(&self) -> MutexGuard<'_, Copies> {
+        lock(&self.0.copies)
     }
 
     pub(crate) fn paths(&self) -> MutexGuard<'_, PathTable> {

@@ -29,6 +29,7 @@ mod admission;
 mod bootstrap;
 mod cluster;
 mod config;
+mod copies;
 mod election;
 mod liveness;
 mod measurements;
@@ -60,6 +61,7 @@ mod writer;
 
 pub use cluster::{Cluster, ClusterError, Leader, MemberStatus};
 pub use config::{JoinConfig, JoinError, LinkSource, RaftConfig};
+pub use copies::CopyKind;
 pub use log::sealed_proposals;
 pub use measurements::Measured;
 pub use recovery::{NewGeneration, OfflineStore};

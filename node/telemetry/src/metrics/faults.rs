@@ -1,10 +1,21 @@
 //! Metrics of the faults that a member outlives.
 
 use super::sheet::Sheet;
+use evergate_cluster::raft::CopyKind;
 use evergate_member::running::RunningMember;
 use std::fmt;
 
 pub(super) fn write(sheet: &mut Sheet<'_>, member: &RunningMember) -> fmt::Result {
+    let copies = member.coordinator.cluster.copies();
+    let copies = copies.iter().map(|(name, kind)| {
+        let kind = match kind {
+            CopyKind::Restored => "restored",
+            CopyKind::Clone => "clone",
+        };
+        ([("member", &name[..]), ("kind", kind)], 1_u32)
+    });
+    let help = "A member with a restored disk or a clone; reported by the leader that found it.";
+    sheet.gauges("member_copy", help, copies)?;
     let uplinks = &member.coordinator.uplinks;
     let progress = uplinks.progress();
     let help = "Whether the workers of a cluster member make no progress.";

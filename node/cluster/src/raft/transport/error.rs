@@ -59,7 +59,9 @@ impl From<EnrolmentError> for Status {
         match error {
             EnrolmentError::Denied(why) => Self::permission_denied(why),
             EnrolmentError::TooManyAttempts(why) => Self::resource_exhausted(why),
-            EnrolmentError::Unavailable(why) => Self::unavailable(why),
+            EnrolmentError::Unavailable(why) | EnrolmentError::StillAnswers(why) => {
+                Self::unavailable(why)
+            }
             EnrolmentError::Internal(why) => Self::internal(why),
         }
     }

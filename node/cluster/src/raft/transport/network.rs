@@ -6,6 +6,7 @@ use super::{
     decode, electing, encode, pledged,
 };
 use crate::raft::{
+    CopyKind,
     config::RAFT_PATIENCE,
     meta::{candidacy, vote_parts},
     pulse::Pulses,
@@ -136,6 +137,10 @@ impl RaftLink {
     /// Reports that the node lacks an entry that it has acknowledged. Raft is not told, so its
     /// heartbeats keep referring to that entry until the node has given itself up.
     fn shrunk(&self) -> Status {
+        if let Some(pulses) = self.pulses() {
+            let mut copies = pulses.measurements().copies();
+            copies.note(&self.node.name, CopyKind::Restored, self.id);
+        }
         if self.purpose == Purpose::Heartbeat && !self.has_shrunk.swap(true, Ordering::Relaxed) {
             tracing::warn!(
                 event = "member-rolled-back",

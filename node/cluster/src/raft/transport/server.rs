@@ -9,7 +9,8 @@ use super::{
 use crate::{
     entry,
     raft::{
-        admission::{JoinAdmission, JoinDecision},
+        CopyKind,
+        admission::{EnrolmentError, JoinAdmission, JoinDecision},
         election,
         generation_guard::{GenerationGuard, from_proto},
         log::LogStore,
@@ -593,7 +594,14 @@ impl Member for RpcHandler {
         }
         self.check_key(&key_check)?;
         let token = Zeroizing::new(Vec::from(token));
-        let (admitted, member_list) = match self.admission.join(&name, id, &token).await? {
+        let decision = self.admission.join(&name, id, &token).await;
+        if matches!(decision, Err(EnrolmentError::StillAnswers(_))) {
+            self.log
+                .measurements()
+                .copies()
+                .note(&name, CopyKind::Clone, id);
+        }
+        let (admitted, member_list) = match decision? {
             JoinDecision::Admitted(member_list) => (true, member_list),
             JoinDecision::AskLeader(member_list) => (false, member_list),
         };
