@@ -129,6 +129,8 @@ fn found(trio: &Trio, n: usize) -> Result<Vec<[String; 3]>> {
     let text = |f: &Value, key: &str| f[key].as_str().unwrap_or_default().to_owned();
     Ok(all
         .filter(|f| !text(f, "text").starts_with("there is one path between members"))
+        // Other drills load the machine.
+        .filter(|f| f["subject"] != "redundancy" && f["subject"] != "cpu")
         .map(|f| ["subject", "member", "text"].map(|key| text(f, key)))
         .collect())
 }
@@ -183,7 +185,7 @@ fn the_doctor_says_in_words_what_is_wrong() -> Result<()> {
         asked,
         "quorum",
         &name(other),
-        "does not answer (voter)",
+        "does not answer (voter): its host is up, but the member was stopped",
     )?;
     is_told(
         &trio,
@@ -192,6 +194,14 @@ fn the_doctor_says_in_words_what_is_wrong() -> Result<()> {
         &name(asked),
         "one more failure loses the quorum",
     )?;
+    let single = format!(
+        "the failure of {} would stop the traffic of g1",
+        name(active)
+    );
+    trio.doctor_says(asked, &[&single])?;
+    trio.cut(other, true)?;
+    is_told(&trio, asked, "quorum", &name(other), "its host is down")?;
+    trio.cut(other, false)?;
     trio.members[active].kill9()?;
     is_told(
         &trio,

@@ -85,8 +85,7 @@ pub async fn absent(own: &str, cluster: &ClusterConfig) -> Vec<String> {
         .iter()
         .map(|address| (address.clone(), address));
     let tried = listed.chain(contacts).map(|(label, address)| async move {
-        let paths = join_all(split(address).map(is_listening)).await;
-        (!paths.contains(&true)).then_some(label)
+        (port_state(address).await != PortState::Open).then_some(label)
     });
     join_all(tried).await.into_iter().flatten().collect()
 }
@@ -100,16 +99,34 @@ pub fn diagnosis(absent: &[String]) -> String {
     format!("waiting for a majority of its cluster, with no response from {absent}; {ADVICE}")
 }
 
-async fn is_listening(address: &str) -> bool {
+/// The result of connecting to another member's port, from worst to best.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum PortState {
+    /// The host does not respond.
+    Unreachable,
+    /// The host refuses the connection.
+    Closed,
+    /// The connection is accepted.
+    Open,
+}
+
+/// Connects to each of a member's addresses, and returns the best result.
+pub async fn port_state(addresses: &str) -> PortState {
+    let all = join_all(split(addresses).map(try_port)).await;
+    all.into_iter().max().unwrap_or(PortState::Unreachable)
+}
+
+async fn try_port(address: &str) -> PortState {
     let Some((host, Ok(port))) = address
         .rsplit_once(':')
         .map(|(host, port)| (host, port.parse()))
     else {
-        return false;
+        return PortState::Unreachable;
     };
     let host = host.trim_start_matches('[').trim_end_matches(']');
-    matches!(
-        timeout(CONNECT, marked::connect((host, port))).await,
-        Ok(Ok(_))
-    )
+    match timeout(CONNECT, marked::connect((host, port))).await {
+        Ok(Ok(_)) => PortState::Open,
+        Ok(Err(e)) if e.kind() == ErrorKind::ConnectionRefused => PortState::Closed,
+        _ => PortState::Unreachable,
+    }
 }

@@ -16,9 +16,13 @@ pub(crate) use waiting::diagnose_start;
 
 use crate::AdminError;
 use crate::subject::{Subject, severity};
+use evergate_cluster::raft::MemberStatus;
 use evergate_config::review;
 use evergate_gateway::clock::calendar;
-use evergate_member::running::RunningMember;
+use evergate_member::{
+    running::RunningMember,
+    waiting::{PortState, port_state},
+};
 use evergate_model::GatewayId;
 use evergate_proto::{
     admin::{DiagnoseResponse, Severity},
@@ -96,12 +100,16 @@ pub(crate) async fn examine(node: &Arc<RunningMember>, doctor: &Arc<Doctor>) -> 
 /// Queries all members and returns the findings.
 pub(crate) async fn diagnose(node: &Arc<RunningMember>, doctor: &Arc<Doctor>) -> DiagnoseResponse {
     let members = node.replica.cluster().members();
-    let asked = members.iter().map(|member| async {
+    let is_detached = is_detached(node);
+    let reachable = members
+        .iter()
+        .filter(|m| !is_detached || m.name == node.name);
+    let asked = reachable.map(|member| async {
         let before = unix_ms();
         let report = if member.name == node.name {
             Ok(examine(node, doctor).await)
         } else {
-            ask(node, &member.name).await
+            ask(node, member).await
         };
         // Compare the other member's clock with the midpoint between request and reply.
         let here = before.midpoint(unix_ms());
@@ -120,6 +128,8 @@ pub(crate) async fn diagnose(node: &Arc<RunningMember>, doctor: &Arc<Doctor>) ->
         .replica
         .read(|state| ClusterFacts::new(&node.name, state, &members, seen));
     facts.shared = [shared, commit, progress::single_path(node)].concat();
+    facts.is_detached = is_detached;
+    facts.on_two_paths = progress::on_two_paths(node);
     let members = facts.answered();
     DiagnoseResponse {
         findings: rules::judge(&facts),
@@ -139,18 +149,32 @@ async fn shared(node: &Arc<RunningMember>) -> Vec<(Subject, Severity, String)> {
     concerns.chain(found).collect()
 }
 
-async fn ask(node: &RunningMember, member: &str) -> Result<Examination, AdminError> {
+async fn ask(node: &RunningMember, member: &MemberStatus) -> Result<Examination, AdminError> {
     let request = CallRequest {
         call: Some(Call::Examine(evergate_proto::forward::ExamineRequest {})),
     };
     let cluster = node.replica.cluster();
-    match cluster.forward(member, request, REPLY_TIMEOUT).await {
+    match cluster.forward(&member.name, request, REPLY_TIMEOUT).await {
         Ok(reply) => match reply.result {
             Some(Answer::Examination(report)) => Ok(report),
             Some(Answer::Refusal(refusal)) => Err(refusal.into()),
             _ => Err(crate::forward::unexpected_reply("it")),
         },
-        Err(error) => Err(AdminError::Unavailable(error.to_string())),
+        Err(error) => {
+            let cause = silence(port_state(&member.address).await);
+            Err(AdminError::Unavailable(format!("{cause} ({error})")))
+        }
+    }
+}
+
+/// Explains why a member does not answer.
+fn silence(port: PortState) -> &'static str {
+    match port {
+        PortState::Unreachable => "its host is down, or the network to it is cut",
+        PortState::Closed => {
+            "its host is up, but the member was stopped, has crashed, or has a failed disk"
+        }
+        PortState::Open => "its process exists, but is starting, hangs, or refuses this member",
     }
 }
 

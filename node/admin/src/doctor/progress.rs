@@ -9,7 +9,10 @@ use evergate_cluster::{
 use evergate_member::{progress::Progress, running::RunningMember};
 use evergate_proto::admin::Severity;
 use evergate_state::Command;
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 use tokio::time::timeout;
 
 /// Time for the test commit, beyond what the measured round trips and writes explain.
@@ -50,8 +53,15 @@ pub(super) async fn test_commit(node: &RunningMember) -> Found {
 pub(super) fn single_path(node: &RunningMember) -> Found {
     let paths = node.replica.cluster().paths();
     let is_single = !paths.is_empty() && paths.values().all(|paths| paths.len() == 1);
-    let text = "there is one path between members: the failure of its network would stop all traffic. Give each member an address on a second one";
+    let text = "there is one path between members: the failure of its network would cost the majority. Give each member an address on a second one";
     Vec::from_iter(is_single.then(|| (Subject::Network, Severity::Info, text.to_owned())))
+}
+
+/// Returns the members that this one reaches on more than one path.
+pub(super) fn on_two_paths(node: &RunningMember) -> BTreeSet<String> {
+    let mut all = node.replica.cluster().paths();
+    all.retain(|_, paths| paths.iter().filter(|path| !is_down(path)).count() > 1);
+    all.into_keys().collect()
 }
 
 /// Returns what this member has measured, as far as it matters.
@@ -138,6 +148,13 @@ fn paths(member: &str, all: &[PathStatus]) -> Found {
         .collect()
 }
 
+/// The text of the finding on a voter that acknowledges nothing.
+pub(super) fn silent_voter(name: &str) -> String {
+    format!(
+        "{name} runs, but acknowledges nothing, so it does not count for the majority: look at its disk and its log"
+    )
+}
+
 /// Finds the voters that can be reached, but acknowledge nothing to this leader.
 fn silent_voters(members: &[MemberStatus], paths: &BTreeMap<String, Vec<PathStatus>>) -> Found {
     let answers = |path: &PathStatus| path.down_for.is_none();
@@ -145,13 +162,7 @@ fn silent_voters(members: &[MemberStatus], paths: &BTreeMap<String, Vec<PathStat
     let silent = members.iter().filter(|m| {
         m.voter && is_reached(&m.name) && m.acknowledged.is_none_or(|ago| ago >= SILENCE)
     });
-    let finding = |m: &MemberStatus| {
-        let text = format!(
-            "{} runs, but acknowledges nothing, so it does not count for the majority: look at its disk and its log",
-            m.name
-        );
-        (Subject::Quorum, Severity::Warning, text)
-    };
+    let finding = |m: &MemberStatus| (Subject::Quorum, Severity::Warning, silent_voter(&m.name));
     silent.map(finding).collect()
 }
 

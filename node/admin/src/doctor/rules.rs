@@ -1,5 +1,6 @@
 //! Rules that derive findings from the members' reports. No I/O.
 
+mod redundancy;
 #[cfg(test)]
 mod tests;
 
@@ -51,6 +52,12 @@ pub(super) struct ClusterFacts {
     abilities: BTreeMap<String, MemberCapabilities>,
     first_keys: BTreeMap<String, KeyId>,
     levels: BTreeMap<String, FormatVersion>,
+    /// Whether the asked member has no connections to the others, because its log has failed.
+    pub(super) is_detached: bool,
+    /// The members that the asked one reaches on more than one path.
+    pub(super) on_two_paths: BTreeSet<String>,
+    /// The gateways whose owners go on forwarding without a majority.
+    pub(super) held_over: BTreeSet<String>,
     /// Cluster-wide findings, with their subjects.
     pub(super) shared: Vec<(Subject, Severity, String)>,
 }
@@ -101,6 +108,9 @@ impl ClusterFacts {
                 .filter_map(|(name, _)| Some((name.clone(), first(&name)?)))
                 .collect(),
             levels: known().map(|(name, m)| (name, m.format_version)).collect(),
+            is_detached: false,
+            on_two_paths: BTreeSet::new(),
+            held_over: BTreeSet::new(),
             shared: Vec::new(),
         }
     }
@@ -120,11 +130,17 @@ impl ClusterFacts {
 /// Returns all findings, most severe first.
 pub(super) fn judge(facts: &ClusterFacts) -> Vec<Finding> {
     let mut found = FindingList(Vec::new());
-    quorum(facts, &mut found);
+    failures(facts, &mut found);
+    // What a detached member knows of the others is out of date.
+    if !facts.is_detached {
+        quorum(facts, &mut found);
+        isolation(facts, &mut found);
+        addresses(facts, &mut found);
+        redundancy::single_failures(facts, &mut found);
+    }
     clocks(facts, &mut found);
     leases(facts, &mut found);
     replication(facts, &mut found);
-    addresses(facts, &mut found);
     kernels(facts, &mut found);
     disks(facts, &mut found);
     certificates(facts, &mut found);
@@ -142,6 +158,30 @@ impl FindingList {
             member: member.to_owned(),
             ..subject.finding(severity, text)
         });
+    }
+}
+
+fn failures(facts: &ClusterFacts, found: &mut FindingList) {
+    for (name, report) in facts.examined().filter(|(_, r)| !r.failure.is_empty()) {
+        let text = format!("it has stopped serving: {}", report.failure);
+        found.add(Severity::Error, name, Subject::Failure, text);
+    }
+    if facts.is_detached && facts.voters.iter().any(|voter| *voter != facts.asked) {
+        let text = "after its failure it cannot examine the other members: ask one of them";
+        found.add(Severity::Info, &facts.asked, Subject::Failure, text.into());
+    }
+}
+
+/// Warns against the view of a member that reaches nobody, if the others could be a majority.
+fn isolation(facts: &ClusterFacts, found: &mut FindingList) {
+    if facts.voters.len() > 2 && facts.examined().count() == 1 {
+        let text = "it reaches no other member: if they run, this member is isolated, and they may serve without it. Ask one of them before any recovery";
+        found.add(
+            Severity::Warning,
+            &facts.asked,
+            Subject::Network,
+            text.into(),
+        );
     }
 }
 
@@ -208,10 +248,6 @@ fn quorum(facts: &ClusterFacts, found: &mut FindingList) {
                 Subject::Quorum,
                 "it knows no leader".into(),
             );
-        }
-        if !report.failure.is_empty() {
-            let text = format!("it has stopped serving: {}", report.failure);
-            found.add(Severity::Error, name, Subject::Failure, text);
         }
     }
     let leaders: BTreeSet<&str> = facts

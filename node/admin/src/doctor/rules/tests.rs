@@ -44,6 +44,9 @@ fn cluster() -> ClusterFacts {
             .into_iter()
             .map(|n| (n, FormatVersion::LATEST))
             .collect(),
+        is_detached: false,
+        on_two_paths: BTreeSet::new(),
+        held_over: ["east".into()].into(),
         shared: vec![],
     }
 }
@@ -56,9 +59,11 @@ fn change(
     how(members.get_mut(name).unwrap().report.as_mut().unwrap());
 }
 
-/// Returns the subject, member and text of each finding.
+/// Returns the subject, member and text of each finding, but for those on redundancy.
 fn found(facts: &ClusterFacts) -> Vec<(String, String, String)> {
-    let all = judge(facts).into_iter();
+    let all = judge(facts)
+        .into_iter()
+        .filter(|f| f.subject != "redundancy");
     all.map(|f| (f.subject, f.member, f.text)).collect()
 }
 
@@ -245,7 +250,8 @@ fn lost_members_are_counted() {
     facts.members.insert("m3".into(), silent());
     let said = found(&facts);
     assert!(
-        said.len() == 3
+        said.len() == 4
+            && said[3].2.contains("this member is isolated")
             && said
                 .iter()
                 .any(|(_, _, t)| t.contains("2 of 3 voters do not answer")),
@@ -259,4 +265,45 @@ fn lost_members_are_counted() {
             .iter()
             .any(|(_, m, t)| m == "m2" && t.contains("which does not answer"))
     );
+}
+
+/// Returns what is named as a single point of failure.
+fn single_failures(facts: &ClusterFacts) -> Vec<String> {
+    let named = |f: Finding| {
+        let (failure, _) = f
+            .text
+            .strip_prefix("the failure of ")?
+            .split_once(" would")?;
+        Some(failure.to_owned())
+    };
+    judge(facts).into_iter().filter_map(named).collect()
+}
+
+#[test]
+fn the_loss_of_the_majority_stops_only_what_is_not_held_over() {
+    let mut facts = cluster();
+    assert!(judge(&facts)[0].text.starts_with("no single failure"));
+    facts.held_over.clear();
+    assert_eq!(single_failures(&facts), ["the network between members"]);
+    facts.on_two_paths.insert("m2".into());
+    assert_eq!(single_failures(&facts), [""; 0]);
+    let silent = crate::doctor::progress::silent_voter("m3");
+    change(&mut facts.members, "m1", |t| {
+        t.findings = vec![Subject::Quorum.finding(Severity::Warning, silent)]
+    });
+    assert_eq!(single_failures(&facts), ["m1", "m2"]);
+    facts.held_over.insert("east".into());
+    assert_eq!(single_failures(&facts), ["m1"]);
+}
+
+#[test]
+fn an_owner_needs_a_successor_that_is_fit() {
+    let mut facts = cluster();
+    for (name, subject) in [("m2", Subject::Link), ("m3", Subject::Workers)] {
+        assert_eq!(single_failures(&facts), [""; 0]);
+        change(&mut facts.members, name, |t| {
+            t.findings = vec![subject.finding(Severity::Error, String::new())]
+        });
+    }
+    assert_eq!(single_failures(&facts), ["m1"]);
 }
