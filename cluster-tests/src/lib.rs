@@ -33,6 +33,7 @@ pub mod log;
 pub mod logins;
 pub mod member;
 pub mod ocsp;
+pub mod overload;
 pub mod pages;
 pub mod pings;
 pub mod pki;

@@ -9,6 +9,7 @@
 //! - `EVERGATE_CLOCK_AHEAD`: seconds by which the system's clock is ahead.
 //! - `EVERGATE_SLOW_DISK`: milliseconds that each write to the log takes longer.
 //! - `EVERGATE_SLOW_INSTALL`: milliseconds that the data plane takes longer for each Child SA.
+//! - `EVERGATE_STALL`: a file. While it exists, a thread that sends an IKE message blocks.
 //! - `EVERGATE_LEVEL`: the format level that the member understands, to play another version.
 
 mod failpoint;
@@ -52,6 +53,7 @@ pub struct Faults {
     level: Option<FormatVersion>,
     slow_disk: Option<Duration>,
     slow_install: Option<Duration>,
+    stall: Option<PathBuf>,
 }
 
 impl Faults {
@@ -68,6 +70,7 @@ impl Faults {
             key_log: key_log.map(Arc::new),
             slow_disk: variable("EVERGATE_SLOW_DISK", millis)?,
             slow_install: variable("EVERGATE_SLOW_INSTALL", millis)?,
+            stall: env::var_os("EVERGATE_STALL").map(PathBuf::from),
             level: variable("EVERGATE_LEVEL", |text| {
                 text.parse().ok().map(FormatVersion)
             })?,
@@ -122,6 +125,14 @@ impl PartDecorator for Faults {
         }
         if let Some(delay) = self.slow_install {
             plane::on_install(&mut parts, move |_| std::thread::sleep(delay));
+        }
+        if let Some(file) = self.stall.clone() {
+            plane::on_send(&mut parts, move |plane, ends, message| {
+                while file.exists() {
+                    std::thread::sleep(Duration::from_millis(100));
+                }
+                plane.send_ike(ends, message)
+            });
         }
         if let Some(key_log) = &self.key_log {
             key_log.wrap(&mut parts);

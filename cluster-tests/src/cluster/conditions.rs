@@ -1,11 +1,10 @@
 //! A cluster with default settings whose members are far apart, or have slow disks.
 
-use super::{Gateway, MEMBERS, Pace, Trio, host, place};
+use super::{MEMBERS, Pace, Trio, host, place};
 use crate::duo::C1;
 use crate::lab::Family::V4;
 use crate::process::{Process, run};
 use crate::sa::Endpoint;
-use crate::strongswan::Esp;
 use crate::{Result, secs, until};
 use anyhow::Context;
 use std::{fs, time::Duration};
@@ -41,7 +40,7 @@ impl Conditions {
 
     /// Starts a cluster, which has these conditions from the beginning.
     pub fn start(&self) -> Result<Strained> {
-        let mut trio = Trio::unstarted_at(Pace::Usual, Esp::InUdp, Gateway::usual(), |_| {})?;
+        let mut trio = Trio::with_defaults()?;
         let mut relays = Vec::new();
         for n in (0..MEMBERS).filter(|_| !self.round_trip.is_zero()) {
             relays.push(self.relay(&trio, n)?);

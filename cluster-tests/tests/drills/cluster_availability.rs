@@ -1,14 +1,13 @@
 //! Faults that a single gateway does not have, or does not notice. All settings are the defaults.
 
 use anyhow::{Context, ensure};
-use evergate_cluster_tests::cluster::{Conditions, Gateway, MEMBERS, Pace, Trio, host};
+use evergate_cluster_tests::cluster::{Conditions, MEMBERS, Trio, host};
 use evergate_cluster_tests::duo::C1;
 use evergate_cluster_tests::lab::Family::V4;
 use evergate_cluster_tests::member::binary;
 use evergate_cluster_tests::process::run;
 use evergate_cluster_tests::prometheus::{scrape, value};
 use evergate_cluster_tests::sa::Endpoint;
-use evergate_cluster_tests::strongswan::Esp;
 use evergate_cluster_tests::{Result, millis, secs, until};
 use std::{
     fs::{self, OpenOptions},
@@ -18,18 +17,18 @@ use std::{
 
 const G: &str = "g1";
 
-fn unstarted() -> Result<Trio> {
-    Trio::unstarted_at(Pace::Usual, Esp::InUdp, Gateway::usual(), |_| {})
-}
-
-fn start(trio: &mut Trio) -> Result<()> {
-    trio.members.iter_mut().try_for_each(|m| m.spawn(&[]))?;
-    trio.all_serve()
-}
-
 fn survives_a_death(conditions: &Conditions, diagnosis: &str) -> Result<()> {
     let cluster = conditions.start()?;
     cluster.trio.doctor_says(0, &[diagnosis])?;
+    for (series, least) in [
+        ("disk_write_seconds", conditions.sync),
+        (
+            r#"path_round_trip_seconds{member="m3""#,
+            conditions.round_trip,
+        ),
+    ] {
+        cluster.trio.has_metric(0, series, least.as_secs_f64()..)?;
+    }
     let gap = cluster.gap_after_death(conditions)?;
     // `measure-distance` has the times. Here other drills run alongside.
     ensure!(gap <= conditions.longest_gap() * 2, "a gap of {gap:?}");
@@ -68,18 +67,14 @@ fn a_distant_third_member_decides_between_two_near_ones() -> Result<()> {
 
 #[test]
 fn the_switch_between_members_fails_and_their_second_path_carries_everything() -> Result<()> {
-    let mut trio = unstarted()?;
+    let mut trio = Trio::with_defaults()?;
     for member in &trio.members {
         for n in 11..11 + MEMBERS {
             let both = format!("[\"10.77.0.{n}:4510\", \"10.10.2.{n}:4510\"]");
             member.reconfigure(&format!("\"10.77.0.{n}:4510\""), &both)?;
         }
-        member.reconfigure(
-            "[cluster]",
-            "[telemetry]\nmetrics = '0.0.0.0:9451'\n[cluster]",
-        )?;
     }
-    start(&mut trio)?;
+    trio.start_members(&[])?;
     let owner = evergate_cluster_tests::cluster::place(&mut trio.members, G, false)?;
     let up = trio.up(G)?;
     let flow = trio.traffic(V4, 5)?;
@@ -115,7 +110,7 @@ fn the_switch_between_members_fails_and_their_second_path_carries_everything() -
 
 #[test]
 fn a_log_that_nobody_reads_stops_neither_a_rekey_nor_the_exit() -> Result<()> {
-    let mut trio = unstarted()?;
+    let mut trio = Trio::with_defaults()?;
     let path = |name| {
         trio.lab
             .dir()
@@ -136,7 +131,7 @@ fn a_log_that_nobody_reads_stops_neither_a_rekey_nor_the_exit() -> Result<()> {
     let mut unread = options.open(&pipe)?;
     ensure!((0..1024).any(|_| unread.write(&[b'\n'; 4096]).is_err()));
     trio.members[0].use_program(&program);
-    start(&mut trio)?;
+    trio.start_members(&[])?;
     trio.move_to(1, G, 0)?;
     let up = trio.up(G)?;
     trio.peer.rekey_child(C1)?;
@@ -149,6 +144,7 @@ fn a_log_that_nobody_reads_stops_neither_a_rekey_nor_the_exit() -> Result<()> {
             .unwrap_or_else(|e| format!("{e:#}"));
         Ok(said.contains("lines of its log were dropped"))
     })?;
+    trio.has_metric(0, "log_lines_dropped_total", 1.0..)?;
     trio.members[0].stop()?;
     trio.keeps(G, &rekeyed)?;
     drop(unread);

@@ -1,13 +1,12 @@
 //! Members that were restored from a snapshot of their disk, or cloned.
 
 use anyhow::{Context, ensure};
-use evergate_cluster_tests::cluster::{Gateway, MEMBERS, Pace, Trio};
+use evergate_cluster_tests::cluster::{MEMBERS, Trio};
 use evergate_cluster_tests::duo::C1;
 use evergate_cluster_tests::member::Member;
 use evergate_cluster_tests::process::run;
 use evergate_cluster_tests::promise::Promise;
 use evergate_cluster_tests::sa::Endpoint;
-use evergate_cluster_tests::strongswan::Esp;
 use evergate_cluster_tests::{Result, secs, until};
 use std::fs;
 
@@ -15,7 +14,9 @@ const G: &str = "g1";
 const ALL: [&str; MEMBERS] = ["m1", "m2", "m3"];
 
 fn start() -> Result<Trio> {
-    Trio::start(Pace::Patient, Esp::InUdp, &[Gateway::usual()], |_| {})
+    let mut trio = Trio::with_defaults()?;
+    trio.start_members(&[])?;
+    Ok(trio)
 }
 
 /// Replaces one directory of a member that does not run by a copy of another.
@@ -23,6 +24,13 @@ fn copy(member: &Member, from: &str, to: &str) -> Result<()> {
     let directory = member.dir().to_str().context("path")?;
     let script = r#"cd "$1" && rm -rf "$3" && cp -a "$2" "$3""#;
     run(&["sh", "-c", script, "-", directory, from, to]).map(drop)
+}
+
+/// Waits until the doctor says this, and the leader's metric names a copy of member `n`.
+fn is_named(trio: &Trio, leader: usize, n: usize, kind: &str, text: &str) -> Result<()> {
+    trio.doctor_says(leader, &[text])?;
+    let series = format!(r#"member_copy{{member="{}",kind="{kind}"}}"#, ALL[n]);
+    trio.has_metric(leader, &series, 1.0..)
 }
 
 /// Kills the leader, and checks that the other two go on.
@@ -52,8 +60,11 @@ fn a_follower_with_an_old_disk_is_named_and_rejoins_as_a_new_node() -> Result<()
     let log = trio.members[restored].log()?;
     ensure!(log.contains("its disk was restored from a copy"), "{log}");
     ensure!(trio.members[leader].log()?.contains("member-rolled-back"));
+    let text = format!("the disk of {} was restored", ALL[restored]);
+    is_named(&trio, leader, restored, "restored", &text)?;
     trio.start_again(restored)?;
     ensure!(trio.members[leader].log()?.contains("member-rejoins"));
+    trio.doctor_says(leader, &["nothing is wrong"])?;
     the_others_are_a_majority(&mut trio, restored)?;
     trio.finish().map(drop)
 }
@@ -114,6 +125,8 @@ fn an_empty_clone_takes_no_vote_while_its_member_runs_or_is_away() -> Result<()>
     until(secs(30), "the clone is turned away", || {
         Ok(clone.log()?.contains("is this process a copy of it?"))
     })?;
+    let text = format!("a clone of {} asks to join", ALL[original]);
+    is_named(&trio, leader, original, "clone", &text)?;
     ensure!(!trio.members[leader].log()?.contains("member-rejoins"));
 
     trio.members[original].stop()?;

@@ -5,6 +5,7 @@ use evergate_cluster_tests::cluster::{Gateway, MEMBERS, Pace, Trio};
 use evergate_cluster_tests::duo::C1;
 use evergate_cluster_tests::lab::Family::V4;
 use evergate_cluster_tests::member::{DISK, Member, RESTARTED};
+use evergate_cluster_tests::process::run;
 use evergate_cluster_tests::promise::Promise;
 use evergate_cluster_tests::sa::Endpoint;
 use evergate_cluster_tests::strongswan::Esp;
@@ -87,7 +88,8 @@ fn a_member_whose_disk_is_full_serves_no_more_and_joins_again_with_another() -> 
 #[test]
 fn members_whose_disks_were_full_for_a_moment_come_back_by_themselves() -> Result<()> {
     let env = [SMALL[0], (RESTARTED, "")];
-    let mut trio = Trio::start_with(Pace::Patient, Esp::InUdp, &[Gateway::usual()], |_| {}, &env)?;
+    let mut trio = Trio::with_defaults()?;
+    trio.start_members(&env)?;
     let up = trio.up(G)?;
     let flow = trio.traffic(V4, 5)?;
     for full in 0..2 {
@@ -95,6 +97,12 @@ fn members_whose_disks_were_full_for_a_moment_come_back_by_themselves() -> Resul
         until(secs(60), "the member waits for room", || {
             Ok(trio.members[full].log()?.contains("disk-awaited"))
         })?;
+        let said = trio.members[full].ctl(&["doctor"])?;
+        ensure!(
+            said.contains("No space left") && !said.contains("not answer"),
+            "{said}"
+        );
+        trio.has_metric(full, "healthy", ..1.0)?;
         trio.members[full].free_disk()?;
         trio.doctor_says(2, &["nothing is wrong"])?;
         flow.runs(100, secs(20))?;
@@ -120,7 +128,26 @@ fn a_disk_that_cannot_be_written_is_said_at_the_start() -> Result<()> {
         log.contains("/state") && log.contains("Read-only file system"),
         "{log}"
     );
-    trio.members[other].start_again(&SMALL)?;
+    // A disk without room is waited for.
+    trio.members[other].spawn(&[(DISK, "size=4k,mode=0700")])?;
+    trio.doctor_says(other, &["disk: it has not started", "waiting for room"])?;
+    let pid = trio.members[other].process()?.pid().to_string();
+    let state = trio.members[other]
+        .dir()
+        .join("state")
+        .display()
+        .to_string();
+    run(&[
+        "nsenter",
+        "-m",
+        "-t",
+        &pid,
+        "mount",
+        "-o",
+        "remount,size=16m",
+        &state,
+    ])?;
+    trio.all_serve()?;
     trio.up(G)?;
     trio.finish().map(drop)
 }

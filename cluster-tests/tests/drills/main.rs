@@ -31,6 +31,7 @@ mod cluster_operators;
 mod cluster_placement;
 mod cluster_pods;
 mod cluster_ppk;
+mod cluster_progress;
 mod cluster_reauthentication;
 mod cluster_recovery;
 mod cluster_resumption;

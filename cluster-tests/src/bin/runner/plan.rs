@@ -27,9 +27,12 @@ const PLANTS_ALONE: &str = "plants";
 
 /// Timing-sensitive drills, whose members use the default leases. They run one per CPU, with only
 /// low-priority tasks alongside.
-const TIMED: [&str; 4] = [
+const TIMED: [&str; 7] = [
     "cluster_availability::",
     "cluster_many::",
+    "cluster_copies::",
+    "cluster_disk::members_whose_disks",
+    "cluster_progress::",
     "cluster_takeover::",
     "cluster_cut::",
 ];

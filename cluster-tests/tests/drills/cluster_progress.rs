@@ -1,0 +1,92 @@
+//! Members that run, but make little or no progress. All settings are the defaults.
+
+use anyhow::{Context, ensure};
+use evergate_cluster_tests::cluster::{Trio, place};
+use evergate_cluster_tests::duo::C1;
+use evergate_cluster_tests::lab::Family::V4;
+use evergate_cluster_tests::overload::Overload;
+use evergate_cluster_tests::sa::Endpoint;
+use evergate_cluster_tests::{Result, secs, until};
+use std::fs;
+
+const G: &str = "g1";
+
+#[test]
+fn stalled_workers_cost_the_gateway_once_another_member_can_take_it() -> Result<()> {
+    let mut trio = Trio::with_defaults()?;
+    let stall = trio.lab.dir().join("stall");
+    trio.members[0].spawn(&[("EVERGATE_STALL", stall.to_str().context("path")?)])?;
+    trio.members[1..]
+        .iter_mut()
+        .try_for_each(|m| m.spawn(&[]))?;
+    trio.all_serve()?;
+    trio.move_to(1, G, 0)?;
+    for other in ["m2", "m3"] {
+        trio.members[1].ctl(&["drain", other])?;
+    }
+    let up = trio.up(G)?;
+    let flow = trio.traffic(V4, 10)?;
+    fs::write(&stall, "")?;
+    trio.peer.rekey_child(C1)?;
+    trio.has_metric(0, "workers_stalled", 1.0..)?;
+    trio.doctor_says(1, &["m1: workers: its workers make no progress"])?;
+    flow.runs(100, secs(10))?;
+    ensure!(trio.active(G)? == 0);
+
+    trio.members[1].ctl(&["drain", "m2", "--undo"])?;
+    until(secs(20), "m2 takes over", || trio.serves(1, G))?;
+    trio.members[0].wait_for_end()?;
+    let rekeyed = trio.agree_on(G, 1, |now| now.child != up.child)?;
+    rekeyed.ike_only().are_still(&up.ike_only())?;
+    flow.runs(20, secs(10))?;
+    flow.stop().has_no_duplicate()?;
+    trio.finish().map(drop)
+}
+
+#[test]
+fn a_leader_whose_heartbeats_arrive_but_not_its_entries_is_replaced() -> Result<()> {
+    let mut trio = Trio::with_defaults()?;
+    trio.start_members(&[])?;
+    let owner = place(&mut trio.members, G, false)?;
+    let up = trio.up(G)?;
+    let leader = trio.leader()?;
+    let rules = format!(
+        "table bridge mtu {{ chain forward {{ type filter hook forward priority 0; iifname rp{leader} ip length > 600 drop; }}; }}"
+    );
+    trio.lab.exec("gw", &["nft", &rules])?;
+    trio.peer.rekey_child(C1)?;
+    trio.doctor_says(owner, &["a test commit has not ended"])?;
+    trio.agree_on(G, 1, |now| now.child != up.child)?;
+    ensure!(trio.members[leader].log()?.contains("leader-stalled"));
+    ensure!(trio.leader()? != leader);
+    trio.finish().map(drop)
+}
+
+#[test]
+fn an_overloaded_host_is_named_and_keeps_its_gateway() -> Result<()> {
+    let mut trio = Trio::with_defaults()?;
+    trio.start_members(&[])?;
+    let owner = place(&mut trio.members, G, false)?;
+    let up = trio.up(G)?;
+    let flow = trio.traffic(V4, 100)?;
+    flow.runs(3, secs(10))?;
+    let before = trio.members[owner].log()?.len();
+    let pid = trio.members[owner].process()?.pid();
+    let overload = Overload::start(&trio.lab, &[pid], 60)?;
+    flow.runs(50, secs(30))?;
+    trio.has_metric(owner, "cpu_wait_seconds", 0.05..)?;
+    trio.doctor_says(
+        owner,
+        &[&format!("m{}: cpu: its host is overloaded", owner + 1)],
+    )?;
+    drop(overload);
+    flow.runs(3, secs(10))?;
+    trio.lost_nothing(&flow.stop())?;
+    let log = trio.members[owner].log()?.split_off(before);
+    ensure!(
+        !log.contains("gateway-lost") && trio.active(G)? == owner,
+        "{log}"
+    );
+    trio.keeps(G, &up)?;
+    trio.finish().map(drop)
+}
