@@ -8,6 +8,7 @@
 //! The virtual gateway has 192.0.2.2 outside and 10.10.2.1 inside, as the one
 //! gateway of other drills has.
 
+mod arbiter;
 mod conditions;
 mod defaults;
 mod setup;
@@ -413,7 +414,7 @@ impl<P: Endpoint> Trio<P> {
     /// Waits until all running members respond.
     pub fn all_serve(&mut self) -> Result<()> {
         for member in &mut self.members {
-            if member.process().is_ok() {
+            if member.process().is_ok() && !member.is_arbiter() {
                 until(secs(60), "a member serves", || {
                     member.status().map(|_| true)
                 })?;
@@ -614,9 +615,11 @@ impl<P: Endpoint> Trio<P> {
     }
 }
 
-/// Returns the indices of the running members.
+/// Returns the indices of the running members, without arbiters.
 fn running(members: &mut [Member]) -> Vec<usize> {
-    let runs = members.iter_mut().map(|m| m.process().is_ok());
+    let runs = members
+        .iter_mut()
+        .map(|m| m.process().is_ok() && !m.is_arbiter());
     let numbered = runs.enumerate().filter(|(_, runs)| *runs);
     numbered.map(|(n, _)| n).collect()
 }

@@ -343,6 +343,9 @@ pub struct Member {
     /// CPU time of its process, as a share of all CPUs that it may use.
     #[prost(uint32, tag = "15")]
     pub cpu_percent: u32,
+    /// Whether it only votes, and serves no gateway.
+    #[prost(bool, tag = "16")]
+    pub arbiter: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListGatewaysRequest {}
@@ -1861,6 +1864,8 @@ pub enum MemberStage {
     Joining = 2,
     /// Being removed.
     Leaving = 3,
+    /// Stopped as one of two voters; without a vote until it returns.
+    Stopped = 4,
 }
 impl MemberStage {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -1873,6 +1878,7 @@ impl MemberStage {
             Self::Invited => "MEMBER_STAGE_INVITED",
             Self::Joining => "MEMBER_STAGE_JOINING",
             Self::Leaving => "MEMBER_STAGE_LEAVING",
+            Self::Stopped => "MEMBER_STAGE_STOPPED",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -1882,6 +1888,7 @@ impl MemberStage {
             "MEMBER_STAGE_INVITED" => Some(Self::Invited),
             "MEMBER_STAGE_JOINING" => Some(Self::Joining),
             "MEMBER_STAGE_LEAVING" => Some(Self::Leaving),
+            "MEMBER_STAGE_STOPPED" => Some(Self::Stopped),
             _ => None,
         }
     }

@@ -1,6 +1,7 @@
 //! Measures the gap after the death of the owner's host, for distant members and slow disks.
 //!
-//! `ROUND_TRIPS` and `SYNCS` list the milliseconds. `EVERGATE_BIN` names the binary. Needs root.
+//! `ROUND_TRIPS` and `SYNCS` list the milliseconds, and `LAYOUTS` who is distant.
+//! `EVERGATE_BIN` names the binary. Needs root.
 
 use evergate_cluster_tests::cluster::Conditions;
 use evergate_cluster_tests::{Result, millis, setting};
@@ -18,12 +19,23 @@ fn main() -> Result<()> {
         times("ROUND_TRIPS", "0 30 80 150")?,
         times("SYNCS", "0 100 1000")?,
     );
-    for third_alone in [false, true] {
-        for &round_trip in round_trips.iter().filter(|t| !(third_alone && t.is_zero())) {
+    let layouts = setting("LAYOUTS", "all third arbiter".to_owned())?;
+    for layout in layouts.split_whitespace() {
+        let (third_alone, arbiter, who) = match layout {
+            "all" => (false, false, "between all"),
+            "third" => (true, false, "to the third"),
+            "arbiter" => (true, true, "to the arbiter"),
+            _ => anyhow::bail!("{layout:?} is no layout, expected all, third or arbiter"),
+        };
+        for &round_trip in round_trips
+            .iter()
+            .filter(|t| layout != "third" || !t.is_zero())
+        {
             for &sync in &syncs {
                 let conditions = Conditions {
                     round_trip,
                     third_alone,
+                    arbiter,
                     sync,
                 };
                 let gap = conditions
@@ -33,11 +45,6 @@ fn main() -> Result<()> {
                     |e| format!("failed: {e:#}"),
                     |gap| format!("{} ms", gap.as_millis()),
                 );
-                let who = if third_alone {
-                    "to the third"
-                } else {
-                    "between all"
-                };
                 let target = conditions.longest_gap().as_millis();
                 writeln!(
                     std::io::stdout(),

@@ -18,6 +18,8 @@ pub struct Conditions {
     pub round_trip: Duration,
     /// Whether that applies to the third member alone, and the first two are side by side.
     pub third_alone: bool,
+    /// Whether the third member is an arbiter.
+    pub arbiter: bool,
     /// The time that each `fsync` and `fdatasync` of a member takes.
     pub sync: Duration,
 }
@@ -41,6 +43,9 @@ impl Conditions {
     /// Starts a cluster, which has these conditions from the beginning.
     pub fn start(&self) -> Result<Strained> {
         let mut trio = Trio::with_defaults()?;
+        if self.arbiter {
+            trio.make_arbiter(true)?;
+        }
         let mut relays = Vec::new();
         for n in (0..MEMBERS).filter(|_| !self.round_trip.is_zero()) {
             relays.push(self.relay(&trio, n)?);
@@ -53,12 +58,21 @@ impl Conditions {
             secs(60) + self.sync * 120,
             "all members have started",
             || {
-                let mut members = trio.members.iter();
+                let mut members = trio.members.iter().filter(|m| !m.is_arbiter());
                 members
                     .try_for_each(|m| m.status().map(drop))
                     .map(|()| true)
             },
         )?;
+        // A distant founder may find the cluster formed, and then joins it as a learner.
+        until(secs(60) + self.sync * 120, "all members vote", || {
+            let leader = trio.leader()?;
+            for name in ["m1", "m2", "m3"] {
+                let member = trio.member(leader, name)?;
+                anyhow::ensure!(member["acknowledged_ms"].is_u64(), "{member}");
+            }
+            trio.has_voters(leader, &["m1", "m2", "m3"]).map(|()| true)
+        })?;
         trio.active(G)?;
         Ok(Strained { relays, trio })
     }

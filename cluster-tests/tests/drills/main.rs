@@ -7,6 +7,7 @@ mod capturing;
 mod certificates;
 mod chart;
 mod cluster_api;
+mod cluster_arbiter;
 mod cluster_availability;
 mod cluster_balance;
 mod cluster_copies;

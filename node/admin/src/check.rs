@@ -14,6 +14,9 @@ use std::{
 
 /// Lists the problems and routing changes to expect if the member ran on this host.
 pub fn check_host(config: &Config, member: &MemberTable) -> Vec<String> {
+    if let Some(cluster) = config.cluster.as_ref().filter(|_| config.is_arbiter()) {
+        return Vec::from_iter(credentials(cluster, &member.name));
+    }
     let mut found = ports::taken(&[member.ike_port, member.nat_port]);
     let others = check_surroundings(config, member).into_iter();
     found.extend(others.map(|finding| finding.text));
@@ -66,11 +69,18 @@ fn source(to: IpAddr) -> Option<IpAddr> {
 
 /// Checks the member's credential files and returns the problem, if any.
 fn credentials(cluster: &ClusterConfig, name: &str) -> Option<String> {
-    let credentials = match reload::credentials(cluster) {
-        Ok(credentials) => credentials,
-        Err(error) => return Some(format!("{error:#}")),
-    };
-    let wrong = credentials.check(name).err()?;
+    match reload::credentials(cluster) {
+        Ok(_) => wrong_credentials(cluster, name),
+        Err(error) => Some(format!("{error:#}")),
+    }
+}
+
+/// The fault of credential files that can be read here, and would work on no host.
+pub fn wrong_credentials(cluster: &ClusterConfig, name: &str) -> Option<String> {
+    let credentials = reload::credentials(cluster).ok()?;
+    let wrong = credentials
+        .check(name, cluster.arbiters.contains(name))
+        .err()?;
     Some(format!(
         "{} cannot be used: {wrong}",
         cluster.cert.display()

@@ -45,6 +45,7 @@ pub(super) fn members(node: &RunningMember) -> ListMembersResponse {
             stage: match e.stage {
                 EnrolmentStage::Invited { .. } => MemberStage::Invited.into(),
                 EnrolmentStage::Admitted { .. } => MemberStage::Joining.into(),
+                EnrolmentStage::Stopped { .. } => MemberStage::Stopped.into(),
             },
             ..Member::default()
         });
@@ -60,6 +61,7 @@ pub(super) fn members(node: &RunningMember) -> ListMembersResponse {
                 cpu_percent: load.cpu,
                 draining: state.member(&m.name).is_some_and(|known| known.draining),
                 stage: stage(state, &m).into(),
+                arbiter: m.is_arbiter(),
                 name: m.name,
                 address: m.address,
                 voter: m.voter,
@@ -101,9 +103,11 @@ pub(super) fn keys(node: &RunningMember) -> ListKeysResponse {
 
 /// Returns whether a Raft member is joining or leaving.
 fn stage(state: &State, member: &MemberStatus) -> MemberStage {
-    let joins = |e: &Enrolment| e.stage == EnrolmentStage::Admitted { node: member.id };
+    let joins = |e: &Enrolment| e.is_pending_for(member.id);
     if state.dismissed(member.id).is_some() {
         MemberStage::Leaving
+    } else if state.has_stopped(&member.name) {
+        MemberStage::Stopped
     } else if state.enrolment(&member.name).is_some_and(joins) {
         MemberStage::Joining
     } else {

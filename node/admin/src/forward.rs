@@ -125,7 +125,7 @@ pub(super) async fn counters(
 
 /// The answers of all other members, by name.
 pub(super) async fn ask_others(node: &RunningMember, call: &Call) -> Vec<(String, Option<Answer>)> {
-    let members = node.replica.cluster().members().into_iter();
+    let members = node.replica.cluster().serving_members().into_iter();
     let asked = members
         .filter(|m| m.name != node.name)
         .map(|member| async move {

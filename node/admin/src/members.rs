@@ -228,8 +228,9 @@ impl MembershipEditor<'_> {
         let replaces = Some(replaces).filter(|old| !old.is_empty());
         check_newcomer(&members, &name, &address, replaces.as_deref())?;
         let old = members.iter().find(|m| Some(&m.name) == replaces.as_ref());
+        let has_stopped = |m: &MemberStatus| self.node.replica.read(|s| s.has_stopped(&m.name));
         // A learner's replacement is a learner too.
-        let learner = learner || old.is_some_and(|m| !m.voter);
+        let learner = learner || old.is_some_and(|m| !m.voter && !has_stopped(m));
         let mut warnings = Vec::new();
         if !learner && old.is_none() {
             let voters = self.voters_to_be(&members, &name) + 1;
@@ -504,8 +505,8 @@ fn check_majority(members: &[MemberStatus], name: &str) -> Result<usize, AdminEr
         .iter()
         .filter(|m| m.voter && m.name != name)
         .collect();
-    if rest.is_empty() {
-        let why = format!("{name:?} is the only voter: a cluster needs one");
+    if rest.iter().all(|m| m.is_arbiter()) {
+        let why = format!("{name:?} is the only voter: a cluster needs one that is no arbiter");
         return Err(AdminError::Refused(why));
     }
     let votes = members.iter().any(|m| m.voter && m.name == name);

@@ -60,6 +60,7 @@ impl Cluster {
                 .or_else(|| TcpListener::bind(address).ok())
                 .map(|listener| LinkSource::Tcp(vec![listener])),
             members: self.members.clone(),
+            arbiters: [].into(),
             join: None,
             credentials: Some(TlsCredentials {
                 crl: None,

@@ -14,7 +14,7 @@ use evergate_ownership::{
 };
 use evergate_state::MAX_WEIGHT;
 use ipnet::IpNet;
-use std::{net::SocketAddr, path::PathBuf, time::Duration};
+use std::{collections::BTreeSet, net::SocketAddr, path::PathBuf, time::Duration};
 use toml::Spanned;
 
 /// Maximum number of `inner_probes`.
@@ -60,6 +60,8 @@ pub struct ClusterConfig {
     pub crl: Option<PathBuf>,
     /// The members that form the cluster, in the order of their names.
     pub members: Vec<RaftNode>,
+    /// The names of the arbiters among those members and this one.
+    pub arbiters: BTreeSet<String>,
     /// Members of the cluster that this one joins.
     pub join: Vec<String>,
     /// The file with the token that it joins with.
@@ -77,6 +79,12 @@ pub struct ClusterConfig {
 }
 
 impl crate::Config {
+    /// Whether this member only votes.
+    pub fn is_arbiter(&self) -> bool {
+        let both = self.member.as_ref().zip(self.cluster.as_ref());
+        both.is_some_and(|(member, cluster)| cluster.arbiters.contains(&member.name))
+    }
+
     /// The setting of `realtime`. A standalone member has no leases to keep.
     pub fn realtime(&self) -> RealtimeSetting {
         self.cluster
@@ -182,6 +190,7 @@ impl Validator<'_> {
             }
             return None;
         };
+        let arbiters = self.roles(&cluster, member, gateways);
         let (span, cluster) = (cluster.span(), cluster.into_inner());
         let mut members: Vec<RaftNode> = cluster
             .members
@@ -194,12 +203,6 @@ impl Validator<'_> {
         // All members must have them in the same order.
         members.sort_by(|a, b| a.name.cmp(&b.name));
         let mut wrong = Self::member_problems(&members, &cluster.join, member);
-        if gateways.is_empty() {
-            wrong.push(
-                "there are no gateways, expected a [gateways.NAME] table with addresses that move"
-                    .to_owned(),
-            );
-        }
         if cluster.lease.as_ref().is_some_and(|t| t.0.as_secs() >= 100) {
             let what = "lease is 100 s or more: a number without a unit means seconds, not \"ms\"";
             self.problem(span.clone(), crate::Severity::Warning, what);
@@ -240,6 +243,7 @@ impl Validator<'_> {
             key: self.private_path(&cluster.key),
             crl: cluster.crl.map(|path| self.map.path(&path)),
             members,
+            arbiters,
             join: cluster.join,
             join_token_file: cluster.join_token_file.map(|f| self.map.path(&f)),
             realtime: match cluster.realtime {
@@ -252,6 +256,43 @@ impl Validator<'_> {
             lease,
             election: pace,
         })
+    }
+
+    /// Checks that only arbiters lack gateways, and returns the names of the arbiters.
+    fn roles(
+        &mut self,
+        cluster: &Spanned<document::ClusterTable>,
+        member: Option<&Spanned<MemberTable>>,
+        gateways: &[GatewayConfig],
+    ) -> BTreeSet<String> {
+        let (span, cluster) = (cluster.span(), cluster.get_ref());
+        let own = member.map(|m| &m.get_ref().name);
+        let listed = cluster.members.iter().filter(|m| m.arbiter);
+        let mut arbiters: BTreeSet<String> = listed.map(|m| m.name.clone()).collect();
+        let entry = cluster.members.iter().find(|m| Some(&m.name) == own);
+        let rules = [
+            (
+                entry.is_some_and(|m| m.arbiter != cluster.arbiter),
+                "arbiter differs from this member's entry in members, expected arbiter = true in both or neither",
+            ),
+            (
+                !arbiters.is_empty() && arbiters.len() * 2 >= cluster.members.len(),
+                "half or more of the members are arbiters, expected fewer",
+            ),
+            (
+                cluster.arbiter && !gateways.is_empty(),
+                "an arbiter has gateways, expected only [member] and [cluster]",
+            ),
+            (
+                !cluster.arbiter && gateways.is_empty(),
+                "there are no gateways, expected a [gateways.NAME] table with addresses that move",
+            ),
+        ];
+        for (_, what) in rules.into_iter().filter(|(is_broken, _)| *is_broken) {
+            self.error(span.clone(), what);
+        }
+        arbiters.extend(own.filter(|_| cluster.arbiter).cloned());
+        arbiters
     }
 
     /// Checks the sorted list of members and the addresses to join through.
@@ -456,6 +497,18 @@ mod tests {
             (
                 document("warm_standby = 262145", GATEWAYS),
                 "3:1: error: warm_standby is 262145, expected 0 to 262144",
+            ),
+            (
+                document("arbiter = true", ""),
+                "3:1: error: arbiter differs",
+            ),
+            (
+                document("arbiter = true", GATEWAYS),
+                "3:1: error: an arbiter has gateways",
+            ),
+            (
+                document("", GATEWAYS).replace("'m2',", "'m2', arbiter = true,"),
+                "3:1: error: half or more of the members are arbiters",
             ),
             (document("x = 1", GATEWAYS), "9:1: error: unknown field `x`"),
             (

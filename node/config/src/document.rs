@@ -166,6 +166,9 @@ pub(super) struct ClusterTable {
     pub(super) join: Vec<String>,
     /// The file with the token that it joins with.
     pub(super) join_token_file: Option<Spanned<PathBuf>>,
+    /// Whether this member only votes.
+    #[serde(default)]
+    pub(super) arbiter: bool,
     /// Lease duration.
     pub(super) lease: Option<Text<Duration>>,
     /// Lease renewal interval.
@@ -217,6 +220,9 @@ pub(super) struct ClusterMemberTable {
     pub(super) name: String,
     /// Host and port at which other members reach it, for each path.
     pub(super) address: OneOrMore<String>,
+    /// Whether it only votes.
+    #[serde(default)]
+    pub(super) arbiter: bool,
 }
 
 /// `[interfaces.NAME]`: the device of route-based tunnels; replicated with the policy.

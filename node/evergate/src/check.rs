@@ -1,9 +1,12 @@
 //! `evergate check`.
 
-use evergate_admin::check::check_host;
-use evergate_config::{ConfigLoadError, render, review};
+use evergate_admin::check::{check_host, wrong_credentials};
+use evergate_config::{Config, ConfigLoadError, render, review};
 use evergate_gateway::clock::calendar;
 use std::{io::Write, path::PathBuf, process::ExitCode};
+
+/// The limits of a cluster with two voters.
+const TWO_MEMBERS: &str = "two members survive a planned stop of either, but no crash and no cut between them: until both are back, no gateway is taken over and no tunnel is set up or rekeyed. A lost disk needs `evergate recover`. Add an arbiter, unless a third voter has joined";
 
 /// Arguments of `evergate check`.
 #[derive(Debug, clap::Args)]
@@ -17,30 +20,7 @@ pub(crate) fn run(arguments: &CheckArgs) -> ExitCode {
     let mut out = std::io::stdout().lock();
     let path = arguments.file.display().to_string();
     let (text, code) = match evergate_config::load(&arguments.file) {
-        Ok(config) => {
-            let mut lines = Vec::new();
-            let warnings = review::warnings(&config, &config.policy, calendar());
-            if !warnings.is_empty() {
-                lines.push(render(&path, &warnings));
-            }
-            if let Some(member) = &config.member {
-                let found = check_host(&config, member).into_iter();
-                lines.extend(
-                    found.map(|what| format!("{path}: if {} runs here: {what}", member.name)),
-                );
-            }
-            let use_for = match config.member {
-                Some(_) => "",
-                None => " (no [member] table: it can be applied, but not run)",
-            };
-            lines.push(format!(
-                "{path}: good: {} connections, {} secrets, {} pools{use_for}",
-                config.policy.connections.len(),
-                config.policy.secrets.len() + config.policy.private_keys.len(),
-                config.policy.pools.len(),
-            ));
-            (lines.join("\n"), ExitCode::SUCCESS)
-        }
+        Ok(config) => judge(&config, &path),
         Err(error @ ConfigLoadError::Invalid { .. }) => (error.to_string(), ExitCode::FAILURE),
         Err(error @ ConfigLoadError::Unreadable { .. }) => {
             (format!("error: {error}"), ExitCode::FAILURE)
@@ -50,4 +30,38 @@ pub(crate) fn run(arguments: &CheckArgs) -> ExitCode {
         Ok(()) => code,
         Err(_) => ExitCode::FAILURE,
     }
+}
+
+/// Returns the report on a valid document, and the exit code.
+fn judge(config: &Config, path: &str) -> (String, ExitCode) {
+    let mut lines = Vec::new();
+    let warnings = review::warnings(config, &config.policy, calendar());
+    if !warnings.is_empty() {
+        lines.push(render(path, &warnings));
+    }
+    if let (Some(member), Some(cluster)) = (&config.member, &config.cluster) {
+        if let Some(wrong) = wrong_credentials(cluster, &member.name) {
+            lines.push(format!("{path}: error: {wrong}"));
+            return (lines.join("\n"), ExitCode::FAILURE);
+        }
+        if cluster.members.len() == 2 {
+            lines.push(format!("{path}: note: {TWO_MEMBERS}"));
+        }
+    }
+    if let Some(member) = &config.member {
+        let found = check_host(config, member).into_iter();
+        lines.extend(found.map(|what| format!("{path}: if {} runs here: {what}", member.name)));
+    }
+    let use_for = match config.member {
+        Some(_) if config.is_arbiter() => " (an arbiter)",
+        Some(_) => "",
+        None => " (no [member] table: it can be applied, but not run)",
+    };
+    lines.push(format!(
+        "{path}: good: {} connections, {} secrets, {} pools{use_for}",
+        config.policy.connections.len(),
+        config.policy.secrets.len() + config.policy.private_keys.len(),
+        config.policy.pools.len(),
+    ));
+    (lines.join("\n"), ExitCode::SUCCESS)
 }

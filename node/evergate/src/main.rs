@@ -1,6 +1,7 @@
 //! The `evergate` binary. Its commands talk to a member, start one, or read its files. The demo
 //! comes from the lab crate.
 
+mod arbiter;
 mod check;
 mod ctl;
 mod fencer;

@@ -21,7 +21,7 @@ use tokio::{
 use tracing::info;
 
 /// Time that an exit waits for blocking calls, such as a lookup with a name server that is gone.
-const BLOCKED_CALLS: Duration = Duration::from_secs(1);
+pub(crate) const BLOCKED_CALLS: Duration = Duration::from_secs(1);
 
 /// Time that a member which has failed gets to stop in good order.
 const FAILED_STOP: Duration = Duration::from_secs(10);
@@ -63,27 +63,12 @@ async fn until_stopped(
     privileges: Arc<Privileges>,
     observers: Observers<'_>,
 ) -> anyhow::Result<()> {
-    // Registered first, so that a signal during startup is not lost.
-    let mut terminate = signal(SignalKind::terminate())?;
-    let mut interrupt = signal(SignalKind::interrupt())?;
-    let mut hangup = signal(SignalKind::hangup())?;
     let reload = ReloadSignals {
         hangup: Arc::new(Notify::new()),
         credentials: Arc::new(Notify::new()),
     };
-    let asked = Arc::clone(&reload.hangup);
-    // Ends with the process.
-    tokio::spawn(async move {
-        while hangup.recv().await.is_some() {
-            asked.notify_one();
-        }
-    });
-    let stop = async {
-        tokio::select! {
-            _ = terminate.recv() => "SIGTERM",
-            _ = interrupt.recv() => "SIGINT",
-        }
-    };
+    // Registered first, so that a signal during startup is not lost.
+    let stop = signals(Arc::clone(&reload.hangup))?;
     tokio::pin!(stop);
     // A start waits for a majority, which may never come. Abandoning it is as safe as a kill.
     let running = tokio::select! {
@@ -108,13 +93,32 @@ async fn until_stopped(
 
 /// Ends the process after [`FAILED_STOP`]. What has failed may block the stop, and the timers of
 /// the runtime too.
-fn limit_stop() {
+pub(crate) fn limit_stop() {
     let exit = || {
         std::thread::sleep(FAILED_STOP);
         std::process::exit(evergate_fencer::TRY_AGAIN.into());
     };
     // Without the thread, the stop is still tried.
     drop(std::thread::Builder::new().name("exit".into()).spawn(exit));
+}
+
+/// Notifies `asked` at each SIGHUP. The returned future waits for a signal to stop, and names it.
+pub(crate) fn signals(asked: Arc<Notify>) -> std::io::Result<impl Future<Output = &'static str>> {
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut hangup = signal(SignalKind::hangup())?;
+    // Ends with the process.
+    tokio::spawn(async move {
+        while hangup.recv().await.is_some() {
+            asked.notify_one();
+        }
+    });
+    Ok(async move {
+        tokio::select! {
+            _ = terminate.recv() => "SIGTERM",
+            _ = interrupt.recv() => "SIGINT",
+        }
+    })
 }
 
 /// Starts a member with its administration API.

@@ -22,6 +22,9 @@ pub(crate) enum PkiCommand {
         /// The name of the member, as in its configuration, or of the operator
         #[arg(long)]
         name: String,
+        /// Issue it for an arbiter: it permits only voting
+        #[arg(long, conflicts_with = "role")]
+        arbiter: bool,
         /// What the operator may do through the administration API
         #[arg(long, value_parser = role())]
         role: Option<ApiRole>,
@@ -62,6 +65,7 @@ pub(crate) fn run(command: &PkiCommand) -> ExitCode {
         PkiCommand::User(command) => return crate::finish(crate::pki_user::run(command)),
         PkiCommand::Issue {
             name,
+            arbiter,
             role,
             days,
             directory,
@@ -69,6 +73,7 @@ pub(crate) fn run(command: &PkiCommand) -> ExitCode {
             Some(role) => pki::make_in(directory, name, |ca| {
                 pki::issue_caller(ca, name, &role.uri(), *days)
             }),
+            None if *arbiter => pki::make_in(directory, name, |ca| pki::issue_arbiter(ca, name)),
             None => pki::issue_in(directory, name),
         }
         .map(drop),

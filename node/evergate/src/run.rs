@@ -90,6 +90,9 @@ fn member(arguments: &RunArgs) -> anyhow::Result<()> {
         let cluster = cluster.context("--join-token-file is given, but there is no [cluster]")?;
         cluster.join_token_file = Some(file.clone());
     }
+    if config.is_arbiter() {
+        return arbiter(arguments, &config);
+    }
     let child_fencer = matches!(arguments.fencer, FencerChoice::Child) && parent.is_none();
     let privileges = Arc::new(reduce_privileges(&config, child_fencer)?);
     let name = config.member.as_ref().map_or("", |member| &member.name);
@@ -118,6 +121,14 @@ fn member(arguments: &RunArgs) -> anyhow::Result<()> {
     ended
 }
 
+fn arbiter(arguments: &RunArgs, config: &Config) -> anyhow::Result<()> {
+    let privileges = reduce_privileges(config, false)?;
+    logging::use_queue()?;
+    logging::start(arguments.log_format, &arguments.log, None)?;
+    privileges.log();
+    crate::arbiter::until_signal(config)
+}
+
 /// Gives up what the member does not need. Called before any thread is spawned.
 fn reduce_privileges(config: &Config, child_fencer: bool) -> anyhow::Result<Privileges> {
     let member = config.member.as_ref();
@@ -129,7 +140,11 @@ fn reduce_privileges(config: &Config, child_fencer: bool) -> anyhow::Result<Priv
         #[cfg(not(feature = "drills"))]
         directories: Vec::new(),
     };
-    Privileges::reduce(config, member, &needs).context("cannot give up privileges")
+    let reduced = match config.is_arbiter() {
+        true => Privileges::reduce_for_arbiter(config, member),
+        false => Privileges::reduce(config, member, &needs),
+    };
+    reduced.context("cannot give up privileges")
 }
 
 /// Makes this process's new files and its memory private. Called before any thread is spawned.

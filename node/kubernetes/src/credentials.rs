@@ -158,7 +158,7 @@ mod tests {
                 key: own[&format!("{name}.key")].0.clone().into(),
                 crl: Some(last[CRL].0.clone()),
             };
-            credentials.check(name)
+            credentials.check(name, false)
         };
         check(&first, "vpn-0").unwrap();
         for name in ["vpn-1", "vpn-2"] {

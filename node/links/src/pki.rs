@@ -4,6 +4,7 @@ mod revoke;
 
 pub use revoke::{extend_list, revoke_in};
 
+use crate::tls::ARBITER_URI;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, SanType,
@@ -88,18 +89,29 @@ pub fn authority() -> Result<PemPair, PkiError> {
 /// # Errors
 /// If the name is not a valid DNS name, or the CA cannot be read.
 pub fn issue(authority: &PemPair, name: &str) -> Result<PemPair, PkiError> {
-    issue_member(authority, name, MEMBER_DAYS)
+    sign(authority, member_params(name)?, name, MEMBER_DAYS)
 }
 
-/// The same with the lifetime of a new CA, for one whose key is not kept.
+/// Makes a certificate for an arbiter, which also has the URI [`ARBITER_URI`].
+///
+/// # Errors
+/// As for [`issue`].
+pub fn issue_arbiter(authority: &PemPair, name: &str) -> Result<PemPair, PkiError> {
+    let mut params = member_params(name)?;
+    let role = SanType::URI(ARBITER_URI.try_into()?);
+    params.subject_alt_names.push(role);
+    sign(authority, params, name, MEMBER_DAYS)
+}
+
+/// Makes a member's certificate with the lifetime of a new CA, for a CA whose key is not kept.
 ///
 /// # Errors
 /// As for [`issue`].
 pub fn issue_lasting(authority: &PemPair, name: &str) -> Result<PemPair, PkiError> {
-    issue_member(authority, name, AUTHORITY_DAYS)
+    sign(authority, member_params(name)?, name, AUTHORITY_DAYS)
 }
 
-fn issue_member(authority: &PemPair, name: &str, days: i64) -> Result<PemPair, PkiError> {
+fn member_params(name: &str) -> Result<CertificateParams, PkiError> {
     if !is_name(name) {
         return Err(PkiError::Name(name.to_owned()));
     }
@@ -108,7 +120,7 @@ fn issue_member(authority: &PemPair, name: &str, days: i64) -> Result<PemPair, P
         ExtendedKeyUsagePurpose::ServerAuth,
         ExtendedKeyUsagePurpose::ClientAuth,
     ];
-    sign(authority, params, name, days)
+    Ok(params)
 }
 
 /// Makes a certificate for a caller of the administration API, with the URI of its role. It has no

@@ -13,11 +13,15 @@ use rustls::{
     version::TLS13,
 };
 use std::{fmt, sync::Arc};
+use webpki::KeyUsage;
 use zeroize::Zeroizing;
 
 /// The application protocol (RFC 7301) of connections for leases: HTTP/2 like the others, but
 /// served by a thread of its own.
 pub const LEASE_PROTOCOL: &[u8] = b"evergate-leases";
+
+/// The subject alternative name that limits a certificate to the calls of an arbiter.
+pub const ARBITER_URI: &str = "urn:evergate:arbiter";
 
 /// A member's TLS credentials, in PEM.
 #[derive(Clone)]
@@ -57,6 +61,18 @@ pub enum TlsError {
     /// The certificate is below more intermediate CAs than the cluster's CA allows.
     #[error("this member's certificate exceeds the path length that the CA allows")]
     PathLength,
+    /// A member that serves gateways has an arbiter's certificate.
+    #[error("the certificate is an arbiter's, but [cluster] lacks `arbiter = true`")]
+    ArbitersOnly,
+    /// An arbiter has a certificate that permits all calls.
+    #[error("an arbiter needs a certificate from `evergate pki issue --arbiter`")]
+    NotArbiters,
+    /// Members with the same CA would refuse the certificate.
+    #[error("the certificate does not verify with the CA in `ca`: {0}")]
+    Untrusted(String),
+    /// They would refuse it at the present time.
+    #[error("the certificate is not valid now: {0}")]
+    OutOfDate(String),
 }
 
 /// TLS configuration with the latest credentials, shared between clones. Renewal affects existing
@@ -79,6 +95,21 @@ pub struct TlsConfigs {
     pub any_member_client: Arc<ClientConfig>,
     pub(crate) revoked: Revoked,
     pub(crate) path_lengths: PathLengths,
+    is_arbiters: bool,
+}
+
+impl TlsConfigs {
+    /// Checks that the certificate is an arbiter's if, and only if, its holder is an arbiter.
+    ///
+    /// # Errors
+    /// If it is for the other role.
+    pub fn check_role(&self, is_arbiter: bool) -> Result<(), TlsError> {
+        match (self.is_arbiters, is_arbiter) {
+            (true, false) => Err(TlsError::ArbitersOnly),
+            (false, true) => Err(TlsError::NotArbiters),
+            _ => Ok(()),
+        }
+    }
 }
 
 impl Tls {
@@ -98,18 +129,39 @@ impl Tls {
     /// If they are unusable or belong to another member. The old ones then stay in use.
     pub fn renew(&self, credentials: &TlsCredentials) -> Result<(), TlsError> {
         let configs = credentials.configs(&self.member)?;
+        configs.check_role(self.configs().is_arbiters)?;
         self.configs.store(Arc::new(configs));
         Ok(())
     }
 }
 
 impl TlsCredentials {
-    /// Whether a member of this name can use them.
+    /// Whether a member of this name and role can use them, and others with its CA accept them.
     ///
     /// # Errors
     /// If they are unusable or belong to another member.
-    pub fn check(&self, name: &str) -> Result<(), TlsError> {
-        self.configs(name).map(drop)
+    pub fn check(&self, name: &str, is_arbiter: bool) -> Result<(), TlsError> {
+        self.configs(name)?.check_role(is_arbiter)?;
+        let untrusted = |error: webpki::Error| match error {
+            webpki::Error::CertExpired { .. } => TlsError::OutOfDate("it has expired".into()),
+            webpki::Error::CertNotValidYet { .. } => TlsError::OutOfDate("it begins later".into()),
+            other => TlsError::Untrusted(other.to_string()),
+        };
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(certificates("authority", &self.authority)?);
+        let chain = certificates("certificate", &self.certificate)?;
+        let (own, between) = chain.split_first().ok_or_else(no_certificate)?;
+        let own = webpki::EndEntityCert::try_from(own).map_err(untrusted)?;
+        let provider = rustls::crypto::aws_lc_rs::default_provider();
+        let (algorithms, now) = (
+            provider.signature_verification_algorithms.all,
+            UnixTime::now(),
+        );
+        for usage in [KeyUsage::server_auth(), KeyUsage::client_auth()] {
+            own.verify_for_usage(algorithms, &roots.roots, between, now, usage, None, None)
+                .map_err(untrusted)?;
+        }
+        Ok(())
     }
 
     /// Creates a renewable TLS configuration with these credentials.
@@ -134,9 +186,8 @@ impl TlsCredentials {
         }
         let roots = Arc::new(roots);
         let chain = certificates("certificate", &self.certificate)?;
-        let own = chain
-            .first()
-            .ok_or_else(|| TlsError::Unreadable("certificate", "there is none".into()))?;
+        let own = chain.first().ok_or_else(no_certificate)?;
+        let is_arbiters = is_arbiters(own);
         if !names(own, name) {
             return Err(TlsError::WrongName(name.to_owned()));
         }
@@ -193,6 +244,7 @@ impl TlsCredentials {
             any_member_client: Arc::new(any_member_client),
             revoked,
             path_lengths,
+            is_arbiters,
         })
     }
 }
@@ -244,6 +296,10 @@ impl ServerCertVerifier for AnyMember {
     }
 }
 
+fn no_certificate() -> TlsError {
+    TlsError::Unreadable("certificate", "there is none".into())
+}
+
 fn certificates(what: &'static str, pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     CertificateDer::pem_slice_iter(pem)
         .collect::<Result<Vec<_>, _>>()
@@ -254,6 +310,12 @@ fn certificates(what: &'static str, pem: &[u8]) -> Result<Vec<CertificateDer<'st
 pub fn is_callers(certificate: &CertificateDer<'_>) -> bool {
     webpki::EndEntityCert::try_from(certificate)
         .is_ok_and(|c| c.valid_dns_names().next().is_none() && c.valid_uri_names().next().is_some())
+}
+
+/// Whether a certificate is an arbiter's.
+pub fn is_arbiters(certificate: &CertificateDer<'_>) -> bool {
+    webpki::EndEntityCert::try_from(certificate)
+        .is_ok_and(|c| c.valid_uri_names().any(|uri| uri == ARBITER_URI))
 }
 
 /// Whether a certificate names this member.

@@ -1,6 +1,7 @@
 //! The moment at which a member that has failed is worth starting again.
 
 use crate::running::RunningMember;
+use evergate_cluster::Replica;
 use std::{fs, future::pending, io, io::Write, path::Path, time::Duration};
 use tokio::{task::spawn_blocking, time::sleep};
 use tracing::{error, warn};
@@ -20,7 +21,12 @@ pub struct Curable;
 /// the doctor and the metrics what is wrong, which a process that cannot start would not.
 pub async fn until_curable(member: &RunningMember) {
     member.health.failed().await;
-    if member.replica.is_excluded() {
+    until_restartable(&member.replica, &member.state_dir).await;
+}
+
+/// Waits until a new process could take the place of a replica that has failed.
+pub(crate) async fn until_restartable(replica: &Replica, state_dir: &Path) {
+    if replica.is_excluded() {
         error!(
             event = "passive",
             "this member has stopped serving; waiting to be stopped"
@@ -29,7 +35,7 @@ pub async fn until_curable(member: &RunningMember) {
     }
     let mut is_said = false;
     loop {
-        let directory = member.state_dir.clone();
+        let directory = state_dir.to_owned();
         let Ok(Err(why)) = spawn_blocking(move || try_disk(&directory)).await else {
             return;
         };
@@ -37,7 +43,7 @@ pub async fn until_curable(member: &RunningMember) {
             warn!(
                 event = "disk-awaited",
                 "waiting until {} can be written: {why}",
-                member.state_dir.display()
+                state_dir.display()
             );
         }
         sleep(RETRY).await;

@@ -11,10 +11,10 @@ use crate::{
 };
 use anyhow::Context;
 use evergate_cluster::{
-    raft::{DeathCertificate, LinkSource, TlsCredentials},
+    raft::{DeathCertificate, LinkSource, TlsCredentials, TlsError},
     store::Storage,
 };
-use evergate_config::{Config, MAX_PLANE_WORKERS, MemberTable, PlaneKind};
+use evergate_config::{ClusterConfig, Config, MAX_PLANE_WORKERS, MemberTable, PlaneKind};
 use evergate_dataplane::{MAX_WORKERS, PlaneConfig, PlaneError, Userspace, Xfrm};
 use evergate_fencer::{FencerError, Will};
 use evergate_host::{AddressesConfig, DeadMan, ProtectionConfig, Switch, host_addresses};
@@ -115,18 +115,7 @@ impl Machine for LinuxMachine<'_> {
         let Some(config) = &self.config.cluster else {
             return Ok(None);
         };
-        let listen = |address: &std::net::SocketAddr| {
-            let listener = std::net::TcpListener::bind(address)
-                .with_context(|| format!("cannot listen on {address}"))?;
-            // Accepted and outgoing connections take their mark from the listener.
-            marked::mark(&listener);
-            anyhow::Ok(listener)
-        };
-        let listeners = config.listen.iter().map(listen);
-        Ok(Some((
-            LinkSource::Tcp(listeners.collect::<Result<_, _>>()?),
-            reload::credentials(config)?,
-        )))
+        links(config, &self.member.name).map(Some)
     }
 
     fn entrust(&self, certificate: DeathCertificate) {
@@ -166,4 +155,29 @@ impl Machine for LinuxMachine<'_> {
         let (manager, switch) = addresses::open(addresses, translation, links, policy, alone)?;
         Ok((manager, switch.map(|switch| self.bequeath(switch))))
     }
+}
+
+/// Reads the credentials of the member of this name, and listens for the other members.
+pub(crate) fn links(
+    config: &ClusterConfig,
+    name: &str,
+) -> anyhow::Result<(LinkSource, TlsCredentials)> {
+    let credentials = reload::credentials(config)?;
+    match credentials.check(name, config.arbiters.contains(name)) {
+        // The clock may not be set yet, and a renewed certificate needs no restart.
+        Ok(()) | Err(TlsError::OutOfDate(_)) => {}
+        Err(wrong) => anyhow::bail!("{} cannot be used: {wrong}", config.cert.display()),
+    }
+    let listen = |address: &std::net::SocketAddr| {
+        let listener = std::net::TcpListener::bind(address)
+            .with_context(|| format!("cannot listen on {address}"))?;
+        // Accepted and outgoing connections take their mark from the listener.
+        marked::mark(&listener);
+        anyhow::Ok(listener)
+    };
+    let listeners = config.listen.iter().map(listen);
+    Ok((
+        LinkSource::Tcp(listeners.collect::<Result<_, _>>()?),
+        credentials,
+    ))
 }

@@ -5,6 +5,7 @@
 //! simulation can substitute its own.
 
 mod addresses;
+pub mod arbiter;
 mod balance;
 mod capabilities;
 pub mod cluster;

@@ -102,6 +102,32 @@ impl Privileges {
         })
     }
 
+    /// Gives up all but the use of an arbiter's files. The process must have only one thread.
+    ///
+    /// # Errors
+    /// As for [`Self::reduce`].
+    pub fn reduce_for_arbiter(config: &Config, member: &MemberTable) -> io::Result<Self> {
+        // The store reports the failure, and says more.
+        let _ = DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(&member.state_dir);
+        let (state, read) = (
+            state_paths(member),
+            read_again(config, &secrets(config, member)),
+        );
+        let changed = with_contents(&state);
+        let wanted = without_overrides(|| for_files(&read, &changed))?;
+        Ok(Self {
+            hooks: HookLauncher::Refused("this member is an arbiter".to_owned()),
+            resolver: None,
+            port_holders: Vec::new(),
+            capabilities: keep_only(wanted.as_slice())?,
+            landlock: files::write_only(&state, &[]),
+            seccomp: calls::deny_unneeded().and_then(|()| calls::deny_programs()),
+        })
+    }
+
     /// Logs what is in force.
     pub fn log(&self) {
         let names: Vec<String> = self.capabilities.iter().map(ToString::to_string).collect();

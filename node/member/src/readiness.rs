@@ -4,7 +4,7 @@
 
 use crate::running::RunningMember;
 use evergate_host::upkeep::UpkeepPart;
-use evergate_state::{Enrolment, EnrolmentStage};
+use evergate_state::Enrolment;
 
 /// Maximum number of committed entries that a ready member has yet to apply: a few round trips'
 /// worth under load.
@@ -31,7 +31,7 @@ impl RunningMember {
         let cluster = &self.coordinator.cluster;
         let members = cluster.members();
         let namesakes = members.iter().filter(|member| member.name == self.name);
-        let joins = |e: &Enrolment| e.stage == EnrolmentStage::Admitted { node: cluster.id() };
+        let joins = |e: &Enrolment| e.is_pending_for(cluster.id());
         let is_joining = self
             .replica
             .read(|s| s.enrolment(&self.name).is_some_and(joins));

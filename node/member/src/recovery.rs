@@ -35,6 +35,10 @@ struct RecoveryContext {
 
 impl RecoveryContext {
     fn open(config: Config) -> anyhow::Result<Self> {
+        ensure!(
+            !config.is_arbiter(),
+            "an arbiter cannot read the state: run this on a member that has the cluster key"
+        );
         let member = config.member.clone();
         let member = member.context("the configuration has no [member] table")?;
         // A killed member leaves protected routes behind. Without the mark, other members would

@@ -88,9 +88,9 @@ impl Watched {
     }
 }
 
-/// Reloads the files when they change, or on request.
+/// Reloads the files when they change, or on request. An arbiter has no coordinator and no keys.
 pub(crate) async fn watch(
-    (replica, coordinator): (Replica, Arc<Coordinator>),
+    (replica, coordinator): (Replica, Option<Arc<Coordinator>>),
     files: ReloadPaths,
     now: Arc<Notify>,
     stop: CancellationToken,
@@ -103,8 +103,8 @@ pub(crate) async fn watch(
         all.cloned().collect()
     };
     let mut credentials = Watched::new(files.credentials.as_ref().map(parts).unwrap_or_default());
-    if let Some(config) = &files.credentials {
-        note_expiry(&coordinator, config);
+    if let (Some(coordinator), Some(config)) = (&coordinator, &files.credentials) {
+        note_expiry(coordinator, config);
     }
     loop {
         let asked = tokio::select! {
@@ -112,23 +112,25 @@ pub(crate) async fn watch(
             () = now.notified() => true,
             () = stop.cancelled() => return,
         };
-        if keys.has_changed() || asked {
+        if coordinator.is_some() && (keys.has_changed() || asked) {
             keys::reload(&replica, &files.keys);
         }
         if let Some(config) = &files.credentials
             && (credentials.has_changed() || asked)
         {
-            renew(&coordinator, config);
+            renew(&replica, coordinator.as_deref(), config);
         }
     }
 }
 
-fn renew(coordinator: &Coordinator, config: &ClusterConfig) {
+fn renew(replica: &Replica, coordinator: Option<&Coordinator>, config: &ClusterConfig) {
     let renewed = credentials(config)
-        .and_then(|credentials| Ok(coordinator.cluster.renew_credentials(&credentials)?));
+        .and_then(|credentials| Ok(replica.cluster().renew_credentials(&credentials)?));
     match renewed {
         Ok(()) => {
-            note_expiry(coordinator, config);
+            if let Some(coordinator) = coordinator {
+                note_expiry(coordinator, config);
+            }
             info!(
                 event = "credentials",
                 "certificate and key were reloaded for new connections with other members"

@@ -102,10 +102,14 @@ impl RunningMember {
     /// Shuts down gracefully. Peers are not notified: their SAs stay in the log for the next start,
     /// or another member serves them.
     pub async fn stop(&self) {
+        self.replica.await_partner().await;
         self.stopping.cancel();
         self.tasks.close();
         if timeout(SHUTDOWN_TIMEOUT, self.tasks.wait()).await.is_err() {
             warn!(event = "stop-incomplete", "some tasks did not end in time");
+        }
+        if self.coordinator.quorum.lost_for().is_none() {
+            self.replica.give_up_vote(&self.coordinator.me).await;
         }
         self.hooks.finish().await;
         let plane = &self.gateways.parts.plane;

@@ -31,7 +31,7 @@ use crate::{
 };
 use anyhow::Context;
 use arc_swap::ArcSwap;
-use evergate_cluster::{KeyRing, Replica, lease::LeaseTiming};
+use evergate_cluster::{KeyRing, Replica, lease::LeaseTiming, raft::JoinError};
 use evergate_config::{Config, MemberTable};
 use evergate_confinement::HookLauncher;
 use evergate_dataplane::DataPlane;
@@ -109,7 +109,10 @@ pub async fn start(
     let radius = Arc::clone(&running.radius).run(parts.clone());
     tasks.spawn(stop.clone().run_until_cancelled_owned(radius));
     let files = ReloadPaths::new(member, config.cluster.as_ref());
-    let needs = (running.replica.clone(), Arc::clone(&running.coordinator));
+    let needs = (
+        running.replica.clone(),
+        Some(Arc::clone(&running.coordinator)),
+    );
     tasks.spawn(reload::watch(needs, files, now, stop.clone()));
     Ok(running)
 }
@@ -268,9 +271,13 @@ async fn join_cluster(
     let clock = Arc::new(decorator.clock(ClusterClock::unset()));
     let raft = cluster::raft_config(member, config.cluster.as_ref(), keys, &clock, machine)?;
     let replica = Replica::join(decorator.raft(raft)).await;
-    let replica = replica.with_context(|| {
-        let directory = member.state_dir.display();
-        format!("cannot resume from the state in {directory}")
+    let replica = replica.map_err(|error| match error {
+        JoinError::Tls(_) | JoinError::Refused(_) => anyhow::Error::from(error),
+        _ => {
+            let directory = member.state_dir.display();
+            anyhow::Error::from(error)
+                .context(format!("cannot resume from the state in {directory}"))
+        }
     })?;
     let (me, timing) = match &config.cluster {
         Some(cluster) => {

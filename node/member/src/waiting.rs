@@ -93,7 +93,7 @@ pub async fn absent(own: &str, cluster: &ClusterConfig) -> Vec<String> {
 /// Describes what a start waits for while these members are [absent].
 pub fn diagnosis(absent: &[String]) -> String {
     if absent.is_empty() {
-        return "waiting for its cluster, whose members accept connections: compare their logs, certificates and lists of members".to_owned();
+        return "waiting for its cluster, whose members accept connections: compare their logs, certificates and lists of members; if half of the voters have lost their state, see `evergate recover`".to_owned();
     }
     let absent = absent.join(", ");
     format!("waiting for a majority of its cluster, with no response from {absent}; {ADVICE}")

@@ -24,6 +24,14 @@ pub struct Enrolment {
     pub stage: EnrolmentStage,
 }
 
+impl Enrolment {
+    /// Whether this node of the member has yet to get its role.
+    pub fn is_pending_for(&self, node: u64) -> bool {
+        self.stage == EnrolmentStage::Admitted { node }
+            || matches!(self.stage, EnrolmentStage::Stopped { .. })
+    }
+}
+
 /// The stage of an enrolment.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum EnrolmentStage {
@@ -38,6 +46,12 @@ pub enum EnrolmentStage {
     Admitted {
         /// The node.
         node: u64,
+    },
+    /// One of two voters gives up its vote for a planned stop. The member is promoted again once a
+    /// later process has registered.
+    Stopped {
+        /// The process that stops.
+        incarnation: u128,
     },
 }
 
@@ -85,6 +99,15 @@ impl State {
         self.body.enrolments.pending.get(name)
     }
 
+    /// Whether the latest process of a member has announced a [stop](EnrolmentStage::Stopped).
+    pub fn has_stopped(&self, name: &str) -> bool {
+        let both = self.member(name).zip(self.enrolment(name));
+        both.is_some_and(|(member, enrolment)| {
+            let incarnation = member.incarnation;
+            enrolment.stage == EnrolmentStage::Stopped { incarnation }
+        })
+    }
+
     /// The member name of a removed Raft node.
     pub fn dismissed(&self, node: u64) -> Option<&str> {
         let mut all = self.body.enrolments.dismissed.iter();
@@ -128,7 +151,9 @@ impl State {
                 Ok(())
             }
             Some(EnrolmentStage::Admitted { .. }) => Err(Refusal::TokenUsed(name.to_owned())),
-            None => Err(Refusal::NotInvited(name.to_owned())),
+            Some(EnrolmentStage::Stopped { .. }) | None => {
+                Err(Refusal::NotInvited(name.to_owned()))
+            }
         }
     }
 
@@ -196,7 +221,7 @@ impl State {
         node: Option<u64>,
     ) -> Result<Outcome, Refusal> {
         let of = |e: &Enrolment| match e.stage {
-            EnrolmentStage::Invited { .. } => None,
+            EnrolmentStage::Invited { .. } | EnrolmentStage::Stopped { .. } => None,
             EnrolmentStage::Admitted { node } => Some(node),
         };
         if self.enrolment(name).map(of) != Some(node) {

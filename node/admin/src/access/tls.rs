@@ -13,7 +13,7 @@ use evergate_ike::{
     certificate::{Certificate, CertificateError},
     identity::{IdPattern, Identity},
 };
-use evergate_links::tls::names;
+use evergate_links::tls::{is_arbiters, names};
 use evergate_member::running::RunningMember;
 use evergate_state::ApiRole;
 use rustls::{
@@ -203,6 +203,11 @@ impl ApiTls {
             return Err(refused(CertificateError::Revoked));
         }
         let certificate = &CertificateDer::from(&own[..]);
+        if is_arbiters(certificate) {
+            return Err(AdminError::Denied(
+                "an arbiter's certificate gives no role".into(),
+            ));
+        }
         let members = node.replica.cluster().members();
         if let Some(member) = members.iter().find(|m| names(certificate, &m.name)) {
             let name = &member.name;

@@ -103,6 +103,7 @@ pub(crate) async fn diagnose(node: &Arc<RunningMember>, doctor: &Arc<Doctor>) ->
     let is_detached = is_detached(node);
     let reachable = members
         .iter()
+        .filter(|m| !m.is_arbiter())
         .filter(|m| !is_detached || m.name == node.name);
     let asked = reachable.map(|member| async {
         let before = unix_ms();
@@ -123,7 +124,7 @@ pub(crate) async fn diagnose(node: &Arc<RunningMember>, doctor: &Arc<Doctor>) ->
     });
     let (seen, shared, commit) =
         join3(join_all(asked), shared(node), progress::test_commit(node)).await;
-    let seen = seen.into_iter().collect();
+    let seen = seen.into_iter().chain(silent_arbiters(node)).collect();
     let mut facts = node
         .replica
         .read(|state| ClusterFacts::new(&node.name, state, &members, seen));
@@ -136,6 +137,30 @@ pub(crate) async fn diagnose(node: &Arc<RunningMember>, doctor: &Arc<Doctor>) ->
         lease: lease::advice(&facts.examined().collect::<Vec<_>>()),
         members,
     }
+}
+
+/// An arbiter takes no call, so it has a report only if no path to it answers.
+fn silent_arbiters(node: &RunningMember) -> impl Iterator<Item = (String, MemberReport)> {
+    let cluster = node.replica.cluster();
+    let paths = cluster.paths();
+    let is_silent = move |name: &String| {
+        paths
+            .get(name)
+            .is_some_and(|all| all.iter().all(progress::is_down))
+    };
+    let arbiters = cluster.members().into_iter().filter(|m| m.is_arbiter());
+    arbiters.map(|m| m.name).filter(is_silent).map(|name| {
+        let report = Err(AdminError::Unavailable(
+            "no path to this arbiter works".into(),
+        ));
+        (
+            name,
+            MemberReport {
+                report,
+                local_ms: unix_ms(),
+            },
+        )
+    })
 }
 
 /// Returns the findings from the policy and the replicated state, with their subjects.

@@ -125,7 +125,7 @@ fn disk(write: Duration) -> Found {
     vec![(Subject::Disk, severity, text)]
 }
 
-fn is_down(path: &PathStatus) -> bool {
+pub(super) fn is_down(path: &PathStatus) -> bool {
     path.down_for.is_some_and(|silence| silence >= SILENCE)
 }
 

@@ -46,6 +46,7 @@ pub(super) struct ClusterFacts {
     voters: BTreeSet<String>,
     /// Voters that lost their state and are catching up as a learner with a new node ID.
     returning: BTreeSet<String>,
+    /// The reports. An arbiter that answers has none.
     members: BTreeMap<String, MemberReport>,
     gateways: Vec<OwnedGateway>,
     draining: Vec<String>,
@@ -187,7 +188,7 @@ fn isolation(facts: &ClusterFacts, found: &mut FindingList) {
 
 fn quorum(facts: &ClusterFacts, found: &mut FindingList) {
     let silent = |name: &&String| {
-        let unheard = facts.members.get(*name).is_none_or(|s| s.report.is_err());
+        let unheard = facts.members.get(*name).is_some_and(|s| s.report.is_err());
         unheard || facts.returning.contains(*name)
     };
     let voters = facts.voters.len();

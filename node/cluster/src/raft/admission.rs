@@ -1,8 +1,9 @@
 //! Admission of joining members: those that lost their data, and those that present a token.
 
 use super::{
+    arbiter::is_arbiter,
     member_list::{KnownMembers, MemberList},
-    types::{NodeId, Raft, RaftNode},
+    types::{Membership, NodeId, Raft, RaftNode},
 };
 use crate::replica::ReplicaContext;
 use evergate_links::JoinToken;
@@ -102,6 +103,14 @@ impl JoinAdmission {
             .map(|(id, n)| (*id, n.clone()))
             .collect();
         if let Some(own) = former.values().next() {
+            if former.keys().any(|id| is_arbiter(*id) != is_arbiter(node)) {
+                let why = format!("{name:?} has another role: remove it, and add it again");
+                return Err(self.refuse(name, &why));
+            }
+            let is_gone = |id: &NodeId| *id != node && !answers(&raft, *id);
+            if former.keys().all(is_gone) && is_indispensable(&membership, &former) {
+                return Err(self.advise_recovery(name));
+            }
             if !raft.is_leader() {
                 return Ok(JoinDecision::AskLeader(member_list));
             }
@@ -119,7 +128,24 @@ impl JoinAdmission {
             let why = format!("{name:?} is not a member: it needs a token to join");
             return Err(self.refuse(name, &why));
         };
+        if is_arbiter(node) && !self.suits_arbiter(name, &membership) {
+            let why = "an arbiter can neither be a learner nor replace a member that serves";
+            return Err(self.refuse(name, why));
+        }
         self.admit(&raft, name, node, &token, member_list).await
+    }
+
+    /// Whether an arbiter can take the place to which this name is invited.
+    fn suits_arbiter(&self, name: &str, membership: &Membership) -> bool {
+        let serves = |old: &String| {
+            membership
+                .nodes()
+                .any(|(id, n)| n.name == *old && !is_arbiter(*id))
+        };
+        self.shared.read(|state| {
+            let enrolment = state.enrolment(name);
+            enrolment.is_none_or(|e| !e.learner && !e.replaces.as_ref().is_some_and(serves))
+        })
     }
 
     async fn admit(
@@ -218,6 +244,15 @@ impl JoinAdmission {
         EnrolmentError::StillAnswers(why)
     }
 
+    /// Puts off a member whose readmission would need the vote that it has lost.
+    fn advise_recovery(&self, name: &str) -> EnrolmentError {
+        let why = format!(
+            "{name:?} has started without its state, and no majority exists without that state. If it is lost, stop all members, and run `evergate recover` on one that has its state"
+        );
+        self.refuse(name, &why);
+        EnrolmentError::Unavailable(why)
+    }
+
     /// Refuses the joiner and counts the attempt.
     fn refuse(&self, name: &str, why: &str) -> EnrolmentError {
         let mut wrong = self.wrong.lock().unwrap_or_else(PoisonError::into_inner);
@@ -241,6 +276,14 @@ impl JoinAdmission {
         }
         EnrolmentError::Denied(why.to_owned())
     }
+}
+
+/// Whether the other voters are no majority without these nodes.
+fn is_indispensable(membership: &Membership, nodes: &BTreeMap<NodeId, RaftNode>) -> bool {
+    membership.get_joint_config().iter().any(|voters| {
+        let others = voters.iter().filter(|id| !nodes.contains_key(id));
+        others.count() <= voters.len() / 2
+    })
 }
 
 /// Whether a node is this leader, or has answered it of late.

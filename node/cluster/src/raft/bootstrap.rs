@@ -3,6 +3,7 @@
 
 use super::{
     JoinConfig, JoinError, RaftConfig,
+    arbiter::is_arbiter,
     generation_guard::{from_proto, others},
     log::{LogStore, StoredIdentity},
     machine::StateMachine,
@@ -63,6 +64,16 @@ pub(super) async fn decide(
     (log, snapshots): (&LogStore, &dyn SnapshotStore),
     known: &KnownMembers,
 ) -> Result<StartPlan, JoinError> {
+    if identity
+        .node
+        .is_some_and(|node| is_arbiter(node) != config.is_arbiter())
+    {
+        return Err(JoinError::Config(format!(
+            "the state in {} is from before `arbiter` was changed: remove this member from its cluster, and add it again with an empty directory",
+            config.storage
+        )));
+    }
+    let new_node = || new_node().map(|node| config.with_role(&config.name, node));
     let restarts = identity.node.is_some() && !identity.pristine;
     // A member that stopped right after admission may have voted yet know no members, so it would
     // reject every caller.
@@ -100,7 +111,7 @@ pub(super) async fn decide(
     }
     let (mode, generation) = discover(config, peers, ring).await?;
     let node = match mode {
-        StartMode::Form => id_of(&config.name),
+        StartMode::Form => id_of(config, &config.name),
         _ => new_node()?,
     };
     Ok(StartPlan {
@@ -136,11 +147,9 @@ async fn discover(
     peers: Option<&MemberClients>,
     ring: &KeyRing,
 ) -> Result<(StartMode, Generation), JoinError> {
-    let members =
-        postcard::to_stdvec(&config.members).map_err(|e| JoinError::Config(e.to_string()))?;
     let request = HelloRequest {
         key_check: key_check(ring),
-        members: members.into(),
+        members: config.founders()?,
         node: 0,
         generation: None,
     };
@@ -291,12 +300,12 @@ pub(super) fn new_node() -> Result<NodeId, JoinError> {
 }
 
 /// The node ID of an initial member, derived from its name so that all members agree.
-fn id_of(name: &str) -> NodeId {
+fn id_of(config: &RaftConfig, name: &str) -> NodeId {
     let hash = digest::digest(&digest::SHA256, name.as_bytes());
     let mut bytes = [0; 8];
     bytes.copy_from_slice(&hash.as_ref()[..8]);
     // IDs of members that join later have this bit set.
-    (u64::from_be_bytes(bytes) >> 2).max(1)
+    config.with_role(name, (u64::from_be_bytes(bytes) >> 2).max(1))
 }
 
 pub(super) fn random() -> Result<u64, JoinError> {
@@ -342,11 +351,12 @@ async fn start_raft(
     let raft = Raft::new(plan.node, settings, network, log, machine)
         .await
         .map_err(|e| JoinError::Raft(e.to_string()))?;
-    if plan.mode == StartMode::Form {
+    // An arbiter gets the first entry from the leader: writing it would begin an election.
+    if plan.mode == StartMode::Form && !config.is_arbiter() {
         let members: BTreeMap<NodeId, RaftNode> = config
             .members
             .iter()
-            .map(|node| (id_of(&node.name), node.clone()))
+            .map(|node| (id_of(config, &node.name), node.clone()))
             .collect();
         // Refused if a faster member's identical first entry has already arrived.
         if let Err(error) = raft.initialize(members).await {

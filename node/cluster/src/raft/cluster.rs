@@ -2,6 +2,8 @@
 
 use super::{
     ElectionTiming, Measured,
+    admission::ANSWERING,
+    arbiter::is_arbiter,
     log::LogStore,
     meta::vote_parts,
     office::Office,
@@ -64,6 +66,16 @@ pub struct MemberStatus {
 }
 
 impl MemberStatus {
+    /// Whether it only votes: it serves no gateway, and takes no call but Raft's.
+    pub fn is_arbiter(&self) -> bool {
+        is_arbiter(self.id)
+    }
+
+    /// Whether this member leads, and has heard it of late.
+    pub(super) fn answers(&self) -> bool {
+        self.acknowledged.is_some_and(|ago| ago < ANSWERING)
+    }
+
     pub(super) fn node(&self) -> RaftNode {
         RaftNode {
             name: self.name.clone(),
@@ -281,6 +293,13 @@ impl Cluster {
             .collect()
     }
 
+    /// The members that can serve gateways and answer calls: all but the arbiters.
+    pub fn serving_members(&self) -> Vec<MemberStatus> {
+        let mut members = self.members();
+        members.retain(|member| !member.is_arbiter());
+        members
+    }
+
     fn id_of(&self, name: &str) -> Result<NodeId, ClusterError> {
         self.members()
             .into_iter()
@@ -324,6 +343,14 @@ impl Cluster {
         metrics.membership_config.get_joint_config().len() > 1
     }
 
+    /// The voters that lose their vote when the joint configuration ends.
+    pub(super) fn outgoing_voters(&self) -> BTreeSet<NodeId> {
+        match &Office::of(&self.0.raft).membership.get_joint_config()[..] {
+            [old, new] => old - new,
+            _ => BTreeSet::new(),
+        }
+    }
+
     /// The number of entries that this member knows to be committed and has not applied yet.
     pub fn unapplied(&self) -> u64 {
         let metrics = self.0.raft.metrics();
@@ -337,6 +364,13 @@ impl Cluster {
         let raft = self.0.raft.clone();
         let added = raft.add_learner(id, node, false).await;
         added.map(drop).map_err(failed)
+    }
+
+    /// Makes a learner of a voter. Returns once committed.
+    pub(super) async fn demote(&self, id: NodeId) -> Result<(), ClusterError> {
+        let change = ChangeMembers::RemoveVoters([id].into());
+        let changed = self.0.raft.change_membership(change, true).await;
+        changed.map(drop).map_err(failed)
     }
 
     /// Changes the membership. Returns once committed.
@@ -376,7 +410,7 @@ impl Cluster {
 
     /// The best successor of this leader: the other responsive voter with the longest log.
     pub(super) fn next_leader(&self) -> Option<MemberStatus> {
-        let others = self.members().into_iter();
+        let others = self.serving_members().into_iter();
         others
             .filter(|m| m.voter && m.id != self.0.id && m.acknowledged.is_some())
             .max_by_key(|m| m.next_index)
@@ -418,6 +452,9 @@ impl Cluster {
         request: Bytes,
         deadline: Duration,
     ) -> Result<Bytes, ClusterError> {
+        if is_arbiter(leader.id) {
+            return Err(failed("an arbiter leads for a moment"));
+        }
         if leader.id == self.0.id {
             let handler = self
                 .0
@@ -456,7 +493,7 @@ impl Cluster {
         call: CallRequest,
         deadline: Duration,
     ) -> Result<CallReply, ClusterError> {
-        let all = self.members().into_iter();
+        let all = self.serving_members().into_iter();
         let node = all
             .map(|m| RaftNode {
                 name: m.name,
@@ -490,7 +527,7 @@ impl Cluster {
         packets: mpsc::Receiver<Bytes>,
         deadline: Duration,
     ) -> Result<BoxFuture<'static, ()>, ClusterError> {
-        let members = self.members();
+        let members = self.serving_members();
         let member = members.into_iter().find(|m| m.name == member);
         let member = member.filter(|m| m.id != self.0.id);
         let member = member.ok_or_else(|| failed("there is no such other member"))?;

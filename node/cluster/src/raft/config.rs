@@ -1,11 +1,12 @@
 //! Configuration of a replica.
 
-use super::{ElectionTiming, RaftNode};
+use super::{ElectionTiming, NodeId, RaftNode, arbiter::ARBITER_BIT};
 use crate::ReplicaConfig;
+use bytes::Bytes;
 use evergate_links::{JoinToken, Links, TlsCredentials, TlsError};
 use evergate_state::SnapshotError;
 use evergate_store::{Storage, StoreError, seal::BlobSealError};
-use std::{io, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, io, sync::Arc, time::Duration};
 
 /// Raft's own timers. They are fixed when it starts, and are also its time-outs for answers, so
 /// they are longer than any network or disk needs. Pulses and [elections](super::election) keep the
@@ -28,6 +29,9 @@ pub struct RaftConfig {
     /// empty log first queries all others: if none belongs to a cluster yet they form one,
     /// otherwise it joins theirs. After that, Raft tracks the membership.
     pub members: Vec<RaftNode>,
+    /// The names of the arbiters among the initial members and this one. An arbiter does not use the
+    /// key in `replica`, and its state stays empty.
+    pub arbiters: BTreeSet<String>,
     /// Settings for joining an existing cluster with an empty log.
     pub join: Option<JoinConfig>,
     /// Credentials for authenticating members; `None` on a standalone member.
@@ -124,6 +128,7 @@ impl RaftConfig {
                 name: name.to_owned(),
                 address: String::new(),
             }],
+            arbiters: BTreeSet::new(),
             join: None,
             credentials: None,
             // Timing is irrelevant here: there are no followers, and it elects itself at once.
@@ -133,6 +138,29 @@ impl RaftConfig {
                 election_max: Duration::from_millis(600),
             },
         }
+    }
+
+    pub(super) fn is_arbiter(&self) -> bool {
+        self.arbiters.contains(&self.name)
+    }
+
+    /// Marks a node ID with the role of the member of this name.
+    pub(super) fn with_role(&self, name: &str, node: NodeId) -> NodeId {
+        match self.arbiters.contains(name) {
+            true => node | ARBITER_BIT,
+            false => node,
+        }
+    }
+
+    /// The initial members and their roles, on which all must agree before they form a cluster.
+    pub(super) fn founders(&self) -> Result<Bytes, JoinError> {
+        let encoded = match self.arbiters.is_empty() {
+            true => postcard::to_stdvec(&self.members),
+            false => postcard::to_stdvec(&(&self.members, &self.arbiters)),
+        };
+        encoded
+            .map(Bytes::from)
+            .map_err(|e| JoinError::Config(e.to_string()))
     }
 
     /// Whether this member bootstraps a cluster by itself, which others may join later.
@@ -181,7 +209,10 @@ impl RaftConfig {
             enable_pre_vote: Some(true),
             install_snapshot_timeout: 60_000,
             max_payload_entries: 1024,
-            snapshot_policy: openraft::SnapshotPolicy::LogsSinceLast(entries),
+            snapshot_policy: match self.is_arbiter() {
+                true => openraft::SnapshotPolicy::Never,
+                false => openraft::SnapshotPolicy::LogsSinceLast(entries),
+            },
             // For members that lag a little.
             max_in_snapshot_log_to_keep: if self.credentials.is_some() {
                 entries.min(1000)

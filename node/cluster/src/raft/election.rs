@@ -7,6 +7,7 @@
 
 use super::{
     Cluster,
+    arbiter::is_arbiter,
     bootstrap::random,
     meta::vote_parts,
     office::Office,
@@ -28,6 +29,9 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(5);
 
 /// Stands for election whenever no leader is heard.
 pub(super) async fn run(cluster: Cluster, pulses: Pulses) {
+    if is_arbiter(cluster.id()) {
+        return when_needed(&cluster, &pulses).await;
+    }
     let mut last = pulses.last();
     loop {
         let answered = *last.borrow_and_update();
@@ -46,6 +50,22 @@ pub(super) async fn run(cluster: Cluster, pulses: Pulses) {
     }
 }
 
+/// Stands only after refusing a candidate, which may need this arbiter's entries.
+async fn when_needed(cluster: &Cluster, pulses: &Pulses) {
+    loop {
+        pulses.outdated_candidate().notified().await;
+        if stand(&cluster.0.raft).await.is_err() {
+            return;
+        }
+        time::sleep(turn(cluster)).await;
+    }
+}
+
+/// The time for one member's pre-votes.
+fn turn(cluster: &Cluster) -> Duration {
+    cluster.timing().election_min / 2 + cluster.measured().round_trip * 2
+}
+
 /// Asks for pre-votes in this member's turns, until some election has begun.
 async fn in_turn(
     cluster: &Cluster,
@@ -55,7 +75,7 @@ async fn in_turn(
 ) -> Result<(), Fatal<TypeConfig>> {
     let (term, ..) = vote_parts(&pulse.vote);
     time::sleep_until(free.into()).await;
-    let turn = cluster.timing().election_min / 2 + cluster.measured().round_trip * 2;
+    let turn = turn(cluster);
     for round in 0..TURNS {
         let before = round * u32::from(pulse.successors) + u32::from(pulse.rank);
         let begin = time::Instant::from_std(free + turn * before);

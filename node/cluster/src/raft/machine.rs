@@ -3,6 +3,7 @@
 
 use super::{
     JoinError,
+    arbiter::is_arbiter,
     types::{
         Incarnation, LogId, Membership, NodeId, ProposalBatch, Snapshot, SnapshotMeta, TypeConfig,
     },
@@ -79,6 +80,8 @@ pub(crate) struct SnapshotManager {
     current: Mutex<CurrentSnapshot>,
     /// Size of the latest snapshot. Kept outside the lock, which is held during writes.
     size: AtomicU64,
+    /// Whether this is an arbiter, which stores each snapshot [with its description](describe).
+    is_keyless: bool,
     shared: Arc<ReplicaContext>,
 }
 
@@ -117,8 +120,28 @@ impl SnapshotManager {
         let Some(meta) = current.meta.clone() else {
             return Ok(None);
         };
-        let snapshot = Bytes::from(self.store.read(snapshot_number(&meta))?);
+        let mut snapshot = Bytes::from(self.store.read(snapshot_number(&meta))?);
+        if self.is_keyless {
+            snapshot = snapshot.slice_ref(self.split_described(&snapshot)?.1);
+        }
         Ok(Some(Snapshot { meta, snapshot }))
+    }
+
+    /// On an arbiter: stores another member's snapshot, unless a newer one is there.
+    pub(super) fn keep_sealed(&self, Snapshot { meta, snapshot }: &Snapshot) -> io::Result<()> {
+        self.write(meta, &describe(meta, snapshot)?)
+            .map_err(io::Error::other)
+    }
+
+    /// The reverse of [`describe`].
+    fn split_described<'a>(
+        &self,
+        stored: &'a [u8],
+    ) -> Result<(SnapshotMeta, &'a [u8]), StoreError> {
+        postcard::take_from_bytes(stored).map_err(|_| StoreError::Damaged {
+            path: self.store.place(),
+            what: "a snapshot has no description".into(),
+        })
     }
 
     fn seal(&self, head: &SnapshotHeader, state: &State) -> io::Result<(SnapshotMeta, Bytes)> {
@@ -141,6 +164,15 @@ impl SnapshotManager {
     }
 
     fn open(&self, number: u64, mut blob: Vec<u8>) -> Result<(SnapshotHeader, State), JoinError> {
+        if self.is_keyless {
+            let (meta, _) = self.split_described(&blob)?;
+            let head = SnapshotHeader {
+                applied: meta.last_log_id,
+                membership: meta.last_membership,
+                proposers: BTreeMap::new(),
+            };
+            return Ok((head, State::new()));
+        }
         let mut current = self.lock();
         let plain = current
             .sealer
@@ -151,6 +183,13 @@ impl SnapshotManager {
         blob.zeroize();
         opened.map_err(|source| JoinError::SnapshotContent { number, source })
     }
+}
+
+/// Puts the last entry's ID and the membership, which are no secrets, before a sealed snapshot.
+fn describe(meta: &SnapshotMeta, sealed: &[u8]) -> io::Result<Bytes> {
+    let mut stored = postcard::to_stdvec(meta).map_err(io::Error::other)?;
+    stored.extend(sealed);
+    Ok(stored.into())
 }
 
 fn parse(plain: &[u8], known: FormatVersion) -> Result<(SnapshotHeader, State), SnapshotError> {
@@ -187,6 +226,7 @@ impl StateMachine {
             store: Arc::clone(&stored),
             current: Mutex::new(CurrentSnapshot { sealer, meta: None }),
             size: AtomicU64::new(0),
+            is_keyless: is_arbiter(own.member),
             shared: Arc::clone(&shared),
         });
         let full = Arc::new(Notify::new());
@@ -250,6 +290,10 @@ impl StateMachine {
         };
         let (_, sealed) = self.snapshots.seal(&head, state)?;
         Ok(sealed)
+    }
+
+    pub(super) fn snapshots(&self) -> Arc<SnapshotManager> {
+        Arc::clone(&self.snapshots)
     }
 
     /// The membership as of the last applied entry.
@@ -406,6 +450,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         while let Some((entry, responder)) = entries.try_next().await? {
             match entry.payload {
                 EntryPayload::Blank => {}
+                EntryPayload::Normal(_) if self.snapshots.is_keyless => {}
                 EntryPayload::Normal(batch) => {
                     if let Err(error) = self.apply_batch(&batch, &entry.log_id) {
                         let why = format!("log entry {}: {error}", entry.log_id.index);
@@ -446,7 +491,9 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             .read()
             .unwrap_or_else(PoisonError::into_inner)
             .clone();
+        let kept = || self.snapshots.lock().meta.clone().unwrap_or_default();
         StateSnapshotBuilder {
+            kept: self.snapshots.is_keyless.then(kept),
             head: self.head.clone(),
             state,
             snapshots: Arc::clone(&self.snapshots),
@@ -461,6 +508,10 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let snapshots = Arc::clone(&self.snapshots);
         let described = meta.clone();
         let (head, state) = blocking(move || {
+            let snapshot = match snapshots.is_keyless {
+                true => describe(&described, &snapshot)?,
+                false => snapshot,
+            };
             let (head, state) = snapshots
                 .open(snapshot_number(&described), snapshot.to_vec())
                 .map_err(io::Error::other)?;
@@ -495,6 +546,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 
 /// Builds a snapshot from a point-in-time copy of the state.
 pub struct StateSnapshotBuilder {
+    /// On an arbiter, the snapshot that a leader has sent, which takes the place of a new one.
+    kept: Option<SnapshotMeta>,
     head: SnapshotHeader,
     state: State,
     snapshots: Arc<SnapshotManager>,
@@ -504,6 +557,11 @@ impl RaftSnapshotBuilder<TypeConfig> for StateSnapshotBuilder {
     type SnapshotData = Bytes;
 
     async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
+        if let Some(meta) = self.kept.clone() {
+            // Raft takes only the description from here, and the bytes from the store.
+            let snapshot = Bytes::new();
+            return Ok(Snapshot { meta, snapshot });
+        }
         let (head, state) = (self.head.clone(), std::mem::take(&mut self.state));
         let snapshots = Arc::clone(&self.snapshots);
         blocking(move || {

@@ -3,6 +3,7 @@
 use super::{
     Cluster, ElectionTiming, JoinError, Leader, RaftConfig,
     admission::JoinAdmission,
+    arbiter::{self, is_arbiter},
     bootstrap::{StartPlan, ask_to_join, decide, ensure_no_cluster, random, start_when_safe},
     cluster::ClusterInner,
     config::LinkSource,
@@ -197,8 +198,8 @@ async fn initialize(
         format_version: shared.format_version,
         services: services.clone(),
         generation_guard: generation_guard.clone(),
-        members: config.members.clone(),
-        ring: ring.clone(),
+        founders: config.founders()?,
+        ring: (!config.is_arbiter()).then(|| ring.clone()),
         pristine: identity.pristine,
         greeted: greeted.clone(),
         pulses: pulses.clone(),
@@ -223,11 +224,11 @@ async fn initialize(
         identity.purged,
         config.replica.snapshot_bytes,
     )?;
-    let stored = log.membership();
-    let member_list = MemberList::of(stored.as_ref().unwrap_or(machine.membership()));
-    if let Some(peers) = &peers
-        && !identity.pristine
-    {
+    if config.is_arbiter() {
+        services.snapshots.set(machine.snapshots());
+    }
+    let member_list = MemberList::of(log.membership().as_ref().unwrap_or(machine.membership()));
+    if let Some(peers) = peers.as_ref().filter(|_| !identity.pristine) {
         let others = generation_guard::others(&config.members, &member_list, &config.name);
         generation_guard
             .ask(others, plan.node, &ring, peers)
@@ -241,10 +242,7 @@ async fn initialize(
     tasks.spawn(async move { running.closed().await });
     ask_to_join(&mut tasks, &config, &plan, &ring, peers.clone(), &known);
 
-    let (leader_sender, leader) = watch::channel(None);
-    tasks.spawn(observe(raft.clone(), leader_sender, Arc::clone(shared)));
-    tasks.spawn(make_snapshots(raft.clone(), full));
-    tasks.spawn(reseal::reseal(raft.clone(), Arc::clone(shared)));
+    let leader = spawn_log_tasks(&mut tasks, &raft, full, shared);
     tasks.spawn(forwarder(&raft, &own, peers.as_ref(), &leader, config.timing).run());
     let gathered = start_gathering(shared, &own, sealer()?, config.replica.clock)?;
     let cluster = Cluster(Arc::new(ClusterInner {
@@ -278,6 +276,9 @@ type SecuredLinks = (Tls, Arc<dyn Links>);
 fn open_transport(config: &mut RaftConfig) -> Result<Option<SecuredLinks>, JoinError> {
     let credentials = config.credentials.as_ref();
     let tls = credentials.map(|c| c.tls(&config.name)).transpose()?;
+    if let Some(tls) = &tls {
+        tls.configs().check_role(config.is_arbiter())?;
+    }
     let links = config.links.take().map(open_links).transpose()?;
     Ok(tls.zip(links))
 }
@@ -334,6 +335,20 @@ fn local_proposer(
     })
 }
 
+/// Spawns the tasks that observe Raft and shorten its log. Returns the leader that they observe.
+fn spawn_log_tasks(
+    tasks: &mut JoinSet<()>,
+    raft: &Raft,
+    full: Arc<Notify>,
+    shared: &Arc<ReplicaContext>,
+) -> watch::Receiver<Option<Leader>> {
+    let (leader_sender, leader) = watch::channel(None);
+    tasks.spawn(observe(raft.clone(), leader_sender, Arc::clone(shared)));
+    tasks.spawn(make_snapshots(raft.clone(), full));
+    tasks.spawn(reseal::reseal(raft.clone(), Arc::clone(shared)));
+    leader
+}
+
 /// Spawns the membership and liveness tasks.
 fn spawn_membership_tasks(
     tasks: &mut JoinSet<()>,
@@ -343,7 +358,10 @@ fn spawn_membership_tasks(
     shared: &Arc<ReplicaContext>,
     generation_guard: GenerationGuard,
 ) {
-    if cluster.has_links() {
+    if is_arbiter(cluster.id()) {
+        tasks.spawn(arbiter::hand_over(cluster.clone()));
+    } else if cluster.has_links() {
+        tasks.spawn(arbiter::supply_snapshots(cluster.clone()));
         tasks.spawn(reconciler::run(cluster.clone(), Arc::clone(shared)));
     }
     let shared = Arc::clone(shared);

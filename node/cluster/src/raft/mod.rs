@@ -12,6 +12,7 @@
 //! - `office`: this member's role, without Raft's locks.
 //! - `admission`: join requests. `reconciler`: adds and removes members, on the leader.
 //!   `member_list`: the members allowed to call this one.
+//! - `arbiter`: a voter without the cluster key. `pair`: the planned stop of one of two voters.
 //! - `rollback`: recognises a disk that was restored from an old copy.
 //! - `reseal`: retires old cluster keys.
 //! - `recovery`: starts a new generation of a cluster. `generation_guard`: stops members of an
@@ -26,6 +27,7 @@
 //! elects itself at once, and commits whatever is durable on its own disk.
 
 mod admission;
+mod arbiter;
 mod bootstrap;
 mod cluster;
 mod config;
@@ -44,6 +46,7 @@ mod member;
 mod member_list;
 mod meta;
 mod office;
+mod pair;
 mod proposer;
 mod pulse;
 mod reconciler;
@@ -59,6 +62,7 @@ mod types;
 mod window;
 mod writer;
 
+pub use arbiter::is_arbiter;
 pub use cluster::{Cluster, ClusterError, Leader, MemberStatus};
 pub use config::{JoinConfig, JoinError, LinkSource, RaftConfig};
 pub use copies::CopyKind;

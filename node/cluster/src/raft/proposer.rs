@@ -2,6 +2,7 @@
 //! leader, resending until they are applied locally.
 
 use super::{
+    arbiter::is_arbiter,
     cluster::Leader,
     machine::LocalProposer,
     transport::MemberClients,
@@ -162,7 +163,8 @@ impl Forwarder {
     }
 
     fn route(&self, leader: Option<&Leader>, broken: &Arc<Notify>) -> LeaderRoute {
-        let Some(leader) = leader else {
+        // An arbiter cannot check batches, and leads only for a moment.
+        let Some(leader) = leader.filter(|leader| !is_arbiter(leader.id)) else {
             return LeaderRoute::None;
         };
         let (batches, receiver) = mpsc::channel(1);

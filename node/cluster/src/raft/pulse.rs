@@ -30,7 +30,7 @@ use std::{
 };
 use tokio::{
     runtime::Handle,
-    sync::watch,
+    sync::{Notify, watch},
     task::JoinSet,
     time::{self, MissedTickBehavior},
 };
@@ -69,6 +69,7 @@ struct PulseState {
     last: watch::Sender<Option<(Pulse, Instant)>>,
     /// Whether another member has granted a pre-vote in this turn.
     backed: AtomicBool,
+    outdated_candidate: Notify,
     /// The first term in which this member may send pulses.
     from_term: AtomicU64,
 }
@@ -91,6 +92,7 @@ impl Pulses {
             rivals: Mutex::new(Rivals::new(timing.election_min / 2)),
             last: watch::Sender::new(None),
             backed: AtomicBool::new(false),
+            outdated_candidate: Notify::new(),
             from_term: AtomicU64::new(0),
         }))
     }
@@ -173,6 +175,11 @@ impl Pulses {
             pulses: self.clone(),
             cast: Some(term),
         })
+    }
+
+    /// Notified when a pre-vote is refused because this member's log or term is later.
+    pub(crate) fn outdated_candidate(&self) -> &Notify {
+        &self.0.outdated_candidate
     }
 
     /// Notes that another member has granted a pre-vote.

@@ -7,8 +7,8 @@
 //! voters with one dead tolerate no further failure.
 
 use super::{
-    admission::ANSWERING,
     cluster::{Cluster, ClusterError, MemberStatus},
+    pair::is_pair,
     types::{NodeId, RaftNode},
 };
 use crate::replica::ReplicaContext;
@@ -52,6 +52,10 @@ enum MembershipStep {
         /// Nodes to remove, and whether each is a voter.
         gone: BTreeMap<NodeId, bool>,
     },
+    /// Make a learner of a voter that stops.
+    Demote(NodeId),
+    /// Enrol a member as a voter again, after its stop.
+    Resume(String, Enrolment),
     /// Complete a member's enrolment.
     Settle(String, NodeId),
 }
@@ -74,7 +78,7 @@ impl MembershipView<'_> {
         let mut all = self.state.enrolments();
         let coming = all.find_map(|(name, enrolment)| match enrolment.stage {
             EnrolmentStage::Admitted { node } => Some((name, node, enrolment)),
-            EnrolmentStage::Invited { .. } => None,
+            EnrolmentStage::Invited { .. } | EnrolmentStage::Stopped { .. } => None,
         });
         if let Some((name, node, enrolment)) = coming
             && let Some(step) = self.add_member(name, node, enrolment)
@@ -89,6 +93,11 @@ impl MembershipView<'_> {
         }
         if let Some((name, node, enrolment)) = self.rejoining()
             && let Some(step) = self.add_member(&name, node, &enrolment)
+        {
+            return Some(step);
+        }
+        if coming.is_none()
+            && let Some(step) = self.members.iter().find_map(|m| self.planned_stop(m))
         {
             return Some(step);
         }
@@ -107,12 +116,31 @@ impl MembershipView<'_> {
         })
     }
 
+    /// The next step for a member that [stops as one of two voters](super::pair), or has returned.
+    fn planned_stop(&self, member: &MemberStatus) -> Option<MembershipStep> {
+        let enrolment = self.state.enrolment(&member.name)?;
+        let EnrolmentStage::Stopped { .. } = enrolment.stage else {
+            return None;
+        };
+        if self.state.has_stopped(&member.name) {
+            let is_due = member.voter && member.id != self.own && is_pair(self.members);
+            return is_due.then_some(MembershipStep::Demote(member.id));
+        }
+        let enrolment = Enrolment {
+            stage: EnrolmentStage::Admitted { node: member.id },
+            ..enrolment.clone()
+        };
+        member
+            .answers()
+            .then(|| MembershipStep::Resume(member.name.clone(), enrolment))
+    }
+
     /// Finds a node that was admitted while its member was away, and has never answered, now that
     /// the member is back with its data.
     fn abandoned(&self) -> Option<NodeId> {
         let is_back = |name: &str| {
             let mut members = self.members.iter();
-            members.any(|m| m.voter && m.name == name && answers(m))
+            members.any(|m| m.voter && m.name == name && m.answers())
         };
         let mut silent = self.members.iter().filter(|m| m.acknowledged.is_none());
         let clone = silent.find(|m| !m.voter && is_back(&m.name));
@@ -158,7 +186,7 @@ impl MembershipView<'_> {
             return Some(MembershipStep::Settle(name.to_owned(), node));
         }
         // In a short log, a node that was never reached lags only a little.
-        let caught_up = answers(there) && there.lag.is_some_and(|lag| lag <= MAX_LAG);
+        let caught_up = there.answers() && there.lag.is_some_and(|lag| lag <= MAX_LAG);
         if !caught_up || (!there.voter && !self.promotable.contains(&node)) {
             return None;
         }
@@ -196,10 +224,6 @@ impl MembershipView<'_> {
     }
 }
 
-fn answers(member: &MemberStatus) -> bool {
-    member.acknowledged.is_some_and(|ago| ago < ANSWERING)
-}
-
 /// Reconciles the membership whenever this member leads.
 pub(super) async fn run(cluster: Cluster, shared: Arc<ReplicaContext>) {
     let mut period = time::interval(PERIOD);
@@ -212,7 +236,7 @@ pub(super) async fn run(cluster: Cluster, shared: Arc<ReplicaContext>) {
             continue;
         }
         if cluster.is_changing() {
-            finish(&cluster).await;
+            finish(&cluster, &shared).await;
             continue;
         }
         let members = cluster.members();
@@ -248,14 +272,27 @@ pub(super) async fn run(cluster: Cluster, shared: Arc<ReplicaContext>) {
 
 /// Completes a voter change whose leader died between its two entries. Until the second is logged,
 /// the joint configuration needs two majorities and blocks other changes.
-async fn finish(cluster: &Cluster) {
+async fn finish(cluster: &Cluster, shared: &ReplicaContext) {
     info!(
         event = "members-change",
         "completing a membership change started by a former leader"
     );
     // An empty change only leaves the joint configuration.
     let nobody = ChangeMembers::AddVoterIds(BTreeSet::new());
-    if let Err(why) = cluster.change(nobody).await {
+    // That would drop a member which was to become a learner.
+    let has_stopped = |id: &NodeId| {
+        let member = cluster.members().into_iter().find(|m| m.id == *id);
+        let stage = member.and_then(|m| shared.read(|s| Some(s.enrolment(&m.name)?.stage.clone())));
+        matches!(stage, Some(EnrolmentStage::Stopped { .. }))
+    };
+    let finished = async {
+        cluster.barrier().await?;
+        match cluster.outgoing_voters().into_iter().find(has_stopped) {
+            Some(node) => cluster.demote(node).await,
+            None => cluster.change(nobody).await,
+        }
+    };
+    if let Err(why) = finished.await {
         warn!(
             event = "membership-failed",
             "membership change not applied yet: {why}"
@@ -283,6 +320,10 @@ async fn take(
             cluster.add_learner(id, node).await
         }
         MembershipStep::Transfer => cluster.step_down().await,
+        MembershipStep::Demote(node) => cluster.demote(node).await,
+        MembershipStep::Resume(member, enrolment) => {
+            propose(shared, Command::Enrol { member, enrolment }).await
+        }
         MembershipStep::Drain(member) => {
             propose(
                 shared,

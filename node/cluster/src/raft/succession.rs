@@ -5,7 +5,7 @@
 //! its own promise back. The rest is an ordinary election.
 
 use super::{
-    Cluster, DeathHandler, election,
+    Cluster, DeathHandler, election, is_arbiter,
     types::{NodeId, TypeConfig},
 };
 use openraft::errors::Fatal;
@@ -43,7 +43,10 @@ async fn succeed(cluster: Cluster, term: u64) -> Result<(), Fatal<TypeConfig>> {
 
     // Voters take turns, so that they are seldom rivals. A pre-vote costs nothing if this
     // member's log is too short, or the others have no certificate yet.
-    let mut voters: Vec<NodeId> = raft.voter_ids().filter(|id| *id != dead).collect();
+    let mut voters: Vec<NodeId> = raft
+        .voter_ids()
+        .filter(|id| *id != dead && !is_arbiter(*id))
+        .collect();
     voters.sort_unstable();
     let timing = cluster.timing();
     let round_trip = cluster.measured().round_trip;

@@ -23,7 +23,7 @@ use evergate_proto::{
 use evergate_store::{ClusterKey, SnapshotStore, Storage, StoreError, seal::Sealer};
 use openraft::async_runtime::WatchReceiver as _;
 use std::{net::TcpListener, sync::Arc, time::Duration};
-use tokio::runtime::Handle;
+use tokio::{runtime::Handle, sync::mpsc};
 use tonic::Status;
 
 pub use super::{
@@ -131,6 +131,26 @@ impl Caller {
     /// If the member refuses, or is not reached.
     pub async fn hello(&self, member: &RaftNode) -> Result<HelloReply, Status> {
         Ok(self.0.member(member).hello(HelloRequest::default()).await?)
+    }
+
+    /// Makes each call that is not needed for voting, and returns the refusals.
+    pub async fn calls_beyond_voting(&self, member: &RaftNode, deadline: Duration) -> Vec<Status> {
+        let (to, empty) = ((&*member.name, &*member.address), bytes::Bytes::new);
+        let (batches, packets) = (mpsc::channel(1).1, mpsc::channel(1).1);
+        let refusals = [
+            Some(self.0.proposals(member).propose(batches).await),
+            self.0.renew_leases(to, empty(), deadline).await.err(),
+            self.0
+                .relay(member)
+                .relay(empty(), packets, deadline)
+                .await
+                .err(),
+            self.0
+                .forward(member, CallRequest::default(), deadline)
+                .await
+                .err(),
+        ];
+        refusals.into_iter().flatten().map(Status::from).collect()
     }
 
     /// Forwards an operator request to a member.

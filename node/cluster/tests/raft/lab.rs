@@ -10,6 +10,7 @@ use evergate_ownership::election::{ElectionTiming, RaftNode};
 use evergate_state::{Command, Outcome, State};
 use evergate_store::{ClusterKey, Storage};
 use std::{
+    collections::BTreeSet,
     net::{Ipv4Addr, TcpListener},
     sync::atomic::{AtomicU16, AtomicU64, Ordering},
     time::{Duration, Instant},
@@ -32,6 +33,7 @@ pub(super) struct Lab {
     pub(super) members: Vec<RaftNode>,
     listeners: Vec<Option<TcpListener>>,
     pub(super) snapshot_entries: u64,
+    pub(super) arbiters: BTreeSet<String>,
     timing: ElectionTiming,
 }
 
@@ -55,6 +57,7 @@ impl Lab {
             members,
             listeners: listeners.into_iter().map(Some).collect(),
             snapshot_entries: 100_000,
+            arbiters: BTreeSet::new(),
             timing: ElectionTiming {
                 heartbeat: Duration::from_millis(50),
                 election_min: Duration::from_millis(200),
@@ -76,7 +79,13 @@ impl Lab {
     }
 
     pub(super) fn credentials(&self, name: &str) -> TlsCredentials {
-        credentials(&self.authority, &self.authority, name)
+        match self.arbiters.contains(name) {
+            true => trusting(
+                &self.authority,
+                pki::issue_arbiter(&self.authority, name).unwrap(),
+            ),
+            false => credentials(&self.authority, &self.authority, name),
+        }
     }
 
     pub(super) fn config(&mut self, n: usize) -> RaftConfig {
@@ -93,11 +102,16 @@ impl Lab {
                 std::thread::sleep(Duration::from_millis(20));
             }
         });
+        let key = if self.arbiters.contains(&self.members[n].name) {
+            0
+        } else {
+            7
+        };
         RaftConfig {
             replica: ReplicaConfig {
                 snapshot_entries: self.snapshot_entries,
                 tick: Duration::from_millis(10),
-                ..ReplicaConfig::new(ClusterKey::from_bytes([7; 32]), move || {
+                ..ReplicaConfig::new(ClusterKey::from_bytes([key; 32]), move || {
                     UnixMillis(now.fetch_add(5, Ordering::Relaxed))
                 })
             },
@@ -105,6 +119,7 @@ impl Lab {
             name: format!("m{n}"),
             links: Some(LinkSource::Tcp(vec![listener])),
             members: self.members.clone(),
+            arbiters: self.arbiters.clone(),
             join: None,
             credentials: Some(self.credentials(&format!("m{n}"))),
             timing: self.timing,
@@ -157,7 +172,10 @@ pub(super) fn credentials(
     by: &pki::PemPair,
     name: &str,
 ) -> TlsCredentials {
-    let pair = pki::issue(by, name).unwrap();
+    trusting(believed, pki::issue(by, name).unwrap())
+}
+
+fn trusting(believed: &pki::PemPair, pair: pki::PemPair) -> TlsCredentials {
     TlsCredentials {
         crl: None,
         authority: believed.certificate.clone().into_bytes(),

@@ -5,6 +5,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod alone;
+mod arbiter;
 mod changes;
 mod failures;
 mod forward;

@@ -65,7 +65,7 @@ fn named(list: &[usize]) -> Vec<String> {
 }
 
 /// Waits until all see these voters and learners, with no change pending.
-async fn settled(replicas: &[&Replica], voters: &[usize], learners: &[usize]) {
+pub(super) async fn settled(replicas: &[&Replica], voters: &[usize], learners: &[usize]) {
     let wanted = (named(voters), named(learners));
     let done = |r: &&Replica| {
         members(r) == wanted

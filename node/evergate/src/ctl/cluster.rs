@@ -7,7 +7,7 @@ use evergate_proto::admin::{
     PromoteMemberRequest, RemoveMemberRequest, RemoveMemberResponse, Severity,
 };
 use serde_json::{Value, json};
-use std::time::Duration;
+use std::{io::Write, time::Duration};
 use tonic::Status;
 
 /// `evergate ctl member`
@@ -127,7 +127,7 @@ async fn member(
     }
 }
 
-/// Requests a join token. The first line of output holds only the token.
+/// Requests a join token. Standard output holds only the token, so that it can go to a file.
 async fn add(
     client: &mut Client,
     arguments: &CtlArgs,
@@ -137,7 +137,10 @@ async fn add(
     let made = client.add_member(timed(arguments, request)).await?;
     let AddMemberResponse { token, warnings } = made.into_inner();
     let value = json!({ "member": name, "token": token, "warnings": warnings });
-    let text = format!("{token}\n{}", warned(&warnings));
+    if !arguments.json {
+        let _ = write!(std::io::stderr(), "{}", warned(&warnings));
+    }
+    let text = format!("{token}\n");
     Ok(either(arguments.json, &value, text))
 }
 
@@ -170,8 +173,11 @@ pub(super) fn role(m: &Member) -> &'static str {
     match (m.leader, m.voter, m.stage()) {
         (true, ..) => "leader",
         (false, _, MemberStage::Leaving) => "leaving",
+        (false, true, _) if m.arbiter => "arbiter",
         (false, true, _) => "follower",
-        (false, false, MemberStage::Invited | MemberStage::Joining) => stage(m.stage()),
+        (false, false, MemberStage::Invited | MemberStage::Joining | MemberStage::Stopped) => {
+            stage(m.stage())
+        }
         (false, false, _) => "learner",
     }
 }
@@ -184,7 +190,7 @@ async fn members(client: &mut Client, arguments: &CtlArgs) -> Result<String, Sta
         .map(|m| {
             json!({ "name": m.name, "address": m.address, "voter": m.voter, "leader": m.leader, "draining": m.draining,
                     "gateways": m.gateways, "acknowledged_ms": m.acknowledged_ms, "lag": m.lag, "zone": m.zone, "weight": m.weight,
-                    "stage": stage(m.stage()) })
+                    "stage": stage(m.stage()), "arbiter": m.arbiter })
         })
         .collect();
     let rows = all.iter().map(|m| {
@@ -200,7 +206,11 @@ async fn members(client: &mut Client, arguments: &CtlArgs) -> Result<String, Sta
             heard,
             m.lag.map_or_else(|| "-".to_owned(), |lag| lag.to_string()),
             shown(&m.zone),
-            m.weight.to_string(),
+            if m.arbiter {
+                shown("")
+            } else {
+                m.weight.to_string()
+            },
             draining.to_owned(),
         ]
     });
@@ -213,7 +223,8 @@ async fn members(client: &mut Client, arguments: &CtlArgs) -> Result<String, Sta
 
 async fn load(client: &mut Client, arguments: &CtlArgs) -> Result<String, Status> {
     let request = timed(arguments, ListMembersRequest {});
-    let all = client.list_members(request).await?.into_inner().members;
+    let mut all = client.list_members(request).await?.into_inner().members;
+    all.retain(|m| !m.arbiter);
     let json: Value = all
         .iter()
         .map(|m| {
@@ -328,6 +339,7 @@ fn stage(stage: MemberStage) -> &'static str {
         MemberStage::Unspecified => "in",
         MemberStage::Invited => "invited",
         MemberStage::Joining => "joining",
+        MemberStage::Stopped => "stopped",
         MemberStage::Leaving => "leaving",
     }
 }

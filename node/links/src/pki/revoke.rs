@@ -160,7 +160,7 @@ mod tests {
                 key: pair.key.as_bytes().to_vec().into(),
                 crl: Some(fs::read(&list).unwrap()),
             };
-            credentials.check(name)
+            credentials.check(name, false)
         };
         assert!(matches!(check(&m1, "m1"), Err(TlsError::Revoked)));
         assert!(matches!(check(&m2, "m2"), Err(TlsError::Revoked)));

@@ -292,7 +292,7 @@ fn look(replica: &Replica, coordinator: &Arc<Coordinator>) -> Option<Assigned> {
     {
         return None;
     }
-    let members = coordinator.cluster.members().len();
+    let members = coordinator.cluster.serving_members().len();
     let (term, chosen, assignments) = replica.read(|state| {
         let mut leading = coordinator.leading();
         let leading = leading.as_mut()?;

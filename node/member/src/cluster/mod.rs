@@ -333,6 +333,7 @@ pub(crate) fn raft_config(
         name: member.name.clone(),
         links: Some(links),
         members: config.members.clone(),
+        arbiters: config.arbiters.clone(),
         join: entrance(config)?,
         credentials: Some(credentials),
         timing: config.election,
@@ -341,7 +342,7 @@ pub(crate) fn raft_config(
 
 /// Returns the settings for joining an existing cluster. The token file may be gone once the member
 /// has joined.
-fn entrance(config: &ClusterConfig) -> anyhow::Result<Option<JoinConfig>> {
+pub(crate) fn entrance(config: &ClusterConfig) -> anyhow::Result<Option<JoinConfig>> {
     if config.join.is_empty() {
         return Ok(None);
     }

@@ -191,6 +191,8 @@ impl Leadership {
 
     /// Notes that a process is about to stop, and should have no gateways.
     pub fn leave(&mut self, owner: Owner) {
+        self.moving
+            .retain(|_, (hand_over, _)| hand_over.to != owner);
         self.leaving.insert(owner);
     }
 
@@ -253,6 +255,8 @@ impl Leadership {
                     && self.grantor.reassign(*gateway, *epoch, owner, now)
                     && self.assigning.insert(*gateway)
             }
+            // Its lease outlasts the process.
+            PlacementAction::Move { to, .. } if self.leaving.contains(to) => false,
             PlacementAction::Move {
                 gateway, epoch, to, ..
             } => {

@@ -1,6 +1,10 @@
 //! Connections to other members, and the calls on them that are not Raft's own.
 
-use super::{GENERATION, MAX_MESSAGE, encode, error::MemberCallError};
+use super::{
+    GENERATION, MAX_MESSAGE, encode,
+    error::MemberCallError,
+    refusals::{Attempt, Refusals},
+};
 use crate::raft::{
     generation_guard::OwnGeneration,
     measurements::Measurements,
@@ -108,6 +112,7 @@ pub(crate) struct MemberClients {
     links: Arc<dyn Links>,
     channels: Arc<Mutex<Channels>>,
     acks: Acks<Vote>,
+    refusals: Refusals,
     generation: OwnGeneration,
     pulses: Pulses,
 }
@@ -126,6 +131,7 @@ impl MemberClients {
             links,
             channels: Arc::default(),
             acks: Acks::default(),
+            refusals: Refusals::default(),
         }
     }
 
@@ -166,11 +172,11 @@ impl MemberClients {
             .entry(key)
             .or_insert_with(|| {
                 if purpose != Purpose::Lease {
-                    return connect(to, &self.tls, &self.links, |tls| &tls.client);
+                    return connect(to, self, |tls| &tls.client);
                 }
                 // A connection is driven by the runtime in which its channel was made.
                 let _entered = self.pulses.runtime().enter();
-                connect(to, &self.tls, &self.links, |tls| &tls.lease_client)
+                connect(to, self, |tls| &tls.lease_client)
             })
             .clone()
     }
@@ -214,7 +220,7 @@ impl MemberClients {
     pub(crate) fn by_address(&self, addresses: &str) -> RemoteMember {
         let measurements = self.pulses.measurements().clone();
         let to = (UNKNOWN_NAME, measurements.choose(addresses));
-        let channel = connect(to, &self.tls, &self.links, |tls| &tls.any_member_client);
+        let channel = connect(to, self, |tls| &tls.any_member_client);
         RemoteMember {
             client: self.client_on(channel),
             address: to.1.to_owned(),
@@ -299,26 +305,36 @@ impl MemberClients {
 
 fn connect(
     (name, address): Target<'_>,
-    tls: &Tls,
-    links: &Arc<dyn Links>,
+    MemberClients {
+        tls,
+        links,
+        refusals,
+        ..
+    }: &MemberClients,
     as_whom: fn(&TlsConfigs) -> &Arc<ClientConfig>,
 ) -> Channel {
     let (address, name, links) = (address.to_owned(), name.to_owned(), Arc::clone(links));
-    let tls = tls.clone();
+    let (tls, refusals) = (tls.clone(), refusals.clone());
     let dial = service_fn(move |_| {
         let (dialled, name) = (links.dial(address.clone()), name.clone());
         let connector = TlsConnector::from(Arc::clone(as_whom(&tls.configs())));
         let tls = tls.clone();
+        let attempt = Attempt {
+            refusals: refusals.clone(),
+            address: address.clone(),
+        };
         async move {
             let name = ServerName::try_from(name).map_err(io::Error::other)?;
             let stream = time::timeout(CONNECT, async {
                 connector.connect(name, dialled.await?).await
             })
             .await
-            .map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
+            .map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?
+            .inspect_err(|error| attempt.handshake_failed(error))?;
             let chain = stream.get_ref().1.peer_certificates();
             let chain = chain.unwrap_or_default().to_vec();
-            io::Result::Ok(TokioIo::new(UntilRevoked::new(stream, chain, &tls)?))
+            let stream = UntilRevoked::new(stream, chain, &tls)?;
+            io::Result::Ok(TokioIo::new(attempt.decided_by(stream)))
         }
     });
     // The connector picks the address and does TLS; this URI only appears in requests.

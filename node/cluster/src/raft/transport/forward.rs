@@ -30,7 +30,7 @@ pub(super) fn service(handler: RpcHandler) -> ForwardServer<RpcHandler> {
 #[tonic::async_trait]
 impl Forward for RpcHandler {
     async fn call(&self, request: Request<CallRequest>) -> Result<Response<CallReply>, Status> {
-        let caller = self.caller(&request)?;
+        let caller = self.serving_caller(&request)?;
         let handler = self
             .services
             .forwarded

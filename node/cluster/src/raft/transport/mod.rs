@@ -10,6 +10,7 @@ mod error;
 mod forward;
 mod network;
 mod pulse_stream;
+mod refusals;
 mod server;
 mod services;
 

@@ -11,6 +11,7 @@ use crate::{
     raft::{
         CopyKind,
         admission::{EnrolmentError, JoinAdmission, JoinDecision},
+        arbiter::{self, is_arbiter},
         election,
         generation_guard::{GenerationGuard, from_proto},
         log::LogStore,
@@ -19,14 +20,14 @@ use crate::{
         proposer::log_batches,
         pulse::Pulses,
         rollback,
-        types::{NodeId, ProposalBatch, Raft, RaftNode, Snapshot, SnapshotMeta, TypeConfig, Vote},
+        types::{NodeId, ProposalBatch, Raft, Snapshot, SnapshotMeta, TypeConfig, Vote},
     },
 };
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use evergate_links::{
     BoxStream as Link, Links, Preamble, UntilRevoked,
     handshakes::{HandshakeLimiter, HandshakePermit, MIN_HOLD_TIME},
-    tls::{Tls, is_callers, names},
+    tls::{Tls, is_arbiters, is_callers, names},
 };
 use evergate_ownership::paths::split;
 use evergate_proto::cluster::{
@@ -89,9 +90,10 @@ pub(crate) struct RpcHandler {
     pub(crate) services: Services,
     /// The generation of this cluster.
     pub(crate) generation_guard: GenerationGuard,
-    /// The configured members, which form the cluster.
-    pub(crate) members: Vec<RaftNode>,
-    pub(crate) ring: KeyRing,
+    /// The configured members, which form the cluster, as a hello has them.
+    pub(crate) founders: Bytes,
+    /// The cluster keys; `None` on an arbiter.
+    pub(crate) ring: Option<KeyRing>,
     /// Whether this member started with an empty log.
     pub(crate) pristine: bool,
     /// Becomes true on a hello from a member of an existing cluster.
@@ -279,8 +281,26 @@ impl RpcHandler {
         Ok(raft)
     }
 
+    /// The caller's name, for a call beyond voting. Arbiters neither make nor take such calls.
+    pub(super) fn serving_caller<T>(&self, request: &Request<T>) -> Result<String, Status> {
+        if is_arbiters(certificate(request)?) {
+            return Err(Status::permission_denied(
+                "an arbiter's certificate permits only voting",
+            ));
+        }
+        self.ensure_serving()?;
+        self.caller(request)
+    }
+
+    fn ensure_serving(&self) -> Result<(), Status> {
+        match self.ring {
+            Some(_) => Ok(()),
+            None => Err(Status::unavailable("this member is an arbiter")),
+        }
+    }
+
     /// The caller's name. It must be a member of this cluster and generation.
-    pub(super) fn caller<T>(&self, request: &Request<T>) -> Result<String, Status> {
+    fn caller<T>(&self, request: &Request<T>) -> Result<String, Status> {
         let name = self.known_caller(request)?;
         let theirs = request.metadata().get(GENERATION);
         let theirs = theirs.and_then(|g| g.to_str().ok()?.parse().ok());
@@ -343,8 +363,9 @@ impl RpcHandler {
         }
     }
 
-    fn check_key(&self, given: &[u8]) -> Result<(), Status> {
-        if self.ring.is_checked(given) {
+    /// Compares the cluster keys, unless either end is an arbiter.
+    fn check_key(&self, given: &[u8], from_arbiter: bool) -> Result<(), Status> {
+        if from_arbiter || self.ring.as_ref().is_none_or(|ring| ring.is_checked(given)) {
             return Ok(());
         }
         Err(Status::failed_precondition("the cluster keys differ"))
@@ -423,7 +444,11 @@ impl Member for RpcHandler {
             return payload(&VoteResponse::<TypeConfig>::new(vote, last, true));
         }
         election::release(&raft).await.map_err(failed)?;
-        payload(&raft.pre_vote(rpc).await.map_err(failed)?)
+        let answer = raft.pre_vote(rpc).await.map_err(failed)?;
+        if !answer.vote_granted {
+            self.pulses.outdated_candidate().notify_waiters();
+        }
+        payload(&answer)
     }
 
     type PulseStream = PayloadStream;
@@ -467,12 +492,16 @@ impl Member for RpcHandler {
             meta,
             snapshot: bytes.freeze(),
         };
-        payload(
-            &raft
-                .install_full_snapshot(vote, snapshot)
+        let installed = raft.install_full_snapshot(vote, snapshot.clone()).await;
+        let answer = installed.map_err(failed)?;
+        if let Some(store) = self.services.snapshots.get()
+            && answer.vote == vote
+        {
+            arbiter::compact(&raft, store, snapshot)
                 .await
-                .map_err(failed)?,
-        )
+                .map_err(failed)?;
+        }
+        payload(&answer)
     }
 
     async fn transfer_leader(
@@ -488,7 +517,7 @@ impl Member for RpcHandler {
         &self,
         request: Request<Streaming<Payload>>,
     ) -> Result<Response<ProposeEnd>, Status> {
-        let caller = self.caller(&request)?;
+        let caller = self.serving_caller(&request)?;
         let raft = self.raft()?;
         let batches = request.into_inner().map(|item| {
             let batch = self.check(&caller, &raft, &item?.value)?;
@@ -502,7 +531,7 @@ impl Member for RpcHandler {
     }
 
     async fn renew_leases(&self, request: Request<Payload>) -> Result<Response<Payload>, Status> {
-        let caller = self.caller(&request)?;
+        let caller = self.serving_caller(&request)?;
         let handler = self
             .services
             .leases
@@ -520,7 +549,7 @@ impl Member for RpcHandler {
         &self,
         request: Request<Streaming<Payload>>,
     ) -> Result<Response<Self::RelayStream>, Status> {
-        let caller = self.caller(&request)?;
+        let caller = self.serving_caller(&request)?;
         let handler = self
             .services
             .relays
@@ -554,10 +583,11 @@ impl Member for RpcHandler {
             let former = theirs.map_or(Ok(()), |g| self.generation_guard.agree(Some(g)));
             return Err(self.refuse_unknown(&request, former.err().map_or(refusal, Status::from)));
         }
+        let from_arbiter = is_arbiters(certificate(&request)?);
         let HelloRequest {
             key_check, members, ..
         } = request.into_inner();
-        self.check_key(&key_check)?;
+        self.check_key(&key_check, from_arbiter)?;
         if let Some(theirs) = theirs {
             self.generation_guard.check(theirs).await?;
         }
@@ -565,7 +595,7 @@ impl Member for RpcHandler {
             Err(_) => self.pristine,
             Ok(raft) => is_forming(&raft),
         };
-        if forming && members != encode(&self.members)? {
+        if forming && members != self.founders {
             return Err(Status::failed_precondition(
                 "the members are configured differently here",
             ));
@@ -580,6 +610,8 @@ impl Member for RpcHandler {
     }
 
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinReply>, Status> {
+        self.ensure_serving()?;
+        let from_arbiter = is_arbiters(certificate(&request)?);
         let named = names(certificate(&request)?, &request.get_ref().name);
         let JoinRequest {
             id,
@@ -592,7 +624,12 @@ impl Member for RpcHandler {
                 "the certificate does not name {name:?}"
             )));
         }
-        self.check_key(&key_check)?;
+        if from_arbiter != is_arbiter(id) {
+            return Err(Status::permission_denied(
+                "the certificate is for another role",
+            ));
+        }
+        self.check_key(&key_check, from_arbiter)?;
         let token = Zeroizing::new(Vec::from(token));
         let decision = self.admission.join(&name, id, &token).await;
         if matches!(decision, Err(EnrolmentError::StillAnswers(_))) {

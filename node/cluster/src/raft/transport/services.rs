@@ -1,6 +1,7 @@
 //! Handlers for non-Raft calls. They can be registered long after the server starts.
 
 use super::ForwardHandler;
+use crate::raft::machine::SnapshotManager;
 use bytes::Bytes;
 use futures::{future::BoxFuture, stream::BoxStream};
 use std::sync::{Arc, PoisonError, RwLock};
@@ -67,4 +68,6 @@ pub(crate) struct Services {
     pub(crate) deaths: HandlerSlot<DeathHandler>,
     pub(crate) relays: HandlerSlot<RelayHandler>,
     pub(crate) step_down: HandlerSlot<StepDownHandler>,
+    /// On an arbiter, stores the snapshots that leaders send.
+    pub(crate) snapshots: HandlerSlot<Arc<SnapshotManager>>,
 }

@@ -223,8 +223,8 @@ impl GatewaySupervisor {
         self.leaving = true;
         let wanted = LeaderRequest::Leave(self.coordinator.me.clone());
         let until = Instant::now() + LEAVING;
-        if self.serves_any()
-            && !self.health.has_failed()
+        // Also without gateways, or the leader would hand one to a process that has ended.
+        if !self.health.has_failed()
             && matches!(
                 timeout(LEAVING, self.coordinator.ask(&wanted)).await,
                 Ok(Ok(()))
