@@ -121,6 +121,12 @@ impl ClusterFacts {
         self.examined().map(|(name, _)| name.to_owned()).collect()
     }
 
+    /// Returns the arbiters that can be reached: the voters without a report, good or bad.
+    fn arbiters(&self) -> impl Iterator<Item = &str> {
+        let voters = self.voters.iter().map(String::as_str);
+        voters.filter(|name| !self.members.contains_key(*name))
+    }
+
     /// Returns the reports of the members that replied.
     pub(super) fn examined(&self) -> impl Iterator<Item = (&str, &Examination)> {
         let all = self.members.iter();
@@ -175,7 +181,7 @@ fn failures(facts: &ClusterFacts, found: &mut FindingList) {
 
 /// Warns against the view of a member that reaches nobody, if the others could be a majority.
 fn isolation(facts: &ClusterFacts, found: &mut FindingList) {
-    if facts.voters.len() > 2 && facts.examined().count() == 1 {
+    if facts.voters.len() > 2 && facts.examined().count() + facts.arbiters().count() == 1 {
         let text = "it reaches no other member: if they run, this member is isolated, and they may serve without it. Ask one of them before any recovery";
         found.add(
             Severity::Warning,

@@ -23,13 +23,16 @@ pub(super) fn single_failures(facts: &ClusterFacts, found: &mut FindingList) {
     let needs_majority = |g: &OwnedGateway| has_majority && !facts.held_over.contains(&g.name);
     for (name, report) in facts.examined() {
         if !is_majority(facts, |voter| voter != name) {
-            add(name, "the other voters are no majority", &|g| {
-                owns(name, g) || needs_majority(g)
-            });
+            add(name, NO_MAJORITY, &|g| owns(name, g) || needs_majority(g));
         } else if !has_successor(facts, name, report) {
             add(name, "no other member is fit to take over", &|g| {
                 owns(name, g)
             });
+        }
+    }
+    for name in facts.arbiters() {
+        if !is_majority(facts, |voter| voter != name) {
+            add(name, NO_MAJORITY, &needs_majority);
         }
     }
     if facts.voters.len() > 1
@@ -51,6 +54,7 @@ pub(super) fn single_failures(facts: &ClusterFacts, found: &mut FindingList) {
     }
 }
 
+const NO_MAJORITY: &str = "the other voters are no majority";
 const NONE: &str = "no single failure of a member, or of a network between members, would stop established traffic";
 
 fn owns(member: &str, gateway: &OwnedGateway) -> bool {
@@ -67,18 +71,22 @@ fn faults(report: &Examination, subject: Subject) -> usize {
 /// Returns the members that answer, and take part in commits.
 fn working(facts: &ClusterFacts) -> impl Iterator<Item = (&str, &Examination)> {
     facts.examined().filter(|(name, report)| {
-        let silent = silent_voter(name);
-        let mut findings = facts.examined().flat_map(|(_, report)| &report.findings);
-        report.failure.is_empty()
-            && faults(report, Subject::Disk) == 0
-            && !facts.returning.contains(*name)
-            && !findings.any(|finding| finding.text == silent)
+        report.failure.is_empty() && faults(report, Subject::Disk) == 0 && acknowledges(facts, name)
     })
+}
+
+/// Whether a member that can be reached counts at the leader.
+fn acknowledges(facts: &ClusterFacts, name: &str) -> bool {
+    let silent = silent_voter(name);
+    let mut findings = facts.examined().flat_map(|(_, report)| &report.findings);
+    !facts.returning.contains(name) && !findings.any(|finding| finding.text == silent)
 }
 
 /// Whether the working voters that remain are a majority.
 fn is_majority(facts: &ClusterFacts, remains: impl Fn(&str) -> bool) -> bool {
-    let voters = working(facts).filter(|(name, _)| facts.voters.contains(*name) && remains(name));
+    let arbiters = facts.arbiters().filter(|name| acknowledges(facts, name));
+    let all = working(facts).map(|(name, _)| name).chain(arbiters);
+    let voters = all.filter(|name| facts.voters.contains(*name) && remains(name));
     voters.count() * 2 > facts.voters.len()
 }
 

@@ -307,3 +307,15 @@ fn an_owner_needs_a_successor_that_is_fit() {
     }
     assert_eq!(single_failures(&facts), ["m1"]);
 }
+
+#[test]
+fn an_arbiter_counts_as_a_voter_but_not_as_a_successor() {
+    let mut facts = cluster();
+    facts.members.remove("m3");
+    assert_eq!(found(&facts), []);
+    assert_eq!(single_failures(&facts), [""; 0]);
+    change(&mut facts.members, "m2", |t| t.failure = "disk full".into());
+    assert_eq!(single_failures(&facts), ["m1"]);
+    facts.held_over.clear();
+    assert_eq!(single_failures(&facts)[..2], ["m1", "m3"]);
+}
