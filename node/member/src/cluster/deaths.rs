@@ -81,7 +81,7 @@ fn certified(coordinator: &Coordinator, incarnation: u128, others: &BTreeSet<Own
         debug!("a death certificate is forged, repeated or out of date");
         return;
     };
-    coordinator.plan.notify_one();
+    coordinator.leader.replan();
     // The member's name would not do: its next process may lead by now. A grant names the process.
     let term = coordinator
         .cluster
@@ -89,7 +89,7 @@ fn certified(coordinator: &Coordinator, incarnation: u128, others: &BTreeSet<Own
         .borrow()
         .as_ref()
         .map(|l| l.term);
-    let led = term.filter(|term| coordinator.holder().former_leader(*term).as_ref() == Some(&dead));
+    let led = term.filter(|term| coordinator.leases.former_leader(*term).as_ref() == Some(&dead));
     if let Some(term) = led {
         coordinator.cluster.replace_dead_leader(term);
     }

@@ -3,6 +3,7 @@
 use super::{
     CoordinationError, Coordinator, MemberContext,
     lease::at,
+    lock,
     message::{LeaderRequest, decode, encode},
     now,
     timeline::Assignment,
@@ -20,17 +21,41 @@ use evergate_state::{Command, Outcome, Owner, State};
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Weak},
+    sync::{Arc, Mutex, MutexGuard, Weak},
 };
 use tokio::{
+    sync::Notify,
     task::spawn_blocking,
     time::{Instant, timeout},
 };
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
+/// The handle of the leader's duties. Grants are made on the thread of pulses, and cannot wait for
+/// a message to be read, so that thread shares the state with the thread `placement`.
+#[derive(Default)]
+pub(super) struct Leader {
+    /// Present while this member leads. Whoever holds this lock must not wait for the lock of the
+    /// replicated state.
+    state: Mutex<Option<LeaderState>>,
+    plan: Notify,
+    /// Notified when this member begins to grant leases.
+    elected: Notify,
+}
+
+impl Leader {
+    /// Has the placement checked at once.
+    pub(super) fn replan(&self) {
+        self.plan.notify_one();
+    }
+
+    fn state(&self) -> MutexGuard<'_, Option<LeaderState>> {
+        lock(&self.state)
+    }
+}
+
 /// The leader's state for one term, and the times that its takeovers are measured by.
-pub(super) struct LeaderState {
+struct LeaderState {
     term: u64,
     leadership: Leadership,
     /// The times when this member began to lead, and when a leader last answered it before.
@@ -55,13 +80,13 @@ pub(super) fn answer(context: &MemberContext) {
         let Some(coordinator) = of.upgrade() else {
             return;
         };
-        let mut leading = coordinator.leading();
+        let mut leading = coordinator.leader.state();
         match leading.as_mut() {
             Some(leading) if stop => leading.leadership.stop(),
             // It remains leader, but starts over without a record of earlier grants.
             _ => *leading = None,
         }
-        coordinator.plan.notify_one();
+        coordinator.leader.replan();
     }));
 }
 
@@ -90,10 +115,10 @@ async fn respond(
         }
         LeaderRequest::Leave(owner) => {
             is_own(&name, &owner)?;
-            let mut leading = coordinator.leading();
+            let mut leading = coordinator.leader.state();
             let leading = leading.as_mut().ok_or(CoordinationError::NotGranting)?;
             leading.leadership.leave(owner);
-            coordinator.plan.notify_one();
+            coordinator.leader.replan();
             Ok(Bytes::new())
         }
     }
@@ -103,8 +128,8 @@ async fn respond(
 /// Requests that are refused and repeated would take the CPUs from that commit. A lease counts from
 /// its request, so a late answer does not extend it.
 async fn until_elected(coordinator: &Coordinator) {
-    let elected = coordinator.elected.notified();
-    let is_granting = coordinator.leading().is_some();
+    let elected = coordinator.leader.elected.notified();
+    let is_granting = coordinator.leader.state().is_some();
     if !is_granting && coordinator.deaths.is_recent() {
         let _ = timeout(coordinator.timing.renew, elected).await;
     }
@@ -119,10 +144,10 @@ fn grant(
         .quorum_until()
         .ok_or(CoordinationError::NotLeader)?;
     // Bound the leader's own leases before granting any to others.
-    coordinator.holder().lead(until);
+    coordinator.leases.lead(until);
     // A grantor that is left from an earlier term knows nothing of the leaders in between.
     let term = coordinator.cluster.led_term();
-    let mut leading = coordinator.leading();
+    let mut leading = coordinator.leader.state();
     let leading = leading.as_mut().filter(|l| Some(l.term) == term);
     let leading = leading.ok_or(CoordinationError::NotGranting)?;
     let owner = &request.owner;
@@ -134,7 +159,7 @@ fn grant(
     let renewed = renewed.map(|(gateway, _)| (*gateway, Instant::now()));
     leading.renewed.extend(renewed);
     if !was_live {
-        coordinator.plan.notify_one();
+        coordinator.leader.replan();
     }
     encode(&renewal)
 }
@@ -157,7 +182,7 @@ fn ask_to_move(
     gateway: GatewayId,
     member: &str,
 ) -> Result<Bytes, CoordinationError> {
-    let mut leading = coordinator.leading();
+    let mut leading = coordinator.leader.state();
     let leading = leading.as_mut().ok_or(CoordinationError::NotGranting)?;
     let moved = leading.leadership.move_to(state, gateway, member, now());
     let epoch = moved.map_err(|refusal| match refusal {
@@ -172,7 +197,7 @@ fn ask_to_move(
         "moving gateway {} to {member} at an operator's request",
         gateway.0
     );
-    coordinator.plan.notify_one();
+    coordinator.leader.replan();
     Ok(Bytes::new())
 }
 
@@ -196,14 +221,14 @@ pub(super) async fn run(context: MemberContext, rebalance: bool, stop: Cancellat
         tokio::select! {
             () = stop.cancelled() => {
                 // Nothing is granted any more: leadership may be transferred now.
-                coordinator.leading().take();
+                coordinator.leader.state().take();
                 return;
             }
             () = at(next) => {}
-            () = coordinator.plan.notified() => {}
+            () = coordinator.leader.plan.notified() => {}
             changed = leader.changed() => if changed.is_err() { return },
             Some((gateways, decided)) = assigned.next(), if !assigned.is_empty() => {
-                if let Some(leading) = coordinator.leading().as_mut() {
+                if let Some(leading) = coordinator.leader.state().as_mut() {
                     for (gateway, epoch) in gateways {
                         leading.leadership.assigned(gateway, epoch, decided);
                     }
@@ -216,12 +241,12 @@ pub(super) async fn run(context: MemberContext, rebalance: bool, stop: Cancellat
             .map(|l| l.term);
         next = term.map(|_| Instant::now() + PERIOD);
         let Some(term) = term.filter(|_| coordinator.leads()) else {
-            if coordinator.leading().take().is_some() {
+            if coordinator.leader.state().take().is_some() {
                 info!(event = "follows", "this member is no longer the leader");
             }
             continue;
         };
-        let known = coordinator.leading().as_ref().map(|l| l.term);
+        let known = coordinator.leader.state().as_ref().map(|l| l.term);
         if known != Some(term) {
             let since = waiting.take().filter(|(of, _)| *of == term);
             let since = since.map_or_else(now, |(_, since)| since);
@@ -232,7 +257,8 @@ pub(super) async fn run(context: MemberContext, rebalance: bool, stop: Cancellat
         }
         assigned.extend(look(&replica, &coordinator));
         let pause = coordinator
-            .leading()
+            .leader
+            .state()
             .as_ref()
             .map(|l| l.leadership.pause(now()));
         next = Some(Instant::now() + pause.unwrap_or(PERIOD));
@@ -256,7 +282,7 @@ async fn elected(
     let former = coordinator
         .cluster
         .term_before(term)
-        .and_then(|before| coordinator.holder().former_leader(before));
+        .and_then(|before| coordinator.leases.former_leader(before));
     info!(
         event = "leads",
         term,
@@ -273,14 +299,14 @@ async fn elected(
         contact: coordinator.timing.renew + measured.round_trip * 4,
         rebalance,
     };
-    *coordinator.leading() = Some(LeaderState {
+    *coordinator.leader.state() = Some(LeaderState {
         term,
         leadership: Leadership::new(grantor, settings, now()),
         elected: (Instant::now(), coordinator.quorum.last_heard()),
         renewed: BTreeMap::new(),
     });
-    coordinator.elected.notify_waiters();
-    coordinator.renew.notify_one();
+    coordinator.leader.elected.notify_waiters();
+    coordinator.leases.renew();
     true
 }
 
@@ -294,7 +320,7 @@ fn look(replica: &Replica, coordinator: &Arc<Coordinator>) -> Option<Assigned> {
     }
     let members = coordinator.cluster.serving_members().len();
     let (term, chosen, assignments) = replica.read(|state| {
-        let mut leading = coordinator.leading();
+        let mut leading = coordinator.leader.state();
         let leading = leading.as_mut()?;
         let fenced = coordinator.deaths.all();
         let actions = leading.leadership.decide(state, members, fenced, now());

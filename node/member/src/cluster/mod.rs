@@ -5,6 +5,7 @@
 //!   switch alive.
 //! - `leader`: grants leases and assigns unowned virtual gateways.
 //! - `follow`: starts and stops serving virtual gateways according to the replicated state.
+//! - `mailbox`: carries the messages between these tasks.
 //! - `realtime`: shields the threads that keep leases from other load.
 //! - `deaths`: takes the certificates of other members' fencers.
 //! - `quorum`: tracks whether a majority is reachable.
@@ -18,6 +19,7 @@ mod follow;
 mod handover_relay;
 mod leader;
 mod lease;
+mod mailbox;
 mod message;
 mod quorum;
 mod realtime;
@@ -34,8 +36,7 @@ use deaths::Deaths;
 pub use error::CoordinationError;
 use evergate_cluster::{
     KeyRing, Owners, Replica,
-    leadership::HandOver,
-    lease::{BootTime, Delays, Holder, LeaseTiming},
+    lease::{BootTime, LeaseTiming},
     raft::{Cluster, JoinConfig, JoinToken, RaftConfig, TokenError},
 };
 use evergate_config::{ClusterConfig, MemberTable};
@@ -44,31 +45,25 @@ use evergate_gateway::standby::WarmStandby;
 use evergate_host::{boot_time, upkeep::Upkeep};
 use evergate_model::GatewayId;
 use evergate_state::{Owner, State};
-use leader::LeaderState;
+use follow::SupervisorMessage;
+use leader::Leader;
+use lease::Leases;
+use mailbox::Mailbox;
 use message::{LeaderRequest, encode};
 pub use quorum::{ADVICE, Quorum};
 pub use realtime::Realtime;
 use std::{
     io,
-    sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
 };
 pub use timeline::{TakeoverPhase, Timeline};
-use tokio::{
-    sync::{Notify, oneshot, watch},
-    time::timeout,
-};
+use tokio::sync::watch;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing::{debug, info};
 
 /// Timeout for an operator's request to the leader.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// Timeout for silencing addresses, after which they are removed instead.
-const SILENCE: Duration = Duration::from_millis(100);
 
 /// The components needed to serve this process's virtual gateways.
 #[derive(Clone)]
@@ -92,20 +87,16 @@ pub struct Coordinator {
     /// Raft.
     pub cluster: Cluster,
     timing: LeaseTiming,
-    holder: Mutex<Holder>,
+    /// The handles of the three tasks. Each task's state is private to its module.
+    leases: Leases,
+    leader: Leader,
+    supervisor: Mailbox<SupervisorMessage>,
     /// For renewing and granting leases, which must not wait for the lock of the state.
     owners: Owners,
-    /// The observed delays of renewals.
-    delays: Mutex<Delays>,
     /// Whether the threads that keep leases run before others.
     pub realtime: Realtime,
-    /// Leader state, while this member leads. Grants wait for this lock, so whoever holds it must
-    /// not wait for that of the state: take that one first.
-    leading: Mutex<Option<LeaderState>>,
     /// The processes that are certified as dead.
     deaths: Deaths,
-    /// Handovers requested by the leader.
-    hand_over: Mutex<Vec<HandOver>>,
     /// The validity periods of this member's certificates.
     pub certificates: ArcSwap<CertificatePeriods>,
     /// Tracks whether a majority is reachable.
@@ -114,20 +105,6 @@ pub struct Coordinator {
     pub uplinks: Uplinks,
     /// Times the phases of takeovers and handovers.
     pub timeline: Timeline,
-    /// Triggers an immediate lease renewal.
-    renew: Notify,
-    /// Waiters to notify once the addresses of stopped gateways are silenced.
-    silence: Mutex<Vec<oneshot::Sender<()>>>,
-    /// Notified when leases change or a handover is requested.
-    changed: Notify,
-    /// Set when another program changed this host's addresses, possibly those of gateways.
-    addresses_changed: AtomicBool,
-    /// Set once this process wants no more gateways.
-    leaving: AtomicBool,
-    /// Triggers a placement check on the leader.
-    plan: Notify,
-    /// Notified when this member begins to grant leases.
-    elected: Notify,
     /// The count of changes of IKE SAs up to which the rules for pools are made.
     pub(crate) ruled: watch::Sender<u64>,
     /// Serializes membership changes.
@@ -146,27 +123,19 @@ impl Coordinator {
             info!(event = "joined", member = me.member, "joined the cluster");
         }
         Self {
-            holder: Mutex::new(Holder::new(timing, me.clone())),
+            leases: Leases::new(timing, me.clone()),
+            leader: Leader::default(),
+            supervisor: Mailbox::new(),
             me,
             cluster: replica.cluster().clone(),
             timing,
             owners: replica.owners(),
-            delays: Mutex::new(Delays::new(timing.grant, now())),
             realtime,
-            leading: Mutex::default(),
             deaths: Deaths::default(),
-            hand_over: Mutex::default(),
             certificates: ArcSwap::default(),
             quorum: Quorum::default(),
             uplinks: Uplinks::default(),
             timeline: Timeline::new(replica.cluster().clone()),
-            renew: Notify::new(),
-            silence: Mutex::default(),
-            changed: Notify::new(),
-            addresses_changed: AtomicBool::new(false),
-            leaving: AtomicBool::new(false),
-            plan: Notify::new(),
-            elected: Notify::new(),
             ruled: watch::Sender::new(0),
             changing: tokio::sync::Mutex::default(),
         }
@@ -179,8 +148,7 @@ impl Coordinator {
 
     /// Signals that this host's addresses changed, so gateway addresses may need restoring.
     pub(crate) fn look_at_addresses(&self) {
-        self.addresses_changed.store(true, Ordering::Release);
-        self.changed.notify_one();
+        self.supervisor.send(SupervisorMessage::AddressesChanged);
     }
 
     /// Whether there is no other member that could own a gateway.
@@ -191,13 +159,12 @@ impl Coordinator {
     /// Has the leader move this process's gateways away. It gets none again, unless no other member
     /// can take them.
     pub fn leave(&self) {
-        self.leaving.store(true, Ordering::Release);
-        self.renew.notify_one();
+        self.leases.leave();
     }
 
     /// Whether [`Self::leave`] was called.
     pub fn is_leaving(&self) -> bool {
-        self.leaving.load(Ordering::Acquire)
+        self.leases.is_leaving()
     }
 
     /// Asks the leader to move a gateway to a member.
@@ -234,20 +201,18 @@ impl Coordinator {
     /// member's lease never expires.
     pub fn headroom(&self, gateways: &Gateways) -> (Duration, Option<Duration>) {
         let own = gateways.all().into_iter().map(|s| (s.gateway, s.epoch));
-        let (now, holder) = (now(), self.holder());
-        let left = own.map(|(gateway, epoch)| holder.remaining(gateway, epoch, now));
+        let left = own.map(|(gateway, epoch)| self.leases.remaining(gateway, epoch));
         (self.timing.grant, left.min().filter(|_| !self.is_alone()))
     }
 
     /// Returns the longest recent delay of a renewal, and for how long renewals were observed.
     pub fn renewal_delay(&self) -> (Duration, Duration) {
-        let delays = self.delays();
-        (delays.longest(), delays.observed(now()))
+        self.leases.renewal_delay()
     }
 
     /// Returns the time left of this process's lease for a gateway in an epoch.
     pub fn lease_left(&self, gateway: GatewayId, epoch: u32) -> Duration {
-        self.holder().remaining(gateway, epoch, now())
+        self.leases.remaining(gateway, epoch)
     }
 
     /// Returns the boot time until which no other process can become leader, or `None` if this one
@@ -264,31 +229,6 @@ impl Coordinator {
         Some(self.timing.quorum_until(BootTime(sent)))
     }
 
-    /// Waits until the dead-man switch has silenced the addresses of stopped gateways. Returns
-    /// false if it has not.
-    async fn silenced(&self) -> bool {
-        let (told, silent) = oneshot::channel();
-        self.silence().push(told);
-        self.renew.notify_one();
-        matches!(timeout(SILENCE, silent).await, Ok(Ok(())))
-    }
-
-    fn silence(&self) -> MutexGuard<'_, Vec<oneshot::Sender<()>>> {
-        self.silence.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn delays(&self) -> MutexGuard<'_, Delays> {
-        self.delays.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn holder(&self) -> MutexGuard<'_, Holder> {
-        self.holder.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn leading(&self) -> MutexGuard<'_, Option<LeaderState>> {
-        self.leading.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns the gateways assigned to this process, with their epochs.
     fn own(&self, state: &State) -> Vec<(GatewayId, u32)> {
         let configured = state.policy().gateway_ids();
@@ -298,6 +238,10 @@ impl Coordinator {
         });
         own.collect()
     }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn now() -> BootTime {

@@ -77,7 +77,7 @@ impl GatewaySupervisor {
         service: &Arc<GatewayService>,
         preinstalled: Preinstalled,
     ) -> PreparedGateway {
-        self.coordinator.renew.notify_one();
+        self.coordinator.leases.renew();
         let prepared = prepare(service, preinstalled);
         self.register(service);
         prepared
@@ -86,7 +86,7 @@ impl GatewaySupervisor {
     /// Registers a service, and has its gate and the dead-man switch opened as soon as may be.
     fn register(&self, service: &Arc<GatewayService>) {
         self.gateways.register(service);
-        self.coordinator.renew.notify_one();
+        self.coordinator.leases.renew();
     }
 
     /// Whether the peers' packets should come here while the SAs are still being installed. They
@@ -119,7 +119,7 @@ impl GatewaySupervisor {
         let mut installing = spawn_blocking(move || prepare(&own, preinstalled));
         let leased = async {
             while !service.may_send() {
-                self.coordinator.changed.notified().await;
+                self.coordinator.supervisor.arrival().await;
             }
         };
         let installed = tokio::select! {

@@ -15,14 +15,14 @@ use super::{
     handover_relay::{HandoverQueue, HandoverRelay},
 };
 use crate::{gateways::Gateways, health::Health, machine::AddressManager, pools::OutsiderTracker};
-use evergate_cluster::Replica;
+use evergate_cluster::{Replica, leadership::HandOver};
 use evergate_gateway::{serve::PreparedGateway, service::GatewayService, standby::WarmStandby};
 use evergate_host::upkeep::{Upkeep, UpkeepPart};
 use evergate_model::GatewayId;
 use evergate_state::{Command, MemberCapabilities};
 use std::{
     collections::BTreeMap,
-    sync::{Arc, PoisonError, atomic::Ordering},
+    sync::Arc,
     time::{Duration, Instant},
 };
 use tokio::{
@@ -34,6 +34,16 @@ use tracing::{info, warn};
 
 /// Interval between checks, in addition to those triggered by changes.
 const PERIOD: Duration = Duration::from_millis(50);
+
+/// A message to the supervisor. Each is followed by a reconciliation.
+pub(super) enum SupervisorMessage {
+    /// A gateway may send, or may send no more.
+    LeasesChanged,
+    /// Another program has changed this host's addresses, possibly those of gateways.
+    AddressesChanged,
+    /// The leader asks for these handovers.
+    HandOver(Vec<HandOver>),
+}
 
 /// The lifecycle stage of a gateway.
 enum GatewayStage {
@@ -124,7 +134,7 @@ pub(super) async fn run(
             () = stop.cancelled() => return supervisor.give_up().await,
             _ = period.tick() => {}
             changed = applied.changed() => if changed.is_err() { return supervisor.give_up().await },
-            () = coordinator.changed.notified() => {}
+            () = coordinator.supervisor.arrival() => {}
             () = ended.notified() => {}
         }
         supervisor.reconcile().await;
@@ -146,7 +156,6 @@ impl GatewaySupervisor {
             .into_iter()
             .collect();
         self.lose(&own);
-        self.restore_addresses();
         self.clear();
         drop(self.end_expired_relays());
         let failed = self.health.has_failed();
@@ -164,15 +173,20 @@ impl GatewaySupervisor {
         self.translate();
         self.serve();
         self.publish();
-        let wanted = std::mem::take(
-            &mut *self
-                .coordinator
-                .hand_over
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner),
-        );
-        for wanted in wanted {
-            self.hand_over(wanted).await;
+        for message in self.coordinator.supervisor.take() {
+            self.handle(message).await;
+        }
+    }
+
+    async fn handle(&mut self, message: SupervisorMessage) {
+        match message {
+            SupervisorMessage::LeasesChanged => {}
+            SupervisorMessage::AddressesChanged => self.restore_addresses(),
+            SupervisorMessage::HandOver(all) => {
+                for wanted in all {
+                    self.hand_over(wanted).await;
+                }
+            }
         }
     }
 
@@ -203,14 +217,11 @@ impl GatewaySupervisor {
 
     /// Restores gateway addresses that other programs removed.
     fn restore_addresses(&mut self) {
-        let changed = &self.coordinator.addresses_changed;
-        if changed.swap(false, Ordering::Acquire) {
-            let back = self
-                .address_manager
-                .restore(&self.gateways.parts.policy.load());
-            let failed: &[String] = &[];
-            self.upkeep.note(UpkeepPart::Addresses, &back, failed);
-        }
+        let back = self
+            .address_manager
+            .restore(&self.gateways.parts.policy.load());
+        let failed: &[String] = &[];
+        self.upkeep.note(UpkeepPart::Addresses, &back, failed);
     }
 
     /// Keeps address translation in line with the policy and this process's epochs.
@@ -269,12 +280,12 @@ impl GatewaySupervisor {
         };
         assignment.service.stop_sending();
         assignment.held.give_up(&assignment.service);
-        self.coordinator.holder().drop_gateway(gateway);
+        self.coordinator.leases.drop_gateway(gateway);
         self.address_manager
             .leave(&self.gateways.parts.policy.load(), gateway);
         self.gateways.unregister(gateway);
         // The lease keeper silences the addresses of gateways that are not served.
-        self.coordinator.renew.notify_one();
+        self.coordinator.leases.renew();
         if let GatewayStage::Prepared(prepared) =
             std::mem::replace(&mut assignment.stage, GatewayStage::Ending)
         {

@@ -5,7 +5,6 @@ use crate::cluster::{
     TakeoverPhase,
     handover_relay::{HandoverQueue, HandoverRelay, records},
     message::LeaderRequest,
-    now,
     relay::Relay,
 };
 use evergate_cluster::Replica;
@@ -93,7 +92,7 @@ impl GatewaySupervisor {
         self.publish();
         // Addresses that were not silenced could send until the lease expires, so they must be
         // removed.
-        let silent = self.coordinator.silenced().await;
+        let silent = self.coordinator.leases.silenced().await;
         let relay = relay.filter(|_| silent);
         if relay.is_none() {
             held.hold.close();
@@ -161,9 +160,9 @@ impl GatewaySupervisor {
                 gateway.0
             );
         }
-        self.coordinator.holder().drop_gateway(gateway);
+        self.coordinator.leases.drop_gateway(gateway);
         self.gateways.unregister(gateway);
-        self.coordinator.renew.notify_one();
+        self.coordinator.leases.renew();
         self.assigned.remove(&gateway);
         done == Some(true)
     }
@@ -204,7 +203,7 @@ impl GatewaySupervisor {
             // A worker may be waiting for the rules.
             self.translate();
             let (gateway, epoch) = (service.gateway, service.epoch);
-            let leased = self.coordinator.holder().may_act(gateway, epoch, now());
+            let leased = !self.coordinator.lease_left(gateway, epoch).is_zero();
             if leased || self.leased.is_none() {
                 self.leased = Some(Instant::now());
             }
@@ -232,8 +231,8 @@ impl GatewaySupervisor {
             && !self.coordinator.is_alone()
         {
             while self.serves_any() && Instant::now() < until {
-                self.coordinator.renew.notify_one();
-                let _ = timeout(ASK_AGAIN, self.coordinator.changed.notified()).await;
+                self.coordinator.leases.renew();
+                let _ = timeout(ASK_AGAIN, self.coordinator.supervisor.arrival()).await;
                 self.reconcile().await;
             }
         }

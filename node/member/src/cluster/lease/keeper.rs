@@ -2,8 +2,11 @@
 //!
 //! This runs on a dedicated thread, so that workers cannot delay a renewal.
 
-use super::{
-    CoordinationError, Coordinator, MemberContext, leader,
+use super::KeeperMessage;
+use crate::cluster::{
+    CoordinationError, Coordinator, MemberContext,
+    follow::SupervisorMessage,
+    leader,
     message::{LeaderRequest, decode, encode},
     now,
 };
@@ -51,7 +54,7 @@ const SWITCHLESS: Duration = Duration::from_secs(3);
 ///
 /// # Errors
 /// If a thread cannot be spawned.
-pub(super) fn spawn(
+pub(in crate::cluster) fn spawn(
     context: &MemberContext,
     switch: Option<Box<dyn Switch>>,
     rebalance: bool,
@@ -103,7 +106,7 @@ fn on_own_thread(
 }
 
 /// Sleeps until the given time, or forever if there is none.
-pub(super) async fn at(time: Option<Instant>) {
+pub(in crate::cluster) async fn at(time: Option<Instant>) {
     match time {
         Some(time) => sleep_until(time).await,
         None => futures::future::pending().await,
@@ -151,8 +154,8 @@ impl LeaseKeeper {
                     self.apply();
                     continue;
                 }
-                due = period.tick() => coordinator.delays().note(due.elapsed(), now()),
-                () = coordinator.renew.notified() => {}
+                due = period.tick() => coordinator.leases.note_delay(due.elapsed()),
+                () = coordinator.leases.mailbox.arrival() => {}
                 () = at(self.again), if self.again.is_some() => {}
                 changed = leader.changed() => {
                     if changed.is_err() {
@@ -183,7 +186,7 @@ impl LeaseKeeper {
 
     /// A leader's own leases end with its quorum lease.
     fn bound(&self) {
-        let mut holder = self.coordinator.holder();
+        let mut holder = self.coordinator.leases.holder();
         if !self.coordinator.leads() {
             return holder.follow();
         }
@@ -202,7 +205,7 @@ impl LeaseKeeper {
         let leader = coordinator.cluster.leader().borrow().clone()?;
         let own = coordinator.owners.of(&coordinator.me);
         let asked_for = own.len();
-        let mut request = coordinator.holder().request(now(), own);
+        let mut request = coordinator.leases.holder().request(now(), own);
         // An answer that is on its way is no sign of deafness.
         let under_way = coordinator.cluster.round_trip(&leader.address);
         request.unheard = request
@@ -246,17 +249,14 @@ impl LeaseKeeper {
             Ok(answer) => {
                 self.coordinator.quorum.heard();
                 self.note_delay(answer.grant.term);
-                self.coordinator.holder().granted(&answer.grant);
+                self.coordinator.leases.holder().granted(&answer.grant);
                 if !answer.hand_over.is_empty() {
                     // Stalled workers cannot drain, and may block the task that hands over.
                     if self.coordinator.uplinks.progress().is_stalled {
                         self.health.fail(&"its workers make no progress");
                     }
-                    let wanted = &self.coordinator.hand_over;
-                    *wanted
-                        .lock()
-                        .unwrap_or_else(std::sync::PoisonError::into_inner) = answer.hand_over;
-                    self.coordinator.changed.notify_one();
+                    let wanted = SupervisorMessage::HandOver(answer.hand_over);
+                    self.coordinator.supervisor.send(wanted);
                 }
             }
             Err(e) => debug!(event = "lease-denied", "no lease: {e}"),
@@ -268,7 +268,7 @@ impl LeaseKeeper {
         let before = self.answered.replace((term, Instant::now()));
         if let Some((_, at)) = before.filter(|(then, _)| *then == term) {
             let delay = at.elapsed().saturating_sub(self.coordinator.timing.renew);
-            self.coordinator.delays().note(delay, now());
+            self.coordinator.leases.note_delay(delay);
         }
     }
 
@@ -277,12 +277,12 @@ impl LeaseKeeper {
         let policy = self.gateways.parts.policy.load_full();
         // Take the waiters before reading the services: each stopped its service before it started
         // waiting.
-        let waiting = std::mem::take(&mut *self.coordinator.silence());
+        let waiting = self.coordinator.leases.mailbox.take();
         let services = self.gateways.all();
         let (mut live, mut opening) = (BTreeMap::new(), Vec::new());
         let mut changes: Vec<(IpAddr, Duration)> = Vec::new();
         {
-            let holder = self.coordinator.holder();
+            let holder = self.coordinator.leases.holder();
             for service in &services {
                 let at = now();
                 let left = holder.remaining(service.gateway, service.epoch, at);
@@ -318,8 +318,10 @@ impl LeaseKeeper {
             .filter(|a| !speaking.contains(a));
         changes.extend(silent.map(|a| (*a, Duration::ZERO)));
         if self.switch(&policy, &changes) {
-            for silent in waiting {
-                let _ = silent.send(());
+            for message in waiting {
+                if let KeeperMessage::Silence(reply) = message {
+                    let _ = reply.send(());
+                }
             }
         }
         // A gate that opened before the switch would let it drop the first announcements.
@@ -328,7 +330,9 @@ impl LeaseKeeper {
         }
         self.live = live;
         if news {
-            self.coordinator.changed.notify_one();
+            self.coordinator
+                .supervisor
+                .send(SupervisorMessage::LeasesChanged);
         }
     }
 

@@ -1,0 +1,106 @@
+//! This process's leases: the `keeper` renews and enforces them, and other tasks use [`Leases`].
+
+mod keeper;
+
+pub(super) use keeper::{at, spawn};
+
+use super::{lock, mailbox::Mailbox, now};
+use evergate_cluster::lease::{BootTime, Delays, Holder, LeaseTiming};
+use evergate_model::GatewayId;
+use evergate_state::Owner;
+use std::{
+    sync::{
+        Mutex, MutexGuard,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+use tokio::{sync::oneshot, time::timeout};
+
+/// Timeout for silencing addresses, after which they are removed instead.
+const SILENCE: Duration = Duration::from_millis(100);
+
+/// A message to the lease keeper.
+enum KeeperMessage {
+    /// Request leases now, and bring the gates and the dead-man switch up to date.
+    Renew,
+    /// The same, and reply once the addresses of stopped gateways are silent.
+    Silence(oneshot::Sender<()>),
+}
+
+/// The handle of the lease keeper.
+pub(super) struct Leases {
+    /// A leader must bound its own leases before it grants one, so that step is no message.
+    holder: Mutex<Holder>,
+    delays: Mutex<Delays>,
+    leaving: AtomicBool,
+    mailbox: Mailbox<KeeperMessage>,
+}
+
+impl Leases {
+    pub(super) fn new(timing: LeaseTiming, me: Owner) -> Self {
+        Self {
+            holder: Mutex::new(Holder::new(timing, me)),
+            delays: Mutex::new(Delays::new(timing.grant, now())),
+            leaving: AtomicBool::new(false),
+            mailbox: Mailbox::new(),
+        }
+    }
+
+    /// Has the leases renewed and enforced at once.
+    pub(super) fn renew(&self) {
+        self.mailbox.send(KeeperMessage::Renew);
+    }
+
+    /// Waits until the dead-man switch has silenced the addresses of stopped gateways. Returns
+    /// false if it has not.
+    pub(super) async fn silenced(&self) -> bool {
+        let (reply, silent) = oneshot::channel();
+        self.mailbox.send(KeeperMessage::Silence(reply));
+        matches!(timeout(SILENCE, silent).await, Ok(Ok(())))
+    }
+
+    /// Has every further request tell the leader that this process wants no gateways.
+    pub(super) fn leave(&self) {
+        self.leaving.store(true, Ordering::Release);
+        self.renew();
+    }
+
+    pub(super) fn is_leaving(&self) -> bool {
+        self.leaving.load(Ordering::Acquire)
+    }
+
+    /// Returns the time left of the lease for a gateway in an epoch.
+    pub(super) fn remaining(&self, gateway: GatewayId, epoch: u32) -> Duration {
+        self.holder().remaining(gateway, epoch, now())
+    }
+
+    /// Returns the longest recent delay of a renewal, and for how long renewals were observed.
+    pub(super) fn renewal_delay(&self) -> (Duration, Duration) {
+        let delays = lock(&self.delays);
+        (delays.longest(), delays.observed(now()))
+    }
+
+    /// See [`Holder::drop_gateway`].
+    pub(super) fn drop_gateway(&self, gateway: GatewayId) {
+        self.holder().drop_gateway(gateway);
+    }
+
+    /// See [`Holder::lead`].
+    pub(super) fn lead(&self, quorum_until: BootTime) {
+        self.holder().lead(quorum_until);
+    }
+
+    /// See [`Holder::former_leader`].
+    pub(super) fn former_leader(&self, term: u64) -> Option<Owner> {
+        self.holder().former_leader(term)
+    }
+
+    fn note_delay(&self, delay: Duration) {
+        lock(&self.delays).note(delay, now());
+    }
+
+    fn holder(&self) -> MutexGuard<'_, Holder> {
+        lock(&self.holder)
+    }
+}
