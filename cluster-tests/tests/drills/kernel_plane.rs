@@ -59,7 +59,7 @@ fn the_kernel_goes_on_while_the_member_does_not() -> Result<()> {
     }
     until(secs(10), "the kernel knows of more numbers", || {
         let states = duo.lab.exec("gw", &["ip", "-s", "xfrm", "state"])?;
-        Ok(states.contains("aead") && !states.contains("hard 65536(packets)"))
+        Ok(states.contains("aead") && !states.contains("hard 4194304(packets)"))
     })?;
     both_families(&duo)?;
     duo.member.terminate(C1)?;

@@ -9,6 +9,7 @@ mod config;
 mod contract;
 mod counters;
 mod gate;
+mod headroom;
 mod hold;
 mod marks;
 #[cfg(test)]

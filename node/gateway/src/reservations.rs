@@ -8,10 +8,11 @@ use std::sync::{Arc, atomic::Ordering};
 use tracing::{info, warn};
 
 /// Minimum extension of a reservation.
-const LEAST_EXTENSION: u64 = 1 << 16;
+const LEAST_EXTENSION: u64 = 1 << 20;
 
-/// An extension covers this many seconds at twice the observed peak rate.
-const EXTENSION_SECONDS: u64 = 10;
+/// An extension covers this many seconds at the observed peak rate. The data plane asks again
+/// until it has enough for a time without a majority.
+const EXTENSION_SECONDS: u64 = 150;
 
 /// An SA is rekeyed when fewer sequence numbers than this remain.
 const SPACE_LEFT: u64 = 1 << 30;
@@ -22,7 +23,7 @@ const MAX_SKIP: u64 = 1 << 30;
 
 /// Reserves more sequence numbers for a Child SA.
 pub async fn extend(service: Arc<GatewayService>, spi_in: u32, rate: u64) {
-    let more = rate.saturating_mul(2 * EXTENSION_SECONDS);
+    let more = rate.saturating_mul(EXTENSION_SECONDS);
     reserve(&service, spi_in, more.clamp(LEAST_EXTENSION, MAX_EXTENSION)).await;
     rekey_if_short(&service, spi_in);
 }

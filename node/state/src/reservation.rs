@@ -11,11 +11,9 @@ use std::ops::Range;
 /// The first sequence number of an SA (RFC 4303 §2.2).
 const FIRST: u64 = 1;
 
-/// Size of the initial reservation, for a new Child SA or after a takeover.
-const INITIAL: u64 = 1 << 16;
-
-/// The same with extended sequence numbers, whose space is wide enough to be generous.
-const INITIAL_ESN: u64 = 1 << 20;
+/// Size of the initial reservation, for a new Child SA or after a takeover. Without a majority it
+/// lasts an hour at 1,000 packets a second, and 32 bits have room for 1,024 takeovers.
+const INITIAL: u64 = 1 << 22;
 
 /// The outbound sequence numbers of one Child SA that the current epoch of its gateway may use.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,7 +33,7 @@ impl Reservation {
             esn,
             range: FIRST..FIRST,
         };
-        new.grow(new.initial());
+        new.grow(INITIAL);
         new
     }
 
@@ -69,7 +67,7 @@ impl Reservation {
     pub(crate) fn take(&mut self, epoch: u32) {
         self.epoch = epoch;
         self.range = self.range.end..self.range.end;
-        self.grow(self.initial());
+        self.grow(INITIAL);
     }
 
     /// More numbers for the same epoch, right after those that it has. Returns what was added.
@@ -79,10 +77,6 @@ impl Reservation {
             .saturating_add(count.min(MAX_EXTENSION))
             .min(self.limit());
         from..self.range.end
-    }
-
-    fn initial(&self) -> u64 {
-        if self.esn { INITIAL_ESN } else { INITIAL }
     }
 
     /// The end of the space: a sequence number must not cycle (RFC 4303 §3.3.3).

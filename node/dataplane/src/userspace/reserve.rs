@@ -1,12 +1,10 @@
 //! Decides when a Child SA requests more sequence numbers.
 
+use crate::headroom::headroom;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
 /// Rates are measured over this time.
 const WINDOW_MS: u64 = 100;
-/// Seconds at peak rate that must remain when an extension is requested. An extension takes less
-/// than this.
-const LEAD_SECONDS: u64 = 2;
 
 /// Tracks the remainder of a reservation and its rate of use.
 #[derive(Debug, Default)]
@@ -74,7 +72,7 @@ impl ReservationMeter {
     pub(crate) fn low_water(&self) -> u64 {
         self.floor
             .load(Ordering::Relaxed)
-            .max(self.peak().saturating_mul(LEAD_SECONDS))
+            .max(headroom(self.peak()))
     }
 
     /// Updates the peak rate. Relaxed ordering suffices, since the count need not be exact.
@@ -102,32 +100,34 @@ mod tests {
         reserve.extended(100);
         let mut reported = Vec::new();
         for i in 0..100 {
-            // One a second: the peak alone would ask for less.
-            reported.extend(reserve.used(1, i * 1000));
+            // One a minute: the peak alone would ask for less.
+            reported.extend(reserve.used(1, i * 60_000));
         }
         assert_eq!(reported, [24]);
         reserve.extended(100);
         let reported: Vec<_> = (100..200)
-            .filter_map(|i| reserve.used(1, i * 1000))
+            .filter_map(|i| reserve.used(1, i * 60_000))
             .collect();
         assert_eq!(reported, [24]);
     }
 
     #[test]
-    fn a_fast_one_tells_two_seconds_ahead() {
+    fn a_fast_one_tells_ten_minutes_ahead() {
         let reserve = ReservationMeter::default();
-        reserve.extended(65_536);
-        let reported = (0..65_536).find_map(|i| reserve.used(1, i / 20));
+        reserve.extended(1 << 24);
+        let reported = (1..65_536).find_map(|i| reserve.used(2000, i * 100));
         assert!(reserve.peak() >= 19_000, "{}", reserve.peak());
         let reported = reported.expect("it must tell");
-        assert!((38_000..=41_000).contains(&reported), "{reported}");
+        assert!((11_990_000..12_000_000).contains(&reported), "{reported}");
     }
 
     #[test]
     fn many_at_a_time_are_no_different() {
         let reserve = ReservationMeter::default();
         reserve.extended(1000);
-        let reported: Vec<_> = (0..20).filter_map(|i| reserve.used(50, i * 1000)).collect();
+        let reported: Vec<_> = (0..20)
+            .filter_map(|i| reserve.used(50, i * 60_000))
+            .collect();
         assert_eq!(reported, [200]);
     }
 

@@ -9,14 +9,14 @@
 //! A new state with the same keys starts after every number that its predecessor may have used: if
 //! that is uncertain, after the predecessor's limit.
 
+use crate::headroom::headroom;
 use std::{
     ops::Range,
     time::{Duration, Instant},
 };
 
-/// Seconds at peak rate that must remain when an extension is requested. An extension takes less
-/// than this.
-const LEAD_SECONDS: u64 = 2;
+/// Packets after which the kernel first reports a state's count, which gives its rate.
+const FIRST_REPORT: u64 = 1 << 15;
 
 /// The sequence number range of the current or next state.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -67,11 +67,12 @@ impl SequenceRange {
     }
 
     fn of(range: Range<u64>, now: Instant) -> Self {
+        let count = range.end - range.start;
         Self {
             first: range.start,
             end: range.end,
             // Nothing is known of its rate yet.
-            low: (range.end - range.start) / 2,
+            low: (count / 2).max(count.saturating_sub(FIRST_REPORT)),
             peak: 0,
             measured: (now, 0),
         }
@@ -124,7 +125,7 @@ impl SequenceRange {
         if range.start < self.end {
             return Err(InvalidRange);
         }
-        self.low = (self.peak.saturating_mul(LEAD_SECONDS)).max((range.end - range.start) / 4);
+        self.low = headroom(self.peak).max((range.end - range.start) / 4);
         if range.start > self.end || self.first == self.end {
             (self.first, self.end) = (range.start.max(1), range.end);
             self.measured.1 = 0;
@@ -156,7 +157,7 @@ impl SequenceRange {
         self.low = self
             .low
             .min((self.end - self.first) / 2)
-            .max(self.peak.saturating_mul(LEAD_SECONDS));
+            .max(headroom(self.peak));
     }
 
     /// Shifts by at least `count` under a state that has sent `counted` packets, and so far that

@@ -140,7 +140,7 @@ fn what_was_given_up_is_nobodys_until_it_is_assigned() {
         apply(&mut state, assign(GW, "a", 1, 1)),
         Outcome::Epoch { epoch: 2 }
     );
-    assert_eq!(state.reservation(1000), Some((1 << 16) + 1..(2 << 16) + 1));
+    assert_eq!(state.reservation(1000), Some((1 << 22) + 1..(2 << 22) + 1));
 }
 
 #[test]

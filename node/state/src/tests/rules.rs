@@ -194,7 +194,7 @@ fn an_spi_is_in_one_record_only() {
             vec![established(2, 2, "q", vec![child(1002, false)], vec![])],
         ),
     );
-    assert_eq!(state.reservation(1002), Some(1..(1 << 16) + 1));
+    assert_eq!(state.reservation(1002), Some(1..(1 << 22) + 1));
 }
 
 #[test]
@@ -222,11 +222,11 @@ fn a_takeover_opens_numbers_that_nobody_had() {
         &mut state,
         put(1, vec![established(1, 1, "p", children, vec![])]),
     );
-    assert_eq!(state.reservation(1000), Some(1..(1 << 16) + 1));
-    assert_eq!(state.reservation(1001), Some(1..(1 << 20) + 1));
+    assert_eq!(state.reservation(1000), Some(1..(1 << 22) + 1));
+    assert_eq!(state.reservation(1001), Some(1..(1 << 22) + 1));
     take(&mut state, GW);
-    assert_eq!(state.reservation(1000), Some((1 << 16) + 1..(2 << 16) + 1));
-    assert_eq!(state.reservation(1001), Some((1 << 20) + 1..(2 << 20) + 1));
+    assert_eq!(state.reservation(1000), Some((1 << 22) + 1..(2 << 22) + 1));
+    assert_eq!(state.reservation(1001), Some((1 << 22) + 1..(2 << 22) + 1));
     assert_eq!(state.reservation_in(1000, 1), None);
     assert_eq!(state.reservation_in(1000, 2), state.reservation(1000));
 }

@@ -62,9 +62,9 @@ fn the_limit_leaves_time_at_the_peak_rate() {
     assert_eq!(numbers.peak(), 20_000);
     numbers.measure(20_100, start + Duration::from_secs(2));
     assert_eq!(numbers.peak(), 20_000, "the peak stays");
-    numbers.extend(65_537..131_073, false).unwrap();
+    numbers.extend(65_537..1 << 24, false).unwrap();
     let limits = numbers.limits().unwrap();
-    assert_eq!(limits.hard - limits.soft, 40_000);
+    assert_eq!(limits.hard - limits.soft, 12_000_000);
 }
 
 #[test]
