@@ -330,6 +330,10 @@ pub(super) fn next_timeout(
                 (session.pacing.keepalive_at, Timer::Keepalive),
                 // A rate-limited address update from ESP is pending.
                 (esp, Timer::Retry),
+                (
+                    session.postponed.as_ref().map(|_| UnixMillis(0)),
+                    Timer::Retry,
+                ),
                 (childless, Timer::Expire),
                 (contest, Timer::Liveness),
                 (e.deadlines().min(), Timer::Expire),

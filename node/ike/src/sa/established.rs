@@ -18,6 +18,7 @@ impl EstablishedContext<'_, '_> {
         if self.is_closed() {
             return self.finish();
         }
+        self.commit_postponed();
         self.limit_authentication();
         self.probe_after_takeover();
         match input {
@@ -65,6 +66,10 @@ impl EstablishedContext<'_, '_> {
         }
         self.retransmit_sync();
         self.follow_esp();
+        self.send_keepalive_if_due();
+    }
+
+    pub(super) fn send_keepalive_if_due(&mut self) {
         if self.is_keepalive_due() {
             let path = self.record.path;
             self.effects.push(Effect::Keepalive {

@@ -11,6 +11,22 @@ use crate::{
 /// only one, and a peer has no reason to name others.
 const MAX_DELETED: usize = 16;
 
+/// Our outbound SPIs of the Child SAs that a request of the peer deletes.
+pub(super) fn deleted_children(payloads: &[Payload]) -> Vec<u32> {
+    payloads
+        .iter()
+        .filter_map(|p| match p {
+            Payload::Delete(Delete::Child {
+                protocol: Protocol::ESP,
+                spis,
+            }) => Some(spis),
+            _ => None,
+        })
+        .flatten()
+        .copied()
+        .collect()
+}
+
 impl EstablishedContext<'_, '_> {
     /// Handles the peer's INFORMATIONAL request.
     pub(super) fn informational(&mut self, id: u32, payloads: &[Payload]) {
@@ -79,21 +95,9 @@ impl EstablishedContext<'_, '_> {
     /// Deletes the Child SAs listed by the peer. The response lists our SPIs, except those already
     /// in a pending Delete of ours.
     fn delete_peers_children(&mut self, payloads: &[Payload]) -> Vec<Payload> {
-        let named: Vec<u32> = payloads
-            .iter()
-            .filter_map(|p| match p {
-                Payload::Delete(Delete::Child {
-                    protocol: Protocol::ESP,
-                    spis,
-                }) => Some(spis),
-                _ => None,
-            })
-            .flatten()
-            .copied()
-            .collect();
         let in_ours = self.record.outbound.deleting();
         let mut ours = Vec::new();
-        for spi_out in named {
+        for spi_out in deleted_children(payloads) {
             let found = self
                 .established()
                 .children

@@ -45,6 +45,7 @@ mod nat;
 mod next_address;
 mod per_cpu;
 mod pfs;
+mod postponed;
 mod qcd;
 mod readdress;
 mod reauthentication;

@@ -106,6 +106,8 @@ pub(super) struct Session {
     /// Children whose pairs of networks are asked for one by one.
     pub(super) coverage: super::coverage::Coverage,
     pub(super) per_cpu: super::per_cpu::PerCpuState,
+    /// What was put off while nothing could be committed.
+    pub(super) postponed: Option<Box<super::postponed::Postponed>>,
     /// Local roaming state.
     pub(super) roaming: Option<Box<super::mobike::Roaming>>,
 }
@@ -302,6 +304,7 @@ impl IkeSa {
             flows: None,
             coverage: super::coverage::Coverage::default(),
             per_cpu: super::per_cpu::PerCpuState::default(),
+            postponed: None,
             roaming: None,
         };
         Self { record, session }
@@ -337,6 +340,28 @@ impl IkeSa {
                 step
             }
         }
+    }
+
+    /// Handles an input while nothing can be committed: answers or refuses a request, or sends a
+    /// NAT keepalive. Only the record's inbound window changes, and never by a barrier. Returns
+    /// `None` if the input must wait for [`Self::step`].
+    pub fn step_without_commit(&mut self, input: &Input<'_>, env: &mut Env<'_>) -> Option<Step> {
+        let (record, Phase::Established(e)) = Record::clone(&self.record).replace_phase(()) else {
+            return None;
+        };
+        let record = record.replace_phase(e).0;
+        StepContext::new(&mut self.session, record, env).step_without_commit(input)
+    }
+
+    /// Whether [`Self::step_without_commit`] has left something for the next step to commit. The
+    /// Message IDs must not be replicated before that: a successor would lack their responses.
+    pub fn has_postponed(&self) -> bool {
+        self.session.postponed.is_some()
+    }
+
+    /// The time of the next NAT keepalive.
+    pub fn keepalive_at(&self) -> Option<UnixMillis> {
+        self.session.pacing.keepalive_at
     }
 
     /// Applies a committed (or lazily replicated) change.

@@ -1,0 +1,134 @@
+//! An established IKE SA while nothing can be committed (invariant 12).
+//!
+//! A peer deletes an IKE SA whose request stays unanswered (RFC 7296 §2.4). So liveness checks are
+//! answered, and a request that the peer can do without is refused with TEMPORARY_FAILURE (§2.25).
+//! These responses are the exception to invariants 3 and 5: they are committed afterwards. Their
+//! IVs come from the epoch's counter, so invariant 1 holds.
+
+use super::{
+    IkeEvent, Input, Step,
+    context::{EstablishedContext, notify},
+    mobike,
+};
+use crate::wire::{Delete, ExchangeType, NotifyType, Payload};
+use evergate_model::{Endpoints, UnixMillis};
+use std::{collections::BTreeSet, time::Duration};
+
+/// Time for which requests wait for a commit before any is refused. It outlasts an election and a
+/// takeover, after which the request is carried out.
+const PATIENCE: Duration = Duration::from_secs(2);
+
+/// What an SA has put off since commits became impossible.
+#[derive(Debug)]
+pub(super) struct Postponed {
+    /// The time of the first request that needed a commit.
+    since: UnixMillis,
+    /// The outbound SPIs of our Child SAs that the peer has deleted.
+    deleted: BTreeSet<u32>,
+}
+
+/// Whether a payload belongs to a liveness check that also tests the NAT (RFC 4555 §3.8).
+fn is_nat_check(payload: &Payload) -> bool {
+    matches!(payload, Payload::Notify(n) if matches!(
+        n.kind,
+        NotifyType::NAT_DETECTION_SOURCE_IP | NotifyType::NAT_DETECTION_DESTINATION_IP | NotifyType::COOKIE2
+    ))
+}
+
+/// Whether an INFORMATIONAL request with this payload may be refused. Peers take any response to
+/// such a request for success, so a change of address, for one, must stay unanswered.
+fn may_be_refused(payload: &Payload) -> bool {
+    match payload {
+        Payload::Delete(Delete::Child { .. }) => true,
+        Payload::Notify(n) => matches!(
+            n.kind,
+            NotifyType::ADDITIONAL_IP4_ADDRESS
+                | NotifyType::ADDITIONAL_IP6_ADDRESS
+                | NotifyType::NO_ADDITIONAL_ADDRESSES
+        ),
+        _ => false,
+    }
+}
+
+impl EstablishedContext<'_, '_> {
+    /// See [`IkeSa::step_without_commit`](super::IkeSa::step_without_commit).
+    pub(super) fn step_without_commit(mut self, input: &Input<'_>) -> Option<Step> {
+        match input {
+            Input::Datagram { bytes, ends } => self.answer_without_commit(bytes, *ends)?,
+            Input::Timeout => self.send_keepalive_if_due(),
+            _ => return None,
+        }
+        Some(self.finish())
+    }
+
+    fn answer_without_commit(&mut self, bytes: &[u8], ends: Endpoints) -> Option<()> {
+        let message = self.parse(bytes).filter(|m| self.has_spis_of(m))?;
+        let is_over = (self.record.phase.end()).is_some_and(|end| end.at <= self.env.now);
+        if is_over || message.protected.is_none() || message.header.is_response {
+            return None;
+        }
+        (self.transport, self.arrived) = (ends.transport, Some((ends.local, ends.remote)));
+        let (id, exchange) = (message.header.message_id, message.header.exchange);
+        if self.record.inbound.is_retransmission(id) {
+            self.retransmitted_request(&message, ends.local, ends.remote);
+            return Some(());
+        }
+        let ahead = self.steps_ahead(id)?;
+        let request = self.open(&message)?.ok()?;
+        let response = self.uncommitted_response(exchange, id, &request)?;
+        self.session.heard = self.now();
+        self.session.message_ids.ahead -= ahead;
+        self.respond(exchange, id, &response);
+        self.commit_lazily();
+        Some(())
+    }
+
+    fn uncommitted_response(
+        &mut self,
+        exchange: ExchangeType,
+        id: u32,
+        request: &[Payload],
+    ) -> Option<Vec<Payload>> {
+        let is_informational = exchange == ExchangeType::INFORMATIONAL;
+        if is_informational && let Some(response) = mobike::harmless(request) {
+            return Some(response);
+        }
+        if self.postponed().since + PATIENCE > self.env.now {
+            return None;
+        }
+        match exchange {
+            ExchangeType::INFORMATIONAL if request.iter().all(is_nat_check) => {
+                return Some(self.mobike_request(id, request));
+            }
+            ExchangeType::INFORMATIONAL if request.iter().all(may_be_refused) => {
+                self.note_deletions(request)
+            }
+            ExchangeType::CREATE_CHILD_SA | ExchangeType::IKE_FOLLOWUP_KE => {}
+            _ => return None,
+        }
+        let why = "the cluster cannot commit changes";
+        self.report(IkeEvent::Postponed { why });
+        Some(vec![notify(NotifyType::TEMPORARY_FAILURE, Vec::new())])
+    }
+
+    fn note_deletions(&mut self, request: &[Payload]) {
+        let named = super::informational::deleted_children(request);
+        let ours = self.record.children().iter().map(|child| child.spi_out);
+        let deleted: Vec<u32> = ours.filter(|spi| named.contains(spi)).collect();
+        self.postponed().deleted.extend(deleted);
+    }
+
+    fn postponed(&mut self) -> &mut Postponed {
+        let (since, deleted) = (self.env.now, BTreeSet::new());
+        (self.session.postponed).get_or_insert_with(|| Box::new(Postponed { since, deleted }))
+    }
+
+    /// Commits the responses that were sent without a commit, so that a successor repeats them,
+    /// and removes the Child SAs that the peer has deleted meanwhile.
+    pub(super) fn commit_postponed(&mut self) {
+        if let Some(postponed) = self.session.postponed.take() {
+            self.deleted_meanwhile(&Vec::from_iter(postponed.deleted));
+            self.commit();
+        }
+    }
+}
