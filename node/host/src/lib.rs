@@ -40,6 +40,7 @@ mod watch;
 pub use addresses::{
     ANNOUNCEMENTS, AddressChanges, AddressSide, Addresses, AddressesConfig, Announcer,
     AssignedAddress,
+    conflict::{ConflictSocket, Sighting},
 };
 pub use clock::boot_time;
 pub use config::ProtectionConfig;

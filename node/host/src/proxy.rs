@@ -17,6 +17,7 @@ use crate::{
         ALL_NODES, ALL_NODES_MAC, BROADCAST, ETHERTYPE_ARP, ETHERTYPE_IPV6, Operation,
         advertisement_for, arp, gratuitous_arp,
     },
+    addresses::conflict::matching,
     host_links, refused, sys,
 };
 use ipnet::IpNet;
@@ -186,18 +187,8 @@ impl AsFd for NeighbourProxy {
 }
 
 /// A socket filter that leaves all other IPv6 traffic in the kernel.
-fn only_solicitations() -> [SockFilter; 6] {
-    const LOAD_BYTE: u16 = 0x30;
-    const IF_EQUAL: u16 = 0x15;
-    const RETURN: u16 = 0x06;
-    [
-        SockFilter::new(LOAD_BYTE, 0, 0, 6),
-        SockFilter::new(IF_EQUAL, 0, 3, ICMPV6.into()),
-        SockFilter::new(LOAD_BYTE, 0, 0, 40),
-        SockFilter::new(IF_EQUAL, 0, 1, SOLICITATION.into()),
-        SockFilter::new(RETURN, 0, 0, u32::MAX),
-        SockFilter::new(RETURN, 0, 0, 0),
-    ]
+fn only_solicitations() -> Vec<SockFilter> {
+    matching(&[(6, &[ICMPV6]), (40, &[SOLICITATION])])
 }
 
 /// The asker and the target of an ARP request. An announcement asks nothing.

@@ -120,14 +120,8 @@ pub(crate) fn lock_pages() -> io::Result<()> {
 /// The name and the address of an interface in a socket's network namespace; `None` if it is not
 /// Ethernet. Unlike a list of all interfaces, this costs the same on a host that has thousands.
 pub(crate) fn ethernet(fd: BorrowedFd<'_>, device: u32) -> io::Result<Option<(String, [u8; 6])>> {
-    // SAFETY: all zeros are a valid `ifreq`.
-    let mut request: libc::ifreq = unsafe { std::mem::zeroed() };
-    request.ifr_ifru.ifru_ifindex = device.cast_signed();
-    for call in [libc::SIOCGIFNAME, libc::SIOCGIFHWADDR] {
-        // SAFETY: the kernel reads and writes one `ifreq`.
-        check(unsafe { libc::ioctl(fd.as_raw_fd(), call as _, &raw mut request) })?;
-    }
-    // SAFETY: the second call has left an address in the union.
+    let request = ask_interface(fd, device, libc::SIOCGIFHWADDR)?;
+    // SAFETY: the call has left an address in the union.
     let address = unsafe { request.ifr_ifru.ifru_hwaddr };
     let byte = |c: libc::c_char| c.to_ne_bytes()[0];
     let name = request
@@ -138,6 +132,25 @@ pub(crate) fn ethernet(fd: BorrowedFd<'_>, device: u32) -> io::Result<Option<(St
     let name = String::from_utf8_lossy(&name.collect::<Vec<_>>()).into_owned();
     let mac = std::array::from_fn(|i| byte(address.sa_data[i]));
     Ok((address.sa_family == libc::ARPHRD_ETHER).then_some((name, mac)))
+}
+
+/// The `IFF_` flags of an interface in a socket's network namespace.
+pub(crate) fn link_flags(fd: BorrowedFd<'_>, device: u32) -> io::Result<i32> {
+    let request = ask_interface(fd, device, libc::SIOCGIFFLAGS)?;
+    // SAFETY: the call has left the flags in the union.
+    Ok(unsafe { request.ifr_ifru.ifru_flags }.into())
+}
+
+/// Returns the name of an interface with the answer to a `query` that fills one `ifreq`.
+fn ask_interface(fd: BorrowedFd<'_>, device: u32, query: libc::c_ulong) -> io::Result<libc::ifreq> {
+    // SAFETY: all zeros are a valid `ifreq`.
+    let mut request: libc::ifreq = unsafe { std::mem::zeroed() };
+    request.ifr_ifru.ifru_ifindex = device.cast_signed();
+    for call in [libc::SIOCGIFNAME, query] {
+        // SAFETY: the kernel reads and writes one `ifreq`.
+        check(unsafe { libc::ioctl(fd.as_raw_fd(), call as _, &raw mut request) })?;
+    }
+    Ok(request)
 }
 
 /// Takes a descriptor for a netlink socket.

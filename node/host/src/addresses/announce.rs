@@ -147,6 +147,11 @@ pub(crate) fn advertisement_for(
     // Target link-layer address, one unit of eight bytes.
     icmp.extend([2, 1]);
     icmp.extend(mac);
+    icmpv6((from, to), icmp)
+}
+
+/// An IPv6 packet with a message of neighbour discovery, whose checksum is filled in.
+pub(super) fn icmpv6((from, to): (Ipv6Addr, Ipv6Addr), mut icmp: Vec<u8>) -> Vec<u8> {
     let sum = checksum(from, to, &icmp);
     icmp[2..4].copy_from_slice(&sum.to_be_bytes());
 

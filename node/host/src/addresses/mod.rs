@@ -6,6 +6,7 @@
 //! the list of all virtual gateway addresses.
 
 pub(crate) mod announce;
+pub(crate) mod conflict;
 
 pub use announce::{ANNOUNCEMENTS, Announcer};
 

@@ -1,0 +1,162 @@
+//! Address conflict detection: finds another host that uses an address of this one (RFC 5227
+//! §2.1.1, §2.4; RFC 4862 §5.4). A probe has no source address, so it changes no neighbour's cache.
+
+use super::{
+    AssignedAddress,
+    announce::{BROADCAST, ETHERTYPE_ARP, ETHERTYPE_IPV6, Operation, arp, icmpv6},
+};
+use crate::sys;
+use nix::sys::socket::{LinkAddr, recvfrom};
+use socket2::{Domain, SockFilter, Socket, Type};
+use std::{
+    io,
+    net::{IpAddr, Ipv4Addr, Ipv6Addr},
+    os::fd::{AsFd, AsRawFd, RawFd},
+};
+
+/// The packets about an address that a [`ConflictSocket`] receives.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Sighting {
+    /// ARP from the address, or a neighbour advertisement for it: the sender uses the address.
+    Claim,
+    /// A probe: the sender asks whether anybody else uses the address.
+    Probe,
+}
+
+/// A non-blocking packet socket for one address on its link. Closing it blocks for some
+/// milliseconds.
+#[derive(Debug)]
+pub struct ConflictSocket {
+    socket: Socket,
+    address: IpAddr,
+    device: u32,
+    mac: [u8; 6],
+}
+
+impl ConflictSocket {
+    /// Opens the socket. Returns `None` if the address is reached by a route and not by ARP or
+    /// neighbour discovery: its prefix has no other address, or its link resolves none.
+    ///
+    /// # Errors
+    /// If the process lacks `CAP_NET_RAW`, or the interface is gone.
+    pub fn open(place: &AssignedAddress, wanted: Sighting) -> io::Result<Option<Self>> {
+        let (net, device) = (place.address, place.device);
+        let query = Socket::new(Domain::IPV4, Type::DGRAM, None)?;
+        let resolves = sys::link_flags(query.as_fd(), device)? & libc::IFF_NOARP == 0;
+        let is_on_link = resolves && net.prefix_len() < net.max_prefix_len();
+        let Some((_, mac)) = sys::ethernet(query.as_fd(), device)?.filter(|_| is_on_link) else {
+            return Ok(None);
+        };
+        let address = net.addr();
+        let socket = Socket::new(Domain::PACKET, Type::DGRAM, None)?;
+        socket.set_nonblocking(true)?;
+        socket.attach_filter(&filter(address, wanted))?;
+        socket.bind(&sys::link_address(ethertype(address), device, [0; 6])?)?;
+        Ok(Some(Self {
+            socket,
+            address,
+            device,
+            mac,
+        }))
+    }
+
+    /// The address that is watched.
+    pub fn address(&self) -> IpAddr {
+        self.address
+    }
+
+    /// Asks the other hosts on the link whether one of them has the address.
+    ///
+    /// # Errors
+    /// If the interface is gone or has no carrier, or a filter or a full queue drops the probe.
+    pub fn probe(&self) -> io::Result<()> {
+        if sys::link_flags(self.socket.as_fd(), self.device)? & libc::IFF_RUNNING == 0 {
+            return Err(io::ErrorKind::NetworkDown.into());
+        }
+        let (packet, to) = match self.address {
+            IpAddr::V4(target) => {
+                let nobody = (self.mac, Ipv4Addr::UNSPECIFIED);
+                (arp(Operation::Request, nobody, ([0; 6], target)), BROADCAST)
+            }
+            IpAddr::V6(target) => solicitation(target),
+        };
+        let to = sys::link_address(ethertype(self.address), self.device, to)?;
+        self.socket.send_to(&packet, &to).map(drop)
+    }
+
+    /// Reads one packet, and returns whether another host has sent it. This host answers its own
+    /// probes if it has two interfaces on the link, and a switch may answer in its name.
+    ///
+    /// # Errors
+    /// [`io::ErrorKind::WouldBlock`] if there is no packet; others if the interface went down.
+    pub fn receive(&self) -> io::Result<bool> {
+        let mut packet = [0; 14];
+        let (_, from) = recvfrom::<LinkAddr>(self.socket.as_raw_fd(), &mut packet)?;
+        let sender = match self.address {
+            IpAddr::V4(_) => packet.last_chunk().copied(),
+            IpAddr::V6(_) => from.and_then(|from| from.addr()),
+        };
+        Ok(sender.is_some_and(|mac| mac != self.mac && !is_of_this_host(mac)))
+    }
+}
+
+impl AsRawFd for ConflictSocket {
+    fn as_raw_fd(&self) -> RawFd {
+        self.socket.as_raw_fd()
+    }
+}
+
+fn is_of_this_host(mac: [u8; 6]) -> bool {
+    let interfaces = nix::ifaddrs::getifaddrs().into_iter().flatten();
+    let mut own = interfaces.filter_map(|i| i.address?.as_link_addr()?.addr());
+    own.any(|own| own == mac)
+}
+
+fn ethertype(address: IpAddr) -> u16 {
+    match address {
+        IpAddr::V4(_) => ETHERTYPE_ARP,
+        IpAddr::V6(_) => ETHERTYPE_IPV6,
+    }
+}
+
+/// A probe for an IPv6 address, and the Ethernet address of its solicited-node group (RFC 4291
+/// §2.7.1, RFC 2464 §7).
+fn solicitation(target: Ipv6Addr) -> (Vec<u8>, [u8; 6]) {
+    let [.., a, b, c] = target.octets();
+    let group = [0xff, 2, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 0xff, a, b, c];
+    let message = [&[135, 0, 0, 0, 0, 0, 0, 0], &target.octets()[..]].concat();
+    let packet = icmpv6((Ipv6Addr::UNSPECIFIED, group.into()), message);
+    (packet, [0x33, 0x33, 0xff, a, b, c])
+}
+
+/// A socket filter that leaves all other packets in the kernel.
+fn filter(address: IpAddr, wanted: Sighting) -> Vec<SockFilter> {
+    // ICMPv6 that no router has forwarded (RFC 4861 §7.1.2).
+    let on_link = (6, &[58, 255][..]);
+    match (address, wanted) {
+        (IpAddr::V4(a), Sighting::Claim) => matching(&[(14, &a.octets())]),
+        (IpAddr::V4(a), Sighting::Probe) => matching(&[(14, &[0; 4]), (24, &a.octets())]),
+        (IpAddr::V6(a), Sighting::Claim) => matching(&[on_link, (40, &[136]), (48, &a.octets())]),
+        (IpAddr::V6(a), Sighting::Probe) => {
+            matching(&[on_link, (8, &[0; 16]), (40, &[135]), (48, &a.octets())])
+        }
+    }
+}
+
+/// A socket filter for the packets that have these bytes at these offsets.
+pub(crate) fn matching(fields: &[(u32, &[u8])]) -> Vec<SockFilter> {
+    const LOAD_BYTE: u16 = 0x30;
+    const IF_EQUAL: u16 = 0x15;
+    const RETURN: u16 = 0x06;
+    let bytes = fields.iter().flat_map(|(at, bytes)| (*at..).zip(*bytes));
+    let tests = bytes.flat_map(|(at, byte)| {
+        [
+            SockFilter::new(LOAD_BYTE, 0, 0, at),
+            SockFilter::new(IF_EQUAL, 1, 0, (*byte).into()),
+            SockFilter::new(RETURN, 0, 0, 0),
+        ]
+    });
+    tests
+        .chain([SockFilter::new(RETURN, 0, 0, u32::MAX)])
+        .collect()
+}
