@@ -133,6 +133,16 @@ impl Run {
         self.goes_on("a member was cut off, and came back", successor)
     }
 
+    /// Cuts all members off from each other. The owner's kernel goes on without a lease.
+    fn hold_over(&mut self, owner: usize) -> Result<()> {
+        let cut = now();
+        KERNELS.iter().try_for_each(|n| self.trio.cut(*n, true))?;
+        logged(&self.trio.members[owner], "holdover", cut)?;
+        // Policies would block half a second after the lease.
+        self.flow.runs(4 * SOME, secs(20))?;
+        self.trio.cut(twin(owner), false)
+    }
+
     fn has_let_go(&self, n: usize) -> Result<()> {
         until(secs(20), "it has let go of its states", || {
             Ok(!self.states(n)?.contains("proto esp"))
@@ -198,6 +208,7 @@ fn a_tunnel_goes_from_kernel_to_kernel_and_to_another_plane() -> Result<()> {
     run.has_let_go(second)?;
     run.drain(second, true)?;
 
+    run.hold_over(first)?;
     run.cut_off(first, second)?;
 
     run.drain(OTHER, true)?;

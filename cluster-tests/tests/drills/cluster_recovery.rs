@@ -181,7 +181,12 @@ fn a_cluster_is_restored_from_a_backup() -> Result<()> {
 
 #[test]
 fn without_a_majority_the_owner_falls_silent_and_goes_on_later() -> Result<()> {
-    let mut trio = start()?;
+    let mut trio = Trio::unstarted(Esp::InUdp, Gateway::usual(), |_| {})?;
+    for member in &mut trio.members {
+        member.reconfigure("[cluster]\n", "[cluster]\nwithout_quorum = \"stop\"\n")?;
+        member.spawn(&[])?;
+    }
+    trio.all_serve()?;
     let (up, established) = (trio.up(G)?, now());
     let owner = trio.active(G)?;
     let flow = trio.traffic(V4, 5)?;

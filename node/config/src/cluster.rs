@@ -33,6 +33,20 @@ const WARM_STANDBY: usize = 16_384;
 /// Its maximum. A data plane holds four times as many Child SAs, and the member's own come first.
 const MAX_WARM_STANDBY: usize = 262_144;
 
+/// The default of `holdover_time`: the usual lifetime of a Child SA, which cannot be rekeyed then.
+const HOLDOVER_TIME: Duration = Duration::from_secs(3600);
+
+/// What the owner of a gateway does when its lease runs out.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum WithoutQuorum {
+    /// It goes on forwarding until it learns of a successor.
+    #[default]
+    Forward,
+    /// It falls silent.
+    Stop,
+}
+
 /// The protection of the threads that keep leases from other load.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum RealtimeSetting {
@@ -68,6 +82,9 @@ pub struct ClusterConfig {
     pub join_token_file: Option<PathBuf>,
     /// Lease timing.
     pub lease: lease::LeaseTiming,
+    /// The longest time for which an owner forwards after its lease; zero with
+    /// `without_quorum = "stop"`.
+    pub holdover: Duration,
     /// Election timing.
     pub election: election::ElectionTiming,
     /// The protection of the threads that keep leases from other load.
@@ -83,6 +100,12 @@ impl crate::Config {
     pub fn is_arbiter(&self) -> bool {
         let both = self.member.as_ref().zip(self.cluster.as_ref());
         both.is_some_and(|(member, cluster)| cluster.arbiters.contains(&member.name))
+    }
+
+    /// The longest time for which tunnels go on while nothing can be committed. A standalone
+    /// member misses no decision of others, and has no limit.
+    pub fn holdover(&self) -> Duration {
+        self.cluster.as_ref().map_or(Duration::MAX, |c| c.holdover)
     }
 
     /// The setting of `realtime`. A standalone member has no leases to keep.
@@ -253,6 +276,10 @@ impl Validator<'_> {
             },
             rebalance: cluster.rebalance.unwrap_or(true),
             warm_standby,
+            holdover: match cluster.without_quorum {
+                WithoutQuorum::Forward => cluster.holdover_time.map_or(HOLDOVER_TIME, |t| t.0),
+                WithoutQuorum::Stop => Duration::ZERO,
+            },
             lease,
             election: pace,
         })

@@ -181,6 +181,11 @@ pub(super) struct ClusterTable {
     pub(super) election_max: Option<Text<Duration>>,
     /// Whether to ask for real-time priority and locked memory.
     pub(super) realtime: Option<bool>,
+    /// What an owner does when its lease runs out.
+    #[serde(default)]
+    pub(super) without_quorum: crate::cluster::WithoutQuorum,
+    /// The longest time for which an owner forwards without a lease.
+    pub(super) holdover_time: Option<Text<Duration>>,
     /// Whether gateways move to even out the members' shares.
     pub(super) rebalance: Option<bool>,
     /// Maximum number of other members' Child SAs that are kept ready.

@@ -55,6 +55,9 @@ pub trait Process: Send + Sync {
     /// Changes whenever the log has applied an entry.
     fn applied(&self) -> watch::Receiver<u64>;
 
+    /// False while the process forwards although it can commit nothing.
+    fn can_commit(&self) -> watch::Receiver<bool>;
+
     /// Resolves a host name.
     fn resolve(&self, name: String) -> BoxFuture<'static, io::Result<Vec<IpAddr>>>;
 
@@ -346,7 +349,7 @@ impl GatewayService {
         ownership.is_some_and(|g| g.epoch == self.epoch && g.by_takeover)
     }
 
-    /// Whether sending is allowed: this process owns the gateway and its lease is valid.
+    /// Whether sending is allowed: this process owns the gateway, with a lease or in holdover.
     pub fn may_send(&self) -> bool {
         !self.passive.is_cancelled() && self.gate.is_open(boot_time())
     }

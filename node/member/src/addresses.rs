@@ -1,13 +1,14 @@
 //! The addresses of virtual gateways.
 
 use crate::{
+    conflicts::{GatewayLinks, LinkWatch},
     machine::{AddressManager, Outsiders},
     translation::Translation,
 };
 use anyhow::{Context, bail, ensure};
 use evergate_host::{
     ANNOUNCEMENTS, AddressSide, Addresses, AddressesConfig, Announcer, AssignedAddress, DeadMan,
-    DeadManConfig, HostError,
+    DeadManConfig, HostError, Sighting,
 };
 use evergate_ike::policy::Policy;
 use evergate_model::GatewayId;
@@ -19,7 +20,7 @@ use std::{
     sync::Arc,
     time::{Duration, Instant},
 };
-use tokio_util::sync::CancellationToken;
+use tokio_util::sync::{CancellationToken, DropGuard};
 use tracing::{debug, error, warn};
 
 /// The table of the dead-man switch.
@@ -33,6 +34,9 @@ struct KernelAddressManager {
     addresses: Addresses,
     announcer: Arc<Announcer>,
     translation: Translation,
+    gateway_links: GatewayLinks,
+    /// Ends the task that repeats the announcements, by gateway.
+    defences: BTreeMap<GatewayId, DropGuard>,
     /// The addresses held, by gateway.
     held: BTreeMap<GatewayId, Vec<(IpNet, AddressSide)>>,
 }
@@ -67,6 +71,7 @@ fn of(policy: &Policy, gateway: GatewayId) -> Vec<(IpNet, AddressSide)> {
 pub(crate) fn open(
     config: AddressesConfig,
     translation: Translation,
+    gateway_links: GatewayLinks,
     links: &[String],
     policy: &Policy,
     alone: bool,
@@ -109,6 +114,8 @@ pub(crate) fn open(
         addresses: all,
         announcer: Arc::new(announcer),
         translation,
+        gateway_links,
+        defences: BTreeMap::new(),
         held: BTreeMap::new(),
     };
     address_manager.set(policy);
@@ -144,11 +151,10 @@ impl AddressManager for KernelAddressManager {
             self.announce(&others);
             taken.extend(others);
         }
-        let (announcer, stop) = (Arc::clone(&self.announcer), stop.clone());
-        tokio::spawn(async move {
-            let repeated = repeat(&announcer, &taken);
-            stop.run_until_cancelled(repeated).await;
-        });
+        self.gateway_links.set(gateway, taken.clone());
+        let (announcer, stop) = (Arc::clone(&self.announcer), stop.child_token());
+        self.defences.insert(gateway, stop.clone().drop_guard());
+        tokio::spawn(stop.run_until_cancelled_owned(defend(announcer, taken)));
     }
 
     fn take_outer(&mut self, policy: &Policy, gateway: GatewayId) {
@@ -176,6 +182,7 @@ impl AddressManager for KernelAddressManager {
     }
 
     fn leave(&mut self, policy: &Policy, gateway: GatewayId) {
+        self.defences.remove(&gateway);
         if self.held.remove(&gateway).is_some() {
             self.set(policy);
         }
@@ -216,6 +223,31 @@ impl KernelAddressManager {
                 error!(event = "address-failed", "addresses of gateways: {e}");
                 Vec::new()
             }
+        }
+    }
+}
+
+/// Repeats the announcements after a takeover, and whenever another host probes for an address. A
+/// former owner in holdover probes when it is back on the link, and may have drawn neighbours to
+/// itself by then. For IPv6, the kernel's answer to a probe is an announcement already.
+async fn defend(announcer: Arc<Announcer>, taken: Vec<AssignedAddress>) {
+    let mut by_arp = taken.clone();
+    by_arp.retain(|place| place.address.addr().is_ipv4());
+    let probes = LinkWatch::open(&by_arp, Sighting::Probe);
+    repeat(&announcer, &taken).await;
+    let probes = match probes {
+        Ok(probes) => probes,
+        Err(e) => {
+            return warn!(
+                event = "announce-failed",
+                "cannot listen for ARP probes: {e}"
+            );
+        }
+    };
+    loop {
+        if probes.sighting().await.is_ok() {
+            probes.discard();
+            repeat(&announcer, &taken).await;
         }
     }
 }

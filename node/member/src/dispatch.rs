@@ -18,7 +18,7 @@ pub(crate) struct Dispatcher {
     pub(crate) gateways: Arc<Gateways>,
     /// Serves peers that have not authenticated.
     pub(crate) init_responder: InitResponder,
-    /// The member's health. The dispatcher stops when it fails.
+    /// The member's health. The dispatcher stops when all serving does.
     pub(crate) health: Health,
 }
 
@@ -28,7 +28,7 @@ impl Dispatcher {
         loop {
             let event = tokio::select! {
                 () = stop.cancelled() => return,
-                () = self.health.failed() => return,
+                () = self.health.halted().cancelled() => return,
                 event = events.recv() => event,
             };
             match event {

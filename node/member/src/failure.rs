@@ -1,9 +1,12 @@
-//! The moment at which a member that has failed is worth starting again.
+//! The failure of a member's log, and the moment at which the member is worth starting again.
 
-use crate::running::RunningMember;
+use crate::{cluster::MemberContext, running::RunningMember};
 use evergate_cluster::Replica;
 use std::{fs, future::pending, io, io::Write, path::Path, time::Duration};
-use tokio::{task::spawn_blocking, time::sleep};
+use tokio::{
+    task::spawn_blocking,
+    time::{sleep, timeout},
+};
 use tracing::{error, warn};
 
 /// Interval between attempts to write to a disk that has failed. Nothing tells when it has room.
@@ -12,16 +15,38 @@ pub(crate) const RETRY: Duration = Duration::from_secs(1);
 /// Bytes that a disk must take: enough for a start, which opens a new part of the log.
 pub(crate) const ROOM: usize = 4 << 20;
 
+/// Time for which a member in holdover waits for a successor before it restarts. There may be none,
+/// if the majority needs this member.
+const SUCCESSION: Duration = Duration::from_secs(10);
+
 /// The error that ends a member which should be started again.
 #[derive(Debug, thiserror::Error)]
 #[error("this member has failed, and exits so that it is started again")]
 pub struct Curable;
+
+/// Marks the member as failed when its log does.
+pub(crate) async fn watch_log(context: MemberContext) {
+    let mut failed = context.replica.failed();
+    let reason = failed.wait_for(Option::is_some).await;
+    let reason = reason.ok().and_then(|reason| reason.clone());
+    let reason = reason.as_deref().unwrap_or("the log ended");
+    let serves = !context.gateways.served().borrow().is_empty();
+    if serves && context.coordinator.holds_over() && !context.replica.is_excluded() {
+        context.health.fail_log(&reason);
+    } else {
+        context.health.fail(&reason);
+    }
+}
 
 /// Waits until the member has failed and a new process could serve. Until then, the member tells
 /// the doctor and the metrics what is wrong, which a process that cannot start would not.
 pub async fn until_curable(member: &RunningMember) {
     member.health.failed().await;
     until_restartable(&member.replica, &member.state_dir).await;
+    if !member.coordinator.is_alone() {
+        let mut served = member.gateways.served();
+        let _ = timeout(SUCCESSION, served.wait_for(Vec::is_empty)).await;
+    }
 }
 
 /// Waits until a new process could take the place of a replica that has failed.

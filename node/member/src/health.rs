@@ -4,32 +4,53 @@ use std::fmt::Display;
 use tokio_util::sync::CancellationToken;
 use tracing::error;
 
-/// The process-wide failure flag. Once its log or data plane has failed, the process stops serving
-/// permanently.
-#[derive(Clone, Debug, Default)]
-pub struct Health(CancellationToken);
+/// The process-wide failure flags. A failure is permanent: only a new process cures it.
+#[derive(Clone, Debug)]
+pub struct Health {
+    /// The process takes no gateway and changes nothing any more.
+    failed: CancellationToken,
+    /// The process forwards nothing either.
+    halted: CancellationToken,
+}
+
+impl Default for Health {
+    fn default() -> Self {
+        let halted = CancellationToken::new();
+        let failed = halted.child_token();
+        Self { failed, halted }
+    }
+}
 
 impl Health {
-    /// Marks the process as failed, which stops all serving.
+    /// Marks the process as failed, and stops all serving.
     pub(crate) fn fail(&self, why: &dyn Display) {
-        if !self.has_failed() {
+        if !self.halted.is_cancelled() {
             error!(event = "passive", "no longer serving: {why}");
-            self.0.cancel();
+            self.halted.cancel();
         }
+    }
+
+    /// Marks the process as failed, but leaves its established tunnels to holdover.
+    pub(crate) fn fail_log(&self, why: &dyn Display) {
+        error!(
+            event = "log-failed",
+            "this member can commit nothing; established tunnels go on until another process takes them over: {why}"
+        );
+        self.failed.cancel();
     }
 
     /// Whether the process has failed.
     pub fn has_failed(&self) -> bool {
-        self.0.is_cancelled()
+        self.failed.is_cancelled()
     }
 
     /// Waits until the process fails.
     pub async fn failed(&self) {
-        self.0.cancelled().await;
+        self.failed.cancelled().await;
     }
 
-    /// Returns a token that is cancelled on failure.
-    pub(crate) fn token(&self) -> &CancellationToken {
-        &self.0
+    /// Returns a token that is cancelled when all serving must stop.
+    pub(crate) fn halted(&self) -> &CancellationToken {
+        &self.halted
     }
 }

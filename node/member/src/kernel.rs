@@ -2,8 +2,9 @@
 
 use crate::{
     addresses,
+    conflicts::GatewayLinks,
     fencer::LifelineSwitch,
-    machine::{AddressControl, Machine, Plane},
+    machine::{AddressControl, ConflictDetector, Machine, Plane},
     marked,
     privileges::Privileges,
     reload,
@@ -34,6 +35,7 @@ pub(crate) struct LinuxMachine<'a> {
     has_fencer: bool,
     certificate: OnceLock<DeathCertificate>,
     will: OnceLock<Will>,
+    gateway_links: GatewayLinks,
 }
 
 impl<'a> LinuxMachine<'a> {
@@ -53,6 +55,7 @@ impl<'a> LinuxMachine<'a> {
             has_fencer,
             certificate: OnceLock::new(),
             will: OnceLock::new(),
+            gateway_links: GatewayLinks::default(),
         }
     }
 
@@ -144,6 +147,10 @@ impl Machine for LinuxMachine<'_> {
         host_addresses(&self.config.dataplane.tun)
     }
 
+    fn conflict_detector(&self) -> Option<Box<dyn ConflictDetector>> {
+        Some(Box::new(self.gateway_links.clone()))
+    }
+
     fn address_control(&self, policy: &Policy, alone: bool) -> anyhow::Result<AddressControl> {
         let addresses = AddressesConfig {
             outer_interface: self.member.outer_interface.clone(),
@@ -152,7 +159,9 @@ impl Machine for LinuxMachine<'_> {
         };
         let links = &self.config.dataplane.link_devices;
         let translation = Translation::open(self.member, &self.config.dataplane, policy)?;
-        let (manager, switch) = addresses::open(addresses, translation, links, policy, alone)?;
+        let places = self.gateway_links.clone();
+        let (manager, switch) =
+            addresses::open(addresses, translation, places, links, policy, alone)?;
         Ok((manager, switch.map(|switch| self.bequeath(switch))))
     }
 }

@@ -9,6 +9,7 @@ pub mod arbiter;
 mod balance;
 mod capabilities;
 pub mod cluster;
+mod conflicts;
 pub mod credentials;
 pub mod decorator;
 mod dispatch;

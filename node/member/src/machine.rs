@@ -8,8 +8,9 @@ use evergate_cluster::{
 };
 use evergate_dataplane::{DataPlane, PlaneError, PlaneEvent};
 use evergate_host::{HostError, Switch};
-use evergate_ike::policy::Policy;
+use evergate_ike::policy::{GatewayConfig, Policy};
 use evergate_model::GatewayId;
+use futures::future::BoxFuture;
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::IpAddr,
@@ -61,6 +62,29 @@ pub trait Machine: Send + Sync {
     /// # Errors
     /// If the system refuses an operation.
     fn address_control(&self, policy: &Policy, alone: bool) -> anyhow::Result<AddressControl>;
+
+    /// Returns the means to see a successor on the links. Without one there is no holdover.
+    fn conflict_detector(&self) -> Option<Box<dyn ConflictDetector>> {
+        None
+    }
+}
+
+/// The end of a watch for a successor.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Conflict {
+    /// Another host uses this address of the gateway.
+    #[error("another host uses {0}")]
+    InUse(IpAddr),
+    /// A link cannot be watched at the moment, for this reason.
+    #[error("a successor would go unnoticed: {0}")]
+    Blind(String),
+}
+
+/// Finds other hosts that use the addresses of a gateway.
+pub trait ConflictDetector: Send {
+    /// Listens and probes until there is a conflict or the future is dropped. Returns `None` if a
+    /// successor's announcement would not draw the gateway's traffic away from this host.
+    fn watch(&mut self, gateway: &GatewayConfig) -> Option<BoxFuture<'static, Conflict>>;
 }
 
 /// Moves the addresses of virtual gateways.

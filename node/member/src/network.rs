@@ -43,7 +43,7 @@ pub(crate) async fn watch(context: MemberContext, tun: String, stop: Cancellatio
         let changed = tokio::select! {
             Ok(()) = applied.changed() => continue,
             () = stop.cancelled() => return,
-            () = context.health.failed() => return,
+            () = context.health.halted().cancelled() => return,
             changed = changes.recv() => changed,
         };
         match changed {

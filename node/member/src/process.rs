@@ -1,7 +1,7 @@
 //! This process's implementations of the traits that gateway services use.
 
-use crate::{handovers::Handovers, marked, pools::DhcpRelay};
-use evergate_cluster::{Replica, raft::Cluster};
+use crate::{handovers::Handovers, health::Health, marked, pools::DhcpRelay};
+use evergate_cluster::{ProposeError, Replica, raft::Cluster};
 use evergate_gateway::{
     dhcp::{DhcpError, DhcpGrant, DhcpQuery},
     log::{LogFailed, Replicated},
@@ -14,13 +14,24 @@ use std::{io, net::IpAddr, sync::Arc};
 use tokio::sync::watch;
 
 /// The log of this member.
-pub(crate) struct MemberLog(pub(crate) Replica);
+pub(crate) struct MemberLog {
+    pub(crate) replica: Replica,
+    pub(crate) health: Health,
+}
 
 impl Replicated for MemberLog {
     fn propose(&self, command: Command) -> BoxFuture<'static, Result<Outcome, LogFailed>> {
-        let replica = self.0.clone();
+        let (replica, health) = (self.replica.clone(), self.health.clone());
         let proposal = async move {
             let outcomes = replica.propose(vec![command]).await;
+            // An error ends the service. In holdover the proposal waits, as it would for a majority.
+            let has_failed = || replica.failed().borrow().is_some();
+            if outcomes
+                .as_ref()
+                .is_err_and(|e| matches!(e, ProposeError::Failed(_)) || has_failed())
+            {
+                health.halted().cancelled().await;
+            }
             let outcomes = outcomes.map_err(|e| LogFailed::Proposal(Arc::new(e)))?;
             outcomes.into_iter().next().ok_or(LogFailed::NoOutcome)
         };
@@ -28,7 +39,7 @@ impl Replicated for MemberLog {
     }
 
     fn show(&self, to: &mut dyn FnMut(&State)) {
-        self.0.read(to);
+        self.replica.read(to);
     }
 }
 
@@ -42,6 +53,8 @@ pub(crate) struct MemberProcess {
     pub(crate) ruled: watch::Receiver<u64>,
     /// The index of the last applied entry.
     pub(crate) applied: watch::Receiver<u64>,
+    /// False while nothing can be committed.
+    pub(crate) can_commit: watch::Receiver<bool>,
     /// Talks to DHCP servers.
     pub(crate) dhcp: Arc<DhcpRelay>,
 }
@@ -58,6 +71,10 @@ impl Process for MemberProcess {
 
     fn applied(&self) -> watch::Receiver<u64> {
         self.applied.clone()
+    }
+
+    fn can_commit(&self) -> watch::Receiver<bool> {
+        self.can_commit.clone()
     }
 
     fn resolve(&self, name: String) -> BoxFuture<'static, io::Result<Vec<IpAddr>>> {

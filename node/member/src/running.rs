@@ -103,6 +103,9 @@ impl RunningMember {
     /// or another member serves them.
     pub async fn stop(&self) {
         self.replica.await_partner().await;
+        if self.health.has_failed() {
+            self.health.halted().cancel();
+        }
         self.stopping.cancel();
         self.tasks.close();
         if timeout(SHUTDOWN_TIMEOUT, self.tasks.wait()).await.is_err() {

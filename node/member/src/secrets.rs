@@ -34,7 +34,11 @@ pub(crate) async fn rotate(context: MemberContext, stop: CancellationToken) {
             if context.coordinator.leads()
                 && let Err(e) = rotate_due(&context.replica, now).await
             {
-                return context.health.fail(&e);
+                // A failure of the log has its own handling.
+                if context.replica.failed().borrow().is_none() {
+                    context.health.fail(&e);
+                }
+                return;
             }
         }
     };

@@ -10,6 +10,7 @@ use crate::{
     credentials::PkiAuthenticator,
     decorator::PartDecorator,
     dispatch::Dispatcher,
+    failure,
     fencer::{Attendance, FencerSource},
     gateways::Gateways,
     guard::GuardSettings,
@@ -135,7 +136,8 @@ pub async fn start_on(
     let member = member_of(config)?;
     let (replica, me, timing, clock) = join_cluster(config, keys, machine, decorator).await?;
     let realtime = Realtime::new(config.realtime());
-    let coordinator = Arc::new(Coordinator::new(&replica, me.clone(), timing, realtime));
+    let coordinator = Coordinator::new(&replica, me.clone(), timing, config.holdover(), realtime);
+    let coordinator = Arc::new(coordinator);
     policy_file::at_start(&replica, config, member).await?;
     let cookies = secrets::at_start(&replica).await?;
 
@@ -206,7 +208,11 @@ struct MemberParts {
 
 impl MemberParts {
     fn new(config: &Config, replica: &Replica, coordinator: &Coordinator) -> Self {
-        let log = Log::new(MemberLog(replica.clone()));
+        let health = Health::default();
+        let log = Log::new(MemberLog {
+            replica: replica.clone(),
+            health: health.clone(),
+        });
         let radius = Arc::new(Radius::new(coordinator.me.clone()));
         let credentials = PkiAuthenticator::new(config.limits.crl_bytes, Arc::clone(&radius));
         let handovers = Arc::<Handovers>::default();
@@ -220,10 +226,11 @@ impl MemberParts {
                 handovers: Arc::clone(&handovers),
                 ruled: coordinator.ruled.subscribe(),
                 applied: replica.applied(),
+                can_commit: coordinator.can_commit(),
                 dhcp: Arc::default(),
             }),
             handovers,
-            health: Health::default(),
+            health,
         }
     }
 
@@ -254,7 +261,7 @@ impl MemberParts {
             process: Arc::clone(&self.process) as _,
             ivs: |epoch| IvCounter::with_random_start(epoch, random_bits()),
             taken: GatewayService::is_taken,
-            failed: self.health.token().clone(),
+            failed: self.health.halted().clone(),
             workers: member.workers.unwrap_or_else(cpus),
         })
     }
@@ -365,11 +372,10 @@ fn keep_up(
         parts.clone(),
         stop.clone(),
     ));
-    tasks.spawn(watch_log(
-        replica.clone(),
-        context.health.clone(),
-        stop.clone(),
-    ));
+    tasks.spawn(
+        stop.clone()
+            .run_until_cancelled_owned(failure::watch_log(context.clone())),
+    );
     let reports = balance::report::run(parts.clone(), me.clone());
     tasks.spawn(stop.clone().run_until_cancelled_owned(reports));
     let shedding = balance::shed::run(Arc::clone(&context.gateways), destinations);
@@ -387,18 +393,6 @@ async fn protect_for_all(replica: Replica, parts: ServiceParts, stop: Cancellati
         tokio::select! {
             () = stop.cancelled() => return,
             changed = applied.changed() => if changed.is_err() { return },
-        }
-    }
-}
-
-/// A member whose log fails stops serving at once.
-async fn watch_log(replica: Replica, health: Health, stop: CancellationToken) {
-    let mut failed = replica.failed();
-    tokio::select! {
-        () = stop.cancelled() => {}
-        reason = failed.wait_for(Option::is_some) => {
-            let reason = reason.ok().and_then(|r| r.clone());
-            health.fail(&reason.as_deref().unwrap_or("the log ended"));
         }
     }
 }

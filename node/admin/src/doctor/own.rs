@@ -98,6 +98,7 @@ pub(super) async fn findings(node: &Arc<RunningMember>, doctor: &Arc<Doctor>) ->
     );
     add(Subject::Kernel, unshielded(node));
     add(Subject::Link, uplinks(node));
+    add(Subject::Lease, holdovers(node, &policy));
     let refusals = node.coordinator.realtime.refusals().into_iter();
     add(
         Subject::Lease,
@@ -248,6 +249,19 @@ fn without_address(node: &RunningMember, policy: &Policy) -> Vec<(Severity, Stri
 /// Whether a connection is for certain addresses, and not open to anybody.
 fn has_known_peer(connection: &Connection) -> bool {
     !connection.remote_addrs.is_empty() || !connection.remote_names.is_empty()
+}
+
+/// Reports the gateways that forward without a lease.
+fn holdovers(node: &RunningMember, policy: &Policy) -> Vec<(Severity, String)> {
+    let found = policy.gateways.iter().filter_map(|gateway| {
+        let service = node.gateways.get(gateway.id)?;
+        let text = format!(
+            "gateway {} is in holdover: established tunnels go on without a lease until their lifetimes or holdover_time end; do not restart this member before the majority is back",
+            gateway.name
+        );
+        (node.coordinator.is_in_holdover(&service)).then_some((Severity::Error, text))
+    });
+    found.collect()
 }
 
 /// Reports what keeps gateways from this member. A link without carrier is found with the host.

@@ -155,14 +155,25 @@ impl Reporter {
     /// Finds the changes that nothing publishes: of leases, and of the leader.
     fn look(&mut self) {
         for service in self.node.gateways.all() {
-            let (at, leased) = ((service.gateway, service.epoch), service.may_send());
+            let holds_over = self.node.coordinator.is_in_holdover(&service);
+            let (at, leased) = (
+                (service.gateway, service.epoch),
+                service.may_send() && !holds_over,
+            );
             let known = self.served.get_mut(&service.gateway);
             let Some((_, had)) = known.filter(|known| **known == (service.epoch, !leased)) else {
                 continue;
             };
             *had = leased;
             match leased {
-                true => self.add_of_gateway(EventKind::LeaseRegained, at, "it sends again".into()),
+                true => {
+                    self.add_of_gateway(EventKind::LeaseRegained, at, "it has a lease again".into())
+                }
+                false if holds_over => self.add_of_gateway(
+                    EventKind::LeaseLost,
+                    at,
+                    "it has no lease, and forwards in holdover".into(),
+                ),
                 false => self.add_of_gateway(
                     EventKind::LeaseLost,
                     at,

@@ -55,7 +55,10 @@ impl HealthChecks {
     fn status(&self, service: &str) -> ServingStatus {
         let member = self.0.get().and_then(Weak::upgrade);
         let is_serving = match service {
-            "" | "live" => member.is_none_or(|m| !m.health.has_failed()),
+            "" | "live" => member.is_none_or(|m| {
+                // A restart would end the holdover of a member whose disk has failed.
+                !m.health.has_failed() || !m.gateways.served().borrow().is_empty()
+            }),
             "ready" => member.is_some_and(|m| m.is_ready()),
             SERVICE_NAME => member.is_some(),
             other => match other.strip_prefix("gateway/") {

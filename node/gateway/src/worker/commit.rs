@@ -107,7 +107,13 @@ impl Worker {
             proposal = proposal.then(after_rules).boxed();
         }
         slot.trace.phase("commit");
-        slot.committing = Some(Box::new(Committing { records, effects }));
+        let keeps_inbound =
+            (records.first()).is_some_and(|new| new.inbound == slot.sa.record().inbound);
+        slot.committing = Some(Box::new(Committing {
+            records,
+            effects,
+            keeps_inbound,
+        }));
         self.pending.push(
             proposal
                 .map(move |outcome| WorkerCompletion::Put { sa: id, outcome })
@@ -155,7 +161,7 @@ impl Worker {
 
     /// Whether changes are waiting for the next tick.
     pub(super) fn has_changes(&self) -> bool {
-        !self.dirty.is_empty() || !self.forgotten.is_empty()
+        self.can_commit && !(self.dirty.is_empty() && self.forgotten.is_empty())
     }
 
     /// Proposes the changes accumulated since the last tick.
@@ -181,7 +187,7 @@ impl Worker {
         while counters.len() < COUNTERS_AT_ONCE
             && let Some(id) = self.dirty.pop_first()
         {
-            let Some(slot) = self.slots.get_mut(&id) else {
+            let Some(slot) = self.slots.get_mut(&id).filter(|s| !s.sa.has_postponed()) else {
                 continue;
             };
             let record = slot.sa.record();
@@ -277,16 +283,26 @@ impl Worker {
         let Some(slot) = self.slots.get_mut(&id) else {
             return;
         };
-        let Some(Committing { records, effects }) = slot.committing.take().map(|c| *c) else {
+        let Some(Committing {
+            records,
+            effects,
+            keeps_inbound,
+        }) = slot.committing.take().map(|c| *c)
+        else {
             return;
         };
         let mut records = records.into_iter();
-        if let Some(own) = records.next() {
+        if let Some(mut own) = records.next() {
             own.offered_children()
                 .for_each(|spi| self.service.plane.announce_spi(spi));
             slot.proposed = (own.inbound.next, own.outbound.accounted());
             transport::claim(&*self.service.plane, &own);
             slot.ended = matches!(own.phase, Phase::Closed(_)).then(|| slot.sa.shared_record());
+            // Requests may have been answered while the commit waited for a majority.
+            if keeps_inbound && own.inbound.end() < slot.sa.record().inbound.end() {
+                Arc::make_mut(&mut own).inbound = slot.sa.record().inbound.clone();
+                self.dirty.insert(id);
+            }
             slot.sa.adopt(own);
         }
         if matches!(slot.sa.record().phase, Phase::Established(_))
@@ -375,8 +391,11 @@ impl Worker {
         }
     }
 
-    fn resume_inputs(&mut self, id: SaId) {
-        while let Some(input) = self.slots.get_mut(&id).and_then(|slot| slot.dequeue()) {
+    /// Gives an SA its queued inputs, until it has to wait again.
+    pub(super) fn resume_inputs(&mut self, id: SaId) {
+        while !self.waits(id)
+            && let Some(input) = self.slots.get_mut(&id).and_then(|slot| slot.dequeue())
+        {
             self.step(id, input.as_input());
         }
         self.reschedule(id);

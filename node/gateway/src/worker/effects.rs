@@ -9,7 +9,7 @@ use crate::{
 };
 use evergate_dataplane::PlaneError;
 use evergate_ike::{
-    record::{AnyPhase, Phase, Record},
+    record::{Phase, Record},
     sa::{Effect, Failure, IkeEvent, SaCommand},
     wire::Header,
 };
@@ -218,16 +218,15 @@ impl Worker {
 
     /// Stops the packets of an SA's Child SAs that have reached their deadline. That deadline is
     /// committed, so this need not wait for the commit that closes them, however slow it is.
-    pub(super) fn stop_overdue(&self, id: SaId) {
-        let slot = self.slots.get(&id);
-        let Some(e) = slot.and_then(|slot| slot.sa.record().phase.established()) else {
+    pub(super) fn stop_overdue(&mut self, id: SaId) {
+        let Some(slot) = self.slots.get_mut(&id) else {
             return;
         };
         let now = self.service.local.clock.now();
-        for child in &e.children {
-            if e.last_packet_of(child).is_some_and(|at| at <= now) {
-                self.remove_child(id, child.spi_in, Duration::ZERO);
-            }
+        slot.enforced_until = now;
+        let overdue = slot.child_deadlines().filter(|(_, at)| *at <= now);
+        for (spi_in, _) in overdue.collect::<Vec<_>>() {
+            self.remove_child(id, spi_in, Duration::ZERO);
         }
     }
 

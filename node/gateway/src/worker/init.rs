@@ -69,7 +69,11 @@ impl Worker {
             records: records.clone(),
         });
         slot.trace.phase("commit");
-        slot.committing = Some(Box::new(Committing { records, effects }));
+        slot.committing = Some(Box::new(Committing {
+            records,
+            effects,
+            keeps_inbound: false,
+        }));
         self.insert(id, slot);
         self.pending.push(
             proposal

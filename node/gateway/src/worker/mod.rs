@@ -17,6 +17,7 @@ mod spis;
 mod tests;
 mod timers;
 mod tombstones;
+mod waiting;
 
 use crate::{
     children,
@@ -31,7 +32,7 @@ use crate::{
 use commit::WorkerCompletion;
 use early::EarlyMessages;
 use evergate_ike::{
-    record::{AnyPhase, Phase, Record},
+    record::{Phase, Record},
     sa::{Env, IkeSa, Input, RecordChange, Timer},
 };
 use evergate_model::{Endpoints, SaId};
@@ -80,6 +81,8 @@ pub(crate) struct Worker {
     index: usize,
     /// Remaining work for the SAs that it has taken over.
     inherited: Inherited,
+    /// Whether the log takes changes, as far as this worker has been told.
+    can_commit: bool,
 }
 
 impl Worker {
@@ -90,6 +93,8 @@ impl Worker {
         stop: CancellationToken,
     ) {
         let service = Arc::clone(&self.service);
+        let mut can_commit = service.process.can_commit();
+        self.can_commit = *can_commit.borrow_and_update();
         self.finish_resuming();
         let mut tick = interval(TICK);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -105,6 +110,10 @@ impl Worker {
                 () = service.passive.cancelled() => return self.abandon(),
                 () = stop.cancelled() => break,
                 Some(done) = self.pending.next(), if !self.pending.is_empty() => self.done(done),
+                Ok(()) = can_commit.changed() => {
+                    let now = *can_commit.borrow_and_update();
+                    self.set_can_commit(now);
+                }
                 _ = tick.tick(), if self.has_changes() => self.propose_changes(),
                 () = sleep_until(wake.unwrap_or_else(Instant::now).into()), if wake.is_some() => self.fire(),
                 message = inbox.recv() => match message {
@@ -290,27 +299,54 @@ impl Worker {
         );
     }
 
-    /// Gives an SA an input, now or when its commit is done.
+    /// Gives an SA an input, now or when it can be committed.
     fn feed(&mut self, id: SaId, input: QueuedInput) {
-        let Some(slot) = self.slots.get_mut(&id) else {
-            return;
-        };
-        if slot.committing.is_none() {
+        if self.waits(id) {
+            self.defer(id, input);
+        } else {
             self.step(id, input.as_input());
-        } else if !slot.enqueue(input) {
-            self.service.admission.drops.count(IkeDrop::SaBusy);
         }
     }
 
     fn step(&mut self, id: SaId, input: Input<'_>) {
         self.recheck_initial_contact(id);
+        let step = self.with_env(id, |slot, env| {
+            slot.trace.phase("process");
+            slot.sa.step(input, env)
+        });
+        let Some(step) = step else {
+            return;
+        };
+        match step.change {
+            RecordChange::None => self.perform(id, step.effects),
+            RecordChange::Lazy(record) => {
+                self.adopt_lazily(id, *record);
+                self.perform(id, step.effects);
+            }
+            RecordChange::Barrier(records) => self.commit(id, records, step.effects),
+        }
+        self.reschedule(id);
+    }
+
+    /// Adopts a record whose Message IDs are replicated with a later batch.
+    fn adopt_lazily(&mut self, id: SaId, record: Record) {
+        if let Some(slot) = self.slots.get_mut(&id) {
+            slot.sa.adopt(record);
+            self.dirty.insert(id);
+        }
+    }
+
+    /// Calls `step` with an SA, if it exists, and with the environment of its state machine.
+    fn with_env<T>(
+        &mut self,
+        id: SaId,
+        step: impl FnOnce(&mut SaSlot, &mut Env<'_>) -> T,
+    ) -> Option<T> {
         let service = Arc::clone(&self.service);
         let policy = service.policy.load_full();
         let addresses = service.outer_addresses(&policy);
         let taken = |address| (service.taken)(&service, &policy, address);
-        let Some(slot) = self.slots.get_mut(&id) else {
-            return;
-        };
+        let slot = self.slots.get_mut(&id)?;
         let mut env = Env {
             now: service.local.clock.now(),
             ivs: &service.ivs,
@@ -323,18 +359,7 @@ impl Worker {
             tickets: &*service,
             taken: &taken,
         };
-        slot.trace.phase("process");
-        let step = slot.sa.step(input, &mut env);
-        match step.change {
-            RecordChange::None => self.perform(id, step.effects),
-            RecordChange::Lazy(record) => {
-                slot.sa.adopt(*record);
-                self.dirty.insert(id);
-                self.perform(id, step.effects);
-            }
-            RecordChange::Barrier(records) => self.commit(id, records, step.effects),
-        }
-        self.reschedule(id);
+        Some(step(slot, &mut env))
     }
 
     /// Fires the timers that are due.
@@ -344,10 +369,12 @@ impl Worker {
             let Some(id) = self.timers.pop(now) else {
                 return;
             };
+            if self.waits(id) {
+                self.fire_waiting(id);
+                continue;
+            }
             let policy = self.service.policy.load();
-            let Some(slot) = self.slots.get_mut(&id).filter(|s| s.committing.is_none()) else {
-                self.stop_overdue(id);
-                self.reschedule(id);
+            let Some(slot) = self.slots.get_mut(&id) else {
                 continue;
             };
             // Inbound ESP affects whether the peer is probed or declared dead.
@@ -369,14 +396,11 @@ impl Worker {
         }
     }
 
-    /// Sets an SA's timer to its next timeout. While it waits for a commit, only its deadlines
-    /// count.
+    /// Sets an SA's timer to its next timeout.
     fn reschedule(&mut self, id: SaId) {
         let at = self.slots.get(&id).and_then(|slot| {
-            if slot.committing.is_some() {
-                let now = self.service.local.clock.now();
-                let deadlines = slot.sa.record().phase.established()?.deadlines();
-                return deadlines.filter(|at| *at > now).min();
+            if self.waits(id) {
+                return self.waiting_timeout(slot);
             }
             let (at, _) = slot.sa.next_timeout(&self.service.policy.load())?;
             Some(at.max(slot.not_before))

@@ -55,6 +55,7 @@ impl Worker {
             early: EarlyMessages::default(),
             rng: SystemEntropy,
             index,
+            can_commit: true,
             inherited,
         };
         let now = worker.service.local.clock.now();

@@ -5,9 +5,9 @@ use evergate_ike::{
     certificate::{CertificateError, VerifiedIdentity},
     crypto::BadPublicValue,
     eap::EapAnswer,
-    record::{Phase, Record},
+    record::{AnyPhase, Phase, Record},
     sa::{self, Effect, IkeSa, Input, NoAddress, PathCandidates},
-    wire::GatewayIdentity,
+    wire::{GatewayIdentity, Header},
 };
 use evergate_model::{Endpoints, SaId, Secret, Transport, UnixMillis};
 use std::{
@@ -77,6 +77,15 @@ impl QueuedInput {
         }
     }
 
+    /// The Message ID, if this is a request of the peer.
+    fn request_id(&self) -> Option<u32> {
+        let Self::Datagram { bytes, .. } = self else {
+            return None;
+        };
+        let header = Header::parse(bytes).ok().filter(|h| !h.is_response)?;
+        Some(header.message_id)
+    }
+
     pub(super) fn as_input(&self) -> Input<'_> {
         match self {
             Self::Datagram { bytes, ends } => Input::Datagram { bytes, ends: *ends },
@@ -107,6 +116,8 @@ impl QueuedInput {
 pub(super) struct Committing {
     pub(super) records: Vec<Arc<Record>>,
     pub(super) effects: Vec<Effect>,
+    /// Whether the change answers no request of the peer.
+    pub(super) keeps_inbound: bool,
 }
 
 /// One IKE SA in a worker.
@@ -124,6 +135,8 @@ pub(super) struct SaSlot {
     pub(super) claim: Option<InitClaim>,
     /// Timers are suspended until this time after a refused change.
     pub(super) not_before: UnixMillis,
+    /// The Child SAs with deadlines up to this time have been stopped.
+    pub(super) enforced_until: UnixMillis,
     /// The inbound and outbound Message IDs last proposed.
     pub(super) proposed: (u32, u32),
     /// The trace of its handshake, while that lasts.
@@ -141,6 +154,7 @@ impl SaSlot {
             permit: None,
             claim: None,
             not_before: UnixMillis::default(),
+            enforced_until: UnixMillis::default(),
             proposed,
             trace: HandshakeTrace::default(),
         }
@@ -148,6 +162,13 @@ impl SaSlot {
 
     /// Queues an input until the commit completes. Returns false if the queue is full.
     pub(super) fn enqueue(&mut self, input: QueuedInput) -> bool {
+        // An end is announced again and again until it is committed.
+        if let QueuedInput::Command(end @ (sa::SaCommand::End(_) | sa::SaCommand::EndChild(..))) =
+            &input
+            && self.commands().any(|queued| queued == end)
+        {
+            return true;
+        }
         let room = input.fits_behind(self.queue.len());
         if room {
             self.queue.push_back(input);
@@ -155,11 +176,44 @@ impl SaSlot {
         room
     }
 
-    /// Returns the next queued input, unless a commit is pending.
-    pub(super) fn dequeue(&mut self) -> Option<QueuedInput> {
-        if self.committing.is_some() {
-            return None;
+    /// Removes the earlier transmissions of a request that has been answered.
+    pub(super) fn discard_copies_of(&mut self, request: &QueuedInput) {
+        if let Some(id) = request.request_id() {
+            self.queue.retain(|queued| queued.request_id() != Some(id));
         }
+    }
+
+    fn commands(&self) -> impl Iterator<Item = &sa::SaCommand> {
+        self.queue.iter().filter_map(|input| match input {
+            QueuedInput::Command(command) => Some(command),
+            _ => None,
+        })
+    }
+
+    /// The inbound SPI of each Child SA whose packets must stop, and the time: by the record, by
+    /// the change that is being committed, or by a command that waits.
+    pub(super) fn child_deadlines(&self) -> impl Iterator<Item = (u32, UnixMillis)> {
+        let current = self.sa.record().phase.established();
+        let next = (self.committing.as_ref()).and_then(|c| c.records.first());
+        self.sa.record().children().iter().filter_map(move |child| {
+            let proposed = next.and_then(|next| {
+                let same = next.children().iter().find(|c| c.spi_in == child.spi_in)?;
+                next.phase.established()?.last_packet_of(same)
+            });
+            let commanded = self.commands().filter_map(|command| match command {
+                sa::SaCommand::End(end) => Some(end.at),
+                sa::SaCommand::EndChild(spi, end) if *spi == child.spi_in => Some(end.at),
+                _ => None,
+            });
+            let all = commanded
+                .chain(proposed)
+                .chain(current?.last_packet_of(child));
+            Some((child.spi_in, all.min()?))
+        })
+    }
+
+    /// Returns the next queued input.
+    pub(super) fn dequeue(&mut self) -> Option<QueuedInput> {
         let next = self.queue.pop_front();
         if self.queue.is_empty() {
             // Few SAs ever use it again.

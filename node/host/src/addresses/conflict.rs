@@ -11,7 +11,7 @@ use socket2::{Domain, SockFilter, Socket, Type};
 use std::{
     io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
-    os::fd::{AsFd, AsRawFd, RawFd},
+    os::fd::{AsFd, AsRawFd, BorrowedFd},
 };
 
 /// The packets about an address that a [`ConflictSocket`] receives.
@@ -100,9 +100,9 @@ impl ConflictSocket {
     }
 }
 
-impl AsRawFd for ConflictSocket {
-    fn as_raw_fd(&self) -> RawFd {
-        self.socket.as_raw_fd()
+impl AsFd for ConflictSocket {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.socket.as_fd()
     }
 }
 

@@ -319,9 +319,13 @@ fn look(replica: &Replica, coordinator: &Arc<Coordinator>) -> Option<Assigned> {
         return None;
     }
     let members = coordinator.cluster.serving_members().len();
+    let returned = (coordinator.quorum.returned()).filter(|_| coordinator.holds_over());
     let (term, chosen, assignments) = replica.read(|state| {
         let mut leading = coordinator.leader.state();
         let leading = leading.as_mut()?;
+        if let Some(returned) = returned {
+            leading.leadership.await_owners(returned);
+        }
         let fenced = coordinator.deaths.all();
         let actions = leading.leadership.decide(state, members, fenced, now());
         let chosen = actions

@@ -41,7 +41,7 @@ use evergate_cluster::{
 };
 use evergate_config::{ClusterConfig, MemberTable};
 use evergate_gateway::clock::ClusterClock;
-use evergate_gateway::standby::WarmStandby;
+use evergate_gateway::{service::GatewayService, standby::WarmStandby};
 use evergate_host::{boot_time, upkeep::Upkeep};
 use evergate_model::GatewayId;
 use evergate_state::{Owner, State};
@@ -117,13 +117,14 @@ impl Coordinator {
         replica: &Replica,
         me: Owner,
         timing: LeaseTiming,
+        holdover: Duration,
         realtime: Realtime,
     ) -> Self {
         if !replica.cluster().is_alone() {
             info!(event = "joined", member = me.member, "joined the cluster");
         }
         Self {
-            leases: Leases::new(timing, me.clone()),
+            leases: Leases::new(timing, holdover, me.clone()),
             leader: Leader::default(),
             supervisor: Mailbox::new(),
             me,
@@ -213,6 +214,21 @@ impl Coordinator {
     /// Returns the time left of this process's lease for a gateway in an epoch.
     pub fn lease_left(&self, gateway: GatewayId, epoch: u32) -> Duration {
         self.leases.remaining(gateway, epoch)
+    }
+
+    /// Whether this member is configured to go on forwarding without a majority.
+    pub fn holds_over(&self) -> bool {
+        self.leases.holds_over()
+    }
+
+    /// Whether a gateway forwards although it has no lease.
+    pub fn is_in_holdover(&self, service: &GatewayService) -> bool {
+        service.may_send() && self.lease_left(service.gateway, service.epoch).is_zero()
+    }
+
+    /// False while this process forwards although it can commit nothing.
+    pub(crate) fn can_commit(&self) -> watch::Receiver<bool> {
+        self.leases.can_commit()
     }
 
     /// Returns the boot time until which no other process can become leader, or `None` if this one
@@ -331,7 +347,8 @@ pub(crate) fn serve(
     let over = CancellationToken::new();
     let ended = CancellationToken::new();
     let (warm_standby, rebalance) = config.map_or((0, false), |c| (c.warm_standby, c.rebalance));
-    lease::spawn(context, switch, rebalance, &over, &ended)?;
+    let detector = machine.conflict_detector();
+    lease::spawn(context, switch, detector, rebalance, &over, &ended)?;
     let standby = WarmStandby::new(&context.gateways.parts, warm_standby);
     let followed = follow::run(context.clone(), address_manager, standby, stop.clone());
     let guard = over.clone().drop_guard();

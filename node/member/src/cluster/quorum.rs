@@ -1,6 +1,7 @@
 //! Tracks loss of quorum, for the log and for operators.
 
-use super::Coordinator;
+use super::{Coordinator, now};
+use evergate_cluster::lease::BootTime;
 use std::{
     sync::{Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
@@ -26,6 +27,8 @@ struct QuorumLoss {
     heard: Option<Instant>,
     since: Option<Instant>,
     said: bool,
+    /// The last time at which quorum had been lost for longer than a takeover may take.
+    long_lost: Option<BootTime>,
 }
 
 impl Quorum {
@@ -56,6 +59,11 @@ impl Quorum {
         self.lock().heard
     }
 
+    /// Returns the end of the last outage that was more than an election.
+    pub(super) fn returned(&self) -> Option<BootTime> {
+        self.lock().long_lost
+    }
+
     /// Logs loss and recovery of quorum. A follower relies on its leader to count the majority.
     pub(super) fn look(&self, coordinator: &Coordinator) {
         let leads = coordinator.leads();
@@ -67,11 +75,15 @@ impl Quorum {
         };
         if !there {
             let since = lost.since.get_or_insert_with(Instant::now).elapsed();
+            let takeover = LONGER + coordinator.cluster.measured().commit() * 10;
+            if since > takeover + coordinator.timing.election_timeout_max * 3 {
+                lost.long_lost = Some(now());
+            }
             if since > LONGER && !lost.said {
                 lost.said = true;
                 error!(
                     event = "majority-lost",
-                    "no quorum: nothing is committed, no lease is renewed, and nothing is served once leases expire; {ADVICE}"
+                    "no quorum: no new tunnel, rekey or takeover is possible, and only gateways in holdover forward; {ADVICE}"
                 );
             }
             return;

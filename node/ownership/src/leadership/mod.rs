@@ -37,6 +37,9 @@ const GATHER: Duration = Duration::from_secs(2);
 /// While members are missing, the time the live set must be stable before gateways are rebalanced.
 const SETTLED: Duration = Duration::from_secs(2);
 
+/// Time in which an owner in holdover has connected again after the majority's return.
+const RECONNECT: Duration = Duration::from_secs(3);
+
 /// Timeout after which an unfinished handover is planned again.
 const HANDOVER: Duration = Duration::from_secs(5);
 
@@ -85,6 +88,8 @@ pub struct Leadership {
     /// The time from which requests were granted.
     since: BootTime,
     grantor: Grantor,
+    /// The time until which silent owners keep their gateways, unless they are known to be dead.
+    awaited_until: BootTime,
     /// Requested handovers, with the times of the requests.
     moving: BTreeMap<GatewayId, (HandOver, BootTime)>,
     /// Assignments that are being committed.
@@ -140,6 +145,7 @@ impl Leadership {
             settings,
             since: now,
             grantor,
+            awaited_until: BootTime::default(),
             moving: BTreeMap::new(),
             assigning: BTreeSet::new(),
             leaving: BTreeSet::new(),
@@ -182,6 +188,12 @@ impl Leadership {
         let moving = self.moving.values().map(|(hand_over, _)| hand_over);
         let hand_over = moving.filter(is_theirs).cloned().collect();
         Ok(Renewal { grant, hand_over })
+    }
+
+    /// Notes that there was no majority until `returned`. Owners that have gone on forwarding then
+    /// get the time to ask for leases, because a takeover would cost their peers packets.
+    pub fn await_owners(&mut self, returned: BootTime) {
+        self.awaited_until = returned.after(RECONNECT);
     }
 
     /// Grants nothing more, before the leadership is transferred.
@@ -351,9 +363,11 @@ impl Leadership {
 
     fn seat(&self, state: &State, gateway: GatewayId, now: BootTime) -> GatewayPlacement {
         let owner = state.gateway(gateway).and_then(|g| g.owner.as_ref());
+        let may_run = |o: &Owner| state.is_current(o) && self.grantor.fenced().all(|f| f != o);
         let holding = match owner {
             None => Holding::Free,
             Some(owner) if self.is_live(owner, now) => Holding::Held(owner.clone()),
+            Some(owner) if now < self.awaited_until && may_run(owner) => Holding::Uncertain,
             Some(owner) if now >= self.grantor.silent_from(owner) => Holding::Free,
             Some(_) => Holding::Uncertain,
         };

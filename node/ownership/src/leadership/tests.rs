@@ -198,3 +198,11 @@ fn an_operators_move_lasts_and_needs_a_live_member() {
     let moved = (scene.leadership).move_to(&scene.state, GatewayId(1), "c", scene.now);
     assert_eq!(moved, Err(MoveRefusal::Down));
 }
+
+#[test]
+fn after_an_outage_a_silent_owner_keeps_its_gateway_for_a_while() {
+    let mut scene = Scene::settled(false);
+    scene.leadership.await_owners(scene.now);
+    assert_eq!(scene.run(2900, &["a", "b"]), [1, 1, 1]);
+    assert_eq!(scene.run(200, &["a", "b"])[2], 0);
+}

@@ -26,12 +26,14 @@
 mod delays;
 mod grantor;
 mod holder;
+mod holdover;
 #[cfg(test)]
 mod tests;
 
 pub use delays::{Delays, recommended_ms};
 pub use grantor::{Denied, Grantor};
 pub use holder::Holder;
+pub use holdover::{Holdover, Permission};
 
 use evergate_model::GatewayId;
 use evergate_state::{LeaseTerms, Owner};

@@ -166,6 +166,15 @@ fn gateways(sheet: &mut Sheet<'_>, member: &RunningMember, policy: &Policy) -> f
     });
     let help = "Time left of this member's lease for a virtual gateway.";
     sheet.gauges("lease_headroom_seconds", help, own)?;
+    let held_over = ids.iter().filter(|_| shared).map(|id| {
+        let service = member.gateways.get(*id);
+        (
+            labels(*id),
+            u32::from(service.is_some_and(|s| coordinator.is_in_holdover(&s))),
+        )
+    });
+    let help = "Whether this member forwards for a virtual gateway without a lease.";
+    sheet.gauges("gateway_holdover", help, held_over)?;
     let phases = coordinator.timeline.durations();
     sheet.histograms(
         "takeover_phase_duration_seconds",

@@ -43,6 +43,7 @@ use std::{
     time::{Duration, Instant},
 };
 use tokio::sync::mpsc;
+use tokio::sync::watch;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 pub(super) const A: &str = "192.0.2.1";
@@ -56,7 +57,7 @@ pub(super) struct Disk(Arc<OnDisk>);
 struct OnDisk {
     state: RwLock<State>,
     is_full: AtomicBool,
-    hangs: AtomicBool,
+    hangs: watch::Sender<bool>,
     rival: Mutex<Option<Command>>,
 }
 
@@ -68,7 +69,7 @@ impl Disk {
 
     /// Leaves all further proposals undecided.
     pub(super) fn hang(&self) {
-        self.0.hangs.store(true, Ordering::Relaxed);
+        self.0.hangs.send_replace(true);
     }
 
     /// Makes all further writes fail.
@@ -121,9 +122,7 @@ impl Replicated for Disk {
     fn propose(&self, command: Command) -> BoxFuture<'static, Result<Outcome, LogFailed>> {
         let disk = self.clone();
         let written = async move {
-            if disk.0.hangs.load(Ordering::Relaxed) {
-                std::future::pending::<()>().await;
-            }
+            drop(disk.0.hangs.subscribe().wait_for(|hangs| !hangs).await);
             if let Command::PutSas { records, .. } = &command
                 && matches!(records[0].phase, Phase::Established(_))
                 && let Some(rival) = disk.0.rival.lock().unwrap().take()
@@ -183,8 +182,8 @@ impl Authenticator for Nobody {
         std::future::ready(Vec::new()).boxed()
     }
 
-    fn fetched_crls(&self) -> tokio::sync::watch::Receiver<crate::authenticator::FetchedCrls> {
-        tokio::sync::watch::Sender::default().subscribe()
+    fn fetched_crls(&self) -> watch::Receiver<crate::authenticator::FetchedCrls> {
+        watch::Sender::default().subscribe()
     }
 
     fn follow_crls(&self, _: Vec<String>, _: UnixMillis) -> BoxFuture<'static, ()> {
@@ -207,6 +206,7 @@ pub(super) struct Rules {
     pub(super) are_awaited: AtomicBool,
     /// Cancelled once they are made.
     pub(super) made: CancellationToken,
+    can_commit: watch::Sender<bool>,
 }
 
 impl Process for Rules {
@@ -215,8 +215,12 @@ impl Process for Rules {
         self.made.clone().cancelled_owned().boxed()
     }
 
-    fn applied(&self) -> tokio::sync::watch::Receiver<u64> {
-        tokio::sync::watch::Sender::default().subscribe()
+    fn applied(&self) -> watch::Receiver<u64> {
+        watch::Sender::default().subscribe()
+    }
+
+    fn can_commit(&self) -> watch::Receiver<bool> {
+        self.can_commit.subscribe()
     }
 
     fn is_member(&self, _: IpAddr) -> bool {
@@ -299,6 +303,7 @@ impl Spare {
             cookies,
         ));
         let rules = Arc::new(Rules::default());
+        rules.can_commit.send_replace(true);
         let parts = ServiceParts {
             log,
             plane: Arc::clone(&plane) as Arc<dyn DataPlane>,
@@ -391,6 +396,12 @@ pub(super) struct Host {
 }
 
 impl Host {
+    /// Holds all proposals back and tells the workers so, or lets the proposals through again.
+    pub(super) fn set_majority(&self, is_there: bool) {
+        self.disk.0.hangs.send_replace(!is_there);
+        self.rules.can_commit.send_replace(is_there);
+    }
+
     /// Starts a gateway with a configuration, on an empty disk.
     pub(super) async fn start(net: &Arc<Net>, address: &'static str, text: &str) -> Self {
         Self::on(net, address, text, Disk::default())

@@ -1,6 +1,7 @@
 //! End-to-end gateway tests over an in-memory network.
 
 mod endings;
+mod holdover;
 mod lab;
 mod net;
 mod people;

@@ -118,7 +118,7 @@ impl GatewaySupervisor {
         let own = Arc::clone(service);
         let mut installing = spawn_blocking(move || prepare(&own, preinstalled));
         let leased = async {
-            while !service.may_send() {
+            while !service.may_send() || self.coordinator.is_in_holdover(service) {
                 self.coordinator.supervisor.arrival().await;
             }
         };
@@ -144,7 +144,8 @@ impl GatewaySupervisor {
         for (gateway, assignment) in &mut self.assigned {
             let ready =
                 matches!(&assignment.stage, GatewayStage::Prepared(p) if p.service().may_send());
-            if !ready {
+            // Holdover only continues a service: an announcement needs a lease.
+            if !ready || self.coordinator.is_in_holdover(&assignment.service) {
                 continue;
             }
             let GatewayStage::Prepared(prepared) =

@@ -3,7 +3,7 @@
 //! A gateway assigned to this process is first *prepared*: its SAs are installed in the data plane,
 //! but nothing is sent yet. Once the lease is granted it is *served*: its addresses are added and
 //! announced, and its workers run. When the assignment ends, everything stops at once. If only the
-//! lease expires, the gate closes and nothing else changes.
+//! lease expires, the gateway goes on in holdover or its gate closes, and nothing else changes.
 //!
 //! After a handover, packets that still arrive for the gateway are *relayed* to its successor.
 

@@ -2,7 +2,7 @@
 //!
 //! This runs on a dedicated thread, so that workers cannot delay a renewal.
 
-use super::KeeperMessage;
+use super::{KeeperMessage, holdover::Holdovers};
 use crate::cluster::{
     CoordinationError, Coordinator, MemberContext,
     follow::SupervisorMessage,
@@ -10,9 +10,12 @@ use crate::cluster::{
     message::{LeaderRequest, decode, encode},
     now,
 };
-use crate::{addresses::addresses, gateways::Gateways, health::Health};
+use crate::{addresses::addresses, gateways::Gateways, health::Health, machine::ConflictDetector};
 use anyhow::Context as _;
-use evergate_cluster::leadership::Renewal;
+use evergate_cluster::{
+    leadership::Renewal,
+    lease::{BootTime, Permission},
+};
 use evergate_gateway::service::GatewayService;
 use evergate_host::{
     Switch,
@@ -48,6 +51,9 @@ const HURRY: Duration = Duration::from_millis(1);
 /// its addresses are silent, or nothing would silence them.
 const SWITCHLESS: Duration = Duration::from_secs(3);
 
+/// Duration of a write from which the disk of a sole member counts as hung. No lease shows that.
+const HUNG_DISK: Duration = Duration::from_secs(3);
+
 /// Starts the thread that renews leases, and another for the leader's duties, which wait for the
 /// replicated state. They are stopped once all gateways are released; `ended` signals that the
 /// dead-man switch is cleaned up and nothing is granted any more.
@@ -57,11 +63,14 @@ const SWITCHLESS: Duration = Duration::from_secs(3);
 pub(in crate::cluster) fn spawn(
     context: &MemberContext,
     switch: Option<Box<dyn Switch>>,
+    detector: Option<Box<dyn ConflictDetector>>,
     rebalance: bool,
     stop: &CancellationToken,
     ended: &CancellationToken,
 ) -> anyhow::Result<()> {
+    let (timing, leases) = (context.coordinator.timing, &context.coordinator.leases);
     let keeper = LeaseKeeper {
+        holdovers: Holdovers::new(timing, leases.holdover, detector),
         coordinator: Arc::clone(&context.coordinator),
         gateways: Arc::clone(&context.gateways),
         upkeep: Arc::clone(&context.upkeep),
@@ -121,6 +130,7 @@ struct LeaseKeeper {
     health: Health,
     /// The dead-man switch, absent if there is no address to silence.
     switch: Option<Box<dyn Switch>>,
+    holdovers: Holdovers,
     /// The addresses that the switch guards.
     guarded: BTreeSet<IpAddr>,
     /// The addresses that the switch allows to send, by gateway.
@@ -151,6 +161,10 @@ impl LeaseKeeper {
                 () = stop.cancelled() => break,
                 Some((asked, answer)) = answers.next(), if !answers.is_empty() => {
                     self.answered(asked, answer);
+                    self.apply();
+                    continue;
+                }
+                () = self.holdovers.conflict() => {
                     self.apply();
                     continue;
                 }
@@ -281,33 +295,23 @@ impl LeaseKeeper {
         let services = self.gateways.all();
         let (mut live, mut opening) = (BTreeMap::new(), Vec::new());
         let mut changes: Vec<(IpAddr, Duration)> = Vec::new();
-        {
-            let holder = self.coordinator.leases.holder();
-            for service in &services {
-                let at = now();
-                let left = holder.remaining(service.gateway, service.epoch, at);
-                if left.is_zero() || service.passive.is_cancelled() {
-                    service.gate.close();
-                    continue;
-                }
-                match self.live.contains_key(&service.gateway) {
-                    true => service.gate.open_until(at.after(left).0),
-                    false => opening.push((&service.gate, at.after(left))),
-                }
-                let config = policy.gateway(service.gateway);
-                let addresses: Vec<IpAddr> = config
-                    .map(|g| {
-                        g.outer
-                            .iter()
-                            .chain(&g.inner)
-                            .map(ipnet::IpNet::addr)
-                            .collect()
-                    })
-                    .unwrap_or_default();
-                changes.extend(addresses.iter().map(|a| (*a, left)));
-                live.insert(service.gateway, addresses);
+        self.holdovers.retain(&services);
+        for service in &services {
+            let Some(until) = self.permitted_until(service) else {
+                service.gate.close();
+                continue;
+            };
+            match self.live.contains_key(&service.gateway) {
+                true => service.gate.open_until(until.0),
+                false => opening.push((&service.gate, until)),
             }
+            let config = policy.gateway(service.gateway).into_iter();
+            let networks = config.flat_map(|g| g.outer.iter().chain(&g.inner));
+            let addresses: Vec<IpAddr> = networks.map(ipnet::IpNet::addr).collect();
+            changes.extend(addresses.iter().map(|a| (*a, now().until(until))));
+            live.insert(service.gateway, addresses);
         }
+        self.tell_workers();
         self.log_changes(&services, &live);
         let news = live.keys().ne(self.live.keys());
         let speaking: BTreeSet<IpAddr> = changes.iter().map(|(a, _)| *a).collect();
@@ -333,6 +337,37 @@ impl LeaseKeeper {
             self.coordinator
                 .supervisor
                 .send(SupervisorMessage::LeasesChanged);
+        }
+    }
+
+    /// Returns the time until which a service may send, with its lease or in holdover.
+    fn permitted_until(&mut self, service: &GatewayService) -> Option<BootTime> {
+        if service.passive.is_cancelled() {
+            return None;
+        }
+        let at = now();
+        let lease =
+            (self.coordinator.leases.holder()).remaining(service.gateway, service.epoch, at);
+        match self.holdovers.permission(service, at, lease) {
+            Permission::Lease(left) | Permission::Watched(left) => Some(at.after(left)),
+            // A member whose log has failed gets no further lease, and hears of no successor.
+            Permission::Silent if self.health.has_failed() => {
+                service.stop_sending();
+                None
+            }
+            Permission::Silent | Permission::Probing => None,
+        }
+    }
+
+    /// Tells the IKE workers when commits become impossible, and possible again.
+    fn tell_workers(&self) {
+        let Coordinator {
+            cluster, leases, ..
+        } = &*self.coordinator;
+        let is_hung = self.coordinator.is_alone() && cluster.measured().usual_write > HUNG_DISK;
+        let can_commit = !(is_hung || self.health.has_failed() || self.holdovers.is_any_active());
+        if *leases.can_commit.borrow() != can_commit {
+            leases.can_commit.send_replace(can_commit);
         }
     }
 

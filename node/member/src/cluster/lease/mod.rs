@@ -1,5 +1,6 @@
 //! This process's leases: the `keeper` renews and enforces them, and other tasks use [`Leases`].
 
+mod holdover;
 mod keeper;
 
 pub(super) use keeper::{at, spawn};
@@ -15,7 +16,10 @@ use std::{
     },
     time::Duration,
 };
-use tokio::{sync::oneshot, time::timeout};
+use tokio::{
+    sync::{oneshot, watch},
+    time::timeout,
+};
 
 /// Timeout for silencing addresses, after which they are removed instead.
 const SILENCE: Duration = Duration::from_millis(100);
@@ -33,18 +37,31 @@ pub(super) struct Leases {
     /// A leader must bound its own leases before it grants one, so that step is no message.
     holder: Mutex<Holder>,
     delays: Mutex<Delays>,
+    /// The longest time for which a gateway sends without a lease.
+    holdover: Duration,
+    can_commit: watch::Sender<bool>,
     leaving: AtomicBool,
     mailbox: Mailbox<KeeperMessage>,
 }
 
 impl Leases {
-    pub(super) fn new(timing: LeaseTiming, me: Owner) -> Self {
+    pub(super) fn new(timing: LeaseTiming, holdover: Duration, me: Owner) -> Self {
         Self {
             holder: Mutex::new(Holder::new(timing, me)),
             delays: Mutex::new(Delays::new(timing.grant, now())),
+            holdover,
+            can_commit: watch::Sender::new(true),
             leaving: AtomicBool::new(false),
             mailbox: Mailbox::new(),
         }
+    }
+
+    pub(super) fn holds_over(&self) -> bool {
+        !self.holdover.is_zero()
+    }
+
+    pub(super) fn can_commit(&self) -> watch::Receiver<bool> {
+        self.can_commit.subscribe()
     }
 
     /// Has the leases renewed and enforced at once.

@@ -1,0 +1,84 @@
+//! Established SAs while nothing can be committed (invariant 12).
+
+use super::{
+    agree,
+    lab::{B, Host, until},
+    net::Net,
+    tunnel,
+};
+use evergate_ike::{
+    sa::SaCommand,
+    wire::{ExchangeType, Header},
+};
+use evergate_state::{Command, SaKey};
+
+/// Gives the only SA a command, and waits until its worker has taken it.
+async fn command(host: &Host, command: SaCommand) {
+    host.service.workers.command(host.only().0, command).await;
+    tokio::task::yield_now().await;
+}
+
+async fn until_answered(net: &Net, exchange: ExchangeType) {
+    let is_it =
+        |m: &Vec<u8>| Header::parse(m).is_ok_and(|h| h.is_response && h.exchange == exchange);
+    until("the request is answered", || {
+        net.sent_by(B).iter().any(is_it)
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_rekey_is_refused_and_succeeds_when_the_majority_is_back() {
+    let (net, a, b) = tunnel().await;
+    let before = b.sending();
+    b.set_majority(false);
+    command(&a, SaCommand::RekeyChild(a.only().1)).await;
+    until_answered(&net, ExchangeType::CREATE_CHILD_SA).await;
+    assert_eq!(b.sending(), before);
+    b.set_majority(true);
+    until("the Child SA is rekeyed", || b.sending() != before).await;
+    agree(&a, &b).await;
+}
+
+#[tokio::test]
+async fn a_deletion_is_carried_out_when_the_majority_is_back() {
+    let (net, a, b) = tunnel().await;
+    b.set_majority(false);
+    command(&a, SaCommand::DeleteChild(a.only().1)).await;
+    until_answered(&net, ExchangeType::INFORMATIONAL).await;
+    b.set_majority(true);
+    until("the Child SA is removed", || b.sending().is_empty()).await;
+    let inbound = &b.established()[0].inbound;
+    assert!(inbound.response(2).is_some(), "a successor has the refusal");
+}
+
+#[tokio::test]
+async fn liveness_checks_are_answered_while_a_request_of_ours_awaits_its_commit() {
+    let (net, a, b) = tunnel().await;
+    let before = b.only();
+    b.disk.hang();
+    command(&b, SaCommand::RekeyChild(before.1)).await;
+    b.set_majority(false);
+    command(&a, SaCommand::ConfirmChild).await;
+    until_answered(&net, ExchangeType::INFORMATIONAL).await;
+    b.set_majority(true);
+    until("the Child SA is rekeyed", || b.sending()[0].0 != before.1).await;
+    agree(&a, &b).await;
+    // The peer's next Message ID is still the expected one.
+    super::rekey_ike(&a).await;
+}
+
+#[tokio::test]
+async fn a_termination_that_the_record_lacks_stops_the_packets() {
+    for is_told in [false, true] {
+        let (_net, _a, b) = tunnel().await;
+        b.set_majority(!is_told);
+        b.disk.hang();
+        let terminate = Command::Terminate(vec![SaKey::Ike(b.only().0)]);
+        b.disk.commit(terminate).unwrap();
+        until("the Child SA is out of the plane", || {
+            b.sending().is_empty()
+        })
+        .await;
+    }
+}

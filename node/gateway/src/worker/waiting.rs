@@ -1,0 +1,93 @@
+//! Established IKE SAs that wait for the log: for their own commit, or because nothing can be
+//! committed at all. Their inputs are queued, but their deadlines hold (invariant 11), and in the
+//! second case their peers get the responses that keep the SAs alive (invariant 12).
+
+use super::{
+    Worker,
+    slot::{QueuedInput, SaSlot},
+};
+use crate::counters::IkeDrop;
+use evergate_ike::{
+    record::AnyPhase,
+    sa::{Input, RecordChange},
+};
+use evergate_model::{SaId, UnixMillis};
+
+impl Worker {
+    /// Whether an SA can take no ordinary step now.
+    pub(super) fn waits(&self, id: SaId) -> bool {
+        self.slots.get(&id).is_some_and(|slot| {
+            let is_established = slot.sa.record().phase.established().is_some();
+            slot.committing.is_some() || (!self.can_commit && is_established)
+        })
+    }
+
+    /// Notes whether commits are possible, and lets the SAs catch up once they are.
+    pub(super) fn set_can_commit(&mut self, can_commit: bool) {
+        self.can_commit = can_commit;
+        let mut all: Vec<SaId> = self.slots.keys().copied().collect();
+        all.sort_unstable();
+        for id in all {
+            self.stop_overdue(id);
+            self.resume_inputs(id);
+        }
+    }
+
+    /// Answers or queues the input of an SA that waits.
+    pub(super) fn defer(&mut self, id: SaId, input: QueuedInput) {
+        let is_answered = self.step_without_commit(id, &input.as_input());
+        let Some(slot) = self.slots.get_mut(&id) else {
+            return;
+        };
+        if is_answered {
+            slot.discard_copies_of(&input);
+        } else if !slot.enqueue(input) {
+            self.service.admission.drops.count(IkeDrop::SaBusy);
+        }
+        self.stop_overdue(id);
+        self.reschedule(id);
+    }
+
+    /// Handles the timer of an SA that waits.
+    pub(super) fn fire_waiting(&mut self, id: SaId) {
+        self.stop_overdue(id);
+        self.step_without_commit(id, &Input::Timeout);
+        self.reschedule(id);
+    }
+
+    /// The next timer of an SA that waits.
+    pub(super) fn waiting_timeout(&self, slot: &SaSlot) -> Option<UnixMillis> {
+        let keepalive = slot.sa.keepalive_at().filter(|_| self.may_answer(slot));
+        let ends = slot.child_deadlines().map(|(_, at)| at);
+        ends.filter(|at| *at > slot.enforced_until)
+            .chain(keepalive)
+            .min()
+    }
+
+    /// A pending commit that has a response of its own decides what the peer is told next.
+    fn may_answer(&self, slot: &SaSlot) -> bool {
+        !self.can_commit
+            && slot.sa.record().phase.established().is_some()
+            && slot.committing.as_ref().is_none_or(|c| c.keeps_inbound)
+    }
+
+    /// Returns whether the input was handled.
+    fn step_without_commit(&mut self, id: SaId, input: &Input<'_>) -> bool {
+        if !self
+            .slots
+            .get(&id)
+            .is_some_and(|slot| self.may_answer(slot))
+        {
+            return false;
+        }
+        let step = self.with_env(id, |slot, env| slot.sa.step_without_commit(input, env));
+        let Some(step) = step.flatten() else {
+            return false;
+        };
+        if let RecordChange::Lazy(record) = step.change {
+            self.adopt_lazily(id, *record);
+        }
+        self.perform(id, step.effects);
+        true
+    }
+}
