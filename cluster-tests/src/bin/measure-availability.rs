@@ -1,0 +1,210 @@
+//! Measures what peers lose while a cluster has no majority, and when an owner is cut off.
+//!
+//! `cluster-tests/measure-availability` describes the settings. The peer is strongSwan as shipped.
+
+use anyhow::anyhow;
+use evergate_cluster_tests::cluster::{MEMBERS, Trio};
+use evergate_cluster_tests::lab::{Family::V4, Lab, PROTECTED};
+use evergate_cluster_tests::member::binary;
+use evergate_cluster_tests::sa::{Endpoint, Spis};
+use evergate_cluster_tests::strongswan::{Esp, StrongSwan};
+use evergate_cluster_tests::{Result, millis, secs, setting, until};
+use std::{
+    io::Write,
+    net::UdpSocket,
+    thread,
+    time::{Duration, Instant},
+};
+
+const G: &str = "g1";
+const SECRET: &str = "7c1f0b9e54d2a86f3e90c4b7d15a62f8";
+
+/// Time for which traffic is counted after the majority's return. strongSwan repeats a refused
+/// rekey within it.
+const AFTERWARDS: Duration = Duration::from_secs(40);
+
+/// The tunnels, and the time without a majority.
+#[derive(Clone, Copy)]
+struct Outage {
+    tunnels: u8,
+    lasts: Duration,
+}
+
+impl Outage {
+    /// The swanctl.conf of the peer, or of a gateway. Each Child SA is due for a rekey in the
+    /// second half of the outage, and its lifetime outlasts the measurement.
+    fn swanctl(self, is_peer: bool) -> String {
+        let (rekey, life) = (self.lasts.as_secs(), 3600 + self.lasts.as_secs());
+        let spread = rekey / 2;
+        let [peer, gw] = if is_peer {
+            ["local", "remote"]
+        } else {
+            ["remote", "local"]
+        };
+        let times = match is_peer {
+            true => format!("rekey_time = {rekey}\nlife_time = {life}\nrand_time = {spread}\n"),
+            false => String::new(),
+        };
+        let connection = |n| {
+            format!(
+                "t{n} {{\n{peer}_addrs = 192.0.2.1\n{gw}_addrs = 192.0.2.2\ndpd_delay = 30s\n\
+                 {peer} {{\nauth = psk\nid = t{n}.test\n}}\n{gw} {{\nauth = psk\nid = gw.test\n}}\n\
+                 children {{\nt{n} {{\n{peer}_ts = 10.20.0.{n}\n{gw}_ts = 10.10.2.0/24\n{times}}}\n}}\n}}\n"
+            )
+        };
+        let all: String = (1..=self.tunnels).map(connection).collect();
+        format!("connections {{\n{all}}}\nsecrets {{\nike {{\nsecret = {SECRET}\n}}\n}}\n")
+    }
+
+    fn toml(self) -> String {
+        let connection = |n| {
+            format!(
+                "[connections.t{n}]\nlocal_addrs = ['192.0.2.2']\ndpd_delay = '30s'\n\
+                 local = {{ auth = 'psk', id = 'gw.test' }}\nremote = {{ auth = 'psk', id = 't{n}.test' }}\n\
+                 children.net = {{ local_ts = ['10.10.2.0/24'], remote_ts = ['10.20.0.{n}/32'] }}\n\
+                 [secrets.t{n}]\nids = ['gw.test', 't{n}.test']\nsecret = '{SECRET}'\n"
+            )
+        };
+        (1..=self.tunnels).map(connection).collect()
+    }
+
+    fn of_cluster(self, program: &str) -> Result<String> {
+        let mut trio = Trio::with_defaults()?;
+        for member in &mut trio.members {
+            member.use_program(program);
+            member.reconfigure("[gateways.g1]", &(self.toml() + "[gateways.g1]"))?;
+        }
+        trio.start_members(&[])?;
+        let owner = trio.active(G)?;
+        let switch = |state: &str| trio.lab.ip("gw", &format!("link set raft {state}"));
+        let figures = self.measure(&trio.lab, &trio.peer, switch)?;
+        let has_moved = trio.active(G)? != owner;
+        trio.finish()?;
+        Ok(format!(
+            "{figures}; gateway moved: {has_moved}; no IV twice"
+        ))
+    }
+
+    /// One box has no switch between members that could fail.
+    fn of_one_box(self) -> Result<String> {
+        let mut lab = Lab::new(1500)?;
+        lab.add_peer(1)?;
+        let gateway = StrongSwan::shipped(&lab, "gw", Esp::InUdp, &self.swanctl(false))?;
+        let peer = StrongSwan::shipped(&lab, "peer1", Esp::InUdp, &self.swanctl(true))?;
+        let figures = self.measure(&lab, &peer, |_| Ok(()))?;
+        drop((gateway, peer));
+        lab.passed();
+        Ok(figures)
+    }
+
+    fn measure(
+        self,
+        lab: &Lab,
+        peer: &StrongSwan,
+        switch: impl Fn(&str) -> Result<()>,
+    ) -> Result<String> {
+        peer.load_text(&self.swanctl(true))?;
+        let bind = |host, address: &str| lab.on(host, || Ok(UdpSocket::bind((address, 7))?));
+        let mut clients = Vec::new();
+        for n in 1..=self.tunnels {
+            lab.ip("peer1", &format!("addr add 10.20.0.{n}/32 dev lo"))?;
+            clients.push(bind("peer1", &format!("10.20.0.{n}"))?);
+        }
+        for n in 1..=self.tunnels {
+            peer.initiate_within(&format!("t{n}"), 60)?;
+        }
+        let (server, before) = (bind("host", PROTECTED[0])?, Spis::of(&peer.sas()?));
+        switch("down")?;
+        // A tenth of the tunnels is idle, since only those have liveness checks.
+        let during = echo(&clients[clients.len() / 10..], &server, self.lasts)?;
+        switch("up")?;
+        let afterwards = echo(&clients, &server, AFTERWARDS)?;
+        let after = Spis::of(&peer.sas()?);
+        Ok(format!(
+            "{during} echoed in the outage, {afterwards} after it; {} of {} IKE SAs kept; {} Child SAs rekeyed after {} refusals; {} liveness checks",
+            after.ike.intersection(&before.ike).count(),
+            before.ike.len(),
+            after.child.difference(&before.child).count(),
+            peer.logged("N(TEMP_FAIL)")?,
+            peer.logged("sending DPD request")?,
+        ))
+    }
+}
+
+/// Sends about two datagrams a second from each client, and says how many were echoed.
+fn echo(clients: &[UdpSocket], server: &UdpSocket, time: Duration) -> Result<String> {
+    (clients.iter().chain([server])).try_for_each(|socket| socket.set_nonblocking(true))?;
+    let pause = millis(500) / u32::try_from(clients.len())?;
+    let (end, mut sent, mut echoed) = (Instant::now() + time, 0, 0);
+    let turns = clients.iter().cycle();
+    for client in turns.take_while(|_| Instant::now() < end + secs(2)) {
+        if Instant::now() < end {
+            // A datagram for which the peer has no tunnel is lost like any other.
+            let _ = client.send_to(&[0; 100], server.local_addr()?);
+            sent += 1;
+        }
+        thread::sleep(pause);
+        while let Ok((_, from)) = server.recv_from(&mut [0; 100]) {
+            let _ = server.send_to(&[0; 100], from);
+        }
+        while client.recv(&mut [0; 100]).is_ok() {
+            echoed += 1;
+        }
+    }
+    Ok(format!("{echoed} of {sent}"))
+}
+
+/// Returns the datagrams that each cut of the owner costs, at one each way every 2 ms.
+fn cut_off(without_quorum: &str, cuts: usize) -> Result<Vec<u64>> {
+    let mut trio = Trio::with_defaults()?;
+    let table = format!("[cluster]\nwithout_quorum = '{without_quorum}'");
+    (trio.members.iter()).try_for_each(|member| member.reconfigure("[cluster]", &table))?;
+    trio.start_members(&[])?;
+    trio.up(G)?;
+    let mut losses = Vec::new();
+    for _ in 0..cuts {
+        let (owner, flow) = (trio.active(G)?, trio.traffic(V4, 2)?);
+        flow.runs(500, secs(10))?;
+        trio.cut(owner, true)?;
+        until(secs(20), "another member serves", || {
+            Ok(trio.serves((owner + 1) % MEMBERS, G)? || trio.serves((owner + 2) % MEMBERS, G)?)
+        })?;
+        flow.runs(500, secs(10))?;
+        let report = flow.stop();
+        losses.push(report.forth.lost + report.back.lost);
+        trio.cut(owner, false)?;
+        trio.doctor_says(owner, &["nothing is wrong"])?;
+    }
+    trio.finish().map(|_| losses)
+}
+
+fn main() -> Result<()> {
+    let outage = Outage {
+        tunnels: setting("TUNNELS", 200)?,
+        lasts: secs(setting("OUTAGE", 600)?),
+    };
+    let mut runs = vec![
+        (
+            "this build",
+            thread::spawn(move || outage.of_cluster(&binary()?)),
+        ),
+        ("one strongSwan", thread::spawn(move || outage.of_one_box())),
+    ];
+    if let Ok(program) = std::env::var("EARLIER_BIN") {
+        runs.push((
+            "the earlier build",
+            thread::spawn(move || outage.of_cluster(&program)),
+        ));
+    }
+    let mut out = std::io::stdout();
+    for (name, run) in runs {
+        let figures = run.join().unwrap_or_else(|_| Err(anyhow!("a panic")));
+        let figures = figures.unwrap_or_else(|e| format!("failed: {e:#}"));
+        writeln!(out, "{name}: {figures}")?;
+    }
+    for mode in ["forward", "stop"] {
+        let lost = cut_off(mode, setting("CUTS", 5)?)?;
+        writeln!(out, "owner cut off, {mode:?}: {lost:?} datagrams lost")?;
+    }
+    Ok(())
+}
