@@ -60,7 +60,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: vpn}
             exp_annotations:
-              summary: "No member is in touch with a majority, so no tunnel carries traffic."
+              summary: "No member is in touch with a majority, so no tunnel is set up, rekeyed or taken over."
               runbook: docs/operations/runbooks.md#evergatenomajority
   - interval: 1m
     input_series:

@@ -200,13 +200,14 @@ fn a_tunnel_outlives_the_replacement_of_every_pod() -> Result<()> {
     let policy = pods.policy.to_str().context("path")?;
     let said = pods.trio.members[first].ctl(&["config", "apply", "--dry-run", policy])?;
     ensure!(said.contains("policy version 2 unchanged"), "{said}");
+    pods.trio.move_to(0, G, 0)?;
+    pods.becomes(0, "gateway/g1")?;
     // Without a majority nobody is ready, but there is no reason to restart.
     (1..MEMBERS).try_for_each(|n| pods.trio.members[n].kill9())?;
     until(secs(30), "m1 is not ready", || Ok(!pods.is(0, "ready")?))?;
-    until(secs(30), "m1 has no lease", || {
-        Ok(!pods.is(0, "gateway/g1")?)
-    })?;
-    ensure!(pods.is(0, "live")?);
+    evergate_cluster_tests::fencer::logged(&pods.trio.members[0], "holdover", 0)?;
+    pings.run(5, secs(30))?;
+    ensure!(pods.is(0, "live")? && pods.is(0, "gateway/g1")?);
     drop(pings);
     pods.trio.finish().map(drop)
 }

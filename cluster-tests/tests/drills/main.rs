@@ -21,6 +21,7 @@ mod cluster_features;
 mod cluster_fencer;
 mod cluster_forwarded;
 mod cluster_fragments;
+mod cluster_holdover;
 mod cluster_hooks;
 mod cluster_hybrid;
 mod cluster_kernel;

@@ -213,6 +213,9 @@ fn prometheus_fires_for_packets_that_cannot_be_sent_and_a_full_disk() -> Result<
     prometheus.fires(&duo.lab, &["PacketsDropped"])?;
     duo.member.fill_disk()?;
     prometheus.fires(&duo.lab, &["MemberFailed"])?;
+    // The tunnel needs no disk.
+    duo.lab.exec("gw", &["nft", "delete table ip t"])?;
+    flow.runs(50, secs(10))?;
     drop((flow, prometheus));
     duo.member.kill9()?;
     duo.finish().map(drop)
@@ -294,6 +297,12 @@ fn prometheus_fires_as_members_die_and_answers_the_dashboard() -> Result<()> {
     let successor = trio.active("g1")?;
     let third = (0..MEMBERS).find(|n| ![owner, successor].contains(n));
     trio.members[third.context("three members")?].kill9()?;
+    prometheus.fires(&trio.lab, &["NoMajority"])?;
+    // Holdover needs the gateway's links.
+    trio.lab.ip(
+        &evergate_cluster_tests::cluster::host(successor),
+        "link set up0 down",
+    )?;
     prometheus.fires(&trio.lab, &of_cluster)?;
     drop(prometheus);
     trio.finish().map(drop)

@@ -331,16 +331,36 @@ fn only_the_owner_answers_for_a_peer_and_a_successor_announces_it() -> Result<()
     let second = trio.active("g1")?;
     points_to(&trio.lab, second)?;
 
+    let cut = evergate_cluster_tests::capture::now();
     trio.cut(second, true)?;
-    until(secs(30), "a member without a lease is silent", || {
-        trio.lab.ip("host", "neigh flush all")?;
-        let asked = |address| {
-            Ok(!pings(&trio.lab, "host", address) && neighbour(&trio.lab, address)?.is_none())
-        };
-        ON_LINK.into_iter().try_fold(true, |all, address| {
-            asked(address).map(|silent| all && silent)
-        })
-    })?;
+    evergate_cluster_tests::fencer::logged(&trio.members[second], "holdover", cut)?;
+    trio.lab.ip("host", "neigh flush all")?;
+    for address in ON_LINK {
+        reaches(&trio.lab, "host", address)?;
+    }
+    // Another host has an address of the gateway, as a successor would.
+    let rival = |verb| {
+        trio.lab.ip(
+            "host",
+            &format!("addr {verb} fd00:10:2::1/128 dev in0 nodad"),
+        )
+    };
+    rival("add")?;
+    evergate_cluster_tests::fencer::logged(&trio.members[second], "lease-over", cut)?;
+    rival("del")?;
+    until(
+        secs(30),
+        "a member whose holdover has ended is silent",
+        || {
+            trio.lab.ip("host", "neigh flush all")?;
+            let asked = |address| {
+                Ok(!pings(&trio.lab, "host", address) && neighbour(&trio.lab, address)?.is_none())
+            };
+            ON_LINK.into_iter().try_fold(true, |all, address| {
+                asked(address).map(|silent| all && silent)
+            })
+        },
+    )?;
     trio.cut(second, false)?;
     for address in ON_LINK {
         reaches(&trio.lab, "host", address)?;

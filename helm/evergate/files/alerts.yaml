@@ -33,7 +33,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "No member is in touch with a majority, so no tunnel carries traffic."
+          summary: "No member is in touch with a majority, so no tunnel is set up, rekeyed or taken over."
           runbook: docs/operations/runbooks.md#evergatenomajority
       - alert: EvergateGatewayNotServed
         expr: max by (namespace, job, gateway) (evergate_gateway_served) == 0
