@@ -2,6 +2,7 @@
 //! operator changes the value, so a leader cannot go by its own (invariant 2).
 
 use crate::{
+    Owner,
     command::{Outcome, Refusal},
     state::State,
 };
@@ -43,6 +44,12 @@ impl State {
         terms: LeaseTerms,
     ) -> Result<Outcome, Refusal> {
         self.current(member, incarnation)?.terms = terms;
+        let is_declarer = |o: &Owner| o.member == member && o.incarnation == incarnation;
+        for gateway in self.body.gateways.values_mut() {
+            if gateway.owner.as_ref().is_some_and(is_declarer) {
+                gateway.terms = terms;
+            }
+        }
         Ok(Outcome::Applied)
     }
 }

@@ -95,4 +95,6 @@ fn the_lease_terms_of_an_owner_count_until_its_gateway_has_another() {
     assert_eq!(longest(&state.next_generation()), 2000);
     apply(&mut state, assign(GW, "a", 2, 1));
     assert_eq!(longest(&state), 150);
+    apply(&mut state, declare("a", 2, 900));
+    assert_eq!(longest(&state), 900, "the owner has lengthened its lease");
 }
