@@ -43,6 +43,7 @@ use evergate_config::{ClusterConfig, MemberTable};
 use evergate_gateway::clock::ClusterClock;
 use evergate_gateway::{service::GatewayService, standby::WarmStandby};
 use evergate_host::{boot_time, upkeep::Upkeep};
+use evergate_ike::policy::GatewayConfig;
 use evergate_model::GatewayId;
 use evergate_state::{Owner, State};
 use follow::SupervisorMessage;
@@ -221,6 +222,13 @@ impl Coordinator {
         self.leases.holds_over()
     }
 
+    /// Whether the configuration lets a gateway go on without a majority: it is neither forwarded
+    /// nor routed. Its links must resolve addresses too.
+    pub fn may_hold_over(&self, gateway: &GatewayConfig) -> bool {
+        let is_on_link = |net: &ipnet::IpNet| net.prefix_len() < net.max_prefix_len();
+        self.holds_over() && gateway.forwarded.is_none() && gateway.outer.iter().all(is_on_link)
+    }
+
     /// Whether a gateway forwards although it has no lease.
     pub fn is_in_holdover(&self, service: &GatewayService) -> bool {
         service.may_send() && self.lease_left(service.gateway, service.epoch).is_zero()
@@ -349,6 +357,10 @@ pub(crate) fn serve(
     let (warm_standby, rebalance) = config.map_or((0, false), |c| (c.warm_standby, c.rebalance));
     let detector = machine.conflict_detector();
     lease::spawn(context, switch, detector, rebalance, &over, &ended)?;
+    if config.is_some() {
+        let following = lease::follow_measurements(context.clone());
+        tasks.spawn(stop.clone().run_until_cancelled_owned(following));
+    }
     let standby = WarmStandby::new(&context.gateways.parts, warm_standby);
     let followed = follow::run(context.clone(), address_manager, standby, stop.clone());
     let guard = over.clone().drop_guard();

@@ -5,6 +5,7 @@ use evergate_model::GatewayId;
 use evergate_state::Owner;
 use std::{
     collections::{BTreeMap, VecDeque},
+    ops::Range,
     time::Duration,
 };
 
@@ -17,8 +18,10 @@ pub struct Holder {
     timing: LeaseTiming,
     me: Owner,
     next: u64,
-    /// Send times of requests, oldest first.
-    sent: VecDeque<(u64, BootTime)>,
+    /// The ID of each request, and the time from its sending to the end of its lease; oldest first.
+    sent: VecDeque<(u64, Range<BootTime>)>,
+    /// The end of the last lease that was requested.
+    requested_until: BootTime,
     /// Send time of the latest answered request; initially that of the first request.
     heard: Option<BootTime>,
     leases: BTreeMap<GatewayId, HeldLease>,
@@ -42,6 +45,7 @@ impl Holder {
             me,
             next: 1,
             sent: VecDeque::new(),
+            requested_until: BootTime::default(),
             heard: None,
             leases: BTreeMap::new(),
             grantor: None,
@@ -57,27 +61,36 @@ impl Holder {
         if self.sent.len() >= OUTSTANDING {
             self.sent.pop_front();
         }
-        self.sent.push_back((id, now));
+        // A new leader takes its first grant to outlast all earlier ones.
+        let lease = self.timing.grant.max(now.until(self.requested_until));
+        self.requested_until = now.after(lease);
+        self.sent.push_back((id, now..self.requested_until));
         RenewalRequest {
             id,
             owner: self.me.clone(),
             gateways,
             unheard: self.heard.get_or_insert(now).until(now),
-            lease: self.timing.grant,
+            lease,
         }
+    }
+
+    /// Sets the duration of the leases that are requested from now on. The replicated state must
+    /// have terms that are at least as long, for as long as such a lease may run.
+    pub fn set_duration(&mut self, lease: Duration) {
+        self.timing.grant = lease;
     }
 
     /// Records a grant. It counts from its request's send time, so late, duplicate or reordered
     /// grants are harmless.
     pub fn granted(&mut self, grant: &Grant) {
-        let Some(&(_, sent)) = self.sent.iter().find(|(id, _)| *id == grant.id) else {
+        let Some((_, asked)) = self.sent.iter().find(|(id, _)| *id == grant.id) else {
             return;
         };
-        self.heard = self.heard.max(Some(sent));
+        self.heard = self.heard.max(Some(asked.start));
         if self.grantor.as_ref().is_none_or(|(t, _)| *t <= grant.term) {
             self.grantor = Some((grant.term, grant.leader.clone()));
         }
-        let mut until = sent.after(self.timing.grant);
+        let mut until = asked.end;
         if let Some(end) = self.leading {
             until = until.min(end);
         }

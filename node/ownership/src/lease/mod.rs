@@ -40,6 +40,12 @@ use evergate_state::{LeaseTerms, Owner};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
+/// The unit by which measurements lengthen a lease. On a fast network they add nothing.
+const LENGTHENING_STEP: Duration = Duration::from_millis(100);
+
+/// The most that they add: enough for round trips of 150 ms and syncs of a second.
+const MAX_LENGTHENING: Duration = Duration::from_secs(7);
+
 /// A point in time on the boot-time clock of one machine.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct BootTime(pub Duration);
@@ -143,6 +149,24 @@ impl LeaseTiming {
     /// request to the new leader. The last renewal may also be one interval old.
     pub fn shortest_grant(&self) -> Duration {
         self.election_timeout_max * 3 + self.renew
+    }
+
+    /// The lease that suits a cluster with this `round_trip` and `sync` time, in steps of 100 ms. It
+    /// allows for the way of a renewal. For an owner without holdover it also outlasts an election,
+    /// which needs about six round trips and syncs.
+    pub fn suitable_grant(
+        &self,
+        round_trip: Duration,
+        sync: Duration,
+        holds_over: bool,
+    ) -> Duration {
+        let more = if holds_over {
+            round_trip
+        } else {
+            (round_trip + sync) * 6
+        };
+        let steps = more.min(MAX_LENGTHENING).as_millis() / LENGTHENING_STEP.as_millis();
+        self.grant + LENGTHENING_STEP * u32::try_from(steps).unwrap_or_default()
     }
 
     /// Validates the values.

@@ -347,3 +347,27 @@ fn a_leader_waits_for_the_lease_of_the_owner_and_not_for_its_own() {
         assert!((at(ends)..at(ends + 1)).contains(&silent_from), "{name}");
     }
 }
+
+#[test]
+fn a_lease_follows_distance_and_disks() {
+    let suitable = |round_trip, sync, holds_over| {
+        timing().suitable_grant(ms(round_trip), ms(sync), holds_over)
+    };
+    assert_eq!(suitable(1, 5, false), ms(150));
+    assert_eq!(suitable(150, 1000, true), ms(250));
+    assert_eq!(suitable(30, 100, false), ms(850));
+    assert_eq!(suitable(0, 60_000, false), ms(7150));
+}
+
+#[test]
+fn a_changed_duration_lengthens_no_earlier_request_and_no_request_ends_earlier() {
+    let mut holder = holder();
+    let short = holder.request(at(0), vec![(G1, 1)]);
+    holder.set_duration(ms(1000));
+    holder.granted(&answer(&short));
+    assert_eq!(holder.remaining(G1, 1, at(0)), ms(150));
+    assert_eq!(holder.request(at(100), Vec::new()).lease, ms(1000));
+    holder.set_duration(ms(150));
+    let later = [200, 1000].map(|now| holder.request(at(now), Vec::new()).lease);
+    assert_eq!(later, [ms(900), ms(150)]);
+}

@@ -1,8 +1,10 @@
 //! This process's leases: the `keeper` renews and enforces them, and other tasks use [`Leases`].
 
+mod duration;
 mod holdover;
 mod keeper;
 
+pub(super) use duration::follow_measurements;
 pub(super) use keeper::{at, spawn};
 
 use super::{lock, mailbox::Mailbox, now};

@@ -1,0 +1,60 @@
+//! Makes the duration of this process's leases follow the measured round trips and sync times.
+//!
+//! A new leader waits for the terms in the replicated state. So a longer lease is declared before
+//! it is used, and a shorter one after the last long one has run out (invariant 2).
+
+use crate::{cluster::MemberContext, registration::commit};
+use evergate_state::{Command, LeaseTerms};
+use std::time::Duration;
+use tokio::time::sleep;
+use tracing::info;
+
+/// The least time between two changes.
+const DWELL: Duration = Duration::from_secs(1);
+
+/// Looks at the measurements after commits, until the log fails.
+pub(in crate::cluster) async fn follow_measurements(context: MemberContext) -> anyhow::Result<()> {
+    let (timing, leases) = (context.coordinator.timing, &context.coordinator.leases);
+    let (mut current, mut applied) = (timing.grant, context.replica.applied());
+    loop {
+        sleep(DWELL).await;
+        let wanted = suitable(&context);
+        if wanted > current {
+            declare(&context, wanted).await?;
+            leases.holder().set_duration(wanted);
+        } else if (wanted - timing.grant) * 2 < current - timing.grant {
+            leases.holder().set_duration(wanted);
+            sleep(current).await;
+            declare(&context, wanted).await?;
+        } else {
+            applied.changed().await?;
+            continue;
+        }
+        current = wanted;
+        let millis = wanted.as_millis();
+        info!(
+            event = "lease-adapted",
+            "leases now last {millis} ms, to suit round trips and disks"
+        );
+    }
+}
+
+fn suitable(context: &MemberContext) -> Duration {
+    let (coordinator, policy) = (&context.coordinator, context.gateways.parts.policy.load());
+    let holds_over = policy.gateways.iter().all(|g| coordinator.may_hold_over(g));
+    let measured = coordinator.cluster.measured();
+    (coordinator.timing).suitable_grant(measured.round_trip, measured.usual_write, holds_over)
+}
+
+async fn declare(context: &MemberContext, grant: Duration) -> anyhow::Result<()> {
+    let (me, configured) = (&context.coordinator.me, context.coordinator.timing.terms());
+    let declaration = Command::DeclareLeaseTerms {
+        member: me.member.clone(),
+        incarnation: me.incarnation,
+        terms: LeaseTerms {
+            grant,
+            ..configured
+        },
+    };
+    commit(&context.replica, declaration).await.map(drop)
+}
