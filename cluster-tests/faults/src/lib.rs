@@ -30,7 +30,7 @@ use evergate_gateway::{
     service::ServiceParts,
 };
 use evergate_host::Switch;
-use evergate_member::decorator::PartDecorator;
+use evergate_member::{decorator::PartDecorator, machine::ConflictDetector};
 use evergate_model::UnixMillis;
 use evergate_state::FormatVersion;
 use evergate_store::{KeyRing, Storage};
@@ -82,6 +82,18 @@ impl Faults {
         match self.plant {
             Some(Plant::Fencer) => Box::new(plant::HastyFencer(post, 0)),
             _ => post,
+        }
+    }
+
+    /// Wraps the detector of successors, or takes it away.
+    pub fn detector(
+        &self,
+        detector: Box<dyn ConflictDetector>,
+    ) -> Option<Box<dyn ConflictDetector>> {
+        match self.plant {
+            Some(Plant::Deaf) => Some(Box::new(plant::DeafDetector(detector))),
+            Some(Plant::Holdover) => None,
+            _ => Some(detector),
         }
     }
 

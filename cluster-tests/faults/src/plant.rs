@@ -15,15 +15,18 @@ use evergate_gateway::{
 use evergate_host::{HostError, Switch};
 use evergate_ike::{
     identity::Identity,
+    policy::GatewayConfig,
     sa::IvCounter,
     wire::{ExchangeType, Header, Message},
 };
+use evergate_member::machine::{Conflict, ConflictDetector};
 use evergate_model::SaId;
 use evergate_state::{Command, Entry, State};
 use evergate_store::{
     KeyRing, Storage,
     seal::{BlobKind, Sealer},
 };
+use futures::future::{BoxFuture, pending};
 use std::{
     collections::BTreeSet,
     net::IpAddr,
@@ -67,6 +70,12 @@ pub(crate) enum Plant {
     Greed,
     /// A Child SA goes on receiving for a minute after its deadline.
     Deadline,
+    /// An owner in holdover does not notice its successor.
+    Deaf,
+    /// An owner cannot watch for a successor, and so stops with its lease.
+    Holdover,
+    /// A successor takes seconds for each Child SA that it inherits.
+    Takeover,
     /// The member panics while it starts.
     Panic,
 }
@@ -91,6 +100,9 @@ impl Plant {
             "log" => Self::Log,
             "greed" => Self::Greed,
             "deadline" => Self::Deadline,
+            "deaf" => Self::Deaf,
+            "holdover" => Self::Holdover,
+            "takeover" => Self::Takeover,
             "panic" => Self::Panic,
             _ => return None,
         })
@@ -117,7 +129,13 @@ impl Plant {
             Self::Greed => parts.taken = |_, _, _| false,
             Self::Deadline => plane::on_remove(parts, |_| Duration::from_secs(60)),
             Self::Panic => panic!("a planted panic"),
-            Self::Lease | Self::Fencer | Self::Apply | Self::Seal => {}
+            Self::Takeover => plane::on_install(parts, |child| {
+                if child.reservation.start > 1 {
+                    std::thread::sleep(Duration::from_secs(5));
+                }
+            }),
+            Self::Deaf | Self::Holdover | Self::Lease | Self::Fencer | Self::Apply | Self::Seal => {
+            }
         }
     }
 }
@@ -279,5 +297,18 @@ impl Post for HastyFencer {
 
     fn tell(&mut self) -> usize {
         self.1
+    }
+}
+
+/// A detector that never reports what its watches find.
+pub(crate) struct DeafDetector(pub(crate) Box<dyn ConflictDetector>);
+
+impl ConflictDetector for DeafDetector {
+    fn watch(&mut self, gateway: &GatewayConfig) -> Option<BoxFuture<'static, Conflict>> {
+        let watch = self.0.watch(gateway)?;
+        Some(Box::pin(async move {
+            let _unread = watch;
+            pending().await
+        }))
     }
 }

@@ -6,6 +6,7 @@ use crate::{
     host::{Host, HostMembership},
     world::World,
 };
+use evergate_cluster::raft::Cluster;
 use evergate_ike::record::{ChildState, Established, Phase, Record};
 use evergate_member::running::RunningMember;
 use std::{collections::BTreeSet, sync::Arc};
@@ -38,12 +39,22 @@ fn of(record: &Record, mirrored: bool) -> Option<Sa> {
     })
 }
 
-/// Describes a member that is still leaving, or is removed but still running.
+fn votes(cluster: &Cluster) -> bool {
+    cluster
+        .members()
+        .iter()
+        .any(|m| m.id == cluster.id() && m.voter)
+}
+
+/// Describes a member that is still leaving or is removed but still running, or a missing arbiter.
 fn unfinished(hosts: &[Host]) -> Option<String> {
     hosts.iter().find_map(|host| match host.part {
         HostMembership::Leaving => Some(format!("{} is still a member", host.name)),
         HostMembership::Gone if host.process.is_some() => {
             Some(format!("{} is gone, and runs", host.name))
+        }
+        HostMembership::In if host.is_arbiter && !host.arbiter.as_ref().is_some_and(votes) => {
+            Some(format!("{} does not vote", host.name))
         }
         _ => None,
     })
@@ -54,7 +65,9 @@ pub(crate) fn missing(world: &World, since: u64) -> Option<String> {
     let (members, peers) = {
         let scene = world.scene();
         let all = |is_member| -> Option<Vec<Arc<RunningMember>>> {
-            let belongs = |h: &&Host| h.is_member == is_member && h.part == HostMembership::In;
+            let belongs = |h: &&Host| {
+                h.is_member == is_member && !h.is_arbiter && h.part == HostMembership::In
+            };
             let hosts = scene.hosts.iter().filter(belongs);
             hosts.map(|h| h.member.clone()).collect()
         };

@@ -7,8 +7,9 @@ use crate::{
     trace,
 };
 use evergate_ike::{
-    record::{Datagrams, Record},
-    wire::{ExchangeType, Header},
+    crypto,
+    record::{AnyPhase, Datagrams, Record},
+    wire::{ExchangeType, Header, Message, NotifyType, Payload},
 };
 use evergate_model::SaId;
 use evergate_state::State;
@@ -48,8 +49,8 @@ pub(crate) struct Checks {
     first_answers: HashMap<(IpAddr, u64), HashSet<u64>>,
     /// Responses that were seen to be committed.
     committed: HashSet<u64>,
-    /// Deadline until which a host may send from an address.
-    open: BTreeMap<(IpAddr, HostId), u64>,
+    /// Responses that holdover has allowed without a commit.
+    excepted: HashSet<u64>,
     /// Numbers of IKE messages and ESP packets checked.
     pub(crate) ike: u64,
     pub(crate) esp: u64,
@@ -116,6 +117,9 @@ impl Checks {
             header.message_id,
             exchange,
         );
+        if self.excepted.contains(&digest(message)) {
+            return;
+        }
         // Fragments of one message differ.
         if message[16] == FRAGMENT {
             return;
@@ -201,34 +205,6 @@ impl Checks {
         all.push((range.clone(), host));
     }
 
-    /// Checks invariant 2 and records that a host may send from an address until `until`, replacing
-    /// its earlier deadline.
-    pub(crate) fn opened(&mut self, address: IpAddr, host: HostId, until: u64) {
-        let now = conductor::now();
-        let other = self
-            .open
-            .range((address, 0)..=(address, HostId::MAX))
-            .find(|((_, h), t)| *h != host && **t > now);
-        if until > now
-            && let Some(((_, other), left)) = other
-        {
-            violated(
-                "2, one active member",
-                &format!(
-                    "host {host} may speak from {address}, and host {other} for {} us more",
-                    (left - now) / conductor::MICRO
-                ),
-            );
-        }
-        self.open.insert((address, host), until);
-    }
-
-    /// Whether a host may send from an address.
-    pub(crate) fn is_open(&self, address: IpAddr, host: HostId) -> bool {
-        let until = self.open.get(&(address, host)).copied();
-        until.is_some_and(|until| until > conductor::now())
-    }
-
     /// Invariant 8: a process does not even try to send without a lease. The exception is a thread
     /// that checked the gate before a pause and sends on resuming; the dead-man switch covers that
     /// case.
@@ -253,10 +229,46 @@ impl Checks {
         }
     }
 
-    /// Records that a machine is powered off and can no longer send.
-    pub(crate) fn off(&mut self, host: HostId) {
-        self.open.retain(|(_, h), _| *h != host);
+    /// Excepts a response and its retransmissions from invariants 3 and 5.
+    pub(crate) fn except(&mut self, message: &[u8]) {
+        self.excepted.insert(digest(message));
+        self.is_committed(message);
     }
+}
+
+/// The SA of a message at its sender.
+pub(crate) fn sender_of(header: &Header) -> SaId {
+    SaId(if header.from_initiator {
+        header.initiator_spi
+    } else {
+        header.responder_spi
+    })
+}
+
+/// Decrypts a message with its sender's record.
+pub(crate) fn open(record: &Record, message: &Message<'_>) -> Option<Vec<Payload>> {
+    let e = record.phase.established()?;
+    let key = if message.header.from_initiator {
+        &e.keys.ei
+    } else {
+        &e.keys.er
+    };
+    crypto::open(e.suite.cipher(), key, message.protected.as_ref()?).ok()
+}
+
+/// Whether a message is a response that holdover may send without a commit: a TEMPORARY_FAILURE, or
+/// the answer to a liveness check that tests the path.
+pub(crate) fn changes_nothing(state: &State, bytes: &[u8]) -> bool {
+    let response = Message::parse(bytes).ok().filter(|m| m.header.is_response);
+    let payloads = response.and_then(|m| open(state.sa(sender_of(&m.header))?, &m));
+    let allowed = [
+        NotifyType::TEMPORARY_FAILURE,
+        NotifyType::NAT_DETECTION_SOURCE_IP,
+        NotifyType::NAT_DETECTION_DESTINATION_IP,
+        NotifyType::COOKIE2,
+    ];
+    let is_allowed = |p: &Payload| matches!(p, Payload::Notify(n) if allowed.contains(&n.kind));
+    payloads.is_some_and(|all| all.iter().all(is_allowed))
 }
 
 /// Invariants 3 and 4: an outgoing message is already committed in its sender's state.
@@ -267,11 +279,7 @@ pub(crate) fn committed(state: &State, message: &[u8], process: Pid) {
     if is_harmless(&header, message) {
         return;
     }
-    let own = match header.from_initiator {
-        true => header.initiator_spi,
-        false => header.responder_spi,
-    };
-    let record: Option<&Record> = state.sa(SaId(own)).map(|r| &**r);
+    let record: Option<&Record> = state.sa(sender_of(&header)).map(|r| &**r);
     let Some(record) = record else {
         // Without an SA, only stateless responses are allowed: cookies and refusals.
         let refusal = iv_at(message).is_none() && header.is_response;

@@ -199,13 +199,22 @@ pub(crate) fn member(
     let joins = n > layout.first;
     out.push_str(if joins { "join = [" } else { "members = [" });
     for m in 1..=layout.first {
-        let addresses = layout.addresses(m);
+        let (addresses, arbiter) = (layout.addresses(m), layout.is_arbiter(m));
         let _ = match joins {
             true => write!(out, "'{}',", addresses[0]),
-            false => write!(out, "{{ name = 'm{m}', address = {addresses:?} }},"),
+            false => write!(
+                out,
+                "{{ name = 'm{m}', address = {addresses:?}, arbiter = {arbiter} }},"
+            ),
         };
     }
     out.push_str("]\n");
+    if layout.is_arbiter(n) {
+        return out + "arbiter = true\n";
+    }
+    if !layout.holds_over {
+        out.push_str("without_quorum = 'stop'\n");
+    }
     if joins {
         let _ = writeln!(out, "join_token_file = '{TOKEN}'");
     }

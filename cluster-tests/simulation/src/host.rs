@@ -4,6 +4,7 @@ use crate::{
     checks::violated,
     conductor::{self, MICRO, Pid},
     config::{self, TOKEN},
+    holdover::{self, SimulatedDetector},
     network::HostId,
     plane::Plane,
     script::Act,
@@ -11,19 +12,21 @@ use crate::{
     wire::{AcceptQueue, Wires},
     world::{CrashTrigger, Event, World, world},
 };
-use anyhow::bail;
+use anyhow::Context;
 use evergate_cluster::{
-    ClusterKey,
-    raft::{DeathCertificate, LinkSource, TlsCredentials},
+    ClusterKey, Replica,
+    raft::{Cluster, DeathCertificate, LinkSource, TlsCredentials},
     store::{Disk, Storage, WritePhase},
 };
+use evergate_config::Config;
 use evergate_dataplane::PlaneError;
 use evergate_faults::Faults;
 use evergate_gateway::operations::{self, RekeyKind};
 use evergate_host::{HostError, Switch};
 use evergate_ike::{policy::Policy, record::ChildState};
 use evergate_member::{
-    machine::{self, AddressControl, AddressManager, Machine},
+    arbiter, failure,
+    machine::{self, AddressControl, AddressManager, ConflictDetector, Machine},
     running::RunningMember,
     start::start_on,
 };
@@ -76,6 +79,9 @@ pub(crate) struct Host {
     pub(crate) name: String,
     /// Whether the host is a cluster member rather than a peer.
     pub(crate) is_member: bool,
+    pub(crate) is_arbiter: bool,
+    /// An arbiter's view of the cluster, once it has started.
+    pub(crate) arbiter: Option<Cluster>,
     /// Its address, if it is a peer.
     pub(crate) address: Option<IpAddr>,
     /// Its cluster listen addresses, one on each path.
@@ -111,6 +117,8 @@ pub(crate) struct Host {
     pub(crate) disk_delay: u64,
     /// The time until which its disk completes no write.
     pub(crate) disk_hangs_until: u64,
+    /// The time until which a process that has failed waits for room on its disk.
+    pub(crate) disk_full_until: u64,
 }
 
 impl Host {
@@ -172,7 +180,7 @@ impl Host {
         trace::name(process, "clone");
         conductor::spawn(process, "clone".to_owned(), move || {
             runtime().block_on(async {
-                let _started = start(&machine, &text, &directory).await;
+                let _started = start(&machine, &parse(&text, &directory)).await;
                 std::future::pending().await
             })
         });
@@ -191,6 +199,7 @@ impl Host {
             this.plane.take(),
             this.door.take(),
             this.member.take(),
+            this.arbiter.take(),
             this.orders.take(),
         ));
         (this.deadly_send, this.deadly_append) = (None, None);
@@ -198,9 +207,9 @@ impl Host {
         this.is_switch_held |= will.is_some();
         if machine {
             this.off.insert(process);
-            scene.checks.off(host);
             scene.taken.retain(|_, at| *at != host);
         }
+        scene.claims.died(host, machine);
         drop(scene);
         if let Some(certificate) = will {
             world.schedule(conductor::now(), Event::Death(host, certificate));
@@ -226,20 +235,87 @@ fn runtime() -> tokio::runtime::Runtime {
         .expect("a runtime")
 }
 
-/// Starts a member and has it serve requests from other members.
-async fn start(
-    machine: &SimulatedMachine,
-    text: &str,
-    directory: &Path,
-) -> anyhow::Result<Arc<RunningMember>> {
-    let config = match evergate_config::parse(text, directory) {
-        Ok(config) => config,
-        Err(problems) => bail!("{}", evergate_config::render("configuration", &problems)),
-    };
+fn parse(text: &str, directory: &Path) -> Config {
+    evergate_config::parse(text, directory).unwrap_or_else(|problems| {
+        trace::fatal(&evergate_config::render("configuration", &problems))
+    })
+}
+
+/// A process that has started.
+enum Started {
+    Member(Arc<RunningMember>),
+    Arbiter(Replica),
+}
+
+/// Starts an arbiter, or a member that serves requests from other members.
+async fn start(machine: &SimulatedMachine, config: &Config) -> anyhow::Result<Started> {
+    let faults = Faults::from_env()?;
+    if config.is_arbiter() {
+        let links = machine.links()?.context("an arbiter has no links")?;
+        let replica = arbiter::start_on(config, machine.storage(), links, &faults).await?;
+        return Ok(Started::Arbiter(replica));
+    }
     let key = ClusterKey::from_bytes([7; 32]);
-    let member = start_on(&config, key.into(), machine, &Faults::from_env()?).await?;
+    let member = start_on(config, key.into(), machine, &faults).await?;
     evergate_admin::answer_others(&member);
-    Ok(member)
+    Ok(Started::Member(member))
+}
+
+/// Runs an arbiter until it fails or is stopped, which is the only order that it gets.
+async fn arbitrate(host: HostId, replica: Replica, mut orders: mpsc::UnboundedReceiver<Order>) {
+    world().scene().hosts[host].arbiter = Some(replica.cluster().clone());
+    let mut failed = replica.failed();
+    tokio::select! {
+        _ = failed.wait_for(Option::is_some) => {}
+        _ = orders.recv() => replica.close().await,
+    }
+    until_room(host).await;
+}
+
+/// Runs a member until it is stopped, or has failed and would exit.
+async fn serve(
+    host: HostId,
+    member: Arc<RunningMember>,
+    mut orders: mpsc::UnboundedReceiver<Order>,
+) {
+    world().scene().hosts[host].member = Some(Arc::clone(&member));
+    let failing = async {
+        member.health.failed().await;
+        until_room(host).await;
+        // An operator stops a member that was removed.
+        if !member.replica.is_excluded() {
+            failure::until_curable(&member).await;
+        }
+    };
+    let obeying = async {
+        while let Some(order) = orders.recv().await {
+            let member = Arc::clone(&member);
+            match order {
+                Order::Stop => break,
+                Order::Add(host, replaces) => tokio::spawn(add(member, host, replaces)),
+                Order::Remove(host) => tokio::spawn(remove(member, host)),
+                Order::Terminate(identity) => tokio::spawn(terminate(member, identity)),
+                Order::RekeyIke => tokio::spawn(rekey(member, |_| RekeyKind::Rekey)),
+                Order::RekeyChild => tokio::spawn(rekey(member, RekeyKind::Child)),
+                Order::Move(gateway, to) => tokio::spawn(hand_over(member, gateway, to)),
+            };
+        }
+    };
+    tokio::select! {
+        () = failing => say!("has failed, and exits"),
+        () = obeying => member.stop().await,
+    }
+}
+
+async fn until_room(host: HostId) {
+    let until = world().scene().hosts[host].disk_full_until;
+    tokio::time::sleep(Duration::from_nanos(until.saturating_sub(conductor::now()))).await;
+}
+
+async fn hand_over(member: Arc<RunningMember>, gateway: GatewayId, to: String) {
+    if let Err(e) = member.coordinator.ask_to_move(gateway, &to).await {
+        say!("cannot move gateway {}: {e}", gateway.0);
+    }
 }
 
 /// The main function of a process.
@@ -247,54 +323,20 @@ fn live(
     machine: &SimulatedMachine,
     text: &str,
     directory: &Path,
-    mut orders: mpsc::UnboundedReceiver<Order>,
+    orders: mpsc::UnboundedReceiver<Order>,
 ) {
     let runtime = runtime();
     runtime.block_on(async {
-        let member = match start(machine, text, directory).await {
-            Ok(member) => member,
-            Err(e) => {
-                say!("does not start: {e:#}");
-                return not_started(machine, &format!("{e:#}"));
-            }
-        };
-        if world().scene().hosts[machine.host].damaged {
+        let started = start(machine, &parse(text, directory)).await;
+        if started.is_ok() && world().scene().hosts[machine.host].damaged {
             violated("a damaged store is not gone on with", "it was");
         }
-        world().scene().hosts[machine.host].member = Some(Arc::clone(&member));
-        loop {
-            tokio::select! {
-                () = member.health.failed() => {
-                    say!("serves nothing any more");
-                    return;
-                }
-                order = orders.recv() => match order {
-                    None => return,
-                    Some(Order::Stop) => {
-                        member.stop().await;
-                        return;
-                    }
-                    Some(Order::Add(host, replaces)) => {
-                        tokio::spawn(add(Arc::clone(&member), host, replaces));
-                    }
-                    Some(Order::Remove(host)) => {
-                        tokio::spawn(remove(Arc::clone(&member), host));
-                    }
-                    Some(Order::Terminate(identity)) => {
-                        tokio::spawn(terminate(Arc::clone(&member), identity));
-                    }
-                    Some(Order::RekeyIke) => {
-                        tokio::spawn(rekey(Arc::clone(&member), |_| RekeyKind::Rekey));
-                    }
-                    Some(Order::RekeyChild) => {
-                        tokio::spawn(rekey(Arc::clone(&member), RekeyKind::Child));
-                    }
-                    Some(Order::Move(gateway, to)) => {
-                        if let Err(e) = member.coordinator.ask_to_move(gateway, &to).await {
-                            say!("cannot move gateway {}: {e}", gateway.0);
-                        }
-                    }
-                },
+        match started {
+            Ok(Started::Member(member)) => serve(machine.host, member, orders).await,
+            Ok(Started::Arbiter(replica)) => arbitrate(machine.host, replica, orders).await,
+            Err(e) => {
+                say!("does not start: {e:#}");
+                not_started(machine, &format!("{e:#}"));
             }
         }
     });
@@ -451,6 +493,11 @@ impl Machine for SimulatedMachine {
         all.flat_map(config::addresses_of_peer).collect()
     }
 
+    fn conflict_detector(&self) -> Option<Box<dyn ConflictDetector>> {
+        let faults = Faults::from_env().expect("the faults of the members");
+        faults.detector(Box::new(SimulatedDetector(self.host)))
+    }
+
     fn address_control(&self, policy: &Policy, alone: bool) -> anyhow::Result<AddressControl> {
         while world().scene().hosts[self.host].is_switch_held {
             conductor::sleep_until(conductor::now() + 10 * conductor::MILLI);
@@ -521,11 +568,13 @@ impl AddressManager for SimulatedFront {
     fn take(&mut self, policy: &Policy, gateway: GatewayId, stop: &CancellationToken) {
         let addresses = outer(policy, gateway);
         let host = self.0;
-        world().announce(host, &addresses);
+        self.take_outer(policy, gateway);
         let again = async move {
             for _ in 0..5 {
                 tokio::time::sleep(Duration::from_millis(150)).await;
-                world().announce(host, &addresses);
+                for address in &addresses {
+                    holdover::announce(world(), host, *address);
+                }
             }
         };
         let stop = stop.clone();
@@ -533,10 +582,17 @@ impl AddressManager for SimulatedFront {
     }
 
     fn take_outer(&mut self, policy: &Policy, gateway: GatewayId) {
-        world().announce(self.0, &outer(policy, gateway));
+        for address in outer(policy, gateway) {
+            world().scene().claims.take(address, self.0);
+            holdover::announce(world(), self.0, address);
+        }
     }
 
-    fn leave(&mut self, _: &Policy, _: GatewayId) {}
+    fn leave(&mut self, policy: &Policy, gateway: GatewayId) {
+        for address in outer(policy, gateway) {
+            world().scene().claims.leave(address, self.0);
+        }
+    }
 }
 
 struct SimulatedSwitch(HostId);

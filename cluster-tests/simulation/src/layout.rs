@@ -10,6 +10,10 @@ use crate::{
 pub(crate) struct Layout {
     /// Number of initial members.
     pub(crate) first: usize,
+    /// Whether the last initial member is an arbiter.
+    pub(crate) has_arbiter: bool,
+    /// Whether owners go on without a majority, as they do by default.
+    pub(crate) holds_over: bool,
     /// Number of networks between the members.
     pub(crate) paths: usize,
     /// The round trip to a distant member, in nanoseconds.
@@ -27,12 +31,19 @@ impl Layout {
         let first = if random.one_in(6) { 5 } else { 3 };
         Self {
             first,
+            has_arbiter: first == 3 && random.one_in(3),
+            holds_over: !random.one_in(4),
             paths: if first == 3 && random.one_in(4) { 2 } else { 1 },
             round_trip: random.pick(&[0, 0, 0, 0, 0, 0, 30, 80, 150]) * MILLI,
             all_distant: random.one_in(2),
             sync: if random.one_in(8) { 100 * MILLI } else { 0 },
             changes_lease: random.one_in(3),
         }
+    }
+
+    /// Whether the member with this number is an arbiter.
+    pub(crate) fn is_arbiter(&self, n: usize) -> bool {
+        self.has_arbiter && n == self.first
     }
 
     /// The time that distance adds to the way between two members.

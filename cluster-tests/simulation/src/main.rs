@@ -16,6 +16,7 @@ mod checks;
 mod conductor;
 mod config;
 mod fencer;
+mod holdover;
 mod host;
 mod layout;
 mod network;

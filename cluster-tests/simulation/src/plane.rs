@@ -25,10 +25,13 @@ use std::{
 use tokio::sync::mpsc;
 
 /// Low-water mark below which more sequence numbers are requested.
-const LOW: u64 = 1 << 14;
+const LOW: u64 = 1 << 20;
 
 /// Maximum sequence numbers that one packet consumes, to simulate a burst.
-const BURST: u64 = 3000;
+const BURST: u64 = 200_000;
+
+/// The packet rate that is reported. It is low, so that extensions are small and frequent.
+const RATE: u64 = 20_000;
 
 /// The contents of a simulated ESP packet, in the clear.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -221,7 +224,7 @@ impl Plane {
             self.tell(PlaneEvent::LowReservation {
                 spi_in,
                 remaining,
-                rate: BURST,
+                rate: RATE,
             });
         }
         Some(Datagram {
@@ -437,7 +440,7 @@ impl DataPlane for Plane {
                 self.tell(PlaneEvent::LowReservation {
                     spi_in,
                     remaining: 0,
-                    rate: BURST,
+                    rate: RATE,
                 });
             }
         })

@@ -108,7 +108,12 @@ fn begin(
     let authority = pki::authority()?;
     let mut hosts = Vec::new();
     for n in 1..=members {
-        let pair = pki::issue(&authority, &format!("m{n}"))?;
+        let issue = if layout.is_arbiter(n) {
+            pki::issue_arbiter
+        } else {
+            pki::issue
+        };
+        let pair = issue(&authority, &format!("m{n}"))?;
         let directory = place(directory, &format!("m{n}"))?;
         hosts.push(Host {
             text: config::member(n, &layout, &gateways, &peers, &directory),
@@ -119,6 +124,7 @@ fn begin(
             },
             listens: layout.addresses(n),
             is_member: true,
+            is_arbiter: layout.is_arbiter(n),
             credentials: Some(TlsCredentials {
                 crl: None,
                 authority: authority.certificate.clone().into_bytes(),
@@ -177,6 +183,9 @@ fn host(name: String, directory: PathBuf, random: &mut Random) -> Host {
         directory,
         ppm,
         is_member: false,
+        is_arbiter: false,
+        arbiter: None,
+        disk_full_until: 0,
         address: None,
         listens: Vec::new(),
         text: String::new(),

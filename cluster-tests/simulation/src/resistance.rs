@@ -5,7 +5,7 @@
 //! that the cluster has for it: it withholds Deletes, and asks for Message ID synchronisations.
 
 use crate::{
-    checks::violated,
+    checks::{self, violated},
     conductor::{self, MILLI, Pid, Random, SECOND},
     host::Order,
     network::HostId,
@@ -83,18 +83,10 @@ impl Resistance {
         let message = Message::parse(bytes)
             .ok()
             .filter(|m| !m.header.is_response)?;
-        let header = message.header;
-        let own = match header.from_initiator {
-            true => header.initiator_spi,
-            false => header.responder_spi,
-        };
-        let e = self.records.get(&SaId(own))?.phase.established()?;
-        let key = if header.from_initiator {
-            &e.keys.ei
-        } else {
-            &e.keys.er
-        };
-        crypto::open(e.suite.cipher(), key, &message.protected?).ok()
+        checks::open(
+            self.records.get(&checks::sender_of(&message.header))?,
+            &message,
+        )
     }
 
     /// Takes note of what a member's state says about the peer. Returns the peer's open records.

@@ -4,6 +4,7 @@ use crate::{
     checks,
     conductor::{self, MILLI, Random, SECOND},
     config::{PROTECTED, Peer},
+    holdover,
     host::{Host, HostMembership, Order},
     layout::Layout,
     network::{HostId, Weather},
@@ -371,6 +372,7 @@ fn move_gateway(world: &World, gateway: IpAddr, to: HostId) {
 /// Checks the state of all members.
 fn look(world: &World) {
     world.schedule(conductor::now() + 150 * MILLI, Event::Act(Act::Look));
+    holdover::check_silence(world);
     let mut there: BTreeSet<String> = BTreeSet::new();
     let mut looked = 0;
     for (member, process) in world.running() {
@@ -477,7 +479,8 @@ impl Script {
             return;
         }
         // A two-member cluster must not lose a disk, or it would lose its majority permanently.
-        let may_shrink = !loses_disk || self.layout.first > 3;
+        // Nor may a single member be left with an arbiter.
+        let may_shrink = !(loses_disk || self.layout.has_arbiter) || self.layout.first > 3;
         let (at, host) = (at(random), (host + 1) % self.layout.first);
         let replaces = random.one_in(2).then_some(host);
         if self.layout.first == self.members {

@@ -4,6 +4,7 @@
 use crate::{
     checks::violated,
     conductor::{self, MILLI, Random, SECOND},
+    holdover,
     host::{self, Host},
     layout::Layout,
     network::HostId,
@@ -26,6 +27,14 @@ const STEP: u64 = 20 * MILLI;
 /// The fault of a trial. The owner is the member that serves the first peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Trial {
+    /// No member reaches another.
+    LostSwitch,
+    /// The owner reaches no other member, and they elect a successor.
+    OwnerCut,
+    /// The machines of all other members die.
+    OthersOff,
+    /// The disks of all members are full.
+    FullDisks,
     /// The owner's machine dies.
     OwnerOff,
     /// The first of two paths fails.
@@ -39,10 +48,14 @@ pub(crate) enum Trial {
 }
 
 impl Trial {
-    const ALL: [Self; 5] = [
+    const ALL: [Self; 9] = [
+        Self::OthersOff,
+        Self::LostSwitch,
+        Self::OwnerCut,
         Self::OwnerOff,
         Self::LostPath,
         Self::HungDisks,
+        Self::FullDisks,
         Self::Rollback,
         Self::Clone,
     ];
@@ -55,8 +68,11 @@ impl Trial {
 
     /// Gives a cluster what it needs to pass the trial.
     pub(crate) fn prepare(self, layout: &mut Layout) {
-        if self == Self::LostPath {
-            layout.paths = 2;
+        match self {
+            // Holdover would hide the loss of a lease.
+            Self::LostPath => (layout.paths, layout.holds_over) = (2, false),
+            Self::OwnerOff | Self::Rollback | Self::Clone => {}
+            _ => layout.holds_over = true,
         }
     }
 
@@ -71,8 +87,25 @@ impl Trial {
                 Host::kill(world, owner, true);
                 return expect_takeover(world, owner);
             }
+            Self::OwnerCut => {
+                cut_off(world, owner);
+                expect_takeover(world, owner);
+                return holdover::check_silence(world);
+            }
             Self::Rollback => return roll_back(world, *random.pick(&members)),
             Self::Clone => return clone(world, *random.pick(&members)),
+            Self::LostSwitch => members.iter().for_each(|host| cut_off(world, *host)),
+            Self::OthersOff => {
+                for host in members.into_iter().filter(|host| *host != owner) {
+                    Host::kill(world, host, true);
+                }
+            }
+            Self::FullDisks => {
+                for host in members {
+                    world.scene().hosts[host].disk_full_until = conductor::now() + SPAN;
+                    Act::FullDisk(host).perform(world);
+                }
+            }
             Self::LostPath => Act::LostPath(Some(0)).perform(world),
             Self::HungDisks => {
                 for host in members {
@@ -82,6 +115,13 @@ impl Trial {
         }
         expect_traffic(world);
     }
+}
+
+/// Cuts a member off from the other members.
+fn cut_off(world: &World, host: HostId) {
+    let others = (0..world.layout.first).filter(|other| *other != host);
+    let ways = others.map(|other| (host, other)).collect();
+    Act::Cut { ways, cut: true }.perform(world);
 }
 
 /// The host that neighbours take for the owner of a peer's gateway.

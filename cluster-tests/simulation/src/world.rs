@@ -5,6 +5,7 @@ use crate::{
     conductor::{self, MICRO, Pid, Random},
     config::Peer,
     fencer,
+    holdover::Claims,
     host::{Host, HostMembership},
     layout::Layout,
     network::{Cuts, HostId, Weather},
@@ -71,6 +72,7 @@ pub(crate) struct WorldState {
     pub(crate) cuts: Cuts,
     pub(crate) weather: Weather,
     pub(crate) checks: Checks,
+    pub(crate) claims: Claims,
     pub(crate) resistance: Resistance,
     connections: Vec<Arc<Connection>>,
     /// Time of the last delivery, per flow.
@@ -98,7 +100,7 @@ impl WorldState {
     fn lets_through(&self, datagram: &Datagram) -> bool {
         let from = datagram.local.ip();
         let guarded = self.hosts[datagram.host].guarded.contains(&from);
-        !guarded || self.checks.is_open(from, datagram.host)
+        !guarded || self.claims.is_open(from, datagram.host)
     }
 }
 
@@ -134,6 +136,7 @@ impl World {
             cuts: Cuts::default(),
             weather: Weather::FINE,
             checks: Checks::default(),
+            claims: Claims::default(),
             resistance: Resistance::default(),
             connections: Vec::new(),
             delivered: BTreeMap::new(),
@@ -342,6 +345,15 @@ impl World {
         if datagram.esp.is_none()
             && let Some(member) = &member
         {
+            let holds_over =
+                self.scene().claims.is_watching(datagram.host) || member.health.has_failed();
+            if holds_over
+                && member
+                    .replica
+                    .read(|state| checks::changes_nothing(state, &datagram.bytes))
+            {
+                self.scene().checks.except(&datagram.bytes);
+            }
             // Run this check first, so that it is the one reported if a message violates several
             // invariants.
             let known = {
@@ -455,17 +467,6 @@ impl World {
         self.scene().hosts[host].address
     }
 
-    /// Announces a host's addresses to its neighbours.
-    pub(crate) fn announce(&self, host: HostId, addresses: &[IpAddr]) {
-        let mut scene = self.scene();
-        for address in addresses {
-            // The dead-man switch blocks announcements too.
-            if scene.checks.is_open(*address, host) {
-                scene.taken.insert(*address, host);
-            }
-        }
-    }
-
     /// Lets a host send from each address for the given duration.
     pub(crate) fn allow(&self, host: HostId, changes: &[(IpAddr, Duration)]) {
         let process = conductor::process();
@@ -474,7 +475,7 @@ impl World {
             let left = u64::try_from(left.as_nanos()).unwrap_or(u64::MAX);
             let until = conductor::now().saturating_add(conductor::real_span(process, left));
             scene.hosts[host].guarded.insert(*address);
-            scene.checks.opened(*address, host, until);
+            scene.claims.open(*address, host, until);
         }
     }
 }

@@ -1,0 +1,230 @@
+//! The hosts that may use each gateway address, their watches for a successor, and the checks of
+//! invariant 2.
+//!
+//! A switch that is opened while its host watches counts as holdover. Any other claims a lease.
+
+use crate::{
+    checks::violated,
+    conductor::{self, MICRO, MILLI},
+    network::HostId,
+    world::{World, WorldState, world},
+};
+use evergate_ike::policy::GatewayConfig;
+use evergate_member::machine::{Conflict, ConflictDetector};
+use futures::{FutureExt, future::BoxFuture};
+use std::{collections::BTreeMap, net::IpAddr, sync::Arc, time::Duration};
+use tokio::{sync::Notify, time::timeout};
+
+const INVARIANT: &str = "2, one active member";
+
+/// The interval between the probes of a watch.
+const PROBE: Duration = Duration::from_millis(100);
+
+/// The time in which an owner in holdover must fall silent after an announcement.
+const REACTION: u64 = 5 * MILLI;
+
+/// One host's use of one address.
+#[derive(Default)]
+struct Claim {
+    /// The time at which the dead-man switch closes.
+    open_until: u64,
+    /// The part of that time which rests on a lease.
+    leased_until: u64,
+    /// Whether the host has the address, and answers a probe with an announcement.
+    is_defended: bool,
+    watch: Option<Arc<Notify>>,
+    /// The time at which another host's announcement has reached the watch.
+    warned: Option<u64>,
+}
+
+/// The claims of all hosts.
+#[derive(Default)]
+pub(crate) struct Claims(BTreeMap<(IpAddr, HostId), Claim>);
+
+impl Claims {
+    fn of(&mut self, address: IpAddr, host: HostId) -> &mut Claim {
+        self.0.entry((address, host)).or_default()
+    }
+
+    fn others(&self, address: IpAddr, host: HostId) -> impl Iterator<Item = (HostId, &Claim)> {
+        let all = self.0.range((address, 0)..=(address, HostId::MAX));
+        all.map(|((_, other), claim)| (*other, claim))
+            .filter(move |(other, _)| *other != host)
+    }
+
+    /// Checks that no other host has a lease for an address.
+    fn check_unleased(&self, address: IpAddr, host: HostId, act: &str) {
+        let now = conductor::now();
+        if let Some((other, claim)) = self
+            .others(address, host)
+            .find(|(_, c)| c.leased_until > now)
+        {
+            let left = (claim.leased_until - now) / MICRO;
+            violated(
+                INVARIANT,
+                &format!("host {host} {act} {address}, leased to host {other} for {left} us more"),
+            );
+        }
+    }
+
+    /// Records that a host may send from an address until `until`, replacing its earlier deadline.
+    pub(crate) fn open(&mut self, address: IpAddr, host: HostId, until: u64) {
+        let (claim, opens) = (self.of(address, host), until > conductor::now());
+        claim.open_until = until;
+        if opens && claim.watch.is_some() {
+            return;
+        }
+        (claim.leased_until, claim.warned) = (until, None);
+        if opens {
+            self.check_unleased(address, host, "may speak from");
+        }
+    }
+
+    /// Whether a host may send from an address.
+    pub(crate) fn is_open(&self, address: IpAddr, host: HostId) -> bool {
+        let claim = self.0.get(&(address, host));
+        claim.is_some_and(|claim| claim.open_until > conductor::now())
+    }
+
+    /// Records that a host takes an address, which must draw no traffic from a host with a lease.
+    pub(crate) fn take(&mut self, address: IpAddr, host: HostId) {
+        self.of(address, host).is_defended = true;
+        if self.is_open(address, host) {
+            self.check_unleased(address, host, "takes");
+        }
+    }
+
+    /// Records that a host has removed an address.
+    pub(crate) fn leave(&mut self, address: IpAddr, host: HostId) {
+        self.of(address, host).is_defended = false;
+    }
+
+    /// Whether a host watches any address, as it does without a lease.
+    pub(crate) fn is_watching(&self, host: HostId) -> bool {
+        self.0
+            .iter()
+            .any(|((_, at), claim)| *at == host && claim.watch.is_some())
+    }
+
+    /// Records the death of a host's process. Its switch outlives it, unless the `machine` dies too.
+    pub(crate) fn died(&mut self, host: HostId, machine: bool) {
+        for (_, claim) in self.0.iter_mut().filter(|((_, at), _)| *at == host) {
+            conductor::leak_foreign(claim.watch.take());
+            (claim.is_defended, claim.warned) = (false, None);
+            if machine {
+                *claim = Claim::default();
+            }
+        }
+    }
+}
+
+/// Whether a member hears its outer link: not while it is cut off from a peer.
+fn hears(scene: &WorldState, host: HostId) -> bool {
+    (scene.members..scene.hosts.len()).all(|peer| !scene.cuts.is_cut(peer, host))
+}
+
+/// Announces an address to the neighbours and to the hosts that watch it.
+pub(crate) fn announce(world: &World, host: HostId, address: IpAddr) {
+    let (mut scene, now) = (world.scene(), conductor::now());
+    // The dead-man switch blocks announcements too.
+    if !scene.claims.is_open(address, host) {
+        return;
+    }
+    scene.taken.insert(address, host);
+    let others = scene
+        .claims
+        .others(address, host)
+        .filter(|(other, _)| hears(&scene, *other));
+    let watches: Vec<_> = others
+        .filter_map(|(other, claim)| Some((other, claim.watch.clone()?)))
+        .collect();
+    for (other, _) in &watches {
+        let claim = scene.claims.of(address, *other);
+        if claim.open_until > now {
+            claim.warned.get_or_insert(now);
+        }
+    }
+    drop(scene);
+    for (_, watch) in watches {
+        watch.notify_one();
+    }
+}
+
+/// Whether a host's process has been running for the last [`REACTION`].
+fn is_awake(scene: &WorldState, host: HostId) -> bool {
+    scene.hosts[host].process.is_some_and(|process| {
+        conductor::paused_until(process).is_none()
+            && conductor::since_pause(process).is_none_or(|since| since > REACTION)
+    })
+}
+
+/// Checks that every owner in holdover has fallen silent if it could know of a successor.
+pub(crate) fn check_silence(world: &World) {
+    let (scene, now) = (world.scene(), conductor::now());
+    for ((address, host), claim) in &scene.claims.0 {
+        let is_late = claim.warned.is_some_and(|at| at + REACTION < now);
+        if is_late && claim.open_until > now && is_awake(&scene, *host) {
+            violated(
+                INVARIANT,
+                &format!("host {host} may speak from {address} after its successor's announcement"),
+            );
+        }
+    }
+}
+
+/// The conflict detector of a host. A simulated gateway has one address.
+pub(crate) struct SimulatedDetector(pub(crate) HostId);
+
+impl ConflictDetector for SimulatedDetector {
+    fn watch(&mut self, gateway: &GatewayConfig) -> Option<BoxFuture<'static, Conflict>> {
+        let (host, address) = (self.0, gateway.outer.first()?.addr());
+        let announced = Arc::<Notify>::default();
+        world().count("watch for a successor");
+        world().scene().claims.of(address, host).watch = Some(Arc::clone(&announced));
+        Some(
+            Watch {
+                host,
+                address,
+                announced,
+            }
+            .conflict()
+            .boxed(),
+        )
+    }
+}
+
+struct Watch {
+    host: HostId,
+    address: IpAddr,
+    announced: Arc<Notify>,
+}
+
+impl Watch {
+    async fn conflict(self) -> Conflict {
+        while timeout(PROBE, self.announced.notified()).await.is_err() {
+            if let Some(other) = self.defender() {
+                announce(world(), other, self.address);
+            }
+        }
+        Conflict::InUse(self.address)
+    }
+
+    /// Another host that answers a probe.
+    fn defender(&self) -> Option<HostId> {
+        let scene = world().scene();
+        let mut others = scene.claims.others(self.address, self.host);
+        let found = others.find(|(other, claim)| {
+            claim.is_defended
+                && claim.open_until > conductor::now()
+                && is_awake(&scene, *other)
+                && hears(&scene, *other)
+        });
+        found.map(|(other, _)| other)
+    }
+}
+
+impl Drop for Watch {
+    fn drop(&mut self) {
+        world().scene().claims.of(self.address, self.host).watch = None;
+    }
+}
