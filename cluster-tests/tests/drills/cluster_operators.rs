@@ -161,6 +161,7 @@ fn the_doctor_says_in_words_what_is_wrong() -> Result<()> {
         let text = trio.members[asked].ctl(&["doctor"])?;
         let well = "nothing is wrong; examined: m1, m2, m3\n";
         ensure!(text.starts_with(well), "{text}");
+        ensure!(text.contains("redundancy: no single failure"), "{text}");
         ensure!(text.contains("\nrecommended: lease = "), "{text}");
         Ok(found(&trio, asked)?.is_empty())
     })?;

@@ -213,7 +213,7 @@ fn without_a_majority_the_owner_falls_silent_and_goes_on_later() -> Result<()> {
     )?;
     let text = trio.members[owner].ctl(&["doctor"])?;
     ensure!(
-        text.contains("no gateway is served until 1 more are back")
+        text.contains("no tunnel is set up, rekeyed or taken over until 1 more are back")
             && text.contains("evergate recover"),
         "{text}"
     );

@@ -131,6 +131,12 @@ pub(crate) async fn diagnose(node: &Arc<RunningMember>, doctor: &Arc<Doctor>) ->
     facts.shared = [shared, commit, progress::single_path(node)].concat();
     facts.is_detached = is_detached;
     facts.on_two_paths = progress::on_two_paths(node);
+    let policy = node.gateways.parts.policy.load_full();
+    let held_over = policy
+        .gateways
+        .iter()
+        .filter(|g| node.coordinator.may_hold_over(g));
+    facts.held_over = held_over.map(|g| g.name.clone()).collect();
     let members = facts.answered();
     DiagnoseResponse {
         findings: rules::judge(&facts),

@@ -224,7 +224,7 @@ fn quorum(facts: &ClusterFacts, found: &mut FindingList) {
             &facts.asked,
             Subject::Quorum,
             format!(
-                "{lost} of {voters} voters do not answer: nothing can be committed, leases expire, and no gateway is served until {} more are back: {ADVICE}",
+                "{lost} of {voters} voters do not answer: only gateways in holdover forward, and no tunnel is set up, rekeyed or taken over until {} more are back: {ADVICE}",
                 lost - bears
             ),
         );
