@@ -43,7 +43,9 @@ pub(crate) async fn watch_log(context: MemberContext) {
 pub async fn until_curable(member: &RunningMember) {
     member.health.failed().await;
     until_restartable(&member.replica, &member.state_dir).await;
-    if !member.coordinator.is_alone() {
+    // Only a holdover is worth the wait, whose timer may never fire if the workers are stalled.
+    let forwards = member.gateways.all().iter().any(|s| s.may_send());
+    if forwards && !member.coordinator.is_alone() {
         let mut served = member.gateways.served();
         let _ = timeout(SUCCESSION, served.wait_for(Vec::is_empty)).await;
     }
