@@ -171,10 +171,8 @@ impl LeaseKeeper {
                 due = period.tick() => coordinator.leases.note_delay(due.elapsed()),
                 () = coordinator.leases.mailbox.arrival() => {}
                 () = at(self.again), if self.again.is_some() => {}
-                changed = leader.changed() => {
-                    if changed.is_err() {
-                        break;
-                    }
+                // Holdover goes on after Raft has ended.
+                Ok(()) = leader.changed() => {
                     // Replies from the previous leader are irrelevant, and may never come if it is
                     // dead.
                     answers.clear();
@@ -189,11 +187,8 @@ impl LeaseKeeper {
             }
             self.apply();
         }
-        // All gateways were released. If the loop ended for another reason, the addresses may still
-        // be here, so the switch stays.
-        if let Some(switch) = self.switch.take()
-            && stop.is_cancelled()
-        {
+        // All gateways were released.
+        if let Some(switch) = self.switch.take() {
             switch.close();
         }
     }
