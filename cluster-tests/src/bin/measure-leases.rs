@@ -16,7 +16,7 @@ use std::thread::{sleep, spawn};
 use std::time::Instant;
 
 /// The log events that are counted: a lost lease, an election, and a takeover.
-const EVENTS: [&str; 3] = ["lease-over", "leads", "assigning"];
+const EVENTS: [&[&str]; 3] = [&["lease-over", "holdover"], &["leads"], &["assigning"]];
 
 /// The longest stall of a CPU since it was last read, in milliseconds.
 static STALL_MS: AtomicU64 = AtomicU64::new(0);
@@ -86,7 +86,8 @@ impl Watched {
         let logs = self.crowd.members.iter().map(|member| member.log());
         let logs = logs.collect::<Result<String>>()?;
         let count = |event: &str| logs.matches(&format!("event=\"{event}\"")).count();
-        Ok(std::array::from_fn(|n| count(EVENTS[n]) - self.before[n]))
+        let sum = |events: &[&str]| events.iter().copied().map(count).sum::<usize>();
+        Ok(std::array::from_fn(|n| sum(EVENTS[n]) - self.before[n]))
     }
 
     fn finish(mut self, hours: f64) -> Result<()> {

@@ -98,7 +98,8 @@ fn the_switch_between_members_fails_and_their_second_path_carries_everything() -
     switch(&trio, "up")?;
     trio.doctor_says(0, &["nothing is wrong"])?;
     trio.lost_nothing(&flow.stop())?;
-    ensure!(trio.active(G)? == owner && !trio.members[owner].log()?.contains("lease-over"));
+    let log = trio.members[owner].log()?;
+    ensure!(trio.active(G)? == owner && !log.contains("lease-over") && !log.contains("holdover"));
 
     // A takeover and a start need no first path either.
     switch(&trio, "down")?;
