@@ -24,7 +24,8 @@ impl Replicated for MemberLog {
         let (replica, health) = (self.replica.clone(), self.health.clone());
         let proposal = async move {
             let outcomes = replica.propose(vec![command]).await;
-            // An error ends the service. In holdover the proposal waits, as it would for a majority.
+            // An error ends the service. In holdover the proposal waits, as it would for a
+            // majority.
             let has_failed = || replica.failed().borrow().is_some();
             if outcomes
                 .as_ref()

@@ -151,9 +151,9 @@ impl LeaseTiming {
         self.election_timeout_max * 3 + self.renew
     }
 
-    /// The lease that suits a cluster with this `round_trip` and `sync` time, in steps of 100 ms. It
-    /// allows for the way of a renewal. For an owner without holdover it also outlasts an election,
-    /// which needs about six round trips and syncs.
+    /// The lease that suits a cluster with this `round_trip` and `sync` time, in steps of 100 ms.
+    /// It allows for the way of a renewal. For an owner without holdover it also outlasts an
+    /// election, which needs about six round trips and syncs.
     pub fn suitable_grant(
         &self,
         round_trip: Duration,
