@@ -219,7 +219,10 @@ fn run(
 ) -> String {
     let act = |at: u64, act: Act| world.schedule(at, Event::Act(act));
     for host in 0..script.hosts {
-        act(random.below(300) * MILLI, Act::Start(host));
+        if host == script.members && world.layout.round_trip + world.layout.sync > 0 {
+            until_served(world, script.gateways.len());
+        }
+        act(conductor::now() + random.below(300) * MILLI, Act::Start(host));
     }
     for peer in 0..script.hosts - script.members {
         act(SECOND, Act::Traffic(peer));
@@ -257,6 +260,15 @@ fn run(
         scene.checks.esp,
         scene.silenced
     )
+}
+
+/// Waits until this many gateways are announced. A peer that starts long before would spend its
+/// retransmissions on its unreachable addresses, while nothing happens.
+fn until_served(world: &World, gateways: usize) {
+    while world.scene().taken.len() < gateways && conductor::now() < BEGINNING {
+        world.run_until(conductor::now() + 100 * MILLI);
+        trial::check_round_trips(world);
+    }
 }
 
 /// Ends all faults, and checks that every tunnel comes back (invariant 13).
