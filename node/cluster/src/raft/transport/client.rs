@@ -274,24 +274,26 @@ impl MemberClients {
         node: &RaftNode,
         request: &HelloRequest,
     ) -> Result<HelloReply, MemberCallError> {
+        let hello = |address, purpose| {
+            let mut peer = self.remote((&node.name, address), &node.address, purpose);
+            async move { (address, purpose, peer.hello(request.clone()).await) }
+        };
         let mut calls = Vec::new();
         for address in split(&node.address) {
-            for purpose in WARM {
-                let mut peer = self.remote((&node.name, address), &node.address, purpose);
-                let request = request.clone();
-                calls.push(async move {
-                    let answer = peer.hello(request.clone()).await;
-                    // All these hellos may have waited for handshakes, or for the member's start.
-                    // Only a second one measures the round trip.
-                    if purpose == Purpose::Heartbeat && answer.is_ok() {
-                        let _ = peer.hello(request).await;
-                    }
-                    (address, purpose, answer)
-                });
-            }
+            let opening = join_all(WARM.map(|purpose| hello(address, purpose)));
+            let measuring = hello(address, Purpose::Heartbeat);
+            calls.push(async move {
+                let mut answers = opening.await;
+                // These hellos may have waited for handshakes, or for the member's start. Only a
+                // later one measures the round trip.
+                if answers.iter().any(|(.., answer)| answer.is_ok()) {
+                    answers.push(measuring.await);
+                }
+                answers
+            });
         }
         let mut best = Err(Status::unavailable("no request was sent").into());
-        for (address, purpose, answer) in join_all(calls).await {
+        for (address, purpose, answer) in join_all(calls).await.into_iter().flatten() {
             if let Err(status) = &answer {
                 tracing::debug!(member = node.name, address, ?purpose, %status, "no connection");
             }
