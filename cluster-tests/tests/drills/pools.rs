@@ -342,7 +342,7 @@ fn only_the_owner_answers_for_a_peer_and_a_successor_announces_it() -> Result<()
     let rival = |verb| {
         trio.lab.ip(
             "host",
-            &format!("addr {verb} fd00:10:2::1/128 dev in0 nodad"),
+            &format!("addr {verb} fd00:10:2::1/128 dev eth0 nodad"),
         )
     };
     rival("add")?;
