@@ -29,8 +29,8 @@ pub struct RaftConfig {
     /// empty log first queries all others: if none belongs to a cluster yet they form one,
     /// otherwise it joins theirs. After that, Raft tracks the membership.
     pub members: Vec<RaftNode>,
-    /// The names of the arbiters among the initial members and this one. An arbiter does not use the
-    /// key in `replica`, and its state stays empty.
+    /// The names of the arbiters among the initial members and this one. An arbiter does not use
+    /// the key in `replica`, and its state stays empty.
     pub arbiters: BTreeSet<String>,
     /// Settings for joining an existing cluster with an empty log.
     pub join: Option<JoinConfig>,
