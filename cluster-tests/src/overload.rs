@@ -67,6 +67,7 @@ impl Drop for Overload {
         self.loops.clear();
         let left = fs::read_to_string(self.group.join("cgroup.procs")).unwrap_or_default();
         for pid in left.lines() {
+            let _ = run(&["taskset", "--all-tasks", "--pid", "ffffffff", pid]);
             let _ = fs::write(self.group.with_file_name("cgroup.procs"), pid);
         }
         let _ = fs::remove_dir(&self.group);

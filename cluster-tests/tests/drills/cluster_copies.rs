@@ -1,12 +1,13 @@
 //! Members that were restored from a snapshot of their disk, or cloned.
 
 use anyhow::{Context, ensure};
-use evergate_cluster_tests::cluster::{MEMBERS, Trio};
+use evergate_cluster_tests::cluster::{Gateway, MEMBERS, Pace, Trio};
 use evergate_cluster_tests::duo::C1;
 use evergate_cluster_tests::member::Member;
 use evergate_cluster_tests::process::run;
 use evergate_cluster_tests::promise::Promise;
 use evergate_cluster_tests::sa::Endpoint;
+use evergate_cluster_tests::strongswan::Esp;
 use evergate_cluster_tests::{Result, secs, until};
 use std::fs;
 
@@ -72,7 +73,7 @@ fn a_follower_with_an_old_disk_is_named_and_rejoins_as_a_new_node() -> Result<()
 /// Nobody is left who could notice, so sequence numbers and epochs are used again.
 #[test]
 fn a_cluster_that_is_rolled_back_as_a_whole_repeats_no_iv() -> Result<()> {
-    let mut trio = start()?;
+    let mut trio = Trio::start(Pace::Patient, Esp::InUdp, &[Gateway::usual()], |_| {})?;
     trio.up(G)?;
     for (from, to) in [("state", "snapshot"), ("snapshot", "state")] {
         for member in &mut trio.members {
@@ -134,7 +135,8 @@ fn an_empty_clone_takes_no_vote_while_its_member_runs_or_is_away() -> Result<()>
         Ok(trio.members[leader].log()?.contains("member-rejoins"))
     })?;
     trio.start_again(original)?;
-    trio.doctor_says(leader, &["nothing is wrong"])?;
+    // The clone still asks, and all three votes count.
+    trio.doctor_says(leader, &[&text, "no single failure"])?;
     the_others_are_a_majority(&mut trio, original)?;
     drop(clone);
     trio.finish().map(drop)

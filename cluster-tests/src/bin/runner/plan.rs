@@ -27,12 +27,13 @@ const PLANTS_ALONE: &str = "plants";
 
 /// Timing-sensitive drills, whose members use the default leases. They run one per CPU, with only
 /// low-priority tasks alongside.
-const TIMED: [&str; 9] = [
+const TIMED: [&str; 10] = [
     "cluster_holdover::",
     "cluster_arbiter::",
     "cluster_availability::",
     "cluster_many::",
-    "cluster_copies::",
+    "cluster_copies::a_follower",
+    "cluster_copies::an_empty_clone",
     "cluster_disk::members_whose_disks",
     "cluster_progress::",
     "cluster_takeover::",
