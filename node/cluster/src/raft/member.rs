@@ -183,35 +183,13 @@ async fn initialize(
     let ring = shared.ring.clone();
     let sealer = || Sealer::new(ring.clone());
     let mut tasks = JoinSet::new();
-    let secured = open_transport(&mut config)?;
-    let generation_guard = GenerationGuard::new(&identity, log.clone(), shared.failed.clone())?;
-    let clients = |(tls, links)| MemberClients::new(tls, links, &generation_guard.own, &pulses);
-    let peers = secured.clone().map(clients);
-    let (running, is_running) = watch::channel(None);
-    let services = Services::default();
-    let known = KnownMembers::new(config.members.clone(), is_running);
-    let greeted = watch::Sender::new(false);
-    let handler = RpcHandler {
-        known: known.clone(),
-        admission: JoinAdmission::new(known.clone(), Arc::clone(shared)),
-        opener: Arc::new(Mutex::new(sealer()?)),
-        format_version: shared.format_version,
-        services: services.clone(),
-        generation_guard: generation_guard.clone(),
-        founders: config.founders()?,
-        ring: (!config.is_arbiter()).then(|| ring.clone()),
-        pristine: identity.pristine,
-        greeted: greeted.clone(),
-        pulses: pulses.clone(),
-        log: log.clone(),
-    };
-    if let Some((tls, links)) = secured {
-        listen(&mut tasks, links, tls, handler);
-    }
-
-    if config.bootstraps_alone() && identity.pristine {
-        ensure_no_cluster(&config, &greeted).await?;
-    }
+    let Transport {
+        peers,
+        services,
+        known,
+        generation_guard,
+        running,
+    } = start_transport(&mut config, &log, &identity, &pulses, shared, &mut tasks).await?;
     let stores = (&log, &*snapshots);
     let plan = decide(&config, identity, peers.as_ref(), &ring, stores, &known).await?;
     persist_identity(&plan, &log, &generation_guard).await?;
@@ -268,6 +246,63 @@ async fn initialize(
         gathered,
     };
     Ok((member, cluster))
+}
+
+/// The parts of a member that talk to the others before Raft runs.
+struct Transport {
+    peers: Option<MemberClients>,
+    services: Services,
+    known: KnownMembers,
+    generation_guard: GenerationGuard,
+    /// Gives Raft to the listener, once it runs.
+    running: watch::Sender<Option<Raft>>,
+}
+
+/// Starts answering other members. A sole founder also makes sure that no cluster expects it.
+async fn start_transport(
+    config: &mut RaftConfig,
+    log: &LogStore,
+    identity: &StoredIdentity,
+    pulses: &Pulses,
+    shared: &Arc<ReplicaContext>,
+    tasks: &mut JoinSet<()>,
+) -> Result<Transport, JoinError> {
+    let secured = open_transport(config)?;
+    let generation_guard = GenerationGuard::new(identity, log.clone(), shared.failed.clone())?;
+    let clients = |(tls, links)| MemberClients::new(tls, links, &generation_guard.own, pulses);
+    let peers = secured.clone().map(clients);
+    let (running, is_running) = watch::channel(None);
+    let services = Services::default();
+    let known = KnownMembers::new(config.members.clone(), is_running);
+    let greeted = watch::Sender::new(false);
+    let handler = RpcHandler {
+        known: known.clone(),
+        admission: JoinAdmission::new(known.clone(), Arc::clone(shared)),
+        opener: Arc::new(Mutex::new(Sealer::new(shared.ring.clone())?)),
+        format_version: shared.format_version,
+        services: services.clone(),
+        generation_guard: generation_guard.clone(),
+        founders: config.founders()?,
+        ring: (!config.is_arbiter()).then(|| shared.ring.clone()),
+        pristine: identity.pristine,
+        greeted: greeted.clone(),
+        pulses: pulses.clone(),
+        log: log.clone(),
+    };
+    if let Some((tls, links)) = secured {
+        listen(tasks, links, tls, handler);
+    }
+
+    if config.bootstraps_alone() && identity.pristine {
+        ensure_no_cluster(config, &greeted).await?;
+    }
+    Ok(Transport {
+        peers,
+        services,
+        known,
+        generation_guard,
+        running,
+    })
 }
 
 type SecuredLinks = (Tls, Arc<dyn Links>);
