@@ -222,7 +222,10 @@ fn run(
         if host == script.members && world.layout.round_trip + world.layout.sync > 0 {
             until_served(world, script.gateways.len());
         }
-        act(conductor::now() + random.below(300) * MILLI, Act::Start(host));
+        act(
+            conductor::now() + random.below(300) * MILLI,
+            Act::Start(host),
+        );
     }
     for peer in 0..script.hosts - script.members {
         act(SECOND, Act::Traffic(peer));

@@ -107,12 +107,11 @@ impl Worker {
             proposal = proposal.then(after_rules).boxed();
         }
         slot.trace.phase("commit");
-        let keeps_inbound =
-            (records.first()).is_some_and(|new| new.inbound == slot.sa.record().inbound);
+        let before = (slot.sa.may_answer_beside(&records)).then(|| slot.sa.shared_record());
         slot.committing = Some(Box::new(Committing {
             records,
             effects,
-            keeps_inbound,
+            before,
         }));
         self.pending.push(
             proposal
@@ -285,8 +284,8 @@ impl Worker {
         };
         let Some(Committing {
             records,
-            effects,
-            keeps_inbound,
+            mut effects,
+            before,
         }) = slot.committing.take().map(|c| *c)
         else {
             return;
@@ -299,8 +298,7 @@ impl Worker {
             transport::claim(&*self.service.plane, &own);
             slot.ended = matches!(own.phase, Phase::Closed(_)).then(|| slot.sa.shared_record());
             // Requests may have been answered while the commit waited for a majority.
-            if keeps_inbound && own.inbound.end() < slot.sa.record().inbound.end() {
-                Arc::make_mut(&mut own).inbound = slot.sa.record().inbound.clone();
+            if before.is_some_and(|before| slot.sa.reconcile(&before, &mut own, &mut effects)) {
                 self.dirty.insert(id);
             }
             slot.sa.adopt(own);

@@ -72,7 +72,7 @@ impl Worker {
         slot.committing = Some(Box::new(Committing {
             records,
             effects,
-            keeps_inbound: false,
+            before: None,
         }));
         self.insert(id, slot);
         self.pending.push(

@@ -116,8 +116,8 @@ impl QueuedInput {
 pub(super) struct Committing {
     pub(super) records: Vec<Arc<Record>>,
     pub(super) effects: Vec<Effect>,
-    /// Whether the change answers no request of the peer.
-    pub(super) keeps_inbound: bool,
+    /// The record that the change replaces, if requests may be answered while it is undecided.
+    pub(super) before: Option<Arc<Record>>,
 }
 
 /// One IKE SA in a worker.

@@ -64,11 +64,10 @@ impl Worker {
             .min()
     }
 
-    /// A pending commit that has a response of its own decides what the peer is told next.
     fn may_answer(&self, slot: &SaSlot) -> bool {
         !self.can_commit
             && slot.sa.record().phase.established().is_some()
-            && slot.committing.as_ref().is_none_or(|c| c.keeps_inbound)
+            && slot.committing.as_ref().is_none_or(|c| c.before.is_some())
     }
 
     /// Returns whether the input was handled.

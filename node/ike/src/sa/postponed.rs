@@ -6,11 +6,15 @@
 //! IVs come from the epoch's counter, so invariant 1 holds.
 
 use super::{
-    IkeEvent, Input, Step,
+    Effect, IkeEvent, Input, Step,
     context::{EstablishedContext, notify},
     mobike,
+    session::Session,
 };
-use crate::wire::{Delete, ExchangeType, NotifyType, Payload};
+use crate::{
+    record::Record,
+    wire::{Delete, ExchangeType, NotifyType, Payload},
+};
 use evergate_model::{Endpoints, UnixMillis};
 use std::{collections::BTreeSet, time::Duration};
 
@@ -23,7 +27,7 @@ const PATIENCE: Duration = Duration::from_secs(2);
 pub(super) struct Postponed {
     /// The time of the first request that needed a commit.
     since: UnixMillis,
-    /// The outbound SPIs of our Child SAs that the peer has deleted.
+    /// The outbound SPIs of our Child SAs that the peer has deleted, or was refused.
     deleted: BTreeSet<u32>,
 }
 
@@ -47,6 +51,36 @@ fn may_be_refused(payload: &Payload) -> bool {
                 | NotifyType::NO_ADDITIONAL_ADDRESSES
         ),
         _ => false,
+    }
+}
+
+/// See [`IkeSa::reconcile`](super::IkeSa::reconcile).
+pub(super) fn reconcile(
+    session: &mut Session,
+    (before, current): (&Record, &Record),
+    committed: &mut Record,
+    effects: &mut Vec<Effect>,
+) {
+    let has_answered =
+        |record: &Record, id| id < record.inbound.next || record.inbound.response(id).is_some();
+    let proposed = std::mem::replace(&mut committed.inbound, current.inbound.clone());
+    for answer in proposed
+        .answered
+        .into_iter()
+        .filter(|a| !has_answered(before, a.id))
+    {
+        if !has_answered(current, answer.id) {
+            committed.inbound.answer(answer.id, answer.response);
+            continue;
+        }
+        effects.retain(
+            |e| !matches!(e, Effect::Send { datagram, .. } if answer.response.contains(datagram)),
+        );
+        if let Some(postponed) = &mut session.postponed {
+            let spis = committed.children().iter().map(|child| child.spi_out);
+            let is_new = |spi: &u32| before.children().iter().all(|old| old.spi_out != *spi);
+            postponed.deleted.extend(spis.filter(is_new));
+        }
     }
 }
 

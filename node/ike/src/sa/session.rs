@@ -6,7 +6,7 @@ use super::{
 };
 use crate::{
     eap::SharedTls,
-    record::{Phase, Record, ReplayEdge, RequestScope},
+    record::{AnyPhase, Phase, Record, ReplayEdge, RequestScope},
     wire::{ExchangeType, Header, Payload},
 };
 use evergate_model::UnixMillis;
@@ -351,6 +351,48 @@ impl IkeSa {
         };
         let record = record.replace_phase(e).0;
         StepContext::new(&mut self.session, record, env).step_without_commit(input)
+    }
+
+    /// Whether [`Self::step_without_commit`] may be called while this change is undecided. Neither
+    /// a rekey of the IKE SA nor a synchronisation of Message IDs could be taken back.
+    pub fn may_answer_beside(&self, change: &[Arc<Record>]) -> bool {
+        match change {
+            [own, ..] if own.inbound == self.record.inbound => true,
+            [own] => {
+                own.phase
+                    .established()
+                    .is_some_and(|e| e.collision.is_none())
+                    && !own.inbound.answered.is_empty()
+            }
+            _ => false,
+        }
+    }
+
+    /// Merges the responses that were sent since a change of the record `before` was proposed into
+    /// the `committed` record, and returns whether there were any. If the change's own request was
+    /// refused meanwhile, its response is not sent, and the next step removes its Child SA.
+    pub fn reconcile(
+        &mut self,
+        before: &Record,
+        committed: &mut Arc<Record>,
+        effects: &mut Vec<super::Effect>,
+    ) -> bool {
+        let (old, new) = (&before.inbound, &self.record.inbound);
+        let has_answered = new.next > old.next
+            || new
+                .answered
+                .iter()
+                .any(|a| a.id >= old.next && old.response(a.id).is_none());
+        if has_answered {
+            let records = (before, &*self.record);
+            super::postponed::reconcile(
+                &mut self.session,
+                records,
+                Arc::make_mut(committed),
+                effects,
+            );
+        }
+        has_answered
     }
 
     /// Whether [`Self::step_without_commit`] has left something for the next step to commit. The

@@ -82,3 +82,22 @@ async fn a_termination_that_the_record_lacks_stops_the_packets() {
         .await;
     }
 }
+
+/// On a quiet cluster, the commit of a rekey may be the write that finds a disk full.
+#[tokio::test]
+async fn a_rekey_whose_commit_the_outage_interrupts_is_refused_and_taken_back() {
+    let (net, a, b) = tunnel().await;
+    let before = b.sending();
+    b.disk.hang();
+    command(&a, SaCommand::RekeyChild(a.only().1)).await;
+    until("the rekey awaits its commit", || b.disk.is_awaited()).await;
+    b.set_majority(false);
+    until_answered(&net, ExchangeType::CREATE_CHILD_SA).await;
+    b.set_majority(true);
+    until("the Child SA is rekeyed", || b.sending() != before).await;
+    agree(&b, &a).await;
+    let mut responses = net.sent_by(B);
+    responses.retain(|m| Header::parse(m).is_ok_and(|h| h.is_response && h.message_id == 2));
+    responses.dedup();
+    assert_eq!(responses.len(), 1, "the committed response is never sent");
+}

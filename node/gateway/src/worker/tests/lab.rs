@@ -72,6 +72,11 @@ impl Disk {
         self.0.hangs.send_replace(true);
     }
 
+    /// Whether a proposal waits for a disk that hangs.
+    pub(super) fn is_awaited(&self) -> bool {
+        self.0.hangs.receiver_count() > 0
+    }
+
     /// Makes all further writes fail.
     pub(super) fn fill(&self) {
         self.0.is_full.store(true, Ordering::Relaxed);
