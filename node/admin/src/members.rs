@@ -526,7 +526,7 @@ fn even(voters: usize) -> Option<String> {
     let even = voters.is_multiple_of(2);
     even.then(|| {
         format!(
-            "{voters} voters tolerate no more failures than {}",
+            "{voters} voters tolerate no more failures than a cluster of {} does",
             voters - 1
         )
     })

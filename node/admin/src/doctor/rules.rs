@@ -170,7 +170,14 @@ impl FindingList {
 
 fn failures(facts: &ClusterFacts, found: &mut FindingList) {
     for (name, report) in facts.examined().filter(|(_, r)| !r.failure.is_empty()) {
-        let text = format!("it has stopped serving: {}", report.failure);
+        // A sole member reports no lease.
+        let text = match report.remaining_ms == Some(0) || facts.members.len() == 1 {
+            true => format!(
+                "it commits nothing, and only established tunnels go on: {}",
+                report.failure
+            ),
+            false => format!("it has stopped serving: {}", report.failure),
+        };
         found.add(Severity::Error, name, Subject::Failure, text);
     }
     if facts.is_detached && facts.voters.iter().any(|voter| *voter != facts.asked) {
@@ -242,7 +249,7 @@ fn quorum(facts: &ClusterFacts, found: &mut FindingList) {
             &facts.asked,
             Subject::Quorum,
             format!(
-                "there are {voters} voters: they tolerate no more failures than {}",
+                "there are {voters} voters: they tolerate no more failures than a cluster of {} does",
                 voters - 1
             ),
         );
@@ -314,7 +321,7 @@ fn leases(facts: &ClusterFacts, found: &mut FindingList) {
                 Severity::Error,
                 name,
                 Subject::Lease,
-                "it has no lease for a gateway that it serves: it sends nothing for it".into(),
+                "it has no lease for a gateway that it serves: that gateway is silent unless it is in holdover; the event holdover-ended says why a holdover is over".into(),
             );
         } else if remaining * 3 < report.lease_ms {
             found.add(
