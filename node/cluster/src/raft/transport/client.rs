@@ -286,7 +286,10 @@ impl MemberClients {
                 let mut answers = opening.await;
                 // These hellos may have waited for handshakes, or for the member's start. Only a
                 // later one measures the round trip.
-                if answers.iter().any(|(.., answer)| answer.is_ok()) {
+                let mut failures = answers
+                    .iter()
+                    .filter_map(|(.., answer)| answer.as_ref().err());
+                if !failures.any(MemberCallError::is_unanswered) {
                     answers.push(measuring.await);
                 }
                 answers
