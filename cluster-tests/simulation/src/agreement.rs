@@ -40,10 +40,11 @@ fn of(record: &Record, mirrored: bool) -> Option<Sa> {
 }
 
 fn votes(cluster: &Cluster) -> bool {
-    cluster
-        .members()
-        .iter()
-        .any(|m| m.id == cluster.id() && m.voter)
+    !cluster.is_changing()
+        && cluster
+            .members()
+            .iter()
+            .any(|m| m.id == cluster.id() && m.voter)
 }
 
 /// Describes a member that is still leaving or is removed but still running, or a missing arbiter.
@@ -79,7 +80,8 @@ pub(crate) fn missing(world: &World, since: u64) -> Option<String> {
     let (Some(members), Some(peers)) = (members, peers) else {
         return Some("not all have started".to_owned());
     };
-    let mut missing = None;
+    let learner = members.iter().find(|m| !votes(m.replica.cluster()));
+    let mut missing = learner.map(|m| format!("{} does not vote", m.name));
     for (at, peer) in peers.iter().enumerate() {
         let theirs: Sas = peer
             .replica
