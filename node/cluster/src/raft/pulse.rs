@@ -336,7 +336,9 @@ impl<'a> Term<'a> {
             }
             // A slow disk is no reason for another leader, whose disk is likely the same.
             let slowness = self.cluster.measured().usual_write.min(STALLED) * 4;
-            let is_stalled = silence.max(since.elapsed()) > limit + slowness;
+            // The only voter gets no acknowledgements, and has nobody to give way to.
+            let has_successor = !self.voters.is_empty();
+            let is_stalled = has_successor && silence.max(since.elapsed()) > limit + slowness;
             if !self.stalled.swap(is_stalled, Ordering::Relaxed) && is_stalled {
                 tracing::warn!(
                     event = "leader-stalled",
