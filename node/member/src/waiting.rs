@@ -96,7 +96,9 @@ pub fn diagnosis(absent: &[String]) -> String {
         return "waiting for its cluster, whose members accept connections: compare their logs, certificates and lists of members; if half of the voters have lost their state, see `evergate recover`".to_owned();
     }
     let absent = absent.join(", ");
-    format!("waiting for a majority of its cluster, with no response from {absent}; {ADVICE}")
+    format!(
+        "waiting for a majority of its cluster, with no response from {absent}; {ADVICE}; of two members, the one that was stopped last has the newer state and starts alone, and a recovery on the other loses that state"
+    )
 }
 
 /// The result of connecting to another member's port, from worst to best.

@@ -157,7 +157,7 @@ fn silent_arbiters(node: &RunningMember) -> impl Iterator<Item = (String, Member
     let arbiters = cluster.members().into_iter().filter(|m| m.is_arbiter());
     arbiters.map(|m| m.name).filter(is_silent).map(|name| {
         let report = Err(AdminError::Unavailable(
-            "no path to this arbiter works".into(),
+            "no path to this arbiter works: it is stopped or cut off, or its disk is full or has failed".into(),
         ));
         (
             name,
@@ -201,7 +201,9 @@ async fn ask(node: &RunningMember, member: &MemberStatus) -> Result<Examination,
 /// Explains why a member does not answer.
 fn silence(port: PortState) -> &'static str {
     match port {
-        PortState::Unreachable => "its host is down, or the network to it is cut",
+        PortState::Unreachable => {
+            "its host is down, the network to it is cut, or its disk is full or has failed"
+        }
         PortState::Closed => {
             "its host is up, but the member was stopped, has crashed, or has a failed disk"
         }

@@ -72,7 +72,8 @@ pub(super) fn own(node: &RunningMember) -> Found {
     if super::is_detached(node) {
         return found;
     }
-    found.extend(cluster.copies().into_iter().map(copy));
+    let members = cluster.members();
+    found.extend(cluster.copies().into_iter().map(|c| copy(c, &members)));
     let all = cluster.paths();
     found.extend(all.iter().flat_map(|(name, all)| paths(name, all)));
     if node.coordinator.leads() {
@@ -100,8 +101,16 @@ fn workers(progress: Progress) -> Found {
     stalled.into_iter().chain(busy).collect()
 }
 
-fn copy((member, kind): (String, CopyKind)) -> (Subject, Severity, String) {
+fn copy(
+    (member, kind): (String, CopyKind),
+    members: &[MemberStatus],
+) -> (Subject, Severity, String) {
+    let mut voters = members.iter().filter(|m| m.voter);
+    let is_needed = voters.clone().count() <= 2 && voters.any(|m| m.name == member);
     let text = match kind {
+        CopyKind::Restored if is_needed => format!(
+            "the disk of {member} was restored from a copy, and no majority exists without it, so it cannot rejoin: stop all members, and run `evergate recover` on this one"
+        ),
         CopyKind::Restored => format!(
             "the disk of {member} was restored from a copy: it does not count for the majority until it is started again and has rejoined"
         ),

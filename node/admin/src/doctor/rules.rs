@@ -46,6 +46,8 @@ pub(super) struct ClusterFacts {
     voters: BTreeSet<String>,
     /// Voters that lost their state and are catching up as a learner with a new node ID.
     returning: BTreeSet<String>,
+    /// Members that gave up their vote in a planned stop.
+    stopped: BTreeSet<String>,
     /// The reports. An arbiter that answers has none.
     members: BTreeMap<String, MemberReport>,
     gateways: Vec<OwnedGateway>,
@@ -91,6 +93,11 @@ impl ClusterFacts {
             voters: members
                 .iter()
                 .filter(|m| m.voter)
+                .map(|m| m.name.clone())
+                .collect(),
+            stopped: members
+                .iter()
+                .filter(|m| !m.voter && state.has_stopped(&m.name))
                 .map(|m| m.name.clone())
                 .collect(),
             returning: members
@@ -209,6 +216,11 @@ fn quorum(facts: &ClusterFacts, found: &mut FindingList) {
     let bears = (voters.max(1) - 1) / 2;
     for (name, seen) in &facts.members {
         let Err(why) = &seen.report else { continue };
+        if facts.stopped.contains(name) {
+            let text = "it was stopped, and has handed over its vote until it returns";
+            found.add(Severity::Warning, name, Subject::Quorum, text.into());
+            continue;
+        }
         let role = if facts.voters.contains(name) {
             "voter"
         } else {

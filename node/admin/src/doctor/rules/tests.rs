@@ -28,6 +28,7 @@ fn cluster() -> ClusterFacts {
         asked: "m1".into(),
         voters: names().into(),
         returning: BTreeSet::new(),
+        stopped: BTreeSet::new(),
         members,
         gateways: vec![OwnedGateway {
             name: "east".into(),
