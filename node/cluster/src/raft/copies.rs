@@ -1,4 +1,4 @@
-//! The restored disks and clones that this member has met as leader, for the doctor and metrics.
+//! The restored disks and clones that this member has met, for the doctor and metrics.
 
 use super::{Cluster, types::NodeId};
 use std::{

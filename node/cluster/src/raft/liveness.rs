@@ -3,6 +3,7 @@
 use super::{
     Cluster,
     bootstrap::key_check,
+    copy_guard::CopyGuard,
     generation_guard::GenerationGuard,
     member_list::{KnownMembers, MemberList},
     pulse,
@@ -13,6 +14,7 @@ use crate::replica::ReplicaContext;
 use bytes::Bytes;
 use evergate_proto::cluster::HelloRequest;
 use evergate_store::KeyRing;
+use futures::future::{join, join_all};
 use openraft::async_runtime::WatchReceiver as _;
 use std::{sync::Arc, time::Duration};
 use tokio::{
@@ -33,7 +35,7 @@ pub(super) fn spawn(
     ring: KeyRing,
     known: KnownMembers,
     shared: Arc<ReplicaContext>,
-    generation_guard: GenerationGuard,
+    (generation_guard, copy_guard): (GenerationGuard, Arc<CopyGuard>),
 ) {
     // A member that is alone has nobody to talk to.
     let Some(peers) = cluster.0.peers.clone() else {
@@ -47,6 +49,7 @@ pub(super) fn spawn(
         known,
         shared,
         generation_guard,
+        copy_guard,
     };
     tasks.spawn(keeper.run());
 }
@@ -60,6 +63,7 @@ struct LinkWarmer {
     known: KnownMembers,
     shared: Arc<ReplicaContext>,
     generation_guard: GenerationGuard,
+    copy_guard: Arc<CopyGuard>,
 }
 
 impl LinkWarmer {
@@ -93,7 +97,9 @@ impl LinkWarmer {
                 generation: self.generation_guard.own.to_proto(),
             };
             let calls = others.iter().map(|node| self.peers.warm(node, &request));
-            for answer in futures::future::join_all(calls).await {
+            let confirming = self.copy_guard.confirm(&others, &self.peers);
+            let (answers, ()) = join(join_all(calls), confirming).await;
+            for answer in answers {
                 match answer {
                     Ok(reply) => {
                         if let Ok(member_list) = decode::<MemberList>(&reply.members) {

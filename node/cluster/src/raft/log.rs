@@ -10,7 +10,9 @@ use super::{
     writer::{Append, Done, Op, RaftLogWriter},
 };
 use crate::replica::FailureSignal;
-use evergate_store::{Generation, Meta, SnapshotStore, Storage, StoreError, seal::BlobPosition};
+use evergate_store::{
+    Generation, Meta, OpenedStore, SnapshotStore, Storage, StoreError, seal::BlobPosition,
+};
 use openraft::{
     EntryPayload, LogState, OptionalSend, RaftLogReader, StoredMembership,
     entry::RaftEntry,
@@ -216,6 +218,11 @@ impl LogStore {
         self.shared.lock().last
     }
 
+    /// A lower bound of what is committed.
+    pub(super) fn committed(&self) -> Option<LogId> {
+        self.shared.lock().committed
+    }
+
     /// The term of the stored vote.
     pub(crate) fn term(&self) -> u64 {
         self.shared.lock().vote.map_or(0, |v| vote_parts(&v).0)
@@ -241,9 +248,12 @@ impl LogStore {
     /// Opens the log. If it can no longer be written, `failed` says why.
     ///
     /// # Errors
-    /// If it is in use, cannot be used, is damaged, or is shorter than it was.
-    pub(crate) fn open(storage: &Storage, failed: FailureSignal) -> Result<OpenedLog, StoreError> {
-        let mut opened = storage.open()?;
+    /// If it cannot be used, or is damaged.
+    pub(crate) fn open(
+        storage: &Storage,
+        mut opened: OpenedStore,
+        failed: FailureSignal,
+    ) -> Result<OpenedLog, StoreError> {
         let mut meta = opened.store.meta();
         meta.starts += 1;
         opened.store.set_meta(meta)?;

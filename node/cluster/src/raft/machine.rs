@@ -39,9 +39,9 @@ const FORMAT: u8 = 1;
 /// The last applied batch of a member. Batches are applied exactly once, in order of their numbers:
 /// one that is out of sequence is ignored, and its proposer resends it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct ProposerProgress {
-    incarnation: Incarnation,
-    last: u64,
+pub(super) struct ProposerProgress {
+    pub(super) incarnation: Incarnation,
+    pub(super) last: u64,
 }
 
 /// Snapshot metadata stored with the state.
@@ -316,6 +316,10 @@ impl StateMachine {
             self.shared.owners.follow(&there);
         }
         self.shared.ring.agree(self.shared.read(State::sealing_key));
+        self.own.window.history.retain(|_| false);
+        for (node, progress) in &head.proposers {
+            self.own.window.history.note(*node, *progress);
+        }
         self.head = head;
         self.bytes = 0;
         self.announce();
@@ -349,6 +353,7 @@ impl StateMachine {
             return false;
         }
         progress.last = batch.number;
+        self.own.window.history.note(batch.member, *progress);
         true
     }
 
@@ -462,6 +467,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                     self.head
                         .proposers
                         .retain(|id, _| membership.get_node(id).is_some());
+                    let history = &self.own.window.history;
+                    history.retain(|id| membership.get_node(id).is_some());
                     self.head.membership = StoredMembership::new(Some(entry.log_id), membership);
                 }
             }

@@ -7,6 +7,7 @@ use super::{
     bootstrap::{StartPlan, ask_to_join, decide, ensure_no_cluster, random, start_when_safe},
     cluster::ClusterInner,
     config::LinkSource,
+    copy_guard::CopyGuard,
     generation_guard::{self, GenerationGuard},
     liveness,
     log::{LogStore, OpenedLog, StoredIdentity},
@@ -23,6 +24,7 @@ use super::{
 use crate::{queue::ProposeError, replica::ReplicaContext};
 use evergate_links::{Links, TcpLinks, tls::Tls};
 use evergate_store::{Generation, KeyRing, SnapshotStore, seal::Sealer};
+use futures::future::try_join;
 use openraft::async_runtime::WatchReceiver as _;
 use std::{
     sync::{Arc, Mutex},
@@ -103,12 +105,14 @@ fn run_member(runtime: Runtime, config: RaftConfig, ready: Ready, abort: &Notify
         Err(e) => return drop(ready.send(Err(e))),
     };
     let shared = Arc::new(ReplicaContext::new(&config.replica));
+    let opened = rollback::open_storage(&config.storage)
+        .and_then(|store| LogStore::open(&config.storage, store, shared.failed.clone()));
     let OpenedLog {
         log,
         identity,
         end,
         snapshots,
-    } = match LogStore::open(&config.storage, shared.failed.clone()) {
+    } = match opened {
         Ok(opened) => opened,
         Err(e) => return drop(ready.send(Err(e.into()))),
     };
@@ -188,6 +192,7 @@ async fn initialize(
         services,
         known,
         generation_guard,
+        copy_guard,
         running,
     } = start_transport(&mut config, &log, &identity, &pulses, shared, &mut tasks).await?;
     let stores = (&log, &*snapshots);
@@ -205,14 +210,14 @@ async fn initialize(
     if config.is_arbiter() {
         services.snapshots.set(machine.snapshots());
     }
-    let member_list = MemberList::of(log.membership().as_ref().unwrap_or(machine.membership()));
+    let members = log.membership().unwrap_or(machine.membership().clone());
+    let member_list = MemberList::of(&members);
+    known.update(member_list.clone());
     if let Some(peers) = peers.as_ref().filter(|_| !identity.pristine) {
         let others = generation_guard::others(&config.members, &member_list, &config.name);
-        generation_guard
-            .ask(others, plan.node, &ring, peers)
-            .await?;
+        let asked = generation_guard.ask(others, plan.node, &ring, peers);
+        try_join(asked, copy_guard.check_start(&own, &members, peers)).await?;
     }
-    known.update(member_list);
     let stored = (&log, &identity);
     let raft = start_when_safe(&config, &plan, stored, machine, peers.clone(), shared).await?;
     running.send_replace(Some(raft.clone()));
@@ -221,7 +226,8 @@ async fn initialize(
     ask_to_join(&mut tasks, &config, &plan, &ring, peers.clone(), &known);
 
     let leader = spawn_log_tasks(&mut tasks, &raft, full, shared);
-    tasks.spawn(forwarder(&raft, &own, peers.as_ref(), &leader, config.timing).run());
+    let forwarder = forwarder(&raft, &own, peers.as_ref(), &leader, config.timing);
+    tasks.spawn(forward_once_reached(forwarder, Arc::clone(&copy_guard)));
     let gathered = start_gathering(shared, &own, sealer()?, config.replica.clock)?;
     let cluster = Cluster(Arc::new(ClusterInner {
         raft: raft.clone(),
@@ -236,7 +242,8 @@ async fn initialize(
         log,
         runtime: Handle::current(),
     }));
-    spawn_membership_tasks(&mut tasks, &cluster, ring, known, shared, generation_guard);
+    let guards = (generation_guard, copy_guard);
+    spawn_membership_tasks(&mut tasks, &cluster, ring, known, shared, guards);
     let member = RaftMember {
         raft,
         shared: Arc::clone(shared),
@@ -254,6 +261,7 @@ struct Transport {
     services: Services,
     known: KnownMembers,
     generation_guard: GenerationGuard,
+    copy_guard: Arc<CopyGuard>,
     /// Gives Raft to the listener, once it runs.
     running: watch::Sender<Option<Raft>>,
 }
@@ -271,6 +279,7 @@ async fn start_transport(
     let generation_guard = GenerationGuard::new(identity, log.clone(), shared.failed.clone())?;
     let clients = |(tls, links)| MemberClients::new(tls, links, &generation_guard.own, pulses);
     let peers = secured.clone().map(clients);
+    let copy_guard = CopyGuard::new(log, shared, &generation_guard.own, peers.as_ref())?;
     let (running, is_running) = watch::channel(None);
     let services = Services::default();
     let known = KnownMembers::new(config.members.clone(), is_running);
@@ -282,6 +291,7 @@ async fn start_transport(
         format_version: shared.format_version,
         services: services.clone(),
         generation_guard: generation_guard.clone(),
+        copy_guard: Arc::clone(&copy_guard),
         founders: config.founders()?,
         ring: (!config.is_arbiter()).then(|| shared.ring.clone()),
         pristine: identity.pristine,
@@ -301,6 +311,7 @@ async fn start_transport(
         services,
         known,
         generation_guard,
+        copy_guard,
         running,
     })
 }
@@ -332,6 +343,17 @@ fn forwarder(
         leader: leader.clone(),
         resend_after: timing.election_max * 4,
     }
+}
+
+/// Holds proposals back until this process leads or is called. A clone knows the leader from its
+/// disk, and its first batch would make its member take itself for rolled back.
+async fn forward_once_reached(mut forwarder: Forwarder, guard: Arc<CopyGuard>) {
+    let own = forwarder.own.member;
+    tokio::select! {
+        () = guard.reached.notified() => {}
+        _ = forwarder.leader.wait_for(|l| l.as_ref().is_some_and(|l| l.id == own)) => {}
+    }
+    forwarder.run().await;
 }
 
 /// Persists the node ID and generation.
@@ -391,7 +413,7 @@ fn spawn_membership_tasks(
     ring: KeyRing,
     known: KnownMembers,
     shared: &Arc<ReplicaContext>,
-    generation_guard: GenerationGuard,
+    guards: (GenerationGuard, Arc<CopyGuard>),
 ) {
     if is_arbiter(cluster.id()) {
         tasks.spawn(arbiter::hand_over(cluster.clone()));
@@ -400,7 +422,7 @@ fn spawn_membership_tasks(
         tasks.spawn(reconciler::run(cluster.clone(), Arc::clone(shared)));
     }
     let shared = Arc::clone(shared);
-    liveness::spawn(tasks, cluster, ring, known, shared, generation_guard);
+    liveness::spawn(tasks, cluster, ring, known, shared, guards);
 }
 
 fn open_links(source: LinkSource) -> Result<Arc<dyn Links>, JoinError> {

@@ -32,6 +32,7 @@ mod bootstrap;
 mod cluster;
 mod config;
 mod copies;
+mod copy_guard;
 mod election;
 mod liveness;
 mod measurements;

@@ -43,7 +43,7 @@ pub const WIDTH: usize = window::WIDTH;
 /// # Errors
 /// If it is in use, cannot be used, is damaged, or is shorter than it was.
 pub fn open_log(storage: &Storage) -> Result<OpenedLog, StoreError> {
-    LogStore::open(storage, FailureSignal::default())
+    LogStore::open(storage, storage.open()?, FailureSignal::default())
 }
 
 /// The state machine of node 1, restored from the latest of these snapshots. The log starts after

@@ -30,6 +30,8 @@ pub(crate) struct ProposalWindow {
     pub(crate) changed: Notify,
     /// The log has batches of a later process of this node, so it would ignore those of this one.
     pub(crate) outdated: Notify,
+    /// The applied batches of all nodes, by which a rollback is recognised.
+    pub(super) history: super::rollback::History,
 }
 
 #[derive(Default)]

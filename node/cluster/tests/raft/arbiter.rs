@@ -77,7 +77,7 @@ async fn an_arbiters_certificate_permits_no_call_beyond_voting() {
     assert_eq!(denials("m1").await, 0);
 }
 
-async fn register(replica: &Replica, incarnation: u128) -> Owner {
+pub(super) async fn register(replica: &Replica, incarnation: u128) -> Owner {
     let member = replica.cluster().name().to_owned();
     let command = Command::RegisterMember {
         member: member.clone(),

@@ -161,6 +161,13 @@ impl Lab {
             .collect()
     }
 
+    /// Copies the directory of a member that does not run.
+    pub(super) fn copy(&self, from: &str, to: &str) {
+        let mut cp = std::process::Command::new("cp");
+        cp.current_dir(self.dir.path()).args(["-a", from, to]);
+        assert!(cp.status().unwrap().success());
+    }
+
     pub(super) fn wipe(&self, n: usize) {
         std::fs::remove_dir_all(self.dir.path().join(format!("m{n}"))).unwrap();
     }

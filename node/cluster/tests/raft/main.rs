@@ -7,6 +7,7 @@
 mod alone;
 mod arbiter;
 mod changes;
+mod copies;
 mod failures;
 mod forward;
 mod generations;

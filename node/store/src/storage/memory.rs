@@ -349,6 +349,11 @@ impl SnapshotStore for MemoryStore {
         Ok(bytes.to_vec())
     }
 
+    fn clear(&self) -> Result<(), StoreError> {
+        self.writable()?.snapshot = None;
+        Ok(())
+    }
+
     fn write(&self, number: u64, bytes: &[u8]) -> Result<(), StoreError> {
         self.writable()?.snapshot = Some((number, Blob::new(bytes.to_vec())));
         Ok(())

@@ -68,6 +68,9 @@ pub trait SnapshotStore: Send + Sync {
 
     /// Persists a snapshot atomically and removes all others.
     fn write(&self, number: u64, bytes: &[u8]) -> Result<(), StoreError>;
+
+    /// Removes all snapshots, durably.
+    fn clear(&self) -> Result<(), StoreError>;
 }
 
 /// An opened storage.

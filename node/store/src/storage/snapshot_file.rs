@@ -85,6 +85,14 @@ impl SnapshotStore for SnapshotDir {
             .ok_or_else(damaged)
     }
 
+    fn clear(&self) -> Result<(), StoreError> {
+        for number in self.list()? {
+            let path = self.path(number);
+            fs::remove_file(&path).map_err(StoreError::io(&path))?;
+        }
+        sync_dir(&self.0).map_err(StoreError::io(&self.0))
+    }
+
     fn write(&self, number: u64, bytes: &[u8]) -> Result<(), StoreError> {
         let path = self.path(number);
         self.write_file(&path, number, bytes)

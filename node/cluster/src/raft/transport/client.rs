@@ -1,11 +1,12 @@
 //! Connections to other members, and the calls on them that are not Raft's own.
 
 use super::{
-    GENERATION, MAX_MESSAGE, encode,
+    GENERATION, MAX_MESSAGE, attach, attached, encode, ensure_confirmed,
     error::MemberCallError,
     refusals::{Attempt, Refusals},
 };
 use crate::raft::{
+    copy_guard::{Inquiry, Report, Unconfirmed},
     generation_guard::OwnGeneration,
     measurements::Measurements,
     pulse::Pulses,
@@ -37,7 +38,7 @@ use tokio::{sync::mpsc, time};
 use tokio_rustls::TlsConnector;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{
-    Request, Response, Status,
+    Code, Request, Response, Status,
     service::{Interceptor, interceptor::InterceptedService},
     transport::{Channel, Endpoint},
 };
@@ -115,6 +116,7 @@ pub(crate) struct MemberClients {
     refusals: Refusals,
     generation: OwnGeneration,
     pulses: Pulses,
+    pub(crate) unconfirmed: Unconfirmed,
 }
 
 impl MemberClients {
@@ -130,6 +132,7 @@ impl MemberClients {
             tls,
             links,
             channels: Arc::default(),
+            unconfirmed: Unconfirmed::default(),
             acks: Acks::default(),
             refusals: Refusals::default(),
         }
@@ -227,6 +230,37 @@ impl MemberClients {
             addresses: addresses.to_owned(),
             measurements,
         }
+    }
+
+    /// Fails if only greetings may be sent to this member.
+    pub(crate) fn ensure_confirmed(&self, member: &str) -> Result<(), Status> {
+        ensure_confirmed(&self.unconfirmed, member)
+    }
+
+    /// Greets a member on new connections on all its paths, and returns the first report. A member
+    /// with an empty log, or of an older version, has none.
+    pub(crate) async fn inquire(
+        &self,
+        node: &RaftNode,
+        greeting: HelloRequest,
+        inquiry: Inquiry,
+    ) -> Result<Option<Report>, MemberCallError> {
+        let mut calls = FuturesUnordered::new();
+        for address in split(&node.address) {
+            let mut request = Request::new(greeting.clone());
+            attach(request.metadata_mut(), &inquiry)?;
+            let mut client =
+                self.client_on(connect((&node.name, address), self, |tls| &tls.client));
+            calls.push(async move { within(CONNECT * 2, client.hello(request)).await });
+        }
+        while let Some(answer) = calls.next().await {
+            match answer {
+                Ok(reply) => return Ok(attached(reply.metadata())),
+                Err(status) if status.code() == Code::FailedPrecondition => return Ok(None),
+                Err(_) => {}
+            }
+        }
+        Err(Status::unavailable("no path answers").into())
     }
 
     /// For proposals.

@@ -21,8 +21,12 @@ pub(crate) use server::{RpcHandler, serve};
 pub(crate) use services::Services;
 pub use services::{DeathHandler, HandlerRefusal, LeaseHandler, RelayHandler, StepDownHandler};
 
+use super::copy_guard::Unconfirmed;
 use serde::{Serialize, de::DeserializeOwned};
-use tonic::Status;
+use tonic::{
+    Status,
+    metadata::{MetadataMap, MetadataValue},
+};
 
 /// Maximum message size: the largest entry or log read, with room to spare.
 pub(crate) const MAX_MESSAGE: usize = 16 << 20;
@@ -39,6 +43,9 @@ const GENERATION: &str = "generation";
 /// Metadata key on the refusal sent to a superseded member: the later generation.
 const SUPERSEDED: &str = "superseded";
 
+/// Metadata key on a greeting and its reply: the inquiry about a copied disk, and the report.
+const INQUIRY: &str = "inquiry-bin";
+
 /// Snapshot chunk size.
 pub(crate) const SNAPSHOT_PART: usize = 256 * 1024;
 
@@ -53,6 +60,25 @@ fn pledged() -> Status {
 /// The same while an election is under way.
 fn electing() -> Status {
     Status::failed_precondition("an election is under way")
+}
+
+/// Fails if only greetings may be exchanged with this member.
+fn ensure_confirmed(unconfirmed: &Unconfirmed, member: &str) -> Result<(), Status> {
+    match unconfirmed.contains(member) {
+        true => Err(Status::unavailable("the logs are not compared yet")),
+        false => Ok(()),
+    }
+}
+
+/// Adds an inquiry or a report to a message. Versions that know neither ignore it.
+fn attach<T: Serialize>(metadata: &mut MetadataMap, value: &T) -> Result<(), Status> {
+    metadata.insert_bin(INQUIRY, MetadataValue::from_bytes(&encode(value)?));
+    Ok(())
+}
+
+/// The reverse of [`attach`].
+fn attached<T: DeserializeOwned>(metadata: &MetadataMap) -> Option<T> {
+    decode(&metadata.get_bin(INQUIRY)?.to_bytes().ok()?).ok()
 }
 
 fn encode<T: Serialize>(value: &T) -> Result<bytes::Bytes, Status> {

@@ -113,7 +113,9 @@ impl RaftLink {
 
     fn peers(&self) -> Result<&MemberClients, Status> {
         let none = || Status::unavailable("this member has no credentials");
-        self.peers.as_ref().ok_or_else(none)
+        let peers = self.peers.as_ref().ok_or_else(none)?;
+        peers.ensure_confirmed(&self.node.name)?;
+        Ok(peers)
     }
 
     /// A client on the path to use now.

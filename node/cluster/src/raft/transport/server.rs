@@ -3,7 +3,7 @@
 use super::{
     GENERATION, MAX_SNAPSHOT, REMOVED, TO_NODE,
     arrivals::{Arrivals, Entrance},
-    decode, electing, encode, pledged,
+    attach, attached, decode, electing, encode, ensure_confirmed, pledged,
     services::Services,
 };
 use crate::{
@@ -12,6 +12,7 @@ use crate::{
         CopyKind,
         admission::{EnrolmentError, JoinAdmission, JoinDecision},
         arbiter::{self, is_arbiter},
+        copy_guard::CopyGuard,
         election,
         generation_guard::{GenerationGuard, from_proto},
         log::LogStore,
@@ -90,6 +91,8 @@ pub(crate) struct RpcHandler {
     pub(crate) services: Services,
     /// The generation of this cluster.
     pub(crate) generation_guard: GenerationGuard,
+    /// Recognises copies of a disk.
+    pub(crate) copy_guard: Arc<CopyGuard>,
     /// The configured members, which form the cluster, as a hello has them.
     pub(crate) founders: Bytes,
     /// The cluster keys; `None` on an arbiter.
@@ -278,6 +281,7 @@ impl RpcHandler {
                 "the request is for another node",
             ));
         }
+        self.copy_guard.reached.notify_one();
         Ok(raft)
     }
 
@@ -305,6 +309,7 @@ impl RpcHandler {
         let theirs = request.metadata().get(GENERATION);
         let theirs = theirs.and_then(|g| g.to_str().ok()?.parse().ok());
         self.generation_guard.agree(theirs)?;
+        ensure_confirmed(&self.copy_guard.unconfirmed, &name)?;
         Ok(name)
     }
 
@@ -584,8 +589,12 @@ impl Member for RpcHandler {
             return Err(self.refuse_unknown(&request, former.err().map_or(refusal, Status::from)));
         }
         let from_arbiter = is_arbiters(certificate(&request)?);
+        let (caller, inquiry) = (self.known_caller(&request)?, attached(request.metadata()));
         let HelloRequest {
-            key_check, members, ..
+            key_check,
+            members,
+            node,
+            ..
         } = request.into_inner();
         self.check_key(&key_check, from_arbiter)?;
         if let Some(theirs) = theirs {
@@ -602,11 +611,17 @@ impl Member for RpcHandler {
         }
         let members = encode(&self.known.latest())?;
         let generation = self.generation_guard.own.to_proto();
-        Ok(Response::new(HelloReply {
+        let mut reply = Response::new(HelloReply {
             forming,
             members,
             generation,
-        }))
+        });
+        if let Some(inquiry) = inquiry {
+            let runs = self.raft().is_ok();
+            let report = self.copy_guard.answer(inquiry, &caller, node, runs);
+            attach(reply.metadata_mut(), &report)?;
+        }
+        Ok(reply)
     }
 
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinReply>, Status> {
