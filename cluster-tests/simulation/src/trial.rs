@@ -21,6 +21,9 @@ const SPAN: u64 = 3 * SECOND;
 /// The longest time between two deliveries of a flow that loses at most one packet in a row.
 const GAP: u64 = 200 * MILLI;
 
+/// The time in which a member with a restored disk must vote again.
+const REJOINING: u64 = 30 * SECOND;
+
 /// The interval between looks at the flows.
 const STEP: u64 = 20 * MILLI;
 
@@ -205,6 +208,18 @@ fn roll_back(world: &World, host: HostId) {
     Host::kill(world, host, true);
     world.scene().hosts[host].disk = copy;
     world.run_until(conductor::now() + SECOND);
+    let name = world.scene().hosts[host].name.clone();
+    let members = || views(world, Cluster::members).into_iter().flatten();
+    let before = members().filter_map(|m| m.next_index).max();
+    let end = conductor::now() + REJOINING;
+    Host::start(world, host);
+    // The member's own view is as old as its disk. Only the leader knows what it acknowledges.
+    while !members().any(|m| m.name == name && m.voter && m.next_index > before.max(Some(0))) {
+        if conductor::now() > end {
+            violated("13, a restored member rejoins", &name);
+        }
+        world.run_until(conductor::now() + STEP);
+    }
 }
 
 /// Runs a clone of a member, which must change neither the members nor the traffic.
