@@ -96,6 +96,7 @@ async fn one_of_two_regains_its_vote_after_a_stop_even_without_its_disk() {
     let [stays, stops]: [Replica; 2] = lab.start_all().await.try_into().unwrap();
     stops.give_up_vote(&register(&stops, 1).await).await;
     within(stops.close()).await;
+    drop(stops);
     take(&stays, 1, 1).await;
     kill(stays).await;
     let stays = within(lab.start(0)).await.unwrap();
