@@ -16,7 +16,7 @@ use tokio::io::AsyncWriteExt;
 
 /// The fault that a fencer suffers, if any.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum FencerFault {
+pub(crate) enum FencerFault {
     /// Nothing.
     Prompt,
     /// It is dead before the member.
@@ -56,7 +56,9 @@ const FAULTS: [(FencerFault, &str); 10] = [
 
 /// Runs the fencer of a process that has just died, as a process of its own.
 pub(crate) fn start(world: &World, host: HostId, certificate: DeathCertificate) {
-    let (fault, what) = *world.scene().random.pick(&FAULTS);
+    let chosen = world.scene().next_fencer.take();
+    let chosen = FAULTS.iter().find(|(fault, _)| Some(*fault) == chosen);
+    let (fault, what) = *chosen.unwrap_or_else(|| world.scene().random.pick(&FAULTS));
     world.count(what);
     let name = format!("w{}", host + 1);
     let process = conductor::new_process();

@@ -4,6 +4,7 @@
 use crate::{
     checks::violated,
     conductor::{self, MILLI, Random, SECOND},
+    fencer::FencerFault,
     holdover,
     host::{self, Host},
     layout::Layout,
@@ -40,6 +41,8 @@ pub(crate) enum Trial {
     FullDisks,
     /// The owner's machine dies.
     OwnerOff,
+    /// The owner's process dies, and its fencer dies just before the fence.
+    OwnerKilled,
     /// The first of two paths fails.
     LostPath,
     /// The disks of all members hang.
@@ -51,10 +54,11 @@ pub(crate) enum Trial {
 }
 
 impl Trial {
-    const ALL: [Self; 9] = [
+    const ALL: [Self; 10] = [
         Self::OthersOff,
         Self::LostSwitch,
         Self::OwnerCut,
+        Self::OwnerKilled,
         Self::OwnerOff,
         Self::LostPath,
         Self::HungDisks,
@@ -74,7 +78,7 @@ impl Trial {
         match self {
             // Holdover would hide the loss of a lease.
             Self::LostPath => (layout.paths, layout.holds_over) = (2, false),
-            Self::OwnerOff | Self::Rollback | Self::Clone => {}
+            Self::OwnerKilled | Self::OwnerOff | Self::Rollback | Self::Clone => {}
             _ => layout.holds_over = true,
         }
     }
@@ -86,6 +90,11 @@ impl Trial {
         let members: Vec<HostId> = (0..world.layout.first).collect();
         let owner = owner_of(world, 0).expect("all tunnels are up");
         match self {
+            Self::OwnerKilled => {
+                world.scene().next_fencer = Some(FencerFault::DiesAtFence);
+                Host::kill(world, owner, false);
+                return expect_takeover(world, owner);
+            }
             Self::OwnerOff => {
                 Host::kill(world, owner, true);
                 return expect_takeover(world, owner);

@@ -85,6 +85,8 @@ pub(crate) struct WorldState {
     pub(crate) members: usize,
     /// Whether a packet consumes many sequence numbers.
     pub(crate) has_bursts: bool,
+    /// The fault of the next fencer, unless that is left to chance.
+    pub(crate) next_fencer: Option<fencer::FencerFault>,
     ids: u32,
 }
 
@@ -145,6 +147,7 @@ impl World {
             happened: BTreeMap::new(),
             members,
             has_bursts: false,
+            next_fencer: None,
             ids: 0,
         };
         WORLD.get_or_init(|| Self {
