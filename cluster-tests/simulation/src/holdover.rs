@@ -106,7 +106,7 @@ impl Claims {
             .any(|((_, at), claim)| *at == host && claim.watch.is_some())
     }
 
-    /// Records the death of a host's process. Its switch outlives it, unless the `machine` dies too.
+    /// Records the death of a host's process. Its switch outlives it, unless the `machine` dies.
     pub(crate) fn died(&mut self, host: HostId, machine: bool) {
         for (_, claim) in self.0.iter_mut().filter(|((_, at), _)| *at == host) {
             conductor::leak_foreign(claim.watch.take());
