@@ -9,8 +9,12 @@ use std::time::Duration;
 use tokio::time::sleep;
 use tracing::info;
 
-/// The least time between two changes.
+/// The least time between two looks at the measurements.
 const DWELL: Duration = Duration::from_secs(1);
+
+/// Further measurements that must agree before a lease grows. A host that is busy for a moment must
+/// not slow the next takeover.
+const CONFIRMATIONS: usize = 5;
 
 /// Looks at the measurements after commits, until the log fails.
 pub(in crate::cluster) async fn follow_measurements(context: MemberContext) -> anyhow::Result<()> {
@@ -18,7 +22,13 @@ pub(in crate::cluster) async fn follow_measurements(context: MemberContext) -> a
     let (mut current, mut applied) = (timing.grant, context.replica.applied());
     loop {
         sleep(DWELL).await;
-        let wanted = suitable(&context);
+        let mut wanted = suitable(&context);
+        for _ in 0..CONFIRMATIONS {
+            if wanted > current {
+                sleep(DWELL).await;
+                wanted = wanted.min(suitable(&context));
+            }
+        }
         if wanted > current {
             declare(&context, wanted).await?;
             leases.holder().set_duration(wanted);
