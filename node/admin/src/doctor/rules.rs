@@ -178,7 +178,7 @@ impl FindingList {
 fn failures(facts: &ClusterFacts, found: &mut FindingList) {
     for (name, report) in facts.examined().filter(|(_, r)| !r.failure.is_empty()) {
         // A sole member reports no lease.
-        let text = match report.remaining_ms == Some(0) || facts.members.len() == 1 {
+        let text = match report.remaining_ms == Some(0) || facts.voters.len() == 1 {
             true => format!(
                 "it commits nothing, and only established tunnels go on: {}",
                 report.failure
