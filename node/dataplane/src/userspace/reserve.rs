@@ -126,7 +126,7 @@ mod tests {
         let reserve = ReservationMeter::default();
         reserve.extended(1000);
         let reported: Vec<_> = (0..20)
-            .filter_map(|i| reserve.used(50, i * 60_000))
+            .filter_map(|i| reserve.used(50, i * 50 * 60_000))
             .collect();
         assert_eq!(reported, [200]);
     }

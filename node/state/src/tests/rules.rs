@@ -246,7 +246,7 @@ fn an_extension_continues_the_range_and_is_bounded() {
         epoch: 1,
         children,
     };
-    let end = (1u64 << 16) + 1;
+    let end = (1u64 << 22) + 1;
     let outcome = apply(
         &mut state,
         extend(vec![(1000, 10), (1000, u64::MAX), (4711, 5)]),
