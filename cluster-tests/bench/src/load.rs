@@ -591,6 +591,7 @@ impl<'s> Load<'s> {
             }
             // These clients have one address family and no resolver.
             Question::Locate { .. } => Ok(Some(Input::Located(Vec::new()))),
+            Question::Replacement(_) => Ok(Some(Input::Replacement(None))),
             // Only responders have pools, and these clients never reauthenticate.
             Question::Addresses { .. } | Question::Place(_) | Question::Exists(_) => Ok(None),
         }

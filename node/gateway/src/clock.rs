@@ -60,7 +60,7 @@ impl ClusterClock {
     }
 
     /// The calendar time, by which certificates are judged.
-    pub(crate) fn calendar(&self) -> UnixMillis {
+    pub fn calendar(&self) -> UnixMillis {
         (self.calendar)()
     }
 

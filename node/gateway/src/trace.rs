@@ -201,6 +201,9 @@ fn phase_of(question: &Question) -> &'static str {
         Question::Verify(_) | Question::Revalidate(_) => "verify",
         Question::Eap(_) => "eap",
         Question::Sign { .. } => "sign",
-        Question::Exists(_) | Question::Place(_) | Question::Locate { .. } => "look_up",
+        Question::Exists(_)
+        | Question::Replacement(_)
+        | Question::Place(_)
+        | Question::Locate { .. } => "look_up",
     }
 }

@@ -65,10 +65,13 @@ impl State {
         if self.body.endings.is_empty() {
             return inherited;
         }
-        // A batch is one step of one IKE SA, so that SA has created the new ones.
+        // A batch is one step of one IKE SA, so that SA has created the new ones, or undoes a rekey.
         let of_creator = batch.keys().find_map(|id| self.ending(SaKey::Ike(*id)));
         for record in batch.values() {
-            if self.sa(record.id).is_none() && record.phase.established().is_some() {
+            let before = self.sa(record.id);
+            let is_back = before.is_some_and(|old| old.replaced_by().is_some())
+                && record.replaced_by().is_none();
+            if (before.is_none() || is_back) && record.phase.established().is_some() {
                 inherited.extend(of_creator.map(|deadline| (SaKey::Ike(record.id), deadline)));
             }
             for child in record.children() {

@@ -442,6 +442,7 @@ fn answer(question: &Question, policy: &Policy) -> Input<'static> {
         Question::Eap(question) => Input::Eap(Box::new(question.answer_among(&policy.users))),
         Question::Sign { .. } => Input::Signed(None),
         Question::Exists(other) => Input::Exists(*other, false),
+        Question::Replacement(_) => Input::Replacement(None),
         Question::Place(_) => Input::Placed(None),
         Question::Locate { .. } => Input::Located(Vec::new()),
         Question::KeyExchange { .. } => Input::Exchanged(None),

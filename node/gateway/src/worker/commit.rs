@@ -350,6 +350,12 @@ impl Worker {
         let Some(slot) = self.slots.get_mut(&id) else {
             return;
         };
+        // The change belongs to a record that the undoing of a rekey has overwritten.
+        if matches!(refusal, Refusal::StaleRevision { sa, given, .. }
+            if *sa == id && *given <= slot.sa.record().revision)
+        {
+            return;
+        }
         slot.committing = None;
         // These refusals are expected: only the order of the log can decide them.
         let expected = match refusal {

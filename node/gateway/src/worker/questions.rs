@@ -46,6 +46,11 @@ impl Worker {
                 return self.lease(id, identity, pools, requested, terms);
             }
             Question::Exists(other) => ready(self.exists(other)).boxed(),
+            // The answer is given at once, before a timer of the other SA changes its record.
+            Question::Replacement(by) => {
+                let record = service.log.read(|state| state.sa(by).cloned());
+                return self.feed(id, QueuedInput::Replacement(record));
+            }
             Question::Place(connection) => ready(self.place(id, &connection)).boxed(),
             Question::Locate {
                 connection,

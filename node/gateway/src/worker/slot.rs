@@ -41,6 +41,7 @@ pub(super) enum QueuedInput {
     Signed(Option<Vec<u8>>),
     Eap(Box<EapAnswer>),
     Exists(SaId, bool),
+    Replacement(Option<Arc<Record>>),
     Placed(Option<GatewayIdentity>),
     Located(Vec<(IpAddr, IpAddr)>),
     Exchanged(Option<Result<(Vec<u8>, Secret), BadPublicValue>>),
@@ -69,6 +70,7 @@ impl QueuedInput {
             | Self::Signed(_)
             | Self::Eap(_)
             | Self::Exists(..)
+            | Self::Replacement(_)
             | Self::Placed(_)
             | Self::Located(_)
             | Self::Exchanged(_)
@@ -95,6 +97,7 @@ impl QueuedInput {
             Self::Signed(answer) => Input::Signed(answer.clone()),
             Self::Eap(answer) => Input::Eap(answer.clone()),
             Self::Exists(sa, exists) => Input::Exists(*sa, *exists),
+            Self::Replacement(record) => Input::Replacement(record.clone()),
             Self::Placed(to) => Input::Placed(to.clone()),
             Self::Located(pairs) => Input::Located(pairs.clone()),
             Self::Exchanged(answer) => Input::Exchanged(answer.clone()),

@@ -75,6 +75,8 @@ impl<'e> EstablishedContext<'_, 'e> {
             .iter()
             .any(|p| matches!(p, Payload::Sa(s) if s.iter().any(|p| p.protocol == Protocol::IKE)));
         self.note_window_size(payloads);
+        // A peer that rekeys this SA a second time does not have the result of the first rekey.
+        let replaced_by = self.record.phase.replaced_by;
         self.answer(ExchangeType::CREATE_CHILD_SA, id, |ctx| {
             if ctx.record.phase.is_ending(ctx.env.now) && ctx.record.phase.replaced_by.is_none() {
                 let failure = Failure::Busy("the IKE SA is being deleted");
@@ -85,6 +87,9 @@ impl<'e> EstablishedContext<'_, 'e> {
                 ctx.child_request(payloads)
             }
         });
+        if for_ike && let Some(by) = replaced_by {
+            self.ask(super::Question::Replacement(by));
+        }
         if !for_ike && self.record.phase.follow_ups.is_empty() && !self.is_closed() {
             self.expect_child();
         }

@@ -14,6 +14,10 @@ const KEEPALIVE: Duration = Duration::from_secs(20);
 impl EstablishedContext<'_, '_> {
     /// Handles an input.
     pub(super) fn step(mut self, input: Input<'_>) -> Step {
+        // The deadlines and the postponed deletions must find the Child SAs here.
+        if let Input::Replacement(Some(unused)) = &input {
+            self.undo_ike_rekey(unused);
+        }
         self.enforce_deadlines();
         if self.is_closed() {
             return self.finish();
@@ -33,6 +37,7 @@ impl EstablishedContext<'_, '_> {
             Input::Roam(ways) => self.roam(ways),
             Input::EspFrom(remote, transport) => self.esp_from(remote, transport),
             Input::Connected { local, remote } => self.connected(local, remote),
+            Input::Replacement(_) => {}
             // Stale answers: an SA only waits for these during setup.
             Input::NotUnique(_)
             | Input::TicketSpent

@@ -21,7 +21,7 @@ use evergate_model::{SaId, Secret, UnixMillis};
 use std::time::Duration;
 
 /// Time to wait for the peer to delete an IKE SA that it has rekeyed.
-const REPLACED_TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const REPLACED_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Delay before retrying a refused rekey.
 const RETRY_REFUSED: Duration = Duration::from_secs(10);

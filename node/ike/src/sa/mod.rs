@@ -63,6 +63,7 @@ mod tcp;
 #[cfg(test)]
 mod tests;
 mod transport_mode;
+mod undo_rekey;
 mod uniqueness;
 mod wesp;
 mod window;
@@ -101,6 +102,7 @@ use crate::{
 use evergate_model::{Endpoints, SaId, Secret, Transport, UnixMillis};
 use std::{
     net::{IpAddr, SocketAddr},
+    sync::Arc,
     time::Duration,
 };
 
@@ -167,6 +169,8 @@ pub enum Input<'a> {
     Eap(Box<EapAnswer>),
     /// The answer to [`Question::Exists`], with the IKE SA that it is about.
     Exists(SaId, bool),
+    /// The answer to [`Question::Replacement`]; `None` if that IKE SA is gone.
+    Replacement(Option<Arc<Record>>),
     /// The answer to [`Question::KeyExchange`]: our public value and the shared secret; `None` if
     /// the caller was too busy.
     Exchanged(Option<Result<(Vec<u8>, Secret), BadPublicValue>>),
@@ -390,6 +394,9 @@ pub enum Question {
     },
     /// Whether this IKE SA exists and is not closed; answered by [`Input::Exists`].
     Exists(SaId),
+    /// The committed record of this IKE SA, which has replaced the one that asks; answered by
+    /// [`Input::Replacement`]. The step for that input may overwrite the record.
+    Replacement(SaId),
     /// Choose the gateway for a verified peer of this connection; answered by [`Input::Placed`].
     Place(String),
     /// Locate the gateway that a redirect names; answered by [`Input::Located`].

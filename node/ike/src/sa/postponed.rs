@@ -6,13 +6,14 @@
 //! IVs come from the epoch's counter, so invariant 1 holds.
 
 use super::{
-    Effect, IkeEvent, Input, Step,
+    Effect, IkeEvent, Input, Question, Step,
     context::{EstablishedContext, notify},
+    ike_rekey::REPLACED_TIMEOUT,
     mobike,
     session::Session,
 };
 use crate::{
-    record::Record,
+    record::{AnyPhase, Record},
     wire::{Delete, ExchangeType, NotifyType, Payload},
 };
 use evergate_model::{Endpoints, UnixMillis};
@@ -80,6 +81,13 @@ pub(super) fn reconcile(
             let spis = committed.children().iter().map(|child| child.spi_out);
             let is_new = |spi: &u32| before.children().iter().all(|old| old.spi_out != *spi);
             postponed.deleted.extend(spis.filter(is_new));
+        }
+        if let Some(e) = committed.phase.established_mut()
+            && let Some(by) = e.replaced_by.filter(|_| before.replaced_by().is_none())
+        {
+            // The time for the Delete of this SA was set before the outage.
+            e.expires_at = Some(session.heard + REPLACED_TIMEOUT);
+            effects.push(Effect::Ask(Question::Replacement(by)));
         }
     }
 }

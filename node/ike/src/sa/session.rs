@@ -354,23 +354,23 @@ impl IkeSa {
     }
 
     /// Whether [`Self::step_without_commit`] may be called while this change is undecided. Neither
-    /// a rekey of the IKE SA nor a synchronisation of Message IDs could be taken back.
+    /// a collision of IKE rekeys nor a synchronisation of Message IDs could be taken back.
     pub fn may_answer_beside(&self, change: &[Arc<Record>]) -> bool {
         match change {
             [own, ..] if own.inbound == self.record.inbound => true,
-            [own] => {
+            [own, ..] => {
                 own.phase
                     .established()
                     .is_some_and(|e| e.collision.is_none())
                     && !own.inbound.answered.is_empty()
             }
-            _ => false,
+            [] => false,
         }
     }
 
     /// Merges the responses that were sent since a change of the record `before` was proposed into
     /// the `committed` record, and returns whether there were any. If the change's own request was
-    /// refused meanwhile, its response is not sent, and the next step removes its Child SA.
+    /// refused meanwhile, its response is not sent, and the next step undoes what it created.
     pub fn reconcile(
         &mut self,
         before: &Record,

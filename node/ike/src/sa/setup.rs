@@ -39,7 +39,7 @@ impl StepContext<'_, '_> {
                 }
             }
             // These apply only to established SAs.
-            Input::Exists(..) | Input::Roam(_) | Input::EspFrom(..) => {}
+            Input::Exists(..) | Input::Replacement(_) | Input::Roam(_) | Input::EspFrom(..) => {}
         }
         match self.authenticated.take() {
             Some(authenticated) => self.establish(authenticated).conclude(),

@@ -333,7 +333,8 @@ impl EstablishedContext<'_, '_> {
         }
     }
 
-    fn want_again(&mut self, task: RequestKind) {
+    /// Has an abandoned request made again, if the record does not call for it anyway.
+    pub(super) fn want_again(&mut self, task: RequestKind) {
         let again = match task {
             // Outstanding MOBIKE updates, ticket requests and Deletes of Child SAs are derived
             // from the record again.

@@ -2,7 +2,7 @@
 
 use super::{
     agree,
-    lab::{B, Host, until},
+    lab::{A, B, Host, until},
     net::Net,
     tunnel,
 };
@@ -10,6 +10,7 @@ use evergate_ike::{
     sa::SaCommand,
     wire::{ExchangeType, Header},
 };
+use evergate_model::SaId;
 use evergate_state::{Command, SaKey};
 
 /// Gives the only SA a command, and waits until its worker has taken it.
@@ -100,4 +101,54 @@ async fn a_rekey_whose_commit_the_outage_interrupts_is_refused_and_taken_back() 
     responses.retain(|m| Header::parse(m).is_ok_and(|h| h.is_response && h.message_id == 2));
     responses.dedup();
     assert_eq!(responses.len(), 1, "the committed response is never sent");
+}
+
+/// Waits until the peer's IKE SA has another in its place, and checks that the gateway has it too.
+async fn is_rekeyed(a: &Host, b: &Host, (ike, child): (SaId, u32)) {
+    let current = |host: &Host| {
+        let all = host.established();
+        all.into_iter().find(|sa| sa.replaced_by().is_none())
+    };
+    until("both ends have the same new IKE SA", || {
+        let both = current(a).zip(current(b));
+        both.is_some_and(|(a, b)| a.id != ike && a.remote_spi == b.id.0)
+    })
+    .await;
+    agree(a, b).await;
+    assert_eq!(a.sending()[0].0, child);
+    super::rekey_child(a, child).await.unwrap();
+}
+
+#[tokio::test]
+async fn an_ike_rekey_whose_commit_the_outage_interrupts_is_refused_and_undone() {
+    let (net, a, b) = tunnel().await;
+    let before = a.only();
+    b.disk.hang();
+    command(&a, SaCommand::RekeyIke).await;
+    until("the rekey awaits its commit", || b.disk.is_awaited()).await;
+    b.set_majority(false);
+    until_answered(&net, ExchangeType::CREATE_CHILD_SA).await;
+    b.set_majority(true);
+    is_rekeyed(&a, &b, before).await;
+}
+
+#[tokio::test]
+async fn a_refused_ike_rekey_that_is_replayed_to_a_successor_is_undone() {
+    let (net, a, b) = tunnel().await;
+    let before = a.only();
+    b.set_majority(false);
+    command(&a, SaCommand::RekeyIke).await;
+    until_answered(&net, ExchangeType::CREATE_CHILD_SA).await;
+    let is_rekey =
+        |m: &Vec<u8>| Header::parse(m).is_ok_and(|h| h.exchange == ExchangeType::CREATE_CHILD_SA);
+    let refused = net.sent_by(A).into_iter().find(is_rekey).unwrap();
+    b.kill(&net).await;
+    b.set_majority(true);
+    let b = b.killed_and_started(&net).await;
+    let path = a.established()[0].path;
+    net.send(path.local, path.remote, &refused);
+    let is_replaced = || b.only().0.0 != a.established()[0].remote_spi;
+    until("the replay is carried out", is_replaced).await;
+    assert_eq!(a.only(), before);
+    is_rekeyed(&a, &b, before).await;
 }

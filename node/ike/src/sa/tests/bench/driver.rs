@@ -174,6 +174,9 @@ impl End {
                 let exists = found.is_some_and(|r| !matches!(r.phase, Phase::Closed(_)));
                 Input::Exists(*other, exists)
             }
+            Question::Replacement(by) => {
+                Input::Replacement(self.committed.get(by).map(|r| Record::clone(r).into()))
+            }
             Question::KeyExchange { group, theirs } => {
                 Input::Exchanged(Some(group.answer(theirs, &mut self.rng)))
             }
