@@ -361,7 +361,7 @@ pub mod member_client {
             self.inner.unary(req, path, codec).await
         }
         /// Heartbeats that bypass Raft. Each is answered with the time for which the member promises not
-        /// to vote, if it does.
+        /// to vote, if it does, and with its promises to owners.
         pub async fn pulse(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::Payload>,
@@ -385,6 +385,29 @@ pub mod member_client {
             req.extensions_mut()
                 .insert(GrpcMethod::new("evergate.cluster.v1.Member", "Pulse"));
             self.inner.streaming(req, path, codec).await
+        }
+        /// Asks a voter to promise that no leader reassigns the caller's gateways for a while. This is the
+        /// only call that a member answers after its log has failed.
+        pub async fn promise(
+            &mut self,
+            request: impl tonic::IntoRequest<super::Payload>,
+        ) -> std::result::Result<tonic::Response<super::Payload>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/evergate.cluster.v1.Member/Promise",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("evergate.cluster.v1.Member", "Promise"));
+            self.inner.unary(req, path, codec).await
         }
         /// Relays a virtual gateway's packets from its former owner to its successor. The first payload
         /// names the gateway and epoch. The reply stream starts when the successor is ready and ends when
@@ -529,11 +552,17 @@ pub mod member_server {
             + std::marker::Send
             + 'static;
         /// Heartbeats that bypass Raft. Each is answered with the time for which the member promises not
-        /// to vote, if it does.
+        /// to vote, if it does, and with its promises to owners.
         async fn pulse(
             &self,
             request: tonic::Request<tonic::Streaming<super::Payload>>,
         ) -> std::result::Result<tonic::Response<Self::PulseStream>, tonic::Status>;
+        /// Asks a voter to promise that no leader reassigns the caller's gateways for a while. This is the
+        /// only call that a member answers after its log has failed.
+        async fn promise(
+            &self,
+            request: tonic::Request<super::Payload>,
+        ) -> std::result::Result<tonic::Response<super::Payload>, tonic::Status>;
         /// Server streaming response type for the Relay method.
         type RelayStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::RelayEnd, tonic::Status>,
@@ -1024,6 +1053,49 @@ pub mod member_server {
                                 max_encoding_message_size,
                             );
                         let res = grpc.streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/evergate.cluster.v1.Member/Promise" => {
+                    #[allow(non_camel_case_types)]
+                    struct PromiseSvc<T: Member>(pub Arc<T>);
+                    impl<T: Member> tonic::server::UnaryService<super::Payload>
+                    for PromiseSvc<T> {
+                        type Response = super::Payload;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::Payload>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Member>::promise(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = PromiseSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)

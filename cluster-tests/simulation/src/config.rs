@@ -222,8 +222,10 @@ pub(crate) fn member(
     for gateway in gateways {
         let _ = writeln!(
             out,
-            "[gateways.{}]\nouter = ['{}/24']",
-            gateway.name, gateway.address
+            "[gateways.{}]\nouter = ['{}/{}']",
+            gateway.name,
+            gateway.address,
+            if layout.is_routed { 32 } else { 24 }
         );
     }
     let _ = writeln!(out, "[pools.pool]\naddrs = '{POOL}'");

@@ -1,7 +1,8 @@
 //! The hosts that may use each gateway address, their watches for a successor, and the checks of
 //! invariant 2.
 //!
-//! A switch that is opened while its host watches counts as holdover. Any other claims a lease.
+//! A switch that is opened while its host watches counts as holdover. Any other claims a lease,
+//! so promises are held to the same rule as leases.
 
 use crate::{
     checks::violated,
@@ -177,7 +178,8 @@ pub(crate) struct SimulatedDetector(pub(crate) HostId);
 
 impl ConflictDetector for SimulatedDetector {
     fn watch(&mut self, gateway: &GatewayConfig) -> Option<BoxFuture<'static, Conflict>> {
-        let (host, address) = (self.0, gateway.outer.first()?.addr());
+        let on_link = gateway.outer.iter().find(|net| net.prefix_len() < 32);
+        let (host, address) = (self.0, on_link?.addr());
         let announced = Arc::<Notify>::default();
         world().count("watch for a successor");
         world().scene().claims.of(address, host).watch = Some(Arc::clone(&announced));

@@ -14,6 +14,8 @@ pub(crate) struct Layout {
     pub(crate) has_arbiter: bool,
     /// Whether owners go on without a majority, as they do by default.
     pub(crate) holds_over: bool,
+    /// Whether the gateways are routed, so that an owner cannot see its successor.
+    pub(crate) is_routed: bool,
     /// Number of networks between the members.
     pub(crate) paths: usize,
     /// The round trip to a distant member, in nanoseconds.
@@ -38,6 +40,7 @@ impl Layout {
             all_distant: random.one_in(2),
             sync: if random.one_in(8) { 100 * MILLI } else { 0 },
             changes_lease: random.one_in(3),
+            is_routed: random.one_in(3),
         }
     }
 

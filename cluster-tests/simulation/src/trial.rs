@@ -79,7 +79,11 @@ impl Trial {
             // Holdover would hide the loss of a lease.
             Self::LostPath => (layout.paths, layout.holds_over) = (2, false),
             Self::OwnerKilled | Self::OwnerOff | Self::Rollback | Self::Clone => {}
-            _ => layout.holds_over = true,
+            // Only the links can show that there is no successor.
+            Self::LostSwitch | Self::OthersOff => {
+                (layout.holds_over, layout.is_routed) = (true, false)
+            }
+            Self::OwnerCut | Self::HungDisks | Self::FullDisks => layout.holds_over = true,
         }
     }
 

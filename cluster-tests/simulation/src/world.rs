@@ -348,8 +348,9 @@ impl World {
         if datagram.esp.is_none()
             && let Some(member) = &member
         {
-            let holds_over =
-                self.scene().claims.is_watching(datagram.host) || member.health.has_failed();
+            let is_promised = || !member.replica.cluster().promised_members().is_empty();
+            let is_watching = self.scene().claims.is_watching(datagram.host);
+            let holds_over = is_watching || member.health.has_failed() || is_promised();
             if holds_over
                 && member
                     .replica

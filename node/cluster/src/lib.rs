@@ -18,7 +18,7 @@ pub use replica::{ApplyEntry, Replica, ReplicaConfig, Stats};
 /// Links between members.
 pub use evergate_links::{dnssec, names, pki};
 /// Ownership of virtual gateways.
-pub use evergate_ownership::{balance, leadership, lease, paths, placement};
+pub use evergate_ownership::{Promise, balance, leadership, lease, paths, placement};
 /// A member's on-disk data and the keys that seal it.
 pub use evergate_store::{
     Backup, BackupError, ClusterKey, ClusterKeyError, Generation, Histogram, KeyRing, Latencies,

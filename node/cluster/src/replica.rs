@@ -3,7 +3,7 @@
 use crate::{
     Owners,
     queue::{ProposalQueue, ProposeError, QueuedProposal},
-    raft::{self, Cluster, JoinError, RaftAbortHandle, RaftConfig},
+    raft::{self, Cluster, EndSignals, JoinError, RaftConfig},
 };
 use evergate_model::UnixMillis;
 use evergate_state::{Command, Entry, FormatVersion, KeyId, Outcome, State};
@@ -81,11 +81,7 @@ struct Handle {
     shared: Arc<ReplicaContext>,
     lazy: Arc<Semaphore>,
     cluster: Cluster,
-    #[cfg_attr(
-        not(feature = "testing"),
-        expect(dead_code, reason = "only tests kill members")
-    )]
-    abort_handle: RaftAbortHandle,
+    signals: Arc<EndSignals>,
 }
 
 /// State shared by a replica's handles and tasks.
@@ -207,6 +203,11 @@ impl FailureSignal {
         self.set(why);
     }
 
+    /// Whether the failure came from [`Self::exclude`].
+    pub(crate) fn is_excluded(&self) -> bool {
+        self.excluded.load(Ordering::Acquire)
+    }
+
     pub(crate) fn get(&self) -> Option<Arc<str>> {
         self.reason.borrow().clone()
     }
@@ -237,12 +238,12 @@ impl Replica {
     /// key; or if the configuration or the credentials cannot be used.
     pub async fn join(config: RaftConfig) -> Result<Self, JoinError> {
         let lazy = queue_slots(&config.replica);
-        let (shared, cluster, abort_handle) = raft::start(config).await?;
+        let (shared, cluster, signals) = raft::start(config).await?;
         Ok(Self(Arc::new(Handle {
             shared,
             lazy,
             cluster,
-            abort_handle,
+            signals,
         })))
     }
 
@@ -260,7 +261,7 @@ impl Replica {
     /// Ends the member at once, as if by `kill -9`.
     #[cfg(feature = "testing")]
     pub fn abort(&self) {
-        self.0.abort_handle.abort();
+        self.0.signals.abort.notify_one();
     }
 
     /// Proposes commands as part of one entry and waits until they are durable and applied locally.
@@ -343,7 +344,7 @@ impl Replica {
     /// Whether this member was removed, or belongs to a former generation of its cluster.
     pub fn is_excluded(&self) -> bool {
         let own = self.cluster().id();
-        let reported = self.0.shared.failed.excluded.load(Ordering::Acquire);
+        let reported = self.0.shared.failed.is_excluded();
         reported || self.read(|state| state.dismissed(own).is_some())
     }
 
@@ -370,7 +371,7 @@ impl Replica {
 
     /// Stops accepting proposals, commits pending ones, and waits for the log to close.
     pub async fn close(&self) {
-        self.0.shared.queue.end(ProposeError::Closed);
+        self.0.end();
         // Fails only if the sender is gone, and it is in `shared`.
         let _ = self
             .0
@@ -382,9 +383,16 @@ impl Replica {
     }
 }
 
+impl Handle {
+    fn end(&self) {
+        self.shared.queue.end(ProposeError::Closed);
+        self.signals.closed.notify_one();
+    }
+}
+
 impl Drop for Handle {
     fn drop(&mut self) {
-        self.shared.queue.end(ProposeError::Closed);
+        self.end();
     }
 }
 

@@ -16,9 +16,11 @@ pub mod lease;
 pub mod paths;
 pub mod placement;
 mod pledge;
+mod promises;
 mod rivals;
 
 pub use acks::Acks;
 pub use backoff::ElectionBackoff;
 pub use pledge::Pledge;
+pub use promises::{PLEDGES_PER_PROMISE, Promise, Promises};
 pub use rivals::{Candidacy, Rivals};

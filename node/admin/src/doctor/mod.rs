@@ -31,13 +31,7 @@ use evergate_proto::{
 use futures::future::{join_all, join3};
 use nix::{ifaddrs::getifaddrs, sys::statvfs::statvfs};
 use rules::{ClusterFacts, MemberReport};
-use std::{
-    collections::BTreeSet,
-    net::IpAddr,
-    path::Path,
-    sync::Arc,
-    time::{Duration, SystemTime},
-};
+use std::{collections::BTreeSet, net::IpAddr, path::Path, sync::Arc, time::Duration};
 use tokio::task::spawn_blocking;
 
 /// Timeout for another member's reply.
@@ -63,7 +57,7 @@ pub(crate) async fn examine(node: &Arc<RunningMember>, doctor: &Arc<Doctor>) -> 
     let (delay, observed) = node.coordinator.renewal_delay();
     let (free, total) = space(&node.state_dir);
     Examination {
-        unix_ms: unix_ms(),
+        unix_ms: unix_ms(node),
         leader: leader.map(|l| l.name).unwrap_or_default(),
         applied: *node.replica.applied().borrow(),
         lease_ms: millis(lease),
@@ -106,14 +100,14 @@ pub(crate) async fn diagnose(node: &Arc<RunningMember>, doctor: &Arc<Doctor>) ->
         .filter(|m| !m.is_arbiter())
         .filter(|m| !is_detached || m.name == node.name);
     let asked = reachable.map(|member| async {
-        let before = unix_ms();
+        let before = unix_ms(node);
         let report = if member.name == node.name {
             Ok(examine(node, doctor).await)
         } else {
             ask(node, member).await
         };
         // Compare the other member's clock with the midpoint between request and reply.
-        let here = before.midpoint(unix_ms());
+        let here = before.midpoint(unix_ms(node));
         (
             member.name.clone(),
             MemberReport {
@@ -135,8 +129,9 @@ pub(crate) async fn diagnose(node: &Arc<RunningMember>, doctor: &Arc<Doctor>) ->
     let held_over = policy
         .gateways
         .iter()
-        .filter(|g| node.coordinator.may_hold_over(g));
+        .filter(|g| node.coordinator.watches_for_successor(g));
     facts.held_over = held_over.map(|g| g.name.clone()).collect();
+    facts.relies_on_promises = node.coordinator.holds_over();
     let members = facts.answered();
     DiagnoseResponse {
         findings: rules::judge(&facts),
@@ -155,7 +150,7 @@ fn silent_arbiters(node: &RunningMember) -> impl Iterator<Item = (String, Member
             .is_some_and(|all| all.iter().all(progress::is_down))
     };
     let arbiters = cluster.members().into_iter().filter(|m| m.is_arbiter());
-    arbiters.map(|m| m.name).filter(is_silent).map(|name| {
+    arbiters.map(|m| m.name).filter(is_silent).map(move |name| {
         let report = Err(AdminError::Unavailable(
             "no path to this arbiter works: it is stopped or cut off, or its disk is full or has failed".into(),
         ));
@@ -163,7 +158,7 @@ fn silent_arbiters(node: &RunningMember) -> impl Iterator<Item = (String, Member
             name,
             MemberReport {
                 report,
-                local_ms: unix_ms(),
+                local_ms: unix_ms(node),
             },
         )
     })
@@ -262,9 +257,8 @@ fn space(state_dir: &Path) -> (u64, u64) {
     (disk.blocks_available() * block, disk.blocks() * block)
 }
 
-fn unix_ms() -> u64 {
-    let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
-    now.map_or(0, millis)
+fn unix_ms(node: &RunningMember) -> u64 {
+    node.gateways.parts.local.clock.calendar().0
 }
 
 fn millis(duration: Duration) -> u64 {

@@ -61,6 +61,8 @@ pub(super) struct ClusterFacts {
     pub(super) on_two_paths: BTreeSet<String>,
     /// The gateways whose owners go on forwarding without a majority.
     pub(super) held_over: BTreeSet<String>,
+    /// Whether the other gateways go on while half of the voters are in touch with their owners.
+    pub(super) relies_on_promises: bool,
     /// Cluster-wide findings, with their subjects.
     pub(super) shared: Vec<(Subject, Severity, String)>,
 }
@@ -119,6 +121,7 @@ impl ClusterFacts {
             is_detached: false,
             on_two_paths: BTreeSet::new(),
             held_over: BTreeSet::new(),
+            relies_on_promises: false,
             shared: Vec::new(),
         }
     }

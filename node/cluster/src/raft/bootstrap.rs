@@ -381,9 +381,9 @@ pub(super) async fn start_when_safe(
         .unwrap_or_else(|| machine.membership().clone());
     let alone = is_alone(config, plan.node, &stored)?;
     if plan.mode == StartMode::Restart && !alone {
-        // Raft forgets its leader lease across a restart, so it must not vote until that lease
-        // would have expired. The last process may have had another timing.
-        time::sleep(identity.pledge).await;
+        // Pledges and promises are forgotten in a restart, so this process takes no part until
+        // they have ended. The last process may have had another timing.
+        time::sleep(identity.pledge * evergate_ownership::PLEDGES_PER_PROMISE).await;
     }
     if peers.is_some() {
         let noted = log.set_pledge(config.timing.election_max).await;

@@ -215,11 +215,13 @@ impl Cluster {
     /// quorum. Takes no lock of Raft's.
     pub fn quorum_pledged(&self) -> Option<Instant> {
         let now = Instant::now();
+        // The copy of the role is not updated after Raft has ended.
+        self.0.office.has_changed().ok()?;
         let office = self.0.office.borrow().clone();
         let acked = self.answers(&office, now)?;
         if let Some(peers) = &self.0.peers {
             let (term, ..) = vote_parts(&office.leading?);
-            peers.pulses().pledge().give(term, acked)?;
+            peers.pulses().give_pledge(term, acked)?;
         }
         Some(acked)
     }
@@ -234,6 +236,12 @@ impl Cluster {
     pub fn was_alone(&self) -> bool {
         let office = self.0.office.borrow();
         office.membership.nodes().map(|(id, _)| *id).eq([self.0.id])
+    }
+
+    /// Whether this member was the only voter a moment ago. Takes no lock of Raft's.
+    pub fn was_only_voter(&self) -> bool {
+        let office = self.0.office.borrow();
+        office.membership.voter_ids().eq([self.0.id])
     }
 
     /// The term of the last log entry before this term; there was no leader in between. `None` if

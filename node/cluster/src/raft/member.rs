@@ -10,7 +10,7 @@ use super::{
     copy_guard::CopyGuard,
     generation_guard::{self, GenerationGuard},
     liveness,
-    log::{LogStore, OpenedLog, StoredIdentity},
+    log::{LogCloser, LogStore, OpenedLog, StoredIdentity},
     machine::{LocalProposer, StateMachine},
     member_list::{KnownMembers, MemberList},
     office::Office,
@@ -24,7 +24,7 @@ use super::{
 use crate::{queue::ProposeError, replica::ReplicaContext};
 use evergate_links::{Links, TcpLinks, tls::Tls};
 use evergate_store::{Generation, KeyRing, SnapshotStore, seal::Sealer};
-use futures::future::try_join;
+use futures::future::{select, try_join};
 use openraft::async_runtime::WatchReceiver as _;
 use std::{
     sync::{Arc, Mutex},
@@ -49,41 +49,33 @@ const NO_PROGRESS: Duration = Duration::from_millis(500);
 /// Polling interval during that wait.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Handle to a running member.
-pub(crate) struct RaftAbortHandle {
-    /// Ends it at once, as if by `kill -9`.
-    #[cfg_attr(
-        not(feature = "testing"),
-        expect(dead_code, reason = "only tests kill members")
-    )]
-    abort: Arc<Notify>,
-}
-
-impl RaftAbortHandle {
-    #[cfg(feature = "testing")]
-    pub(crate) fn abort(&self) {
-        self.abort.notify_one();
-    }
+/// The signals that end a member's threads.
+#[derive(Default)]
+pub(crate) struct EndSignals {
+    /// Ends the member at once, as if by `kill -9`.
+    pub(crate) abort: Notify,
+    /// Ends a member that has failed, and still makes promises.
+    pub(crate) closed: Notify,
 }
 
 /// Starts a member.
 pub(crate) async fn start(
     config: RaftConfig,
-) -> Result<(Arc<ReplicaContext>, Cluster, RaftAbortHandle), JoinError> {
+) -> Result<(Arc<ReplicaContext>, Cluster, Arc<EndSignals>), JoinError> {
     config.check()?;
     let runtime = new_runtime("raft", THREADS)?;
     let (ready, started) = oneshot::channel();
-    let abort = Arc::new(Notify::new());
-    let aborted = Arc::clone(&abort);
+    let signals = Arc::<EndSignals>::default();
+    let awaited = Arc::clone(&signals);
     // A runtime cannot be dropped inside another runtime, so it gets a thread of its own.
     thread::Builder::new()
         .name("raft-member".into())
-        .spawn(move || run_member(runtime, config, ready, &aborted))
+        .spawn(move || run_member(runtime, config, ready, &awaited))
         .map_err(|e| JoinError::System("cannot start the raft thread", e))?;
     let (shared, cluster) = started
         .await
         .map_err(|_| JoinError::Raft("it stopped during startup".into()))??;
-    Ok((shared, cluster, RaftAbortHandle { abort }))
+    Ok((shared, cluster, signals))
 }
 
 fn new_runtime(name: &str, threads: usize) -> Result<Runtime, JoinError> {
@@ -98,7 +90,7 @@ fn new_runtime(name: &str, threads: usize) -> Result<Runtime, JoinError> {
 type Ready = oneshot::Sender<Result<(Arc<ReplicaContext>, Cluster), JoinError>>;
 
 /// Runs a member from start to shutdown.
-fn run_member(runtime: Runtime, config: RaftConfig, ready: Ready, abort: &Notify) {
+fn run_member(runtime: Runtime, config: RaftConfig, ready: Ready, signals: &EndSignals) {
     let for_pulses = config.links.is_some().then(|| new_runtime("pulse", 1));
     let for_pulses = match for_pulses.transpose() {
         Ok(made) => made,
@@ -124,6 +116,7 @@ fn run_member(runtime: Runtime, config: RaftConfig, ready: Ready, abort: &Notify
         log.term(),
         log.measurements().clone(),
     );
+    let mut listener = None;
     let refused = runtime.block_on(async {
         let member = async {
             let mut ready = ready;
@@ -135,7 +128,7 @@ fn run_member(runtime: Runtime, config: RaftConfig, ready: Ready, abort: &Notify
             match begun {
                 Ok((member, cluster)) => {
                     if ready.send(Ok((Arc::clone(&shared), cluster))).is_ok() {
-                        member.run().await;
+                        listener = member.run().await;
                     }
                 }
                 Err(e) => return Some((ready, e)),
@@ -144,7 +137,7 @@ fn run_member(runtime: Runtime, config: RaftConfig, ready: Ready, abort: &Notify
         };
         tokio::select! {
             refused = member => refused,
-            () = abort.notified() => None,
+            () = signals.abort.notified() => None,
         }
     });
     // Nobody is left waiting, whatever happened.
@@ -154,10 +147,16 @@ fn run_member(runtime: Runtime, config: RaftConfig, ready: Ready, abort: &Notify
         .map_or(ProposeError::Closed, ProposeError::Failed);
     shared.queue.fail(&why);
     window.end(&why);
+    let mut end = Some(end);
+    if let Some(_listening) = listener {
+        end.take().into_iter().for_each(LogCloser::close);
+        let [abort, closed] = [&signals.abort, &signals.closed].map(|s| Box::pin(s.notified()));
+        runtime.block_on(select(abort, closed));
+    }
     for runtime in for_pulses.into_iter().chain([runtime]) {
         runtime.shutdown_timeout(Duration::from_secs(1));
     }
-    end.close();
+    end.into_iter().for_each(LogCloser::close);
     shared.ended.send_replace(true);
     if let Some((ready, why)) = refused {
         // Report the error last, so that the caller can reopen the log.
@@ -172,6 +171,7 @@ struct RaftMember {
     own: LocalProposer,
     cluster: Cluster,
     tasks: JoinSet<()>,
+    listener: JoinSet<()>,
     gathered: oneshot::Receiver<()>,
 }
 
@@ -186,7 +186,7 @@ async fn initialize(
 ) -> Result<(RaftMember, Cluster), JoinError> {
     let ring = shared.ring.clone();
     let sealer = || Sealer::new(ring.clone());
-    let mut tasks = JoinSet::new();
+    let (mut tasks, mut listener) = (JoinSet::new(), JoinSet::new());
     let Transport {
         peers,
         services,
@@ -194,7 +194,7 @@ async fn initialize(
         generation_guard,
         copy_guard,
         running,
-    } = start_transport(&mut config, &log, &identity, &pulses, shared, &mut tasks).await?;
+    } = start_transport(&mut config, &log, &identity, &pulses, shared, &mut listener).await?;
     let stores = (&log, &*snapshots);
     let plan = decide(&config, identity, peers.as_ref(), &ring, stores, &known).await?;
     persist_identity(&plan, &log, &generation_guard).await?;
@@ -250,6 +250,7 @@ async fn initialize(
         own,
         cluster: cluster.clone(),
         tasks,
+        listener,
         gathered,
     };
     Ok((member, cluster))
@@ -469,8 +470,9 @@ fn start_gathering(
 }
 
 impl RaftMember {
-    /// Runs until the last handle is dropped or Raft fails, then shuts down gracefully.
-    async fn run(mut self) {
+    /// Runs until the last handle is dropped or Raft fails, then shuts down gracefully. After a
+    /// failure it returns the listener, because owners may need this member's promises.
+    async fn run(mut self) -> Option<JoinSet<()>> {
         let mut failed = self.shared.failed.subscribe();
         tokio::select! {
             _ = &mut self.gathered => {}
@@ -488,6 +490,9 @@ impl RaftMember {
         if let Err(error) = self.raft.shutdown().await {
             tracing::warn!(%error, "raft did not shut down cleanly");
         }
+        let failed = &self.shared.failed;
+        let promises = failed.get().is_some() && !failed.is_excluded() && self.cluster.has_links();
+        promises.then_some(self.listener)
     }
 
     /// Waits until all proposals are applied, as long as there is progress.

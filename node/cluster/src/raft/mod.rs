@@ -6,6 +6,7 @@
 //! - `window`, `proposer`: the proposals of this process, until they are applied here.
 //! - `transport`: RPC between members. `liveness`: keeps connections open, and probes them.
 //! - `pulse`: keeps the leader's quorum lease while Raft is busy, and ranks its successors.
+//! - `promises`: keep an owner's gateways from others while no leader grants leases.
 //! - `election`: when this member stands. `measurements`: the round trips and disk writes that
 //!   timers follow.
 //! - `succession`: elections after the certified death of a leader.
@@ -48,6 +49,7 @@ mod member_list;
 mod meta;
 mod office;
 mod pair;
+mod promises;
 mod proposer;
 mod pulse;
 mod reconciler;
@@ -82,4 +84,4 @@ pub use evergate_links::{
 /// Election participants and timing.
 pub use evergate_ownership::election::{ElectionTiming, MAX_VOTERS, NodeId, RaftNode};
 
-pub(crate) use member::{RaftAbortHandle, start};
+pub(crate) use member::{EndSignals, start};

@@ -17,7 +17,9 @@ use super::{
     transport::MemberClients,
     types::{NodeId, RaftNode, Vote},
 };
-use evergate_ownership::{ElectionBackoff, Pledge, Rivals, paths::split};
+use evergate_ownership::{
+    ElectionBackoff, PLEDGES_PER_PROMISE, Pledge, Promise, Promises, Rivals, paths::split,
+};
 use futures::future::{join, join_all, pending};
 use openraft::{Instant as _, async_runtime::WatchReceiver as _};
 use serde::{Deserialize, Serialize};
@@ -52,6 +54,15 @@ pub(crate) struct Pulse {
     pub(super) successors: u8,
 }
 
+/// A voter's answer to a pulse.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct PulseAnswer {
+    /// The duration of its pledge.
+    lasts: Duration,
+    /// What is left of its [promises](super::promises), by the owners' names.
+    promises: Vec<(String, Duration)>,
+}
+
 /// A member's part in pulses, as leader and as voter. Clones share it.
 #[derive(Clone)]
 pub(crate) struct Pulses(Arc<PulseState>);
@@ -61,6 +72,7 @@ struct PulseState {
     timing: ElectionTiming,
     measurements: Measurements,
     pledge: Mutex<Pledge>,
+    promises: Mutex<Promises>,
     /// The longest extension of a pledge that the next process would wait out.
     stored_extension: Mutex<Duration>,
     backoff: Mutex<ElectionBackoff>,
@@ -89,6 +101,7 @@ impl Pulses {
             stored_extension: Mutex::default(),
             backoff: Mutex::new(ElectionBackoff::new(term)),
             pledge: Mutex::new(Pledge::new(timing.election_max, term)),
+            promises: Mutex::new(Promises::new(Instant::now())),
             rivals: Mutex::new(Rivals::new(timing.election_min / 2)),
             last: watch::Sender::new(None),
             backed: AtomicBool::new(false),
@@ -104,6 +117,27 @@ impl Pulses {
 
     pub(crate) fn pledge(&self) -> MutexGuard<'_, Pledge> {
         self.0.pledge.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn promises(&self) -> MutexGuard<'_, Promises> {
+        self.0
+            .promises
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Pledges to the leader of `term` from `since` on, and returns until when. That leader must
+    /// read the [`Self::promises`] afterwards.
+    pub(super) fn give_pledge(&self, term: u64, since: Instant) -> Option<Instant> {
+        let until = self.pledge().give(term, since)?;
+        self.promises().pledged(term, until, Instant::now());
+        Some(until)
+    }
+
+    /// Makes a promise to a member, of a duration that the next process would wait out.
+    pub(crate) fn promise(&self, member: &str) -> Option<Promise> {
+        let pledge = self.0.timing.election_max + *self.stored_extension();
+        (self.promises()).give(member, pledge * PLEDGES_PER_PROMISE, Instant::now())
     }
 
     pub(crate) fn rivals(&self) -> MutexGuard<'_, Rivals> {
@@ -145,17 +179,20 @@ impl Pulses {
         backoff.is_running(usual, now)
     }
 
-    /// Takes a pulse from the leader at these addresses, and returns for how long this member has
-    /// pledged, if it has.
-    pub(crate) fn answer(&self, pulse: Pulse, leader: &str) -> Option<Duration> {
+    /// Takes a pulse from the leader at these addresses, and returns the answer if this member
+    /// has pledged.
+    pub(crate) fn answer(&self, pulse: Pulse, leader: &str) -> Option<PulseAnswer> {
         let (term, ..) = vote_parts(&pulse.vote);
         let distance = self.0.measurements.paths().round_trip(leader);
         let extension = self.0.timing.extension(distance);
         let extension = extension.min(*self.stored_extension());
-        let until = self.pledge().give(term, Instant::now() + extension)?;
+        let until = self.give_pledge(term, Instant::now() + extension)?;
         self.backoff().led(term);
         self.0.last.send_replace(Some((pulse, until)));
-        Some(self.pledge().lasts() + extension)
+        Some(PulseAnswer {
+            lasts: self.0.timing.election_max + extension,
+            promises: self.promises().running(Instant::now()),
+        })
     }
 
     /// Watches the last pulse that was answered, with the end of its pledge.
@@ -307,8 +344,10 @@ impl<'a> Term<'a> {
             beat.tick().await;
             let sent = Instant::now();
             if self.is_worth_keeping(sent)
-                && let Some(lasts) = stream.send(&self.pulse_for(id, sent)).await?
+                && let Some(PulseAnswer { lasts, promises }) =
+                    stream.send(&self.pulse_for(id, sent)).await?
             {
+                self.learn(&promises);
                 self.peers.pledged(id, &self.vote, sent, lasts);
                 if self.cluster.quorum_pledged().is_some() {
                     self.peers.pulses().backoff().led(vote_parts(&self.vote).0);
@@ -317,6 +356,16 @@ impl<'a> Term<'a> {
                 if period != beat.period() {
                     beat = every(period);
                 }
+            }
+        }
+    }
+
+    /// Notes a voter's promises. Its pledge must not count before that.
+    fn learn(&self, promises: &[(String, Duration)]) {
+        for (member, left) in promises {
+            let mut members = self.office.membership.nodes();
+            if members.any(|(_, node)| node.name == *member) {
+                (self.peers.pulses().promises()).learn(member, *left, Instant::now());
             }
         }
     }

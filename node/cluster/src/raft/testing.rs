@@ -141,6 +141,10 @@ impl Caller {
             Some(self.0.proposals(member).propose(batches).await),
             self.0.renew_leases(to, empty(), deadline).await.err(),
             self.0
+                .ask_promise(0, to, &Default::default(), deadline)
+                .await
+                .err(),
+            self.0
                 .relay(member)
                 .relay(empty(), packets, deadline)
                 .await

@@ -232,3 +232,36 @@ async fn a_member_whose_raft_panics_says_so_and_the_others_go_on() {
     take(others[0], 1, 1).await;
     same(&others).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn voters_that_have_failed_still_promise_and_a_leader_learns_of_promises() {
+    let mut lab = Lab::patient(3);
+    let mut replicas = lab.start_all().await;
+    take(&replicas[0], 1, 1).await;
+    let first = leader(&replicas.iter().collect::<Vec<_>>()).await;
+    replicas.rotate_left(first);
+    let owner = replicas[1].cluster().clone();
+    let (pause, deadline) = (owner.timing().heartbeat, owner.timing().election_max);
+    break_raft(replicas[2].cluster()).await;
+    // The leader learns of the owner's own promise, even if it makes none itself.
+    within(async {
+        while !replicas[0]
+            .cluster()
+            .promised_members()
+            .contains(owner.name())
+        {
+            owner.gather_promises(std::time::Duration::ZERO).await;
+            tokio::time::sleep(pause).await;
+        }
+    })
+    .await;
+    kill(replicas.remove(0)).await;
+    within(async {
+        while owner.gather_promises(deadline).await.is_none() {
+            tokio::time::sleep(pause).await;
+        }
+    })
+    .await;
+    kill(replicas.remove(1)).await;
+    assert_eq!(owner.gather_promises(deadline).await, None);
+}

@@ -312,12 +312,7 @@ async fn elected(
 
 /// Computes the placement and starts the resulting actions.
 fn look(replica: &Replica, coordinator: &Arc<Coordinator>) -> Option<Assigned> {
-    if coordinator
-        .quorum_until()
-        .is_none_or(|until| until <= now())
-    {
-        return None;
-    }
+    let quorum_until = coordinator.quorum_until().filter(|until| now() < *until)?;
     let members = coordinator.cluster.serving_members().len();
     let returned = (coordinator.quorum.returned()).filter(|_| coordinator.holds_over());
     let (term, chosen, assignments) = replica.read(|state| {
@@ -326,8 +321,11 @@ fn look(replica: &Replica, coordinator: &Arc<Coordinator>) -> Option<Assigned> {
         if let Some(returned) = returned {
             leading.leadership.await_owners(returned);
         }
+        (leading.leadership).set_promised(coordinator.cluster.promised_members());
+        // Promises that were made after the pledges hold only once those have ended.
+        let at = Some(now()).filter(|at| *at < quorum_until)?;
         let fenced = coordinator.deaths.all();
-        let actions = leading.leadership.decide(state, members, fenced, now());
+        let actions = leading.leadership.decide(state, members, fenced, at);
         let chosen = actions
             .into_iter()
             .filter_map(|action| announce(state, action));

@@ -222,9 +222,9 @@ impl Coordinator {
         self.leases.holds_over()
     }
 
-    /// Whether the configuration lets a gateway go on without a majority: it is neither forwarded
-    /// nor routed. Its links must resolve addresses too.
-    pub fn may_hold_over(&self, gateway: &GatewayConfig) -> bool {
+    /// Whether the configuration lets a gateway go on without a majority and without promises: it
+    /// is neither forwarded nor routed. Its links must resolve addresses too.
+    pub fn watches_for_successor(&self, gateway: &GatewayConfig) -> bool {
         let is_on_link = |net: &ipnet::IpNet| net.prefix_len() < net.max_prefix_len();
         self.holds_over() && gateway.forwarded.is_none() && gateway.outer.iter().all(is_on_link)
     }

@@ -38,7 +38,7 @@ const GATHER: Duration = Duration::from_secs(2);
 const SETTLED: Duration = Duration::from_secs(2);
 
 /// Time in which an owner in holdover has connected again after the majority's return.
-const RECONNECT: Duration = Duration::from_secs(3);
+pub(crate) const RECONNECT: Duration = Duration::from_secs(3);
 
 /// Timeout after which an unfinished handover is planned again.
 const HANDOVER: Duration = Duration::from_secs(5);
@@ -90,6 +90,8 @@ pub struct Leadership {
     grantor: Grantor,
     /// The time until which silent owners keep their gateways, unless they are known to be dead.
     awaited_until: BootTime,
+    /// The members that keep their gateways because a voter has promised it.
+    promised: BTreeSet<String>,
     /// Requested handovers, with the times of the requests.
     moving: BTreeMap<GatewayId, (HandOver, BootTime)>,
     /// Assignments that are being committed.
@@ -146,6 +148,7 @@ impl Leadership {
             since: now,
             grantor,
             awaited_until: BootTime::default(),
+            promised: BTreeSet::new(),
             moving: BTreeMap::new(),
             assigning: BTreeSet::new(),
             leaving: BTreeSet::new(),
@@ -194,6 +197,11 @@ impl Leadership {
     /// get the time to ask for leases, because a takeover would cost their peers packets.
     pub fn await_owners(&mut self, returned: BootTime) {
         self.awaited_until = returned.after(RECONNECT);
+    }
+
+    /// Names the members that have a [promise](crate::Promises) at the time of the next decision.
+    pub fn set_promised(&mut self, members: BTreeSet<String>) {
+        self.promised = members;
     }
 
     /// Grants nothing more, before the leadership is transferred.
@@ -363,11 +371,15 @@ impl Leadership {
 
     fn seat(&self, state: &State, gateway: GatewayId, now: BootTime) -> GatewayPlacement {
         let owner = state.gateway(gateway).and_then(|g| g.owner.as_ref());
-        let may_run = |o: &Owner| state.is_current(o) && self.grantor.fenced().all(|f| f != o);
+        let is_awaited = |o: &Owner| {
+            let may_return = now < self.awaited_until && state.is_current(o);
+            (may_return || self.promised.contains(&o.member))
+                && self.grantor.fenced().all(|f| f != o)
+        };
         let holding = match owner {
             None => Holding::Free,
             Some(owner) if self.is_live(owner, now) => Holding::Held(owner.clone()),
-            Some(owner) if now < self.awaited_until && may_run(owner) => Holding::Uncertain,
+            Some(owner) if is_awaited(owner) => Holding::Uncertain,
             Some(owner) if now >= self.grantor.silent_from(owner) => Holding::Free,
             Some(_) => Holding::Uncertain,
         };

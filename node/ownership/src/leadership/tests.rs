@@ -206,3 +206,12 @@ fn after_an_outage_a_silent_owner_keeps_its_gateway_for_a_while() {
     assert_eq!(scene.run(2900, &["a", "b"]), [1, 1, 1]);
     assert_eq!(scene.run(200, &["a", "b"])[2], 0);
 }
+
+#[test]
+fn a_silent_owner_with_a_promise_keeps_its_gateway_unless_it_is_fenced() {
+    let mut scene = Scene::settled(false);
+    scene.leadership.set_promised(["c".to_owned()].into());
+    assert_eq!(scene.run(1000, &["a", "b"]), [1, 1, 1]);
+    scene.fenced.insert(owner("c"));
+    assert_eq!(scene.run(20, &["a", "b"])[2], 0);
+}

@@ -1,6 +1,7 @@
 //! The holder's side of leases, run by every process including the leader.
 
 use super::{BootTime, Grant, LeaseTiming, RenewalRequest};
+use crate::Promise;
 use evergate_model::GatewayId;
 use evergate_state::Owner;
 use std::{
@@ -35,6 +36,8 @@ pub struct Holder {
 struct HeldLease {
     epoch: u32,
     until: BootTime,
+    /// The end of the voters' promises that have followed the lease.
+    promised: BootTime,
 }
 
 impl Holder {
@@ -95,12 +98,15 @@ impl Holder {
             until = until.min(end);
         }
         for &(gateway, epoch) in &grant.gateways {
-            let held = self
-                .leases
-                .entry(gateway)
-                .or_insert(HeldLease { epoch, until });
+            let promised = BootTime::default();
+            let new = HeldLease {
+                epoch,
+                until,
+                promised,
+            };
+            let held = self.leases.entry(gateway).or_insert(new);
             if held.epoch < epoch {
-                *held = HeldLease { epoch, until };
+                *held = new;
             } else if held.epoch == epoch {
                 held.until = held.until.max(until);
             }
@@ -116,6 +122,25 @@ impl Holder {
     pub fn remaining(&self, gateway: GatewayId, epoch: u32, now: BootTime) -> Duration {
         let held = self.leases.get(&gateway).filter(|h| h.epoch == epoch);
         held.map_or(Duration::ZERO, |h| now.until(h.until))
+    }
+
+    /// Records what enough voters have promised, in answer to a request that was sent after
+    /// `asked`. It counts for the gateways that no earlier pledge can have let a leader reassign.
+    pub fn promised(&mut self, promise: Promise, asked: BootTime, now: BootTime) {
+        let at_least = |span: Duration| span.saturating_sub(self.timing.drift(span));
+        let pledged_until = now.after(self.timing.with_drift(promise.pledged_for));
+        let pledged_until = pledged_until.0.saturating_sub(at_least(promise.free_since));
+        for held in self.leases.values_mut() {
+            if BootTime(pledged_until) <= held.until.max(held.promised) {
+                held.promised = held.promised.max(asked.after(at_least(promise.lasts)));
+            }
+        }
+    }
+
+    /// The time for which promises rule a successor out, or zero.
+    pub fn promised_for(&self, gateway: GatewayId, epoch: u32, now: BootTime) -> Duration {
+        let held = self.leases.get(&gateway).filter(|h| h.epoch == epoch);
+        held.map_or(Duration::ZERO, |h| now.until(h.promised))
     }
 
     /// Drops the lease for a gateway that was released or lost. Grants in flight do not restore it.

@@ -3,7 +3,8 @@
 //!
 //! The owner must see a successor's announcement, so it watches the gateway's links from before the
 //! end of the lease. It is allowed one lease duration at a time, so the dead-man switch still
-//! silences a process that is stopped.
+//! silences a process that is stopped. An owner that cannot watch goes on only for as long as voters
+//! [promise](crate::Promises) that it has no successor.
 
 use super::{BootTime, LeaseTiming};
 use std::time::Duration;
@@ -19,6 +20,8 @@ pub enum Permission {
     Lease(Duration),
     /// It may send for this long, provided that it watches for a successor.
     Watched(Duration),
+    /// It may send for this long, because voters have promised that it has no successor.
+    Promised(Duration),
     /// It may not send yet, and must watch for a successor.
     Probing,
     /// It may not send until it has a lease.
@@ -78,6 +81,17 @@ impl Holdover {
         }
     }
 
+    /// The permission of an owner that does not watch, if what is `promised` outlasts its `lease`.
+    pub fn by_promises(
+        &self,
+        now: BootTime,
+        lease: Duration,
+        promised: Duration,
+    ) -> Option<Permission> {
+        let span = promised.min(now.until(self.lease_end?.after(self.limit)));
+        (span > lease).then_some(Permission::Promised(span))
+    }
+
     /// Notes that the links were not watched until `now`, so an announcement may have been missed.
     pub fn probe_again(&mut self, now: BootTime) {
         self.probing_until = now.after(PROBING);
@@ -123,6 +137,15 @@ mod tests {
             [Lease(ms(50)), Silent]
         );
         assert_eq!(at(&mut limited_to(9000), 400), Silent);
+    }
+
+    #[test]
+    fn promises_hold_up_to_the_limit() {
+        let mut holdover = limited_to(500);
+        at(&mut holdover, 0);
+        let promised = |now| holdover.by_promises(BootTime(ms(now)), Duration::ZERO, ms(300));
+        let expected = [Some(Promised(ms(300))), Some(Promised(ms(50))), None];
+        assert_eq!([400, 800, 850].map(promised), expected);
     }
 
     #[test]

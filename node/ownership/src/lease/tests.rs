@@ -371,3 +371,24 @@ fn a_changed_duration_lengthens_no_earlier_request_and_no_request_ends_earlier()
     let later = [200, 1000].map(|now| holder.request(at(now), Vec::new()).lease);
     assert_eq!(later, [ms(900), ms(150)]);
 }
+
+#[test]
+fn promises_count_only_if_no_pledge_has_outlasted_the_owners_protection() {
+    let mut holder = holder();
+    let request = holder.request(at(0), vec![(G1, 1)]);
+    holder.granted(&answer(&request));
+    let mut promised_at = |now, pledged_for, free_since| {
+        let promise = crate::Promise {
+            lasts: ms(90),
+            pledged_for: ms(pledged_for),
+            free_since: ms(free_since),
+        };
+        holder.promised(promise, at(now - 5), at(now));
+        holder.promised_for(G1, 1, at(now)).as_millis()
+    };
+    assert_eq!(promised_at(130, 30, 0), 0, "the lease ends at 150");
+    assert_eq!(promised_at(135, 10, 0), 84);
+    assert_eq!(promised_at(180, 30, 0), 84, "the last promise ends at 219");
+    assert_eq!(promised_at(900, 0, 680), 84, "nobody has led since");
+    assert_eq!(promised_at(2000, 0, 900), 0, "somebody has");
+}

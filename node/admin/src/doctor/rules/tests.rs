@@ -48,6 +48,7 @@ fn cluster() -> ClusterFacts {
         is_detached: false,
         on_two_paths: BTreeSet::new(),
         held_over: ["east".into()].into(),
+        relies_on_promises: true,
         shared: vec![],
     }
 }
@@ -319,4 +320,15 @@ fn an_arbiter_counts_as_a_voter_but_not_as_a_successor() {
     assert_eq!(single_failures(&facts), ["m1"]);
     facts.held_over.clear();
     assert_eq!(single_failures(&facts)[..2], ["m1", "m3"]);
+}
+
+#[test]
+fn a_routed_gateway_needs_only_its_owner_if_that_is_one_of_two_voters() {
+    let mut facts = cluster();
+    facts.members.remove("m3");
+    facts.voters.remove("m3");
+    facts.held_over.clear();
+    assert_eq!(single_failures(&facts), ["m1"]);
+    facts.relies_on_promises = false;
+    assert_eq!(single_failures(&facts).len(), 3);
 }

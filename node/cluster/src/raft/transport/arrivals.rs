@@ -1,10 +1,7 @@
 //! Two servers behind one listener: connections for leases are served by the thread of pulses, all
 //! others by Raft's runtime.
 
-use super::{
-    MAX_MESSAGE, forward,
-    server::{MemberConnection, RpcHandler},
-};
+use super::{MAX_MESSAGE, forward, listener::MemberConnection, server::RpcHandler};
 use evergate_links::{BoxStream as Link, adopt, tls::LEASE_PROTOCOL};
 use evergate_proto::cluster::member_server::MemberServer;
 use std::{io, time::Duration};

@@ -1,7 +1,7 @@
 //! Connections to other members, and the calls on them that are not Raft's own.
 
 use super::{
-    GENERATION, MAX_MESSAGE, attach, attached, encode, ensure_confirmed,
+    GENERATION, MAX_MESSAGE, TO_NODE, attach, attached, decode, encode, ensure_confirmed,
     error::MemberCallError,
     refusals::{Attempt, Refusals},
 };
@@ -10,14 +10,14 @@ use crate::raft::{
     generation_guard::OwnGeneration,
     measurements::Measurements,
     pulse::Pulses,
-    types::{NodeId, ProposalBatch, RaftNode, Vote},
+    types::{Membership, NodeId, ProposalBatch, RaftNode, Vote},
 };
 use bytes::Bytes;
 use evergate_links::{
     Links, TlsCredentials, TlsError, UntilRevoked,
     tls::{Tls, TlsConfigs},
 };
-use evergate_ownership::{Acks, paths::split};
+use evergate_ownership::{Acks, Promise, paths::split};
 use evergate_proto::cluster::{
     HelloReply, HelloRequest, JoinReply, JoinRequest, Payload, member_client::MemberClient,
 };
@@ -299,6 +299,22 @@ impl MemberClients {
             }
         }
         Err(failure)
+    }
+
+    /// Asks a voter for a promise, which it makes only if it has this `membership` too.
+    pub(crate) async fn ask_promise(
+        &self,
+        id: NodeId,
+        to: Target<'_>,
+        membership: &Membership,
+        deadline: Duration,
+    ) -> Result<Option<Promise>, MemberCallError> {
+        let value = encode(membership.log_id())?;
+        let mut request = Request::new(Payload { value });
+        request.metadata_mut().insert(TO_NODE, id.into());
+        let mut client = self.client(to, Purpose::Lease);
+        let answer = within(deadline, client.promise(request)).await?;
+        Ok(decode(&answer.into_inner().value)?)
     }
 
     /// Opens any missing connections to a member, on all its paths, by sending a hello on each.

@@ -8,6 +8,7 @@ mod arrivals;
 mod client;
 mod error;
 mod forward;
+mod listener;
 mod network;
 mod pulse_stream;
 mod refusals;
@@ -16,8 +17,9 @@ mod services;
 
 pub(crate) use client::MemberClients;
 pub use forward::ForwardHandler;
+pub(crate) use listener::serve;
 pub(crate) use network::Network;
-pub(crate) use server::{RpcHandler, serve};
+pub(crate) use server::RpcHandler;
 pub(crate) use services::Services;
 pub use services::{DeathHandler, HandlerRefusal, LeaseHandler, RelayHandler, StepDownHandler};
 

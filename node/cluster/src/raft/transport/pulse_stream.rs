@@ -5,7 +5,11 @@ use super::{
     client::{Purpose, Target, within},
     decode, encode,
 };
-use crate::raft::{measurements::Measurements, pulse::Pulse, types::NodeId};
+use crate::raft::{
+    measurements::Measurements,
+    pulse::{Pulse, PulseAnswer},
+    types::NodeId,
+};
 use evergate_proto::cluster::Payload;
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -48,8 +52,8 @@ impl MemberClients {
 }
 
 impl PulseStream {
-    /// Sends a pulse, and returns for how long the member has pledged, if it has.
-    pub(crate) async fn send(&mut self, pulse: &Pulse) -> Result<Option<Duration>, Status> {
+    /// Sends a pulse, and returns the answer if the member has pledged.
+    pub(crate) async fn send(&mut self, pulse: &Pulse) -> Result<Option<PulseAnswer>, Status> {
         let ended = || Status::unavailable("the stream of pulses has ended");
         let value = encode(pulse)?;
         let asked = self.measurements.asked(&self.address);

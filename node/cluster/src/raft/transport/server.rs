@@ -1,10 +1,8 @@
 //! The RPC server.
 
 use super::{
-    GENERATION, MAX_SNAPSHOT, REMOVED, TO_NODE,
-    arrivals::{Arrivals, Entrance},
-    attach, attached, decode, electing, encode, ensure_confirmed, pledged,
-    services::Services,
+    GENERATION, MAX_SNAPSHOT, REMOVED, TO_NODE, attach, attached, decode, electing, encode,
+    ensure_confirmed, listener::PeerCertificate, pledged, services::Services,
 };
 use crate::{
     entry,
@@ -21,16 +19,11 @@ use crate::{
         proposer::log_batches,
         pulse::Pulses,
         rollback,
-        types::{NodeId, ProposalBatch, Raft, Snapshot, SnapshotMeta, TypeConfig, Vote},
+        types::{LogId, NodeId, ProposalBatch, Raft, Snapshot, SnapshotMeta, TypeConfig, Vote},
     },
 };
 use bytes::{Bytes, BytesMut};
-use evergate_links::{
-    BoxStream as Link, Links, Preamble, UntilRevoked,
-    handshakes::{HandshakeLimiter, HandshakePermit, MIN_HOLD_TIME},
-    tls::{Tls, is_arbiters, is_callers, names},
-};
-use evergate_ownership::paths::split;
+use evergate_links::tls::{is_arbiters, names};
 use evergate_proto::cluster::{
     HelloReply, HelloRequest, JoinReply, JoinRequest, Payload, ProposeEnd, RelayEnd, SnapshotPart,
     member_server::Member, snapshot_part::Part,
@@ -54,24 +47,12 @@ use openraft::{
 use rustls::pki_types::CertificateDer;
 use serde::Serialize;
 use std::{
-    io,
-    pin::Pin,
     sync::{Arc, Mutex, PoisonError},
-    task::{Context, Poll},
     time::{Duration, Instant},
 };
-use tokio::{
-    io::{AsyncRead, AsyncWrite, ReadBuf},
-    sync::watch,
-    task::JoinSet,
-    time,
-};
-use tokio_rustls::{TlsAcceptor, server::TlsStream};
-use tonic::{Request, Response, Status, Streaming, transport::server::Connected};
+use tokio::{sync::watch, time};
+use tonic::{Request, Response, Status, Streaming};
 use zeroize::{Zeroize, Zeroizing};
-
-/// TLS handshake timeout, since unauthenticated clients can start handshakes.
-const HANDSHAKE: Duration = Duration::from_secs(3);
 
 /// Timeout for receiving one snapshot chunk.
 const STALL: Duration = Duration::from_secs(10);
@@ -106,150 +87,6 @@ pub(crate) struct RpcHandler {
     pub(crate) log: LogStore,
 }
 
-/// The other end's certificate.
-#[derive(Clone)]
-pub(super) struct PeerCertificate(CertificateDer<'static>);
-
-/// Accepts connections until the future is dropped.
-pub(crate) async fn serve(links: Arc<dyn Links>, tls: Tls, handler: RpcHandler) -> io::Result<()> {
-    let mut servers = JoinSet::new();
-    let arrivals = Arrivals::start(&handler, &mut servers);
-    let known = handler.known.clone();
-    let handshakes = HandshakeLimiter::new(move || {
-        let nodes = known.latest().nodes;
-        let addresses = nodes.iter().flat_map(|node| split(&node.address));
-        addresses.map(str::to_owned).collect()
-    });
-    let services = handler.services.clone();
-    let accept = async move {
-        loop {
-            let (link, from) = match links.accept().await {
-                Ok(accepted) => accepted,
-                Err(error) => {
-                    // Usually too many open files, which may be transient.
-                    tracing::warn!(%error, "member connections cannot be accepted");
-                    time::sleep(Duration::from_millis(100)).await;
-                    continue;
-                }
-            };
-            let Some(permit) = handshakes.try_acquire(from) else {
-                tracing::debug!(?from, "too many member connections are pending");
-                continue;
-            };
-            let (tls, services) = (tls.clone(), services.clone());
-            tokio::spawn(accept_tls(tls, services, link, permit, arrivals.clone()));
-        }
-    };
-    tokio::select! {
-        () = accept => Ok(()),
-        Some(ended) = servers.join_next() => ended?,
-    }
-}
-
-/// Passes a connection to the server once the client has presented a certificate. A fencer
-/// presents none: it delivers a death certificate instead of a handshake.
-async fn accept_tls(
-    tls: Tls,
-    services: Services,
-    mut link: Link,
-    permit: HandshakePermit,
-    arrivals: Arrivals,
-) {
-    let least = time::sleep(MIN_HOLD_TIME);
-    let opened = async {
-        match Preamble::read(&mut link).await? {
-            Preamble::Tls(first) => handshake(&tls, link, first, &arrivals).await.map(Some),
-            Preamble::Death(certificate) => {
-                if let Some(handler) = services.deaths.get() {
-                    handler(certificate.incarnation());
-                }
-                Ok(None)
-            }
-        }
-    };
-    match time::timeout(HANDSHAKE, opened).await {
-        Ok(Ok(None)) => {}
-        Ok(Ok(Some((connection, entrance)))) => {
-            permit.proven();
-            drop(permit);
-            let _ = entrance.send(Ok(connection)).await;
-            return;
-        }
-        Ok(Err(error)) => tracing::debug!(%error, "member connection is refused"),
-        Err(_) => tracing::debug!("member connection timed out in the handshake"),
-    }
-    if permit.unknown_source.is_some() {
-        least.await;
-    }
-}
-
-/// Accepts TLS on a connection whose `first` byte has been read.
-async fn handshake<'a>(
-    tls: &Tls,
-    link: Link,
-    first: u8,
-    arrivals: &'a Arrivals,
-) -> io::Result<(MemberConnection, &'a Entrance)> {
-    let acceptor = TlsAcceptor::from(Arc::clone(&tls.configs().server));
-    let stream = acceptor.accept_with(link, |session| drop(session.read_tls(&mut &[first][..])));
-    let mut stream = stream.await?;
-    let chain = stream.get_ref().1.peer_certificates();
-    let chain = chain.unwrap_or_default().to_vec();
-    let certificate = chain.first().cloned();
-    let certificate = certificate.ok_or_else(|| io::Error::other("no certificate"))?;
-    // The same CA certifies operators, who must not hold connections or places of members.
-    if is_callers(&certificate) {
-        return Err(io::Error::other("the certificate is not a member's"));
-    }
-    let entrance = arrivals.direct(&mut stream)?;
-    let connection = MemberConnection {
-        stream: UntilRevoked::new(stream, chain, tls)?,
-        certificate: PeerCertificate(certificate),
-    };
-    Ok((connection, entrance))
-}
-
-pub(super) struct MemberConnection {
-    stream: UntilRevoked<TlsStream<Link>>,
-    certificate: PeerCertificate,
-}
-
-impl Connected for MemberConnection {
-    type ConnectInfo = PeerCertificate;
-
-    fn connect_info(&self) -> PeerCertificate {
-        self.certificate.clone()
-    }
-}
-
-impl AsyncRead for MemberConnection {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buf: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_read(cx, buf)
-    }
-}
-
-impl AsyncWrite for MemberConnection {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buf: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(cx, buf)
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(cx)
-    }
-}
-
 fn payload<T: Serialize>(value: &T) -> Result<Response<Payload>, Status> {
     Ok(Response::new(Payload {
         value: encode(value)?,
@@ -267,36 +104,35 @@ impl RpcHandler {
             .ok_or_else(|| Status::unavailable("this member is starting"))
     }
 
-    /// Returns Raft if the message is addressed to this node. A member that lost its disk returns
-    /// as a new node at the same address and must not answer for the old one, or the leader would
-    /// see an acknowledged log shrink.
+    /// A member whose log has failed only makes promises.
+    fn ensure_working(&self) -> Result<(), Status> {
+        match self.admission.shared.failed.get() {
+            Some(why) => Err(Status::unavailable(format!(
+                "this member has failed: {why}"
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns Raft if the message is from a member, and is addressed to this node.
     fn addressed<T>(&self, request: &Request<T>) -> Result<Raft, Status> {
         self.caller(request)?;
+        self.ensure_working()?;
         let raft = self.raft()?;
-        let meant = request.metadata().get(TO_NODE);
-        let meant = meant.and_then(|id| id.to_str().ok()?.parse::<NodeId>().ok());
-        let id = raft.server_metrics().borrow_watched().id;
-        if meant != Some(id) {
-            return Err(Status::failed_precondition(
-                "the request is for another node",
-            ));
-        }
+        ensure_addressee(request, &raft)?;
         self.copy_guard.reached.notify_one();
         Ok(raft)
     }
 
     /// The caller's name, for a call beyond voting. Arbiters neither make nor take such calls.
     pub(super) fn serving_caller<T>(&self, request: &Request<T>) -> Result<String, Status> {
-        if is_arbiters(certificate(request)?) {
-            return Err(Status::permission_denied(
-                "an arbiter's certificate permits only voting",
-            ));
-        }
+        ensure_no_arbiter(request)?;
         self.ensure_serving()?;
         self.caller(request)
     }
 
     fn ensure_serving(&self) -> Result<(), Status> {
+        self.ensure_working()?;
         match self.ring {
             Some(_) => Ok(()),
             None => Err(Status::unavailable("this member is an arbiter")),
@@ -463,14 +299,31 @@ impl Member for RpcHandler {
         request: Request<Streaming<Payload>>,
     ) -> Result<Response<PayloadStream>, Status> {
         self.addressed(&request)?;
-        let (caller, pulses) = (self.caller(&request)?, self.pulses.clone());
+        let (caller, handler) = (self.caller(&request)?, self.clone());
         let mut members = self.known.latest().nodes.into_iter();
         let leader = members.find(|node| node.name == caller).unwrap_or_default();
         let answers = request.into_inner().map(move |pulse| {
-            let value = encode(&pulses.answer(decode(&pulse?.value)?, &leader.address))?;
+            handler.ensure_working()?;
+            let answer = handler
+                .pulses
+                .answer(decode(&pulse?.value)?, &leader.address);
+            let value = encode(&answer)?;
             Ok(Payload { value })
         });
         Ok(Response::new(answers.boxed()))
+    }
+
+    async fn promise(&self, request: Request<Payload>) -> Result<Response<Payload>, Status> {
+        ensure_no_arbiter(&request)?;
+        let (caller, raft) = (self.caller(&request)?, self.raft()?);
+        ensure_addressee(&request, &raft)?;
+        let own = *raft
+            .server_metrics()
+            .borrow_watched()
+            .membership_config
+            .log_id();
+        let agrees = own == decode::<Option<LogId>>(&request.get_ref().value)?;
+        payload(&agrees.then(|| self.pulses.promise(&caller)).flatten())
     }
 
     async fn install_snapshot(
@@ -579,6 +432,7 @@ impl Member for RpcHandler {
     }
 
     async fn hello(&self, request: Request<HelloRequest>) -> Result<Response<HelloReply>, Status> {
+        self.ensure_working()?;
         if request.get_ref().node != 0 {
             self.greeted.send_replace(true);
         }
@@ -672,6 +526,30 @@ fn certificate<T>(request: &Request<T>) -> Result<&CertificateDer<'static>, Stat
     let certificate = request.extensions().get::<PeerCertificate>();
     let none = || Status::permission_denied("there is no certificate");
     certificate.map(|c| &c.0).ok_or_else(none)
+}
+
+/// Refuses a call beyond voting if the caller is an arbiter.
+fn ensure_no_arbiter<T>(request: &Request<T>) -> Result<(), Status> {
+    match is_arbiters(certificate(request)?) {
+        true => Err(Status::permission_denied(
+            "an arbiter's certificate permits only voting",
+        )),
+        false => Ok(()),
+    }
+}
+
+/// Refuses a message for another node. A member that lost its disk returns as a new node at the
+/// same address and must not answer for the old one, or the leader would see an acknowledged log
+/// shrink.
+fn ensure_addressee<T>(request: &Request<T>, raft: &Raft) -> Result<(), Status> {
+    let meant = request.metadata().get(TO_NODE);
+    let meant = meant.and_then(|id| id.to_str().ok()?.parse::<NodeId>().ok());
+    match meant == Some(raft.server_metrics().borrow_watched().id) {
+        true => Ok(()),
+        false => Err(Status::failed_precondition(
+            "the request is for another node",
+        )),
+    }
 }
 
 /// The caller's generation; `None` if its log is empty. Older program versions do not send it.

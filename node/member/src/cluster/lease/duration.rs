@@ -51,7 +51,10 @@ pub(in crate::cluster) async fn follow_measurements(context: MemberContext) -> a
 
 fn suitable(context: &MemberContext) -> Duration {
     let (coordinator, policy) = (&context.coordinator, context.gateways.parts.policy.load());
-    let holds_over = policy.gateways.iter().all(|g| coordinator.may_hold_over(g));
+    let holds_over = policy
+        .gateways
+        .iter()
+        .all(|g| coordinator.watches_for_successor(g));
     let measured = coordinator.cluster.measured();
     (coordinator.timing).suitable_grant(measured.round_trip, measured.usual_write, holds_over)
 }

@@ -24,6 +24,8 @@ struct GatewayHoldover {
     rules: Holdover,
     watch: Watch,
     permission: Permission,
+    /// Whether it has turned out that a successor could not be seen.
+    is_unwatchable: bool,
     /// Whether the gateway sends without a lease.
     is_active: bool,
 }
@@ -57,18 +59,20 @@ impl Holdovers {
         });
     }
 
-    /// Returns what a service may do from `now` on, with this much of its `lease` left.
+    /// Returns what a service may do from `now` on, with this much left of its `lease` and of what
+    /// voters have `promised`.
     pub(super) fn permission(
         &mut self,
         service: &GatewayService,
         now: BootTime,
-        lease: Duration,
+        (lease, promised): (Duration, Duration),
     ) -> Permission {
         let gateway = self.gateways.entry((service.gateway, service.epoch));
         let gateway = gateway.or_insert_with(|| GatewayHoldover {
             rules: Holdover::new(self.timing, self.limit),
             watch: Watch::Off,
             permission: Permission::Silent,
+            is_unwatchable: false,
             is_active: false,
         });
         gateway.permission = gateway.decide(now, lease, || {
@@ -77,8 +81,18 @@ impl Holdovers {
             let config = policy.gateway(service.gateway).filter(|_| is_announced)?;
             self.detector.as_mut()?.watch(config)
         });
+        if matches!(gateway.watch, Watch::Off)
+            && let Some(permission) = gateway.rules.by_promises(now, lease, promised)
+        {
+            gateway.permission = permission;
+        }
         gateway.log_change(service, lease);
         gateway.permission
+    }
+
+    /// Whether an attempt to watch for a successor has shown that a gateway needs promises.
+    pub(super) fn is_any_unwatchable(&self) -> bool {
+        self.gateways.values().any(|g| g.is_unwatchable)
     }
 
     /// Whether a gateway sends without a lease, or may do so in a moment.
@@ -129,7 +143,9 @@ impl GatewayHoldover {
                 };
             }
             Watch::Off | Watch::Ended(..) => {
-                match start() {
+                let watch = start();
+                self.is_unwatchable = watch.is_none();
+                match watch {
                     Some(watch) => self.watch = Watch::On(watch),
                     None => self.rules.rule_out(),
                 }
@@ -141,7 +157,11 @@ impl GatewayHoldover {
     }
 
     fn log_change(&mut self, service: &GatewayService, lease: Duration) {
-        let is_active = lease.is_zero() && matches!(self.permission, Permission::Watched(_));
+        let is_active = lease.is_zero()
+            && matches!(
+                self.permission,
+                Permission::Watched(_) | Permission::Promised(_)
+            );
         if std::mem::replace(&mut self.is_active, is_active) == is_active {
             return;
         }
@@ -159,6 +179,10 @@ impl GatewayHoldover {
             _ if !lease.is_zero() => "the lease is renewed".to_owned(),
             (Watch::Ended(conflict, _), _) => conflict.to_string(),
             (_, Permission::Probing) => "this process was suspended".to_owned(),
+            _ if self.is_unwatchable => {
+                "too few voters promise that it has no successor, or holdover_time is over"
+                    .to_owned()
+            }
             _ => "holdover_time is over".to_owned(),
         };
         info!(

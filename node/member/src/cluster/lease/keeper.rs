@@ -13,6 +13,7 @@ use crate::cluster::{
 use crate::{addresses::addresses, gateways::Gateways, health::Health, machine::ConflictDetector};
 use anyhow::Context as _;
 use evergate_cluster::{
+    Promise,
     leadership::Renewal,
     lease::{BootTime, Permission},
 };
@@ -51,7 +52,7 @@ const HURRY: Duration = Duration::from_millis(1);
 /// its addresses are silent, or nothing would silence them.
 const SWITCHLESS: Duration = Duration::from_secs(3);
 
-/// Duration of a write from which the disk of a sole member counts as hung. No lease shows that.
+/// Duration of a write from which the disk of the only voter counts as hung. No lease shows that.
 const HUNG_DISK: Duration = Duration::from_secs(3);
 
 /// Starts the thread that renews leases, and another for the leader's duties, which wait for the
@@ -149,6 +150,9 @@ struct LeaseKeeper {
 /// A pending reply, with the number of gateways requested.
 type PendingRenewal = BoxFuture<'static, (usize, Result<Renewal, CoordinationError>)>;
 
+/// A pending request for promises, with the time before it was sent.
+type PendingPromise = BoxFuture<'static, (BootTime, Option<Promise>)>;
+
 impl LeaseKeeper {
     async fn run(mut self, stop: CancellationToken) {
         let coordinator = Arc::clone(&self.coordinator);
@@ -156,6 +160,7 @@ impl LeaseKeeper {
         period.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut leader = coordinator.cluster.leader();
         let mut answers: FuturesUnordered<PendingRenewal> = FuturesUnordered::new();
+        let mut promises: FuturesUnordered<PendingPromise> = FuturesUnordered::new();
         loop {
             tokio::select! {
                 () = stop.cancelled() => break,
@@ -168,7 +173,17 @@ impl LeaseKeeper {
                     self.apply();
                     continue;
                 }
-                due = period.tick() => coordinator.leases.note_delay(due.elapsed()),
+                Some((asked, promise)) = promises.next(), if !promises.is_empty() => {
+                    if let Some(promise) = promise {
+                        coordinator.leases.holder().promised(promise, asked, now());
+                        self.apply();
+                    }
+                    continue;
+                }
+                due = period.tick() => {
+                    coordinator.leases.note_delay(due.elapsed());
+                    promises.extend(self.ask_for_promises());
+                }
                 () = coordinator.leases.mailbox.arrival() => {}
                 () = at(self.again), if self.again.is_some() => {}
                 // Holdover goes on after Raft has ended.
@@ -240,6 +255,28 @@ impl LeaseKeeper {
             (asked_for, answer.and_then(|a| decode(&a)))
         };
         Some(asked.boxed())
+    }
+
+    /// Asks the voters for promises if a grant is overdue, and a gateway could not see a successor.
+    /// The deadline bounds the number of these requests.
+    fn ask_for_promises(&self) -> Option<PendingPromise> {
+        let (coordinator, policy) = (&self.coordinator, self.gateways.parts.policy.load());
+        let overdue = coordinator.timing.renew * 3 / 2;
+        let is_overdue = self.answered.is_some_and(|(_, at)| at.elapsed() > overdue);
+        if !is_overdue || !coordinator.holds_over() {
+            return None;
+        }
+        let is_routed = |service: &Arc<GatewayService>| {
+            let config = policy.gateway(service.gateway);
+            !service.passive.is_cancelled()
+                && config.is_some_and(|g| !coordinator.watches_for_successor(g))
+        };
+        if !(self.gateways.all().iter().any(is_routed) || self.holdovers.is_any_unwatchable()) {
+            return None;
+        }
+        let (cluster, asked) = (coordinator.cluster.clone(), now());
+        let deadline = coordinator.timing.grant + cluster.measured().round_trip;
+        Some(async move { (asked, cluster.gather_promises(deadline).await) }.boxed())
     }
 
     fn answered(&mut self, asked_for: usize, answer: Result<Renewal, CoordinationError>) {
@@ -341,10 +378,14 @@ impl LeaseKeeper {
             return None;
         }
         let at = now();
-        let lease =
-            (self.coordinator.leases.holder()).remaining(service.gateway, service.epoch, at);
-        match self.holdovers.permission(service, at, lease) {
-            Permission::Lease(left) | Permission::Watched(left) => Some(at.after(left)),
+        let holder = self.coordinator.leases.holder();
+        let lease = holder.remaining(service.gateway, service.epoch, at);
+        let promised = holder.promised_for(service.gateway, service.epoch, at);
+        drop(holder);
+        match self.holdovers.permission(service, at, (lease, promised)) {
+            Permission::Lease(left) | Permission::Watched(left) | Permission::Promised(left) => {
+                Some(at.after(left))
+            }
             // A member whose log has failed gets no further lease, and hears of no successor.
             Permission::Silent if self.health.has_failed() => {
                 service.stop_sending();
@@ -359,7 +400,7 @@ impl LeaseKeeper {
         let Coordinator {
             cluster, leases, ..
         } = &*self.coordinator;
-        let is_hung = self.coordinator.is_alone() && cluster.measured().usual_write > HUNG_DISK;
+        let is_hung = cluster.was_only_voter() && cluster.measured().usual_write > HUNG_DISK;
         let can_commit = !(is_hung || self.health.has_failed() || self.holdovers.is_any_active());
         if *leases.can_commit.borrow() != can_commit {
             leases.can_commit.send_replace(can_commit);

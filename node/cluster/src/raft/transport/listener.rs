@@ -1,0 +1,175 @@
+//! Accepts the connections of other members and of their fencers, and authenticates them.
+
+use super::{
+    arrivals::{Arrivals, Entrance},
+    server::RpcHandler,
+    services::Services,
+};
+use evergate_links::{
+    BoxStream as Link, Links, Preamble, UntilRevoked,
+    handshakes::{HandshakeLimiter, HandshakePermit, MIN_HOLD_TIME},
+    tls::{Tls, is_callers},
+};
+use evergate_ownership::paths::split;
+use rustls::pki_types::CertificateDer;
+use std::{
+    io,
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll},
+    time::Duration,
+};
+use tokio::{
+    io::{AsyncRead, AsyncWrite, ReadBuf},
+    task::JoinSet,
+    time,
+};
+use tokio_rustls::{TlsAcceptor, server::TlsStream};
+use tonic::transport::server::Connected;
+
+/// TLS handshake timeout, since unauthenticated clients can start handshakes.
+const HANDSHAKE: Duration = Duration::from_secs(3);
+
+/// The other end's certificate.
+#[derive(Clone)]
+pub(super) struct PeerCertificate(pub(super) CertificateDer<'static>);
+
+/// Accepts connections until the future is dropped.
+pub(crate) async fn serve(links: Arc<dyn Links>, tls: Tls, handler: RpcHandler) -> io::Result<()> {
+    let mut servers = JoinSet::new();
+    let arrivals = Arrivals::start(&handler, &mut servers);
+    let known = handler.known.clone();
+    let handshakes = HandshakeLimiter::new(move || {
+        let nodes = known.latest().nodes;
+        let addresses = nodes.iter().flat_map(|node| split(&node.address));
+        addresses.map(str::to_owned).collect()
+    });
+    let services = handler.services.clone();
+    let accept = async move {
+        loop {
+            let (link, from) = match links.accept().await {
+                Ok(accepted) => accepted,
+                Err(error) => {
+                    // Usually too many open files, which may be transient.
+                    tracing::warn!(%error, "member connections cannot be accepted");
+                    time::sleep(Duration::from_millis(100)).await;
+                    continue;
+                }
+            };
+            let Some(permit) = handshakes.try_acquire(from) else {
+                tracing::debug!(?from, "too many member connections are pending");
+                continue;
+            };
+            let (tls, services) = (tls.clone(), services.clone());
+            tokio::spawn(accept_tls(tls, services, link, permit, arrivals.clone()));
+        }
+    };
+    tokio::select! {
+        () = accept => Ok(()),
+        Some(ended) = servers.join_next() => ended?,
+    }
+}
+
+/// Passes a connection to the server once the client has presented a certificate. A fencer
+/// presents none: it delivers a death certificate instead of a handshake.
+async fn accept_tls(
+    tls: Tls,
+    services: Services,
+    mut link: Link,
+    permit: HandshakePermit,
+    arrivals: Arrivals,
+) {
+    let least = time::sleep(MIN_HOLD_TIME);
+    let opened = async {
+        match Preamble::read(&mut link).await? {
+            Preamble::Tls(first) => handshake(&tls, link, first, &arrivals).await.map(Some),
+            Preamble::Death(certificate) => {
+                if let Some(handler) = services.deaths.get() {
+                    handler(certificate.incarnation());
+                }
+                Ok(None)
+            }
+        }
+    };
+    match time::timeout(HANDSHAKE, opened).await {
+        Ok(Ok(None)) => {}
+        Ok(Ok(Some((connection, entrance)))) => {
+            permit.proven();
+            drop(permit);
+            let _ = entrance.send(Ok(connection)).await;
+            return;
+        }
+        Ok(Err(error)) => tracing::debug!(%error, "member connection is refused"),
+        Err(_) => tracing::debug!("member connection timed out in the handshake"),
+    }
+    if permit.unknown_source.is_some() {
+        least.await;
+    }
+}
+
+/// Accepts TLS on a connection whose `first` byte has been read.
+async fn handshake<'a>(
+    tls: &Tls,
+    link: Link,
+    first: u8,
+    arrivals: &'a Arrivals,
+) -> io::Result<(MemberConnection, &'a Entrance)> {
+    let acceptor = TlsAcceptor::from(Arc::clone(&tls.configs().server));
+    let stream = acceptor.accept_with(link, |session| drop(session.read_tls(&mut &[first][..])));
+    let mut stream = stream.await?;
+    let chain = stream.get_ref().1.peer_certificates();
+    let chain = chain.unwrap_or_default().to_vec();
+    let certificate = chain.first().cloned();
+    let certificate = certificate.ok_or_else(|| io::Error::other("no certificate"))?;
+    // The same CA certifies operators, who must not hold connections or places of members.
+    if is_callers(&certificate) {
+        return Err(io::Error::other("the certificate is not a member's"));
+    }
+    let entrance = arrivals.direct(&mut stream)?;
+    let connection = MemberConnection {
+        stream: UntilRevoked::new(stream, chain, tls)?,
+        certificate: PeerCertificate(certificate),
+    };
+    Ok((connection, entrance))
+}
+
+pub(super) struct MemberConnection {
+    stream: UntilRevoked<TlsStream<Link>>,
+    certificate: PeerCertificate,
+}
+
+impl Connected for MemberConnection {
+    type ConnectInfo = PeerCertificate;
+
+    fn connect_info(&self) -> PeerCertificate {
+        self.certificate.clone()
+    }
+}
+
+impl AsyncRead for MemberConnection {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_read(cx, buf)
+    }
+}
+
+impl AsyncWrite for MemberConnection {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write(cx, buf)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(cx)
+    }
+}
