@@ -55,6 +55,8 @@ fn a_leader_whose_heartbeats_arrive_but_not_its_entries_is_replaced() -> Result<
     );
     trio.lab.exec("gw", &["nft", &rules])?;
     trio.peer.rekey_child(C1)?;
+    let lag = format!(r#"raft_replication_lag_entries{{member="m{}"}}"#, owner + 1);
+    trio.has_metric(leader, &lag, 1.0..)?;
     trio.doctor_says(owner, &["a test commit has not ended"])?;
     trio.agree_on(G, 1, |now| now.child != up.child)?;
     ensure!(trio.members[leader].log()?.contains("leader-stalled"));

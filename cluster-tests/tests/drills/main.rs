@@ -17,6 +17,7 @@ mod cluster_disk;
 mod cluster_eap;
 mod cluster_events;
 mod cluster_exchanges;
+mod cluster_faults;
 mod cluster_features;
 mod cluster_fencer;
 mod cluster_forwarded;

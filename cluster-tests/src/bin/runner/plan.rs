@@ -27,7 +27,8 @@ const PLANTS_ALONE: &str = "plants";
 
 /// Timing-sensitive drills, whose members use the default leases. They run one per CPU, with only
 /// low-priority tasks alongside.
-const TIMED: [&str; 10] = [
+const TIMED: [&str; 11] = [
+    "cluster_faults::",
     "cluster_holdover::",
     "cluster_arbiter::",
     "cluster_availability::",

@@ -3,7 +3,7 @@
 use super::sheet::Sheet;
 use evergate_cluster::raft::CopyKind;
 use evergate_member::running::RunningMember;
-use std::fmt;
+use std::{fmt, time::Duration};
 
 pub(super) fn write(sheet: &mut Sheet<'_>, member: &RunningMember) -> fmt::Result {
     let copies = member.coordinator.cluster.copies();
@@ -16,6 +16,13 @@ pub(super) fn write(sheet: &mut Sheet<'_>, member: &RunningMember) -> fmt::Resul
     });
     let help = "A member with a restored disk or a clone; reported by the leader that found it.";
     sheet.gauges("member_copy", help, copies)?;
+    let calendar = member.gateways.parts.local.clock.calendar();
+    let help = "The system time, by which the member judges certificates; Unix time.";
+    sheet.gauge(
+        "system_time_seconds",
+        help,
+        Duration::from_millis(calendar.0).as_secs_f64(),
+    )?;
     let uplinks = &member.coordinator.uplinks;
     let progress = uplinks.progress();
     let help = "Whether the workers of a cluster member make no progress.";
